@@ -11,7 +11,7 @@ RUN sh deploy/setup --no-packages
 
 FROM debian:12-slim
 RUN apt-get update \
-  && apt-get install -y --no-install-recommends ca-certificates fuse3 sqlite3 libboost-json1.81.0 libboost-url1.81.0 libprotobuf32 \
+  && apt-get install -y --no-install-recommends ca-certificates fuse3 sqlite3 libboost-json1.81.0 libboost-url1.81.0 libprotobuf-lite32 \
      libspdlog1.10 libfmt9 libfuse3-3 libisal2 liblz4-1 libssl3 libcurl4 libyaml-cpp0.7 libprometheus-cpp-core1.0 libsqlite3-0 \
   && rm -rf /var/lib/apt/lists/*
 COPY --from=build /src/build/release/sluice /usr/local/bin/sluice
