@@ -6,6 +6,7 @@ include(Options)
 include(Warnings)
 include(Sanitizers)
 include(Dependencies)
+include(Library)
 
 set(SLUICE_FOLDERS "base;proto;storage;fuse;replication;cluster;server" CACHE STRING "Folders to build")
 foreach(folder ${SLUICE_FOLDERS})

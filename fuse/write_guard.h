@@ -11,7 +11,7 @@
 
 namespace sluice::fuse {
 
-/// Databases that clients of a replica may write for a while (storage/lent_database.h). Thread-safe.
+/// Databases that clients of a replica may write for a while (storage/halt/forwarding_database.h). Thread-safe.
 class LentToClients {
  public:
   virtual ~LentToClients() = default;

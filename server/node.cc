@@ -9,17 +9,17 @@
 #include <limits>
 
 #include "base/log.h"
-#include "cluster/lease.h"
-#include "fuse/mount.h"
+#include "cluster/lease/lease.h"
+#include "fuse/mount/mount.h"
 #include "fuse/orphans/orphan_fence.h"
-#include "server/api_switch.h"
-#include "server/connection_watch.h"
-#include "server/elector.h"
-#include "server/maintenance.h"
-#include "server/node_roles.h"
-#include "server/role_change.h"
-#include "server/scrub.h"
-#include "server/virtual_files.h"
+#include "server/api/api_switch.h"
+#include "server/process/connection_watch.h"
+#include "server/roles/elector.h"
+#include "server/maintenance/maintenance.h"
+#include "server/roles/node_roles.h"
+#include "server/roles/role_change.h"
+#include "server/maintenance/scrub.h"
+#include "server/status/virtual_files.h"
 
 namespace sluice::server {
 namespace {

@@ -8,10 +8,10 @@
 
 #include "base/descriptor_store.h"
 #include "base/errors.h"
-#include "cluster/node_role.h"
-#include "server/config.h"
-#include "server/connection_watch.h"
-#include "server/status.h"
+#include "cluster/election/node_role.h"
+#include "server/config/config.h"
+#include "server/process/connection_watch.h"
+#include "server/status/status.h"
 
 namespace sluice::server {
 

@@ -1,28 +1,10 @@
 # Databases at rest: codecs (sqlite/, ltx/: bytes in, bytes out), change log, page checksums, positions, snapshots and
 # the replica's apply. Knows nothing of FUSE, sockets or leases.
-sluice_library(sluice_storage
-  boot.cc
-  change_log.cc
-  change_log_format.cc
-  change_log_joined.cc
-  change_log_open.cc
-  change_log_read.cc
-  change_log_segment.cc
-  change_set_writer.cc
-  database.cc
-  diverged.cc
-  diverged_report.cc
-  history.cc
-  ids.cc
-  log_mark.cc
-  mount_access.cc
-  page_checksums.cc
-  reigns.cc
-  snapshot.cc
-  store.cc)
+sluice_library(sluice_storage)
 target_link_libraries(sluice_storage PUBLIC sluice_base PkgConfig::LZ4 PkgConfig::ISAL PRIVATE Boost::json)
 
-# Each folder adds its sources with target_sources(sluice_storage PRIVATE …).
-foreach(folder sqlite ltx apply)
-  add_subdirectory(${folder})
-endforeach()
+# The WAL checksum covers every committed byte. Under the thread sanitizer it would run at 2 MB/s, and capture would fall
+# far behind the applications.
+if(SLUICE_SANITIZE STREQUAL "thread")
+  set_source_files_properties(sqlite/wal_format.cc PROPERTIES COMPILE_OPTIONS "-O2;-fno-sanitize=thread")
+endif()

@@ -1,5 +1,5 @@
 // Gated commits (DESIGN §3): who decides whether a commit counts. Capture asks before SQLite may publish it; the answer comes from
-// whoever knows what the other members hold (replication/quorum.h).
+// whoever knows what the other members hold (replication/sender/quorum.h).
 #pragma once
 
 #include <string>

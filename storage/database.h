@@ -13,7 +13,7 @@
 #include "base/mutex.h"
 #include "base/thread_pool.h"
 #include "storage/packed_pages.h"
-#include "storage/change_log.h"
+#include "storage/log/change_log.h"
 #include "storage/ids.h"
 #include "storage/ltx/encoder.h"
 #include "storage/page_checksums.h"

@@ -12,7 +12,7 @@
 #include "base/os.h"
 #include "base/resource_pool.h"
 #include "storage/ids.h"
-#include "storage/log_mark.h"
+#include "storage/log/log_mark.h"
 
 namespace sluice::storage {
 

@@ -11,8 +11,8 @@
 
 #include "base/log.h"
 #include "storage/boot.h"
-#include "storage/change_log_format.h"
-#include "storage/held_databases.h"
+#include "storage/log/change_log_format.h"
+#include "storage/role/role_change_locks.h"
 
 namespace sluice::storage {
 namespace {

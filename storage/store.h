@@ -11,7 +11,7 @@
 #include "base/mutex.h"
 #include "base/name_locks.h"
 #include "storage/database.h"
-#include "storage/reigns.h"
+#include "storage/epoch_store.h"
 
 namespace sluice::storage {
 
@@ -21,9 +21,9 @@ enum class Role { primary, replica };
 inline constexpr std::string_view kKeptInTmp = "unjournaled-";
 /// And with this one: a sync of the database's files failed, and they have not been written again since.
 inline constexpr std::string_view kSyncFailedInTmp = "sync-failed-";
-/// Of databases whose clients committed after the node had died (storage/stray_commits.h).
+/// Of databases whose clients committed after the node had died (storage/recovery/unlogged_commits.h).
 inline constexpr std::string_view kStrayInTmp = "stray-commits-";
-/// The last commit that clients of a replica made in a halt (storage/lent_database.h).
+/// The last commit that clients of a replica made in a halt (storage/halt/forwarding_database.h).
 inline constexpr std::string_view kHaltedInTmp = "halted-commit-";
 
 /// In the data directory of a primary: whether the last process that served it has ended, and by the time of the file's last change,
@@ -40,8 +40,8 @@ struct StoreOptions {
 
 /// Layout: DATA/lock (held by an open-file-description lock; the pid, then the boot in which recovery
 /// was last complete), DATA/node.json (identity,
-/// format version, last role), DATA/reigns (storage/reigns.h), DATA/fs/ (backing tree), DATA/log/<name>/…seg, DATA/checksums/<name>,
-/// DATA/install/ (storage/apply/snapshot_files.h), DATA/tmp/ (emptied at open but for kKeptInTmp…),
+/// format version, last role), DATA/reigns (storage/epoch_store.h), DATA/fs/ (backing tree), DATA/log/<name>/…seg, DATA/checksums/<name>,
+/// DATA/install/ (storage/snapshot/snapshot_files.h), DATA/tmp/ (emptied at open but for kKeptInTmp…),
 /// DATA/lost+found/. <name> is the database's path with '%' and '/' percent-encoded. Thread-safe.
 class Store {
  public:

@@ -28,10 +28,10 @@ add_compile_options($<$<NOT:$<CONFIG:Debug>>:-O0>)
 
 # One CMakeLists.txt per group of tests; a preset may build only some of them.
 set(SLUICE_TEST_GROUPS
-    "support;unit/base;unit/storage;unit/database;unit/sqlite;unit/ltx;unit/apply;unit/fuse;unit/replication;unit/cluster;unit/server;model;golden;mount;capture;cluster;fuzz;bench_src;torture_src;cluster_torture_src;powerloss_src;sim_src;scale_src;counter_examples;sqlite_suite_src;apps_src"
+    "support;unit/base;unit/storage;unit/database;unit/sqlite;unit/ltx;unit/apply;unit/fuse;unit/replication;unit/cluster;unit/server;fault/model;unit/golden;integration/mount;integration/capture;integration/cluster;fuzz;bench;fault/torture;fault/cluster_torture;fault/powerloss;fault/sim;bench/scale;fault/crash_points;compat/sqlite_suite;compat/apps"
     CACHE STRING "Groups of tests to build")
 foreach(group ${SLUICE_TEST_GROUPS})
   add_subdirectory(${group})
 endforeach()
 
-add_test(NAME layering COMMAND python3 -B "${CMAKE_CURRENT_SOURCE_DIR}/layering_test")
+add_test(NAME layering COMMAND python3 -B "${CMAKE_CURRENT_SOURCE_DIR}/lint/layering")

@@ -11,8 +11,8 @@
 
 #include "base/mutex.h"
 #include "base/strong_int.h"
-#include "fuse/inode_table.h"
-#include "fuse/takeover/state.h"
+#include "fuse/files/inode_table.h"
+#include "fuse/restart/state.h"
 
 namespace sluice::fuse {
 

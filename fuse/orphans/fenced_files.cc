@@ -7,7 +7,7 @@
 #include <cerrno>
 
 #include "base/log.h"
-#include "storage/stray_commits.h"
+#include "storage/recovery/unlogged_commits.h"
 
 namespace sluice::fuse {
 namespace {

@@ -20,7 +20,7 @@
 #include <sstream>
 
 #include "base/fd.h"
-#include "fuse/shown_inode.h"
+#include "fuse/files/shown_inode.h"
 #include "storage/sqlite/wal_index.h"
 
 namespace sluice::fuse {

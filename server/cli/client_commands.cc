@@ -10,7 +10,7 @@
 
 #include "server/cli/client_support.h"
 #include "server/cli/log_dump.h"
-#include "server/status.h"
+#include "server/status/status.h"
 
 namespace sluice::server {
 namespace {

@@ -11,8 +11,8 @@
 #include <thread>
 
 #include "server/cli/client_support.h"
-#include "server/halt_api.h"
-#include "server/supervise.h"
+#include "server/halt/halt_api.h"
+#include "server/process/app_runner.h"
 
 namespace sluice::server {
 namespace {

@@ -8,7 +8,7 @@
 
 #include "base/os.h"
 #include "server/cli/client_support.h"
-#include "storage/diverged.h"
+#include "storage/divergence/diverged.h"
 #include "storage/ltx/checksum.h"
 #include "storage/ltx/decoder.h"
 #include "storage/sqlite/database_header.h"

@@ -12,8 +12,8 @@
 #include <vector>
 
 #include "base/fd.h"
-#include "server/config.h"
-#include "server/temp_file.h"
+#include "server/config/config.h"
+#include "server/maintenance/temp_file.h"
 
 namespace sluice::server {
 namespace {

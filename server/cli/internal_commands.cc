@@ -1,11 +1,11 @@
 #include <CLI/CLI.hpp>
 #include <memory>
 
-#include "fuse/mount.h"
+#include "fuse/mount/mount.h"
 #include "server/cli/commands.h"
-#include "server/connection_watch.h"
-#include "server/database_files.h"
-#include "server/index_process.h"
+#include "server/process/connection_watch.h"
+#include "server/maintenance/database_files.h"
+#include "server/process/index_process.h"
 
 namespace sluice::server {
 

@@ -18,14 +18,14 @@
 
 #include "base/log.h"
 #include "base/os.h"
-#include "fuse/mount.h"
+#include "fuse/mount/mount.h"
 #include "server/cli/commands.h"
-#include "server/crash_note.h"
-#include "server/descriptor_link.h"
-#include "server/guardian.h"
-#include "server/guardian_child.h"
+#include "server/supervisor/crash_note.h"
+#include "server/supervisor/descriptor_link.h"
+#include "server/supervisor/supervisor.h"
+#include "server/supervisor/worker_process.h"
 #include "server/node.h"
-#include "server/supervise.h"
+#include "server/process/app_runner.h"
 
 namespace sluice::server {
 namespace {

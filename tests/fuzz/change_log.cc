@@ -4,7 +4,7 @@
 
 #include "base/check.h"
 #include "base/log.h"
-#include "storage/change_log_format.h"
+#include "storage/log/change_log_format.h"
 #include "tests/fuzz/fuzz_input.h"
 #include "tests/support/fault_fs.h"
 #include "tests/support/temp_dir.h"

@@ -4,7 +4,7 @@
 #include <cstdint>
 #include <cstdlib>
 
-#include "replication/frames.h"
+#include "replication/wire/frames.h"
 
 using namespace sluice;               // NOLINT: a fuzz target
 using namespace sluice::replication;  // NOLINT

@@ -9,7 +9,7 @@
 #include <string>
 
 #include "base/mutex.h"
-#include "cluster/leasers/document_store.h"
+#include "cluster/lease/document_store.h"
 
 namespace sluice::testing {
 

@@ -4,7 +4,7 @@
 
 #include <filesystem>
 
-#include "storage/diverged.h"
+#include "storage/divergence/diverged.h"
 #include "storage/ltx/decoder.h"
 #include "tests/support/fault_fs.h"
 #include "tests/unit/apply/support.h"

@@ -1,11 +1,11 @@
-// A primary's database while another node writes it (storage/apply/halted_database.h). The test is the other node, and captures.
+// A primary's database while another node writes it (storage/halt/halted_database.h). The test is the other node, and captures.
 #include <gtest/gtest.h>
 #include <sqlite3.h>
 
 #include <filesystem>
 
-#include "storage/apply/halted_database.h"
-#include "storage/apply/index_helper.h"
+#include "storage/halt/halted_database.h"
+#include "storage/wal/wal_index_process.h"
 #include "tests/unit/apply/support.h"
 
 namespace sluice::storage::apply_test {

@@ -1,9 +1,9 @@
-// A replica's database while clients write it (storage/lent_database.h). The test is the primary, and brings its answers in every order.
+// A replica's database while clients write it (storage/halt/forwarding_database.h). The test is the primary, and brings its answers in every order.
 #include <fcntl.h>
 #include <gtest/gtest.h>
 #include <unistd.h>
 
-#include "storage/lent_database.h"
+#include "storage/halt/forwarding_database.h"
 #include "storage/sqlite/wal_index.h"
 #include "tests/unit/apply/gated_vfs.h"
 #include "tests/unit/apply/support.h"

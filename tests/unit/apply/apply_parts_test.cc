@@ -10,11 +10,11 @@
 #include <map>
 #include <random>
 
-#include "storage/apply/helper_index.h"
-#include "storage/apply/idle_timer.h"
-#include "storage/apply/image_file.h"
-#include "storage/apply/snapshot_files.h"
-#include "storage/apply/wal_index_map.h"
+#include "storage/wal/remote_wal_index.h"
+#include "storage/replica/idle_timer.h"
+#include "storage/snapshot/image_file.h"
+#include "storage/snapshot/snapshot_files.h"
+#include "storage/wal/wal_index_map.h"
 #include "tests/support/temp_dir.h"
 #include "tests/unit/apply/support.h"
 

@@ -6,10 +6,10 @@
 #include <random>
 #include <thread>
 
-#include "storage/apply/recovery.h"
-#include "storage/apply/snapshot_files.h"
-#include "storage/diverged.h"
-#include "storage/stray_commits.h"
+#include "storage/recovery/replica_recovery.h"
+#include "storage/snapshot/snapshot_files.h"
+#include "storage/divergence/diverged.h"
+#include "storage/recovery/unlogged_commits.h"
 #include "tests/unit/apply/history.h"
 #include "tests/unit/apply/support.h"
 

@@ -10,8 +10,8 @@
 #include <map>
 #include <set>
 
-#include "storage/apply/recovery.h"
-#include "storage/apply/snapshot_files.h"
+#include "storage/recovery/replica_recovery.h"
+#include "storage/snapshot/snapshot_files.h"
 #include "storage/sqlite/wal_format.h"
 #include "storage/sqlite/wal_index.h"
 #include "tests/unit/apply/support.h"

@@ -4,7 +4,7 @@
 
 #include <algorithm>
 
-#include "storage/apply/replica_database.h"
+#include "storage/replica/replica_database.h"
 #include "storage/ltx/compactor.h"
 #include "tests/unit/apply/support.h"
 

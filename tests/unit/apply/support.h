@@ -13,7 +13,7 @@
 #include <vector>
 
 #include "base/os.h"
-#include "storage/replica.h"
+#include "storage/replica/replica.h"
 
 namespace sluice::storage::apply_test {
 

@@ -1,4 +1,4 @@
-#include "cluster/cluster_record.h"
+#include "cluster/election/cluster_record.h"
 
 #include <gtest/gtest.h>
 

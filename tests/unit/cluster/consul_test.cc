@@ -1,5 +1,5 @@
 // The conformance suite against a strict fake of Consul, and what only Consul has.
-#include "cluster/leasers/consul.h"
+#include "cluster/lease/consul.h"
 
 #include <gmock/gmock.h>
 

@@ -1,4 +1,4 @@
-#include "cluster/leasers/document_leaser.h"
+#include "cluster/lease/document_leaser.h"
 
 #include <gtest/gtest.h>
 

@@ -1,4 +1,4 @@
-#include "cluster/election.h"
+#include "cluster/election/election.h"
 
 #include <gtest/gtest.h>
 

@@ -10,7 +10,7 @@
 #include <thread>
 
 #include "cluster/http_client.h"
-#include "cluster/leasers/etcd.h"
+#include "cluster/lease/etcd.h"
 #include "tests/support/temp_dir.h"
 #include "tests/unit/cluster/etcd_process.h"
 

@@ -8,7 +8,7 @@
 
 #include "base/check.h"
 #include "cluster/http_client.h"
-#include "cluster/leasers/etcd.h"
+#include "cluster/lease/etcd.h"
 #include "tests/support/temp_dir.h"
 #include "tests/unit/cluster/etcd_process.h"
 #include "tests/unit/cluster/lease_conformance.h"

@@ -1,4 +1,4 @@
-#include "cluster/leasers/kubernetes.h"
+#include "cluster/lease/kubernetes.h"
 
 #include <gtest/gtest.h>
 

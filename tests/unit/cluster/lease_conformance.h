@@ -1,4 +1,4 @@
-// What every lease store must do (cluster/lease.h): tests that run against each of them.
+// What every lease store must do (cluster/lease/lease.h): tests that run against each of them.
 //
 //   INSTANTIATE_TEST_SUITE_P(Etcd, LeaseConformance, ::testing::Values(LeaseStoreKind{"etcd", [] { return …;
 //   }}));
@@ -11,7 +11,7 @@
 #include <ostream>
 #include <string>
 
-#include "cluster/lease.h"
+#include "cluster/lease/lease.h"
 #include "tests/support/fake_http_server.h"
 
 namespace sluice::cluster {

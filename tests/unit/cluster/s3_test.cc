@@ -1,4 +1,4 @@
-#include "cluster/leasers/s3.h"
+#include "cluster/lease/s3.h"
 
 #include <gtest/gtest.h>
 

@@ -12,7 +12,7 @@
 #include <thread>
 #include <vector>
 
-#include "cluster/tasks.h"
+#include "cluster/election/tasks.h"
 
 namespace sluice::cluster {
 

@@ -1,6 +1,6 @@
 #include <gtest/gtest.h>
 
-#include "cluster/lease.h"
+#include "cluster/lease/lease.h"
 
 namespace sluice::cluster {
 namespace {

@@ -1,4 +1,4 @@
-#include "cluster/takeover.h"
+#include "cluster/election/catch_up_plan.h"
 
 #include <gtest/gtest.h>
 

@@ -8,7 +8,7 @@
 #include <string>
 #include <vector>
 
-#include "cluster/election.h"
+#include "cluster/election/election.h"
 #include "tests/unit/cluster/simulation.h"
 
 namespace sluice::cluster {

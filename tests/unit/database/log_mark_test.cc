@@ -1,6 +1,6 @@
 // The mark that a process leaves for the next one of the same boot: a start reads the log from there, and whatever happened before
 // or after the kill, no page has a checksum that is not its own.
-#include "storage/log_mark.h"
+#include "storage/log/log_mark.h"
 
 #include <gtest/gtest.h>
 

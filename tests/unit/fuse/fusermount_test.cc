@@ -1,4 +1,4 @@
-#include "fuse/fusermount.h"
+#include "fuse/mount/fusermount.h"
 
 #include <gtest/gtest.h>
 

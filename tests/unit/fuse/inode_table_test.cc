@@ -1,4 +1,4 @@
-#include "fuse/inode_table.h"
+#include "fuse/files/inode_table.h"
 
 #include <gtest/gtest.h>
 

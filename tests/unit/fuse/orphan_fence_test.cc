@@ -1,5 +1,5 @@
 // The steps of the fence on a plain directory. Descriptors of this process play the orphans: to the kernel an open file is an
-// open file. Their locks cannot be played here; tests/counter_examples O-… have real ones.
+// open file. Their locks cannot be played here; tests/fault/crash_points O-… have real ones.
 #include "fuse/orphans/orphan_fence.h"
 
 #include <fcntl.h>

@@ -1,11 +1,11 @@
-#include "fuse/passthrough.h"
+#include "fuse/session/passthrough.h"
 
 #include <gtest/gtest.h>
 
 #include <cstddef>
 #include <cstring>
 
-#include "fuse/protocol.h"
+#include "fuse/session/protocol.h"
 
 namespace sluice::fuse {
 namespace {

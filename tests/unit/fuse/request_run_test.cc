@@ -1,5 +1,5 @@
 // When a run of requests begins and ends, and that its worker has its scheduling back afterwards.
-#include "fuse/request_run.h"
+#include "fuse/session/request_run.h"
 
 #include <gtest/gtest.h>
 #include <sched.h>

@@ -1,5 +1,5 @@
 // What one process stores for the next: nodes, open files and requests are what they were, wherever the process was stopped.
-#include "fuse/takeover/state.h"
+#include "fuse/restart/state.h"
 
 #include <gtest/gtest.h>
 #include <sys/ptrace.h>
@@ -11,9 +11,9 @@
 
 #include "base/function_ref.h"
 #include "fuse/files/open_files.h"
-#include "fuse/inode_table.h"
-#include "fuse/protocol.h"
-#include "fuse/takeover/in_flight.h"
+#include "fuse/files/inode_table.h"
+#include "fuse/session/protocol.h"
+#include "fuse/restart/in_flight.h"
 
 namespace sluice::fuse {
 namespace {

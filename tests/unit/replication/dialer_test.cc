@@ -1,4 +1,4 @@
-#include "replication/dialer.h"
+#include "replication/receiver/dialer.h"
 
 #include <arpa/inet.h>
 #include <gtest/gtest.h>

@@ -1,4 +1,4 @@
-#include "replication/encoding_choice.h"
+#include "replication/wire/encoding_choice.h"
 
 #include <gtest/gtest.h>
 

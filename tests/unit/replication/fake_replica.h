@@ -11,7 +11,7 @@
 #include <vector>
 
 #include "base/mutex.h"
-#include "storage/replica.h"
+#include "storage/replica/replica.h"
 
 namespace sluice::replication::testing {
 

@@ -1,5 +1,5 @@
 // The frame codec: everything survives the way, and nothing hostile gets past it.
-#include "replication/frames.h"
+#include "replication/wire/frames.h"
 
 #include <gtest/gtest.h>
 

@@ -1,8 +1,8 @@
-#include "replication/log_reader.h"
+#include "replication/sender/log_reader.h"
 
 #include <gtest/gtest.h>
 
-#include "replication/frames.h"
+#include "replication/wire/frames.h"
 #include "tests/unit/replication/test_primary.h"
 
 namespace sluice::replication::testing {

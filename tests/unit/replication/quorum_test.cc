@@ -1,4 +1,4 @@
-#include "replication/quorum.h"
+#include "replication/sender/quorum.h"
 
 #include <gtest/gtest.h>
 

@@ -3,7 +3,7 @@
 
 #include <optional>
 
-#include "replication/frames.h"
+#include "replication/wire/frames.h"
 #include "tests/unit/replication/test_primary.h"
 
 namespace sluice::replication::testing {

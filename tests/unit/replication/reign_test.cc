@@ -2,7 +2,7 @@
 // node that is becoming the primary fetches what it lacks.
 #include <gtest/gtest.h>
 
-#include "replication/puller.h"
+#include "replication/receiver/puller.h"
 #include "tests/unit/replication/stream_fixture.h"
 
 namespace sluice::replication::testing {

@@ -3,7 +3,7 @@
 
 #include <gtest/gtest.h>
 
-#include "replication/subscriber.h"
+#include "replication/receiver/subscriber.h"
 #include "tests/unit/replication/fake_replica.h"
 #include "tests/unit/replication/test_primary.h"
 

@@ -3,7 +3,7 @@
 
 #include <filesystem>
 
-#include "replication/database_feed.h"
+#include "replication/receiver/database_feed.h"
 #include "tests/unit/replication/raw_peer.h"
 #include "tests/unit/replication/stream_fixture.h"
 

@@ -9,7 +9,7 @@
 #include <vector>
 
 #include "base/thread_pool.h"
-#include "replication/publisher.h"
+#include "replication/sender/publisher.h"
 #include "storage/store.h"
 
 namespace sluice::replication::testing {

@@ -1,4 +1,4 @@
-#include "server/connection_watch.h"
+#include "server/process/connection_watch.h"
 
 #include <gtest/gtest.h>
 #include <fcntl.h>

@@ -8,7 +8,7 @@
 
 #include <filesystem>
 
-#include "server/http_server.h"
+#include "server/api/http_server.h"
 
 namespace sluice::server {
 namespace {

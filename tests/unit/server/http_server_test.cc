@@ -1,4 +1,4 @@
-#include "server/http_server.h"
+#include "server/api/http_server.h"
 
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
@@ -13,7 +13,7 @@
 #include <vector>
 
 #include "base/mutex.h"
-#include "server/api.h"
+#include "server/api/api.h"
 
 namespace sluice::server {
 namespace {

@@ -1,10 +1,10 @@
 // A node that is about to be the primary asks another for its promise, and fetches what it lacks.
-#include "server/reign_calls.h"
+#include "server/roles/election_rpc.h"
 
 #include <gtest/gtest.h>
 #include <unistd.h>
 
-#include "storage/diverged.h"
+#include "storage/divergence/diverged.h"
 #include "tests/unit/apply/support.h"
 #include "tests/unit/replication/test_primary.h"
 

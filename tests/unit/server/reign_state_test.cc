@@ -1,4 +1,4 @@
-#include "server/reign_state.h"
+#include "server/roles/shared_lease_state.h"
 
 #include <fcntl.h>
 #include <signal.h>

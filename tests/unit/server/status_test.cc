@@ -1,11 +1,11 @@
-#include "server/status.h"
+#include "server/status/status.h"
 
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 
 #include <boost/json.hpp>
 
-#include "server/virtual_files.h"
+#include "server/status/virtual_files.h"
 
 namespace sluice::server {
 namespace {

@@ -4,7 +4,7 @@
 
 #include <filesystem>
 
-#include "storage/change_log_format.h"
+#include "storage/log/change_log_format.h"
 #include "tests/unit/storage/log_support.h"
 
 namespace sluice::storage::test {

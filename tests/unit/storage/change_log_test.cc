@@ -7,7 +7,7 @@
 #include <latch>
 #include <thread>
 
-#include "storage/change_log_format.h"
+#include "storage/log/change_log_format.h"
 #include "tests/unit/storage/log_support.h"
 
 namespace sluice::storage::test {

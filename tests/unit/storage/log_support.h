@@ -3,7 +3,7 @@
 
 #include <gtest/gtest.h>
 
-#include "storage/change_log.h"
+#include "storage/log/change_log.h"
 #include "tests/support/fault_fs.h"
 #include "tests/support/temp_dir.h"
 

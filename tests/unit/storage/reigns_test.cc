@@ -1,5 +1,5 @@
 // What a node has promised and adopted: the file, and that nothing of an older reign gets past a promise.
-#include "storage/reigns.h"
+#include "storage/epoch_store.h"
 
 #include <gtest/gtest.h>
 

@@ -1,5 +1,5 @@
 // copy_database while the database changes under it.
-#include "storage/snapshot.h"
+#include "storage/snapshot/snapshot.h"
 
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>

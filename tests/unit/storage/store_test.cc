@@ -12,7 +12,7 @@
 
 #include "base/parallel.h"
 #include "storage/boot.h"
-#include "storage/change_log_format.h"
+#include "storage/log/change_log_format.h"
 #include "tests/support/meeting.h"
 #include "tests/unit/storage/log_support.h"
 

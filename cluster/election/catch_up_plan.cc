@@ -1,0 +1,131 @@
+#include "cluster/election/catch_up_plan.h"
+
+#include <fmt/format.h>
+
+#include <algorithm>
+
+namespace sluice::cluster {
+namespace {
+
+const Holding* find(const Answer& answer, const std::string& database) {
+  const auto found = answer.promise.databases.find(database);
+  return found == answer.promise.databases.end() ? nullptr : &found->second;
+}
+
+/// Which copy of a database counts: the one of the newest reign whose starting content it must have had, then
+/// the longest. That a node lacks a database is a copy of its own.
+std::pair<Epoch, Txid> rank(const Answer& answer, const std::string& database) {
+  const Holding* holding = find(answer, database);
+  if (holding == nullptr) return {answer.promise.adopted, Txid(0)};
+  return {std::max(answer.promise.adopted, holding->epoch), holding->pos.txid};
+}
+
+std::string names(const std::vector<Member>& members) {
+  std::string out;
+  for (const Member& m : members)
+    out += (out.empty() ? "" : ", ") + (m.hostname.empty() ? m.url : m.hostname);
+  return out.empty() ? "a member that is not known here" : out;
+}
+
+/// Members of the record that did not answer as who they were.
+std::string missing_members(const Record& record, const std::vector<Answer>& answers) {
+  std::vector<Member> missing;
+  for (const Member& member : record.members) {
+    const auto answered = std::find_if(answers.begin(), answers.end(), [&](const Answer& a) { return a.member.url == member.url; });
+    if (answered != answers.end() && answered->promise.id == member.id) continue;
+    missing.push_back(member);
+    if (answered == answers.end()) continue;
+    if (missing.back().hostname.empty()) missing.back().hostname = member.url;
+    missing.back().hostname += " as it was before its disk was replaced";
+  }
+  return names(missing);
+}
+
+void find_lacking(const std::vector<Answer>& answers, Takeover& result) {
+  std::set<std::string> databases;
+  for (const Answer& answer : answers) {
+    result.complete.insert(answer.promise.id);
+    for (const auto& [name, holding] : answer.promise.databases) databases.insert(name);
+  }
+  std::map<std::size_t, Lacking> from;
+  for (const std::string& name : databases) {
+    std::size_t best = 0;
+    for (std::size_t i = 1; i < answers.size(); ++i)
+      if (rank(answers[i], name) > rank(answers[best], name)) best = i;
+    const Holding* wanted = find(answers[best], name);
+    const Pos pos = wanted != nullptr ? wanted->pos : Pos{};
+    for (const Answer& answer : answers) {
+      const Holding* has = find(answer, name);
+      if ((has != nullptr ? has->pos : Pos{}) != pos) result.complete.erase(answer.promise.id);
+    }
+    const Holding* own = find(answers[0], name);
+    if ((own != nullptr ? own->pos : Pos{}) == pos) continue;
+    from[best].member = answers[best].member;
+    from[best].databases[name] = wanted != nullptr ? *wanted : Holding{};
+  }
+  for (auto& [index, lacking] : from) result.lacking.push_back(std::move(lacking));
+  result.complete.insert(answers[0].promise.id);
+}
+
+/// Async: someone who was in sync has to be among those who answered, unless all did.
+void judge_in_sync(const Record& record, const std::vector<Answer>& answers,
+                   const std::vector<Member>& silent, Takeover& result) {
+  if (record.members.empty()) {
+    result.enough = silent.empty();
+    if (!result.enough)
+      result.waits_for = "the lease store knows no members, and there is no answer from " + names(silent);
+    return;
+  }
+  std::vector<Member> missing;
+  bool all = true;
+  for (const Member& member : record.members) {
+    const bool answered = std::any_of(answers.begin(), answers.end(),
+                                      [&](const Answer& a) { return a.promise.id == member.id; });
+    if (answered && member.in_sync) result.enough = true;
+    if (!answered && member.in_sync) missing.push_back(member);
+    all = all && answered;
+  }
+  result.enough = result.enough || all;
+  if (!result.enough)
+    result.waits_for =
+        "only a node that was up to date may begin, and there is no answer from " + names(missing);
+}
+
+void judge_quorum(const Record& record, const TakeoverRules& rules, const std::vector<Answer>& answers,
+                  const std::vector<Member>& silent, Takeover& result) {
+  const unsigned members = std::max(rules.members, static_cast<unsigned>(record.members.size()));
+  const unsigned needed = answers_needed(members, rules);
+  std::set<NodeId> counted;  // a node with a new disk is not the member that it was
+  for (const Answer& answer : answers)
+    if (record.members.empty() || record.find(answer.promise.id) != nullptr)
+      counted.insert(answer.promise.id);
+  result.enough = counted.size() >= needed;
+  if (!result.enough)
+    result.waits_for = fmt::format("{} of {} members have to answer, {} did; missing: {}", needed, members,
+                                   counted.size(), record.members.empty() ? names(silent) : missing_members(record, answers));
+}
+
+}  // namespace
+
+unsigned copies_needed(unsigned members, const TakeoverRules& rules) {
+  const unsigned configured = rules.members != 0 ? rules.members : members;
+  return rules.copies != 0 ? rules.copies : configured / 2 + 1;
+}
+
+unsigned answers_needed(unsigned members, const TakeoverRules& rules) {
+  const unsigned copies = copies_needed(members, rules);
+  return std::max(members + 1 - std::min(copies, members), members / 2 + 1);
+}
+
+Takeover judge(const Record& record, const TakeoverRules& rules, const std::vector<Answer>& answers,
+               const std::vector<Member>& silent) {
+  Takeover result;
+  find_lacking(answers, result);
+  if (rules.copies == 1)
+    judge_in_sync(record, answers, silent, result);
+  else
+    judge_quorum(record, rules, answers, silent, result);
+  return result;
+}
+
+}  // namespace sluice::cluster

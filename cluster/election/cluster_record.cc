@@ -1,0 +1,76 @@
+#include "cluster/election/cluster_record.h"
+
+#include <algorithm>
+#include <boost/json.hpp>
+
+namespace sluice::cluster {
+namespace {
+
+namespace json = boost::json;
+
+constexpr std::uint64_t kVersion = 1;
+
+NodeId node_id(const json::value& value) {
+  const auto id = parse_hex(std::string_view(value.as_string()));
+  if (!id) throw std::invalid_argument("a node id has 16 hex digits");
+  return NodeId(*id);
+}
+
+std::string text(const json::object& object, const char* key) {
+  const json::value* value = object.if_contains(key);
+  return value == nullptr ? std::string() : std::string(value->as_string());
+}
+
+}  // namespace
+
+const Member* Record::find(NodeId id) const {
+  const auto found =
+      std::find_if(members.begin(), members.end(), [&](const Member& m) { return m.id == id; });
+  return found == members.end() ? nullptr : &*found;
+}
+
+bool is_called(const Member& member, std::string_view name) {
+  return name == to_hex(member.id.value()) || name == member.hostname || name == member.url;
+}
+
+std::string encode_record(const Record& record) {
+  json::array members;
+  for (const Member& m : record.members) {
+    members.push_back(json::object{
+        {"id", to_hex(m.id.value())}, {"hostname", m.hostname}, {"url", m.url}, {"in_sync", m.in_sync}});
+  }
+  json::object object{
+      {"version", kVersion}, {"cluster_id", record.cluster_id}, {"epoch", record.epoch.value()}};
+  if (record.preferred != NodeId(0)) object["preferred"] = to_hex(record.preferred.value());
+  object["members"] = std::move(members);
+  return json::serialize(object);
+}
+
+Result<Record> parse_record(std::string_view input) {
+  Record record;
+  if (input.empty()) return record;
+  try {
+    const json::value value = json::parse(json::string_view(input.data(), input.size()));
+    const json::object& object = value.as_object();
+    if (object.at("version").to_number<std::uint64_t>() != kVersion)
+      return make_error(Errc::unsupported,
+                        "the cluster's record is of a newer version of Sluice; upgrade this node");
+    record.cluster_id = text(object, "cluster_id");
+    record.epoch = Epoch(object.at("epoch").to_number<std::uint64_t>());
+    if (const json::value* preferred = object.if_contains("preferred"))
+      record.preferred = node_id(*preferred);
+    for (const json::value& entry : object.at("members").as_array()) {
+      const json::object& m = entry.as_object();
+      const NodeId id = node_id(m.at("id"));
+      if (id == NodeId(0) || record.find(id) != nullptr)
+        throw std::invalid_argument("two members with one id");
+      record.members.push_back({id, text(m, "hostname"), text(m, "url"), m.at("in_sync").as_bool()});
+    }
+  } catch (const std::exception& e) {
+    return make_error(Errc::corrupt,
+                      std::string("the cluster's record in the lease store cannot be read: ") + e.what());
+  }
+  return record;
+}
+
+}  // namespace sluice::cluster

@@ -1,0 +1,153 @@
+#include "cluster/election/lease_keeper.h"
+
+#include <algorithm>
+
+#include "base/log.h"
+
+namespace sluice::cluster {
+namespace {
+
+constexpr Duration kIdle = std::chrono::minutes(1);
+constexpr Duration kAgain = std::chrono::milliseconds(20);  // between calls of stop_writes()
+
+}  // namespace
+
+LeaseKeeper::LeaseKeeper(Tasks& tasks, LeaseKeeperOptions options)
+    : tasks_(tasks),
+      options_(std::move(options)),
+      renew_wakeup_(tasks.make_wakeup()),
+      watch_wakeup_(tasks.make_wakeup()) {
+  renewer_ = tasks.start("lease-renewer", [this] { renew_until_stopped(); });
+  watcher_ = tasks.start("lease-watch", [this] { watch_until_stopped(); });
+}
+
+LeaseKeeper::~LeaseKeeper() {
+  {
+    MutexLock lock(mutex_);
+    stopping_ = true;
+  }
+  renew_wakeup_->notify();
+  watch_wakeup_->notify();
+  renewer_.reset();
+  watcher_.reset();
+}
+
+void LeaseKeeper::hold(std::shared_ptr<Lease> lease) {
+  {
+    MutexLock lock(mutex_);
+    lease_ = std::move(lease);
+    ended_ = false;
+    note(lease_.get());
+  }
+  renew_wakeup_->notify();
+  watch_wakeup_->notify();
+}
+
+bool LeaseKeeper::valid() const {
+  MutexLock lock(mutex_);
+  return lease_ != nullptr && !ended_ && tasks_.clock().now() < lease_->expires() - options_.stop_time;
+}
+
+MonotonicTime LeaseKeeper::ends() const {
+  MutexLock lock(mutex_);
+  return lease_ != nullptr && !ended_ ? lease_->expires() : kLongAgo;
+}
+
+std::shared_ptr<Lease> LeaseKeeper::let_go() {
+  MutexLock lock(mutex_);
+  note(nullptr);
+  return std::exchange(lease_, nullptr);
+}
+
+void LeaseKeeper::end() {
+  ended_ = true;
+  note(nullptr);
+}
+
+void LeaseKeeper::renew_until_stopped() {
+  std::shared_ptr<Lease> renewed;
+  MonotonicTime next{};
+  for (;;) {
+    std::shared_ptr<Lease> lease;
+    {
+      MutexLock lock(mutex_);
+      if (stopping_) return;
+      if (!ended_) lease = lease_;
+    }
+    const MonotonicTime now = tasks_.clock().now();
+    const Duration interval = lease != nullptr ? lease->renew_interval() : Duration::zero();
+    // Of a lease that a process before this one held, most may have passed.
+    if (lease != renewed && lease != nullptr) next = std::min(now, lease->expires() - 3 * interval) + interval;
+    renewed = lease;
+    if (interval == Duration::zero()) {
+      renew_wakeup_->wait_until(now + kIdle);
+      continue;
+    }
+    if (now < next) {
+      renew_wakeup_->wait_until(next);
+      continue;
+    }
+    const Result<void> done = lease->renew(std::min(lease->expires(), now + interval));
+    if (done.has_value()) {
+      next = now + interval;
+      MutexLock lock(mutex_);
+      if (lease_ == lease && !ended_) note(lease.get());
+      continue;
+    }
+    if (done.error().code == Errc::cancelled) {  // for ever; the reign runs out
+      next = now + kIdle;
+    } else if (done.error().code == Errc::stale_epoch) {
+      LOG_WARN("the lease is lost: {}", done.error().message);
+      {
+        MutexLock lock(mutex_);
+        if (lease_ == lease) end();
+      }
+      watch_wakeup_->notify();
+    } else {
+      LOG_WARN("the lease could not be renewed yet: {}", done.error().message);
+      next = tasks_.clock().now() + interval / 8;
+    }
+  }
+}
+
+// This thread waits for nobody but stop_writes(), which keeps its deadline. After a SIGSTOP it is here that
+// the node notices.
+void LeaseKeeper::watch_until_stopped() {
+  std::shared_ptr<Lease> told;
+  for (;;) {
+    std::shared_ptr<Lease> lease;
+    bool ended = false;
+    {
+      MutexLock lock(mutex_);
+      if (stopping_) return;
+      lease = lease_;
+      ended = ended_;
+    }
+    const MonotonicTime now = tasks_.clock().now();
+    if (lease == nullptr) {
+      watch_wakeup_->wait_until(now + kIdle);
+      continue;
+    }
+    const MonotonicTime stop_at = lease->expires() - options_.stop_time;
+    if (!ended && now < stop_at) {
+      watch_wakeup_->wait_until(stop_at);  // renewed meanwhile: it is later then
+      continue;
+    }
+    {
+      MutexLock lock(mutex_);
+      if (lease_ != lease) continue;
+      end();
+    }
+    options_.stop_writes(std::max(std::min(lease->expires(), now + options_.stop_time), now + kAgain));
+    {
+      // Meanwhile the next reign may have begun, and its writers were stopped just now.
+      MutexLock lock(mutex_);
+      if (lease_ != lease) end();
+    }
+    if (told != lease) options_.ended();
+    told = lease;
+    watch_wakeup_->wait_until(tasks_.clock().now() + kAgain);
+  }
+}
+
+}  // namespace sluice::cluster

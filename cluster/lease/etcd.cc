@@ -1,0 +1,351 @@
+#include "cluster/lease/etcd.h"
+
+#include <algorithm>
+#include <charconv>
+#include <utility>
+
+#include "cluster/lease/etcd_client.h"
+#include "cluster/lease/key_value_text.h"
+
+namespace sluice::cluster {
+namespace {
+
+namespace json = boost::json;
+using std::chrono::milliseconds;
+using std::chrono::seconds;
+
+constexpr int kAttempts = 5;
+
+MonotonicTime now() {
+  return std::chrono::steady_clock::now();
+}
+
+/// etcd writes 64-bit numbers as text and leaves out zeros.
+std::int64_t number(const json::object& object, std::string_view name) {
+  const json::value* value = object.if_contains(name);
+  std::int64_t result = 0;
+  if (value != nullptr && value->is_string()) {
+    const json::string& text = value->as_string();
+    std::from_chars(text.data(), text.data() + text.size(), result);
+  }
+  return result;
+}
+
+const json::object& member(const json::object& object, std::string_view name) {
+  static const json::object empty;
+  const json::value* value = object.if_contains(name);
+  return value != nullptr && value->is_object() ? value->as_object() : empty;
+}
+
+const json::array& list(const json::object& object, std::string_view name) {
+  static const json::array empty;
+  const json::value* value = object.if_contains(name);
+  return value != nullptr && value->is_array() ? value->as_array() : empty;
+}
+
+/// A key as it is; revision 0: it is not there.
+struct KeyValue {
+  std::string value;
+  std::int64_t revision = 0;  ///< of its last change
+  std::int64_t lease = 0;
+};
+
+KeyValue parse_key(const json::object& range) {
+  const json::array& keys = list(range, "kvs");
+  if (keys.empty() || !keys[0].is_object()) return {};
+  const json::object& key = keys[0].as_object();
+  KeyValue result{"", number(key, "mod_revision"), number(key, "lease")};
+  if (const json::value* value = key.if_contains("value"); value != nullptr && value->is_string())
+    result.value = from_base64(value->as_string()).value_or("");
+  return result;
+}
+
+json::object get(const std::string& key) {
+  return {{"request_range", json::object{{"key", to_base64(key)}}}};
+}
+
+json::object put(const std::string& key, const std::string& value, std::int64_t lease = 0) {
+  json::object request = {{"key", to_base64(key)}, {"value", to_base64(value)}};
+  if (lease != 0) request["lease"] = std::to_string(lease);
+  return {{"request_put", std::move(request)}};
+}
+
+/// The key was last changed in this revision; 0: it is not there.
+json::object unchanged(const std::string& key, std::int64_t revision) {
+  return {{"key", to_base64(key)},
+          {"target", "MOD"},
+          {"result", "EQUAL"},
+          {"mod_revision", std::to_string(revision)}};
+}
+
+json::array list_of(std::initializer_list<json::object> objects) {
+  json::array array;
+  for (const json::object& object : objects) array.push_back(object);
+  return array;
+}
+
+/// What a transaction did, and the keys that it read.
+struct Outcome {
+  bool succeeded = false;
+  std::int64_t revision = 0;  ///< of the store
+  std::int64_t term = 0;      ///< of the leader
+  std::vector<KeyValue> keys;
+};
+
+Result<Outcome> transact(EtcdClient& client, const json::object& transaction, MonotonicTime deadline) {
+  TRY_ASSIGN(const json::object answer, client.call("kv/txn", transaction, deadline));
+  const json::object& header = member(answer, "header");
+  Outcome outcome;
+  outcome.succeeded = answer.contains("succeeded");
+  outcome.revision = number(header, "revision");
+  outcome.term = number(header, "raft_term");
+  for (const json::value& response : list(answer, "responses")) {
+    if (response.is_object() && response.as_object().contains("response_range"))
+      outcome.keys.push_back(parse_key(member(response.as_object(), "response_range")));
+  }
+  return outcome;
+}
+
+/// The present state of these keys, as a majority has it.
+Result<Outcome> read(EtcdClient& client, std::initializer_list<std::string> names, MonotonicTime deadline) {
+  json::array reads;
+  for (const std::string& name : names) reads.push_back(get(name));
+  TRY_ASSIGN(Outcome outcome, transact(client, {{"success", std::move(reads)}}, deadline));
+  if (outcome.keys.size() != names.size())
+    return make_error(Errc::protocol, "etcd did not answer what it was asked");
+  return outcome;
+}
+
+/// Ends an etcd lease, and the keys that go with it.
+Result<void> revoke(EtcdClient& client, std::int64_t lease, MonotonicTime deadline) {
+  const auto answer = client.call("lease/revoke", {{"ID", std::to_string(lease)}}, deadline);
+  if (answer.has_error() && answer.error().code != Errc::not_found) return answer.error();
+  return {};
+}
+
+struct Clients {
+  std::shared_ptr<EtcdClient> working;
+  std::shared_ptr<EtcdClient> parting;  ///< gives leases up, also after cancel()
+};
+
+class EtcdLease final : public Lease {
+ public:
+  struct Terms {
+    Epoch epoch;
+    std::int64_t id = 0;  ///< etcd's, of its lease
+    Duration ttl{};
+    Duration margin{};
+  };
+  EtcdLease(Clients clients, std::string key, Terms terms, MonotonicTime expires)
+      : clients_(std::move(clients)), key_(std::move(key)), terms_(terms), expires_(expires) {}
+
+  Epoch epoch() const override { return terms_.epoch; }
+  MonotonicTime expires() const override { return expires_; }
+  Duration renew_interval() const override { return terms_.ttl / 3; }
+
+  /// A leader that was replaced without noticing goes on to answer renewals, which its successor knows
+  /// nothing of (etcd's issue 15247). So a renewal counts when a majority, asked after it, is still in the
+  /// same term. That look also finds a key that somebody removed by hand.
+  Result<void> renew(MonotonicTime deadline) override {
+    for (int attempt = 0; attempt < kAttempts; ++attempt) {
+      const MonotonicTime begin = now();
+      TRY_ASSIGN(const json::object answer,
+                 clients_.working->call("lease/keepalive", {{"ID", std::to_string(terms_.id)}}, deadline));
+      const json::object& result = member(answer, "result");
+      const std::int64_t ttl_s = number(result, "TTL");
+      if (ttl_s <= 0) return lost();
+      TRY_ASSIGN(const Outcome present, read(*clients_.working, {key_}, deadline));
+      if (present.keys[0].lease != terms_.id) return lost();
+      if (present.term != number(member(result, "header"), "raft_term")) continue;
+      const MonotonicTime expires = begin + seconds(ttl_s) - terms_.margin;
+      MonotonicTime before = expires_;
+      while (before < expires && !expires_.compare_exchange_weak(before, expires)) continue;
+      return {};
+    }
+    return make_error(Errc::unavailable, "etcd changes its leader again and again");
+  }
+
+  Result<void> release(MonotonicTime deadline) override {
+    return revoke(*clients_.parting, terms_.id, deadline);
+  }
+
+  std::string identity() const override { return std::to_string(terms_.id); }
+
+ private:
+  Error lost() const {
+    return make_error(Errc::stale_epoch,
+                      "the lease of epoch " + std::to_string(terms_.epoch.value()) + " has ended in etcd");
+  }
+
+  const Clients clients_;
+  const std::string key_;
+  const Terms terms_;
+  std::atomic<MonotonicTime> expires_;
+};
+
+class EtcdLeaser final : public Leaser {
+ public:
+  EtcdLeaser(EtcdLeaseOptions options, Clients clients)
+      : options_(std::move(options)),
+        epoch_key_(options_.key + "/epoch"),
+        record_key_(options_.key + "/record"),
+        clients_(std::move(clients)) {}
+
+  std::string type() const override { return "etcd"; }
+
+  Result<std::unique_ptr<Lease>> acquire(const PrimaryInfo& self, Epoch above,
+                                         MonotonicTime deadline) override {
+    for (int attempt = 0; attempt < kAttempts; ++attempt) {
+      TRY_ASSIGN(const Outcome present, read(client(), {options_.key, epoch_key_}, deadline));
+      if (present.keys[0].revision != 0) return held_by(present.keys[0]);
+      const KeyValue& highest = present.keys[1];
+      Epoch epoch{0};
+      if (highest.revision != 0) {
+        TRY_ASSIGN(epoch, parse_epoch(epoch_key_, highest.value));
+      }
+      PrimaryInfo info = self;
+      info.epoch = next_epoch(epoch, above);
+      TRY_ASSIGN(auto lease, take(info, highest.revision, deadline));
+      if (lease != nullptr) return lease;
+    }
+    return make_error(Errc::busy, "other nodes take and release the lease all the time");
+  }
+
+  Result<std::unique_ptr<Lease>> resume(const std::string& identity, Epoch epoch, MonotonicTime expires) override {
+    EtcdLease::Terms terms{epoch, 0, options_.ttl, options_.margin};
+    const char* const end = identity.data() + identity.size();
+    if (identity.empty() || std::from_chars(identity.data(), end, terms.id).ptr != end)
+      return make_error(Errc::invalid_argument, "not a lease of etcd's: " + identity);
+    return std::unique_ptr<Lease>(std::make_unique<EtcdLease>(clients_, options_.key, terms, expires));
+  }
+
+  Result<std::optional<PrimaryInfo>> primary(MonotonicTime deadline) override {
+    TRY_ASSIGN(const Outcome present, read(client(), {options_.key}, deadline));
+    return holder(present.keys[0]);
+  }
+
+  Result<std::optional<PrimaryInfo>> await_change(const std::optional<PrimaryInfo>& known,
+                                                  MonotonicTime deadline) override {
+    std::optional<PrimaryInfo> last = known;
+    for (bool asked = false;; asked = true) {
+      const Result<Outcome> present = read(client(), {options_.key}, deadline);
+      if (present.has_error()) {
+        // Nothing new was heard until the deadline.
+        if (asked && now() >= deadline && present.error().code != Errc::cancelled) return last;
+        return present.error();
+      }
+      TRY_ASSIGN(last, holder(present->keys[0]));
+      if (last != known || now() >= deadline) return last;
+      TRY(client().watch(options_.key, present->revision, deadline));
+      if (now() >= deadline) return last;
+    }
+  }
+
+  Result<ClusterRecord> read_record(MonotonicTime deadline) override {
+    TRY_ASSIGN(const Outcome present, read(client(), {record_key_}, deadline));
+    const KeyValue& record = present.keys[0];
+    if (record.revision == 0) return ClusterRecord{};
+    return ClusterRecord{record.value, std::to_string(record.revision)};
+  }
+
+  Result<std::string> write_record(const ClusterRecord& record, MonotonicTime deadline) override {
+    TRY(check_record(record.text));
+    std::int64_t revision = 0;
+    const char* end = record.version.data() + record.version.size();
+    if (!record.version.empty() && std::from_chars(record.version.data(), end, revision).ptr != end)
+      return make_error(Errc::invalid_argument, "not a version of etcd's: " + record.version);
+    json::object transaction = {{"compare", list_of({unchanged(record_key_, revision)})},
+                                {"success", list_of({put(record_key_, record.text)})}};
+    TRY_ASSIGN(const Outcome outcome, transact(client(), transaction, deadline));
+    if (outcome.succeeded) return std::to_string(outcome.revision);
+    return make_error(Errc::busy, "somebody else has changed the cluster's record");
+  }
+
+  void cancel() override { client().cancel(); }
+
+ private:
+  EtcdClient& client() const { return *clients_.working; }
+
+  Result<std::optional<PrimaryInfo>> holder(const KeyValue& key) const {
+    if (key.revision == 0) return std::optional<PrimaryInfo>();
+    TRY_ASSIGN(PrimaryInfo info, parse_primary(options_.key, key.value));
+    return std::optional<PrimaryInfo>(std::move(info));
+  }
+
+  Error held_by(const KeyValue& key) const {
+    const Result<PrimaryInfo> info = parse_primary(options_.key, key.value);
+    if (info.has_error()) return info.error();
+    return make_error(Errc::busy, info->hostname + " (" + info->url + ") holds the lease");
+  }
+
+  /// Writes the lease and its epoch if nobody has taken it and the epoch is still as in `highest_revision`.
+  /// Nothing: that has changed.
+  Result<std::unique_ptr<Lease>> take(const PrimaryInfo& info, std::int64_t highest_revision,
+                                      MonotonicTime deadline) {
+    const MonotonicTime begin = now();
+    const std::int64_t ttl_s = std::chrono::duration_cast<seconds>(options_.ttl).count();
+    TRY_ASSIGN(const json::object granted,
+               client().call("lease/grant", {{"TTL", std::to_string(ttl_s)}}, deadline));
+    const EtcdLease::Terms terms{info.epoch, number(granted, "ID"), seconds(number(granted, "TTL")),
+                                 options_.margin};
+    if (terms.id == 0 || terms.ttl < options_.ttl)
+      return make_error(Errc::protocol, "etcd granted no such lease");
+
+    json::object transaction = {
+        {"compare", list_of({unchanged(options_.key, 0), unchanged(epoch_key_, highest_revision)})},
+        {"success", list_of({put(options_.key, encode_primary(info), terms.id),
+                             put(epoch_key_, encode_epoch(info.epoch))})},
+        {"failure", list_of({get(options_.key)})}};
+    const Result<Outcome> outcome = transact(client(), transaction, deadline);
+    // The second of two members that were asked finds what the first one did.
+    const bool mine = outcome.has_value() &&
+                      (outcome->succeeded || (!outcome->keys.empty() && outcome->keys[0].lease == terms.id));
+    if (mine)
+      return std::unique_ptr<Lease>(
+          std::make_unique<EtcdLease>(clients_, options_.key, terms, begin + terms.ttl - terms.margin));
+    // Without an answer it may be ours, or become ours yet. Not once the etcd lease has ended, here or by
+    // itself.
+    static_cast<void>(revoke(client(), terms.id, deadline));
+    if (outcome.has_error()) return outcome.error();
+    if (!outcome->keys.empty() && outcome->keys[0].revision != 0) return held_by(outcome->keys[0]);
+    return std::unique_ptr<Lease>();
+  }
+
+  const EtcdLeaseOptions options_;
+  const std::string epoch_key_;
+  const std::string record_key_;
+  const Clients clients_;
+};
+
+Result<void> check(const EtcdLeaseOptions& options) {
+  const auto wrong = [](const std::string& what) {
+    return make_error(Errc::invalid_argument, "etcd lease: " + what);
+  };
+  if (options.endpoints.empty()) return wrong("no endpoints");
+  for (const std::string& endpoint : options.endpoints)
+    if (!endpoint.starts_with("http://") && !endpoint.starts_with("https://"))
+      return wrong("an endpoint is written http://HOST:PORT or https://HOST:PORT");
+  if (options.key.empty() || options.key.ends_with('/'))
+    return wrong("the key must not be empty or end with '/'");
+  if (options.ttl < seconds(1) || options.ttl % seconds(1) != Duration::zero() ||
+      options.ttl > std::chrono::hours(24))
+    return wrong("the TTL must be whole seconds, from one second to a day");
+  if (options.margin < Duration::zero() || options.margin > options.ttl / 3)
+    return wrong("the margin must be at most a third of the TTL");
+  if (options.user.empty() && !options.password.empty()) return wrong("a password, but no user");
+  return {};
+}
+
+}  // namespace
+
+Result<std::unique_ptr<Leaser>> make_etcd_leaser(EtcdLeaseOptions options) {
+  TRY(check(options));
+  for (std::string& endpoint : options.endpoints)
+    while (endpoint.ends_with('/')) endpoint.pop_back();
+  Clients clients;
+  TRY_ASSIGN(clients.working, EtcdClient::create(options));
+  TRY_ASSIGN(clients.parting, EtcdClient::create(options));
+  return std::unique_ptr<Leaser>(std::make_unique<EtcdLeaser>(std::move(options), std::move(clients)));
+}
+
+}  // namespace sluice::cluster

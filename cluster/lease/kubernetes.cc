@@ -1,0 +1,262 @@
+#include "cluster/lease/kubernetes.h"
+
+#include <algorithm>
+#include <boost/json.hpp>
+#include <cstdlib>
+#include <ctime>
+#include <limits>
+#include <utility>
+
+#include "base/os.h"
+#include "cluster/http_client.h"
+#include "cluster/lease/document_leaser.h"
+
+namespace sluice::cluster {
+namespace {
+
+namespace json = boost::json;
+using std::chrono::seconds;
+
+constexpr std::string_view kAnnotation = "sluice/document";
+constexpr std::size_t kLongestCredential = std::size_t{64} << 10;
+constexpr std::size_t kLongestReason = 300;
+
+/// 2026-01-31T12:34:56.000000Z, which Kubernetes calls MicroTime.
+std::string micro_time(std::int64_t wall_ms) {
+  const std::time_t when = wall_ms / 1000;
+  std::tm utc{};
+  gmtime_r(&when, &utc);
+  char text[32];
+  std::strftime(text, sizeof text, "%Y-%m-%dT%H:%M:%S", &utc);
+  const std::string ms = std::to_string(1000 + wall_ms % 1000).substr(1);
+  return text + ("." + ms + "000Z");
+}
+
+const json::value* find(const json::value& object, std::string_view name) {
+  return object.is_object() ? object.as_object().if_contains(name) : nullptr;
+}
+
+std::string text_at(const json::value& object, std::string_view name) {
+  const json::value* value = find(object, name);
+  return value != nullptr && value->is_string() ? std::string(value->as_string()) : "";
+}
+
+/// What the API server says about a failure. Nothing else of an answer is repeated in a message.
+std::string reason_of(const std::string& body) {
+  boost::system::error_code ec;
+  const json::value status = json::parse(body, ec);
+  return ec ? "" : text_at(status, "message").substr(0, kLongestReason);
+}
+
+/// Text and version of an object as the API server shows it.
+Result<Document> document_of(const json::value& object) {
+  Document document;
+  if (const json::value* metadata = find(object, "metadata")) {
+    document.version = text_at(*metadata, "resourceVersion");
+    if (const json::value* annotations = find(*metadata, "annotations"))
+      document.text = text_at(*annotations, kAnnotation);
+  }
+  // Written or not: whoever reads it again will know.
+  if (document.version.empty())
+    return make_error(Errc::unavailable, "the Kubernetes API server gave an answer that is no Lease");
+  return document;
+}
+
+Result<Document> document_of(const std::string& body) {
+  boost::system::error_code ec;
+  const json::value object = json::parse(body, ec);
+  return document_of(ec ? json::value() : object);
+}
+
+/// A file's content without white space around it.
+Result<std::string> read_credential(const std::string& path) {
+  TRY_ASSIGN(const Bytes content, read_file(real_file_system(), path, kLongestCredential));
+  const std::string text(reinterpret_cast<const char*>(content.data()), content.size());
+  const std::size_t first = text.find_first_not_of(" \t\r\n");
+  if (first == std::string::npos) return make_error(Errc::invalid_argument, path + " is empty");
+  return text.substr(first, text.find_last_not_of(" \t\r\n") - first + 1);
+}
+
+class KubernetesStore final : public DocumentStore {
+ public:
+  KubernetesStore(KubernetesLeaseOptions options, std::unique_ptr<HttpClient> http)
+      : options_(std::move(options)), http_(std::move(http)) {
+    leases_ = options_.url + "/apis/coordination.k8s.io/v1/namespaces/" + options_.kube_namespace + "/leases";
+  }
+
+  std::string type() const override { return "kubernetes"; }
+
+  Result<Document> read(DocumentName name, MonotonicTime deadline) override {
+    TRY_ASSIGN(HttpRequest request, make_request("GET", leases_ + "/" + object_name(name)));
+    TRY_ASSIGN(const HttpResponse response, http_->send(request, deadline));
+    if (response.status == 404) return Document{};
+    if (response.status != 200) return refusal(response, "read");
+    return document_of(response.body);
+  }
+
+  Result<std::string> write(DocumentName name, const Document& document, const LeaseView* view,
+                            MonotonicTime deadline) override {
+    const bool creates = document.version.empty();
+    json::object metadata{{"annotations", {{kAnnotation, document.text}}}};
+    if (creates)
+      metadata["name"] = object_name(name);
+    else
+      metadata["resourceVersion"] = document.version;  // makes the patch a compare-and-swap
+    json::object body{
+        {"apiVersion", "coordination.k8s.io/v1"}, {"kind", "Lease"}, {"metadata", std::move(metadata)}};
+    if (view != nullptr) body["spec"] = spec_of(*view);
+
+    // A merge patch leaves alone what others have added to the object: labels, annotations, owners.
+    TRY_ASSIGN(HttpRequest request, creates ? make_request("POST", leases_)
+                                            : make_request("PATCH", leases_ + "/" + object_name(name)));
+    request.headers.push_back(creates ? "Content-Type: application/json"
+                                      : "Content-Type: application/merge-patch+json");
+    request.body = json::serialize(body);
+    TRY_ASSIGN(const HttpResponse response, http_->send(request, deadline));
+    if (response.status == 409 || (response.status == 404 && !creates))
+      return make_error(Errc::busy, "the Lease " + object_name(name) + " was changed by another node");
+    if (response.status != 200 && response.status != 201)
+      return refusal(response, creates ? "create" : "patch");
+    TRY_ASSIGN(Document written, document_of(response.body));
+    return std::move(written.version);
+  }
+
+  Result<void> watch(const std::function<bool(const Document&)>& seen, MonotonicTime deadline) override {
+    const auto left = std::chrono::ceil<seconds>(deadline - std::chrono::steady_clock::now()).count();
+    // Without a resourceVersion it begins with the object as it is. With one it would be refused (410)
+    // whenever the object has not changed for longer than the API server remembers: a lease that nobody
+    // holds.
+    TRY_ASSIGN(const HttpRequest request,
+               make_request("GET", leases_ + "?watch=true&fieldSelector=metadata.name%3D" + options_.name +
+                                       "&timeoutSeconds=" + std::to_string(std::max<std::int64_t>(left, 1))));
+    return http_->stream(request, deadline, [&seen](std::string_view line) {
+      boost::system::error_code ec;
+      const json::value event = json::parse(line, ec);
+      const std::string type = ec ? "" : text_at(event, "type");
+      if (type == "BOOKMARK") return true;
+      if (type == "DELETED") return seen(Document{});
+      const json::value* object = find(event, "object");
+      if ((type != "ADDED" && type != "MODIFIED") || object == nullptr) return false;  // ERROR: 410 Gone, …
+      const auto document = document_of(*object);
+      return document.has_value() && seen(*document);
+    });
+  }
+
+  void cancel() override { http_->cancel(); }
+
+ private:
+  std::string object_name(DocumentName name) const {
+    return name == DocumentName::lease ? options_.name : options_.name + "-record";
+  }
+
+  static json::object spec_of(const LeaseView& view) {
+    const std::string now = micro_time(system_clock().wall_ms());
+    json::object spec{{"holderIdentity", view.holder},
+                      {"leaseDurationSeconds", std::chrono::ceil<seconds>(view.ttl).count()},
+                      {"renewTime", now}};
+    if (view.begins) {
+      spec["acquireTime"] = now;
+      spec["leaseTransitions"] =
+          std::min<std::uint64_t>(view.epoch.value(), std::numeric_limits<std::int32_t>::max());
+    }
+    return spec;
+  }
+
+  Result<HttpRequest> make_request(std::string method, std::string url) const {
+    HttpRequest request;
+    request.method = std::move(method);
+    request.url = std::move(url);
+    request.headers = {"Accept: application/json", "User-Agent: sluice"};
+    if (!options_.token_file.empty()) {
+      auto token = read_credential(options_.token_file);
+      // May be there again in a moment.
+      if (token.has_error()) return make_error(Errc::unavailable, std::move(token.error().message));
+      request.headers.push_back("Authorization: Bearer " + *token);
+    }
+    return request;
+  }
+
+  Error refusal(const HttpResponse& response, const std::string& verb) const {
+    const int status = response.status;
+    std::string message = "the Kubernetes API server answered " + std::to_string(status);
+    if (const std::string reason = reason_of(response.body); !reason.empty()) message += ": " + reason;
+    if (status == 429 || status >= 500) return make_error(Errc::unavailable, std::move(message));
+    if (status == 401) {
+      message += options_.token_file.empty()
+                     ? "; it wants a token or a client certificate"
+                     : "; the token in " + options_.token_file + " does not count there";
+      return make_error(Errc::unavailable, std::move(message));  // a new one may be on its way
+    }
+    if (status == 403)
+      message += "; this node needs a role that may " + verb + " Leases (see deploy/kubernetes)";
+    return make_error(Errc::invalid_argument, std::move(message));
+  }
+
+  const KubernetesLeaseOptions options_;
+  const std::unique_ptr<HttpClient> http_;
+  std::string leases_;  ///< URL of the collection
+};
+
+bool is_object_name(const std::string& name, std::size_t longest) {
+  const auto inner = [](char c) {
+    return (c >= 'a' && c <= 'z') || (c >= '0' && c <= '9') || c == '-' || c == '.';
+  };
+  const auto outer = [&inner](char c) { return inner(c) && c != '-' && c != '.'; };
+  return !name.empty() && name.size() <= longest && outer(name.front()) && outer(name.back()) &&
+         std::all_of(name.begin(), name.end(), inner);
+}
+
+std::string environment(const char* name) {
+  const char* value = std::getenv(name);
+  return value == nullptr ? "" : value;
+}
+
+/// Fills in what a pod finds in its environment and its service account.
+Result<void> complete(KubernetesLeaseOptions& options) {
+  if (options.url.empty()) {
+    std::string host = environment("KUBERNETES_SERVICE_HOST");
+    if (host.empty())
+      return make_error(Errc::invalid_argument,
+                        "this is no pod of Kubernetes (KUBERNETES_SERVICE_HOST is not set): the lease needs "
+                        "the URL of the API server");
+    if (host.find(':') != std::string::npos) host = "[" + host + "]";
+    const std::string port = environment("KUBERNETES_SERVICE_PORT");
+    options.url = "https://" + host + ":" + (port.empty() ? "443" : port);
+    if (options.token_file.empty()) options.token_file = options.service_account_dir + "/token";
+    if (options.ca_file.empty()) options.ca_file = options.service_account_dir + "/ca.crt";
+  }
+  while (options.url.ends_with('/')) options.url.pop_back();
+  if (options.kube_namespace.empty()) {
+    auto name = read_credential(options.service_account_dir + "/namespace");
+    if (name.has_error())
+      return make_error(Errc::invalid_argument, "the lease needs the name of its Kubernetes namespace (" +
+                                                    name.error().message + ")");
+    options.kube_namespace = std::move(*name);
+  }
+  return {};
+}
+
+}  // namespace
+
+Result<std::unique_ptr<Leaser>> make_kubernetes_leaser(KubernetesLeaseOptions options) {
+  TRY(complete(options));
+  constexpr std::size_t kLongestName = 253 - std::string_view("-record").size();
+  if (!is_object_name(options.name, kLongestName) || !is_object_name(options.kube_namespace, 63))
+    return make_error(Errc::invalid_argument,
+                      "the names of a Kubernetes Lease and its namespace have lower-case letters, digits, "
+                      "'-' and '.' only");
+  const DocumentLeaserOptions timing{options.ttl, options.margin, options.poll_interval};
+  const auto connect = [&]() -> Result<std::unique_ptr<DocumentStore>> {
+    HttpClientOptions connection;
+    connection.ca_file = options.ca_file;
+    connection.cert_file = options.cert_file;
+    connection.key_file = options.key_file;
+    TRY_ASSIGN(auto http, HttpClient::create(std::move(connection)));
+    return std::unique_ptr<DocumentStore>(std::make_unique<KubernetesStore>(options, std::move(http)));
+  };
+  TRY_ASSIGN(auto store, connect());
+  TRY_ASSIGN(auto parting, connect());
+  return make_document_leaser(std::move(store), std::move(parting), timing);
+}
+
+}  // namespace sluice::cluster

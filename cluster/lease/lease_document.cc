@@ -1,0 +1,97 @@
+#include "cluster/lease/lease_document.h"
+
+#include <boost/json.hpp>
+#include <random>
+
+#include "base/utf8.h"
+
+namespace sluice::cluster {
+namespace {
+
+namespace json = boost::json;
+using std::chrono::milliseconds;
+
+constexpr std::uint64_t kVersion = 1;
+constexpr std::uint64_t kLongestTtlMs = 24 * 3600 * 1000;
+constexpr std::uint64_t kHighestEpoch = std::uint64_t{1} << 62;  // so that there is always a next one
+
+Error foreign(const std::string& what) {
+  return make_error(Errc::corrupt,
+                    "the lease's document in the store is not one of Sluice's (" + what +
+                        "); give this cluster another name there, or remove the document if nobody needs it");
+}
+
+const json::value* member(const json::object& object, std::string_view name, json::kind kind) {
+  const json::value* value = object.if_contains(name);
+  return value != nullptr && value->kind() == kind ? value : nullptr;
+}
+
+bool read_number(const json::object& object, std::string_view name, std::uint64_t& number) {
+  const json::value* value = object.if_contains(name);
+  if (value == nullptr) return false;
+  if (value->is_int64() && value->as_int64() >= 0)
+    number = static_cast<std::uint64_t>(value->as_int64());
+  else if (value->is_uint64())
+    number = value->as_uint64();
+  else
+    return false;
+  return true;
+}
+
+bool read_text(const json::object& object, std::string_view name, std::string& text) {
+  const json::value* value = member(object, name, json::kind::string);
+  if (value != nullptr) text = std::string(value->as_string());
+  return value != nullptr;
+}
+
+}  // namespace
+
+std::string encode_lease_document(const LeaseDocument& document) {
+  return json::serialize(json::object{
+      {"version", kVersion},
+      {"epoch", document.epoch.value()},
+      {"held", document.held},
+      {"hostname", clean_utf8(document.hostname)},  // what nobody can read would lock everybody out
+      {"url", clean_utf8(document.url)},
+      {"ttl_ms", std::chrono::duration_cast<milliseconds>(document.ttl).count()},
+      {"nonce", document.nonce},
+      {"change", document.change},
+  });
+}
+
+Result<LeaseDocument> parse_lease_document(const std::string& text) {
+  LeaseDocument document;
+  if (text.empty()) return document;
+  boost::system::error_code ec;
+  const json::value root = json::parse(text, ec);
+  if (ec || !root.is_object()) return foreign("no JSON object");
+  const json::object& object = root.as_object();
+  std::uint64_t version = 0;
+  if (!read_number(object, "version", version) || version == 0) return foreign("no version");
+  if (version > kVersion)
+    return make_error(Errc::protocol,
+                      "the lease's document in the store was written by a newer Sluice; update this node");
+
+  std::uint64_t epoch = 0;
+  std::uint64_t ttl_ms = 0;
+  const json::value* held = member(object, "held", json::kind::bool_);
+  if (held == nullptr || !read_number(object, "epoch", epoch) || !read_number(object, "ttl_ms", ttl_ms) ||
+      !read_number(object, "change", document.change) || !read_text(object, "hostname", document.hostname) ||
+      !read_text(object, "url", document.url) || !read_text(object, "nonce", document.nonce)) {
+    return foreign("a field is missing");
+  }
+  if (ttl_ms == 0 || ttl_ms > kLongestTtlMs) return foreign("a TTL of " + std::to_string(ttl_ms) + " ms");
+  if (epoch > kHighestEpoch) return foreign("epoch " + std::to_string(epoch));
+  document.held = held->as_bool();
+  document.epoch = Epoch(epoch);
+  document.ttl = milliseconds(ttl_ms);
+  return document;
+}
+
+std::string random_nonce() {
+  std::random_device device;
+  const auto half = [&device] { return to_hex(std::uint64_t{device()} << 32 | device()); };
+  return half() + half();
+}
+
+}  // namespace sluice::cluster

@@ -1,0 +1,129 @@
+#include "replication/receiver/puller.h"
+
+#include <utility>
+
+#include "base/log.h"
+#include "replication/receiver/dialer.h"
+#include "replication/receiver/upstream_session.h"
+
+namespace sluice::replication {
+namespace {
+
+class Puller final : public UpstreamSession::Owner {
+ public:
+  Puller(storage::Replica& replica, Clock& clock, ThreadPool& pool, const SubscriberOptions& source)
+      : source_(source),
+        clock_(clock),
+        loop_("pull"),
+        context_{replica, pool, clock, gate_, [this](std::shared_ptr<DatabaseFeed> feed) { on_news(std::move(feed)); }} {}
+
+  ~Puller() override {
+    loop_.run([this] {
+      if (dialer_) dialer_->cancel();
+      dialer_ = nullptr;
+      if (session_) session_->close("the databases are here");
+      session_ = nullptr;
+    });
+    gate_.close();
+    gate_.wait();
+    loop_.stop();
+  }
+
+  Result<void> run(const std::vector<std::string>& databases, MonotonicTime deadline) {
+    const auto endpoint = parse_primary_url(source_.primary_url);
+    if (endpoint.has_error()) return endpoint.error();
+    std::map<std::string, std::shared_ptr<storage::ReplicaDatabase>> known;
+    for (const auto& database : context_.replica.list()) known[database->name()] = database;
+    for (const std::string& name : databases) {
+      const auto it = known.find(name);
+      feeds_[name] = std::make_shared<DatabaseFeed>(context_, name, it == known.end() ? nullptr : it->second);
+    }
+    loop_.post([this, endpoint = *endpoint] { connect(endpoint); });
+    {
+      MutexLock lock(mutex_);
+      while (!outcome_ && clock_.now() < deadline) changed_.wait_until(mutex_, deadline);
+      if (!outcome_) return make_error(Errc::deadline, source_.primary_url + " has not sent all databases in time");
+      TRY(*outcome_);
+    }
+    for (const std::string& name : databases) {
+      TRY_ASSIGN(const auto database, context_.replica.database(name));
+      TRY(database->sync());
+    }
+    return {};
+  }
+
+ private:
+  void connect(const Endpoint& endpoint) {
+    dialer_ = std::make_shared<Dialer>(loop_, endpoint, source_.token);
+    dialer_->start(std::chrono::milliseconds(source_.connect_timeout_ms), [this](Result<Dialer::Upgraded> result) {
+      dialer_ = nullptr;
+      if (result.has_error()) return finish(result.error());
+      session_ = std::make_unique<UpstreamSession>(loop_, clock_, *this, source_);
+      session_->start(std::move(result->socket), std::move(result->early));
+    });
+  }
+
+  void on_news(std::shared_ptr<DatabaseFeed> feed) {
+    loop_.post([this, feed = std::move(feed)] {
+      if (session_) {
+        session_->news(*feed);
+      } else {
+        feed->status();
+      }
+    });
+  }
+
+  void finish(Result<void> outcome) EXCLUDES(mutex_) {
+    MutexLock lock(mutex_);
+    if (outcome_) return;
+    outcome_ = std::move(outcome);
+    changed_.notify_all();
+  }
+
+  const Feeds& feeds() const override { return feeds_; }
+  std::shared_ptr<DatabaseFeed> feed(const std::string& name) override {
+    auto& feed = feeds_[name];  // one that was not asked for is not sent either
+    if (!feed) feed = std::make_shared<DatabaseFeed>(context_, name, nullptr);
+    return feed;
+  }
+  void session_welcomed(const Welcome& welcome) override {
+    LOG_INFO("fetching {} databases from {} ({})", feeds_.size(), welcome.hostname, source_.primary_url);
+  }
+  void session_synced() override { finish({}); }
+  storage::Reigns* reigns() override { return context_.replica.reigns(); }
+  void session_holds_all(const Upper&) override {}
+  void session_lacks(const std::string& name) override {
+    finish(make_error(Errc::not_found, source_.primary_url + " does not have the database " + name));
+  }
+  void session_heartbeat(const Heartbeat&) override {}
+  void session_resync() override {}
+  std::optional<std::string> wanted_resync(const std::string&) override { return std::nullopt; }
+  void session_ended(const Error& error) override {
+    loop_.post([gone = std::shared_ptr<UpstreamSession>(std::move(session_))]() mutable { gone.reset(); });
+    finish(error);
+  }
+
+  const SubscriberOptions source_;
+  Clock& clock_;
+  EventLoop loop_;
+  TaskGate gate_;
+  FeedContext context_;
+  // Loop thread, but before it begins.
+  Feeds feeds_;
+  std::shared_ptr<Dialer> dialer_;
+  std::unique_ptr<UpstreamSession> session_;
+
+  Mutex mutex_;
+  CondVar changed_;
+  std::optional<Result<void>> outcome_ GUARDED_BY(mutex_);
+};
+
+}  // namespace
+
+Result<void> pull_databases(storage::Replica& replica, Clock& clock, ThreadPool& pool, const SubscriberOptions& source,
+                            const std::vector<std::string>& databases, MonotonicTime deadline) {
+  if (databases.empty()) return {};
+  return Puller(replica, clock, pool, source).run(databases, deadline);
+}
+
+}  // namespace sluice::replication

@@ -1,0 +1,73 @@
+#include "replication/sender/quorum.h"
+
+#include <fmt/format.h>
+
+#include <algorithm>
+
+namespace sluice::replication {
+
+namespace {
+
+constexpr auto kMembershipLook = std::chrono::milliseconds(50);  // nothing tells that a node has become a member
+
+}  // namespace
+
+void Quorum::record(NodeId member, const std::string& database, Txid txid) {
+  if (options_.needed(database) <= 1) return;
+  MutexLock lock(mutex_);
+  Holdings& holdings = databases_[database];
+  holdings.members[member] = txid;
+  count(database, holdings);
+}
+
+void Quorum::count(const std::string& database, Holdings& holdings) {
+  const unsigned others = options_.needed(database) - 1;
+  std::vector<Txid> sorted;
+  sorted.reserve(holdings.members.size());
+  for (const auto& [node, held] : holdings.members)
+    if (!options_.is_member || options_.is_member(node)) sorted.push_back(held);
+  if (sorted.size() < others) return;
+  std::nth_element(sorted.begin(), sorted.begin() + (others - 1), sorted.end(), std::greater<>());
+  holdings.held = std::max(holdings.held, sorted[others - 1]);
+  for (Waiter* const waiter : holdings.waiters)
+    if (waiter->txid <= holdings.held) waiter->woken.notify_one();
+}
+
+void Quorum::forget(NodeId member) {
+  MutexLock lock(mutex_);
+  for (auto& [name, holdings] : databases_) holdings.members.erase(member);
+}
+
+Result<void> Quorum::wait(const std::string& database, Txid txid, MonotonicTime deadline) {
+  const unsigned needed = options_.needed(database);
+  if (needed <= 1) return {};
+  MutexLock lock(mutex_);
+  Holdings& holdings = databases_[database];  // stays where it is: nothing is ever erased
+  Waiter waiter{txid, {}};
+  holdings.waiters.push_back(&waiter);
+  ++waiting_;
+  while (!stopped_ && holdings.held < txid) {
+    const MonotonicTime now = std::chrono::steady_clock::now();
+    if (now >= deadline) break;
+    const MonotonicTime look = options_.is_member ? std::min(deadline, now + kMembershipLook) : deadline;
+    if (!waiter.woken.wait_until(mutex_, look) && options_.is_member) count(database, holdings);
+  }
+  --waiting_;
+  std::erase(holdings.waiters, &waiter);
+  if (holdings.held >= txid) return {};
+  if (stopped_)
+    return make_error(Errc::cancelled,
+                      database + ": the node is stopping, and too few members have confirmed the commit");
+  return make_error(Errc::deadline,
+                    fmt::format("{}: {} members have to hold a commit, and fewer have confirmed {} in time",
+                                database, needed, txid));
+}
+
+void Quorum::stop() {
+  MutexLock lock(mutex_);
+  stopped_ = true;
+  for (auto& [name, holdings] : databases_)
+    for (Waiter* const waiter : holdings.waiters) waiter->woken.notify_one();
+}
+
+}  // namespace sluice::replication

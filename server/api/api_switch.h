@@ -1,0 +1,43 @@
+// The API of a node whose role changes: each request is answered as the role was when it came.
+#pragma once
+
+#include <memory>
+#include <utility>
+
+#include "base/mutex.h"
+#include "server/api/api.h"
+#include "server/roles/serving_role.h"
+
+namespace sluice::server {
+
+/// Thread-safe.
+class ApiSwitch final : public HttpHandler {
+ public:
+  /// `role` is what the API's functions belong to.
+  void set(std::shared_ptr<Api> api, std::shared_ptr<ServingRole> role) EXCLUDES(mutex_) {
+    MutexLock lock(mutex_);
+    now_.first.swap(role);  // what was there goes after the lock
+    now_.second.swap(api);
+  }
+
+  Route route(const HttpRequest& request) override { return now().second->route(request); }
+  HttpResponse handle(const HttpRequest& request) override {
+    const Serving serving = now();
+    return serving.second->handle(request);
+  }
+  void upgraded(UniqueFd socket, Bytes early, std::string peer) override {
+    const Serving serving = now();
+    serving.second->upgraded(std::move(socket), std::move(early), std::move(peer));
+  }
+
+ private:
+  using Serving = std::pair<std::shared_ptr<ServingRole>, std::shared_ptr<Api>>;
+  Serving now() const EXCLUDES(mutex_) {
+    MutexLock lock(mutex_);
+    return now_;
+  }
+  mutable Mutex mutex_;
+  Serving now_ GUARDED_BY(mutex_);
+};
+
+}  // namespace sluice::server

@@ -1,0 +1,64 @@
+#include "server/api/diverged_api.h"
+
+#include <algorithm>
+
+#include "server/roles/role_change.h"
+#include "storage/divergence/diverged.h"
+
+namespace sluice::server {
+namespace {
+
+Result<HttpResponse> list(storage::Store& store) {
+  TRY_ASSIGN(const auto reports, storage::LostAndFound(store).list());
+  HttpResponse response;
+  for (const storage::Diverged& lost : reports) response.body += (response.body.empty() ? "[" : ",") + storage::diverged_json(lost);
+  response.body += response.body.empty() ? "[]\n" : "]\n";
+  return response;
+}
+
+Result<HttpResponse> send_file(storage::Store& store, const std::string& path, const std::string& type) {
+  TRY_ASSIGN(auto opened, store.fs().open(path, {}));
+  TRY_ASSIGN(const std::uint64_t size, opened->size());
+  HttpResponse response;
+  response.content_type = type;
+  response.stream = HttpStream{size, [file = std::shared_ptr<const File>(std::move(opened))](std::uint64_t offset, ByteSpan out) -> Result<void> {
+                                 TRY_ASSIGN(const std::size_t n, file->read_at(offset, out));
+                                 if (n != out.size()) return make_error(Errc::corrupt, file->path() + " got shorter");
+                                 return {};
+                               }};
+  return response;
+}
+
+Result<HttpResponse> send_copy(storage::Store& store, const storage::Diverged& lost) {
+  if (lost.copy.empty()) {
+    return make_error(Errc::not_found, "'" + lost.database + "' was too large to be kept whole: give the database as it was before, at TXID " +
+                                           to_hex(lost.ancestor ? lost.ancestor->txid.value() : 0) + " (--base, from a backup)");
+  }
+  const std::string path = store.lost_found_dir() + "/" + lost.copy;
+  // One that was put aside as it was may have a WAL.
+  TRY_ASSIGN(const bool wal, store.fs().exists(path + "-wal"));
+  if (wal) TRY(fold_wal(path));
+  return send_file(store, path, "application/vnd.sqlite3");
+}
+
+}  // namespace
+
+Result<HttpResponse> diverged_request(storage::Store& store, const HttpRequest& request) {
+  const auto& path = request.path;
+  if (path.size() == 2) return list(store);
+  if (path.size() != 4 && path.size() != 5) return make_error(Errc::not_found, "there is nothing at this address");
+  TRY(storage::check_database_name(path[2]));
+  TRY_ASSIGN(const storage::Diverged lost, storage::LostAndFound(store).find(path[2], path[3]));
+  if (path.size() == 4) {
+    HttpResponse response;
+    response.body = storage::diverged_json(lost) + "\n";
+    return response;
+  }
+  if (path[4] == "copy") return send_copy(store, lost);
+  if (std::find(lost.files.begin(), lost.files.end(), path[4]) == lost.files.end()) {
+    return make_error(Errc::not_found, "the report names no file '" + path[4] + "'");
+  }
+  return send_file(store, store.lost_found_dir() + "/" + storage::escape_name(lost.database) + "/" + path[4], "application/octet-stream");
+}
+
+}  // namespace sluice::server

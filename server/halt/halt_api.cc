@@ -1,0 +1,65 @@
+#include "server/halt/halt_api.h"
+
+#include <boost/json.hpp>
+
+#include "storage/store.h"
+
+namespace sluice::server {
+namespace {
+
+namespace json = boost::json;
+
+std::string text_of(const HttpRequest& request, const std::string& key) {
+  const auto it = request.query.find(key);
+  return it == request.query.end() ? std::string() : it->second;
+}
+
+}  // namespace
+
+Result<void> HaltApi::commit_halted(const std::string&, const std::string&, Epoch, const std::string&) {
+  return make_error(Errc::read_only, "this node is not the primary");
+}
+
+Result<HttpResponse> halt_request(HaltApi& halts, const HttpRequest& request) {
+  const std::string database = text_of(request, "database");
+  const std::string id = text_of(request, "id");
+  TRY(storage::check_database_name(database));
+  HttpResponse response;
+  response.body = "{\"status\":\"ok\"}\n";
+  if (request.path.size() == 3) {
+    const auto epoch = parse_hex(text_of(request, "epoch"));
+    if (id.empty() || !epoch) return make_error(Errc::invalid_argument, "the parameters are database=NAME, id=ID and epoch=NUMBER");
+    TRY(halts.commit_halted(database, id, Epoch(*epoch), request.upload_path));
+    return response;
+  }
+  if (request.method == "DELETE") {
+    TRY(halts.end_halt(database, id));
+    return response;
+  }
+  TRY_ASSIGN(const Halt halt, halts.halt(database, id, text_of(request, "node")));
+  response.body = json::serialize(json::object{{"id", halt.id},
+                                               {"epoch", halt.epoch.value()},
+                                               {"txid", to_hex(halt.pos.txid.value())},
+                                               {"checksum", to_hex(halt.pos.checksum.value())},
+                                               {"ttl_ms", halt.ttl_ms}}) +
+                  "\n";
+  return response;
+}
+
+Result<Halt> parse_halt(std::string_view text) {
+  try {
+    const json::value value = json::parse(json::string_view(text.data(), text.size()));
+    const json::object& o = value.as_object();
+    const auto hex = [](const json::value& v) { return parse_hex(std::string_view(v.as_string())).value(); };
+    Halt halt;
+    halt.id = o.at("id").as_string();
+    halt.epoch = Epoch(o.at("epoch").to_number<std::uint64_t>());
+    halt.pos = {Txid(hex(o.at("txid"))), Checksum(hex(o.at("checksum")))};
+    halt.ttl_ms = o.at("ttl_ms").to_number<int>();
+    return halt;
+  } catch (const std::exception& e) {
+    return make_error(Errc::protocol, std::string("the answer is not a halt: ") + e.what());
+  }
+}
+
+}  // namespace sluice::server

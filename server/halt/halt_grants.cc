@@ -1,0 +1,148 @@
+#include "server/halt/halt_grants.h"
+
+#include <random>
+
+#include "base/log.h"
+#include "server/maintenance/database_files.h"
+#include "server/process/index_process.h"
+
+namespace sluice::server {
+namespace {
+
+constexpr auto kTakeDeadline = std::chrono::seconds(10);
+
+std::string random_id() {
+  std::random_device device;
+  return to_hex(std::uint64_t{device()} << 32 | device()) + to_hex(std::uint64_t{device()} << 32 | device());
+}
+
+Error is_over(const std::string& database) {
+  return make_error(Errc::not_found, "there is no such halt of '" + database + "': it was not renewed in time, or the primary has changed");
+}
+
+}  // namespace
+
+HaltGrants::HaltGrants(const NodeParts& parts, Epoch epoch, fuse::Capture& capture)
+    : parts_(parts), epoch_(epoch), capture_(capture) {}
+
+void HaltGrants::serve(storage::MountAccess& access) {
+  MutexLock lock(mutex_);
+  if (access_ != nullptr) return;
+  access_ = &access;
+  if (access.passthrough()) return;
+  index_helper_ = std::make_unique<storage::apply::IndexHelper>(
+      [descriptors = parts_.descriptors] { return start_index_process(descriptors); });
+}
+
+Result<Halt> HaltGrants::halt(const std::string& database, const std::string& id, const std::string& node) {
+  if (!id.empty()) return renew(database, id);
+  if (node.empty()) return make_error(Errc::invalid_argument, "this node is the primary: its programs can write without a halt");
+  if (parts_.config.sync.needed(database) > 1) {
+    return make_error(Errc::unsupported, "commits in '" + database + "' wait for several nodes (sync), which a halt cannot do yet: run the "
+                                         "program on the primary");
+  }
+  Grant grant{random_id(), node, nullptr};
+  {
+    MutexLock lock(mutex_);
+    if (access_ == nullptr) return make_error(Errc::unavailable, "this node is not the primary any more");
+    const auto [it, added] = grants_.try_emplace(database, grant);
+    if (!added) return make_error(Errc::busy, "'" + database + "' is halted by " + it->second.node + " already");
+  }
+  auto taken = take(database);
+  MutexLock lock(mutex_);
+  const auto it = grants_.find(database);
+  const bool there = it != grants_.end() && it->second.id == grant.id;
+  if (taken.has_error()) {
+    if (there) grants_.erase(it);
+    return std::move(taken).error();
+  }
+  if (!there) return make_error(Errc::unavailable, "this node is not the primary any more");
+  it->second.database = std::move(*taken);
+  if (!timer_) {
+    timer_ = std::make_unique<storage::apply::IdleTimer>(kHaltTtlMs, [this](const std::string& name) { expired(name); });
+  }
+  timer_->touch(database);
+  LOG_INFO("{}: only {} may write it now", database, node);
+  return Halt{grant.id, epoch_, it->second.database->pos(), kHaltTtlMs};
+}
+
+/// What a process left that died goes first, as with the next client.
+Result<std::shared_ptr<storage::apply::HaltedDatabase>> HaltGrants::take(const std::string& database) {
+  const auto known = parts_.store.find(database);
+  if (known == nullptr || known->deleted()) return make_error(Errc::not_found, "there is no database '" + database + "'");
+  TRY(open_in_child(parts_.config.mountpoint + "/" + database, [this] { return parts_.stopping.load(); }));
+  storage::MountAccess* access = nullptr;
+  storage::apply::IndexHelper* helper = nullptr;
+  {
+    MutexLock lock(mutex_);
+    if (access_ == nullptr) return make_error(Errc::unavailable, "this node is not the primary any more");
+    access = access_;
+    helper = index_helper_.get();
+  }
+  const auto capture = [this](const std::string& name) { return capture_.capture_now(name); };
+  TRY_ASSIGN(auto halted, storage::apply::HaltedDatabase::take({parts_.store, *access, helper, capture}, database,
+                                                               system_clock().now() + kTakeDeadline));
+  return std::shared_ptr<storage::apply::HaltedDatabase>(std::move(halted));
+}
+
+Result<std::shared_ptr<storage::apply::HaltedDatabase>> HaltGrants::find(const std::string& database, const std::string& id) {
+  MutexLock lock(mutex_);
+  const auto it = grants_.find(database);
+  if (it == grants_.end() || it->second.id != id || it->second.database == nullptr) return is_over(database);
+  return it->second.database;
+}
+
+Result<Halt> HaltGrants::renew(const std::string& database, const std::string& id) {
+  TRY_ASSIGN(const auto halted, find(database, id));
+  MutexLock lock(mutex_);
+  const auto it = grants_.find(database);
+  if (it == grants_.end() || it->second.id != id) return is_over(database);
+  timer_->touch(database);
+  return Halt{id, epoch_, halted->pos(), kHaltTtlMs};
+}
+
+Result<void> HaltGrants::commit_halted(const std::string& database, const std::string& id, Epoch epoch, const std::string& image) {
+  if (epoch != epoch_) return is_over(database);
+  TRY_ASSIGN(const auto halted, find(database, id));
+  return halted->commit(image);
+}
+
+Result<void> HaltGrants::end_halt(const std::string& database, const std::string& id) {
+  TRY_ASSIGN(auto halted, find(database, id));
+  halted->end();
+  {
+    MutexLock lock(mutex_);
+    const auto it = grants_.find(database);
+    if (it != grants_.end() && it->second.id == id) grants_.erase(it);
+  }
+  halted.reset();  // a commit under way has the locks until it ends
+  LOG_INFO("{}: clients of this node may write it again", database);
+  return {};
+}
+
+void HaltGrants::expired(const std::string& database) {
+  std::string id;
+  {
+    MutexLock lock(mutex_);
+    const auto it = grants_.find(database);
+    if (it == grants_.end()) return;
+    id = it->second.id;
+    LOG_WARN("{}: {} has not renewed its halt, and loses it", database, it->second.node);
+  }
+  (void)end_halt(database, id);
+}
+
+void HaltGrants::end_all() {
+  std::unique_ptr<storage::apply::IdleTimer> timer;
+  std::map<std::string, Grant> ended;
+  {
+    MutexLock lock(mutex_);
+    access_ = nullptr;
+    timer.swap(timer_);
+    ended.swap(grants_);
+  }
+  for (auto& [name, grant] : ended)
+    if (grant.database != nullptr) grant.database->end();
+}
+
+}  // namespace sluice::server

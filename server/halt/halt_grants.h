@@ -1,0 +1,54 @@
+// The halt lock on the primary: which databases only another node may write now, and for how long.
+#pragma once
+
+#include <map>
+#include <memory>
+#include <string>
+
+#include "fuse/capture/capture.h"
+#include "server/halt/halt_api.h"
+#include "server/roles/serving_role.h"
+#include "storage/halt/halted_database.h"
+#include "storage/replica/idle_timer.h"
+#include "storage/wal/wal_index_process.h"
+
+namespace sluice::server {
+
+/// Thread-safe.
+class HaltGrants final : public HaltApi {
+ public:
+  /// `capture` outlives it.
+  HaltGrants(const NodeParts& parts, Epoch epoch, fuse::Capture& capture);
+  ~HaltGrants() override { end_all(); }
+
+  /// The mount serves; before that nothing is granted. `access` outlives end_all().
+  void serve(storage::MountAccess& access) EXCLUDES(mutex_);
+  Result<Halt> halt(const std::string& database, const std::string& id, const std::string& node) override EXCLUDES(mutex_);
+  Result<void> end_halt(const std::string& database, const std::string& id) override EXCLUDES(mutex_);
+  Result<void> commit_halted(const std::string& database, const std::string& id, Epoch epoch, const std::string& image) override
+      EXCLUDES(mutex_);
+  /// The reign is over: no commit of another node is taken any more, and there are no new halts. Does not wait for the disk.
+  void end_all() EXCLUDES(mutex_);
+
+ private:
+  struct Grant {
+    std::string id;
+    std::string node;
+    std::shared_ptr<storage::apply::HaltedDatabase> database;  ///< nullptr: its locks are being taken
+  };
+  Result<Halt> renew(const std::string& database, const std::string& id) EXCLUDES(mutex_);
+  Result<std::shared_ptr<storage::apply::HaltedDatabase>> find(const std::string& database, const std::string& id) EXCLUDES(mutex_);
+  Result<std::shared_ptr<storage::apply::HaltedDatabase>> take(const std::string& database) EXCLUDES(mutex_);
+  void expired(const std::string& database) EXCLUDES(mutex_);
+
+  const NodeParts parts_;
+  const Epoch epoch_;
+  fuse::Capture& capture_;
+  Mutex mutex_;
+  storage::MountAccess* access_ GUARDED_BY(mutex_) = nullptr;
+  std::unique_ptr<storage::apply::IndexHelper> index_helper_ GUARDED_BY(mutex_);
+  std::map<std::string, Grant> grants_ GUARDED_BY(mutex_);
+  std::unique_ptr<storage::apply::IdleTimer> timer_ GUARDED_BY(mutex_);  ///< since the first halt
+};
+
+}  // namespace sluice::server

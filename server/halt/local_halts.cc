@@ -1,0 +1,289 @@
+#include "server/halt/local_halts.h"
+
+#include <cerrno>
+#include <thread>
+
+#include "base/log.h"
+#include "server/cli/http_client.h"
+
+namespace sluice::server {
+namespace {
+
+constexpr std::size_t kThreads = 4;  ///< so many databases can commit at once
+constexpr auto kCatchUp = std::chrono::seconds(5);  ///< well before the halt would have to be renewed
+constexpr auto kCommitWait = std::chrono::seconds(10);
+constexpr auto kPause = std::chrono::milliseconds(5);
+constexpr auto kRetry = std::chrono::milliseconds(100);
+constexpr int kAnswerMs = 30'000;
+constexpr int kTransferMs = 10'000;              ///< for each piece of a change set
+constexpr std::uint64_t kBytesPerMs = 20'000;  ///< what a primary checks, writes and syncs at least
+constexpr int kTakeBackMs = 2'000;
+constexpr int kGiveBackMs = 5'000;
+constexpr int kAgainMs = 1'000;
+
+std::string address(const std::string& database, const std::string& what, const std::string& parameters) {
+  return "/v1/halt" + what + "?database=" + percent_encode(database) + parameters;
+}
+
+Error is_over(const std::string& database) {
+  return make_error(Errc::not_found, "the halt of '" + database + "' is over");
+}
+
+/// Has the primary said no? Else nobody knows.
+bool is_refusal(const HttpReply& reply) {
+  const auto says = [&reply](Errc code) { return reply.body.find("\"" + std::string(errc_name(code)) + "\"") != std::string::npos; };
+  return (reply.status >= 400 && reply.status < 500) || says(Errc::position) || says(Errc::stale_epoch);
+}
+
+}  // namespace
+
+LocalHalts::LocalHalts(const NodeParts& parts, std::function<std::string()> primary_url)
+    : parts_(parts), primary_url_(std::move(primary_url)) {}
+
+LocalHalts::~LocalHalts() {
+  stop();
+  waiting_.reset();
+}
+
+void LocalHalts::serve(storage::Replica& replica) {
+  MutexLock lock(mutex_);
+  replica_ = &replica;
+}
+
+HttpClient LocalHalts::client(const std::string& url, int answer_ms) const {
+  HttpClientOptions options;
+  options.url = url;
+  options.token = parts_.token;
+  options.answer_timeout_ms = answer_ms;
+  options.transfer_timeout_ms = kTransferMs;
+  return HttpClient(std::move(options));
+}
+
+// ---- beginning and end ----
+
+Result<Halt> LocalHalts::halt(const std::string& database, const std::string& id, const std::string& node) {
+  if (!node.empty()) return make_error(Errc::read_only, "this node is not the primary");
+  if (!id.empty()) return renew(database, id);
+  {
+    MutexLock lock(mutex_);
+    if (replica_ == nullptr) return make_error(Errc::unavailable, "this node is not a replica now");
+    const bool added = held_.try_emplace(database).second;
+    if (!added) return make_error(Errc::busy, "'" + database + "' is halted by another program of this node");
+    any_ = true;
+    if (!waiting_) waiting_ = std::make_unique<ThreadPool>("halt", kThreads);
+  }
+  const Result<Held> begun = begin(database);
+  if (begun.has_error()) {
+    forget(database);
+    return begun.error();
+  }
+  if (!open(database, *begun)) {
+    const Result<void> taken = begun->lent->take_back(kTakeBackMs);
+    if (taken.has_error()) LOG_WARN("{}: {}", database, taken.error().message);
+    give_back(database, *begun);
+    forget(database);
+    return is_over(database);
+  }
+  LOG_INFO("{}: clients of this node may write it", database);
+  return Halt{begun->id, begun->epoch, begun->database->logged(), kHaltTtlMs};
+}
+
+bool LocalHalts::open(const std::string& database, const Held& begun) {
+  MutexLock lock(mutex_);
+  const auto it = held_.find(database);
+  if (it == held_.end() || it->second.ending) return false;
+  it->second = begun;
+  it->second.open = true;
+  if (!timer_) {
+    timer_ = std::make_unique<storage::apply::IdleTimer>(kHaltTtlMs, [this](const std::string& name) { take_back(name, 0, true); });
+  }
+  timer_->touch(database);
+  return true;
+}
+
+void LocalHalts::forget(const std::string& database) {
+  MutexLock lock(mutex_);
+  held_.erase(database);
+  any_ = !held_.empty();
+}
+
+// The primary's other writers wait from here on.
+Result<LocalHalts::Held> LocalHalts::begin(const std::string& database) {
+  Held held;
+  held.url = primary_url_();
+  if (held.url.empty()) return make_error(Errc::unavailable, "no primary is known now");
+  TRY_ASSIGN(const HttpReply reply,
+             expect_ok(client(held.url, kAnswerMs).post(address(database, "", "&node=" + percent_encode(parts_.hostname)))));
+  TRY_ASSIGN(const Halt given, parse_halt(reply.body));
+  held.id = given.id;
+  held.epoch = given.epoch;
+  const auto lend = [&]() -> Result<void> {
+    storage::Replica* replica = nullptr;
+    {
+      MutexLock lock(mutex_);
+      replica = replica_;
+    }
+    if (replica == nullptr) return make_error(Errc::unavailable, "this node is not a replica now");
+    TRY_ASSIGN(held.database, replica->database(database));
+    held.lent = dynamic_cast<storage::LentDatabase*>(held.database.get());
+    if (held.lent == nullptr) return make_error(Errc::unsupported, "this node's databases cannot be written");
+    const MonotonicTime deadline = system_clock().now() + kCatchUp;
+    while (held.database->logged() != given.pos) {  // it comes by the stream, which tells nobody here
+      if (system_clock().now() >= deadline) {
+        return make_error(Errc::unavailable, fmt::format("{}: this node is at {}, the primary at {}", database, held.database->logged(),
+                                                         given.pos));
+      }
+      std::this_thread::sleep_for(kPause);
+    }
+    TRY(parts_.see_wal_writes(database));
+    return held.lent->lend(given.pos, given.epoch);
+  };
+  const Result<void> lent = lend();
+  if (!lent.has_error()) return held;
+  give_back(database, held);
+  return lent.error();
+}
+
+void LocalHalts::give_back(const std::string& database, const Held& held) const {
+  const auto given = expect_ok(client(held.url, kGiveBackMs).remove(address(database, "", "&id=" + held.id)));
+  if (given.has_error()) LOG_WARN("{}: the primary keeps it halted until the halt expires: {}", database, given.error().message);
+}
+
+Result<LocalHalts::Held> LocalHalts::find(std::string_view database) const {
+  MutexLock lock(mutex_);
+  const auto it = held_.find(database);
+  if (it == held_.end() || !it->second.open) return is_over(std::string(database));
+  return it->second;
+}
+
+Result<Halt> LocalHalts::renew(const std::string& database, const std::string& id) {
+  TRY_ASSIGN(const Held held, find(database));
+  if (held.id != id) return is_over(database);
+  TRY_ASSIGN(const HttpReply reply, client(held.url, kHaltTtlMs / 2).post(address(database, "", "&id=" + id)));
+  if (is_refusal(reply)) take_back(database, 0, false);
+  TRY(expect_ok(reply));
+  MutexLock lock(mutex_);
+  if (timer_) timer_->touch(database);
+  return parse_halt(reply.body);
+}
+
+Result<void> LocalHalts::end_halt(const std::string& database, const std::string& id) {
+  TRY_ASSIGN(const Held held, find(database));
+  if (held.id != id) return is_over(database);
+  take_back(database, kTakeBackMs, true);
+  return {};
+}
+
+// A client in the middle of a transaction cannot commit it any more, but has SQLite's lock: then this is tried again and again.
+void LocalHalts::take_back(const std::string& database, int wait_ms, bool tell) {
+  Held held;
+  bool first = false;
+  {
+    MutexLock lock(mutex_);
+    const auto it = held_.find(database);
+    if (it == held_.end()) return;
+    first = !std::exchange(it->second.ending, true);
+    if (it->second.lent == nullptr) return;  // open() will say no
+    held = it->second;
+  }
+  const Result<void> taken = held.lent->take_back(wait_ms);
+  if (first && tell) give_back(database, held);
+  MutexLock lock(mutex_);
+  if (!taken.has_error()) {
+    const auto it = held_.find(database);
+    if (it != held_.end() && it->second.id == held.id) held_.erase(it);
+    any_ = !held_.empty();
+    return;
+  }
+  if (first) LOG_WARN("{}: {}; its changes do not arrive here until then", database, taken.error().message);
+  if (timer_) timer_->again(database, kAgainMs);
+}
+
+void LocalHalts::end_all(int wait_ms, bool tell) {
+  if (!any_) return;
+  std::vector<std::string> names;
+  {
+    MutexLock lock(mutex_);
+    for (const auto& [name, held] : held_) names.push_back(name);
+  }
+  for (const std::string& name : names) take_back(name, wait_ms, tell);
+}
+
+void LocalHalts::stop() {
+  end_all(0, true);
+  std::unique_ptr<storage::apply::IdleTimer> timer;
+  {
+    MutexLock lock(mutex_);
+    replica_ = nullptr;
+    held_.clear();
+    any_ = false;
+    timer.swap(timer_);
+  }
+}
+
+// ---- what the mount asks ----
+
+bool LocalHalts::may_write(std::string_view database) const {
+  if (!any_) return false;
+  MutexLock lock(mutex_);
+  const auto it = held_.find(database);
+  return it != held_.end() && it->second.open;
+}
+
+bool LocalHalts::sees_writes(std::string_view database) const {
+  if (!any_) return false;
+  MutexLock lock(mutex_);
+  return held_.contains(database);
+}
+
+bool LocalHalts::ends_commit(const fuse::Op& op) const {
+  const auto held = find(op.database);
+  if (held.has_error()) return false;
+  const auto ends = held->lent->ends_commit(op.offset, op.data);
+  return ends.has_error() || *ends;
+}
+
+int LocalHalts::before_commit(const fuse::Op& op) {
+  const std::string database(op.database);
+  const MonotonicTime deadline = system_clock().now() + kCommitWait;
+  const auto run = [&]() -> Result<void> {
+    TRY_ASSIGN(const Held held, find(database));
+    TRY_ASSIGN(const auto commit, held.lent->make_commit(op.offset, op.data, deadline));
+    if (!commit) return {};
+    const storage::CommitOutcome outcome = send_commit(database, held, *commit, deadline);
+    held.lent->commit_ended(outcome);
+    if (outcome == storage::CommitOutcome::accepted) return {};
+    const bool refused = outcome == storage::CommitOutcome::refused;
+    return make_error(Errc::io, refused ? "the primary has refused it" : "the primary does not answer");
+  };
+  const Result<void> done = run();
+  if (!done.has_error()) return 0;
+  LOG_WARN("{}: a client's commit fails: {}", database, done.error().message);
+  return EIO;
+}
+
+/// A change of the role waits for commits that are under way.
+bool LocalHalts::is_ending(const std::string& database, const std::string& id) const {
+  MutexLock lock(mutex_);
+  const auto it = held_.find(database);
+  return it == held_.end() || it->second.id != id || it->second.ending;
+}
+
+// An answer can get lost: the primary knows a change set that it has. Once that may have happened no refusal is certain any more: the halt
+// can have ended since, and others have written.
+storage::CommitOutcome LocalHalts::send_commit(const std::string& database, const Held& held, const storage::LocalCommit& commit,
+                                               MonotonicTime deadline) const {
+  const std::string target = address(database, "/commit", "&id=" + held.id + "&epoch=" + to_hex(held.epoch.value()));
+  const int answer_ms = static_cast<int>(kTransferMs + commit.head.length / kBytesPerMs);
+  for (storage::CommitOutcome refusal = storage::CommitOutcome::refused;; refusal = storage::CommitOutcome::unknown) {
+    const auto reply = client(held.url, answer_ms).post_file(target, commit.image);
+    if (reply.has_value() && reply->status == 200) return storage::CommitOutcome::accepted;
+    const std::string why = reply.has_error() ? reply.error().message : expect_ok(reply).error().message;
+    LOG_WARN("{}: commit {}: {}", database, commit.head.post.txid, why);
+    if (reply.has_value() && is_refusal(*reply)) return refusal;
+    if (system_clock().now() >= deadline || is_ending(database, held.id)) return storage::CommitOutcome::unknown;
+    std::this_thread::sleep_for(kRetry);
+  }
+}
+
+}  // namespace sluice::server

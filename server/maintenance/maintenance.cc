@@ -1,0 +1,49 @@
+#include "server/maintenance/maintenance.h"
+
+#include <malloc.h>
+
+#include <chrono>
+
+#include "base/log.h"
+
+namespace sluice::server {
+
+void Maintenance::start(storage::Store& store, fuse::OrphanFence& fence,
+                        const storage::RetentionPolicy& policy, std::int64_t interval_ms,
+                        std::function<storage::Database::Checkpoint()> checkpoint) {
+  if (interval_ms <= 0) return;
+  thread_ = std::thread([this, &store, &fence, policy, interval_ms, checkpoint = std::move(checkpoint)] {
+    while (!wait(interval_ms)) {
+      run(store, policy, checkpoint());
+      fence.sweep();
+      ::malloc_trim(0);  // what thousands of databases needed while they were busy
+    }
+  });
+}
+
+void Maintenance::stop() {
+  {
+    MutexLock lock(mutex_);
+    stopping_ = true;
+  }
+  wake_.notify_all();
+  if (thread_.joinable()) thread_.join();
+}
+
+void Maintenance::run(storage::Store& store, const storage::RetentionPolicy& policy, storage::Database::Checkpoint checkpoint) {
+  for (const auto& database : store.list()) {
+    const auto done = database->maintain(policy, checkpoint);
+    if (done.has_error()) LOG_ERROR("{}: maintenance failed: {}", database->name(), done.error().to_string());
+  }
+}
+
+// True: stopping.
+bool Maintenance::wait(std::int64_t interval_ms) {
+  const auto deadline = std::chrono::steady_clock::now() + std::chrono::milliseconds(interval_ms);
+  MutexLock lock(mutex_);
+  while (!stopping_ && wake_.wait_until(mutex_, deadline)) {
+  }
+  return stopping_;
+}
+
+}  // namespace sluice::server

@@ -1,0 +1,161 @@
+#include "server/process/connection_watch.h"
+
+#include <fcntl.h>
+#include <poll.h>
+#include <signal.h>
+#include <sys/prctl.h>
+#include <sys/syscall.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+#include <array>
+#include <cerrno>
+#include <fstream>
+#include <string>
+#include <vector>
+
+#include "base/log.h"
+#include "base/os.h"
+#include "server/supervisor/worker_process.h"
+#include "server/process/spawn_self.h"
+#include "storage/store.h"
+
+namespace sluice::server {
+namespace {
+
+// A daemon that is on its way out needs no help; a large one takes a moment to give its memory back.
+constexpr int kGrace_ms = 250;
+constexpr int kAttempts = 100;
+// With a next daemon to come nobody waits longer than need be: an answer too many harms nobody.
+constexpr int kAnswerEvery_ms = 10;
+constexpr int kAnswers = 1000;
+constexpr const char* kAliveName = "watch";  // a pipe whose other end only the watch has
+constexpr int kEndDeadline_ms = 10'000;
+
+// The main thread has ended: it stays as a zombie for as long as other threads of the process live.
+bool is_dead(pid_t process) {
+  std::ifstream in("/proc/" + std::to_string(process) + "/stat");
+  std::string line;
+  if (!std::getline(in, line)) return true;
+  const std::size_t name_end = line.rfind(')');  // the name may contain anything
+  return name_end != std::string::npos && name_end + 2 < line.size() && line[name_end + 2] == 'Z';
+}
+
+// `handle`: a pidfd, or the pipe of announce().
+bool has_ended(int handle, int wait_ms) {
+  pollfd ended{handle, POLLIN, 0};
+  return ::poll(&ended, 1, wait_ms) > 0;
+}
+
+// True: the process has ended. Its own requests were in nobody's hands any more.
+bool help_to_end(pid_t parent, int process) {
+  std::vector<std::byte> buffer(kRequestRoom);
+  for (int i = 0; i < kAnswers; ++i) {
+    if (has_ended(process, kAnswerEvery_ms)) return true;
+    const Remains remains = what_remains(parent);
+    const bool locked_out = remains == Remains::page && i * std::chrono::milliseconds(kAnswerEvery_ms) > kPageWait;
+    if (remains == Remains::mount || locked_out) answer_waiting(kWatchedDevice, parent, buffer, locked_out);
+    if (remains == Remains::dump) i = 0;  // it ends by itself, however long its core takes
+  }
+  return false;
+}
+
+// Before there is a watch: at no moment can there be one that the next process does not know of.
+Result<UniqueFd> announce(DescriptorStore& descriptors) {
+  std::array<int, 2> ends{};
+  if (::pipe2(ends.data(), O_CLOEXEC) != 0) return errno_error("pipe", errno);
+  const UniqueFd reader(ends[0]);
+  UniqueFd writer(ends[1]);
+  TRY(descriptors.keep(kAliveName, reader.get()));
+  return writer;
+}
+
+}  // namespace
+
+Result<void> ConnectionWatch::await_end(DescriptorStore& descriptors) {
+  const UniqueFd alive = descriptors.take(kAliveName);
+  if (!alive || has_ended(alive.get(), kEndDeadline_ms)) return {};
+  return make_error(Errc::deadline, "the process that watched the node before this one does not end");
+}
+
+Result<pid_t> ConnectionWatch::start(fuse::Mount& mount, DescriptorStore* descriptors, const Successor& successor,
+                                     const std::string& life) const {
+  TRY_ASSIGN(const UniqueFd abort_file, mount.open_abort_file());
+  if (descriptors != nullptr && process_ == 0) {
+    const auto kept = descriptors->keep(kAbortName, abort_file.get());
+    if (kept.has_error()) LOG_WARN("{}", kept.error().message);
+  }
+  std::vector<std::string> arguments{"internal-watch", std::to_string(::getpid())};
+  std::vector<int> inherited{abort_file.get()};
+  UniqueFd device;
+  UniqueFd alive;
+  if (successor.kind == Successor::guardian) {
+    arguments.push_back(std::to_string(successor.pid));
+  } else if (successor.kind == Successor::service_manager) {
+    TRY_ASSIGN(device, mount.duplicate_connection());
+    TRY_ASSIGN(alive, announce(*descriptors));
+    inherited.insert(inherited.end(), {device.get(), alive.get()});
+    arguments.emplace_back("--answer");
+  }
+  if (!life.empty()) {
+    const auto file = real_file_system().open(life, {.write = true});
+    if (file.has_value()) TRY((*file)->write_at(0, as_bytes(storage::kAlive)));  // another watch was killed
+    arguments.insert(arguments.end(), {"--life", life});
+  }
+  return spawn_self(std::move(arguments), inherited);
+}
+
+void ConnectionWatch::keep_up(fuse::Mount& mount, DescriptorStore* descriptors, const Successor& successor,
+                              const std::string& life) {
+  if (process_ < 0) return;
+  if (process_ > 0) {
+    int status = 0;
+    if (::waitpid(process_, &status, WNOHANG) != process_) return;
+    if (!WIFSIGNALED(status)) {
+      process_ = -1;  // it cannot watch, and has said why
+      return;
+    }
+    LOG_WARN("the process that watches the connection was killed; starting another");
+  }
+  const auto started = start(mount, descriptors, successor, life);
+  if (started.has_error())
+    LOG_WARN("nothing watches the connection should this node be killed: {}", started.error().to_string());
+  process_ = started.has_error() ? -1 : *started;
+}
+
+Result<void> note_end(const std::string& life) {
+  const auto file = real_file_system().open(life, {.write = true});
+  if (file.has_error()) return file.error().code == Errc::not_found ? Result<void>() : file.error();
+  return (*file)->write_at(0, as_bytes(storage::kEnded));
+}
+
+Result<void> watch_connection(pid_t parent, const Successor& successor) {
+  const UniqueFd process(static_cast<int>(::syscall(SYS_pidfd_open, parent, 0)));
+  if (!process) return errno == ESRCH ? Result<void>() : errno_error("pidfd_open", errno);
+  sigset_t told;
+  sigemptyset(&told);
+  sigaddset(&told, SIGUSR1);
+  // Comes when the daemon's main thread ends, which is before the process has ended as a whole.
+  if (::prctl(PR_SET_PDEATHSIG, SIGUSR1) != 0) return errno_error("prctl(PR_SET_PDEATHSIG)", errno);
+  // It never comes if the main thread itself is the one that waits for the mount, as it may at the start: hence the look.
+  constexpr timespec kLook{0, 250'000'000};
+  while (::getppid() == parent && !is_dying(parent) && ::sigtimedwait(&told, nullptr, &kLook) < 0) {
+    if (errno != EINTR && errno != EAGAIN) return errno_error("sigtimedwait", errno);
+  }
+  if (successor.kind == Successor::service_manager && help_to_end(parent, process.get())) return {};
+  // The guardian hears of its child's end only when all of it has ended; it looks now.
+  if (successor.kind == Successor::guardian && !is_dead(successor.pid)) ::kill(successor.pid, SIGCHLD);
+  for (int attempt = 0; attempt < kAttempts; ++attempt) {
+    if (has_ended(process.get(), kGrace_ms)) return {};
+    const bool left_to_guardian = successor.kind == Successor::guardian && !is_dead(successor.pid);
+    if (left_to_guardian || what_remains(parent) == Remains::dump) {
+      attempt = 0;
+      continue;
+    }
+    LOG_WARN("sluice (process {}) was killed and cannot end while it waits for its own mount: aborting the connection", parent);
+    if (::write(kWatchedConnection, "1", 1) < 0 && errno != ENOENT) return errno_error("abort the connection", errno);
+  }
+  return make_error(Errc::deadline, "process " + std::to_string(parent) + " does not end");
+}
+
+}  // namespace sluice::server

@@ -1,0 +1,155 @@
+#include "server/roles/elector.h"
+
+#include <algorithm>
+#include <chrono>
+
+#include "base/log.h"
+#include "base/os.h"
+#include "server/cli/http_client.h"
+#include "server/roles/election_rpc.h"
+
+namespace sluice::server {
+namespace {
+
+using std::chrono::seconds;
+constexpr auto kPromiseLimit = seconds(10);   // stopping writers takes up to half of it
+constexpr auto kHandoverLimit = seconds(30);
+constexpr std::string_view kClusterFile = "/cluster";
+
+cluster::ClusterIdStore id_store(storage::Store& store) {
+  const std::string path = store.data_dir() + std::string(kClusterFile);
+  return {[&store, path] {
+            const auto content = read_file(store.fs(), path, 4096);
+            return content ? std::string(as_text(*content)) : std::string();
+          },
+          [&store, path](const std::string& text) { return write_file_atomically(store.fs(), path, as_bytes(text)); }};
+}
+
+// On how many members an acknowledged commit is at least. Databases whose commits do not wait are left out: for their sake alone any node
+// that is up to date could lead.
+cluster::TakeoverRules rules(const SyncPolicy& sync) {
+  cluster::TakeoverRules rules;
+  rules.members = sync.members;
+  unsigned least = 0;
+  const auto consider = [&](const SyncMode& mode) {
+    const unsigned copies = mode.majority ? sync.members / 2 + 1 : mode.members;
+    if (copies > 1 && (least == 0 || copies < least)) least = copies;
+  };
+  consider(sync.mode);
+  for (const SyncPolicy::Rule& rule : sync.databases) consider(rule.mode);
+  rules.copies = least == 0 ? 1 : least;
+  return rules;
+}
+
+}  // namespace
+
+Result<std::unique_ptr<Elector>> Elector::create(const NodeParts& parts, NodeRoles& roles) {
+  std::unique_ptr<Elector> elector(new Elector(parts, roles));
+  TRY_ASSIGN(elector->leaser_, make_leaser(parts.config.lease));
+  cluster::ElectionOptions options;
+  options.self.hostname = parts.hostname;
+  options.self.url = parts.config.advertise_url;
+  options.node_id = parts.store.node_id();
+  options.candidate = parts.config.is_candidate();
+  options.members = parts.config.lease.members;
+  options.rules = rules(parts.config.sync);
+  if (parts.config.lease.ttl_ms > 0)
+    options.stop_time = std::min<Duration>(options.stop_time, std::chrono::milliseconds(parts.config.lease.ttl_ms / 5));
+  if (parts.reign != nullptr) options.note_lease = [reign = parts.reign](const cluster::Lease* held) { reign->note(held); };
+  elector->election_ = std::make_unique<cluster::Election>(cluster::real_tasks(), *elector->leaser_, roles, id_store(parts.store),
+                                                           std::move(options));
+  roles.set_calls(elector.get());
+  return elector;
+}
+
+void Elector::resume(const std::optional<ReignState::HeldLease>& left, bool leads) {
+  std::shared_ptr<cluster::Lease> lease;
+  if (left) {
+    auto resumed = leaser_->resume(left->identity, left->epoch, left->expires);
+    if (resumed.has_error()) LOG_WARN("the lease of the process before this one runs out: {}", resumed.error().message);
+    if (resumed.has_value()) lease = std::move(*resumed);
+  }
+  if (lease == nullptr) parts_.reign->note(nullptr);
+  election_->resume(std::move(lease), leads);
+}
+
+void Elector::start() { election_->start(); }
+void Elector::stop() { election_->stop(); }
+
+Result<cluster::Promise> Elector::promise_to(Epoch epoch) { return election_->promise(epoch, system_clock().now() + kPromiseLimit); }
+
+Result<void> Elector::promote(const std::string& node, bool force, bool passed_on) {
+  const MonotonicTime deadline = system_clock().now() + kHandoverLimit;
+  if (force) return election_->force(deadline);
+  if (roles_.primary() != nullptr) return election_->hand_over(node, deadline);
+  const std::string wanted = node.empty() ? to_hex(parts_.store.node_id().value()) : node;
+  return ask_primary("/v1/promote?node=" + percent_encode(wanted), passed_on);
+}
+
+Result<void> Elector::forget(const std::string& node, bool passed_on) {
+  if (roles_.primary() == nullptr) return ask_primary("/v1/forget?node=" + percent_encode(node), passed_on);
+  TRY(election_->forget(node, system_clock().now() + kHandoverLimit));
+  MutexLock lock(members_mutex_);
+  members_.clear();
+  looked_ = {};
+  return {};
+}
+
+// It decides. While the primary changes, nodes may take each other for it: a request is passed on only once.
+Result<void> Elector::ask_primary(const std::string& target, bool passed_on) const {
+  if (passed_on) return make_error(Errc::unavailable, "this node is not the primary any more, or not yet");
+  const auto primary = election_->status().primary;
+  // The store may name this node itself until the lease of a process before this one has run out.
+  if (!primary || primary->url == parts_.config.advertise_url)
+    return make_error(Errc::unavailable, "there is no primary now: the nodes elect one by themselves");
+  HttpClientOptions options;
+  options.url = primary->url;
+  options.token = parts_.token;
+  options.answer_timeout_ms = static_cast<int>(std::chrono::milliseconds(kHandoverLimit).count());
+  HttpClient client(std::move(options));
+  TRY(expect_ok(client.post(target + "&passed-on=1")));
+  return {};
+}
+
+bool Elector::is_member(NodeId node) {
+  // Who has joined counts at once; who was replaced by a new disk, a moment longer.
+  constexpr auto kAbsent = std::chrono::milliseconds(20);
+  constexpr auto kPresent = std::chrono::seconds(1);
+  MutexLock lock(members_mutex_);
+  const MonotonicTime now = system_clock().now();
+  if (now - looked_ < (members_.contains(node) ? Duration(kPresent) : Duration(kAbsent))) return members_.contains(node);
+  looked_ = now;
+  members_.clear();
+  for (const cluster::Member& member : election_->status().members) members_.insert(member.id);
+  return members_.contains(node);
+}
+
+// ---- what the election asks ----
+
+Epoch Elector::newest_epoch() const { return server::newest_epoch(parts_.store); }
+
+Result<cluster::Promise> Elector::promise(Epoch epoch) {
+  const auto replica = roles_.replica();
+  return promise_here(parts_.store, replica != nullptr ? replica->databases() : nullptr, epoch);
+}
+
+Result<cluster::Promise> Elector::ask_promise(const cluster::Member& member, Epoch epoch, MonotonicTime deadline) {
+  return server::ask_promise(member, parts_.token, epoch, deadline);
+}
+
+Result<void> Elector::pull(const cluster::Member& member, const std::map<std::string, cluster::Holding>& databases,
+                           MonotonicTime deadline) {
+  const auto replica = roles_.replica();
+  if (replica == nullptr) return make_error(Errc::internal, "a primary takes nothing from other nodes");
+  const PullContext context{parts_.store, *replica->databases(), parts_.pool, parts_.hostname, parts_.token};
+  return server::pull(context, member, databases, deadline);
+}
+
+std::vector<cluster::Member> Elector::adopted_members() const {
+  const auto primary = roles_.primary();
+  return primary != nullptr ? server::adopted_members(primary->publisher(), primary->epoch()) : std::vector<cluster::Member>{};
+}
+
+Result<void> Elector::adopted(Epoch epoch) { return parts_.store.reigns().adopt(epoch, parts_.store.node_id()); }
+
+}  // namespace sluice::server

@@ -1,0 +1,340 @@
+#include "server/roles/node_roles.h"
+
+#include <sys/stat.h>
+#include <sys/statvfs.h>
+
+#include <algorithm>
+#include <cstdlib>
+#include <thread>
+
+#include "base/log.h"
+#include "fuse/files/virtual_file.h"
+#include "fuse/orphans/file_holders.h"
+#include "server/roles/role_change.h"
+#include "storage/sqlite/wal_format.h"
+
+namespace sluice::server {
+namespace {
+
+/// How long clients may take to end their transactions when the node gives its role up in peace.
+constexpr auto kGrace = std::chrono::seconds(5);
+/// One database that is in use must not keep the others from being held.
+constexpr auto kSlice = std::chrono::milliseconds(50);
+/// Needed at the end to stop by force who does not end a transaction.
+constexpr auto kForce = std::chrono::milliseconds(200);
+
+/// What a change of the role writes, and some more.
+constexpr std::uint64_t kRoom = 1u << 20;
+constexpr auto kRoomRetry = std::chrono::milliseconds(200);
+
+bool has_room(const std::string& directory) {
+  struct statvfs disk {};
+  return ::statvfs(directory.c_str(), &disk) != 0 || disk.f_bavail * disk.f_frsize >= kRoom;
+}
+
+bool may_exist(FileSystem& fs, const std::string& path) {
+  const auto exists = fs.exists(path);
+  return exists.has_error() || *exists;
+}
+
+Error no_calls() {
+  return make_error(Errc::unsupported, "this node takes no part in elections");
+}
+
+}  // namespace
+
+void NodeRoles::begin(std::shared_ptr<ServingRole> role) {
+  MutexLock lock(state_mutex_);
+  role_ = std::move(role);
+}
+
+void NodeRoles::attach(fuse::Mount& mount) {
+  if (held_) return;
+  mount_ = &mount;
+  held_ = std::make_unique<storage::HeldDatabases>(parts_.store, mount.access());
+  held_->on_freed([this](const std::string& name) {
+    const Result<void> thawed = fuse::set_immutable(parts_.store.backing_path(name) + "-wal", false);
+    if (thawed.has_error() && thawed.error().code != Errc::not_found) LOG_ERROR("{}", thawed.error().message);
+  });
+}
+
+storage::HeldDatabases& NodeRoles::find_stuck(fuse::Mount& mount) {
+  attach(mount);
+  held_->find_stuck();
+  return *held_;
+}
+
+void NodeRoles::serve(fuse::Mount& mount) {
+  attach(mount);
+  leading_ = now()->role() == storage::Role::primary;
+  if (parts_.reign != nullptr) parts_.reign->set_writable(leading_ && !parts_.reign->frozen());
+  become(now());
+}
+
+std::shared_ptr<ServingRole> NodeRoles::now() const {
+  MutexLock lock(state_mutex_);
+  return role_;
+}
+
+std::shared_ptr<PrimaryRole> NodeRoles::primary() const {
+  return std::dynamic_pointer_cast<PrimaryRole>(now());
+}
+std::shared_ptr<ReplicaRole> NodeRoles::replica() const {
+  return std::dynamic_pointer_cast<ReplicaRole>(now());
+}
+
+void NodeRoles::become(std::shared_ptr<ServingRole> role) {
+  if (changed_) changed_(role);
+  {
+    MutexLock lock(state_mutex_);
+    role_.swap(role);
+  }
+  for (const std::string_view name : {fuse::kPrimaryName, fuse::kLagName})
+    mount_->invalidate_virtual(std::string(name));
+}
+
+// ---- passed on ----
+
+Epoch NodeRoles::newest_epoch() const {
+  if (calls_ != nullptr) return calls_->newest_epoch();
+  Epoch newest;
+  for (const auto& database : parts_.store.list()) newest = std::max(newest, database->epoch());
+  return newest;
+}
+
+Result<cluster::Promise> NodeRoles::promise(Epoch epoch) {
+  if (calls_ == nullptr) return no_calls();
+  if (leading_) stop_writes(system_clock().now() + kGrace);  // what is told of the databases must stay true
+  if (const auto following = replica()) following->end_halts();
+  return calls_->promise(epoch);
+}
+
+Result<cluster::Promise> NodeRoles::ask_promise(const cluster::Member& member, Epoch epoch,
+                                                MonotonicTime deadline) {
+  return calls_ != nullptr ? calls_->ask_promise(member, epoch, deadline) : no_calls();
+}
+
+Result<void> NodeRoles::pull(const cluster::Member& member,
+                             const std::map<std::string, cluster::Holding>& databases,
+                             MonotonicTime deadline) {
+  return calls_ != nullptr ? calls_->pull(member, databases, deadline) : no_calls();
+}
+
+std::vector<cluster::Member> NodeRoles::adopted_members() const {
+  return calls_ != nullptr ? calls_->adopted_members() : std::vector<cluster::Member>{};
+}
+
+// ---- I6 ----
+
+// Databases that are more than their file: a process died, or keeps its WAL. Nobody can write them, for who
+// opens one waits.
+std::set<std::string> NodeRoles::left_behind() const {
+  std::set<std::string> names;
+  for (const auto& database : parts_.store.list()) {
+    const std::string path = parts_.store.backing_path(database->name());
+    struct stat wal {};
+    const bool frames = ::stat((path + "-wal").c_str(), &wal) == 0 &&
+                        wal.st_size > static_cast<off_t>(sqlite::kWalHeaderSize);
+    if (!database->deleted() && (frames || may_exist(parts_.store.fs(), path + "-journal")))
+      names.insert(database->name());
+  }
+  return names;
+}
+
+/// Those that clients have open. False: not all of them by the deadline; the others are
+/// HeldDatabases::stuck().
+bool NodeRoles::hold_all(bool left_behind_too) {
+  for (;;) {
+    std::set<std::string> names = mount_->databases_in_use();
+    if (left_behind_too) names.merge(left_behind());
+    const bool all = std::count_if(names.begin(), names.end(), [this](const std::string& name) {
+                       return held_->hold(name, system_clock().now() + kSlice).has_error();
+                     }) == 0;
+    if (all) return true;
+    if (system_clock().now() + kForce >= stop_by_.load()) return false;
+  }
+}
+
+// Somebody is in a write transaction. He may have it for as long as he likes, but cannot write the frames of
+// its commit.
+void NodeRoles::freeze_stuck() {
+  if (parts_.reign != nullptr) parts_.reign->set_frozen(true);
+  const bool native = mount_->io_path() == fuse::IoPath::native;
+  for (const std::string& name : held_->stuck()) {
+    LOG_WARN("{}: a process does not end its write transaction; it cannot commit it any more", name);
+    const std::string wal = parts_.store.backing_path(name) + "-wal";
+    if (!native || !may_exist(parts_.store.fs(), wal))
+      continue;  // its writes are requests, which are refused
+    const Result<void> frozen = fuse::set_immutable(wal, true);
+    if (frozen.has_error()) give_up("writes to " + name + " cannot be stopped", frozen.error());
+  }
+}
+
+// What was frozen while no process served (ReignState). Whatever can be written is locked.
+Result<void> NodeRoles::thaw() {
+  if (parts_.reign == nullptr || !parts_.reign->frozen()) return {};
+  const std::set<std::string> stuck = held_->stuck();
+  TRY(set_wals_immutable(parts_.store.fs_dir(), false, stuck));
+  parts_.reign->set_frozen(!stuck.empty());
+  return {};
+}
+
+void NodeRoles::stop_writes(MonotonicTime deadline) {
+  ++stops_;
+  for (MonotonicTime by = stop_by_.load(); deadline < by && !stop_by_.compare_exchange_weak(by, deadline);) {
+  }
+  MutexLock lock(stop_mutex_);
+  if (leading_) {
+    const auto role = primary();
+    role->end_halts();
+    mount_->hold_back_writers(true, stop_by_.load() - kForce);
+    (void)hold_all(false);
+    role->refuse_waiting();  // who waits for other nodes has SQLite's write lock
+    role->capture().refuse_commits(true);
+    const bool all = hold_all(false);  // a database may have been made in between
+    if (!all) freeze_stuck();
+    leading_ = false;
+    if (parts_.reign != nullptr) parts_.reign->set_writable(false);
+    LOG_INFO("clients can no longer write");
+  }
+  stop_by_ = MonotonicTime::max();
+}
+
+// ---- changes ----
+
+Result<void> NodeRoles::follow(const std::optional<cluster::PrimaryInfo>& primary_info) {
+  MutexLock lock(change_mutex_);
+  if (ended_) return make_error(Errc::cancelled, "the node is stopping");
+  // Who has the lease may still lack what this node has, until it leads that reign: it is no source before.
+  if (primary_info) {
+    // What clients committed in a halt gets into the log first; afterwards it is of an older reign.
+    const bool another = parts_.store.reigns().promised() < primary_info->epoch;
+    if (const auto following = replica(); following && another) following->end_halts();
+    TRY(parts_.store.reigns().promise(primary_info->epoch));
+  }
+  if (primary() != nullptr) return step_down(primary_info);
+  const auto role = replica();
+  role->follow(primary_info);
+  become(role);
+  return {};
+}
+
+Result<void> NodeRoles::lead(Epoch epoch) {
+  MutexLock lock(change_mutex_);
+  if (ended_) return make_error(Errc::cancelled, "the node is stopping");
+  if (primary() != nullptr)
+    TRY(step_down(std::nullopt));  // another reign: what was captured until now belongs to the one before
+  return step_up(epoch);
+}
+
+//   clients                        primary                                    replica
+//   readers read on                SQLite's write locks (stop_writes)
+//   writers are told BUSY          the mount asks the write guard
+//                                  the rest is captured, durable, sent
+//                                  files as a replica has them, its role
+//                                  is noted                                   takes up files and locks as
+//                                  they are, follows
+Result<void> NodeRoles::step_down(const std::optional<cluster::PrimaryInfo>& primary_info) {
+  const auto before = primary();
+  stop_writes(system_clock().now() + kGrace);
+  {
+    MutexLock lock(stop_mutex_);
+    stop_by_ = system_clock().now() + kGrace;
+    (void)hold_all(true);
+    stop_by_ = MonotonicTime::max();
+  }
+  const auto next = std::make_shared<ReplicaRole>(parts_);
+  next->serve_connected(nullptr);
+  mount_->exchange_observer(next->observer());
+  const std::set<std::string> unclean = before->hand_over(held_->stuck());
+  // No way back: capture has let go of the databases.
+  Result<void> changed = make_replicas(unclean);
+  if (!changed.has_error()) changed = next->serve(mount_->access(), false, held_.get());
+  if (changed.has_error()) give_up("the node cannot become a replica", changed.error());
+  held_->release_unclaimed();
+  next->follow(primary_info);
+  become(next);
+  mount_->hold_back_writers(false);
+  LOG_INFO("this node is a replica now, of {}",
+           primary_info ? primary_info->hostname + " (" + primary_info->url + ")" : "nobody yet");
+  return {};
+}
+
+/// Of the databases held; `unclean`: those whose files have more than was captured. On a full disk readers read on and nobody writes, until
+/// there is room.
+Result<void> NodeRoles::make_replicas(std::set<std::string> unclean) {
+  const auto try_it = [&]() -> Result<void> {
+    TRY(thaw());
+    for (; !unclean.empty(); unclean.erase(unclean.begin())) TRY(held_->set_aside(*unclean.begin()));
+    TRY(held_->become_replicas(fold_wal));
+    TRY(storage::sync_names(parts_.store));
+    const auto life = parts_.store.fs().unlink(parts_.store.data_dir() + std::string(storage::kLifeFile));
+    if (life.has_error() && life.error().code != Errc::not_found) return life;
+    if (!has_room(parts_.store.data_dir())) return make_error(Errc::no_space, parts_.store.data_dir() + " is full");
+    return parts_.store.set_last_role(storage::Role::replica);
+  };
+  for (bool told = false;; told = true) {
+    Result<void> made = try_it();
+    if (!made.has_error() || made.error().code != Errc::no_space || parts_.stopping.load()) return made;
+    if (!told) LOG_ERROR("this node becomes a replica when its disk has room: {}", made.error().message);
+    std::this_thread::sleep_for(kRoomRetry);
+  }
+}
+
+//   clients                        replica                                    primary
+//   readers read on                applies what it has received; files durable,
+//   writers are told BUSY, or      write locks held where somebody is connected
+//   wait to open                                                              role and reign are noted
+//                                                                             capture takes up what it finds,
+//                                                                             the mount asks it
+//   writers write                                                             write locks are given back
+Result<void> NodeRoles::step_up(Epoch epoch) {
+  if (!has_room(parts_.store.data_dir())) return make_error(Errc::unavailable, parts_.store.data_dir() + " is full: this node cannot lead");
+  const auto before = replica();
+  const unsigned stops = stops_.load();
+  mount_->hold_back_writers(true);
+  const Result<void> handed = before->hand_over(*held_);
+  if (handed.has_error()) {
+    if (handed.error().code != Errc::unavailable)
+      give_up("the node cannot become the primary", handed.error());
+    mount_->hold_back_writers(false);
+    become(before);
+    return handed;
+  }
+  const auto next = std::make_shared<PrimaryRole>(parts_, epoch, true);
+  const Result<void> changed = [&]() -> Result<void> {
+    TRY(storage::sync_names(parts_.store));
+    TRY(parts_.store.set_last_role(storage::Role::primary));
+    TRY(storage::forget_precious_wals(parts_.store));
+    if (calls_ != nullptr) TRY(calls_->adopted(epoch));
+    TRY(thaw());
+    TRY(next->recover());
+    mount_->exchange_observer(next->observer());
+    return next->serve(mount_->access());
+  }();
+  if (changed.has_error()) give_up("the node cannot become the primary", changed.error());
+  become(next);
+  before->end();
+  MutexLock lock(stop_mutex_);
+  if (stops_.load() != stops) return make_error(Errc::cancelled, "the reign ended before it began");
+  leading_ = true;
+  if (parts_.reign != nullptr) parts_.reign->set_writable(true);
+  held_->release();
+  mount_->hold_back_writers(false);
+  LOG_INFO("this node is the primary now, in epoch {}", epoch);
+  return {};
+}
+
+// A process that ends leaves the disk in a state that the next one knows how to go on from.
+void NodeRoles::give_up(const std::string& what, const Error& error) {
+  LOG_ERROR("{}: {}; ending the process", what, error.message);
+  std::_Exit(EXIT_FAILURE);
+}
+
+void NodeRoles::end() {
+  MutexLock lock(change_mutex_);
+  ended_ = true;
+  if (held_) held_->release();
+}
+
+}  // namespace sluice::server

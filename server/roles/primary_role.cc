@@ -1,0 +1,107 @@
+#include "server/roles/primary_role.h"
+
+#include "base/log.h"
+#include "base/os.h"
+#include "fuse/capture/counters.h"
+#include "server/maintenance/database_files.h"
+#include "server/maintenance/maintenance.h"
+
+namespace sluice::server {
+namespace {
+
+std::map<std::string, std::uint64_t> capture_numbers(const fuse::CaptureCounters& c) {
+  return {{"change_sets", c.change_sets},         {"frames", c.frames},
+          {"gate_captures", c.gate_captures},     {"chain_captures", c.chain_captures},
+          {"generations", c.generations},         {"generations_back", c.generations_back},
+          {"torn_headers", c.torn_headers},       {"zero_salt_frames", c.zero_salt_frames},
+          {"guarded_writes", c.guarded_writes},   {"anomalies", c.anomalies},
+          {"reconciliations", c.reconciliations}, {"unjournaled", c.unjournaled},
+          {"refused_commits", c.refused_commits}};
+}
+
+}  // namespace
+
+PrimaryRole::PrimaryRole(const NodeParts& parts, Epoch epoch, bool connected) : parts_(parts), epoch_(epoch) {
+  replication::PublisherOptions publisher_options;
+  publisher_options.hostname = parts_.hostname;
+  publisher_options.epoch = epoch_;
+  publisher_options.later_reign = [name = parts_.hostname](Epoch later) {
+    LOG_WARN("{}: another node became the primary after this one, in reign {}", name, later);
+  };
+  if (parts_.config.sync.waits()) {
+    replication::QuorumOptions quorum_options;
+    quorum_options.needed = [&sync = parts_.config.sync](std::string_view database) { return sync.needed(database); };
+    quorum_options.timeout = std::chrono::milliseconds(parts_.config.sync.timeout_ms);
+    quorum_options.is_member = parts_.is_member;
+    quorum_ = std::make_unique<replication::Quorum>(std::move(quorum_options));
+  }
+  publisher_options.quorum = quorum_.get();
+  publisher_ = replication::Publisher::create(parts_.store, system_clock(), parts_.pool, publisher_options);
+  fuse::CaptureOptions capture_options;
+  capture_options.epoch = epoch_;
+  capture_options.gate = quorum_.get();
+  capture_options.recover_client = [this](const std::string& database) {
+    return open_in_child(parts_.config.mountpoint + "/" + database,
+                         [this] { return parts_.stopping || leaving_; });
+  };
+  capture_options.refused = parts_.fence.refused();
+  capture_options.clients_connected = connected;
+  capture_ = fuse::Capture::create(parts_.store, parts_.pool, capture_options);
+  halts_ = std::make_unique<HaltGrants>(parts_, epoch_, *capture_);
+}
+
+Result<void> PrimaryRole::recover() {
+  parts_.store_observer.set_publisher(publisher_);
+  TRY(capture_->recover());
+  // From now on whoever watches this process notes its end there.
+  TRY_ASSIGN(const auto life,
+             parts_.store.fs().open(parts_.store.data_dir() + std::string(storage::kLifeFile),
+                                    {.write = true, .create = true}));
+  return life->write_at(0, as_bytes(storage::kAlive));
+}
+
+std::set<std::string> PrimaryRole::hand_over(const std::set<std::string>& in_use) {
+  leaving_ = true;
+  std::set<std::string> unclean = capture_->hand_over(in_use);
+  publisher_->stop();
+  return unclean;
+}
+
+void PrimaryRole::add_to(ApiContext& context) {
+  context.capture_now = [this](const std::string& name) { return capture_->capture_now(name); };
+  context.halts = halts_.get();
+  context.accept_stream = [publisher = publisher_](UniqueFd socket, Bytes early, std::string peer) {
+    publisher->accept(std::move(socket), std::move(early), std::move(peer));
+  };
+}
+
+void PrimaryRole::add_databases(NodeStatus& status) const {
+  status.replicas = publisher_->replicas();
+  status.capture = capture_numbers(capture_->counters());
+  if (quorum_ == nullptr) return;
+  for (DatabaseStatus& one : status.databases) one.members_needed = parts_.config.sync.needed(one.name);
+  status.sync = to_string(parts_.config.sync.mode);
+  status.waiting_commits = quorum_->waiting();
+  status.refused_commits = capture_->counters().refused_commits;
+}
+
+Pos PrimaryRole::position(storage::Database& database) {
+  const auto captured = capture_->capture_now(database.name());
+  if (captured.has_error())
+    LOG_WARN("{}: capture for its position: {}", database.name(), captured.error().message);
+  return database.pos();
+}
+
+void PrimaryRole::scrub_found(const std::string& name, const VerifyReport&) {
+  LOG_ERROR("{}: this node is the primary; see docs/OPERATING.md, 'verify says MISMATCH'", name);
+}
+
+void PrimaryRole::stop() {
+  capture_->stop();
+  // After this the next start has no log to replay into the page checksums.
+  Maintenance::run(parts_.store, parts_.store.options().retention, storage::Database::Checkpoint::now);
+  // Last, so that replicas get what the unmount captured.
+  publisher_->stop();
+}
+
+}  // namespace sluice::server

@@ -1,0 +1,212 @@
+#include "server/roles/replica_role.h"
+
+#include <algorithm>
+#include <thread>
+
+#include "base/log.h"
+#include "server/process/index_process.h"
+#include "server/roles/election_rpc.h"
+
+namespace sluice::server {
+namespace {
+
+constexpr auto kRepairDeadline = std::chrono::minutes(10);
+constexpr auto kRepairPoll = std::chrono::milliseconds(20);
+/// For a transaction under way, whose commit is refused.
+constexpr int kEndHaltsMs = 2000;
+
+}  // namespace
+
+ReplicaRole::ReplicaRole(const NodeParts& parts) : parts_(parts) {
+  fuse::WriteGuardOptions options;
+  options.allow_write_opens = parts_.config.replica_writes == ReplicaWrites::wait;
+  options.is_replicated = [this](std::string_view name) {
+    const auto database = parts_.store.find(std::string(name));
+    return database != nullptr && !database->deleted();
+  };
+  if (parts_.config.lease.elects() && parts_.config.sync.waits())
+    options.is_gated = [&sync = parts_.config.sync](std::string_view name) { return sync.needed(name) > 1; };
+  options.is_locked = [this](std::string_view name) { return locked_.contains(name); };
+  options.has_replicated_below = [this](std::string_view directory) {
+    const std::string prefix = std::string(directory) + "/";
+    for (const auto& database : parts_.store.list())
+      if (!database->deleted() && database->name().starts_with(prefix)) return true;
+    return false;
+  };
+  halts_ = std::make_unique<LocalHalts>(parts_, [this] { return primary_url(); });
+  options.lent = halts_.get();
+  guard_ = std::make_unique<fuse::WriteGuard>(std::move(options));
+}
+
+void ReplicaRole::serve_connected(storage::MountAccess* locks_left) {
+  if (locks_left != nullptr) storage::Replica::find_locks_left(parts_.store, *locks_left, locked_);
+  guard_->start_serving();
+}
+
+Result<void> ReplicaRole::serve(storage::MountAccess& access, bool resume, storage::HeldDatabases* held) {
+  if (resume) TRY(await_end_of_index_process(*parts_.descriptors));
+  storage::ReplicaOptions options;
+  options.resume = resume;
+  options.hold_write_locks = parts_.config.replica_writes == ReplicaWrites::wait;
+  options.locked = &locked_;
+  options.start_index_helper = [descriptors = parts_.descriptors] {
+    return start_index_process(descriptors);
+  };
+  options.start_asleep = true;
+  TRY_ASSIGN(replica_, held != nullptr
+                           ? storage::open_replica(parts_.store, access, parts_.pool, options, *held)
+                           : storage::Replica::open(parts_.store, access, parts_.pool, options));
+  live_ = replica_.get();
+  halts_->serve(*replica_);
+  guard_->start_serving();
+  // Replicas of this replica: served from its own log, like any node's.
+  replication::PublisherOptions publisher_options;
+  publisher_options.hostname = parts_.hostname;
+  publisher_options.upstream = [this] {
+    const auto known = subscriber();
+    return known != nullptr ? known->upstream() : replication::Upstream{};
+  };
+  publisher_ = replication::Publisher::create(parts_.store, system_clock(), parts_.pool, publisher_options);
+  parts_.store_observer.set_publisher(publisher_);
+  return {};
+}
+
+void ReplicaRole::follow(const std::optional<cluster::PrimaryInfo>& primary) {
+  std::shared_ptr<replication::Subscriber> before;
+  {
+    MutexLock lock(mutex_);
+    const bool same_url = primary && primary_ && primary->url == primary_->url;
+    primary_ = primary;
+    if (same_url && subscriber_ != nullptr) return;
+    before.swap(subscriber_);
+  }
+  halts_->end_all();  // the primary that gave them is not this one's
+  if (before != nullptr) before->stop();
+  if (!primary) return;
+  replication::SubscriberOptions options;
+  options.primary_url = primary->url;
+  options.hostname = parts_.hostname;
+  options.node_id = parts_.store.node_id();
+  options.token = parts_.token;
+  options.url = parts_.config.advertise_url;
+  std::shared_ptr<replication::Subscriber> next =
+      replication::Subscriber::create(*replica_, system_clock(), parts_.pool, options);
+  MutexLock lock(mutex_);
+  subscriber_ = std::move(next);
+}
+
+Result<void> ReplicaRole::hand_over(storage::HeldDatabases& held) {
+  halts_->end_all(kEndHaltsMs);
+  follow(std::nullopt);
+  return storage::hand_over(*replica_, held);
+}
+
+std::shared_ptr<replication::Subscriber> ReplicaRole::subscriber() const {
+  MutexLock lock(mutex_);
+  return subscriber_;
+}
+
+void ReplicaRole::add_to(ApiContext& context) {
+  context.repair = [this](const std::string& name, const std::vector<Pgno>& pages,
+                          const std::function<bool()>& cancelled) { return repair(name, pages, cancelled); };
+  context.promise = [this](Epoch epoch) {
+    end_halts();
+    return promise_here(parts_.store, replica_.get(), epoch);
+  };
+  context.halts = halts_.get();
+  context.accept_stream = [publisher = publisher_](UniqueFd socket, Bytes early, std::string peer) {
+    publisher->accept(std::move(socket), std::move(early), std::move(peer));
+  };
+}
+
+void ReplicaRole::add_summary(NodeStatus& status) const {
+  const auto known = subscriber();
+  status.subscriber = known != nullptr ? known->status() : replication::SubscriberStatus{};
+  if (known == nullptr) status.subscriber->last_error = "no primary is known";
+  status.primary_hostname = primary_host();
+  status.primary_url = primary_url();
+}
+
+std::string ReplicaRole::primary_url() const {
+  MutexLock lock(mutex_);
+  return primary_ ? primary_->url : std::string();
+}
+
+void ReplicaRole::add_databases(NodeStatus& status) const {
+  for (const DatabaseStatus& one : status.databases)
+    if (const auto database = parts_.store.find(one.name))
+      status.epoch = std::max(status.epoch, database->epoch());
+  for (const auto& applied : replica_->list())
+    if (DatabaseStatus* one = status.find(applied->name())) one->applied = applied->applied();
+  if (status.subscriber)
+    for (const auto& [name, progress] : status.subscriber->resyncing)
+      if (DatabaseStatus* one = status.find(name)) one->resync = progress;
+  status.replicas = publisher_->replicas();
+}
+
+std::string ReplicaRole::primary_host() const {
+  if (const auto known = subscriber()) {
+    const auto heard = known->status().primary_hostname;
+    if (!heard.empty()) return heard;
+  }
+  MutexLock lock(mutex_);
+  return primary_ ? primary_->hostname : std::string();
+}
+
+std::optional<std::int64_t> ReplicaRole::lag_ms() const {
+  const auto known = subscriber();
+  return known != nullptr ? known->status().lag_ms : std::nullopt;
+}
+
+Pos ReplicaRole::position(storage::Database& database) {
+  if (auto* replica = live_.load()) {
+    const auto applied = replica->database(database.name());
+    if (applied) return (*applied)->applied();
+  }
+  return database.pos();
+}
+
+// The pages are left out of what the replica offers the primary, so they come.
+Result<void> ReplicaRole::ask_for_pages(const std::string& name, const std::vector<Pgno>& pages) {
+  const auto primary = subscriber();
+  if (primary == nullptr)
+    return make_error(Errc::unavailable, "no primary is known that could send the pages");
+  TRY_ASSIGN(const auto database, replica_->database(name));
+  database->mark_damaged(pages);
+  primary->request_resync(name, fmt::format("{} damaged pages are to be repaired", pages.size()));
+  return {};
+}
+
+Result<void> ReplicaRole::repair(const std::string& name, const std::vector<Pgno>& pages,
+                                 const std::function<bool()>& cancelled) {
+  const auto primary = subscriber();
+  if (primary == nullptr || !primary->status().connected) {
+    return make_error(Errc::unavailable,
+                      "the primary has to send the pages, and this node is not connected to it");
+  }
+  TRY_ASSIGN(const auto database, replica_->database(name));
+  TRY(ask_for_pages(name, pages));
+  const auto deadline = system_clock().now() + kRepairDeadline;
+  while (database->damaged() !=
+         0) {  // nothing tells when; it is a matter of a moment, and asked for by a person
+    if ((cancelled && cancelled()) || parts_.stopping)
+      return make_error(Errc::cancelled, name + ": the repair goes on without you");
+    if (system_clock().now() > deadline)
+      return make_error(Errc::deadline, name + ": the primary has not sent the pages yet");
+    std::this_thread::sleep_for(kRepairPoll);
+  }
+  return {};
+}
+
+void ReplicaRole::scrub_found(const std::string& name, const VerifyReport& report) {
+  const auto asked = ask_for_pages(name, report.bad_pages);
+  if (asked.has_error()) LOG_ERROR("{}: repair: {}", name, asked.error().to_string());
+}
+
+void ReplicaRole::release_mount() {
+  halts_->stop();
+  if (const auto known = subscriber()) known->stop();
+  if (replica_) replica_->stop();
+}
+
+}  // namespace sluice::server

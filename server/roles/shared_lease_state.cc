@@ -1,0 +1,114 @@
+#include "server/roles/shared_lease_state.h"
+
+#include <sys/mman.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include <array>
+#include <atomic>
+#include <cerrno>
+#include <filesystem>
+
+#include "base/log.h"
+#include "fuse/orphans/file_holders.h"
+
+namespace sluice::server {
+namespace {
+
+constexpr std::uint64_t kMagic = 0x314e47494552'4c53;  // "SLREIGN1" in memory
+constexpr std::string_view kWal = "-wal";
+
+}  // namespace
+
+/// Stores become visible in program order: a process is killed, no machine loses power.
+struct ReignState::Layout {
+  std::atomic<std::uint64_t> magic;
+  std::atomic<std::uint64_t> epoch;  ///< of the lease; 0: there is none. Stored last
+  std::atomic<std::int64_t> expires_ns;
+  std::atomic<std::uint32_t> writable;
+  std::atomic<std::uint32_t> frozen;
+  std::uint32_t identity_size;
+  std::array<char, 2000> identity;
+};
+
+ReignState::Layout& ReignState::layout() const { return *reinterpret_cast<Layout*>(memory_.data()); }
+
+Result<std::unique_ptr<ReignState>> ReignState::map(int file) {
+  struct stat st {};
+  if (::fstat(file, &st) != 0 || static_cast<std::size_t>(st.st_size) < sizeof(Layout))
+    return make_error(Errc::unsupported, "the state of the reign has an unexpected size");
+  void* const memory = ::mmap(nullptr, sizeof(Layout), PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
+  if (memory == MAP_FAILED) return errno_error("map the state of the reign", errno);
+  std::unique_ptr<ReignState> state(new ReignState(Mapping(memory, sizeof(Layout))));
+  if (state->layout().magic != kMagic) return make_error(Errc::unsupported, "the state of the reign is not Sluice's");
+  return state;
+}
+
+Result<std::unique_ptr<ReignState>> ReignState::open(DescriptorStore& descriptors) {
+  if (const UniqueFd left = descriptors.take(kName)) return map(left.get());
+  const UniqueFd file(::memfd_create("sluice-reign", MFD_CLOEXEC));
+  if (!file || ::ftruncate(file.get(), sizeof(Layout)) != 0) return errno_error("create the state of the reign", errno);
+  if (::pwrite(file.get(), &kMagic, sizeof kMagic, 0) != static_cast<ssize_t>(sizeof kMagic))
+    return errno_error("write the state of the reign", errno);
+  TRY(descriptors.keep(kName, file.get()));
+  return map(file.get());
+}
+
+void ReignState::note(const cluster::Lease* held) {
+  Layout& to = layout();
+  if (held == nullptr) {
+    to.epoch = 0;
+    return;
+  }
+  const std::uint64_t epoch = held->epoch().value();
+  const bool renewed = epoch == to.epoch;
+  if (!renewed) to.epoch = 0;
+  to.expires_ns = std::chrono::nanoseconds(held->expires().time_since_epoch()).count();
+  if (renewed) return;
+  const std::string identity = held->identity();
+  if (identity.empty() || identity.size() > to.identity.size()) return;
+  identity.copy(to.identity.data(), identity.size());
+  to.identity_size = static_cast<std::uint32_t>(identity.size());
+  to.epoch = epoch;
+}
+
+std::optional<ReignState::HeldLease> ReignState::lease() const {
+  const Layout& from = layout();
+  const Epoch epoch(from.epoch);
+  if (epoch == Epoch(0) || from.identity_size > from.identity.size()) return std::nullopt;
+  return HeldLease{std::string(from.identity.data(), from.identity_size), epoch, ends()};
+}
+
+MonotonicTime ReignState::ends() const { return MonotonicTime(std::chrono::nanoseconds(layout().expires_ns)); }
+
+void ReignState::set_writable(bool writable) { layout().writable = writable ? 1 : 0; }
+bool ReignState::writable() const { return layout().writable != 0; }
+void ReignState::set_frozen(bool frozen) { layout().frozen = frozen ? 1 : 0; }
+bool ReignState::frozen() const { return layout().frozen != 0; }
+
+void ReignState::stop_writers(const std::string& tree) {
+  set_frozen(true);
+  const auto frozen = set_wals_immutable(tree, true);
+  if (frozen.has_error()) LOG_ERROR("writers could not be stopped: {}", frozen.error().message);
+  set_writable(false);
+}
+
+Result<void> set_wals_immutable(const std::string& tree, bool immutable, const std::set<std::string>& but) {
+  namespace fs = std::filesystem;
+  if (immutable) TRY(fuse::can_be_immutable(tree));
+  Result<void> first;
+  std::error_code error;
+  const auto options = fs::directory_options::skip_permission_denied;
+  for (fs::recursive_directory_iterator it(tree, options, error), end; !error && it != end; it.increment(error)) {
+    const std::string& path = it->path().native();
+    std::error_code unknown;
+    if (!path.ends_with(kWal) || !it->is_regular_file(unknown)) continue;
+    if (but.contains(path.substr(tree.size() + 1, path.size() - tree.size() - 1 - kWal.size()))) continue;
+    Result<void> done = fuse::set_immutable(path, immutable);
+    if (done.has_error() && done.error().code != Errc::not_found && !first.has_error()) first = std::move(done);
+  }
+  if (error && !first.has_error()) return errno_error("look for WALs in " + tree, error.value());
+  return first;
+}
+
+}  // namespace sluice::server

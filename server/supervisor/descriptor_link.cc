@@ -1,0 +1,177 @@
+#include "server/supervisor/descriptor_link.h"
+
+#include <fcntl.h>
+#include <sys/socket.h>
+#include <sys/un.h>
+#include <unistd.h>
+
+#include <array>
+#include <cerrno>
+#include <charconv>
+#include <cstdlib>
+#include <cstring>
+#include <optional>
+#include <sstream>
+#include <string_view>
+
+#include "base/log.h"
+#include "fuse/mount/mount.h"
+
+namespace sluice::server {
+namespace {
+
+std::optional<std::string> take_variable(const char* name) {
+  const char* value = std::getenv(name);
+  if (value == nullptr) return std::nullopt;
+  std::string text = value;
+  ::unsetenv(name);
+  return text;
+}
+
+std::optional<int> parse_number(std::string_view text) {
+  int number = -1;
+  const auto parsed = std::from_chars(text.data(), text.data() + text.size(), number);
+  if (parsed.ec != std::errc() || parsed.ptr != text.data() + text.size() || number < 0) return std::nullopt;
+  return number;
+}
+
+UniqueFd own(int fd) {
+  ::fcntl(fd, F_SETFD, FD_CLOEXEC);
+  return UniqueFd(fd);
+}
+
+}  // namespace
+
+std::unique_ptr<DescriptorLink> DescriptorLink::from_environment() {
+  if (const auto text = take_variable(kGuardianVariable)) {
+    const std::size_t colon = text->find(':');
+    const auto socket = parse_number(std::string_view(*text).substr(0, colon));
+    const auto list = colon == std::string::npos ? std::nullopt : parse_number(std::string_view(*text).substr(colon + 1));
+    if (!socket || !list) return nullptr;
+    std::unique_ptr<DescriptorLink> link(new DescriptorLink);
+    link->socket_ = own(*socket);
+    link->take_list(own(*list).get());
+    return link;
+  }
+  return nullptr;
+}
+
+Result<std::unique_ptr<DescriptorLink>> DescriptorLink::to_service_manager() {
+  const auto path = take_variable("NOTIFY_SOCKET");
+  sockaddr_un address{};
+  address.sun_family = AF_UNIX;
+  if (!path || path->size() < 2 || path->size() >= sizeof address.sun_path)
+    return make_error(Errc::invalid_argument,
+                      "guardian: systemd is for a node that systemd starts, as a service with Type=notify and FileDescriptorStoreMax= "
+                      "(deploy/systemd)");
+  path->copy(address.sun_path, path->size());
+  if (address.sun_path[0] == '@') address.sun_path[0] = '\0';  // of the abstract name space
+  std::unique_ptr<DescriptorLink> link(new DescriptorLink);
+  link->service_manager_ = true;
+  link->socket_ = UniqueFd(::socket(AF_UNIX, SOCK_DGRAM | SOCK_CLOEXEC, 0));
+  const auto size = static_cast<socklen_t>(offsetof(sockaddr_un, sun_path) + path->size());
+  if (!link->socket_ || ::connect(link->socket_.get(), reinterpret_cast<const sockaddr*>(&address), size) != 0)
+    return errno_error("connect to the service manager at " + *path, errno);
+  link->take_passed();
+  return link;
+}
+
+// sd_listen_fds_with_names(3). Anything may stand in the store; what is not ours by its name is never asked for.
+void DescriptorLink::take_passed() {
+  constexpr int kFirst = 3;
+  const auto pid = take_variable("LISTEN_PID");
+  const auto count = take_variable("LISTEN_FDS");
+  std::istringstream names(take_variable("LISTEN_FDNAMES").value_or(""));
+  if (!pid || parse_number(*pid) != ::getpid() || !count) return;
+  std::string name;
+  MutexLock lock(mutex_);
+  for (int fd = kFirst; fd < kFirst + parse_number(*count).value_or(0); ++fd) {
+    if (!std::getline(names, name, ':')) name = "unknown";
+    left_[name] = own(fd);
+  }
+}
+
+void DescriptorLink::drop_left() {
+  MutexLock lock(mutex_);  // until they are dropped: nobody may keep another one under the same name in between
+  for (const auto& [name, fd] : left_) drop(name);
+  left_.clear();
+}
+
+void DescriptorLink::take_list(int list_fd) {
+  std::string text;
+  std::array<char, 65536> buffer{};
+  for (off_t at = 0;;) {
+    const ssize_t n = ::pread(list_fd, buffer.data(), buffer.size(), at);
+    if (n <= 0) break;
+    text.append(buffer.data(), static_cast<std::size_t>(n));
+    at += n;
+  }
+  std::istringstream lines(text);
+  int fd = -1;
+  std::string name;
+  MutexLock lock(mutex_);
+  while (lines >> fd >> name) left_[name] = own(fd);
+}
+
+bool DescriptorLink::has(const std::string& name) const {
+  MutexLock lock(mutex_);
+  return left_.contains(name);
+}
+
+int DescriptorLink::peek(const std::string& name) const {
+  MutexLock lock(mutex_);
+  const auto it = left_.find(name);
+  return it == left_.end() ? -1 : it->second.get();
+}
+
+UniqueFd DescriptorLink::take(const std::string& name) {
+  MutexLock lock(mutex_);
+  const auto it = left_.find(name);
+  if (it == left_.end()) return {};
+  UniqueFd fd = std::move(it->second);
+  left_.erase(it);
+  return fd;
+}
+
+Result<void> DescriptorLink::keep(const std::string& name, int fd) {
+  MutexLock lock(mutex_);
+  left_.erase(name);
+  TRY(send("FDSTOREREMOVE=1\nFDNAME=" + name, -1));
+  // Files of the mount must never be polled by a service manager: it would wait for the node that it is to start. That the
+  // connection has ended it may notice.
+  const bool pollable = !service_manager_ || name == fuse::kConnectionName;
+  return send("FDSTORE=1\nFDNAME=" + name + (pollable ? "" : "\nFDPOLL=0"), fd);
+}
+
+void DescriptorLink::drop(const std::string& name) {
+  const auto sent = send("FDSTOREREMOVE=1\nFDNAME=" + name, -1);
+  if (sent.has_error()) LOG_WARN("{}", sent.error().message);
+}
+
+Result<void> DescriptorLink::tell(const std::string& text) const { return send(text, -1); }
+
+Result<void> DescriptorLink::send(const std::string& text, int fd) const {
+  iovec data{const_cast<char*>(text.data()), text.size()};
+  msghdr message{};
+  message.msg_iov = &data;
+  message.msg_iovlen = 1;
+  alignas(cmsghdr) std::array<char, CMSG_SPACE(sizeof(int))> control{};
+  if (fd >= 0) {
+    message.msg_control = control.data();
+    message.msg_controllen = control.size();
+    cmsghdr* header = CMSG_FIRSTHDR(&message);
+    header->cmsg_level = SOL_SOCKET;
+    header->cmsg_type = SCM_RIGHTS;
+    header->cmsg_len = CMSG_LEN(sizeof(int));
+    std::memcpy(CMSG_DATA(header), &fd, sizeof fd);
+  }
+  ssize_t sent = 0;
+  do {
+    sent = ::sendmsg(socket_.get(), &message, MSG_NOSIGNAL);
+  } while (sent < 0 && errno == EINTR);
+  if (sent != static_cast<ssize_t>(text.size()))
+    return errno_error("tell '" + text.substr(0, text.find('\n')) + "' to who starts this node again", errno);
+  return {};
+}
+
+}  // namespace sluice::server

@@ -1,0 +1,216 @@
+#include "storage/divergence/diverged.h"
+
+#include <algorithm>
+#include <utility>
+
+#include "base/log.h"
+#include "storage/ltx/compactor.h"
+
+namespace sluice::storage {
+namespace {
+
+/// Of one database at a time; where there are more change sets, some go into a file together.
+constexpr std::uint64_t kMostFiles = 256;
+constexpr std::string_view kSuffix = ".ltx";
+constexpr std::size_t kCopySize = std::size_t{1} << 20;
+
+ltx::Source source_of(const ChangeLog::Handle& record) {
+  return [file = record.file, at = record.offset](std::uint64_t offset, ByteSpan out) -> Result<void> {
+    TRY_ASSIGN(const std::size_t n, file->read_at(at + offset, out));
+    if (n != out.size()) return make_error(Errc::corrupt, file->path() + " ends inside a record");
+    return {};
+  };
+}
+
+/// Change sets into files, each durable before it gets its name.
+class ImageWriter {
+ public:
+  ImageWriter(FileSystem& fs, std::string directory, std::uint64_t records)
+      : fs_(fs), directory_(std::move(directory)), group_size_((records + kMostFiles - 1) / kMostFiles) {}
+
+  Result<void> add(const ChangeLog::Handle& record) {
+    const bool joins = !group_.empty() && group_.size() < group_size_ && group_.back().commit != 0 && record.info.commit != 0 &&
+                       group_.back().page_size == record.info.page_size;
+    if (!group_.empty() && !joins) TRY(write_group());
+    group_.push_back(record.info);
+    inputs_.push_back({source_of(record), record.info.length});
+    return {};
+  }
+
+  Result<void> finish(Diverged& lost) {
+    if (!group_.empty()) TRY(write_group());
+    lost.files = std::move(names_);
+    lost.pages = pages_;
+    return fs_.sync_directory(directory_);
+  }
+
+ private:
+  Result<void> write_group() {
+    std::string stem = ltx::file_name(group_.front().min_txid, group_.back().post.txid);
+    stem.resize(stem.size() - kSuffix.size());
+    const std::string temporary = directory_ + "/" + stem + ".tmp";
+    Result<void> written = write_image(temporary);
+    if (!written.has_error()) written = name_file(temporary, stem);
+    group_.clear();
+    inputs_.clear();
+    // A disk that is full needs the room.
+    if (written.has_error()) (void)fs_.unlink(temporary);
+    return written;
+  }
+
+  Result<void> write_image(const std::string& temporary) {
+    TRY_ASSIGN(const auto file, fs_.open(temporary, {.write = true, .create = true}));
+    TRY(file->truncate(0));
+    std::uint64_t size = 0;
+    const auto append = [&](ByteView bytes) -> Result<void> {
+      TRY(file->write_at(size, bytes));
+      size += bytes.size();
+      return {};
+    };
+    if (inputs_.size() == 1) {
+      TRY_ASSIGN(const ltx::Decoded image, ltx::verify(inputs_[0].source, inputs_[0].size));
+      pages_ += image.pages;
+      Bytes piece(kCopySize);
+      while (size < inputs_[0].size) {
+        const ByteSpan next = ByteSpan(piece).first(std::min<std::uint64_t>(piece.size(), inputs_[0].size - size));
+        TRY(inputs_[0].source(size, next));
+        TRY(append(next));
+      }
+    } else {
+      TRY_ASSIGN(const ltx::Decoded image, ltx::compact(inputs_, false, append));
+      pages_ += image.pages;
+    }
+    return file->sync_data();
+  }
+
+  /// The first name that is free, or has the same image since an attempt before.
+  Result<void> name_file(const std::string& temporary, const std::string& stem) {
+    for (unsigned n = 1;; ++n) {
+      const std::string name = stem + (n == 1 ? "" : "." + std::to_string(n)) + std::string(kSuffix);
+      const std::string path = directory_ + "/" + name;
+      TRY_ASSIGN(const bool taken, fs_.exists(path));
+      if (taken) {
+        TRY_ASSIGN(const bool same, same_image(path, temporary));
+        if (!same) continue;
+        TRY(fs_.unlink(temporary));
+      } else {
+        TRY(fs_.rename(temporary, path));
+      }
+      names_.push_back(name);
+      return {};
+    }
+  }
+
+  /// By size and trailer, which has a checksum over all of the image.
+  Result<bool> same_image(const std::string& one, const std::string& other) {
+    std::byte ends[2][ltx::kTrailerSize];
+    std::uint64_t sizes[2];
+    for (const int i : {0, 1}) {
+      TRY_ASSIGN(const auto file, fs_.open(i == 0 ? one : other, {}));
+      TRY_ASSIGN(sizes[i], file->size());
+      if (sizes[i] < ltx::kTrailerSize) return false;
+      TRY(file->read_at(sizes[i] - ltx::kTrailerSize, ends[i]));
+    }
+    return sizes[0] == sizes[1] && std::equal(std::begin(ends[0]), std::end(ends[0]), std::begin(ends[1]));
+  }
+
+  FileSystem& fs_;
+  const std::string directory_;
+  const std::uint64_t group_size_;
+  std::vector<RecordInfo> group_;
+  std::vector<ltx::CompactorInput> inputs_;
+  std::vector<std::string> names_;
+  std::uint64_t pages_ = 0;
+};
+
+}  // namespace
+
+Result<std::string> LostAndFound::make_directory(const std::string& database) {
+  const std::string directory = path(escape_name(database));
+  TRY(store_.fs().make_directories(directory));
+  TRY(store_.fs().sync_directory(store_.lost_found_dir()));
+  return directory;
+}
+
+// What the log has from the ancestor on. A log that was damaged in the middle gives what stands before that.
+Result<void> LostAndFound::keep_images(Database& database, Diverged& lost) {
+  const Txid after = lost.ancestor ? lost.ancestor->txid : Txid(0);
+  const auto each = [&](FunctionRef<Result<void>(const ChangeLog::Handle&)> visit) -> Result<void> {
+    Result<void> status;
+    TRY(database.log().for_each(after.next(), [&](const ChangeLog::Handle& record) {
+      if (!record.info.base && record.info.post.txid > after) status = visit(record);
+      return !status.has_error();
+    }));
+    return status;
+  };
+  const Result<void> counted = each([&](const ChangeLog::Handle&) -> Result<void> {
+    ++lost.change_sets;
+    return {};
+  });
+  if (counted.has_error() && !is_damage(counted.error())) return counted;
+  if (lost.change_sets == 0) return {};
+  TRY_ASSIGN(const std::string directory, make_directory(database.name()));
+  ImageWriter writer(store_.fs(), directory, lost.change_sets);
+  lost.change_sets = 0;
+  const Result<void> written = each([&](const ChangeLog::Handle& record) -> Result<void> {
+    TRY(writer.add(record));
+    ++lost.change_sets;
+    return {};
+  });
+  if (written.has_error()) {
+    if (!is_damage(written.error())) return written;
+    LOG_ERROR("{}: not all of its change log can be kept: {}", database.name(), written.error().message);
+  }
+  return writer.finish(lost);
+}
+
+Result<void> LostAndFound::keep_copy(const Content& content, Diverged& lost) {
+  TRY_ASSIGN(const std::string directory, make_directory(lost.database));
+  const std::string name = lost.id + ".db";
+  const Result<void> written = write_copy(content, directory + "/" + name);
+  if (written.has_error()) (void)store_.fs().unlink(directory + "/" + name);  // a disk that is full needs the room
+  TRY(written);
+  lost.copy = escape_name(lost.database) + "/" + name;
+  return {};
+}
+
+Result<void> LostAndFound::write_copy(const Content& content, const std::string& path) {
+  TRY_ASSIGN(const auto file, store_.fs().open(path, {.write = true, .create = true}));
+  TRY(file->truncate(0));
+  Bytes run(std::max<std::size_t>(kCopySize, content.page_size));
+  const std::uint32_t lock = lock_page(content.page_size).value();
+  std::size_t filled = 0;
+  std::uint64_t at = 0;
+  for (std::uint64_t p = 1; p <= content.pages; ++p) {
+    const ByteSpan page = ByteSpan(run).subspan(filled, content.page_size);
+    if (p == lock) {
+      std::fill(page.begin(), page.end(), std::byte{0});
+    } else {
+      TRY(content.read(Pgno(static_cast<std::uint32_t>(p)), page));
+    }
+    filled += content.page_size;
+    if (filled + content.page_size <= run.size() && p != content.pages) continue;
+    TRY(file->write_at(at, ByteView(run).first(filled)));
+    at += std::exchange(filled, 0);
+  }
+  return file->sync_data();
+}
+
+Result<Diverged> LostAndFound::keep(Database& database, Diverged lost, const Content* content) {
+  TRY_ASSIGN(const auto before, known(lost));
+  if (before) return *before;
+  TRY(keep_images(database, lost));
+  const Txid first = lost.ancestor ? lost.ancestor->txid.next() : database.log().first_readable();
+  TRY_ASSIGN(lost.id, free_id(lost.database, std::min(first, lost.pos.txid), lost.pos.txid));
+  if (content != nullptr) TRY(keep_copy(*content, lost));
+  return write_report(std::move(lost));
+}
+
+Result<Diverged> LostAndFound::note(Diverged lost) {
+  TRY_ASSIGN(const auto before, known(lost));
+  if (before && before->copy == lost.copy) return *before;
+  TRY_ASSIGN(lost.id, free_id(lost.database, lost.pos.txid, lost.pos.txid));
+  return write_report(std::move(lost));
+}
+
+}  // namespace sluice::storage

@@ -1,0 +1,67 @@
+#include "storage/divergence/history.h"
+
+#include <algorithm>
+
+namespace sluice::storage {
+namespace {
+
+constexpr std::uint64_t kDense = 256;
+constexpr std::size_t kMostReigns = 8;
+
+/// The position before the first change set of the reign that `txid` belongs to; epochs only grow along a log.
+std::optional<Pos> before_reign(const ChangeLog& log, Txid first, Txid txid) {
+  const auto newest = log.find(txid);
+  if (newest.has_error()) return std::nullopt;
+  std::uint64_t low = first.value();
+  std::uint64_t high = newest->info.min_txid.value();
+  Pos before = newest->info.pre;
+  while (low < high) {
+    const std::uint64_t middle = low + (high - low) / 2;
+    const auto record = log.find(Txid(middle));
+    if (record.has_error()) return std::nullopt;
+    if (record->info.epoch < newest->info.epoch) {
+      low = record->info.post.txid.value() + 1;
+    } else {
+      high = record->info.min_txid.value();
+      before = record->info.pre;
+    }
+  }
+  return before;
+}
+
+}  // namespace
+
+std::vector<Pos> landmarks(const Database& database, Txid upto) {
+  const ChangeLog& log = database.log();
+  const Txid first = log.first_readable();
+  const Txid last = std::min(upto, log.durable());
+  std::vector<Pos> found;
+  const auto add = [&](std::uint64_t txid) {
+    if (const auto pos = log.position_at(Txid(txid)); pos && txid != 0) found.push_back(*pos);
+  };
+  // The position before the first change set is known, too.
+  const std::uint64_t oldest = first.value() == 0 ? 0 : first.value() - 1;
+  const std::uint64_t dense = std::max(oldest, last.value() > kDense ? last.value() - kDense : 0);
+  for (std::uint64_t txid = dense; txid <= last.value(); ++txid) add(txid);
+  for (std::uint64_t back = 2 * kDense; last.value() > oldest + back; back *= 2) add(last.value() - back);
+  if (dense > oldest) add(oldest);
+  // The newest reign of all counts as well: what is above `upto` may be its work alone.
+  Txid at = log.durable();
+  for (std::size_t reigns = 0; reigns < kMostReigns && at >= first; ++reigns) {
+    const auto before = before_reign(log, first, at);
+    if (!before || before->txid == Txid(0)) break;
+    if (before->txid <= last) found.push_back(*before);
+    at = before->txid;
+  }
+  std::sort(found.begin(), found.end());
+  found.erase(std::unique(found.begin(), found.end()), found.end());
+  return found;
+}
+
+std::optional<Pos> common_ancestor(const Database& database, const std::vector<Pos>& landmarks) {
+  for (auto it = landmarks.rbegin(); it != landmarks.rend(); ++it)
+    if (database.log().position_at(it->txid) == *it) return *it;
+  return std::nullopt;
+}
+
+}  // namespace sluice::storage

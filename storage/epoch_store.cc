@@ -1,0 +1,151 @@
+#include "storage/epoch_store.h"
+
+#include <cstring>
+#include <string_view>
+#include <utility>
+
+#include "storage/ltx/checksum.h"
+
+namespace sluice::storage {
+namespace {
+
+constexpr std::string_view kMagic = "SLUICRGN";
+constexpr std::uint32_t kVersion = 1;
+constexpr std::size_t kCrcAt = kReignFileSize - 8;
+
+std::uint64_t crc_of(ByteView file) {
+  ltx::Crc64 crc;
+  crc.update(file.first(kCrcAt));
+  return crc.value();
+}
+
+Error stale(Epoch reign, Epoch promised) {
+  return make_error(Errc::stale_epoch, fmt::format("of reign {}, but this node has promised to take nothing from before reign {}: "
+                                                   "another node is, or becomes, the primary",
+                                                   reign, promised));
+}
+
+}  // namespace
+
+Bytes encode_reigns(const ReignNumbers& numbers) {
+  Bytes file(kReignFileSize);
+  std::memcpy(file.data(), kMagic.data(), kMagic.size());
+  store_le<std::uint32_t>(file.data() + 8, kVersion);
+  store_le<std::uint64_t>(file.data() + 16, numbers.promised.value());
+  store_le<std::uint64_t>(file.data() + 24, numbers.adopted.value());
+  store_le<std::uint64_t>(file.data() + 32, numbers.adopted_from.value());
+  store_le<std::uint64_t>(file.data() + kCrcAt, crc_of(file));
+  return file;
+}
+
+Result<ReignNumbers> parse_reigns(ByteView file) {
+  if (file.size() < 12 || as_text(file.first(kMagic.size())) != kMagic) return make_error(Errc::corrupt, "not a file of reigns");
+  const std::uint32_t version = load_le<std::uint32_t>(file.data() + 8);
+  if (version != kVersion) {
+    return make_error(Errc::unsupported, fmt::format("has version {}, this Sluice knows {}; use the version that made it", version, kVersion));
+  }
+  if (file.size() != kReignFileSize || load_le<std::uint64_t>(file.data() + kCrcAt) != crc_of(file)) {
+    return make_error(Errc::corrupt, "is damaged (its checksum does not fit)");
+  }
+  ReignNumbers numbers;
+  numbers.promised = Epoch(load_le<std::uint64_t>(file.data() + 16));
+  numbers.adopted = Epoch(load_le<std::uint64_t>(file.data() + 24));
+  numbers.adopted_from = NodeId(load_le<std::uint64_t>(file.data() + 32));
+  return numbers;
+}
+
+Result<std::unique_ptr<Reigns>> Reigns::open(FileSystem& fs, std::string path) {
+  ReignNumbers numbers;
+  const auto file = read_file(fs, path, 4096);
+  if (file.has_value()) {
+    const auto parsed = parse_reigns(*file);
+    if (parsed.has_error()) {
+      Error error = with_context(path, parsed.error());
+      if (error.code == Errc::corrupt) {
+        error.message += "; without it the node does not know what it has promised. Remove it only while the cluster has a primary "
+                         "and no older one can come back";
+      }
+      return error;
+    }
+    numbers = *parsed;
+  } else if (file.error().code != Errc::not_found) {
+    return file.error();
+  }
+  return std::unique_ptr<Reigns>(new Reigns(fs, std::move(path), numbers));
+}
+
+ReignNumbers Reigns::numbers() const {
+  MutexLock lock(mutex_);
+  return numbers_;
+}
+
+Epoch Reigns::promised() const { return numbers().promised; }
+Epoch Reigns::adopted() const { return numbers().adopted; }
+
+// Holds at once; whoever is inside with an older reign comes to its end first.
+Result<void> Reigns::raise(Epoch epoch) {
+  MutexLock lock(mutex_);
+  if (epoch < numbers_.promised) return stale(epoch, numbers_.promised);
+  numbers_.promised = epoch;
+  while (!inside_.empty() && inside_.begin()->first < numbers_.promised) left_.wait(mutex_);
+  return {};
+}
+
+Result<void> Reigns::save(const ReignNumbers& numbers) {
+  {
+    MutexLock lock(mutex_);
+    if (saved_ == numbers) return {};
+  }
+  TRY(write_file_atomically(fs_, path_, encode_reigns(numbers)));
+  MutexLock lock(mutex_);
+  saved_ = numbers;
+  return {};
+}
+
+Result<void> Reigns::promise(Epoch epoch) {
+  MutexLock change(change_mutex_);
+  TRY(raise(epoch));
+  return save(numbers());
+}
+
+Result<void> Reigns::adopt(Epoch epoch, NodeId primary) {
+  MutexLock change(change_mutex_);
+  TRY(raise(epoch));
+  ReignNumbers adopted = numbers();
+  adopted.adopted = epoch;
+  adopted.adopted_from = primary;
+  TRY(save(adopted));
+  MutexLock lock(mutex_);
+  numbers_ = adopted;
+  return {};
+}
+
+Result<void> Reigns::check(Epoch reign) const {
+  const Epoch promised = this->promised();
+  if (reign < promised) return stale(reign, promised);
+  return {};
+}
+
+Result<Reigns::Pass> Reigns::enter(Epoch reign) {
+  for (;;) {
+    {
+      MutexLock lock(mutex_);
+      if (reign < numbers_.promised) return stale(reign, numbers_.promised);
+      if (reign <= saved_.promised) {
+        ++inside_[reign];
+        return Pass(this, reign);
+      }
+    }
+    TRY(promise(reign));
+  }
+}
+
+void Reigns::leave(Epoch reign) {
+  MutexLock lock(mutex_);
+  const auto it = inside_.find(reign);
+  if (--it->second != 0) return;
+  inside_.erase(it);
+  left_.notify_all();
+}
+
+}  // namespace sluice::storage

@@ -1,0 +1,156 @@
+#include "storage/halt/halted_database.h"
+
+#include <algorithm>
+
+#include "storage/wal/fresh_wal.h"
+#include "storage/wal/io.h"
+#include "storage/wal/live_files.h"
+#include "storage/wal/live_index.h"
+#include "storage/replica/post_check.h"
+#include "storage/wal/wal_writer.h"
+#include "storage/ltx/checksum.h"
+#include "storage/sqlite/journal.h"
+
+namespace sluice::storage::apply {
+namespace {
+
+constexpr int kLockWaitMs = 5000;
+
+int ms_until(MonotonicTime deadline) {
+  const auto left = std::chrono::duration_cast<std::chrono::milliseconds>(deadline - system_clock().now()).count();
+  return static_cast<int>(std::clamp<std::int64_t>(left, 0, kLockWaitMs));
+}
+
+/// What the image says of itself; decode() checks it.
+Result<IncomingChangeSet> head_of(const ltx::Source& source, std::uint64_t size) {
+  TRY_ASSIGN(const ltx::Decoded image, ltx::peek(source, size));
+  const ltx::Header& header = image.header;
+  if (header.no_checksum() || header.is_snapshot() || header.min_txid != header.max_txid || header.commit == 0)
+    return make_error(Errc::corrupt, "this is not a commit's change set");
+  IncomingChangeSet head;
+  head.pre = {Txid(header.min_txid.value() - 1), Checksum(header.pre_apply_checksum)};
+  head.post = {header.max_txid, Checksum(image.trailer.post_apply_checksum)};
+  head.page_size = header.page_size;
+  head.commit = header.commit;
+  head.length = size;
+  return head;
+}
+
+}  // namespace
+
+HaltedDatabase::HaltedDatabase(const Parts& parts, std::shared_ptr<Database> database)
+    : parts_(parts), database_(std::move(database)) {}
+
+HaltedDatabase::~HaltedDatabase() = default;
+
+Result<std::unique_ptr<HaltedDatabase>> HaltedDatabase::take(const Parts& parts, const std::string& name, MonotonicTime deadline) {
+  const auto database = parts.store.find(name);
+  if (database == nullptr || database->deleted()) return make_error(Errc::not_found, "there is no database '" + name + "'");
+  HeldDatabases all(parts.store, parts.access);
+  TRY(all.hold(name, deadline));
+  TRY_ASSIGN(const auto held, all.take(name));
+  if (held == nullptr) return make_error(Errc::not_found, "there is no database '" + name + "'");
+  std::unique_ptr<HaltedDatabase> halted(new HaltedDatabase(parts, database));
+  TRY(halted->attach(std::move(*held), deadline));
+  return halted;
+}
+
+// A database that nobody is connected to through a WAL gets one (decisions/0001): then every reader reads on while another node writes.
+Result<void> HaltedDatabase::attach(HeldFiles held, MonotonicTime deadline) {
+  held_ = std::move(held);
+  LiveFiles& files = *held_.files;
+  const std::string& name = database_->name();
+  if (held_.lock == HeldFiles::Lock::reserved) TRY(files.lock_exclusive(ms_until(deadline)));
+  TRY(parts_.capture(name));
+  TRY(files.write_wal_through_mount());
+  const WalWriterOptions options{true, kLockWaitMs};
+  if (held_.lock == HeldFiles::Lock::live) {
+    TRY_ASSIGN(const std::uint64_t size, file_size(files.wal(), files.wal_name()));
+    if (size < sqlite::kWalHeaderSize) TRY(files.write_wal(0, make_fresh_wal_header(database_->page_size(), 0).bytes));
+    TRY_ASSIGN(index_, LiveIndex::create(files, parts_.index_helper));
+    TRY(index_->reserve(1));
+    sqlite::WalIndexHeader found;
+    TRY(index_->read_header(found));
+    if (found.mx_frame == 0) {  // who only reads an empty WAL has not said in the index what pages it has
+      TRY_ASSIGN(writer_, WalWriter::attach(files, *index_, database_->page_size(), database_->page_count(), database_->pos(), options));
+      return {};
+    }
+    TRY_ASSIGN(writer_, WalWriter::resume(files, *index_, options));
+    writer_->cancel();
+    return {};
+  }
+  const auto journal = parts_.store.fs().open(parts_.store.backing_path(name) + "-journal", {});
+  if (journal.has_value()) {
+    TRY_ASSIGN(const bool hot, sqlite::journal_has_content(**journal));
+    if (hot) return make_error(Errc::busy, name + ": a process died in the middle of a transaction, which has not been rolled back yet");
+  }
+  TRY(files.open_wal(database_->page_size(), kLockWaitMs));
+  TRY_ASSIGN(index_, LiveIndex::create(files, parts_.index_helper));
+  TRY_ASSIGN(writer_, WalWriter::attach(files, *index_, database_->page_size(), database_->page_count(), database_->pos(), options));
+  if (writer_->adopted_frames()) return make_error(Errc::busy, name + ": a process has just left its WAL behind");
+  return files.downgrade();
+}
+
+void HaltedDatabase::end() {
+  MutexLock lock(publish_mutex_);
+  ended_ = true;
+}
+
+Result<void> HaltedDatabase::commit(const std::string& path) {
+  MutexLock lock(commit_mutex_);
+  TRY(settle());
+  TRY_ASSIGN(const auto file, parts_.store.fs().open(path, {}));
+  const ltx::Source image = [&file](std::uint64_t offset, ByteSpan out) -> Result<void> {
+    TRY_ASSIGN(const std::size_t n, file->read_at(offset, out));
+    return n == out.size() ? Result<void>() : make_error(Errc::corrupt, "the change set ends too early");
+  };
+  TRY_ASSIGN(const std::uint64_t size, file->size());
+  TRY_ASSIGN(const IncomingChangeSet head, head_of(image, size));
+  if (head.post == database_->pos()) return {};
+  const Result<void> published = publish(image, head);
+  return settled_ ? published : settle();
+}
+
+/// What was published counts, whatever happens. Until it is captured the pages that a change set is checked with are of the state before,
+/// so nothing can follow it.
+Result<void> HaltedDatabase::settle() {
+  if (settled_) return {};
+  const Result<void> captured = parts_.capture(database_->name());
+  settled_ = !captured.has_error() && database_->pos() == published_;
+  if (settled_) return {};
+  return make_error(Errc::unavailable, fmt::format("{}: {} is committed, and not captured yet: {}", database_->name(), published_,
+                                                   captured.has_error() ? captured.error().message : "something else was"));
+}
+
+Result<void> HaltedDatabase::publish(const ltx::Source& image, const IncomingChangeSet& head) {
+  const std::string& name = database_->name();
+  if (database_->deleted()) return make_error(Errc::not_found, "there is no database '" + name + "' any more");
+  if (head.pre != database_->pos())
+    return make_error(Errc::position, fmt::format("{}: the change set follows {}, the database is at {}", name, head.pre, database_->pos()));
+  if (head.page_size != database_->page_size()) return make_error(Errc::corrupt, name + ": the change set has another page size");
+  TRY(writer_->begin(false));
+  const auto append = [&]() NO_THREAD_SAFETY_ANALYSIS -> Result<void> {
+    std::vector<Database::PageSum> sums;
+    TRY(ltx::decode(image, head.length, [&](Pgno pgno, ByteView page) -> Result<void> {
+      sums.push_back({pgno, ltx::page_checksum(pgno, page)});
+      return writer_->add(pgno, page);
+    }));
+    if (sums.empty()) return make_error(Errc::corrupt, "the change set has no pages");
+    TRY(writer_->reserve());
+    {
+      MutexLock lock(database_->commit_mutex());
+      TRY(check_post(*database_, head, sums, scratch_));
+    }
+    MutexLock lock(publish_mutex_);
+    if (ended_) return make_error(Errc::stale_epoch, name + ": the halt is over");
+    TRY(writer_->seal(head.commit));
+    published_ = head.post;
+    settled_ = false;
+    return writer_->publish(head.post, head.commit);
+  };
+  const Result<void> appended = append();
+  if (appended.has_error()) writer_->cancel();
+  return appended;
+}
+
+}  // namespace sluice::storage::apply

@@ -1,0 +1,211 @@
+#include "storage/recovery/unlogged_commits.h"
+
+#include <array>
+#include <unordered_map>
+
+#include "base/log.h"
+#include "storage/divergence/diverged.h"
+#include "storage/role/role_change_locks.h"
+#include "storage/ltx/checksum.h"
+#include "storage/ltx/decoder.h"
+#include "storage/sqlite/database_header.h"
+#include "storage/sqlite/wal_copy.h"
+
+namespace sluice::storage {
+namespace {
+
+std::string note_path(const Store& store, const std::string& name) {
+  return store.tmp_dir() + "/" + std::string(kStrayInTmp) + escape_name(name);
+}
+
+/// An intact header, whoever published it.
+Result<std::optional<sqlite::WalIndexHeader>> read_index(const Store& store, const std::string& name) {
+  const auto shm = store.fs().open(store.backing_path(name) + "-shm", {});
+  if (shm.has_error()) {
+    if (shm.error().code == Errc::not_found) return std::optional<sqlite::WalIndexHeader>();
+    return shm.error();
+  }
+  std::array<std::byte, sqlite::kWalIndexHeaderSize> bytes{};
+  TRY_ASSIGN(const std::size_t n, (*shm)->read_at(0, bytes));
+  sqlite::WalIndexHeader header;
+  if (n < bytes.size() || sqlite::read_header(bytes.data(), header) == sqlite::HeaderState::invalid)
+    return std::optional<sqlite::WalIndexHeader>();
+  return std::optional(header);
+}
+
+/// The database as its clients saw it last: the file, and over it the committed frames of the WAL.
+class LastSeen {
+ public:
+  LastSeen(Store& store, const std::string& name)
+      : fs_(store.fs()), path_(store.backing_path(name)), cut_(store.tmp_dir() + "/" + escape_name(name) + ".stray") {}
+  ~LastSeen() {
+    wal_.reset();
+    (void)fs_.unlink(cut_);
+  }
+
+  Result<void> open(const std::optional<sqlite::WalIndexHeader>& index) {
+    TRY_ASSIGN(file_, fs_.open(path_, {}));
+    const auto wal = fs_.open(path_ + "-wal", {});
+    if (wal.has_error() && wal.error().code != Errc::not_found) return wal.error();
+    if (wal.has_value()) {
+      Result<void> found = find_frames(**wal, index);
+      // What the index vouches for did not reach the disk before a power failure.
+      if (found.has_error() && found.error().code == Errc::corrupt) found = find_frames(**wal, std::nullopt);
+      TRY(found);
+    }
+    if (frames_.empty()) TRY(measure_file());
+    return {};
+  }
+
+  std::uint32_t page_size() const { return page_size_; }
+  std::uint32_t pages() const { return pages_; }
+
+  Result<void> read(Pgno pgno, ByteSpan out) const {
+    const auto frame = frames_.find(pgno.value());
+    const bool in_wal = frame != frames_.end();
+    const std::uint64_t at = in_wal ? sqlite::frame_offset(page_size_, frame->second) + sqlite::kWalFrameHeaderSize
+                                    : std::uint64_t{pgno.value() - 1} * page_size_;
+    TRY_ASSIGN(const std::size_t n, (in_wal ? wal_ : file_)->read_at(at, out));
+    // What only the WAL has may lie behind the file's end.
+    std::fill(out.begin() + static_cast<std::ptrdiff_t>(n), out.end(), std::byte{0});
+    return {};
+  }
+
+  Result<Checksum> checksum() const {
+    Checksum sum = kEmptyChecksum;
+    Bytes page(page_size_);
+    const std::uint32_t lock = lock_page(page_size_).value();
+    for (std::uint64_t p = 1; p <= pages_; ++p) {
+      if (p == lock) continue;
+      const Pgno pgno(static_cast<std::uint32_t>(p));
+      TRY(read(pgno, page));
+      sum = ltx::toggle(sum, ltx::page_checksum(pgno, page));
+    }
+    return sum;
+  }
+
+ private:
+  /// Of a copy in which every frame has its checksum; a writer may leave them out for a while.
+  Result<void> find_frames(const File& wal, const std::optional<sqlite::WalIndexHeader>& index) {
+    TRY_ASSIGN(const sqlite::WalCut cut, sqlite::find_committed(wal, index ? &*index : nullptr));
+    if (cut.empty || cut.complete == 0) return {};
+    TRY_ASSIGN(wal_, fs_.open(cut_, {.write = true, .create = true}));
+    TRY(wal_->truncate(0));
+    TRY(sqlite::copy_committed(wal, cut.header, cut.complete, *wal_));
+    page_size_ = cut.header.page_size;
+    const sqlite::WalPosition start{cut.header.salts, 0, cut.header.checksum};
+    TRY(sqlite::scan_wal(*wal_, cut.header, start, [this](const sqlite::ScannedFrame& frame) -> Result<void> {
+      frames_.insert_or_assign(frame.pgno, frame.frame);
+      if (frame.commit != 0) pages_ = frame.commit;
+      return {};
+    }));
+    return {};
+  }
+
+  Result<void> measure_file() {
+    std::array<std::byte, sqlite::kDatabaseHeaderSize> bytes{};
+    TRY_ASSIGN(const std::size_t n, file_->read_at(0, bytes));
+    if (n < bytes.size()) return {};
+    const auto header = sqlite::parse_database_header(bytes);
+    if (header.has_error()) return {};  // recovery finds the damage, and puts the file aside
+    TRY_ASSIGN(const std::uint64_t size, file_->size());
+    page_size_ = header->page_size;
+    pages_ = static_cast<std::uint32_t>(size / page_size_);
+    return {};
+  }
+
+  FileSystem& fs_;
+  const std::string path_;
+  const std::string cut_;
+  std::unique_ptr<File> file_;
+  std::unique_ptr<File> wal_;
+  std::unordered_map<std::uint32_t, std::uint32_t> frames_;  ///< page number -> its last frame
+  std::uint32_t page_size_ = 0;
+  std::uint32_t pages_ = 0;
+};
+
+bool is_halted_commit(const Store& store, const std::string& name, const Checksum& sum) {
+  const auto image = store.fs().open(halted_commit_path(store, name), {});
+  const auto size = image.has_value() ? (*image)->size() : Result<std::uint64_t>(image.error());
+  if (size.has_error()) return false;
+  const ltx::Source source = [&image](std::uint64_t offset, ByteSpan out) -> Result<void> {
+    TRY_ASSIGN(const std::size_t n, (*image)->read_at(offset, out));
+    return n == out.size() ? Result<void>() : make_error(Errc::corrupt, "it ends too early");
+  };
+  const auto halted = ltx::peek(source, *size);
+  return halted.has_value() && Checksum(halted->trailer.post_apply_checksum) == sum;
+}
+
+Result<void> keep(Store& store, Database& database, const std::optional<sqlite::WalIndexHeader>& index) {
+  const std::string& name = database.name();
+  TRY_ASSIGN(const bool there, store.fs().exists(store.backing_path(name)));
+  if (!there) return {};  // recovery has put it aside, and died before it forgot the note
+  LastSeen seen(store, name);
+  TRY(seen.open(index));
+  if (seen.pages() == 0) return {};
+  TRY_ASSIGN(const Checksum sum, seen.checksum());
+  if (sum == database.pos().checksum || is_halted_commit(store, name, sum)) return {};
+  const ReignNumbers numbers = store.reigns().numbers();
+  Diverged lost;
+  lost.database = name;
+  lost.epoch = database.epoch();
+  lost.reign = numbers.adopted;
+  lost.primary = numbers.adopted_from;
+  lost.ancestor = database.pos();
+  lost.pos = {database.pos().txid.next(), sum};
+  const auto read = [&seen](Pgno pgno, ByteSpan out) { return seen.read(pgno, out); };
+  const LostAndFound::Content content{seen.page_size(), seen.pages(), read};
+  TRY_ASSIGN(const Diverged kept, LostAndFound(store).keep(database, std::move(lost), &content));
+  LOG_ERROR("{}: clients committed here after the node had died, while it was a replica. The primary does not have that; it is kept, see "
+            "`sluice diverged show {} {}`",
+            name, name, kept.id);
+  return {};
+}
+
+}  // namespace
+
+Result<bool> has_stray_commits(const Store& store, const std::string& name, const sqlite::WalIndexHeader& index) {
+  if (!sqlite::published_by_others(index)) return false;
+  // Of the time when this node was the primary.
+  TRY_ASSIGN(const auto precious, precious_wal(store, name));
+  return !precious || (precious->frames != 0 && (precious->salts != index.salts || precious->frames != index.mx_frame));
+}
+
+Result<void> note_stray_commits(const Store& store, const std::string& name) {
+  return write_file_atomically(store.fs(), note_path(store, name), {});
+}
+
+Result<bool> were_stray_commits(const Store& store, const std::string& name) { return store.fs().exists(note_path(store, name)); }
+
+Result<void> forget_stray_commits(const Store& store, const std::string& name) {
+  (void)store.fs().unlink(halted_commit_path(store, name));
+  const Result<void> removed = store.fs().unlink(note_path(store, name));
+  return removed.has_error() && removed.error().code != Errc::not_found ? removed : Result<void>();
+}
+
+std::string halted_commit_path(const Store& store, const std::string& name) {
+  return store.tmp_dir() + "/" + std::string(kHaltedInTmp) + escape_name(name);
+}
+
+Result<void> keep_stray_commits(Store& store) {
+  for (const auto& database : store.list()) {
+    if (database->deleted()) continue;
+    const std::string& name = database->name();
+    TRY_ASSIGN(const auto index, read_index(store, name));
+    TRY_ASSIGN(bool stray, were_stray_commits(store, name));
+    if (!stray && index) {
+      TRY_ASSIGN(stray, has_stray_commits(store, name, *index));
+      // First: what follows may change the files.
+      if (stray) TRY(note_stray_commits(store, name));
+    }
+    if (!stray) {
+      (void)store.fs().unlink(halted_commit_path(store, name));
+      continue;
+    }
+    const Result<void> kept = keep(store, *database, index);
+    if (kept.has_error()) return with_context("clients of '" + name + "' committed after the node had died, and that cannot be kept", kept.error());
+  }
+  return {};
+}
+
+}  // namespace sluice::storage

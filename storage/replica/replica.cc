@@ -1,0 +1,261 @@
+#include "storage/replica/replica.h"
+
+#include <map>
+
+#include "base/check.h"
+#include "base/log.h"
+#include "base/name_locks.h"
+#include "base/parallel.h"
+#include "storage/replica/idle_timer.h"
+#include "storage/recovery/replica_recovery.h"
+#include "storage/replica/replica_database.h"
+#include "storage/recovery/unlogged_commits.h"
+
+namespace sluice::storage {
+namespace {
+
+using apply::LiveReplicaDatabase;
+using apply::Placement;
+
+/// A backfill that readers hold back is tried again after this many idle times.
+constexpr int kRetryFactor = 5;
+
+/// What a primary leaves behind is more than its log knows (its WAL is precious): kept, not used.
+Result<void> leave_primary_role(const Placement& placement) {
+  for (const auto& database : placement.store.list()) {
+    if (database->deleted()) continue;
+    TRY_ASSIGN(const std::string moved, placement.set_aside(database->name(), "primary"));
+    if (!moved.empty()) {
+      LOG_WARN("{}: this node was the primary; its copy was moved to {}, a snapshot is needed", database->name(), moved);
+    }
+  }
+  return {};
+}
+
+/// The primary has it all. Files first: a crash in between finds the log as damaged as before.
+Result<void> replace_damaged(const Placement& placement) {
+  for (const auto& [name, error] : placement.store.damaged()) {
+    TRY_ASSIGN(const std::string files, placement.set_aside(name, "damaged"));
+    TRY_ASSIGN(const std::string log, placement.store.set_log_aside(name));
+    LOG_ERROR("{}: {}; moved to {}{}, a snapshot is needed", name, error.message, log, files.empty() ? "" : " and " + files);
+  }
+  return {};
+}
+
+/// Most need nothing of this: there can be thousands.
+Result<void> recover_one(const Placement& placement, Database& database, bool may_lack_room) {
+  TRY_ASSIGN(const bool stray, were_stray_commits(placement.store, database.name()));
+  TRY_ASSIGN(bool done, stray ? Result<bool>(false) : apply::is_recovered(placement.store, database));
+  if (!done && !stray) {
+    TRY_ASSIGN(done, apply::is_recorded(placement.store, database));
+    if (done) TRY(placement.reset_wal_only(database.name(), database.page_size()));
+  }
+  if (done) {
+    TRY(placement.empty_wal_index(database.name()));
+  } else {
+    TRY_ASSIGN(const auto recovered, apply::recover_database(placement, database));
+    if (recovered.lacks_room) return may_lack_room && !stray ? Result<void>() : make_error(Errc::no_space, recovered.why);
+  }
+  if (stray) TRY(forget_stray_commits(placement.store, database.name()));
+  return apply::remove_sync_failed_note(placement.store, database.name());
+}
+
+class StoreReplica final : public Replica {
+ public:
+  StoreReplica(Store& store, MountAccess& access, ThreadPool& pool, const ReplicaOptions& options,
+               HeldDatabases* held)
+      : store_(store),
+        pool_(pool),
+        options_(options),
+        helper_(options.start_index_helper && !access.passthrough()
+                    ? std::make_unique<apply::IndexHelper>(options.start_index_helper)
+                    : nullptr),
+        awake_(std::make_shared<apply::AwakeDatabases>(options.most_awake)),
+        context_{store,         access, pool,   options,
+                 helper_.get(), held,   awake_, [this](const std::string& name) { timer_->touch(name); }},
+        timer_(std::make_shared<apply::IdleTimer>(
+            options.idle_checkpoint_ms, [this](const std::string& name) { post_idle_checkpoint(name); })) {}
+
+  ~StoreReplica() override { stop(); }
+
+  Result<void> open_all() {
+    for (const auto& database : store_.list()) {
+      const auto opened = open_one(database);
+      if (!opened.has_error()) continue;
+      // Somebody does not end a transaction that began on the primary that this node was, or in a halt before the
+      // process before us died. database() tries it again.
+      const bool stuck = context_.held != nullptr && context_.held->stuck().contains(database->name());
+      const bool halted = options_.resume && opened.error().code == Errc::busy;
+      if (!stuck && !halted) return opened.error();
+      LOG_WARN("{}: stays as it is for now: {}", database->name(), opened.error().message);
+    }
+    return {};
+  }
+
+  Result<std::shared_ptr<ReplicaDatabase>> database(const std::string& name) override {
+    MutexLock opening(opening_.of(name));
+    TRY_ASSIGN(const auto known, find(name));
+    if (known) return std::shared_ptr<ReplicaDatabase>(known);
+    TRY_ASSIGN(const auto database, store_.open_database(name));
+    TRY_ASSIGN(auto opened, open_one(database));
+    return std::shared_ptr<ReplicaDatabase>(std::move(opened));
+  }
+
+  std::vector<std::shared_ptr<ReplicaDatabase>> list() const override {
+    MutexLock lock(mutex_);
+    std::vector<std::shared_ptr<ReplicaDatabase>> all;
+    for (const auto& [name, database] : databases_) all.push_back(database);
+    return all;
+  }
+
+  Reigns* reigns() override { return &store_.reigns(); }
+
+  Result<void> discard(const std::string& name, const History& history) override {
+    MutexLock opening(opening_.of(name));
+    TRY_ASSIGN(const auto database, find(name));
+    if (!database) return make_error(Errc::not_found, "no database " + name);
+    database->follow(history);
+    TRY_ASSIGN(const auto pass, database->admit_discard());  // I4
+    TRY(database->set_aside());
+    {
+      MutexLock lock(mutex_);
+      databases_.erase(name);
+    }
+    return store_.remove_database(name);
+  }
+
+  Result<void> hand_over(HeldDatabases& held) {
+    std::vector<std::shared_ptr<LiveReplicaDatabase>> all;
+    {
+      MutexLock lock(mutex_);
+      for (const auto& [name, database] : databases_) all.push_back(database);
+      for (const auto& database : store_.list())
+        if (!databases_.contains(database->name())) return unusable(database->name());
+    }
+    for (const auto& database : all)
+      if (!database->usable()) return unusable(database->name());
+    TRY(for_each_in_parallel(all.size(), [&](std::size_t i) { return all[i]->make_room_for_file(); }));
+    timer_->stop();
+    {
+      MutexLock lock(mutex_);
+      stopped_ = true;
+    }
+    return for_each_in_parallel(all.size(), [&](std::size_t i) { return all[i]->hand_over(held); });
+  }
+
+  void stop() override {
+    timer_->stop();
+    std::vector<std::shared_ptr<LiveReplicaDatabase>> all;
+    {
+      MutexLock lock(mutex_);
+      if (stopped_) return;
+      stopped_ = true;
+      for (const auto& [name, database] : databases_) all.push_back(database);
+    }
+    for (const auto& database : all) database->stop();
+  }
+
+ private:
+  static Result<void> unusable(const std::string& name) {
+    return make_error(Errc::unavailable, name + ": this node does not have it whole, and cannot lead");
+  }
+
+  Result<std::shared_ptr<LiveReplicaDatabase>> find(const std::string& name) {
+    MutexLock lock(mutex_);
+    if (stopped_) return make_error(Errc::cancelled, "the replica is stopped");
+    const auto it = databases_.find(name);
+    return it == databases_.end() ? nullptr : it->second;
+  }
+
+  Result<std::shared_ptr<LiveReplicaDatabase>> open_one(const std::shared_ptr<Database>& database) {
+    auto opened = std::make_shared<LiveReplicaDatabase>(context_, database);
+    TRY(opened->open());
+    {
+      MutexLock lock(mutex_);
+      if (!stopped_) {
+        databases_[database->name()] = opened;
+        return opened;
+      }
+    }
+    opened->stop();
+    return make_error(Errc::cancelled, "the replica is stopped");
+  }
+
+  void post_idle_checkpoint(const std::string& name) {
+    std::shared_ptr<LiveReplicaDatabase> database;
+    {
+      MutexLock lock(mutex_);
+      const auto it = databases_.find(name);
+      if (it == databases_.end()) return;
+      database = it->second;
+    }
+    const bool posted = pool_.post([database, timer = timer_, retry_ms = kRetryFactor * options_.idle_checkpoint_ms] {
+      if (!database->idle_checkpoint()) timer->again(database->name(), retry_ms);
+    });
+    if (!posted) LOG_DEBUG("{}: no idle checkpoint, the pool has stopped", name);
+  }
+
+  Store& store_;
+  ThreadPool& pool_;
+  const ReplicaOptions options_;
+  const std::unique_ptr<apply::IndexHelper> helper_;
+  const std::shared_ptr<apply::AwakeDatabases> awake_;
+  apply::ReplicaContext context_;
+  NameLocks opening_;  ///< before mutex_, which no disk is waited for under: thousands may come at once
+  mutable Mutex mutex_;
+  std::map<std::string, std::shared_ptr<LiveReplicaDatabase>> databases_ GUARDED_BY(mutex_);
+  bool stopped_ GUARDED_BY(mutex_) = false;
+  /// Last: its thread uses the rest. Shared with tasks on the pool, which may end after us.
+  std::shared_ptr<apply::IdleTimer> timer_;
+};
+
+}  // namespace
+
+Result<void> Replica::recover(Store& store, bool may_lack_room) {
+  const Placement placement{store, nullptr};
+  if (store.last_role() == Role::primary) TRY(leave_primary_role(placement));
+  const auto all = store.list();
+  const bool as_left = may_lack_room && !store.machine_restarted();  // else WAL and wal-index may lack anything
+  TRY(for_each_in_parallel(all.size(), [&](std::size_t i) { return recover_one(placement, *all[i], as_left); }));
+  TRY(store.set_last_role(Role::replica));
+  return store.note_recovered();
+}
+
+void Replica::find_locks_left(const Store& store, MountAccess& access, LockedDatabases& locked) {
+  for (const auto& database : store.list())
+    if (apply::LiveFiles::write_locks_were_left(access, database->name())) locked.add(database->name());
+}
+
+namespace {
+
+Result<std::unique_ptr<Replica>> open_with(Store& store, MountAccess& access, ThreadPool& pool,
+                                           const ReplicaOptions& options, HeldDatabases* held) {
+  if (store.last_role() == Role::primary) {
+    TRY(leave_primary_role({store, &access}));
+    TRY(store.set_last_role(Role::replica));
+  }
+  TRY(replace_damaged({store, &access}));
+  auto replica = std::make_unique<StoreReplica>(store, access, pool, options, held);
+  TRY(replica->open_all());
+  return std::unique_ptr<Replica>(std::move(replica));
+}
+
+}  // namespace
+
+Result<std::unique_ptr<Replica>> Replica::open(Store& store, MountAccess& access, ThreadPool& pool,
+                                               ReplicaOptions options) {
+  return open_with(store, access, pool, options, nullptr);
+}
+
+Result<std::unique_ptr<Replica>> open_replica(Store& store, MountAccess& access, ThreadPool& pool,
+                                              ReplicaOptions options, HeldDatabases& held) {
+  return open_with(store, access, pool, options, &held);
+}
+
+Result<void> hand_over(Replica& replica, HeldDatabases& held) {
+  auto* const store_replica = dynamic_cast<StoreReplica*>(&replica);
+  CHECK(store_replica != nullptr);
+  return store_replica->hand_over(held);
+}
+
+}  // namespace sluice::storage

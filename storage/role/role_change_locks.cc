@@ -1,0 +1,390 @@
+#include "storage/role/role_change_locks.h"
+
+#include <fcntl.h>
+
+#include <algorithm>
+#include <array>
+#include <cstdio>
+#include <thread>
+
+#include "base/log.h"
+#include "storage/wal/fresh_wal.h"
+#include "storage/wal/io.h"
+#include "storage/wal/live_files.h"
+#include "storage/replica/placement.h"
+#include "storage/sqlite/wal_copy.h"
+
+namespace sluice::storage {
+
+using apply::LiveFiles;
+using apply::Placement;
+using sqlite::ShmLock;
+
+namespace {
+
+constexpr auto kRetry = std::chrono::milliseconds(2);
+/// While EXCLUSIVE is waited for no reader begins.
+constexpr int kExclusiveWaitMs = 200;
+/// For those that read in rollback mode while the node becomes a replica.
+constexpr int kReadersWaitMs = 2000;
+/// Of the database file: where it says that it is in WAL mode.
+constexpr std::size_t kHeaderSize = 20;
+constexpr std::size_t kReadVersionAt = 19;
+
+int ms_until(MonotonicTime deadline, int most) {
+  const auto left =
+      std::chrono::duration_cast<std::chrono::milliseconds>(deadline - system_clock().now()).count();
+  return static_cast<int>(std::clamp<std::int64_t>(left, 0, most));
+}
+
+/// Of the -shm that clients use, by way of the mount: what they have mapped.
+sqlite::HeaderState read_index(int mount_shm, sqlite::WalIndexHeader& header) {
+  std::array<std::byte, sqlite::kWalIndexHeaderSize> bytes{};
+  const auto read = apply::read_full(mount_shm, 0, bytes, "a wal-index");
+  return read.has_error() ? sqlite::HeaderState::invalid : sqlite::read_header(bytes.data(), header);
+}
+
+bool may_pass(const Error& error) {
+  return error.code == Errc::busy || error.code == Errc::deadline;
+}
+
+}  // namespace
+
+HeldFiles::HeldFiles() = default;
+HeldFiles::HeldFiles(HeldFiles&&) noexcept = default;
+HeldFiles& HeldFiles::operator=(HeldFiles&&) noexcept = default;
+HeldFiles::~HeldFiles() = default;
+
+Result<void> HeldDatabases::hold(const std::string& name, MonotonicTime deadline) {
+  {
+    MutexLock lock(mutex_);
+    if (held_.contains(name)) return {};
+  }
+  auto held = try_hold(name, deadline);
+  MutexLock lock(mutex_);
+  if (held.has_error()) {
+    if (held.error().code != Errc::not_found) {
+      stuck_.insert(name);
+      return std::move(held).error();
+    }
+    stuck_.erase(name);
+    return {};
+  }
+  stuck_.erase(name);
+  held_.insert_or_assign(name, std::move(*held));
+  return {};
+}
+
+// Which lock it is can change until one is held. Readers must go on: EXCLUSIVE is only for a database in WAL
+// mode that nobody is connected to.
+Result<HeldFiles> HeldDatabases::try_hold(const std::string& name, MonotonicTime deadline) {
+  for (;;) {
+    auto held = hold_live(name, deadline);
+    if (held.has_error() && held.error().code == Errc::not_found) held = hold_file(name, deadline);
+    if (held.has_value() || !may_pass(held.error()) || system_clock().now() >= deadline) return held;
+    std::this_thread::sleep_for(kRetry);  // nothing announces the end of a transaction
+  }
+}
+
+Result<HeldFiles> HeldDatabases::hold_file(const std::string& name, MonotonicTime deadline) {
+  HeldFiles held;
+  TRY_ASSIGN(held.files, LiveFiles::open(access_, name));
+  const int wait_ms = ms_until(deadline, kExclusiveWaitMs);
+  std::array<std::byte, kHeaderSize> header{};
+  const auto read = apply::read_full(held.files->database(), 0, header, name);
+  // What is there decides, not what the header says (decision 0001): a replica has left a WAL with every
+  // database.
+  TRY_ASSIGN(const bool has_wal, store_.fs().exists(store_.backing_path(name) + "-wal"));
+  const bool wal_mode = has_wal || (!read.has_error() && header[kReadVersionAt] == std::byte{2});
+  held.lock = wal_mode ? HeldFiles::Lock::exclusive : HeldFiles::Lock::reserved;
+  TRY(wal_mode ? held.files->lock_exclusive(wait_ms) : held.files->lock_reserved(wait_ms));
+  // From here on none comes or goes. With one that a halt has put there meanwhile clients would not need the lock that we have.
+  TRY_ASSIGN(const bool has_wal_now, store_.fs().exists(store_.backing_path(name) + "-wal"));
+  if (has_wal_now != has_wal) return make_error(Errc::busy, name + ": its journal mode has just changed");
+  if (wal_mode && freed_) freed_(name);
+  return held;
+}
+
+/// Errc::not_found: nobody is connected through a wal-index.
+Result<HeldFiles> HeldDatabases::hold_live(const std::string& name, MonotonicTime deadline) {
+  {
+    TRY_ASSIGN(const UniqueFd shm, access_.open(name + "-shm", O_RDWR));
+    TRY_ASSIGN(const bool connected, ofd_is_locked(shm.get(), static_cast<std::uint64_t>(ShmLock::dms), 1));
+    if (!connected) return make_error(Errc::not_found, name + ": nobody is connected");
+  }
+  HeldFiles held;
+  TRY_ASSIGN(held.files, LiveFiles::open(access_, name));
+  constexpr int kMostMs = 60'000;
+  TRY(held.files->lock_shared(ms_until(deadline, kExclusiveWaitMs)));
+  TRY(held.files->join_index(ms_until(deadline, kExclusiveWaitMs)));
+  TRY(held.files->lock(ShmLock::write, 1, ms_until(deadline, kMostMs)));
+  TRY(held.files->lock(ShmLock::checkpoint, 1, ms_until(deadline, kMostMs)));
+  sqlite::WalIndexHeader header;
+  // Who connects next makes it anew, and needs the lock for that.
+  if (read_index(held.files->mount_shm(), header) == sqlite::HeaderState::invalid)
+    return make_error(Errc::busy, name + ": its wal-index is being made");
+  held.files->outlive(true);  // who takes this process's place finds them locked, whatever role that has
+  if (freed_) freed_(name);
+  TRY(held.files->join_wal());
+  return held;
+}
+
+std::set<std::string> HeldDatabases::stuck() const {
+  MutexLock lock(mutex_);
+  return stuck_;
+}
+
+/// A replica locks what clients could write, for good; what is more than its file and not locked was left to them.
+void HeldDatabases::find_stuck() {
+  for (const auto& database : store_.list()) {
+    const std::string& name = database->name();
+    if (database->deleted() || LiveFiles::write_locks_were_left(access_, name)) continue;
+    const auto precious = precious_wal(store_, name);
+    const auto journal = store_.fs().exists(store_.backing_path(name) + "-journal");
+    if ((precious.has_value() && !*precious) && (journal.has_value() && !*journal)) continue;
+    MutexLock lock(mutex_);
+    stuck_.insert(name);
+  }
+}
+
+Result<void> HeldDatabases::become_replicas(Fold fold) {
+  fold_ = std::move(fold);
+  std::map<std::string, HeldFiles> held;
+  {
+    MutexLock lock(mutex_);
+    held.swap(held_);
+  }
+  Result<void> first;
+  for (const std::string& name : stuck()) {
+    Result<void> noted = note_stuck(name);
+    if (noted.has_error() && !first.has_error()) first = std::move(noted);
+  }
+  for (auto& [name, files] : held) {
+    const Result<void> done = become_replica(name, files, kReadersWaitMs);
+    const bool busy = done.has_error() && may_pass(done.error());
+    if (done.has_error() && !busy && !first.has_error()) first = done;
+    put(name, std::move(files));
+    MutexLock lock(mutex_);
+    if (busy) stuck_.insert(name);
+  }
+  return first;
+}
+
+/// It stays as it is, and nothing can be committed: should this process die, its WAL counts.
+Result<void> HeldDatabases::note_stuck(const std::string& name) {
+  const auto shm = access_.open(name + "-shm", O_RDWR);
+  if (shm.has_error())
+    return shm.error().code == Errc::not_found ? Result<void>()
+                                               : shm.error();  // a journal tells recovery enough
+  sqlite::WalIndexHeader header;
+  const bool valid = read_index(shm->get(), header) != sqlite::HeaderState::invalid;
+  return note_precious_wal(store_, name, valid ? PreciousWal{header.salts, header.mx_frame} : PreciousWal{});
+}
+
+Result<void> HeldDatabases::become_replica(const std::string& name, HeldFiles& held, int wait_ms) {
+  const auto database = store_.find(name);
+  if (held.settled || database == nullptr || database->deleted()) return {};
+  if (held.lock != HeldFiles::Lock::live) {
+    if (held.lock == HeldFiles::Lock::reserved) TRY(held.files->lock_exclusive(wait_ms));
+    held.lock = HeldFiles::Lock::exclusive;
+    return settle_alone(*database, held);
+  }
+  sqlite::WalIndexHeader header;
+  if (read_index(held.files->mount_shm(), header) == sqlite::HeaderState::invalid)
+    return make_error(Errc::corrupt, name + ": its wal-index is not valid any more");
+  TRY_ASSIGN(const std::uint64_t size, apply::file_size(held.files->wal(), held.files->wal_name()));
+  if (header.mx_frame != 0) TRY(note_precious_wal(store_, name, {header.salts, header.mx_frame}));
+  if (header.mx_frame == 0 && size < sqlite::kWalHeaderSize)
+    TRY(held.files->write_wal(0, apply::make_fresh_wal_header(database->page_size(), 0).bytes));
+  held.settled = true;
+  return {};
+}
+
+Result<void> HeldDatabases::settle_alone(Database& database, HeldFiles& held) {
+  const std::string& name = database.name();
+  const std::string path = store_.backing_path(name);
+  const Placement placement{store_, &access_};
+  const auto wal = store_.fs().open(path + "-wal", {});
+  std::uint64_t wal_size = 0;
+  if (wal.has_value()) {
+    TRY_ASSIGN(wal_size, (*wal)->size());
+  }
+  TRY_ASSIGN(const bool journal, store_.fs().exists(path + "-journal"));
+  if (wal_size > sqlite::kWalHeaderSize || journal) {
+    TRY(fold_(path));
+    TRY(placement.drop_journal(name));
+    TRY(store_.fs().sync_directory(parent_directory(path)));  // it must not come back beside a file that has changed since
+    access_.invalidate(name, 0, 0);
+  }
+  TRY(placement.reset_wal_only(name, database.page_size()));
+  TRY(placement.empty_wal_index(name));
+  held.settled = true;
+  return {};
+}
+
+void HeldDatabases::put(const std::string& name, HeldFiles files) {
+  MutexLock lock(mutex_);
+  held_.insert_or_assign(name, std::move(files));
+}
+
+std::unique_ptr<HeldFiles> HeldDatabases::remove(const std::string& name) {
+  MutexLock lock(mutex_);
+  const auto it = held_.find(name);
+  if (it == held_.end()) return nullptr;
+  auto files = std::make_unique<HeldFiles>(std::move(it->second));
+  held_.erase(it);
+  return files;
+}
+
+Result<std::unique_ptr<HeldFiles>> HeldDatabases::take(const std::string& name) {
+  bool stuck = false;
+  {
+    MutexLock lock(mutex_);
+    stuck = stuck_.contains(name);
+  }
+  if (stuck) TRY(hold(name, system_clock().now()));
+  std::unique_ptr<HeldFiles> files = remove(name);
+  if (!stuck || files == nullptr) return files;
+  const Result<void> settled = become_replica(name, *files, kExclusiveWaitMs);
+  if (settled.has_error()) {
+    put(name, std::move(*files));
+    return settled.error();
+  }
+  MutexLock lock(mutex_);
+  stuck_.erase(name);
+  return files;
+}
+
+void HeldDatabases::release() {
+  std::map<std::string, HeldFiles> held;
+  MutexLock lock(mutex_);
+  held.swap(held_);
+  stuck_.clear();
+}
+
+void HeldDatabases::release_unclaimed() {
+  std::map<std::string, HeldFiles> held;
+  MutexLock lock(mutex_);
+  for (auto& [name, files] : held_)
+    if (!stuck_.contains(name)) held[name] = std::move(files);
+  std::erase_if(held_, [&held](const auto& one) { return held.contains(one.first); });
+}
+
+Result<void> HeldDatabases::set_aside(const std::string& name) {
+  remove(name).reset();
+  {
+    MutexLock lock(mutex_);
+    stuck_.erase(name);
+  }
+  TRY_ASSIGN(const std::string moved, Placement({store_, &access_}).set_aside(name, "primary"));
+  LOG_ERROR("{}: its copy was moved to {}, a snapshot is needed", name, moved);
+  return {};
+}
+
+void refresh_held(Store& store, MountAccess& access) {
+  for (const auto& database : store.list()) {
+    const std::string& name = database->name();
+    if (!LiveFiles::database_was_left(access, name)) continue;
+    Placement{store, &access}.forget_all(name);
+    access.invalidate(name, 0, 0);
+  }
+}
+
+// ---- WALs whose frames the database file lacks ----
+
+namespace {
+
+std::string precious_path(const Store& store, const std::string& name) {
+  return store.tmp_dir() + "/" + std::string(kPreciousInTmp) + escape_name(name);
+}
+
+/// The frames after it came from the log, and may be torn.
+Result<void> fold_precious_wal(Store& store, const std::string& name, const PreciousWal& precious,
+                               const HeldDatabases::Fold& fold) {
+  FileSystem& fs = store.fs();
+  const std::string path = store.backing_path(name);
+  const std::string cut = store.tmp_dir() + "/" + escape_name(name) + ".wal";
+  {
+    TRY_ASSIGN(const auto wal, fs.open(path + "-wal", {}));
+    if (precious.frames == 0) return fold(path);
+    TRY_ASSIGN(const sqlite::WalHeader header, sqlite::read_wal_header(*wal));
+    if (header.salts != precious.salts) return make_error(Errc::corrupt, path + "-wal has started over");
+    TRY_ASSIGN(const auto to, fs.open(cut, {.write = true, .create = true}));
+    TRY(to->truncate(0));
+    TRY(sqlite::copy_committed(*wal, header, precious.frames, *to));
+    TRY(to->sync_data());
+  }
+  TRY(fs.rename(cut, path + "-wal"));
+  const Result<void> index = fs.unlink(path + "-shm");
+  if (index.has_error() && index.error().code != Errc::not_found) return index;
+  return fold(path);
+}
+
+}  // namespace
+
+Result<void> note_precious_wal(Store& store, const std::string& name, const PreciousWal& wal) {
+  const std::string text = fmt::format("{} {} {}\n", wal.salts.raw0, wal.salts.raw1, wal.frames);
+  return write_file_atomically(store.fs(), precious_path(store, name), as_bytes(text));
+}
+
+Result<std::optional<PreciousWal>> precious_wal(const Store& store, const std::string& name) {
+  const auto text = read_file(store.fs(), precious_path(store, name), 100);
+  if (text.has_error()) {
+    if (text.error().code == Errc::not_found) return std::optional<PreciousWal>();
+    return text.error();
+  }
+  PreciousWal wal;
+  if (std::sscanf(std::string(as_text(*text)).c_str(), "%u %u %u", &wal.salts.raw0, &wal.salts.raw1,
+                  &wal.frames) != 3)
+    return make_error(Errc::corrupt, precious_path(store, name) + " is damaged");
+  return std::optional(wal);
+}
+
+Result<void> forget_precious_wal(Store& store, const std::string& name) {
+  const Result<void> removed = store.fs().unlink(precious_path(store, name));
+  if (removed.has_error()) return removed.error().code == Errc::not_found ? Result<void>() : removed;
+  return store.fs().sync_directory(store.tmp_dir());  // brought back, it would speak of a WAL that has started over
+}
+
+Result<void> sync_names(Store& store) {
+  constexpr std::size_t kSyncEverything = 64;  // directories; then one sync of the file system costs less
+  std::set<std::string> directories;
+  for (const auto& database : store.list()) directories.insert(parent_directory(store.backing_path(database->name())));
+  if (directories.size() > kSyncEverything) {
+    const Result<void> synced = store.fs().sync_everything(store.data_dir());
+    if (!synced.has_error() || synced.error().code != Errc::unsupported) return synced;
+  }
+  for (const std::string& directory : directories) {
+    const Result<void> synced = store.fs().sync_directory(directory);
+    if (synced.has_error() && synced.error().code != Errc::not_found) return synced;  // a database that was deleted
+  }
+  return {};
+}
+
+Result<void> forget_precious_wals(Store& store) {
+  TRY_ASSIGN(const auto entries, store.fs().list(store.tmp_dir()));
+  bool removed = false;
+  for (const DirEntry& entry : entries) {
+    if (!entry.name.starts_with(kPreciousInTmp)) continue;
+    TRY(store.fs().unlink(store.tmp_dir() + "/" + entry.name));
+    removed = true;
+  }
+  return removed ? store.fs().sync_directory(store.tmp_dir()) : Result<void>();
+}
+
+Result<void> fold_precious_wals(Store& store, const HeldDatabases::Fold& fold) {
+  for (const auto& database : store.list()) {
+    const std::string& name = database->name();
+    TRY_ASSIGN(const auto precious, precious_wal(store, name));
+    if (!precious) continue;
+    const Result<void> folded = fold_precious_wal(store, name, *precious, fold);
+    if (folded.has_error()) {
+      TRY_ASSIGN(const std::string moved, Placement{store}.set_aside(name, "unfit"));
+      LOG_ERROR("{}: {}; moved to {}, a snapshot is needed", name, folded.error().message, moved);
+    }
+    TRY(forget_precious_wal(store, name));
+  }
+  return {};
+}
+
+}  // namespace sluice::storage

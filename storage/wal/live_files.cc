@@ -1,0 +1,282 @@
+#include "storage/wal/live_files.h"
+
+#include <fcntl.h>
+#include <sys/stat.h>
+
+#include <array>
+#include <chrono>
+
+#include "base/log.h"
+#include "storage/wal/fresh_wal.h"
+#include "storage/wal/io.h"
+#include "storage/ids.h"
+
+namespace sluice::storage::apply {
+
+using sqlite::ShmLock;
+
+namespace {
+
+constexpr const char* kDatabaseLabel = "db-";
+constexpr const char* kShmLabel = "shm-";
+constexpr const char* kLockedShmLabel = "shw-";  ///< WRITE and CKPT are held
+
+/// Names of kept descriptors are short; which file one is of is checked when it is taken.
+std::string label_of(const char* kind, const std::string& name) {
+  std::uint64_t hash = 0xcbf29ce484222325;  // FNV-1a
+  for (const char c : name) hash = (hash ^ static_cast<unsigned char>(c)) * 0x100000001b3;
+  return kind + to_hex(hash);
+}
+
+}  // namespace
+
+bool LiveFiles::were_left(MountAccess& access, const std::string& name) {
+  const DescriptorStore* const descriptors = access.descriptors();
+  return descriptors != nullptr && descriptors->has(label_of(kDatabaseLabel, name)) &&
+         (descriptors->has(label_of(kLockedShmLabel, name)) || descriptors->has(label_of(kShmLabel, name)));
+}
+
+bool LiveFiles::database_was_left(MountAccess& access, const std::string& name) {
+  const DescriptorStore* const descriptors = access.descriptors();
+  return descriptors != nullptr && descriptors->has(label_of(kDatabaseLabel, name));
+}
+
+bool LiveFiles::write_locks_were_left(MountAccess& access, const std::string& name) {
+  const DescriptorStore* const descriptors = access.descriptors();
+  return descriptors != nullptr && descriptors->has(label_of(kLockedShmLabel, name));
+}
+
+// Closing gives the locks back only where nobody keeps copies. Who does closes them in its own time, or never if this process dies now.
+LiveFiles::~LiveFiles() {
+  DescriptorStore* const descriptors = access_.descriptors();
+  if (descriptors == nullptr) return;
+  if (mount_shm_) {
+    unlock(ShmLock::write, 9);  // DMS, too
+    if (shm_kept_as_ != nullptr) descriptors->drop(label_of(shm_kept_as_, name_));
+  }
+  if (mount_database_) {
+    (void)ofd_lock(mount_database_.get(), F_UNLCK, sqlite::kPendingByte, 2 + sqlite::kSharedSize);
+    descriptors->drop(label_of(kDatabaseLabel, name_));
+  }
+}
+
+UniqueFd LiveFiles::take_left(const std::string& label, int backing) const {
+  DescriptorStore* const descriptors = access_.descriptors();
+  if (descriptors == nullptr) return {};
+  UniqueFd left = descriptors->take(label);
+  struct stat there {};
+  struct stat wanted {};
+  const bool same = left && ::fstat(left.get(), &there) == 0 && ::fstat(backing, &wanted) == 0 &&
+                    there.st_ino == access_.shown_inode(wanted.st_ino);
+  if (left && !same) descriptors->drop(label);
+  return same ? std::move(left) : UniqueFd();
+}
+
+UniqueFd LiveFiles::take_left_shm() {
+  const auto backing = access_.open_backing(shm_name(), O_RDWR);
+  if (backing.has_error()) return {};
+  for (const char* const kind : {kLockedShmLabel, kShmLabel}) {
+    UniqueFd left = take_left(label_of(kind, name_), backing->get());
+    if (!left) continue;
+    shm_kept_as_ = kind;
+    return left;
+  }
+  return {};
+}
+
+void LiveFiles::forget_left_shm() {
+  DescriptorStore* const descriptors = access_.descriptors();
+  if (descriptors == nullptr) return;
+  for (const char* const kind : {kLockedShmLabel, kShmLabel}) {
+    const std::string label = label_of(kind, name_);
+    if (descriptors->take(label)) descriptors->drop(label);
+  }
+}
+
+// pwrite, not a mapping: as the orphan fence does it (fuse/orphans/fenced_files.cc).
+Result<void> LiveFiles::bar_clients() {
+  std::array<std::byte, sqlite::kWalIndexHeaderSize> bytes;
+  TRY(read_full(shm_.get(), 0, bytes, shm_name()));
+  sqlite::poison_header(bytes.data());
+  return write_full(shm_.get(), 0, ByteView(bytes).first(2 * sizeof(sqlite::WalIndexHeader)), shm_name());
+}
+
+void LiveFiles::outlive(bool write_locks_held) {
+  const char* const kind = write_locks_held ? kLockedShmLabel : kShmLabel;
+  if (access_.descriptors() == nullptr || shm_kept_as_ == kind) return;
+  keep(label_of(kind, name_), mount_shm_.get());
+  if (shm_kept_as_ != nullptr) access_.descriptors()->drop(label_of(shm_kept_as_, name_));
+  shm_kept_as_ = kind;
+}
+
+void LiveFiles::end_with_process() {
+  if (shm_kept_as_ != nullptr) access_.descriptors()->drop(label_of(shm_kept_as_, name_));
+  shm_kept_as_ = nullptr;
+}
+
+void LiveFiles::keep(const std::string& label, int fd) const {
+  DescriptorStore* const descriptors = access_.descriptors();
+  if (descriptors == nullptr) return;
+  const Result<void> kept = descriptors->keep(label, fd);
+  if (kept.has_error()) LOG_WARN("{}: its locks would not outlive this process: {}", name_, kept.error().message);
+}
+
+namespace {
+
+/// Of a file that is in the backing tree. Recovery may have put it there while the kernel remembered that there is none: at a takeover
+/// the mount is older than the recovery.
+Result<UniqueFd> open_through_mount(MountAccess& access, const std::string& name) {
+  auto opened = access.open(name, O_RDWR);
+  if (!opened.has_error() || opened.error().code != Errc::not_found) return opened;
+  access.invalidate_entry(name);
+  return access.open(name, O_RDWR);
+}
+
+}  // namespace
+
+Result<std::unique_ptr<LiveFiles>> LiveFiles::open(MountAccess& access, std::string name) {
+  std::unique_ptr<LiveFiles> files(new LiveFiles(access, std::move(name)));
+  files->wal_through_mount_ = !access.passthrough();
+  TRY_ASSIGN(files->database_, access.open_backing(files->name_, O_RDWR));
+  const std::string label = label_of(kDatabaseLabel, files->name_);
+  files->mount_database_ = files->take_left(label, files->database_.get());
+  files->inherited_database_ = static_cast<bool>(files->mount_database_);
+  if (!files->mount_database_) {
+    TRY_ASSIGN(files->mount_database_, open_through_mount(access, files->name_));
+    files->keep(label, files->mount_database_.get());
+  }
+  return files;
+}
+
+Result<void> LiveFiles::lock_shared(int wait_ms) {
+  const int fd = mount_database_.get();
+  TRY(ofd_lock_wait(fd, F_RDLCK, sqlite::kPendingByte, 1, wait_ms));
+  const Result<void> shared = ofd_lock_wait(fd, F_RDLCK, sqlite::kSharedFirst, sqlite::kSharedSize, wait_ms);
+  TRY(ofd_lock(fd, F_UNLCK, sqlite::kPendingByte, 1));
+  return shared;
+}
+
+Result<void> LiveFiles::lock_reserved(int wait_ms) {
+  TRY(lock_shared(wait_ms));
+  return ofd_lock_wait(mount_database_.get(), F_WRLCK, sqlite::kReservedByte, 1, wait_ms);
+}
+
+Result<void> LiveFiles::lock_exclusive(int wait_ms) {
+  // PENDING first, so that new readers wait; RESERVED and the shared bytes follow it in the file.
+  const int fd = mount_database_.get();
+  Result<void> locked = ofd_lock_wait(fd, F_WRLCK, sqlite::kPendingByte, 1, wait_ms);
+  if (!locked.has_error()) {
+    locked = ofd_lock_wait(fd, F_WRLCK, sqlite::kReservedByte, 1 + sqlite::kSharedSize, wait_ms);
+    if (locked.has_error()) TRY(ofd_lock(fd, F_UNLCK, sqlite::kPendingByte, 1));
+  }
+  if (locked.has_error() && locked.error().code == Errc::busy) {
+    return make_error(Errc::busy, name_ + " is in use by " +
+                                      lock_holders(fd, sqlite::kPendingByte, 2 + sqlite::kSharedSize));
+  }
+  return locked;
+}
+
+Result<void> LiveFiles::downgrade() {
+  const int fd = mount_database_.get();
+  TRY(ofd_lock(fd, F_RDLCK, sqlite::kSharedFirst, sqlite::kSharedSize));
+  return ofd_lock(fd, F_UNLCK, sqlite::kPendingByte, 2);
+}
+
+Result<UniqueFd> LiveFiles::open_beside(const std::string& path, UniqueFd* through_mount) {
+  auto existing = access_.open(path, O_RDWR);
+  const bool created = existing.has_error() && existing.error().code == Errc::not_found;
+  if (created) existing = access_.open(path, O_RDWR | O_CREAT, 0644);
+  TRY_ASSIGN(UniqueFd mounted, std::move(existing));
+  TRY_ASSIGN(UniqueFd backing, access_.open_backing(path, O_RDWR));
+  if (created) inherit_owner(backing.get(), access_.backing_path(name_), 0666);
+  if (through_mount != nullptr) *through_mount = std::move(mounted);
+  return backing;
+}
+
+bool LiveFiles::inherited_write_locks() const {
+  return inherited_shm_ && shm_kept_as_ == kLockedShmLabel;
+}
+
+Result<void> LiveFiles::open_wal(std::uint32_t page_size, int wait_ms) {
+  TRY_ASSIGN(wal_, open_beside(wal_name(), wal_through_mount_ ? &mount_wal_ : nullptr));
+  TRY_ASSIGN(const std::uint64_t wal_size, file_size(wal_.get(), wal_name()));
+  if (wal_size == 0) {
+    const FreshWalHeader fresh = make_fresh_wal_header(page_size, 0);
+    TRY(write_wal(0, fresh.bytes));
+  }
+  return open_index(wait_ms);
+}
+
+Result<void> LiveFiles::join_wal() {
+  TRY_ASSIGN(wal_, open_beside(wal_name(), wal_through_mount_ ? &mount_wal_ : nullptr));
+  return {};
+}
+
+Result<void> LiveFiles::write_wal_through_mount() {
+  wal_through_mount_ = true;
+  return wal_ && !mount_wal_ ? join_wal() : Result<void>();
+}
+
+Result<void> LiveFiles::open_index(int wait_ms) {
+  mount_shm_ = take_left_shm();
+  inherited_shm_ = static_cast<bool>(mount_shm_);
+  if (inherited_shm_) {
+    TRY_ASSIGN(shm_, access_.open_backing(shm_name(), O_RDWR));
+  } else {
+    TRY_ASSIGN(shm_, open_beside(shm_name(), &mount_shm_));
+  }
+  // A client that comes first truncates and recovers under the write lock of this byte. We never need to truncate: what
+  // the file says is judged, and put right, under the WRITE lock.
+  return ofd_lock_wait(mount_shm_.get(), F_RDLCK, static_cast<std::uint64_t>(ShmLock::dms), 1, wait_ms);
+}
+
+Result<void> LiveFiles::write_wal(std::uint64_t offset, ByteView data) {
+  return write_full(mount_wal_ ? mount_wal_.get() : wal_.get(), offset, data, wal_name());
+}
+
+Result<void> LiveFiles::lock(ShmLock first, unsigned count, int wait_ms) {
+  return ofd_lock_wait(mount_shm_.get(), F_WRLCK, static_cast<std::uint64_t>(first), count, wait_ms);
+}
+
+bool LiveFiles::try_lock(ShmLock first, unsigned count) {
+  return !ofd_lock(mount_shm_.get(), F_WRLCK, static_cast<std::uint64_t>(first), count).has_error();
+}
+
+void LiveFiles::unlock(ShmLock first, unsigned count) {
+  // Unlocking bytes of one's own open file cannot conflict; ENOLCK needs a lock table that is full.
+  (void)ofd_lock(mount_shm_.get(), F_UNLCK, static_cast<std::uint64_t>(first), count);
+}
+
+Result<void> LiveFiles::lock_each(ShmLock first, unsigned count, int wait_ms) {
+  const auto deadline = std::chrono::steady_clock::now() + std::chrono::milliseconds(wait_ms);
+  for (unsigned i = 0; i < count; ++i) {
+    const auto byte = static_cast<ShmLock>(static_cast<std::uint32_t>(first) + i);
+    const auto left = std::chrono::duration_cast<std::chrono::milliseconds>(
+        deadline - std::chrono::steady_clock::now());
+    const int left_ms = left.count() > 0 ? static_cast<int>(left.count()) : 0;
+    const Result<void> locked = lock(byte, 1, left_ms);
+    if (!locked.has_error()) continue;
+    if (i > 0) unlock(first, i);
+    if (locked.error().code != Errc::busy && locked.error().code != Errc::deadline) return locked;
+    return make_error(Errc::busy, name_ + ": still being read after " + std::to_string(wait_ms) + " ms by " +
+                                      readers());
+  }
+  return {};
+}
+
+std::string LiveFiles::readers() const {
+  return lock_holders(mount_shm_.get(), static_cast<std::uint64_t>(ShmLock::read0), 5);
+}
+
+Result<void> LiveFiles::resize_database(std::uint64_t size) {
+  return access_.truncate(mount_database_.get(), size);
+}
+
+Result<void> LiveFiles::resize_shm(std::uint64_t size) { return access_.truncate(mount_shm_.get(), size); }
+
+Result<void> LiveFiles::resize_wal(std::uint64_t size) {
+  TRY_ASSIGN(const UniqueFd mounted, access_.open(wal_name(), O_RDWR));
+  return access_.truncate(mounted.get(), size);
+}
+
+}  // namespace sluice::storage::apply

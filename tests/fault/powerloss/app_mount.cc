@@ -1,0 +1,330 @@
+#include "tests/fault/powerloss/app_mount.h"
+
+#include <fcntl.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include <algorithm>
+#include <cerrno>
+#include <cstdarg>
+#include <cstdlib>
+#include <map>
+#include <set>
+
+#include "base/os.h"
+#include "tests/fault/powerloss/trace.h"
+
+namespace sluice::powerloss {
+namespace {
+
+using fuse::FileKind;
+using FuseOp = fuse::Op;
+using fuse::OpKind;
+
+struct Served {
+  std::string prefix;
+  std::string directory;
+  fuse::Observer* observer = nullptr;
+  std::function<int(const FuseOp&)> before_open;
+};
+
+struct AppFile {
+  const Served* mount = nullptr;
+  FileKind kind{};
+  std::string path;
+  std::string database;
+  bool write_access = false;
+  bool write_only = false;
+  bool asked_wal = false;  ///< a -wal of which every write is asked about
+};
+
+std::map<std::string, Served> mounts;  ///< by prefix
+std::map<int, AppFile> files;
+std::set<int> backing_files;  ///< that were opened past their mount
+std::function<void()> hook;
+bool inside = false;
+
+const Served* mount_of(const char* path) {
+  const std::string_view text(path);
+  for (const auto& [prefix, mount] : mounts)
+    if (text.starts_with(prefix) && (text.size() == prefix.size() || text[prefix.size()] == '/')) return &mount;
+  return nullptr;
+}
+bool is_below_a_mount(const std::string& real) {
+  return std::any_of(mounts.begin(), mounts.end(), [&](const auto& mount) { return real.starts_with(mount.second.directory + "/"); });
+}
+std::string backing(const char* path) {
+  const Served* const mount = mount_of(path);
+  return mount != nullptr ? mount->directory + (path + mount->prefix.size()) : path;
+}
+
+AppFile describe(const char* path) {
+  AppFile file;
+  file.mount = mount_of(path);
+  const char* const below = path + file.mount->prefix.size();
+  file.path = below + (*below == '/' ? 1 : 0);
+  file.kind = FileKind::database;
+  file.database = file.path;
+  for (const auto& [suffix, kind] : {std::pair{"-journal", FileKind::journal}, {"-wal", FileKind::wal}, {"-shm", FileKind::shm}}) {
+    if (!file.path.ends_with(suffix)) continue;
+    file.kind = kind;
+    file.database = file.path.substr(0, file.path.size() - std::string(suffix).size());
+  }
+  if (file.path.size() > 12 && file.path.substr(file.path.size() - 12, 3) == "-mj") {
+    file.kind = FileKind::super_journal;
+    file.database.clear();
+  }
+  return file;
+}
+
+FuseOp operation(OpKind kind, const AppFile& file) {
+  FuseOp op;
+  op.kind = kind;
+  op.file = file.kind;
+  op.path = file.path;
+  op.database = file.database;
+  op.write_access = file.write_access;
+  op.write_only = file.write_only;
+  return op;
+}
+
+/// 0, or -1 and errno.
+int ask(const AppFile& file, const FuseOp& op, FunctionRef<int()> perform) {
+  if (hook && !inside) {
+    inside = true;
+    hook();
+    inside = false;
+  }
+  fuse::Observer* const observer = file.mount->observer;
+  const int rc = observer != nullptr ? observer->run(op, perform) : perform();
+  if (rc == 0) return 0;
+  errno = rc;
+  return -1;
+}
+
+int app_open(const char* path, int flags, int mode) {
+  const std::string real = backing(path);
+  const Served* const mount = mount_of(path);
+  if (mount == nullptr) {
+    const int fd = ::open(real.c_str(), flags, mode);
+    if (fd >= 0 && is_below_a_mount(real)) backing_files.insert(fd);
+    return fd;
+  }
+  struct stat st {};
+  if (::stat(real.c_str(), &st) == 0 && S_ISDIR(st.st_mode)) {
+    const int fd = ::open(real.c_str(), flags, mode);
+    if (fd >= 0) files[fd] = {mount, FileKind::directory, real, "", false};
+    return fd;
+  }
+  AppFile file = describe(path);
+  file.write_access = (flags & O_ACCMODE) != O_RDONLY;
+  const bool exists = ::access(real.c_str(), F_OK) == 0;
+  FuseOp op = operation(exists ? OpKind::open : OpKind::create, file);
+  if (mount->before_open) {
+    errno = mount->before_open(op);
+    if (errno != 0) return -1;
+  }
+  const int fd = ::open(real.c_str(), flags, mode);
+  if (fd < 0) return fd;
+  if (mount->observer != nullptr) {
+    file.asked_wal = file.kind == FileKind::wal && mount->observer->needs_wal_writes(file.database);
+    mount->observer->opened(op);
+  }
+  files[fd] = file;
+  return fd;
+}
+
+int app_close(int fd) {
+  const auto found = files.find(fd);
+  if (found == files.end()) {
+    backing_files.erase(fd);
+    return ::close(fd);
+  }
+  const AppFile file = found->second;
+  files.erase(found);
+  const int rc = ::close(fd);
+  if (file.mount->observer != nullptr && file.kind != FileKind::directory) file.mount->observer->released(operation(OpKind::open, file));
+  return rc;
+}
+
+ssize_t app_pwrite(int fd, const void* data, std::size_t n, off_t offset) {
+  const auto found = files.find(fd);
+  const bool asked = found != files.end() && (found->second.kind == FileKind::database || found->second.kind == FileKind::journal ||
+                                              found->second.asked_wal);
+  if (!asked) return ::pwrite(fd, data, n, offset);
+  FuseOp op = operation(OpKind::write, found->second);
+  op.offset = static_cast<std::uint64_t>(offset);
+  op.data = ByteView(static_cast<const std::byte*>(data), n);
+  const int rc = ask(found->second, op, [&] { return ::pwrite(fd, data, n, offset) == static_cast<ssize_t>(n) ? 0 : EIO; });
+  return rc == 0 ? static_cast<ssize_t>(n) : -1;
+}
+
+int app_ftruncate(int fd, off_t size) {
+  const auto found = files.find(fd);
+  if (found == files.end()) return ::ftruncate(fd, size);
+  FuseOp op = operation(OpKind::truncate, found->second);
+  op.size = static_cast<std::uint64_t>(size);
+  return ask(found->second, op, [&] { return ::ftruncate(fd, size) == 0 ? 0 : errno; });
+}
+
+bool app_sync(int fd, int& result) {
+  const auto found = files.find(fd);
+  if (found == files.end()) return false;
+  if (found->second.kind != FileKind::database && found->second.kind != FileKind::wal) {
+    result = real_sync(fd, true);
+    return true;
+  }
+  result = ask(found->second, operation(OpKind::fsync, found->second), [fd] { return real_sync(fd, true); });
+  return true;
+}
+
+int app_unlink(const char* path) {
+  if (mount_of(path) == nullptr) return ::unlink(path);
+  const std::string real = backing(path);
+  struct stat st {};
+  if (::lstat(real.c_str(), &st) != 0) return -1;
+  const AppFile file = describe(path);
+  FuseOp op = operation(OpKind::unlink, file);
+  const auto has_database_open = [&file](const auto& one) {
+    return one.second.mount == file.mount && one.second.kind == FileKind::database && one.second.path == file.database;
+  };
+  op.database_in_use = file.kind == FileKind::wal && std::count_if(files.begin(), files.end(), has_database_open) > 1;
+  return ask(file, op, [&] { return ::unlink(real.c_str()) == 0 ? 0 : errno; });
+}
+
+// To SQLite a file in the mount and its backing file are two, as they are to the kernel.
+int two_files(int rc, bool in_mount, struct stat* st) {
+  if (rc == 0 && in_mount) ++st->st_dev;
+  return rc;
+}
+
+int app_access(const char* path, int mode) { return ::access(backing(path).c_str(), mode); }
+int app_stat(const char* path, struct stat* st) { return two_files(::stat(backing(path).c_str(), st), mount_of(path) != nullptr, st); }
+int app_fstat(int fd, struct stat* st) { return two_files(::fstat(fd, st), files.contains(fd), st); }
+int app_lstat(const char* path, struct stat* st) { return ::lstat(backing(path).c_str(), st); }
+ssize_t app_readlink(const char* path, char* out, std::size_t n) { return ::readlink(backing(path).c_str(), out, n); }
+
+int app_fcntl(int fd, int command, ...) {
+  va_list rest;
+  va_start(rest, command);
+  void* const argument = va_arg(rest, void*);
+  va_end(rest);
+  switch (command) {
+    case F_SETLK: command = F_OFD_SETLK; break;
+    case F_SETLKW: command = F_OFD_SETLKW; break;
+    case F_GETLK: command = F_OFD_GETLK; break;
+    default: return ::fcntl(fd, command, argument);
+  }
+  auto* const lock = static_cast<struct flock*>(argument);
+  if (backing_files.contains(fd)) {  // to the kernel another file than that in the mount: nobody else locks it
+    if (command == F_OFD_GETLK) lock->l_type = F_UNLCK;
+    return 0;
+  }
+  lock->l_pid = 0;
+  return ::fcntl(fd, command, argument);
+}
+
+template <class Function>
+void replace(const char* name, Function function) {
+  sqlite3_vfs* const vfs = sqlite3_vfs_find("unix");
+  if (vfs->xSetSystemCall(vfs, name, reinterpret_cast<sqlite3_syscall_ptr>(function)) != SQLITE_OK) std::abort();
+}
+
+}  // namespace
+
+AppMount& AppMount::instance() {
+  static AppMount mount;
+  return mount;
+}
+
+void AppMount::install() {
+  sqlite3_initialize();
+  replace("open", app_open);
+  replace("close", app_close);
+  replace("pwrite", app_pwrite);
+  replace("pwrite64", app_pwrite);
+  replace("ftruncate", app_ftruncate);
+  replace("unlink", app_unlink);
+  replace("access", app_access);
+  replace("stat", app_stat);
+  replace("fstat", app_fstat);
+  replace("lstat", app_lstat);
+  replace("readlink", app_readlink);
+  replace("fcntl", app_fcntl);
+  set_app_sync(app_sync);
+}
+
+void AppMount::serve(const std::string& prefix, const std::string& directory, fuse::Observer* observer) {
+  Served& mount = mounts[prefix];
+  mount.prefix = prefix;
+  mount.directory = directory;
+  mount.observer = observer;
+}
+
+void AppMount::before_open(const std::string& prefix, std::function<int(const FuseOp&)> new_hook) {
+  mounts[prefix].before_open = std::move(new_hook);
+}
+
+void AppMount::for_each_open(const std::string& prefix, const std::function<void(const FuseOp&)>& visit) {
+  for (const auto& [fd, file] : std::map(files))
+    if (file.mount->prefix == prefix && file.kind != FileKind::directory) visit(operation(fuse::OpKind::open, file));
+}
+
+void AppMount::before_operation(std::function<void()> new_hook) { hook = std::move(new_hook); }
+
+int AppMount::remove(const std::string& path) { return app_unlink(path.c_str()); }
+
+int AppMount::copy_in(const std::string& from, const std::string& path) {
+  constexpr std::size_t kPiece = 10'000;  // not at the borders of pages
+  const auto content = read_file(real_file_system(), from, std::uint64_t{1} << 32);
+  if (content.has_error()) return -1;
+  AppFile file = describe(path.c_str());
+  file.write_access = file.write_only = true;
+  const bool exists = ::access(backing(path.c_str()).c_str(), F_OK) == 0;
+  if (!exists) file.kind = FileKind::plain;  // until it begins like a database
+  const int fd = ::open(backing(path.c_str()).c_str(), O_WRONLY | O_CREAT | O_CLOEXEC, 0644);
+  if (fd < 0) return -1;
+  file.mount->observer->opened(operation(exists ? fuse::OpKind::open : fuse::OpKind::create, file));
+  file.kind = FileKind::database;
+  files[fd] = file;
+  int rc = exists ? app_ftruncate(fd, 0) : 0;
+  for (std::size_t at = 0; at < content->size() && rc == 0; at += kPiece) {
+    const std::size_t n = std::min(kPiece, content->size() - at);
+    rc = app_pwrite(fd, content->data() + at, n, static_cast<off_t>(at)) == static_cast<ssize_t>(n) ? 0 : -1;
+  }
+  (void)app_close(fd);
+  return rc;
+}
+
+int AppMount::rename(const std::string& from, const std::string& to) {
+  const AppFile source = describe(from.c_str());
+  const AppFile target = describe(to.c_str());
+  FuseOp op = operation(fuse::OpKind::rename, source);
+  op.new_path = target.path;
+  op.replaces = ::access(backing(to.c_str()).c_str(), F_OK) == 0;
+  if (op.replaces) op.replaced_kind = target.kind;
+  return ask(source, op, [&] { return ::rename(backing(from.c_str()).c_str(), backing(to.c_str()).c_str()) == 0 ? 0 : errno; });
+}
+
+Connection::Connection(const std::string& path, bool create) {
+  code_ = sqlite3_open_v2(path.c_str(), &db_, SQLITE_OPEN_READWRITE | (create ? SQLITE_OPEN_CREATE : 0), nullptr);
+}
+
+Connection::~Connection() { sqlite3_close(db_); }
+
+std::string Connection::value(const std::string& sql, int* code) {
+  sqlite3_stmt* statement = nullptr;
+  int rc = sqlite3_prepare_v2(db_, sql.c_str(), -1, &statement, nullptr);
+  std::string text;
+  if (rc == SQLITE_OK) {
+    rc = sqlite3_step(statement);
+    const unsigned char* column = rc == SQLITE_ROW ? sqlite3_column_text(statement, 0) : nullptr;
+    if (column != nullptr) text = reinterpret_cast<const char*>(column);
+    while (rc == SQLITE_ROW) rc = sqlite3_step(statement);
+  }
+  sqlite3_finalize(statement);
+  if (code != nullptr) *code = rc == SQLITE_DONE ? SQLITE_OK : rc;
+  return text;
+}
+
+}  // namespace sluice::powerloss

@@ -1,0 +1,40 @@
+// Capture's tail sleeps for good while allow_wakeups(false) holds (trace.h).
+#include <poll.h>
+#include <signal.h>
+#include <sys/eventfd.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+
+#include <atomic>
+
+#include "tests/fault/powerloss/trace.h"
+
+namespace sluice::powerloss {
+namespace {
+
+std::atomic<bool> wakeups{true};
+
+}  // namespace
+
+void allow_wakeups(bool allow) { wakeups = allow; }
+
+}  // namespace sluice::powerloss
+
+namespace pl = sluice::powerloss;
+
+extern "C" {
+
+// The tail's: without wakeups no timer of its is due either.
+int ppoll(struct pollfd* fds, nfds_t n, const struct timespec* timeout, const sigset_t* mask) {
+  struct timespec left {};  // the kernel writes to it
+  if (timeout != nullptr) left = *timeout;
+  const bool forever = timeout == nullptr || !pl::wakeups;
+  return static_cast<int>(::syscall(SYS_ppoll, fds, n, forever ? nullptr : &left, mask, std::size_t{8}));
+}
+
+int eventfd_write(int fd, eventfd_t value) {
+  if (!pl::wakeups) return 0;
+  return ::syscall(SYS_write, fd, &value, sizeof value) == sizeof value ? 0 : -1;
+}
+
+}  // extern "C"

@@ -1,0 +1,51 @@
+// An application that writes one database of a node for as long as that lives: each transaction takes the database's next line.
+#pragma once
+
+#include <array>
+#include <memory>
+#include <string>
+
+#include "tests/fault/powerloss/app_mount.h"
+#include "tests/fault/sim/ledger.h"
+
+namespace sluice::server {
+class Node;
+}
+
+namespace sluice::sim {
+
+/// Their names, and how they commit: each connection in one of these ways.
+struct Database {
+  const char* name;
+  std::array<const char*, 3> journal_modes;
+};
+inline constexpr Database kDatabases[] = {{"wal.db", {"wal", "wal", "wal"}}, {"journal.db", {"delete", "truncate", "persist"}}};
+
+class Application {
+ public:
+  Application(Ledger& ledger, server::Node& node, std::size_t number, const std::string& mountpoint, const Database& database)
+      : ledger_(ledger), node_(node), number_(number), path_(mountpoint + "/" + database.name), database_(database) {}
+
+  /// Until `stopping`; `busy` counts those that are in a transaction.
+  void run(const bool& stopping, int& busy);
+
+ private:
+  bool is_primary();
+  bool connect();
+  void read();
+  void read_for_long();
+  void write();
+  void write_halted();
+  Transaction next();
+  bool commit(Transaction& transaction);
+  bool ran(const std::string& sql);
+
+  Ledger& ledger_;
+  server::Node& node_;
+  const std::size_t number_;
+  const std::string path_;
+  const Database& database_;
+  std::unique_ptr<powerloss::Connection> connection_;
+};
+
+}  // namespace sluice::sim

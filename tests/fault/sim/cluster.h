@@ -1,0 +1,46 @@
+// A cluster through everything that may happen to it, from a seed, and what must hold then.
+#pragma once
+
+#include <array>
+#include <memory>
+#include <string>
+
+#include "tests/fault/sim/computer.h"
+
+namespace sluice::sim {
+
+class Cluster {
+ public:
+  explicit Cluster(const Options& options);
+  /// Empty: all rules held.
+  std::string run();
+
+ private:
+  void disturb();
+  void disturb_network(std::size_t node);
+  void disturb_store(std::size_t node);
+  void lose_store(std::size_t node);
+  void disturb_node(std::size_t node);
+  void replace_disk(std::size_t node);
+  void mend();
+  std::optional<std::size_t> primary() const;
+  std::string unsettled() const;
+  std::string await_rest();
+  std::string compare();
+  std::string find_lost();
+  std::uint64_t random(std::uint64_t below) { return Scheduler::instance().random(below); }
+
+  const Options options_;
+  /// Where the faults come from. What it does to files is not recorded.
+  struct World : Machine {
+    World() : Machine("world") {}
+    void enter() override { powerloss::Recorder::use(nothing); }
+    powerloss::Recorder nothing;
+  };
+
+  World world_;
+  Ledger ledger_;
+  std::array<std::unique_ptr<Computer>, kNodes> nodes_;
+};
+
+}  // namespace sluice::sim

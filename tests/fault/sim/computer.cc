@@ -1,0 +1,181 @@
+#include "tests/fault/sim/computer.h"
+
+#include <fmt/format.h>
+
+#include <filesystem>
+#include <thread>
+
+#include "server/cli/http_client.h"
+#include "storage/boot.h"
+#include "tests/fault/powerloss/app_mount.h"
+#include "tests/fault/powerloss/disk.h"
+#include "tests/fault/sim/application.h"
+#include "tests/fault/sim/network.h"
+
+namespace sluice::sim {
+namespace {
+
+using namespace std::chrono_literals;
+
+int fill_random(sqlite3_vfs*, int size, char* out) {
+  for (int i = 0; i < size; ++i) out[i] = static_cast<char>(Scheduler::instance().random(256));
+  return size;
+}
+
+/// Empty if it is no database.
+std::string lines_of(const std::string& path) {
+  powerloss::Connection connection(path, false);
+  connection.run("pragma busy_timeout=1000");
+  return connection.value("select group_concat(number || ':' || tag || ':' || length(text)) from (select * from log order by number)");
+}
+
+}  // namespace
+
+void install_disks() {
+  // One thread runs at a time, and one that is killed must not keep a lock of everybody's.
+  sqlite3_config(SQLITE_CONFIG_SINGLETHREAD);
+  powerloss::AppMount::instance().install();
+  sqlite3_vfs_find("unix")->xRandomness = fill_random;
+  powerloss::before_sync([] {
+    if (Scheduler::active()) Scheduler::instance().sleep(Scheduler::instance().random(20us, 2ms));
+  });
+}
+
+void Computer::Booted::enter() {
+  powerloss::Recorder::use(recorder);
+  storage::set_boot_number_for_tests(boot);
+}
+
+Computer::Computer(std::size_t number, const Options& options, Ledger& ledger) : number_(number), options_(options), ledger_(ledger) {}
+
+std::string Computer::url(std::size_t number) { return fmt::format("http://10.0.0.{}:20202", number + 1); }
+
+server::Config Computer::config() const {
+  server::Config config;
+  config.mountpoint = "/" + machine_->name;
+  config.data_dir = data_;
+  config.listen = url(number_).substr(7);
+  config.hostname = fmt::format("node{}", number_);
+  config.advertise_url = url(number_);
+  config.lease.type = "simulated";
+  config.lease.ttl_ms = 3000;
+  for (std::size_t i = 0; i < kNodes; ++i) config.lease.members.push_back(url(i));
+  config.sync.members = kNodes;
+  config.sync.mode.majority = options_.quorum;
+  config.replica_writes = number_ % 2 == 0 ? server::ReplicaWrites::wait : server::ReplicaWrites::reject;
+  config.retention_ms = 2000;
+  config.retention_interval_ms = 1000;
+  config.log_segment_bytes = 64 * 1024;
+  return config;
+}
+
+// What the last end has left, in files of its own: who was killed has the others open still.
+void Computer::make_disk() {
+  const std::string before = data_;
+  data_ = fmt::format("{}/{}", options_.scratch, machine_->name);
+  std::filesystem::create_directory(data_);
+  if (end_ == End::killed) std::filesystem::copy(before, data_, std::filesystem::copy_options::recursive);
+  if (end_ != End::power) return;
+  std::mt19937_64 random(Scheduler::instance().random(UINT64_MAX));
+  powerloss::Disk disk(trace_);
+  disk.advance(trace_.size());
+  powerloss::write_image(disk.sample(random, powerloss::policy_of(random)), data_);
+}
+
+void Computer::start() {
+  Scheduler& scheduler = Scheduler::instance();
+  machine_ = new Booted(fmt::format("node{}.{}", number_, ++boots_), *this);
+  machine_->rate = 0.98 + 0.0004 * static_cast<double>(scheduler.random(100));
+  make_disk();
+  trace_.clear();
+  if (end_ != End::killed) ++boot_;
+  machine_->boot = boot_;
+  operations_left_ = 0;
+  stopping_ = false;
+  Network::instance().attach(number_, *machine_);
+  machine_->recorder.look_rarely();
+  machine_->recorder.on_operation([this] { operation_done(); });
+  scheduler.on_machine(*machine_, [this] {
+    machine_->recorder.start(data_);
+    std::thread([this] { run(); }).detach();
+  });
+}
+
+void Computer::run() {
+  auto started = server::Node::start(config(), "");
+  if (started.has_error()) return ledger_.violate(fmt::format("node {} does not start: {}", number_, started.error().to_string()));
+  node_ = started->get();
+  std::vector<std::thread> applications;
+  for (const Database& database : kDatabases) {
+    applications.emplace_back([this, &database] {
+      Application(ledger_, *node_, number_, "/" + machine_->name, database).run(stopping_, machine_->busy);
+    });
+  }
+  for (std::thread& application : applications) application.join();
+  const auto stopped = node_->stop();
+  if (stopped.has_error()) ledger_.violate(fmt::format("node {} does not stop: {}", number_, stopped.error().to_string()));
+  node_ = nullptr;
+  started->reset();
+  end(End::killed);
+}
+
+void Computer::operation_done() {
+  ++machine_->io;  // for inotify
+  if (operations_left_ != 0 && --operations_left_ == 0) end(End::power);
+}
+
+void Computer::end(End how) {
+  end_ = how;
+  node_ = nullptr;
+  trace_ = machine_->recorder.abandon();
+  Network::instance().detach(number_, how == End::power);
+  Scheduler::instance().kill(*machine_);
+}
+
+void Computer::stop() {
+  stopping_ = true;
+  while (on()) Scheduler::instance().sleep(10ms);
+}
+
+void Computer::pause(Time duration) {
+  machine_->stopped_until = std::max(machine_->stopped_until, Scheduler::instance().now() + duration);
+}
+
+void Computer::promote() {
+  ++machine_->busy;
+  Scheduler::instance().on_machine(*machine_, [this] {
+    std::thread([this] {
+      (void)post("/v1/promote");
+      --machine_->busy;
+    }).detach();
+  });
+}
+
+std::string Computer::post(const std::string& target) {
+  std::string answer;
+  Scheduler::instance().on_machine(*machine_, [&] {
+    server::HttpClientOptions options;
+    options.url = url(number_);
+    options.answer_timeout_ms = 60'000;
+    const auto reply = server::HttpClient(std::move(options)).post(target);
+    answer = reply.has_value() ? reply->body : reply.error().to_string();
+  });
+  return answer;
+}
+
+std::string Computer::content(const std::string& database) {
+  std::string lines;
+  Scheduler::instance().on_machine(*machine_, [&] { lines = lines_of("/" + machine_->name + "/" + database); });
+  return lines;
+}
+
+std::vector<std::string> Computer::set_aside(const std::string& database) const {
+  std::vector<std::string> all;
+  const std::string directory = data_ + "/lost+found/" + database;
+  if (!std::filesystem::exists(directory)) return all;
+  for (const auto& entry : std::filesystem::directory_iterator(directory))
+    if (entry.path().extension() == ".db") all.push_back(lines_of(entry.path()));
+  return all;
+}
+
+}  // namespace sluice::sim

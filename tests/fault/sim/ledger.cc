@@ -1,0 +1,22 @@
+#include "tests/fault/sim/ledger.h"
+
+#include <fmt/format.h>
+
+namespace sluice::sim {
+
+void Ledger::violate(const std::string& what) {
+  const double now = std::chrono::duration<double>(Scheduler::instance().now()).count();
+  if (violation_.empty()) violation_ = fmt::format("at {:.3f} s: {}", now, what);
+}
+
+void Ledger::acknowledge(const Transaction& done, bool excused) {
+  acknowledged_[done.tag] = done;
+  const auto [reign, first] = reigns_.try_emplace(done.epoch, done.node, Scheduler::instance().now());
+  if (reign->second.first != done.node)
+    violate(fmt::format("I3: nodes {} and {} both commit in reign {}", reign->second.first, done.node, done.epoch));
+  const auto& [newest, who] = *reigns_.rbegin();
+  if (newest > done.epoch && who.second < done.began && !excused)
+    violate(fmt::format("I6: node {} commits in reign {} after node {} has in reign {}", done.node, done.epoch, who.first, newest));
+}
+
+}  // namespace sluice::sim

@@ -1,0 +1,94 @@
+// tests/fault/sim/run: see docs/TESTING.md.
+#include <fcntl.h>
+#include <sched.h>
+#include <sys/personality.h>
+#include <sys/syscall.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+#include <CLI/CLI.hpp>
+
+#include <cstdio>
+#include <cstdlib>
+#include <filesystem>
+#include <string>
+
+#include "fuse/orphans/file_holders.h"
+#include "tests/fault/sim/cluster.h"
+#include "tests/fault/sim/log.h"
+
+namespace {
+
+using sluice::sim::Cluster;
+using sluice::sim::Options;
+
+constexpr unsigned kLimit_s = 120;  ///< real time, of one seed
+
+[[noreturn]] void live(const Options& options) {
+  ::alarm(kLimit_s);
+  // One thread runs at a time: it is woken sooner on the same processor.
+  cpu_set_t here;
+  CPU_ZERO(&here);
+  CPU_SET(static_cast<std::size_t>(::sched_getcpu()), &here);
+  ::sched_setaffinity(0, sizeof here, &here);
+  if (options.trace) sluice::sim::start_tracing(options.scratch + "/");
+  Cluster cluster(options);
+  const std::string wrong = cluster.run();
+  if (!wrong.empty()) std::fprintf(stderr, "%s\n", wrong.c_str());
+  std::fflush(stderr);
+  // Nothing is taken apart: those who were killed may have parts of it.
+  for (;;) sluice::sim::system_call(SYS_exit_group, wrong.empty() ? 0 : 1);
+}
+
+std::string make_scratch() {
+  std::string path = std::filesystem::exists("/dev/shm") ? "/dev/shm/sluice-sim-XXXXXX" : "/tmp/sluice-sim-XXXXXX";
+  if (::mkdtemp(path.data()) == nullptr) std::abort();
+  return path;
+}
+
+/// A node may have had to stop writers by making their WAL immutable.
+void clear_away(const std::string& directory) {
+  for (const auto& entry : std::filesystem::recursive_directory_iterator(directory))
+    if (entry.path().extension() == ".db-wal") (void)sluice::fuse::set_immutable(entry.path(), false);
+  std::filesystem::remove_all(directory);
+}
+
+/// Each seed has a process of its own, for what the killed leave behind.
+bool run(Options options) {
+  options.scratch = make_scratch();
+  const pid_t child = ::fork();
+  if (child == 0) live(options);
+  int status = 0;
+  const bool waited = ::waitpid(child, &status, 0) == child;
+  clear_away(options.scratch);
+  if (waited && WIFEXITED(status) && WEXITSTATUS(status) == 0) return true;
+  const char* const why = WIFSIGNALED(status) ? ::strsignal(WTERMSIG(status)) : "see above";
+  std::fprintf(stderr, "FAILED: --seed %llu --sync %s (%s)\n", static_cast<unsigned long long>(options.seed),
+               options.quorum ? "quorum" : "async", why);
+  return false;
+}
+
+}  // namespace
+
+int main(int argc, char** argv) {
+  // The same addresses each time.
+  if ((::personality(0xffffffff) & ADDR_NO_RANDOMIZE) == 0 && ::personality(ADDR_NO_RANDOMIZE) != -1) ::execv("/proc/self/exe", argv);
+  Options options;
+  std::string sync = "quorum";
+  bool go_on = false;
+  CLI::App app("Clusters in simulated time, from a seed");
+  app.add_option("--seed", options.seed, "the first")->capture_default_str();
+  app.add_option("--count", options.count, "so many seeds")->capture_default_str();
+  app.add_option("--sync", sync, "of all databases")->check(CLI::IsMember({"quorum", "async"}))->capture_default_str();
+  app.add_flag("--trace", options.trace, "say what happens");
+  app.add_flag("--go-on", go_on, "also after a failure");
+  app.add_flag("--broken-lease", options.broken_lease, "nobody learns that his lease is over: must fail");
+  app.add_option("--forget", options.forget, "syncs of paths that end so do nothing: must fail");
+  CLI11_PARSE(app, argc, argv);
+  options.quorum = sync == "quorum";
+  std::uint64_t failed = 0;
+  std::uint64_t done = 0;
+  for (; done < options.count && (failed == 0 || go_on); ++done, ++options.seed) failed += run(options) ? 0 : 1;
+  std::printf("%llu seeds, %llu failed\n", static_cast<unsigned long long>(done), static_cast<unsigned long long>(failed));
+  return failed == 0 ? 0 : 1;
+}

@@ -1,0 +1,355 @@
+"""A node becomes the primary, or a replica, under applications that stay connected."""
+
+import os
+import sqlite3
+import subprocess
+import sys
+import threading
+import time
+import unittest
+
+from cases import BINARY, ClusterCase, connect, fill, integrity, wait_until
+from nodes import DIE_WITH_PARENT, IO_PATH, Node, TestFailure, detach, fill_disk, is_mounted, small_disk
+
+ROLE_NODE = os.environ.get("SLUICE_ROLE_NODE", "")
+CLIENT = os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "..", "support", "role_client.py")
+
+
+class RoleNode(Node):
+    """A node that changes its role when told (role_node.cc)."""
+
+    def __init__(self, root, name, primary_url=None, writes="wait"):
+        super().__init__(BINARY, root, name, primary_url)
+        self.writes = writes
+
+    def start(self, seconds=60):
+        command = [ROLE_NODE, self.mount, self.data, f"127.0.0.1:{self.port}", IO_PATH or "auto", self.writes]
+        if self.primary_url:
+            command.append(self.primary_url)
+        with open(self.log_path, "ab") as log:
+            self.process = subprocess.Popen(DIE_WITH_PARENT + command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log,
+                                            text=True, env={**os.environ, "SLUICE_BINARY": BINARY})
+
+        def serving():
+            if self.process.poll() is not None:
+                raise TestFailure(f"{self.name} ended with {self.process.returncode}:\n{self.log_tail()}")
+            return is_mounted(self.mount) and self.get("/v1/health")[0] == 200
+
+        wait_until(serving, seconds, lambda: f"{self.name} serves\n{self.log_tail()}")
+
+    def tell(self, line):
+        """Milliseconds that it took; TestFailure if it could not be done."""
+        self.process.stdin.write(line + "\n")
+        self.process.stdin.flush()
+        answer = self.process.stdout.readline().split()
+        if not answer or answer[0] != "ok":
+            raise TestFailure(f"{self.name}: {line}: {' '.join(answer) or 'ended'}\n{self.log_tail(40)}")
+        return int(answer[1])
+
+    def follow(self, primary, epoch):
+        return self.tell(f"follow 127.0.0.1:{primary.port} {primary.url} {epoch}")
+
+    def quit(self, seconds=60):
+        self.process.stdin.write("quit\n")
+        self.process.stdin.close()
+        if self.process.wait(seconds) != 0:
+            raise TestFailure(f"{self.name} ended with {self.process.returncode}\n{self.log_tail()}")
+
+
+class Client:
+    def __init__(self, case, role, node, database, name):
+        self.ledger = os.path.join(case.root, f"{name}.{database}.ledger")
+        self.name = name
+        self.process = subprocess.Popen(
+            DIE_WITH_PARENT + [sys.executable, "-B", CLIENT, role, node.path(database), self.ledger, name])
+        case.addCleanup(self.end)
+
+    def done(self):
+        """What was acknowledged; an error that the application saw is a failure."""
+        if not os.path.exists(self.ledger):
+            return 0
+        with open(self.ledger, encoding="utf-8") as file:
+            lines = file.read().split("\n")[:-1]
+        if lines and lines[-1].startswith("error"):
+            raise TestFailure(f"{self.name}: {lines[-1]}")
+        return len(lines)
+
+    def wait_more(self, more=20, seconds=60):
+        before = self.done()
+        wait_until(lambda: self.done() >= before + more, seconds, lambda: f"{self.name} goes on: {before}, now {self.done()}")
+
+    def end(self):
+        self.process.kill()
+        self.process.wait(30)
+
+
+class RoleCase(ClusterCase):
+    DATABASES = ("wal.db", "delete.db")
+
+    def role_node(self, name, primary=None, writes="wait"):
+        node = RoleNode(self.root, name, primary.url if primary else None, writes)
+        self.addCleanup(node.close)
+        node.start()
+        return node
+
+    def role_pair(self, writes="wait"):
+        """Two nodes with a database in WAL and one in rollback mode."""
+        one = self.role_node("one", writes=writes)
+        for database in self.DATABASES:
+            db = connect(one.path(database))
+            db.execute(f"PRAGMA journal_mode={database.removesuffix('.db')}")
+            db.execute("CREATE TABLE t(id INTEGER PRIMARY KEY, writer TEXT, seq INTEGER, text TEXT)")
+            db.close()
+        two = self.role_node("two", one, writes)
+        two.wait_ready()
+        for database in self.DATABASES:
+            self.wait_same(one, two, database)
+        return one, two
+
+    def wait_same(self, one, two, database, seconds=60):
+        wait_until(lambda: one.position(database) == two.position(database) != "", seconds,
+                   lambda: f"{database}: {one.name} at {one.position(database)}, {two.name} at {two.position(database)}\n"
+                           f"{one.log_tail()}\n{two.log_tail()}")
+
+    def hand_over(self, old, new, epoch):
+        """As an election does it when both are there."""
+        took = [old.tell("stop 5000")]
+        for database in self.DATABASES:
+            self.wait_same(old, new, database)
+        took.append(new.tell(f"lead {epoch}"))
+        took.append(old.follow(new, epoch))
+        return took
+
+    def rows(self, node, database):
+        db = connect(f"file:{node.path(database)}?mode=ro", uri=True, timeout=60)
+        try:
+            return db.execute("SELECT writer, seq FROM t ORDER BY id").fetchall()
+        finally:
+            db.close()
+
+    def expect_all(self, nodes, writers):
+        """Every acknowledged row is there once, on both; the databases are sound and equal."""
+        for database in self.DATABASES:
+            self.wait_same(*nodes, database)
+            rows = self.rows(nodes[0], database)
+            self.assertEqual(rows, self.rows(nodes[1], database))
+            for writer, done in writers.get(database, []):
+                mine = [seq for name, seq in rows if name == writer]
+                self.assertEqual(mine, list(range(len(mine))))
+                self.assertIn(len(mine), (done, done + 1), f"{writer}: {done} acknowledged")
+            for node in nodes:
+                self.assertEqual(integrity(node.path(database)), "ok")
+                node.verify(database)
+
+
+class Roles(RoleCase):
+    def test_a_full_disk_delays_a_change_and_ends_nobody(self):
+        data = os.path.join(self.root, "one-data")
+        small_disk(data, 16)
+        self.addCleanup(detach, data)
+        one, two = self.role_pair()
+        reader = connect(one.path("wal.db"))
+        self.addCleanup(reader.close)
+        reader.execute("SELECT count(*) FROM t").fetchone()  # who is connected reads on
+        filler = fill_disk(data)
+
+        def step_down():  # as an election does it
+            one.tell("stop 5000")
+            two.tell("lead 2")
+            one.tell("follow")
+            one.follow(two, 2)
+
+        change = threading.Thread(target=step_down)
+        change.start()
+        wait_until(lambda: "when its disk has room" in one.log_tail(), 30, "it says what it waits for")
+        self.assertEqual(reader.execute("SELECT count(*) FROM t").fetchone(), (0,))
+        with connect(two.path("wal.db")) as writer:
+            writer.execute("INSERT INTO t(text) VALUES('meanwhile')")
+        writer.close()
+        self.assertTrue(change.is_alive())
+        os.unlink(filler)
+        change.join(30)
+        self.assertFalse(change.is_alive())
+        self.wait_same(two, one, "wal.db")
+        self.assertEqual(reader.execute("SELECT count(*) FROM t").fetchone(), (1,))
+        filler = fill_disk(data)
+        with self.assertRaisesRegex(TestFailure, "is full: this node cannot lead"):
+            one.tell("lead 3")
+        os.unlink(filler)
+        self.assertEqual(one.status()["role"], "replica")
+
+    def test_there_and_back(self):
+        one, two = self.role_pair()
+        clients = {(node, database, role): Client(self, role, node, database, f"{role}-{node.name}")
+                   for node in (one, two) for database in self.DATABASES for role in ("write", "read")}
+        old, new = one, two
+        for epoch in range(2, 7):
+            for database in self.DATABASES:
+                clients[old, database, "write"].wait_more()
+            print(f"epoch {epoch}: stop, lead, follow took {self.hand_over(old, new, epoch)} ms")
+            old, new = new, old
+            self.assertEqual(old.status()["role"], "primary")
+            self.assertEqual(new.status()["role"], "replica")
+            self.assertEqual(old.get("/v1/ready")[0], 200)
+            self.assertFalse(os.path.exists(old.path(".primary")))
+            with open(new.path(".primary"), encoding="ascii") as file:
+                self.assertEqual(file.read().strip(), f"127.0.0.1:{old.port}")
+            for database in self.DATABASES:
+                clients[old, database, "write"].wait_more()
+                for node in (one, two):
+                    clients[node, database, "read"].wait_more()
+        for client in clients.values():
+            client.end()
+        self.expect_all((one, two), {database: [(f"write-{node.name}", clients[node, database, "write"].done()) for node in (one, two)]
+                                     for database in self.DATABASES})
+        two.quit()
+        one.quit()
+
+    def test_who_does_not_end_a_transaction_is_stopped(self):
+        one, two = self.role_pair()
+        stuck = {}
+        for database in self.DATABASES:
+            stuck[database] = connect(one.path(database), timeout=0.1)
+            self.addCleanup(stuck[database].close)
+            stuck[database].execute("BEGIN IMMEDIATE")
+            stuck[database].execute("INSERT INTO t(writer, seq) VALUES('stuck', 0)")
+        self.assertLess(one.tell("stop 1000"), 3000)
+        for database, db in stuck.items():
+            self.assertEqual(self.rows(one, database), [])  # reading goes on
+            with self.assertRaises(sqlite3.OperationalError):
+                db.execute("COMMIT")
+            if db.in_transaction:
+                db.execute("ROLLBACK")
+        two.tell("lead 2")
+        one.follow(two, 2)
+        for database in self.DATABASES:
+            writer = Client(self, "write", two, database, "after")
+            writer.wait_more()
+            writer.end()
+            self.wait_same(one, two, database)
+            self.assertEqual(set(name for name, _ in self.rows(one, database)), {"after"})
+            self.assertEqual(integrity(one.path(database)), "ok")
+
+    def test_a_node_ends_while_somebody_is_still_in_a_transaction(self):
+        """The database file has pages of it, and its journal. They are rolled back; nothing is put aside."""
+        one, two = self.role_pair()
+        writer = Client(self, "write", one, "delete.db", "before")
+        writer.wait_more()
+        writer.end()
+        stuck = connect(one.path("delete.db"), timeout=10)
+        stuck.execute("PRAGMA cache_size=2")
+        stuck.execute("BEGIN IMMEDIATE")
+        stuck.execute("UPDATE t SET text='never'")
+        stuck.execute("INSERT INTO t(text) WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 300)"
+                      " SELECT hex(randomblob(500)) FROM n")
+        one.tell("stop 1000")
+        two.tell("lead 2")
+        one.follow(two, 2)
+        one.kill()
+        one.detach_dead()
+        one.primary_url = two.url
+        stuck.close()
+        one.start()
+        one.wait_ready()
+        self.expect_all((one, two), {"delete.db": [("before", writer.done())]})
+        with open(one.log_path, encoding="utf-8") as log:
+            self.assertNotIn("a snapshot is needed", log.read())
+
+    def test_a_long_reader_keeps_its_pages_and_nobody_waits(self):
+        one, two = self.role_pair()
+        writer = Client(self, "write", one, "wal.db", "before")
+        writer.wait_more(50)
+        reader = connect(one.path("wal.db"))
+        self.addCleanup(reader.close)
+        reader.execute("BEGIN")
+        seen = reader.execute("SELECT count(*) FROM t").fetchone()[0]
+        writer.wait_more(50)
+        self.hand_over(one, two, 2)
+        before = writer.done()
+        on_two = Client(self, "write", two, "wal.db", "after")
+        on_two.wait_more(50)
+        self.assertEqual(reader.execute("SELECT count(*) FROM t").fetchone()[0], seen)
+        on_two.end()
+        self.wait_same(one, two, "wal.db")
+        # The database file lacks what the reader holds back, and the WAL that has it is not the one of a primary any more.
+        self.assertTrue(os.path.exists(os.path.join(one.data, "tmp", "precious-wal-wal.db")))
+        one.kill()
+        one.detach_dead()
+        one.primary_url = two.url
+        writer.end()
+        reader.close()
+        one.start()
+        one.wait_ready()
+        self.expect_all((one, two), {"wal.db": [("before", before), ("after", on_two.done())]})
+        with open(one.log_path, encoding="utf-8") as log:
+            self.assertNotIn("a snapshot is needed", log.read())
+
+    def test_who_has_no_room_for_what_is_in_the_wal_does_not_lead(self):
+        """It stays a replica, and can lead when there is."""
+        one = self.role_node("one")
+        db = connect(one.path("a.db"))
+        self.addCleanup(db.close)
+        db.execute("PRAGMA journal_mode=WAL")
+        fill(db, 10)
+        two = RoleNode(self.root, "two", one.url)
+        small_disk(two.data, 32)
+        self.addCleanup(detach, two.data)
+        self.addCleanup(two.close)
+        two.start()
+        self.wait_same(one, two, "a.db")
+        reader = connect(two.path("a.db"))
+        reader.execute("BEGIN")
+        reader.execute("SELECT count(*) FROM t").fetchone()
+        fill(db, 50_000, start=10)  # stays in the replica's WAL as long as somebody reads what was before
+        self.wait_same(one, two, "a.db")
+        filler = fill_disk(two.data, leave=2 << 20)
+        reader.execute("COMMIT")
+        with self.assertRaisesRegex(TestFailure, "No space left"):
+            two.tell("lead 9")
+        self.assertEqual(reader.execute("SELECT count(*) FROM t").fetchone()[0], 50_010)
+        os.unlink(filler)
+        two.tell("lead 9")
+        reader.execute("INSERT INTO t(text) VALUES('here')")
+        reader.close()
+
+    def test_what_a_killed_application_left(self):
+        """A WAL that nobody has folded into its database; both roles, twice."""
+        one, two = self.role_pair()
+        done = {database: [] for database in self.DATABASES}
+        old, new = one, two
+        for epoch in range(2, 6):
+            for database in self.DATABASES:
+                writer = Client(self, "write", old, database, f"writer-{epoch}")
+                writer.wait_more()
+                writer.end()
+                done[database].append((writer.name, writer.done()))
+            self.hand_over(old, new, epoch)
+            old, new = new, old
+        self.expect_all((one, two), done)
+
+    def test_replica_writes_reject(self):
+        one, two = self.role_pair(writes="reject")
+        writer = Client(self, "write", one, "wal.db", "one")
+        reader = Client(self, "read", two, "wal.db", "reader")
+        writer.wait_more()
+        reader.wait_more()
+        self.hand_over(one, two, 2)
+        done = writer.done()
+        reader.wait_more()
+        for database in self.DATABASES:
+            other = connect(one.path(database))
+            self.addCleanup(other.close)
+            with self.assertRaisesRegex(sqlite3.OperationalError, "readonly"):
+                other.execute("INSERT INTO t(writer) VALUES('none')")
+        on_two = Client(self, "write", two, "wal.db", "two")
+        on_two.wait_more()
+        self.assertLessEqual(writer.done(), done + 1)  # told BUSY, and waits
+        self.hand_over(two, one, 3)
+        writer.wait_more()
+        for client in (writer, reader, on_two):
+            client.end()
+        self.expect_all((one, two), {"wal.db": [("one", writer.done()), ("two", on_two.done())]})
+
+
+if __name__ == "__main__":
+    unittest.main()

@@ -1,0 +1,558 @@
+"""Hot takeover: workers of a node with a guardian are killed under applications that tolerate nothing."""
+
+import ctypes
+import json
+import os
+import random
+import shutil
+import signal
+import socket
+import sqlite3
+import subprocess
+import sys
+import threading
+import time
+import unittest
+
+from cases import BINARY, ClusterCase, connect, count, fill, integrity, wait_same_position, wait_until
+from nodes import GuardedNode, ServiceNode, child_of, detach, is_mounted
+
+CLIENT = os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "..", "support", "takeover_client.py")
+SECONDS = float(os.environ.get("SLUICE_TAKEOVER_SECONDS", "6"))
+SEED = int(os.environ.get("SLUICE_TAKEOVER_SEED", "1"))
+
+
+def packet_sockets(process):
+    """Duplicates of that process's SOCK_SEQPACKET sockets."""
+    pidfd_getfd = 438
+    handle = os.pidfd_open(process)
+    found = []
+    for name in os.listdir(f"/proc/{process}/fd"):
+        # No files: closing one gives up the locks that this process's connections have on it.
+        if not os.readlink(f"/proc/{process}/fd/{name}").startswith("socket:"):
+            continue
+        one = socket.socket(fileno=ctypes.CDLL(None).syscall(pidfd_getfd, handle, int(name), 0))
+        if one.type == socket.SOCK_SEQPACKET:
+            found.append(one)
+        else:
+            one.close()
+    os.close(handle)
+    return found
+
+
+class TakeoverCase(ClusterCase):
+    def guarded(self, name, primary=None, extra=()):
+        node = GuardedNode(BINARY, self.root, name, primary.url if primary else None, extra)
+        self.addCleanup(node.close)
+        node.start()
+        return node
+
+    def clients(self, directory, *roles):
+        """Starts them; returns a function that stops them and gives their reports by role."""
+        stop = os.path.join(self.root, "stop")
+        running = {}
+        for role in roles:
+            process = subprocess.Popen([sys.executable, "-B", CLIENT, role, directory, stop], stdout=subprocess.PIPE,
+                                       stderr=subprocess.PIPE, text=True)
+            running[role] = process
+            self.addCleanup(process.wait, 30)
+            self.addCleanup(process.kill)
+
+        def finish():
+            self.file("stop")
+            reports = {}
+            for role, process in running.items():
+                out, err = process.communicate(timeout=90)
+                reports[role] = json.loads(out) if out else {"errors": [err], "done": 0}
+            return reports
+        return finish
+
+    def kill_for(self, node, seconds, seed, between=(0.1, 0.3), number=signal.SIGKILL):
+        chance = random.Random(seed)
+        end = time.monotonic() + seconds
+        kills = 0
+        while time.monotonic() < end:
+            time.sleep(chance.uniform(*between))
+            pid = node.kill_worker(number)
+            kills += pid is not None
+            if pid is not None and chance.random() < 0.7:  # the others are killed while they start
+                node.wait_worker(after=pid)
+        return kills
+
+    def expect_clean(self, reports, node):
+        errors = [error for report in reports.values() for error in report["errors"]]
+        self.assertEqual(errors, [], node.log_tail(60))
+        self.assertTrue(all(report["done"] > 0 for report in reports.values()), reports)
+
+
+class Primary(TakeoverCase):
+    def test_kills_under_load(self):
+        primary = self.guarded("primary")
+        replica = self.node("replica", primary)
+        replica.wait_ready()
+        finish = self.clients(primary.mount, "wal", "wal-full", "delete", "files", "ping", "read")
+        kills = self.kill_for(primary, SECONDS, seed=SEED)
+        reports = finish()
+        summary = {role: (r["done"], r.get("longest_ms")) for role, r in reports.items()}
+        print(f"{kills} kills; done, longest ms: {summary}; ping: {reports['ping'].get('pauses_ms', [])[-40:]}")
+        self.expect_clean(reports, primary)
+        self.assertGreater(kills, 3)
+        for database in ("wal.db", "wal-full.db", "delete.db"):
+            wait_same_position(primary, replica, database)
+            self.assertEqual(count(replica.path(database)), count(primary.path(database)))
+            self.assertEqual(integrity(replica.path(database)), "ok")
+            primary.verify(database)
+        primary.stop()
+        self.assertEqual(os.listdir(os.path.join(primary.data, "unlinked")), [])
+        for database in ("wal.db", "delete.db"):
+            self.assertEqual(integrity(os.path.join(primary.data, "fs", database)), "ok")
+
+
+class ReplicaCase(TakeoverCase):
+    def run_with(self, extra):
+        primary = self.node("primary")
+        replica = self.guarded("replica", primary, extra)
+        replica.wait_ready()
+        finish_writers = self.clients(primary.mount, "wal", "delete")
+        # The position is zero until the first change set is in place.
+        wait_until(lambda: all(int((replica.position(name) or "0").split("/")[0], 16) for name in ("wal.db", "delete.db")), 30,
+                   "the databases are there")
+        return primary, replica, finish_writers
+
+    def check(self, primary, replica):
+        for database in ("wal.db", "delete.db"):
+            wait_same_position(primary, replica, database)
+            self.assertEqual(count(replica.path(database)), count(primary.path(database)))
+            self.assertEqual(integrity(replica.path(database)), "ok")
+            replica.verify(database)
+        with open(replica.log_path, encoding="utf-8") as log:
+            text = log.read()
+        self.assertNotIn("needs a snapshot", text)
+        self.assertNotIn("recovering it", text)
+        replica.stop()
+
+    def start_readers(self, replica):
+        stop = os.path.join(self.root, "stop")
+        process = subprocess.Popen([sys.executable, "-B", CLIENT, "read", replica.mount, stop], stdout=subprocess.PIPE, text=True)
+        self.addCleanup(process.wait, 30)
+        self.addCleanup(process.kill)
+        return lambda: json.loads(process.communicate(timeout=60)[0])
+
+    def test_readers_go_on(self):
+        primary, replica, finish = self.run_with([])
+        readers = self.start_readers(replica)
+        kills = self.kill_for(replica, SECONDS, seed=SEED)
+        reports = finish()
+        reports["reader"] = readers()
+        print(f"{kills} kills; {[(role, r['done'], r.get('longest_ms')) for role, r in reports.items()]}")
+        self.expect_clean(reports, replica)
+        self.check(primary, replica)
+
+
+class Replica(ReplicaCase):
+    def test_a_deleted_database_stays_for_who_reads_it(self):
+        """Its file outlives the process, or the next database by that name could get its inode, and with it the kernel's old pages."""
+        primary = self.node("primary")
+        replica = self.guarded("replica", primary)
+        for rows in (300, 20, 700):
+            db = connect(primary.path("a.db"))
+            db.execute("PRAGMA journal_mode=WAL")
+            fill(db, rows)
+            db.close()
+            wait_same_position(primary, replica, "a.db")
+            self.assertEqual(count(replica.path("a.db")), rows)
+            reader = connect(replica.path("a.db"))
+            reader.execute("PRAGMA cache_size=1")
+            self.assertEqual(reader.execute("SELECT count(*) FROM t").fetchone()[0], rows)
+            with open(replica.path("a.db"), "rb") as file:
+                os.unlink(primary.path("a.db"))
+                wait_until(lambda: not os.path.exists(replica.path("a.db")), 30, "the replica deletes it")
+                before = replica.worker()
+                replica.kill_worker()
+                replica.wait_worker(after=before)
+                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)  # what the kernel has cached proves nothing
+                self.assertEqual(reader.execute("SELECT count(*), max(text) FROM t").fetchone()[0], rows)
+                self.assertEqual(file.read(16), b"SQLite format 3\0")
+            reader.close()
+        wait_until(lambda: os.listdir(os.path.join(replica.data, "unlinked")) == [], 30, "what nobody has open is gone")
+        replica.stop()
+
+    def test_a_file_in_the_way_stays_for_who_has_it_open(self):
+        """The primary has a database where the replica has a file of its own, which is moved to lost+found."""
+        primary = self.node("primary")
+        replica = self.guarded("replica", primary)
+        with open(replica.path("a.db"), "w+b") as file:
+            file.write(b"of this node only")
+            file.flush()
+            db = connect(primary.path("a.db"))
+            fill(db, 10)
+            db.close()
+            wait_same_position(primary, replica, "a.db")
+            before = replica.worker()
+            replica.kill_worker()
+            replica.wait_worker(after=before)
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+            self.assertEqual(os.pread(file.fileno(), 100, 0), b"of this node only")
+            file.write(b"!")
+        self.assertEqual(count(replica.path("a.db")), 10)
+        replica.stop()
+
+    def test_the_process_before_has_made_its_last_store(self):
+        """Plain path: wal-indexes are stored into by a process that may outlive the node that asked for it."""
+        primary = self.node("primary")
+        replica = self.guarded("replica", primary, ["--io", "plain"])
+        db = connect(primary.path("a.db"))
+        db.execute("PRAGMA journal_mode=WAL")
+        fill(db, 10)
+        wait_same_position(primary, replica, "a.db")
+        reader = connect(replica.path("a.db"))
+        self.assertEqual(reader.execute("SELECT count(*) FROM t").fetchone()[0], 10)
+        held = packet_sockets(replica.worker())  # the process hears of the node's end when the last one is closed
+        self.assertIsNotNone(child_of(replica.worker(), "internal-wal-index"))
+        before = replica.kill_worker()
+        fill(db, 10, start=10)
+        replica.wait_worker(after=before)
+        for one in held:
+            one.close()
+        self.assertIn("that maps the wal-indexes does not end; killing it", replica.log_tail())
+        wait_same_position(primary, replica, "a.db")
+        self.assertEqual(reader.execute("SELECT count(*) FROM t").fetchone()[0], 20)
+        reader.close()
+        db.close()
+        replica.stop()
+
+    def test_writers_stay_locked_out(self):
+        """replica-writes: wait. The locks that keep SQLite from writing are closed in the gap, too."""
+        primary, replica, finish = self.run_with(["--replica-writes", "wait"])
+        db = connect(replica.path("wal.db"), timeout=0)
+        end = time.monotonic() + 3
+        while time.monotonic() < end:
+            replica.kill_worker()
+            until = time.monotonic() + 0.3
+            while time.monotonic() < until:
+                with self.assertRaises(sqlite3.OperationalError) as refused:
+                    db.execute("BEGIN IMMEDIATE")
+                self.assertIn("locked", str(refused.exception))
+        db.close()
+        self.expect_clean(finish(), replica)
+        self.check(primary, replica)
+
+
+    def test_writers_never_come_before_the_locks(self):
+        """replica-writes: wait. Workers die while they put new databases in place, and clients are there at once."""
+        primary = self.node("primary")
+        replica = self.guarded("replica", primary, ["--replica-writes", "wait"])
+        replica.wait_ready()
+        for i in range(8):
+            name = f"new{i}.db"
+            db = connect(primary.path(name))
+            db.execute("PRAGMA journal_mode=WAL")
+            fill(db, 10)
+            db.close()
+            wait_until(lambda path=replica.path(name): os.path.exists(path), 30, f"{name} is placed")
+            client = connect(replica.path(name), timeout=0)
+            before = replica.kill_worker()
+            while replica.worker() in (None, before) or replica.get("/v1/health")[0] != 200:
+                with self.assertRaises(sqlite3.OperationalError):
+                    client.execute("PRAGMA user_version=7")  # on a read-only connection BEGIN IMMEDIATE only reads
+            wait_same_position(primary, replica, name)
+            with self.assertRaises(sqlite3.OperationalError):
+                client.execute("PRAGMA user_version=7")  # on a read-only connection BEGIN IMMEDIATE only reads
+            client.close()
+            self.assertEqual(count(replica.path(name)), 10)
+        replica.stop()
+
+
+    def test_writers_do_not_come_when_the_guardian_gives_up(self):
+        """The locks end with it, but nobody would hear of what a client that waits for them commits then."""
+        primary = self.node("primary")
+        replica = self.guarded("replica", primary, ["--replica-writes", "wait"])
+        db = connect(primary.path("a.db"))
+        db.execute("PRAGMA journal_mode=WAL")
+        fill(db, 10)
+        wait_same_position(primary, replica, "a.db")
+        outcomes = []
+        client = connect(replica.path("a.db"), timeout=30, check_same_thread=False)
+        client.execute("PRAGMA synchronous=OFF")  # no request: nothing but the lock keeps it from the commit
+        self.assertEqual(client.execute("SELECT count(*) FROM t").fetchone()[0], 10)
+
+        def write():
+            try:
+                client.execute("INSERT INTO t(text) VALUES('unheard of')")
+                outcomes.append("committed")
+            except sqlite3.OperationalError as error:
+                outcomes.append(str(error))
+
+        writer = threading.Thread(target=write)
+        connection = os.minor(os.stat(replica.mount).st_dev)
+        control = os.path.join(self.root, "fusectl")
+        os.mkdir(control)
+        subprocess.run(["mount", "-t", "fusectl", "none", control], check=True)
+        self.addCleanup(detach, control)
+        writer.start()
+        time.sleep(0.3)  # it waits for the lock, and nothing shows that
+        replica.process.send_signal(signal.SIGSTOP)
+        replica.kill_worker()
+        with open(f"{control}/{connection}/abort", "w", encoding="ascii") as abort:
+            abort.write("1")
+        self.assertEqual(outcomes, [])
+        replica.process.send_signal(signal.SIGCONT)
+        self.assertNotEqual(replica.process.wait(30), 0)
+        writer.join(60)
+        self.assertEqual(len(outcomes), 1)
+        self.assertNotEqual(outcomes, ["committed"])
+        replica.start()
+        fill(db, 10, start=10)
+        wait_same_position(primary, replica, "a.db")
+        self.assertEqual(count(replica.path("a.db")), 20)
+
+
+class Ends(TakeoverCase):
+    def write(self, node, rows=10):
+        db = connect(node.path("a.db"))
+        db.execute("PRAGMA journal_mode=WAL")
+        fill(db, rows)
+        return db
+
+    def test_a_crash_is_taken_over(self):
+        node = self.guarded("primary")
+        db = self.write(node)
+        for number in (signal.SIGSEGV, signal.SIGABRT):
+            before = node.worker()
+            node.kill_worker(number)
+            fill(db, 10, start=count(node.path("a.db")))
+            node.wait_worker(after=before)
+        self.assertEqual(count(node.path("a.db")), 30)
+        self.assertIn("was killed by signal 11", node.log_tail(60))
+        db.close()
+        node.stop()
+
+    def test_what_a_client_holds_goes_on(self):
+        """Locks, mappings and open transactions."""
+        node = self.guarded("primary")
+        db = self.write(node)
+        db.execute("BEGIN IMMEDIATE")
+        db.execute("INSERT INTO t VALUES(1000, 'in the middle')")
+        other = connect(node.path("a.db"), timeout=0)
+        node.kill_worker()
+        with self.assertRaises(sqlite3.OperationalError):
+            other.execute("BEGIN IMMEDIATE")
+        db.execute("COMMIT")
+        self.assertEqual(other.execute("SELECT count(*) FROM t").fetchone()[0], 11)
+        db.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+        other.close()
+        db.close()
+        node.stop()
+        self.assertEqual(count(os.path.join(node.data, "fs", "a.db")), 11)
+
+    def test_the_way_to_the_mount_point_may_be_a_link(self):
+        node = self.guarded("primary")
+        node.stop()
+        real = node.mount
+        os.symlink(self.root, os.path.join(self.root, "link"))
+        node.mount = os.path.join(self.root, "link", "primary")
+        command = [BINARY, "mount", "--guardian", "--data", node.data, "--listen", f"127.0.0.1:{node.port}", node.mount]
+        with open(node.log_path, "ab") as log:
+            node.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        wait_until(lambda: node.get("/v1/health")[0] == 200, 30, node.log_tail)
+        db = self.write(node)
+        before = node.worker()
+        node.kill_worker()
+        self.assertEqual(count(os.path.join(real, "a.db")), 10, node.log_tail())
+        node.wait_worker(after=before)
+        db.close()
+        node.mount = real
+        node.stop()
+
+    def test_receive_buffers_are_resident(self):
+        """A process that is killed in a page fault of read(2) fails the request: seldom, so look at what prevents it."""
+        node = self.guarded("primary")
+        before = node.worker()
+        for _ in range(2):
+            self.write_files(node)
+            with open(f"/proc/{node.worker()}/status", encoding="ascii") as status:
+                locked = [int(line.split()[1]) for line in status if line.startswith("VmLck:")]
+            self.assertGreaterEqual(locked[0], 1024, "kB, of one worker thread at least")
+            node.kill_worker()
+            before = node.wait_worker(after=before)
+        node.stop()
+
+    def write_files(self, node):
+        for i in range(20):
+            with open(node.path(f"file{i}"), "wb") as file:
+                file.write(b"x" * 100000)
+            os.unlink(node.path(f"file{i}"))
+
+    def test_the_watch_is_kept_up(self):
+        """Without it nobody would help a killed node to end one of whose threads waits for its own mount."""
+        nodes = [self.node("alone"), self.guarded("guarded"), ServiceNode(BINARY, self.root, "service")]
+        self.addCleanup(nodes[2].close)
+        nodes[2].start()
+        for node, pid in zip(nodes, (nodes[0].process.pid, nodes[1].worker(), nodes[2].worker())):
+            for _ in range(2):
+                watch = wait_until(lambda of=pid: child_of(of, "internal-watch"), 30, "a watch")
+                os.kill(watch, signal.SIGKILL)
+                wait_until(lambda of=pid, old=watch: child_of(of, "internal-watch") not in (None, old), 30, "another watch")
+            node.stop()
+
+    def test_the_guardian_dies_alone(self):
+        node = self.guarded("primary")
+        db = self.write(node)
+        worker = node.worker()
+        node.process.kill()
+        node.process.wait(30)
+        fill(db, 10, start=10)
+        wait_until(lambda: "the guardian has died" in node.log_tail(60), 30, "the worker says so")
+        db.close()
+        os.kill(worker, signal.SIGTERM)
+        wait_until(lambda: not is_mounted(node.mount), 30, "the worker stops and unmounts")
+        wait_until(lambda: not node.orphans(), 30, "the worker ends")
+
+    def test_both_die(self):
+        node = self.guarded("primary")
+        db = self.write(node)
+        db.close()
+        node.kill()
+        with self.assertRaises(OSError):
+            os.listdir(node.mount)
+        node.start()
+        self.assertEqual(count(node.path("a.db")), 10)
+        node.stop()
+
+    def test_the_application_stays(self):
+        node = GuardedNode(BINARY, self.root, "app")
+        self.addCleanup(node.close)
+        pid_file = os.path.join(self.root, "pid")
+        script = f"echo $$ > {pid_file}.t; mv {pid_file}.t {pid_file}; trap 'exit 7' TERM; while :; do sleep 0.05; done"
+        command = [BINARY, "mount", "--guardian", "--data", node.data, "--listen", f"127.0.0.1:{node.port}", node.mount,
+                   "--", "sh", "-c", script]
+        with open(node.log_path, "wb") as log:
+            node.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        wait_until(lambda: os.path.exists(pid_file), 30, lambda: f"the application starts\n{node.log_tail()}")
+        with open(pid_file, encoding="ascii") as file:
+            pid = int(file.read())
+        before = node.worker()
+        node.kill_worker()
+        node.wait_worker(after=before)
+        os.kill(pid, 0)  # it lives
+        node.process.send_signal(signal.SIGTERM)
+        self.assertEqual(node.process.wait(30), 7, node.log_tail())
+        self.assertFalse(is_mounted(node.mount))
+
+
+class Upgrade(TakeoverCase):
+    def setUp(self):
+        super().setUp()
+        self.program = os.path.join(self.root, "sluice")
+        shutil.copy(BINARY, self.program)
+
+    def replace_program(self, by):
+        shutil.copy(by, self.program + ".new")
+        os.rename(self.program + ".new", self.program)
+
+    def test_another_program_takes_over(self):
+        node = GuardedNode(self.program, self.root, "primary")
+        self.addCleanup(node.close)
+        node.start()
+        db = connect(node.path("a.db"))
+        fill(db, 10)
+        before = node.worker()
+        self.replace_program(BINARY)
+        out, _ = self.sluice("upgrade", "--url", node.url)
+        self.assertIn(f"took over from {before}", out)
+        self.assertEqual(os.readlink(f"/proc/{node.worker()}/exe"), self.program)
+        fill(db, 10, start=10)
+        db.close()
+        # SIGUSR2, and a program that cannot take over: the one before goes on.
+        before = node.worker()
+        self.replace_program("/bin/false")
+        node.process.send_signal(signal.SIGUSR2)
+        wait_until(lambda: "no upgrade" in node.log_tail(), 30, node.log_tail)
+        self.assertEqual(node.worker(), before)
+        self.assertEqual(count(node.path("a.db")), 20)
+        node.kill_worker()  # and is started again, although its path has another program now
+        self.assertEqual(count(node.path("a.db")), 20)
+        node.wait_worker(after=before)
+        node.stop()
+
+
+class Systemd(TakeoverCase):
+    """The descriptor store of a service manager in the guardian's place (tests/support/service_manager.py)."""
+
+    def service(self, binary=BINARY):
+        node = ServiceNode(binary, self.root, "primary")
+        self.addCleanup(node.close)
+        node.start()
+        return node
+
+    def test_applications_go_on(self):
+        node = self.service()
+        finish = self.clients(node.mount, "wal", "delete", "files")
+        for database in ("wal.db", "delete.db"):
+            wait_until(lambda name=database: self.has_rows(node.path(name)), 60, "the clients have begun")
+        wait_until(lambda: os.path.exists(node.path("files")), 60, "the clients have begun")
+        kills = self.kill_for(node, SECONDS / 2, seed=SEED)
+        for number in (signal.SIGSEGV, signal.SIGABRT):
+            before = node.kill_worker(number)
+            node.wait_worker(after=before)
+        self.expect_clean(finish(), node)
+        self.assertGreater(kills, 2)
+        for database in ("wal.db", "delete.db"):
+            node.verify(database)
+        node.stop()
+
+    def has_rows(self, path):
+        try:
+            return os.path.exists(path) and count(path) > 0
+        except sqlite3.OperationalError:
+            return False  # no table yet
+
+    def test_upgrade(self):
+        program = os.path.join(self.root, "sluice")
+        shutil.copy(BINARY, program)
+        node = self.service(program)
+        db = connect(node.path("a.db"))
+        fill(db, 10)
+        before = node.worker()
+        for by in ("/bin/false", BINARY):
+            shutil.copy(by, program + ".new")
+            os.rename(program + ".new", program)
+            os.kill(node.worker(), signal.SIGUSR2)
+            if by != BINARY:
+                wait_until(lambda: "no upgrade" in node.log_tail(), 30, node.log_tail)
+                self.assertEqual(node.worker(), before)
+        after = node.wait_worker(after=before)
+        self.assertEqual(os.readlink(f"/proc/{after}/exe"), program)
+        fill(db, 10, start=10)
+        db.close()
+        self.assertEqual(count(node.path("a.db")), 20)
+        node.stop()
+
+    def test_what_cannot_be_taken_over_does_not_hold_applications_up(self):
+        """systemd would start one process after the other, for ever."""
+        node = self.service()
+        db = connect(node.path("a.db"))
+        fill(db, 10)
+        node.process.send_signal(signal.SIGUSR1)  # another layout of the state
+        wait_until(lambda: "damaged" in node.log_tail(), 30, node.log_tail)
+        before = node.kill_worker()
+        with self.assertRaises(sqlite3.OperationalError):
+            for _ in range(1000):
+                db.execute("UPDATE t SET text = 'x' WHERE id = 1")
+        db.close()
+        node.wait_worker(after=before)
+        self.assertIn("cannot be taken over", node.log_tail())
+        self.assertEqual(count(node.path("a.db")), 10)
+        node.stop()
+
+
+class SystemdReplica(ReplicaCase):
+    def guarded(self, name, primary=None, extra=()):
+        node = ServiceNode(BINARY, self.root, name, primary.url if primary else None, extra)
+        self.addCleanup(node.close)
+        node.start()
+        return node
+
+
+if __name__ == "__main__":
+    unittest.main()
