@@ -1,4 +1,4 @@
-// Descriptors that outlive the process: kept by who starts it again (`sluice mount --guardian`).
+// Descriptors that outlive the process: kept by who starts it again (`sluice mount --hot-restart`).
 #pragma once
 
 #include <string>

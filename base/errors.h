@@ -23,7 +23,7 @@ enum class Errc {
   unavailable,       ///< a peer cannot be reached, or closed the connection
   position,          ///< a change set does not follow the database's position
   protocol,          ///< a peer broke the protocol or speaks another version
-  stale_epoch,       ///< from a primary whose reign is over
+  stale_epoch,       ///< from a primary whose epoch is over
   too_large,         ///< over a stated limit
   in_use,            ///< data directory or database held by another process
   internal,          ///< a bug that was contained

@@ -48,7 +48,7 @@ sync-databases: ""           # others for some databases: "cache/*=async,payment
 
 skip-sync: false             # true: start the application before a replica has caught up
 unmount-wait: 5s
-guardian: false              # true: a small process keeps the mount while the node is started again (crash, sluice upgrade);
+hot-restart: false           # true: a small process keeps the mount while the node is started again (crash, sluice upgrade);
                              # systemd: systemd does (deploy/systemd/descriptor-store.conf)
 
 log:

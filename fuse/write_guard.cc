@@ -14,10 +14,10 @@ bool is_database_file(FileKind kind) {
 
 int WriteGuard::run(const Op& op, FunctionRef<int()> perform) {
   if (!op.own) {
-    const bool ends_commit = ends_lent_commit(op);  // first: if the halt ends in between, the write is refused
+    const bool ends_commit = ends_forwarded_commit(op);  // first: if the halt ends in between, the write is refused
     if (const int err = refuse(op)) return err;
     if (ends_commit) {
-      if (const int err = options_.lent->before_commit(op)) return err;
+      if (const int err = options_.forwarding->before_commit(op)) return err;
     }
   }
   return perform();
@@ -38,7 +38,7 @@ int WriteGuard::refuse(const Op& op) const {
     case OpKind::write:
       // Journals and WALs could only have been opened before this node became a replica.
       if (op.file == FileKind::shm) return 0;
-      if (op.file == FileKind::wal && !op.unlinked && is_lent(op)) return 0;
+      if (op.file == FileKind::wal && !op.unlinked && is_forwarding(op)) return 0;
       return is_database_file(op.file) || op.file == FileKind::super_journal ? EROFS : 0;
     case OpKind::truncate:
       // SQLite sizes the wal-index by ftruncate; it is the readers' as much as ours.
@@ -50,7 +50,7 @@ int WriteGuard::refuse(const Op& op) const {
 
 int WriteGuard::refuse_open(const Op& op) const {
   if (is_database_file(op.file) && !serving_) return EAGAIN;
-  if (op.write_access && !op.write_only && is_lent(op)) {
+  if (op.write_access && !op.write_only && is_forwarding(op)) {
     if (op.file == FileKind::database) return 0;
     // The kernel still knows the inode that readers have open for passthrough: it is to look again.
     if (op.file == FileKind::wal && op.kind == OpKind::open) return op.unlinked ? ESTALE : 0;

@@ -12,9 +12,9 @@
 namespace sluice::fuse {
 
 /// Databases that clients of a replica may write for a while (storage/halt/forwarding_database.h). Thread-safe.
-class LentToClients {
+class WriteForwarding {
  public:
-  virtual ~LentToClients() = default;
+  virtual ~WriteForwarding() = default;
   /// May clients open this one for writing? Quick.
   virtual bool may_write(std::string_view database) const = 0;
   /// Is it about to be lent, or is it? Then every WRITE to its -wal is to be seen. Quick.
@@ -41,7 +41,7 @@ struct WriteGuardOptions {
   /// Is there a replicated database below this directory? Thread-safe, quick.
   std::function<bool(std::string_view directory)> has_replicated_below;
   /// nullptr: none ever is. Outlives the guard.
-  LentToClients* lent = nullptr;
+  WriteForwarding* forwarding = nullptr;
 };
 
 /// Thread-safe. Everything runs inline, but commits in databases that are lent.
@@ -57,24 +57,24 @@ class WriteGuard final : public Observer {
     if (options_.allow_write_opens) serving_ = false;
   }
 
-  bool can_run_inline(const Op& op) override { return !ends_lent_commit(op); }
+  bool can_run_inline(const Op& op) override { return !ends_forwarded_commit(op); }
   int run(const Op& op, FunctionRef<int()> perform) override;
   void opened(const Op&) override {}
   void released(const Op&) override {}
   bool writable() const override { return options_.allow_write_opens; }
   bool needs_wal_writes(std::string_view database) override {
-    return (options_.is_gated && options_.is_gated(database)) || (options_.lent != nullptr && options_.lent->sees_writes(database));
+    return (options_.is_gated && options_.is_gated(database)) || (options_.forwarding != nullptr && options_.forwarding->sees_writes(database));
   }
-  ThreadPool* pool_for(const Op&) override { return options_.lent != nullptr ? &options_.lent->pool() : nullptr; }
+  ThreadPool* pool_for(const Op&) override { return options_.forwarding != nullptr ? &options_.forwarding->pool() : nullptr; }
 
  private:
   /// 0, or the errno that refuses the operation.
   int refuse(const Op& op) const;
   int refuse_open(const Op& op) const;
   int refuse_rename(const Op& op) const;
-  bool is_lent(const Op& op) const { return options_.lent != nullptr && options_.lent->may_write(op.database); }
-  bool ends_lent_commit(const Op& op) const {
-    return op.kind == OpKind::write && op.file == FileKind::wal && !op.own && !op.unlinked && is_lent(op) && options_.lent->ends_commit(op);
+  bool is_forwarding(const Op& op) const { return options_.forwarding != nullptr && options_.forwarding->may_write(op.database); }
+  bool ends_forwarded_commit(const Op& op) const {
+    return op.kind == OpKind::write && op.file == FileKind::wal && !op.own && !op.unlinked && is_forwarding(op) && options_.forwarding->ends_commit(op);
   }
 
   const WriteGuardOptions options_;

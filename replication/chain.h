@@ -30,9 +30,9 @@ inline bool is_unserved(const Unserved& unserved, const std::string& name) {
 
 /// Whose content comes down a stream.
 struct Upper {
-  Epoch reign;
+  Epoch primary_epoch;
   NodeId primary;
-  bool tells_landmarks = false;  ///< in DatabaseStart, if there are any
+  bool sends_history_samples = false;  ///< in DatabaseStart, if there are any
 };
 
 /// What a replica knows of the nodes above it.

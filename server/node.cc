@@ -71,7 +71,7 @@ class NodeImpl final : public Node {
   std::uint16_t http_port() const override { return http_->port(); }
   int ended_fd() const override { return ended_.get(); }
   void beat() override { mount_->beat(); }
-  int takeover_state() const override { return mount_->takeover_state(); }
+  int hot_restart_state() const override { return mount_->hot_restart_state(); }
   void watch_connection(const Successor& successor) override {
     watch_.keep_up(*mount_, descriptors_, successor, store_->data_dir() + std::string(storage::kLifeFile));
   }
@@ -80,7 +80,7 @@ class NodeImpl final : public Node {
 
  private:
   Result<void> open_store();
-  Result<void> take_up_reign();
+  Result<void> take_up_epoch();
   Result<void> fence_orphans();
   Result<Role> take_role();
   Result<Role> prepare(Role role);
@@ -108,8 +108,8 @@ class NodeImpl final : public Node {
   std::unique_ptr<HttpServer> http_;
   std::unique_ptr<cluster::Leaser> leaser_;
   std::unique_ptr<cluster::Lease> lease_;  // primary
-  std::unique_ptr<ReignState> reign_;      // with an elected primary, if another process may take this one's place
-  std::optional<ReignState::HeldLease> lease_left_;  // by the process before this one
+  std::unique_ptr<SharedLeaseState> lease_state_;      // with an elected primary, if another process may take this one's place
+  std::optional<SharedLeaseState::HeldLease> lease_left_;  // by the process before this one
   bool leads_on_ = false;                            // with it
   cluster::PrimaryInfo primary_;           // replica
   StoreObserver observer_;
@@ -149,8 +149,8 @@ Result<void> NodeImpl::start() {
   http_options.upload_dir = store_->tmp_dir();
   TRY_ASSIGN(http_, HttpServer::bind(std::move(http_options)));
   if (config_.lease.elects() && descriptors_ != nullptr) {
-    TRY_ASSIGN(reign_, ReignState::open(*descriptors_));
-    TRY(take_up_reign());
+    TRY_ASSIGN(lease_state_, SharedLeaseState::open(*descriptors_));
+    TRY(take_up_epoch());
   }
   TRY(fence_orphans());
   TRY_ASSIGN(const Role role, take_role());
@@ -160,7 +160,7 @@ Result<void> NodeImpl::start() {
   files_ = std::make_unique<NodeFiles>(file_sources());
   parts_ = std::make_unique<NodeParts>(
       NodeParts{config_, hostname_, token_, descriptors_, *store_, pool_, *fence_, observer_, stopping_});
-  parts_->reign = reign_.get();
+  parts_->lease_state = lease_state_.get();
   if (config_.lease.elects()) parts_->is_member = [this](NodeId node) { return elector_->is_member(node); };
   parts_->see_wal_writes = [this](const std::string& database) { return mount_->see_wal_writes(database); };
   roles_ = std::make_unique<NodeRoles>(*parts_);
@@ -211,7 +211,7 @@ NodeFiles::Sources NodeImpl::file_sources() {
 Result<void> NodeImpl::fence_orphans() {
   fence_ = std::make_unique<fuse::OrphanFence>(*store_);
   if (takes_over_) return fence_->resume();
-  TRY(set_wals_immutable(store_->fs_dir(), false));  // NodeRoles, or a guardian, had to stop writers
+  TRY(set_wals_immutable(store_->fs_dir(), false));  // NodeRoles, or a supervisor, had to stop writers
   alone_since_ = std::chrono::steady_clock::now();
   TRY(fuse::Mount::clear_mount_point(config_.mountpoint));
   return fence_->run();
@@ -219,18 +219,18 @@ Result<void> NodeImpl::fence_orphans() {
 
 // I6. The process before this one was the primary, and its clients go on writing: they may if the lease is good for longer than it
 // takes to stop them. If not, their WALs are immutable until their databases are locked (NodeRoles::step_down).
-Result<void> NodeImpl::take_up_reign() {
+Result<void> NodeImpl::take_up_epoch() {
   constexpr auto kStopTime = std::chrono::milliseconds(500);
-  lease_left_ = reign_->lease();
-  if (lease_left_ && lease_left_->epoch < store_->reigns().promised()) lease_left_.reset();
+  lease_left_ = lease_state_->lease();
+  if (lease_left_ && lease_left_->epoch < store_->epochs().promised()) lease_left_.reset();
   if (!takes_over_ || store_->last_role() != Role::primary) return {};
   leads_on_ = lease_left_ && system_clock().now() + kStopTime < lease_left_->expires;
   if (!leads_on_) {
     lease_left_.reset();  // it must not be renewed any more
-    reign_->stop_writers(store_->fs_dir());
-  } else if (reign_->frozen()) {
+    lease_state_->stop_writers(store_->fs_dir());
+  } else if (lease_state_->frozen()) {
     TRY(set_wals_immutable(store_->fs_dir(), false));
-    reign_->set_frozen(false);
+    lease_state_->set_frozen(false);
   }
   return {};
 }
@@ -285,9 +285,9 @@ Result<void> NodeImpl::mount(fuse::Observer& observer,
   options.hold_back_writers = roles_->now()->role() == Role::primary && elector_ && !leads_on_;  // until it is a replica
   options.before_serving = std::move(before_serving);
   TRY_ASSIGN(mount_, fuse::Mount::start(options, observer, *files_, pool_));
-  const bool by_systemd = config_.guardian == GuardianKind::systemd;
-  const auto kind = by_systemd ? Successor::service_manager : Successor::guardian;
-  // At once: what follows may use the mount, and a process that dies then, together with its guardian, needs help to end.
+  const bool by_systemd = config_.supervisor == HotRestartMode::systemd;
+  const auto kind = by_systemd ? Successor::service_manager : Successor::supervisor;
+  // At once: what follows may use the mount, and a process that dies then, together with its supervisor, needs help to end.
   watch_connection(descriptors_ != nullptr ? Successor{kind, ::getppid()} : Successor{});
   mount_->on_session_end([fd = ended_.get()] {
     const std::uint64_t one = 1;
@@ -300,15 +300,15 @@ Result<void> NodeImpl::mount(fuse::Observer& observer,
 // The order matters: what was committed while no daemon ran is captured before anybody can commit more, and
 // nothing is served before the tail runs.
 Result<void> NodeImpl::start_primary() {
-  Epoch epoch = store_->reigns().adopted();
+  Epoch epoch = store_->epochs().adopted();
   if (lease_ || leads_on_) {
     epoch = lease_ ? lease_->epoch() : lease_left_->epoch;
-    TRY(store_->reigns().adopt(epoch, store_->node_id()));
+    TRY(store_->epochs().adopt(epoch, store_->node_id()));
   }
   const auto role = std::make_shared<PrimaryRole>(*parts_, epoch, takes_over_);
   roles_->begin(role);
   if (elector_) {
-    TRY(storage::forget_precious_wals(*store_));
+    TRY(storage::forget_retained_wals(*store_));
     role->capture().refuse_commits(!leads_on_);
   }
   TRY(role->recover());
@@ -326,7 +326,7 @@ Result<void> NodeImpl::start_replica() {
     role->serve_connected(&access);
     return {};
   }));
-  const bool stuck = takes_over_ && reign_ && reign_->frozen();
+  const bool stuck = takes_over_ && lease_state_ && lease_state_->frozen();
   TRY(role->serve(mount_->access(), takes_over_, stuck ? &roles_->find_stuck(*mount_) : nullptr));
   if (!elector_) role->follow(primary_);
   return {};
@@ -370,7 +370,7 @@ NodeStatus NodeImpl::summary() const {
       std::chrono::duration_cast<std::chrono::milliseconds>(system_clock().now() - started_).count();
   s.mountpoint = config_.mountpoint;
   s.data_dir = config_.data_dir;
-  s.reigns = store_->reigns().numbers();
+  s.epochs = store_->epochs().numbers();
   s.candidate = config_.is_candidate();
   if (elector_) s.election = elector_->status();
   role->add_summary(s);

@@ -33,12 +33,12 @@ class Node {
   virtual int ended_fd() const = 0;
   /// See fuse::Mount::beat.
   virtual void beat() = 0;
-  /// See fuse::Mount::takeover_state.
-  virtual int takeover_state() const = 0;
+  /// See fuse::Mount::hot_restart_state.
+  virtual int hot_restart_state() const = 0;
   /// Sees to it that another process watches this one (ConnectionWatch::keep_up). Done by start(), and now and
   /// then by who runs the node: somebody may have killed the other. Main thread.
   virtual void watch_connection(const Successor& successor) = 0;
-  /// How the election changes the node's role (docs/decisions/0009-reigns.md). As long as the node runs.
+  /// How the election changes the node's role (docs/decisions/0009-epochs.md). As long as the node runs.
   virtual cluster::NodeRole& role() = 0;
   /// Stops serving, unmounts, captures or applies what is pending, closes. Idempotent; the first error is
   /// returned, later steps are done all the same.

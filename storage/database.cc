@@ -12,7 +12,7 @@ namespace sluice::storage {
 namespace {
 
 /// For pages whose change set is in the log already: on a full disk an entry that is unknown stays so (false), which is always right.
-Result<bool> set_if_room(PageChecksums& checksums, Pgno pgno, Checksum sum) {
+Result<bool> set_if_space(PageChecksums& checksums, Pgno pgno, Checksum sum) {
   const Result<void> set = checksums.set(pgno, sum);
   if (!set.has_error()) return true;
   if (set.error().code == Errc::no_space && checksums.get(pgno) == Checksum{}) return false;
@@ -95,7 +95,7 @@ Result<void> Database::replay(Txid after, std::uint32_t page_size) {
         return {};
       };
       TRY(ltx::decode(source, handle.info.length, [&](Pgno pgno, ByteView page) NO_THREAD_SAFETY_ANALYSIS -> Result<void> {
-        TRY(set_if_room(*checksums_, pgno, ltx::page_checksum(pgno, page)));
+        TRY(set_if_space(*checksums_, pgno, ltx::page_checksum(pgno, page)));
         return {};
       }));
       const std::uint32_t before = std::exchange(page_count, handle.info.commit);
@@ -225,7 +225,7 @@ Result<void> Database::apply_sums(const RecordInfo& info, std::span<const PageSu
     TRY(checksums_->reset());
     marked_ = false;
   }
-  for (const PageSum& sum : sums) TRY(set_if_room(*checksums_, sum.pgno, sum.checksum));
+  for (const PageSum& sum : sums) TRY(set_if_space(*checksums_, sum.pgno, sum.checksum));
   if (info.commit < before.page_count) TRY(checksums_->truncate(info.commit));
   return {};
 }
@@ -237,8 +237,8 @@ Result<void> Database::rebase(const RecordInfo& base, FunctionRef<Checksum(Pgno)
   for (std::uint64_t p = 1; p <= base.commit; ++p) {
     const Pgno pgno(static_cast<std::uint32_t>(p));
     if (pgno == lock) continue;
-    TRY_ASSIGN(const bool room, set_if_room(*checksums_, pgno, sum_of(pgno)));
-    if (!room) break;  // nor is there for the others
+    TRY_ASSIGN(const bool space, set_if_space(*checksums_, pgno, sum_of(pgno)));
+    if (!space) break;  // nor is there for the others
   }
   if (const auto mark = log_->mark(0)) checksums_->set_mark(*mark);
   marked_ = true;

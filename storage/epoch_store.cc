@@ -11,7 +11,7 @@ namespace {
 
 constexpr std::string_view kMagic = "SLUICRGN";
 constexpr std::uint32_t kVersion = 1;
-constexpr std::size_t kCrcAt = kReignFileSize - 8;
+constexpr std::size_t kCrcAt = kEpochFileSize - 8;
 
 std::uint64_t crc_of(ByteView file) {
   ltx::Crc64 crc;
@@ -19,16 +19,16 @@ std::uint64_t crc_of(ByteView file) {
   return crc.value();
 }
 
-Error stale(Epoch reign, Epoch promised) {
-  return make_error(Errc::stale_epoch, fmt::format("of reign {}, but this node has promised to take nothing from before reign {}: "
+Error stale(Epoch epoch, Epoch promised) {
+  return make_error(Errc::stale_epoch, fmt::format("of epoch {}, but this node has promised to take nothing from before epoch {}: "
                                                    "another node is, or becomes, the primary",
-                                                   reign, promised));
+                                                   epoch, promised));
 }
 
 }  // namespace
 
-Bytes encode_reigns(const ReignNumbers& numbers) {
-  Bytes file(kReignFileSize);
+Bytes encode_epochs(const EpochNumbers& numbers) {
+  Bytes file(kEpochFileSize);
   std::memcpy(file.data(), kMagic.data(), kMagic.size());
   store_le<std::uint32_t>(file.data() + 8, kVersion);
   store_le<std::uint64_t>(file.data() + 16, numbers.promised.value());
@@ -38,27 +38,27 @@ Bytes encode_reigns(const ReignNumbers& numbers) {
   return file;
 }
 
-Result<ReignNumbers> parse_reigns(ByteView file) {
-  if (file.size() < 12 || as_text(file.first(kMagic.size())) != kMagic) return make_error(Errc::corrupt, "not a file of reigns");
+Result<EpochNumbers> parse_epochs(ByteView file) {
+  if (file.size() < 12 || as_text(file.first(kMagic.size())) != kMagic) return make_error(Errc::corrupt, "not a file of epochs");
   const std::uint32_t version = load_le<std::uint32_t>(file.data() + 8);
   if (version != kVersion) {
     return make_error(Errc::unsupported, fmt::format("has version {}, this Sluice knows {}; use the version that made it", version, kVersion));
   }
-  if (file.size() != kReignFileSize || load_le<std::uint64_t>(file.data() + kCrcAt) != crc_of(file)) {
+  if (file.size() != kEpochFileSize || load_le<std::uint64_t>(file.data() + kCrcAt) != crc_of(file)) {
     return make_error(Errc::corrupt, "is damaged (its checksum does not fit)");
   }
-  ReignNumbers numbers;
+  EpochNumbers numbers;
   numbers.promised = Epoch(load_le<std::uint64_t>(file.data() + 16));
   numbers.adopted = Epoch(load_le<std::uint64_t>(file.data() + 24));
   numbers.adopted_from = NodeId(load_le<std::uint64_t>(file.data() + 32));
   return numbers;
 }
 
-Result<std::unique_ptr<Reigns>> Reigns::open(FileSystem& fs, std::string path) {
-  ReignNumbers numbers;
+Result<std::unique_ptr<EpochStore>> EpochStore::open(FileSystem& fs, std::string path) {
+  EpochNumbers numbers;
   const auto file = read_file(fs, path, 4096);
   if (file.has_value()) {
-    const auto parsed = parse_reigns(*file);
+    const auto parsed = parse_epochs(*file);
     if (parsed.has_error()) {
       Error error = with_context(path, parsed.error());
       if (error.code == Errc::corrupt) {
@@ -71,19 +71,19 @@ Result<std::unique_ptr<Reigns>> Reigns::open(FileSystem& fs, std::string path) {
   } else if (file.error().code != Errc::not_found) {
     return file.error();
   }
-  return std::unique_ptr<Reigns>(new Reigns(fs, std::move(path), numbers));
+  return std::unique_ptr<EpochStore>(new EpochStore(fs, std::move(path), numbers));
 }
 
-ReignNumbers Reigns::numbers() const {
+EpochNumbers EpochStore::numbers() const {
   MutexLock lock(mutex_);
   return numbers_;
 }
 
-Epoch Reigns::promised() const { return numbers().promised; }
-Epoch Reigns::adopted() const { return numbers().adopted; }
+Epoch EpochStore::promised() const { return numbers().promised; }
+Epoch EpochStore::adopted() const { return numbers().adopted; }
 
-// Holds at once; whoever is inside with an older reign comes to its end first.
-Result<void> Reigns::raise(Epoch epoch) {
+// Holds at once; whoever is inside with an older epoch comes to its end first.
+Result<void> EpochStore::raise(Epoch epoch) {
   MutexLock lock(mutex_);
   if (epoch < numbers_.promised) return stale(epoch, numbers_.promised);
   numbers_.promised = epoch;
@@ -91,27 +91,27 @@ Result<void> Reigns::raise(Epoch epoch) {
   return {};
 }
 
-Result<void> Reigns::save(const ReignNumbers& numbers) {
+Result<void> EpochStore::save(const EpochNumbers& numbers) {
   {
     MutexLock lock(mutex_);
     if (saved_ == numbers) return {};
   }
-  TRY(write_file_atomically(fs_, path_, encode_reigns(numbers)));
+  TRY(write_file_atomically(fs_, path_, encode_epochs(numbers)));
   MutexLock lock(mutex_);
   saved_ = numbers;
   return {};
 }
 
-Result<void> Reigns::promise(Epoch epoch) {
+Result<void> EpochStore::promise(Epoch epoch) {
   MutexLock change(change_mutex_);
   TRY(raise(epoch));
   return save(numbers());
 }
 
-Result<void> Reigns::adopt(Epoch epoch, NodeId primary) {
+Result<void> EpochStore::adopt(Epoch epoch, NodeId primary) {
   MutexLock change(change_mutex_);
   TRY(raise(epoch));
-  ReignNumbers adopted = numbers();
+  EpochNumbers adopted = numbers();
   adopted.adopted = epoch;
   adopted.adopted_from = primary;
   TRY(save(adopted));
@@ -120,29 +120,29 @@ Result<void> Reigns::adopt(Epoch epoch, NodeId primary) {
   return {};
 }
 
-Result<void> Reigns::check(Epoch reign) const {
+Result<void> EpochStore::check(Epoch epoch) const {
   const Epoch promised = this->promised();
-  if (reign < promised) return stale(reign, promised);
+  if (epoch < promised) return stale(epoch, promised);
   return {};
 }
 
-Result<Reigns::Pass> Reigns::enter(Epoch reign) {
+Result<EpochStore::Pass> EpochStore::enter(Epoch epoch) {
   for (;;) {
     {
       MutexLock lock(mutex_);
-      if (reign < numbers_.promised) return stale(reign, numbers_.promised);
-      if (reign <= saved_.promised) {
-        ++inside_[reign];
-        return Pass(this, reign);
+      if (epoch < numbers_.promised) return stale(epoch, numbers_.promised);
+      if (epoch <= saved_.promised) {
+        ++inside_[epoch];
+        return Pass(this, epoch);
       }
     }
-    TRY(promise(reign));
+    TRY(promise(epoch));
   }
 }
 
-void Reigns::leave(Epoch reign) {
+void EpochStore::leave(Epoch epoch) {
   MutexLock lock(mutex_);
-  const auto it = inside_.find(reign);
+  const auto it = inside_.find(epoch);
   if (--it->second != 0) return;
   inside_.erase(it);
   left_.notify_all();

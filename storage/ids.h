@@ -16,7 +16,7 @@ namespace sluice {
 using Txid = StrongInt<struct TxidTag, std::uint64_t>;
 /// SQLite page number, from 1.
 using Pgno = StrongInt<struct PgnoTag, std::uint32_t>;
-/// Number of a primary's reign, strictly growing: the fencing token.
+/// Number of a primary's epoch, strictly growing: the fencing token.
 using Epoch = StrongInt<struct EpochTag, std::uint64_t>;
 /// Random number of a data directory, never 0.
 using NodeId = StrongInt<struct NodeIdTag, std::uint64_t>;

@@ -28,7 +28,7 @@ class MountAccess {
   /// returns when that is done. length 0: to the end. A file nobody has looked up is no error.
   virtual void invalidate(const std::string& path, std::uint64_t offset, std::uint64_t length) = 0;
   /// Runs `change`, which takes the file at `path` away from there in the backing tree (unlink or rename, also over it). Who
-  /// has it open through the mount keeps it, also over a takeover. Returns what `change` does, or why that cannot be promised.
+  /// has it open through the mount keeps it, also over a hot restart. Returns what `change` does, or why that cannot be promised.
   virtual Result<void> displace(const std::string& path, FunctionRef<Result<void>()> change) {
     (void)path;  // files stay with who has them open
     return change();

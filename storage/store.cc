@@ -150,7 +150,7 @@ Result<std::unique_ptr<Store>> Store::open(FileSystem& fs, Clock& clock, StoreOp
   TRY(store->make_layout());
   TRY(store->lock_directory());
   TRY(store->load_identity());
-  TRY_ASSIGN(store->reigns_, Reigns::open(fs, store->options_.data_dir + "/reigns"));
+  TRY_ASSIGN(store->epochs_, EpochStore::open(fs, store->options_.data_dir + "/reigns"));
   TRY(store->clear_tmp());
   TRY(store->open_existing());
   return store;
@@ -252,7 +252,7 @@ Result<void> Store::clear_tmp() {
   TRY_ASSIGN(const auto entries, fs_.list(tmp_dir()));
   for (const DirEntry& entry : entries) {
     const bool kept = entry.name.starts_with(kKeptInTmp) || entry.name.starts_with(kSyncFailedInTmp) ||
-                      entry.name.starts_with(kPreciousInTmp) || entry.name.starts_with(kStrayInTmp) ||
+                      entry.name.starts_with(kRetainedInTmp) || entry.name.starts_with(kUnloggedInTmp) ||
                       entry.name.starts_with(kHaltedInTmp);
     if (!entry.is_directory && !kept) TRY(fs_.unlink(tmp_dir() + "/" + entry.name));
   }
@@ -291,7 +291,7 @@ bool Store::is_damaged(const std::string& name) const {
   return damaged_.contains(name);
 }
 
-Result<std::string> Store::set_log_aside(const std::string& name) {
+Result<std::string> Store::quarantine_log(const std::string& name) {
   const std::string escaped = escape_name(name);
   std::string directory;
   {

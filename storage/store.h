@@ -22,7 +22,7 @@ inline constexpr std::string_view kKeptInTmp = "unjournaled-";
 /// And with this one: a sync of the database's files failed, and they have not been written again since.
 inline constexpr std::string_view kSyncFailedInTmp = "sync-failed-";
 /// Of databases whose clients committed after the node had died (storage/recovery/unlogged_commits.h).
-inline constexpr std::string_view kStrayInTmp = "stray-commits-";
+inline constexpr std::string_view kUnloggedInTmp = "stray-commits-";
 /// The last commit that clients of a replica made in a halt (storage/halt/forwarding_database.h).
 inline constexpr std::string_view kHaltedInTmp = "halted-commit-";
 
@@ -57,7 +57,7 @@ class Store {
   Result<void> set_last_role(Role role) EXCLUDES(mutex_);
 
   /// What this node has promised to later primaries, and whose content it has (decision 0009).
-  Reigns& reigns() const { return *reigns_; }
+  EpochStore& epochs() const { return *epochs_; }
 
   /// The machine was restarted since recovery last was complete here: what was not synced then may be lost.
   bool machine_restarted() const { return machine_restarted_; }
@@ -75,7 +75,7 @@ class Store {
   bool is_damaged(const std::string& name) const EXCLUDES(mutex_);
   /// For who can get the database from elsewhere: moves its damaged log to DATA/lost+found and opens it as one of which nothing is
   /// known. Returns where the log is now.
-  Result<std::string> set_log_aside(const std::string& name) EXCLUDES(mutex_);
+  Result<std::string> quarantine_log(const std::string& name) EXCLUDES(mutex_);
   /// Sorted by name.
   std::vector<std::shared_ptr<Database>> list() const EXCLUDES(mutex_);
   /// Forgets a database and deletes its log and checksums (not its files under fs/).
@@ -109,7 +109,7 @@ class Store {
   Clock& clock_;
   const StoreOptions options_;
   NodeId node_id_;
-  std::unique_ptr<Reigns> reigns_;
+  std::unique_ptr<EpochStore> epochs_;
   UniqueFd lock_;
   bool machine_restarted_ = false;
   std::atomic<bool> distrusted_{false};

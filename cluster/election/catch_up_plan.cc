@@ -12,7 +12,7 @@ const Holding* find(const Answer& answer, const std::string& database) {
   return found == answer.promise.databases.end() ? nullptr : &found->second;
 }
 
-/// Which copy of a database counts: the one of the newest reign whose starting content it must have had, then
+/// Which copy of a database counts: the one of the newest epoch whose starting content it must have had, then
 /// the longest. That a node lacks a database is a copy of its own.
 std::pair<Epoch, Txid> rank(const Answer& answer, const std::string& database) {
   const Holding* holding = find(answer, database);
@@ -41,7 +41,7 @@ std::string missing_members(const Record& record, const std::vector<Answer>& ans
   return names(missing);
 }
 
-void find_lacking(const std::vector<Answer>& answers, Takeover& result) {
+void find_lacking(const std::vector<Answer>& answers, CatchUpPlan& result) {
   std::set<std::string> databases;
   for (const Answer& answer : answers) {
     result.complete.insert(answer.promise.id);
@@ -69,7 +69,7 @@ void find_lacking(const std::vector<Answer>& answers, Takeover& result) {
 
 /// Async: someone who was in sync has to be among those who answered, unless all did.
 void judge_in_sync(const Record& record, const std::vector<Answer>& answers,
-                   const std::vector<Member>& silent, Takeover& result) {
+                   const std::vector<Member>& silent, CatchUpPlan& result) {
   if (record.members.empty()) {
     result.enough = silent.empty();
     if (!result.enough)
@@ -91,8 +91,8 @@ void judge_in_sync(const Record& record, const std::vector<Answer>& answers,
         "only a node that was up to date may begin, and there is no answer from " + names(missing);
 }
 
-void judge_quorum(const Record& record, const TakeoverRules& rules, const std::vector<Answer>& answers,
-                  const std::vector<Member>& silent, Takeover& result) {
+void judge_quorum(const Record& record, const QuorumRules& rules, const std::vector<Answer>& answers,
+                  const std::vector<Member>& silent, CatchUpPlan& result) {
   const unsigned members = std::max(rules.members, static_cast<unsigned>(record.members.size()));
   const unsigned needed = answers_needed(members, rules);
   std::set<NodeId> counted;  // a node with a new disk is not the member that it was
@@ -107,19 +107,19 @@ void judge_quorum(const Record& record, const TakeoverRules& rules, const std::v
 
 }  // namespace
 
-unsigned copies_needed(unsigned members, const TakeoverRules& rules) {
+unsigned copies_needed(unsigned members, const QuorumRules& rules) {
   const unsigned configured = rules.members != 0 ? rules.members : members;
   return rules.copies != 0 ? rules.copies : configured / 2 + 1;
 }
 
-unsigned answers_needed(unsigned members, const TakeoverRules& rules) {
+unsigned answers_needed(unsigned members, const QuorumRules& rules) {
   const unsigned copies = copies_needed(members, rules);
   return std::max(members + 1 - std::min(copies, members), members / 2 + 1);
 }
 
-Takeover judge(const Record& record, const TakeoverRules& rules, const std::vector<Answer>& answers,
+CatchUpPlan plan_catch_up(const Record& record, const QuorumRules& rules, const std::vector<Answer>& answers,
                const std::vector<Member>& silent) {
-  Takeover result;
+  CatchUpPlan result;
   find_lacking(answers, result);
   if (rules.copies == 1)
     judge_in_sync(record, answers, silent, result);

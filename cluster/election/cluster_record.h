@@ -12,7 +12,7 @@ namespace sluice::cluster {
 
 struct Record {
   std::string cluster_id;  ///< made by the first primary; 16 hex digits
-  Epoch epoch;       ///< the newest reign that began to take over; an older primary changes nothing any more
+  Epoch epoch;       ///< the newest epoch that began to take over; an older primary changes nothing any more
   NodeId preferred;  ///< takes the lease first when it is free; 0: nobody
   std::vector<Member> members;  ///< by id; their data count
   const Member* find(NodeId id) const;

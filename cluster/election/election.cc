@@ -23,8 +23,8 @@ std::string_view to_string(ElectionState state) {
       return "following";
     case ElectionState::waiting:
       return "waiting";
-    case ElectionState::standing:
-      return "standing";
+    case ElectionState::candidate:
+      return "candidate";
     case ElectionState::catching_up:
       return "catching up";
     case ElectionState::leading:
@@ -195,7 +195,7 @@ void Election::Machine::wait_until(MonotonicTime time) {
 }
 
 void Election::Machine::run() {
-  if (!leading_ && reign_ != Epoch(0)) end_reign(ElectionState::waiting);  // the process before this one only stood
+  if (!leading_ && epoch_ != Epoch(0)) end_epoch(ElectionState::waiting);  // the process before this one only stood
   while (!stopping()) {
     if (leading_) {
       lead_on();
@@ -206,7 +206,7 @@ void Election::Machine::run() {
   if (leading_) {
     const Result<void> handed = static_ ? Result<void>() : hand_over("");
     if (handed.has_error()) LOG_WARN("stopping without a handoff: {}", handed.error().message);
-    if (leading_) end_reign(ElectionState::stopped);
+    if (leading_) end_epoch(ElectionState::stopped);
   }
   set_state(ElectionState::stopped);
   run_jobs();
@@ -268,7 +268,7 @@ void Election::Machine::without_lease() {
     return wait_until(following_ == primary ? in(kLook)
                                             : std::max(not_before_, in(std::chrono::milliseconds(10))));
   }
-  think_of_standing();
+  consider_candidacy();
 }
 
 void Election::Machine::follow(const PrimaryInfo& primary) {
@@ -288,7 +288,7 @@ void Election::Machine::follow(const PrimaryInfo& primary) {
   set_state(ElectionState::following);
 }
 
-void Election::Machine::think_of_standing() {
+void Election::Machine::consider_candidacy() {
   if (!options_.candidate && !forced()) {
     set_state(ElectionState::waiting, "no node is the primary, and this one is not a candidate");
     return wait_until(in(kLook));
@@ -341,7 +341,7 @@ void Election::Machine::set_state(ElectionState state, std::string waits_for) {
   if (status_.state != state) LOG_INFO("election: {}", to_string(state));
   status_.state = state;
   status_.waits_for = std::move(waits_for);
-  status_.epoch = reign_ != Epoch(0) ? reign_ : following_ ? following_->epoch : Epoch(0);
+  status_.epoch = epoch_ != Epoch(0) ? epoch_ : following_ ? following_->epoch : Epoch(0);
   status_.members = record_.members;
 }
 

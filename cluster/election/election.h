@@ -1,5 +1,5 @@
 // Who leads: takes the lease, makes sure that nothing is missing, lets the node lead or follow, and ends a
-// reign in time. The protocol is docs/decisions/0009-reigns.md; docs/ARCHITECTURE.md has the states and
+// epoch in time. The protocol is docs/decisions/0009-epochs.md; docs/ARCHITECTURE.md has the states and
 // threads.
 #pragma once
 
@@ -26,7 +26,7 @@ struct ElectionOptions {
   /// http://host:port of nodes that hold data, this one may be among them. A host name with several addresses
   /// stands for all of them. Needed only until the lease store's record has them.
   std::vector<std::string> members;
-  TakeoverRules rules;  ///< `sync`: how many members there are, how many hold a commit
+  QuorumRules rules;  ///< `sync`: how many members there are, how many hold a commit
   Duration jitter = std::chrono::milliseconds(
       200);  ///< at most so long a candidate waits when the lease is free; one that is behind waits longer
   Duration ask_timeout = std::chrono::seconds(1);        ///< for the members' promises
@@ -52,7 +52,7 @@ enum class ElectionState {
   starting,     ///< the lease store was not heard yet
   following,    ///< another node is the primary
   waiting,      ///< nobody is, and this node does not try (now)
-  standing,     ///< has the lease, asks the members
+  candidate,     ///< has the lease, asks the members
   catching_up,  ///< fetches what it lacks
   leading,
   stepping_down,
@@ -66,15 +66,15 @@ std::string_view to_string(ElectionState state);
 struct ElectionStatus {
   ElectionState state = ElectionState::starting;
   bool candidate = false;
-  Epoch epoch;  ///< of the reign that this node stands for or leads, or of the primary that it follows
+  Epoch epoch;  ///< of the epoch that this node stands for or leads, or of the primary that it follows
   std::optional<PrimaryInfo> primary;  ///< as the lease store said last
   std::string cluster_id;
   std::string waits_for;               ///< why nothing goes on, for people; empty: all is well
   std::string store_error;             ///< of the last call to the lease store, if that failed
   std::vector<Member> members;         ///< the record as last seen here
   std::optional<Duration> lease_left;  ///< while leading; nothing with a static lease
-  std::uint64_t reigns = 0;            ///< begun by this node since its start
-  std::uint64_t leases_lost = 0;       ///< reigns that the watch had to end
+  std::uint64_t elections_won = 0;            ///< begun by this node since its start
+  std::uint64_t leases_lost = 0;       ///< epochs that the watch had to end
   std::uint64_t handoffs = 0;
 };
 
@@ -87,7 +87,7 @@ class Election {
 
   /// Before start(), for a node that took over from a process before it, clients and all. `lease`: that process's, nullptr if it had
   /// none any more. `leads`: it served as the primary, and so does this one. Without a lease that is still good writers are stopped
-  /// at once, and the reign ends as any other. The node serves already.
+  /// at once, and the epoch ends as any other. The node serves already.
   void resume(std::shared_ptr<Lease> lease, bool leads);
   void start();
   /// A primary hands over to a member that is up to date, if there is one. No role changes afterwards;
@@ -95,7 +95,7 @@ class Election {
   void stop();
 
   ElectionStatus status() const;
-  /// What another node asks for. A primary or candidate of an older reign steps down. Errors as
+  /// What another node asks for. A primary or candidate of an older epoch steps down. Errors as
   /// NodeRole::promise(), Errc::deadline.
   Result<Promise> promise(Epoch epoch, MonotonicTime deadline);
   /// On the primary: makes `node` (id as 16 hex digits, hostname or url; empty: the best) the next one.

@@ -15,14 +15,14 @@ constexpr Duration kSlice = std::chrono::seconds(3);   // of fetching, so that o
 
 // The lease is free.
 void Election::Machine::stand() {
-  set_state(ElectionState::standing);
+  set_state(ElectionState::candidate);
   auto lease = leaser_.acquire(options_.self, std::max(role_.newest_epoch(), record_.epoch),
                                in(options_.store_timeout));
   if (lease.has_error()) return fail(with_context("the lease", lease.error()), ElectionState::waiting);
-  reign_ = (*lease)->epoch();
+  epoch_ = (*lease)->epoch();
   deposed_ = false;
   keeper_.hold(std::shared_ptr<Lease>(std::move(*lease)));
-  LOG_INFO("got the lease, epoch {}", reign_);
+  LOG_INFO("got the lease, epoch {}", epoch_);
 
   const Result<void> begun = take_over();
   if (begun.has_value()) {
@@ -34,12 +34,12 @@ void Election::Machine::stand() {
     note_in_sync();
     {
       MutexLock lock(mutex_);
-      ++status_.reigns;
+      ++status_.elections_won;
     }
     return set_state(ElectionState::leading);
   }
   // Others may know more: they get the lease, and this node lets them go first.
-  end_reign(ElectionState::waiting);
+  end_epoch(ElectionState::waiting);
   fail(begun.error(), begun.error().code == Errc::invalid_argument ? ElectionState::foreign
                       : begun.error().code == Errc::position       ? ElectionState::stale
                                                                    : ElectionState::waiting);
@@ -47,34 +47,34 @@ void Election::Machine::stand() {
 
 Result<void> Election::Machine::still_ours() {
   if (stopping()) return make_error(Errc::cancelled, "the node is stopping");
-  if (deposed_) return make_error(Errc::stale_epoch, "another node has begun a later reign");
-  if (!keeper_.valid()) return make_error(Errc::stale_epoch, "the lease ended before the reign began");
+  if (deposed_) return make_error(Errc::stale_epoch, "another node has begun a later epoch");
+  if (!keeper_.valid()) return make_error(Errc::stale_epoch, "the lease ended before the epoch began");
   return {};
 }
 
 Result<void> Election::Machine::take_over() {
-  if (static_) return role_.lead(reign_);
+  if (static_) return role_.lead(epoch_);
   TRY(claim_record());
   following_.reset();
   TRY(role_.follow(std::nullopt));
   std::vector<Answer> answers;
-  TRY_ASSIGN(Promise own, role_.promise(reign_));
+  TRY_ASSIGN(Promise own, role_.promise(epoch_));
   answers.push_back({{options_.node_id, options_.self.hostname, options_.self.url, false}, std::move(own)});
   std::vector<Member> silent;
   for (Answer& answer : ask_members(silent)) answers.push_back(std::move(answer));
   TRY(still_ours());
 
-  const Takeover takeover = judge(record_, options_.rules, answers, silent);
-  if (!takeover.enough) {
+  const CatchUpPlan plan = plan_catch_up(record_, options_.rules, answers, silent);
+  if (!plan.enough) {
     if (!forced())
-      return make_error(Errc::position, takeover.waits_for + "; `sluice promote --force` goes on without");
-    LOG_WARN("by force, although {}", takeover.waits_for);
+      return make_error(Errc::position, plan.waits_for + "; `sluice promote --force` goes on without");
+    LOG_WARN("by force, although {}", plan.waits_for);
   }
-  if (!takeover.lacking.empty()) set_state(ElectionState::catching_up);
-  for (const Lacking& lacking : takeover.lacking) TRY(fetch(lacking));
-  TRY(begin_record(answers, takeover.complete));
+  if (!plan.lacking.empty()) set_state(ElectionState::catching_up);
+  for (const Lacking& lacking : plan.lacking) TRY(fetch(lacking));
+  TRY(begin_record(answers, plan.complete));
   TRY(still_ours());
-  return role_.lead(reign_);
+  return role_.lead(epoch_);
 }
 
 std::vector<Member> Election::Machine::members_to_ask() const {
@@ -101,7 +101,7 @@ std::vector<Answer> Election::Machine::ask_members(std::vector<Member>& silent) 
   std::vector<std::optional<Promise>> promises(members.size());
   std::vector<std::unique_ptr<Tasks::Task>> tasks;
   for (std::size_t i = 0; i < members.size(); ++i) {
-    tasks.push_back(tasks_.start("ask-promise", [&, i, epoch = reign_] {
+    tasks.push_back(tasks_.start("ask-promise", [&, i, epoch = epoch_] {
       Result<Promise> promise = role_.ask_promise(members[i], epoch, deadline);
       if (promise.has_error()) LOG_INFO("no promise from {}: {}", members[i].url, promise.error().message);
       {
@@ -154,13 +154,13 @@ Result<void> Election::Machine::fetch(const Lacking& lacking) {
 void Election::Machine::resume(std::shared_ptr<Lease> lease, bool leads) {
   leading_ = resumed_ = leads;
   if (lease != nullptr) {
-    reign_ = lease->epoch();
+    epoch_ = lease->epoch();
     keeper_.hold(std::move(lease));
   }
   if (leads) set_state(ElectionState::leading);
 }
 
-/// Who the members are, and that nobody has begun a later reign.
+/// Who the members are, and that nobody has begun a later epoch.
 void Election::Machine::take_up_record() {
   const Result<void> read = read_record();
   if (read.has_error()) {
@@ -168,9 +168,9 @@ void Election::Machine::take_up_record() {
     return wait_until(in(options_.retry / 4));
   }
   resumed_ = false;
-  deposed_ = deposed_ || record_.epoch != reign_;
+  deposed_ = deposed_ || record_.epoch != epoch_;
   record_due_ = now();
-  cut_off_at_ = in(options_.cut_off_timeout);  // they had adopted this reign
+  cut_off_at_ = in(options_.cut_off_timeout);  // they had adopted this epoch
   note_in_sync();
   for (const Member& member : record_.members) connected_[member.id] = now();  // to the process before, perhaps until a moment ago
   if (!deposed_) set_state(ElectionState::leading);
@@ -178,20 +178,20 @@ void Election::Machine::take_up_record() {
 
 void Election::Machine::lead_on() {
   if (deposed_ || !keeper_.valid()) {
-    if (reign_ == Epoch(0))
-      LOG_WARN("the reign of the process before this one is over");
+    if (epoch_ == Epoch(0))
+      LOG_WARN("the epoch of the process before this one is over");
     else
-      LOG_WARN("the reign {} is over: {}", reign_, deposed_ ? "a later one has begun" : "the lease was not renewed in time");
+      LOG_WARN("the epoch {} is over: {}", epoch_, deposed_ ? "a later one has begun" : "the lease was not renewed in time");
     {
       MutexLock lock(mutex_);
       if (!deposed_) ++status_.leases_lost;
     }
-    return end_reign(ElectionState::waiting);
+    return end_epoch(ElectionState::waiting);
   }
   if (resumed_) return take_up_record();
   if (!static_ && now() >= record_due_) {
     if (cut_off()) {
-      end_reign(ElectionState::waiting);
+      end_epoch(ElectionState::waiting);
       return fail(
           make_error(Errc::unavailable, "too few members are connected for a commit; others may reach them"),
           ElectionState::waiting);
@@ -202,7 +202,7 @@ void Election::Machine::lead_on() {
   if (leading_ && !deposed_) wait_until(static_ ? in(std::chrono::minutes(1)) : record_due_);
 }
 
-/// With a quorum: enough members had adopted this reign, and for some time now there are too few. (Before,
+/// With a quorum: enough members had adopted this epoch, and for some time now there are too few. (Before,
 /// they may be fetching much.)
 bool Election::Machine::cut_off() {
   const unsigned copies = copies_needed(static_cast<unsigned>(record_.members.size()), options_.rules);
@@ -213,7 +213,7 @@ bool Election::Machine::cut_off() {
 }
 
 // Also for one that never began. Writers first, then the lease, so that others lose no time; then the role.
-void Election::Machine::end_reign(ElectionState state) {
+void Election::Machine::end_epoch(ElectionState state) {
   set_state(ElectionState::stepping_down);
   if (leading_)
     role_.stop_writes(
@@ -224,7 +224,7 @@ void Election::Machine::end_reign(ElectionState state) {
   }
   const bool led = leading_;
   leading_ = resumed_ = false;
-  reign_ = Epoch(0);
+  epoch_ = Epoch(0);
   following_.reset();
   stand_at_.reset();
   if (led || state != ElectionState::stopped) {
@@ -235,12 +235,12 @@ void Election::Machine::end_reign(ElectionState state) {
 }
 
 Result<Promise> Election::Machine::promise(Epoch epoch) {
-  const bool ours = reign_ != Epoch(0);
+  const bool ours = epoch_ != Epoch(0);
   // The same number: this node may have asked itself by another address, while it stands. Later it is
   // somebody's to whom a lease store without memory gave it again.
-  if (ours && (epoch < reign_ || (leading_ && epoch == reign_)))
-    return make_error(Errc::stale_epoch, "this node has the lease of a reign that is not older");
-  if (ours && epoch > reign_) deposed_ = true;
+  if (ours && (epoch < epoch_ || (leading_ && epoch == epoch_)))
+    return make_error(Errc::stale_epoch, "this node has the lease of an epoch that is not older");
+  if (ours && epoch > epoch_) deposed_ = true;
   auto promise = role_.promise(epoch);
   wakeup_->notify();
   return promise;
@@ -273,7 +273,7 @@ Result<void> Election::Machine::hand_over(const std::string& node) {
   role_.stop_writes(deadline);
   const Result<void> caught_up = role_.await_caught_up(*next, deadline);
   if (caught_up.has_error()) LOG_WARN("{} fetches the rest itself: {}", next->url, caught_up.error().message);
-  end_reign(stopping() ? ElectionState::stopped : ElectionState::waiting);
+  end_epoch(stopping() ? ElectionState::stopped : ElectionState::waiting);
   MutexLock lock(mutex_);
   ++status_.handoffs;
   return {};

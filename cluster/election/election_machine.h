@@ -50,7 +50,7 @@ class Election::Machine {
   void set_state(ElectionState state, std::string waits_for = "") EXCLUDES(mutex_);
   void without_lease() EXCLUDES(mutex_);
   void follow(const PrimaryInfo& primary) EXCLUDES(mutex_);
-  void think_of_standing() EXCLUDES(mutex_);
+  void consider_candidacy() EXCLUDES(mutex_);
   Duration patience(const Record& record);
   Duration random_up_to(Duration most);
   void fail(const Error& error, ElectionState state) EXCLUDES(mutex_);
@@ -69,7 +69,7 @@ class Election::Machine {
   Result<void> adopt_cluster_id(const std::string& id) EXCLUDES(mutex_);
   std::string joined_cluster() const;
 
-  // election_reign.cc
+  // election_epoch.cc
   void stand() EXCLUDES(mutex_);
   Result<void> take_over() EXCLUDES(mutex_);
   std::vector<Member> members_to_ask() const;
@@ -79,7 +79,7 @@ class Election::Machine {
   void lead_on() EXCLUDES(mutex_);
   void take_up_record() EXCLUDES(mutex_);
   bool cut_off();
-  void end_reign(ElectionState state) EXCLUDES(mutex_);
+  void end_epoch(ElectionState state) EXCLUDES(mutex_);
   std::optional<Member> successor(const std::string& node, std::string& why_not);
 
   NodeRole& role_;
@@ -91,17 +91,17 @@ class Election::Machine {
   const std::unique_ptr<Wakeup> store_wakeup_;
 
   // Of the election's thread alone.
-  Epoch reign_;  ///< that this node stands for or leads; 0: none
+  Epoch epoch_;  ///< that this node stands for or leads; 0: none
   bool leading_ = false;
-  bool deposed_ = false;  ///< promised to a later reign
-  bool resumed_ = false;  ///< the reign began in a process before this one, and its record was not read yet
+  bool deposed_ = false;  ///< promised to a later epoch
+  bool resumed_ = false;  ///< the epoch began in a process before this one, and its record was not read yet
   std::optional<PrimaryInfo> following_;
   Record record_;        ///< as last read or written
   std::string version_;  ///< of that
   MonotonicTime record_due_{};
   std::map<NodeId, MonotonicTime> in_sync_since_;
   std::map<NodeId, MonotonicTime> in_sync_until_;
-  std::map<NodeId, MonotonicTime> connected_;  ///< when a member was last seen so in this reign
+  std::map<NodeId, MonotonicTime> connected_;  ///< when a member was last seen so in this epoch
   std::optional<MonotonicTime> stand_at_;  ///< set when the lease became free
   MonotonicTime not_before_{};
   unsigned failures_ = 0;

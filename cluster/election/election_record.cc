@@ -82,9 +82,9 @@ Result<void> Election::Machine::claim_record() {
     TRY(still_ours());
     TRY(read_record());
     TRY(check_cluster(record_));
-    if (record_.epoch > reign_) return make_error(Errc::stale_epoch, "a later reign has begun already");
+    if (record_.epoch > epoch_) return make_error(Errc::stale_epoch, "a later epoch has begun already");
     Record claimed = record_;
-    claimed.epoch = reign_;
+    claimed.epoch = epoch_;
     if (claimed.cluster_id.empty()) claimed.cluster_id = joined_cluster();
     if (claimed.cluster_id.empty()) claimed.cluster_id = to_hex(random_());
     result = write_record(claimed);
@@ -148,7 +148,7 @@ bool Election::Machine::update_members(Record& record) {
   return encode_record(record) != before;
 }
 
-/// Who was in sync when the reign began stays so for the usual time.
+/// Who was in sync when the epoch began stays so for the usual time.
 void Election::Machine::note_in_sync() {
   in_sync_since_.clear();
   in_sync_until_.clear();
@@ -163,7 +163,7 @@ Result<void> Election::Machine::forget(const std::string& node) {
   if (!leading_ || deposed_ || !keeper_.valid()) return make_error(Errc::read_only, "this node is not the primary");
   if (static_) return make_error(Errc::unsupported, "with a static lease there are no members to forget");
   update_record();
-  if (deposed_) return make_error(Errc::read_only, "a later reign has begun: the record is its primary's");
+  if (deposed_) return make_error(Errc::read_only, "a later epoch has begun: the record is its primary's");
   Record record = record_;
   const auto member = std::find_if(record.members.begin(), record.members.end(), [&](const Member& m) { return is_called(m, node); });
   if (member == record.members.end()) return make_error(Errc::not_found, "the cluster has no member " + node + "; `sluice status --json` has them");
@@ -193,7 +193,7 @@ void Election::Machine::update_record() {
   if (written.has_value()) return set_state(ElectionState::leading);
   // The answer was lost, or somebody else has written.
   const Result<void> read = read_record();
-  if (read.has_value() && record_.epoch > reign_) deposed_ = true;
+  if (read.has_value() && record_.epoch > epoch_) deposed_ = true;
 }
 
 }  // namespace sluice::cluster

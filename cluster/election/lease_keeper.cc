@@ -94,7 +94,7 @@ void LeaseKeeper::renew_until_stopped() {
       if (lease_ == lease && !ended_) note(lease.get());
       continue;
     }
-    if (done.error().code == Errc::cancelled) {  // for ever; the reign runs out
+    if (done.error().code == Errc::cancelled) {  // for ever; the epoch runs out
       next = now + kIdle;
     } else if (done.error().code == Errc::stale_epoch) {
       LOG_WARN("the lease is lost: {}", done.error().message);
@@ -140,7 +140,7 @@ void LeaseKeeper::watch_until_stopped() {
     }
     options_.stop_writes(std::max(std::min(lease->expires(), now + options_.stop_time), now + kAgain));
     {
-      // Meanwhile the next reign may have begun, and its writers were stopped just now.
+      // Meanwhile the next epoch may have begun, and its writers were stopped just now.
       MutexLock lock(mutex_);
       if (lease_ != lease) end();
     }

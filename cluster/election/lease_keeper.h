@@ -1,4 +1,4 @@
-// Renews a lease, and ends the reign in time if that does not succeed (I6). Two threads that nothing else can
+// Renews a lease, and ends the epoch in time if that does not succeed (I6). Two threads that nothing else can
 // hold up: one talks to the lease store, the other only looks at the clock.
 #pragma once
 

@@ -1,5 +1,5 @@
 // What the election tells its node to do, and asks it. server/ implements it: only that knows mount, capture, apply and replication.
-// docs/decisions/0009-reigns.md has the protocol.
+// docs/decisions/0009-epochs.md has the protocol.
 #pragma once
 
 #include <map>
@@ -25,7 +25,7 @@ struct Holding {
   Epoch epoch;  ///< of the last change set; never later than that
 };
 
-/// A node's answer to "promise to take nothing from reigns before this one".
+/// A node's answer to "promise to take nothing from epochs before this one".
 struct Promise {
   NodeId id;
   Epoch adopted;
@@ -38,7 +38,7 @@ class NodeRole {
  public:
   virtual ~NodeRole() = default;
 
-  /// The newest reign that this node has promised or seen.
+  /// The newest epoch that this node has promised or seen.
   virtual Epoch newest_epoch() const = 0;
   /// Promises `epoch` durably and says what is here. Errc::stale_epoch: a later one was promised already. On a primary: stops writers first.
   virtual Result<Promise> promise(Epoch epoch) = 0;
@@ -51,13 +51,13 @@ class NodeRole {
   /// Becomes or stays a replica of `primary`; nullopt: of nobody until one is known (databases can be read). On a primary: stops
   /// writers first, captures what they committed. Clients keep their connections.
   virtual Result<void> follow(const std::optional<PrimaryInfo>& primary) = 0;
-  /// Replica to primary in the reign `epoch`: applies what was received, notes `epoch` as adopted, then lets clients write.
+  /// Replica to primary in the epoch `epoch`: applies what was received, notes `epoch` as adopted, then lets clients write.
   /// Clients keep their connections. On an error the node is a replica of nobody.
   virtual Result<void> lead(Epoch epoch) = 0;
   /// I6: when this returns no commit of a client succeeds any more; reading goes on. It returns by `deadline` or ends the process.
   virtual void stop_writes(MonotonicTime deadline) = 0;
 
-  /// On a primary: the members that are connected and have adopted its reign. in_sync: not behind by more than some seconds.
+  /// On a primary: the members that are connected and have adopted its epoch. in_sync: not behind by more than some seconds.
   virtual std::vector<Member> adopted_members() const = 0;
   /// On a primary whose writers are stopped: returns when `member` has everything, durably. Without it the next primary fetches what it
   /// lacks: nothing is lost, but it takes longer.

@@ -17,7 +17,7 @@ struct LeaseDocument {
   std::string hostname;
   std::string url;
   Duration ttl{};
-  /// Random for each reign, counted up with each write: no text is ever written twice, so a store whose
+  /// Random for each epoch, counted up with each write: no text is ever written twice, so a store whose
   /// versions are checksums of the content (S3) has a new version for each, and a writer whose answer was
   /// lost knows its own text.
   std::string nonce;

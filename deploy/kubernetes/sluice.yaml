@@ -5,7 +5,7 @@
 #   kubectl get lease sluice        # HOLDER is the primary
 #
 # The image is that of deploy/docker/Dockerfile with your application in it. Do not delete the Leases "sluice" and "sluice-record"
-# while the cluster is in use: they hold the number of its last reign and who belongs to it.
+# while the cluster is in use: they hold the number of its last epoch and who belongs to it.
 apiVersion: v1
 kind: ServiceAccount
 metadata:

@@ -164,11 +164,11 @@ Result<void> CaptureImpl::recover() {
     const std::string& name = names[i];
     TRY_ASSIGN(const DatabasePtr database, open_database(name));
     const auto refused = options_.refused.find(name);
-    const std::string_view doubt = clean.doubt(context_.store, name);
-    const Result<void> recovered = refused != options_.refused.end() ? Result<void>(refused->second) : database->recover(doubt);
+    const std::string_view rescan_reason = clean.rescan_reason(context_.store, name);
+    const Result<void> recovered = refused != options_.refused.end() ? Result<void>(refused->second) : database->recover(rescan_reason);
     if (!recovered.has_error()) return {};
     // Whoever is the reason for a refusal may go on changing its files.
-    if (refused != options_.refused.end() || !doubt.empty()) database->compare_at_next_start();
+    if (refused != options_.refused.end() || !rescan_reason.empty()) database->compare_at_next_start();
     database->refuse(recovered.error());  // the others can be served
     return {};
   }));

@@ -55,7 +55,7 @@ class CapturedDatabase : public storage::PageSource, public std::enable_shared_f
   Result<void> open_files();
   /// Start-up, nobody connected: what was committed while nobody captured. `doubt` is empty if the files are those that the
   /// last run left, all of them; else `doubt` says why not, and the whole database is compared with what was captured.
-  Result<void> recover(std::string_view doubt);
+  Result<void> recover(std::string_view rescan_reason);
   /// After recover(): is everything that it found on disk?
   bool is_durable();
   /// After recover() or capture_at_stop(): what is not on disk gets there, unless somebody has synced the whole file system since (I2).
@@ -164,7 +164,7 @@ class CapturedDatabase : public storage::PageSource, public std::enable_shared_f
   Result<void> capture_unannounced();
   Result<void> renew_change_counter();
   Result<void> reconcile(std::string_view why);
-  Result<bool> mend_wal();
+  Result<bool> repair_wal();
   bool owes_comparison() const { return needs_reconcile_ || being_replaced_ || wal_.owes_comparison(); }
   Result<void> remembering(FunctionRef<Result<void>()> capture);
   void remember_comparison();
@@ -178,7 +178,7 @@ class CapturedDatabase : public storage::PageSource, public std::enable_shared_f
   Result<void> sync_files(const Unsynced& unsynced);
   Result<void> sync_names(bool ancestors);
   Result<void> rewrite_after_failed_sync();
-  Result<void> compare_or_capture(std::string_view doubt);
+  Result<void> compare_or_capture(std::string_view rescan_reason);
   bool wal_durable() const EXCLUDES(sync_mutex_);
   sqlite::WalPosition durable_end() const EXCLUDES(sync_mutex_);
   void set_durable_end(const sqlite::WalPosition& end) EXCLUDES(sync_mutex_);

@@ -362,7 +362,7 @@ void CapturedDatabase::recover_connected(bool marked) NO_THREAD_SAFETY_ANALYSIS 
   }
 }
 
-Result<void> CapturedDatabase::recover(std::string_view doubt) {
+Result<void> CapturedDatabase::recover(std::string_view rescan_reason) {
   const bool connected = context_.options.clients_connected;
   TRY_ASSIGN(const bool sync_failed, context_.store.fs().exists(sync_failed_path()));
   if (sync_failed && connected) return make_error(Errc::io, "a sync of its files failed; stop the node and start it again");
@@ -370,7 +370,7 @@ Result<void> CapturedDatabase::recover(std::string_view doubt) {
     LOG_WARN("{}: a sync of its files failed in an earlier run; writing and comparing all of them", name());
     const Result<void> rewritten = rewrite_after_failed_sync();
     if (rewritten.has_error()) return with_context("its files cannot be written after a failed sync", rewritten.error());
-    doubt = "a sync of its files failed in an earlier run";
+    rescan_reason = "a sync of its files failed in an earlier run";
   }
   TRY(open_files());
   TRY_ASSIGN(const std::shared_ptr<File> journal, open_backing("-journal"));
@@ -386,7 +386,7 @@ Result<void> CapturedDatabase::recover(std::string_view doubt) {
       if (journal_active_) {
         // The last change set may be of this very transaction, which is about to be rolled back.
         database_->log().hold(database_->pos().txid);
-        if (doubt.empty() && !marked) return {};
+        if (rescan_reason.empty() && !marked) return {};
         dirty_.add_all();
         return mark_unjournaled();  // until that comparison has been made
       }
@@ -394,7 +394,7 @@ Result<void> CapturedDatabase::recover(std::string_view doubt) {
         recover_connected(marked);
         return {};
       }
-      const Result<void> compared = compare_or_capture(marked ? "not all of it had been captured when the node ended" : doubt);
+      const Result<void> compared = compare_or_capture(marked ? "not all of it had been captured when the node ended" : rescan_reason);
       if (compared.has_error()) remember_comparison();
       TRY(compared);
     }
@@ -412,14 +412,14 @@ Result<void> CapturedDatabase::recover(std::string_view doubt) {
   return context_.store.fs().sync_directory(context_.store.tmp_dir());
 }
 
-Result<void> CapturedDatabase::compare_or_capture(std::string_view doubt) NO_THREAD_SAFETY_ANALYSIS {
-  if (database_->page_count() == 0) doubt = "it is new here";
+Result<void> CapturedDatabase::compare_or_capture(std::string_view rescan_reason) NO_THREAD_SAFETY_ANALYSIS {
+  if (database_->page_count() == 0) rescan_reason = "it is new here";
   // Whatever the last run left of the -shm: nobody is connected now.
   wal_.set_shm_present(false);
-  TRY(doubt.empty() ? wal_.capture(Reason::tail) : wal_.look_for_unsalted());
-  TRY_ASSIGN(const bool whole, mend_wal());
-  if (!whole && doubt.empty()) doubt = "its WAL has frames without checksums and is not what was captured";
-  if (!doubt.empty()) return reconcile(doubt);
+  TRY(rescan_reason.empty() ? wal_.capture(Reason::tail) : wal_.look_for_unsalted());
+  TRY_ASSIGN(const bool whole, repair_wal());
+  if (!whole && rescan_reason.empty()) rescan_reason = "its WAL has frames without checksums and is not what was captured";
+  if (!rescan_reason.empty()) return reconcile(rescan_reason);
   TRY_ASSIGN(const FileSummary file, summarise(file_.get()));
   if (!file.is_database && file.size != 0) {
     file_unreadable_ = true;

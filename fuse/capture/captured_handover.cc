@@ -1,4 +1,4 @@
-// CapturedDatabase: the end of a reign while the mount goes on (Capture::refuse_commits, Capture::hand_over).
+// CapturedDatabase: the end of an epoch while the mount goes on (Capture::refuse_commits, Capture::hand_over).
 #include <algorithm>
 #include <chrono>
 

@@ -72,7 +72,7 @@ Result<std::vector<std::string>> find_database_files(storage::Store& store) {
 
 // After a loss of power nothing but a comparison tells what the files have: with synchronous=OFF any page can be an old one, and
 // with any other setting a WAL can have lost what the log has.
-std::string_view CleanStop::doubt(storage::Store& store, const std::string& name) const {
+std::string_view CleanStop::rescan_reason(storage::Store& store, const std::string& name) const {
   if (!was_clean_) {
     if (store.machine_restarted()) return "the machine was restarted before this node was stopped";
     const bool later = ended_ && changed_after(store.backing_path(name), *ended_);

@@ -27,7 +27,7 @@ class CleanStop {
   /// Why recovery must not go on from the recorded position; empty: it may. It may after an unclean stop (every write since
   /// then passed a gate, or is in the WAL), and after a clean one; not if somebody changed the files while no node ran, nor
   /// if the machine was restarted without a clean stop.
-  std::string_view doubt(storage::Store& store, const std::string& name) const;
+  std::string_view rescan_reason(storage::Store& store, const std::string& name) const;
 
  private:
   friend CleanStop read_clean_stop(storage::Store& store);

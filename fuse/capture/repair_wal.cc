@@ -80,7 +80,7 @@ Result<void> WalCapture::write_salted(File& to) {
 
 // Beside the old one: a rename must not leave the file system. A crash before it leaves a file that the next start writes again.
 // False: what was captured cannot be kept.
-Result<bool> CapturedDatabase::mend_wal() NO_THREAD_SAFETY_ANALYSIS {
+Result<bool> CapturedDatabase::repair_wal() NO_THREAD_SAFETY_ANALYSIS {
   if (!wal_.is_unsalted()) return true;
   TRY_ASSIGN(const bool proven, wal_.holds_captured_pages());
   if (!proven) return false;

@@ -59,7 +59,7 @@ void Tailer::wake(const std::shared_ptr<CapturedDatabase>& database, std::string
     MutexLock lock(mutex_);
     if (stopping_) return;
     requests_[database->name()] = {database, std::move(wal_path)};
-    asleep = std::exchange(asleep_, false);
+    asleep = std::exchange(idle_, false);
   }
   if (asleep) ::eventfd_write(wakeup_.get(), 1);
 }
@@ -111,10 +111,10 @@ void Tailer::run() {
 
 int Tailer::timeout_us(MonotonicTime now) {
   MutexLock lock(mutex_);
-  asleep_ = busy_.empty() && requests_.empty();
+  idle_ = busy_.empty() && requests_.empty();
   // Who commits all the time is captured in groups. Where commits are rare, each of them waits for the next look.
   const bool rare = !found_ && busy_.size() <= kFewBusy;
-  int wait = asleep_ ? -1 : busy_.empty() ? 0 : rare ? options_.poll_us / 4 : options_.poll_us;
+  int wait = idle_ ? -1 : busy_.empty() ? 0 : rare ? options_.poll_us / 4 : options_.poll_us;
   for (const auto& [key, timer] : timers_) {
     const auto left = std::chrono::duration_cast<std::chrono::microseconds>(timer.first - now).count();
     const int us = static_cast<int>(std::clamp<long>(left, 0, 1'000'000));

@@ -65,7 +65,7 @@ class Tailer {
 
   Mutex mutex_;
   bool stopping_ GUARDED_BY(mutex_) = false;
-  bool asleep_ GUARDED_BY(mutex_) = true;  ///< it does not look at requests_ before it is woken
+  bool idle_ GUARDED_BY(mutex_) = true;  ///< it does not look at requests_ before it is woken
   std::map<std::string, std::pair<std::shared_ptr<CapturedDatabase>, std::string>> requests_ GUARDED_BY(mutex_);
   std::vector<std::string> forgotten_ GUARDED_BY(mutex_);
   std::map<std::pair<std::string, Timer>, std::pair<MonotonicTime, std::shared_ptr<CapturedDatabase>>> timers_

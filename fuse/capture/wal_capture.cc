@@ -341,7 +341,7 @@ Result<void> WalCapture::check_chain_after_death(const sqlite::WalHeader& header
     TRY(wal_->read_at(sqlite::frame_offset(header.page_size, position_.frame), bytes));
     const sqlite::WalChecksum at_position = sqlite::parse_frame_header(bytes).checksum;
     if (at_position == position_.checksum) return {};
-    // Written again with checksums since (mend_wal.cc, OrphanFence)?
+    // Written again with checksums since (repair_wal.cc, OrphanFence)?
     TRY_ASSIGN(const bool same, holds_captured_pages());
     if (same) position_.checksum = at_position;
     if (same) return {};

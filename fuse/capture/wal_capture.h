@@ -83,7 +83,7 @@ class WalCapture {
   void comparison_made() { compare_again_ = false; }
 
   /// What is captured goes on behind frames without salts (SQLite's savepoint bug), where a recovery would end. Nobody has
-  /// recovered yet: until then the commits can be kept (mend_wal.cc).
+  /// recovered yet: until then the commits can be kept (repair_wal.cc).
   bool is_unsalted() const { return unsalted_ != 0; }
   /// After resume(), nobody connected: makes is_unsalted() true if it is so.
   Result<void> look_for_unsalted();

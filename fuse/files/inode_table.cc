@@ -32,7 +32,7 @@ std::size_t InodeTable::KeyHash::operator()(const Key& key) const noexcept {
   return std::hash<std::string_view>{}(key.name) ^ (key.parent * 0x9e3779b97f4a7c15ULL);
 }
 
-InodeTable::InodeTable(ino_t root_ino, takeover::State* state) : state_(state) {
+InodeTable::InodeTable(ino_t root_ino, restart::State* state) : state_(state) {
   MutexLock lock(mutex_);
   nodes_.push_back(std::make_unique<Node>());
   auto root = std::make_unique<Node>();
@@ -147,7 +147,7 @@ std::optional<std::uint32_t> InodeTable::free_slot() {
     free_slots_.pop_back();
     return slot;
   }
-  if (state_ != nullptr && nodes_.size() >= takeover::kMaxNodes) return std::nullopt;
+  if (state_ != nullptr && nodes_.size() >= restart::kMaxNodes) return std::nullopt;
   nodes_.push_back(std::make_unique<Node>());
   return static_cast<std::uint32_t>(nodes_.size() - 1);
 }

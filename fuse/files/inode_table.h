@@ -1,6 +1,6 @@
 // The nodes the kernel knows: what a node id stands for. Names form a tree; a path is built by walking up, so renaming a
 // directory moves everything below it. Node ids are slot and generation, never pointers: they mean the same to a process
-// that takes the connection over. With takeover every change is stored in takeover::State, in an order of which each prefix is
+// that takes the connection over. With hot restart every change is stored in restart::State, in an order of which each prefix is
 // put right by restore().
 #pragma once
 
@@ -56,16 +56,16 @@ struct NodeView {
 struct OpenState {
   std::shared_ptr<const BackingFile> file;
   int backing_id = 0;
-  bool hidden = false;  ///< removed while open: it has a name among the takeover::HiddenFiles
+  bool hidden = false;  ///< removed while open: it has a name among the restart::HiddenFiles
 };
 
 /// Thread-safe. Every call is short and does no I/O.
 class InodeTable {
  public:
-  /// `state`: nullptr without takeover.
-  explicit InodeTable(ino_t root_ino, takeover::State* state = nullptr);
+  /// `state`: nullptr without hot restart.
+  explicit InodeTable(ino_t root_ino, restart::State* state = nullptr);
 
-  /// Takeover, before anything else: the nodes of the process before. `opens`: how often each is open. Returns the backing ids
+  /// Hot restart, before anything else: the nodes of the process before. `opens`: how often each is open. Returns the backing ids
   /// that are to be closed.
   std::vector<int> restore(const std::unordered_map<std::uint64_t, unsigned>& opens) EXCLUDES(mutex_);
 
@@ -144,7 +144,7 @@ class InodeTable {
   NodeView view(NodeId id, const Node& node) const REQUIRES(mutex_);
   void unlink_node(NodeId id) REQUIRES(mutex_);
   std::optional<std::uint32_t> free_slot() REQUIRES(mutex_);
-  takeover::NodeRecord* record(NodeId id) const REQUIRES(mutex_);
+  restart::NodeRecord* record(NodeId id) const REQUIRES(mutex_);
   void store_new(std::uint32_t slot) REQUIRES(mutex_);
   void store_lookups(NodeId id) REQUIRES(mutex_);
   void store_move(std::uint32_t slot) REQUIRES(mutex_);
@@ -153,7 +153,7 @@ class InodeTable {
   void link_up(std::uint32_t slot) REQUIRES(mutex_);
   void release_if_unused(NodeId id) REQUIRES(mutex_);
 
-  takeover::State* const state_;
+  restart::State* const state_;
   mutable Mutex mutex_;
   std::vector<std::unique_ptr<Node>> nodes_ GUARDED_BY(mutex_);  // slot -> node; slot 0 is never used
   std::vector<std::uint32_t> free_slots_ GUARDED_BY(mutex_);

@@ -8,7 +8,7 @@
 
 namespace sluice::fuse {
 
-takeover::NodeRecord* InodeTable::record(NodeId id) const {
+restart::NodeRecord* InodeTable::record(NodeId id) const {
   const auto slot = static_cast<std::uint32_t>(id.value());
   return state_ == nullptr || id == kRootNode ? nullptr : &state_->node(slot);
 }
@@ -16,7 +16,7 @@ takeover::NodeRecord* InodeTable::record(NodeId id) const {
 void InodeTable::store_new(std::uint32_t slot) {
   if (state_ == nullptr) return;
   const Node& node = *nodes_[slot];
-  takeover::NodeRecord& to = state_->node(slot);
+  restart::NodeRecord& to = state_->node(slot);
   to.generation = node.generation;
   to.linked = 1;
   to.kind = static_cast<std::uint8_t>(node.kind);
@@ -24,11 +24,11 @@ void InodeTable::store_new(std::uint32_t slot) {
   to.backing_ino = node.backing_ino;
   to.lookups = node.lookups;
   to.backing_id = 0;
-  takeover::store_name(to.name, node.name);
+  restart::store_name(to.name, node.name);
   state_->header().node_slots = std::max(state_->header().node_slots, slot + 1);
-  takeover::in_order();
+  restart::in_order();
   to.used = 1;
-  takeover::in_order();
+  restart::in_order();
 }
 
 void InodeTable::store_lookups(NodeId id) {
@@ -38,28 +38,28 @@ void InodeTable::store_lookups(NodeId id) {
 // Name and parent change together: first noted, then changed, and what is noted can be done twice.
 void InodeTable::store_move(std::uint32_t slot) {
   if (state_ == nullptr) return;
-  takeover::MoveRecord& move = state_->header().move;
+  restart::MoveRecord& move = state_->header().move;
   move.slot = slot;
   move.new_parent = nodes_[slot]->parent.value();
-  takeover::store_name(move.new_name, nodes_[slot]->name);
-  takeover::in_order();
+  restart::store_name(move.new_name, nodes_[slot]->name);
+  restart::in_order();
   move.active.store(1, std::memory_order_release);
-  takeover::in_order();
+  restart::in_order();
   finish_move();
 }
 
 void InodeTable::finish_move() {
-  takeover::MoveRecord& move = state_->header().move;
-  takeover::NodeRecord& to = state_->node(move.slot);
+  restart::MoveRecord& move = state_->header().move;
+  restart::NodeRecord& to = state_->node(move.slot);
   to.parent = move.new_parent;
-  takeover::store_name(to.name, takeover::load_name(move.new_name));
-  takeover::in_order();
+  restart::store_name(to.name, restart::load_name(move.new_name));
+  restart::in_order();
   move.active.store(0, std::memory_order_release);
-  takeover::in_order();
+  restart::in_order();
 }
 
 void InodeTable::load(std::uint32_t slot) {
-  const takeover::NodeRecord& from = state_->node(slot);
+  const restart::NodeRecord& from = state_->node(slot);
   Node& node = *nodes_[slot];
   node.generation = from.generation;
   if (from.used == 0) return;
@@ -67,7 +67,7 @@ void InodeTable::load(std::uint32_t slot) {
   node.linked = from.linked != 0;
   node.kind = static_cast<FileKind>(from.kind);
   node.parent = NodeId(from.parent);
-  node.name = takeover::load_name(from.name);
+  node.name = restart::load_name(from.name);
   node.backing_ino = from.backing_ino;
   node.lookups = from.lookups;
   node.open.backing_id = from.backing_id;
@@ -93,7 +93,7 @@ std::vector<int> InodeTable::restore(const std::unordered_map<std::uint64_t, uns
   CHECK(state_ != nullptr);
   MutexLock lock(mutex_);
   if (state_->header().move.active.load(std::memory_order_acquire) != 0) finish_move();
-  const std::uint32_t slots = std::min(state_->header().node_slots, takeover::kMaxNodes);
+  const std::uint32_t slots = std::min(state_->header().node_slots, restart::kMaxNodes);
   while (nodes_.size() < slots) nodes_.push_back(std::make_unique<Node>());
   for (std::uint32_t slot = 2; slot < slots; ++slot) load(slot);
   std::vector<int> unused_ids;

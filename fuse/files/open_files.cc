@@ -9,20 +9,20 @@ namespace sluice::fuse {
 namespace {
 
 std::uint8_t flags_of(const OpenFile& file) {
-  return static_cast<std::uint8_t>((file.write_access ? takeover::kWriteAccess : 0) |
-                                   (file.write_only ? takeover::kWriteOnly : 0) | (file.own ? takeover::kOwn : 0));
+  return static_cast<std::uint8_t>((file.write_access ? restart::kWriteAccess : 0) |
+                                   (file.write_only ? restart::kWriteOnly : 0) | (file.own ? restart::kOwn : 0));
 }
 
 HandleId id_of(std::uint32_t slot, std::uint32_t generation) { return HandleId(std::uint64_t{generation} << 32 | slot); }
 
 }  // namespace
 
-OpenFiles::OpenFiles(takeover::State* state) : state_(state) {
+OpenFiles::OpenFiles(restart::State* state) : state_(state) {
   if (state_ == nullptr) return;
   MutexLock lock(mutex_);
-  slots_.resize(std::min(state_->header().open_slots, takeover::kMaxOpens));
+  slots_.resize(std::min(state_->header().open_slots, restart::kMaxOpens));
   for (std::uint32_t slot = 0; slot < slots_.size(); ++slot) {
-    const takeover::OpenRecord& record = state_->open(slot);
+    const restart::OpenRecord& record = state_->open(slot);
     Slot& entry = slots_[slot];
     entry.generation = record.generation;
     entry.used = record.used != 0;
@@ -30,8 +30,8 @@ OpenFiles::OpenFiles(takeover::State* state) : state_(state) {
       free_.push_back(slot);
       continue;
     }
-    entry.file = OpenFile{NodeId(record.node), (record.flags & takeover::kWriteAccess) != 0,
-                          (record.flags & takeover::kWriteOnly) != 0, (record.flags & takeover::kOwn) != 0, nullptr};
+    entry.file = OpenFile{NodeId(record.node), (record.flags & restart::kWriteAccess) != 0,
+                          (record.flags & restart::kWriteOnly) != 0, (record.flags & restart::kOwn) != 0, nullptr};
     if (record.unique != 0) restored_[record.unique] = id_of(slot, entry.generation);
   }
 }
@@ -56,14 +56,14 @@ HandleId OpenFiles::add(OpenFile file, std::uint64_t unique) {
   entry.used = true;
   entry.file = std::move(file);
   if (state_ != nullptr) {
-    CHECK(slot < takeover::kMaxOpens);  // far above the limit of open files of any machine
-    takeover::OpenRecord& record = state_->open(slot);
+    CHECK(slot < restart::kMaxOpens);  // far above the limit of open files of any machine
+    restart::OpenRecord& record = state_->open(slot);
     record.generation = entry.generation;
     record.flags = flags_of(entry.file);
     record.node = entry.file.node.value();
     record.unique = unique;
     if (state_->header().open_slots <= slot) state_->header().open_slots = slot + 1;
-    takeover::in_order();
+    restart::in_order();
     record.used = 1;
   }
   return id_of(slot, entry.generation);

@@ -1,5 +1,5 @@
 // The file handles that the kernel holds: what an `fh` in a request stands for. Like node ids they are slot and
-// generation, so that a RELEASE that comes twice closes nothing twice. With takeover they outlive the process.
+// generation, so that a RELEASE that comes twice closes nothing twice. With hot restart they outlive the process.
 #pragma once
 
 #include <cstdint>
@@ -32,8 +32,8 @@ struct OpenFile {
 /// Thread-safe; every call is short.
 class OpenFiles {
  public:
-  /// `state`: nullptr without takeover; else the handles of the process before are restored.
-  explicit OpenFiles(takeover::State* state = nullptr);
+  /// `state`: nullptr without hot restart; else the handles of the process before are restored.
+  explicit OpenFiles(restart::State* state = nullptr);
 
   /// `unique`: of the request that opens it, if another process may have to answer it.
   HandleId add(OpenFile file, std::uint64_t unique = 0) EXCLUDES(mutex_);
@@ -53,7 +53,7 @@ class OpenFiles {
   };
   const Slot* get(HandleId id) const REQUIRES(mutex_);
 
-  takeover::State* const state_;
+  restart::State* const state_;
   mutable Mutex mutex_;
   std::unordered_map<std::uint64_t, HandleId> restored_ GUARDED_BY(mutex_);
   std::vector<Slot> slots_ GUARDED_BY(mutex_);

@@ -16,9 +16,9 @@ namespace sluice::fuse {
 /// Thread-safe. See storage::MountAccess for what each call promises.
 class ClientLocks : public storage::MountAccess {
  public:
-  /// `hidden`: nullptr without takeover.
+  /// `hidden`: nullptr without hot restart.
   ClientLocks(const BackingTree& tree, InodeTable& nodes, Invalidator& invalidator, OwnThreads& own_threads,
-              const takeover::HiddenFiles* hidden)
+              const restart::HiddenFiles* hidden)
       : tree_(tree), nodes_(nodes), invalidator_(invalidator), own_threads_(own_threads), hidden_(hidden) {}
 
   /// Where the mount is and which path (native or plain) it took, once it serves.
@@ -41,7 +41,7 @@ class ClientLocks : public storage::MountAccess {
   InodeTable& nodes_;
   Invalidator& invalidator_;
   OwnThreads& own_threads_;
-  const takeover::HiddenFiles* const hidden_;
+  const restart::HiddenFiles* const hidden_;
   std::string mountpoint_;
   dev_t device_ = 0;
   IoPath path_ = IoPath::native;

@@ -36,25 +36,25 @@ constexpr int kEndDeadline_ms = 2'000;  // workers' last requests
 constexpr auto kStable = std::chrono::seconds(10);
 
 /// What outlives the process.
-struct Takeover {
-  std::unique_ptr<takeover::State> state;
-  std::optional<takeover::HiddenFiles> hidden;
+struct HotRestart {
+  std::unique_ptr<restart::State> state;
+  std::optional<restart::HiddenFiles> hidden;
   UniqueFd device;  ///< of the process before; empty: to be mounted
 
   bool taken_over() const { return state && state->taken_over(); }
-  static Result<Takeover> prepare(const MountOptions& options);
+  static Result<HotRestart> prepare(const MountOptions& options);
 };
 
-Result<Takeover> Takeover::prepare(const MountOptions& options) {
-  Takeover result;
+Result<HotRestart> HotRestart::prepare(const MountOptions& options) {
+  HotRestart result;
   if (options.descriptors == nullptr) return result;
-  TRY_ASSIGN(result.hidden, takeover::HiddenFiles::open(options.hidden_dir));
+  TRY_ASSIGN(result.hidden, restart::HiddenFiles::open(options.hidden_dir));
   if (Mount::takes_over(options.descriptors)) {
-    TRY_ASSIGN(result.state, takeover::State::adopt(options.descriptors->take(kTakeoverStateName)));
+    TRY_ASSIGN(result.state, restart::State::adopt(options.descriptors->take(kHotRestartStateName)));
     result.device = options.descriptors->take(kConnectionName);
     return result;
   }
-  TRY_ASSIGN(result.state, takeover::State::create());
+  TRY_ASSIGN(result.state, restart::State::create());
   TRY_ASSIGN(const auto left, result.hidden->list());
   for (const NodeId node : left) result.hidden->remove(node);
   return result;
@@ -64,16 +64,16 @@ constexpr auto kOrphansForget = std::chrono::milliseconds(static_cast<int>(kData
 
 class MountImpl final : public Mount {
  public:
-  MountImpl(BackingTree tree, ino_t root_ino, Takeover takeover, Observer& observer,
+  MountImpl(BackingTree tree, ino_t root_ino, HotRestart hot_restart, Observer& observer,
             VirtualFiles& virtual_files, ThreadPool& pool, bool direct_wal)
       : tree_(std::move(tree)),
-        takeover_(std::move(takeover)),
-        nodes_(root_ino, takeover_.state.get()),
-        handles_(takeover_.state.get()),
+        hot_restart_(std::move(hot_restart)),
+        nodes_(root_ino, hot_restart_.state.get()),
+        handles_(hot_restart_.state.get()),
         observers_(observer),
         operations_({tree_, nodes_, handles_, observers_, virtual_files, pool, own_threads_, invalidator_,
-                     takeover_.state.get(), takeover_.hidden ? &*takeover_.hidden : nullptr, direct_wal}),
-        access_(tree_, nodes_, invalidator_, own_threads_, takeover_.hidden ? &*takeover_.hidden : nullptr) {}
+                     hot_restart_.state.get(), hot_restart_.hidden ? &*hot_restart_.hidden : nullptr, direct_wal}),
+        access_(tree_, nodes_, invalidator_, own_threads_, hot_restart_.hidden ? &*hot_restart_.hidden : nullptr) {}
   ~MountImpl() override;
 
   Result<void> serve(const MountOptions& options, std::string mountpoint);
@@ -84,7 +84,7 @@ class MountImpl final : public Mount {
   Result<UniqueFd> duplicate_connection() const override;
   void on_session_end(std::function<void()> callback) override;
   IoPath io_path() const override { return io_; }
-  int takeover_state() const override { return takeover_.state ? takeover_.state->fd() : -1; }
+  int hot_restart_state() const override { return hot_restart_.state ? hot_restart_.state->fd() : -1; }
   void beat() override;
   void exchange_observer(Observer& next) override;
   void hold_back_writers(bool hold, MonotonicTime deadline) override {
@@ -111,7 +111,7 @@ class MountImpl final : public Mount {
   void end_session() REQUIRES(stop_mutex_);
 
   BackingTree tree_;
-  Takeover takeover_;
+  HotRestart hot_restart_;
   InodeTable nodes_;
   OpenFiles handles_;
   OwnThreads own_threads_;
@@ -158,13 +158,13 @@ Result<void> MountImpl::serve(const MountOptions& options, std::string mountpoin
   operations_.hold_back_writers(options.hold_back_writers);
   TRY_ASSIGN(UniqueFd device, open_device(options));
   const int device_fd = device.get();
-  if (takeover_.taken_over()) TRY(restore(device_fd));
+  if (hot_restart_.taken_over()) TRY(restore(device_fd));
   auto session = Session::create(std::move(device), operations_, std::max(options.threads, 2u),
                                  options.io == IoPath::plain ? 0 : required_stack_depth(tree_.fd()), inode_mask_of(device_),
-                                 takeover_.state.get());
+                                 hot_restart_.state.get());
   if (!session) return std::move(session).error();
   session_ = std::move(*session);
-  if (takeover_.taken_over()) return go_on(options);
+  if (hot_restart_.taken_over()) return go_on(options);
   invalidator_.start(session_->handle());  // the first request may need it
   TRY(session_->start(kInitDeadline_ms));
   auto path = choose_path(options.io, device_fd);
@@ -172,12 +172,12 @@ Result<void> MountImpl::serve(const MountOptions& options, std::string mountpoin
   operations_.set_io_path(io_);  // also on an error: who waits for it goes on, and meets the end of the connection
   if (!path) return std::move(path).error();
   access_.set_mount(mountpoint_, device_, io_);
-  return takeover_.state ? keep(options, device_fd) : boost::system::in_place_value;
+  return hot_restart_.state ? keep(options, device_fd) : boost::system::in_place_value;
 }
 
 /// Serves what the process before served, on the path it took.
 Result<void> MountImpl::go_on(const MountOptions& options) {
-  io_ = takeover_.state->header().plain != 0 ? IoPath::plain : IoPath::native;
+  io_ = hot_restart_.state->header().plain != 0 ? IoPath::plain : IoPath::native;
   operations_.set_io_path(io_);
   access_.set_mount(mountpoint_, device_, io_);
   descriptors_ = options.descriptors;
@@ -193,11 +193,11 @@ Result<void> MountImpl::go_on(const MountOptions& options) {
 }
 
 Result<UniqueFd> MountImpl::open_device(const MountOptions& options) {
-  if (takeover_.taken_over()) {
-    device_ = takeover_.state->header().device;
+  if (hot_restart_.taken_over()) {
+    device_ = hot_restart_.state->header().device;
     TRY_ASSIGN(const dev_t there, device_of(mountpoint_));
     if (there != device_) return make_error(Errc::unavailable, "mount point " + mountpoint_ + " was unmounted");
-    return std::move(takeover_.device);
+    return std::move(hot_restart_.device);
   }
   // I9: by then nothing that the kernel remembers of a database of an earlier mount is valid any more.
   std::this_thread::sleep_until(options.alone_since + kOrphansForget);
@@ -215,13 +215,13 @@ Result<void> MountImpl::restore(int device_fd) {
   std::unordered_map<std::uint64_t, unsigned> opens;
   for (const OpenFile& file : handles_.list()) ++opens[file.node.value()];
   for (const int id : nodes_.restore(opens)) close_backing_id(device_fd, id);
-  TRY_ASSIGN(const auto hidden, takeover_.hidden->list());
+  TRY_ASSIGN(const auto hidden, hot_restart_.hidden->list());
   for (const NodeId id : hidden) {
     const auto node = nodes_.find(id);
     if (node && node->opens > 0)
       nodes_.set_hidden(id);
     else
-      takeover_.hidden->remove(id);
+      hot_restart_.hidden->remove(id);
   }
   operations_.set_device(device_fd);
   operations_.announce_opens();
@@ -230,13 +230,13 @@ Result<void> MountImpl::restore(int device_fd) {
 
 /// From here on the connection outlives this process.
 Result<void> MountImpl::keep(const MountOptions& options, int device_fd) {
-  takeover_.state->header().device = device_;
-  takeover_.state->header().plain = io_ == IoPath::plain ? 1 : 0;
+  hot_restart_.state->header().device = device_;
+  hot_restart_.state->header().plain = io_ == IoPath::plain ? 1 : 0;
   if (!session_->can_resend()) {
-    LOG_WARN("no takeover on a kernel that cannot send unanswered requests again (Linux 6.9 can): a crash of the node ends the mount");
+    LOG_WARN("no hot restart on a kernel that cannot send unanswered requests again (Linux 6.9 can): a crash of the node ends the mount");
     return boost::system::in_place_value;
   }
-  TRY(options.descriptors->keep(kTakeoverStateName, takeover_.state->fd()));
+  TRY(options.descriptors->keep(kHotRestartStateName, hot_restart_.state->fd()));
   descriptors_ = options.descriptors;
   access_.set_descriptors(descriptors_);
   return options.descriptors->keep(kConnectionName, device_fd);
@@ -244,7 +244,7 @@ Result<void> MountImpl::keep(const MountOptions& options, int device_fd) {
 
 MountImpl::~MountImpl() {
   if (auto stopped = stop(0); !stopped) LOG_ERROR("{}", stopped.error().to_string());
-  invalidator_.stop();  // it uses the session, also of a takeover that failed
+  invalidator_.stop();  // it uses the session, also of a hot restart that failed
 }
 
 Result<void> MountImpl::unmount_patiently(int wait_ms) {
@@ -283,7 +283,7 @@ Result<void> MountImpl::stop(int wait_ms) {
   if (!std::exchange(mounted_, false)) return boost::system::in_place_value;
   // Should we be killed from here on, the mount goes.
   if (descriptors_ != nullptr)
-    for (const char* name : {kConnectionName, kTakeoverStateName}) descriptors_->drop(name);
+    for (const char* name : {kConnectionName, kHotRestartStateName}) descriptors_->drop(name);
   auto unmounted = unmount_patiently(wait_ms);
   if (!unmounted && unmounted.error().code == Errc::busy) {
     LOG_WARN("detaching {} from the processes that still use it", mountpoint_);
@@ -302,15 +302,15 @@ Result<UniqueFd> MountImpl::duplicate_connection() const {
 }
 
 void MountImpl::beat() {
-  if (!takeover_.state) return;
+  if (!hot_restart_.state) return;
   std::uint64_t taken = 0;
   for (const auto& [name, count] : session_->request_counts()) taken += count;
   pollfd device{fuse_session_fd(session_->handle()), POLLIN, 0};
   const bool waiting = ::poll(&device, 1, 0) > 0 && (device.revents & POLLIN) != 0;
-  if (!waiting || taken != taken_) takeover_.state->header().beats.fetch_add(1, std::memory_order_relaxed);
+  if (!waiting || taken != taken_) hot_restart_.state->header().beats.fetch_add(1, std::memory_order_relaxed);
   // The node is ready. After a crash that proves little: the same request may come again.
-  if (!takeover_.state->after_crash() || std::chrono::steady_clock::now() - serving_since_ > kStable)
-    takeover_.state->header().attempts = 0;
+  if (!hot_restart_.state->after_crash() || std::chrono::steady_clock::now() - serving_since_ > kStable)
+    hot_restart_.state->header().attempts = 0;
   taken_ = taken;
 }
 
@@ -337,26 +337,26 @@ void MountImpl::invalidate_virtual(const std::string& path) {
 }  // namespace
 
 Result<MountPulse> MountPulse::open(int state_fd) {
-  constexpr std::size_t kSize = sizeof(takeover::StateHeader);
+  constexpr std::size_t kSize = sizeof(restart::StateHeader);
   void* memory = ::mmap(nullptr, kSize, PROT_READ | PROT_WRITE, MAP_SHARED, state_fd, 0);
-  if (memory == MAP_FAILED) return errno_error("map the takeover state", errno);
+  if (memory == MAP_FAILED) return errno_error("map the hot restart state", errno);
   return MountPulse(Mapping(memory, kSize));
 }
 
 std::uint64_t MountPulse::beats() const {
-  return reinterpret_cast<takeover::StateHeader*>(memory_.data())->beats.load(std::memory_order_relaxed);
+  return reinterpret_cast<restart::StateHeader*>(memory_.data())->beats.load(std::memory_order_relaxed);
 }
 
-void MountPulse::suspect() { reinterpret_cast<takeover::StateHeader*>(memory_.data())->suspect.store(1); }
+void MountPulse::suspect() { reinterpret_cast<restart::StateHeader*>(memory_.data())->suspect.store(1); }
 
 bool Mount::takes_over(const DescriptorStore* descriptors) {
-  return descriptors != nullptr && descriptors->has(kConnectionName) && descriptors->has(kTakeoverStateName);
+  return descriptors != nullptr && descriptors->has(kConnectionName) && descriptors->has(kHotRestartStateName);
 }
 
-Result<void> Mount::check_takeover(int state_fd) { return takeover::State::check(state_fd); }
+Result<void> Mount::check_hot_restart(int state_fd) { return restart::State::check(state_fd); }
 
-unsigned Mount::failed_takeovers(int state_fd) {
-  takeover::StateHeader header{};
+unsigned Mount::failed_hot_restarts(int state_fd) {
+  restart::StateHeader header{};
   return ::pread(state_fd, &header, sizeof header, 0) == static_cast<ssize_t>(sizeof header) ? header.attempts : 0;
 }
 
@@ -365,13 +365,13 @@ Result<void> Mount::clear_mount_point(const std::string& mountpoint) { return de
 Result<std::unique_ptr<Mount>> Mount::start(const MountOptions& options, Observer& observer,
                                             VirtualFiles& virtual_files, ThreadPool& pool) {
   TRY_ASSIGN(BackingTree tree, BackingTree::open(options.backing_dir));
-  TRY_ASSIGN(Takeover takeover, Takeover::prepare(options));
-  // At a takeover what is mounted there is ours.
-  auto mountpoint = takeover.taken_over() ? resolve_mount_point(options.mountpoint) : check_mount_point(options.mountpoint, tree.directory());
+  TRY_ASSIGN(HotRestart hot_restart, HotRestart::prepare(options));
+  // At a hot restart what is mounted there is ours.
+  auto mountpoint = hot_restart.taken_over() ? resolve_mount_point(options.mountpoint) : check_mount_point(options.mountpoint, tree.directory());
   if (!mountpoint) return std::move(mountpoint).error();
   struct stat root {};
   if (const int err = tree.stat("", root); err != 0) return errno_error("stat " + tree.directory(), err);
-  auto mount = std::make_unique<MountImpl>(std::move(tree), root.st_ino, std::move(takeover), observer, virtual_files, pool,
+  auto mount = std::make_unique<MountImpl>(std::move(tree), root.st_ino, std::move(hot_restart), observer, virtual_files, pool,
                                            options.direct_wal);
   TRY(mount->serve(options, std::move(*mountpoint)));
   return std::unique_ptr<Mount>(std::move(mount));

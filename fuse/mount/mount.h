@@ -28,10 +28,10 @@ struct MountOptions {
   bool allow_other = false;
   IoPath io = IoPath::native;
   unsigned threads = 16;  ///< most FUSE workers
-  /// Hot takeover: where the connection and what goes with it outlive this process, and where start() looks for those of the
+  /// Hot restart: where the connection and what goes with it outlive this process, and where start() looks for those of the
   /// process before. nullptr: the mount ends with the process.
   DescriptorStore* descriptors = nullptr;
-  /// With takeover, just before requests are served: they may come from clients that have been connected all the time.
+  /// With hot restart, just before requests are served: they may come from clients that have been connected all the time.
   std::function<Result<void>(storage::MountAccess&)> before_serving;
   /// Since when no other process has served `backing_dir`.
   std::chrono::steady_clock::time_point alone_since{};
@@ -39,13 +39,13 @@ struct MountOptions {
   /// wait): where a -wal is not passthrough the kernel keeps none of its pages.
   bool direct_wal = false;
   bool hold_back_writers = false;  ///< as after that function, from the first request on
-  std::string hidden_dir;  ///< with takeover: keeps files that were removed while open, on the backing tree's file system
+  std::string hidden_dir;  ///< with hot restart: keeps files that were removed while open, on the backing tree's file system
 };
 
-/// For who watches a process that serves a mount with takeover: the part of the state that concerns it.
+/// For who watches a process that serves a mount with hot restart: the part of the state that concerns it.
 class MountPulse {
  public:
-  /// Of the state kept as kTakeoverStateName.
+  /// Of the state kept as kHotRestartStateName.
   static Result<MountPulse> open(int state_fd);
   /// Grows while the process serves.
   std::uint64_t beats() const;
@@ -59,7 +59,7 @@ class MountPulse {
 
 /// Names in MountOptions::descriptors: the connection, and what is known of it.
 inline constexpr const char* kConnectionName = "fuse";
-inline constexpr const char* kTakeoverStateName = "takeover-state";
+inline constexpr const char* kHotRestartStateName = "hot-restart-state";
 
 /// Thread-safe.
 class Mount {
@@ -74,9 +74,9 @@ class Mount {
   /// Will start() take over from a process before?
   static bool takes_over(const DescriptorStore* descriptors);
   /// Could this program take over a connection whose state is in `state_fd`? Errc::unsupported says why not.
-  static Result<void> check_takeover(int state_fd);
+  static Result<void> check_hot_restart(int state_fd);
   /// So many processes in a row have tried to, and did not come to serve, or crashed soon after.
-  static unsigned failed_takeovers(int state_fd);
+  static unsigned failed_hot_restarts(int state_fd);
   /// Takes away what a node that died left mounted there, with the files it keeps open. Call it before looking for processes
   /// that still use the data directory; start() does it, too.
   static Result<void> clear_mount_point(const std::string& mountpoint);
@@ -84,8 +84,8 @@ class Mount {
   virtual storage::MountAccess& access() = 0;
   /// native or plain.
   virtual IoPath io_path() const = 0;
-  /// With takeover: the state, for check_takeover() and MountPulse; else -1.
-  virtual int takeover_state() const = 0;
+  /// With hot restart: the state, for check_hot_restart() and MountPulse; else -1.
+  virtual int hot_restart_state() const = 0;
 
   /// Unmounts. While clients have files open the mount point is busy: waits up to `wait_ms` (logging who), then detaches it
   /// (MNT_DETACH) and answers what still comes with ENODEV after stopping. Idempotent.
@@ -94,7 +94,7 @@ class Mount {
   virtual Result<UniqueFd> open_abort_file() const = 0;
   /// /dev/fuse once more: the connection lives as long as somebody has it.
   virtual Result<UniqueFd> duplicate_connection() const = 0;
-  /// With takeover: tells who watches that this process serves, unless requests wait and nobody takes one. To be called about
+  /// With hot restart: tells who watches that this process serves, unless requests wait and nobody takes one. To be called about
   /// every second, from one thread.
   virtual void beat() = 0;
   /// Called once, on a thread of the mount, when the session ended without stop(): somebody unmounted us.

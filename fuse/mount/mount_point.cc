@@ -88,7 +88,7 @@ MountedHere mounted_at(const std::string& path) {
 
 /// A client of a dead node creates journals by their path, and if nothing is mounted there at that moment they land in the directory
 /// itself. They are nobody's, and lie under the next mount: what belongs to a database of this directory is not among them.
-bool is_stray(const std::string& directory, std::string_view name) {
+bool is_unlogged(const std::string& directory, std::string_view name) {
   const auto side = side_file(name);
   struct stat st {};
   return side && ::lstat((directory + "/" + std::string(side->base)).c_str(), &st) != 0 && errno == ENOENT;
@@ -100,7 +100,7 @@ Result<void> check_empty(const std::string& path) {
   while (const dirent* entry = ::readdir(dir.get())) {
     const std::string_view name = entry->d_name;
     if (name == "." || name == "..") continue;
-    if (!is_stray(path, name)) return bad_mount_point(path, fmt::format("the directory is not empty (it has \"{}\")", name));
+    if (!is_unlogged(path, name)) return bad_mount_point(path, fmt::format("the directory is not empty (it has \"{}\")", name));
     LOG_WARN("{}/{} was left by a process that had lost its mount; it stays under the new one", path, name);
   }
   return boost::system::in_place_value;

@@ -42,9 +42,9 @@ class Operations {
     ThreadPool& pool;
     OwnThreads& own_threads;
     Invalidator& invalidator;
-    /// With takeover; else nullptr.
-    takeover::State* state = nullptr;
-    const takeover::HiddenFiles* hidden = nullptr;
+    /// With hot restart; else nullptr.
+    restart::State* state = nullptr;
+    const restart::HiddenFiles* hidden = nullptr;
     bool direct_wal = false;  ///< see MountOptions
   };
   explicit Operations(const Parts& parts) : p_(parts) {}
@@ -57,7 +57,7 @@ class Operations {
     io_path_.store(path);
     io_path_.notify_all();
   }
-  /// Tells the present observer what was opened before it was asked: after a takeover, or an exchange.
+  /// Tells the present observer what was opened before it was asked: after a hot restart, or an exchange.
   void announce_opens();
   /// While true, who opens a database for writing is told EINTR, and asks again: SQLite does, for as long as
   /// it takes.
@@ -124,14 +124,14 @@ class Operations {
   void renamed(const Renaming& renaming, const std::string& to);
   int rename_op(Renaming& renaming, Op& op, std::string& path, std::string& new_path);
 
-  // Takeover (operations_takeover.cc).
+  // Hot restart (operations_hot_restart.cc).
   /// The node, with its file if it is open.
   std::optional<NodeView> find_node(NodeId node);
   void reopen(NodeView& node);
   std::shared_ptr<const BackingFile> reopen_file(const NodeView& node);
   int open_left_behind(const NodeView& node, int flags, UniqueFd& fd);
-  bool existed_before(const takeover::Flight& flight, const std::string& path) const;
-  bool removed_before(const takeover::Flight& flight, const std::string& path) const;
+  bool existed_before(const restart::Flight& flight, const std::string& path) const;
+  bool removed_before(const restart::Flight& flight, const std::string& path) const;
   bool answer_entry_again(Request& request);
   bool answer_open_again(Request& request);
   bool answer_create_again(Request& request);

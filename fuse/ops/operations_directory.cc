@@ -26,9 +26,9 @@ class Listing {
     struct stat st {};
     st.st_ino = ino;
     st.st_mode = mode;
-    const std::size_t room = buffer_.size() - used_;
-    const std::size_t need = fuse_add_direntry(nullptr, buffer_.data() + used_, room, name.c_str(), &st, next);
-    if (need > room) return false;
+    const std::size_t space = buffer_.size() - used_;
+    const std::size_t need = fuse_add_direntry(nullptr, buffer_.data() + used_, space, name.c_str(), &st, next);
+    if (need > space) return false;
     used_ += need;
     return true;
   }

@@ -1,5 +1,5 @@
 // What another process began: its nodes' files are opened again when they are needed, and what it did for a request that is
-// sent again is not done twice (takeover/in_flight.h).
+// sent again is not done twice (hot restart/in_flight.h).
 #include <fcntl.h>
 
 #include "fuse/ops/operations_internal.h"
@@ -51,22 +51,22 @@ int Operations::open_left_behind(const NodeView& node, int flags, UniqueFd& fd) 
   if (node.linked && is_it(p_.tree.open_file(node.names->path, flags, 0, fd))) return 0;
   if (p_.hidden != nullptr && is_it(p_.hidden->open_file(node.id, flags, fd))) return 0;
   if (p_.state == nullptr) return first;
-  for (const takeover::RenameRecord& rename : p_.state->renames()) {
+  for (const restart::RenameRecord& rename : p_.state->renames()) {
     if (rename.node.load(std::memory_order_acquire) != node.id.value()) continue;
-    const auto path = p_.nodes.child_path(NodeId(rename.new_parent), takeover::load_name(rename.new_name));
+    const auto path = p_.nodes.child_path(NodeId(rename.new_parent), restart::load_name(rename.new_name));
     if (path && is_it(p_.tree.open_file(*path, flags, 0, fd))) return 0;
   }
   return first;
 }
 
-bool Operations::existed_before(const takeover::Flight& flight, const std::string& path) const {
+bool Operations::existed_before(const restart::Flight& flight, const std::string& path) const {
   if (flight.begun_before()) return flight.before(0) != 0;
   struct stat st {};
   return flight.unique() == 0 || p_.tree.stat(path, st) == 0;
 }
 
 /// Was the file of an UNLINK, RMDIR or RENAME taken away from `path` before we took over? before(0) is its inode.
-bool Operations::removed_before(const takeover::Flight& flight, const std::string& path) const {
+bool Operations::removed_before(const restart::Flight& flight, const std::string& path) const {
   if (flight.done_before()) return flight.result() == 0;
   if (!flight.begun_before() || flight.before(0) == 0) return false;
   struct stat st {};
@@ -161,7 +161,7 @@ Result<void> Operations::separate_passthrough(const std::string& path) {
                                              "close the database there first");
   }
   if (p_.hidden != nullptr) {
-    if (const int err = p_.hidden->link_aside(p_.tree, path, *id); err != 0) return errno_error("keep " + path + " for its readers", err);
+    if (const int err = p_.hidden->link_into_quarantine(p_.tree, path, *id); err != 0) return errno_error("keep " + path + " for its readers", err);
     p_.nodes.set_hidden(*id);
   }
   p_.nodes.lost_name(*id);

@@ -27,14 +27,14 @@ struct Operations::Creation {
   gid_t gid = 0;
   bool exclusive = false;
   bool write = false;
-  takeover::Flight flight{};
+  restart::Flight flight{};
 };
 
 struct Operations::Removal {
   ino_t ino = 0;
   FileKind kind = FileKind::plain;
   bool happened = false;  ///< before this process took over; only the bookkeeping is left
-  takeover::Flight flight{};
+  restart::Flight flight{};
 };
 
 struct Operations::Renaming {
@@ -45,9 +45,9 @@ struct Operations::Renaming {
   unsigned flags = 0;
   bool directory = false;
   ino_t ino = 0;
-  std::uint64_t kinds = 0;  ///< for takeover::Flight::before(1)
+  std::uint64_t kinds = 0;  ///< for restart::Flight::before(1)
   bool happened = false;    ///< see Removal
-  takeover::Flight flight{};
+  restart::Flight flight{};
 };
 
 /// What the observer is told when `file`, an open of `node`, is closed or was open before this process.

@@ -205,7 +205,7 @@ void Operations::mkdir(Request request, NodeId parent, const char* name, mode_t 
 
 void Operations::make_entry(Request& request, const Creation& creation, FunctionRef<int(const std::string&)> make) {
   if (answer_entry_again(request)) return;
-  const takeover::Flight& flight = creation.flight;
+  const restart::Flight& flight = creation.flight;
   EntryReply reply;
   int err = ESTALE;
   {
@@ -233,7 +233,7 @@ void Operations::symlink(Request request, const char* target, NodeId parent, con
   make_entry(request, creation, [&](const std::string& path) { return p_.tree.make_symlink(target, path); });
 }
 
-/// With takeover a file that is open keeps a hidden name.
+/// With hot restart a file that is open keeps a hidden name.
 int Operations::unlink_now(NodeId parent, const std::string& name, const Removal& removal) {
   const TreeShared tree(tree_mutex_);
   const auto path = p_.nodes.child_path(parent, name);
@@ -315,7 +315,7 @@ void Operations::rmdir(Request request, NodeId parent, const char* name) {
   {
     const TreeShared tree(tree_mutex_);
     if (const auto path = p_.nodes.child_path(parent, name)) {
-      const takeover::Flight& flight = request.flight();
+      const restart::Flight& flight = request.flight();
       struct stat st {};
       if (removed_before(flight, *path)) {
         err = flight.result();
@@ -364,7 +364,7 @@ int Operations::rename_now(const Renaming& r) {
   const bool hide = victim && victim->opens > 0 && (!source || victim->id != source->id);
   note_rename(r);
   r.flight.begin(r.ino, r.kinds);
-  int err = hide ? p_.hidden->link_aside(p_.tree, *to, victim->id) : 0;
+  int err = hide ? p_.hidden->link_into_quarantine(p_.tree, *to, victim->id) : 0;
   if (err == 0) {
     err = p_.tree.rename(*from, *to, r.flags);
     if (hide && err == 0) p_.nodes.set_hidden(victim->id);

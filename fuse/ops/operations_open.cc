@@ -98,7 +98,7 @@ int Operations::open_node(NodeId id, bool write, OpenState& state) {
   const auto already = p_.nodes.add_open(id);
   if (!already) return open_first(id, write, state);
   state = *already;
-  if (!state.file) {  // open since before a takeover
+  if (!state.file) {  // open since before a hot restart
     const auto left = p_.nodes.find(id);
     if (left) state.file = reopen_file(*left);
     if (state.file) {
@@ -206,7 +206,7 @@ int Operations::make_node(const Creation& creation, EntryReply& entry, UniqueFd&
   if (!path) return ESTALE;
   if (virtual_kind(*path) && is_virtual(creation.parent, creation.name, *path)) return EACCES;
   struct stat st {};
-  const takeover::Flight& flight = creation.flight;
+  const restart::Flight& flight = creation.flight;
   const bool existed = existed_before(flight, *path);
   flight.begin(existed ? 1 : 0);
   int err = p_.tree.open_file(*path, O_RDWR | O_CREAT | O_EXCL, creation.mode & 07777, file);

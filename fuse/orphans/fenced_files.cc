@@ -101,9 +101,9 @@ Result<FencedFiles::Committed> FencedFiles::committed() {
   TRY_ASSIGN(const auto file, fs_.open(wal(), {}));
   TRY_ASSIGN(result.cut, sqlite::find_committed(*file, valid ? &header : nullptr));
   if (store_.last_role() == storage::Role::replica && valid) {
-    TRY_ASSIGN(bool stray, storage::has_stray_commits(store_, name_, header));
-    stray = stray || (locks.writing && result.cut.complete > result.cut.published);  // about to be published
-    if (stray) TRY(storage::note_stray_commits(store_, name_));
+    TRY_ASSIGN(bool unlogged, storage::has_unlogged_commits(store_, name_, header));
+    unlogged = unlogged || (locks.writing && result.cut.complete > result.cut.published);  // about to be published
+    if (unlogged) TRY(storage::note_unlogged_commits(store_, name_));
   }
   const bool final_index = locks.connected && !locks.writing && result.cut.index_counts;
   result.frames = final_index ? result.cut.published : result.cut.complete;

@@ -13,7 +13,7 @@
 
 #include "base/log.h"
 
-namespace sluice::fuse::takeover {
+namespace sluice::fuse::restart {
 namespace {
 
 std::string name_of(NodeId node) { return fmt::format("{:x}", node.value()); }
@@ -31,7 +31,7 @@ int HiddenFiles::put_aside(const BackingTree& tree, const std::string& path, Nod
   return ::renameat(tree.fd(), path.c_str(), directory_.get(), name_of(node).c_str()) == 0 ? 0 : errno;
 }
 
-int HiddenFiles::link_aside(const BackingTree& tree, const std::string& path, NodeId node) const {
+int HiddenFiles::link_into_quarantine(const BackingTree& tree, const std::string& path, NodeId node) const {
   const std::string name = name_of(node);
   if (::linkat(tree.fd(), path.c_str(), directory_.get(), name.c_str(), 0) == 0) return 0;
   if (errno != EEXIST) return errno;
@@ -65,4 +65,4 @@ Result<std::vector<NodeId>> HiddenFiles::list() const {
   return nodes;
 }
 
-}  // namespace sluice::fuse::takeover
+}  // namespace sluice::fuse::restart

@@ -1,4 +1,4 @@
-// Files that were removed while open. Their descriptors die with the process, so with takeover they keep a name, in a directory
+// Files that were removed while open. Their descriptors die with the process, so with hot restart they keep a name, in a directory
 // beside the backing tree, until their last close: DATA/unlinked/<node id in hexadecimal>.
 #pragma once
 
@@ -10,7 +10,7 @@
 #include "fuse/files/backing_tree.h"
 #include "fuse/files/inode_table.h"
 
-namespace sluice::fuse::takeover {
+namespace sluice::fuse::restart {
 
 /// Thread-safe. Errors are errno values.
 class HiddenFiles {
@@ -21,7 +21,7 @@ class HiddenFiles {
   /// Instead of unlink(): `path` becomes the hidden file of `node`.
   int put_aside(const BackingTree& tree, const std::string& path, NodeId node) const;
   /// Before a rename over `path`: gives it a second, hidden name. One that is there already is replaced.
-  int link_aside(const BackingTree& tree, const std::string& path, NodeId node) const;
+  int link_into_quarantine(const BackingTree& tree, const std::string& path, NodeId node) const;
   int open_file(NodeId node, int flags, UniqueFd& out) const;
   void remove(NodeId node) const;
   Result<std::vector<NodeId>> list() const;
@@ -31,4 +31,4 @@ class HiddenFiles {
   UniqueFd directory_;
 };
 
-}  // namespace sluice::fuse::takeover
+}  // namespace sluice::fuse::restart

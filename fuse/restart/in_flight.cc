@@ -4,10 +4,10 @@
 #include "base/log.h"
 #include "fuse/session/protocol.h"
 
-namespace sluice::fuse::takeover {
+namespace sluice::fuse::restart {
 namespace {
 
-/// Records left by processes this many takeovers ago are of requests that were answered just before their process died.
+/// Records left by processes this many hot restarts ago are of requests that were answered just before their process died.
 constexpr std::uint32_t kStaleAfter = 4;
 
 }  // namespace
@@ -116,4 +116,4 @@ Flight& current_flight() {
   return flight;
 }
 
-}  // namespace sluice::fuse::takeover
+}  // namespace sluice::fuse::restart

@@ -14,11 +14,11 @@
 #include "base/mutex.h"
 #include "fuse/restart/state.h"
 
-namespace sluice::fuse::takeover {
+namespace sluice::fuse::restart {
 
 class InFlight;
 
-/// One request's record. Without a record (no takeover, or the table is full) nothing is remembered and nothing was before.
+/// One request's record. Without a record (no hot restart, or the table is full) nothing is remembered and nothing was before.
 /// Copies are the same record; used by one thread at a time.
 class Flight {
  public:
@@ -78,4 +78,4 @@ class InFlight {
 /// The record of the request that the calling thread has read and handed to no Request yet.
 Flight& current_flight();
 
-}  // namespace sluice::fuse::takeover
+}  // namespace sluice::fuse::restart

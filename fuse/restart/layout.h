@@ -1,6 +1,6 @@
 // What a process needs to know to take a FUSE connection over from one that died: records in shared memory, kept current while
 // requests are served. Numbers only, no pointers. Stores become visible in program order (a process was killed, no machine lost
-// power), so every update is a sequence of stores of which each prefix means something; docs/FORMATS.md, "Takeover state".
+// power), so every update is a sequence of stores of which each prefix means something; docs/FORMATS.md, "Hot restart state".
 #pragma once
 
 #include <array>
@@ -8,7 +8,7 @@
 #include <cstddef>
 #include <cstdint>
 
-namespace sluice::fuse::takeover {
+namespace sluice::fuse::restart {
 
 inline constexpr std::uint64_t kMagic = 0x31454741'54535546;  // "FUSTAGE1" in memory
 inline constexpr std::uint32_t kLayoutVersion = 2;
@@ -112,4 +112,4 @@ struct StateHeader {
   MoveRecord move;
 };
 
-}  // namespace sluice::fuse::takeover
+}  // namespace sluice::fuse::restart

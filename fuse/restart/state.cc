@@ -10,7 +10,7 @@
 
 #include "base/check.h"
 
-namespace sluice::fuse::takeover {
+namespace sluice::fuse::restart {
 namespace {
 
 constexpr std::size_t kRequestsAt = 4096;
@@ -25,13 +25,13 @@ static_assert(sizeof(StateHeader) <= kRequestsAt && kRenamesAt + sizeof(RenameRe
 
 Result<std::unique_ptr<State>> State::map(UniqueFd file) {
   void* memory = ::mmap(nullptr, kSize, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_NORESERVE, file.get(), 0);
-  if (memory == MAP_FAILED) return errno_error("map the takeover state", errno);
+  if (memory == MAP_FAILED) return errno_error("map the hot restart state", errno);
   return std::unique_ptr<State>(new State(std::move(file), Mapping(memory, kSize)));
 }
 
 Result<std::unique_ptr<State>> State::create() {
-  UniqueFd file(::memfd_create("sluice-takeover", MFD_CLOEXEC));
-  if (!file || ::ftruncate(file.get(), kSize) != 0) return errno_error("create the takeover state", errno);
+  UniqueFd file(::memfd_create("sluice-hot-restart", MFD_CLOEXEC));
+  if (!file || ::ftruncate(file.get(), kSize) != 0) return errno_error("create the hot restart state", errno);
   TRY_ASSIGN(auto state, map(std::move(file)));
   state->header().version = kLayoutVersion;
   state->header().generation = 1;
@@ -43,15 +43,15 @@ Result<std::unique_ptr<State>> State::create() {
 Result<void> State::check(int file) {
   StateHeader header{};
   if (::pread(file, &header, sizeof header, 0) != static_cast<ssize_t>(sizeof header) || header.magic != kMagic)
-    return make_error(Errc::unsupported, "the takeover state is not Sluice's");
+    return make_error(Errc::unsupported, "the hot restart state is not Sluice's");
   if (header.version != kLayoutVersion)
     return make_error(Errc::unsupported,
-                      fmt::format("the running node keeps its takeover state in layout {}, this program reads layout {}: "
+                      fmt::format("the running node keeps its hot restart state in layout {}, this program reads layout {}: "
                                   "stop the node and start the new program instead",
                                   header.version, kLayoutVersion));
   struct stat st {};
   if (::fstat(file, &st) != 0 || static_cast<std::size_t>(st.st_size) != kSize)
-    return make_error(Errc::unsupported, "the takeover state has an unexpected size");
+    return make_error(Errc::unsupported, "the hot restart state has an unexpected size");
   if (header.init_reply_size == 0) return make_error(Errc::unsupported, "the node before was never mounted");
   return boost::system::in_place_value;
 }
@@ -114,4 +114,4 @@ std::string_view load_name(const NameRecord& record) {
   return {record.bytes.data(), std::min<std::size_t>(record.size, kMaxName)};
 }
 
-}  // namespace sluice::fuse::takeover
+}  // namespace sluice::fuse::restart

@@ -9,7 +9,7 @@
 #include "base/fd.h"
 #include "fuse/restart/layout.h"
 
-namespace sluice::fuse::takeover {
+namespace sluice::fuse::restart {
 
 /// The mapping is as large as everything could become; memory is used as far as records were.
 class State {
@@ -52,4 +52,4 @@ inline void in_order() { std::atomic_signal_fence(std::memory_order_seq_cst); }
 void store_name(NameRecord& record, std::string_view name);
 std::string_view load_name(const NameRecord& record);
 
-}  // namespace sluice::fuse::takeover
+}  // namespace sluice::fuse::restart

@@ -25,7 +25,7 @@ class InitPatch {
   /// A reply about to be written: patched in place if it answers INIT. True for that one, once.
   bool on_reply(const iovec* parts, int count);
   /// After the INIT request: did the kernel offer passthrough?
-  bool offered() const { return offered_.load(std::memory_order_acquire); }
+  bool offered() const { return summarized_.load(std::memory_order_acquire); }
   /// … and FUSE_NOTIFY_RESEND?
   bool can_resend() const { return can_resend_.load(std::memory_order_acquire); }
 
@@ -33,7 +33,7 @@ class InitPatch {
   const unsigned stack_depth_;
   std::atomic<std::uint64_t> init_unique_{0};
   std::atomic<bool> seen_{false};
-  std::atomic<bool> offered_{false};
+  std::atomic<bool> summarized_{false};
   std::atomic<bool> can_resend_{false};
 };
 

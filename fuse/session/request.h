@@ -36,7 +36,7 @@ class Request {
  public:
   /// `inode_mask`: see Session::create().
   Request(fuse_req* req, std::uint64_t inode_mask)
-      : req_(req), inode_mask_(inode_mask), flight_(std::exchange(takeover::current_flight(), {})) {}
+      : req_(req), inode_mask_(inode_mask), flight_(std::exchange(restart::current_flight(), {})) {}
   ~Request();
   Request(Request&& other) noexcept
       : req_(std::exchange(other.req_, nullptr)), inode_mask_(other.inode_mask_), flight_(std::exchange(other.flight_, {})) {}
@@ -48,7 +48,7 @@ class Request {
   gid_t gid() const;
 
   /// What is remembered of it should this process die.
-  const takeover::Flight& flight() const { return flight_; }
+  const restart::Flight& flight() const { return flight_; }
 
   /// The number that clients see for a file whose backing file has `inode`.
   std::uint64_t shown_inode(std::uint64_t inode) const { return inode ^ inode_mask_; }
@@ -76,7 +76,7 @@ class Request {
   }
   fuse_req* req_;
   const std::uint64_t inode_mask_;
-  takeover::Flight flight_;
+  restart::Flight flight_;
 };
 
 }  // namespace sluice::fuse

@@ -55,13 +55,13 @@ void answer_error(int fd, std::uint64_t unique, int err) {
 }  // namespace
 
 Session::Session(Operations& operations, unsigned max_threads, unsigned stack_depth, std::uint64_t inode_mask,
-                 takeover::State* state)
+                 restart::State* state)
     : operations_(operations), max_threads_(max_threads), inode_mask_(inode_mask), init_(stack_depth), state_(state) {
   if (state_ != nullptr) in_flight_.emplace(*state_);
 }
 
 Result<std::unique_ptr<Session>> Session::create(UniqueFd device, Operations& operations, unsigned max_threads,
-                                                 unsigned stack_depth, std::uint64_t inode_mask, takeover::State* state) {
+                                                 unsigned stack_depth, std::uint64_t inode_mask, restart::State* state) {
   std::unique_ptr<Session> session(new Session(operations, max_threads, stack_depth, inode_mask, state));
   char name[] = "sluice";
   char* arguments[] = {name, nullptr};
@@ -124,7 +124,7 @@ Result<void> Session::take_over() {
 }
 
 ssize_t Session::give_saved_init(void* buffer, std::size_t size) {
-  const takeover::StateHeader& saved = state_->header();
+  const restart::StateHeader& saved = state_->header();
   if (saved.init_request_size > size || saved.init_request_size > saved.init_request.size()) return -1;
   std::memcpy(buffer, saved.init_request.data(), saved.init_request_size);
   static_cast<protocol::InHeader*>(buffer)->unique = kRepeatedInit;
@@ -169,12 +169,12 @@ bool Session::admit(int fd, const protocol::InHeader& header) {
     answer_error(fd, header.unique, EIO);
     return false;
   }
-  takeover::current_flight() = *flight;
+  restart::current_flight() = *flight;
   return true;
 }
 
 ssize_t Session::save_init_reply(int fd, const iovec* parts, int count) {
-  takeover::StateHeader& saved = state_->header();
+  restart::StateHeader& saved = state_->header();
   ssize_t total = 0;
   for (int i = 0; i < count; ++i) total += static_cast<ssize_t>(parts[i].iov_len);
   const bool has_body = count >= 2 && parts[1].iov_len >= sizeof(protocol::InitOut);
@@ -238,7 +238,7 @@ void Session::work() {
       add_worker();
     }
     fuse_session_process_buf(session_, &buffer);
-    std::exchange(takeover::current_flight(), {}).finish();  // of what libfuse answered itself
+    std::exchange(restart::current_flight(), {}).finish();  // of what libfuse answered itself
     run_.processed();
     idle_.fetch_add(1, std::memory_order_relaxed);
   }

@@ -32,7 +32,7 @@ class Session {
   /// `device`: /dev/fuse, already mounted. Takes it over. `inode_mask`: clients see the backing files' inode numbers XOR this.
   /// `state`: what outlives this process; nullptr: nothing.
   static Result<std::unique_ptr<Session>> create(UniqueFd device, Operations& operations, unsigned max_threads,
-                                                 unsigned stack_depth, std::uint64_t inode_mask, takeover::State* state);
+                                                 unsigned stack_depth, std::uint64_t inode_mask, restart::State* state);
   /// The workers must have ended (wait_ended).
   ~Session();
 
@@ -54,7 +54,7 @@ class Session {
   std::map<std::string, std::uint64_t> request_counts() const;
 
  private:
-  Session(Operations& operations, unsigned max_threads, unsigned stack_depth, std::uint64_t inode_mask, takeover::State* state);
+  Session(Operations& operations, unsigned max_threads, unsigned stack_depth, std::uint64_t inode_mask, restart::State* state);
 
   static ssize_t read_hook(int fd, void* buffer, std::size_t size, void* user);
   static ssize_t write_hook(int fd, iovec* parts, int count, void* user);
@@ -73,8 +73,8 @@ class Session {
   const unsigned max_threads_;
   const std::uint64_t inode_mask_;
   InitPatch init_;
-  takeover::State* const state_;
-  std::optional<takeover::InFlight> in_flight_;
+  restart::State* const state_;
+  std::optional<restart::InFlight> in_flight_;
   bool repeating_init_ = false;  // before there are workers
   bool init_differs_ = false;
   fuse_session* session_ = nullptr;

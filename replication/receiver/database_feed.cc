@@ -120,9 +120,9 @@ DatabaseFeed::Step DatabaseFeed::next(Item& item) {
   MutexLock lock(mutex_);
   working_on_.reset();
   if (std::exchange(abort_, false)) return Step::abort;
-  if (!context_.gate.closed() && open_ == Open::offer) {
-    working_on_ = offer_arrived_;
-    return Step::offer;
+  if (!context_.gate.closed() && open_ == Open::summary) {
+    working_on_ = summary_arrived_;
+    return Step::summary;
   }
   if (!context_.gate.closed() && !queue_.empty()) {
     item = std::move(queue_.front());
@@ -140,7 +140,7 @@ bool DatabaseFeed::drain_one() {
   switch (next(item)) {
     case Step::idle: tell(); return false;
     case Step::abort: abort_open(); return true;
-    case Step::offer: go_on_offering(); return true;
+    case Step::summary: continue_summary(); return true;
     case Step::item: work_off(std::move(item)); return true;
   }
   return false;
@@ -203,18 +203,18 @@ void DatabaseFeed::fail(const Error& error, std::uint64_t generation, MonotonicT
 }
 
 // A piece of the work; in between other databases get their turn, and a new connection its abort.
-void DatabaseFeed::go_on_offering() {
-  const Result<bool> done = database_->prepare_offer(offer_);
+void DatabaseFeed::continue_summary() {
+  const Result<bool> done = database_->prepare_summary(summary_);
   if (done.has_value() && !*done) return;
   open_ = Open::nothing;
   if (done.has_value()) {
-    const Offer message{0, 0, offer_.page_size, offer_.pages, offer_.block_pages};
-    return post(message, encode_sums(std::exchange(offer_, {}).blocks), offer_generation_);
+    const Summary message{0, 0, summary_.page_size, summary_.pages, summary_.block_pages};
+    return post(message, encode_sums(std::exchange(summary_, {}).blocks), summary_generation_);
   }
-  offer_ = {};
+  summary_ = {};
   {
     MutexLock lock(mutex_);
-    fail(done.error(), offer_generation_, offer_arrived_);
+    fail(done.error(), summary_generation_, summary_arrived_);
   }
   tell();
 }

@@ -68,7 +68,7 @@ class DatabaseFeed : public std::enable_shared_from_this<DatabaseFeed> {
   Status status() EXCLUDES(mutex_);
   /// Of the resynchronisation under way; Phase::none: none is.
   ResyncProgress progress() const EXCLUDES(mutex_);
-  /// What is to be sent to the primary on behalf of `generation`: Offer and PageSums, whose number and attempt the caller
+  /// What is to be sent to the primary on behalf of `generation`: Summary and PageSums, whose number and attempt the caller
   /// fills in. What belongs to another generation is dropped.
   struct Outgoing {
     Message message;
@@ -88,16 +88,16 @@ class DatabaseFeed : public std::enable_shared_from_this<DatabaseFeed> {
     std::uint64_t generation = 0;
     MonotonicTime arrived;
   };
-  enum class Open { nothing, change_set, offer, snapshot };
+  enum class Open { nothing, change_set, summary, snapshot };
 
   void schedule() REQUIRES(mutex_);
-  enum class Step { idle, abort, offer, item };
+  enum class Step { idle, abort, summary, item };
   void drain() EXCLUDES(mutex_);
   Step next(Item& item) EXCLUDES(mutex_);
   bool drain_one() EXCLUDES(mutex_);
   void work_off(Item item) EXCLUDES(mutex_);
   void sync(storage::ReplicaDatabase& database, std::uint64_t lineage) EXCLUDES(mutex_);
-  void go_on_offering() EXCLUDES(mutex_);
+  void continue_summary() EXCLUDES(mutex_);
   void fail(const Error& error, std::uint64_t generation, MonotonicTime arrived) REQUIRES(mutex_);
   void abort_open();
   void tell() EXCLUDES(mutex_);
@@ -109,7 +109,7 @@ class DatabaseFeed : public std::enable_shared_from_this<DatabaseFeed> {
   Result<void> begin_change_set(const ChangeSet& head);
   Result<void> change_set_data(std::uint64_t offset, ByteView bytes);
   Result<void> end_change_set(Txid txid);
-  Result<void> offer(const Item& item);
+  Result<void> summary(const Item& item);
   Result<void> page_sums(const PageSumsRequest& request, std::uint64_t generation) EXCLUDES(mutex_);
   void set_phase(ResyncProgress::Phase phase, std::uint64_t expected) EXCLUDES(mutex_);
   void count_pages(std::uint64_t pages, std::uint64_t bytes) EXCLUDES(mutex_);
@@ -128,9 +128,9 @@ class DatabaseFeed : public std::enable_shared_from_this<DatabaseFeed> {
   std::uint64_t received_ = 0;     // of the open change set's image
   std::uint32_t page_size_ = 0;    // of the open snapshot
   Bytes scratch_;
-  storage::PageOffer offer_;              // while open_ is offer
-  std::uint64_t offer_generation_ = 0;
-  MonotonicTime offer_arrived_{};
+  storage::ChecksumSummary summary_;              // while open_ is summary
+  std::uint64_t summary_generation_ = 0;
+  MonotonicTime summary_arrived_{};
 
   mutable Mutex mutex_;
   std::vector<Outgoing> outgoing_ GUARDED_BY(mutex_);

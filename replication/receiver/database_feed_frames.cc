@@ -24,13 +24,13 @@ Result<void> DatabaseFeed::handle(const Item& item) {
   if (!database_) TRY(open_database());
   if (const auto* m = std::get_if<DatabaseStart>(&message)) {
     const auto from = m->snapshot ? std::nullopt : std::optional(m->from);
-    database_->follow({m->upper.reign, m->upper.primary, from, m->newest, m->landmarks, m->upper.tells_landmarks});
+    database_->follow({m->upper.primary_epoch, m->upper.primary, from, m->newest, m->history_samples, m->upper.sends_history_samples});
     return {};
   }
   if (const auto* m = std::get_if<ChangeSet>(&message)) return change_set(*m, item.payload);
   if (const auto* m = std::get_if<ChangeSetData>(&message)) return change_set_data(m->offset, item.payload);
   if (const auto* m = std::get_if<ChangeSetEnd>(&message)) return end_change_set(m->txid);
-  if (std::holds_alternative<OfferRequest>(message)) return offer(item);
+  if (std::holds_alternative<SummaryRequest>(message)) return summary(item);
   if (const auto* m = std::get_if<PageSumsRequest>(&message)) return page_sums(*m, item.generation);
   if (const auto* m = std::get_if<SnapshotBegin>(&message)) return snapshot_begin(*m);
   if (const auto* m = std::get_if<SnapshotPages>(&message)) return snapshot_pages(*m, item.payload);
@@ -51,7 +51,7 @@ Result<void> DatabaseFeed::discard(const DatabaseUnknown& unknown) {
   abort_open();
   LOG_WARN("the primary has no database {}; this node's copy is put away in lost+found", name_);
   // When that fails it is still here, and is announced again with the next connection.
-  TRY(context_.replica.discard(name_, {unknown.upper.reign, unknown.upper.primary, {}, {}, {}, false}));
+  TRY(context_.replica.discard(name_, {unknown.upper.primary_epoch, unknown.upper.primary, {}, {}, {}, false}));
   database_ = nullptr;
   return {};
 }
@@ -104,13 +104,13 @@ Result<void> DatabaseFeed::end_change_set(Txid txid) {
   return database_->finish_change_set();
 }
 
-Result<void> DatabaseFeed::offer(const Item& item) {
-  if (open_ == Open::change_set) return broken("an offer is asked for inside a change set");
+Result<void> DatabaseFeed::summary(const Item& item) {
+  if (open_ == Open::change_set) return broken("an summary is asked for inside a change set");
   abort_open();
-  open_ = Open::offer;
-  offer_ = {};
-  offer_generation_ = item.generation;
-  offer_arrived_ = item.arrived;
+  open_ = Open::summary;
+  summary_ = {};
+  summary_generation_ = item.generation;
+  summary_arrived_ = item.arrived;
   set_phase(ResyncProgress::Phase::comparing, 0);
   return {};
 }
@@ -122,7 +122,7 @@ Result<void> DatabaseFeed::page_sums(const PageSumsRequest& request, std::uint64
     if (outgoing_.size() >= kMostAnswers) return broken("more page checksums are asked for than are taken");
   }
   std::vector<std::uint64_t> sums(request.count);
-  TRY(database_->offered_sums(request.first, sums));
+  TRY(database_->summary_page_sums(request.first, sums));
   post(PageSums{0, 0, request.first}, encode_sums(sums), generation);
   return {};
 }

@@ -90,7 +90,7 @@ class Puller final : public UpstreamSession::Owner {
     LOG_INFO("fetching {} databases from {} ({})", feeds_.size(), welcome.hostname, source_.primary_url);
   }
   void session_synced() override { finish({}); }
-  storage::Reigns* reigns() override { return context_.replica.reigns(); }
+  storage::EpochStore* epochs() override { return context_.replica.epochs(); }
   void session_holds_all(const Upper&) override {}
   void session_lacks(const std::string& name) override {
     finish(make_error(Errc::not_found, source_.primary_url + " does not have the database " + name));

@@ -64,7 +64,7 @@ class SubscriberImpl final : public Subscriber, public UpstreamSession::Owner {
   std::shared_ptr<DatabaseFeed> feed(const std::string& name) override EXCLUDES(mutex_);
   void session_welcomed(const Welcome& welcome) override EXCLUDES(mutex_);
   void session_synced() override EXCLUDES(mutex_);
-  storage::Reigns* reigns() override { return context_.replica.reigns(); }
+  storage::EpochStore* epochs() override { return context_.replica.epochs(); }
   void session_holds_all(const Upper& upper) override;
   void session_adopted(const Upper& upper, const Result<void>& noted);
   void session_heartbeat(const Heartbeat& heartbeat) override EXCLUDES(mutex_);
@@ -194,7 +194,7 @@ void SubscriberImpl::session_synced() {
 void SubscriberImpl::session_holds_all(const Upper& upper) {
   if (!gate_.enter()) return;
   const bool posted = context_.pool.post([this, upper] {
-    auto noted = std::make_shared<Result<void>>(reigns()->adopt(upper.reign, upper.primary));
+    auto noted = std::make_shared<Result<void>>(epochs()->adopt(upper.primary_epoch, upper.primary));
     loop_.post([this, upper, noted] { session_adopted(upper, *noted); });
     gate_.leave();
   });
@@ -204,9 +204,9 @@ void SubscriberImpl::session_holds_all(const Upper& upper) {
 void SubscriberImpl::session_adopted(const Upper& upper, const Result<void>& noted) {
   if (noted.has_error() && noted.error().message != logged_error_) {
     logged_error_ = noted.error().message;
-    LOG_ERROR("reign {} could not be noted as adopted, trying again: {}", upper.reign, logged_error_);
+    LOG_ERROR("epoch {} could not be noted as adopted, trying again: {}", upper.primary_epoch, logged_error_);
   }
-  if (!noted.has_error()) LOG_INFO("everything that the primary had when reign {} began is here", upper.reign);
+  if (!noted.has_error()) LOG_INFO("everything that the primary had when epoch {} began is here", upper.primary_epoch);
   if (session_) session_->adopted(upper, !noted.has_error());
 }
 
@@ -272,8 +272,8 @@ SubscriberStatus SubscriberImpl::status() const {
     const ResyncProgress progress = feed->progress();
     if (progress.phase != ResyncProgress::Phase::none) status.resyncing[name] = progress;
   }
-  if (const auto* reigns = context_.replica.reigns(); reigns != nullptr && status.connected && !status.path.empty()) {
-    const storage::ReignNumbers numbers = reigns->numbers();
+  if (const auto* epochs = context_.replica.epochs(); epochs != nullptr && status.connected && !status.path.empty()) {
+    const storage::EpochNumbers numbers = epochs->numbers();
     status.adopted = numbers.adopted == status.epoch && numbers.adopted_from == status.path.front();
   }
   if (!ever_synced_) return status;

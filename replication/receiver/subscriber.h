@@ -22,7 +22,7 @@ struct SubscriberOptions {
   NodeId node_id;
   std::string url;                ///< of this node, for the others; may be empty
   std::string token;              ///< sent as "Authorization: Bearer", if not empty
-  /// Not a replica's connection: this node is about to begin this reign, and fetches databases from whoever has them (puller.h).
+  /// Not a replica's connection: this node is about to begin this epoch, and fetches databases from whoever has them (puller.h).
   std::optional<Epoch> pull_for{};
   int connect_timeout_ms = 3000;
   int heartbeat_ms = 1000;
@@ -44,7 +44,7 @@ struct SubscriberStatus {
   std::optional<std::int64_t> lag_ms;
   std::uint64_t bytes_received = 0;
   std::uint64_t bytes_sent = 0;    ///< page checksums of resynchronisations, most of it
-  bool adopted = false;            ///< connected, and everything that the primary had when its reign began is here, durably
+  bool adopted = false;            ///< connected, and everything that the primary had when its epoch began is here, durably
   std::uint64_t resyncs = 0;       ///< snapshots asked for because something did not fit
   std::map<std::string, ResyncProgress> resyncing;  ///< by database
 };

@@ -54,8 +54,8 @@ void UpstreamSession::greet() {
   hello.hostname = options_.hostname;
   hello.url = options_.url;
   hello.pull = options_.pull_for.has_value();
-  if (const auto* reigns = owner_.reigns()) {
-    const storage::ReignNumbers numbers = reigns->numbers();
+  if (const auto* epochs = owner_.epochs()) {
+    const storage::EpochNumbers numbers = epochs->numbers();
     hello.promised = numbers.promised;
     hello.adopted = numbers.adopted;
   }
@@ -110,7 +110,7 @@ void UpstreamSession::handle_welcome(const Welcome& welcome) {
                                               "node, or its data directory is a copy"));
   }
   if (!options_.pull_for && leads_through(welcome.path, options_.node_id)) return refuse_circle();
-  if (const auto taken = take_reign(welcome); taken.has_error()) {
+  if (const auto taken = take_epoch(welcome); taken.has_error()) {
     return refuse(taken.error().code == Errc::stale_epoch ? WireError::stale_epoch : WireError::version, taken.error());
   }
   if (welcome.window_bytes == 0 || welcome.window_bytes > kMaxWindow) {
@@ -125,16 +125,16 @@ void UpstreamSession::handle_welcome(const Welcome& welcome) {
     if (entry.was_busy) news(*entry.feed);
 }
 
-// From now on everything that comes is of this reign, until it is over or the node above has come to another one.
-Result<void> UpstreamSession::take_reign(const Welcome& welcome) {
-  const storage::ReignNumbers numbers = owner_.reigns() != nullptr ? owner_.reigns()->numbers() : storage::ReignNumbers{};
+// From now on everything that comes is of this epoch, until it is over or the node above has come to another one.
+Result<void> UpstreamSession::take_epoch(const Welcome& welcome) {
+  const storage::EpochNumbers numbers = owner_.epochs() != nullptr ? owner_.epochs()->numbers() : storage::EpochNumbers{};
   if (options_.pull_for) {
     if (welcome.version < kPullVersion) {
       return make_error(Errc::unsupported, fmt::format("{} speaks protocol {} and cannot give single databases: upgrade it", welcome.hostname,
                                                        welcome.version));
     }
     upper_ = {*options_.pull_for, options_.node_id, true};
-    return owner_.reigns() != nullptr ? owner_.reigns()->check(upper_.reign) : Result<void>();
+    return owner_.epochs() != nullptr ? owner_.epochs()->check(upper_.primary_epoch) : Result<void>();
   }
   newest_epoch_ = std::max(newest_epoch_, numbers.promised);
   if (welcome.epoch < newest_epoch_) {
@@ -143,8 +143,8 @@ Result<void> UpstreamSession::take_reign(const Welcome& welcome) {
   }
   const bool tells = welcome.version >= kPullVersion;
   upper_ = {welcome.epoch, welcome.path.empty() ? welcome.node_id : welcome.path.front(), tells};
-  adoptable_ = owner_.reigns() != nullptr && (tells ? welcome.adopted == welcome.epoch : welcome.path.size() <= 1);
-  adopted_ = adoptable_ && numbers.adopted == upper_.reign && numbers.adopted_from == upper_.primary;
+  adoptable_ = owner_.epochs() != nullptr && (tells ? welcome.adopted == welcome.epoch : welcome.path.size() <= 1);
+  adopted_ = adoptable_ && numbers.adopted == upper_.primary_epoch && numbers.adopted_from == upper_.primary;
   return {};
 }
 
@@ -286,9 +286,9 @@ void UpstreamSession::acknowledge(Link& entry, const DatabaseFeed::Status& statu
 
 void UpstreamSession::send_outgoing(Link& entry) {
   for (DatabaseFeed::Outgoing& out : entry.feed->take_outgoing(entry.generation)) {
-    if (auto* offer = std::get_if<Offer>(&out.message)) {
-      offer->id = entry.id;
-      offer->attempt = entry.attempt;
+    if (auto* summary = std::get_if<Summary>(&out.message)) {
+      summary->id = entry.id;
+      summary->attempt = entry.attempt;
     } else if (auto* sums = std::get_if<PageSums>(&out.message)) {
       sums->id = entry.id;
       sums->attempt = entry.attempt;
@@ -326,7 +326,7 @@ void UpstreamSession::adopt_if_due() {
 }
 
 void UpstreamSession::adopted(const Upper& upper, bool noted) {
-  if (ended_ || upper.reign != upper_.reign || upper.primary != upper_.primary) return;
+  if (ended_ || upper.primary_epoch != upper_.primary_epoch || upper.primary != upper_.primary) return;
   adopted_ = adopting_ = noted;
   if (noted) send_heartbeat();
 }
@@ -335,15 +335,15 @@ void UpstreamSession::handle_heartbeat(const Heartbeat& heartbeat) {
   if (options_.pull_for) return;
   if (leads_through(heartbeat.path, options_.node_id)) return refuse_circle();
   const bool begun = ready_ || !by_id_.empty() || !retired_ids_.empty();
-  if (!begun && owner_.reigns() != nullptr && heartbeat.adopted >= upper_.reign && heartbeat.adopted != Epoch(0) && !heartbeat.path.empty()) {
+  if (!begun && owner_.epochs() != nullptr && heartbeat.adopted >= upper_.primary_epoch && heartbeat.adopted != Epoch(0) && !heartbeat.path.empty()) {
     // It waited until it had caught up itself.
-    upper_ = {heartbeat.adopted, heartbeat.path.front(), upper_.tells_landmarks};
+    upper_ = {heartbeat.adopted, heartbeat.path.front(), upper_.sends_history_samples};
     adoptable_ = true;
   }
-  // A replica that this one is connected to has come to another reign, or to all of this one's: what it sends is that reign's from a new
+  // A replica that this one is connected to has come to another epoch, or to all of this one's: what it sends is that epoch's from a new
   // beginning on.
-  if (heartbeat.adopted > upper_.reign || (heartbeat.adopted == upper_.reign && !adoptable_ && owner_.reigns() != nullptr)) {
-    return end(make_error(Errc::unavailable, fmt::format("the node above has adopted reign {}; connecting anew", heartbeat.adopted)));
+  if (heartbeat.adopted > upper_.primary_epoch || (heartbeat.adopted == upper_.primary_epoch && !adoptable_ && owner_.epochs() != nullptr)) {
+    return end(make_error(Errc::unavailable, fmt::format("the node above has adopted epoch {}; connecting anew", heartbeat.adopted)));
   }
   owner_.session_heartbeat(heartbeat);
 }
@@ -411,9 +411,9 @@ void UpstreamSession::heartbeat() {
     return end(make_error(Errc::deadline, fmt::format("the primary has read nothing for {} ms",
                                                       options_.stall_timeout_ms)));
   }
-  if (const auto* reigns = owner_.reigns(); reigns != nullptr && welcomed_) {
+  if (const auto* epochs = owner_.epochs(); epochs != nullptr && welcomed_) {
     // The primary learns of it, even when it has nothing to send.
-    if (const auto valid = reigns->check(upper_.reign); valid.has_error()) return refuse(WireError::stale_epoch, valid.error());
+    if (const auto valid = epochs->check(upper_.primary_epoch); valid.has_error()) return refuse(WireError::stale_epoch, valid.error());
   }
   if (welcomed_) send_heartbeat();
   adopt_if_due();
@@ -423,8 +423,8 @@ void UpstreamSession::heartbeat() {
 void UpstreamSession::send_heartbeat() {
   Heartbeat heartbeat;
   heartbeat.wall_ms = clock_.wall_ms();
-  if (const auto* reigns = owner_.reigns()) heartbeat.promised = reigns->promised();
-  if (adopted_) heartbeat.adopted = upper_.reign;
+  if (const auto* epochs = owner_.epochs()) heartbeat.promised = epochs->promised();
+  if (adopted_) heartbeat.adopted = upper_.primary_epoch;
   connection_->send(heartbeat);
 }
 
@@ -437,7 +437,7 @@ void UpstreamSession::on_closed(const Error& error) { end(error); }
 void UpstreamSession::refuse(WireError code, Error error) {
   if (ended_) return;
   ErrorFrame frame{code, error.message.substr(0, kMaxText)};
-  if (code == WireError::stale_epoch) frame.epoch = std::max(newest_epoch_, owner_.reigns() != nullptr ? owner_.reigns()->promised() : Epoch(0));
+  if (code == WireError::stale_epoch) frame.epoch = std::max(newest_epoch_, owner_.epochs() != nullptr ? owner_.epochs()->promised() : Epoch(0));
   connection_->close_after(frame);
   finish();
   owner_.session_ended(error);

@@ -30,8 +30,8 @@ class UpstreamSession : public Connection::Handler {
     /// Connected and caught up with every database since connecting.
     virtual void session_synced() = 0;
     /// nullptr: this node promises and adopts nothing.
-    virtual storage::Reigns* reigns() = 0;
-    /// All of the starting content of this reign is on disk: to be noted durably, then adopted() is to be called.
+    virtual storage::EpochStore* epochs() = 0;
+    /// All of the starting content of this epoch is on disk: to be noted durably, then adopted() is to be called.
     virtual void session_holds_all(const Upper& upper) = 0;
     /// While pulling: the node above does not have the database.
     virtual void session_lacks(const std::string& /*name*/) {}
@@ -71,7 +71,7 @@ class UpstreamSession : public Connection::Handler {
     bool was_busy = false;           // at the handshake: its position is told later
     std::uint64_t generation = 0;
     std::optional<Txid> target;      // to be applied before this node counts as synced
-    std::optional<Txid> starting;    // to be durable before this node has adopted the reign
+    std::optional<Txid> starting;    // to be durable before this node has adopted the epoch
     bool foreign = false;            // what is applied is of another history: a snapshot comes first
     Ack acknowledged;
     int failures = 0;                // in a row
@@ -99,7 +99,7 @@ class UpstreamSession : public Connection::Handler {
   void check_held(Link& link, const DatabaseFeed::Status& status);
   void release_starting(Link& link);
   void adopt_if_due();
-  Result<void> take_reign(const Welcome& welcome);
+  Result<void> take_epoch(const Welcome& welcome);
   void send_heartbeat();
   void handle_heartbeat(const Heartbeat& heartbeat);
   bool is_foreign(const Link& link, const DatabaseFeed::Status& status) const { return link.foreign && status.installed == 0; }
@@ -122,7 +122,7 @@ class UpstreamSession : public Connection::Handler {
   Traffic taken_;
   Epoch newest_epoch_;
   Upper upper_;             // whose content comes
-  bool adoptable_ = false;  // the node above had adopted the reign when this one connected
+  bool adoptable_ = false;  // the node above had adopted the epoch when this one connected
   bool adopting_ = false;
   bool adopted_ = false;
   std::size_t unheld_ = 0;  // links with a starting

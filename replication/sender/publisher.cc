@@ -184,7 +184,7 @@ bool PublisherImpl::send_tail(const Entry& entry) {
             MutexLock lock(mutex_);
             sessions = sessions_;
           }
-          for (const auto& session : sessions) session->offer(batch);
+          for (const auto& session : sessions) session->summary(batch);
         });
       }
       sent = true;

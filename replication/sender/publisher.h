@@ -20,7 +20,7 @@
 
 namespace sluice::replication {
 
-/// A member that has adopted this primary's reign has a database on disk up to `durable`.
+/// A member that has adopted this primary's epoch has a database on disk up to `durable`.
 struct Holds {
   NodeId member;
   const std::string& database;
@@ -30,9 +30,9 @@ struct Holds {
 struct PublisherOptions {
   std::string hostname;
   Epoch epoch{1};
-  /// A node below has promised, or seen, a reign after this primary's: this one is over. May be called again. On the publisher's
+  /// A node below has promised, or seen, an epoch after this primary's: this one is over. May be called again. On the publisher's
   /// thread, until stop() returns; must not block.
-  std::function<void(Epoch)> later_reign{};
+  std::function<void(Epoch)> later_epoch{};
   /// For counting who has a commit. Likewise. Each member's `durable` only grows, but after it has lost its disk.
   std::function<void(const Holds&)> holds{};
   /// Set on a replica that serves replicas: what it knows of the nodes above it (`epoch` is then of no meaning). Called on the
@@ -60,7 +60,7 @@ struct ReplicaStatus {
   std::string url;                    ///< of its API, as it says; may be empty
   std::string address;
   Epoch promised;
-  Epoch adopted;                      ///< this primary's epoch once it has all that was here when the reign began; before that 0
+  Epoch adopted;                      ///< this primary's epoch once it has all that was here when the epoch began; before that 0
   std::int64_t connected_ms = 0;      ///< since, wall clock
   std::vector<ReplicaDatabaseStatus> databases;
   std::uint64_t bytes_sent = 0;

@@ -17,7 +17,7 @@ struct QuorumOptions {
   /// How many members have to hold a commit of this database, the primary among them; up to 1: it waits for nobody. Constant.
   std::function<unsigned(std::string_view database)> needed;
   Duration timeout = std::chrono::seconds(5);
-  /// Does this node count? Only who is asked before the next reign may (decision 0009). Called with a lock held; who counts once does so
+  /// Does this node count? Only who is asked before the next epoch may (decision 0009). Called with a lock held; who counts once does so
   /// for good. Empty: all do.
   std::function<bool(NodeId)> is_member{};
 };

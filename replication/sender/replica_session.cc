@@ -39,8 +39,8 @@ void ReplicaSession::database_removed(const std::string& name) {
   databases_.erase(name);
 }
 
-void ReplicaSession::offer(const TailBatch& batch) {
-  if (phase_ == Phase::streaming) sender_->offer(batch);
+void ReplicaSession::summary(const TailBatch& batch) {
+  if (phase_ == Phase::streaming) sender_->summary(batch);
 }
 
 void ReplicaSession::on_written() {
@@ -67,7 +67,7 @@ void ReplicaSession::on_frame(Frame& frame) {
     if (auto* positions = std::get_if<Positions>(&message)) return handle_positions(*positions);
   } else if (phase_ == Phase::streaming) {
     if (auto* ack = std::get_if<Ack>(&message)) return handle_ack(*ack);
-    if (auto* offer = std::get_if<Offer>(&message)) return sender_->offer_arrived(*offer, frame.payload);
+    if (auto* summary = std::get_if<Summary>(&message)) return sender_->summary_arrived(*summary, frame.payload);
     if (auto* sums = std::get_if<PageSums>(&message)) return sender_->page_sums_arrived(*sums, frame.payload);
     if (auto* request = std::get_if<ResyncRequest>(&message)) {
       LOG_INFO("replica {} asks to resynchronise {} from {}{}: {}", name_, request->name, request->pos,
@@ -107,7 +107,7 @@ void ReplicaSession::handle_hello(const Hello& hello) {
   }
   if (!pull_ && hello.promised > welcome.epoch) {
     note_promise(hello.promised);
-    return refuse(WireError::stale_epoch, fmt::format("replica {} has promised to follow reign {}, this primary's is {}: another node "
+    return refuse(WireError::stale_epoch, fmt::format("replica {} has promised to follow epoch {}, this primary's is {}: another node "
                                                       "became primary after this one",
                                                       hello.hostname, hello.promised, welcome.epoch));
   }
@@ -257,14 +257,14 @@ void ReplicaSession::handle_ack(const Ack& ack) {
 /// I4: a primary that is not one any more is told by whoever has promised a later one.
 void ReplicaSession::note_promise(Epoch promised) {
   if (pull_ || promised <= epoch()) return;
-  if (context_.options.later_reign) context_.options.later_reign(promised);
+  if (context_.options.later_epoch) context_.options.later_epoch(promised);
 }
 
-/// The reign that this node has adopted, if it is the one that its stream is of.
+/// The epoch that this node has adopted, if it is the one that its stream is of.
 Epoch ReplicaSession::adopted_here() const {
   if (!context_.options.upstream) return context_.options.epoch;
   const Upstream upstream = context_.options.upstream();
-  const storage::ReignNumbers numbers = context_.store.reigns().numbers();
+  const storage::EpochNumbers numbers = context_.store.epochs().numbers();
   const bool adopted = !upstream.path.empty() && numbers.adopted == upstream.epoch && numbers.adopted_from == upstream.path.front();
   return adopted ? upstream.epoch : Epoch(0);
 }
@@ -285,7 +285,7 @@ void ReplicaSession::handle_heartbeat(const Heartbeat& heartbeat) {
     for (const auto& [name, database] : databases_) databases.push_back(database);
   }
   adopted_ = true;
-  LOG_INFO("replica {} has everything that was here when reign {} began", name_, heartbeat.adopted);
+  LOG_INFO("replica {} has everything that was here when epoch {} began", name_, heartbeat.adopted);
   for (const auto& database : databases) {
     if (context_.options.quorum != nullptr) context_.options.quorum->record(node_id_, database.name, sender_->held(database.name));
     if (context_.options.holds && database.durable != Txid(0)) context_.options.holds({node, database.name, database.durable});

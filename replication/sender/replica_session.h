@@ -32,7 +32,7 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
 
   void start(UniqueFd socket, Bytes early);
   void wake(const std::shared_ptr<Tracked>& tracked);
-  void offer(const TailBatch& batch);
+  void summary(const TailBatch& batch);
   void database_removed(const std::string& name);
   /// From now on the owner hears of progress, and drained() is true once the replica has confirmed everything (or is gone).
   void begin_drain();
@@ -86,7 +86,7 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
   MonotonicTime started_;
   bool draining_ = false;
   bool pull_ = false;     // it fetches what it announced, and is nobody's replica
-  bool adopted_ = false;  // this primary's reign
+  bool adopted_ = false;  // this primary's epoch
   std::unordered_map<std::string, Positions::Entry> announced_;
 
   mutable Mutex status_mutex_;

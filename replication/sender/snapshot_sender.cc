@@ -23,7 +23,7 @@ Error cancelled_error() { return make_error(Errc::cancelled, "the snapshot was c
 SnapshotSender::SnapshotSender(std::shared_ptr<storage::Database> database, std::uint32_t id, std::string tmp_dir,
                                std::uint64_t window_bytes, Duration stall, std::uint64_t sent,
                                std::uint64_t acknowledged, Deliver deliver,
-                               std::optional<storage::PageOffer> offer)
+                               std::optional<storage::ChecksumSummary> summary)
     : database_(std::move(database)),
       id_(id),
       tmp_dir_(std::move(tmp_dir)),
@@ -31,7 +31,7 @@ SnapshotSender::SnapshotSender(std::shared_ptr<storage::Database> database, std:
       batch_bytes_(std::min<std::size_t>(kBatchBytes, window_bytes / 2)),
       stall_(stall),
       deliver_(std::move(deliver)),
-      offer_(std::move(offer)),
+      summary_(std::move(summary)),
       delivered_(sent),
       written_(sent),
       acknowledged_(acknowledged) {}
@@ -40,7 +40,7 @@ Result<storage::SnapshotEnd> SnapshotSender::run() {
   storage::SnapshotOptions options;
   if (cancelled()) return cancelled_error();
   options.tmp_dir = tmp_dir_;
-  if (offer_) options.receiver = this;
+  if (summary_) options.receiver = this;
   options.cancelled = [this] { return cancelled(); };
   return storage::copy_database(*database_, options, *this);
 }
@@ -166,7 +166,7 @@ Result<void> SnapshotSender::flush() {
 
 Result<void> SnapshotSender::deliver(const Message& message, ByteView payload) {
   const std::uint64_t cost = frame_cost(payload.size());
-  TRY(wait_for_room(cost));
+  TRY(wait_for_space(cost));
   auto frame = std::make_shared<Bytes>();
   frame->reserve(payload.size() + 4096);
   append_frame(*frame, message, payload);
@@ -176,7 +176,7 @@ Result<void> SnapshotSender::deliver(const Message& message, ByteView payload) {
 }
 
 // A peer that does not read is the session's to notice; here it is one that has read and does nothing.
-Result<void> SnapshotSender::wait_for_room(std::uint64_t cost) {
+Result<void> SnapshotSender::wait_for_space(std::uint64_t cost) {
   MutexLock lock(mutex_);
   std::uint64_t acknowledged = acknowledged_;
   auto deadline = std::chrono::steady_clock::now() + stall_;

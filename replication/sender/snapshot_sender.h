@@ -1,4 +1,4 @@
-// Sends a snapshot of one database to one replica, or of it what differs from the replica's offer: copies it on a thread of
+// Sends a snapshot of one database to one replica, or of it what differs from the replica's summary: copies it on a thread of
 // its own, compresses batches of pages, and waits when the replica or the network is slower than the disk.
 #pragma once
 
@@ -24,11 +24,11 @@ class SnapshotSender final : private storage::SnapshotSink, private storage::Rec
   using Deliver = std::function<void(Buffer frames, std::uint64_t cost)>;
 
   /// `sent`, `acknowledged`: where the window counters of the database stand now. run() gives up when the replica
-  /// acknowledges nothing for `stall` of what it has got, so that its thread is free for others. `offer`: what the replica
+  /// acknowledges nothing for `stall` of what it has got, so that its thread is free for others. `summary`: what the replica
   /// has, if it can say so.
   SnapshotSender(std::shared_ptr<storage::Database> database, std::uint32_t id, std::string tmp_dir,
                  std::uint64_t window_bytes, Duration stall, std::uint64_t sent, std::uint64_t acknowledged, Deliver deliver,
-                 std::optional<storage::PageOffer> offer);
+                 std::optional<storage::ChecksumSummary> summary);
 
   /// Copies everything; blocks until done or cancelled. On success all frames including SnapshotEnd were delivered, and
   /// the position sent is durable here (I2). Not on the event loop.
@@ -46,7 +46,7 @@ class SnapshotSender final : private storage::SnapshotSink, private storage::Rec
   void durable_changed() EXCLUDES(mutex_);
 
  private:
-  const storage::PageOffer& offer() const override { return *offer_; }
+  const storage::ChecksumSummary& summary() const override { return *summary_; }
   Result<void> page_sums(Pgno first, std::span<std::uint64_t> out) override EXCLUDES(mutex_);
   void differing(std::uint32_t pages) override { differing_ = pages; }
   Result<void> begin(std::uint32_t page_size, std::uint32_t pages) override;
@@ -54,7 +54,7 @@ class SnapshotSender final : private storage::SnapshotSink, private storage::Rec
   Result<void> end(const storage::SnapshotEnd& end) override;
   Result<void> flush();
   Result<void> deliver(const Message& message, ByteView payload) EXCLUDES(mutex_);
-  Result<void> wait_for_room(std::uint64_t cost) EXCLUDES(mutex_);
+  Result<void> wait_for_space(std::uint64_t cost) EXCLUDES(mutex_);
   Result<void> wait_durable(Txid txid) EXCLUDES(mutex_);
   bool cancelled() EXCLUDES(mutex_);
 
@@ -65,7 +65,7 @@ class SnapshotSender final : private storage::SnapshotSink, private storage::Rec
   const std::size_t batch_bytes_;
   const Duration stall_;
   const Deliver deliver_;
-  const std::optional<storage::PageOffer> offer_;
+  const std::optional<storage::ChecksumSummary> summary_;
 
   // The copying thread's own.
   std::vector<Pgno> pgnos_;

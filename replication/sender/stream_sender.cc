@@ -138,7 +138,7 @@ void StreamSender::remove(const std::string& name) {
   send_ready_if_due();
 }
 
-void StreamSender::offer(const TailBatch& batch) {
+void StreamSender::summary(const TailBatch& batch) {
   Stream* const stream = find(batch.tracked);
   if (stream == nullptr || stream->state != State::idle || stream->cursor.sent != batch.from ||
       window_left(*stream) < batch.cost || connection_.queued_bytes() + batch.cost > kMaxQueued) {
@@ -253,8 +253,8 @@ StreamSender::ReadResult StreamSender::read_start(const PublisherContext& contex
   const Pos newest = database.log().position_at(database.log().durable()).value_or(database.pos());
   DatabaseStart start{stream.tracked->id, database.name(), stream.attempt, from, snapshot, newest};
   // It has something: where does that part from what is here? (Whose content became unusable announces nothing, and asks.)
-  if (snapshot && from != Pos{}) start.landmarks = storage::landmarks(database, from.txid);
-  if (snapshot && from == Pos{} && stream.want_snapshot) start.landmarks = storage::landmarks(database, newest.txid);
+  if (snapshot && from != Pos{}) start.history_samples = storage::history_samples(database, from.txid);
+  if (snapshot && from == Pos{} && stream.want_snapshot) start.history_samples = storage::history_samples(database, newest.txid);
   const Quorum* const quorum = context.options.quorum;
   start.awaited = quorum != nullptr && quorum->gates(database.name());
   append_frame(frames, start);
@@ -384,17 +384,17 @@ void StreamSender::restart(Stream& stream) {
 
 // What differs from what the replica has, if it can say what that is.
 void StreamSender::begin_snapshot(Stream& stream) {
-  if (version_ < kOfferVersion) return run_snapshot(stream, std::nullopt);
+  if (version_ < kSummaryVersion) return run_snapshot(stream, std::nullopt);
   set_state(stream, State::offering);
-  connection_.send(OfferRequest{stream.tracked->id});
+  connection_.send(SummaryRequest{stream.tracked->id});
   stream.sent += kFrameCost;
   outstanding_ += kFrameCost;
 }
 
-void StreamSender::offer_arrived(const Offer& offer, ByteView payload) {
-  const auto it = streams_.find(offer.id);
-  if (it == streams_.end() || it->second.attempt != offer.attempt || it->second.state != State::offering) return;
-  run_snapshot(it->second, storage::PageOffer{offer.page_size, offer.pages, offer.block_pages, decode_sums(payload)});
+void StreamSender::summary_arrived(const Summary& summary, ByteView payload) {
+  const auto it = streams_.find(summary.id);
+  if (it == streams_.end() || it->second.attempt != summary.attempt || it->second.state != State::offering) return;
+  run_snapshot(it->second, storage::ChecksumSummary{summary.page_size, summary.pages, summary.block_pages, decode_sums(payload)});
 }
 
 void StreamSender::page_sums_arrived(const PageSums& sums, ByteView payload) {
@@ -403,7 +403,7 @@ void StreamSender::page_sums_arrived(const PageSums& sums, ByteView payload) {
   it->second.snapshot->page_sums_arrived(sums.first, payload);
 }
 
-void StreamSender::run_snapshot(Stream& stream, std::optional<storage::PageOffer> offer) {
+void StreamSender::run_snapshot(Stream& stream, std::optional<storage::ChecksumSummary> summary) {
   const std::uint32_t id = stream.tracked->id;
   if (!context_.gate.enter()) return;
   set_state(stream, State::snapshot);
@@ -418,7 +418,7 @@ void StreamSender::run_snapshot(Stream& stream, std::optional<storage::PageOffer
                                                      context_.options.window_bytes,
                                                      std::chrono::milliseconds(context_.options.stall_timeout_ms),
                                                      stream.sent, stream.acknowledged, std::move(deliver),
-                                                     std::move(offer));
+                                                     std::move(summary));
   auto task = [weak = weak_from_this(), &context = context_, sender = stream.snapshot, id,
                attempt = stream.attempt] {
     auto result = std::make_shared<Result<storage::SnapshotEnd>>(sender->run());

@@ -60,7 +60,7 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
   void all_added();
   /// Something became durable, or the database is new or another one of that name.
   void wake(const std::shared_ptr<Tracked>& tracked);
-  void offer(const TailBatch& batch);
+  void summary(const TailBatch& batch);
   /// This node does not have the database any more: the replica is told, too.
   void remove(const std::string& name);
   /// What the replica has on disk of this node's history of the database.
@@ -69,7 +69,7 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
   Result<bool> acknowledge(const Ack& ack);
   void resync(const ResyncRequest& request);
   /// Of an attempt that is over, or not asked for: ignored.
-  void offer_arrived(const Offer& offer, ByteView payload);
+  void summary_arrived(const Summary& summary, ByteView payload);
   void page_sums_arrived(const PageSums& sums, ByteView payload);
   void on_written();
   /// All that was durable here at that moment (to some milliseconds) is on the replica's disk. Each call moves it, at most to the
@@ -139,7 +139,7 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
   void continue_after(Stream& stream, const LogPiece& piece);
   void note_damage(Stream& stream, const Error& error);
   void begin_snapshot(Stream& stream);
-  void run_snapshot(Stream& stream, std::optional<storage::PageOffer> offer);
+  void run_snapshot(Stream& stream, std::optional<storage::ChecksumSummary> summary);
   void snapshot_frame(std::uint32_t id, std::uint32_t attempt, Buffer frames, std::uint64_t cost);
   void snapshot_done(std::uint32_t id, std::uint32_t attempt, const Result<storage::SnapshotEnd>& result);
   void restart(Stream& stream);

@@ -94,9 +94,9 @@ void Connection::start() {
 }
 
 void Connection::read() {
-  const ByteSpan room = impl_->reader.prepare();
+  const ByteSpan space = impl_->reader.prepare();
   impl_->socket.async_read_some(
-      asio::buffer(room.data(), room.size()),
+      asio::buffer(space.data(), space.size()),
       [self = shared_from_this()](const boost::system::error_code& error, std::size_t bytes) {
         if (self->impl_->handler == nullptr) return self->drain(error);
         if (error) return self->fail(closed_error(error));

@@ -73,7 +73,7 @@ void put(const DatabaseStart& m, stream::Frame& f) {
   to_wire(m.from, out->mutable_from());
   out->set_snapshot(m.snapshot);
   to_wire(m.newest, out->mutable_newest());
-  for (const Pos& pos : m.landmarks) to_wire(pos, out->add_landmarks());
+  for (const Pos& pos : m.history_samples) to_wire(pos, out->add_history_samples());
   out->set_awaited(m.awaited);
 }
 void put(const DatabaseUnknown& m, stream::Frame& f) { f.mutable_database_unknown()->set_name(m.name); }
@@ -141,15 +141,15 @@ void put(const ResyncRequest& m, stream::Frame& f) {
   out->set_snapshot(m.snapshot);
   out->set_reason(m.reason);
 }
-void put(const OfferRequest& m, stream::Frame& f) { f.mutable_offer_request()->set_id(m.id); }
+void put(const SummaryRequest& m, stream::Frame& f) { f.mutable_summary_request()->set_id(m.id); }
 void put(const PageSumsRequest& m, stream::Frame& f) {
   auto* out = f.mutable_page_sums_request();
   out->set_id(m.id);
   out->set_first(m.first.value());
   out->set_count(m.count);
 }
-void put(const Offer& m, stream::Frame& f) {
-  auto* out = f.mutable_offer();
+void put(const Summary& m, stream::Frame& f) {
+  auto* out = f.mutable_summary();
   out->set_id(m.id);
   out->set_attempt(m.attempt);
   out->set_page_size(m.page_size);
@@ -264,11 +264,11 @@ Result<Unserved> unserved_from_wire(const Names& names) {
 Result<Message> decode_database(const stream::DatabaseStart& m) {
   TRY(check_id(m.id()));
   TRY(check_name(m.name()));
-  if (static_cast<std::size_t>(m.landmarks_size()) > kMaxLandmarks) return bad("too many landmarks");
+  if (static_cast<std::size_t>(m.history_samples_size()) > kMaxHistorySamples) return bad("too many history samples");
   DatabaseStart out{m.id(), m.name(), m.attempt(), from_wire(m.from()), m.snapshot(), from_wire(m.newest()), m.awaited()};
-  for (const stream::Pos& pos : m.landmarks()) {
-    if (!out.landmarks.empty() && out.landmarks.back().txid.value() >= pos.txid()) return bad("landmarks out of order");
-    out.landmarks.push_back(from_wire(pos));
+  for (const stream::Pos& pos : m.history_samples()) {
+    if (!out.history_samples.empty() && out.history_samples.back().txid.value() >= pos.txid()) return bad("history samples out of order");
+    out.history_samples.push_back(from_wire(pos));
   }
   return Message(std::move(out));
 }
@@ -288,18 +288,18 @@ Result<Message> decode_sums_request(const stream::PageSumsRequest& m) {
   return Message(PageSumsRequest{m.id(), Pgno(m.first()), m.count()});
 }
 
-Result<Message> decode_offer(const stream::Offer& m, std::size_t payload) {
+Result<Message> decode_summary(const stream::Summary& m, std::size_t payload) {
   TRY(check_id(m.id()));
-  const Offer out{m.id(), m.attempt(), m.page_size(), m.pages(), m.block_pages()};
+  const Summary out{m.id(), m.attempt(), m.page_size(), m.pages(), m.block_pages()};
   if (out.pages == 0) {
-    if (payload != 0) return bad("an offer of nothing with a payload");
+    if (payload != 0) return bad("an summary of nothing with a payload");
     return Message(out);
   }
-  if (!valid_page_size(out.page_size)) return bad(fmt::format("an offer with page size {}", out.page_size));
-  if (!storage::valid_block_pages(out.block_pages)) return bad(fmt::format("an offer with blocks of {}", out.block_pages));
-  const std::uint64_t blocks = storage::PageOffer::block_count(out.pages, out.block_pages);
-  if (blocks > storage::kMaxOfferBlocks || payload != blocks * 8) {
-    return bad(fmt::format("an offer of {} blocks in {} bytes", blocks, payload));
+  if (!valid_page_size(out.page_size)) return bad(fmt::format("an summary with page size {}", out.page_size));
+  if (!storage::valid_block_pages(out.block_pages)) return bad(fmt::format("an summary with blocks of {}", out.block_pages));
+  const std::uint64_t blocks = storage::ChecksumSummary::block_count(out.pages, out.block_pages);
+  if (blocks > storage::kMaxSummaryBlocks || payload != blocks * 8) {
+    return bad(fmt::format("an summary of {} blocks in {} bytes", blocks, payload));
   }
   return Message(out);
 }
@@ -394,12 +394,12 @@ Result<Message> decode(const stream::Frame& f) {
       return Message(SnapshotBegin{m.id(), m.page_size(), m.pages(), m.compared(), m.differing()});
     }
     case stream::Frame::kSnapshotPages: return decode_pages(f.snapshot_pages(), payload);
-    case stream::Frame::kOfferRequest: {
-      TRY(check_id(f.offer_request().id()));
-      return Message(OfferRequest{f.offer_request().id()});
+    case stream::Frame::kSummaryRequest: {
+      TRY(check_id(f.summary_request().id()));
+      return Message(SummaryRequest{f.summary_request().id()});
     }
     case stream::Frame::kPageSumsRequest: return decode_sums_request(f.page_sums_request());
-    case stream::Frame::kOffer: return decode_offer(f.offer(), payload);
+    case stream::Frame::kSummary: return decode_summary(f.summary(), payload);
     case stream::Frame::kPageSums: return decode_page_sums(f.page_sums(), payload);
     case stream::Frame::kSnapshotEnd: return decode_snapshot_end(f.snapshot_end());
     case stream::Frame::kSnapshotAbort: {
@@ -417,7 +417,7 @@ std::string kind_name(const Message& message) {
   static constexpr const char* kNames[] = {
       "Unknown",      "Hello",         "Positions",     "Welcome",      "DatabaseStart", "DatabaseUnknown", "ChangeSet",
       "ChangeSetData", "ChangeSetEnd", "SnapshotBegin", "SnapshotPages", "SnapshotEnd",  "SnapshotAbort",   "Ready",
-      "Ack",          "ResyncRequest", "OfferRequest",  "PageSumsRequest", "Offer",     "PageSums",        "Heartbeat",     "Error",        "Goodbye"};
+      "Ack",          "ResyncRequest", "SummaryRequest",  "PageSumsRequest", "Summary",     "PageSums",        "Heartbeat",     "Error",        "Goodbye"};
   static_assert(std::size(kNames) == std::variant_size_v<Message>);
   return kNames[message.index()];
 }
@@ -503,9 +503,9 @@ void FrameReader::commit(std::size_t bytes) {
 }
 
 std::size_t FrameReader::feed(ByteView bytes) {
-  const ByteSpan room = prepare();
-  const std::size_t n = std::min(room.size(), bytes.size());
-  std::copy_n(bytes.begin(), n, room.begin());
+  const ByteSpan space = prepare();
+  const std::size_t n = std::min(space.size(), bytes.size());
+  std::copy_n(bytes.begin(), n, space.begin());
   commit(n);
   return n;
 }

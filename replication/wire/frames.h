@@ -18,7 +18,7 @@ namespace sluice::replication {
 
 inline constexpr std::uint32_t kMinVersion = 1;
 inline constexpr std::uint32_t kMaxVersion = 3;
-inline constexpr std::uint32_t kOfferVersion = 2;  ///< from here on a snapshot begins with an OfferRequest
+inline constexpr std::uint32_t kSummaryVersion = 2;  ///< from here on a snapshot begins with an SummaryRequest
 
 inline constexpr std::uint32_t kPullVersion = 3;   ///< from here on Hello.pull is understood
 
@@ -31,7 +31,7 @@ inline constexpr std::size_t kMaxText = 4096;              ///< host names, reas
 inline constexpr std::size_t kMaxDatabases = 1'000'000;    ///< per connection
 inline constexpr std::size_t kPositionsPerFrame = 512;       ///< what is sent
 inline constexpr std::size_t kMaxPositionsPerFrame = 4096;   ///< what is accepted
-inline constexpr std::size_t kMaxLandmarks = 512;
+inline constexpr std::size_t kMaxHistorySamples = 512;
 
 struct Hello {
   std::uint32_t min_version = kMinVersion;
@@ -72,7 +72,7 @@ struct DatabaseStart {
   bool snapshot = false;
   Pos newest;
   bool awaited = false;
-  std::vector<Pos> landmarks{};
+  std::vector<Pos> history_samples{};
   Upper upper{};  ///< not on the wire: the receiver's note of who sent it
 };
 struct DatabaseUnknown {
@@ -139,7 +139,7 @@ struct ResyncRequest {
   bool snapshot = false;
   std::string reason;
 };
-struct OfferRequest {
+struct SummaryRequest {
   std::uint32_t id = 0;
 };
 struct PageSumsRequest {
@@ -148,7 +148,7 @@ struct PageSumsRequest {
   std::uint32_t count = 0;
 };
 /// Payload: block sums, u64 big-endian each.
-struct Offer {
+struct Summary {
   std::uint32_t id = 0;
   std::uint32_t attempt = 0;
   std::uint32_t page_size = 0;
@@ -174,7 +174,7 @@ enum class WireError { internal, protocol, version, stale_epoch, self, too_large
 struct ErrorFrame {
   WireError code = WireError::internal;
   std::string text;
-  Epoch epoch{};  ///< stale_epoch: the later reign
+  Epoch epoch{};  ///< stale_epoch: the later epoch
 };
 struct Goodbye {
   std::string reason;
@@ -184,7 +184,7 @@ struct Unknown {};
 
 using Message = std::variant<Unknown, Hello, Positions, Welcome, DatabaseStart, DatabaseUnknown, ChangeSet, ChangeSetData,
                              ChangeSetEnd, SnapshotBegin, SnapshotPages, SnapshotDone, SnapshotAbort, Ready, Ack,
-                             ResyncRequest, OfferRequest, PageSumsRequest, Offer, PageSums, Heartbeat, ErrorFrame, Goodbye>;
+                             ResyncRequest, SummaryRequest, PageSumsRequest, Summary, PageSums, Heartbeat, ErrorFrame, Goodbye>;
 
 struct Frame {
   Message message;

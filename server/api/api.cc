@@ -146,7 +146,7 @@ Route Api::database_route(const HttpRequest& request) const {
 
 HttpResponse Api::upgrade() const {
   if (!context_.upgrade)
-    return error_response(409, "unsupported", "this node runs without a guardian (sluice mount --guardian): stop it and start the "
+    return error_response(409, "unsupported", "this node runs without a supervisor (sluice mount --hot-restart): stop it and start the "
                                               "new program");
   const Result<void> asked = context_.upgrade();
   if (asked.has_error()) return error_response(asked.error());

@@ -37,7 +37,7 @@ Result<HttpResponse> send_copy(storage::Store& store, const storage::Diverged& l
   const std::string path = store.lost_found_dir() + "/" + lost.copy;
   // One that was put aside as it was may have a WAL.
   TRY_ASSIGN(const bool wal, store.fs().exists(path + "-wal"));
-  if (wal) TRY(fold_wal(path));
+  if (wal) TRY(checkpoint_wal(path));
   return send_file(store, path, "application/vnd.sqlite3");
 }
 

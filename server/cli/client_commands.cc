@@ -255,7 +255,7 @@ void add_client_commands(CLI::App& app, Command& selected) {
   check->add_flag("--json", arguments->as_json, "print the API's JSON");
   on_selected(check, arguments, selected, verify);
 
-  auto* renew = app.add_subcommand("upgrade", "Replace a node with a guardian by the program that has its path now; applications go on");
+  auto* renew = app.add_subcommand("upgrade", "Replace a node with a supervisor by the program that has its path now; applications go on");
   on_selected(renew, add_common(renew), selected, upgrade);
 
   add_log_commands(app, selected);

@@ -70,9 +70,9 @@ Result<void> show(const DivergedArguments& a) {
   }
   const auto line = [](const char* what, const std::string& text) { std::printf("%-14s %s\n", what, text.c_str()); };
   line("database", lost.database);
-  line("replaced", local_time(lost.when_ms) + ", by what the primary " + to_hex(lost.primary.value()) + " of reign " +
-                       std::to_string(lost.reign.value()) + " has");
-  line("node", to_hex(lost.node.value()) + ", last change set of reign " + std::to_string(lost.epoch.value()));
+  line("replaced", local_time(lost.when_ms) + ", by what the primary " + to_hex(lost.primary.value()) + " of epoch " +
+                       std::to_string(lost.primary_epoch.value()) + " has");
+  line("node", to_hex(lost.node.value()) + ", last change set of epoch " + std::to_string(lost.epoch.value()));
   line("had in common", lost.ancestor ? fmt::format("{}", *lost.ancestor) : "not known: these may be more than the cluster lacks");
   line("was at", fmt::format("{}", lost.pos));
   line("change sets", fmt::format("{}, with {} pages", lost.change_sets, lost.pages));

@@ -39,25 +39,25 @@ void add_internal_commands(CLI::App& app, Command& selected) {
   auto process = std::make_shared<int>(0);
   watch->add_option("PROCESS", *process)->required();
   auto successor = std::make_shared<Successor>();
-  watch->add_option("GUARDIAN", successor->pid, "takes the connection over");
+  watch->add_option("SUPERVISOR", successor->pid, "takes the connection over");
   auto answer = std::make_shared<bool>(false);
   watch->add_flag("--answer", *answer, "a service manager does: help PROCESS to end");
   auto life = std::make_shared<std::string>();
   watch->add_option("--life", *life, "note the end of PROCESS in this file");
   watch->callback([process, successor, answer, life, &selected] {
     selected = [process, successor, answer, life]() -> int {
-      successor->kind = *answer ? Successor::service_manager : successor->pid > 0 ? Successor::guardian : Successor::none;
+      successor->kind = *answer ? Successor::service_manager : successor->pid > 0 ? Successor::supervisor : Successor::none;
       Result<void> watched = watch_connection(*process, *successor);
       if (!watched.has_error() && !life->empty()) watched = note_end(*life);
       if (watched.has_error()) print_error(watched.error().to_string());
       return watched.has_error() ? kExitFailure : kExitOk;
     };
   });
-  auto* check = app.add_subcommand("internal-takeover-check", "Can this program take over from the node whose state is "
+  auto* check = app.add_subcommand("internal-hot-restart-check", "Can this program take over from the node whose state is "
                                                               "standard input?")->group("");
   check->callback([&selected] {
     selected = []() -> int {
-      const auto checked = fuse::Mount::check_takeover(STDIN_FILENO);
+      const auto checked = fuse::Mount::check_hot_restart(STDIN_FILENO);
       if (checked.has_error()) print_error(checked.error().message);
       return checked.has_error() ? kExitFailure : kExitOk;
     };

@@ -88,9 +88,9 @@ Result<std::string> read_token(const std::string& path) {
 }
 
 constexpr int kBeat_ms = 1000;
-constexpr unsigned kMostFailedTakeovers = 10;
+constexpr unsigned kMostFailedHotRestarts = 10;
 
-// The node as a worker: a guardian, or systemd, starts it again with the descriptors that it keeps there.
+// The node as a worker: a supervisor, or systemd, starts it again with the descriptors that it keeps there.
 class WorkerRun {
  public:
   WorkerRun(Signals& signals, Node& node, DescriptorLink& link) : signals_(signals), node_(node), link_(link) {}
@@ -98,10 +98,10 @@ class WorkerRun {
   // Until the node is to stop; the exit code.
   int run() {
     tell("READY=1");
-    const Successor successor{link_.is_service_manager() ? Successor::service_manager : Successor::guardian, ::getppid()};
+    const Successor successor{link_.is_service_manager() ? Successor::service_manager : Successor::supervisor, ::getppid()};
     if (link_.is_service_manager()) {
-      note_crashes(node_.takeover_state());
-      if (auto pulse = fuse::MountPulse::open(node_.takeover_state())) pulse_ = std::move(*pulse);
+      note_crashes(node_.hot_restart_state());
+      if (auto pulse = fuse::MountPulse::open(node_.hot_restart_state())) pulse_ = std::move(*pulse);
     }
     bool synced = false;
     for (auto next_beat = std::chrono::steady_clock::now();;) {
@@ -127,7 +127,7 @@ class WorkerRun {
       next_beat = now + std::chrono::milliseconds(kBeat_ms);
       node_.beat();
       feed_watchdog();
-      look_at_guardian();
+      check_supervisor();
     }
   }
 
@@ -155,7 +155,7 @@ class WorkerRun {
     constexpr std::string_view kReplaced = " (deleted)";
     if (path.ends_with(kReplaced)) path.resize(path.size() - kReplaced.size());
     const UniqueFd program(::open(path.c_str(), O_RDONLY | O_CLOEXEC));
-    if (!program || !accepts_state(program.get(), node_.takeover_state())) {
+    if (!program || !accepts_state(program.get(), node_.hot_restart_state())) {
       LOG_ERROR("no upgrade: {} cannot take over from this node", path);
       return;
     }
@@ -163,12 +163,12 @@ class WorkerRun {
     ::kill(::getpid(), SIGKILL);
   }
 
-  void look_at_guardian() {
+  void check_supervisor() {
     if (link_.is_service_manager()) return;
-    pollfd guardian{link_.guardian_fd(), 0, 0};
-    if (alone_ || ::poll(&guardian, 1, 0) <= 0 || (guardian.revents & (POLLHUP | POLLERR)) == 0) return;
+    pollfd supervisor{link_.supervisor_fd(), 0, 0};
+    if (alone_ || ::poll(&supervisor, 1, 0) <= 0 || (supervisor.revents & (POLLHUP | POLLERR)) == 0) return;
     alone_ = true;
-    LOG_ERROR("the guardian has died: this process serves on, but its own end will be the mount's; restart the node when you can");
+    LOG_ERROR("the supervisor has died: this process serves on, but its own end will be the mount's; restart the node when you can");
   }
 
   Signals& signals_;
@@ -363,10 +363,10 @@ int run_worker(const Config& config, std::string token, Signals& signals, Descri
 // starts as without it: systemd would try for ever, and applications would wait.
 void judge_store(DescriptorLink& link) {
   if (fuse::Mount::takes_over(&link)) {
-    const int state = link.peek(fuse::kTakeoverStateName);
-    auto possible = fuse::Mount::check_takeover(state);
-    if (possible && fuse::Mount::failed_takeovers(state) >= kMostFailedTakeovers)
-      possible = make_error(Errc::unavailable, fmt::format("{} processes in a row have failed to", kMostFailedTakeovers));
+    const int state = link.peek(fuse::kHotRestartStateName);
+    auto possible = fuse::Mount::check_hot_restart(state);
+    if (possible && fuse::Mount::failed_hot_restarts(state) >= kMostFailedHotRestarts)
+      possible = make_error(Errc::unavailable, fmt::format("{} processes in a row have failed to", kMostFailedHotRestarts));
     if (possible) return;
     LOG_ERROR("the mount cannot be taken over, its users get errors now: {}", possible.error().message);
     if (::write(link.peek(kAbortName), "1", 1) != 1) LOG_WARN("the FUSE connection could not be aborted (errno {})", errno);
@@ -387,11 +387,11 @@ int run_mount(const MountArguments& arguments) {
     return kExitUsage;
   }
   std::unique_ptr<DescriptorLink> link = DescriptorLink::from_environment();
-  if (config->guardian == GuardianKind::process && !link) {
+  if (config->hot_restart == HotRestartMode::process && !link) {
     init_logging({.json = config->log_json, .debug = config->debug});
-    return run_guardian(*config);
+    return run_supervisor(*config);
   }
-  if (config->guardian == GuardianKind::systemd) {
+  if (config->hot_restart == HotRestartMode::systemd) {
     auto store = DescriptorLink::to_service_manager();
     if (store.has_error()) {
       print_error(store.error().message);

@@ -51,12 +51,12 @@ Message set_io(Config& c, const std::string& v) {
   return std::nullopt;
 }
 
-Message set_guardian(Config& c, const std::string& v) {
+Message set_hot_restart(Config& c, const std::string& v) {
   const auto on = parse_bool(v);
   if (v == "systemd")
-    c.guardian = GuardianKind::systemd;
+    c.hot_restart = HotRestartMode::systemd;
   else if (on)
-    c.guardian = *on ? GuardianKind::process : GuardianKind::none;
+    c.hot_restart = *on ? HotRestartMode::process : HotRestartMode::none;
   else
     return "'" + v + "' is not true, false or systemd";
   return std::nullopt;
@@ -341,10 +341,10 @@ const std::vector<ConfigKey>& node_keys() {
        [](Config& c, const std::string& v) { return set_duration(c.sync.timeout_ms, v); }},
       {"sync-databases", "--sync-databases", "PATTERN=MODE,…",
        "another mode for some databases, by name; the first that fits", set_sync_databases},
-      {"guardian", "--guardian", "",
-       "keep the mount, with what applications have open, over crashes and upgrades of the node; --guardian=systemd: in the "
+      {"hot-restart", "--hot-restart", "",
+       "keep the mount, with what applications have open, over crashes and upgrades of the node; --hot-restart=systemd: in the "
        "descriptor store of the service",
-       set_guardian},
+       set_hot_restart},
       {"skip-sync", "--no-wait-sync", "", "start APP before the replica has caught up",
        [](Config& c, const std::string& v) { return set_bool(c.skip_sync, v); }},
       {"unmount-wait", "--unmount-wait", "DURATION", "at the end wait so long for open files (default 5s)",
@@ -422,12 +422,12 @@ std::vector<ConfigError> finish_config(Config& config) {
              "' can be reached from other machines: set http.token-file (--token-file), or http.insecure "
              "(--insecure) on a network you trust"});
   }
-  if (config.guardian == GuardianKind::systemd && !config.exec.empty()) {
-    errors.push_back({0, "guardian", "systemd ends the application with the node: make it a service of its own"});
+  if (config.hot_restart == HotRestartMode::systemd && !config.exec.empty()) {
+    errors.push_back({0, "hot-restart", "systemd ends the application with the node: make it a service of its own"});
   }
   // systemd drops what its store has no room for without a word, and with it the locks that keep clients from writing.
-  if (config.guardian == GuardianKind::systemd && config.is_replica() && config.replica_writes == ReplicaWrites::wait) {
-    errors.push_back({0, "guardian", "systemd cannot promise to keep the locks of replica-writes: wait; use true"});
+  if (config.hot_restart == HotRestartMode::systemd && config.is_replica() && config.replica_writes == ReplicaWrites::wait) {
+    errors.push_back({0, "hot-restart", "systemd cannot promise to keep the locks of replica-writes: wait; use true"});
   }
   if (const auto mistake = config.sync.mistake()) errors.push_back({0, "sync", *mistake});
   if (config.unmount_wait_ms < 0) errors.push_back({0, "unmount-wait", "must not be negative"});

@@ -19,7 +19,7 @@ namespace sluice::server {
 enum class ReplicaWrites { reject, wait };
 enum class IoChoice { native, plain, automatic };
 /// What keeps the mount while the node is started again.
-enum class GuardianKind {
+enum class HotRestartMode {
   none,
   process,  ///< our own, which starts the node (server/supervisor/supervisor.h)
   systemd,  ///< its descriptor store
@@ -54,7 +54,7 @@ struct Config {
   std::uint64_t scrub_rate = std::uint64_t{16} << 20;                  ///< bytes a second; 0: as fast as it goes
   std::int64_t unmount_wait_ms = 5000;
   bool skip_sync = false;  ///< start the application before a replica has caught up
-  GuardianKind guardian = GuardianKind::none;
+  HotRestartMode hot_restart = HotRestartMode::none;
   bool log_json = false;
   bool debug = false;
   std::vector<ExecCommand> exec;

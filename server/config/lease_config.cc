@@ -147,7 +147,7 @@ void finish_lease(Config& config, std::vector<ConfigError>& errors) {
   if (!config.primary_url.empty()) wrong("lease.primary-url", "the primary is elected, through lease.type " + config.lease.type + ": remove it");
   if (config.lease.type == "s3" && config.lease.s3_bucket.empty()) wrong("lease.s3.bucket", "is missing (--s3-bucket)");
   // The store of a service manager may lose the locks that keep a former primary's clients from writing.
-  if (config.guardian == GuardianKind::systemd) wrong("guardian", "systemd can be it only with a static lease; use true");
+  if (config.hot_restart == HotRestartMode::systemd) wrong("hot-restart", "systemd can be it only with a static lease; use true");
   const auto listen = parse_host_port(config.listen);
   if (!config.advertise_url.empty() || listen.has_error()) return;
   if (listen->host.empty() || listen->port == 0) {

@@ -30,7 +30,7 @@ void HaltGrants::serve(storage::MountAccess& access) {
   if (access_ != nullptr) return;
   access_ = &access;
   if (access.passthrough()) return;
-  index_helper_ = std::make_unique<storage::apply::IndexHelper>(
+  wal_index_process_ = std::make_unique<storage::apply::WalIndexProcess>(
       [descriptors = parts_.descriptors] { return start_index_process(descriptors); });
 }
 
@@ -72,12 +72,12 @@ Result<std::shared_ptr<storage::apply::HaltedDatabase>> HaltGrants::take(const s
   if (known == nullptr || known->deleted()) return make_error(Errc::not_found, "there is no database '" + database + "'");
   TRY(open_in_child(parts_.config.mountpoint + "/" + database, [this] { return parts_.stopping.load(); }));
   storage::MountAccess* access = nullptr;
-  storage::apply::IndexHelper* helper = nullptr;
+  storage::apply::WalIndexProcess* helper = nullptr;
   {
     MutexLock lock(mutex_);
     if (access_ == nullptr) return make_error(Errc::unavailable, "this node is not the primary any more");
     access = access_;
-    helper = index_helper_.get();
+    helper = wal_index_process_.get();
   }
   const auto capture = [this](const std::string& name) { return capture_.capture_now(name); };
   TRY_ASSIGN(auto halted, storage::apply::HaltedDatabase::take({parts_.store, *access, helper, capture}, database,

@@ -27,7 +27,7 @@ class HaltGrants final : public HaltApi {
   Result<void> end_halt(const std::string& database, const std::string& id) override EXCLUDES(mutex_);
   Result<void> commit_halted(const std::string& database, const std::string& id, Epoch epoch, const std::string& image) override
       EXCLUDES(mutex_);
-  /// The reign is over: no commit of another node is taken any more, and there are no new halts. Does not wait for the disk.
+  /// The epoch is over: no commit of another node is taken any more, and there are no new halts. Does not wait for the disk.
   void end_all() EXCLUDES(mutex_);
 
  private:
@@ -46,7 +46,7 @@ class HaltGrants final : public HaltApi {
   fuse::Capture& capture_;
   Mutex mutex_;
   storage::MountAccess* access_ GUARDED_BY(mutex_) = nullptr;
-  std::unique_ptr<storage::apply::IndexHelper> index_helper_ GUARDED_BY(mutex_);
+  std::unique_ptr<storage::apply::WalIndexProcess> wal_index_process_ GUARDED_BY(mutex_);
   std::map<std::string, Grant> grants_ GUARDED_BY(mutex_);
   std::unique_ptr<storage::apply::IdleTimer> timer_ GUARDED_BY(mutex_);  ///< since the first halt
 };

@@ -78,7 +78,7 @@ Result<Halt> LocalHalts::halt(const std::string& database, const std::string& id
     return begun.error();
   }
   if (!open(database, *begun)) {
-    const Result<void> taken = begun->lent->take_back(kTakeBackMs);
+    const Result<void> taken = begun->forwarding->take_back(kTakeBackMs);
     if (taken.has_error()) LOG_WARN("{}: {}", database, taken.error().message);
     give_back(database, *begun);
     forget(database);
@@ -117,7 +117,7 @@ Result<LocalHalts::Held> LocalHalts::begin(const std::string& database) {
   TRY_ASSIGN(const Halt given, parse_halt(reply.body));
   held.id = given.id;
   held.epoch = given.epoch;
-  const auto lend = [&]() -> Result<void> {
+  const auto begin_forwarding = [&]() -> Result<void> {
     storage::Replica* replica = nullptr;
     {
       MutexLock lock(mutex_);
@@ -125,8 +125,8 @@ Result<LocalHalts::Held> LocalHalts::begin(const std::string& database) {
     }
     if (replica == nullptr) return make_error(Errc::unavailable, "this node is not a replica now");
     TRY_ASSIGN(held.database, replica->database(database));
-    held.lent = dynamic_cast<storage::LentDatabase*>(held.database.get());
-    if (held.lent == nullptr) return make_error(Errc::unsupported, "this node's databases cannot be written");
+    held.forwarding = dynamic_cast<storage::ForwardingDatabase*>(held.database.get());
+    if (held.forwarding == nullptr) return make_error(Errc::unsupported, "this node's databases cannot be written");
     const MonotonicTime deadline = system_clock().now() + kCatchUp;
     while (held.database->logged() != given.pos) {  // it comes by the stream, which tells nobody here
       if (system_clock().now() >= deadline) {
@@ -136,12 +136,12 @@ Result<LocalHalts::Held> LocalHalts::begin(const std::string& database) {
       std::this_thread::sleep_for(kPause);
     }
     TRY(parts_.see_wal_writes(database));
-    return held.lent->lend(given.pos, given.epoch);
+    return held.forwarding->begin_forwarding(given.pos, given.epoch);
   };
-  const Result<void> lent = lend();
-  if (!lent.has_error()) return held;
+  const Result<void> forwarding = begin_forwarding();
+  if (!forwarding.has_error()) return held;
   give_back(database, held);
-  return lent.error();
+  return forwarding.error();
 }
 
 void LocalHalts::give_back(const std::string& database, const Held& held) const {
@@ -183,10 +183,10 @@ void LocalHalts::take_back(const std::string& database, int wait_ms, bool tell) 
     const auto it = held_.find(database);
     if (it == held_.end()) return;
     first = !std::exchange(it->second.ending, true);
-    if (it->second.lent == nullptr) return;  // open() will say no
+    if (it->second.forwarding == nullptr) return;  // open() will say no
     held = it->second;
   }
-  const Result<void> taken = held.lent->take_back(wait_ms);
+  const Result<void> taken = held.forwarding->take_back(wait_ms);
   if (first && tell) give_back(database, held);
   MutexLock lock(mutex_);
   if (!taken.has_error()) {
@@ -239,7 +239,7 @@ bool LocalHalts::sees_writes(std::string_view database) const {
 bool LocalHalts::ends_commit(const fuse::Op& op) const {
   const auto held = find(op.database);
   if (held.has_error()) return false;
-  const auto ends = held->lent->ends_commit(op.offset, op.data);
+  const auto ends = held->forwarding->ends_commit(op.offset, op.data);
   return ends.has_error() || *ends;
 }
 
@@ -248,10 +248,10 @@ int LocalHalts::before_commit(const fuse::Op& op) {
   const MonotonicTime deadline = system_clock().now() + kCommitWait;
   const auto run = [&]() -> Result<void> {
     TRY_ASSIGN(const Held held, find(database));
-    TRY_ASSIGN(const auto commit, held.lent->make_commit(op.offset, op.data, deadline));
+    TRY_ASSIGN(const auto commit, held.forwarding->make_commit(op.offset, op.data, deadline));
     if (!commit) return {};
     const storage::CommitOutcome outcome = send_commit(database, held, *commit, deadline);
-    held.lent->commit_ended(outcome);
+    held.forwarding->commit_ended(outcome);
     if (outcome == storage::CommitOutcome::accepted) return {};
     const bool refused = outcome == storage::CommitOutcome::refused;
     return make_error(Errc::io, refused ? "the primary has refused it" : "the primary does not answer");

@@ -16,7 +16,7 @@ namespace sluice::server {
 class HttpClient;
 
 /// Thread-safe.
-class LocalHalts final : public HaltApi, public fuse::LentToClients {
+class LocalHalts final : public HaltApi, public fuse::WriteForwarding {
  public:
   /// `primary_url`: empty while none is known.
   LocalHalts(const NodeParts& parts, std::function<std::string()> primary_url);
@@ -44,7 +44,7 @@ class LocalHalts final : public HaltApi, public fuse::LentToClients {
     std::string url;  ///< of the primary that gave it
     Epoch epoch;
     std::shared_ptr<storage::ReplicaDatabase> database;
-    storage::LentDatabase* lent = nullptr;  ///< the same; nullptr: it begins
+    storage::ForwardingDatabase* forwarding = nullptr;  ///< the same; nullptr: it begins
     bool open = false;                      ///< clients may write
     bool ending = false;
   };

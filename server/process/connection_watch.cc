@@ -49,7 +49,7 @@ bool has_ended(int handle, int wait_ms) {
 
 // True: the process has ended. Its own requests were in nobody's hands any more.
 bool help_to_end(pid_t parent, int process) {
-  std::vector<std::byte> buffer(kRequestRoom);
+  std::vector<std::byte> buffer(kRequestSpace);
   for (int i = 0; i < kAnswers; ++i) {
     if (has_ended(process, kAnswerEvery_ms)) return true;
     const Remains remains = what_remains(parent);
@@ -89,7 +89,7 @@ Result<pid_t> ConnectionWatch::start(fuse::Mount& mount, DescriptorStore* descri
   std::vector<int> inherited{abort_file.get()};
   UniqueFd device;
   UniqueFd alive;
-  if (successor.kind == Successor::guardian) {
+  if (successor.kind == Successor::supervisor) {
     arguments.push_back(std::to_string(successor.pid));
   } else if (successor.kind == Successor::service_manager) {
     TRY_ASSIGN(device, mount.duplicate_connection());
@@ -143,12 +143,12 @@ Result<void> watch_connection(pid_t parent, const Successor& successor) {
     if (errno != EINTR && errno != EAGAIN) return errno_error("sigtimedwait", errno);
   }
   if (successor.kind == Successor::service_manager && help_to_end(parent, process.get())) return {};
-  // The guardian hears of its child's end only when all of it has ended; it looks now.
-  if (successor.kind == Successor::guardian && !is_dead(successor.pid)) ::kill(successor.pid, SIGCHLD);
+  // The supervisor hears of its child's end only when all of it has ended; it looks now.
+  if (successor.kind == Successor::supervisor && !is_dead(successor.pid)) ::kill(successor.pid, SIGCHLD);
   for (int attempt = 0; attempt < kAttempts; ++attempt) {
     if (has_ended(process.get(), kGrace_ms)) return {};
-    const bool left_to_guardian = successor.kind == Successor::guardian && !is_dead(successor.pid);
-    if (left_to_guardian || what_remains(parent) == Remains::dump) {
+    const bool left_to_supervisor = successor.kind == Successor::supervisor && !is_dead(successor.pid);
+    if (left_to_supervisor || what_remains(parent) == Remains::dump) {
       attempt = 0;
       continue;
     }

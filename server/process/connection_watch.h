@@ -21,7 +21,7 @@ namespace sluice::server {
 struct Successor {
   enum Kind {
     none,
-    guardian,         ///< the process `pid`, which helps a daemon to end, too: while it lives the watch leaves that to it
+    supervisor,         ///< the process `pid`, which helps a daemon to end, too: while it lives the watch leaves that to it
     service_manager,  ///< starts the next daemon when this one has ended, and knows nothing else
   };
   Kind kind = none;

@@ -58,6 +58,6 @@ Result<void> await_end_of_index_process(DescriptorStore& descriptors) {
   return make_error(Errc::deadline, "the process that maps the wal-indexes for the node before this one does not end");
 }
 
-int run_index_process() { return storage::apply::serve_index_helper(kSocket); }
+int run_index_process() { return storage::apply::serve_wal_index_process(kSocket); }
 
 }  // namespace sluice::server

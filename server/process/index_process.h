@@ -10,7 +10,7 @@ namespace sluice::server {
 /// `descriptors`: where the process after this one finds it; nullptr: there will be none.
 Result<storage::HelperProcess> start_index_process(DescriptorStore* descriptors);
 
-/// After a takeover: waits for the end of the one that the process before us had, which may be making its last stores. The mount
+/// After a hot restart: waits for the end of the one that the process before us had, which may be making its last stores. The mount
 /// must be served, it may be waiting for that.
 Result<void> await_end_of_index_process(DescriptorStore& descriptors);
 

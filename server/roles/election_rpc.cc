@@ -49,13 +49,13 @@ cluster::Holding holding_of(const storage::Database& database) {
 }  // namespace
 
 Epoch newest_epoch(const storage::Store& store) {
-  Epoch newest = store.reigns().promised();
+  Epoch newest = store.epochs().promised();
   for (const auto& database : store.list()) newest = std::max(newest, database->epoch());
   return newest;
 }
 
 Result<cluster::Promise> promise_here(storage::Store& store, storage::Replica* replica, Epoch epoch) {
-  TRY(store.reigns().promise(epoch));
+  TRY(store.epochs().promise(epoch));
   const auto all = store.list();
   if (replica != nullptr) {
     // What came before the promise may still be acknowledged as durable: the answer must not be behind that.
@@ -66,7 +66,7 @@ Result<cluster::Promise> promise_here(storage::Store& store, storage::Replica* r
   }
   cluster::Promise promise;
   promise.id = store.node_id();
-  promise.adopted = store.reigns().adopted();
+  promise.adopted = store.epochs().adopted();
   for (const auto& database : all) {
     const cluster::Holding holding = holding_of(*database);
     if (holding.pos.txid != Txid(0)) promise.databases[database->name()] = holding;
@@ -126,12 +126,12 @@ Result<cluster::Promise> ask_promise(const cluster::Member& member, const std::s
 
 Result<void> pull(const PullContext& context, const cluster::Member& member,
                   const std::map<std::string, cluster::Holding>& databases, MonotonicTime deadline) {
-  const Epoch reign = context.store.reigns().promised();
+  const Epoch primary_epoch = context.store.epochs().promised();
   std::vector<std::string> lacking;
   for (const auto& [name, wanted] : databases) {
     if (is_at(context.replica, context.store.find(name).get(), wanted.pos)) continue;
     if (wanted.pos.txid == Txid(0)) {
-      TRY(context.replica.discard(name, {reign, context.store.node_id(), {}, {}, {}, true}));
+      TRY(context.replica.discard(name, {primary_epoch, context.store.node_id(), {}, {}, {}, true}));
     } else {
       lacking.push_back(name);
     }
@@ -141,7 +141,7 @@ Result<void> pull(const PullContext& context, const cluster::Member& member,
   source.hostname = context.hostname;
   source.node_id = context.store.node_id();
   source.token = context.token;
-  source.pull_for = reign;
+  source.pull_for = primary_epoch;
   TRY(replication::pull_databases(context.replica, system_clock(), context.pool, source, lacking, deadline));
   for (const std::string& name : lacking) {
     // All that is here now is the member's, which may have rolled back a transaction since it answered.

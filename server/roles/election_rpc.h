@@ -1,4 +1,4 @@
-// What the nodes of a cluster ask each other when a reign begins (decision 0009, steps 2 and 4), and the answers. Building blocks for
+// What the nodes of a cluster ask each other when an epoch begins (decision 0009, steps 2 and 4), and the answers. Building blocks for
 // a cluster::NodeRole.
 #pragma once
 
@@ -37,13 +37,13 @@ struct PullContext {
   std::string hostname;       ///< of this node
   std::string token;
 };
-/// Has these databases here as `member` said that it has them: what is here besides, of an older reign, goes to lost+found, as does a
-/// database of which it said TXID 0, which the cluster does not have. What is the same already is left alone. The reign is the one that
+/// Has these databases here as `member` said that it has them: what is here besides, of an older epoch, goes to lost+found, as does a
+/// database of which it said TXID 0, which the cluster does not have. What is the same already is left alone. The epoch is the one that
 /// was promised last.
 Result<void> pull(const PullContext& context, const cluster::Member& member,
                   const std::map<std::string, cluster::Holding>& databases, MonotonicTime deadline);
 
-/// Replicas that are connected to this primary of `epoch` and have adopted its reign.
+/// Replicas that are connected to this primary of `epoch` and have adopted its epoch.
 std::vector<cluster::Member> adopted_members(const replication::Publisher& publisher, Epoch epoch);
 
 }  // namespace sluice::server

@@ -27,8 +27,8 @@ cluster::ClusterIdStore id_store(storage::Store& store) {
 
 // On how many members an acknowledged commit is at least. Databases whose commits do not wait are left out: for their sake alone any node
 // that is up to date could lead.
-cluster::TakeoverRules rules(const SyncPolicy& sync) {
-  cluster::TakeoverRules rules;
+cluster::QuorumRules rules(const SyncPolicy& sync) {
+  cluster::QuorumRules rules;
   rules.members = sync.members;
   unsigned least = 0;
   const auto consider = [&](const SyncMode& mode) {
@@ -55,21 +55,21 @@ Result<std::unique_ptr<Elector>> Elector::create(const NodeParts& parts, NodeRol
   options.rules = rules(parts.config.sync);
   if (parts.config.lease.ttl_ms > 0)
     options.stop_time = std::min<Duration>(options.stop_time, std::chrono::milliseconds(parts.config.lease.ttl_ms / 5));
-  if (parts.reign != nullptr) options.note_lease = [reign = parts.reign](const cluster::Lease* held) { reign->note(held); };
+  if (parts.lease_state != nullptr) options.note_lease = [lease_state = parts.lease_state](const cluster::Lease* held) { lease_state->note(held); };
   elector->election_ = std::make_unique<cluster::Election>(cluster::real_tasks(), *elector->leaser_, roles, id_store(parts.store),
                                                            std::move(options));
   roles.set_calls(elector.get());
   return elector;
 }
 
-void Elector::resume(const std::optional<ReignState::HeldLease>& left, bool leads) {
+void Elector::resume(const std::optional<SharedLeaseState::HeldLease>& left, bool leads) {
   std::shared_ptr<cluster::Lease> lease;
   if (left) {
     auto resumed = leaser_->resume(left->identity, left->epoch, left->expires);
     if (resumed.has_error()) LOG_WARN("the lease of the process before this one runs out: {}", resumed.error().message);
     if (resumed.has_value()) lease = std::move(*resumed);
   }
-  if (lease == nullptr) parts_.reign->note(nullptr);
+  if (lease == nullptr) parts_.lease_state->note(nullptr);
   election_->resume(std::move(lease), leads);
 }
 
@@ -150,6 +150,6 @@ std::vector<cluster::Member> Elector::adopted_members() const {
   return primary != nullptr ? server::adopted_members(primary->publisher(), primary->epoch()) : std::vector<cluster::Member>{};
 }
 
-Result<void> Elector::adopted(Epoch epoch) { return parts_.store.reigns().adopt(epoch, parts_.store.node_id()); }
+Result<void> Elector::adopted(Epoch epoch) { return parts_.store.epochs().adopt(epoch, parts_.store.node_id()); }
 
 }  // namespace sluice::server

@@ -13,14 +13,14 @@
 namespace sluice::server {
 
 /// Thread-safe between start() and stop().
-class Elector final : private ReignCalls {
+class Elector final : private ElectionRpc {
  public:
   /// `parts` and `roles` outlive it. Errc::invalid_argument: the configuration of the lease store.
   static Result<std::unique_ptr<Elector>> create(const NodeParts& parts, NodeRoles& roles);
   ~Elector() { stop(); }
 
   /// Before start(), see cluster::Election::resume: of a process before this one.
-  void resume(const std::optional<ReignState::HeldLease>& lease, bool leads);
+  void resume(const std::optional<SharedLeaseState::HeldLease>& lease, bool leads);
   /// The node serves.
   void start();
   /// A primary hands over first. No change of the role afterwards.
@@ -42,7 +42,7 @@ class Elector final : private ReignCalls {
 
   Result<void> ask_primary(const std::string& target, bool passed_on) const;
 
-  // ReignCalls
+  // ElectionRpc
   Epoch newest_epoch() const override;
   Result<cluster::Promise> promise(Epoch epoch) override;
   Result<cluster::Promise> ask_promise(const cluster::Member& member, Epoch epoch, MonotonicTime deadline) override;

@@ -33,7 +33,7 @@ Result<void> roll_back_hot(storage::Store& store, const std::string& name) {
   const std::string note = store.tmp_dir() + "/" + std::string(storage::kKeptInTmp) + storage::escape_name(name);
   TRY(store.fs().open(note, {.write = true, .create = true}));
   TRY(store.fs().sync_directory(store.tmp_dir()));
-  return fold_wal(store.backing_path(name));
+  return checkpoint_wal(store.backing_path(name));
 }
 
 /// Of a transaction that died with its process.
@@ -72,7 +72,7 @@ Result<void> make_whole(storage::Store& store, storage::Database& database) {
   TRY_ASSIGN(const bool journal, store.fs().exists(path + "-journal"));
   if (journal) return make_error(Errc::busy, "its journal cannot be rolled back");
   TRY_ASSIGN(const bool wal, store.fs().exists(path + "-wal"));
-  if (wal) TRY(fold_wal(path));
+  if (wal) TRY(checkpoint_wal(path));
   {
     TRY_ASSIGN(const auto file, store.fs().open(path, {.write = true}));
     TRY(file->sync_data());
@@ -80,8 +80,8 @@ Result<void> make_whole(storage::Store& store, storage::Database& database) {
   return database.maintain(store.options().retention, storage::Database::Checkpoint::now);
 }
 
-Result<void> set_aside(storage::Store& store, storage::Database& database, const Error& why) {
-  TRY_ASSIGN(const std::string moved, (storage::apply::Placement{store, nullptr}.set_aside(database.name(), "primary")));
+Result<void> quarantine(storage::Store& store, storage::Database& database, const Error& why) {
+  TRY_ASSIGN(const std::string moved, (storage::apply::Placement{store, nullptr}.quarantine(database.name(), "primary")));
   LOG_ERROR("{}: {}; this node was the primary, and its copy was moved to {}. A snapshot is needed", database.name(), why.message, moved);
   database.set_fault("");
   if (moved.empty()) return {};
@@ -98,16 +98,16 @@ Result<void> set_aside(storage::Store& store, storage::Database& database, const
 
 Result<void> leave_primary_role(storage::Store& store, const std::map<std::string, Error>& refused) {
   LOG_INFO("this data directory was last a primary's; making its databases a replica's");
-  Epoch epoch = std::max(store.reigns().adopted(), Epoch(1));
+  Epoch epoch = std::max(store.epochs().adopted(), Epoch(1));
   for (const auto& database : store.list()) epoch = std::max(epoch, database->epoch());
   // Of a version that did not note it: what it has besides is its own.
-  if (store.reigns().adopted() == Epoch(0)) TRY(store.reigns().adopt(std::max(epoch, store.reigns().promised()), store.node_id()));
+  if (store.epochs().adopted() == Epoch(0)) TRY(store.epochs().adopt(std::max(epoch, store.epochs().promised()), store.node_id()));
   TRY(capture_rest(store, epoch, refused));
   const auto all = store.list();
   TRY(for_each_in_parallel(all.size(), [&](std::size_t i) -> Result<void> {
     if (all[i]->deleted() && all[i]->fault().empty()) return all[i]->maintain(store.options().retention, storage::Database::Checkpoint::now);
     const Result<void> whole = make_whole(store, *all[i]);
-    return whole.has_error() ? set_aside(store, *all[i], whole.error()) : whole;
+    return whole.has_error() ? quarantine(store, *all[i], whole.error()) : whole;
   }));
   TRY(storage::sync_names(store));
   return store.set_last_role(storage::Role::replica);

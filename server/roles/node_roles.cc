@@ -25,9 +25,9 @@ constexpr auto kForce = std::chrono::milliseconds(200);
 
 /// What a change of the role writes, and some more.
 constexpr std::uint64_t kRoom = 1u << 20;
-constexpr auto kRoomRetry = std::chrono::milliseconds(200);
+constexpr auto kSpaceRetry = std::chrono::milliseconds(200);
 
-bool has_room(const std::string& directory) {
+bool has_space(const std::string& directory) {
   struct statvfs disk {};
   return ::statvfs(directory.c_str(), &disk) != 0 || disk.f_bavail * disk.f_frsize >= kRoom;
 }
@@ -51,14 +51,14 @@ void NodeRoles::begin(std::shared_ptr<ServingRole> role) {
 void NodeRoles::attach(fuse::Mount& mount) {
   if (held_) return;
   mount_ = &mount;
-  held_ = std::make_unique<storage::HeldDatabases>(parts_.store, mount.access());
+  held_ = std::make_unique<storage::RoleChangeLocks>(parts_.store, mount.access());
   held_->on_freed([this](const std::string& name) {
     const Result<void> thawed = fuse::set_immutable(parts_.store.backing_path(name) + "-wal", false);
     if (thawed.has_error() && thawed.error().code != Errc::not_found) LOG_ERROR("{}", thawed.error().message);
   });
 }
 
-storage::HeldDatabases& NodeRoles::find_stuck(fuse::Mount& mount) {
+storage::RoleChangeLocks& NodeRoles::find_stuck(fuse::Mount& mount) {
   attach(mount);
   held_->find_stuck();
   return *held_;
@@ -67,7 +67,7 @@ storage::HeldDatabases& NodeRoles::find_stuck(fuse::Mount& mount) {
 void NodeRoles::serve(fuse::Mount& mount) {
   attach(mount);
   leading_ = now()->role() == storage::Role::primary;
-  if (parts_.reign != nullptr) parts_.reign->set_writable(leading_ && !parts_.reign->frozen());
+  if (parts_.lease_state != nullptr) parts_.lease_state->set_writable(leading_ && !parts_.lease_state->frozen());
   become(now());
 }
 
@@ -142,7 +142,7 @@ std::set<std::string> NodeRoles::left_behind() const {
 }
 
 /// Those that clients have open. False: not all of them by the deadline; the others are
-/// HeldDatabases::stuck().
+/// RoleChangeLocks::stuck().
 bool NodeRoles::hold_all(bool left_behind_too) {
   for (;;) {
     std::set<std::string> names = mount_->databases_in_use();
@@ -158,7 +158,7 @@ bool NodeRoles::hold_all(bool left_behind_too) {
 // Somebody is in a write transaction. He may have it for as long as he likes, but cannot write the frames of
 // its commit.
 void NodeRoles::freeze_stuck() {
-  if (parts_.reign != nullptr) parts_.reign->set_frozen(true);
+  if (parts_.lease_state != nullptr) parts_.lease_state->set_frozen(true);
   const bool native = mount_->io_path() == fuse::IoPath::native;
   for (const std::string& name : held_->stuck()) {
     LOG_WARN("{}: a process does not end its write transaction; it cannot commit it any more", name);
@@ -170,12 +170,12 @@ void NodeRoles::freeze_stuck() {
   }
 }
 
-// What was frozen while no process served (ReignState). Whatever can be written is locked.
+// What was frozen while no process served (SharedLeaseState). Whatever can be written is locked.
 Result<void> NodeRoles::thaw() {
-  if (parts_.reign == nullptr || !parts_.reign->frozen()) return {};
+  if (parts_.lease_state == nullptr || !parts_.lease_state->frozen()) return {};
   const std::set<std::string> stuck = held_->stuck();
   TRY(set_wals_immutable(parts_.store.fs_dir(), false, stuck));
-  parts_.reign->set_frozen(!stuck.empty());
+  parts_.lease_state->set_frozen(!stuck.empty());
   return {};
 }
 
@@ -194,7 +194,7 @@ void NodeRoles::stop_writes(MonotonicTime deadline) {
     const bool all = hold_all(false);  // a database may have been made in between
     if (!all) freeze_stuck();
     leading_ = false;
-    if (parts_.reign != nullptr) parts_.reign->set_writable(false);
+    if (parts_.lease_state != nullptr) parts_.lease_state->set_writable(false);
     LOG_INFO("clients can no longer write");
   }
   stop_by_ = MonotonicTime::max();
@@ -205,12 +205,12 @@ void NodeRoles::stop_writes(MonotonicTime deadline) {
 Result<void> NodeRoles::follow(const std::optional<cluster::PrimaryInfo>& primary_info) {
   MutexLock lock(change_mutex_);
   if (ended_) return make_error(Errc::cancelled, "the node is stopping");
-  // Who has the lease may still lack what this node has, until it leads that reign: it is no source before.
+  // Who has the lease may still lack what this node has, until it leads that epoch: it is no source before.
   if (primary_info) {
-    // What clients committed in a halt gets into the log first; afterwards it is of an older reign.
-    const bool another = parts_.store.reigns().promised() < primary_info->epoch;
+    // What clients committed in a halt gets into the log first; afterwards it is of an older epoch.
+    const bool another = parts_.store.epochs().promised() < primary_info->epoch;
     if (const auto following = replica(); following && another) following->end_halts();
-    TRY(parts_.store.reigns().promise(primary_info->epoch));
+    TRY(parts_.store.epochs().promise(primary_info->epoch));
   }
   if (primary() != nullptr) return step_down(primary_info);
   const auto role = replica();
@@ -223,7 +223,7 @@ Result<void> NodeRoles::lead(Epoch epoch) {
   MutexLock lock(change_mutex_);
   if (ended_) return make_error(Errc::cancelled, "the node is stopping");
   if (primary() != nullptr)
-    TRY(step_down(std::nullopt));  // another reign: what was captured until now belongs to the one before
+    TRY(step_down(std::nullopt));  // another epoch: what was captured until now belongs to the one before
   return step_up(epoch);
 }
 
@@ -265,31 +265,31 @@ Result<void> NodeRoles::step_down(const std::optional<cluster::PrimaryInfo>& pri
 Result<void> NodeRoles::make_replicas(std::set<std::string> unclean) {
   const auto try_it = [&]() -> Result<void> {
     TRY(thaw());
-    for (; !unclean.empty(); unclean.erase(unclean.begin())) TRY(held_->set_aside(*unclean.begin()));
-    TRY(held_->become_replicas(fold_wal));
+    for (; !unclean.empty(); unclean.erase(unclean.begin())) TRY(held_->quarantine(*unclean.begin()));
+    TRY(held_->become_replicas(checkpoint_wal));
     TRY(storage::sync_names(parts_.store));
     const auto life = parts_.store.fs().unlink(parts_.store.data_dir() + std::string(storage::kLifeFile));
     if (life.has_error() && life.error().code != Errc::not_found) return life;
-    if (!has_room(parts_.store.data_dir())) return make_error(Errc::no_space, parts_.store.data_dir() + " is full");
+    if (!has_space(parts_.store.data_dir())) return make_error(Errc::no_space, parts_.store.data_dir() + " is full");
     return parts_.store.set_last_role(storage::Role::replica);
   };
   for (bool told = false;; told = true) {
     Result<void> made = try_it();
     if (!made.has_error() || made.error().code != Errc::no_space || parts_.stopping.load()) return made;
     if (!told) LOG_ERROR("this node becomes a replica when its disk has room: {}", made.error().message);
-    std::this_thread::sleep_for(kRoomRetry);
+    std::this_thread::sleep_for(kSpaceRetry);
   }
 }
 
 //   clients                        replica                                    primary
 //   readers read on                applies what it has received; files durable,
 //   writers are told BUSY, or      write locks held where somebody is connected
-//   wait to open                                                              role and reign are noted
+//   wait to open                                                              role and epoch are noted
 //                                                                             capture takes up what it finds,
 //                                                                             the mount asks it
 //   writers write                                                             write locks are given back
 Result<void> NodeRoles::step_up(Epoch epoch) {
-  if (!has_room(parts_.store.data_dir())) return make_error(Errc::unavailable, parts_.store.data_dir() + " is full: this node cannot lead");
+  if (!has_space(parts_.store.data_dir())) return make_error(Errc::unavailable, parts_.store.data_dir() + " is full: this node cannot lead");
   const auto before = replica();
   const unsigned stops = stops_.load();
   mount_->hold_back_writers(true);
@@ -305,7 +305,7 @@ Result<void> NodeRoles::step_up(Epoch epoch) {
   const Result<void> changed = [&]() -> Result<void> {
     TRY(storage::sync_names(parts_.store));
     TRY(parts_.store.set_last_role(storage::Role::primary));
-    TRY(storage::forget_precious_wals(parts_.store));
+    TRY(storage::forget_retained_wals(parts_.store));
     if (calls_ != nullptr) TRY(calls_->adopted(epoch));
     TRY(thaw());
     TRY(next->recover());
@@ -316,9 +316,9 @@ Result<void> NodeRoles::step_up(Epoch epoch) {
   become(next);
   before->end();
   MutexLock lock(stop_mutex_);
-  if (stops_.load() != stops) return make_error(Errc::cancelled, "the reign ended before it began");
+  if (stops_.load() != stops) return make_error(Errc::cancelled, "the epoch ended before it began");
   leading_ = true;
-  if (parts_.reign != nullptr) parts_.reign->set_writable(true);
+  if (parts_.lease_state != nullptr) parts_.lease_state->set_writable(true);
   held_->release();
   mount_->hold_back_writers(false);
   LOG_INFO("this node is the primary now, in epoch {}", epoch);

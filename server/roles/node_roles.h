@@ -15,9 +15,9 @@ namespace sluice::server {
 
 /// The other half of cluster::NodeRole: promises, and what goes over the network. NodeRoles passes these
 /// calls on.
-class ReignCalls {
+class ElectionRpc {
  public:
-  virtual ~ReignCalls() = default;
+  virtual ~ElectionRpc() = default;
   virtual Epoch newest_epoch() const = 0;
   virtual Result<cluster::Promise> promise(Epoch epoch) = 0;
   virtual Result<cluster::Promise> ask_promise(const cluster::Member& member, Epoch epoch,
@@ -38,11 +38,11 @@ class NodeRoles final : public cluster::NodeRole {
   /// The role that the node starts in; before the mount, which asks for it.
   void begin(std::shared_ptr<ServingRole> role) EXCLUDES(state_mutex_);
   /// There is a mount: what a change of the role in an earlier process could not bring to its end, if the node is a replica now.
-  storage::HeldDatabases& find_stuck(fuse::Mount& mount);
+  storage::RoleChangeLocks& find_stuck(fuse::Mount& mount);
   /// The mount serves the role: from now on it can be changed.
   void serve(fuse::Mount& mount) EXCLUDES(state_mutex_);
   /// Before the node offers role() to anybody.
-  void set_calls(ReignCalls* calls) { calls_ = calls; }
+  void set_calls(ElectionRpc* calls) { calls_ = calls; }
   /// Before serve(): called by it, and with each change, when the role serves.
   void on_change(std::function<void(const std::shared_ptr<ServingRole>&)> changed) {
     changed_ = std::move(changed);
@@ -80,7 +80,7 @@ class NodeRoles final : public cluster::NodeRole {
   [[noreturn]] static void give_up(const std::string& what, const Error& error);
 
   const NodeParts parts_;
-  ReignCalls* calls_ = nullptr;
+  ElectionRpc* calls_ = nullptr;
   std::function<void(const std::shared_ptr<ServingRole>&)> changed_;
   fuse::Mount* mount_ = nullptr;
 
@@ -90,7 +90,7 @@ class NodeRoles final : public cluster::NodeRole {
   std::atomic<unsigned> stops_{0};                            ///< calls of stop_writes()
   std::atomic<MonotonicTime> stop_by_{MonotonicTime::max()};  ///< the earliest that any of them asks for
   Mutex stop_mutex_ ACQUIRED_BEFORE(state_mutex_);  ///< who takes the write locks, or gives them back
-  std::unique_ptr<storage::HeldDatabases> held_;    ///< set once, by attach()
+  std::unique_ptr<storage::RoleChangeLocks> held_;    ///< set once, by attach()
   mutable Mutex state_mutex_;
   std::shared_ptr<ServingRole> role_ GUARDED_BY(state_mutex_);
 };

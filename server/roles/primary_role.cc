@@ -25,8 +25,8 @@ PrimaryRole::PrimaryRole(const NodeParts& parts, Epoch epoch, bool connected) : 
   replication::PublisherOptions publisher_options;
   publisher_options.hostname = parts_.hostname;
   publisher_options.epoch = epoch_;
-  publisher_options.later_reign = [name = parts_.hostname](Epoch later) {
-    LOG_WARN("{}: another node became the primary after this one, in reign {}", name, later);
+  publisher_options.later_epoch = [name = parts_.hostname](Epoch later) {
+    LOG_WARN("{}: another node became the primary after this one, in epoch {}", name, later);
   };
   if (parts_.config.sync.waits()) {
     replication::QuorumOptions quorum_options;

@@ -12,7 +12,7 @@ namespace sluice::server {
 
 class PrimaryRole final : public ServingRole {
  public:
-  /// `connected`: clients are connected to the mount already (a takeover, or the node was a replica until
+  /// `connected`: clients are connected to the mount already (a hot restart, or the node was a replica until
   /// now).
   PrimaryRole(const NodeParts& parts, Epoch epoch, bool connected);
 

@@ -34,7 +34,7 @@ ReplicaRole::ReplicaRole(const NodeParts& parts) : parts_(parts) {
     return false;
   };
   halts_ = std::make_unique<LocalHalts>(parts_, [this] { return primary_url(); });
-  options.lent = halts_.get();
+  options.forwarding = halts_.get();
   guard_ = std::make_unique<fuse::WriteGuard>(std::move(options));
 }
 
@@ -43,16 +43,16 @@ void ReplicaRole::serve_connected(storage::MountAccess* locks_left) {
   guard_->start_serving();
 }
 
-Result<void> ReplicaRole::serve(storage::MountAccess& access, bool resume, storage::HeldDatabases* held) {
+Result<void> ReplicaRole::serve(storage::MountAccess& access, bool resume, storage::RoleChangeLocks* held) {
   if (resume) TRY(await_end_of_index_process(*parts_.descriptors));
   storage::ReplicaOptions options;
   options.resume = resume;
   options.hold_write_locks = parts_.config.replica_writes == ReplicaWrites::wait;
   options.locked = &locked_;
-  options.start_index_helper = [descriptors = parts_.descriptors] {
+  options.start_wal_index_process = [descriptors = parts_.descriptors] {
     return start_index_process(descriptors);
   };
-  options.start_asleep = true;
+  options.start_idle = true;
   TRY_ASSIGN(replica_, held != nullptr
                            ? storage::open_replica(parts_.store, access, parts_.pool, options, *held)
                            : storage::Replica::open(parts_.store, access, parts_.pool, options));
@@ -95,7 +95,7 @@ void ReplicaRole::follow(const std::optional<cluster::PrimaryInfo>& primary) {
   subscriber_ = std::move(next);
 }
 
-Result<void> ReplicaRole::hand_over(storage::HeldDatabases& held) {
+Result<void> ReplicaRole::hand_over(storage::RoleChangeLocks& held) {
   halts_->end_all(kEndHaltsMs);
   follow(std::nullopt);
   return storage::hand_over(*replica_, held);

@@ -20,14 +20,14 @@ class ReplicaRole final : public ServingRole {
   void serve_connected(storage::MountAccess* locks_left);
   /// The mount serves. `resume`: it was taken over. `held`: from the primary that this node was, or nullptr;
   /// outlives the role.
-  Result<void> serve(storage::MountAccess& access, bool resume, storage::HeldDatabases* held);
+  Result<void> serve(storage::MountAccess& access, bool resume, storage::RoleChangeLocks* held);
   /// Connects to `primary`, or to nobody. One call at a time.
   void follow(const std::optional<cluster::PrimaryInfo>& primary) EXCLUDES(mutex_);
   /// The node becomes the primary, while the mount serves on: see storage::hand_over(). Follows nobody.
-  Result<void> hand_over(storage::HeldDatabases& held);
+  Result<void> hand_over(storage::RoleChangeLocks& held);
   /// nullptr: not served yet.
   storage::Replica* databases() const { return live_; }
-  /// Before another reign begins: clients of this node write nothing any more.
+  /// Before another epoch begins: clients of this node write nothing any more.
   void end_halts() { halts_->end_all(); }
   /// After hand_over(), when another publisher has taken over.
   void end() { publisher_->stop(); }

@@ -14,7 +14,7 @@
 namespace sluice::server {
 
 // Every frame in the WAL is in the change log already (I1).
-Result<void> fold_wal(const std::string& path) {
+Result<void> checkpoint_wal(const std::string& path) {
   sqlite3* raw = nullptr;
   int rc = sqlite3_open_v2(path.c_str(), &raw, SQLITE_OPEN_READWRITE, nullptr);
   const std::unique_ptr<sqlite3, int (*)(sqlite3*)> db(raw, sqlite3_close);
@@ -40,12 +40,12 @@ Result<bool> roll_back(FileSystem& fs, const std::string& path) {
   TRY_ASSIGN(const bool content, sqlite::journal_has_content(*journal));
   if (!content) return true;
   if (!there || wal) return false;
-  TRY(fold_wal(path));
+  TRY(checkpoint_wal(path));
   return true;
 }
 
 // A replica's databases have no journals, but those that somebody had open when the node ceased to be the primary, and still had when it
-// ended (storage::HeldDatabases): one that was done with (journal_mode=PERSIST), or of a transaction, which is rolled back.
+// ended (storage::RoleChangeLocks): one that was done with (journal_mode=PERSIST), or of a transaction, which is rolled back.
 // After a loss of power neither the journal nor the file need be what they were: recovery puts them aside.
 Result<void> roll_back_journals(storage::Store& store) {
   if (store.machine_restarted()) return {};
@@ -69,12 +69,12 @@ Result<void> roll_back_journals(storage::Store& store) {
 Result<void> prepare_role(storage::Store& store, storage::Role role, const std::map<std::string, Error>& refused) {
   const auto last = store.last_role();
   if (last == storage::Role::replica) {
-    TRY(storage::keep_stray_commits(store));
+    TRY(storage::keep_unlogged_commits(store));
     // Left by a primary that had just become a replica, or was about to.
-    TRY(storage::fold_precious_wals(store, fold_wal));
+    TRY(storage::checkpoint_retained_wals(store, checkpoint_wal));
     TRY(roll_back_journals(store));
   } else {
-    TRY(storage::forget_precious_wals(store));
+    TRY(storage::forget_retained_wals(store));
   }
   // Replays the log into the files; what may lack room is dealt with when it serves.
   if (role == storage::Role::replica) {
@@ -96,7 +96,7 @@ Result<void> prepare_role(storage::Store& store, storage::Role role, const std::
             "the database '" + database->name() +
                 "' never reached this replica whole: it cannot become the primary; let it catch up first");
       }
-      TRY(fold_wal(store.backing_path(database->name())));
+      TRY(checkpoint_wal(store.backing_path(database->name())));
     }
     TRY(storage::sync_names(store));
   }

@@ -16,6 +16,6 @@ Result<void> prepare_role(storage::Store& store, storage::Role role, const std::
 
 /// Lets SQLite itself move the WAL's content into the database file and remove the WAL, or roll a journal back. Of a file
 /// that nobody has open; what is in the WAL is in the change log already (I1).
-Result<void> fold_wal(const std::string& path);
+Result<void> checkpoint_wal(const std::string& path);
 
 }  // namespace sluice::server

@@ -21,7 +21,7 @@ constexpr std::string_view kWal = "-wal";
 }  // namespace
 
 /// Stores become visible in program order: a process is killed, no machine loses power.
-struct ReignState::Layout {
+struct SharedLeaseState::Layout {
   std::atomic<std::uint64_t> magic;
   std::atomic<std::uint64_t> epoch;  ///< of the lease; 0: there is none. Stored last
   std::atomic<std::int64_t> expires_ns;
@@ -31,30 +31,30 @@ struct ReignState::Layout {
   std::array<char, 2000> identity;
 };
 
-ReignState::Layout& ReignState::layout() const { return *reinterpret_cast<Layout*>(memory_.data()); }
+SharedLeaseState::Layout& SharedLeaseState::layout() const { return *reinterpret_cast<Layout*>(memory_.data()); }
 
-Result<std::unique_ptr<ReignState>> ReignState::map(int file) {
+Result<std::unique_ptr<SharedLeaseState>> SharedLeaseState::map(int file) {
   struct stat st {};
   if (::fstat(file, &st) != 0 || static_cast<std::size_t>(st.st_size) < sizeof(Layout))
-    return make_error(Errc::unsupported, "the state of the reign has an unexpected size");
+    return make_error(Errc::unsupported, "the state of the epoch has an unexpected size");
   void* const memory = ::mmap(nullptr, sizeof(Layout), PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
-  if (memory == MAP_FAILED) return errno_error("map the state of the reign", errno);
-  std::unique_ptr<ReignState> state(new ReignState(Mapping(memory, sizeof(Layout))));
-  if (state->layout().magic != kMagic) return make_error(Errc::unsupported, "the state of the reign is not Sluice's");
+  if (memory == MAP_FAILED) return errno_error("map the state of the epoch", errno);
+  std::unique_ptr<SharedLeaseState> state(new SharedLeaseState(Mapping(memory, sizeof(Layout))));
+  if (state->layout().magic != kMagic) return make_error(Errc::unsupported, "the state of the epoch is not Sluice's");
   return state;
 }
 
-Result<std::unique_ptr<ReignState>> ReignState::open(DescriptorStore& descriptors) {
+Result<std::unique_ptr<SharedLeaseState>> SharedLeaseState::open(DescriptorStore& descriptors) {
   if (const UniqueFd left = descriptors.take(kName)) return map(left.get());
-  const UniqueFd file(::memfd_create("sluice-reign", MFD_CLOEXEC));
-  if (!file || ::ftruncate(file.get(), sizeof(Layout)) != 0) return errno_error("create the state of the reign", errno);
+  const UniqueFd file(::memfd_create("sluice-lease-state", MFD_CLOEXEC));
+  if (!file || ::ftruncate(file.get(), sizeof(Layout)) != 0) return errno_error("create the state of the epoch", errno);
   if (::pwrite(file.get(), &kMagic, sizeof kMagic, 0) != static_cast<ssize_t>(sizeof kMagic))
-    return errno_error("write the state of the reign", errno);
+    return errno_error("write the state of the epoch", errno);
   TRY(descriptors.keep(kName, file.get()));
   return map(file.get());
 }
 
-void ReignState::note(const cluster::Lease* held) {
+void SharedLeaseState::note(const cluster::Lease* held) {
   Layout& to = layout();
   if (held == nullptr) {
     to.epoch = 0;
@@ -72,21 +72,21 @@ void ReignState::note(const cluster::Lease* held) {
   to.epoch = epoch;
 }
 
-std::optional<ReignState::HeldLease> ReignState::lease() const {
+std::optional<SharedLeaseState::HeldLease> SharedLeaseState::lease() const {
   const Layout& from = layout();
   const Epoch epoch(from.epoch);
   if (epoch == Epoch(0) || from.identity_size > from.identity.size()) return std::nullopt;
   return HeldLease{std::string(from.identity.data(), from.identity_size), epoch, ends()};
 }
 
-MonotonicTime ReignState::ends() const { return MonotonicTime(std::chrono::nanoseconds(layout().expires_ns)); }
+MonotonicTime SharedLeaseState::ends() const { return MonotonicTime(std::chrono::nanoseconds(layout().expires_ns)); }
 
-void ReignState::set_writable(bool writable) { layout().writable = writable ? 1 : 0; }
-bool ReignState::writable() const { return layout().writable != 0; }
-void ReignState::set_frozen(bool frozen) { layout().frozen = frozen ? 1 : 0; }
-bool ReignState::frozen() const { return layout().frozen != 0; }
+void SharedLeaseState::set_writable(bool writable) { layout().writable = writable ? 1 : 0; }
+bool SharedLeaseState::writable() const { return layout().writable != 0; }
+void SharedLeaseState::set_frozen(bool frozen) { layout().frozen = frozen ? 1 : 0; }
+bool SharedLeaseState::frozen() const { return layout().frozen != 0; }
 
-void ReignState::stop_writers(const std::string& tree) {
+void SharedLeaseState::stop_writers(const std::string& tree) {
   set_frozen(true);
   const auto frozen = set_wals_immutable(tree, true);
   if (frozen.has_error()) LOG_ERROR("writers could not be stopped: {}", frozen.error().message);

@@ -1,6 +1,6 @@
-// What of an elected primary's reign outlives its process, in memory that its guardian keeps: the lease, for the next process to go on
+// What of an elected primary's epoch outlives its process, in memory that its supervisor keeps: the lease, for the next process to go on
 // with, and until when clients may write (I6). They write their WALs without asking anybody, so if no process stops them in time the
-// guardian does. docs/ARCHITECTURE.md, "Hot takeover".
+// supervisor does. docs/ARCHITECTURE.md, "Hot restart".
 #pragma once
 
 #include <memory>
@@ -14,13 +14,13 @@
 namespace sluice::server {
 
 /// Thread-safe, also between the processes that share it; note() by one thread at a time.
-class ReignState {
+class SharedLeaseState {
  public:
   /// Where a DescriptorStore has it.
-  static constexpr const char* kName = "reign";
+  static constexpr const char* kName = "lease-state";
   /// What the process before left; if nothing, a new one that is kept for the next.
-  static Result<std::unique_ptr<ReignState>> open(DescriptorStore& descriptors);
-  static Result<std::unique_ptr<ReignState>> map(int file);
+  static Result<std::unique_ptr<SharedLeaseState>> open(DescriptorStore& descriptors);
+  static Result<std::unique_ptr<SharedLeaseState>> map(int file);
 
   /// See cluster::LeaseKeeperOptions::note.
   void note(const cluster::Lease* held);
@@ -45,7 +45,7 @@ class ReignState {
 
  private:
   struct Layout;
-  explicit ReignState(Mapping memory) : memory_(std::move(memory)) {}
+  explicit SharedLeaseState(Mapping memory) : memory_(std::move(memory)) {}
   Layout& layout() const;
 
   Mapping memory_;

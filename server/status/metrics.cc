@@ -151,7 +151,7 @@ void add_election(Families& m, const cluster::ElectionStatus& e) {
   if (e.lease_left)
     m.gauge("sluice_lease_left_seconds", "Until this primary's lease ends, unless it is renewed.", {},
             std::chrono::duration<double>(*e.lease_left).count());
-  m.counter("sluice_reigns_total", "Times that this node became the primary since it started.", {}, static_cast<double>(e.reigns));
+  m.counter("sluice_elections_won_total", "Times that this node became the primary since it started.", {}, static_cast<double>(e.elections_won));
   m.counter("sluice_leases_lost_total", "Times that it had to stop writers because the lease was not renewed.", {},
             static_cast<double>(e.leases_lost));
   m.counter("sluice_handoffs_total", "Times that it handed over to another member.", {}, static_cast<double>(e.handoffs));
@@ -164,7 +164,7 @@ std::string metrics_text(const NodeStatus& s) {
   m.gauge("sluice_build_info", "Version of Sluice.", {{"version", SLUICE_VERSION}}, 1);
   m.gauge("sluice_is_primary", "1 on the primary.", {}, s.role == storage::Role::primary ? 1 : 0);
   m.gauge("sluice_ready", "1 when /v1/ready answers 200.", {}, s.ready() ? 1 : 0);
-  m.gauge("sluice_epoch", "Epoch of the primary's reign.", {}, static_cast<double>(s.epoch.value()));
+  m.gauge("sluice_epoch", "Epoch of the primary's epoch.", {}, static_cast<double>(s.epoch.value()));
   m.gauge("sluice_uptime_seconds", "Since the node started.", {}, static_cast<double>(s.uptime_ms) / 1000);
   m.gauge("sluice_db_count", "Databases with content.", {},
           static_cast<double>(std::count_if(s.databases.begin(), s.databases.end(),

@@ -170,7 +170,7 @@ static json::object election_json(const cluster::ElectionStatus& e) {
                    {"waits_for", clean_utf8(e.waits_for)},
                    {"store_error", clean_utf8(e.store_error)},
                    {"members", std::move(members)},
-                   {"reigns", e.reigns},
+                   {"elections_won", e.elections_won},
                    {"leases_lost", e.leases_lost},
                    {"handoffs", e.handoffs}};
   if (e.lease_left) out["lease_left_ms"] = std::chrono::duration_cast<std::chrono::milliseconds>(*e.lease_left).count();
@@ -185,8 +185,8 @@ std::string status_json(const NodeStatus& s) {
                    {"hostname", clean_utf8(s.hostname)},
                    {"version", SLUICE_VERSION},
                    {"epoch", s.epoch.value()},
-                   {"promised", s.reigns.promised.value()},
-                   {"adopted", s.reigns.adopted.value()},
+                   {"promised", s.epochs.promised.value()},
+                   {"adopted", s.epochs.adopted.value()},
                    {"process", s.process},
                    {"uptime_ms", s.uptime_ms},
                    {"mount", clean_utf8(s.mountpoint)},

@@ -47,7 +47,7 @@ struct NodeStatus {
   std::string primary_url;       ///< replica
   std::string advertise_url;
   Epoch epoch;
-  storage::ReignNumbers reigns;
+  storage::EpochNumbers epochs;
   std::int64_t process = 0;  ///< process id
   std::int64_t uptime_ms = 0;
   std::string mountpoint;

@@ -17,8 +17,8 @@ void crashed(int number) {
 
 }  // namespace
 
-void note_crashes(int takeover_state) {
-  auto opened = fuse::MountPulse::open(takeover_state);
+void note_crashes(int hot_restart_state) {
+  auto opened = fuse::MountPulse::open(hot_restart_state);
   if (opened.has_error()) {
     LOG_WARN("{}", opened.error().message);
     return;

@@ -43,7 +43,7 @@ UniqueFd own(int fd) {
 }  // namespace
 
 std::unique_ptr<DescriptorLink> DescriptorLink::from_environment() {
-  if (const auto text = take_variable(kGuardianVariable)) {
+  if (const auto text = take_variable(kSupervisorVariable)) {
     const std::size_t colon = text->find(':');
     const auto socket = parse_number(std::string_view(*text).substr(0, colon));
     const auto list = colon == std::string::npos ? std::nullopt : parse_number(std::string_view(*text).substr(colon + 1));
@@ -62,7 +62,7 @@ Result<std::unique_ptr<DescriptorLink>> DescriptorLink::to_service_manager() {
   address.sun_family = AF_UNIX;
   if (!path || path->size() < 2 || path->size() >= sizeof address.sun_path)
     return make_error(Errc::invalid_argument,
-                      "guardian: systemd is for a node that systemd starts, as a service with Type=notify and FileDescriptorStoreMax= "
+                      "hot-restart: systemd is for a node that systemd starts, as a service with Type=notify and FileDescriptorStoreMax= "
                       "(deploy/systemd)");
   path->copy(address.sun_path, path->size());
   if (address.sun_path[0] == '@') address.sun_path[0] = '\0';  // of the abstract name space

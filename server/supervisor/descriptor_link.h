@@ -1,4 +1,4 @@
-// The worker's side of who starts it again: its guardian (server/supervisor/supervisor.h) or systemd, which keeps descriptors for it and is told how
+// The worker's side of who starts it again: its supervisor (server/supervisor/supervisor.h) or systemd, which keeps descriptors for it and is told how
 // it is doing. The messages are those of systemd's descriptor store (sd_notify(3), sd_pid_notify_with_fds(3)).
 #pragma once
 
@@ -12,11 +12,11 @@
 namespace sluice::server {
 
 /// Environment of a worker: "SOCKET:LIST", numbers of two descriptors. LIST has a line "FD NAME" for each kept descriptor.
-inline constexpr const char* kGuardianVariable = "SLUICE_GUARDIAN";
+inline constexpr const char* kSupervisorVariable = "SLUICE_SUPERVISOR";
 
 class DescriptorLink : public DescriptorStore {
  public:
-  /// From the environment, which is cleared of it; nullptr: this process has no guardian. Before other threads.
+  /// From the environment, which is cleared of it; nullptr: this process has no supervisor. Before other threads.
   static std::unique_ptr<DescriptorLink> from_environment();
   /// The same for a service manager: NOTIFY_SOCKET, LISTEN_PID, LISTEN_FDS, LISTEN_FDNAMES. Errc::invalid_argument: none started us.
   static Result<std::unique_ptr<DescriptorLink>> to_service_manager();
@@ -32,10 +32,10 @@ class DescriptorLink : public DescriptorStore {
   Result<void> keep(const std::string& name, int fd) override EXCLUDES(mutex_);
   void drop(const std::string& name) override;
 
-  /// "READY=1", "STOPPING=1"; to the guardian "SYNCED=1", "UPGRADE=1"; to a service manager "WATCHDOG=1".
+  /// "READY=1", "STOPPING=1"; to the supervisor "SYNCED=1", "UPGRADE=1"; to a service manager "WATCHDOG=1".
   Result<void> tell(const std::string& text) const;
-  /// Hung up when the guardian has died. Of a service manager: nothing to be learned.
-  int guardian_fd() const { return socket_.get(); }
+  /// Hung up when the supervisor has died. Of a service manager: nothing to be learned.
+  int supervisor_fd() const { return socket_.get(); }
 
  private:
   Result<void> send(const std::string& text, int fd) const;

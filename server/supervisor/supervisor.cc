@@ -46,9 +46,9 @@ int pidfd_open(pid_t pid) { return static_cast<int>(::syscall(SYS_pidfd_open, pi
 
 bool is_stop(int number) { return number == SIGTERM || number == SIGINT || number == SIGHUP; }
 
-class Guardian {
+class Supervisor {
  public:
-  Guardian(const Config& config, Signals signals, ServiceManager manager)
+  Supervisor(const Config& config, Signals signals, ServiceManager manager)
       : config_(config), tree_(config.data_dir + "/fs"), signals_(std::move(signals)), manager_(std::move(manager)) {}
 
   Result<void> prepare();
@@ -84,7 +84,7 @@ class Guardian {
   void look_at_worker(Clock::time_point now);
   void look_at_dying(Clock::time_point now);
   void look_at_pulse(Clock::time_point now);
-  void look_at_reign(Clock::time_point now);
+  void check_lease_deadline(Clock::time_point now);
   void leave_clients();
   void stop_worker();
   void finish(int code);
@@ -104,8 +104,8 @@ class Guardian {
   KeptDescriptors kept_;
   Worker worker_;
   std::optional<fuse::MountPulse> pulse_;
-  std::unique_ptr<ReignState> reign_;  ///< where the primary is elected
-  std::vector<std::byte> request_ = std::vector<std::byte>(kRequestRoom);
+  std::unique_ptr<SharedLeaseState> lease_state_;  ///< where the primary is elected
+  std::vector<std::byte> request_ = std::vector<std::byte>(kRequestSpace);
   Clock::time_point death_{};
   std::optional<Clock::time_point> start_at_;
   int failures_ = 0;
@@ -121,7 +121,7 @@ class Guardian {
   bool told_end_ = false;
 };
 
-Result<void> Guardian::prepare() {
+Result<void> Supervisor::prepare() {
   std::array<char, PATH_MAX> path{};
   if (::readlink("/proc/self/exe", path.data(), path.size() - 1) < 0) return errno_error("readlink /proc/self/exe", errno);
   path_ = path.data();
@@ -136,15 +136,15 @@ Result<void> Guardian::prepare() {
   return {};
 }
 
-int Guardian::run() {
+int Supervisor::run() {
   start();
   while (!(code_ && worker_.pid < 0 && !application_)) poll_once();
   return *code_;
 }
 
-void Guardian::start() {
+void Supervisor::start() {
   start_at_.reset();
-  look_at_reign(Clock::now());
+  check_lease_deadline(Clock::now());
   auto pid = start_worker(executable_.get(), kept_, worker_socket_.get());
   if (pid.has_error()) {
     LOG_ERROR("cannot start a worker: {}", pid.error().message);
@@ -157,13 +157,13 @@ void Guardian::start() {
   worker_.started = worker_.beat_at = Clock::now();
 }
 
-void Guardian::poll_once() {
+void Supervisor::poll_once() {
   std::array<pollfd, 3> fds = {pollfd{signals_.fd(), POLLIN, 0}, pollfd{socket_.get(), POLLIN, 0},
                                pollfd{worker_.ended.get(), POLLIN, 0}};
   auto wait = worker_.dying ? kDyingTick : kTick;
   if (start_at_) wait = std::clamp(std::chrono::ceil<milliseconds>(*start_at_ - Clock::now()), milliseconds(0), kTick);
-  if (reign_ && reign_->writable())
-    wait = std::clamp(std::chrono::ceil<milliseconds>(reign_->ends() - kForce - Clock::now()), std::min(wait, kDyingTick), wait);
+  if (lease_state_ && lease_state_->writable())
+    wait = std::clamp(std::chrono::ceil<milliseconds>(lease_state_->ends() - kForce - Clock::now()), std::min(wait, kDyingTick), wait);
   (void)::poll(fds.data(), worker_.pid >= 0 ? 3 : 2, static_cast<int>(wait.count()));
   read_messages();
   if ((fds[0].revents & POLLIN) != 0) handle_signals();
@@ -171,11 +171,11 @@ void Guardian::poll_once() {
   look_at_application();
   const auto now = Clock::now();
   if (worker_.pid >= 0) look_at_worker(now);
-  look_at_reign(now);
+  check_lease_deadline(now);
   if (worker_.pid < 0 && start_at_ && now >= *start_at_) start();
 }
 
-void Guardian::read_messages() {
+void Supervisor::read_messages() {
   for (;;) {
     std::array<char, 512> text{};
     iovec data{text.data(), text.size() - 1};
@@ -197,18 +197,18 @@ void Guardian::read_messages() {
   }
 }
 
-void Guardian::handle(std::string_view message, UniqueFd fd) {
+void Supervisor::handle(std::string_view message, UniqueFd fd) {
   constexpr std::string_view kName = "FDNAME=";
   if (const std::size_t at = message.find(kName); at != std::string_view::npos) {
     std::string_view name = message.substr(at + kName.size());
     name = name.substr(0, name.find('\n'));
     if (message.starts_with("FDSTOREREMOVE=1")) {
       kept_.drop(name);
-      if (name == fuse::kTakeoverStateName) pulse_.reset();
+      if (name == fuse::kHotRestartStateName) pulse_.reset();
     } else if (fd) {
-      if (name == ReignState::kName)
-        if (auto reign = ReignState::map(fd.get())) reign_ = std::move(*reign);
-      if (name == fuse::kTakeoverStateName)
+      if (name == SharedLeaseState::kName)
+        if (auto lease_state = SharedLeaseState::map(fd.get())) lease_state_ = std::move(*lease_state);
+      if (name == fuse::kHotRestartStateName)
         if (auto pulse = fuse::MountPulse::open(fd.get())) pulse_ = std::move(*pulse);
       kept_.keep(name, std::move(fd));
     }
@@ -224,7 +224,7 @@ void Guardian::handle(std::string_view message, UniqueFd fd) {
   }
 }
 
-void Guardian::worker_ready() {
+void Supervisor::worker_ready() {
   worker_.ready = true;
   proven_.reset();
   upgrading_ = false;
@@ -238,7 +238,7 @@ void Guardian::worker_ready() {
   if (stop_) stop_worker();
 }
 
-void Guardian::handle_signals() {
+void Supervisor::handle_signals() {
   for (;;) {
     const auto received = signals_.wait(0);
     if (received.has_error() || !*received) return;
@@ -257,25 +257,25 @@ void Guardian::handle_signals() {
   }
 }
 
-void Guardian::finish(int code) {
+void Supervisor::finish(int code) {
   if (!code_) code_ = code;
   start_at_.reset();
   stop_worker();
 }
 
-void Guardian::stop_worker() {
+void Supervisor::stop_worker() {
   stop_ = true;
   if (worker_.pid >= 0) ::kill(worker_.pid, SIGTERM);
 }
 
-void Guardian::reap_worker() {
+void Supervisor::reap_worker() {
   int status = 0;
   if (::waitpid(worker_.pid, &status, WNOHANG) != worker_.pid) return;
   read_messages();  // its last ones
   worker_ended(status);
 }
 
-void Guardian::worker_ended(int status) {
+void Supervisor::worker_ended(int status) {
   const Worker ended = std::exchange(worker_, Worker{});
   death_ = Clock::now();
   const int code = WIFEXITED(status) ? WEXITSTATUS(status) : 128 + WTERMSIG(status);
@@ -303,9 +303,9 @@ void Guardian::worker_ended(int status) {
   }
 }
 
-bool Guardian::can_take_over() {
+bool Supervisor::can_take_over() {
   const int device = kept_.find(fuse::kConnectionName);
-  if (device < 0 || kept_.find(fuse::kTakeoverStateName) < 0) {
+  if (device < 0 || kept_.find(fuse::kHotRestartStateName) < 0) {
     LOG_ERROR("the node died and cannot be taken over; start it again");
     return false;
   }
@@ -318,7 +318,7 @@ bool Guardian::can_take_over() {
 }
 
 // What keeps crashing is tried less and less often, and not for ever: whoever waits for the mount gets an error then.
-void Guardian::count_failure(int) {
+void Supervisor::count_failure(int) {
   if (proven_) {
     LOG_ERROR("the new program {} does not take over; going on with the one before", path_);
     executable_ = std::move(proven_);
@@ -337,7 +337,7 @@ void Guardian::count_failure(int) {
   start_at_ = Clock::now() + pause;
 }
 
-void Guardian::look_at_worker(Clock::time_point now) {
+void Supervisor::look_at_worker(Clock::time_point now) {
   if (worker_.dying || is_dying(worker_.pid)) {
     look_at_dying(now);
     return;
@@ -350,7 +350,7 @@ void Guardian::look_at_worker(Clock::time_point now) {
   if (worker_.ready && !worker_.stopping && pulse_) look_at_pulse(now);
 }
 
-void Guardian::look_at_pulse(Clock::time_point now) {
+void Supervisor::look_at_pulse(Clock::time_point now) {
   const std::uint64_t beats = pulse_->beats();
   if (beats != worker_.beats) {
     worker_.beats = beats;
@@ -365,7 +365,7 @@ void Guardian::look_at_pulse(Clock::time_point now) {
 
 // There will be no next process, and the locks that keep clients from writing a replica end with this one: they would commit what nobody
 // hears of. The next start makes the WALs mutable again.
-void Guardian::leave_clients() {
+void Supervisor::leave_clients() {
   code_ = kExitFailure;
   const bool locked = config_.lease.elects() || (config_.is_replica() && config_.replica_writes == ReplicaWrites::wait);
   const auto frozen = locked ? set_wals_immutable(tree_, true) : Result<void>();
@@ -373,13 +373,13 @@ void Guardian::leave_clients() {
 }
 
 // I6. Who serves stops its writers by the same clock, in good time, unless it is stopped or hangs, or does not serve yet.
-void Guardian::look_at_reign(Clock::time_point now) {
-  if (!reign_ || !reign_->writable()) return;
+void Supervisor::check_lease_deadline(Clock::time_point now) {
+  if (!lease_state_ || !lease_state_->writable()) return;
   const bool alive = worker_.pid >= 0 && !worker_.dying;
-  if (now + kForce < reign_->ends() && (alive || reign_->lease())) return;
+  if (now + kForce < lease_state_->ends() && (alive || lease_state_->lease())) return;
   if (!alive) {
     LOG_WARN("the lease ends and no process serves {}: nobody can write there until the next one does", config_.mountpoint);
-    reign_->stop_writers(tree_);
+    lease_state_->stop_writers(tree_);
   } else if (!std::exchange(worker_.late, true)) {
     LOG_ERROR("the lease ends and process {} has not stopped its writers; killing it", worker_.pid);
     ::kill(worker_.pid, SIGKILL);
@@ -389,7 +389,7 @@ void Guardian::look_at_reign(Clock::time_point now) {
 // Killed or crashed, but some thread of it is still in the kernel. One that waits for the mount itself ends
 // when it is answered, and only then: the others have ended or are about to write the core, so nobody
 // executes a request any more, and its locks, port and files are free when it has, too.
-void Guardian::look_at_dying(Clock::time_point now) {
+void Supervisor::look_at_dying(Clock::time_point now) {
   if (!worker_.dying) worker_.dying = now;
   if (now - *worker_.dying < kStuck) return;
   const Remains remains = what_remains(worker_.pid);
@@ -417,7 +417,7 @@ void Guardian::look_at_dying(Clock::time_point now) {
   }
 }
 
-void Guardian::run_application() {
+void Supervisor::run_application() {
   if (application_ || next_command_ >= commands_.size() || code_ || stop_) return;
   if (!served_ || (!synced_ && !config_.skip_sync)) return;
   const ExecCommand& command = *commands_[next_command_];
@@ -431,7 +431,7 @@ void Guardian::run_application() {
   application_.emplace(std::move(*child));
 }
 
-void Guardian::look_at_application() {
+void Supervisor::look_at_application() {
   if (!application_) {
     run_application();
     return;
@@ -453,13 +453,13 @@ void Guardian::look_at_application() {
 }
 
 // The next worker is of the program that has our path now, if it understands the state.
-void Guardian::upgrade() {
+void Supervisor::upgrade() {
   if (!worker_.ready || worker_.stopping || upgrading_ || stop_) {
     LOG_WARN("no upgrade now: the node is starting or stopping");
     return;
   }
   UniqueFd fresh(::open(path_.c_str(), O_RDONLY | O_CLOEXEC));
-  if (!fresh || !accepts_state(fresh.get(), kept_.find(fuse::kTakeoverStateName))) {
+  if (!fresh || !accepts_state(fresh.get(), kept_.find(fuse::kHotRestartStateName))) {
     LOG_ERROR("no upgrade: {} cannot take over from this node; it goes on with the program it has", path_);
     return;
   }
@@ -472,19 +472,19 @@ void Guardian::upgrade() {
 
 }  // namespace
 
-int run_guardian(const Config& config) {
+int run_supervisor(const Config& config) {
   ServiceManager manager;
   auto signals = Signals::create();
   if (signals.has_error()) {
     print_error(signals.error().message);
     return kExitFailure;
   }
-  Guardian guardian(config, std::move(*signals), std::move(manager));
-  if (const auto prepared = guardian.prepare(); prepared.has_error()) {
+  Supervisor supervisor(config, std::move(*signals), std::move(manager));
+  if (const auto prepared = supervisor.prepare(); prepared.has_error()) {
     LOG_ERROR("cannot start: {}", prepared.error().message);
     return kExitFailure;
   }
-  return guardian.run();
+  return supervisor.run();
 }
 
 }  // namespace sluice::server

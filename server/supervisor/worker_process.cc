@@ -82,14 +82,14 @@ std::vector<std::string> own_arguments() {
   return arguments;
 }
 
-std::vector<std::string> worker_environment(const std::string& guardian) {
+std::vector<std::string> worker_environment(const std::string& supervisor) {
   std::vector<std::string> variables;
   for (char** variable = environ; *variable != nullptr; ++variable) {
     const std::string_view text = *variable;
     const bool ours = text.starts_with("NOTIFY_SOCKET=") || text.starts_with("LISTEN_") || text.starts_with("WATCHDOG_");
     if (!ours) variables.emplace_back(text);
   }
-  variables.push_back(std::string(kGuardianVariable) + "=" + guardian);
+  variables.push_back(std::string(kSupervisorVariable) + "=" + supervisor);
   return variables;
 }
 
@@ -150,7 +150,7 @@ Result<pid_t> start_worker(int executable, const KeptDescriptors& kept, int sock
   const pid_t pid = ::fork();
   if (pid < 0) return errno_error("fork", errno);
   if (pid > 0) return pid;
-  ::setpgid(0, 0);  // the terminal's signals are for the guardian
+  ::setpgid(0, 0);  // the terminal's signals are for the supervisor
   sigset_t none;
   sigemptyset(&none);
   ::sigprocmask(SIG_SETMASK, &none, nullptr);
@@ -166,7 +166,7 @@ bool accepts_state(int executable, int state) {
   const pid_t pid = ::fork();
   if (pid == 0) {
     ::dup2(state, STDIN_FILENO);
-    const char* const argv[] = {"sluice", "internal-takeover-check", nullptr};
+    const char* const argv[] = {"sluice", "internal-hot-restart-check", nullptr};
     ::execveat(executable, "", const_cast<char* const*>(argv), environ, AT_EMPTY_PATH);
     ::_exit(127);
   }

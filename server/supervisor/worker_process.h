@@ -1,4 +1,4 @@
-// What the guardian does to processes: starting a worker with the kept descriptors, and finding out what one that does not end
+// What the supervisor does to processes: starting a worker with the kept descriptors, and finding out what one that does not end
 // waits for.
 #pragma once
 
@@ -42,7 +42,7 @@ class KeptDescriptors {
 /// Runs the program `executable` (any open descriptor of it) with our own arguments as a worker. Returns its process id.
 Result<pid_t> start_worker(int executable, const KeptDescriptors& kept, int socket);
 
-/// Can that program take over from a node whose state (fuse::Mount::takeover_state) is `state`? It is asked.
+/// Can that program take over from a node whose state (fuse::Mount::hot_restart_state) is `state`? It is asked.
 bool accepts_state(int executable, int state);
 
 /// A process that was killed or has crashed, and does not end: what do its last threads wait for?
@@ -60,7 +60,7 @@ Remains what_remains(pid_t process);
 void answer_waiting(int device, pid_t process, std::vector<std::byte>& buffer, bool pages_too = false);
 /// How long a page may be locked for other reasons (the disk).
 inline constexpr auto kPageWait = std::chrono::milliseconds(200);
-inline constexpr std::size_t kRequestRoom = (1u << 20) + 4096;
+inline constexpr std::size_t kRequestSpace = (1u << 20) + 4096;
 /// Killed: its main thread has ended, or is about to, whatever others do. Or crashed, and only answers of the
 /// mount let it end.
 bool is_dying(pid_t process);

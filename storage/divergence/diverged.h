@@ -17,8 +17,8 @@ struct Diverged {
   std::string id;              ///< names the report among those of the database: <first TXID>-<last TXID>, perhaps with a number
   std::int64_t when_ms = 0;    ///< wall clock
   NodeId node;                 ///< this one
-  Epoch epoch;                 ///< reign in which the newest change set was made
-  Epoch reign;                 ///< the reign that does not have them, and its primary
+  Epoch epoch;                 ///< epoch in which the newest change set was made
+  Epoch primary_epoch;                 ///< the epoch that does not have them, and its primary
   NodeId primary;
   std::optional<Pos> ancestor; ///< the last position that both are known to have had; nullopt: none is known
   Pos pos;                     ///< this node's content, which was replaced
@@ -42,7 +42,7 @@ class LostAndFound {
     FunctionRef<Result<void>(Pgno pgno, ByteSpan out)> read;
   };
   /// Keeps the change sets of `database` behind `lost.ancestor` (all that the log has, if there is none), and `content`, if given.
-  /// `lost` says the rest: database, reign, primary, ancestor, pos. Everything is durable on return, the report last; what was
+  /// `lost` says the rest: database, epoch, primary, ancestor, pos. Everything is durable on return, the report last; what was
   /// kept before is never overwritten, and found again by a call with the same position. Errc::no_space: nothing may be
   /// replaced yet.
   Result<Diverged> keep(Database& database, Diverged lost, const Content* content);

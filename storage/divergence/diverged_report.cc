@@ -70,7 +70,7 @@ std::string diverged_json(const Diverged& lost) {
                                       {"when_ms", lost.when_ms},
                                       {"node", to_hex(lost.node.value())},
                                       {"epoch", lost.epoch.value()},
-                                      {"reign", lost.reign.value()},
+                                      {"reign", lost.primary_epoch.value()},
                                       {"primary", to_hex(lost.primary.value())},
                                       {"ancestor", position(lost.ancestor)},
                                       {"pos", position(lost.pos)},
@@ -91,7 +91,7 @@ Result<Diverged> parse_diverged(std::string_view text) {
     lost.when_ms = o.at("when_ms").to_number<std::int64_t>();
     lost.node = NodeId(hex_field(o, "node"));
     lost.epoch = Epoch(o.at("epoch").to_number<std::uint64_t>());
-    lost.reign = Epoch(o.at("reign").to_number<std::uint64_t>());
+    lost.primary_epoch = Epoch(o.at("reign").to_number<std::uint64_t>());
     lost.primary = NodeId(hex_field(o, "primary"));
     lost.ancestor = position_field(o, "ancestor");
     lost.pos = position_field(o, "pos").value();
@@ -127,7 +127,7 @@ Result<Diverged> LostAndFound::write_report(Diverged lost) {
 Result<std::optional<Diverged>> LostAndFound::known(const Diverged& lost) const {
   TRY_ASSIGN(const auto reports, reports_of(escape_name(lost.database)));
   for (const Diverged& report : reports) {
-    if (report.pos == lost.pos && report.reign == lost.reign && report.primary == lost.primary) return std::optional(report);
+    if (report.pos == lost.pos && report.primary_epoch == lost.primary_epoch && report.primary == lost.primary) return std::optional(report);
   }
   return std::optional<Diverged>();
 }

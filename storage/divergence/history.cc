@@ -6,10 +6,10 @@ namespace sluice::storage {
 namespace {
 
 constexpr std::uint64_t kDense = 256;
-constexpr std::size_t kMostReigns = 8;
+constexpr std::size_t kMostEpochs = 8;
 
-/// The position before the first change set of the reign that `txid` belongs to; epochs only grow along a log.
-std::optional<Pos> before_reign(const ChangeLog& log, Txid first, Txid txid) {
+/// The position before the first change set of the epoch that `txid` belongs to; epochs only grow along a log.
+std::optional<Pos> before_epoch(const ChangeLog& log, Txid first, Txid txid) {
   const auto newest = log.find(txid);
   if (newest.has_error()) return std::nullopt;
   std::uint64_t low = first.value();
@@ -31,7 +31,7 @@ std::optional<Pos> before_reign(const ChangeLog& log, Txid first, Txid txid) {
 
 }  // namespace
 
-std::vector<Pos> landmarks(const Database& database, Txid upto) {
+std::vector<Pos> history_samples(const Database& database, Txid upto) {
   const ChangeLog& log = database.log();
   const Txid first = log.first_readable();
   const Txid last = std::min(upto, log.durable());
@@ -45,10 +45,10 @@ std::vector<Pos> landmarks(const Database& database, Txid upto) {
   for (std::uint64_t txid = dense; txid <= last.value(); ++txid) add(txid);
   for (std::uint64_t back = 2 * kDense; last.value() > oldest + back; back *= 2) add(last.value() - back);
   if (dense > oldest) add(oldest);
-  // The newest reign of all counts as well: what is above `upto` may be its work alone.
+  // The newest epoch of all counts as well: what is above `upto` may be its work alone.
   Txid at = log.durable();
-  for (std::size_t reigns = 0; reigns < kMostReigns && at >= first; ++reigns) {
-    const auto before = before_reign(log, first, at);
+  for (std::size_t epochs = 0; epochs < kMostEpochs && at >= first; ++epochs) {
+    const auto before = before_epoch(log, first, at);
     if (!before || before->txid == Txid(0)) break;
     if (before->txid <= last) found.push_back(*before);
     at = before->txid;
@@ -58,8 +58,8 @@ std::vector<Pos> landmarks(const Database& database, Txid upto) {
   return found;
 }
 
-std::optional<Pos> common_ancestor(const Database& database, const std::vector<Pos>& landmarks) {
-  for (auto it = landmarks.rbegin(); it != landmarks.rend(); ++it)
+std::optional<Pos> common_ancestor(const Database& database, const std::vector<Pos>& history_samples) {
+  for (auto it = history_samples.rbegin(); it != history_samples.rend(); ++it)
     if (database.log().position_at(it->txid) == *it) return *it;
   return std::nullopt;
 }

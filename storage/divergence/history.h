@@ -10,21 +10,21 @@
 namespace sluice::storage {
 
 struct History {
-  Epoch reign;                  ///< of the primary that it comes from; 0: not said
+  Epoch primary_epoch;                  ///< of the primary that it comes from; 0: not said
   NodeId primary;
   std::optional<Pos> from;      ///< it goes on from this position of the receiver's; nullopt: a snapshot comes first
   Pos newest;                   ///< of the primary, when the stream began
-  std::vector<Pos> landmarks;   ///< ascending; see landmarks()
-  bool tells_landmarks = false; ///< that there are none says something
+  std::vector<Pos> history_samples;   ///< ascending; see history samples()
+  bool sends_history_samples = false; ///< that there are none says something
 };
 
-inline constexpr std::size_t kMostLandmarks = 320;
+inline constexpr std::size_t kMostHistorySamples = 320;
 
 /// Positions of `database` up to `upto`, ascending: the newest ones without a gap, older ones in growing steps, and those at which
-/// another reign began to write. Reads the log.
-std::vector<Pos> landmarks(const Database& database, Txid upto);
+/// another epoch began to write. Reads the log.
+std::vector<Pos> history_samples(const Database& database, Txid upto);
 
-/// The highest landmark that was a position of `database`, too.
-std::optional<Pos> common_ancestor(const Database& database, const std::vector<Pos>& landmarks);
+/// The highest history_sample that was a position of `database`, too.
+std::optional<Pos> common_ancestor(const Database& database, const std::vector<Pos>& history_samples);
 
 }  // namespace sluice::storage

@@ -26,13 +26,13 @@ enum class CommitOutcome {
 };
 
 /// Implemented by the databases of a Replica. Thread-safe. Nothing here may be called on a FUSE worker, but for ends_commit().
-class LentDatabase {
+class ForwardingDatabase {
  public:
-  virtual ~LentDatabase() = default;
+  virtual ~ForwardingDatabase() = default;
 
   /// From now on clients can commit, if the file system lets them. Errc::position: the database is not at `pos`; Errc::unavailable: it has
   /// no usable content.
-  virtual Result<void> lend(const Pos& pos, Epoch epoch) = 0;
+  virtual Result<void> begin_forwarding(const Pos& pos, Epoch epoch) = 0;
   /// Does this write to the -wal make a transaction whole?
   virtual Result<bool> ends_commit(std::uint64_t offset, ByteView data) const = 0;
   /// Before such a write: the change set. Nothing: the transaction changes nothing, or the same write was accepted already. commit_ended()

@@ -46,7 +46,7 @@ HaltedDatabase::~HaltedDatabase() = default;
 Result<std::unique_ptr<HaltedDatabase>> HaltedDatabase::take(const Parts& parts, const std::string& name, MonotonicTime deadline) {
   const auto database = parts.store.find(name);
   if (database == nullptr || database->deleted()) return make_error(Errc::not_found, "there is no database '" + name + "'");
-  HeldDatabases all(parts.store, parts.access);
+  RoleChangeLocks all(parts.store, parts.access);
   TRY(all.hold(name, deadline));
   TRY_ASSIGN(const auto held, all.take(name));
   if (held == nullptr) return make_error(Errc::not_found, "there is no database '" + name + "'");
@@ -56,18 +56,18 @@ Result<std::unique_ptr<HaltedDatabase>> HaltedDatabase::take(const Parts& parts,
 }
 
 // A database that nobody is connected to through a WAL gets one (decisions/0001): then every reader reads on while another node writes.
-Result<void> HaltedDatabase::attach(HeldFiles held, MonotonicTime deadline) {
+Result<void> HaltedDatabase::attach(LockedFiles held, MonotonicTime deadline) {
   held_ = std::move(held);
   LiveFiles& files = *held_.files;
   const std::string& name = database_->name();
-  if (held_.lock == HeldFiles::Lock::reserved) TRY(files.lock_exclusive(ms_until(deadline)));
+  if (held_.lock == LockedFiles::Lock::reserved) TRY(files.lock_exclusive(ms_until(deadline)));
   TRY(parts_.capture(name));
   TRY(files.write_wal_through_mount());
   const WalWriterOptions options{true, kLockWaitMs};
-  if (held_.lock == HeldFiles::Lock::live) {
+  if (held_.lock == LockedFiles::Lock::live) {
     TRY_ASSIGN(const std::uint64_t size, file_size(files.wal(), files.wal_name()));
     if (size < sqlite::kWalHeaderSize) TRY(files.write_wal(0, make_fresh_wal_header(database_->page_size(), 0).bytes));
-    TRY_ASSIGN(index_, LiveIndex::create(files, parts_.index_helper));
+    TRY_ASSIGN(index_, LiveIndex::create(files, parts_.wal_index_process));
     TRY(index_->reserve(1));
     sqlite::WalIndexHeader found;
     TRY(index_->read_header(found));
@@ -85,7 +85,7 @@ Result<void> HaltedDatabase::attach(HeldFiles held, MonotonicTime deadline) {
     if (hot) return make_error(Errc::busy, name + ": a process died in the middle of a transaction, which has not been rolled back yet");
   }
   TRY(files.open_wal(database_->page_size(), kLockWaitMs));
-  TRY_ASSIGN(index_, LiveIndex::create(files, parts_.index_helper));
+  TRY_ASSIGN(index_, LiveIndex::create(files, parts_.wal_index_process));
   TRY_ASSIGN(writer_, WalWriter::attach(files, *index_, database_->page_size(), database_->page_count(), database_->pos(), options));
   if (writer_->adopted_frames()) return make_error(Errc::busy, name + ": a process has just left its WAL behind");
   return files.downgrade();

@@ -15,7 +15,7 @@
 
 namespace sluice::storage::apply {
 
-class IndexHelper;
+class WalIndexProcess;
 class LiveIndex;
 class WalWriter;
 
@@ -25,7 +25,7 @@ class HaltedDatabase {
   struct Parts {
     Store& store;
     MountAccess& access;
-    IndexHelper* index_helper;  ///< nullptr with passthrough
+    WalIndexProcess* wal_index_process;  ///< nullptr with passthrough
     /// Captures what is committed, durably.
     std::function<Result<void>(const std::string& name)> capture;
   };
@@ -45,13 +45,13 @@ class HaltedDatabase {
 
  private:
   HaltedDatabase(const Parts& parts, std::shared_ptr<Database> database);
-  Result<void> attach(HeldFiles held, MonotonicTime deadline);
+  Result<void> attach(LockedFiles held, MonotonicTime deadline);
   Result<void> publish(const ltx::Source& image, const IncomingChangeSet& head) REQUIRES(commit_mutex_) EXCLUDES(publish_mutex_);
   Result<void> settle() REQUIRES(commit_mutex_);
 
   const Parts parts_;
   const std::shared_ptr<Database> database_;
-  HeldFiles held_;
+  LockedFiles held_;
   std::unique_ptr<LiveIndex> index_;
   std::unique_ptr<WalWriter> writer_;  ///< goes first
   Mutex commit_mutex_;

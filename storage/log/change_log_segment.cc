@@ -26,8 +26,8 @@ Error damaged(const File& file, std::uint64_t offset, const std::string& what) {
 
 /// Could a file of this size hold the record?
 bool fits(const RecordHeader& header, std::uint64_t offset, std::uint64_t file_size) {
-  const std::uint64_t room = file_size - offset - kRecordHeaderSize;
-  return header.info.length <= room;
+  const std::uint64_t space = file_size - offset - kRecordHeaderSize;
+  return header.info.length <= space;
 }
 
 Result<bool> image_is_whole(const File& file, std::uint64_t offset, const RecordHeader& header,

@@ -48,7 +48,7 @@ struct Encoder::State {
     return {};
   }
 
-  Result<void> make_room(std::size_t n) {
+  Result<void> reserve_space(std::size_t n) {
     if (used + n > kPieceSize) return flush();
     return {};
   }
@@ -75,7 +75,7 @@ struct Encoder::State {
   }
 
   Result<void> put_page(Pgno pgno, ByteView page, ByteView block) {
-    TRY(make_room(kFrameHeadSize + block.size()));
+    TRY(reserve_space(kFrameHeadSize + block.size()));
     const std::uint64_t offset = position();
     std::byte* const head = buffer.get() + used;
     store_be<std::uint32_t>(head, pgno.value());

@@ -52,11 +52,11 @@ struct PagePacker::Batch {
     return ByteView(blocks).subspan(i * (blocks.size() / pages.size()), block_sizes[i]);
   }
   void pack_all() {
-    const std::size_t room = packed_bound(static_cast<std::uint32_t>(content.size() / pages.size()));
-    blocks.resize(room * pages.size());
+    const std::size_t space = packed_bound(static_cast<std::uint32_t>(content.size() / pages.size()));
+    blocks.resize(space * pages.size());
     block_sizes.clear();
     for (std::size_t i = 0; i < pages.size(); ++i)
-      block_sizes.push_back(pack_page(page(i), ByteSpan(blocks).subspan(i * room, room)));
+      block_sizes.push_back(pack_page(page(i), ByteSpan(blocks).subspan(i * space, space)));
   }
 };
 

@@ -45,7 +45,7 @@ class Recovery {
     if (const auto reserved = reserve(); reserved.has_error()) {
       // File and WAL together are still what readers saw last, unless a snapshot was being installed.
       if (reserved.error().code != Errc::no_space || snapshot_) return reserved.error();
-      result_.lacks_room = true;
+      result_.lacks_space = true;
       result_.why = reserved.error().message;
       return result_;
     }
@@ -84,7 +84,7 @@ class Recovery {
   }
 
   Result<void> copy_image() {
-    TRY(set_aside_local_file());
+    TRY(quarantine_local_file());
     TRY(fs_.make_directories(parent_directory(path_)));
     TRY_ASSIGN(const auto file, fs_.open(path_, {.write = true, .create = true}));
     File& image = snapshot_->image().file();
@@ -169,7 +169,7 @@ class Recovery {
   }
 
   /// The crash may have come before the snapshot of a new database took the place of a local file of that name.
-  Result<void> set_aside_local_file() {
+  Result<void> quarantine_local_file() {
     TRY_ASSIGN(const bool exists, fs_.exists(path_));
     if (!exists) return {};
     {
@@ -178,7 +178,7 @@ class Recovery {
       TRY_ASSIGN(const std::size_t n, file->read_at(0, magic));
       if (n == magic.size() && sqlite::looks_like_database(magic)) return {};
     }
-    TRY_ASSIGN(const std::string moved, placement_.set_aside(database_.name(), "local"));
+    TRY_ASSIGN(const std::string moved, placement_.quarantine(database_.name(), "local"));
     LOG_WARN("{}: a local file where the primary has a database was moved to {}", database_.name(), moved);
     return {};
   }
@@ -301,7 +301,7 @@ class Recovery {
 
   /// I3, cheaply: page 1 is in nearly every change set. The scrub compares the rest, unless somebody may have written to the file.
   Result<void> check_pages(File& file, std::uint32_t page_size) {
-    TRY_ASSIGN(const bool all, were_stray_commits(store_, database_.name()));
+    TRY_ASSIGN(const bool all, were_unlogged_commits(store_, database_.name()));
     const std::uint32_t last = all ? database_.page_count() : 1;
     const std::uint32_t lock_byte_page = lock_page(page_size).value();
     Bytes page(page_size);
@@ -341,7 +341,7 @@ class Recovery {
     result_ = {};
     result_.needs_snapshot = true;
     result_.why = std::move(why);
-    TRY_ASSIGN(const std::string moved, placement_.set_aside(database_.name(), "unfit"));
+    TRY_ASSIGN(const std::string moved, placement_.quarantine(database_.name(), "unfit"));
     // The marker last: a crash in between finds it again.
     TRY(SnapshotFiles::clean(fs_, install_directory(store_), escape_name(database_.name()), true));
     LOG_ERROR("{}: {}; {}a snapshot is needed", database_.name(), result_.why, moved.empty() ? "" : "moved to " + moved + ", ");

@@ -12,7 +12,7 @@ namespace sluice::storage::apply {
 struct Recovered {
   bool present = false;           ///< there is a database file to serve
   bool needs_snapshot = false;    ///< what is there does not fit the log; `why` says how
-  bool lacks_room = false;        ///< the disk is full; file, WAL and wal-index are together what readers saw last
+  bool lacks_space = false;        ///< the disk is full; file, WAL and wal-index are together what readers saw last
   std::string why;
   std::uint64_t change_sets = 0;  ///< replayed
 };

@@ -15,7 +15,7 @@ namespace sluice::storage {
 namespace {
 
 std::string note_path(const Store& store, const std::string& name) {
-  return store.tmp_dir() + "/" + std::string(kStrayInTmp) + escape_name(name);
+  return store.tmp_dir() + "/" + std::string(kUnloggedInTmp) + escape_name(name);
 }
 
 /// An intact header, whoever published it.
@@ -37,7 +37,7 @@ Result<std::optional<sqlite::WalIndexHeader>> read_index(const Store& store, con
 class LastSeen {
  public:
   LastSeen(Store& store, const std::string& name)
-      : fs_(store.fs()), path_(store.backing_path(name)), cut_(store.tmp_dir() + "/" + escape_name(name) + ".stray") {}
+      : fs_(store.fs()), path_(store.backing_path(name)), cut_(store.tmp_dir() + "/" + escape_name(name) + ".unlogged") {}
   ~LastSeen() {
     wal_.reset();
     (void)fs_.unlink(cut_);
@@ -145,11 +145,11 @@ Result<void> keep(Store& store, Database& database, const std::optional<sqlite::
   if (seen.pages() == 0) return {};
   TRY_ASSIGN(const Checksum sum, seen.checksum());
   if (sum == database.pos().checksum || is_halted_commit(store, name, sum)) return {};
-  const ReignNumbers numbers = store.reigns().numbers();
+  const EpochNumbers numbers = store.epochs().numbers();
   Diverged lost;
   lost.database = name;
   lost.epoch = database.epoch();
-  lost.reign = numbers.adopted;
+  lost.primary_epoch = numbers.adopted;
   lost.primary = numbers.adopted_from;
   lost.ancestor = database.pos();
   lost.pos = {database.pos().txid.next(), sum};
@@ -164,20 +164,20 @@ Result<void> keep(Store& store, Database& database, const std::optional<sqlite::
 
 }  // namespace
 
-Result<bool> has_stray_commits(const Store& store, const std::string& name, const sqlite::WalIndexHeader& index) {
+Result<bool> has_unlogged_commits(const Store& store, const std::string& name, const sqlite::WalIndexHeader& index) {
   if (!sqlite::published_by_others(index)) return false;
   // Of the time when this node was the primary.
-  TRY_ASSIGN(const auto precious, precious_wal(store, name));
-  return !precious || (precious->frames != 0 && (precious->salts != index.salts || precious->frames != index.mx_frame));
+  TRY_ASSIGN(const auto retained, retained_wal(store, name));
+  return !retained || (retained->frames != 0 && (retained->salts != index.salts || retained->frames != index.mx_frame));
 }
 
-Result<void> note_stray_commits(const Store& store, const std::string& name) {
+Result<void> note_unlogged_commits(const Store& store, const std::string& name) {
   return write_file_atomically(store.fs(), note_path(store, name), {});
 }
 
-Result<bool> were_stray_commits(const Store& store, const std::string& name) { return store.fs().exists(note_path(store, name)); }
+Result<bool> were_unlogged_commits(const Store& store, const std::string& name) { return store.fs().exists(note_path(store, name)); }
 
-Result<void> forget_stray_commits(const Store& store, const std::string& name) {
+Result<void> forget_unlogged_commits(const Store& store, const std::string& name) {
   (void)store.fs().unlink(halted_commit_path(store, name));
   const Result<void> removed = store.fs().unlink(note_path(store, name));
   return removed.has_error() && removed.error().code != Errc::not_found ? removed : Result<void>();
@@ -187,18 +187,18 @@ std::string halted_commit_path(const Store& store, const std::string& name) {
   return store.tmp_dir() + "/" + std::string(kHaltedInTmp) + escape_name(name);
 }
 
-Result<void> keep_stray_commits(Store& store) {
+Result<void> keep_unlogged_commits(Store& store) {
   for (const auto& database : store.list()) {
     if (database->deleted()) continue;
     const std::string& name = database->name();
     TRY_ASSIGN(const auto index, read_index(store, name));
-    TRY_ASSIGN(bool stray, were_stray_commits(store, name));
-    if (!stray && index) {
-      TRY_ASSIGN(stray, has_stray_commits(store, name, *index));
+    TRY_ASSIGN(bool unlogged, were_unlogged_commits(store, name));
+    if (!unlogged && index) {
+      TRY_ASSIGN(unlogged, has_unlogged_commits(store, name, *index));
       // First: what follows may change the files.
-      if (stray) TRY(note_stray_commits(store, name));
+      if (unlogged) TRY(note_unlogged_commits(store, name));
     }
-    if (!stray) {
+    if (!unlogged) {
       (void)store.fs().unlink(halted_commit_path(store, name));
       continue;
     }

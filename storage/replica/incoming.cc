@@ -20,10 +20,10 @@ void Incoming::begin(const IncomingChangeSet& head) {
   reset();
   head_ = head;
   active_ = true;
-  in_memory_ = head.length <= kAlwaysInMemory || take_room();
+  in_memory_ = head.length <= kAlwaysInMemory || take_space();
 }
 
-bool Incoming::take_room() {
+bool Incoming::take_space() {
   std::uint64_t taken = taken_together.load(std::memory_order_relaxed);
   do {
     if (head_.length > kMostTogether - taken) return false;

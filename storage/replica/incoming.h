@@ -39,7 +39,7 @@ class Incoming {
   Result<void> copy_to(FunctionRef<Result<void>(ByteView)> sink);
 
  private:
-  bool take_room();
+  bool take_space();
   Result<void> open_spool();
   Result<void> check_header(const ltx::Decoded& decoded) const;
 

@@ -14,9 +14,9 @@ namespace sluice::storage::apply {
 class LiveReplicaDatabase;
 
 /// Thread-safe; calls nothing.
-class AwakeDatabases {
+class OpenDatabases {
  public:
-  explicit AwakeDatabases(std::size_t limit) : limit_(limit) {}
+  explicit OpenDatabases(std::size_t limit) : limit_(limit) {}
 
   /// Its files are open; it is the one used last.
   void used(LiveReplicaDatabase& database) EXCLUDES(mutex_);

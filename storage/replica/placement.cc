@@ -81,7 +81,7 @@ Result<void> Placement::clear_way(const std::string& name) const {
     TRY_ASSIGN(const bool exists, fs.exists(store.backing_path(directory)));
     if (exists && is_directory(store.backing_path(directory))) continue;
     if (exists) {
-      TRY_ASSIGN(const std::string moved, set_aside(directory, "local"));
+      TRY_ASSIGN(const std::string moved, quarantine(directory, "local"));
       LOG_WARN("{} was a local file where the primary has a directory: moved to {}", directory, moved);
     }
     TRY(fs.make_directories(store.backing_path(directory)));
@@ -91,7 +91,7 @@ Result<void> Placement::clear_way(const std::string& name) const {
   TRY_ASSIGN(const bool exists, fs.exists(store.backing_path(name)));
   TRY_ASSIGN(const bool journal, fs.exists(store.backing_path(name) + "-journal"));
   if (exists || journal) {
-    TRY_ASSIGN(const std::string moved, set_aside(name, "local"));
+    TRY_ASSIGN(const std::string moved, quarantine(name, "local"));
     LOG_WARN("{} was a local file where the primary has a database: moved to {}", name, moved);
   }
   return {};
@@ -116,7 +116,7 @@ Result<std::string> Placement::make_directory(const std::string& name, const std
   }
 }
 
-Result<std::string> Placement::set_aside(const std::string& name, const std::string& tag) const {
+Result<std::string> Placement::quarantine(const std::string& name, const std::string& tag) const {
   FileSystem& fs = store.fs();
   std::vector<std::string> files;
   for (const std::string& file : {name, name + kBeside[0], name + kBeside[1], name + kBeside[2]}) {

@@ -22,7 +22,7 @@ struct Placement {
   Result<void> remove(const std::string& name) const;
   /// Moves the database with -wal, -shm and -journal to DATA/lost+found/<escaped>-<tag>-<n>/; nothing there is no error.
   /// Returns the directory, empty if there was nothing.
-  Result<std::string> set_aside(const std::string& name, const std::string& tag) const;
+  Result<std::string> quarantine(const std::string& name, const std::string& tag) const;
   /// Replaces -wal by one of a header only. Nobody has it open.
   Result<void> reset_wal_only(const std::string& name, std::uint32_t page_size) const;
   /// Leaves an empty -shm, which whoever connects first fills: what a power loss leaves of it says nothing about the WAL, and not
@@ -35,7 +35,7 @@ struct Placement {
   /// Replaces -wal by one of a header only, removes -shm. Nobody has them open.
   Result<void> reset_wal(const std::string& name, std::uint32_t page_size) const;
 
-  /// After a takeover: the process before may have died between a change of the tree and telling the kernel, which remembers also
+  /// After a hot restart: the process before may have died between a change of the tree and telling the kernel, which remembers also
   /// what was not there.
   void forget_all(const std::string& name) const;
 

@@ -20,11 +20,11 @@ using apply::Placement;
 /// A backfill that readers hold back is tried again after this many idle times.
 constexpr int kRetryFactor = 5;
 
-/// What a primary leaves behind is more than its log knows (its WAL is precious): kept, not used.
+/// What a primary leaves behind is more than its log knows (its WAL is retained): kept, not used.
 Result<void> leave_primary_role(const Placement& placement) {
   for (const auto& database : placement.store.list()) {
     if (database->deleted()) continue;
-    TRY_ASSIGN(const std::string moved, placement.set_aside(database->name(), "primary"));
+    TRY_ASSIGN(const std::string moved, placement.quarantine(database->name(), "primary"));
     if (!moved.empty()) {
       LOG_WARN("{}: this node was the primary; its copy was moved to {}, a snapshot is needed", database->name(), moved);
     }
@@ -35,18 +35,18 @@ Result<void> leave_primary_role(const Placement& placement) {
 /// The primary has it all. Files first: a crash in between finds the log as damaged as before.
 Result<void> replace_damaged(const Placement& placement) {
   for (const auto& [name, error] : placement.store.damaged()) {
-    TRY_ASSIGN(const std::string files, placement.set_aside(name, "damaged"));
-    TRY_ASSIGN(const std::string log, placement.store.set_log_aside(name));
+    TRY_ASSIGN(const std::string files, placement.quarantine(name, "damaged"));
+    TRY_ASSIGN(const std::string log, placement.store.quarantine_log(name));
     LOG_ERROR("{}: {}; moved to {}{}, a snapshot is needed", name, error.message, log, files.empty() ? "" : " and " + files);
   }
   return {};
 }
 
 /// Most need nothing of this: there can be thousands.
-Result<void> recover_one(const Placement& placement, Database& database, bool may_lack_room) {
-  TRY_ASSIGN(const bool stray, were_stray_commits(placement.store, database.name()));
-  TRY_ASSIGN(bool done, stray ? Result<bool>(false) : apply::is_recovered(placement.store, database));
-  if (!done && !stray) {
+Result<void> recover_one(const Placement& placement, Database& database, bool may_lack_space) {
+  TRY_ASSIGN(const bool unlogged, were_unlogged_commits(placement.store, database.name()));
+  TRY_ASSIGN(bool done, unlogged ? Result<bool>(false) : apply::is_recovered(placement.store, database));
+  if (!done && !unlogged) {
     TRY_ASSIGN(done, apply::is_recorded(placement.store, database));
     if (done) TRY(placement.reset_wal_only(database.name(), database.page_size()));
   }
@@ -54,23 +54,23 @@ Result<void> recover_one(const Placement& placement, Database& database, bool ma
     TRY(placement.empty_wal_index(database.name()));
   } else {
     TRY_ASSIGN(const auto recovered, apply::recover_database(placement, database));
-    if (recovered.lacks_room) return may_lack_room && !stray ? Result<void>() : make_error(Errc::no_space, recovered.why);
+    if (recovered.lacks_space) return may_lack_space && !unlogged ? Result<void>() : make_error(Errc::no_space, recovered.why);
   }
-  if (stray) TRY(forget_stray_commits(placement.store, database.name()));
+  if (unlogged) TRY(forget_unlogged_commits(placement.store, database.name()));
   return apply::remove_sync_failed_note(placement.store, database.name());
 }
 
 class StoreReplica final : public Replica {
  public:
   StoreReplica(Store& store, MountAccess& access, ThreadPool& pool, const ReplicaOptions& options,
-               HeldDatabases* held)
+               RoleChangeLocks* held)
       : store_(store),
         pool_(pool),
         options_(options),
-        helper_(options.start_index_helper && !access.passthrough()
-                    ? std::make_unique<apply::IndexHelper>(options.start_index_helper)
+        helper_(options.start_wal_index_process && !access.passthrough()
+                    ? std::make_unique<apply::WalIndexProcess>(options.start_wal_index_process)
                     : nullptr),
-        awake_(std::make_shared<apply::AwakeDatabases>(options.most_awake)),
+        awake_(std::make_shared<apply::OpenDatabases>(options.max_open)),
         context_{store,         access, pool,   options,
                  helper_.get(), held,   awake_, [this](const std::string& name) { timer_->touch(name); }},
         timer_(std::make_shared<apply::IdleTimer>(
@@ -108,7 +108,7 @@ class StoreReplica final : public Replica {
     return all;
   }
 
-  Reigns* reigns() override { return &store_.reigns(); }
+  EpochStore* epochs() override { return &store_.epochs(); }
 
   Result<void> discard(const std::string& name, const History& history) override {
     MutexLock opening(opening_.of(name));
@@ -116,7 +116,7 @@ class StoreReplica final : public Replica {
     if (!database) return make_error(Errc::not_found, "no database " + name);
     database->follow(history);
     TRY_ASSIGN(const auto pass, database->admit_discard());  // I4
-    TRY(database->set_aside());
+    TRY(database->quarantine());
     {
       MutexLock lock(mutex_);
       databases_.erase(name);
@@ -124,7 +124,7 @@ class StoreReplica final : public Replica {
     return store_.remove_database(name);
   }
 
-  Result<void> hand_over(HeldDatabases& held) {
+  Result<void> hand_over(RoleChangeLocks& held) {
     std::vector<std::shared_ptr<LiveReplicaDatabase>> all;
     {
       MutexLock lock(mutex_);
@@ -134,7 +134,7 @@ class StoreReplica final : public Replica {
     }
     for (const auto& database : all)
       if (!database->usable()) return unusable(database->name());
-    TRY(for_each_in_parallel(all.size(), [&](std::size_t i) { return all[i]->make_room_for_file(); }));
+    TRY(for_each_in_parallel(all.size(), [&](std::size_t i) { return all[i]->reserve_file_space(); }));
     timer_->stop();
     {
       MutexLock lock(mutex_);
@@ -198,8 +198,8 @@ class StoreReplica final : public Replica {
   Store& store_;
   ThreadPool& pool_;
   const ReplicaOptions options_;
-  const std::unique_ptr<apply::IndexHelper> helper_;
-  const std::shared_ptr<apply::AwakeDatabases> awake_;
+  const std::unique_ptr<apply::WalIndexProcess> helper_;
+  const std::shared_ptr<apply::OpenDatabases> awake_;
   apply::ReplicaContext context_;
   NameLocks opening_;  ///< before mutex_, which no disk is waited for under: thousands may come at once
   mutable Mutex mutex_;
@@ -211,11 +211,11 @@ class StoreReplica final : public Replica {
 
 }  // namespace
 
-Result<void> Replica::recover(Store& store, bool may_lack_room) {
+Result<void> Replica::recover(Store& store, bool may_lack_space) {
   const Placement placement{store, nullptr};
   if (store.last_role() == Role::primary) TRY(leave_primary_role(placement));
   const auto all = store.list();
-  const bool as_left = may_lack_room && !store.machine_restarted();  // else WAL and wal-index may lack anything
+  const bool as_left = may_lack_space && !store.machine_restarted();  // else WAL and wal-index may lack anything
   TRY(for_each_in_parallel(all.size(), [&](std::size_t i) { return recover_one(placement, *all[i], as_left); }));
   TRY(store.set_last_role(Role::replica));
   return store.note_recovered();
@@ -229,7 +229,7 @@ void Replica::find_locks_left(const Store& store, MountAccess& access, LockedDat
 namespace {
 
 Result<std::unique_ptr<Replica>> open_with(Store& store, MountAccess& access, ThreadPool& pool,
-                                           const ReplicaOptions& options, HeldDatabases* held) {
+                                           const ReplicaOptions& options, RoleChangeLocks* held) {
   if (store.last_role() == Role::primary) {
     TRY(leave_primary_role({store, &access}));
     TRY(store.set_last_role(Role::replica));
@@ -248,11 +248,11 @@ Result<std::unique_ptr<Replica>> Replica::open(Store& store, MountAccess& access
 }
 
 Result<std::unique_ptr<Replica>> open_replica(Store& store, MountAccess& access, ThreadPool& pool,
-                                              ReplicaOptions options, HeldDatabases& held) {
+                                              ReplicaOptions options, RoleChangeLocks& held) {
   return open_with(store, access, pool, options, &held);
 }
 
-Result<void> hand_over(Replica& replica, HeldDatabases& held) {
+Result<void> hand_over(Replica& replica, RoleChangeLocks& held) {
   auto* const store_replica = dynamic_cast<StoreReplica*>(&replica);
   CHECK(store_replica != nullptr);
   return store_replica->hand_over(held);

@@ -49,7 +49,7 @@ Result<BackfillResult> LiveReplicaDatabase::checkpoint_locked(Record record) {
 
 /// Recording costs syncs of the database file and of the page checksums; not recording costs a longer replay.
 bool LiveReplicaDatabase::recording_due(const AppliedMark& mark) {
-  if (precious_ || (installed_ && mark.pos.txid >= installed_->end().pos.txid)) return true;
+  if (retained_ || (installed_ && mark.pos.txid >= installed_->end().pos.txid)) return true;
   const std::uint64_t bytes = database_->log().size_bytes();
   return bytes < log_bytes_recorded_ ||
          bytes - log_bytes_recorded_ >= context_.store.options().database.checkpoint_bytes;
@@ -64,7 +64,7 @@ Result<void> LiveReplicaDatabase::record_backfilled(const AppliedMark& mark) {
   }
   const ChecksumsState state{mark.pos, live_->writer->view().page_size, mark.page_count};
   const bool installed = installed_ && mark.pos.txid >= installed_->end().pos.txid;
-  if (checksums->state() == state && !installed && !precious_) return {};
+  if (checksums->state() == state && !installed && !retained_) return {};
   TRY(database_->sync());
   if (const auto synced = sync_data(live_->files->database(), name_); synced.has_error()) {
     // The kernel has dropped what it could not write: the file is not what the WAL index says, and never will be.
@@ -84,8 +84,8 @@ Result<void> LiveReplicaDatabase::record_backfilled(const AppliedMark& mark) {
   // Not under the commit lock: it may run beside changes of the checksums, and everybody who starts them over (new page
   // size, snapshot) holds the checkpoint lock.
   TRY(checksums->checkpoint(state));
-  if (precious_) TRY(forget_precious_wal(context_.store, name_));
-  precious_ = false;
+  if (retained_) TRY(forget_retained_wal(context_.store, name_));
+  retained_ = false;
   log_bytes_recorded_ = database_->log().size_bytes();
   return database_->maintain(context_.store.options().retention, Database::Checkpoint::none);
 }

@@ -12,7 +12,7 @@ namespace sluice::storage::apply {
 namespace {
 
 constexpr int kAttachWaitMs = 5000;
-constexpr int kTakeoverWaitMs = 100;  ///< clients stay connected, and wait for all databases in turn
+constexpr int kHotRestartWaitMs = 100;  ///< clients stay connected, and wait for all databases in turn
 constexpr std::uint32_t kFullCheckpointFactor = 4;
 
 }  // namespace
@@ -94,8 +94,8 @@ Result<void> LiveReplicaDatabase::open() {
   }
   TRY_ASSIGN(const bool recovered, is_recovered(context_.store, *database_));
   if (!recovered) return recover_live();
-  if (context_.options.start_asleep && may_sleep()) {
-    start_asleep();
+  if (context_.options.start_idle && may_become_idle()) {
+    start_idle();
     set_applied(database_->pos());
     return {};
   }
@@ -114,7 +114,7 @@ Result<void> LiveReplicaDatabase::recover_live() {
     if (opened.has_value()) files = std::move(*opened);
   }
   if (files) {
-    const int most_ms = context_.options.resume ? kTakeoverWaitMs : context_.options.exclusive_wait_ms;
+    const int most_ms = context_.options.resume ? kHotRestartWaitMs : context_.options.exclusive_wait_ms;
     const Result<void> alone = files->lock_exclusive(most_ms);
     if (alone.has_error()) {
       // Somebody reads what the last process left behind: a state that was once committed, but need not be the log's. It
@@ -131,7 +131,7 @@ Result<void> LiveReplicaDatabase::recover_live() {
     }
   }
   TRY_ASSIGN(const Recovered recovered, recover_database(placement_, *database_));
-  if (recovered.lacks_room) return go_on_without_room(std::move(files), recovered.why);
+  if (recovered.lacks_space) return continue_without_space(std::move(files), recovered.why);
   if (recovered.change_sets != 0) LOG_INFO("{}: replayed {} change sets from the log", name_, recovered.change_sets);
   if (recovered.needs_snapshot) {
     fail(recovered.why);
@@ -145,7 +145,7 @@ Result<void> LiveReplicaDatabase::recover_live() {
       TRY_ASSIGN(files, LiveFiles::open(context_.access, name_));
       TRY(files->lock_shared(kAttachWaitMs));
     }
-    // From EXCLUSIVE straight to SHARED, and only when the write locks are ours: after a takeover there are
+    // From EXCLUSIVE straight to SHARED, and only when the write locks are ours: after a hot restart there are
     // clients that can write.
     TRY(attach(std::move(files)));
     if (alone) TRY(live_->files->downgrade());
@@ -158,7 +158,7 @@ Result<void> LiveReplicaDatabase::attach(std::unique_ptr<LiveFiles> files) {
   auto live = std::make_unique<Live>(std::move(files));
   TRY(live->files->open_wal(database_->page_size(), kAttachWaitMs));
   live->files->unlock_rest(context_.options.hold_write_locks);
-  TRY_ASSIGN(live->index, LiveIndex::create(*live->files, context_.index_helper));
+  TRY_ASSIGN(live->index, LiveIndex::create(*live->files, context_.wal_index_process));
   TRY_ASSIGN(live->writer,
              WalWriter::attach(*live->files, *live->index, database_->page_size(), database_->page_count(),
                                database_->pos(), {context_.options.hold_write_locks, kAttachWaitMs}));
@@ -168,12 +168,12 @@ Result<void> LiveReplicaDatabase::attach(std::unique_ptr<LiveFiles> files) {
     MutexLock checkpoint_lock(checkpoint_mutex_);
     MutexLock commit_lock(database_->commit_mutex());
     live_ = std::move(live);
-    asleep_ = false;
+    idle_ = false;
     resting_file_.reset();
     content_moving_ = false;
     database_->set_page_source(this);
   }
-  make_room();
+  reserve_space();
   return {};
 }
 
@@ -190,9 +190,9 @@ void LiveReplicaDatabase::detach() {
   if (live_ && context_.options.locked != nullptr) context_.options.locked->remove(name_);
   if (database_->page_source() == this) database_->set_page_source(nullptr);
   live_.reset();
-  lent_ = false;
+  forwarding_ = false;
   own_.clear();
-  asleep_ = false;
+  idle_ = false;
   resting_file_.reset();
   awake_->gone(*this);
 }
@@ -213,7 +213,7 @@ void LiveReplicaDatabase::stop() {
   detach();
 }
 
-Result<void> LiveReplicaDatabase::set_aside() {
+Result<void> LiveReplicaDatabase::quarantine() {
   MutexLock lock(apply_mutex_);
   stopped_ = true;
   incoming_.reset();
@@ -222,7 +222,7 @@ Result<void> LiveReplicaDatabase::set_aside() {
   const auto result = checkpoint(Record::now);
   if (result.has_error()) LOG_WARN("{}: last checkpoint: {}", name_, result.error().to_string());
   if (!database_->deleted()) {
-    TRY_ASSIGN(const std::string moved, placement_.set_aside(name_, to_hex(database_->pos().txid.value())));
+    TRY_ASSIGN(const std::string moved, placement_.quarantine(name_, to_hex(database_->pos().txid.value())));
     if (!moved.empty()) {
       LOG_WARN("{}: the primary does not have it; moved to {}", name_, moved);
       TRY(note_discarded(moved));
@@ -236,7 +236,7 @@ Result<void> LiveReplicaDatabase::set_aside() {
 
 // PageSource: the commit lock is held, so what is published is the content at the position.
 Result<void> LiveReplicaDatabase::read_page(Pgno pgno, ByteSpan out) {
-  if (asleep_ && !failed()) return read_asleep(pgno, out);
+  if (idle_ && !failed()) return read_while_idle(pgno, out);
   if (!live_ || content_moving_ || failed()) {
     return make_error(Errc::busy, name_ + ": the content is being replaced");
   }
@@ -272,7 +272,7 @@ Result<void> LiveReplicaDatabase::begin_change_set(const IncomingChangeSet& head
     return make_error(Errc::position, fmt::format("{}: its readers must not go back to {}", name_, head.post.txid));
   }
   // The stream goes on from the log: what a snapshot that was broken off has brought is of no use.
-  forget_offer();
+  forget_summary();
   snapshot_.reset();
   incoming_.begin(head);
   return {};
@@ -308,7 +308,7 @@ Result<void> LiveReplicaDatabase::finish_change_set() {
 Result<void> LiveReplicaDatabase::finish_by_kind() {
   const IncomingChangeSet& head = incoming_.head();
   if (head.pre != logged()) return make_error(Errc::position, fmt::format("no longer at {}", head.pre));
-  if (lent_) {
+  if (forwarding_) {
     TRY_ASSIGN(const bool own, apply_own());
     if (own) return {};
     TRY(yield_to_primary());
@@ -376,7 +376,7 @@ Result<void> LiveReplicaDatabase::check_post() { return apply::check_post(*datab
 
 Result<void> LiveReplicaDatabase::log_incoming() {
   const IncomingChangeSet& head = incoming_.head();
-  TRY_ASSIGN(const auto pass, admit(head.epoch));  // I4: a later reign may have been promised since it began to come
+  TRY_ASSIGN(const auto pass, admit(head.epoch));  // I4: a later epoch may have been promised since it began to come
   ChangeLog& log = database_->log();
   RecordInfo info;
   info.epoch = head.epoch;
@@ -408,7 +408,7 @@ Result<void> LiveReplicaDatabase::restart_wal_if_due() {
   // With a backfill under way there is something left to backfill.
   if (!due || !checkpoint_mutex_.try_lock()) return {};
   Result<void> restarted;
-  if (!precious_ && !lent_) {
+  if (!retained_ && !forwarding_) {
     MutexLock lock(database_->commit_mutex());
     restarted = writer.try_restart();
   }

@@ -38,16 +38,16 @@ struct ReplicaContext {
   MountAccess& access;
   ThreadPool& pool;
   ReplicaOptions options;
-  IndexHelper* index_helper;  ///< nullptr with passthrough
-  HeldDatabases* held;        ///< see open_replica(); nullptr: the node was none
-  std::shared_ptr<AwakeDatabases> awake;
+  WalIndexProcess* wal_index_process;  ///< nullptr with passthrough
+  RoleChangeLocks* held;        ///< see open_replica(); nullptr: the node was none
+  std::shared_ptr<OpenDatabases> awake;
   /// Called after a change set was applied: the idle checkpoint is due later.
   std::function<void(const std::string& name)> changed;
 };
 
 /// What is being offered for a resynchronisation. (Not nested: clang 14 cannot default-construct a nested one in std::optional.)
-struct Offering {
-  PageOffer offer;
+struct SummaryProgress {
+  ChecksumSummary summary;
   std::uint64_t next = 1;  ///< page to go on with
   BlockSum block;
   bool local = false;      ///< the live content counts, not only what was collected
@@ -56,7 +56,7 @@ struct Offering {
 
 /// Thread-safe.
 class LiveReplicaDatabase final : public ReplicaDatabase,
-                                  public LentDatabase,
+                                  public ForwardingDatabase,
                                   private PageSource,
                                   public std::enable_shared_from_this<LiveReplicaDatabase> {
  public:
@@ -77,8 +77,8 @@ class LiveReplicaDatabase final : public ReplicaDatabase,
   Result<void> finish_change_set() override EXCLUDES(apply_mutex_);
   void abort_change_set() override EXCLUDES(apply_mutex_);
 
-  Result<bool> prepare_offer(PageOffer& offer) override EXCLUDES(apply_mutex_);
-  Result<void> offered_sums(Pgno first, std::span<std::uint64_t> out) override EXCLUDES(apply_mutex_);
+  Result<bool> prepare_summary(ChecksumSummary& summary) override EXCLUDES(apply_mutex_);
+  Result<void> summary_page_sums(Pgno first, std::span<std::uint64_t> out) override EXCLUDES(apply_mutex_);
   Result<void> begin_snapshot(std::uint32_t page_size, std::uint32_t pages) override EXCLUDES(apply_mutex_);
   Result<void> snapshot_page(Pgno pgno, ByteView content) override EXCLUDES(apply_mutex_);
   Result<void> finish_snapshot(const SnapshotEnd& end) override EXCLUDES(apply_mutex_);
@@ -88,7 +88,7 @@ class LiveReplicaDatabase final : public ReplicaDatabase,
   std::size_t damaged() override EXCLUDES(apply_mutex_);
   Result<Txid> sync() override;
 
-  Result<void> lend(const Pos& pos, Epoch epoch) override EXCLUDES(apply_mutex_);
+  Result<void> begin_forwarding(const Pos& pos, Epoch epoch) override EXCLUDES(apply_mutex_);
   Result<bool> ends_commit(std::uint64_t offset, ByteView data) const override EXCLUDES(state_mutex_);
   Result<std::optional<LocalCommit>> make_commit(std::uint64_t offset, ByteView data, MonotonicTime deadline) override;
   void commit_ended(CommitOutcome outcome) override;
@@ -97,20 +97,20 @@ class LiveReplicaDatabase final : public ReplicaDatabase,
   /// Backfills what readers allow and records how far the database file is durable. True when nothing is left to do.
   bool idle_checkpoint() EXCLUDES(checkpoint_mutex_);
   /// Closes its files, if nobody else uses the database and nothing is left to do. Waits for nobody.
-  bool try_sleep() EXCLUDES(apply_mutex_);
+  bool try_become_idle() EXCLUDES(apply_mutex_);
   /// See Replica::hand_over. Before it, while there is a way back: Errc::unavailable if the disk has no room for the file.
-  Result<void> make_room_for_file() EXCLUDES(checkpoint_mutex_);
-  Result<void> hand_over(HeldDatabases& held) EXCLUDES(apply_mutex_);
-  bool usable() const { return !failed() && !lent_; }
+  Result<void> reserve_file_space() EXCLUDES(checkpoint_mutex_);
+  Result<void> hand_over(RoleChangeLocks& held) EXCLUDES(apply_mutex_);
+  bool usable() const { return !failed() && !forwarding_; }
   /// Last checkpoint; the live files are closed.
   void stop() EXCLUDES(apply_mutex_);
   /// I4, for who takes the database away.
-  Result<Reigns::Pass> admit_discard() EXCLUDES(apply_mutex_) {
+  Result<EpochStore::Pass> admit_discard() EXCLUDES(apply_mutex_) {
     MutexLock lock(apply_mutex_);
-    return admit(history_.reign == Epoch(0) ? database_->epoch() : history_.reign);
+    return admit(history_.primary_epoch == Epoch(0) ? database_->epoch() : history_.primary_epoch);
   }
   /// Moves the files to DATA/lost+found. The database must not be used again.
-  Result<void> set_aside() EXCLUDES(apply_mutex_);
+  Result<void> quarantine() EXCLUDES(apply_mutex_);
 
  private:
   /// The files readers see.
@@ -128,7 +128,7 @@ class LiveReplicaDatabase final : public ReplicaDatabase,
   // replica_resume.cc
   Result<bool> resume() REQUIRES(apply_mutex_);
   Result<bool> resume_live(std::unique_ptr<LiveFiles> files, bool trusted = false) REQUIRES(apply_mutex_);
-  Result<void> go_on_without_room(std::unique_ptr<LiveFiles> files, const std::string& why) REQUIRES(apply_mutex_);
+  Result<void> continue_without_space(std::unique_ptr<LiveFiles> files, const std::string& why) REQUIRES(apply_mutex_);
   Result<void> publish_last() REQUIRES(apply_mutex_);
   Result<bool> is_published(const ChangeLog::Handle& record) REQUIRES(apply_mutex_);
   Result<std::unique_ptr<SnapshotFiles>> open_marked();
@@ -139,9 +139,9 @@ class LiveReplicaDatabase final : public ReplicaDatabase,
   /// All locks that this node holds for good are held.
   void locks_complete(Live& live);
   // replica_handover.cc
-  Result<void> adopt(HeldFiles held) REQUIRES(apply_mutex_);
+  Result<void> adopt(LockedFiles held) REQUIRES(apply_mutex_);
   Result<void> take_up_whole(std::unique_ptr<LiveFiles> files) REQUIRES(apply_mutex_);
-  Result<void> keep_for_clients(HeldDatabases& held) REQUIRES(apply_mutex_);
+  Result<void> keep_for_clients(RoleChangeLocks& held) REQUIRES(apply_mutex_);
 
   // replica_lent.cc
   Result<void> hold_write_locks() REQUIRES(apply_mutex_);
@@ -150,7 +150,7 @@ class LiveReplicaDatabase final : public ReplicaDatabase,
   Result<void> take_back_locked(int wait_ms) REQUIRES(apply_mutex_);
   Result<void> adopt_written(bool locked) REQUIRES(apply_mutex_);
   Result<std::optional<LocalCommit>> make_change_set(OwnCommit next, const WalAfterWrite& wal);
-  std::shared_ptr<const File> lent_wal() const EXCLUDES(state_mutex_);
+  std::shared_ptr<const File> forwarding_wal() const EXCLUDES(state_mutex_);
   Result<bool> apply_own() REQUIRES(apply_mutex_);
   Result<void> apply_between_clients() REQUIRES(apply_mutex_);
   Result<void> log_shown(std::uint32_t mx_frame) REQUIRES(apply_mutex_);
@@ -159,13 +159,13 @@ class LiveReplicaDatabase final : public ReplicaDatabase,
   Result<void> yield_to_primary() REQUIRES(apply_mutex_);
 
   // replica_sleep.cc
-  bool may_sleep() const;
-  void make_room() REQUIRES(apply_mutex_);
+  bool may_become_idle() const;
+  void reserve_space() REQUIRES(apply_mutex_);
   Result<void> wake() REQUIRES(apply_mutex_);
-  void start_asleep() REQUIRES(apply_mutex_);
-  bool fall_asleep() REQUIRES(apply_mutex_);
-  bool fall_asleep_locked() REQUIRES(apply_mutex_, checkpoint_mutex_);
-  Result<void> read_asleep(Pgno pgno, ByteSpan out);  // commit lock held
+  void start_idle() REQUIRES(apply_mutex_);
+  bool become_idle() REQUIRES(apply_mutex_);
+  bool become_idle_locked() REQUIRES(apply_mutex_, checkpoint_mutex_);
+  Result<void> read_while_idle(Pgno pgno, ByteSpan out);  // commit lock held
   Result<void> finish_by_kind() REQUIRES(apply_mutex_);
   Result<void> apply_to_wal() REQUIRES(apply_mutex_);
   Result<void> add_page_one() REQUIRES(apply_mutex_);
@@ -183,18 +183,18 @@ class LiveReplicaDatabase final : public ReplicaDatabase,
   Result<void> read_page(Pgno pgno, ByteSpan out) override;
 
   // replica_diverged.cc
-  Result<Reigns::Pass> admit(Epoch epoch) REQUIRES(apply_mutex_);
+  Result<EpochStore::Pass> admit(Epoch epoch) REQUIRES(apply_mutex_);
   Result<void> keep_diverged() REQUIRES(apply_mutex_);
-  bool log_has_all(const Diverged& lost, const ReignNumbers& numbers) const;
+  bool log_has_all(const Diverged& lost, const EpochNumbers& numbers) const;
   Result<void> note_discarded(const std::string& moved) REQUIRES(apply_mutex_);
 
-  // replica_offer.cc: what is here, for a primary that sends only what differs
-  Result<void> begin_offer() REQUIRES(apply_mutex_);
+  // replica_summary.cc: what is here, for a primary that sends only what differs
+  Result<void> begin_summary() REQUIRES(apply_mutex_);
   bool local_usable(std::uint32_t page_size) REQUIRES(apply_mutex_);
   PageChecksums& page_checksums() REQUIRES(apply_mutex_);
   Checksum local_sum(Pgno pgno) REQUIRES(apply_mutex_);
   Checksum compute_local_sum(Pgno pgno) REQUIRES(apply_mutex_);
-  void forget_offer() REQUIRES(apply_mutex_) { offering_.reset(); }
+  void forget_summary() REQUIRES(apply_mutex_) { summary_progress_.reset(); }
 
   // replica_install.cc: databases that come, go or are replaced
   Result<void> create_from_incoming() REQUIRES(apply_mutex_);
@@ -230,7 +230,7 @@ class LiveReplicaDatabase final : public ReplicaDatabase,
   ReplicaContext& context_;
   const std::shared_ptr<Database> database_;
   const std::string name_;
-  const std::shared_ptr<AwakeDatabases> awake_;
+  const std::shared_ptr<OpenDatabases> awake_;
   const Placement placement_;
 
   Mutex apply_mutex_ ACQUIRED_BEFORE(checkpoint_mutex_);
@@ -239,7 +239,7 @@ class LiveReplicaDatabase final : public ReplicaDatabase,
   Bytes scratch_ GUARDED_BY(apply_mutex_);
   std::unique_ptr<SnapshotFiles> snapshot_ GUARDED_BY(apply_mutex_);  ///< being collected, or broken off
   bool collecting_ GUARDED_BY(apply_mutex_) = false;
-  std::optional<Offering> offering_ GUARDED_BY(apply_mutex_);
+  std::optional<SummaryProgress> summary_progress_ GUARDED_BY(apply_mutex_);
   History history_ GUARDED_BY(apply_mutex_);
   bool joined_ GUARDED_BY(apply_mutex_) = false;  ///< what is here is part of history_
   std::optional<Pos> kept_ GUARDED_BY(apply_mutex_);  ///< what leads here is in lost+found, as far as the primary lacks it
@@ -254,26 +254,26 @@ class LiveReplicaDatabase final : public ReplicaDatabase,
   Mutex checkpoint_mutex_;
   BackfillBuffers buffers_ GUARDED_BY(checkpoint_mutex_);
   std::unique_ptr<SnapshotFiles> installed_ GUARDED_BY(checkpoint_mutex_);  ///< not yet all in the database file
-  bool precious_ GUARDED_BY(checkpoint_mutex_) = false;  ///< see PreciousWal: the WAL must not start over
+  bool retained_ GUARDED_BY(checkpoint_mutex_) = false;  ///< see RetainedWal: the WAL must not start over
   std::uint64_t log_bytes_recorded_ GUARDED_BY(checkpoint_mutex_) = 0;
   MonotonicTime pin_reported_ GUARDED_BY(checkpoint_mutex_){};
   std::atomic<bool> checkpoint_posted_{false};
 
   /// Changed with all of apply_mutex_, checkpoint_mutex_ and the commit mutex held; any one of them is enough to use it.
   std::unique_ptr<Live> live_;
-  bool asleep_ = false;  ///< likewise: the files are whole and closed, wake() opens them
+  bool idle_ = false;  ///< likewise: the files are whole and closed, wake() opens them
   std::unique_ptr<File> resting_file_;  ///< commit mutex: the database file, for page reads while asleep
   bool content_moving_ = false;  ///< commit mutex: the database file is being rewritten, no page can be read
 
   // Lent to clients (storage/halt/forwarding_database.h). Changed with apply_mutex_ and the commit mutex held.
-  std::atomic<bool> lent_{false};
-  bool lent_closed_ = false;         ///< commit mutex: nobody may commit any more
-  Epoch lent_epoch_;
+  std::atomic<bool> forwarding_{false};
+  bool forwarding_closed_ = false;         ///< commit mutex: nobody may commit any more
+  Epoch forwarding_epoch_;
   std::uint32_t pinned_mark_ = 0;    ///< read mark whose lock keeps clients from starting the WAL over
   OwnCommitSlot own_;
 
   mutable Mutex state_mutex_;
-  std::shared_ptr<const File> lent_wal_ GUARDED_BY(state_mutex_);
+  std::shared_ptr<const File> forwarding_wal_ GUARDED_BY(state_mutex_);
   std::optional<std::string> failure_ GUARDED_BY(state_mutex_);
   std::uint64_t failures_ GUARDED_BY(state_mutex_) = 0;
   Pos applied_ GUARDED_BY(state_mutex_);

@@ -12,34 +12,34 @@ void LiveReplicaDatabase::follow(const History& history) {
   kept_.reset();
 }
 
-/// `epoch`: of what is to become content. Its primary's reign is that or a later one.
-Result<Reigns::Pass> LiveReplicaDatabase::admit(Epoch epoch) {
-  const Epoch reign = std::max(history_.reign, epoch);
-  if (reign < database_->epoch()) {
-    return make_error(Errc::stale_epoch, fmt::format("of epoch {}, the newest seen is {}", reign, database_->epoch()));
+/// `epoch`: of what is to become content. Its primary's epoch is that or a later one.
+Result<EpochStore::Pass> LiveReplicaDatabase::admit(Epoch epoch) {
+  const Epoch primary_epoch = std::max(history_.primary_epoch, epoch);
+  if (primary_epoch < database_->epoch()) {
+    return make_error(Errc::stale_epoch, fmt::format("of epoch {}, the newest seen is {}", primary_epoch, database_->epoch()));
   }
-  return context_.store.reigns().enter(reign);
+  return context_.store.epochs().enter(primary_epoch);
 }
 
 /// Before a snapshot takes the place of the content: what only this node has goes to lost+found. An error means that nothing may be
 /// replaced yet.
 Result<void> LiveReplicaDatabase::keep_diverged() {
   const Pos mine = database_->pos();
-  if (joined_ || mine.txid == Txid(0) || kept_ == mine || history_.reign == Epoch(0)) return {};
+  if (joined_ || mine.txid == Txid(0) || kept_ == mine || history_.primary_epoch == Epoch(0)) return {};
   Diverged lost;
-  lost.ancestor = common_ancestor(*database_, history_.landmarks);
+  lost.ancestor = common_ancestor(*database_, history_.history_samples);
   if (lost.ancestor == mine) return {};
-  const ReignNumbers numbers = context_.store.reigns().numbers();
+  const EpochNumbers numbers = context_.store.epochs().numbers();
   if (!lost.ancestor) {
-    // Too far behind to compare. What was taken from this primary in this reign it has for sure; who has never adopted anything was
-    // a replica of the time before reigns.
-    const bool same_reign = numbers.adopted == history_.reign && numbers.adopted_from == history_.primary;
+    // Too far behind to compare. What was taken from this primary in this epoch it has for sure; who has never adopted anything was
+    // a replica of the time before epochs.
+    const bool same_epoch = numbers.adopted == history_.primary_epoch && numbers.adopted_from == history_.primary;
     const bool behind = mine.txid <= history_.newest.txid;
-    if (behind && (same_reign || numbers.adopted == Epoch(0) || !history_.tells_landmarks)) return {};
+    if (behind && (same_epoch || numbers.adopted == Epoch(0) || !history_.sends_history_samples)) return {};
   }
   lost.database = name_;
   lost.epoch = database_->epoch();
-  lost.reign = history_.reign;
+  lost.primary_epoch = history_.primary_epoch;
   lost.primary = history_.primary;
   lost.pos = mine;
   const auto read = [this](Pgno pgno, ByteSpan out) NO_THREAD_SAFETY_ANALYSIS -> Result<void> {
@@ -47,18 +47,18 @@ Result<void> LiveReplicaDatabase::keep_diverged() {
     return read_page(pgno, out);
   };
   const LostAndFound::Content content{database_->page_size(), database_->page_count(), read};
-  const bool readable = (live_ || asleep_) && !failed() && content.pages != 0;
+  const bool readable = (live_ || idle_) && !failed() && content.pages != 0;
   const bool whole = readable && (std::uint64_t{content.pages} * content.page_size <= kKeepWhole || !log_has_all(lost, numbers));
   LostAndFound lost_and_found(context_.store);
   TRY_ASSIGN(const Diverged kept, lost_and_found.keep(*database_, std::move(lost), whole ? &content : nullptr));
   kept_ = mine;
-  LOG_ERROR("{}: {} change sets up to {} that the cluster {} in reign {} are kept in lost+found; see `sluice diverged show {} {}`", name_,
-            kept.change_sets, mine.txid, kept.ancestor ? "does not have" : "may not have", history_.reign, name_, kept.id);
+  LOG_ERROR("{}: {} change sets up to {} that the cluster {} in epoch {} are kept in lost+found; see `sluice diverged show {} {}`", name_,
+            kept.change_sets, mine.txid, kept.ancestor ? "does not have" : "may not have", history_.primary_epoch, name_, kept.id);
   return {};
 }
 
 /// Are all the change sets there that this node may have made alone? A primary's retention asks nobody.
-bool LiveReplicaDatabase::log_has_all(const Diverged& lost, const ReignNumbers& numbers) const {
+bool LiveReplicaDatabase::log_has_all(const Diverged& lost, const EpochNumbers& numbers) const {
   const ChangeLog& log = database_->log();
   if (lost.ancestor) return lost.ancestor->txid.next() >= log.first_readable();
   if (numbers.adopted_from != context_.store.node_id() || database_->epoch() < numbers.adopted) return true;
@@ -71,7 +71,7 @@ Result<void> LiveReplicaDatabase::note_discarded(const std::string& moved) {
   Diverged lost;
   lost.database = name_;
   lost.epoch = database_->epoch();
-  lost.reign = history_.reign;
+  lost.primary_epoch = history_.primary_epoch;
   lost.primary = history_.primary;
   lost.pos = database_->pos();
   lost.copy = moved.substr(context_.store.lost_found_dir().size() + 1) + "/" + name_.substr(name_.rfind('/') + 1);

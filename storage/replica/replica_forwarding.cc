@@ -102,7 +102,7 @@ Result<sqlite::FrameHeader> WalAfterWrite::frame(std::uint32_t page_size, std::u
 
 // ---- lending ----
 
-Result<void> LiveReplicaDatabase::lend(const Pos& pos, Epoch epoch) {
+Result<void> LiveReplicaDatabase::begin_forwarding(const Pos& pos, Epoch epoch) {
   MutexLock lock(apply_mutex_);
   if (stopped_) return make_error(Errc::cancelled, name_ + ": stopped");
   TRY(wake());
@@ -110,20 +110,20 @@ Result<void> LiveReplicaDatabase::lend(const Pos& pos, Epoch epoch) {
     return make_error(Errc::unavailable, name_ + ": its content is not usable here now");
   if (database_->pos() != pos)
     return make_error(Errc::position, fmt::format("{}: at {}, not at {}", name_, database_->pos(), pos));
-  if (lent_) return make_error(Errc::busy, name_ + ": it is lent already");
+  if (forwarding_) return make_error(Errc::busy, name_ + ": it is lent already");
   if (const auto pass = admit(epoch); pass.has_error()) return pass.error();
   TRY_ASSIGN(std::shared_ptr<const File> wal, context_.store.fs().open(context_.store.backing_path(name_) + "-wal", {}));
   {
     MutexLock state_lock(state_mutex_);
-    lent_wal_ = std::move(wal);
+    forwarding_wal_ = std::move(wal);
   }
   TRY(hold_write_locks());
   TRY(pin_wal());
   {
     MutexLock commit_lock(database_->commit_mutex());
-    lent_epoch_ = epoch;
-    lent_closed_ = false;
-    lent_ = true;
+    forwarding_epoch_ = epoch;
+    forwarding_closed_ = false;
+    forwarding_ = true;
   }
   live_->files->end_with_process();
   live_->files->unlock(ShmLock::write, 1);
@@ -164,7 +164,7 @@ Result<void> LiveReplicaDatabase::take_back(int wait_ms) {
   for (;; std::this_thread::sleep_for(kPause)) {  // nothing announces the end of a transaction
     (void)own_.await_logged(deadline);
     MutexLock lock(apply_mutex_);
-    if (!lent_ || !live_) return {};
+    if (!forwarding_ || !live_) return {};
     const bool late = system_clock().now() >= deadline;
     if (late || lock_between_clients()) return take_back_locked(late ? wait_ms : 0);
   }
@@ -180,10 +180,10 @@ bool LiveReplicaDatabase::lock_between_clients() {
 }
 
 Result<void> LiveReplicaDatabase::take_back_locked(int wait_ms) {
-  if (!lent_ || !live_) return {};
+  if (!forwarding_ || !live_) return {};
   {
     MutexLock commit_lock(database_->commit_mutex());
-    lent_closed_ = true;
+    forwarding_closed_ = true;
   }
   for (;;) {
     TRY(log_own());
@@ -198,7 +198,7 @@ Result<void> LiveReplicaDatabase::take_back_locked(int wait_ms) {
   {
     MutexLock commit_lock(database_->commit_mutex());
     TRY(adopt_written(true));
-    lent_ = false;
+    forwarding_ = false;
   }
   live_->files->unlock(lock_of_mark(pinned_mark_), 1);
   own_.clear();
@@ -216,13 +216,13 @@ Result<void> LiveReplicaDatabase::adopt_written(bool locked) {
 
 // ---- a client's commit ----
 
-std::shared_ptr<const File> LiveReplicaDatabase::lent_wal() const {
+std::shared_ptr<const File> LiveReplicaDatabase::forwarding_wal() const {
   MutexLock lock(state_mutex_);
-  return lent_wal_;
+  return forwarding_wal_;
 }
 
 Result<bool> LiveReplicaDatabase::ends_commit(std::uint64_t offset, ByteView data) const {
-  const auto wal = lent_wal();
+  const auto wal = forwarding_wal();
   if (wal == nullptr) return false;
   TRY_ASSIGN(const std::uint32_t frame, sqlite::commit_ended_by(*wal, offset, data));
   return frame != 0;
@@ -230,14 +230,14 @@ Result<bool> LiveReplicaDatabase::ends_commit(std::uint64_t offset, ByteView dat
 
 Result<std::optional<LocalCommit>> LiveReplicaDatabase::make_commit(std::uint64_t offset, ByteView data,
                                                                     MonotonicTime deadline) {
-  const auto file = lent_wal();
+  const auto file = forwarding_wal();
   if (file == nullptr) return std::optional<LocalCommit>();
   TRY_ASSIGN(const std::uint32_t last, sqlite::commit_ended_by(*file, offset, data));
   if (last == 0) return std::optional<LocalCommit>();
   for (;;) {
     {
       MutexLock lock(database_->commit_mutex());
-      if (!lent_ || lent_closed_ || !live_)
+      if (!forwarding_ || forwarding_closed_ || !live_)
         return make_error(Errc::read_only, name_ + ": the halt is over, clients of this node cannot commit any more");
       OwnCommit next;
       TRY_ASSIGN(const sqlite::HeaderState state, live_->index->read_header(next.before));
@@ -289,7 +289,7 @@ Result<std::optional<LocalCommit>> LiveReplicaDatabase::make_change_set(OwnCommi
   TRY_ASSIGN(const auto image, context_.store.fs().open(next.made.image, {.write = true, .create = true}));
   TRY(image->truncate(0));
   std::uint64_t size = 0;
-  ChangeSetWriter writer(*database_, input, lent_epoch_, context_.store.node_id(), [&](ByteView bytes) -> Result<void> {
+  ChangeSetWriter writer(*database_, input, forwarding_epoch_, context_.store.node_id(), [&](ByteView bytes) -> Result<void> {
     TRY(image->write_at(size, bytes));
     size += bytes.size();
     return {};

@@ -11,8 +11,8 @@ constexpr int kLockWaitMs = 5000;
 }  // namespace
 
 /// What the primary's clients committed is all in the log, and they are locked out.
-Result<void> LiveReplicaDatabase::adopt(HeldFiles held) {
-  if (held.lock == HeldFiles::Lock::exclusive) {
+Result<void> LiveReplicaDatabase::adopt(LockedFiles held) {
+  if (held.lock == LockedFiles::Lock::exclusive) {
     TRY(attach(std::move(held.files)));
     TRY(live_->files->downgrade());
     if (!failed()) set_applied(database_->pos());
@@ -20,7 +20,7 @@ Result<void> LiveReplicaDatabase::adopt(HeldFiles held) {
   }
   if (database_->deleted()) return {};
   auto live = std::make_unique<Live>(std::move(held.files));
-  TRY_ASSIGN(live->index, LiveIndex::create(*live->files, context_.index_helper));
+  TRY_ASSIGN(live->index, LiveIndex::create(*live->files, context_.wal_index_process));
   TRY(live->index->reserve(1));
   sqlite::WalIndexHeader found;
   TRY(live->index->read_header(found));
@@ -38,15 +38,15 @@ Result<void> LiveReplicaDatabase::adopt(HeldFiles held) {
   locks_complete(*live);
   {
     MutexLock checkpoint_lock(checkpoint_mutex_);
-    precious_ = found.mx_frame != 0;
+    retained_ = found.mx_frame != 0;
     MutexLock commit_lock(database_->commit_mutex());
     live_ = std::move(live);
-    asleep_ = false;
+    idle_ = false;
     resting_file_.reset();
     content_moving_ = false;
     database_->set_page_source(this);
   }
-  make_room();
+  reserve_space();
   set_applied(pos);
   const auto done = checkpoint(Record::now);
   if (done.has_error()) LOG_WARN("{}: checkpoint: {}", name_, done.error().to_string());
@@ -59,25 +59,25 @@ Result<void> LiveReplicaDatabase::take_up_whole(std::unique_ptr<LiveFiles> files
   TRY(placement_.reset_wal_only(name_, database_->page_size()));
   TRY(placement_.empty_wal_index(name_));
   set_applied(database_->pos());
-  if (context_.options.start_asleep && may_sleep()) {
-    start_asleep();
+  if (context_.options.start_idle && may_become_idle()) {
+    start_idle();
     return {};
   }
   TRY(attach(std::move(files)));
   return live_->files->downgrade();
 }
 
-Result<void> LiveReplicaDatabase::make_room_for_file() {
+Result<void> LiveReplicaDatabase::reserve_file_space() {
   const auto done = checkpoint(Record::if_due);
   return done.has_error() ? make_error(Errc::unavailable, done.error().message) : Result<void>();
 }
 
-Result<void> LiveReplicaDatabase::hand_over(HeldDatabases& held) {
+Result<void> LiveReplicaDatabase::hand_over(RoleChangeLocks& held) {
   MutexLock lock(apply_mutex_);
   incoming_.reset();
   snapshot_.reset();
-  forget_offer();
-  if (live_ && may_sleep()) (void)fall_asleep();
+  forget_summary();
+  if (live_ && may_become_idle()) (void)become_idle();
   stopped_ = true;
   Result<void> kept;
   if (live_) kept = keep_for_clients(held);
@@ -86,7 +86,7 @@ Result<void> LiveReplicaDatabase::hand_over(HeldDatabases& held) {
 }
 
 /// Somebody is connected. On a primary the WAL counts: it has to be on disk, and to end where the index says.
-Result<void> LiveReplicaDatabase::keep_for_clients(HeldDatabases& held) {
+Result<void> LiveReplicaDatabase::keep_for_clients(RoleChangeLocks& held) {
   MutexLock checkpoint_lock(checkpoint_mutex_);
   LiveFiles& files = *live_->files;
   TRY_ASSIGN(const BackfillResult done, checkpoint_locked(Record::now));
@@ -98,7 +98,7 @@ Result<void> LiveReplicaDatabase::keep_for_clients(HeldDatabases& held) {
   TRY(sync_data(files.database(), name_));
   const sqlite::WalIndexHeader header = live_->writer->view().header;
   if (!done.complete) {
-    TRY(note_precious_wal(context_.store, name_, {header.salts, header.mx_frame}));
+    TRY(note_retained_wal(context_.store, name_, {header.salts, header.mx_frame}));
     if (installed_) TRY(installed_->remove());
     installed_.reset();
   }
@@ -109,7 +109,7 @@ Result<void> LiveReplicaDatabase::keep_for_clients(HeldDatabases& held) {
   }
   live->writer.reset();
   live->index.reset();
-  HeldFiles kept;
+  LockedFiles kept;
   kept.files = std::move(live->files);
   held.put(name_, std::move(kept));
   return {};

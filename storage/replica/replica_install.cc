@@ -113,7 +113,7 @@ Result<void> LiveReplicaDatabase::replace_by_incoming() {
 /// The primary starts over at TXID 1 because we said that we have nothing usable: it is a snapshot in another form.
 Result<void> LiveReplicaDatabase::install_incoming_as_snapshot() {
   const IncomingChangeSet head = incoming_.head();
-  forget_offer();
+  forget_summary();
   snapshot_.reset();
   TRY_ASSIGN(snapshot_, SnapshotFiles::create(context_.store.fs(), install_directory(context_.store),
                                               escape_name(name_), head.page_size));
@@ -155,7 +155,7 @@ Result<void> LiveReplicaDatabase::snapshot_page(Pgno pgno, ByteView content) {
 void LiveReplicaDatabase::abort_snapshot() {
   MutexLock lock(apply_mutex_);
   collecting_ = false;
-  offering_.reset();
+  summary_progress_.reset();
   if (snapshot_ && snapshot_->highest() == 0) snapshot_.reset();
 }
 
@@ -165,10 +165,10 @@ Result<void> LiveReplicaDatabase::finish_snapshot(const SnapshotEnd& end) {
   incoming_.reset();
   collecting_ = false;
   Result<void> installed = stopped_ ? make_error(Errc::cancelled, "stopped") : wake();
-  if (!installed.has_error() && lent_) installed = yield_to_primary();
+  if (!installed.has_error() && forwarding_) installed = yield_to_primary();
   if (!installed.has_error()) installed = install_snapshot(end);
   database_->note_attempt(installed);
-  offering_.reset();
+  summary_progress_.reset();
   if (installed.has_error()) {
     // What was collected may be kept (readers in the way, a full disk), unless it is what is wrong.
     const bool wrong = installed.error().code == Errc::corrupt;
@@ -275,7 +275,7 @@ Result<void> LiveReplicaDatabase::rebase(const SnapshotEnd& end) {
 
 Result<void> LiveReplicaDatabase::install_as_new(const SnapshotEnd& end) {
   TRY_ASSIGN(auto admitted, admit(end.epoch));  // I4: until the log has it
-  std::optional<Reigns::Pass> pass(std::move(admitted));
+  std::optional<EpochStore::Pass> pass(std::move(admitted));
   const auto install = [&]() NO_THREAD_SAFETY_ANALYSIS -> Result<void> {
     {
       MutexLock checkpoint_lock(checkpoint_mutex_);
@@ -380,7 +380,7 @@ Result<void> LiveReplicaDatabase::install_by_replacement(const SnapshotEnd& end)
   return snapshot_->remove();
 }
 
-/// After a takeover. Readers are locked out since the process before this one began to replace the content; its marker says with what.
+/// After a hot restart. Readers are locked out since the process before this one began to replace the content; its marker says with what.
 Result<void> LiveReplicaDatabase::finish_replacement() {
   TRY_ASSIGN(auto marked, open_marked());
   if (!marked || marked->partial() || !marked->has_image()) return {};

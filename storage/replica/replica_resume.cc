@@ -1,4 +1,4 @@
-// A replica's database after a takeover: readers are connected and read on, the process that applied is gone. Nobody else could
+// A replica's database after a hot restart: readers are connected and read on, the process that applied is gone. Nobody else could
 // change the WAL or its index in between, because the locks it held are still held (LiveFiles::inherited()).
 #include "base/log.h"
 #include "storage/recovery/replica_recovery.h"
@@ -43,7 +43,7 @@ Result<bool> LiveReplicaDatabase::resume_live(std::unique_ptr<LiveFiles> files, 
     LOG_WARN("{}: its locks did not outlive the process before this one; recovering it", name_);
     return false;
   }
-  TRY_ASSIGN(live->index, LiveIndex::create(*live->files, context_.index_helper));
+  TRY_ASSIGN(live->index, LiveIndex::create(*live->files, context_.wal_index_process));
   // Clients of a primary that became a replica may write: their database stays locked.
   const bool hold = context_.options.hold_write_locks || live->files->inherited_write_locks();
   const WalWriterOptions options{hold, kResumeWaitMs};
@@ -61,18 +61,18 @@ Result<bool> LiveReplicaDatabase::resume_live(std::unique_ptr<LiveFiles> files, 
   if (half_replaced) TRY(live->files->lock_each(sqlite::ShmLock::checkpoint, 7, kResumeWaitMs));
   locks_complete(*live);
   const bool other_size = live->writer->view().page_size != database_->page_size();
-  TRY_ASSIGN(const auto precious, precious_wal(context_.store, name_));
+  TRY_ASSIGN(const auto retained, retained_wal(context_.store, name_));
   {
     MutexLock checkpoint_lock(checkpoint_mutex_);
-    precious_ = precious.has_value();
+    retained_ = retained.has_value();
     MutexLock commit_lock(database_->commit_mutex());
     live_ = std::move(live);
-    asleep_ = false;
+    idle_ = false;
     resting_file_.reset();
     content_moving_ = half_replaced;
     database_->set_page_source(this);
   }
-  make_room();
+  reserve_space();
   if (half_replaced) {  // readers are told BUSY
     fail("the process before this one died while it replaced the content");
     const Result<void> finished = finish_replacement();
@@ -102,7 +102,7 @@ Result<bool> LiveReplicaDatabase::resume_live(std::unique_ptr<LiveFiles> files, 
 
 /// The disk has no room to bring the file up to the log. What the process before us published is in the WAL, if the machine has run on
 /// and clients cannot have written: readers are served from there, and backfilling is tried until there is room.
-Result<void> LiveReplicaDatabase::go_on_without_room(std::unique_ptr<LiveFiles> files, const std::string& why) {
+Result<void> LiveReplicaDatabase::continue_without_space(std::unique_ptr<LiveFiles> files, const std::string& why) {
   const Error full = make_error(Errc::no_space, why);
   TRY_ASSIGN(const bool sync_failed, context_.store.fs().exists(sync_failed_note(context_.store, name_)));
   const bool as_left = !context_.store.machine_restarted() && !sync_failed && !context_.options.hold_write_locks;

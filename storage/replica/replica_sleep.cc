@@ -17,7 +17,7 @@ constexpr std::size_t kMostAsked = 8;
 
 // ---- which ones ----
 
-void AwakeDatabases::used(LiveReplicaDatabase& database) {
+void OpenDatabases::used(LiveReplicaDatabase& database) {
   MutexLock lock(mutex_);
   const auto it = places_.find(&database);
   if (it != places_.end()) {
@@ -28,7 +28,7 @@ void AwakeDatabases::used(LiveReplicaDatabase& database) {
   places_[&database] = order_.begin();
 }
 
-void AwakeDatabases::gone(const LiveReplicaDatabase& database) {
+void OpenDatabases::gone(const LiveReplicaDatabase& database) {
   MutexLock lock(mutex_);
   const auto it = places_.find(&database);
   if (it == places_.end()) return;
@@ -36,7 +36,7 @@ void AwakeDatabases::gone(const LiveReplicaDatabase& database) {
   places_.erase(it);
 }
 
-std::vector<std::shared_ptr<LiveReplicaDatabase>> AwakeDatabases::surplus(std::size_t most) const {
+std::vector<std::shared_ptr<LiveReplicaDatabase>> OpenDatabases::surplus(std::size_t most) const {
   MutexLock lock(mutex_);
   std::vector<std::shared_ptr<LiveReplicaDatabase>> found;
   if (order_.size() <= limit_) return found;
@@ -46,7 +46,7 @@ std::vector<std::shared_ptr<LiveReplicaDatabase>> AwakeDatabases::surplus(std::s
   return found;
 }
 
-std::size_t AwakeDatabases::count() const {
+std::size_t OpenDatabases::count() const {
   MutexLock lock(mutex_);
   return order_.size();
 }
@@ -54,21 +54,21 @@ std::size_t AwakeDatabases::count() const {
 // ---- one of them ----
 
 /// Not where clients can write: they would not be seen.
-bool LiveReplicaDatabase::may_sleep() const { return !context_.options.hold_write_locks; }
+bool LiveReplicaDatabase::may_become_idle() const { return !context_.options.hold_write_locks; }
 
 /// Whoever opens files sees to it that others close theirs.
-void LiveReplicaDatabase::make_room() {
+void LiveReplicaDatabase::reserve_space() {
   awake_->used(*this);
-  if (!may_sleep()) return;
+  if (!may_become_idle()) return;
   for (const auto& other : awake_->surplus(kMostAsked)) {
     if (other.get() == this) continue;
-    if (other->try_sleep()) return;
+    if (other->try_become_idle()) return;
     awake_->used(*other);  // somebody is connected, or at work: the next ones first
   }
 }
 
 Result<void> LiveReplicaDatabase::wake() {
-  if (!asleep_) return {};
+  if (!idle_) return {};
   auto files = LiveFiles::open(context_.access, name_);
   if (files.has_error() && files.error().code == Errc::not_found) {
     fail("its file is gone");
@@ -80,31 +80,31 @@ Result<void> LiveReplicaDatabase::wake() {
   return attach(std::move(*files));
 }
 
-/// What is there is as try_sleep() leaves it.
-void LiveReplicaDatabase::start_asleep() {
+/// What is there is as try_become_idle() leaves it.
+void LiveReplicaDatabase::start_idle() {
   MutexLock checkpoint_lock(checkpoint_mutex_);
   MutexLock commit_lock(database_->commit_mutex());
-  asleep_ = true;
+  idle_ = true;
   content_moving_ = false;
   database_->set_page_source(this);
 }
 
-bool LiveReplicaDatabase::try_sleep() {
+bool LiveReplicaDatabase::try_become_idle() {
   if (!apply_mutex_.try_lock()) return false;
-  const bool asleep = fall_asleep();
+  const bool asleep = become_idle();
   apply_mutex_.unlock();
   return asleep;
 }
 
-bool LiveReplicaDatabase::fall_asleep() {
-  if (stopped_ || lent_ || !live_ || live_->blocked || incoming_.active() || snapshot_ || offering_ || failed()) return false;
+bool LiveReplicaDatabase::become_idle() {
+  if (stopped_ || forwarding_ || !live_ || live_->blocked || incoming_.active() || snapshot_ || summary_progress_ || failed()) return false;
   if (!checkpoint_mutex_.try_lock()) return false;
-  const bool asleep = fall_asleep_locked();
+  const bool asleep = become_idle_locked();
   checkpoint_mutex_.unlock();
   return asleep;
 }
 
-bool LiveReplicaDatabase::fall_asleep_locked() {
+bool LiveReplicaDatabase::become_idle_locked() {
   const auto done = checkpoint_locked(Record::now);
   if (done.has_error() || !done->complete || installed_) return false;
   {
@@ -117,7 +117,7 @@ bool LiveReplicaDatabase::fall_asleep_locked() {
   {
     MutexLock lock(database_->commit_mutex());
     live = std::move(live_);
-    asleep_ = true;
+    idle_ = true;
   }
   live->writer.reset();
   live->index.reset();
@@ -135,7 +135,7 @@ bool LiveReplicaDatabase::fall_asleep_locked() {
 }
 
 /// Commit lock held: nobody wakes up meanwhile.
-Result<void> LiveReplicaDatabase::read_asleep(Pgno pgno, ByteSpan out) {
+Result<void> LiveReplicaDatabase::read_while_idle(Pgno pgno, ByteSpan out) {
   if (out.size() != database_->page_size() || pgno == Pgno(0) || pgno.value() > database_->page_count()) {
     return make_error(Errc::invalid_argument, fmt::format("{}: no page {} of {} bytes", name_, pgno, out.size()));
   }

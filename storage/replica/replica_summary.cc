@@ -53,7 +53,7 @@ Checksum LiveReplicaDatabase::compute_local_sum(Pgno pgno) {
 
 void LiveReplicaDatabase::mark_damaged(std::span<const Pgno> pages) {
   MutexLock lock(apply_mutex_);
-  offering_.reset();
+  summary_progress_.reset();
   for (const Pgno pgno : pages) damaged_.insert(pgno.value());
   if (pages.empty()) mismatches_ = std::max(mismatches_, 1);
 }
@@ -63,7 +63,7 @@ std::size_t LiveReplicaDatabase::damaged() {
   return std::max<std::size_t>(damaged_.size(), mismatches_ > 0 ? 1 : 0);
 }
 
-Result<void> LiveReplicaDatabase::begin_offer() {
+Result<void> LiveReplicaDatabase::begin_summary() {
   if (stopped_) return make_error(Errc::cancelled, name_ + ": stopped");
   TRY(wake());  // and it stays awake until the snapshot has come
   // Now, and not when all of it has come: that may be for nothing, if there is no room.
@@ -73,25 +73,25 @@ Result<void> LiveReplicaDatabase::begin_offer() {
   }
   incoming_.reset();
   collecting_ = false;
-  Offering& o = offering_.emplace();
+  SummaryProgress& o = summary_progress_.emplace();
   // Twice what was here did not add up to what the primary has, even with every page read: start from nothing.
   if (mismatches_ > 1) snapshot_.reset();
   const std::uint32_t page_size = snapshot_ ? snapshot_->page_size() : database_->page_size();
   o.local = mismatches_ <= 1 && local_usable(page_size);
-  o.offer.page_size = page_size;
-  o.offer.pages = std::max(o.local ? database_->page_count() : 0, snapshot_ ? snapshot_->highest() : 0);
-  o.offer.block_pages = block_pages_for(o.offer.pages);
+  o.summary.page_size = page_size;
+  o.summary.pages = std::max(o.local ? database_->page_count() : 0, snapshot_ ? snapshot_->highest() : 0);
+  o.summary.block_pages = block_pages_for(o.summary.pages);
   return {};
 }
 
-Result<bool> LiveReplicaDatabase::prepare_offer(PageOffer& offer) {
+Result<bool> LiveReplicaDatabase::prepare_summary(ChecksumSummary& summary) {
   MutexLock lock(apply_mutex_);
-  if (!offering_ || offering_->complete) TRY(begin_offer());
+  if (!summary_progress_ || summary_progress_->complete) TRY(begin_summary());
   if (stopped_) return make_error(Errc::cancelled, name_ + ": stopped");
-  Offering& o = *offering_;
+  SummaryProgress& o = *summary_progress_;
   const auto until = std::chrono::steady_clock::now() + kSlice;
-  const std::uint32_t lock_pgno = o.offer.pages == 0 ? 0 : lock_page(o.offer.page_size).value();
-  for (std::uint64_t cheap = 0; o.next <= o.offer.pages; ++o.next) {
+  const std::uint32_t lock_pgno = o.summary.pages == 0 ? 0 : lock_page(o.summary.page_size).value();
+  for (std::uint64_t cheap = 0; o.next <= o.summary.pages; ++o.next) {
     const Pgno pgno(static_cast<std::uint32_t>(o.next));
     if (o.next != lock_pgno) {
       Checksum sum = snapshot_ ? snapshot_->collected(pgno) : Checksum{};
@@ -105,30 +105,30 @@ Result<bool> LiveReplicaDatabase::prepare_offer(PageOffer& offer) {
       ++cheap;
       if (computed) cheap = kLookEvery;
     }
-    if (o.next % o.offer.block_pages == 0 || o.next == o.offer.pages) {
-      o.offer.blocks.push_back(std::exchange(o.block, BlockSum()).value());
+    if (o.next % o.summary.block_pages == 0 || o.next == o.summary.pages) {
+      o.summary.blocks.push_back(std::exchange(o.block, BlockSum()).value());
     }
     if (cheap < kLookEvery) continue;
     cheap = 0;
     if (std::chrono::steady_clock::now() < until) continue;
     ++o.next;
-    if (o.next <= o.offer.pages) return false;
+    if (o.next <= o.summary.pages) return false;
     break;
   }
   o.complete = true;
-  offer = std::move(o.offer);
-  o.offer.blocks.clear();
+  summary = std::move(o.summary);
+  o.summary.blocks.clear();
   return true;
 }
 
-Result<void> LiveReplicaDatabase::offered_sums(Pgno first, std::span<std::uint64_t> out) {
+Result<void> LiveReplicaDatabase::summary_page_sums(Pgno first, std::span<std::uint64_t> out) {
   MutexLock lock(apply_mutex_);
-  if (!offering_ || !offering_->complete) return make_error(Errc::position, name_ + ": nothing was offered");
-  const Offering& o = *offering_;
+  if (!summary_progress_ || !summary_progress_->complete) return make_error(Errc::position, name_ + ": nothing was offered");
+  const SummaryProgress& o = *summary_progress_;
   for (std::size_t i = 0; i < out.size(); ++i) {
     const std::uint64_t p = first.value() + std::uint64_t{i};
     out[i] = 0;
-    if (p == 0 || p > o.offer.pages || Pgno(static_cast<std::uint32_t>(p)) == lock_page(o.offer.page_size)) continue;
+    if (p == 0 || p > o.summary.pages || Pgno(static_cast<std::uint32_t>(p)) == lock_page(o.summary.page_size)) continue;
     const Pgno pgno(static_cast<std::uint32_t>(p));
     Checksum sum = snapshot_ ? snapshot_->collected(pgno) : Checksum{};
     if (sum == Checksum{} && o.local) sum = local_sum(pgno);

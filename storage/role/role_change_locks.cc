@@ -50,12 +50,12 @@ bool may_pass(const Error& error) {
 
 }  // namespace
 
-HeldFiles::HeldFiles() = default;
-HeldFiles::HeldFiles(HeldFiles&&) noexcept = default;
-HeldFiles& HeldFiles::operator=(HeldFiles&&) noexcept = default;
-HeldFiles::~HeldFiles() = default;
+LockedFiles::LockedFiles() = default;
+LockedFiles::LockedFiles(LockedFiles&&) noexcept = default;
+LockedFiles& LockedFiles::operator=(LockedFiles&&) noexcept = default;
+LockedFiles::~LockedFiles() = default;
 
-Result<void> HeldDatabases::hold(const std::string& name, MonotonicTime deadline) {
+Result<void> RoleChangeLocks::hold(const std::string& name, MonotonicTime deadline) {
   {
     MutexLock lock(mutex_);
     if (held_.contains(name)) return {};
@@ -77,7 +77,7 @@ Result<void> HeldDatabases::hold(const std::string& name, MonotonicTime deadline
 
 // Which lock it is can change until one is held. Readers must go on: EXCLUSIVE is only for a database in WAL
 // mode that nobody is connected to.
-Result<HeldFiles> HeldDatabases::try_hold(const std::string& name, MonotonicTime deadline) {
+Result<LockedFiles> RoleChangeLocks::try_hold(const std::string& name, MonotonicTime deadline) {
   for (;;) {
     auto held = hold_live(name, deadline);
     if (held.has_error() && held.error().code == Errc::not_found) held = hold_file(name, deadline);
@@ -86,8 +86,8 @@ Result<HeldFiles> HeldDatabases::try_hold(const std::string& name, MonotonicTime
   }
 }
 
-Result<HeldFiles> HeldDatabases::hold_file(const std::string& name, MonotonicTime deadline) {
-  HeldFiles held;
+Result<LockedFiles> RoleChangeLocks::hold_file(const std::string& name, MonotonicTime deadline) {
+  LockedFiles held;
   TRY_ASSIGN(held.files, LiveFiles::open(access_, name));
   const int wait_ms = ms_until(deadline, kExclusiveWaitMs);
   std::array<std::byte, kHeaderSize> header{};
@@ -96,7 +96,7 @@ Result<HeldFiles> HeldDatabases::hold_file(const std::string& name, MonotonicTim
   // database.
   TRY_ASSIGN(const bool has_wal, store_.fs().exists(store_.backing_path(name) + "-wal"));
   const bool wal_mode = has_wal || (!read.has_error() && header[kReadVersionAt] == std::byte{2});
-  held.lock = wal_mode ? HeldFiles::Lock::exclusive : HeldFiles::Lock::reserved;
+  held.lock = wal_mode ? LockedFiles::Lock::exclusive : LockedFiles::Lock::reserved;
   TRY(wal_mode ? held.files->lock_exclusive(wait_ms) : held.files->lock_reserved(wait_ms));
   // From here on none comes or goes. With one that a halt has put there meanwhile clients would not need the lock that we have.
   TRY_ASSIGN(const bool has_wal_now, store_.fs().exists(store_.backing_path(name) + "-wal"));
@@ -106,13 +106,13 @@ Result<HeldFiles> HeldDatabases::hold_file(const std::string& name, MonotonicTim
 }
 
 /// Errc::not_found: nobody is connected through a wal-index.
-Result<HeldFiles> HeldDatabases::hold_live(const std::string& name, MonotonicTime deadline) {
+Result<LockedFiles> RoleChangeLocks::hold_live(const std::string& name, MonotonicTime deadline) {
   {
     TRY_ASSIGN(const UniqueFd shm, access_.open(name + "-shm", O_RDWR));
     TRY_ASSIGN(const bool connected, ofd_is_locked(shm.get(), static_cast<std::uint64_t>(ShmLock::dms), 1));
     if (!connected) return make_error(Errc::not_found, name + ": nobody is connected");
   }
-  HeldFiles held;
+  LockedFiles held;
   TRY_ASSIGN(held.files, LiveFiles::open(access_, name));
   constexpr int kMostMs = 60'000;
   TRY(held.files->lock_shared(ms_until(deadline, kExclusiveWaitMs)));
@@ -129,27 +129,27 @@ Result<HeldFiles> HeldDatabases::hold_live(const std::string& name, MonotonicTim
   return held;
 }
 
-std::set<std::string> HeldDatabases::stuck() const {
+std::set<std::string> RoleChangeLocks::stuck() const {
   MutexLock lock(mutex_);
   return stuck_;
 }
 
 /// A replica locks what clients could write, for good; what is more than its file and not locked was left to them.
-void HeldDatabases::find_stuck() {
+void RoleChangeLocks::find_stuck() {
   for (const auto& database : store_.list()) {
     const std::string& name = database->name();
     if (database->deleted() || LiveFiles::write_locks_were_left(access_, name)) continue;
-    const auto precious = precious_wal(store_, name);
+    const auto retained = retained_wal(store_, name);
     const auto journal = store_.fs().exists(store_.backing_path(name) + "-journal");
-    if ((precious.has_value() && !*precious) && (journal.has_value() && !*journal)) continue;
+    if ((retained.has_value() && !*retained) && (journal.has_value() && !*journal)) continue;
     MutexLock lock(mutex_);
     stuck_.insert(name);
   }
 }
 
-Result<void> HeldDatabases::become_replicas(Fold fold) {
-  fold_ = std::move(fold);
-  std::map<std::string, HeldFiles> held;
+Result<void> RoleChangeLocks::become_replicas(Checkpoint checkpoint) {
+  checkpoint_ = std::move(checkpoint);
+  std::map<std::string, LockedFiles> held;
   {
     MutexLock lock(mutex_);
     held.swap(held_);
@@ -171,36 +171,36 @@ Result<void> HeldDatabases::become_replicas(Fold fold) {
 }
 
 /// It stays as it is, and nothing can be committed: should this process die, its WAL counts.
-Result<void> HeldDatabases::note_stuck(const std::string& name) {
+Result<void> RoleChangeLocks::note_stuck(const std::string& name) {
   const auto shm = access_.open(name + "-shm", O_RDWR);
   if (shm.has_error())
     return shm.error().code == Errc::not_found ? Result<void>()
                                                : shm.error();  // a journal tells recovery enough
   sqlite::WalIndexHeader header;
   const bool valid = read_index(shm->get(), header) != sqlite::HeaderState::invalid;
-  return note_precious_wal(store_, name, valid ? PreciousWal{header.salts, header.mx_frame} : PreciousWal{});
+  return note_retained_wal(store_, name, valid ? RetainedWal{header.salts, header.mx_frame} : RetainedWal{});
 }
 
-Result<void> HeldDatabases::become_replica(const std::string& name, HeldFiles& held, int wait_ms) {
+Result<void> RoleChangeLocks::become_replica(const std::string& name, LockedFiles& held, int wait_ms) {
   const auto database = store_.find(name);
   if (held.settled || database == nullptr || database->deleted()) return {};
-  if (held.lock != HeldFiles::Lock::live) {
-    if (held.lock == HeldFiles::Lock::reserved) TRY(held.files->lock_exclusive(wait_ms));
-    held.lock = HeldFiles::Lock::exclusive;
+  if (held.lock != LockedFiles::Lock::live) {
+    if (held.lock == LockedFiles::Lock::reserved) TRY(held.files->lock_exclusive(wait_ms));
+    held.lock = LockedFiles::Lock::exclusive;
     return settle_alone(*database, held);
   }
   sqlite::WalIndexHeader header;
   if (read_index(held.files->mount_shm(), header) == sqlite::HeaderState::invalid)
     return make_error(Errc::corrupt, name + ": its wal-index is not valid any more");
   TRY_ASSIGN(const std::uint64_t size, apply::file_size(held.files->wal(), held.files->wal_name()));
-  if (header.mx_frame != 0) TRY(note_precious_wal(store_, name, {header.salts, header.mx_frame}));
+  if (header.mx_frame != 0) TRY(note_retained_wal(store_, name, {header.salts, header.mx_frame}));
   if (header.mx_frame == 0 && size < sqlite::kWalHeaderSize)
     TRY(held.files->write_wal(0, apply::make_fresh_wal_header(database->page_size(), 0).bytes));
   held.settled = true;
   return {};
 }
 
-Result<void> HeldDatabases::settle_alone(Database& database, HeldFiles& held) {
+Result<void> RoleChangeLocks::settle_alone(Database& database, LockedFiles& held) {
   const std::string& name = database.name();
   const std::string path = store_.backing_path(name);
   const Placement placement{store_, &access_};
@@ -211,7 +211,7 @@ Result<void> HeldDatabases::settle_alone(Database& database, HeldFiles& held) {
   }
   TRY_ASSIGN(const bool journal, store_.fs().exists(path + "-journal"));
   if (wal_size > sqlite::kWalHeaderSize || journal) {
-    TRY(fold_(path));
+    TRY(checkpoint_(path));
     TRY(placement.drop_journal(name));
     TRY(store_.fs().sync_directory(parent_directory(path)));  // it must not come back beside a file that has changed since
     access_.invalidate(name, 0, 0);
@@ -222,28 +222,28 @@ Result<void> HeldDatabases::settle_alone(Database& database, HeldFiles& held) {
   return {};
 }
 
-void HeldDatabases::put(const std::string& name, HeldFiles files) {
+void RoleChangeLocks::put(const std::string& name, LockedFiles files) {
   MutexLock lock(mutex_);
   held_.insert_or_assign(name, std::move(files));
 }
 
-std::unique_ptr<HeldFiles> HeldDatabases::remove(const std::string& name) {
+std::unique_ptr<LockedFiles> RoleChangeLocks::remove(const std::string& name) {
   MutexLock lock(mutex_);
   const auto it = held_.find(name);
   if (it == held_.end()) return nullptr;
-  auto files = std::make_unique<HeldFiles>(std::move(it->second));
+  auto files = std::make_unique<LockedFiles>(std::move(it->second));
   held_.erase(it);
   return files;
 }
 
-Result<std::unique_ptr<HeldFiles>> HeldDatabases::take(const std::string& name) {
+Result<std::unique_ptr<LockedFiles>> RoleChangeLocks::take(const std::string& name) {
   bool stuck = false;
   {
     MutexLock lock(mutex_);
     stuck = stuck_.contains(name);
   }
   if (stuck) TRY(hold(name, system_clock().now()));
-  std::unique_ptr<HeldFiles> files = remove(name);
+  std::unique_ptr<LockedFiles> files = remove(name);
   if (!stuck || files == nullptr) return files;
   const Result<void> settled = become_replica(name, *files, kExclusiveWaitMs);
   if (settled.has_error()) {
@@ -255,28 +255,28 @@ Result<std::unique_ptr<HeldFiles>> HeldDatabases::take(const std::string& name) 
   return files;
 }
 
-void HeldDatabases::release() {
-  std::map<std::string, HeldFiles> held;
+void RoleChangeLocks::release() {
+  std::map<std::string, LockedFiles> held;
   MutexLock lock(mutex_);
   held.swap(held_);
   stuck_.clear();
 }
 
-void HeldDatabases::release_unclaimed() {
-  std::map<std::string, HeldFiles> held;
+void RoleChangeLocks::release_unclaimed() {
+  std::map<std::string, LockedFiles> held;
   MutexLock lock(mutex_);
   for (auto& [name, files] : held_)
     if (!stuck_.contains(name)) held[name] = std::move(files);
   std::erase_if(held_, [&held](const auto& one) { return held.contains(one.first); });
 }
 
-Result<void> HeldDatabases::set_aside(const std::string& name) {
+Result<void> RoleChangeLocks::quarantine(const std::string& name) {
   remove(name).reset();
   {
     MutexLock lock(mutex_);
     stuck_.erase(name);
   }
-  TRY_ASSIGN(const std::string moved, Placement({store_, &access_}).set_aside(name, "primary"));
+  TRY_ASSIGN(const std::string moved, Placement({store_, &access_}).quarantine(name, "primary"));
   LOG_ERROR("{}: its copy was moved to {}, a snapshot is needed", name, moved);
   return {};
 }
@@ -294,54 +294,54 @@ void refresh_held(Store& store, MountAccess& access) {
 
 namespace {
 
-std::string precious_path(const Store& store, const std::string& name) {
-  return store.tmp_dir() + "/" + std::string(kPreciousInTmp) + escape_name(name);
+std::string retained_path(const Store& store, const std::string& name) {
+  return store.tmp_dir() + "/" + std::string(kRetainedInTmp) + escape_name(name);
 }
 
 /// The frames after it came from the log, and may be torn.
-Result<void> fold_precious_wal(Store& store, const std::string& name, const PreciousWal& precious,
-                               const HeldDatabases::Fold& fold) {
+Result<void> checkpoint_retained_wal(Store& store, const std::string& name, const RetainedWal& retained,
+                               const RoleChangeLocks::Checkpoint& checkpoint) {
   FileSystem& fs = store.fs();
   const std::string path = store.backing_path(name);
   const std::string cut = store.tmp_dir() + "/" + escape_name(name) + ".wal";
   {
     TRY_ASSIGN(const auto wal, fs.open(path + "-wal", {}));
-    if (precious.frames == 0) return fold(path);
+    if (retained.frames == 0) return checkpoint(path);
     TRY_ASSIGN(const sqlite::WalHeader header, sqlite::read_wal_header(*wal));
-    if (header.salts != precious.salts) return make_error(Errc::corrupt, path + "-wal has started over");
+    if (header.salts != retained.salts) return make_error(Errc::corrupt, path + "-wal has started over");
     TRY_ASSIGN(const auto to, fs.open(cut, {.write = true, .create = true}));
     TRY(to->truncate(0));
-    TRY(sqlite::copy_committed(*wal, header, precious.frames, *to));
+    TRY(sqlite::copy_committed(*wal, header, retained.frames, *to));
     TRY(to->sync_data());
   }
   TRY(fs.rename(cut, path + "-wal"));
   const Result<void> index = fs.unlink(path + "-shm");
   if (index.has_error() && index.error().code != Errc::not_found) return index;
-  return fold(path);
+  return checkpoint(path);
 }
 
 }  // namespace
 
-Result<void> note_precious_wal(Store& store, const std::string& name, const PreciousWal& wal) {
+Result<void> note_retained_wal(Store& store, const std::string& name, const RetainedWal& wal) {
   const std::string text = fmt::format("{} {} {}\n", wal.salts.raw0, wal.salts.raw1, wal.frames);
-  return write_file_atomically(store.fs(), precious_path(store, name), as_bytes(text));
+  return write_file_atomically(store.fs(), retained_path(store, name), as_bytes(text));
 }
 
-Result<std::optional<PreciousWal>> precious_wal(const Store& store, const std::string& name) {
-  const auto text = read_file(store.fs(), precious_path(store, name), 100);
+Result<std::optional<RetainedWal>> retained_wal(const Store& store, const std::string& name) {
+  const auto text = read_file(store.fs(), retained_path(store, name), 100);
   if (text.has_error()) {
-    if (text.error().code == Errc::not_found) return std::optional<PreciousWal>();
+    if (text.error().code == Errc::not_found) return std::optional<RetainedWal>();
     return text.error();
   }
-  PreciousWal wal;
+  RetainedWal wal;
   if (std::sscanf(std::string(as_text(*text)).c_str(), "%u %u %u", &wal.salts.raw0, &wal.salts.raw1,
                   &wal.frames) != 3)
-    return make_error(Errc::corrupt, precious_path(store, name) + " is damaged");
+    return make_error(Errc::corrupt, retained_path(store, name) + " is damaged");
   return std::optional(wal);
 }
 
-Result<void> forget_precious_wal(Store& store, const std::string& name) {
-  const Result<void> removed = store.fs().unlink(precious_path(store, name));
+Result<void> forget_retained_wal(Store& store, const std::string& name) {
+  const Result<void> removed = store.fs().unlink(retained_path(store, name));
   if (removed.has_error()) return removed.error().code == Errc::not_found ? Result<void>() : removed;
   return store.fs().sync_directory(store.tmp_dir());  // brought back, it would speak of a WAL that has started over
 }
@@ -361,28 +361,28 @@ Result<void> sync_names(Store& store) {
   return {};
 }
 
-Result<void> forget_precious_wals(Store& store) {
+Result<void> forget_retained_wals(Store& store) {
   TRY_ASSIGN(const auto entries, store.fs().list(store.tmp_dir()));
   bool removed = false;
   for (const DirEntry& entry : entries) {
-    if (!entry.name.starts_with(kPreciousInTmp)) continue;
+    if (!entry.name.starts_with(kRetainedInTmp)) continue;
     TRY(store.fs().unlink(store.tmp_dir() + "/" + entry.name));
     removed = true;
   }
   return removed ? store.fs().sync_directory(store.tmp_dir()) : Result<void>();
 }
 
-Result<void> fold_precious_wals(Store& store, const HeldDatabases::Fold& fold) {
+Result<void> checkpoint_retained_wals(Store& store, const RoleChangeLocks::Checkpoint& checkpoint) {
   for (const auto& database : store.list()) {
     const std::string& name = database->name();
-    TRY_ASSIGN(const auto precious, precious_wal(store, name));
-    if (!precious) continue;
-    const Result<void> folded = fold_precious_wal(store, name, *precious, fold);
+    TRY_ASSIGN(const auto retained, retained_wal(store, name));
+    if (!retained) continue;
+    const Result<void> folded = checkpoint_retained_wal(store, name, *retained, checkpoint);
     if (folded.has_error()) {
-      TRY_ASSIGN(const std::string moved, Placement{store}.set_aside(name, "unfit"));
+      TRY_ASSIGN(const std::string moved, Placement{store}.quarantine(name, "unfit"));
       LOG_ERROR("{}: {}; moved to {}, a snapshot is needed", name, folded.error().message, moved);
     }
-    TRY(forget_precious_wal(store, name));
+    TRY(forget_retained_wal(store, name));
   }
   return {};
 }

@@ -14,12 +14,12 @@
 namespace sluice::storage {
 
 inline constexpr std::uint32_t kMinBlockPages = 256;
-inline constexpr std::uint32_t kMaxOfferBlocks = 65536;   ///< of one database: 512 KiB of sums
+inline constexpr std::uint32_t kMaxSummaryBlocks = 65536;   ///< of one database: 512 KiB of sums
 inline constexpr std::uint32_t kMaxPageSums = 65536;      ///< page checksums asked for at a time
 
-/// Pages a block of a database of `pages` pages: a power of two, at least kMinBlockPages, at most kMaxOfferBlocks blocks.
+/// Pages a block of a database of `pages` pages: a power of two, at least kMinBlockPages, at most kMaxSummaryBlocks blocks.
 constexpr std::uint32_t block_pages_for(std::uint32_t pages) {
-  const std::uint64_t needed = (std::uint64_t{pages} + kMaxOfferBlocks - 1) / kMaxOfferBlocks;
+  const std::uint64_t needed = (std::uint64_t{pages} + kMaxSummaryBlocks - 1) / kMaxSummaryBlocks;
   return std::max(kMinBlockPages, static_cast<std::uint32_t>(std::bit_ceil(std::max<std::uint64_t>(needed, 1))));
 }
 constexpr bool valid_block_pages(std::uint32_t n) { return n >= kMinBlockPages && std::has_single_bit(n); }
@@ -41,7 +41,7 @@ class BlockSum {
 };
 
 /// What a replica has. Block b covers the pages b * block_pages + 1 … (b + 1) * block_pages, none above `pages`.
-struct PageOffer {
+struct ChecksumSummary {
   std::uint32_t page_size = 0;
   std::uint32_t pages = 0;  ///< 0: nothing to compare with
   std::uint32_t block_pages = kMinBlockPages;
@@ -56,7 +56,7 @@ struct PageOffer {
 class ReceiverPages {
  public:
   virtual ~ReceiverPages() = default;
-  virtual const PageOffer& offer() const = 0;
+  virtual const ChecksumSummary& summary() const = 0;
   /// Its checksums of the pages from `first` on, 0 for a page it does not have. At most kMaxPageSums. May wait for the
   /// network.
   virtual Result<void> page_sums(Pgno first, std::span<std::uint64_t> out) = 0;

@@ -159,19 +159,19 @@ class Copier {
   // ---- comparing with what the receiver has ----
 
   Result<void> compare(ReceiverPages& receiver) {
-    const PageOffer& offer = receiver.offer();
-    const std::uint32_t pages = std::min(offer.pages, database_.page_count());
-    if (pages == 0 || offer.page_size != page_size_) return {};
+    const ChecksumSummary& summary = receiver.summary();
+    const std::uint32_t pages = std::min(summary.pages, database_.page_count());
+    if (pages == 0 || summary.page_size != page_size_) return {};
     // Pages first…last of blocks that differ and are next to each other are asked for together.
     std::uint64_t first = 0;
     std::uint64_t last = 0;
-    for (std::size_t b = 0; b < offer.blocks.size(); ++b) {
-      const std::uint64_t begin = b * std::uint64_t{offer.block_pages} + 1;
-      const std::uint64_t end = std::min<std::uint64_t>(begin + offer.block_pages - 1, offer.pages);
+    for (std::size_t b = 0; b < summary.blocks.size(); ++b) {
+      const std::uint64_t begin = b * std::uint64_t{summary.block_pages} + 1;
+      const std::uint64_t end = std::min<std::uint64_t>(begin + summary.block_pages - 1, summary.pages);
       if (begin > pages) break;
       TRY(check_cancelled());
       TRY(know_checksums(begin, std::min<std::uint64_t>(end, pages)));
-      if (block_matches(begin, end, offer.blocks[b])) continue;
+      if (block_matches(begin, end, summary.blocks[b])) continue;
       if (first == 0) first = begin;
       if (begin != last + 1 && last != 0) {
         TRY(ask(receiver, first, last));

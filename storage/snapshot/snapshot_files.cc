@@ -263,7 +263,7 @@ Result<void> SnapshotFiles::mark(const SnapshotEnd& end) {
 
 void SnapshotFiles::note_shown() {
   const auto noted = fs_.open(path(".shown"), {.write = true, .create = true});
-  if (noted.has_error()) LOG_WARN("{}", noted.error().to_string());  // a takeover takes longer
+  if (noted.has_error()) LOG_WARN("{}", noted.error().to_string());  // a hot restart takes longer
 }
 
 Result<void> SnapshotFiles::remove() {

@@ -1,4 +1,4 @@
-// What the node and the process that maps its wal-indexes say to each other (index_helper.h), one message a packet of a
+// What the node and the process that maps its wal-indexes say to each other (wal_index_process.h), one message a packet of a
 // SOCK_SEQPACKET pair. Both are the same program: native byte order, no version.
 #pragma once
 

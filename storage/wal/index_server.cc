@@ -1,4 +1,4 @@
-// The helper's side of index_helper.h.
+// The helper's side of wal_index_process.h.
 #include <sys/socket.h>
 
 #include <cerrno>
@@ -117,6 +117,6 @@ class Server {
 
 }  // namespace
 
-int serve_index_helper(int socket) { return Server(socket).run(); }
+int serve_wal_index_process(int socket) { return Server(socket).run(); }
 
 }  // namespace sluice::storage::apply

@@ -123,7 +123,7 @@ void LiveFiles::keep(const std::string& label, int fd) const {
 
 namespace {
 
-/// Of a file that is in the backing tree. Recovery may have put it there while the kernel remembered that there is none: at a takeover
+/// Of a file that is in the backing tree. Recovery may have put it there while the kernel remembered that there is none: at a hot restart
 /// the mount is older than the recovery.
 Result<UniqueFd> open_through_mount(MountAccess& access, const std::string& name) {
   auto opened = access.open(name, O_RDWR);

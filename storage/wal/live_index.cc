@@ -11,10 +11,10 @@
 
 namespace sluice::storage::apply {
 
-Result<std::unique_ptr<LiveIndex>> LiveIndex::create(LiveFiles& files, IndexHelper* helper) {
+Result<std::unique_ptr<LiveIndex>> LiveIndex::create(LiveFiles& files, WalIndexProcess* helper) {
   if (files.access().passthrough()) return std::unique_ptr<LiveIndex>(std::make_unique<WalIndexMap>(files));
   if (helper == nullptr) return make_error(Errc::internal, "no process to map wal-indexes was configured");
-  return std::unique_ptr<LiveIndex>(std::make_unique<HelperIndex>(files, *helper));
+  return std::unique_ptr<LiveIndex>(std::make_unique<RemoteWalIndex>(files, *helper));
 }
 
 // A store through a mapping into a hole would raise SIGBUS on a full disk, or, on the plain path, get lost when the kernel

@@ -1,5 +1,5 @@
 // A live database's wal-index (-shm), as the side that applies uses it. Two ways to the memory that clients have mapped: WalIndexMap
-// maps the backing file (native path), HelperIndex has another process map the mount (plain path; decisions/0006).
+// maps the backing file (native path), RemoteWalIndex has another process map the mount (plain path; decisions/0006).
 #pragma once
 
 #include <cstdint>
@@ -14,7 +14,7 @@
 
 namespace sluice::storage::apply {
 
-class IndexHelper;
+class WalIndexProcess;
 
 /// A word of the checkpoint info.
 enum class IndexWord : std::uint32_t { read_mark0, read_mark1, read_mark2, read_mark3, read_mark4, backfilled, backfill_attempted };
@@ -28,7 +28,7 @@ struct IndexStore {
 class LiveIndex {
  public:
   /// `helper` is needed unless -shm is passthrough; it outlives the index. `files` have -wal and -shm open.
-  static Result<std::unique_ptr<LiveIndex>> create(LiveFiles& files, IndexHelper* helper);
+  static Result<std::unique_ptr<LiveIndex>> create(LiveFiles& files, WalIndexProcess* helper);
   virtual ~LiveIndex() = default;
 
   /// Makes room for frames up to `last_frame`: grows the file through the mount (a FUSE request, never under the commit

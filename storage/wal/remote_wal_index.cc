@@ -20,7 +20,7 @@ Result<Head> read_head(LiveFiles& files) {
 
 }  // namespace
 
-Result<void> HelperIndex::reserve(std::uint32_t last_frame) {
+Result<void> RemoteWalIndex::reserve(std::uint32_t last_frame) {
   const std::size_t wanted = blocks_for(last_frame);
   const std::size_t have = blocks_.count();
   if (have >= wanted) return {};
@@ -30,9 +30,9 @@ Result<void> HelperIndex::reserve(std::uint32_t last_frame) {
   return load(have, wanted);
 }
 
-Result<void> HelperIndex::reload() { return load(0, blocks_.count()); }
+Result<void> RemoteWalIndex::reload() { return load(0, blocks_.count()); }
 
-Result<void> HelperIndex::load(std::size_t from, std::size_t to) {
+Result<void> RemoteWalIndex::load(std::size_t from, std::size_t to) {
   for (std::size_t i = from; i < to; ++i) {
     const ByteSpan block(blocks_.block(static_cast<std::uint32_t>(i)), sqlite::kWalIndexBlockSize);
     TRY(read_full(files_.mount_shm(), i * sqlite::kWalIndexBlockSize, block, files_.shm_name()));
@@ -41,7 +41,7 @@ Result<void> HelperIndex::load(std::size_t from, std::size_t to) {
 }
 
 // A client that recovers may be between its two copies: as in SQLite, it is looked at again.
-Result<sqlite::HeaderState> HelperIndex::read_header(sqlite::WalIndexHeader& out) const {
+Result<sqlite::HeaderState> RemoteWalIndex::read_header(sqlite::WalIndexHeader& out) const {
   constexpr int kAttempts = 8;
   auto state = sqlite::HeaderState::invalid;
   for (int attempt = 0; attempt < kAttempts && state != sqlite::HeaderState::valid; ++attempt) {
@@ -51,12 +51,12 @@ Result<sqlite::HeaderState> HelperIndex::read_header(sqlite::WalIndexHeader& out
   return state;
 }
 
-Result<sqlite::CheckpointInfo> HelperIndex::checkpoint_info() const {
+Result<sqlite::CheckpointInfo> RemoteWalIndex::checkpoint_info() const {
   TRY_ASSIGN(const Head head, read_head(files_));
   return sqlite::read_checkpoint_info(head.bytes.data());
 }
 
-Result<void> HelperIndex::publish(std::uint32_t first, std::span<const std::uint32_t> pages,
+Result<void> RemoteWalIndex::publish(std::uint32_t first, std::span<const std::uint32_t> pages,
                                   const sqlite::WalIndexHeader& header, std::span<const IndexStore> stores) {
   TRY(blocks_.append(first, pages));
   return helper_.publish(id_, first, pages, header, stores);

@@ -7,10 +7,10 @@
 
 namespace sluice::storage::apply {
 
-class HelperIndex final : public LiveIndex {
+class RemoteWalIndex final : public LiveIndex {
  public:
-  HelperIndex(LiveFiles& files, IndexHelper& helper) : LiveIndex(files), helper_(helper), id_(helper.add(files.mount_shm())) {}
-  ~HelperIndex() override { helper_.remove(id_); }
+  RemoteWalIndex(LiveFiles& files, WalIndexProcess& helper) : LiveIndex(files), helper_(helper), id_(helper.add(files.mount_shm())) {}
+  ~RemoteWalIndex() override { helper_.remove(id_); }
 
   Result<void> reserve(std::uint32_t last_frame) override;
   Result<void> reload() override;
@@ -24,7 +24,7 @@ class HelperIndex final : public LiveIndex {
  private:
   Result<void> load(std::size_t from, std::size_t to);
 
-  IndexHelper& helper_;
+  WalIndexProcess& helper_;
   const std::uint32_t id_;
 };
 

@@ -30,18 +30,18 @@ void add_stores(IndexRequest& request, std::span<const IndexStore> stores) {
 
 }  // namespace
 
-IndexHelper::~IndexHelper() {
+WalIndexProcess::~WalIndexProcess() {
   MutexLock lock(mutex_);
   stop(false);
 }
 
-std::uint32_t IndexHelper::add(int fd) {
+std::uint32_t WalIndexProcess::add(int fd) {
   MutexLock lock(mutex_);
   files_[next_] = Registered{fd, 0, false};
   return next_++;
 }
 
-void IndexHelper::remove(std::uint32_t file) {
+void WalIndexProcess::remove(std::uint32_t file) {
   MutexLock lock(mutex_);
   const auto it = files_.find(file);
   if (it == files_.end()) return;
@@ -53,14 +53,14 @@ void IndexHelper::remove(std::uint32_t file) {
   if (forgotten.has_error()) stop(true);
 }
 
-Result<void> IndexHelper::map(std::uint32_t file, std::uint32_t blocks) {
+Result<void> WalIndexProcess::map(std::uint32_t file, std::uint32_t blocks) {
   MutexLock lock(mutex_);
   Registered& registered = files_.at(file);
   registered.blocks = std::max(registered.blocks, blocks);
   return call({.op = IndexOp::map, .file = file, .count = registered.blocks, .words = {}, .header = {}}, {});
 }
 
-Result<void> IndexHelper::publish(std::uint32_t file, std::uint32_t first, std::span<const std::uint32_t> pages,
+Result<void> WalIndexProcess::publish(std::uint32_t file, std::uint32_t first, std::span<const std::uint32_t> pages,
                                   const sqlite::WalIndexHeader& header, std::span<const IndexStore> stores) {
   MutexLock lock(mutex_);
   while (pages.size() > kIndexPagesAtOnce) {
@@ -75,24 +75,24 @@ Result<void> IndexHelper::publish(std::uint32_t file, std::uint32_t first, std::
   return call(request, pages);
 }
 
-Result<void> IndexHelper::store(std::uint32_t file, std::span<const IndexStore> stores) {
+Result<void> WalIndexProcess::store(std::uint32_t file, std::span<const IndexStore> stores) {
   MutexLock lock(mutex_);
   IndexRequest request{.op = IndexOp::store, .file = file, .words = {}, .header = {}};
   add_stores(request, stores);
   return call(request, {});
 }
 
-Result<void> IndexHelper::erase_header(std::uint32_t file) {
+Result<void> WalIndexProcess::erase_header(std::uint32_t file) {
   MutexLock lock(mutex_);
   return call({.op = IndexOp::erase, .file = file, .words = {}, .header = {}}, {});
 }
 
-int IndexHelper::pid() const {
+int WalIndexProcess::pid() const {
   MutexLock lock(mutex_);
   return process_.pid;
 }
 
-Result<void> IndexHelper::call(const IndexRequest& request, std::span<const std::uint32_t> pages) {
+Result<void> WalIndexProcess::call(const IndexRequest& request, std::span<const std::uint32_t> pages) {
   Result<void> done;
   for (int attempt = 0; attempt < kAttempts; ++attempt) {
     lost_ = false;
@@ -110,7 +110,7 @@ Result<void> IndexHelper::call(const IndexRequest& request, std::span<const std:
 }
 
 /// The descriptor goes along once; later blocks are mapped from it.
-Result<void> IndexHelper::map_now(std::uint32_t file, Registered& registered) {
+Result<void> WalIndexProcess::map_now(std::uint32_t file, Registered& registered) {
   IndexRequest request{.op = IndexOp::map, .file = file, .words = {}, .header = {}};
   request.count = registered.blocks;
   TRY(call_once(request, {}, registered.known ? -1 : registered.fd));
@@ -118,7 +118,7 @@ Result<void> IndexHelper::map_now(std::uint32_t file, Registered& registered) {
   return {};
 }
 
-Result<void> IndexHelper::call_once(const IndexRequest& request, std::span<const std::uint32_t> pages, int fd) {
+Result<void> WalIndexProcess::call_once(const IndexRequest& request, std::span<const std::uint32_t> pages, int fd) {
   TRY(send(request, pages, fd));
   pollfd wait{process_.socket.get(), POLLIN, 0};
   int ready = 0;
@@ -136,7 +136,7 @@ Result<void> IndexHelper::call_once(const IndexRequest& request, std::span<const
   return make_error(static_cast<Errc>(reply.code), reply.message.data());
 }
 
-Result<void> IndexHelper::send(const IndexRequest& request, std::span<const std::uint32_t> pages, int fd) {
+Result<void> WalIndexProcess::send(const IndexRequest& request, std::span<const std::uint32_t> pages, int fd) {
   std::array<iovec, 2> parts{{{const_cast<IndexRequest*>(&request), sizeof request},
                               {const_cast<std::uint32_t*>(pages.data()), pages.size_bytes()}}};
   msghdr message{};
@@ -161,13 +161,13 @@ Result<void> IndexHelper::send(const IndexRequest& request, std::span<const std:
   return errno_error("ask the process that maps the wal-indexes", errno);
 }
 
-Result<void> IndexHelper::start() {
+Result<void> WalIndexProcess::start() {
   TRY_ASSIGN(process_, start_());
   for (auto& [file, registered] : files_) registered.known = false;
   return {};
 }
 
-void IndexHelper::stop(bool kill) {
+void WalIndexProcess::stop(bool kill) {
   process_.socket.reset();  // which ends it
   const int pid = std::exchange(process_.pid, -1);
   if (pid <= 0) return;

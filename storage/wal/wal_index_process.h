@@ -29,12 +29,12 @@
 namespace sluice::storage::apply {
 
 /// Thread-safe. Calls wait for the helper, which may wait for requests of our mount to be answered: not on a FUSE worker.
-class IndexHelper {
+class WalIndexProcess {
  public:
   using Start = std::function<Result<HelperProcess>()>;
   /// Nothing is started before it is needed.
-  explicit IndexHelper(Start start) : start_(std::move(start)) {}
-  ~IndexHelper();
+  explicit WalIndexProcess(Start start) : start_(std::move(start)) {}
+  ~WalIndexProcess();
 
   /// A file to store into; `fd` (through the mount) stays open until remove().
   std::uint32_t add(int fd) EXCLUDES(mutex_);
@@ -72,6 +72,6 @@ class IndexHelper {
 };
 
 /// The helper's whole life: does what comes from `socket` until the other end is closed. Returns an exit status.
-int serve_index_helper(int socket);
+int serve_wal_index_process(int socket);
 
 }  // namespace sluice::storage::apply

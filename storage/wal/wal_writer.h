@@ -47,7 +47,7 @@ class WalWriter {
   static Result<std::unique_ptr<WalWriter>> attach(LiveFiles& files, LiveIndex& index, std::uint32_t page_size,
                                                    std::uint32_t page_count, const Pos& pos,
                                                    const WalWriterOptions& options);
-  /// After a takeover: takes up the wal-index that the process before us wrote, under locks that nobody else got in between
+  /// After a hot restart: takes up the wal-index that the process before us wrote, under locks that nobody else got in between
   /// (LiveFiles::inherited()), whatever it was doing. Holds WRITE until publish() or cancel(). Errc::corrupt: it must be made anew.
   static Result<std::unique_ptr<WalWriter>> resume(LiveFiles& files, LiveIndex& index, const WalWriterOptions& options);
   /// … one that must be made anew, by a replacement: keeps WRITE (held) from readers until then.

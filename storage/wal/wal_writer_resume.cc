@@ -1,4 +1,4 @@
-// WalWriter after a takeover, and before the WAL becomes a primary's.
+// WalWriter after a hot restart, and before the WAL becomes a primary's.
 #include <array>
 
 #include "base/check.h"

@@ -7,7 +7,7 @@ import signal
 import subprocess
 import urllib.request
 
-from nodes import DIE_WITH_PARENT, Guarded, Node, TestFailure, wait_until
+from nodes import DIE_WITH_PARENT, Supervised, Node, TestFailure, wait_until
 
 PORT = 20202
 STORE_PORT = 2379
@@ -99,14 +99,14 @@ class ClusterNode(Node):
             raise TestFailure(f"{self.name}: {' '.join(command[1:])}: {done.stderr}")
 
 
-class GuardedClusterNode(Guarded, ClusterNode):
-    """The same with a guardian."""
+class GuardedClusterNode(Supervised, ClusterNode):
+    """The same with a supervisor."""
 
     def __init__(self, binary, root, network, store, number, extra=()):
-        super().__init__(binary, root, network, store, number, ["--guardian", *extra])
+        super().__init__(binary, root, network, store, number, ["--hot-restart", *extra])
 
     def stopped(self):
-        """The whole machine. The guardian first: it would replace a worker that stands still."""
+        """The whole machine. The supervisor first: it would replace a worker that stands still."""
         super().stopped()
         self.kill_worker(signal.SIGSTOP)
 

@@ -332,8 +332,8 @@ def child_of(parent, command):
     return None
 
 
-class Guarded:
-    """Beside Node, for `sluice mount --guardian`: `process` is the guardian, the node is its child, the worker."""
+class Supervised:
+    """Beside Node, for `sluice mount --hot-restart`: `process` is the supervisor, the node is its child, the worker."""
 
     def worker(self):
         """Process id of the worker; None between two."""
@@ -357,7 +357,7 @@ class Guarded:
         return wait_until(there, seconds, lambda: f"{self.name}: no worker after {after}\n{self.log_tail()}")
 
     def orphans(self):
-        """Workers of this node whose guardian is gone."""
+        """Workers of this node whose supervisor is gone."""
         found = []
         for entry in filter(str.isdigit, os.listdir("/proc")):
             try:
@@ -370,7 +370,7 @@ class Guarded:
         return found
 
     def kill(self):
-        """Guardian and worker."""
+        """Supervisor and worker."""
         super().kill()
         for pid in self.orphans():
             try:
@@ -380,17 +380,17 @@ class Guarded:
         wait_until(lambda: not self.orphans(), 30, f"{self.name}: the workers end")
 
 
-class GuardedNode(Guarded, Node):
-    """`sluice mount --guardian`."""
+class SupervisedNode(Supervised, Node):
+    """`sluice mount --hot-restart`."""
 
     def __init__(self, binary, root, name, primary_url=None, extra=()):
-        super().__init__(binary, root, name, primary_url, ["--guardian", *extra])
+        super().__init__(binary, root, name, primary_url, ["--hot-restart", *extra])
 
 
-class ServiceNode(GuardedNode):
-    """`sluice mount --guardian=systemd` under a stand-in for systemd, which is `process`."""
+class ServiceNode(SupervisedNode):
+    """`sluice mount --hot-restart=systemd` under a stand-in for systemd, which is `process`."""
 
     def __init__(self, binary, root, name, primary_url=None, extra=()):
-        Node.__init__(self, binary, root, name, primary_url, ["--guardian=systemd", *extra])
+        Node.__init__(self, binary, root, name, primary_url, ["--hot-restart=systemd", *extra])
         manager = os.path.join(os.path.dirname(os.path.abspath(__file__)), "service_manager.py")
         self.prefix = DIE_WITH_PARENT + [sys.executable, "-B", manager]

@@ -3,7 +3,7 @@
 
 Type=notify, NotifyAccess=main, FileDescriptorStoreMax=4096, Restart=always, RestartSec=0, KillMode=process. SIGTERM is `systemctl stop`.
 Keeps descriptors by the protocol of sd_notify(3) (FDSTORE, FDSTOREREMOVE, FDNAME, FDPOLL) and passes them on by that of
-sd_listen_fds_with_names(3). Whatever the manuals do not know ends the run with exit code 70. SIGUSR1 damages the stored takeover state.
+sd_listen_fds_with_names(3). Whatever the manuals do not know ends the run with exit code 70. SIGUSR1 damages the stored hot restart state.
 """
 
 import array
@@ -112,7 +112,7 @@ class ServiceManager:
             self.stopping = True
             os.kill(self.main, signal.SIGTERM)
         elif number == signal.SIGUSR1:
-            state = next(fd for name, fd in self.store if name == "takeover-state")
+            state = next(fd for name, fd in self.store if name == "hot-restart-state")
             os.pwrite(state, b"\xff", 8)
             print("service manager: the state is damaged", flush=True)
 

@@ -38,9 +38,9 @@ class ClusterTorture:
         self.store = Etcd(self.network, directory)
         members = ",".join(f"http://{self.network.address(number)}:{PORT}" for number in range(options.nodes))
         extra = ["--members", members, "--sync", options.sync, "--sync-members", str(options.nodes), "--lease-ttl", "2s", "--replica-writes", "wait"]
-        kind = GuardedClusterNode if options.guardian else ClusterNode
+        kind = GuardedClusterNode if options.hot_restart else ClusterNode
         self.nodes = [kind(options.binary, directory, self.network, self.store, number, extra) for number in range(options.nodes)]
-        if not options.guardian:  # which needs immutable files
+        if not options.hot_restart:  # which needs immutable files
             for node in self.nodes:  # a disk that can be full without the machine's being so
                 small_disk(node.data, DISK_MEGABYTES)
         self.saved_before = {}
@@ -195,7 +195,7 @@ class ClusterTorture:
                 next_check = time.monotonic() + CHECK_EVERY_SECONDS
                 continue
             if not deck:
-                deck = [name for name, count in DECK + (GUARDED_DECK if self.options.guardian else []) for _ in range(count)]
+                deck = [name for name, count in DECK + (GUARDED_DECK if self.options.hot_restart else []) for _ in range(count)]
                 self.random.shuffle(deck)
             name = deck.pop()
             began = time.time()
@@ -246,7 +246,7 @@ def parse_arguments():
     parser.add_argument("--sync", default="quorum", help="async, quorum, or a number of nodes")
     parser.add_argument("--binary", default=os.path.join(top, "build/release/sluice"))
     parser.add_argument("--io", choices=("native", "plain", "auto"), default="", help="the I/O path of all nodes")
-    parser.add_argument("--guardian", action="store_true", help="nodes with a guardian; worker processes are killed, too")
+    parser.add_argument("--hot-restart", action="store_true", help="nodes with a supervisor; worker processes are killed, too")
     parser.add_argument("--keep", action="store_true", help="keep the directory even after success")
     options = parser.parse_args()
     if options.io:

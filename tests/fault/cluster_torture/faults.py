@@ -177,7 +177,7 @@ class Faults:
         return True
 
     def hang_primarys_worker(self):
-        """For ever: its guardian has to notice."""
+        """For ever: its supervisor has to notice."""
         node = self.primary()
         return node is not None and node.kill_worker(signal.SIGSTOP) is not None
 

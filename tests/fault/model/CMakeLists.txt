@@ -8,7 +8,7 @@ foreach(rule PROMISE ACK_BEFORE_SYNC ADOPT_BEFORE_SYNC LONGEST_LOG)
   add_test(NAME ${name} COMMAND ${check} --finds -D BROKEN_${rule})
   list(APPEND tests ${name})
 endforeach()
-# A copy of which the last commit's reign is not known (ONLY_ADOPTED) counts too little, unless only those acknowledge who have adopted.
+# A copy of which the last commit's epoch is not known (ONLY_ADOPTED) counts too little, unless only those acknowledge who have adopted.
 add_test(NAME model.finds_ack_before_adopted COMMAND ${check} --finds -D BROKEN_ACK_BEFORE_ADOPTED -D BROKEN_ONLY_ADOPTED)
 add_test(NAME model.finds_too_few_answers COMMAND ${check} --finds -D R=1)
 add_test(NAME model.finds_only_adopted COMMAND ${check} --finds -D ASYNC -D BROKEN_ONLY_ADOPTED)

@@ -15,7 +15,7 @@ namespace {
 using namespace std::chrono_literals;
 
 // A stopped process that goes on needs a moment to notice that its time is over.
-constexpr Time kAwake = 100ms;
+constexpr Time kMaxOpen = 100ms;
 
 }  // namespace
 
@@ -96,7 +96,7 @@ void Application::write() {
   Transaction transaction = next();
   transaction.epoch = node_.summary().epoch;
   const Machine& machine = scheduler.machine();
-  if (commit(transaction)) return ledger_.acknowledge(transaction, scheduler.now() < machine.stopped_until + kAwake);
+  if (commit(transaction)) return ledger_.acknowledge(transaction, scheduler.now() < machine.stopped_until + kMaxOpen);
   const bool busy = connection_->run("rollback") == SQLITE_OK;
   if (!busy || scheduler.random(4) == 0) connection_ = nullptr;
 }

@@ -18,7 +18,7 @@ namespace {
 using namespace std::chrono_literals;
 
 constexpr int kDisturbances = 12;
-constexpr Time kLongestMending = 120s;
+constexpr Time kLongestRepair = 120s;
 
 double seconds(Time time) { return std::chrono::duration<double>(time).count(); }
 
@@ -207,7 +207,7 @@ std::string Cluster::unsettled() const {
 
 std::string Cluster::await_rest() {
   Scheduler& scheduler = Scheduler::instance();
-  const Time limit = scheduler.now() + kLongestMending;
+  const Time limit = scheduler.now() + kLongestRepair;
   ledger_.applications_write = true;
   // They have to be able to write, or nothing is worth much.
   const std::size_t before = ledger_.acknowledged().size();
@@ -260,11 +260,11 @@ std::string Cluster::find_lost() {
     add(database.name, nodes_[0]->content(database.name));
     if (options_.quorum) continue;
     for (const auto& node : nodes_)
-      for (const std::string& lines : node->set_aside(database.name)) add(database.name, lines);
+      for (const std::string& lines : node->quarantine(database.name)) add(database.name, lines);
   }
   for (const auto& [tag, one] : ledger_.acknowledged()) {
     if (there.contains(fmt::format("{}:{}:{}", one.database, one.number, tag))) continue;
-    return fmt::format("{}: line {} of {} (tag {}), which node {} committed in reign {} at {:.3f} s, is lost",
+    return fmt::format("{}: line {} of {} (tag {}), which node {} committed in epoch {} at {:.3f} s, is lost",
                        options_.quorum ? "I7" : "I8", one.number, one.database, tag, one.node, one.epoch, seconds(one.began));
   }
   return {};

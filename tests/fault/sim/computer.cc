@@ -169,7 +169,7 @@ std::string Computer::content(const std::string& database) {
   return lines;
 }
 
-std::vector<std::string> Computer::set_aside(const std::string& database) const {
+std::vector<std::string> Computer::quarantine(const std::string& database) const {
   std::vector<std::string> all;
   const std::string directory = data_ + "/lost+found/" + database;
   if (!std::filesystem::exists(directory)) return all;

@@ -51,7 +51,7 @@ class Computer {
   /// The lines of a database as applications see them here.
   std::string content(const std::string& database);
   /// The same of each copy that was kept in lost+found.
-  std::vector<std::string> set_aside(const std::string& database) const;
+  std::vector<std::string> quarantine(const std::string& database) const;
 
  private:
   struct Booted : Machine {

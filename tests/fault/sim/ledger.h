@@ -40,7 +40,7 @@ class Ledger {
  private:
   std::uint64_t tags_ = 0;
   std::map<std::uint64_t, Transaction> acknowledged_;
-  std::map<Epoch, std::pair<std::size_t, Time>> reigns_;  ///< whose, and its first success
+  std::map<Epoch, std::pair<std::size_t, Time>> epochs_;  ///< whose, and its first success
   std::string violation_;
 };
 

@@ -63,7 +63,7 @@ class SimMount final : public Mount, private Observer {
 
   storage::MountAccess& access() override { return access_; }
   IoPath io_path() const override { return IoPath::native; }
-  int takeover_state() const override { return -1; }
+  int hot_restart_state() const override { return -1; }
   Result<void> stop(int) override {
     AppMount::instance().serve(mountpoint_, backing_, nullptr);
     AppMount::instance().before_open(mountpoint_, [](const Op&) { return ENOTCONN; });

@@ -14,7 +14,7 @@ DECK = [
     ("kill_primary", 3), ("kill_replica", 3), ("kill_both", 1), ("restart_primary", 1), ("restart_replica", 1),
     ("wipe_replica", 1), ("outlive_log", 2), ("cut", 4), ("stall", 2), ("corrupt", 2),
     ("orphan_primary", 6), ("orphan_replica", 4),
-    ("kill_worker_of_primary", 12), ("kill_worker_of_replica", 8), ("crash_worker", 2),  # --guardian only
+    ("kill_worker_of_primary", 12), ("kill_worker_of_replica", 8), ("crash_worker", 2),  # --hot-restart only
 ]
 
 
@@ -24,7 +24,7 @@ class Events:
         self.random = torture.random
 
     def possible(self, name):
-        if "_worker" in name and not self.torture.options.guardian:
+        if "_worker" in name and not self.torture.options.hot_restart:
             return False
         return not self.torture.options.raw or name in ("kill_client", "kill_writers_of_one", "kill_all_writers",
                                                         "freeze_client")
@@ -129,7 +129,7 @@ class Events:
         self._revive_node(1)
 
     def _orphan_clients(self, number):
-        """The node dies (with --guardian: both its processes) and its clients live on, over the next start and beyond it. What they
+        """The node dies (with --hot-restart: both its processes) and its clients live on, over the next start and beyond it. What they
         are told is committed counts; errors are as legal as in any outage."""
         torture = self.torture
         node = torture.nodes[number]

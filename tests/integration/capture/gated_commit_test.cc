@@ -121,7 +121,7 @@ TEST_P(GatedCommitModes, NobodySeesACommitBeforeItCounts) {
   expect_same("a.db");
 }
 
-// As at the end of a reign, when nobody begins a commit any more.
+// As at the end of an epoch, when nobody begins a commit any more.
 TEST_P(GatedCommitModes, ARefusedCommitIsTakenBackWhileWritersAreStopped) {
   Session writer(path("a.db"));
   open(writer);
@@ -225,7 +225,7 @@ INSTANTIATE_TEST_SUITE_P(All, GatedCommitModes,
                          mode_name);
 
 // The node stops being the primary, and holds SQLite's write lock. Here that is the lock of the writer itself, who does nothing any more.
-TEST_F(GatedCommits, ACommitThatWasRefusedAtTheEndOfAReignIsTakenBack) {
+TEST_F(GatedCommits, ACommitThatWasRefusedAtTheEndOfAEpochIsTakenBack) {
   Session writer(path("a.db"));
   writer.run("pragma journal_mode=wal; create table t(x); insert into t values('old');");
   const auto database = store_->find("a.db");

@@ -1,14 +1,14 @@
 # Whole nodes as processes on loopback, used the way people use them. One CTest entry a class of cases.
 foreach(group replication_test.TwoNodes replication_test.ReplicaWrites replication_test.Restarts
         command_line_test.Status command_line_test.ImportExport command_line_test.VerifyAndLog command_line_test.Help
-        resync_test.Resync takeover_test.Primary takeover_test.Replica takeover_test.Ends takeover_test.Upgrade takeover_test.Systemd
-        takeover_test.SystemdReplica application_test.Application plain_path_test.PlainPath chain_test.Chain chain_test.Circles orphan_test.Orphans
+        resync_test.Resync hot_restart_test.Primary hot_restart_test.Replica hot_restart_test.Ends hot_restart_test.Upgrade hot_restart_test.Systemd
+        hot_restart_test.SystemdReplica application_test.Application plain_path_test.PlainPath chain_test.Chain chain_test.Circles orphan_test.Orphans
         foreign_writers_test.WithoutJournal foreign_writers_test.Copies foreign_writers_test.Becoming foreign_writers_test.NamesComeAndGo
         bad_input_test.Configuration bad_input_test.Resources bad_input_test.Network
         full_disk_test.FullDisk damage_test.DamagedLog damage_test.WhileNoNodeRan events_test.Events
-        diverged_test.Diverged diverged_test.Promises quorum_test.Quorum quorum_test.Takeover
-        elected_takeover_test.Primary elected_takeover_test.Replica elected_takeover_test.LeaseEnds elected_takeover_test.Members
-        halt_test.Commits halt_test.Writers halt_test.Ends halt_test.Takeover)
+        diverged_test.Diverged diverged_test.Promises quorum_test.Quorum quorum_test.HotRestart
+        elected_hot_restart_test.Primary elected_hot_restart_test.Replica elected_hot_restart_test.LeaseEnds elected_hot_restart_test.Members
+        halt_test.Commits halt_test.Writers halt_test.Ends halt_test.HotRestart)
   add_test(NAME cluster.${group}
            COMMAND python3 -B -m unittest -v ${group}
            WORKING_DIRECTORY "${CMAKE_CURRENT_SOURCE_DIR}")
@@ -18,7 +18,7 @@ endforeach()
 
 # The plain I/O path: what matters most, again.
 foreach(group replication_test.TwoNodes replication_test.ReplicaWrites replication_test.Restarts full_disk_test.FullDisk
-        takeover_test.Primary takeover_test.Replica takeover_test.Ends quorum_test.Quorum halt_test.Commits halt_test.Ends halt_test.Takeover)
+        hot_restart_test.Primary hot_restart_test.Replica hot_restart_test.Ends quorum_test.Quorum halt_test.Commits halt_test.Ends halt_test.HotRestart)
   add_test(NAME cluster.plain.${group}
            COMMAND python3 -B -m unittest -v ${group}
            WORKING_DIRECTORY "${CMAKE_CURRENT_SOURCE_DIR}")

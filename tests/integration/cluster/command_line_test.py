@@ -70,11 +70,11 @@ class ImportExport(ClusterCase):
         db = connect(primary.path("a.db"))
         fill(db, 10)
         db.close()
-        out = self.file("out.db", "precious")
+        out = self.file("out.db", "retained")
         _, err = self.sluice("export", "--name", "a.db", "--url", primary.url, out, code=1)
         self.assertIn("--force", err)
         with open(out, encoding="utf-8") as file:
-            self.assertEqual(file.read(), "precious")
+            self.assertEqual(file.read(), "retained")
         self.sluice("export", "--force", "--name", "a.db", "--url", primary.url, out)
         self.assertEqual(count(out), 10)
         _, err = self.sluice("export", "--name", "none.db", "--url", primary.url, out + "2", code=1)

@@ -171,12 +171,12 @@ class Waiting:
 
 
 class Promises(ClusterCase):
-    def test_a_replica_that_has_promised_takes_nothing_from_an_older_reign(self):
+    def test_a_replica_that_has_promised_takes_nothing_from_an_older_epoch(self):
         primary, replica = self.pair()
         db = connect(primary.path("a.db"))
         fill(db, 100)
         position = wait_same_position(primary, replica, "a.db")
-        wait_until(lambda: replica.status()["adopted"] == 1, 60, "the replica has adopted the reign")
+        wait_until(lambda: replica.status()["adopted"] == 1, 60, "the replica has adopted the epoch")
         wait_until(lambda: primary.status()["replicas"][0]["adopted"] == 1, 60, "the primary knows")
         code, body = replica.request("POST", "/v1/promise?epoch=7")
         self.assertEqual(code, 200, body)

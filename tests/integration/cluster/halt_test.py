@@ -12,7 +12,7 @@ import unittest
 import urllib.parse
 
 from cases import BINARY, ClusterCase, connect, count, fill, integrity, wait_same_position, wait_until
-from nodes import DIE_WITH_PARENT, GuardedNode, TestFailure
+from nodes import DIE_WITH_PARENT, SupervisedNode, TestFailure
 from proxy import Proxy
 from role_test import RoleCase
 
@@ -347,11 +347,11 @@ class Ends(HaltCase):
         self.assertEqual(out, "there\n")
 
 
-class Takeover(HaltCase):
-    """A worker dies, its guardian starts another one; clients stay connected."""
+class HotRestart(HaltCase):
+    """A worker dies, its supervisor starts another one; clients stay connected."""
 
     def guarded(self, name, primary=None):
-        node = GuardedNode(BINARY, self.root, name, primary.url if primary else None)
+        node = SupervisedNode(BINARY, self.root, name, primary.url if primary else None)
         self.addCleanup(node.close)
         node.start()
         return node
@@ -407,7 +407,7 @@ class Takeover(HaltCase):
 
 
 class Failover(RoleCase):
-    """A new reign ends every halt."""
+    """A new epoch ends every halt."""
 
     def pair(self):  # pylint: disable=arguments-differ
         one = self.role_node("one", writes="reject")
@@ -449,7 +449,7 @@ class Failover(RoleCase):
         for database, program in halted.items():
             self.expect_rows((two, one), database, program)
 
-    def test_the_primary_begins_another_reign(self):
+    def test_the_primary_begins_another_epoch(self):
         one, two = self.pair()
         halted = Halted(self, two, "wal.db", 1000, 100000, 0.005)
         halted.wait_rows(30)

@@ -10,7 +10,7 @@ import sys
 import time
 
 from cases import BINARY, ClusterCase, Node, connect, count, fill, integrity, wait_same_position, wait_until
-from nodes import DIE_WITH_PARENT, GuardedNode
+from nodes import DIE_WITH_PARENT, SupervisedNode
 
 # Commits as fast as it can and says what was acknowledged: one line a transaction, flushed before the next begins. On an error it
 # goes on trying with the same connection.
@@ -202,15 +202,15 @@ class Orphans(ClusterCase):
     def test_the_next_worker_refuses_what_this_one_refused(self):
         """A worker that takes the mount over cannot tell orphans from clients: it does what the one before it found out."""
         disk = self.disk_without_fences()
-        node = GuardedNode(BINARY, disk, "primary")
+        node = SupervisedNode(BINARY, disk, "primary")
         self.addCleanup(node.close)
         node.start()
         for name in ("a.db", "b.db"):
             wal_database(node, name)
         orphan = Orphan(self, node.path("a.db"), 1000)
         worker = node.worker()
-        node.kill()  # the guardian
-        wait_until(lambda: not os.path.exists(f"/proc/{worker}"), 30, "the worker ends with its guardian")
+        node.kill()  # the supervisor
+        wait_until(lambda: not os.path.exists(f"/proc/{worker}"), 30, "the worker ends with its supervisor")
         wait_until(lambda: len(orphan.acknowledged()) > 10, 30, "the orphan commits")
         node.start()
         for round_number in range(2):

@@ -7,7 +7,7 @@ import sqlite3
 import threading
 
 from cases import BINARY, ClusterCase, connect, integrity, wait_same_position, wait_until
-from nodes import GuardedNode
+from nodes import SupervisedNode
 
 TABLE = "CREATE TABLE IF NOT EXISTS t(n INTEGER PRIMARY KEY, pad)"
 
@@ -122,9 +122,9 @@ class Quorum(ClusterCase):
             self.assertEqual(integrity(copy), "ok")
 
 
-class Takeover(ClusterCase):
+class HotRestart(ClusterCase):
     def test_a_commit_goes_on_waiting_when_the_worker_is_killed(self):
-        primary = GuardedNode(BINARY, self.root, "primary", extra=["--sync", "2", "--sync-timeout", "60s"])
+        primary = SupervisedNode(BINARY, self.root, "primary", extra=["--sync", "2", "--sync-timeout", "60s"])
         self.addCleanup(primary.close)
         primary.start()
         replica = self.node("replica", primary)

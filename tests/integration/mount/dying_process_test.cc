@@ -120,7 +120,7 @@ class DyingProcess : public testing::TestWithParam<Dies> {
   }
 
   test::TempDir directory_;
-  std::vector<std::byte> buffer_ = std::vector<std::byte>(kRequestRoom);
+  std::vector<std::byte> buffer_ = std::vector<std::byte>(kRequestSpace);
   UniqueFd device_;
   UniqueFd aborted_;  ///< hears of the watch's attempt to abort the connection
   UniqueFd ended_;

@@ -197,8 +197,8 @@ TEST_F(LifecycleTest, ExternalUnmountEndsTheSession) {
   ASSERT_EQ(::umount2(mountpoint_.c_str(), 0), 0);
   EXPECT_TRUE(wait_for([&] { return ended == 1; }));
   // Our own way does not lead into the directory below.
-  EXPECT_FALSE(mount_->access().open("stray", O_CREAT | O_RDWR, 0644));
-  EXPECT_FALSE(std::filesystem::exists(at("stray")));
+  EXPECT_FALSE(mount_->access().open("unlogged", O_CREAT | O_RDWR, 0644));
+  EXPECT_FALSE(std::filesystem::exists(at("unlogged")));
   EXPECT_TRUE(mount_->stop(1000));
   EXPECT_EQ(ended, 1);
 }

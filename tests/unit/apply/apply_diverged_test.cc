@@ -1,4 +1,4 @@
-// A replica whose history is not the primary's: what only it has is kept before it is replaced (I8), and nothing of a reign before the
+// A replica whose history is not the primary's: what only it has is kept before it is replaced (I8), and nothing of an epoch before the
 // one that it has promised becomes content (I4).
 #include <gtest/gtest.h>
 
@@ -12,7 +12,7 @@
 namespace sluice::storage::apply_test {
 namespace {
 
-constexpr Epoch kReign{5};
+constexpr Epoch kPrimaryEpoch{5};
 const NodeId kPrimary{77};
 
 /// The same wherever it is done.
@@ -49,7 +49,7 @@ class ApplyDiverged : public testing::Test {
 
   History history() {
     EXPECT_TRUE(primary.database("app.db")->sync().has_value());
-    return {kReign, kPrimary, {}, theirs.pos(), landmarks(*primary.store().find("app.db"), node.database("app.db")->logged().txid), true};
+    return {kPrimaryEpoch, kPrimary, {}, theirs.pos(), history_samples(*primary.store().find("app.db"), node.database("app.db")->logged().txid), true};
   }
   Result<std::size_t> resync() {
     return send_differences(*node.database("app.db"), theirs.content(), theirs.end());
@@ -89,7 +89,7 @@ TEST_F(ApplyDiverged, WhatThePrimaryLacksIsKeptAndTheRestIsItsOwn) {
   EXPECT_EQ(kept[0].ancestor, ancestor);
   EXPECT_EQ(kept[0].pos, mine);
   EXPECT_EQ(kept[0].change_sets, 3u);
-  EXPECT_EQ(kept[0].reign, kReign);
+  EXPECT_EQ(kept[0].primary_epoch, kPrimaryEpoch);
   EXPECT_EQ(kept[0].primary, kPrimary);
   ASSERT_EQ(kept[0].files.size(), 3u);
   // Each can be read by itself, and they lead from the position in common to the one that was here.
@@ -113,18 +113,18 @@ TEST_F(ApplyDiverged, WhoIsOnlyBehindLosesNothing) {
   EXPECT_TRUE(reports().empty());
 }
 
-TEST_F(ApplyDiverged, WhoIsTooFarBehindToCompareKeepsAllUnlessItFollowedThisReign) {
+TEST_F(ApplyDiverged, WhoIsTooFarBehindToCompareKeepsAllUnlessItFollowedThisEpoch) {
   for (int i = 0; i < 5; ++i) commit(false, true);
   History unknown = history();
-  unknown.landmarks.clear();
-  ASSERT_TRUE(node.store().reigns().adopt(kReign, kPrimary).has_value());
+  unknown.history_samples.clear();
+  ASSERT_TRUE(node.store().epochs().adopt(kPrimaryEpoch, kPrimary).has_value());
   node.database("app.db")->follow(unknown);
   ASSERT_TRUE(resync().has_value());
   EXPECT_TRUE(reports().empty());
 
   for (int i = 0; i < 2; ++i) commit(false, true);
   unknown = history();
-  unknown.landmarks.clear();
+  unknown.history_samples.clear();
   unknown.primary = NodeId(78);
   node.database("app.db")->follow(unknown);
   ASSERT_TRUE(resync().has_value());
@@ -175,7 +175,7 @@ TEST_F(ApplyDiverged, TheSameRangeTwiceIsKeptTwice) {
   EXPECT_TRUE(file_content(lost("app.db/" + reports()[0].files.at(0))) == first);
 }
 
-TEST_F(ApplyDiverged, NothingOfAnOlderReignGetsPastAPromise) {
+TEST_F(ApplyDiverged, NothingOfAnOlderEpochGetsPastAPromise) {
   const auto database = node.database("app.db");
   step(ours.sql(), 100);
   const ChangeSet change = ours.next();
@@ -185,14 +185,14 @@ TEST_F(ApplyDiverged, NothingOfAnOlderReignGetsPastAPromise) {
   // The stream runs, all of the change set has come, and then the promise is given.
   ASSERT_TRUE(database->begin_change_set(change.head).has_value());
   ASSERT_TRUE(database->change_set_bytes(change.image).has_value());
-  ASSERT_TRUE(node.store().reigns().promise(Epoch(4)).has_value());
+  ASSERT_TRUE(node.store().epochs().promise(Epoch(4)).has_value());
   EXPECT_EQ(database->finish_change_set().error().code, Errc::stale_epoch);
   EXPECT_EQ(database->begin_change_set(change.head).error().code, Errc::stale_epoch);
   EXPECT_EQ(node.snapshot("app.db", ours).error().code, Errc::stale_epoch);
   EXPECT_EQ(node.replica().discard("app.db", of_the_past).error().code, Errc::stale_epoch);
   EXPECT_EQ(database->logged(), before);
   // An old change set that comes from the new primary is another matter.
-  of_the_past.reign = Epoch(4);
+  of_the_past.primary_epoch = Epoch(4);
   database->follow(of_the_past);
   EXPECT_TRUE(apply_to(*database, change).has_value());
   EXPECT_EQ(database->logged(), ours.pos());

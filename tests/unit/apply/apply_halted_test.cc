@@ -74,7 +74,7 @@ class ApplyHalted : public testing::Test {
   std::unique_ptr<Store> store_;
   std::unique_ptr<PlainDirAccess> access_;
   std::shared_ptr<Database> database_;
-  apply::IndexHelper helper_{start_index_helper};
+  apply::WalIndexProcess helper_{start_wal_index_process};
   std::unique_ptr<apply::HaltedDatabase> halted_;
   bool full_ = false;
 };

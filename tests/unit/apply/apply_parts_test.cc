@@ -94,7 +94,7 @@ TEST(WalIndexMap, FindsTheLastFrameOfEveryPageUpToMxFrame) {
 }
 
 // The helper process, and a second look at the file through a mapping of our own.
-class IndexHelperTest : public ::testing::Test {
+class WalIndexProcessTest : public ::testing::Test {
  protected:
   void SetUp() override {
     Connection(dir_.path() + "/app.db").exec("CREATE TABLE t(a)");
@@ -103,7 +103,7 @@ class IndexHelperTest : public ::testing::Test {
     files_ = std::move(*opened);
     ASSERT_TRUE(files_->lock_shared(1000).has_value());
     ASSERT_TRUE(files_->open_wal(4096, 1000).has_value());
-    index_ = std::make_unique<apply::HelperIndex>(*files_, helper_);
+    index_ = std::make_unique<apply::RemoteWalIndex>(*files_, helper_);
     ASSERT_TRUE(index_->reserve(kFrames).has_value());
     mapped_ = std::make_unique<apply::WalIndexMap>(*files_);
     ASSERT_TRUE(mapped_->reserve(kFrames).has_value());
@@ -128,12 +128,12 @@ class IndexHelperTest : public ::testing::Test {
   TempDir dir_;
   PlainDirAccess access_{dir_.path()};
   std::unique_ptr<apply::LiveFiles> files_;
-  apply::IndexHelper helper_{start_index_helper};
-  std::unique_ptr<apply::HelperIndex> index_;
+  apply::WalIndexProcess helper_{start_wal_index_process};
+  std::unique_ptr<apply::RemoteWalIndex> index_;
   std::unique_ptr<apply::WalIndexMap> mapped_;
 };
 
-TEST_F(IndexHelperTest, StoresWhatAMappingSees) {
+TEST_F(WalIndexProcessTest, StoresWhatAMappingSees) {
   std::vector<std::uint32_t> pages(kFrames);
   for (std::uint32_t i = 0; i < kFrames; ++i) pages[i] = 1 + i % 3000;
   const apply::IndexStore stores[] = {{apply::IndexWord::backfilled, 5}, {apply::IndexWord::read_mark3, 77},
@@ -158,7 +158,7 @@ TEST_F(IndexHelperTest, StoresWhatAMappingSees) {
   EXPECT_EQ(mapped_->read_header(none).value(), sqlite::HeaderState::invalid);
 }
 
-TEST_F(IndexHelperTest, AnotherOneGoesOnWhereItDied) {
+TEST_F(WalIndexProcessTest, AnotherOneGoesOnWhereItDied) {
   const std::vector<std::uint32_t> pages = {3, 4, 5};
   ASSERT_FALSE(index_->publish(1, pages, header(3), {}).has_error());
   const int first = helper_.pid();
@@ -169,14 +169,14 @@ TEST_F(IndexHelperTest, AnotherOneGoesOnWhereItDied) {
   EXPECT_EQ(mapped_->find(Pgno(4), 6), 5u);
 }
 
-TEST_F(IndexHelperTest, EndsWithTheNode) {
+TEST_F(WalIndexProcessTest, EndsWithTheNode) {
   const int pid = helper_.pid();
   ASSERT_GT(pid, 0);
   index_.reset();
   files_.reset();
-  { apply::IndexHelper gone(start_index_helper); }  // never needed, never started
+  { apply::WalIndexProcess gone(start_wal_index_process); }  // never needed, never started
   EXPECT_EQ(helper_.pid(), pid);
-  auto process = start_index_helper();
+  auto process = start_wal_index_process();
   ASSERT_TRUE(process.has_value());
   process->socket.reset();
   int status = -1;

@@ -336,7 +336,7 @@ TEST_F(ApplyRecovery, SomebodyElseInTheWalIsNoticed) {
 }
 
 /// A client that was connected to a replica writes when the node has died, and the next node starts.
-class ApplyStray : public ApplyRecovery {
+class ApplyUnlogged : public ApplyRecovery {
  protected:
   void commit_alone(bool checkpointed) {
     const std::string left = dir.path() + "/left";
@@ -354,7 +354,7 @@ class ApplyStray : public ApplyRecovery {
     auto opened = Store::open(real_file_system(), system_clock(), options);
     ASSERT_TRUE(opened.has_value()) << opened.error().to_string();
     store = std::move(*opened);
-    const auto kept = keep_stray_commits(*store);
+    const auto kept = keep_unlogged_commits(*store);
     ASSERT_TRUE(kept.has_value()) << kept.error().to_string();
     const auto reports = LostAndFound(*store).list();
     ASSERT_TRUE(reports.has_value());
@@ -369,17 +369,17 @@ class ApplyStray : public ApplyRecovery {
   std::unique_ptr<Store> store;
 };
 
-TEST_F(ApplyStray, ACommitInTheWalIsKeptAndNotServed) {
+TEST_F(ApplyUnlogged, ACommitInTheWalIsKeptAndNotServed) {
   commit_alone(false);
   EXPECT_EQ(difference(store->backing_path("app.db"), source.content()), "");
 }
 
-TEST_F(ApplyStray, AFileWithPagesOfItIsNotServed) {
+TEST_F(ApplyUnlogged, AFileWithPagesOfItIsNotServed) {
   commit_alone(true);
   EXPECT_FALSE(exists(store->backing_path("app.db"))) << "a snapshot is needed";
   // The process died before it forgot them: the next start must not ask for the file.
-  ASSERT_TRUE(note_stray_commits(*store, "app.db").has_value());
-  const auto again = keep_stray_commits(*store);
+  ASSERT_TRUE(note_unlogged_commits(*store, "app.db").has_value());
+  const auto again = keep_unlogged_commits(*store);
   EXPECT_TRUE(again.has_value()) << again.error().to_string();
 }
 

@@ -208,7 +208,7 @@ bool PlainDirAccess::passthrough() const {
   return path == nullptr || std::string(path) != "plain";
 }
 
-Result<HelperProcess> start_index_helper() {
+Result<HelperProcess> start_wal_index_process() {
   int ends[2] = {};
   if (::socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, ends) != 0) throw std::runtime_error("socketpair");
   HelperProcess process;
@@ -217,7 +217,7 @@ Result<HelperProcess> start_index_helper() {
   posix_spawn_file_actions_t actions;
   posix_spawn_file_actions_init(&actions);
   posix_spawn_file_actions_adddup2(&actions, theirs.get(), 3);
-  char program[] = SLUICE_APPLY_INDEX_HELPER;
+  char program[] = SLUICE_APPLY_WAL_INDEX_PROCESS;
   char* argv[] = {program, nullptr};
   if (::posix_spawn(&process.pid, program, &actions, nullptr, argv, environ) != 0) throw std::runtime_error("posix_spawn");
   posix_spawn_file_actions_destroy(&actions);
@@ -232,8 +232,8 @@ void ReplicaNode::open(ReplicaOptions options) {
   store_ = std::move(*store);
   access_ = std::make_unique<PlainDirAccess>(store_->fs_dir());
   pool_ = std::make_unique<ThreadPool>("disk", 2);
-  options.start_index_helper = [this] {
-    auto process = start_index_helper();
+  options.start_wal_index_process = [this] {
+    auto process = start_wal_index_process();
     if (process.has_value()) helper_pid_ = process->pid;
     return process;
   };
@@ -280,20 +280,20 @@ Result<void> ReplicaNode::snapshot(const std::string& name, const Source& source
 
 Result<std::size_t> send_differences(ReplicaDatabase& database, const Bytes& content, const SnapshotEnd& end,
                                      std::size_t most) {
-  PageOffer offer;
+  ChecksumSummary summary;
   for (bool done = false; !done;) {
-    TRY_ASSIGN(done, database.prepare_offer(offer));
+    TRY_ASSIGN(done, database.prepare_summary(summary));
   }
-  std::vector<std::uint64_t> sums(offer.pages);
-  if (!sums.empty()) TRY(database.offered_sums(Pgno(1), sums));
+  std::vector<std::uint64_t> sums(summary.pages);
+  if (!sums.empty()) TRY(database.summary_page_sums(Pgno(1), sums));
   BlockSum block;
   std::vector<std::uint64_t> blocks;
-  for (std::uint32_t p = 1; p <= offer.pages; ++p) {
-    if (Pgno(p) != lock_page(offer.page_size)) block.add(Checksum(sums[p - 1]));
-    if (p % offer.block_pages == 0 || p == offer.pages) blocks.push_back(std::exchange(block, BlockSum()).value());
+  for (std::uint32_t p = 1; p <= summary.pages; ++p) {
+    if (Pgno(p) != lock_page(summary.page_size)) block.add(Checksum(sums[p - 1]));
+    if (p % summary.block_pages == 0 || p == summary.pages) blocks.push_back(std::exchange(block, BlockSum()).value());
   }
-  if (blocks != offer.blocks) return make_error(Errc::internal, "the blocks are not those of the page checksums");
-  if (offer.page_size != end.page_size) sums.clear();
+  if (blocks != summary.blocks) return make_error(Errc::internal, "the blocks are not those of the page checksums");
+  if (summary.page_size != end.page_size) sums.clear();
   TRY(database.begin_snapshot(end.page_size, end.commit));
   std::size_t sent = 0;
   for (std::uint32_t p = 1; p <= end.commit; ++p) {

@@ -113,8 +113,8 @@ class Source {
 void create_accounts(Connection& sql, int accounts);
 void transfer(Connection& sql, int number);
 
-/// As a node does it: with an executable that runs serve_index_helper().
-Result<HelperProcess> start_index_helper();
+/// As a node does it: with an executable that runs serve_wal_index_process().
+Result<HelperProcess> start_wal_index_process();
 
 class ReplicaNode {
  public:
@@ -146,7 +146,7 @@ class ReplicaNode {
   std::unique_ptr<Replica> replica_;
 };
 
-/// What a primary sends to a replica that says what it has: the pages of `content` that differ from the offer, at most
+/// What a primary sends to a replica that says what it has: the pages of `content` that differ from the summary, at most
 /// `most` of them (more: the snapshot is aborted, Errc::cancelled). Returns how many.
 Result<std::size_t> send_differences(ReplicaDatabase& database, const Bytes& content, const SnapshotEnd& end,
                                      std::size_t most = static_cast<std::size_t>(-1));

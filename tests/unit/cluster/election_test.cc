@@ -40,7 +40,7 @@ TEST(Election, AnotherTakesOverWhenThePrimaryDies) {
   EXPECT_EQ(world.violation(), "");
 }
 
-TEST(Election, AReignGoesOnInTheNextProcess) {
+TEST(Election, AEpochGoesOnInTheNextProcess) {
   World world(12, {});
   ASSERT_TRUE(world.wait(30s, [&] { return world.settled(); })) << world.describe();
   const std::size_t primary = *world.primary();

@@ -11,7 +11,7 @@ namespace {
 using namespace std::chrono_literals;
 
 // A machine that goes on after a SIGSTOP needs a moment to notice that its time is over.
-constexpr Duration kAwake = 100ms;
+constexpr Duration kMaxOpen = 100ms;
 
 }  // namespace
 
@@ -151,7 +151,7 @@ void World::check_at_rest() {
     const Node& node = *nodes_[i];
     if (node.dead || !node.role || !node.role->writable()) continue;
     if (simulation_.stopped(i) ||
-        (simulation_.resumed_at(i) > Duration(0) && simulation_.now() < simulation_.resumed_at(i) + kAwake))
+        (simulation_.resumed_at(i) > Duration(0) && simulation_.now() < simulation_.resumed_at(i) + kMaxOpen))
       continue;
     writers += fmt::format(" node{} (epoch {})", i, node.role->leads());
     ++count;

@@ -54,7 +54,7 @@ class World {
   void start(std::size_t node);
   void stop(std::size_t node);  ///< SIGTERM
   void kill(std::size_t node);  ///< SIGKILL
-  /// SIGKILL with a guardian: the next process goes on with clients and lease.
+  /// SIGKILL with a supervisor: the next process goes on with clients and lease.
   void take_over(std::size_t node);
   void cut_off(std::size_t node, bool from_store, bool from_nodes);
   void store_hangs(bool hangs) { store_.hangs = hangs; }

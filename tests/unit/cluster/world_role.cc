@@ -28,7 +28,7 @@ std::optional<std::size_t> World::Role::find(const std::string& url) const {
 }
 
 Result<Promise> World::Role::promise(Epoch epoch) {
-  if (epoch < disk().promised) return make_error(Errc::stale_epoch, "promised to a later reign");
+  if (epoch < disk().promised) return make_error(Errc::stale_epoch, "promised to a later epoch");
   if (writable_) stop_writes(world_.simulation_.machine(node_).clock().now() + 1s);
   simulation().sleep(simulation().random(100us, 3ms));
   disk().promised = epoch;
@@ -93,10 +93,10 @@ Result<void> World::Role::follow(const std::optional<PrimaryInfo>& primary) {
 Result<void> World::Role::lead(Epoch epoch) {
   const unsigned stops = stops_;
   simulation().sleep(simulation().random(1ms, 10ms));
-  if (epoch < disk().promised) return make_error(Errc::stale_epoch, "promised to a later reign");
+  if (epoch < disk().promised) return make_error(Errc::stale_epoch, "promised to a later epoch");
   disk().adopted = disk().promised = epoch;
   simulation().sleep(simulation().random(100us, 2ms));
-  if (stops_ != stops) return make_error(Errc::cancelled, "the reign ended before it began");
+  if (stops_ != stops) return make_error(Errc::cancelled, "the epoch ended before it began");
   starting_.clear();
   for (const auto& [name, history] : disk().databases) starting_[name] = history.size();
   leads_ = epoch;

@@ -35,10 +35,10 @@ class World::Role final : public NodeRole {
   void commit(const std::string& database, std::uint64_t id);
   /// Takes some of what the primary has and this node has not.
   void replicate();
-  /// How many of a database's commits it had when its reign began.
+  /// How many of a database's commits it had when its epoch began.
   std::size_t starting(const std::string& database) const;
   bool has_all_of(const Role& other) const { return disk().databases == other.disk().databases; }
-  /// Members that hold this commit and have adopted the reign.
+  /// Members that hold this commit and have adopted the epoch.
   unsigned holders(const std::string& database, std::size_t length) const;
 
  private:

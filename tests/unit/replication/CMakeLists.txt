@@ -4,5 +4,5 @@ sluice_test(test_replication
           stream_truth_test.cc
           stream_speed_test.cc test_primary.cc test_proxy.cc
   LIBS sluice_replication LABELS unit TIMEOUT 120)
-sluice_test(test_reigns SOURCES reign_test.cc fake_replica.cc test_primary.cc LIBS sluice_replication LABELS unit TIMEOUT 120)
+sluice_test(test_epochs SOURCES epoch_test.cc fake_replica.cc test_primary.cc LIBS sluice_replication LABELS unit TIMEOUT 120)
 sluice_test(quorum_test SOURCES quorum_test.cc LIBS sluice_replication LABELS unit)

@@ -177,31 +177,31 @@ Checksum FakeDatabase::sum_of(std::uint32_t pgno) {
   return it == pages_.end() || page_size != page_size_ ? Checksum{} : ltx::page_checksum(Pgno(pgno), it->second);
 }
 
-Result<bool> FakeDatabase::prepare_offer(storage::PageOffer& offer) {
+Result<bool> FakeDatabase::prepare_summary(storage::ChecksumSummary& summary) {
   enter();
   MutexLock lock(mutex_);
   leave();
-  if (slow_offer_ > 0) {
-    --slow_offer_;
+  if (slow_summary_ > 0) {
+    --slow_summary_;
     return false;
   }
-  offer = {};
-  offer.page_size = staged_.empty() ? page_size_ : staged_page_size_;
-  if (!staged_.empty()) offer.pages = staged_.rbegin()->first;
-  if (!pages_.empty() && page_size_ == offer.page_size) offer.pages = std::max(offer.pages, pages_.rbegin()->first);
-  offer.block_pages = storage::block_pages_for(offer.pages);
+  summary = {};
+  summary.page_size = staged_.empty() ? page_size_ : staged_page_size_;
+  if (!staged_.empty()) summary.pages = staged_.rbegin()->first;
+  if (!pages_.empty() && page_size_ == summary.page_size) summary.pages = std::max(summary.pages, pages_.rbegin()->first);
+  summary.block_pages = storage::block_pages_for(summary.pages);
   storage::BlockSum block;
-  for (std::uint32_t p = 1; p <= offer.pages; ++p) {
-    if (Pgno(p) != lock_page(offer.page_size)) block.add(sum_of(p));
-    if (p % offer.block_pages == 0 || p == offer.pages) {
-      offer.blocks.push_back(block.value());
+  for (std::uint32_t p = 1; p <= summary.pages; ++p) {
+    if (Pgno(p) != lock_page(summary.page_size)) block.add(sum_of(p));
+    if (p % summary.block_pages == 0 || p == summary.pages) {
+      summary.blocks.push_back(block.value());
       block = {};
     }
   }
   return true;
 }
 
-Result<void> FakeDatabase::offered_sums(Pgno first, std::span<std::uint64_t> out) {
+Result<void> FakeDatabase::summary_page_sums(Pgno first, std::span<std::uint64_t> out) {
   MutexLock lock(mutex_);
   for (std::size_t i = 0; i < out.size(); ++i) out[i] = sum_of(first.value() + static_cast<std::uint32_t>(i)).value();
   return {};
@@ -260,7 +260,7 @@ std::size_t FakeDatabase::damaged() {
   return damaged_.size();
 }
 
-void FakeDatabase::abort_snapshot() {}  // what came stays for the next offer
+void FakeDatabase::abort_snapshot() {}  // what came stays for the next summary
 
 Result<Txid> FakeDatabase::sync() { return pos().txid; }
 

@@ -30,8 +30,8 @@ class FakeDatabase final : public storage::ReplicaDatabase {
   Result<void> change_set_bytes(ByteView bytes) override;
   Result<void> finish_change_set() override;
   void abort_change_set() override;
-  Result<bool> prepare_offer(storage::PageOffer& offer) override;
-  Result<void> offered_sums(Pgno first, std::span<std::uint64_t> out) override;
+  Result<bool> prepare_summary(storage::ChecksumSummary& summary) override;
+  Result<void> summary_page_sums(Pgno first, std::span<std::uint64_t> out) override;
   Result<void> begin_snapshot(std::uint32_t page_size, std::uint32_t pages) override;
   Result<void> snapshot_page(Pgno pgno, ByteView content) override;
   Result<void> finish_snapshot(const storage::SnapshotEnd& end) override;
@@ -44,8 +44,8 @@ class FakeDatabase final : public storage::ReplicaDatabase {
   std::map<std::uint32_t, Bytes> pages() const EXCLUDES(mutex_);
   /// Pages that snapshots brought.
   std::size_t pages_received() const EXCLUDES(mutex_);
-  /// prepare_offer() says "call again" so often first.
-  void slow_offer(int times) { slow_offer_ = times; }
+  /// prepare_summary() says "call again" so often first.
+  void slow_summary(int times) { slow_summary_ = times; }
   std::size_t snapshots() const EXCLUDES(mutex_);
   std::size_t change_sets() const EXCLUDES(mutex_);
   /// Empty, or what was wrong with the order of what was applied.
@@ -74,7 +74,7 @@ class FakeDatabase final : public storage::ReplicaDatabase {
   Bytes image_;
   std::uint32_t staged_page_size_ = 0;
   Pages staged_;
-  std::atomic<int> slow_offer_{0};
+  std::atomic<int> slow_summary_{0};
   Checksum sum_of(std::uint32_t pgno) REQUIRES(mutex_);
 
   mutable Mutex mutex_;
@@ -102,9 +102,9 @@ class FakeReplica final : public storage::Replica {
   Result<std::shared_ptr<storage::ReplicaDatabase>> database(const std::string& name) override EXCLUDES(mutex_);
   std::vector<std::shared_ptr<storage::ReplicaDatabase>> list() const override EXCLUDES(mutex_);
   Result<void> discard(const std::string& name, const storage::History& history) override EXCLUDES(mutex_);
-  storage::Reigns* reigns() override { return reigns_; }
+  storage::EpochStore* epochs() override { return epochs_; }
   /// Before a subscriber is made.
-  void take_part(storage::Reigns& reigns) { reigns_ = &reigns; }
+  void take_part(storage::EpochStore& epochs) { epochs_ = &epochs; }
   void stop() override {}
 
   /// Created if missing, so that a test can prepare it.
@@ -117,7 +117,7 @@ class FakeReplica final : public storage::Replica {
   mutable Mutex mutex_;
   std::map<std::string, std::shared_ptr<FakeDatabase>> databases_ GUARDED_BY(mutex_);
   std::vector<std::string> discarded_ GUARDED_BY(mutex_);
-  storage::Reigns* reigns_ = nullptr;
+  storage::EpochStore* epochs_ = nullptr;
 };
 
 }  // namespace sluice::replication::testing

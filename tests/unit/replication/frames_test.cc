@@ -114,9 +114,9 @@ TEST(Frames, EveryKindSurvives) {
       good_change_set(false, 10'000'000'000),
       ChangeSetEnd{1, Txid(9)},
       SnapshotBegin{1, 512, 10, true, 3},
-      OfferRequest{1},
+      SummaryRequest{1},
       PageSumsRequest{1, Pgno(257), 65536},
-      Offer{1, 2, 0, 0, 256},
+      Summary{1, 2, 0, 0, 256},
       SnapshotDone{1, {Txid(1), Checksum(2)}, Epoch(3), 512, 10, 77},
       SnapshotAbort{1, "why"},
       Ready{},
@@ -140,23 +140,23 @@ TEST(Frames, SumsSurvive) {
   const std::vector<std::uint64_t> sums = {1, 0, ~std::uint64_t{0}, 0x8000000000000007u};
   EXPECT_EQ(decode_sums(encode_sums(sums)), sums);
   FrameReader reader;
-  const auto offer = read_one(reader, encode(Offer{3, 4, 512, 1000, 256}, encode_sums(sums)));
-  ASSERT_TRUE(offer.has_value()) << offer.error().message;
-  EXPECT_EQ(decode_sums(offer->payload), sums);
+  const auto summary = read_one(reader, encode(Summary{3, 4, 512, 1000, 256}, encode_sums(sums)));
+  ASSERT_TRUE(summary.has_value()) << summary.error().message;
+  EXPECT_EQ(decode_sums(summary->payload), sums);
   const auto pages = read_one(reader, encode(PageSums{3, 4, Pgno(257)}, encode_sums(sums)));
   ASSERT_TRUE(pages.has_value()) << pages.error().message;
   EXPECT_EQ(std::get<PageSums>(pages->message).first, Pgno(257));
 }
 
 TEST(Frames, OffersAndSumsAreBounded) {
-  EXPECT_EQ(error_of(Offer{1, 0, 4096, 1000, 256}, Bytes(24)), Errc::protocol) << "a block is missing";
-  EXPECT_EQ(error_of(Offer{1, 0, 4096, 1000, 256}, Bytes(33)), Errc::protocol);
-  EXPECT_EQ(error_of(Offer{1, 0, 4096, 0, 256}, Bytes(8)), Errc::protocol);
-  EXPECT_EQ(error_of(Offer{1, 0, 4096, 1000, 128}, Bytes(64)), Errc::protocol) << "small blocks";
-  EXPECT_EQ(error_of(Offer{1, 0, 4096, 1000, 0}, Bytes(32)), Errc::protocol);
-  EXPECT_EQ(error_of(Offer{1, 0, 5000, 1000, 256}, Bytes(32)), Errc::protocol);
-  EXPECT_EQ(error_of(Offer{0, 0, 4096, 1000, 256}, Bytes(32)), Errc::protocol);
-  EXPECT_EQ(error_of(Offer{1, 0, 4096, 256 * 65537, 256}, Bytes(65537 * 8)), Errc::protocol);
+  EXPECT_EQ(error_of(Summary{1, 0, 4096, 1000, 256}, Bytes(24)), Errc::protocol) << "a block is missing";
+  EXPECT_EQ(error_of(Summary{1, 0, 4096, 1000, 256}, Bytes(33)), Errc::protocol);
+  EXPECT_EQ(error_of(Summary{1, 0, 4096, 0, 256}, Bytes(8)), Errc::protocol);
+  EXPECT_EQ(error_of(Summary{1, 0, 4096, 1000, 128}, Bytes(64)), Errc::protocol) << "small blocks";
+  EXPECT_EQ(error_of(Summary{1, 0, 4096, 1000, 0}, Bytes(32)), Errc::protocol);
+  EXPECT_EQ(error_of(Summary{1, 0, 5000, 1000, 256}, Bytes(32)), Errc::protocol);
+  EXPECT_EQ(error_of(Summary{0, 0, 4096, 1000, 256}, Bytes(32)), Errc::protocol);
+  EXPECT_EQ(error_of(Summary{1, 0, 4096, 256 * 65537, 256}, Bytes(65537 * 8)), Errc::protocol);
   EXPECT_EQ(error_of(PageSumsRequest{1, Pgno(1), 65537}), Errc::protocol);
   EXPECT_EQ(error_of(PageSumsRequest{1, Pgno(1), 0}), Errc::protocol);
   EXPECT_EQ(error_of(PageSumsRequest{1, Pgno(0), 1}), Errc::protocol);

@@ -23,7 +23,7 @@ TEST(StreamResync, OnlyWhatDiffersTravels) {
   TestReplica replica(primary.url());
   part(db, replica, 30);
   const std::size_t before = replica.fake().find("a.db")->pages_received();
-  replica.fake().find("a.db")->slow_offer(3);
+  replica.fake().find("a.db")->slow_summary(3);
   replica.start();
   ASSERT_TRUE(replica.reaches("a.db", db.database().pos()));
   expect_same(db, replica);
@@ -55,7 +55,7 @@ TEST(StreamResync, WritersGoOnMeanwhile) {
   auto& db = primary.database("a.db");
   TestReplica replica(primary.url());
   part(db, replica, 300);
-  replica.fake().find("a.db")->slow_offer(20);
+  replica.fake().find("a.db")->slow_summary(20);
   replica.start();
   // The replica here looks at all pages for each change set: seconds of CPU in all.
   for (int i = 0; i < 100; ++i) db.commit(i % 25 == 0 ? 2900 : 3000, 10);
@@ -109,7 +109,7 @@ TEST(StreamResync, DeletedWhileItIsCompared) {
   auto& db = primary.database("a.db");
   TestReplica replica(primary.url());
   part(db, replica, 100);
-  replica.fake().find("a.db")->slow_offer(50);
+  replica.fake().find("a.db")->slow_summary(50);
   replica.start();
   ASSERT_TRUE(replica.reaches("a.db", db.commit_deletion()));
   EXPECT_TRUE(replica.fake().find("a.db")->pages().empty());
@@ -202,9 +202,9 @@ TEST(StreamResync, AReplicaOfVersion1IsSentEverything) {
   ASSERT_TRUE(peer.read_until<SnapshotDone>().has_value());
 }
 
-class HostileOffer : public ::testing::Test {
+class HostileSummary : public ::testing::Test {
  protected:
-  HostileOffer() : primary_(options()), db_(primary_.database("a.db")) {
+  HostileSummary() : primary_(options()), db_(primary_.database("a.db")) {
     db_.commit(3000, 0);
     db_.rebase();
     peer_.greet();
@@ -226,13 +226,13 @@ class HostileOffer : public ::testing::Test {
   RawPeer peer_ = RawPeer::to_primary(primary_.port());
 };
 
-TEST_F(HostileOffer, SumsOfNothingGetEverything) {
-  ASSERT_TRUE(peer_.read_until<OfferRequest>().has_value());
+TEST_F(HostileSummary, SumsOfNothingGetEverything) {
+  ASSERT_TRUE(peer_.read_until<SummaryRequest>().has_value());
   peer_.send(PageSums{1, 0, Pgno(1)}, Bytes(8));           // not asked for
-  peer_.send(Offer{1, 7, 4096, 10, 256}, Bytes(8));        // another attempt
-  peer_.send(Offer{99, 0, 4096, 10, 256}, Bytes(8));       // no such database
-  peer_.send(Offer{1, 0, 4096, 3000, 256}, Bytes(12 * 8));
-  peer_.send(Offer{1, 0, 4096, 3000, 256}, Bytes(12 * 8));  // once is enough
+  peer_.send(Summary{1, 7, 4096, 10, 256}, Bytes(8));        // another attempt
+  peer_.send(Summary{99, 0, 4096, 10, 256}, Bytes(8));       // no such database
+  peer_.send(Summary{1, 0, 4096, 3000, 256}, Bytes(12 * 8));
+  peer_.send(Summary{1, 0, 4096, 3000, 256}, Bytes(12 * 8));  // once is enough
   const auto request = peer_.read_until<PageSumsRequest>();
   ASSERT_TRUE(request.has_value());
   EXPECT_EQ(request->first, Pgno(1));
@@ -248,25 +248,25 @@ TEST_F(HostileOffer, SumsOfNothingGetEverything) {
   expect_alive();
 }
 
-TEST_F(HostileOffer, AnOfferOfMorePagesThanThereAre) {
-  ASSERT_TRUE(peer_.read_until<OfferRequest>().has_value());
-  peer_.send(Offer{1, 0, 4096, 0xffffffff, 65536}, Bytes(65536 * 8));
+TEST_F(HostileSummary, AnSummaryOfMorePagesThanThereAre) {
+  ASSERT_TRUE(peer_.read_until<SummaryRequest>().has_value());
+  peer_.send(Summary{1, 0, 4096, 0xffffffff, 65536}, Bytes(65536 * 8));
   const auto request = peer_.read_until<PageSumsRequest>();
   ASSERT_TRUE(request.has_value());
   EXPECT_EQ(request->count, 3000u);
   expect_alive();
 }
 
-TEST_F(HostileOffer, WhoDoesNotAnswerHoldsNothingUp) {
-  ASSERT_TRUE(peer_.read_until<OfferRequest>().has_value());
-  peer_.send(Offer{1, 0, 4096, 3000, 256}, Bytes(12 * 8));
+TEST_F(HostileSummary, WhoDoesNotAnswerHoldsNothingUp) {
+  ASSERT_TRUE(peer_.read_until<SummaryRequest>().has_value());
+  peer_.send(Summary{1, 0, 4096, 3000, 256}, Bytes(12 * 8));
   ASSERT_TRUE(peer_.read_until<PageSumsRequest>().has_value());
   expect_alive();
 }
 
-TEST_F(HostileOffer, BrokenOnesAreRefused) {
-  ASSERT_TRUE(peer_.read_until<OfferRequest>().has_value());
-  peer_.send(Offer{1, 0, 4096, 3000, 256}, Bytes(11 * 8));
+TEST_F(HostileSummary, BrokenOnesAreRefused) {
+  ASSERT_TRUE(peer_.read_until<SummaryRequest>().has_value());
+  peer_.send(Summary{1, 0, 4096, 3000, 256}, Bytes(11 * 8));
   const auto error = peer_.read_until<ErrorFrame>();
   ASSERT_TRUE(error.has_value());
   EXPECT_NE(error->text.find("blocks"), std::string::npos) << error->text;

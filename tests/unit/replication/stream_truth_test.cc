@@ -113,8 +113,8 @@ TEST(StreamTruth, ASnapshotThatBreaksOffIsFollowedByASnapshot) {
     ASSERT_TRUE(message.has_value()) << "no snapshot comes";
     const auto* start = std::get_if<DatabaseStart>(&*message);
     received = start != nullptr ? 0 : received + content_cost(*message, peer.payload().size());
-    if (std::holds_alternative<OfferRequest>(*message)) {
-      peer.send(Offer{1, 1, 0, 0, 256});
+    if (std::holds_alternative<SummaryRequest>(*message)) {
+      peer.send(Summary{1, 1, 0, 0, 256});
     } else if (std::holds_alternative<SnapshotAbort>(*message)) {
       aborted = true;
       peer.send(Ack{1, 1, {}, {}, received});  // it works again

@@ -68,7 +68,7 @@ sync: quorum
 sync-members: 3
 sync-timeout: 2s
 sync-databases: "cache/*=async,money.db=3"
-guardian: true
+hot-restart: true
 unmount-wait: 9s
 log:
   format: json
@@ -94,7 +94,7 @@ exec: "app --flag 'two words'"
   EXPECT_EQ(c.sync.needed("a.db"), 2u);
   EXPECT_EQ(c.sync.needed("cache/b/c.db"), 1u);
   EXPECT_EQ(c.sync.needed("money.db"), 3u);
-  EXPECT_EQ(c.guardian, GuardianKind::process);
+  EXPECT_EQ(c.hot_restart, HotRestartMode::process);
   EXPECT_EQ(c.unmount_wait_ms, 9000);
   EXPECT_TRUE(c.log_json);
   EXPECT_TRUE(c.debug);
@@ -209,8 +209,8 @@ TEST(LoadYaml, ALeaseInConsulAsLiteFsHasIt) {
 }
 
 TEST(FinishConfig, AnElectedPrimaryIsNotConfigured) {
-  Config c = load_ok("fuse: {dir: /m}\ndata: {dir: /d}\nlease: {type: s3, primary-url: 'http://p:20202'}\nguardian: systemd\n");
-  EXPECT_THAT(lines(finish_config(c)), ElementsAre("0 lease.primary-url", "0 lease.s3.bucket", "0 guardian"));
+  Config c = load_ok("fuse: {dir: /m}\ndata: {dir: /d}\nlease: {type: s3, primary-url: 'http://p:20202'}\nhot-restart: systemd\n");
+  EXPECT_THAT(lines(finish_config(c)), ElementsAre("0 lease.primary-url", "0 lease.s3.bucket", "0 supervisor"));
 }
 
 TEST(FinishConfig, LiteFsStaticReplicaNamesThePrimaryAsAdvertiseUrl) {
@@ -244,15 +244,15 @@ TEST(FinishConfig, Rules) {
   open.token_file = "/t";
   EXPECT_THAT(finish_config(open), IsEmpty());
   Config service = open;
-  service.guardian = GuardianKind::systemd;
+  service.supervisor = HotRestartMode::systemd;
   EXPECT_THAT(finish_config(service), IsEmpty());
   service.exec = {{{"app"}, false}};
-  EXPECT_THAT(lines(finish_config(service)), ElementsAre("0 guardian"));
+  EXPECT_THAT(lines(finish_config(service)), ElementsAre("0 supervisor"));
   service.exec.clear();
   service.primary_url = "http://p:1";
   EXPECT_THAT(finish_config(service), IsEmpty());
   service.replica_writes = ReplicaWrites::wait;
-  EXPECT_THAT(lines(finish_config(service)), ElementsAre("0 guardian"));
+  EXPECT_THAT(lines(finish_config(service)), ElementsAre("0 supervisor"));
   Config quorum = open;
   quorum.sync.mode = *parse_sync_mode("quorum");
   EXPECT_THAT(lines(finish_config(quorum)), ElementsAre("0 sync"));

@@ -74,7 +74,7 @@ void end_main_thread_only() {
   ::syscall(SYS_exit, 0);
 }
 
-bool is_asleep(pid_t process) {
+bool is_idle(pid_t process) {
   std::ifstream in("/proc/" + std::to_string(process) + "/stat");
   std::string line;
   std::getline(in, line);
@@ -83,7 +83,7 @@ bool is_asleep(pid_t process) {
 
 TEST(ConnectionWatch, AbortsWhenTheDaemonCannotEnd) {
   Watched watched([](pid_t watch) {
-    while (!is_asleep(watch)) std::this_thread::yield();
+    while (!is_idle(watch)) std::this_thread::yield();
     end_main_thread_only();
   });
   EXPECT_EQ(watched.first_words(), "1");

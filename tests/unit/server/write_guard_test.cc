@@ -142,7 +142,7 @@ TEST(WriteGuard, NothingIsOpenedBeforeRecovery) {
 }
 
 /// The primary says `answer` to every commit in a.db.
-class Lent final : public LentToClients {
+class Lent final : public WriteForwarding {
  public:
   bool may_write(std::string_view database) const override { return database == "a.db"; }
   bool sees_writes(std::string_view database) const override { return database == "a.db"; }
@@ -160,9 +160,9 @@ class Lent final : public LentToClients {
 };
 
 TEST(WriteGuard, ClientsWriteTheWalOfALentDatabaseWithThePrimarysLeave) {
-  Lent lent;
+  Lent forwarding;
   WriteGuardOptions o = options(false);
-  o.lent = &lent;
+  o.forwarding = &forwarding;
   WriteGuard guard(o);
   guard.start_serving();
   EXPECT_EQ(run(guard, open(FileKind::database, "a.db", true)).result, 0);
@@ -172,13 +172,13 @@ TEST(WriteGuard, ClientsWriteTheWalOfALentDatabaseWithThePrimarysLeave) {
   Op write = make(OpKind::write, FileKind::wal, "a.db-wal", "a.db");
   EXPECT_TRUE(guard.can_run_inline(write));
   EXPECT_EQ(run(guard, write).result, 0);
-  EXPECT_EQ(lent.asked, 0);
+  EXPECT_EQ(forwarding.asked, 0);
   write.offset = 100;
   EXPECT_FALSE(guard.can_run_inline(write));
   EXPECT_EQ(run(guard, write).result, 0);
-  lent.answer = EIO;
+  forwarding.answer = EIO;
   EXPECT_EQ(run(guard, write).result, EIO);
-  EXPECT_EQ(lent.asked, 2);
+  EXPECT_EQ(forwarding.asked, 2);
   write.database = "dir/b.db";
   EXPECT_EQ(run(guard, write).result, EROFS);
   write = make(OpKind::write, FileKind::database, "a.db", "a.db");

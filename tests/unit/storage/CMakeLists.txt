@@ -3,4 +3,4 @@ sluice_test(storage_test
           page_checksums_test.cc snapshot_test.cc store_test.cc
   LIBS sluice_storage sluice_test_support
   LABELS unit)
-sluice_test(reigns_test SOURCES reigns_test.cc LIBS sluice_storage sluice_test_support LABELS unit)
+sluice_test(epoch_store_test SOURCES epoch_store_test.cc LIBS sluice_storage sluice_test_support LABELS unit)

@@ -245,19 +245,19 @@ TEST_F(SnapshotTest, ANewPageSizeStartsOver) {
 class Receiver final : public ReceiverPages {
  public:
   Receiver(Pages pages, std::uint32_t page_size) : pages_(std::move(pages)) {
-    offer_.page_size = page_size;
-    offer_.pages = pages_.empty() ? 0 : pages_.rbegin()->first;
-    offer_.block_pages = block_pages_for(offer_.pages);
-    for (std::uint64_t p = 1; p <= offer_.pages; p += offer_.block_pages) {
+    summary_.page_size = page_size;
+    summary_.pages = pages_.empty() ? 0 : pages_.rbegin()->first;
+    summary_.block_pages = block_pages_for(summary_.pages);
+    for (std::uint64_t p = 1; p <= summary_.pages; p += summary_.block_pages) {
       BlockSum sum;
-      for (std::uint64_t q = p; q < p + offer_.block_pages && q <= offer_.pages; ++q) {
+      for (std::uint64_t q = p; q < p + summary_.block_pages && q <= summary_.pages; ++q) {
         if (Pgno(static_cast<std::uint32_t>(q)) != lock_page(page_size)) sum.add(Checksum(sum_of(q)));
       }
-      offer_.blocks.push_back(sum.value());
+      summary_.blocks.push_back(sum.value());
     }
   }
-  const PageOffer& offer() const override { return offer_; }
-  PageOffer& offer() { return offer_; }
+  const ChecksumSummary& offer() const override { return summary_; }
+  ChecksumSummary& offer() { return summary_; }
   Result<void> page_sums(Pgno first, std::span<std::uint64_t> out) override {
     ++requests;
     asked += out.size();
@@ -275,7 +275,7 @@ class Receiver final : public ReceiverPages {
     return it == pages_.end() ? 0 : ltx::page_checksum(Pgno(it->first), it->second).value();
   }
   const Pages pages_;
-  PageOffer offer_;
+  ChecksumSummary summary_;
 };
 
 TEST_F(SnapshotTest, OnlyWhatTheReceiverLacks) {
@@ -370,12 +370,12 @@ TEST(BlockSum, TheSameChangeOfTwoPagesDoesNotCancelOut) {
   EXPECT_NE(sum_of(1, 2), sum_of(2, 1));
 }
 
-TEST(PageOffer, BlocksAreBounded) {
+TEST(ChecksumSummary, BlocksAreBounded) {
   EXPECT_EQ(block_pages_for(0), 256u);
   EXPECT_EQ(block_pages_for(256 * 65536), 256u);
   EXPECT_EQ(block_pages_for(256 * 65536 + 1), 512u);
   EXPECT_EQ(block_pages_for(0xffffffffu), 65536u);
-  EXPECT_EQ(PageOffer::block_count(0xffffffffu, 65536), 65536u);
+  EXPECT_EQ(ChecksumSummary::block_count(0xffffffffu, 65536), 65536u);
   EXPECT_FALSE(valid_block_pages(128));
   EXPECT_FALSE(valid_block_pages(300));
 }

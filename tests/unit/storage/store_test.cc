@@ -304,7 +304,7 @@ TEST_F(StoreTest, ADamagedLogKeepsOneDatabaseOut) {
     EXPECT_EQ(store->find("a.db"), nullptr);
   }
   const auto store = open();
-  const auto moved = store->set_log_aside("a.db");
+  const auto moved = store->quarantine_log("a.db");
   ASSERT_OK(moved);
   EXPECT_TRUE(std::filesystem::exists(*moved + "/" + log_format::segment_name(Txid(5))));
   EXPECT_FALSE(store->is_damaged("a.db"));

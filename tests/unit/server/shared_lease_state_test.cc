@@ -19,7 +19,7 @@ namespace {
 
 using namespace std::chrono_literals;
 
-/// Of a guardian: one process after another gets what was kept.
+/// Of a supervisor: one process after another gets what was kept.
 class Kept final : public DescriptorStore {
  public:
   bool has(const std::string&) const override { return static_cast<bool>(fd_); }
@@ -52,13 +52,13 @@ class NamedLease final : public cluster::Lease {
   const std::string identity_;
 };
 
-std::unique_ptr<ReignState> open(Kept& kept) {
-  auto state = ReignState::open(kept);
+std::unique_ptr<SharedLeaseState> open(Kept& kept) {
+  auto state = SharedLeaseState::open(kept);
   EXPECT_TRUE(state.has_value()) << state.error().message;
   return std::move(*state);
 }
 
-TEST(ReignState, TheNextProcessKnowsTheLease) {
+TEST(SharedLeaseState, TheNextProcessKnowsTheLease) {
   Kept kept;
   const auto state = open(kept);
   EXPECT_FALSE(state->lease());
@@ -81,7 +81,7 @@ TEST(ReignState, TheNextProcessKnowsTheLease) {
   EXPECT_EQ(state->ends(), lease.ends) << "who may still write has to be stopped by then";
 }
 
-TEST(ReignState, ALeaseThatEndsWithItsProcessIsNotGoneOnWith) {
+TEST(SharedLeaseState, ALeaseThatEndsWithItsProcessIsNotGoneOnWith) {
   Kept kept;
   const auto state = open(kept);
   for (const std::string& identity : {std::string(), std::string(2001, 'x')}) {
@@ -92,17 +92,17 @@ TEST(ReignState, ALeaseThatEndsWithItsProcessIsNotGoneOnWith) {
   }
 }
 
-TEST(ReignState, RefusesWhatIsNotOne) {
+TEST(SharedLeaseState, RefusesWhatIsNotOne) {
   Kept kept;
   const UniqueFd file(::memfd_create("other", MFD_CLOEXEC));
   ASSERT_TRUE(kept.keep("", file.get()).has_value());
-  EXPECT_TRUE(ReignState::open(kept).has_error());
+  EXPECT_TRUE(SharedLeaseState::open(kept).has_error());
   ASSERT_EQ(::ftruncate(file.get(), 8192), 0);
-  EXPECT_TRUE(ReignState::open(kept).has_error());
+  EXPECT_TRUE(SharedLeaseState::open(kept).has_error());
 }
 
 // Whenever the process is killed: there is a lease with its own name, or none.
-TEST(ReignState, AKilledProcessLeavesNoHalfOfALease) {
+TEST(SharedLeaseState, AKilledProcessLeavesNoHalfOfALease) {
   Kept kept;
   const auto state = open(kept);
   const std::string tail(1500, 'x');
@@ -127,7 +127,7 @@ TEST(ReignState, AKilledProcessLeavesNoHalfOfALease) {
   EXPECT_GT(found, 0);
 }
 
-TEST(ReignState, NobodyWritesAnImmutableWal) {
+TEST(SharedLeaseState, NobodyWritesAnImmutableWal) {
   const test::TempDir dir;
   if (fuse::can_be_immutable(dir.path()).has_error()) GTEST_FAIL() << "this test needs a file system with immutable files";
   std::filesystem::create_directory(dir.file("below"));

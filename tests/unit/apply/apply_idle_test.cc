@@ -12,10 +12,10 @@ namespace {
 
 constexpr std::size_t kDatabases = 12;
 
-ReplicaOptions few_awake() {
+ReplicaOptions few_open() {
   ReplicaOptions options;
-  options.most_awake = 3;
-  options.start_asleep = true;
+  options.max_open = 3;
+  options.start_idle = true;
   options.idle_checkpoint_ms = 20;
   return options;
 }
@@ -28,7 +28,7 @@ std::size_t own_descriptors() {
 
 class ApplySleep : public testing::Test {
  protected:
-  ApplySleep() : node_(dir_.path() + "/data", few_awake()) {
+  ApplySleep() : node_(dir_.path() + "/data", few_open()) {
     for (std::size_t i = 0; i < kDatabases; ++i) {
       sources_.push_back(std::make_unique<Source>(dir_.path() + "/source" + std::to_string(i), 1024, "DELETE"));
       create_accounts(sources_.back()->sql(), 50);
@@ -143,7 +143,7 @@ TEST_F(ApplySleep, SnapshotsAndDeletionsWakeIt) {
 TEST_F(ApplySleep, AStartOpensNothingAndLosesNothing) {
   copy_all();
   for (std::size_t i = 0; i < kDatabases; i += 2) change(i, 1);
-  node_.restart(few_awake());
+  node_.restart(few_open());
   EXPECT_GE(sleeping(), kDatabases - 4) << "all but those with frames in their WAL";
   expect_whole();
   for (std::size_t i = 0; i < kDatabases; ++i) change(i, 2);
@@ -163,7 +163,7 @@ TEST_F(ApplySleep, AWalThatIsAllBackfilledIsStartedOver) {
   ASSERT_GT(std::filesystem::file_size(node_path(kDatabases - 1) + "-wal"), sqlite::kWalHeaderSize);
   const std::string copy = dir_.path() + "/killed";
   std::filesystem::copy(node_.data_dir(), copy, std::filesystem::copy_options::recursive);
-  ReplicaNode killed(copy, few_awake());
+  ReplicaNode killed(copy, few_open());
   ASSERT_TRUE(Replica::recover(killed.store()).has_value());
   EXPECT_EQ(difference(killed.path(name(kDatabases - 1)), sources_[kDatabases - 1]->content()), "");
   EXPECT_EQ(killed.database(name(kDatabases - 1))->applied(), sources_[kDatabases - 1]->pos());

@@ -1,13 +1,13 @@
-/* The protocol of docs/decisions/0009-reigns.md with a quorum: N members, W of them acknowledge a commit, R promise before a new reign.
- * No clock and no lease stand in it: any node may begin a reign at any moment, and an old primary goes on until it hears of a later
+/* The protocol of docs/decisions/0009-epochs.md with a quorum: N members, W of them acknowledge a commit, R promise before a new epoch.
+ * No clock and no lease stand in it: any node may begin an epoch at any moment, and an old primary goes on until it hears of a later
  * one. So what is checked here holds whatever the lease store and the clocks do.
  *
  * One step is what a node does atomically: it is on disk, or it did not happen. A node that is down and a message that is lost or late
  * are steps that are not taken, or taken later: members take what a primary sent even after that has gone. A commit counts as
  * acknowledged as soon as W members have ever acknowledged it, at whatever times.
  *
- * Checked: one primary a reign; a reign begins with every commit that was acknowledged before, and nothing is acknowledged later that a
- * later reign began without; when nothing can happen any more, the newest reign has its primary, every member, and all its commits
+ * Checked: one primary an epoch; an epoch begins with every commit that was acknowledged before, and nothing is acknowledged later that a
+ * later epoch began without; when nothing can happen any more, the newest epoch has its primary, every member, and all its commits
  * acknowledged, unless its node was restarted.
  *
  * -DASYNC: `sync: async`. Then what must not be lost is every commit that all members have which the cluster's record calls in sync.
@@ -50,25 +50,25 @@ byte adopted[N];
 short log[N * DBS];
 /* What it forgets when it restarts. */
 mtype role[N] = following;
-byte reign[N];         /* that it stands for or leads */
+byte primary_epoch[N];         /* that it stands for or leads */
 bit unsynced[N * DBS]; /* the log's last commit is not durable yet */
 byte answers[N];       /* who promised, a bit each */
-byte best_reign[N * DBS]; /* the newest among the answers */
+byte best_epoch[N * DBS]; /* the newest among the answers */
 short best[N * DBS];      /* the longest log of that */
 
 /* What happened. */
 byte epochs;                    /* that the lease store gave out */
 bit calm;                       /* no node restarts any more */
 bit given_up;                   /* the node of the newest epoch was restarted */
-byte led;                       /* reigns that began, a bit each */
-short sent[(EPOCHS + 1) * DBS]; /* what the primary of a reign has on disk, */
+byte led;                       /* epochs that began, a bit each */
+short sent[(EPOCHS + 1) * DBS]; /* what the primary of an epoch has on disk, */
 byte start[(EPOCHS + 1) * DBS]; /* and how much of it was there at the beginning */
 byte commits;
 byte made_in[COMMITS + 1];
 byte database[COMMITS + 1];
 byte acks[COMMITS + 1];         /* who ever acknowledged it, a bit each */
 
-byte kept_from[COMMITS + 1];    /* every reign after this one must have it; 0: it may be lost */
+byte kept_from[COMMITS + 1];    /* every epoch after this one must have it; 0: it may be lost */
 
 #ifdef ASYNC
 #define HOLDS(m) \
@@ -79,12 +79,12 @@ byte kept_from[COMMITS + 1];    /* every reign after this one must have it; 0: i
 #define MAY_LEAD (answers[me] & read_in_sync[me])
 byte read_in_sync[N];
 #else
-#define MAY_LEAD (record == reign[me] && (answers[me] & in_sync))
+#define MAY_LEAD (record == primary_epoch[me] && (answers[me] & in_sync))
 #endif
-#define BEGINS (noted[me] && record == reign[me])
+#define BEGINS (noted[me] && record == primary_epoch[me])
 byte record; /* its epoch */
 byte in_sync = 7;
-bit noted[N]; /* who is in sync when this node's reign begins stands in the record */
+bit noted[N]; /* who is in sync when this node's epoch begins stands in the record */
 #else
 #define ENOUGH (COUNT(acks[c]) >= W)
 #define KEPT_FROM made_in[c]
@@ -112,14 +112,14 @@ hidden byte c, d, e;
 #endif
 #define LAST_MADE_IN(l) ((l) == 0 -> 0 : made_in[LAST(l)])
 #ifdef BROKEN_LONGEST_LOG
-#define REIGN_OF(m, d) 0
+#define EPOCH_OF(m, d) 0
 #elif defined(BROKEN_ONLY_ADOPTED)
-#define REIGN_OF(m, d) adopted[m]
+#define EPOCH_OF(m, d) adopted[m]
 #else
-#define REIGN_OF(m, d) (LAST_MADE_IN(log[AT(m, d)]) > adopted[m] -> LAST_MADE_IN(log[AT(m, d)]) : adopted[m])
+#define EPOCH_OF(m, d) (LAST_MADE_IN(log[AT(m, d)]) > adopted[m] -> LAST_MADE_IN(log[AT(m, d)]) : adopted[m])
 #endif
 
-/* `x` acknowledges what it has of its reign. */
+/* `x` acknowledges what it has of its epoch. */
 inline acknowledge(x) {
   c = 1;
   do
@@ -135,7 +135,7 @@ inline acknowledge(x) {
   check()
 }
 
-/* Every reign after that of a commit that counts began with it. */
+/* Every epoch after that of a commit that counts began with it. */
 inline check() {
   c = 1;
   do
@@ -157,17 +157,17 @@ inline check() {
   c = 0
 }
 
-/* The answer of `m` reaches `n`. A database counts by the newest reign whose starting content it must have had: the one that the node
+/* The answer of `m` reaches `n`. A database counts by the newest epoch whose starting content it must have had: the one that the node
  * has adopted, or that of the last commit; then by its length. */
 inline hear(n, m) {
   answers[n] = answers[n] | (1 << m);
   d = 0;
   do
   :: d < DBS ->
-     e = REIGN_OF(m, d);
+     e = EPOCH_OF(m, d);
      if
-     :: e > best_reign[AT(n, d)] || (e == best_reign[AT(n, d)] && LEN(log[AT(m, d)]) > LEN(best[AT(n, d)])) ->
-        best_reign[AT(n, d)] = e; best[AT(n, d)] = log[AT(m, d)]
+     :: e > best_epoch[AT(n, d)] || (e == best_epoch[AT(n, d)] && LEN(log[AT(m, d)]) > LEN(best[AT(n, d)])) ->
+        best_epoch[AT(n, d)] = e; best[AT(n, d)] = log[AT(m, d)]
      :: else
      fi;
      d++
@@ -177,10 +177,10 @@ inline hear(n, m) {
 }
 
 inline forget_election(x) {
-  role[x] = following; reign[x] = 0; answers[x] = 0; FORGET_NOTE(x)
+  role[x] = following; primary_epoch[x] = 0; answers[x] = 0; FORGET_NOTE(x)
   d = 0;
   do
-  :: d < DBS -> best_reign[AT(x, d)] = 0; best[AT(x, d)] = 0; d++
+  :: d < DBS -> best_epoch[AT(x, d)] = 0; best[AT(x, d)] = 0; d++
   :: else -> break
   od;
   c = 0
@@ -195,7 +195,7 @@ inline promise(x, epoch) {
      :: d < DBS ->
         unsynced[AT(x, d)] = 0;
         if
-        :: role[x] == leading -> sent[AT(reign[x], d)] = log[AT(x, d)]
+        :: role[x] == leading -> sent[AT(primary_epoch[x], d)] = log[AT(x, d)]
         :: else
         fi;
         d++
@@ -221,14 +221,14 @@ inline restart(x) {
   :: else -> break
   od;
   if
-  :: reign[x] == epochs && epochs > 0 -> given_up = 1
+  :: primary_epoch[x] == epochs && epochs > 0 -> given_up = 1
   :: else
   fi;
   forget_election(x)
 }
 
-/* `x` has the reign's starting content of database d, and nothing else. */
-#define IN_REIGN(x, epoch, d) (LEN(log[AT(x, d)]) >= start[AT(epoch, d)] && IS_PREFIX(log[AT(x, d)], sent[AT(epoch, d)]))
+/* `x` has the epoch's starting content of database d, and nothing else. */
+#define IN_EPOCH(x, epoch, d) (LEN(log[AT(x, d)]) >= start[AT(epoch, d)] && IS_PREFIX(log[AT(x, d)], sent[AT(epoch, d)]))
 #ifdef BROKEN_PROMISE
 #define ACCEPTS(x, epoch) (role[x] == following && (led & (1 << (epoch))))
 #else
@@ -237,44 +237,44 @@ inline restart(x) {
 
 /* The steps of node `me` as alternatives of its loop. */
 #define ASK(m) \
-  :: d_step { role[me] == standing && !(answers[me] & (1 << (m))) && promised[m] <= reign[me] -> \
-       promise(m, reign[me]); hear(me, m) } \
-  :: d_step { role[me] == standing && promised[m] < reign[me] -> promise(m, reign[me]) } /* the answer is lost */
+  :: d_step { role[me] == standing && !(answers[me] & (1 << (m))) && promised[m] <= primary_epoch[me] -> \
+       promise(m, primary_epoch[me]); hear(me, m) } \
+  :: d_step { role[me] == standing && promised[m] < primary_epoch[me] -> promise(m, primary_epoch[me]) } /* the answer is lost */
 #define PULL(d0) \
   :: d_step { role[me] == standing && MAY_LEAD && log[AT(me, d0)] != best[AT(me, d0)] -> \
        log[AT(me, d0)] = best[AT(me, d0)] }
 #define COMMIT(d0) \
   :: d_step { role[me] == leading && commits < COMMITS && !unsynced[AT(me, d0)] && LEN(log[AT(me, d0)]) < 3 -> \
-       commits++; made_in[commits] = reign[me]; database[commits] = d0; \
+       commits++; made_in[commits] = primary_epoch[me]; database[commits] = d0; \
        log[AT(me, d0)] = log[AT(me, d0)] | (commits << (3 * LEN(log[AT(me, d0)]))); unsynced[AT(me, d0)] = 1; \
        acknowledge(me) }
 #define SYNC(d0) \
   :: d_step { unsynced[AT(me, d0)] -> \
        unsynced[AT(me, d0)] = 0; \
        if \
-       :: role[me] == leading -> sent[AT(reign[me], d0)] = log[AT(me, d0)] \
+       :: role[me] == leading -> sent[AT(primary_epoch[me], d0)] = log[AT(me, d0)] \
        :: else \
        fi; \
        acknowledge(me) }
 #define TAKE(epoch, d0) \
-  :: d_step { ACCEPTS(me, epoch) && !IN_REIGN(me, epoch, d0) -> /* what it has besides goes to lost+found */ \
+  :: d_step { ACCEPTS(me, epoch) && !IN_EPOCH(me, epoch, d0) -> /* what it has besides goes to lost+found */ \
        promised[me] = epoch; \
        log[AT(me, d0)] = FIRST(sent[AT(epoch, d0)], start[AT(epoch, d0)]); unsynced[AT(me, d0)] = 0 } \
-  :: d_step { ACCEPTS(me, epoch) && IN_REIGN(me, epoch, d0) && !unsynced[AT(me, d0)] && \
+  :: d_step { ACCEPTS(me, epoch) && IN_EPOCH(me, epoch, d0) && !unsynced[AT(me, d0)] && \
               LEN(log[AT(me, d0)]) < LEN(sent[AT(epoch, d0)]) -> \
        promised[me] = epoch; \
        log[AT(me, d0)] = FIRST(sent[AT(epoch, d0)], LEN(log[AT(me, d0)]) + 1); unsynced[AT(me, d0)] = 1; \
        acknowledge(me) }
 #define STEP_DOWN(epoch) \
-  :: d_step { role[me] != following && reign[me] < (epoch) && (led & (1 << (epoch))) -> promise(me, epoch) }
+  :: d_step { role[me] != following && primary_epoch[me] < (epoch) && (led & (1 << (epoch))) -> promise(me, epoch) }
 #ifdef BROKEN_ADOPT_BEFORE_SYNC
 #define ALL_SYNCED true
 #else
 #define ALL_SYNCED (!unsynced[AT(me, 0)] && !unsynced[AT(me, DBS - 1)])
 #endif
 #define ADOPT(epoch) \
-  :: d_step { ACCEPTS(me, epoch) && adopted[me] < (epoch) && ALL_SYNCED && IN_REIGN(me, epoch, 0) && \
-              IN_REIGN(me, epoch, DBS - 1) -> \
+  :: d_step { ACCEPTS(me, epoch) && adopted[me] < (epoch) && ALL_SYNCED && IN_EPOCH(me, epoch, 0) && \
+              IN_EPOCH(me, epoch, DBS - 1) -> \
        promised[me] = epoch; adopted[me] = epoch; acknowledge(me) }
 
 /* With `sync: async` the cluster's record decides. Who is becoming the primary writes its epoch into it before judging by it: after that an
@@ -285,24 +285,24 @@ inline restart(x) {
 #define MAY_MARK role[me] == leading
 #else
 #define CLAIM \
-  :: d_step { role[me] == standing && record < reign[me] -> record = reign[me] }
-#define MAY_MARK role[me] == leading && record == reign[me]
+  :: d_step { role[me] == standing && record < primary_epoch[me] -> record = primary_epoch[me] }
+#define MAY_MARK role[me] == leading && record == primary_epoch[me]
 #endif
-/* `m` has answered, and what the new reign begins with. */
+/* `m` has answered, and what the new epoch begins with. */
 #define SAME(m) \
   ((answers[me] & (1 << (m))) && log[AT(m, 0)] == log[AT(me, 0)] && \
    log[AT(m, DBS - 1)] == log[AT(me, DBS - 1)])
 /* Before a client can write. */
 #define NOTE \
   :: d_step { role[me] == standing && !noted[me] && MAY_LEAD && PULLED(0) && PULLED(DBS - 1) -> \
-       noted[me] = 1; record = reign[me]; \
+       noted[me] = 1; record = primary_epoch[me]; \
        in_sync = (1 << me) | (SAME(0) << 0) | (SAME(1) << 1) | (SAME(2) << 2); check() }
 #define MARK(m) \
   :: d_step { MAY_MARK && me != m && (in_sync & (1 << (m))) -> \
        in_sync = in_sync & ~(1 << (m)); check() } \
-  :: d_step { MAY_MARK && !(in_sync & (1 << (m))) && adopted[m] == reign[me] && \
+  :: d_step { MAY_MARK && !(in_sync & (1 << (m))) && adopted[m] == primary_epoch[me] && \
               !unsynced[AT(m, 0)] && !unsynced[AT(m, DBS - 1)] && \
-              log[AT(m, 0)] == sent[AT(reign[me], 0)] && log[AT(m, DBS - 1)] == sent[AT(reign[me], DBS - 1)] -> \
+              log[AT(m, 0)] == sent[AT(primary_epoch[me], 0)] && log[AT(m, DBS - 1)] == sent[AT(primary_epoch[me], DBS - 1)] -> \
        in_sync = in_sync | (1 << (m)); check() }
 
 #define PULLED(d) (log[AT(me, d)] == best[AT(me, d)])
@@ -313,7 +313,7 @@ end:
   :: d_step { role[me] == following && epochs < EPOCHS && (epochs > 0 || me == 0) -> /* the lease store gives it a new epoch */
        epochs++; given_up = 0;
        promise(me, epochs);
-       role[me] = standing; reign[me] = epochs;
+       role[me] = standing; primary_epoch[me] = epochs;
        hear(me, me) }
   ASK(0)
   ASK(1)
@@ -346,11 +346,11 @@ end:
 #endif
 #endif
   :: d_step { role[me] == standing && BEGINS && PULLED(0) && PULLED(DBS - 1) ->
-       assert(!(led & (1 << reign[me])));
-       led = led | (1 << reign[me]); adopted[me] = reign[me]; role[me] = leading;
+       assert(!(led & (1 << primary_epoch[me])));
+       led = led | (1 << primary_epoch[me]); adopted[me] = primary_epoch[me]; role[me] = leading;
        d = 0;
        do
-       :: d < DBS -> sent[AT(reign[me], d)] = log[AT(me, d)]; start[AT(reign[me], d)] = LEN(log[AT(me, d)]); d++
+       :: d < DBS -> sent[AT(primary_epoch[me], d)] = log[AT(me, d)]; start[AT(primary_epoch[me], d)] = LEN(log[AT(me, d)]); d++
        :: else -> break
        od;
        check() }

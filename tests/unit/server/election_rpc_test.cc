@@ -16,7 +16,7 @@ using storage::apply_test::ReplicaNode;
 using storage::apply_test::Source;
 using storage::apply_test::TempDir;
 
-TEST(ReignCalls, APromiseCrossesTheWireAsItIs) {
+TEST(ElectionRpc, APromiseCrossesTheWireAsItIs) {
   cluster::Promise promise;
   promise.id = NodeId(0xfedcba9876543210);
   promise.adopted = Epoch(3);
@@ -77,7 +77,7 @@ void step(Source& source, int number) {
   source.sql().exec("INSERT INTO t VALUES(" + std::to_string(number) + ")");
 }
 
-TEST(ReignCalls, WhatIsPulledIsAsTheMemberHasItWhateverWasHere) {
+TEST(ElectionRpc, WhatIsPulledIsAsTheMemberHasItWhateverWasHere) {
   TempDir dir;
   Member member(dir.path() + "/member");
   ReplicaNode here(dir.path() + "/here");

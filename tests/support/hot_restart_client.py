@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""takeover_client.py ROLE DIRECTORY STOP-FILE: an application that tolerates nothing, while a node's workers are killed.
+"""hot_restart_client.py ROLE DIRECTORY STOP-FILE: an application that tolerates nothing, while a node's workers are killed.
 
 Roles: wal, wal-full, delete, files, ping, read, look. Works until STOP-FILE exists, then checks what it did and prints one JSON
 object: {"errors": [...], "done": n, "longest_ms": x, "pauses_ms": [...], "slow": [[begin, ms], ...]}; begin: of the monotonic

@@ -21,7 +21,7 @@ Record record_of(std::vector<Member> members) {
   return {"c", Epoch(1), NodeId(0), std::move(members)};
 }
 
-TEST(Takeover, AnyTwoQuorumsMeet) {
+TEST(CatchUpPlan, AnyTwoQuorumsMeet) {
   for (unsigned members = 1; members <= 7; ++members) {
     for (unsigned copies = 0; copies <= members; ++copies) {
       const unsigned w = copies == 0 ? members / 2 + 1 : copies;
@@ -34,8 +34,8 @@ TEST(Takeover, AnyTwoQuorumsMeet) {
   }
 }
 
-TEST(Takeover, TheNewestReignCountsThenTheLongest) {
-  const auto result = judge(
+TEST(CatchUpPlan, TheNewestEpochCountsThenTheLongest) {
+  const auto result = plan_catch_up(
       record_of({member(1, true), member(2, true), member(3, true)}), {3, 2},
       {answer(1, 4, {{"a", at(9, 4)}, {"b", at(3, 2)}, {"c", at(1, 1)}}),  // old, and further in a
        answer(2, 5, {{"a", at(7, 5)}, {"b", at(3, 2)}}), answer(3, 5, {{"a", at(8, 5)}, {"b", at(2, 2)}})},
@@ -49,34 +49,34 @@ TEST(Takeover, TheNewestReignCountsThenTheLongest) {
   EXPECT_EQ(result.complete, std::set<NodeId>{NodeId(1)});
 }
 
-TEST(Takeover, CommitsOfAReignThatWasNotAdoptedYetCount) {
-  const auto result = judge(record_of({member(1, true), member(2, true)}), {2, 1},
+TEST(CatchUpPlan, CommitsOfAEpochThatWasNotAdoptedYetCount) {
+  const auto result = plan_catch_up(record_of({member(1, true), member(2, true)}), {2, 1},
                             {answer(1, 2, {{"a", at(3, 1)}}), answer(2, 1, {{"a", at(4, 2)}})}, {});
   ASSERT_EQ(result.lacking.size(), 1u);
   EXPECT_EQ(result.lacking[0].databases.at("a").pos.txid, Txid(4));
 }
 
-TEST(Takeover, ANodeWithANewDiskIsNotTheMemberThatItWas) {
+TEST(CatchUpPlan, ANodeWithANewDiskIsNotTheMemberThatItWas) {
   const Record record = record_of({member(1, true), member(2, true), member(3, true)});
-  EXPECT_TRUE(judge(record, {3, 2}, {answer(1, 1, {}), answer(2, 1, {})}, {}).enough);
-  const auto result = judge(record, {3, 2}, {answer(1, 1, {}), {member(2), {NodeId(99), Epoch(0), {}}}}, {member(3)});
+  EXPECT_TRUE(plan_catch_up(record, {3, 2}, {answer(1, 1, {}), answer(2, 1, {})}, {}).enough);
+  const auto result = plan_catch_up(record, {3, 2}, {answer(1, 1, {}), {member(2), {NodeId(99), Epoch(0), {}}}}, {member(3)});
   EXPECT_FALSE(result.enough);
   EXPECT_EQ(result.waits_for, "2 of 3 members have to answer, 1 did; missing: node2 as it was before its disk was replaced, node3");
 }
 
-TEST(Takeover, WithoutAQuorumSomebodyWhoWasInSyncHasToAnswer) {
+TEST(CatchUpPlan, WithoutAQuorumSomebodyWhoWasInSyncHasToAnswer) {
   const Record record = record_of({member(1, true), member(2, false), member(3, true)});
-  EXPECT_TRUE(judge(record, {3, 1}, {answer(2, 1, {}), answer(3, 1, {})}, {member(1)}).enough);
-  const auto alone = judge(record, {3, 1}, {answer(2, 1, {})}, {member(1), member(3)});
+  EXPECT_TRUE(plan_catch_up(record, {3, 1}, {answer(2, 1, {}), answer(3, 1, {})}, {member(1)}).enough);
+  const auto alone = plan_catch_up(record, {3, 1}, {answer(2, 1, {})}, {member(1), member(3)});
   EXPECT_FALSE(alone.enough);
   EXPECT_NE(alone.waits_for.find("node1, node3"), std::string::npos) << alone.waits_for;
-  EXPECT_TRUE(judge(record_of({member(2, false)}), {3, 1}, {answer(2, 1, {})}, {}).enough)
+  EXPECT_TRUE(plan_catch_up(record_of({member(2, false)}), {3, 1}, {answer(2, 1, {})}, {}).enough)
       << "nobody else can have more";
 }
 
-TEST(Takeover, AStoreThatKnowsNobodyNeedsAllThatAreConfigured) {
-  EXPECT_TRUE(judge({}, {0, 1}, {answer(1, 0, {})}, {}).enough);
-  EXPECT_FALSE(judge({}, {0, 1}, {answer(1, 0, {})}, {member(2)}).enough);
+TEST(CatchUpPlan, AStoreThatKnowsNobodyNeedsAllThatAreConfigured) {
+  EXPECT_TRUE(plan_catch_up({}, {0, 1}, {answer(1, 0, {})}, {}).enough);
+  EXPECT_FALSE(plan_catch_up({}, {0, 1}, {answer(1, 0, {})}, {member(2)}).enough);
 }
 
 }  // namespace

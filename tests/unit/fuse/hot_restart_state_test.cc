@@ -18,9 +18,9 @@
 namespace sluice::fuse {
 namespace {
 
-using takeover::Flight;
-using takeover::InFlight;
-using takeover::State;
+using restart::Flight;
+using restart::InFlight;
+using restart::State;
 
 constexpr std::uint32_t kUsed = 16;  // records that these tests use at most
 
@@ -37,15 +37,15 @@ std::unique_ptr<State> next(const State& state) { return std::move(*State::adopt
 std::unique_ptr<State> copy(const State& state) {
   auto made = new_state();
   std::memcpy(static_cast<void*>(&made->header()), &state.header(), sizeof state.header());
-  std::memcpy(static_cast<void*>(&made->node(0)), &state.node(0), kUsed * sizeof(takeover::NodeRecord));
-  std::memcpy(static_cast<void*>(&made->open(0)), &state.open(0), kUsed * sizeof(takeover::OpenRecord));
+  std::memcpy(static_cast<void*>(&made->node(0)), &state.node(0), kUsed * sizeof(restart::NodeRecord));
+  std::memcpy(static_cast<void*>(&made->open(0)), &state.open(0), kUsed * sizeof(restart::OpenRecord));
   return next(*made);
 }
 
 bool same(const State& a, const State& b) {
   return std::memcmp(&a.header(), &b.header(), sizeof a.header()) == 0 &&
-         std::memcmp(&a.node(0), &b.node(0), kUsed * sizeof(takeover::NodeRecord)) == 0 &&
-         std::memcmp(&a.open(0), &b.open(0), kUsed * sizeof(takeover::OpenRecord)) == 0;
+         std::memcmp(&a.node(0), &b.node(0), kUsed * sizeof(restart::NodeRecord)) == 0 &&
+         std::memcmp(&a.open(0), &b.open(0), kUsed * sizeof(restart::OpenRecord)) == 0;
 }
 
 /// Runs `change` in a process of its own, one machine instruction at a time, and shows each state that a process which takes
@@ -76,7 +76,7 @@ int at_every_prefix(State& state, FunctionRef<void()> change, FunctionRef<void(S
   return states;
 }
 
-class TakeoverStateTest : public ::testing::Test {
+class HotRestartStateTest : public ::testing::Test {
  protected:
   NodeId enter(NodeId parent, std::string_view name, ino_t ino, FileKind kind = FileKind::plain) {
     return table_.enter(parent, name, ino, kind, false).value();
@@ -86,7 +86,7 @@ class TakeoverStateTest : public ::testing::Test {
   InodeTable table_{2, state_.get()};
 };
 
-TEST_F(TakeoverStateTest, NodesAreWhatTheyWere) {
+TEST_F(HotRestartStateTest, NodesAreWhatTheyWere) {
   const NodeId directory = enter(kRootNode, "d", 10, FileKind::directory);
   const NodeId file = enter(directory, "f", 11, FileKind::database);
   enter(directory, "f", 11, FileKind::database);  // looked up twice
@@ -120,7 +120,7 @@ TEST_F(TakeoverStateTest, NodesAreWhatTheyWere) {
   for (const NodeId id : {directory, file, gone, removed, closed}) EXPECT_NE(fresh, id);
 }
 
-TEST_F(TakeoverStateTest, AMoveIsDoneOrNot) {
+TEST_F(HotRestartStateTest, AMoveIsDoneOrNot) {
   const NodeId a = enter(kRootNode, "a", 10, FileKind::directory);
   const NodeId b = enter(kRootNode, "b", 11, FileKind::directory);
   const NodeId file = enter(a, "with-a-long-name-that-takes-many-stores", 12);
@@ -138,7 +138,7 @@ TEST_F(TakeoverStateTest, AMoveIsDoneOrNot) {
   EXPECT_GT(states, 5);
 }
 
-TEST_F(TakeoverStateTest, ANodeIsThereOrNot) {
+TEST_F(HotRestartStateTest, ANodeIsThereOrNot) {
   const int states = at_every_prefix(
       *state_, [&] { enter(kRootNode, "name", 10, FileKind::database); },
       [&](State& found) {
@@ -154,7 +154,7 @@ TEST_F(TakeoverStateTest, ANodeIsThereOrNot) {
   EXPECT_GT(states, 3);
 }
 
-TEST_F(TakeoverStateTest, ARemovalAndTheLastForgetLeaveNothing) {
+TEST_F(HotRestartStateTest, ARemovalAndTheLastForgetLeaveNothing) {
   const NodeId directory = enter(kRootNode, "d", 9, FileKind::directory);
   const NodeId file = enter(directory, "f", 10);
   table_.forget(directory, 1);  // kept by its child
@@ -176,7 +176,7 @@ TEST_F(TakeoverStateTest, ARemovalAndTheLastForgetLeaveNothing) {
   EXPECT_GT(states, 2);
 }
 
-TEST_F(TakeoverStateTest, AnOpenFileIsThereOrNot) {
+TEST_F(HotRestartStateTest, AnOpenFileIsThereOrNot) {
   OpenFiles files(state_.get());
   const HandleId first = files.add(OpenFile{NodeId(5), true, false, false, nullptr}, 77);
   const int states = at_every_prefix(
@@ -198,7 +198,7 @@ TEST_F(TakeoverStateTest, AnOpenFileIsThereOrNot) {
   EXPECT_GT(states, 4);
 }
 
-TEST_F(TakeoverStateTest, HandlesAreNotGivenOutAgain) {
+TEST_F(HotRestartStateTest, HandlesAreNotGivenOutAgain) {
   OpenFiles files(state_.get());
   const HandleId first = files.add(OpenFile{NodeId(5), false, false, false, nullptr}, 77);
   files.remove(first);
@@ -211,7 +211,7 @@ TEST_F(TakeoverStateTest, HandlesAreNotGivenOutAgain) {
 
 constexpr std::uint64_t kAgain = protocol::kResent;
 
-TEST_F(TakeoverStateTest, ARequestKnowsHowFarItCame) {
+TEST_F(HotRestartStateTest, ARequestKnowsHowFarItCame) {
   InFlight before(*state_);
   before.take(11, 1);
   before.take(12, 1)->begin(3, 4);
@@ -234,7 +234,7 @@ TEST_F(TakeoverStateTest, ARequestKnowsHowFarItCame) {
   EXPECT_FALSE(after.take(14 | kAgain, 1)->begun_before());
 }
 
-TEST_F(TakeoverStateTest, ARequestThatCrashesProcessesIsGivenUp) {
+TEST_F(HotRestartStateTest, ARequestThatCrashesProcessesIsGivenUp) {
   auto state = next(*state_);
   InFlight(*state).take(11, 1);
   for (unsigned crash = 1; crash < InFlight::kMaxDeaths; ++crash) {
@@ -249,17 +249,17 @@ TEST_F(TakeoverStateTest, ARequestThatCrashesProcessesIsGivenUp) {
   EXPECT_FALSE(InFlight(*state).take(11 | kAgain, 1));
 }
 
-TEST_F(TakeoverStateTest, RenamesOfDeadProcessesLeaveRoomForOthers) {
+TEST_F(HotRestartStateTest, RenamesOfDeadProcessesLeaveRoomForOthers) {
   const auto noted = [&](std::uint64_t node) {
-    for (const takeover::RenameRecord& record : state_->renames())
-      if (record.node == node) return std::string(takeover::load_name(record.new_name));
+    for (const restart::RenameRecord& record : state_->renames())
+      if (record.node == node) return std::string(restart::load_name(record.new_name));
     return std::string();
   };
-  for (std::uint64_t i = 0; i < 3 * takeover::kMaxRenames; ++i) {
+  for (std::uint64_t i = 0; i < 3 * restart::kMaxRenames; ++i) {
     state_->note_rename(5, 1, "name" + std::to_string(i));  // again and again: its processes die
     EXPECT_EQ(noted(5), "name" + std::to_string(i));
   }
-  for (takeover::RenameRecord& record : state_->renames())
+  for (restart::RenameRecord& record : state_->renames())
     if (record.node == 0) record.node = ~std::uint64_t{0};  // processes died while they wrote it
   state_->note_rename(6, 1, "full");
   EXPECT_EQ(noted(6), "");
@@ -271,9 +271,9 @@ TEST_F(TakeoverStateTest, RenamesOfDeadProcessesLeaveRoomForOthers) {
   EXPECT_EQ(noted(6), "other");
 }
 
-TEST_F(TakeoverStateTest, AnotherLayoutIsRefused) {
+TEST_F(HotRestartStateTest, AnotherLayoutIsRefused) {
   EXPECT_TRUE(State::check(state_->fd()));
-  state_->header().version = takeover::kLayoutVersion + 1;
+  state_->header().version = restart::kLayoutVersion + 1;
   EXPECT_EQ(State::check(state_->fd()).error().code, Errc::unsupported);
   EXPECT_FALSE(State::adopt(UniqueFd(::dup(state_->fd()))));
 }

@@ -19,7 +19,7 @@
 namespace sluice::storage::apply_test {
 namespace {
 
-/// What a guardian does.
+/// What a supervisor does.
 class KeptDescriptors final : public DescriptorStore {
  public:
   bool has(const std::string& name) const override { return !dead && left_.contains(name); }
@@ -70,9 +70,9 @@ struct Process {
     pool = std::make_unique<ThreadPool>("disk", 2);
     ReplicaOptions options;
     options.resume = before != nullptr;
-    options.start_asleep = true;
+    options.start_idle = true;
     options.idle_checkpoint_ms = 600'000;
-    options.start_index_helper = start_index_helper;
+    options.start_wal_index_process = start_wal_index_process;
     auto opened = Replica::open(*store, *access, *pool, options);
     if (opened.has_error()) throw std::runtime_error(opened.error().to_string());
     replica = std::move(*opened);
@@ -91,7 +91,7 @@ struct Process {
   }
 };
 
-class ApplyTakeover : public testing::Test {
+class ApplyHotRestart : public testing::Test {
  protected:
   void SetUp() override {
     create_accounts(source.sql(), 300);
@@ -183,13 +183,13 @@ class ApplyTakeover : public testing::Test {
   Bytes before_;
 };
 
-TEST_F(ApplyTakeover, GoesOn) {
+TEST_F(ApplyHotRestart, GoesOn) {
   start();
   expect_good();
 }
 
 // A new database was in place, and the kernel not told yet: clients had looked for it before.
-TEST_F(ApplyTakeover, WhatTheKernelRemembersAsMissingIsFound) {
+TEST_F(ApplyHotRestart, WhatTheKernelRemembersAsMissingIsFound) {
   for (const char* missing : {"tenants", "tenants/1.db"}) {
     const auto made = processes_.back()->replica->database("tenants/1.db");
     ASSERT_TRUE(made.has_value());
@@ -209,19 +209,19 @@ TEST_F(ApplyTakeover, WhatTheKernelRemembersAsMissingIsFound) {
   }
 }
 
-TEST_F(ApplyTakeover, ASnapshotThatWasOnlyMarkedIsInstalled) {
+TEST_F(ApplyHotRestart, ASnapshotThatWasOnlyMarkedIsInstalled) {
   mark_next(false);
   start();
   expect_good();
 }
 
-TEST_F(ApplyTakeover, ASnapshotThatWasLoggedIsInstalled) {
+TEST_F(ApplyHotRestart, ASnapshotThatWasLoggedIsInstalled) {
   mark_next(true);
   start();
   expect_good();
 }
 
-TEST_F(ApplyTakeover, AnInstalledSnapshotThatIsNotInTheFileYet) {
+TEST_F(ApplyHotRestart, AnInstalledSnapshotThatIsNotInTheFileYet) {
   source.sql().exec("DROP TABLE big; VACUUM");
   source.next();
   ASSERT_TRUE(send_differences(*database(), source.content(), source.end()).has_value());
@@ -243,7 +243,7 @@ TEST_F(ApplyTakeover, AnInstalledSnapshotThatIsNotInTheFileYet) {
 
 // The log is at the snapshot, the files are not, and cannot get there: clients go on in the state that they
 // see.
-TEST_F(ApplyTakeover, TheStateBeforeStaysWhenASnapshotCannotBeFinished) {
+TEST_F(ApplyHotRestart, TheStateBeforeStaysWhenASnapshotCannotBeFinished) {
   mark_next(true);
   for (const auto& entry : std::filesystem::directory_iterator(install())) {
     if (entry.path().extension() == ".pages") std::filesystem::resize_file(entry.path(), 5000);
@@ -254,7 +254,7 @@ TEST_F(ApplyTakeover, TheStateBeforeStaysWhenASnapshotCannotBeFinished) {
   expect_healed_by_snapshot();
 }
 
-TEST_F(ApplyTakeover, AHalfReplacedContentIsReplaced) {
+TEST_F(ApplyHotRestart, AHalfReplacedContentIsReplaced) {
   mark_next(true);
   // As Replacement::write() begins.
   std::fstream(path() + "-shm", std::ios::binary | std::ios::in | std::ios::out) << std::string(96, '\0');
@@ -265,7 +265,7 @@ TEST_F(ApplyTakeover, AHalfReplacedContentIsReplaced) {
   expect_good();
 }
 
-TEST_F(ApplyTakeover, AHalfReplacedContentIsReadByNobody) {
+TEST_F(ApplyHotRestart, AHalfReplacedContentIsReadByNobody) {
   mark_next(true);
   std::filesystem::remove_all(install());
   std::fstream(path() + "-shm", std::ios::binary | std::ios::in | std::ios::out) << std::string(96, '\0');
@@ -283,7 +283,7 @@ TEST_F(ApplyTakeover, AHalfReplacedContentIsReadByNobody) {
 }
 
 // To the next process the file looks whole: the kernel has what the disk did not take.
-TEST_F(ApplyTakeover, AFailedSyncIsRemembered) {
+TEST_F(ApplyHotRestart, AFailedSyncIsRemembered) {
   const std::string note = data_ + "/tmp/sync-failed-app.db";
   std::ofstream(note).close();
   start();
@@ -293,7 +293,7 @@ TEST_F(ApplyTakeover, AFailedSyncIsRemembered) {
   EXPECT_FALSE(exists(note));
 }
 
-TEST_F(ApplyTakeover, ADatabaseThatSleptGoesOnSleeping) {
+TEST_F(ApplyHotRestart, ADatabaseThatSleptGoesOnSleeping) {
   client_.reset();
   processes_.clear();  // stopped
   start();

@@ -1,4 +1,4 @@
-"""Hot takeover: workers of a node with a guardian are killed under applications that tolerate nothing."""
+"""Hot restart: workers of a node with a supervisor are killed under applications that tolerate nothing."""
 
 import ctypes
 import json
@@ -15,11 +15,11 @@ import time
 import unittest
 
 from cases import BINARY, ClusterCase, connect, count, fill, integrity, wait_same_position, wait_until
-from nodes import GuardedNode, ServiceNode, child_of, detach, is_mounted
+from nodes import SupervisedNode, ServiceNode, child_of, detach, is_mounted
 
-CLIENT = os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "..", "support", "takeover_client.py")
-SECONDS = float(os.environ.get("SLUICE_TAKEOVER_SECONDS", "6"))
-SEED = int(os.environ.get("SLUICE_TAKEOVER_SEED", "1"))
+CLIENT = os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "..", "support", "hot_restart_client.py")
+SECONDS = float(os.environ.get("SLUICE_HOT_RESTART_SECONDS", "6"))
+SEED = int(os.environ.get("SLUICE_HOT_RESTART_SEED", "1"))
 
 
 def packet_sockets(process):
@@ -40,9 +40,9 @@ def packet_sockets(process):
     return found
 
 
-class TakeoverCase(ClusterCase):
+class HotRestartCase(ClusterCase):
     def guarded(self, name, primary=None, extra=()):
-        node = GuardedNode(BINARY, self.root, name, primary.url if primary else None, extra)
+        node = SupervisedNode(BINARY, self.root, name, primary.url if primary else None, extra)
         self.addCleanup(node.close)
         node.start()
         return node
@@ -85,7 +85,7 @@ class TakeoverCase(ClusterCase):
         self.assertTrue(all(report["done"] > 0 for report in reports.values()), reports)
 
 
-class Primary(TakeoverCase):
+class Primary(HotRestartCase):
     def test_kills_under_load(self):
         primary = self.guarded("primary")
         replica = self.node("replica", primary)
@@ -108,7 +108,7 @@ class Primary(TakeoverCase):
             self.assertEqual(integrity(os.path.join(primary.data, "fs", database)), "ok")
 
 
-class ReplicaCase(TakeoverCase):
+class ReplicaCase(HotRestartCase):
     def run_with(self, extra):
         primary = self.node("primary")
         replica = self.guarded("replica", primary, extra)
@@ -263,7 +263,7 @@ class Replica(ReplicaCase):
         replica.stop()
 
 
-    def test_writers_do_not_come_when_the_guardian_gives_up(self):
+    def test_writers_do_not_come_when_the_supervisor_gives_up(self):
         """The locks end with it, but nobody would hear of what a client that waits for them commits then."""
         primary = self.node("primary")
         replica = self.guarded("replica", primary, ["--replica-writes", "wait"])
@@ -307,7 +307,7 @@ class Replica(ReplicaCase):
         self.assertEqual(count(replica.path("a.db")), 20)
 
 
-class Ends(TakeoverCase):
+class Ends(HotRestartCase):
     def write(self, node, rows=10):
         db = connect(node.path("a.db"))
         db.execute("PRAGMA journal_mode=WAL")
@@ -351,7 +351,7 @@ class Ends(TakeoverCase):
         real = node.mount
         os.symlink(self.root, os.path.join(self.root, "link"))
         node.mount = os.path.join(self.root, "link", "primary")
-        command = [BINARY, "mount", "--guardian", "--data", node.data, "--listen", f"127.0.0.1:{node.port}", node.mount]
+        command = [BINARY, "mount", "--hot-restart", "--data", node.data, "--listen", f"127.0.0.1:{node.port}", node.mount]
         with open(node.log_path, "ab") as log:
             node.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
         wait_until(lambda: node.get("/v1/health")[0] == 200, 30, node.log_tail)
@@ -395,14 +395,14 @@ class Ends(TakeoverCase):
                 wait_until(lambda of=pid, old=watch: child_of(of, "internal-watch") not in (None, old), 30, "another watch")
             node.stop()
 
-    def test_the_guardian_dies_alone(self):
+    def test_the_supervisor_dies_alone(self):
         node = self.guarded("primary")
         db = self.write(node)
         worker = node.worker()
         node.process.kill()
         node.process.wait(30)
         fill(db, 10, start=10)
-        wait_until(lambda: "the guardian has died" in node.log_tail(60), 30, "the worker says so")
+        wait_until(lambda: "the supervisor has died" in node.log_tail(60), 30, "the worker says so")
         db.close()
         os.kill(worker, signal.SIGTERM)
         wait_until(lambda: not is_mounted(node.mount), 30, "the worker stops and unmounts")
@@ -420,11 +420,11 @@ class Ends(TakeoverCase):
         node.stop()
 
     def test_the_application_stays(self):
-        node = GuardedNode(BINARY, self.root, "app")
+        node = SupervisedNode(BINARY, self.root, "app")
         self.addCleanup(node.close)
         pid_file = os.path.join(self.root, "pid")
         script = f"echo $$ > {pid_file}.t; mv {pid_file}.t {pid_file}; trap 'exit 7' TERM; while :; do sleep 0.05; done"
-        command = [BINARY, "mount", "--guardian", "--data", node.data, "--listen", f"127.0.0.1:{node.port}", node.mount,
+        command = [BINARY, "mount", "--hot-restart", "--data", node.data, "--listen", f"127.0.0.1:{node.port}", node.mount,
                    "--", "sh", "-c", script]
         with open(node.log_path, "wb") as log:
             node.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
@@ -440,7 +440,7 @@ class Ends(TakeoverCase):
         self.assertFalse(is_mounted(node.mount))
 
 
-class Upgrade(TakeoverCase):
+class Upgrade(HotRestartCase):
     def setUp(self):
         super().setUp()
         self.program = os.path.join(self.root, "sluice")
@@ -451,7 +451,7 @@ class Upgrade(TakeoverCase):
         os.rename(self.program + ".new", self.program)
 
     def test_another_program_takes_over(self):
-        node = GuardedNode(self.program, self.root, "primary")
+        node = SupervisedNode(self.program, self.root, "primary")
         self.addCleanup(node.close)
         node.start()
         db = connect(node.path("a.db"))
@@ -476,8 +476,8 @@ class Upgrade(TakeoverCase):
         node.stop()
 
 
-class Systemd(TakeoverCase):
-    """The descriptor store of a service manager in the guardian's place (tests/support/service_manager.py)."""
+class Systemd(HotRestartCase):
+    """The descriptor store of a service manager in the supervisor's place (tests/support/service_manager.py)."""
 
     def service(self, binary=BINARY):
         node = ServiceNode(binary, self.root, "primary")

@@ -13,13 +13,13 @@ namespace {
 
 constexpr int kAccounts = 100;
 
-class ApplyLent : public testing::Test {
+class ApplyForwarding : public testing::Test {
  protected:
-  ApplyLent() : node_(dir_.path() + "/data", options()), source_(dir_.path() + "/source", 1024, "DELETE") {
+  ApplyForwarding() : node_(dir_.path() + "/data", options()), source_(dir_.path() + "/source", 1024, "DELETE") {
     create_accounts(source_.sql(), kAccounts);
     EXPECT_TRUE(node_.apply("a.db", source_.next()).has_value());
     database_ = node_.database("a.db");
-    lent_ = dynamic_cast<LentDatabase*>(database_.get());
+    forwarding_ = dynamic_cast<ForwardingDatabase*>(database_.get());
   }
   static ReplicaOptions options() {
     ReplicaOptions options;
@@ -28,18 +28,18 @@ class ApplyLent : public testing::Test {
     return options;
   }
 
-  void lend() {
-    const auto lent = lent_->lend(source_.pos(), Epoch(1));
-    ASSERT_TRUE(lent.has_value()) << lent.error().to_string();
+  void begin_forwarding() {
+    const auto forwarding = forwarding_->begin_forwarding(source_.pos(), Epoch(1));
+    ASSERT_TRUE(forwarding.has_value()) << forwarding.error().to_string();
   }
   /// The client's commit is sent, and this is what comes of it.
   bool answer(std::uint64_t offset, ByteView data) {
-    const auto made = lent_->make_commit(offset, data, system_clock().now() + std::chrono::seconds(5));
+    const auto made = forwarding_->make_commit(offset, data, system_clock().now() + std::chrono::seconds(5));
     if (made.has_error()) return false;
     if (!*made) return true;
     last_ = ChangeSet{(*made)->head, file_content((*made)->image)};
     ++commits_;
-    lent_->commit_ended(outcome_);
+    forwarding_->commit_ended(outcome_);
     return outcome_ == CommitOutcome::accepted && !dies_;
   }
   /// The stream brings the last commit back.
@@ -56,7 +56,7 @@ class ApplyLent : public testing::Test {
   ReplicaNode node_;
   Source source_;
   std::shared_ptr<ReplicaDatabase> database_;
-  LentDatabase* lent_ = nullptr;
+  ForwardingDatabase* forwarding_ = nullptr;
   CommitOutcome outcome_ = CommitOutcome::accepted;
   bool dies_ = false;  ///< the client, between the primary's answer and its own publishing
   int commits_ = 0;
@@ -65,8 +65,8 @@ class ApplyLent : public testing::Test {
   static constexpr int kFlags = SQLITE_OPEN_READWRITE | SQLITE_OPEN_URI;
 };
 
-TEST_F(ApplyLent, CommitsComeBackAndAreInTheLog) {
-  lend();
+TEST_F(ApplyForwarding, CommitsComeBackAndAreInTheLog) {
+  begin_forwarding();
   Connection client(uri(), kFlags);
   for (int i = 0; i < 60; ++i) {
     transfer(client, i);
@@ -79,14 +79,14 @@ TEST_F(ApplyLent, CommitsComeBackAndAreInTheLog) {
   client.exec("VACUUM");
   come_back();
   EXPECT_EQ(transfers(), 60);
-  ASSERT_TRUE(lent_->take_back(1000).has_value());
+  ASSERT_TRUE(forwarding_->take_back(1000).has_value());
   sqlite3_busy_timeout(client.handle(), 0);
   EXPECT_EQ(client.try_exec("DELETE FROM journal"), SQLITE_BUSY);
   EXPECT_EQ(client.integer("SELECT sum(v) FROM account"), 0);
 }
 
-TEST_F(ApplyLent, FramesThatFillASectorAreNoCommitOfTheirOwn) {
-  lend();
+TEST_F(ApplyForwarding, FramesThatFillASectorAreNoCommitOfTheirOwn) {
+  begin_forwarding();
   Connection client(uri() + "&psow=0", kFlags);
   client.exec("PRAGMA synchronous=FULL");
   for (int i = 0; i < 10; ++i) {
@@ -97,8 +97,8 @@ TEST_F(ApplyLent, FramesThatFillASectorAreNoCommitOfTheirOwn) {
   EXPECT_EQ(transfers(), 10);
 }
 
-TEST_F(ApplyLent, ARefusedCommitLeavesNothing) {
-  lend();
+TEST_F(ApplyForwarding, ARefusedCommitLeavesNothing) {
+  begin_forwarding();
   Connection client(uri(), kFlags);
   outcome_ = CommitOutcome::refused;
   EXPECT_THROW(transfer(client, 0), std::runtime_error);
@@ -110,8 +110,8 @@ TEST_F(ApplyLent, ARefusedCommitLeavesNothing) {
   EXPECT_EQ(transfers(), 1);
 }
 
-TEST_F(ApplyLent, WhatWasAcceptedCountsWhateverBecomesOfItsClient) {
-  lend();
+TEST_F(ApplyForwarding, WhatWasAcceptedCountsWhateverBecomesOfItsClient) {
+  begin_forwarding();
   Connection client(uri(), kFlags);
   for (const CommitOutcome outcome : {CommitOutcome::accepted, CommitOutcome::unknown}) {
     outcome_ = outcome;
@@ -129,17 +129,17 @@ TEST_F(ApplyLent, WhatWasAcceptedCountsWhateverBecomesOfItsClient) {
   EXPECT_EQ(transfers(), 3);
 }
 
-TEST_F(ApplyLent, ThePrimaryMayBeGone) {
-  lend();
+TEST_F(ApplyForwarding, ThePrimaryMayBeGone) {
+  begin_forwarding();
   Connection client(uri(), kFlags);
   transfer(client, 0);
-  ASSERT_TRUE(lent_->take_back(0).has_value());
+  ASSERT_TRUE(forwarding_->take_back(0).has_value());
   EXPECT_EQ(database_->logged(), last_.head.post);
   EXPECT_EQ(transfers(), 1);
 }
 
-TEST_F(ApplyLent, AClientMayDieWhileItPublishes) {
-  lend();
+TEST_F(ApplyForwarding, AClientMayDieWhileItPublishes) {
+  begin_forwarding();
   Connection client(uri(), kFlags);
   dies_ = true;
   EXPECT_THROW(transfer(client, 0), std::runtime_error);
@@ -151,12 +151,12 @@ TEST_F(ApplyLent, AClientMayDieWhileItPublishes) {
   EXPECT_EQ(transfers(), 1);
 }
 
-TEST_F(ApplyLent, WhatTheClusterWentOnWithoutIsReplaced) {
-  lend();
+TEST_F(ApplyForwarding, WhatTheClusterWentOnWithoutIsReplaced) {
+  begin_forwarding();
   Connection client(uri(), kFlags);
   transfer(client, 0);
-  ASSERT_TRUE(node_.store().reigns().promise(Epoch(2)).has_value());
-  ASSERT_TRUE(lent_->take_back(0).has_value());
+  ASSERT_TRUE(node_.store().epochs().promise(Epoch(2)).has_value());
+  ASSERT_TRUE(forwarding_->take_back(0).has_value());
   EXPECT_EQ(database_->logged(), Pos{});
   transfer(source_.sql(), 5);
   source_.epoch = Epoch(2);
@@ -166,8 +166,8 @@ TEST_F(ApplyLent, WhatTheClusterWentOnWithoutIsReplaced) {
   EXPECT_EQ(difference(node_.path("a.db"), source_.content()), "");
 }
 
-TEST_F(ApplyLent, SomebodyElsesChangeSetEndsIt) {
-  lend();
+TEST_F(ApplyForwarding, SomebodyElsesChangeSetEndsIt) {
+  begin_forwarding();
   Connection client(uri(), kFlags);
   transfer(source_.sql(), 7);
   const auto applied = node_.apply("a.db", source_.next());
@@ -177,16 +177,16 @@ TEST_F(ApplyLent, SomebodyElsesChangeSetEndsIt) {
   EXPECT_EQ(difference(node_.path("a.db"), source_.content()), "");
 }
 
-TEST_F(ApplyLent, WhoDoesNotEndHisTransactionCannotCommitIt) {
-  lend();
+TEST_F(ApplyForwarding, WhoDoesNotEndHisTransactionCannotCommitIt) {
+  begin_forwarding();
   Connection client(uri(), kFlags);
   client.exec("BEGIN IMMEDIATE; DELETE FROM journal; UPDATE account SET v = v + 1");
-  const auto taken = lent_->take_back(20);
+  const auto taken = forwarding_->take_back(20);
   ASSERT_TRUE(taken.has_error());
   EXPECT_NE(client.try_exec("COMMIT"), SQLITE_OK);
   client.try_exec("ROLLBACK");
   EXPECT_EQ(commits_, 0);
-  EXPECT_TRUE(lent_->take_back(1000).has_value());
+  EXPECT_TRUE(forwarding_->take_back(1000).has_value());
   EXPECT_EQ(difference(node_.path("a.db"), source_.content()), "");
 }
 

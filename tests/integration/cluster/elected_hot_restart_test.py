@@ -1,4 +1,4 @@
-"""Hot takeover where the primary is elected: workers are killed, and neither applications nor the other nodes may notice."""
+"""Hot restart where the primary is elected: workers are killed, and neither applications nor the other nodes may notice."""
 
 import json
 import signal
@@ -10,7 +10,7 @@ import unittest
 
 from cases import BINARY, connect, count, fill, integrity, wait_until
 from cluster_nodes import PORT, Etcd, GuardedClusterNode, Loopback
-from takeover_test import SECONDS, SEED, TakeoverCase
+from hot_restart_test import SECONDS, SEED, HotRestartCase
 
 DATABASES = ("wal.db", "wal-full.db", "delete.db")
 
@@ -43,7 +43,7 @@ class NativeWriter(threading.Thread):
         self.join(60)
 
 
-class ElectedCase(TakeoverCase):
+class ElectedCase(HotRestartCase):
     def cluster(self, sync="async", ttl="10s", nodes=3, extra=()):
         network = Loopback(nodes)
         self.store = Etcd(network, self.root)
@@ -68,7 +68,7 @@ class ElectedCase(TakeoverCase):
         return node.status()["election"]["epoch"]
 
     def leads_after(self, node, epoch):
-        """Does it lead a later reign? Who does not answer now does not."""
+        """Does it lead a later epoch? Who does not answer now does not."""
         code, body = node.get("/v1/status", seconds=5)
         status = json.loads(body) if code == 200 else {"role": "none"}
         return status["role"] == "primary" and status["election"]["epoch"] > epoch
@@ -102,7 +102,7 @@ class Primary(ElectedCase):
         self.expect_clean(reports, primary)
         self.assertGreater(kills, 3)
         self.assertIs(self.expect_equal(DATABASES), primary, "the lease was taken over, too")
-        self.assertEqual(self.epoch(primary), epoch, "one reign")
+        self.assertEqual(self.epoch(primary), epoch, "one epoch")
         for node in self.nodes:
             self.assertEqual(node.status().get("diverged", []), [])
 
@@ -199,10 +199,10 @@ class LeaseEnds(ElectedCase):
         return primary, writer
 
     def expect_handed_over(self, old, epoch, writer):
-        """The next reign's first moment comes after the last commit on the old primary, unless that is the next one, too."""
+        """The next epoch's first moment comes after the last commit on the old primary, unless that is the next one, too."""
         nodes = [node for node in self.nodes if node is not old] + [old]  # which may not answer
         new = wait_until(lambda: next((node for node in nodes if self.leads_after(node, epoch)), None), 30,
-                         "the next reign")
+                         "the next epoch")
         led = time.monotonic()
         if new is not old:
             time.sleep(1)

@@ -1,4 +1,4 @@
-// Reigns over the stream (decision 0009): a primary whose time is over is refused and learns of it; who has everything says so; and a
+// EpochStore over the stream (decision 0009): a primary whose time is over is refused and learns of it; who has everything says so; and a
 // node that is becoming the primary fetches what it lacks.
 #include <gtest/gtest.h>
 
@@ -14,7 +14,7 @@ class Heard {
   PublisherOptions options(Epoch epoch) {
     PublisherOptions options = quick();
     options.epoch = epoch;
-    options.later_reign = [this](Epoch later) {
+    options.later_epoch = [this](Epoch later) {
       MutexLock lock(mutex_);
       later_ = std::max(later_, later);
     };
@@ -46,27 +46,27 @@ class Heard {
   NodeId member_ GUARDED_BY(mutex_);
 };
 
-class ReignStream : public ::testing::Test {
+class EpochStream : public ::testing::Test {
  protected:
-  std::unique_ptr<storage::Reigns> open_reigns(const std::string& name) {
-    auto opened = storage::Reigns::open(real_file_system(), dir.path() + "/" + name);
+  std::unique_ptr<storage::EpochStore> open_epochs(const std::string& name) {
+    auto opened = storage::EpochStore::open(real_file_system(), dir.path() + "/" + name);
     EXPECT_TRUE(opened.has_value());
     return std::move(*opened);
   }
 
   TempDir dir;
-  std::unique_ptr<storage::Reigns> reigns = open_reigns("reigns");
+  std::unique_ptr<storage::EpochStore> epochs = open_epochs("epochs");
   Heard heard;
 };
 
-TEST_F(ReignStream, WhoHasAllOfTheStartingContentAdoptsTheReignAndCounts) {
+TEST_F(EpochStream, WhoHasAllOfTheStartingContentAdoptsTheEpochAndCounts) {
   TestPrimary primary(heard.options(Epoch(4)));
   auto& a = primary.database("a.db");
   auto& b = primary.database("b.db");
   const Pos first = a.commit(20, 0);
   b.commit(20, 0);
   TestReplica replica(primary.url());
-  replica.fake().take_part(*reigns);
+  replica.fake().take_part(*epochs);
   const auto held_up = replica.fake().fake("b.db");
   held_up->hold();
   replica.start();
@@ -74,11 +74,11 @@ TEST_F(ReignStream, WhoHasAllOfTheStartingContentAdoptsTheReignAndCounts) {
   ASSERT_TRUE(wait_for([&] { return held_up->waiting(); }));
   // All of one database, and nothing of the other.
   EXPECT_EQ(heard.held("a.db"), Txid(0));
-  EXPECT_EQ(reigns->adopted(), Epoch(0));
+  EXPECT_EQ(epochs->adopted(), Epoch(0));
   held_up->release();
   ASSERT_TRUE(wait_for([&] { return heard.held("a.db") == first.txid && heard.held("b.db") == b.database().pos().txid; }));
   EXPECT_EQ(heard.member(), NodeId(99));
-  EXPECT_EQ(reigns->numbers(), (storage::ReignNumbers{Epoch(4), Epoch(4), primary.store().node_id()}));
+  EXPECT_EQ(epochs->numbers(), (storage::EpochNumbers{Epoch(4), Epoch(4), primary.store().node_id()}));
   EXPECT_EQ(primary.publisher().replicas().at(0).adopted, Epoch(4));
   EXPECT_TRUE(replica.status().adopted);
   const Pos next = a.commit(20, 3);
@@ -91,7 +91,7 @@ TEST_F(ReignStream, WhoHasAllOfTheStartingContentAdoptsTheReignAndCounts) {
 }
 
 // It decides who may lead after an asynchronous primary.
-TEST_F(ReignStream, HowOldTheNewestIsThatAReplicaHasWholly) {
+TEST_F(EpochStream, HowOldTheNewestIsThatAReplicaHasWholly) {
   TestPrimary primary(heard.options(Epoch(4)));
   auto& a = primary.database("a.db");
   primary.database("b.db").commit(20, 0);
@@ -101,7 +101,7 @@ TEST_F(ReignStream, HowOldTheNewestIsThatAReplicaHasWholly) {
   };
   const auto confirms = [&](MonotonicTime since) { return wait_for([&] { return confirmed() && *confirmed() >= since; }); };
   TestReplica replica(primary.url());
-  replica.fake().take_part(*reigns);
+  replica.fake().take_part(*epochs);
   replica.start();
   ASSERT_TRUE(replica.reaches("a.db", a.commit(20, 0)));
   EXPECT_TRUE(confirms(system_clock().now())) << "with nothing to send, too";
@@ -120,28 +120,28 @@ TEST_F(ReignStream, HowOldTheNewestIsThatAReplicaHasWholly) {
   EXPECT_TRUE(confirms(system_clock().now())) << "what it had before it came again counts";
 }
 
-TEST_F(ReignStream, APrimaryWhoseTimeIsOverIsLeftAndLearnsOfIt) {
+TEST_F(EpochStream, APrimaryWhoseTimeIsOverIsLeftAndLearnsOfIt) {
   TestPrimary primary(heard.options(Epoch(4)));
   auto& db = primary.database("a.db");
   TestReplica replica(primary.url());
-  replica.fake().take_part(*reigns);
+  replica.fake().take_part(*epochs);
   replica.start();
   ASSERT_TRUE(replica.reaches("a.db", db.commit(20, 0)));
   ASSERT_TRUE(replica.synced());
   EXPECT_EQ(heard.later(), Epoch(0));
   // While the stream runs, and with nothing to send.
-  ASSERT_TRUE(reigns->promise(Epoch(6)).has_value());
+  ASSERT_TRUE(epochs->promise(Epoch(6)).has_value());
   EXPECT_TRUE(wait_for([&] { return heard.later() == Epoch(6); }));
   EXPECT_TRUE(wait_for([&] { return !replica.status().connected && replica.status().last_error.find("6") != std::string::npos; }))
       << replica.status().last_error;
   EXPECT_TRUE(wait_for([&] { return primary.publisher().replicas().empty(); }));
 }
 
-TEST_F(ReignStream, WhereTwoHistoriesPartIsToldWithTheSnapshot) {
+TEST_F(EpochStream, WhereTwoHistoriesPartIsToldWithTheSnapshot) {
   TestPrimary primary(heard.options(Epoch(4)));
   auto& db = primary.database("a.db");
   TestReplica replica(primary.url());
-  replica.fake().take_part(*reigns);
+  replica.fake().take_part(*epochs);
   replica.start();
   Pos common;
   for (int i = 0; i < 5; ++i) common = db.commit(20, 2);
@@ -153,24 +153,24 @@ TEST_F(ReignStream, WhereTwoHistoriesPartIsToldWithTheSnapshot) {
   replica.start();
   ASSERT_TRUE(replica.reaches("a.db", newest));
   const storage::History told = replica.fake().find("a.db")->history();
-  EXPECT_EQ(told.reign, Epoch(4));
+  EXPECT_EQ(told.primary_epoch, Epoch(4));
   EXPECT_EQ(told.primary, primary.store().node_id());
   EXPECT_FALSE(told.from.has_value());
-  EXPECT_NE(std::find(told.landmarks.begin(), told.landmarks.end(), common), told.landmarks.end());
+  EXPECT_NE(std::find(told.history_samples.begin(), told.history_samples.end(), common), told.history_samples.end());
 }
 
 // The member follows nobody, and has never been in sync with anybody.
-TEST_F(ReignStream, ANodeThatBecomesThePrimaryFetchesWhatItAsksForFromWhoeverHasIt) {
+TEST_F(EpochStream, ANodeThatBecomesThePrimaryFetchesWhatItAsksForFromWhoeverHasIt) {
   PublisherOptions options = quick();
   options.upstream = [] { return Upstream{}; };
   TestPrimary member(options);
   const Pos a = member.database("a.db").commit(20, 0);
   member.database("b.db").commit(20, 0);
   FakeReplica here;
-  here.take_part(*reigns);
+  here.take_part(*epochs);
   here.fake("mine.db");
   ThreadPool pool("puller", 2);
-  ASSERT_TRUE(reigns->promise(Epoch(9)).has_value());
+  ASSERT_TRUE(epochs->promise(Epoch(9)).has_value());
   SubscriberOptions source;
   source.primary_url = member.url();
   source.hostname = "candidate";
@@ -180,13 +180,13 @@ TEST_F(ReignStream, ANodeThatBecomesThePrimaryFetchesWhatItAsksForFromWhoeverHas
   const auto pulled = pull_databases(here, system_clock(), pool, source, {"a.db"}, deadline);
   ASSERT_TRUE(pulled.has_value()) << pulled.error().message;
   EXPECT_EQ(here.find("a.db")->pos(), a);
-  EXPECT_EQ(here.find("a.db")->history().reign, Epoch(9));
+  EXPECT_EQ(here.find("a.db")->history().primary_epoch, Epoch(9));
   EXPECT_EQ(here.find("b.db"), nullptr);
   EXPECT_TRUE(here.discarded().empty());
 
   EXPECT_EQ(pull_databases(here, system_clock(), pool, source, {"mine.db"}, deadline).error().code, Errc::not_found);
   EXPECT_TRUE(here.discarded().empty());
-  ASSERT_TRUE(reigns->promise(Epoch(10)).has_value());  // somebody else was faster
+  ASSERT_TRUE(epochs->promise(Epoch(10)).has_value());  // somebody else was faster
   member.database("a.db").commit(20, 1);
   EXPECT_TRUE(pull_databases(here, system_clock(), pool, source, {"a.db"}, deadline).has_error());
 }

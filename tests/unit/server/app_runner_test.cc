@@ -17,7 +17,7 @@ Child start_shell(const std::string& script) {
   return std::move(*child);
 }
 
-class SuperviseTest : public ::testing::Test {
+class AppRunnerTest : public ::testing::Test {
  protected:
   void SetUp() override {
     auto signals = Signals::create();
@@ -27,16 +27,16 @@ class SuperviseTest : public ::testing::Test {
   std::optional<Signals> signals_;
 };
 
-TEST_F(SuperviseTest, ExitCodePassesThrough) {
+TEST_F(AppRunnerTest, ExitCodePassesThrough) {
   EXPECT_EQ(*start_shell("exit 0").wait(*signals_), 0);
   EXPECT_EQ(*start_shell("exit 42").wait(*signals_), 42);
 }
 
-TEST_F(SuperviseTest, KilledBySignalIs128PlusN) {
+TEST_F(AppRunnerTest, KilledBySignalIs128PlusN) {
   EXPECT_EQ(*start_shell("kill -9 $$").wait(*signals_), 128 + 9);
 }
 
-TEST_F(SuperviseTest, SignalsArePassedOn) {
+TEST_F(AppRunnerTest, SignalsArePassedOn) {
   for (const int number : {SIGTERM, SIGINT, SIGHUP, SIGUSR1, SIGUSR2}) {
     // The child tells by a SIGCHLD that its trap stands.
     Child child = start_shell("trap 'exit 7' TERM INT HUP USR1 USR2; kill -CHLD " +
@@ -49,19 +49,19 @@ TEST_F(SuperviseTest, SignalsArePassedOn) {
   }
 }
 
-TEST_F(SuperviseTest, ChildHasSignalsUnblockedAndSigpipeDefault) {
+TEST_F(AppRunnerTest, ChildHasSignalsUnblockedAndSigpipeDefault) {
   // "yes" dies of SIGPIPE only if it is not ignored.
   EXPECT_EQ(*start_shell("yes | head -1 >/dev/null; exit 3").wait(*signals_), 3);
   EXPECT_EQ(*start_shell("kill -TERM $$; exit 5").wait(*signals_), 128 + SIGTERM);
 }
 
-TEST_F(SuperviseTest, MissingProgram) {
+TEST_F(AppRunnerTest, MissingProgram) {
   const auto child = Child::start({"/no/such/program"});
   ASSERT_TRUE(child.has_error());
   EXPECT_EQ(child.error().code, Errc::not_found);
 }
 
-TEST_F(SuperviseTest, NotExecutable) {
+TEST_F(AppRunnerTest, NotExecutable) {
   const auto child = Child::start({"/etc/passwd"});
   ASSERT_TRUE(child.has_error());
   EXPECT_NE(child.error().code, Errc::not_found);
@@ -86,7 +86,7 @@ TEST(ServiceManagerTest, IsToldAndTheApplicationIsNot) {
   ServiceManager().tell("READY=1");  // none: nothing happens
 }
 
-TEST_F(SuperviseTest, WaitTimesOut) {
+TEST_F(AppRunnerTest, WaitTimesOut) {
   auto received = signals_->wait(0);
   while (received && *received) received = signals_->wait(0);  // SIGCHLDs of the cases before
   received = signals_->wait(1);

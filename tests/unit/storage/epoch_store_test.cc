@@ -1,0 +1,101 @@
+// What a node has promised and adopted: the file, and that nothing of an older epoch gets past a promise.
+#include "storage/epoch_store.h"
+
+#include <gtest/gtest.h>
+
+#include <atomic>
+#include <thread>
+
+#include "tests/support/fault_fs.h"
+#include "tests/support/temp_dir.h"
+
+namespace sluice::storage::test {
+namespace {
+
+class EpochStoreTest : public testing::Test {
+ protected:
+  std::unique_ptr<EpochStore> open() {
+    auto epochs = EpochStore::open(fs, path);
+    EXPECT_TRUE(epochs.has_value()) << epochs.error().message;
+    return epochs.has_value() ? std::move(*epochs) : nullptr;
+  }
+
+  sluice::test::TempDir dir;
+  sluice::test::FaultFileSystem fs;
+  const std::string path = dir.file("epochs");
+};
+
+TEST_F(EpochStoreTest, TheFileIsAsDocumented) {
+  const EpochNumbers numbers{Epoch(7), Epoch(5), NodeId(0x1122334455667788)};
+  const Bytes file = encode_epochs(numbers);
+  const unsigned char expected[] = {'S',  'L',  'U',  'I',  'C',  'R',  'G',  'N',  1, 0, 0, 0, 0, 0, 0, 0,  //
+                                    7,    0,    0,    0,    0,    0,    0,    0,    5, 0, 0, 0, 0, 0, 0, 0,  //
+                                    0x88, 0x77, 0x66, 0x55, 0x44, 0x33, 0x22, 0x11};
+  ASSERT_EQ(file.size(), kEpochFileSize);
+  EXPECT_TRUE(std::equal(std::begin(expected), std::end(expected), file.begin(),
+                         [](unsigned char a, std::byte b) { return std::byte{a} == b; }));
+  EXPECT_EQ(to_hex(load_le<std::uint64_t>(file.data() + 40)), "eaff8ec53071b83d");
+  EXPECT_EQ(parse_epochs(file).value(), numbers);
+  for (std::size_t i = 0; i < file.size(); ++i) {
+    Bytes damaged = file;
+    damaged[i] ^= std::byte{1};
+    EXPECT_TRUE(parse_epochs(damaged).has_error()) << i;
+    EXPECT_TRUE(parse_epochs(ByteView(file).first(i)).has_error()) << i;
+  }
+}
+
+TEST_F(EpochStoreTest, WhatWasPromisedHoldsAfterARestart) {
+  {
+    const auto epochs = open();
+    EXPECT_EQ(epochs->numbers(), EpochNumbers{});
+    ASSERT_TRUE(epochs->adopt(Epoch(3), NodeId(9)).has_value());
+    ASSERT_TRUE(epochs->promise(Epoch(4)).has_value());
+    ASSERT_TRUE(epochs->promise(Epoch(4)).has_value());  // asked twice
+    EXPECT_EQ(epochs->promise(Epoch(3)).error().code, Errc::stale_epoch);
+    EXPECT_EQ(epochs->adopt(Epoch(3), NodeId(9)).error().code, Errc::stale_epoch);
+  }
+  const auto epochs = open();
+  EXPECT_EQ(epochs->numbers(), (EpochNumbers{Epoch(4), Epoch(3), NodeId(9)}));
+  EXPECT_EQ(epochs->enter(Epoch(3)).error().code, Errc::stale_epoch);
+  EXPECT_TRUE(epochs->enter(Epoch(4)).has_value());
+}
+
+TEST_F(EpochStoreTest, TheFirstOfALaterEpochPromisesIt) {
+  {
+    const auto epochs = open();
+    EXPECT_TRUE(epochs->enter(Epoch(6)).has_value());
+  }
+  EXPECT_EQ(open()->promised(), Epoch(6));
+}
+
+TEST_F(EpochStoreTest, APromiseWaitsForWhoIsAtThePointOfNoReturnAndLetsNobodyElseIn) {
+  const auto epochs = open();
+  auto pass = epochs->enter(Epoch(1));
+  ASSERT_TRUE(pass.has_value());
+  std::optional<EpochStore::Pass> inside(std::move(*pass));
+  std::atomic<bool> promised{false};
+  std::thread other([&] {
+    EXPECT_TRUE(epochs->promise(Epoch(2)).has_value());
+    promised = true;
+  });
+  while (epochs->promised() != Epoch(2)) std::this_thread::yield();
+  EXPECT_EQ(epochs->enter(Epoch(1)).error().code, Errc::stale_epoch);
+  EXPECT_FALSE(promised);
+  inside.reset();
+  other.join();
+  EXPECT_TRUE(promised);
+}
+
+TEST_F(EpochStoreTest, APromiseThatCouldNotBeWrittenIsNotGivenButHolds) {
+  const auto epochs = open();
+  ASSERT_TRUE(epochs->promise(Epoch(1)).has_value());
+  fs.fail(sluice::test::FileOp::write, 1, ENOSPC);
+  EXPECT_EQ(epochs->promise(Epoch(2)).error().code, Errc::no_space);
+  EXPECT_EQ(epochs->enter(Epoch(1)).error().code, Errc::stale_epoch);
+  EXPECT_EQ(open()->promised(), Epoch(1));
+  ASSERT_TRUE(epochs->promise(Epoch(2)).has_value());
+  EXPECT_EQ(open()->promised(), Epoch(2));
+}
+
+}  // namespace
+}  // namespace sluice::storage::test
