@@ -29,9 +29,13 @@ EventLoop::EventLoop(std::string name) : impl_(std::make_unique<Impl>()) {
   pthread_setname_np(impl_->thread.native_handle(), name.substr(0, 15).c_str());
 }
 
-EventLoop::~EventLoop() { stop(); }
+EventLoop::~EventLoop() {
+  stop();
+}
 
-void EventLoop::post(std::function<void()> task) { asio::post(impl_->context, std::move(task)); }
+void EventLoop::post(std::function<void()> task) {
+  asio::post(impl_->context, std::move(task));
+}
 
 void EventLoop::run(const std::function<void()>& task) {
   CHECK(!in_thread());
@@ -43,9 +47,13 @@ void EventLoop::run(const std::function<void()>& task) {
   done.get_future().wait();
 }
 
-bool EventLoop::in_thread() const { return std::this_thread::get_id() == impl_->thread.get_id(); }
+bool EventLoop::in_thread() const {
+  return std::this_thread::get_id() == impl_->thread.get_id();
+}
 
-asio::io_context& EventLoop::context() { return impl_->context; }
+asio::io_context& EventLoop::context() {
+  return impl_->context;
+}
 
 void EventLoop::stop() {
   if (!impl_->thread.joinable()) return;
@@ -57,13 +65,16 @@ void EventLoop::stop() {
 struct Timer::State {
   explicit State(asio::io_context& context) : timer(context) {}
   asio::steady_timer timer;
-  std::uint64_t generation = 0;  // a handler that was already queued when the timer was cancelled sees another one
+  std::uint64_t generation =
+      0;  // a handler that was already queued when the timer was cancelled sees another one
   bool armed = false;
 };
 
 Timer::Timer(EventLoop& loop) : state_(std::make_shared<State>(loop.context())) {}
 
-Timer::~Timer() { cancel(); }
+Timer::~Timer() {
+  cancel();
+}
 
 void Timer::start(Duration delay, std::function<void()> task) {
   const std::uint64_t generation = ++state_->generation;
@@ -83,6 +94,8 @@ void Timer::cancel() {
   state_->timer.cancel();
 }
 
-bool Timer::armed() const { return state_->armed; }
+bool Timer::armed() const {
+  return state_->armed;
+}
 
 }  // namespace sluice

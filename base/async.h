@@ -13,8 +13,8 @@ class io_context;
 
 namespace sluice {
 
-/// A thread for sockets and timers. Handlers run one at a time, so what only they touch needs no lock. They must not
-/// throw, block on files, or wait for contended mutexes (STYLE §5).
+/// A thread for sockets and timers. Handlers run one at a time, so what only they touch needs no lock. They
+/// must not throw, block on files, or wait for contended mutexes (STYLE §5).
 class EventLoop {
  public:
   /// `name` becomes the thread's name (15 characters at most).

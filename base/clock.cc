@@ -7,7 +7,8 @@ class SystemClock final : public Clock {
  public:
   MonotonicTime now() const override { return std::chrono::steady_clock::now(); }
   std::int64_t wall_ms() const override {
-    return std::chrono::duration_cast<std::chrono::milliseconds>(std::chrono::system_clock::now().time_since_epoch())
+    return std::chrono::duration_cast<std::chrono::milliseconds>(
+               std::chrono::system_clock::now().time_since_epoch())
         .count();
   }
 };

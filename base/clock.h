@@ -9,7 +9,8 @@ namespace sluice {
 using MonotonicTime = std::chrono::steady_clock::time_point;
 using Duration = std::chrono::steady_clock::duration;
 
-/// Before every now(). Unlike MonotonicTime::min() it can be calculated with: min() minus a second is far in the future.
+/// Before every now(). Unlike MonotonicTime::min() it can be calculated with: min() minus a second is far in
+/// the future.
 inline constexpr MonotonicTime kLongAgo{};
 
 /// Thread-safe.
@@ -17,7 +18,8 @@ class Clock {
  public:
   virtual ~Clock() = default;
   virtual MonotonicTime now() const = 0;
-  /// Milliseconds since 1970-01-01 UTC. Only for timestamps that people read; never for deciding who is right.
+  /// Milliseconds since 1970-01-01 UTC. Only for timestamps that people read; never for deciding who is
+  /// right.
   virtual std::int64_t wall_ms() const = 0;
 };
 

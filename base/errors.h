@@ -1,5 +1,5 @@
-// The project's error type. One Errc for everything; fuse/, server/ and main translate it to errno, HTTP status
-// and exit codes, each in one table.
+// The project's error type. One Errc for everything; fuse/, server/ and main translate it to errno, HTTP
+// status and exit codes, each in one table.
 #pragma once
 
 #include <boost/system/result.hpp>
@@ -32,8 +32,8 @@ enum class Errc {
 /// Lower-case name of `code`, for logs and JSON.
 std::string_view errc_name(Errc code);
 
-/// What went wrong, where, and (where there is something to do) what to do. `message` is a whole sentence without
-/// the final full stop.
+/// What went wrong, where, and (where there is something to do) what to do. `message` is a whole sentence
+/// without the final full stop.
 struct Error {
   Errc code = Errc::internal;
   std::string message;
@@ -49,7 +49,9 @@ struct Error {
 template <class T>
 using Result = boost::system::result<T, Error>;
 
-inline Error make_error(Errc code, std::string message) { return Error{code, std::move(message), 0}; }
+inline Error make_error(Errc code, std::string message) {
+  return Error{code, std::move(message), 0};
+}
 
 /// An Error from errno; ENOSPC, ENOENT, EEXIST, EROFS get their own Errc. `what` names operation and file.
 Error errno_error(std::string_view what, int err);
@@ -63,10 +65,10 @@ Error with_context(std::string_view context, Error error);
 // TRY_ASSIGN(auto x, expr): the same, and keep the value.
 #define SLUICE_CONCAT_INNER(a, b) a##b
 #define SLUICE_CONCAT(a, b) SLUICE_CONCAT_INNER(a, b)
-#define TRY_INNER(tmp, expr)                              \
-  do {                                                    \
-    auto&& tmp = (expr);                                  \
-    if (tmp.has_error()) return std::move(tmp).error();   \
+#define TRY_INNER(tmp, expr)                            \
+  do {                                                  \
+    auto&& tmp = (expr);                                \
+    if (tmp.has_error()) return std::move(tmp).error(); \
   } while (false)
 #define TRY(expr) TRY_INNER(SLUICE_CONCAT(try_result_, __COUNTER__), expr)
 #define TRY_ASSIGN_INNER(tmp, decl, expr)             \

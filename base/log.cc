@@ -20,11 +20,21 @@ class JsonMessageFlag final : public spdlog::custom_flag_formatter {
     // Names and paths are bytes, JSON is UTF-8.
     for (const char c : clean_utf8({message.payload.data(), message.payload.size()})) {
       switch (c) {
-        case '"': append(out, "\\\""); break;
-        case '\\': append(out, "\\\\"); break;
-        case '\n': append(out, "\\n"); break;
-        case '\r': append(out, "\\r"); break;
-        case '\t': append(out, "\\t"); break;
+        case '"':
+          append(out, "\\\"");
+          break;
+        case '\\':
+          append(out, "\\\\");
+          break;
+        case '\n':
+          append(out, "\\n");
+          break;
+        case '\r':
+          append(out, "\\r");
+          break;
+        case '\t':
+          append(out, "\\t");
+          break;
         default:
           if (static_cast<unsigned char>(c) < 0x20) {
             append(out, fmt::format("\\u{:04x}", static_cast<unsigned>(c)));
@@ -34,10 +44,14 @@ class JsonMessageFlag final : public spdlog::custom_flag_formatter {
       }
     }
   }
-  std::unique_ptr<custom_flag_formatter> clone() const override { return std::make_unique<JsonMessageFlag>(); }
+  std::unique_ptr<custom_flag_formatter> clone() const override {
+    return std::make_unique<JsonMessageFlag>();
+  }
 
  private:
-  static void append(spdlog::memory_buf_t& out, std::string_view text) { out.append(text.data(), text.data() + text.size()); }
+  static void append(spdlog::memory_buf_t& out, std::string_view text) {
+    out.append(text.data(), text.data() + text.size());
+  }
 };
 
 // spdlog makes it when it is first asked for. That must not be by two threads at once.
@@ -71,7 +85,9 @@ void log_formatted(LogLevel level, fmt::string_view format, fmt::format_args arg
   }
 }
 
-void silence_logging() { spdlog::set_level(spdlog::level::off); }
+void silence_logging() {
+  spdlog::set_level(spdlog::level::off);
+}
 
 void init_logging(const LogOptions& options) {
   auto logger = std::make_shared<spdlog::logger>("sluice", std::make_shared<spdlog::sinks::stderr_sink_mt>());

@@ -1,5 +1,5 @@
-// Logging: spdlog behind one function. LOG_INFO("applied {} on {}", txid, name). Formatting is fmt's; give types a
-// fmt::formatter. Thread-safe. Never log page contents or SQL.
+// Logging: spdlog behind one function. LOG_INFO("applied {} on {}", txid, name). Formatting is fmt's; give
+// types a fmt::formatter. Thread-safe. Never log page contents or SQL.
 //
 // spdlog stays in log.cc: its header costs every file that logs seconds of compilation.
 #pragma once
@@ -17,7 +17,8 @@ namespace sluice {
 
 enum class LogLevel { debug, info, warning, error };
 
-/// What is below the level that was set is not formatted. Does not throw: a message that cannot be formatted says so.
+/// What is below the level that was set is not formatted. Does not throw: a message that cannot be formatted
+/// says so.
 void log_formatted(LogLevel level, fmt::string_view format, fmt::format_args arguments) noexcept;
 
 template <class... Arguments>

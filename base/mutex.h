@@ -46,8 +46,8 @@ class SCOPED_CAPABILITY MutexLock {
   Mutex& mutex_;
 };
 
-/// Condition variable for Mutex. Every wait of the project has a deadline or a cancel: use wait_until/wait_for, or
-/// wait() in a loop whose condition includes "stopping".
+/// Condition variable for Mutex. Every wait of the project has a deadline or a cancel: use
+/// wait_until/wait_for, or wait() in a loop whose condition includes "stopping".
 class CondVar {
  public:
   void wait(Mutex& mutex) REQUIRES(mutex) NO_THREAD_SAFETY_ANALYSIS {
@@ -56,8 +56,8 @@ class CondVar {
     lock.release();
   }
   /// False when the deadline passed without a notification.
-  bool wait_until(Mutex& mutex, std::chrono::steady_clock::time_point deadline) REQUIRES(mutex)
-      NO_THREAD_SAFETY_ANALYSIS {
+  bool wait_until(Mutex& mutex, std::chrono::steady_clock::time_point deadline)
+      REQUIRES(mutex) NO_THREAD_SAFETY_ANALYSIS {
     std::unique_lock<std::mutex> lock(mutex.mutex_, std::adopt_lock);
     const bool notified = cv_.wait_until(lock, deadline) == std::cv_status::no_timeout;
     lock.release();

@@ -1,13 +1,13 @@
 #include "base/os.h"
 
-#include "base/real_file.h"
-
 #include <dirent.h>
 #include <fcntl.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
 #include <cerrno>
+
+#include "base/real_file.h"
 
 namespace sluice {
 namespace {

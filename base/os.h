@@ -1,5 +1,5 @@
-// File operations behind an interface, so that tests can fail, record and replay them. Everything Sluice itself keeps
-// on disk (change log, page checksums, recovery) goes through here.
+// File operations behind an interface, so that tests can fail, record and replay them. Everything Sluice
+// itself keeps on disk (change log, page checksums, recovery) goes through here.
 #pragma once
 
 #include <sys/types.h>
@@ -25,15 +25,16 @@ class File {
   virtual Result<void> write_at(std::uint64_t offset, ByteView data) = 0;
   /// fdatasync. After a failure the file's dirty pages are in an unknown state: never retry it into success.
   virtual Result<void> sync_data() = 0;
-  /// Hints, which may do nothing: begin to write these bytes to the disk, without waiting (length 0: to the end); they will not be
-  /// read soon, the page cache need not keep what is on the disk already.
+  /// Hints, which may do nothing: begin to write these bytes to the disk, without waiting (length 0: to the
+  /// end); they will not be read soon, the page cache need not keep what is on the disk already.
   virtual void start_writeback(std::uint64_t /*offset*/, std::uint64_t /*length*/) {}
   virtual void forget_cached(std::uint64_t /*offset*/, std::uint64_t /*length*/) {}
   virtual Result<void> truncate(std::uint64_t size) = 0;
   virtual Result<std::uint64_t> size() const = 0;
   /// Shared mapping of [0, length), read-write if the file is open for writing.
   virtual Result<Mapping> map_shared(std::size_t length) = 0;
-  /// Stores through a mapping changed the file; what is not synced yet must not be forgotten (see real_file_system()).
+  /// Stores through a mapping changed the file; what is not synced yet must not be forgotten (see
+  /// real_file_system()).
   virtual void changed_through_mapping() {}
   /// The descriptor, for locks and fstat only; from then on it stays open.
   virtual int fd() const = 0;
@@ -66,17 +67,18 @@ class FileSystem {
   virtual Result<std::vector<DirEntry>> list(const std::string& path) = 0;
   /// fsync of the directory: makes creations, renames and removals in it durable.
   virtual Result<void> sync_directory(const std::string& path) = 0;
-  /// syncfs: makes everything in the file system that `path` is in durable. Errc::unsupported: not known to this one; sync file
-  /// by file.
+  /// syncfs: makes everything in the file system that `path` is in durable. Errc::unsupported: not known to
+  /// this one; sync file by file.
   virtual Result<void> sync_everything(const std::string& path) {
     return make_error(Errc::unsupported, "sync of the whole file system of " + path);
   }
 };
 
-/// The machine's file system. Lives for the whole process. Its files share a bounded number of descriptors: one that was not used
-/// lately is closed and opened again by its name when it is next used, which fails with Errc::not_found if the name has gone or leads
-/// to another file by then. Never closed: what has changes that were not synced (a failed write to the disk would be forgotten
-/// with the descriptor), what has lost its name already, what fd() was asked for.
+/// The machine's file system. Lives for the whole process. Its files share a bounded number of descriptors:
+/// one that was not used lately is closed and opened again by its name when it is next used, which fails with
+/// Errc::not_found if the name has gone or leads to another file by then. Never closed: what has changes that
+/// were not synced (a failed write to the disk would be forgotten with the descriptor), what has lost its
+/// name already, what fd() was asked for.
 FileSystem& real_file_system();
 /// That number. At the start a quarter of RLIMIT_NOFILE, at most 1024.
 void set_open_file_limit(std::size_t limit);
@@ -84,8 +86,8 @@ std::size_t open_file_count();
 
 /// The whole file; Errc::too_large over `limit_bytes`.
 Result<Bytes> read_file(FileSystem& fs, const std::string& path, std::uint64_t limit_bytes);
-/// Replaces `path` so that after a crash it has the old or the new content: temporary file, fdatasync, rename, directory
-/// sync.
+/// Replaces `path` so that after a crash it has the old or the new content: temporary file, fdatasync,
+/// rename, directory sync.
 Result<void> write_file_atomically(FileSystem& fs, const std::string& path, ByteView data);
 /// Part of `path` before its last '/', or "." / "/".
 std::string parent_directory(const std::string& path);

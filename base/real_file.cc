@@ -35,7 +35,8 @@ struct Identity {
 /// nullopt: there is none, or it has no name left.
 std::optional<Identity> identity_of(int dir, const char* path, int flags) {
   struct statx st {};
-  if (::statx(dir, path, flags, STATX_INO | STATX_NLINK | STATX_BTIME, &st) != 0 || st.stx_nlink == 0) return std::nullopt;
+  if (::statx(dir, path, flags, STATX_INO | STATX_NLINK | STATX_BTIME, &st) != 0 || st.stx_nlink == 0)
+    return std::nullopt;
   Identity identity;
   identity.device = std::uint64_t{st.stx_dev_major} << 32 | st.stx_dev_minor;
   identity.inode = st.stx_ino;
@@ -126,13 +127,15 @@ class RealFile final : public File, private PooledResource {
   void start_writeback(std::uint64_t offset, std::uint64_t length) override {
     Use use(*this);
     if (use.opened.has_error()) return;
-    (void)::sync_file_range(fd_.get(), static_cast<off64_t>(offset), static_cast<off64_t>(length), SYNC_FILE_RANGE_WRITE);
+    (void)::sync_file_range(fd_.get(), static_cast<off64_t>(offset), static_cast<off64_t>(length),
+                            SYNC_FILE_RANGE_WRITE);
   }
 
   void forget_cached(std::uint64_t offset, std::uint64_t length) override {
     Use use(*this);
     if (use.opened.has_error()) return;
-    (void)::posix_fadvise(fd_.get(), static_cast<off_t>(offset), static_cast<off_t>(length), POSIX_FADV_DONTNEED);
+    (void)::posix_fadvise(fd_.get(), static_cast<off_t>(offset), static_cast<off_t>(length),
+                          POSIX_FADV_DONTNEED);
   }
 
   Result<void> truncate(std::uint64_t size) override {
@@ -222,7 +225,8 @@ class RealFile final : public File, private PooledResource {
   // How often it was changed, and how many of those changes are known to be on disk.
   std::atomic<std::uint64_t> changes_{0};
   std::atomic<std::uint64_t> synced_{0};
-  std::uint64_t settling_ = 0;  ///< the pool's mutex: changes_ before the sync of everything that is under way
+  std::uint64_t settling_ =
+      0;  ///< the pool's mutex: changes_ before the sync of everything that is under way
 };
 
 // Hundreds of files wait for somebody to sync them one by one: the whole file system is synced at once.
@@ -240,8 +244,9 @@ bool FilePool::make_closable() {
       auto& [count, fd] = devices[st.st_dev];
       if (++count == 1) fd = UniqueFd(::fcntl(file.fd_.get(), F_DUPFD_CLOEXEC, 0));
     });
-    const auto most = std::max_element(devices.begin(), devices.end(),
-                                       [](const auto& a, const auto& b) { return a.second.first < b.second.first; });
+    const auto most = std::max_element(devices.begin(), devices.end(), [](const auto& a, const auto& b) {
+      return a.second.first < b.second.first;
+    });
     if (most != devices.end() && most->second.second) {
       if (::syncfs(most->second.second.get()) == 0) {
         for_each_open([&, device = most->first](PooledResource& member) {
@@ -268,8 +273,12 @@ std::unique_ptr<File> make_real_file(UniqueFd fd, std::string path, bool writabl
   return std::make_unique<RealFile>(std::move(fd), std::move(path), writable);
 }
 
-void set_open_file_limit(std::size_t limit) { file_pool().set_limit(limit); }
+void set_open_file_limit(std::size_t limit) {
+  file_pool().set_limit(limit);
+}
 
-std::size_t open_file_count() { return file_pool().open_count(); }
+std::size_t open_file_count() {
+  return file_pool().open_count();
+}
 
 }  // namespace sluice

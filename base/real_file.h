@@ -1,4 +1,5 @@
-// Files of the machine's file system, with descriptors from a pool (base/os.h says what that means to their users).
+// Files of the machine's file system, with descriptors from a pool (base/os.h says what that means to their
+// users).
 #pragma once
 
 #include <memory>

@@ -30,7 +30,9 @@ void PooledResource::join_pool() {
   release();
 }
 
-void PooledResource::leave_pool() { pool_.remove(*this); }
+void PooledResource::leave_pool() {
+  pool_.remove(*this);
+}
 
 std::size_t ResourcePool::open_count() const {
   MutexLock lock(mutex_);

@@ -1,5 +1,5 @@
-// Bounds how many resources of a kind (file descriptors, mappings) are open at a time: who opens one more than the limit closes
-// one that was not used lately. What was closed opens again when it is used next.
+// Bounds how many resources of a kind (file descriptors, mappings) are open at a time: who opens one more
+// than the limit closes one that was not used lately. What was closed opens again when it is used next.
 //
 //   user                                   whoever opens one too many (pool mutex, the member's mutex by try)
 //   users_++                               open_ = false

@@ -1,4 +1,5 @@
-// StrongInt<Tag, Rep>: an integer that does not mix with others. Explicit in, explicit out, ordered, hashable.
+// StrongInt<Tag, Rep>: an integer that does not mix with others. Explicit in, explicit out, ordered,
+// hashable.
 #pragma once
 
 #include <compare>
@@ -25,5 +26,7 @@ class StrongInt {
 
 template <class Tag, class Rep>
 struct std::hash<sluice::StrongInt<Tag, Rep>> {
-  std::size_t operator()(const sluice::StrongInt<Tag, Rep>& v) const noexcept { return std::hash<Rep>{}(v.value()); }
+  std::size_t operator()(const sluice::StrongInt<Tag, Rep>& v) const noexcept {
+    return std::hash<Rep>{}(v.value());
+  }
 };

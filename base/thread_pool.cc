@@ -13,7 +13,9 @@ ThreadPool::ThreadPool(std::string name, std::size_t threads) : name_(std::move(
   }
 }
 
-ThreadPool::~ThreadPool() { stop(); }
+ThreadPool::~ThreadPool() {
+  stop();
+}
 
 bool ThreadPool::post(std::function<void()> task) {
   {
@@ -84,8 +86,8 @@ void SerialQueue::run_one() {
         return;
       }
     }
-    // Back of the pool's queue, so that one busy database does not starve the others. A pool that is stopping runs what was
-    // accepted: then right here.
+    // Back of the pool's queue, so that one busy database does not starve the others. A pool that is stopping
+    // runs what was accepted: then right here.
     if (pool_.post([self = shared_from_this()] { self->run_one(); })) return;
   }
 }

@@ -23,8 +23,8 @@ class ThreadPool {
   ThreadPool(const ThreadPool&) = delete;
   ThreadPool& operator=(const ThreadPool&) = delete;
 
-  /// False after stop(): the task was dropped. The queue is bounded by its users (each object keeps at most a few tasks
-  /// in flight), not here.
+  /// False after stop(): the task was dropped. The queue is bounded by its users (each object keeps at most a
+  /// few tasks in flight), not here.
   bool post(std::function<void()> task) EXCLUDES(mutex_);
   /// Runs what is queued, then joins the threads. Idempotent. Not from a pool thread.
   void stop() EXCLUDES(mutex_);
@@ -40,8 +40,8 @@ class ThreadPool {
   std::vector<std::thread> threads_;
 };
 
-/// Runs its tasks one after the other on a pool, whichever thread that is. Thread-safe. Must be held by shared_ptr:
-/// tasks in flight keep it alive.
+/// Runs its tasks one after the other on a pool, whichever thread that is. Thread-safe. Must be held by
+/// shared_ptr: tasks in flight keep it alive.
 class SerialQueue : public std::enable_shared_from_this<SerialQueue> {
  public:
   static std::shared_ptr<SerialQueue> create(ThreadPool& pool);

@@ -4,8 +4,8 @@
 namespace sluice::fuse {
 
 enum class IoPath {
-  native,     ///< FUSE passthrough: their reads, writes and mappings go to the backing files without a request
-  plain,      ///< files like any other, in the mount's page cache
+  native,  ///< FUSE passthrough: their reads, writes and mappings go to the backing files without a request
+  plain,   ///< files like any other, in the mount's page cache
   automatic,  ///< native where kernel and rights allow it, else plain
 };
 

@@ -14,7 +14,8 @@ bool is_database_file(FileKind kind) {
 
 int WriteGuard::run(const Op& op, FunctionRef<int()> perform) {
   if (!op.own) {
-    const bool ends_commit = ends_forwarded_commit(op);  // first: if the halt ends in between, the write is refused
+    const bool ends_commit =
+        ends_forwarded_commit(op);  // first: if the halt ends in between, the write is refused
     if (const int err = refuse(op)) return err;
     if (ends_commit) {
       if (const int err = options_.forwarding->before_commit(op)) return err;

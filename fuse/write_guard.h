@@ -11,7 +11,8 @@
 
 namespace sluice::fuse {
 
-/// Databases that clients of a replica may write for a while (storage/halt/forwarding_database.h). Thread-safe.
+/// Databases that clients of a replica may write for a while (storage/halt/forwarding_database.h).
+/// Thread-safe.
 class WriteForwarding {
  public:
   virtual ~WriteForwarding() = default;
@@ -36,7 +37,8 @@ struct WriteGuardOptions {
   /// With allow_write_opens: does the node hold the write locks of this replicated database? Until then it
   /// opens read-only. Thread-safe, quick.
   std::function<bool(std::string_view name)> is_locked;
-  /// Would this node's commits to the database wait, were it the primary (Observer::needs_wal_writes)? Empty: no.
+  /// Would this node's commits to the database wait, were it the primary (Observer::needs_wal_writes)? Empty:
+  /// no.
   std::function<bool(std::string_view name)> is_gated{};
   /// Is there a replicated database below this directory? Thread-safe, quick.
   std::function<bool(std::string_view directory)> has_replicated_below;
@@ -63,18 +65,24 @@ class WriteGuard final : public Observer {
   void released(const Op&) override {}
   bool writable() const override { return options_.allow_write_opens; }
   bool needs_wal_writes(std::string_view database) override {
-    return (options_.is_gated && options_.is_gated(database)) || (options_.forwarding != nullptr && options_.forwarding->sees_writes(database));
+    return (options_.is_gated && options_.is_gated(database)) ||
+           (options_.forwarding != nullptr && options_.forwarding->sees_writes(database));
   }
-  ThreadPool* pool_for(const Op&) override { return options_.forwarding != nullptr ? &options_.forwarding->pool() : nullptr; }
+  ThreadPool* pool_for(const Op&) override {
+    return options_.forwarding != nullptr ? &options_.forwarding->pool() : nullptr;
+  }
 
  private:
   /// 0, or the errno that refuses the operation.
   int refuse(const Op& op) const;
   int refuse_open(const Op& op) const;
   int refuse_rename(const Op& op) const;
-  bool is_forwarding(const Op& op) const { return options_.forwarding != nullptr && options_.forwarding->may_write(op.database); }
+  bool is_forwarding(const Op& op) const {
+    return options_.forwarding != nullptr && options_.forwarding->may_write(op.database);
+  }
   bool ends_forwarded_commit(const Op& op) const {
-    return op.kind == OpKind::write && op.file == FileKind::wal && !op.own && !op.unlinked && is_forwarding(op) && options_.forwarding->ends_commit(op);
+    return op.kind == OpKind::write && op.file == FileKind::wal && !op.own && !op.unlinked &&
+           is_forwarding(op) && options_.forwarding->ends_commit(op);
   }
 
   const WriteGuardOptions options_;

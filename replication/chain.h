@@ -19,13 +19,14 @@ inline bool leads_through(const NodePath& path, NodeId node) {
   return std::find(path.begin(), path.end(), node) != path.end();
 }
 
-/// Databases that the primary has and cannot serve now: those below keep what they have. A list as long as this is not complete: it
-/// stands for all.
+/// Databases that the primary has and cannot serve now: those below keep what they have. A list as long as
+/// this is not complete: it stands for all.
 using Unserved = std::vector<std::string>;
 inline constexpr std::size_t kMaxUnserved = 512;
 
 inline bool is_unserved(const Unserved& unserved, const std::string& name) {
-  return unserved.size() >= kMaxUnserved || std::find(unserved.begin(), unserved.end(), name) != unserved.end();
+  return unserved.size() >= kMaxUnserved ||
+         std::find(unserved.begin(), unserved.end(), name) != unserved.end();
 }
 
 /// Whose content comes down a stream.
@@ -37,10 +38,11 @@ struct Upper {
 
 /// What a replica knows of the nodes above it.
 struct Upstream {
-  std::string primary_hostname;        ///< of the primary itself; empty: never heard
-  Epoch epoch;                         ///< the primary's
-  NodePath path;                       ///< to the node that this one is connected to; empty: never connected
-  std::optional<std::int64_t> lag_ms;  ///< nullopt: this node has never caught up, and has nothing to pass on yet
+  std::string primary_hostname;  ///< of the primary itself; empty: never heard
+  Epoch epoch;                   ///< the primary's
+  NodePath path;                 ///< to the node that this one is connected to; empty: never connected
+  std::optional<std::int64_t>
+      lag_ms;  ///< nullopt: this node has never caught up, and has nothing to pass on yet
   Unserved unserved{};
 };
 

@@ -13,12 +13,12 @@
 #include "fuse/mount/mount.h"
 #include "fuse/orphans/orphan_fence.h"
 #include "server/api/api_switch.h"
+#include "server/maintenance/maintenance.h"
+#include "server/maintenance/scrub.h"
 #include "server/process/connection_watch.h"
 #include "server/roles/elector.h"
-#include "server/maintenance/maintenance.h"
 #include "server/roles/node_roles.h"
 #include "server/roles/role_change.h"
-#include "server/maintenance/scrub.h"
 #include "server/status/virtual_files.h"
 
 namespace sluice::server {
@@ -46,9 +46,12 @@ storage::RetentionPolicy retention(const Config& config) {
 
 fuse::IoPath io_path(IoChoice choice) {
   switch (choice) {
-    case IoChoice::native: return fuse::IoPath::native;
-    case IoChoice::plain: return fuse::IoPath::plain;
-    case IoChoice::automatic: break;
+    case IoChoice::native:
+      return fuse::IoPath::native;
+    case IoChoice::plain:
+      return fuse::IoPath::plain;
+    case IoChoice::automatic:
+      break;
   }
   return fuse::IoPath::automatic;
 }
@@ -86,7 +89,8 @@ class NodeImpl final : public Node {
   Result<Role> prepare(Role role);
   Result<void> start_primary();
   Result<void> start_replica();
-  Result<void> mount(fuse::Observer& observer, std::function<Result<void>(storage::MountAccess&)> before_serving);
+  Result<void> mount(fuse::Observer& observer,
+                     std::function<Result<void>(storage::MountAccess&)> before_serving);
   NodeFiles::Sources file_sources();
   void serve_http(const std::shared_ptr<ServingRole>& role);
   bool is_primary() const;
@@ -108,10 +112,11 @@ class NodeImpl final : public Node {
   std::unique_ptr<HttpServer> http_;
   std::unique_ptr<cluster::Leaser> leaser_;
   std::unique_ptr<cluster::Lease> lease_;  // primary
-  std::unique_ptr<SharedLeaseState> lease_state_;      // with an elected primary, if another process may take this one's place
+  std::unique_ptr<SharedLeaseState>
+      lease_state_;  // with an elected primary, if another process may take this one's place
   std::optional<SharedLeaseState::HeldLease> lease_left_;  // by the process before this one
-  bool leads_on_ = false;                            // with it
-  cluster::PrimaryInfo primary_;           // replica
+  bool leads_on_ = false;                                  // with it
+  cluster::PrimaryInfo primary_;                           // replica
   StoreObserver observer_;
   std::unique_ptr<NodeFiles> files_;
   std::unique_ptr<NodeParts> parts_;
@@ -154,7 +159,9 @@ Result<void> NodeImpl::start() {
   }
   TRY(fence_orphans());
   TRY_ASSIGN(const Role role, take_role());
-  events_ = std::make_unique<EventHub>(*store_, [this] { return PrimaryEvent{is_primary(), roles_->now()->primary_host()}; });
+  events_ = std::make_unique<EventHub>(*store_, [this] {
+    return PrimaryEvent{is_primary(), roles_->now()->primary_host()};
+  });
   observer_.set_events(events_.get());
   store_->set_observer(&observer_);
   files_ = std::make_unique<NodeFiles>(file_sources());
@@ -206,8 +213,8 @@ NodeFiles::Sources NodeImpl::file_sources() {
   return sources;
 }
 
-// I9. Before anything looks at a database file, and only when a fresh mount is made: a mount that is taken over has clients, not
-// orphans. The dead mount goes first, it keeps files open by itself.
+// I9. Before anything looks at a database file, and only when a fresh mount is made: a mount that is taken
+// over has clients, not orphans. The dead mount goes first, it keeps files open by itself.
 Result<void> NodeImpl::fence_orphans() {
   fence_ = std::make_unique<fuse::OrphanFence>(*store_);
   if (takes_over_) return fence_->resume();
@@ -217,8 +224,9 @@ Result<void> NodeImpl::fence_orphans() {
   return fence_->run();
 }
 
-// I6. The process before this one was the primary, and its clients go on writing: they may if the lease is good for longer than it
-// takes to stop them. If not, their WALs are immutable until their databases are locked (NodeRoles::step_down).
+// I6. The process before this one was the primary, and its clients go on writing: they may if the lease is
+// good for longer than it takes to stop them. If not, their WALs are immutable until their databases are
+// locked (NodeRoles::step_down).
 Result<void> NodeImpl::take_up_epoch() {
   constexpr auto kStopTime = std::chrono::milliseconds(500);
   lease_left_ = lease_state_->lease();
@@ -268,7 +276,8 @@ Result<Role> NodeImpl::prepare(Role role) {
   }
   // What is on disk is in use: it is taken up as it is, not put right.
   if (store_->last_role() == role) return role;
-  return make_error(Errc::invalid_argument, "the node cannot change its role while its mount is taken over; stop it first");
+  return make_error(Errc::invalid_argument,
+                    "the node cannot change its role while its mount is taken over; stop it first");
 }
 
 Result<void> NodeImpl::mount(fuse::Observer& observer,
@@ -282,12 +291,14 @@ Result<void> NodeImpl::mount(fuse::Observer& observer,
   options.hidden_dir = store_->data_dir() + "/unlinked";
   options.alone_since = alone_since_;
   options.direct_wal = config_.lease.elects() && config_.sync.waits();
-  options.hold_back_writers = roles_->now()->role() == Role::primary && elector_ && !leads_on_;  // until it is a replica
+  options.hold_back_writers =
+      roles_->now()->role() == Role::primary && elector_ && !leads_on_;  // until it is a replica
   options.before_serving = std::move(before_serving);
   TRY_ASSIGN(mount_, fuse::Mount::start(options, observer, *files_, pool_));
   const bool by_systemd = config_.supervisor == HotRestartMode::systemd;
   const auto kind = by_systemd ? Successor::service_manager : Successor::supervisor;
-  // At once: what follows may use the mount, and a process that dies then, together with its supervisor, needs help to end.
+  // At once: what follows may use the mount, and a process that dies then, together with its supervisor,
+  // needs help to end.
   watch_connection(descriptors_ != nullptr ? Successor{kind, ::getppid()} : Successor{});
   mount_->on_session_end([fd = ended_.get()] {
     const std::uint64_t one = 1;
@@ -352,8 +363,12 @@ void NodeImpl::serve_http(const std::shared_ptr<ServingRole>& role) {
   role->add_to(context);
   if (elector_) {
     context.promise = [this](Epoch epoch) { return elector_->promise_to(epoch); };
-    context.promote = [this](const std::string& node, bool force, bool passed_on) { return elector_->promote(node, force, passed_on); };
-    context.forget = [this](const std::string& node, bool passed_on) { return elector_->forget(node, passed_on); };
+    context.promote = [this](const std::string& node, bool force, bool passed_on) {
+      return elector_->promote(node, force, passed_on);
+    };
+    context.forget = [this](const std::string& node, bool passed_on) {
+      return elector_->forget(node, passed_on);
+    };
   }
   api_.set(std::make_shared<Api>(std::move(context)), role);
 }
@@ -423,7 +438,8 @@ Result<void> NodeImpl::stop() {
 
 }  // namespace
 
-Result<std::unique_ptr<Node>> Node::start(const Config& config, std::string token, DescriptorStore* descriptors) {
+Result<std::unique_ptr<Node>> Node::start(const Config& config, std::string token,
+                                          DescriptorStore* descriptors) {
   auto node = std::make_unique<NodeImpl>(config, std::move(token), descriptors);
   TRY(node->start());
   return std::unique_ptr<Node>(std::move(node));

@@ -19,8 +19,9 @@ namespace sluice::server {
 class Node {
  public:
   /// Returns when the node serves: mounted, recovered, listening. `token`: content of the token file, or
-  /// empty. On an error everything is taken apart again. `descriptors`: what outlives this process; if the process before left
-  /// its mount there this node takes it over, clients and all. nullptr: nothing outlives it.
+  /// empty. On an error everything is taken apart again. `descriptors`: what outlives this process; if the
+  /// process before left its mount there this node takes it over, clients and all. nullptr: nothing outlives
+  /// it.
   static Result<std::unique_ptr<Node>> start(const Config& config, std::string token,
                                              DescriptorStore* descriptors = nullptr);
   virtual ~Node() = default;
@@ -35,8 +36,8 @@ class Node {
   virtual void beat() = 0;
   /// See fuse::Mount::hot_restart_state.
   virtual int hot_restart_state() const = 0;
-  /// Sees to it that another process watches this one (ConnectionWatch::keep_up). Done by start(), and now and
-  /// then by who runs the node: somebody may have killed the other. Main thread.
+  /// Sees to it that another process watches this one (ConnectionWatch::keep_up). Done by start(), and now
+  /// and then by who runs the node: somebody may have killed the other. Main thread.
   virtual void watch_connection(const Successor& successor) = 0;
   /// How the election changes the node's role (docs/decisions/0009-epochs.md). As long as the node runs.
   virtual cluster::NodeRole& role() = 0;

@@ -35,6 +35,8 @@ std::uint64_t boot_number() {
   return test != 0 ? test : number;
 }
 
-void set_boot_number_for_tests(std::uint64_t number) { test_number.store(number); }
+void set_boot_number_for_tests(std::uint64_t number) {
+  test_number.store(number);
+}
 
 }  // namespace sluice::storage

@@ -1,5 +1,5 @@
-// Makes one change set from what capture found: compares pages with their checksums, encodes the changed ones, keeps the
-// rolling checksum. A part of Database::commit.
+// Makes one change set from what capture found: compares pages with their checksums, encodes the changed
+// ones, keeps the rolling checksum. A part of Database::commit.
 #pragma once
 
 #include <vector>
@@ -13,7 +13,8 @@ namespace sluice::storage {
 class ChangeSetWriter {
  public:
   /// `sink`: gets the record's image instead of the log.
-  ChangeSetWriter(Database& database, const CommitInput& input, Epoch epoch, NodeId node, ltx::Sink sink = {});
+  ChangeSetWriter(Database& database, const CommitInput& input, Epoch epoch, NodeId node,
+                  ltx::Sink sink = {});
 
   /// Appends the record's image to the log, unfinished. False: nothing changed and nothing was appended.
   Result<bool> write() NO_THREAD_SAFETY_ANALYSIS;

@@ -11,7 +11,8 @@
 namespace sluice::storage {
 namespace {
 
-/// For pages whose change set is in the log already: on a full disk an entry that is unknown stays so (false), which is always right.
+/// For pages whose change set is in the log already: on a full disk an entry that is unknown stays so
+/// (false), which is always right.
 Result<bool> set_if_space(PageChecksums& checksums, Pgno pgno, Checksum sum) {
   const Result<void> set = checksums.set(pgno, sum);
   if (!set.has_error()) return true;
@@ -38,15 +39,17 @@ Result<std::shared_ptr<Database>> Database::open(FileSystem& fs, std::string nam
   }
   TRY_ASSIGN(database->checksums_, std::move(checksums));
   ChangeLogOptions log_options = options.log;
-  log_options.known_durable = database->checksums_->state().checkpoint.txid;  // recorded when the log had been synced
+  log_options.known_durable =
+      database->checksums_->state().checkpoint.txid;  // recorded when the log had been synced
   log_options.mark = database->checksums_->mark();
   TRY_ASSIGN(database->log_, ChangeLog::open(fs, log_dir, log_options));
   TRY(database->replay_log());
   return database;
 }
 
-// I3: after this the checksums are those of the pages at the log's last position, whatever mixture of older and newer
-// entries a crash left: every entry changed since the checkpoint (in this boot: since the mark) is set again from the log.
+// I3: after this the checksums are those of the pages at the log's last position, whatever mixture of older
+// and newer entries a crash left: every entry changed since the checkpoint (in this boot: since the mark) is
+// set again from the log.
 Result<void> Database::replay_log() {
   const auto marked = log_->marked();
   marked_ = marked && checksums_->complete_at_mark();
@@ -66,8 +69,9 @@ Result<void> Database::replay_log() {
   const Txid checkpoint = from.checkpoint.txid;
   const bool reachable = checkpoint <= last->post.txid && checkpoint.next() >= log_->first_readable();
   if (!reachable || (checkpoint != Txid(0) && log_->position_at(checkpoint) != from.checkpoint)) {
-    LOG_WARN("{}: page checksums are of {}, which the change log does not continue; they fill again page by page", name_,
-             from.checkpoint);
+    LOG_WARN(
+        "{}: page checksums are of {}, which the change log does not continue; they fill again page by page",
+        name_, from.checkpoint);
     TRY(checksums_->reset());
     publish(*last);
     return {};
@@ -94,10 +98,11 @@ Result<void> Database::replay(Txid after, std::uint32_t page_size) {
         if (n != out.size()) return make_error(Errc::corrupt, "change log ends inside a record");
         return {};
       };
-      TRY(ltx::decode(source, handle.info.length, [&](Pgno pgno, ByteView page) NO_THREAD_SAFETY_ANALYSIS -> Result<void> {
-        TRY(set_if_space(*checksums_, pgno, ltx::page_checksum(pgno, page)));
-        return {};
-      }));
+      TRY(ltx::decode(source, handle.info.length,
+                      [&](Pgno pgno, ByteView page) NO_THREAD_SAFETY_ANALYSIS -> Result<void> {
+                        TRY(set_if_space(*checksums_, pgno, ltx::page_checksum(pgno, page)));
+                        return {};
+                      }));
       const std::uint32_t before = std::exchange(page_count, handle.info.commit);
       return page_count < before ? checksums_->truncate(page_count) : Result<void>();
     }();
@@ -107,7 +112,8 @@ Result<void> Database::replay(Txid after, std::uint32_t page_size) {
   return {};
 }
 
-// Every entry up to the position has been set: an operation that failed half-way leaves the log ahead of it, for good.
+// Every entry up to the position has been set: an operation that failed half-way leaves the log ahead of it,
+// for good.
 void Database::mark_after(std::uint64_t log_bytes) {
   const auto mark = log_->mark(log_bytes);
   if (!mark || mark->pos != pos()) return;
@@ -125,12 +131,24 @@ Database::State Database::state() const {
   return state_;
 }
 
-Pos Database::pos() const { return state().pos; }
-std::uint32_t Database::page_size() const { return state().page_size; }
-std::uint32_t Database::page_count() const { return state().page_count; }
-Epoch Database::epoch() const { return state().epoch; }
-std::int64_t Database::timestamp_ms() const { return state().timestamp_ms; }
-sqlite::WalPosition Database::wal_position() const { return state().wal; }
+Pos Database::pos() const {
+  return state().pos;
+}
+std::uint32_t Database::page_size() const {
+  return state().page_size;
+}
+std::uint32_t Database::page_count() const {
+  return state().page_count;
+}
+Epoch Database::epoch() const {
+  return state().epoch;
+}
+std::int64_t Database::timestamp_ms() const {
+  return state().timestamp_ms;
+}
+sqlite::WalPosition Database::wal_position() const {
+  return state().wal;
+}
 
 std::string Database::fault() const {
   MutexLock lock(state_mutex_);
@@ -170,7 +188,8 @@ void Database::note_attempt(const Result<void>& outcome) {
     waiting_ = full ? outcome.error().message : std::string();
   }
   if (full) {
-    LOG_ERROR("{}: the disk is full, replication of this database waits for space: {}", name_, outcome.error().message);
+    LOG_ERROR("{}: the disk is full, replication of this database waits for space: {}", name_,
+              outcome.error().message);
   } else {
     LOG_INFO("{}: there is space again, replication goes on", name_);
   }
@@ -220,7 +239,8 @@ Result<void> Database::finish_received(const RecordInfo& info, std::span<const P
 Result<void> Database::apply_sums(const RecordInfo& info, std::span<const PageSum> sums) {
   const State before = state();
   if (before.page_count != 0 && before.page_size != info.page_size) {
-    // The reset is durable at once. Without the change set that has every page, recovery would find nothing to start from.
+    // The reset is durable at once. Without the change set that has every page, recovery would find nothing
+    // to start from.
     TRY(log_->flush());
     TRY(checksums_->reset());
     marked_ = false;
@@ -264,8 +284,8 @@ Result<void> Database::maintain(const RetentionPolicy& policy, Checkpoint checkp
   {
     MutexLock lock(commit_mutex_);
     const std::uint64_t bytes = log_->size_bytes();
-    const bool due = bytes < log_bytes_at_checkpoint_ ||
-                     bytes - log_bytes_at_checkpoint_ >= options_.checkpoint_bytes;
+    const bool due =
+        bytes < log_bytes_at_checkpoint_ || bytes - log_bytes_at_checkpoint_ >= options_.checkpoint_bytes;
     if (checkpoint == Checkpoint::now || (checkpoint == Checkpoint::if_due && due)) {
       TRY(log_->flush());
       const State now = state();

@@ -20,9 +20,11 @@ std::uint64_t crc_of(ByteView file) {
 }
 
 Error stale(Epoch epoch, Epoch promised) {
-  return make_error(Errc::stale_epoch, fmt::format("of epoch {}, but this node has promised to take nothing from before epoch {}: "
-                                                   "another node is, or becomes, the primary",
-                                                   epoch, promised));
+  return make_error(
+      Errc::stale_epoch,
+      fmt::format("of epoch {}, but this node has promised to take nothing from before epoch {}: "
+                  "another node is, or becomes, the primary",
+                  epoch, promised));
 }
 
 }  // namespace
@@ -39,10 +41,13 @@ Bytes encode_epochs(const EpochNumbers& numbers) {
 }
 
 Result<EpochNumbers> parse_epochs(ByteView file) {
-  if (file.size() < 12 || as_text(file.first(kMagic.size())) != kMagic) return make_error(Errc::corrupt, "not a file of epochs");
+  if (file.size() < 12 || as_text(file.first(kMagic.size())) != kMagic)
+    return make_error(Errc::corrupt, "not a file of epochs");
   const std::uint32_t version = load_le<std::uint32_t>(file.data() + 8);
   if (version != kVersion) {
-    return make_error(Errc::unsupported, fmt::format("has version {}, this Sluice knows {}; use the version that made it", version, kVersion));
+    return make_error(
+        Errc::unsupported,
+        fmt::format("has version {}, this Sluice knows {}; use the version that made it", version, kVersion));
   }
   if (file.size() != kEpochFileSize || load_le<std::uint64_t>(file.data() + kCrcAt) != crc_of(file)) {
     return make_error(Errc::corrupt, "is damaged (its checksum does not fit)");
@@ -62,8 +67,10 @@ Result<std::unique_ptr<EpochStore>> EpochStore::open(FileSystem& fs, std::string
     if (parsed.has_error()) {
       Error error = with_context(path, parsed.error());
       if (error.code == Errc::corrupt) {
-        error.message += "; without it the node does not know what it has promised. Remove it only while the cluster has a primary "
-                         "and no older one can come back";
+        error.message +=
+            "; without it the node does not know what it has promised. Remove it only while the cluster has "
+            "a primary "
+            "and no older one can come back";
       }
       return error;
     }
@@ -79,8 +86,12 @@ EpochNumbers EpochStore::numbers() const {
   return numbers_;
 }
 
-Epoch EpochStore::promised() const { return numbers().promised; }
-Epoch EpochStore::adopted() const { return numbers().adopted; }
+Epoch EpochStore::promised() const {
+  return numbers().promised;
+}
+Epoch EpochStore::adopted() const {
+  return numbers().adopted;
+}
 
 // Holds at once; whoever is inside with an older epoch comes to its end first.
 Result<void> EpochStore::raise(Epoch epoch) {

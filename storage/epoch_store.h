@@ -1,5 +1,6 @@
-// A node's durable numbers of decision 0009: *promised* (it takes nothing from epochs before this one) and *adopted* (the last epoch
-// whose starting content it had completely). One file, replaced atomically; layout in docs/FORMATS.md.
+// A node's durable numbers of decision 0009: *promised* (it takes nothing from epochs before this one) and
+// *adopted* (the last epoch whose starting content it had completely). One file, replaced atomically; layout
+// in docs/FORMATS.md.
 #pragma once
 
 #include <map>
@@ -15,7 +16,8 @@ namespace sluice::storage {
 struct EpochNumbers {
   Epoch promised;
   Epoch adopted;
-  /// Who was the primary of `adopted`; the node itself, if it led. A static lease gives every primary the same epoch.
+  /// Who was the primary of `adopted`; the node itself, if it led. A static lease gives every primary the
+  /// same epoch.
   NodeId adopted_from;
   bool operator==(const EpochNumbers&) const = default;
 };
@@ -35,15 +37,17 @@ class EpochStore {
   Epoch adopted() const EXCLUDES(mutex_);
   EpochNumbers numbers() const EXCLUDES(mutex_);
 
-  /// I4: from the return on nothing of an older epoch becomes content here, also not of what is under way; and that is durable.
-  /// Waits for those who are at the point of no return (a matter of a disk's sync). Errc::stale_epoch: a later one was promised.
-  /// After any other error the promise holds until the process ends.
+  /// I4: from the return on nothing of an older epoch becomes content here, also not of what is under way;
+  /// and that is durable. Waits for those who are at the point of no return (a matter of a disk's sync).
+  /// Errc::stale_epoch: a later one was promised. After any other error the promise holds until the process
+  /// ends.
   Result<void> promise(Epoch epoch) EXCLUDES(change_mutex_, mutex_);
-  /// The starting content of `epoch` is here, durably; promises it, too. `primary`: whose epoch it is. Errc::stale_epoch: a later one
-  /// was promised.
+  /// The starting content of `epoch` is here, durably; promises it, too. `primary`: whose epoch it is.
+  /// Errc::stale_epoch: a later one was promised.
   Result<void> adopt(Epoch epoch, NodeId primary) EXCLUDES(change_mutex_, mutex_);
 
-  /// While it lives, what came from the primary of `epoch` may be made content. Short; one at a time for a thread.
+  /// While it lives, what came from the primary of `epoch` may be made content. Short; one at a time for a
+  /// thread.
   class Pass {
    public:
     Pass(Pass&& other) noexcept : epochs_(std::exchange(other.epochs_, nullptr)), epoch_(other.epoch_) {}
@@ -64,7 +68,8 @@ class EpochStore {
   Result<void> check(Epoch epoch) const EXCLUDES(mutex_);
 
  private:
-  EpochStore(FileSystem& fs, std::string path, EpochNumbers numbers) : fs_(fs), path_(std::move(path)), numbers_(numbers), saved_(numbers) {}
+  EpochStore(FileSystem& fs, std::string path, EpochNumbers numbers)
+      : fs_(fs), path_(std::move(path)), numbers_(numbers), saved_(numbers) {}
   void leave(Epoch epoch) EXCLUDES(mutex_);
   Result<void> raise(Epoch epoch) EXCLUDES(mutex_);
   Result<void> save(const EpochNumbers& numbers) REQUIRES(change_mutex_) EXCLUDES(mutex_);

@@ -2,7 +2,9 @@
 
 namespace sluice {
 
-std::string to_hex(std::uint64_t value) { return fmt::format("{:016x}", value); }
+std::string to_hex(std::uint64_t value) {
+  return fmt::format("{:016x}", value);
+}
 
 std::optional<std::uint64_t> parse_hex(std::string_view text) {
   if (text.size() != 16) return std::nullopt;

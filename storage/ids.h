@@ -20,7 +20,8 @@ using Pgno = StrongInt<struct PgnoTag, std::uint32_t>;
 using Epoch = StrongInt<struct EpochTag, std::uint64_t>;
 /// Random number of a data directory, never 0.
 using NodeId = StrongInt<struct NodeIdTag, std::uint64_t>;
-/// LTX checksum: bit 63 set, CRC-64/ISO below; 0 = unknown. Combined over pages by XOR (see storage/ltx/checksum.h).
+/// LTX checksum: bit 63 set, CRC-64/ISO below; 0 = unknown. Combined over pages by XOR (see
+/// storage/ltx/checksum.h).
 using Checksum = StrongInt<struct ChecksumTag, std::uint64_t>;
 
 /// Checksum of a database without pages (LTX specification: only the flag bit).
@@ -38,11 +39,15 @@ std::string to_hex(std::uint64_t value);
 /// Exactly 16 hex digits, else nothing.
 std::optional<std::uint64_t> parse_hex(std::string_view text);
 
-/// First page number of SQLite's lock page (the page that holds byte 0x40000000); it has no content and is never
-/// captured, sent or checksummed.
-constexpr Pgno lock_page(std::uint32_t page_size) { return Pgno(0x40000000u / page_size + 1); }
+/// First page number of SQLite's lock page (the page that holds byte 0x40000000); it has no content and is
+/// never captured, sent or checksummed.
+constexpr Pgno lock_page(std::uint32_t page_size) {
+  return Pgno(0x40000000u / page_size + 1);
+}
 /// Power of two, 512…65536.
-constexpr bool valid_page_size(std::uint32_t n) { return n >= 512 && n <= 65536 && (n & (n - 1)) == 0; }
+constexpr bool valid_page_size(std::uint32_t n) {
+  return n >= 512 && n <= 65536 && (n & (n - 1)) == 0;
+}
 
 }  // namespace sluice
 

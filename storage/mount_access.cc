@@ -33,7 +33,8 @@ std::string range_text(std::uint64_t start, std::uint64_t length) {
   return fmt::format("bytes {}+{}", start, length);
 }
 
-/// One line of /proc/locks: "1: POSIX  ADVISORY  WRITE 1234 00:2a:99 120 127" ("EOF" as the last field means no end).
+/// One line of /proc/locks: "1: POSIX  ADVISORY  WRITE 1234 00:2a:99 120 127" ("EOF" as the last field means
+/// no end).
 struct LockLine {
   long pid = 0;
   std::uint64_t first = 0;
@@ -82,7 +83,8 @@ Result<void> ofd_lock_wait(int fd, short type, std::uint64_t start, std::uint64_
 
 Result<bool> ofd_is_locked(int fd, std::uint64_t start, std::uint64_t length) {
   struct flock lock = make_lock(F_WRLCK, start, length);
-  if (::fcntl(fd, F_OFD_GETLK, &lock) != 0) return errno_error("test lock on " + range_text(start, length), errno);
+  if (::fcntl(fd, F_OFD_GETLK, &lock) != 0)
+    return errno_error("test lock on " + range_text(start, length), errno);
   return lock.l_type != F_UNLCK;
 }
 
@@ -96,7 +98,8 @@ std::string lock_holders(int fd, std::uint64_t start, std::uint64_t length) {
   while (std::getline(in, line)) {
     LockLine lock;
     // An OFD lock belongs to no process: its pid is -1.
-    if (parse_lock_line(line, st.st_dev, st.st_ino, lock) && lock.pid > 0 && lock.first <= last && start <= lock.last)
+    if (parse_lock_line(line, st.st_dev, st.st_ino, lock) && lock.pid > 0 && lock.first <= last &&
+        start <= lock.last)
       pids.insert(lock.pid);
   }
   std::string text;

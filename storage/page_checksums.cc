@@ -26,7 +26,7 @@ constexpr std::uint64_t kGrowStep = std::uint64_t{1} << 20;     ///< bytes of en
 constexpr std::uint64_t kMinMapping = std::uint64_t{16} << 20;  ///< address space, not memory
 constexpr std::uint64_t kBlockSize = 64 * 1024;                 ///< bytes of entries allocated together
 constexpr std::uint64_t kEntriesPerBlock = kBlockSize / 8;
-constexpr std::size_t kMostMapped = 256;                        ///< of all databases
+constexpr std::size_t kMostMapped = 256;  ///< of all databases
 
 struct Slot {
   std::uint64_t sequence = 0;
@@ -108,7 +108,8 @@ class PageChecksums::Mapped {
   Result<void> opened_;
 };
 
-PageChecksums::PageChecksums(std::unique_ptr<File> file) : PooledResource(mappings()), file_(std::move(file)) {}
+PageChecksums::PageChecksums(std::unique_ptr<File> file)
+    : PooledResource(mappings()), file_(std::move(file)) {}
 
 Result<std::unique_ptr<PageChecksums>> PageChecksums::open(FileSystem& fs, const std::string& path) {
   auto file = fs.open(path, {.write = true});
@@ -167,7 +168,8 @@ Result<void> PageChecksums::distrust(const ChecksumsState& state) {
     TRY(sync());
     return write_state(state);
   }
-  // Nothing but the number of this start of the machine is new: if it is lost with another one, this is done again.
+  // Nothing but the number of this start of the machine is new: if it is lost with another one, this is done
+  // again.
   return write_slot(state, false);
 }
 
@@ -233,7 +235,9 @@ Result<void> PageChecksums::set(Pgno pgno, Checksum checksum) {
 }
 
 /// Bytes of entries when there is room for so many.
-static std::uint64_t bytes_for(std::uint64_t entries) { return (entries * 8 + kGrowStep - 1) / kGrowStep * kGrowStep; }
+static std::uint64_t bytes_for(std::uint64_t entries) {
+  return (entries * 8 + kGrowStep - 1) / kGrowStep * kGrowStep;
+}
 
 Result<void> PageChecksums::reserve(std::uint64_t entries) {
   const Mapped mapped(*this);  // not closed meanwhile
@@ -261,7 +265,9 @@ Result<void> PageChecksums::map(std::uint64_t bytes) {
   return {};
 }
 
-Result<void> PageChecksums::open_resource() { return map(capacity_.load() * 8); }
+Result<void> PageChecksums::open_resource() {
+  return map(capacity_.load() * 8);
+}
 
 bool PageChecksums::close_resource() {
   entries_.store(nullptr);
@@ -309,8 +315,8 @@ Result<void> PageChecksums::checkpoint(const ChecksumsState& state) {
   return write_state(state);
 }
 
-/// After a failure the kernel counts what it has lost as clean, and the next sync would succeed: no state may promise those entries.
-/// The one on disk does not, so the next start sets them again from the log.
+/// After a failure the kernel counts what it has lost as clean, and the next sync would succeed: no state may
+/// promise those entries. The one on disk does not, so the next start sets them again from the log.
 Result<void> PageChecksums::sync() {
   {
     MutexLock lock(state_mutex_);
@@ -318,7 +324,8 @@ Result<void> PageChecksums::sync() {
   }
   const Result<void> synced = file_->sync_data();
   if (!synced.has_error()) return {};
-  Error error = with_context("page checksums can no longer be trusted to reach the disk, restart the node", synced.error());
+  Error error = with_context("page checksums can no longer be trusted to reach the disk, restart the node",
+                             synced.error());
   {
     // Entries may go back when the kernel needs the memory. What marks say of the log stays true.
     MutexLock lock(mark_mutex_);
@@ -332,7 +339,9 @@ Result<void> PageChecksums::sync() {
   return error;
 }
 
-Result<void> PageChecksums::write_state(const ChecksumsState& state) { return write_slot(state, true); }
+Result<void> PageChecksums::write_state(const ChecksumsState& state) {
+  return write_slot(state, true);
+}
 
 Result<void> PageChecksums::write_slot(const ChecksumsState& state, bool durable) {
   Slot slot{0, boot_number(), state};

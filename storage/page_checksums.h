@@ -60,7 +60,8 @@ class PageChecksums : private PooledResource {
   std::optional<LogMark> mark() const EXCLUDES(mark_mutex_);
   /// Has every page changed up to the mark its checksum here, or none? (Not if they have started over since.)
   bool complete_at_mark() const EXCLUDES(mark_mutex_);
-  /// Only when that is so. Survives the process, not the machine: nothing is synced. What fails costs the next start time.
+  /// Only when that is so. Survives the process, not the machine: nothing is synced. What fails costs the
+  /// next start time.
   void set_mark(const LogMark& mark) EXCLUDES(mark_mutex_, state_mutex_);
   /// The log is not the one of mark(). Not beside get().
   Result<void> forget_mark() EXCLUDES(mark_mutex_, state_mutex_);

@@ -19,7 +19,8 @@ namespace {
 
 constexpr std::int64_t kFormat = 1;
 constexpr std::uint64_t kMaxNodeFile = 64 * 1024;
-/// File systems take 255 bytes; the log's and the checksums' name gets prefixes and suffixes in tmp/, install/, lost+found/.
+/// File systems take 255 bytes; the log's and the checksums' name gets prefixes and suffixes in tmp/,
+/// install/, lost+found/.
 constexpr std::size_t kMaxEscapedName = 220;
 
 std::string_view role_name(Role role) {
@@ -44,15 +45,16 @@ std::string_view boot_line(std::string_view text) {
   return end == std::string_view::npos ? std::string_view() : first_line(text.substr(end + 1));
 }
 
-/// A process that was killed has no command line any more, but its locks until its last thread has ended; that can take a while
-/// where one waits for its own mount.
+/// A process that was killed has no command line any more, but its locks until its last thread has ended;
+/// that can take a while where one waits for its own mount.
 bool is_ending(const std::string& pid) {
   const UniqueFd file(::open(("/proc/" + pid + "/cmdline").c_str(), O_RDONLY | O_CLOEXEC));
   char first = 0;
   return file && ::read(file.get(), &first, 1) == 0;
 }
 
-/// Locks the whole file. Waits a little for who has it, and longer if that process is ending. EAGAIN: it stays locked.
+/// Locks the whole file. Waits a little for who has it, and longer if that process is ending. EAGAIN: it
+/// stays locked.
 int lock_file(int fd) {
   using std::chrono::steady_clock;
   constexpr auto kAny = std::chrono::milliseconds(300);
@@ -161,7 +163,8 @@ Result<void> Store::make_layout() {
   // Written last, and synced with its directory. Before that nobody knows what was.
   TRY_ASSIGN(const bool identified, fs_.exists(identity_path()));
   bool made = false;
-  for (const std::string& dir : {data, fs_dir(), log_root(), checksums_root(), tmp_dir(), lost_found_dir(), data + "/install"}) {
+  for (const std::string& dir :
+       {data, fs_dir(), log_root(), checksums_root(), tmp_dir(), lost_found_dir(), data + "/install"}) {
     TRY_ASSIGN(const bool there, fs_.exists(dir));
     if (there) continue;
     TRY(fs_.make_directories(dir));
@@ -191,14 +194,16 @@ Result<void> Store::lock_directory() {
   const std::string before = read_lock_text(fd.get());
   const std::string boot(boot_line(before));
   machine_restarted_ = boot != to_hex(boot_number());
-  TRY(write_lock_text(fd.get(), path, std::to_string(::getpid()) + "\n" + (boot.empty() ? "-" : boot) + "\n"));
+  TRY(write_lock_text(fd.get(), path,
+                      std::to_string(::getpid()) + "\n" + (boot.empty() ? "-" : boot) + "\n"));
   lock_ = std::move(fd);
   return {};
 }
 
 void Store::distrust_files() {
   distrusted_ = true;
-  const Result<void> noted = write_lock_text(lock_.get(), options_.data_dir + "/lock", std::to_string(::getpid()) + "\n-\n");
+  const Result<void> noted =
+      write_lock_text(lock_.get(), options_.data_dir + "/lock", std::to_string(::getpid()) + "\n-\n");
   if (noted.has_error()) LOG_ERROR("{}", noted.error().message);
 }
 

@@ -17,7 +17,8 @@ namespace sluice::storage {
 
 enum class Role { primary, replica };
 
-/// Files of DATA/tmp/ with this prefix outlive the daemon: capture's notes of changes that it has not captured yet.
+/// Files of DATA/tmp/ with this prefix outlive the daemon: capture's notes of changes that it has not
+/// captured yet.
 inline constexpr std::string_view kKeptInTmp = "unjournaled-";
 /// And with this one: a sync of the database's files failed, and they have not been written again since.
 inline constexpr std::string_view kSyncFailedInTmp = "sync-failed-";
@@ -26,8 +27,8 @@ inline constexpr std::string_view kUnloggedInTmp = "stray-commits-";
 /// The last commit that clients of a replica made in a halt (storage/halt/forwarding_database.h).
 inline constexpr std::string_view kHaltedInTmp = "halted-commit-";
 
-/// In the data directory of a primary: whether the last process that served it has ended, and by the time of the file's last change,
-/// when. Overwritten in place, by another process.
+/// In the data directory of a primary: whether the last process that served it has ended, and by the time of
+/// the file's last change, when. Overwritten in place, by another process.
 inline constexpr std::string_view kLifeFile = "/life";
 inline constexpr std::string_view kAlive = "alive\n";
 inline constexpr std::string_view kEnded = "ended\n";
@@ -40,13 +41,15 @@ struct StoreOptions {
 
 /// Layout: DATA/lock (held by an open-file-description lock; the pid, then the boot in which recovery
 /// was last complete), DATA/node.json (identity,
-/// format version, last role), DATA/reigns (storage/epoch_store.h), DATA/fs/ (backing tree), DATA/log/<name>/…seg, DATA/checksums/<name>,
-/// DATA/install/ (storage/snapshot/snapshot_files.h), DATA/tmp/ (emptied at open but for kKeptInTmp…),
-/// DATA/lost+found/. <name> is the database's path with '%' and '/' percent-encoded. Thread-safe.
+/// format version, last role), DATA/reigns (storage/epoch_store.h), DATA/fs/ (backing tree),
+/// DATA/log/<name>/…seg, DATA/checksums/<name>, DATA/install/ (storage/snapshot/snapshot_files.h), DATA/tmp/
+/// (emptied at open but for kKeptInTmp…), DATA/lost+found/. <name> is the database's path with '%' and '/'
+/// percent-encoded. Thread-safe.
 class Store {
  public:
   /// Creates the directory if missing, takes DATA/lock (Errc::in_use names the holder's pid), reads node.json
-  /// (Errc::corrupt / Errc::unsupported with what to do) and opens every database that has a log; see damaged().
+  /// (Errc::corrupt / Errc::unsupported with what to do) and opens every database that has a log; see
+  /// damaged().
   static Result<std::unique_ptr<Store>> open(FileSystem& fs, Clock& clock, StoreOptions options);
   ~Store();
 
@@ -63,18 +66,20 @@ class Store {
   bool machine_restarted() const { return machine_restarted_; }
   /// Recovery is complete. Until then every start says machine_restarted().
   Result<void> note_recovered();
-  /// There is something to compare that could not be noted elsewhere: the next start says machine_restarted(), too.
+  /// There is something to compare that could not be noted elsewhere: the next start says
+  /// machine_restarted(), too.
   void distrust_files();
 
   std::shared_ptr<Database> find(const std::string& name) const EXCLUDES(mutex_);
   /// Opens or creates. Errc::invalid_argument for a name that is not a clean relative path, Errc::too_large
   /// for one whose escaped form leaves no room for a suffix in a file name (over 220 bytes).
   Result<std::shared_ptr<Database>> open_database(const std::string& name) EXCLUDES(mutex_);
-  /// Databases whose change log cannot be read: they are not open and cannot be opened. What to do about each.
+  /// Databases whose change log cannot be read: they are not open and cannot be opened. What to do about
+  /// each.
   std::map<std::string, Error> damaged() const EXCLUDES(mutex_);
   bool is_damaged(const std::string& name) const EXCLUDES(mutex_);
-  /// For who can get the database from elsewhere: moves its damaged log to DATA/lost+found and opens it as one of which nothing is
-  /// known. Returns where the log is now.
+  /// For who can get the database from elsewhere: moves its damaged log to DATA/lost+found and opens it as
+  /// one of which nothing is known. Returns where the log is now.
   Result<std::string> quarantine_log(const std::string& name) EXCLUDES(mutex_);
   /// Sorted by name.
   std::vector<std::shared_ptr<Database>> list() const EXCLUDES(mutex_);
@@ -113,7 +118,8 @@ class Store {
   UniqueFd lock_;
   bool machine_restarted_ = false;
   std::atomic<bool> distrusted_{false};
-  // Before mutex_, and held over file I/O. Databases are opened side by side: many that are new wait for many syncs.
+  // Before mutex_, and held over file I/O. Databases are opened side by side: many that are new wait for many
+  // syncs.
   Mutex identity_mutex_ ACQUIRED_BEFORE(mutex_);
   NameLocks opening_;  ///< log and checksums of one database
   mutable Mutex mutex_;

@@ -31,7 +31,8 @@ std::string names(const std::vector<Member>& members) {
 std::string missing_members(const Record& record, const std::vector<Answer>& answers) {
   std::vector<Member> missing;
   for (const Member& member : record.members) {
-    const auto answered = std::find_if(answers.begin(), answers.end(), [&](const Answer& a) { return a.member.url == member.url; });
+    const auto answered = std::find_if(answers.begin(), answers.end(),
+                                       [&](const Answer& a) { return a.member.url == member.url; });
     if (answered != answers.end() && answered->promise.id == member.id) continue;
     missing.push_back(member);
     if (answered == answers.end()) continue;
@@ -101,8 +102,9 @@ void judge_quorum(const Record& record, const QuorumRules& rules, const std::vec
       counted.insert(answer.promise.id);
   result.enough = counted.size() >= needed;
   if (!result.enough)
-    result.waits_for = fmt::format("{} of {} members have to answer, {} did; missing: {}", needed, members,
-                                   counted.size(), record.members.empty() ? names(silent) : missing_members(record, answers));
+    result.waits_for =
+        fmt::format("{} of {} members have to answer, {} did; missing: {}", needed, members, counted.size(),
+                    record.members.empty() ? names(silent) : missing_members(record, answers));
 }
 
 }  // namespace
@@ -118,7 +120,7 @@ unsigned answers_needed(unsigned members, const QuorumRules& rules) {
 }
 
 CatchUpPlan plan_catch_up(const Record& record, const QuorumRules& rules, const std::vector<Answer>& answers,
-               const std::vector<Member>& silent) {
+                          const std::vector<Member>& silent) {
   CatchUpPlan result;
   find_lacking(answers, result);
   if (rules.copies == 1)

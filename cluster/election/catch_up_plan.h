@@ -41,6 +41,6 @@ unsigned answers_needed(unsigned members, const QuorumRules& rules);
 
 /// `answers` begins with this node's own; `silent`: who was asked and did not answer.
 CatchUpPlan plan_catch_up(const Record& record, const QuorumRules& rules, const std::vector<Answer>& answers,
-               const std::vector<Member>& silent);
+                          const std::vector<Member>& silent);
 
 }  // namespace sluice::cluster

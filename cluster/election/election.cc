@@ -195,7 +195,8 @@ void Election::Machine::wait_until(MonotonicTime time) {
 }
 
 void Election::Machine::run() {
-  if (!leading_ && epoch_ != Epoch(0)) end_epoch(ElectionState::waiting);  // the process before this one only stood
+  if (!leading_ && epoch_ != Epoch(0))
+    end_epoch(ElectionState::waiting);  // the process before this one only stood
   while (!stopping()) {
     if (leading_) {
       lead_on();

@@ -10,11 +10,11 @@
 #include <string_view>
 #include <vector>
 
-#include "cluster/election/cluster_record.h"
-#include "cluster/lease/lease.h"
-#include "cluster/election/node_role.h"
 #include "cluster/election/catch_up_plan.h"
+#include "cluster/election/cluster_record.h"
+#include "cluster/election/node_role.h"
 #include "cluster/election/tasks.h"
+#include "cluster/lease/lease.h"
 
 namespace sluice::cluster {
 
@@ -38,7 +38,8 @@ struct ElectionOptions {
       2);  ///< for the next primary to have everything, then to take the lease before others try
   Duration cut_off_timeout = std::chrono::seconds(5);  ///< a primary that has lost its quorum lets others try
   Duration retry = std::chrono::milliseconds(500);     ///< after a failure; doubles up to 16 times as long
-  std::function<void(const Lease* held)> note_lease{};  ///< for a process after this one, see LeaseKeeperOptions::note
+  std::function<void(const Lease* held)>
+      note_lease{};  ///< for a process after this one, see LeaseKeeperOptions::note
 };
 
 /// A text in DATA: the cluster that this node's data belong to; with a '?' behind it while the node is
@@ -52,7 +53,7 @@ enum class ElectionState {
   starting,     ///< the lease store was not heard yet
   following,    ///< another node is the primary
   waiting,      ///< nobody is, and this node does not try (now)
-  candidate,     ///< has the lease, asks the members
+  candidate,    ///< has the lease, asks the members
   catching_up,  ///< fetches what it lacks
   leading,
   stepping_down,
@@ -73,7 +74,7 @@ struct ElectionStatus {
   std::string store_error;             ///< of the last call to the lease store, if that failed
   std::vector<Member> members;         ///< the record as last seen here
   std::optional<Duration> lease_left;  ///< while leading; nothing with a static lease
-  std::uint64_t elections_won = 0;            ///< begun by this node since its start
+  std::uint64_t elections_won = 0;     ///< begun by this node since its start
   std::uint64_t leases_lost = 0;       ///< epochs that the watch had to end
   std::uint64_t handoffs = 0;
 };
@@ -85,9 +86,10 @@ class Election {
   /// Calls stop().
   ~Election();
 
-  /// Before start(), for a node that took over from a process before it, clients and all. `lease`: that process's, nullptr if it had
-  /// none any more. `leads`: it served as the primary, and so does this one. Without a lease that is still good writers are stopped
-  /// at once, and the epoch ends as any other. The node serves already.
+  /// Before start(), for a node that took over from a process before it, clients and all. `lease`: that
+  /// process's, nullptr if it had none any more. `leads`: it served as the primary, and so does this one.
+  /// Without a lease that is still good writers are stopped at once, and the epoch ends as any other. The
+  /// node serves already.
   void resume(std::shared_ptr<Lease> lease, bool leads);
   void start();
   /// A primary hands over to a member that is up to date, if there is one. No role changes afterwards;
@@ -102,8 +104,9 @@ class Election {
   /// Returns when it may take the lease. Errc::read_only: not the primary; Errc::not_found; Errc::busy: it is
   /// not up to date.
   Result<void> hand_over(const std::string& node, MonotonicTime deadline);
-  /// On the primary: `node` (as for hand_over()) is no member any more, so nobody waits for its answer when there is no primary. Errc::busy:
-  /// what it has may not be on enough other members yet, or it is connected. Errc::read_only, Errc::not_found.
+  /// On the primary: `node` (as for hand_over()) is no member any more, so nobody waits for its answer when
+  /// there is no primary. Errc::busy: what it has may not be on enough other members yet, or it is connected.
+  /// Errc::read_only, Errc::not_found.
   Result<void> forget(const std::string& node, MonotonicTime deadline);
   /// `sluice promote --force`: this node takes the lease when it is free, with what it and those who answer
   /// have. May lose what others have. Errc::busy: there is a primary. Returns before it has happened;

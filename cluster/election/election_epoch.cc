@@ -172,7 +172,8 @@ void Election::Machine::take_up_record() {
   record_due_ = now();
   cut_off_at_ = in(options_.cut_off_timeout);  // they had adopted this epoch
   note_in_sync();
-  for (const Member& member : record_.members) connected_[member.id] = now();  // to the process before, perhaps until a moment ago
+  for (const Member& member : record_.members)
+    connected_[member.id] = now();  // to the process before, perhaps until a moment ago
   if (!deposed_) set_state(ElectionState::leading);
 }
 
@@ -181,7 +182,8 @@ void Election::Machine::lead_on() {
     if (epoch_ == Epoch(0))
       LOG_WARN("the epoch of the process before this one is over");
     else
-      LOG_WARN("the epoch {} is over: {}", epoch_, deposed_ ? "a later one has begun" : "the lease was not renewed in time");
+      LOG_WARN("the epoch {} is over: {}", epoch_,
+               deposed_ ? "a later one has begun" : "the lease was not renewed in time");
     {
       MutexLock lock(mutex_);
       if (!deposed_) ++status_.leases_lost;

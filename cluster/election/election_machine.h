@@ -16,7 +16,7 @@ class Election::Machine {
   Machine(Tasks& tasks, Leaser& leaser, NodeRole& role, ClusterIdStore id_store, ElectionOptions options);
 
   void resume(std::shared_ptr<Lease> lease, bool leads) EXCLUDES(mutex_);  ///< before run()
-  void run() EXCLUDES(mutex_);          ///< the thread "election"
+  void run() EXCLUDES(mutex_);                                             ///< the thread "election"
   void watch_store() EXCLUDES(mutex_);  ///< the thread "lease-store": waits for another primary
   void stop() EXCLUDES(mutex_);         ///< asks run() to hand over and to return
   /// Runs `job` on the election's thread. Errc::deadline: it was not run.
@@ -102,7 +102,7 @@ class Election::Machine {
   std::map<NodeId, MonotonicTime> in_sync_since_;
   std::map<NodeId, MonotonicTime> in_sync_until_;
   std::map<NodeId, MonotonicTime> connected_;  ///< when a member was last seen so in this epoch
-  std::optional<MonotonicTime> stand_at_;  ///< set when the lease became free
+  std::optional<MonotonicTime> stand_at_;      ///< set when the lease became free
   MonotonicTime not_before_{};
   unsigned failures_ = 0;
   MonotonicTime forced_until_{};  ///< `sluice promote --force` counts until then

@@ -157,28 +157,38 @@ void Election::Machine::note_in_sync() {
     if (member.in_sync) in_sync_until_[member.id] = in(kGrace);
 }
 
-// Commits that counted because of the member must not need it any more. All that was acknowledged before it was gone for kProven is on every
-// member that is in sync now; W of those are as good as the W that acknowledged.
+// Commits that counted because of the member must not need it any more. All that was acknowledged before it
+// was gone for kProven is on every member that is in sync now; W of those are as good as the W that
+// acknowledged.
 Result<void> Election::Machine::forget(const std::string& node) {
-  if (!leading_ || deposed_ || !keeper_.valid()) return make_error(Errc::read_only, "this node is not the primary");
+  if (!leading_ || deposed_ || !keeper_.valid())
+    return make_error(Errc::read_only, "this node is not the primary");
   if (static_) return make_error(Errc::unsupported, "with a static lease there are no members to forget");
   update_record();
   if (deposed_) return make_error(Errc::read_only, "a later epoch has begun: the record is its primary's");
   Record record = record_;
-  const auto member = std::find_if(record.members.begin(), record.members.end(), [&](const Member& m) { return is_called(m, node); });
-  if (member == record.members.end()) return make_error(Errc::not_found, "the cluster has no member " + node + "; `sluice status --json` has them");
-  if (member->id == options_.node_id) return make_error(Errc::invalid_argument, node + " is the primary: promote another node first");
+  const auto member = std::find_if(record.members.begin(), record.members.end(),
+                                   [&](const Member& m) { return is_called(m, node); });
+  if (member == record.members.end())
+    return make_error(Errc::not_found,
+                      "the cluster has no member " + node + "; `sluice status --json` has them");
+  if (member->id == options_.node_id)
+    return make_error(Errc::invalid_argument, node + " is the primary: promote another node first");
   const auto connected = connected_.find(member->id);
   if (connected != connected_.end() && now() - connected->second < kProven) {
-    return make_error(Errc::busy, fmt::format("{} is connected, or was a moment ago: stop it for good, and try again after {} s", node,
-                                              std::chrono::duration_cast<std::chrono::seconds>(kProven).count()));
+    return make_error(
+        Errc::busy,
+        fmt::format("{} is connected, or was a moment ago: stop it for good, and try again after {} s", node,
+                    std::chrono::duration_cast<std::chrono::seconds>(kProven).count()));
   }
   const Member gone = *member;
   record.members.erase(member);
-  const auto up_to_date = std::count_if(record.members.begin(), record.members.end(), [](const Member& m) { return m.in_sync; });
+  const auto up_to_date =
+      std::count_if(record.members.begin(), record.members.end(), [](const Member& m) { return m.in_sync; });
   const unsigned needed = copies_needed(static_cast<unsigned>(record.members.size()), options_.rules);
   if (up_to_date < needed)
-    return make_error(Errc::busy, fmt::format("{} members besides {} are up to date, commits need {}", up_to_date, node, needed));
+    return make_error(Errc::busy, fmt::format("{} members besides {} are up to date, commits need {}",
+                                              up_to_date, node, needed));
   TRY(write_record(record));
   in_sync_until_.erase(gone.id);
   LOG_INFO("{} ({}) is no member of the cluster any more", gone.hostname, gone.url);

@@ -77,7 +77,8 @@ void LeaseKeeper::renew_until_stopped() {
     const MonotonicTime now = tasks_.clock().now();
     const Duration interval = lease != nullptr ? lease->renew_interval() : Duration::zero();
     // Of a lease that a process before this one held, most may have passed.
-    if (lease != renewed && lease != nullptr) next = std::min(now, lease->expires() - 3 * interval) + interval;
+    if (lease != renewed && lease != nullptr)
+      next = std::min(now, lease->expires() - 3 * interval) + interval;
     renewed = lease;
     if (interval == Duration::zero()) {
       renew_wakeup_->wait_until(now + kIdle);

@@ -6,8 +6,8 @@
 #include <memory>
 
 #include "base/mutex.h"
-#include "cluster/lease/lease.h"
 #include "cluster/election/tasks.h"
+#include "cluster/lease/lease.h"
 
 namespace sluice::cluster {
 
@@ -17,7 +17,8 @@ struct LeaseKeeperOptions {
   /// again until let_go(): the node may just have been about to let clients write.
   std::function<void(MonotonicTime deadline)> stop_writes;
   std::function<void()> ended;  ///< the lease is lost or ran out, and writes were stopped
-  /// The lease that is held, with each renewal, or nullptr: none, before anybody else can have it. With a lock held: short. May be empty.
+  /// The lease that is held, with each renewal, or nullptr: none, before anybody else can have it. With a
+  /// lock held: short. May be empty.
   std::function<void(const Lease* held)> note{};
 };
 

@@ -110,8 +110,8 @@ class ConsulLeaser final : public Leaser {
                           {epoch_key_, encode_epoch(info.epoch), "", highest.modified}},
                          deadline);
       if (taken.has_value()) {
-        return std::unique_ptr<Lease>(
-            std::make_unique<ConsulLease>(clients_, session, info.epoch, options_, begin + options_.ttl - options_.margin));
+        return std::unique_ptr<Lease>(std::make_unique<ConsulLease>(clients_, session, info.epoch, options_,
+                                                                    begin + options_.ttl - options_.margin));
       }
       // Without an answer it may be ours, or become ours yet. Not once the session has ended, here or by
       // itself.
@@ -125,8 +125,10 @@ class ConsulLeaser final : public Leaser {
     return make_error(Errc::busy, "other nodes take and release the lease all the time");
   }
 
-  Result<std::unique_ptr<Lease>> resume(const std::string& identity, Epoch epoch, MonotonicTime expires) override {
-    return std::unique_ptr<Lease>(std::make_unique<ConsulLease>(clients_, identity, epoch, options_, expires));
+  Result<std::unique_ptr<Lease>> resume(const std::string& identity, Epoch epoch,
+                                        MonotonicTime expires) override {
+    return std::unique_ptr<Lease>(
+        std::make_unique<ConsulLease>(clients_, identity, epoch, options_, expires));
   }
 
   Result<std::optional<PrimaryInfo>> primary(MonotonicTime deadline) override {

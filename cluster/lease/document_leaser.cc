@@ -124,9 +124,10 @@ class DocumentLease final : public Lease {
         mine_(std::move(document)),
         version_(std::move(version)),
         expires_(end_of(started)) {}
-  /// Written by a process before this one, which may have sent more than it heard of. No text may be written twice, so counting goes on
-  /// from the clock: it is ahead of one write a microsecond.
-  DocumentLease(std::shared_ptr<Access> access, std::shared_ptr<Access> parting, LeaseDocument document, MonotonicTime expires)
+  /// Written by a process before this one, which may have sent more than it heard of. No text may be written
+  /// twice, so counting goes on from the clock: it is ahead of one write a microsecond.
+  DocumentLease(std::shared_ptr<Access> access, std::shared_ptr<Access> parting, LeaseDocument document,
+                MonotonicTime expires)
       : access_(std::move(access)),
         parting_(std::move(parting)),
         mine_(std::move(document)),
@@ -295,11 +296,13 @@ class DocumentLeaser final : public Leaser {
     }
   }
 
-  Result<std::unique_ptr<Lease>> resume(const std::string& identity, Epoch epoch, MonotonicTime expires) override {
+  Result<std::unique_ptr<Lease>> resume(const std::string& identity, Epoch epoch,
+                                        MonotonicTime expires) override {
     TRY_ASSIGN(LeaseDocument document, parse_lease_document(identity));
     if (!document.held || document.epoch != epoch || document.nonce.empty())
       return make_error(Errc::invalid_argument, "not a lease of this store's: " + identity);
-    return std::unique_ptr<Lease>(std::make_unique<DocumentLease>(access_, parting_, std::move(document), expires));
+    return std::unique_ptr<Lease>(
+        std::make_unique<DocumentLease>(access_, parting_, std::move(document), expires));
   }
 
   Result<std::optional<PrimaryInfo>> primary(MonotonicTime deadline) override {

@@ -14,8 +14,8 @@
 #include <memory>
 
 #include "base/clock.h"
-#include "cluster/lease/lease.h"
 #include "cluster/lease/document_store.h"
+#include "cluster/lease/lease.h"
 
 namespace sluice::cluster {
 

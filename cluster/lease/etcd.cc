@@ -211,7 +211,8 @@ class EtcdLeaser final : public Leaser {
     return make_error(Errc::busy, "other nodes take and release the lease all the time");
   }
 
-  Result<std::unique_ptr<Lease>> resume(const std::string& identity, Epoch epoch, MonotonicTime expires) override {
+  Result<std::unique_ptr<Lease>> resume(const std::string& identity, Epoch epoch,
+                                        MonotonicTime expires) override {
     EtcdLease::Terms terms{epoch, 0, options_.ttl, options_.margin};
     const char* const end = identity.data() + identity.size();
     if (identity.empty() || std::from_chars(identity.data(), end, terms.id).ptr != end)

@@ -34,7 +34,8 @@ class StaticLeaser final : public Leaser {
   }
 
   Result<std::optional<PrimaryInfo>> primary(MonotonicTime) override {
-    if (options_.primary.url.empty() && options_.primary.hostname.empty()) return std::optional<PrimaryInfo>();
+    if (options_.primary.url.empty() && options_.primary.hostname.empty())
+      return std::optional<PrimaryInfo>();
     return std::optional<PrimaryInfo>(options_.primary);
   }
 

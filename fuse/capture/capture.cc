@@ -18,12 +18,12 @@ namespace sluice::fuse {
 namespace {
 
 constexpr auto kUnjournaledDelay = std::chrono::milliseconds(30);
-/// The application itself comes first: SQLite's recoveries of two databases that share a super-journal disturb each other (one
-/// removes it under the other, which then says IOERR_DELETE_NOENT or CANTOPEN).
+/// The application itself comes first: SQLite's recoveries of two databases that share a super-journal
+/// disturb each other (one removes it under the other, which then says IOERR_DELETE_NOENT or CANTOPEN).
 constexpr auto kAbandonedDelay = std::chrono::seconds(1);
 constexpr auto kUnpublishedDelay = std::chrono::seconds(1);
-/// Databases that are synced one by one, side by side. One sync of the file system is less than more of them, but waits for what others
-/// have written there, too.
+/// Databases that are synced one by one, side by side. One sync of the file system is less than more of them,
+/// but waits for what others have written there, too.
 constexpr std::size_t kSyncEverything = 256;
 /// So many databases can commit at once when they wait for other members; the next ones wait for a thread.
 constexpr std::size_t kWaitingThreads = 256;
@@ -35,8 +35,9 @@ class CaptureImpl final : public Capture {
       : options_(std::move(options)),
         context_{store, pool, options_, counters_},
         file_system_(::open(store.data_dir().c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC)),
-        tailer_(options_, [](const auto& database) { database->schedule_capture(); },
-                [this](const auto& database, Timer timer) { timer_due(database, timer); }) {
+        tailer_(
+            options_, [](const auto& database) { database->schedule_capture(); },
+            [this](const auto& database, Timer timer) { timer_due(database, timer); }) {
     if (options_.gate != nullptr) waiting_ = std::make_unique<ThreadPool>("commit", kWaitingThreads);
   }
   ~CaptureImpl() override { stop(); }
@@ -59,7 +60,9 @@ class CaptureImpl final : public Capture {
   void released(const Op& op) override;
   bool writable() const override { return true; }
   bool changes_side_files() const override { return false; }
-  bool needs_wal_writes(std::string_view name) override { return options_.gate != nullptr && options_.gate->gates(name); }
+  bool needs_wal_writes(std::string_view name) override {
+    return options_.gate != nullptr && options_.gate->gates(name);
+  }
   ThreadPool* pool_for(const Op& op) override;
 
  private:
@@ -74,8 +77,8 @@ class CaptureImpl final : public Capture {
   std::vector<DatabasePtr> below(std::string_view directory) EXCLUDES(mutex_);
   int may_open(const Op& op);
   bool is_unserved(std::string_view path) const;
-  std::vector<DatabasePtr> replaced_by(const Op& op, const std::vector<DatabasePtr>& moved, const DatabasePtr& source)
-      EXCLUDES(mutex_);
+  std::vector<DatabasePtr> replaced_by(const Op& op, const std::vector<DatabasePtr>& moved,
+                                       const DatabasePtr& source) EXCLUDES(mutex_);
   int rename(const Op& op, FunctionRef<int()> perform);
   void disappeared(const DatabasePtr& database);
   void appeared(const std::string& path);
@@ -110,7 +113,9 @@ CaptureImpl::DatabasePtr CaptureImpl::find(std::string_view name) {
   return it == databases_.end() ? nullptr : it->second;
 }
 
-std::vector<CaptureImpl::DatabasePtr> CaptureImpl::list() { return below({}); }
+std::vector<CaptureImpl::DatabasePtr> CaptureImpl::list() {
+  return below({});
+}
 
 std::vector<CaptureImpl::DatabasePtr> CaptureImpl::below(std::string_view directory) {
   MutexLock lock(mutex_);
@@ -138,8 +143,10 @@ CaptureImpl::DatabasePtr CaptureImpl::database_of(const Op& op) {
     case FileKind::database:
     case FileKind::journal:
     case FileKind::wal:
-    case FileKind::shm: break;
-    default: return nullptr;
+    case FileKind::shm:
+      break;
+    default:
+      return nullptr;
   }
   if (op.database.empty() || is_unserved(op.database)) return nullptr;
   if (DatabasePtr known = find(op.database)) return known;
@@ -156,7 +163,8 @@ Result<void> CaptureImpl::recover() {
   for (const auto& [name, error] : options_.refused) names.push_back(name);
   std::sort(names.begin(), names.end());
   names.erase(std::unique(names.begin(), names.end()), names.end());
-  // Nothing can be captured of them. What their files have stays there, to be captured when there is a log again.
+  // Nothing can be captured of them. What their files have stays there, to be captured when there is a log
+  // again.
   unserved_ = context_.store.damaged();
   for (const auto& [name, error] : unserved_) LOG_ERROR("{}: not served: {}", name, error.message);
   std::erase_if(names, [this](const std::string& name) { return unserved_.contains(name); });
@@ -165,14 +173,16 @@ Result<void> CaptureImpl::recover() {
     TRY_ASSIGN(const DatabasePtr database, open_database(name));
     const auto refused = options_.refused.find(name);
     const std::string_view rescan_reason = clean.rescan_reason(context_.store, name);
-    const Result<void> recovered = refused != options_.refused.end() ? Result<void>(refused->second) : database->recover(rescan_reason);
+    const Result<void> recovered =
+        refused != options_.refused.end() ? Result<void>(refused->second) : database->recover(rescan_reason);
     if (!recovered.has_error()) return {};
     // Whoever is the reason for a refusal may go on changing its files.
     if (refused != options_.refused.end() || !rescan_reason.empty()) database->compare_at_next_start();
     database->refuse(recovered.error());  // the others can be served
     return {};
   }));
-  TRY(forget_clean_stop(context_.store));  // not before: a start that dies in between has the same doubts again
+  TRY(forget_clean_stop(
+      context_.store));               // not before: a start that dies in between has the same doubts again
   if (!options_.clients_connected) {  // else the tail does it: clients wait
     // I2 for what the last run left: nothing is served before it is on disk.
     std::vector<DatabasePtr> behind = list();
@@ -184,7 +194,8 @@ Result<void> CaptureImpl::recover() {
 
 // No client is there, at the start or at the end.
 void CaptureImpl::make_durable(const std::vector<DatabasePtr>& behind) {
-  // The kernel tells a failed write-back once to each descriptor that was there before: ours has to be as old as the writes.
+  // The kernel tells a failed write-back once to each descriptor that was there before: ours has to be as old
+  // as the writes.
   const bool everything = behind.size() > kSyncEverything &&
                           context_.store.fs().sync_everything(context_.store.data_dir()).has_value() &&
                           ::syncfs(file_system_.get()) == 0;
@@ -214,7 +225,8 @@ Result<void> CaptureImpl::start(storage::MountAccess& access) {
     if (!options_.recover_client) continue;
     rollback_.post([this, database] {
       const Result<void> rolled_back = options_.recover_client(database->name());
-      if (rolled_back.has_error()) LOG_WARN("{}: hot journal: {}", database->name(), rolled_back.error().message);
+      if (rolled_back.has_error())
+        LOG_WARN("{}: hot journal: {}", database->name(), rolled_back.error().message);
       wake(database);
     });
   }
@@ -296,7 +308,8 @@ Result<void> CaptureImpl::capture_now(const std::string& name) {
   const DatabasePtr database = find(name);
   if (database == nullptr) {
     MutexLock lock(mutex_);
-    if (stopped_) return make_error(Errc::unavailable, "this node ceases to be the primary just now; try again");
+    if (stopped_)
+      return make_error(Errc::unavailable, "this node ceases to be the primary just now; try again");
     return make_error(Errc::not_found, "no database " + name);
   }
   // Not if somebody is in the middle of it: then it is not committed.
@@ -330,7 +343,8 @@ int CaptureImpl::run(const Op& op, FunctionRef<int()> perform) {
   const DatabasePtr database = database_of(op);
   if (database == nullptr) return op.database.empty() || op.unlinked ? perform() : EIO;
   const int rc = database->run(op, perform);
-  const bool may_change_file = op.file == FileKind::database || (op.file == FileKind::wal && op.database_in_use);
+  const bool may_change_file =
+      op.file == FileKind::database || (op.file == FileKind::wal && op.database_in_use);
   if (may_change_file && rc == 0 && database->unjournaled_pending()) {
     tailer_.schedule(database, Timer::unjournaled, kUnjournaledDelay);
   }
@@ -369,8 +383,10 @@ int CaptureImpl::remove_super_journal(const Op& op, FunctionRef<int()> perform) 
   return perform();
 }
 
-// Names that are known, and will have other content. (Those that are not are compared when they are first met.)
-std::vector<CaptureImpl::DatabasePtr> CaptureImpl::replaced_by(const Op& op, const std::vector<DatabasePtr>& moved,
+// Names that are known, and will have other content. (Those that are not are compared when they are first
+// met.)
+std::vector<CaptureImpl::DatabasePtr> CaptureImpl::replaced_by(const Op& op,
+                                                               const std::vector<DatabasePtr>& moved,
                                                                const DatabasePtr& source) {
   std::vector<DatabasePtr> replaced;
   const auto add = [&](DatabasePtr database) {
@@ -387,7 +403,8 @@ int CaptureImpl::rename(const Op& op, FunctionRef<int()> perform) {
   const std::string from(op.path);
   const std::string to(op.new_path);
   if (is_unserved(from) || is_unserved(to) || context_.refuse_commits) return EIO;
-  const std::vector<DatabasePtr> moved = op.file == FileKind::directory ? below(from) : std::vector<DatabasePtr>{};
+  const std::vector<DatabasePtr> moved =
+      op.file == FileKind::directory ? below(from) : std::vector<DatabasePtr>{};
   for (const DatabasePtr& database : moved) (void)database->capture_and_sync(false);
   const DatabasePtr source = op.file == FileKind::directory ? nullptr : database_of(op);
   if (source == nullptr && op.file == FileKind::database) return EIO;  // as in run()
@@ -465,15 +482,16 @@ void CaptureImpl::released(const Op& op) {
   const bool may_be_abandoned = op.write_access && !op.own;
   if (!op.write_only && !may_be_abandoned) return;
   const auto look = [this, database, write_only = op.write_only, may_be_abandoned] {
-    if (write_only && database->unjournaled_pending()) tailer_.schedule(database, Timer::unjournaled, Duration::zero());
+    if (write_only && database->unjournaled_pending())
+      tailer_.schedule(database, Timer::unjournaled, Duration::zero());
     if (may_be_abandoned && database->journal_open())
       tailer_.schedule(database, Timer::abandoned_journal, kAbandonedDelay);
   };
   if (!database->reads_mount() || !context_.pool.post(look)) look();
 }
 
-// A process died in the middle of a rollback transaction. SQLite rolls it back when somebody opens the database; until then no
-// snapshot can be taken of the pages it overwrote. So somebody does.
+// A process died in the middle of a rollback transaction. SQLite rolls it back when somebody opens the
+// database; until then no snapshot can be taken of the pages it overwrote. So somebody does.
 void CaptureImpl::roll_back_abandoned(const DatabasePtr& database) {
   if (!options_.recover_client) return;
   rollback_.post([this, database] {
@@ -494,8 +512,10 @@ void CaptureImpl::capture_unjournaled(const DatabasePtr& database) {
 
 void CaptureImpl::timer_due(const DatabasePtr& database, Timer timer) {
   switch (timer) {
-    case Timer::unjournaled: return capture_unjournaled(database);
-    case Timer::abandoned_journal: return roll_back_abandoned(database);
+    case Timer::unjournaled:
+      return capture_unjournaled(database);
+    case Timer::abandoned_journal:
+      return roll_back_abandoned(database);
     case Timer::unpublished:
       if (database->poll()) return wake(database);
       if (database->has_unpublished()) tailer_.schedule(database, Timer::unpublished, kUnpublishedDelay);

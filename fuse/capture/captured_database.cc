@@ -16,8 +16,8 @@ namespace {
 constexpr auto kRetryPause = std::chrono::milliseconds(200);
 constexpr std::size_t kSmallestPage = 512;
 
-// cp, dd and truncate write into the file of a database whose WAL has frames, too. SQLite opens files read-write, writes whole
-// pages (which the kernel may cut where its own end) and never leaves nothing.
+// cp, dd and truncate write into the file of a database whose WAL has frames, too. SQLite opens files
+// read-write, writes whole pages (which the kernel may cut where its own end) and never leaves nothing.
 bool can_be_backfill(const Op& op) {
   if (op.write_only) return false;
   if (op.kind == OpKind::truncate) return op.size != 0;
@@ -71,9 +71,12 @@ Result<void> CapturedDatabase::open_files() {
 
 int CapturedDatabase::to_errno(const Error& error) const {
   switch (error.code) {
-    case Errc::no_space: return ENOSPC;
-    case Errc::read_only: return EROFS;
-    default: break;
+    case Errc::no_space:
+      return ENOSPC;
+    case Errc::read_only:
+      return EROFS;
+    default:
+      break;
   }
   LOG_WARN("{}: refused an operation: {}", name(), error.message);
   return EIO;
@@ -95,8 +98,9 @@ void CapturedDatabase::note_outcome(const Result<void>& outcome) {
   if (!said.empty()) LOG_WARN("{}: {}", name(), said);
 }
 
-// Plain path: appends to the WAL say nothing about what is committed, and the wal-index's pages come when the kernel likes. The
-// thread that reads the index through the mount may be waiting for just this request: no lock.
+// Plain path: appends to the WAL say nothing about what is committed, and the wal-index's pages come when the
+// kernel likes. The thread that reads the index through the mount may be waiting for just this request: no
+// lock.
 bool CapturedDatabase::is_free(const Op& op) {
   if (op.file == FileKind::wal) return op.kind == OpKind::write;
   return op.file == FileKind::shm && (op.kind == OpKind::write || op.kind == OpKind::truncate);
@@ -125,11 +129,20 @@ int CapturedDatabase::run(const Op& op, FunctionRef<int()> perform) {
   // Only on the pool can this find anything to do: can_run_inline() sent the operation there for it.
   if (op.kind == OpKind::write || op.kind == OpKind::truncate || op.kind == OpKind::unlink) ensure_shm_view();
   switch (op.file) {
-    case FileKind::database: rc = run_database(op, perform); break;
-    case FileKind::journal: rc = run_journal(op, perform); break;
-    case FileKind::wal: rc = run_wal(op, perform); break;
-    case FileKind::shm: rc = run_shm(op, perform); break;
-    default: return perform();
+    case FileKind::database:
+      rc = run_database(op, perform);
+      break;
+    case FileKind::journal:
+      rc = run_journal(op, perform);
+      break;
+    case FileKind::wal:
+      rc = run_wal(op, perform);
+      break;
+    case FileKind::shm:
+      rc = run_shm(op, perform);
+      break;
+    default:
+      return perform();
   }
   if (context_.stopping.load(std::memory_order_relaxed)) release_mount_files();
   return rc;
@@ -143,10 +156,14 @@ void CapturedDatabase::release_mount_files() {
 int CapturedDatabase::run_database(const Op& op, FunctionRef<int()> perform) {
   switch (op.kind) {
     case OpKind::write:
-    case OpKind::truncate: return write_database(op, perform);
-    case OpKind::fsync: return sync_database(perform);
-    case OpKind::unlink: return remove_database(perform);
-    default: return perform();
+    case OpKind::truncate:
+      return write_database(op, perform);
+    case OpKind::fsync:
+      return sync_database(perform);
+    case OpKind::unlink:
+      return remove_database(perform);
+    default:
+      return perform();
   }
 }
 
@@ -162,7 +179,8 @@ void CapturedDatabase::ensure_shm_view() {
   auto backing = open_backing("-shm");
   auto probe = access->open(name() + "-shm", O_RDWR);
   if (backing.has_error() || *backing == nullptr || probe.has_error()) {
-    const bool expected = context_.stopping.load() || (probe.has_error() && probe.error().code == Errc::not_found);
+    const bool expected =
+        context_.stopping.load() || (probe.has_error() && probe.error().code == Errc::not_found);
     if (probe.has_error() && !expected) {
       LOG_WARN("{}: cannot open its -shm: {}", name(), probe.error().message);
     }
@@ -197,7 +215,8 @@ Result<void> CapturedDatabase::flush_log() NO_THREAD_SAFETY_ANALYSIS {
 }
 
 void CapturedDatabase::schedule_capture() {
-  if (std::chrono::steady_clock::now().time_since_epoch().count() < retry_at_.load(std::memory_order_relaxed)) return;
+  if (std::chrono::steady_clock::now().time_since_epoch().count() < retry_at_.load(std::memory_order_relaxed))
+    return;
   if (capture_turn_.ask()) post_round(capture_turn_, &CapturedDatabase::capture_round);
 }
 
@@ -223,10 +242,13 @@ int CapturedDatabase::write_database(const Op& op, FunctionRef<int()> perform) {
     const Result<void> gated = gate(Reason::backfill);
     if (gated.has_error()) return to_errno(gated.error());
     notify = database_->pos() != before;
-    const bool backfill = wal_.has_wal() && !journal_active_ && wal_.position().frame != 0 && can_be_backfill(op);
-    // SQLite ends a commit that made the database smaller by cutting the file, when the journal is gone already.
+    const bool backfill =
+        wal_.has_wal() && !journal_active_ && wal_.position().frame != 0 && can_be_backfill(op);
+    // SQLite ends a commit that made the database smaller by cutting the file, when the journal is gone
+    // already.
     const std::uint64_t captured_size = std::uint64_t{database_->page_count()} * database_->page_size();
-    const bool cuts_rest = op.kind == OpKind::truncate && !op.write_only && op.size != 0 && op.size == captured_size && !dirty_.any();
+    const bool cuts_rest = op.kind == OpKind::truncate && !op.write_only && op.size != 0 &&
+                           op.size == captured_size && !dirty_.any();
     if (!backfill && !cuts_rest) {
       if (!journal_active_) {
         if (context_.refuse_commits) return EIO;
@@ -272,7 +294,8 @@ int CapturedDatabase::sync_database(FunctionRef<int()> perform) {
   const int rc = perform();
   {
     MutexLock lock(database_->commit_mutex());
-    if (rc != 0) (void)fail_sync(errno_error("fsync of its database file " + context_.store.backing_path(name()), rc));
+    if (rc != 0)
+      (void)fail_sync(errno_error("fsync of its database file " + context_.store.backing_path(name()), rc));
     if (rc == 0) file_changes_synced_ = std::max(file_changes_synced_, covered);
   }
   if (rc != 0 || !gate_.on) return rc;
@@ -281,7 +304,8 @@ int CapturedDatabase::sync_database(FunctionRef<int()> perform) {
 }
 
 // Marks the pages dirty, and computes checksums that are not known while the old content is still there.
-Result<void> CapturedDatabase::remember_old(std::uint64_t first_byte, std::uint64_t end_byte) NO_THREAD_SAFETY_ANALYSIS {
+Result<void> CapturedDatabase::remember_old(std::uint64_t first_byte,
+                                            std::uint64_t end_byte) NO_THREAD_SAFETY_ANALYSIS {
   if (needs_reconcile_) dirty_.add_all();  // the file does not have the content of the position
   const std::uint32_t page_size = database_->page_size();
   const std::uint32_t known_pages = database_->page_count();
@@ -321,13 +345,17 @@ Result<void> CapturedDatabase::capture_rollback() NO_THREAD_SAFETY_ANALYSIS {
   const std::vector<Pgno> pages = dirty_.list(file.pages);
   scratch_.resize(file.page_size);
   const auto read = [&](Pgno pgno) -> Result<ByteView> {
-    TRY_ASSIGN(const std::size_t n, file_->read_at(std::uint64_t{pgno.value() - 1} * file.page_size, scratch_));
+    TRY_ASSIGN(const std::size_t n,
+               file_->read_at(std::uint64_t{pgno.value() - 1} * file.page_size, scratch_));
     std::fill(scratch_.begin() + static_cast<std::ptrdiff_t>(n), scratch_.end(), std::byte{0});
     return ByteView(scratch_);
   };
-  const auto read_old = [](Pgno) -> Result<ByteView> { return make_error(Errc::not_found, "old content is gone"); };
+  const auto read_old = [](Pgno) -> Result<ByteView> {
+    return make_error(Errc::not_found, "old content is gone");
+  };
   const storage::CommitInput input{file.page_size, file.pages, pages, read, read_old, {}};
-  TRY_ASSIGN(const auto made, commit_or_rebase(*database_, input, context_.options, context_.store.node_id()));
+  TRY_ASSIGN(const auto made,
+             commit_or_rebase(*database_, input, context_.options, context_.store.node_id()));
   file_unreadable_ = false;
   if (!made) return {};
   file_captured_ = true;
@@ -335,9 +363,9 @@ Result<void> CapturedDatabase::capture_rollback() NO_THREAD_SAFETY_ANALYSIS {
   return {};
 }
 
-// The commit of a rollback transaction. The change set is durable before the operation that commits is performed, and leaves
-// the node after it: should the operation fail, or we die in between, SQLite rolls back, and the next event makes a change
-// set that takes this one back.
+// The commit of a rollback transaction. The change set is durable before the operation that commits is
+// performed, and leaves the node after it: should the operation fail, or we die in between, SQLite rolls
+// back, and the next event makes a change set that takes this one back.
 int CapturedDatabase::commit_event(const Op& op, FunctionRef<int()> perform) {
   if (gate_.on) {
     const Result<void> counts = acknowledge_journal();
@@ -385,11 +413,15 @@ bool CapturedDatabase::settle_journal() {
 
 bool CapturedDatabase::ends_journal(const Op& op) {
   switch (op.kind) {
-    case OpKind::unlink: return true;
-    case OpKind::truncate: return op.size == 0;
+    case OpKind::unlink:
+      return true;
+    case OpKind::truncate:
+      return op.size == 0;
     // journal_mode=PERSIST
-    case OpKind::write: return op.offset == 0 && op.data.size() == sqlite::kJournalHeaderSize && all_zero(op.data);
-    default: return false;
+    case OpKind::write:
+      return op.offset == 0 && op.data.size() == sqlite::kJournalHeaderSize && all_zero(op.data);
+    default:
+      return false;
   }
 }
 
@@ -405,15 +437,18 @@ int CapturedDatabase::run_journal(const Op& op, FunctionRef<int()> perform) {
 
 int CapturedDatabase::run_wal(const Op& op, FunctionRef<int()> perform) {
   switch (op.kind) {
-    case OpKind::fsync: return sync_wal(perform);
+    case OpKind::fsync:
+      return sync_wal(perform);
     case OpKind::truncate:
-    case OpKind::unlink: return remove_wal(op, perform);
-    default: return perform();
+    case OpKind::unlink:
+      return remove_wal(op, perform);
+    default:
+      return perform();
   }
 }
 
-// synchronous=FULL syncs the WAL before it publishes a commit, a checkpoint syncs it before it begins: either way the
-// application has done what I2 asks for.
+// synchronous=FULL syncs the WAL before it publishes a commit, a checkpoint syncs it before it begins: either
+// way the application has done what I2 asks for.
 int CapturedDatabase::sync_wal(FunctionRef<int()> perform) {
   if (failed_) return EIO;
   const auto end = wal_.end_of_chain(durable_end());
@@ -453,10 +488,12 @@ int CapturedDatabase::remove_wal(const Op& op, FunctionRef<int()> perform) {
     }
     if (rc == 0 && op.kind == OpKind::unlink && op.database_in_use) {
       const Result<void> renewed = renew_change_counter();
-      if (renewed.has_error()) LOG_ERROR("{}: who has it open may go on from old pages: {}", name(), renewed.error().message);
+      if (renewed.has_error())
+        LOG_ERROR("{}: who has it open may go on from old pages: {}", name(), renewed.error().message);
     }
     made = database_->pos() != before || needs_reconcile_ || loses;
-    if (made && op.kind == OpKind::unlink) file_captured_ = true;  // what came after the gate was read from the file
+    if (made && op.kind == OpKind::unlink)
+      file_captured_ = true;  // what came after the gate was read from the file
   }
   if (made) schedule_capture();
   return rc;

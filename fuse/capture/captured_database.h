@@ -53,16 +53,20 @@ class CapturedDatabase : public storage::PageSource, public std::enable_shared_f
 
   /// Files as they are in the backing tree; at start-up and after a rename.
   Result<void> open_files();
-  /// Start-up, nobody connected: what was committed while nobody captured. `doubt` is empty if the files are those that the
-  /// last run left, all of them; else `doubt` says why not, and the whole database is compared with what was captured.
+  /// Start-up, nobody connected: what was committed while nobody captured. `doubt` is empty if the files are
+  /// those that the last run left, all of them; else `doubt` says why not, and the whole database is compared
+  /// with what was captured.
   Result<void> recover(std::string_view rescan_reason);
   /// After recover(): is everything that it found on disk?
   bool is_durable();
-  /// After recover() or capture_at_stop(): what is not on disk gets there, unless somebody has synced the whole file system since (I2).
+  /// After recover() or capture_at_stop(): what is not on disk gets there, unless somebody has synced the
+  /// whole file system since (I2).
   Result<void> all_captured(bool everything_synced);
-  /// Start-up failed for this database: its operations fail, too, until the next start. The others are served.
+  /// Start-up failed for this database: its operations fail, too, until the next start. The others are
+  /// served.
   void refuse(const Error& error);
-  /// What its files have is not known to be captured, and cannot be looked at now: the next start compares all of it.
+  /// What its files have is not known to be captured, and cannot be looked at now: the next start compares
+  /// all of it.
   void compare_at_next_start();
   bool refused() const { return refused_; }
   bool has_hot_journal() const { return hot_journal_; }
@@ -70,8 +74,8 @@ class CapturedDatabase : public storage::PageSource, public std::enable_shared_f
   /// A rollback transaction is open and nobody holds its RESERVED lock: its process died. Pool threads only.
   bool abandoned_journal();
   bool journal_open();
-  /// What is done under the commit lock may take requests through our own mount (plain path), so no FUSE worker may wait for
-  /// that lock. Thread-safe without it.
+  /// What is done under the commit lock may take requests through our own mount (plain path), so no FUSE
+  /// worker may wait for that lock. Thread-safe without it.
   bool reads_mount() const { return context_.plain.load(std::memory_order_relaxed) && wal_.shm_present(); }
 
   /// Commits wait for other members.
@@ -83,8 +87,8 @@ class CapturedDatabase : public storage::PageSource, public std::enable_shared_f
   void opened(const Op& op);
   void released(const Op& op);
 
-  /// Before, and if it failed after, what gives the name another file: should this process die before that is captured, the next start
-  /// compares. content_replaced() follows.
+  /// Before, and if it failed after, what gives the name another file: should this process die before that is
+  /// captured, the next start compares. content_replaced() follows.
   void expect_replacement(bool expected);
   /// The name has another file now (renamed over, or renamed to here).
   void content_replaced();
@@ -95,10 +99,12 @@ class CapturedDatabase : public storage::PageSource, public std::enable_shared_f
   bool poll();
   /// The WAL has frames that no commit covers yet.
   bool has_unpublished();
-  /// That its file went or was replaced could not be captured: the poller has to see to it, no event may come.
+  /// That its file went or was replaced could not be captured: the poller has to see to it, no event may
+  /// come.
   bool missed_replacement();
-  /// Captures what is committed and makes it durable. Pool threads only (may open files through the mount). `may_open`: false
-  /// for who has a request of the kernel in hand that holds a directory's lock, which opening a file may need.
+  /// Captures what is committed and makes it durable. Pool threads only (may open files through the mount).
+  /// `may_open`: false for who has a request of the kernel in hand that holds a directory's lock, which
+  /// opening a file may need.
   Result<void> capture_and_sync(bool may_open = true);
   /// The mount is gone and nobody is connected: captures the rest.
   Result<void> capture_at_stop();
@@ -116,8 +122,8 @@ class CapturedDatabase : public storage::PageSource, public std::enable_shared_f
   /// Commit lock held (PageSource).
   Result<void> read_page(Pgno pgno, ByteSpan out) override;
 
-  /// As capture_and_sync(), on the pool; at once, and once for all who ask before it begins. Holds two of its threads at most: one
-  /// that captures and one that syncs.
+  /// As capture_and_sync(), on the pool; at once, and once for all who ask before it begins. Holds two of its
+  /// threads at most: one that captures and one that syncs.
   void schedule_capture();
 
  private:
@@ -184,7 +190,9 @@ class CapturedDatabase : public storage::PageSource, public std::enable_shared_f
   void set_durable_end(const sqlite::WalPosition& end) EXCLUDES(sync_mutex_);
   Result<void> record_deletion();
   /// What it stands for is captured.
-  bool marker_is_over() const { return marker_on_disk_ && !unjournaled_ && !journal_active_ && !owes_comparison(); }
+  bool marker_is_over() const {
+    return marker_on_disk_ && !unjournaled_ && !journal_active_ && !owes_comparison();
+  }
   Result<void> mark_unjournaled();
   Result<void> put_marker();
   void warn_unprotected();
@@ -202,8 +210,9 @@ class CapturedDatabase : public storage::PageSource, public std::enable_shared_f
   /// Gated commits.
   struct Gate {
     bool on = false;
-    std::atomic<std::uint64_t> commit_at{0};        ///< offset in the WAL of the write that ended a commit, while it may come again
-    std::atomic<MonotonicTime> commit_until{};      ///< so long that commit may wait
+    std::atomic<std::uint64_t> commit_at{
+        0};  ///< offset in the WAL of the write that ended a commit, while it may come again
+    std::atomic<MonotonicTime> commit_until{};  ///< so long that commit may wait
     // Commit lock.
     Pos settled{{}, Checksum{}};        ///< nobody waits for what leads up to here
     std::uint64_t settled_changes = 0;  ///< file_changes_ then
@@ -221,23 +230,24 @@ class CapturedDatabase : public storage::PageSource, public std::enable_shared_f
   bool marker_on_disk_ = false;  ///< marker_path() exists, or may
   bool needs_reconcile_ = false;
   bool being_replaced_ = false;
-  std::atomic<bool> failed_{false};  ///< may be read without the lock
+  std::atomic<bool> failed_{false};   ///< may be read without the lock
   std::atomic<bool> refused_{false};  ///< the same
   std::string failure_;
   std::uint64_t shm_generation_ = 0;
-  /// The WAL is on disk up to these: where capture stood, and the last commit that was in the file, when it was last synced.
-  /// Positions, not a number of bytes: behind them the file has frames of the generation before, or of a transaction that
-  /// was rolled back, and what takes their place is not synced.
+  /// The WAL is on disk up to these: where capture stood, and the last commit that was in the file, when it
+  /// was last synced. Positions, not a number of bytes: behind them the file has frames of the generation
+  /// before, or of a transaction that was rolled back, and what takes their place is not synced.
   sqlite::WalPosition durable_captured_;
   mutable Mutex sync_mutex_;  ///< after the commit lock; an application's FSYNC need not wait for a capture
   sqlite::WalPosition durable_end_ GUARDED_BY(sync_mutex_);
-  /// Operations that changed the database file, how many of them a sync of it covers, and whether a change set was read from
-  /// it that has not left the node yet.
+  /// Operations that changed the database file, how many of them a sync of it covers, and whether a change
+  /// set was read from it that has not left the node yet.
   std::uint64_t file_changes_ = 1;
   std::uint64_t file_changes_synced_ = 0;
   bool file_captured_ = false;
-  /// What else may not be on disk yet: the names of the database, its -wal (new) and its -journal (gone); those of the directories
-  /// above it; the end of a journal that was truncated or overwritten. Counted, for several threads may be syncing.
+  /// What else may not be on disk yet: the names of the database, its -wal (new) and its -journal (gone);
+  /// those of the directories above it; the end of a journal that was truncated or overwritten. Counted, for
+  /// several threads may be syncing.
   struct NameChanges {
     std::uint64_t names = 0;
     std::uint64_t ancestors = 0;
@@ -245,7 +255,7 @@ class CapturedDatabase : public storage::PageSource, public std::enable_shared_f
   };
   NameChanges changes_{1, 1, 0};
   NameChanges changes_synced_;
-  bool shippable_ = false;        ///< a change set was held back until now
+  bool shippable_ = false;  ///< a change set was held back until now
   unsigned polls_ = 0;
   std::uint64_t backfilled_ = 0;  ///< bytes since the last start_writeback()
   bool file_unreadable_ = false;  ///< writes were missed because the file was no database in between

@@ -1,4 +1,5 @@
-// CapturedDatabase: what must be on disk before a change set leaves the node (I2), and what happens when that fails.
+// CapturedDatabase: what must be on disk before a change set leaves the node (I2), and what happens when that
+// fails.
 #include <algorithm>
 
 #include "base/log.h"
@@ -6,8 +7,8 @@
 
 namespace sluice::fuse {
 
-// Anything a gate refuses for a reason that will not go away by itself stops the database: applications get EIO, nothing is
-// captured wrongly, status and log say why.
+// Anything a gate refuses for a reason that will not go away by itself stops the database: applications get
+// EIO, nothing is captured wrongly, status and log say why.
 Result<void> CapturedDatabase::fail(Error error) {
   failed_ = true;
   failure_ = error.message;
@@ -16,24 +17,27 @@ Result<void> CapturedDatabase::fail(Error error) {
   return error;
 }
 
-// After a failed sync the kernel counts what it could not write as clean: a second sync succeeds, and so would the next start,
-// from the page cache. The file on disk tells that start to write everything again.
+// After a failed sync the kernel counts what it could not write as clean: a second sync succeeds, and so
+// would the next start, from the page cache. The file on disk tells that start to write everything again.
 Result<void> CapturedDatabase::fail_sync(Error error) {
   if (failed_) return error;
   FileSystem& fs = context_.store.fs();
   auto noted = fs.open(sync_failed_path(), {.write = true, .create = true});
-  Result<void> durable = noted.has_error() ? Result<void>(noted.error()) : fs.sync_directory(context_.store.tmp_dir());
+  Result<void> durable =
+      noted.has_error() ? Result<void>(noted.error()) : fs.sync_directory(context_.store.tmp_dir());
   if (durable.has_error()) LOG_ERROR("{}: {}", name(), durable.error().message);
   error.message += "; the disk may lack what was written (see the kernel's log)";
   return fail(std::move(error));
 }
 
 std::string CapturedDatabase::sync_failed_path() const {
-  return context_.store.tmp_dir() + "/" + std::string(storage::kSyncFailedInTmp) + storage::escape_name(name());
+  return context_.store.tmp_dir() + "/" + std::string(storage::kSyncFailedInTmp) +
+         storage::escape_name(name());
 }
 
 bool CapturedDatabase::wal_durable() const {
-  return !wal_.holds_captured() || wal_.logged_position() == durable_captured_ || wal_.logged_position() == durable_end();
+  return !wal_.holds_captured() || wal_.logged_position() == durable_captured_ ||
+         wal_.logged_position() == durable_end();
 }
 
 sqlite::WalPosition CapturedDatabase::durable_end() const {
@@ -84,11 +88,13 @@ Result<void> CapturedDatabase::sync_files(const Unsynced& unsynced) {
   return unsynced.names || unsynced.ancestors ? sync_names(unsynced.ancestors) : Result<void>();
 }
 
-// SQLite syncs the directory after it has created a journal or a WAL and synced it, and after removing one only with
-// synchronous=EXTRA: a loss of power can bring a journal back, and SQLite rolls back by it, or take a WAL away, whole.
+// SQLite syncs the directory after it has created a journal or a WAL and synced it, and after removing one
+// only with synchronous=EXTRA: a loss of power can bring a journal back, and SQLite rolls back by it, or take
+// a WAL away, whole.
 Result<void> CapturedDatabase::sync_names(bool ancestors) {
   const std::string root = context_.store.fs_dir();
-  for (std::string path = parent_directory(context_.store.backing_path(name()));; path = parent_directory(path)) {
+  for (std::string path = parent_directory(context_.store.backing_path(name()));;
+       path = parent_directory(path)) {
     const Result<void> synced = context_.store.fs().sync_directory(path);
     // Removed or renamed meanwhile, with all that was in it.
     if (synced.has_error() && synced.error().code != Errc::not_found) return synced;
@@ -96,7 +102,8 @@ Result<void> CapturedDatabase::sync_names(bool ancestors) {
   }
 }
 
-// I2, durable before ship: first the files that hold what was captured, then the log, then the replicas are told.
+// I2, durable before ship: first the files that hold what was captured, then the log, then the replicas are
+// told.
 Result<void> CapturedDatabase::make_durable() {
   Unsynced unsynced;
   {
@@ -139,8 +146,8 @@ Result<void> CapturedDatabase::drop_marker() {
   return {};
 }
 
-// Nobody is connected. What a failed sync lost is still in the page cache, unless the machine was restarted: writing it again makes
-// the kernel try again, and this time the result counts.
+// Nobody is connected. What a failed sync lost is still in the page cache, unless the machine was restarted:
+// writing it again makes the kernel try again, and this time the result counts.
 Result<void> CapturedDatabase::rewrite_after_failed_sync() {
   constexpr std::size_t kPiece = std::size_t{1} << 20;
   Bytes piece(kPiece);

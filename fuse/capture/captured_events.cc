@@ -17,7 +17,8 @@
 namespace sluice::fuse {
 
 void CapturedDatabase::opened(const Op& op) {
-  if (wal_.expects(op.file)) return;  // without the lock: open(2) waits, and the capture of a large transaction has it for long
+  if (wal_.expects(op.file))
+    return;  // without the lock: open(2) waits, and the capture of a large transaction has it for long
   MutexLock lock(database_->commit_mutex());
   if (op.file == FileKind::wal || (op.file == FileKind::shm && !op.own)) wal_.begin_again();
   if (op.file == FileKind::database && file_ == nullptr) {
@@ -44,7 +45,8 @@ void CapturedDatabase::opened(const Op& op) {
 
 void CapturedDatabase::released(const Op& op) {
   if (op.file != FileKind::wal) return;
-  // A process that died may leave a commit behind that was synced but never published and will be overwritten.
+  // A process that died may leave a commit behind that was synced but never published and will be
+  // overwritten.
   set_durable_end({});
 }
 
@@ -63,7 +65,8 @@ bool CapturedDatabase::poll() {
   const bool failed = failed_;
   constexpr unsigned kLookAhead = 4;  // one poll in so many: two more reads of a file
   const bool ahead = !found && ++polls_ % kLookAhead == 0 && wal_.has_wal() && wal_.shm_view() != nullptr &&
-                     !packing_ahead_.load(std::memory_order_relaxed) && ahead_.worth_it(*wal_.wal_file(), wal_.position());
+                     !packing_ahead_.load(std::memory_order_relaxed) &&
+                     ahead_.worth_it(*wal_.wal_file(), wal_.position());
   database_->commit_mutex().unlock();
   return (found || ahead) && !failed;
 }
@@ -88,7 +91,8 @@ void CapturedDatabase::pack_ahead() {
       if (++frames % kLookEvery != 0) return true;
       if (context_.stopping.load(std::memory_order_relaxed)) return false;
       const auto now = shm->read();
-      return now.has_value() && now->header.mx_frame == before->header.mx_frame && now->header.salts == before->header.salts;
+      return now.has_value() && now->header.mx_frame == before->header.mx_frame &&
+             now->header.salts == before->header.salts;
     });
   }
   packing_ahead_.store(false);
@@ -102,7 +106,8 @@ Result<void> CapturedDatabase::capture_and_sync(bool may_open) {
   return outcome;
 }
 
-// While one thread waits for the disk the next one captures; a third would only wait, too, and be missed by other databases.
+// While one thread waits for the disk the next one captures; a third would only wait, too, and be missed by
+// other databases.
 void CapturedDatabase::capture_round() {
   capture_turn_.begin();
   const Result<Captured> captured = capture_committed(true);
@@ -133,8 +138,10 @@ Result<CapturedDatabase::Captured> CapturedDatabase::capture_committed(bool may_
     return wal_.capture(Reason::tail);
   }));
   if (context_.stopping.load(std::memory_order_relaxed)) wal_.set_shm(nullptr);
-  if (database_->pos() != before && !journal_active_ && !wal_.has_unpublished()) gate_.settled = database_->pos();  // others see it already
-  return Captured{std::exchange(shippable_, false) || database_->log().synced() < database_->pos().txid || marker_is_over()};
+  if (database_->pos() != before && !journal_active_ && !wal_.has_unpublished())
+    gate_.settled = database_->pos();  // others see it already
+  return Captured{std::exchange(shippable_, false) || database_->log().synced() < database_->pos().txid ||
+                  marker_is_over()};
 }
 
 Result<void> CapturedDatabase::sync_captured() {
@@ -143,7 +150,8 @@ Result<void> CapturedDatabase::sync_captured() {
     MutexLock lock(database_->commit_mutex());
     const std::uint64_t bytes = database_->log().size_bytes();
     const bool grown = bytes - maintained_at_ >= context_.store.options().database.checkpoint_bytes;
-    if (++captures_ % 256 != 0 && !grown) return {};  // what is not checkpointed is read again at the next start
+    if (++captures_ % 256 != 0 && !grown)
+      return {};  // what is not checkpointed is read again at the next start
     maintained_at_ = bytes;
   }
   return database_->maintain(context_.store.options().retention, storage::Database::Checkpoint::if_due);
@@ -184,13 +192,14 @@ Result<void> CapturedDatabase::end() {
 
 Result<void> CapturedDatabase::read_page(Pgno pgno, ByteSpan out) NO_THREAD_SAFETY_ANALYSIS {
   if (dirty_.any() && dirty_.contains(pgno)) {
-    return make_error(Errc::busy, fmt::format("{}: page {} belongs to an open transaction", name(), pgno.value()));
+    return make_error(Errc::busy,
+                      fmt::format("{}: page {} belongs to an open transaction", name(), pgno.value()));
   }
   return wal_.read_page(pgno, out);
 }
 
-// Writes that no journal announces leave no trace on disk that they are not captured yet: the marker is that trace, on disk before
-// they are.
+// Writes that no journal announces leave no trace on disk that they are not captured yet: the marker is that
+// trace, on disk before they are.
 Result<void> CapturedDatabase::mark_unjournaled() {
   TRY(put_marker());
   unjournaled_ = true;
@@ -202,7 +211,8 @@ Result<void> CapturedDatabase::mark_unjournaled() {
 void CapturedDatabase::warn_unprotected() {
   if (database_->page_count() == 0) return;
   const bool news = database_->set_warning(
-      "written without a journal that protects it (journal_mode MEMORY or OFF, or a program that is not SQLite): a crash in the "
+      "written without a journal that protects it (journal_mode MEMORY or OFF, or a program that is not "
+      "SQLite): a crash in the "
       "middle of such a write can damage it");
   if (news) LOG_WARN("{}: {}", name(), database_->warning());
 }
@@ -212,11 +222,14 @@ bool CapturedDatabase::unjournaled_pending() {
   return unjournaled_ && !failed_;
 }
 
-// Sluice puts a WAL beside a database in rollback mode (docs/decisions/0001, 0011), and what is committed through that may leave the change
-// counter as it is. Whoever has the database open since before and was idle sees by the counter alone that his pages are old. SQLite
-// removes a WAL while it has the database for itself: nobody looks at the counter just now.
+// Sluice puts a WAL beside a database in rollback mode (docs/decisions/0001, 0011), and what is committed
+// through that may leave the change counter as it is. Whoever has the database open since before and was idle
+// sees by the counter alone that his pages are old. SQLite removes a WAL while it has the database for
+// itself: nobody looks at the counter just now.
 Result<void> CapturedDatabase::renew_change_counter() NO_THREAD_SAFETY_ANALYSIS {
-  if (file_ == nullptr || journal_active_ || needs_reconcile_ || database_->page_count() == 0 || context_.refuse_commits) return {};
+  if (file_ == nullptr || journal_active_ || needs_reconcile_ || database_->page_count() == 0 ||
+      context_.refuse_commits)
+    return {};
   std::array<std::byte, sqlite::kDatabaseHeaderSize> bytes{};
   TRY_ASSIGN(const std::size_t n, file_->read_at(0, bytes));
   const auto header = sqlite::parse_database_header(ByteView(bytes).first(n));
@@ -240,7 +253,8 @@ Result<void> CapturedDatabase::capture_unannounced() NO_THREAD_SAFETY_ANALYSIS {
   return reconcile("its file was written without a journal, beside a WAL");
 }
 
-// A file that is no database is left alone: SQLite says so to whoever opens it, and once it is one again all of it is compared.
+// A file that is no database is left alone: SQLite says so to whoever opens it, and once it is one again all
+// of it is compared.
 Result<void> CapturedDatabase::reconcile(std::string_view why) NO_THREAD_SAFETY_ANALYSIS {
   Result<void> compared = wal_.reconcile(why);
   file_unreadable_ = compared.has_error() && compared.error().code == Errc::unsupported;
@@ -258,14 +272,16 @@ void CapturedDatabase::refuse(const Error& error) {
   (void)fail(error);
 }
 
-// A SHARED lock keeps SQLite's writers out while the pages are read (journal_mode MEMORY and OFF have no commit event).
+// A SHARED lock keeps SQLite's writers out while the pages are read (journal_mode MEMORY and OFF have no
+// commit event).
 bool CapturedDatabase::capture_unjournaled() {
   storage::MountAccess* access = context_.access.load();
   if (access == nullptr) return false;
   auto fd = access->open(name(), O_RDONLY);
   if (fd.has_error()) return fd.error().code == Errc::not_found;
   if (storage::ofd_lock(fd->get(), F_RDLCK, sqlite::kPendingByte, 1).has_error()) return false;
-  if (storage::ofd_lock(fd->get(), F_RDLCK, sqlite::kSharedFirst, sqlite::kSharedSize).has_error()) return false;
+  if (storage::ofd_lock(fd->get(), F_RDLCK, sqlite::kSharedFirst, sqlite::kSharedSize).has_error())
+    return false;
   {
     MutexLock lock(database_->commit_mutex());
     if (!unjournaled_ || failed_) return true;
@@ -289,7 +305,8 @@ bool CapturedDatabase::journal_names(const std::string& super_journal) {
   if (journal.has_error() || *journal == nullptr) return false;
   const auto named = sqlite::read_super_journal_name(**journal);
   if (named.has_error() || !named->has_value()) return false;
-  // The journal has the path as the application's mount shows it; the base name is unique enough (it has random digits).
+  // The journal has the path as the application's mount shows it; the base name is unique enough (it has
+  // random digits).
   const std::string& path = **named;
   return path.substr(path.rfind('/') + 1) == super_journal.substr(super_journal.rfind('/') + 1);
 }
@@ -323,7 +340,8 @@ bool CapturedDatabase::abandoned_journal() {
   return reserved.has_value() && !*reserved && journal_open();
 }
 
-// The transaction may be half written, or committed by a super-journal that is gone: its pages are compared at the next event.
+// The transaction may be half written, or committed by a super-journal that is gone: its pages are compared
+// at the next event.
 Result<void> CapturedDatabase::look_at_journal(const File& journal) NO_THREAD_SAFETY_ANALYSIS {
   TRY_ASSIGN(const bool content, sqlite::journal_has_content(journal));
   if (!content) return {};
@@ -338,7 +356,8 @@ Result<void> CapturedDatabase::look_at_journal(const File& journal) NO_THREAD_SA
     return {};
   }
   TRY_ASSIGN(const std::uint64_t size, file_->size());
-  const std::uint32_t page_size = database_->page_size() != 0 ? database_->page_size() : summary->first.page_size;
+  const std::uint32_t page_size =
+      database_->page_size() != 0 ? database_->page_size() : summary->first.page_size;
   const auto pages = static_cast<std::uint32_t>(size / page_size);
   dirty_.add(1, 1);
   if (pages > summary->first.original_pages) dirty_.add(summary->first.original_pages + 1, pages);
@@ -350,8 +369,9 @@ Result<void> CapturedDatabase::look_at_journal(const File& journal) NO_THREAD_SA
   return {};
 }
 
-// Nothing is captured before the tail runs: only the live wal-index tells which frames are committed, and it can be asked once the
-// mount serves. Until opened() says that somebody has the -shm open it is not there (docs/ARCHITECTURE.md, "Start and stop").
+// Nothing is captured before the tail runs: only the live wal-index tells which frames are committed, and it
+// can be asked once the mount serves. Until opened() says that somebody has the -shm open it is not there
+// (docs/ARCHITECTURE.md, "Start and stop").
 void CapturedDatabase::recover_connected(bool marked) NO_THREAD_SAFETY_ANALYSIS {
   wal_.set_shm_present(false);
   if (marked) {
@@ -365,11 +385,13 @@ void CapturedDatabase::recover_connected(bool marked) NO_THREAD_SAFETY_ANALYSIS 
 Result<void> CapturedDatabase::recover(std::string_view rescan_reason) {
   const bool connected = context_.options.clients_connected;
   TRY_ASSIGN(const bool sync_failed, context_.store.fs().exists(sync_failed_path()));
-  if (sync_failed && connected) return make_error(Errc::io, "a sync of its files failed; stop the node and start it again");
+  if (sync_failed && connected)
+    return make_error(Errc::io, "a sync of its files failed; stop the node and start it again");
   if (sync_failed) {
     LOG_WARN("{}: a sync of its files failed in an earlier run; writing and comparing all of them", name());
     const Result<void> rewritten = rewrite_after_failed_sync();
-    if (rewritten.has_error()) return with_context("its files cannot be written after a failed sync", rewritten.error());
+    if (rewritten.has_error())
+      return with_context("its files cannot be written after a failed sync", rewritten.error());
     rescan_reason = "a sync of its files failed in an earlier run";
   }
   TRY(open_files());
@@ -394,14 +416,16 @@ Result<void> CapturedDatabase::recover(std::string_view rescan_reason) {
         recover_connected(marked);
         return {};
       }
-      const Result<void> compared = compare_or_capture(marked ? "not all of it had been captured when the node ended" : rescan_reason);
+      const Result<void> compared =
+          compare_or_capture(marked ? "not all of it had been captured when the node ended" : rescan_reason);
       if (compared.has_error()) remember_comparison();
       TRY(compared);
     }
   }
   TRY(open_files());
   {
-    // Until somebody opens the -shm through this mount nobody is connected: OrphanFence has seen to the mounts before.
+    // Until somebody opens the -shm through this mount nobody is connected: OrphanFence has seen to the
+    // mounts before.
     MutexLock lock(database_->commit_mutex());
     wal_.set_shm_present(false);
     gate_.settled = database_->pos();
@@ -418,7 +442,8 @@ Result<void> CapturedDatabase::compare_or_capture(std::string_view rescan_reason
   wal_.set_shm_present(false);
   TRY(rescan_reason.empty() ? wal_.capture(Reason::tail) : wal_.look_for_unsalted());
   TRY_ASSIGN(const bool whole, repair_wal());
-  if (!whole && rescan_reason.empty()) rescan_reason = "its WAL has frames without checksums and is not what was captured";
+  if (!whole && rescan_reason.empty())
+    rescan_reason = "its WAL has frames without checksums and is not what was captured";
   if (!rescan_reason.empty()) return reconcile(rescan_reason);
   TRY_ASSIGN(const FileSummary file, summarise(file_.get()));
   if (!file.is_database && file.size != 0) {
@@ -436,7 +461,8 @@ bool CapturedDatabase::has_wal() {
 bool CapturedDatabase::is_durable() {
   MutexLock lock(database_->commit_mutex());
   if (failed_ || hot_journal_) return true;
-  const bool names = changes_synced_.names == changes_.names && changes_synced_.ancestors == changes_.ancestors &&
+  const bool names = changes_synced_.names == changes_.names &&
+                     changes_synced_.ancestors == changes_.ancestors &&
                      changes_synced_.journal_ends == changes_.journal_ends;
   return wal_durable() && !file_captured_ && names && !marker_is_over() &&
          database_->log().synced() >= database_->pos().txid;

@@ -1,4 +1,5 @@
-// CapturedDatabase: the end of an epoch while the mount goes on (Capture::refuse_commits, Capture::hand_over).
+// CapturedDatabase: the end of an epoch while the mount goes on (Capture::refuse_commits,
+// Capture::hand_over).
 #include <algorithm>
 #include <chrono>
 
@@ -62,7 +63,8 @@ Result<void> CapturedDatabase::hand_over(bool in_use) {
   TRY(capture_and_sync());
   {
     MutexLock lock(database_->commit_mutex());
-    if (wal_.has_unpublished() || (in_use && wal_.is_behind())) return make_error(Errc::busy, "a commit may still be published");
+    if (wal_.has_unpublished() || (in_use && wal_.is_behind()))
+      return make_error(Errc::busy, "a commit may still be published");
     wal_.set_shm(nullptr);
     (void)database_->log().release_hold();
     if (hot_journal_)

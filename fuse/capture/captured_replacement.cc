@@ -1,5 +1,5 @@
-// A name that gets another file, or loses the one it had: the two contents have nothing in common but the name, so they are compared
-// as a whole, now or, where that fails, as soon as it can be done.
+// A name that gets another file, or loses the one it had: the two contents have nothing in common but the
+// name, so they are compared as a whole, now or, where that fails, as soon as it can be done.
 #include "base/log.h"
 #include "fuse/capture/captured_database.h"
 
@@ -13,7 +13,9 @@ int CapturedDatabase::remove_database(FunctionRef<int()> perform) {
 
 Result<void> CapturedDatabase::record_deletion() NO_THREAD_SAFETY_ANALYSIS {
   if (database_->page_count() == 0) return {};
-  const auto none = [](Pgno) -> Result<ByteView> { return make_error(Errc::internal, "a deletion has no pages"); };
+  const auto none = [](Pgno) -> Result<ByteView> {
+    return make_error(Errc::internal, "a deletion has no pages");
+  };
   const storage::CommitInput input{database_->page_size(), 0, {}, none, none, {}};
   TRY(database_->commit(input, context_.options.epoch, context_.store.node_id()));
   return {};
@@ -29,7 +31,8 @@ void CapturedDatabase::content_removed() {
     file_ = nullptr;
     wal_.set_database_file(nullptr);
     ++changes_.names;
-    const Result<void> recorded = record_deletion();  // a transaction that it had not committed leaves together with this
+    const Result<void> recorded =
+        record_deletion();  // a transaction that it had not committed leaves together with this
     settle_journal();
     if (recorded.has_error()) {
       needs_reconcile_ = true;
@@ -41,8 +44,8 @@ void CapturedDatabase::content_removed() {
   (void)make_durable();
 }
 
-// The name has another file, or none, and that could not be captured then (a full disk). It comes before what changes now: a change
-// set of that alone would lead to a content that never was.
+// The name has another file, or none, and that could not be captured then (a full disk). It comes before what
+// changes now: a change set of that alone would lead to a content that never was.
 Result<void> CapturedDatabase::capture_replaced() NO_THREAD_SAFETY_ANALYSIS {
   if (!needs_reconcile_) return {};
   if (file_ == nullptr) {
@@ -57,7 +60,8 @@ Result<void> CapturedDatabase::capture_replaced() NO_THREAD_SAFETY_ANALYSIS {
   return {};
 }
 
-// A comparison that is due is made again until it succeeds, if need be by the next start, which could not know of it otherwise.
+// A comparison that is due is made again until it succeeds, if need be by the next start, which could not
+// know of it otherwise.
 Result<void> CapturedDatabase::remembering(FunctionRef<Result<void>()> capture) {
   Result<void> captured = capture();
   if (captured.has_error()) remember_comparison();

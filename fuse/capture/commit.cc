@@ -52,9 +52,11 @@ Result<std::optional<Pos>> rebase(storage::Database& database, const storage::Co
   return std::optional<Pos>(base.post);
 }
 
-// After a loss of power most checksums can be unknown. Those of pages that the log has changed since their checkpoint are known from
-// the log; if all others are as the file has them, and the rolling checksum proves it, they need not be sent to anybody.
-Result<bool> learn_unknown(storage::Database& database, const storage::CommitInput& input) NO_THREAD_SAFETY_ANALYSIS {
+// After a loss of power most checksums can be unknown. Those of pages that the log has changed since their
+// checkpoint are known from the log; if all others are as the file has them, and the rolling checksum proves
+// it, they need not be sent to anybody.
+Result<bool> learn_unknown(storage::Database& database,
+                           const storage::CommitInput& input) NO_THREAD_SAFETY_ANALYSIS {
   if (input.page_size != database.page_size()) return false;
   const Pgno lock = lock_page(input.page_size);
   std::vector<Checksum> found(std::size_t{database.page_count()} + 1);
@@ -81,7 +83,8 @@ Result<bool> learn_unknown(storage::Database& database, const storage::CommitInp
 }  // namespace
 
 Result<std::optional<Pos>> commit_or_rebase(storage::Database& database, const storage::CommitInput& input,
-                                            const CaptureOptions& options, NodeId node) NO_THREAD_SAFETY_ANALYSIS {
+                                            const CaptureOptions& options,
+                                            NodeId node) NO_THREAD_SAFETY_ANALYSIS {
   const bool is_new = database.pos().txid == Txid(0);
   if (is_new && input.commit != 0 && std::uint64_t{input.commit} * input.page_size > options.base_bytes) {
     return rebase(database, input, options);

@@ -1,4 +1,5 @@
-// The pages of a database file that were written since the last commit event of a rollback journal: a bitmap, or "all".
+// The pages of a database file that were written since the last commit event of a rollback journal: a bitmap,
+// or "all".
 #pragma once
 
 #include <cstdint>

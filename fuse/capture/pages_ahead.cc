@@ -21,7 +21,8 @@ bool is_frame_of(const File& wal, const sqlite::WalHeader& header, std::uint32_t
 
 }  // namespace
 
-std::uint32_t PagesAhead::next_frame(const File& wal, const sqlite::WalPosition& captured, sqlite::WalHeader& header) {
+std::uint32_t PagesAhead::next_frame(const File& wal, const sqlite::WalPosition& captured,
+                                     sqlite::WalHeader& header) {
   const auto read = sqlite::read_wal_header(wal);
   if (read.has_error()) return 0;
   header = *read;

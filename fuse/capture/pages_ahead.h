@@ -1,6 +1,7 @@
-// Pages of a transaction that is not committed yet, compressed while it is being written: SQLite writes what does not fit into its
-// cache to the WAL before the commit, and the checkpoint after the commit waits for the capture (docs/PERFORMANCE.md). Nothing here
-// is believed: a block counts only for a page whose content has the same checksum when the transaction is captured.
+// Pages of a transaction that is not committed yet, compressed while it is being written: SQLite writes what
+// does not fit into its cache to the WAL before the commit, and the checkpoint after the commit waits for the
+// capture (docs/PERFORMANCE.md). Nothing here is believed: a block counts only for a page whose content has
+// the same checksum when the transaction is captured.
 #pragma once
 
 #include <atomic>
@@ -20,15 +21,18 @@ namespace sluice::fuse {
 /// Of one database. Thread-safe, but for clear(), before which the blocks that find() gave must be done with.
 class PagesAhead final : public storage::PackedPages {
  public:
-  /// `used`: bytes of all databases' blocks together, kept under `limit`. `hits` counts blocks that find() gave.
+  /// `used`: bytes of all databases' blocks together, kept under `limit`. `hits` counts blocks that find()
+  /// gave.
   PagesAhead(std::atomic<std::uint64_t>& used, std::uint64_t limit, std::atomic<std::uint64_t>& hits)
       : used_(used), limit_(limit), hits_(hits) {}
   ~PagesAhead() override { clear(); }
 
   /// Are there many frames behind those captured (and those already compressed)? A cheap look.
   bool worth_it(const File& wal, const sqlite::WalPosition& captured) EXCLUDES(mutex_);
-  /// Compresses frames behind `captured` while there are some and `go_on`. Reads without any lock: SQLite may be writing them.
-  void prepare(const File& wal, const sqlite::WalPosition& captured, FunctionRef<bool()> go_on) EXCLUDES(mutex_);
+  /// Compresses frames behind `captured` while there are some and `go_on`. Reads without any lock: SQLite may
+  /// be writing them.
+  void prepare(const File& wal, const sqlite::WalPosition& captured, FunctionRef<bool()> go_on)
+      EXCLUDES(mutex_);
   ByteView find(Pgno pgno, Checksum content) EXCLUDES(mutex_) override;
   void clear() EXCLUDES(mutex_);
 

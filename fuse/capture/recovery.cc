@@ -43,7 +43,8 @@ std::string stamp(const std::string& path) {
   return text;
 }
 
-// By the time of the last change of the inode, which nobody can set: a copy or another file of that name shows, too.
+// By the time of the last change of the inode, which nobody can set: a copy or another file of that name
+// shows, too.
 bool changed_after(const std::string& path, const timespec& time) {
   struct stat st {};
   if (::lstat(path.c_str(), &st) != 0) return false;
@@ -70,8 +71,8 @@ Result<std::vector<std::string>> find_database_files(storage::Store& store) {
   return names;
 }
 
-// After a loss of power nothing but a comparison tells what the files have: with synchronous=OFF any page can be an old one, and
-// with any other setting a WAL can have lost what the log has.
+// After a loss of power nothing but a comparison tells what the files have: with synchronous=OFF any page can
+// be an old one, and with any other setting a WAL can have lost what the log has.
 std::string_view CleanStop::rescan_reason(storage::Store& store, const std::string& name) const {
   if (!was_clean_) {
     if (store.machine_restarted()) return "the machine was restarted before this node was stopped";
@@ -88,7 +89,8 @@ CleanStop read_clean_stop(storage::Store& store) {
   const std::string life = store.data_dir() + std::string(storage::kLifeFile);
   const auto last_words = read_file(store.fs(), life, 64);
   struct stat st {};
-  if (last_words.has_value() && as_text(*last_words) == storage::kEnded && ::lstat(life.c_str(), &st) == 0) clean.ended_ = st.st_ctim;
+  if (last_words.has_value() && as_text(*last_words) == storage::kEnded && ::lstat(life.c_str(), &st) == 0)
+    clean.ended_ = st.st_ctim;
   const std::string path = store.data_dir() + std::string(kCleanStopFile);
   const auto content = read_file(store.fs(), path, 256u << 20);
   if (content.has_error()) return clean;
@@ -98,7 +100,8 @@ CleanStop read_clean_stop(storage::Store& store) {
     const std::size_t end = text.find('\n');
     const std::string_view line = text.substr(0, end);
     const std::size_t tab = line.find('\t');
-    if (tab != std::string_view::npos) clean.stamps_[std::string(line.substr(0, tab))] = std::string(line.substr(tab + 1));
+    if (tab != std::string_view::npos)
+      clean.stamps_[std::string(line.substr(0, tab))] = std::string(line.substr(tab + 1));
     text = end == std::string_view::npos ? std::string_view() : text.substr(end + 1);
   }
   return clean;
@@ -118,7 +121,8 @@ Result<void> note_clean_stop(storage::Store& store, const std::set<std::string>&
   std::string text;
   for (const auto& database : store.list()) {
     if (unclean.contains(database->name())) continue;
-    text += storage::escape_name(database->name()) + "\t" + stamp(store.backing_path(database->name())) + "\n";
+    text +=
+        storage::escape_name(database->name()) + "\t" + stamp(store.backing_path(database->name())) + "\n";
   }
   return write_file_atomically(store.fs(), store.data_dir() + std::string(kCleanStopFile), as_bytes(text));
 }

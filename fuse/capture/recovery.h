@@ -1,4 +1,5 @@
-// Start-up and clean stop of capture: which databases there are, and whether they are as the last run left them.
+// Start-up and clean stop of capture: which databases there are, and whether they are as the last run left
+// them.
 #pragma once
 
 #include <cstdint>
@@ -21,12 +22,13 @@ Result<void> walk_files(storage::Store& store, FunctionRef<Result<void>(const st
 /// Names of all SQLite databases in the backing tree, by content.
 Result<std::vector<std::string>> find_database_files(storage::Store& store);
 
-/// What the last run left behind: at a clean stop size and modification time of every database's files, else when it ended.
+/// What the last run left behind: at a clean stop size and modification time of every database's files, else
+/// when it ended.
 class CleanStop {
  public:
-  /// Why recovery must not go on from the recorded position; empty: it may. It may after an unclean stop (every write since
-  /// then passed a gate, or is in the WAL), and after a clean one; not if somebody changed the files while no node ran, nor
-  /// if the machine was restarted without a clean stop.
+  /// Why recovery must not go on from the recorded position; empty: it may. It may after an unclean stop
+  /// (every write since then passed a gate, or is in the WAL), and after a clean one; not if somebody changed
+  /// the files while no node ran, nor if the machine was restarted without a clean stop.
   std::string_view rescan_reason(storage::Store& store, const std::string& name) const;
 
  private:

@@ -1,14 +1,15 @@
-// SQLite 3.40 commits frames without salt and checksum when a savepoint is rolled back whose pages had spilled twice. While
-// somebody is connected the wal-index vouches for them; a recovery ends before them, and acknowledged commits are lost. Nobody has
-// recovered when a node starts: it writes such a WAL again, with salts and checksums, if it can prove that it is what was captured.
+// SQLite 3.40 commits frames without salt and checksum when a savepoint is rolled back whose pages had
+// spilled twice. While somebody is connected the wal-index vouches for them; a recovery ends before them, and
+// acknowledged commits are lost. Nobody has recovered when a node starts: it writes such a WAL again, with
+// salts and checksums, if it can prove that it is what was captured.
 #include <array>
 #include <unordered_map>
 
 #include "base/log.h"
 #include "fuse/capture/captured_database.h"
-#include "storage/wal/io.h"
 #include "storage/ltx/checksum.h"
 #include "storage/sqlite/wal_copy.h"
+#include "storage/wal/io.h"
 
 namespace sluice::fuse {
 
@@ -26,7 +27,8 @@ Result<void> WalCapture::look_for_unsalted() {
   TRY(adopt_header(*header));
   const sqlite::WalPosition start{header->salts, 0, header->checksum};
   TRY_ASSIGN(const sqlite::WalScan scan,
-             sqlite::scan_wal(*wal_, *header, start, [](const sqlite::ScannedFrame&) -> Result<void> { return {}; }));
+             sqlite::scan_wal(*wal_, *header, start,
+                              [](const sqlite::ScannedFrame&) -> Result<void> { return {}; }));
   if (scan.end.frame >= position_.frame) return {};
   TRY_ASSIGN(const bool unsalted, unsalted_frame(scan.valid_frames + 1));
   if (unsalted) unsalted_ = scan.valid_frames + 1;
@@ -74,12 +76,13 @@ Result<bool> WalCapture::holds_captured_pages() {
 
 Result<void> WalCapture::write_salted(File& to) {
   TRY_ASSIGN(const sqlite::WalScan scan,
-             sqlite::scan_wal(*wal_, header_, position_, [](const sqlite::ScannedFrame&) -> Result<void> { return {}; }));
+             sqlite::scan_wal(*wal_, header_, position_,
+                              [](const sqlite::ScannedFrame&) -> Result<void> { return {}; }));
   return sqlite::copy_committed(*wal_, header_, scan.end.frame, to);
 }
 
-// Beside the old one: a rename must not leave the file system. A crash before it leaves a file that the next start writes again.
-// False: what was captured cannot be kept.
+// Beside the old one: a rename must not leave the file system. A crash before it leaves a file that the next
+// start writes again. False: what was captured cannot be kept.
 Result<bool> CapturedDatabase::repair_wal() NO_THREAD_SAFETY_ANALYSIS {
   if (!wal_.is_unsalted()) return true;
   TRY_ASSIGN(const bool proven, wal_.holds_captured_pages());
@@ -102,9 +105,12 @@ Result<bool> CapturedDatabase::repair_wal() NO_THREAD_SAFETY_ANALYSIS {
   if (replaced.has_error()) {
     (void)fs.unlink(temporary);
     if (replaced.error().code == Errc::corrupt) return false;
-    return with_context("its WAL has commits that SQLite would lose, and cannot be written again", replaced.error());
+    return with_context("its WAL has commits that SQLite would lose, and cannot be written again",
+                        replaced.error());
   }
-  LOG_WARN("{}: its WAL had committed frames without checksums (a bug of SQLite): written again, nothing is lost", name());
+  LOG_WARN(
+      "{}: its WAL had committed frames without checksums (a bug of SQLite): written again, nothing is lost",
+      name());
   TRY_ASSIGN(const std::shared_ptr<File> wal, open_backing("-wal"));
   wal_.set_wal(wal);
   wal_.resume(wal_.position());

@@ -16,7 +16,8 @@ Result<std::size_t> ShmView::read_at(std::uint64_t offset, ByteSpan out) const {
   if (backing_ != nullptr) return backing_->read_at(offset, out);
   std::size_t done = 0;
   while (done < out.size()) {
-    const ssize_t n = ::pread(probe_.get(), out.data() + done, out.size() - done, static_cast<off_t>(offset + done));
+    const ssize_t n =
+        ::pread(probe_.get(), out.data() + done, out.size() - done, static_cast<off_t>(offset + done));
     if (n == 0) break;
     if (n < 0) {
       if (errno == EINTR) continue;
@@ -29,8 +30,8 @@ Result<std::size_t> ShmView::read_at(std::uint64_t offset, ByteSpan out) const {
 
 Result<IndexState> ShmView::read() const {
   IndexState index;
-  // Two readings that differ only because a writer is between its two copies are settled by reading again; a writer that
-  // died there leaves them different for good, and then the copy with a right checksum counts.
+  // Two readings that differ only because a writer is between its two copies are settled by reading again; a
+  // writer that died there leaves them different for good, and then the copy with a right checksum counts.
   constexpr int kAttempts = 8;
   for (int attempt = 0; attempt < kAttempts; ++attempt) {
     std::array<std::byte, sqlite::kWalIndexHeaderSize> bytes{};
@@ -44,15 +45,18 @@ Result<IndexState> ShmView::read() const {
 }
 
 Liveness ShmView::liveness() const {
-  const auto locked = storage::ofd_is_locked(probe_.get(), static_cast<std::uint64_t>(sqlite::ShmLock::dms), 1);
+  const auto locked =
+      storage::ofd_is_locked(probe_.get(), static_cast<std::uint64_t>(sqlite::ShmLock::dms), 1);
   if (locked.has_error()) return Liveness::unknown;
   return *locked ? Liveness::live : Liveness::dead;
 }
 
 bool ShmView::has_writer() const {
-  const auto locked = storage::ofd_is_locked(probe_.get(), static_cast<std::uint64_t>(sqlite::ShmLock::write), 1);
+  const auto locked =
+      storage::ofd_is_locked(probe_.get(), static_cast<std::uint64_t>(sqlite::ShmLock::write), 1);
   if (locked.has_error() || *locked || !database_) return true;
-  // With locking_mode=EXCLUSIVE SQLite takes no locks in the -shm, but one on the database file that keeps all others out.
+  // With locking_mode=EXCLUSIVE SQLite takes no locks in the -shm, but one on the database file that keeps
+  // all others out.
   struct flock exclusive {};
   exclusive.l_type = F_RDLCK;
   exclusive.l_whence = SEEK_SET;

@@ -1,10 +1,11 @@
-// A look at a database's wal-index from outside: read with pread, never mapped, because another process may truncate the
-// file at any time (SQLite does when it is first to open it) and a mapping would then kill us.
+// A look at a database's wal-index from outside: read with pread, never mapped, because another process may
+// truncate the file at any time (SQLite does when it is first to open it) and a mapping would then kill us.
 //
-// On the native path it is read from the backing file, whose page cache the clients have mapped. On the plain path they have mapped
-// the mount's page cache: there it is read through the mount, which agrees with their stores as any two processes' read(2)
-// and mmap(2) of one file do. What the kernel has dropped from that cache it fetches by a READ request, so on the plain path
-// nothing here may run on a FUSE worker, nor may a worker wait for whoever calls it.
+// On the native path it is read from the backing file, whose page cache the clients have mapped. On the plain
+// path they have mapped the mount's page cache: there it is read through the mount, which agrees with their
+// stores as any two processes' read(2) and mmap(2) of one file do. What the kernel has dropped from that
+// cache it fetches by a READ request, so on the plain path nothing here may run on a FUSE worker, nor may a
+// worker wait for whoever calls it.
 #pragma once
 
 #include <memory>
@@ -26,8 +27,8 @@ struct IndexState {
 /// Is anybody connected in WAL mode? Decided by SQLite's DMS lock on the current -shm inode.
 enum class Liveness { dead, live, unknown };
 
-/// The -shm file and our descriptor on it through the mount (where the locks are). Immutable and thread-safe after
-/// construction.
+/// The -shm file and our descriptor on it through the mount (where the locks are). Immutable and thread-safe
+/// after construction.
 class ShmView {
  public:
   /// `backing`: nullptr on the plain path. `database`: the database file through the mount, for has_writer().

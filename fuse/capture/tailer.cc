@@ -26,7 +26,9 @@ Tailer::Tailer(const CaptureOptions& options, Callback capture, TimerCallback du
       due_(std::move(due)),
       wakeup_(::eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK)) {}
 
-Tailer::~Tailer() { stop(); }
+Tailer::~Tailer() {
+  stop();
+}
 
 Result<void> Tailer::start() {
   if (!wakeup_) return make_error(Errc::io, "eventfd: no descriptor to be had");
@@ -77,7 +79,8 @@ void Tailer::forget(const std::string& name) {
   {
     MutexLock lock(mutex_);
     forgotten_.push_back(name);
-    for (const Timer timer : {Timer::unjournaled, Timer::abandoned_journal, Timer::unpublished}) timers_.erase({name, timer});
+    for (const Timer timer : {Timer::unjournaled, Timer::abandoned_journal, Timer::unpublished})
+      timers_.erase({name, timer});
     requests_.erase(name);
   }
   ::eventfd_write(wakeup_.get(), 1);
@@ -112,7 +115,8 @@ void Tailer::run() {
 int Tailer::timeout_us(MonotonicTime now) {
   MutexLock lock(mutex_);
   idle_ = busy_.empty() && requests_.empty();
-  // Who commits all the time is captured in groups. Where commits are rare, each of them waits for the next look.
+  // Who commits all the time is captured in groups. Where commits are rare, each of them waits for the next
+  // look.
   const bool rare = !found_ && busy_.size() <= kFewBusy;
   int wait = idle_ ? -1 : busy_.empty() ? 0 : rare ? options_.poll_us / 4 : options_.poll_us;
   for (const auto& [key, timer] : timers_) {
@@ -187,8 +191,10 @@ void Tailer::poll_busy(MonotonicTime now) {
     }
     if (now - entry.last_change <= idle_after()) return false;
     // No WAL to wait for: opened() wakes us when there is one again.
-    if (!go_idle(entry)) entries_.erase(std::string(entry.database->name()));
-    else if (entry.busy) return false;
+    if (!go_idle(entry))
+      entries_.erase(std::string(entry.database->name()));
+    else if (entry.busy)
+      return false;
     return true;
   });
 }
@@ -198,7 +204,8 @@ bool Tailer::go_idle(Entry& entry) {
   const int watch = ::inotify_add_watch(inotify_.get(), entry.wal_path.c_str(), IN_MODIFY | IN_ONESHOT);
   if (watch < 0) {
     if (errno == ENOENT) return false;
-    LOG_WARN("{}: cannot watch its WAL (errno {}; fs.inotify.max_user_watches?): polling goes on", entry.database->name(), errno);
+    LOG_WARN("{}: cannot watch its WAL (errno {}; fs.inotify.max_user_watches?): polling goes on",
+             entry.database->name(), errno);
     return true;
   }
   entry.watch = watch;

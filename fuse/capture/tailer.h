@@ -1,5 +1,5 @@
-// The poller: watches the wal-index of every busy WAL database at a short interval and waits with inotify for the idle
-// ones; asks for a capture when there is something to capture.
+// The poller: watches the wal-index of every busy WAL database at a short interval and waits with inotify for
+// the idle ones; asks for a capture when there is something to capture.
 #pragma once
 
 #include <functional>
@@ -34,7 +34,8 @@ class Tailer {
   /// Something happened to `database`: poll it for a while. `wal_path`: its backing WAL, for inotify.
   void wake(const std::shared_ptr<CapturedDatabase>& database, std::string wal_path) EXCLUDES(mutex_);
   /// Calls `due` for it after `delay`, counted from the last request.
-  void schedule(const std::shared_ptr<CapturedDatabase>& database, Timer timer, Duration delay) EXCLUDES(mutex_);
+  void schedule(const std::shared_ptr<CapturedDatabase>& database, Timer timer, Duration delay)
+      EXCLUDES(mutex_);
   void forget(const std::string& name) EXCLUDES(mutex_);
 
  private:
@@ -66,7 +67,8 @@ class Tailer {
   Mutex mutex_;
   bool stopping_ GUARDED_BY(mutex_) = false;
   bool idle_ GUARDED_BY(mutex_) = true;  ///< it does not look at requests_ before it is woken
-  std::map<std::string, std::pair<std::shared_ptr<CapturedDatabase>, std::string>> requests_ GUARDED_BY(mutex_);
+  std::map<std::string, std::pair<std::shared_ptr<CapturedDatabase>, std::string>> requests_
+      GUARDED_BY(mutex_);
   std::vector<std::string> forgotten_ GUARDED_BY(mutex_);
   std::map<std::pair<std::string, Timer>, std::pair<MonotonicTime, std::shared_ptr<CapturedDatabase>>> timers_
       GUARDED_BY(mutex_);

@@ -14,10 +14,11 @@ using sqlite::WalPosition;
 namespace {
 constexpr std::size_t kReadPiece = 128u << 10;
 constexpr std::size_t kKeptBuffer = 256u << 10;
-// A live index that is behind what was captured is normal for as long as it takes a new process to truncate and rebuild a
-// stale one; longer than this it is SQLite's view of a history that lost frames.
+// A live index that is behind what was captured is normal for as long as it takes a new process to truncate
+// and rebuild a stale one; longer than this it is SQLite's view of a history that lost frames.
 constexpr auto kBehindLimit = std::chrono::seconds(2);
-constexpr std::string_view kRecovered = "SQLite has recovered its WAL without the frames that had no checksums";
+constexpr std::string_view kRecovered =
+    "SQLite has recovered its WAL without the frames that had no checksums";
 }  // namespace
 
 WalCapture::WalCapture(storage::Database& database, NodeId node, const CaptureOptions& options,
@@ -74,7 +75,8 @@ void WalCapture::forget() {
   overlay_.clear();
 }
 
-// With synchronous=FULL the sync comes before the commit is published, so what the index says is where to look from.
+// With synchronous=FULL the sync comes before the commit is published, so what the index says is where to
+// look from.
 std::optional<WalPosition> WalCapture::end_of_chain(const WalPosition& known) const {
   std::shared_ptr<File> wal;
   std::shared_ptr<const ShmView> shm;
@@ -89,7 +91,8 @@ std::optional<WalPosition> WalCapture::end_of_chain(const WalPosition& known) co
   WalPosition start = header->salts == known.salts ? known : WalPosition{header->salts, 0, header->checksum};
   if (shm != nullptr && shm->liveness() == Liveness::live) {
     const auto index = shm->read();
-    const bool published = index.has_value() && index->state == HeaderState::valid && index->header.mx_frame > start.frame;
+    const bool published =
+        index.has_value() && index->state == HeaderState::valid && index->header.mx_frame > start.frame;
     if (published && index->header.salts == header->salts)
       start = {header->salts, index->header.mx_frame, index->header.frame_checksum};
   }
@@ -121,8 +124,8 @@ Result<void> WalCapture::capture(Reason reason) {
       TRY_ASSIGN(const IndexState index, shm_->read());
       if (index.state == HeaderState::torn) counters_.torn_headers.fetch_add(1, std::memory_order_relaxed);
       if (index.state != HeaderState::invalid) return capture_live(index, reason);
-      // Recovery is on its way and will publish what it finds. Whoever writes the database file meanwhile does not use this
-      // index: then the chain decides.
+      // Recovery is on its way and will publish what it finds. Whoever writes the database file meanwhile
+      // does not use this index: then the chain decides.
       if (reason == Reason::tail) return {};
       return capture_dead(reason);
     }
@@ -146,17 +149,20 @@ Result<void> WalCapture::capture_live(const IndexState& index, Reason reason) {
   const sqlite::WalIndexHeader& live = index.header;
   if (reason == Reason::backfill && index.state == HeaderState::valid &&
       index.checkpoint.backfill_attempted > live.mx_frame) {
-    // SQLite's WAL-reset bug (before 3.51.3): a checkpointer whose idea of mxFrame is from before the WAL was restarted.
-    // Its backfill would count frames as copied that were never written. EIO makes it give up; nothing is lost.
+    // SQLite's WAL-reset bug (before 3.51.3): a checkpointer whose idea of mxFrame is from before the WAL was
+    // restarted. Its backfill would count frames as copied that were never written. EIO makes it give up;
+    // nothing is lost.
     counters_.guarded_writes.fetch_add(1, std::memory_order_relaxed);
-    LOG_WARN("{}: refused a backfill by a checkpoint that is older than the WAL (SQLite's WAL-reset bug)", database_.name());
+    LOG_WARN("{}: refused a backfill by a checkpoint that is older than the WAL (SQLite's WAL-reset bug)",
+             database_.name());
     return make_error(Errc::io, database_.name() + ": stale checkpoint");
   }
   was_live_ = true;
   all_backfilled_ = false;
   if (unsalted_ != 0) {
     // Whoever connects first finds the index of before, for as long as it takes to rebuild it.
-    const bool before = live.salts == position_.salts && live.mx_frame == position_.frame && live.frame_checksum == position_.checksum;
+    const bool before = live.salts == position_.salts && live.mx_frame == position_.frame &&
+                        live.frame_checksum == position_.checksum;
     return before ? Result<void>() : reconcile(kRecovered);
   }
   if (unpublished_) {
@@ -171,8 +177,9 @@ Result<void> WalCapture::capture_live(const IndexState& index, Reason reason) {
   if (live.mx_frame < position_.frame) {
     const MonotonicTime now = system_clock().now();
     if (behind_since_ == MonotonicTime{}) behind_since_ = now;
-    // At a gate nobody is rebuilding it. What is backfilled now can be overwritten in the WAL next, and then nothing tells any more,
-    // to this process or to the one that takes over, that the database has left the captured history.
+    // At a gate nobody is rebuilding it. What is backfilled now can be overwritten in the WAL next, and then
+    // nothing tells any more, to this process or to the one that takes over, that the database has left the
+    // captured history.
     if (reason == Reason::tail && !writers_excluded_ && now - behind_since_ < kBehindLimit) return {};
     behind_since_ = {};
     return reconcile("its live WAL ends before what was captured");
@@ -191,12 +198,13 @@ Result<void> WalCapture::capture_live(const IndexState& index, Reason reason) {
   return commit(batch, reason);
 }
 
-// I1 bounds this: a generation can only be followed by another once all of it was captured and backfilled, so there is never
-// anything left to read in the old one.
+// I1 bounds this: a generation can only be followed by another once all of it was captured and backfilled, so
+// there is never anything left to read in the old one.
 Result<void> WalCapture::switch_generation(sqlite::Salts salts) {
   TRY_ASSIGN(const sqlite::WalHeader header, sqlite::read_wal_header(*wal_));
   if (header.salts != salts) {
-    return make_error(Errc::busy, database_.name() + ": the WAL's header and its index are of different generations");
+    return make_error(Errc::busy,
+                      database_.name() + ": the WAL's header and its index are of different generations");
   }
   return adopt_header(header);
 }
@@ -223,8 +231,8 @@ Result<void> WalCapture::adopt_header(const sqlite::WalHeader& header) {
   return {};
 }
 
-// Nobody is connected through a wal-index (or only a process with a private one: locking_mode=EXCLUSIVE): what SQLite's
-// recovery would find is what is committed.
+// Nobody is connected through a wal-index (or only a process with a private one: locking_mode=EXCLUSIVE):
+// what SQLite's recovery would find is what is committed.
 Result<void> WalCapture::capture_dead(Reason reason) {
   if (writer_waits_) return {};  // a process with a private index; it has published nothing since
   auto header = sqlite::read_wal_header(*wal_);
@@ -235,7 +243,8 @@ Result<void> WalCapture::capture_dead(Reason reason) {
   }
   if (header.has_error()) {
     if (header.error().code != Errc::not_found && header.error().code != Errc::corrupt) return header.error();
-    // Empty or not a WAL: SQLite sees no frames in it. TRUNCATE checkpoints leave it so, after a full backfill.
+    // Empty or not a WAL: SQLite sees no frames in it. TRUNCATE checkpoints leave it so, after a full
+    // backfill.
     was_live_ = false;
     return take_back();
   }
@@ -256,11 +265,12 @@ Result<void> WalCapture::capture_dead(Reason reason) {
   batch.entries.clear();
   batch.frames.clear();
   batch.first_frame = position_.frame + 1;
-  TRY_ASSIGN(const sqlite::WalScan scan,
-             sqlite::scan_wal(*wal_, header_, position_, [&](const sqlite::ScannedFrame& frame) -> Result<void> {
-               batch.entries.push_back({frame.pgno, frame.frame});
-               return {};
-             }));
+  TRY_ASSIGN(
+      const sqlite::WalScan scan,
+      sqlite::scan_wal(*wal_, header_, position_, [&](const sqlite::ScannedFrame& frame) -> Result<void> {
+        batch.entries.push_back({frame.pgno, frame.frame});
+        return {};
+      }));
   if (scan.end.frame == position_.frame) return take_back();
   // A process may have connected during the scan and be writing frames it has not published yet.
   if (liveness() != Liveness::dead) {
@@ -280,14 +290,17 @@ Result<bool> WalCapture::pending() {
   if (compare_again_) return true;
   if (unpublished_) return !writer_waits_;
   switch (liveness()) {
-    case Liveness::unknown: return true;
+    case Liveness::unknown:
+      return true;
     case Liveness::live: {
       TRY_ASSIGN(const IndexState index, shm_->read());
       if (index.state == HeaderState::invalid) return false;
       if (index.header.mx_frame == 0) return has_lost_all(index.header);
-      return index.header.salts != position_.salts || index.header.mx_frame != position_.frame || !header_known_;
+      return index.header.salts != position_.salts || index.header.mx_frame != position_.frame ||
+             !header_known_;
     }
-    case Liveness::dead: break;
+    case Liveness::dead:
+      break;
   }
   if (ended_with_index_) return false;
   if (was_live_) return true;
@@ -299,12 +312,14 @@ Result<bool> WalCapture::pending() {
     if (!same) return true;
   }
   std::array<std::byte, sqlite::kWalFrameHeaderSize> bytes{};
-  TRY_ASSIGN(const std::size_t n, wal_->read_at(sqlite::frame_offset(header_.page_size, position_.frame + 1), bytes));
+  TRY_ASSIGN(const std::size_t n,
+             wal_->read_at(sqlite::frame_offset(header_.page_size, position_.frame + 1), bytes));
   return n == bytes.size() && sqlite::parse_frame_header(bytes).salts == position_.salts;
 }
 
 bool WalCapture::has_frames_ahead() const {
-  if (wal_ == nullptr || !shm_present_) return false;  // without an index pending() looks at the frames itself
+  if (wal_ == nullptr || !shm_present_)
+    return false;  // without an index pending() looks at the frames itself
   const auto header = sqlite::read_wal_header(*wal_);
   if (header.has_error()) return false;
   const std::uint32_t next = header->salts == position_.salts ? position_.frame + 1 : 1;
@@ -313,29 +328,35 @@ bool WalCapture::has_frames_ahead() const {
   return n.has_value() && *n == bytes.size() && sqlite::parse_frame_header(bytes).salts == header->salts;
 }
 
-// Cheap test before a scan: is there a frame of this generation after the captured one, and is the captured one still there?
+// Cheap test before a scan: is there a frame of this generation after the captured one, and is the captured
+// one still there?
 Result<bool> WalCapture::chain_continues(const sqlite::WalHeader&) {
   std::array<std::byte, sqlite::kWalFrameHeaderSize> bytes{};
   if (position_.frame != 0) {
-    TRY_ASSIGN(const std::size_t n, wal_->read_at(sqlite::frame_offset(header_.page_size, position_.frame), bytes));
+    TRY_ASSIGN(const std::size_t n,
+               wal_->read_at(sqlite::frame_offset(header_.page_size, position_.frame), bytes));
     const sqlite::FrameHeader last = sqlite::parse_frame_header(bytes);
-    const bool there = (last.salts == position_.salts && last.checksum == position_.checksum) || (unsalted_ != 0 && last.zero_salt);
+    const bool there = (last.salts == position_.salts && last.checksum == position_.checksum) ||
+                       (unsalted_ != 0 && last.zero_salt);
     if (n != bytes.size() || !there) {
       TRY(reconcile("the WAL no longer holds the last captured frame"));
       return false;
     }
   }
-  TRY_ASSIGN(const std::size_t n, wal_->read_at(sqlite::frame_offset(header_.page_size, position_.frame + 1), bytes));
+  TRY_ASSIGN(const std::size_t n,
+             wal_->read_at(sqlite::frame_offset(header_.page_size, position_.frame + 1), bytes));
   return n == bytes.size() && sqlite::parse_frame_header(bytes).salts == position_.salts;
 }
 
-// live -> not live: what recovery will see may end before what was published and captured (frames without checksums, a
-// lost write-back). TXIDs only go forward: the difference becomes a change set, unless recovery can still be spared it.
+// live -> not live: what recovery will see may end before what was published and captured (frames without
+// checksums, a lost write-back). TXIDs only go forward: the difference becomes a change set, unless recovery
+// can still be spared it.
 Result<void> WalCapture::check_chain_after_death(const sqlite::WalHeader& header) {
   if (position_.frame == 0) return {};
   const WalPosition start{header.salts, 0, header.checksum};
-  TRY_ASSIGN(const sqlite::WalScan scan,
-             sqlite::scan_wal(*wal_, header, start, [](const sqlite::ScannedFrame&) -> Result<void> { return {}; }));
+  TRY_ASSIGN(
+      const sqlite::WalScan scan,
+      sqlite::scan_wal(*wal_, header, start, [](const sqlite::ScannedFrame&) -> Result<void> { return {}; }));
   if (scan.end.frame >= position_.frame) {
     std::array<std::byte, sqlite::kWalFrameHeaderSize> bytes{};
     TRY(wal_->read_at(sqlite::frame_offset(header.page_size, position_.frame), bytes));
@@ -352,11 +373,12 @@ Result<void> WalCapture::check_chain_after_death(const sqlite::WalHeader& header
       return {};
     }
   }
-  return reconcile(fmt::format("its WAL is valid up to frame {} only, frame {} had been captured", scan.end.frame,
-                               position_.frame));
+  return reconcile(fmt::format("its WAL is valid up to frame {} only, frame {} had been captured",
+                               scan.end.frame, position_.frame));
 }
 
-Result<bool> WalCapture::check_frame(const std::byte* frame, std::uint32_t number, sqlite::WalChecksum& running) {
+Result<bool> WalCapture::check_frame(const std::byte* frame, std::uint32_t number,
+                                     sqlite::WalChecksum& running) {
   const ByteView header_bytes(frame, sqlite::kWalFrameHeaderSize);
   const sqlite::FrameHeader header = sqlite::parse_frame_header(header_bytes);
   if (header.zero_salt) {
@@ -367,7 +389,8 @@ Result<bool> WalCapture::check_frame(const std::byte* frame, std::uint32_t numbe
     return header.commit != 0;
   }
   if (header.salts != position_.salts) {
-    return alarm(fmt::format("WAL frame {} is of another generation, although the index vouches for it", number));
+    return alarm(
+        fmt::format("WAL frame {} is of another generation, although the index vouches for it", number));
   }
   const ByteView page(frame + sqlite::kWalFrameHeaderSize, header_.page_size);
   running = sqlite::frame_checksum(header_.big_endian_checksums, header_bytes, page, running);
@@ -397,7 +420,8 @@ Result<void> WalCapture::read_frames(std::uint32_t upto, const sqlite::WalIndexH
     const ByteSpan piece(batch.frames.data(), count * size);
     TRY_ASSIGN(const std::size_t n, wal_->read_at(sqlite::frame_offset(header_.page_size, frame), piece));
     if (n != piece.size()) {
-      return alarm(fmt::format("the WAL ends inside frame {}, although the index vouches for frame {}", frame + n / size, upto));
+      return alarm(fmt::format("the WAL ends inside frame {}, although the index vouches for frame {}",
+                               frame + n / size, upto));
     }
     for (std::uint32_t i = 0; i < count; ++i) {
       const std::byte* bytes = piece.data() + i * size;
@@ -407,7 +431,8 @@ Result<void> WalCapture::read_frames(std::uint32_t upto, const sqlite::WalIndexH
     }
     frame += count;
   }
-  if (!ends_transaction) return alarm(fmt::format("frame {} is published but does not end a transaction", upto));
+  if (!ends_transaction)
+    return alarm(fmt::format("frame {} is published but does not end a transaction", upto));
   if (running != index.frame_checksum) {
     if (!zero_salt_seen_) return alarm(fmt::format("frame {} is not the one the index published", upto));
     running = index.frame_checksum;
@@ -448,11 +473,13 @@ Result<void> WalCapture::commit(Batch& batch, Reason reason) {
     if (cursor < batch.entries.size() && batch.entries[cursor].pgno == pgno.value()) {
       const std::uint32_t frame = batch.entries[cursor].frame;
       if (!batch.frames.empty()) {
-        return ByteView(batch.frames.data() + (frame - batch.first_frame) * frame_size() + sqlite::kWalFrameHeaderSize,
-                        page_size);
+        return ByteView(
+            batch.frames.data() + (frame - batch.first_frame) * frame_size() + sqlite::kWalFrameHeaderSize,
+            page_size);
       }
       if (!run.has(frame)) TRY(read_run(batch.entries, cursor, run));
-      return ByteView(run.bytes).subspan((frame - run.first) * frame_size() + sqlite::kWalFrameHeaderSize, page_size);
+      return ByteView(run.bytes).subspan((frame - run.first) * frame_size() + sqlite::kWalFrameHeaderSize,
+                                         page_size);
     }
     // A page that the database grew over without writing it.
     TRY(read_logical(pgno, page_buffer_));

@@ -1,5 +1,5 @@
-// Capture of one WAL database by its tail (DESIGN §3). How it decides what is committed, and why each rule is there, stands in
-// docs/ARCHITECTURE.md, "Capture from a WAL".
+// Capture of one WAL database by its tail (DESIGN §3). How it decides what is committed, and why each rule is
+// there, stands in docs/ARCHITECTURE.md, "Capture from a WAL".
 #pragma once
 
 #include <atomic>
@@ -28,10 +28,11 @@ enum class Reason {
 /// Everything here needs the database's commit lock, but what says otherwise.
 class WalCapture {
  public:
-  WalCapture(storage::Database& database, NodeId node, const CaptureOptions& options, CaptureCounters& counters,
-             PagesAhead& ahead);
+  WalCapture(storage::Database& database, NodeId node, const CaptureOptions& options,
+             CaptureCounters& counters, PagesAhead& ahead);
 
-  /// The database file, for pages that are not in the WAL. Set before anything else; replaced when the name gets another file.
+  /// The database file, for pages that are not in the WAL. Set before anything else; replaced when the name
+  /// gets another file.
   void set_database_file(std::shared_ptr<const File> file) {
     has_database_file_ = file != nullptr;
     database_file_ = std::move(file);
@@ -40,13 +41,15 @@ class WalCapture {
   void set_shm(std::shared_ptr<const ShmView> shm);
   /// An -shm file exists. While it does and set_shm has not been called for it, liveness is unknown.
   void set_shm_present(bool present);
-  /// Until somebody connects again: the last process has removed the -shm, and is about to remove the WAL. What it had not published when
-  /// it was captured (by a process that died) goes with it.
+  /// Until somebody connects again: the last process has removed the -shm, and is about to remove the WAL.
+  /// What it had not published when it was captured (by a process that died) goes with it.
   void end_with_index() { ended_with_index_ = true; }
   void begin_again() { ended_with_index_ = false; }
   bool is_live() const { return liveness() == Liveness::live; }
   bool has_wal() const { return wal_ != nullptr; }
-  bool shm_present() const { return shm_present_.load(std::memory_order_relaxed); }  ///< thread-safe without the lock
+  bool shm_present() const {
+    return shm_present_.load(std::memory_order_relaxed);
+  }  ///< thread-safe without the lock
   /// Is it no news that somebody has opened this file of the database? Thread-safe without the commit lock.
   bool expects(FileKind file) const EXCLUDES(files_mutex_);
   bool needs_shm_view() const { return wal_ != nullptr && shm_present() && shm_ == nullptr; }
@@ -63,27 +66,30 @@ class WalCapture {
 
   /// Is there something to capture, as far as a cheap look tells? (For the poller.)
   Result<bool> pending();
-  /// Frames behind what is captured: of a transaction that is being written, or was rolled back after it had spilled.
+  /// Frames behind what is captured: of a transaction that is being written, or was rolled back after it had
+  /// spilled.
   bool has_frames_ahead() const;
 
   /// Before -shm or -wal go: notes whether everything captured was backfilled.
   void note_backfilled();
   /// Does the database lose nothing without its WAL?
   bool is_all_in_file() const;
-  /// After the WAL file went: if frames were lost that the database file does not have, makes the difference a change set.
+  /// After the WAL file went: if frames were lost that the database file does not have, makes the difference
+  /// a change set.
   Result<void> after_wal_removal(FunctionRef<Result<std::uint32_t>()> page_count_of_file);
 
   /// Content of the page as of the database's position; `out` is one page.
   Result<void> read_page(Pgno pgno, ByteSpan out);
-  /// What SQLite would read now, whole: compares every page and makes one change set of the differences. Errc::unsupported:
-  /// the file is no database; nothing has changed. After any other error capture() makes it again, before all else.
+  /// What SQLite would read now, whole: compares every page and makes one change set of the differences.
+  /// Errc::unsupported: the file is no database; nothing has changed. After any other error capture() makes
+  /// it again, before all else.
   Result<void> reconcile(std::string_view why);
   bool owes_comparison() const { return compare_again_; }
   /// All of the database was compared in another way.
   void comparison_made() { compare_again_ = false; }
 
-  /// What is captured goes on behind frames without salts (SQLite's savepoint bug), where a recovery would end. Nobody has
-  /// recovered yet: until then the commits can be kept (repair_wal.cc).
+  /// What is captured goes on behind frames without salts (SQLite's savepoint bug), where a recovery would
+  /// end. Nobody has recovered yet: until then the commits can be kept (repair_wal.cc).
   bool is_unsalted() const { return unsalted_ != 0; }
   /// After resume(), nobody connected: makes is_unsalted() true if it is so.
   Result<void> look_for_unsalted();
@@ -93,11 +99,13 @@ class WalCapture {
   Result<void> write_salted(File& to);
 
   // Gated commits (wal_gate.cc).
-  /// The transaction whose last frame is whole in the WAL once `data` is written at `offset`, by the number of that frame; 0: none.
-  /// Asked before the write. Errc::not_found: there is no WAL. Thread-safe without the commit lock.
+  /// The transaction whose last frame is whole in the WAL once `data` is written at `offset`, by the number
+  /// of that frame; 0: none. Asked before the write. Errc::not_found: there is no WAL. Thread-safe without
+  /// the commit lock.
   Result<std::uint32_t> commit_ended_by(std::uint64_t offset, ByteView data) const EXCLUDES(files_mutex_);
-  /// Makes a change set of the transaction that ends with frame `last`. Nobody sees it yet, and its writer waits until
-  /// release_writer(). If it is published in the end nothing more happens; if not, a following change set takes it back.
+  /// Makes a change set of the transaction that ends with frame `last`. Nobody sees it yet, and its writer
+  /// waits until release_writer(). If it is published in the end nothing more happens; if not, a following
+  /// change set takes it back.
   Result<void> capture_unpublished(std::uint32_t last);
   /// Before the write that ends the transaction. False: its writer has a private wal-index.
   bool hold_writer() {
@@ -116,9 +124,10 @@ class WalCapture {
   const sqlite::WalPosition& logged_position() const { return unpublished_ ? unpublished_->end : position_; }
   /// False: nothing of what is captured is in the WAL.
   bool holds_captured() const { return wal_ != nullptr && header_known_ && logged_position().frame != 0; }
-  /// Last commit that the file holds now, captured or not, published or not; nullopt if that cannot be told. `known`: a
-  /// commit that it has held since. Thread-safe without the commit lock.
-  std::optional<sqlite::WalPosition> end_of_chain(const sqlite::WalPosition& known) const EXCLUDES(files_mutex_);
+  /// Last commit that the file holds now, captured or not, published or not; nullopt if that cannot be told.
+  /// `known`: a commit that it has held since. Thread-safe without the commit lock.
+  std::optional<sqlite::WalPosition> end_of_chain(const sqlite::WalPosition& known) const
+      EXCLUDES(files_mutex_);
 
  private:
   struct Entry {
@@ -129,7 +138,7 @@ class WalCapture {
     std::vector<Entry> entries;  ///< newest frame of each page, ascending by page
     std::uint32_t commit = 0;
     sqlite::WalPosition end;
-    Bytes frames;                ///< content from frame `first_frame` on, if it fits in memory
+    Bytes frames;  ///< content from frame `first_frame` on, if it fits in memory
     std::uint32_t first_frame = 0;
   };
 
@@ -196,23 +205,24 @@ class WalCapture {
   std::atomic<bool> has_database_file_{false};
   std::atomic<bool> ended_with_index_{false};
 
-  sqlite::WalHeader header_;       ///< of the generation of position_
-  sqlite::WalPosition position_;   ///< captured up to here
-  bool header_known_ = false;      ///< header_ was read for position_.salts
+  sqlite::WalHeader header_;                     ///< of the generation of position_
+  sqlite::WalPosition position_;                 ///< captured up to here
+  bool header_known_ = false;                    ///< header_ was read for position_.salts
   std::optional<sqlite::WalPosition> previous_;  ///< generation before: recovery can go back to it
-  bool zero_salt_seen_ = false;    ///< in this generation: the chain of checksums has a hole that SQLite made
-  std::uint32_t unsalted_ = 0;     ///< first frame at which a recovery would end, although more is captured; 0: none
+  bool zero_salt_seen_ = false;  ///< in this generation: the chain of checksums has a hole that SQLite made
+  std::uint32_t unsalted_ =
+      0;  ///< first frame at which a recovery would end, although more is captured; 0: none
   std::optional<Unpublished> unpublished_;
   bool writers_excluded_ = false;
-  bool writer_waits_ = false;      ///< unpublished_ cannot be published now
+  bool writer_waits_ = false;  ///< unpublished_ cannot be published now
   bool was_live_ = false;
   bool all_backfilled_ = false;
-  bool compare_again_ = false;     ///< reconcile() failed half-way: position_ says nothing
-  MonotonicTime behind_since_{};   ///< when the live index was first seen behind position_; zero: it is not
+  bool compare_again_ = false;    ///< reconcile() failed half-way: position_ says nothing
+  MonotonicTime behind_since_{};  ///< when the live index was first seen behind position_; zero: it is not
   WalOverlay overlay_;
   Batch batch_;
   Bytes page_buffer_;
-  Bytes file_run_;                  ///< pages of the database file from file_run_first_ on, for read_page()
+  Bytes file_run_;  ///< pages of the database file from file_run_first_ on, for read_page()
   std::uint32_t file_run_first_ = 0;
   std::uint32_t last_read_ = 0;
 };

@@ -13,15 +13,16 @@ namespace sluice::fuse {
 using sqlite::HeaderState;
 using sqlite::WalPosition;
 
-// A writer that restarts the WAL overwrites a frame's header before its page, so a header that still has our salts *after*
-// the page was read proves the page was not overwritten.
+// A writer that restarts the WAL overwrites a frame's header before its page, so a header that still has our
+// salts *after* the page was read proves the page was not overwritten.
 Result<void> WalCapture::read_frame_page(std::uint32_t frame, ByteSpan out, bool* overwritten) {
   const std::uint64_t offset = sqlite::frame_offset(header_.page_size, frame);
   std::array<std::byte, sqlite::kWalFrameHeaderSize> header{};
   TRY_ASSIGN(const std::size_t n, wal_->read_at(offset + header.size(), out));
   TRY_ASSIGN(const std::size_t m, wal_->read_at(offset, header));
   const sqlite::FrameHeader parsed = sqlite::parse_frame_header(header);
-  const bool ours = n == out.size() && m == header.size() && (parsed.salts == position_.salts || parsed.zero_salt);
+  const bool ours =
+      n == out.size() && m == header.size() && (parsed.salts == position_.salts || parsed.zero_salt);
   if (overwritten != nullptr) {
     *overwritten = !ours;
     return {};
@@ -35,7 +36,9 @@ Result<void> WalCapture::read_run(const std::vector<Entry>& entries, std::size_t
   constexpr std::size_t kRunBytes = 64u << 10;
   const std::size_t most = std::max<std::size_t>(1, kRunBytes / frame_size());
   std::size_t count = 1;
-  while (count < most && at + count < entries.size() && entries[at + count].frame == entries[at].frame + count) ++count;
+  while (count < most && at + count < entries.size() &&
+         entries[at + count].frame == entries[at].frame + count)
+    ++count;
   run.first = entries[at].frame;
   run.count = 0;
   run.bytes.resize(count * frame_size());
@@ -44,7 +47,8 @@ Result<void> WalCapture::read_run(const std::vector<Entry>& entries, std::size_t
   std::array<std::byte, sqlite::kWalFrameHeaderSize> header{};
   TRY_ASSIGN(const std::size_t m, wal_->read_at(offset, header));
   const sqlite::FrameHeader parsed = sqlite::parse_frame_header(header);
-  const bool ours = n == run.bytes.size() && m == header.size() && (parsed.salts == position_.salts || parsed.zero_salt);
+  const bool ours =
+      n == run.bytes.size() && m == header.size() && (parsed.salts == position_.salts || parsed.zero_salt);
   if (!ours) return alarm(fmt::format("WAL frame {} changed while it was being captured", run.first));
   run.count = static_cast<std::uint32_t>(count);
   return {};
@@ -57,8 +61,8 @@ Result<void> WalCapture::read_file_page(Pgno pgno, ByteSpan out) {
   return {};
 }
 
-// As SQLite's pager would find it with everything up to position_ in the WAL: frames that were backfilled are read from the
-// file (it may have been truncated since), what the file does not have is zero.
+// As SQLite's pager would find it with everything up to position_ in the WAL: frames that were backfilled are
+// read from the file (it may have been truncated since), what the file does not have is zero.
 Result<void> WalCapture::read_logical(Pgno pgno, ByteSpan out) {
   if (wal_ != nullptr && header_known_ && position_.frame != 0) {
     const bool live = liveness() == Liveness::live;
@@ -80,7 +84,8 @@ Result<void> WalCapture::read_logical(Pgno pgno, ByteSpan out) {
   return read_file_page(pgno, out);
 }
 
-// A snapshot reads the file from front to back, page by page. What was read ahead may be old by now: the checksum tells.
+// A snapshot reads the file from front to back, page by page. What was read ahead may be old by now: the
+// checksum tells.
 bool WalCapture::read_ahead(Pgno pgno, Checksum known, ByteSpan out) {
   constexpr std::size_t kBytes = 128u << 10;
   const std::uint32_t page = pgno.value();
@@ -124,9 +129,10 @@ Result<void> WalCapture::read_page(Pgno pgno, ByteSpan out) NO_THREAD_SAFETY_ANA
     }
   }
   if (wal_ != nullptr && header_known_ && position_.frame != 0) {
-    const Result<void> extended =
-        overlay_.extend(*wal_, header_.page_size, position_.frame, liveness() == Liveness::live ? shm_.get() : nullptr);
-    // A checkpoint of a process with a private index may have emptied the WAL: then the file has all, and the checksum tells.
+    const Result<void> extended = overlay_.extend(*wal_, header_.page_size, position_.frame,
+                                                  liveness() == Liveness::live ? shm_.get() : nullptr);
+    // A checkpoint of a process with a private index may have emptied the WAL: then the file has all, and the
+    // checksum tells.
     if (extended.has_error() && known == Checksum{}) return extended;
     if (const auto frame = overlay_.frame_of(pgno)) {
       bool overwritten = false;
@@ -137,8 +143,8 @@ Result<void> WalCapture::read_page(Pgno pgno, ByteSpan out) NO_THREAD_SAFETY_ANA
   if (read_ahead(pgno, known, out)) return {};
   TRY(read_file_page(pgno, out));
   if (known != Checksum{} && ltx::page_checksum(pgno, out) != known) {
-    return make_error(Errc::corrupt, fmt::format("{}: page {} does not have the content of position {}", database_.name(),
-                                                 pgno.value(), database_.pos()));
+    return make_error(Errc::corrupt, fmt::format("{}: page {} does not have the content of position {}",
+                                                 database_.name(), pgno.value(), database_.pos()));
   }
   return {};
 }
@@ -167,11 +173,12 @@ Result<WalCapture::Content> WalCapture::current_content() {
     content.commit = index.header.page_count;
     content.end = WalPosition{header->salts, frames, index.header.frame_checksum};
   } else {
-    TRY_ASSIGN(const sqlite::WalScan scan,
-               sqlite::scan_wal(*wal_, *header, content.end, [&](const sqlite::ScannedFrame& frame) -> Result<void> {
-                 content.entries.push_back({frame.pgno, frame.frame});
-                 return {};
-               }));
+    TRY_ASSIGN(
+        const sqlite::WalScan scan,
+        sqlite::scan_wal(*wal_, *header, content.end, [&](const sqlite::ScannedFrame& frame) -> Result<void> {
+          content.entries.push_back({frame.pgno, frame.frame});
+          return {};
+        }));
     content.end = scan.end;
     content.commit = scan.commit;
   }
@@ -180,7 +187,8 @@ Result<WalCapture::Content> WalCapture::current_content() {
 }
 
 Result<void> WalCapture::reconcile(std::string_view why) {
-  if (!compare_again_) LOG_WARN("{}: {}; comparing the whole database with what was captured", database_.name(), why);
+  if (!compare_again_)
+    LOG_WARN("{}: {}; comparing the whole database with what was captured", database_.name(), why);
   counters_.reconciliations.fetch_add(1, std::memory_order_relaxed);
   compare_again_ = true;
   Result<void> compared = compare_all();
@@ -221,7 +229,9 @@ Result<void> WalCapture::compare_all() {
     }
     return ByteView(page_buffer_);
   };
-  const auto read_old = [&](Pgno) -> Result<ByteView> { return make_error(Errc::not_found, "old content is gone"); };
+  const auto read_old = [&](Pgno) -> Result<ByteView> {
+    return make_error(Errc::not_found, "old content is gone");
+  };
   const storage::CommitInput input{page_size, content.commit, pages, read, read_old, content.end};
   TRY_ASSIGN(const auto made, commit_or_rebase(database_, input, options_, node_));
   unpublished_.reset();  // it was compared, too
@@ -239,9 +249,12 @@ void WalCapture::note_backfilled() {
   all_backfilled_ = same && index->checkpoint.backfilled >= index->header.mx_frame;
 }
 
-bool WalCapture::is_all_in_file() const { return all_backfilled_ || !header_known_ || position_.frame == 0; }
+bool WalCapture::is_all_in_file() const {
+  return all_backfilled_ || !header_known_ || position_.frame == 0;
+}
 
-// SQLite removes a WAL only after backfilling all of it; `rm` does not. Then pages go back to what the database file has.
+// SQLite removes a WAL only after backfilling all of it; `rm` does not. Then pages go back to what the
+// database file has.
 Result<void> WalCapture::after_wal_removal(FunctionRef<Result<std::uint32_t>()> page_count_of_file) {
   const bool clean = is_all_in_file();
   const std::uint32_t page_size = header_.page_size;
@@ -263,15 +276,19 @@ Result<void> WalCapture::after_wal_removal(FunctionRef<Result<std::uint32_t>()> 
     TRY(read_file_page(pgno, page_buffer_));
     return ByteView(page_buffer_);
   };
-  const auto read_old = [&](Pgno) -> Result<ByteView> { return make_error(Errc::not_found, "old content is gone"); };
+  const auto read_old = [&](Pgno) -> Result<ByteView> {
+    return make_error(Errc::not_found, "old content is gone");
+  };
   const storage::CommitInput input{page_size, commit, pages, read, read_old, {}};
   auto made = commit_or_rebase(database_, input, options_, node_);
   if (made.has_error()) return reconcile(made.error().message);
   if (!*made) return {};
   counters_.change_sets.fetch_add(1, std::memory_order_relaxed);
-  LOG_WARN("{}: its WAL was removed before all of it was in the database file; the database went back to what the file "
-           "has, and so do the replicas ({})",
-           database_.name(), **made);
+  LOG_WARN(
+      "{}: its WAL was removed before all of it was in the database file; the database went back to what the "
+      "file "
+      "has, and so do the replicas ({})",
+      database_.name(), **made);
   return {};
 }
 

@@ -13,11 +13,14 @@ void WalOverlay::clear() {
 
 namespace {
 
-Result<void> pages_of_frames(const File& wal, std::uint32_t page_size, std::uint32_t first, std::vector<std::uint32_t>& pages) {
+Result<void> pages_of_frames(const File& wal, std::uint32_t page_size, std::uint32_t first,
+                             std::vector<std::uint32_t>& pages) {
   for (std::uint32_t& page : pages) {
     std::array<std::byte, sqlite::kWalFrameHeaderSize> header{};
     TRY_ASSIGN(const std::size_t n, wal.read_at(sqlite::frame_offset(page_size, first++), header));
-    if (n != header.size()) return make_error(Errc::corrupt, "the WAL " + wal.path() + " is shorter than what was captured from it");
+    if (n != header.size())
+      return make_error(Errc::corrupt,
+                        "the WAL " + wal.path() + " is shorter than what was captured from it");
     page = sqlite::parse_frame_header(header).pgno;
   }
   return {};
@@ -25,7 +28,8 @@ Result<void> pages_of_frames(const File& wal, std::uint32_t page_size, std::uint
 
 }  // namespace
 
-Result<void> WalOverlay::extend(const File& wal, std::uint32_t page_size, std::uint32_t upto, const ShmView* live) {
+Result<void> WalOverlay::extend(const File& wal, std::uint32_t page_size, std::uint32_t upto,
+                                const ShmView* live) {
   if (upto < upto_) clear();
   constexpr std::uint32_t kBatch = 4096;
   std::vector<std::uint32_t> pages;

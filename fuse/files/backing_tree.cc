@@ -15,8 +15,12 @@
 namespace sluice::fuse {
 namespace {
 
-const char* relative(const std::string& path) { return path.empty() ? "." : path.c_str(); }
-int result(int rc) { return rc == 0 ? 0 : errno; }
+const char* relative(const std::string& path) {
+  return path.empty() ? "." : path.c_str();
+}
+int result(int rc) {
+  return rc == 0 ? 0 : errno;
+}
 
 struct KernelDirent {  // struct linux_dirent64
   std::uint64_t ino;
@@ -64,7 +68,9 @@ int BackingTree::read_symlink(const std::string& path, std::string& target) cons
   return 0;
 }
 
-int BackingTree::unlink(const std::string& path) const { return result(::unlinkat(root_.get(), relative(path), 0)); }
+int BackingTree::unlink(const std::string& path) const {
+  return result(::unlinkat(root_.get(), relative(path), 0));
+}
 
 int BackingTree::remove_directory(const std::string& path) const {
   return result(::unlinkat(root_.get(), relative(path), AT_REMOVEDIR));
@@ -92,7 +98,9 @@ int BackingTree::sync_directory(const std::string& path) const {
   return result(::fsync(directory.get()));
 }
 
-int BackingTree::statfs(struct statvfs& st) const { return result(::fstatvfs(root_.get(), &st)); }
+int BackingTree::statfs(struct statvfs& st) const {
+  return result(::fstatvfs(root_.get(), &st));
+}
 
 int BackingTree::list(const std::string& path, std::int64_t from, std::vector<DirectoryEntry>& out) const {
   out.clear();

@@ -1,5 +1,6 @@
-// The backing directory: every system call the mount makes on it, relative to one directory descriptor. Paths are
-// relative to the mount, "" is the root. Errors are errno values (they are what the kernel is answered with).
+// The backing directory: every system call the mount makes on it, relative to one directory descriptor. Paths
+// are relative to the mount, "" is the root. Errors are errno values (they are what the kernel is answered
+// with).
 #pragma once
 
 #include <sys/stat.h>
@@ -18,8 +19,8 @@ namespace sluice::fuse {
 struct DirectoryEntry {
   std::string name;
   ino_t ino = 0;
-  unsigned char type = 0;    ///< DT_…
-  std::int64_t next = 0;     ///< where the listing goes on after this entry
+  unsigned char type = 0;  ///< DT_…
+  std::int64_t next = 0;   ///< where the listing goes on after this entry
 };
 
 /// Thread-safe.
@@ -44,12 +45,13 @@ class BackingTree {
   int set_times(const std::string& path, const timespec times[2]) const;
   int sync_directory(const std::string& path) const;
   int statfs(struct statvfs& st) const;
-  /// Entries of a directory from position `from` (0: the beginning; else an entry's `next`), as many as one system call
-  /// gives; none at the end.
+  /// Entries of a directory from position `from` (0: the beginning; else an entry's `next`), as many as one
+  /// system call gives; none at the end.
   int list(const std::string& path, std::int64_t from, std::vector<DirectoryEntry>& out) const;
 
  private:
-  BackingTree(UniqueFd root, std::string directory) : root_(std::move(root)), directory_(std::move(directory)) {}
+  BackingTree(UniqueFd root, std::string directory)
+      : root_(std::move(root)), directory_(std::move(directory)) {}
 
   UniqueFd root_;
   std::string directory_;

@@ -9,8 +9,12 @@
 namespace sluice::fuse {
 namespace {
 
-std::uint32_t slot_of(NodeId id) { return static_cast<std::uint32_t>(id.value()); }
-std::uint32_t generation_of(NodeId id) { return static_cast<std::uint32_t>(id.value() >> 32); }
+std::uint32_t slot_of(NodeId id) {
+  return static_cast<std::uint32_t>(id.value());
+}
+std::uint32_t generation_of(NodeId id) {
+  return static_cast<std::uint32_t>(id.value() >> 32);
+}
 
 std::string join(const std::string& directory, std::string_view name) {
   std::string path;
@@ -70,8 +74,15 @@ std::shared_ptr<const FileNames> InodeTable::names_of(const Node& node) const {
 }
 
 NodeView InodeTable::view(NodeId id, const Node& node) const {
-  return NodeView{id,         node.kind,      node.backing_ino, node.linked, node.opens, names_of(node),
-                  node.open.file, node.open.backing_id, node.open.hidden};
+  return NodeView{id,
+                  node.kind,
+                  node.backing_ino,
+                  node.linked,
+                  node.opens,
+                  names_of(node),
+                  node.open.file,
+                  node.open.backing_id,
+                  node.open.hidden};
 }
 
 std::optional<NodeView> InodeTable::find(NodeId id) const {
@@ -108,8 +119,8 @@ std::optional<std::string> InodeTable::child_path(NodeId parent, std::string_vie
   return join(names_of(*node)->path, name);
 }
 
-std::optional<NodeId> InodeTable::enter(NodeId parent, std::string_view name, ino_t backing_ino, FileKind kind,
-                                        bool fresh) {
+std::optional<NodeId> InodeTable::enter(NodeId parent, std::string_view name, ino_t backing_ino,
+                                        FileKind kind, bool fresh) {
   MutexLock lock(mutex_);
   Node* directory = get(parent);
   if (directory == nullptr || !directory->linked) return std::nullopt;
@@ -205,7 +216,8 @@ void InodeTable::detach_idle(NodeId parent, std::string_view name) {
 void InodeTable::moved(NodeId parent, std::string_view name, NodeId new_parent, std::string_view new_name) {
   MutexLock lock(mutex_);
   const auto id = lookup_name(parent, name);
-  if (const auto replaced = lookup_name(new_parent, new_name); replaced && replaced != id) unlink_node(*replaced);
+  if (const auto replaced = lookup_name(new_parent, new_name); replaced && replaced != id)
+    unlink_node(*replaced);
   Node* target = get(new_parent);
   if (!id) return;
   Node& node = *get(*id);

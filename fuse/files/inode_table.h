@@ -1,7 +1,7 @@
-// The nodes the kernel knows: what a node id stands for. Names form a tree; a path is built by walking up, so renaming a
-// directory moves everything below it. Node ids are slot and generation, never pointers: they mean the same to a process
-// that takes the connection over. With hot restart every change is stored in restart::State, in an order of which each prefix is
-// put right by restore().
+// The nodes the kernel knows: what a node id stands for. Names form a tree; a path is built by walking up, so
+// renaming a directory moves everything below it. Node ids are slot and generation, never pointers: they mean
+// the same to a process that takes the connection over. With hot restart every change is stored in
+// restart::State, in an order of which each prefix is put right by restore().
 #pragma once
 
 #include <sys/types.h>
@@ -51,8 +51,8 @@ struct NodeView {
   bool hidden = false;
 };
 
-/// How a node is open; `backing_id` 0 means that reads and writes come to us. `file` is null for a node that was opened before
-/// this process took over, until it is reopened (Operations::reopen).
+/// How a node is open; `backing_id` 0 means that reads and writes come to us. `file` is null for a node that
+/// was opened before this process took over, until it is reopened (Operations::reopen).
 struct OpenState {
   std::shared_ptr<const BackingFile> file;
   int backing_id = 0;
@@ -65,8 +65,8 @@ class InodeTable {
   /// `state`: nullptr without hot restart.
   explicit InodeTable(ino_t root_ino, restart::State* state = nullptr);
 
-  /// Hot restart, before anything else: the nodes of the process before. `opens`: how often each is open. Returns the backing ids
-  /// that are to be closed.
+  /// Hot restart, before anything else: the nodes of the process before. `opens`: how often each is open.
+  /// Returns the backing ids that are to be closed.
   std::vector<int> restore(const std::unordered_map<std::uint64_t, unsigned>& opens) EXCLUDES(mutex_);
 
   std::optional<NodeView> find(NodeId id) const EXCLUDES(mutex_);
@@ -76,26 +76,28 @@ class InodeTable {
   /// Path of `name` in `parent`; nothing if `parent` is unknown or was removed.
   std::optional<std::string> child_path(NodeId parent, std::string_view name) const EXCLUDES(mutex_);
 
-  /// The node for `name` in `parent`, counted as looked up once more. A node that stands there for another backing inode
-  /// (or `fresh`: for whatever was there before a creation) loses the name and goes on for those who have it.
-  /// Nothing if `parent` is unknown.
-  std::optional<NodeId> enter(NodeId parent, std::string_view name, ino_t backing_ino, FileKind kind, bool fresh)
-      EXCLUDES(mutex_);
+  /// The node for `name` in `parent`, counted as looked up once more. A node that stands there for another
+  /// backing inode (or `fresh`: for whatever was there before a creation) loses the name and goes on for
+  /// those who have it. Nothing if `parent` is unknown.
+  std::optional<NodeId> enter(NodeId parent, std::string_view name, ino_t backing_ino, FileKind kind,
+                              bool fresh) EXCLUDES(mutex_);
   void forget(NodeId id, std::uint64_t lookups) EXCLUDES(mutex_);
 
   /// `name` was removed from `parent`.
   void removed(NodeId parent, std::string_view name) EXCLUDES(mutex_);
   /// `name` became `new_name`; whatever stood there lost its name.
-  void moved(NodeId parent, std::string_view name, NodeId new_parent, std::string_view new_name) EXCLUDES(mutex_);
-  /// The backing tree changed beside the mount: a node nobody has open loses the name, so that the next lookup makes a
-  /// new one. One that is open keeps it while the name leads to its backing inode (its clients' locks live there).
+  void moved(NodeId parent, std::string_view name, NodeId new_parent, std::string_view new_name)
+      EXCLUDES(mutex_);
+  /// The backing tree changed beside the mount: a node nobody has open loses the name, so that the next
+  /// lookup makes a new one. One that is open keeps it while the name leads to its backing inode (its
+  /// clients' locks live there).
   void detach_idle(NodeId parent, std::string_view name) EXCLUDES(mutex_);
   /// What the name of this node leads to is another file now, or none.
   void lost_name(NodeId id) EXCLUDES(mutex_);
   void set_kind(NodeId id, FileKind kind) EXCLUDES(mutex_);
 
-  /// Held from deciding how a node is opened (or closed) until the table knows it; protects nothing else. Never held
-  /// over a reply or a call to the observer.
+  /// Held from deciding how a node is opened (or closed) until the table knows it; protects nothing else.
+  /// Never held over a reply or a call to the observer.
   Mutex& open_mutex(NodeId id) { return open_mutexes_[(id.value() & 0xffffffff) % open_mutexes_.size()]; }
   /// One more open of a node that is open already.
   std::optional<OpenState> add_open(NodeId id) EXCLUDES(mutex_);

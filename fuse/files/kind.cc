@@ -19,7 +19,9 @@ std::optional<std::string_view> without(std::string_view name, std::string_view 
   return name.substr(0, name.size() - suffix.size());
 }
 
-bool is_upper_hex(char c) { return (c >= '0' && c <= '9') || (c >= 'A' && c <= 'F'); }
+bool is_upper_hex(char c) {
+  return (c >= '0' && c <= '9') || (c >= 'A' && c <= 'F');
+}
 
 }  // namespace
 
@@ -35,7 +37,9 @@ std::optional<SideFile> side_file(std::string_view name) {
   return std::nullopt;
 }
 
-std::optional<std::string_view> position_base(std::string_view name) { return without(name, kPosition); }
+std::optional<std::string_view> position_base(std::string_view name) {
+  return without(name, kPosition);
+}
 
 bool begins_with_magic(ByteView bytes) {
   return bytes.size() >= kMagic.size() && as_text(bytes.first(kMagic.size())) == kMagic;
@@ -72,7 +76,9 @@ bool is_observed(FileKind kind) {
   return false;
 }
 
-bool is_side_file(FileKind kind) { return kind == FileKind::wal || kind == FileKind::shm; }
+bool is_side_file(FileKind kind) {
+  return kind == FileKind::wal || kind == FileKind::shm;
+}
 
 std::string_view kind_name(FileKind kind) {
   switch (kind) {

@@ -1,5 +1,5 @@
-// What a file is, as far as its name and first bytes tell (DESIGN §2). Pure functions; whether a base file exists is the
-// caller's business.
+// What a file is, as far as its name and first bytes tell (DESIGN §2). Pure functions; whether a base file
+// exists is the caller's business.
 #pragma once
 
 #include <optional>

@@ -10,10 +10,13 @@ namespace {
 
 std::uint8_t flags_of(const OpenFile& file) {
   return static_cast<std::uint8_t>((file.write_access ? restart::kWriteAccess : 0) |
-                                   (file.write_only ? restart::kWriteOnly : 0) | (file.own ? restart::kOwn : 0));
+                                   (file.write_only ? restart::kWriteOnly : 0) |
+                                   (file.own ? restart::kOwn : 0));
 }
 
-HandleId id_of(std::uint32_t slot, std::uint32_t generation) { return HandleId(std::uint64_t{generation} << 32 | slot); }
+HandleId id_of(std::uint32_t slot, std::uint32_t generation) {
+  return HandleId(std::uint64_t{generation} << 32 | slot);
+}
 
 }  // namespace
 
@@ -30,8 +33,9 @@ OpenFiles::OpenFiles(restart::State* state) : state_(state) {
       free_.push_back(slot);
       continue;
     }
-    entry.file = OpenFile{NodeId(record.node), (record.flags & restart::kWriteAccess) != 0,
-                          (record.flags & restart::kWriteOnly) != 0, (record.flags & restart::kOwn) != 0, nullptr};
+    entry.file =
+        OpenFile{NodeId(record.node), (record.flags & restart::kWriteAccess) != 0,
+                 (record.flags & restart::kWriteOnly) != 0, (record.flags & restart::kOwn) != 0, nullptr};
     if (record.unique != 0) restored_[record.unique] = id_of(slot, entry.generation);
   }
 }

@@ -1,5 +1,6 @@
-// The file handles that the kernel holds: what an `fh` in a request stands for. Like node ids they are slot and
-// generation, so that a RELEASE that comes twice closes nothing twice. With hot restart they outlive the process.
+// The file handles that the kernel holds: what an `fh` in a request stands for. Like node ids they are slot
+// and generation, so that a RELEASE that comes twice closes nothing twice. With hot restart they outlive the
+// process.
 #pragma once
 
 #include <cstdint>

@@ -16,11 +16,14 @@ void ClientLocks::set_mount(std::string mountpoint, dev_t device, IoPath path) {
   path_ = path;
 }
 
-std::uint64_t ClientLocks::shown_inode(std::uint64_t inode) const { return inode ^ inode_mask_of(device_); }
+std::uint64_t ClientLocks::shown_inode(std::uint64_t inode) const {
+  return inode ^ inode_mask_of(device_);
+}
 
 Result<UniqueFd> ClientLocks::open(const std::string& path, int flags, unsigned mode) {
-  // The root is opened for each call and checked: a descriptor kept open would make the mount busy for ever, and without
-  // the check a mount that somebody took away would have us create files in the directory below it.
+  // The root is opened for each call and checked: a descriptor kept open would make the mount busy for ever,
+  // and without the check a mount that somebody took away would have us create files in the directory below
+  // it.
   UniqueFd root(::open(mountpoint_.c_str(), O_PATH | O_DIRECTORY | O_CLOEXEC));
   if (!root) return errno_error("open mount point " + mountpoint_, errno);
   struct stat st {};
@@ -41,7 +44,8 @@ Result<UniqueFd> ClientLocks::open_backing(const std::string& path, int flags, u
 
 Result<void> ClientLocks::truncate(int mount_fd, std::uint64_t size) {
   const OwnThreads::Scope own(own_threads_);
-  if (::ftruncate(mount_fd, static_cast<off_t>(size)) != 0) return errno_error("ftruncate through the mount", errno);
+  if (::ftruncate(mount_fd, static_cast<off_t>(size)) != 0)
+    return errno_error("ftruncate through the mount", errno);
   return boost::system::in_place_value;
 }
 
@@ -49,8 +53,9 @@ void ClientLocks::invalidate(const std::string& path, std::uint64_t offset, std:
   if (const auto node = nodes_.find_path(path)) invalidator_.inode(*node, offset, length);
 }
 
-// As an UNLINK or RENAME through the mount would (Operations::unlink_now, rename_now). Without a name the file would end with this
-// process, and the next one could give its inode number to a new file: the kernel would show that one's readers the old pages.
+// As an UNLINK or RENAME through the mount would (Operations::unlink_now, rename_now). Without a name the
+// file would end with this process, and the next one could give its inode number to a new file: the kernel
+// would show that one's readers the old pages.
 Result<void> ClientLocks::displace(const std::string& path, FunctionRef<Result<void>()> change) {
   const auto id = hidden_ != nullptr ? nodes_.find_path(path) : std::nullopt;
   if (!id) return change();

@@ -1,14 +1,15 @@
-// The node's own way through its mount: it opens files there like any client, so that the locks it takes meet SQLite's.
+// The node's own way through its mount: it opens files there like any client, so that the locks it takes meet
+// SQLite's.
 #pragma once
 
 #include <string>
 
 #include "fuse/files/backing_tree.h"
 #include "fuse/files/inode_table.h"
-#include "fuse/session/invalidator.h"
 #include "fuse/io_path.h"
-#include "fuse/session/own_threads.h"
 #include "fuse/restart/hidden_files.h"
+#include "fuse/session/invalidator.h"
+#include "fuse/session/own_threads.h"
 #include "storage/mount_access.h"
 
 namespace sluice::fuse {

@@ -37,7 +37,8 @@ std::string read_message(int fd) {
   std::string text;
   const auto deadline = std::chrono::steady_clock::now() + kDeadline;
   for (;;) {
-    const auto left = std::chrono::duration_cast<std::chrono::milliseconds>(deadline - std::chrono::steady_clock::now());
+    const auto left =
+        std::chrono::duration_cast<std::chrono::milliseconds>(deadline - std::chrono::steady_clock::now());
     pollfd wait{fd, POLLIN, 0};
     if (left.count() <= 0 || ::poll(&wait, 1, static_cast<int>(left.count())) <= 0) break;
     std::array<char, 512> buffer{};
@@ -76,7 +77,9 @@ Result<Outcome> run(std::vector<std::string> arguments, int socket) {
   const int rc = ::posix_spawnp(&pid, kProgram, &actions, nullptr, argv.data(), environment.data());
   posix_spawn_file_actions_destroy(&actions);
   if (rc == ENOENT || rc == EACCES) {
-    return make_error(Errc::unsupported, "mounting needs CAP_SYS_ADMIN or fusermount3: run as root, or install the package fuse3");
+    return make_error(
+        Errc::unsupported,
+        "mounting needs CAP_SYS_ADMIN or fusermount3: run as root, or install the package fuse3");
   }
   if (rc != 0) return errno_error("start fusermount3", rc);
   write_end.reset();
@@ -88,7 +91,9 @@ Result<Outcome> run(std::vector<std::string> arguments, int socket) {
   return outcome;
 }
 
-bool succeeded(const Outcome& outcome) { return WIFEXITED(outcome.status) && WEXITSTATUS(outcome.status) == 0; }
+bool succeeded(const Outcome& outcome) {
+  return WIFEXITED(outcome.status) && WEXITSTATUS(outcome.status) == 0;
+}
 
 UniqueFd receive_descriptor(int socket) {
   char byte = 0;
@@ -130,15 +135,18 @@ Result<UniqueFd> fusermount(const std::string& path, bool allow_other) {
     if (file && !permits_allow_other(text.str())) {
       return make_error(Errc::invalid_argument,
                         std::string("allow-other is for root only, unless the administrator writes the line "
-                                    "user_allow_other into ") + kConfiguration + "; leave it out, or run as root");
+                                    "user_allow_other into ") +
+                            kConfiguration + "; leave it out, or run as root");
     }
   }
   std::array<int, 2> ends{};
-  if (::socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends.data()) != 0) return errno_error("socketpair", errno);
+  if (::socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends.data()) != 0)
+    return errno_error("socketpair", errno);
   const UniqueFd ours(ends[0]);
   UniqueFd theirs(ends[1]);
-  const std::string options = std::string("fsname=sluice,subtype=sluice,nosuid,nodev,noatime,default_permissions") +
-                              (allow_other ? ",allow_other" : "");
+  const std::string options =
+      std::string("fsname=sluice,subtype=sluice,nosuid,nodev,noatime,default_permissions") +
+      (allow_other ? ",allow_other" : "");
   TRY_ASSIGN(const Outcome outcome, run({kProgram, "-o", options, "--", path}, theirs.get()));
   theirs.reset();
   if (!succeeded(outcome)) {
@@ -156,8 +164,10 @@ Result<void> fuserunmount(const std::string& path, bool detach) {
   arguments.insert(arguments.end(), {"--", path});
   TRY_ASSIGN(const Outcome outcome, run(std::move(arguments), -1));
   if (succeeded(outcome)) return {};
-  if (outcome.message.find("busy") != std::string::npos) return Error{Errc::busy, "mount point " + path + " is in use", EBUSY};
-  return make_error(Errc::io, outcome.message.empty() ? "fusermount3 could not unmount " + path : outcome.message);
+  if (outcome.message.find("busy") != std::string::npos)
+    return Error{Errc::busy, "mount point " + path + " is in use", EBUSY};
+  return make_error(Errc::io,
+                    outcome.message.empty() ? "fusermount3 could not unmount " + path : outcome.message);
 }
 
 }  // namespace sluice::fuse

@@ -14,23 +14,23 @@
 
 #include "base/log.h"
 #include "base/mutex.h"
-#include "fuse/mount/client_locks.h"
 #include "fuse/files/backing_tree.h"
-#include "fuse/session/invalidator.h"
-#include "fuse/session/lowlevel.h"
+#include "fuse/files/shown_inode.h"
+#include "fuse/mount/client_locks.h"
 #include "fuse/mount/mount_point.h"
 #include "fuse/ops/operations_internal.h"
-#include "fuse/session/passthrough.h"
-#include "fuse/session/session.h"
-#include "fuse/files/shown_inode.h"
 #include "fuse/restart/hidden_files.h"
 #include "fuse/restart/state.h"
+#include "fuse/session/invalidator.h"
+#include "fuse/session/lowlevel.h"
+#include "fuse/session/passthrough.h"
+#include "fuse/session/session.h"
 
 namespace sluice::fuse {
 namespace {
 
 constexpr int kInitDeadline_ms = 10'000;
-constexpr int kBusyRetry_ms = 50;     // nothing announces that the last client has left
+constexpr int kBusyRetry_ms = 50;  // nothing announces that the last client has left
 constexpr int kBusyReport_ms = 2'000;
 constexpr int kEndDeadline_ms = 2'000;  // workers' last requests
 constexpr auto kStable = std::chrono::seconds(10);
@@ -60,7 +60,8 @@ Result<HotRestart> HotRestart::prepare(const MountOptions& options) {
   return result;
 }
 
-constexpr auto kOrphansForget = std::chrono::milliseconds(static_cast<int>(kDatabaseTimeout_s * 1000) + 10);  // and a tick
+constexpr auto kOrphansForget =
+    std::chrono::milliseconds(static_cast<int>(kDatabaseTimeout_s * 1000) + 10);  // and a tick
 
 class MountImpl final : public Mount {
  public:
@@ -72,8 +73,10 @@ class MountImpl final : public Mount {
         handles_(hot_restart_.state.get()),
         observers_(observer),
         operations_({tree_, nodes_, handles_, observers_, virtual_files, pool, own_threads_, invalidator_,
-                     hot_restart_.state.get(), hot_restart_.hidden ? &*hot_restart_.hidden : nullptr, direct_wal}),
-        access_(tree_, nodes_, invalidator_, own_threads_, hot_restart_.hidden ? &*hot_restart_.hidden : nullptr) {}
+                     hot_restart_.state.get(), hot_restart_.hidden ? &*hot_restart_.hidden : nullptr,
+                     direct_wal}),
+        access_(tree_, nodes_, invalidator_, own_threads_,
+                hot_restart_.hidden ? &*hot_restart_.hidden : nullptr) {}
   ~MountImpl() override;
 
   Result<void> serve(const MountOptions& options, std::string mountpoint);
@@ -121,7 +124,7 @@ class MountImpl final : public Mount {
   ClientLocks access_;
   std::unique_ptr<Session> session_;
   DescriptorStore* descriptors_ = nullptr;  ///< that keeps the connection
-  std::uint64_t taken_ = 0;  ///< requests, at the last beat
+  std::uint64_t taken_ = 0;                 ///< requests, at the last beat
   std::chrono::steady_clock::time_point serving_since_{};
   std::string mountpoint_;
   dev_t device_ = 0;
@@ -134,9 +137,10 @@ class MountImpl final : public Mount {
 
 Result<void> MountImpl::probe_passthrough(int device_fd) {
   if (!session_->passthrough_offered())
-    return make_error(Errc::unsupported,
-                      "this kernel offers no FUSE passthrough (Linux 6.9 or later with CONFIG_FUSE_PASSTHROUGH); use --io "
-                      "plain or auto");
+    return make_error(
+        Errc::unsupported,
+        "this kernel offers no FUSE passthrough (Linux 6.9 or later with CONFIG_FUSE_PASSTHROUGH); use --io "
+        "plain or auto");
   UniqueFd file(::openat(tree_.fd(), ".", O_TMPFILE | O_RDWR | O_CLOEXEC, 0600));
   if (!file) return errno_error("create a temporary file in " + tree_.directory(), errno);
   TRY_ASSIGN(const int id, open_backing_id(device_fd, file.get()));
@@ -160,8 +164,8 @@ Result<void> MountImpl::serve(const MountOptions& options, std::string mountpoin
   const int device_fd = device.get();
   if (hot_restart_.taken_over()) TRY(restore(device_fd));
   auto session = Session::create(std::move(device), operations_, std::max(options.threads, 2u),
-                                 options.io == IoPath::plain ? 0 : required_stack_depth(tree_.fd()), inode_mask_of(device_),
-                                 hot_restart_.state.get());
+                                 options.io == IoPath::plain ? 0 : required_stack_depth(tree_.fd()),
+                                 inode_mask_of(device_), hot_restart_.state.get());
   if (!session) return std::move(session).error();
   session_ = std::move(*session);
   if (hot_restart_.taken_over()) return go_on(options);
@@ -169,7 +173,8 @@ Result<void> MountImpl::serve(const MountOptions& options, std::string mountpoin
   TRY(session_->start(kInitDeadline_ms));
   auto path = choose_path(options.io, device_fd);
   io_ = path ? *path : IoPath::plain;
-  operations_.set_io_path(io_);  // also on an error: who waits for it goes on, and meets the end of the connection
+  operations_.set_io_path(
+      io_);  // also on an error: who waits for it goes on, and meets the end of the connection
   if (!path) return std::move(path).error();
   access_.set_mount(mountpoint_, device_, io_);
   return hot_restart_.state ? keep(options, device_fd) : boost::system::in_place_value;
@@ -196,7 +201,8 @@ Result<UniqueFd> MountImpl::open_device(const MountOptions& options) {
   if (hot_restart_.taken_over()) {
     device_ = hot_restart_.state->header().device;
     TRY_ASSIGN(const dev_t there, device_of(mountpoint_));
-    if (there != device_) return make_error(Errc::unavailable, "mount point " + mountpoint_ + " was unmounted");
+    if (there != device_)
+      return make_error(Errc::unavailable, "mount point " + mountpoint_ + " was unmounted");
     return std::move(hot_restart_.device);
   }
   // I9: by then nothing that the kernel remembers of a database of an earlier mount is valid any more.
@@ -233,7 +239,9 @@ Result<void> MountImpl::keep(const MountOptions& options, int device_fd) {
   hot_restart_.state->header().device = device_;
   hot_restart_.state->header().plain = io_ == IoPath::plain ? 1 : 0;
   if (!session_->can_resend()) {
-    LOG_WARN("no hot restart on a kernel that cannot send unanswered requests again (Linux 6.9 can): a crash of the node ends the mount");
+    LOG_WARN(
+        "no hot restart on a kernel that cannot send unanswered requests again (Linux 6.9 can): a crash of "
+        "the node ends the mount");
     return boost::system::in_place_value;
   }
   TRY(options.descriptors->keep(kHotRestartStateName, hot_restart_.state->fd()));
@@ -250,7 +258,8 @@ MountImpl::~MountImpl() {
 Result<void> MountImpl::unmount_patiently(int wait_ms) {
   const auto start = std::chrono::steady_clock::now();
   const auto deadline = start + std::chrono::milliseconds(wait_ms);
-  auto next_report = start + std::chrono::milliseconds(2 * kBusyRetry_ms);  // closing a file can outlast close()
+  auto next_report =
+      start + std::chrono::milliseconds(2 * kBusyRetry_ms);  // closing a file can outlast close()
   for (;;) {
     auto done = unmount(mountpoint_, device_, false);
     if (done || done.error().code != Errc::busy) return done;
@@ -347,32 +356,41 @@ std::uint64_t MountPulse::beats() const {
   return reinterpret_cast<restart::StateHeader*>(memory_.data())->beats.load(std::memory_order_relaxed);
 }
 
-void MountPulse::suspect() { reinterpret_cast<restart::StateHeader*>(memory_.data())->suspect.store(1); }
-
-bool Mount::takes_over(const DescriptorStore* descriptors) {
-  return descriptors != nullptr && descriptors->has(kConnectionName) && descriptors->has(kHotRestartStateName);
+void MountPulse::suspect() {
+  reinterpret_cast<restart::StateHeader*>(memory_.data())->suspect.store(1);
 }
 
-Result<void> Mount::check_hot_restart(int state_fd) { return restart::State::check(state_fd); }
+bool Mount::takes_over(const DescriptorStore* descriptors) {
+  return descriptors != nullptr && descriptors->has(kConnectionName) &&
+         descriptors->has(kHotRestartStateName);
+}
+
+Result<void> Mount::check_hot_restart(int state_fd) {
+  return restart::State::check(state_fd);
+}
 
 unsigned Mount::failed_hot_restarts(int state_fd) {
   restart::StateHeader header{};
-  return ::pread(state_fd, &header, sizeof header, 0) == static_cast<ssize_t>(sizeof header) ? header.attempts : 0;
+  return ::pread(state_fd, &header, sizeof header, 0) == static_cast<ssize_t>(sizeof header) ? header.attempts
+                                                                                             : 0;
 }
 
-Result<void> Mount::clear_mount_point(const std::string& mountpoint) { return detach_if_dead(mountpoint); }
+Result<void> Mount::clear_mount_point(const std::string& mountpoint) {
+  return detach_if_dead(mountpoint);
+}
 
 Result<std::unique_ptr<Mount>> Mount::start(const MountOptions& options, Observer& observer,
                                             VirtualFiles& virtual_files, ThreadPool& pool) {
   TRY_ASSIGN(BackingTree tree, BackingTree::open(options.backing_dir));
   TRY_ASSIGN(HotRestart hot_restart, HotRestart::prepare(options));
   // At a hot restart what is mounted there is ours.
-  auto mountpoint = hot_restart.taken_over() ? resolve_mount_point(options.mountpoint) : check_mount_point(options.mountpoint, tree.directory());
+  auto mountpoint = hot_restart.taken_over() ? resolve_mount_point(options.mountpoint)
+                                             : check_mount_point(options.mountpoint, tree.directory());
   if (!mountpoint) return std::move(mountpoint).error();
   struct stat root {};
   if (const int err = tree.stat("", root); err != 0) return errno_error("stat " + tree.directory(), err);
-  auto mount = std::make_unique<MountImpl>(std::move(tree), root.st_ino, std::move(hot_restart), observer, virtual_files, pool,
-                                           options.direct_wal);
+  auto mount = std::make_unique<MountImpl>(std::move(tree), root.st_ino, std::move(hot_restart), observer,
+                                           virtual_files, pool, options.direct_wal);
   TRY(mount->serve(options, std::move(*mountpoint)));
   return std::unique_ptr<Mount>(std::move(mount));
 }

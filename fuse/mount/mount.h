@@ -1,5 +1,5 @@
-// The mount: FUSE session, worker threads, inode table, passthrough, kernel invalidation, and the node's own way through
-// it (MountAccess). DESIGN §2; facts on passthrough and locks stand in docs/ARCHITECTURE.md.
+// The mount: FUSE session, worker threads, inode table, passthrough, kernel invalidation, and the node's own
+// way through it (MountAccess). DESIGN §2; facts on passthrough and locks stand in docs/ARCHITECTURE.md.
 #pragma once
 
 #include <chrono>
@@ -21,25 +21,26 @@
 
 namespace sluice::fuse {
 
-
 struct MountOptions {
   std::string mountpoint;  ///< existing, empty directory
   std::string backing_dir;
   bool allow_other = false;
   IoPath io = IoPath::native;
   unsigned threads = 16;  ///< most FUSE workers
-  /// Hot restart: where the connection and what goes with it outlive this process, and where start() looks for those of the
-  /// process before. nullptr: the mount ends with the process.
+  /// Hot restart: where the connection and what goes with it outlive this process, and where start() looks
+  /// for those of the process before. nullptr: the mount ends with the process.
   DescriptorStore* descriptors = nullptr;
-  /// With hot restart, just before requests are served: they may come from clients that have been connected all the time.
+  /// With hot restart, just before requests are served: they may come from clients that have been connected
+  /// all the time.
   std::function<Result<void>(storage::MountAccess&)> before_serving;
   /// Since when no other process has served `backing_dir`.
   std::chrono::steady_clock::time_point alone_since{};
-  /// Who serves the databases may change between writing their -wal beside the mount (a replica) and through it (a primary whose commits
-  /// wait): where a -wal is not passthrough the kernel keeps none of its pages.
+  /// Who serves the databases may change between writing their -wal beside the mount (a replica) and through
+  /// it (a primary whose commits wait): where a -wal is not passthrough the kernel keeps none of its pages.
   bool direct_wal = false;
   bool hold_back_writers = false;  ///< as after that function, from the first request on
-  std::string hidden_dir;  ///< with hot restart: keeps files that were removed while open, on the backing tree's file system
+  std::string hidden_dir;  ///< with hot restart: keeps files that were removed while open, on the backing
+                           ///< tree's file system
 };
 
 /// For who watches a process that serves a mount with hot restart: the part of the state that concerns it.
@@ -49,7 +50,8 @@ class MountPulse {
   static Result<MountPulse> open(int state_fd);
   /// Grows while the process serves.
   std::uint64_t beats() const;
-  /// The process crashed, or is killed because it hangs: the next one must beware of the requests that were being served.
+  /// The process crashed, or is killed because it hangs: the next one must beware of the requests that were
+  /// being served.
   void suspect();
 
  private:
@@ -64,9 +66,10 @@ inline constexpr const char* kHotRestartStateName = "hot-restart-state";
 /// Thread-safe.
 class Mount {
  public:
-  /// Mounts and starts serving. Errc::unsupported: no /dev/fuse, no CAP_SYS_ADMIN, no passthrough for IoPath::native (the
-  /// message says which and what to do); Errc::invalid_argument: mount point missing, not empty, inside the data directory, already a mount.
-  /// `observer` and `virtual_files` must outlive the Mount. `pool` runs parked operations.
+  /// Mounts and starts serving. Errc::unsupported: no /dev/fuse, no CAP_SYS_ADMIN, no passthrough for
+  /// IoPath::native (the message says which and what to do); Errc::invalid_argument: mount point missing, not
+  /// empty, inside the data directory, already a mount. `observer` and `virtual_files` must outlive the
+  /// Mount. `pool` runs parked operations.
   static Result<std::unique_ptr<Mount>> start(const MountOptions& options, Observer& observer,
                                               VirtualFiles& virtual_files, ThreadPool& pool);
   virtual ~Mount() = default;
@@ -77,8 +80,8 @@ class Mount {
   static Result<void> check_hot_restart(int state_fd);
   /// So many processes in a row have tried to, and did not come to serve, or crashed soon after.
   static unsigned failed_hot_restarts(int state_fd);
-  /// Takes away what a node that died left mounted there, with the files it keeps open. Call it before looking for processes
-  /// that still use the data directory; start() does it, too.
+  /// Takes away what a node that died left mounted there, with the files it keeps open. Call it before
+  /// looking for processes that still use the data directory; start() does it, too.
   static Result<void> clear_mount_point(const std::string& mountpoint);
 
   virtual storage::MountAccess& access() = 0;
@@ -87,15 +90,15 @@ class Mount {
   /// With hot restart: the state, for check_hot_restart() and MountPulse; else -1.
   virtual int hot_restart_state() const = 0;
 
-  /// Unmounts. While clients have files open the mount point is busy: waits up to `wait_ms` (logging who), then detaches it
-  /// (MNT_DETACH) and answers what still comes with ENODEV after stopping. Idempotent.
+  /// Unmounts. While clients have files open the mount point is busy: waits up to `wait_ms` (logging who),
+  /// then detaches it (MNT_DETACH) and answers what still comes with ENODEV after stopping. Idempotent.
   virtual Result<void> stop(int wait_ms) = 0;
   /// The switch that aborts the mount's connection from outside, see server/process/connection_watch.h.
   virtual Result<UniqueFd> open_abort_file() const = 0;
   /// /dev/fuse once more: the connection lives as long as somebody has it.
   virtual Result<UniqueFd> duplicate_connection() const = 0;
-  /// With hot restart: tells who watches that this process serves, unless requests wait and nobody takes one. To be called about
-  /// every second, from one thread.
+  /// With hot restart: tells who watches that this process serves, unless requests wait and nobody takes one.
+  /// To be called about every second, from one thread.
   virtual void beat() = 0;
   /// Called once, on a thread of the mount, when the session ended without stop(): somebody unmounted us.
   virtual void on_session_end(std::function<void()> callback) = 0;
@@ -109,8 +112,9 @@ class Mount {
   virtual void hold_back_writers(bool hold, MonotonicTime deadline = MonotonicTime::max()) = 0;
   /// Databases that clients have open, or a file that belongs to them.
   virtual std::set<std::string> databases_in_use() const = 0;
-  /// From now on every WRITE to the -wal of `database` is a request, if the observer needs_wal_writes() of it. Who reads it by passthrough
-  /// goes on with an inode of his own. Errc::in_use: somebody could write that way.
+  /// From now on every WRITE to the -wal of `database` is a request, if the observer needs_wal_writes() of
+  /// it. Who reads it by passthrough goes on with an inode of his own. Errc::in_use: somebody could write
+  /// that way.
   virtual Result<void> see_wal_writes(const std::string& database) = 0;
 
   /// Contents of .primary, .lag or X-pos changed: drop what the kernel has cached of it.

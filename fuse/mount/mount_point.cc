@@ -63,7 +63,8 @@ struct MountedHere {
   dev_t device = 0;
 };
 
-/// The topmost mount at exactly `path`, from mountinfo (asking the mount itself could hang); no type if there is none.
+/// The topmost mount at exactly `path`, from mountinfo (asking the mount itself could hang); no type if there
+/// is none.
 MountedHere mounted_at(const std::string& path) {
   std::ifstream in("/proc/self/mountinfo");
   std::string line;
@@ -86,8 +87,9 @@ MountedHere mounted_at(const std::string& path) {
   return top;
 }
 
-/// A client of a dead node creates journals by their path, and if nothing is mounted there at that moment they land in the directory
-/// itself. They are nobody's, and lie under the next mount: what belongs to a database of this directory is not among them.
+/// A client of a dead node creates journals by their path, and if nothing is mounted there at that moment
+/// they land in the directory itself. They are nobody's, and lie under the next mount: what belongs to a
+/// database of this directory is not among them.
 bool is_unlogged(const std::string& directory, std::string_view name) {
   const auto side = side_file(name);
   struct stat st {};
@@ -100,7 +102,8 @@ Result<void> check_empty(const std::string& path) {
   while (const dirent* entry = ::readdir(dir.get())) {
     const std::string_view name = entry->d_name;
     if (name == "." || name == "..") continue;
-    if (!is_unlogged(path, name)) return bad_mount_point(path, fmt::format("the directory is not empty (it has \"{}\")", name));
+    if (!is_unlogged(path, name))
+      return bad_mount_point(path, fmt::format("the directory is not empty (it has \"{}\")", name));
     LOG_WARN("{}/{} was left by a process that had lost its mount; it stays under the new one", path, name);
   }
   return boost::system::in_place_value;
@@ -131,8 +134,10 @@ bool process_uses(const std::string& proc, const std::string& path, dev_t device
 Result<void> detach_if_dead(const std::string& path) {
   // stat(2) is answered from attributes that the kernel remembers; statfs(2) always asks.
   struct statfs answer {};
-  if (::statfs(path.c_str(), &answer) == 0 || (errno != ENOTCONN && errno != ECONNABORTED)) return boost::system::in_place_value;
-  if (mounted_at(path).type != kType) return bad_mount_point(path, fmt::format("a dead mount is there; remove it with: umount -l {}", path));
+  if (::statfs(path.c_str(), &answer) == 0 || (errno != ENOTCONN && errno != ECONNABORTED))
+    return boost::system::in_place_value;
+  if (mounted_at(path).type != kType)
+    return bad_mount_point(path, fmt::format("a dead mount is there; remove it with: umount -l {}", path));
   LOG_INFO("detaching the mount that a dead node left at {}", path);
   if (::umount2(path.c_str(), UMOUNT_NOFOLLOW | MNT_DETACH) == 0) return boost::system::in_place_value;
   return errno == EPERM ? fuserunmount(path, true) : Result<void>(errno_error("umount " + path, errno));
@@ -154,7 +159,8 @@ Result<std::string> check_mount_point(const std::string& path, const std::string
   if (!S_ISDIR(st.st_mode)) return bad_mount_point(path, "not a directory");
   TRY_ASSIGN(std::string absolute, resolve_mount_point(path));
   if (is_inside(absolute, backing_dir) || is_inside(backing_dir, absolute))
-    return bad_mount_point(path, fmt::format("it and the data directory's {} contain one another", backing_dir));
+    return bad_mount_point(path,
+                           fmt::format("it and the data directory's {} contain one another", backing_dir));
   if (mounted_at(absolute).type == kType)
     return bad_mount_point(path, "already a Sluice mount; stop that node first (or umount it)");
   TRY(check_empty(absolute));
@@ -167,13 +173,13 @@ Result<UniqueFd> mount_fuse(const std::string& path, bool allow_other) {
     const int err = errno;
     if (err == EACCES && ::geteuid() != 0) return fusermount(path, allow_other);
     if (err == ENOENT || err == ENODEV || err == ENXIO)
-      return Error{Errc::unsupported, "no /dev/fuse: load the fuse module, or give the container --device /dev/fuse",
-                   err};
+      return Error{Errc::unsupported,
+                   "no /dev/fuse: load the fuse module, or give the container --device /dev/fuse", err};
     return errno_error("open /dev/fuse", err);
   }
   const std::string options =
-      fmt::format("fd={},rootmode=40000,user_id={},group_id={},default_permissions{}", device.get(), ::geteuid(),
-                  ::getegid(), allow_other ? ",allow_other" : "");
+      fmt::format("fd={},rootmode=40000,user_id={},group_id={},default_permissions{}", device.get(),
+                  ::geteuid(), ::getegid(), allow_other ? ",allow_other" : "");
   if (::mount("sluice", path.c_str(), kType, MS_NOSUID | MS_NODEV | MS_NOATIME, options.c_str()) != 0) {
     const int err = errno;
     if (err == EPERM && ::geteuid() != 0) {
@@ -189,7 +195,8 @@ Result<UniqueFd> mount_fuse(const std::string& path, bool allow_other) {
 
 Result<dev_t> device_of(const std::string& path) {
   const MountedHere here = mounted_at(path);
-  if (here.type != kType) return make_error(Errc::internal, "mount point " + path + " does not show our mount");
+  if (here.type != kType)
+    return make_error(Errc::internal, "mount point " + path + " does not show our mount");
   return here.device;
 }
 
@@ -197,7 +204,8 @@ Result<void> unmount(const std::string& path, dev_t device, bool detach) {
   // Somebody may have unmounted it, or mounted something over it: only ever take away our own.
   const MountedHere here = mounted_at(path);
   if (here.type != kType || here.device != device) return boost::system::in_place_value;
-  if (::umount2(path.c_str(), UMOUNT_NOFOLLOW | (detach ? MNT_DETACH : 0)) == 0) return boost::system::in_place_value;
+  if (::umount2(path.c_str(), UMOUNT_NOFOLLOW | (detach ? MNT_DETACH : 0)) == 0)
+    return boost::system::in_place_value;
   if (errno == EBUSY) return Error{Errc::busy, "mount point " + path + " is in use", EBUSY};
   if (errno == EINVAL) return boost::system::in_place_value;  // no longer a mount point
   if (errno == EPERM) return fuserunmount(path, detach);
@@ -208,7 +216,8 @@ Result<UniqueFd> open_abort_file(dev_t device) {
   const std::string file = fmt::format("{}/abort", minor(device));
   UniqueFd found(::open(("/sys/fs/fuse/connections/" + file).c_str(), O_WRONLY | O_CLOEXEC));
   if (found) return found;
-  // Where fusectl is not mounted (containers), a private instance of it does: attached nowhere, gone with the descriptor.
+  // Where fusectl is not mounted (containers), a private instance of it does: attached nowhere, gone with the
+  // descriptor.
   const UniqueFd context(::fsopen("fusectl", FSOPEN_CLOEXEC));
   if (!context || ::fsconfig(context.get(), FSCONFIG_CMD_CREATE, nullptr, nullptr, 0) != 0)
     return errno_error("open fusectl", errno);

@@ -83,7 +83,9 @@ struct Handlers {
   // A hard link would give a database two names, and two sets of journals.
   static void link(fuse_req_t req, fuse_ino_t, fuse_ino_t, const char*) { fuse_reply_err(req, EPERM); }
   static void create(fuse_req_t req, fuse_ino_t parent, const char* name, mode_t mode, fuse_file_info* fi) {
-    call(req, [&](Operations& ops, Request r) { ops.create(std::move(r), NodeId(parent), name, mode, fi->flags); });
+    call(req, [&](Operations& ops, Request r) {
+      ops.create(std::move(r), NodeId(parent), name, mode, fi->flags);
+    });
   }
   static void open(fuse_req_t req, fuse_ino_t ino, fuse_file_info* fi) {
     call(req, [&](Operations& ops, Request r) { ops.open(std::move(r), NodeId(ino), fi->flags); });

@@ -5,9 +5,9 @@ struct fuse_lowlevel_ops;
 
 namespace sluice::fuse {
 
-/// Expects the Session as the fuse_session's user data. Requests that are not in it (locks, xattr, access, flush,
-/// fallocate …) are answered ENOSYS by libfuse, and the kernel stops sending them or acts itself: POSIX and flock locks
-/// stay in the kernel, where SQLite's locks meet ours.
+/// Expects the Session as the fuse_session's user data. Requests that are not in it (locks, xattr, access,
+/// flush, fallocate …) are answered ENOSYS by libfuse, and the kernel stops sending them or acts itself:
+/// POSIX and flock locks stay in the kernel, where SQLite's locks meet ours.
 const fuse_lowlevel_ops& lowlevel_operations();
 
 }  // namespace sluice::fuse

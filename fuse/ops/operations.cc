@@ -2,8 +2,8 @@
 #include <unistd.h>
 
 #include "fuse/files/kind.h"
-#include "fuse/session/lowlevel.h"
 #include "fuse/ops/operations_internal.h"
+#include "fuse/session/lowlevel.h"
 
 // What several requests need: classification of files, entering names into the table, parking.
 namespace sluice::fuse {
@@ -75,7 +75,8 @@ bool Operations::is_virtual(NodeId parent, std::string_view name, const std::str
   const auto kind = virtual_kind(path);
   if (!kind) return false;
   if (*kind != VirtualKind::position) return true;
-  return is_database(parent, position_base(name).value_or(name), std::string(position_base(path).value_or(path)));
+  return is_database(parent, position_base(name).value_or(name),
+                     std::string(position_base(path).value_or(path)));
 }
 
 int Operations::enter(NodeId parent, std::string_view name, const std::string& path, const struct stat& st,
@@ -96,7 +97,8 @@ int Operations::find_entry(NodeId parent, std::string_view name, EntryReply& rep
   if (err == 0) return enter(parent, name, *path, st, false, reply);
   if (err != ENOENT) return err;
   if (is_virtual(parent, name, *path)) {
-    if (const int none = virtual_attr(p_.virtual_files, *virtual_kind(*path), *path, st); none != 0) return none;
+    if (const int none = virtual_attr(p_.virtual_files, *virtual_kind(*path), *path, st); none != 0)
+      return none;
     const auto node = p_.nodes.enter(parent, name, st.st_ino, FileKind::virtual_file, false);
     if (!node) return ESTALE;
     reply = EntryReply{*node, st, 0, 0};
@@ -123,7 +125,8 @@ void Operations::promote_base(NodeId parent, std::string_view name, const std::s
   const auto base = p_.nodes.child(parent, side->base);
   if (!base || base->kind != FileKind::plain) return;
   struct stat st {};
-  if (p_.tree.stat(std::string(database_of(side->kind, path)), st) == 0 && S_ISREG(st.st_mode) && st.st_size == 0)
+  if (p_.tree.stat(std::string(database_of(side->kind, path)), st) == 0 && S_ISREG(st.st_mode) &&
+      st.st_size == 0)
     become_database(*base);
 }
 

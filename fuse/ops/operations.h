@@ -1,7 +1,8 @@
-// The file system: one function per FUSE request, on top of the backing tree, the inode table and the observer.
+// The file system: one function per FUSE request, on top of the backing tree, the inode table and the
+// observer.
 //
-// Locks, outermost first: InodeTable::open_mutex, tree_mutex_, the tables' own mutexes. None is held while the observer
-// is called, a file is read, written or synced, or a request is answered.
+// Locks, outermost first: InodeTable::open_mutex, tree_mutex_, the tables' own mutexes. None is held while
+// the observer is called, a file is read, written or synced, or a request is answered.
 #pragma once
 
 #include <atomic>
@@ -12,15 +13,15 @@
 
 #include "base/thread_pool.h"
 #include "fuse/files/backing_tree.h"
+#include "fuse/files/inode_table.h"
 #include "fuse/files/open_files.h"
 #include "fuse/files/virtual_file.h"
-#include "fuse/files/inode_table.h"
-#include "fuse/session/invalidator.h"
 #include "fuse/io_path.h"
 #include "fuse/observer_switch.h"
+#include "fuse/restart/hidden_files.h"
+#include "fuse/session/invalidator.h"
 #include "fuse/session/own_threads.h"
 #include "fuse/session/request.h"
-#include "fuse/restart/hidden_files.h"
 
 namespace sluice::fuse {
 
@@ -51,8 +52,8 @@ class Operations {
 
   /// Before the first request: the connection that backing files are registered with.
   void set_device(int device_fd) { device_fd_ = device_fd; }
-  /// Which way -wal and -shm go, native or plain. Until it is told, requests to open one of them wait: the path can be
-  /// probed only when the session runs, and all opens of a file must agree.
+  /// Which way -wal and -shm go, native or plain. Until it is told, requests to open one of them wait: the
+  /// path can be probed only when the session runs, and all opens of a file must agree.
   void set_io_path(IoPath path) {
     io_path_.store(path);
     io_path_.notify_all();
@@ -107,7 +108,8 @@ class Operations {
   // Names. `path` is that of `name` in `parent`; the caller holds tree_mutex_ at least shared.
   FileKind classify(const std::string& path, const struct stat& st) const;
   FileKind kind_by_name(const std::string& path) const;
-  FileKind kind_of_child(NodeId parent, std::string_view name, const std::string& path, const struct stat& st) const;
+  FileKind kind_of_child(NodeId parent, std::string_view name, const std::string& path,
+                         const struct stat& st) const;
   bool is_regular(const std::string& path) const;
   bool is_virtual(NodeId parent, std::string_view name, const std::string& path) const;
   bool is_database(NodeId parent, std::string_view name, const std::string& path) const;
@@ -150,7 +152,8 @@ class Operations {
   Op open_op(OpKind kind, const Request& request, int flags) const;
   int open_node(NodeId node, bool write, OpenState& state);
   int open_first(NodeId node, bool write, OpenState& state);
-  int open_backing(const NodeView& node, bool write, std::shared_ptr<const BackingFile>& file, FileKind& kind);
+  int open_backing(const NodeView& node, bool write, std::shared_ptr<const BackingFile>& file,
+                   FileKind& kind);
   int register_open(NodeId node, FileKind kind, std::shared_ptr<const BackingFile> file, OpenState& state);
   void close_node(NodeId node);
   bool is_written_beside() const;
@@ -160,13 +163,15 @@ class Operations {
   int create_now(const Creation& creation, EntryReply& entry, OpenState& state);
   int make_node(const Creation& creation, EntryReply& entry, UniqueFd& file);
 
-  void read_virtual(Request request, const NodeView& node, HandleId handle, std::size_t size, std::uint64_t offset);
+  void read_virtual(Request request, const NodeView& node, HandleId handle, std::size_t size,
+                    std::uint64_t offset);
   std::vector<std::string> virtual_names(NodeId node, const std::string& path);
 
   const Parts p_;
   int device_fd_ = -1;
   std::atomic<IoPath> io_path_{IoPath::automatic};  ///< automatic: not known yet
-  // Shared while a path is used in a system call, exclusive while a directory moves: a path that was built stays right.
+  // Shared while a path is used in a system call, exclusive while a directory moves: a path that was built
+  // stays right.
   std::shared_mutex tree_mutex_;
   // Shared from adding or removing a handle until the observer knows; exclusive while another one is told of
   // all of them.

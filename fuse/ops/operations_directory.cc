@@ -5,13 +5,13 @@
 #include <cstring>
 
 #include "fuse/files/kind.h"
-#include "fuse/session/lowlevel.h"
 #include "fuse/ops/operations_internal.h"
+#include "fuse/session/lowlevel.h"
 
-// READDIR, FSYNCDIR, STATFS. There is no OPENDIR (ENOSYS saves two requests for every fsync of a directory), hence no
-// handle: a position in a listing is the backing file system's own, which stays right while entries come and go. Virtual
-// files follow after the last entry, at positions no file system gives out (ext4 excludes this range by construction:
-// the hash 0x7fffffff is reserved for the end of a directory).
+// READDIR, FSYNCDIR, STATFS. There is no OPENDIR (ENOSYS saves two requests for every fsync of a directory),
+// hence no handle: a position in a listing is the backing file system's own, which stays right while entries
+// come and go. Virtual files follow after the last entry, at positions no file system gives out (ext4
+// excludes this range by construction: the hash 0x7fffffff is reserved for the end of a directory).
 namespace sluice::fuse {
 namespace {
 
@@ -27,7 +27,8 @@ class Listing {
     st.st_ino = ino;
     st.st_mode = mode;
     const std::size_t space = buffer_.size() - used_;
-    const std::size_t need = fuse_add_direntry(nullptr, buffer_.data() + used_, space, name.c_str(), &st, next);
+    const std::size_t need =
+        fuse_add_direntry(nullptr, buffer_.data() + used_, space, name.c_str(), &st, next);
     if (need > space) return false;
     used_ += need;
     return true;
@@ -41,8 +42,8 @@ class Listing {
 
 }  // namespace
 
-// X-pos files are there for who asks by name but not listed: `rm X*`, `cp -r` and `tar` see only what they can handle
-// (docs/decisions/0002).
+// X-pos files are there for who asks by name but not listed: `rm X*`, `cp -r` and `tar` see only what they
+// can handle (docs/decisions/0002).
 std::vector<std::string> Operations::virtual_names(NodeId id, const std::string& path) {
   std::vector<std::string> names;
   struct stat st {};
@@ -78,7 +79,8 @@ void Operations::readdir(Request request, NodeId id, std::size_t size, std::int6
       if (err = p_.tree.list(node->names->path, at, entries); err != 0) break;
       at_end = entries.empty();
       for (const DirectoryEntry& entry : entries) {
-        if (!listing.add(entry.name, request.shown_inode(entry.ino), static_cast<mode_t>(DTTOIF(entry.type)), entry.next)) {
+        if (!listing.add(entry.name, request.shown_inode(entry.ino), static_cast<mode_t>(DTTOIF(entry.type)),
+                         entry.next)) {
           full = true;
           break;
         }

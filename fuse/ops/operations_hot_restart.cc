@@ -1,5 +1,5 @@
-// What another process began: its nodes' files are opened again when they are needed, and what it did for a request that is
-// sent again is not done twice (hot restart/in_flight.h).
+// What another process began: its nodes' files are opened again when they are needed, and what it did for a
+// request that is sent again is not done twice (hot restart/in_flight.h).
 #include <fcntl.h>
 
 #include "fuse/ops/operations_internal.h"
@@ -20,12 +20,14 @@ void Operations::reopen(NodeView& node) {
   node = *now;
   if (node.file || node.opens == 0) return;
   node.file = reopen_file(node);
-  // A -wal may be immutable for now, to keep clients from writing: it is opened again each time until it is not.
+  // A -wal may be immutable for now, to keep clients from writing: it is opened again each time until it is
+  // not.
   const bool frozen = node.file && !node.file->writable && node.kind == FileKind::wal;
   if (node.file && !frozen)
     p_.nodes.replace_file(node.id, node.file);
   else if (!node.file)
-    LOG_ERROR("{}: a file that was open when the process before this one died cannot be opened again", node.names->path);
+    LOG_ERROR("{}: a file that was open when the process before this one died cannot be opened again",
+              node.names->path);
 }
 
 /// Null if it cannot be found. The node's open_mutex is held.
@@ -65,7 +67,8 @@ bool Operations::existed_before(const restart::Flight& flight, const std::string
   return flight.unique() == 0 || p_.tree.stat(path, st) == 0;
 }
 
-/// Was the file of an UNLINK, RMDIR or RENAME taken away from `path` before we took over? before(0) is its inode.
+/// Was the file of an UNLINK, RMDIR or RENAME taken away from `path` before we took over? before(0) is its
+/// inode.
 bool Operations::removed_before(const restart::Flight& flight, const std::string& path) const {
   if (flight.done_before()) return flight.result() == 0;
   if (!flight.begun_before() || flight.before(0) == 0) return false;
@@ -157,11 +160,15 @@ Result<void> Operations::separate_passthrough(const std::string& path) {
   if (!node || node->opens == 0 || node->backing_id == 0) return boost::system::in_place_value;
   for (const OpenFile& file : p_.handles.list()) {
     if (file.node == *id && file.write_access && !file.own)
-      return make_error(Errc::in_use, path + " is open for writing since before this node was a replica, or by --replica-writes wait; "
-                                             "close the database there first");
+      return make_error(
+          Errc::in_use,
+          path +
+              " is open for writing since before this node was a replica, or by --replica-writes wait; "
+              "close the database there first");
   }
   if (p_.hidden != nullptr) {
-    if (const int err = p_.hidden->link_into_quarantine(p_.tree, path, *id); err != 0) return errno_error("keep " + path + " for its readers", err);
+    if (const int err = p_.hidden->link_into_quarantine(p_.tree, path, *id); err != 0)
+      return errno_error("keep " + path + " for its readers", err);
     p_.nodes.set_hidden(*id);
   }
   p_.nodes.lost_name(*id);

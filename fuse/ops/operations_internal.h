@@ -12,11 +12,13 @@ namespace sluice::fuse {
 
 /// Nothing changes beside the mount without an explicit invalidation, so the kernel may remember for a day.
 inline constexpr double kLongTimeout_s = 86400;
-/// But what a database's size is only for so long: SQLite asks for it before it reads, writes or opens a -wal by its path, and a
-/// process of a mount that is gone must get an error then (I9; see Mount's alone_since).
+/// But what a database's size is only for so long: SQLite asks for it before it reads, writes or opens a -wal
+/// by its path, and a process of a mount that is gone must get an error then (I9; see Mount's alone_since).
 inline constexpr double kDatabaseTimeout_s = 0.1;
 
-inline double entry_timeout_s(FileKind kind) { return kind == FileKind::virtual_file ? 0 : kLongTimeout_s; }
+inline double entry_timeout_s(FileKind kind) {
+  return kind == FileKind::virtual_file ? 0 : kLongTimeout_s;
+}
 
 /// What CREATE, MKNOD, MKDIR and SYMLINK have in common.
 struct Operations::Creation {

@@ -82,8 +82,8 @@ void Operations::write(Request request, NodeId id, HandleId handle, ByteView dat
               r.written(done);
               return;
             }
-            // Linux 7 keeps in its cache what was to be written, as if it had been (6.18 did not). Who gets EINTR writes the same again
-            // (fuse/capture/gated_commits.cc); journals are not cached.
+            // Linux 7 keeps in its cache what was to be written, as if it had been (6.18 did not). Who gets
+            // EINTR writes the same again (fuse/capture/gated_commits.cc); journals are not cached.
             if (err != EINTR && o.file != FileKind::journal) p_.invalidator.drop(id, o.offset, o.data.size());
             r.error(err);
           });
@@ -123,7 +123,8 @@ void Operations::open_virtual(Request& request, NodeId id, int flags) {
     return;
   }
   OpenReply reply;
-  const HandleId handle = p_.handles.add(OpenFile{id, false, false, false, nullptr}, request.flight().unique());
+  const HandleId handle =
+      p_.handles.add(OpenFile{id, false, false, false, nullptr}, request.flight().unique());
   reply.handle = handle.value();
   reply.flags = protocol::kOpenDirectIo | protocol::kOpenNoFlush;  // every read comes here
   if (!request.open(reply)) p_.handles.remove(handle);

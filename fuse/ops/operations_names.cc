@@ -2,11 +2,12 @@
 #include <linux/fs.h>
 
 #include "fuse/files/kind.h"
-#include "fuse/session/lowlevel.h"
 #include "fuse/ops/operations_internal.h"
+#include "fuse/session/lowlevel.h"
 #include "storage/sqlite/database_header.h"
 
-// Names and attributes: LOOKUP, FORGET, GETATTR, SETATTR, MKNOD, MKDIR, SYMLINK, READLINK, UNLINK, RMDIR, RENAME.
+// Names and attributes: LOOKUP, FORGET, GETATTR, SETATTR, MKNOD, MKDIR, SYMLINK, READLINK, UNLINK, RMDIR,
+// RENAME.
 namespace sluice::fuse {
 
 void Operations::lookup(Request request, NodeId parent, const char* name) {
@@ -27,7 +28,9 @@ void Operations::answer_entry(Request& request, const EntryReply& reply) {
   if (!request.entry(reply)) p_.nodes.forget(reply.node, 1);
 }
 
-void Operations::forget(NodeId node, std::uint64_t lookups) { p_.nodes.forget(node, lookups); }
+void Operations::forget(NodeId node, std::uint64_t lookups) {
+  p_.nodes.forget(node, lookups);
+}
 
 /// Virtual files change all the time; what clients do to -wal and -shm the kernel sees, also past us.
 double Operations::attr_timeout_s(FileKind kind, const struct stat& st) const {
@@ -173,8 +176,8 @@ void Operations::setattr(Request request, NodeId id, const AttrChange& change) {
           });
 }
 
-/// Who connects first empties the -shm, and then reads the whole -wal: what is there, not what a WRITE that was refused has left in the
-/// kernel's cache, should that still be there (Invalidator::drop).
+/// Who connects first empties the -shm, and then reads the whole -wal: what is there, not what a WRITE that
+/// was refused has left in the kernel's cache, should that still be there (Invalidator::drop).
 void Operations::forget_unwritten_wal(std::string_view database) {
   const auto id = p_.nodes.find_path(std::string(database) + "-wal");
   const auto wal = id ? p_.nodes.find(*id) : std::nullopt;
@@ -200,10 +203,12 @@ void Operations::readlink(Request request, NodeId id) {
 
 void Operations::mkdir(Request request, NodeId parent, const char* name, mode_t mode) {
   const Creation creation{parent, name, mode, request.uid(), request.gid(), true, false, request.flight()};
-  make_entry(request, creation, [&](const std::string& path) { return p_.tree.make_directory(path, mode & 07777); });
+  make_entry(request, creation,
+             [&](const std::string& path) { return p_.tree.make_directory(path, mode & 07777); });
 }
 
-void Operations::make_entry(Request& request, const Creation& creation, FunctionRef<int(const std::string&)> make) {
+void Operations::make_entry(Request& request, const Creation& creation,
+                            FunctionRef<int(const std::string&)> make) {
   if (answer_entry_again(request)) return;
   const restart::Flight& flight = creation.flight;
   EntryReply reply;
@@ -240,7 +245,8 @@ int Operations::unlink_now(NodeId parent, const std::string& name, const Removal
   if (!path) return ESTALE;
   const auto node = p_.nodes.child(parent, name);
   if (removal.happened) {
-    if (!removal.flight.done_before() && node && node->backing_ino == removal.ino) p_.nodes.removed(parent, name);
+    if (!removal.flight.done_before() && node && node->backing_ino == removal.ino)
+      p_.nodes.removed(parent, name);
     removal.flight.done(0);
     return 0;
   }
@@ -301,13 +307,14 @@ void Operations::unlink(Request request, NodeId parent, const char* name) {
   const auto side = kind == FileKind::wal ? side_file(name) : std::nullopt;
   const auto database = side ? p_.nodes.child(parent, side->base) : std::nullopt;
   op.database_in_use = database && database->opens > 1;  // SQLite has it open while it removes the -wal
-  observe(std::move(request), op,
-          [this, parent, kind, perform, database](const ObserverSwitch::Use& observer, Request& r, const Op& o) {
-            const int rc = observer->run(o, perform);
-            if (rc == 0 && kind == FileKind::database) p_.invalidator.post(parent);  // X-pos goes with it
-            if (rc == 0 && o.database_in_use) p_.invalidator.drop(database->id, 0, sqlite::kDatabaseHeaderSize);
-            r.error(rc);
-          });
+  observe(
+      std::move(request), op,
+      [this, parent, kind, perform, database](const ObserverSwitch::Use& observer, Request& r, const Op& o) {
+        const int rc = observer->run(o, perform);
+        if (rc == 0 && kind == FileKind::database) p_.invalidator.post(parent);  // X-pos goes with it
+        if (rc == 0 && o.database_in_use) p_.invalidator.drop(database->id, 0, sqlite::kDatabaseHeaderSize);
+        r.error(rc);
+      });
 }
 
 void Operations::rmdir(Request request, NodeId parent, const char* name) {
@@ -409,8 +416,8 @@ int Operations::rename_op(Renaming& r, Op& op, std::string& path, std::string& n
   return 0;
 }
 
-void Operations::rename(Request request, NodeId parent, const char* name, NodeId new_parent, const char* new_name,
-                        unsigned flags) {
+void Operations::rename(Request request, NodeId parent, const char* name, NodeId new_parent,
+                        const char* new_name, unsigned flags) {
   if ((flags & ~static_cast<unsigned>(RENAME_NOREPLACE)) != 0) {
     request.error(EINVAL);
     return;
@@ -426,10 +433,12 @@ void Operations::rename(Request request, NodeId parent, const char* name, NodeId
     return;
   }
   renaming.directory = op.file == FileKind::directory;
-  const bool observed = renaming.directory || is_observed(op.file) ||
-                        (op.replaces && (is_observed(op.replaced_kind) || op.replaced_kind == FileKind::directory));
+  const bool observed =
+      renaming.directory || is_observed(op.file) ||
+      (op.replaces && (is_observed(op.replaced_kind) || op.replaced_kind == FileKind::directory));
   auto perform = [this, renaming = std::move(renaming)] {
-    const auto victim = p_.hidden != nullptr ? p_.nodes.child(renaming.new_parent, renaming.new_name) : std::nullopt;
+    const auto victim =
+        p_.hidden != nullptr ? p_.nodes.child(renaming.new_parent, renaming.new_name) : std::nullopt;
     if (!victim) return rename_now(renaming);
     MutexLock lock(p_.nodes.open_mutex(victim->id));  // see unlink()
     return rename_now(renaming);

@@ -25,8 +25,8 @@ Op Operations::open_op(OpKind kind, const Request& request, int flags) const {
   return op;
 }
 
-/// Opens the node's file read-write, or read-only if nothing else is possible and `write` does not ask for it. The
-/// caller holds tree_mutex_.
+/// Opens the node's file read-write, or read-only if nothing else is possible and `write` does not ask for
+/// it. The caller holds tree_mutex_.
 int Operations::open_backing(const NodeView& node, bool write, std::shared_ptr<const BackingFile>& file,
                              FileKind& kind) {
   const std::string& path = node.names->path;
@@ -53,7 +53,8 @@ int Operations::open_backing(const NodeView& node, bool write, std::shared_ptr<c
 }
 
 /// Makes `file` the node's shared descriptor. The caller holds the node's open_mutex and found it not open.
-int Operations::register_open(NodeId id, FileKind kind, std::shared_ptr<const BackingFile> file, OpenState& state) {
+int Operations::register_open(NodeId id, FileKind kind, std::shared_ptr<const BackingFile> file,
+                              OpenState& state) {
   state = OpenState{std::move(file), 0};
   if (is_side_file(kind)) io_path_.wait(IoPath::automatic);
   bool passthrough = is_side_file(kind) && io_path_.load() == IoPath::native;
@@ -151,7 +152,8 @@ OpenReply Operations::make_open_reply(const OpenState& state, HandleId handle, F
     reply.flags |= protocol::kOpenPassthrough;
     reply.backing_id = state.backing_id;
   } else if (kind == FileKind::journal) {
-    // Whether there is one to roll back is what others read of it. So nobody must read what a refused WRITE wanted to be there.
+    // Whether there is one to roll back is what others read of it. So nobody must read what a refused WRITE
+    // wanted to be there.
     reply.flags |= protocol::kOpenDirectIo;
   } else if (kind == FileKind::wal && io_path_.load() == IoPath::native && is_written_beside()) {
     reply.flags |= protocol::kOpenDirectIo;
@@ -198,8 +200,8 @@ void Operations::open(Request request, NodeId id, int flags) {
   });
 }
 
-/// Creates the file, or finds the one that appeared beside the mount; counts a lookup of its node. `file` is set if it
-/// is new.
+/// Creates the file, or finds the one that appeared beside the mount; counts a lookup of its node. `file` is
+/// set if it is new.
 int Operations::make_node(const Creation& creation, EntryReply& entry, UniqueFd& file) {
   const TreeShared tree(tree_mutex_);
   const auto path = p_.nodes.child_path(creation.parent, creation.name);
@@ -247,8 +249,14 @@ int Operations::create_now(const Creation& creation, EntryReply& entry, OpenStat
 }
 
 void Operations::create(Request request, NodeId parent, const char* name, mode_t mode, int flags) {
-  Creation creation{parent, name, mode, request.uid(), request.gid(), (flags & O_EXCL) != 0,
-                    (flags & O_ACCMODE) != O_RDONLY, request.flight()};
+  Creation creation{parent,
+                    name,
+                    mode,
+                    request.uid(),
+                    request.gid(),
+                    (flags & O_EXCL) != 0,
+                    (flags & O_ACCMODE) != O_RDONLY,
+                    request.flight()};
   if (answer_create_again(request)) return;
   std::string path;
   Op op = open_op(OpKind::create, request, flags);
@@ -334,7 +342,8 @@ void Operations::release(Request request, NodeId id, HandleId handle) {
   }
   if (node->kind == FileKind::plain && file->write_access) node = find_node(id);
   // Written piecemeal, it may have become a database without any write that shows it.
-  if (node->kind == FileKind::plain && file->write_access && node->file && file_has_magic(node->file->fd.get())) {
+  if (node->kind == FileKind::plain && file->write_access && node->file &&
+      file_has_magic(node->file->fd.get())) {
     become_database(*node);
     node = p_.nodes.find(id);
   }

@@ -26,7 +26,8 @@ void inherit_rights(int fd, const std::string& model) {
 }
 
 bool same_wal(const sqlite::WalCut& a, const sqlite::WalCut& b) {
-  return a.empty == b.empty && (a.empty || (a.header.salts == b.header.salts && a.header.checksum == b.header.checksum));
+  return a.empty == b.empty &&
+         (a.empty || (a.header.salts == b.header.salts && a.header.checksum == b.header.checksum));
 }
 
 }  // namespace
@@ -39,12 +40,13 @@ FencedFiles::FencedFiles(storage::Store& store, std::string name, std::string di
       path_(store.backing_path(name_)),
       can_stop_(can_stop) {}
 
-// The -wal keeps its old name, too, until there is something to put in its place: whoever looks into DATA/fs after a crash
-// finds a whole database. An immutable file could not be moved.
+// The -wal keeps its old name, too, until there is something to put in its place: whoever looks into DATA/fs
+// after a crash finds a whole database. An immutable file could not be moved.
 Result<void> FencedFiles::take_aside() {
   TRY(fs_.make_directories(directory_));
   TRY_ASSIGN(const bool replaced, wal_replaced());
-  if (!replaced && inode_of(wal()) == 0 && ::link((path_ + "-wal").c_str(), wal().c_str()) != 0 && errno != ENOENT)
+  if (!replaced && inode_of(wal()) == 0 && ::link((path_ + "-wal").c_str(), wal().c_str()) != 0 &&
+      errno != ENOENT)
     return errno_error("link " + path_ + "-wal to " + wal(), errno);
   if (inode_of(path_ + "-shm") != 0 && inode_of(shm()) == 0) TRY(fs_.rename(path_ + "-shm", shm()));
   TRY(fs_.sync_directory(directory_));
@@ -62,17 +64,20 @@ Result<void> FencedFiles::poison() {
   TRY_ASSIGN(const auto index, fs_.open(shm(), {.write = true}));
   std::array<std::byte, sqlite::kWalIndexHeaderSize> bytes{};
   TRY_ASSIGN(const std::size_t n, index->read_at(0, bytes));
-  if (n < bytes.size()) return boost::system::in_place_value;  // never used: whoever begins to must open files, and cannot
+  if (n < bytes.size())
+    return boost::system::in_place_value;  // never used: whoever begins to must open files, and cannot
   sqlite::WalIndexHeader header;
   const auto state = sqlite::read_header(bytes.data(), header);
-  if (state == sqlite::HeaderState::valid && header.version == sqlite::kPoisonedVersion) return boost::system::in_place_value;
+  if (state == sqlite::HeaderState::valid && header.version == sqlite::kPoisonedVersion)
+    return boost::system::in_place_value;
   sqlite::poison_header(bytes.data());
   // pwrite, not a mapping: somebody may truncate the file, and a mapping would then kill us.
   return index->write_at(0, ByteView(bytes).first(2 * sizeof(sqlite::WalIndexHeader)));
 }
 
-// Which frames count. A commit is acknowledged when its writer has published it in the wal-index, but a writer that had written
-// its last frame before the -wal became immutable can do that at any time later, even after the poison:
+// Which frames count. A commit is acknowledged when its writer has published it in the wal-index, but a
+// writer that had written its last frame before the -wal became immutable can do that at any time later, even
+// after the poison:
 //
 //   orphan                                        here
 //   lock WRITE
@@ -81,9 +86,9 @@ Result<void> FencedFiles::poison() {
 //                                                 WRITE is locked: the commit frame counts
 //   publish, unlock, COMMIT returns
 //
-// So the locks are looked at first. Nobody writing: what the index says is final, and complete transactions behind it are failed
-// commits (synchronous=FULL), which stay failed. Nobody connected through this index, as far as can be seen: the chain decides,
-// as in SQLite's recovery.
+// So the locks are looked at first. Nobody writing: what the index says is final, and complete transactions
+// behind it are failed commits (synchronous=FULL), which stay failed. Nobody connected through this index, as
+// far as can be seen: the chain decides, as in SQLite's recovery.
 Result<FencedFiles::Committed> FencedFiles::committed() {
   Committed result;
   const ino_t shm_inode = inode_of(shm());
@@ -95,14 +100,16 @@ Result<FencedFiles::Committed> FencedFiles::committed() {
     TRY_ASSIGN(n, index->read_at(0, bytes));
   }
   sqlite::WalIndexHeader header;
-  const bool valid = n == bytes.size() && sqlite::read_header(bytes.data(), header) != sqlite::HeaderState::invalid;
+  const bool valid =
+      n == bytes.size() && sqlite::read_header(bytes.data(), header) != sqlite::HeaderState::invalid;
   TRY(poison());
   if (inode_of(wal()) == 0) return result;
   TRY_ASSIGN(const auto file, fs_.open(wal(), {}));
   TRY_ASSIGN(result.cut, sqlite::find_committed(*file, valid ? &header : nullptr));
   if (store_.last_role() == storage::Role::replica && valid) {
     TRY_ASSIGN(bool unlogged, storage::has_unlogged_commits(store_, name_, header));
-    unlogged = unlogged || (locks.writing && result.cut.complete > result.cut.published);  // about to be published
+    unlogged =
+        unlogged || (locks.writing && result.cut.complete > result.cut.published);  // about to be published
     if (unlogged) TRY(storage::note_unlogged_commits(store_, name_));
   }
   const bool final_index = locks.connected && !locks.writing && result.cut.index_counts;
@@ -128,7 +135,8 @@ Result<void> FencedFiles::put_copy(const Committed& committed, bool over_immutab
     if (!committed.cut.empty) TRY(sqlite::copy_committed(*from, committed.cut.header, committed.frames, *to));
     TRY(to->sync_data());
   }
-  if (over_immutable) TRY(set_immutable(wal(), false));  // also where an earlier start could make it so and this one could not
+  if (over_immutable)
+    TRY(set_immutable(wal(), false));  // also where an earlier start could make it so and this one could not
   Result<void> renamed = fs_.rename(temporary, path_ + "-wal");
   TRY(stop_orphans());
   TRY(renamed);
@@ -136,11 +144,13 @@ Result<void> FencedFiles::put_copy(const Committed& committed, bool over_immutab
   return fs_.sync_directory(parent_directory(path_));
 }
 
-// An earlier start came to the replacement and died: orphans may have written while the file could be renamed.
+// An earlier start came to the replacement and died: orphans may have written while the file could be
+// renamed.
 Result<void> FencedFiles::extend_copy(const Committed& committed) {
   const std::string path = path_ + "-wal";
   if (inode_of(path) == 0) {
-    LOG_WARN("{}: somebody used it in DATA/fs while no node ran; its fenced WAL is not looked at again", name_);
+    LOG_WARN("{}: somebody used it in DATA/fs while no node ran; its fenced WAL is not looked at again",
+             name_);
     return boost::system::in_place_value;
   }
   sqlite::WalCut copied;
@@ -173,7 +183,9 @@ Result<void> FencedFiles::finish() {
   return boost::system::in_place_value;
 }
 
-Result<bool> FencedFiles::is_done() const { return fs_.exists(directory_ + "/done"); }
+Result<bool> FencedFiles::is_done() const {
+  return fs_.exists(directory_ + "/done");
+}
 
 Result<void> FencedFiles::remove() {
   if (inode_of(wal()) != 0) TRY(set_immutable(wal(), false));

@@ -1,5 +1,5 @@
-// The files of one fenced database: the orphans' -wal and -shm, moved out of the way step by step, so that every prefix of the
-// steps is something the next start can go on from.
+// The files of one fenced database: the orphans' -wal and -shm, moved out of the way step by step, so that
+// every prefix of the steps is something the next start can go on from.
 //
 //   DATA/fenced/<name>.<n>/wal   second name of the orphans' -wal; immutable while orphans live
 //   DATA/fenced/<name>.<n>/shm   the orphans' -shm, its headers poisoned
@@ -35,7 +35,8 @@ class FencedFiles {
   Result<bool> is_done() const;
   /// Somebody still has the files open.
   bool held() const { return is_held(wal()) || is_held(shm()); }
-  /// The headers in the orphans' wal-index, again: a process may have published a last commit, see stop_orphans().
+  /// The headers in the orphans' wal-index, again: a process may have published a last commit, see
+  /// stop_orphans().
   Result<void> poison();
   Result<void> remove();
   /// What processes call the files.

@@ -31,8 +31,8 @@ struct CloseDir {
 };
 using DirPtr = std::unique_ptr<DIR, CloseDir>;
 
-// Leases are for the file's owner. Who may not ask for others' (CAP_LEASE, which containers lack) becomes the owner for it: clients
-// of any user make files in the mount.
+// Leases are for the file's owner. Who may not ask for others' (CAP_LEASE, which containers lack) becomes the
+// owner for it: clients of any user make files in the mount.
 int set_lease_as_owner(int fd, int type) {
   struct stat st {};
   if (::fstat(fd, &st) != 0) return -1;
@@ -64,7 +64,8 @@ std::string read_link(const std::string& path) {
   return n > 0 ? std::string(target.data(), static_cast<std::size_t>(n)) : std::string();
 }
 
-// A process that has closed the file may still have it mapped, but SQLite keeps both as long as it is connected.
+// A process that has closed the file may still have it mapped, but SQLite keeps both as long as it is
+// connected.
 ino_t inode_of_descriptor(const std::string& fdinfo) {
   std::ifstream in(fdinfo);
   std::string key;
@@ -86,9 +87,13 @@ std::string_view base_name(std::string_view path) {
 
 }  // namespace
 
-bool is_held(const std::string& path) { return lease_refused(path, F_WRLCK); }
+bool is_held(const std::string& path) {
+  return lease_refused(path, F_WRLCK);
+}
 
-bool is_written_directly(const std::string& path) { return lease_refused(path, F_RDLCK); }
+bool is_written_directly(const std::string& path) {
+  return lease_refused(path, F_RDLCK);
+}
 
 std::string to_string(const std::vector<Holder>& holders) {
   std::string text;
@@ -107,7 +112,9 @@ std::vector<std::vector<Holder>> find_holders(const std::vector<FileIdentity>& f
   while (const dirent* entry = proc ? ::readdir(proc.get()) : nullptr) {
     const std::string_view id = entry->d_name;
     pid_t pid = 0;
-    if (std::from_chars(id.data(), id.data() + id.size(), pid).ptr != id.data() + id.size() || pid == ::getpid()) continue;
+    if (std::from_chars(id.data(), id.data() + id.size(), pid).ptr != id.data() + id.size() ||
+        pid == ::getpid())
+      continue;
     const std::string process = "/proc/" + std::string(id);
     const DirPtr fds(::opendir((process + "/fd").c_str()));
     while (const dirent* fd = fds ? ::readdir(fds.get()) : nullptr) {
@@ -127,7 +134,8 @@ std::vector<std::vector<Holder>> find_holders(const std::vector<FileIdentity>& f
       }
     }
   }
-  for (auto& list : found) std::sort(list.begin(), list.end(), [](const Holder& a, const Holder& b) { return a.pid < b.pid; });
+  for (auto& list : found)
+    std::sort(list.begin(), list.end(), [](const Holder& a, const Holder& b) { return a.pid < b.pid; });
   return found;
 }
 
@@ -144,7 +152,9 @@ ShmLocks shm_locks(ino_t ino) {
     unsigned major = 0;
     unsigned minor = 0;
     unsigned long inode = 0;
-    if (std::sscanf(file.c_str(), "%x:%x:%lu", &major, &minor, &inode) != 3 || !shows_inode(inode, ino) || major != 0) continue;
+    if (std::sscanf(file.c_str(), "%x:%x:%lu", &major, &minor, &inode) != 3 || !shows_inode(inode, ino) ||
+        major != 0)
+      continue;
     const std::uint64_t begin = std::strtoull(first.c_str(), nullptr, 10);
     const std::uint64_t end = last == "EOF" ? UINT64_MAX : std::strtoull(last.c_str(), nullptr, 10);
     const auto covers = [&](sqlite::ShmLock lock) {
@@ -175,7 +185,8 @@ Result<void> can_be_immutable(const std::string& directory) {
   flags &= ~static_cast<unsigned>(FS_IMMUTABLE_FL);
   (void)::ioctl(file.get(), FS_IOC_SETFLAGS, &flags);
   if (!stopped)
-    return make_error(Errc::unsupported, "the file system of " + directory + " lets open files be written although they are immutable");
+    return make_error(Errc::unsupported, "the file system of " + directory +
+                                             " lets open files be written although they are immutable");
   return boost::system::in_place_value;
 }
 
@@ -192,9 +203,11 @@ Result<void> set_immutable(const std::string& path, bool immutable) {
   flags ^= FS_IMMUTABLE_FL;
   if (::ioctl(file.get(), FS_IOC_SETFLAGS, &flags) != 0) {
     const int err = errno;
-    return errno_error((immutable ? "make " : "make mutable (an earlier start fenced it; needs CAP_LINUX_IMMUTABLE, or chattr -i) ") +
-                           path + (immutable ? " immutable" : ""),
-                       err);
+    return errno_error(
+        (immutable ? "make "
+                   : "make mutable (an earlier start fenced it; needs CAP_LINUX_IMMUTABLE, or chattr -i) ") +
+            path + (immutable ? " immutable" : ""),
+        err);
   }
   return boost::system::in_place_value;
 }

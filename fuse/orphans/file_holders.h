@@ -1,5 +1,5 @@
-// Who has a file of the backing tree open beside us. Processes of a mount that is gone hold -wal and -shm files through
-// passthrough: they are in no one's descriptor table, but the kernel counts them.
+// Who has a file of the backing tree open beside us. Processes of a mount that is gone hold -wal and -shm
+// files through passthrough: they are in no one's descriptor table, but the kernel counts them.
 #pragma once
 
 #include <sys/types.h>
@@ -13,8 +13,8 @@
 
 namespace sluice::fuse {
 
-/// Anybody has it open, read-only and mappings included (a write lease is refused). A file that is not there, or on which
-/// leases are not possible, counts as not held. Not while this process has it open.
+/// Anybody has it open, read-only and mappings included (a write lease is refused). A file that is not there,
+/// or on which leases are not possible, counts as not held. Not while this process has it open.
 bool is_held(const std::string& path);
 /// Somebody has it open for writing in the backing tree itself (not through a mount).
 bool is_written_directly(const std::string& path);
@@ -42,7 +42,8 @@ struct ShmLocks {
 /// By the file's inode number, from /proc/locks. Processes in other pid namespaces are not seen.
 ShmLocks shm_locks(ino_t ino);
 
-/// Can a file be made immutable there, so that writes fail even on descriptors that are open? Errc::unsupported says why not.
+/// Can a file be made immutable there, so that writes fail even on descriptors that are open?
+/// Errc::unsupported says why not.
 Result<void> can_be_immutable(const std::string& directory);
 Result<void> set_immutable(const std::string& path, bool immutable);
 

@@ -18,11 +18,14 @@ namespace sluice::fuse {
 namespace {
 
 constexpr auto kRetry = std::chrono::milliseconds(20);
-// How long a commit may take from its last frame to its publication; what is slower is poisoned at the next sweep.
+// How long a commit may take from its last frame to its publication; what is slower is poisoned at the next
+// sweep.
 constexpr auto kPublishing = std::chrono::milliseconds(50);
 constexpr std::uint64_t kMaxRefusedFile = 64u << 20;
 
-void pause(std::chrono::milliseconds time) { std::this_thread::sleep_until(std::chrono::steady_clock::now() + time); }
+void pause(std::chrono::milliseconds time) {
+  std::this_thread::sleep_until(std::chrono::steady_clock::now() + time);
+}
 
 /// Path of the database that a -wal or -shm belongs to, by its name.
 std::optional<std::string> base_of(const std::string& path) {
@@ -56,7 +59,8 @@ Result<std::vector<std::string>> find_held(storage::Store& store, std::chrono::m
 
 void add_new(std::vector<Holder>& known, const std::vector<Holder>& more) {
   for (const Holder& h : more)
-    if (std::none_of(known.begin(), known.end(), [&](const Holder& k) { return k.pid == h.pid; })) known.push_back(h);
+    if (std::none_of(known.begin(), known.end(), [&](const Holder& k) { return k.pid == h.pid; }))
+      known.push_back(h);
 }
 
 struct FencedDirectory {
@@ -128,7 +132,8 @@ class Run {
         continue;
       }
       const std::string number = std::to_string(next_number_.try_emplace(name, 1u).first->second++);
-      const std::string directory = OrphanFence::directory(store_) + "/" + storage::escape_name(name) + "." + number;
+      const std::string directory =
+          OrphanFence::directory(store_) + "/" + storage::escape_name(name) + "." + number;
       begin(FencedFiles(store_, name, directory, immutable_.has_value()));
     }
     finish_all();
@@ -142,21 +147,25 @@ class Run {
   }
 
   std::optional<Error> why_not(const std::string& name) const {
-    if (storage::escape_name(name).size() > kMaxEscapedName) return make_error(Errc::too_large, name + ": its name is too long");
+    if (storage::escape_name(name).size() > kMaxEscapedName)
+      return make_error(Errc::too_large, name + ": its name is too long");
     const bool direct = stays_written(store_.backing_path(name), ended_);
     const bool no_fence = immutable_.has_error() && !is_disposable(name);
     if (!direct && !no_fence) return std::nullopt;
     const std::vector<Holder> holders = users(name);
     if (!direct) return cannot_fence(name, holders);
-    return make_error(Errc::in_use, fmt::format("{} is open for writing in {} itself by {}; end it and restart the node", name,
-                                                store_.fs_dir(), to_string(holders)));
+    return make_error(Errc::in_use,
+                      fmt::format("{} is open for writing in {} itself by {}; end it and restart the node",
+                                  name, store_.fs_dir(), to_string(holders)));
   }
 
   Error cannot_fence(const std::string& name, const std::vector<Holder>& holders) const {
-    return make_error(Errc::in_use,
-                      fmt::format("{} is still open from an earlier mount in {}, which cannot be fenced off: {}; end the process "
-                                  "and restart the node",
-                                  name, to_string(holders), immutable_.error().message));
+    return make_error(
+        Errc::in_use,
+        fmt::format(
+            "{} is still open from an earlier mount in {}, which cannot be fenced off: {}; end the process "
+            "and restart the node",
+            name, to_string(holders), immutable_.error().message));
   }
 
   std::vector<Holder> users(const std::string& name) const {
@@ -164,7 +173,8 @@ class Run {
     const std::string base = name.substr(name.rfind('/') + 1);
     for (const char* suffix : {"", "-wal", "-shm"}) {
       struct stat st {};
-      if (::lstat((store_.backing_path(name) + suffix).c_str(), &st) == 0) files.push_back({base + suffix, st.st_ino});
+      if (::lstat((store_.backing_path(name) + suffix).c_str(), &st) == 0)
+        files.push_back({base + suffix, st.st_ino});
     }
     return find_users(files);
   }
@@ -223,7 +233,8 @@ Result<void> OrphanFence::run() {
   TRY(save_refused());
   MutexLock lock(mutex_);
   for (const auto& [name, holders] : orphans_)
-    LOG_WARN("{}: {} still used a mount that is gone: cut off (SQLITE_CANTOPEN), it must connect again", name, to_string(holders));
+    LOG_WARN("{}: {} still used a mount that is gone: cut off (SQLITE_CANTOPEN), it must connect again", name,
+             to_string(holders));
   return boost::system::in_place_value;
 }
 
@@ -250,7 +261,8 @@ Result<void> OrphanFence::save_refused() const {
 
 Result<void> OrphanFence::load_refused() {
   const auto content = read_file(store_.fs(), directory(store_) + "/refused", kMaxRefusedFile);
-  if (content.has_error()) return content.error().code == Errc::not_found ? Result<void>() : Result<void>(content.error());
+  if (content.has_error())
+    return content.error().code == Errc::not_found ? Result<void>() : Result<void>(content.error());
   std::string_view text = as_text(*content);
   const auto next = [&text] {
     const std::string_view field = text.substr(0, text.find('\0'));

@@ -16,12 +16,15 @@
 namespace sluice::fuse::restart {
 namespace {
 
-std::string name_of(NodeId node) { return fmt::format("{:x}", node.value()); }
+std::string name_of(NodeId node) {
+  return fmt::format("{:x}", node.value());
+}
 
 }  // namespace
 
 Result<HiddenFiles> HiddenFiles::open(const std::string& directory) {
-  if (::mkdir(directory.c_str(), 0700) != 0 && errno != EEXIST) return errno_error("create " + directory, errno);
+  if (::mkdir(directory.c_str(), 0700) != 0 && errno != EEXIST)
+    return errno_error("create " + directory, errno);
   UniqueFd fd(::open(directory.c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC));
   if (!fd) return errno_error("open " + directory, errno);
   return HiddenFiles(std::move(fd));
@@ -40,7 +43,8 @@ int HiddenFiles::link_into_quarantine(const BackingTree& tree, const std::string
 }
 
 int HiddenFiles::open_file(NodeId node, int flags, UniqueFd& out) const {
-  const int fd = ::openat(directory_.get(), name_of(node).c_str(), flags | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK);
+  const int fd =
+      ::openat(directory_.get(), name_of(node).c_str(), flags | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK);
   if (fd < 0) return errno;
   out = UniqueFd(fd);
   return 0;

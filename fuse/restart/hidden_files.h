@@ -1,5 +1,6 @@
-// Files that were removed while open. Their descriptors die with the process, so with hot restart they keep a name, in a directory
-// beside the backing tree, until their last close: DATA/unlinked/<node id in hexadecimal>.
+// Files that were removed while open. Their descriptors die with the process, so with hot restart they keep a
+// name, in a directory beside the backing tree, until their last close: DATA/unlinked/<node id in
+// hexadecimal>.
 #pragma once
 
 #include <string>

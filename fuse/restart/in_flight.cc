@@ -7,7 +7,8 @@
 namespace sluice::fuse::restart {
 namespace {
 
-/// Records left by processes this many hot restarts ago are of requests that were answered just before their process died.
+/// Records left by processes this many hot restarts ago are of requests that were answered just before their
+/// process died.
 constexpr std::uint32_t kStaleAfter = 4;
 
 }  // namespace
@@ -65,8 +66,10 @@ std::optional<Flight> InFlight::take(std::uint64_t unique, std::uint32_t opcode)
       record.generation = generation;
       if (state_.after_crash()) ++record.deaths;
       if (record.deaths >= kMaxDeaths) {
-        LOG_ERROR("{} processes of this node crashed while they served a request (FUSE opcode {}); it is answered with an I/O error",
-                  record.deaths, opcode);
+        LOG_ERROR(
+            "{} processes of this node crashed while they served a request (FUSE opcode {}); it is answered "
+            "with an I/O error",
+            record.deaths, opcode);
         record.unique.store(0, std::memory_order_release);
         free_.push_back(slot_of(record));
         return std::nullopt;
@@ -101,7 +104,8 @@ bool InFlight::free_some() {
     free_.push_back(it->second);
     it = left_.erase(it);
   }
-  if (free_.empty()) LOG_WARN("{} requests are being served at once; a crash now may do some of them twice", kMaxRequests);
+  if (free_.empty())
+    LOG_WARN("{} requests are being served at once; a crash now may do some of them twice", kMaxRequests);
   return !free_.empty();
 }
 

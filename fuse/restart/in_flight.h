@@ -1,5 +1,6 @@
-// The requests that were read and are not answered yet, in memory that outlives the process: when it dies, the kernel sends
-// them again to the next one (FUSE_NOTIFY_RESEND), which must not do twice what changes something each time it is done.
+// The requests that were read and are not answered yet, in memory that outlives the process: when it dies,
+// the kernel sends them again to the next one (FUSE_NOTIFY_RESEND), which must not do twice what changes
+// something each time it is done.
 //
 //   a request:   read ─► taken ─► begun ─► (the change) ─► bookkeeping ─► done ─► answered ─► forgotten
 //   sent again:          as new   look whether it happened           answer what was stored
@@ -18,13 +19,14 @@ namespace sluice::fuse::restart {
 
 class InFlight;
 
-/// One request's record. Without a record (no hot restart, or the table is full) nothing is remembered and nothing was before.
-/// Copies are the same record; used by one thread at a time.
+/// One request's record. Without a record (no hot restart, or the table is full) nothing is remembered and
+/// nothing was before. Copies are the same record; used by one thread at a time.
 class Flight {
  public:
   Flight() = default;
 
-  /// A process before us died between begin() and done(): the change may have been made. What begin() was told is in before().
+  /// A process before us died between begin() and done(): the change may have been made. What begin() was
+  /// told is in before().
   bool begun_before() const { return record_ != nullptr && earlier_ == Phase::begun; }
   /// A process before us died between done() and the answer.
   bool done_before() const { return record_ != nullptr && earlier_ == Phase::done; }
@@ -32,7 +34,9 @@ class Flight {
   int result() const { return record_ != nullptr ? static_cast<int>(record_->result) : 0; }
   std::uint64_t node() const { return record_ != nullptr ? record_->node : 0; }
   /// 0 without a record.
-  std::uint64_t unique() const { return record_ != nullptr ? record_->unique.load(std::memory_order_relaxed) : 0; }
+  std::uint64_t unique() const {
+    return record_ != nullptr ? record_->unique.load(std::memory_order_relaxed) : 0;
+  }
   bool sent_again() const { return again_; }
 
   /// Just before the change.
@@ -60,7 +64,8 @@ class InFlight {
 
   explicit InFlight(State& state);
 
-  /// A request was read. Nothing: it has ended too many processes and must be answered with EIO (it is forgotten).
+  /// A request was read. Nothing: it has ended too many processes and must be answered with EIO (it is
+  /// forgotten).
   std::optional<Flight> take(std::uint64_t unique, std::uint32_t opcode) EXCLUDES(mutex_);
 
  private:
@@ -72,7 +77,8 @@ class InFlight {
   State& state_;
   Mutex mutex_;
   std::vector<std::uint32_t> free_ GUARDED_BY(mutex_);
-  std::unordered_map<std::uint64_t, std::uint32_t> left_ GUARDED_BY(mutex_);  ///< by processes before us, by unique
+  std::unordered_map<std::uint64_t, std::uint32_t> left_
+      GUARDED_BY(mutex_);  ///< by processes before us, by unique
 };
 
 /// The record of the request that the calling thread has read and handed to no Request yet.

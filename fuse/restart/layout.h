@@ -1,6 +1,7 @@
-// What a process needs to know to take a FUSE connection over from one that died: records in shared memory, kept current while
-// requests are served. Numbers only, no pointers. Stores become visible in program order (a process was killed, no machine lost
-// power), so every update is a sequence of stores of which each prefix means something; docs/FORMATS.md, "Hot restart state".
+// What a process needs to know to take a FUSE connection over from one that died: records in shared memory,
+// kept current while requests are served. Numbers only, no pointers. Stores become visible in program order
+// (a process was killed, no machine lost power), so every update is a sequence of stores of which each prefix
+// means something; docs/FORMATS.md, "Hot restart state".
 #pragma once
 
 #include <array>
@@ -27,7 +28,8 @@ struct NameRecord {
 };
 static_assert(sizeof(NameRecord) == 258);
 
-/// A node; its number is the slot. Stored last when it comes, first when it goes: `used`. The generation stays.
+/// A node; its number is the slot. Stored last when it comes, first when it goes: `used`. The generation
+/// stays.
 struct NodeRecord {
   std::uint32_t generation;
   std::uint8_t used;
@@ -36,7 +38,7 @@ struct NodeRecord {
   std::uint8_t padding;
   std::uint64_t parent;
   std::uint64_t backing_ino;
-  std::uint64_t lookups;   ///< raised before the answer: may be too many, never too few
+  std::uint64_t lookups;    ///< raised before the answer: may be too many, never too few
   std::int32_t backing_id;  ///< 0: none. Cleared before the id is closed
   NameRecord name;
   std::uint16_t padding2;
@@ -104,9 +106,9 @@ struct StateHeader {
   std::array<std::byte, 128> init_reply;
   std::uint32_t node_slots;  ///< records beyond were never used
   std::uint32_t open_slots;
-  std::atomic<std::uint64_t> beats;   ///< grows while requests are served
+  std::atomic<std::uint64_t> beats;    ///< grows while requests are served
   std::atomic<std::uint32_t> suspect;  ///< the process crashed or hung: what it was serving may be why
-  std::uint32_t plain;  ///< -wal and -shm are not passthrough
+  std::uint32_t plain;                 ///< -wal and -shm are not passthrough
   std::uint32_t attempts;  ///< processes in a row that took over and did not come to serve, or crashed soon
   std::uint32_t padding;
   MoveRecord move;

@@ -19,7 +19,8 @@ constexpr std::size_t kOpensAt = 1u << 20;
 constexpr std::size_t kNodesAt = kOpensAt + sizeof(OpenRecord) * kMaxOpens;
 constexpr std::size_t kSize = kNodesAt + sizeof(NodeRecord) * std::size_t{kMaxNodes};
 constexpr std::uint64_t kBeingNoted = ~std::uint64_t{0};
-static_assert(sizeof(StateHeader) <= kRequestsAt && kRenamesAt + sizeof(RenameRecord) * kMaxRenames <= kOpensAt);
+static_assert(sizeof(StateHeader) <= kRequestsAt &&
+              kRenamesAt + sizeof(RenameRecord) * kMaxRenames <= kOpensAt);
 
 }  // namespace
 
@@ -42,13 +43,16 @@ Result<std::unique_ptr<State>> State::create() {
 
 Result<void> State::check(int file) {
   StateHeader header{};
-  if (::pread(file, &header, sizeof header, 0) != static_cast<ssize_t>(sizeof header) || header.magic != kMagic)
+  if (::pread(file, &header, sizeof header, 0) != static_cast<ssize_t>(sizeof header) ||
+      header.magic != kMagic)
     return make_error(Errc::unsupported, "the hot restart state is not Sluice's");
   if (header.version != kLayoutVersion)
-    return make_error(Errc::unsupported,
-                      fmt::format("the running node keeps its hot restart state in layout {}, this program reads layout {}: "
-                                  "stop the node and start the new program instead",
-                                  header.version, kLayoutVersion));
+    return make_error(
+        Errc::unsupported,
+        fmt::format(
+            "the running node keeps its hot restart state in layout {}, this program reads layout {}: "
+            "stop the node and start the new program instead",
+            header.version, kLayoutVersion));
   struct stat st {};
   if (::fstat(file, &st) != 0 || static_cast<std::size_t>(st.st_size) != kSize)
     return make_error(Errc::unsupported, "the hot restart state has an unexpected size");

@@ -16,7 +16,8 @@ class State {
  public:
   /// Of a new connection.
   static Result<std::unique_ptr<State>> create();
-  /// Of a connection that another process has served; counts this process. Errc::unsupported: of another version of Sluice.
+  /// Of a connection that another process has served; counts this process. Errc::unsupported: of another
+  /// version of Sluice.
   static Result<std::unique_ptr<State>> adopt(UniqueFd file);
   /// Could this program take over from one that left `file`? Changes nothing.
   static Result<void> check(int file);
@@ -47,7 +48,9 @@ class State {
 };
 
 /// Stores that come before it in the program are made before those that come after it.
-inline void in_order() { std::atomic_signal_fence(std::memory_order_seq_cst); }
+inline void in_order() {
+  std::atomic_signal_fence(std::memory_order_seq_cst);
+}
 
 void store_name(NameRecord& record, std::string_view name);
 std::string_view load_name(const NameRecord& record);

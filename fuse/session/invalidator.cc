@@ -13,8 +13,9 @@
 namespace sluice::fuse {
 namespace {
 
-constexpr auto kBegun = std::chrono::seconds(1);           // the thread has to get a CPU
-constexpr auto kUnlocked = std::chrono::milliseconds(20);  // pages that only the answer unlocks are still locked after it
+constexpr auto kBegun = std::chrono::seconds(1);  // the thread has to get a CPU
+constexpr auto kUnlocked =
+    std::chrono::milliseconds(20);  // pages that only the answer unlocks are still locked after it
 
 void report(const char* what, int rc) {
   // ENOENT: the kernel does not know it. ENODEV, ENOTCONN: unmounted meanwhile.
@@ -70,8 +71,9 @@ void Invalidator::stop() {
 void Invalidator::inode(NodeId node, std::uint64_t offset, std::uint64_t length) {
   const Use use(*this);
   if (use.session == nullptr) return;
-  report("invalidate pages", fuse_lowlevel_notify_inval_inode(use.session, node.value(), static_cast<off_t>(offset),
-                                                              static_cast<off_t>(length)));
+  report("invalidate pages",
+         fuse_lowlevel_notify_inval_inode(use.session, node.value(), static_cast<off_t>(offset),
+                                          static_cast<off_t>(length)));
 }
 
 void Invalidator::attributes(NodeId node) {
@@ -83,7 +85,8 @@ void Invalidator::attributes(NodeId node) {
 void Invalidator::entry(NodeId parent, std::string_view name) {
   const Use use(*this);
   if (use.session == nullptr) return;
-  report("invalidate entry", fuse_lowlevel_notify_inval_entry(use.session, parent.value(), name.data(), name.size()));
+  report("invalidate entry",
+         fuse_lowlevel_notify_inval_entry(use.session, parent.value(), name.data(), name.size()));
   // The kernel keeps listings as pages of the directory, and drops them only for entries it had cached.
   report("invalidate listing", fuse_lowlevel_notify_inval_inode(use.session, parent.value(), 0, 0));
 }

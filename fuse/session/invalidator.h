@@ -1,5 +1,6 @@
-// Tells the kernel to forget what it has cached. Notifications can wait for requests that are being served, so they run
-// on a thread of their own or on a caller's that is no FUSE worker, and never with a lock held that a handler takes.
+// Tells the kernel to forget what it has cached. Notifications can wait for requests that are being served,
+// so they run on a thread of their own or on a caller's that is no FUSE worker, and never with a lock held
+// that a handler takes.
 #pragma once
 
 #include <cstdint>
@@ -31,11 +32,12 @@ class Invalidator {
   void attributes(NodeId node) EXCLUDES(mutex_);
   /// Synchronous: the directory entry, and the parent's cached listing.
   void entry(NodeId parent, std::string_view name) EXCLUDES(mutex_);
-  /// From anywhere, also a handler: drop all that is cached of `node` (for a directory: its listing), soon. A node is at
-  /// most once in the queue.
+  /// From anywhere, also a handler: drop all that is cached of `node` (for a directory: its listing), soon. A
+  /// node is at most once in the queue.
   void post(NodeId node) EXCLUDES(mutex_);
-  /// From a handler, before it answers: drops the cached pages [offset, offset + length). Returns when they are gone, or cannot go before
-  /// the answer, because the request itself has them locked: then they go right after it.
+  /// From a handler, before it answers: drops the cached pages [offset, offset + length). Returns when they
+  /// are gone, or cannot go before the answer, because the request itself has them locked: then they go right
+  /// after it.
   void drop(NodeId node, std::uint64_t offset, std::uint64_t length) EXCLUDES(mutex_);
 
  private:

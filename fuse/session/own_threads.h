@@ -1,5 +1,5 @@
-// Which threads of this process are inside a call through our own mount. The kernel stamps every request with the
-// calling thread's id, so a handler can tell the node's own accesses from its clients'.
+// Which threads of this process are inside a call through our own mount. The kernel stamps every request with
+// the calling thread's id, so a handler can tell the node's own accesses from its clients'.
 #pragma once
 
 #include <sys/types.h>

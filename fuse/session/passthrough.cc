@@ -17,10 +17,12 @@ void InitPatch::on_request(const void* message, std::size_t size) {
   const auto* header = static_cast<const protocol::InHeader*>(message);
   if (header->opcode != protocol::kOpcodeInit) return;
   if (size >= sizeof(protocol::InHeader) + sizeof(protocol::InitIn)) {
-    const auto* init = reinterpret_cast<const protocol::InitIn*>(static_cast<const char*>(message) + sizeof *header);
+    const auto* init =
+        reinterpret_cast<const protocol::InitIn*>(static_cast<const char*>(message) + sizeof *header);
     const bool extended = (init->flags & protocol::kInitExt) != 0;
     can_resend_.store(extended && (init->flags2 & protocol::kInitHasResend2) != 0, std::memory_order_release);
-    summarized_.store(extended && (init->flags2 & protocol::kInitPassthrough2) != 0, std::memory_order_release);
+    summarized_.store(extended && (init->flags2 & protocol::kInitPassthrough2) != 0,
+                      std::memory_order_release);
   }
   init_unique_.store(header->unique, std::memory_order_release);
   seen_.store(true, std::memory_order_release);
@@ -49,16 +51,19 @@ Result<int> open_backing_id(int device_fd, int backing_fd) {
   const int err = id == 0 ? EINVAL : errno;
   switch (err) {
     case EPERM:
-      return Error{Errc::unsupported, "FUSE passthrough needs CAP_SYS_ADMIN: run as root, or give the capability", err};
+      return Error{Errc::unsupported,
+                   "FUSE passthrough needs CAP_SYS_ADMIN: run as root, or give the capability", err};
     case ELOOP:
     case EOPNOTSUPP:
     case ENOTTY:
     case EINVAL:
-      return Error{Errc::unsupported,
-                   fmt::format("the kernel refuses FUSE passthrough for files of the data directory (errno {}): put it "
-                               "on ext4, xfs, btrfs or tmpfs",
-                               err),
-                   err};
+      return Error{
+          Errc::unsupported,
+          fmt::format(
+              "the kernel refuses FUSE passthrough for files of the data directory (errno {}): put it "
+              "on ext4, xfs, btrfs or tmpfs",
+              err),
+          err};
     default:
       return errno_error("register a backing file for FUSE passthrough", err);
   }

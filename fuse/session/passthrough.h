@@ -1,5 +1,5 @@
-// FUSE passthrough by hand: libfuse 3.14 has no call for it (3.17 does). Three parts: asking for it in the INIT exchange,
-// registering a backing file, and the answer to OPEN (fuse/session/request.h).
+// FUSE passthrough by hand: libfuse 3.14 has no call for it (3.17 does). Three parts: asking for it in the
+// INIT exchange, registering a backing file, and the answer to OPEN (fuse/session/request.h).
 #pragma once
 
 #include <sys/uio.h>
@@ -12,12 +12,12 @@
 
 namespace sluice::fuse {
 
-/// Watches the INIT exchange in the session's read and write hooks and adds what libfuse leaves out. Thread-safe; only
-/// the first INIT counts.
+/// Watches the INIT exchange in the session's read and write hooks and adds what libfuse leaves out.
+/// Thread-safe; only the first INIT counts.
 class InitPatch {
  public:
-  /// `stack_depth`: 1, or 2 when the backing directory is itself on a stacked file system (overlayfs); 0: the plain path,
-  /// passthrough is not asked for.
+  /// `stack_depth`: 1, or 2 when the backing directory is itself on a stacked file system (overlayfs); 0: the
+  /// plain path, passthrough is not asked for.
   explicit InitPatch(unsigned stack_depth) : stack_depth_(stack_depth) {}
 
   /// A message as the kernel sent it. Cheap for everything but INIT.

@@ -32,11 +32,19 @@ Request::~Request() {
   if (req_ != nullptr) answered(fuse_reply_err(req_, EIO));
 }
 
-pid_t Request::thread_id() const { return fuse_req_ctx(req_)->pid; }
-uid_t Request::uid() const { return fuse_req_ctx(req_)->uid; }
-gid_t Request::gid() const { return fuse_req_ctx(req_)->gid; }
+pid_t Request::thread_id() const {
+  return fuse_req_ctx(req_)->pid;
+}
+uid_t Request::uid() const {
+  return fuse_req_ctx(req_)->uid;
+}
+gid_t Request::gid() const {
+  return fuse_req_ctx(req_)->gid;
+}
 
-bool Request::error(int err) { return answered(fuse_reply_err(take(), err)); }
+bool Request::error(int err) {
+  return answered(fuse_reply_err(take(), err));
+}
 
 bool Request::entry(const EntryReply& reply) {
   fuse_entry_param e = make_entry(reply);
@@ -76,9 +84,15 @@ bool Request::data(ByteView bytes) {
   return answered(fuse_reply_buf(take(), reinterpret_cast<const char*>(bytes.data()), bytes.size()));
 }
 
-bool Request::written(std::size_t bytes) { return answered(fuse_reply_write(take(), bytes)); }
-bool Request::link(const std::string& target) { return answered(fuse_reply_readlink(take(), target.c_str())); }
-bool Request::statfs(const struct statvfs& st) { return answered(fuse_reply_statfs(take(), &st)); }
+bool Request::written(std::size_t bytes) {
+  return answered(fuse_reply_write(take(), bytes));
+}
+bool Request::link(const std::string& target) {
+  return answered(fuse_reply_readlink(take(), target.c_str()));
+}
+bool Request::statfs(const struct statvfs& st) {
+  return answered(fuse_reply_statfs(take(), &st));
+}
 void Request::none() {
   fuse_reply_none(take());
   flight_.finish();

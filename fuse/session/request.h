@@ -30,8 +30,9 @@ struct OpenReply {
   int backing_id = 0;
 };
 
-/// Made on the thread that read the request. Movable. A request that is dropped unanswered is answered with EIO. The answering calls return false when the kernel
-/// no longer wants the answer (the connection was aborted): what the answer handed out must then be taken back.
+/// Made on the thread that read the request. Movable. A request that is dropped unanswered is answered with
+/// EIO. The answering calls return false when the kernel no longer wants the answer (the connection was
+/// aborted): what the answer handed out must then be taken back.
 class Request {
  public:
   /// `inode_mask`: see Session::create().
@@ -39,7 +40,9 @@ class Request {
       : req_(req), inode_mask_(inode_mask), flight_(std::exchange(restart::current_flight(), {})) {}
   ~Request();
   Request(Request&& other) noexcept
-      : req_(std::exchange(other.req_, nullptr)), inode_mask_(other.inode_mask_), flight_(std::exchange(other.flight_, {})) {}
+      : req_(std::exchange(other.req_, nullptr)),
+        inode_mask_(other.inode_mask_),
+        flight_(std::exchange(other.flight_, {})) {}
   Request& operator=(Request&&) = delete;
 
   /// The caller's thread id, as the mount's pid namespace has it, and its credentials.

@@ -29,14 +29,17 @@ constexpr std::int64_t kFirstPenalty_ns = 10 * kMillisecond;
 constexpr std::int64_t kLongestPenalty_ns = 2'000 * kMillisecond;
 constexpr auto kLookAgain = std::chrono::milliseconds(1);
 
-std::int64_t now_ns() { return std::chrono::steady_clock::now().time_since_epoch().count(); }
+std::int64_t now_ns() {
+  return std::chrono::steady_clock::now().time_since_epoch().count();
+}
 
 bool set_policy(pid_t thread, int policy) {
   const sched_param none{};
   return ::sched_setscheduler(thread, policy, &none) == 0;
 }
 
-/// On which CPU the thread runs, or ran last; -1 if that cannot be told (another PID namespace). Field 39 of /proc/PID/stat.
+/// On which CPU the thread runs, or ran last; -1 if that cannot be told (another PID namespace). Field 39 of
+/// /proc/PID/stat.
 int cpu_of(pid_t thread) {
   std::array<char, 32> path{"/proc/"};
   *std::to_chars(path.data() + 6, path.data() + 20, thread).ptr = '\0';
@@ -64,7 +67,8 @@ int cpu_of(pid_t thread) {
 RequestRun::RequestRun() {
   // A policy that the administrator chose stays.
   std::thread([this] {
-    possible_ = ::sched_getscheduler(0) == SCHED_OTHER && set_policy(0, SCHED_IDLE) && set_policy(0, SCHED_OTHER);
+    possible_ =
+        ::sched_getscheduler(0) == SCHED_OTHER && set_policy(0, SCHED_IDLE) && set_policy(0, SCHED_OTHER);
   }).join();
 }
 

@@ -22,24 +22,31 @@ namespace {
 
 const std::map<std::uint32_t, const char*>& opcode_names() {
   static const std::map<std::uint32_t, const char*> names = {
-      {1, "LOOKUP"},    {2, "FORGET"},     {3, "GETATTR"},    {4, "SETATTR"},      {5, "READLINK"},
-      {6, "SYMLINK"},   {8, "MKNOD"},      {9, "MKDIR"},      {10, "UNLINK"},      {11, "RMDIR"},
-      {12, "RENAME"},   {13, "LINK"},      {14, "OPEN"},      {15, "READ"},        {16, "WRITE"},
-      {17, "STATFS"},   {18, "RELEASE"},   {20, "FSYNC"},     {21, "SETXATTR"},    {22, "GETXATTR"},
-      {23, "LISTXATTR"}, {24, "REMOVEXATTR"}, {25, "FLUSH"},  {26, "INIT"},        {27, "OPENDIR"},
-      {28, "READDIR"},  {29, "RELEASEDIR"}, {30, "FSYNCDIR"}, {31, "GETLK"},       {32, "SETLK"},
-      {33, "SETLKW"},   {34, "ACCESS"},    {35, "CREATE"},    {36, "INTERRUPT"},   {37, "BMAP"},
-      {38, "DESTROY"},  {39, "IOCTL"},     {40, "POLL"},      {41, "NOTIFY_REPLY"}, {42, "BATCH_FORGET"},
-      {43, "FALLOCATE"}, {44, "READDIRPLUS"}, {45, "RENAME2"}, {46, "LSEEK"},      {47, "COPY_FILE_RANGE"},
-      {48, "SETUPMAPPING"}, {49, "REMOVEMAPPING"}, {50, "SYNCFS"}, {51, "TMPFILE"}, {52, "STATX"}};
+      {1, "LOOKUP"},        {2, "FORGET"},         {3, "GETATTR"},
+      {4, "SETATTR"},       {5, "READLINK"},       {6, "SYMLINK"},
+      {8, "MKNOD"},         {9, "MKDIR"},          {10, "UNLINK"},
+      {11, "RMDIR"},        {12, "RENAME"},        {13, "LINK"},
+      {14, "OPEN"},         {15, "READ"},          {16, "WRITE"},
+      {17, "STATFS"},       {18, "RELEASE"},       {20, "FSYNC"},
+      {21, "SETXATTR"},     {22, "GETXATTR"},      {23, "LISTXATTR"},
+      {24, "REMOVEXATTR"},  {25, "FLUSH"},         {26, "INIT"},
+      {27, "OPENDIR"},      {28, "READDIR"},       {29, "RELEASEDIR"},
+      {30, "FSYNCDIR"},     {31, "GETLK"},         {32, "SETLK"},
+      {33, "SETLKW"},       {34, "ACCESS"},        {35, "CREATE"},
+      {36, "INTERRUPT"},    {37, "BMAP"},          {38, "DESTROY"},
+      {39, "IOCTL"},        {40, "POLL"},          {41, "NOTIFY_REPLY"},
+      {42, "BATCH_FORGET"}, {43, "FALLOCATE"},     {44, "READDIRPLUS"},
+      {45, "RENAME2"},      {46, "LSEEK"},         {47, "COPY_FILE_RANGE"},
+      {48, "SETUPMAPPING"}, {49, "REMOVEMAPPING"}, {50, "SYNCFS"},
+      {51, "TMPFILE"},      {52, "STATX"}};
   return names;
 }
 
 /// Of the INIT that is repeated; the kernel never gives it out.
 constexpr std::uint64_t kRepeatedInit = 0x7fff'ffff'ffff'fff0;
 
-/// A process that is killed while read(2) waits for one of the buffer's pages fails the request it was about to receive (EIO):
-/// the pages are there before.
+/// A process that is killed while read(2) waits for one of the buffer's pages fails the request it was about
+/// to receive (EIO): the pages are there before.
 void keep_resident(void* buffer, std::size_t size) {
   thread_local const void* known = nullptr;
   if (known == buffer) return;
@@ -49,19 +56,25 @@ void keep_resident(void* buffer, std::size_t size) {
 
 void answer_error(int fd, std::uint64_t unique, int err) {
   const protocol::OutHeader out{sizeof out, -err, unique};
-  if (::write(fd, &out, sizeof out) < 0 && errno != ENOENT) LOG_WARN("a request could not be answered (errno {})", errno);
+  if (::write(fd, &out, sizeof out) < 0 && errno != ENOENT)
+    LOG_WARN("a request could not be answered (errno {})", errno);
 }
 
 }  // namespace
 
 Session::Session(Operations& operations, unsigned max_threads, unsigned stack_depth, std::uint64_t inode_mask,
                  restart::State* state)
-    : operations_(operations), max_threads_(max_threads), inode_mask_(inode_mask), init_(stack_depth), state_(state) {
+    : operations_(operations),
+      max_threads_(max_threads),
+      inode_mask_(inode_mask),
+      init_(stack_depth),
+      state_(state) {
   if (state_ != nullptr) in_flight_.emplace(*state_);
 }
 
-Result<std::unique_ptr<Session>> Session::create(UniqueFd device, Operations& operations, unsigned max_threads,
-                                                 unsigned stack_depth, std::uint64_t inode_mask, restart::State* state) {
+Result<std::unique_ptr<Session>> Session::create(UniqueFd device, Operations& operations,
+                                                 unsigned max_threads, unsigned stack_depth,
+                                                 std::uint64_t inode_mask, restart::State* state) {
   std::unique_ptr<Session> session(new Session(operations, max_threads, stack_depth, inode_mask, state));
   char name[] = "sluice";
   char* arguments[] = {name, nullptr};
@@ -113,7 +126,8 @@ Result<void> Session::take_over() {
     MutexLock lock(mutex_);
     if (!initialised_ || init_differs_)
       return make_error(Errc::unsupported,
-                        "this program would use the FUSE connection in another way than the one that began it; stop the node "
+                        "this program would use the FUSE connection in another way than the one that began "
+                        "it; stop the node "
                         "and start it again");
   }
   // Whoever served before has ended: nobody executes these requests any more.
@@ -140,10 +154,12 @@ ssize_t Session::read_hook(int fd, void* buffer, std::size_t size, void* user) {
     const ssize_t n = ::read(fd, buffer, size);
     if (n < static_cast<ssize_t>(sizeof(protocol::InHeader))) return n;
     const auto& header = *static_cast<const protocol::InHeader*>(buffer);
-    if (header.opcode < session->counts_.size()) session->counts_[header.opcode].fetch_add(1, std::memory_order_relaxed);
+    if (header.opcode < session->counts_.size())
+      session->counts_[header.opcode].fetch_add(1, std::memory_order_relaxed);
     if (header.opcode == protocol::kOpcodeInit) {
       session->init_.on_request(buffer, static_cast<std::size_t>(n));
-      if (session->state_ != nullptr && static_cast<std::size_t>(n) <= session->state_->header().init_request.size()) {
+      if (session->state_ != nullptr &&
+          static_cast<std::size_t>(n) <= session->state_->header().init_request.size()) {
         std::memcpy(session->state_->header().init_request.data(), buffer, static_cast<std::size_t>(n));
         session->state_->header().init_request_size = static_cast<std::uint32_t>(n);
       }
@@ -158,11 +174,13 @@ ssize_t Session::read_hook(int fd, void* buffer, std::size_t size, void* user) {
 bool Session::admit(int fd, const protocol::InHeader& header) {
   switch (header.opcode) {
     case protocol::kOpcodeForget:
-    case protocol::kOpcodeBatchForget: return true;  // no answer, and never sent again
+    case protocol::kOpcodeBatchForget:
+      return true;  // no answer, and never sent again
     case protocol::kOpcodeInterrupt:
       answer_error(fd, header.unique, ENOSYS);  // nothing is interruptible; the kernel sends no more of them
       return false;
-    default: break;
+    default:
+      break;
   }
   const auto flight = in_flight_->take(header.unique, header.opcode);
   if (!flight) {
@@ -189,15 +207,16 @@ ssize_t Session::save_init_reply(int fd, const iovec* parts, int count) {
   protocol::InitOut before{};
   std::memcpy(&before, saved.init_reply.data(), sizeof before);
   reply.minor = before.minor;  // libfuse's own version
-  init_differs_ = !has_body || saved.init_reply_size != sizeof reply || std::memcmp(&before, &reply, sizeof reply) != 0;
+  init_differs_ =
+      !has_body || saved.init_reply_size != sizeof reply || std::memcmp(&before, &reply, sizeof reply) != 0;
   return total;  // the kernel has its answer
 }
 
 ssize_t Session::write_hook(int fd, iovec* parts, int count, void* user) {
   auto* session = static_cast<Session*>(user);
   const bool init = session->init_.on_reply(parts, count);
-  const ssize_t n =
-      init && session->state_ != nullptr ? session->save_init_reply(fd, parts, count) : ::writev(fd, parts, count);
+  const ssize_t n = init && session->state_ != nullptr ? session->save_init_reply(fd, parts, count)
+                                                       : ::writev(fd, parts, count);
   if (init && n >= 0) session->init_answered();
   return n;
 }
@@ -217,12 +236,13 @@ void Session::add_worker() {
   pthread_setname_np(threads_.back().native_handle(), "sluice-fuse");
 }
 
-/// A worker that takes a request when no other is waiting adds one, up to the limit; workers stay until the end. With
-/// everything answered at once there are two.
+/// A worker that takes a request when no other is waiting adds one, up to the limit; workers stay until the
+/// end. With everything answered at once there are two.
 void Session::work() {
   sigset_t all;
   sigfillset(&all);
-  for (const int crash : {SIGSEGV, SIGBUS, SIGFPE, SIGILL, SIGABRT}) sigdelset(&all, crash);  // somebody may want to note them
+  for (const int crash : {SIGSEGV, SIGBUS, SIGFPE, SIGILL, SIGABRT})
+    sigdelset(&all, crash);  // somebody may want to note them
   pthread_sigmask(SIG_BLOCK, &all, nullptr);
   fuse_buf buffer{};  // allocated by libfuse, reused: 1 MiB of address space, resident as far as it was used
   for (;;) {

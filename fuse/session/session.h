@@ -1,5 +1,5 @@
-// The FUSE session: libfuse's protocol engine over our own /dev/fuse descriptor, its worker threads, and the table of
-// request handlers.
+// The FUSE session: libfuse's protocol engine over our own /dev/fuse descriptor, its worker threads, and the
+// table of request handlers.
 #pragma once
 
 #include <array>
@@ -17,10 +17,10 @@
 #include "base/fd.h"
 #include "base/mutex.h"
 #include "fuse/ops/operations.h"
+#include "fuse/restart/in_flight.h"
 #include "fuse/session/passthrough.h"
 #include "fuse/session/protocol.h"
 #include "fuse/session/request_run.h"
-#include "fuse/restart/in_flight.h"
 
 struct fuse_session;
 
@@ -29,16 +29,17 @@ namespace sluice::fuse {
 /// Thread-safe after create().
 class Session {
  public:
-  /// `device`: /dev/fuse, already mounted. Takes it over. `inode_mask`: clients see the backing files' inode numbers XOR this.
-  /// `state`: what outlives this process; nullptr: nothing.
-  static Result<std::unique_ptr<Session>> create(UniqueFd device, Operations& operations, unsigned max_threads,
-                                                 unsigned stack_depth, std::uint64_t inode_mask, restart::State* state);
+  /// `device`: /dev/fuse, already mounted. Takes it over. `inode_mask`: clients see the backing files' inode
+  /// numbers XOR this. `state`: what outlives this process; nullptr: nothing.
+  static Result<std::unique_ptr<Session>> create(UniqueFd device, Operations& operations,
+                                                 unsigned max_threads, unsigned stack_depth,
+                                                 std::uint64_t inode_mask, restart::State* state);
   /// The workers must have ended (wait_ended).
   ~Session();
 
-  /// Starts the workers and waits for the kernel's INIT. Errc::deadline if it does not come. On a connection taken over: repeats
-  /// the INIT exchange of the process that began it (Errc::unsupported: this program would have answered otherwise), and asks the
-  /// kernel for what was not answered.
+  /// Starts the workers and waits for the kernel's INIT. Errc::deadline if it does not come. On a connection
+  /// taken over: repeats the INIT exchange of the process that began it (Errc::unsupported: this program
+  /// would have answered otherwise), and asks the kernel for what was not answered.
   Result<void> start(int deadline_ms);
   /// After start(): did the kernel offer passthrough?
   bool passthrough_offered() const { return init_.offered(); }
@@ -48,13 +49,15 @@ class Session {
 
   /// True once every worker has ended: the file system was unmounted or the connection aborted.
   bool wait_ended(int timeout_ms) EXCLUDES(mutex_);
-  /// Called once by the last worker to end; at once if they have ended already. Must not wait for the session.
+  /// Called once by the last worker to end; at once if they have ended already. Must not wait for the
+  /// session.
   void on_end(std::function<void()> callback) EXCLUDES(mutex_);
 
   std::map<std::string, std::uint64_t> request_counts() const;
 
  private:
-  Session(Operations& operations, unsigned max_threads, unsigned stack_depth, std::uint64_t inode_mask, restart::State* state);
+  Session(Operations& operations, unsigned max_threads, unsigned stack_depth, std::uint64_t inode_mask,
+          restart::State* state);
 
   static ssize_t read_hook(int fd, void* buffer, std::size_t size, void* user);
   static ssize_t write_hook(int fd, iovec* parts, int count, void* user);

@@ -8,9 +8,9 @@ namespace {
 
 constexpr auto kTurn = std::chrono::milliseconds(5);  // then other databases get the thread
 
-// The content did not fit: once may be damage on the way, or a position that moved, and the log can go on from what is
-// here. Twice in a row is a difference that only a snapshot heals. All other errors (busy readers, a full disk) leave
-// things as they are, or leave logged() at Pos{}, which says enough.
+// The content did not fit: once may be damage on the way, or a position that moved, and the log can go on
+// from what is here. Twice in a row is a difference that only a snapshot heals. All other errors (busy
+// readers, a full disk) leave things as they are, or leave logged() at Pos{}, which says enough.
 bool content_error(Errc code) {
   return code == Errc::protocol || code == Errc::corrupt || code == Errc::position;
 }
@@ -37,7 +37,8 @@ DatabaseFeed::DatabaseFeed(FeedContext& context, std::string name,
 std::uint64_t DatabaseFeed::restart() {
   MutexLock lock(mutex_);
   // A DatabaseUnknown stays: what it says holds for whatever comes next.
-  std::erase_if(queue_, [](const Item& item) { return !std::holds_alternative<DatabaseUnknown>(item.message); });
+  std::erase_if(queue_,
+                [](const Item& item) { return !std::holds_alternative<DatabaseUnknown>(item.message); });
   queued_cost_ = 0;
   outgoing_.clear();
   const std::uint64_t generation = ++status_.generation;
@@ -138,10 +139,18 @@ DatabaseFeed::Step DatabaseFeed::next(Item& item) {
 bool DatabaseFeed::drain_one() {
   Item item;
   switch (next(item)) {
-    case Step::idle: tell(); return false;
-    case Step::abort: abort_open(); return true;
-    case Step::summary: continue_summary(); return true;
-    case Step::item: work_off(std::move(item)); return true;
+    case Step::idle:
+      tell();
+      return false;
+    case Step::abort:
+      abort_open();
+      return true;
+    case Step::summary:
+      continue_summary();
+      return true;
+    case Step::item:
+      work_off(std::move(item));
+      return true;
   }
   return false;
 }
@@ -222,7 +231,8 @@ void DatabaseFeed::continue_summary() {
 ResyncProgress DatabaseFeed::progress() const {
   MutexLock lock(mutex_);
   ResyncProgress progress = progress_;
-  progress.elapsed_ms = std::chrono::duration_cast<std::chrono::milliseconds>(context_.clock.now() - phase_began_).count();
+  progress.elapsed_ms =
+      std::chrono::duration_cast<std::chrono::milliseconds>(context_.clock.now() - phase_began_).count();
   return progress;
 }
 

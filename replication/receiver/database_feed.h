@@ -1,5 +1,6 @@
-// What arrives for one database on a replica: a bounded queue between the network and storage::ReplicaDatabase, worked
-// off on the disk pool, one item at a time. Lives as long as the subscriber; connections come and go.
+// What arrives for one database on a replica: a bounded queue between the network and
+// storage::ReplicaDatabase, worked off on the disk pool, one item at a time. Lives as long as the subscriber;
+// connections come and go.
 #pragma once
 
 #include <cstdint>
@@ -13,9 +14,9 @@
 #include "base/clock.h"
 #include "base/mutex.h"
 #include "base/thread_pool.h"
-#include "replication/wire/frames.h"
 #include "replication/resync_progress.h"
 #include "replication/task_gate.h"
+#include "replication/wire/frames.h"
 #include "storage/replica/replica.h"
 
 namespace sluice::replication {
@@ -44,11 +45,11 @@ class DatabaseFeed : public std::enable_shared_from_this<DatabaseFeed> {
     Txid applied;
     Txid durable;
     Epoch epoch;
-    std::uint64_t generation = 1;  ///< that the following belong to
-    std::uint64_t consumed = 0;    ///< window bytes processed
-    std::uint64_t installed = 0;   ///< change sets and snapshots that became the content
-    bool busy = false;             ///< work is queued or running
-    bool unsynced = false;         ///< something applied is not durable
+    std::uint64_t generation = 1;    ///< that the following belong to
+    std::uint64_t consumed = 0;      ///< window bytes processed
+    std::uint64_t installed = 0;     ///< change sets and snapshots that became the content
+    bool busy = false;               ///< work is queued or running
+    bool unsynced = false;           ///< something applied is not durable
     std::optional<Failure> failure;  ///< the rest of this generation is ignored
   };
 
@@ -59,8 +60,8 @@ class DatabaseFeed : public std::enable_shared_from_this<DatabaseFeed> {
 
   /// Forgets what is queued, aborts what was begun, and starts counting anew. Returns the new generation.
   std::uint64_t restart() EXCLUDES(mutex_);
-  /// Queues a frame about this database (DatabaseStart, ChangeSet…, Snapshot…, DatabaseUnknown), with a copy of its payload.
-  /// Returns the window bytes now queued.
+  /// Queues a frame about this database (DatabaseStart, ChangeSet…, Snapshot…, DatabaseUnknown), with a copy
+  /// of its payload. Returns the window bytes now queued.
   std::uint64_t push(Message message, ByteView payload, bool payload_intact) EXCLUDES(mutex_);
   /// Makes what is applied now durable, beside the work on the queue.
   void request_sync() EXCLUDES(mutex_);
@@ -68,15 +69,16 @@ class DatabaseFeed : public std::enable_shared_from_this<DatabaseFeed> {
   Status status() EXCLUDES(mutex_);
   /// Of the resynchronisation under way; Phase::none: none is.
   ResyncProgress progress() const EXCLUDES(mutex_);
-  /// What is to be sent to the primary on behalf of `generation`: Summary and PageSums, whose number and attempt the caller
-  /// fills in. What belongs to another generation is dropped.
+  /// What is to be sent to the primary on behalf of `generation`: Summary and PageSums, whose number and
+  /// attempt the caller fills in. What belongs to another generation is dropped.
   struct Outgoing {
     Message message;
     Bytes payload;
     std::uint64_t generation = 0;
   };
   std::vector<Outgoing> take_outgoing(std::uint64_t generation) EXCLUDES(mutex_);
-  /// Since when this copy is known to be behind: arrival of the oldest item not processed, or a failure not healed.
+  /// Since when this copy is known to be behind: arrival of the oldest item not processed, or a failure not
+  /// healed.
   std::optional<MonotonicTime> pending_since() const EXCLUDES(mutex_);
 
  private:
@@ -125,10 +127,10 @@ class DatabaseFeed : public std::enable_shared_from_this<DatabaseFeed> {
   std::shared_ptr<storage::ReplicaDatabase> database_;
   Open open_ = Open::nothing;
   ChangeSet head_;
-  std::uint64_t received_ = 0;     // of the open change set's image
-  std::uint32_t page_size_ = 0;    // of the open snapshot
+  std::uint64_t received_ = 0;   // of the open change set's image
+  std::uint32_t page_size_ = 0;  // of the open snapshot
   Bytes scratch_;
-  storage::ChecksumSummary summary_;              // while open_ is summary
+  storage::ChecksumSummary summary_;  // while open_ is summary
   std::uint64_t summary_generation_ = 0;
   MonotonicTime summary_arrived_{};
 
@@ -142,8 +144,10 @@ class DatabaseFeed : public std::enable_shared_from_this<DatabaseFeed> {
   bool abort_ GUARDED_BY(mutex_) = false;
   bool touched_ GUARDED_BY(mutex_) = false;  // something was queued since the last restart
   bool syncing_ GUARDED_BY(mutex_) = false;
-  bool awaited_ GUARDED_BY(mutex_) = false;  // commits on the primary wait until what is applied here is synced
-  std::uint64_t lineage_ GUARDED_BY(mutex_) = 0;  // counts snapshots: what was durable before one says nothing after it
+  bool awaited_ GUARDED_BY(mutex_) =
+      false;  // commits on the primary wait until what is applied here is synced
+  std::uint64_t lineage_ GUARDED_BY(mutex_) =
+      0;  // counts snapshots: what was durable before one says nothing after it
   std::shared_ptr<storage::ReplicaDatabase> shared_ GUARDED_BY(mutex_);  // database_, for sync
   bool told_ GUARDED_BY(mutex_) = false;
   bool progressed_ GUARDED_BY(mutex_) = true;  // something was applied since the last failure

@@ -1,5 +1,5 @@
-// The content of frames, handed to storage::ReplicaDatabase in the order that the protocol allows. Everything is checked:
-// what does not fit is an error, and nothing of it is applied.
+// The content of frames, handed to storage::ReplicaDatabase in the order that the protocol allows. Everything
+// is checked: what does not fit is an error, and nothing of it is applied.
 #include <fmt/format.h>
 #include <lz4.h>
 
@@ -11,20 +11,25 @@
 namespace sluice::replication {
 namespace {
 
-constexpr std::size_t kMostAnswers = 4;  // a primary asks for the next page checksums when it has the last ones
+constexpr std::size_t kMostAnswers =
+    4;  // a primary asks for the next page checksums when it has the last ones
 
-Error broken(std::string what) { return make_error(Errc::protocol, std::move(what)); }
+Error broken(std::string what) {
+  return make_error(Errc::protocol, std::move(what));
+}
 
 }  // namespace
 
 Result<void> DatabaseFeed::handle(const Item& item) {
-  if (!item.payload_intact) return make_error(Errc::corrupt, "a payload arrived damaged (its CRC does not fit)");
+  if (!item.payload_intact)
+    return make_error(Errc::corrupt, "a payload arrived damaged (its CRC does not fit)");
   const Message& message = item.message;
   if (const auto* m = std::get_if<DatabaseUnknown>(&message)) return discard(*m);
   if (!database_) TRY(open_database());
   if (const auto* m = std::get_if<DatabaseStart>(&message)) {
     const auto from = m->snapshot ? std::nullopt : std::optional(m->from);
-    database_->follow({m->upper.primary_epoch, m->upper.primary, from, m->newest, m->history_samples, m->upper.sends_history_samples});
+    database_->follow({m->upper.primary_epoch, m->upper.primary, from, m->newest, m->history_samples,
+                       m->upper.sends_history_samples});
     return {};
   }
   if (const auto* m = std::get_if<ChangeSet>(&message)) return change_set(*m, item.payload);
@@ -51,7 +56,8 @@ Result<void> DatabaseFeed::discard(const DatabaseUnknown& unknown) {
   abort_open();
   LOG_WARN("the primary has no database {}; this node's copy is put away in lost+found", name_);
   // When that fails it is still here, and is announced again with the next connection.
-  TRY(context_.replica.discard(name_, {unknown.upper.primary_epoch, unknown.upper.primary, {}, {}, {}, false}));
+  TRY(context_.replica.discard(name_,
+                               {unknown.upper.primary_epoch, unknown.upper.primary, {}, {}, {}, false}));
   database_ = nullptr;
   return {};
 }
@@ -98,7 +104,8 @@ Result<void> DatabaseFeed::change_set_data(std::uint64_t offset, ByteView bytes)
 
 Result<void> DatabaseFeed::end_change_set(Txid txid) {
   if (open_ != Open::change_set) return broken("the end of a change set that did not begin");
-  if (received_ != head_.length || txid != head_.post.txid) return broken("a change set ends before all of it came");
+  if (received_ != head_.length || txid != head_.post.txid)
+    return broken("a change set ends before all of it came");
   // Finished or failed, it is not open any more: finish cleans up after itself.
   open_ = Open::nothing;
   return database_->finish_change_set();
@@ -139,13 +146,14 @@ Result<void> DatabaseFeed::snapshot_begin(const SnapshotBegin& begin) {
 
 Result<void> DatabaseFeed::snapshot_pages(const SnapshotPages& pages, ByteView payload) {
   if (open_ != Open::snapshot) return broken("pages of a snapshot that did not begin");
-  if (pages.raw_length != pages.pgnos.size() * page_size_) return broken("snapshot pages of another page size");
+  if (pages.raw_length != pages.pgnos.size() * page_size_)
+    return broken("snapshot pages of another page size");
   ByteView content = payload;
   if (pages.lz4) {
     scratch_.resize(pages.raw_length);
-    const int size = LZ4_decompress_safe(reinterpret_cast<const char*>(payload.data()),
-                                         reinterpret_cast<char*>(scratch_.data()), static_cast<int>(payload.size()),
-                                         static_cast<int>(pages.raw_length));
+    const int size = LZ4_decompress_safe(
+        reinterpret_cast<const char*>(payload.data()), reinterpret_cast<char*>(scratch_.data()),
+        static_cast<int>(payload.size()), static_cast<int>(pages.raw_length));
     if (size < 0 || static_cast<std::uint32_t>(size) != pages.raw_length) {
       return broken("snapshot pages that do not decompress");
     }
@@ -162,7 +170,8 @@ Result<void> DatabaseFeed::snapshot_end(const SnapshotDone& end) {
   if (open_ != Open::snapshot) return broken("the end of a snapshot that did not begin");
   if (end.commit != 0 && end.page_size != page_size_) return broken("a snapshot ends with another page size");
   open_ = Open::nothing;
-  const Result<void> finished = database_->finish_snapshot({end.pos, end.epoch, end.page_size, end.commit, end.timestamp_ms});
+  const Result<void> finished =
+      database_->finish_snapshot({end.pos, end.epoch, end.page_size, end.commit, end.timestamp_ms});
   set_phase(ResyncProgress::Phase::none, 0);
   return finished;
 }

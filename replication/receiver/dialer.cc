@@ -32,8 +32,8 @@ constexpr std::string_view kHeadEnd = "\r\n\r\n";
 
 using Addresses = Dialer::Addresses;
 
-// getaddrinfo cannot be cancelled and may take as long as the name servers like, so nobody waits for its thread; it
-// only holds this, and finds out there whether the answer is still wanted.
+// getaddrinfo cannot be cancelled and may take as long as the name servers like, so nobody waits for its
+// thread; it only holds this, and finds out there whether the answer is still wanted.
 struct Lookup {
   Mutex mutex;
   std::function<void(Result<Addresses>)> done GUARDED_BY(mutex);
@@ -45,7 +45,8 @@ Result<Addresses> look_up(const Endpoint& endpoint) {
   addrinfo* list = nullptr;
   const int code = ::getaddrinfo(endpoint.host.c_str(), endpoint.port.c_str(), &hints, &list);
   if (code != 0) {
-    return make_error(Errc::unavailable, fmt::format("host {} is not known: {}", endpoint.host, gai_strerror(code)));
+    return make_error(Errc::unavailable,
+                      fmt::format("host {} is not known: {}", endpoint.host, gai_strerror(code)));
   }
   Addresses all;
   for (const addrinfo* entry = list; entry != nullptr; entry = entry->ai_next) {
@@ -69,7 +70,8 @@ std::string_view line_of(std::string_view& text) {
 // For messages and logs: what a stranger sent is not put on the terminal as it is.
 std::string printable(std::string_view text) {
   std::string out(text.substr(0, 200));
-  std::replace_if(out.begin(), out.end(), [](char c) { return c < 0x20 || c > 0x7e; }, '?');
+  std::replace_if(
+      out.begin(), out.end(), [](char c) { return c < 0x20 || c > 0x7e; }, '?');
   return out;
 }
 
@@ -77,7 +79,8 @@ std::string printable(std::string_view text) {
 
 Result<Endpoint> parse_primary_url(const std::string& url) {
   const auto parsed = boost::urls::parse_uri(url);
-  if (!parsed) return make_error(Errc::invalid_argument, fmt::format("{} is not a URL such as http://host:20202", url));
+  if (!parsed)
+    return make_error(Errc::invalid_argument, fmt::format("{} is not a URL such as http://host:20202", url));
   if (parsed->scheme() == "https") return make_error(Errc::unsupported, url + ": only http is supported");
   // Boost 1.81 takes a port that is no number as it is.
   const bool bad_port = parsed->has_port() && !parsed->port().empty() && parsed->port_number() == 0;
@@ -104,14 +107,17 @@ Result<void> check_upgrade_answer(std::string_view head) {
   if (!status.starts_with("HTTP/1.1 101")) {
     const std::string_view reason = status.substr(9);
     if (reason.starts_with("401") || reason.starts_with("403")) {
-      return make_error(Errc::unavailable, fmt::format("the primary refuses this node's token ({})", printable(reason)));
+      return make_error(Errc::unavailable,
+                        fmt::format("the primary refuses this node's token ({})", printable(reason)));
     }
-    return make_error(Errc::unavailable, fmt::format("the primary refuses the stream: {}", printable(reason)));
+    return make_error(Errc::unavailable,
+                      fmt::format("the primary refuses the stream: {}", printable(reason)));
   }
   while (!head.empty()) {
     const std::string_view line = line_of(head);
     const std::size_t colon = line.find(':');
-    if (colon == std::string_view::npos || !boost::algorithm::iequals(line.substr(0, colon), "Upgrade")) continue;
+    if (colon == std::string_view::npos || !boost::algorithm::iequals(line.substr(0, colon), "Upgrade"))
+      continue;
     std::string_view value = line.substr(colon + 1);
     while (value.starts_with(' ')) value.remove_prefix(1);
     if (boost::algorithm::iequals(value, "sluice")) return {};
@@ -121,8 +127,13 @@ Result<void> check_upgrade_answer(std::string_view head) {
 
 struct Dialer::Impl {
   Impl(EventLoop& event_loop, Endpoint where, std::string secret, Resolve resolver)
-      : loop(event_loop), endpoint(std::move(where)), token(std::move(secret)), resolve(std::move(resolver)),
-        socket(event_loop.context()), deadline(event_loop), share(event_loop) {}
+      : loop(event_loop),
+        endpoint(std::move(where)),
+        token(std::move(secret)),
+        resolve(std::move(resolver)),
+        socket(event_loop.context()),
+        deadline(event_loop),
+        share(event_loop) {}
 
   EventLoop& loop;
   const Endpoint endpoint;
@@ -133,7 +144,7 @@ struct Dialer::Impl {
   Timer share;  ///< of the address that is being tried
   MonotonicTime until{};
   std::size_t trying = 0;  ///< which address
-  Done done;  // empty: finished
+  Done done;               // empty: finished
   std::shared_ptr<Lookup> lookup;
   std::vector<stream_protocol::endpoint> endpoints;
   std::string request;
@@ -147,7 +158,9 @@ Dialer::Dialer(EventLoop& loop, Endpoint endpoint, std::string token, Resolve re
     : impl_(std::make_unique<Impl>(loop, std::move(endpoint), std::move(token),
                                    resolve ? std::move(resolve) : Resolve(look_up))) {}
 
-Dialer::~Dialer() { cancel(); }
+Dialer::~Dialer() {
+  cancel();
+}
 
 void Dialer::start(Duration timeout, Done done) {
   impl_->done = std::move(done);
@@ -188,7 +201,8 @@ void Dialer::resolve() {
         const auto self = weak.lock();
         if (!self || !self->impl_->done) return;
         if (found.has_error()) return self->finish(found.error());
-        for (const Address& address : *found) self->impl_->endpoints.emplace_back(&address.bytes, address.size);
+        for (const Address& address : *found)
+          self->impl_->endpoints.emplace_back(&address.bytes, address.size);
         self->connect(0);
       });
     };
@@ -210,28 +224,30 @@ void Dialer::connect(std::size_t index) {
   const std::size_t left = impl_->endpoints.size() - index;
   if (left > 1) {
     const Duration all = impl_->until - std::chrono::steady_clock::now();
-    impl_->share.start(std::max<Duration>(all / left, Duration::zero()), [this, index] { connect(index + 1); });
+    impl_->share.start(std::max<Duration>(all / left, Duration::zero()),
+                       [this, index] { connect(index + 1); });
   }
-  // Asio's own sockets would be inherited by the application that runs beside this node, and outlive it there.
+  // Asio's own sockets would be inherited by the application that runs beside this node, and outlive it
+  // there.
   const auto& endpoint = impl_->endpoints[index];
   UniqueFd fd(::socket(endpoint.protocol().family(), SOCK_STREAM | SOCK_CLOEXEC, 0));
   impl_->socket.assign(endpoint.protocol(), fd.get(), ignored);
   if (!ignored) fd.release();
   impl_->socket.async_connect(
-      impl_->endpoints[index],
-      [self = shared_from_this(), index](const boost::system::error_code& error) {
+      impl_->endpoints[index], [self = shared_from_this(), index](const boost::system::error_code& error) {
         if (!self->impl_->done || self->impl_->trying != index) return;
         self->impl_->share.cancel();
         if (!error) return self->send_request();
         if (index + 1 < self->impl_->endpoints.size()) return self->connect(index + 1);
-        self->finish(make_error(Errc::unavailable,
-                                fmt::format("cannot connect to {}: {}", self->impl_->where(), error.message())));
+        self->finish(make_error(Errc::unavailable, fmt::format("cannot connect to {}: {}",
+                                                               self->impl_->where(), error.message())));
       });
 }
 
 void Dialer::send_request() {
   impl_->request = fmt::format(
-      "GET /v1/stream HTTP/1.1\r\nHost: {}\r\nConnection: Upgrade\r\nUpgrade: sluice\r\nSluice-Protocol: 1\r\n",
+      "GET /v1/stream HTTP/1.1\r\nHost: {}\r\nConnection: Upgrade\r\nUpgrade: sluice\r\nSluice-Protocol: "
+      "1\r\n",
       impl_->where());
   if (!impl_->token.empty()) impl_->request += "Authorization: Bearer " + impl_->token + "\r\n";
   impl_->request += "\r\n";
@@ -239,8 +255,8 @@ void Dialer::send_request() {
                     [self = shared_from_this()](const boost::system::error_code& error, std::size_t) {
                       if (!self->impl_->done) return;
                       if (!error) return self->read_answer();
-                      self->finish(make_error(Errc::unavailable, fmt::format("{}: {}", self->impl_->where(),
-                                                                             error.message())));
+                      self->finish(make_error(Errc::unavailable,
+                                              fmt::format("{}: {}", self->impl_->where(), error.message())));
                     });
 }
 
@@ -251,8 +267,8 @@ void Dialer::read_answer() {
         Impl& impl = *self->impl_;
         if (!impl.done) return;
         if (error) {
-          return self->finish(make_error(Errc::unavailable, fmt::format("{} closed the connection before it answered",
-                                                                        impl.where())));
+          return self->finish(make_error(
+              Errc::unavailable, fmt::format("{} closed the connection before it answered", impl.where())));
         }
         impl.answer.append(impl.buffer.data(), bytes);
         const std::size_t end = impl.answer.find(kHeadEnd);

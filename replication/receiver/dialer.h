@@ -23,8 +23,8 @@ struct Endpoint {
 /// "http://host[:port][/]". Errc::invalid_argument says what is wrong; Errc::unsupported for https.
 Result<Endpoint> parse_primary_url(const std::string& url);
 
-/// Judges the head of the primary's answer ("HTTP/1.1 101 …" up to the empty line): the upgrade was granted, or an error
-/// that says why not. Input is hostile.
+/// Judges the head of the primary's answer ("HTTP/1.1 101 …" up to the empty line): the upgrade was granted,
+/// or an error that says why not. Input is hostile.
 Result<void> check_upgrade_answer(std::string_view head);
 
 class Dialer : public std::enable_shared_from_this<Dialer> {
@@ -47,8 +47,8 @@ class Dialer : public std::enable_shared_from_this<Dialer> {
   Dialer(EventLoop& loop, Endpoint endpoint, std::string token, Resolve resolve = {});
   ~Dialer();
 
-  /// Calls `done` once, unless cancelled: with the socket, or an error within `timeout`. A name's addresses are tried one
-  /// after the other; one that does not answer gets its share of the time, not all of it.
+  /// Calls `done` once, unless cancelled: with the socket, or an error within `timeout`. A name's addresses
+  /// are tried one after the other; one that does not answer gets its share of the time, not all of it.
   void start(Duration timeout, Done done);
   void cancel();
 

@@ -15,7 +15,8 @@ class Puller final : public UpstreamSession::Owner {
       : source_(source),
         clock_(clock),
         loop_("pull"),
-        context_{replica, pool, clock, gate_, [this](std::shared_ptr<DatabaseFeed> feed) { on_news(std::move(feed)); }} {}
+        context_{replica, pool, clock, gate_,
+                 [this](std::shared_ptr<DatabaseFeed> feed) { on_news(std::move(feed)); }} {}
 
   ~Puller() override {
     loop_.run([this] {
@@ -42,7 +43,8 @@ class Puller final : public UpstreamSession::Owner {
     {
       MutexLock lock(mutex_);
       while (!outcome_ && clock_.now() < deadline) changed_.wait_until(mutex_, deadline);
-      if (!outcome_) return make_error(Errc::deadline, source_.primary_url + " has not sent all databases in time");
+      if (!outcome_)
+        return make_error(Errc::deadline, source_.primary_url + " has not sent all databases in time");
       TRY(*outcome_);
     }
     for (const std::string& name : databases) {
@@ -55,12 +57,13 @@ class Puller final : public UpstreamSession::Owner {
  private:
   void connect(const Endpoint& endpoint) {
     dialer_ = std::make_shared<Dialer>(loop_, endpoint, source_.token);
-    dialer_->start(std::chrono::milliseconds(source_.connect_timeout_ms), [this](Result<Dialer::Upgraded> result) {
-      dialer_ = nullptr;
-      if (result.has_error()) return finish(result.error());
-      session_ = std::make_unique<UpstreamSession>(loop_, clock_, *this, source_);
-      session_->start(std::move(result->socket), std::move(result->early));
-    });
+    dialer_->start(std::chrono::milliseconds(source_.connect_timeout_ms),
+                   [this](Result<Dialer::Upgraded> result) {
+                     dialer_ = nullptr;
+                     if (result.has_error()) return finish(result.error());
+                     session_ = std::make_unique<UpstreamSession>(loop_, clock_, *this, source_);
+                     session_->start(std::move(result->socket), std::move(result->early));
+                   });
   }
 
   void on_news(std::shared_ptr<DatabaseFeed> feed) {
@@ -120,8 +123,9 @@ class Puller final : public UpstreamSession::Owner {
 
 }  // namespace
 
-Result<void> pull_databases(storage::Replica& replica, Clock& clock, ThreadPool& pool, const SubscriberOptions& source,
-                            const std::vector<std::string>& databases, MonotonicTime deadline) {
+Result<void> pull_databases(storage::Replica& replica, Clock& clock, ThreadPool& pool,
+                            const SubscriberOptions& source, const std::vector<std::string>& databases,
+                            MonotonicTime deadline) {
   if (databases.empty()) return {};
   return Puller(replica, clock, pool, source).run(databases, deadline);
 }

@@ -11,7 +11,8 @@
 namespace sluice::replication {
 namespace {
 
-constexpr auto kStableAfter = std::chrono::seconds(2);  // a connection that lived that long resets the backoff
+constexpr auto kStableAfter =
+    std::chrono::seconds(2);  // a connection that lived that long resets the backoff
 
 std::int64_t to_ms(Duration duration) {
   return std::chrono::duration_cast<std::chrono::milliseconds>(duration).count();
@@ -57,10 +58,13 @@ class SubscriberImpl final : public Subscriber, public UpstreamSession::Owner {
   void failed(const Error& error) EXCLUDES(mutex_);
   void on_news(std::shared_ptr<DatabaseFeed> feed);
   Duration lag(MonotonicTime now) const REQUIRES(mutex_);
-  void note_chain(std::string_view primary_hostname, const NodePath& path, const Unserved& unserved) REQUIRES(mutex_);
+  void note_chain(std::string_view primary_hostname, const NodePath& path, const Unserved& unserved)
+      REQUIRES(mutex_);
   void count_traffic() REQUIRES(mutex_);
 
-  const Feeds& feeds() const override NO_THREAD_SAFETY_ANALYSIS { return feeds_; }  // loop thread, the only writer
+  const Feeds& feeds() const override NO_THREAD_SAFETY_ANALYSIS {
+    return feeds_;
+  }  // loop thread, the only writer
   std::shared_ptr<DatabaseFeed> feed(const std::string& name) override EXCLUDES(mutex_);
   void session_welcomed(const Welcome& welcome) override EXCLUDES(mutex_);
   void session_synced() override EXCLUDES(mutex_);
@@ -94,19 +98,20 @@ class SubscriberImpl final : public Subscriber, public UpstreamSession::Owner {
   SubscriberStatus status_ GUARDED_BY(mutex_);
   Unserved unserved_ GUARDED_BY(mutex_);
   bool ever_synced_ GUARDED_BY(mutex_) = false;
-  Duration primary_behind_ GUARDED_BY(mutex_){};     // what it said it has not sent yet
-  MonotonicTime known_synced_ GUARDED_BY(mutex_);    // content is at least as new as the primary's was then
+  Duration primary_behind_ GUARDED_BY(mutex_){};   // what it said it has not sent yet
+  MonotonicTime known_synced_ GUARDED_BY(mutex_);  // content is at least as new as the primary's was then
 };
 
 void SubscriberImpl::connect() {
   auto endpoint = parse_primary_url(options_.primary_url);
   if (endpoint.has_error()) return failed(endpoint.error());
   dialer_ = std::make_shared<Dialer>(loop_, *endpoint, options_.token);
-  dialer_->start(std::chrono::milliseconds(options_.connect_timeout_ms), [this](Result<Dialer::Upgraded> result) {
-    dialer_ = nullptr;
-    if (result.has_error()) return failed(result.error());
-    connected(std::move(*result));
-  });
+  dialer_->start(std::chrono::milliseconds(options_.connect_timeout_ms),
+                 [this](Result<Dialer::Upgraded> result) {
+                   dialer_ = nullptr;
+                   if (result.has_error()) return failed(result.error());
+                   connected(std::move(*result));
+                 });
 }
 
 void SubscriberImpl::connected(Dialer::Upgraded upgraded) {
@@ -154,7 +159,8 @@ void SubscriberImpl::session_welcomed(const Welcome& welcome) {
   if (welcome.path.size() <= 1) {
     LOG_INFO("connected to the primary {} ({})", welcome.hostname, options_.primary_url);
   } else {
-    LOG_INFO("connected to the replica {} ({}) of the primary {}", welcome.hostname, options_.primary_url, welcome.primary_hostname);
+    LOG_INFO("connected to the replica {} ({}) of the primary {}", welcome.hostname, options_.primary_url,
+             welcome.primary_hostname);
   }
   logged_error_.clear();
   MutexLock lock(mutex_);
@@ -166,7 +172,8 @@ void SubscriberImpl::session_welcomed(const Welcome& welcome) {
   primary_behind_ = {};
 }
 
-void SubscriberImpl::note_chain(std::string_view primary_hostname, const NodePath& path, const Unserved& unserved) {
+void SubscriberImpl::note_chain(std::string_view primary_hostname, const NodePath& path,
+                                const Unserved& unserved) {
   // Nodes of an older version say nothing of this, and are primaries.
   status_.primary_hostname = path.size() <= 1 ? status_.upstream_hostname : std::string(primary_hostname);
   status_.path = path;
@@ -206,14 +213,16 @@ void SubscriberImpl::session_adopted(const Upper& upper, const Result<void>& not
     logged_error_ = noted.error().message;
     LOG_ERROR("epoch {} could not be noted as adopted, trying again: {}", upper.primary_epoch, logged_error_);
   }
-  if (!noted.has_error()) LOG_INFO("everything that the primary had when epoch {} began is here", upper.primary_epoch);
+  if (!noted.has_error())
+    LOG_INFO("everything that the primary had when epoch {} began is here", upper.primary_epoch);
   if (session_) session_->adopted(upper, !noted.has_error());
 }
 
 void SubscriberImpl::session_heartbeat(const Heartbeat& heartbeat) {
   MutexLock lock(mutex_);
   // A number from the network: bounded before it is calculated with.
-  primary_behind_ = std::chrono::milliseconds(std::min<std::uint64_t>(heartbeat.behind_ms, std::uint64_t{1} << 40));
+  primary_behind_ =
+      std::chrono::milliseconds(std::min<std::uint64_t>(heartbeat.behind_ms, std::uint64_t{1} << 40));
   status_.epoch = std::max(status_.epoch, heartbeat.adopted);
   note_chain(heartbeat.primary_hostname, heartbeat.path, heartbeat.unserved);
   count_traffic();
@@ -272,7 +281,8 @@ SubscriberStatus SubscriberImpl::status() const {
     const ResyncProgress progress = feed->progress();
     if (progress.phase != ResyncProgress::Phase::none) status.resyncing[name] = progress;
   }
-  if (const auto* epochs = context_.replica.epochs(); epochs != nullptr && status.connected && !status.path.empty()) {
+  if (const auto* epochs = context_.replica.epochs();
+      epochs != nullptr && status.connected && !status.path.empty()) {
     const storage::EpochNumbers numbers = epochs->numbers();
     status.adopted = numbers.adopted == status.epoch && numbers.adopted_from == status.path.front();
   }

@@ -14,28 +14,45 @@ namespace {
 constexpr auto kSyncInterval = std::chrono::milliseconds(20);  // at most one sync a database in this time
 constexpr auto kFirstRetry = std::chrono::milliseconds(100);
 constexpr auto kLastRetry = std::chrono::seconds(30);
-constexpr std::uint64_t kWindowSlack = 1024;  // frames that end a snapshot come without regard to the window
+constexpr std::uint64_t kWindowSlack = 1024;   // frames that end a snapshot come without regard to the window
 constexpr std::size_t kMaxQueued = 64u << 20;  // answers that the primary has not read
 constexpr std::size_t kMaxRetired = 1'000'000;
 
 Error from_wire(const ErrorFrame& frame) {
   Errc code = Errc::unavailable;
   switch (frame.code) {
-    case WireError::version: code = Errc::unsupported; break;
-    case WireError::stale_epoch: code = Errc::stale_epoch; break;
-    case WireError::self: code = Errc::invalid_argument; break;
-    case WireError::protocol: code = Errc::protocol; break;
-    case WireError::too_large: code = Errc::too_large; break;
+    case WireError::version:
+      code = Errc::unsupported;
+      break;
+    case WireError::stale_epoch:
+      code = Errc::stale_epoch;
+      break;
+    case WireError::self:
+      code = Errc::invalid_argument;
+      break;
+    case WireError::protocol:
+      code = Errc::protocol;
+      break;
+    case WireError::too_large:
+      code = Errc::too_large;
+      break;
     case WireError::internal:
-    case WireError::busy: break;
+    case WireError::busy:
+      break;
   }
   return make_error(code, frame.text);
 }
 
 }  // namespace
 
-UpstreamSession::UpstreamSession(EventLoop& loop, Clock& clock, Owner& owner, const SubscriberOptions& options)
-    : loop_(loop), clock_(clock), owner_(owner), options_(options), sync_timer_(loop), heartbeat_timer_(loop) {}
+UpstreamSession::UpstreamSession(EventLoop& loop, Clock& clock, Owner& owner,
+                                 const SubscriberOptions& options)
+    : loop_(loop),
+      clock_(clock),
+      owner_(owner),
+      options_(options),
+      sync_timer_(loop),
+      heartbeat_timer_(loop) {}
 
 UpstreamSession::~UpstreamSession() {
   if (connection_ && !ended_) connection_->close();
@@ -92,8 +109,8 @@ void UpstreamSession::on_frame(Frame& frame) {
   }
   if (welcomed_) return handle_streaming(frame);
   if (auto* welcome = std::get_if<Welcome>(&message)) return handle_welcome(*welcome);
-  refuse(WireError::protocol, make_error(Errc::protocol, fmt::format("the primary sent {} before Welcome",
-                                                                     kind_name(message))));
+  refuse(WireError::protocol,
+         make_error(Errc::protocol, fmt::format("the primary sent {} before Welcome", kind_name(message))));
 }
 
 void UpstreamSession::handle_welcome(const Welcome& welcome) {
@@ -105,16 +122,19 @@ void UpstreamSession::handle_welcome(const Welcome& welcome) {
                                          welcome.version > kMaxVersion ? "replica" : "primary")));
   }
   if (welcome.node_id == options_.node_id) {
-    return refuse(WireError::self, make_error(Errc::invalid_argument,
-                                              "the primary has this node's own id: the primary URL points to this "
-                                              "node, or its data directory is a copy"));
+    return refuse(WireError::self,
+                  make_error(Errc::invalid_argument,
+                             "the primary has this node's own id: the primary URL points to this "
+                             "node, or its data directory is a copy"));
   }
   if (!options_.pull_for && leads_through(welcome.path, options_.node_id)) return refuse_circle();
   if (const auto taken = take_epoch(welcome); taken.has_error()) {
-    return refuse(taken.error().code == Errc::stale_epoch ? WireError::stale_epoch : WireError::version, taken.error());
+    return refuse(taken.error().code == Errc::stale_epoch ? WireError::stale_epoch : WireError::version,
+                  taken.error());
   }
   if (welcome.window_bytes == 0 || welcome.window_bytes > kMaxWindow) {
-    return refuse(WireError::protocol, make_error(Errc::protocol, "the primary offers a window out of bounds"));
+    return refuse(WireError::protocol,
+                  make_error(Errc::protocol, "the primary offers a window out of bounds"));
   }
   welcomed_ = true;
   window_bytes_ = welcome.window_bytes;
@@ -125,33 +145,39 @@ void UpstreamSession::handle_welcome(const Welcome& welcome) {
     if (entry.was_busy) news(*entry.feed);
 }
 
-// From now on everything that comes is of this epoch, until it is over or the node above has come to another one.
+// From now on everything that comes is of this epoch, until it is over or the node above has come to another
+// one.
 Result<void> UpstreamSession::take_epoch(const Welcome& welcome) {
-  const storage::EpochNumbers numbers = owner_.epochs() != nullptr ? owner_.epochs()->numbers() : storage::EpochNumbers{};
+  const storage::EpochNumbers numbers =
+      owner_.epochs() != nullptr ? owner_.epochs()->numbers() : storage::EpochNumbers{};
   if (options_.pull_for) {
     if (welcome.version < kPullVersion) {
-      return make_error(Errc::unsupported, fmt::format("{} speaks protocol {} and cannot give single databases: upgrade it", welcome.hostname,
-                                                       welcome.version));
+      return make_error(Errc::unsupported,
+                        fmt::format("{} speaks protocol {} and cannot give single databases: upgrade it",
+                                    welcome.hostname, welcome.version));
     }
     upper_ = {*options_.pull_for, options_.node_id, true};
     return owner_.epochs() != nullptr ? owner_.epochs()->check(upper_.primary_epoch) : Result<void>();
   }
   newest_epoch_ = std::max(newest_epoch_, numbers.promised);
   if (welcome.epoch < newest_epoch_) {
-    return make_error(Errc::stale_epoch, fmt::format("the primary {} is of epoch {}, this node has seen {}", welcome.hostname, welcome.epoch,
-                                                     newest_epoch_));
+    return make_error(Errc::stale_epoch, fmt::format("the primary {} is of epoch {}, this node has seen {}",
+                                                     welcome.hostname, welcome.epoch, newest_epoch_));
   }
   const bool tells = welcome.version >= kPullVersion;
   upper_ = {welcome.epoch, welcome.path.empty() ? welcome.node_id : welcome.path.front(), tells};
-  adoptable_ = owner_.epochs() != nullptr && (tells ? welcome.adopted == welcome.epoch : welcome.path.size() <= 1);
+  adoptable_ =
+      owner_.epochs() != nullptr && (tells ? welcome.adopted == welcome.epoch : welcome.path.size() <= 1);
   adopted_ = adoptable_ && numbers.adopted == upper_.primary_epoch && numbers.adopted_from == upper_.primary;
   return {};
 }
 
 void UpstreamSession::refuse_circle() {
-  refuse(WireError::self, make_error(Errc::invalid_argument,
-                                     "the node above gets its data from this very node: the primary URLs lead in a circle; one "
-                                     "of these nodes must be the primary, or point to it"));
+  refuse(
+      WireError::self,
+      make_error(Errc::invalid_argument,
+                 "the node above gets its data from this very node: the primary URLs lead in a circle; one "
+                 "of these nodes must be the primary, or point to it"));
 }
 
 void UpstreamSession::handle_streaming(Frame& frame) {
@@ -189,7 +215,8 @@ void UpstreamSession::handle_start(const DatabaseStart& start) {
       retired_ids_.contains(start.id) || (by_id_.contains(start.id) && by_id_.at(start.id) != &entry);
   const bool again = entry.listening && entry.id == start.id;
   if (number_taken || again || start.attempt > entry.attempt) {
-    return refuse(WireError::protocol, make_error(Errc::protocol, "the primary starts a database that it must not"));
+    return refuse(WireError::protocol,
+                  make_error(Errc::protocol, "the primary starts a database that it must not"));
   }
   if (start.attempt < entry.attempt) return;  // overtaken by a request of ours
   if (entry.id != 0 && entry.id != start.id) {
@@ -237,17 +264,20 @@ void UpstreamSession::handle_content(Frame& frame) {
   const auto it = by_id_.find(id);
   if (it == by_id_.end()) {
     if (retired_ids_.contains(id)) return;
-    return refuse(WireError::protocol, make_error(Errc::protocol, fmt::format("the primary sent a {} frame for database "
-                                                                              "number {}, which it never started",
-                                                                              kind_name(frame.message), id)));
+    return refuse(WireError::protocol,
+                  make_error(Errc::protocol, fmt::format("the primary sent a {} frame for database "
+                                                         "number {}, which it never started",
+                                                         kind_name(frame.message), id)));
   }
   Link& entry = *it->second;
   if (!entry.listening) return;  // on its way before the primary heard that we start over
-  const std::uint64_t queued = entry.feed->push(std::move(frame.message), frame.payload, frame.payload_intact);
+  const std::uint64_t queued =
+      entry.feed->push(std::move(frame.message), frame.payload, frame.payload_intact);
   if (queued <= window_bytes_ + kWindowSlack) return;
-  refuse(WireError::protocol, make_error(Errc::protocol, fmt::format("the primary sent more of {} than its window of {} "
-                                                                     "bytes allows",
-                                                                     entry.feed->name(), window_bytes_)));
+  refuse(WireError::protocol,
+         make_error(Errc::protocol, fmt::format("the primary sent more of {} than its window of {} "
+                                                "bytes allows",
+                                                entry.feed->name(), window_bytes_)));
 }
 
 void UpstreamSession::news(DatabaseFeed& feed) {
@@ -298,7 +328,8 @@ void UpstreamSession::send_outgoing(Link& entry) {
     connection_->send(std::move(frame));
   }
   if (connection_->queued_bytes() <= kMaxQueued) return;
-  refuse(WireError::protocol, make_error(Errc::protocol, "the primary asks for more checksums than it reads"));
+  refuse(WireError::protocol,
+         make_error(Errc::protocol, "the primary asks for more checksums than it reads"));
 }
 
 void UpstreamSession::check_synced(Link& entry, const DatabaseFeed::Status& status) {
@@ -310,7 +341,8 @@ void UpstreamSession::check_synced(Link& entry, const DatabaseFeed::Status& stat
 }
 
 void UpstreamSession::check_held(Link& entry, const DatabaseFeed::Status& status) {
-  if (entry.starting && status.durable >= *entry.starting && !is_foreign(entry, status)) release_starting(entry);
+  if (entry.starting && status.durable >= *entry.starting && !is_foreign(entry, status))
+    release_starting(entry);
 }
 
 void UpstreamSession::release_starting(Link& entry) {
@@ -335,15 +367,19 @@ void UpstreamSession::handle_heartbeat(const Heartbeat& heartbeat) {
   if (options_.pull_for) return;
   if (leads_through(heartbeat.path, options_.node_id)) return refuse_circle();
   const bool begun = ready_ || !by_id_.empty() || !retired_ids_.empty();
-  if (!begun && owner_.epochs() != nullptr && heartbeat.adopted >= upper_.primary_epoch && heartbeat.adopted != Epoch(0) && !heartbeat.path.empty()) {
+  if (!begun && owner_.epochs() != nullptr && heartbeat.adopted >= upper_.primary_epoch &&
+      heartbeat.adopted != Epoch(0) && !heartbeat.path.empty()) {
     // It waited until it had caught up itself.
     upper_ = {heartbeat.adopted, heartbeat.path.front(), upper_.sends_history_samples};
     adoptable_ = true;
   }
-  // A replica that this one is connected to has come to another epoch, or to all of this one's: what it sends is that epoch's from a new
-  // beginning on.
-  if (heartbeat.adopted > upper_.primary_epoch || (heartbeat.adopted == upper_.primary_epoch && !adoptable_ && owner_.epochs() != nullptr)) {
-    return end(make_error(Errc::unavailable, fmt::format("the node above has adopted epoch {}; connecting anew", heartbeat.adopted)));
+  // A replica that this one is connected to has come to another epoch, or to all of this one's: what it sends
+  // is that epoch's from a new beginning on.
+  if (heartbeat.adopted > upper_.primary_epoch ||
+      (heartbeat.adopted == upper_.primary_epoch && !adoptable_ && owner_.epochs() != nullptr)) {
+    return end(
+        make_error(Errc::unavailable,
+                   fmt::format("the node above has adopted epoch {}; connecting anew", heartbeat.adopted)));
   }
   owner_.session_heartbeat(heartbeat);
 }
@@ -368,7 +404,8 @@ void UpstreamSession::handle_failure(Link& entry, const DatabaseFeed::Failure& f
   if (failure.error.code == Errc::stale_epoch) {
     return refuse(WireError::stale_epoch, with_context(name, failure.error));
   }
-  LOG_WARN("{}: {}; resynchronising{}", name, failure.error.to_string(), failure.snapshot ? " by snapshot" : "");
+  LOG_WARN("{}: {}; resynchronising{}", name, failure.error.to_string(),
+           failure.snapshot ? " by snapshot" : "");
   owner_.session_resync();
   const auto status = entry.feed->status();
   entry.listening = false;
@@ -379,7 +416,8 @@ void UpstreamSession::handle_failure(Link& entry, const DatabaseFeed::Failure& f
   if (failures == 0) return request_resync(name, failure.snapshot, failure.error.message);
   const auto delay = std::min<Duration>(kFirstRetry * (1 << std::min(failures, 10)), kLastRetry);
   if (!entry.retry) entry.retry = std::make_unique<Timer>(loop_);
-  entry.retry->start(delay, [this, name, failure] { request_resync(name, failure.snapshot, failure.error.message); });
+  entry.retry->start(
+      delay, [this, name, failure] { request_resync(name, failure.snapshot, failure.error.message); });
 }
 
 void UpstreamSession::request_resync(const std::string& name, bool snapshot, const std::string& reason) {
@@ -408,12 +446,13 @@ void UpstreamSession::heartbeat() {
                                                       options_.peer_timeout_ms)));
   }
   if (connection_->write_stalled() > std::chrono::milliseconds(options_.stall_timeout_ms)) {
-    return end(make_error(Errc::deadline, fmt::format("the primary has read nothing for {} ms",
-                                                      options_.stall_timeout_ms)));
+    return end(make_error(Errc::deadline,
+                          fmt::format("the primary has read nothing for {} ms", options_.stall_timeout_ms)));
   }
   if (const auto* epochs = owner_.epochs(); epochs != nullptr && welcomed_) {
     // The primary learns of it, even when it has nothing to send.
-    if (const auto valid = epochs->check(upper_.primary_epoch); valid.has_error()) return refuse(WireError::stale_epoch, valid.error());
+    if (const auto valid = epochs->check(upper_.primary_epoch); valid.has_error())
+      return refuse(WireError::stale_epoch, valid.error());
   }
   if (welcomed_) send_heartbeat();
   adopt_if_due();
@@ -432,12 +471,16 @@ void UpstreamSession::on_broken(const Error& error) {
   refuse(error.code == Errc::too_large ? WireError::too_large : WireError::protocol, error);
 }
 
-void UpstreamSession::on_closed(const Error& error) { end(error); }
+void UpstreamSession::on_closed(const Error& error) {
+  end(error);
+}
 
 void UpstreamSession::refuse(WireError code, Error error) {
   if (ended_) return;
   ErrorFrame frame{code, error.message.substr(0, kMaxText)};
-  if (code == WireError::stale_epoch) frame.epoch = std::max(newest_epoch_, owner_.epochs() != nullptr ? owner_.epochs()->promised() : Epoch(0));
+  if (code == WireError::stale_epoch)
+    frame.epoch =
+        std::max(newest_epoch_, owner_.epochs() != nullptr ? owner_.epochs()->promised() : Epoch(0));
   connection_->close_after(frame);
   finish();
   owner_.session_ended(error);
@@ -457,7 +500,8 @@ void UpstreamSession::close(const std::string& reason) {
   finish();
 }
 
-// What is queued of this connection is dropped, what was begun is aborted: the next connection starts from the log.
+// What is queued of this connection is dropped, what was begun is aborted: the next connection starts from
+// the log.
 void UpstreamSession::finish() {
   ended_ = true;
   heartbeat_timer_.cancel();

@@ -1,5 +1,5 @@
-// One connection to the primary, seen from the replica: handshake, frames to the databases' feeds, acknowledgements,
-// requests to resynchronise. Loop thread only.
+// One connection to the primary, seen from the replica: handshake, frames to the databases' feeds,
+// acknowledgements, requests to resynchronise. Loop thread only.
 #pragma once
 
 #include <map>
@@ -9,9 +9,9 @@
 #include <unordered_map>
 #include <unordered_set>
 
-#include "replication/wire/connection.h"
 #include "replication/receiver/database_feed.h"
 #include "replication/receiver/subscriber.h"
+#include "replication/wire/connection.h"
 
 namespace sluice::replication {
 
@@ -31,7 +31,8 @@ class UpstreamSession : public Connection::Handler {
     virtual void session_synced() = 0;
     /// nullptr: this node promises and adopts nothing.
     virtual storage::EpochStore* epochs() = 0;
-    /// All of the starting content of this epoch is on disk: to be noted durably, then adopted() is to be called.
+    /// All of the starting content of this epoch is on disk: to be noted durably, then adopted() is to be
+    /// called.
     virtual void session_holds_all(const Upper& upper) = 0;
     /// While pulling: the node above does not have the database.
     virtual void session_lacks(const std::string& /*name*/) {}
@@ -65,16 +66,16 @@ class UpstreamSession : public Connection::Handler {
  private:
   struct Link {
     std::shared_ptr<DatabaseFeed> feed;
-    std::uint32_t id = 0;            // 0: the primary has not named it yet
+    std::uint32_t id = 0;  // 0: the primary has not named it yet
     std::uint32_t attempt = 0;
-    bool listening = false;          // DatabaseStart of `attempt` has come
-    bool was_busy = false;           // at the handshake: its position is told later
+    bool listening = false;  // DatabaseStart of `attempt` has come
+    bool was_busy = false;   // at the handshake: its position is told later
     std::uint64_t generation = 0;
-    std::optional<Txid> target;      // to be applied before this node counts as synced
-    std::optional<Txid> starting;    // to be durable before this node has adopted the epoch
-    bool foreign = false;            // what is applied is of another history: a snapshot comes first
+    std::optional<Txid> target;    // to be applied before this node counts as synced
+    std::optional<Txid> starting;  // to be durable before this node has adopted the epoch
+    bool foreign = false;          // what is applied is of another history: a snapshot comes first
     Ack acknowledged;
-    int failures = 0;                // in a row
+    int failures = 0;  // in a row
     Txid applied_at_failure;
     std::unique_ptr<Timer> retry;
   };
@@ -102,7 +103,9 @@ class UpstreamSession : public Connection::Handler {
   Result<void> take_epoch(const Welcome& welcome);
   void send_heartbeat();
   void handle_heartbeat(const Heartbeat& heartbeat);
-  bool is_foreign(const Link& link, const DatabaseFeed::Status& status) const { return link.foreign && status.installed == 0; }
+  bool is_foreign(const Link& link, const DatabaseFeed::Status& status) const {
+    return link.foreign && status.installed == 0;
+  }
   void sync_later(Link& link);
   void heartbeat();
   void refuse(WireError code, Error error);

@@ -16,8 +16,8 @@ using storage::ChangeLog;
 constexpr std::uint64_t kMaxPiece = 256 * 1024;
 
 ChangeSet head_of(const storage::RecordInfo& info, std::uint32_t id, bool whole) {
-  return {id,          whole,        info.epoch,        info.pre,   info.post,
-          info.page_size, info.commit, info.timestamp_ms, info.length};
+  return {id,         whole, info.epoch, info.pre, info.post, info.page_size, info.commit, info.timestamp_ms,
+          info.length};
 }
 
 class Reader {
@@ -70,8 +70,10 @@ class Reader {
     if (left_ < kMinBudget) return budget_used();
     auto handle = log_.find(cursor.sent.txid.next());
     if (handle.has_error() && handle.error().code != Errc::not_found) return handle.error();
-    // The record must follow what was sent exactly; anything else (rebased, or fallen off the log) is a snapshot's case.
-    if (handle.has_error() || handle->info.pre != cursor.sent || handle->info.min_txid != cursor.sent.txid.next()) {
+    // The record must follow what was sent exactly; anything else (rebased, or fallen off the log) is a
+    // snapshot's case.
+    if (handle.has_error() || handle->info.pre != cursor.sent ||
+        handle->info.min_txid != cursor.sent.txid.next()) {
       piece_.needs_snapshot = true;
       return false;
     }
@@ -132,7 +134,8 @@ bool can_continue(const storage::Database& database, const Pos& pos) {
   return log.position_at(pos.txid) == pos;
 }
 
-Result<LogPiece> read_log(const storage::Database& database, std::uint32_t id, Cursor cursor, std::uint64_t budget) {
+Result<LogPiece> read_log(const storage::Database& database, std::uint32_t id, Cursor cursor,
+                          std::uint64_t budget) {
   return Reader(database, id, std::move(cursor), budget).run();
 }
 

@@ -16,7 +16,8 @@ constexpr std::size_t kMaxReplicas = 256;
 constexpr std::size_t kSnapshotThreads = 2;
 constexpr std::uint64_t kTailBudget = 64 * 1024;  // read in the committing thread, from the page cache
 constexpr std::uint64_t kMinWindow = 256 * 1024;
-constexpr std::size_t kMaxPostedTails = 256;  // when the loop does not come after, replicas read for themselves
+constexpr std::size_t kMaxPostedTails =
+    256;  // when the loop does not come after, replicas read for themselves
 
 PublisherOptions checked(PublisherOptions options) {
   options.window_bytes = std::clamp(options.window_bytes, kMinWindow, kMaxWindow);
@@ -159,8 +160,8 @@ void PublisherImpl::on_durable(storage::Database& database) {
   wake_later(database.name());
 }
 
-// The short way for small change sets: read here, once for all replicas, and one hop to the sockets. False: the
-// replicas' streams have to read for themselves.
+// The short way for small change sets: read here, once for all replicas, and one hop to the sockets. False:
+// the replicas' streams have to read for themselves.
 bool PublisherImpl::send_tail(const Entry& entry) {
   Tail& tail = *entry.tail;
   if (!tail.mutex.try_lock()) return false;
@@ -265,7 +266,8 @@ std::vector<ReplicaStatus> PublisherImpl::replicas() const {
   return all;
 }
 
-// Replicas that are connected get what was committed last: a clean stop leaves nothing behind that only this node has.
+// Replicas that are connected get what was committed last: a clean stop leaves nothing behind that only this
+// node has.
 void PublisherImpl::drain() {
   loop_.post([this] {
     Sessions sessions;
@@ -289,7 +291,8 @@ void PublisherImpl::check_drained() {
     if (!draining_ || drained_) return;
     sessions = sessions_;
   }
-  if (!std::all_of(sessions.begin(), sessions.end(), [](const auto& session) { return session->drained(); })) return;
+  if (!std::all_of(sessions.begin(), sessions.end(), [](const auto& session) { return session->drained(); }))
+    return;
   MutexLock lock(mutex_);
   drained_ = true;
   drained_changed_.notify_all();

@@ -8,7 +8,8 @@ namespace sluice::replication {
 
 namespace {
 
-constexpr auto kMembershipLook = std::chrono::milliseconds(50);  // nothing tells that a node has become a member
+constexpr auto kMembershipLook =
+    std::chrono::milliseconds(50);  // nothing tells that a node has become a member
 
 }  // namespace
 

@@ -1,4 +1,5 @@
-// Which members hold what durably, and the commits that wait for that (docs/decisions/0010-quorum-commits.md).
+// Which members hold what durably, and the commits that wait for that
+// (docs/decisions/0010-quorum-commits.md).
 #pragma once
 
 #include <atomic>
@@ -14,11 +15,12 @@
 namespace sluice::replication {
 
 struct QuorumOptions {
-  /// How many members have to hold a commit of this database, the primary among them; up to 1: it waits for nobody. Constant.
+  /// How many members have to hold a commit of this database, the primary among them; up to 1: it waits for
+  /// nobody. Constant.
   std::function<unsigned(std::string_view database)> needed;
   Duration timeout = std::chrono::seconds(5);
-  /// Does this node count? Only who is asked before the next epoch may (decision 0009). Called with a lock held; who counts once does so
-  /// for good. Empty: all do.
+  /// Does this node count? Only who is asked before the next epoch may (decision 0009). Called with a lock
+  /// held; who counts once does so for good. Empty: all do.
   std::function<bool(NodeId)> is_member{};
 };
 

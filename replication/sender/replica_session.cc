@@ -48,7 +48,8 @@ void ReplicaSession::on_written() {
 }
 
 void ReplicaSession::on_frame(Frame& frame) {
-  if (!frame.payload_intact) return refuse(WireError::protocol, "a payload arrived damaged (its CRC does not fit)");
+  if (!frame.payload_intact)
+    return refuse(WireError::protocol, "a payload arrived damaged (its CRC does not fit)");
   Message& message = frame.message;
   if (std::holds_alternative<Unknown>(message)) return;
   if (auto* heartbeat = std::get_if<Heartbeat>(&message)) return handle_heartbeat(*heartbeat);
@@ -67,7 +68,8 @@ void ReplicaSession::on_frame(Frame& frame) {
     if (auto* positions = std::get_if<Positions>(&message)) return handle_positions(*positions);
   } else if (phase_ == Phase::streaming) {
     if (auto* ack = std::get_if<Ack>(&message)) return handle_ack(*ack);
-    if (auto* summary = std::get_if<Summary>(&message)) return sender_->summary_arrived(*summary, frame.payload);
+    if (auto* summary = std::get_if<Summary>(&message))
+      return sender_->summary_arrived(*summary, frame.payload);
     if (auto* sums = std::get_if<PageSums>(&message)) return sender_->page_sums_arrived(*sums, frame.payload);
     if (auto* request = std::get_if<ResyncRequest>(&message)) {
       LOG_INFO("replica {} asks to resynchronise {} from {}{}: {}", name_, request->name, request->pos,
@@ -82,9 +84,9 @@ void ReplicaSession::handle_hello(const Hello& hello) {
   if (hello.min_version > kMaxVersion || hello.max_version < kMinVersion) {
     const bool newer = hello.min_version > kMaxVersion;
     return refuse(WireError::version,
-                  fmt::format("replica {} speaks protocol {}, this primary {}: upgrade the {}", hello.hostname,
-                              newer ? hello.min_version : hello.max_version, newer ? kMaxVersion : kMinVersion,
-                              newer ? "primary" : "replica"));
+                  fmt::format("replica {} speaks protocol {}, this primary {}: upgrade the {}",
+                              hello.hostname, newer ? hello.min_version : hello.max_version,
+                              newer ? kMaxVersion : kMinVersion, newer ? "primary" : "replica"));
   }
   Welcome welcome;
   welcome.epoch = context_.options.epoch;
@@ -100,16 +102,19 @@ void ReplicaSession::handle_hello(const Hello& hello) {
   }
   welcome.unserved = unserved();
   if (hello.node_id == context_.store.node_id()) {
-    return refuse(WireError::self,
-                  fmt::format("node {} connected to itself: its primary URL points to its own address, or its data "
-                              "directory is a copy of the primary's",
-                              to_hex(hello.node_id.value())));
+    return refuse(
+        WireError::self,
+        fmt::format("node {} connected to itself: its primary URL points to its own address, or its data "
+                    "directory is a copy of the primary's",
+                    to_hex(hello.node_id.value())));
   }
   if (!pull_ && hello.promised > welcome.epoch) {
     note_promise(hello.promised);
-    return refuse(WireError::stale_epoch, fmt::format("replica {} has promised to follow epoch {}, this primary's is {}: another node "
-                                                      "became primary after this one",
-                                                      hello.hostname, hello.promised, welcome.epoch));
+    return refuse(
+        WireError::stale_epoch,
+        fmt::format("replica {} has promised to follow epoch {}, this primary's is {}: another node "
+                    "became primary after this one",
+                    hello.hostname, hello.promised, welcome.epoch));
   }
   name_ = fmt::format("{} ({})", hello.hostname, address_);
   node_id_ = hello.node_id;
@@ -139,10 +144,11 @@ void ReplicaSession::handle_positions(Positions& positions) {
   for (auto& entry : positions.databases) {
     if (entry.epoch > own && !pull_) {
       note_promise(entry.epoch);
-      return refuse(WireError::stale_epoch,
-                    fmt::format("replica {} has seen epoch {} of {}, this primary's is {}: another node became "
-                                "primary after this one",
-                                name_, entry.epoch, entry.name, own));
+      return refuse(
+          WireError::stale_epoch,
+          fmt::format("replica {} has seen epoch {} of {}, this primary's is {}: another node became "
+                      "primary after this one",
+                      name_, entry.epoch, entry.name, own));
     }
     if (announced_.size() >= kMaxDatabases) {
       return refuse(WireError::too_large, fmt::format("more than {} databases", kMaxDatabases));
@@ -163,10 +169,12 @@ Epoch ReplicaSession::epoch() const {
 
 Result<void> ReplicaSession::check_circle(const Upstream& upstream, NodeId replica) const {
   if (!leads_through(upstream.path, replica)) return {};
-  return make_error(Errc::invalid_argument,
-                    fmt::format("node {} gets its data from the very node {} that asks for them here: the primary URLs lead in "
-                                "a circle; one of these nodes must be the primary, or point to it",
-                                context_.options.hostname, to_hex(replica.value())));
+  return make_error(
+      Errc::invalid_argument,
+      fmt::format(
+          "node {} gets its data from the very node {} that asks for them here: the primary URLs lead in "
+          "a circle; one of these nodes must be the primary, or point to it",
+          context_.options.hostname, to_hex(replica.value())));
 }
 
 // A replica that serves replicas has nothing to say before it knows where the primary is.
@@ -215,7 +223,8 @@ void ReplicaSession::begin_streams() {
   sender_->all_added();
 }
 
-// What this node, or one above it, cannot serve now is there all the same: nobody below puts a copy away for that.
+// What this node, or one above it, cannot serve now is there all the same: nobody below puts a copy away for
+// that.
 Unserved ReplicaSession::unserved() const {
   Unserved names = context_.options.upstream ? context_.options.upstream().unserved : Unserved{};
   for (const auto& [name, error] : context_.store.damaged()) {
@@ -229,7 +238,9 @@ void ReplicaSession::begin_drain() {
   if (phase_ == Phase::streaming) sender_->begin_drain();
 }
 
-bool ReplicaSession::drained() { return phase_ != Phase::streaming || (draining_ && sender_->drained()); }
+bool ReplicaSession::drained() {
+  return phase_ != Phase::streaming || (draining_ && sender_->drained());
+}
 
 void ReplicaSession::handle_ack(const Ack& ack) {
   const auto accepted = sender_->acknowledge(ack);
@@ -251,7 +262,8 @@ void ReplicaSession::handle_ack(const Ack& ack) {
   }
   if (!adopted_) return;
   if (news && context_.options.holds) context_.options.holds({node, *name, ack.durable});
-  if (context_.options.quorum != nullptr) context_.options.quorum->record(node_id_, *name, sender_->held(*name));
+  if (context_.options.quorum != nullptr)
+    context_.options.quorum->record(node_id_, *name, sender_->held(*name));
 }
 
 /// I4: a primary that is not one any more is told by whoever has promised a later one.
@@ -265,7 +277,8 @@ Epoch ReplicaSession::adopted_here() const {
   if (!context_.options.upstream) return context_.options.epoch;
   const Upstream upstream = context_.options.upstream();
   const storage::EpochNumbers numbers = context_.store.epochs().numbers();
-  const bool adopted = !upstream.path.empty() && numbers.adopted == upstream.epoch && numbers.adopted_from == upstream.path.front();
+  const bool adopted = !upstream.path.empty() && numbers.adopted == upstream.epoch &&
+                       numbers.adopted_from == upstream.path.front();
   return adopted ? upstream.epoch : Epoch(0);
 }
 
@@ -279,7 +292,8 @@ void ReplicaSession::handle_heartbeat(const Heartbeat& heartbeat) {
     MutexLock lock(status_mutex_);
     status_.promised = heartbeat.promised;
     status_.confirmed = confirmed;
-    if (phase_ != Phase::streaming || adopted_ || heartbeat.adopted != own || heartbeat.adopted == Epoch(0)) return;
+    if (phase_ != Phase::streaming || adopted_ || heartbeat.adopted != own || heartbeat.adopted == Epoch(0))
+      return;
     status_.adopted = heartbeat.adopted;
     node = status_.node_id;
     for (const auto& [name, database] : databases_) databases.push_back(database);
@@ -287,8 +301,10 @@ void ReplicaSession::handle_heartbeat(const Heartbeat& heartbeat) {
   adopted_ = true;
   LOG_INFO("replica {} has everything that was here when epoch {} began", name_, heartbeat.adopted);
   for (const auto& database : databases) {
-    if (context_.options.quorum != nullptr) context_.options.quorum->record(node_id_, database.name, sender_->held(database.name));
-    if (context_.options.holds && database.durable != Txid(0)) context_.options.holds({node, database.name, database.durable});
+    if (context_.options.quorum != nullptr)
+      context_.options.quorum->record(node_id_, database.name, sender_->held(database.name));
+    if (context_.options.holds && database.durable != Txid(0))
+      context_.options.holds({node, database.name, database.durable});
   }
 }
 
@@ -329,12 +345,12 @@ void ReplicaSession::heartbeat() {
   const bool greeting = phase_ == Phase::hello || phase_ == Phase::positions;
   const bool never_greeted = greeting && context_.clock.now() - started_ > 2 * timeout;
   if (silent || never_greeted) {
-    return on_closed(make_error(Errc::deadline, fmt::format("nothing was heard for {} ms",
-                                                            context_.options.peer_timeout_ms)));
+    return on_closed(make_error(
+        Errc::deadline, fmt::format("nothing was heard for {} ms", context_.options.peer_timeout_ms)));
   }
   if (connection_->write_stalled() > std::chrono::milliseconds(context_.options.stall_timeout_ms)) {
-    return on_closed(make_error(Errc::deadline, fmt::format("it has read nothing for {} ms",
-                                                            context_.options.stall_timeout_ms)));
+    return on_closed(make_error(
+        Errc::deadline, fmt::format("it has read nothing for {} ms", context_.options.stall_timeout_ms)));
   }
   if (!send_heartbeat()) return;
   heartbeat_timer_.start(std::chrono::milliseconds(context_.options.heartbeat_ms), [this] { heartbeat(); });
@@ -380,7 +396,8 @@ void ReplicaSession::end() {
 
 void ReplicaSession::close(const std::string& reason) {
   if (phase_ == Phase::closed) return;
-  if (!drained()) LOG_WARN("replica {} has not confirmed everything; it goes on when this primary is back", name_);
+  if (!drained())
+    LOG_WARN("replica {} has not confirmed everything; it goes on when this primary is back", name_);
   phase_ = Phase::closed;
   heartbeat_timer_.cancel();
   sender_->cancel();

@@ -1,5 +1,5 @@
-// One connected replica, seen from the primary: handshake, heartbeats, acknowledgements, status. What is sent and when is
-// StreamSender's. Loop thread only, but for status().
+// One connected replica, seen from the primary: handshake, heartbeats, acknowledgements, status. What is sent
+// and when is StreamSender's. Loop thread only, but for status().
 #pragma once
 
 #include <map>
@@ -34,7 +34,8 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
   void wake(const std::shared_ptr<Tracked>& tracked);
   void summary(const TailBatch& batch);
   void database_removed(const std::string& name);
-  /// From now on the owner hears of progress, and drained() is true once the replica has confirmed everything (or is gone).
+  /// From now on the owner hears of progress, and drained() is true once the replica has confirmed everything
+  /// (or is gone).
   void begin_drain();
   bool drained();
   /// Says goodbye and closes. The owner is not told.

@@ -16,13 +16,15 @@ constexpr int kLz4Acceleration = 4;                // a gigabyte a second or so,
 constexpr int kSkipAfterIncompressible = 15;
 constexpr auto kDurableTimeout = std::chrono::seconds(30);
 
-Error cancelled_error() { return make_error(Errc::cancelled, "the snapshot was cancelled"); }
+Error cancelled_error() {
+  return make_error(Errc::cancelled, "the snapshot was cancelled");
+}
 
 }  // namespace
 
-SnapshotSender::SnapshotSender(std::shared_ptr<storage::Database> database, std::uint32_t id, std::string tmp_dir,
-                               std::uint64_t window_bytes, Duration stall, std::uint64_t sent,
-                               std::uint64_t acknowledged, Deliver deliver,
+SnapshotSender::SnapshotSender(std::shared_ptr<storage::Database> database, std::uint32_t id,
+                               std::string tmp_dir, std::uint64_t window_bytes, Duration stall,
+                               std::uint64_t sent, std::uint64_t acknowledged, Deliver deliver,
                                std::optional<storage::ChecksumSummary> summary)
     : database_(std::move(database)),
       id_(id),
@@ -145,9 +147,9 @@ Result<void> SnapshotSender::flush() {
     compressed_.resize(kBatchBytes);
     // Not worth it, and does not fit, unless a tenth is saved.
     const int limit = static_cast<int>(raw_.size() - raw_.size() / 10);
-    const int size =
-        LZ4_compress_fast(reinterpret_cast<const char*>(raw_.data()), reinterpret_cast<char*>(compressed_.data()),
-                          static_cast<int>(raw_.size()), limit, kLz4Acceleration);
+    const int size = LZ4_compress_fast(reinterpret_cast<const char*>(raw_.data()),
+                                       reinterpret_cast<char*>(compressed_.data()),
+                                       static_cast<int>(raw_.size()), limit, kLz4Acceleration);
     if (size > 0) {
       message.lz4 = true;
       payload = ByteView(compressed_.data(), static_cast<std::size_t>(size));
@@ -205,8 +207,9 @@ Result<void> SnapshotSender::wait_durable(Txid txid) {
     if (database_->log().durable() >= txid) return {};
     while (seen == durable_events_ && !cancelled_) {
       if (!changed_.wait_until(mutex_, deadline)) {
-        return make_error(Errc::deadline, fmt::format("{}: the change log was not made durable up to {} in time",
-                                                      database_->name(), txid));
+        return make_error(
+            Errc::deadline,
+            fmt::format("{}: the change log was not made durable up to {} in time", database_->name(), txid));
       }
     }
   }

@@ -1,5 +1,6 @@
-// Sends a snapshot of one database to one replica, or of it what differs from the replica's summary: copies it on a thread of
-// its own, compresses batches of pages, and waits when the replica or the network is slower than the disk.
+// Sends a snapshot of one database to one replica, or of it what differs from the replica's summary: copies
+// it on a thread of its own, compresses batches of pages, and waits when the replica or the network is slower
+// than the disk.
 #pragma once
 
 #include <chrono>
@@ -11,9 +12,9 @@
 #include <vector>
 
 #include "base/mutex.h"
+#include "replication/resync_progress.h"
 #include "replication/wire/connection.h"
 #include "replication/wire/encoding_choice.h"
-#include "replication/resync_progress.h"
 #include "storage/snapshot/snapshot.h"
 
 namespace sluice::replication {
@@ -23,15 +24,15 @@ class SnapshotSender final : private storage::SnapshotSink, private storage::Rec
   /// Takes whole frames that cost `cost` window bytes. Called on the snapshot's thread.
   using Deliver = std::function<void(Buffer frames, std::uint64_t cost)>;
 
-  /// `sent`, `acknowledged`: where the window counters of the database stand now. run() gives up when the replica
-  /// acknowledges nothing for `stall` of what it has got, so that its thread is free for others. `summary`: what the replica
-  /// has, if it can say so.
+  /// `sent`, `acknowledged`: where the window counters of the database stand now. run() gives up when the
+  /// replica acknowledges nothing for `stall` of what it has got, so that its thread is free for others.
+  /// `summary`: what the replica has, if it can say so.
   SnapshotSender(std::shared_ptr<storage::Database> database, std::uint32_t id, std::string tmp_dir,
-                 std::uint64_t window_bytes, Duration stall, std::uint64_t sent, std::uint64_t acknowledged, Deliver deliver,
-                 std::optional<storage::ChecksumSummary> summary);
+                 std::uint64_t window_bytes, Duration stall, std::uint64_t sent, std::uint64_t acknowledged,
+                 Deliver deliver, std::optional<storage::ChecksumSummary> summary);
 
-  /// Copies everything; blocks until done or cancelled. On success all frames including SnapshotEnd were delivered, and
-  /// the position sent is durable here (I2). Not on the event loop.
+  /// Copies everything; blocks until done or cancelled. On success all frames including SnapshotEnd were
+  /// delivered, and the position sent is durable here (I2). Not on the event loop.
   Result<storage::SnapshotEnd> run();
 
   /// Thread-safe.
@@ -84,7 +85,7 @@ class SnapshotSender final : private storage::SnapshotSink, private storage::Rec
   std::uint64_t written_ GUARDED_BY(mutex_);
   std::uint64_t acknowledged_ GUARDED_BY(mutex_);
   std::uint64_t durable_events_ GUARDED_BY(mutex_) = 0;
-  Pgno sums_first_ GUARDED_BY(mutex_);      // asked for now, if sums_count_
+  Pgno sums_first_ GUARDED_BY(mutex_);  // asked for now, if sums_count_
   std::size_t sums_count_ GUARDED_BY(mutex_) = 0;
   std::optional<std::vector<std::uint64_t>> sums_ GUARDED_BY(mutex_);
 };

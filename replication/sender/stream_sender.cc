@@ -11,10 +11,10 @@
 namespace sluice::replication {
 namespace {
 
-constexpr std::size_t kMaxReads = 4;                       // of one replica on the disk pool at a time
-constexpr std::size_t kMaxQueued = 4u << 20;               // frames waiting for the network
+constexpr std::size_t kMaxReads = 4;          // of one replica on the disk pool at a time
+constexpr std::size_t kMaxQueued = 4u << 20;  // frames waiting for the network
 constexpr std::size_t kLowQueue = 1u << 20;
-constexpr std::uint64_t kMaxOutstanding = 64u << 20;       // of one replica; above it windows get small
+constexpr std::uint64_t kMaxOutstanding = 64u << 20;  // of one replica; above it windows get small
 constexpr std::uint64_t kSmallWindow = 256 * 1024;
 constexpr auto kRetryDelay = std::chrono::seconds(1);
 
@@ -23,7 +23,9 @@ constexpr auto kRetryDelay = std::chrono::seconds(1);
 StreamSender::StreamSender(PublisherContext& context, Connection& connection, std::string replica)
     : context_(context), connection_(connection), replica_(std::move(replica)), retry_timer_(context.loop) {}
 
-StreamSender::~StreamSender() { cancel(); }
+StreamSender::~StreamSender() {
+  cancel();
+}
 
 void StreamSender::cancel() {
   cancelled_ = true;
@@ -106,14 +108,21 @@ void StreamSender::wake(const std::shared_ptr<Tracked>& tracked) {
     return;
   }
   switch (stream->state) {
-    case State::idle: enqueue(*stream); break;
-    case State::reading: stream->again = true; break;
-    case State::snapshot: stream->snapshot->durable_changed(); break;
+    case State::idle:
+      enqueue(*stream);
+      break;
+    case State::reading:
+      stream->again = true;
+      break;
+    case State::snapshot:
+      stream->snapshot->durable_changed();
+      break;
     case State::waiting:
     case State::offering:
     case State::queued:
     case State::blocked:
-    case State::delayed: break;  // will read all that is durable when its turn comes
+    case State::delayed:
+      break;  // will read all that is durable when its turn comes
   }
 }
 
@@ -231,8 +240,8 @@ StreamSender::ReadResult StreamSender::read(const Stream& stream, std::uint64_t 
   return result;
 }
 
-// An empty replica can be given all of the log or the database as it is now: whichever is less. The margin keeps small databases
-// on the log, which is at hand.
+// An empty replica can be given all of the log or the database as it is now: whichever is less. The margin
+// keeps small databases on the log, which is at hand.
 static bool snapshot_is_cheaper(const storage::Database& database, const Pos& from) {
   constexpr std::uint64_t kMargin = 4u << 20;
   const std::uint64_t bytes = std::uint64_t{database.page_count()} * database.page_size();
@@ -249,12 +258,15 @@ StreamSender::ReadResult StreamSender::read_start(const PublisherContext& contex
     append_frame(frames, DatabaseUnknown{database.name()});
     from = Pos{};
   }
-  const bool snapshot = stream.want_snapshot || stream.log_damaged || !can_continue(database, from) || snapshot_is_cheaper(database, from);
+  const bool snapshot = stream.want_snapshot || stream.log_damaged || !can_continue(database, from) ||
+                        snapshot_is_cheaper(database, from);
   const Pos newest = database.log().position_at(database.log().durable()).value_or(database.pos());
   DatabaseStart start{stream.tracked->id, database.name(), stream.attempt, from, snapshot, newest};
-  // It has something: where does that part from what is here? (Whose content became unusable announces nothing, and asks.)
+  // It has something: where does that part from what is here? (Whose content became unusable announces
+  // nothing, and asks.)
   if (snapshot && from != Pos{}) start.history_samples = storage::history_samples(database, from.txid);
-  if (snapshot && from == Pos{} && stream.want_snapshot) start.history_samples = storage::history_samples(database, newest.txid);
+  if (snapshot && from == Pos{} && stream.want_snapshot)
+    start.history_samples = storage::history_samples(database, newest.txid);
   const Quorum* const quorum = context.options.quorum;
   start.awaited = quorum != nullptr && quorum->gates(database.name());
   append_frame(frames, start);
@@ -289,7 +301,8 @@ void StreamSender::read_done(std::uint32_t id, std::uint32_t attempt, ReadResult
   if (result.started && result.continues) stream.ours_from = 0;
   stream.sent += result.piece.cost;
   outstanding_ += result.piece.cost;
-  if (!result.piece.frames.empty()) connection_.send(std::make_shared<const Bytes>(std::move(result.piece.frames)));
+  if (!result.piece.frames.empty())
+    connection_.send(std::make_shared<const Bytes>(std::move(result.piece.frames)));
   if (!result.error || result.started) stream.cursor = result.piece.cursor;
   if (result.error) {
     delay(stream, *result.error);
@@ -299,12 +312,15 @@ void StreamSender::read_done(std::uint32_t id, std::uint32_t attempt, ReadResult
   pump();
 }
 
-// In the middle of a change set the replica does not expect a snapshot: it asks anew, and then it is one from the start.
+// In the middle of a change set the replica does not expect a snapshot: it asks anew, and then it is one from
+// the start.
 void StreamSender::note_damage(Stream& stream, const Error& error) {
   stream.log_damaged = true;
   storage::Database& database = *stream.tracked->database;
-  const std::string what = error.message.substr(0, error.message.find(';'));  // without the advice for a log that does not open
-  const bool news = database.set_warning("replicas that need a damaged part of its change log are sent what differs instead: " + what);
+  const std::string what =
+      error.message.substr(0, error.message.find(';'));  // without the advice for a log that does not open
+  const bool news = database.set_warning(
+      "replicas that need a damaged part of its change log are sent what differs instead: " + what);
   if (news) LOG_ERROR("{}: {}", database.name(), database.warning());
 }
 
@@ -331,7 +347,8 @@ Result<bool> StreamSender::acknowledge(const Ack& ack) {
     return make_error(Errc::protocol, "an acknowledgement for a database that was never sent");
   }
   Stream& stream = it->second;
-  if (ack.attempt != stream.attempt || stream.start) return false;  // of what was sent before the replica asked anew
+  if (ack.attempt != stream.attempt || stream.start)
+    return false;  // of what was sent before the replica asked anew
   if (ack.consumed > stream.sent || ack.consumed < stream.acknowledged) {
     return make_error(Errc::protocol, "an acknowledgement of bytes that were not sent");
   }
@@ -393,8 +410,10 @@ void StreamSender::begin_snapshot(Stream& stream) {
 
 void StreamSender::summary_arrived(const Summary& summary, ByteView payload) {
   const auto it = streams_.find(summary.id);
-  if (it == streams_.end() || it->second.attempt != summary.attempt || it->second.state != State::offering) return;
-  run_snapshot(it->second, storage::ChecksumSummary{summary.page_size, summary.pages, summary.block_pages, decode_sums(payload)});
+  if (it == streams_.end() || it->second.attempt != summary.attempt || it->second.state != State::offering)
+    return;
+  run_snapshot(it->second, storage::ChecksumSummary{summary.page_size, summary.pages, summary.block_pages,
+                                                    decode_sums(payload)});
 }
 
 void StreamSender::page_sums_arrived(const PageSums& sums, ByteView payload) {
@@ -414,11 +433,10 @@ void StreamSender::run_snapshot(Stream& stream, std::optional<storage::ChecksumS
       if (const auto self = weak.lock()) self->snapshot_frame(id, attempt, frames, cost);
     });
   };
-  stream.snapshot = std::make_shared<SnapshotSender>(stream.tracked->database, id, context_.store.tmp_dir(),
-                                                     context_.options.window_bytes,
-                                                     std::chrono::milliseconds(context_.options.stall_timeout_ms),
-                                                     stream.sent, stream.acknowledged, std::move(deliver),
-                                                     std::move(summary));
+  stream.snapshot = std::make_shared<SnapshotSender>(
+      stream.tracked->database, id, context_.store.tmp_dir(), context_.options.window_bytes,
+      std::chrono::milliseconds(context_.options.stall_timeout_ms), stream.sent, stream.acknowledged,
+      std::move(deliver), std::move(summary));
   auto task = [weak = weak_from_this(), &context = context_, sender = stream.snapshot, id,
                attempt = stream.attempt] {
     auto result = std::make_shared<Result<storage::SnapshotEnd>>(sender->run());
@@ -430,7 +448,8 @@ void StreamSender::run_snapshot(Stream& stream, std::optional<storage::ChecksumS
   if (!context_.snapshots.post(std::move(task))) context_.gate.leave();
 }
 
-void StreamSender::snapshot_frame(std::uint32_t id, std::uint32_t attempt, Buffer frames, std::uint64_t cost) {
+void StreamSender::snapshot_frame(std::uint32_t id, std::uint32_t attempt, Buffer frames,
+                                  std::uint64_t cost) {
   const auto it = streams_.find(id);
   if (cancelled_ || it == streams_.end() || it->second.attempt != attempt) return;
   Stream& stream = it->second;
@@ -446,7 +465,8 @@ void StreamSender::report_snapshot_progress(Stream& stream) {
   }
 }
 
-void StreamSender::snapshot_done(std::uint32_t id, std::uint32_t attempt, const Result<storage::SnapshotEnd>& result) {
+void StreamSender::snapshot_done(std::uint32_t id, std::uint32_t attempt,
+                                 const Result<storage::SnapshotEnd>& result) {
   const auto it = streams_.find(id);
   if (cancelled_ || it == streams_.end() || it->second.attempt != attempt) return;
   Stream& stream = it->second;
@@ -515,7 +535,9 @@ std::optional<MonotonicTime> StreamSender::confirmed() {
     const auto& [id, txid] = awaited_.back();
     const auto it = streams_.find(id);
     // The primary may have taken a commit back.
-    if (it != streams_.end() && it->second.held < std::min(txid, it->second.tracked->database->log().durable())) return confirmed_;
+    if (it != streams_.end() &&
+        it->second.held < std::min(txid, it->second.tracked->database->log().durable()))
+      return confirmed_;
     awaited_.pop_back();
   }
   confirmed_ = marked_;
@@ -526,7 +548,8 @@ std::optional<MonotonicTime> StreamSender::confirmed() {
 void StreamSender::mark() {
   marked_ = context_.clock.now();
   for (const auto& [id, stream] : streams_) {
-    const Txid durable = stream.state == State::idle ? stream.cursor.sent.txid : stream.tracked->database->log().durable();
+    const Txid durable =
+        stream.state == State::idle ? stream.cursor.sent.txid : stream.tracked->database->log().durable();
     if (stream.held < durable) awaited_.emplace_back(id, durable);
   }
 }

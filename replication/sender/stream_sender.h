@@ -1,5 +1,5 @@
-// The streams of all databases to one replica: what each still has to send, whose turn it is, snapshots. Loop thread
-// only; file work goes to the pools.
+// The streams of all databases to one replica: what each still has to send, whose turn it is, snapshots. Loop
+// thread only; file work goes to the pools.
 #pragma once
 
 #include <deque>
@@ -12,16 +12,17 @@
 #include <vector>
 
 #include "base/thread_pool.h"
-#include "replication/wire/connection.h"
 #include "replication/sender/log_reader.h"
 #include "replication/sender/publisher.h"
 #include "replication/sender/snapshot_sender.h"
 #include "replication/task_gate.h"
+#include "replication/wire/connection.h"
 #include "storage/store.h"
 
 namespace sluice::replication {
 
-/// A database as the publisher knows it. Its number is the same for all replicas, so that frames can be shared.
+/// A database as the publisher knows it. Its number is the same for all replicas, so that frames can be
+/// shared.
 struct Tracked {
   std::uint32_t id = 0;
   std::shared_ptr<storage::Database> database;
@@ -65,15 +66,16 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
   void remove(const std::string& name);
   /// What the replica has on disk of this node's history of the database.
   Txid held(const std::string& name) const;
-  /// False: of what was sent before the replica asked anew. Errc::protocol when the acknowledgement cannot be.
+  /// False: of what was sent before the replica asked anew. Errc::protocol when the acknowledgement cannot
+  /// be.
   Result<bool> acknowledge(const Ack& ack);
   void resync(const ResyncRequest& request);
   /// Of an attempt that is over, or not asked for: ignored.
   void summary_arrived(const Summary& summary, ByteView payload);
   void page_sums_arrived(const PageSums& sums, ByteView payload);
   void on_written();
-  /// All that was durable here at that moment (to some milliseconds) is on the replica's disk. Each call moves it, at most to the
-  /// call before.
+  /// All that was durable here at that moment (to some milliseconds) is on the replica's disk. Each call
+  /// moves it, at most to the call before.
   std::optional<MonotonicTime> confirmed();
   /// How long the oldest thing not yet sent has been waiting.
   std::uint64_t behind_ms() const;
@@ -102,26 +104,26 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
   struct Stream {
     std::shared_ptr<Tracked> tracked;
     State state = State::idle;
-    bool start = true;              // DatabaseStart goes first
-    bool want_snapshot = false;     // the replica asked for one
-    bool snapshot_again = false;    // the last one broke off; nothing else would do
-    bool log_damaged = false;       // where it would go on: only a snapshot leads past that
-    bool again = false;             // woken while reading
-    bool counted = false;           // Ready waits for it
+    bool start = true;            // DatabaseStart goes first
+    bool want_snapshot = false;   // the replica asked for one
+    bool snapshot_again = false;  // the last one broke off; nothing else would do
+    bool log_damaged = false;     // where it would go on: only a snapshot leads past that
+    bool again = false;           // woken while reading
+    bool counted = false;         // Ready waits for it
     std::uint32_t attempt = 0;
-    Txid target;                    // for Ready
+    Txid target;  // for Ready
     Cursor cursor;
-    std::uint64_t sent = 0;         // window counters of this attempt
+    std::uint64_t sent = 0;  // window counters of this attempt
     std::uint64_t acknowledged = 0;
-    Txid durable;                   // on the replica's disk
-    Txid held;                      // the same, once what it has is known to be of our history:
+    Txid durable;                          // on the replica's disk
+    Txid held;                             // the same, once what it has is known to be of our history:
     std::uint64_t ours_from = UINT64_MAX;  // when so much of this attempt is processed
     std::shared_ptr<SnapshotSender> snapshot;
     MonotonicTime busy_since;
   };
   struct ReadResult {
     LogPiece piece;
-    bool started = false;  // DatabaseStart is in piece.frames
+    bool started = false;    // DatabaseStart is in piece.frames
     bool continues = false;  // and the replica goes on from what it has
     std::optional<Error> error;
   };
@@ -163,7 +165,8 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
   std::unordered_set<std::uint32_t> busy_;
   std::unordered_set<std::uint32_t> snapshots_;
   std::vector<std::uint32_t> unconfirmed_;  // while draining
-  std::vector<std::pair<std::uint32_t, Txid>> awaited_;  // what the replica still lacked of what was durable at marked_
+  std::vector<std::pair<std::uint32_t, Txid>>
+      awaited_;  // what the replica still lacked of what was durable at marked_
   MonotonicTime marked_;
   std::optional<MonotonicTime> confirmed_;
   std::size_t reads_ = 0;

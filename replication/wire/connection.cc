@@ -68,7 +68,8 @@ struct Connection::Impl {
 Connection::Connection(std::unique_ptr<Impl> impl) : impl_(std::move(impl)) {}
 Connection::~Connection() = default;
 
-std::shared_ptr<Connection> Connection::create(EventLoop& loop, UniqueFd socket, Bytes early, Handler& handler) {
+std::shared_ptr<Connection> Connection::create(EventLoop& loop, UniqueFd socket, Bytes early,
+                                               Handler& handler) {
   auto impl = std::make_unique<Impl>(loop, handler);
   boost::system::error_code ignored;  // a bad descriptor fails in the first read, with a message
   const auto protocol = protocol_of(socket.get());
@@ -111,8 +112,8 @@ void Connection::read() {
       });
 }
 
-// While the last frames go out, what the peer still sends is thrown away: closing a socket with unread input makes the
-// kernel send a reset, which can overtake them.
+// While the last frames go out, what the peer still sends is thrown away: closing a socket with unread input
+// makes the kernel send a reset, which can overtake them.
 void Connection::drain(const boost::system::error_code& error) {
   if (!impl_->flushing) return;
   if (error) return close();
@@ -148,7 +149,8 @@ void Connection::write() {
   Impl& c = *impl_;
   std::array<asio::const_buffer, kBuffersPerWrite> buffers;
   c.writing = std::min(c.queue.size(), kBuffersPerWrite);
-  for (std::size_t i = 0; i < c.writing; ++i) buffers[i] = asio::const_buffer(c.queue[i]->data(), c.queue[i]->size());
+  for (std::size_t i = 0; i < c.writing; ++i)
+    buffers[i] = asio::const_buffer(c.queue[i]->data(), c.queue[i]->size());
   const auto done = [self = shared_from_this()](const boost::system::error_code& error, std::size_t bytes) {
     Impl& impl = *self->impl_;
     if (error) {
@@ -165,14 +167,17 @@ void Connection::write() {
     self->finish_if_flushed();
   };
   // A slow peer takes long for all of it: what counts is that it takes anything.
-  const auto progress = [self = shared_from_this()](const boost::system::error_code& error, std::size_t bytes) {
+  const auto progress = [self = shared_from_this()](const boost::system::error_code& error,
+                                                    std::size_t bytes) {
     if (bytes != 0) self->impl_->taken = std::chrono::steady_clock::now();
     return asio::transfer_all()(error, bytes);
   };
   asio::async_write(c.socket, buffers, progress, done);
 }
 
-std::size_t Connection::queued_bytes() const { return impl_->queued; }
+std::size_t Connection::queued_bytes() const {
+  return impl_->queued;
+}
 
 void Connection::close() {
   impl_->handler = nullptr;
@@ -204,11 +209,17 @@ void Connection::fail(Error error) {
   if (handler != nullptr) handler->on_closed(error);
 }
 
-MonotonicTime Connection::last_heard() const { return impl_->heard; }
+MonotonicTime Connection::last_heard() const {
+  return impl_->heard;
+}
 Duration Connection::write_stalled() const {
   return impl_->queue.empty() ? Duration::zero() : Duration(std::chrono::steady_clock::now() - impl_->taken);
 }
-std::uint64_t Connection::bytes_received() const { return impl_->received; }
-std::uint64_t Connection::bytes_sent() const { return impl_->sent; }
+std::uint64_t Connection::bytes_received() const {
+  return impl_->received;
+}
+std::uint64_t Connection::bytes_sent() const {
+  return impl_->sent;
+}
 
 }  // namespace sluice::replication

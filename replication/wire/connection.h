@@ -1,5 +1,5 @@
-// One stream connection after the HTTP upgrade: frames in, buffers of frames out. Used by both sides. Everything here
-// happens on the event loop's thread.
+// One stream connection after the HTTP upgrade: frames in, buffers of frames out. Used by both sides.
+// Everything here happens on the event loop's thread.
 #pragma once
 
 #include <cstdint>

@@ -11,7 +11,8 @@ namespace sluice::replication {
 /// Measures how fast content goes either way and stays with the faster one. Not thread-safe.
 class EncodingChoice {
  public:
-  static constexpr std::uint64_t kPiece = 8u << 20;  ///< bytes of content between two decisions: more than the sockets hold
+  static constexpr std::uint64_t kPiece =
+      8u << 20;  ///< bytes of content between two decisions: more than the sockets hold
 
   bool compress() const { return compress_; }
 

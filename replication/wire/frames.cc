@@ -22,7 +22,9 @@ std::uint32_t crc32c(ByteView data) {
   return ~crc32_iscsi(bytes, static_cast<int>(data.size()), ~0u);
 }
 
-Pos from_wire(const stream::Pos& pos) { return {Txid(pos.txid()), Checksum(pos.checksum())}; }
+Pos from_wire(const stream::Pos& pos) {
+  return {Txid(pos.txid()), Checksum(pos.checksum())};
+}
 void to_wire(const Pos& pos, stream::Pos* out) {
   out->set_txid(pos.txid.value());
   out->set_checksum(pos.checksum.value());
@@ -30,7 +32,9 @@ void to_wire(const Pos& pos, stream::Pos* out) {
 
 // --- encoding: one overload a message ---
 
-void put(const Unknown&, stream::Frame&) { CHECK(false); }
+void put(const Unknown&, stream::Frame&) {
+  CHECK(false);
+}
 void put(const Hello& m, stream::Frame& f) {
   auto* out = f.mutable_hello();
   out->set_min_version(m.min_version);
@@ -76,7 +80,9 @@ void put(const DatabaseStart& m, stream::Frame& f) {
   for (const Pos& pos : m.history_samples) to_wire(pos, out->add_history_samples());
   out->set_awaited(m.awaited);
 }
-void put(const DatabaseUnknown& m, stream::Frame& f) { f.mutable_database_unknown()->set_name(m.name); }
+void put(const DatabaseUnknown& m, stream::Frame& f) {
+  f.mutable_database_unknown()->set_name(m.name);
+}
 void put(const ChangeSet& m, stream::Frame& f) {
   auto* out = m.whole ? f.mutable_change_set() : f.mutable_change_set_begin();
   out->set_id(m.id);
@@ -124,7 +130,9 @@ void put(const SnapshotAbort& m, stream::Frame& f) {
   f.mutable_snapshot_abort()->set_id(m.id);
   f.mutable_snapshot_abort()->set_reason(m.reason);
 }
-void put(const Ready&, stream::Frame& f) { f.mutable_ready(); }
+void put(const Ready&, stream::Frame& f) {
+  f.mutable_ready();
+}
 void put(const Ack& m, stream::Frame& f) {
   auto* out = f.mutable_ack();
   out->set_id(m.id);
@@ -141,7 +149,9 @@ void put(const ResyncRequest& m, stream::Frame& f) {
   out->set_snapshot(m.snapshot);
   out->set_reason(m.reason);
 }
-void put(const SummaryRequest& m, stream::Frame& f) { f.mutable_summary_request()->set_id(m.id); }
+void put(const SummaryRequest& m, stream::Frame& f) {
+  f.mutable_summary_request()->set_id(m.id);
+}
 void put(const PageSumsRequest& m, stream::Frame& f) {
   auto* out = f.mutable_page_sums_request();
   out->set_id(m.id);
@@ -176,11 +186,15 @@ void put(const ErrorFrame& m, stream::Frame& f) {
   f.mutable_error()->set_text(m.text);
   f.mutable_error()->set_epoch(m.epoch.value());
 }
-void put(const Goodbye& m, stream::Frame& f) { f.mutable_goodbye()->set_reason(m.reason); }
+void put(const Goodbye& m, stream::Frame& f) {
+  f.mutable_goodbye()->set_reason(m.reason);
+}
 
 // --- decoding ---
 
-Error bad(std::string what) { return make_error(Errc::protocol, "peer broke the protocol: " + std::move(what)); }
+Error bad(std::string what) {
+  return make_error(Errc::protocol, "peer broke the protocol: " + std::move(what));
+}
 
 template <class Ids>
 Result<NodePath> path_from_wire(const Ids& ids) {
@@ -191,7 +205,8 @@ Result<NodePath> path_from_wire(const Ids& ids) {
 }
 
 Result<void> check_text(const std::string& text, std::string_view what, std::size_t limit = kMaxText) {
-  if (text.size() > limit) return bad(fmt::format("{} of {} bytes, at most {} are allowed", what, text.size(), limit));
+  if (text.size() > limit)
+    return bad(fmt::format("{} of {} bytes, at most {} are allowed", what, text.size(), limit));
   return {};
 }
 
@@ -207,7 +222,8 @@ Result<void> check_id(std::uint32_t id) {
 }
 
 Result<Message> decode_positions(const stream::Positions& m) {
-  if (static_cast<std::size_t>(m.databases_size()) > kMaxPositionsPerFrame) return bad("too many positions in a frame");
+  if (static_cast<std::size_t>(m.databases_size()) > kMaxPositionsPerFrame)
+    return bad("too many positions in a frame");
   Positions out;
   out.last = m.last();
   out.databases.reserve(static_cast<std::size_t>(m.databases_size()));
@@ -220,9 +236,10 @@ Result<Message> decode_positions(const stream::Positions& m) {
 
 Result<Message> decode_change_set(const stream::ChangeSet& m, bool whole, std::size_t payload) {
   TRY(check_id(m.id()));
-  ChangeSet out{m.id(),           whole,           Epoch(m.epoch()), from_wire(m.pre()), from_wire(m.post()),
-                m.page_size(),    m.commit(),      m.timestamp_ms(), m.length()};
-  if (!valid_page_size(out.page_size)) return bad(fmt::format("a change set with page size {}", out.page_size));
+  ChangeSet out{m.id(),        whole,      Epoch(m.epoch()), from_wire(m.pre()), from_wire(m.post()),
+                m.page_size(), m.commit(), m.timestamp_ms(), m.length()};
+  if (!valid_page_size(out.page_size))
+    return bad(fmt::format("a change set with page size {}", out.page_size));
   if (out.length == 0) return bad("a change set without an image");
   if (out.post.txid <= out.pre.txid) return bad("a change set whose position does not go forward");
   if (whole && out.length != payload) return bad("a change set whose length is not its payload's");
@@ -239,13 +256,18 @@ Result<Message> decode_pages(const stream::SnapshotPages& m, std::size_t payload
   SnapshotPages out;
   out.id = m.id();
   switch (m.encoding()) {
-    case stream::ENCODING_RAW: break;
-    case stream::ENCODING_LZ4_BLOCK: out.lz4 = true; break;
-    default: return bad("snapshot pages in an encoding this node does not know");
+    case stream::ENCODING_RAW:
+      break;
+    case stream::ENCODING_LZ4_BLOCK:
+      out.lz4 = true;
+      break;
+    default:
+      return bad("snapshot pages in an encoding this node does not know");
   }
   if (!out.lz4 && payload != m.raw_length()) return bad("snapshot pages whose length is not their payload's");
   out.raw_length = m.raw_length();
-  if (out.raw_length % static_cast<std::uint32_t>(m.pgnos_size()) != 0) return bad("snapshot pages of a broken size");
+  if (out.raw_length % static_cast<std::uint32_t>(m.pgnos_size()) != 0)
+    return bad("snapshot pages of a broken size");
   out.pgnos.reserve(static_cast<std::size_t>(m.pgnos_size()));
   for (const std::uint32_t pgno : m.pgnos()) {
     if (pgno == 0) return bad("snapshot page number 0");
@@ -256,7 +278,8 @@ Result<Message> decode_pages(const stream::SnapshotPages& m, std::size_t payload
 
 template <class Names>
 Result<Unserved> unserved_from_wire(const Names& names) {
-  if (static_cast<std::size_t>(names.size()) > kMaxUnserved) return bad("too many databases that are not served");
+  if (static_cast<std::size_t>(names.size()) > kMaxUnserved)
+    return bad("too many databases that are not served");
   for (const std::string& name : names) TRY(check_name(name));
   return Unserved(names.begin(), names.end());
 }
@@ -264,10 +287,13 @@ Result<Unserved> unserved_from_wire(const Names& names) {
 Result<Message> decode_database(const stream::DatabaseStart& m) {
   TRY(check_id(m.id()));
   TRY(check_name(m.name()));
-  if (static_cast<std::size_t>(m.history_samples_size()) > kMaxHistorySamples) return bad("too many history samples");
-  DatabaseStart out{m.id(), m.name(), m.attempt(), from_wire(m.from()), m.snapshot(), from_wire(m.newest()), m.awaited()};
+  if (static_cast<std::size_t>(m.history_samples_size()) > kMaxHistorySamples)
+    return bad("too many history samples");
+  DatabaseStart out{
+      m.id(), m.name(), m.attempt(), from_wire(m.from()), m.snapshot(), from_wire(m.newest()), m.awaited()};
   for (const stream::Pos& pos : m.history_samples()) {
-    if (!out.history_samples.empty() && out.history_samples.back().txid.value() >= pos.txid()) return bad("history samples out of order");
+    if (!out.history_samples.empty() && out.history_samples.back().txid.value() >= pos.txid())
+      return bad("history samples out of order");
     out.history_samples.push_back(from_wire(pos));
   }
   return Message(std::move(out));
@@ -296,7 +322,8 @@ Result<Message> decode_summary(const stream::Summary& m, std::size_t payload) {
     return Message(out);
   }
   if (!valid_page_size(out.page_size)) return bad(fmt::format("an summary with page size {}", out.page_size));
-  if (!storage::valid_block_pages(out.block_pages)) return bad(fmt::format("an summary with blocks of {}", out.block_pages));
+  if (!storage::valid_block_pages(out.block_pages))
+    return bad(fmt::format("an summary with blocks of {}", out.block_pages));
   const std::uint64_t blocks = storage::ChecksumSummary::block_count(out.pages, out.block_pages);
   if (blocks > storage::kMaxSummaryBlocks || payload != blocks * 8) {
     return bad(fmt::format("an summary of {} blocks in {} bytes", blocks, payload));
@@ -324,20 +351,23 @@ Result<Message> decode_general(const stream::Frame& f) {
       const auto& m = f.hello();
       TRY(check_text(m.hostname(), "a host name"));
       TRY(check_text(m.url(), "a URL"));
-      return Message(Hello{m.min_version(), m.max_version(), NodeId(m.node_id()), m.hostname(), Epoch(m.promised()),
-                           Epoch(m.adopted()), m.url(), m.pull()});
+      return Message(Hello{m.min_version(), m.max_version(), NodeId(m.node_id()), m.hostname(),
+                           Epoch(m.promised()), Epoch(m.adopted()), m.url(), m.pull()});
     }
-    case stream::Frame::kPositions: return decode_positions(f.positions());
+    case stream::Frame::kPositions:
+      return decode_positions(f.positions());
     case stream::Frame::kWelcome: {
       const auto& m = f.welcome();
       TRY(check_text(m.hostname(), "a host name"));
       TRY(check_text(m.primary_hostname(), "a host name"));
       TRY_ASSIGN(NodePath path, path_from_wire(m.path()));
       TRY_ASSIGN(Unserved unserved, unserved_from_wire(m.unserved()));
-      return Message(Welcome{m.version(), NodeId(m.node_id()), m.hostname(), Epoch(m.epoch()), m.window_bytes(),
-                             m.primary_hostname(), std::move(path), std::move(unserved), Epoch(m.adopted())});
+      return Message(Welcome{m.version(), NodeId(m.node_id()), m.hostname(), Epoch(m.epoch()),
+                             m.window_bytes(), m.primary_hostname(), std::move(path), std::move(unserved),
+                             Epoch(m.adopted())});
     }
-    case stream::Frame::kReady: return Message(Ready{});
+    case stream::Frame::kReady:
+      return Message(Ready{});
     case stream::Frame::kAck: {
       const auto& m = f.ack();
       return Message(Ack{m.id(), m.attempt(), Txid(m.durable()), Txid(m.applied()), m.consumed()});
@@ -353,8 +383,8 @@ Result<Message> decode_general(const stream::Frame& f) {
       TRY(check_text(m.primary_hostname(), "a host name"));
       TRY_ASSIGN(NodePath path, path_from_wire(m.path()));
       TRY_ASSIGN(Unserved unserved, unserved_from_wire(m.unserved()));
-      return Message(Heartbeat{m.wall_ms(), m.behind_ms(), m.primary_hostname(), std::move(path), std::move(unserved),
-                               Epoch(m.adopted()), Epoch(m.promised())});
+      return Message(Heartbeat{m.wall_ms(), m.behind_ms(), m.primary_hostname(), std::move(path),
+                               std::move(unserved), Epoch(m.adopted()), Epoch(m.promised())});
     }
     case stream::Frame::kError: {
       TRY(check_text(f.error().text(), "an error text"));
@@ -364,20 +394,24 @@ Result<Message> decode_general(const stream::Frame& f) {
       TRY(check_text(f.goodbye().reason(), "a reason"));
       return Message(Goodbye{f.goodbye().reason()});
     }
-    default: return Message(Unknown{});
+    default:
+      return Message(Unknown{});
   }
 }
 
 Result<Message> decode(const stream::Frame& f) {
   const std::size_t payload = f.payload_length();
   switch (f.kind_case()) {
-    case stream::Frame::kDatabaseStart: return decode_database(f.database_start());
+    case stream::Frame::kDatabaseStart:
+      return decode_database(f.database_start());
     case stream::Frame::kDatabaseUnknown: {
       TRY(check_name(f.database_unknown().name()));
       return Message(DatabaseUnknown{f.database_unknown().name(), {}});
     }
-    case stream::Frame::kChangeSet: return decode_change_set(f.change_set(), true, payload);
-    case stream::Frame::kChangeSetBegin: return decode_change_set(f.change_set_begin(), false, payload);
+    case stream::Frame::kChangeSet:
+      return decode_change_set(f.change_set(), true, payload);
+    case stream::Frame::kChangeSetBegin:
+      return decode_change_set(f.change_set_begin(), false, payload);
     case stream::Frame::kChangeSetData: {
       TRY(check_id(f.change_set_data().id()));
       if (payload == 0) return bad("an empty piece of a change set");
@@ -393,21 +427,27 @@ Result<Message> decode(const stream::Frame& f) {
       if (m.pages() != 0 && !valid_page_size(m.page_size())) return bad("a snapshot with a broken page size");
       return Message(SnapshotBegin{m.id(), m.page_size(), m.pages(), m.compared(), m.differing()});
     }
-    case stream::Frame::kSnapshotPages: return decode_pages(f.snapshot_pages(), payload);
+    case stream::Frame::kSnapshotPages:
+      return decode_pages(f.snapshot_pages(), payload);
     case stream::Frame::kSummaryRequest: {
       TRY(check_id(f.summary_request().id()));
       return Message(SummaryRequest{f.summary_request().id()});
     }
-    case stream::Frame::kPageSumsRequest: return decode_sums_request(f.page_sums_request());
-    case stream::Frame::kSummary: return decode_summary(f.summary(), payload);
-    case stream::Frame::kPageSums: return decode_page_sums(f.page_sums(), payload);
-    case stream::Frame::kSnapshotEnd: return decode_snapshot_end(f.snapshot_end());
+    case stream::Frame::kPageSumsRequest:
+      return decode_sums_request(f.page_sums_request());
+    case stream::Frame::kSummary:
+      return decode_summary(f.summary(), payload);
+    case stream::Frame::kPageSums:
+      return decode_page_sums(f.page_sums(), payload);
+    case stream::Frame::kSnapshotEnd:
+      return decode_snapshot_end(f.snapshot_end());
     case stream::Frame::kSnapshotAbort: {
       TRY(check_id(f.snapshot_abort().id()));
       TRY(check_text(f.snapshot_abort().reason(), "a reason"));
       return Message(SnapshotAbort{f.snapshot_abort().id(), f.snapshot_abort().reason()});
     }
-    default: return decode_general(f);
+    default:
+      return decode_general(f);
   }
 }
 
@@ -415,9 +455,10 @@ Result<Message> decode(const stream::Frame& f) {
 
 std::string kind_name(const Message& message) {
   static constexpr const char* kNames[] = {
-      "Unknown",      "Hello",         "Positions",     "Welcome",      "DatabaseStart", "DatabaseUnknown", "ChangeSet",
-      "ChangeSetData", "ChangeSetEnd", "SnapshotBegin", "SnapshotPages", "SnapshotEnd",  "SnapshotAbort",   "Ready",
-      "Ack",          "ResyncRequest", "SummaryRequest",  "PageSumsRequest", "Summary",     "PageSums",        "Heartbeat",     "Error",        "Goodbye"};
+      "Unknown",       "Hello",         "Positions",    "Welcome",       "DatabaseStart",  "DatabaseUnknown",
+      "ChangeSet",     "ChangeSetData", "ChangeSetEnd", "SnapshotBegin", "SnapshotPages",  "SnapshotEnd",
+      "SnapshotAbort", "Ready",         "Ack",          "ResyncRequest", "SummaryRequest", "PageSumsRequest",
+      "Summary",       "PageSums",      "Heartbeat",    "Error",         "Goodbye"};
   static_assert(std::size(kNames) == std::variant_size_v<Message>);
   return kNames[message.index()];
 }
@@ -476,7 +517,7 @@ struct FrameReader::Impl {
   Bytes buffer = Bytes(kInitialBuffer);
   std::size_t begin = 0;
   std::size_t end = 0;
-  std::size_t parsed = 0;   // bytes of header and message of the frame in `frame`; 0: not parsed yet
+  std::size_t parsed = 0;  // bytes of header and message of the frame in `frame`; 0: not parsed yet
   std::size_t needed = kFrameHeader;  // bytes from `begin` until the next step
   stream::Frame frame;
 };
@@ -518,18 +559,21 @@ Result<bool> FrameReader::next(Frame& out) {
   if (r.parsed == 0) {
     const std::size_t length = load_be<std::uint32_t>(data);
     if (length > kMaxMessage) {
-      return make_error(Errc::too_large, fmt::format("peer sent a message of {} bytes, at most {} are allowed", length,
-                                                     kMaxMessage));
+      return make_error(
+          Errc::too_large,
+          fmt::format("peer sent a message of {} bytes, at most {} are allowed", length, kMaxMessage));
     }
     r.needed = kFrameHeader + length;
     if (available < r.needed) return false;
     if (crc32c({data + kFrameHeader, length}) != load_be<std::uint32_t>(data + 4)) {
       return make_error(Errc::corrupt, "a message arrived damaged (its CRC does not fit)");
     }
-    if (!r.frame.ParseFromArray(data + kFrameHeader, static_cast<int>(length))) return bad("a message does not parse");
+    if (!r.frame.ParseFromArray(data + kFrameHeader, static_cast<int>(length)))
+      return bad("a message does not parse");
     if (r.frame.payload_length() > kMaxPayload) {
-      return make_error(Errc::too_large, fmt::format("peer sent a payload of {} bytes, at most {} are allowed",
-                                                     r.frame.payload_length(), kMaxPayload));
+      return make_error(Errc::too_large,
+                        fmt::format("peer sent a payload of {} bytes, at most {} are allowed",
+                                    r.frame.payload_length(), kMaxPayload));
     }
     r.parsed = r.needed;
     r.needed += r.frame.payload_length();

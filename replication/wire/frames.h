@@ -1,5 +1,5 @@
-// The frames of the replication stream as plain structs, and their codec. Layout, order and limits: docs/FORMATS.md;
-// wire messages: proto/stream.proto. Bytes in, bytes out: no sockets, no threads.
+// The frames of the replication stream as plain structs, and their codec. Layout, order and limits:
+// docs/FORMATS.md; wire messages: proto/stream.proto. Bytes in, bytes out: no sockets, no threads.
 #pragma once
 
 #include <cstdint>
@@ -18,19 +18,20 @@ namespace sluice::replication {
 
 inline constexpr std::uint32_t kMinVersion = 1;
 inline constexpr std::uint32_t kMaxVersion = 3;
-inline constexpr std::uint32_t kSummaryVersion = 2;  ///< from here on a snapshot begins with an SummaryRequest
+inline constexpr std::uint32_t kSummaryVersion =
+    2;  ///< from here on a snapshot begins with an SummaryRequest
 
-inline constexpr std::uint32_t kPullVersion = 3;   ///< from here on Hello.pull is understood
+inline constexpr std::uint32_t kPullVersion = 3;  ///< from here on Hello.pull is understood
 
-inline constexpr std::size_t kFrameHeader = 8;             ///< u32 message length, u32 CRC-32C of the message
-inline constexpr std::size_t kMaxMessage = 1 << 20;        ///< bytes of a frame's message
-inline constexpr std::size_t kMaxPayload = 1 << 20;        ///< bytes behind it
-inline constexpr std::uint64_t kFrameCost = 128;           ///< what a frame counts in the window, besides its payload
-inline constexpr std::uint64_t kMaxWindow = 64u << 20;     ///< largest window a replica accepts
-inline constexpr std::size_t kMaxText = 4096;              ///< host names, reasons
-inline constexpr std::size_t kMaxDatabases = 1'000'000;    ///< per connection
-inline constexpr std::size_t kPositionsPerFrame = 512;       ///< what is sent
-inline constexpr std::size_t kMaxPositionsPerFrame = 4096;   ///< what is accepted
+inline constexpr std::size_t kFrameHeader = 8;       ///< u32 message length, u32 CRC-32C of the message
+inline constexpr std::size_t kMaxMessage = 1 << 20;  ///< bytes of a frame's message
+inline constexpr std::size_t kMaxPayload = 1 << 20;  ///< bytes behind it
+inline constexpr std::uint64_t kFrameCost = 128;  ///< what a frame counts in the window, besides its payload
+inline constexpr std::uint64_t kMaxWindow = 64u << 20;      ///< largest window a replica accepts
+inline constexpr std::size_t kMaxText = 4096;               ///< host names, reasons
+inline constexpr std::size_t kMaxDatabases = 1'000'000;     ///< per connection
+inline constexpr std::size_t kPositionsPerFrame = 512;      ///< what is sent
+inline constexpr std::size_t kMaxPositionsPerFrame = 4096;  ///< what is accepted
 inline constexpr std::size_t kMaxHistorySamples = 512;
 
 struct Hello {
@@ -62,7 +63,7 @@ struct Welcome {
   std::string primary_hostname{};  ///< empty: the sender is the primary
   NodePath path{};                 ///< up to the sender
   Unserved unserved{};
-  Epoch adopted{};                 ///< by the sender
+  Epoch adopted{};  ///< by the sender
 };
 struct DatabaseStart {
   std::uint32_t id = 0;
@@ -168,7 +169,7 @@ struct Heartbeat {
   NodePath path{};
   Unserved unserved{};
   Epoch adopted{};
-  Epoch promised{};                ///< from the node below only
+  Epoch promised{};  ///< from the node below only
 };
 enum class WireError { internal, protocol, version, stale_epoch, self, too_large, busy };
 struct ErrorFrame {
@@ -182,13 +183,14 @@ struct Goodbye {
 /// A kind this version does not know: skipped (proto/README.md, rule 3).
 struct Unknown {};
 
-using Message = std::variant<Unknown, Hello, Positions, Welcome, DatabaseStart, DatabaseUnknown, ChangeSet, ChangeSetData,
-                             ChangeSetEnd, SnapshotBegin, SnapshotPages, SnapshotDone, SnapshotAbort, Ready, Ack,
-                             ResyncRequest, SummaryRequest, PageSumsRequest, Summary, PageSums, Heartbeat, ErrorFrame, Goodbye>;
+using Message = std::variant<Unknown, Hello, Positions, Welcome, DatabaseStart, DatabaseUnknown, ChangeSet,
+                             ChangeSetData, ChangeSetEnd, SnapshotBegin, SnapshotPages, SnapshotDone,
+                             SnapshotAbort, Ready, Ack, ResyncRequest, SummaryRequest, PageSumsRequest,
+                             Summary, PageSums, Heartbeat, ErrorFrame, Goodbye>;
 
 struct Frame {
   Message message;
-  ByteView payload;          ///< valid until the reader is used again
+  ByteView payload;            ///< valid until the reader is used again
   bool payload_intact = true;  ///< its CRC fits; when not, the frame's own fields can still be trusted
 };
 
@@ -200,7 +202,9 @@ std::uint32_t database_id(const Message& message);  ///< 0: none
 Bytes encode_sums(std::span<const std::uint64_t> sums);
 std::vector<std::uint64_t> decode_sums(ByteView payload);
 /// What a frame counts in the window of its database.
-inline std::uint64_t frame_cost(std::size_t payload) { return payload + kFrameCost; }
+inline std::uint64_t frame_cost(std::size_t payload) {
+  return payload + kFrameCost;
+}
 
 /// Appends one frame. CHECKs the limits: only call with what keeps them.
 void append_frame(Bytes& out, const Message& message, ByteView payload = {});
@@ -208,7 +212,8 @@ void append_frame(Bytes& out, const Message& message, ByteView payload = {});
 /// Frames an encoded message as it is, whatever it holds: for tests and fuzzing.
 void append_raw_frame(Bytes& out, ByteView message);
 
-/// Cuts a byte stream into frames and checks each by itself. Input is hostile; memory is bounded by the limits.
+/// Cuts a byte stream into frames and checks each by itself. Input is hostile; memory is bounded by the
+/// limits.
 class FrameReader {
  public:
   FrameReader();
@@ -219,10 +224,11 @@ class FrameReader {
   /// Room to read into, not empty; then say how much came.
   ByteSpan prepare();
   void commit(std::size_t bytes);
-  /// prepare and commit in one: takes as much of `bytes` as there is room for (something, when next() said false).
+  /// prepare and commit in one: takes as much of `bytes` as there is room for (something, when next() said
+  /// false).
   std::size_t feed(ByteView bytes);
-  /// The next frame, or false: more bytes are needed. Errc::protocol, Errc::too_large, Errc::corrupt: the stream cannot be
-  /// read any further.
+  /// The next frame, or false: more bytes are needed. Errc::protocol, Errc::too_large, Errc::corrupt: the
+  /// stream cannot be read any further.
   Result<bool> next(Frame& out);
 
  private:

@@ -4,10 +4,10 @@
 
 #include <boost/json.hpp>
 
-#include "server/maintenance/database_files.h"
-#include "server/api/diverged_api.h"
-#include "server/roles/election_rpc.h"
 #include "base/utf8.h"
+#include "server/api/diverged_api.h"
+#include "server/maintenance/database_files.h"
+#include "server/roles/election_rpc.h"
 #include "storage/ltx/decoder.h"
 
 namespace sluice::server {
@@ -112,11 +112,14 @@ Route Api::route(const HttpRequest& request) {
     if (path.size() == 2 && path[1] == "upgrade") return require(request, "POST", RouteKind::quick);
     if (path[1] == "halt" && context_.halts != nullptr) {
       if (path.size() == 3 && path[2] == "commit") return require(request, "POST", RouteKind::upload);
-      if (path.size() == 2) return require(request, request.method == "DELETE" ? "DELETE" : "POST", RouteKind::slow);
+      if (path.size() == 2)
+        return require(request, request.method == "DELETE" ? "DELETE" : "POST", RouteKind::slow);
     }
-    if (path[1] == "diverged") return require(request, "GET", path.size() == 5 ? RouteKind::slow : RouteKind::quick);
+    if (path[1] == "diverged")
+      return require(request, "GET", path.size() == 5 ? RouteKind::slow : RouteKind::quick);
     if (path.size() == 2 && path[1] == "primary") return require(request, "GET", RouteKind::quick);
-    if (path.size() == 2 && (path[1] == "promote" || path[1] == "forget")) return require(request, "POST", RouteKind::slow);
+    if (path.size() == 2 && (path[1] == "promote" || path[1] == "forget"))
+      return require(request, "POST", RouteKind::slow);
     if (path.size() == 2 && path[1] == "promise") return require(request, "POST", RouteKind::urgent);
     if (path.size() == 2 && path[1] == "stream") {
       if (!context_.accept_stream) return {RouteKind::reply, not_primary()};
@@ -146,8 +149,10 @@ Route Api::database_route(const HttpRequest& request) const {
 
 HttpResponse Api::upgrade() const {
   if (!context_.upgrade)
-    return error_response(409, "unsupported", "this node runs without a supervisor (sluice mount --hot-restart): stop it and start the "
-                                              "new program");
+    return error_response(
+        409, "unsupported",
+        "this node runs without a supervisor (sluice mount --hot-restart): stop it and start the "
+        "new program");
   const Result<void> asked = context_.upgrade();
   if (asked.has_error()) return error_response(asked.error());
   HttpResponse response;
@@ -163,7 +168,8 @@ HttpResponse Api::events(const HttpRequest& request) const {
     if (key.empty() && value.empty()) continue;  // "events?"
     const auto txid = parse_txid(value);
     if (!key.starts_with(kAfter) || !txid)
-      return error_response(make_error(Errc::invalid_argument, "'" + key + "=" + value + "' is not after.DATABASE=TXID"));
+      return error_response(
+          make_error(Errc::invalid_argument, "'" + key + "=" + value + "' is not after.DATABASE=TXID"));
     seen.emplace(key.substr(kAfter.size()), Txid(*txid));
   }
   HttpResponse response;
@@ -175,7 +181,8 @@ HttpResponse Api::events(const HttpRequest& request) const {
 // For whoever routes writers.
 HttpResponse Api::primary() const {
   const bool here = context_.role == storage::Role::primary;
-  if (!here && context_.primary_url.empty()) return error_response(503, "unavailable", "no primary is known now");
+  if (!here && context_.primary_url.empty())
+    return error_response(503, "unavailable", "no primary is known now");
   HttpResponse response;
   response.body = json::serialize(json::object{{"is_primary", here},
                                                {"hostname", clean_utf8(context_.primary_hostname)},
@@ -186,19 +193,24 @@ HttpResponse Api::primary() const {
 
 Result<HttpResponse> Api::promote(const HttpRequest& request) const {
   if (!context_.promote) {
-    return make_error(Errc::unsupported, "the primary is configured (lease.type static): stop the nodes and start them in other roles");
+    return make_error(
+        Errc::unsupported,
+        "the primary is configured (lease.type static): stop the nodes and start them in other roles");
   }
   const auto node = request.query.find("node");
-  TRY(context_.promote(node == request.query.end() ? std::string() : node->second, flag(request, "force"), flag(request, "passed-on")));
+  TRY(context_.promote(node == request.query.end() ? std::string() : node->second, flag(request, "force"),
+                       flag(request, "passed-on")));
   HttpResponse response;
   response.body = "{\"status\":\"ok\"}\n";
   return response;
 }
 
 Result<HttpResponse> Api::forget(const HttpRequest& request) const {
-  if (!context_.forget) return make_error(Errc::unsupported, "the members are configured (lease.type static)");
+  if (!context_.forget)
+    return make_error(Errc::unsupported, "the members are configured (lease.type static)");
   const auto node = request.query.find("node");
-  if (node == request.query.end() || node->second.empty()) return make_error(Errc::invalid_argument, "the parameter is node=NODE");
+  if (node == request.query.end() || node->second.empty())
+    return make_error(Errc::invalid_argument, "the parameter is node=NODE");
   TRY(context_.forget(node->second, flag(request, "passed-on")));
   HttpResponse response;
   response.body = "{\"status\":\"ok\"}\n";
@@ -217,7 +229,9 @@ Result<HttpResponse> Api::promise(const HttpRequest& request) const {
 }
 
 HttpResponse Api::handle(const HttpRequest& request) {
-  const auto answer = [](Result<HttpResponse> result) { return result.has_error() ? error_response(result.error()) : std::move(*result); };
+  const auto answer = [](Result<HttpResponse> result) {
+    return result.has_error() ? error_response(result.error()) : std::move(*result);
+  };
   HttpResponse response;
   if (request.path[0] == "metrics") {
     response.content_type = "text/plain; version=0.0.4; charset=utf-8";
@@ -335,7 +349,8 @@ Result<VerifyReport> Api::verify_and_repair(const HttpRequest& request, storage:
   const bool repair = flag(request, "repair");
   if (repair && !context_.repair) {
     return make_error(Errc::unsupported,
-                      "this node is the primary, whose pages are what the others are repaired from. Verify a replica; if it is "
+                      "this node is the primary, whose pages are what the others are repaired from. Verify a "
+                      "replica; if it is "
                       "sound, export there and import the copy here with --replace (docs/OPERATING.md)");
   }
   TRY_ASSIGN(VerifyReport before, verify_database(database, options));
@@ -403,13 +418,14 @@ Result<HttpResponse> Api::log_image(const HttpRequest& request, storage::Databas
   };
   // Whoever keeps it has nothing else to tell a damaged one by.
   const auto whole = ltx::verify(read, handle.info.length);
-  if (whole.has_error()) return with_context(fmt::format("change set {} is damaged in {}", *txid, handle.file->path()), whole.error());
+  if (whole.has_error())
+    return with_context(fmt::format("change set {} is damaged in {}", *txid, handle.file->path()),
+                        whole.error());
   HttpResponse response;
   response.content_type = "application/octet-stream";
   response.headers["Sluice-Min-Txid"] = to_hex(handle.info.min_txid.value());
   response.headers["Sluice-Max-Txid"] = to_hex(handle.info.post.txid.value());
-  response.stream =
-      HttpStream{handle.info.length, read};
+  response.stream = HttpStream{handle.info.length, read};
   return response;
 }
 

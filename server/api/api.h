@@ -8,10 +8,10 @@
 #include "base/mutex.h"
 #include "cluster/election/node_role.h"
 #include "server/api/event_hub.h"
-#include "server/halt/halt_api.h"
 #include "server/api/http_server.h"
-#include "server/status/status.h"
+#include "server/halt/halt_api.h"
 #include "server/maintenance/verify.h"
+#include "server/status/status.h"
 
 namespace sluice::server {
 
@@ -27,10 +27,12 @@ struct ApiContext {
   std::function<NodeStatus()> summary;
   /// Primary: captures what is committed before it is read. Replica: empty.
   std::function<Result<void>(const std::string&)> capture_now;
-  /// Replica: has the pages (none named: whichever differ) replaced by the primary's; returns when that is done. Primary:
-  /// empty.
-  std::function<Result<void>(const std::string&, const std::vector<Pgno>&, const std::function<bool()>&)> repair;
-  /// Promises an epoch to another node that is becoming the primary (server/roles/election_rpc.h); empty: this node cannot.
+  /// Replica: has the pages (none named: whichever differ) replaced by the primary's; returns when that is
+  /// done. Primary: empty.
+  std::function<Result<void>(const std::string&, const std::vector<Pgno>&, const std::function<bool()>&)>
+      repair;
+  /// Promises an epoch to another node that is becoming the primary (server/roles/election_rpc.h); empty:
+  /// this node cannot.
   std::function<Result<cluster::Promise>(Epoch)> promise;
   /// Makes this node, or another, the primary (server/roles/elector.h); empty: the lease is static.
   /// `passed_on`: by a node that took this one for the primary.
@@ -78,8 +80,8 @@ class Api final : public HttpHandler {
   Mutex import_mutex_;  ///< one import at a time
 };
 
-/// Errc::invalid_argument unless a database of that name can be made by an import: no name that the mount or SQLite gives
-/// to a file beside a database.
+/// Errc::invalid_argument unless a database of that name can be made by an import: no name that the mount or
+/// SQLite gives to a file beside a database.
 Result<void> check_import_name(const std::string& name);
 
 /// Compares without telling by its time where the first difference is.

@@ -11,7 +11,8 @@ namespace {
 Result<HttpResponse> list(storage::Store& store) {
   TRY_ASSIGN(const auto reports, storage::LostAndFound(store).list());
   HttpResponse response;
-  for (const storage::Diverged& lost : reports) response.body += (response.body.empty() ? "[" : ",") + storage::diverged_json(lost);
+  for (const storage::Diverged& lost : reports)
+    response.body += (response.body.empty() ? "[" : ",") + storage::diverged_json(lost);
   response.body += response.body.empty() ? "[]\n" : "]\n";
   return response;
 }
@@ -21,9 +22,12 @@ Result<HttpResponse> send_file(storage::Store& store, const std::string& path, c
   TRY_ASSIGN(const std::uint64_t size, opened->size());
   HttpResponse response;
   response.content_type = type;
-  response.stream = HttpStream{size, [file = std::shared_ptr<const File>(std::move(opened))](std::uint64_t offset, ByteSpan out) -> Result<void> {
+  response.stream = HttpStream{size,
+                               [file = std::shared_ptr<const File>(std::move(opened))](
+                                   std::uint64_t offset, ByteSpan out) -> Result<void> {
                                  TRY_ASSIGN(const std::size_t n, file->read_at(offset, out));
-                                 if (n != out.size()) return make_error(Errc::corrupt, file->path() + " got shorter");
+                                 if (n != out.size())
+                                   return make_error(Errc::corrupt, file->path() + " got shorter");
                                  return {};
                                }};
   return response;
@@ -31,8 +35,11 @@ Result<HttpResponse> send_file(storage::Store& store, const std::string& path, c
 
 Result<HttpResponse> send_copy(storage::Store& store, const storage::Diverged& lost) {
   if (lost.copy.empty()) {
-    return make_error(Errc::not_found, "'" + lost.database + "' was too large to be kept whole: give the database as it was before, at TXID " +
-                                           to_hex(lost.ancestor ? lost.ancestor->txid.value() : 0) + " (--base, from a backup)");
+    return make_error(Errc::not_found,
+                      "'" + lost.database +
+                          "' was too large to be kept whole: give the database as it was before, at TXID " +
+                          to_hex(lost.ancestor ? lost.ancestor->txid.value() : 0) +
+                          " (--base, from a backup)");
   }
   const std::string path = store.lost_found_dir() + "/" + lost.copy;
   // One that was put aside as it was may have a WAL.
@@ -46,7 +53,8 @@ Result<HttpResponse> send_copy(storage::Store& store, const storage::Diverged& l
 Result<HttpResponse> diverged_request(storage::Store& store, const HttpRequest& request) {
   const auto& path = request.path;
   if (path.size() == 2) return list(store);
-  if (path.size() != 4 && path.size() != 5) return make_error(Errc::not_found, "there is nothing at this address");
+  if (path.size() != 4 && path.size() != 5)
+    return make_error(Errc::not_found, "there is nothing at this address");
   TRY(storage::check_database_name(path[2]));
   TRY_ASSIGN(const storage::Diverged lost, storage::LostAndFound(store).find(path[2], path[3]));
   if (path.size() == 4) {
@@ -58,7 +66,8 @@ Result<HttpResponse> diverged_request(storage::Store& store, const HttpRequest& 
   if (std::find(lost.files.begin(), lost.files.end(), path[4]) == lost.files.end()) {
     return make_error(Errc::not_found, "the report names no file '" + path[4] + "'");
   }
-  return send_file(store, store.lost_found_dir() + "/" + storage::escape_name(lost.database) + "/" + path[4], "application/octet-stream");
+  return send_file(store, store.lost_found_dir() + "/" + storage::escape_name(lost.database) + "/" + path[4],
+                   "application/octet-stream");
 }
 
 }  // namespace sluice::server

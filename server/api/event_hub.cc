@@ -12,19 +12,21 @@ namespace {
 
 namespace json = boost::json;
 constexpr std::size_t kPiece = 64 * 1024;
-constexpr std::size_t kMostQueued = 1024;  ///< events that are in no log; who does not read them has to connect again
+constexpr std::size_t kMostQueued =
+    1024;  ///< events that are in no log; who does not read them has to connect again
 
 // RFC 3339 in UTC, as LiteFS has it.
 std::string timestamp(std::int64_t ms) {
   const std::time_t seconds = ms / 1000;
   std::tm utc{};
   ::gmtime_r(&seconds, &utc);
-  return fmt::format("{:04}-{:02}-{:02}T{:02}:{:02}:{:02}.{:03}Z", utc.tm_year + 1900, utc.tm_mon + 1, utc.tm_mday, utc.tm_hour,
-                     utc.tm_min, utc.tm_sec, ms % 1000);
+  return fmt::format("{:04}-{:02}-{:02}T{:02}:{:02}:{:02}.{:03}Z", utc.tm_year + 1900, utc.tm_mon + 1,
+                     utc.tm_mday, utc.tm_hour, utc.tm_min, utc.tm_sec, ms % 1000);
 }
 
 json::object position_json(const Pos& pos) {
-  return json::object{{"txID", to_hex(pos.txid.value())}, {"postApplyChecksum", to_hex(pos.checksum.value())}};
+  return json::object{{"txID", to_hex(pos.txid.value())},
+                      {"postApplyChecksum", to_hex(pos.checksum.value())}};
 }
 
 json::object primary_json(const PrimaryEvent& primary) {
@@ -103,7 +105,8 @@ class EventHub::Feed final : public HttpFeed {
         MutexLock lock(mutex_);
         changed_.insert(database->name());
       }
-      if (const auto pos = database->log().position_at(upto)) positions[clean_utf8(database->name())] = position_json(*pos);
+      if (const auto pos = database->log().position_at(upto))
+        positions[clean_utf8(database->name())] = position_json(*pos);
     }
     data["databases"] = std::move(positions);
     return line("init", nullptr, std::move(data));
@@ -172,7 +175,8 @@ void EventHub::diverged(const std::string& database, const std::string& report) 
   if (listeners_ == 0) return;
   boost::system::error_code ec;
   const json::value data = json::parse(report, ec);
-  const std::string event = line("diverged", &database, data.is_object() ? data.get_object() : json::object{});
+  const std::string event =
+      line("diverged", &database, data.is_object() ? data.get_object() : json::object{});
   for (const auto& feed : feeds()) feed->queue(event);
 }
 

@@ -1,5 +1,6 @@
-// GET /v1/events: what happens to this node's databases and to its role, one JSON object a line (docs/FORMATS.md, "Events"). The
-// change sets come from the change log, so a client that was away goes on where it was.
+// GET /v1/events: what happens to this node's databases and to its role, one JSON object a line
+// (docs/FORMATS.md, "Events"). The change sets come from the change log, so a client that was away goes on
+// where it was.
 #pragma once
 
 #include <atomic>
@@ -29,14 +30,16 @@ class EventHub {
   EventHub(const storage::Store& store, std::function<PrimaryEvent()> primary)
       : store_(store), primary_(std::move(primary)) {}
 
-  /// More of this database may leave the node (DatabaseObserver::on_durable). Takes no lock of the database's.
+  /// More of this database may leave the node (DatabaseObserver::on_durable). Takes no lock of the
+  /// database's.
   void changed(const std::string& database) EXCLUDES(mutex_);
   /// Another primary, or none: see `primary`.
   void primary_changed() EXCLUDES(mutex_);
   /// Change sets that the cluster does not have were put away; `report` is a JSON object.
   void diverged(const std::string& database, const std::string& report) EXCLUDES(mutex_);
 
-  /// A client's feed. `seen`: by database, the last TXID that it knows; of the others it is told what comes from now on.
+  /// A client's feed. `seen`: by database, the last TXID that it knows; of the others it is told what comes
+  /// from now on.
   std::shared_ptr<HttpFeed> subscribe(const std::map<std::string, Txid>& seen) EXCLUDES(mutex_);
 
  private:

@@ -1,8 +1,8 @@
 // The table Errc -> HTTP status, and the JSON body of an error.
 #include <boost/json.hpp>
 
-#include "server/api/http_server.h"
 #include "base/utf8.h"
+#include "server/api/http_server.h"
 
 namespace sluice::server {
 

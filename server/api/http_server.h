@@ -44,8 +44,8 @@ class HttpFeed {
   virtual ~HttpFeed() = default;
   /// Once, before read(). `wake`: thread-safe, quick, to be called when there is something to read again.
   virtual void start(std::function<void()> wake) = 0;
-  /// What there is now; empty: nothing; nullopt: the end. On a pool thread, one call at a time, again after each that was not
-  /// empty.
+  /// What there is now; empty: nothing; nullopt: the end. On a pool thread, one call at a time, again after
+  /// each that was not empty.
   virtual std::optional<std::string> read() = 0;
 };
 
@@ -95,7 +95,8 @@ struct HttpServerOptions {
   int header_timeout_ms = 10'000;
   int io_timeout_ms = 30'000;
   int idle_timeout_ms = 60'000;
-  int feed_beat_ms = 15'000;  ///< a feed that has nothing to say sends an empty line, and so notices that nobody listens
+  int feed_beat_ms =
+      15'000;  ///< a feed that has nothing to say sends an empty line, and so notices that nobody listens
   std::size_t header_limit = 16 * 1024;
   std::size_t body_limit = 64 * 1024;
   std::uint64_t upload_limit = std::uint64_t{1} << 40;

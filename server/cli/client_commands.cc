@@ -3,8 +3,8 @@
 
 #include <CLI/CLI.hpp>
 #include <boost/json.hpp>
-#include <cstdio>
 #include <chrono>
+#include <cstdio>
 #include <memory>
 #include <thread>
 
@@ -204,7 +204,9 @@ Result<std::pair<std::int64_t, std::string>> running_program(HttpClient& client)
   const json::value* const process = fields != nullptr ? fields->if_contains("process") : nullptr;
   const json::value* const version = fields != nullptr ? fields->if_contains("version") : nullptr;
   if (process == nullptr || !process->is_int64() || version == nullptr || !version->is_string())
-    return make_error(Errc::protocol, "the node's status does not name its process and version; is it older than this program?");
+    return make_error(
+        Errc::protocol,
+        "the node's status does not name its process and version; is it older than this program?");
   return std::pair(process->get_int64(), std::string(version->get_string()));
 }
 
@@ -217,8 +219,9 @@ Result<void> upgrade(const ClientArguments& a) {
     std::this_thread::sleep_for(std::chrono::milliseconds(20));  // nothing announces the new process
     const auto now = running_program(client);
     if (now.has_error() || now->first == before.first) continue;
-    std::printf("process %lld (sluice %s) took over from %lld (sluice %s)\n", static_cast<long long>(now->first), now->second.c_str(),
-                static_cast<long long>(before.first), before.second.c_str());
+    std::printf("process %lld (sluice %s) took over from %lld (sluice %s)\n",
+                static_cast<long long>(now->first), now->second.c_str(), static_cast<long long>(before.first),
+                before.second.c_str());
     return {};
   }
   return make_error(Errc::deadline, "the node goes on with the program it has; its log says why");
@@ -251,11 +254,13 @@ void add_client_commands(CLI::App& app, Command& selected) {
   arguments = add_common(check);
   check->add_option("NAME", arguments->name, "database (default: all)");
   check->add_flag("--integrity", arguments->integrity, "also run PRAGMA integrity_check on a copy");
-  check->add_flag("--repair", arguments->repair, "on a replica: have damaged pages replaced by the primary's");
+  check->add_flag("--repair", arguments->repair,
+                  "on a replica: have damaged pages replaced by the primary's");
   check->add_flag("--json", arguments->as_json, "print the API's JSON");
   on_selected(check, arguments, selected, verify);
 
-  auto* renew = app.add_subcommand("upgrade", "Replace a node with a supervisor by the program that has its path now; applications go on");
+  auto* renew = app.add_subcommand(
+      "upgrade", "Replace a node with a supervisor by the program that has its path now; applications go on");
   on_selected(renew, add_common(renew), selected, upgrade);
 
   add_log_commands(app, selected);

@@ -18,7 +18,8 @@ void add_node_options(CLI::App* command, NodeArguments& arguments) {
       ->envname("SLUICE_URL")
       ->default_str("http://127.0.0.1:20202")
       ->default_val("http://127.0.0.1:20202");
-  command->add_option("--token-file", arguments.token_file, "file with the node's token")->envname("SLUICE_TOKEN_FILE");
+  command->add_option("--token-file", arguments.token_file, "file with the node's token")
+      ->envname("SLUICE_TOKEN_FILE");
 }
 
 Result<HttpClient> make_client(const NodeArguments& arguments) {
@@ -27,19 +28,23 @@ Result<HttpClient> make_client(const NodeArguments& arguments) {
   if (!arguments.token_file.empty()) {
     TRY_ASSIGN(const Bytes content, read_file(real_file_system(), arguments.token_file, 4096));
     options.token = as_text(content);
-    while (!options.token.empty() && std::isspace(static_cast<unsigned char>(options.token.back())) != 0) options.token.pop_back();
+    while (!options.token.empty() && std::isspace(static_cast<unsigned char>(options.token.back())) != 0)
+      options.token.pop_back();
   }
   return HttpClient(std::move(options));
 }
 
-Result<void> write_new_file(const std::string& path, bool force, const std::function<Result<void>(int fd)>& write) {
-  if (::access(path.c_str(), F_OK) == 0 && !force) return make_error(Errc::exists, path + " exists; overwrite it with --force");
+Result<void> write_new_file(const std::string& path, bool force,
+                            const std::function<Result<void>(int fd)>& write) {
+  if (::access(path.c_str(), F_OK) == 0 && !force)
+    return make_error(Errc::exists, path + " exists; overwrite it with --force");
   std::string temporary = path + ".XXXXXX";
   const UniqueFd file(::mkostemp(temporary.data(), O_CLOEXEC));
   if (!file) return errno_error("create " + temporary, errno);
   const auto finish = [&]() -> Result<void> {
     TRY(write(file.get()));
-    if (::fchmod(file.get(), 0644) != 0 || ::fsync(file.get()) != 0) return errno_error("write " + temporary, errno);
+    if (::fchmod(file.get(), 0644) != 0 || ::fsync(file.get()) != 0)
+      return errno_error("write " + temporary, errno);
     TRY(real_file_system().rename(temporary, path));
     return real_file_system().sync_directory(parent_directory(path));
   };
@@ -48,7 +53,9 @@ Result<void> write_new_file(const std::string& path, bool force, const std::func
   return result;
 }
 
-void when_selected(CLI::App* command, std::function<void()> then) { command->callback(std::move(then)); }
+void when_selected(CLI::App* command, std::function<void()> then) {
+  command->callback(std::move(then));
+}
 
 int report_failure(const Error& error) {
   print_error(error.message);

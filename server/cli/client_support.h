@@ -21,15 +21,18 @@ struct NodeArguments {
 void add_node_options(CLI::App* command, NodeArguments& arguments);
 Result<HttpClient> make_client(const NodeArguments& arguments);
 
-/// OUT appears whole or not at all: `write` fills a temporary file beside it, which is synced and renamed. Errc::exists unless `force`.
-Result<void> write_new_file(const std::string& path, bool force, const std::function<Result<void>(int fd)>& write);
+/// OUT appears whole or not at all: `write` fills a temporary file beside it, which is synced and renamed.
+/// Errc::exists unless `force`.
+Result<void> write_new_file(const std::string& path, bool force,
+                            const std::function<Result<void>(int fd)>& write);
 
 int report_failure(const Error& error);
 
 /// Called when the command line has `command`.
 void when_selected(CLI::App* command, std::function<void()> then);
 
-/// Has `run(arguments)`, a Result<void>, Result<bool> or Result<int> (an exit code), be what the program does when `command` was given.
+/// Has `run(arguments)`, a Result<void>, Result<bool> or Result<int> (an exit code), be what the program does
+/// when `command` was given.
 template <class Arguments, class F>
 void on_selected(CLI::App* command, std::shared_ptr<Arguments> arguments, Command& selected, F run) {
   when_selected(command, [arguments, &selected, run] {
@@ -37,11 +40,13 @@ void on_selected(CLI::App* command, std::shared_ptr<Arguments> arguments, Comman
       try {
         const auto result = run(*arguments);
         if (result.has_error()) return report_failure(result.error());
-        if constexpr (std::is_same_v<decltype(result), const Result<bool>>) return *result ? kExitOk : kExitFailure;
+        if constexpr (std::is_same_v<decltype(result), const Result<bool>>)
+          return *result ? kExitOk : kExitFailure;
         if constexpr (std::is_same_v<decltype(result), const Result<int>>) return *result;
         return kExitOk;
       } catch (const std::exception& e) {  // JSON that is not what a node sends
-        return report_failure(make_error(Errc::protocol, std::string("the node's answer is not understood: ") + e.what()));
+        return report_failure(
+            make_error(Errc::protocol, std::string("the node's answer is not understood: ") + e.what()));
       }
     };
   });

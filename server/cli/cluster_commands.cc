@@ -49,7 +49,8 @@ Result<void> await_role(HttpClient& client, std::string_view role) {
     if (status && status->at("role").as_string() == role) return {};
     std::this_thread::sleep_for(std::chrono::milliseconds(20));
   }
-  return make_error(Errc::deadline, "the node did not become the " + std::string(role) + "; 'sluice status' says what it waits for");
+  return make_error(Errc::deadline, "the node did not become the " + std::string(role) +
+                                        "; 'sluice status' says what it waits for");
 }
 
 Result<void> become_primary(HttpClient& client, bool force) {
@@ -90,7 +91,8 @@ void renew(HttpClient& client, const RunArguments& a, const std::string& id, boo
   if (lost) print_error(renewed.error().message + "; commits of the program fail from now on");
 }
 
-Result<int> run_halted(HttpClient& client, const RunArguments& a, const std::vector<std::string>& application) {
+Result<int> run_halted(HttpClient& client, const RunArguments& a,
+                       const std::vector<std::string>& application) {
   TRY_ASSIGN(Signals signals, Signals::create());
   TRY_ASSIGN(const HttpReply given, expect_ok(client.post(halt_address(a, ""))));
   TRY_ASSIGN(const Halt halt, parse_halt(given.body));
@@ -106,7 +108,8 @@ Result<int> run_halted(HttpClient& client, const RunArguments& a, const std::vec
   bool lost = false;
   std::optional<int> code;
   while (!(code = child->try_wait())) {
-    const auto left = std::chrono::duration_cast<std::chrono::milliseconds>(due - std::chrono::steady_clock::now()).count();
+    const auto left =
+        std::chrono::duration_cast<std::chrono::milliseconds>(due - std::chrono::steady_clock::now()).count();
     TRY_ASSIGN(const auto signal, signals.wait(static_cast<int>(std::max<std::int64_t>(left, 0))));
     if (signal && signal->number != SIGCHLD && !signal->from_terminal) child->signal(signal->number);
     if (std::chrono::steady_clock::now() < due) continue;
@@ -120,12 +123,14 @@ Result<int> run_halted(HttpClient& client, const RunArguments& a, const std::vec
 
 // Without --halt the program runs in our place, so this does not return then.
 Result<int> run(const RunArguments& a, const std::vector<std::string>& application) {
-  if (application.empty()) return make_error(Errc::invalid_argument, "no program: sluice run [options] -- PROGRAM ARGUMENTS…");
+  if (application.empty())
+    return make_error(Errc::invalid_argument, "no program: sluice run [options] -- PROGRAM ARGUMENTS…");
   TRY_ASSIGN(HttpClient client, make_client(a));
   if (a.if_candidate) {
     TRY_ASSIGN(const json::object status, get_status(client));
     const json::value* const candidate = status.if_contains("candidate");
-    if (candidate == nullptr || !candidate->is_bool() || !candidate->get_bool()) return kExitOk;  // somebody else runs it
+    if (candidate == nullptr || !candidate->is_bool() || !candidate->get_bool())
+      return kExitOk;  // somebody else runs it
   }
   if (a.promote) TRY(become_primary(client, false));
   if (!a.halt.empty()) {
@@ -142,12 +147,14 @@ Result<int> run(const RunArguments& a, const std::vector<std::string>& applicati
 }  // namespace
 
 void add_cluster_commands(CLI::App& app, const std::vector<std::string>& application, Command& selected) {
-  auto* command = app.add_subcommand("promote", "Make this node, or NODE, the primary: the present one hands over");
+  auto* command =
+      app.add_subcommand("promote", "Make this node, or NODE, the primary: the present one hands over");
   auto promotion = std::make_shared<PromoteArguments>();
   add_node_options(command, *promotion);
   command->add_option("NODE", promotion->node, "host name, URL or id of another node");
   command->add_flag("--force", promotion->force,
-                    "when there is no primary and this node says that it is too old: go on with what it and those it can reach have; what only "
+                    "when there is no primary and this node says that it is too old: go on with what it and "
+                    "those it can reach have; what only "
                     "others have is put away when they come back");
   on_selected(command, promotion, selected, promote);
 
@@ -160,14 +167,18 @@ void add_cluster_commands(CLI::App& app, const std::vector<std::string>& applica
   command = app.add_subcommand("run", "Run PROGRAM (after --) once this node is in the right role");
   auto arguments = std::make_shared<RunArguments>();
   add_node_options(command, *arguments);
-  command->add_flag("--if-candidate", arguments->if_candidate, "only if this node can become the primary; else end at once, with success");
-  auto* const promote_first = command->add_flag("--promote", arguments->promote, "make this node the primary first");
+  command->add_flag("--if-candidate", arguments->if_candidate,
+                    "only if this node can become the primary; else end at once, with success");
+  auto* const promote_first =
+      command->add_flag("--promote", arguments->promote, "make this node the primary first");
   command
       ->add_option("--halt", arguments->halt,
-                   "let programs of this node, a replica, write DATABASE while PROGRAM runs; nobody else can. On the primary just run it")
+                   "let programs of this node, a replica, write DATABASE while PROGRAM runs; nobody else "
+                   "can. On the primary just run it")
       ->type_name("DATABASE")
       ->excludes(promote_first);
-  on_selected(command, arguments, selected, [application](const RunArguments& a) { return run(a, application); });
+  on_selected(command, arguments, selected,
+              [application](const RunArguments& a) { return run(a, application); });
 }
 
 }  // namespace sluice::server

@@ -50,8 +50,9 @@ Result<void> list(const DivergedArguments& a) {
   if (reports.as_array().empty()) std::puts("nothing: the cluster has all that this node ever had");
   for (const boost::json::value& v : reports.as_array()) {
     TRY_ASSIGN(const Diverged lost, storage::parse_diverged(boost::json::serialize(v)));
-    std::printf("%s  %s  %s  %llu change sets%s\n", local_time(lost.when_ms).c_str(), lost.database.c_str(), lost.id.c_str(),
-                static_cast<unsigned long long>(lost.change_sets), lost.copy.empty() ? "" : ", the whole database");
+    std::printf("%s  %s  %s  %llu change sets%s\n", local_time(lost.when_ms).c_str(), lost.database.c_str(),
+                lost.id.c_str(), static_cast<unsigned long long>(lost.change_sets),
+                lost.copy.empty() ? "" : ", the whole database");
   }
   return {};
 }
@@ -68,16 +69,21 @@ Result<void> show(const DivergedArguments& a) {
     std::puts(storage::diverged_json(lost).c_str());
     return {};
   }
-  const auto line = [](const char* what, const std::string& text) { std::printf("%-14s %s\n", what, text.c_str()); };
+  const auto line = [](const char* what, const std::string& text) {
+    std::printf("%-14s %s\n", what, text.c_str());
+  };
   line("database", lost.database);
-  line("replaced", local_time(lost.when_ms) + ", by what the primary " + to_hex(lost.primary.value()) + " of epoch " +
-                       std::to_string(lost.primary_epoch.value()) + " has");
-  line("node", to_hex(lost.node.value()) + ", last change set of epoch " + std::to_string(lost.epoch.value()));
-  line("had in common", lost.ancestor ? fmt::format("{}", *lost.ancestor) : "not known: these may be more than the cluster lacks");
+  line("replaced", local_time(lost.when_ms) + ", by what the primary " + to_hex(lost.primary.value()) +
+                       " of epoch " + std::to_string(lost.primary_epoch.value()) + " has");
+  line("node",
+       to_hex(lost.node.value()) + ", last change set of epoch " + std::to_string(lost.epoch.value()));
+  line("had in common", lost.ancestor ? fmt::format("{}", *lost.ancestor)
+                                      : "not known: these may be more than the cluster lacks");
   line("was at", fmt::format("{}", lost.pos));
   line("change sets", fmt::format("{}, with {} pages", lost.change_sets, lost.pages));
   for (const std::string& file : lost.files) line("", file);
-  line("export", lost.copy.empty() ? "needs --base: the database as it was at the position in common" : "the whole database was kept");
+  line("export", lost.copy.empty() ? "needs --base: the database as it was at the position in common"
+                                   : "the whole database was kept");
   return {};
 }
 
@@ -112,20 +118,28 @@ Result<Checksum> copy_base(const std::string& path, int fd) {
 
 /// The base with the lost change sets in their order.
 Result<void> rebuild(HttpClient& client, const DivergedArguments& a, const Diverged& lost, int fd) {
-  if (!lost.ancestor) return make_error(Errc::unsupported, "no position is known that these change sets follow: --base is of no use");
+  if (!lost.ancestor)
+    return make_error(Errc::unsupported,
+                      "no position is known that these change sets follow: --base is of no use");
   TRY_ASSIGN(const Checksum sum, copy_base(a.base, fd));
   if (sum != lost.ancestor->checksum) {
-    return make_error(Errc::position, fmt::format("{} is not the database at {}, which the change sets follow; fold a -wal beside it into it "
-                                                  "first",
-                                                  a.base, *lost.ancestor));
+    return make_error(
+        Errc::position,
+        fmt::format(
+            "{} is not the database at {}, which the change sets follow; fold a -wal beside it into it "
+            "first",
+            a.base, *lost.ancestor));
   }
   for (const std::string& file : lost.files) {
     TRY_ASSIGN(const HttpReply reply, expect_ok(client.get(target_of(a, "/" + file))));
     const ByteView image = as_bytes(reply.body);
     TRY_ASSIGN(const ltx::Decoded header, ltx::peek(ltx::memory_source(image), image.size()));
     const std::uint64_t page_size = header.header.page_size;
-    TRY(ltx::decode(image, [&](Pgno pgno, ByteView page) { return write_all(fd, (pgno.value() - 1) * page_size, page); }));
-    if (::ftruncate(fd, static_cast<off_t>(header.header.commit * page_size)) != 0) return errno_error("cut the database", errno);
+    TRY(ltx::decode(image, [&](Pgno pgno, ByteView page) {
+      return write_all(fd, (pgno.value() - 1) * page_size, page);
+    }));
+    if (::ftruncate(fd, static_cast<off_t>(header.header.commit * page_size)) != 0)
+      return errno_error("cut the database", errno);
   }
   return {};
 }
@@ -138,7 +152,8 @@ Result<void> export_database(const DivergedArguments& a) {
     TRY(expect_ok(client.download(target_of(a, "/copy"), fd)));
     return {};
   }));
-  std::printf("%s as this node had it at TXID %s: %s\n", lost.database.c_str(), to_hex(lost.pos.txid.value()).c_str(), a.out.c_str());
+  std::printf("%s as this node had it at TXID %s: %s\n", lost.database.c_str(),
+              to_hex(lost.pos.txid.value()).c_str(), a.out.c_str());
   return {};
 }
 
@@ -164,10 +179,12 @@ void add_diverged_commands(CLI::App& app, Command& selected) {
   arguments = add_common(one, true);
   one->add_flag("--json", arguments->as_json, "print the API's JSON");
   on_selected(one, arguments, selected, show);
-  auto* out = diverged->add_subcommand("export", "Write the database with the transactions that the cluster lacks");
+  auto* out =
+      diverged->add_subcommand("export", "Write the database with the transactions that the cluster lacks");
   arguments = add_common(out, true);
   out->add_option("OUT", arguments->out, "file to write")->required();
-  out->add_option("--base", arguments->base, "the database at the position in common, if it was not kept whole");
+  out->add_option("--base", arguments->base,
+                  "the database at the position in common, if it was not kept whole");
   out->add_flag("--force", arguments->force, "overwrite OUT");
   on_selected(out, arguments, selected, export_database);
 }

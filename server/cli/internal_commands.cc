@@ -3,8 +3,8 @@
 
 #include "fuse/mount/mount.h"
 #include "server/cli/commands.h"
-#include "server/process/connection_watch.h"
 #include "server/maintenance/database_files.h"
+#include "server/process/connection_watch.h"
 #include "server/process/index_process.h"
 
 namespace sluice::server {
@@ -32,10 +32,13 @@ void add_internal_commands(CLI::App& app, Command& selected) {
       return opened.has_error() ? kExitFailure : kExitOk;
     };
   });
-  app.add_subcommand("internal-wal-index", "Store into the wal-indexes of a mount for the node that serves it")
+  app.add_subcommand("internal-wal-index",
+                     "Store into the wal-indexes of a mount for the node that serves it")
       ->group("")
       ->callback([&selected] { selected = [] { return run_index_process(); }; });
-  auto* watch = app.add_subcommand("internal-watch", "Abort the mount of PROCESS if it is killed and does not end")->group("");
+  auto* watch =
+      app.add_subcommand("internal-watch", "Abort the mount of PROCESS if it is killed and does not end")
+          ->group("");
   auto process = std::make_shared<int>(0);
   watch->add_option("PROCESS", *process)->required();
   auto successor = std::make_shared<Successor>();
@@ -46,15 +49,19 @@ void add_internal_commands(CLI::App& app, Command& selected) {
   watch->add_option("--life", *life, "note the end of PROCESS in this file");
   watch->callback([process, successor, answer, life, &selected] {
     selected = [process, successor, answer, life]() -> int {
-      successor->kind = *answer ? Successor::service_manager : successor->pid > 0 ? Successor::supervisor : Successor::none;
+      successor->kind = *answer              ? Successor::service_manager
+                        : successor->pid > 0 ? Successor::supervisor
+                                             : Successor::none;
       Result<void> watched = watch_connection(*process, *successor);
       if (!watched.has_error() && !life->empty()) watched = note_end(*life);
       if (watched.has_error()) print_error(watched.error().to_string());
       return watched.has_error() ? kExitFailure : kExitOk;
     };
   });
-  auto* check = app.add_subcommand("internal-hot-restart-check", "Can this program take over from the node whose state is "
-                                                              "standard input?")->group("");
+  auto* check = app.add_subcommand("internal-hot-restart-check",
+                                   "Can this program take over from the node whose state is "
+                                   "standard input?")
+                    ->group("");
   check->callback([&selected] {
     selected = []() -> int {
       const auto checked = fuse::Mount::check_hot_restart(STDIN_FILENO);

@@ -20,12 +20,12 @@
 #include "base/os.h"
 #include "fuse/mount/mount.h"
 #include "server/cli/commands.h"
+#include "server/node.h"
+#include "server/process/app_runner.h"
 #include "server/supervisor/crash_note.h"
 #include "server/supervisor/descriptor_link.h"
 #include "server/supervisor/supervisor.h"
 #include "server/supervisor/worker_process.h"
-#include "server/node.h"
-#include "server/process/app_runner.h"
 
 namespace sluice::server {
 namespace {
@@ -93,12 +93,14 @@ constexpr unsigned kMostFailedHotRestarts = 10;
 // The node as a worker: a supervisor, or systemd, starts it again with the descriptors that it keeps there.
 class WorkerRun {
  public:
-  WorkerRun(Signals& signals, Node& node, DescriptorLink& link) : signals_(signals), node_(node), link_(link) {}
+  WorkerRun(Signals& signals, Node& node, DescriptorLink& link)
+      : signals_(signals), node_(node), link_(link) {}
 
   // Until the node is to stop; the exit code.
   int run() {
     tell("READY=1");
-    const Successor successor{link_.is_service_manager() ? Successor::service_manager : Successor::supervisor, ::getppid()};
+    const Successor successor{link_.is_service_manager() ? Successor::service_manager : Successor::supervisor,
+                              ::getppid()};
     if (link_.is_service_manager()) {
       note_crashes(node_.hot_restart_state());
       if (auto pulse = fuse::MountPulse::open(node_.hot_restart_state())) pulse_ = std::move(*pulse);
@@ -168,7 +170,9 @@ class WorkerRun {
     pollfd supervisor{link_.supervisor_fd(), 0, 0};
     if (alone_ || ::poll(&supervisor, 1, 0) <= 0 || (supervisor.revents & (POLLHUP | POLLERR)) == 0) return;
     alone_ = true;
-    LOG_ERROR("the supervisor has died: this process serves on, but its own end will be the mount's; restart the node when you can");
+    LOG_ERROR(
+        "the supervisor has died: this process serves on, but its own end will be the mount's; restart the "
+        "node when you can");
   }
 
   Signals& signals_;
@@ -295,10 +299,12 @@ int exit_code(const Error& error) {
 void bound_heap() {
   ::mallopt(M_ARENA_MAX, 2);
   ::mallopt(M_MMAP_THRESHOLD, 1 << 20);  // large buffers go back to the system when they are freed
-  ::mallopt(M_TRIM_THRESHOLD, 8 << 20);  // the others come again: each page given back costs a fault, on some hosts two
+  ::mallopt(M_TRIM_THRESHOLD,
+            8 << 20);  // the others come again: each page given back costs a fault, on some hosts two
 }
 
-// Open databases take a handful of descriptors each, and the usual soft limit is for programs that use select(2).
+// Open databases take a handful of descriptors each, and the usual soft limit is for programs that use
+// select(2).
 void raise_file_limit() {
   rlimit limit{};
   if (::getrlimit(RLIMIT_NOFILE, &limit) != 0 || limit.rlim_cur == limit.rlim_max) return;
@@ -317,8 +323,9 @@ int stop_node(Node& node, int code) {
   return code;
 }
 
-// Applications wait for requests that nobody answers, and other work of theirs competes for the CPU with the thread that is to end
-// this. Threads and processes that it starts are ordinary ones. Without the right to it everything is as before.
+// Applications wait for requests that nobody answers, and other work of theirs competes for the CPU with the
+// thread that is to end this. Threads and processes that it starts are ordinary ones. Without the right to it
+// everything is as before.
 class Hurry {
  public:
   explicit Hurry(bool wanted) {
@@ -339,7 +346,8 @@ class Hurry {
   bool hurries_ = false;
 };
 
-Result<std::unique_ptr<Node>> start_worker_node(const Config& config, std::string token, DescriptorLink& link) {
+Result<std::unique_ptr<Node>> start_worker_node(const Config& config, std::string token,
+                                                DescriptorLink& link) {
   const Hurry hurry(fuse::Mount::takes_over(&link));
   return Node::start(config, std::move(token), &link);
 }
@@ -350,7 +358,8 @@ int run_worker(const Config& config, std::string token, Signals& signals, Descri
     LOG_ERROR("cannot start: {}", node.error().message);
     return exit_code(node.error());
   }
-  // What nobody has asked for belongs to databases that went while the process before died. The abort switch stays for who needs it.
+  // What nobody has asked for belongs to databases that went while the process before died. The abort switch
+  // stays for who needs it.
   const UniqueFd abort_file = link.take(kAbortName);
   link.drop_left();
   const int code = WorkerRun(signals, **node, link).run();
@@ -359,17 +368,19 @@ int run_worker(const Config& config, std::string token, Signals& signals, Descri
   return stop_node(**node, code);
 }
 
-// What the process before left in systemd's store is of use only if this one can take over. If not, the mount ends here, and the node
-// starts as without it: systemd would try for ever, and applications would wait.
+// What the process before left in systemd's store is of use only if this one can take over. If not, the mount
+// ends here, and the node starts as without it: systemd would try for ever, and applications would wait.
 void judge_store(DescriptorLink& link) {
   if (fuse::Mount::takes_over(&link)) {
     const int state = link.peek(fuse::kHotRestartStateName);
     auto possible = fuse::Mount::check_hot_restart(state);
     if (possible && fuse::Mount::failed_hot_restarts(state) >= kMostFailedHotRestarts)
-      possible = make_error(Errc::unavailable, fmt::format("{} processes in a row have failed to", kMostFailedHotRestarts));
+      possible = make_error(Errc::unavailable,
+                            fmt::format("{} processes in a row have failed to", kMostFailedHotRestarts));
     if (possible) return;
     LOG_ERROR("the mount cannot be taken over, its users get errors now: {}", possible.error().message);
-    if (::write(link.peek(kAbortName), "1", 1) != 1) LOG_WARN("the FUSE connection could not be aborted (errno {})", errno);
+    if (::write(link.peek(kAbortName), "1", 1) != 1)
+      LOG_WARN("the FUSE connection could not be aborted (errno {})", errno);
   }
   link.drop_left();
 }

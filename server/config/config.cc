@@ -245,8 +245,9 @@ class Loader {
   }
 
   static bool is_section(const std::string& key) {
-    static const std::set<std::string> sections = {"fuse", "data",    "http",   "lease", "lease.consul", "lease.etcd", "lease.kubernetes", "lease.s3",
-                                                   "log",  "replica", "backup", "proxy", "tracing"};
+    static const std::set<std::string> sections = {
+        "fuse",     "data", "http",    "lease",  "lease.consul", "lease.etcd", "lease.kubernetes",
+        "lease.s3", "log",  "replica", "backup", "proxy",        "tracing"};
     return sections.contains(key);
   }
   static const ConfigKey* find(std::string key) {
@@ -276,7 +277,8 @@ const std::vector<ConfigKey>& node_keys() {
       {"fuse.allow-other", "--allow-other", "", "let other users use the mount",
        [](Config& c, const std::string& v) { return set_bool(c.allow_other, v); }},
       {"fuse.io", "--io", "native|plain|auto",
-       "native: WAL commits cost no request (Linux 6.9, CAP_SYS_ADMIN); plain: everywhere; auto (default): native if it can be",
+       "native: WAL commits cost no request (Linux 6.9, CAP_SYS_ADMIN); plain: everywhere; auto (default): "
+       "native if it can be",
        set_io},
       {"data.dir", "--data", "DIR", "data directory (required)",
        [](Config& c, const std::string& v) -> Message {
@@ -298,7 +300,8 @@ const std::vector<ConfigKey>& node_keys() {
       {"data.scrub-interval", "--scrub-interval", "DURATION",
        "how often every page is compared with its checksum (default 24h; 0: never)",
        [](Config& c, const std::string& v) { return set_duration(c.scrub_interval_ms, v); }},
-      {"data.scrub-rate", "--scrub-rate", "SIZE", "how much of that is read in a second (default 16MiB; 0: no limit)",
+      {"data.scrub-rate", "--scrub-rate", "SIZE",
+       "how much of that is read in a second (default 16MiB; 0: no limit)",
        [](Config& c, const std::string& v) { return set_size(c.scrub_rate, v); }},
       {"http.addr", "--listen", "HOST:PORT", "address of API and stream (default 127.0.0.1:20202)",
        [](Config& c, const std::string& v) { return set_address(c.listen, v); }},
@@ -320,7 +323,8 @@ const std::vector<ConfigKey>& node_keys() {
       {"lease.primary-url", "--primary-url", "URL", "the primary's URL; makes this node a replica",
        [](Config& c, const std::string& v) { return set_url(c.primary_url, v); }},
       {"lease.candidate", "--candidate", "true|false",
-       "may this node become the primary (default true); with a static lease: is it, or a replica of lease.primary-url (or, as in "
+       "may this node become the primary (default true); with a static lease: is it, or a replica of "
+       "lease.primary-url (or, as in "
        "LiteFS, of advertise-url)",
        [](Config& c, const std::string& v) {
          bool value = false;
@@ -342,7 +346,8 @@ const std::vector<ConfigKey>& node_keys() {
       {"sync-databases", "--sync-databases", "PATTERN=MODE,…",
        "another mode for some databases, by name; the first that fits", set_sync_databases},
       {"hot-restart", "--hot-restart", "",
-       "keep the mount, with what applications have open, over crashes and upgrades of the node; --hot-restart=systemd: in the "
+       "keep the mount, with what applications have open, over crashes and upgrades of the node; "
+       "--hot-restart=systemd: in the "
        "descriptor store of the service",
        set_hot_restart},
       {"skip-sync", "--no-wait-sync", "", "start APP before the replica has caught up",
@@ -423,11 +428,15 @@ std::vector<ConfigError> finish_config(Config& config) {
              "(--insecure) on a network you trust"});
   }
   if (config.hot_restart == HotRestartMode::systemd && !config.exec.empty()) {
-    errors.push_back({0, "hot-restart", "systemd ends the application with the node: make it a service of its own"});
+    errors.push_back(
+        {0, "hot-restart", "systemd ends the application with the node: make it a service of its own"});
   }
-  // systemd drops what its store has no room for without a word, and with it the locks that keep clients from writing.
-  if (config.hot_restart == HotRestartMode::systemd && config.is_replica() && config.replica_writes == ReplicaWrites::wait) {
-    errors.push_back({0, "hot-restart", "systemd cannot promise to keep the locks of replica-writes: wait; use true"});
+  // systemd drops what its store has no room for without a word, and with it the locks that keep clients from
+  // writing.
+  if (config.hot_restart == HotRestartMode::systemd && config.is_replica() &&
+      config.replica_writes == ReplicaWrites::wait) {
+    errors.push_back(
+        {0, "hot-restart", "systemd cannot promise to keep the locks of replica-writes: wait; use true"});
   }
   if (const auto mistake = config.sync.mistake()) errors.push_back({0, "sync", *mistake});
   if (config.unmount_wait_ms < 0) errors.push_back({0, "unmount-wait", "must not be negative"});

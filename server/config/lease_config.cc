@@ -46,7 +46,8 @@ Message set_list(Config& c, const std::string& v) {
     const std::size_t end = std::min(v.find(',', at), v.size());
     std::string one = v.substr(at, end - at);
     one.erase(0, one.find_first_not_of(' '));
-    if (!one.starts_with("http://") && !one.starts_with("https://")) return "'" + one + "' is not an http:// or https:// URL";
+    if (!one.starts_with("http://") && !one.starts_with("https://"))
+      return "'" + one + "' is not an http:// or https:// URL";
     list.push_back(std::move(one));
     at = end + 1;
   }
@@ -79,7 +80,8 @@ Store etcd(const LeaseConfig& config) {
   if (!config.etcd_password_file.empty()) {
     TRY_ASSIGN(const Bytes content, read_file(real_file_system(), config.etcd_password_file, 4096));
     options.password = as_text(content);
-    while (!options.password.empty() && (options.password.back() == '\n' || options.password.back() == '\r')) options.password.pop_back();
+    while (!options.password.empty() && (options.password.back() == '\n' || options.password.back() == '\r'))
+      options.password.pop_back();
   }
   return cluster::make_etcd_leaser(std::move(options));
 }
@@ -119,39 +121,58 @@ Store s3(const LeaseConfig& config) {
 const std::vector<ConfigKey>& lease_keys() {
   static const std::vector<ConfigKey> keys = {
       {"lease.type", "--lease", "static|etcd|consul|kubernetes|s3",
-       "how the primary is chosen: static (default) as configured, else elected by a lease in that store", set_type},
-      {"lease.key", "--lease-key", "NAME", "one for each cluster that uses the store", set_text<&LeaseConfig::key>},
-      {"lease.ttl", "--lease-ttl", "DURATION", "how long after its last sign of life a primary is replaced (default 10s; s3: 30s)",
+       "how the primary is chosen: static (default) as configured, else elected by a lease in that store",
+       set_type},
+      {"lease.key", "--lease-key", "NAME", "one for each cluster that uses the store",
+       set_text<&LeaseConfig::key>},
+      {"lease.ttl", "--lease-ttl", "DURATION",
+       "how long after its last sign of life a primary is replaced (default 10s; s3: 30s)",
        set_time<&LeaseConfig::ttl_ms>},
-      {"lease.members", "--members", "URL,…", "other nodes of the cluster, for a first start; later the store knows them",
+      {"lease.members", "--members", "URL,…",
+       "other nodes of the cluster, for a first start; later the store knows them",
        set_list<&LeaseConfig::members>},
-      {"lease.ca-file", "--lease-ca-file", "FILE", "certificate authority of the store, PEM", set_text<&LeaseConfig::ca_file>},
-      {"lease.cert-file", "--lease-cert-file", "FILE", "client certificate for the store, PEM", set_text<&LeaseConfig::cert_file>},
+      {"lease.ca-file", "--lease-ca-file", "FILE", "certificate authority of the store, PEM",
+       set_text<&LeaseConfig::ca_file>},
+      {"lease.cert-file", "--lease-cert-file", "FILE", "client certificate for the store, PEM",
+       set_text<&LeaseConfig::cert_file>},
       {"lease.key-file", "--lease-key-file", "FILE", "and its private key", set_text<&LeaseConfig::key_file>},
-      {"lease.etcd.endpoints", "--etcd", "URL,…", "members of the etcd cluster (default http://127.0.0.1:2379)",
-       set_list<&LeaseConfig::etcd_endpoints>},
+      {"lease.etcd.endpoints", "--etcd", "URL,…",
+       "members of the etcd cluster (default http://127.0.0.1:2379)", set_list<&LeaseConfig::etcd_endpoints>},
       {"lease.etcd.user", "--etcd-user", "NAME", "if etcd asks for one", set_text<&LeaseConfig::etcd_user>},
-      {"lease.etcd.password-file", "--etcd-password-file", "FILE", "file with that user's password", set_text<&LeaseConfig::etcd_password_file>},
-      {"lease.consul.url", "--consul", "URL", "of a Consul agent, with a token as http://:TOKEN@HOST:8500", set_text<&LeaseConfig::consul_url>},
-      {"lease.consul.lock-delay", "--consul-lock-delay", "DURATION", "default 1s", set_time<&LeaseConfig::consul_lock_delay_ms>},
-      {"lease.kubernetes.namespace", "--kubernetes-namespace", "NAME", "default: the pod's", set_text<&LeaseConfig::kubernetes_namespace>},
-      {"lease.s3.bucket", "--s3-bucket", "NAME", "keys come from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY", set_text<&LeaseConfig::s3_bucket>},
+      {"lease.etcd.password-file", "--etcd-password-file", "FILE", "file with that user's password",
+       set_text<&LeaseConfig::etcd_password_file>},
+      {"lease.consul.url", "--consul", "URL", "of a Consul agent, with a token as http://:TOKEN@HOST:8500",
+       set_text<&LeaseConfig::consul_url>},
+      {"lease.consul.lock-delay", "--consul-lock-delay", "DURATION", "default 1s",
+       set_time<&LeaseConfig::consul_lock_delay_ms>},
+      {"lease.kubernetes.namespace", "--kubernetes-namespace", "NAME", "default: the pod's",
+       set_text<&LeaseConfig::kubernetes_namespace>},
+      {"lease.s3.bucket", "--s3-bucket", "NAME", "keys come from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
+       set_text<&LeaseConfig::s3_bucket>},
       {"lease.s3.region", "--s3-region", "NAME", "default us-east-1", set_text<&LeaseConfig::s3_region>},
-      {"lease.s3.endpoint", "--s3-endpoint", "URL", "of a store that is not AWS", set_text<&LeaseConfig::s3_endpoint>},
+      {"lease.s3.endpoint", "--s3-endpoint", "URL", "of a store that is not AWS",
+       set_text<&LeaseConfig::s3_endpoint>},
   };
   return keys;
 }
 
 void finish_lease(Config& config, std::vector<ConfigError>& errors) {
-  const auto wrong = [&errors](const char* key, std::string message) { errors.push_back({0, key, std::move(message)}); };
-  if (!config.primary_url.empty()) wrong("lease.primary-url", "the primary is elected, through lease.type " + config.lease.type + ": remove it");
-  if (config.lease.type == "s3" && config.lease.s3_bucket.empty()) wrong("lease.s3.bucket", "is missing (--s3-bucket)");
+  const auto wrong = [&errors](const char* key, std::string message) {
+    errors.push_back({0, key, std::move(message)});
+  };
+  if (!config.primary_url.empty())
+    wrong("lease.primary-url",
+          "the primary is elected, through lease.type " + config.lease.type + ": remove it");
+  if (config.lease.type == "s3" && config.lease.s3_bucket.empty())
+    wrong("lease.s3.bucket", "is missing (--s3-bucket)");
   // The store of a service manager may lose the locks that keep a former primary's clients from writing.
-  if (config.hot_restart == HotRestartMode::systemd) wrong("hot-restart", "systemd can be it only with a static lease; use true");
+  if (config.hot_restart == HotRestartMode::systemd)
+    wrong("hot-restart", "systemd can be it only with a static lease; use true");
   const auto listen = parse_host_port(config.listen);
   if (!config.advertise_url.empty() || listen.has_error()) return;
   if (listen->host.empty() || listen->port == 0) {
-    wrong("lease.advertise-url", "is missing: other nodes must know where to reach this one (--advertise-url)");
+    wrong("lease.advertise-url",
+          "is missing: other nodes must know where to reach this one (--advertise-url)");
   } else {
     config.advertise_url = "http://" + config.listen;
   }

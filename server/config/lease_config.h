@@ -1,4 +1,5 @@
-// What a node is told of the lease store that chooses the primary: the `lease` section but for what a static lease needs.
+// What a node is told of the lease store that chooses the primary: the `lease` section but for what a static
+// lease needs.
 #pragma once
 
 #include <cstdint>
@@ -17,8 +18,9 @@ struct ConfigError;
 
 struct LeaseConfig {
   std::string type = "static";
-  std::string key;          ///< one for each cluster: a key in etcd and Consul, a Lease's name, a path in a bucket; empty: "sluice"
-  std::int64_t ttl_ms = 0;  ///< 0: the store's default
+  std::string key;  ///< one for each cluster: a key in etcd and Consul, a Lease's name, a path in a bucket;
+                    ///< empty: "sluice"
+  std::int64_t ttl_ms = 0;           ///< 0: the store's default
   std::vector<std::string> members;  ///< URLs of nodes that hold data; needed only until the store knows them
   std::string ca_file;               ///< of the store's certificate, PEM
   std::string cert_file;             ///< client certificate

@@ -28,7 +28,8 @@ Result<HttpResponse> halt_request(HaltApi& halts, const HttpRequest& request) {
   response.body = "{\"status\":\"ok\"}\n";
   if (request.path.size() == 3) {
     const auto epoch = parse_hex(text_of(request, "epoch"));
-    if (id.empty() || !epoch) return make_error(Errc::invalid_argument, "the parameters are database=NAME, id=ID and epoch=NUMBER");
+    if (id.empty() || !epoch)
+      return make_error(Errc::invalid_argument, "the parameters are database=NAME, id=ID and epoch=NUMBER");
     TRY(halts.commit_halted(database, id, Epoch(*epoch), request.upload_path));
     return response;
   }

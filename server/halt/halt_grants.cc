@@ -17,7 +17,8 @@ std::string random_id() {
 }
 
 Error is_over(const std::string& database) {
-  return make_error(Errc::not_found, "there is no such halt of '" + database + "': it was not renewed in time, or the primary has changed");
+  return make_error(Errc::not_found, "there is no such halt of '" + database +
+                                         "': it was not renewed in time, or the primary has changed");
 }
 
 }  // namespace
@@ -36,17 +37,22 @@ void HaltGrants::serve(storage::MountAccess& access) {
 
 Result<Halt> HaltGrants::halt(const std::string& database, const std::string& id, const std::string& node) {
   if (!id.empty()) return renew(database, id);
-  if (node.empty()) return make_error(Errc::invalid_argument, "this node is the primary: its programs can write without a halt");
+  if (node.empty())
+    return make_error(Errc::invalid_argument,
+                      "this node is the primary: its programs can write without a halt");
   if (parts_.config.sync.needed(database) > 1) {
-    return make_error(Errc::unsupported, "commits in '" + database + "' wait for several nodes (sync), which a halt cannot do yet: run the "
-                                         "program on the primary");
+    return make_error(Errc::unsupported,
+                      "commits in '" + database +
+                          "' wait for several nodes (sync), which a halt cannot do yet: run the "
+                          "program on the primary");
   }
   Grant grant{random_id(), node, nullptr};
   {
     MutexLock lock(mutex_);
     if (access_ == nullptr) return make_error(Errc::unavailable, "this node is not the primary any more");
     const auto [it, added] = grants_.try_emplace(database, grant);
-    if (!added) return make_error(Errc::busy, "'" + database + "' is halted by " + it->second.node + " already");
+    if (!added)
+      return make_error(Errc::busy, "'" + database + "' is halted by " + it->second.node + " already");
   }
   auto taken = take(database);
   MutexLock lock(mutex_);
@@ -59,7 +65,8 @@ Result<Halt> HaltGrants::halt(const std::string& database, const std::string& id
   if (!there) return make_error(Errc::unavailable, "this node is not the primary any more");
   it->second.database = std::move(*taken);
   if (!timer_) {
-    timer_ = std::make_unique<storage::apply::IdleTimer>(kHaltTtlMs, [this](const std::string& name) { expired(name); });
+    timer_ = std::make_unique<storage::apply::IdleTimer>(kHaltTtlMs,
+                                                         [this](const std::string& name) { expired(name); });
   }
   timer_->touch(database);
   LOG_INFO("{}: only {} may write it now", database, node);
@@ -69,7 +76,8 @@ Result<Halt> HaltGrants::halt(const std::string& database, const std::string& id
 /// What a process left that died goes first, as with the next client.
 Result<std::shared_ptr<storage::apply::HaltedDatabase>> HaltGrants::take(const std::string& database) {
   const auto known = parts_.store.find(database);
-  if (known == nullptr || known->deleted()) return make_error(Errc::not_found, "there is no database '" + database + "'");
+  if (known == nullptr || known->deleted())
+    return make_error(Errc::not_found, "there is no database '" + database + "'");
   TRY(open_in_child(parts_.config.mountpoint + "/" + database, [this] { return parts_.stopping.load(); }));
   storage::MountAccess* access = nullptr;
   storage::apply::WalIndexProcess* helper = nullptr;
@@ -80,12 +88,14 @@ Result<std::shared_ptr<storage::apply::HaltedDatabase>> HaltGrants::take(const s
     helper = wal_index_process_.get();
   }
   const auto capture = [this](const std::string& name) { return capture_.capture_now(name); };
-  TRY_ASSIGN(auto halted, storage::apply::HaltedDatabase::take({parts_.store, *access, helper, capture}, database,
-                                                               system_clock().now() + kTakeDeadline));
+  TRY_ASSIGN(auto halted,
+             storage::apply::HaltedDatabase::take({parts_.store, *access, helper, capture}, database,
+                                                  system_clock().now() + kTakeDeadline));
   return std::shared_ptr<storage::apply::HaltedDatabase>(std::move(halted));
 }
 
-Result<std::shared_ptr<storage::apply::HaltedDatabase>> HaltGrants::find(const std::string& database, const std::string& id) {
+Result<std::shared_ptr<storage::apply::HaltedDatabase>> HaltGrants::find(const std::string& database,
+                                                                         const std::string& id) {
   MutexLock lock(mutex_);
   const auto it = grants_.find(database);
   if (it == grants_.end() || it->second.id != id || it->second.database == nullptr) return is_over(database);
@@ -101,7 +111,8 @@ Result<Halt> HaltGrants::renew(const std::string& database, const std::string& i
   return Halt{id, epoch_, halted->pos(), kHaltTtlMs};
 }
 
-Result<void> HaltGrants::commit_halted(const std::string& database, const std::string& id, Epoch epoch, const std::string& image) {
+Result<void> HaltGrants::commit_halted(const std::string& database, const std::string& id, Epoch epoch,
+                                       const std::string& image) {
   if (epoch != epoch_) return is_over(database);
   TRY_ASSIGN(const auto halted, find(database, id));
   return halted->commit(image);

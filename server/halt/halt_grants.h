@@ -23,11 +23,13 @@ class HaltGrants final : public HaltApi {
 
   /// The mount serves; before that nothing is granted. `access` outlives end_all().
   void serve(storage::MountAccess& access) EXCLUDES(mutex_);
-  Result<Halt> halt(const std::string& database, const std::string& id, const std::string& node) override EXCLUDES(mutex_);
-  Result<void> end_halt(const std::string& database, const std::string& id) override EXCLUDES(mutex_);
-  Result<void> commit_halted(const std::string& database, const std::string& id, Epoch epoch, const std::string& image) override
+  Result<Halt> halt(const std::string& database, const std::string& id, const std::string& node) override
       EXCLUDES(mutex_);
-  /// The epoch is over: no commit of another node is taken any more, and there are no new halts. Does not wait for the disk.
+  Result<void> end_halt(const std::string& database, const std::string& id) override EXCLUDES(mutex_);
+  Result<void> commit_halted(const std::string& database, const std::string& id, Epoch epoch,
+                             const std::string& image) override EXCLUDES(mutex_);
+  /// The epoch is over: no commit of another node is taken any more, and there are no new halts. Does not
+  /// wait for the disk.
   void end_all() EXCLUDES(mutex_);
 
  private:
@@ -37,7 +39,8 @@ class HaltGrants final : public HaltApi {
     std::shared_ptr<storage::apply::HaltedDatabase> database;  ///< nullptr: its locks are being taken
   };
   Result<Halt> renew(const std::string& database, const std::string& id) EXCLUDES(mutex_);
-  Result<std::shared_ptr<storage::apply::HaltedDatabase>> find(const std::string& database, const std::string& id) EXCLUDES(mutex_);
+  Result<std::shared_ptr<storage::apply::HaltedDatabase>> find(const std::string& database,
+                                                               const std::string& id) EXCLUDES(mutex_);
   Result<std::shared_ptr<storage::apply::HaltedDatabase>> take(const std::string& database) EXCLUDES(mutex_);
   void expired(const std::string& database) EXCLUDES(mutex_);
 

@@ -9,13 +9,13 @@
 namespace sluice::server {
 namespace {
 
-constexpr std::size_t kThreads = 4;  ///< so many databases can commit at once
+constexpr std::size_t kThreads = 4;                 ///< so many databases can commit at once
 constexpr auto kCatchUp = std::chrono::seconds(5);  ///< well before the halt would have to be renewed
 constexpr auto kCommitWait = std::chrono::seconds(10);
 constexpr auto kPause = std::chrono::milliseconds(5);
 constexpr auto kRetry = std::chrono::milliseconds(100);
 constexpr int kAnswerMs = 30'000;
-constexpr int kTransferMs = 10'000;              ///< for each piece of a change set
+constexpr int kTransferMs = 10'000;            ///< for each piece of a change set
 constexpr std::uint64_t kBytesPerMs = 20'000;  ///< what a primary checks, writes and syncs at least
 constexpr int kTakeBackMs = 2'000;
 constexpr int kGiveBackMs = 5'000;
@@ -31,7 +31,9 @@ Error is_over(const std::string& database) {
 
 /// Has the primary said no? Else nobody knows.
 bool is_refusal(const HttpReply& reply) {
-  const auto says = [&reply](Errc code) { return reply.body.find("\"" + std::string(errc_name(code)) + "\"") != std::string::npos; };
+  const auto says = [&reply](Errc code) {
+    return reply.body.find("\"" + std::string(errc_name(code)) + "\"") != std::string::npos;
+  };
   return (reply.status >= 400 && reply.status < 500) || says(Errc::position) || says(Errc::stale_epoch);
 }
 
@@ -95,7 +97,8 @@ bool LocalHalts::open(const std::string& database, const Held& begun) {
   it->second = begun;
   it->second.open = true;
   if (!timer_) {
-    timer_ = std::make_unique<storage::apply::IdleTimer>(kHaltTtlMs, [this](const std::string& name) { take_back(name, 0, true); });
+    timer_ = std::make_unique<storage::apply::IdleTimer>(
+        kHaltTtlMs, [this](const std::string& name) { take_back(name, 0, true); });
   }
   timer_->touch(database);
   return true;
@@ -113,7 +116,8 @@ Result<LocalHalts::Held> LocalHalts::begin(const std::string& database) {
   held.url = primary_url_();
   if (held.url.empty()) return make_error(Errc::unavailable, "no primary is known now");
   TRY_ASSIGN(const HttpReply reply,
-             expect_ok(client(held.url, kAnswerMs).post(address(database, "", "&node=" + percent_encode(parts_.hostname)))));
+             expect_ok(client(held.url, kAnswerMs)
+                           .post(address(database, "", "&node=" + percent_encode(parts_.hostname)))));
   TRY_ASSIGN(const Halt given, parse_halt(reply.body));
   held.id = given.id;
   held.epoch = given.epoch;
@@ -126,12 +130,13 @@ Result<LocalHalts::Held> LocalHalts::begin(const std::string& database) {
     if (replica == nullptr) return make_error(Errc::unavailable, "this node is not a replica now");
     TRY_ASSIGN(held.database, replica->database(database));
     held.forwarding = dynamic_cast<storage::ForwardingDatabase*>(held.database.get());
-    if (held.forwarding == nullptr) return make_error(Errc::unsupported, "this node's databases cannot be written");
+    if (held.forwarding == nullptr)
+      return make_error(Errc::unsupported, "this node's databases cannot be written");
     const MonotonicTime deadline = system_clock().now() + kCatchUp;
     while (held.database->logged() != given.pos) {  // it comes by the stream, which tells nobody here
       if (system_clock().now() >= deadline) {
-        return make_error(Errc::unavailable, fmt::format("{}: this node is at {}, the primary at {}", database, held.database->logged(),
-                                                         given.pos));
+        return make_error(Errc::unavailable, fmt::format("{}: this node is at {}, the primary at {}",
+                                                         database, held.database->logged(), given.pos));
       }
       std::this_thread::sleep_for(kPause);
     }
@@ -146,7 +151,8 @@ Result<LocalHalts::Held> LocalHalts::begin(const std::string& database) {
 
 void LocalHalts::give_back(const std::string& database, const Held& held) const {
   const auto given = expect_ok(client(held.url, kGiveBackMs).remove(address(database, "", "&id=" + held.id)));
-  if (given.has_error()) LOG_WARN("{}: the primary keeps it halted until the halt expires: {}", database, given.error().message);
+  if (given.has_error())
+    LOG_WARN("{}: the primary keeps it halted until the halt expires: {}", database, given.error().message);
 }
 
 Result<LocalHalts::Held> LocalHalts::find(std::string_view database) const {
@@ -159,7 +165,8 @@ Result<LocalHalts::Held> LocalHalts::find(std::string_view database) const {
 Result<Halt> LocalHalts::renew(const std::string& database, const std::string& id) {
   TRY_ASSIGN(const Held held, find(database));
   if (held.id != id) return is_over(database);
-  TRY_ASSIGN(const HttpReply reply, client(held.url, kHaltTtlMs / 2).post(address(database, "", "&id=" + id)));
+  TRY_ASSIGN(const HttpReply reply,
+             client(held.url, kHaltTtlMs / 2).post(address(database, "", "&id=" + id)));
   if (is_refusal(reply)) take_back(database, 0, false);
   TRY(expect_ok(reply));
   MutexLock lock(mutex_);
@@ -174,7 +181,8 @@ Result<void> LocalHalts::end_halt(const std::string& database, const std::string
   return {};
 }
 
-// A client in the middle of a transaction cannot commit it any more, but has SQLite's lock: then this is tried again and again.
+// A client in the middle of a transaction cannot commit it any more, but has SQLite's lock: then this is
+// tried again and again.
 void LocalHalts::take_back(const std::string& database, int wait_ms, bool tell) {
   Held held;
   bool first = false;
@@ -269,19 +277,23 @@ bool LocalHalts::is_ending(const std::string& database, const std::string& id) c
   return it == held_.end() || it->second.id != id || it->second.ending;
 }
 
-// An answer can get lost: the primary knows a change set that it has. Once that may have happened no refusal is certain any more: the halt
-// can have ended since, and others have written.
-storage::CommitOutcome LocalHalts::send_commit(const std::string& database, const Held& held, const storage::LocalCommit& commit,
+// An answer can get lost: the primary knows a change set that it has. Once that may have happened no refusal
+// is certain any more: the halt can have ended since, and others have written.
+storage::CommitOutcome LocalHalts::send_commit(const std::string& database, const Held& held,
+                                               const storage::LocalCommit& commit,
                                                MonotonicTime deadline) const {
-  const std::string target = address(database, "/commit", "&id=" + held.id + "&epoch=" + to_hex(held.epoch.value()));
+  const std::string target =
+      address(database, "/commit", "&id=" + held.id + "&epoch=" + to_hex(held.epoch.value()));
   const int answer_ms = static_cast<int>(kTransferMs + commit.head.length / kBytesPerMs);
-  for (storage::CommitOutcome refusal = storage::CommitOutcome::refused;; refusal = storage::CommitOutcome::unknown) {
+  for (storage::CommitOutcome refusal = storage::CommitOutcome::refused;;
+       refusal = storage::CommitOutcome::unknown) {
     const auto reply = client(held.url, answer_ms).post_file(target, commit.image);
     if (reply.has_value() && reply->status == 200) return storage::CommitOutcome::accepted;
     const std::string why = reply.has_error() ? reply.error().message : expect_ok(reply).error().message;
     LOG_WARN("{}: commit {}: {}", database, commit.head.post.txid, why);
     if (reply.has_value() && is_refusal(*reply)) return refusal;
-    if (system_clock().now() >= deadline || is_ending(database, held.id)) return storage::CommitOutcome::unknown;
+    if (system_clock().now() >= deadline || is_ending(database, held.id))
+      return storage::CommitOutcome::unknown;
     std::this_thread::sleep_for(kRetry);
   }
 }

@@ -30,7 +30,8 @@ void Maintenance::stop() {
   if (thread_.joinable()) thread_.join();
 }
 
-void Maintenance::run(storage::Store& store, const storage::RetentionPolicy& policy, storage::Database::Checkpoint checkpoint) {
+void Maintenance::run(storage::Store& store, const storage::RetentionPolicy& policy,
+                      storage::Database::Checkpoint checkpoint) {
   for (const auto& database : store.list()) {
     const auto done = database->maintain(policy, checkpoint);
     if (done.has_error()) LOG_ERROR("{}: maintenance failed: {}", database->name(), done.error().to_string());

@@ -18,7 +18,8 @@ class Maintenance {
              std::int64_t interval_ms, std::function<storage::Database::Checkpoint()> checkpoint);
   void stop() EXCLUDES(mutex_);
   /// Once, now. What fails is logged: the other databases do not wait.
-  static void run(storage::Store& store, const storage::RetentionPolicy& policy, storage::Database::Checkpoint checkpoint);
+  static void run(storage::Store& store, const storage::RetentionPolicy& policy,
+                  storage::Database::Checkpoint checkpoint);
 
  private:
   bool wait(std::int64_t interval_ms) EXCLUDES(mutex_);

@@ -70,7 +70,8 @@ void Scrubber::scrub(storage::Database& database) {
   options.batch_pages = kBatchPages;
   options.before_batch = [&](Pgno first, std::uint32_t page_size) {
     const std::uint64_t bytes = std::uint64_t{kBatchPages} * page_size;
-    if (options_.bytes_per_second != 0 && wait(std::chrono::nanoseconds(bytes * 1'000'000'000 / options_.bytes_per_second))) {
+    if (options_.bytes_per_second != 0 &&
+        wait(std::chrono::nanoseconds(bytes * 1'000'000'000 / options_.bytes_per_second))) {
       return;
     }
     if (file.has_error()) return;
@@ -92,9 +93,11 @@ void Scrubber::scrub(storage::Database& database) {
     status.bad_total += report->bad_count;
   }
   if (report->bad_count == 0 && report->sum_matches) return;
-  LOG_ERROR("{}: the scrub found {} of {} pages that are not what their checksums say (the first is page {}){}", name,
-            report->bad_count, report->pages, report->bad_pages.empty() ? 0 : report->bad_pages.front().value(),
-            report->sum_matches ? "" : ", and checksums that do not add up to the position");
+  LOG_ERROR(
+      "{}: the scrub found {} of {} pages that are not what their checksums say (the first is page {}){}",
+      name, report->bad_count, report->pages,
+      report->bad_pages.empty() ? 0 : report->bad_pages.front().value(),
+      report->sum_matches ? "" : ", and checksums that do not add up to the position");
   damaged_(name, *report);
 }
 

@@ -1,4 +1,5 @@
-// The background scrub: reads every page of every database now and then, slowly, and compares it with its checksum (I3).
+// The background scrub: reads every page of every database now and then, slowly, and compares it with its
+// checksum (I3).
 #pragma once
 
 #include <cstdint>
@@ -16,7 +17,7 @@
 namespace sluice::server {
 
 struct ScrubOptions {
-  std::int64_t interval_ms = 0;        ///< from the end of one scrub of all databases to the next; <= 0: never
+  std::int64_t interval_ms = 0;  ///< from the end of one scrub of all databases to the next; <= 0: never
   std::uint64_t bytes_per_second = 0;  ///< 0: as fast as it goes
 };
 
@@ -28,9 +29,9 @@ struct ScrubStatus {
   std::uint64_t bad_total = 0;  ///< found by all
 };
 
-/// Thread-safe. One thread, with the scheduling of any other: it holds the commit lock while it reads a few pages, and a thread
-/// that gets no CPU or disk then would hold up writers. What keeps it in the background is its pace, and that pages
-/// are brought into the page cache before the lock is taken.
+/// Thread-safe. One thread, with the scheduling of any other: it holds the commit lock while it reads a few
+/// pages, and a thread that gets no CPU or disk then would hold up writers. What keeps it in the background
+/// is its pace, and that pages are brought into the page cache before the lock is taken.
 class Scrubber {
  public:
   /// Called for a database with damaged pages, on the scrubber's thread.

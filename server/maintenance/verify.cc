@@ -16,12 +16,14 @@ constexpr std::size_t kMostListed = 100;  // in the answer
 
 class Verifier {
  public:
-  Verifier(storage::Database& database, const VerifyOptions& options) : database_(database), options_(options) {}
+  Verifier(storage::Database& database, const VerifyOptions& options)
+      : database_(database), options_(options) {}
 
   Result<VerifyReport> run() {
     for (bool more = true; more;) {
       if (options_.before_batch) options_.before_batch(Pgno(next_), database_.page_size());
-      if (options_.cancelled && options_.cancelled()) return make_error(Errc::cancelled, "verification was stopped");
+      if (options_.cancelled && options_.cancelled())
+        return make_error(Errc::cancelled, "verification was stopped");
       Result<bool> batch = read_batch();
       if (batch.has_error() && batch.error().code == Errc::busy) {
         TRY(pause(batch.error()));

@@ -60,8 +60,8 @@ class Child {
   std::optional<int> code_;
 };
 
-/// systemd's sd_notify protocol, for Type=notify. Takes NOTIFY_SOCKET out of the environment, so that the application does
-/// not speak for the node: create before other threads.
+/// systemd's sd_notify protocol, for Type=notify. Takes NOTIFY_SOCKET out of the environment, so that the
+/// application does not speak for the node: create before other threads.
 class ServiceManager {
  public:
   ServiceManager();

@@ -40,7 +40,8 @@ struct Attributes {
 };
 
 // What the child prints until it closes the pipe, i.e. ends. Nothing: cancelled or over time.
-std::optional<std::string> read_until_end(int fd, std::chrono::seconds limit, const std::function<bool()>& cancelled) {
+std::optional<std::string> read_until_end(int fd, std::chrono::seconds limit,
+                                          const std::function<bool()>& cancelled) {
   std::string text;
   const auto deadline = std::chrono::steady_clock::now() + limit;
   while (std::chrono::steady_clock::now() < deadline && !(cancelled && cancelled())) {
@@ -79,7 +80,8 @@ Result<void> run_sluice(std::vector<std::string> arguments, std::chrono::seconds
   while (::waitpid(pid, &status, 0) < 0) {
     if (errno != EINTR) return errno_error("wait for " + what, errno);
   }
-  if (!text) return make_error(Errc::cancelled, what + " was stopped or took too long; the database is as before");
+  if (!text)
+    return make_error(Errc::cancelled, what + " was stopped or took too long; the database is as before");
   if (WIFEXITED(status) && WEXITSTATUS(status) == 0) return {};
   std::string message = *text;
   while (!message.empty() && message.back() == '\n') message.pop_back();

@@ -16,8 +16,8 @@
 
 #include "base/log.h"
 #include "base/os.h"
-#include "server/supervisor/worker_process.h"
 #include "server/process/spawn_self.h"
+#include "server/supervisor/worker_process.h"
 #include "storage/store.h"
 
 namespace sluice::server {
@@ -53,7 +53,8 @@ bool help_to_end(pid_t parent, int process) {
   for (int i = 0; i < kAnswers; ++i) {
     if (has_ended(process, kAnswerEvery_ms)) return true;
     const Remains remains = what_remains(parent);
-    const bool locked_out = remains == Remains::page && i * std::chrono::milliseconds(kAnswerEvery_ms) > kPageWait;
+    const bool locked_out =
+        remains == Remains::page && i * std::chrono::milliseconds(kAnswerEvery_ms) > kPageWait;
     if (remains == Remains::mount || locked_out) answer_waiting(kWatchedDevice, parent, buffer, locked_out);
     if (remains == Remains::dump) i = 0;  // it ends by itself, however long its core takes
   }
@@ -78,8 +79,8 @@ Result<void> ConnectionWatch::await_end(DescriptorStore& descriptors) {
   return make_error(Errc::deadline, "the process that watched the node before this one does not end");
 }
 
-Result<pid_t> ConnectionWatch::start(fuse::Mount& mount, DescriptorStore* descriptors, const Successor& successor,
-                                     const std::string& life) const {
+Result<pid_t> ConnectionWatch::start(fuse::Mount& mount, DescriptorStore* descriptors,
+                                     const Successor& successor, const std::string& life) const {
   TRY_ASSIGN(const UniqueFd abort_file, mount.open_abort_file());
   if (descriptors != nullptr && process_ == 0) {
     const auto kept = descriptors->keep(kAbortName, abort_file.get());
@@ -137,7 +138,8 @@ Result<void> watch_connection(pid_t parent, const Successor& successor) {
   sigaddset(&told, SIGUSR1);
   // Comes when the daemon's main thread ends, which is before the process has ended as a whole.
   if (::prctl(PR_SET_PDEATHSIG, SIGUSR1) != 0) return errno_error("prctl(PR_SET_PDEATHSIG)", errno);
-  // It never comes if the main thread itself is the one that waits for the mount, as it may at the start: hence the look.
+  // It never comes if the main thread itself is the one that waits for the mount, as it may at the start:
+  // hence the look.
   constexpr timespec kLook{0, 250'000'000};
   while (::getppid() == parent && !is_dying(parent) && ::sigtimedwait(&told, nullptr, &kLook) < 0) {
     if (errno != EINTR && errno != EAGAIN) return errno_error("sigtimedwait", errno);
@@ -152,8 +154,12 @@ Result<void> watch_connection(pid_t parent, const Successor& successor) {
       attempt = 0;
       continue;
     }
-    LOG_WARN("sluice (process {}) was killed and cannot end while it waits for its own mount: aborting the connection", parent);
-    if (::write(kWatchedConnection, "1", 1) < 0 && errno != ENOENT) return errno_error("abort the connection", errno);
+    LOG_WARN(
+        "sluice (process {}) was killed and cannot end while it waits for its own mount: aborting the "
+        "connection",
+        parent);
+    if (::write(kWatchedConnection, "1", 1) < 0 && errno != ENOENT)
+      return errno_error("abort the connection", errno);
   }
   return make_error(Errc::deadline, "process " + std::to_string(parent) + " does not end");
 }

@@ -16,7 +16,7 @@
 namespace sluice::server {
 namespace {
 
-constexpr int kSocket = 3;  // the first that spawn_self() hands on
+constexpr int kSocket = 3;                             // the first that spawn_self() hands on
 constexpr const char* kProcessName = "index-process";  // its pidfd, in the descriptor store
 constexpr int kEndDeadline_ms = 5'000;
 
@@ -40,7 +40,8 @@ bool has_ended(int process, int wait_ms) {
 
 Result<storage::HelperProcess> start_index_process(DescriptorStore* descriptors) {
   std::array<int, 2> ends{};
-  if (::socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, ends.data()) != 0) return errno_error("socketpair", errno);
+  if (::socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, ends.data()) != 0)
+    return errno_error("socketpair", errno);
   storage::HelperProcess process;
   process.socket = UniqueFd(ends[0]);
   const UniqueFd theirs(ends[1]);
@@ -55,9 +56,12 @@ Result<void> await_end_of_index_process(DescriptorStore& descriptors) {
   LOG_WARN("the process that maps the wal-indexes does not end; killing it");
   (void)::syscall(SYS_pidfd_send_signal, process.get(), SIGKILL, nullptr, 0);
   if (has_ended(process.get(), kEndDeadline_ms)) return {};
-  return make_error(Errc::deadline, "the process that maps the wal-indexes for the node before this one does not end");
+  return make_error(Errc::deadline,
+                    "the process that maps the wal-indexes for the node before this one does not end");
 }
 
-int run_index_process() { return storage::apply::serve_wal_index_process(kSocket); }
+int run_index_process() {
+  return storage::apply::serve_wal_index_process(kSocket);
+}
 
 }  // namespace sluice::server

@@ -6,12 +6,12 @@
 
 namespace sluice::server {
 
-/// Starts `sluice internal-wal-index`. It ends when the other end of its socket, which only this process has, is closed.
-/// `descriptors`: where the process after this one finds it; nullptr: there will be none.
+/// Starts `sluice internal-wal-index`. It ends when the other end of its socket, which only this process has,
+/// is closed. `descriptors`: where the process after this one finds it; nullptr: there will be none.
 Result<storage::HelperProcess> start_index_process(DescriptorStore* descriptors);
 
-/// After a hot restart: waits for the end of the one that the process before us had, which may be making its last stores. The mount
-/// must be served, it may be waiting for that.
+/// After a hot restart: waits for the end of the one that the process before us had, which may be making its
+/// last stores. The mount must be served, it may be waiting for that.
 Result<void> await_end_of_index_process(DescriptorStore& descriptors);
 
 /// What `sluice internal-wal-index` does.

@@ -22,7 +22,8 @@ Result<std::string> percent_decode(std::string_view text) {
       out += text[i];
       continue;
     }
-    const auto byte = i + 2 < text.size() ? parse_hex("00000000000000" + std::string(text.substr(i + 1, 2))) : std::nullopt;
+    const auto byte =
+        i + 2 < text.size() ? parse_hex("00000000000000" + std::string(text.substr(i + 1, 2))) : std::nullopt;
     if (!byte) return make_error(Errc::protocol, "a database name is not encoded as it should be");
     out += static_cast<char>(*byte);
     i += 2;
@@ -36,7 +37,8 @@ bool is_at(storage::Replica& replica, const storage::Database* database, const P
   return opened.has_value() && (*opened)->logged() == wanted;  // else its content is not usable
 }
 
-/// What leaves the node, with the epoch of its last change set: a later one would have it win over others for nothing.
+/// What leaves the node, with the epoch of its last change set: a later one would have it win over others for
+/// nothing.
 cluster::Holding holding_of(const storage::Database& database) {
   const Txid durable = database.log().durable();
   const auto pos = database.log().position_at(durable);
@@ -78,8 +80,8 @@ std::string promise_json(const cluster::Promise& promise) {
   json::array databases;
   databases.reserve(promise.databases.size());
   for (const auto& [name, holding] : promise.databases) {
-    databases.push_back(json::array{percent_encode(name), to_hex(holding.pos.txid.value()), to_hex(holding.pos.checksum.value()),
-                                    holding.epoch.value()});
+    databases.push_back(json::array{percent_encode(name), to_hex(holding.pos.txid.value()),
+                                    to_hex(holding.pos.checksum.value()), holding.epoch.value()});
   }
   return json::serialize(json::object{{"node_id", to_hex(promise.id.value())},
                                       {"adopted", promise.adopted.value()},
@@ -110,17 +112,22 @@ Result<cluster::Promise> parse_promise(std::string_view text) {
   }
 }
 
-Result<cluster::Promise> ask_promise(const cluster::Member& member, const std::string& token, Epoch epoch, MonotonicTime deadline) {
-  const auto left = std::chrono::duration_cast<std::chrono::milliseconds>(deadline - system_clock().now()).count();
+Result<cluster::Promise> ask_promise(const cluster::Member& member, const std::string& token, Epoch epoch,
+                                     MonotonicTime deadline) {
+  const auto left =
+      std::chrono::duration_cast<std::chrono::milliseconds>(deadline - system_clock().now()).count();
   if (left <= 0) return make_error(Errc::deadline, member.url + " was not asked in time");
   HttpClientOptions options;
   options.url = member.url;
   options.token = token;
-  options.connect_timeout_ms = options.transfer_timeout_ms = options.answer_timeout_ms = static_cast<int>(std::min<std::int64_t>(left, 1 << 30));
-  TRY_ASSIGN(const HttpReply reply, HttpClient(std::move(options)).post("/v1/promise?epoch=" + to_hex(epoch.value())));
+  options.connect_timeout_ms = options.transfer_timeout_ms = options.answer_timeout_ms =
+      static_cast<int>(std::min<std::int64_t>(left, 1 << 30));
+  TRY_ASSIGN(const HttpReply reply,
+             HttpClient(std::move(options)).post("/v1/promise?epoch=" + to_hex(epoch.value())));
   if (reply.status == 200) return parse_promise(reply.body);
   const Error refused = expect_ok(reply).error();
-  const bool stale = reply.body.find("\"" + std::string(errc_name(Errc::stale_epoch)) + "\"") != std::string::npos;
+  const bool stale =
+      reply.body.find("\"" + std::string(errc_name(Errc::stale_epoch)) + "\"") != std::string::npos;
   return with_context(member.url, make_error(stale ? Errc::stale_epoch : Errc::unavailable, refused.message));
 }
 
@@ -157,7 +164,8 @@ std::vector<cluster::Member> adopted_members(const replication::Publisher& publi
   std::vector<cluster::Member> members;
   for (const replication::ReplicaStatus& replica : publisher.replicas()) {
     if (replica.adopted != epoch) continue;
-    members.push_back({replica.node_id, replica.hostname, replica.url, replica.confirmed && *replica.confirmed >= since});
+    members.push_back(
+        {replica.node_id, replica.hostname, replica.url, replica.confirmed && *replica.confirmed >= since});
   }
   return members;
 }

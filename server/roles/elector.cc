@@ -12,7 +12,7 @@ namespace sluice::server {
 namespace {
 
 using std::chrono::seconds;
-constexpr auto kPromiseLimit = seconds(10);   // stopping writers takes up to half of it
+constexpr auto kPromiseLimit = seconds(10);  // stopping writers takes up to half of it
 constexpr auto kHandoverLimit = seconds(30);
 constexpr std::string_view kClusterFile = "/cluster";
 
@@ -22,11 +22,13 @@ cluster::ClusterIdStore id_store(storage::Store& store) {
             const auto content = read_file(store.fs(), path, 4096);
             return content ? std::string(as_text(*content)) : std::string();
           },
-          [&store, path](const std::string& text) { return write_file_atomically(store.fs(), path, as_bytes(text)); }};
+          [&store, path](const std::string& text) {
+            return write_file_atomically(store.fs(), path, as_bytes(text));
+          }};
 }
 
-// On how many members an acknowledged commit is at least. Databases whose commits do not wait are left out: for their sake alone any node
-// that is up to date could lead.
+// On how many members an acknowledged commit is at least. Databases whose commits do not wait are left out:
+// for their sake alone any node that is up to date could lead.
 cluster::QuorumRules rules(const SyncPolicy& sync) {
   cluster::QuorumRules rules;
   rules.members = sync.members;
@@ -54,10 +56,14 @@ Result<std::unique_ptr<Elector>> Elector::create(const NodeParts& parts, NodeRol
   options.members = parts.config.lease.members;
   options.rules = rules(parts.config.sync);
   if (parts.config.lease.ttl_ms > 0)
-    options.stop_time = std::min<Duration>(options.stop_time, std::chrono::milliseconds(parts.config.lease.ttl_ms / 5));
-  if (parts.lease_state != nullptr) options.note_lease = [lease_state = parts.lease_state](const cluster::Lease* held) { lease_state->note(held); };
-  elector->election_ = std::make_unique<cluster::Election>(cluster::real_tasks(), *elector->leaser_, roles, id_store(parts.store),
-                                                           std::move(options));
+    options.stop_time =
+        std::min<Duration>(options.stop_time, std::chrono::milliseconds(parts.config.lease.ttl_ms / 5));
+  if (parts.lease_state != nullptr)
+    options.note_lease = [lease_state = parts.lease_state](const cluster::Lease* held) {
+      lease_state->note(held);
+    };
+  elector->election_ = std::make_unique<cluster::Election>(cluster::real_tasks(), *elector->leaser_, roles,
+                                                           id_store(parts.store), std::move(options));
   roles.set_calls(elector.get());
   return elector;
 }
@@ -66,17 +72,24 @@ void Elector::resume(const std::optional<SharedLeaseState::HeldLease>& left, boo
   std::shared_ptr<cluster::Lease> lease;
   if (left) {
     auto resumed = leaser_->resume(left->identity, left->epoch, left->expires);
-    if (resumed.has_error()) LOG_WARN("the lease of the process before this one runs out: {}", resumed.error().message);
+    if (resumed.has_error())
+      LOG_WARN("the lease of the process before this one runs out: {}", resumed.error().message);
     if (resumed.has_value()) lease = std::move(*resumed);
   }
   if (lease == nullptr) parts_.lease_state->note(nullptr);
   election_->resume(std::move(lease), leads);
 }
 
-void Elector::start() { election_->start(); }
-void Elector::stop() { election_->stop(); }
+void Elector::start() {
+  election_->start();
+}
+void Elector::stop() {
+  election_->stop();
+}
 
-Result<cluster::Promise> Elector::promise_to(Epoch epoch) { return election_->promise(epoch, system_clock().now() + kPromiseLimit); }
+Result<cluster::Promise> Elector::promise_to(Epoch epoch) {
+  return election_->promise(epoch, system_clock().now() + kPromiseLimit);
+}
 
 Result<void> Elector::promote(const std::string& node, bool force, bool passed_on) {
   const MonotonicTime deadline = system_clock().now() + kHandoverLimit;
@@ -117,7 +130,8 @@ bool Elector::is_member(NodeId node) {
   constexpr auto kPresent = std::chrono::seconds(1);
   MutexLock lock(members_mutex_);
   const MonotonicTime now = system_clock().now();
-  if (now - looked_ < (members_.contains(node) ? Duration(kPresent) : Duration(kAbsent))) return members_.contains(node);
+  if (now - looked_ < (members_.contains(node) ? Duration(kPresent) : Duration(kAbsent)))
+    return members_.contains(node);
   looked_ = now;
   members_.clear();
   for (const cluster::Member& member : election_->status().members) members_.insert(member.id);
@@ -126,19 +140,22 @@ bool Elector::is_member(NodeId node) {
 
 // ---- what the election asks ----
 
-Epoch Elector::newest_epoch() const { return server::newest_epoch(parts_.store); }
+Epoch Elector::newest_epoch() const {
+  return server::newest_epoch(parts_.store);
+}
 
 Result<cluster::Promise> Elector::promise(Epoch epoch) {
   const auto replica = roles_.replica();
   return promise_here(parts_.store, replica != nullptr ? replica->databases() : nullptr, epoch);
 }
 
-Result<cluster::Promise> Elector::ask_promise(const cluster::Member& member, Epoch epoch, MonotonicTime deadline) {
+Result<cluster::Promise> Elector::ask_promise(const cluster::Member& member, Epoch epoch,
+                                              MonotonicTime deadline) {
   return server::ask_promise(member, parts_.token, epoch, deadline);
 }
 
-Result<void> Elector::pull(const cluster::Member& member, const std::map<std::string, cluster::Holding>& databases,
-                           MonotonicTime deadline) {
+Result<void> Elector::pull(const cluster::Member& member,
+                           const std::map<std::string, cluster::Holding>& databases, MonotonicTime deadline) {
   const auto replica = roles_.replica();
   if (replica == nullptr) return make_error(Errc::internal, "a primary takes nothing from other nodes");
   const PullContext context{parts_.store, *replica->databases(), parts_.pool, parts_.hostname, parts_.token};
@@ -147,9 +164,12 @@ Result<void> Elector::pull(const cluster::Member& member, const std::map<std::st
 
 std::vector<cluster::Member> Elector::adopted_members() const {
   const auto primary = roles_.primary();
-  return primary != nullptr ? server::adopted_members(primary->publisher(), primary->epoch()) : std::vector<cluster::Member>{};
+  return primary != nullptr ? server::adopted_members(primary->publisher(), primary->epoch())
+                            : std::vector<cluster::Member>{};
 }
 
-Result<void> Elector::adopted(Epoch epoch) { return parts_.store.epochs().adopt(epoch, parts_.store.node_id()); }
+Result<void> Elector::adopted(Epoch epoch) {
+  return parts_.store.epochs().adopt(epoch, parts_.store.node_id());
+}
 
 }  // namespace sluice::server

@@ -1,5 +1,5 @@
-// A node's part in electing the primary: the lease store, the election (cluster/election/election.h), and what that asks of this node and of
-// others.
+// A node's part in electing the primary: the lease store, the election (cluster/election/election.h), and
+// what that asks of this node and of others.
 #pragma once
 
 #include <memory>
@@ -33,8 +33,8 @@ class Elector final : private ElectionRpc {
   bool is_member(NodeId node) EXCLUDES(members_mutex_);
   /// Another node asks (POST /v1/promise).
   Result<cluster::Promise> promise_to(Epoch epoch);
-  /// Makes `node` (id, hostname or URL; empty: this one, or where it is the primary the best other) the next primary. `force`: this
-  /// node, with what it and those who answer have.
+  /// Makes `node` (id, hostname or URL; empty: this one, or where it is the primary the best other) the next
+  /// primary. `force`: this node, with what it and those who answer have.
   Result<void> promote(const std::string& node, bool force, bool passed_on);
 
  private:
@@ -45,7 +45,8 @@ class Elector final : private ElectionRpc {
   // ElectionRpc
   Epoch newest_epoch() const override;
   Result<cluster::Promise> promise(Epoch epoch) override;
-  Result<cluster::Promise> ask_promise(const cluster::Member& member, Epoch epoch, MonotonicTime deadline) override;
+  Result<cluster::Promise> ask_promise(const cluster::Member& member, Epoch epoch,
+                                       MonotonicTime deadline) override;
   Result<void> pull(const cluster::Member& member, const std::map<std::string, cluster::Holding>& databases,
                     MonotonicTime deadline) override;
   std::vector<cluster::Member> adopted_members() const override;

@@ -7,8 +7,8 @@
 #include "fuse/capture/capture.h"
 #include "fuse/capture/recovery.h"
 #include "server/roles/role_change.h"
-#include "storage/replica/placement.h"
 #include "storage/divergence/diverged.h"
+#include "storage/replica/placement.h"
 #include "storage/role/role_change_locks.h"
 #include "storage/sqlite/journal.h"
 
@@ -22,15 +22,20 @@ Result<bool> is_hot(storage::Store& store, const std::string& journal) {
   TRY_ASSIGN(const auto file, store.fs().open(journal, {}));
   TRY_ASSIGN(const bool hot, sqlite::journal_has_content(*file));
   if (!hot) return false;
-  // It names the super-journal by its path in the mount. Without that SQLite would take the transaction for committed.
+  // It names the super-journal by its path in the mount. Without that SQLite would take the transaction for
+  // committed.
   TRY_ASSIGN(const auto super, sqlite::read_super_journal_name(*file));
-  if (super) return make_error(Errc::unsupported, journal + " is of a transaction over several databases that did not end");
+  if (super)
+    return make_error(Errc::unsupported,
+                      journal + " is of a transaction over several databases that did not end");
   return true;
 }
 
-/// As the next client would; capture compares the database then. The note of that comes first: after a crash the journal may be gone.
+/// As the next client would; capture compares the database then. The note of that comes first: after a crash
+/// the journal may be gone.
 Result<void> roll_back_hot(storage::Store& store, const std::string& name) {
-  const std::string note = store.tmp_dir() + "/" + std::string(storage::kKeptInTmp) + storage::escape_name(name);
+  const std::string note =
+      store.tmp_dir() + "/" + std::string(storage::kKeptInTmp) + storage::escape_name(name);
   TRY(store.fs().open(note, {.write = true, .create = true}));
   TRY(store.fs().sync_directory(store.tmp_dir()));
   return checkpoint_wal(store.backing_path(name));
@@ -53,7 +58,8 @@ Result<void> capture_rest(storage::Store& store, Epoch epoch, const std::map<std
   for (const std::string& name : names) {
     if (store.is_damaged(name) || refused.contains(name)) continue;
     const Result<void> rolled_back = roll_back(store, name);
-    if (rolled_back.has_error()) LOG_WARN("{}: {}", name, rolled_back.error().message);  // the journal is found again below
+    if (rolled_back.has_error())
+      LOG_WARN("{}: {}", name, rolled_back.error().message);  // the journal is found again below
   }
   ThreadPool pool("role", kThreads);
   fuse::CaptureOptions options;
@@ -81,15 +87,18 @@ Result<void> make_whole(storage::Store& store, storage::Database& database) {
 }
 
 Result<void> quarantine(storage::Store& store, storage::Database& database, const Error& why) {
-  TRY_ASSIGN(const std::string moved, (storage::apply::Placement{store, nullptr}.quarantine(database.name(), "primary")));
-  LOG_ERROR("{}: {}; this node was the primary, and its copy was moved to {}. A snapshot is needed", database.name(), why.message, moved);
+  TRY_ASSIGN(const std::string moved,
+             (storage::apply::Placement{store, nullptr}.quarantine(database.name(), "primary")));
+  LOG_ERROR("{}: {}; this node was the primary, and its copy was moved to {}. A snapshot is needed",
+            database.name(), why.message, moved);
   database.set_fault("");
   if (moved.empty()) return {};
   storage::Diverged lost;
   lost.database = database.name();
   lost.epoch = database.epoch();
   lost.pos = database.pos();
-  lost.copy = moved.substr(store.lost_found_dir().size() + 1) + "/" + database.name().substr(database.name().rfind('/') + 1);
+  lost.copy = moved.substr(store.lost_found_dir().size() + 1) + "/" +
+              database.name().substr(database.name().rfind('/') + 1);
   TRY(storage::LostAndFound(store).note(std::move(lost)));
   return {};
 }
@@ -101,11 +110,13 @@ Result<void> leave_primary_role(storage::Store& store, const std::map<std::strin
   Epoch epoch = std::max(store.epochs().adopted(), Epoch(1));
   for (const auto& database : store.list()) epoch = std::max(epoch, database->epoch());
   // Of a version that did not note it: what it has besides is its own.
-  if (store.epochs().adopted() == Epoch(0)) TRY(store.epochs().adopt(std::max(epoch, store.epochs().promised()), store.node_id()));
+  if (store.epochs().adopted() == Epoch(0))
+    TRY(store.epochs().adopt(std::max(epoch, store.epochs().promised()), store.node_id()));
   TRY(capture_rest(store, epoch, refused));
   const auto all = store.list();
   TRY(for_each_in_parallel(all.size(), [&](std::size_t i) -> Result<void> {
-    if (all[i]->deleted() && all[i]->fault().empty()) return all[i]->maintain(store.options().retention, storage::Database::Checkpoint::now);
+    if (all[i]->deleted() && all[i]->fault().empty())
+      return all[i]->maintain(store.options().retention, storage::Database::Checkpoint::now);
     const Result<void> whole = make_whole(store, *all[i]);
     return whole.has_error() ? quarantine(store, *all[i], whole.error()) : whole;
   }));

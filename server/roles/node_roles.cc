@@ -67,7 +67,8 @@ storage::RoleChangeLocks& NodeRoles::find_stuck(fuse::Mount& mount) {
 void NodeRoles::serve(fuse::Mount& mount) {
   attach(mount);
   leading_ = now()->role() == storage::Role::primary;
-  if (parts_.lease_state != nullptr) parts_.lease_state->set_writable(leading_ && !parts_.lease_state->frozen());
+  if (parts_.lease_state != nullptr)
+    parts_.lease_state->set_writable(leading_ && !parts_.lease_state->frozen());
   become(now());
 }
 
@@ -260,8 +261,8 @@ Result<void> NodeRoles::step_down(const std::optional<cluster::PrimaryInfo>& pri
   return {};
 }
 
-/// Of the databases held; `unclean`: those whose files have more than was captured. On a full disk readers read on and nobody writes, until
-/// there is room.
+/// Of the databases held; `unclean`: those whose files have more than was captured. On a full disk readers
+/// read on and nobody writes, until there is room.
 Result<void> NodeRoles::make_replicas(std::set<std::string> unclean) {
   const auto try_it = [&]() -> Result<void> {
     TRY(thaw());
@@ -270,7 +271,8 @@ Result<void> NodeRoles::make_replicas(std::set<std::string> unclean) {
     TRY(storage::sync_names(parts_.store));
     const auto life = parts_.store.fs().unlink(parts_.store.data_dir() + std::string(storage::kLifeFile));
     if (life.has_error() && life.error().code != Errc::not_found) return life;
-    if (!has_space(parts_.store.data_dir())) return make_error(Errc::no_space, parts_.store.data_dir() + " is full");
+    if (!has_space(parts_.store.data_dir()))
+      return make_error(Errc::no_space, parts_.store.data_dir() + " is full");
     return parts_.store.set_last_role(storage::Role::replica);
   };
   for (bool told = false;; told = true) {
@@ -289,7 +291,8 @@ Result<void> NodeRoles::make_replicas(std::set<std::string> unclean) {
 //                                                                             the mount asks it
 //   writers write                                                             write locks are given back
 Result<void> NodeRoles::step_up(Epoch epoch) {
-  if (!has_space(parts_.store.data_dir())) return make_error(Errc::unavailable, parts_.store.data_dir() + " is full: this node cannot lead");
+  if (!has_space(parts_.store.data_dir()))
+    return make_error(Errc::unavailable, parts_.store.data_dir() + " is full: this node cannot lead");
   const auto before = replica();
   const unsigned stops = stops_.load();
   mount_->hold_back_writers(true);

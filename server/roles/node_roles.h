@@ -37,7 +37,8 @@ class NodeRoles final : public cluster::NodeRole {
 
   /// The role that the node starts in; before the mount, which asks for it.
   void begin(std::shared_ptr<ServingRole> role) EXCLUDES(state_mutex_);
-  /// There is a mount: what a change of the role in an earlier process could not bring to its end, if the node is a replica now.
+  /// There is a mount: what a change of the role in an earlier process could not bring to its end, if the
+  /// node is a replica now.
   storage::RoleChangeLocks& find_stuck(fuse::Mount& mount);
   /// The mount serves the role: from now on it can be changed.
   void serve(fuse::Mount& mount) EXCLUDES(state_mutex_);
@@ -90,7 +91,7 @@ class NodeRoles final : public cluster::NodeRole {
   std::atomic<unsigned> stops_{0};                            ///< calls of stop_writes()
   std::atomic<MonotonicTime> stop_by_{MonotonicTime::max()};  ///< the earliest that any of them asks for
   Mutex stop_mutex_ ACQUIRED_BEFORE(state_mutex_);  ///< who takes the write locks, or gives them back
-  std::unique_ptr<storage::RoleChangeLocks> held_;    ///< set once, by attach()
+  std::unique_ptr<storage::RoleChangeLocks> held_;  ///< set once, by attach()
   mutable Mutex state_mutex_;
   std::shared_ptr<ServingRole> role_ GUARDED_BY(state_mutex_);
 };

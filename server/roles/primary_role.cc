@@ -30,7 +30,9 @@ PrimaryRole::PrimaryRole(const NodeParts& parts, Epoch epoch, bool connected) : 
   };
   if (parts_.config.sync.waits()) {
     replication::QuorumOptions quorum_options;
-    quorum_options.needed = [&sync = parts_.config.sync](std::string_view database) { return sync.needed(database); };
+    quorum_options.needed = [&sync = parts_.config.sync](std::string_view database) {
+      return sync.needed(database);
+    };
     quorum_options.timeout = std::chrono::milliseconds(parts_.config.sync.timeout_ms);
     quorum_options.is_member = parts_.is_member;
     quorum_ = std::make_unique<replication::Quorum>(std::move(quorum_options));

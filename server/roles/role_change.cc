@@ -6,10 +6,10 @@
 
 #include "base/log.h"
 #include "server/roles/former_primary.h"
-#include "storage/role/role_change_locks.h"
-#include "storage/replica/replica.h"
-#include "storage/sqlite/journal.h"
 #include "storage/recovery/unlogged_commits.h"
+#include "storage/replica/replica.h"
+#include "storage/role/role_change_locks.h"
+#include "storage/sqlite/journal.h"
 
 namespace sluice::server {
 
@@ -44,9 +44,10 @@ Result<bool> roll_back(FileSystem& fs, const std::string& path) {
   return true;
 }
 
-// A replica's databases have no journals, but those that somebody had open when the node ceased to be the primary, and still had when it
-// ended (storage::RoleChangeLocks): one that was done with (journal_mode=PERSIST), or of a transaction, which is rolled back.
-// After a loss of power neither the journal nor the file need be what they were: recovery puts them aside.
+// A replica's databases have no journals, but those that somebody had open when the node ceased to be the
+// primary, and still had when it ended (storage::RoleChangeLocks): one that was done with
+// (journal_mode=PERSIST), or of a transaction, which is rolled back. After a loss of power neither the
+// journal nor the file need be what they were: recovery puts them aside.
 Result<void> roll_back_journals(storage::Store& store) {
   if (store.machine_restarted()) return {};
   FileSystem& fs = store.fs();
@@ -66,7 +67,8 @@ Result<void> roll_back_journals(storage::Store& store) {
 
 }  // namespace
 
-Result<void> prepare_role(storage::Store& store, storage::Role role, const std::map<std::string, Error>& refused) {
+Result<void> prepare_role(storage::Store& store, storage::Role role,
+                          const std::map<std::string, Error>& refused) {
   const auto last = store.last_role();
   if (last == storage::Role::replica) {
     TRY(storage::keep_unlogged_commits(store));

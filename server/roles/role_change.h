@@ -12,10 +12,11 @@ namespace sluice::server {
 /// leave_primary_role()). Primary: a directory last
 /// used by a replica is made whole: the log is replayed, the replica's WALs are folded into the files.
 /// Records the role. `refused`: OrphanFence::refused().
-Result<void> prepare_role(storage::Store& store, storage::Role role, const std::map<std::string, Error>& refused = {});
+Result<void> prepare_role(storage::Store& store, storage::Role role,
+                          const std::map<std::string, Error>& refused = {});
 
-/// Lets SQLite itself move the WAL's content into the database file and remove the WAL, or roll a journal back. Of a file
-/// that nobody has open; what is in the WAL is in the change log already (I1).
+/// Lets SQLite itself move the WAL's content into the database file and remove the WAL, or roll a journal
+/// back. Of a file that nobody has open; what is in the WAL is in the change log already (I1).
 Result<void> checkpoint_wal(const std::string& path);
 
 }  // namespace sluice::server

@@ -60,9 +60,11 @@ struct NodeParts {
   fuse::OrphanFence& fence;
   StoreObserver& store_observer;
   const std::atomic<bool>& stopping;
-  /// Is this node asked before another one becomes the primary? Empty: the lease is static. Set before a role is made.
+  /// Is this node asked before another one becomes the primary? Empty: the lease is static. Set before a role
+  /// is made.
   std::function<bool(NodeId)> is_member{};
-  SharedLeaseState* lease_state = nullptr;  ///< where the primary is elected and another process may take this one's place
+  SharedLeaseState* lease_state =
+      nullptr;  ///< where the primary is elected and another process may take this one's place
   /// See fuse::Mount. Set before a role is made.
   std::function<Result<void>(const std::string& database)> see_wal_writes{};
 };

@@ -31,7 +31,9 @@ struct SharedLeaseState::Layout {
   std::array<char, 2000> identity;
 };
 
-SharedLeaseState::Layout& SharedLeaseState::layout() const { return *reinterpret_cast<Layout*>(memory_.data()); }
+SharedLeaseState::Layout& SharedLeaseState::layout() const {
+  return *reinterpret_cast<Layout*>(memory_.data());
+}
 
 Result<std::unique_ptr<SharedLeaseState>> SharedLeaseState::map(int file) {
   struct stat st {};
@@ -40,14 +42,16 @@ Result<std::unique_ptr<SharedLeaseState>> SharedLeaseState::map(int file) {
   void* const memory = ::mmap(nullptr, sizeof(Layout), PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
   if (memory == MAP_FAILED) return errno_error("map the state of the epoch", errno);
   std::unique_ptr<SharedLeaseState> state(new SharedLeaseState(Mapping(memory, sizeof(Layout))));
-  if (state->layout().magic != kMagic) return make_error(Errc::unsupported, "the state of the epoch is not Sluice's");
+  if (state->layout().magic != kMagic)
+    return make_error(Errc::unsupported, "the state of the epoch is not Sluice's");
   return state;
 }
 
 Result<std::unique_ptr<SharedLeaseState>> SharedLeaseState::open(DescriptorStore& descriptors) {
   if (const UniqueFd left = descriptors.take(kName)) return map(left.get());
   const UniqueFd file(::memfd_create("sluice-lease-state", MFD_CLOEXEC));
-  if (!file || ::ftruncate(file.get(), sizeof(Layout)) != 0) return errno_error("create the state of the epoch", errno);
+  if (!file || ::ftruncate(file.get(), sizeof(Layout)) != 0)
+    return errno_error("create the state of the epoch", errno);
   if (::pwrite(file.get(), &kMagic, sizeof kMagic, 0) != static_cast<ssize_t>(sizeof kMagic))
     return errno_error("write the state of the epoch", errno);
   TRY(descriptors.keep(kName, file.get()));
@@ -79,12 +83,22 @@ std::optional<SharedLeaseState::HeldLease> SharedLeaseState::lease() const {
   return HeldLease{std::string(from.identity.data(), from.identity_size), epoch, ends()};
 }
 
-MonotonicTime SharedLeaseState::ends() const { return MonotonicTime(std::chrono::nanoseconds(layout().expires_ns)); }
+MonotonicTime SharedLeaseState::ends() const {
+  return MonotonicTime(std::chrono::nanoseconds(layout().expires_ns));
+}
 
-void SharedLeaseState::set_writable(bool writable) { layout().writable = writable ? 1 : 0; }
-bool SharedLeaseState::writable() const { return layout().writable != 0; }
-void SharedLeaseState::set_frozen(bool frozen) { layout().frozen = frozen ? 1 : 0; }
-bool SharedLeaseState::frozen() const { return layout().frozen != 0; }
+void SharedLeaseState::set_writable(bool writable) {
+  layout().writable = writable ? 1 : 0;
+}
+bool SharedLeaseState::writable() const {
+  return layout().writable != 0;
+}
+void SharedLeaseState::set_frozen(bool frozen) {
+  layout().frozen = frozen ? 1 : 0;
+}
+bool SharedLeaseState::frozen() const {
+  return layout().frozen != 0;
+}
 
 void SharedLeaseState::stop_writers(const std::string& tree) {
   set_frozen(true);
@@ -99,13 +113,15 @@ Result<void> set_wals_immutable(const std::string& tree, bool immutable, const s
   Result<void> first;
   std::error_code error;
   const auto options = fs::directory_options::skip_permission_denied;
-  for (fs::recursive_directory_iterator it(tree, options, error), end; !error && it != end; it.increment(error)) {
+  for (fs::recursive_directory_iterator it(tree, options, error), end; !error && it != end;
+       it.increment(error)) {
     const std::string& path = it->path().native();
     std::error_code unknown;
     if (!path.ends_with(kWal) || !it->is_regular_file(unknown)) continue;
     if (but.contains(path.substr(tree.size() + 1, path.size() - tree.size() - 1 - kWal.size()))) continue;
     Result<void> done = fuse::set_immutable(path, immutable);
-    if (done.has_error() && done.error().code != Errc::not_found && !first.has_error()) first = std::move(done);
+    if (done.has_error() && done.error().code != Errc::not_found && !first.has_error())
+      first = std::move(done);
   }
   if (error && !first.has_error()) return errno_error("look for WALs in " + tree, error.value());
   return first;

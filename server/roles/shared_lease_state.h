@@ -1,6 +1,7 @@
-// What of an elected primary's epoch outlives its process, in memory that its supervisor keeps: the lease, for the next process to go on
-// with, and until when clients may write (I6). They write their WALs without asking anybody, so if no process stops them in time the
-// supervisor does. docs/ARCHITECTURE.md, "Hot restart".
+// What of an elected primary's epoch outlives its process, in memory that its supervisor keeps: the lease,
+// for the next process to go on with, and until when clients may write (I6). They write their WALs without
+// asking anybody, so if no process stops them in time the supervisor does. docs/ARCHITECTURE.md, "Hot
+// restart".
 #pragma once
 
 #include <memory>
@@ -51,8 +52,9 @@ class SharedLeaseState {
   Mapping memory_;
 };
 
-/// I6 by force: nobody adds to a WAL in `tree` any more, also who has it open; or takes that back, but for those of the databases
-/// `but`. Goes on after an error with one of them, and returns the first.
-Result<void> set_wals_immutable(const std::string& tree, bool immutable, const std::set<std::string>& but = {});
+/// I6 by force: nobody adds to a WAL in `tree` any more, also who has it open; or takes that back, but for
+/// those of the databases `but`. Goes on after an error with one of them, and returns the first.
+Result<void> set_wals_immutable(const std::string& tree, bool immutable,
+                                const std::set<std::string>& but = {});
 
 }  // namespace sluice::server

@@ -6,8 +6,8 @@
 
 #include <cstdio>
 
-#include "server/status/status.h"
 #include "base/utf8.h"
+#include "server/status/status.h"
 
 namespace sluice::server {
 namespace {
@@ -67,10 +67,12 @@ double open_descriptors() {
 }
 
 void add_resync(Families& m, const Labels& labels, const replication::ResyncProgress& p) {
-  m.gauge("sluice_resync_pages", "Pages of the resynchronisation under way that were sent or received.", labels,
-          static_cast<double>(p.pages));
-  m.gauge("sluice_resync_expected_pages", "Pages that it will have in all, about.", labels, static_cast<double>(p.expected));
-  m.gauge("sluice_resync_bytes", "Bytes of pages that it has had on the wire.", labels, static_cast<double>(p.bytes));
+  m.gauge("sluice_resync_pages", "Pages of the resynchronisation under way that were sent or received.",
+          labels, static_cast<double>(p.pages));
+  m.gauge("sluice_resync_expected_pages", "Pages that it will have in all, about.", labels,
+          static_cast<double>(p.expected));
+  m.gauge("sluice_resync_bytes", "Bytes of pages that it has had on the wire.", labels,
+          static_cast<double>(p.bytes));
 }
 
 void add_database(Families& m, const DatabaseStatus& d) {
@@ -83,9 +85,10 @@ void add_database(Families& m, const DatabaseStatus& d) {
   }
   m.gauge("sluice_db_durable_txid", "TXID up to which the change log is on disk.", db,
           static_cast<double>(d.durable.value()));
-  m.gauge("sluice_db_stopped", "1: operations on the database fail until the node is restarted, see its log.", db,
-          d.fault.empty() ? 0 : 1);
-  m.gauge("sluice_db_waiting", "1: a full disk keeps the database from being captured or applied; it is tried again.", db,
+  m.gauge("sluice_db_stopped", "1: operations on the database fail until the node is restarted, see its log.",
+          db, d.fault.empty() ? 0 : 1);
+  m.gauge("sluice_db_waiting",
+          "1: a full disk keeps the database from being captured or applied; it is tried again.", db,
           d.waiting.empty() ? 0 : 1);
   m.gauge("sluice_db_orphans", "Processes that used an earlier mount and were cut off.", db,
           static_cast<double>(d.orphans.size()));
@@ -93,7 +96,8 @@ void add_database(Families& m, const DatabaseStatus& d) {
   if (d.scrub) {
     m.gauge("sluice_scrub_timestamp_seconds", "When the last scrub of the database ended.", db,
             static_cast<double>(d.scrub->ended_ms) / 1000);
-    m.gauge("sluice_scrub_bad_pages", "Pages that the last scrub found damaged.", db, static_cast<double>(d.scrub->bad_pages));
+    m.gauge("sluice_scrub_bad_pages", "Pages that the last scrub found damaged.", db,
+            static_cast<double>(d.scrub->bad_pages));
     m.counter("sluice_scrub_bad_pages_total", "Pages found damaged since the node started.", db,
               static_cast<double>(d.scrub->bad_total));
   }
@@ -113,8 +117,7 @@ void add_replica(Families& m, const replication::ReplicaStatus& r, const NodeSta
   m.counter("sluice_replica_received_bytes_total", "Bytes received from the replica since it connected.",
             {{"replica", id}, {"hostname", clean_utf8(r.hostname)}}, static_cast<double>(r.bytes_received));
   for (const auto& d : r.databases) {
-    const Labels labels = {
-        {"replica", id}, {"hostname", clean_utf8(r.hostname)}, {"db", clean_utf8(d.name)}};
+    const Labels labels = {{"replica", id}, {"hostname", clean_utf8(r.hostname)}, {"db", clean_utf8(d.name)}};
     m.gauge("sluice_replica_durable_txid", "TXID the replica has on disk.", labels,
             static_cast<double>(d.durable.value()));
     m.gauge("sluice_replica_applied_txid", "TXID the replica's readers see.", labels,
@@ -143,18 +146,25 @@ void add_subscriber(Families& m, const replication::SubscriberStatus& s) {
 }
 
 void add_election(Families& m, const cluster::ElectionStatus& e) {
-  m.gauge("sluice_election_state", "1 for what the node does about the lease now.", {{"state", std::string(cluster::to_string(e.state))}}, 1);
-  m.gauge("sluice_lease_store_ok", "0 if the last call to the lease store failed.", {}, e.store_error.empty() ? 1 : 0);
-  m.gauge("sluice_members", "Members of the cluster, as far as this node knows.", {}, static_cast<double>(e.members.size()));
+  m.gauge("sluice_election_state", "1 for what the node does about the lease now.",
+          {{"state", std::string(cluster::to_string(e.state))}}, 1);
+  m.gauge("sluice_lease_store_ok", "0 if the last call to the lease store failed.", {},
+          e.store_error.empty() ? 1 : 0);
+  m.gauge("sluice_members", "Members of the cluster, as far as this node knows.", {},
+          static_cast<double>(e.members.size()));
   m.gauge("sluice_members_in_sync", "Members that could lead without losing a commit.", {},
-          static_cast<double>(std::count_if(e.members.begin(), e.members.end(), [](const auto& member) { return member.in_sync; })));
+          static_cast<double>(std::count_if(e.members.begin(), e.members.end(),
+                                            [](const auto& member) { return member.in_sync; })));
   if (e.lease_left)
     m.gauge("sluice_lease_left_seconds", "Until this primary's lease ends, unless it is renewed.", {},
             std::chrono::duration<double>(*e.lease_left).count());
-  m.counter("sluice_elections_won_total", "Times that this node became the primary since it started.", {}, static_cast<double>(e.elections_won));
-  m.counter("sluice_leases_lost_total", "Times that it had to stop writers because the lease was not renewed.", {},
+  m.counter("sluice_elections_won_total", "Times that this node became the primary since it started.", {},
+            static_cast<double>(e.elections_won));
+  m.counter("sluice_leases_lost_total",
+            "Times that it had to stop writers because the lease was not renewed.", {},
             static_cast<double>(e.leases_lost));
-  m.counter("sluice_handoffs_total", "Times that it handed over to another member.", {}, static_cast<double>(e.handoffs));
+  m.counter("sluice_handoffs_total", "Times that it handed over to another member.", {},
+            static_cast<double>(e.handoffs));
 }
 
 }  // namespace
@@ -170,12 +180,15 @@ std::string metrics_text(const NodeStatus& s) {
           static_cast<double>(std::count_if(s.databases.begin(), s.databases.end(),
                                             [](const auto& d) { return d.pages != 0; })));
   for (const DatabaseStatus& d : s.databases) add_database(m, d);
-  m.gauge("sluice_diverged", "Times that a database here had transactions that the cluster has not; they are in lost+found.", {},
+  m.gauge("sluice_diverged",
+          "Times that a database here had transactions that the cluster has not; they are in lost+found.", {},
           static_cast<double>(s.diverged.size()));
   if (s.election) add_election(m, *s.election);
   if (!s.sync.empty()) {
-    m.gauge("sluice_waiting_commits", "Commits that wait for other members.", {}, static_cast<double>(s.waiting_commits));
-    m.counter("sluice_refused_commits_total", "Commits that failed because too few members confirmed them in time.", {},
+    m.gauge("sluice_waiting_commits", "Commits that wait for other members.", {},
+            static_cast<double>(s.waiting_commits));
+    m.counter("sluice_refused_commits_total",
+              "Commits that failed because too few members confirmed them in time.", {},
               static_cast<double>(s.refused_commits));
   }
   if (s.role == storage::Role::primary) {

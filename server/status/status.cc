@@ -4,9 +4,9 @@
 #include <array>
 #include <boost/json.hpp>
 
-#include "server/cli/http_client.h"
 #include "base/log.h"
 #include "base/utf8.h"
+#include "server/cli/http_client.h"
 #include "storage/sqlite/database_header.h"
 
 namespace sluice::server {
@@ -63,7 +63,8 @@ json::object database_json(const DatabaseStatus& d) {
   if (d.members_needed > 1) o["members_needed"] = d.members_needed;
   if (!d.orphans.empty()) {
     json::array list;
-    for (const fuse::Holder& h : d.orphans) list.push_back(json::object{{"pid", h.pid}, {"command", clean_utf8(h.command)}});
+    for (const fuse::Holder& h : d.orphans)
+      list.push_back(json::object{{"pid", h.pid}, {"command", clean_utf8(h.command)}});
     o["orphans"] = std::move(list);
   }
   put_resync(o, d.resync);
@@ -93,11 +94,16 @@ json::object replica_json(const replication::ReplicaStatus& r, const NodeStatus&
     put_resync(o, d.resync);
     list.push_back(std::move(o));
   }
-  return json::object{
-      {"node_id", to_hex(r.node_id.value())}, {"hostname", clean_utf8(r.hostname)}, {"address", r.address},
-      {"url", clean_utf8(r.url)},             {"promised", r.promised.value()},     {"adopted", r.adopted.value()},
-      {"connected_ms", r.connected_ms},       {"bytes_sent", r.bytes_sent}, {"bytes_received", r.bytes_received},
-      {"databases", std::move(list)}};
+  return json::object{{"node_id", to_hex(r.node_id.value())},
+                      {"hostname", clean_utf8(r.hostname)},
+                      {"address", r.address},
+                      {"url", clean_utf8(r.url)},
+                      {"promised", r.promised.value()},
+                      {"adopted", r.adopted.value()},
+                      {"connected_ms", r.connected_ms},
+                      {"bytes_sent", r.bytes_sent},
+                      {"bytes_received", r.bytes_received},
+                      {"databases", std::move(list)}};
 }
 
 }  // namespace
@@ -144,8 +150,9 @@ void add_unserved(NodeStatus& status, const std::map<std::string, Error>& damage
     one.name = name;
     one.fault = error.message;
     one.journal_mode = "unknown";
-    const auto at = std::lower_bound(status.databases.begin(), status.databases.end(), name,
-                                     [](const DatabaseStatus& d, const std::string& n) { return d.name < n; });
+    const auto at =
+        std::lower_bound(status.databases.begin(), status.databases.end(), name,
+                         [](const DatabaseStatus& d, const std::string& n) { return d.name < n; });
     status.databases.insert(at, std::move(one));
   }
 }
@@ -162,7 +169,9 @@ void add_diverged(NodeStatus& status, storage::Store& store) {
 static json::object election_json(const cluster::ElectionStatus& e) {
   json::array members;
   for (const cluster::Member& m : e.members)
-    members.push_back(json::object{{"node_id", to_hex(m.id.value())}, {"hostname", clean_utf8(m.hostname)}, {"url", clean_utf8(m.url)},
+    members.push_back(json::object{{"node_id", to_hex(m.id.value())},
+                                   {"hostname", clean_utf8(m.hostname)},
+                                   {"url", clean_utf8(m.url)},
                                    {"in_sync", m.in_sync}});
   json::object out{{"state", cluster::to_string(e.state)},
                    {"epoch", e.epoch.value()},
@@ -173,7 +182,8 @@ static json::object election_json(const cluster::ElectionStatus& e) {
                    {"elections_won", e.elections_won},
                    {"leases_lost", e.leases_lost},
                    {"handoffs", e.handoffs}};
-  if (e.lease_left) out["lease_left_ms"] = std::chrono::duration_cast<std::chrono::milliseconds>(*e.lease_left).count();
+  if (e.lease_left)
+    out["lease_left_ms"] = std::chrono::duration_cast<std::chrono::milliseconds>(*e.lease_left).count();
   return out;
 }
 

@@ -9,8 +9,8 @@
 
 #include "cluster/election/election.h"
 #include "fuse/orphans/file_holders.h"
-#include "replication/sender/publisher.h"
 #include "replication/receiver/subscriber.h"
+#include "replication/sender/publisher.h"
 #include "server/maintenance/scrub.h"
 #include "storage/database.h"
 #include "storage/divergence/diverged.h"
@@ -28,14 +28,14 @@ struct DatabaseStatus {
   Txid log_first;            ///< smallest TXID that can still be read
   Txid durable;
   std::uint64_t log_bytes = 0;
-  std::int64_t timestamp_ms = 0;  ///< of the last change set
-  std::string fault;              ///< storage::Database::fault
-  std::string waiting;            ///< storage::Database::waiting
-  std::string warning;            ///< storage::Database::warning
-  unsigned members_needed = 1;    ///< primary: before a commit counts
-  std::vector<fuse::Holder> orphans;  ///< fenced off since this node started (fuse/orphans/orphan_fence.h)
+  std::int64_t timestamp_ms = 0;         ///< of the last change set
+  std::string fault;                     ///< storage::Database::fault
+  std::string waiting;                   ///< storage::Database::waiting
+  std::string warning;                   ///< storage::Database::warning
+  unsigned members_needed = 1;           ///< primary: before a commit counts
+  std::vector<fuse::Holder> orphans;     ///< fenced off since this node started (fuse/orphans/orphan_fence.h)
   replication::ResyncProgress resync{};  ///< replica
-  std::optional<ScrubStatus> scrub;    ///< of the last scrub since the node started
+  std::optional<ScrubStatus> scrub;      ///< of the last scrub since the node started
   std::uint64_t bytes() const { return std::uint64_t{page_size} * pages; }
 };
 
@@ -52,9 +52,9 @@ struct NodeStatus {
   std::int64_t uptime_ms = 0;
   std::string mountpoint;
   std::string data_dir;
-  bool candidate = false;                          ///< can become the primary
-  std::optional<cluster::ElectionStatus> election;  ///< unless the lease is static
-  std::string io;  ///< "native", "plain"; fuse/io_path.h
+  bool candidate = false;                                   ///< can become the primary
+  std::optional<cluster::ElectionStatus> election;          ///< unless the lease is static
+  std::string io;                                           ///< "native", "plain"; fuse/io_path.h
   std::vector<DatabaseStatus> databases;                    ///< sorted by name
   std::vector<replication::ReplicaStatus> replicas;         ///< primary
   std::optional<replication::SubscriberStatus> subscriber;  ///< replica

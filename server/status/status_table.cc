@@ -66,7 +66,8 @@ std::string resync_line(const json::object& database, const std::string& where) 
   const json::value* v = database.if_contains("resync");
   if (v == nullptr) return {};
   const json::object& r = v->as_object();
-  std::string line = fmt::format("\n{}{} is being resynchronised: {}", text(database, "name"), where, text(r, "phase"));
+  std::string line =
+      fmt::format("\n{}{} is being resynchronised: {}", text(database, "name"), where, text(r, "phase"));
   if (text(r, "phase") == "copying") {
     line += fmt::format(", {} of about {} pages, {} at {}/s", text(r, "pages"), text(r, "expected_pages"),
                         human_bytes(number(r, "bytes")), human_bytes(number(r, "bytes_per_second")));
@@ -78,8 +79,8 @@ std::string resync_line(const json::object& database, const std::string& where) 
 std::string scrub_line(const json::object& database) {
   const json::value* v = database.if_contains("scrub");
   if (v == nullptr || number(v->as_object(), "bad_pages") == 0) return {};
-  return fmt::format("\n{}: the last scrub found {} damaged pages; see `sluice verify {}`\n", text(database, "name"),
-                     text(v->as_object(), "bad_pages"), text(database, "name"));
+  return fmt::format("\n{}: the last scrub found {} damaged pages; see `sluice verify {}`\n",
+                     text(database, "name"), text(v->as_object(), "bad_pages"), text(database, "name"));
 }
 
 /// Empty if nothing was lost.
@@ -90,8 +91,10 @@ std::string diverged_lines(const json::object& status) {
   for (const json::value& entry : v->as_array()) {
     const json::object& d = entry.as_object();
     const std::string name = text(d, "database");
-    lines += fmt::format("\n{}: {} change sets that the cluster {} are in lost+found: `sluice diverged show {} {}`\n", name, text(d, "change_sets"),
-                         d.at("ancestor").is_null() ? "may not have" : "does not have", name, text(d, "id"));
+    lines += fmt::format(
+        "\n{}: {} change sets that the cluster {} are in lost+found: `sluice diverged show {} {}`\n", name,
+        text(d, "change_sets"), d.at("ancestor").is_null() ? "may not have" : "does not have", name,
+        text(d, "id"));
   }
   return lines;
 }
@@ -110,10 +113,10 @@ std::string primary_line(const json::object& primary) {
 }
 
 std::string render(const json::object& status) {
-  std::string out = fmt::format("role      {}\nnode      {} ({})\nmount     {} ({} I/O)\nversion   {}, up {} s\n",
-                                text(status, "role"), text(status, "hostname"), text(status, "node_id"),
-                                text(status, "mount"), text(status, "io"), text(status, "version"),
-                                status.at("uptime_ms").to_number<std::int64_t>() / 1000);
+  std::string out = fmt::format(
+      "role      {}\nnode      {} ({})\nmount     {} ({} I/O)\nversion   {}, up {} s\n", text(status, "role"),
+      text(status, "hostname"), text(status, "node_id"), text(status, "mount"), text(status, "io"),
+      text(status, "version"), status.at("uptime_ms").to_number<std::int64_t>() / 1000);
   if (const json::value* primary = status.if_contains("primary")) out += primary_line(primary->as_object());
   if (const json::value* sync = status.if_contains("sync")) {
     const json::object& o = sync->as_object();
@@ -134,15 +137,18 @@ std::string render(const json::object& status) {
   for (const json::value& v : status.at("databases").as_array()) {
     const json::object& d = v.as_object();
     if (d.contains("fault"))
-      out += fmt::format("\n{} is STOPPED: {}; restart the node after the cause is gone\n", text(d, "name"), text(d, "fault"));
+      out += fmt::format("\n{} is STOPPED: {}; restart the node after the cause is gone\n", text(d, "name"),
+                         text(d, "fault"));
     if (d.contains("waiting"))
-      out += fmt::format("\n{} is WAITING for space on the disk: {}; it goes on by itself when there is some\n", text(d, "name"),
-                         text(d, "waiting"));
+      out +=
+          fmt::format("\n{} is WAITING for space on the disk: {}; it goes on by itself when there is some\n",
+                      text(d, "name"), text(d, "waiting"));
     if (d.contains("warning")) out += fmt::format("\n{}: warning: {}\n", text(d, "name"), text(d, "warning"));
     if (const json::value* orphans = d.if_contains("orphans")) {
       std::string processes;
       for (const json::value& o : orphans->as_array())
-        processes += fmt::format("{}{} ({})", processes.empty() ? "" : ", ", text(o.as_object(), "pid"), text(o.as_object(), "command"));
+        processes += fmt::format("{}{} ({})", processes.empty() ? "" : ", ", text(o.as_object(), "pid"),
+                                 text(o.as_object(), "command"));
       out += fmt::format("\n{}: cut off since the last start, must connect again: {}\n", text(d, "name"),
                          processes.empty() ? "a process that cannot be seen from here" : processes);
     }
@@ -164,7 +170,8 @@ std::string render(const json::object& status) {
   }
   for (const json::value& v : replicas->as_array()) {
     const json::object& r = v.as_object();
-    for (const json::value& dv : r.at("databases").as_array()) out += resync_line(dv.as_object(), " on " + text(r, "hostname"));
+    for (const json::value& dv : r.at("databases").as_array())
+      out += resync_line(dv.as_object(), " on " + text(r, "hostname"));
   }
   return out + "\n" + (replicas->as_array().empty() ? "no replica is connected\n" : table.render());
 }

@@ -11,7 +11,7 @@ namespace {
 fuse::MountPulse* pulse = nullptr;  // as long as the process lives
 
 void crashed(int number) {
-  pulse->suspect();  // one store
+  pulse->suspect();    // one store
   std::raise(number);  // with its default, which SA_RESETHAND has restored, as soon as this returns
 }
 

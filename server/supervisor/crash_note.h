@@ -1,5 +1,5 @@
-// systemd does not tell the process that it starts how the one before ended. One that crashes says so itself: the requests that it
-// was serving may be why (restart::InFlight::kMaxDeaths).
+// systemd does not tell the process that it starts how the one before ended. One that crashes says so itself:
+// the requests that it was serving may be why (restart::InFlight::kMaxDeaths).
 #pragma once
 
 namespace sluice::server {

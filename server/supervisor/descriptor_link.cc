@@ -46,7 +46,8 @@ std::unique_ptr<DescriptorLink> DescriptorLink::from_environment() {
   if (const auto text = take_variable(kSupervisorVariable)) {
     const std::size_t colon = text->find(':');
     const auto socket = parse_number(std::string_view(*text).substr(0, colon));
-    const auto list = colon == std::string::npos ? std::nullopt : parse_number(std::string_view(*text).substr(colon + 1));
+    const auto list =
+        colon == std::string::npos ? std::nullopt : parse_number(std::string_view(*text).substr(colon + 1));
     if (!socket || !list) return nullptr;
     std::unique_ptr<DescriptorLink> link(new DescriptorLink);
     link->socket_ = own(*socket);
@@ -62,7 +63,8 @@ Result<std::unique_ptr<DescriptorLink>> DescriptorLink::to_service_manager() {
   address.sun_family = AF_UNIX;
   if (!path || path->size() < 2 || path->size() >= sizeof address.sun_path)
     return make_error(Errc::invalid_argument,
-                      "hot-restart: systemd is for a node that systemd starts, as a service with Type=notify and FileDescriptorStoreMax= "
+                      "hot-restart: systemd is for a node that systemd starts, as a service with Type=notify "
+                      "and FileDescriptorStoreMax= "
                       "(deploy/systemd)");
   path->copy(address.sun_path, path->size());
   if (address.sun_path[0] == '@') address.sun_path[0] = '\0';  // of the abstract name space
@@ -70,13 +72,15 @@ Result<std::unique_ptr<DescriptorLink>> DescriptorLink::to_service_manager() {
   link->service_manager_ = true;
   link->socket_ = UniqueFd(::socket(AF_UNIX, SOCK_DGRAM | SOCK_CLOEXEC, 0));
   const auto size = static_cast<socklen_t>(offsetof(sockaddr_un, sun_path) + path->size());
-  if (!link->socket_ || ::connect(link->socket_.get(), reinterpret_cast<const sockaddr*>(&address), size) != 0)
+  if (!link->socket_ ||
+      ::connect(link->socket_.get(), reinterpret_cast<const sockaddr*>(&address), size) != 0)
     return errno_error("connect to the service manager at " + *path, errno);
   link->take_passed();
   return link;
 }
 
-// sd_listen_fds_with_names(3). Anything may stand in the store; what is not ours by its name is never asked for.
+// sd_listen_fds_with_names(3). Anything may stand in the store; what is not ours by its name is never asked
+// for.
 void DescriptorLink::take_passed() {
   constexpr int kFirst = 3;
   const auto pid = take_variable("LISTEN_PID");
@@ -92,7 +96,8 @@ void DescriptorLink::take_passed() {
 }
 
 void DescriptorLink::drop_left() {
-  MutexLock lock(mutex_);  // until they are dropped: nobody may keep another one under the same name in between
+  MutexLock lock(
+      mutex_);  // until they are dropped: nobody may keep another one under the same name in between
   for (const auto& [name, fd] : left_) drop(name);
   left_.clear();
 }
@@ -137,8 +142,8 @@ Result<void> DescriptorLink::keep(const std::string& name, int fd) {
   MutexLock lock(mutex_);
   left_.erase(name);
   TRY(send("FDSTOREREMOVE=1\nFDNAME=" + name, -1));
-  // Files of the mount must never be polled by a service manager: it would wait for the node that it is to start. That the
-  // connection has ended it may notice.
+  // Files of the mount must never be polled by a service manager: it would wait for the node that it is to
+  // start. That the connection has ended it may notice.
   const bool pollable = !service_manager_ || name == fuse::kConnectionName;
   return send("FDSTORE=1\nFDNAME=" + name + (pollable ? "" : "\nFDPOLL=0"), fd);
 }
@@ -148,7 +153,9 @@ void DescriptorLink::drop(const std::string& name) {
   if (sent.has_error()) LOG_WARN("{}", sent.error().message);
 }
 
-Result<void> DescriptorLink::tell(const std::string& text) const { return send(text, -1); }
+Result<void> DescriptorLink::tell(const std::string& text) const {
+  return send(text, -1);
+}
 
 Result<void> DescriptorLink::send(const std::string& text, int fd) const {
   iovec data{const_cast<char*>(text.data()), text.size()};

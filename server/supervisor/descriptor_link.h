@@ -1,5 +1,6 @@
-// The worker's side of who starts it again: its supervisor (server/supervisor/supervisor.h) or systemd, which keeps descriptors for it and is told how
-// it is doing. The messages are those of systemd's descriptor store (sd_notify(3), sd_pid_notify_with_fds(3)).
+// The worker's side of who starts it again: its supervisor (server/supervisor/supervisor.h) or systemd, which
+// keeps descriptors for it and is told how it is doing. The messages are those of systemd's descriptor store
+// (sd_notify(3), sd_pid_notify_with_fds(3)).
 #pragma once
 
 #include <map>
@@ -11,14 +12,17 @@
 
 namespace sluice::server {
 
-/// Environment of a worker: "SOCKET:LIST", numbers of two descriptors. LIST has a line "FD NAME" for each kept descriptor.
+/// Environment of a worker: "SOCKET:LIST", numbers of two descriptors. LIST has a line "FD NAME" for each
+/// kept descriptor.
 inline constexpr const char* kSupervisorVariable = "SLUICE_SUPERVISOR";
 
 class DescriptorLink : public DescriptorStore {
  public:
-  /// From the environment, which is cleared of it; nullptr: this process has no supervisor. Before other threads.
+  /// From the environment, which is cleared of it; nullptr: this process has no supervisor. Before other
+  /// threads.
   static std::unique_ptr<DescriptorLink> from_environment();
-  /// The same for a service manager: NOTIFY_SOCKET, LISTEN_PID, LISTEN_FDS, LISTEN_FDNAMES. Errc::invalid_argument: none started us.
+  /// The same for a service manager: NOTIFY_SOCKET, LISTEN_PID, LISTEN_FDS, LISTEN_FDNAMES.
+  /// Errc::invalid_argument: none started us.
   static Result<std::unique_ptr<DescriptorLink>> to_service_manager();
 
   bool is_service_manager() const { return service_manager_; }

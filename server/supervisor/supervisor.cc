@@ -20,9 +20,9 @@
 #include "base/log.h"
 #include "fuse/mount/mount.h"
 #include "server/cli/commands.h"
-#include "server/supervisor/worker_process.h"
-#include "server/roles/shared_lease_state.h"
 #include "server/process/app_runner.h"
+#include "server/roles/shared_lease_state.h"
+#include "server/supervisor/worker_process.h"
 
 namespace sluice::server {
 namespace {
@@ -32,9 +32,9 @@ using std::chrono::milliseconds;
 
 constexpr auto kTick = milliseconds(250);
 constexpr auto kDyingTick = milliseconds(10);
-constexpr auto kStuck = milliseconds(20);            // a process that was killed and has not ended
-constexpr auto kAbortAfter = milliseconds(10'000);   // … and cannot be helped otherwise
-constexpr auto kHung = milliseconds(30'000);         // without a sign of life
+constexpr auto kStuck = milliseconds(20);           // a process that was killed and has not ended
+constexpr auto kAbortAfter = milliseconds(10'000);  // … and cannot be helped otherwise
+constexpr auto kHung = milliseconds(30'000);        // without a sign of life
 constexpr auto kStartLimit = milliseconds(120'000);
 constexpr auto kStable = milliseconds(10'000);
 constexpr auto kFirstPause = milliseconds(100);
@@ -42,14 +42,21 @@ constexpr auto kLongestPause = milliseconds(5'000);
 constexpr int kMostFailures = 10;
 constexpr auto kForce = milliseconds(100);  // before a lease ends: to stop writers whom nobody has stopped
 
-int pidfd_open(pid_t pid) { return static_cast<int>(::syscall(SYS_pidfd_open, pid, 0)); }
+int pidfd_open(pid_t pid) {
+  return static_cast<int>(::syscall(SYS_pidfd_open, pid, 0));
+}
 
-bool is_stop(int number) { return number == SIGTERM || number == SIGINT || number == SIGHUP; }
+bool is_stop(int number) {
+  return number == SIGTERM || number == SIGINT || number == SIGHUP;
+}
 
 class Supervisor {
  public:
   Supervisor(const Config& config, Signals signals, ServiceManager manager)
-      : config_(config), tree_(config.data_dir + "/fs"), signals_(std::move(signals)), manager_(std::move(manager)) {}
+      : config_(config),
+        tree_(config.data_dir + "/fs"),
+        signals_(std::move(signals)),
+        manager_(std::move(manager)) {}
 
   Result<void> prepare();
   int run();
@@ -96,9 +103,9 @@ class Supervisor {
   const std::string tree_;  ///< the databases
   Signals signals_;
   const ServiceManager manager_;
-  std::string path_;        ///< of the program
-  UniqueFd executable_;     ///< that is run
-  UniqueFd proven_;         ///< the one before an upgrade, until the new one serves
+  std::string path_;     ///< of the program
+  UniqueFd executable_;  ///< that is run
+  UniqueFd proven_;      ///< the one before an upgrade, until the new one serves
   UniqueFd socket_;
   UniqueFd worker_socket_;
   KeptDescriptors kept_;
@@ -109,10 +116,10 @@ class Supervisor {
   Clock::time_point death_{};
   std::optional<Clock::time_point> start_at_;
   int failures_ = 0;
-  bool served_ = false;   ///< some worker has
+  bool served_ = false;  ///< some worker has
   bool synced_ = false;
   bool upgrading_ = false;
-  bool stop_ = false;     ///< the worker is to stop
+  bool stop_ = false;        ///< the worker is to stop
   std::optional<int> code_;  ///< the end: as soon as worker and application have
   std::vector<const ExecCommand*> commands_;
   std::size_t next_command_ = 0;
@@ -123,12 +130,14 @@ class Supervisor {
 
 Result<void> Supervisor::prepare() {
   std::array<char, PATH_MAX> path{};
-  if (::readlink("/proc/self/exe", path.data(), path.size() - 1) < 0) return errno_error("readlink /proc/self/exe", errno);
+  if (::readlink("/proc/self/exe", path.data(), path.size() - 1) < 0)
+    return errno_error("readlink /proc/self/exe", errno);
   path_ = path.data();
   executable_ = UniqueFd(::open("/proc/self/exe", O_RDONLY | O_CLOEXEC));
   if (!executable_) return errno_error("open " + path_, errno);
   std::array<int, 2> ends{};
-  if (::socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, ends.data()) != 0) return errno_error("socketpair", errno);
+  if (::socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, ends.data()) != 0)
+    return errno_error("socketpair", errno);
   socket_ = UniqueFd(ends[0]);
   worker_socket_ = UniqueFd(ends[1]);
   for (const ExecCommand& command : config_.exec)
@@ -161,9 +170,11 @@ void Supervisor::poll_once() {
   std::array<pollfd, 3> fds = {pollfd{signals_.fd(), POLLIN, 0}, pollfd{socket_.get(), POLLIN, 0},
                                pollfd{worker_.ended.get(), POLLIN, 0}};
   auto wait = worker_.dying ? kDyingTick : kTick;
-  if (start_at_) wait = std::clamp(std::chrono::ceil<milliseconds>(*start_at_ - Clock::now()), milliseconds(0), kTick);
+  if (start_at_)
+    wait = std::clamp(std::chrono::ceil<milliseconds>(*start_at_ - Clock::now()), milliseconds(0), kTick);
   if (lease_state_ && lease_state_->writable())
-    wait = std::clamp(std::chrono::ceil<milliseconds>(lease_state_->ends() - kForce - Clock::now()), std::min(wait, kDyingTick), wait);
+    wait = std::clamp(std::chrono::ceil<milliseconds>(lease_state_->ends() - kForce - Clock::now()),
+                      std::min(wait, kDyingTick), wait);
   (void)::poll(fds.data(), worker_.pid >= 0 ? 3 : 2, static_cast<int>(wait.count()));
   read_messages();
   if ((fds[0].revents & POLLIN) != 0) handle_signals();
@@ -188,7 +199,8 @@ void Supervisor::read_messages() {
     const ssize_t n = ::recvmsg(socket_.get(), &message, MSG_DONTWAIT | MSG_CMSG_CLOEXEC);
     if (n <= 0) return;
     UniqueFd fd;
-    if (const cmsghdr* header = CMSG_FIRSTHDR(&message); header != nullptr && header->cmsg_type == SCM_RIGHTS) {
+    if (const cmsghdr* header = CMSG_FIRSTHDR(&message);
+        header != nullptr && header->cmsg_type == SCM_RIGHTS) {
       int number = -1;
       std::memcpy(&number, CMSG_DATA(header), sizeof number);
       fd = UniqueFd(number);
@@ -230,8 +242,8 @@ void Supervisor::worker_ready() {
   upgrading_ = false;
   worker_.beat_at = Clock::now();
   if (served_)
-    LOG_INFO("process {} serves {} now, {} ms after the end of the one before", worker_.pid, config_.mountpoint,
-             std::chrono::duration_cast<milliseconds>(Clock::now() - death_).count());
+    LOG_INFO("process {} serves {} now, {} ms after the end of the one before", worker_.pid,
+             config_.mountpoint, std::chrono::duration_cast<milliseconds>(Clock::now() - death_).count());
   else
     manager_.tell("READY=1");
   served_ = true;
@@ -288,7 +300,8 @@ void Supervisor::worker_ended(int status) {
     leave_clients();
   } else {
     if (WIFSIGNALED(status))
-      LOG_ERROR("process {}, which served {}, was killed by signal {}", ended.pid, config_.mountpoint, WTERMSIG(status));
+      LOG_ERROR("process {}, which served {}, was killed by signal {}", ended.pid, config_.mountpoint,
+                WTERMSIG(status));
     else
       LOG_ERROR("process {}, which served {}, ended with status {}", ended.pid, config_.mountpoint, code);
     const bool killed = WIFSIGNALED(status) && WTERMSIG(status) == SIGKILL;
@@ -317,7 +330,8 @@ bool Supervisor::can_take_over() {
   return true;
 }
 
-// What keeps crashing is tried less and less often, and not for ever: whoever waits for the mount gets an error then.
+// What keeps crashing is tried less and less often, and not for ever: whoever waits for the mount gets an
+// error then.
 void Supervisor::count_failure(int) {
   if (proven_) {
     LOG_ERROR("the new program {} does not take over; going on with the one before", path_);
@@ -326,14 +340,16 @@ void Supervisor::count_failure(int) {
     return;
   }
   if (++failures_ >= kMostFailures) {
-    LOG_ERROR("{} processes in a row failed to serve {}; giving up: the mount's users get errors now", failures_, config_.mountpoint);
+    LOG_ERROR("{} processes in a row failed to serve {}; giving up: the mount's users get errors now",
+              failures_, config_.mountpoint);
     kept_.drop(fuse::kConnectionName);
     leave_clients();
     return;
   }
   auto pause = milliseconds(0);
   if (failures_ > 1) pause = std::min(kFirstPause * (1 << std::min(failures_ - 2, 10)), kLongestPause);
-  if (pause.count() > 0) LOG_WARN("starting the next process in {} ms ({} failures in a row)", pause.count(), failures_);
+  if (pause.count() > 0)
+    LOG_WARN("starting the next process in {} ms ({} failures in a row)", pause.count(), failures_);
   start_at_ = Clock::now() + pause;
 }
 
@@ -363,22 +379,25 @@ void Supervisor::look_at_pulse(Clock::time_point now) {
   }
 }
 
-// There will be no next process, and the locks that keep clients from writing a replica end with this one: they would commit what nobody
-// hears of. The next start makes the WALs mutable again.
+// There will be no next process, and the locks that keep clients from writing a replica end with this one:
+// they would commit what nobody hears of. The next start makes the WALs mutable again.
 void Supervisor::leave_clients() {
   code_ = kExitFailure;
-  const bool locked = config_.lease.elects() || (config_.is_replica() && config_.replica_writes == ReplicaWrites::wait);
+  const bool locked =
+      config_.lease.elects() || (config_.is_replica() && config_.replica_writes == ReplicaWrites::wait);
   const auto frozen = locked ? set_wals_immutable(tree_, true) : Result<void>();
   if (frozen.has_error()) LOG_ERROR("clients may go on writing to their WALs: {}", frozen.error().message);
 }
 
-// I6. Who serves stops its writers by the same clock, in good time, unless it is stopped or hangs, or does not serve yet.
+// I6. Who serves stops its writers by the same clock, in good time, unless it is stopped or hangs, or does
+// not serve yet.
 void Supervisor::check_lease_deadline(Clock::time_point now) {
   if (!lease_state_ || !lease_state_->writable()) return;
   const bool alive = worker_.pid >= 0 && !worker_.dying;
   if (now + kForce < lease_state_->ends() && (alive || lease_state_->lease())) return;
   if (!alive) {
-    LOG_WARN("the lease ends and no process serves {}: nobody can write there until the next one does", config_.mountpoint);
+    LOG_WARN("the lease ends and no process serves {}: nobody can write there until the next one does",
+             config_.mountpoint);
     lease_state_->stop_writers(tree_);
   } else if (!std::exchange(worker_.late, true)) {
     LOG_ERROR("the lease ends and process {} has not stopped its writers; killing it", worker_.pid);
@@ -410,9 +429,13 @@ void Supervisor::look_at_dying(Clock::time_point now) {
     ::kill(worker_.pid, SIGKILL);
   }
   if (remains != Remains::none && !worker_.aborted && now - *worker_.dying > kAbortAfter) {
-    LOG_ERROR("process {} was killed and cannot end: aborting its FUSE connection, the mount's users get errors now", worker_.pid);
+    LOG_ERROR(
+        "process {} was killed and cannot end: aborting its FUSE connection, the mount's users get errors "
+        "now",
+        worker_.pid);
     const int abort_file = kept_.find(kAbortName);
-    if (abort_file < 0 || ::write(abort_file, "1", 1) != 1) LOG_ERROR("the FUSE connection could not be aborted");
+    if (abort_file < 0 || ::write(abort_file, "1", 1) != 1)
+      LOG_ERROR("the FUSE connection could not be aborted");
     worker_.aborted = true;
   }
 }

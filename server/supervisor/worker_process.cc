@@ -73,7 +73,8 @@ std::vector<std::string> own_arguments() {
   const UniqueFd fd(::open("/proc/self/cmdline", O_RDONLY | O_CLOEXEC));
   std::string text;
   std::array<char, 4096> buffer{};
-  for (ssize_t n = 0; (n = ::read(fd.get(), buffer.data(), buffer.size())) > 0;) text.append(buffer.data(), static_cast<std::size_t>(n));
+  for (ssize_t n = 0; (n = ::read(fd.get(), buffer.data(), buffer.size())) > 0;)
+    text.append(buffer.data(), static_cast<std::size_t>(n));
   for (std::size_t at = 0; at < text.size();) {
     const std::size_t end = std::min(text.find('\0', at), text.size());
     arguments.push_back(text.substr(at, end - at));
@@ -86,7 +87,8 @@ std::vector<std::string> worker_environment(const std::string& supervisor) {
   std::vector<std::string> variables;
   for (char** variable = environ; *variable != nullptr; ++variable) {
     const std::string_view text = *variable;
-    const bool ours = text.starts_with("NOTIFY_SOCKET=") || text.starts_with("LISTEN_") || text.starts_with("WATCHDOG_");
+    const bool ours =
+        text.starts_with("NOTIFY_SOCKET=") || text.starts_with("LISTEN_") || text.starts_with("WATCHDOG_");
     if (!ours) variables.emplace_back(text);
   }
   variables.push_back(std::string(kSupervisorVariable) + "=" + supervisor);
@@ -128,8 +130,10 @@ Result<void> KeptDescriptors::write_list(int fd) const {
   std::array<char, 96> line{};
   for (std::size_t at = 0; at < used_; ++at) {
     if (!slots_[at].fd) continue;
-    const auto end = fmt::format_to_n(line.data(), line.size(), "{} {}\n", slots_[at].fd.get(), slots_[at].name.data());
-    if (::write(fd, line.data(), end.size) != static_cast<ssize_t>(end.size)) return errno_error("list the descriptors", errno);
+    const auto end =
+        fmt::format_to_n(line.data(), line.size(), "{} {}\n", slots_[at].fd.get(), slots_[at].name.data());
+    if (::write(fd, line.data(), end.size) != static_cast<ssize_t>(end.size))
+      return errno_error("list the descriptors", errno);
   }
   return {};
 }
@@ -206,17 +210,20 @@ Remains what_remains(pid_t process) {
   bool leaves = false;
   while (const dirent* entry = ::readdir(tasks.get())) {
     if (entry->d_name[0] == '.') continue;
-    *fmt::format_to_n(path.data(), path.size() - 1, "/proc/{}/task/{}/stat", process, entry->d_name).out = '\0';
+    *fmt::format_to_n(path.data(), path.size() - 1, "/proc/{}/task/{}/stat", process, entry->d_name).out =
+        '\0';
     const ThreadStat stat(path.data());
     if (stat.has_ended()) continue;
-    *fmt::format_to_n(path.data(), path.size() - 1, "/proc/{}/task/{}/wchan", process, entry->d_name).out = '\0';
+    *fmt::format_to_n(path.data(), path.size() - 1, "/proc/{}/task/{}/wchan", process, entry->d_name).out =
+        '\0';
     const ProcText where(path.data());
     // fuse_…: waits for its own connection by other ways than a request.
     const bool mount =
         stat.state == 'D' && (where.text == "request_wait_answer" || where.text.starts_with("fuse_") ||
                               where.text.starts_with("__fuse_"));
     // A notification that drops pages waits for those that are locked.
-    const bool page = stat.state == 'D' && (where.text.find("folio_lock") != std::string_view::npos || where.text.starts_with("folio_wait_bit"));
+    const bool page = stat.state == 'D' && (where.text.find("folio_lock") != std::string_view::npos ||
+                                            where.text.starts_with("folio_wait_bit"));
     if (page)
       waits_for_page = true;
     else if (mount)
@@ -234,7 +241,8 @@ Remains what_remains(pid_t process) {
   return dumps ? Remains::dump : Remains::none;
 }
 
-// What was sent to the dead process comes again after FUSE_NOTIFY_RESEND, and once more when the next worker asks for it.
+// What was sent to the dead process comes again after FUSE_NOTIFY_RESEND, and once more when the next worker
+// asks for it.
 void answer_waiting(int device, pid_t process, std::vector<std::byte>& buffer, bool pages_too) {
   struct In {
     std::uint32_t length, opcode;
@@ -265,7 +273,8 @@ void answer_waiting(int device, pid_t process, std::vector<std::byte>& buffer, b
     const bool locks_page = pages_too && (in.opcode == kRead || in.opcode == kWrite);
     if (!own && !locks_page) continue;
     const Out out{sizeof(Out), own ? -EIO : -EINTR, in.unique};
-    if (::write(device, &out, sizeof out) < 0 && errno != ENOENT) LOG_WARN("a request could not be answered (errno {})", errno);
+    if (::write(device, &out, sizeof out) < 0 && errno != ENOENT)
+      LOG_WARN("a request could not be answered (errno {})", errno);
   }
   ::fcntl(device, F_SETFL, flags);
 }

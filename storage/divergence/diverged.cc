@@ -29,8 +29,8 @@ class ImageWriter {
       : fs_(fs), directory_(std::move(directory)), group_size_((records + kMostFiles - 1) / kMostFiles) {}
 
   Result<void> add(const ChangeLog::Handle& record) {
-    const bool joins = !group_.empty() && group_.size() < group_size_ && group_.back().commit != 0 && record.info.commit != 0 &&
-                       group_.back().page_size == record.info.page_size;
+    const bool joins = !group_.empty() && group_.size() < group_size_ && group_.back().commit != 0 &&
+                       record.info.commit != 0 && group_.back().page_size == record.info.page_size;
     if (!group_.empty() && !joins) TRY(write_group());
     group_.push_back(record.info);
     inputs_.push_back({source_of(record), record.info.length});
@@ -72,7 +72,8 @@ class ImageWriter {
       pages_ += image.pages;
       Bytes piece(kCopySize);
       while (size < inputs_[0].size) {
-        const ByteSpan next = ByteSpan(piece).first(std::min<std::uint64_t>(piece.size(), inputs_[0].size - size));
+        const ByteSpan next =
+            ByteSpan(piece).first(std::min<std::uint64_t>(piece.size(), inputs_[0].size - size));
         TRY(inputs_[0].source(size, next));
         TRY(append(next));
       }
@@ -168,7 +169,8 @@ Result<void> LostAndFound::keep_copy(const Content& content, Diverged& lost) {
   TRY_ASSIGN(const std::string directory, make_directory(lost.database));
   const std::string name = lost.id + ".db";
   const Result<void> written = write_copy(content, directory + "/" + name);
-  if (written.has_error()) (void)store_.fs().unlink(directory + "/" + name);  // a disk that is full needs the room
+  if (written.has_error())
+    (void)store_.fs().unlink(directory + "/" + name);  // a disk that is full needs the room
   TRY(written);
   lost.copy = escape_name(lost.database) + "/" + name;
   return {};

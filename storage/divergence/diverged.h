@@ -1,5 +1,5 @@
-// I8: transactions that this node had and the cluster has not, kept in DATA/lost+found before the node's content is replaced by the
-// cluster's. What is there, and the report beside it, stands in docs/FORMATS.md.
+// I8: transactions that this node had and the cluster has not, kept in DATA/lost+found before the node's
+// content is replaced by the cluster's. What is there, and the report beside it, stands in docs/FORMATS.md.
 #pragma once
 
 #include <optional>
@@ -14,21 +14,23 @@ namespace sluice::storage {
 /// One time that a database was replaced.
 struct Diverged {
   std::string database;
-  std::string id;              ///< names the report among those of the database: <first TXID>-<last TXID>, perhaps with a number
-  std::int64_t when_ms = 0;    ///< wall clock
-  NodeId node;                 ///< this one
-  Epoch epoch;                 ///< epoch in which the newest change set was made
-  Epoch primary_epoch;                 ///< the epoch that does not have them, and its primary
+  std::string
+      id;  ///< names the report among those of the database: <first TXID>-<last TXID>, perhaps with a number
+  std::int64_t when_ms = 0;  ///< wall clock
+  NodeId node;               ///< this one
+  Epoch epoch;               ///< epoch in which the newest change set was made
+  Epoch primary_epoch;       ///< the epoch that does not have them, and its primary
   NodeId primary;
-  std::optional<Pos> ancestor; ///< the last position that both are known to have had; nullopt: none is known
-  Pos pos;                     ///< this node's content, which was replaced
+  std::optional<Pos> ancestor;  ///< the last position that both are known to have had; nullopt: none is known
+  Pos pos;                      ///< this node's content, which was replaced
   std::uint64_t change_sets = 0;
-  std::uint64_t pages = 0;     ///< in the change sets, each time that one was changed
+  std::uint64_t pages = 0;         ///< in the change sets, each time that one was changed
   std::vector<std::string> files;  ///< the change sets, LTX images, in their order; in the report's directory
-  std::string copy;            ///< the database at `pos`, a SQLite file below DATA/lost+found; empty: there is none
+  std::string copy;  ///< the database at `pos`, a SQLite file below DATA/lost+found; empty: there is none
 };
 
-/// Databases up to this size are kept whole beside their change sets, so that nothing else is needed to look at them.
+/// Databases up to this size are kept whole beside their change sets, so that nothing else is needed to look
+/// at them.
 inline constexpr std::uint64_t kKeepWhole = std::uint64_t{256} << 20;
 
 class LostAndFound {
@@ -41,15 +43,16 @@ class LostAndFound {
     std::uint32_t pages = 0;
     FunctionRef<Result<void>(Pgno pgno, ByteSpan out)> read;
   };
-  /// Keeps the change sets of `database` behind `lost.ancestor` (all that the log has, if there is none), and `content`, if given.
-  /// `lost` says the rest: database, epoch, primary, ancestor, pos. Everything is durable on return, the report last; what was
-  /// kept before is never overwritten, and found again by a call with the same position. Errc::no_space: nothing may be
-  /// replaced yet.
+  /// Keeps the change sets of `database` behind `lost.ancestor` (all that the log has, if there is none), and
+  /// `content`, if given. `lost` says the rest: database, epoch, primary, ancestor, pos. Everything is
+  /// durable on return, the report last; what was kept before is never overwritten, and found again by a call
+  /// with the same position. Errc::no_space: nothing may be replaced yet.
   Result<Diverged> keep(Database& database, Diverged lost, const Content* content);
   /// A database that was put aside as it was: `copy` is there already.
   Result<Diverged> note(Diverged lost);
 
-  /// All reports, sorted by database and time. One that cannot be read is left out, with a warning in the log.
+  /// All reports, sorted by database and time. One that cannot be read is left out, with a warning in the
+  /// log.
   Result<std::vector<Diverged>> list() const;
   /// Errc::not_found.
   Result<Diverged> find(const std::string& database, const std::string& id) const;

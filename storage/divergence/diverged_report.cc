@@ -84,7 +84,8 @@ Result<Diverged> parse_diverged(std::string_view text) {
   try {
     const json::value value = json::parse(json::string_view(text.data(), text.size()));
     const json::object& o = value.as_object();
-    if (o.at("version").to_number<std::int64_t>() != kVersion) return make_error(Errc::unsupported, "a report of another version");
+    if (o.at("version").to_number<std::int64_t>() != kVersion)
+      return make_error(Errc::unsupported, "a report of another version");
     Diverged lost;
     lost.database = std::string(o.at("database").as_string());
     lost.id = std::string(o.at("id").as_string());
@@ -110,7 +111,8 @@ Result<std::string> LostAndFound::free_id(const std::string& database, Txid firs
   stem.resize(stem.size() - std::string_view(".ltx").size());
   for (unsigned n = 1;; ++n) {
     std::string id = stem + (n == 1 ? "" : "." + std::to_string(n));
-    TRY_ASSIGN(const bool taken, store_.fs().exists(path(escape_name(database)) + "/" + id + std::string(kSuffix)));
+    TRY_ASSIGN(const bool taken,
+               store_.fs().exists(path(escape_name(database)) + "/" + id + std::string(kSuffix)));
     if (!taken) return id;
   }
 }
@@ -119,7 +121,8 @@ Result<Diverged> LostAndFound::write_report(Diverged lost) {
   lost.when_ms = store_.clock().wall_ms();
   lost.node = store_.node_id();
   TRY_ASSIGN(const std::string directory, make_directory(lost.database));
-  TRY(write_file_atomically(store_.fs(), directory + "/" + lost.id + std::string(kSuffix), as_bytes(diverged_json(lost) + "\n")));
+  TRY(write_file_atomically(store_.fs(), directory + "/" + lost.id + std::string(kSuffix),
+                            as_bytes(diverged_json(lost) + "\n")));
   return lost;
 }
 
@@ -127,7 +130,9 @@ Result<Diverged> LostAndFound::write_report(Diverged lost) {
 Result<std::optional<Diverged>> LostAndFound::known(const Diverged& lost) const {
   TRY_ASSIGN(const auto reports, reports_of(escape_name(lost.database)));
   for (const Diverged& report : reports) {
-    if (report.pos == lost.pos && report.primary_epoch == lost.primary_epoch && report.primary == lost.primary) return std::optional(report);
+    if (report.pos == lost.pos && report.primary_epoch == lost.primary_epoch &&
+        report.primary == lost.primary)
+      return std::optional(report);
   }
   return std::optional<Diverged>();
 }
@@ -137,7 +142,8 @@ Result<std::vector<Diverged>> LostAndFound::reports_of(const std::string& escape
   const auto name = unescape_name(escaped);
   if (name.has_error()) return reports;
   const auto entries = store_.fs().list(path(escaped));
-  if (entries.has_error()) return entries.error().code == Errc::not_found ? Result<std::vector<Diverged>>(reports) : entries.error();
+  if (entries.has_error())
+    return entries.error().code == Errc::not_found ? Result<std::vector<Diverged>>(reports) : entries.error();
   for (const DirEntry& entry : *entries) {
     if (entry.is_directory || !entry.name.ends_with(kSuffix)) continue;
     const auto text = read_file(store_.fs(), path(escaped) + "/" + entry.name, kMaxReport);
@@ -170,7 +176,9 @@ Result<Diverged> LostAndFound::find(const std::string& database, const std::stri
   TRY_ASSIGN(const auto reports, reports_of(escape_name(database)));
   for (const Diverged& report : reports)
     if (report.id == id) return report;
-  return make_error(Errc::not_found, fmt::format("nothing was lost of '{}' under the name '{}'; see `sluice diverged list`", database, id));
+  return make_error(
+      Errc::not_found,
+      fmt::format("nothing was lost of '{}' under the name '{}'; see `sluice diverged list`", database, id));
 }
 
 }  // namespace sluice::storage

@@ -8,7 +8,8 @@ namespace {
 constexpr std::uint64_t kDense = 256;
 constexpr std::size_t kMostEpochs = 8;
 
-/// The position before the first change set of the epoch that `txid` belongs to; epochs only grow along a log.
+/// The position before the first change set of the epoch that `txid` belongs to; epochs only grow along a
+/// log.
 std::optional<Pos> before_epoch(const ChangeLog& log, Txid first, Txid txid) {
   const auto newest = log.find(txid);
   if (newest.has_error()) return std::nullopt;

@@ -2,14 +2,14 @@
 
 #include <algorithm>
 
+#include "storage/ltx/checksum.h"
+#include "storage/replica/post_check.h"
+#include "storage/sqlite/journal.h"
 #include "storage/wal/fresh_wal.h"
 #include "storage/wal/io.h"
 #include "storage/wal/live_files.h"
 #include "storage/wal/live_index.h"
-#include "storage/replica/post_check.h"
 #include "storage/wal/wal_writer.h"
-#include "storage/ltx/checksum.h"
-#include "storage/sqlite/journal.h"
 
 namespace sluice::storage::apply {
 namespace {
@@ -17,7 +17,8 @@ namespace {
 constexpr int kLockWaitMs = 5000;
 
 int ms_until(MonotonicTime deadline) {
-  const auto left = std::chrono::duration_cast<std::chrono::milliseconds>(deadline - system_clock().now()).count();
+  const auto left =
+      std::chrono::duration_cast<std::chrono::milliseconds>(deadline - system_clock().now()).count();
   return static_cast<int>(std::clamp<std::int64_t>(left, 0, kLockWaitMs));
 }
 
@@ -25,7 +26,8 @@ int ms_until(MonotonicTime deadline) {
 Result<IncomingChangeSet> head_of(const ltx::Source& source, std::uint64_t size) {
   TRY_ASSIGN(const ltx::Decoded image, ltx::peek(source, size));
   const ltx::Header& header = image.header;
-  if (header.no_checksum() || header.is_snapshot() || header.min_txid != header.max_txid || header.commit == 0)
+  if (header.no_checksum() || header.is_snapshot() || header.min_txid != header.max_txid ||
+      header.commit == 0)
     return make_error(Errc::corrupt, "this is not a commit's change set");
   IncomingChangeSet head;
   head.pre = {Txid(header.min_txid.value() - 1), Checksum(header.pre_apply_checksum)};
@@ -43,9 +45,11 @@ HaltedDatabase::HaltedDatabase(const Parts& parts, std::shared_ptr<Database> dat
 
 HaltedDatabase::~HaltedDatabase() = default;
 
-Result<std::unique_ptr<HaltedDatabase>> HaltedDatabase::take(const Parts& parts, const std::string& name, MonotonicTime deadline) {
+Result<std::unique_ptr<HaltedDatabase>> HaltedDatabase::take(const Parts& parts, const std::string& name,
+                                                             MonotonicTime deadline) {
   const auto database = parts.store.find(name);
-  if (database == nullptr || database->deleted()) return make_error(Errc::not_found, "there is no database '" + name + "'");
+  if (database == nullptr || database->deleted())
+    return make_error(Errc::not_found, "there is no database '" + name + "'");
   RoleChangeLocks all(parts.store, parts.access);
   TRY(all.hold(name, deadline));
   TRY_ASSIGN(const auto held, all.take(name));
@@ -55,7 +59,8 @@ Result<std::unique_ptr<HaltedDatabase>> HaltedDatabase::take(const Parts& parts,
   return halted;
 }
 
-// A database that nobody is connected to through a WAL gets one (decisions/0001): then every reader reads on while another node writes.
+// A database that nobody is connected to through a WAL gets one (decisions/0001): then every reader reads on
+// while another node writes.
 Result<void> HaltedDatabase::attach(LockedFiles held, MonotonicTime deadline) {
   held_ = std::move(held);
   LiveFiles& files = *held_.files;
@@ -66,13 +71,15 @@ Result<void> HaltedDatabase::attach(LockedFiles held, MonotonicTime deadline) {
   const WalWriterOptions options{true, kLockWaitMs};
   if (held_.lock == LockedFiles::Lock::live) {
     TRY_ASSIGN(const std::uint64_t size, file_size(files.wal(), files.wal_name()));
-    if (size < sqlite::kWalHeaderSize) TRY(files.write_wal(0, make_fresh_wal_header(database_->page_size(), 0).bytes));
+    if (size < sqlite::kWalHeaderSize)
+      TRY(files.write_wal(0, make_fresh_wal_header(database_->page_size(), 0).bytes));
     TRY_ASSIGN(index_, LiveIndex::create(files, parts_.wal_index_process));
     TRY(index_->reserve(1));
     sqlite::WalIndexHeader found;
     TRY(index_->read_header(found));
     if (found.mx_frame == 0) {  // who only reads an empty WAL has not said in the index what pages it has
-      TRY_ASSIGN(writer_, WalWriter::attach(files, *index_, database_->page_size(), database_->page_count(), database_->pos(), options));
+      TRY_ASSIGN(writer_, WalWriter::attach(files, *index_, database_->page_size(), database_->page_count(),
+                                            database_->pos(), options));
       return {};
     }
     TRY_ASSIGN(writer_, WalWriter::resume(files, *index_, options));
@@ -82,12 +89,17 @@ Result<void> HaltedDatabase::attach(LockedFiles held, MonotonicTime deadline) {
   const auto journal = parts_.store.fs().open(parts_.store.backing_path(name) + "-journal", {});
   if (journal.has_value()) {
     TRY_ASSIGN(const bool hot, sqlite::journal_has_content(**journal));
-    if (hot) return make_error(Errc::busy, name + ": a process died in the middle of a transaction, which has not been rolled back yet");
+    if (hot)
+      return make_error(
+          Errc::busy,
+          name + ": a process died in the middle of a transaction, which has not been rolled back yet");
   }
   TRY(files.open_wal(database_->page_size(), kLockWaitMs));
   TRY_ASSIGN(index_, LiveIndex::create(files, parts_.wal_index_process));
-  TRY_ASSIGN(writer_, WalWriter::attach(files, *index_, database_->page_size(), database_->page_count(), database_->pos(), options));
-  if (writer_->adopted_frames()) return make_error(Errc::busy, name + ": a process has just left its WAL behind");
+  TRY_ASSIGN(writer_, WalWriter::attach(files, *index_, database_->page_size(), database_->page_count(),
+                                        database_->pos(), options));
+  if (writer_->adopted_frames())
+    return make_error(Errc::busy, name + ": a process has just left its WAL behind");
   return files.downgrade();
 }
 
@@ -111,23 +123,28 @@ Result<void> HaltedDatabase::commit(const std::string& path) {
   return settled_ ? published : settle();
 }
 
-/// What was published counts, whatever happens. Until it is captured the pages that a change set is checked with are of the state before,
-/// so nothing can follow it.
+/// What was published counts, whatever happens. Until it is captured the pages that a change set is checked
+/// with are of the state before, so nothing can follow it.
 Result<void> HaltedDatabase::settle() {
   if (settled_) return {};
   const Result<void> captured = parts_.capture(database_->name());
   settled_ = !captured.has_error() && database_->pos() == published_;
   if (settled_) return {};
-  return make_error(Errc::unavailable, fmt::format("{}: {} is committed, and not captured yet: {}", database_->name(), published_,
-                                                   captured.has_error() ? captured.error().message : "something else was"));
+  return make_error(
+      Errc::unavailable,
+      fmt::format("{}: {} is committed, and not captured yet: {}", database_->name(), published_,
+                  captured.has_error() ? captured.error().message : "something else was"));
 }
 
 Result<void> HaltedDatabase::publish(const ltx::Source& image, const IncomingChangeSet& head) {
   const std::string& name = database_->name();
-  if (database_->deleted()) return make_error(Errc::not_found, "there is no database '" + name + "' any more");
+  if (database_->deleted())
+    return make_error(Errc::not_found, "there is no database '" + name + "' any more");
   if (head.pre != database_->pos())
-    return make_error(Errc::position, fmt::format("{}: the change set follows {}, the database is at {}", name, head.pre, database_->pos()));
-  if (head.page_size != database_->page_size()) return make_error(Errc::corrupt, name + ": the change set has another page size");
+    return make_error(Errc::position, fmt::format("{}: the change set follows {}, the database is at {}",
+                                                  name, head.pre, database_->pos()));
+  if (head.page_size != database_->page_size())
+    return make_error(Errc::corrupt, name + ": the change set has another page size");
   TRY(writer_->begin(false));
   const auto append = [&]() NO_THREAD_SAFETY_ANALYSIS -> Result<void> {
     std::vector<Database::PageSum> sums;

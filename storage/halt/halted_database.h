@@ -1,7 +1,9 @@
-// A primary's database that only another node may change for a while: the halt lock (docs/decisions/0011-halt-lock.md).
+// A primary's database that only another node may change for a while: the halt lock
+// (docs/decisions/0011-halt-lock.md).
 //
-// To capture it is the database's one writer: SQLite's write locks are held, and what the other node commits is appended to the WAL and
-// published as SQLite would do it. So nothing else has to know of it, and a crash leaves what a crash of any writer leaves.
+// To capture it is the database's one writer: SQLite's write locks are held, and what the other node commits
+// is appended to the WAL and published as SQLite would do it. So nothing else has to know of it, and a crash
+// leaves what a crash of any writer leaves.
 #pragma once
 
 #include <functional>
@@ -10,8 +12,8 @@
 #include <vector>
 
 #include "base/clock.h"
-#include "storage/role/role_change_locks.h"
 #include "storage/ltx/decoder.h"
+#include "storage/role/role_change_locks.h"
 
 namespace sluice::storage::apply {
 
@@ -30,15 +32,17 @@ class HaltedDatabase {
     std::function<Result<void>(const std::string& name)> capture;
   };
 
-  /// Waits for transactions under way, and, if the database is in rollback mode, for a moment without readers. Errc::busy, Errc::deadline:
-  /// there was none; Errc::not_found.
-  static Result<std::unique_ptr<HaltedDatabase>> take(const Parts& parts, const std::string& name, MonotonicTime deadline);
+  /// Waits for transactions under way, and, if the database is in rollback mode, for a moment without
+  /// readers. Errc::busy, Errc::deadline: there was none; Errc::not_found.
+  static Result<std::unique_ptr<HaltedDatabase>> take(const Parts& parts, const std::string& name,
+                                                      MonotonicTime deadline);
   ~HaltedDatabase();
 
   /// Of all that was committed.
   Pos pos() const { return database_->pos(); }
-  /// Commits the change set in the LTX file at `path`; returns when it is captured and durable. Once more is no error. Errc::position: it
-  /// is not made for what is here; Errc::corrupt; Errc::stale_epoch: after end(). Any other error: it may have been committed, ask again.
+  /// Commits the change set in the LTX file at `path`; returns when it is captured and durable. Once more is
+  /// no error. Errc::position: it is not made for what is here; Errc::corrupt; Errc::stale_epoch: after
+  /// end(). Any other error: it may have been committed, ask again.
   Result<void> commit(const std::string& path) EXCLUDES(commit_mutex_, publish_mutex_);
   /// Nothing is committed any more. Does not wait for a commit that is being checked.
   void end() EXCLUDES(publish_mutex_);
@@ -46,7 +50,8 @@ class HaltedDatabase {
  private:
   HaltedDatabase(const Parts& parts, std::shared_ptr<Database> database);
   Result<void> attach(LockedFiles held, MonotonicTime deadline);
-  Result<void> publish(const ltx::Source& image, const IncomingChangeSet& head) REQUIRES(commit_mutex_) EXCLUDES(publish_mutex_);
+  Result<void> publish(const ltx::Source& image, const IncomingChangeSet& head) REQUIRES(commit_mutex_)
+      EXCLUDES(publish_mutex_);
   Result<void> settle() REQUIRES(commit_mutex_);
 
   const Parts parts_;

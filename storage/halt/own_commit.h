@@ -1,4 +1,5 @@
-// The last commit that a client made in a lent database (storage/halt/forwarding_database.h), until it is in the log.
+// The last commit that a client made in a lent database (storage/halt/forwarding_database.h), until it is in
+// the log.
 #pragma once
 
 #include <memory>

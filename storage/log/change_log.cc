@@ -1,8 +1,8 @@
 #include "storage/log/change_log.h"
 
 #include <algorithm>
-#include <utility>
 #include <random>
+#include <utility>
 
 #include "base/check.h"
 #include "base/log.h"
@@ -17,8 +17,9 @@ using log_format::kSegmentHeaderSize;
 constexpr std::size_t kBufferLimit = std::size_t{1} << 20;  ///< larger records are streamed
 constexpr std::size_t kKeepBuffer = 256 * 1024;  ///< a larger buffer is given back after the record
 constexpr std::size_t kRecentRecords = 256;
-/// Zeros are written ahead of small records, as many as there are records already, up to this: fdatasync of a place that is
-/// already allocated needs no journal commit (ext4: 0.10 instead of 0.17 ms; fallocate's unwritten extents gain nothing).
+/// Zeros are written ahead of small records, as many as there are records already, up to this: fdatasync of a
+/// place that is already allocated needs no journal commit (ext4: 0.10 instead of 0.17 ms; fallocate's
+/// unwritten extents gain nothing).
 constexpr std::size_t kZeroStep = 256 * 1024;
 constexpr std::size_t kFirstZeros = 16 * 1024;  ///< there can be thousands of logs with little in them
 constexpr std::uint64_t kForgetStep = std::uint64_t{1} << 20;
@@ -187,8 +188,8 @@ void ChangeLog::Impl::publish(const log_format::RecordHeader& header, std::uint6
 
 // ---- syncing ----
 
-// Replicas have read all but the newest soon after it was written; after that the log is rarely read. The page cache belongs to
-// the databases.
+// Replicas have read all but the newest soon after it was written; after that the log is rarely read. The
+// page cache belongs to the databases.
 void ChangeLog::Impl::forget_cached(File& file, std::uint64_t durable_end) {
   if (file.path() != forgotten_path) {
     forgotten_path = file.path();
@@ -236,8 +237,8 @@ Result<void> ChangeLog::Impl::flush() {
   return outcome;
 }
 
-// I2: the log alone is not enough. A roll-over or a checkpoint of the page checksums syncs it at any time, also when the WAL
-// that holds the newest records has not been synced.
+// I2: the log alone is not enough. A roll-over or a checkpoint of the page checksums syncs it at any time,
+// also when the WAL that holds the newest records has not been synced.
 Result<Txid> ChangeLog::Impl::sync(std::optional<Txid> content) {
   Txid target;
   std::uint64_t started_in = 0;
@@ -259,8 +260,9 @@ void ChangeLog::Impl::note_durable(Txid upto) {
   released = std::max(released, upto);
 }
 
-// The kernel drops what it could not write but keeps it in the page cache as clean: to the next process that part of the
-// log looks as if it was on disk, and a sync of it succeeds. The file lives as long as that cache.
+// The kernel drops what it could not write but keeps it in the page cache as clean: to the next process that
+// part of the log looks as if it was on disk, and a sync of it succeeds. The file lives as long as that
+// cache.
 void ChangeLog::Impl::note_failed_sync() {
   const auto noted = fs.open(dir + "/" + kSyncFailed, {.write = true, .create = true});
   if (noted.has_error()) LOG_ERROR("change log: {}", noted.error().to_string());
@@ -291,10 +293,12 @@ std::optional<RecordInfo> ChangeLog::marked() const {
 std::optional<LogMark> ChangeLog::mark(std::uint64_t step) {
   Impl& i = *impl_;
   MutexLock lock(i.mutex);
-  if (i.failed || i.unmarked < step || i.recent.empty() || i.recent.back().file != i.current) return std::nullopt;
+  if (i.failed || i.unmarked < step || i.recent.empty() || i.recent.back().file != i.current)
+    return std::nullopt;
   i.unmarked = 0;
   const log_format::SegmentHeader& header = i.segments.back()->header;
-  return LogMark{i.recent.back().info.post, header.first, header.salt, i.recent.back().offset, i.durable, i.leaves()};
+  return LogMark{i.recent.back().info.post, header.first, header.salt,
+                 i.recent.back().offset,    i.durable,    i.leaves()};
 }
 
 Txid ChangeLog::first_readable() const {
@@ -390,9 +394,13 @@ void ChangeLog::abort_append() {
   if (impl_->pending.open) impl_->drop_pending(impl_->pending.streamed > 0);
 }
 
-void ChangeLog::note_durable(Txid upto) { impl_->note_durable(upto); }
+void ChangeLog::note_durable(Txid upto) {
+  impl_->note_durable(upto);
+}
 
-Result<void> ChangeLog::rest() { return impl_->rest(); }
+Result<void> ChangeLog::rest() {
+  return impl_->rest();
+}
 
 Result<Txid> ChangeLog::sync(std::optional<Txid> content) {
   return impl_->sync(content);

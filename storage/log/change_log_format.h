@@ -36,7 +36,8 @@ struct RecordHeader {
   std::uint64_t image_crc = 0;  ///< CRC-64/ISO of the image's bytes
   std::uint64_t durable_offset =
       0;  ///< everything before it in this file was synced when the record was written
-  /// The commit that the record before is of was not certain yet: nobody is to see the state between the two (ChangeLog::hold).
+  /// The commit that the record before is of was not certain yet: nobody is to see the state between the two
+  /// (ChangeLog::hold).
   bool joined = false;
 };
 

@@ -130,9 +130,9 @@ struct ChangeLog::Impl {
   static constexpr std::size_t kCursors = 4;
   std::vector<Cursor> cursors GUARDED_BY(mutex);  ///< of the readers seen last
   std::size_t next_cursor GUARDED_BY(mutex) = 0;
-  Txid durable GUARDED_BY(mutex);              ///< in the log
-  Txid released GUARDED_BY(mutex);             ///< what it was captured from is durable, too; never above `durable`
-  std::optional<Txid> held GUARDED_BY(mutex);  ///< first record that durable() does not count
+  Txid durable GUARDED_BY(mutex);   ///< in the log
+  Txid released GUARDED_BY(mutex);  ///< what it was captured from is durable, too; never above `durable`
+  std::optional<Txid> held GUARDED_BY(mutex);          ///< first record that durable() does not count
   std::uint64_t durable_offset GUARDED_BY(mutex) = 0;  ///< in the current file
   std::uint64_t generation GUARDED_BY(mutex) = 0;      ///< of `segments`; grows with every base record
   std::optional<Marked> marked GUARDED_BY(mutex);      ///< options.mark, found

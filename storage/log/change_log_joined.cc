@@ -1,5 +1,5 @@
-// A transaction whose commit was not certain (ChangeLog::hold) can be taken back by the next record. To others the two are one
-// change set: nobody sees what never counted.
+// A transaction whose commit was not certain (ChangeLog::hold) can be taken back by the next record. To
+// others the two are one change set: nobody sees what never counted.
 #include <algorithm>
 
 #include "storage/log/change_log_impl.h"

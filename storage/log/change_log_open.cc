@@ -87,7 +87,8 @@ Result<void> ChangeLog::Impl::join(const Segment& next, Segment& before) const {
   return {};
 }
 
-/// The process before was killed, or stopped, in this boot: what it had written by then is in the page cache, if not on disk.
+/// The process before was killed, or stopped, in this boot: what it had written by then is in the page cache,
+/// if not on disk.
 Result<void> ChangeLog::Impl::find_mark() {
   if (!options.mark) return {};
   const auto it = std::find_if(segments.begin(), segments.end(),
@@ -147,8 +148,8 @@ Result<void> ChangeLog::Impl::load_tail(bool distrusted) {
     segment.last_timestamp_ms = last->timestamp_ms;
   }
   if (tail.last_offset != 0) recent.push_back({*last, current, tail.last_offset});
-  // The process before may have died between its last write and the sync. What it was captured from was synced before the log
-  // was: released is no more than that.
+  // The process before may have died between its last write and the sync. What it was captured from was
+  // synced before the log was: released is no more than that.
   durable = distrusted ? last_txid() : std::max(tail.durable, std::min(options.known_durable, last_txid()));
   // The log alone may have been synced since (a roll-over, maintenance): a mark says what was released.
   released = marked ? std::min(durable, options.mark->released) : durable;
@@ -268,7 +269,8 @@ Result<void> ChangeLog::remove_all() {
     i.synced.notify_all();
   }
   TRY(i.remove_segments(old, ""));
-  for (const std::string& leftover : {std::string("segment.tmp"), std::string(kJoinedName), std::string(kSyncFailed)}) {
+  for (const std::string& leftover :
+       {std::string("segment.tmp"), std::string(kJoinedName), std::string(kSyncFailed)}) {
     const Result<void> removed_one = i.fs.unlink(i.dir + "/" + leftover);
     if (removed_one.has_error() && removed_one.error().code != Errc::not_found) return removed_one;
   }

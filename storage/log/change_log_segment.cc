@@ -138,17 +138,21 @@ Result<log_format::SegmentHeader> read_segment_header(const File& file) {
   return header;
 }
 
-Result<std::optional<MarkedRecord>> find_marked(const File& file, const Segment& segment, const LogMark& mark) {
-  if (mark.segment != segment.header.first || mark.salt != segment.header.salt) return std::optional<MarkedRecord>();
+Result<std::optional<MarkedRecord>> find_marked(const File& file, const Segment& segment,
+                                                const LogMark& mark) {
+  if (mark.segment != segment.header.first || mark.salt != segment.header.salt)
+    return std::optional<MarkedRecord>();
   const bool inside = mark.offset >= kSegmentHeaderSize && segment.end >= kRecordHeaderSize &&
                       mark.offset <= segment.end - kRecordHeaderSize;
   if (!inside) return std::optional<MarkedRecord>();
   std::byte head[kRecordHeaderSize];
   TRY_ASSIGN(const std::size_t n, file.read_at(mark.offset, head));
-  const auto record = log_format::parse_record_header(ByteView(head).first(n), segment.header.salt, mark.offset);
+  const auto record =
+      log_format::parse_record_header(ByteView(head).first(n), segment.header.salt, mark.offset);
   const bool there = record && record->info.post == mark.pos && fits(*record, mark.offset, segment.end);
   if (!there) return std::optional<MarkedRecord>();
-  return std::optional<MarkedRecord>(MarkedRecord{*record, mark.offset, std::min(mark.durable, mark.pos.txid)});
+  return std::optional<MarkedRecord>(
+      MarkedRecord{*record, mark.offset, std::min(mark.durable, mark.pos.txid)});
 }
 
 Result<RecoveredTail> recover_tail(const std::shared_ptr<File>& file, Segment& segment, Txid known_durable,

@@ -20,8 +20,8 @@ struct Segment {
   std::int64_t last_timestamp_ms = 0;
   std::weak_ptr<File> file;
 
-  /// Every kIndexStep-th record: where a search starts. Made while records are appended; for what open() did not read,
-  /// when it is first searched.
+  /// Every kIndexStep-th record: where a search starts. Made while records are appended; for what open() did
+  /// not read, when it is first searched.
   struct IndexEntry {
     Txid min;
     std::uint64_t offset;
@@ -29,7 +29,8 @@ struct Segment {
   static constexpr std::uint32_t kIndexStep = 64;
   std::vector<IndexEntry> index;
   std::uint32_t records = 0;  ///< seen so far, for the step
-  std::vector<Txid> joined;   ///< records that leave the node only together with the one before; there are hardly any
+  std::vector<Txid>
+      joined;  ///< records that leave the node only together with the one before; there are hardly any
   std::uint64_t unindexed = 0;  ///< records below this offset are not in the index yet
 
   void note_record(const log_format::RecordHeader& record, std::uint64_t offset) {
@@ -80,8 +81,10 @@ struct MarkedRecord {
   std::uint64_t end() const { return log_format::record_end(offset, header.info.length); }
 };
 
-/// The record that `mark` names, if it is in this segment; nullopt if the mark is of another log or another history.
-Result<std::optional<MarkedRecord>> find_marked(const File& file, const Segment& segment, const LogMark& mark);
+/// The record that `mark` names, if it is in this segment; nullopt if the mark is of another log or another
+/// history.
+Result<std::optional<MarkedRecord>> find_marked(const File& file, const Segment& segment,
+                                                const LogMark& mark);
 
 /// What is valid in the last segment of a log.
 struct RecoveredTail {
@@ -91,13 +94,14 @@ struct RecoveredTail {
   std::uint64_t durable_offset = 0;  ///< everything before it was synced when the last record was written
   Txid durable;                      ///< of the last record before durable_offset
   std::uint64_t size = 0;            ///< of the file
-  std::uint64_t cut_bytes = 0;  ///< not zero: there was a torn tail of so many bytes behind `end`
+  std::uint64_t cut_bytes = 0;       ///< not zero: there was a torn tail of so many bytes behind `end`
 };
 
 /// Verifies the records of the last segment, images included, from its start to the first that is not valid,
 /// and decides whether what follows is a torn tail or damage: it is damage (Errc::corrupt) if any later
 /// record header of this segment says that the log had been synced past the broken place. Fills `segment`'s
-/// index. Images of records up to `known_durable` are not read, nor is anything before `marked` (may be null).
+/// index. Images of records up to `known_durable` are not read, nor is anything before `marked` (may be
+/// null).
 Result<RecoveredTail> recover_tail(const std::shared_ptr<File>& file, Segment& segment, Txid known_durable,
                                    const MarkedRecord* marked);
 

@@ -1,5 +1,6 @@
-// Where the change log stood when all page checksums up to there had been set. It is kept in the page checksums' file for the
-// next process of the same boot, which reads the log only from there. Format: docs/FORMATS.md.
+// Where the change log stood when all page checksums up to there had been set. It is kept in the page
+// checksums' file for the next process of the same boot, which reads the log only from there. Format:
+// docs/FORMATS.md.
 #pragma once
 
 #include <cstddef>
@@ -24,7 +25,8 @@ struct LogMark {
 /// A mark as it stands in the file.
 struct StoredMark {
   std::uint64_t sequence = 0;  ///< the higher valid one counts
-  std::uint64_t state = 0;     ///< sequence of the state beside it; with another one it says nothing about the checksums
+  std::uint64_t state =
+      0;  ///< sequence of the state beside it; with another one it says nothing about the checksums
   std::uint64_t boot = 0;
   LogMark mark;
 };

@@ -20,8 +20,8 @@ class Crc64 {
 /// Checksum of one page: bit 63 | CRC-64(big-endian page number ‖ content).
 Checksum page_checksum(Pgno pgno, ByteView page);
 
-/// The rolling database checksum with page checksum `page` XORed in or out (the operation is its own inverse); bit 63
-/// stays set. `page` == Checksum{} (unknown) is a caller's bug.
+/// The rolling database checksum with page checksum `page` XORed in or out (the operation is its own
+/// inverse); bit 63 stays set. `page` == Checksum{} (unknown) is a caller's bug.
 Checksum toggle(Checksum database, Checksum page);
 
 }  // namespace sluice::ltx

@@ -22,7 +22,8 @@ struct Location {
 
 class Compactor {
  public:
-  Compactor(const std::vector<CompactorInput>& inputs, const Pos* before) : inputs_(inputs), before_(before) {}
+  Compactor(const std::vector<CompactorInput>& inputs, const Pos* before)
+      : inputs_(inputs), before_(before) {}
 
   Result<Decoded> run(bool no_checksum, Sink sink) {
     if (inputs_.empty()) return make_error(Errc::invalid_argument, "compaction: no inputs");
@@ -184,7 +185,8 @@ class Compactor {
 
 }  // namespace
 
-Result<Decoded> compact(const std::vector<CompactorInput>& inputs, bool no_checksum, Sink sink, const Pos* before) {
+Result<Decoded> compact(const std::vector<CompactorInput>& inputs, bool no_checksum, Sink sink,
+                        const Pos* before) {
   return Compactor(inputs, before).run(no_checksum, std::move(sink));
 }
 

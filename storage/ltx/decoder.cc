@@ -18,7 +18,8 @@ Error corrupt(std::uint64_t offset, const std::string& what) {
   return make_error(Errc::corrupt, fmt::format("LTX image at byte {}: {}", offset, what));
 }
 
-/// Reads an image front to back through a window of at most kPieceSize bytes, or all of one that is in memory.
+/// Reads an image front to back through a window of at most kPieceSize bytes, or all of one that is in
+/// memory.
 class Reader {
  public:
   Reader(const Source& source, std::uint64_t size) : source_(&source), size_(size) {}

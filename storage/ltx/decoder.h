@@ -1,4 +1,5 @@
-// Reads and verifies an LTX file image. Input is hostile until proven otherwise: every length is checked before use.
+// Reads and verifies an LTX file image. Input is hostile until proven otherwise: every length is checked
+// before use.
 #pragma once
 
 #include <functional>
@@ -23,10 +24,10 @@ struct Decoded {
   std::uint32_t pages = 0;
 };
 
-/// Decodes the whole image of `size` bytes: checks header, order, page rules, LZ4 blocks, page index, terminator,
-/// file checksum and, for snapshots with checksums, the post-apply checksum over the pages; calls `visit` for each page in
-/// ascending order *before* the file checksum is known, so the caller must be able to drop what it was given. Reads
-/// through `source` in pieces of at most 1 MiB: memory is bounded.
+/// Decodes the whole image of `size` bytes: checks header, order, page rules, LZ4 blocks, page index,
+/// terminator, file checksum and, for snapshots with checksums, the post-apply checksum over the pages; calls
+/// `visit` for each page in ascending order *before* the file checksum is known, so the caller must be able
+/// to drop what it was given. Reads through `source` in pieces of at most 1 MiB: memory is bounded.
 /// Errc::corrupt (what and where) for any violation; visit's own error is passed on.
 Result<Decoded> decode(const Source& source, std::uint64_t size, PageVisitor visit);
 

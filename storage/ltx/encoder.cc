@@ -16,7 +16,6 @@ namespace {
 constexpr std::size_t kKeepIndexBytes = 64 * 1024;
 constexpr std::uint64_t kKeepBufferBytes = 256 * 1024;
 
-
 Error refused(const std::string& rule) {
   return make_error(Errc::invalid_argument, "LTX encoder: " + rule);
 }

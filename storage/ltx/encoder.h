@@ -1,4 +1,5 @@
-// Writes one LTX file image to a sink, page by page, in bounded memory (a few bytes per page for the page index).
+// Writes one LTX file image to a sink, page by page, in bounded memory (a few bytes per page for the page
+// index).
 #pragma once
 
 #include <functional>
@@ -14,8 +15,8 @@ namespace sluice::ltx {
 /// Where an encoder puts its bytes, in order. Called with pieces of any size up to about 1 MiB.
 using Sink = std::function<Result<void>(ByteView)>;
 
-/// Use: begin, add_page in ascending order, finish. After an error only begin() and destruction make sense. Not
-/// thread-safe; reusable: begin() starts over whatever happened before, and keeps the buffers.
+/// Use: begin, add_page in ascending order, finish. After an error only begin() and destruction make sense.
+/// Not thread-safe; reusable: begin() starts over whatever happened before, and keeps the buffers.
 class Encoder {
  public:
   Encoder();
@@ -26,9 +27,8 @@ class Encoder {
   /// Errc::invalid_argument when the header breaks a rule of the specification.
   /// `helpers` may compress the pages of a large image; nullptr: the caller does it all.
   Result<void> begin(const Header& header, Sink sink, ThreadPool* helpers = nullptr);
-  /// Errc::invalid_argument: not ascending, over header.commit, the lock page, wrong size. Snapshots (min TXID 1) must
-  /// have every page 1…commit.
-  /// `block`: the page as pack_page() compressed it before; or empty.
+  /// Errc::invalid_argument: not ascending, over header.commit, the lock page, wrong size. Snapshots (min
+  /// TXID 1) must have every page 1…commit. `block`: the page as pack_page() compressed it before; or empty.
   Result<void> add_page(Pgno pgno, ByteView page, ByteView block = {});
   /// Writes terminator, page index and trailer. `post_apply` must be kEmptyChecksum when commit is 0, and
   /// Checksum{} when the header says no checksums.

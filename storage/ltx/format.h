@@ -1,5 +1,5 @@
-// LTX version 3 with block-compressed pages: header, trailer, limits. All integers big-endian. Byte tables and a worked
-// example stand in docs/FORMATS.md.
+// LTX version 3 with block-compressed pages: header, trailer, limits. All integers big-endian. Byte tables
+// and a worked example stand in docs/FORMATS.md.
 #pragma once
 
 #include <cstdint>

@@ -13,14 +13,15 @@
 namespace sluice::ltx {
 namespace {
 
-/// LZ4's: 2 takes 4/5 of the time of 1 (text in rows of 1 kB: 9.5 instead of 11.3 us a page), and gives 3 % more bytes.
+/// LZ4's: 2 takes 4/5 of the time of 1 (text in rows of 1 kB: 9.5 instead of 11.3 us a page), and gives 3 %
+/// more bytes.
 constexpr int kAcceleration = 2;
 constexpr std::uint32_t kAlonePages = 32;  ///< a smaller image is not worth a helper
 constexpr std::size_t kBatchBytes = 64 * 1024;
-constexpr std::size_t kQueue = 8;      ///< batches that are full and not yet taken
-constexpr std::size_t kWaiting = 4;    ///< of them those that nobody has begun; over it the caller helps
+constexpr std::size_t kQueue = 8;    ///< batches that are full and not yet taken
+constexpr std::size_t kWaiting = 4;  ///< of them those that nobody has begun; over it the caller helps
 constexpr int kHelpers = 3;
-constexpr int kTurn = 32;              ///< batches that a helper does at a time: a few milliseconds
+constexpr int kTurn = 32;  ///< batches that a helper does at a time: a few milliseconds
 
 }  // namespace
 
@@ -30,9 +31,9 @@ std::size_t packed_bound(std::uint32_t page_size) {
 
 std::size_t pack_page(ByteView page, ByteSpan block) {
   thread_local std::vector<std::byte> state(static_cast<std::size_t>(LZ4_sizeofState()));
-  const int packed = LZ4_compress_fast_extState(state.data(), reinterpret_cast<const char*>(page.data()),
-                                                reinterpret_cast<char*>(block.data()), static_cast<int>(page.size()),
-                                                static_cast<int>(block.size()), kAcceleration);
+  const int packed = LZ4_compress_fast_extState(
+      state.data(), reinterpret_cast<const char*>(page.data()), reinterpret_cast<char*>(block.data()),
+      static_cast<int>(page.size()), static_cast<int>(block.size()), kAcceleration);
   CHECK(packed > 0);  // the bound is enough for any input
   return static_cast<std::size_t>(packed);
 }
@@ -100,7 +101,9 @@ struct PagePacker::Shared {
 };
 
 PagePacker::PagePacker() = default;
-PagePacker::~PagePacker() { reset(); }
+PagePacker::~PagePacker() {
+  reset();
+}
 
 void PagePacker::begin(std::uint32_t page_size, ThreadPool* pool) {
   reset();
@@ -173,10 +176,12 @@ Result<void> PagePacker::take_front(Sink sink) {
     // They begin in order: one that nobody has begun is the first that waits.
     mine = !shared_->waiting.empty() && shared_->waiting.front() == front;
     if (mine) shared_->waiting.pop_front();
-    while (!mine && !front->done) shared_->changed.wait(shared_->mutex);  // for who has begun it and does nothing else
+    while (!mine && !front->done)
+      shared_->changed.wait(shared_->mutex);  // for who has begun it and does nothing else
   }
   if (mine) front->pack_all();
-  for (std::size_t i = 0; i < front->pages.size(); ++i) TRY(sink(front->pages[i], front->page(i), front->block(i)));
+  for (std::size_t i = 0; i < front->pages.size(); ++i)
+    TRY(sink(front->pages[i], front->page(i), front->block(i)));
   return {};
 }
 

@@ -1,5 +1,5 @@
-// Compresses an image's pages, in large images with the help of pool threads: on a primary the checkpoint of a big transaction
-// waits for its capture, and most of a capture is LZ4 (docs/PERFORMANCE.md).
+// Compresses an image's pages, in large images with the help of pool threads: on a primary the checkpoint of
+// a big transaction waits for its capture, and most of a capture is LZ4 (docs/PERFORMANCE.md).
 #pragma once
 
 #include <deque>
@@ -15,7 +15,8 @@ namespace sluice::ltx {
 
 /// Most bytes that a page's block can have.
 std::size_t packed_bound(std::uint32_t page_size);
-/// Compresses one page as all are compressed; `block` has room for packed_bound(). Returns the block's size. Thread-safe.
+/// Compresses one page as all are compressed; `block` has room for packed_bound(). Returns the block's size.
+/// Thread-safe.
 std::size_t pack_page(ByteView page, ByteSpan block);
 
 /// Each page becomes an LZ4 block of its own. Not thread-safe.
@@ -29,7 +30,8 @@ class PagePacker {
 
   /// `pool`: who may help, or nullptr. Its threads are not needed: what they do not come to is done here.
   void begin(std::uint32_t page_size, ThreadPool* pool);
-  /// The page's content is copied, or compressed and given to `sink` at once. `block`: it was compressed before; or empty.
+  /// The page's content is copied, or compressed and given to `sink` at once. `block`: it was compressed
+  /// before; or empty.
   Result<void> add(Pgno pgno, ByteView page, ByteView block, Sink sink);
   /// Gives the rest to `sink`.
   Result<void> finish(Sink sink);
@@ -46,7 +48,7 @@ class PagePacker {
   std::uint32_t page_size_ = 0;
   ThreadPool* pool_ = nullptr;
   std::uint32_t added_ = 0;
-  Bytes block_;                               ///< for a page that is compressed at once
+  Bytes block_;  ///< for a page that is compressed at once
   std::shared_ptr<Batch> filling_;
   std::deque<std::shared_ptr<Batch>> queue_;  ///< full, in order
   std::shared_ptr<Shared> shared_;

@@ -6,13 +6,13 @@
 #include <array>
 
 #include "base/log.h"
-#include "storage/snapshot/image_file.h"
-#include "storage/wal/io.h"
-#include "storage/snapshot/snapshot_files.h"
 #include "storage/ltx/checksum.h"
 #include "storage/ltx/decoder.h"
-#include "storage/sqlite/database_header.h"
 #include "storage/recovery/unlogged_commits.h"
+#include "storage/snapshot/image_file.h"
+#include "storage/snapshot/snapshot_files.h"
+#include "storage/sqlite/database_header.h"
+#include "storage/wal/io.h"
 
 namespace sluice::storage::apply {
 namespace {
@@ -59,7 +59,8 @@ class Recovery {
  private:
   /// A marker means that the content is the snapshot's, whatever was reached before the crash.
   Result<void> install_snapshot() {
-    TRY_ASSIGN(snapshot_, SnapshotFiles::open_marked(fs_, install_directory(store_), escape_name(database_.name())));
+    TRY_ASSIGN(snapshot_,
+               SnapshotFiles::open_marked(fs_, install_directory(store_), escape_name(database_.name())));
     if (!snapshot_) return {};
     const SnapshotEnd& end = snapshot_->end();
     LOG_INFO("{}: finishing the installation of the snapshot at {}", database_.name(), end.pos);
@@ -103,14 +104,16 @@ class Recovery {
     return fs_.sync_directory(parent_directory(path_));
   }
 
-  /// Decision 0005: what the image lacks is in the file, and nothing has changed it since that is not in the log.
+  /// Decision 0005: what the image lacks is in the file, and nothing has changed it since that is not in the
+  /// log.
   Result<void> patch_file() {
     const SnapshotEnd& end = snapshot_->end();
     auto file = fs_.open(path_, {.write = true});
     if (file.has_error() && file.error().code == Errc::not_found) {
       TRY_ASSIGN(const bool deleted, deleted_after(end.pos.txid));
       if (deleted) return {};  // the crash came between the file's removal and the marker's
-      return make_error(Errc::corrupt, "the database file that a snapshot was being installed into is missing");
+      return make_error(Errc::corrupt,
+                        "the database file that a snapshot was being installed into is missing");
     }
     TRY(file);
     TRY(snapshot_->for_each_page([&](Pgno pgno, ByteView page) {
@@ -129,8 +132,8 @@ class Recovery {
     return deleted;
   }
 
-  /// The checkpoint of the page checksums; when that was lost (a new page size starts them over), the last change set that
-  /// holds every page: what the file was before does not matter to it.
+  /// The checkpoint of the page checksums; when that was lost (a new page size starts them over), the last
+  /// change set that holds every page: what the file was before does not matter to it.
   Result<void> find_start() {
     {
       MutexLock lock(database_.commit_mutex());
@@ -161,14 +164,16 @@ class Recovery {
     if (record.info.commit == 0) return true;
     const Pgno lock = lock_page(record.info.page_size);
     std::uint64_t pages = lock.value() <= record.info.commit ? 1 : 0;
-    const auto decoded = ltx::decode(image_of(record), record.info.length, [&pages](Pgno, ByteView) -> Result<void> {
-      ++pages;
-      return {};
-    });
+    const auto decoded =
+        ltx::decode(image_of(record), record.info.length, [&pages](Pgno, ByteView) -> Result<void> {
+          ++pages;
+          return {};
+        });
     return decoded.has_value() && pages == record.info.commit;
   }
 
-  /// The crash may have come before the snapshot of a new database took the place of a local file of that name.
+  /// The crash may have come before the snapshot of a new database took the place of a local file of that
+  /// name.
   Result<void> quarantine_local_file() {
     TRY_ASSIGN(const bool exists, fs_.exists(path_));
     if (!exists) return {};
@@ -193,16 +198,17 @@ class Recovery {
     const Pos from = from_->checkpoint;
     const Pos last = database_.pos();
     if (from.txid > last.txid || from.txid.next() < log.first_readable()) {
-      misfit(fmt::format("the database file is at {}, the change log has {} to {}", from.txid, log.first_readable(),
-                         last.txid));
-    } else if (const auto known = log.position_at(from.txid); known && from.txid != Txid(0) && *known != from) {
+      misfit(fmt::format("the database file is at {}, the change log has {} to {}", from.txid,
+                         log.first_readable(), last.txid));
+    } else if (const auto known = log.position_at(from.txid);
+               known && from.txid != Txid(0) && *known != from) {
       misfit(fmt::format("the database file is at {}, the change log at {}", from, *known));
     }
     return {};
   }
 
-  /// The file is complete at the checkpoint or later: it has at least the pages of the smallest size since. A change set that
-  /// holds every page (new page size, re-creation) needs nothing before it.
+  /// The file is complete at the checkpoint or later: it has at least the pages of the smallest size since. A
+  /// change set that holds every page (new page size, re-creation) needs nothing before it.
   Result<void> check_size() {
     std::uint64_t needed = std::uint64_t{from_->page_count} * from_->page_size;
     std::uint32_t page_size = from_->page_size;
@@ -238,7 +244,8 @@ class Recovery {
     TRY_ASSIGN(const std::uint64_t now, file_size(file.get(), path_));
     Result<void> reserved = allocate(file.get(), 0, size, path_);
     // What it got behind the end is wanted elsewhere.
-    if (reserved.has_error() && ::ftruncate(file.get(), static_cast<off_t>(now)) != 0) LOG_WARN("{}: cannot give room back", path_);
+    if (reserved.has_error() && ::ftruncate(file.get(), static_cast<off_t>(now)) != 0)
+      LOG_WARN("{}: cannot give room back", path_);
     return reserved;
   }
 
@@ -299,7 +306,8 @@ class Recovery {
     return {};
   }
 
-  /// I3, cheaply: page 1 is in nearly every change set. The scrub compares the rest, unless somebody may have written to the file.
+  /// I3, cheaply: page 1 is in nearly every change set. The scrub compares the rest, unless somebody may have
+  /// written to the file.
   Result<void> check_pages(File& file, std::uint32_t page_size) {
     TRY_ASSIGN(const bool all, were_unlogged_commits(store_, database_.name()));
     const std::uint32_t last = all ? database_.page_count() : 1;
@@ -325,7 +333,8 @@ class Recovery {
     return result_;
   }
 
-  /// The log before the checkpoint: recovery may have replayed records that the page cache had and the disk has not.
+  /// The log before the checkpoint: recovery may have replayed records that the page cache had and the disk
+  /// has not.
   Result<void> move_checkpoint() {
     const ChecksumsState state{database_.pos(), database_.page_size(), database_.page_count()};
     if (!snapshot_ && from_ == state) return {};  // nothing was replayed, and that was recorded
@@ -344,7 +353,8 @@ class Recovery {
     TRY_ASSIGN(const std::string moved, placement_.quarantine(database_.name(), "unfit"));
     // The marker last: a crash in between finds it again.
     TRY(SnapshotFiles::clean(fs_, install_directory(store_), escape_name(database_.name()), true));
-    LOG_ERROR("{}: {}; {}a snapshot is needed", database_.name(), result_.why, moved.empty() ? "" : "moved to " + moved + ", ");
+    LOG_ERROR("{}: {}; {}a snapshot is needed", database_.name(), result_.why,
+              moved.empty() ? "" : "moved to " + moved + ", ");
     return result_;
   }
 
@@ -369,12 +379,15 @@ Result<void> remove_sync_failed_note(const Store& store, const std::string& name
   return removed.has_error() && removed.error().code == Errc::not_found ? Result<void>() : removed;
 }
 
-std::string install_directory(const Store& store) { return store.data_dir() + "/install"; }
+std::string install_directory(const Store& store) {
+  return store.data_dir() + "/install";
+}
 
 Result<bool> is_recorded(const Store& store, Database& database) {
   FileSystem& fs = store.fs();
   const std::string path = store.backing_path(database.name());
-  TRY_ASSIGN(const bool marked, fs.exists(install_directory(store) + "/" + escape_name(database.name()) + ".install"));
+  TRY_ASSIGN(const bool marked,
+             fs.exists(install_directory(store) + "/" + escape_name(database.name()) + ".install"));
   if (marked) return false;
   ChecksumsState state;
   {

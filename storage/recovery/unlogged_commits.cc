@@ -5,9 +5,9 @@
 
 #include "base/log.h"
 #include "storage/divergence/diverged.h"
-#include "storage/role/role_change_locks.h"
 #include "storage/ltx/checksum.h"
 #include "storage/ltx/decoder.h"
+#include "storage/role/role_change_locks.h"
 #include "storage/sqlite/database_header.h"
 #include "storage/sqlite/wal_copy.h"
 
@@ -37,7 +37,9 @@ Result<std::optional<sqlite::WalIndexHeader>> read_index(const Store& store, con
 class LastSeen {
  public:
   LastSeen(Store& store, const std::string& name)
-      : fs_(store.fs()), path_(store.backing_path(name)), cut_(store.tmp_dir() + "/" + escape_name(name) + ".unlogged") {}
+      : fs_(store.fs()),
+        path_(store.backing_path(name)),
+        cut_(store.tmp_dir() + "/" + escape_name(name) + ".unlogged") {}
   ~LastSeen() {
     wal_.reset();
     (void)fs_.unlink(cut_);
@@ -63,8 +65,9 @@ class LastSeen {
   Result<void> read(Pgno pgno, ByteSpan out) const {
     const auto frame = frames_.find(pgno.value());
     const bool in_wal = frame != frames_.end();
-    const std::uint64_t at = in_wal ? sqlite::frame_offset(page_size_, frame->second) + sqlite::kWalFrameHeaderSize
-                                    : std::uint64_t{pgno.value() - 1} * page_size_;
+    const std::uint64_t at =
+        in_wal ? sqlite::frame_offset(page_size_, frame->second) + sqlite::kWalFrameHeaderSize
+               : std::uint64_t{pgno.value() - 1} * page_size_;
     TRY_ASSIGN(const std::size_t n, (in_wal ? wal_ : file_)->read_at(at, out));
     // What only the WAL has may lie behind the file's end.
     std::fill(out.begin() + static_cast<std::ptrdiff_t>(n), out.end(), std::byte{0});
@@ -156,26 +159,32 @@ Result<void> keep(Store& store, Database& database, const std::optional<sqlite::
   const auto read = [&seen](Pgno pgno, ByteSpan out) { return seen.read(pgno, out); };
   const LostAndFound::Content content{seen.page_size(), seen.pages(), read};
   TRY_ASSIGN(const Diverged kept, LostAndFound(store).keep(database, std::move(lost), &content));
-  LOG_ERROR("{}: clients committed here after the node had died, while it was a replica. The primary does not have that; it is kept, see "
-            "`sluice diverged show {} {}`",
-            name, name, kept.id);
+  LOG_ERROR(
+      "{}: clients committed here after the node had died, while it was a replica. The primary does not have "
+      "that; it is kept, see "
+      "`sluice diverged show {} {}`",
+      name, name, kept.id);
   return {};
 }
 
 }  // namespace
 
-Result<bool> has_unlogged_commits(const Store& store, const std::string& name, const sqlite::WalIndexHeader& index) {
+Result<bool> has_unlogged_commits(const Store& store, const std::string& name,
+                                  const sqlite::WalIndexHeader& index) {
   if (!sqlite::published_by_others(index)) return false;
   // Of the time when this node was the primary.
   TRY_ASSIGN(const auto retained, retained_wal(store, name));
-  return !retained || (retained->frames != 0 && (retained->salts != index.salts || retained->frames != index.mx_frame));
+  return !retained ||
+         (retained->frames != 0 && (retained->salts != index.salts || retained->frames != index.mx_frame));
 }
 
 Result<void> note_unlogged_commits(const Store& store, const std::string& name) {
   return write_file_atomically(store.fs(), note_path(store, name), {});
 }
 
-Result<bool> were_unlogged_commits(const Store& store, const std::string& name) { return store.fs().exists(note_path(store, name)); }
+Result<bool> were_unlogged_commits(const Store& store, const std::string& name) {
+  return store.fs().exists(note_path(store, name));
+}
 
 Result<void> forget_unlogged_commits(const Store& store, const std::string& name) {
   (void)store.fs().unlink(halted_commit_path(store, name));
@@ -203,7 +212,10 @@ Result<void> keep_unlogged_commits(Store& store) {
       continue;
     }
     const Result<void> kept = keep(store, *database, index);
-    if (kept.has_error()) return with_context("clients of '" + name + "' committed after the node had died, and that cannot be kept", kept.error());
+    if (kept.has_error())
+      return with_context(
+          "clients of '" + name + "' committed after the node had died, and that cannot be kept",
+          kept.error());
   }
   return {};
 }

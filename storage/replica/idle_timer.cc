@@ -14,9 +14,13 @@ constexpr auto kLongestSleep = std::chrono::seconds(60);
 IdleTimer::IdleTimer(int idle_ms, std::function<void(const std::string&)> callback)
     : idle_(idle_ms), callback_(std::move(callback)), thread_([this] { run(); }) {}
 
-IdleTimer::~IdleTimer() { stop(); }
+IdleTimer::~IdleTimer() {
+  stop();
+}
 
-void IdleTimer::touch(const std::string& name) { again(name, static_cast<int>(idle_.count())); }
+void IdleTimer::touch(const std::string& name) {
+  again(name, static_cast<int>(idle_.count()));
+}
 
 void IdleTimer::again(const std::string& name, int delay_ms) {
   const Time due = std::chrono::steady_clock::now() + std::chrono::milliseconds(delay_ms);
@@ -42,7 +46,8 @@ void IdleTimer::run() {
       MutexLock lock(mutex_);
       if (stopping_) return;
       const Time now = std::chrono::steady_clock::now();
-      // An entry set while we sleep is never due before the sleep's end by more than the idle time: no wakeup for it.
+      // An entry set while we sleep is never due before the sleep's end by more than the idle time: no wakeup
+      // for it.
       Time next = due_.empty() ? now + kLongestSleep : now + idle_;
       for (auto it = due_.begin(); it != due_.end();) {
         if (it->second <= now) {

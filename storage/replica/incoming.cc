@@ -43,8 +43,8 @@ void Incoming::reset() {
 
 Result<void> Incoming::add(ByteView bytes) {
   if (bytes.size() > head_.length - received_) {
-    return make_error(Errc::corrupt, fmt::format("change set {} is longer than the {} bytes announced", head_.post.txid,
-                                                 head_.length));
+    return make_error(Errc::corrupt, fmt::format("change set {} is longer than the {} bytes announced",
+                                                 head_.post.txid, head_.length));
   }
   if (in_memory_) {
     if (room_ != 0) memory_.reserve(head_.length);
@@ -65,8 +65,8 @@ Result<void> Incoming::open_spool() {
 
 Result<void> Incoming::decode(ltx::PageVisitor visit) {
   if (received_ != head_.length) {
-    return make_error(Errc::corrupt, fmt::format("change set {} ends after {} of {} bytes", head_.post.txid, received_,
-                                                 head_.length));
+    return make_error(Errc::corrupt, fmt::format("change set {} ends after {} of {} bytes", head_.post.txid,
+                                                 received_, head_.length));
   }
   const ltx::Source source = [this](std::uint64_t offset, ByteSpan out) -> Result<void> {
     TRY_ASSIGN(const std::size_t n, spool_->read_at(offset, out));
@@ -74,7 +74,8 @@ Result<void> Incoming::decode(ltx::PageVisitor visit) {
     return {};
   };
   const auto visit_announced = [&](Pgno pgno, ByteView page) -> Result<void> {
-    if (page.size() != head_.page_size) return make_error(Errc::corrupt, "the image has another page size than announced");
+    if (page.size() != head_.page_size)
+      return make_error(Errc::corrupt, "the image has another page size than announced");
     return visit(pgno, page);
   };
   TRY_ASSIGN(const ltx::Decoded decoded, spool_ ? ltx::decode(source, head_.length, visit_announced)
@@ -82,14 +83,18 @@ Result<void> Incoming::decode(ltx::PageVisitor visit) {
   return check_header(decoded);
 }
 
-// I4: what is inside must be what was announced, or a frame of another database or position would pass by its own checksum.
+// I4: what is inside must be what was announced, or a frame of another database or position would pass by its
+// own checksum.
 Result<void> Incoming::check_header(const ltx::Decoded& decoded) const {
   const ltx::Header& header = decoded.header;
   const auto wrong = [this](std::string_view what) {
-    return make_error(Errc::corrupt, fmt::format("change set {}: its {} is not what was announced", head_.post.txid, what));
+    return make_error(Errc::corrupt,
+                      fmt::format("change set {}: its {} is not what was announced", head_.post.txid, what));
   };
-  if (header.no_checksum()) return make_error(Errc::corrupt, "a change set without checksums cannot be applied");
-  if (header.min_txid != head_.pre.txid.next() || header.max_txid != head_.post.txid) return wrong("TXID range");
+  if (header.no_checksum())
+    return make_error(Errc::corrupt, "a change set without checksums cannot be applied");
+  if (header.min_txid != head_.pre.txid.next() || header.max_txid != head_.post.txid)
+    return wrong("TXID range");
   if (header.page_size != head_.page_size) return wrong("page size");
   if (header.commit != head_.commit) return wrong("commit size");
   const std::uint64_t pre = header.is_snapshot() ? 0 : head_.pre.checksum.value();

@@ -1,5 +1,6 @@
-// A change set's LTX image while it arrives: small ones in memory, larger ones as long as there is room for them in it, else in an
-// unlinked file under DATA/tmp. Nothing reaches the change log before the whole image was verified.
+// A change set's LTX image while it arrives: small ones in memory, larger ones as long as there is room for
+// them in it, else in an unlinked file under DATA/tmp. Nothing reaches the change log before the whole image
+// was verified.
 #pragma once
 
 #include <functional>
@@ -32,8 +33,8 @@ class Incoming {
   bool active() const { return active_; }
   const IncomingChangeSet& head() const { return head_; }
 
-  /// Decodes the image, handing its pages to `visit` before it is known to be good; then checks that it is complete and is
-  /// what the head announced. Errc::corrupt.
+  /// Decodes the image, handing its pages to `visit` before it is known to be good; then checks that it is
+  /// complete and is what the head announced. Errc::corrupt.
   Result<void> decode(ltx::PageVisitor visit);
   /// The image's bytes in order, in pieces.
   Result<void> copy_to(FunctionRef<Result<void>(ByteView)> sink);

@@ -1,4 +1,5 @@
-// Which databases of a replica have their files open. Of thousands only some change: the others sleep (replica_database.h).
+// Which databases of a replica have their files open. Of thousands only some change: the others sleep
+// (replica_database.h).
 #pragma once
 
 #include <cstddef>
@@ -21,7 +22,8 @@ class OpenDatabases {
   /// Its files are open; it is the one used last.
   void used(LiveReplicaDatabase& database) EXCLUDES(mutex_);
   void gone(const LiveReplicaDatabase& database) EXCLUDES(mutex_);
-  /// Those beyond the limit that were used least lately, at most `most`; nobody but them should be asked to sleep.
+  /// Those beyond the limit that were used least lately, at most `most`; nobody but them should be asked to
+  /// sleep.
   std::vector<std::shared_ptr<LiveReplicaDatabase>> surplus(std::size_t most) const EXCLUDES(mutex_);
   std::size_t count() const EXCLUDES(mutex_);
 

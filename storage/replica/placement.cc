@@ -34,7 +34,8 @@ void Placement::forget(const std::string& path) const {
 }
 
 void Placement::forget_all(const std::string& name) const {
-  for (std::size_t slash = name.find('/'); slash != std::string::npos; slash = name.find('/', slash + 1)) forget(name.substr(0, slash));
+  for (std::size_t slash = name.find('/'); slash != std::string::npos; slash = name.find('/', slash + 1))
+    forget(name.substr(0, slash));
   for (const char* suffix : {"", "-wal", "-shm"}) forget(name + suffix);
 }
 
@@ -56,7 +57,8 @@ Result<void> Placement::rename_to(const std::string& name, const std::string& fr
   return displace(name, [&] { return store.fs().rename(from, store.backing_path(name)); });
 }
 
-Result<void> Placement::put(const std::string& name, const std::string& image, std::uint32_t page_size) const {
+Result<void> Placement::put(const std::string& name, const std::string& image,
+                            std::uint32_t page_size) const {
   FileSystem& fs = store.fs();
   TRY(clear_way(name));
   const std::string path = store.backing_path(name);

@@ -4,8 +4,8 @@
 
 namespace sluice::storage::apply {
 
-Result<void> check_post(Database& database, const IncomingChangeSet& head, std::span<const Database::PageSum> sums, Bytes& scratch)
-    NO_THREAD_SAFETY_ANALYSIS {
+Result<void> check_post(Database& database, const IncomingChangeSet& head,
+                        std::span<const Database::PageSum> sums, Bytes& scratch) NO_THREAD_SAFETY_ANALYSIS {
   if (database.pos() != head.pre) return make_error(Errc::position, fmt::format("no longer at {}", head.pre));
   const bool whole = database.page_count() == 0 || head.page_size != database.page_size() || head.commit == 0;
   const std::uint32_t old_pages = whole ? 0 : database.page_count();
@@ -30,12 +30,14 @@ Result<void> check_post(Database& database, const IncomingChangeSet& head, std::
   const std::uint64_t grown = head.commit > old_pages ? head.commit - old_pages : 0;
   const bool has_lock_page = lock > old_pages && lock <= head.commit;
   if (new_pages != grown - (has_lock_page ? 1 : 0)) {
-    return make_error(Errc::corrupt, fmt::format("change set {} grows the database from {} to {} pages but has {} of them",
-                                                 head.post.txid, old_pages, head.commit, new_pages));
+    return make_error(Errc::corrupt,
+                      fmt::format("change set {} grows the database from {} to {} pages but has {} of them",
+                                  head.post.txid, old_pages, head.commit, new_pages));
   }
   if (rolling != head.post.checksum) {
-    return make_error(Errc::position, fmt::format("change set {} leads to checksum {}, not to {}", head.post.txid,
-                                                  to_hex(rolling.value()), to_hex(head.post.checksum.value())));
+    return make_error(Errc::position,
+                      fmt::format("change set {} leads to checksum {}, not to {}", head.post.txid,
+                                  to_hex(rolling.value()), to_hex(head.post.checksum.value())));
   }
   return {};
 }

@@ -19,7 +19,9 @@ constexpr std::size_t kCopySize = std::size_t{1} << 20;
 ShmLock Replacement::first_lock() const {
   return writer_.holds_write_locks() ? ShmLock::recover : ShmLock::checkpoint;
 }
-unsigned Replacement::lock_count() const { return writer_.holds_write_locks() ? 6 : 7; }
+unsigned Replacement::lock_count() const {
+  return writer_.holds_write_locks() ? 6 : 7;
+}
 
 Result<void> Replacement::lock(int wait_ms) {
   if (locked_) return {};
@@ -39,7 +41,8 @@ Result<void> Replacement::write(ImageFile& image, std::uint32_t commit) {
   TRY(index_.erase_header());
   const FreshWalHeader fresh = make_fresh_wal_header(page_size_, sequence_);
   salts_ = fresh.header.salts;
-  // The header first: with other salts the old frames are none, also for somebody who opens the file without the daemon.
+  // The header first: with other salts the old frames are none, also for somebody who opens the file without
+  // the daemon.
   TRY(files_.write_wal(0, fresh.bytes));
   TRY(files_.resize_wal(sqlite::kWalHeaderSize));
   const std::uint64_t size = std::uint64_t{commit} * page_size_;

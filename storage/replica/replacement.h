@@ -1,9 +1,11 @@
-// Replaces the whole content of a live database where a WAL append cannot: another page size. Under all locks of the
-// wal-index (decision 0001): idle connections hold none of them, and find a changed header at their next read.
+// Replaces the whole content of a live database where a WAL append cannot: another page size. Under all locks
+// of the wal-index (decision 0001): idle connections hold none of them, and find a changed header at their
+// next read.
 //
 //   us                                          a reader that comes meanwhile
 //   WRITE, CKPT, RECOVER, READ0…4 exclusively
-//   header of the wal-index zeroed              header unreadable, WRITE busy, RECOVER busy -> SQLITE_BUSY_RECOVERY,
+//   header of the wal-index zeroed              header unreadable, WRITE busy, RECOVER busy ->
+//   SQLITE_BUSY_RECOVERY,
 //                                               its busy handler
 //   -wal cut to a header with new salts
 //   database file rewritten, page cache dropped

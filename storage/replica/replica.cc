@@ -6,10 +6,10 @@
 #include "base/log.h"
 #include "base/name_locks.h"
 #include "base/parallel.h"
-#include "storage/replica/idle_timer.h"
 #include "storage/recovery/replica_recovery.h"
-#include "storage/replica/replica_database.h"
 #include "storage/recovery/unlogged_commits.h"
+#include "storage/replica/idle_timer.h"
+#include "storage/replica/replica_database.h"
 
 namespace sluice::storage {
 namespace {
@@ -26,7 +26,8 @@ Result<void> leave_primary_role(const Placement& placement) {
     if (database->deleted()) continue;
     TRY_ASSIGN(const std::string moved, placement.quarantine(database->name(), "primary"));
     if (!moved.empty()) {
-      LOG_WARN("{}: this node was the primary; its copy was moved to {}, a snapshot is needed", database->name(), moved);
+      LOG_WARN("{}: this node was the primary; its copy was moved to {}, a snapshot is needed",
+               database->name(), moved);
     }
   }
   return {};
@@ -37,7 +38,8 @@ Result<void> replace_damaged(const Placement& placement) {
   for (const auto& [name, error] : placement.store.damaged()) {
     TRY_ASSIGN(const std::string files, placement.quarantine(name, "damaged"));
     TRY_ASSIGN(const std::string log, placement.store.quarantine_log(name));
-    LOG_ERROR("{}: {}; moved to {}{}, a snapshot is needed", name, error.message, log, files.empty() ? "" : " and " + files);
+    LOG_ERROR("{}: {}; moved to {}{}, a snapshot is needed", name, error.message, log,
+              files.empty() ? "" : " and " + files);
   }
   return {};
 }
@@ -54,7 +56,8 @@ Result<void> recover_one(const Placement& placement, Database& database, bool ma
     TRY(placement.empty_wal_index(database.name()));
   } else {
     TRY_ASSIGN(const auto recovered, apply::recover_database(placement, database));
-    if (recovered.lacks_space) return may_lack_space && !unlogged ? Result<void>() : make_error(Errc::no_space, recovered.why);
+    if (recovered.lacks_space)
+      return may_lack_space && !unlogged ? Result<void>() : make_error(Errc::no_space, recovered.why);
   }
   if (unlogged) TRY(forget_unlogged_commits(placement.store, database.name()));
   return apply::remove_sync_failed_note(placement.store, database.name());
@@ -82,8 +85,8 @@ class StoreReplica final : public Replica {
     for (const auto& database : store_.list()) {
       const auto opened = open_one(database);
       if (!opened.has_error()) continue;
-      // Somebody does not end a transaction that began on the primary that this node was, or in a halt before the
-      // process before us died. database() tries it again.
+      // Somebody does not end a transaction that began on the primary that this node was, or in a halt before
+      // the process before us died. database() tries it again.
       const bool stuck = context_.held != nullptr && context_.held->stuck().contains(database->name());
       const bool halted = options_.resume && opened.error().code == Errc::busy;
       if (!stuck && !halted) return opened.error();
@@ -189,9 +192,10 @@ class StoreReplica final : public Replica {
       if (it == databases_.end()) return;
       database = it->second;
     }
-    const bool posted = pool_.post([database, timer = timer_, retry_ms = kRetryFactor * options_.idle_checkpoint_ms] {
-      if (!database->idle_checkpoint()) timer->again(database->name(), retry_ms);
-    });
+    const bool posted =
+        pool_.post([database, timer = timer_, retry_ms = kRetryFactor * options_.idle_checkpoint_ms] {
+          if (!database->idle_checkpoint()) timer->again(database->name(), retry_ms);
+        });
     if (!posted) LOG_DEBUG("{}: no idle checkpoint, the pool has stopped", name);
   }
 
@@ -215,8 +219,10 @@ Result<void> Replica::recover(Store& store, bool may_lack_space) {
   const Placement placement{store, nullptr};
   if (store.last_role() == Role::primary) TRY(leave_primary_role(placement));
   const auto all = store.list();
-  const bool as_left = may_lack_space && !store.machine_restarted();  // else WAL and wal-index may lack anything
-  TRY(for_each_in_parallel(all.size(), [&](std::size_t i) { return recover_one(placement, *all[i], as_left); }));
+  const bool as_left =
+      may_lack_space && !store.machine_restarted();  // else WAL and wal-index may lack anything
+  TRY(for_each_in_parallel(all.size(),
+                           [&](std::size_t i) { return recover_one(placement, *all[i], as_left); }));
   TRY(store.set_last_role(Role::replica));
   return store.note_recovered();
 }

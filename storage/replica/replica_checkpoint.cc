@@ -1,8 +1,8 @@
 // When a replica backfills, and how it records what is in the database file.
 #include "base/log.h"
-#include "storage/wal/io.h"
 #include "storage/recovery/replica_recovery.h"
 #include "storage/replica/replica_database.h"
+#include "storage/wal/io.h"
 
 namespace sluice::storage::apply {
 namespace {
@@ -39,8 +39,8 @@ Result<BackfillResult> LiveReplicaDatabase::checkpoint_locked(Record record) {
   BackfillResult nothing;
   nothing.complete = true;
   if (!live_ || live_->blocked || failed()) return nothing;
-  TRY_ASSIGN(const BackfillResult result,
-             backfill(*live_->files, *live_->index, *live_->writer, buffers_, [this] { return database_->sync(); }));
+  TRY_ASSIGN(const BackfillResult result, backfill(*live_->files, *live_->index, *live_->writer, buffers_,
+                                                   [this] { return database_->sync(); }));
   const auto mark = live_->writer->reached(result.backfilled);
   if (mark && (record == Record::now || recording_due(*mark))) TRY(record_backfilled(*mark));
   report_pinned(result);
@@ -67,12 +67,14 @@ Result<void> LiveReplicaDatabase::record_backfilled(const AppliedMark& mark) {
   if (checksums->state() == state && !installed && !retained_) return {};
   TRY(database_->sync());
   if (const auto synced = sync_data(live_->files->database(), name_); synced.has_error()) {
-    // The kernel has dropped what it could not write: the file is not what the WAL index says, and never will be.
+    // The kernel has dropped what it could not write: the file is not what the WAL index says, and never will
+    // be.
     fail_sync(synced.error());
     return synced;
   }
-  // First the marker: the checkpoint stands at the snapshot since that was installed, and recovery goes on from there. The other
-  // way round, retention could cut the log above the marker before a crash, and the marker would be of no use.
+  // First the marker: the checkpoint stands at the snapshot since that was installed, and recovery goes on
+  // from there. The other way round, retention could cut the log above the marker before a crash, and the
+  // marker would be of no use.
   if (installed) {
     TRY(installed_->remove());
     installed_.reset();
@@ -81,8 +83,8 @@ Result<void> LiveReplicaDatabase::record_backfilled(const AppliedMark& mark) {
     MutexLock lock(database_->commit_mutex());
     database_->mark();
   }
-  // Not under the commit lock: it may run beside changes of the checksums, and everybody who starts them over (new page
-  // size, snapshot) holds the checkpoint lock.
+  // Not under the commit lock: it may run beside changes of the checksums, and everybody who starts them over
+  // (new page size, snapshot) holds the checkpoint lock.
   TRY(checksums->checkpoint(state));
   if (retained_) TRY(forget_retained_wal(context_.store, name_));
   retained_ = false;
@@ -108,10 +110,11 @@ void LiveReplicaDatabase::report_pinned(const BackfillResult& result) {
   if (pin_reported_ != MonotonicTime{} && now - pin_reported_ < kPinReportInterval) return;
   pin_reported_ = now;
   const std::string readers = live_->files->readers();
-  LOG_WARN("{}: the WAL has {} frames and cannot start over: a long read transaction of process {} needs it", name_,
-           result.mx_frame, readers.empty() ? "unknown" : readers);
-  (void)database_->set_warning(fmt::format("its WAL cannot start over: a long read transaction of process {} needs it",
-                                           readers.empty() ? "unknown" : readers));
+  LOG_WARN("{}: the WAL has {} frames and cannot start over: a long read transaction of process {} needs it",
+           name_, result.mx_frame, readers.empty() ? "unknown" : readers);
+  (void)database_->set_warning(
+      fmt::format("its WAL cannot start over: a long read transaction of process {} needs it",
+                  readers.empty() ? "unknown" : readers));
 }
 
 }  // namespace sluice::storage::apply

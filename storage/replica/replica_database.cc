@@ -3,10 +3,10 @@
 #include <algorithm>
 
 #include "base/log.h"
-#include "storage/wal/io.h"
-#include "storage/replica/post_check.h"
-#include "storage/recovery/replica_recovery.h"
 #include "storage/ltx/checksum.h"
+#include "storage/recovery/replica_recovery.h"
+#include "storage/replica/post_check.h"
+#include "storage/wal/io.h"
 
 namespace sluice::storage::apply {
 namespace {
@@ -35,7 +35,9 @@ LiveReplicaDatabase::~LiveReplicaDatabase() {
 
 // ---- state ----
 
-Pos LiveReplicaDatabase::logged() const { return failed() ? Pos{} : database_->pos(); }
+Pos LiveReplicaDatabase::logged() const {
+  return failed() ? Pos{} : database_->pos();
+}
 
 Pos LiveReplicaDatabase::applied() const {
   MutexLock lock(state_mutex_);
@@ -52,13 +54,14 @@ std::uint64_t LiveReplicaDatabase::failures() const {
   return failures_;
 }
 
-// Every page was written since `failures_before` was read: only a failure after that is still one. A checkpoint may fail at
-// any time beside whoever installs; that is why nothing but this takes a failure back.
+// Every page was written since `failures_before` was read: only a failure after that is still one. A
+// checkpoint may fail at any time beside whoever installs; that is why nothing but this takes a failure back.
 void LiveReplicaDatabase::heal(std::uint64_t failures_before) {
   MutexLock lock(state_mutex_);
   if (failures_ != failures_before || !failure_) return;
   const Result<void> forgotten = remove_sync_failed_note(context_.store, name_);
-  if (forgotten.has_error()) LOG_WARN("{}: {}", name_, forgotten.error().to_string());  // the next process asks once more
+  if (forgotten.has_error())
+    LOG_WARN("{}: {}", name_, forgotten.error().to_string());  // the next process asks once more
   failure_.reset();
 }
 
@@ -88,7 +91,8 @@ Result<void> LiveReplicaDatabase::open() {
     TRY_ASSIGN(const bool resumed, resume());
     if (resumed) return {};
     if (context_.options.locked != nullptr) context_.options.locked->remove(name_);
-    // The process before us may have recovered it, and died before it told the kernel that the pages are others.
+    // The process before us may have recovered it, and died before it told the kernel that the pages are
+    // others.
     placement_.forget_all(name_);
     context_.access.invalidate(name_, 0, 0);
   }
@@ -117,8 +121,8 @@ Result<void> LiveReplicaDatabase::recover_live() {
     const int most_ms = context_.options.resume ? kHotRestartWaitMs : context_.options.exclusive_wait_ms;
     const Result<void> alone = files->lock_exclusive(most_ms);
     if (alone.has_error()) {
-      // Somebody reads what the last process left behind: a state that was once committed, but need not be the log's. It
-      // cannot be replayed over under their feet; a snapshot can be appended.
+      // Somebody reads what the last process left behind: a state that was once committed, but need not be
+      // the log's. It cannot be replayed over under their feet; a snapshot can be appended.
       fail("cannot be recovered: " + alone.error().message);
       const auto kept = resume_live(std::move(files));
       return kept.has_error() ? Result<void>(kept.error()) : Result<void>();
@@ -132,7 +136,8 @@ Result<void> LiveReplicaDatabase::recover_live() {
   }
   TRY_ASSIGN(const Recovered recovered, recover_database(placement_, *database_));
   if (recovered.lacks_space) return continue_without_space(std::move(files), recovered.why);
-  if (recovered.change_sets != 0) LOG_INFO("{}: replayed {} change sets from the log", name_, recovered.change_sets);
+  if (recovered.change_sets != 0)
+    LOG_INFO("{}: replayed {} change sets from the log", name_, recovered.change_sets);
   if (recovered.needs_snapshot) {
     fail(recovered.why);
     return {};
@@ -145,8 +150,8 @@ Result<void> LiveReplicaDatabase::recover_live() {
       TRY_ASSIGN(files, LiveFiles::open(context_.access, name_));
       TRY(files->lock_shared(kAttachWaitMs));
     }
-    // From EXCLUSIVE straight to SHARED, and only when the write locks are ours: after a hot restart there are
-    // clients that can write.
+    // From EXCLUSIVE straight to SHARED, and only when the write locks are ours: after a hot restart there
+    // are clients that can write.
     TRY(attach(std::move(files)));
     if (alone) TRY(live_->files->downgrade());
   }
@@ -206,9 +211,11 @@ void LiveReplicaDatabase::stop() {
   const auto result = checkpoint(Record::now);
   if (result.has_error()) LOG_WARN("{}: last checkpoint: {}", name_, result.error().to_string());
   if (live_ && context_.options.hold_write_locks && context_.access.passthrough()) {
-    // Our files keep the mount busy, so the locks go before it does. A client that waits for them would commit here, unseen.
+    // Our files keep the mount busy, so the locks go before it does. A client that waits for them would
+    // commit here, unseen.
     const Result<void> barred = live_->files->bar_clients();
-    if (barred.has_error()) LOG_ERROR("{}: clients may write until the mount is gone: {}", name_, barred.error().to_string());
+    if (barred.has_error())
+      LOG_ERROR("{}: clients may write until the mount is gone: {}", name_, barred.error().to_string());
   }
   detach();
 }
@@ -231,7 +238,8 @@ Result<void> LiveReplicaDatabase::quarantine() {
   detach();
   MutexLock checkpoint_lock(checkpoint_mutex_);
   installed_.reset();
-  return SnapshotFiles::clean(context_.store.fs(), install_directory(context_.store), escape_name(name_), true);
+  return SnapshotFiles::clean(context_.store.fs(), install_directory(context_.store), escape_name(name_),
+                              true);
 }
 
 // PageSource: the commit lock is held, so what is published is the content at the position.
@@ -242,7 +250,8 @@ Result<void> LiveReplicaDatabase::read_page(Pgno pgno, ByteSpan out) {
   }
   const WalWriter::View view = live_->writer->view();
   if (out.size() != view.page_size || pgno == Pgno(0) || pgno.value() > view.header.page_count) {
-    return make_error(Errc::invalid_argument, fmt::format("{}: no page {} of {} bytes", name_, pgno, out.size()));
+    return make_error(Errc::invalid_argument,
+                      fmt::format("{}: no page {} of {} bytes", name_, pgno, out.size()));
   }
   // A frame stays good until the WAL starts over, which needs the commit lock.
   if (const std::uint32_t frame = live_->index->find(pgno, view.header.mx_frame); frame != 0) {
@@ -258,18 +267,20 @@ Result<void> LiveReplicaDatabase::begin_change_set(const IncomingChangeSet& head
   MutexLock lock(apply_mutex_);
   incoming_.reset();
   if (stopped_) return make_error(Errc::cancelled, name_ + ": stopped");
-  if (const auto pass = admit(head.epoch); pass.has_error()) return with_context(name_ + ": change set", pass.error());  // I4
-  if (head.pre != logged()) {  // I4
-    return make_error(Errc::position,
-                      fmt::format("{}: change set follows {}, the database is at {}", name_, head.pre, logged()));
+  if (const auto pass = admit(head.epoch); pass.has_error())
+    return with_context(name_ + ": change set", pass.error());  // I4
+  if (head.pre != logged()) {                                   // I4
+    return make_error(Errc::position, fmt::format("{}: change set follows {}, the database is at {}", name_,
+                                                  head.pre, logged()));
   }
   if (head.post.txid <= head.pre.txid || head.length == 0 || !valid_page_size(head.page_size)) {
-    return make_error(Errc::corrupt, fmt::format("{}: impossible change set {} of {} bytes, page size {}", name_,
-                                                 head.post.txid, head.length, head.page_size));
+    return make_error(Errc::corrupt, fmt::format("{}: impossible change set {} of {} bytes, page size {}",
+                                                 name_, head.post.txid, head.length, head.page_size));
   }
   if (failed() && live_ && head.post.txid < database_->pos().txid) {
     // The history from its beginning, to readers who have seen more.
-    return make_error(Errc::position, fmt::format("{}: its readers must not go back to {}", name_, head.post.txid));
+    return make_error(Errc::position,
+                      fmt::format("{}: its readers must not go back to {}", name_, head.post.txid));
   }
   // The stream goes on from the log: what a snapshot that was broken off has brought is of no use.
   forget_summary();
@@ -321,7 +332,8 @@ Result<void> LiveReplicaDatabase::finish_by_kind() {
   return apply_to_wal();
 }
 
-// Nothing is logged or visible before the whole image was verified: the frames written until then lie behind mxFrame.
+// Nothing is logged or visible before the whole image was verified: the frames written until then lie behind
+// mxFrame.
 Result<void> LiveReplicaDatabase::apply_to_wal() {
   WalWriter& writer = *live_->writer;
   const IncomingChangeSet& head = incoming_.head();
@@ -372,11 +384,14 @@ Result<void> LiveReplicaDatabase::decode_incoming(ltx::PageVisitor visit) {
   });
 }
 
-Result<void> LiveReplicaDatabase::check_post() { return apply::check_post(*database_, incoming_.head(), sums_, scratch_); }
+Result<void> LiveReplicaDatabase::check_post() {
+  return apply::check_post(*database_, incoming_.head(), sums_, scratch_);
+}
 
 Result<void> LiveReplicaDatabase::log_incoming() {
   const IncomingChangeSet& head = incoming_.head();
-  TRY_ASSIGN(const auto pass, admit(head.epoch));  // I4: a later epoch may have been promised since it began to come
+  TRY_ASSIGN(const auto pass,
+             admit(head.epoch));  // I4: a later epoch may have been promised since it began to come
   ChangeLog& log = database_->log();
   RecordInfo info;
   info.epoch = head.epoch;

@@ -1,9 +1,11 @@
-// One database on a replica: takes change sets and snapshots into the log and, through the live files, to the readers.
+// One database on a replica: takes change sets and snapshots into the log and, through the live files, to the
+// readers.
 //
 // Who holds what, outermost first:
 //   apply_mutex_       whoever receives, installs, removes or stops (one at a time)
 //   checkpoint_mutex_  a backfill, or whoever replaces, opens or closes the live files
-//   commit mutex       position, log, checksums; and the moment a change set becomes visible, so that page reads at the
+//   commit mutex       position, log, checksums; and the moment a change set becomes visible, so that page
+//   reads at the
 //                      position are right. No FUSE request under it.
 //   state_mutex_       leaf
 #pragma once
@@ -18,17 +20,17 @@
 
 #include "base/mutex.h"
 #include "base/thread_pool.h"
-#include "storage/replica/open_databases.h"
-#include "storage/wal/backfill.h"
-#include "storage/replica/incoming.h"
-#include "storage/wal/wal_index_process.h"
-#include "storage/halt/own_commit.h"
-#include "storage/replica/placement.h"
-#include "storage/snapshot/snapshot_files.h"
-#include "storage/wal/wal_writer.h"
 #include "storage/divergence/diverged.h"
-#include "storage/role/role_change_locks.h"
+#include "storage/halt/own_commit.h"
+#include "storage/replica/incoming.h"
+#include "storage/replica/open_databases.h"
+#include "storage/replica/placement.h"
 #include "storage/replica/replica.h"
+#include "storage/role/role_change_locks.h"
+#include "storage/snapshot/snapshot_files.h"
+#include "storage/wal/backfill.h"
+#include "storage/wal/wal_index_process.h"
+#include "storage/wal/wal_writer.h"
 
 namespace sluice::storage::apply {
 
@@ -39,18 +41,19 @@ struct ReplicaContext {
   ThreadPool& pool;
   ReplicaOptions options;
   WalIndexProcess* wal_index_process;  ///< nullptr with passthrough
-  RoleChangeLocks* held;        ///< see open_replica(); nullptr: the node was none
+  RoleChangeLocks* held;               ///< see open_replica(); nullptr: the node was none
   std::shared_ptr<OpenDatabases> awake;
   /// Called after a change set was applied: the idle checkpoint is due later.
   std::function<void(const std::string& name)> changed;
 };
 
-/// What is being offered for a resynchronisation. (Not nested: clang 14 cannot default-construct a nested one in std::optional.)
+/// What is being offered for a resynchronisation. (Not nested: clang 14 cannot default-construct a nested one
+/// in std::optional.)
 struct SummaryProgress {
   ChecksumSummary summary;
   std::uint64_t next = 1;  ///< page to go on with
   BlockSum block;
-  bool local = false;      ///< the live content counts, not only what was collected
+  bool local = false;  ///< the live content counts, not only what was collected
   bool complete = false;
 };
 
@@ -90,15 +93,18 @@ class LiveReplicaDatabase final : public ReplicaDatabase,
 
   Result<void> begin_forwarding(const Pos& pos, Epoch epoch) override EXCLUDES(apply_mutex_);
   Result<bool> ends_commit(std::uint64_t offset, ByteView data) const override EXCLUDES(state_mutex_);
-  Result<std::optional<LocalCommit>> make_commit(std::uint64_t offset, ByteView data, MonotonicTime deadline) override;
+  Result<std::optional<LocalCommit>> make_commit(std::uint64_t offset, ByteView data,
+                                                 MonotonicTime deadline) override;
   void commit_ended(CommitOutcome outcome) override;
   Result<void> take_back(int wait_ms) override EXCLUDES(apply_mutex_);
 
-  /// Backfills what readers allow and records how far the database file is durable. True when nothing is left to do.
+  /// Backfills what readers allow and records how far the database file is durable. True when nothing is left
+  /// to do.
   bool idle_checkpoint() EXCLUDES(checkpoint_mutex_);
   /// Closes its files, if nobody else uses the database and nothing is left to do. Waits for nobody.
   bool try_become_idle() EXCLUDES(apply_mutex_);
-  /// See Replica::hand_over. Before it, while there is a way back: Errc::unavailable if the disk has no room for the file.
+  /// See Replica::hand_over. Before it, while there is a way back: Errc::unavailable if the disk has no room
+  /// for the file.
   Result<void> reserve_file_space() EXCLUDES(checkpoint_mutex_);
   Result<void> hand_over(RoleChangeLocks& held) EXCLUDES(apply_mutex_);
   bool usable() const { return !failed() && !forwarding_; }
@@ -119,7 +125,8 @@ class LiveReplicaDatabase final : public ReplicaDatabase,
     std::unique_ptr<LiveFiles> files;
     std::unique_ptr<LiveIndex> index;
     std::unique_ptr<WalWriter> writer;  ///< goes first: it gives back its lock
-    bool blocked = false;  ///< a replacement failed half-way: all locks of the wal-index are kept, readers are told BUSY
+    bool blocked =
+        false;  ///< a replacement failed half-way: all locks of the wal-index are kept, readers are told BUSY
   };
 
   // replica_database.cc: opening, receiving, change sets
@@ -128,7 +135,8 @@ class LiveReplicaDatabase final : public ReplicaDatabase,
   // replica_resume.cc
   Result<bool> resume() REQUIRES(apply_mutex_);
   Result<bool> resume_live(std::unique_ptr<LiveFiles> files, bool trusted = false) REQUIRES(apply_mutex_);
-  Result<void> continue_without_space(std::unique_ptr<LiveFiles> files, const std::string& why) REQUIRES(apply_mutex_);
+  Result<void> continue_without_space(std::unique_ptr<LiveFiles> files, const std::string& why)
+      REQUIRES(apply_mutex_);
   Result<void> publish_last() REQUIRES(apply_mutex_);
   Result<bool> is_published(const ChangeLog::Handle& record) REQUIRES(apply_mutex_);
   Result<std::unique_ptr<SnapshotFiles>> open_marked();
@@ -216,7 +224,8 @@ class LiveReplicaDatabase final : public ReplicaDatabase,
   Result<void> take_away() REQUIRES(apply_mutex_);
   Result<void> record_position() REQUIRES(apply_mutex_);
   template <class Prepare>
-  Result<void> replace_content(ImageFile& image, std::uint32_t commit, Prepare prepare) REQUIRES(apply_mutex_);
+  Result<void> replace_content(ImageFile& image, std::uint32_t commit, Prepare prepare)
+      REQUIRES(apply_mutex_);
 
   // replica_checkpoint.cc
   enum class Record { if_due, now };
@@ -242,34 +251,39 @@ class LiveReplicaDatabase final : public ReplicaDatabase,
   std::optional<SummaryProgress> summary_progress_ GUARDED_BY(apply_mutex_);
   History history_ GUARDED_BY(apply_mutex_);
   bool joined_ GUARDED_BY(apply_mutex_) = false;  ///< what is here is part of history_
-  std::optional<Pos> kept_ GUARDED_BY(apply_mutex_);  ///< what leads here is in lost+found, as far as the primary lacks it
+  std::optional<Pos> kept_
+      GUARDED_BY(apply_mutex_);  ///< what leads here is in lost+found, as far as the primary lacks it
   int mismatches_ GUARDED_BY(apply_mutex_) = 0;  ///< snapshots in a row that did not add up with what is here
-  std::unordered_set<std::uint32_t> damaged_ GUARDED_BY(apply_mutex_);  ///< pages that are not what their checksum says
+  std::unordered_set<std::uint32_t> damaged_
+      GUARDED_BY(apply_mutex_);  ///< pages that are not what their checksum says
   bool stopped_ GUARDED_BY(apply_mutex_) = false;
-  // Lengths of the WAL, in frames, at which to backfill: on the pool, and (behind a writer that never pauses a backfill on
-  // the pool never gets to the end of the WAL) what little is left right here.
+  // Lengths of the WAL, in frames, at which to backfill: on the pool, and (behind a writer that never pauses
+  // a backfill on the pool never gets to the end of the WAL) what little is left right here.
   std::uint32_t checkpoint_at_ GUARDED_BY(apply_mutex_) = 0;
   std::uint32_t full_checkpoint_at_ GUARDED_BY(apply_mutex_) = 0;
 
   Mutex checkpoint_mutex_;
   BackfillBuffers buffers_ GUARDED_BY(checkpoint_mutex_);
-  std::unique_ptr<SnapshotFiles> installed_ GUARDED_BY(checkpoint_mutex_);  ///< not yet all in the database file
+  std::unique_ptr<SnapshotFiles> installed_
+      GUARDED_BY(checkpoint_mutex_);                     ///< not yet all in the database file
   bool retained_ GUARDED_BY(checkpoint_mutex_) = false;  ///< see RetainedWal: the WAL must not start over
   std::uint64_t log_bytes_recorded_ GUARDED_BY(checkpoint_mutex_) = 0;
   MonotonicTime pin_reported_ GUARDED_BY(checkpoint_mutex_){};
   std::atomic<bool> checkpoint_posted_{false};
 
-  /// Changed with all of apply_mutex_, checkpoint_mutex_ and the commit mutex held; any one of them is enough to use it.
+  /// Changed with all of apply_mutex_, checkpoint_mutex_ and the commit mutex held; any one of them is enough
+  /// to use it.
   std::unique_ptr<Live> live_;
-  bool idle_ = false;  ///< likewise: the files are whole and closed, wake() opens them
+  bool idle_ = false;                   ///< likewise: the files are whole and closed, wake() opens them
   std::unique_ptr<File> resting_file_;  ///< commit mutex: the database file, for page reads while asleep
   bool content_moving_ = false;  ///< commit mutex: the database file is being rewritten, no page can be read
 
-  // Lent to clients (storage/halt/forwarding_database.h). Changed with apply_mutex_ and the commit mutex held.
+  // Lent to clients (storage/halt/forwarding_database.h). Changed with apply_mutex_ and the commit mutex
+  // held.
   std::atomic<bool> forwarding_{false};
-  bool forwarding_closed_ = false;         ///< commit mutex: nobody may commit any more
+  bool forwarding_closed_ = false;  ///< commit mutex: nobody may commit any more
   Epoch forwarding_epoch_;
-  std::uint32_t pinned_mark_ = 0;    ///< read mark whose lock keeps clients from starting the WAL over
+  std::uint32_t pinned_mark_ = 0;  ///< read mark whose lock keeps clients from starting the WAL over
   OwnCommitSlot own_;
 
   mutable Mutex state_mutex_;

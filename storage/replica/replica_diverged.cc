@@ -1,7 +1,7 @@
 // Whose content a replica takes (I4), and what it keeps of its own before that is replaced (I8).
 #include "base/log.h"
-#include "storage/replica/replica_database.h"
 #include "storage/divergence/diverged.h"
+#include "storage/replica/replica_database.h"
 
 namespace sluice::storage::apply {
 
@@ -16,13 +16,14 @@ void LiveReplicaDatabase::follow(const History& history) {
 Result<EpochStore::Pass> LiveReplicaDatabase::admit(Epoch epoch) {
   const Epoch primary_epoch = std::max(history_.primary_epoch, epoch);
   if (primary_epoch < database_->epoch()) {
-    return make_error(Errc::stale_epoch, fmt::format("of epoch {}, the newest seen is {}", primary_epoch, database_->epoch()));
+    return make_error(Errc::stale_epoch,
+                      fmt::format("of epoch {}, the newest seen is {}", primary_epoch, database_->epoch()));
   }
   return context_.store.epochs().enter(primary_epoch);
 }
 
-/// Before a snapshot takes the place of the content: what only this node has goes to lost+found. An error means that nothing may be
-/// replaced yet.
+/// Before a snapshot takes the place of the content: what only this node has goes to lost+found. An error
+/// means that nothing may be replaced yet.
 Result<void> LiveReplicaDatabase::keep_diverged() {
   const Pos mine = database_->pos();
   if (joined_ || mine.txid == Txid(0) || kept_ == mine || history_.primary_epoch == Epoch(0)) return {};
@@ -31,9 +32,10 @@ Result<void> LiveReplicaDatabase::keep_diverged() {
   if (lost.ancestor == mine) return {};
   const EpochNumbers numbers = context_.store.epochs().numbers();
   if (!lost.ancestor) {
-    // Too far behind to compare. What was taken from this primary in this epoch it has for sure; who has never adopted anything was
-    // a replica of the time before epochs.
-    const bool same_epoch = numbers.adopted == history_.primary_epoch && numbers.adopted_from == history_.primary;
+    // Too far behind to compare. What was taken from this primary in this epoch it has for sure; who has
+    // never adopted anything was a replica of the time before epochs.
+    const bool same_epoch =
+        numbers.adopted == history_.primary_epoch && numbers.adopted_from == history_.primary;
     const bool behind = mine.txid <= history_.newest.txid;
     if (behind && (same_epoch || numbers.adopted == Epoch(0) || !history_.sends_history_samples)) return {};
   }
@@ -48,12 +50,17 @@ Result<void> LiveReplicaDatabase::keep_diverged() {
   };
   const LostAndFound::Content content{database_->page_size(), database_->page_count(), read};
   const bool readable = (live_ || idle_) && !failed() && content.pages != 0;
-  const bool whole = readable && (std::uint64_t{content.pages} * content.page_size <= kKeepWhole || !log_has_all(lost, numbers));
+  const bool whole = readable && (std::uint64_t{content.pages} * content.page_size <= kKeepWhole ||
+                                  !log_has_all(lost, numbers));
   LostAndFound lost_and_found(context_.store);
-  TRY_ASSIGN(const Diverged kept, lost_and_found.keep(*database_, std::move(lost), whole ? &content : nullptr));
+  TRY_ASSIGN(const Diverged kept,
+             lost_and_found.keep(*database_, std::move(lost), whole ? &content : nullptr));
   kept_ = mine;
-  LOG_ERROR("{}: {} change sets up to {} that the cluster {} in epoch {} are kept in lost+found; see `sluice diverged show {} {}`", name_,
-            kept.change_sets, mine.txid, kept.ancestor ? "does not have" : "may not have", history_.primary_epoch, name_, kept.id);
+  LOG_ERROR(
+      "{}: {} change sets up to {} that the cluster {} in epoch {} are kept in lost+found; see `sluice "
+      "diverged show {} {}`",
+      name_, kept.change_sets, mine.txid, kept.ancestor ? "does not have" : "may not have",
+      history_.primary_epoch, name_, kept.id);
   return {};
 }
 
@@ -74,7 +81,8 @@ Result<void> LiveReplicaDatabase::note_discarded(const std::string& moved) {
   lost.primary_epoch = history_.primary_epoch;
   lost.primary = history_.primary;
   lost.pos = database_->pos();
-  lost.copy = moved.substr(context_.store.lost_found_dir().size() + 1) + "/" + name_.substr(name_.rfind('/') + 1);
+  lost.copy =
+      moved.substr(context_.store.lost_found_dir().size() + 1) + "/" + name_.substr(name_.rfind('/') + 1);
   TRY(LostAndFound(context_.store).note(std::move(lost)));
   return {};
 }

@@ -5,20 +5,22 @@
 //   last frame  ───────────────► change set ────────────────────────────► checks, commits, durable
 //                                the write is performed  ◄──────────────────
 //   publishes, unlocks
-//                                log, position           ◄────────────────── the change set, as every replica gets it
+//                                log, position           ◄────────────────── the change set, as every replica
+//                                gets it
 //
-// A client that dies before it publishes leaves a commit that counts: what comes from the primary is then applied as usual.
+// A client that dies before it publishes leaves a commit that counts: what comes from the primary is then
+// applied as usual.
 #include <algorithm>
 #include <array>
 #include <thread>
 
 #include "base/log.h"
-#include "storage/wal/io.h"
-#include "storage/replica/replica_database.h"
 #include "storage/change_set_writer.h"
+#include "storage/recovery/unlogged_commits.h"
+#include "storage/replica/replica_database.h"
 #include "storage/sqlite/wal_commit.h"
 #include "storage/sqlite/wal_reader.h"
-#include "storage/recovery/unlogged_commits.h"
+#include "storage/wal/io.h"
 
 namespace sluice::storage::apply {
 
@@ -47,13 +49,15 @@ struct Written {
   }
 };
 
-Result<Written> written_in(const WalAfterWrite& wal, const sqlite::WalHeader& header, std::uint32_t first, std::uint32_t last) {
+Result<Written> written_in(const WalAfterWrite& wal, const sqlite::WalHeader& header, std::uint32_t first,
+                           std::uint32_t last) {
   std::vector<std::pair<Pgno, std::uint32_t>> found;
   found.reserve(last - first + 1);
   for (std::uint32_t number = first; number <= last; ++number) {
     TRY_ASSIGN(const sqlite::FrameHeader frame, wal.frame(header.page_size, number));
     if (frame.pgno == 0 || frame.salts != header.salts)
-      return make_error(Errc::corrupt, fmt::format("frame {} is not of the transaction that ends with {}", number, last));
+      return make_error(Errc::corrupt,
+                        fmt::format("frame {} is not of the transaction that ends with {}", number, last));
     found.emplace_back(Pgno(frame.pgno), number);
   }
   std::sort(found.begin(), found.end());
@@ -66,8 +70,10 @@ Result<Written> written_in(const WalAfterWrite& wal, const sqlite::WalHeader& he
   return written;
 }
 
-/// With psow=0 SQLite writes the last frame of a commit again until a sector is full. The checksum of a frame is one of all before it, too.
-Result<bool> only_repeats(const WalAfterWrite& wal, std::uint32_t page_size, const sqlite::WalPosition& commit, std::uint32_t last) {
+/// With psow=0 SQLite writes the last frame of a commit again until a sector is full. The checksum of a frame
+/// is one of all before it, too.
+Result<bool> only_repeats(const WalAfterWrite& wal, std::uint32_t page_size,
+                          const sqlite::WalPosition& commit, std::uint32_t last) {
   TRY_ASSIGN(const sqlite::FrameHeader end, wal.frame(page_size, commit.frame));
   if (last <= commit.frame || end.salts != commit.salts || end.checksum != commit.checksum) return false;
   Bytes page(page_size);
@@ -76,7 +82,8 @@ Result<bool> only_repeats(const WalAfterWrite& wal, std::uint32_t page_size, con
   for (std::uint32_t number = commit.frame + 1; number <= last; ++number) {
     TRY_ASSIGN(const sqlite::FrameHeader frame, wal.frame(page_size, number));
     TRY(wal.read(sqlite::frame_offset(page_size, number) + sqlite::kWalFrameHeaderSize, again));
-    if (frame.pgno != end.pgno || frame.commit != end.commit || frame.salts != end.salts || again != page) return false;
+    if (frame.pgno != end.pgno || frame.commit != end.commit || frame.salts != end.salts || again != page)
+      return false;
   }
   return true;
 }
@@ -112,7 +119,8 @@ Result<void> LiveReplicaDatabase::begin_forwarding(const Pos& pos, Epoch epoch) 
     return make_error(Errc::position, fmt::format("{}: at {}, not at {}", name_, database_->pos(), pos));
   if (forwarding_) return make_error(Errc::busy, name_ + ": it is lent already");
   if (const auto pass = admit(epoch); pass.has_error()) return pass.error();
-  TRY_ASSIGN(std::shared_ptr<const File> wal, context_.store.fs().open(context_.store.backing_path(name_) + "-wal", {}));
+  TRY_ASSIGN(std::shared_ptr<const File> wal,
+             context_.store.fs().open(context_.store.backing_path(name_) + "-wal", {}));
   {
     MutexLock state_lock(state_mutex_);
     forwarding_wal_ = std::move(wal);
@@ -130,7 +138,8 @@ Result<void> LiveReplicaDatabase::begin_forwarding(const Pos& pos, Epoch epoch) 
   return {};
 }
 
-/// Clients must not checkpoint: what is backfilled has to be in the log. So CKPT is ours until the database sleeps again.
+/// Clients must not checkpoint: what is backfilled has to be in the log. So CKPT is ours until the database
+/// sleeps again.
 Result<void> LiveReplicaDatabase::hold_write_locks() {
   if (live_->writer->holds_write_locks()) return {};
   MutexLock checkpoint_lock(checkpoint_mutex_);
@@ -146,7 +155,8 @@ Result<void> LiveReplicaDatabase::hold_write_locks() {
   return {};
 }
 
-/// SQLite starts a WAL over when it gets the locks of all read marks. Then the frames that we know would be others.
+/// SQLite starts a WAL over when it gets the locks of all read marks. Then the frames that we know would be
+/// others.
 Result<void> LiveReplicaDatabase::pin_wal() {
   for (std::uint32_t mark = kLastMark; mark > 0; --mark) {
     if (!live_->files->try_lock(lock_of_mark(mark), 1)) continue;
@@ -207,7 +217,8 @@ Result<void> LiveReplicaDatabase::take_back_locked(int wait_ms) {
   return {};
 }
 
-/// What is published is the content at the position, unless it has failed. Commit lock held; room in the index was made.
+/// What is published is the content at the position, unless it has failed. Commit lock held; room in the
+/// index was made.
 Result<void> LiveReplicaDatabase::adopt_written(bool locked) {
   TRY(live_->writer->catch_up(locked));
   if (!failed()) live_->writer->note_position(database_->pos(), database_->page_count());
@@ -238,10 +249,12 @@ Result<std::optional<LocalCommit>> LiveReplicaDatabase::make_commit(std::uint64_
     {
       MutexLock lock(database_->commit_mutex());
       if (!forwarding_ || forwarding_closed_ || !live_)
-        return make_error(Errc::read_only, name_ + ": the halt is over, clients of this node cannot commit any more");
+        return make_error(Errc::read_only,
+                          name_ + ": the halt is over, clients of this node cannot commit any more");
       OwnCommit next;
       TRY_ASSIGN(const sqlite::HeaderState state, live_->index->read_header(next.before));
-      if (state != sqlite::HeaderState::valid) return make_error(Errc::busy, name_ + ": its wal-index is not valid");
+      if (state != sqlite::HeaderState::valid)
+        return make_error(Errc::busy, name_ + ": its wal-index is not valid");
       const WalAfterWrite wal{*file, offset, data};
       TRY_ASSIGN(const sqlite::FrameHeader end, wal.frame(live_->writer->view().page_size, last));
       next.end = {end.salts, last, end.checksum};
@@ -251,21 +264,25 @@ Result<std::optional<LocalCommit>> LiveReplicaDatabase::make_commit(std::uint64_
       TRY_ASSIGN(const bool repeats, only_repeats(wal, live_->writer->view().page_size, before->end, last));
       if (repeats) return std::optional<LocalCommit>();
       if (!before->is_shown(next.before))
-        return make_error(Errc::busy, name_ + ": the commit before this one, whose client has died, is not applied yet");
+        return make_error(Errc::busy,
+                          name_ + ": the commit before this one, whose client has died, is not applied yet");
     }
     if (!own_.await_logged(deadline))
-      return make_error(Errc::deadline, name_ + ": the commit before this one has not come back from the primary");
+      return make_error(Errc::deadline,
+                        name_ + ": the commit before this one has not come back from the primary");
   }
 }
 
 /// Commit lock held: nobody else writes the database, so what is published is the content at the position.
-Result<std::optional<LocalCommit>> LiveReplicaDatabase::make_change_set(OwnCommit next, const WalAfterWrite& wal)
-    NO_THREAD_SAFETY_ANALYSIS {
+Result<std::optional<LocalCommit>> LiveReplicaDatabase::make_change_set(
+    OwnCommit next, const WalAfterWrite& wal) NO_THREAD_SAFETY_ANALYSIS {
   TRY_ASSIGN(const sqlite::WalHeader header, sqlite::read_wal_header(wal.wal));
   const std::uint32_t page_size = database_->page_size();
-  if (header.page_size != page_size) return make_error(Errc::unsupported, name_ + ": its page size cannot be changed here");
+  if (header.page_size != page_size)
+    return make_error(Errc::unsupported, name_ + ": its page size cannot be changed here");
   const bool continues = next.before.mx_frame != 0 && next.before.salts == header.salts;
-  TRY_ASSIGN(const Written written, written_in(wal, header, continues ? next.before.mx_frame + 1 : 1, next.end.frame));
+  TRY_ASSIGN(const Written written,
+             written_in(wal, header, continues ? next.before.mx_frame + 1 : 1, next.end.frame));
   TRY_ASSIGN(const sqlite::FrameHeader end, wal.frame(page_size, next.end.frame));
   Bytes page(page_size);
   Bytes old_page(page_size);
@@ -289,15 +306,17 @@ Result<std::optional<LocalCommit>> LiveReplicaDatabase::make_change_set(OwnCommi
   TRY_ASSIGN(const auto image, context_.store.fs().open(next.made.image, {.write = true, .create = true}));
   TRY(image->truncate(0));
   std::uint64_t size = 0;
-  ChangeSetWriter writer(*database_, input, forwarding_epoch_, context_.store.node_id(), [&](ByteView bytes) -> Result<void> {
-    TRY(image->write_at(size, bytes));
-    size += bytes.size();
-    return {};
-  });
+  ChangeSetWriter writer(*database_, input, forwarding_epoch_, context_.store.node_id(),
+                         [&](ByteView bytes) -> Result<void> {
+                           TRY(image->write_at(size, bytes));
+                           size += bytes.size();
+                           return {};
+                         });
   const Result<bool> changes = writer.write();
   if (changes.has_error() || !*changes) {
     (void)context_.store.fs().unlink(next.made.image);
-    return changes.has_error() ? Result<std::optional<LocalCommit>>(changes.error()) : std::optional<LocalCommit>();
+    return changes.has_error() ? Result<std::optional<LocalCommit>>(changes.error())
+                               : std::optional<LocalCommit>();
   }
   const RecordInfo& info = writer.info();
   next.made.head = {info.epoch, info.pre, info.post, info.page_size, info.commit, info.timestamp_ms, size};
@@ -343,7 +362,8 @@ Result<bool> LiveReplicaDatabase::apply_own() {
       own_.logged(post);
       return true;
     }
-    if (system_clock().now() >= deadline) return make_error(Errc::busy, "a client does not end its transaction");
+    if (system_clock().now() >= deadline)
+      return make_error(Errc::busy, "a client does not end its transaction");
   }
 }
 
@@ -385,8 +405,8 @@ Result<void> LiveReplicaDatabase::yield_to_primary() {
   return make_error(Errc::position, "a commit of this node's clients comes first");
 }
 
-/// The primary took it, and may be gone. If the cluster has gone on without it, this node's readers may have seen it all the same: then all
-/// of the content is compared.
+/// The primary took it, and may be gone. If the cluster has gone on without it, this node's readers may have
+/// seen it all the same: then all of the content is compared.
 Result<void> LiveReplicaDatabase::log_own() {
   const Result<void> logged = log_own_image();
   if (!logged.has_error()) return logged;
@@ -400,7 +420,8 @@ Result<void> LiveReplicaDatabase::log_own() {
 Result<void> LiveReplicaDatabase::log_own_image() {
   const auto own = own_.get();
   if (!own || !own->accepted) return {};
-  if (own->made.head.pre != logged()) return make_error(Errc::position, name_ + ": the last commit of its clients does not fit");
+  if (own->made.head.pre != logged())
+    return make_error(Errc::position, name_ + ": the last commit of its clients does not fit");
   TRY_ASSIGN(const auto image, context_.store.fs().open(own->made.image, {}));
   incoming_.begin(own->made.head);
   Bytes piece(std::size_t{256} << 10);
@@ -408,7 +429,8 @@ Result<void> LiveReplicaDatabase::log_own_image() {
   for (std::uint64_t at = 0; at < own->made.head.length && !done.has_error();) {
     const auto n = image->read_at(at, piece);
     if (n.has_error() || *n == 0) {
-      done = n.has_error() ? Result<void>(n.error()) : make_error(Errc::corrupt, own->made.image + " is too short");
+      done = n.has_error() ? Result<void>(n.error())
+                           : make_error(Errc::corrupt, own->made.image + " is too short");
     } else {
       done = incoming_.add(ByteView(piece).first(*n));
       at += *n;

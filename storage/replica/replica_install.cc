@@ -1,10 +1,11 @@
-// Databases that come, go or are replaced as a whole: first change sets, deletions, new page sizes, snapshots.
+// Databases that come, go or are replaced as a whole: first change sets, deletions, new page sizes,
+// snapshots.
 #include "base/log.h"
-#include "storage/wal/io.h"
+#include "storage/ltx/checksum.h"
+#include "storage/recovery/replica_recovery.h"
 #include "storage/replica/replacement.h"
 #include "storage/replica/replica_database.h"
-#include "storage/recovery/replica_recovery.h"
-#include "storage/ltx/checksum.h"
+#include "storage/wal/io.h"
 
 namespace sluice::storage::apply {
 namespace {
@@ -25,7 +26,8 @@ class TemporaryImage {
   ~TemporaryImage() {
     if (!image_) return;
     const Result<void> removed = fs_->unlink(image_->path());
-    if (removed.has_error() && removed.error().code != Errc::not_found) LOG_WARN("{}", removed.error().to_string());
+    if (removed.has_error() && removed.error().code != Errc::not_found)
+      LOG_WARN("{}", removed.error().to_string());
   }
   ImageFile& operator*() { return *image_; }
   ImageFile* operator->() { return &*image_; }
@@ -110,7 +112,8 @@ Result<void> LiveReplicaDatabase::replace_by_incoming() {
   return record_position();
 }
 
-/// The primary starts over at TXID 1 because we said that we have nothing usable: it is a snapshot in another form.
+/// The primary starts over at TXID 1 because we said that we have nothing usable: it is a snapshot in another
+/// form.
 Result<void> LiveReplicaDatabase::install_incoming_as_snapshot() {
   const IncomingChangeSet head = incoming_.head();
   forget_summary();
@@ -146,7 +149,8 @@ Result<void> LiveReplicaDatabase::begin_snapshot(std::uint32_t page_size, std::u
 
 Result<void> LiveReplicaDatabase::snapshot_page(Pgno pgno, ByteView content) {
   MutexLock lock(apply_mutex_);
-  if (!snapshot_ || !collecting_) return make_error(Errc::invalid_argument, name_ + ": no snapshot was begun");
+  if (!snapshot_ || !collecting_)
+    return make_error(Errc::invalid_argument, name_ + ": no snapshot was begun");
   Result<void> added = snapshot_->add(pgno, content);
   if (added.has_error()) database_->note_attempt(added);
   return added;
@@ -161,7 +165,8 @@ void LiveReplicaDatabase::abort_snapshot() {
 
 Result<void> LiveReplicaDatabase::finish_snapshot(const SnapshotEnd& end) {
   MutexLock lock(apply_mutex_);
-  if (!snapshot_ || !collecting_) return make_error(Errc::invalid_argument, name_ + ": no snapshot was begun");
+  if (!snapshot_ || !collecting_)
+    return make_error(Errc::invalid_argument, name_ + ": no snapshot was begun");
   incoming_.reset();
   collecting_ = false;
   Result<void> installed = stopped_ ? make_error(Errc::cancelled, "stopped") : wake();
@@ -192,7 +197,8 @@ Result<void> LiveReplicaDatabase::install_snapshot(const SnapshotEnd& end) {
     TRY(keep_diverged());  // I8
     installed = install_deletion(end);
   } else {
-    if (end.page_size != snapshot_->image().page_size()) return make_error(Errc::corrupt, "page size changed at the end");
+    if (end.page_size != snapshot_->image().page_size())
+      return make_error(Errc::corrupt, "page size changed at the end");
     TRY(complete_snapshot(end));
     TRY(keep_diverged());  // I8
     const bool append = live_ && !live_->blocked && live_->writer->view().page_size == end.page_size;
@@ -207,8 +213,8 @@ Result<void> LiveReplicaDatabase::install_snapshot(const SnapshotEnd& end) {
   return {};
 }
 
-/// Checks that the pages collected, and for those that the primary left out our own, are all there and are the content at
-/// end.pos. Nothing is copied: an image that lacks pages is a partial one.
+/// Checks that the pages collected, and for those that the primary left out our own, are all there and are
+/// the content at end.pos. Nothing is copied: an image that lacks pages is a partial one.
 Result<void> LiveReplicaDatabase::complete_snapshot(const SnapshotEnd& end) {
   const bool local = local_usable(end.page_size);
   const std::uint32_t lock = lock_page(end.page_size).value();
@@ -223,7 +229,8 @@ Result<void> LiveReplicaDatabase::complete_snapshot(const SnapshotEnd& end) {
     const Pgno pgno(static_cast<std::uint32_t>(p));
     Checksum sum = sum_of(pgno);
     if (sum == Checksum{} && local) sum = compute_local_sum(pgno);
-    if (sum == Checksum{}) return make_error(Errc::corrupt, fmt::format("lacks page {} of {}", p, end.commit));
+    if (sum == Checksum{})
+      return make_error(Errc::corrupt, fmt::format("lacks page {} of {}", p, end.commit));
     partial = partial || snapshot_->collected(pgno) == Checksum{};
     total = ltx::toggle(total, sum);
   }
@@ -234,8 +241,8 @@ Result<void> LiveReplicaDatabase::complete_snapshot(const SnapshotEnd& end) {
   return partial ? snapshot_->make_partial(end.commit, sum_of) : Result<void>();
 }
 
-/// Into the partial image: what is of our own content, but not in the database file yet. Then the file, with the image over
-/// it, is the content at the snapshot's end, and may be what a crash leaves.
+/// Into the partial image: what is of our own content, but not in the database file yet. Then the file, with
+/// the image over it, is the content at the snapshot's end, and may be what a crash leaves.
 Result<void> LiveReplicaDatabase::carry_over(const SnapshotEnd& end) {
   const WalWriter::View view = live_->writer->view();
   TRY_ASSIGN(const sqlite::CheckpointInfo info, live_->index->checkpoint_info());
@@ -266,8 +273,8 @@ Result<void> LiveReplicaDatabase::rebase(const SnapshotEnd& end) {
   base.commit = end.commit;
   base.timestamp_ms = end.timestamp_ms;
   base.base = true;
-  const Result<void> rebased = database_->rebase(
-      base, [this](Pgno pgno) NO_THREAD_SAFETY_ANALYSIS { return snapshot_->sum(pgno); });
+  const Result<void> rebased =
+      database_->rebase(base, [this](Pgno pgno) NO_THREAD_SAFETY_ANALYSIS { return snapshot_->sum(pgno); });
   // Point of no return inside: log and checksums may be of the old or of the new position.
   if (rebased.has_error()) fail(rebased.error().message);
   return rebased;
@@ -279,7 +286,8 @@ Result<void> LiveReplicaDatabase::install_as_new(const SnapshotEnd& end) {
   const auto install = [&]() NO_THREAD_SAFETY_ANALYSIS -> Result<void> {
     {
       MutexLock checkpoint_lock(checkpoint_mutex_);
-      // Point of no return: a crash installs it again, a failure waits for the next snapshot, which replaces the marker.
+      // Point of no return: a crash installs it again, a failure waits for the next snapshot, which replaces
+      // the marker.
       TRY(mark_snapshot(end));
       MutexLock lock(database_->commit_mutex());
       TRY(rebase(end));
@@ -293,8 +301,8 @@ Result<void> LiveReplicaDatabase::install_as_new(const SnapshotEnd& end) {
   return installed;
 }
 
-// Under the checkpoint lock: a backfill that gets the snapshot before this one into the database file removes the marker
-// when it is done, and there is one marker.
+// Under the checkpoint lock: a backfill that gets the snapshot before this one into the database file removes
+// the marker when it is done, and there is one marker.
 Result<void> LiveReplicaDatabase::mark_snapshot(const SnapshotEnd& end) {
   const Result<void> marked = snapshot_->mark(end);
   if (marked.has_error()) {
@@ -305,8 +313,8 @@ Result<void> LiveReplicaDatabase::mark_snapshot(const SnapshotEnd& end) {
   return marked;
 }
 
-// Readers see the snapshot as one more transaction. The database file gets there by backfill; until then the marker says
-// that a crash has to put it there.
+// Readers see the snapshot as one more transaction. The database file gets there by backfill; until then the
+// marker says that a crash has to put it there.
 Result<void> LiveReplicaDatabase::install_by_append(const SnapshotEnd& end) {
   if (snapshot_->partial()) {
     // The less is left in the WAL, the less has to be carried over.
@@ -380,12 +388,14 @@ Result<void> LiveReplicaDatabase::install_by_replacement(const SnapshotEnd& end)
   return snapshot_->remove();
 }
 
-/// After a hot restart. Readers are locked out since the process before this one began to replace the content; its marker says with what.
+/// After a hot restart. Readers are locked out since the process before this one began to replace the
+/// content; its marker says with what.
 Result<void> LiveReplicaDatabase::finish_replacement() {
   TRY_ASSIGN(auto marked, open_marked());
   if (!marked || marked->partial() || !marked->has_image()) return {};
   const SnapshotEnd end = marked->end();
-  if (database_->pos() != end.pos && database_->log().position_at(end.pos.txid) == end.pos) return {};  // of one before that
+  if (database_->pos() != end.pos && database_->log().position_at(end.pos.txid) == end.pos)
+    return {};  // of one before that
   const std::uint64_t failures_before = failures();
   snapshot_ = std::move(marked);
   Result<void> replaced = replace_content(snapshot_->image(), end.commit, [&]() NO_THREAD_SAFETY_ANALYSIS {
@@ -401,7 +411,8 @@ Result<void> LiveReplicaDatabase::finish_replacement() {
   return {};
 }
 
-/// Files first: with the log still at the old position a crash in between is noticed, and healed by another snapshot.
+/// Files first: with the log still at the old position a crash in between is noticed, and healed by another
+/// snapshot.
 Result<void> LiveReplicaDatabase::install_deletion(const SnapshotEnd& end) {
   TRY_ASSIGN(const auto pass, admit(end.epoch));  // I4
   {
@@ -436,7 +447,8 @@ Result<void> LiveReplicaDatabase::take_away() {
   TRY(removed);
   MutexLock lock(checkpoint_mutex_);
   installed_.reset();
-  return SnapshotFiles::clean(context_.store.fs(), install_directory(context_.store), escape_name(name_), true);
+  return SnapshotFiles::clean(context_.store.fs(), install_directory(context_.store), escape_name(name_),
+                              true);
 }
 
 /// The database file (or its absence) is durable at the log's position.

@@ -1,10 +1,11 @@
-// A replica's database after a hot restart: readers are connected and read on, the process that applied is gone. Nobody else could
-// change the WAL or its index in between, because the locks it held are still held (LiveFiles::inherited()).
+// A replica's database after a hot restart: readers are connected and read on, the process that applied is
+// gone. Nobody else could change the WAL or its index in between, because the locks it held are still held
+// (LiveFiles::inherited()).
 #include "base/log.h"
-#include "storage/recovery/replica_recovery.h"
-#include "storage/replica/replica_database.h"
 #include "storage/ltx/checksum.h"
 #include "storage/ltx/decoder.h"
+#include "storage/recovery/replica_recovery.h"
+#include "storage/replica/replica_database.h"
 
 namespace sluice::storage::apply {
 namespace {
@@ -23,7 +24,8 @@ ltx::Source image_of(const ChangeLog::Handle& record) {
 
 /// False: what is there is not an index with a log that can be gone on with; ordinary recovery decides.
 Result<bool> LiveReplicaDatabase::resume() {
-  if (database_->page_count() == 0 || !LiveFiles::were_left(context_.access, name_)) return false;  // it slept
+  if (database_->page_count() == 0 || !LiveFiles::were_left(context_.access, name_))
+    return false;  // it slept
   auto files = LiveFiles::open(context_.access, name_);
   if (files.has_error()) {
     if (files.error().code == Errc::not_found) return false;
@@ -32,9 +34,9 @@ Result<bool> LiveReplicaDatabase::resume() {
   return resume_live(std::move(*files));
 }
 
-/// What readers are connected to stays theirs. A database that has failed() is only kept as the wal-index shows it, until a
-/// snapshot comes: its file may be of another state than the log.
-/// `trusted`: nobody can have changed the WAL since, though the locks were not kept.
+/// What readers are connected to stays theirs. A database that has failed() is only kept as the wal-index
+/// shows it, until a snapshot comes: its file may be of another state than the log. `trusted`: nobody can
+/// have changed the WAL since, though the locks were not kept.
 Result<bool> LiveReplicaDatabase::resume_live(std::unique_ptr<LiveFiles> files, bool trusted) {
   auto live = std::make_unique<Live>(std::move(files));
   TRY(live->files->lock_shared(kResumeWaitMs));
@@ -53,10 +55,11 @@ Result<bool> LiveReplicaDatabase::resume_live(std::unique_ptr<LiveFiles> files, 
     TRY_ASSIGN(const bool whole, is_recorded(context_.store, *database_));
     if (whole) return false;  // it was falling asleep, or had just been recovered
   }
-  // A replacement begins with making the index invalid (Replacement::write): the file may be half of one and half of the other.
+  // A replacement begins with making the index invalid (Replacement::write): the file may be half of one and
+  // half of the other.
   const bool half_replaced = writer.has_error();
-  live->writer =
-      half_replaced ? WalWriter::block(*live->files, *live->index, database_->page_size(), options) : std::move(*writer);
+  live->writer = half_replaced ? WalWriter::block(*live->files, *live->index, database_->page_size(), options)
+                               : std::move(*writer);
   live->blocked = half_replaced;
   if (half_replaced) TRY(live->files->lock_each(sqlite::ShmLock::checkpoint, 7, kResumeWaitMs));
   locks_complete(*live);
@@ -100,12 +103,15 @@ Result<bool> LiveReplicaDatabase::resume_live(std::unique_ptr<LiveFiles> files, 
   return true;
 }
 
-/// The disk has no room to bring the file up to the log. What the process before us published is in the WAL, if the machine has run on
-/// and clients cannot have written: readers are served from there, and backfilling is tried until there is room.
-Result<void> LiveReplicaDatabase::continue_without_space(std::unique_ptr<LiveFiles> files, const std::string& why) {
+/// The disk has no room to bring the file up to the log. What the process before us published is in the WAL,
+/// if the machine has run on and clients cannot have written: readers are served from there, and backfilling
+/// is tried until there is room.
+Result<void> LiveReplicaDatabase::continue_without_space(std::unique_ptr<LiveFiles> files,
+                                                         const std::string& why) {
   const Error full = make_error(Errc::no_space, why);
   TRY_ASSIGN(const bool sync_failed, context_.store.fs().exists(sync_failed_note(context_.store, name_)));
-  const bool as_left = !context_.store.machine_restarted() && !sync_failed && !context_.options.hold_write_locks;
+  const bool as_left =
+      !context_.store.machine_restarted() && !sync_failed && !context_.options.hold_write_locks;
   if (!files || !as_left || !context_.access.passthrough()) return full;
   TRY(files->downgrade());
   const auto resumed = resume_live(std::move(files), true);
@@ -146,11 +152,12 @@ Result<void> LiveReplicaDatabase::publish_last() {
 }
 
 Result<std::unique_ptr<SnapshotFiles>> LiveReplicaDatabase::open_marked() {
-  return SnapshotFiles::open_marked(context_.store.fs(), install_directory(context_.store), escape_name(name_));
+  return SnapshotFiles::open_marked(context_.store.fs(), install_directory(context_.store),
+                                    escape_name(name_));
 }
 
-/// A marker means that the content is the snapshot's and the log above it, whatever was reached. Recovery says the same, but
-/// here readers see it as one more transaction. False: change sets came after it.
+/// A marker means that the content is the snapshot's and the log above it, whatever was reached. Recovery
+/// says the same, but here readers see it as one more transaction. False: change sets came after it.
 Result<bool> LiveReplicaDatabase::finish_append(std::unique_ptr<SnapshotFiles> marked) {
   const SnapshotEnd end = marked->end();
   snapshot_ = std::move(marked);
@@ -194,7 +201,8 @@ Result<bool> LiveReplicaDatabase::shows_snapshot() {
 Result<void> LiveReplicaDatabase::add_collected_pages() {
   const SnapshotEnd& end = snapshot_->end();
   if (!snapshot_->has_image()) return make_error(Errc::corrupt, "the pages of a snapshot are missing");
-  if (live_->writer->view().page_size != end.page_size) return make_error(Errc::corrupt, "a snapshot changes the page size");
+  if (live_->writer->view().page_size != end.page_size)
+    return make_error(Errc::corrupt, "a snapshot changes the page size");
   scratch_.resize(end.page_size);
   for (std::uint64_t p = 1; p <= end.commit; ++p) {
     const Pgno pgno(static_cast<std::uint32_t>(p));

@@ -1,16 +1,18 @@
-// A replica's databases that nobody changes: their files are closed and their locks given back, so that neither descriptors nor
-// memory grow with the number of databases. What is left on disk is whole for anybody who reads it with SQLite: the database
-// file has everything, the WAL has no frames, the wal-index is empty and is rebuilt by whoever connects first.
+// A replica's databases that nobody changes: their files are closed and their locks given back, so that
+// neither descriptors nor memory grow with the number of databases. What is left on disk is whole for anybody
+// who reads it with SQLite: the database file has everything, the WAL has no frames, the wal-index is empty
+// and is rebuilt by whoever connects first.
 #include "base/log.h"
 #include "storage/replica/open_databases.h"
-#include "storage/wal/io.h"
 #include "storage/replica/replica_database.h"
+#include "storage/wal/io.h"
 
 namespace sluice::storage::apply {
 namespace {
 
 constexpr int kAttachWaitMs = 5000;
-/// Databases that are asked to sleep for one that wakes up: clients may be connected to those that are asked first.
+/// Databases that are asked to sleep for one that wakes up: clients may be connected to those that are asked
+/// first.
 constexpr std::size_t kMostAsked = 8;
 
 }  // namespace
@@ -54,7 +56,9 @@ std::size_t OpenDatabases::count() const {
 // ---- one of them ----
 
 /// Not where clients can write: they would not be seen.
-bool LiveReplicaDatabase::may_become_idle() const { return !context_.options.hold_write_locks; }
+bool LiveReplicaDatabase::may_become_idle() const {
+  return !context_.options.hold_write_locks;
+}
 
 /// Whoever opens files sees to it that others close theirs.
 void LiveReplicaDatabase::reserve_space() {
@@ -97,7 +101,9 @@ bool LiveReplicaDatabase::try_become_idle() {
 }
 
 bool LiveReplicaDatabase::become_idle() {
-  if (stopped_ || forwarding_ || !live_ || live_->blocked || incoming_.active() || snapshot_ || summary_progress_ || failed()) return false;
+  if (stopped_ || forwarding_ || !live_ || live_->blocked || incoming_.active() || snapshot_ ||
+      summary_progress_ || failed())
+    return false;
   if (!checkpoint_mutex_.try_lock()) return false;
   const bool asleep = become_idle_locked();
   checkpoint_mutex_.unlock();
@@ -123,7 +129,8 @@ bool LiveReplicaDatabase::become_idle_locked() {
   live->index.reset();
   Result<void> emptied = live->files->resize_shm(0);
   if (!emptied.has_error()) emptied = placement_.reset_wal_only(name_, database_->page_size());
-  // The frames that stay are of the content at this position: whoever finds them reads the same, and a snapshot heals us.
+  // The frames that stay are of the content at this position: whoever finds them reads the same, and a
+  // snapshot heals us.
   if (emptied.has_error()) LOG_WARN("{}: falling asleep: {}", name_, emptied.error().to_string());
   live.reset();
   buffers_ = {};
@@ -137,13 +144,15 @@ bool LiveReplicaDatabase::become_idle_locked() {
 /// Commit lock held: nobody wakes up meanwhile.
 Result<void> LiveReplicaDatabase::read_while_idle(Pgno pgno, ByteSpan out) {
   if (out.size() != database_->page_size() || pgno == Pgno(0) || pgno.value() > database_->page_count()) {
-    return make_error(Errc::invalid_argument, fmt::format("{}: no page {} of {} bytes", name_, pgno, out.size()));
+    return make_error(Errc::invalid_argument,
+                      fmt::format("{}: no page {} of {} bytes", name_, pgno, out.size()));
   }
   if (!resting_file_) {
     TRY_ASSIGN(resting_file_, context_.store.fs().open(context_.store.backing_path(name_), {}));
   }
   TRY_ASSIGN(const std::size_t n, resting_file_->read_at(std::uint64_t{pgno.value() - 1} * out.size(), out));
-  if (n != out.size()) return make_error(Errc::corrupt, fmt::format("{}: the file ends before page {}", name_, pgno));
+  if (n != out.size())
+    return make_error(Errc::corrupt, fmt::format("{}: the file ends before page {}", name_, pgno));
   return {};
 }
 

@@ -2,14 +2,15 @@
 #include <chrono>
 
 #include "base/log.h"
-#include "storage/replica/replica_database.h"
 #include "storage/ltx/checksum.h"
+#include "storage/replica/replica_database.h"
 
 namespace sluice::storage::apply {
 namespace {
 
 constexpr auto kSlice = std::chrono::milliseconds(10);
-constexpr std::uint64_t kLookEvery = 4096;  // pages of which the checksum is known, between looks at the clock
+constexpr std::uint64_t kLookEvery =
+    4096;  // pages of which the checksum is known, between looks at the clock
 /// More of them, and the content is not worth comparing with.
 constexpr std::size_t kMostDamaged = 65536;
 
@@ -17,8 +18,8 @@ constexpr std::size_t kMostDamaged = 65536;
 
 /// Is the live content one that a snapshot of this page size can be completed with?
 bool LiveReplicaDatabase::local_usable(std::uint32_t page_size) {
-  return live_ && !live_->blocked && !failed() && database_->page_count() != 0 && database_->page_size() == page_size &&
-         damaged_.size() <= kMostDamaged;
+  return live_ && !live_->blocked && !failed() && database_->page_count() != 0 &&
+         database_->page_size() == page_size && damaged_.size() <= kMostDamaged;
 }
 
 PageChecksums& LiveReplicaDatabase::page_checksums() {
@@ -32,7 +33,8 @@ Checksum LiveReplicaDatabase::local_sum(Pgno pgno) {
   return page_checksums().get(pgno);
 }
 
-/// By reading the page. What cannot be read, or is not what its checksum says, is damaged: the primary sends it.
+/// By reading the page. What cannot be read, or is not what its checksum says, is damaged: the primary sends
+/// it.
 Checksum LiveReplicaDatabase::compute_local_sum(Pgno pgno) {
   if (pgno.value() > database_->page_count() || damaged_.contains(pgno.value())) return Checksum{};
   scratch_.resize(database_->page_size());
@@ -74,7 +76,8 @@ Result<void> LiveReplicaDatabase::begin_summary() {
   incoming_.reset();
   collecting_ = false;
   SummaryProgress& o = summary_progress_.emplace();
-  // Twice what was here did not add up to what the primary has, even with every page read: start from nothing.
+  // Twice what was here did not add up to what the primary has, even with every page read: start from
+  // nothing.
   if (mismatches_ > 1) snapshot_.reset();
   const std::uint32_t page_size = snapshot_ ? snapshot_->page_size() : database_->page_size();
   o.local = mismatches_ <= 1 && local_usable(page_size);
@@ -123,12 +126,15 @@ Result<bool> LiveReplicaDatabase::prepare_summary(ChecksumSummary& summary) {
 
 Result<void> LiveReplicaDatabase::summary_page_sums(Pgno first, std::span<std::uint64_t> out) {
   MutexLock lock(apply_mutex_);
-  if (!summary_progress_ || !summary_progress_->complete) return make_error(Errc::position, name_ + ": nothing was offered");
+  if (!summary_progress_ || !summary_progress_->complete)
+    return make_error(Errc::position, name_ + ": nothing was offered");
   const SummaryProgress& o = *summary_progress_;
   for (std::size_t i = 0; i < out.size(); ++i) {
     const std::uint64_t p = first.value() + std::uint64_t{i};
     out[i] = 0;
-    if (p == 0 || p > o.summary.pages || Pgno(static_cast<std::uint32_t>(p)) == lock_page(o.summary.page_size)) continue;
+    if (p == 0 || p > o.summary.pages ||
+        Pgno(static_cast<std::uint32_t>(p)) == lock_page(o.summary.page_size))
+      continue;
     const Pgno pgno(static_cast<std::uint32_t>(p));
     Checksum sum = snapshot_ ? snapshot_->collected(pgno) : Checksum{};
     if (sum == Checksum{} && o.local) sum = local_sum(pgno);

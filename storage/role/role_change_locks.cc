@@ -8,11 +8,11 @@
 #include <thread>
 
 #include "base/log.h"
+#include "storage/replica/placement.h"
+#include "storage/sqlite/wal_copy.h"
 #include "storage/wal/fresh_wal.h"
 #include "storage/wal/io.h"
 #include "storage/wal/live_files.h"
-#include "storage/replica/placement.h"
-#include "storage/sqlite/wal_copy.h"
 
 namespace sluice::storage {
 
@@ -98,7 +98,8 @@ Result<LockedFiles> RoleChangeLocks::hold_file(const std::string& name, Monotoni
   const bool wal_mode = has_wal || (!read.has_error() && header[kReadVersionAt] == std::byte{2});
   held.lock = wal_mode ? LockedFiles::Lock::exclusive : LockedFiles::Lock::reserved;
   TRY(wal_mode ? held.files->lock_exclusive(wait_ms) : held.files->lock_reserved(wait_ms));
-  // From here on none comes or goes. With one that a halt has put there meanwhile clients would not need the lock that we have.
+  // From here on none comes or goes. With one that a halt has put there meanwhile clients would not need the
+  // lock that we have.
   TRY_ASSIGN(const bool has_wal_now, store_.fs().exists(store_.backing_path(name) + "-wal"));
   if (has_wal_now != has_wal) return make_error(Errc::busy, name + ": its journal mode has just changed");
   if (wal_mode && freed_) freed_(name);
@@ -134,7 +135,8 @@ std::set<std::string> RoleChangeLocks::stuck() const {
   return stuck_;
 }
 
-/// A replica locks what clients could write, for good; what is more than its file and not locked was left to them.
+/// A replica locks what clients could write, for good; what is more than its file and not locked was left to
+/// them.
 void RoleChangeLocks::find_stuck() {
   for (const auto& database : store_.list()) {
     const std::string& name = database->name();
@@ -213,7 +215,8 @@ Result<void> RoleChangeLocks::settle_alone(Database& database, LockedFiles& held
   if (wal_size > sqlite::kWalHeaderSize || journal) {
     TRY(checkpoint_(path));
     TRY(placement.drop_journal(name));
-    TRY(store_.fs().sync_directory(parent_directory(path)));  // it must not come back beside a file that has changed since
+    TRY(store_.fs().sync_directory(
+        parent_directory(path)));  // it must not come back beside a file that has changed since
     access_.invalidate(name, 0, 0);
   }
   TRY(placement.reset_wal_only(name, database.page_size()));
@@ -300,7 +303,7 @@ std::string retained_path(const Store& store, const std::string& name) {
 
 /// The frames after it came from the log, and may be torn.
 Result<void> checkpoint_retained_wal(Store& store, const std::string& name, const RetainedWal& retained,
-                               const RoleChangeLocks::Checkpoint& checkpoint) {
+                                     const RoleChangeLocks::Checkpoint& checkpoint) {
   FileSystem& fs = store.fs();
   const std::string path = store.backing_path(name);
   const std::string cut = store.tmp_dir() + "/" + escape_name(name) + ".wal";
@@ -343,20 +346,23 @@ Result<std::optional<RetainedWal>> retained_wal(const Store& store, const std::s
 Result<void> forget_retained_wal(Store& store, const std::string& name) {
   const Result<void> removed = store.fs().unlink(retained_path(store, name));
   if (removed.has_error()) return removed.error().code == Errc::not_found ? Result<void>() : removed;
-  return store.fs().sync_directory(store.tmp_dir());  // brought back, it would speak of a WAL that has started over
+  return store.fs().sync_directory(
+      store.tmp_dir());  // brought back, it would speak of a WAL that has started over
 }
 
 Result<void> sync_names(Store& store) {
   constexpr std::size_t kSyncEverything = 64;  // directories; then one sync of the file system costs less
   std::set<std::string> directories;
-  for (const auto& database : store.list()) directories.insert(parent_directory(store.backing_path(database->name())));
+  for (const auto& database : store.list())
+    directories.insert(parent_directory(store.backing_path(database->name())));
   if (directories.size() > kSyncEverything) {
     const Result<void> synced = store.fs().sync_everything(store.data_dir());
     if (!synced.has_error() || synced.error().code != Errc::unsupported) return synced;
   }
   for (const std::string& directory : directories) {
     const Result<void> synced = store.fs().sync_directory(directory);
-    if (synced.has_error() && synced.error().code != Errc::not_found) return synced;  // a database that was deleted
+    if (synced.has_error() && synced.error().code != Errc::not_found)
+      return synced;  // a database that was deleted
   }
   return {};
 }

@@ -101,8 +101,8 @@ Result<std::unique_ptr<Replica>> open_replica(Store& store, MountAccess& access,
 /// Errc::unavailable: the content of a database is not usable; nothing has changed.
 Result<void> hand_over(Replica& replica, RoleChangeLocks& held);
 
-/// A primary took over from a process that was changing its role: what that held may have been changed beside the mount, which still shows
-/// it as it was. Before the locks that are left on it are given back.
+/// A primary took over from a process that was changing its role: what that held may have been changed beside
+/// the mount, which still shows it as it was. Before the locks that are left on it are given back.
 void refresh_held(Store& store, MountAccess& access);
 
 /// A replica's WAL is disposable (decisions/0001), but for the frames up to this one: they are on disk, and
@@ -115,8 +115,8 @@ struct RetainedWal {
 Result<void> note_retained_wal(Store& store, const std::string& name, const RetainedWal& wal);
 Result<std::optional<RetainedWal>> retained_wal(const Store& store, const std::string& name);
 Result<void> forget_retained_wal(Store& store, const std::string& name);
-/// Before the node's new role is noted: a loss of power must not bring back the WALs that a replica replaced or removed, which count on a
-/// primary, nor journals that are done with, which have no place on a replica.
+/// Before the node's new role is noted: a loss of power must not bring back the WALs that a replica replaced
+/// or removed, which count on a primary, nor journals that are done with, which have no place on a replica.
 Result<void> sync_names(Store& store);
 /// The node is a primary: every WAL counts.
 Result<void> forget_retained_wals(Store& store);

@@ -15,7 +15,8 @@ Result<ImageFile> ImageFile::create(FileSystem& fs, const std::string& path, std
   return ImageFile(std::move(file), page_size);
 }
 
-Result<ImageFile> ImageFile::open(FileSystem& fs, const std::string& path, std::uint32_t page_size, bool write) {
+Result<ImageFile> ImageFile::open(FileSystem& fs, const std::string& path, std::uint32_t page_size,
+                                  bool write) {
   TRY_ASSIGN(auto file, fs.open(path, {.write = write}));
   return ImageFile(std::move(file), page_size);
 }

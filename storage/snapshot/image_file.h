@@ -1,4 +1,5 @@
-// A database image being put together in a file of its own: page p at (p - 1) * page size, as in a database file.
+// A database image being put together in a file of its own: page p at (p - 1) * page size, as in a database
+// file.
 #pragma once
 
 #include <memory>
@@ -29,7 +30,8 @@ class ImageFile {
   File& file() { return *file_; }
 
  private:
-  ImageFile(std::unique_ptr<File> file, std::uint32_t page_size) : file_(std::move(file)), page_size_(page_size) {}
+  ImageFile(std::unique_ptr<File> file, std::uint32_t page_size)
+      : file_(std::move(file)), page_size_(page_size) {}
 
   std::unique_ptr<File> file_;
   std::uint32_t page_size_;

@@ -1,5 +1,5 @@
-// How a replica that is off the log says what it has, so that only what differs is sent (DESIGN §4, decision 0005): sums over
-// blocks of page checksums first, then the page checksums of the blocks that differ.
+// How a replica that is off the log says what it has, so that only what differs is sent (DESIGN §4, decision
+// 0005): sums over blocks of page checksums first, then the page checksums of the blocks that differ.
 #pragma once
 
 #include <algorithm>
@@ -14,18 +14,23 @@
 namespace sluice::storage {
 
 inline constexpr std::uint32_t kMinBlockPages = 256;
-inline constexpr std::uint32_t kMaxSummaryBlocks = 65536;   ///< of one database: 512 KiB of sums
-inline constexpr std::uint32_t kMaxPageSums = 65536;      ///< page checksums asked for at a time
+inline constexpr std::uint32_t kMaxSummaryBlocks = 65536;  ///< of one database: 512 KiB of sums
+inline constexpr std::uint32_t kMaxPageSums = 65536;       ///< page checksums asked for at a time
 
-/// Pages a block of a database of `pages` pages: a power of two, at least kMinBlockPages, at most kMaxSummaryBlocks blocks.
+/// Pages a block of a database of `pages` pages: a power of two, at least kMinBlockPages, at most
+/// kMaxSummaryBlocks blocks.
 constexpr std::uint32_t block_pages_for(std::uint32_t pages) {
   const std::uint64_t needed = (std::uint64_t{pages} + kMaxSummaryBlocks - 1) / kMaxSummaryBlocks;
-  return std::max(kMinBlockPages, static_cast<std::uint32_t>(std::bit_ceil(std::max<std::uint64_t>(needed, 1))));
+  return std::max(kMinBlockPages,
+                  static_cast<std::uint32_t>(std::bit_ceil(std::max<std::uint64_t>(needed, 1))));
 }
-constexpr bool valid_block_pages(std::uint32_t n) { return n >= kMinBlockPages && std::has_single_bit(n); }
+constexpr bool valid_block_pages(std::uint32_t n) {
+  return n >= kMinBlockPages && std::has_single_bit(n);
+}
 
-/// Sum over the page checksums of a block in page order, the lock page left out, 0 for a page that is not there. Mixed by
-/// multiplication: page checksums are CRCs, and the same change of two pages would cancel out in whatever is linear.
+/// Sum over the page checksums of a block in page order, the lock page left out, 0 for a page that is not
+/// there. Mixed by multiplication: page checksums are CRCs, and the same change of two pages would cancel out
+/// in whatever is linear.
 class BlockSum {
  public:
   void add(Checksum page) {
@@ -40,7 +45,8 @@ class BlockSum {
   std::uint64_t state_ = 0x9e3779b97f4a7c15u;
 };
 
-/// What a replica has. Block b covers the pages b * block_pages + 1 … (b + 1) * block_pages, none above `pages`.
+/// What a replica has. Block b covers the pages b * block_pages + 1 … (b + 1) * block_pages, none above
+/// `pages`.
 struct ChecksumSummary {
   std::uint32_t page_size = 0;
   std::uint32_t pages = 0;  ///< 0: nothing to compare with
@@ -57,8 +63,8 @@ class ReceiverPages {
  public:
   virtual ~ReceiverPages() = default;
   virtual const ChecksumSummary& summary() const = 0;
-  /// Its checksums of the pages from `first` on, 0 for a page it does not have. At most kMaxPageSums. May wait for the
-  /// network.
+  /// Its checksums of the pages from `first` on, 0 for a page it does not have. At most kMaxPageSums. May
+  /// wait for the network.
   virtual Result<void> page_sums(Pgno first, std::span<std::uint64_t> out) = 0;
 };
 

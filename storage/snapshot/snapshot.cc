@@ -112,7 +112,11 @@ class PageBatch {
 class Copier {
  public:
   Copier(Database& database, const SnapshotOptions& options, SnapshotSink& sink)
-      : database_(database), options_(options), sink_(sink), receiver_(options.receiver), sent_(options.tmp_dir) {}
+      : database_(database),
+        options_(options),
+        sink_(sink),
+        receiver_(options.receiver),
+        sent_(options.tmp_dir) {}
 
   Result<SnapshotEnd> run() {
     for (;;) {
@@ -184,8 +188,8 @@ class Copier {
     return {};
   }
 
-  /// Checksums that are not known are computed, a page in each hold of the commit lock; what cannot be read now stays
-  /// unknown and counts as different.
+  /// Checksums that are not known are computed, a page in each hold of the commit lock; what cannot be read
+  /// now stays unknown and counts as different.
   Result<void> know_checksums(std::uint64_t begin, std::uint64_t end) NO_THREAD_SAFETY_ANALYSIS {
     scratch_.resize(page_size_);
     for (std::uint64_t p = begin; p <= end; ++p) {
@@ -221,8 +225,9 @@ class Copier {
     for (std::uint64_t p = first; p <= last;) {
       TRY(check_cancelled());
       const std::uint64_t n = std::min<std::uint64_t>(last - p + 1, kMaxPageSums);
-      TRY(receiver.page_sums(Pgno(static_cast<std::uint32_t>(p)),
-                             std::span(&sent_[Pgno(static_cast<std::uint32_t>(p))], static_cast<std::size_t>(n))));
+      TRY(receiver.page_sums(
+          Pgno(static_cast<std::uint32_t>(p)),
+          std::span(&sent_[Pgno(static_cast<std::uint32_t>(p))], static_cast<std::size_t>(n))));
       p += n;
     }
     return {};
@@ -369,8 +374,10 @@ class Copier {
       retry_ = kFirstRetry;
     }
     if (now - *busy_since_ >= milliseconds(options_.busy_timeout_ms)) {
-      return make_error(Errc::busy, fmt::format("{}: for {} ms a transaction has kept pages locked, or its content was not available",
-                                                database_.name(), options_.busy_timeout_ms));
+      return make_error(
+          Errc::busy,
+          fmt::format("{}: for {} ms a transaction has kept pages locked, or its content was not available",
+                      database_.name(), options_.busy_timeout_ms));
     }
     MutexLock lock(wait_mutex_);
     const auto until = now + retry_;

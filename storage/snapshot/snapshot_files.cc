@@ -53,7 +53,8 @@ Result<Decoded> decode(ByteView in) {
   if (in.size() != marker.size()) return make_error(Errc::corrupt, "install marker has the wrong length");
   std::ranges::copy(in, marker.begin());
   const std::byte* p = marker.data();
-  if (as_text(ByteView(marker).first(kMagic.size())) != kMagic || load_be<std::uint64_t>(p + 64) != crc_of(marker)) {
+  if (as_text(ByteView(marker).first(kMagic.size())) != kMagic ||
+      load_be<std::uint64_t>(p + 64) != crc_of(marker)) {
     return make_error(Errc::corrupt, "install marker is damaged");
   }
   const std::uint32_t version = load_be<std::uint32_t>(p + 8);
@@ -80,7 +81,8 @@ std::optional<std::uint64_t> number_of(const std::string& file, const std::strin
   const std::size_t dot = rest.find('.');
   if (dot == std::string::npos || dot == 0 || dot > 18) return std::nullopt;
   const std::string suffix = rest.substr(dot);
-  if (suffix != ".pages" && suffix != ".sums" && suffix != ".all" && suffix != ".list" && suffix != ".shown") return std::nullopt;
+  if (suffix != ".pages" && suffix != ".sums" && suffix != ".all" && suffix != ".list" && suffix != ".shown")
+    return std::nullopt;
   std::uint64_t number = 0;
   for (const char c : rest.substr(0, dot)) {
     if (c < '0' || c > '9') return std::nullopt;
@@ -111,7 +113,8 @@ std::string SnapshotFiles::path(const char* suffix) const {
 }
 
 Result<std::unique_ptr<SnapshotFiles>> SnapshotFiles::create(FileSystem& fs, const std::string& dir,
-                                                             const std::string& escaped, std::uint32_t page_size) {
+                                                             const std::string& escaped,
+                                                             std::uint32_t page_size) {
   if (!valid_page_size(page_size)) {
     return make_error(Errc::corrupt, "a snapshot with impossible page size " + std::to_string(page_size));
   }
@@ -151,7 +154,8 @@ Result<std::unique_ptr<SnapshotFiles>> SnapshotFiles::open_marked(FileSystem& fs
   return files;
 }
 
-Result<void> SnapshotFiles::clean(FileSystem& fs, const std::string& dir, const std::string& escaped, bool marker_too) {
+Result<void> SnapshotFiles::clean(FileSystem& fs, const std::string& dir, const std::string& escaped,
+                                  bool marker_too) {
   TRY_ASSIGN(const bool exists, fs.exists(dir));
   if (!exists) return {};
   const std::string marker = dir + "/" + escaped + ".install";
@@ -178,7 +182,8 @@ Result<void> SnapshotFiles::clean(FileSystem& fs, const std::string& dir, const 
 
 Result<void> SnapshotFiles::add(Pgno pgno, ByteView content) {
   if (pgno == Pgno(0) || pgno == lock_page(image_->page_size()) || content.size() != image_->page_size()) {
-    return make_error(Errc::corrupt, fmt::format("a snapshot cannot have page {} of {} bytes", pgno, content.size()));
+    return make_error(Errc::corrupt,
+                      fmt::format("a snapshot cannot have page {} of {} bytes", pgno, content.size()));
   }
   TRY(image_->write(pgno, content));
   highest_ = std::max(highest_, pgno.value());
@@ -197,7 +202,8 @@ Result<void> SnapshotFiles::make_partial(std::uint32_t pages, FunctionRef<Checks
   return {};
 }
 
-// Not the table of checksums: after a restart of the machine that one trusts only what adds up to a whole database.
+// Not the table of checksums: after a restart of the machine that one trusts only what adds up to a whole
+// database.
 Result<void> SnapshotFiles::write_list(std::uint32_t pages) {
   TRY_ASSIGN(const auto file, fs_.open(path(".list"), {.write = true, .create = true}));
   TRY(file->truncate(0));
@@ -225,7 +231,8 @@ Result<void> SnapshotFiles::write_list(std::uint32_t pages) {
 Result<void> SnapshotFiles::for_each_page(FunctionRef<Result<void>(Pgno, ByteView)> visit) {
   TRY_ASSIGN(const auto file, fs_.open(path(".list"), {}));
   TRY_ASSIGN(const std::uint64_t size, file->size());
-  if (size != std::uint64_t{listed_} * 4) return make_error(Errc::corrupt, file->path() + " has the wrong length");
+  if (size != std::uint64_t{listed_} * 4)
+    return make_error(Errc::corrupt, file->path() + " has the wrong length");
   Bytes piece(kListPiece);
   Bytes page(page_size_);
   for (std::uint64_t at = 0; at < size; at += piece.size()) {
@@ -234,7 +241,8 @@ Result<void> SnapshotFiles::for_each_page(FunctionRef<Result<void>(Pgno, ByteVie
     if (n != piece.size()) return make_error(Errc::corrupt, file->path() + " became shorter");
     for (std::size_t i = 0; i < piece.size(); i += 4) {
       const Pgno pgno(load_be<std::uint32_t>(piece.data() + i));
-      if (pgno == Pgno(0) || pgno.value() > end_.commit) return make_error(Errc::corrupt, file->path() + " is damaged");
+      if (pgno == Pgno(0) || pgno.value() > end_.commit)
+        return make_error(Errc::corrupt, file->path() + " is damaged");
       TRY(image_->read(pgno, page));
       if (ltx::page_checksum(pgno, page) != sum(pgno)) {
         return make_error(Errc::corrupt, fmt::format("{}: page {} is damaged", image_->path(), pgno));
@@ -270,7 +278,8 @@ Result<void> SnapshotFiles::remove() {
   TRY(fs_.unlink(marker_path()));
   TRY(fs_.sync_directory(dir_));
   marked_ = false;
-  // From here on the number may be taken again, by a thread that begins the next snapshot: these files are removed once.
+  // From here on the number may be taken again, by a thread that begins the next snapshot: these files are
+  // removed once.
   removed_ = true;
   return remove_files();
 }

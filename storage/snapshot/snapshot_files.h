@@ -1,12 +1,13 @@
-// A snapshot on its way into a database: its pages and their checksums collected beside the live database, and the
-// marker that makes replacing the content something that is done again after a crash, never half done.
+// A snapshot on its way into a database: its pages and their checksums collected beside the live database,
+// and the marker that makes replacing the content something that is done again after a crash, never half
+// done.
 //
 // DATA/install/<escaped>.<n>.pages   the image: page p at (p - 1) * page size
 // DATA/install/<escaped>.<n>.sums    their checksums (storage/page_checksums.h)
 // DATA/install/<escaped>.<n>.all     partial image: checksums of all pages, also of those that are not in it
 // DATA/install/<escaped>.<n>.list    partial image: the pages in it, u32 big-endian each, ascending
-// DATA/install/<escaped>.<n>.shown   readers see the snapshot; for a process that takes over, which would have to compare all of it
-// DATA/install/<escaped>.install     the marker, big-endian:
+// DATA/install/<escaped>.<n>.shown   readers see the snapshot; for a process that takes over, which would
+// have to compare all of it DATA/install/<escaped>.install     the marker, big-endian:
 //
 //   offset size
 //        0    8 "SLUICESN"
@@ -21,9 +22,9 @@
 //       56    8 n
 //       64    8 CRC-64/ISO of bytes 0…63
 //
-// While the marker is there, the content of the database is: this image, then the change log above its TXID. A partial image
-// (decision 0005) goes over the database file as it is: what it lacks was in the file, durably, when the marker was written.
-// Files without a marker are an interrupted collection.
+// While the marker is there, the content of the database is: this image, then the change log above its TXID.
+// A partial image (decision 0005) goes over the database file as it is: what it lacks was in the file,
+// durably, when the marker was written. Files without a marker are an interrupted collection.
 #pragma once
 
 #include <memory>
@@ -32,8 +33,8 @@
 
 #include "base/function_ref.h"
 #include "base/os.h"
-#include "storage/snapshot/image_file.h"
 #include "storage/page_checksums.h"
+#include "storage/snapshot/image_file.h"
 #include "storage/snapshot/snapshot.h"
 
 namespace sluice::storage::apply {
@@ -43,14 +44,17 @@ inline constexpr std::size_t kInstallMarkerSize = 72;
 /// Not thread-safe.
 class SnapshotFiles {
  public:
-  /// Starts collecting for the database with the escaped name `escaped` in directory `dir` (created if missing).
-  static Result<std::unique_ptr<SnapshotFiles>> create(FileSystem& fs, const std::string& dir, const std::string& escaped,
-                                                       std::uint32_t page_size);
-  /// The snapshot whose marker was written; nullptr if there is none. Errc::corrupt: marker or files are damaged.
+  /// Starts collecting for the database with the escaped name `escaped` in directory `dir` (created if
+  /// missing).
+  static Result<std::unique_ptr<SnapshotFiles>> create(FileSystem& fs, const std::string& dir,
+                                                       const std::string& escaped, std::uint32_t page_size);
+  /// The snapshot whose marker was written; nullptr if there is none. Errc::corrupt: marker or files are
+  /// damaged.
   static Result<std::unique_ptr<SnapshotFiles>> open_marked(FileSystem& fs, const std::string& dir,
                                                             const std::string& escaped);
   /// Deletes what belongs to no marker of `escaped` (or everything, with `marker_too`).
-  static Result<void> clean(FileSystem& fs, const std::string& dir, const std::string& escaped, bool marker_too);
+  static Result<void> clean(FileSystem& fs, const std::string& dir, const std::string& escaped,
+                            bool marker_too);
 
   /// A collection without marker is deleted.
   ~SnapshotFiles();
@@ -77,8 +81,8 @@ class SnapshotFiles {
   /// The pages of a marked partial image in ascending order. Errc::corrupt: damaged.
   Result<void> for_each_page(FunctionRef<Result<void>(Pgno, ByteView)> visit);
 
-  /// Makes everything durable and writes the marker: from here on the database is what `end` says. Replaces an older
-  /// marker.
+  /// Makes everything durable and writes the marker: from here on the database is what `end` says. Replaces
+  /// an older marker.
   Result<void> mark(const SnapshotEnd& end);
   /// Valid after mark() and open_marked().
   const SnapshotEnd& end() const { return end_; }

@@ -17,9 +17,9 @@ class PagesBefore {
   PagesBefore(const File& database, const File& journal) : database_(database), journal_(journal) {}
 
   Result<JournalHeader> load() {
-    TRY_ASSIGN(const JournalSummary summary, scan_journal_content(journal_, [this](Pgno pgno, std::uint64_t at) {
-                 saved_.emplace(pgno.value(), at);
-               }));
+    TRY_ASSIGN(const JournalSummary summary,
+               scan_journal_content(
+                   journal_, [this](Pgno pgno, std::uint64_t at) { saved_.emplace(pgno.value(), at); }));
     page_.resize(summary.first.page_size);
     return summary.first;
   }
@@ -29,7 +29,8 @@ class PagesBefore {
     const File& file = saved != saved_.end() ? journal_ : database_;
     const std::uint64_t at = saved != saved_.end() ? saved->second : std::uint64_t{pgno - 1} * page_.size();
     TRY_ASSIGN(const std::size_t n, file.read_at(at, page_));
-    if (n != page_.size()) return make_error(Errc::corrupt, fmt::format("{}: page {} is missing", file.path(), pgno));
+    if (n != page_.size())
+      return make_error(Errc::corrupt, fmt::format("{}: page {} is missing", file.path(), pgno));
     return ByteView(page_);
   }
 
@@ -42,7 +43,8 @@ class PagesBefore {
 
 }  // namespace
 
-Result<void> visit_free_leaves_before(const File& database, const File& journal, FunctionRef<void(Pgno)> visit) {
+Result<void> visit_free_leaves_before(const File& database, const File& journal,
+                                      FunctionRef<void(Pgno)> visit) {
   PagesBefore pages(database, journal);
   TRY_ASSIGN(const JournalHeader header, pages.load());
   if (header.original_pages == 0) return {};

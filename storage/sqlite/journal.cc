@@ -161,7 +161,8 @@ Result<JournalSummary> scan_journal(const File& journal, FunctionRef<void(Pgno)>
   return scan_journal_content(journal, [&](Pgno pgno, std::uint64_t) { visit(pgno); });
 }
 
-Result<JournalSummary> scan_journal_content(const File& journal, FunctionRef<void(Pgno, std::uint64_t)> visit) {
+Result<JournalSummary> scan_journal_content(const File& journal,
+                                            FunctionRef<void(Pgno, std::uint64_t)> visit) {
   TRY_ASSIGN(const std::uint64_t size, journal.size());
   TRY_ASSIGN(auto summary, JournalScanner(journal, size, visit).run());
   TRY_ASSIGN(auto name, read_super_journal_name(journal));

@@ -36,9 +36,7 @@ Result<std::uint32_t> commit_ended_by(const File& wal, std::uint64_t offset, Byt
     before = parse_frame_header(previous).checksum;
   }
   const ByteView page = ByteView(bytes).subspan(kWalFrameHeaderSize);
-  return frame_checksum(wal_header->big_endian_checksums, bytes, page, before) == header.checksum
-             ? frame
-             : 0;
+  return frame_checksum(wal_header->big_endian_checksums, bytes, page, before) == header.checksum ? frame : 0;
 }
 
 }  // namespace sluice::sqlite

@@ -36,10 +36,12 @@ Result<WalCut> find_committed(const File& wal, const WalIndexHeader* index) {
     if (index->mx_frame != 0) {
       TRY_ASSIGN(cut.index_counts, is_last_frame(wal, *header, *index));
     }
-    if (cut.index_counts && index->mx_frame != 0) start = {header->salts, index->mx_frame, index->frame_checksum};
+    if (cut.index_counts && index->mx_frame != 0)
+      start = {header->salts, index->mx_frame, index->frame_checksum};
   }
   cut.published = start.frame;
-  TRY_ASSIGN(const WalScan scan, scan_wal(wal, *header, start, [](const ScannedFrame&) -> Result<void> { return {}; }));
+  TRY_ASSIGN(const WalScan scan,
+             scan_wal(wal, *header, start, [](const ScannedFrame&) -> Result<void> { return {}; }));
   cut.complete = scan.end.frame;
   return cut;
 }
@@ -56,10 +58,12 @@ Result<void> copy_committed(const File& wal, const WalHeader& header, std::uint3
   bool hole = false;        ///< some frame had neither salt nor checksum
   bool chain_lost = false;  ///< the last one had not
   for (std::uint32_t frame = 1; frame <= frames;) {
-    const std::uint32_t count = std::min<std::uint32_t>(frames - frame + 1, static_cast<std::uint32_t>(piece.size() / size));
+    const std::uint32_t count =
+        std::min<std::uint32_t>(frames - frame + 1, static_cast<std::uint32_t>(piece.size() / size));
     const ByteSpan bytes(piece.data(), count * size);
     TRY_ASSIGN(const std::size_t n, wal.read_at(frame_offset(header.page_size, frame), bytes));
-    if (n != bytes.size()) return make_error(Errc::corrupt, wal.path() + " ends inside frame " + std::to_string(frame + n / size));
+    if (n != bytes.size())
+      return make_error(Errc::corrupt, wal.path() + " ends inside frame " + std::to_string(frame + n / size));
     for (std::uint32_t i = 0; i < count; ++i) {
       const ByteSpan one = bytes.subspan(i * size, size);
       const ByteView page = one.subspan(kWalFrameHeaderSize);
@@ -70,7 +74,8 @@ Result<void> copy_committed(const File& wal, const WalHeader& header, std::uint3
         const WalChecksum chained = frame_checksum(header.big_endian_checksums, one, page, theirs);
         // The frame behind one without checksum goes on from a sum that only its writer knew.
         if (was.salts != header.salts || (chained != was.checksum && !chain_lost))
-          return make_error(Errc::corrupt, wal.path() + ": frame " + std::to_string(frame + i) + " is damaged");
+          return make_error(Errc::corrupt,
+                            wal.path() + ": frame " + std::to_string(frame + i) + " is damaged");
         theirs = was.checksum;
         chain_lost = false;
       }

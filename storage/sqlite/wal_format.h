@@ -26,7 +26,8 @@ struct WalChecksum {
 /// Adds `data` (a multiple of 8 bytes, else CHECK) to `sum`, words read big-endian or little-endian.
 WalChecksum wal_checksum(bool big_endian_words, ByteView data, WalChecksum sum);
 
-/// Salts exactly as the eight bytes in the file (not as integers), so that wal-index and WAL compare by memcmp.
+/// Salts exactly as the eight bytes in the file (not as integers), so that wal-index and WAL compare by
+/// memcmp.
 struct Salts {
   std::uint32_t raw0 = 0;  ///< bytes 0-3 as loaded natively
   std::uint32_t raw1 = 0;
@@ -46,8 +47,8 @@ struct FrameHeader {
   std::uint32_t commit = 0;  ///< database size in pages if this frame ends a transaction, else 0
   Salts salts;
   WalChecksum checksum;
-  /// SQLite before the fix of savepoint rollback over a spilled page leaves such frames committed with bytes 8…23
-  /// zero; only a live wal-index vouches for them.
+  /// SQLite before the fix of savepoint rollback over a spilled page leaves such frames committed with bytes
+  /// 8…23 zero; only a live wal-index vouches for them.
   bool zero_salt = false;
 };
 
@@ -67,8 +68,8 @@ constexpr std::uint64_t frame_offset(std::uint32_t page_size, std::uint32_t fram
   return kWalHeaderSize + std::uint64_t{frame - 1} * (page_size + kWalFrameHeaderSize);
 }
 
-/// Where a reader stands in a WAL. nCkpt changes can reuse the same salts for a new frame 1, so salts and frame alone do
-/// not name a position; the running checksum does.
+/// Where a reader stands in a WAL. nCkpt changes can reuse the same salts for a new frame 1, so salts and
+/// frame alone do not name a position; the running checksum does.
 struct WalPosition {
   Salts salts;
   std::uint32_t frame = 0;  ///< frames consumed

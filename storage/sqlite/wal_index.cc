@@ -155,9 +155,13 @@ void publish_header(std::byte* index, WalIndexHeader header) {
   store_header(index, header);
 }
 
-void mark_as_ours(WalIndexHeader& header) { header.unused = mark_of(header); }
+void mark_as_ours(WalIndexHeader& header) {
+  header.unused = mark_of(header);
+}
 
-bool published_by_others(const WalIndexHeader& header) { return header.unused != 0 && header.unused != mark_of(header); }
+bool published_by_others(const WalIndexHeader& header) {
+  return header.unused != 0 && header.unused != mark_of(header);
+}
 
 void poison_header(std::byte* index) {
   WalIndexHeader header;

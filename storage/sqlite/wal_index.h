@@ -1,5 +1,5 @@
-// SQLite's wal-index, the -shm file (https://sqlite.org/walformat.html, section 2). Native byte order. Works on memory that
-// other processes change at any time: everything is read with the barriers SQLite itself uses.
+// SQLite's wal-index, the -shm file (https://sqlite.org/walformat.html, section 2). Native byte order. Works
+// on memory that other processes change at any time: everything is read with the barriers SQLite itself uses.
 #pragma once
 
 #include <array>
@@ -11,14 +11,21 @@
 namespace sluice::sqlite {
 
 inline constexpr std::uint32_t kWalIndexVersion = 3007000;
-inline constexpr std::size_t kWalIndexBlockSize = 32768;   ///< the file grows in these
-inline constexpr std::size_t kWalIndexHeaderSize = 136;    ///< two headers, checkpoint info
-inline constexpr std::uint32_t kFirstBlockFrames = 4062;   ///< page numbers in block 0
-inline constexpr std::uint32_t kBlockFrames = 4096;        ///< page numbers in later blocks
+inline constexpr std::size_t kWalIndexBlockSize = 32768;  ///< the file grows in these
+inline constexpr std::size_t kWalIndexHeaderSize = 136;   ///< two headers, checkpoint info
+inline constexpr std::uint32_t kFirstBlockFrames = 4062;  ///< page numbers in block 0
+inline constexpr std::uint32_t kBlockFrames = 4096;       ///< page numbers in later blocks
 inline constexpr std::uint32_t kReadMarkNotUsed = 0xffffffff;
 
 /// Lock bytes in the -shm file.
-enum class ShmLock : std::uint32_t { write = 120, checkpoint = 121, recover = 122, read0 = 123, read1 = 124, dms = 128 };
+enum class ShmLock : std::uint32_t {
+  write = 120,
+  checkpoint = 121,
+  recover = 122,
+  read0 = 123,
+  read1 = 124,
+  dms = 128
+};
 /// Lock bytes in the database file.
 inline constexpr std::uint64_t kPendingByte = 0x40000000;
 inline constexpr std::uint64_t kReservedByte = kPendingByte + 1;
@@ -52,8 +59,9 @@ struct CheckpointInfo {
 };
 
 enum class HeaderState {
-  valid,    ///< both copies equal and their checksum right
-  torn,     ///< they differ (a writer died between the copies, or is there now): the one with a right checksum was taken
+  valid,  ///< both copies equal and their checksum right
+  torn,   ///< they differ (a writer died between the copies, or is there now): the one with a right checksum
+          ///< was taken
   invalid,  ///< neither is right: recovery has not run
 };
 
@@ -61,16 +69,18 @@ enum class HeaderState {
 /// Does not look at the version: compare it with kWalIndexVersion before believing the rest.
 HeaderState read_header(const std::byte* index, WalIndexHeader& out);
 CheckpointInfo read_checkpoint_info(const std::byte* index);
-/// Sets version, is_init and checksum, stores copy [1], full barrier, copy [0] (walIndexWriteHdr's order). The caller holds
-/// the WRITE lock and has counted `change` up; everything it stored in the index before is visible to whoever sees the header.
+/// Sets version, is_init and checksum, stores copy [1], full barrier, copy [0] (walIndexWriteHdr's order).
+/// The caller holds the WRITE lock and has counted `change` up; everything it stored in the index before is
+/// visible to whoever sees the header.
 void publish_header(std::byte* index, WalIndexHeader header);
-/// Marks a header as ours, before it is published. SQLite carries the mark on unseen, in `unused`, and then it does not fit any more.
+/// Marks a header as ours, before it is published. SQLite carries the mark on unseen, in `unused`, and then
+/// it does not fit any more.
 void mark_as_ours(WalIndexHeader& header);
 /// A SQLite has published since. False also where one has made the whole index anew.
 bool published_by_others(const WalIndexHeader& header);
-/// Both copies get a version that no SQLite knows and a right checksum: every read and write that begins from now on fails with
-/// SQLITE_CANTOPEN, and nobody recovers. What else the header says stays. A header that is not valid becomes one of mxFrame 0
-/// and salts 0.
+/// Both copies get a version that no SQLite knows and a right checksum: every read and write that begins from
+/// now on fails with SQLITE_CANTOPEN, and nobody recovers. What else the header says stays. A header that is
+/// not valid becomes one of mxFrame 0 and salts 0.
 inline constexpr std::uint32_t kPoisonedVersion = 0xffffffff;
 void poison_header(std::byte* index);
 
@@ -85,12 +95,12 @@ void store_read_mark(std::byte* index, unsigned mark, std::uint32_t frame);
 constexpr std::uint32_t block_of(std::uint32_t frame) {
   return (frame + kBlockFrames - kFirstBlockFrames - 1) / kBlockFrames;
 }
-/// Page number of `frame` from its block (32 KiB at `block`); 0 for frame 0. Frames up to a mx_frame that was read from the
-/// header before are there; anything else may be garbage.
+/// Page number of `frame` from its block (32 KiB at `block`); 0 for frame 0. Frames up to a mx_frame that was
+/// read from the header before are there; anything else may be garbage.
 std::uint32_t frame_page(const std::byte* block, std::uint32_t frame);
-/// Adds `frame` -> `pgno` to its block: zeroes the block at its first entry, stores the page number, then the hash slot
-/// (release). The caller has called remove_frames_above first if frames above mx_frame may be left over.
-/// Errc::corrupt when the frame's entry is in use (leftovers) or the hash table has no free slot.
+/// Adds `frame` -> `pgno` to its block: zeroes the block at its first entry, stores the page number, then the
+/// hash slot (release). The caller has called remove_frames_above first if frames above mx_frame may be left
+/// over. Errc::corrupt when the frame's entry is in use (leftovers) or the hash table has no free slot.
 Result<void> append_frame(std::byte* block, std::uint32_t frame, std::uint32_t pgno);
 /// walCleanupHash: forgets entries of the block that are beyond `mx_frame` (which lies in this block).
 void remove_frames_above(std::byte* block, std::uint32_t mx_frame);

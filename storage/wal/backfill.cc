@@ -11,7 +11,8 @@ using sqlite::ShmLock;
 namespace {
 
 constexpr std::size_t kRunSize = std::size_t{256} << 10;
-/// Ranges of the page cache this close together are dropped in one request; clean pages between them are read again.
+/// Ranges of the page cache this close together are dropped in one request; clean pages between them are read
+/// again.
 constexpr std::uint64_t kMergeGap = std::uint64_t{64} << 10;
 
 ShmLock read_lock(std::uint32_t mark) {
@@ -63,7 +64,8 @@ class Run {
   }
 
  private:
-  /// The last frame of each page in (from, safe], ordered by page. Pages beyond the end of the database are left out.
+  /// The last frame of each page in (from, safe], ordered by page. Pages beyond the end of the database are
+  /// left out.
   Result<void> collect(std::uint32_t from, std::uint32_t safe) {
     auto& pages = buffers_.pages;
     pages.clear();
@@ -71,7 +73,8 @@ class Run {
     for (std::uint32_t frame = from + 1; frame <= safe; ++frame) {
       const std::uint32_t pgno = index_.page_of(frame);
       if (pgno == 0) {
-        return make_error(Errc::corrupt, files_.shm_name() + " has no page for frame " + std::to_string(frame));
+        return make_error(Errc::corrupt,
+                          files_.shm_name() + " has no page for frame " + std::to_string(frame));
       }
       if (pgno <= view_.header.page_count) pages.emplace_back(pgno, frame);
     }
@@ -95,9 +98,11 @@ class Run {
       if (buffers_.run.size() < n * page_size) buffers_.run.resize(n * page_size);
       for (std::size_t k = 0; k < n;) {
         std::size_t together = 1;
-        while (k + together < n && pages[i + k + together].second == pages[i + k].second + together) ++together;
+        while (k + together < n && pages[i + k + together].second == pages[i + k].second + together)
+          ++together;
         const std::uint64_t at = sqlite::frame_offset(view_.page_size, pages[i + k].second);
-        TRY(read_pages_of_frames(files_.wal(), at, ByteSpan(buffers_.run).subspan(k * page_size, together * page_size),
+        TRY(read_pages_of_frames(files_.wal(), at,
+                                 ByteSpan(buffers_.run).subspan(k * page_size, together * page_size),
                                  page_size, files_.wal_name()));
         k += together;
       }
@@ -136,8 +141,8 @@ Result<void> store(LiveIndex& index, IndexWord word, std::uint32_t value) {
 }
 
 /// CKPT is held.
-Result<void> run_locked(LiveFiles& files, LiveIndex& index, const WalWriter::View& view, BackfillBuffers& buffers,
-                        BackfillResult& result) {
+Result<void> run_locked(LiveFiles& files, LiveIndex& index, const WalWriter::View& view,
+                        BackfillBuffers& buffers, BackfillResult& result) {
   Run run(files, index, view, buffers);
   TRY_ASSIGN(const std::uint32_t safe, run.safe_frame());
   if (result.backfilled >= safe || !files.try_lock(ShmLock::read0, 1)) return {};
@@ -169,7 +174,8 @@ Result<BackfillResult> backfill(LiveFiles& files, LiveIndex& index, const WalWri
   const Result<void> status = run_locked(files, index, view, buffers, result);
   if (!writer.holds_write_locks()) files.unlock(ShmLock::checkpoint, 1);
   if (buffers.run.size() > (std::size_t{64} << 10)) Bytes().swap(buffers.run);
-  if (buffers.pages.capacity() > 65536) std::vector<std::pair<std::uint32_t, std::uint32_t>>().swap(buffers.pages);
+  if (buffers.pages.capacity() > 65536)
+    std::vector<std::pair<std::uint32_t, std::uint32_t>>().swap(buffers.pages);
   TRY(status);
   return result;
 }

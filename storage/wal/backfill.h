@@ -1,4 +1,5 @@
-// Copies committed frames from the WAL into the database file as far as readers allow (SQLite's passive checkpoint).
+// Copies committed frames from the WAL into the database file as far as readers allow (SQLite's passive
+// checkpoint).
 #pragma once
 
 #include <cstdint>
@@ -22,9 +23,9 @@ struct BackfillBuffers {
   Bytes run;
 };
 
-/// One run at a time per database; beside the thread that applies, but not beside try_restart() or a replacement.
-/// `sync_log` makes durable what is published: decision 0001, nothing reaches the database file before the log that
-/// holds it is on disk. FUSE requests: no commit lock. A reader in the way is no error.
+/// One run at a time per database; beside the thread that applies, but not beside try_restart() or a
+/// replacement. `sync_log` makes durable what is published: decision 0001, nothing reaches the database file
+/// before the log that holds it is on disk. FUSE requests: no commit lock. A reader in the way is no error.
 Result<BackfillResult> backfill(LiveFiles& files, LiveIndex& index, const WalWriter& writer,
                                 BackfillBuffers& buffers, const std::function<Result<void>()>& sync_log);
 

@@ -12,7 +12,9 @@ std::uint32_t random_word() {
 
 }  // namespace
 
-sqlite::Salts random_salts() { return {random_word(), random_word()}; }
+sqlite::Salts random_salts() {
+  return {random_word(), random_word()};
+}
 
 sqlite::Salts next_salts(sqlite::Salts salts) {
   return {byte_swap(byte_swap(salts.raw0) + 1), random_word()};
@@ -22,7 +24,8 @@ FreshWalHeader make_fresh_wal_header(std::uint32_t page_size, std::uint32_t chec
   return make_wal_header(page_size, checkpoint_sequence, random_salts());
 }
 
-FreshWalHeader make_wal_header(std::uint32_t page_size, std::uint32_t checkpoint_sequence, sqlite::Salts salts) {
+FreshWalHeader make_wal_header(std::uint32_t page_size, std::uint32_t checkpoint_sequence,
+                               sqlite::Salts salts) {
   FreshWalHeader fresh{};
   fresh.header.page_size = page_size;
   fresh.header.checkpoint_sequence = checkpoint_sequence;

@@ -18,6 +18,7 @@ sqlite::Salts random_salts();
 sqlite::Salts next_salts(sqlite::Salts salts);
 /// The header of a new generation with salts of its own.
 FreshWalHeader make_fresh_wal_header(std::uint32_t page_size, std::uint32_t checkpoint_sequence);
-FreshWalHeader make_wal_header(std::uint32_t page_size, std::uint32_t checkpoint_sequence, sqlite::Salts salts);
+FreshWalHeader make_wal_header(std::uint32_t page_size, std::uint32_t checkpoint_sequence,
+                               sqlite::Salts salts);
 
 }  // namespace sluice::storage::apply

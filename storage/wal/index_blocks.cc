@@ -23,7 +23,8 @@ constexpr std::uint32_t frames_before(std::uint32_t block) {
 }
 
 /// walHashGet over one block: last frame of `pgno` up to mx_frame, or 0.
-std::uint32_t find_in_block(const std::byte* block, std::uint32_t number, std::uint32_t pgno, std::uint32_t mx_frame) {
+std::uint32_t find_in_block(const std::byte* block, std::uint32_t number, std::uint32_t pgno,
+                            std::uint32_t mx_frame) {
   using Word16 [[gnu::may_alias]] = std::uint16_t;
   const auto* hash = reinterpret_cast<const Word16*>(block + kHashOffset);
   std::uint32_t found = 0;
@@ -72,11 +73,13 @@ Result<void> IndexBlocks::append(std::uint32_t first, std::span<const std::uint3
   std::uint32_t frame = first;
   std::uint32_t current = sqlite::block_of(first);
   std::byte* memory = block(current);
-  if (memory == nullptr || block(sqlite::block_of(first + static_cast<std::uint32_t>(pages.size()) - 1)) == nullptr) {
+  if (memory == nullptr ||
+      block(sqlite::block_of(first + static_cast<std::uint32_t>(pages.size()) - 1)) == nullptr) {
     return make_error(Errc::internal, "wal-index: no room was made for frame " + std::to_string(first));
   }
   const bool continues_block = frame - 1 > frames_before(current);
-  if (continues_block && sqlite::frame_slot_used(memory, frame)) sqlite::remove_frames_above(memory, frame - 1);
+  if (continues_block && sqlite::frame_slot_used(memory, frame))
+    sqlite::remove_frames_above(memory, frame - 1);
   for (const std::uint32_t pgno : pages) {
     if (sqlite::block_of(frame) != current) {
       current = sqlite::block_of(frame);
@@ -98,7 +101,8 @@ std::uint32_t IndexBlocks::find(Pgno pgno, std::uint32_t mx_frame) const {
   for (std::uint32_t number = sqlite::block_of(mx_frame) + 1; number-- > 0;) {
     const std::byte* memory = block(number);
     if (memory == nullptr) continue;
-    if (const std::uint32_t frame = find_in_block(memory, number, pgno.value(), mx_frame); frame != 0) return frame;
+    if (const std::uint32_t frame = find_in_block(memory, number, pgno.value(), mx_frame); frame != 0)
+      return frame;
   }
   return 0;
 }

@@ -22,8 +22,8 @@ class IndexBlocks {
   /// nullptr: not mapped.
   std::byte* block(std::uint32_t number) const EXCLUDES(mutex_);
 
-  /// Enters pages of frames first, first + 1, … Leftovers of an append that was never published go away. Doing it
-  /// again does no harm. Errc::corrupt, Errc::internal: blocks are not mapped.
+  /// Enters pages of frames first, first + 1, … Leftovers of an append that was never published go away.
+  /// Doing it again does no harm. Errc::corrupt, Errc::internal: blocks are not mapped.
   Result<void> append(std::uint32_t first, std::span<const std::uint32_t> pages);
   /// Page number of a frame, 0 if the block is not mapped or the slot is empty.
   std::uint32_t page_of(std::uint32_t frame) const;

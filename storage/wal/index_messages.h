@@ -1,5 +1,5 @@
-// What the node and the process that maps its wal-indexes say to each other (wal_index_process.h), one message a packet of a
-// SOCK_SEQPACKET pair. Both are the same program: native byte order, no version.
+// What the node and the process that maps its wal-indexes say to each other (wal_index_process.h), one
+// message a packet of a SOCK_SEQPACKET pair. Both are the same program: native byte order, no version.
 #pragma once
 
 #include <array>

@@ -20,8 +20,9 @@ class Server {
     UniqueFd fd;
     std::size_t pages = 0;
     while (receive(request, pages, fd)) {
-      const Result<void> done = pages == expected(request) ? perform(request, std::move(fd))
-                                                           : make_error(Errc::protocol, "a message of the wrong length");
+      const Result<void> done = pages == expected(request)
+                                    ? perform(request, std::move(fd))
+                                    : make_error(Errc::protocol, "a message of the wrong length");
       if (!answer(done)) return 1;
     }
     return 0;
@@ -39,7 +40,8 @@ class Server {
 
   // False: the node has ended, or talks nonsense.
   bool receive(IndexRequest& request, std::size_t& pages, UniqueFd& fd) {
-    std::array<iovec, 2> parts{{{&request, sizeof request}, {pages_.data(), pages_.size() * sizeof(std::uint32_t)}}};
+    std::array<iovec, 2> parts{
+        {{&request, sizeof request}, {pages_.data(), pages_.size() * sizeof(std::uint32_t)}}};
     alignas(cmsghdr) std::array<char, CMSG_SPACE(sizeof(int))> control{};
     msghdr message{};
     message.msg_iov = parts.data();
@@ -89,11 +91,18 @@ class Server {
     const std::span<const std::uint32_t> pages = std::span(pages_).first(expected(request));
     const std::span<const IndexStore> words = std::span(stores).first(request.stores);
     switch (request.op) {
-      case IndexOp::append: return file.blocks.append(request.first, pages);
-      case IndexOp::publish: return publish_in(file.blocks, request.first, pages, request.header, words);
-      case IndexOp::store: store_in(file.blocks, words); return {};
-      case IndexOp::erase: erase_header_in(file.blocks); return {};
-      default: return make_error(Errc::protocol, "an unknown request");
+      case IndexOp::append:
+        return file.blocks.append(request.first, pages);
+      case IndexOp::publish:
+        return publish_in(file.blocks, request.first, pages, request.header, words);
+      case IndexOp::store:
+        store_in(file.blocks, words);
+        return {};
+      case IndexOp::erase:
+        erase_header_in(file.blocks);
+        return {};
+      default:
+        return make_error(Errc::protocol, "an unknown request");
     }
   }
 
@@ -117,6 +126,8 @@ class Server {
 
 }  // namespace
 
-int serve_wal_index_process(int socket) { return Server(socket).run(); }
+int serve_wal_index_process(int socket) {
+  return Server(socket).run();
+}
 
 }  // namespace sluice::storage::apply

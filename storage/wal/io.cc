@@ -26,7 +26,8 @@ Result<void> read_full(int fd, std::uint64_t offset, ByteSpan out, const std::st
   return {};
 }
 
-Result<void> read_pages_of_frames(int fd, std::uint64_t offset, ByteSpan out, std::size_t page_size, const std::string& what) {
+Result<void> read_pages_of_frames(int fd, std::uint64_t offset, ByteSpan out, std::size_t page_size,
+                                  const std::string& what) {
   constexpr std::size_t kFrames = 64;
   std::array<std::byte, sqlite::kWalFrameHeaderSize> header{};  // of no interest, all into one place
   std::array<iovec, 2 * kFrames> parts;
@@ -41,7 +42,8 @@ Result<void> read_pages_of_frames(int fd, std::uint64_t offset, ByteSpan out, st
     if (n < 0 && errno == EINTR) continue;
     if (n < 0) return errno_error("read " + what, errno);
     if (static_cast<std::size_t>(n) != size) {
-      return make_error(Errc::corrupt, what + " ends at byte " + std::to_string(offset + static_cast<std::size_t>(n)));
+      return make_error(Errc::corrupt,
+                        what + " ends at byte " + std::to_string(offset + static_cast<std::size_t>(n)));
     }
     offset += size;
     out = out.subspan(frames * page_size);

@@ -7,9 +7,9 @@
 #include <chrono>
 
 #include "base/log.h"
+#include "storage/ids.h"
 #include "storage/wal/fresh_wal.h"
 #include "storage/wal/io.h"
-#include "storage/ids.h"
 
 namespace sluice::storage::apply {
 
@@ -46,7 +46,8 @@ bool LiveFiles::write_locks_were_left(MountAccess& access, const std::string& na
   return descriptors != nullptr && descriptors->has(label_of(kLockedShmLabel, name));
 }
 
-// Closing gives the locks back only where nobody keeps copies. Who does closes them in its own time, or never if this process dies now.
+// Closing gives the locks back only where nobody keeps copies. Who does closes them in its own time, or never
+// if this process dies now.
 LiveFiles::~LiveFiles() {
   DescriptorStore* const descriptors = access_.descriptors();
   if (descriptors == nullptr) return;
@@ -118,13 +119,14 @@ void LiveFiles::keep(const std::string& label, int fd) const {
   DescriptorStore* const descriptors = access_.descriptors();
   if (descriptors == nullptr) return;
   const Result<void> kept = descriptors->keep(label, fd);
-  if (kept.has_error()) LOG_WARN("{}: its locks would not outlive this process: {}", name_, kept.error().message);
+  if (kept.has_error())
+    LOG_WARN("{}: its locks would not outlive this process: {}", name_, kept.error().message);
 }
 
 namespace {
 
-/// Of a file that is in the backing tree. Recovery may have put it there while the kernel remembered that there is none: at a hot restart
-/// the mount is older than the recovery.
+/// Of a file that is in the backing tree. Recovery may have put it there while the kernel remembered that
+/// there is none: at a hot restart the mount is older than the recovery.
 Result<UniqueFd> open_through_mount(MountAccess& access, const std::string& name) {
   auto opened = access.open(name, O_RDWR);
   if (!opened.has_error() || opened.error().code != Errc::not_found) return opened;
@@ -225,8 +227,8 @@ Result<void> LiveFiles::open_index(int wait_ms) {
   } else {
     TRY_ASSIGN(shm_, open_beside(shm_name(), &mount_shm_));
   }
-  // A client that comes first truncates and recovers under the write lock of this byte. We never need to truncate: what
-  // the file says is judged, and put right, under the WRITE lock.
+  // A client that comes first truncates and recovers under the write lock of this byte. We never need to
+  // truncate: what the file says is judged, and put right, under the WRITE lock.
   return ofd_lock_wait(mount_shm_.get(), F_RDLCK, static_cast<std::uint64_t>(ShmLock::dms), 1, wait_ms);
 }
 
@@ -251,15 +253,15 @@ Result<void> LiveFiles::lock_each(ShmLock first, unsigned count, int wait_ms) {
   const auto deadline = std::chrono::steady_clock::now() + std::chrono::milliseconds(wait_ms);
   for (unsigned i = 0; i < count; ++i) {
     const auto byte = static_cast<ShmLock>(static_cast<std::uint32_t>(first) + i);
-    const auto left = std::chrono::duration_cast<std::chrono::milliseconds>(
-        deadline - std::chrono::steady_clock::now());
+    const auto left =
+        std::chrono::duration_cast<std::chrono::milliseconds>(deadline - std::chrono::steady_clock::now());
     const int left_ms = left.count() > 0 ? static_cast<int>(left.count()) : 0;
     const Result<void> locked = lock(byte, 1, left_ms);
     if (!locked.has_error()) continue;
     if (i > 0) unlock(first, i);
     if (locked.error().code != Errc::busy && locked.error().code != Errc::deadline) return locked;
-    return make_error(Errc::busy, name_ + ": still being read after " + std::to_string(wait_ms) + " ms by " +
-                                      readers());
+    return make_error(Errc::busy,
+                      name_ + ": still being read after " + std::to_string(wait_ms) + " ms by " + readers());
   }
   return {};
 }
@@ -272,7 +274,9 @@ Result<void> LiveFiles::resize_database(std::uint64_t size) {
   return access_.truncate(mount_database_.get(), size);
 }
 
-Result<void> LiveFiles::resize_shm(std::uint64_t size) { return access_.truncate(mount_shm_.get(), size); }
+Result<void> LiveFiles::resize_shm(std::uint64_t size) {
+  return access_.truncate(mount_shm_.get(), size);
+}
 
 Result<void> LiveFiles::resize_wal(std::uint64_t size) {
   TRY_ASSIGN(const UniqueFd mounted, access_.open(wal_name(), O_RDWR));

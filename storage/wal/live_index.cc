@@ -5,8 +5,8 @@
 #include <cerrno>
 
 #include "base/check.h"
-#include "storage/wal/remote_wal_index.h"
 #include "storage/wal/io.h"
+#include "storage/wal/remote_wal_index.h"
 #include "storage/wal/wal_index_map.h"
 
 namespace sluice::storage::apply {
@@ -17,8 +17,9 @@ Result<std::unique_ptr<LiveIndex>> LiveIndex::create(LiveFiles& files, WalIndexP
   return std::unique_ptr<LiveIndex>(std::make_unique<RemoteWalIndex>(files, *helper));
 }
 
-// A store through a mapping into a hole would raise SIGBUS on a full disk, or, on the plain path, get lost when the kernel
-// writes the page back. Zeros cannot be written instead: a client may be making the index at this moment.
+// A store through a mapping into a hole would raise SIGBUS on a full disk, or, on the plain path, get lost
+// when the kernel writes the page back. Zeros cannot be written instead: a client may be making the index at
+// this moment.
 Result<void> LiveIndex::grow(std::size_t from, std::size_t blocks) const {
   const std::uint64_t wanted = blocks * sqlite::kWalIndexBlockSize;
   TRY_ASSIGN(const std::uint64_t size, file_size(files_.shm(), files_.shm_name()));
@@ -42,9 +43,15 @@ void store_in(IndexBlocks& blocks, std::span<const IndexStore> stores) {
   CHECK(index != nullptr);
   for (const IndexStore& store : stores) {
     switch (store.word) {
-      case IndexWord::backfilled: sqlite::store_backfilled(index, store.value); break;
-      case IndexWord::backfill_attempted: sqlite::store_backfill_attempted(index, store.value); break;
-      default: sqlite::store_read_mark(index, static_cast<unsigned>(store.word), store.value); break;
+      case IndexWord::backfilled:
+        sqlite::store_backfilled(index, store.value);
+        break;
+      case IndexWord::backfill_attempted:
+        sqlite::store_backfill_attempted(index, store.value);
+        break;
+      default:
+        sqlite::store_read_mark(index, static_cast<unsigned>(store.word), store.value);
+        break;
     }
   }
 }

@@ -30,7 +30,9 @@ Result<void> RemoteWalIndex::reserve(std::uint32_t last_frame) {
   return load(have, wanted);
 }
 
-Result<void> RemoteWalIndex::reload() { return load(0, blocks_.count()); }
+Result<void> RemoteWalIndex::reload() {
+  return load(0, blocks_.count());
+}
 
 Result<void> RemoteWalIndex::load(std::size_t from, std::size_t to) {
   for (std::size_t i = from; i < to; ++i) {
@@ -57,7 +59,8 @@ Result<sqlite::CheckpointInfo> RemoteWalIndex::checkpoint_info() const {
 }
 
 Result<void> RemoteWalIndex::publish(std::uint32_t first, std::span<const std::uint32_t> pages,
-                                  const sqlite::WalIndexHeader& header, std::span<const IndexStore> stores) {
+                                     const sqlite::WalIndexHeader& header,
+                                     std::span<const IndexStore> stores) {
   TRY(blocks_.append(first, pages));
   return helper_.publish(id_, first, pages, header, stores);
 }

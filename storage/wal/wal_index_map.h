@@ -17,8 +17,8 @@ class WalIndexMap final : public LiveIndex {
   Result<sqlite::CheckpointInfo> checkpoint_info() const override {
     return sqlite::read_checkpoint_info(blocks_.block(0));
   }
-  Result<void> publish(std::uint32_t first, std::span<const std::uint32_t> pages, const sqlite::WalIndexHeader& header,
-                       std::span<const IndexStore> stores) override {
+  Result<void> publish(std::uint32_t first, std::span<const std::uint32_t> pages,
+                       const sqlite::WalIndexHeader& header, std::span<const IndexStore> stores) override {
     return publish_in(blocks_, first, pages, header, stores);
   }
   Result<void> store(std::span<const IndexStore> stores) override {
@@ -30,7 +30,9 @@ class WalIndexMap final : public LiveIndex {
     return {};
   }
   /// Enters frames without publishing them.
-  Result<void> append(std::uint32_t first, std::span<const std::uint32_t> pages) { return blocks_.append(first, pages); }
+  Result<void> append(std::uint32_t first, std::span<const std::uint32_t> pages) {
+    return blocks_.append(first, pages);
+  }
 };
 
 }  // namespace sluice::storage::apply

@@ -49,7 +49,8 @@ void WalIndexProcess::remove(std::uint32_t file) {
   files_.erase(it);
   if (!known || !process_.socket) return;
   // A helper that does not answer is no reason to start another: with it the mappings are gone, too.
-  const Result<void> forgotten = call_once({.op = IndexOp::forget, .file = file, .words = {}, .header = {}}, {}, -1);
+  const Result<void> forgotten =
+      call_once({.op = IndexOp::forget, .file = file, .words = {}, .header = {}}, {}, -1);
   if (forgotten.has_error()) stop(true);
 }
 
@@ -60,12 +61,20 @@ Result<void> WalIndexProcess::map(std::uint32_t file, std::uint32_t blocks) {
   return call({.op = IndexOp::map, .file = file, .count = registered.blocks, .words = {}, .header = {}}, {});
 }
 
-Result<void> WalIndexProcess::publish(std::uint32_t file, std::uint32_t first, std::span<const std::uint32_t> pages,
-                                  const sqlite::WalIndexHeader& header, std::span<const IndexStore> stores) {
+Result<void> WalIndexProcess::publish(std::uint32_t file, std::uint32_t first,
+                                      std::span<const std::uint32_t> pages,
+                                      const sqlite::WalIndexHeader& header,
+                                      std::span<const IndexStore> stores) {
   MutexLock lock(mutex_);
   while (pages.size() > kIndexPagesAtOnce) {
     const auto part = pages.first(kIndexPagesAtOnce);
-    TRY(call({.op = IndexOp::append, .file = file, .first = first, .count = kIndexPagesAtOnce, .words = {}, .header = {}}, part));
+    TRY(call({.op = IndexOp::append,
+              .file = file,
+              .first = first,
+              .count = kIndexPagesAtOnce,
+              .words = {},
+              .header = {}},
+             part));
     pages = pages.subspan(part.size());
     first += kIndexPagesAtOnce;
   }
@@ -103,7 +112,8 @@ Result<void> WalIndexProcess::call(const IndexRequest& request, std::span<const 
     if (maps || !file.known) done = map_now(request.file, file);
     if (!done.has_error() && !maps) done = call_once(request, pages, -1);
     if (!done.has_error() || !lost_) return done;
-    LOG_WARN("the process that maps the wal-indexes is gone or stuck ({}); starting another", done.error().message);
+    LOG_WARN("the process that maps the wal-indexes is gone or stuck ({}); starting another",
+             done.error().message);
     stop(true);
   }
   return done;
@@ -118,7 +128,8 @@ Result<void> WalIndexProcess::map_now(std::uint32_t file, Registered& registered
   return {};
 }
 
-Result<void> WalIndexProcess::call_once(const IndexRequest& request, std::span<const std::uint32_t> pages, int fd) {
+Result<void> WalIndexProcess::call_once(const IndexRequest& request, std::span<const std::uint32_t> pages,
+                                        int fd) {
   TRY(send(request, pages, fd));
   pollfd wait{process_.socket.get(), POLLIN, 0};
   int ready = 0;
@@ -136,7 +147,8 @@ Result<void> WalIndexProcess::call_once(const IndexRequest& request, std::span<c
   return make_error(static_cast<Errc>(reply.code), reply.message.data());
 }
 
-Result<void> WalIndexProcess::send(const IndexRequest& request, std::span<const std::uint32_t> pages, int fd) {
+Result<void> WalIndexProcess::send(const IndexRequest& request, std::span<const std::uint32_t> pages,
+                                   int fd) {
   std::array<iovec, 2> parts{{{const_cast<IndexRequest*>(&request), sizeof request},
                               {const_cast<std::uint32_t*>(pages.data()), pages.size_bytes()}}};
   msghdr message{};
@@ -172,7 +184,8 @@ void WalIndexProcess::stop(bool kill) {
   const int pid = std::exchange(process_.pid, -1);
   if (pid <= 0) return;
   if (kill) ::kill(pid, SIGKILL);
-  // It gives its mappings back, which our workers must still serve. Bounded: a helper that does not end is left behind.
+  // It gives its mappings back, which our workers must still serve. Bounded: a helper that does not end is
+  // left behind.
   constexpr int kPatience_ms = 5'000;
   for (int waited = 0; waited < kPatience_ms; ++waited) {
     int status = 0;

@@ -14,8 +14,8 @@ using sqlite::WalIndexHeader;
 
 namespace {
 
-constexpr std::size_t kPieceSize = std::size_t{192} << 10;    ///< frames are written in pieces of about this
-constexpr std::size_t kKeptBuffer = std::size_t{64} << 10;    ///< more is given back after a large change set
+constexpr std::size_t kPieceSize = std::size_t{192} << 10;  ///< frames are written in pieces of about this
+constexpr std::size_t kKeptBuffer = std::size_t{64} << 10;  ///< more is given back after a large change set
 constexpr std::size_t kMaxMarks = 65536;
 
 /// The words of a WAL without frames; read mark 0 is always 0.
@@ -29,7 +29,8 @@ constexpr std::array<IndexStore, 7> kNoFrames{{{IndexWord::backfilled, 0},
 
 /// Equal but for the change counter, which SQLite's recovery starts over.
 bool same_content(const WalIndexHeader& a, const WalIndexHeader& b) {
-  return a.mx_frame == b.mx_frame && a.salts == b.salts && (a.mx_frame == 0 || a.frame_checksum == b.frame_checksum);
+  return a.mx_frame == b.mx_frame && a.salts == b.salts &&
+         (a.mx_frame == 0 || a.frame_checksum == b.frame_checksum);
 }
 
 }  // namespace
@@ -37,11 +38,13 @@ bool same_content(const WalIndexHeader& a, const WalIndexHeader& b) {
 WalWriter::WalWriter(LiveFiles& files, LiveIndex& index, const WalWriterOptions& options)
     : files_(files), index_(index), options_(options) {}
 
-WalWriter::~WalWriter() { cancel(); }
+WalWriter::~WalWriter() {
+  cancel();
+}
 
-Result<std::unique_ptr<WalWriter>> WalWriter::attach(LiveFiles& files, LiveIndex& index, std::uint32_t page_size,
-                                                     std::uint32_t page_count, const Pos& pos,
-                                                     const WalWriterOptions& options) {
+Result<std::unique_ptr<WalWriter>> WalWriter::attach(LiveFiles& files, LiveIndex& index,
+                                                     std::uint32_t page_size, std::uint32_t page_count,
+                                                     const Pos& pos, const WalWriterOptions& options) {
   TRY(index.reserve(1));
   std::unique_ptr<WalWriter> writer(new WalWriter(files, index, options));
   TRY(files.lock(ShmLock::write, 1, options.lock_wait_ms));
@@ -60,8 +63,8 @@ Result<void> WalWriter::take_up(std::uint32_t page_size, std::uint32_t page_coun
     adopted_frames_ = true;
     return adopt_header(found);
   }
-  // No frames: what readers see is the database file. Whoever initialised the index before us (a client that found only
-  // our header in the WAL) keeps its read marks.
+  // No frames: what readers see is the database file. Whoever initialised the index before us (a client that
+  // found only our header in the WAL) keeps its read marks.
   mine_ = state == sqlite::HeaderState::valid ? found : WalIndexHeader{};
   mine_.mx_frame = 0;
   mine_.page_count = page_count;
@@ -97,7 +100,8 @@ Result<void> WalWriter::adopt_header(const WalIndexHeader& found) {
   TRY(read_full(files_.wal(), 0, bytes, files_.wal_name()));
   TRY_ASSIGN(const sqlite::WalHeader wal, sqlite::parse_wal_header(bytes));
   if (wal.page_size != found.page_size() || wal.salts != found.salts) {
-    return make_error(Errc::corrupt, files_.wal_name() + " is not the WAL that " + files_.shm_name() + " describes");
+    return make_error(Errc::corrupt,
+                      files_.wal_name() + " is not the WAL that " + files_.shm_name() + " describes");
   }
   TRY(index_.reload());
   mine_ = found;
@@ -124,7 +128,9 @@ Result<void> WalWriter::begin(bool adopt) {
     mine_.change = now.change;
     return {};
   }
-  Result<void> adopted = read.has_error() ? Result<void>(read.error()) : make_error(Errc::internal, files_.wal_name() + " was written by somebody else");
+  Result<void> adopted =
+      read.has_error() ? Result<void>(read.error())
+                       : make_error(Errc::internal, files_.wal_name() + " was written by somebody else");
   if (adopt && valid) adopted = adopt_header(now);
   if (adopted.has_error()) cancel();
   return adopted;
@@ -185,7 +191,8 @@ Result<void> WalWriter::add(Pgno pgno, ByteView page) {
   finish_frame(0);
   if (used_ >= kPieceSize) TRY(flush());
   const std::size_t end = used_ + sqlite::kWalFrameHeaderSize + page_size_;
-  if (buffer_.size() < end) buffer_.resize(std::max(end, std::min(2 * buffer_.size(), kPieceSize + 2 * page_size_)));
+  if (buffer_.size() < end)
+    buffer_.resize(std::max(end, std::min(2 * buffer_.size(), kPieceSize + 2 * page_size_)));
   std::memcpy(buffer_.data() + used_ + sqlite::kWalFrameHeaderSize, page.data(), page.size());
   open_frame_ = used_;
   frame_open_ = true;
@@ -209,7 +216,9 @@ Result<void> WalWriter::flush() {
   return {};
 }
 
-Result<void> WalWriter::reserve() { return index_.reserve(mine_.mx_frame + frames_added()); }
+Result<void> WalWriter::reserve() {
+  return index_.reserve(mine_.mx_frame + frames_added());
+}
 
 Result<void> WalWriter::seal(std::uint32_t commit) {
   if (pages_.empty()) return {};
@@ -278,13 +287,14 @@ WalWriter::View WalWriter::view() const {
 
 std::optional<AppliedMark> WalWriter::reached(std::uint32_t frame) const {
   MutexLock lock(mutex_);
-  const auto after = std::upper_bound(marks_.begin(), marks_.end(), frame,
-                                      [](std::uint32_t f, const AppliedMark& mark) { return f < mark.frame; });
+  const auto after =
+      std::upper_bound(marks_.begin(), marks_.end(), frame,
+                       [](std::uint32_t f, const AppliedMark& mark) { return f < mark.frame; });
   return after == marks_.begin() ? base_ : std::optional<AppliedMark>(*std::prev(after));
 }
 
-Result<void> WalWriter::start_over(std::uint32_t page_size, std::uint32_t page_count, const Pos& pos, sqlite::Salts salts,
-                                   std::uint32_t checkpoint_sequence) {
+Result<void> WalWriter::start_over(std::uint32_t page_size, std::uint32_t page_count, const Pos& pos,
+                                   sqlite::Salts salts, std::uint32_t checkpoint_sequence) {
   page_size_ = page_size;
   sequence_ = checkpoint_sequence;
   mine_.mx_frame = 0;

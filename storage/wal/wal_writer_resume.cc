@@ -10,7 +10,8 @@ namespace sluice::storage::apply {
 
 using sqlite::ShmLock;
 
-Result<std::unique_ptr<WalWriter>> WalWriter::resume(LiveFiles& files, LiveIndex& index, const WalWriterOptions& options) {
+Result<std::unique_ptr<WalWriter>> WalWriter::resume(LiveFiles& files, LiveIndex& index,
+                                                     const WalWriterOptions& options) {
   TRY(index.reserve(1));
   std::unique_ptr<WalWriter> writer(new WalWriter(files, index, options));
   TRY(files.lock(ShmLock::write, 1, options.lock_wait_ms));
@@ -31,24 +32,27 @@ std::unique_ptr<WalWriter> WalWriter::block(LiveFiles& files, LiveIndex& index, 
 }
 
 //   the process before us died               what is found                       what is done
-//   while it wrote frames, or the log        leftovers behind mxFrame            nothing: the next append overwrites them
-//   between the two copies of the header     torn: [0] old, [1] new              [0] again
+//   while it wrote frames, or the log        leftovers behind mxFrame            nothing: the next append
+//   overwrites them between the two copies of the header     torn: [0] old, [1] new              [0] again
 //   while it wrote copy [0]                  torn: [0] wrong, [1] new            [1] again
 //   after a restart's header                 mxFrame 0, nBackfill of before      nBackfill 0
-//   in a backfill                            part of it in the file              the next backfill starts where this one did
+//   in a backfill                            part of it in the file              the next backfill starts
+//   where this one did
 Result<void> WalWriter::take_up_again() {
   sqlite::WalIndexHeader found;
   TRY_ASSIGN(const sqlite::HeaderState state, index_.read_header(found));
   if (state == sqlite::HeaderState::invalid || found.version != sqlite::kWalIndexVersion)
     return make_error(Errc::corrupt, files_.shm_name() + " has no valid header");
-  // Also what a primary's clients published last: from here on it is ours, see storage/recovery/unlogged_commits.h.
+  // Also what a primary's clients published last: from here on it is ours, see
+  // storage/recovery/unlogged_commits.h.
   const bool ours = found.unused != 0 && !sqlite::published_by_others(found);
   if (state == sqlite::HeaderState::torn || !ours) TRY(index_.publish(found.mx_frame + 1, {}, found, {}));
   if (found.mx_frame != 0) {
     TRY(index_.reserve(found.mx_frame));
     return adopt_header(found);
   }
-  constexpr std::array<IndexStore, 2> kNothing{{{IndexWord::backfilled, 0}, {IndexWord::backfill_attempted, 0}}};
+  constexpr std::array<IndexStore, 2> kNothing{
+      {{IndexWord::backfilled, 0}, {IndexWord::backfill_attempted, 0}}};
   TRY(index_.store(kNothing));
   std::array<std::byte, sqlite::kWalHeaderSize> bytes;
   TRY(read_full(files_.wal(), 0, bytes, files_.wal_name()));

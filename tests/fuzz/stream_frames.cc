@@ -1,5 +1,5 @@
-// The frames of the replication stream: any bytes, in any pieces, give frames or an error, and a frame that is accepted
-// can be encoded again.
+// The frames of the replication stream: any bytes, in any pieces, give frames or an error, and a frame that
+// is accepted can be encoded again.
 #include <algorithm>
 #include <cstdint>
 #include <cstdlib>

@@ -83,8 +83,7 @@ std::string fault_of(const json::object& object) {
   if (kind == nullptr || *kind != "Lease" || version == nullptr || *version != "coordination.k8s.io/v1")
     return "no kind is registered for this";
   const json::object& metadata = object.at("metadata").as_object();
-  if (!is_text(metadata.at("name"), kSubdomain))
-    return "metadata.name: a lowercase RFC 1123 subdomain";
+  if (!is_text(metadata.at("name"), kSubdomain)) return "metadata.name: a lowercase RFC 1123 subdomain";
   if (const json::value* annotations = metadata.if_contains("annotations")) {
     std::size_t size = 0;
     for (const auto& [name, value] : annotations->as_object()) {

@@ -1,11 +1,11 @@
-// A FileSystem that counts operations, fails chosen ones, and can lose what was not synced, as a power failure does.
-// Nothing is really synced, which makes tests fast.
+// A FileSystem that counts operations, fails chosen ones, and can lose what was not synced, as a power
+// failure does. Nothing is really synced, which makes tests fast.
 //
-// Fault model: an operation fails before it does anything, except that a failed write leaves its first half behind.
-// After power_loss() each file that was written through this object has its content as of the last sync_data() and,
-// independently for each later write, any part of it in pieces of 512 bytes; truncations since are done or not.
-// Creations, renames and removals are never lost (a journaling file system that orders metadata). Stores through
-// mappings are not seen.
+// Fault model: an operation fails before it does anything, except that a failed write leaves its first half
+// behind. After power_loss() each file that was written through this object has its content as of the last
+// sync_data() and, independently for each later write, any part of it in pieces of 512 bytes; truncations
+// since are done or not. Creations, renames and removals are never lost (a journaling file system that orders
+// metadata). Stores through mappings are not seen.
 #pragma once
 
 #include <functional>

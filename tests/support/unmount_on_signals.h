@@ -12,7 +12,8 @@ namespace sluice::test {
 
 inline char unmount_this[4096] = {};
 
-/// From now on SIGTERM, SIGINT and SIGHUP detach this mount point before they end the process. One mount at a time.
+/// From now on SIGTERM, SIGINT and SIGHUP detach this mount point before they end the process. One mount at a
+/// time.
 inline void unmount_on_signals(const std::string& mountpoint) {
   std::strncpy(unmount_this, mountpoint.c_str(), sizeof unmount_this - 1);
   struct sigaction action {};

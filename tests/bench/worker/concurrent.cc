@@ -106,7 +106,8 @@ void visibility_writer(const Arguments& arguments, Barrier& barrier, Sightings& 
   barrier.wait();
 }
 
-// Polls until it has seen the writer's last id. An id that goes back would be a reader seeing an older snapshot.
+// Polls until it has seen the writer's last id. An id that goes back would be a reader seeing an older
+// snapshot.
 void visibility_reader(const Arguments& arguments, Barrier& barrier, Sightings& sightings) {
   constexpr std::uint64_t kDeadlineNs = 60'000'000'000u;
   Database database(arguments.text("replica"), true);
@@ -126,7 +127,8 @@ void visibility_reader(const Arguments& arguments, Barrier& barrier, Sightings& 
     const std::uint64_t id = look();
     const std::uint64_t now = now_ns();
     ++sightings.polls;
-    if (id < seen) fail("the replica went back from row " + std::to_string(seen) + " to " + std::to_string(id));
+    if (id < seen)
+      fail("the replica went back from row " + std::to_string(seen) + " to " + std::to_string(id));
     if (id > seen) progress = now;
     while (seen < id) sightings.seen_ns[++seen] = now;
     const std::uint64_t last = sightings.last_id.load(std::memory_order_acquire);
@@ -141,7 +143,8 @@ void visibility_reader(const Arguments& arguments, Barrier& barrier, Sightings& 
 }  // namespace
 
 void run_mixed(const Arguments& arguments) {
-  const auto readers = static_cast<unsigned>(std::min<std::uint64_t>(arguments.number("readers"), kMostReaders));
+  const auto readers =
+      static_cast<unsigned>(std::min<std::uint64_t>(arguments.number("readers"), kMostReaders));
   const SharedMemory memory(sizeof(MixedCounts));
   auto& counts = *memory.as<MixedCounts>();
   Barrier barrier(readers + 2);
@@ -157,7 +160,10 @@ void run_mixed(const Arguments& arguments) {
   std::uint64_t reads = 0;
   for (unsigned i = 0; i < readers; ++i) reads += counts.reads[i];
   Report report;
-  report.add("ops", counts.writes).add("reads", reads).add("start_ns", counts.start_ns).add("end_ns", counts.end_ns);
+  report.add("ops", counts.writes)
+      .add("reads", reads)
+      .add("start_ns", counts.start_ns)
+      .add("end_ns", counts.end_ns);
   report.add("rows_total", counts.rows);
   finish(report);
   barrier.wait();

@@ -23,11 +23,14 @@ void end_parent_of_helper() {
 }
 
 SharedMemory::SharedMemory(std::size_t size)
-    : address_(::mmap(nullptr, size, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0)), size_(size) {
+    : address_(::mmap(nullptr, size, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0)),
+      size_(size) {
   if (address_ == MAP_FAILED) fail("mmap");
 }
 
-SharedMemory::~SharedMemory() { ::munmap(address_, size_); }
+SharedMemory::~SharedMemory() {
+  ::munmap(address_, size_);
+}
 
 Barrier::Barrier(unsigned processes) : memory_(sizeof(pthread_barrier_t)) {
   pthread_barrierattr_t attributes;

@@ -21,7 +21,9 @@ class SharedMemory {
   SharedMemory(const SharedMemory&) = delete;
   SharedMemory& operator=(const SharedMemory&) = delete;
   template <typename T>
-  T* as() const { return static_cast<T*>(address_); }
+  T* as() const {
+    return static_cast<T*>(address_);
+  }
 
  private:
   void* address_;

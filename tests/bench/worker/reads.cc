@@ -73,7 +73,8 @@ void run_read(const Arguments& arguments) {
   const bool read_only = arguments.number_or("readonly", 0) != 0;
   const std::string& path = arguments.text("path");
   Database database(path, read_only);
-  if (const auto cache = arguments.number_or("cache", 0); cache != 0) database.run("pragma cache_size=" + std::to_string(cache));
+  if (const auto cache = arguments.number_or("cache", 0); cache != 0)
+    database.run("pragma cache_size=" + std::to_string(cache));
   if (!read_only) prepare_wal(database, arguments);
   const std::int64_t rows = database.integer("select count(*) from t");
   if (rows == 0) fail(path + " has no rows");

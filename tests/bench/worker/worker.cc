@@ -45,9 +45,10 @@ void expect_line(std::string_view wanted) {
 
 std::string make_text(std::size_t size) {
   constexpr std::array<const char*, 32> kWords = {
-      "order",  "invoice", "customer", "status", "pending", "shipped", "amount", "created", "updated", "2026-11-20", "12:31:07",
-      "Berlin", "Paris",   "Toronto",  "null",   "true",    "false",   "email",  "example", "session", "request",    "404",
-      "200",    "cache",   "user_id",  "total",  "currency", "EUR",    "USD",    "note",    "delivered", "warehouse"};
+      "order",   "invoice",    "customer", "status",  "pending", "shipped", "amount",    "created",
+      "updated", "2026-11-20", "12:31:07", "Berlin",  "Paris",   "Toronto", "null",      "true",
+      "false",   "email",      "example",  "session", "request", "404",     "200",       "cache",
+      "user_id", "total",      "currency", "EUR",     "USD",     "note",    "delivered", "warehouse"};
   Random random(42);
   std::string text;
   text.reserve(size + 16);
@@ -124,8 +125,12 @@ Report& Report::field(std::string_view name, const std::string& value) {
   return *this;
 }
 
-Report& Report::add(std::string_view name, std::uint64_t value) { return field(name, std::to_string(value)); }
-Report& Report::add(std::string_view name, std::string_view value) { return field(name, "\"" + std::string(value) + "\""); }
+Report& Report::add(std::string_view name, std::uint64_t value) {
+  return field(name, std::to_string(value));
+}
+Report& Report::add(std::string_view name, std::string_view value) {
+  return field(name, "\"" + std::string(value) + "\"");
+}
 
 Report& Report::add(std::string_view name, double value) {
   char buffer[64];
@@ -158,7 +163,8 @@ void Latencies::report(Report& report, std::string_view prefix) {
 
 Database::Database(const std::string& path, bool read_only) {
   const int flags = read_only ? SQLITE_OPEN_READONLY : SQLITE_OPEN_READWRITE | SQLITE_OPEN_CREATE;
-  if (sqlite3_open_v2(path.c_str(), &db_, flags, nullptr) != SQLITE_OK) fail("open " + path + ": " + sqlite3_errmsg(db_));
+  if (sqlite3_open_v2(path.c_str(), &db_, flags, nullptr) != SQLITE_OK)
+    fail("open " + path + ": " + sqlite3_errmsg(db_));
   sqlite3_busy_timeout(db_, kBusyTimeoutMs);
 }
 
@@ -169,7 +175,8 @@ Database::~Database() {
 void Database::run(const std::string& sql) {
   char* message = nullptr;
   if (sqlite3_exec(db_, sql.c_str(), nullptr, nullptr, &message) != SQLITE_OK) {
-    fail(sql + ": " + (message != nullptr ? message : "?") + " (" + std::to_string(sqlite3_extended_errcode(db_)) + ")");
+    fail(sql + ": " + (message != nullptr ? message : "?") + " (" +
+         std::to_string(sqlite3_extended_errcode(db_)) + ")");
   }
 }
 
@@ -197,18 +204,23 @@ std::uint64_t Database::size_bytes() {
 
 Statement::Statement(Database& database, const char* sql) : db_(database.handle()) {
   if (sqlite3_prepare_v2(db_, sql, -1, &statement_, nullptr) != SQLITE_OK) {
-    fail(std::string(sql) + ": " + sqlite3_errmsg(db_) + " (" + std::to_string(sqlite3_extended_errcode(db_)) + ")");
+    fail(std::string(sql) + ": " + sqlite3_errmsg(db_) + " (" +
+         std::to_string(sqlite3_extended_errcode(db_)) + ")");
   }
 }
 
-Statement::~Statement() { sqlite3_finalize(statement_); }
+Statement::~Statement() {
+  sqlite3_finalize(statement_);
+}
 
 void Statement::bind(int index, std::int64_t value) {
-  if (sqlite3_bind_int64(statement_, index, value) != SQLITE_OK) fail(std::string("bind: ") + sqlite3_errmsg(db_));
+  if (sqlite3_bind_int64(statement_, index, value) != SQLITE_OK)
+    fail(std::string("bind: ") + sqlite3_errmsg(db_));
 }
 
 void Statement::bind(int index, std::string_view text) {
-  if (sqlite3_bind_text(statement_, index, text.data(), static_cast<int>(text.size()), SQLITE_STATIC) != SQLITE_OK) {
+  if (sqlite3_bind_text(statement_, index, text.data(), static_cast<int>(text.size()), SQLITE_STATIC) !=
+      SQLITE_OK) {
     fail(std::string("bind: ") + sqlite3_errmsg(db_));
   }
 }
@@ -223,11 +235,15 @@ bool Statement::step() {
   return false;
 }
 
-void Statement::reset() { sqlite3_reset(statement_); }
+void Statement::reset() {
+  sqlite3_reset(statement_);
+}
 
 std::string_view Statement::view(int column) const {
   const auto* text = reinterpret_cast<const char*>(sqlite3_column_text(statement_, column));
-  return text == nullptr ? std::string_view() : std::string_view(text, static_cast<std::size_t>(sqlite3_column_bytes(statement_, column)));
+  return text == nullptr
+             ? std::string_view()
+             : std::string_view(text, static_cast<std::size_t>(sqlite3_column_bytes(statement_, column)));
 }
 
 std::uint64_t Random::next() {

@@ -1,5 +1,6 @@
-// What the commands of the benchmark worker share: arguments, clock, SQLite handles, the handshake with the orchestrator.
-// A worker that meets anything unexpected says what on stderr and ends with status 1: a benchmark of failures is none.
+// What the commands of the benchmark worker share: arguments, clock, SQLite handles, the handshake with the
+// orchestrator. A worker that meets anything unexpected says what on stderr and ends with status 1: a
+// benchmark of failures is none.
 #pragma once
 
 #include <sqlite3.h>
@@ -48,7 +49,8 @@ class Report {
 
 /// Setting up is done: says "ready" and waits for "go".
 void wait_for_go();
-/// Prints the result and waits for "quit"; until then connections stay open, so that closing them is not measured.
+/// Prints the result and waits for "quit"; until then connections stay open, so that closing them is not
+/// measured.
 void finish(const Report& report);
 
 /// Durations of single operations.
@@ -75,7 +77,8 @@ class Database {
   void run(const std::string& sql);
   std::int64_t integer(const std::string& sql);
   std::string text(const std::string& sql);
-  /// Sets journal mode ("wal", "delete", …) and synchronous ("normal", "full", …); fails if SQLite did not take it.
+  /// Sets journal mode ("wal", "delete", …) and synchronous ("normal", "full", …); fails if SQLite did not
+  /// take it.
   void set_modes(const Arguments& arguments);
   std::uint64_t size_bytes();
 
@@ -92,7 +95,7 @@ class Statement {
 
   void bind(int index, std::int64_t value);
   void bind(int index, std::string_view text);  ///< must stay alive until the statement is reset
-  bool step();  ///< true: a row
+  bool step();                                  ///< true: a row
   void reset();
   std::int64_t integer(int column) const { return sqlite3_column_int64(statement_, column); }
   std::string_view view(int column) const;
@@ -102,9 +105,10 @@ class Statement {
   sqlite3_stmt* statement_ = nullptr;
 };
 
-/// The table of every workload: t(id integer primary key, body text). A row's body follows from its id: words of a small
-/// vocabulary, which LZ4 compresses about as well as ordinary text.
-constexpr const char* kCreateTable = "create table if not exists t(id integer primary key, body text not null)";
+/// The table of every workload: t(id integer primary key, body text). A row's body follows from its id: words
+/// of a small vocabulary, which LZ4 compresses about as well as ordinary text.
+constexpr const char* kCreateTable =
+    "create table if not exists t(id integer primary key, body text not null)";
 std::string_view body_of(std::int64_t id, std::size_t size);
 
 /// splitmix64.

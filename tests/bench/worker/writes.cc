@@ -11,8 +11,11 @@ constexpr std::uint64_t kWarmUpTransactions = 20;
 class Inserter {
  public:
   Inserter(Database& database, std::size_t size)
-      : begin_(database, "begin immediate"), insert_(database, "insert into t(id, body) values(?1, ?2)"),
-        commit_(database, "commit"), size_(size), next_(database.integer("select coalesce(max(id), 0) from t") + 1) {}
+      : begin_(database, "begin immediate"),
+        insert_(database, "insert into t(id, body) values(?1, ?2)"),
+        commit_(database, "commit"),
+        size_(size),
+        next_(database.integer("select coalesce(max(id), 0) from t") + 1) {}
 
   void autocommit() { insert(); }
 
@@ -69,7 +72,8 @@ void run_insert(const Arguments& arguments) {
   }
   Report report;
   report.add("ops", transactions).add("rows", transactions * rows).add("start_ns", start).add("end_ns", at);
-  report.add("rows_total", static_cast<std::uint64_t>(inserter.next_id() - 1)).add("bytes", database.size_bytes());
+  report.add("rows_total", static_cast<std::uint64_t>(inserter.next_id() - 1))
+      .add("bytes", database.size_bytes());
   latencies.report(report, "");
   finish(report);
 }
@@ -97,7 +101,8 @@ void run_load(const Arguments& arguments) {
   const std::uint64_t end = now_ns();
   Report report;
   report.add("ops", transactions).add("rows", rows).add("start_ns", start).add("end_ns", end);
-  report.add("rows_total", static_cast<std::uint64_t>(inserter.next_id() - 1)).add("bytes", database.size_bytes());
+  report.add("rows_total", static_cast<std::uint64_t>(inserter.next_id() - 1))
+      .add("bytes", database.size_bytes());
   finish(report);
 }
 
@@ -106,7 +111,8 @@ void run_check(const Arguments& arguments) {
   Report report;
   report.add("rows_total", static_cast<std::uint64_t>(database.integer("select count(*) from t")));
   report.add("max_id", static_cast<std::uint64_t>(database.integer("select coalesce(max(id), 0) from t")));
-  if (arguments.number_or("quick_check", 0) != 0) report.add("quick_check", database.text("pragma quick_check(1)"));
+  if (arguments.number_or("quick_check", 0) != 0)
+    report.add("quick_check", database.text("pragma quick_check(1)"));
   finish(report);
 }
 

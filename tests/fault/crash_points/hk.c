@@ -4,7 +4,8 @@
 **   hook N die|wait [SKIP]     act when the hook is reached the (SKIP+1)th time
 **   persist_wal          no_close_checkpoint      busy MS
 **
-** Answers: "row a|b|…", "error EXTENDED-CODE message", then "done". A waiting hook says "hook N" and goes on after the
+** Answers: "row a|b|…", "error EXTENDED-CODE message", then "done". A waiting hook says "hook N" and goes on
+*after the
 ** line "go". End of input closes the connection and ends the program.
 */
 #include <stdio.h>
@@ -16,7 +17,7 @@
 
 extern void (*sluice_fault_hook)(int);
 
-static sqlite3 *db;
+static sqlite3* db;
 static int hook_number;
 static int hook_skip;
 static int hook_dies;
@@ -32,7 +33,7 @@ static void at_hook(int number) {
   } while (strncmp(line, "go", 2) != 0);
 }
 
-static int print_row(void *unused, int count, char **values, char **names) {
+static int print_row(void* unused, int count, char** values, char** names) {
   int i;
   (void)unused;
   (void)names;
@@ -46,7 +47,7 @@ static void check(int rc) {
   if (rc != SQLITE_OK) printf("error %d %s\n", sqlite3_extended_errcode(db), sqlite3_errmsg(db));
 }
 
-static void run_line(char *line) {
+static void run_line(char* line) {
   int number = 0;
   int other = 0;
   int used = 0;
@@ -74,7 +75,7 @@ static void run_line(char *line) {
     number = 1;
     check(sqlite3_file_control(db, "main", SQLITE_FCNTL_PERSIST_WAL, &number));
   } else if (strcmp(line, "no_close_checkpoint") == 0) {
-    check(sqlite3_db_config(db, SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1, (int *)0));
+    check(sqlite3_db_config(db, SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1, (int*)0));
   } else if (strcmp(line, "close") == 0) {
     sqlite3_close(db);
     db = 0;

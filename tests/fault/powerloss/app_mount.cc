@@ -47,11 +47,13 @@ bool inside = false;
 const Served* mount_of(const char* path) {
   const std::string_view text(path);
   for (const auto& [prefix, mount] : mounts)
-    if (text.starts_with(prefix) && (text.size() == prefix.size() || text[prefix.size()] == '/')) return &mount;
+    if (text.starts_with(prefix) && (text.size() == prefix.size() || text[prefix.size()] == '/'))
+      return &mount;
   return nullptr;
 }
 bool is_below_a_mount(const std::string& real) {
-  return std::any_of(mounts.begin(), mounts.end(), [&](const auto& mount) { return real.starts_with(mount.second.directory + "/"); });
+  return std::any_of(mounts.begin(), mounts.end(),
+                     [&](const auto& mount) { return real.starts_with(mount.second.directory + "/"); });
 }
 std::string backing(const char* path) {
   const Served* const mount = mount_of(path);
@@ -65,7 +67,8 @@ AppFile describe(const char* path) {
   file.path = below + (*below == '/' ? 1 : 0);
   file.kind = FileKind::database;
   file.database = file.path;
-  for (const auto& [suffix, kind] : {std::pair{"-journal", FileKind::journal}, {"-wal", FileKind::wal}, {"-shm", FileKind::shm}}) {
+  for (const auto& [suffix, kind] :
+       {std::pair{"-journal", FileKind::journal}, {"-wal", FileKind::wal}, {"-shm", FileKind::shm}}) {
     if (!file.path.ends_with(suffix)) continue;
     file.kind = kind;
     file.database = file.path.substr(0, file.path.size() - std::string(suffix).size());
@@ -143,19 +146,22 @@ int app_close(int fd) {
   const AppFile file = found->second;
   files.erase(found);
   const int rc = ::close(fd);
-  if (file.mount->observer != nullptr && file.kind != FileKind::directory) file.mount->observer->released(operation(OpKind::open, file));
+  if (file.mount->observer != nullptr && file.kind != FileKind::directory)
+    file.mount->observer->released(operation(OpKind::open, file));
   return rc;
 }
 
 ssize_t app_pwrite(int fd, const void* data, std::size_t n, off_t offset) {
   const auto found = files.find(fd);
-  const bool asked = found != files.end() && (found->second.kind == FileKind::database || found->second.kind == FileKind::journal ||
-                                              found->second.asked_wal);
+  const bool asked =
+      found != files.end() && (found->second.kind == FileKind::database ||
+                               found->second.kind == FileKind::journal || found->second.asked_wal);
   if (!asked) return ::pwrite(fd, data, n, offset);
   FuseOp op = operation(OpKind::write, found->second);
   op.offset = static_cast<std::uint64_t>(offset);
   op.data = ByteView(static_cast<const std::byte*>(data), n);
-  const int rc = ask(found->second, op, [&] { return ::pwrite(fd, data, n, offset) == static_cast<ssize_t>(n) ? 0 : EIO; });
+  const int rc = ask(found->second, op,
+                     [&] { return ::pwrite(fd, data, n, offset) == static_cast<ssize_t>(n) ? 0 : EIO; });
   return rc == 0 ? static_cast<ssize_t>(n) : -1;
 }
 
@@ -186,9 +192,11 @@ int app_unlink(const char* path) {
   const AppFile file = describe(path);
   FuseOp op = operation(OpKind::unlink, file);
   const auto has_database_open = [&file](const auto& one) {
-    return one.second.mount == file.mount && one.second.kind == FileKind::database && one.second.path == file.database;
+    return one.second.mount == file.mount && one.second.kind == FileKind::database &&
+           one.second.path == file.database;
   };
-  op.database_in_use = file.kind == FileKind::wal && std::count_if(files.begin(), files.end(), has_database_open) > 1;
+  op.database_in_use =
+      file.kind == FileKind::wal && std::count_if(files.begin(), files.end(), has_database_open) > 1;
   return ask(file, op, [&] { return ::unlink(real.c_str()) == 0 ? 0 : errno; });
 }
 
@@ -198,11 +206,21 @@ int two_files(int rc, bool in_mount, struct stat* st) {
   return rc;
 }
 
-int app_access(const char* path, int mode) { return ::access(backing(path).c_str(), mode); }
-int app_stat(const char* path, struct stat* st) { return two_files(::stat(backing(path).c_str(), st), mount_of(path) != nullptr, st); }
-int app_fstat(int fd, struct stat* st) { return two_files(::fstat(fd, st), files.contains(fd), st); }
-int app_lstat(const char* path, struct stat* st) { return ::lstat(backing(path).c_str(), st); }
-ssize_t app_readlink(const char* path, char* out, std::size_t n) { return ::readlink(backing(path).c_str(), out, n); }
+int app_access(const char* path, int mode) {
+  return ::access(backing(path).c_str(), mode);
+}
+int app_stat(const char* path, struct stat* st) {
+  return two_files(::stat(backing(path).c_str(), st), mount_of(path) != nullptr, st);
+}
+int app_fstat(int fd, struct stat* st) {
+  return two_files(::fstat(fd, st), files.contains(fd), st);
+}
+int app_lstat(const char* path, struct stat* st) {
+  return ::lstat(backing(path).c_str(), st);
+}
+ssize_t app_readlink(const char* path, char* out, std::size_t n) {
+  return ::readlink(backing(path).c_str(), out, n);
+}
 
 int app_fcntl(int fd, int command, ...) {
   va_list rest;
@@ -210,13 +228,21 @@ int app_fcntl(int fd, int command, ...) {
   void* const argument = va_arg(rest, void*);
   va_end(rest);
   switch (command) {
-    case F_SETLK: command = F_OFD_SETLK; break;
-    case F_SETLKW: command = F_OFD_SETLKW; break;
-    case F_GETLK: command = F_OFD_GETLK; break;
-    default: return ::fcntl(fd, command, argument);
+    case F_SETLK:
+      command = F_OFD_SETLK;
+      break;
+    case F_SETLKW:
+      command = F_OFD_SETLKW;
+      break;
+    case F_GETLK:
+      command = F_OFD_GETLK;
+      break;
+    default:
+      return ::fcntl(fd, command, argument);
   }
   auto* const lock = static_cast<struct flock*>(argument);
-  if (backing_files.contains(fd)) {  // to the kernel another file than that in the mount: nobody else locks it
+  if (backing_files.contains(
+          fd)) {  // to the kernel another file than that in the mount: nobody else locks it
     if (command == F_OFD_GETLK) lock->l_type = F_UNLCK;
     return 0;
   }
@@ -227,7 +253,8 @@ int app_fcntl(int fd, int command, ...) {
 template <class Function>
 void replace(const char* name, Function function) {
   sqlite3_vfs* const vfs = sqlite3_vfs_find("unix");
-  if (vfs->xSetSystemCall(vfs, name, reinterpret_cast<sqlite3_syscall_ptr>(function)) != SQLITE_OK) std::abort();
+  if (vfs->xSetSystemCall(vfs, name, reinterpret_cast<sqlite3_syscall_ptr>(function)) != SQLITE_OK)
+    std::abort();
 }
 
 }  // namespace
@@ -267,12 +294,17 @@ void AppMount::before_open(const std::string& prefix, std::function<int(const Fu
 
 void AppMount::for_each_open(const std::string& prefix, const std::function<void(const FuseOp&)>& visit) {
   for (const auto& [fd, file] : std::map(files))
-    if (file.mount->prefix == prefix && file.kind != FileKind::directory) visit(operation(fuse::OpKind::open, file));
+    if (file.mount->prefix == prefix && file.kind != FileKind::directory)
+      visit(operation(fuse::OpKind::open, file));
 }
 
-void AppMount::before_operation(std::function<void()> new_hook) { hook = std::move(new_hook); }
+void AppMount::before_operation(std::function<void()> new_hook) {
+  hook = std::move(new_hook);
+}
 
-int AppMount::remove(const std::string& path) { return app_unlink(path.c_str()); }
+int AppMount::remove(const std::string& path) {
+  return app_unlink(path.c_str());
+}
 
 int AppMount::copy_in(const std::string& from, const std::string& path) {
   constexpr std::size_t kPiece = 10'000;  // not at the borders of pages
@@ -303,14 +335,19 @@ int AppMount::rename(const std::string& from, const std::string& to) {
   op.new_path = target.path;
   op.replaces = ::access(backing(to.c_str()).c_str(), F_OK) == 0;
   if (op.replaces) op.replaced_kind = target.kind;
-  return ask(source, op, [&] { return ::rename(backing(from.c_str()).c_str(), backing(to.c_str()).c_str()) == 0 ? 0 : errno; });
+  return ask(source, op, [&] {
+    return ::rename(backing(from.c_str()).c_str(), backing(to.c_str()).c_str()) == 0 ? 0 : errno;
+  });
 }
 
 Connection::Connection(const std::string& path, bool create) {
-  code_ = sqlite3_open_v2(path.c_str(), &db_, SQLITE_OPEN_READWRITE | (create ? SQLITE_OPEN_CREATE : 0), nullptr);
+  code_ =
+      sqlite3_open_v2(path.c_str(), &db_, SQLITE_OPEN_READWRITE | (create ? SQLITE_OPEN_CREATE : 0), nullptr);
 }
 
-Connection::~Connection() { sqlite3_close(db_); }
+Connection::~Connection() {
+  sqlite3_close(db_);
+}
 
 std::string Connection::value(const std::string& sql, int* code) {
   sqlite3_stmt* statement = nullptr;

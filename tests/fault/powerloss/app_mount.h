@@ -1,9 +1,10 @@
-// What the mount does for an application, without a mount: SQLite in this process opens files below a prefix, its system calls are
-// led to a directory, and an Observer (fuse/observer.h) is asked around them as the file system would ask it: every write of a
-// database or journal, no write of a -wal or -shm (passthrough), all syncs, truncations and removals.
+// What the mount does for an application, without a mount: SQLite in this process opens files below a prefix,
+// its system calls are led to a directory, and an Observer (fuse/observer.h) is asked around them as the file
+// system would ask it: every write of a database or journal, no write of a -wal or -shm (passthrough), all
+// syncs, truncations and removals.
 //
-// SQLite's POSIX locks become locks of open file descriptions: with those of the node's own they would be of one process. Hence
-// at most one connection to a database at a time.
+// SQLite's POSIX locks become locks of open file descriptions: with those of the node's own they would be of
+// one process. Hence at most one connection to a database at a time.
 #pragma once
 
 #include <sqlite3.h>
@@ -20,7 +21,8 @@ class AppMount {
   static AppMount& instance();
   /// Once, before SQLite is used.
   void install();
-  /// Files below `prefix` are those in `directory` from now on. nullptr: nobody is asked. Several at a time, by prefix.
+  /// Files below `prefix` are those in `directory` from now on. nullptr: nobody is asked. Several at a time,
+  /// by prefix.
   void serve(const std::string& prefix, const std::string& directory, fuse::Observer* observer);
   /// Called before a file below `prefix` is opened; not 0: that is the answer.
   void before_open(const std::string& prefix, std::function<int(const fuse::Op&)> hook);

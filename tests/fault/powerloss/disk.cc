@@ -33,8 +33,10 @@ bool changes_names(OpKind kind) {
     case OpKind::make_directory:
     case OpKind::unlink:
     case OpKind::remove_directory:
-    case OpKind::rename: return true;
-    default: return false;
+    case OpKind::rename:
+      return true;
+    default:
+      return false;
   }
 }
 
@@ -85,8 +87,10 @@ std::vector<bool> Disk::choose_names(std::mt19937_64& random, Names names) const
     if (op.to_directory >= 0 && op.to_directory != op.directory) by_directory[op.to_directory].push_back(i);
   }
   for (const auto& [directory, ops] : by_directory) {
-    const auto certain = static_cast<std::size_t>(std::count_if(
-        ops.begin(), ops.end(), [this, d = directory](std::size_t i) { return names_[i].synced_in.contains(d); }));
+    const auto certain =
+        static_cast<std::size_t>(std::count_if(ops.begin(), ops.end(), [this, d = directory](std::size_t i) {
+          return names_[i].synced_in.contains(d);
+        }));
     // Often all or nothing: what a busy file system and an idle one do.
     const std::size_t open = ops.size() - certain;
     const std::size_t more = random() % 3 == 0 ? up_to(random, open) : random() % 2 == 0 ? open : 0;
@@ -119,14 +123,19 @@ void Disk::build(const std::vector<bool>& kept, std::map<int, std::map<std::stri
     auto& entries = directories[op.directory];
     switch (op.kind) {
       case OpKind::create:
-      case OpKind::make_directory: entries[op.name] = op.file; break;
+      case OpKind::make_directory:
+        entries[op.name] = op.file;
+        break;
       case OpKind::unlink:
-      case OpKind::remove_directory: entries.erase(op.name); break;
+      case OpKind::remove_directory:
+        entries.erase(op.name);
+        break;
       case OpKind::rename:
         entries.erase(op.name);
         directories[op.to_directory][op.to_name] = op.file;
         break;
-      default: break;
+      default:
+        break;
     }
   }
 }
@@ -146,7 +155,8 @@ Bytes Disk::content(int file, std::mt19937_64& random, Data data, std::size_t cu
     const std::uint64_t end = op.offset + op.data.size();
     for (std::uint64_t from = op.offset; from < end && (whole || torn);) {
       const std::uint64_t to = std::min(end, (from / kPage + 1) * kPage);
-      const ByteView piece = ByteView(op.data).subspan(static_cast<std::size_t>(from - op.offset), static_cast<std::size_t>(to - from));
+      const ByteView piece = ByteView(op.data).subspan(static_cast<std::size_t>(from - op.offset),
+                                                       static_cast<std::size_t>(to - from));
       if (whole || random() % 2 == 0) {
         put(content, from, piece);
       } else if (content.size() < to && random() % 2 == 0) {
@@ -194,7 +204,8 @@ void write_image(const Image& image, const std::string& directory) {
     for (std::size_t at = 0; at < content.size(); at += kPage) {
       const std::size_t n = std::min<std::size_t>(kPage, content.size() - at);
       if (std::memcmp(content.data() + at, zeros.data(), n) == 0) continue;
-      if (::pwrite(fd, content.data() + at, n, static_cast<off_t>(at)) != static_cast<ssize_t>(n)) std::abort();
+      if (::pwrite(fd, content.data() + at, n, static_cast<off_t>(at)) != static_cast<ssize_t>(n))
+        std::abort();
     }
     ::close(fd);
   }

@@ -1,13 +1,16 @@
 // What a disk may have after a loss of power: the fault model (docs/decisions/0007).
 //
-//   journal   ext4 with data=ordered: creations, removals and renames survive as a prefix of their global order, and every sync of
+//   journal   ext4 with data=ordered: creations, removals and renames survive as a prefix of their global
+//   order, and every sync of
 //             anything makes all of them that came before it survive.
-//   names     what POSIX promises: names survive in order within one directory, and for certain only up to its last sync; a rename
+//   names     what POSIX promises: names survive in order within one directory, and for certain only up to
+//   its last sync; a rename
 //             between directories happens in both or in neither.
 //
-// In both, a file's content is that of its last sync, and of what was written since, in pieces of at most 4 KiB that end at
-// multiples of it, any subset: none, all, a prefix of the order in which it was written (with a torn last piece), or each with its
-// own luck. Pieces that are lost may leave the size that they would have made (zeros). Truncations are kept or lost likewise.
+// In both, a file's content is that of its last sync, and of what was written since, in pieces of at most 4
+// KiB that end at multiples of it, any subset: none, all, a prefix of the order in which it was written (with
+// a torn last piece), or each with its own luck. Pieces that are lost may leave the size that they would have
+// made (zeros). Truncations are kept or lost likewise.
 #pragma once
 
 #include <map>
@@ -33,7 +36,7 @@ struct Policy {
 Policy policy_of(std::mt19937_64& random);
 
 struct Image {
-  std::map<std::string, Bytes> files;   ///< by path relative to the root
+  std::map<std::string, Bytes> files;  ///< by path relative to the root
   std::set<std::string> directories;
 };
 
@@ -59,7 +62,8 @@ class Disk {
 
   std::vector<bool> choose_names(std::mt19937_64& random, Names names) const;
   Bytes content(int file, std::mt19937_64& random, Data data, std::size_t cut) const;
-  void build(const std::vector<bool>& kept, std::map<int, std::map<std::string, int>>& directories, std::set<int>& known) const;
+  void build(const std::vector<bool>& kept, std::map<int, std::map<std::string, int>>& directories,
+             std::set<int>& known) const;
 
   const std::vector<Op>& ops_;
   std::size_t point_ = 0;

@@ -1,4 +1,5 @@
-// This program's system calls on files, recorded (trace.h). The dynamic linker finds these before the C library's.
+// This program's system calls on files, recorded (trace.h). The dynamic linker finds these before the C
+// library's.
 #include <fcntl.h>
 #include <sys/mman.h>
 #include <sys/stat.h>
@@ -26,7 +27,9 @@ bool is_forgotten(int fd) {
   return n > 0 && std::string_view(path, static_cast<std::size_t>(n)).ends_with(forgotten);
 }
 
-Recorder& recorder() { return Recorder::instance(); }
+Recorder& recorder() {
+  return Recorder::instance();
+}
 
 bool is_there(const char* path) {
   struct stat st {};
@@ -49,7 +52,8 @@ int recorded_open(const char* path, int flags, mode_t mode) {
 ssize_t recorded_pwrite(int fd, const void* data, std::size_t n, off_t offset) {
   const std::lock_guard lock(recorder().lock());
   const ssize_t written = ::syscall(SYS_pwrite64, fd, data, n, offset);
-  if (written > 0) recorder().written(fd, static_cast<std::uint64_t>(offset), data, static_cast<std::size_t>(written));
+  if (written > 0)
+    recorder().written(fd, static_cast<std::uint64_t>(offset), data, static_cast<std::size_t>(written));
   return written;
 }
 
@@ -87,14 +91,20 @@ void* recorded_mmap(void* address, std::size_t length, int protection, int flags
 
 }  // namespace
 
-void set_app_sync(AppSync hook) { app_sync = std::move(hook); }
-void before_sync(std::function<void()> hook) { sync_hook = std::move(hook); }
+void set_app_sync(AppSync hook) {
+  app_sync = std::move(hook);
+}
+void before_sync(std::function<void()> hook) {
+  sync_hook = std::move(hook);
+}
 
 int real_open(const char* path, int flags, mode_t mode) {
   return static_cast<int>(::syscall(SYS_openat, AT_FDCWD, path, flags, mode));
 }
 
-void forget_syncs(const std::string& suffix) { forgotten = suffix; }
+void forget_syncs(const std::string& suffix) {
+  forgotten = suffix;
+}
 
 int real_sync(int fd, bool by_application) {
   const std::lock_guard lock(recorder().lock());
@@ -125,14 +135,30 @@ int open64(const char* path, int flags, ...) {
   va_end(rest);
   return pl::recorded_open(path, flags, mode);
 }
-ssize_t pwrite(int fd, const void* data, size_t n, off_t offset) { return pl::recorded_pwrite(fd, data, n, offset); }
-ssize_t pwrite64(int fd, const void* data, size_t n, off64_t offset) { return pl::recorded_pwrite(fd, data, n, offset); }
-int ftruncate(int fd, off_t size) noexcept { return pl::recorded_ftruncate(fd, size); }
-int ftruncate64(int fd, off64_t size) noexcept { return pl::recorded_ftruncate(fd, size); }
-int fsync(int fd) { return pl::recorded_sync(fd); }
-int fdatasync(int fd) { return pl::recorded_sync(fd); }
-int unlink(const char* path) noexcept { return pl::recorded_remove(path, false); }
-int rmdir(const char* path) noexcept { return pl::recorded_remove(path, true); }
+ssize_t pwrite(int fd, const void* data, size_t n, off_t offset) {
+  return pl::recorded_pwrite(fd, data, n, offset);
+}
+ssize_t pwrite64(int fd, const void* data, size_t n, off64_t offset) {
+  return pl::recorded_pwrite(fd, data, n, offset);
+}
+int ftruncate(int fd, off_t size) noexcept {
+  return pl::recorded_ftruncate(fd, size);
+}
+int ftruncate64(int fd, off64_t size) noexcept {
+  return pl::recorded_ftruncate(fd, size);
+}
+int fsync(int fd) {
+  return pl::recorded_sync(fd);
+}
+int fdatasync(int fd) {
+  return pl::recorded_sync(fd);
+}
+int unlink(const char* path) noexcept {
+  return pl::recorded_remove(path, false);
+}
+int rmdir(const char* path) noexcept {
+  return pl::recorded_remove(path, true);
+}
 
 int rename(const char* from, const char* to) noexcept {
   if (!pl::recorder().watches(from)) return static_cast<int>(::syscall(SYS_rename, from, to));

@@ -1,5 +1,5 @@
-// powerloss --seed N --points N --steps N [--world primary|replica|foreign|all] [--at POINT --sample N] [--forget SUFFIX] [--keep]:
-// see docs/TESTING.md.
+// powerloss --seed N --points N --steps N [--world primary|replica|foreign|all] [--at POINT --sample N]
+// [--forget SUFFIX] [--keep]: see docs/TESTING.md.
 #include <signal.h>
 #include <stdlib.h>
 #include <unistd.h>
@@ -53,8 +53,10 @@ class Run {
     for (const char* world : {"primary", "replica", "foreign"}) {
       if (options_.world == "all" || options_.world == world) worlds.push_back(world);
     }
-    const std::uint64_t share = (options_.points + worlds.size() - 1) / worlds.size();  // few points are for all worlds, too
-    for (std::uint64_t seed = options_.seed; totals_.points < options_.points && totals_.failures < options_.most_failures; ++seed) {
+    const std::uint64_t share =
+        (options_.points + worlds.size() - 1) / worlds.size();  // few points are for all worlds, too
+    for (std::uint64_t seed = options_.seed;
+         totals_.points < options_.points && totals_.failures < options_.most_failures; ++seed) {
       for (const char* world : worlds) trace(world, seed, std::min(kPointsOfATrace, share));
       if (options_.at >= 0) break;
     }
@@ -62,7 +64,8 @@ class Run {
   }
 
  private:
-  static std::unique_ptr<World> make_world(const std::string& kind, std::uint64_t seed, const std::string& directory) {
+  static std::unique_ptr<World> make_world(const std::string& kind, std::uint64_t seed,
+                                           const std::string& directory) {
     if (kind == "replica") return make_replica_world(seed, directory);
     return kind == "primary" ? make_primary_world(seed, directory) : make_foreign_world(seed, directory);
   }
@@ -75,7 +78,8 @@ class Run {
       world->record(options_.steps);
     } catch (const std::exception& error) {
       ++totals_.failures;
-      std::printf("FAILED: %s, seed %llu, before any image: %s\n", kind.c_str(), static_cast<unsigned long long>(seed), error.what());
+      std::printf("FAILED: %s, seed %llu, before any image: %s\n", kind.c_str(),
+                  static_cast<unsigned long long>(seed), error.what());
       return;
     }
     Disk disk(world->ops());
@@ -84,16 +88,18 @@ class Run {
     const std::uint64_t wanted = std::min(most, options_.points - std::min(options_.points, totals_.points));
     // Every point between two operations in turn, as often as it takes.
     for (std::uint64_t i = 0; i < wanted && totals_.failures < options_.most_failures; ++i) {
-      const std::size_t point = options_.at >= 0 ? static_cast<std::size_t>(options_.at) : world->first() + all * (i + 1) / wanted;
+      const std::size_t point =
+          options_.at >= 0 ? static_cast<std::size_t>(options_.at) : world->first() + all * (i + 1) / wanted;
       disk.advance(point);
-      one(*world, disk, kind, seed, point, options_.at >= 0 ? static_cast<std::uint64_t>(options_.sample) : i, directory);
+      one(*world, disk, kind, seed, point, options_.at >= 0 ? static_cast<std::uint64_t>(options_.sample) : i,
+          directory);
       if (options_.at >= 0) break;
     }
     if (!options_.keep) remove_tree(directory);
   }
 
-  void one(World& world, const Disk& disk, const std::string& kind, std::uint64_t seed, std::size_t point, std::uint64_t sample,
-           const std::string& directory) {
+  void one(World& world, const Disk& disk, const std::string& kind, std::uint64_t seed, std::size_t point,
+           std::uint64_t sample, const std::string& directory) {
     std::mt19937_64 random(seed * 1'000'003 + point * 7919 + sample);
     const Policy policy = policy_of(random);
     const std::string image = directory + "/image";
@@ -109,10 +115,12 @@ class Run {
       return;
     }
     ++totals_.failures;
-    std::printf("FAILED: %s, seed %llu, point %zu of %zu, sample %llu (%s): %s\n  again: tests/fault/powerloss/run --steps %d --seed %llu --world %s --at %zu --sample %llu --keep\n",
-                kind.c_str(), static_cast<unsigned long long>(seed), point, world.ops().size(), static_cast<unsigned long long>(sample),
-                name_of(policy), wrong.c_str(), options_.steps, static_cast<unsigned long long>(seed), kind.c_str(), point,
-                static_cast<unsigned long long>(sample));
+    std::printf(
+        "FAILED: %s, seed %llu, point %zu of %zu, sample %llu (%s): %s\n  again: tests/fault/powerloss/run "
+        "--steps %d --seed %llu --world %s --at %zu --sample %llu --keep\n",
+        kind.c_str(), static_cast<unsigned long long>(seed), point, world.ops().size(),
+        static_cast<unsigned long long>(sample), name_of(policy), wrong.c_str(), options_.steps,
+        static_cast<unsigned long long>(seed), kind.c_str(), point, static_cast<unsigned long long>(sample));
     if (!options_.keep) return;
     const std::string kept = directory + "/failed";
     remove_tree(kept);
@@ -123,13 +131,15 @@ class Run {
   }
 
   static void dump(const std::vector<Op>& ops, std::size_t point) {
-    static const char* const kinds[] = {"write", "truncate", "sync", "create", "mkdir", "unlink", "rmdir", "rename", "syncdir", "note"};
+    static const char* const kinds[] = {"write",  "truncate", "sync",   "create",  "mkdir",
+                                        "unlink", "rmdir",    "rename", "syncdir", "note"};
     for (std::size_t i = 0; i < point; ++i) {
       const Op& op = ops[i];
       if (op.kind == OpKind::write && i + 100 < point) continue;
-      std::printf("  %zu %s file %d dir %d %s%s%s offset %llu bytes %zu note %d\n", i, kinds[static_cast<int>(op.kind)], op.file, op.directory,
-                  op.name.c_str(), op.to_name.empty() ? "" : " -> ", op.to_name.c_str(), static_cast<unsigned long long>(op.offset),
-                  op.data.size(), op.note);
+      std::printf("  %zu %s file %d dir %d %s%s%s offset %llu bytes %zu note %d\n", i,
+                  kinds[static_cast<int>(op.kind)], op.file, op.directory, op.name.c_str(),
+                  op.to_name.empty() ? "" : " -> ", op.to_name.c_str(),
+                  static_cast<unsigned long long>(op.offset), op.data.size(), op.note);
     }
   }
 
@@ -182,8 +192,10 @@ void clean_up_and_die(int) {
 int main_inner(int argc, char** argv) {
   Options options;
   if (!parse(argc, argv, options)) {
-    std::fprintf(stderr, "powerloss [--seed N] [--points N] [--steps N] [--world primary|replica|foreign|all] [--at POINT --sample N] "
-                         "[--failures N] [--forget SUFFIX] [--keep] [--verbose]\n");
+    std::fprintf(stderr,
+                 "powerloss [--seed N] [--points N] [--steps N] [--world primary|replica|foreign|all] [--at "
+                 "POINT --sample N] "
+                 "[--failures N] [--forget SUFFIX] [--keep] [--verbose]\n");
     return 2;
   }
   if (options.verbose) {
@@ -192,7 +204,8 @@ int main_inner(int argc, char** argv) {
     silence_logging();
   }
   // In memory: nothing here depends on the file system, and there are thousands of images.
-  std::string scratch = ::access("/dev/shm", W_OK) == 0 ? "/dev/shm/sluice-powerloss-XXXXXX" : "/tmp/sluice-powerloss-XXXXXX";
+  std::string scratch =
+      ::access("/dev/shm", W_OK) == 0 ? "/dev/shm/sluice-powerloss-XXXXXX" : "/tmp/sluice-powerloss-XXXXXX";
   if (::mkdtemp(scratch.data()) == nullptr) return 2;
   scratch_directory = scratch;
   ::signal(SIGTERM, clean_up_and_die);
@@ -201,9 +214,11 @@ int main_inner(int argc, char** argv) {
   const auto began = std::chrono::steady_clock::now();
   const Totals totals = Run(options, scratch).go();
   const double seconds = std::chrono::duration<double>(std::chrono::steady_clock::now() - began).count();
-  std::printf("%llu images of %llu operations in %.1f s; %llu where SQLite itself finds damage; %llu failures\n",
-              static_cast<unsigned long long>(totals.points), static_cast<unsigned long long>(totals.operations), seconds,
-              static_cast<unsigned long long>(totals.images_of_sqlite_damage), static_cast<unsigned long long>(totals.failures));
+  std::printf(
+      "%llu images of %llu operations in %.1f s; %llu where SQLite itself finds damage; %llu failures\n",
+      static_cast<unsigned long long>(totals.points), static_cast<unsigned long long>(totals.operations),
+      seconds, static_cast<unsigned long long>(totals.images_of_sqlite_damage),
+      static_cast<unsigned long long>(totals.failures));
   if (!options.keep) remove_tree(scratch);
   return totals.failures == 0 ? 0 : 1;
 }

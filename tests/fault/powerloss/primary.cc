@@ -1,9 +1,8 @@
-// A primary: SQLite commits through the mount's stand-in, capture makes change sets of it, a publisher that only takes notes "ships"
-// what it is told that it may ship.
+// A primary: SQLite commits through the mount's stand-in, capture makes change sets of it, a publisher that
+// only takes notes "ships" what it is told that it may ship.
+#include <fmt/format.h>
 #include <sqlite3.h>
 #include <unistd.h>
-
-#include <fmt/format.h>
 
 #include <algorithm>
 #include <map>
@@ -41,9 +40,15 @@ struct Note {
 
 class PrimaryWorld final : public World, public ShipObserver {
  public:
-  /// `foreign`: programs that are not SQLite change databases, too, and one has its journal in memory, or none.
+  /// `foreign`: programs that are not SQLite change databases, too, and one has its journal in memory, or
+  /// none.
   PrimaryWorld(std::uint64_t seed, const std::string& scratch, bool foreign)
-      : random_(seed), seed_(seed), foreign_(foreign), scratch_(scratch), data_(scratch + "/data"), mount_(scratch + "/mnt"),
+      : random_(seed),
+        seed_(seed),
+        foreign_(foreign),
+        scratch_(scratch),
+        data_(scratch + "/data"),
+        mount_(scratch + "/mnt"),
         reference_(scratch + "/reference") {}
 
   void record(int steps) override;
@@ -83,7 +88,8 @@ class PrimaryWorld final : public World, public ShipObserver {
   void move(Use& from, Use& to);
   std::map<std::string, Promise> promises(std::size_t point) const;
   Found look(const Use& use);
-  std::string check_database(PrimaryNode& node, const Use& use, const Found& reference, const Promise& promise);
+  std::string check_database(PrimaryNode& node, const Use& use, const Found& reference,
+                             const Promise& promise);
 
   std::mt19937_64 random_;
   const std::uint64_t seed_;
@@ -125,8 +131,8 @@ void PrimaryWorld::open(Use& use) {
   use.connection = std::make_unique<Connection>(path(use), true);
   Connection& sql = *use.connection;
   (void)sql.run("pragma page_size=" + std::to_string(use.page_size));
-  (void)sql.run("pragma synchronous=" + use.synchronous + "; pragma cache_size=8; pragma wal_autocheckpoint=" +
-                std::to_string(use.autocheckpoint));
+  (void)sql.run("pragma synchronous=" + use.synchronous +
+                "; pragma cache_size=8; pragma wal_autocheckpoint=" + std::to_string(use.autocheckpoint));
   (void)sql.run("pragma journal_mode=" + use.mode);
   (void)sql.run("pragma auto_vacuum=incremental; create table if not exists t(id integer primary key, x)");
 }
@@ -137,7 +143,8 @@ void PrimaryWorld::transaction(Use& use, bool commit) {
   for (std::uint64_t i = 0, n = pick(8) == 0 ? 40 : 1 + pick(4); i < n; ++i) {
     const std::string id = std::to_string(pick(200));
     sql += pick(5) == 0 ? "delete from t where id=" + id + ";"
-                        : "insert or replace into t values(" + id + ",randomblob(" + std::to_string(10 + pick(700)) + "));";
+                        : "insert or replace into t values(" + id + ",randomblob(" +
+                              std::to_string(10 + pick(700)) + "));";
   }
   sql += commit ? "commit" : "rollback";
   const int rc = use.connection->run(sql);
@@ -154,8 +161,9 @@ void PrimaryWorld::together() {
   const std::string m = std::to_string(second.count + 1);
   Connection& sql = *first.connection;
   (void)sql.run("attach '" + path(second) + "' as b; pragma b.synchronous=" + second.synchronous);
-  const int rc = sql.run("begin; pragma user_version=" + n + "; insert or replace into t values(1," + n + "); pragma b.user_version=" + m +
-                         "; insert or replace into b.t values(1," + m + "); commit");
+  const int rc =
+      sql.run("begin; pragma user_version=" + n + "; insert or replace into t values(1," + n +
+              "); pragma b.user_version=" + m + "; insert or replace into b.t values(1," + m + "); commit");
   if (rc == SQLITE_OK) {
     ++first.count;
     ++second.count;
@@ -174,7 +182,8 @@ void PrimaryWorld::note_deletion(Use& use) {
 void PrimaryWorld::remove(Use& use) {
   use.connection.reset();
   note_deletion(use);
-  for (const char* suffix : {"", "-wal", "-shm", "-journal"}) (void)AppMount::instance().remove(path(use) + suffix);
+  for (const char* suffix : {"", "-wal", "-shm", "-journal"})
+    (void)AppMount::instance().remove(path(use) + suffix);
   if (pick(2) == 0) node_->drain();
   choose_settings(use);
   open(use);
@@ -207,7 +216,8 @@ void PrimaryWorld::start_again_after_a_loss() {
     // With synchronous=OFF, and on the worse of the two disks, SQLite itself may find damage.
     if (!look(use).trouble.empty()) {
       note_deletion(use);
-      for (const char* suffix : {"", "-wal", "-shm", "-journal"}) (void)AppMount::instance().remove(path(use) + suffix);
+      for (const char* suffix : {"", "-wal", "-shm", "-journal"})
+        (void)AppMount::instance().remove(path(use) + suffix);
     }
     open(use);
   }
@@ -221,7 +231,8 @@ void PrimaryWorld::copy_in(Use& use) {
   use.connection.reset();
   {
     Connection sql(outside, false);
-    (void)sql.run("pragma user_version=" + std::to_string(++use.count) + "; insert or replace into t values(1,randomblob(9000))");
+    (void)sql.run("pragma user_version=" + std::to_string(++use.count) +
+                  "; insert or replace into t values(1,randomblob(9000))");
   }
   if (AppMount::instance().copy_in(outside, path(use)) != 0) LOG_ERROR("seed {}: cp to {}", seed_, use.name);
   if (pick(2) == 0) node_->capture(use.name);
@@ -234,7 +245,8 @@ void PrimaryWorld::move(Use& from, Use& to) {
   transaction(from, true);
   from.connection.reset();
   to.connection.reset();
-  for (const Use* use : {&from, &to}) (void)AppMount::instance().remove(path(*use) + "-journal");  // of journal_mode=PERSIST
+  for (const Use* use : {&from, &to})
+    (void)AppMount::instance().remove(path(*use) + "-journal");  // of journal_mode=PERSIST
   to.count = from.count;
   note_deletion(from);
   if (AppMount::instance().rename(path(from), path(to)) != 0) LOG_ERROR("seed {}: mv to {}", seed_, to.name);
@@ -246,23 +258,37 @@ void PrimaryWorld::move(Use& from, Use& to) {
 void PrimaryWorld::foreign_step() {
   Use& use = uses_[pick(uses_.size())];
   switch (pick(12)) {
-    case 0: return copy_in(uses_[2]);
-    case 1: return pick(2) == 0 ? move(uses_[0], uses_[1]) : move(uses_[1], uses_[0]);
+    case 0:
+      return copy_in(uses_[2]);
+    case 1:
+      return pick(2) == 0 ? move(uses_[0], uses_[1]) : move(uses_[1], uses_[0]);
     case 2:
-    case 3: return transaction(uses_[2], true);
+    case 3:
+      return transaction(uses_[2], true);
     case 4:
-    case 5: return node_->capture(use.name);
-    default: return step();
+    case 5:
+      return node_->capture(use.name);
+    default:
+      return step();
   }
 }
 
 void PrimaryWorld::step() {
   Use& use = uses_[pick(uses_.size())];
   switch (pick(24)) {
-    case 0: (void)use.connection->run("pragma wal_checkpoint(passive)"); break;
-    case 1: (void)use.connection->run(pick(2) == 0 ? "pragma wal_checkpoint(restart)" : "pragma wal_checkpoint(truncate)"); break;
-    case 2: (void)use.connection->run(pick(2) == 0 ? "vacuum" : "pragma incremental_vacuum(3)"); break;
-    case 3: transaction(use, use.mode == "off"); break;  // which cannot roll back
+    case 0:
+      (void)use.connection->run("pragma wal_checkpoint(passive)");
+      break;
+    case 1:
+      (void)use.connection->run(pick(2) == 0 ? "pragma wal_checkpoint(restart)"
+                                             : "pragma wal_checkpoint(truncate)");
+      break;
+    case 2:
+      (void)use.connection->run(pick(2) == 0 ? "vacuum" : "pragma incremental_vacuum(3)");
+      break;
+    case 3:
+      transaction(use, use.mode == "off");
+      break;  // which cannot roll back
     case 4:
       use.connection.reset();
       if (pick(3) == 0) choose_settings(use);
@@ -271,17 +297,27 @@ void PrimaryWorld::step() {
     case 5:
       if (pick(3) == 0) remove(use);
       break;
-    case 6: node_->maintain(use.name, pick(2) == 0); break;
+    case 6:
+      node_->maintain(use.name, pick(2) == 0);
+      break;
     case 7:
       if (pick(6) == 0) restart();
       break;
-    case 8: together(); break;
+    case 8:
+      together();
+      break;
     case 9:
-    case 10: node_->drain(); break;
+    case 10:
+      node_->drain();
+      break;
     case 11:
     case 12:
-    case 13: node_->capture(use.name); break;
-    default: transaction(use, true); break;
+    case 13:
+      node_->capture(use.name);
+      break;
+    default:
+      transaction(use, true);
+      break;
   }
 }
 
@@ -331,8 +367,10 @@ PrimaryWorld::Found PrimaryWorld::look(const Use& use) {
   if (sql.open_code() != SQLITE_OK) return found;  // not there
   int code = SQLITE_OK;
   const std::string count = sql.value("pragma user_version", &code);
-  const std::string integrity = code == SQLITE_OK ? sql.value("pragma integrity_check(1)", &code) : std::string();
-  const std::string tables = code == SQLITE_OK ? sql.value("select count(*) from sqlite_schema", &code) : std::string();
+  const std::string integrity =
+      code == SQLITE_OK ? sql.value("pragma integrity_check(1)", &code) : std::string();
+  const std::string tables =
+      code == SQLITE_OK ? sql.value("select count(*) from sqlite_schema", &code) : std::string();
   found.exists = true;
   if (code != SQLITE_OK) {
     found.trouble = sql.message();
@@ -345,15 +383,18 @@ PrimaryWorld::Found PrimaryWorld::look(const Use& use) {
   return found;
 }
 
-std::string PrimaryWorld::check_database(PrimaryNode& node, const Use& use, const Found& reference, const Promise& promise) {
+std::string PrimaryWorld::check_database(PrimaryNode& node, const Use& use, const Found& reference,
+                                         const Promise& promise) {
   const std::string fault = node.fault(use.name);
   if (!fault.empty()) return describe(use.name, "refused: " + fault);
   const Pos kept = node.position_at(use.name, promise.shipped.txid);
-  if (promise.shipped.txid != Txid(0) && kept != promise.shipped && !node.started_over_after(use.name, promise.shipped.txid)) {
+  if (promise.shipped.txid != Txid(0) && kept != promise.shipped &&
+      !node.started_over_after(use.name, promise.shipped.txid)) {
     return describe(use.name, fmt::format("{} was shipped, the log has {} there", promise.shipped, kept));
   }
   if (node.position(use.name).txid < promise.shipped.txid) {
-    return describe(use.name, fmt::format("{} was shipped, the database is at {}", promise.shipped, node.position(use.name)));
+    return describe(use.name, fmt::format("{} was shipped, the database is at {}", promise.shipped,
+                                          node.position(use.name)));
   }
   const Found found = look(use);
   node.capture(use.name);
@@ -364,11 +405,13 @@ std::string PrimaryWorld::check_database(PrimaryNode& node, const Use& use, cons
   if (!reference.trouble.empty()) return describe(use.name, "SQLITE: " + reference.trouble);
   if (!found.trouble.empty()) return describe(use.name, "SQLite says: " + found.trouble);
   if (found.exists != reference.exists || found.count != reference.count) {
-    return describe(use.name, fmt::format("transaction {} is there, SQLite alone finds {}", found.count, reference.count));
+    return describe(use.name, fmt::format("transaction {} is there, SQLite alone finds {}", found.count,
+                                          reference.count));
   }
   const bool gone = !found.exists || found.count == 0;
   if (use.safe && found.count < promise.count && !(gone && promise.deleted_at >= promise.count)) {
-    return describe(use.name, fmt::format("transaction {} was shipped, {} is there", promise.count, found.count));
+    return describe(use.name,
+                    fmt::format("transaction {} was shipped, {} is there", promise.count, found.count));
   }
   const std::string content = node.check_content(use.name);
   if (!content.empty()) return describe(use.name, content);
@@ -376,10 +419,12 @@ std::string PrimaryWorld::check_database(PrimaryNode& node, const Use& use, cons
   const Pos before = node.position(use.name);
   {
     Connection sql(path(use), false);
-    if (sql.run("pragma user_version=1000000") != SQLITE_OK) return describe(use.name, "the next transaction: " + sql.message());
+    if (sql.run("pragma user_version=1000000") != SQLITE_OK)
+      return describe(use.name, "the next transaction: " + sql.message());
   }
   node.capture(use.name);
-  if (node.position(use.name).txid <= before.txid) return describe(use.name, "the next transaction was not captured");
+  if (node.position(use.name).txid <= before.txid)
+    return describe(use.name, "the next transaction was not captured");
   const std::string next = node.check_content(use.name);
   return next.empty() ? "" : describe(use.name, "after the next transaction: " + next);
 }
@@ -402,7 +447,8 @@ std::string PrimaryWorld::check(const std::string& image, std::size_t point) {
   for (const Use& use : uses_) {
     if (!result.empty()) break;
     const auto promise = promised.find(use.name);
-    result = check_database(node, use, references[use.name], promise == promised.end() ? Promise{} : promise->second);
+    result = check_database(node, use, references[use.name],
+                            promise == promised.end() ? Promise{} : promise->second);
   }
   return result;
 }

@@ -1,10 +1,9 @@
 #include "tests/fault/powerloss/primary_node.h"
 
 #include <fcntl.h>
+#include <fmt/format.h>
 #include <sys/stat.h>
 #include <unistd.h>
-
-#include <fmt/format.h>
 
 #include <algorithm>
 
@@ -27,7 +26,9 @@ class PrimaryNode::Access final : public storage::MountAccess {
     if (!fd) return errno_error("open " + path, errno);
     return fd;
   }
-  Result<UniqueFd> open_backing(const std::string& path, int flags, unsigned mode) override { return open(path, flags, mode); }
+  Result<UniqueFd> open_backing(const std::string& path, int flags, unsigned mode) override {
+    return open(path, flags, mode);
+  }
   Result<void> truncate(int fd, std::uint64_t size) override {
     if (::ftruncate(fd, static_cast<off_t>(size)) != 0) return errno_error("ftruncate", errno);
     return {};
@@ -42,7 +43,10 @@ class PrimaryNode::Access final : public storage::MountAccess {
 };
 
 PrimaryNode::PrimaryNode(std::string data, std::string prefix, ShipObserver* observer)
-    : data_(std::move(data)), prefix_(std::move(prefix)), observer_(observer), pool_(std::make_unique<SteppedPool>()) {}
+    : data_(std::move(data)),
+      prefix_(std::move(prefix)),
+      observer_(observer),
+      pool_(std::make_unique<SteppedPool>()) {}
 
 PrimaryNode::~PrimaryNode() {
   // As if killed: nothing is captured and nobody is told.
@@ -84,17 +88,21 @@ void PrimaryNode::stop() {
   capture_->stop();
   pool_.reset();  // it may still have tasks of capture's
   capture_.reset();
-  for (const auto& database : store_->list()) (void)database->maintain(store_->options().retention, Database::Checkpoint::now);
+  for (const auto& database : store_->list())
+    (void)database->maintain(store_->options().retention, Database::Checkpoint::now);
   pool_.reset();
   store_.reset();
 }
 
-void PrimaryNode::capture(const std::string& database) { (void)capture_->capture_now(database); }
+void PrimaryNode::capture(const std::string& database) {
+  (void)capture_->capture_now(database);
+}
 
 void PrimaryNode::maintain(const std::string& name, bool checkpoint) {
   const auto database = store_->find(name);
   if (database == nullptr) return;
-  (void)database->maintain(store_->options().retention, checkpoint ? Database::Checkpoint::now : Database::Checkpoint::if_due);
+  (void)database->maintain(store_->options().retention,
+                           checkpoint ? Database::Checkpoint::now : Database::Checkpoint::if_due);
 }
 
 std::string PrimaryNode::fault(const std::string& name) {
@@ -128,10 +136,11 @@ void PrimaryNode::on_durable(Database& database) {
       TRY_ASSIGN(const std::size_t n, handle.file->read_at(handle.offset + offset, out));
       return n == out.size() ? Result<void>() : Result<void>(make_error(Errc::corrupt, "short"));
     };
-    const auto decoded = ltx::decode(source, handle.info.length, [&count = count](Pgno pgno, ByteView page) -> Result<void> {
-      if (pgno == Pgno(1)) count = load_be<std::uint32_t>(page.data() + 60);
-      return {};
-    });
+    const auto decoded =
+        ltx::decode(source, handle.info.length, [&count = count](Pgno pgno, ByteView page) -> Result<void> {
+          if (pgno == Pgno(1)) count = load_be<std::uint32_t>(page.data() + 60);
+          return {};
+        });
     return decoded.has_value();
   });
   const auto pos = database.log().position_at(durable);
@@ -143,7 +152,8 @@ void PrimaryNode::on_durable(Database& database) {
 std::string PrimaryNode::check_content(const std::string& name) {
   const auto database = store_->find(name);
   const std::string path = store_->backing_path(name);
-  if (database == nullptr) return exists(path) && load(path).size() != 0 ? "a database that no log knows" : "";
+  if (database == nullptr)
+    return exists(path) && load(path).size() != 0 ? "a database that no log knows" : "";
   {
     Connection sql(prefix_ + "/" + name, false);
     if (sql.open_code() == SQLITE_OK) (void)sql.value("pragma wal_checkpoint(truncate)");
@@ -153,29 +163,36 @@ std::string PrimaryNode::check_content(const std::string& name) {
   const auto header = sqlite::parse_database_header(content);
   std::uint32_t pages = header.has_value() ? header->pages(content.size()) : 0;
   // SQLite's next commit goes by the length, whatever page 1 says.
-  if (header.has_value() && header->is_wal()) pages = static_cast<std::uint32_t>((content.size() + header->page_size - 1) / header->page_size);
-  if (pages != database->page_count()) return fmt::format("{} pages, at {} there are {}", pages, database->pos(), database->page_count());
+  if (header.has_value() && header->is_wal())
+    pages = static_cast<std::uint32_t>((content.size() + header->page_size - 1) / header->page_size);
+  if (pages != database->page_count())
+    return fmt::format("{} pages, at {} there are {}", pages, database->pos(), database->page_count());
   if (pages == 0) return "";
   const std::uint32_t page_size = database->page_size();
   if (header->page_size != page_size) return "another page size";
   // What cp had not written of the last page is zero to SQLite.
-  if (content.size() + page_size <= std::size_t{pages} * page_size) return fmt::format("{} bytes only", content.size());
+  if (content.size() + page_size <= std::size_t{pages} * page_size)
+    return fmt::format("{} bytes only", content.size());
   content.resize(std::size_t{pages} * page_size);
   Checksum total = kEmptyChecksum;
   MutexLock lock(database->commit_mutex());
   for (std::uint32_t p = 1; p <= pages; ++p) {
-    const Checksum sum = ltx::page_checksum(Pgno(p), ByteView(content).subspan(std::size_t{p - 1} * page_size, page_size));
+    const Checksum sum =
+        ltx::page_checksum(Pgno(p), ByteView(content).subspan(std::size_t{p - 1} * page_size, page_size));
     const Checksum known = database->checksums().get(Pgno(p));
-    if (known != Checksum{} && known != sum) return fmt::format("page {} is not what its checksum says, at {}", p, database->pos());
+    if (known != Checksum{} && known != sum)
+      return fmt::format("page {} is not what its checksum says, at {}", p, database->pos());
     total = ltx::toggle(total, sum);
   }
-  return total == database->pos().checksum ? "" : fmt::format("the content is not that of {}", database->pos());
+  return total == database->pos().checksum ? ""
+                                           : fmt::format("the content is not that of {}", database->pos());
 }
 
 std::string PrimaryNode::check_pages(const std::string& name) {
   const auto database = store_->find(name);
   const bool readable = sqlite::parse_database_header(load(store_->backing_path(name))).has_value();
-  if (database == nullptr || database->page_count() == 0 || !readable) return "";  // then replicas stay where they are
+  if (database == nullptr || database->page_count() == 0 || !readable)
+    return "";  // then replicas stay where they are
   MutexLock lock(database->commit_mutex());
   Bytes page(database->page_size());
   Checksum total = kEmptyChecksum;
@@ -184,15 +201,21 @@ std::string PrimaryNode::check_pages(const std::string& name) {
     if (read.has_error()) return read.error().code == Errc::busy ? "" : read.error().to_string();
     total = ltx::toggle(total, ltx::page_checksum(Pgno(p), page));
   }
-  return total == database->pos().checksum ? "" : fmt::format("the damaged content is not that of {}", database->pos());
+  return total == database->pos().checksum
+             ? ""
+             : fmt::format("the damaged content is not that of {}", database->pos());
 }
 
-void storage_boot(std::uint64_t number) { storage::set_boot_number_for_tests(number); }
+void storage_boot(std::uint64_t number) {
+  storage::set_boot_number_for_tests(number);
+}
 
 void make_directory(const std::string& path) {
   if (::mkdir(path.c_str(), 0755) != 0 && errno != EEXIST) std::abort();
 }
 
-bool exists(const std::string& path) { return ::access(path.c_str(), F_OK) == 0; }
+bool exists(const std::string& path) {
+  return ::access(path.c_str(), F_OK) == 0;
+}
 
 }  // namespace sluice::powerloss

@@ -36,11 +36,12 @@ class PrimaryNode final : public storage::DatabaseObserver {
   Pos position_at(const std::string& database, Txid txid);
   /// The log was started over, or its older part removed, past `txid`.
   bool started_over_after(const std::string& database, Txid txid);
-  /// I3: the database file, everything having been checkpointed into it, has the content of the position, and the page checksums say
-  /// so. Empty, or what does not fit.
+  /// I3: the database file, everything having been checkpointed into it, has the content of the position, and
+  /// the page checksums say so. Empty, or what does not fit.
   std::string check_content(const std::string& database);
 
-  /// The same of a database that SQLite finds damaged: what a replica would be sent has the checksum of the position.
+  /// The same of a database that SQLite finds damaged: what a replica would be sent has the checksum of the
+  /// position.
   std::string check_pages(const std::string& database);
 
   void on_appended(storage::Database&) override {}

@@ -1,14 +1,15 @@
-// A replica: change sets and snapshots of real databases' histories arrive, are applied, synced and acknowledged.
-#include <sqlite3.h>
+// A replica: change sets and snapshots of real databases' histories arrive, are applied, synced and
+// acknowledged.
+#include "storage/replica/replica.h"
 
 #include <fmt/format.h>
+#include <sqlite3.h>
 
 #include <algorithm>
 #include <map>
 #include <stdexcept>
 
 #include "base/log.h"
-#include "storage/replica/replica.h"
 #include "tests/fault/powerloss/primary_node.h"
 #include "tests/fault/powerloss/world.h"
 #include "tests/unit/apply/support.h"
@@ -120,7 +121,8 @@ void ReplicaWorld::change(History& history) {
   for (std::uint64_t i = 0, n = 1 + pick(pick(6) == 0 ? 40 : 4); i < n; ++i) {
     const std::string id = std::to_string(pick(150));
     sql.exec(pick(4) == 0 ? "delete from t where id=" + id
-                          : "insert or replace into t values(" + id + ",randomblob(" + std::to_string(10 + pick(900)) + "))");
+                          : "insert or replace into t values(" + id + ",randomblob(" +
+                                std::to_string(10 + pick(900)) + "))");
   }
   if (pick(12) == 0) sql.exec("vacuum");
   if (pick(25) == 0) sql.exec("pragma page_size=" + std::to_string(1024 << pick(3)) + "; vacuum");
@@ -155,7 +157,9 @@ void ReplicaWorld::snapshot(History& history) {
   }
   Result<void> done = to->begin_snapshot(source.page_size(), source.pages());
   for (std::uint32_t p = 1; p <= source.pages() && !done.has_error(); ++p) {
-    done = to->snapshot_page(Pgno(p), ByteView(source.content()).subspan(std::size_t{p - 1} * source.page_size(), source.page_size()));
+    done = to->snapshot_page(
+        Pgno(p),
+        ByteView(source.content()).subspan(std::size_t{p - 1} * source.page_size(), source.page_size()));
   }
   if (!done.has_error()) done = to->finish_snapshot(source.end());
   if (done.has_error()) LOG_ERROR("{}: snapshot: {}", history.name, done.error().to_string());
@@ -183,17 +187,22 @@ void ReplicaWorld::step() {
     case 1:
       if (pick(3) == 0) recreate(history);
       break;
-    case 2: node_->maintain(history.name); break;
+    case 2:
+      node_->maintain(history.name);
+      break;
     case 3:
       if (pick(8) == 0) {
         node_.reset();
         node_ = std::make_unique<ReplicaNode>(data_);
-        if (const auto started = node_->start(); started.has_error()) LOG_ERROR("{}", started.error().to_string());
+        if (const auto started = node_->start(); started.has_error())
+          LOG_ERROR("{}", started.error().to_string());
       }
       break;
     case 4:
     case 5:
-    case 6: node_->drain(); break;
+    case 6:
+      node_->drain();
+      break;
     case 7:
     case 8:
     case 9: {
@@ -203,7 +212,9 @@ void ReplicaWorld::step() {
       acks_.push_back({Recorder::instance().size(), history.name, *synced});
       break;
     }
-    default: next(history); break;
+    default:
+      next(history);
+      break;
   }
 }
 
@@ -226,7 +237,8 @@ void ReplicaWorld::start_again_after_a_loss() {
   for (Ack& ack : acks_) ack.at = 0;
   storage_boot(++boots_);
   node_ = std::make_unique<ReplicaNode>(data_);
-  if (const auto started = node_->start(); started.has_error()) throw std::runtime_error(started.error().to_string());
+  if (const auto started = node_->start(); started.has_error())
+    throw std::runtime_error(started.error().to_string());
   for (History& history : histories_) catch_up(history);
 }
 
@@ -236,14 +248,16 @@ void ReplicaWorld::record(int steps) {
   for (const char* name : {"a.db", "sub/b.db"}) {
     History history;
     history.name = name;
-    history.source = std::make_unique<at::Source>(scratch_ + "/source-" + std::to_string(histories_.size()) + ".db", 1024, "delete");
+    history.source = std::make_unique<at::Source>(
+        scratch_ + "/source-" + std::to_string(histories_.size()) + ".db", 1024, "delete");
     history.source->sql().exec("create table t(id integer primary key, x)");
     histories_.push_back(std::move(history));
   }
   allow_wakeups(true);
   Recorder::instance().start(data_);
   node_ = std::make_unique<ReplicaNode>(data_);
-  if (const auto started = node_->start(); started.has_error()) throw std::runtime_error(started.error().to_string());
+  if (const auto started = node_->start(); started.has_error())
+    throw std::runtime_error(started.error().to_string());
   for (int i = 0; i < steps; ++i) {
     if (seed_ % 2 == 0 && i == steps / 2) start_again_after_a_loss();
     step();
@@ -253,7 +267,8 @@ void ReplicaWorld::record(int steps) {
   remove_tree(data_);
 }
 
-std::string ReplicaWorld::check_database(ReplicaNode& node, const History& history, const std::string& file, Txid acked) {
+std::string ReplicaWorld::check_database(ReplicaNode& node, const History& history, const std::string& file,
+                                         Txid acked) {
   const auto database = node.database(history.name);
   const Pos logged = database->logged();
   if (logged.txid < acked) {
@@ -264,7 +279,8 @@ std::string ReplicaWorld::check_database(ReplicaNode& node, const History& histo
   if (version == history.versions.end() || version->second.pos != logged) {
     return describe(history.name, fmt::format("it never was at {}", logged));
   }
-  if (database->applied() != logged) return describe(history.name, fmt::format("at {}, readers see {}", logged, database->applied()));
+  if (database->applied() != logged)
+    return describe(history.name, fmt::format("at {}, readers see {}", logged, database->applied()));
   const Bytes& content = version->second.content;
   if (content.empty() != !exists(file)) return describe(history.name, "the file should be there or not");
   if (!content.empty()) {
@@ -274,7 +290,8 @@ std::string ReplicaWorld::check_database(ReplicaNode& node, const History& histo
   const auto following = history.versions.find(logged.txid.value() + 1);
   if (following == history.versions.end() || !following->second.change) return {};
   const Result<void> applied = at::apply_to(*database, *following->second.change);
-  if (applied.has_error()) return describe(history.name, "the next change set: " + applied.error().to_string());
+  if (applied.has_error())
+    return describe(history.name, "the next change set: " + applied.error().to_string());
   if (following->second.content.empty()) return {};
   const std::string wrong = at::difference(file, following->second.content);
   return wrong.empty() ? "" : describe(history.name, "after the next change set: " + wrong);

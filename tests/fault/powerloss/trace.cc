@@ -36,8 +36,12 @@ Recorder*& current() {
 
 }  // namespace
 
-Recorder& Recorder::instance() { return *current(); }
-void Recorder::use(Recorder& recorder) { current() = &recorder; }
+Recorder& Recorder::instance() {
+  return *current();
+}
+void Recorder::use(Recorder& recorder) {
+  current() = &recorder;
+}
 
 void Recorder::add(Op op) {
   ops_.push_back(std::move(op));
@@ -111,7 +115,8 @@ std::size_t Recorder::size() {
 }
 
 bool Recorder::watches(const char* path) const {
-  return on_ && std::strncmp(path, root_.c_str(), root_.size()) == 0 && (path[root_.size()] == '/' || path[root_.size()] == 0);
+  return on_ && std::strncmp(path, root_.c_str(), root_.size()) == 0 &&
+         (path[root_.size()] == '/' || path[root_.size()] == 0);
 }
 
 int Recorder::number_of(dev_t device, ino_t inode, bool add_it) {
@@ -256,7 +261,8 @@ void Recorder::look_at_mappings() {
         const std::size_t want = std::min(now.size(), static_cast<std::size_t>(end - at));
         const ssize_t n = ::pread(mapping.fd, now.data(), want, at);
         if (n <= 0) std::abort();
-        compare_mapped(file, mapping, static_cast<std::size_t>(at), ByteView(now).first(static_cast<std::size_t>(n)));
+        compare_mapped(file, mapping, static_cast<std::size_t>(at),
+                       ByteView(now).first(static_cast<std::size_t>(n)));
         at += n;
       }
     }

@@ -1,8 +1,8 @@
 // What a process does to the files below one directory, in order: the input of the power-loss model (disk.h).
 //
-// This program's own open, write, sync, rename … are defined in interpose.cc; everything linked into it (storage, fuse/capture,
-// SQLite) calls them. Stores through a shared mapping have no call: they are found by comparing the file with what is known of it
-// before each later operation, in pieces of 512 bytes.
+// This program's own open, write, sync, rename … are defined in interpose.cc; everything linked into it
+// (storage, fuse/capture, SQLite) calls them. Stores through a shared mapping have no call: they are found by
+// comparing the file with what is known of it before each later operation, in pieces of 512 bytes.
 #pragma once
 
 #include <sys/types.h>
@@ -18,7 +18,18 @@
 
 namespace sluice::powerloss {
 
-enum class OpKind { write, truncate, sync, create, make_directory, unlink, remove_directory, rename, sync_directory, note };
+enum class OpKind {
+  write,
+  truncate,
+  sync,
+  create,
+  make_directory,
+  unlink,
+  remove_directory,
+  rename,
+  sync_directory,
+  note
+};
 
 /// Files and directories are numbers: their inodes, in order of appearance; the root is 0.
 struct Op {
@@ -40,7 +51,8 @@ class Recorder {
   static Recorder& instance();
   static void use(Recorder& recorder);
 
-  /// Records what happens below `root`. What it has is on disk: the trace begins with operations that make it so.
+  /// Records what happens below `root`. What it has is on disk: the trace begins with operations that make it
+  /// so.
   void start(const std::string& root);
   std::vector<Op> stop();
   /// The same when whoever it recorded has been stopped for good in the middle of an operation.
@@ -48,7 +60,8 @@ class Recorder {
   /// Puts a mark at this point of the trace; false: nothing is being recorded (the node ships while it ends).
   bool note(int number);
   std::size_t size();
-  /// Stores through mappings are only looked for when something is synced, and at the end: quick, but when they happened is not known.
+  /// Stores through mappings are only looked for when something is synced, and at the end: quick, but when
+  /// they happened is not known.
   void look_rarely() { rarely_ = true; }
   /// Called after each operation that was recorded, with lock() held.
   void on_operation(std::function<void()> done) { done_ = std::move(done); }
@@ -103,10 +116,12 @@ int real_open(const char* path, int flags, mode_t mode);
 int real_sync(int fd, bool by_application);
 /// Called before each sync: a disk takes its time.
 void before_sync(std::function<void()> hook);
-/// Mutation: the node's own syncs of paths that end so are left out of the trace, as if the code did not ask for them.
+/// Mutation: the node's own syncs of paths that end so are left out of the trace, as if the code did not ask
+/// for them.
 void forget_syncs(const std::string& suffix);
 // wakeups.cc
-/// While false, nobody's eventfd is written: capture's tail sleeps, and captures happen when the test asks for them.
+/// While false, nobody's eventfd is written: capture's tail sleeps, and captures happen when the test asks
+/// for them.
 void allow_wakeups(bool allow);
 
 }  // namespace sluice::powerloss

@@ -16,7 +16,9 @@ std::atomic<bool> wakeups{true};
 
 }  // namespace
 
-void allow_wakeups(bool allow) { wakeups = allow; }
+void allow_wakeups(bool allow) {
+  wakeups = allow;
+}
 
 }  // namespace sluice::powerloss
 

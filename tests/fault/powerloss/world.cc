@@ -37,7 +37,9 @@ void World::lose_power(const std::string& data, std::mt19937_64& random) {
   first_ = Recorder::instance().size();
 }
 
-SteppedPool::SteppedPool() { close_gate(); }
+SteppedPool::SteppedPool() {
+  close_gate();
+}
 
 SteppedPool::~SteppedPool() {
   release();
@@ -90,6 +92,8 @@ Bytes load(const std::string& path) {
   return content.has_value() ? std::move(*content) : Bytes();
 }
 
-std::string describe(const std::string& what, const std::string& why) { return what + ": " + why; }
+std::string describe(const std::string& what, const std::string& why) {
+  return what + ": " + why;
+}
 
 }  // namespace sluice::powerloss

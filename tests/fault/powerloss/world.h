@@ -1,10 +1,11 @@
-// What is recorded and what must hold afterwards. A world runs some seconds of a node's life under the recorder, from a seed; then
-// it is asked for as many images of as many points as wanted, whether a node that starts on them keeps what was promised.
+// What is recorded and what must hold afterwards. A world runs some seconds of a node's life under the
+// recorder, from a seed; then it is asked for as many images of as many points as wanted, whether a node that
+// starts on them keeps what was promised.
 #pragma once
 
+#include <condition_variable>
 #include <memory>
 #include <mutex>
-#include <condition_variable>
 #include <string>
 #include <vector>
 
@@ -22,13 +23,13 @@ class World {
   const std::vector<Op>& ops() const { return ops_; }
   /// Operations before this one only make what the last loss of power left.
   std::size_t first() const { return first_; }
-  /// A node starts on what is in `image` (its data directory), the first `point` operations of the trace having happened. Empty: all
-  /// is well; else what is not.
+  /// A node starts on what is in `image` (its data directory), the first `point` operations of the trace
+  /// having happened. Empty: all is well; else what is not.
   virtual std::string check(const std::string& image, std::size_t point) = 0;
 
  protected:
-  /// Power is lost now, and the machine starts again: the trace is over, another one begins on what `data` may have then. Nobody has a
-  /// file open.
+  /// Power is lost now, and the machine starts again: the trace is over, another one begins on what `data`
+  /// may have then. Nobody has a file open.
   void lose_power(const std::string& data, std::mt19937_64& random);
 
   std::vector<Op> ops_;

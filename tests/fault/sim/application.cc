@@ -35,17 +35,22 @@ void Application::run(const bool& stopping, int& busy) {
   }
 }
 
-bool Application::is_primary() { return node_.summary().role == storage::Role::primary; }
+bool Application::is_primary() {
+  return node_.summary().role == storage::Role::primary;
+}
 
 bool Application::connect() {
   const bool create = is_primary();
   Scheduler& scheduler = Scheduler::instance();
   connection_ = std::make_unique<powerloss::Connection>(path_, create);
   const auto& modes = database_.journal_modes;
-  const std::string table = fmt::format("pragma page_size={}; pragma journal_mode={}; create table if not exists log(number integer primary key, tag, text)",
-                                        512 << scheduler.random(8), modes[scheduler.random(modes.size())]);
+  const std::string table = fmt::format(
+      "pragma page_size={}; pragma journal_mode={}; create table if not exists log(number integer primary "
+      "key, tag, text)",
+      512 << scheduler.random(8), modes[scheduler.random(modes.size())]);
   const bool done = connection_->open_code() == SQLITE_OK &&
-                    ran("pragma busy_timeout=20; pragma synchronous=extra; pragma cache_size=20") && (!create || ran(table));
+                    ran("pragma busy_timeout=20; pragma synchronous=extra; pragma cache_size=20") &&
+                    (!create || ran(table));
   if (!done) connection_ = nullptr;
   return done;
 }
@@ -61,7 +66,8 @@ bool Application::ran(const std::string& sql) {
 // Every state that a reader sees is one that was committed: no line is missing.
 void Application::read() {
   int code = SQLITE_OK;
-  const std::string lines = connection_->value("select count(*) || '/' || coalesce(max(number), 0) from log", &code);
+  const std::string lines =
+      connection_->value("select count(*) || '/' || coalesce(max(number), 0) from log", &code);
   if (code == SQLITE_CORRUPT || code == SQLITE_NOTADB)
     ledger_.violate(fmt::format("I3: node {}, {}: {}", number_, database_.name, connection_->message()));
   if (code != SQLITE_OK) {
@@ -71,7 +77,9 @@ void Application::read() {
   const std::size_t slash = lines.find('/');
   const std::string count = lines.substr(0, slash);
   const std::string last = lines.substr(slash + 1);
-  if (count != last) ledger_.violate(fmt::format("I3: node {} shows {} lines of {} in {}", number_, count, last, database_.name));
+  if (count != last)
+    ledger_.violate(
+        fmt::format("I3: node {} shows {} lines of {} in {}", number_, count, last, database_.name));
 }
 
 // What a transaction has seen stays as it is, whatever happens to the node's role meanwhile.
@@ -85,7 +93,8 @@ void Application::read_for_long() {
   scheduler.sleep(scheduler.random(1ms, 500ms));
   const std::string after = connection_->value(kQuestion, &second);
   if (first == SQLITE_OK && second == SQLITE_OK && before != after)
-    ledger_.violate(fmt::format("I3: node {}, {}: a transaction's view has changed", number_, database_.name));
+    ledger_.violate(
+        fmt::format("I3: node {}, {}: a transaction's view has changed", number_, database_.name));
   if (!ran("commit")) connection_ = nullptr;
 }
 
@@ -96,7 +105,8 @@ void Application::write() {
   Transaction transaction = next();
   transaction.epoch = node_.summary().epoch;
   const Machine& machine = scheduler.machine();
-  if (commit(transaction)) return ledger_.acknowledge(transaction, scheduler.now() < machine.stopped_until + kMaxOpen);
+  if (commit(transaction))
+    return ledger_.acknowledge(transaction, scheduler.now() < machine.stopped_until + kMaxOpen);
   const bool busy = connection_->run("rollback") == SQLITE_OK;
   if (!busy || scheduler.random(4) == 0) connection_ = nullptr;
 }
@@ -115,7 +125,8 @@ void Application::write_halted() {
   const auto halt = reply.has_value() ? server::parse_halt(reply->body) : Result<server::Halt>(reply.error());
   if (halt.has_error()) return;
   connection_ = std::make_unique<powerloss::Connection>(path_, false);
-  bool going = connection_->open_code() == SQLITE_OK && ran("pragma busy_timeout=20; pragma synchronous=extra; pragma cache_size=20");
+  bool going = connection_->open_code() == SQLITE_OK &&
+               ran("pragma busy_timeout=20; pragma synchronous=extra; pragma cache_size=20");
   for (std::uint64_t left = scheduler.random(6); going && left > 0; --left) {
     Transaction transaction = next();
     going = commit(transaction);
@@ -141,8 +152,10 @@ bool Application::commit(Transaction& transaction) {
   Scheduler& scheduler = Scheduler::instance();
   if (!ran("begin immediate")) return false;
   transaction.number = std::atoll(connection_->value("select coalesce(max(number), 0) + 1 from log").c_str());
-  const std::string text(scheduler.random(scheduler.random(10) == 0 ? 20'000 : 300), static_cast<char>('a' + scheduler.random(26)));
-  return ran(fmt::format("insert into log values({},{},'{}')", transaction.number, transaction.tag, text)) && ran("commit");
+  const std::string text(scheduler.random(scheduler.random(10) == 0 ? 20'000 : 300),
+                         static_cast<char>('a' + scheduler.random(26)));
+  return ran(fmt::format("insert into log values({},{},'{}')", transaction.number, transaction.tag, text)) &&
+         ran("commit");
 }
 
 }  // namespace sluice::sim

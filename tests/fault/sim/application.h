@@ -1,4 +1,5 @@
-// An application that writes one database of a node for as long as that lives: each transaction takes the database's next line.
+// An application that writes one database of a node for as long as that lives: each transaction takes the
+// database's next line.
 #pragma once
 
 #include <array>
@@ -19,12 +20,18 @@ struct Database {
   const char* name;
   std::array<const char*, 3> journal_modes;
 };
-inline constexpr Database kDatabases[] = {{"wal.db", {"wal", "wal", "wal"}}, {"journal.db", {"delete", "truncate", "persist"}}};
+inline constexpr Database kDatabases[] = {{"wal.db", {"wal", "wal", "wal"}},
+                                          {"journal.db", {"delete", "truncate", "persist"}}};
 
 class Application {
  public:
-  Application(Ledger& ledger, server::Node& node, std::size_t number, const std::string& mountpoint, const Database& database)
-      : ledger_(ledger), node_(node), number_(number), path_(mountpoint + "/" + database.name), database_(database) {}
+  Application(Ledger& ledger, server::Node& node, std::size_t number, const std::string& mountpoint,
+              const Database& database)
+      : ledger_(ledger),
+        node_(node),
+        number_(number),
+        path_(mountpoint + "/" + database.name),
+        database_(database) {}
 
   /// Until `stopping`; `busy` counts those that are in a transaction.
   void run(const bool& stopping, int& busy);

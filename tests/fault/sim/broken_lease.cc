@@ -28,12 +28,16 @@ class BrokenLeaser final : public cluster::Leaser {
  public:
   explicit BrokenLeaser(std::unique_ptr<cluster::Leaser> real) : real_(std::move(real)) {}
   std::string type() const override { return real_->type(); }
-  Result<std::unique_ptr<cluster::Lease>> acquire(const PrimaryInfo& self, Epoch above, MonotonicTime deadline) override {
+  Result<std::unique_ptr<cluster::Lease>> acquire(const PrimaryInfo& self, Epoch above,
+                                                  MonotonicTime deadline) override {
     TRY_ASSIGN(auto lease, real_->acquire(self, above, deadline));
     return std::unique_ptr<cluster::Lease>(std::make_unique<EndlessLease>(std::move(lease)));
   }
-  Result<std::optional<PrimaryInfo>> primary(MonotonicTime deadline) override { return real_->primary(deadline); }
-  Result<std::optional<PrimaryInfo>> await_change(const std::optional<PrimaryInfo>& known, MonotonicTime deadline) override {
+  Result<std::optional<PrimaryInfo>> primary(MonotonicTime deadline) override {
+    return real_->primary(deadline);
+  }
+  Result<std::optional<PrimaryInfo>> await_change(const std::optional<PrimaryInfo>& known,
+                                                  MonotonicTime deadline) override {
     return real_->await_change(known, deadline);
   }
   Result<ClusterRecord> read_record(MonotonicTime deadline) override { return real_->read_record(deadline); }

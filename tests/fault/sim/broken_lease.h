@@ -1,4 +1,5 @@
-// A fence that does not hold, for the simulation's own test: the holder of such a lease never learns that it is over.
+// A fence that does not hold, for the simulation's own test: the holder of such a lease never learns that it
+// is over.
 #pragma once
 
 #include <memory>

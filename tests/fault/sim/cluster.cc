@@ -20,7 +20,9 @@ using namespace std::chrono_literals;
 constexpr int kDisturbances = 12;
 constexpr Time kLongestRepair = 120s;
 
-double seconds(Time time) { return std::chrono::duration<double>(time).count(); }
+double seconds(Time time) {
+  return std::chrono::duration<double>(time).count();
+}
 
 }  // namespace
 
@@ -40,7 +42,8 @@ Cluster::Cluster(const Options& options) : options_(options) {
 std::string Cluster::run() {
   Scheduler& scheduler = Scheduler::instance();
   std::string wrong = await_rest();
-  // Others have all that it had. From here on the new disk counts for nothing, until the cluster has taken it in.
+  // Others have all that it had. From here on the new disk counts for nothing, until the cluster has taken it
+  // in.
   if (wrong.empty() && random(4) == 0) replace_disk(random(kNodes));
   for (int i = 0; i < kDisturbances && wrong.empty() && ledger_.violation().empty(); ++i) {
     disturb();
@@ -60,9 +63,12 @@ void Cluster::disturb() {
   const std::size_t any = random(kNodes);
   const std::size_t node = random(2) == 0 ? any : primary().value_or(any);
   switch (random(4)) {
-    case 0: return disturb_network(node);
-    case 1: return disturb_store(node);
-    default: return disturb_node(node);
+    case 0:
+      return disturb_network(node);
+    case 1:
+      return disturb_store(node);
+    default:
+      return disturb_node(node);
   }
 }
 
@@ -143,7 +149,8 @@ void Cluster::disturb_node(std::size_t node) {
     }
     case 5:
       computer.machine().wall_offset = scheduler.random(Time(-3600s), Time(3600s));
-      return say(fmt::format("node {}: the wall clock jumps by {:.0f} s", node, seconds(computer.machine().wall_offset)));
+      return say(fmt::format("node {}: the wall clock jumps by {:.0f} s", node,
+                             seconds(computer.machine().wall_offset)));
     case 6:
       say(fmt::format("node {} is stopped", node));
       return computer.stop();
@@ -190,7 +197,8 @@ std::string Cluster::unsettled() const {
   const auto leader = primary();
   if (!leader) return "there is no primary";
   const server::NodeStatus first = nodes_[*leader]->node().status();
-  if (first.databases.size() != std::size(kDatabases)) return fmt::format("the primary has {} databases", first.databases.size());
+  if (first.databases.size() != std::size(kDatabases))
+    return fmt::format("the primary has {} databases", first.databases.size());
   for (std::size_t i = 0; i < kNodes; ++i) {
     if (!nodes_[i]->serves()) return fmt::format("node {} does not serve", i);
     const server::NodeStatus status = nodes_[i]->node().status();
@@ -199,7 +207,8 @@ std::string Cluster::unsettled() const {
     for (const server::DatabaseStatus& one : first.databases) {
       const server::DatabaseStatus* const there = status.find(one.name);
       if (there == nullptr || there->pos != one.pos || (there->applied && *there->applied != one.pos))
-        return fmt::format("node {} is at {} in {}, the primary at {}", i, there != nullptr ? there->pos : Pos{}, one.name, one.pos);
+        return fmt::format("node {} is at {} in {}, the primary at {}", i,
+                           there != nullptr ? there->pos : Pos{}, one.name, one.pos);
     }
   }
   return {};
@@ -211,12 +220,15 @@ std::string Cluster::await_rest() {
   ledger_.applications_write = true;
   // They have to be able to write, or nothing is worth much.
   const std::size_t before = ledger_.acknowledged().size();
-  while (ledger_.acknowledged().size() < before + 4 && scheduler.now() < limit && ledger_.violation().empty()) scheduler.sleep(50ms);
+  while (ledger_.acknowledged().size() < before + 4 && scheduler.now() < limit && ledger_.violation().empty())
+    scheduler.sleep(50ms);
   ledger_.applications_write = false;
-  while (std::any_of(nodes_.begin(), nodes_.end(), [](const auto& node) { return node->busy(); })) scheduler.sleep(10ms);
+  while (std::any_of(nodes_.begin(), nodes_.end(), [](const auto& node) { return node->busy(); }))
+    scheduler.sleep(10ms);
   scheduler.sleep(300ms);  // for the tail, which finds the last commits
   std::string why;
-  while (!(why = unsettled()).empty() && scheduler.now() < limit && ledger_.violation().empty()) scheduler.sleep(50ms);
+  while (!(why = unsettled()).empty() && scheduler.now() < limit && ledger_.violation().empty())
+    scheduler.sleep(50ms);
   if (!why.empty()) return "the cluster does not come to rest: " + why;
   say(fmt::format("at rest, {} commits, {} turns", ledger_.acknowledged().size(), scheduler.turns()));
   std::string wrong = compare();
@@ -228,7 +240,8 @@ std::string Cluster::compare() {
   for (const Database& database : kDatabases) {
     const std::string content = nodes_[0]->content(database.name);
     for (std::size_t i = 1; i < kNodes; ++i)
-      if (nodes_[i]->content(database.name) != content) return fmt::format("I3: nodes 0 and {} differ in {}", i, database.name);
+      if (nodes_[i]->content(database.name) != content)
+        return fmt::format("I3: nodes 0 and {} differ in {}", i, database.name);
   }
   for (std::size_t i = 0; i < kNodes; ++i) {
     for (const Database& database : kDatabases) {
@@ -265,7 +278,8 @@ std::string Cluster::find_lost() {
   for (const auto& [tag, one] : ledger_.acknowledged()) {
     if (there.contains(fmt::format("{}:{}:{}", one.database, one.number, tag))) continue;
     return fmt::format("{}: line {} of {} (tag {}), which node {} committed in epoch {} at {:.3f} s, is lost",
-                       options_.quorum ? "I7" : "I8", one.number, one.database, tag, one.node, one.epoch, seconds(one.began));
+                       options_.quorum ? "I7" : "I8", one.number, one.database, tag, one.node, one.epoch,
+                       seconds(one.began));
   }
   return {};
 }

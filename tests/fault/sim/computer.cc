@@ -26,7 +26,9 @@ int fill_random(sqlite3_vfs*, int size, char* out) {
 std::string lines_of(const std::string& path) {
   powerloss::Connection connection(path, false);
   connection.run("pragma busy_timeout=1000");
-  return connection.value("select group_concat(number || ':' || tag || ':' || length(text)) from (select * from log order by number)");
+  return connection.value(
+      "select group_concat(number || ':' || tag || ':' || length(text)) from (select * from log order by "
+      "number)");
 }
 
 }  // namespace
@@ -46,9 +48,12 @@ void Computer::Booted::enter() {
   storage::set_boot_number_for_tests(boot);
 }
 
-Computer::Computer(std::size_t number, const Options& options, Ledger& ledger) : number_(number), options_(options), ledger_(ledger) {}
+Computer::Computer(std::size_t number, const Options& options, Ledger& ledger)
+    : number_(number), options_(options), ledger_(ledger) {}
 
-std::string Computer::url(std::size_t number) { return fmt::format("http://10.0.0.{}:20202", number + 1); }
+std::string Computer::url(std::size_t number) {
+  return fmt::format("http://10.0.0.{}:20202", number + 1);
+}
 
 server::Config Computer::config() const {
   server::Config config;
@@ -103,7 +108,8 @@ void Computer::start() {
 
 void Computer::run() {
   auto started = server::Node::start(config(), "");
-  if (started.has_error()) return ledger_.violate(fmt::format("node {} does not start: {}", number_, started.error().to_string()));
+  if (started.has_error())
+    return ledger_.violate(fmt::format("node {} does not start: {}", number_, started.error().to_string()));
   node_ = started->get();
   std::vector<std::thread> applications;
   for (const Database& database : kDatabases) {
@@ -113,7 +119,8 @@ void Computer::run() {
   }
   for (std::thread& application : applications) application.join();
   const auto stopped = node_->stop();
-  if (stopped.has_error()) ledger_.violate(fmt::format("node {} does not stop: {}", number_, stopped.error().to_string()));
+  if (stopped.has_error())
+    ledger_.violate(fmt::format("node {} does not stop: {}", number_, stopped.error().to_string()));
   node_ = nullptr;
   started->reset();
   end(End::killed);
@@ -165,7 +172,8 @@ std::string Computer::post(const std::string& target) {
 
 std::string Computer::content(const std::string& database) {
   std::string lines;
-  Scheduler::instance().on_machine(*machine_, [&] { lines = lines_of("/" + machine_->name + "/" + database); });
+  Scheduler::instance().on_machine(*machine_,
+                                   [&] { lines = lines_of("/" + machine_->name + "/" + database); });
   return lines;
 }
 

@@ -1,4 +1,5 @@
-// One member of the simulated cluster: a disk, and on it, while there is power, a node (server::Node) with its applications.
+// One member of the simulated cluster: a disk, and on it, while there is power, a node (server::Node) with
+// its applications.
 #pragma once
 
 #include <memory>

@@ -1,5 +1,5 @@
-// The C library's threads, locks, waits and clocks, as the scheduler has them. The dynamic linker finds these before the system's.
-// Files are tests/fault/powerloss/interpose.cc's, connections network.cc's.
+// The C library's threads, locks, waits and clocks, as the scheduler has them. The dynamic linker finds these
+// before the system's. Files are tests/fault/powerloss/interpose.cc's, connections network.cc's.
 #include <dlfcn.h>
 #include <linux/futex.h>
 #include <pthread.h>
@@ -25,14 +25,18 @@ namespace {
 // Later than any monotonic clock, earlier than any wall clock: who waits says only the time.
 constexpr Time kBetween = std::chrono::seconds(1'000'000'000);
 
-Scheduler& scheduler() { return Scheduler::instance(); }
+Scheduler& scheduler() {
+  return Scheduler::instance();
+}
 
 template <class Function>
 Function next(const char* name) {
   return reinterpret_cast<Function>(::dlsym(RTLD_NEXT, name));
 }
 
-Time time_of(const timespec& ts) { return std::chrono::seconds(ts.tv_sec) + Time(ts.tv_nsec); }
+Time time_of(const timespec& ts) {
+  return std::chrono::seconds(ts.tv_sec) + Time(ts.tv_nsec);
+}
 
 timespec timespec_of(Time time) {
   const auto seconds = std::chrono::duration_cast<std::chrono::seconds>(time);
@@ -77,7 +81,9 @@ long wait_on_futex(const int* word, int operation, int expected, const timespec*
     return -1;
   }
   const bool relative = (operation & FUTEX_CMD_MASK) == FUTEX_WAIT;
-  const Time until = timeout == nullptr ? kNever : relative ? after(time_of(*timeout)) : deadline_of(*timeout);
+  const Time until = timeout == nullptr ? kNever
+                     : relative         ? after(time_of(*timeout))
+                                        : deadline_of(*timeout);
   if (scheduler().wait(word, until)) return 0;
   errno = ETIMEDOUT;
   return -1;
@@ -99,7 +105,8 @@ using sim::Scheduler;
 
 extern "C" {
 
-int pthread_create(pthread_t* handle, const pthread_attr_t* attributes, void* (*body)(void*), void* argument) noexcept {
+int pthread_create(pthread_t* handle, const pthread_attr_t* attributes, void* (*body)(void*),
+                   void* argument) noexcept {
   static const auto real = sim::next<decltype(&pthread_create)>("pthread_create");
   if (!Scheduler::active()) return real(handle, attributes, body, argument);
   Scheduler::Thread* const thread = sim::scheduler().add(body, argument);
@@ -125,7 +132,8 @@ int pthread_mutex_lock(pthread_mutex_t* mutex) noexcept {
 int pthread_mutex_unlock(pthread_mutex_t* mutex) noexcept {
   static const auto real = sim::next<decltype(&pthread_mutex_unlock)>("pthread_mutex_unlock");
   const int rc = real(mutex);
-  if (Scheduler::active() && sim::scheduler().somebody_waits_for_a_lock()) sim::scheduler().wake(mutex, false);
+  if (Scheduler::active() && sim::scheduler().somebody_waits_for_a_lock())
+    sim::scheduler().wake(mutex, false);
   return rc;
 }
 
@@ -135,7 +143,8 @@ int pthread_cond_wait(pthread_cond_t* condition, pthread_mutex_t* mutex) {
 int pthread_cond_timedwait(pthread_cond_t* condition, pthread_mutex_t* mutex, const timespec* until) {
   return sim::wait_for_condition(condition, mutex, sim::deadline_of(*until));
 }
-int pthread_cond_clockwait(pthread_cond_t* condition, pthread_mutex_t* mutex, clockid_t, const timespec* until) {
+int pthread_cond_clockwait(pthread_cond_t* condition, pthread_mutex_t* mutex, clockid_t,
+                           const timespec* until) {
   return sim::wait_for_condition(condition, mutex, sim::deadline_of(*until));
 }
 int pthread_cond_signal(pthread_cond_t* condition) noexcept {
@@ -153,14 +162,15 @@ long syscall(long number, ...) noexcept {
   std::array<long, 6> a{};
   for (long& argument : a) argument = va_arg(rest, long);
   va_end(rest);
-  if (number != SYS_futex || !Scheduler::active()) return sim::system_call(number, a[0], a[1], a[2], a[3], a[4], a[5]);
+  if (number != SYS_futex || !Scheduler::active())
+    return sim::system_call(number, a[0], a[1], a[2], a[3], a[4], a[5]);
   const int command = static_cast<int>(a[1]) & FUTEX_CMD_MASK;
   if (command == FUTEX_WAKE || command == FUTEX_WAKE_BITSET) {
     sim::scheduler().wake(reinterpret_cast<void*>(a[0]), a[2] != 1);
     return 1;
   }
-  return sim::wait_on_futex(reinterpret_cast<const int*>(a[0]), static_cast<int>(a[1]), static_cast<int>(a[2]),
-                            reinterpret_cast<const timespec*>(a[3]));
+  return sim::wait_on_futex(reinterpret_cast<const int*>(a[0]), static_cast<int>(a[1]),
+                            static_cast<int>(a[2]), reinterpret_cast<const timespec*>(a[3]));
 }
 
 int clock_gettime(clockid_t clock, timespec* out) noexcept {
@@ -168,7 +178,8 @@ int clock_gettime(clockid_t clock, timespec* out) noexcept {
     return static_cast<int>(sim::system_call(SYS_clock_gettime, clock, reinterpret_cast<long>(out)));
   const sim::Machine& machine = sim::scheduler().machine();
   const sim::Time now = sim::scheduler().look();
-  *out = sim::timespec_of(clock == CLOCK_REALTIME || clock == CLOCK_REALTIME_COARSE ? machine.wall(now) : machine.monotonic(now));
+  *out = sim::timespec_of(clock == CLOCK_REALTIME || clock == CLOCK_REALTIME_COARSE ? machine.wall(now)
+                                                                                    : machine.monotonic(now));
   return 0;
 }
 
@@ -188,13 +199,17 @@ time_t time(time_t* out) noexcept {
 
 int clock_nanosleep(clockid_t clock, int flags, const timespec* time, timespec* left) {
   if (!Scheduler::active()) {
-    const long rc = sim::system_call(SYS_clock_nanosleep, clock, flags, reinterpret_cast<long>(time), reinterpret_cast<long>(left));
+    const long rc = sim::system_call(SYS_clock_nanosleep, clock, flags, reinterpret_cast<long>(time),
+                                     reinterpret_cast<long>(left));
     return static_cast<int>(rc);
   }
-  sim::scheduler().wait(nullptr, (flags & TIMER_ABSTIME) != 0 ? sim::deadline_of(*time) : sim::after(sim::time_of(*time)));
+  sim::scheduler().wait(
+      nullptr, (flags & TIMER_ABSTIME) != 0 ? sim::deadline_of(*time) : sim::after(sim::time_of(*time)));
   return 0;
 }
-int nanosleep(const timespec* time, timespec* left) { return clock_nanosleep(CLOCK_MONOTONIC, 0, time, left); }
+int nanosleep(const timespec* time, timespec* left) {
+  return clock_nanosleep(CLOCK_MONOTONIC, 0, time, left);
+}
 int usleep(useconds_t us) {
   const timespec time = sim::timespec_of(std::chrono::microseconds(us));
   return nanosleep(&time, nullptr);
@@ -209,9 +224,11 @@ int ppoll(pollfd* fds, nfds_t count, const timespec* timeout, const sigset_t* ma
     timespec left{};  // the kernel writes to it
     if (timeout != nullptr) left = *timeout;
     return static_cast<int>(sim::system_call(SYS_ppoll, reinterpret_cast<long>(fds), static_cast<long>(count),
-                                             timeout == nullptr ? 0 : reinterpret_cast<long>(&left), reinterpret_cast<long>(mask), 8));
+                                             timeout == nullptr ? 0 : reinterpret_cast<long>(&left),
+                                             reinterpret_cast<long>(mask), 8));
   }
-  return sim::wait_for_descriptors(fds, count, timeout == nullptr ? sim::kNever : sim::after(sim::time_of(*timeout)));
+  return sim::wait_for_descriptors(fds, count,
+                                   timeout == nullptr ? sim::kNever : sim::after(sim::time_of(*timeout)));
 }
 int poll(pollfd* fds, nfds_t count, int ms) {
   const timespec timeout = sim::timespec_of(std::chrono::milliseconds(std::max(ms, 0)));
@@ -224,13 +241,15 @@ int epoll_wait(int fd, epoll_event* events, int most, int ms) {
     pollfd ready{fd, POLLIN, 0};
     (void)poll(&ready, 1, ms);
   }
-  return static_cast<int>(sim::system_call(SYS_epoll_wait, fd, reinterpret_cast<long>(events), most, active ? 0 : ms));
+  return static_cast<int>(
+      sim::system_call(SYS_epoll_wait, fd, reinterpret_cast<long>(events), most, active ? 0 : ms));
 }
 
 // Asio wakes its threads so: it asks again for what is always ready.
 int epoll_ctl(int fd, int operation, int what, epoll_event* event) noexcept {
   if (Scheduler::active()) ++sim::scheduler().machine().io;
-  return static_cast<int>(sim::system_call(SYS_epoll_ctl, fd, operation, what, reinterpret_cast<long>(event)));
+  return static_cast<int>(
+      sim::system_call(SYS_epoll_ctl, fd, operation, what, reinterpret_cast<long>(event)));
 }
 
 // Asio does without.
@@ -244,7 +263,9 @@ ssize_t write(int fd, const void* data, size_t size) {
   if (Scheduler::active()) ++sim::scheduler().machine().io;
   return sim::system_call(SYS_write, fd, reinterpret_cast<long>(data), static_cast<long>(size));
 }
-int eventfd_write(int fd, eventfd_t value) { return write(fd, &value, sizeof value) == sizeof value ? 0 : -1; }
+int eventfd_write(int fd, eventfd_t value) {
+  return write(fd, &value, sizeof value) == sizeof value ? 0 : -1;
+}
 
 // A node that does not know how to go on (NodeRoles::give_up).
 void _Exit(int code) noexcept {

@@ -25,7 +25,8 @@ class Client final : public cluster::DocumentStore {
     TRY(travel(deadline));
     return document;
   }
-  Result<std::string> write(DocumentName name, const Document& document, const cluster::LeaseView*, MonotonicTime deadline) override {
+  Result<std::string> write(DocumentName name, const Document& document, const cluster::LeaseView*,
+                            MonotonicTime deadline) override {
     TRY(travel(deadline));
     std::string version = store_.documents.write(name, document);
     TRY(travel(deadline));
@@ -45,7 +46,8 @@ class Client final : public cluster::DocumentStore {
     scheduler.sleep(Network::instance().latency());
     while (lost || store_.hangs || store_.without.contains(&scheduler.machine())) {
       if (cancelled_) break;
-      if (system_clock().now() >= deadline) return make_error(Errc::deadline, "no answer from the lease store");
+      if (system_clock().now() >= deadline)
+        return make_error(Errc::deadline, "no answer from the lease store");
       std::this_thread::sleep_for(100ms);
     }
     return cancelled_ ? Result<void>(make_error(Errc::cancelled, "cancelled")) : Result<void>();
@@ -72,7 +74,8 @@ Result<std::unique_ptr<cluster::Leaser>> make_leaser(const LeaseConfig& config) 
   options.ttl = std::chrono::milliseconds(config.ttl_ms);
   options.margin = options.ttl / 10;
   options.poll_interval = 200ms;
-  TRY_ASSIGN(auto leaser, cluster::make_document_leaser(std::make_unique<sim::Client>(), std::make_unique<sim::Client>(), options));
+  TRY_ASSIGN(auto leaser, cluster::make_document_leaser(std::make_unique<sim::Client>(),
+                                                        std::make_unique<sim::Client>(), options));
   return sim::LeaseStore::instance().broken ? sim::make_broken_leaser(std::move(leaser)) : std::move(leaser);
 }
 

@@ -1,5 +1,5 @@
-// The lease store of the simulated cluster: documents that are changed by compare-and-swap, as S3 and Kubernetes have them. The lease on
-// them is the real one (cluster/lease/document_leaser.h).
+// The lease store of the simulated cluster: documents that are changed by compare-and-swap, as S3 and
+// Kubernetes have them. The lease on them is the real one (cluster/lease/document_leaser.h).
 #pragma once
 
 #include <set>
@@ -15,8 +15,8 @@ struct LeaseStore {
   testing::MemoryDocuments documents;
   bool broken = false;  ///< leases never end for who has one
   bool hangs = false;
-  unsigned lost_percent = 0;            ///< of requests, or of their answers
-  std::set<const Machine*> without{};   ///< who cannot reach it
+  unsigned lost_percent = 0;           ///< of requests, or of their answers
+  std::set<const Machine*> without{};  ///< who cannot reach it
 };
 
 }  // namespace sluice::sim

@@ -13,10 +13,12 @@ void Ledger::acknowledge(const Transaction& done, bool excused) {
   acknowledged_[done.tag] = done;
   const auto [primary_epoch, first] = epochs_.try_emplace(done.epoch, done.node, Scheduler::instance().now());
   if (primary_epoch->second.first != done.node)
-    violate(fmt::format("I3: nodes {} and {} both commit in epoch {}", primary_epoch->second.first, done.node, done.epoch));
+    violate(fmt::format("I3: nodes {} and {} both commit in epoch {}", primary_epoch->second.first, done.node,
+                        done.epoch));
   const auto& [newest, who] = *epochs_.rbegin();
   if (newest > done.epoch && who.second < done.began && !excused)
-    violate(fmt::format("I6: node {} commits in epoch {} after node {} has in epoch {}", done.node, done.epoch, who.first, newest));
+    violate(fmt::format("I6: node {} commits in epoch {} after node {} has in epoch {}", done.node,
+                        done.epoch, who.first, newest));
 }
 
 }  // namespace sluice::sim

@@ -1,4 +1,5 @@
-// What happens, for --trace: the nodes' messages and the simulation's own, with the true time and whose they are.
+// What happens, for --trace: the nodes' messages and the simulation's own, with the true time and whose they
+// are.
 #pragma once
 
 #include <string>

@@ -7,7 +7,6 @@
 #include <unistd.h>
 
 #include <CLI/CLI.hpp>
-
 #include <cstdio>
 #include <cstdlib>
 #include <filesystem>
@@ -41,7 +40,8 @@ constexpr unsigned kLimit_s = 120;  ///< real time, of one seed
 }
 
 std::string make_scratch() {
-  std::string path = std::filesystem::exists("/dev/shm") ? "/dev/shm/sluice-sim-XXXXXX" : "/tmp/sluice-sim-XXXXXX";
+  std::string path =
+      std::filesystem::exists("/dev/shm") ? "/dev/shm/sluice-sim-XXXXXX" : "/tmp/sluice-sim-XXXXXX";
   if (::mkdtemp(path.data()) == nullptr) std::abort();
   return path;
 }
@@ -72,14 +72,17 @@ bool run(Options options) {
 
 int main(int argc, char** argv) {
   // The same addresses each time.
-  if ((::personality(0xffffffff) & ADDR_NO_RANDOMIZE) == 0 && ::personality(ADDR_NO_RANDOMIZE) != -1) ::execv("/proc/self/exe", argv);
+  if ((::personality(0xffffffff) & ADDR_NO_RANDOMIZE) == 0 && ::personality(ADDR_NO_RANDOMIZE) != -1)
+    ::execv("/proc/self/exe", argv);
   Options options;
   std::string sync = "quorum";
   bool go_on = false;
   CLI::App app("Clusters in simulated time, from a seed");
   app.add_option("--seed", options.seed, "the first")->capture_default_str();
   app.add_option("--count", options.count, "so many seeds")->capture_default_str();
-  app.add_option("--sync", sync, "of all databases")->check(CLI::IsMember({"quorum", "async"}))->capture_default_str();
+  app.add_option("--sync", sync, "of all databases")
+      ->check(CLI::IsMember({"quorum", "async"}))
+      ->capture_default_str();
   app.add_flag("--trace", options.trace, "say what happens");
   app.add_flag("--go-on", go_on, "also after a failure");
   app.add_flag("--broken-lease", options.broken_lease, "nobody learns that his lease is over: must fail");
@@ -88,7 +91,9 @@ int main(int argc, char** argv) {
   options.quorum = sync == "quorum";
   std::uint64_t failed = 0;
   std::uint64_t done = 0;
-  for (; done < options.count && (failed == 0 || go_on); ++done, ++options.seed) failed += run(options) ? 0 : 1;
-  std::printf("%llu seeds, %llu failed\n", static_cast<unsigned long long>(done), static_cast<unsigned long long>(failed));
+  for (; done < options.count && (failed == 0 || go_on); ++done, ++options.seed)
+    failed += run(options) ? 0 : 1;
+  std::printf("%llu seeds, %llu failed\n", static_cast<unsigned long long>(done),
+              static_cast<unsigned long long>(failed));
   return failed == 0 ? 0 : 1;
 }

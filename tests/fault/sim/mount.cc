@@ -1,5 +1,5 @@
-// A mount without a kernel: its applications are SQLite connections in this process (tests/fault/powerloss/app_mount.h). Defines
-// fuse::Mount's own functions, so that server::Node mounts this.
+// A mount without a kernel: its applications are SQLite connections in this process
+// (tests/fault/powerloss/app_mount.h). Defines fuse::Mount's own functions, so that server::Node mounts this.
 #include "fuse/mount/mount.h"
 
 #include <fcntl.h>
@@ -9,8 +9,8 @@
 
 #include "fuse/files/kind.h"
 #include "fuse/observer_switch.h"
-#include "server/process/connection_watch.h"
 #include "server/maintenance/database_files.h"
+#include "server/process/connection_watch.h"
 #include "tests/fault/powerloss/app_mount.h"
 #include "tests/unit/apply/support.h"
 
@@ -20,12 +20,15 @@ namespace {
 using powerloss::AppMount;
 constexpr auto kHoldBack = std::chrono::milliseconds(1);
 
-Error not_simulated(const std::string& what) { return make_error(Errc::unsupported, what + " is not simulated"); }
+Error not_simulated(const std::string& what) {
+  return make_error(Errc::unsupported, what + " is not simulated");
+}
 
 /// The node's own way through the mount: its observer is told what it opens.
 class OwnAccess final : public storage::MountAccess {
  public:
-  OwnAccess(const std::string& backing, ObserverSwitch& observers) : directory_(backing), observers_(observers) {}
+  OwnAccess(const std::string& backing, ObserverSwitch& observers)
+      : directory_(backing), observers_(observers) {}
 
   Result<UniqueFd> open(const std::string& path, int flags, unsigned mode) override {
     TRY_ASSIGN(UniqueFd fd, directory_.open(path, flags, mode));
@@ -40,8 +43,12 @@ class OwnAccess final : public storage::MountAccess {
     ObserverSwitch::Use(observers_)->opened(op);
     return fd;
   }
-  Result<UniqueFd> open_backing(const std::string& path, int flags, unsigned mode) override { return directory_.open_backing(path, flags, mode); }
-  Result<void> truncate(int mount_fd, std::uint64_t size) override { return directory_.truncate(mount_fd, size); }
+  Result<UniqueFd> open_backing(const std::string& path, int flags, unsigned mode) override {
+    return directory_.open_backing(path, flags, mode);
+  }
+  Result<void> truncate(int mount_fd, std::uint64_t size) override {
+    return directory_.truncate(mount_fd, size);
+  }
   void invalidate(const std::string&, std::uint64_t, std::uint64_t) override {}
   void invalidate_entry(const std::string&) override {}
   std::string backing_path(const std::string& path) const override { return directory_.backing_path(path); }
@@ -56,7 +63,10 @@ class OwnAccess final : public storage::MountAccess {
 class SimMount final : public Mount, private Observer {
  public:
   SimMount(const MountOptions& options, Observer& observer)
-      : mountpoint_(options.mountpoint), backing_(options.backing_dir), observers_(observer), access_(options.backing_dir, observers_) {
+      : mountpoint_(options.mountpoint),
+        backing_(options.backing_dir),
+        observers_(observer),
+        access_(options.backing_dir, observers_) {
     AppMount::instance().serve(mountpoint_, backing_, this);
     AppMount::instance().before_open(mountpoint_, [this](const Op& op) { return before_open(op); });
   }
@@ -88,7 +98,9 @@ class SimMount final : public Mount, private Observer {
     AppMount::instance().for_each_open(mountpoint_, [&](const Op& op) { names.emplace(op.database); });
     return names;
   }
-  Result<void> see_wal_writes(const std::string&) override { return {}; }  // who halts has no connection then, and there is no other
+  Result<void> see_wal_writes(const std::string&) override {
+    return {};
+  }  // who halts has no connection then, and there is no other
   void invalidate_virtual(const std::string&) override {}
   std::map<std::string, std::uint64_t> request_counts() const override { return {}; }
 
@@ -100,11 +112,15 @@ class SimMount final : public Mount, private Observer {
 
   // Observer
   bool can_run_inline(const Op&) override { return true; }
-  int run(const Op& op, FunctionRef<int()> perform) override { return ObserverSwitch::Use(observers_)->run(op, perform); }
+  int run(const Op& op, FunctionRef<int()> perform) override {
+    return ObserverSwitch::Use(observers_)->run(op, perform);
+  }
   void opened(const Op& op) override { ObserverSwitch::Use(observers_)->opened(op); }
   void released(const Op& op) override { ObserverSwitch::Use(observers_)->released(op); }
   bool writable() const override { return true; }
-  bool needs_wal_writes(std::string_view database) override { return ObserverSwitch::Use(observers_)->needs_wal_writes(database); }
+  bool needs_wal_writes(std::string_view database) override {
+    return ObserverSwitch::Use(observers_)->needs_wal_writes(database);
+  }
 
   const std::string mountpoint_;
   const std::string backing_;
@@ -115,13 +131,18 @@ class SimMount final : public Mount, private Observer {
 
 }  // namespace
 
-Result<std::unique_ptr<Mount>> Mount::start(const MountOptions& options, Observer& observer, VirtualFiles&, ThreadPool&) {
+Result<std::unique_ptr<Mount>> Mount::start(const MountOptions& options, Observer& observer, VirtualFiles&,
+                                            ThreadPool&) {
   std::unique_ptr<Mount> mount = std::make_unique<SimMount>(options, observer);
   if (options.before_serving) TRY(options.before_serving(mount->access()));
   return mount;
 }
-bool Mount::takes_over(const DescriptorStore*) { return false; }
-Result<void> Mount::clear_mount_point(const std::string&) { return {}; }
+bool Mount::takes_over(const DescriptorStore*) {
+  return false;
+}
+Result<void> Mount::clear_mount_point(const std::string&) {
+  return {};
+}
 
 }  // namespace sluice::fuse
 
@@ -130,8 +151,11 @@ namespace sluice::server {
 /// There is no process that could outlive this one.
 void ConnectionWatch::keep_up(fuse::Mount&, DescriptorStore*, const Successor&, const std::string&) {}
 
-/// The next application rolls back what one before it has left; there is only one connection to a database at a time.
-Result<void> open_in_child(const std::string&, const std::function<bool()>&) { return {}; }
+/// The next application rolls back what one before it has left; there is only one connection to a database at
+/// a time.
+Result<void> open_in_child(const std::string&, const std::function<bool()>&) {
+  return {};
+}
 Result<void> restore_in_child(const std::string&, const std::string&, const std::function<bool()>&) {
   return make_error(Errc::unsupported, "importing is not simulated");
 }

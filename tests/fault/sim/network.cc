@@ -31,7 +31,9 @@ int call(long number, int fd, const std::string& name) {
   return static_cast<int>(system_call(number, fd, reinterpret_cast<long>(&address), length));
 }
 
-UniqueFd unix_socket() { return UniqueFd(static_cast<int>(system_call(SYS_socket, AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0))); }
+UniqueFd unix_socket() {
+  return UniqueFd(static_cast<int>(system_call(SYS_socket, AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0)));
+}
 
 }  // namespace
 
@@ -57,7 +59,9 @@ void Network::mend() {
   for (auto& row : cut_) std::fill(row.begin(), row.end(), false);
 }
 
-Time Network::latency() { return Scheduler::instance().random(latency_ / 10, latency_); }
+Time Network::latency() {
+  return Scheduler::instance().random(latency_ / 10, latency_);
+}
 
 // Who still waits for the machine that was here before learns that it knows nothing of him.
 void Network::attach(std::size_t number, Machine& machine) {
@@ -89,7 +93,8 @@ int Network::connect(int fd, const sockaddr_in& to) {
   Scheduler& scheduler = Scheduler::instance();
   const std::uint32_t number = (ntohl(to.sin_addr.s_addr) & 0xff) - 1;
   const auto self = std::find(machines_.begin(), machines_.end(), &scheduler.machine());
-  if (number >= machines_.size() || self == machines_.end() || call(SYS_connect, fd, name_of(machine_, 0)) != 0) {
+  if (number >= machines_.size() || self == machines_.end() ||
+      call(SYS_connect, fd, name_of(machine_, 0)) != 0) {
     errno = ENETUNREACH;
     return -1;
   }
@@ -112,7 +117,8 @@ void Network::run() {
     fds.clear();
     for (const auto& link : links_)
       for (std::size_t i = 0; i < 2; ++i)
-        if (link->ends[i] && !link->pipes[i].ended && !link->lost) fds.push_back({link->ends[i].get(), POLLIN, 0});
+        if (link->ends[i] && !link->pipes[i].ended && !link->lost)
+          fds.push_back({link->ends[i].get(), POLLIN, 0});
     Scheduler::instance().wait_ready(fds.data(), fds.size(), next);
     readable_.clear();
     system_call(SYS_poll, reinterpret_cast<long>(fds.data()), static_cast<long>(fds.size()), 0);
@@ -122,7 +128,8 @@ void Network::run() {
 }
 
 bool Network::over(const Link& link) {
-  return std::all_of(link.pipes.begin(), link.pipes.end(), [](const Pipe& pipe) { return pipe.ended && pipe.packets.empty(); });
+  return std::all_of(link.pipes.begin(), link.pipes.end(),
+                     [](const Pipe& pipe) { return pipe.ended && pipe.packets.empty(); });
 }
 
 Time Network::carry(Link& link) {
@@ -145,7 +152,8 @@ bool Network::open(Link& link) {
   Machine* const machine = machines_[link.machines[1]];
   link.open = true;
   link.ends[1] = unix_socket();
-  if (machine == nullptr || call(SYS_connect, link.ends[1].get(), name_of(*machine, link.port)) != 0) return false;
+  if (machine == nullptr || call(SYS_connect, link.ends[1].get(), name_of(*machine, link.port)) != 0)
+    return false;
   ++machine->io;
   return true;
 }
@@ -159,7 +167,8 @@ void Network::take(Link& link, std::size_t from) {
   Pipe& pipe = link.pipes[from];
   static Bytes buffer(kPacket);
   while (!pipe.ended && readable_.contains(link.ends[from].get())) {
-    const long n = system_call(SYS_recvfrom, link.ends[from].get(), reinterpret_cast<long>(buffer.data()), kPacket, MSG_DONTWAIT);
+    const long n = system_call(SYS_recvfrom, link.ends[from].get(), reinterpret_cast<long>(buffer.data()),
+                               kPacket, MSG_DONTWAIT);
     if (n < 0 && errno == EAGAIN) return;
     Bytes packet(buffer.begin(), buffer.begin() + std::max(n, 0L));
     pipe.ended = packet.empty();
@@ -183,8 +192,8 @@ Time Network::give(Link& link, std::size_t from) {
       pipe.packets.pop_front();
       continue;
     }
-    const long n = system_call(SYS_sendto, to, reinterpret_cast<long>(packet.data()), static_cast<long>(packet.size()),
-                               MSG_DONTWAIT | MSG_NOSIGNAL);
+    const long n = system_call(SYS_sendto, to, reinterpret_cast<long>(packet.data()),
+                               static_cast<long>(packet.size()), MSG_DONTWAIT | MSG_NOSIGNAL);
     if (n < 0 && errno != EAGAIN) {  // nobody reads it any more
       system_call(SYS_shutdown, link.ends[from].get(), SHUT_RDWR);
       if (Machine* const sender = machines_[link.machines[from]]) ++sender->io;
@@ -208,7 +217,9 @@ using sim::Scheduler;
 
 namespace {
 
-bool is_internet(const sockaddr* address) { return Scheduler::active() && address->sa_family == AF_INET; }
+bool is_internet(const sockaddr* address) {
+  return Scheduler::active() && address->sa_family == AF_INET;
+}
 
 int answer_address(sockaddr* address, socklen_t* length) {
   sockaddr_in internet{};
@@ -228,15 +239,18 @@ extern "C" {
 
 int socket(int family, int type, int protocol) noexcept {
   const bool internet = Scheduler::active() && family == AF_INET;
-  return static_cast<int>(sim::system_call(SYS_socket, internet ? AF_UNIX : family, type, internet ? 0 : protocol));
+  return static_cast<int>(
+      sim::system_call(SYS_socket, internet ? AF_UNIX : family, type, internet ? 0 : protocol));
 }
 int bind(int fd, const sockaddr* address, socklen_t length) noexcept {
-  if (!is_internet(address)) return static_cast<int>(sim::system_call(SYS_bind, fd, reinterpret_cast<long>(address), length));
+  if (!is_internet(address))
+    return static_cast<int>(sim::system_call(SYS_bind, fd, reinterpret_cast<long>(address), length));
   const std::uint16_t port = ntohs(reinterpret_cast<const sockaddr_in*>(address)->sin_port);
   return sim::call(SYS_bind, fd, Network::instance().name_of(Scheduler::instance().machine(), port));
 }
 int connect(int fd, const sockaddr* address, socklen_t length) {
-  if (!is_internet(address)) return static_cast<int>(sim::system_call(SYS_connect, fd, reinterpret_cast<long>(address), length));
+  if (!is_internet(address))
+    return static_cast<int>(sim::system_call(SYS_connect, fd, reinterpret_cast<long>(address), length));
   return Network::instance().connect(fd, *reinterpret_cast<const sockaddr_in*>(address));
 }
 int accept(int fd, sockaddr* address, socklen_t* length) {
@@ -244,10 +258,16 @@ int accept(int fd, sockaddr* address, socklen_t* length) {
   if (accepted >= 0) answer_address(address, length);
   return accepted;
 }
-int getsockname(int, sockaddr* address, socklen_t* length) noexcept { return answer_address(address, length); }
-int getpeername(int, sockaddr* address, socklen_t* length) noexcept { return answer_address(address, length); }
+int getsockname(int, sockaddr* address, socklen_t* length) noexcept {
+  return answer_address(address, length);
+}
+int getpeername(int, sockaddr* address, socklen_t* length) noexcept {
+  return answer_address(address, length);
+}
 /// The options are TCP's.
-int setsockopt(int, int, int, const void*, socklen_t) noexcept { return 0; }
+int setsockopt(int, int, int, const void*, socklen_t) noexcept {
+  return 0;
+}
 
 ssize_t sendmsg(int fd, const msghdr* message, int flags) {
   Network::instance().something_sent();

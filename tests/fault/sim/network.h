@@ -1,6 +1,7 @@
-// The network between the simulated machines, and their sockets: socket, connect, bind … of everything that is linked into this
-// program. A socket is one of the kernel's for local connections; what is sent through it comes to this side first, and arrives when
-// the network lets it. Like TCP it neither loses nor reorders what is sent through one connection: what is cut off is late.
+// The network between the simulated machines, and their sockets: socket, connect, bind … of everything that
+// is linked into this program. A socket is one of the kernel's for local connections; what is sent through it
+// comes to this side first, and arrives when the network lets it. Like TCP it neither loses nor reorders what
+// is sent through one connection: what is cut off is late.
 #pragma once
 
 #include <netinet/in.h>

@@ -14,7 +14,7 @@
 namespace sluice::sim {
 namespace {
 
-constexpr Time kBooted = std::chrono::hours(1000);                 // all machines, at true time 0
+constexpr Time kBooted = std::chrono::hours(1000);  // all machines, at true time 0
 constexpr Time kWallClock = std::chrono::seconds(1'800'000'000);
 
 void await_turn(std::atomic<int>& turn) {
@@ -39,7 +39,9 @@ Time Machine::monotonic(Time now) const {
   return kBooted + Time(static_cast<Time::rep>(static_cast<double>(now.count()) * rate));
 }
 
-Time Machine::wall(Time now) const { return kWallClock + monotonic(now) + wall_offset; }
+Time Machine::wall(Time now) const {
+  return kWallClock + monotonic(now) + wall_offset;
+}
 
 Time Machine::when(Time time) const {
   constexpr Time kForever = std::chrono::hours(100'000);
@@ -66,7 +68,8 @@ Time Scheduler::due(Thread& thread) {
   Machine& machine = *thread.machine;
   if (thread.fds != nullptr && thread.until > now_ && thread.io_seen != machine.io) {
     thread.io_seen = machine.io;
-    if (system_call(SYS_poll, reinterpret_cast<long>(thread.fds), static_cast<long>(thread.count), 0) > 0) thread.until = now_;
+    if (system_call(SYS_poll, reinterpret_cast<long>(thread.fds), static_cast<long>(thread.count), 0) > 0)
+      thread.until = now_;
   }
   return thread.until == kNever ? kNever : std::max(thread.until, machine.stopped_until);
 }
@@ -141,7 +144,8 @@ void Scheduler::wake(const void* what, bool all) {
   if (found == waiting_.end()) return;
   std::vector<Thread*>& waiting = found->second;
   while (!waiting.empty()) {
-    const auto next = waiting.begin() + static_cast<std::ptrdiff_t>(waiting.size() == 1 ? 0 : random_() % waiting.size());
+    const auto next =
+        waiting.begin() + static_cast<std::ptrdiff_t>(waiting.size() == 1 ? 0 : random_() % waiting.size());
     Thread& thread = **next;
     waiting.erase(next);
     if (thread.until == kNever && thread.fds == nullptr) add_timed(thread);

@@ -1,5 +1,6 @@
-// Threads that run one at a time, in simulated time: who is next, and what time it is, depends on the seed alone. interpose.cc
-// makes the C library's threads, locks, waits and clocks of it, for everything that is linked into this program.
+// Threads that run one at a time, in simulated time: who is next, and what time it is, depends on the seed
+// alone. interpose.cc makes the C library's threads, locks, waits and clocks of it, for everything that is
+// linked into this program.
 #pragma once
 
 #include <poll.h>
@@ -29,11 +30,11 @@ struct Machine {
   /// One of them has ended the process.
   virtual void exit() {}
   std::string name;
-  double rate = 1;        ///< of its monotonic clock
-  Time wall_offset{};     ///< of its wall clock, which may jump
-  Time stopped_until{};   ///< SIGSTOP: its threads do not run, its clocks do
+  double rate = 1;       ///< of its monotonic clock
+  Time wall_offset{};    ///< of its wall clock, which may jump
+  Time stopped_until{};  ///< SIGSTOP: its threads do not run, its clocks do
   bool dead = false;
-  std::uint64_t io = 0;   ///< grows whenever one of its descriptors may have become ready
+  std::uint64_t io = 0;  ///< grows whenever one of its descriptors may have become ready
 
   Time monotonic(Time now) const;
   Time wall(Time now) const;
@@ -57,7 +58,9 @@ class Scheduler {
   /// How often another thread came next: two runs of which this is the same have probably been the same.
   std::uint64_t turns() const { return turns_; }
   std::uint64_t random(std::uint64_t below) { return random_() % below; }
-  Time random(Time least, Time most) { return least + Time(random(std::uint64_t((most - least).count()) + 1)); }
+  Time random(Time least, Time most) {
+    return least + Time(random(std::uint64_t((most - least).count()) + 1));
+  }
 
   void sleep(Time duration) { wait(nullptr, now_ + duration); }
   void yield() { wait(nullptr, now_); }

@@ -1,5 +1,6 @@
-// More clients at once than there are FUSE workers or pool threads: whoever waits for a database's commit lock must not be the
-// one who would serve what its holder waits for (plain path: the wal-index is read through the mount).
+// More clients at once than there are FUSE workers or pool threads: whoever waits for a database's commit
+// lock must not be the one who would serve what its holder waits for (plain path: the wal-index is read
+// through the mount).
 #include <pthread.h>
 
 #include <array>
@@ -22,10 +23,11 @@ class CaptureClients : public CaptureFixture {};
 
 TEST_F(CaptureClients, ManyComeAndGoAtOnce) {
   sql("a.db", "pragma journal_mode=wal; create table t(x);");
-  // The last one to close removes -wal and -shm, the next one makes them: captures meet opens, checkpoints and removals.
-  const std::string client =
-      "for i in 1 2 3; do timeout 60 sqlite3 -bail '" + path("a.db") +
-      "' '.timeout 50000' 'insert into t values(randomblob(3000)); pragma wal_checkpoint; select count(*) from t;' || echo failed; done";
+  // The last one to close removes -wal and -shm, the next one makes them: captures meet opens, checkpoints
+  // and removals.
+  const std::string client = "for i in 1 2 3; do timeout 60 sqlite3 -bail '" + path("a.db") +
+                             "' '.timeout 50000' 'insert into t values(randomblob(3000)); pragma "
+                             "wal_checkpoint; select count(*) from t;' || echo failed; done";
   std::string output;
   EXPECT_EQ(shell("(for n in $(seq 24); do (" + client + ") & done; wait)", &output), 0);
   EXPECT_EQ(output.find("failed"), std::string::npos) << output;
@@ -68,8 +70,8 @@ TEST_F(CaptureClients, WhoConnectsDoesNotWaitForACapture) {
   EXPECT_EQ(output, "1\n");
 }
 
-// A process that died between the last frame of a commit and the index. When the last of the others closes the database SQLite removes the
-// WAL, and that commit with it: it never was.
+// A process that died between the last frame of a commit and the index. When the last of the others closes
+// the database SQLite removes the WAL, and that commit with it: it never was.
 TEST_F(CaptureClients, WhatADeadWriterNeverPublishedGoesWithTheWal) {
   sql("a.db", "pragma journal_mode=wal; create table t(x); insert into t values('before');");
   Session session(path("a.db"));
@@ -95,7 +97,8 @@ TEST_F(CaptureClients, WhatADeadWriterNeverPublishedGoesWithTheWal) {
   expect_same("a.db");
 }
 
-// As a replica, or another node's halt, does (decisions/0001, 0011): what is committed through that WAL leaves the change counter alone.
+// As a replica, or another node's halt, does (decisions/0001, 0011): what is committed through that WAL
+// leaves the change counter alone.
 TEST_F(CaptureClients, WhoWasIdleInRollbackModeSeesWhatWasCommittedThroughAWal) {
   sql("a.db", "create table t(i integer primary key, x); insert into t values(1, 'old');");
   Session idle(path("a.db"));
@@ -130,7 +133,8 @@ TEST_F(CaptureClients, NoWorkerWaitsForWhoeverReadsTheIndexThroughTheMount) {
     std::array<char, 16> name{};
     pthread_getname_np(pthread_self(), name.data(), name.size());
     const bool worker = std::string_view(name.data()) == "sluice-fuse";
-    if (op.kind == OpKind::write && op.file == FileKind::database) ++(worker ? gates_on_workers : gates_elsewhere);
+    if (op.kind == OpKind::write && op.file == FileKind::database)
+      ++(worker ? gates_on_workers : gates_elsewhere);
     if (op.kind == OpKind::write && op.file == FileKind::wal && !worker) ++appends_elsewhere;
     return 0;
   });

@@ -1,4 +1,5 @@
-// What was found not to fit is compared until that succeeds, also by the next start; a damaged change log stops one database.
+// What was found not to fit is compared until that succeeds, also by the next start; a damaged change log
+// stops one database.
 #include <unistd.h>
 
 #include <filesystem>
@@ -42,7 +43,8 @@ TEST_F(CaptureDamage, ADamagedLogStopsOneDatabase) {
   expect_same("b.db");
   // Nothing can change it without being captured, by whatever way.
   EXPECT_NE(sql("a.db", "insert into t values('lost');", false), "");
-  for (const char* command : {"rm -f 'a.db'", "mv 'a.db' 'c.db'", "mv 'b.db' 'a.db'", "truncate -s 0 'a.db'", "rm -f 'a.db-wal'", "sh -c 'echo x > a.db-journal'"}) {
+  for (const char* command : {"rm -f 'a.db'", "mv 'a.db' 'c.db'", "mv 'b.db' 'a.db'", "truncate -s 0 'a.db'",
+                              "rm -f 'a.db-wal'", "sh -c 'echo x > a.db-journal'"}) {
     EXPECT_NE(shell("cd '" + mountpoint_ + "' && " + command), 0) << command;
   }
   // docs/OPERATING.md, "A damaged change log"
@@ -78,7 +80,8 @@ class OwedComparison : public CaptureDamage {
   void expect_captured() {
     EXPECT_EQ(sql("a.db", "select x from t;"), "new\n");
     expect_same("a.db");
-    EXPECT_TRUE(eventually([this] { return std::filesystem::is_empty(data_ + "/tmp"); })) << "its note is still there";
+    EXPECT_TRUE(eventually([this] { return std::filesystem::is_empty(data_ + "/tmp"); }))
+        << "its note is still there";
   }
   test::FaultFileSystem disk_;
 };

@@ -19,7 +19,8 @@ class CaptureDurability : public CaptureFixture {
   }
 };
 
-// SQLite syncs the header of a WAL that starts over, while the file behind it still has the frames of the generation before.
+// SQLite syncs the header of a WAL that starts over, while the file behind it still has the frames of the
+// generation before.
 TEST_F(CaptureDurability, ASyncOfTheWalCoversNoFramesThatComeLater) {
   std::atomic<int> wal_syncs{0};
   test::before_sync([&](std::string_view file) {
@@ -27,7 +28,8 @@ TEST_F(CaptureDurability, ASyncOfTheWalCoversNoFramesThatComeLater) {
     return 0;
   });
   Session session(path("a.db"));
-  session.run("pragma journal_mode=wal; pragma synchronous=normal; pragma wal_autocheckpoint=0; create table t(x);");
+  session.run(
+      "pragma journal_mode=wal; pragma synchronous=normal; pragma wal_autocheckpoint=0; create table t(x);");
   session.run("insert into t select randomblob(900) from generate_series(1,500);");
   session.run("pragma wal_checkpoint(restart);");
   session.run("insert into t values(1);");
@@ -38,7 +40,8 @@ TEST_F(CaptureDurability, ASyncOfTheWalCoversNoFramesThatComeLater) {
     const int syncs = wal_syncs;
     session.run("insert into t values(2);");
     const auto deadline = std::chrono::steady_clock::now() + std::chrono::seconds(5);
-    while (database->log().durable() <= before && std::chrono::steady_clock::now() < deadline) std::this_thread::yield();
+    while (database->log().durable() <= before && std::chrono::steady_clock::now() < deadline)
+      std::this_thread::yield();
     ASSERT_GT(database->log().durable(), before);
     ASSERT_GT(wal_syncs, syncs) << "shipped before its WAL was synced";
   }
@@ -94,7 +97,8 @@ TEST_F(CaptureDurability, ARollbackTransactionShipsWhenItsJournalIsGone) {
   before_operation(nullptr);
   EXPECT_EQ(removals, 1);
   const auto deadline = std::chrono::steady_clock::now() + std::chrono::seconds(5);
-  while (database->log().durable() == before && std::chrono::steady_clock::now() < deadline) std::this_thread::yield();
+  while (database->log().durable() == before && std::chrono::steady_clock::now() < deadline)
+    std::this_thread::yield();
   EXPECT_EQ(database->log().durable(), before.next());
 }
 
@@ -115,7 +119,8 @@ TEST_F(CaptureDurability, ACommitThatFailsIsTakenBackAndNeverShips) {
   session.run("insert into t values('next');");
   before_operation(nullptr);
   const auto deadline = std::chrono::steady_clock::now() + std::chrono::seconds(5);
-  while (database->log().durable() < database->pos().txid && std::chrono::steady_clock::now() < deadline) std::this_thread::yield();
+  while (database->log().durable() < database->pos().txid && std::chrono::steady_clock::now() < deadline)
+    std::this_thread::yield();
   EXPECT_EQ(database->log().durable(), database->pos().txid);
   EXPECT_GT(database->pos().txid, before);
   // A replica is sent the failed transaction and what took it back as one: its readers never see the row.
@@ -126,10 +131,11 @@ TEST_F(CaptureDurability, ACommitThatFailsIsTakenBackAndNeverShips) {
   Bytes image(sent->info.length);
   ASSERT_EQ(sent->file->read_at(sent->offset, image).value(), image.size());
   std::string content;
-  const auto decoded = ltx::decode(ltx::memory_source(image), image.size(), [&](Pgno, ByteView page) -> Result<void> {
-    content += as_text(page);
-    return {};
-  });
+  const auto decoded =
+      ltx::decode(ltx::memory_source(image), image.size(), [&](Pgno, ByteView page) -> Result<void> {
+        content += as_text(page);
+        return {};
+      });
   ASSERT_TRUE(decoded.has_value()) << decoded.error().to_string();
   EXPECT_NE(content.find("kept"), std::string::npos);
   EXPECT_EQ(content.find("doomed"), std::string::npos);

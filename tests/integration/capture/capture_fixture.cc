@@ -78,7 +78,8 @@ CaptureFixture::Before CaptureFixture::before_operation() {
 }
 
 void CaptureFixture::start_node() {
-  auto store = storage::Store::open(*fs_, system_clock(), {.data_dir = data_, .database = {}, .retention = {}});
+  auto store =
+      storage::Store::open(*fs_, system_clock(), {.data_dir = data_, .database = {}, .retention = {}});
   ASSERT_TRUE(store.has_value()) << store.error().to_string();
   store_ = std::move(*store);
   pool_ = std::make_unique<ThreadPool>("disk", 4);
@@ -128,7 +129,8 @@ int CaptureFixture::shell(const std::string& command, std::string* output) {
   return WIFEXITED(status) ? WEXITSTATUS(status) : 128 + WTERMSIG(status);
 }
 
-std::string CaptureFixture::sql(const std::string& database, const std::string& statements, bool expect_success) {
+std::string CaptureFixture::sql(const std::string& database, const std::string& statements,
+                                bool expect_success) {
   const std::string file = dir_ + "/statements.sql";
   std::ofstream(file) << statements;
   std::string output;
@@ -211,10 +213,12 @@ Bytes CaptureFixture::replica_image(const std::string& name, Txid last) {
       return n == out.size() ? Result<void>() : Result<void>(make_error(Errc::corrupt, "short"));
     };
     image.resize(std::size_t{handle.info.commit} * handle.info.page_size);
-    const auto decoded = ltx::decode(source, handle.info.length, [&](Pgno pgno, ByteView page) -> Result<void> {
-      std::copy(page.begin(), page.end(), image.begin() + static_cast<std::ptrdiff_t>((pgno.value() - 1) * page.size()));
-      return {};
-    });
+    const auto decoded =
+        ltx::decode(source, handle.info.length, [&](Pgno pgno, ByteView page) -> Result<void> {
+          std::copy(page.begin(), page.end(),
+                    image.begin() + static_cast<std::ptrdiff_t>((pgno.value() - 1) * page.size()));
+          return {};
+        });
     EXPECT_TRUE(decoded.has_value()) << decoded.error().to_string();
     at = handle.info.post;
     return true;
@@ -226,7 +230,8 @@ Bytes CaptureFixture::replica_image(const std::string& name, Txid last) {
 
 std::string CaptureFixture::ask_image(const Bytes& image, const std::string& statements) {
   const std::string copy = dir_ + "/image.db";
-  std::ofstream(copy, std::ios::binary).write(reinterpret_cast<const char*>(image.data()), static_cast<std::streamsize>(image.size()));
+  std::ofstream(copy, std::ios::binary)
+      .write(reinterpret_cast<const char*>(image.data()), static_cast<std::streamsize>(image.size()));
   std::string output;
   EXPECT_EQ(shell("sqlite3 '" + copy + "' \"" + statements + "\"", &output), 0) << output;
   for (const char* suffix : {"", "-wal", "-shm"}) std::filesystem::remove(copy + suffix);
@@ -243,7 +248,8 @@ void CaptureFixture::expect_same(const std::string& name) {
   const std::size_t size = std::size_t{header->pages(file.size())} * header->page_size;
   ASSERT_EQ(image.size(), size);
   for (std::size_t p = 0; p < size / header->page_size; ++p) {
-    ASSERT_EQ(0, memcmp(image.data() + p * header->page_size, file.data() + p * header->page_size, header->page_size))
+    ASSERT_EQ(0, memcmp(image.data() + p * header->page_size, file.data() + p * header->page_size,
+                        header->page_size))
         << name << ": page " << p + 1 << " differs";
   }
   EXPECT_EQ(ask_image(image, "pragma integrity_check"), "ok\n");

@@ -1,5 +1,5 @@
-// A primary without network: store, capture and mount in the test process; SQLite in others (the daemon's own process must not
-// use SQLite on its own mount: POSIX locks are per process).
+// A primary without network: store, capture and mount in the test process; SQLite in others (the daemon's own
+// process must not use SQLite on its own mount: POSIX locks are per process).
 #pragma once
 
 #include <gtest/gtest.h>
@@ -28,7 +28,8 @@ class CaptureFixture : public ::testing::Test {
   std::string path(const std::string& name) const { return mountpoint_ + "/" + name; }
   std::string backing(const std::string& name) const { return data_ + "/fs/" + name; }
 
-  /// Runs the sqlite3 shell on a mounted database; expects success unless told otherwise; returns standard output.
+  /// Runs the sqlite3 shell on a mounted database; expects success unless told otherwise; returns standard
+  /// output.
   std::string sql(const std::string& database, const std::string& statements, bool expect_success = true);
   int shell(const std::string& command, std::string* output = nullptr);
   /// A sqlite3 shell that stays: write statements to its standard input.
@@ -50,15 +51,17 @@ class CaptureFixture : public ::testing::Test {
   };
 
   Txid txid(const std::string& name);
-  /// The database that a replica would have: all change sets of the log applied to nothing; or those up to `last`.
+  /// The database that a replica would have: all change sets of the log applied to nothing; or those up to
+  /// `last`.
   Bytes replica_image(const std::string& name, Txid last = Txid(UINT64_MAX));
   /// What the sqlite3 shell says to `statements` on such an image.
   std::string ask_image(const Bytes& image, const std::string& statements);
-  /// Captures, then compares replica_image with what SQLite has: the backing file, after all connections closed and the WAL
-  /// was checkpointed into it. Also integrity_check of the image.
+  /// Captures, then compares replica_image with what SQLite has: the backing file, after all connections
+  /// closed and the WAL was checkpointed into it. Also integrity_check of the image.
   void expect_same(const std::string& name);
 
-  /// Called before every operation that capture lets through; an errno fails it, 0 lets it happen. Thread-safe.
+  /// Called before every operation that capture lets through; an errno fails it, 0 lets it happen.
+  /// Thread-safe.
   using Before = std::function<int(const Op&)>;
   void before_operation(Before before) EXCLUDES(before_mutex_);
   Before before_operation() EXCLUDES(before_mutex_);

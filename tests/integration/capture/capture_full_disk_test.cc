@@ -45,17 +45,20 @@ class FullDiskModes : public FullDisk, public ::testing::WithParamInterface<cons
 
 TEST_P(FullDiskModes, TheApplicationIsToldAndGoesOnWhenThereIsSpace) {
   Session session(path("a.db"));
-  session.run(std::string("pragma journal_mode=") + GetParam() + "; create table t(x); insert into t values('first');");
+  session.run(std::string("pragma journal_mode=") + GetParam() +
+              "; create table t(x); insert into t values('first');");
   (void)txid("a.db");
   fill_up(200 * 1024);
   std::string answer;
-  for (int i = 0; i < 200 && answer.empty(); ++i) answer = session.run("insert into t select randomblob(9000) from generate_series(1,10);");
+  for (int i = 0; i < 200 && answer.empty(); ++i)
+    answer = session.run("insert into t select randomblob(9000) from generate_series(1,10);");
   EXPECT_NE(answer.find("full"), std::string::npos) << answer;
   EXPECT_EQ(session.run("pragma integrity_check;"), "ok\n");
   std::filesystem::remove(filler());
   EXPECT_EQ(session.run("insert into t values('last');"), "");
   const auto database = store_->find("a.db");
-  EXPECT_TRUE(eventually([&] { return database->log().durable() == database->pos().txid && database->waiting().empty(); }));
+  EXPECT_TRUE(eventually(
+      [&] { return database->log().durable() == database->pos().txid && database->waiting().empty(); }));
   EXPECT_EQ(database->fault(), "");
   EXPECT_EQ(session.run("select count(*) from t where x='last';"), "1\n");
   session.run("pragma wal_checkpoint(truncate);");
@@ -74,14 +77,16 @@ TEST_F(FullDisk, CommitsThatTheLogHasNoRoomForAreCapturedLater) {
   const auto database = store_->find("a.db");
   fill_up(0);
   for (int i = 0; i < 8 && database->waiting().empty(); ++i)
-    session.run("delete from t where rowid <= 10; insert into t select randomblob(9000) from generate_series(1,10);");
+    session.run(
+        "delete from t where rowid <= 10; insert into t select randomblob(9000) from generate_series(1,10);");
   EXPECT_TRUE(eventually([&] { return !database->waiting().empty(); }));
   EXPECT_EQ(database->fault(), "");
   // The database file has its blocks, too: only the gate can keep the checkpoint from overtaking the log.
   EXPECT_NE(session.run("pragma wal_checkpoint(truncate);").find("full"), std::string::npos);
   EXPECT_EQ(session.run("pragma integrity_check;"), "ok\n");
   std::filesystem::remove(filler());
-  EXPECT_TRUE(eventually([&] { return database->waiting().empty() && database->log().durable() == database->pos().txid; }));
+  EXPECT_TRUE(eventually(
+      [&] { return database->waiting().empty() && database->log().durable() == database->pos().txid; }));
   EXPECT_EQ(session.run("pragma wal_checkpoint(truncate);").substr(0, 2), "0|");
   expect_same("a.db");
 }
@@ -120,7 +125,8 @@ TEST_F(NoSpace, ARemovalIsRecordedWhenThereIsSpace) {
   EXPECT_EQ(shell("rm " + path("a.db")), 0);
   EXPECT_FALSE(database->deleted());
   disk_.heal();
-  EXPECT_TRUE(eventually([&] { return database->deleted() && database->log().durable() == database->pos().txid; }));
+  EXPECT_TRUE(
+      eventually([&] { return database->deleted() && database->log().durable() == database->pos().txid; }));
 }
 
 class NoSpaceModes : public NoSpace, public ::testing::WithParamInterface<const char*> {};
@@ -128,14 +134,16 @@ class NoSpaceModes : public NoSpace, public ::testing::WithParamInterface<const 
 // Otherwise the next change set leads to a mixture of the two files.
 TEST_P(NoSpaceModes, AFileThatWasReplacedIsCapturedBeforeWhatChangesInIt) {
   for (const std::string name : {"old", "new"}) {
-    sql(name + ".db", std::string("pragma journal_mode=") + GetParam() + "; create table t(id integer primary key, x, y);" +
-                          "insert into t select value,'" + name + "',zeroblob(100) from generate_series(1,300);");
+    sql(name + ".db", std::string("pragma journal_mode=") + GetParam() +
+                          "; create table t(id integer primary key, x, y);" + "insert into t select value,'" +
+                          name + "',zeroblob(100) from generate_series(1,300);");
     (void)txid(name + ".db");
   }
   fill_up();
   EXPECT_EQ(shell("mv " + path("new.db") + " " + path("old.db")), 0);
   disk_.heal();
-  sql("old.db", "update t set y=zeroblob(99) where id=1;");  // before the node tries again, unless the machine is slow
+  sql("old.db",
+      "update t set y=zeroblob(99) where id=1;");  // before the node tries again, unless the machine is slow
   const Txid last = txid("old.db");
   for (Txid at(1); at <= last; at = at.next()) {
     const Bytes image = replica_image("old.db", at);
@@ -145,7 +153,8 @@ TEST_P(NoSpaceModes, AFileThatWasReplacedIsCapturedBeforeWhatChangesInIt) {
   }
   expect_same("old.db");
 }
-INSTANTIATE_TEST_SUITE_P(All, NoSpaceModes, ::testing::Values("wal", "delete"), [](const auto& param) { return std::string(param.param); });
+INSTANTIATE_TEST_SUITE_P(All, NoSpaceModes, ::testing::Values("wal", "delete"),
+                         [](const auto& param) { return std::string(param.param); });
 
 // Nothing but a note tells the next start that the file is another one.
 TEST_F(NoSpace, AFileThatWasReplacedIsComparedByTheNextStart) {
@@ -166,7 +175,9 @@ TEST_F(NoSpace, AFileThatWasReplacedIsComparedByTheNextStart) {
 // The WAL lost its end under a dead process. What the comparison finds is the only trace of that.
 TEST_F(NoSpace, AComparisonThatFailedIsMadeAgain) {
   Session session(path("a.db"));
-  session.run("pragma journal_mode=wal; pragma wal_autocheckpoint=0; create table t(x); insert into t values('kept');");
+  session.run(
+      "pragma journal_mode=wal; pragma wal_autocheckpoint=0; create table t(x); insert into t "
+      "values('kept');");
   (void)txid("a.db");
   const auto kept = std::filesystem::file_size(backing("a.db-wal"));
   session.run("insert into t values('lost');");
@@ -184,7 +195,9 @@ TEST_F(NoSpace, AComparisonThatFailedIsMadeAgain) {
 TEST_F(NoSpace, AWalThatWasRemovedIsNoticedByTheNextProcess) {
   {
     Session session(path("a.db"));
-    session.run("pragma journal_mode=wal; pragma wal_autocheckpoint=0; create table t(x); pragma wal_checkpoint(truncate); insert into t values(1);");
+    session.run(
+        "pragma journal_mode=wal; pragma wal_autocheckpoint=0; create table t(x); pragma "
+        "wal_checkpoint(truncate); insert into t values(1);");
     (void)txid("a.db");
     session.kill();
   }
@@ -206,7 +219,8 @@ TEST_F(NoSpace, AWalThatWasRemovedIsNoticedByTheNextProcess) {
   EXPECT_TRUE(eventually([this] { return std::filesystem::is_empty(data_ + "/tmp"); }));
 }
 
-// A comparison that the log has no room for is due until it was made: by this process or, if that is killed, by the next one.
+// A comparison that the log has no room for is due until it was made: by this process or, if that is killed,
+// by the next one.
 class FullDiskComparison : public FullDisk {
  protected:
   static std::string rows(int number) {
@@ -215,9 +229,13 @@ class FullDiskComparison : public FullDisk {
   /// The data directory as a SIGKILL would leave it now, without the filler, for the next start_node().
   void kill_node() {
     const std::string image = dir_ + "/image";
-    ASSERT_EQ(shell("mkdir " + image + " && cd " + data_ + " && cp -a --sparse=always $(ls | grep -v filler) " + image), 0);
+    ASSERT_EQ(shell("mkdir " + image + " && cd " + data_ +
+                    " && cp -a --sparse=always $(ls | grep -v filler) " + image),
+              0);
     stop_node();
-    ASSERT_EQ(shell("rm -r " + data_ + "/* && cp -a --sparse=always " + image + "/* " + data_ + " && rm -r " + image), 0);
+    ASSERT_EQ(shell("rm -r " + data_ + "/* && cp -a --sparse=always " + image + "/* " + data_ + " && rm -r " +
+                    image),
+              0);
   }
   /// Another database takes the name, and the log has no room for it.
   void replace_on_a_full_disk() {
@@ -260,7 +278,8 @@ TEST_F(FullDiskComparison, OfAWalThatLostFramesIsMadeWhenThereIsSpace) {
   session.kill();
   // Their headers, first and last, are gone; a shorter file would make room.
   std::fstream wal(path("a.db-wal"), std::ios::binary | std::ios::in | std::ios::out);
-  for (const std::uint64_t at : {before, last}) wal.seekp(static_cast<std::streamoff>(at)).write(std::string(24, '\0').data(), 24);
+  for (const std::uint64_t at : {before, last})
+    wal.seekp(static_cast<std::streamoff>(at)).write(std::string(24, '\0').data(), 24);
   wal.close();
   EXPECT_TRUE(eventually([&] { return capture_->capture_now("a.db").has_error(); }));
   std::filesystem::remove(filler());

@@ -1,5 +1,5 @@
-// A primary after a loss of power, and after a sync that failed: what shipped was on disk (I2), the position is that of the
-// content (I3), and nothing that a sync lost comes back as if it was there.
+// A primary after a loss of power, and after a sync that failed: what shipped was on disk (I2), the position
+// is that of the content (I3), and nothing that a sync lost comes back as if it was there.
 #include <fcntl.h>
 #include <unistd.h>
 
@@ -22,7 +22,8 @@ class CapturePower : public CaptureFixture {
     storage::set_boot_number_for_tests(0);
   }
 
-  /// The data directory as it is now becomes what the next start_node() finds, after a restart of the machine.
+  /// The data directory as it is now becomes what the next start_node() finds, after a restart of the
+  /// machine.
   void lose_power() {
     const std::string image = dir_ + "/image";
     std::filesystem::copy(data_, image, std::filesystem::copy_options::recursive);
@@ -47,7 +48,8 @@ class CapturePower : public CaptureFixture {
   std::uint64_t boot_ = 7;
 };
 
-class JournalEnd : public CapturePower, public ::testing::WithParamInterface<std::tuple<const char*, const char*>> {};
+class JournalEnd : public CapturePower,
+                   public ::testing::WithParamInterface<std::tuple<const char*, const char*>> {};
 
 // A journal that comes back rolls back what was shipped.
 TEST_P(JournalEnd, IsOnDiskBeforeItsTransactionShips) {
@@ -67,7 +69,8 @@ TEST_P(JournalEnd, IsOnDiskBeforeItsTransactionShips) {
   EXPECT_EQ(database->log().durable(), before) << "shipped before its journal's end was on disk";
 }
 INSTANTIATE_TEST_SUITE_P(All, JournalEnd,
-                         ::testing::Values(std::tuple{"delete", "/data/fs"}, std::tuple{"truncate", "/a.db-journal"},
+                         ::testing::Values(std::tuple{"delete", "/data/fs"},
+                                           std::tuple{"truncate", "/a.db-journal"},
                                            std::tuple{"persist", "/a.db-journal"}),
                          [](const auto& param) { return std::string(std::get<0>(param.param)); });
 
@@ -108,7 +111,9 @@ TEST_F(CapturePower, AFailedSyncIsRememberedUntilTheFilesWereWrittenAgain) {
   EXPECT_FALSE(store_->find("a.db")->fault().empty());
   // Refused at the open, or at the first write.
   const std::string refused = sql("a.db", "insert into t values(3);", false);
-  EXPECT_TRUE(refused.find("disk I/O error") != std::string::npos || refused.find("unable to open") != std::string::npos) << refused;
+  EXPECT_TRUE(refused.find("disk I/O error") != std::string::npos ||
+              refused.find("unable to open") != std::string::npos)
+      << refused;
   sql("b.db", settings + "insert into t values(2);");
   stop_node();
   test::before_sync(nullptr);
@@ -123,7 +128,9 @@ TEST_F(CapturePower, AFailedSyncIsRememberedUntilTheFilesWereWrittenAgain) {
 // The log kept what the WAL lost: TXIDs go forward, and the position is that of what SQLite has.
 TEST_F(CapturePower, AWalThatLostItsEndBecomesANewChangeSet) {
   Session session(path("a.db"));
-  session.run("pragma journal_mode=wal; pragma wal_autocheckpoint=0; create table t(x); insert into t values('kept');");
+  session.run(
+      "pragma journal_mode=wal; pragma wal_autocheckpoint=0; create table t(x); insert into t "
+      "values('kept');");
   (void)txid("a.db");
   const auto kept = std::filesystem::file_size(backing("a.db-wal"));
   session.run("insert into t values(randomblob(9000));");
@@ -137,10 +144,12 @@ TEST_F(CapturePower, AWalThatLostItsEndBecomesANewChangeSet) {
   expect_same("a.db");
 }
 
-// The WAL on disk is the one before the one that capture knows: its header was not synced, or its name was not.
+// The WAL on disk is the one before the one that capture knows: its header was not synced, or its name was
+// not.
 TEST_F(CapturePower, AWalOfAnEarlierGenerationIsNotTakenForALaterOne) {
   Session session(path("a.db"));
-  session.run("pragma journal_mode=wal; pragma synchronous=off; pragma wal_autocheckpoint=0; create table t(x);");
+  session.run(
+      "pragma journal_mode=wal; pragma synchronous=off; pragma wal_autocheckpoint=0; create table t(x);");
   session.run("create table u(y); insert into u values(1);");
   (void)txid("a.db");
   std::filesystem::copy(backing("a.db-wal"), dir_ + "/old-wal");
@@ -149,7 +158,8 @@ TEST_F(CapturePower, AWalOfAnEarlierGenerationIsNotTakenForALaterOne) {
   session.run("insert into t values('lost');");
   (void)txid("a.db");
   lose_power();
-  std::filesystem::copy(dir_ + "/old-wal", backing("a.db-wal"), std::filesystem::copy_options::overwrite_existing);
+  std::filesystem::copy(dir_ + "/old-wal", backing("a.db-wal"),
+                        std::filesystem::copy_options::overwrite_existing);
   start_node();
   EXPECT_EQ(sql("a.db", "select * from t;"), "");
   expect_same("a.db");
@@ -158,7 +168,9 @@ TEST_F(CapturePower, AWalOfAnEarlierGenerationIsNotTakenForALaterOne) {
 // synchronous=OFF: a page of the database file is an older one, and nothing but a comparison can tell.
 TEST_F(CapturePower, PagesThatWentBackAreFound) {
   const std::string settings = "pragma synchronous=off; pragma journal_mode=delete;";
-  sql("a.db", settings + "create table t(id integer primary key, x); insert into t select value, zeroblob(900) from generate_series(1,200);");
+  sql("a.db", settings +
+                  "create table t(id integer primary key, x); insert into t select value, zeroblob(900) from "
+                  "generate_series(1,200);");
   std::filesystem::copy(backing("a.db"), dir_ + "/old-db");
   sql("a.db", settings + "update t set x=randomblob(900);");
   const Txid before = txid("a.db");
@@ -174,13 +186,17 @@ TEST_F(CapturePower, PagesThatWentBackAreFound) {
   }
   start_node();
   EXPECT_EQ(store_->find("a.db")->pos().txid, before.next());
-  EXPECT_EQ(store_->find("a.db")->log().first_readable(), Txid(1)) << "only what differs goes to the replicas";
+  EXPECT_EQ(store_->find("a.db")->log().first_readable(), Txid(1))
+      << "only what differs goes to the replicas";
   expect_same("a.db");
 }
 
-// synchronous=OFF: the file got its new length, page 1 is still the old one. SQLite's next commit goes by the length.
+// synchronous=OFF: the file got its new length, page 1 is still the old one. SQLite's next commit goes by the
+// length.
 TEST_F(CapturePower, AWalDatabaseIsAsLongAsItsFile) {
-  sql("a.db", "pragma journal_mode=wal; create table t(x); insert into t select randomblob(900) from generate_series(1,50);");
+  sql("a.db",
+      "pragma journal_mode=wal; create table t(x); insert into t select randomblob(900) from "
+      "generate_series(1,50);");
   lose_power();
   const std::string file = backing("a.db");
   ASSERT_FALSE(std::filesystem::exists(file + "-wal"));
@@ -196,7 +212,9 @@ TEST_F(CapturePower, AWalDatabaseIsAsLongAsItsFile) {
 }
 
 TEST_F(CapturePower, AnUnchangedDatabaseKeepsItsPosition) {
-  sql("a.db", "pragma journal_mode=wal; create table t(x); insert into t select randomblob(900) from generate_series(1,500);");
+  sql("a.db",
+      "pragma journal_mode=wal; create table t(x); insert into t select randomblob(900) from "
+      "generate_series(1,500);");
   const Txid before = txid("a.db");
   lose_power();
   start_node();

@@ -1,12 +1,12 @@
-// What capture makes of real SQLite's transactions on a real mount: the change sets, applied to nothing, must give the
-// database byte for byte.
+// What capture makes of real SQLite's transactions on a real mount: the change sets, applied to nothing, must
+// give the database byte for byte.
+#include <fcntl.h>
+#include <unistd.h>
+
 #include <atomic>
 #include <filesystem>
 #include <fstream>
 #include <future>
-
-#include <fcntl.h>
-#include <unistd.h>
 
 #include "tests/integration/capture/capture_fixture.h"
 
@@ -51,18 +51,22 @@ TEST_F(CaptureTest, IdleDatabaseIsWokenByItsNextCommit) {
   session.run(".shell sleep 0.6");
   session.run("insert into t values(2);");
   const auto deadline = std::chrono::steady_clock::now() + std::chrono::seconds(5);
-  while (database->log().durable() <= before && std::chrono::steady_clock::now() < deadline) std::this_thread::yield();
+  while (database->log().durable() <= before && std::chrono::steady_clock::now() < deadline)
+    std::this_thread::yield();
   EXPECT_GT(database->log().durable(), before);
 }
 
-// SQLite publishes a commit after its sync, through a mapping: by then the last write is long past, and nothing tells of it.
+// SQLite publishes a commit after its sync, through a mapping: by then the last write is long past, and
+// nothing tells of it.
 TEST_F(CaptureTest, ACommitWhoseSyncTakesLongIsCaptured) {
   Session session(path("a.db"));
-  session.run("pragma journal_mode=wal; pragma synchronous=full; pragma wal_autocheckpoint=0; create table t(x);");
+  session.run(
+      "pragma journal_mode=wal; pragma synchronous=full; pragma wal_autocheckpoint=0; create table t(x);");
   const Txid before = txid("a.db");
   const auto database = store_->find("a.db");
   before_operation([](const Op& op) {
-    if (op.kind == OpKind::fsync && op.file == FileKind::wal) ::usleep(700'000);  // the poller has lost interest
+    if (op.kind == OpKind::fsync && op.file == FileKind::wal)
+      ::usleep(700'000);  // the poller has lost interest
     return 0;
   });
   session.run("insert into t values(1);");
@@ -86,17 +90,20 @@ TEST_F(CaptureTest, ADatabaseThatIsHeldUpDoesNotStopTheOthers) {
     const Txid before = database->pos().txid;
     session.run("insert into t values(1);");
     const auto deadline = std::chrono::steady_clock::now() + std::chrono::seconds(20);
-    while (database->log().durable() <= before && std::chrono::steady_clock::now() < deadline) std::this_thread::yield();
+    while (database->log().durable() <= before && std::chrono::steady_clock::now() < deadline)
+      std::this_thread::yield();
     ASSERT_GT(database->log().durable(), before) << "commit " << i;
   }
 }
 
-class JournalModes : public CaptureFixture, public ::testing::WithParamInterface<std::tuple<const char*, int, const char*>> {};
+class JournalModes : public CaptureFixture,
+                     public ::testing::WithParamInterface<std::tuple<const char*, int, const char*>> {};
 
 TEST_P(JournalModes, EveryTransactionIsCaptured) {
   const auto [mode, page_size, synchronous] = GetParam();
-  const std::string settings = std::string("pragma page_size=") + std::to_string(page_size) + "; pragma journal_mode=" + mode +
-                               "; pragma synchronous=" + synchronous + "; pragma cache_size=5;";
+  const std::string settings = std::string("pragma page_size=") + std::to_string(page_size) +
+                               "; pragma journal_mode=" + mode + "; pragma synchronous=" + synchronous +
+                               "; pragma cache_size=5;";
   sql("sub.db", settings + "create table t(id integer primary key, x blob); create index i on t(x);");
   expect_same("sub.db");
   for (int i = 0; i < 5; ++i) {
@@ -106,7 +113,9 @@ TEST_P(JournalModes, EveryTransactionIsCaptured) {
   const Txid before = txid("sub.db");
   sql("sub.db", settings + "begin; update t set x=randomblob(300); rollback; select count(*) from t;");
   EXPECT_EQ(txid("sub.db"), before) << "a rolled back transaction made a change set";
-  sql("sub.db", settings + "begin; savepoint s; delete from t where id%2; rollback to s; insert into t(x) values(zeroblob(9)); commit;");
+  sql("sub.db", settings +
+                    "begin; savepoint s; delete from t where id%2; rollback to s; insert into t(x) "
+                    "values(zeroblob(9)); commit;");
   EXPECT_GT(txid("sub.db"), before);
   expect_same("sub.db");
   sql("sub.db", settings + "delete from t where id > 100; vacuum;");
@@ -116,19 +125,21 @@ TEST_P(JournalModes, EveryTransactionIsCaptured) {
   EXPECT_EQ(capture_->counters().anomalies.load(), 0u);
 }
 
-INSTANTIATE_TEST_SUITE_P(All, JournalModes,
-                         ::testing::Values(std::tuple{"wal", 4096, "normal"}, std::tuple{"wal", 512, "full"},
-                                           std::tuple{"wal", 65536, "off"}, std::tuple{"delete", 4096, "full"},
-                                           std::tuple{"delete", 512, "off"}, std::tuple{"truncate", 1024, "normal"},
-                                           std::tuple{"persist", 8192, "extra"}, std::tuple{"persist", 65536, "full"}),
-                         [](const auto& param) {
-                           return std::string(std::get<0>(param.param)) + "_" + std::to_string(std::get<1>(param.param)) + "_" +
-                                  std::get<2>(param.param);
-                         });
+INSTANTIATE_TEST_SUITE_P(
+    All, JournalModes,
+    ::testing::Values(std::tuple{"wal", 4096, "normal"}, std::tuple{"wal", 512, "full"},
+                      std::tuple{"wal", 65536, "off"}, std::tuple{"delete", 4096, "full"},
+                      std::tuple{"delete", 512, "off"}, std::tuple{"truncate", 1024, "normal"},
+                      std::tuple{"persist", 8192, "extra"}, std::tuple{"persist", 65536, "full"}),
+    [](const auto& param) {
+      return std::string(std::get<0>(param.param)) + "_" + std::to_string(std::get<1>(param.param)) + "_" +
+             std::get<2>(param.param);
+    });
 
 TEST_F(CaptureTest, JournalModeSwitchesInEveryDirection) {
   sql("a.db", "create table t(x);");
-  for (const char* mode : {"wal", "delete", "truncate", "wal", "persist", "delete", "persist", "wal", "truncate", "persist", "truncate", "delete"}) {
+  for (const char* mode : {"wal", "delete", "truncate", "wal", "persist", "delete", "persist", "wal",
+                           "truncate", "persist", "truncate", "delete"}) {
     sql("a.db", std::string("pragma journal_mode=") + mode + "; insert into t values(randomblob(5000));");
     expect_same("a.db");
   }
@@ -137,7 +148,9 @@ TEST_F(CaptureTest, JournalModeSwitchesInEveryDirection) {
 }
 
 TEST_F(CaptureTest, VacuumShrinksByManyPagesAndChangesThePageSize) {
-  sql("a.db", "pragma journal_mode=wal; create table t(x); insert into t select randomblob(3000) from generate_series(1,1500);");
+  sql("a.db",
+      "pragma journal_mode=wal; create table t(x); insert into t select randomblob(3000) from "
+      "generate_series(1,1500);");
   expect_same("a.db");
   sql("a.db", "delete from t where rowid>10; vacuum;");
   expect_same("a.db");
@@ -161,10 +174,12 @@ TEST_F(CaptureTest, CheckpointModes) {
 }
 
 TEST_F(CaptureTest, ExclusiveLockingMode) {
-  for (const char* order : {"pragma locking_mode=exclusive; pragma journal_mode=wal;", "pragma journal_mode=wal; pragma locking_mode=exclusive;"}) {
+  for (const char* order : {"pragma locking_mode=exclusive; pragma journal_mode=wal;",
+                            "pragma journal_mode=wal; pragma locking_mode=exclusive;"}) {
     Session session(path("a.db"));
     session.run(std::string(order) + "create table if not exists t(x);");
-    for (int i = 0; i < 30; ++i) session.run("insert into t select randomblob(2000) from generate_series(1,100);");
+    for (int i = 0; i < 30; ++i)
+      session.run("insert into t select randomblob(2000) from generate_series(1,100);");
   }
   expect_same("a.db");
 }
@@ -174,8 +189,10 @@ TEST_F(CaptureTest, PagesCanBeReadWhenTheWalOfAPrivateIndexWasEmptied) {
   for (const char* mode : {"normal", "exclusive"}) {
     for (const char* before : {"", "pragma journal_size_limit=0;"}) {
       Session session(path("a.db"));
-      session.run(std::string("pragma locking_mode=") + mode + "; pragma journal_mode=wal; pragma wal_autocheckpoint=0;" + before +
-                  "create table if not exists t(x); insert into t select randomblob(2000) from generate_series(1,100);");
+      session.run(std::string("pragma locking_mode=") + mode +
+                  "; pragma journal_mode=wal; pragma wal_autocheckpoint=0;" + before +
+                  "create table if not exists t(x); insert into t select randomblob(2000) from "
+                  "generate_series(1,100);");
       (void)txid("a.db");
       session.run("update t set x=randomblob(2000);");
       (void)txid("a.db");
@@ -196,12 +213,15 @@ TEST_F(CaptureTest, LargeTransactionIsStreamed) {
   stop_node();
   options_.stream_bytes = 1u << 20;
   start_node();
-  sql("a.db", "pragma journal_mode=wal; create table t(id integer primary key, x); "
-              "begin; insert into t(x) select randomblob(1000) from generate_series(1,30000); update t set x=randomblob(1100) where id%3=0; commit;");
+  sql("a.db",
+      "pragma journal_mode=wal; create table t(id integer primary key, x); "
+      "begin; insert into t(x) select randomblob(1000) from generate_series(1,30000); update t set "
+      "x=randomblob(1100) where id%3=0; commit;");
   expect_same("a.db");
 }
 
-// SQLite writes what does not fit into its cache to the WAL before the commit; pages may be written again, or be rolled back.
+// SQLite writes what does not fit into its cache to the WAL before the commit; pages may be written again, or
+// be rolled back.
 TEST_F(CaptureTest, WhatIsCompressedBeforeTheCommitIsWhatWasCommitted) {
   sql("a.db", "pragma journal_mode=wal; create table t(id integer primary key, x);");
   Session session(path("a.db"));
@@ -256,29 +276,41 @@ TEST_F(CaptureTest, AnEmptyFileFoundAtTheStartMayBeReplaced) {
 }
 
 TEST_F(CaptureTest, CopyingADatabaseInImportsIt) {
-  ASSERT_EQ(shell("sqlite3 " + dir_ + "/outside.db \"create table t(x); insert into t select randomblob(500) from generate_series(1,5000);\""), 0);
+  ASSERT_EQ(shell("sqlite3 " + dir_ +
+                  "/outside.db \"create table t(x); insert into t select randomblob(500) from "
+                  "generate_series(1,5000);\""),
+            0);
   ASSERT_EQ(shell("cp " + dir_ + "/outside.db " + path("in.db")), 0);
   const auto deadline = std::chrono::steady_clock::now() + std::chrono::seconds(10);
-  while ((store_->find("in.db") == nullptr || store_->find("in.db")->page_count() == 0) && std::chrono::steady_clock::now() < deadline) {
+  while ((store_->find("in.db") == nullptr || store_->find("in.db")->page_count() == 0) &&
+         std::chrono::steady_clock::now() < deadline) {
     std::this_thread::yield();
   }
   expect_same("in.db");
   // And over it again, with other content.
   const Pos before = store_->find("in.db")->pos();
-  ASSERT_EQ(shell("sqlite3 " + dir_ + "/outside.db \"delete from t where rowid>100; vacuum;\" && cp " + dir_ + "/outside.db " + path("in.db")), 0);
-  while (store_->find("in.db")->pos() == before && std::chrono::steady_clock::now() < deadline) std::this_thread::yield();
+  ASSERT_EQ(shell("sqlite3 " + dir_ + "/outside.db \"delete from t where rowid>100; vacuum;\" && cp " + dir_ +
+                  "/outside.db " + path("in.db")),
+            0);
+  while (store_->find("in.db")->pos() == before && std::chrono::steady_clock::now() < deadline)
+    std::this_thread::yield();
   expect_same("in.db");
 }
 
 // What was written to the file is not what the database is, once there is a WAL beside it.
 TEST_F(CaptureTest, CopyingADatabaseInWithItsWal) {
   const std::string outside = dir_ + "/outside.db";
-  ASSERT_EQ(shell("sqlite3 " + outside + " 'pragma journal_mode=wal; create table t(x); pragma wal_checkpoint(truncate); "
-                  "insert into t select randomblob(500) from generate_series(1,3000);' '.shell cp " + outside + " " + dir_ +
-                  "/saved && cp " + outside + "-wal " + dir_ + "/saved-wal'"), 0);
-  const int writer = ::open(path("in.db").c_str(), O_WRONLY | O_CREAT | O_CLOEXEC, 0644);  // while it is open, nobody looks at the file
+  ASSERT_EQ(shell("sqlite3 " + outside +
+                  " 'pragma journal_mode=wal; create table t(x); pragma wal_checkpoint(truncate); "
+                  "insert into t select randomblob(500) from generate_series(1,3000);' '.shell cp " +
+                  outside + " " + dir_ + "/saved && cp " + outside + "-wal " + dir_ + "/saved-wal'"),
+            0);
+  const int writer = ::open(path("in.db").c_str(), O_WRONLY | O_CREAT | O_CLOEXEC,
+                            0644);  // while it is open, nobody looks at the file
   ASSERT_GE(writer, 0);
-  ASSERT_EQ(shell("cat " + dir_ + "/saved >> " + path("in.db") + " && cp " + dir_ + "/saved-wal " + path("in.db-wal")), 0);
+  ASSERT_EQ(shell("cat " + dir_ + "/saved >> " + path("in.db") + " && cp " + dir_ + "/saved-wal " +
+                  path("in.db-wal")),
+            0);
   Session session(path("in.db"));
   session.run("select count(*) from t; insert into t values(1);");
   ASSERT_FALSE(capture_->capture_now("in.db").has_error());
@@ -298,7 +330,8 @@ TEST_F(CaptureTest, CopyingADatabaseInWithItsWal) {
 TEST_F(CaptureTest, JournalModeMemoryIsCapturedAfterTheFact) {
   sql("a.db", "pragma journal_mode=memory; create table t(x); insert into t values(randomblob(9000));");
   const auto deadline = std::chrono::steady_clock::now() + std::chrono::seconds(10);
-  while ((store_->find("a.db") == nullptr || store_->find("a.db")->page_count() < 4) && std::chrono::steady_clock::now() < deadline) {
+  while ((store_->find("a.db") == nullptr || store_->find("a.db")->page_count() < 4) &&
+         std::chrono::steady_clock::now() < deadline) {
     std::this_thread::yield();
   }
   expect_same("a.db");
@@ -306,8 +339,9 @@ TEST_F(CaptureTest, JournalModeMemoryIsCapturedAfterTheFact) {
 }
 
 TEST_F(CaptureTest, ACommitThatShrinksTheFileCountsAsProtected) {
-  sql("a.db", "create table t(x); with recursive s(i) as (values(1) union all select i+1 from s where i<500)"
-              " insert into t select randomblob(1000) from s;");
+  sql("a.db",
+      "create table t(x); with recursive s(i) as (values(1) union all select i+1 from s where i<500)"
+      " insert into t select randomblob(1000) from s;");
   sql("a.db", "delete from t where rowid>5; vacuum;");
   expect_same("a.db");
   EXPECT_LT(std::filesystem::file_size(backing("a.db")), 100'000u);
@@ -315,7 +349,9 @@ TEST_F(CaptureTest, ACommitThatShrinksTheFileCountsAsProtected) {
 }
 
 TEST_F(CaptureTest, KilledWriterLeavesAHotJournal) {
-  sql("a.db", "create table t(id integer primary key, x); insert into t(x) select randomblob(500) from generate_series(1,500);");
+  sql("a.db",
+      "create table t(id integer primary key, x); insert into t(x) select randomblob(500) from "
+      "generate_series(1,500);");
   const Txid before = txid("a.db");
   {
     Session session(path("a.db"));
@@ -339,7 +375,9 @@ TEST_F(CaptureTest, AnAbandonedJournalIsLeftToTheApplicationForAWhile) {
   };
   start_node();
   const auto leave_hot_journal = [&](const std::string& name) {
-    sql(name, "create table t(id integer primary key, x); insert into t(x) select randomblob(500) from generate_series(1,500);");
+    sql(name,
+        "create table t(id integer primary key, x); insert into t(x) select randomblob(500) from "
+        "generate_series(1,500);");
     Session session(path(name));
     session.run("pragma cache_size=2; begin; update t set x=randomblob(600);");
     session.kill();
@@ -362,10 +400,14 @@ TEST_F(CaptureTest, AnAbandonedJournalIsLeftToTheApplicationForAWhile) {
 
 // Pages from the freelist are overwritten without being journaled, and a rollback leaves them so.
 TEST_F(CaptureTest, RestartWithAHotJournalKnowsWhatWasWrittenOverFreePages) {
-  sql("a.db", "create table t(x); create table u(x); insert into u select randomblob(900) from generate_series(1,400); drop table u;");
+  sql("a.db",
+      "create table t(x); create table u(x); insert into u select randomblob(900) from "
+      "generate_series(1,400); drop table u;");
   {
     Session session(path("a.db"));
-    session.run("pragma cache_size=2; pragma cache_spill=2; begin; insert into t select randomblob(900) from generate_series(1,200);");
+    session.run(
+        "pragma cache_size=2; pragma cache_spill=2; begin; insert into t select randomblob(900) from "
+        "generate_series(1,200);");
     session.kill();
   }
   ASSERT_TRUE(std::filesystem::exists(backing("a.db-journal")));
@@ -378,7 +420,8 @@ TEST_F(CaptureTest, RestartWithAHotJournalKnowsWhatWasWrittenOverFreePages) {
 TEST_F(CaptureTest, MultiDatabaseTransaction) {
   sql("a.db", "create table t(x);");
   sql("b.db", "create table t(x);");
-  sql("a.db", "attach '" + path("b.db") + "' as b; begin; insert into t values(1); insert into b.t values(2); commit;");
+  sql("a.db", "attach '" + path("b.db") +
+                  "' as b; begin; insert into t values(1); insert into b.t values(2); commit;");
   expect_same("a.db");
   expect_same("b.db");
 }
@@ -399,7 +442,9 @@ TEST_F(CaptureTest, RenameIsDeletionAndCreation) {
 TEST_F(CaptureTest, RemovedWalTakesReplicasBackToo) {
   {
     Session session(path("a.db"));
-    session.run("pragma journal_mode=wal; pragma wal_autocheckpoint=0; create table t(x); pragma wal_checkpoint(truncate); insert into t values(1);");
+    session.run(
+        "pragma journal_mode=wal; pragma wal_autocheckpoint=0; create table t(x); pragma "
+        "wal_checkpoint(truncate); insert into t values(1);");
     (void)txid("a.db");
     session.kill();
   }
@@ -408,12 +453,13 @@ TEST_F(CaptureTest, RemovedWalTakesReplicasBackToo) {
   EXPECT_EQ(sql("a.db", "select count(*) from t;"), "0\n");
 }
 
-// The kernel holds the directory's lock while it waits for a removal: nothing that needs the lock may be waited for. Right after
-// a start the kernel knows no file of the directory yet.
+// The kernel holds the directory's lock while it waits for a removal: nothing that needs the lock may be
+// waited for. Right after a start the kernel knows no file of the directory yet.
 TEST_F(CaptureTest, WhatADeadProcessLeftCanBeRemovedAfterARestart) {
   {
     Session session(path("a.db"));
-    session.run("pragma journal_mode=wal; pragma wal_autocheckpoint=0; create table t(x); insert into t values(1);");
+    session.run(
+        "pragma journal_mode=wal; pragma wal_autocheckpoint=0; create table t(x); insert into t values(1);");
     session.kill();
   }
   ASSERT_TRUE(std::filesystem::exists(backing("a.db-shm")));
@@ -428,20 +474,23 @@ TEST_F(CaptureTest, WhatADeadProcessLeftCanBeRemovedAfterARestart) {
   EXPECT_EQ(shell("timeout -s KILL 20 rm " + path("a.db-shm")), 0);
 }
 
-// The index of the next process ends before what was captured, as it does for a moment whenever a process takes over a stale one. Its
-// checkpoint must not get past that: afterwards the WAL starts over, and nothing shows any more what replicas have too much.
+// The index of the next process ends before what was captured, as it does for a moment whenever a process
+// takes over a stale one. Its checkpoint must not get past that: afterwards the WAL starts over, and nothing
+// shows any more what replicas have too much.
 TEST_F(CaptureTest, ACheckpointOfAWalThatLostCapturedFramesTakesThemBack) {
   std::promise<void> done;
   const std::shared_future<void> tail_may_go_on = done.get_future().share();
   const auto first = std::make_unique<Session>(path("a.db"));
-  first->run("pragma journal_mode=wal; pragma wal_autocheckpoint=0; create table t(x);"
-             "insert into t select randomblob(3000) from generate_series(1,20);");
+  first->run(
+      "pragma journal_mode=wal; pragma wal_autocheckpoint=0; create table t(x);"
+      "insert into t select randomblob(3000) from generate_series(1,20);");
   (void)txid("a.db");
   const auto before = std::filesystem::file_size(path("a.db-wal"));
   first->run("update t set x=randomblob(3000);");
   (void)txid("a.db");
   // On the plain path operations need the pool, too.
-  for (int i = 0; i < 4 && mount_->io_path() == IoPath::native; ++i) pool_->post([tail_may_go_on] { (void)tail_may_go_on.wait_for(std::chrono::seconds(5)); });
+  for (int i = 0; i < 4 && mount_->io_path() == IoPath::native; ++i)
+    pool_->post([tail_may_go_on] { (void)tail_may_go_on.wait_for(std::chrono::seconds(5)); });
   first->kill();
   std::filesystem::resize_file(path("a.db-wal"), before);
   Session second(path("a.db"));

@@ -44,5 +44,9 @@ void before_sync(std::function<int(std::string_view path)> new_hook) {
 
 }  // namespace sluice::test
 
-extern "C" int fdatasync(int fd) { return sluice::test::sync(fd, SYS_fdatasync); }
-extern "C" int fsync(int fd) { return sluice::test::sync(fd, SYS_fsync); }
+extern "C" int fdatasync(int fd) {
+  return sluice::test::sync(fd, SYS_fdatasync);
+}
+extern "C" int fsync(int fd) {
+  return sluice::test::sync(fd, SYS_fsync);
+}

@@ -224,7 +224,8 @@ INSTANTIATE_TEST_SUITE_P(All, GatedCommitModes,
                                            Mode{"persist", "off"}, Mode{"persist", "extra"}),
                          mode_name);
 
-// The node stops being the primary, and holds SQLite's write lock. Here that is the lock of the writer itself, who does nothing any more.
+// The node stops being the primary, and holds SQLite's write lock. Here that is the lock of the writer
+// itself, who does nothing any more.
 TEST_F(GatedCommits, ACommitThatWasRefusedAtTheEndOfAEpochIsTakenBack) {
   Session writer(path("a.db"));
   writer.run("pragma journal_mode=wal; create table t(x); insert into t values('old');");

@@ -1,4 +1,5 @@
-// What the kernel may keep of attributes is never wrong: sizes of passthrough files, which change without a request.
+// What the kernel may keep of attributes is never wrong: sizes of passthrough files, which change without a
+// request.
 #include <fcntl.h>
 #include <sys/stat.h>
 #include <sys/wait.h>

@@ -8,8 +8,8 @@
 #include <sys/statvfs.h>
 #include <unistd.h>
 
-#include <filesystem>
 #include <atomic>
+#include <filesystem>
 #include <set>
 #include <thread>
 
@@ -36,7 +36,8 @@ class DirectoryTest : public MountFixture {
 };
 
 TEST_F(DirectoryTest, ShowsAsSluiceInTheMountTable) {
-  EXPECT_NE(read_text("/proc/self/mounts").find("sluice " + mountpoint_ + " fuse.sluice "), std::string::npos);
+  EXPECT_NE(read_text("/proc/self/mounts").find("sluice " + mountpoint_ + " fuse.sluice "),
+            std::string::npos);
   EXPECT_NE(read_text("/proc/self/mounts").find("default_permissions"), std::string::npos);
 }
 
@@ -185,7 +186,8 @@ TEST_F(DirectoryTest, MappedFile) {
 
 TEST_F(DirectoryTest, FiveThousandEntries) {
   fs::create_directory(at("many"));
-  for (int i = 0; i < 5000; ++i) ::close(::open(backing("many/file-" + std::to_string(i)).c_str(), O_CREAT | O_WRONLY, 0644));
+  for (int i = 0; i < 5000; ++i)
+    ::close(::open(backing("many/file-" + std::to_string(i)).c_str(), O_CREAT | O_WRONLY, 0644));
   const auto names = list(at("many"));
   EXPECT_EQ(names.size(), 5000u);
   EXPECT_EQ(std::set<std::string>(names.begin(), names.end()).size(), 5000u);

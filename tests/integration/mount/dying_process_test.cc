@@ -140,7 +140,8 @@ TEST_P(DyingProcess, EndsWhenAnswered) {
   expect_end();
 }
 
-// One of its threads drops cached pages, and a client's READ, which nobody answers any more, has one of them locked.
+// One of its threads drops cached pages, and a client's READ, which nobody answers any more, has one of them
+// locked.
 class DyingProcessThatWaitsForAPage : public DyingProcess {
  protected:
   template <class Body>

@@ -1,7 +1,7 @@
 // Starting and stopping, changes beside the mount, locks from both sides, virtual files.
 #include <fcntl.h>
-#include <poll.h>
 #include <gmock/gmock.h>
+#include <poll.h>
 #include <sys/mman.h>
 #include <sys/mount.h>
 #include <sys/stat.h>
@@ -110,7 +110,8 @@ TEST_F(LifecycleTest, TakesThePathThatItIsToldOrCan) {
   EXPECT_TRUE((*mount)->stop(1000));
 }
 
-// What replicas and capture on the plain path rest on: reading through the mount agrees with a client's mapping.
+// What replicas and capture on the plain path rest on: reading through the mount agrees with a client's
+// mapping.
 TEST_F(LifecycleTest, OwnReadsAgreeWithMappingsOfClients) {
   sqlite("app.db", "PRAGMA journal_mode=WAL; CREATE TABLE t(x);");
   int to[2] = {};
@@ -258,19 +259,22 @@ TEST_F(LifecycleTest, FilesInstalledBesideTheMountAppear) {
   EXPECT_EQ(read_text(at("f")), "new content");
 
   std::vector<std::string> names;
-  for (const auto& entry : std::filesystem::directory_iterator(mountpoint_)) names.push_back(entry.path().filename());
+  for (const auto& entry : std::filesystem::directory_iterator(mountpoint_))
+    names.push_back(entry.path().filename());
   EXPECT_THAT(names, ::testing::UnorderedElementsAre(".lag", "f", "fresh"));
   write_text(backing("unseen"), "never looked up");
   mount_->access().invalidate_entry("unseen");
   names.clear();
-  for (const auto& entry : std::filesystem::directory_iterator(mountpoint_)) names.push_back(entry.path().filename());
+  for (const auto& entry : std::filesystem::directory_iterator(mountpoint_))
+    names.push_back(entry.path().filename());
   EXPECT_THAT(names, ::testing::UnorderedElementsAre(".lag", "f", "fresh", "unseen"));
 }
 
 TEST_F(LifecycleTest, ReplacedWithoutInvalidationIsNoticedAtOpen) {
   write_text(at("f"), "old");
   // While somebody has the old file open, opens by the old name share it.
-  ASSERT_TRUE(wait_for([&] { return observer_.saw([](const SeenOp& op) { return op.released && op.path == "f"; }); }));
+  ASSERT_TRUE(wait_for(
+      [&] { return observer_.saw([](const SeenOp& op) { return op.released && op.path == "f"; }); }));
   write_text(backing("tmp"), "new");
   ASSERT_EQ(::rename(backing("tmp").c_str(), backing("f").c_str()), 0);
   EXPECT_EQ(read_text(at("f")), "new");
@@ -349,7 +353,8 @@ TEST_F(LifecycleTest, LocksConflictBetweenClientsAndOurselves) {
 TEST_F(LifecycleTest, VirtualFiles) {
   auto list = [&](const std::string& path) {
     std::vector<std::string> names;
-    for (const auto& entry : std::filesystem::directory_iterator(at(path))) names.push_back(entry.path().filename());
+    for (const auto& entry : std::filesystem::directory_iterator(at(path)))
+      names.push_back(entry.path().filename());
     return names;
   };
   EXPECT_FALSE(std::filesystem::exists(at(".primary")));

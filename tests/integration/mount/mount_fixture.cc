@@ -24,13 +24,20 @@ namespace {
 
 std::string_view op_name(OpKind kind) {
   switch (kind) {
-    case OpKind::write: return "write";
-    case OpKind::truncate: return "truncate";
-    case OpKind::fsync: return "fsync";
-    case OpKind::unlink: return "unlink";
-    case OpKind::rename: return "rename";
-    case OpKind::create: return "create";
-    case OpKind::open: return "open";
+    case OpKind::write:
+      return "write";
+    case OpKind::truncate:
+      return "truncate";
+    case OpKind::fsync:
+      return "fsync";
+    case OpKind::unlink:
+      return "unlink";
+    case OpKind::rename:
+      return "rename";
+    case OpKind::create:
+      return "create";
+    case OpKind::open:
+      return "open";
   }
   return "?";
 }
@@ -48,11 +55,14 @@ std::string SeenOp::text() const {
   std::string s = fmt::format("{} {} {}", op_name(kind), kind_name(file), path);
   if (kind == OpKind::write) s += fmt::format(" {}+{}", offset, length);
   if (kind == OpKind::truncate) s += fmt::format(" {}", size);
-  if (kind == OpKind::rename) s += " " + new_path + (replaces ? fmt::format(" over {}", kind_name(replaced_kind)) : "");
+  if (kind == OpKind::rename)
+    s += " " + new_path + (replaces ? fmt::format(" over {}", kind_name(replaced_kind)) : "");
   return s;
 }
 
-bool RecordingObserver::can_run_inline(const Op&) { return !park_; }
+bool RecordingObserver::can_run_inline(const Op&) {
+  return !park_;
+}
 
 int RecordingObserver::run(const Op& op, FunctionRef<int()> perform) {
   if (park_) ++parked_;
@@ -67,14 +77,30 @@ int RecordingObserver::run(const Op& op, FunctionRef<int()> perform) {
   return perform();
 }
 
-void RecordingObserver::opened(const Op& op) { remember(op, true, false); }
-void RecordingObserver::released(const Op& op) { remember(op, false, true); }
+void RecordingObserver::opened(const Op& op) {
+  remember(op, true, false);
+}
+void RecordingObserver::released(const Op& op) {
+  remember(op, false, true);
+}
 
 void RecordingObserver::remember(const Op& op, bool opened, bool released) {
-  SeenOp seen{op.kind,          op.file,     std::string(op.path), std::string(op.database),
-              std::string(op.new_path), op.offset, op.size,        op.data.size(),
-              op.replaced_kind, op.replaces, op.write_access,      op.write_only,
-              op.own,           op.unlinked, opened,          released};
+  SeenOp seen{op.kind,
+              op.file,
+              std::string(op.path),
+              std::string(op.database),
+              std::string(op.new_path),
+              op.offset,
+              op.size,
+              op.data.size(),
+              op.replaced_kind,
+              op.replaces,
+              op.write_access,
+              op.write_only,
+              op.own,
+              op.unlinked,
+              opened,
+              released};
   const std::lock_guard lock(mutex_);
   seen_.push_back(std::move(seen));
 }
@@ -154,9 +180,13 @@ MountOptions MountFixture::options() const {
   return o;
 }
 
-void MountFixture::SetUp() { start_mount(); }
+void MountFixture::SetUp() {
+  start_mount();
+}
 
-void MountFixture::TearDown() { stop_mount(); }
+void MountFixture::TearDown() {
+  stop_mount();
+}
 
 void MountFixture::start_mount() {
   auto mount = Mount::start(options(), observer_, virtual_files_, *pool_);

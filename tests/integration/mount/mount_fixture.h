@@ -1,5 +1,6 @@
-// A real mount in a temporary directory, with an observer that records (and can refuse or park) every operation, and
-// helpers to run programs and child processes on it. Needs root and /dev/fuse; without them the tests fail.
+// A real mount in a temporary directory, with an observer that records (and can refuse or park) every
+// operation, and helpers to run programs and child processes on it. Needs root and /dev/fuse; without them
+// the tests fail.
 #pragma once
 
 #include <gtest/gtest.h>
@@ -98,7 +99,8 @@ class MountFixture : public ::testing::Test {
   std::string at(const std::string& path) const { return mountpoint_ + "/" + path; }
   std::string backing(const std::string& path) const { return backing_ + "/" + path; }
 
-  /// Runs `sql` with the sqlite3 shell on a database of the mount; fails the test if it fails, unless `may_fail`.
+  /// Runs `sql` with the sqlite3 shell on a database of the mount; fails the test if it fails, unless
+  /// `may_fail`.
   std::string sqlite(const std::string& database, const std::string& sql, bool may_fail = false);
   static RunResult run(const std::vector<std::string>& arguments, const std::string& input = "");
   /// Requests of one kind since start.
@@ -116,7 +118,9 @@ class MountFixture : public ::testing::Test {
 
 /// The I/O path that the tests run on: SLUICE_TEST_IO, native if it is not set.
 IoPath test_io_path();
-inline bool plain_path() { return test_io_path() == IoPath::plain; }
+inline bool plain_path() {
+  return test_io_path() == IoPath::plain;
+}
 
 /// Waits until `condition` holds, at most `deadline_ms`.
 bool wait_for(const std::function<bool()>& condition, int deadline_ms = 10'000);

@@ -1,4 +1,5 @@
-// What the observer is told: exactly the operations that can move a database's content, with the right kinds and names.
+// What the observer is told: exactly the operations that can move a database's content, with the right kinds
+// and names.
 #include <fcntl.h>
 #include <gmock/gmock.h>
 #include <sys/stat.h>
@@ -26,18 +27,18 @@ class ObserverTest : public MountFixture {
     observer_.take();
     sqlite(database, sql);
     // RELEASE comes after close() has returned.
-    EXPECT_TRUE(wait_for([&] {
-      return observer_.saw([&](const SeenOp& op) { return op.released && op.path == database; });
-    }));
+    EXPECT_TRUE(wait_for(
+        [&] { return observer_.saw([&](const SeenOp& op) { return op.released && op.path == database; }); }));
     return observer_.take_changes();
   }
   static std::size_t count(const std::vector<std::string>& texts, const std::string& prefix) {
-    return static_cast<std::size_t>(
-        std::count_if(texts.begin(), texts.end(), [&](const std::string& t) { return t.starts_with(prefix); }));
+    return static_cast<std::size_t>(std::count_if(
+        texts.begin(), texts.end(), [&](const std::string& t) { return t.starts_with(prefix); }));
   }
   static std::size_t index(const std::vector<std::string>& texts, const std::string& prefix) {
     return static_cast<std::size_t>(
-        std::find_if(texts.begin(), texts.end(), [&](const std::string& t) { return t.starts_with(prefix); }) -
+        std::find_if(texts.begin(), texts.end(),
+                     [&](const std::string& t) { return t.starts_with(prefix); }) -
         texts.begin());
   }
 };
@@ -66,7 +67,8 @@ TEST_F(ObserverTest, DeleteModeCommit) {
 
 TEST_F(ObserverTest, TruncateModeCommit) {
   sqlite("app.db", "CREATE TABLE t(x);");
-  const auto ops = changes_of("app.db", "PRAGMA journal_mode=TRUNCATE; INSERT INTO t VALUES(1); INSERT INTO t VALUES(2);");
+  const auto ops =
+      changes_of("app.db", "PRAGMA journal_mode=TRUNCATE; INSERT INTO t VALUES(1); INSERT INTO t VALUES(2);");
   EXPECT_EQ(count(ops, "truncate journal app.db-journal 0"), 2u);
   EXPECT_EQ(count(ops, "unlink"), 0u);
 }
@@ -96,7 +98,8 @@ TEST_F(ObserverTest, WalCommitIsSilentAndCheckpointIsNot) {
   }
   EXPECT_LT(index(ops, "fsync wal"), index(ops, "write database"));
 
-  const auto full = changes_of("app.db", "PRAGMA synchronous=FULL; INSERT INTO t VALUES(1); INSERT INTO t VALUES(1);");
+  const auto full =
+      changes_of("app.db", "PRAGMA synchronous=FULL; INSERT INTO t VALUES(1); INSERT INTO t VALUES(1);");
   EXPECT_GE(count(full, "fsync wal app.db-wal"), 2u);
   const auto restart = changes_of("app.db", "INSERT INTO t VALUES(1); PRAGMA wal_checkpoint(TRUNCATE);");
   EXPECT_THAT(restart, Contains("truncate wal app.db-wal 0"));
@@ -125,7 +128,8 @@ TEST_F(ObserverTest, MultiDatabaseCommitHasASuperJournal) {
   sqlite("a.db", "CREATE TABLE t(x);");
   sqlite("b.db", "CREATE TABLE t(x);");
   const auto ops = changes_of(
-      "a.db", "ATTACH '" + at("b.db") + "' AS b; BEGIN; INSERT INTO main.t VALUES(1); INSERT INTO b.t VALUES(2); COMMIT;");
+      "a.db", "ATTACH '" + at("b.db") +
+                  "' AS b; BEGIN; INSERT INTO main.t VALUES(1); INSERT INTO b.t VALUES(2); COMMIT;");
   EXPECT_EQ(count(ops, "create super-journal a.db-mj"), 1u);
   EXPECT_EQ(count(ops, "write super-journal a.db-mj"), 2u);
   EXPECT_EQ(count(ops, "unlink super-journal a.db-mj"), 1u);
@@ -138,10 +142,12 @@ TEST_F(ObserverTest, CopiedInDatabaseIsOneFromItsFirstWrite) {
   observer_.take();
   ASSERT_EQ(run({"cp", at("app.db"), at("copy.db")}).status, 0);
   ASSERT_TRUE(wait_for([&] {
-    return observer_.saw([](const SeenOp& op) { return op.released && op.path == "copy.db" && op.write_only; });
+    return observer_.saw(
+        [](const SeenOp& op) { return op.released && op.path == "copy.db" && op.write_only; });
   }));
   const auto seen = observer_.take();
-  const auto write = std::find_if(seen.begin(), seen.end(), [](const SeenOp& op) { return op.kind == OpKind::write; });
+  const auto write =
+      std::find_if(seen.begin(), seen.end(), [](const SeenOp& op) { return op.kind == OpKind::write; });
   ASSERT_NE(write, seen.end());
   EXPECT_EQ(write->file, FileKind::database);
   EXPECT_EQ(write->database, "copy.db");
@@ -212,7 +218,8 @@ TEST_F(ObserverTest, RefusalsReachTheClient) {
     if (op.kind == OpKind::open && op.file == FileKind::database && op.write_access) return EROFS;
     return op.kind == OpKind::unlink ? EACCES : 0;
   });
-  EXPECT_THAT(sqlite("app.db", "INSERT INTO t VALUES(1);", true), HasSubstr("attempt to write a readonly database"));
+  EXPECT_THAT(sqlite("app.db", "INSERT INTO t VALUES(1);", true),
+              HasSubstr("attempt to write a readonly database"));
   EXPECT_EQ(sqlite("app.db", "SELECT count(*) FROM t;"), "0");
   EXPECT_EQ(::unlink(at("app.db").c_str()), -1);
   EXPECT_EQ(errno, EACCES);
@@ -265,12 +272,15 @@ TEST_F(ObserverTest, OwnAccessesAreRecognised) {
   std::vector<std::pair<std::string, bool>> seen;
   for (const SeenOp& op : observer_.take())
     if (!op.opened && !op.released) seen.emplace_back(op.text(), op.own);
-  EXPECT_THAT(seen, ElementsAre(std::pair("open database app.db", true), std::pair("truncate database app.db 16384", true),
-                                std::pair("write database app.db 16383+1", true), std::pair("open database app.db", false),
-                                std::pair("truncate database app.db 20480", false),
-                                std::pair("write database app.db 20479+1", false)));
+  EXPECT_THAT(
+      seen,
+      ElementsAre(std::pair("open database app.db", true), std::pair("truncate database app.db 16384", true),
+                  std::pair("write database app.db 16383+1", true), std::pair("open database app.db", false),
+                  std::pair("truncate database app.db 20480", false),
+                  std::pair("write database app.db 20479+1", false)));
   fd->reset();
-  EXPECT_TRUE(wait_for([&] { return observer_.saw([](const SeenOp& op) { return op.released && op.own; }); }));
+  EXPECT_TRUE(
+      wait_for([&] { return observer_.saw([](const SeenOp& op) { return op.released && op.own; }); }));
 }
 
 TEST_F(ObserverTest, ParkedOperationsServeAWholeWorkload) {
@@ -278,7 +288,8 @@ TEST_F(ObserverTest, ParkedOperationsServeAWholeWorkload) {
   for (const std::string mode : {"DELETE", "TRUNCATE", "PERSIST", "WAL"}) {
     const std::string db = mode + ".db";
     sqlite(db, "PRAGMA journal_mode=" + mode +
-                   "; CREATE TABLE t(x); INSERT INTO t VALUES(zeroblob(100000)); BEGIN; INSERT INTO t VALUES(1); ROLLBACK; "
+                   "; CREATE TABLE t(x); INSERT INTO t VALUES(zeroblob(100000)); BEGIN; INSERT INTO t "
+                   "VALUES(1); ROLLBACK; "
                    "INSERT INTO t VALUES(2); VACUUM;");
     EXPECT_EQ(sqlite(db, "SELECT count(*) FROM t; PRAGMA integrity_check;"), "2\nok");
   }

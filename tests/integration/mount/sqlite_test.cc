@@ -23,7 +23,9 @@ class Connection {
   Connection(const Connection&) = delete;
   Connection& operator=(const Connection&) = delete;
 
-  bool run(const std::string& sql) { return sqlite3_exec(db_, sql.c_str(), nullptr, nullptr, nullptr) == SQLITE_OK; }
+  bool run(const std::string& sql) {
+    return sqlite3_exec(db_, sql.c_str(), nullptr, nullptr, nullptr) == SQLITE_OK;
+  }
   long long number(const std::string& sql) {
     sqlite3_stmt* statement = nullptr;
     long long value = -1;
@@ -39,8 +41,9 @@ class Connection {
   sqlite3* db_ = nullptr;
 };
 
-/// A connection in a process of its own. This one must not map a -shm of the mount that it serves: unmapping it can wait, with the lock
-/// on all the process's memory, for a WRITE that another thread of it serves, which may need that lock (plain path).
+/// A connection in a process of its own. This one must not map a -shm of the mount that it serves: unmapping
+/// it can wait, with the lock on all the process's memory, for a WRITE that another thread of it serves,
+/// which may need that lock (plain path).
 class Client {
  public:
   explicit Client(const std::string& path) {
@@ -79,7 +82,8 @@ class Client {
   long long ask(char kind, const std::string& sql) {
     const std::string text = kind + sql;
     long long answer = -1;
-    const bool asked = ::send(socket_.get(), text.data(), text.size(), MSG_NOSIGNAL) == static_cast<ssize_t>(text.size());
+    const bool asked =
+        ::send(socket_.get(), text.data(), text.size(), MSG_NOSIGNAL) == static_cast<ssize_t>(text.size());
     return asked && ::recv(socket_.get(), &answer, sizeof answer, 0) == sizeof answer ? answer : -1;
   }
 
@@ -111,7 +115,8 @@ TEST_F(SqliteMountTest, CachedReadsCostNoRequest) {
   for (const std::string mode : {"WAL", "DELETE"}) {
     const std::string name = mode + ".db";
     sqlite(name, "PRAGMA journal_mode=" + mode +
-                     "; CREATE TABLE t(i INTEGER PRIMARY KEY, x); WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i+1 FROM n "
+                     "; CREATE TABLE t(i INTEGER PRIMARY KEY, x); WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL "
+                     "SELECT i+1 FROM n "
                      "WHERE i<2000) INSERT INTO t SELECT i, zeroblob(500) FROM n;");
     Client db(at(name));
     ASSERT_TRUE(db.run("PRAGMA cache_size=10;"));
@@ -136,7 +141,9 @@ TEST_P(JournalModeTest, SeveralProcessesWriteAndRead) {
       Connection db(at("app.db"));
       db.run("PRAGMA journal_mode=" + mode + "; PRAGMA synchronous=OFF; PRAGMA cache_size=5;");
       for (int i = 0; i < 60; ++i) {
-        if (!db.run("INSERT INTO t VALUES(" + std::to_string(who) + "," + std::to_string(i) + ",zeroblob(3000));")) ::_exit(1);
+        if (!db.run("INSERT INTO t VALUES(" + std::to_string(who) + "," + std::to_string(i) +
+                    ",zeroblob(3000));"))
+          ::_exit(1);
         if (i % 20 == 5 && !db.run("BEGIN; DELETE FROM t; ROLLBACK;")) ::_exit(2);
       }
       ::_exit(0);
@@ -157,7 +164,8 @@ TEST_P(JournalModeTest, SeveralProcessesWriteAndRead) {
     ASSERT_EQ(::waitpid(pid, &status, 0), pid);
     EXPECT_TRUE(WIFEXITED(status) && WEXITSTATUS(status) == 0) << status;
   }
-  EXPECT_EQ(sqlite("app.db", "SELECT count(*), count(DISTINCT who*1000+i) FROM t; PRAGMA integrity_check;"), "180|180\nok");
+  EXPECT_EQ(sqlite("app.db", "SELECT count(*), count(DISTINCT who*1000+i) FROM t; PRAGMA integrity_check;"),
+            "180|180\nok");
   stop_mount();
   Connection backing_db(backing("app.db"));
   EXPECT_EQ(backing_db.number("SELECT count(*) FROM t"), 180);
@@ -170,10 +178,15 @@ TEST_F(SqliteMountTest, PageSizesMappingsAndExclusiveLocking) {
   for (const std::string size : {"512", "4096", "65536"})
     for (const std::string mode : {"DELETE", "WAL"}) {
       const std::string name = mode + size + ".db";
-      const std::string rows = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i+1 FROM n WHERE i<300) INSERT INTO t SELECT randomblob(700) FROM n;";
-      sqlite(name, "PRAGMA page_size=" + size + "; PRAGMA journal_mode=" + mode + "; CREATE TABLE t(x);" + rows);
-      sqlite(name, "PRAGMA mmap_size=100000000; SELECT sum(length(x)) FROM t; " + rows + " SELECT sum(length(x)) FROM t;");
-      sqlite(name, "PRAGMA locking_mode=EXCLUSIVE; " + rows + " DELETE FROM t WHERE rowid%3=0; PRAGMA incremental_vacuum; VACUUM;");
+      const std::string rows =
+          "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i+1 FROM n WHERE i<300) INSERT INTO t SELECT "
+          "randomblob(700) FROM n;";
+      sqlite(name,
+             "PRAGMA page_size=" + size + "; PRAGMA journal_mode=" + mode + "; CREATE TABLE t(x);" + rows);
+      sqlite(name, "PRAGMA mmap_size=100000000; SELECT sum(length(x)) FROM t; " + rows +
+                       " SELECT sum(length(x)) FROM t;");
+      sqlite(name, "PRAGMA locking_mode=EXCLUSIVE; " + rows +
+                       " DELETE FROM t WHERE rowid%3=0; PRAGMA incremental_vacuum; VACUUM;");
       EXPECT_EQ(sqlite(name, "PRAGMA integrity_check; SELECT count(*) FROM t;"), "ok\n600");
     }
 }
@@ -191,8 +204,10 @@ TEST_F(SqliteMountTest, KilledWriterRecovers) {
     sqlite(name, "PRAGMA journal_mode=" + mode + "; CREATE TABLE t(x); INSERT INTO t VALUES(1);");
     in_child([&] {
       Connection db(at(name));
-      db.run("PRAGMA cache_size=2; BEGIN; WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i+1 FROM n WHERE i<500) "
-             "INSERT INTO t SELECT zeroblob(2000) FROM n;");
+      db.run(
+          "PRAGMA cache_size=2; BEGIN; WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i+1 FROM n WHERE "
+          "i<500) "
+          "INSERT INTO t SELECT zeroblob(2000) FROM n;");
       ::kill(::getpid(), SIGKILL);
       return 0;
     });

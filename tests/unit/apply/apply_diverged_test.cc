@@ -1,5 +1,5 @@
-// A replica whose history is not the primary's: what only it has is kept before it is replaced (I8), and nothing of an epoch before the
-// one that it has promised becomes content (I4).
+// A replica whose history is not the primary's: what only it has is kept before it is replaced (I8), and
+// nothing of an epoch before the one that it has promised becomes content (I4).
 #include <gtest/gtest.h>
 
 #include <filesystem>
@@ -18,7 +18,8 @@ const NodeId kPrimary{77};
 /// The same wherever it is done.
 void step(Connection& sql, int number) {
   const std::string n = std::to_string(number);
-  sql.exec("BEGIN; UPDATE account SET v = v + " + n + " WHERE id % 50 = " + n + " % 50; UPDATE meta SET n = " + n + "; COMMIT");
+  sql.exec("BEGIN; UPDATE account SET v = v + " + n + " WHERE id % 50 = " + n +
+           " % 50; UPDATE meta SET n = " + n + "; COMMIT");
 }
 
 /// Two nodes that had the same until one of them was cut off.
@@ -43,13 +44,19 @@ class ApplyDiverged : public testing::Test {
     ++number;
     if (here) step(ours.sql(), number);
     if (there) step(theirs.sql(), here ? number : number + 1000);
-    const bool ok = (!here || node.apply("app.db", ours.next()).has_value()) && (!there || primary.apply("app.db", theirs.next()).has_value());
+    const bool ok = (!here || node.apply("app.db", ours.next()).has_value()) &&
+                    (!there || primary.apply("app.db", theirs.next()).has_value());
     ASSERT_TRUE(ok);
   }
 
   History history() {
     EXPECT_TRUE(primary.database("app.db")->sync().has_value());
-    return {kPrimaryEpoch, kPrimary, {}, theirs.pos(), history_samples(*primary.store().find("app.db"), node.database("app.db")->logged().txid), true};
+    return {kPrimaryEpoch,
+            kPrimary,
+            {},
+            theirs.pos(),
+            history_samples(*primary.store().find("app.db"), node.database("app.db")->logged().txid),
+            true};
   }
   Result<std::size_t> resync() {
     return send_differences(*node.database("app.db"), theirs.content(), theirs.end());

@@ -1,4 +1,5 @@
-// A disk that fails under the live files, which apply reaches without a FileSystem: some system calls are replaced.
+// A disk that fails under the live files, which apply reaches without a FileSystem: some system calls are
+// replaced.
 #include <fcntl.h>
 #include <gtest/gtest.h>
 #include <sys/syscall.h>

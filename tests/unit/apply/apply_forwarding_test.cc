@@ -1,4 +1,5 @@
-// A replica's database while clients write it (storage/halt/forwarding_database.h). The test is the primary, and brings its answers in every order.
+// A replica's database while clients write it (storage/halt/forwarding_database.h). The test is the primary,
+// and brings its answers in every order.
 #include <fcntl.h>
 #include <gtest/gtest.h>
 #include <unistd.h>
@@ -15,7 +16,8 @@ constexpr int kAccounts = 100;
 
 class ApplyForwarding : public testing::Test {
  protected:
-  ApplyForwarding() : node_(dir_.path() + "/data", options()), source_(dir_.path() + "/source", 1024, "DELETE") {
+  ApplyForwarding()
+      : node_(dir_.path() + "/data", options()), source_(dir_.path() + "/source", 1024, "DELETE") {
     create_accounts(source_.sql(), kAccounts);
     EXPECT_TRUE(node_.apply("a.db", source_.next()).has_value());
     database_ = node_.database("a.db");
@@ -146,7 +148,8 @@ TEST_F(ApplyForwarding, AClientMayDieWhileItPublishes) {
   client.try_exec("ROLLBACK");
   const UniqueFd shm(::open((node_.path("a.db") + "-shm").c_str(), O_RDWR | O_CLOEXEC));
   const std::uint32_t change = 12345;  // the second copy of the header has another one
-  ASSERT_EQ(::pwrite(shm.get(), &change, sizeof change, sizeof(sqlite::WalIndexHeader) + 8), static_cast<ssize_t>(sizeof change));
+  ASSERT_EQ(::pwrite(shm.get(), &change, sizeof change, sizeof(sqlite::WalIndexHeader) + 8),
+            static_cast<ssize_t>(sizeof change));
   come_back();
   EXPECT_EQ(transfers(), 1);
 }

@@ -1,4 +1,5 @@
-// A primary's database while another node writes it (storage/halt/halted_database.h). The test is the other node, and captures.
+// A primary's database while another node writes it (storage/halt/halted_database.h). The test is the other
+// node, and captures.
 #include <gtest/gtest.h>
 #include <sqlite3.h>
 
@@ -15,7 +16,9 @@ constexpr std::uint32_t kPageSize = 1024;
 
 class ApplyHalted : public testing::Test {
  protected:
-  ApplyHalted() : source_(dir_.path() + "/source", kPageSize, "DELETE"), fork_(dir_.path() + "/fork", kPageSize, "DELETE") {
+  ApplyHalted()
+      : source_(dir_.path() + "/source", kPageSize, "DELETE"),
+        fork_(dir_.path() + "/fork", kPageSize, "DELETE") {
     create_accounts(source_.sql(), 50);
     create_accounts(fork_.sql(), 50);
     source_.next();
@@ -39,7 +42,8 @@ class ApplyHalted : public testing::Test {
     };
     const auto read_old = [](Pgno) -> Result<ByteView> { return make_error(Errc::not_found, "no old page"); };
     MutexLock lock(database_->commit_mutex());
-    const CommitInput input{kPageSize, static_cast<std::uint32_t>(pages.size()), pages, read, read_old, {}, nullptr};
+    const CommitInput input{kPageSize, static_cast<std::uint32_t>(pages.size()), pages, read, read_old, {},
+                            nullptr};
     const auto committed = database_->commit(input, Epoch(1), store_->node_id());
     return committed.has_error() ? Result<void>(committed.error()) : Result<void>();
   }
@@ -55,7 +59,8 @@ class ApplyHalted : public testing::Test {
     return commit_all(content);
   }
   void halt() {
-    auto taken = apply::HaltedDatabase::take({*store_, *access_, access_->passthrough() ? nullptr : &helper_, [this](const auto&) { return capture(); }},
+    auto taken = apply::HaltedDatabase::take({*store_, *access_, access_->passthrough() ? nullptr : &helper_,
+                                              [this](const auto&) { return capture(); }},
                                              "a.db", system_clock().now() + std::chrono::seconds(5));
     ASSERT_TRUE(taken.has_value()) << taken.error().to_string();
     halted_ = std::move(*taken);

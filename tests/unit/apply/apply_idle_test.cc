@@ -1,5 +1,5 @@
-// Databases that nobody changes are closed. Nobody may notice: not readers that stay or come, not who reads pages for an export,
-// not a change set, a snapshot, a crash.
+// Databases that nobody changes are closed. Nobody may notice: not readers that stay or come, not who reads
+// pages for an export, not a change set, a snapshot, a crash.
 #include <gtest/gtest.h>
 
 #include <filesystem>
@@ -30,11 +30,14 @@ class ApplySleep : public testing::Test {
  protected:
   ApplySleep() : node_(dir_.path() + "/data", few_open()) {
     for (std::size_t i = 0; i < kDatabases; ++i) {
-      sources_.push_back(std::make_unique<Source>(dir_.path() + "/source" + std::to_string(i), 1024, "DELETE"));
+      sources_.push_back(
+          std::make_unique<Source>(dir_.path() + "/source" + std::to_string(i), 1024, "DELETE"));
       create_accounts(sources_.back()->sql(), 50);
     }
   }
-  static std::string name(std::size_t i) { return "d" + std::to_string(i % 3) + "/" + std::to_string(i) + ".db"; }
+  static std::string name(std::size_t i) {
+    return "d" + std::to_string(i % 3) + "/" + std::to_string(i) + ".db";
+  }
   void change(std::size_t i, int number) {
     transfer(sources_[i]->sql(), number);
     const auto applied = node_.apply(name(i), sources_[i]->next());
@@ -150,7 +153,8 @@ TEST_F(ApplySleep, AStartOpensNothingAndLosesNothing) {
   expect_whole();
 }
 
-// With frames in the WAL, all of which are in the database file: what a killed node leaves of an idle database.
+// With frames in the WAL, all of which are in the database file: what a killed node leaves of an idle
+// database.
 TEST_F(ApplySleep, AWalThatIsAllBackfilledIsStartedOver) {
   copy_all();
   for (int round = 1; round <= 3; ++round) change(kDatabases - 1, round);

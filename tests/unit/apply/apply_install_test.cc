@@ -1,9 +1,8 @@
 // Databases that come, go, change their page size, or are replaced by a snapshot.
 #include <gtest/gtest.h>
-
-#include <algorithm>
 #include <sys/stat.h>
 
+#include <algorithm>
 #include <chrono>
 #include <filesystem>
 #include <fstream>
@@ -76,7 +75,8 @@ TEST_F(ApplyInstall, DeletionAndRecreation) {
   EXPECT_EQ(reader.integer("SELECT n FROM meta"), 0);
   for (int round = 1; round <= 3; ++round) {
     ASSERT_TRUE(node.apply("app.db", source.remove()).has_value());
-    for (const char* suffix : {"", "-wal", "-shm"}) EXPECT_FALSE(exists(node.path("app.db") + suffix)) << suffix;
+    for (const char* suffix : {"", "-wal", "-shm"})
+      EXPECT_FALSE(exists(node.path("app.db") + suffix)) << suffix;
     EXPECT_EQ(node.database("app.db")->logged(), source.pos());
     if (round == 2) node.restart();
     EXPECT_EQ(node.database("app.db")->logged(), source.pos());
@@ -148,7 +148,8 @@ TEST_F(ApplyInstall, PageSizeChangeWaitsForReadersButNotForEver) {
   const auto refused = node.apply("app.db", change);
   ASSERT_TRUE(refused.has_error());
   EXPECT_EQ(refused.error().code, Errc::busy) << refused.error().to_string();
-  EXPECT_NE(refused.error().message.find(std::to_string(reader.pid())), std::string::npos) << refused.error().message;
+  EXPECT_NE(refused.error().message.find(std::to_string(reader.pid())), std::string::npos)
+      << refused.error().message;
   EXPECT_EQ(node.database("app.db")->logged(), before);
   {
     Connection another(node.path("app.db"), SQLITE_OPEN_READONLY);
@@ -183,7 +184,8 @@ TEST_F(ApplyInstall, PageSizeChangesUnderBusyReaders) {
   ASSERT_TRUE(node.apply("app.db", rollback.next()).has_value());
   std::vector<std::unique_ptr<Child>> readers;
   for (const char* mode : {"point", "reopen", "readonly"}) {
-    readers.push_back(std::make_unique<Child>(std::vector<std::string>{SLUICE_APPLY_READER, mode, node.path("app.db")}));
+    readers.push_back(
+        std::make_unique<Child>(std::vector<std::string>{SLUICE_APPLY_READER, mode, node.path("app.db")}));
   }
   for (const auto& reader : readers) ASSERT_EQ(reader->read_line(), "ready");
   int n = 0;
@@ -275,7 +277,8 @@ TEST_F(ApplyInstall, PagesThatTheReplicaHasNeedNotBeSent) {
   source.next();
   std::vector<std::uint32_t> same;
   for (std::uint32_t p = 1; p <= before.size() / 4096; ++p) {
-    if (std::equal(before.begin() + (p - 1) * 4096, before.begin() + p * 4096, source.content().begin() + (p - 1) * 4096)) {
+    if (std::equal(before.begin() + (p - 1) * 4096, before.begin() + p * 4096,
+                   source.content().begin() + (p - 1) * 4096)) {
       same.push_back(p);
     }
   }

@@ -1,7 +1,6 @@
 // The parts on their own: wal-index lookups, image files, the idle timer.
 #include <fcntl.h>
 #include <gtest/gtest.h>
-
 #include <sys/wait.h>
 #include <unistd.h>
 
@@ -10,10 +9,10 @@
 #include <map>
 #include <random>
 
-#include "storage/wal/remote_wal_index.h"
 #include "storage/replica/idle_timer.h"
 #include "storage/snapshot/image_file.h"
 #include "storage/snapshot/snapshot_files.h"
+#include "storage/wal/remote_wal_index.h"
 #include "storage/wal/wal_index_map.h"
 #include "tests/support/temp_dir.h"
 #include "tests/unit/apply/support.h"
@@ -116,7 +115,8 @@ class WalIndexProcessTest : public ::testing::Test {
   }
   void expect_header(std::uint32_t frames) {
     sqlite::WalIndexHeader seen;
-    for (apply::LiveIndex* index : {static_cast<apply::LiveIndex*>(index_.get()), static_cast<apply::LiveIndex*>(mapped_.get())}) {
+    for (apply::LiveIndex* index :
+         {static_cast<apply::LiveIndex*>(index_.get()), static_cast<apply::LiveIndex*>(mapped_.get())}) {
       const auto state = index->read_header(seen);
       ASSERT_TRUE(state.has_value()) << state.error().message;
       EXPECT_EQ(*state, sqlite::HeaderState::valid);
@@ -136,7 +136,8 @@ class WalIndexProcessTest : public ::testing::Test {
 TEST_F(WalIndexProcessTest, StoresWhatAMappingSees) {
   std::vector<std::uint32_t> pages(kFrames);
   for (std::uint32_t i = 0; i < kFrames; ++i) pages[i] = 1 + i % 3000;
-  const apply::IndexStore stores[] = {{apply::IndexWord::backfilled, 5}, {apply::IndexWord::read_mark3, 77},
+  const apply::IndexStore stores[] = {{apply::IndexWord::backfilled, 5},
+                                      {apply::IndexWord::read_mark3, 77},
                                       {apply::IndexWord::backfill_attempted, 6}};
   const auto published = index_->publish(1, pages, header(kFrames), stores);
   ASSERT_FALSE(published.has_error()) << published.error().message;
@@ -145,8 +146,10 @@ TEST_F(WalIndexProcessTest, StoresWhatAMappingSees) {
     ASSERT_EQ(mapped_->page_of(f), pages[f - 1]) << f;
     ASSERT_EQ(index_->page_of(f), pages[f - 1]) << f;
   }
-  for (std::uint32_t page = 1; page <= 3000; ++page) ASSERT_EQ(index_->find(Pgno(page), kFrames), mapped_->find(Pgno(page), kFrames));
-  for (const apply::LiveIndex* index : {static_cast<apply::LiveIndex*>(index_.get()), static_cast<apply::LiveIndex*>(mapped_.get())}) {
+  for (std::uint32_t page = 1; page <= 3000; ++page)
+    ASSERT_EQ(index_->find(Pgno(page), kFrames), mapped_->find(Pgno(page), kFrames));
+  for (const apply::LiveIndex* index :
+       {static_cast<apply::LiveIndex*>(index_.get()), static_cast<apply::LiveIndex*>(mapped_.get())}) {
     const auto info = index->checkpoint_info();
     ASSERT_TRUE(info.has_value());
     EXPECT_EQ(info->backfilled, 5u);
@@ -184,7 +187,8 @@ TEST_F(WalIndexProcessTest, EndsWithTheNode) {
   EXPECT_TRUE(WIFEXITED(status) && WEXITSTATUS(status) == 0);
 }
 
-// A checkpoint that removes an installed snapshot's files runs beside the thread that begins the next one, with the same number.
+// A checkpoint that removes an installed snapshot's files runs beside the thread that begins the next one,
+// with the same number.
 TEST(SnapshotFiles, WhatWasRemovedDoesNotTakeItsSuccessorAlong) {
   const sluice::test::TempDir dir;
   const std::string install = dir.path() + "/install";

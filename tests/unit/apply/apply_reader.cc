@@ -1,10 +1,11 @@
-// Reads an accounts database until its standard input ends, and checks what every reader may rely on: a transaction sees
-// one state, states never go backwards, no error but BUSY on opening.
+// Reads an accounts database until its standard input ends, and checks what every reader may rely on: a
+// transaction sees one state, states never go backwards, no error but BUSY on opening.
 //
 //   apply_reader MODE PATH      MODE: point | reopen | long | readonly | mmap | hold
 //
-// Prints "ready" after the first read, then "reads N states M" and exits with 0; or says what was wrong and exits with 1.
-// hold: one transaction, open until a line comes on the standard input; then prints the n of the state after it.
+// Prints "ready" after the first read, then "reads N states M" and exits with 0; or says what was wrong and
+// exits with 1. hold: one transaction, open until a line comes on the standard input; then prints the n of
+// the state after it.
 #include <poll.h>
 #include <sqlite3.h>
 #include <unistd.h>
@@ -41,7 +42,8 @@ void exec(sqlite3* db, const char* sql) {
 
 long long integer(sqlite3* db, const char* sql) {
   sqlite3_stmt* statement = nullptr;
-  if (sqlite3_prepare_v2(db, sql, -1, &statement, nullptr) != SQLITE_OK || sqlite3_step(statement) != SQLITE_ROW) {
+  if (sqlite3_prepare_v2(db, sql, -1, &statement, nullptr) != SQLITE_OK ||
+      sqlite3_step(statement) != SQLITE_ROW) {
     wrong(std::string(sql) + ": " + sqlite3_errmsg(db) + " " + std::to_string(sqlite3_extended_errcode(db)));
   }
   const long long value = sqlite3_column_int64(statement, 0);

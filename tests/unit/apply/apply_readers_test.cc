@@ -12,7 +12,8 @@ class ApplyReaders : public testing::TestWithParam<const char*> {
  protected:
   void start_readers(const std::string& name) {
     for (const char* mode : {"point", "reopen", "long", "readonly", "mmap"}) {
-      readers.push_back(std::make_unique<Child>(std::vector<std::string>{SLUICE_APPLY_READER, mode, node.path(name)}));
+      readers.push_back(
+          std::make_unique<Child>(std::vector<std::string>{SLUICE_APPLY_READER, mode, node.path(name)}));
     }
     for (const auto& reader : readers) ASSERT_EQ(reader->read_line(), "ready");
   }

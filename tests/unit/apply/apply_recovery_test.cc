@@ -1,4 +1,5 @@
-// Whatever happens, the database file and the log lead back to the log's position, or a snapshot is asked for.
+// Whatever happens, the database file and the log lead back to the log's position, or a snapshot is asked
+// for.
 #include <gtest/gtest.h>
 
 #include <filesystem>
@@ -6,10 +7,10 @@
 #include <random>
 #include <thread>
 
-#include "storage/recovery/replica_recovery.h"
-#include "storage/snapshot/snapshot_files.h"
 #include "storage/divergence/diverged.h"
+#include "storage/recovery/replica_recovery.h"
 #include "storage/recovery/unlogged_commits.h"
+#include "storage/snapshot/snapshot_files.h"
 #include "tests/unit/apply/history.h"
 #include "tests/unit/apply/support.h"
 
@@ -64,7 +65,8 @@ TEST(ApplyKilled, TheLogIsWhatRemains) {
     std::string more = line;
     while (!more.empty()) {
       ASSERT_FALSE(more.starts_with("ERROR")) << more;
-      if (more.starts_with("durable ")) durable = std::max<std::uint64_t>(durable, std::stoull(more.substr(8)));
+      if (more.starts_with("durable "))
+        durable = std::max<std::uint64_t>(durable, std::stoull(more.substr(8)));
       more = worker.read_line();
     }
     if (worker.wait() < 0) ++kills;
@@ -209,7 +211,8 @@ TEST_F(ApplyRecovery, AMarkedSnapshotIsInstalledAgain) {
     auto files = apply::SnapshotFiles::create(real_file_system(), install, escape_name("app.db"), 4096);
     ASSERT_TRUE(files.has_value());
     for (std::uint32_t p = 1; p <= source.pages(); ++p) {
-      ASSERT_TRUE((*files)->add(Pgno(p), ByteView(source.content()).subspan((p - 1) * 4096, 4096)).has_value());
+      ASSERT_TRUE(
+          (*files)->add(Pgno(p), ByteView(source.content()).subspan((p - 1) * 4096, 4096)).has_value());
     }
     ASSERT_TRUE((*files)->mark(source.end()).has_value());
   }

@@ -1,4 +1,5 @@
-// A replica that is sent what differs (decision 0005): what it offers, what becomes of it, and what every crash on the way leaves.
+// A replica that is sent what differs (decision 0005): what it offers, what becomes of it, and what every
+// crash on the way leaves.
 #include <gtest/gtest.h>
 
 #include <filesystem>
@@ -140,7 +141,10 @@ TEST_F(ApplyResync, WhatCameBeforeACutIsNotSentAgain) {
   source.next();
   std::size_t changed = 0;
   for (std::size_t at = 0; at < before.size(); at += 1024) {
-    changed += std::ranges::equal(ByteView(before).subspan(at, 1024), ByteView(source.content()).subspan(at, 1024)) ? 0 : 1;
+    changed +=
+        std::ranges::equal(ByteView(before).subspan(at, 1024), ByteView(source.content()).subspan(at, 1024))
+            ? 0
+            : 1;
   }
   const auto rest = resync();
   ASSERT_TRUE(rest.has_value()) << rest.error().to_string();
@@ -262,8 +266,8 @@ TEST_F(ApplyResync, AFailedDatabaseOffersNothing) {
   expect_current(node);
 }
 
-/// At every other change of a file of ours, a copy of the data directory is what a kill leaves. All of them lead to a position that
-/// the node has had, with its content, and none to a snapshot.
+/// At every other change of a file of ours, a copy of the data directory is what a kill leaves. All of them
+/// lead to a position that the node has had, with its content, and none to a snapshot.
 class ApplyResyncKilled : public ApplyResync {
  protected:
   void copy_at_changes() {
@@ -340,7 +344,8 @@ TEST_F(ApplyResyncKilled, ShrinkingAndGrowing) {
   EXPECT_EQ(positions_seen.size(), 3u);
 }
 
-// Recovery goes on from the checkpoint, and retention may cut the log below it: while a marker is there, it stays at the marker.
+// Recovery goes on from the checkpoint, and retention may cut the log below it: while a marker is there, it
+// stays at the marker.
 TEST_F(ApplyResync, TheMarkerGoesBeforeTheCheckpointMovesOn) {
   go_on(1);
   const auto database = node.store().find("app.db");

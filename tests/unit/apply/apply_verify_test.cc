@@ -62,7 +62,8 @@ TEST_F(ApplyVerify, EveryFlippedByteIsNoticed) {
 }
 
 TEST_F(ApplyVerify, TruncatedAndOverlongImages) {
-  for (const std::size_t length : {std::size_t{0}, std::size_t{50}, second.image.size() / 2, second.image.size() - 1}) {
+  for (const std::size_t length :
+       {std::size_t{0}, std::size_t{50}, second.image.size() / 2, second.image.size() - 1}) {
     ChangeSet bad = second;
     bad.image.resize(length);
     expect_refused(bad, Errc::corrupt, "only " + std::to_string(length) + " bytes");
@@ -151,8 +152,9 @@ TEST_F(ApplyVerify, AbortForgetsWhatCame) {
 }
 
 TEST_F(ApplyVerify, AFullDiskChangesNothing) {
-  source.sql().exec("CREATE TABLE big(b); WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i+1 FROM c WHERE i<20000) "
-                    "INSERT INTO big SELECT randomblob(1000) FROM c");
+  source.sql().exec(
+      "CREATE TABLE big(b); WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i+1 FROM c WHERE i<20000) "
+      "INSERT INTO big SELECT randomblob(1000) FROM c");
   const ChangeSet large = source.next();
   ASSERT_TRUE(node.apply("app.db", second).has_value());
   position = database().logged();

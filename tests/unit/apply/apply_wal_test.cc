@@ -4,8 +4,8 @@
 
 #include <algorithm>
 
-#include "storage/replica/replica_database.h"
 #include "storage/ltx/compactor.h"
+#include "storage/replica/replica_database.h"
 #include "tests/unit/apply/support.h"
 
 namespace sluice::storage::apply_test {
@@ -24,8 +24,8 @@ class ApplyKind : public testing::TestWithParam<Kind> {
 };
 
 INSTANTIATE_TEST_SUITE_P(Kinds, ApplyKind,
-                         testing::Values(Kind{512, "WAL"}, Kind{512, "DELETE"}, Kind{4096, "WAL"}, Kind{4096, "DELETE"},
-                                         Kind{65536, "WAL"}, Kind{65536, "DELETE"}),
+                         testing::Values(Kind{512, "WAL"}, Kind{512, "DELETE"}, Kind{4096, "WAL"},
+                                         Kind{4096, "DELETE"}, Kind{65536, "WAL"}, Kind{65536, "DELETE"}),
                          [](const auto& kind) {
                            return std::string(kind.param.journal_mode) + std::to_string(kind.param.page_size);
                          });
@@ -48,8 +48,9 @@ TEST_P(ApplyKind, EveryChangeSetIsVisibleToAnOpenReader) {
 TEST_P(ApplyKind, LargeGrowingAndShrinkingChangeSets) {
   create_accounts(source.sql(), 200);
   ASSERT_TRUE(node.apply("app.db", source.next()).has_value());
-  source.sql().exec("CREATE TABLE big(b); WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i+1 FROM c WHERE i<4000) "
-                    "INSERT INTO big SELECT randomblob(1000) FROM c");
+  source.sql().exec(
+      "CREATE TABLE big(b); WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i+1 FROM c WHERE i<4000) "
+      "INSERT INTO big SELECT randomblob(1000) FROM c");
   const ChangeSet large = source.next();
   EXPECT_GT(large.image.size(), std::size_t{1} << 20) << "must be spooled";
   const auto grown = node.apply("app.db", large);
@@ -59,7 +60,8 @@ TEST_P(ApplyKind, LargeGrowingAndShrinkingChangeSets) {
   ASSERT_TRUE(node.apply("app.db", source.next()).has_value());
   EXPECT_EQ(difference(node.path("app.db"), source.content()), "");
   node.close();
-  EXPECT_EQ(file_content(node.path("app.db")), source.content()) << "a clean stop leaves the database file complete";
+  EXPECT_EQ(file_content(node.path("app.db")), source.content())
+      << "a clean stop leaves the database file complete";
 }
 
 TEST_P(ApplyKind, DatabaseFileIsCompleteSoonAfterTheLastChange) {
@@ -330,7 +332,8 @@ TEST_F(Apply, ClosingClientsDoNotTakeTheWalAway) {
   for (int i = 1; i <= 3; ++i) {
     { EXPECT_EQ(Connection(node.path("app.db")).integer("SELECT n FROM meta"), i - 1); }
     ASSERT_TRUE(exists(node.path("app.db-wal")));
-    EXPECT_GE(file_content(node.path("app.db-wal")).size(), 32u) << "never empty: SQLite would read in rollback mode";
+    EXPECT_GE(file_content(node.path("app.db-wal")).size(), 32u)
+        << "never empty: SQLite would read in rollback mode";
     transfer(source.sql(), i);
     ASSERT_TRUE(node.apply("app.db", source.next()).has_value());
   }

@@ -1,6 +1,7 @@
 // Applies a history of change sets to a data directory, to be killed in the middle.
 //
-//   apply_worker DATA HISTORY       HISTORY: files 1, 2, … and some N.db (history.h): those are installed as snapshots
+//   apply_worker DATA HISTORY       HISTORY: files 1, 2, … and some N.db (history.h): those are installed as
+//   snapshots
 //
 // Prints the TXID after each sync ("durable N").
 #include <cstdio>
@@ -38,8 +39,8 @@ int main(int argc, char** argv) {
     const auto change = read_change(argv[2], txid);
     if (!change) break;
     const std::string snapshot = std::string(argv[2]) + "/" + std::to_string(txid) + ".db";
-    const Result<void> applied = exists(snapshot) ? install(*database, *change, file_content(snapshot))
-                                                  : apply_to(*database, *change);
+    const Result<void> applied =
+        exists(snapshot) ? install(*database, *change, file_content(snapshot)) : apply_to(*database, *change);
     if (applied.has_error()) {
       std::printf("ERROR %s\n", applied.error().to_string().c_str());
       return 1;

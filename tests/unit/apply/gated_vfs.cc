@@ -16,7 +16,9 @@ struct GatedFile {
   sqlite3_file* real() { return reinterpret_cast<sqlite3_file*>(this + 1); }
 };
 
-sqlite3_file* real(sqlite3_file* file) { return reinterpret_cast<GatedFile*>(file)->real(); }
+sqlite3_file* real(sqlite3_file* file) {
+  return reinterpret_cast<GatedFile*>(file)->real();
+}
 
 int write(sqlite3_file* file, const void* data, int size, sqlite3_int64 offset) {
   const ByteView bytes(static_cast<const std::byte*>(data), static_cast<std::size_t>(size));
@@ -28,17 +30,29 @@ const sqlite3_io_methods kMethods = [] {
   sqlite3_io_methods methods{};
   methods.iVersion = 1;
   methods.xClose = [](sqlite3_file* f) { return real(f)->pMethods->xClose(real(f)); };
-  methods.xRead = [](sqlite3_file* f, void* to, int n, sqlite3_int64 at) { return real(f)->pMethods->xRead(real(f), to, n, at); };
+  methods.xRead = [](sqlite3_file* f, void* to, int n, sqlite3_int64 at) {
+    return real(f)->pMethods->xRead(real(f), to, n, at);
+  };
   methods.xWrite = write;
-  methods.xTruncate = [](sqlite3_file* f, sqlite3_int64 size) { return real(f)->pMethods->xTruncate(real(f), size); };
+  methods.xTruncate = [](sqlite3_file* f, sqlite3_int64 size) {
+    return real(f)->pMethods->xTruncate(real(f), size);
+  };
   methods.xSync = [](sqlite3_file* f, int flags) { return real(f)->pMethods->xSync(real(f), flags); };
-  methods.xFileSize = [](sqlite3_file* f, sqlite3_int64* size) { return real(f)->pMethods->xFileSize(real(f), size); };
+  methods.xFileSize = [](sqlite3_file* f, sqlite3_int64* size) {
+    return real(f)->pMethods->xFileSize(real(f), size);
+  };
   methods.xLock = [](sqlite3_file* f, int level) { return real(f)->pMethods->xLock(real(f), level); };
   methods.xUnlock = [](sqlite3_file* f, int level) { return real(f)->pMethods->xUnlock(real(f), level); };
-  methods.xCheckReservedLock = [](sqlite3_file* f, int* out) { return real(f)->pMethods->xCheckReservedLock(real(f), out); };
-  methods.xFileControl = [](sqlite3_file* f, int op, void* arg) { return real(f)->pMethods->xFileControl(real(f), op, arg); };
+  methods.xCheckReservedLock = [](sqlite3_file* f, int* out) {
+    return real(f)->pMethods->xCheckReservedLock(real(f), out);
+  };
+  methods.xFileControl = [](sqlite3_file* f, int op, void* arg) {
+    return real(f)->pMethods->xFileControl(real(f), op, arg);
+  };
   methods.xSectorSize = [](sqlite3_file* f) { return real(f)->pMethods->xSectorSize(real(f)); };
-  methods.xDeviceCharacteristics = [](sqlite3_file* f) { return real(f)->pMethods->xDeviceCharacteristics(real(f)); };
+  methods.xDeviceCharacteristics = [](sqlite3_file* f) {
+    return real(f)->pMethods->xDeviceCharacteristics(real(f));
+  };
   return methods;
 }();
 
@@ -69,6 +83,8 @@ GatedWal::GatedWal(std::function<bool(std::uint64_t, ByteView)> before) {
   before_write = std::move(before);
 }
 
-GatedWal::~GatedWal() { before_write = nullptr; }
+GatedWal::~GatedWal() {
+  before_write = nullptr;
+}
 
 }  // namespace sluice::storage::apply_test

@@ -13,7 +13,8 @@ namespace sluice::storage::apply_test {
 inline void write_change(const std::string& dir, const ChangeSet& change) {
   std::ofstream out(dir + "/" + std::to_string(change.head.post.txid.value()), std::ios::binary);
   out.write(reinterpret_cast<const char*>(&change.head), sizeof change.head);
-  out.write(reinterpret_cast<const char*>(change.image.data()), static_cast<std::streamsize>(change.image.size()));
+  out.write(reinterpret_cast<const char*>(change.image.data()),
+            static_cast<std::streamsize>(change.image.size()));
 }
 
 /// The whole content after a change set, for a worker that installs it as a snapshot instead.

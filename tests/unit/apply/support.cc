@@ -38,7 +38,8 @@ TempDir::~TempDir() {
 // ---- access ----
 
 Result<UniqueFd> PlainDirAccess::open(const std::string& path, int flags, unsigned mode) {
-  const bool hidden = std::any_of(missing.begin(), missing.end(), [&path](const std::string& name) { return path.starts_with(name); });
+  const bool hidden = std::any_of(missing.begin(), missing.end(),
+                                  [&path](const std::string& name) { return path.starts_with(name); });
   if (hidden) return errno_error("open " + path, ENOENT);
   UniqueFd fd(::open(backing_path(path).c_str(), flags | O_CLOEXEC, mode));
   if (!fd) return errno_error("open " + path, errno);
@@ -52,7 +53,9 @@ Result<void> PlainDirAccess::truncate(int mount_fd, std::uint64_t size) {
   if (::ftruncate(mount_fd, static_cast<off_t>(size)) != 0) return errno_error("ftruncate", errno);
   return {};
 }
-void PlainDirAccess::invalidate(const std::string&, std::uint64_t, std::uint64_t) { ++invalidations; }
+void PlainDirAccess::invalidate(const std::string&, std::uint64_t, std::uint64_t) {
+  ++invalidations;
+}
 void PlainDirAccess::invalidate_entry(const std::string& path) {
   missing.erase(path);
   ++forgotten_entries;
@@ -68,7 +71,9 @@ Connection::Connection(const std::string& path, int flags) {
   }
   sqlite3_busy_timeout(db_, 10'000);
 }
-Connection::~Connection() { sqlite3_close(db_); }
+Connection::~Connection() {
+  sqlite3_close(db_);
+}
 
 void Connection::exec(const std::string& sql) {
   const int code = try_exec(sql);
@@ -77,7 +82,9 @@ void Connection::exec(const std::string& sql) {
                              std::to_string(sqlite3_extended_errcode(db_)) + ")");
   }
 }
-int Connection::try_exec(const std::string& sql) { return sqlite3_exec(db_, sql.c_str(), nullptr, nullptr, nullptr); }
+int Connection::try_exec(const std::string& sql) {
+  return sqlite3_exec(db_, sql.c_str(), nullptr, nullptr, nullptr);
+}
 
 std::string Connection::text(const std::string& sql) {
   sqlite3_stmt* statement = nullptr;
@@ -97,13 +104,17 @@ std::string Connection::text(const std::string& sql) {
   }
   return value;
 }
-std::int64_t Connection::integer(const std::string& sql) { return std::stoll(text(sql)); }
+std::int64_t Connection::integer(const std::string& sql) {
+  return std::stoll(text(sql));
+}
 
 void create_accounts(Connection& sql, int accounts) {
-  sql.exec("CREATE TABLE account(id INTEGER PRIMARY KEY, v INTEGER); CREATE TABLE journal(n INTEGER PRIMARY KEY, note);"
-           "CREATE TABLE meta(n INTEGER); INSERT INTO meta VALUES(0);");
-  sql.exec("WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i+1 FROM c WHERE i<" + std::to_string(accounts) +
-           ") INSERT INTO account SELECT i, 0 FROM c");
+  sql.exec(
+      "CREATE TABLE account(id INTEGER PRIMARY KEY, v INTEGER); CREATE TABLE journal(n INTEGER PRIMARY KEY, "
+      "note);"
+      "CREATE TABLE meta(n INTEGER); INSERT INTO meta VALUES(0);");
+  sql.exec("WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i+1 FROM c WHERE i<" +
+           std::to_string(accounts) + ") INSERT INTO account SELECT i, 0 FROM c");
 }
 
 void transfer(Connection& sql, int number) {
@@ -115,7 +126,8 @@ void transfer(Connection& sql, int number) {
 
 // ---- source ----
 
-Source::Source(const std::string& path, std::uint32_t page_size, const std::string& journal_mode) : path_(path) {
+Source::Source(const std::string& path, std::uint32_t page_size, const std::string& journal_mode)
+    : path_(path) {
   create(page_size, journal_mode);
 }
 Source::~Source() = default;
@@ -201,7 +213,9 @@ ReplicaNode::ReplicaNode(const std::string& data_dir, ReplicaOptions options, Fi
     : data_dir_(data_dir), fs_(fs) {
   open(options);
 }
-ReplicaNode::~ReplicaNode() { close(); }
+ReplicaNode::~ReplicaNode() {
+  close();
+}
 
 bool PlainDirAccess::passthrough() const {
   const char* path = std::getenv("SLUICE_TEST_IO");
@@ -210,7 +224,8 @@ bool PlainDirAccess::passthrough() const {
 
 Result<HelperProcess> start_wal_index_process() {
   int ends[2] = {};
-  if (::socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, ends) != 0) throw std::runtime_error("socketpair");
+  if (::socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, ends) != 0)
+    throw std::runtime_error("socketpair");
   HelperProcess process;
   process.socket = UniqueFd(ends[0]);
   const UniqueFd theirs(ends[1]);
@@ -219,7 +234,8 @@ Result<HelperProcess> start_wal_index_process() {
   posix_spawn_file_actions_adddup2(&actions, theirs.get(), 3);
   char program[] = SLUICE_APPLY_WAL_INDEX_PROCESS;
   char* argv[] = {program, nullptr};
-  if (::posix_spawn(&process.pid, program, &actions, nullptr, argv, environ) != 0) throw std::runtime_error("posix_spawn");
+  if (::posix_spawn(&process.pid, program, &actions, nullptr, argv, environ) != 0)
+    throw std::runtime_error("posix_spawn");
   posix_spawn_file_actions_destroy(&actions);
   return process;
 }
@@ -272,8 +288,9 @@ Result<void> ReplicaNode::snapshot(const std::string& name, const Source& source
   TRY(to->begin_snapshot(source.page_size(), source.pages()));
   for (std::uint32_t p = 1; p <= source.pages(); ++p) {
     if (Pgno(p) == lock_page(source.page_size()) || std::ranges::count(leave_out, p) != 0) continue;
-    TRY(to->snapshot_page(Pgno(p), ByteView(source.content()).subspan(std::size_t{p - 1} * source.page_size(),
-                                                                     source.page_size())));
+    TRY(to->snapshot_page(
+        Pgno(p),
+        ByteView(source.content()).subspan(std::size_t{p - 1} * source.page_size(), source.page_size())));
   }
   return to->finish_snapshot(source.end());
 }
@@ -290,9 +307,11 @@ Result<std::size_t> send_differences(ReplicaDatabase& database, const Bytes& con
   std::vector<std::uint64_t> blocks;
   for (std::uint32_t p = 1; p <= summary.pages; ++p) {
     if (Pgno(p) != lock_page(summary.page_size)) block.add(Checksum(sums[p - 1]));
-    if (p % summary.block_pages == 0 || p == summary.pages) blocks.push_back(std::exchange(block, BlockSum()).value());
+    if (p % summary.block_pages == 0 || p == summary.pages)
+      blocks.push_back(std::exchange(block, BlockSum()).value());
   }
-  if (blocks != summary.blocks) return make_error(Errc::internal, "the blocks are not those of the page checksums");
+  if (blocks != summary.blocks)
+    return make_error(Errc::internal, "the blocks are not those of the page checksums");
   if (summary.page_size != end.page_size) sums.clear();
   TRY(database.begin_snapshot(end.page_size, end.commit));
   std::size_t sent = 0;
@@ -329,12 +348,15 @@ Bytes file_content(const std::string& path) {
   return std::move(*content);
 }
 
-bool exists(const std::string& path) { return ::access(path.c_str(), F_OK) == 0; }
+bool exists(const std::string& path) {
+  return ::access(path.c_str(), F_OK) == 0;
+}
 
 std::string difference(const std::string& path, const Bytes& expected) {
   // sqlite3_serialize copies the database as this connection sees it: database file and WAL.
   Connection sql(path, SQLITE_OPEN_READONLY);
-  if (const std::string check = sql.text("PRAGMA integrity_check"); check != "ok") return "integrity_check: " + check;
+  if (const std::string check = sql.text("PRAGMA integrity_check"); check != "ok")
+    return "integrity_check: " + check;
   sqlite3_int64 size = 0;
   unsigned char* data = sqlite3_serialize(sql.handle(), "main", &size, 0);
   if (data == nullptr) return "no content";

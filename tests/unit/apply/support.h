@@ -1,5 +1,5 @@
-// What the tests of apply share: a plain directory as mount, real SQLite databases as source of change sets, a replica on
-// a data directory of its own.
+// What the tests of apply share: a plain directory as mount, real SQLite databases as source of change sets,
+// a replica on a data directory of its own.
 #pragma once
 
 #include <sqlite3.h>
@@ -95,7 +95,9 @@ class Source {
   const Bytes& content() const { return content_; }
   Pos pos() const { return pos_; }
   std::uint32_t page_size() const { return page_size_; }
-  std::uint32_t pages() const { return page_size_ == 0 ? 0 : static_cast<std::uint32_t>(content_.size() / page_size_); }
+  std::uint32_t pages() const {
+    return page_size_ == 0 ? 0 : static_cast<std::uint32_t>(content_.size() / page_size_);
+  }
   SnapshotEnd end() const;
   Epoch epoch{1};
 
@@ -118,7 +120,8 @@ Result<HelperProcess> start_wal_index_process();
 
 class ReplicaNode {
  public:
-  explicit ReplicaNode(const std::string& data_dir, ReplicaOptions options = {}, FileSystem& fs = real_file_system());
+  explicit ReplicaNode(const std::string& data_dir, ReplicaOptions options = {},
+                       FileSystem& fs = real_file_system());
   ~ReplicaNode();
   /// Stops (or drops without a last checkpoint) and opens again.
   void restart(ReplicaOptions options = {});
@@ -129,7 +132,8 @@ class ReplicaNode {
   std::shared_ptr<ReplicaDatabase> database(const std::string& name);
   std::string path(const std::string& name) const { return data_dir_ + "/fs/" + name; }
   Result<void> apply(const std::string& name, const ChangeSet& change);
-  Result<void> snapshot(const std::string& name, const Source& source, const std::vector<std::uint32_t>& leave_out = {});
+  Result<void> snapshot(const std::string& name, const Source& source,
+                        const std::vector<std::uint32_t>& leave_out = {});
   const std::string& data_dir() const { return data_dir_; }
   /// The process that maps wal-indexes; -1: none was started.
   int helper_pid() const { return helper_pid_; }
@@ -146,8 +150,8 @@ class ReplicaNode {
   std::unique_ptr<Replica> replica_;
 };
 
-/// What a primary sends to a replica that says what it has: the pages of `content` that differ from the summary, at most
-/// `most` of them (more: the snapshot is aborted, Errc::cancelled). Returns how many.
+/// What a primary sends to a replica that says what it has: the pages of `content` that differ from the
+/// summary, at most `most` of them (more: the snapshot is aborted, Errc::cancelled). Returns how many.
 Result<std::size_t> send_differences(ReplicaDatabase& database, const Bytes& content, const SnapshotEnd& end,
                                      std::size_t most = static_cast<std::size_t>(-1));
 Result<void> apply_to(ReplicaDatabase& database, const ChangeSet& change);

@@ -1,4 +1,5 @@
-// More files open than descriptors: who was not used lately is closed and comes back by its name, unless that would lose something.
+// More files open than descriptors: who was not used lately is closed and comes back by its name, unless that
+// would lose something.
 #include <gtest/gtest.h>
 #include <sys/stat.h>
 

@@ -51,7 +51,7 @@ TEST(CatchUpPlan, TheNewestEpochCountsThenTheLongest) {
 
 TEST(CatchUpPlan, CommitsOfAEpochThatWasNotAdoptedYetCount) {
   const auto result = plan_catch_up(record_of({member(1, true), member(2, true)}), {2, 1},
-                            {answer(1, 2, {{"a", at(3, 1)}}), answer(2, 1, {{"a", at(4, 2)}})}, {});
+                                    {answer(1, 2, {{"a", at(3, 1)}}), answer(2, 1, {{"a", at(4, 2)}})}, {});
   ASSERT_EQ(result.lacking.size(), 1u);
   EXPECT_EQ(result.lacking[0].databases.at("a").pos.txid, Txid(4));
 }
@@ -59,9 +59,12 @@ TEST(CatchUpPlan, CommitsOfAEpochThatWasNotAdoptedYetCount) {
 TEST(CatchUpPlan, ANodeWithANewDiskIsNotTheMemberThatItWas) {
   const Record record = record_of({member(1, true), member(2, true), member(3, true)});
   EXPECT_TRUE(plan_catch_up(record, {3, 2}, {answer(1, 1, {}), answer(2, 1, {})}, {}).enough);
-  const auto result = plan_catch_up(record, {3, 2}, {answer(1, 1, {}), {member(2), {NodeId(99), Epoch(0), {}}}}, {member(3)});
+  const auto result =
+      plan_catch_up(record, {3, 2}, {answer(1, 1, {}), {member(2), {NodeId(99), Epoch(0), {}}}}, {member(3)});
   EXPECT_FALSE(result.enough);
-  EXPECT_EQ(result.waits_for, "2 of 3 members have to answer, 1 did; missing: node2 as it was before its disk was replaced, node3");
+  EXPECT_EQ(
+      result.waits_for,
+      "2 of 3 members have to answer, 1 did; missing: node2 as it was before its disk was replaced, node3");
 }
 
 TEST(CatchUpPlan, WithoutAQuorumSomebodyWhoWasInSyncHasToAnswer) {

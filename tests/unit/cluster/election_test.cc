@@ -232,12 +232,16 @@ TEST(Election, AMemberThatIsGoneForGoodIsForgotten) {
     options.members = 3;
     World world(13, options);
     ASSERT_TRUE(world.wait(30s, [&] { return world.settled(); })) << world.describe();
-    ASSERT_TRUE(world.wait(30s, [&] { return world.status(*world.primary()).members.size() == 4; })) << world.describe();
+    ASSERT_TRUE(world.wait(30s, [&] { return world.status(*world.primary()).members.size() == 4; }))
+        << world.describe();
     const std::size_t primary = *world.primary();
     const std::string gone = "node" + std::to_string((primary + 1) % 4);
     const auto forget = [&] {
       Result<void> done;
-      world.simulation().machine(primary).start("api", [&] { done = world.election(primary).forget(gone, MonotonicTime::max()); }).reset();
+      world.simulation()
+          .machine(primary)
+          .start("api", [&] { done = world.election(primary).forget(gone, MonotonicTime::max()); })
+          .reset();
       return done;
     };
     EXPECT_TRUE(forget().has_error()) << "it is connected";

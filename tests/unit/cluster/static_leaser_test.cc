@@ -25,7 +25,8 @@ TEST(StaticLeaser, PrimaryAnnouncesItself) {
   ASSERT_TRUE(primary.has_value());
   ASSERT_TRUE(primary->has_value());
   EXPECT_EQ((*primary)->hostname, "a");
-  EXPECT_EQ((*primary)->epoch, Epoch(1)) << "the epoch of a static primary is 1, whatever the caller filled in";
+  EXPECT_EQ((*primary)->epoch, Epoch(1))
+      << "the epoch of a static primary is 1, whatever the caller filled in";
 }
 
 TEST(StaticLeaser, ReplicaNeverGetsTheLease) {

@@ -14,7 +14,8 @@ constexpr Duration kMargin = 200ms;  // for clocks that differ by 4 %
 
 class World::Store::HeldLease final : public cluster::Lease {
  public:
-  HeldLease(Store& store, Epoch epoch, MonotonicTime expires) : store_(store), epoch_(epoch), expires_(expires) {}
+  HeldLease(Store& store, Epoch epoch, MonotonicTime expires)
+      : store_(store), epoch_(epoch), expires_(expires) {}
   Epoch epoch() const override { return epoch_; }
   MonotonicTime expires() const override { return expires_; }
   Duration renew_interval() const override { return kTtl / 4; }
@@ -93,7 +94,8 @@ Result<std::unique_ptr<cluster::Lease>> World::Store::acquire(const PrimaryInfo&
   return std::unique_ptr<cluster::Lease>(std::make_unique<HeldLease>(*this, *epoch, sent + kTtl - kMargin));
 }
 
-Result<std::unique_ptr<cluster::Lease>> World::Store::resume(const std::string&, Epoch epoch, MonotonicTime expires) {
+Result<std::unique_ptr<cluster::Lease>> World::Store::resume(const std::string&, Epoch epoch,
+                                                             MonotonicTime expires) {
   return std::unique_ptr<cluster::Lease>(std::make_unique<HeldLease>(*this, epoch, expires));
 }
 

@@ -12,7 +12,8 @@ class World::Store final : public Leaser {
   std::string type() const override { return "simulated"; }
   Result<std::unique_ptr<cluster::Lease>> acquire(const PrimaryInfo& self, Epoch above,
                                                   MonotonicTime deadline) override;
-  Result<std::unique_ptr<cluster::Lease>> resume(const std::string& identity, Epoch epoch, MonotonicTime expires) override;
+  Result<std::unique_ptr<cluster::Lease>> resume(const std::string& identity, Epoch epoch,
+                                                 MonotonicTime expires) override;
   Result<std::optional<PrimaryInfo>> primary(MonotonicTime deadline) override;
   Result<std::optional<PrimaryInfo>> await_change(const std::optional<PrimaryInfo>& known,
                                                   MonotonicTime deadline) override;

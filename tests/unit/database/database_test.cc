@@ -1,5 +1,5 @@
-// Database: change sets are minimal and complete, the rolling checksum is that of the pages, and opening again gives the
-// same position, bytes and checksums.
+// Database: change sets are minimal and complete, the rolling checksum is that of the pages, and opening
+// again gives the same position, bytes and checksums.
 #include "storage/database.h"
 
 #include <gtest/gtest.h>
@@ -35,7 +35,8 @@ class DatabaseTest : public ::testing::Test {
     database_.reset();
     Database::Options options;
     options.log.segment_size = segment_size;
-    auto opened = Database::open(real_file_system(), "app.db", dir_ + "/log", dir_ + "/checksums", system_clock(), options);
+    auto opened = Database::open(real_file_system(), "app.db", dir_ + "/log", dir_ + "/checksums",
+                                 system_clock(), options);
     ASSERT_TRUE(opened.has_value()) << opened.error().to_string();
     database_ = *opened;
   }
@@ -150,11 +151,12 @@ TEST_F(DatabaseTest, PageSizeChangeReplacesEverything) {
   EXPECT_EQ(database_->pos().checksum, model_checksum());
 }
 
-// Otherwise a loss of power leaves a log that a replica cannot replay into its file: checksums without a checkpoint, and no change
-// set that has every page.
+// Otherwise a loss of power leaves a log that a replica cannot replay into its file: checksums without a
+// checkpoint, and no change set that has every page.
 TEST_F(DatabaseTest, AChangeOfThePageSizeIsInTheDurableLogBeforeTheChecksumsStartOver) {
   sluice::test::FaultFileSystem fs;
-  const auto opened = Database::open(fs, "other.db", dir_ + "/other-log", dir_ + "/other-checksums", system_clock(), {});
+  const auto opened =
+      Database::open(fs, "other.db", dir_ + "/other-log", dir_ + "/other-checksums", system_clock(), {});
   ASSERT_TRUE(opened.has_value());
   database_ = *opened;
   for (std::uint32_t p = 1; p <= 5; ++p) fill(p, p);
@@ -232,7 +234,8 @@ TEST_F(DatabaseTest, DeletionAndRecreationGoOnCounting) {
 }
 
 TEST_F(DatabaseTest, TheLockPageIsNeverPartOfAChangeSet) {
-  // With 65536-byte pages the lock page is 16385: a database just beyond it, with all pages but three known to be zero.
+  // With 65536-byte pages the lock page is 16385: a database just beyond it, with all pages but three known
+  // to be zero.
   const std::uint32_t size = 65536;
   const std::uint32_t lock = lock_page(size).value();
   Bytes zero(size);
@@ -247,13 +250,16 @@ TEST_F(DatabaseTest, TheLockPageIsNeverPartOfAChangeSet) {
   const auto read_old = [](Pgno) -> Result<ByteView> { return make_error(Errc::not_found, "gone"); };
   {
     MutexLock guard(database_->commit_mutex());
-    const auto made = database_->commit(CommitInput{size, lock + 2, none, read, read_old, {}}, Epoch(1), NodeId(7));
+    const auto made =
+        database_->commit(CommitInput{size, lock + 2, none, read, read_old, {}}, Epoch(1), NodeId(7));
     ASSERT_TRUE(made.has_value()) << made.error().to_string();
   }
   EXPECT_FALSE(asked_for_lock_page);
   Checksum expected = kEmptyChecksum;
   for (std::uint32_t p = 1; p <= lock + 2; ++p) {
-    if (p != lock) expected = ltx::toggle(expected, ltx::page_checksum(Pgno(p), p == 1 ? ByteView(pages_.at(1)) : ByteView(zero)));
+    if (p != lock)
+      expected = ltx::toggle(expected,
+                             ltx::page_checksum(Pgno(p), p == 1 ? ByteView(pages_.at(1)) : ByteView(zero)));
   }
   EXPECT_EQ(database_->pos().checksum, expected);
 }
@@ -266,7 +272,9 @@ TEST_F(DatabaseTest, OpeningAgainGivesTheSamePositionAndChecksums) {
     const auto p = static_cast<std::uint32_t>(1 + random() % 50);
     fill(p, 1000 + i);
     ASSERT_TRUE(commit({p}, 50)->has_value());
-    if (i == 40) { ASSERT_FALSE(database_->maintain({}, Database::Checkpoint::now).has_error()); }
+    if (i == 40) {
+      ASSERT_FALSE(database_->maintain({}, Database::Checkpoint::now).has_error());
+    }
   }
   const Pos before = database_->pos();
   // The side file as a crash could leave it: entries changed after the checkpoint are old or lost.
@@ -384,7 +392,8 @@ TEST_F(DatabaseTest, LostSideFileFillsAgainFromOldContent) {
   const auto read_old = [&](Pgno pgno) -> Result<ByteView> { return ByteView(old_pages.at(pgno.value())); };
   {
     MutexLock lock(database_->commit_mutex());
-    const auto made = database_->commit(CommitInput{kPageSize, 6, changed, read, read_old, {}}, Epoch(1), NodeId(7));
+    const auto made =
+        database_->commit(CommitInput{kPageSize, 6, changed, read, read_old, {}}, Epoch(1), NodeId(7));
     ASSERT_TRUE(made.has_value()) << made.error().to_string();
   }
   EXPECT_EQ(database_->pos().checksum, model_checksum());
@@ -404,7 +413,8 @@ TEST_F(DatabaseTest, FailedReadLeavesPositionAndLogAsTheyWere) {
   const auto read_old = [](Pgno) -> Result<ByteView> { return make_error(Errc::not_found, "gone"); };
   {
     MutexLock lock(database_->commit_mutex());
-    const auto made = database_->commit(CommitInput{kPageSize, 5, changed, read, read_old, {}}, Epoch(1), NodeId(7));
+    const auto made =
+        database_->commit(CommitInput{kPageSize, 5, changed, read, read_old, {}}, Epoch(1), NodeId(7));
     ASSERT_TRUE(made.has_error());
     EXPECT_EQ(made.error().code, Errc::io);
   }

@@ -1,5 +1,5 @@
-// The mark that a process leaves for the next one of the same boot: a start reads the log from there, and whatever happened before
-// or after the kill, no page has a checksum that is not its own.
+// The mark that a process leaves for the next one of the same boot: a start reads the log from there, and
+// whatever happened before or after the kill, no page has a checksum that is not its own.
 #include "storage/log/log_mark.h"
 
 #include <gtest/gtest.h>
@@ -57,7 +57,8 @@ class LogMarkTest : public testing::Test {
     return sum;
   }
 
-  /// Makes `pages` the content. What it would be is noted before: the log may have the record although this fails.
+  /// Makes `pages` the content. What it would be is noted before: the log may have the record although this
+  /// fails.
   Result<void> commit(const Pages& pages, std::uint32_t page_size) {
     const Pages before = history_[database_->pos().txid.value()];
     std::vector<Pgno> changed;
@@ -67,7 +68,8 @@ class LogMarkTest : public testing::Test {
     history_[database_->pos().txid.value() + 1] = pages;
     MutexLock lock(database_->commit_mutex());
     const auto made = database_->commit(
-        CommitInput{page_size, static_cast<std::uint32_t>(pages.size()), changed, read, read_old, {}}, Epoch(1), NodeId(7));
+        CommitInput{page_size, static_cast<std::uint32_t>(pages.size()), changed, read, read_old, {}},
+        Epoch(1), NodeId(7));
     return made.has_error() ? Result<void>(made.error()) : Result<void>();
   }
   Result<void> commit_some(int number, std::uint32_t pages = 16) {
@@ -89,7 +91,8 @@ class LogMarkTest : public testing::Test {
     base.commit = static_cast<std::uint32_t>(pages.size());
     history_[base.post.txid.value()] = pages;
     MutexLock lock(database_->commit_mutex());
-    return database_->rebase(base, [&](Pgno pgno) { return ltx::page_checksum(pgno, pages.at(pgno.value())); });
+    return database_->rebase(base,
+                             [&](Pgno pgno) { return ltx::page_checksum(pgno, pages.at(pgno.value())); });
   }
 
   /// The position is one that was, and every checksum is unknown or the page's. Returns how many are known.
@@ -102,7 +105,8 @@ class LogMarkTest : public testing::Test {
       const Checksum sum = database_->checksums().get(Pgno(pgno));
       if (sum == Checksum{}) continue;
       ++known;
-      EXPECT_EQ(sum, ltx::page_checksum(Pgno(pgno), page)) << "page " << pgno << " at " << database_->pos().txid.value();
+      EXPECT_EQ(sum, ltx::page_checksum(Pgno(pgno), page))
+          << "page " << pgno << " at " << database_->pos().txid.value();
     }
     for (auto p = static_cast<std::uint32_t>(pages.size()) + 1; p < 80; ++p)
       EXPECT_EQ(database_->checksums().get(Pgno(p)), Checksum{}) << "page " << p << ", behind the end";
@@ -120,9 +124,11 @@ class LogMarkTest : public testing::Test {
   }
   Bytes marks() const {
     Bytes file = *read_file(real_file_system(), sums_path(), 1u << 30);
-    file.resize(std::max<std::size_t>(file.size(), kMarksAt[1] + kStoredMarkSize));  // a process may have died before it wrote so far
+    file.resize(std::max<std::size_t>(
+        file.size(), kMarksAt[1] + kStoredMarkSize));  // a process may have died before it wrote so far
     Bytes found;
-    for (const std::uint64_t at : kMarksAt) found.insert(found.end(), file.begin() + at, file.begin() + at + kStoredMarkSize);
+    for (const std::uint64_t at : kMarksAt)
+      found.insert(found.end(), file.begin() + at, file.begin() + at + kStoredMarkSize);
     return found;
   }
   void put_marks(const Bytes& bytes) {
@@ -156,7 +162,8 @@ TEST_F(LogMarkTest, TheNextProcessReadsTheLogOnlyFromThere) {
   ASSERT_FALSE(commit_some(300).has_error());
   open();
   ASSERT_FALSE(commit_some(70).has_error());
-  for (std::uint64_t txid = database_->pos().txid.value(); txid > 0; txid -= std::min<std::uint64_t>(txid, 13)) {
+  for (std::uint64_t txid = database_->pos().txid.value(); txid > 0;
+       txid -= std::min<std::uint64_t>(txid, 13)) {
     const auto found = database_->log().find(Txid(txid));
     ASSERT_TRUE(found.has_value()) << found.error().to_string();
     EXPECT_EQ(found->info.post.txid, Txid(txid));
@@ -231,7 +238,8 @@ TEST_F(LogMarkTest, ALogThatIsNotTheOneOfTheMarkIsReadWhole) {
   EXPECT_EQ(check(), 0u);
 }
 
-// What leaves the node as one change set (ChangeLog::hold), whether the next process reads its records again or not.
+// What leaves the node as one change set (ChangeLog::hold), whether the next process reads its records again
+// or not.
 TEST_F(LogMarkTest, JoinedRecordsStayTogether) {
   options_.log.segment_size = 256 * 1024;
   open();
@@ -266,7 +274,8 @@ TEST_F(LogMarkTest, AMarkWithAnyByteWrongIsNone) {
   }
 }
 
-/// Everything that moves a database, killed anywhere, by programs with marks and by one that does not know them.
+/// Everything that moves a database, killed anywhere, by programs with marks and by one that does not know
+/// them.
 class LogMarkKilled : public LogMarkTest, public testing::WithParamInterface<int> {
  protected:
   LogMarkKilled() : random_(static_cast<std::uint64_t>(GetParam())) {
@@ -281,27 +290,35 @@ class LogMarkKilled : public LogMarkTest, public testing::WithParamInterface<int
     const std::uint64_t step = below(40);
     steps_ += " " + std::to_string(step);
     switch (step) {
-      case 0: return database_->maintain({}, Database::Checkpoint::now);
-      case 1: return database_->maintain({.max_age_ms = -1, .max_bytes = 1}, Database::Checkpoint::if_due);
-      case 2: return database_->sync();
-      case 3: return database_->log().flush();
+      case 0:
+        return database_->maintain({}, Database::Checkpoint::now);
+      case 1:
+        return database_->maintain({.max_age_ms = -1, .max_bytes = 1}, Database::Checkpoint::if_due);
+      case 2:
+        return database_->sync();
+      case 3:
+        return database_->log().flush();
       case 4:
         if (page_size != 1024) return {};
         for (std::uint32_t p = 1; p <= 20; ++p) next[p] = content(++seed_, 1024);
         return rebase(next);
       case 5:  // another page size
         next.clear();
-        for (std::uint32_t p = 1; p <= 1 + below(20); ++p) next[p] = content(++seed_, page_size == 1024 ? 2048 : 1024);
+        for (std::uint32_t p = 1; p <= 1 + below(20); ++p)
+          next[p] = content(++seed_, page_size == 1024 ? 2048 : 1024);
         return commit(next, page_size == 1024 ? 2048 : 1024);
       case 6:  // shorter, or deleted
         next.erase(next.lower_bound(static_cast<std::uint32_t>(below(next.size() + 1) + 1)), next.end());
         if (!next.empty()) next[1] = content(++seed_, page_size);
-        return next.size() == history_[database_->pos().txid.value()].size() ? Result<void>() : commit(next, page_size);
+        return next.size() == history_[database_->pos().txid.value()].size() ? Result<void>()
+                                                                             : commit(next, page_size);
       case 7:
-        for (std::uint32_t p = 1, end = static_cast<std::uint32_t>(next.size() + 10); p <= std::min(end, 70u); ++p)
+        for (std::uint32_t p = 1, end = static_cast<std::uint32_t>(next.size() + 10); p <= std::min(end, 70u);
+             ++p)
           if (!next.contains(p)) next[p] = content(++seed_, page_size);
         break;
-      default: break;
+      default:
+        break;
     }
     next[1] = content(++seed_, page_size);
     next[static_cast<std::uint32_t>(1 + below(next.size()))] = content(++seed_, page_size);
@@ -332,7 +349,9 @@ TEST_P(LogMarkKilled, NoPageHasAChecksumThatIsNotItsOwn) {
     open();
     if (HasFatalFailure()) return;
     known += check();
-    if (HasFailure()) FAIL() << "process " << process << " after steps" << steps_ << (of_old ? ", an old one" : "") << (same_boot ? "" : ", new boot");
+    if (HasFailure())
+      FAIL() << "process " << process << " after steps" << steps_ << (of_old ? ", an old one" : "")
+             << (same_boot ? "" : ", new boot");
     if (same_boot && !of_old) {
       EXPECT_LE(database_->log().synced(), released) << "process " << process << " after steps" << steps_;
     }

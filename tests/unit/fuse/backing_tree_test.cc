@@ -46,7 +46,9 @@ TEST(BackingTree, FollowsNoSymlinkOutOfTheTree) {
   EXPECT_TRUE(S_ISLNK(st.st_mode));
 }
 
-TEST(BackingTree, MissingDirectoryIsAnError) { EXPECT_FALSE(BackingTree::open("/nonexistent/sluice")); }
+TEST(BackingTree, MissingDirectoryIsAnError) {
+  EXPECT_FALSE(BackingTree::open("/nonexistent/sluice"));
+}
 
 TEST(BackingTree, ReadsStopAtTheEnd) {
   const TempDir dir;

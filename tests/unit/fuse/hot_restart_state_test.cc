@@ -1,6 +1,5 @@
-// What one process stores for the next: nodes, open files and requests are what they were, wherever the process was stopped.
-#include "fuse/restart/state.h"
-
+// What one process stores for the next: nodes, open files and requests are what they were, wherever the
+// process was stopped.
 #include <gtest/gtest.h>
 #include <sys/ptrace.h>
 #include <sys/wait.h>
@@ -10,10 +9,11 @@
 #include <memory>
 
 #include "base/function_ref.h"
-#include "fuse/files/open_files.h"
 #include "fuse/files/inode_table.h"
-#include "fuse/session/protocol.h"
+#include "fuse/files/open_files.h"
 #include "fuse/restart/in_flight.h"
+#include "fuse/restart/state.h"
+#include "fuse/session/protocol.h"
 
 namespace sluice::fuse {
 namespace {
@@ -31,7 +31,9 @@ std::unique_ptr<State> new_state() {
 }
 
 /// The state as the process after this one finds it.
-std::unique_ptr<State> next(const State& state) { return std::move(*State::adopt(UniqueFd(::dup(state.fd())))); }
+std::unique_ptr<State> next(const State& state) {
+  return std::move(*State::adopt(UniqueFd(::dup(state.fd()))));
+}
 
 /// A copy, so that restoring changes nothing.
 std::unique_ptr<State> copy(const State& state) {
@@ -48,8 +50,8 @@ bool same(const State& a, const State& b) {
          std::memcmp(&a.open(0), &b.open(0), kUsed * sizeof(restart::OpenRecord)) == 0;
 }
 
-/// Runs `change` in a process of its own, one machine instruction at a time, and shows each state that a process which takes
-/// over after that instruction would find. Returns how many there were.
+/// Runs `change` in a process of its own, one machine instruction at a time, and shows each state that a
+/// process which takes over after that instruction would find. Returns how many there were.
 int at_every_prefix(State& state, FunctionRef<void()> change, FunctionRef<void(State&)> look) {
   const pid_t child = ::fork();
   if (child == 0) {

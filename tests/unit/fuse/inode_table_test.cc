@@ -7,7 +7,8 @@ namespace {
 
 class InodeTableTest : public ::testing::Test {
  protected:
-  NodeId enter(NodeId parent, std::string_view name, ino_t ino, FileKind kind = FileKind::plain, bool fresh = false) {
+  NodeId enter(NodeId parent, std::string_view name, ino_t ino, FileKind kind = FileKind::plain,
+               bool fresh = false) {
     return table_.enter(parent, name, ino, kind, fresh).value();
   }
   std::string path(NodeId id) { return table_.find(id).value().names->path; }

@@ -21,8 +21,8 @@ TEST(Kind, SideFilesByName) {
 
 TEST(Kind, OtherNamesAreNoSideFiles) {
   for (const std::string_view name :
-       {"-wal", "-shm", "-journal", "app.db", "wal", "app.db-WAL", "app.db-walx", "-mj0123ABCD9", "app.db-mj0123abcd9",
-        "app.db-mj0123ABC", "app.db-mj0123ABCDEF", "app.db-pos", ""})
+       {"-wal", "-shm", "-journal", "app.db", "wal", "app.db-WAL", "app.db-walx", "-mj0123ABCD9",
+        "app.db-mj0123abcd9", "app.db-mj0123ABC", "app.db-mj0123ABCDEF", "app.db-pos", ""})
     EXPECT_FALSE(side_file(name).has_value()) << name;
 }
 
@@ -50,8 +50,9 @@ TEST(Kind, DatabaseOfAFile) {
 }
 
 TEST(Kind, OnlyWalAndShmPassThrough) {
-  for (const FileKind kind : {FileKind::directory, FileKind::plain, FileKind::database, FileKind::journal, FileKind::wal,
-                              FileKind::shm, FileKind::super_journal, FileKind::virtual_file}) {
+  for (const FileKind kind :
+       {FileKind::directory, FileKind::plain, FileKind::database, FileKind::journal, FileKind::wal,
+        FileKind::shm, FileKind::super_journal, FileKind::virtual_file}) {
     EXPECT_EQ(is_side_file(kind), kind == FileKind::wal || kind == FileKind::shm) << kind_name(kind);
     EXPECT_EQ(is_observed(kind),
               kind != FileKind::directory && kind != FileKind::plain && kind != FileKind::virtual_file)

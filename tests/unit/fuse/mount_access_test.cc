@@ -12,7 +12,9 @@ namespace {
 
 class OfdLockTest : public ::testing::Test {
  protected:
-  UniqueFd open() const { return UniqueFd(::open((dir_.path() + "/f").c_str(), O_CREAT | O_RDWR | O_CLOEXEC, 0644)); }
+  UniqueFd open() const {
+    return UniqueFd(::open((dir_.path() + "/f").c_str(), O_CREAT | O_RDWR | O_CLOEXEC, 0644));
+  }
 
   fuse::TempDir dir_;
 };

@@ -1,5 +1,5 @@
-// The steps of the fence on a plain directory. Descriptors of this process play the orphans: to the kernel an open file is an
-// open file. Their locks cannot be played here; tests/fault/crash_points O-… have real ones.
+// The steps of the fence on a plain directory. Descriptors of this process play the orphans: to the kernel an
+// open file is an open file. Their locks cannot be played here; tests/fault/crash_points O-… have real ones.
 #include "fuse/orphans/orphan_fence.h"
 
 #include <fcntl.h>
@@ -54,7 +54,8 @@ class WithoutCapability {
 class OrphanFenceTest : public ::testing::Test {
  protected:
   void SetUp() override {
-    if (can_be_immutable(dir_.path()).has_error()) GTEST_FAIL() << "these tests need a file system with immutable files";
+    if (can_be_immutable(dir_.path()).has_error())
+      GTEST_FAIL() << "these tests need a file system with immutable files";
     (void)open_store();
   }
   void TearDown() override {
@@ -90,12 +91,14 @@ class OrphanFenceTest : public ::testing::Test {
     for (std::uint32_t n = 1; n <= kCommitted; ++n) wal.frame(1, 1);
     wal.frame(1, 0);
     wal_ = wal.bytes;
-    committed_ = Bytes(wal.bytes.begin(), wal.bytes.begin() + static_cast<std::ptrdiff_t>(wal.at(kCommitted + 1)));
+    committed_ =
+        Bytes(wal.bytes.begin(), wal.bytes.begin() + static_cast<std::ptrdiff_t>(wal.at(kCommitted + 1)));
     put(path(name), as_bytes(std::string("SQLite format 3\0", 16)));
     put(path(name) + "-wal", wal.bytes);
     Bytes index(sqlite::kWalIndexBlockSize);
     sqlite::WalIndexHeader header;
-    const auto last = sqlite::parse_frame_header(ByteView(wal.bytes).subspan(wal.at(published), sqlite::kWalFrameHeaderSize));
+    const auto last = sqlite::parse_frame_header(
+        ByteView(wal.bytes).subspan(wal.at(published), sqlite::kWalFrameHeaderSize));
     header.mx_frame = published;
     header.frame_checksum = last.checksum;
     header.salts = last.salts;
@@ -116,7 +119,8 @@ class OrphanFenceTest : public ::testing::Test {
     Bytes bytes(sqlite::kWalIndexHeaderSize);
     EXPECT_EQ(::pread(shm_fd(), bytes.data(), bytes.size(), 0), static_cast<ssize_t>(bytes.size()));
     sqlite::WalIndexHeader header;
-    return sqlite::read_header(bytes.data(), header) == sqlite::HeaderState::valid && header.version == sqlite::kPoisonedVersion;
+    return sqlite::read_header(bytes.data(), header) == sqlite::HeaderState::valid &&
+           header.version == sqlite::kPoisonedVersion;
   }
   bool can_write_wal() {
     const char byte = 1;
@@ -279,7 +283,8 @@ TEST_F(OrphanFenceTest, WhatWasRefusedStaysSoForWhoTakesTheMountOver) {
   EXPECT_EQ(fenced_count(), 0u);
 }
 
-// An earlier start began to fence, this one cannot stop anybody: it must not take the WAL away from who still writes it.
+// An earlier start began to fence, this one cannot stop anybody: it must not take the WAL away from who still
+// writes it.
 TEST_F(OrphanFenceTest, AFenceThatCannotBeGoneOnWithRefuses) {
   for (const int step : {2, 4, 7}) {
     SCOPED_TRACE(step);
@@ -306,7 +311,8 @@ TEST_F(OrphanFenceTest, AFenceThatCannotBeGoneOnWithRefuses) {
   }
 }
 
-// The WAL can only be replaced while it is not immutable: a transaction that was open may end just then, also if we die there.
+// The WAL can only be replaced while it is not immutable: a transaction that was open may end just then, also
+// if we die there.
 TEST_F(OrphanFenceTest, ACommitWhileTheWalIsReplacedCounts) {
   for (const bool dies : {false, true}) {
     SCOPED_TRACE(dies);
@@ -338,7 +344,8 @@ TEST_F(OrphanFenceTest, ACommitWhileTheWalIsReplacedCounts) {
   }
 }
 
-// Between two starts somebody used the database in DATA/fs, and emptied its new WAL: the old one's frames are older than that.
+// Between two starts somebody used the database in DATA/fs, and emptied its new WAL: the old one's frames are
+// older than that.
 TEST_F(OrphanFenceTest, AWalThatWasEmptiedSinceStaysEmpty) {
   int emptied = 0;
   bool finished = false;
@@ -372,7 +379,8 @@ TEST_F(OrphanFenceTest, AWalThatWasEmptiedSinceStaysEmpty) {
   EXPECT_GT(emptied, 0);
 }
 
-// Dies at every operation that changes something; the next start must find its way from there, with the orphan alive or dead.
+// Dies at every operation that changes something; the next start must find its way from there, with the
+// orphan alive or dead.
 TEST_F(OrphanFenceTest, EveryPrefixIsRepairedByTheNextStart) {
   for (const bool orphan_dies : {false, true}) {
     bool finished = false;
@@ -411,7 +419,8 @@ TEST_F(OrphanFenceTest, EveryPrefixIsRepairedByTheNextStart) {
       // What is left can be changed and removed again.
       for (const char* suffix : {"", "-wal", "-shm"}) {
         const Result<void> removed = real_file_system().unlink(path("a.db") + suffix);
-        EXPECT_TRUE(removed.has_value() || removed.error().code == Errc::not_found) << suffix << removed.error().message;
+        EXPECT_TRUE(removed.has_value() || removed.error().code == Errc::not_found)
+            << suffix << removed.error().message;
       }
     }
     EXPECT_GT(steps, 8);

@@ -74,7 +74,8 @@ TEST_F(RequestRunTest, BeginsWithRequestsOfOneThreadAndEndsWithAnythingElse) {
 
 // The kernel sends RELEASE in its own time, in nobody's name.
 TEST_F(RequestRunTest, AReleaseNeitherEndsARunNorKeepsOneFromBeginning) {
-  for (int i = 0; i < 1000 && run_.runs() == 0; ++i) serve(i % 2 == 0 ? kMember : kNeutral, i % 2 == 0 ? application_ : 0);
+  for (int i = 0; i < 1000 && run_.runs() == 0; ++i)
+    serve(i % 2 == 0 ? kMember : kNeutral, i % 2 == 0 ? application_ : 0);
   ASSERT_EQ(run_.runs(), 1u);
   run_.before_read();
   for (int i = 0; i < 10; ++i) {
@@ -143,8 +144,9 @@ TEST_F(RequestRunTest, ARunWithoutFurtherRequestsEnds) {
   run_.leave();
 }
 
-// A runner that holds the mutex while it is SCHED_IDLE, or on its way to a busy CPU, keeps everybody from looking at it: for as
-// long as that CPU is busy, and it is all a worker can do to read the requests of other applications.
+// A runner that holds the mutex while it is SCHED_IDLE, or on its way to a busy CPU, keeps everybody from
+// looking at it: for as long as that CPU is busy, and it is all a worker can do to read the requests of other
+// applications.
 TEST_F(RequestRunTest, ARunnerOnABusyMachineHoldsNobodyUp) {
   std::atomic<bool> stop{false};
   std::vector<std::thread> hogs;
@@ -170,7 +172,9 @@ TEST_F(RequestRunTest, ARunnerOnABusyMachineHoldsNobodyUp) {
       run_.before_read();
       run_.received(kMember, application_);
       run_.processed();
-      const auto took = std::chrono::duration_cast<std::chrono::milliseconds>(std::chrono::steady_clock::now() - start).count();
+      const auto took =
+          std::chrono::duration_cast<std::chrono::milliseconds>(std::chrono::steady_clock::now() - start)
+              .count();
       longest_ms = std::max<std::int64_t>(longest_ms, took);
     }
     run_.leave();

@@ -12,24 +12,29 @@
 namespace sluice::fuse {
 namespace {
 
-// A process that connects first has truncated the -shm and not yet recovered: it holds the lock that makes the index count as live.
+// A process that connects first has truncated the -shm and not yet recovered: it holds the lock that makes
+// the index count as live.
 TEST(WalOverlay, AnIndexThatIsBeingMadeAnewIsNotBelieved) {
   const TempDir dir;
   const std::string path = dir.path() + "/a.db";
   sqlite3* db = nullptr;
   ASSERT_EQ(sqlite3_open(path.c_str(), &db), SQLITE_OK);
-  ASSERT_EQ(sqlite3_exec(db,
-                         "PRAGMA page_size=4096; PRAGMA journal_mode=WAL; PRAGMA wal_autocheckpoint=0; CREATE TABLE t(x);"
-                         "INSERT INTO t VALUES(randomblob(20000))",
-                         nullptr, nullptr, nullptr),
-            SQLITE_OK);
+  ASSERT_EQ(
+      sqlite3_exec(
+          db,
+          "PRAGMA page_size=4096; PRAGMA journal_mode=WAL; PRAGMA wal_autocheckpoint=0; CREATE TABLE t(x);"
+          "INSERT INTO t VALUES(randomblob(20000))",
+          nullptr, nullptr, nullptr),
+      SQLITE_OK);
   auto opened = real_file_system().open(path + "-wal", {});
   ASSERT_TRUE(opened.has_value());
-  const std::uint32_t frames = static_cast<std::uint32_t>((std::filesystem::file_size(path + "-wal") - 32) / (4096 + 24));
+  const std::uint32_t frames =
+      static_cast<std::uint32_t>((std::filesystem::file_size(path + "-wal") - 32) / (4096 + 24));
 
   const auto view_of = [](const std::string& shm) {
     auto file = real_file_system().open(shm, {});
-    return ShmView(std::shared_ptr<const File>(std::move(*file)), UniqueFd(::open(shm.c_str(), O_RDWR | O_CLOEXEC)));
+    return ShmView(std::shared_ptr<const File>(std::move(*file)),
+                   UniqueFd(::open(shm.c_str(), O_RDWR | O_CLOEXEC)));
   };
   WalOverlay right;
   const ShmView index = view_of(path + "-shm");

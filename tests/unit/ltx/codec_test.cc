@@ -282,7 +282,10 @@ TEST(LtxEncoder, AnImageThatBreaksOffLeavesNothingForTheNext) {
   ASSERT_TRUE(expected.has_value());
   Encoder encoder;
   for (int round = 0; round < 20; ++round) {
-    ASSERT_TRUE(encoder.begin(header, [](ByteView) -> Result<void> { return {}; }, &helpers).has_value());
+    ASSERT_TRUE(encoder
+                    .begin(
+                        header, [](ByteView) -> Result<void> { return {}; }, &helpers)
+                    .has_value());
     for (std::uint32_t pgno = 1; pgno <= 100u * static_cast<std::uint32_t>(round) + 1; ++pgno)
       ASSERT_TRUE(encoder.add_page(Pgno(pgno), pages[pgno]).has_value());
   }

@@ -23,7 +23,8 @@ TEST(PrimaryUrl, Accepted) {
 }
 
 TEST(PrimaryUrl, Refused) {
-  for (const char* url : {"", "db-1", "db-1:20202", "ftp://x:1", "http://", "http://x:notaport", "http://x/path", "http://u:p@x"}) {
+  for (const char* url : {"", "db-1", "db-1:20202", "ftp://x:1", "http://", "http://x:notaport",
+                          "http://x/path", "http://u:p@x"}) {
     const auto parsed = parse_primary_url(url);
     ASSERT_TRUE(parsed.has_error()) << url;
     EXPECT_EQ(parsed.error().code, Errc::invalid_argument) << url;
@@ -32,7 +33,8 @@ TEST(PrimaryUrl, Refused) {
 }
 
 TEST(UpgradeAnswer, OnlyAnUpgradeToSluiceCounts) {
-  EXPECT_TRUE(check_upgrade_answer("HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nUPGRADE:  Sluice\r\n\r\n")
+  EXPECT_TRUE(check_upgrade_answer(
+                  "HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nUPGRADE:  Sluice\r\n\r\n")
                   .has_value());
   EXPECT_TRUE(check_upgrade_answer("HTTP/1.1 101 OK\r\nUpgrade: websocket\r\n\r\n").has_error());
   EXPECT_TRUE(check_upgrade_answer("HTTP/1.1 101 OK\r\n\r\n").has_error());
@@ -89,7 +91,8 @@ TEST(Dialer, AnAddressThatDoesNotAnswerLeavesTimeForTheNext) {
   const DeadEnd dead;
   const auto resolve = [&](const Endpoint&) -> Result<Dialer::Addresses> {
     Dialer::Addresses all;
-    for (const std::uint16_t port : {dead.port(), dead.port(), primary.port()}) all.push_back(address_of(port));
+    for (const std::uint16_t port : {dead.port(), dead.port(), primary.port()})
+      all.push_back(address_of(port));
     return all;
   };
   EventLoop loop("dial");
@@ -97,7 +100,8 @@ TEST(Dialer, AnAddressThatDoesNotAnswerLeavesTimeForTheNext) {
   std::shared_ptr<Dialer> dialer;
   loop.run([&] {
     dialer = std::make_shared<Dialer>(loop, Endpoint{"primary", "1"}, std::string(), resolve);
-    dialer->start(std::chrono::seconds(3), [&](Result<Dialer::Upgraded> result) { answer.set_value(std::move(result)); });
+    dialer->start(std::chrono::seconds(3),
+                  [&](Result<Dialer::Upgraded> result) { answer.set_value(std::move(result)); });
   });
   auto future = answer.get_future();
   ASSERT_EQ(future.wait_for(std::chrono::seconds(10)), std::future_status::ready);
@@ -116,7 +120,8 @@ TEST(Dialer, OnlyDeadAddressesEndWithTheDeadline) {
   std::shared_ptr<Dialer> dialer;
   loop.run([&] {
     dialer = std::make_shared<Dialer>(loop, Endpoint{"primary", "1"}, std::string(), resolve);
-    dialer->start(std::chrono::milliseconds(300), [&](Result<Dialer::Upgraded> result) { answer.set_value(std::move(result)); });
+    dialer->start(std::chrono::milliseconds(300),
+                  [&](Result<Dialer::Upgraded> result) { answer.set_value(std::move(result)); });
   });
   auto future = answer.get_future();
   ASSERT_EQ(future.wait_for(std::chrono::seconds(10)), std::future_status::ready);

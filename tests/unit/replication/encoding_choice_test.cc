@@ -9,7 +9,8 @@ namespace {
 
 constexpr std::uint64_t kBatch = 256 * 1024;
 
-/// A sender whose CPU compresses `lz4` bytes of content a second to `ratio` of them, over a network of `network` bytes a second.
+/// A sender whose CPU compresses `lz4` bytes of content a second to `ratio` of them, over a network of
+/// `network` bytes a second.
 class Line {
  public:
   Line(double lz4, double ratio, double network) : lz4_(lz4), ratio_(ratio), network_(network) {}

@@ -1,5 +1,5 @@
-// EpochStore over the stream (decision 0009): a primary whose time is over is refused and learns of it; who has everything says so; and a
-// node that is becoming the primary fetches what it lacks.
+// EpochStore over the stream (decision 0009): a primary whose time is over is refused and learns of it; who
+// has everything says so; and a node that is becoming the primary fetches what it lacks.
 #include <gtest/gtest.h>
 
 #include "replication/receiver/puller.h"
@@ -76,7 +76,8 @@ TEST_F(EpochStream, WhoHasAllOfTheStartingContentAdoptsTheEpochAndCounts) {
   EXPECT_EQ(heard.held("a.db"), Txid(0));
   EXPECT_EQ(epochs->adopted(), Epoch(0));
   held_up->release();
-  ASSERT_TRUE(wait_for([&] { return heard.held("a.db") == first.txid && heard.held("b.db") == b.database().pos().txid; }));
+  ASSERT_TRUE(wait_for(
+      [&] { return heard.held("a.db") == first.txid && heard.held("b.db") == b.database().pos().txid; }));
   EXPECT_EQ(heard.member(), NodeId(99));
   EXPECT_EQ(epochs->numbers(), (storage::EpochNumbers{Epoch(4), Epoch(4), primary.store().node_id()}));
   EXPECT_EQ(primary.publisher().replicas().at(0).adopted, Epoch(4));
@@ -99,7 +100,9 @@ TEST_F(EpochStream, HowOldTheNewestIsThatAReplicaHasWholly) {
     const auto replicas = primary.publisher().replicas();
     return replicas.empty() ? std::optional<MonotonicTime>() : replicas[0].confirmed;
   };
-  const auto confirms = [&](MonotonicTime since) { return wait_for([&] { return confirmed() && *confirmed() >= since; }); };
+  const auto confirms = [&](MonotonicTime since) {
+    return wait_for([&] { return confirmed() && *confirmed() >= since; });
+  };
   TestReplica replica(primary.url());
   replica.fake().take_part(*epochs);
   replica.start();
@@ -132,8 +135,9 @@ TEST_F(EpochStream, APrimaryWhoseTimeIsOverIsLeftAndLearnsOfIt) {
   // While the stream runs, and with nothing to send.
   ASSERT_TRUE(epochs->promise(Epoch(6)).has_value());
   EXPECT_TRUE(wait_for([&] { return heard.later() == Epoch(6); }));
-  EXPECT_TRUE(wait_for([&] { return !replica.status().connected && replica.status().last_error.find("6") != std::string::npos; }))
-      << replica.status().last_error;
+  EXPECT_TRUE(wait_for([&] {
+    return !replica.status().connected && replica.status().last_error.find("6") != std::string::npos;
+  })) << replica.status().last_error;
   EXPECT_TRUE(wait_for([&] { return primary.publisher().replicas().empty(); }));
 }
 
@@ -156,7 +160,8 @@ TEST_F(EpochStream, WhereTwoHistoriesPartIsToldWithTheSnapshot) {
   EXPECT_EQ(told.primary_epoch, Epoch(4));
   EXPECT_EQ(told.primary, primary.store().node_id());
   EXPECT_FALSE(told.from.has_value());
-  EXPECT_NE(std::find(told.history_samples.begin(), told.history_samples.end(), common), told.history_samples.end());
+  EXPECT_NE(std::find(told.history_samples.begin(), told.history_samples.end(), common),
+            told.history_samples.end());
 }
 
 // The member follows nobody, and has never been in sync with anybody.
@@ -184,7 +189,8 @@ TEST_F(EpochStream, ANodeThatBecomesThePrimaryFetchesWhatItAsksForFromWhoeverHas
   EXPECT_EQ(here.find("b.db"), nullptr);
   EXPECT_TRUE(here.discarded().empty());
 
-  EXPECT_EQ(pull_databases(here, system_clock(), pool, source, {"mine.db"}, deadline).error().code, Errc::not_found);
+  EXPECT_EQ(pull_databases(here, system_clock(), pool, source, {"mine.db"}, deadline).error().code,
+            Errc::not_found);
   EXPECT_TRUE(here.discarded().empty());
   ASSERT_TRUE(epochs->promise(Epoch(10)).has_value());  // somebody else was faster
   member.database("a.db").commit(20, 1);

@@ -20,7 +20,9 @@ Checksum checksum_of(const std::map<std::uint32_t, Bytes>& pages, std::uint32_t 
 }  // namespace
 
 // The contract: calls (but sync) are serialised by the caller.
-void FakeDatabase::enter() { CHECK(++inside_ == 1); }
+void FakeDatabase::enter() {
+  CHECK(++inside_ == 1);
+}
 
 Epoch FakeDatabase::epoch() const {
   MutexLock lock(mutex_);
@@ -136,10 +138,11 @@ Result<void> FakeDatabase::finish_change_set() {
   }
   Pages pages = pages_;
   if (head_.page_size != page_size_) pages.clear();
-  auto decoded = ltx::decode(ltx::memory_source(image_), image_.size(), [&](Pgno pgno, ByteView page) -> Result<void> {
-    pages[pgno.value()] = Bytes(page.begin(), page.end());
-    return {};
-  });
+  auto decoded =
+      ltx::decode(ltx::memory_source(image_), image_.size(), [&](Pgno pgno, ByteView page) -> Result<void> {
+        pages[pgno.value()] = Bytes(page.begin(), page.end());
+        return {};
+      });
   if (decoded.has_error()) return decoded.error();
   const ltx::Header& header = decoded->header;
   if (header.max_txid != head_.post.txid || header.min_txid != head_.pre.txid.next() ||
@@ -160,7 +163,9 @@ Result<void> FakeDatabase::finish_change_set() {
   return {};
 }
 
-void FakeDatabase::abort_change_set() { image_.clear(); }
+void FakeDatabase::abort_change_set() {
+  image_.clear();
+}
 
 std::size_t FakeDatabase::pages_received() const {
   MutexLock lock(mutex_);
@@ -172,9 +177,11 @@ Checksum FakeDatabase::sum_of(std::uint32_t pgno) {
   const std::uint32_t page_size = staged_.empty() ? page_size_ : staged_page_size_;
   if (page_size == 0 || Pgno(pgno) == lock_page(page_size)) return Checksum{};
   if (damaged_.contains(pgno) && !staged_.contains(pgno)) return Checksum{};
-  if (const auto it = staged_.find(pgno); it != staged_.end()) return ltx::page_checksum(Pgno(pgno), it->second);
+  if (const auto it = staged_.find(pgno); it != staged_.end())
+    return ltx::page_checksum(Pgno(pgno), it->second);
   const auto it = pages_.find(pgno);
-  return it == pages_.end() || page_size != page_size_ ? Checksum{} : ltx::page_checksum(Pgno(pgno), it->second);
+  return it == pages_.end() || page_size != page_size_ ? Checksum{}
+                                                       : ltx::page_checksum(Pgno(pgno), it->second);
 }
 
 Result<bool> FakeDatabase::prepare_summary(storage::ChecksumSummary& summary) {
@@ -188,7 +195,8 @@ Result<bool> FakeDatabase::prepare_summary(storage::ChecksumSummary& summary) {
   summary = {};
   summary.page_size = staged_.empty() ? page_size_ : staged_page_size_;
   if (!staged_.empty()) summary.pages = staged_.rbegin()->first;
-  if (!pages_.empty() && page_size_ == summary.page_size) summary.pages = std::max(summary.pages, pages_.rbegin()->first);
+  if (!pages_.empty() && page_size_ == summary.page_size)
+    summary.pages = std::max(summary.pages, pages_.rbegin()->first);
   summary.block_pages = storage::block_pages_for(summary.pages);
   storage::BlockSum block;
   for (std::uint32_t p = 1; p <= summary.pages; ++p) {
@@ -203,7 +211,8 @@ Result<bool> FakeDatabase::prepare_summary(storage::ChecksumSummary& summary) {
 
 Result<void> FakeDatabase::summary_page_sums(Pgno first, std::span<std::uint64_t> out) {
   MutexLock lock(mutex_);
-  for (std::size_t i = 0; i < out.size(); ++i) out[i] = sum_of(first.value() + static_cast<std::uint32_t>(i)).value();
+  for (std::size_t i = 0; i < out.size(); ++i)
+    out[i] = sum_of(first.value() + static_cast<std::uint32_t>(i)).value();
   return {};
 }
 
@@ -262,7 +271,9 @@ std::size_t FakeDatabase::damaged() {
 
 void FakeDatabase::abort_snapshot() {}  // what came stays for the next summary
 
-Result<Txid> FakeDatabase::sync() { return pos().txid; }
+Result<Txid> FakeDatabase::sync() {
+  return pos().txid;
+}
 
 Result<std::shared_ptr<storage::ReplicaDatabase>> FakeReplica::database(const std::string& name) {
   return std::shared_ptr<storage::ReplicaDatabase>(fake(name));

@@ -1,5 +1,6 @@
-// A replica that keeps its databases in memory and checks everything a change set or snapshot claims, as the real one
-// does. Tests can make it slow, make it fail, and look at the whole sequence of positions it went through.
+// A replica that keeps its databases in memory and checks everything a change set or snapshot claims, as the
+// real one does. Tests can make it slow, make it fail, and look at the whole sequence of positions it went
+// through.
 #pragma once
 
 #include <atomic>
@@ -60,7 +61,7 @@ class FakeDatabase final : public storage::ReplicaDatabase {
   void fail_next(int times, Errc code) EXCLUDES(mutex_);
   void fail_snapshots(int times, Errc code) EXCLUDES(mutex_);
   void wander_off() EXCLUDES(mutex_);  ///< commits something of its own
-  void damage() EXCLUDES(mutex_);  ///< its content is no longer what its position says
+  void damage() EXCLUDES(mutex_);      ///< its content is no longer what its position says
 
  private:
   using Pages = std::map<std::uint32_t, Bytes>;
@@ -99,7 +100,8 @@ class FakeDatabase final : public storage::ReplicaDatabase {
 
 class FakeReplica final : public storage::Replica {
  public:
-  Result<std::shared_ptr<storage::ReplicaDatabase>> database(const std::string& name) override EXCLUDES(mutex_);
+  Result<std::shared_ptr<storage::ReplicaDatabase>> database(const std::string& name) override
+      EXCLUDES(mutex_);
   std::vector<std::shared_ptr<storage::ReplicaDatabase>> list() const override EXCLUDES(mutex_);
   Result<void> discard(const std::string& name, const storage::History& history) override EXCLUDES(mutex_);
   storage::EpochStore* epochs() override { return epochs_; }

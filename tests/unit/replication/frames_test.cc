@@ -94,7 +94,8 @@ TEST(Frames, TextsNeedNotBeUtf8) {
 TEST(Frames, WhatIsNotServedIsNamed) {
   const Unserved names = {"a/b.db", "caf\xe9.db"};
   FrameReader reader;
-  const auto welcome = read_one(reader, encode(Welcome{2, NodeId(8), "primary", Epoch(2), 1 << 20, "", {}, names}));
+  const auto welcome =
+      read_one(reader, encode(Welcome{2, NodeId(8), "primary", Epoch(2), 1 << 20, "", {}, names}));
   EXPECT_EQ(std::get<Welcome>(welcome->message).unserved, names);
   const auto heartbeat = read_one(reader, encode(Heartbeat{1, 2, "", {}, names}));
   EXPECT_EQ(std::get<Heartbeat>(heartbeat->message).unserved, names);
@@ -231,8 +232,8 @@ TEST(Frames, OversizedLengthsAreRefusedBeforeTheyAreBuffered) {
 
 TEST(Frames, UnknownKindsAreSkippedWithTheirPayload) {
   // Field 200, varint 1: a kind of a later version; payload_length 3.
-  Bytes message = {std::byte{0x0d}, std::byte{3}, std::byte{0}, std::byte{0}, std::byte{0},
-                   std::byte{0xc0}, std::byte{0x0c}, std::byte{1}};
+  Bytes message = {std::byte{0x0d}, std::byte{3},    std::byte{0},    std::byte{0},
+                   std::byte{0},    std::byte{0xc0}, std::byte{0x0c}, std::byte{1}};
   // CRC-32C, written out: a second implementation.
   Bytes stream(kFrameHeader + message.size() + 3);
   store_be<std::uint32_t>(stream.data(), static_cast<std::uint32_t>(message.size()));
@@ -277,7 +278,8 @@ TEST(Frames, ImpossibleContentIsRefused) {
   EXPECT_EQ(error_of(SnapshotPages{1, false, 100, {Pgno(0)}}, payload), Errc::protocol);
   EXPECT_EQ(error_of(SnapshotPages{1, false, 100, {}}, payload), Errc::protocol);
   EXPECT_EQ(error_of(SnapshotPages{1, false, 99, {Pgno(1)}}, payload), Errc::protocol);
-  EXPECT_EQ(error_of(SnapshotPages{1, true, 2 << 20, {Pgno(1)}}, payload), Errc::protocol) << "decoded size over the limit";
+  EXPECT_EQ(error_of(SnapshotPages{1, true, 2 << 20, {Pgno(1)}}, payload), Errc::protocol)
+      << "decoded size over the limit";
   EXPECT_EQ(error_of(Hello{1, 1, NodeId(1), std::string(kMaxText + 1, 'h')}), Errc::protocol);
 }
 

@@ -8,7 +8,8 @@
 namespace sluice::replication::testing {
 namespace {
 
-constexpr std::string_view kGranted = "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: sluice\r\n\r\n";
+constexpr std::string_view kGranted =
+    "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: sluice\r\n\r\n";
 
 // Real change sets, to be sent in wrong ways.
 struct Material {
@@ -32,7 +33,8 @@ class HostilePrimary : public ::testing::Test {
       const auto handle = db.database().log().find(db.database().pos().txid).value();
       Material material;
       const auto& info = handle.info;
-      material.head = {1, true, info.epoch, info.pre, info.post, info.page_size, info.commit, info.timestamp_ms,
+      material.head = {1,          true,           info.epoch,  info.pre,
+                       info.post,  info.page_size, info.commit, info.timestamp_ms,
                        info.length};
       material.image.resize(info.length);
       EXPECT_EQ(handle.file->read_at(handle.offset, material.image).value(), info.length);
@@ -347,7 +349,8 @@ TEST_F(HostilePrimary, RefusalsOfTheHttpServerAreReported) {
   EXPECT_TRUE(wait_for([&] { return replica_.status().last_error.find("token") != std::string::npos; }));
   peer = accept();
   peer->send(as_bytes("SSH-2.0-OpenSSH_9.2\r\n\r\n"));
-  EXPECT_TRUE(wait_for([&] { return replica_.status().last_error.find("does not speak HTTP") != std::string::npos; }));
+  EXPECT_TRUE(wait_for(
+      [&] { return replica_.status().last_error.find("does not speak HTTP") != std::string::npos; }));
 }
 
 // The acknowledgement of one history says nothing about another.

@@ -78,8 +78,12 @@ TEST_F(HostileReplica, AReplicaOfALaterEpochFencesThePrimary) {
 
 TEST_F(HostileReplica, FramesOutOfPlace) {
   primary_.database("a.db").commit(3, 0);
-  const std::vector<Message> wrong = {Ready{}, Welcome{}, SnapshotBegin{1, 512, 1}, Hello{},
-                                      Ack{1, 0, Txid(1), Txid(1), 1u << 30}, Ack{4711, 0, {}, {}, 0}};
+  const std::vector<Message> wrong = {Ready{},
+                                      Welcome{},
+                                      SnapshotBegin{1, 512, 1},
+                                      Hello{},
+                                      Ack{1, 0, Txid(1), Txid(1), 1u << 30},
+                                      Ack{4711, 0, {}, {}, 0}};
   for (const Message& message : wrong) {
     RawPeer peer = RawPeer::to_primary(primary_.port());
     peer.greet();
@@ -142,10 +146,11 @@ TEST_F(HostileReplica, TheWindowIsRespected) {
   ASSERT_TRUE(welcome.has_value());
   std::uint64_t got = 0;
   while (auto message = peer.read(std::chrono::milliseconds(400))) {
-    if (const auto* asked = std::get_if<SummaryRequest>(&*message)) peer.send(Summary{asked->id, 0, 0, 0, 256});
-    const bool content = std::holds_alternative<ChangeSet>(*message) || std::holds_alternative<ChangeSetData>(*message) ||
-                         std::holds_alternative<ChangeSetEnd>(*message) ||
-                         std::holds_alternative<SnapshotPages>(*message);
+    if (const auto* asked = std::get_if<SummaryRequest>(&*message))
+      peer.send(Summary{asked->id, 0, 0, 0, 256});
+    const bool content =
+        std::holds_alternative<ChangeSet>(*message) || std::holds_alternative<ChangeSetData>(*message) ||
+        std::holds_alternative<ChangeSetEnd>(*message) || std::holds_alternative<SnapshotPages>(*message);
     if (content) got += frame_cost(peer.payload().size());
     peer.send(Heartbeat{0, 0});  // a slow machine is no silent peer
   }

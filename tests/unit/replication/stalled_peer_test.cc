@@ -54,12 +54,14 @@ TEST(StalledPeer, SnapshotsThatNobodyAcknowledgesMakeRoomForOthers) {
   std::vector<std::unique_ptr<Idler>> idlers;
   for (int i = 0; i < 4; ++i) {  // more than there are threads for snapshots
     idlers.push_back(std::make_unique<Idler>(primary, true));
-    ASSERT_TRUE(wait_for([&] { return idlers.back()->frames() > 1 || i > 1; })) << "its snapshot has not begun";
+    ASSERT_TRUE(wait_for([&] { return idlers.back()->frames() > 1 || i > 1; }))
+        << "its snapshot has not begun";
   }
   TestReplica replica(primary.url());
   replica.start();
   EXPECT_TRUE(replica.reaches("a.db", db.database().pos()));
-  EXPECT_EQ(primary.publisher().replicas().size(), 5u) << "those who acknowledge nothing are connected all the same";
+  EXPECT_EQ(primary.publisher().replicas().size(), 5u)
+      << "those who acknowledge nothing are connected all the same";
 }
 
 TEST(StalledPeer, AReplicaThatReadsNothingIsDisconnected) {

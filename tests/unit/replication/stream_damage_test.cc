@@ -84,7 +84,8 @@ TEST(StreamDamage, ADatabaseThatIsNotServedIsNotPutAway) {
   ASSERT_TRUE(replica.reaches("b.db", primary.database("b.db").commit(6, 0)));
   ASSERT_TRUE(replica.synced());
   EXPECT_EQ(replica.pos("a.db"), pos);
-  EXPECT_TRUE(is_unserved(replica.subscriber().upstream().unserved, "a.db")) << "those below this one are not told";
+  EXPECT_TRUE(is_unserved(replica.subscriber().upstream().unserved, "a.db"))
+      << "those below this one are not told";
 }
 
 }  // namespace

@@ -1,5 +1,5 @@
-// What the network and the replica's disk can do to a stream: whatever happens, the replica's content is the primary's at
-// the position it names, and it gets there.
+// What the network and the replica's disk can do to a stream: whatever happens, the replica's content is the
+// primary's at the position it names, and it gets there.
 #include <random>
 
 #include "tests/unit/replication/stream_fixture.h"
@@ -26,7 +26,8 @@ TEST(StreamFaults, CutAnywhereItGoesOnWithoutAGap) {
   expect_same(db, replica);
   EXPECT_GT(proxy.connections(), 5u);
   EXPECT_EQ(replica.fake().find("a.db")->snapshots(), 0u) << "a cut connection is no reason for a snapshot";
-  EXPECT_EQ(replica.fake().find("a.db")->change_sets(), db.database().pos().txid.value()) << "each exactly once";
+  EXPECT_EQ(replica.fake().find("a.db")->change_sets(), db.database().pos().txid.value())
+      << "each exactly once";
 }
 
 TEST(StreamFaults, CutInsideSnapshots) {
@@ -67,7 +68,8 @@ TEST(StreamFaults, AFlippedByteIsRefusedAndHealed) {
     proxy.flip_at(at);
     db.commit(20, 8);
     replica.start();
-    ASSERT_TRUE(replica.reaches("a.db", db.database().pos())) << "byte " << at << ": " << replica.status().last_error;
+    ASSERT_TRUE(replica.reaches("a.db", db.database().pos()))
+        << "byte " << at << ": " << replica.status().last_error;
     expect_same(db, replica);
     flips += proxy.take_flipped() ? 1 : 0;
   }
@@ -101,7 +103,8 @@ TEST(StreamFaults, AFrozenConnectionIsNoticedOnBothSides) {
   replica.start();
   ASSERT_TRUE(replica.reaches("a.db", db.commit(5, 0)));
   proxy.freeze(true);
-  EXPECT_TRUE(wait_for([&] { return primary.publisher().replicas().empty(); })) << "the primary waits for ever";
+  EXPECT_TRUE(wait_for([&] { return primary.publisher().replicas().empty(); }))
+      << "the primary waits for ever";
   EXPECT_TRUE(wait_for([&] { return !replica.status().connected; })) << "the replica waits for ever";
   db.commit(5, 1);
   proxy.freeze(false);

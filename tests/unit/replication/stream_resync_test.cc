@@ -30,7 +30,8 @@ TEST(StreamResync, OnlyWhatDiffersTravels) {
   EXPECT_LE(replica.fake().find("a.db")->pages_received() - before, 30u);
   EXPECT_LT(replica.status().bytes_received, 2u * 30 * 4096 + 3000 * 8);
   // Checksums of the pages in blocks that differ go the other way.
-  EXPECT_TRUE(wait_for([&] { return replica.status().bytes_sent > 3000 * 8 / 4; })) << replica.status().bytes_sent;
+  EXPECT_TRUE(wait_for([&] { return replica.status().bytes_sent > 3000 * 8 / 4; }))
+      << replica.status().bytes_sent;
   EXPECT_TRUE(wait_for([&] { return primary.publisher().replicas().at(0).bytes_received > 3000 * 8 / 4; }));
   ASSERT_TRUE(replica.reaches("a.db", db.commit(3000, 5)));
   expect_same(db, replica);
@@ -77,8 +78,9 @@ TEST(StreamResync, CutAnywhereWhatCameIsNotSentAgain) {
   for (int round = 1; round <= 12; ++round) {
     proxy.cut_after(static_cast<std::uint64_t>(round) * 100'000);
     const auto connections = proxy.connections();
-    wait_for([&] { return proxy.connections() > connections + 1 || replica.pos("a.db") == db.database().pos(); },
-             std::chrono::milliseconds(300));
+    wait_for(
+        [&] { return proxy.connections() > connections + 1 || replica.pos("a.db") == db.database().pos(); },
+        std::chrono::milliseconds(300));
   }
   proxy.cut_after(0);
   ASSERT_TRUE(replica.reaches("a.db", db.database().pos()));
@@ -228,9 +230,9 @@ class HostileSummary : public ::testing::Test {
 
 TEST_F(HostileSummary, SumsOfNothingGetEverything) {
   ASSERT_TRUE(peer_.read_until<SummaryRequest>().has_value());
-  peer_.send(PageSums{1, 0, Pgno(1)}, Bytes(8));           // not asked for
-  peer_.send(Summary{1, 7, 4096, 10, 256}, Bytes(8));        // another attempt
-  peer_.send(Summary{99, 0, 4096, 10, 256}, Bytes(8));       // no such database
+  peer_.send(PageSums{1, 0, Pgno(1)}, Bytes(8));        // not asked for
+  peer_.send(Summary{1, 7, 4096, 10, 256}, Bytes(8));   // another attempt
+  peer_.send(Summary{99, 0, 4096, 10, 256}, Bytes(8));  // no such database
   peer_.send(Summary{1, 0, 4096, 3000, 256}, Bytes(12 * 8));
   peer_.send(Summary{1, 0, 4096, 3000, 256}, Bytes(12 * 8));  // once is enough
   const auto request = peer_.read_until<PageSumsRequest>();

@@ -1,4 +1,5 @@
-// Floors that a mistake in batching or wake-ups would fall through, far below what is usual. The numbers are printed.
+// Floors that a mistake in batching or wake-ups would fall through, far below what is usual. The numbers are
+// printed.
 #include <algorithm>
 #include <cstdio>
 

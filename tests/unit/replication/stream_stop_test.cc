@@ -29,7 +29,8 @@ TEST(StreamStop, ConnectedReplicasGetTheLastChangeSets) {
   ASSERT_TRUE(wait_for([&] { return replica.fake().fake("a.db")->waiting(); }));
   auto stopped = std::async(std::launch::async, [&] { primary.publisher().stop(); });
   ASSERT_TRUE(replica.reaches("b.db", other.database().pos()));
-  EXPECT_NE(stopped.wait_for(std::chrono::milliseconds(50)), std::future_status::ready) << "the replica lacks something";
+  EXPECT_NE(stopped.wait_for(std::chrono::milliseconds(50)), std::future_status::ready)
+      << "the replica lacks something";
   replica.fake().fake("a.db")->release();
   ASSERT_EQ(stopped.wait_for(std::chrono::seconds(20)), std::future_status::ready);
   // At once: it was waited for.

@@ -5,7 +5,8 @@ namespace sluice::replication::testing {
 namespace {
 
 std::int64_t since_ms(MonotonicTime start) {
-  return std::chrono::duration_cast<std::chrono::milliseconds>(std::chrono::steady_clock::now() - start).count();
+  return std::chrono::duration_cast<std::chrono::milliseconds>(std::chrono::steady_clock::now() - start)
+      .count();
 }
 
 TEST(Stream, EmptyReplicaGetsEverythingThenFollows) {

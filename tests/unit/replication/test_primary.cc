@@ -1,14 +1,13 @@
 #include "tests/unit/replication/test_primary.h"
 
 #include <arpa/inet.h>
+#include <gtest/gtest.h>
 #include <poll.h>
 #include <stdlib.h>
 #include <sys/socket.h>
 
 #include <filesystem>
 #include <random>
-
-#include <gtest/gtest.h>
 
 #include "base/check.h"
 #include "base/log.h"
@@ -42,7 +41,9 @@ TempDir::TempDir() {
   CHECK(::mkdtemp(path_.data()) != nullptr);
 }
 
-TempDir::~TempDir() { std::filesystem::remove_all(path_); }
+TempDir::~TempDir() {
+  std::filesystem::remove_all(path_);
+}
 
 Listener::Listener(std::function<void(UniqueFd)> handle)
     : socket_(::socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0)), handle_(std::move(handle)) {
@@ -63,7 +64,9 @@ Listener::Listener(std::function<void(UniqueFd)> handle)
   });
 }
 
-Listener::~Listener() { stop(); }
+Listener::~Listener() {
+  stop();
+}
 
 void Listener::stop() {
   if (!thread_.joinable()) return;
@@ -103,15 +106,16 @@ Pos TestDatabase::commit(std::uint32_t pages, std::uint32_t changed, bool sync) 
     for (auto& [pgno, page] : fresh) {
       page.resize(page_size_);
       // Half noise, half zeros: compresses like real pages do.
-      for (std::size_t i = 0; i + 8 <= page_size_ / 2; i += 8) store_le<std::uint64_t>(page.data() + i, random());
+      for (std::size_t i = 0; i + 8 <= page_size_ / 2; i += 8)
+        store_le<std::uint64_t>(page.data() + i, random());
       pages_[pgno] = page;
       numbers.emplace_back(pgno);
     }
     pages_.erase(pages_.upper_bound(pages), pages_.end());
     const auto read = [this](Pgno pgno) -> Result<ByteView> { return ByteView(pages_.at(pgno.value())); };
     const auto read_old = [](Pgno) -> Result<ByteView> { return make_error(Errc::not_found, "gone"); };
-    auto made = database_->commit(storage::CommitInput{page_size_, pages, numbers, read, read_old, {}}, Epoch(1),
-                                  NodeId(7));
+    auto made = database_->commit(storage::CommitInput{page_size_, pages, numbers, read, read_old, {}},
+                                  Epoch(1), NodeId(7));
     CHECK(made.has_value() && made->has_value());
   }
   if (sync) this->sync();
@@ -124,7 +128,8 @@ Pos TestDatabase::commit_deletion() {
     pages_.clear();
     const auto read = [](Pgno) -> Result<ByteView> { return make_error(Errc::internal, "no pages"); };
     const auto read_old = [](Pgno) -> Result<ByteView> { return make_error(Errc::not_found, "gone"); };
-    auto made = database_->commit(storage::CommitInput{page_size_, 0, {}, read, read_old, {}}, Epoch(1), NodeId(7));
+    auto made =
+        database_->commit(storage::CommitInput{page_size_, 0, {}, read, read_old, {}}, Epoch(1), NodeId(7));
     CHECK(made.has_value() && made->has_value());
   }
   sync();
@@ -148,7 +153,9 @@ Pos TestDatabase::rebase() {
   return database_->pos();
 }
 
-void TestDatabase::sync() { CHECK(database_->sync().has_value()); }
+void TestDatabase::sync() {
+  CHECK(database_->sync().has_value());
+}
 
 std::map<std::uint32_t, Bytes> TestDatabase::pages() const {
   MutexLock lock(database_->commit_mutex());
@@ -241,8 +248,10 @@ void TestPrimary::serve(UniqueFd socket) {
   }
   const std::size_t end = head.find("\r\n\r\n") + 4;
   const ByteView early = as_bytes(std::string_view(head).substr(end));
-  const std::string_view answer = "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: sluice\r\n\r\n";
-  if (::send(socket.get(), answer.data(), answer.size(), MSG_NOSIGNAL) != static_cast<ssize_t>(answer.size())) return;
+  const std::string_view answer =
+      "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: sluice\r\n\r\n";
+  if (::send(socket.get(), answer.data(), answer.size(), MSG_NOSIGNAL) != static_cast<ssize_t>(answer.size()))
+    return;
   MutexLock lock(mutex_);
   if (publisher_) publisher_->accept(std::move(socket), Bytes(early.begin(), early.end()), "127.0.0.1");
 }

@@ -1,5 +1,5 @@
-// A primary without FUSE and HTTP server: a store in a temporary directory, databases made of generated pages, a publisher,
-// and a listener that grants every upgrade.
+// A primary without FUSE and HTTP server: a store in a temporary directory, databases made of generated
+// pages, a publisher, and a listener that grants every upgrade.
 #pragma once
 
 #include <map>
@@ -15,7 +15,8 @@
 namespace sluice::replication::testing {
 
 /// Polls `condition` until it holds or the deadline passes.
-bool wait_for(const std::function<bool()>& condition, std::chrono::milliseconds limit = std::chrono::seconds(20));
+bool wait_for(const std::function<bool()>& condition,
+              std::chrono::milliseconds limit = std::chrono::seconds(20));
 
 /// A temporary directory, removed with the object.
 class TempDir {
@@ -57,7 +58,8 @@ class TestDatabase final : public storage::PageSource {
   TestDatabase(std::shared_ptr<storage::Database> database, std::uint32_t page_size);
   ~TestDatabase() override;
 
-  /// Changes `changed` random pages (or all of a growing database) and commits; with `sync`, makes it durable.
+  /// Changes `changed` random pages (or all of a growing database) and commits; with `sync`, makes it
+  /// durable.
   Pos commit(std::uint32_t pages, std::uint32_t changed, bool sync = true);
   /// Deletes the database.
   Pos commit_deletion();

@@ -18,7 +18,8 @@ class TestProxy {
 
   /// Every connection from now on is cut after so many bytes from the primary; 0: not.
   void cut_after(std::uint64_t bytes) { cut_after_ = bytes; }
-  /// The byte that many bytes of the next connection's primary-to-replica direction in is flipped; once. 0: not.
+  /// The byte that many bytes of the next connection's primary-to-replica direction in is flipped; once. 0:
+  /// not.
   void flip_at(std::uint64_t offset) { flip_at_ = offset; }
   /// Nothing goes through while set; connections stay open.
   void freeze(bool frozen) { frozen_ = frozen; }

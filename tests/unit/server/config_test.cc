@@ -197,7 +197,8 @@ exec:
 
 TEST(LoadYaml, ALeaseInConsulAsLiteFsHasIt) {
   Config c = load_ok(
-      "fuse: {dir: /m}\ndata: {dir: /d}\nhttp: {addr: '10.0.0.1:20202', insecure: true}\nlease: {type: consul, candidate: false, "
+      "fuse: {dir: /m}\ndata: {dir: /d}\nhttp: {addr: '10.0.0.1:20202', insecure: true}\nlease: {type: "
+      "consul, candidate: false, "
       "consul: {url: 'http://consul:8500', key: app/primary, ttl: 15s, lock-delay: 2s}}\n");
   EXPECT_THAT(finish_config(c), IsEmpty());
   EXPECT_TRUE(c.lease.elects());
@@ -209,8 +210,11 @@ TEST(LoadYaml, ALeaseInConsulAsLiteFsHasIt) {
 }
 
 TEST(FinishConfig, AnElectedPrimaryIsNotConfigured) {
-  Config c = load_ok("fuse: {dir: /m}\ndata: {dir: /d}\nlease: {type: s3, primary-url: 'http://p:20202'}\nhot-restart: systemd\n");
-  EXPECT_THAT(lines(finish_config(c)), ElementsAre("0 lease.primary-url", "0 lease.s3.bucket", "0 supervisor"));
+  Config c = load_ok(
+      "fuse: {dir: /m}\ndata: {dir: /d}\nlease: {type: s3, primary-url: 'http://p:20202'}\nhot-restart: "
+      "systemd\n");
+  EXPECT_THAT(lines(finish_config(c)),
+              ElementsAre("0 lease.primary-url", "0 lease.s3.bucket", "0 supervisor"));
 }
 
 TEST(FinishConfig, LiteFsStaticReplicaNamesThePrimaryAsAdvertiseUrl) {

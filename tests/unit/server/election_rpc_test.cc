@@ -22,7 +22,8 @@ TEST(ElectionRpc, APromiseCrossesTheWireAsItIs) {
   promise.adopted = Epoch(3);
   promise.databases["tenants/50 %.db"] = {{Txid(7), Checksum(~std::uint64_t{0})}, Epoch(2)};
   promise.databases["not utf-8 \xff\xfe\".db"] = {{Txid(1), Checksum(5)}, Epoch(1)};
-  for (int i = 0; i < 10'000; ++i) promise.databases[std::to_string(i)] = {{Txid(i + 1), Checksum(9)}, Epoch(3)};
+  for (int i = 0; i < 10'000; ++i)
+    promise.databases[std::to_string(i)] = {{Txid(i + 1), Checksum(9)}, Epoch(3)};
   const auto read = parse_promise(promise_json(promise));
   ASSERT_TRUE(read.has_value()) << read.error().message;
   EXPECT_EQ(read->id, promise.id);
@@ -33,8 +34,9 @@ TEST(ElectionRpc, APromiseCrossesTheWireAsItIs) {
     EXPECT_EQ(read->databases.at(name).pos, holding.pos);
     EXPECT_EQ(read->databases.at(name).epoch, holding.epoch);
   }
-  for (const char* text : {"", "[]", "{}", R"({"node_id":"x","adopted":1,"databases":[]})",
-                           R"({"node_id":"0000000000000001","adopted":1,"databases":[["../a","0","0",1]]})"}) {
+  for (const char* text :
+       {"", "[]", "{}", R"({"node_id":"x","adopted":1,"databases":[]})",
+        R"({"node_id":"0000000000000001","adopted":1,"databases":[["../a","0","0",1]]})"}) {
     EXPECT_EQ(parse_promise(text).error().code, Errc::protocol) << text;
   }
 }
@@ -44,7 +46,8 @@ void upgrade(int socket) {
   std::string request;
   char c = 0;
   while (!request.ends_with("\r\n\r\n") && ::read(socket, &c, 1) == 1) request += c;
-  const std::string_view answer = "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: sluice\r\n\r\n";
+  const std::string_view answer =
+      "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: sluice\r\n\r\n";
   EXPECT_EQ(::write(socket, answer.data(), answer.size()), static_cast<ssize_t>(answer.size()));
 }
 
@@ -56,11 +59,10 @@ class Member {
     options.hostname = "member";
     options.upstream = [] { return replication::Upstream{}; };
     publisher = replication::Publisher::create(node.store(), system_clock(), pool, options);
-    listener = std::make_unique<replication::testing::Listener>(
-        [this](UniqueFd socket) {
-          upgrade(socket.get());
-          publisher->accept(std::move(socket), {}, "here");
-        });
+    listener = std::make_unique<replication::testing::Listener>([this](UniqueFd socket) {
+      upgrade(socket.get());
+      publisher->accept(std::move(socket), {}, "here");
+    });
   }
   ~Member() {
     listener->stop();

@@ -1,12 +1,11 @@
 #include "server/roles/shared_lease_state.h"
 
 #include <fcntl.h>
+#include <gtest/gtest.h>
 #include <signal.h>
 #include <sys/mman.h>
 #include <sys/wait.h>
 #include <unistd.h>
-
-#include <gtest/gtest.h>
 
 #include <filesystem>
 #include <thread>
@@ -129,7 +128,8 @@ TEST(SharedLeaseState, AKilledProcessLeavesNoHalfOfALease) {
 
 TEST(SharedLeaseState, NobodyWritesAnImmutableWal) {
   const test::TempDir dir;
-  if (fuse::can_be_immutable(dir.path()).has_error()) GTEST_FAIL() << "this test needs a file system with immutable files";
+  if (fuse::can_be_immutable(dir.path()).has_error())
+    GTEST_FAIL() << "this test needs a file system with immutable files";
   std::filesystem::create_directory(dir.file("below"));
   const auto writer = [&dir](const std::string& name) {
     return UniqueFd(::open(dir.file(name).c_str(), O_RDWR | O_CREAT | O_CLOEXEC, 0600));

@@ -63,8 +63,9 @@ TEST(Status, AResynchronisationIsShownOnBothSides) {
   EXPECT_EQ(resync.at("expected_pages").as_int64(), 1000);
   EXPECT_EQ(resync.at("bytes_per_second").as_int64(), 2 << 20);
   EXPECT_EQ(resync.at("eta_ms").as_int64(), 1500);
-  EXPECT_THAT(*status_table(json), HasSubstr("tenants/42.db is being resynchronised: copying, 250 of about 1000 pages, "
-                                            "1.0 MiB at 2.0 MiB/s, 2 s to go"));
+  EXPECT_THAT(*status_table(json),
+              HasSubstr("tenants/42.db is being resynchronised: copying, 250 of about 1000 pages, "
+                        "1.0 MiB at 2.0 MiB/s, 2 s to go"));
   EXPECT_THAT(metrics_text(replica), HasSubstr("sluice_resync_expected_pages{db=\"tenants/42.db\"} 1000"));
   NodeStatus primary = primary_status();
   primary.replicas[0].databases[0].resync.phase = Progress::Phase::comparing;
@@ -79,7 +80,8 @@ TEST(Status, TheLastScrubIsShown) {
   status.databases[0].scrub = ScrubStatus{5000, 512, 2, 3};
   const std::string json = status_json(status);
   EXPECT_THAT(*status_table(json), HasSubstr("tenants/42.db: the last scrub found 2 damaged pages"));
-  EXPECT_EQ(boost::json::parse(json).at("databases").as_array().at(0).at("scrub").at("bad_total").as_int64(), 3);
+  EXPECT_EQ(boost::json::parse(json).at("databases").as_array().at(0).at("scrub").at("bad_total").as_int64(),
+            3);
   EXPECT_THAT(metrics_text(status), HasSubstr("sluice_scrub_bad_pages_total{db=\"tenants/42.db\"} 3"));
 }
 
@@ -131,7 +133,8 @@ TEST(StatusTable, BothRoles) {
   EXPECT_THAT(*replica, HasSubstr("lag       unknown"));
   NodeStatus stopped = primary_status();
   stopped.databases[0].fault = "fsync of its WAL failed";
-  EXPECT_THAT(*status_table(status_json(stopped)), HasSubstr("tenants/42.db is STOPPED: fsync of its WAL failed"));
+  EXPECT_THAT(*status_table(status_json(stopped)),
+              HasSubstr("tenants/42.db is STOPPED: fsync of its WAL failed"));
   EXPECT_THAT(metrics_text(stopped), HasSubstr("sluice_db_stopped{db=\"tenants/42.db\"} 1\n"));
   EXPECT_TRUE(status_table("[]").has_error());
   EXPECT_TRUE(status_table("{}").has_error());
@@ -157,7 +160,8 @@ TEST(Metrics, OfAnElectedPrimary) {
   EXPECT_THAT(metrics_text(status), Not(HasSubstr("sluice_election_state")));
   cluster::ElectionStatus election;
   election.state = cluster::ElectionState::leading;
-  election.members = {{NodeId(1), "alpha", "", true}, {NodeId(2), "beta", "", true}, {NodeId(3), "gamma", "", false}};
+  election.members = {
+      {NodeId(1), "alpha", "", true}, {NodeId(2), "beta", "", true}, {NodeId(3), "gamma", "", false}};
   election.lease_left = std::chrono::milliseconds(2500);
   election.leases_lost = 4;
   status.election = election;

@@ -26,7 +26,8 @@ struct Database {
   }
 };
 
-std::vector<std::uint32_t> leaves(const Database& database, const JournalBuilder& journal, std::string* error = nullptr) {
+std::vector<std::uint32_t> leaves(const Database& database, const JournalBuilder& journal,
+                                  std::string* error = nullptr) {
   std::vector<std::uint32_t> found;
   const auto visited = visit_free_leaves_before(MemoryFile(database.bytes), MemoryFile(journal.bytes),
                                                 [&](Pgno pgno) { found.push_back(pgno.value()); });

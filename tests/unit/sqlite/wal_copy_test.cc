@@ -17,7 +17,8 @@ constexpr std::uint32_t kPage = 512;
 
 // The header that a writer publishes after `frame`.
 WalIndexHeader published(const WalBuilder& wal, std::uint32_t frame) {
-  const FrameHeader last = parse_frame_header(ByteView(wal.bytes).subspan(wal.at(frame), kWalFrameHeaderSize));
+  const FrameHeader last =
+      parse_frame_header(ByteView(wal.bytes).subspan(wal.at(frame), kWalFrameHeaderSize));
   WalIndexHeader header;
   header.mx_frame = frame;
   header.frame_checksum = last.checksum;
@@ -91,7 +92,8 @@ TEST(WalCopy, CopiesFramesAsTheyAre) {
   }
 }
 
-// SQLite's savepoint bug leaves committed frames without salt and checksum, and goes on behind them from nothing.
+// SQLite's savepoint bug leaves committed frames without salt and checksum, and goes on behind them from
+// nothing.
 TEST(WalCopy, GivesFramesWithoutSaltWhatTheyShouldHaveHad) {
   WalBuilder wal(kPage, false);
   wal.frame(1, 2).frame(2, 0);

@@ -84,7 +84,8 @@ TEST_F(ChangeLogFault, AFailedSyncWhileSealingIsForGood) {
   EXPECT_EQ(log->sync().error().code, Errc::io);
 }
 
-// The kernel marks pages clean that it could not write: the next process would read them and sync them without an error.
+// The kernel marks pages clean that it could not write: the next process would read them and sync them
+// without an error.
 TEST_F(ChangeLogFault, AfterAFailedSyncTheNextOpenWritesWhatMayBeMissing) {
   auto log = open(fs_);
   ASSERT_OK(append(*log, 1));
@@ -105,7 +106,8 @@ TEST_F(ChangeLogFault, AfterAFailedSyncTheNextOpenWritesWhatMayBeMissing) {
   EXPECT_EQ(again.count(FileOp::write), 0) << "it is synced now";
 }
 
-// The file may have its name, and then the next open finds a newer generation than the one that would be appended to.
+// The file may have its name, and then the next open finds a newer generation than the one that would be
+// appended to.
 TEST_F(ChangeLogFault, ABaseThatMayBeThereEndsTheLog) {
   for (const auto& [op, n] : {std::pair(FileOp::sync_directory, 1), std::pair(FileOp::open, 2)}) {
     std::filesystem::remove_all(dir());

@@ -52,7 +52,8 @@ class ChangeLogRecovery : public testing::Test {
   std::vector<std::uint64_t> offsets_;
 };
 
-// There can be thousands of logs: who starts does not wait for the disk, and claims nothing that is not known to be on it.
+// There can be thousands of logs: who starts does not wait for the disk, and claims nothing that is not known
+// to be on it.
 TEST_F(ChangeLogRecovery, OpeningSyncsNothingAndClaimsNothing) {
   make(5, 3);
   const int syncs = fs_.count(FileOp::sync);

@@ -28,8 +28,8 @@ class EpochStoreTest : public testing::Test {
 TEST_F(EpochStoreTest, TheFileIsAsDocumented) {
   const EpochNumbers numbers{Epoch(7), Epoch(5), NodeId(0x1122334455667788)};
   const Bytes file = encode_epochs(numbers);
-  const unsigned char expected[] = {'S',  'L',  'U',  'I',  'C',  'R',  'G',  'N',  1, 0, 0, 0, 0, 0, 0, 0,  //
-                                    7,    0,    0,    0,    0,    0,    0,    0,    5, 0, 0, 0, 0, 0, 0, 0,  //
+  const unsigned char expected[] = {'S',  'L',  'U',  'I',  'C',  'R',  'G',  'N', 1, 0, 0, 0, 0, 0, 0, 0,  //
+                                    7,    0,    0,    0,    0,    0,    0,    0,   5, 0, 0, 0, 0, 0, 0, 0,  //
                                     0x88, 0x77, 0x66, 0x55, 0x44, 0x33, 0x22, 0x11};
   ASSERT_EQ(file.size(), kEpochFileSize);
   EXPECT_TRUE(std::equal(std::begin(expected), std::end(expected), file.begin(),

@@ -148,7 +148,8 @@ TEST_F(PageChecksumsTest, CheckpointsSyncEntriesBeforeTheState) {
   const Bytes after = load();
   EXPECT_TRUE(std::equal(before.begin(), before.begin() + 4096, after.begin()));  // the state was not touched
   EXPECT_EQ(checksums->state(), ChecksumsState{});
-  EXPECT_TRUE(checksums->checkpoint({pos_at(5), 4096, 1}).has_error()) << "a failed sync was tried again into success";
+  EXPECT_TRUE(checksums->checkpoint({pos_at(5), 4096, 1}).has_error())
+      << "a failed sync was tried again into success";
 }
 
 TEST_F(PageChecksumsTest, ATornStateLeavesTheOneBefore) {
@@ -176,7 +177,8 @@ TEST_F(PageChecksumsTest, ATornStateLeavesTheOneBefore) {
 
 TEST_F(PageChecksumsTest, AFileThatStaysCutShortIsNotTouchedBehindItsEnd) {
   const auto checksums = open();
-  for (const std::uint32_t page : {1u, 20'000u, 100'000u}) ASSERT_OK(checksums->set(Pgno(page), sum_of(page)));
+  for (const std::uint32_t page : {1u, 20'000u, 100'000u})
+    ASSERT_OK(checksums->set(Pgno(page), sum_of(page)));
   fs_.fail(FileOp::truncate, 2, EIO);  // shorter, and then not as long as before
   EXPECT_TRUE(checksums->truncate(10).has_error());
   EXPECT_EQ(checksums->get(Pgno(1)), sum_of(1));

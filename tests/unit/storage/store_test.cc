@@ -1,8 +1,8 @@
 #include "storage/store.h"
 
+#include <fcntl.h>
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
-#include <fcntl.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
@@ -292,7 +292,8 @@ TEST_F(StoreTest, ADamagedLogKeepsOneDatabaseOut) {
     }
   }
   const std::string log = data() + "/log/a.db";
-  for (const auto& entry : std::filesystem::directory_iterator(log)) std::filesystem::resize_file(entry.path(), 100);
+  for (const auto& entry : std::filesystem::directory_iterator(log))
+    std::filesystem::resize_file(entry.path(), 100);
   {
     const auto store = open();
     ASSERT_EQ(store->list().size(), 1u);

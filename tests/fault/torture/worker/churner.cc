@@ -44,10 +44,12 @@ class Churner {
   std::vector<std::unique_ptr<Ledger>> ledgers_;
 };
 
-/// The directory as it is now: while nothing is mounted it is not there, and neither is a file that would be "removed" in it.
+/// The directory as it is now: while nothing is mounted it is not there, and neither is a file that would be
+/// "removed" in it.
 class Directory {
  public:
-  explicit Directory(std::string path) : path_(std::move(path)), fd_(::open(path_.c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC)) {
+  explicit Directory(std::string path)
+      : path_(std::move(path)), fd_(::open(path_.c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC)) {
     if (fd_ < 0) throw SqlError(SQLITE_CANTOPEN, "open " + path_ + ": " + std::strerror(errno));
   }
   Directory(const Directory&) = delete;

@@ -70,7 +70,8 @@ void Database::open(const std::string& path, int flags, int busy_ms) {
   close();
   path_ = path;
   directory_ = ::open(path.substr(0, path.rfind('/')).c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-  if (directory_ < 0) throw SqlError(SQLITE_CANTOPEN, "open the directory of " + path + ": " + std::strerror(errno));
+  if (directory_ < 0)
+    throw SqlError(SQLITE_CANTOPEN, "open the directory of " + path + ": " + std::strerror(errno));
   if (sqlite3_open_v2(path.c_str(), &db_, flags, nullptr) != SQLITE_OK) {
     const int code = db_ != nullptr ? sqlite3_extended_errcode(db_) : SQLITE_NOMEM;
     const std::string message = db_ != nullptr ? sqlite3_errmsg(db_) : "out of memory";

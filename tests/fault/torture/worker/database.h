@@ -65,8 +65,8 @@ class Database {
   void open(const std::string& path, int flags, int busy_ms);
   void close() noexcept;
   bool is_open() const { return db_ != nullptr; }
-  /// Throws SqlError if the node behind the connection's files has died. What was read until then may be what the kernel had in
-  /// its cache of an unfinished transaction.
+  /// Throws SqlError if the node behind the connection's files has died. What was read until then may be what
+  /// the kernel had in its cache of an unfinished transaction.
   void check_mount() const;
   /// The file that the connection has open is not, or no longer, the one of that name.
   bool was_replaced() const;

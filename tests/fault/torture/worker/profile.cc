@@ -50,8 +50,8 @@ Profile rollback_journal(const char* mode) {
   return p;
 }
 
-// Page sizes stay: a VACUUM that changes it beside switches of the journal mode breaks the database on a plain directory,
-// too (SQLite 3.40.1; seen with tests/fault/torture/run --raw --seed 1).
+// Page sizes stay: a VACUUM that changes it beside switches of the journal mode breaks the database on a
+// plain directory, too (SQLite 3.40.1; seen with tests/fault/torture/run --raw --seed 1).
 Profile switching() {
   Profile p;
   p.journal_modes = {"wal", "delete", "truncate", "persist"};

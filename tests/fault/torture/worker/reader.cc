@@ -57,7 +57,8 @@ void Reader::complain(std::size_t index, const std::vector<std::string>& problem
   }
 }
 
-// Who opened a file that was then deleted and made anew, and opens its WAL only now, has the new one's. On a plain directory, too.
+// Who opened a file that was then deleted and made anew, and opens its WAL only now, has the new one's. On a
+// plain directory, too.
 bool Reader::may_be_mixed(std::size_t index) const {
   if (options_.node == 0 || !comes_and_goes(index)) return false;
   const auto connection = connections_.find(index);
@@ -181,7 +182,8 @@ int Reader::run() {
       trail_.note("failed", index, static_cast<std::uint64_t>(error.extended()));
       // A connection opened read-only may not roll back the journal that a killed writer left on the primary.
       const bool gone = came_or_went(error) || (error.primary() == SQLITE_CORRUPT && may_be_mixed(index));
-      const bool expected = options_.node == 0 ? error.extended() == SQLITE_READONLY_ROLLBACK : comes_and_goes(index) && gone;
+      const bool expected =
+          options_.node == 0 ? error.extended() == SQLITE_READONLY_ROLLBACK : comes_and_goes(index) && gone;
       connections_.erase(index);
       if (!expected) report(control_, options_.targets[index].path, error);
       if (!control_.wait_ms(5)) break;
