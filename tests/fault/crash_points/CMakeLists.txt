@@ -1,19 +1,29 @@
-# The counter-examples of WAL capture (docs/TESTING.md), driven through a SQLite with fault hooks that is built from
+# Crash-point tests of capture (docs/internals/testing.md). They use a SQLite with fault hooks, built from
 # Debian's source package when the tests run.
 set(crash_points python3 "${CMAKE_CURRENT_SOURCE_DIR}/run.py")
 add_test(NAME crash_points.prepare COMMAND ${crash_points} --prepare)
 set_tests_properties(crash_points.prepare PROPERTIES FIXTURES_SETUP sqlite_with_hooks LABELS "mount" TIMEOUT 300)
 
-set(cases A B B2 C C-alone D K E J F F-unix-excl F-unix-none G H I I-prime R-delete R-truncate R-persist S S-dies T
-          Z Z-killed Z-killed-clients Z-killed-twice Z-stopped Z-stopped-alive
-          O-idle O-writing O-reading O-publishing O-unpublished O-failed O-salt O-exclusive O-rollback O-journal O-new-journal O-unused O-closes
-          O-twice O-replica)
+set(cases
+    unpublished_commit_with_survivor unpublished_commit_without_survivor unpublished_commit_recovered_first
+    torn_index_header_with_survivor torn_index_header_without_survivor wal_restart_without_header
+    wal_restart_without_frames exclusive_before_first_access exclusive_after_first_access
+    stale_shm_then_exclusive stale_shm_then_unix_excl stale_shm_then_unix_none
+    stale_checkpoint_after_wal_reset persistent_wal_reused unpublished_commit_in_persistent_wal
+    unpublished_commit_at_wal_restart hot_journal_delete hot_journal_truncate hot_journal_persist
+    multi_database_commit crash_after_super_journal_removal crash_before_file_truncation
+    unsalted_lost_in_recovery unsalted_node_killed_first unsalted_client_killed_first
+    unsalted_node_killed_repeatedly unsalted_node_stopped_after_client unsalted_node_stopped_before_client
+    orphan_idle orphan_writing orphan_reading orphan_publishing orphan_unpublished_commit orphan_failed_commit
+    orphan_unsalted_frames orphan_exclusive orphan_rollback_transaction orphan_finds_new_journal
+    orphan_creates_journal orphan_unused_connection orphan_closes_last orphan_repeated_restarts
+    orphan_on_replica)
 foreach(case ${cases})
   set(tests crash_points.raw.${case} crash_points.${case})
   add_test(NAME crash_points.raw.${case} COMMAND ${crash_points} --raw ${case})
   add_test(NAME crash_points.${case} COMMAND ${crash_points} --binary ${CMAKE_BINARY_DIR}/sluice ${case})
-  # O: orphans. On the plain path what they do with the files they have open ends at the dead mount.
-  if(NOT case MATCHES "^O-" OR case MATCHES "^O-(new-journal|unused|closes)$")
+  # On the plain path, an orphan's I/O on open files fails at the dead mount, so most orphan cases do not apply.
+  if(NOT case MATCHES "^orphan_" OR case MATCHES "^orphan_(creates_journal|unused_connection|closes_last)$")
     list(APPEND tests crash_points.plain.${case})
     add_test(NAME crash_points.plain.${case} COMMAND ${crash_points} --binary ${CMAKE_BINARY_DIR}/sluice ${case})
     set_tests_properties(crash_points.plain.${case} PROPERTIES ENVIRONMENT SLUICE_TEST_IO=plain)

@@ -29,8 +29,10 @@ def shm_header(scene):
     return words[4], data[32:40], words[24], words[32]
 
 
-def a_unpublished_commit_others_alive(scene):
-    """A commit frame is on disk, its process dies before publishing it, another lives: it never happened."""
+def unpublished_commit_with_survivor(scene):
+    """A writer dies before publishing its commit frame while another client stays connected.
+
+    Rule: the commit is never captured, and the next writer overwrites it."""
     alive = scene.hk(*CREATE, insert(1, 10))
     dying = scene.hk("hook 1 die")
     before = scene.synced()
@@ -44,8 +46,10 @@ def a_unpublished_commit_others_alive(scene):
     scene.on_both("SELECT count(*) FROM t WHERE n=777", 0)
 
 
-def b_unpublished_commit_everybody_dead(scene):
-    """The same with nobody left: recovery will find the commit, so the chain of the WAL has it and capture takes it."""
+def unpublished_commit_without_survivor(scene):
+    """The only client dies before publishing its commit frame.
+
+    Rule: SQLite's recovery will find the commit, so the primary captures it."""
     dying = scene.hk(*CREATE, insert(1, 10), "hook 1 die")
     before = scene.synced()
     dying.dies("sql INSERT INTO t VALUES(777, 'resurrected')")
@@ -56,8 +60,11 @@ def b_unpublished_commit_everybody_dead(scene):
     scene.on_both("SELECT max(n) FROM t", 777)
 
 
-def b2_unpublished_commit_recovered_first(scene):
-    """… and a new process recovers and writes on before anybody asks for a position."""
+def unpublished_commit_recovered_first(scene):
+    """The only client dies before publishing its commit frame. A new client recovers the WAL and writes
+    before the test requests a position.
+
+    Rule: the primary captures the recovered commit and the later ones."""
     dying = scene.hk(*CREATE, insert(1, 10), "hook 1 die")
     scene.synced()
     dying.dies("sql INSERT INTO t VALUES(777, 'resurrected')")
@@ -65,8 +72,10 @@ def b2_unpublished_commit_recovered_first(scene):
     scene.on_both("SELECT count(*) FROM t WHERE n>=777", 24)
 
 
-def c_death_between_header_copies(scene):
-    """The wal-index header is torn: its second copy is new, its first is old. The reader must not spin."""
+def torn_index_header_with_survivor(scene):
+    """A writer dies between the two copies of the wal-index header while another client stays connected.
+
+    Rule: capture uses a valid copy and does not spin."""
     alive = scene.hk(*CREATE, insert(1, 10))
     dying = scene.hk("hook 2 die")
     scene.synced()
@@ -80,8 +89,10 @@ def c_death_between_header_copies(scene):
     scene.on_both("SELECT count(*) FROM t", count + 3)
 
 
-def c_death_between_header_copies_alone(scene):
-    """The same with nobody else alive."""
+def torn_index_header_without_survivor(scene):
+    """The only client dies between the two copies of the wal-index header.
+
+    Rule: capture does not spin, and both nodes have the commit that recovery finds."""
     dying = scene.hk(*CREATE, insert(1, 10), "hook 2 die")
     scene.synced()
     dying.dies("sql INSERT INTO t VALUES(777, 'torn')")
@@ -91,8 +102,11 @@ def c_death_between_header_copies_alone(scene):
     scene.on_both("SELECT count(*) FROM t", 14)
 
 
-def d_restart_published_header_not_written(scene):
-    """Generation B is published with no frames, its process dies before the WAL's header: recovery goes back to A."""
+def wal_restart_without_header(scene):
+    """A writer publishes a new WAL generation and dies before writing the WAL header, so recovery returns to
+    the old generation.
+
+    Rule: no transaction is lost or captured twice."""
     dying = scene.hk(*CREATE, insert_one_by_one(20), "checkpoint 0", "hook 4 die")
     before = scene.synced()
     with open(scene.backing + "-wal", "rb") as wal:
@@ -105,8 +119,10 @@ def d_restart_published_header_not_written(scene):
     scene.on_both("SELECT count(*) FROM t WHERE n=777", 0)
 
 
-def k_restart_header_written_no_frames(scene):
-    """The same, but B's header is in the WAL: recovery finds no frames."""
+def wal_restart_without_frames(scene):
+    """A writer dies after writing the header of a new WAL generation and before its first frame.
+
+    Rule: no transaction is lost or captured twice."""
     dying = scene.hk(*CREATE, insert_one_by_one(20), "checkpoint 0", "hook 5 die")
     before = scene.synced()
     dying.dies("sql INSERT INTO t VALUES(777, 'never')")
@@ -115,8 +131,10 @@ def k_restart_header_written_no_frames(scene):
     scene.on_both("SELECT count(*) FROM t", 30)
 
 
-def e_exclusive_before_first_access(scene):
-    """A wal-index in heap memory: nothing to map, the WAL's own chain must do."""
+def exclusive_before_first_access(scene):
+    """A client sets locking_mode=EXCLUSIVE before its first access, so its wal-index is in heap memory.
+
+    Rule: capture follows the WAL checksum chain and misses no commit."""
     scene.hk(*CREATE, insert(1, 10)).end()
     owner = scene.hk("sql PRAGMA locking_mode=EXCLUSIVE", insert_one_by_one(300))
     expect(not os.path.exists(scene.backing + "-shm") or os.path.getsize(scene.backing + "-shm") == 0
@@ -129,8 +147,10 @@ def e_exclusive_before_first_access(scene):
     scene.on_both("SELECT count(*) FROM t", 410)
 
 
-def j_exclusive_after_first_access(scene):
-    """EXCLUSIVE after the wal-index was mapped: it stays in shared memory."""
+def exclusive_after_first_access(scene):
+    """A client sets locking_mode=EXCLUSIVE after mapping the wal-index, which stays in shared memory.
+
+    Rule: every commit is captured while the client holds the lock."""
     owner = scene.hk(*CREATE, insert(1, 10), "sql PRAGMA locking_mode=EXCLUSIVE", insert_one_by_one(300))
     scene.synced()
     if scene.replica is not None:
@@ -156,23 +176,33 @@ def stale_shm_then_heap(scene, vfs, exclusive):
     scene.on_both("SELECT count(*) FROM t", 330)
 
 
-def f_stale_shm_then_exclusive(scene):
-    """A SIGKILLed process leaves a valid -shm; a heap-mode writer goes on in the same generation."""
+def stale_shm_then_exclusive(scene):
+    """A killed client leaves a valid -shm file. A writer with a heap wal-index continues the same WAL
+    generation.
+
+    Rule: capture trusts the wal-index header only while a process holds SQLite's DMS lock."""
     stale_shm_then_heap(scene, "", True)
 
 
-def f_stale_shm_then_unix_excl(scene):
-    """The same with the unix-excl VFS."""
+def stale_shm_then_unix_excl(scene):
+    """A killed client leaves a valid -shm file. A writer continues with the unix-excl VFS.
+
+    Rule: capture ignores the stale wal-index and misses no commit."""
     stale_shm_then_heap(scene, "unix-excl", False)
 
 
-def f_stale_shm_then_unix_none(scene):
-    """The same with the unix-none VFS, which takes no locks at all."""
+def stale_shm_then_unix_none(scene):
+    """A killed client leaves a valid -shm file. A writer continues with the unix-none VFS, which takes no
+    locks.
+
+    Rule: capture ignores the stale wal-index and misses no commit."""
     stale_shm_then_heap(scene, "unix-none", True)
 
 
-def g_wal_reset_bug(scene):
-    """SQLite's WAL-reset bug: a checkpointer with a stale header meets a restarted WAL. Its write is refused with EIO."""
+def stale_checkpoint_after_wal_reset(scene):
+    """A checkpointer with a stale header runs on a restarted WAL (SQLite's WAL-reset bug).
+
+    Rule: the primary refuses its write with EIO, and the database stays intact."""
     writer = scene.hk(*CREATE, "sql PRAGMA wal_autocheckpoint=0", insert_one_by_one(64), "checkpoint 0")
     stale = scene.hk("sql SELECT count(*) FROM t", "hook 3 wait")
     stale.stops("checkpoint 0")
@@ -191,8 +221,10 @@ def g_wal_reset_bug(scene):
     scene.on_both("SELECT count(*) FROM t", 384)
 
 
-def h_persistent_wal(scene):
-    """PERSIST_WAL with journal_size_limit: the WAL's file stays, is cut, and is used again."""
+def persistent_wal_reused(scene):
+    """With PERSIST_WAL and a journal_size_limit of -1, 0 and 20000, SQLite keeps and reuses the WAL file.
+
+    Rule: commits in the reused WAL are captured."""
     for limit in (-1, 0, 20000):
         hk = scene.hk(*CREATE[:1], "sql CREATE TABLE IF NOT EXISTS t(n INTEGER PRIMARY KEY, v TEXT)",
                       "persist_wal", f"sql PRAGMA journal_size_limit={limit}", insert_one_by_one(30))
@@ -202,9 +234,10 @@ def h_persistent_wal(scene):
     scene.on_both("SELECT count(*) FROM t", 90)
 
 
-def i_resurrected_after_persistent_close(scene):
-    """A dead process's unpublished commit stands behind the last frame when the WAL persists at a clean close: the next
-    recovery finds it."""
+def unpublished_commit_in_persistent_wal(scene):
+    """The unpublished commit of a dead writer remains in a WAL that persists after a clean close.
+
+    Rule: the next recovery finds the commit, so the primary captures it."""
     alive = scene.hk(*CREATE, "persist_wal", "sql PRAGMA wal_autocheckpoint=0", insert(1, 10))
     dying = scene.hk("hook 1 die")
     scene.synced()
@@ -216,8 +249,10 @@ def i_resurrected_after_persistent_close(scene):
     scene.on_both("SELECT count(*) FROM t", 14)
 
 
-def i_prime_unpublished_frames_at_a_restart(scene):
-    """Valid frames of a dead process stand behind mxFrame when the WAL is restarted: they are nobody's."""
+def unpublished_commit_at_wal_restart(scene):
+    """Valid frames of a dead writer follow mxFrame when SQLite restarts the WAL.
+
+    Rule: these frames are never captured."""
     alive = scene.hk(*CREATE, "sql PRAGMA wal_autocheckpoint=0", insert_one_by_one(30))
     dying = scene.hk("hook 1 die")
     scene.synced()
@@ -256,23 +291,32 @@ def rollback_process_dies(scene, mode):
     scene.on_both("SELECT count(*) FROM t", 20)
 
 
-def r_delete(scene):
-    """journal_mode=DELETE"""
+def hot_journal_delete(scene):
+    """In DELETE mode, a writer dies after writing the database file and leaves a hot journal.
+
+    Rule: the transaction is not captured, and an export has the previous content."""
     rollback_process_dies(scene, "DELETE")
 
 
-def r_truncate(scene):
-    """journal_mode=TRUNCATE"""
+def hot_journal_truncate(scene):
+    """In TRUNCATE mode, a writer dies after writing the database file and leaves a hot journal.
+
+    Rule: the transaction is not captured, and an export has the previous content."""
     rollback_process_dies(scene, "TRUNCATE")
 
 
-def r_persist(scene):
-    """journal_mode=PERSIST"""
+def hot_journal_persist(scene):
+    """In PERSIST mode, a writer dies after writing the database file and leaves a hot journal.
+
+    Rule: the transaction is not captured, and an export has the previous content."""
     rollback_process_dies(scene, "PERSIST")
 
 
-def t_dies_before_the_cut(scene):
-    """SQLite cuts the file of a database that has shrunk when the transaction is committed already."""
+def crash_before_file_truncation(scene):
+    """A writer dies after a rollback-mode commit that shrinks the database and before SQLite truncates the
+    file.
+
+    Rule: the commit is captured, and pages beyond the new size are ignored."""
     writer = scene.hk("sql PRAGMA auto_vacuum=FULL", "sql PRAGMA journal_mode=DELETE", *CREATE[1:], insert(1, 2000), "hook 7 die")
     writer.dies("sql DELETE FROM t WHERE n > 20")
     with open(scene.backing, "rb") as file:
@@ -298,16 +342,20 @@ def two_databases(scene, *commands):
     return both
 
 
-def s_two_databases(scene):
-    """A transaction over two databases arrives without any further event on either."""
+def multi_database_commit(scene):
+    """A rollback-mode transaction commits in two databases, and no further operation follows.
+
+    Rule: the replica receives the transaction in both databases."""
     both = two_databases(scene)
     both.do("sql COMMIT")
     for name in ("test.db", "other.db"):
         scene.replica_comes_to("SELECT count(*) FROM t", 5, name)
 
 
-def s_dies_after_the_super_journal(scene):
-    """The super-journal is gone, both journals are still there: committed, in both."""
+def crash_after_super_journal_removal(scene):
+    """A writer dies after removing the super-journal and before removing the two journals.
+
+    Rule: the transaction is committed in both databases."""
     two_databases(scene, "hook 6 die").dies("sql COMMIT")
     expect(os.path.exists(scene.backing + "-journal"), "the process did not die before its journals went")
     for name in ("test.db", "other.db"):
@@ -315,26 +363,26 @@ def s_dies_after_the_super_journal(scene):
 
 
 CASES = {
-    "A": a_unpublished_commit_others_alive,
-    "B": b_unpublished_commit_everybody_dead,
-    "B2": b2_unpublished_commit_recovered_first,
-    "C": c_death_between_header_copies,
-    "C-alone": c_death_between_header_copies_alone,
-    "D": d_restart_published_header_not_written,
-    "K": k_restart_header_written_no_frames,
-    "E": e_exclusive_before_first_access,
-    "J": j_exclusive_after_first_access,
-    "F": f_stale_shm_then_exclusive,
-    "F-unix-excl": f_stale_shm_then_unix_excl,
-    "F-unix-none": f_stale_shm_then_unix_none,
-    "G": g_wal_reset_bug,
-    "H": h_persistent_wal,
-    "I": i_resurrected_after_persistent_close,
-    "I-prime": i_prime_unpublished_frames_at_a_restart,
-    "R-delete": r_delete,
-    "R-truncate": r_truncate,
-    "R-persist": r_persist,
-    "T": t_dies_before_the_cut,
-    "S": s_two_databases,
-    "S-dies": s_dies_after_the_super_journal,
+    "unpublished_commit_with_survivor": unpublished_commit_with_survivor,
+    "unpublished_commit_without_survivor": unpublished_commit_without_survivor,
+    "unpublished_commit_recovered_first": unpublished_commit_recovered_first,
+    "torn_index_header_with_survivor": torn_index_header_with_survivor,
+    "torn_index_header_without_survivor": torn_index_header_without_survivor,
+    "wal_restart_without_header": wal_restart_without_header,
+    "wal_restart_without_frames": wal_restart_without_frames,
+    "exclusive_before_first_access": exclusive_before_first_access,
+    "exclusive_after_first_access": exclusive_after_first_access,
+    "stale_shm_then_exclusive": stale_shm_then_exclusive,
+    "stale_shm_then_unix_excl": stale_shm_then_unix_excl,
+    "stale_shm_then_unix_none": stale_shm_then_unix_none,
+    "stale_checkpoint_after_wal_reset": stale_checkpoint_after_wal_reset,
+    "persistent_wal_reused": persistent_wal_reused,
+    "unpublished_commit_in_persistent_wal": unpublished_commit_in_persistent_wal,
+    "unpublished_commit_at_wal_restart": unpublished_commit_at_wal_restart,
+    "hot_journal_delete": hot_journal_delete,
+    "hot_journal_truncate": hot_journal_truncate,
+    "hot_journal_persist": hot_journal_persist,
+    "crash_before_file_truncation": crash_before_file_truncation,
+    "multi_database_commit": multi_database_commit,
+    "crash_after_super_journal_removal": crash_after_super_journal_removal,
 }

@@ -32,7 +32,9 @@ def is_cut_off(scene, orphan):
 
 
 def orphan_idle(scene):
-    """Commits that nobody captured because no node ran are kept; the connection is cut off; another one works."""
+    """A client commits while the node is down and is idle when the node starts.
+
+    Rule: the node keeps the commit, fences the orphan and serves new clients."""
     orphan = scene.hk(*CREATE)
     scene.synced()
     if scene.primary is not None:
@@ -51,7 +53,9 @@ def orphan_idle(scene):
 
 
 def orphan_writing(scene):
-    """An open write transaction, with pages spilled to the WAL, ends in an error."""
+    """The node restarts during a write transaction that has spilled pages to the WAL.
+
+    Rule: the COMMIT fails, and new clients can write."""
     orphan = scene.hk(*CREATE, "sql PRAGMA cache_size=5", "sql BEGIN IMMEDIATE",
                       "sql WITH RECURSIVE s(i) AS (VALUES(1) UNION ALL SELECT i+1 FROM s WHERE i<500)"
                       " INSERT INTO t SELECT 1000+i, randomblob(500) FROM s")
@@ -65,7 +69,9 @@ def orphan_writing(scene):
 
 
 def orphan_reading(scene):
-    """An open read transaction keeps its snapshot to its end."""
+    """The node restarts during a read transaction.
+
+    Rule: the transaction keeps its snapshot until it ends. Later statements fail."""
     writer = scene.hk(*CREATE)
     orphan = scene.hk("sql BEGIN", "sql SELECT count(*) FROM t")
     writer.do("sql INSERT INTO t VALUES(1, 'later')")
@@ -81,7 +87,9 @@ def orphan_reading(scene):
 
 
 def orphan_publishing(scene):
-    """A process stopped between its last frame and the wal-index: its COMMIT will return success, so it counts."""
+    """The node restarts while a writer is paused between its commit frame and the wal-index update.
+
+    Rule: the COMMIT returns success, so the node keeps it."""
     orphan = scene.hk(*CREATE, "hook 1 wait")
     orphan.stops("sql INSERT INTO t VALUES(1, 'complete, not published')")
     restart(scene)
@@ -92,8 +100,10 @@ def orphan_publishing(scene):
     scene.on_both("SELECT count(*) FROM t", 2)
 
 
-def orphan_unpublished_frames(scene):
-    """A process died before it published its commit, others live: SQLite dropped it, so does the node."""
+def orphan_unpublished_commit(scene):
+    """A writer dies before publishing its commit, another client stays connected, and the node restarts.
+
+    Rule: the node drops the commit, as SQLite does."""
     alive = scene.hk(*CREATE)
     scene.hk("hook 1 die").dies("sql INSERT INTO t VALUES(777, 'unpublished')")
     restart(scene)
@@ -101,8 +111,10 @@ def orphan_unpublished_frames(scene):
     is_cut_off(scene, alive)
 
 
-def orphan_failed_full(scene):
-    """synchronous=FULL without a node: COMMIT fails at its fsync, and stays failed although its frames are in the WAL."""
+def orphan_failed_commit(scene):
+    """With synchronous=FULL, a COMMIT fails at its fsync because the node is down.
+
+    Rule: the restarted node drops the commit although its frames are in the WAL."""
     orphan = scene.hk(*CREATE, "sql PRAGMA synchronous=FULL")
     scene.synced()
     if scene.primary is None:
@@ -114,8 +126,11 @@ def orphan_failed_full(scene):
     is_cut_off(scene, orphan)
 
 
-def orphan_without_salt(scene):
-    """Frames that SQLite committed without salt and checksum (case Z), and a process that keeps them valid: kept."""
+def orphan_unsalted_frames(scene):
+    """The node restarts while a client that committed unsalted frames (see unsalted_cases.py) is still
+    connected.
+
+    Rule: the node keeps the commits, and every frame of the copied WAL has salts."""
     orphan = scene.hk(*CREATE, "sql CREATE TABLE big(n INTEGER PRIMARY KEY, v BLOB)", "sql PRAGMA wal_autocheckpoint=0",
                       "sql PRAGMA cache_size=5")
     orphan.do("sql BEGIN", "sql SAVEPOINT s",
@@ -134,7 +149,9 @@ def orphan_without_salt(scene):
 
 
 def orphan_exclusive(scene):
-    """locking_mode=EXCLUSIVE: the wal-index is private, only the chain of the WAL tells what is committed."""
+    """A client with locking_mode=EXCLUSIVE and a private wal-index commits while the node is down.
+
+    Rule: the node keeps the commits in the WAL checksum chain and fences the orphan."""
     first = scene.hk(*CREATE)
     first.end()
     orphan = scene.hk("sql PRAGMA synchronous=NORMAL", "sql PRAGMA locking_mode=EXCLUSIVE", "sql INSERT INTO t VALUES(1, 'before')")
@@ -150,8 +167,10 @@ def orphan_exclusive(scene):
     scene.on_both("SELECT count(*) FROM t", 4)
 
 
-def orphan_rollback(scene):
-    """A rollback transaction with pages in the database file: rolled back at the start, and the process can do no more."""
+def orphan_rollback_transaction(scene):
+    """The node restarts during a rollback-mode transaction that has written to the database file.
+
+    Rule: the transaction is rolled back, and the orphan cannot commit."""
     orphan = scene.hk("sql PRAGMA journal_mode=DELETE", *CREATE[2:], "sql PRAGMA cache_size=5", "sql BEGIN IMMEDIATE",
                       "sql WITH RECURSIVE s(i) AS (VALUES(1) UNION ALL SELECT i+1 FROM s WHERE i<500)"
                       " INSERT INTO t SELECT 1000+i, randomblob(500) FROM s")
@@ -167,9 +186,10 @@ def orphan_rollback(scene):
     scene.on_both("SELECT count(*) FROM t", 2)
 
 
-def orphan_finds_a_journal(scene):
-    """An idle connection of the old mount finds X-journal by its path: the journal of a new client in the middle of its
-    transaction, whose lock it cannot see. It must not come to removing it."""
+def orphan_finds_new_journal(scene):
+    """An idle orphan finds the journal of a new client by its path but cannot see that client's lock.
+
+    Rule: the orphan does not remove the journal."""
     orphan = scene.hk("sql PRAGMA journal_mode=DELETE", *CREATE[2:], "sql PRAGMA synchronous=OFF", "sql SELECT count(*) FROM t")
     if scene.primary is None:
         return
@@ -185,9 +205,11 @@ def orphan_finds_a_journal(scene):
     scene.on_both("SELECT count(*) FROM t", 2)
 
 
-def orphan_makes_a_journal(scene):
-    """The kernel still has the old mount's pages, and the journal's path leads into the new mount: what an orphan wrote there as
-    "content before" the new clients would roll back to."""
+def orphan_creates_journal(scene):
+    """Rollback-mode orphans try to write. The kernel still caches the old mount's pages, and the journal path
+    leads into the new mount, so new clients could roll back to stale pages.
+
+    Rule: the write fails and leaves no journal."""
     started = scene.hk("sql PRAGMA journal_mode=DELETE", *CREATE[2:], "sql PRAGMA synchronous=OFF", "sql BEGIN IMMEDIATE")
     other = scene.path_of("other.db")
     idle = scene.hk("sql PRAGMA journal_mode=DELETE", *CREATE[2:], "sql PRAGMA synchronous=OFF", "sql SELECT count(*) FROM t", path=other)
@@ -204,8 +226,10 @@ def orphan_makes_a_journal(scene):
         scene.on_both("SELECT count(*) FROM t", 4, os.path.basename(path))
 
 
-def orphan_unused(scene):
-    """A connection that was opened and not used before its node died finds the new mount's -wal by its path."""
+def orphan_unused_connection(scene):
+    """A connection that was opened but not used before the restart finds the new mount's WAL by its path.
+
+    Rule: the connection can neither read nor write."""
     scene.hk(*CREATE, "sql PRAGMA wal_checkpoint(TRUNCATE)", "sql SELECT count(*) FROM t")
     with open(scene.path, "rb") as file:
         file.read()  # the kernel has every page
@@ -220,8 +244,10 @@ def orphan_unused(scene):
     scene.on_both("SELECT count(*) FROM t", 101)
 
 
-def orphan_closes(scene):
-    """The last connection of the old mount removes -wal and -shm when it closes, by their paths: the new clients' files."""
+def orphan_closes_last(scene):
+    """The last connection of the old mount closes, which makes SQLite remove -wal and -shm by their paths.
+
+    Rule: the WAL of the new clients remains."""
     orphan = scene.hk(*CREATE, "sql PRAGMA wal_checkpoint")
     if scene.primary is None:
         return
@@ -233,8 +259,11 @@ def orphan_closes(scene):
     scene.on_both("SELECT count(*) FROM t", 3)
 
 
-def orphan_twice(scene):
-    """Two nodes die one after the other: orphans of both mounts."""
+def orphan_repeated_restarts(scene):
+    """The node is killed several times, and each mount leaves an orphan.
+
+    Rule: all commits are kept and all orphans are fenced. The fenced files are removed after the orphans
+    exit."""
     orphans = []
     for round_number in range(1, 4):
         orphans.append(scene.hk(*(CREATE if round_number == 1 else ()), f"sql INSERT INTO t VALUES({round_number}, 'x')"))
@@ -252,7 +281,9 @@ def orphan_twice(scene):
 
 
 def orphan_on_replica(scene):
-    """Readers of a replica that was killed: cut off, not left with what was current then."""
+    """A replica is killed and restarted while a reader is connected.
+
+    Rule: the reader gets an error instead of stale data."""
     writer = scene.hk(*CREATE)
     if scene.replica is None:
         return
@@ -267,19 +298,19 @@ def orphan_on_replica(scene):
 
 
 ORPHAN_CASES = {
-    "O-idle": orphan_idle,
-    "O-writing": orphan_writing,
-    "O-reading": orphan_reading,
-    "O-publishing": orphan_publishing,
-    "O-unpublished": orphan_unpublished_frames,
-    "O-failed": orphan_failed_full,
-    "O-salt": orphan_without_salt,
-    "O-exclusive": orphan_exclusive,
-    "O-rollback": orphan_rollback,
-    "O-journal": orphan_finds_a_journal,
-    "O-new-journal": orphan_makes_a_journal,
-    "O-unused": orphan_unused,
-    "O-closes": orphan_closes,
-    "O-twice": orphan_twice,
-    "O-replica": orphan_on_replica,
+    "orphan_idle": orphan_idle,
+    "orphan_writing": orphan_writing,
+    "orphan_reading": orphan_reading,
+    "orphan_publishing": orphan_publishing,
+    "orphan_unpublished_commit": orphan_unpublished_commit,
+    "orphan_failed_commit": orphan_failed_commit,
+    "orphan_unsalted_frames": orphan_unsalted_frames,
+    "orphan_exclusive": orphan_exclusive,
+    "orphan_rollback_transaction": orphan_rollback_transaction,
+    "orphan_finds_new_journal": orphan_finds_new_journal,
+    "orphan_creates_journal": orphan_creates_journal,
+    "orphan_unused_connection": orphan_unused_connection,
+    "orphan_closes_last": orphan_closes_last,
+    "orphan_repeated_restarts": orphan_repeated_restarts,
+    "orphan_on_replica": orphan_on_replica,
 }

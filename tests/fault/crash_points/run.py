@@ -26,10 +26,10 @@ def run_case(name, program, binary):
         with Scene(program, binary) as scene:
             CASES[name](scene)
             scene.verdict()
-        print(f"CE-{name}: passed", flush=True)
+        print(f"{name}: passed", flush=True)
         return True
     except (TestFailure, OSError) as failure:
-        print(f"CE-{name}: FAILED: {failure}", flush=True)
+        print(f"{name}: FAILED: {failure}", flush=True)
         traceback.print_exc()
         return False
 

@@ -36,8 +36,10 @@ def is_kept(scene, rows):
     scene.on_both("SELECT count(*) FROM t", rows + 1)
 
 
-def z_committed_frames_without_salt(scene):
-    """Everybody dies and somebody else recovers: SQLite itself loses the commit, and so do we."""
+def unsalted_lost_in_recovery(scene):
+    """The only client dies after committing unsalted frames, and a new client recovers the WAL.
+
+    Rule: the commit is captured at first. When SQLite's recovery drops it, both nodes drop it."""
     writer = commit_unsalted(scene)
     before = scene.synced()
     if scene.replica is not None:
@@ -51,8 +53,10 @@ def z_committed_frames_without_salt(scene):
     scene.on_both("SELECT count(*) FROM t", 2)
 
 
-def z_killed(scene):
-    """The node dies, then the process; what it committed in between (native path) counts, too."""
+def unsalted_node_killed_first(scene):
+    """After an unsalted commit, the node is killed and then the client.
+
+    Rule: the restarted node keeps every commit, including those made while it was down (native path)."""
     writer = commit_unsalted(scene)
     writer.do("sql INSERT INTO t VALUES(1000, 'behind it')")
     before = scene.synced()
@@ -69,8 +73,11 @@ def z_killed(scene):
     is_kept(scene, 4 if native else 3)
 
 
-def z_killed_clients_first(scene):
-    """All processes die while the node lives; it does not go back before anybody has recovered; then it dies, too."""
+def unsalted_client_killed_first(scene):
+    """After an unsalted commit, the client is killed and then the node. No client recovers the WAL in
+    between.
+
+    Rule: the node keeps the commit and its position."""
     writer = commit_unsalted(scene)
     before = scene.synced()
     writer.kill()
@@ -84,8 +91,10 @@ def z_killed_clients_first(scene):
     is_kept(scene, 2)
 
 
-def z_stopped(scene):
-    """The same, but the node is stopped in an orderly way."""
+def unsalted_node_stopped_after_client(scene):
+    """After an unsalted commit, the client is killed and the node is restarted cleanly.
+
+    Rule: the node keeps the commit and its position."""
     writer = commit_unsalted(scene)
     before = scene.synced()
     writer.kill()
@@ -97,8 +106,10 @@ def z_stopped(scene):
     is_kept(scene, 2)
 
 
-def z_stopped_alive(scene):
-    """The node is stopped while the process has the database open; that dies before the next start."""
+def unsalted_node_stopped_before_client(scene):
+    """After an unsalted commit, the node stops cleanly. The client dies before the next start.
+
+    Rule: the node keeps the commit and its position."""
     writer = commit_unsalted(scene)
     before = scene.synced()
     if scene.primary is None:
@@ -110,8 +121,10 @@ def z_stopped_alive(scene):
     is_kept(scene, 2)
 
 
-def z_twice(scene):
-    """Mended, killed again before anything was committed, and again: nothing is compared or lost for that."""
+def unsalted_node_killed_repeatedly(scene):
+    """The node repairs unsalted frames at startup and is killed again, twice, before any new commit.
+
+    Rule: the node keeps the commit and its position without a rescan."""
     writer = commit_unsalted(scene)
     before = scene.synced()
     if scene.primary is None:
@@ -129,10 +142,10 @@ def z_twice(scene):
 
 
 UNSALTED_CASES = {
-    "Z": z_committed_frames_without_salt,
-    "Z-killed": z_killed,
-    "Z-killed-clients": z_killed_clients_first,
-    "Z-killed-twice": z_twice,
-    "Z-stopped": z_stopped,
-    "Z-stopped-alive": z_stopped_alive,
+    "unsalted_lost_in_recovery": unsalted_lost_in_recovery,
+    "unsalted_node_killed_first": unsalted_node_killed_first,
+    "unsalted_client_killed_first": unsalted_client_killed_first,
+    "unsalted_node_killed_repeatedly": unsalted_node_killed_repeatedly,
+    "unsalted_node_stopped_after_client": unsalted_node_stopped_after_client,
+    "unsalted_node_stopped_before_client": unsalted_node_stopped_before_client,
 }
