@@ -21,7 +21,7 @@ namespace {
 
 class CaptureClients : public CaptureFixture {};
 
-TEST_F(CaptureClients, ManyComeAndGoAtOnce) {
+TEST_F(CaptureClients, ConcurrentShortLivedClientsAreCaptured) {
   sql("a.db", "pragma journal_mode=wal; create table t(x);");
   // The last one to close removes -wal and -shm, the next one makes them: captures meet opens, checkpoints
   // and removals.
@@ -36,7 +36,7 @@ TEST_F(CaptureClients, ManyComeAndGoAtOnce) {
   EXPECT_EQ(capture_->counters().anomalies.load(), 0u);
 }
 
-TEST_F(CaptureClients, SomeAreFasterThanTheTail) {
+TEST_F(CaptureClients, ClientThatConnectsDuringStartupIsCaptured) {
   sql("a.db", "pragma journal_mode=wal; create table t(x);");
   stop_node();
   std::thread client;
@@ -58,7 +58,7 @@ TEST_F(CaptureClients, SomeAreFasterThanTheTail) {
   EXPECT_TRUE(captured());
 }
 
-TEST_F(CaptureClients, WhoConnectsDoesNotWaitForACapture) {
+TEST_F(CaptureClients, ConnectingClientDoesNotWaitForCapture) {
   Session session(path("a.db"));
   session.run("pragma journal_mode=wal; create table t(x); insert into t values(1);");
   txid("a.db");
@@ -72,7 +72,7 @@ TEST_F(CaptureClients, WhoConnectsDoesNotWaitForACapture) {
 
 // A process that died between the last frame of a commit and the index. When the last of the others closes
 // the database SQLite removes the WAL, and that commit with it: it never was.
-TEST_F(CaptureClients, WhatADeadWriterNeverPublishedGoesWithTheWal) {
+TEST_F(CaptureClients, UnpublishedCommitOfDeadWriterIsDiscardedWithTheWal) {
   sql("a.db", "pragma journal_mode=wal; create table t(x); insert into t values('before');");
   Session session(path("a.db"));
   session.run("insert into t values('published');");
@@ -99,7 +99,7 @@ TEST_F(CaptureClients, WhatADeadWriterNeverPublishedGoesWithTheWal) {
 
 // As a replica, or another node's halt, does (decisions/0001, 0011): what is committed through that WAL
 // leaves the change counter alone.
-TEST_F(CaptureClients, WhoWasIdleInRollbackModeSeesWhatWasCommittedThroughAWal) {
+TEST_F(CaptureClients, IdleRollbackClientSeesCommitsMadeThroughAWal) {
   sql("a.db", "create table t(i integer primary key, x); insert into t values(1, 'old');");
   Session idle(path("a.db"));
   EXPECT_EQ(idle.run("select x from t;"), "old\n");
@@ -122,7 +122,7 @@ TEST_F(CaptureClients, WhoWasIdleInRollbackModeSeesWhatWasCommittedThroughAWal) 
   EXPECT_EQ(sql("a.db", "select group_concat(x) from t; pragma integrity_check;"), "new,more\nok\n");
 }
 
-TEST_F(CaptureClients, NoWorkerWaitsForWhoeverReadsTheIndexThroughTheMount) {
+TEST_F(CaptureClients, WorkersDoNotWaitForIndexReadsThroughTheMount) {
   Session session(path("a.db"));
   session.run("pragma journal_mode=wal; create table t(x); insert into t values(1);");
   txid("a.db");  // opens its view of the -shm

@@ -27,7 +27,7 @@ class CaptureDamage : public CaptureFixture {
   }
 };
 
-TEST_F(CaptureDamage, ADamagedLogStopsOneDatabase) {
+TEST_F(CaptureDamage, DamagedLogStopsOneDatabase) {
   sql("a.db", "pragma journal_mode=wal; create table t(x); insert into t values('kept');");
   {
     Session killed(path("a.db"));  // leaves a WAL with the last commit
@@ -86,7 +86,7 @@ class OwedComparison : public CaptureDamage {
   test::FaultFileSystem disk_;
 };
 
-TEST_F(OwedComparison, IsMadeByTheNextStart) {
+TEST_F(OwedComparison, RunsAtNextStart) {
   stop_node();
   disk_.heal();
   start_node();
@@ -94,7 +94,7 @@ TEST_F(OwedComparison, IsMadeByTheNextStart) {
 }
 
 // Nothing but the note tells the next process.
-TEST_F(OwedComparison, IsMadeAfterAKill) {
+TEST_F(OwedComparison, RunsAfterAKill) {
   const std::string image = dir_ + "/image";
   std::filesystem::copy(data_, image, std::filesystem::copy_options::recursive);
   disk_.heal();

@@ -21,7 +21,7 @@ class CaptureDurability : public CaptureFixture {
 
 // SQLite syncs the header of a WAL that starts over, while the file behind it still has the frames of the
 // generation before.
-TEST_F(CaptureDurability, ASyncOfTheWalCoversNoFramesThatComeLater) {
+TEST_F(CaptureDurability, WalSyncDoesNotCoverLaterFrames) {
   std::atomic<int> wal_syncs{0};
   test::before_sync([&](std::string_view file) {
     if (file.ends_with("/a.db-wal")) ++wal_syncs;
@@ -48,7 +48,7 @@ TEST_F(CaptureDurability, ASyncOfTheWalCoversNoFramesThatComeLater) {
 }
 
 // Thousands of databases wait for the disk together, not one after the other.
-TEST_F(CaptureDurability, ManyNewDatabasesAreSyncedSideBySide) {
+TEST_F(CaptureDurability, NewDatabasesAreSyncedConcurrently) {
   constexpr int kDatabases = 40;
   sql("first.db", "pragma journal_mode=wal; create table t(x); insert into t values(1);");
   stop_node();
@@ -80,7 +80,7 @@ TEST_F(CaptureDurability, ManyNewDatabasesAreSyncedSideBySide) {
 }
 
 // Until the journal is gone the transaction may still be rolled back: nobody else may see it.
-TEST_F(CaptureDurability, ARollbackTransactionShipsWhenItsJournalIsGone) {
+TEST_F(CaptureDurability, RollbackTransactionShipsAfterJournalRemoval) {
   sql("a.db", "create table t(x); insert into t values(1);");
   const auto database = store_->find("a.db");
   ASSERT_NE(database, nullptr);
@@ -102,7 +102,7 @@ TEST_F(CaptureDurability, ARollbackTransactionShipsWhenItsJournalIsGone) {
   EXPECT_EQ(database->log().durable(), before.next());
 }
 
-TEST_F(CaptureDurability, ACommitThatFailsIsTakenBackAndNeverShips) {
+TEST_F(CaptureDurability, FailedCommitIsRevertedAndNeverShips) {
   sql("a.db", "create table t(x); insert into t values('kept');");
   const auto database = store_->find("a.db");
   const Txid before = txid("a.db");

@@ -43,7 +43,7 @@ class FullDisk : public CaptureFixture {
 
 class FullDiskModes : public FullDisk, public ::testing::WithParamInterface<const char*> {};
 
-TEST_P(FullDiskModes, TheApplicationIsToldAndGoesOnWhenThereIsSpace) {
+TEST_P(FullDiskModes, ApplicationGetsAnErrorAndContinuesWhenSpaceIsFreed) {
   Session session(path("a.db"));
   session.run(std::string("pragma journal_mode=") + GetParam() +
               "; create table t(x); insert into t values('first');");
@@ -68,7 +68,7 @@ INSTANTIATE_TEST_SUITE_P(All, FullDiskModes, ::testing::Values("wal", "delete", 
                          [](const auto& param) { return std::string(param.param); });
 
 // The WAL's blocks are there already: commits go on, the log has no room for them.
-TEST_F(FullDisk, CommitsThatTheLogHasNoRoomForAreCapturedLater) {
+TEST_F(FullDisk, CommitsAreCapturedOnceTheLogHasSpace) {
   Session session(path("a.db"));
   session.run("pragma journal_mode=wal; pragma wal_autocheckpoint=0; create table t(x);");
   session.run("insert into t select randomblob(9000) from generate_series(1,100);");
@@ -116,7 +116,7 @@ class NoSpace : public CaptureFixture {
 };
 
 // Nothing else ever happens to that name.
-TEST_F(NoSpace, ARemovalIsRecordedWhenThereIsSpace) {
+TEST_F(NoSpace, RemovalIsRecordedWhenThereIsSpace) {
   sql("a.db", "create table t(x); insert into t values(1);");
   (void)txid("a.db");
   const auto database = store_->find("a.db");
@@ -132,7 +132,7 @@ TEST_F(NoSpace, ARemovalIsRecordedWhenThereIsSpace) {
 class NoSpaceModes : public NoSpace, public ::testing::WithParamInterface<const char*> {};
 
 // Otherwise the next change set leads to a mixture of the two files.
-TEST_P(NoSpaceModes, AFileThatWasReplacedIsCapturedBeforeWhatChangesInIt) {
+TEST_P(NoSpaceModes, ReplacedFileIsCapturedBeforeLaterChanges) {
   for (const std::string name : {"old", "new"}) {
     sql(name + ".db", std::string("pragma journal_mode=") + GetParam() +
                           "; create table t(id integer primary key, x, y);" + "insert into t select value,'" +
@@ -157,7 +157,7 @@ INSTANTIATE_TEST_SUITE_P(All, NoSpaceModes, ::testing::Values("wal", "delete"),
                          [](const auto& param) { return std::string(param.param); });
 
 // Nothing but a note tells the next start that the file is another one.
-TEST_F(NoSpace, AFileThatWasReplacedIsComparedByTheNextStart) {
+TEST_F(NoSpace, ReplacedFileIsRescannedAtNextStart) {
   sql("a.db", "create table t(x); insert into t values('old');");
   sql("b.db", "create table t(x); insert into t values('new');");
   (void)txid("a.db");
@@ -173,7 +173,7 @@ TEST_F(NoSpace, AFileThatWasReplacedIsComparedByTheNextStart) {
 }
 
 // The WAL lost its end under a dead process. What the comparison finds is the only trace of that.
-TEST_F(NoSpace, AComparisonThatFailedIsMadeAgain) {
+TEST_F(NoSpace, FailedRescanIsRetried) {
   Session session(path("a.db"));
   session.run(
       "pragma journal_mode=wal; pragma wal_autocheckpoint=0; create table t(x); insert into t "
@@ -192,7 +192,7 @@ TEST_F(NoSpace, AComparisonThatFailedIsMadeAgain) {
 }
 
 // Between the removal and its change set the log has what the database has lost.
-TEST_F(NoSpace, AWalThatWasRemovedIsNoticedByTheNextProcess) {
+TEST_F(NoSpace, WalRemovalIsDetectedByTheNextProcess) {
   {
     Session session(path("a.db"));
     session.run(
@@ -250,14 +250,14 @@ class FullDiskComparison : public FullDisk {
   }
 };
 
-TEST_F(FullDiskComparison, OfAReplacedFileIsMadeWhenThereIsSpace) {
+TEST_F(FullDiskComparison, ReplacedFileIsRescannedWhenSpaceIsFreed) {
   replace_on_a_full_disk();
   std::filesystem::remove(filler());
   EXPECT_TRUE(eventually([&] { return store_->find("a.db")->waiting().empty(); }));
   expect_same("a.db");
 }
 
-TEST_F(FullDiskComparison, OfAReplacedFileIsMadeByTheNextProcess) {
+TEST_F(FullDiskComparison, ReplacedFileIsRescannedByTheNextProcess) {
   replace_on_a_full_disk();
   kill_node();
   start_node();
@@ -266,7 +266,7 @@ TEST_F(FullDiskComparison, OfAReplacedFileIsMadeByTheNextProcess) {
 }
 
 // Frames that were captured are gone from the WAL: the database goes back, and so must the replicas.
-TEST_F(FullDiskComparison, OfAWalThatLostFramesIsMadeWhenThereIsSpace) {
+TEST_F(FullDiskComparison, TruncatedWalIsRescannedWhenSpaceIsFreed) {
   Session session(path("a.db"));
   session.run("pragma journal_mode=wal; pragma wal_autocheckpoint=0; create table t(x);" + rows(150));
   (void)txid("a.db");

@@ -74,7 +74,7 @@ INSTANTIATE_TEST_SUITE_P(All, JournalEnd,
                                            std::tuple{"persist", "/a.db-journal"}),
                          [](const auto& param) { return std::string(std::get<0>(param.param)); });
 
-TEST_F(CapturePower, TheNamesOfNewFilesAreOnDiskBeforeTheirContentShips) {
+TEST_F(CapturePower, DirectoryIsSyncedBeforeNewFilesShip) {
   fail_syncs("/data/fs");
   Session session(path("a.db"));
   session.run("pragma synchronous=off; pragma journal_mode=wal; create table t(x); insert into t values(1);");
@@ -82,14 +82,14 @@ TEST_F(CapturePower, TheNamesOfNewFilesAreOnDiskBeforeTheirContentShips) {
   EXPECT_EQ(store_->find("a.db")->log().durable(), Txid(0));
 }
 
-TEST_F(CapturePower, AWriteWithoutAJournalIsNotedOnDiskBefore) {
+TEST_F(CapturePower, UnjournaledWriteRequiresADurableMarker) {
   sql("a.db", "create table t(x);");
   fail_syncs("/data/tmp");
   const std::string answer = sql("a.db", "pragma journal_mode=off; insert into t values(1);", false);
   EXPECT_NE(answer.find("disk I/O error"), std::string::npos) << answer;
 }
 
-TEST_F(CapturePower, AFailedSyncIsRememberedUntilTheFilesWereWrittenAgain) {
+TEST_F(CapturePower, FailedSyncIsRememberedUntilFilesAreRewritten) {
   const std::string settings = "pragma journal_mode=wal; pragma synchronous=full;";
   sql("a.db", settings + "create table t(x); insert into t values(1);");
   sql("b.db", settings + "create table t(x);");
@@ -126,7 +126,7 @@ TEST_F(CapturePower, AFailedSyncIsRememberedUntilTheFilesWereWrittenAgain) {
 }
 
 // The log kept what the WAL lost: TXIDs go forward, and the position is that of what SQLite has.
-TEST_F(CapturePower, AWalThatLostItsEndBecomesANewChangeSet) {
+TEST_F(CapturePower, LostWalTailProducesANewChangeSet) {
   Session session(path("a.db"));
   session.run(
       "pragma journal_mode=wal; pragma wal_autocheckpoint=0; create table t(x); insert into t "
@@ -146,7 +146,7 @@ TEST_F(CapturePower, AWalThatLostItsEndBecomesANewChangeSet) {
 
 // The WAL on disk is the one before the one that capture knows: its header was not synced, or its name was
 // not.
-TEST_F(CapturePower, AWalOfAnEarlierGenerationIsNotTakenForALaterOne) {
+TEST_F(CapturePower, OlderWalGenerationIsNotMistakenForANewerOne) {
   Session session(path("a.db"));
   session.run(
       "pragma journal_mode=wal; pragma synchronous=off; pragma wal_autocheckpoint=0; create table t(x);");
@@ -166,7 +166,7 @@ TEST_F(CapturePower, AWalOfAnEarlierGenerationIsNotTakenForALaterOne) {
 }
 
 // synchronous=OFF: a page of the database file is an older one, and nothing but a comparison can tell.
-TEST_F(CapturePower, PagesThatWentBackAreFound) {
+TEST_F(CapturePower, StalePagesAreDetected) {
   const std::string settings = "pragma synchronous=off; pragma journal_mode=delete;";
   sql("a.db", settings +
                   "create table t(id integer primary key, x); insert into t select value, zeroblob(900) from "
@@ -193,7 +193,7 @@ TEST_F(CapturePower, PagesThatWentBackAreFound) {
 
 // synchronous=OFF: the file got its new length, page 1 is still the old one. SQLite's next commit goes by the
 // length.
-TEST_F(CapturePower, AWalDatabaseIsAsLongAsItsFile) {
+TEST_F(CapturePower, WalDatabaseSizeFollowsFileLength) {
   sql("a.db",
       "pragma journal_mode=wal; create table t(x); insert into t select randomblob(900) from "
       "generate_series(1,50);");
@@ -211,7 +211,7 @@ TEST_F(CapturePower, AWalDatabaseIsAsLongAsItsFile) {
   EXPECT_EQ(store_->find("a.db")->pos().txid, after) << "it went back to what the header says";
 }
 
-TEST_F(CapturePower, AnUnchangedDatabaseKeepsItsPosition) {
+TEST_F(CapturePower, UnchangedDatabaseKeepsItsPosition) {
   sql("a.db",
       "pragma journal_mode=wal; create table t(x); insert into t select randomblob(900) from "
       "generate_series(1,500);");

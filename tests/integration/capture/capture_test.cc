@@ -42,7 +42,7 @@ TEST_F(CaptureTest, TailCapturesWithoutAnyGate) {
   EXPECT_GT(database->log().durable(), before);
 }
 
-TEST_F(CaptureTest, IdleDatabaseIsWokenByItsNextCommit) {
+TEST_F(CaptureTest, IdleDatabaseResumesCaptureAtNextCommit) {
   Session session(path("a.db"));
   session.run("pragma journal_mode=wal; pragma wal_autocheckpoint=0; create table t(x);");
   const auto database = store_->find("a.db");
@@ -58,7 +58,7 @@ TEST_F(CaptureTest, IdleDatabaseIsWokenByItsNextCommit) {
 
 // SQLite publishes a commit after its sync, through a mapping: by then the last write is long past, and
 // nothing tells of it.
-TEST_F(CaptureTest, ACommitWhoseSyncTakesLongIsCaptured) {
+TEST_F(CaptureTest, CommitWithSlowSyncIsCaptured) {
   Session session(path("a.db"));
   session.run(
       "pragma journal_mode=wal; pragma synchronous=full; pragma wal_autocheckpoint=0; create table t(x);");
@@ -77,7 +77,7 @@ TEST_F(CaptureTest, ACommitWhoseSyncTakesLongIsCaptured) {
 }
 
 // The poller comes by every millisecond and finds the lock of the one taken, by a long capture say.
-TEST_F(CaptureTest, ADatabaseThatIsHeldUpDoesNotStopTheOthers) {
+TEST_F(CaptureTest, BlockedDatabaseDoesNotStallOthers) {
   Session held(path("held.db"));
   held.run("pragma journal_mode=wal; create table t(x);");
   Session session(path("a.db"));
@@ -222,7 +222,7 @@ TEST_F(CaptureTest, LargeTransactionIsStreamed) {
 
 // SQLite writes what does not fit into its cache to the WAL before the commit; pages may be written again, or
 // be rolled back.
-TEST_F(CaptureTest, WhatIsCompressedBeforeTheCommitIsWhatWasCommitted) {
+TEST_F(CaptureTest, PrecompressedPagesMatchCommittedContent) {
   sql("a.db", "pragma journal_mode=wal; create table t(id integer primary key, x);");
   Session session(path("a.db"));
   session.run("pragma cache_size=100; pragma wal_autocheckpoint=0; begin;");
@@ -263,7 +263,7 @@ TEST_F(CaptureTest, DeletionAndRecreation) {
 }
 
 // As a process leaves it that dies while it creates a database.
-TEST_F(CaptureTest, AnEmptyFileFoundAtTheStartMayBeReplaced) {
+TEST_F(CaptureTest, EmptyFileFoundAtTheStartMayBeReplaced) {
   sql("a.db", "create table t(x); insert into t values(1);");
   std::filesystem::remove(path("a.db"));
   std::ofstream(path("a.db")).close();
@@ -338,7 +338,7 @@ TEST_F(CaptureTest, JournalModeMemoryIsCapturedAfterTheFact) {
   EXPECT_GT(capture_->counters().unjournaled.load(), 0u);
 }
 
-TEST_F(CaptureTest, ACommitThatShrinksTheFileCountsAsProtected) {
+TEST_F(CaptureTest, CommitThatShrinksTheFileCountsAsProtected) {
   sql("a.db",
       "create table t(x); with recursive s(i) as (values(1) union all select i+1 from s where i<500)"
       " insert into t select randomblob(1000) from s;");
@@ -364,7 +364,7 @@ TEST_F(CaptureTest, KilledWriterLeavesAHotJournal) {
 }
 
 // The application comes first: two recoveries at once disturb each other where they share a super-journal.
-TEST_F(CaptureTest, AnAbandonedJournalIsLeftToTheApplicationForAWhile) {
+TEST_F(CaptureTest, HotJournalRecoveryGivesTheApplicationAGracePeriod) {
   stop_node();
   std::atomic<int> recoveries = 0;
   std::promise<std::string> recovered;
@@ -399,7 +399,7 @@ TEST_F(CaptureTest, AnAbandonedJournalIsLeftToTheApplicationForAWhile) {
 }
 
 // Pages from the freelist are overwritten without being journaled, and a rollback leaves them so.
-TEST_F(CaptureTest, RestartWithAHotJournalKnowsWhatWasWrittenOverFreePages) {
+TEST_F(CaptureTest, RestartWithHotJournalCapturesOverwrittenFreePages) {
   sql("a.db",
       "create table t(x); create table u(x); insert into u select randomblob(900) from "
       "generate_series(1,400); drop table u;");
@@ -439,7 +439,7 @@ TEST_F(CaptureTest, RenameIsDeletionAndCreation) {
   expect_same("other/b.db");
 }
 
-TEST_F(CaptureTest, RemovedWalTakesReplicasBackToo) {
+TEST_F(CaptureTest, WalRemovalRevertsItsCommitsInTheLog) {
   {
     Session session(path("a.db"));
     session.run(
@@ -455,7 +455,7 @@ TEST_F(CaptureTest, RemovedWalTakesReplicasBackToo) {
 
 // The kernel holds the directory's lock while it waits for a removal: nothing that needs the lock may be
 // waited for. Right after a start the kernel knows no file of the directory yet.
-TEST_F(CaptureTest, WhatADeadProcessLeftCanBeRemovedAfterARestart) {
+TEST_F(CaptureTest, FilesOfDeadProcessCanBeRemovedAfterRestart) {
   {
     Session session(path("a.db"));
     session.run(
@@ -477,7 +477,7 @@ TEST_F(CaptureTest, WhatADeadProcessLeftCanBeRemovedAfterARestart) {
 // The index of the next process ends before what was captured, as it does for a moment whenever a process
 // takes over a stale one. Its checkpoint must not get past that: afterwards the WAL starts over, and nothing
 // shows any more what replicas have too much.
-TEST_F(CaptureTest, ACheckpointOfAWalThatLostCapturedFramesTakesThemBack) {
+TEST_F(CaptureTest, CheckpointRevertsCapturedFramesMissingFromTheWal) {
   std::promise<void> done;
   const std::shared_future<void> tail_may_go_on = done.get_future().share();
   const auto first = std::make_unique<Session>(path("a.db"));
@@ -502,7 +502,7 @@ TEST_F(CaptureTest, ACheckpointOfAWalThatLostCapturedFramesTakesThemBack) {
   expect_same("a.db");
 }
 
-TEST_F(CaptureTest, RestartGoesOnWhereItStopped) {
+TEST_F(CaptureTest, RestartResumesAtTheSamePosition) {
   sql("a.db", "pragma journal_mode=wal; create table t(x); insert into t values(1);");
   sql("b.db", "create table t(x); insert into t values(1);");
   const Pos a = store_->find("a.db")->pos();

@@ -96,7 +96,7 @@ class GatedCommitModes : public GatedCommits, public ::testing::WithParamInterfa
   bool wal() const { return std::string(GetParam().journal) == "wal"; }
 };
 
-TEST_P(GatedCommitModes, NobodySeesACommitBeforeItCounts) {
+TEST_P(GatedCommitModes, CommitIsInvisibleUntilTheQuorumAcknowledges) {
   Session writer(path("a.db"));
   open(writer);
   const auto database = store_->find("a.db");
@@ -122,7 +122,7 @@ TEST_P(GatedCommitModes, NobodySeesACommitBeforeItCounts) {
 }
 
 // As at the end of an epoch, when nobody begins a commit any more.
-TEST_P(GatedCommitModes, ARefusedCommitIsTakenBackWhileWritersAreStopped) {
+TEST_P(GatedCommitModes, RefusedCommitIsRevertedWhileWritersAreStopped) {
   Session writer(path("a.db"));
   open(writer);
   members_.say(Members::Answer::later);
@@ -139,7 +139,7 @@ TEST_P(GatedCommitModes, ARefusedCommitIsTakenBackWhileWritersAreStopped) {
   expect_same("a.db");
 }
 
-TEST_P(GatedCommitModes, ARefusedCommitFailsAndIsTakenBack) {
+TEST_P(GatedCommitModes, RefusedCommitFailsAndIsReverted) {
   Session writer(path("a.db"));
   open(writer);
   members_.say(Members::Answer::no);
@@ -159,7 +159,7 @@ TEST_P(GatedCommitModes, ARefusedCommitFailsAndIsTakenBack) {
   EXPECT_EQ(capture_->counters().reconciliations.load(), 0u) << "the whole database was compared";
 }
 
-TEST_P(GatedCommitModes, ARefusedCommitOfTheLastProcessIsTakenBack) {
+TEST_P(GatedCommitModes, RefusedCommitOfTheLastClientIsReverted) {
   Session writer(path("a.db"));
   open(writer);
   members_.say(Members::Answer::no);
@@ -171,7 +171,7 @@ TEST_P(GatedCommitModes, ARefusedCommitOfTheLastProcessIsTakenBack) {
 }
 
 // What nobody overwrites must not come back when SQLite recovers the WAL, or finds the journal.
-TEST_P(GatedCommitModes, ARefusedCommitDoesNotComeBack) {
+TEST_P(GatedCommitModes, RefusedCommitDoesNotReappearAfterRecovery) {
   {
     Session writer(path("a.db"));
     open(writer);
@@ -187,7 +187,7 @@ TEST_P(GatedCommitModes, ARefusedCommitDoesNotComeBack) {
   expect_same("a.db");
 }
 
-TEST_P(GatedCommitModes, AWriterMayDieWhileItWaits) {
+TEST_P(GatedCommitModes, ToleratesWriterDeathDuringQuorumWait) {
   Session other(path("a.db"));
   Session writer(path("a.db"));
   open(writer);
@@ -226,7 +226,7 @@ INSTANTIATE_TEST_SUITE_P(All, GatedCommitModes,
 
 // The node stops being the primary, and holds SQLite's write lock. Here that is the lock of the writer
 // itself, who does nothing any more.
-TEST_F(GatedCommits, ACommitThatWasRefusedAtTheEndOfAEpochIsTakenBack) {
+TEST_F(GatedCommits, CommitRefusedAtEpochEndIsReverted) {
   Session writer(path("a.db"));
   writer.run("pragma journal_mode=wal; create table t(x); insert into t values('old');");
   const auto database = store_->find("a.db");
@@ -296,7 +296,7 @@ TEST_F(GatedCommits, NoCommitIsMissed) {
   expect_same("65536.db");
 }
 
-TEST_F(GatedCommits, APrivateWalIndexIsNoWayAround) {
+TEST_F(GatedCommits, PrivateWalIndexDoesNotBypassTheGate) {
   Session session(path("a.db"));
   session.run("pragma journal_mode=delete; create table t(x); insert into t values('old');");
   session.run("pragma locking_mode=exclusive; pragma journal_mode=wal; pragma synchronous=normal;");
@@ -314,7 +314,7 @@ TEST_F(GatedCommits, APrivateWalIndexIsNoWayAround) {
   expect_same("a.db");
 }
 
-TEST_F(GatedCommits, WithoutAJournalNothingIsWritten) {
+TEST_F(GatedCommits, UnjournaledWritesAreRejected) {
   sql("a.db", "create table t(x); insert into t values('old');");
   for (const char* mode : {"memory", "off"}) {
     const std::string answer =
@@ -329,7 +329,7 @@ TEST_F(GatedCommits, WithoutAJournalNothingIsWritten) {
   expect_same("a.db");
 }
 
-TEST_F(GatedCommits, ATransactionOverSeveralDatabasesCountsAsAWhole) {
+TEST_F(GatedCommits, MultiDatabaseTransactionIsAtomic) {
   sql("a.db", "create table t(x); insert into t values('old');");
   sql("b.db", "create table t(x); insert into t values('old');");
   Session session(path("a.db"));
@@ -348,7 +348,7 @@ TEST_F(GatedCommits, ATransactionOverSeveralDatabasesCountsAsAWhole) {
 }
 
 // There are more of them than workers and disk threads: neither may wait for the network.
-TEST_F(GatedCommits, ManyWaitAtOnceAndOthersGoOn) {
+TEST_F(GatedCommits, WaitingCommitsDoNotBlockOtherDatabases) {
   constexpr int kDatabases = 24;
   std::vector<std::unique_ptr<Session>> sessions;
   for (int i = 0; i < kDatabases; ++i) {

@@ -65,7 +65,7 @@ class Application(ClusterCase):
         with open(seen, encoding="ascii") as file:
             self.assertEqual(file.read(), "500")
 
-    def test_waiting_for_the_primary_can_be_ended(self):
+    def test_sigterm_interrupts_wait_for_primary(self):
         node = self.run_with("sh", "-c", f": > {self.root}/started",
                              extra=("--primary-url", f"http://127.0.0.1:{free_port()}"))
         wait_until(lambda: "waits until this node is ready" in node.log_tail(), 30, "it waits")
@@ -96,7 +96,7 @@ exec:
         with open(trace, encoding="ascii") as file:
             self.assertEqual(file.read(), "first\nsecond\n")
 
-    def test_mount_taken_away_from_outside(self):
+    def test_external_unmount_stops_the_node(self):
         node = self.node("primary")
         subprocess.run(["umount", node.mount], check=True, timeout=30)
         self.assertEqual(node.process.wait(30), 1)

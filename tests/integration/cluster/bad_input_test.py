@@ -26,7 +26,7 @@ class Configuration(ClusterCase):
         _, err = self.sluice("mount", *arguments, code=code)
         return err
 
-    def test_all_mistakes_of_a_file_with_line_and_key(self):
+    def test_reports_every_error_with_line_and_key(self):
         config = self.file("sluice.yml", "fuse:\n  dri: /mnt\ndata:\n  retention: soon\ncolour: blue\n")
         err = self.mount("--config", config)
         self.assertIn(f"{config}:2: fuse.dri: is not a setting", err)
@@ -192,7 +192,7 @@ class Network(ClusterCase):
         self.assertIn("NOT connected", out)
         node.stop()
 
-    def test_primary_that_comes_later(self):
+    def test_replica_connects_to_primary_that_starts_later(self):
         port = free_port()
         replica = self.node("replica", extra=("--primary-url", f"http://127.0.0.1:{port}"))
         primary = self.node("primary", start=False)

@@ -28,7 +28,7 @@ class Chain(ClusterCase):
         fill(db, rows)
         return db
 
-    def test_three_in_a_row(self):
+    def test_replicates_through_three_nodes(self):
         primary, middle, edge = self.chain()
         db = self.database(primary, "a.db")
         wait_same_position(primary, edge, "a.db")
@@ -48,7 +48,7 @@ class Chain(ClusterCase):
                         for d in r["databases"] if d["name"] == "a.db"] == [position.split("/")[0]]
             wait_until(acknowledged, 20, f"{above.name} knows what {below.name} has on disk")
 
-    def test_a_late_edge_is_served_by_the_middle(self):
+    def test_late_edge_node_syncs_from_intermediate_node(self):
         primary = self.node("primary")
         middle = self.node("middle", primary)
         for n in range(5):
@@ -63,7 +63,7 @@ class Chain(ClusterCase):
             wait_same_position(primary, edge, f"tenants/{n % 2}/{n}.db")
             self.assertEqual(integrity(edge.path(f"tenants/{n % 2}/{n}.db")), "ok")
 
-    def test_lag_is_that_of_the_whole_chain(self):
+    def test_lag_covers_the_whole_chain(self):
         primary, middle, edge = self.chain()
         self.database(primary, "a.db")
         wait_same_position(primary, edge, "a.db")
@@ -77,7 +77,7 @@ class Chain(ClusterCase):
             primary.process.send_signal(signal.SIGCONT)
         wait_until(lambda: lag_ms(edge) < 3000, 30, lambda: f"the edge's lag is {lag_ms(edge)} ms")
 
-    def test_the_middle_dies_and_comes_back(self):
+    def test_recovers_after_intermediate_node_restarts(self):
         primary, middle, edge = self.chain()
         db = self.database(primary, "a.db")
         wait_same_position(primary, edge, "a.db")
@@ -89,7 +89,7 @@ class Chain(ClusterCase):
             wait_same_position(primary, edge, "a.db")
         self.assertEqual(count(edge.path("a.db")), 56)
 
-    def test_the_middle_loses_its_data(self):
+    def test_recovers_after_intermediate_node_loses_its_data(self):
         primary, middle, edge = self.chain()
         db = self.database(primary, "a.db")
         wait_same_position(primary, edge, "a.db")
@@ -102,7 +102,7 @@ class Chain(ClusterCase):
         self.assertEqual(count(edge.path("a.db")), 51)
         self.assertEqual(integrity(edge.path("a.db")), "ok")
 
-    def test_a_database_that_the_primary_does_not_have_goes_everywhere(self):
+    def test_database_unknown_to_primary_is_removed_along_the_chain(self):
         primary, middle, edge = self.chain()
         self.database(primary, "old.db").close()
         wait_same_position(primary, edge, "old.db")
@@ -122,7 +122,7 @@ class Chain(ClusterCase):
 
 
 class Circles(ClusterCase):
-    def test_circles_are_refused(self):
+    def test_replication_cycles_are_refused(self):
         for size in (2, 3):
             nodes = [self.node(f"c{size}-{n}", start=False) for n in range(size)]
             for n, node in enumerate(nodes):

@@ -24,13 +24,13 @@ class Status(ClusterCase):
         out, _ = self.sluice("status", "--json", "--url", replica.url)
         self.assertEqual(json.loads(out)["role"], "replica")
 
-    def test_nobody_there(self):
+    def test_reports_unreachable_node(self):
         _, err = self.sluice("status", "--url", "http://127.0.0.1:1", code=3)
         self.assertIn("http://127.0.0.1:1", err)
 
 
 class ImportExport(ClusterCase):
-    def test_export_is_consistent_while_a_writer_goes_on(self):
+    def test_export_is_consistent_during_writes(self):
         primary, replica = self.pair()
         db = connect(primary.path("a.db"), check_same_thread=False)
         self.addCleanup(db.close)
@@ -97,7 +97,7 @@ class ImportExport(ClusterCase):
         self.assertEqual(count(replica.path("tenants/1.db")), 50)
         self.assertEqual(integrity(replica.path("tenants/1.db")), "ok")
 
-    def test_import_refuses_what_is_not_a_whole_database(self):
+    def test_import_refuses_invalid_or_incomplete_database(self):
         primary, replica = self.pair()
         good = self.database_file("good.db", rows=2000)
         with open(good, "rb") as file:

@@ -31,7 +31,7 @@ def status_of(node, name="a.db"):
 
 
 class DamagedLog(ClusterCase):
-    def test_a_primary_serves_the_others_and_no_copy_is_put_away(self):
+    def test_primary_serves_other_databases_and_replicas_keep_their_copies(self):
         primary = self.node("primary")
         middle = self.node("middle", primary)
         edge = self.node("edge", middle)
@@ -74,7 +74,7 @@ class DamagedLog(ClusterCase):
             self.assertEqual(count(node.path("a.db")), 51)
             node.verify("a.db")
 
-    def test_a_replica_is_sent_the_database_again(self):
+    def test_replica_resynchronizes_the_database(self):
         primary, replica = self.pair()
         for name in ("a.db", "b.db"):
             database(primary, name)
@@ -93,7 +93,7 @@ class DamagedLog(ClusterCase):
         wait_same_position(primary, replica, "a.db")
         self.assertEqual(count(replica.path("a.db")), 51)
 
-    def test_a_damaged_change_set_is_not_handed_out(self):
+    def test_damaged_change_set_is_not_extracted(self):
         primary = self.node("primary")
         database(primary, "a.db")
         primary.position("a.db")
@@ -129,13 +129,13 @@ class WhileNoNodeRan(ClusterCase):
         self.assertEqual(db.execute("SELECT text FROM t WHERE id=7").fetchone()[0], "by hand")
         db.close()
 
-    def test_a_wal_database(self):
+    def test_offline_change_to_wal_database_is_captured(self):
         self.changed_after_a_kill("wal")
 
-    def test_a_rollback_database(self):
+    def test_offline_change_to_rollback_database_is_captured(self):
         self.changed_after_a_kill("delete")
 
-    def test_after_a_kill_alone_nothing_is_compared(self):
+    def test_kill_without_changes_causes_no_rescan(self):
         primary = self.node("primary")
         database(primary, "a.db")
         primary.position("a.db")

@@ -43,7 +43,7 @@ class Diverged(ClusterCase):
         primary.wait_ready()
         return replica, primary
 
-    def test_what_only_the_old_primary_had_is_kept(self):
+    def test_unreplicated_commits_of_former_primary_are_saved(self):
         modes = ("wal", "delete", "persist")
         now, before = self.fail_over(modes)
         for mode in modes:
@@ -79,7 +79,7 @@ class Diverged(ClusterCase):
             self.assertEqual(integrity(rebuilt), "ok")
             self.sluice("diverged", "export", *url, "--force", "--base", old, name, report["id"], rebuilt, code=1)
 
-    def test_who_was_stopped_in_peace_has_lost_nothing(self):
+    def test_cleanly_stopped_primary_does_not_diverge(self):
         primary, replica = self.pair()
         db = connect(primary.path("a.db"))
         fill(db, 100)
@@ -97,7 +97,7 @@ class Diverged(ClusterCase):
         self.assertNotIn("diverged", primary.status())
         self.assertEqual(os.listdir(os.path.join(primary.data, "lost+found")), [])
 
-    def test_what_clients_of_a_replica_commit_after_it_died_is_kept(self):
+    def test_commits_made_after_replica_crash_are_saved(self):
         """Who waits for the write lock gets it when the node dies, and COMMIT succeeds: on the native path nobody is asked."""
         primary, replica = self.pair(["--replica-writes", "wait"])
         names = ("ended.db", "running.db", "idle.db", "was_wal.db")
@@ -171,7 +171,7 @@ class Waiting:
 
 
 class Promises(ClusterCase):
-    def test_a_replica_that_has_promised_takes_nothing_from_an_older_epoch(self):
+    def test_replica_rejects_older_epoch_after_promise(self):
         primary, replica = self.pair()
         db = connect(primary.path("a.db"))
         fill(db, 100)

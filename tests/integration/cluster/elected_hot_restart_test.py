@@ -112,7 +112,7 @@ class Primary(ElectedCase):
     def test_kills_under_load_with_a_quorum(self):
         self.kill_under_load("quorum")
 
-    def test_the_lease_goes_on_for_longer_than_its_ttl(self):
+    def test_lease_is_renewed_after_hot_restart(self):
         primary, _ = self.cluster(ttl="2s", nodes=2)
         epoch = self.epoch(primary)
         before = primary.kill_worker()
@@ -126,7 +126,7 @@ class Primary(ElectedCase):
 
 
 class Replica(ElectedCase):
-    def test_roles_of_now_are_taken_over(self):
+    def test_hot_restart_resumes_the_current_role(self):
         """Each node has been both; the state that a worker leaves is that of its last role."""
         primary, others = self.cluster("quorum")
         writer = connect(primary.path("wal.db"), timeout=60)
@@ -209,7 +209,7 @@ class LeaseEnds(ElectedCase):
             self.assertEqual([when for when in writer.commits if when > led], [], "commits on two nodes")
         self.assertNotEqual(writer.errors, [])
 
-    def test_no_process_comes_back(self):
+    def test_fails_over_when_no_worker_can_restart(self):
         primary, writer = self.writing_primary()
         epoch = self.epoch(primary)
         primary.process.send_signal(signal.SIGSTOP)  # until its port is taken, so that no worker can start
@@ -238,7 +238,7 @@ class LeaseEnds(ElectedCase):
         kept = sum(entry["database"] == "wal.db" for entry in primary.status()["diverged"])
         self.assertEqual(kept, 1, "what only this node had is put aside")
 
-    def test_a_commit_that_waits_when_its_process_and_the_lease_end(self):
+    def test_pending_commit_converges_after_worker_death_and_lease_expiry(self):
         """The others have it in the end, and the node itself must have it like them; also if it is the first in a WAL that starts over."""
         primary, others = self.cluster("quorum", ttl="2s")
         names = ("again.db", "on.db")
@@ -275,7 +275,7 @@ class LeaseEnds(ElectedCase):
         for db in writers:
             db.close()
 
-    def test_a_node_does_not_ask_itself_to_hand_over(self):
+    def test_node_does_not_ask_itself_to_hand_over(self):
         """After a restart the store still names it as the primary, until its lease has run out."""
         primary, _ = self.cluster(ttl="10s", nodes=2)
         primary.kill()
@@ -284,7 +284,7 @@ class LeaseEnds(ElectedCase):
         self.assertEqual(primary.request("POST", "/v1/promote")[0], 503)
         self.assertLess(time.monotonic() - began, 5)
 
-    def test_a_worker_that_stands_still_is_replaced(self):
+    def test_frozen_worker_is_replaced(self):
         primary, writer = self.writing_primary()
         epoch = self.epoch(primary)
         worker = primary.kill_worker(signal.SIGSTOP)
@@ -295,7 +295,7 @@ class LeaseEnds(ElectedCase):
 
 
 class Members(ElectedCase):
-    def test_a_machine_that_is_gone_for_good_is_forgotten(self):
+    def test_lost_member_can_be_removed_and_rejoin(self):
         primary, others = self.cluster("quorum", ttl="2s")
         gone, other = others
         url = ("--url", other.url)  # any node will do

@@ -41,7 +41,7 @@ class Events(ClusterCase):
         self.addCleanup(listener.close)
         return listener
 
-    def test_every_change_set_is_told_on_both_nodes(self):
+    def test_both_nodes_emit_an_event_for_every_change_set(self):
         primary, replica = self.pair()
         listeners = [self.listen(node) for node in (primary, replica)]
         first = [listener.next() for listener in listeners]
@@ -57,7 +57,7 @@ class Events(ClusterCase):
             self.assertEqual({(event["type"], event["db"], event["data"]["pageSize"]) for event in events}, {("tx", "a.db", 4096)})
         db.close()
 
-    def test_a_client_that_was_away_goes_on_where_it_was(self):
+    def test_reconnecting_client_resumes_at_its_position(self):
         node = self.node("primary")
         db = connect(node.path("tenants.db"))
         for start in range(0, 50, 10):

@@ -75,7 +75,7 @@ class WithoutJournal(ForeignCase):
             db.close()
         self.assertEqual(self.warnings_in_log(), 2, "one warning a database")
 
-    def test_an_open_transaction_is_not_captured(self):
+    def test_open_transaction_is_not_captured(self):
         self.database("a.db", 2000)
         before = rows(self.replica.path("a.db"))
         db = connect(self.primary.path("a.db"))
@@ -90,7 +90,7 @@ class WithoutJournal(ForeignCase):
         db.close()
         self.equal("a.db", 2000)
 
-    def test_the_node_dies_in_the_middle(self):
+    def test_writes_are_captured_after_node_is_killed(self):
         self.database("a.db", 500)
         position = self.primary.position("a.db")
         db = connect(self.primary.path("a.db"))
@@ -121,7 +121,7 @@ class Copies(ForeignCase):
                 os.unlink(self.primary.path("a.db"))
                 wait_until(lambda: not os.path.exists(self.replica.path("a.db")), 30, "deleted")
 
-    def test_cp_of_a_new_database_is_no_reason_to_warn(self):
+    def test_cp_of_new_database_does_not_warn(self):
         run("cp", self.database_file("source.db", 500), self.primary.path("a.db"))
         self.equal("a.db", 500)
         self.assertEqual(self.warning(), "")
@@ -162,7 +162,7 @@ class Copies(ForeignCase):
         run("sqlite3", self.primary.path("a.db"), f".restore {source}")
         self.equal("a.db", 900)
 
-    def test_the_node_dies_while_a_copy_is_written(self):
+    def test_node_dies_while_a_copy_is_written(self):
         self.database("a.db", 3000)
         source = self.database_file("source.db", 5000)
         size = os.path.getsize(source)
@@ -183,7 +183,7 @@ class Copies(ForeignCase):
 
 
 class Becoming(ForeignCase):
-    def test_becomes_a_database_later(self):
+    def test_plain_file_becomes_a_database(self):
         with open(self.primary.path("a.db"), "w", encoding="utf-8") as file:
             file.write("not yet")
         self.assertEqual(self.primary.position("a.db"), "")
@@ -195,7 +195,7 @@ class Becoming(ForeignCase):
         db.close()
         self.equal("b.db", 20)
 
-    def test_stops_being_one_and_becomes_one_again(self):
+    def test_database_overwritten_with_garbage_is_replicated_again(self):
         for mode in ("delete", "wal"):
             self.database("a.db", 100, mode)
             with open(self.primary.path("a.db"), "r+b") as file:
@@ -209,7 +209,7 @@ class Becoming(ForeignCase):
             os.unlink(self.primary.path("a.db"))
             wait_until(lambda: not os.path.exists(self.replica.path("a.db")), 30, "deleted on the replica")
 
-    def test_truncated_to_nothing(self):
+    def test_truncated_to_zero_length(self):
         self.database("a.db", 100)
         run("truncate", "-s", "0", self.primary.path("a.db"))
         db = connect(self.primary.path("a.db"))
@@ -247,7 +247,7 @@ class NamesComeAndGo(ForeignCase):
         except sqlite3.Error:
             pass  # SQLite notices that the file has moved
 
-    def test_removed(self):
+    def test_open_database_is_removed(self):
         for mode in ("delete", "wal"):
             writer, _ = self.open_both("a.db", mode)
             for suffix in ("", "-wal", "-shm"):
@@ -263,7 +263,7 @@ class NamesComeAndGo(ForeignCase):
             os.unlink(self.primary.path("a.db"))
             wait_until(lambda: not os.path.exists(self.replica.path("a.db")), 30, "deleted on the replica")
 
-    def test_renamed(self):
+    def test_open_database_is_renamed(self):
         for mode in ("delete", "wal"):
             writer, _ = self.open_both("a.db", mode)
             os.rename(self.primary.path("a.db"), self.primary.path("b.db"))
@@ -281,7 +281,7 @@ class NamesComeAndGo(ForeignCase):
                 os.unlink(self.primary.path(name))
                 wait_until(lambda: not os.path.exists(self.replica.path(name)), 30, "deleted on the replica")
 
-    def test_replaced(self):
+    def test_open_database_is_replaced(self):
         for mode in ("delete", "wal"):
             writer, reader = self.open_both("a.db", mode)
             writer.close() if mode == "wal" else None
@@ -298,7 +298,7 @@ class NamesComeAndGo(ForeignCase):
             os.unlink(self.primary.path("a.db"))
             wait_until(lambda: not os.path.exists(self.replica.path("a.db")), 30, "deleted on the replica")
 
-    def test_nothing_of_this_on_a_replica(self):
+    def test_replica_refuses_file_operations_on_databases(self):
         self.database("a.db", 10)
         with open(self.replica.path("own"), "w", encoding="utf-8") as own:
             own.write("local")

@@ -25,7 +25,7 @@ class FullDisk(ClusterCase):
     def metric(self, node, line):
         return line in node.get("/metrics")[1].decode()
 
-    def test_a_replica_falls_behind_says_so_and_catches_up(self):
+    def test_replica_reports_full_disk_and_catches_up(self):
         primary = self.node("primary")
         replica = self.small_node("replica", primary)
         replica.wait_ready()
@@ -77,13 +77,13 @@ class FullDisk(ClusterCase):
         self.assertEqual(integrity(replica.path("a.db")), "ok")
         self.assertEqual([d for d in primary.status()["databases"] if "fault" in d or "waiting" in d], [])
 
-    def test_an_application_on_a_full_primary_wal(self):
+    def test_application_on_a_full_primary_wal(self):
         self.full_primary("wal")
 
-    def test_an_application_on_a_full_primary_delete(self):
+    def test_application_on_a_full_primary_delete(self):
         self.full_primary("delete")
 
-    def test_an_application_on_a_full_primary_persist(self):
+    def test_application_on_a_full_primary_persist(self):
         self.full_primary("persist")
 
     def try_everything(self, primary, n):
@@ -128,13 +128,13 @@ class FullDisk(ClusterCase):
             wait_until(lambda: not os.path.exists(replica.path(f"gone{n}.db")), 30, f"a removal arrives after {leave} bytes")
         self.assertEqual([d for node in (primary, replica) for d in node.status()["databases"] if "fault" in d or "waiting" in d], [])
 
-    def test_any_rest_of_a_primary_s_disk(self):
+    def test_primary_handles_any_amount_of_free_space(self):
         self.any_rest("primary")
 
-    def test_any_rest_of_a_replica_s_disk(self):
+    def test_replica_handles_any_amount_of_free_space(self):
         self.any_rest("replica")
 
-    def test_a_restart_of_a_primary_while_the_disk_is_full(self):
+    def test_primary_restarts_while_the_disk_is_full(self):
         primary = self.small_node("primary")
         db = connect(primary.path("a.db"))
         fill(db, 100)
@@ -144,7 +144,7 @@ class FullDisk(ClusterCase):
         primary.start()
         self.assertEqual(count(primary.path("a.db")), 100)
 
-    def test_an_idle_replica_starts_while_the_disk_is_full(self):
+    def test_idle_replica_starts_while_the_disk_is_full(self):
         primary = self.node("primary")
         replica = self.small_node("replica", primary)
         replica.wait_ready()
@@ -209,10 +209,10 @@ class FullDisk(ClusterCase):
             while rest.write(b"x" * 4096):
                 pass
 
-    def test_a_stopped_replica_starts_while_the_disk_is_full(self):
+    def test_stopped_replica_starts_while_the_disk_is_full(self):
         self.restart_full_replica(lambda replica: replica.stop())
 
-    def test_a_killed_replica_starts_while_the_disk_is_full(self):
+    def test_killed_replica_starts_while_the_disk_is_full(self):
         self.restart_full_replica(lambda replica: replica.kill())
 
 

@@ -166,7 +166,7 @@ class Commits(HaltCase):
 
 
 class Writers(HaltCase):
-    def test_the_primary_s_writers_wait_and_other_databases_do_not(self):
+    def test_halt_blocks_primary_writers_of_that_database_only(self):
         primary, holder, other = self.trio()
         self.make(primary, "free.db")
         halted = Halted(self, holder, "app.db", 1000, 40, 0.05)
@@ -198,7 +198,7 @@ class Writers(HaltCase):
         self.assertEqual(halted.wait(), 0)
         self.expect_equal((primary, holder, other), "app.db", 180)
 
-    def test_halts_come_and_go_under_writers_on_both_nodes(self):
+    def test_repeated_halts_with_writers_on_both_nodes(self):
         primary, holder, other = self.trio()
         first = Halted(self, holder, "app.db", program=IDLER)
         first.wait_rows(1)
@@ -226,7 +226,7 @@ class Writers(HaltCase):
 
 
 class Ends(HaltCase):
-    def test_what_is_not_renewed_ends(self):
+    def test_halt_expires_without_renewal(self):
         primary, holder, other = self.trio()
         halted = Halted(self, holder, "app.db", 1000, 100000, 0.02)
         halted.wait_rows(10)
@@ -241,7 +241,7 @@ class Ends(HaltCase):
         self.assertEqual(halted.wait(), 3)
         self.expect_equal((primary, holder, other), "app.db", rows)
 
-    def test_a_node_that_is_killed(self):
+    def test_halt_ends_when_holder_is_killed(self):
         primary, holder, other = self.trio()
         halted = Halted(self, holder, "app.db", 1000, 100000, 0.01)
         halted.wait_rows(20)
@@ -261,7 +261,7 @@ class Ends(HaltCase):
         self.assertNotIn("diverged", holder.status())
         self.expect_equal((primary, holder, other), "app.db", rows)
 
-    def test_a_node_that_stops(self):
+    def test_halt_ends_when_holder_stops(self):
         primary, holder, _ = self.trio()
         halted = Halted(self, holder, "app.db", 1000, 100000, 0.01)
         halted.wait_rows(5)
@@ -270,7 +270,7 @@ class Ends(HaltCase):
         with connect(primary.path("app.db"), timeout=3) as db:
             db.execute("INSERT INTO t VALUES(900, 'after')")
 
-    def test_a_primary_that_is_killed(self):
+    def test_halt_ends_when_primary_is_killed(self):
         primary, holder, other = self.trio()
         halted = Halted(self, holder, "app.db", 1000, 100000, 0.01)
         halted.wait_rows(20)
@@ -284,7 +284,7 @@ class Ends(HaltCase):
         self.assertIn(rows, (100 + done, 101 + done))
         self.expect_equal((primary, holder, other), "app.db", rows)
 
-    def test_a_transaction_that_outlives_it(self):
+    def test_transaction_cannot_commit_after_halt_ends(self):
         primary, holder, other = self.trio()
         halted = Halted(self, holder, "app.db", program=DAWDLER)
         halted.wait_rows(1)
@@ -300,7 +300,7 @@ class Ends(HaltCase):
         halted.process.send_signal(signal.SIGCONT)
         self.assertEqual(halted.wait(), 3)
 
-    def test_connections_that_break(self):
+    def test_halt_survives_broken_connections(self):
         primary = self.node("primary")
         self.make(primary, "app.db")
         proxy = Proxy(primary.port)
@@ -320,7 +320,7 @@ class Ends(HaltCase):
         self.assertEqual(halted.wait(), 0, halted.lines()[-3:])
         self.expect_equal((primary, holder), "app.db", 500)
 
-    def test_ids(self):
+    def test_requests_require_the_halt_id(self):
         primary, holder, _ = self.trio()
         image = self.file("image", "x" * 200)
         code, halt = self.halt(primary, database="app.db", node="somebody")
@@ -340,7 +340,7 @@ class Ends(HaltCase):
         self.assertEqual(self.halt(primary, "DELETE", database="app.db", id=halt["id"])[0], 200)
         connect(primary.path("app.db"), timeout=1).execute("DELETE FROM t WHERE id = 1")
 
-    def test_on_the_primary_it_just_runs(self):
+    def test_command_runs_directly_on_primary(self):
         primary = self.node("primary")
         self.make(primary, "app.db")
         out, _ = self.sluice("run", "--url", primary.url, "--halt", "app.db", "--", "echo", "there")
@@ -369,7 +369,7 @@ class HotRestart(HaltCase):
         holder.wait_worker(after=holder.kill_worker())
         return primary, holder, reader, halted
 
-    def test_the_holder_s_worker_is_killed(self):
+    def test_holder_worker_is_killed(self):
         primary, holder, reader, halted = self.check_holder(WRITER)
         self.assertEqual(halted.wait(), 3)
         with connect(primary.path("app.db"), timeout=60) as patient:
@@ -379,7 +379,7 @@ class HotRestart(HaltCase):
         self.assertIn(rows, (101 + halted.done(), 102 + halted.done()))  # one may have been under way
         self.expect_equal((primary, holder), "app.db", rows)
 
-    def test_in_the_middle_of_a_transaction(self):
+    def test_holder_worker_is_killed_during_transaction(self):
         primary, holder, reader, halted = self.check_holder(DAWDLER)
         self.assertEqual(reader.execute("SELECT count(*) FROM t").fetchone()[0], 100)
         os.kill(int(halted.lines()[0]), signal.SIGUSR1)
@@ -388,7 +388,7 @@ class HotRestart(HaltCase):
             patient.execute("INSERT INTO t VALUES(900, 'after')")
         self.expect_equal((primary, holder), "app.db", 101)
 
-    def test_the_primary_s_worker_is_killed(self):
+    def test_primary_worker_is_killed(self):
         primary = self.guarded("primary")
         self.make(primary, "app.db")
         holder = self.node("holder", primary)
@@ -431,7 +431,7 @@ class Failover(RoleCase):
             self.assertEqual(integrity(node.path(database)), "ok")
             node.verify(database)
 
-    def test_the_holder_becomes_the_primary(self):
+    def test_holder_becomes_the_primary(self):
         one, two = self.pair()
         halted = {database: Halted(self, two, database, first, 100000, 0.005) for database, first in zip(self.DATABASES, (1000, 300000))}
         for program in halted.values():
@@ -449,7 +449,7 @@ class Failover(RoleCase):
         for database, program in halted.items():
             self.expect_rows((two, one), database, program)
 
-    def test_the_primary_begins_another_epoch(self):
+    def test_halt_ends_when_primary_starts_new_epoch(self):
         one, two = self.pair()
         halted = Halted(self, two, "wal.db", 1000, 100000, 0.005)
         halted.wait_rows(30)

@@ -138,7 +138,7 @@ class ReplicaCase(HotRestartCase):
         self.addCleanup(process.kill)
         return lambda: json.loads(process.communicate(timeout=60)[0])
 
-    def test_readers_go_on(self):
+    def test_readers_survive_hot_restarts(self):
         primary, replica, finish = self.run_with([])
         readers = self.start_readers(replica)
         kills = self.kill_for(replica, SECONDS, seed=SEED)
@@ -150,7 +150,7 @@ class ReplicaCase(HotRestartCase):
 
 
 class Replica(ReplicaCase):
-    def test_a_deleted_database_stays_for_who_reads_it(self):
+    def test_deleted_database_remains_readable_while_open(self):
         """Its file outlives the process, or the next database by that name could get its inode, and with it the kernel's old pages."""
         primary = self.node("primary")
         replica = self.guarded("replica", primary)
@@ -177,7 +177,7 @@ class Replica(ReplicaCase):
         wait_until(lambda: os.listdir(os.path.join(replica.data, "unlinked")) == [], 30, "what nobody has open is gone")
         replica.stop()
 
-    def test_a_file_in_the_way_stays_for_who_has_it_open(self):
+    def test_quarantined_file_remains_usable_while_open(self):
         """The primary has a database where the replica has a file of its own, which is moved to lost+found."""
         primary = self.node("primary")
         replica = self.guarded("replica", primary)
@@ -197,7 +197,7 @@ class Replica(ReplicaCase):
         self.assertEqual(count(replica.path("a.db")), 10)
         replica.stop()
 
-    def test_the_process_before_has_made_its_last_store(self):
+    def test_new_worker_waits_for_previous_wal_index_process(self):
         """Plain path: wal-indexes are stored into by a process that may outlive the node that asked for it."""
         primary = self.node("primary")
         replica = self.guarded("replica", primary, ["--io", "plain"])
@@ -238,7 +238,7 @@ class Replica(ReplicaCase):
         self.check(primary, replica)
 
 
-    def test_writers_never_come_before_the_locks(self):
+    def test_new_databases_are_locked_before_writers_can_open_them(self):
         """replica-writes: wait. Workers die while they put new databases in place, and clients are there at once."""
         primary = self.node("primary")
         replica = self.guarded("replica", primary, ["--replica-writes", "wait"])
@@ -263,7 +263,7 @@ class Replica(ReplicaCase):
         replica.stop()
 
 
-    def test_writers_do_not_come_when_the_supervisor_gives_up(self):
+    def test_writers_cannot_commit_when_supervisor_gives_up(self):
         """The locks end with it, but nobody would hear of what a client that waits for them commits then."""
         primary = self.node("primary")
         replica = self.guarded("replica", primary, ["--replica-writes", "wait"])
@@ -314,7 +314,7 @@ class Ends(HotRestartCase):
         fill(db, rows)
         return db
 
-    def test_a_crash_is_taken_over(self):
+    def test_crash_triggers_hot_restart(self):
         node = self.guarded("primary")
         db = self.write(node)
         for number in (signal.SIGSEGV, signal.SIGABRT):
@@ -327,7 +327,7 @@ class Ends(HotRestartCase):
         db.close()
         node.stop()
 
-    def test_what_a_client_holds_goes_on(self):
+    def test_client_locks_mappings_and_transactions_survive(self):
         """Locks, mappings and open transactions."""
         node = self.guarded("primary")
         db = self.write(node)
@@ -345,7 +345,7 @@ class Ends(HotRestartCase):
         node.stop()
         self.assertEqual(count(os.path.join(node.data, "fs", "a.db")), 11)
 
-    def test_the_way_to_the_mount_point_may_be_a_link(self):
+    def test_mount_path_may_contain_a_symlink(self):
         node = self.guarded("primary")
         node.stop()
         real = node.mount
@@ -383,7 +383,7 @@ class Ends(HotRestartCase):
                 file.write(b"x" * 100000)
             os.unlink(node.path(f"file{i}"))
 
-    def test_the_watch_is_kept_up(self):
+    def test_connection_watch_is_restarted(self):
         """Without it nobody would help a killed node to end one of whose threads waits for its own mount."""
         nodes = [self.node("alone"), self.guarded("guarded"), ServiceNode(BINARY, self.root, "service")]
         self.addCleanup(nodes[2].close)
@@ -395,7 +395,7 @@ class Ends(HotRestartCase):
                 wait_until(lambda of=pid, old=watch: child_of(of, "internal-watch") not in (None, old), 30, "another watch")
             node.stop()
 
-    def test_the_supervisor_dies_alone(self):
+    def test_worker_survives_supervisor_death(self):
         node = self.guarded("primary")
         db = self.write(node)
         worker = node.worker()
@@ -408,7 +408,7 @@ class Ends(HotRestartCase):
         wait_until(lambda: not is_mounted(node.mount), 30, "the worker stops and unmounts")
         wait_until(lambda: not node.orphans(), 30, "the worker ends")
 
-    def test_both_die(self):
+    def test_node_starts_after_supervisor_and_worker_die(self):
         node = self.guarded("primary")
         db = self.write(node)
         db.close()
@@ -419,7 +419,7 @@ class Ends(HotRestartCase):
         self.assertEqual(count(node.path("a.db")), 10)
         node.stop()
 
-    def test_the_application_stays(self):
+    def test_application_survives_hot_restart(self):
         node = SupervisedNode(BINARY, self.root, "app")
         self.addCleanup(node.close)
         pid_file = os.path.join(self.root, "pid")
@@ -450,7 +450,7 @@ class Upgrade(HotRestartCase):
         shutil.copy(by, self.program + ".new")
         os.rename(self.program + ".new", self.program)
 
-    def test_another_program_takes_over(self):
+    def test_upgrade_switches_to_new_binary(self):
         node = SupervisedNode(self.program, self.root, "primary")
         self.addCleanup(node.close)
         node.start()
@@ -485,7 +485,7 @@ class Systemd(HotRestartCase):
         node.start()
         return node
 
-    def test_applications_go_on(self):
+    def test_applications_survive_hot_restarts(self):
         node = self.service()
         finish = self.clients(node.mount, "wal", "delete", "files")
         for database in ("wal.db", "delete.db"):
@@ -528,7 +528,7 @@ class Systemd(HotRestartCase):
         self.assertEqual(count(node.path("a.db")), 20)
         node.stop()
 
-    def test_what_cannot_be_taken_over_does_not_hold_applications_up(self):
+    def test_unusable_restart_state_does_not_block_applications(self):
         """systemd would start one process after the other, for ever."""
         node = self.service()
         db = connect(node.path("a.db"))

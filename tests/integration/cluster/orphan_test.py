@@ -90,7 +90,7 @@ def ids(path):
 
 
 class Orphans(ClusterCase):
-    def test_every_kind_at_once(self):
+    def test_fences_orphans_in_every_state(self):
         primary, replica = self.pair()
         names = ("normal.db", "full.db", "open.db", "idle.db", "read.db", "quiet.db")
         for name in names:
@@ -136,7 +136,7 @@ class Orphans(ClusterCase):
         self.assertEqual(os.listdir(os.path.join(primary.data, "fenced")), [])
         self.assertNotIn("orphans", json.dumps(primary.status()))
 
-    def test_the_next_node_dies_while_it_fences(self):
+    def test_fencing_survives_repeated_kills(self):
         """SIGKILL at random times from the first moment of a start on, over and over, with writers that never stop."""
         rng = random.Random(int(os.environ.get("SLUICE_FENCE_SEED", "1")))
         primary, replica = self.pair()
@@ -175,7 +175,7 @@ class Orphans(ClusterCase):
         with open(node.log_path, "ab") as log:
             return subprocess.Popen(DIE_WITH_PARENT + command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
 
-    def test_readers_of_a_replica(self):
+    def test_replica_readers_are_fenced(self):
         primary, replica = self.pair()
         wal_database(primary, "a.db")
         wait_same_position(primary, replica, "a.db")
@@ -199,7 +199,7 @@ class Orphans(ClusterCase):
         self.addCleanup(subprocess.run, ["umount", "-l", disk], check=True, timeout=30)
         return disk
 
-    def test_the_next_worker_refuses_what_this_one_refused(self):
+    def test_refused_databases_stay_refused_after_hot_restart(self):
         """A worker that takes the mount over cannot tell orphans from clients: it does what the one before it found out."""
         disk = self.disk_without_fences()
         node = SupervisedNode(BINARY, disk, "primary")
@@ -227,7 +227,7 @@ class Orphans(ClusterCase):
         node.start()
         self.assertTrue(orphan.acknowledged() <= ids(node.path("a.db")), "acknowledged commits are missing")
 
-    def test_where_nothing_can_be_fenced_only_that_database_is_refused(self):
+    def test_only_affected_database_is_refused_when_fencing_is_unsupported(self):
         disk = self.disk_without_fences()
         node = Node(BINARY, disk, "primary")
         self.addCleanup(node.close)

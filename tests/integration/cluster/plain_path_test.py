@@ -38,7 +38,7 @@ class PlainPath(ClusterCase):
         wait_same_position(primary, replica, "app.db")
         return primary, replica, db
 
-    def test_another_helper_goes_on(self):
+    def test_wal_index_process_is_replaced_after_a_crash(self):
         primary, replica, db = self.pair_with_data()
         self.assertEqual(primary.status()["io"], "plain")
         self.assertEqual(helpers_of(primary), [])
@@ -57,7 +57,7 @@ class PlainPath(ClusterCase):
         self.assertEqual(reader.execute("PRAGMA integrity_check").fetchone()[0], "ok")
         replica.verify("app.db")
 
-    def test_helper_ends_with_the_node(self):
+    def test_wal_index_process_exits_with_the_node(self):
         primary, replica, db = self.pair_with_data()
         reader = sqlite3.connect(f"file:{replica.path('app.db')}?mode=ro", uri=True, isolation_level=None)
         self.addCleanup(reader.close)
@@ -74,7 +74,7 @@ class PlainPath(ClusterCase):
         replica.stop()
         primary.stop()
 
-    def test_databases_that_nobody_changes_sleep(self):
+    def test_unchanged_databases_become_idle(self):
         """More of them than are kept open: for those that sleep the kernel has no wal-index, until a reader makes one."""
         count, read = 300, range(0, 300, 25)
         primary = self.node("primary", extra=PLAIN, start=False)

@@ -58,7 +58,7 @@ class Quorum(ClusterCase):
         replica.wait_ready()
         return primary, replica
 
-    def test_without_a_replica_commits_fail_and_reading_goes_on(self):
+    def test_commits_fail_and_reads_succeed_without_a_replica(self):
         primary, replica = self.gated_pair()
         db = connect(primary.path("a.db"))
         self.addCleanup(db.close)
@@ -95,7 +95,7 @@ class Quorum(ClusterCase):
         wait_same_position(primary, replica, "a.db")
         self.assertEqual(numbers(replica.path("a.db")), {1, 3})
 
-    def test_nothing_acknowledged_is_lost_with_the_primary(self):
+    def test_acknowledged_commits_survive_loss_of_primary(self):
         primary, replica = self.gated_pair()
         modes = [("wal", "normal"), ("wal", "full"), ("wal", "off"), ("delete", "full"), ("truncate", "off"), ("persist", "normal")]
         writers = [Writer(primary.path(f"{journal}-{sync}.db"), journal, sync) for journal, sync in modes]
@@ -123,7 +123,7 @@ class Quorum(ClusterCase):
 
 
 class HotRestart(ClusterCase):
-    def test_a_commit_goes_on_waiting_when_the_worker_is_killed(self):
+    def test_commit_keeps_waiting_across_hot_restart(self):
         primary = SupervisedNode(BINARY, self.root, "primary", extra=["--sync", "2", "--sync-timeout", "60s"])
         self.addCleanup(primary.close)
         primary.start()

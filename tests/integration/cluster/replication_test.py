@@ -101,7 +101,7 @@ class TwoNodes(ClusterCase):
         for node in (primary, replica):
             self.sluice("verify", "--url", node.url, "big.db")
 
-    def test_status_of_both(self):
+    def test_status_of_primary_and_replica(self):
         primary, replica = self.pair()
         db = connect(primary.path("a.db"))
         self.addCleanup(db.close)
@@ -174,11 +174,11 @@ class ReplicaWrites(ClusterCase):
         wait_same_position(primary, replica, "a.db")
         self.assertEqual(writer.execute("SELECT count(*) FROM t").fetchone()[0], 11)
 
-    def test_a_stop_lets_no_waiting_writer_in(self):
+    def test_waiting_writer_cannot_commit_during_shutdown(self):
         """Nobody would ever hear of what it commits."""
         self.stop_under_a_writer(lambda db: self.assertEqual(db.execute("SELECT count(*) FROM t").fetchone()[0], 10))
 
-    def test_a_stop_lets_nobody_begin(self):
+    def test_new_writer_cannot_begin_during_shutdown(self):
         self.stop_under_a_writer(lambda db: None)  # it has not looked for a WAL yet
 
     def stop_under_a_writer(self, prepare):

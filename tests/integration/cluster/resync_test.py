@@ -32,7 +32,7 @@ class Resync(ClusterCase):
 
         wait_until(gone, 60, "the log is short")
 
-    def test_what_differs_is_sent_while_writers_and_readers_go_on(self):
+    def test_sends_differing_pages_during_writes_and_reads(self):
         primary = self.node("primary", extra=SHORT_LOG)
         replica = self.node("replica", primary, SHORT_LOG)
         replica.wait_ready()
@@ -80,7 +80,7 @@ class Resync(ClusterCase):
         received = replica.status()["primary"]["bytes_received"]
         self.assertLess(received, size / 4, "more than what differs")
 
-    def test_a_flipped_page_is_repaired_from_the_primary(self):
+    def test_flipped_page_is_repaired_from_the_primary(self):
         primary = self.node("primary")
         replica = self.node("replica", primary, ("--scrub-interval", "300ms", "--scrub-rate", "0"))
         replica.wait_ready()

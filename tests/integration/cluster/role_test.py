@@ -143,7 +143,7 @@ class RoleCase(ClusterCase):
 
 
 class Roles(RoleCase):
-    def test_a_full_disk_delays_a_change_and_ends_nobody(self):
+    def test_full_disk_delays_role_change_without_stopping_clients(self):
         data = os.path.join(self.root, "one-data")
         small_disk(data, 16)
         self.addCleanup(detach, data)
@@ -178,7 +178,7 @@ class Roles(RoleCase):
         os.unlink(filler)
         self.assertEqual(one.status()["role"], "replica")
 
-    def test_there_and_back(self):
+    def test_roles_switch_back_and_forth_under_load(self):
         one, two = self.role_pair()
         clients = {(node, database, role): Client(self, role, node, database, f"{role}-{node.name}")
                    for node in (one, two) for database in self.DATABASES for role in ("write", "read")}
@@ -205,7 +205,7 @@ class Roles(RoleCase):
         two.quit()
         one.quit()
 
-    def test_who_does_not_end_a_transaction_is_stopped(self):
+    def test_role_change_fails_transactions_that_stay_open(self):
         one, two = self.role_pair()
         stuck = {}
         for database in self.DATABASES:
@@ -230,7 +230,7 @@ class Roles(RoleCase):
             self.assertEqual(set(name for name, _ in self.rows(one, database)), {"after"})
             self.assertEqual(integrity(one.path(database)), "ok")
 
-    def test_a_node_ends_while_somebody_is_still_in_a_transaction(self):
+    def test_transaction_open_at_node_exit_is_rolled_back(self):
         """The database file has pages of it, and its journal. They are rolled back; nothing is put aside."""
         one, two = self.role_pair()
         writer = Client(self, "write", one, "delete.db", "before")
@@ -255,7 +255,7 @@ class Roles(RoleCase):
         with open(one.log_path, encoding="utf-8") as log:
             self.assertNotIn("a snapshot is needed", log.read())
 
-    def test_a_long_reader_keeps_its_pages_and_nobody_waits(self):
+    def test_long_reader_keeps_snapshot_without_blocking_role_change(self):
         one, two = self.role_pair()
         writer = Client(self, "write", one, "wal.db", "before")
         writer.wait_more(50)
@@ -284,7 +284,7 @@ class Roles(RoleCase):
         with open(one.log_path, encoding="utf-8") as log:
             self.assertNotIn("a snapshot is needed", log.read())
 
-    def test_who_has_no_room_for_what_is_in_the_wal_does_not_lead(self):
+    def test_promotion_fails_without_space_to_checkpoint_the_wal(self):
         """It stays a replica, and can lead when there is."""
         one = self.role_node("one")
         db = connect(one.path("a.db"))
@@ -312,7 +312,7 @@ class Roles(RoleCase):
         reader.execute("INSERT INTO t(text) VALUES('here')")
         reader.close()
 
-    def test_what_a_killed_application_left(self):
+    def test_role_change_keeps_commits_of_killed_application(self):
         """A WAL that nobody has folded into its database; both roles, twice."""
         one, two = self.role_pair()
         done = {database: [] for database in self.DATABASES}

@@ -89,7 +89,7 @@ class Rootless(ClusterCase):
         replica.stop()
         primary.stop()
 
-    def test_native_and_allow_other_say_what_is_missing(self):
+    def test_native_and_allow_other_report_missing_privileges(self):
         node = self.node_of(USER, "primary")
 
         def refused(code, *flags):

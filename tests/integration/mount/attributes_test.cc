@@ -23,7 +23,7 @@ off_t size_by_descriptor(int fd) {
 }
 
 // The kernel answers for a -wal that nobody writes to, and asks again once somebody did.
-TEST_F(AttributesTest, ASideFileIsAskedForOnlyAfterItChanged) {
+TEST_F(AttributesTest, SideFileAttributesAreCachedUntilTheFileChanges) {
   observer_.leave_side_files_alone();
   write_text(at("a.db"), "");
   write_text(at("a.db-wal"), "frames");
@@ -33,7 +33,7 @@ TEST_F(AttributesTest, ASideFileIsAskedForOnlyAfterItChanged) {
   EXPECT_LE(requests("GETATTR") + requests("LOOKUP"), before + 1);
 }
 
-TEST_F(AttributesTest, TheSizeOfASideFileIsTrueAfterEveryWriteOfAnotherProcess) {
+TEST_F(AttributesTest, SideFileSizeReflectsWritesOfOtherProcesses) {
   observer_.leave_side_files_alone();
   write_text(at("a.db"), "");
   write_text(at("a.db-wal"), "");

@@ -100,7 +100,7 @@ TEST_F(DirectoryTest, CachedReadsCostNoRequest) {
   EXPECT_EQ(requests("READ"), reads);
 }
 
-TEST_F(DirectoryTest, NamesAreRememberedAlsoMissingOnes) {
+TEST_F(DirectoryTest, PositiveAndNegativeLookupsAreCached) {
   write_text(at("f"), "x");
   EXPECT_EQ(::access(at("missing").c_str(), F_OK), -1);
   struct stat st {};
@@ -138,7 +138,7 @@ TEST_F(DirectoryTest, RenameMovesAndReplaces) {
   EXPECT_EQ(errno, EINVAL);
 }
 
-TEST_F(DirectoryTest, RenamedDirectoryTakesItsChildrenAlong) {
+TEST_F(DirectoryTest, DirectoryRenameMovesChildren) {
   fs::create_directories(at("x/y"));
   write_text(at("x/y/f"), "1");
   const UniqueFd open_file(::open(at("x/y/f").c_str(), O_RDWR));
@@ -242,7 +242,7 @@ TEST_F(DirectoryTest, SymlinksModesTimesAndRefusals) {
   EXPECT_EQ(::fsync(dir.get()), 0);
 }
 
-TEST_F(DirectoryTest, OtherUsersGetTheirOwnFilesAndNoOthers) {
+TEST_F(DirectoryTest, EnforcesOwnershipAndPermissionsForOtherUsers) {
   ASSERT_EQ(::mkdir(at("open").c_str(), 0755), 0);
   ASSERT_EQ(::chmod(at("open").c_str(), 0777), 0);
   write_text(at("secret"), "x");
@@ -264,7 +264,7 @@ TEST_F(DirectoryTest, OtherUsersGetTheirOwnFilesAndNoOthers) {
   EXPECT_EQ(stat_of(backing("open/dir")).st_mode & 07777, 0750u);
 }
 
-TEST_F(DirectoryTest, SetGroupIdDirectoryPassesItsGroupOn) {
+TEST_F(DirectoryTest, GroupIsInheritedFromSetGroupIdDirectory) {
   ASSERT_EQ(::mkdir(at("shared").c_str(), 0755), 0);
   ASSERT_EQ(::chown(at("shared").c_str(), 0, 777), 0);
   ASSERT_EQ(::chmod(at("shared").c_str(), 02775), 0);

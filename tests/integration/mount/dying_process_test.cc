@@ -129,7 +129,7 @@ class DyingProcess : public testing::TestWithParam<Dies> {
   pid_t pid_ = -1;
 };
 
-TEST_P(DyingProcess, EndsWhenAnswered) {
+TEST_P(DyingProcess, ExitsWhenItsRequestIsAnswered) {
   start(Watch::no);
   const auto deadline = steady_clock::now() + std::chrono::milliseconds(kPatience_ms);
   while (!(is_dying(pid_) && what_remains(pid_) == Remains::mount)) {
@@ -208,7 +208,7 @@ class DyingProcessThatWaitsForAPage : public DyingProcess {
   static constexpr std::uint64_t kFile = 2;
 };
 
-TEST_P(DyingProcessThatWaitsForAPage, EndsWhenItsClientTriesAgain) {
+TEST_P(DyingProcessThatWaitsForAPage, ExitsWhenTheClientRetries) {
   pid_ = ::fork();
   ASSERT_GE(pid_, 0);
   if (pid_ == 0) serve_until_read();
@@ -238,12 +238,12 @@ TEST_P(DyingProcessThatWaitsForAPage, EndsWhenItsClientTriesAgain) {
   EXPECT_TRUE(WEXITSTATUS(status) == EINTR || WEXITSTATUS(status) == EIO) << WEXITSTATUS(status);
 }
 
-TEST_P(DyingProcess, IsAnsweredByItsWatch) {
+TEST_P(DyingProcess, WatchAnswersPendingRequests) {
   start(Watch::answers);
   expect_end();
 }
 
-TEST_P(DyingProcess, IsCutOffByItsWatch) {
+TEST_P(DyingProcess, WatchAbortsTheConnection) {
   start(Watch::aborts);
   pollfd aborted{aborted_.get(), POLLIN, 0};
   ASSERT_EQ(::poll(&aborted, 1, kPatience_ms), 1) << "the watch does nothing";

@@ -45,7 +45,7 @@ TEST_F(LifecycleTest, RefusesBadMountPoints) {
 }
 
 // SQLite opens journals by their path, also when the node has just died and nothing is mounted there.
-TEST_F(LifecycleTest, WhatClientsLeftUnderTheMountIsNoObstacle) {
+TEST_F(LifecycleTest, LeftoverJournalsDoNotPreventMounting) {
   MountOptions o = options();
   o.mountpoint = directory_ + "/point";
   std::filesystem::create_directory(o.mountpoint);
@@ -75,7 +75,7 @@ TEST_F(LifecycleTest, ReplacesTheMountOfADeadNode) {
   EXPECT_TRUE(std::filesystem::is_empty(o.mountpoint));  // nothing is mounted below either
 }
 
-TEST_F(LifecycleTest, ForeignDeadMountIsNamedWithItsCure) {
+TEST_F(LifecycleTest, ForeignDeadMountErrorGivesTheRemedy) {
   MountOptions o = options();
   o.mountpoint = directory_ + "/dead";
   leave_dead_mount(o.mountpoint, "fuse.other");
@@ -83,7 +83,7 @@ TEST_F(LifecycleTest, ForeignDeadMountIsNamedWithItsCure) {
   ::umount2(o.mountpoint.c_str(), MNT_DETACH);
 }
 
-TEST_F(LifecycleTest, NeedsCapabilityAndSaysSo) {
+TEST_F(LifecycleTest, ReportsMissingCapability) {
   const int failed = in_child([&] {
     std::filesystem::create_directory(directory_ + "/m2");
     ::chmod(backing_.c_str(), 0755);
@@ -98,7 +98,7 @@ TEST_F(LifecycleTest, NeedsCapabilityAndSaysSo) {
   EXPECT_EQ(failed, 0);
 }
 
-TEST_F(LifecycleTest, TakesThePathThatItIsToldOrCan) {
+TEST_F(LifecycleTest, SelectsRequestedOrAvailableIoPath) {
   EXPECT_EQ(mount_->io_path(), test_io_path());
   EXPECT_EQ(mount_->access().passthrough(), !plain_path());
   stop_mount();
@@ -204,7 +204,7 @@ TEST_F(LifecycleTest, ExternalUnmountEndsTheSession) {
   EXPECT_EQ(ended, 1);
 }
 
-TEST_F(LifecycleTest, StopIsNotTheEndOfTheSession) {
+TEST_F(LifecycleTest, StopDoesNotInvokeSessionEndCallback) {
   std::atomic<int> ended{0};
   mount_->on_session_end([&] { ++ended; });
   EXPECT_TRUE(mount_->stop(1000));
@@ -235,7 +235,7 @@ TEST_F(LifecycleTest, InvalidateShowsChangedPages) {
   mount_->access().invalidate("never/looked/up", 0, 0);
 }
 
-TEST_F(LifecycleTest, FilesInstalledBesideTheMountAppear) {
+TEST_F(LifecycleTest, FilesInstalledInBackingDirectoryAppear) {
   write_text(at("f"), "old");
   const UniqueFd old_file(::open(at("f").c_str(), O_RDWR));
   struct stat before {};
@@ -293,7 +293,7 @@ TEST_F(LifecycleTest, OpenFileKeepsItsLockDomainAcrossInvalidation) {
   EXPECT_EQ(locked.error().code, Errc::busy);
 }
 
-TEST_F(LifecycleTest, LocksConflictBetweenClientsAndOurselves) {
+TEST_F(LifecycleTest, LocksConflictBetweenClientsAndNode) {
   sqlite("app.db", "PRAGMA journal_mode=WAL; CREATE TABLE t(x);");
   auto try_posix = [&](const std::string& file, short type, off_t start) {
     return in_child([&] {

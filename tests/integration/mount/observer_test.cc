@@ -81,7 +81,7 @@ TEST_F(ObserverTest, PersistModeCommit) {
   EXPECT_EQ(count(ops, "unlink"), 0u);
 }
 
-TEST_F(ObserverTest, WalCommitIsSilentAndCheckpointIsNot) {
+TEST_F(ObserverTest, ObservesCheckpointsButNotWalCommits) {
   sqlite("app.db", "PRAGMA journal_mode=WAL; CREATE TABLE t(x);");
   // The last connection's close checkpoints: gate on the database, then the -wal and -shm go.
   const auto ops = changes_of("app.db", "INSERT INTO t VALUES(1);");
@@ -136,7 +136,7 @@ TEST_F(ObserverTest, MultiDatabaseCommitHasASuperJournal) {
   EXPECT_LT(index(ops, "unlink super-journal"), index(ops, "unlink journal a.db-journal"));
 }
 
-TEST_F(ObserverTest, CopiedInDatabaseIsOneFromItsFirstWrite) {
+TEST_F(ObserverTest, CopiedDatabaseIsClassifiedAtFirstWrite) {
   sqlite("app.db", "CREATE TABLE t(x); INSERT INTO t VALUES(42);");
   const std::string content = read_text(at("app.db"));
   observer_.take();
@@ -192,7 +192,7 @@ TEST_F(ObserverTest, RenameAndUnlinkOfDatabasesAndDirectories) {
                           "rename database b.db e/c.db", "unlink database e/c.db"));
 }
 
-TEST_F(ObserverTest, FilesWithoutANameAreMarked) {
+TEST_F(ObserverTest, OperationsOnUnlinkedFilesAreFlagged) {
   sqlite("app.db", "CREATE TABLE t(x);");
   const UniqueFd fd(::open(at("app.db").c_str(), O_RDWR));
   ASSERT_EQ(::pwrite(fd.get(), "x", 1, 5000), 1);
@@ -229,7 +229,7 @@ TEST_F(ObserverTest, RefusalsReachTheClient) {
 }
 
 // Linux 7 keeps in its cache what a WRITE that failed wanted to be there.
-TEST_F(ObserverTest, WhatARefusedWriteWantedToWriteIsNotRead) {
+TEST_F(ObserverTest, DataOfRefusedWriteIsNotReadable) {
   sqlite("app.db", "CREATE TABLE t(x); INSERT INTO t VALUES(zeroblob(20000));");
   write_text(backing("app.db-journal"), std::string(8192, 'j'));
   for (const std::string name : {"app.db", "app.db-journal"}) {
@@ -248,7 +248,7 @@ TEST_F(ObserverTest, WhatARefusedWriteWantedToWriteIsNotRead) {
   }
 }
 
-TEST_F(ObserverTest, WhoConnectsFirstReadsTheWalThatIsThere) {
+TEST_F(ObserverTest, FirstClientReadsCurrentWalContent) {
   sqlite("app.db", "PRAGMA journal_mode=WAL; CREATE TABLE t(x);");
   write_text(backing("app.db-wal"), std::string(10'000, 'a'));
   write_text(backing("app.db-shm"), std::string(32'768, 's'));
@@ -300,7 +300,7 @@ TEST_F(ObserverTest, ParkedOperationsServeAWholeWorkload) {
   EXPECT_GT(observer_.parked(), 100u);
 }
 
-TEST_F(ObserverTest, AnotherOneTakesOverAndIsToldWhatIsOpen) {
+TEST_F(ObserverTest, ReplacementObserverIsNotifiedOfOpenFiles) {
   sqlite("app.db", "PRAGMA journal_mode=WAL; CREATE TABLE t(x);");
   const UniqueFd before(::open(at("app.db").c_str(), O_RDWR | O_CLOEXEC));
   const UniqueFd closed(::open(at("app.db").c_str(), O_RDONLY | O_CLOEXEC));
@@ -322,7 +322,7 @@ TEST_F(ObserverTest, AnotherOneTakesOverAndIsToldWhatIsOpen) {
   EXPECT_EQ(mount_->databases_in_use(), std::set<std::string>{"app.db"});
 }
 
-TEST_F(ObserverTest, WhoOpensADatabaseForWritingWaitsWhileTheRoleChanges) {
+TEST_F(ObserverTest, OpenForWritingWaitsDuringRoleChange) {
   sqlite("app.db", "CREATE TABLE t(x);");
   mount_->hold_back_writers(true);
   EXPECT_EQ(::open(at("app.db").c_str(), O_RDWR | O_CLOEXEC), -1);

@@ -93,7 +93,7 @@ class Client {
 
 class SqliteMountTest : public MountFixture {};
 
-TEST_F(SqliteMountTest, WhatAWalInsertCosts) {
+TEST_F(SqliteMountTest, WalInsertNeedsFewRequests) {
   ASSERT_EQ(sqlite("app.db", "PRAGMA journal_mode=WAL; CREATE TABLE t(x);"), "wal");
   Client db(at("app.db"));
   ASSERT_TRUE(db.run("PRAGMA synchronous=NORMAL; INSERT INTO t VALUES(1);"));

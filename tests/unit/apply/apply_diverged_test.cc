@@ -82,7 +82,7 @@ class ApplyDiverged : public testing::Test {
   int number = 0;
 };
 
-TEST_F(ApplyDiverged, WhatThePrimaryLacksIsKeptAndTheRestIsItsOwn) {
+TEST_F(ApplyDiverged, SavesDivergedChangeSetsAndInstallsPrimaryContent) {
   for (int i = 0; i < 3; ++i) commit(true, false);
   for (int i = 0; i < 5; ++i) commit(false, true);
   const Pos mine = ours.pos();
@@ -112,7 +112,7 @@ TEST_F(ApplyDiverged, WhatThePrimaryLacksIsKeptAndTheRestIsItsOwn) {
   EXPECT_TRUE(file_content(lost(kept[0].copy)) == ours.content());
 }
 
-TEST_F(ApplyDiverged, WhoIsOnlyBehindLosesNothing) {
+TEST_F(ApplyDiverged, LaggingReplicaIsNotReportedAsDiverged) {
   for (int i = 0; i < 5; ++i) commit(false, true);
   node.database("app.db")->follow(history());
   ASSERT_TRUE(resync().has_value());
@@ -120,7 +120,7 @@ TEST_F(ApplyDiverged, WhoIsOnlyBehindLosesNothing) {
   EXPECT_TRUE(reports().empty());
 }
 
-TEST_F(ApplyDiverged, WhoIsTooFarBehindToCompareKeepsAllUnlessItFollowedThisEpoch) {
+TEST_F(ApplyDiverged, SavesFullCopyWithoutAncestorUnlessEpochWasAdopted) {
   for (int i = 0; i < 5; ++i) commit(false, true);
   History unknown = history();
   unknown.history_samples.clear();
@@ -141,7 +141,7 @@ TEST_F(ApplyDiverged, WhoIsTooFarBehindToCompareKeepsAllUnlessItFollowedThisEpoc
   EXPECT_FALSE(reports()[0].copy.empty());
 }
 
-TEST_F(ApplyDiverged, NothingIsReplacedWhileThereIsNoRoomToKeepIt) {
+TEST_F(ApplyDiverged, ResyncWaitsForSpaceToSaveDivergedData) {
   commit(true, false);
   for (int i = 0; i < 2; ++i) commit(false, true);
   const Pos mine = ours.pos();
@@ -159,7 +159,7 @@ TEST_F(ApplyDiverged, NothingIsReplacedWhileThereIsNoRoomToKeepIt) {
   EXPECT_EQ(node.store().find("app.db")->waiting(), "");
 }
 
-TEST_F(ApplyDiverged, TheSameRangeTwiceIsKeptTwice) {
+TEST_F(ApplyDiverged, RepeatedDivergenceIsSavedSeparately) {
   commit(true, false);
   node.database("app.db")->follow(history());
   ASSERT_TRUE(resync().has_value());
@@ -182,7 +182,7 @@ TEST_F(ApplyDiverged, TheSameRangeTwiceIsKeptTwice) {
   EXPECT_TRUE(file_content(lost("app.db/" + reports()[0].files.at(0))) == first);
 }
 
-TEST_F(ApplyDiverged, NothingOfAnOlderEpochGetsPastAPromise) {
+TEST_F(ApplyDiverged, RejectsOlderEpochAfterPromise) {
   const auto database = node.database("app.db");
   step(ours.sql(), 100);
   const ChangeSet change = ours.next();

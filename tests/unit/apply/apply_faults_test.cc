@@ -91,7 +91,7 @@ class ApplyFaults : public testing::Test {
 //                                                  the database is fine: goes on
 //   ... fails: the file lacks pages for good
 //                                                  done; must not make it fine again
-TEST_F(ApplyFaults, AChangeSetDoesNotHideThatTheDatabaseFileWasNotSynced) {
+TEST_F(ApplyFaults, ConcurrentApplyDoesNotMaskFailedDatabaseSync) {
   create_accounts(source.sql(), 100);
   ASSERT_TRUE(node.apply("app.db", source.next()).has_value());
   syncs_waiting = 0;
@@ -121,7 +121,7 @@ TEST_F(ApplyFaults, AChangeSetDoesNotHideThatTheDatabaseFileWasNotSynced) {
   expect_healed_by_snapshot();
 }
 
-TEST_F(ApplyFaults, NoRoomForTheWalIndexIsAnErrorAndNotASignal) {
+TEST_F(ApplyFaults, WalIndexOnFullDiskReturnsErrorInsteadOfSignal) {
   Source small(dir.path() + "/small.db", 512, "WAL");
   create_accounts(small.sql(), 100);
   ASSERT_TRUE(node.apply("app.db", small.next()).has_value());
@@ -138,7 +138,7 @@ TEST_F(ApplyFaults, NoRoomForTheWalIndexIsAnErrorAndNotASignal) {
   EXPECT_EQ(difference(node.path("app.db"), small.content()), "");
 }
 
-TEST_F(ApplyFaults, ADeletionThatStoppedHalfWayTakesNoSnapshotIntoFilesWithoutAName) {
+TEST_F(ApplyFaults, SnapshotAfterPartialDeletionAvoidsUnlinkedFiles) {
   create_accounts(source.sql(), 100);
   ASSERT_TRUE(node.apply("app.db", source.next()).has_value());
   wal_unlinks_to_fail = 1;

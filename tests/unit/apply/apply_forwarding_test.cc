@@ -67,7 +67,7 @@ class ApplyForwarding : public testing::Test {
   static constexpr int kFlags = SQLITE_OPEN_READWRITE | SQLITE_OPEN_URI;
 };
 
-TEST_F(ApplyForwarding, CommitsComeBackAndAreInTheLog) {
+TEST_F(ApplyForwarding, ForwardedCommitsAreReplicatedBackAndLogged) {
   begin_forwarding();
   Connection client(uri(), kFlags);
   for (int i = 0; i < 60; ++i) {
@@ -87,7 +87,7 @@ TEST_F(ApplyForwarding, CommitsComeBackAndAreInTheLog) {
   EXPECT_EQ(client.integer("SELECT sum(v) FROM account"), 0);
 }
 
-TEST_F(ApplyForwarding, FramesThatFillASectorAreNoCommitOfTheirOwn) {
+TEST_F(ApplyForwarding, SectorPaddingFramesAreNotSeparateCommits) {
   begin_forwarding();
   Connection client(uri() + "&psow=0", kFlags);
   client.exec("PRAGMA synchronous=FULL");
@@ -99,7 +99,7 @@ TEST_F(ApplyForwarding, FramesThatFillASectorAreNoCommitOfTheirOwn) {
   EXPECT_EQ(transfers(), 10);
 }
 
-TEST_F(ApplyForwarding, ARefusedCommitLeavesNothing) {
+TEST_F(ApplyForwarding, RefusedCommitHasNoEffect) {
   begin_forwarding();
   Connection client(uri(), kFlags);
   outcome_ = CommitOutcome::refused;
@@ -112,7 +112,7 @@ TEST_F(ApplyForwarding, ARefusedCommitLeavesNothing) {
   EXPECT_EQ(transfers(), 1);
 }
 
-TEST_F(ApplyForwarding, WhatWasAcceptedCountsWhateverBecomesOfItsClient) {
+TEST_F(ApplyForwarding, AcceptedCommitSurvivesClientFailure) {
   begin_forwarding();
   Connection client(uri(), kFlags);
   for (const CommitOutcome outcome : {CommitOutcome::accepted, CommitOutcome::unknown}) {
@@ -131,7 +131,7 @@ TEST_F(ApplyForwarding, WhatWasAcceptedCountsWhateverBecomesOfItsClient) {
   EXPECT_EQ(transfers(), 3);
 }
 
-TEST_F(ApplyForwarding, ThePrimaryMayBeGone) {
+TEST_F(ApplyForwarding, AcceptedCommitIsLoggedWithoutThePrimary) {
   begin_forwarding();
   Connection client(uri(), kFlags);
   transfer(client, 0);
@@ -140,7 +140,7 @@ TEST_F(ApplyForwarding, ThePrimaryMayBeGone) {
   EXPECT_EQ(transfers(), 1);
 }
 
-TEST_F(ApplyForwarding, AClientMayDieWhileItPublishes) {
+TEST_F(ApplyForwarding, ToleratesClientDeathDuringPublish) {
   begin_forwarding();
   Connection client(uri(), kFlags);
   dies_ = true;
@@ -154,7 +154,7 @@ TEST_F(ApplyForwarding, AClientMayDieWhileItPublishes) {
   EXPECT_EQ(transfers(), 1);
 }
 
-TEST_F(ApplyForwarding, WhatTheClusterWentOnWithoutIsReplaced) {
+TEST_F(ApplyForwarding, CommitMissingFromNewEpochIsReplacedBySnapshot) {
   begin_forwarding();
   Connection client(uri(), kFlags);
   transfer(client, 0);
@@ -169,7 +169,7 @@ TEST_F(ApplyForwarding, WhatTheClusterWentOnWithoutIsReplaced) {
   EXPECT_EQ(difference(node_.path("a.db"), source_.content()), "");
 }
 
-TEST_F(ApplyForwarding, SomebodyElsesChangeSetEndsIt) {
+TEST_F(ApplyForwarding, ForeignChangeSetEndsForwarding) {
   begin_forwarding();
   Connection client(uri(), kFlags);
   transfer(source_.sql(), 7);
@@ -180,7 +180,7 @@ TEST_F(ApplyForwarding, SomebodyElsesChangeSetEndsIt) {
   EXPECT_EQ(difference(node_.path("a.db"), source_.content()), "");
 }
 
-TEST_F(ApplyForwarding, WhoDoesNotEndHisTransactionCannotCommitIt) {
+TEST_F(ApplyForwarding, OpenTransactionCannotCommitAfterForwardingEnds) {
   begin_forwarding();
   Connection client(uri(), kFlags);
   client.exec("BEGIN IMMEDIATE; DELETE FROM journal; UPDATE account SET v = v + 1");

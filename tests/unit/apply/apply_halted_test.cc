@@ -106,7 +106,7 @@ TEST_F(ApplyHalted, CommitsChangeSetsOnceAndLocksOthersOut) {
 }
 
 // The other node has given the first one up after a while, and its client has gone on from what it sees.
-TEST_F(ApplyHalted, NothingFollowsACommitThatIsNotCapturedYet) {
+TEST_F(ApplyHalted, RejectsNextCommitWhilePreviousIsUncaptured) {
   halt();
   transfer(source_.sql(), 1);
   const ChangeSet first = source_.next();
@@ -122,7 +122,7 @@ TEST_F(ApplyHalted, NothingFollowsACommitThatIsNotCapturedYet) {
   EXPECT_EQ(commit(first), std::nullopt);
 }
 
-TEST_F(ApplyHalted, NothingIsCommittedAfterItsEnd) {
+TEST_F(ApplyHalted, RejectsCommitsAfterHaltEnds) {
   halt();
   transfer(source_.sql(), 1);
   const Bytes before = fork_.content();

@@ -183,13 +183,13 @@ class ApplyHotRestart : public testing::Test {
   Bytes before_;
 };
 
-TEST_F(ApplyHotRestart, GoesOn) {
+TEST_F(ApplyHotRestart, ResumesApplying) {
   start();
   expect_good();
 }
 
 // A new database was in place, and the kernel not told yet: clients had looked for it before.
-TEST_F(ApplyHotRestart, WhatTheKernelRemembersAsMissingIsFound) {
+TEST_F(ApplyHotRestart, InvalidatesNegativeDirectoryEntries) {
   for (const char* missing : {"tenants", "tenants/1.db"}) {
     const auto made = processes_.back()->replica->database("tenants/1.db");
     ASSERT_TRUE(made.has_value());
@@ -209,19 +209,19 @@ TEST_F(ApplyHotRestart, WhatTheKernelRemembersAsMissingIsFound) {
   }
 }
 
-TEST_F(ApplyHotRestart, ASnapshotThatWasOnlyMarkedIsInstalled) {
+TEST_F(ApplyHotRestart, InstallsMarkedSnapshot) {
   mark_next(false);
   start();
   expect_good();
 }
 
-TEST_F(ApplyHotRestart, ASnapshotThatWasLoggedIsInstalled) {
+TEST_F(ApplyHotRestart, InstallsLoggedSnapshot) {
   mark_next(true);
   start();
   expect_good();
 }
 
-TEST_F(ApplyHotRestart, AnInstalledSnapshotThatIsNotInTheFileYet) {
+TEST_F(ApplyHotRestart, CheckpointsInstalledSnapshot) {
   source.sql().exec("DROP TABLE big; VACUUM");
   source.next();
   ASSERT_TRUE(send_differences(*database(), source.content(), source.end()).has_value());
@@ -243,7 +243,7 @@ TEST_F(ApplyHotRestart, AnInstalledSnapshotThatIsNotInTheFileYet) {
 
 // The log is at the snapshot, the files are not, and cannot get there: clients go on in the state that they
 // see.
-TEST_F(ApplyHotRestart, TheStateBeforeStaysWhenASnapshotCannotBeFinished) {
+TEST_F(ApplyHotRestart, KeepsPreviousStateWhenSnapshotCannotComplete) {
   mark_next(true);
   for (const auto& entry : std::filesystem::directory_iterator(install())) {
     if (entry.path().extension() == ".pages") std::filesystem::resize_file(entry.path(), 5000);
@@ -254,7 +254,7 @@ TEST_F(ApplyHotRestart, TheStateBeforeStaysWhenASnapshotCannotBeFinished) {
   expect_healed_by_snapshot();
 }
 
-TEST_F(ApplyHotRestart, AHalfReplacedContentIsReplaced) {
+TEST_F(ApplyHotRestart, CompletesPartialReplacement) {
   mark_next(true);
   // As Replacement::write() begins.
   std::fstream(path() + "-shm", std::ios::binary | std::ios::in | std::ios::out) << std::string(96, '\0');
@@ -265,7 +265,7 @@ TEST_F(ApplyHotRestart, AHalfReplacedContentIsReplaced) {
   expect_good();
 }
 
-TEST_F(ApplyHotRestart, AHalfReplacedContentIsReadByNobody) {
+TEST_F(ApplyHotRestart, PartialReplacementBlocksReaders) {
   mark_next(true);
   std::filesystem::remove_all(install());
   std::fstream(path() + "-shm", std::ios::binary | std::ios::in | std::ios::out) << std::string(96, '\0');
@@ -283,7 +283,7 @@ TEST_F(ApplyHotRestart, AHalfReplacedContentIsReadByNobody) {
 }
 
 // To the next process the file looks whole: the kernel has what the disk did not take.
-TEST_F(ApplyHotRestart, AFailedSyncIsRemembered) {
+TEST_F(ApplyHotRestart, FailedSyncIsRemembered) {
   const std::string note = data_ + "/tmp/sync-failed-app.db";
   std::ofstream(note).close();
   start();
@@ -293,7 +293,7 @@ TEST_F(ApplyHotRestart, AFailedSyncIsRemembered) {
   EXPECT_FALSE(exists(note));
 }
 
-TEST_F(ApplyHotRestart, ADatabaseThatSleptGoesOnSleeping) {
+TEST_F(ApplyHotRestart, IdleDatabaseStaysIdle) {
   client_.reset();
   processes_.clear();  // stopped
   start();

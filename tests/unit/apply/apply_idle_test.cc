@@ -69,7 +69,7 @@ class ApplySleep : public testing::Test {
   std::vector<std::unique_ptr<Source>> sources_;
 };
 
-TEST_F(ApplySleep, OnlySoManyAreOpenAndAllAreWhole) {
+TEST_F(ApplySleep, LimitsOpenDatabasesAndKeepsContentCorrect) {
   copy_all();
   EXPECT_EQ(sleeping(), kDatabases - 3);
   expect_whole();
@@ -82,7 +82,7 @@ TEST_F(ApplySleep, OnlySoManyAreOpenAndAllAreWhole) {
   expect_whole();
 }
 
-TEST_F(ApplySleep, AReaderKeepsItsDatabaseAwakeAndItsSnapshot) {
+TEST_F(ApplySleep, ReaderKeepsDatabaseOpenAndRetainsItsSnapshot) {
   copy_all();
   Connection reader(node_path(kDatabases - 1), SQLITE_OPEN_READONLY);
   reader.exec("BEGIN");
@@ -96,7 +96,7 @@ TEST_F(ApplySleep, AReaderKeepsItsDatabaseAwakeAndItsSnapshot) {
   expect_whole();
 }
 
-TEST_F(ApplySleep, AReaderOfASleepingDatabaseSeesWhatComes) {
+TEST_F(ApplySleep, ReaderOfIdleDatabaseSeesNewChanges) {
   copy_all();
   ASSERT_TRUE(sleeps(0));
   Connection reader(node_path(0), SQLITE_OPEN_READONLY);
@@ -112,7 +112,7 @@ TEST_F(ApplySleep, AReaderOfASleepingDatabaseSeesWhatComes) {
   EXPECT_EQ(reader.text("PRAGMA integrity_check"), "ok");
 }
 
-TEST_F(ApplySleep, PagesCanBeReadWithoutWaking) {
+TEST_F(ApplySleep, PageReadsLeaveDatabaseIdle) {
   copy_all();
   ASSERT_TRUE(sleeps(1));
   const auto database = node_.store().find(name(1));
@@ -128,7 +128,7 @@ TEST_F(ApplySleep, PagesCanBeReadWithoutWaking) {
   EXPECT_TRUE(sleeps(1));
 }
 
-TEST_F(ApplySleep, SnapshotsAndDeletionsWakeIt) {
+TEST_F(ApplySleep, SnapshotsAndDeletionsReopenIdleDatabase) {
   copy_all();
   ASSERT_TRUE(sleeps(0) && sleeps(1) && sleeps(2));
   transfer(sources_[0]->sql(), 1);
@@ -143,7 +143,7 @@ TEST_F(ApplySleep, SnapshotsAndDeletionsWakeIt) {
   EXPECT_FALSE(exists(node_path(2)));
 }
 
-TEST_F(ApplySleep, AStartOpensNothingAndLosesNothing) {
+TEST_F(ApplySleep, RestartLeavesDatabasesIdleAndIntact) {
   copy_all();
   for (std::size_t i = 0; i < kDatabases; i += 2) change(i, 1);
   node_.restart(few_open());
@@ -155,7 +155,7 @@ TEST_F(ApplySleep, AStartOpensNothingAndLosesNothing) {
 
 // With frames in the WAL, all of which are in the database file: what a killed node leaves of an idle
 // database.
-TEST_F(ApplySleep, AWalThatIsAllBackfilledIsStartedOver) {
+TEST_F(ApplySleep, FullyBackfilledWalIsReset) {
   copy_all();
   for (int round = 1; round <= 3; ++round) change(kDatabases - 1, round);
   ASSERT_FALSE(sleeps(kDatabases - 1));

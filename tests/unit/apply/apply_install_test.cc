@@ -42,7 +42,7 @@ TEST_F(ApplyInstall, NewDatabaseInNewDirectories) {
   EXPECT_GE(node.access().forgotten_entries, 3) << "negative entries must go";
 }
 
-TEST_F(ApplyInstall, TheLongestNameHasRoomForItsSuffixes) {
+TEST_F(ApplyInstall, LongestNameFitsWithSuffixes) {
   const std::string name(220, 'x');
   create_accounts(source.sql(), 100);
   ASSERT_TRUE(node.apply(name, source.next()).has_value());
@@ -53,7 +53,7 @@ TEST_F(ApplyInstall, TheLongestNameHasRoomForItsSuffixes) {
   ASSERT_TRUE(node.replica().discard(name, {}).has_value());
 }
 
-TEST_F(ApplyInstall, LocalFilesInTheWayAreKeptAside) {
+TEST_F(ApplyInstall, ConflictingLocalFilesAreQuarantined) {
   std::ofstream(node.path("app.db")) << "my notes";
   std::ofstream(node.path("tenants")) << "a file where a directory comes";
   create_accounts(source.sql(), 100);
@@ -93,7 +93,7 @@ TEST_F(ApplyInstall, DeletionAndRecreation) {
   }
 }
 
-TEST_F(ApplyInstall, ALocalFileThatTookADeletedDatabasesNameSurvivesARestart) {
+TEST_F(ApplyInstall, LocalFileReusingDeletedDatabaseNameSurvivesRestart) {
   create_accounts(source.sql(), 100);
   ASSERT_TRUE(node.apply("app.db", source.next()).has_value());
   ASSERT_TRUE(node.apply("app.db", source.remove()).has_value());
@@ -133,7 +133,7 @@ TEST_F(ApplyInstall, PageSizeChangesUnderAnIdleConnection) {
   EXPECT_EQ(difference(node.path("app.db"), rollback.content()), "");
 }
 
-TEST_F(ApplyInstall, PageSizeChangeWaitsForReadersButNotForEver) {
+TEST_F(ApplyInstall, PageSizeChangeWaitsForReadersUntilDeadline) {
   ReplicaOptions options;
   options.exclusive_wait_ms = 200;
   node.restart(options);
@@ -207,7 +207,7 @@ TEST_F(ApplyInstall, PageSizeChangesUnderBusyReaders) {
   EXPECT_EQ(difference(node.path("app.db"), rollback.content()), "");
 }
 
-TEST_F(ApplyInstall, SnapshotIntoAnEmptyReplicaAndOn) {
+TEST_F(ApplyInstall, EmptyReplicaInstallsSnapshotAndContinues) {
   create_accounts(source.sql(), 500);
   source.next();
   transfer(source.sql(), 1);
@@ -249,7 +249,7 @@ TEST_F(ApplyInstall, SnapshotOverAReaderIsOneTransaction) {
   EXPECT_EQ(difference(node.path("app.db"), source.content()), "");
 }
 
-TEST_F(ApplyInstall, SnapshotWithOtherPageSizeAndASmallerOne) {
+TEST_F(ApplyInstall, SnapshotWithDifferentPageSizeOrFewerPages) {
   create_accounts(source.sql(), 3000);
   ASSERT_TRUE(node.apply("app.db", source.next()).has_value());
   Connection pooled(node.path("app.db"), SQLITE_OPEN_READONLY);

@@ -33,7 +33,7 @@ class SlowDescriptorStore final : public DescriptorStore {
   std::vector<UniqueFd> copies;
 };
 
-TEST(LiveFiles, GivesLocksBackThoughSomebodyKeepsTheDescriptors) {
+TEST(LiveFiles, ReleasesLocksDespiteDuplicatedDescriptors) {
   TempDir dir;
   Connection(dir.path() + "/app.db").exec("PRAGMA journal_mode=WAL; CREATE TABLE t(a)");
   PlainDirAccess access(dir.path());
@@ -133,7 +133,7 @@ class WalIndexProcessTest : public ::testing::Test {
   std::unique_ptr<apply::WalIndexMap> mapped_;
 };
 
-TEST_F(WalIndexProcessTest, StoresWhatAMappingSees) {
+TEST_F(WalIndexProcessTest, WritesAreVisibleThroughAMapping) {
   std::vector<std::uint32_t> pages(kFrames);
   for (std::uint32_t i = 0; i < kFrames; ++i) pages[i] = 1 + i % 3000;
   const apply::IndexStore stores[] = {{apply::IndexWord::backfilled, 5},
@@ -161,7 +161,7 @@ TEST_F(WalIndexProcessTest, StoresWhatAMappingSees) {
   EXPECT_EQ(mapped_->read_header(none).value(), sqlite::HeaderState::invalid);
 }
 
-TEST_F(WalIndexProcessTest, AnotherOneGoesOnWhereItDied) {
+TEST_F(WalIndexProcessTest, RestartsAfterACrash) {
   const std::vector<std::uint32_t> pages = {3, 4, 5};
   ASSERT_FALSE(index_->publish(1, pages, header(3), {}).has_error());
   const int first = helper_.pid();
@@ -172,7 +172,7 @@ TEST_F(WalIndexProcessTest, AnotherOneGoesOnWhereItDied) {
   EXPECT_EQ(mapped_->find(Pgno(4), 6), 5u);
 }
 
-TEST_F(WalIndexProcessTest, EndsWithTheNode) {
+TEST_F(WalIndexProcessTest, ExitsWithTheNode) {
   const int pid = helper_.pid();
   ASSERT_GT(pid, 0);
   index_.reset();
@@ -189,7 +189,7 @@ TEST_F(WalIndexProcessTest, EndsWithTheNode) {
 
 // A checkpoint that removes an installed snapshot's files runs beside the thread that begins the next one,
 // with the same number.
-TEST(SnapshotFiles, WhatWasRemovedDoesNotTakeItsSuccessorAlong) {
+TEST(SnapshotFiles, RemovalDoesNotDeleteTheNextSnapshot) {
   const sluice::test::TempDir dir;
   const std::string install = dir.path() + "/install";
   const auto begin = [&] { return apply::SnapshotFiles::create(real_file_system(), install, "app.db", 512); };

@@ -17,7 +17,7 @@
 namespace sluice::storage::apply_test {
 namespace {
 
-TEST(ApplyKilled, TheLogIsWhatRemains) {
+TEST(ApplyKilled, RecoversToTheLoggedPosition) {
   TempDir dir;
   const std::string data = dir.path() + "/data";
   const std::string history = dir.path() + "/history";
@@ -132,7 +132,7 @@ TEST_F(ApplyRecovery, WalAndWalIndexAreDisposable) {
 }
 
 // None of the WAL's frames reached the disk, but the index of them did.
-TEST_F(ApplyRecovery, AWalIndexThatOutlivedItsWalIsNotBelieved) {
+TEST_F(ApplyRecovery, StaleWalIndexIsIgnored) {
   const auto recover = [this] {
     StoreOptions options;
     options.data_dir = node.data_dir();
@@ -152,14 +152,14 @@ TEST_F(ApplyRecovery, AWalIndexThatOutlivedItsWalIsNotBelieved) {
   EXPECT_EQ(difference(node.path("app.db"), source.content()), "");
 }
 
-TEST_F(ApplyRecovery, AMissingDatabaseFile) {
+TEST_F(ApplyRecovery, MissingDatabaseFileIsRestoredBySnapshot) {
   node.close();
   std::filesystem::remove(node.path("app.db"));
   node.restart();
   expect_healed_by_snapshot();
 }
 
-TEST_F(ApplyRecovery, AShortDatabaseFileIsSetAside) {
+TEST_F(ApplyRecovery, ShortDatabaseFileIsQuarantined) {
   node.close();
   std::filesystem::resize_file(node.path("app.db"), 5000);
   node.restart();
@@ -167,7 +167,7 @@ TEST_F(ApplyRecovery, AShortDatabaseFileIsSetAside) {
   expect_healed_by_snapshot();
 }
 
-TEST_F(ApplyRecovery, AForeignDatabaseFileIsSetAside) {
+TEST_F(ApplyRecovery, ForeignDatabaseFileIsQuarantined) {
   node.close();
   Bytes content = file_content(node.path("app.db"));
   content[30] ^= std::byte{1};
@@ -177,7 +177,7 @@ TEST_F(ApplyRecovery, AForeignDatabaseFileIsSetAside) {
   expect_healed_by_snapshot();
 }
 
-TEST_F(ApplyRecovery, ARollbackJournalBesideItMakesItUnusable) {
+TEST_F(ApplyRecovery, RollbackJournalForcesASnapshot) {
   node.close();
   std::ofstream(node.path("app.db-journal")) << "hot";
   node.restart();
@@ -185,7 +185,7 @@ TEST_F(ApplyRecovery, ARollbackJournalBesideItMakesItUnusable) {
   expect_healed_by_snapshot();
 }
 
-TEST_F(ApplyRecovery, AFailedDatabaseTakesTheHistoryFromTxidOne) {
+TEST_F(ApplyRecovery, FailedDatabaseAcceptsHistoryFromTxidOne) {
   node.close();
   std::filesystem::remove(node.path("app.db"));
   node.restart();
@@ -201,7 +201,7 @@ TEST_F(ApplyRecovery, AFailedDatabaseTakesTheHistoryFromTxidOne) {
   EXPECT_EQ(difference(node.path("app.db"), fresh.content()), "");
 }
 
-TEST_F(ApplyRecovery, AMarkedSnapshotIsInstalledAgain) {
+TEST_F(ApplyRecovery, MarkedSnapshotIsInstalledAgain) {
   // As a crash right after the marker leaves it: nothing of the snapshot in log, WAL or database file.
   node.close();
   transfer(source.sql(), 11);
@@ -226,7 +226,7 @@ TEST_F(ApplyRecovery, AMarkedSnapshotIsInstalledAgain) {
 }
 
 // Killed between the removal of a database file and that of the marker of a snapshot on its way into it.
-TEST_F(ApplyRecovery, ASnapshotThatWasOnItsWayIntoADeletedFileIsNotMissed) {
+TEST_F(ApplyRecovery, IgnoresSnapshotMarkerOfDeletedDatabase) {
   const std::string install = node.data_dir() + "/install";
   const std::string left = dir.path() + "/left";
   transfer(source.sql(), 11);
@@ -255,7 +255,7 @@ TEST_F(ApplyRecovery, ASnapshotThatWasOnItsWayIntoADeletedFileIsNotMissed) {
   EXPECT_EQ(difference(node.path("app.db"), source.content()), "");
 }
 
-TEST_F(ApplyRecovery, ADamagedMarkerMakesTheDatabaseUnusable) {
+TEST_F(ApplyRecovery, DamagedMarkerMakesTheDatabaseUnusable) {
   // The database file may be half-way to a snapshot that nobody knows any more.
   node.close();
   const std::string install = node.data_dir() + "/install";
@@ -266,7 +266,7 @@ TEST_F(ApplyRecovery, ADamagedMarkerMakesTheDatabaseUnusable) {
   expect_healed_by_snapshot();
 }
 
-TEST_F(ApplyRecovery, AnInterruptedCollectionIsCleanedUp) {
+TEST_F(ApplyRecovery, PartialSnapshotFilesAreRemoved) {
   const std::string install = node.data_dir() + "/install";
   node.close();
   std::filesystem::create_directories(install);
@@ -277,7 +277,7 @@ TEST_F(ApplyRecovery, AnInterruptedCollectionIsCleanedUp) {
   EXPECT_EQ(node.database("app.db")->logged(), source.pos());
 }
 
-TEST_F(ApplyRecovery, AFormerPrimarysDatabasesAreKeptAside) {
+TEST_F(ApplyRecovery, FormerPrimaryDatabasesAreQuarantined) {
   node.close();
   {
     StoreOptions options;
@@ -293,7 +293,7 @@ TEST_F(ApplyRecovery, AFormerPrimarysDatabasesAreKeptAside) {
   expect_healed_by_snapshot();
 }
 
-TEST_F(ApplyRecovery, AReaderOfWhatTheLastProcessLeftIsNotPulledAlong) {
+TEST_F(ApplyRecovery, ReaderConnectedBeforeRecoveryKeepsItsSnapshot) {
   node.close();
   {
     // A client connected before anything was recovered: its own wal-index, with frames.
@@ -322,7 +322,7 @@ TEST_F(ApplyRecovery, AReaderOfWhatTheLastProcessLeftIsNotPulledAlong) {
   EXPECT_EQ(difference(node.path("app.db"), source.content()), "");
 }
 
-TEST_F(ApplyRecovery, SomebodyElseInTheWalIsNoticed) {
+TEST_F(ApplyRecovery, ForeignWalWriterIsDetected) {
   {
     Connection intruder(node.path("app.db"), SQLITE_OPEN_READWRITE);
     intruder.exec("INSERT INTO account VALUES(100000, 0)");
@@ -372,12 +372,12 @@ class ApplyUnlogged : public ApplyRecovery {
   std::unique_ptr<Store> store;
 };
 
-TEST_F(ApplyUnlogged, ACommitInTheWalIsKeptAndNotServed) {
+TEST_F(ApplyUnlogged, WalCommitIsSavedButNotServed) {
   commit_alone(false);
   EXPECT_EQ(difference(store->backing_path("app.db"), source.content()), "");
 }
 
-TEST_F(ApplyUnlogged, AFileWithPagesOfItIsNotServed) {
+TEST_F(ApplyUnlogged, FileWithUnloggedPagesIsNotServed) {
   commit_alone(true);
   EXPECT_FALSE(exists(store->backing_path("app.db"))) << "a snapshot is needed";
   // The process died before it forgot them: the next start must not ask for the file.

@@ -67,7 +67,7 @@ class ApplyResync : public testing::Test {
   int number = 0;
 };
 
-TEST_F(ApplyResync, OnlyWhatDiffersIsSent) {
+TEST_F(ApplyResync, SendsOnlyDifferingPages) {
   go_on(3);
   const std::size_t expected = differing();
   ASSERT_LT(expected, source.pages() / 2);
@@ -84,7 +84,7 @@ TEST_F(ApplyResync, OnlyWhatDiffersIsSent) {
   EXPECT_EQ(file_content(node.path("app.db")), source.content());
 }
 
-TEST_F(ApplyResync, ItGrowsAndShrinks) {
+TEST_F(ApplyResync, HandlesGrowthAndShrinkage) {
   source.sql().exec("CREATE TABLE big AS SELECT randomblob(300000) AS b");
   go_on(1);
   ASSERT_TRUE(resync().has_value());
@@ -124,7 +124,7 @@ TEST_F(ApplyResync, ReadersKeepTheirSnapshotAndSeeOneTransaction) {
   EXPECT_EQ(reader.integer("SELECT SUM(v) FROM account"), 0);
 }
 
-TEST_F(ApplyResync, WhatCameBeforeACutIsNotSentAgain) {
+TEST_F(ApplyResync, ResumesWithoutResendingReceivedPages) {
   source.sql().exec("UPDATE account SET v = 0.5");
   go_on(1);
   const std::size_t all = differing();
@@ -152,7 +152,7 @@ TEST_F(ApplyResync, WhatCameBeforeACutIsNotSentAgain) {
   expect_current(node);
 }
 
-TEST_F(ApplyResync, AFirstSnapshotIsResumedToo) {
+TEST_F(ApplyResync, InitialSnapshotIsResumable) {
   const auto cut = send_differences(*node.database("new.db"), source.content(), source.end(), 20);
   ASSERT_EQ(cut.error().code, Errc::cancelled);
   const auto rest = send_differences(*node.database("new.db"), source.content(), source.end());
@@ -161,7 +161,7 @@ TEST_F(ApplyResync, AFirstSnapshotIsResumedToo) {
   EXPECT_EQ(difference(node.path("new.db"), source.content()), "");
 }
 
-TEST_F(ApplyResync, WhatWasBrokenOffIsForgottenWhenTheLogGoesOn) {
+TEST_F(ApplyResync, PartialSnapshotIsDiscardedWhenLogAdvances) {
   transfer(source.sql(), ++number);
   const ChangeSet next = source.next();
   ASSERT_EQ(resync(1).error().code, Errc::cancelled);
@@ -182,7 +182,7 @@ TEST_F(ApplyResync, UnknownChecksumsAreComputed) {
   expect_current(node);
 }
 
-TEST_F(ApplyResync, ADamagedPageIsFoundWhenTheSumDoesNotAddUp) {
+TEST_F(ApplyResync, ChecksumMismatchRevealsDamagedPages) {
   ASSERT_TRUE(node.database("app.db")->sync().has_value());
   node.restart(options());
   ASSERT_EQ(file_content(node.path("app.db")), source.content());
@@ -224,7 +224,7 @@ TEST_F(ApplyResync, MarkedPagesAreRepairedAtTheSamePosition) {
   EXPECT_EQ(file_content(node.path("app.db")), source.content());
 }
 
-TEST_F(ApplyResync, WithoutKnowingWhichEveryPageIsRead) {
+TEST_F(ApplyResync, ReadsEveryPageWhenDamageLocationIsUnknown) {
   node.restart(options());
   flip(20);
   flip(33);
@@ -237,7 +237,7 @@ TEST_F(ApplyResync, WithoutKnowingWhichEveryPageIsRead) {
   expect_current(node);
 }
 
-TEST_F(ApplyResync, AfterTwoThatDoNotAddUpNothingIsOffered) {
+TEST_F(ApplyResync, SendsNoSummaryAfterTwoChecksumMismatches) {
   go_on(1);
   SnapshotEnd lie = source.end();
   lie.pos.checksum = Checksum(lie.pos.checksum.value() ^ 1);
@@ -250,7 +250,7 @@ TEST_F(ApplyResync, AfterTwoThatDoNotAddUpNothingIsOffered) {
   expect_current(node);
 }
 
-TEST_F(ApplyResync, AFailedDatabaseOffersNothing) {
+TEST_F(ApplyResync, FailedDatabaseSendsNoSummary) {
   {
     Connection intruder(node.path("app.db"), SQLITE_OPEN_READWRITE);
     intruder.exec("INSERT INTO account VALUES(100000, 0)");
@@ -298,7 +298,7 @@ class ApplyResyncKilled : public ApplyResync {
   std::map<Pos, int> positions_seen;
 };
 
-TEST_F(ApplyResyncKilled, WithFramesThatReadersKeepInTheWal) {
+TEST_F(ApplyResyncKilled, RecoversWithFramesPinnedByReaders) {
   Connection reader(node.path("app.db"), SQLITE_OPEN_READONLY);
   reader.exec("BEGIN");
   EXPECT_EQ(reader.integer("SELECT n FROM meta"), 0);
@@ -346,7 +346,7 @@ TEST_F(ApplyResyncKilled, ShrinkingAndGrowing) {
 
 // Recovery goes on from the checkpoint, and retention may cut the log below it: while a marker is there, it
 // stays at the marker.
-TEST_F(ApplyResync, TheMarkerGoesBeforeTheCheckpointMovesOn) {
+TEST_F(ApplyResync, MarkerIsRemovedBeforeCheckpointAdvances) {
   go_on(1);
   const auto database = node.store().find("app.db");
   PageChecksums& sums = checksums();

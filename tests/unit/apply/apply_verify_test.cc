@@ -93,7 +93,7 @@ TEST_F(ApplyVerify, DuplicatesReorderingAndForeignPositions) {
   EXPECT_EQ(difference(node.path("app.db"), source.content()), "");
 }
 
-TEST_F(ApplyVerify, HeadsThatTheImageDoesNotBear) {
+TEST_F(ApplyVerify, RejectsHeadThatDoesNotMatchImage) {
   ChangeSet bad = second;
   bad.head.commit += 1;
   expect_refused(bad, Errc::corrupt, "commit");
@@ -111,7 +111,7 @@ TEST_F(ApplyVerify, HeadsThatTheImageDoesNotBear) {
   expect_still_works();
 }
 
-TEST_F(ApplyVerify, AnImageOfAnotherDatabaseIsRefusedByTheRollingChecksum) {
+TEST_F(ApplyVerify, ImageOfAnotherDatabaseIsRefusedByTheRollingChecksum) {
   // Same positions, other content: only the checksums over our own pages can tell.
   Source other(dir.path() + "/other.db", 4096, "WAL");
   create_accounts(other.sql(), 300);
@@ -142,7 +142,7 @@ TEST_F(ApplyVerify, OldEpochsAreRefused) {
   EXPECT_EQ(content(), before);
 }
 
-TEST_F(ApplyVerify, AbortForgetsWhatCame) {
+TEST_F(ApplyVerify, AbortDiscardsReceivedBytes) {
   ASSERT_TRUE(database().begin_change_set(second.head).has_value());
   ASSERT_TRUE(database().change_set_bytes(ByteView(second.image).first(100)).has_value());
   database().abort_change_set();
@@ -151,7 +151,7 @@ TEST_F(ApplyVerify, AbortForgetsWhatCame) {
   expect_still_works();
 }
 
-TEST_F(ApplyVerify, AFullDiskChangesNothing) {
+TEST_F(ApplyVerify, FullDiskChangesNothing) {
   source.sql().exec(
       "CREATE TABLE big(b); WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i+1 FROM c WHERE i<20000) "
       "INSERT INTO big SELECT randomblob(1000) FROM c");
@@ -166,7 +166,7 @@ TEST_F(ApplyVerify, AFullDiskChangesNothing) {
   EXPECT_EQ(difference(node.path("app.db"), source.content()), "");
 }
 
-TEST_F(ApplyVerify, SnapshotsThatDoNotAddUpAreRefused) {
+TEST_F(ApplyVerify, RejectsInconsistentSnapshots) {
   ASSERT_TRUE(node.apply("app.db", second).has_value());
   position = database().logged();
   before = content();

@@ -85,7 +85,7 @@ class Apply : public testing::Test {
   std::string source_path = dir.path() + "/source.db";
 };
 
-TEST_F(Apply, AReaderNeitherBlocksNorIsBlockedWhateverPageOneSays) {
+TEST_F(Apply, ReaderAndApplyDoNotBlockEachOtherInAnyJournalMode) {
   for (const char* mode : {"WAL", "DELETE"}) {
     Source source(source_path + mode, 4096, mode);
     const std::string name = std::string(mode) + ".db";
@@ -122,7 +122,7 @@ TEST_F(Apply, ModeSwitchesOnThePrimaryAreOrdinaryPages) {
   }
 }
 
-TEST_F(Apply, TheWalStartsOverAgainAndAgain) {
+TEST_F(Apply, WalIsResetRepeatedly) {
   ReplicaOptions options;
   options.checkpoint_frames = 20;
   node.restart(options);
@@ -141,7 +141,7 @@ TEST_F(Apply, TheWalStartsOverAgainAndAgain) {
   EXPECT_EQ(difference(node.path("app.db"), source.content()), "");
 }
 
-TEST_F(Apply, AReaderThatPinsTheWalIsReportedUntilItIsGone) {
+TEST_F(Apply, ReaderThatPinsTheWalIsReportedUntilItIsGone) {
   ReplicaOptions options;
   options.checkpoint_frames = 10;
   options.max_wal_frames = 50;
@@ -186,7 +186,7 @@ TEST_F(Apply, PagesCanBeReadAtThePositionFromWalAndFile) {
   }
 }
 
-TEST_F(Apply, AReaderThatComesFirstAfterARestartIsServed) {
+TEST_F(Apply, FirstReaderAfterRestartIsServed) {
   Source source(source_path, 4096, "WAL");
   create_accounts(source.sql(), 100);
   ASSERT_TRUE(node.apply("app.db", source.next()).has_value());
@@ -233,7 +233,7 @@ ChangeSet joined(const std::vector<const ChangeSet*>& changes) {
 }
 
 // As a primary sends a transaction and what took it back.
-TEST_F(Apply, SeveralChangeSetsAsOne) {
+TEST_F(Apply, AppliesMergedChangeSets) {
   Source source(source_path, 4096, "DELETE");
   create_accounts(source.sql(), 100);
   const ChangeSet first = source.next();
@@ -305,7 +305,7 @@ class WatchedDescriptorStore final : public DescriptorStore {
   const std::string shm_;
 };
 
-TEST_F(Apply, WhatOutlivesTheProcessHasItsWriteLocks) {
+TEST_F(Apply, StoredDescriptorsHoldTheWriteLocks) {
   WatchedDescriptorStore store(node.path("app.db-shm"));
   LockedDatabases locked;
   ReplicaOptions options;
@@ -325,7 +325,7 @@ TEST_F(Apply, WhatOutlivesTheProcessHasItsWriteLocks) {
   node.close();
 }
 
-TEST_F(Apply, ClosingClientsDoNotTakeTheWalAway) {
+TEST_F(Apply, ClosingClientsDoNotRemoveTheWal) {
   Source source(source_path, 4096, "DELETE");
   create_accounts(source.sql(), 100);
   ASSERT_TRUE(node.apply("app.db", source.next()).has_value());

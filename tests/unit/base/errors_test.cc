@@ -19,7 +19,7 @@ TEST(Errors, EveryCodeHasItsOwnName) {
   EXPECT_EQ(errc_name(Errc::stale_epoch), "stale epoch");
 }
 
-TEST(Errors, Text) {
+TEST(Errors, FormatsAsText) {
   const Error error = with_context("open app.db", make_error(Errc::corrupt, "page 7"));
   EXPECT_EQ(error.to_string(), "corrupt: open app.db: page 7");
   EXPECT_EQ(error.code, Errc::corrupt);
@@ -74,7 +74,7 @@ TEST(Errors, TryPassesValuesAndErrors) {
   EXPECT_TRUE(unboxed(11).has_error());
 }
 
-TEST(Errors, ValueOfAFailedResultThrowsABug) {
+TEST(Errors, ValueOfFailedResultThrows) {
   try {
     (void)half(3).value();
     FAIL();

@@ -65,7 +65,7 @@ TEST_F(FilePool, ManyFilesShareFewDescriptors) {
   EXPECT_EQ(text(*files[3]), "again");
 }
 
-TEST_F(FilePool, AnotherFileOfThatNameIsNotTheSameFile) {
+TEST_F(FilePool, DetectsReplacedFile) {
   const auto file = create(1);
   push_out();
   std::filesystem::remove(path(1));
@@ -77,7 +77,7 @@ TEST_F(FilePool, AnotherFileOfThatNameIsNotTheSameFile) {
   EXPECT_EQ(text(*other), "1") << "nothing of the old one reached it";
 }
 
-TEST_F(FilePool, WhatHasNoNameAnyMoreStaysOpen) {
+TEST_F(FilePool, UnlinkedOrRenamedFileStaysOpen) {
   const auto gone = create(1);
   const auto moved = create(2);
   std::filesystem::remove(path(1));
@@ -87,7 +87,7 @@ TEST_F(FilePool, WhatHasNoNameAnyMoreStaysOpen) {
   EXPECT_EQ(text(*moved), "2");
 }
 
-TEST_F(FilePool, ADescriptorThatWasGivenOutStaysOpen) {
+TEST_F(FilePool, ExposedDescriptorStaysOpen) {
   const auto file = create(1);
   const int fd = file->fd();
   push_out();

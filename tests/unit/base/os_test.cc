@@ -79,7 +79,7 @@ TEST_F(Os, FullDiskHasItsOwnCode) {
   EXPECT_EQ((*full)->write_at(0, as_bytes("x")).error().code, Errc::no_space);
 }
 
-TEST_F(Os, SharedMappingIsTheFile) {
+TEST_F(Os, SharedMappingReflectsFileContent) {
   const auto file = create("m");
   ASSERT_TRUE(file->truncate(8192).has_value());
   auto mapping = file->map_shared(8192);
@@ -96,7 +96,7 @@ TEST_F(Os, SharedMappingIsTheFile) {
   EXPECT_EQ(moved.data()[5001], std::byte{'r'});
 }
 
-TEST_F(Os, NamesInDirectories) {
+TEST_F(Os, DirectoryOperations) {
   ASSERT_TRUE(fs_.make_directories(path("x/y/z")).has_value());
   ASSERT_TRUE(fs_.make_directories(path("x/y/z")).has_value()) << "again is fine";
   EXPECT_TRUE(*fs_.exists(path("x/y/z")));
@@ -127,7 +127,7 @@ TEST_F(Os, NamesInDirectories) {
   EXPECT_TRUE(fs_.sync_directory(path("none")).has_error());
 }
 
-TEST_F(Os, WholeFiles) {
+TEST_F(Os, ReadsAndWritesWholeFiles) {
   ASSERT_TRUE(write_file_atomically(fs_, path("w"), as_bytes("first, and longer")).has_value());
   EXPECT_EQ(content("w"), "first, and longer");
   ASSERT_TRUE(write_file_atomically(fs_, path("w"), as_bytes("second")).has_value());
@@ -145,7 +145,7 @@ TEST_F(Os, LeftOverTemporaryFileDoesNotLeakIntoTheNext) {
   EXPECT_EQ(content("w"), "short");
 }
 
-TEST(ParentDirectory, EveryShape) {
+TEST(ParentDirectory, HandlesAbsoluteAndRelativePaths) {
   EXPECT_EQ(parent_directory("/a/b"), "/a");
   EXPECT_EQ(parent_directory("/a"), "/");
   EXPECT_EQ(parent_directory("a"), ".");

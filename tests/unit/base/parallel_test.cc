@@ -10,7 +10,7 @@
 namespace sluice {
 namespace {
 
-TEST(Parallel, DoesEverythingOnce) {
+TEST(Parallel, RunsEachItemOnce) {
   for (const std::size_t count : {0, 1, 7, 1000}) {
     std::vector<std::atomic<int>> done(count);
     const auto result = for_each_in_parallel(count, [&](std::size_t i) -> Result<void> {
@@ -22,7 +22,7 @@ TEST(Parallel, DoesEverythingOnce) {
   }
 }
 
-TEST(Parallel, SeveralAtATime) {
+TEST(Parallel, RunsItemsConcurrently) {
   test::Meeting meeting;
   const auto result = for_each_in_parallel(100, [&](std::size_t) -> Result<void> {
     meeting.enter();
@@ -32,7 +32,7 @@ TEST(Parallel, SeveralAtATime) {
   EXPECT_TRUE(meeting.took_place());
 }
 
-TEST(Parallel, TheFirstErrorEndsIt) {
+TEST(Parallel, StopsAtFirstError) {
   std::atomic<int> begun{0};
   const auto result = for_each_in_parallel(100'000, [&](std::size_t i) -> Result<void> {
     ++begun;

@@ -74,7 +74,7 @@ TEST(ThreadPool, OneThreadKeepsTheOrder) {
   for (int i = 0; i < 1000; ++i) EXPECT_EQ(order[static_cast<std::size_t>(i)], i);
 }
 
-TEST(ThreadPool, NothingIsTakenAfterStop) {
+TEST(ThreadPool, RejectsTasksAfterStop) {
   ThreadPool pool("stopped", 2);
   pool.stop();
   pool.stop();
@@ -126,7 +126,7 @@ TEST(SerialQueue, KeepsOrderAndNeverOverlapsUnderLoad) {
   }
 }
 
-TEST(SerialQueue, WhatWasAcceptedRunsAlsoWhenThePoolStops) {
+TEST(SerialQueue, AcceptedTasksRunWhenPoolStops) {
   std::atomic<int> ran{0};
   ThreadPool pool("stopping", 1);
   const auto queue = SerialQueue::create(pool);
@@ -148,7 +148,7 @@ TEST(SerialQueue, WhatWasAcceptedRunsAlsoWhenThePoolStops) {
   EXPECT_EQ(ran.load(), accepted);
 }
 
-TEST(SerialQueue, ABusyQueueDoesNotStarveAnother) {
+TEST(SerialQueue, BusyQueueDoesNotStarveAnother) {
   ThreadPool pool("fair", 1);
   const auto busy = SerialQueue::create(pool);
   const auto quiet = SerialQueue::create(pool);
@@ -172,7 +172,7 @@ TEST(SerialQueue, ABusyQueueDoesNotStarveAnother) {
   EXPECT_LE(std::find(order.begin(), order.end(), 'q') - order.begin(), 1) << "one task each, in turn";
 }
 
-TEST(SerialQueue, TasksMayPostAndTheQueueLivesUntilTheyRan) {
+TEST(SerialQueue, TasksMayPostAndKeepTheQueueAlive) {
   ThreadPool pool("chain", 2);
   auto queue = SerialQueue::create(pool);
   const std::weak_ptr<SerialQueue> watch = queue;
@@ -197,7 +197,7 @@ TEST(SerialQueue, TasksMayPostAndTheQueueLivesUntilTheyRan) {
   EXPECT_TRUE(watch.expired());
 }
 
-TEST(SerialQueue, TheTaskIsDestroyedBeforeTheNextRuns) {
+TEST(SerialQueue, TaskIsDestroyedBeforeTheNextRuns) {
   ThreadPool pool("destroy", 1);
   const auto queue = SerialQueue::create(pool);
   auto token = std::make_shared<int>(1);

@@ -5,7 +5,7 @@
 namespace sluice {
 namespace {
 
-TEST(Utf8, ValidStaysAsItIs) {
+TEST(Utf8, ValidTextIsUnchanged) {
   for (const std::string text : {"", "app.db", "caf\xc3\xa9", "\xe2\x82\xac", "\xf0\x9f\x98\x80",
                                  "\xf4\x8f\xbf\xbf", "\xed\x9f\xbf"}) {
     EXPECT_TRUE(is_utf8(text)) << text;
@@ -13,7 +13,7 @@ TEST(Utf8, ValidStaysAsItIs) {
   }
 }
 
-TEST(Utf8, WhatIsNotIsReplacedByteByByte) {
+TEST(Utf8, InvalidBytesAreReplacedIndividually) {
   const std::string mark = "\xef\xbf\xbd";
   const std::pair<std::string, std::string> cases[] = {
       {"caf\xe9", "caf" + mark},                        // Latin-1

@@ -21,7 +21,7 @@ Record record_of(std::vector<Member> members) {
   return {"c", Epoch(1), NodeId(0), std::move(members)};
 }
 
-TEST(CatchUpPlan, AnyTwoQuorumsMeet) {
+TEST(CatchUpPlan, AnyTwoQuorumsIntersect) {
   for (unsigned members = 1; members <= 7; ++members) {
     for (unsigned copies = 0; copies <= members; ++copies) {
       const unsigned w = copies == 0 ? members / 2 + 1 : copies;
@@ -34,7 +34,7 @@ TEST(CatchUpPlan, AnyTwoQuorumsMeet) {
   }
 }
 
-TEST(CatchUpPlan, TheNewestEpochCountsThenTheLongest) {
+TEST(CatchUpPlan, PrefersNewestEpochThenHighestTxid) {
   const auto result = plan_catch_up(
       record_of({member(1, true), member(2, true), member(3, true)}), {3, 2},
       {answer(1, 4, {{"a", at(9, 4)}, {"b", at(3, 2)}, {"c", at(1, 1)}}),  // old, and further in a
@@ -49,14 +49,14 @@ TEST(CatchUpPlan, TheNewestEpochCountsThenTheLongest) {
   EXPECT_EQ(result.complete, std::set<NodeId>{NodeId(1)});
 }
 
-TEST(CatchUpPlan, CommitsOfAEpochThatWasNotAdoptedYetCount) {
+TEST(CatchUpPlan, IncludesCommitsOfUnadoptedEpoch) {
   const auto result = plan_catch_up(record_of({member(1, true), member(2, true)}), {2, 1},
                                     {answer(1, 2, {{"a", at(3, 1)}}), answer(2, 1, {{"a", at(4, 2)}})}, {});
   ASSERT_EQ(result.lacking.size(), 1u);
   EXPECT_EQ(result.lacking[0].databases.at("a").pos.txid, Txid(4));
 }
 
-TEST(CatchUpPlan, ANodeWithANewDiskIsNotTheMemberThatItWas) {
+TEST(CatchUpPlan, NodeWithNewDiskDoesNotCountAsFormerMember) {
   const Record record = record_of({member(1, true), member(2, true), member(3, true)});
   EXPECT_TRUE(plan_catch_up(record, {3, 2}, {answer(1, 1, {}), answer(2, 1, {})}, {}).enough);
   const auto result =
@@ -67,7 +67,7 @@ TEST(CatchUpPlan, ANodeWithANewDiskIsNotTheMemberThatItWas) {
       "2 of 3 members have to answer, 1 did; missing: node2 as it was before its disk was replaced, node3");
 }
 
-TEST(CatchUpPlan, WithoutAQuorumSomebodyWhoWasInSyncHasToAnswer) {
+TEST(CatchUpPlan, AsyncModeRequiresAnswerFromInSyncMember) {
   const Record record = record_of({member(1, true), member(2, false), member(3, true)});
   EXPECT_TRUE(plan_catch_up(record, {3, 1}, {answer(2, 1, {}), answer(3, 1, {})}, {member(1)}).enough);
   const auto alone = plan_catch_up(record, {3, 1}, {answer(2, 1, {})}, {member(1), member(3)});
@@ -77,7 +77,7 @@ TEST(CatchUpPlan, WithoutAQuorumSomebodyWhoWasInSyncHasToAnswer) {
       << "nobody else can have more";
 }
 
-TEST(CatchUpPlan, AStoreThatKnowsNobodyNeedsAllThatAreConfigured) {
+TEST(CatchUpPlan, EmptyRecordRequiresAllConfiguredMembers) {
   EXPECT_TRUE(plan_catch_up({}, {0, 1}, {answer(1, 0, {})}, {}).enough);
   EXPECT_FALSE(plan_catch_up({}, {0, 1}, {answer(1, 0, {})}, {member(2)}).enough);
 }

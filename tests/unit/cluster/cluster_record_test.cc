@@ -5,7 +5,7 @@
 namespace sluice::cluster {
 namespace {
 
-TEST(ClusterRecord, ComesBackAsItWas) {
+TEST(ClusterRecord, RoundTrip) {
   Record record{"00000000000000aa", Epoch(7), NodeId(2), {}};
   record.members.push_back({NodeId(1), "a", "http://a:20202", true});
   record.members.push_back({NodeId(2), "b \"\\ ü", "", false});
@@ -20,19 +20,19 @@ TEST(ClusterRecord, ComesBackAsItWas) {
   EXPECT_FALSE(parsed->find(NodeId(2))->in_sync);
 }
 
-TEST(ClusterRecord, IsAsTheDecisionSays) {
+TEST(ClusterRecord, ParsesDocumentedFormat) {
   const auto parsed = parse_record(
       R"({"version":1,"cluster_id":"c","epoch":3,"members":[{"id":"0000000000000001","hostname":"a","url":"u","in_sync":true}],"later":1})");
   ASSERT_TRUE(parsed) << parsed.error().message;
   EXPECT_TRUE(parsed->members.at(0).in_sync);
 }
 
-TEST(ClusterRecord, NoTextIsAnEmptyRecord) {
+TEST(ClusterRecord, EmptyTextIsAnEmptyRecord) {
   ASSERT_TRUE(parse_record(""));
   EXPECT_TRUE(parse_record("")->members.empty());
 }
 
-TEST(ClusterRecord, WhatItDoesNotUnderstandIsAnError) {
+TEST(ClusterRecord, RejectsUnsupportedOrMalformedInput) {
   EXPECT_EQ(parse_record(R"({"version":2})").error().code, Errc::unsupported);
   for (
       const char* text :

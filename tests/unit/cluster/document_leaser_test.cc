@@ -91,7 +91,7 @@ class DocumentLeaserTest : public ::testing::Test {
   int nodes_ = 0;
 };
 
-TEST_F(DocumentLeaserTest, FirstComeFirstServed) {
+TEST_F(DocumentLeaserTest, FirstNodeAcquiresTheLease) {
   const Node a = node("a");
   const Node b = node("b");
   EXPECT_EQ(a.primary(), std::nullopt);
@@ -106,7 +106,7 @@ TEST_F(DocumentLeaserTest, FirstComeFirstServed) {
   EXPECT_NE(refused.error().message.find("http://a"), std::string::npos) << refused.error().message;
 }
 
-TEST_F(DocumentLeaserTest, WhoRenewsKeepsItAndWhoStopsLosesItAfterItsTtl) {
+TEST_F(DocumentLeaserTest, LeaseExpiresOneTtlAfterLastRenewal) {
   const Node a = node("a");
   const Node b = node("b");
   const auto lease = a.acquire();
@@ -133,7 +133,7 @@ TEST_F(DocumentLeaserTest, WhoRenewsKeepsItAndWhoStopsLosesItAfterItsTtl) {
       << "a release of what was lost changes nothing";
 }
 
-TEST_F(DocumentLeaserTest, WhoNeverSawItBeforeWaitsAWholeTtl) {
+TEST_F(DocumentLeaserTest, NewObserverWaitsAFullTtl) {
   const Node a = node("a");
   ASSERT_TRUE(a.acquire().has_value());
   pass(std::chrono::hours(24));
@@ -143,7 +143,7 @@ TEST_F(DocumentLeaserTest, WhoNeverSawItBeforeWaitsAWholeTtl) {
   EXPECT_TRUE(b.acquire().has_value());
 }
 
-TEST_F(DocumentLeaserTest, TouchingTheObjectIsNoRenewalAndNoLoss) {
+TEST_F(DocumentLeaserTest, TouchingTheObjectNeitherRenewsNorRevokes) {
   const Node a = node("a");
   const Node b = node("b");
   const auto lease = a.acquire();
@@ -161,7 +161,7 @@ TEST_F(DocumentLeaserTest, TouchingTheObjectIsNoRenewalAndNoLoss) {
   EXPECT_TRUE(b.acquire().has_value());
 }
 
-TEST_F(DocumentLeaserTest, ReleaseFreesItAtOnceAndKeepsTheEpoch) {
+TEST_F(DocumentLeaserTest, ReleaseFreesLeaseImmediatelyAndKeepsEpoch) {
   const Node a = node("a");
   const Node b = node("b");
   const auto lease = a.acquire();
@@ -175,7 +175,7 @@ TEST_F(DocumentLeaserTest, ReleaseFreesItAtOnceAndKeepsTheEpoch) {
   EXPECT_EQ((*next)->epoch(), Epoch(2));
 }
 
-TEST_F(DocumentLeaserTest, EpochIsAboveWhatTheNodeHasSeenWhenTheStoreForgot) {
+TEST_F(DocumentLeaserTest, EpochIncreasesAfterStoreLosesItsData) {
   const Node a = node("a");
   const auto lease = a.acquire(Epoch(41));
   ASSERT_TRUE(lease.has_value());
@@ -187,7 +187,7 @@ TEST_F(DocumentLeaserTest, EpochIsAboveWhatTheNodeHasSeenWhenTheStoreForgot) {
   EXPECT_EQ((*next)->epoch(), Epoch(43));
 }
 
-TEST_F(DocumentLeaserTest, LostAnswersAreFoundOut) {
+TEST_F(DocumentLeaserTest, RecoversFromLostResponses) {
   const Node a = node("a");
   for (const WriteFault fault : {WriteFault::lose_answer, WriteFault::lose_write, WriteFault::sent_twice}) {
     faults_ = {fault};
@@ -204,7 +204,7 @@ TEST_F(DocumentLeaserTest, LostAnswersAreFoundOut) {
   EXPECT_FALSE(documents_.wrote_a_text_twice()) << "S3's versions are checksums of the content";
 }
 
-TEST_F(DocumentLeaserTest, RenewalThatCameThroughLateIsNoLoss) {
+TEST_F(DocumentLeaserTest, DelayedRenewalKeepsTheLease) {
   const Node a = node("a");
   const auto lease = a.acquire();
   ASSERT_TRUE(lease.has_value());
@@ -217,7 +217,7 @@ TEST_F(DocumentLeaserTest, RenewalThatCameThroughLateIsNoLoss) {
   EXPECT_GE((*lease)->expires(), before + kTtl - seconds(1));
 }
 
-TEST_F(DocumentLeaserTest, AttemptThatSucceededUnnoticedDoesNotKeepItsNodeOut) {
+TEST_F(DocumentLeaserTest, UnnoticedAcquisitionDoesNotLockOutItsNode) {
   const Node a = node("a");
   each_answer_ = seconds(1);
   faults_ = {WriteFault::late};
@@ -259,7 +259,7 @@ TEST_F(DocumentLeaserTest, CancelEndsAWait) {
   EXPECT_EQ(a.leaser->read_record(a.in(seconds(1))).error().code, Errc::cancelled);
 }
 
-TEST_F(DocumentLeaserTest, DocumentOfSomebodyElseStays) {
+TEST_F(DocumentLeaserTest, ForeignDocumentIsNotOverwritten) {
   const Node a = node("a");
   for (const std::string text : {"hello", "[]", "{}", R"({"version":1,"epoch":-1})", R"({"version":2})"}) {
     documents_.put(DocumentName::lease, text);
@@ -272,14 +272,14 @@ TEST_F(DocumentLeaserTest, DocumentOfSomebodyElseStays) {
   EXPECT_TRUE(a.acquire().has_value()) << "an administrator may make an empty one";
 }
 
-TEST_F(DocumentLeaserTest, NameThatIsNoTextLocksNobodyOut) {
+TEST_F(DocumentLeaserTest, InvalidUtf8HostnameKeepsDocumentReadable) {
   Node a = node("a");
   a.self.hostname = "a\xff";
   ASSERT_TRUE(a.acquire().has_value());
   EXPECT_EQ(node("b").acquire().error().code, Errc::busy);
 }
 
-TEST_F(DocumentLeaserTest, Record) {
+TEST_F(DocumentLeaserTest, ReadsAndWritesClusterRecord) {
   const Node a = node("a");
   const Node b = node("b");
   const auto soon = [&] { return a.in(seconds(5)); };
@@ -304,7 +304,7 @@ TEST_F(DocumentLeaserTest, Record) {
   EXPECT_EQ(a.leaser->write_record({most + "x", second}, soon()).error().code, Errc::too_large);
 }
 
-TEST_F(DocumentLeaserTest, DurationsMustGoTogether) {
+TEST_F(DocumentLeaserTest, RejectsInconsistentDurations) {
   const auto make = [this](DocumentLeaserOptions options) {
     const auto store = [this] {
       return std::make_unique<MemoryStore>(

@@ -11,7 +11,7 @@ namespace {
 
 using namespace std::chrono_literals;
 
-TEST(Election, OneLeadsTheOthersFollow) {
+TEST(Election, ElectsExactlyOnePrimary) {
   World world(1, {});
   ASSERT_TRUE(world.wait(30s, [&] { return world.settled(); })) << world.describe();
   const ElectionStatus status = world.status(*world.primary());
@@ -27,7 +27,7 @@ TEST(Election, OneLeadsTheOthersFollow) {
   EXPECT_EQ(world.violation(), "");
 }
 
-TEST(Election, AnotherTakesOverWhenThePrimaryDies) {
+TEST(Election, FailsOverWhenPrimaryDies) {
   World world(2, {});
   ASSERT_TRUE(world.wait(30s, [&] { return world.settled(); })) << world.describe();
   const std::size_t old = *world.primary();
@@ -40,7 +40,7 @@ TEST(Election, AnotherTakesOverWhenThePrimaryDies) {
   EXPECT_EQ(world.violation(), "");
 }
 
-TEST(Election, AEpochGoesOnInTheNextProcess) {
+TEST(Election, EpochContinuesAfterHotRestart) {
   World world(12, {});
   ASSERT_TRUE(world.wait(30s, [&] { return world.settled(); })) << world.describe();
   const std::size_t primary = *world.primary();
@@ -60,7 +60,7 @@ TEST(Election, AEpochGoesOnInTheNextProcess) {
   EXPECT_EQ(world.violation(), "");
 }
 
-TEST(Election, ALeaseThatEndedMeanwhileIsNotGoneOnWith) {
+TEST(Election, ExpiredLeaseIsNotResumed) {
   World world(13, {});
   ASSERT_TRUE(world.wait(30s, [&] { return world.settled(); })) << world.describe();
   const std::size_t old = *world.primary();
@@ -88,7 +88,7 @@ TEST(Election, WritesStopWhenTheLeaseStoreHangs) {
   EXPECT_EQ(world.violation(), "");
 }
 
-TEST(Election, AStoppedPrimaryIsNoneWhenItGoesOn) {
+TEST(Election, SuspendedPrimaryCannotCommitAfterResuming) {
   World world(4, {});
   ASSERT_TRUE(world.wait(30s, [&] { return world.settled(); })) << world.describe();
   const std::size_t old = *world.primary();
@@ -102,7 +102,7 @@ TEST(Election, AStoppedPrimaryIsNoneWhenItGoesOn) {
   EXPECT_EQ(world.violation(), "");
 }
 
-TEST(Election, ABrokenFenceIsFound) {
+TEST(Election, BrokenFenceIsDetected) {
   WorldOptions options;
   options.broken_fence = true;
   World world(5, options);
@@ -113,7 +113,7 @@ TEST(Election, ABrokenFenceIsFound) {
 }
 
 // LiteFS: an empty node that is promoted wins, and all is lost.
-TEST(Election, AnEmptyNodeDoesNotWinOverData) {
+TEST(Election, EmptyNodeDoesNotDiscardClusterData) {
   WorldOptions options;
   options.copies = 1;
   World world(6, options);
@@ -134,7 +134,7 @@ TEST(Election, AnEmptyNodeDoesNotWinOverData) {
 }
 
 // LiteFS: all nodes were stopped one after the other, and the first to go is started first.
-TEST(Election, TheOldestDiskStartedFirstWaitsForTheOthers) {
+TEST(Election, StalestNodeStartedFirstWaitsForOtherMembers) {
   WorldOptions options;
   options.copies = 1;
   World world(7, options);
@@ -163,7 +163,7 @@ TEST(Election, TheOldestDiskStartedFirstWaitsForTheOthers) {
   }
 }
 
-TEST(Election, ForceGoesOnWithoutTheOthers) {
+TEST(Election, ForceProceedsWithoutOtherMembers) {
   WorldOptions options;
   World world(8, options);
   ASSERT_TRUE(world.wait(30s, [&] { return world.settled(); }));
@@ -186,7 +186,7 @@ TEST(Election, ForceGoesOnWithoutTheOthers) {
   EXPECT_TRUE(forced.has_error()) << "there is a primary";
 }
 
-TEST(Election, APrimaryWithoutItsQuorumLetsOthersTry) {
+TEST(Election, PrimaryWithoutQuorumStepsDown) {
   World world(12, {});
   ASSERT_TRUE(world.wait(30s, [&] { return world.settled(); }));
   world.simulation().sleep(3s);
@@ -197,7 +197,7 @@ TEST(Election, APrimaryWithoutItsQuorumLetsOthersTry) {
   EXPECT_EQ(world.violation(), "");
 }
 
-TEST(Election, AHandoffIsShortAndGoesWhereItShould) {
+TEST(Election, HandoffIsFastAndReachesItsTarget) {
   for (std::uint64_t seed = 1; seed <= 10; ++seed) {
     World world(seed, {});
     ASSERT_TRUE(world.wait(30s, [&] { return world.settled(); })) << world.describe();
@@ -225,7 +225,7 @@ TEST(Election, AHandoffIsShortAndGoesWhereItShould) {
 }
 
 // Three machines, of which one was replaced by another under a new name.
-TEST(Election, AMemberThatIsGoneForGoodIsForgotten) {
+TEST(Election, RemovedMemberNoLongerBlocksElections) {
   for (const bool forgotten : {false, true}) {
     WorldOptions options;
     options.nodes = 4;
@@ -260,7 +260,7 @@ TEST(Election, AMemberThatIsGoneForGoodIsForgotten) {
   }
 }
 
-TEST(Election, APrimaryThatIsStoppedHandsOver) {
+TEST(Election, PrimaryHandsOffAtShutdown) {
   World world(9, {});
   ASSERT_TRUE(world.wait(30s, [&] { return world.settled(); }));
   world.simulation().sleep(3s);
@@ -271,7 +271,7 @@ TEST(Election, APrimaryThatIsStoppedHandsOver) {
   EXPECT_LT(world.simulation().now() - began, 1500ms) << "less than the lease";
 }
 
-TEST(Election, ANodeThatIsNotACandidateNeverLeads) {
+TEST(Election, NodeThatIsNotACandidateNeverLeads) {
   WorldOptions options;
   options.not_candidates = {0, 1};
   World world(10, options);
@@ -283,7 +283,7 @@ TEST(Election, ANodeThatIsNotACandidateNeverLeads) {
   EXPECT_NE(world.status(0).waits_for, "");
 }
 
-TEST(Election, ANodeOfAnotherClusterIsTurnedAway) {
+TEST(Election, NodeOfAnotherClusterIsRejected) {
   WorldOptions options;
   options.not_started = {2};
   World world(11, options);
@@ -302,7 +302,7 @@ TEST(Election, ANodeOfAnotherClusterIsTurnedAway) {
   EXPECT_EQ(world.disk(2).databases.at("app.db").size(), 1u);
 }
 
-TEST(Election, AStaticLeaseIsTheConfigurations) {
+TEST(Election, StaticLeaseFollowsConfiguration) {
   Simulation simulation(1, 1);
   struct Role : NodeRole {
     Epoch newest_epoch() const override { return Epoch(1); }
@@ -427,11 +427,11 @@ void run_all(unsigned copies) {
     run(seed, copies);
 }
 
-TEST(ElectionAtRandom, AQuorumLosesNothing) {
+TEST(ElectionAtRandom, QuorumModeLosesNoAcknowledgedCommit) {
   run_all(2);
 }
 
-TEST(ElectionAtRandom, WhatAsyncLosesIsKeptAside) {
+TEST(ElectionAtRandom, AsyncModeSavesLostCommits) {
   run_all(1);
 }
 

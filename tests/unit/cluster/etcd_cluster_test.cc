@@ -183,7 +183,7 @@ auto at_last(const Call& call) {
   return result;
 }
 
-TEST_F(EtcdClusterTest, GoesOnWithoutItsLeader) {
+TEST_F(EtcdClusterTest, SurvivesLossOfEtcdLeader) {
   const auto first = *make_etcd_leaser(options());
   const auto second = *make_etcd_leaser(options());
   auto lease = at_last([&] { return first->acquire({"a", "http://a", Epoch(0)}, Epoch(0), in(kPatience)); });
@@ -214,7 +214,7 @@ TEST_F(EtcdClusterTest, GoesOnWithoutItsLeader) {
   EXPECT_LT(now(), begin + seconds(15));
 }
 
-TEST_F(EtcdClusterTest, SaysWhatIsWrong) {
+TEST_F(EtcdClusterTest, ErrorsStateTheCause) {
   const auto error_with = [](const EtcdLeaseOptions& wrong) {
     const auto leaser = *make_etcd_leaser(wrong);
     const auto primary = leaser->primary(in(kPatience));

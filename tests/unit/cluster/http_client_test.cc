@@ -60,7 +60,7 @@ class HttpClientTest : public ::testing::Test {
   }
 };
 
-TEST_F(HttpClientTest, SendsWhatItIsGiven) {
+TEST_F(HttpClientTest, SendsMethodHeadersAndBody) {
   HttpRequest request;
   request.method = "PUT";
   request.url = server_.url() + "/a/b?c=d";
@@ -103,7 +103,7 @@ TEST_F(HttpClientTest, SignsForS3) {
   EXPECT_THAT(signature, Not(HasSubstr("hidden")));
 }
 
-TEST_F(HttpClientTest, KeepsConnections) {
+TEST_F(HttpClientTest, ReusesConnections) {
   for (int i = 0; i < 20; ++i) ASSERT_TRUE(send("POST", "/").has_value());
   EXPECT_EQ(server_.connections(), 1);
 }
@@ -123,7 +123,7 @@ TEST_F(HttpClientTest, ConnectionsAreNotInherited) {
   EXPECT_EQ(found, 1);
 }
 
-TEST_F(HttpClientTest, ManyThreadsSideBySide) {
+TEST_F(HttpClientTest, RunsConcurrentRequests) {
   std::atomic<int> present = 0;
   handler_ = [&](const FakeRequest& request) {
     // Nobody is answered before all are here.
@@ -154,7 +154,7 @@ TEST_F(HttpClientTest, ReturnsAtTheDeadline) {
   EXPECT_EQ(passed.error().code, Errc::deadline);
 }
 
-TEST_F(HttpClientTest, CancelEndsCallsUnderWayAndLaterOnes) {
+TEST_F(HttpClientTest, CancelAbortsCurrentAndFutureCalls) {
   std::atomic<int> arrived = 0;
   handler_ = [&](const FakeRequest& request) {
     for (++arrived; request.alive();) std::this_thread::sleep_for(milliseconds(1));
@@ -197,7 +197,7 @@ TEST_F(HttpClientTest, ErrorsNameTheAddressWithoutItsSecrets) {
   }
 }
 
-TEST_F(HttpClientTest, SaysWhenNoConnectionWasMade) {
+TEST_F(HttpClientTest, ReportsConnectionFailure) {
   // A port that is taken, but nobody listens.
   const UniqueFd port(::socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0));
   sockaddr_in address{};
@@ -216,7 +216,7 @@ TEST_F(HttpClientTest, SaysWhenNoConnectionWasMade) {
 
 // A kept connection that closes instead of answering looks like a stale one; libcurl alone would send the
 // request again.
-TEST_F(HttpClientTest, WhatMayHaveBeenCarriedOutIsNotRepeated) {
+TEST_F(HttpClientTest, DoesNotRetryPossiblyExecutedWrite) {
   ASSERT_TRUE(send("POST", "/").has_value());
   carried_out_ = 0;
   server_.set_fault(HttpFault::lose_answer, 1);
@@ -231,14 +231,14 @@ TEST_F(HttpClientTest, WhatMayHaveBeenCarriedOutIsNotRepeated) {
   EXPECT_TRUE(send("GET", "/").has_value()) << "reading again does no harm";
 }
 
-TEST_F(HttpClientTest, LongAnswersAreRefused) {
+TEST_F(HttpClientTest, RejectsOversizedResponses) {
   handler_ = [](const FakeRequest&) { return FakeResponse{200, std::string(10001, 'x'), {}, {}}; };
   const auto response = send("GET", "/");
   ASSERT_TRUE(response.has_error());
   EXPECT_EQ(response.error().code, Errc::too_large);
 }
 
-TEST_F(HttpClientTest, StreamGivesLinesAsTheyCome) {
+TEST_F(HttpClientTest, StreamDeliversLinesAsTheyArrive) {
   std::atomic<int> seen = 0;
   handler_ = [&](const FakeRequest& request) {
     FakeResponse response;

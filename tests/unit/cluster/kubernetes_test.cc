@@ -69,7 +69,7 @@ class KubernetesTest : public ::testing::Test {
   const PrimaryInfo self_{"node-1", "http://node-1:20202", Epoch(0)};
 };
 
-TEST_F(KubernetesTest, PeopleCanReadIt) {
+TEST_F(KubernetesTest, LeaseObjectIsReadableAndKeepsForeignMetadata) {
   // Made by an administrator, with a label of his own.
   kubernetes_.create(R"({"apiVersion":"coordination.k8s.io/v1","kind":"Lease",
                          "metadata":{"name":"sluice","labels":{"team":"data"},"annotations":{"a.b/c":"d"}}})");
@@ -91,7 +91,7 @@ TEST_F(KubernetesTest, PeopleCanReadIt) {
   EXPECT_NE(kubernetes_.show("sluice", "metadata.annotations").find(R"("a.b/c":"d")"), std::string::npos);
 }
 
-TEST_F(KubernetesTest, TokenThatRotates) {
+TEST_F(KubernetesTest, ReloadsRotatedToken) {
   write("token", "first-secret\n");
   kubernetes_.set_token("first-secret");
   options_.token_file = directory_.path() + "/token";
@@ -120,7 +120,7 @@ TEST_F(KubernetesTest, ChangesAreWatchedNotPolled) {
   EXPECT_LT(in(Duration::zero()) - begin, seconds(20));
 }
 
-TEST_F(KubernetesTest, WatchThatIsTooOldBeginsAgain) {
+TEST_F(KubernetesTest, RestartsExpiredWatch) {
   const auto watcher = leaser(options_);
   auto seen =
       std::async(std::launch::async, [&] { return watcher->await_change(std::nullopt, in(kPatience)); });
@@ -132,7 +132,7 @@ TEST_F(KubernetesTest, WatchThatIsTooOldBeginsAgain) {
   EXPECT_EQ(seen.get().value()->hostname, "node-1");
 }
 
-TEST_F(KubernetesTest, WithoutTheRightToWatchItPolls) {
+TEST_F(KubernetesTest, PollsWithoutWatchPermission) {
   kubernetes_.forbid("watch");
   const auto watcher = leaser(options_);
   auto seen =
@@ -141,7 +141,7 @@ TEST_F(KubernetesTest, WithoutTheRightToWatchItPolls) {
   EXPECT_EQ(seen.get().value()->hostname, "node-1");
 }
 
-TEST_F(KubernetesTest, MissingRightsAreNamed) {
+TEST_F(KubernetesTest, ReportsMissingPermissions) {
   kubernetes_.forbid("create");
   const auto refused = leaser(options_)->acquire(self_, Epoch(0), in(kPatience));
   ASSERT_TRUE(refused.has_error());
@@ -151,7 +151,7 @@ TEST_F(KubernetesTest, MissingRightsAreNamed) {
   EXPECT_EQ(leaser(options_)->acquire(self_, Epoch(0), in(kPatience)).error().code, Errc::invalid_argument);
 }
 
-TEST_F(KubernetesTest, FindsItselfInAPod) {
+TEST_F(KubernetesTest, DetectsInClusterConfiguration) {
   options_ = {};
   options_.service_account_dir = directory_.path();
   ::unsetenv("KUBERNETES_SERVICE_HOST");

@@ -43,7 +43,7 @@ bool LeaseConformance::renew_at_last(Lease& lease) {
   }
 }
 
-TEST_P(LeaseConformance, OneOfManyWins) {
+TEST_P(LeaseConformance, ExactlyOneContenderAcquiresTheLease) {
   constexpr int kNodes = 8;
   std::vector<std::unique_ptr<Leaser>> leasers;
   for (int i = 0; i < kNodes; ++i) leasers.push_back(store_->leaser(kLongTtl));
@@ -136,7 +136,7 @@ TEST_P(LeaseConformance, ValidFromTheStartOfTheRequest) {
   EXPECT_EQ(lease->expires(), kept) << "an unanswered renewal prolongs nothing";
 }
 
-TEST_P(LeaseConformance, RenewedLeaseStays) {
+TEST_P(LeaseConformance, RenewedLeaseStaysValid) {
   const auto other = store_->leaser(kLongTtl);
   // On a busy machine this thread may not run for so long that a short lease expires: then a longer one.
   for (Duration ttl = store_->shortest_ttl();; ttl *= 2) {
@@ -162,7 +162,7 @@ TEST_P(LeaseConformance, RenewedLeaseStays) {
   }
 }
 
-TEST_P(LeaseConformance, AnotherProcessGoesOnWithALease) {
+TEST_P(LeaseConformance, AnotherProcessResumesTheLease) {
   const auto before = store_->leaser(kLongTtl);
   const auto after = store_->leaser(kLongTtl);
   const auto other = store_->leaser(kLongTtl);
@@ -207,7 +207,7 @@ TEST_P(LeaseConformance, ExpiredLeaseIsLost) {
   EXPECT_EQ((*primary)->hostname, "b");
 }
 
-TEST_P(LeaseConformance, LostAnswersOfAcquire) {
+TEST_P(LeaseConformance, ToleratesLostAcquireResponses) {
   const auto first = store_->leaser(store_->shortest_ttl());
   const auto second = store_->leaser(kLongTtl);
   Epoch last{0};
@@ -228,7 +228,7 @@ TEST_P(LeaseConformance, LostAnswersOfAcquire) {
   }
 }
 
-TEST_P(LeaseConformance, LostAnswersOfRenewAndRelease) {
+TEST_P(LeaseConformance, ToleratesLostRenewAndReleaseResponses) {
   const auto first = store_->leaser(kLongTtl);
   const auto second = store_->leaser(kLongTtl);
   for (int lost = 0; lost < 3; ++lost) {
@@ -374,7 +374,7 @@ TEST_P(LeaseConformance, CancelEndsCalls) {
   EXPECT_TRUE(store_->leaser(kLongTtl)->acquire(node("b"), Epoch(0), in(kPatience)).has_value());
 }
 
-TEST_P(LeaseConformance, LeaseOutlivesTheStoresRestart) {
+TEST_P(LeaseConformance, LeaseSurvivesStoreRestart) {
   const auto leaser = store_->leaser(kLongTtl);
   const auto other = store_->leaser(kLongTtl);
   const auto lease = acquire_at_last(*leaser, node("a"));
@@ -390,7 +390,7 @@ TEST_P(LeaseConformance, LeaseOutlivesTheStoresRestart) {
   EXPECT_EQ(taken.error().code, Errc::busy) << taken.error().message;
 }
 
-TEST_P(LeaseConformance, NamesAreKept) {
+TEST_P(LeaseConformance, PreservesHostnameAndUrl) {
   const auto leaser = store_->leaser(kLongTtl);
   const PrimaryInfo self{"h\xc3\xb6st \"one\" \\ <&>", "http://[::1]:1/?a=b&c=%20", Epoch(0)};
   const auto lease = acquire_at_last(*leaser, self);
@@ -469,7 +469,7 @@ TEST_P(LeaseConformance, OneWriterOfTheRecordWins) {
   }
 }
 
-TEST_P(LeaseConformance, LostAnswersOfWriteRecord) {
+TEST_P(LeaseConformance, ToleratesLostWriteRecordResponses) {
   const auto leaser = store_->leaser(kLongTtl);
   ClusterRecord record;
   for (int lost = 0; lost < 3; ++lost) {
@@ -489,7 +489,7 @@ TEST_P(LeaseConformance, LostAnswersOfWriteRecord) {
   }
 }
 
-TEST_P(LeaseConformance, RecordHasABound) {
+TEST_P(LeaseConformance, RecordSizeIsLimited) {
   const auto leaser = store_->leaser(kLongTtl);
   const std::string longest(std::size_t{64} << 10, '"');
   const auto written = leaser->write_record({longest, ""}, in(kPatience));

@@ -80,7 +80,7 @@ TEST_F(S3Test, RefusesAStoreWithoutConditionalWrites) {
   EXPECT_NE(s3_.content("sluice/lease.json"), "");
 }
 
-TEST_F(S3Test, ConflictsAreTriedAgain) {
+TEST_F(S3Test, RetriesConflicts) {
   s3_.conflict_next(3);
   const auto lease = acquire();
   ASSERT_TRUE(lease.has_value()) << lease.error().message;
@@ -115,7 +115,7 @@ TEST_F(S3Test, KeysFromTheEnvironment) {
   EXPECT_TRUE(lease.has_value()) << lease.error().message;
 }
 
-TEST_F(S3Test, ErrorsTellNoSecrets) {
+TEST_F(S3Test, ErrorsOmitSecrets) {
   options_.session_token = "token-of-a-session";
   s3_.set_session_token("another");
   const auto lease = acquire();
@@ -131,7 +131,7 @@ TEST_F(S3Test, ErrorsTellNoSecrets) {
   EXPECT_NE(acquire().error().message.find("the signature does not match"), std::string::npos);
 }
 
-TEST_F(S3Test, WrongOptionsAreNamed) {
+TEST_F(S3Test, ReportsInvalidOptions) {
   const S3LeaseOptions right = options_;
   options_.bucket = "missing";
   EXPECT_NE(acquire().error().message.find("NoSuchBucket"), std::string::npos);

@@ -7,7 +7,7 @@ namespace {
 
 const MonotonicTime kSoon = std::chrono::steady_clock::now() + std::chrono::seconds(1);
 
-TEST(StaticLeaser, PrimaryHoldsTheLeaseForEver) {
+TEST(StaticLeaser, PrimaryLeaseNeverExpires) {
   const auto leaser = make_static_leaser({.is_primary = true, .primary = {"a", "http://a:1", Epoch(7)}});
   EXPECT_EQ(leaser->type(), "static");
   auto lease = leaser->acquire({"a", "http://a:1", Epoch(0)}, Epoch(0), kSoon);
@@ -40,7 +40,7 @@ TEST(StaticLeaser, ReplicaNeverGetsTheLease) {
   EXPECT_EQ((*primary)->url, "http://a:1");
 }
 
-TEST(StaticLeaser, NobodyKnown) {
+TEST(StaticLeaser, ReportsNoPrimaryWhenUnconfigured) {
   const auto leaser = make_static_leaser({});
   const auto primary = leaser->primary(kSoon);
   ASSERT_TRUE(primary.has_value());

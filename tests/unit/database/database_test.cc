@@ -106,7 +106,7 @@ TEST_F(DatabaseTest, FirstChangeSetIsASnapshotOfEverything) {
   EXPECT_EQ(pages_of(Txid(1)), (std::vector<std::uint32_t>{1, 2, 3, 4, 5}));
 }
 
-TEST_F(DatabaseTest, UnchangedPagesAreLeftOutAndNothingChangedMakesNothing) {
+TEST_F(DatabaseTest, OmitsUnchangedPagesAndEmptyChangeSets) {
   for (std::uint32_t p = 1; p <= 5; ++p) fill(p, p);
   ASSERT_TRUE(commit({}, 5)->has_value());
   fill(3, 33);
@@ -119,7 +119,7 @@ TEST_F(DatabaseTest, UnchangedPagesAreLeftOutAndNothingChangedMakesNothing) {
   EXPECT_EQ(database_->pos().txid, Txid(2));
 }
 
-TEST_F(DatabaseTest, GrowthIncludesPagesNobodyWrote) {
+TEST_F(DatabaseTest, GrowthIncludesUnwrittenPages) {
   for (std::uint32_t p = 1; p <= 9; ++p) fill(p, p);
   ASSERT_TRUE(commit({}, 4)->has_value());
   fill(9, 99);
@@ -128,7 +128,7 @@ TEST_F(DatabaseTest, GrowthIncludesPagesNobodyWrote) {
   EXPECT_EQ(database_->pos().checksum, model_checksum());
 }
 
-TEST_F(DatabaseTest, ShrinkingTakesChecksumsOut) {
+TEST_F(DatabaseTest, ShrinkingRemovesPageChecksums) {
   for (std::uint32_t p = 1; p <= 600; ++p) fill(p, p);
   ASSERT_TRUE(commit({}, 600)->has_value());
   fill(1, 1000);
@@ -153,7 +153,7 @@ TEST_F(DatabaseTest, PageSizeChangeReplacesEverything) {
 
 // Otherwise a loss of power leaves a log that a replica cannot replay into its file: checksums without a
 // checkpoint, and no change set that has every page.
-TEST_F(DatabaseTest, AChangeOfThePageSizeIsInTheDurableLogBeforeTheChecksumsStartOver) {
+TEST_F(DatabaseTest, PageSizeChangeIsDurableBeforeChecksumsReset) {
   sluice::test::FaultFileSystem fs;
   const auto opened =
       Database::open(fs, "other.db", dir_ + "/other-log", dir_ + "/other-checksums", system_clock(), {});
@@ -170,7 +170,7 @@ TEST_F(DatabaseTest, AChangeOfThePageSizeIsInTheDurableLogBeforeTheChecksumsStar
 }
 
 // A new page size starts the checksums over, behind the point of no return.
-TEST_F(DatabaseTest, ADiskThatFillsUpDuringAChangeOfThePageSizeStopsNothing) {
+TEST_F(DatabaseTest, FullDiskDuringPageSizeChangeIsRecoverable) {
   sluice::test::FaultFileSystem fs;
   int stopped = 0;
   for (int n = 1;; ++n) {
@@ -220,7 +220,7 @@ TEST_F(DatabaseTest, WaitsWhileTheDiskIsFull) {
   EXPECT_EQ(database_->waiting(), "");
 }
 
-TEST_F(DatabaseTest, DeletionAndRecreationGoOnCounting) {
+TEST_F(DatabaseTest, TxidContinuesAcrossDeletionAndRecreation) {
   fill(1, 1);
   fill(2, 2);
   ASSERT_TRUE(commit({}, 2)->has_value());
@@ -233,7 +233,7 @@ TEST_F(DatabaseTest, DeletionAndRecreationGoOnCounting) {
   EXPECT_EQ(database_->pos(), (Pos{Txid(3), model_checksum()}));
 }
 
-TEST_F(DatabaseTest, TheLockPageIsNeverPartOfAChangeSet) {
+TEST_F(DatabaseTest, LockPageIsNeverPartOfAChangeSet) {
   // With 65536-byte pages the lock page is 16385: a database just beyond it, with all pages but three known
   // to be zero.
   const std::uint32_t size = 65536;
@@ -264,7 +264,7 @@ TEST_F(DatabaseTest, TheLockPageIsNeverPartOfAChangeSet) {
   EXPECT_EQ(database_->pos().checksum, expected);
 }
 
-TEST_F(DatabaseTest, OpeningAgainGivesTheSamePositionAndChecksums) {
+TEST_F(DatabaseTest, ReopenRestoresPositionAndChecksums) {
   std::mt19937 random(4);
   for (std::uint32_t p = 1; p <= 50; ++p) fill(p, p);
   ASSERT_TRUE(commit({}, 50)->has_value());
@@ -307,7 +307,7 @@ TEST_F(DatabaseTest, MaintenanceReleasesNothing) {
 }
 
 // A rollback transaction whose journal could not be removed, and what took it back.
-TEST_F(DatabaseTest, WhatWasTakenBackLeavesTogetherWithWhatTookItBack) {
+TEST_F(DatabaseTest, RevertedTransactionShipsWithItsReversal) {
   open(1);  // every record would have a segment of its own
   for (std::uint32_t p = 1; p <= 5; ++p) fill(p, p);
   ASSERT_TRUE(commit({}, 5)->has_value());
@@ -345,7 +345,7 @@ TEST_F(DatabaseTest, WhatWasTakenBackLeavesTogetherWithWhatTookItBack) {
   }
 }
 
-TEST_F(DatabaseTest, WhatWasTakenBackMayHaveHadAnotherPageSizeOrBeenTheFirst) {
+TEST_F(DatabaseTest, RevertsFirstTransactionAndPageSizeChange) {
   database_->log().hold(Txid(1));
   for (std::uint32_t p = 1; p <= 5; ++p) fill(p, p);
   ASSERT_TRUE(commit({}, 5)->has_value());
@@ -377,7 +377,7 @@ TEST_F(DatabaseTest, WhatWasTakenBackMayHaveHadAnotherPageSizeOrBeenTheFirst) {
   EXPECT_EQ(pages_of(Txid(4)), (std::vector<std::uint32_t>{1, 2, 3, 4, 5}));
 }
 
-TEST_F(DatabaseTest, LostSideFileFillsAgainFromOldContent) {
+TEST_F(DatabaseTest, LostChecksumFileIsRebuiltFromOldContent) {
   for (std::uint32_t p = 1; p <= 6; ++p) fill(p, p);
   ASSERT_TRUE(commit({}, 6)->has_value());
   ASSERT_FALSE(database_->maintain({}, Database::Checkpoint::now).has_error());
@@ -399,7 +399,7 @@ TEST_F(DatabaseTest, LostSideFileFillsAgainFromOldContent) {
   EXPECT_EQ(database_->pos().checksum, model_checksum());
 }
 
-TEST_F(DatabaseTest, FailedReadLeavesPositionAndLogAsTheyWere) {
+TEST_F(DatabaseTest, FailedReadLeavesPositionAndLogUnchanged) {
   for (std::uint32_t p = 1; p <= 5; ++p) fill(p, p);
   ASSERT_TRUE(commit({}, 5)->has_value());
   const Pos before = database_->pos();

@@ -145,7 +145,7 @@ class LogMarkTest : public testing::Test {
   std::uint64_t seed_ = 0;
 };
 
-TEST_F(LogMarkTest, TheNextProcessReadsTheLogOnlyFromThere) {
+TEST_F(LogMarkTest, ReopenReadsLogFromTheMark) {
   open();
   ASSERT_FALSE(commit_some(300).has_error());
   const Pos before = database_->pos();
@@ -170,7 +170,7 @@ TEST_F(LogMarkTest, TheNextProcessReadsTheLogOnlyFromThere) {
   }
 }
 
-TEST_F(LogMarkTest, ACheckpointDoesNotMakeItVoid) {
+TEST_F(LogMarkTest, MarkSurvivesCheckpoint) {
   open();
   ASSERT_FALSE(commit_some(300).has_error());
   ASSERT_FALSE(database_->maintain({}, Database::Checkpoint::now).has_error());
@@ -186,7 +186,7 @@ TEST_F(LogMarkTest, ACheckpointDoesNotMakeItVoid) {
   EXPECT_EQ(check(), 16u);
 }
 
-TEST_F(LogMarkTest, ALogWithLittleInItHasOneToo) {
+TEST_F(LogMarkTest, SmallLogHasAMark) {
   open();
   ASSERT_FALSE(commit_some(1).has_error());
   ASSERT_FALSE(database_->sync().has_error());
@@ -201,7 +201,7 @@ TEST_F(LogMarkTest, ALogWithLittleInItHasOneToo) {
   EXPECT_EQ(database_->pos().txid, Txid(4));
 }
 
-TEST_F(LogMarkTest, ALogWhoseSyncFailedIsReadWhole) {
+TEST_F(LogMarkTest, ReadsWholeLogAfterFailedSync) {
   open();
   ASSERT_FALSE(commit_some(300).has_error());
   fs_.fail(FileOp::sync, 1, EIO);
@@ -210,7 +210,7 @@ TEST_F(LogMarkTest, ALogWhoseSyncFailedIsReadWhole) {
   EXPECT_EQ(check(), 16u);
 }
 
-TEST_F(LogMarkTest, ChecksumsWhoseSyncFailedAreSetAgainFromTheLog) {
+TEST_F(LogMarkTest, RebuildsChecksumsFromLogAfterFailedSync) {
   open();
   ASSERT_FALSE(commit_some(300).has_error());
   fs_.fail(FileOp::sync, 2, EIO);  // the first is the log's
@@ -220,7 +220,7 @@ TEST_F(LogMarkTest, ChecksumsWhoseSyncFailedAreSetAgainFromTheLog) {
   EXPECT_EQ(check(), 16u);
 }
 
-TEST_F(LogMarkTest, ALogThatIsNotTheOneOfTheMarkIsReadWhole) {
+TEST_F(LogMarkTest, ReadsWholeLogWhenMarkDoesNotMatch) {
   open();
   ASSERT_FALSE(commit_some(300).has_error());
   // Cut in front of the marked record.
@@ -257,7 +257,7 @@ TEST_F(LogMarkTest, JoinedRecordsStayTogether) {
   }
 }
 
-TEST_F(LogMarkTest, AMarkWithAnyByteWrongIsNone) {
+TEST_F(LogMarkTest, IgnoresCorruptMark) {
   open();
   ASSERT_FALSE(commit_some(100).has_error());
   const Pos before = database_->pos();
@@ -329,7 +329,7 @@ class LogMarkKilled : public LogMarkTest, public testing::WithParamInterface<int
   std::string steps_;
 };
 
-TEST_P(LogMarkKilled, NoPageHasAChecksumThatIsNotItsOwn) {
+TEST_P(LogMarkKilled, PageChecksumsAreNeverWrong) {
   silence_logging();
   open();
   std::size_t known = 0;

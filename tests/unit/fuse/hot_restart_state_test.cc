@@ -88,7 +88,7 @@ class HotRestartStateTest : public ::testing::Test {
   InodeTable table_{2, state_.get()};
 };
 
-TEST_F(HotRestartStateTest, NodesAreWhatTheyWere) {
+TEST_F(HotRestartStateTest, RestoresNodes) {
   const NodeId directory = enter(kRootNode, "d", 10, FileKind::directory);
   const NodeId file = enter(directory, "f", 11, FileKind::database);
   enter(directory, "f", 11, FileKind::database);  // looked up twice
@@ -122,7 +122,7 @@ TEST_F(HotRestartStateTest, NodesAreWhatTheyWere) {
   for (const NodeId id : {directory, file, gone, removed, closed}) EXPECT_NE(fresh, id);
 }
 
-TEST_F(HotRestartStateTest, AMoveIsDoneOrNot) {
+TEST_F(HotRestartStateTest, MoveIsAtomic) {
   const NodeId a = enter(kRootNode, "a", 10, FileKind::directory);
   const NodeId b = enter(kRootNode, "b", 11, FileKind::directory);
   const NodeId file = enter(a, "with-a-long-name-that-takes-many-stores", 12);
@@ -140,7 +140,7 @@ TEST_F(HotRestartStateTest, AMoveIsDoneOrNot) {
   EXPECT_GT(states, 5);
 }
 
-TEST_F(HotRestartStateTest, ANodeIsThereOrNot) {
+TEST_F(HotRestartStateTest, NodeCreationIsAtomic) {
   const int states = at_every_prefix(
       *state_, [&] { enter(kRootNode, "name", 10, FileKind::database); },
       [&](State& found) {
@@ -156,7 +156,7 @@ TEST_F(HotRestartStateTest, ANodeIsThereOrNot) {
   EXPECT_GT(states, 3);
 }
 
-TEST_F(HotRestartStateTest, ARemovalAndTheLastForgetLeaveNothing) {
+TEST_F(HotRestartStateTest, RemovalAndLastForgetFreeTheNode) {
   const NodeId directory = enter(kRootNode, "d", 9, FileKind::directory);
   const NodeId file = enter(directory, "f", 10);
   table_.forget(directory, 1);  // kept by its child
@@ -178,7 +178,7 @@ TEST_F(HotRestartStateTest, ARemovalAndTheLastForgetLeaveNothing) {
   EXPECT_GT(states, 2);
 }
 
-TEST_F(HotRestartStateTest, AnOpenFileIsThereOrNot) {
+TEST_F(HotRestartStateTest, OpenFileUpdateIsAtomic) {
   OpenFiles files(state_.get());
   const HandleId first = files.add(OpenFile{NodeId(5), true, false, false, nullptr}, 77);
   const int states = at_every_prefix(
@@ -200,7 +200,7 @@ TEST_F(HotRestartStateTest, AnOpenFileIsThereOrNot) {
   EXPECT_GT(states, 4);
 }
 
-TEST_F(HotRestartStateTest, HandlesAreNotGivenOutAgain) {
+TEST_F(HotRestartStateTest, HandlesAreNotReused) {
   OpenFiles files(state_.get());
   const HandleId first = files.add(OpenFile{NodeId(5), false, false, false, nullptr}, 77);
   files.remove(first);
@@ -213,7 +213,7 @@ TEST_F(HotRestartStateTest, HandlesAreNotGivenOutAgain) {
 
 constexpr std::uint64_t kAgain = protocol::kResent;
 
-TEST_F(HotRestartStateTest, ARequestKnowsHowFarItCame) {
+TEST_F(HotRestartStateTest, RestoresRequestProgress) {
   InFlight before(*state_);
   before.take(11, 1);
   before.take(12, 1)->begin(3, 4);
@@ -236,7 +236,7 @@ TEST_F(HotRestartStateTest, ARequestKnowsHowFarItCame) {
   EXPECT_FALSE(after.take(14 | kAgain, 1)->begun_before());
 }
 
-TEST_F(HotRestartStateTest, ARequestThatCrashesProcessesIsGivenUp) {
+TEST_F(HotRestartStateTest, AbandonsRequestThatCausesRepeatedCrashes) {
   auto state = next(*state_);
   InFlight(*state).take(11, 1);
   for (unsigned crash = 1; crash < InFlight::kMaxDeaths; ++crash) {
@@ -251,7 +251,7 @@ TEST_F(HotRestartStateTest, ARequestThatCrashesProcessesIsGivenUp) {
   EXPECT_FALSE(InFlight(*state).take(11 | kAgain, 1));
 }
 
-TEST_F(HotRestartStateTest, RenamesOfDeadProcessesLeaveRoomForOthers) {
+TEST_F(HotRestartStateTest, RenameSlotsOfDeadProcessesAreReused) {
   const auto noted = [&](std::uint64_t node) {
     for (const restart::RenameRecord& record : state_->renames())
       if (record.node == node) return std::string(restart::load_name(record.new_name));

@@ -16,7 +16,7 @@ class InodeTableTest : public ::testing::Test {
   InodeTable table_{2};
 };
 
-TEST_F(InodeTableTest, RootIsThere) {
+TEST_F(InodeTableTest, RootAlwaysExists) {
   const auto root = table_.find(kRootNode);
   ASSERT_TRUE(root);
   EXPECT_EQ(root->names->path, "");
@@ -45,7 +45,7 @@ TEST_F(InodeTableTest, IdsAreNeverReused) {
   EXPECT_FALSE(table_.find(a));
 }
 
-TEST_F(InodeTableTest, ReplacedBesideTheMount) {
+TEST_F(InodeTableTest, ReplacedBackingFileGetsNewNode) {
   const NodeId old_node = enter(kRootNode, "a", 10);
   const NodeId new_node = enter(kRootNode, "a", 11);
   EXPECT_NE(old_node, new_node);
@@ -70,7 +70,7 @@ TEST_F(InodeTableTest, PathsFollowRenames) {
   EXPECT_EQ(table_.child_path(e, "x"), "new/e/x");
 }
 
-TEST_F(InodeTableTest, MoveReplacesWhatIsThere) {
+TEST_F(InodeTableTest, MoveReplacesTarget) {
   const NodeId a = enter(kRootNode, "a", 10);
   const NodeId b = enter(kRootNode, "b", 11);
   table_.moved(kRootNode, "a", kRootNode, "b");

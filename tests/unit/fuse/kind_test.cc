@@ -19,7 +19,7 @@ TEST(Kind, SideFilesByName) {
   expect("app.db-mj0123ABCD9", FileKind::super_journal, "app.db");
 }
 
-TEST(Kind, OtherNamesAreNoSideFiles) {
+TEST(Kind, OtherNamesAreNotSideFiles) {
   for (const std::string_view name :
        {"-wal", "-shm", "-journal", "app.db", "wal", "app.db-WAL", "app.db-walx", "-mj0123ABCD9",
         "app.db-mj0123abcd9", "app.db-mj0123ABC", "app.db-mj0123ABCDEF", "app.db-pos", ""})

@@ -18,7 +18,7 @@ struct Named final : Observer {
   bool writable() const override { return true; }
 };
 
-TEST(ObserverSwitch, ARequestKeepsItsObserverAndTheExchangeWaitsForIt) {
+TEST(ObserverSwitch, ExchangeWaitsForRequestsUsingOldObserver) {
   Named first;
   Named second;
   ObserverSwitch observers(first);
@@ -54,7 +54,7 @@ TEST(ObserverSwitch, DrainingGivesUpAtItsDeadlineAndTheNextExchangeWaits) {
   EXPECT_EQ(&*ObserverSwitch::Use(observers), &second);
 }
 
-TEST(ObserverSwitch, RequestsOfManyThreadsNeverMeetAnObserverThatIsGone) {
+TEST(ObserverSwitch, ConcurrentRequestsNeverUseDestroyedObserver) {
   std::atomic<bool> stop{false};
   auto present = std::make_unique<Named>();
   ObserverSwitch observers(*present);

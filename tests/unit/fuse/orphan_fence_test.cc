@@ -158,7 +158,7 @@ class OrphanFenceTest : public ::testing::Test {
   Bytes committed_;
 };
 
-TEST_F(OrphanFenceTest, NobodyThere) {
+TEST_F(OrphanFenceTest, ChangesNothingWithoutOrphans) {
   make_database("a.db", kCommitted);
   const ino_t wal = inode(path("a.db-wal"));
   OrphanFence fence(*store_, kEnding_ms);
@@ -170,7 +170,7 @@ TEST_F(OrphanFenceTest, NobodyThere) {
   EXPECT_EQ(fenced_count(), 0u);
 }
 
-TEST_F(OrphanFenceTest, FencesAndForgetsWhenTheOrphanHasEnded) {
+TEST_F(OrphanFenceTest, FencesAndCleansUpAfterOrphanExits) {
   make_database("a.db", kCommitted);
   ASSERT_EQ(::chmod(path("a.db-wal").c_str(), 0640), 0);
   hold("a.db");
@@ -191,7 +191,7 @@ TEST_F(OrphanFenceTest, FencesAndForgetsWhenTheOrphanHasEnded) {
   EXPECT_EQ(content(path("a.db-wal")), committed_);
 }
 
-TEST_F(OrphanFenceTest, OthersAreNotTouched) {
+TEST_F(OrphanFenceTest, LeavesOtherDatabasesUnchanged) {
   make_database("a.db", kCommitted);
   ASSERT_TRUE(real_file_system().make_directories(path("tenants")).has_value());
   make_database("tenants/b.db", kCommitted);
@@ -203,7 +203,7 @@ TEST_F(OrphanFenceTest, OthersAreNotTouched) {
   EXPECT_EQ(inode(path("a.db-wal")), other);
 }
 
-TEST_F(OrphanFenceTest, APoisonThatAnOrphanRemovedComesBack) {
+TEST_F(OrphanFenceTest, RestoresPoisonOverwrittenByOrphan) {
   make_database("a.db", kCommitted);
   hold("a.db");
   OrphanFence fence(*store_, kEnding_ms);
@@ -216,7 +216,7 @@ TEST_F(OrphanFenceTest, APoisonThatAnOrphanRemovedComesBack) {
   EXPECT_TRUE(poisoned());
 }
 
-TEST_F(OrphanFenceTest, AProcessInTheDataDirectoryItselfIsRefused) {
+TEST_F(OrphanFenceTest, RefusesDatabaseOpenedDirectlyInDataDirectory) {
   make_database("a.db", kCommitted);
   hold("a.db");
   const UniqueFd direct(::open(path("a.db").c_str(), O_RDWR | O_CLOEXEC));
@@ -229,7 +229,7 @@ TEST_F(OrphanFenceTest, AProcessInTheDataDirectoryItselfIsRefused) {
 }
 
 // A container has no CAP_LEASE, and clients of any user make files.
-TEST_F(OrphanFenceTest, FilesOfOthersAreHeldToo) {
+TEST_F(OrphanFenceTest, DetectsOpenFilesOwnedByOtherUsers) {
   make_database("a.db", kCommitted);
   constexpr uid_t kOther = 12345;
   ASSERT_EQ(::chown(path("a.db-wal").c_str(), kOther, kOther), 0);
@@ -243,7 +243,7 @@ TEST_F(OrphanFenceTest, FilesOfOthersAreHeldToo) {
 }
 
 // The kernel tells the holder of a lease by a signal that somebody wants the file.
-TEST_F(OrphanFenceTest, WhoOpensAFileWhileItIsLookedAtEndsNobody) {
+TEST_F(OrphanFenceTest, ConcurrentOpenDuringProbeDoesNotKillTheProcess) {
   make_database("a.db", kCommitted);
   const std::string file = path("a.db-wal");
   const pid_t other = ::fork();
@@ -261,7 +261,7 @@ TEST_F(OrphanFenceTest, WhoOpensAFileWhileItIsLookedAtEndsNobody) {
 }
 
 // Orphans and clients look the same to the process that takes a mount over.
-TEST_F(OrphanFenceTest, WhatWasRefusedStaysSoForWhoTakesTheMountOver) {
+TEST_F(OrphanFenceTest, RefusalSurvivesHotRestart) {
   make_database("a.db", kCommitted);
   make_database("b.db", kCommitted);
   hold("a.db");
@@ -285,7 +285,7 @@ TEST_F(OrphanFenceTest, WhatWasRefusedStaysSoForWhoTakesTheMountOver) {
 
 // An earlier start began to fence, this one cannot stop anybody: it must not take the WAL away from who still
 // writes it.
-TEST_F(OrphanFenceTest, AFenceThatCannotBeGoneOnWithRefuses) {
+TEST_F(OrphanFenceTest, RefusesDatabaseWhenFencingCannotResume) {
   for (const int step : {2, 4, 7}) {
     SCOPED_TRACE(step);
     make_database("a.db", kCommitted);
@@ -313,7 +313,7 @@ TEST_F(OrphanFenceTest, AFenceThatCannotBeGoneOnWithRefuses) {
 
 // The WAL can only be replaced while it is not immutable: a transaction that was open may end just then, also
 // if we die there.
-TEST_F(OrphanFenceTest, ACommitWhileTheWalIsReplacedCounts) {
+TEST_F(OrphanFenceTest, KeepsCommitMadeDuringWalReplacement) {
   for (const bool dies : {false, true}) {
     SCOPED_TRACE(dies);
     make_database("a.db", kCommitted);
@@ -346,7 +346,7 @@ TEST_F(OrphanFenceTest, ACommitWhileTheWalIsReplacedCounts) {
 
 // Between two starts somebody used the database in DATA/fs, and emptied its new WAL: the old one's frames are
 // older than that.
-TEST_F(OrphanFenceTest, AWalThatWasEmptiedSinceStaysEmpty) {
+TEST_F(OrphanFenceTest, WalEmptiedBetweenStartsStaysEmpty) {
   int emptied = 0;
   bool finished = false;
   for (int step = 1; !finished; ++step) {
@@ -381,7 +381,7 @@ TEST_F(OrphanFenceTest, AWalThatWasEmptiedSinceStaysEmpty) {
 
 // Dies at every operation that changes something; the next start must find its way from there, with the
 // orphan alive or dead.
-TEST_F(OrphanFenceTest, EveryPrefixIsRepairedByTheNextStart) {
+TEST_F(OrphanFenceTest, RecoversFromCrashAtEveryStep) {
   for (const bool orphan_dies : {false, true}) {
     bool finished = false;
     int steps = 0;

@@ -32,7 +32,7 @@ struct Exchange {
   iovec parts[2];
 };
 
-TEST(InitPatch, AsksForPassthroughWhereTheKernelOffersIt) {
+TEST(InitPatch, RequestsPassthroughWhenKernelSupportsIt) {
   Exchange e(protocol::kInitExt, protocol::kInitPassthrough2 | 1);
   InitPatch patch(2);
   patch.on_request(&e.in, sizeof e.in);
@@ -49,7 +49,7 @@ TEST(InitPatch, AsksForPassthroughWhereTheKernelOffersIt) {
   EXPECT_FALSE(patch.on_reply(e.parts, 2));  // once
 }
 
-TEST(InitPatch, AsksForNothingOnThePlainPath) {
+TEST(InitPatch, DoesNotRequestPassthroughOnPlainPath) {
   Exchange e(protocol::kInitExt, protocol::kInitPassthrough2);
   InitPatch patch(0);
   patch.on_request(&e.in, sizeof e.in);
@@ -58,7 +58,7 @@ TEST(InitPatch, AsksForNothingOnThePlainPath) {
   EXPECT_EQ(e.out.max_stack_depth, 0u);
 }
 
-TEST(InitPatch, LeavesOtherKernelsAlone) {
+TEST(InitPatch, LeavesReplyUnchangedWithoutKernelSupport) {
   Exchange e(0, protocol::kInitPassthrough2);  // flags2 is not valid without INIT_EXT
   InitPatch patch(1);
   patch.on_request(&e.in, sizeof e.in);
@@ -68,7 +68,7 @@ TEST(InitPatch, LeavesOtherKernelsAlone) {
   EXPECT_EQ(e.out.max_stack_depth, 0u);
 }
 
-TEST(InitPatch, OnlyTouchesTheAnswerToInit) {
+TEST(InitPatch, PatchesOnlyTheInitReply) {
   Exchange e(protocol::kInitExt, protocol::kInitPassthrough2);
   InitPatch patch(1);
   EXPECT_FALSE(patch.on_reply(e.parts, 2));  // before any request
@@ -83,7 +83,7 @@ TEST(InitPatch, OnlyTouchesTheAnswerToInit) {
   EXPECT_EQ(e.out.flags2, 0u);
 }
 
-TEST(BackingId, SaysWhatIsMissing) {
+TEST(BackingId, ReportsErrnoOnFailure) {
   const auto id = open_backing_id(-1, 0);
   ASSERT_FALSE(id);
   EXPECT_EQ(id.error().sys_errno, EBADF);

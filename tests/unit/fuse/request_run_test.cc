@@ -57,7 +57,7 @@ class RequestRunTest : public ::testing::Test {
   const Scheduling before_ = scheduling();
 };
 
-TEST_F(RequestRunTest, BeginsWithRequestsOfOneThreadAndEndsWithAnythingElse) {
+TEST_F(RequestRunTest, StartsWithRequestsOfOneThreadAndEndsOnOtherRequest) {
   begin_run();
   for (int i = 0; i < 200; ++i) {
     run_.received(kMember, application_);
@@ -73,7 +73,7 @@ TEST_F(RequestRunTest, BeginsWithRequestsOfOneThreadAndEndsWithAnythingElse) {
 }
 
 // The kernel sends RELEASE in its own time, in nobody's name.
-TEST_F(RequestRunTest, AReleaseNeitherEndsARunNorKeepsOneFromBeginning) {
+TEST_F(RequestRunTest, ReleaseNeitherEndsNorPreventsARun) {
   for (int i = 0; i < 1000 && run_.runs() == 0; ++i)
     serve(i % 2 == 0 ? kMember : kNeutral, i % 2 == 0 ? application_ : 0);
   ASSERT_EQ(run_.runs(), 1u);
@@ -87,20 +87,20 @@ TEST_F(RequestRunTest, AReleaseNeitherEndsARunNorKeepsOneFromBeginning) {
   run_.leave();
 }
 
-TEST_F(RequestRunTest, RequestsOfSeveralThreadsAreNoRun) {
+TEST_F(RequestRunTest, RequestsOfSeveralThreadsStartNoRun) {
   for (int i = 0; i < 1000; ++i) serve(kMember, i % 2 == 0 ? application_ : application_ + 1);
   EXPECT_EQ(run_.runs(), 0u);
   run_.leave();
 }
 
-TEST_F(RequestRunTest, AnUnknownThreadIsNoRun) {
+TEST_F(RequestRunTest, UnknownThreadStartsNoRun) {
   for (int i = 0; i < 1000; ++i) serve(kMember, 0);
   EXPECT_EQ(run_.runs(), 0u);
   run_.leave();
 }
 
 // A thread inherits policy and CPUs.
-TEST_F(RequestRunTest, AWorkerThatTheRunnerStartsIsANormalOne) {
+TEST_F(RequestRunTest, NewWorkerGetsNormalScheduling) {
   begin_run();
   run_.received(kMember, application_);
   run_.before_new_worker();
@@ -112,7 +112,7 @@ TEST_F(RequestRunTest, AWorkerThatTheRunnerStartsIsANormalOne) {
 }
 
 // SCHED_IDLE gets nothing on a busy CPU; whoever waits in the meantime sees to it.
-TEST_F(RequestRunTest, ARunnerThatIsHeldUpIsGivenItsSchedulingBack) {
+TEST_F(RequestRunTest, StalledRunnerRegainsNormalScheduling) {
   const pid_t runner = ::gettid();
   begin_run();
   run_.received(kMember, application_);  // and is not done with it
@@ -127,7 +127,7 @@ TEST_F(RequestRunTest, ARunnerThatIsHeldUpIsGivenItsSchedulingBack) {
   run_.leave();
 }
 
-TEST_F(RequestRunTest, ARunWithoutFurtherRequestsEnds) {
+TEST_F(RequestRunTest, RunWithoutFurtherRequestsEnds) {
   const pid_t runner = ::gettid();
   begin_run();
   auto other = std::async(std::launch::async, [this] {
@@ -147,7 +147,7 @@ TEST_F(RequestRunTest, ARunWithoutFurtherRequestsEnds) {
 // A runner that holds the mutex while it is SCHED_IDLE, or on its way to a busy CPU, keeps everybody from
 // looking at it: for as long as that CPU is busy, and it is all a worker can do to read the requests of other
 // applications.
-TEST_F(RequestRunTest, ARunnerOnABusyMachineHoldsNobodyUp) {
+TEST_F(RequestRunTest, RunnerOnBusyMachineDoesNotBlockOtherWorkers) {
   std::atomic<bool> stop{false};
   std::vector<std::thread> hogs;
   for (int i = 0; i < 3 * before_.cpus; ++i)

@@ -14,7 +14,7 @@ namespace {
 
 // A process that connects first has truncated the -shm and not yet recovered: it holds the lock that makes
 // the index count as live.
-TEST(WalOverlay, AnIndexThatIsBeingMadeAnewIsNotBelieved) {
+TEST(WalOverlay, IgnoresIndexDuringRebuild) {
   const TempDir dir;
   const std::string path = dir.path() + "/a.db";
   sqlite3* db = nullptr;

@@ -121,7 +121,7 @@ std::string documentation() {
   return {};
 }
 
-TEST(GoldenData, DocumentedTablesAreWhatTheCodeDoes) {
+TEST(GoldenData, DocumentedTablesMatchTheCode) {
   const std::string text = documentation();
   const auto expect_row = [&](std::size_t offset, std::size_t size, const std::string& field) {
     const std::string row = "| " + std::to_string(offset) + " | " + std::to_string(size) + " | " + field;

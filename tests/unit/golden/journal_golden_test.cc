@@ -214,7 +214,7 @@ TEST_F(JournalGolden, DamagedJournals) {
 }
 
 // Sector sizes that this machine's SQLite does not use itself; it plays them back all the same.
-TEST_F(JournalGolden, SectorSizesMadeByHand) {
+TEST_F(JournalGolden, HandcraftedSectorSizes) {
   SqliteProcess db(path_);
   create(db, "DELETE", 1024);
   const Bytes original = read_bytes(path_);

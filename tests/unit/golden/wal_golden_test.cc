@@ -44,7 +44,7 @@ Bytes checkpointed(const std::string& path, std::uint32_t expected_frames) {
   return read_bytes(path);
 }
 
-TEST_P(WalGolden, FramesMakeTheDatabaseThatSQLiteMakes) {
+TEST_P(WalGolden, AppliedFramesMatchSQLiteDatabase) {
   SqliteProcess db(path_);
   write_some(db, GetParam());
   copy_files(path_, copy_, {"", "-wal"});

@@ -180,7 +180,7 @@ class SharedIndex {
   Mapping mapping_;
 };
 
-TEST_P(WalIndexSizes, SQLiteWorksOnTheIndexThatWeWrote) {
+TEST_P(WalIndexSizes, SQLiteAcceptsOurIndex) {
   SqliteProcess writer(path_);
   write_some(writer, GetParam().page_size, GetParam().rows);
   const std::string rows = writer.value("SELECT count(*), sum(length(b)) FROM t");
@@ -247,7 +247,7 @@ TEST_F(WalIndexGolden, ZeroSaltFramesCountUnderALiveIndex) {
 
 // A replica's apply in small: frames of one database's WAL appended to a copy's, beside a SQLite process that
 // reads it.
-TEST_F(WalIndexGolden, CommitsThatWePublishAreSeenByAReader) {
+TEST_F(WalIndexGolden, PublishedCommitsAreVisibleToReader) {
   SqliteProcess writer(path_);
   write_some(writer, 1024, 50);
   copy_files(path_, copy_, {"", "-wal"});

@@ -46,7 +46,7 @@ TEST(LtxChecksum, PageChecksumCoversTheBigEndianPageNumberAndTheContent) {
   EXPECT_EQ(page_checksum(Pgno(0x102), page).value(), (std::uint64_t{1} << 63) | reference_crc64(numbered));
 }
 
-TEST(LtxChecksum, TogglingTwiceIsNothingAndTheFlagBitStays) {
+TEST(LtxChecksum, TogglingTwiceRestoresValueAndKeepsFlagBit) {
   const Checksum a = page_checksum(Pgno(1), Bytes(512));
   const Checksum b = page_checksum(Pgno(2), Bytes(512));
   const Checksum both = toggle(toggle(kEmptyChecksum, a), b);

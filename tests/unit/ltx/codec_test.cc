@@ -106,7 +106,7 @@ Result<void> discard(ByteView) {
   return {};
 }
 
-TEST(LtxEncoder, RefusesPagesThatBreakARule) {
+TEST(LtxEncoder, RefusesInvalidPages) {
   Encoder encoder;
   const auto refused = [&](std::uint32_t pgno, const char* why) {
     const auto result = add(encoder, pgno);
@@ -193,7 +193,7 @@ TEST(LtxCodec, SnapshotPastTheLockPageSkipsIt) {
   EXPECT_LE(largest_read, std::size_t{1} << 20);
 }
 
-TEST(LtxEncoder, ASmallChangeSetReachesTheSinkInOneCall) {
+TEST(LtxEncoder, SmallChangeSetReachesTheSinkInOneCall) {
   Encoder encoder;
   int calls = 0;
   for (int round = 1; round <= 3; ++round) {
@@ -235,7 +235,7 @@ TEST(LtxEncoder, ReusedObjectsWriteTheSameBytes) {
 }
 
 // Whoever compresses, and whenever: the bytes are the same.
-TEST(LtxEncoder, HelpersAndBlocksMadeBeforeChangeNoByte) {
+TEST(LtxEncoder, ParallelAndEarlyCompressionProduceIdenticalBytes) {
   ThreadPool helpers("help", 3);
   ThreadPool stopped("stopped", 1);
   stopped.stop();
@@ -272,7 +272,7 @@ TEST(LtxEncoder, HelpersAndBlocksMadeBeforeChangeNoByte) {
   end.set_value();
 }
 
-TEST(LtxEncoder, AnImageThatBreaksOffLeavesNothingForTheNext) {
+TEST(LtxEncoder, AbortedImageDoesNotAffectTheNext) {
   ThreadPool helpers("help", 3);
   Pages pages;
   for (std::uint32_t pgno = 1; pgno <= 2000; ++pgno) pages[pgno] = make_page(4096, pgno, 4);
@@ -300,7 +300,7 @@ TEST(LtxEncoder, AnImageThatBreaksOffLeavesNothingForTheNext) {
   EXPECT_TRUE(image == *expected);
 }
 
-TEST(LtxEncoder, PassesTheSinksErrorOnAndCanBeginAgain) {
+TEST(LtxEncoder, PropagatesSinkErrorAndCanRestart) {
   Encoder encoder;
   const auto full = [](ByteView) -> Result<void> { return make_error(Errc::no_space, "full"); };
   ASSERT_TRUE(encoder.begin(make_header(512, 3, 2, 2), full).has_value());
@@ -311,7 +311,7 @@ TEST(LtxEncoder, PassesTheSinksErrorOnAndCanBeginAgain) {
   EXPECT_TRUE(encoder.finish(Checksum(0x8000000000000001u)).has_value());
 }
 
-TEST(LtxDecoder, PassesTheVisitorsAndTheSourcesErrorsOn) {
+TEST(LtxDecoder, PropagatesVisitorAndSourceErrors) {
   const auto image =
       encode(make_header(512, 3, 2, 2), {{1, make_page(512, 1, 1)}}, Checksum(0x8000000000000001u));
   ASSERT_TRUE(image.has_value());

@@ -188,7 +188,7 @@ TEST(LtxCompactor, RefusesADamagedInput) {
   EXPECT_EQ(history.compacted(1, 2).error().code, Errc::corrupt);
 }
 
-TEST(LtxCompactor, ASnapshotThatDoesNotAddUpIsRefused) {
+TEST(LtxCompactor, SnapshotWithWrongChecksumIsRefused) {
   // The second change set claims a post-apply checksum that its pages do not have.
   History history(512);
   history.commit(2, {});

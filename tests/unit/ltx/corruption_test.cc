@@ -91,7 +91,7 @@ void expect_refused(const RawImage& raw, const char* why) {
   EXPECT_THAT(decoded.error().message, HasSubstr(why));
 }
 
-TEST(LtxCorruption, TheUnbrokenImageIsFine) {
+TEST(LtxCorruption, IntactImageIsAccepted) {
   const auto decoded = decode_all(good().build());
   ASSERT_TRUE(decoded.has_value()) << decoded.error().to_string();
 }
@@ -111,7 +111,7 @@ TEST(LtxCorruption, PagesOutOfOrder) {
   raw.frames[1].pgno = 1;
   expect_refused(raw, "page 1 after page 2");
 }
-TEST(LtxCorruption, PageTwice) {
+TEST(LtxCorruption, DuplicatePage) {
   RawImage raw = good();
   raw.frames[1].pgno = 2;
   expect_refused(raw, "page 2 after page 2");
@@ -181,7 +181,7 @@ TEST(LtxCorruption, PostApplyChecksumWithoutItsFlagBit) {
   raw.post = 1;
   expect_refused(raw, "lacks its flag bit");
 }
-TEST(LtxCorruption, PostApplyChecksumWhereThereAreNone) {
+TEST(LtxCorruption, UnexpectedPostApplyChecksum) {
   RawImage raw = good();
   raw.header.flags = kFlagNoChecksum;
   raw.header.pre_apply_checksum = 0;
@@ -214,7 +214,7 @@ class LtxDamage : public testing::TestWithParam<bool> {
   }
 };
 
-TEST_P(LtxDamage, CutAtAnyByteIsRefused) {
+TEST_P(LtxDamage, TruncationAtAnyByteIsRefused) {
   const Bytes whole = image();
   for (std::size_t n = 0; n < whole.size(); ++n) {
     const auto decoded = decode_all(ByteView(whole).first(n));
@@ -223,7 +223,7 @@ TEST_P(LtxDamage, CutAtAnyByteIsRefused) {
   }
 }
 
-TEST_P(LtxDamage, ATailIsRefused) {
+TEST_P(LtxDamage, TrailingBytesAreRefused) {
   Bytes longer = image();
   longer.push_back(std::byte{0});
   EXPECT_TRUE(decode_all(longer).has_error());

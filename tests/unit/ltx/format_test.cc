@@ -23,7 +23,7 @@ TEST(LtxFormat, HeaderRoundTrip) {
   EXPECT_EQ(*parsed, full_header());
 }
 
-TEST(LtxFormat, FieldsStandWhereTheSpecificationPutsThem) {
+TEST(LtxFormat, FieldOffsetsMatchSpecification) {
   std::byte b[kHeaderSize];
   write_header(full_header(), b);
   EXPECT_EQ(as_text(ByteView(b, 4)), "LTX1");
@@ -49,7 +49,7 @@ struct BrokenRule {
 
 class LtxHeaderRule : public testing::TestWithParam<BrokenRule> {};
 
-TEST_P(LtxHeaderRule, IsRefusedByNameInBothDirections) {
+TEST_P(LtxHeaderRule, ViolationIsReportedOnEncodeAndDecode) {
   Header h = full_header();
   GetParam().apply(h);
   const auto valid = validate(h);

@@ -89,7 +89,7 @@ TEST(LtxGolden, WithoutChecksums) {
   expect_exact("python-nochecksum.ltx", header, {{2, noise_page(2, 2)}}, Checksum{});
 }
 
-TEST(LtxGolden, OfficialLibrarysSnapshot) {
+TEST(LtxGolden, SnapshotFromOfficialLibrary) {
   const auto decoded = decode_all(load("official-snapshot.ltx"));
   ASSERT_TRUE(decoded.has_value()) << decoded.error().to_string();
   Pages pages;
@@ -100,7 +100,7 @@ TEST(LtxGolden, OfficialLibrarysSnapshot) {
   EXPECT_EQ(decoded->summary.trailer.post_apply_checksum, database_checksum(pages).value());
 }
 
-TEST(LtxGolden, OfficialLibrarysChanges) {
+TEST(LtxGolden, ChangesFromOfficialLibrary) {
   const auto decoded = decode_all(load("official-changes.ltx"));
   ASSERT_TRUE(decoded.has_value()) << decoded.error().to_string();
   EXPECT_EQ(decoded->pages, (Pages{{2, text_page(2, 1)}, {5, text_page(5, 1)}}));

@@ -13,7 +13,7 @@
 namespace sluice::replication {
 namespace {
 
-TEST(PrimaryUrl, Accepted) {
+TEST(PrimaryUrl, AcceptsValidUrls) {
   const auto full = parse_primary_url("http://db-1.internal:20203/");
   ASSERT_TRUE(full.has_value());
   EXPECT_EQ(full->host, "db-1.internal");
@@ -22,7 +22,7 @@ TEST(PrimaryUrl, Accepted) {
   EXPECT_EQ(parse_primary_url("http://[::1]:9").value().host, "::1");
 }
 
-TEST(PrimaryUrl, Refused) {
+TEST(PrimaryUrl, RejectsInvalidUrls) {
   for (const char* url : {"", "db-1", "db-1:20202", "ftp://x:1", "http://", "http://x:notaport",
                           "http://x/path", "http://u:p@x"}) {
     const auto parsed = parse_primary_url(url);
@@ -32,7 +32,7 @@ TEST(PrimaryUrl, Refused) {
   EXPECT_EQ(parse_primary_url("https://x:1").error().code, Errc::unsupported);
 }
 
-TEST(UpgradeAnswer, OnlyAnUpgradeToSluiceCounts) {
+TEST(UpgradeAnswer, AcceptsOnlySluiceUpgrade) {
   EXPECT_TRUE(check_upgrade_answer(
                   "HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nUPGRADE:  Sluice\r\n\r\n")
                   .has_value());
@@ -86,7 +86,7 @@ class DeadEnd {
 };
 
 // A name with an address that swallows everything (IPv6 without a route) and one that works.
-TEST(Dialer, AnAddressThatDoesNotAnswerLeavesTimeForTheNext) {
+TEST(Dialer, UnresponsiveAddressLeavesTimeForTheNext) {
   testing::TestPrimary primary;
   const DeadEnd dead;
   const auto resolve = [&](const Endpoint&) -> Result<Dialer::Addresses> {
@@ -110,7 +110,7 @@ TEST(Dialer, AnAddressThatDoesNotAnswerLeavesTimeForTheNext) {
   loop.run([&] { dialer.reset(); });
 }
 
-TEST(Dialer, OnlyDeadAddressesEndWithTheDeadline) {
+TEST(Dialer, TimesOutWhenAllAddressesAreUnresponsive) {
   const DeadEnd dead;
   const auto resolve = [&](const Endpoint&) -> Result<Dialer::Addresses> {
     return Dialer::Addresses(2, address_of(dead.port()));

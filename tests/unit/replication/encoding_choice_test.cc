@@ -36,30 +36,30 @@ class Line {
   MonotonicTime now_{std::chrono::seconds(1)};
 };
 
-TEST(EncodingChoice, ASmallDatabaseIsCompressed) {
+TEST(EncodingChoice, SmallDatabaseIsCompressed) {
   Line line(400e6, 0.5, 2000e6);
   EXPECT_EQ(line.send(EncodingChoice::kPiece), 1);
 }
 
-TEST(EncodingChoice, AFastNetworkGetsItRaw) {
+TEST(EncodingChoice, SendsUncompressedOnFastNetwork) {
   Line line(400e6, 0.5, 2000e6);
   line.send(4 * EncodingChoice::kPiece);
   EXPECT_LT(line.send(200 * EncodingChoice::kPiece), 0.1);
 }
 
-TEST(EncodingChoice, ASlowNetworkGetsItCompressed) {
+TEST(EncodingChoice, CompressesOnSlowNetwork) {
   Line line(400e6, 0.5, 100e6);
   line.send(4 * EncodingChoice::kPiece);
   EXPECT_GT(line.send(200 * EncodingChoice::kPiece), 0.9);
 }
 
-TEST(EncodingChoice, BytesAreSavedWhereItTakesHardlyLonger) {
+TEST(EncodingChoice, PrefersCompressionAtSimilarSpeed) {
   Line line(400e6, 0.5, 420e6);
   line.send(4 * EncodingChoice::kPiece);
   EXPECT_GT(line.send(200 * EncodingChoice::kPiece), 0.9);
 }
 
-TEST(EncodingChoice, ANetworkThatChangesIsNoticed) {
+TEST(EncodingChoice, AdaptsToNetworkSpeedChange) {
   Line line(400e6, 0.5, 2000e6);
   line.send(100 * EncodingChoice::kPiece);
   line.change_network(50e6);

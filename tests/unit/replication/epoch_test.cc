@@ -59,7 +59,7 @@ class EpochStream : public ::testing::Test {
   Heard heard;
 };
 
-TEST_F(EpochStream, WhoHasAllOfTheStartingContentAdoptsTheEpochAndCounts) {
+TEST_F(EpochStream, CaughtUpReplicaAdoptsEpochAndCountsTowardQuorum) {
   TestPrimary primary(heard.options(Epoch(4)));
   auto& a = primary.database("a.db");
   auto& b = primary.database("b.db");
@@ -92,7 +92,7 @@ TEST_F(EpochStream, WhoHasAllOfTheStartingContentAdoptsTheEpochAndCounts) {
 }
 
 // It decides who may lead after an asynchronous primary.
-TEST_F(EpochStream, HowOldTheNewestIsThatAReplicaHasWholly) {
+TEST_F(EpochStream, ReportsWhenReplicaWasLastCaughtUp) {
   TestPrimary primary(heard.options(Epoch(4)));
   auto& a = primary.database("a.db");
   primary.database("b.db").commit(20, 0);
@@ -123,7 +123,7 @@ TEST_F(EpochStream, HowOldTheNewestIsThatAReplicaHasWholly) {
   EXPECT_TRUE(confirms(system_clock().now())) << "what it had before it came again counts";
 }
 
-TEST_F(EpochStream, APrimaryWhoseTimeIsOverIsLeftAndLearnsOfIt) {
+TEST_F(EpochStream, ReplicaDisconnectsFromStalePrimaryAndNotifiesIt) {
   TestPrimary primary(heard.options(Epoch(4)));
   auto& db = primary.database("a.db");
   TestReplica replica(primary.url());
@@ -141,7 +141,7 @@ TEST_F(EpochStream, APrimaryWhoseTimeIsOverIsLeftAndLearnsOfIt) {
   EXPECT_TRUE(wait_for([&] { return primary.publisher().replicas().empty(); }));
 }
 
-TEST_F(EpochStream, WhereTwoHistoriesPartIsToldWithTheSnapshot) {
+TEST_F(EpochStream, SnapshotCarriesHistorySamples) {
   TestPrimary primary(heard.options(Epoch(4)));
   auto& db = primary.database("a.db");
   TestReplica replica(primary.url());
@@ -165,7 +165,7 @@ TEST_F(EpochStream, WhereTwoHistoriesPartIsToldWithTheSnapshot) {
 }
 
 // The member follows nobody, and has never been in sync with anybody.
-TEST_F(EpochStream, ANodeThatBecomesThePrimaryFetchesWhatItAsksForFromWhoeverHasIt) {
+TEST_F(EpochStream, NewPrimaryPullsRequestedDatabasesFromMember) {
   PublisherOptions options = quick();
   options.upstream = [] { return Upstream{}; };
   TestPrimary member(options);

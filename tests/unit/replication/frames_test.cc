@@ -49,7 +49,7 @@ ChangeSet good_change_set(bool whole, std::uint64_t length) {
   return m;
 }
 
-TEST(Frames, ChangeSetSurvives) {
+TEST(Frames, ChangeSetRoundTrip) {
   const Bytes payload(1000, std::byte{42});
   FrameReader reader;
   const auto frame = read_one(reader, encode(good_change_set(true, payload.size()), payload));
@@ -91,7 +91,7 @@ TEST(Frames, TextsNeedNotBeUtf8) {
   EXPECT_EQ(std::get<DatabaseUnknown>(frame->message).name, odd);
 }
 
-TEST(Frames, WhatIsNotServedIsNamed) {
+TEST(Frames, CarriesUnservedDatabaseNames) {
   const Unserved names = {"a/b.db", "caf\xe9.db"};
   FrameReader reader;
   const auto welcome =
@@ -104,7 +104,7 @@ TEST(Frames, WhatIsNotServedIsNamed) {
   EXPECT_TRUE(is_unserved(Unserved(kMaxUnserved, "x"), "b.db")) << "a full list may lack some";
 }
 
-TEST(Frames, EveryKindSurvives) {
+TEST(Frames, EveryKindRoundTrips) {
   const Positions positions{{{"a/b.db", {Txid(1), Checksum(2)}, Epoch(3), true}}, true};
   const std::vector<Message> all = {
       Hello{1, 1, NodeId(7), "host"},
@@ -137,7 +137,7 @@ TEST(Frames, EveryKindSurvives) {
   }
 }
 
-TEST(Frames, SumsSurvive) {
+TEST(Frames, ChecksumsRoundTrip) {
   const std::vector<std::uint64_t> sums = {1, 0, ~std::uint64_t{0}, 0x8000000000000007u};
   EXPECT_EQ(decode_sums(encode_sums(sums)), sums);
   FrameReader reader;
@@ -149,7 +149,7 @@ TEST(Frames, SumsSurvive) {
   EXPECT_EQ(std::get<PageSums>(pages->message).first, Pgno(257));
 }
 
-TEST(Frames, OffersAndSumsAreBounded) {
+TEST(Frames, SummariesAndChecksumsAreBounded) {
   EXPECT_EQ(error_of(Summary{1, 0, 4096, 1000, 256}, Bytes(24)), Errc::protocol) << "a block is missing";
   EXPECT_EQ(error_of(Summary{1, 0, 4096, 1000, 256}, Bytes(33)), Errc::protocol);
   EXPECT_EQ(error_of(Summary{1, 0, 4096, 0, 256}, Bytes(8)), Errc::protocol);
@@ -206,7 +206,7 @@ TEST(Frames, ArriveInPiecesOfAnySize) {
   EXPECT_EQ(next, 201u);
 }
 
-TEST(Frames, AFlippedBitAnywhereIsSeen) {
+TEST(Frames, AnyFlippedBitIsDetected) {
   const Bytes payload(64, std::byte{9});
   const Bytes good = encode(good_change_set(true, payload.size()), payload);
   for (std::size_t bit = 0; bit < good.size() * 8; ++bit) {

@@ -110,7 +110,7 @@ class HostilePrimary : public ::testing::Test {
   TestReplica replica_;
 };
 
-TEST_F(HostilePrimary, TheMaterialIsGood) {
+TEST_F(HostilePrimary, ValidStreamIsAccepted) {
   auto peer = welcome();
   start(*peer);
   send(*peer, 0);
@@ -122,7 +122,7 @@ TEST_F(HostilePrimary, TheMaterialIsGood) {
   EXPECT_EQ(ack->id, 1u);
 }
 
-TEST_F(HostilePrimary, Duplicated) {
+TEST_F(HostilePrimary, DuplicateChangeSetTriggersResync) {
   auto peer = welcome();
   start(*peer);
   send(*peer, 0);
@@ -130,14 +130,14 @@ TEST_F(HostilePrimary, Duplicated) {
   expect_resync(*peer, post(0));
 }
 
-TEST_F(HostilePrimary, Reordered) {
+TEST_F(HostilePrimary, ReorderedChangeSetTriggersResync) {
   auto peer = welcome();
   start(*peer);
   send(*peer, 1);
   expect_resync(*peer, Pos{});
 }
 
-TEST_F(HostilePrimary, DataWithoutBegin) {
+TEST_F(HostilePrimary, DataWithoutBeginTriggersResync) {
   auto peer = welcome();
   start(*peer);
   send(*peer, 0);
@@ -145,7 +145,7 @@ TEST_F(HostilePrimary, DataWithoutBegin) {
   expect_resync(*peer, post(0));
 }
 
-TEST_F(HostilePrimary, EndWithoutAllOfIt) {
+TEST_F(HostilePrimary, IncompleteChangeSetTriggersResync) {
   auto peer = welcome();
   start(*peer);
   send(*peer, 0);
@@ -157,7 +157,7 @@ TEST_F(HostilePrimary, EndWithoutAllOfIt) {
   expect_resync(*peer, post(0));
 }
 
-TEST_F(HostilePrimary, MoreThanAnnounced) {
+TEST_F(HostilePrimary, ExcessDataTriggersResync) {
   auto peer = welcome();
   start(*peer);
   ChangeSet head = sets_[0].head;
@@ -168,7 +168,7 @@ TEST_F(HostilePrimary, MoreThanAnnounced) {
   expect_resync(*peer, Pos{});
 }
 
-TEST_F(HostilePrimary, PiecesOutOfOrder) {
+TEST_F(HostilePrimary, ReorderedPiecesTriggerResync) {
   auto peer = welcome();
   start(*peer);
   send(*peer, 0);
@@ -179,7 +179,7 @@ TEST_F(HostilePrimary, PiecesOutOfOrder) {
   expect_resync(*peer, post(0));
 }
 
-TEST_F(HostilePrimary, BeginInsideAChangeSet) {
+TEST_F(HostilePrimary, NestedBeginTriggersResync) {
   auto peer = welcome();
   start(*peer);
   send(*peer, 0);
@@ -188,7 +188,7 @@ TEST_F(HostilePrimary, BeginInsideAChangeSet) {
   expect_resync(*peer, post(0));
 }
 
-TEST_F(HostilePrimary, AnImageThatLies) {
+TEST_F(HostilePrimary, CorruptImageTriggersResync) {
   auto peer = welcome();
   start(*peer);
   send(*peer, 0);
@@ -198,7 +198,7 @@ TEST_F(HostilePrimary, AnImageThatLies) {
   expect_resync(*peer, post(0));
 }
 
-TEST_F(HostilePrimary, SnapshotFramesOutOfPlace) {
+TEST_F(HostilePrimary, UnexpectedSnapshotFramesTriggerResync) {
   auto peer = welcome();
   start(*peer);
   send(*peer, 0);
@@ -209,7 +209,7 @@ TEST_F(HostilePrimary, SnapshotFramesOutOfPlace) {
   EXPECT_EQ(replica_.pos("a.db"), post(2));
 }
 
-TEST_F(HostilePrimary, ASnapshotThatLies) {
+TEST_F(HostilePrimary, WrongSnapshotChecksumTriggersResync) {
   auto peer = welcome();
   start(*peer);
   send(*peer, 0);
@@ -219,7 +219,7 @@ TEST_F(HostilePrimary, ASnapshotThatLies) {
   expect_resync(*peer, post(0));
 }
 
-TEST_F(HostilePrimary, CompressedRubbish) {
+TEST_F(HostilePrimary, InvalidCompressedDataTriggersResync) {
   auto peer = welcome();
   start(*peer);
   send(*peer, 0);
@@ -228,7 +228,7 @@ TEST_F(HostilePrimary, CompressedRubbish) {
   expect_resync(*peer, post(0));
 }
 
-TEST_F(HostilePrimary, TwiceTheSameDamageAsksForASnapshot) {
+TEST_F(HostilePrimary, RepeatedCorruptionRequestsSnapshot) {
   auto peer = welcome();
   start(*peer);
   send(*peer, 0);
@@ -243,7 +243,7 @@ TEST_F(HostilePrimary, TwiceTheSameDamageAsksForASnapshot) {
   }
 }
 
-TEST_F(HostilePrimary, AnUnknownDatabaseNumber) {
+TEST_F(HostilePrimary, RejectsUnknownDatabaseId) {
   auto peer = welcome();
   start(*peer);
   ChangeSet head = sets_[0].head;
@@ -252,20 +252,20 @@ TEST_F(HostilePrimary, AnUnknownDatabaseNumber) {
   expect_refused(*peer, "number 5");
 }
 
-TEST_F(HostilePrimary, ANumberForTwoDatabases) {
+TEST_F(HostilePrimary, RejectsDuplicateDatabaseId) {
   auto peer = welcome();
   start(*peer);
   peer->send(DatabaseStart{1, "b.db", 0, {}, false, {}});
   expect_refused(*peer, "must not");
 }
 
-TEST_F(HostilePrimary, ANameThatLeavesTheDirectory) {
+TEST_F(HostilePrimary, RejectsPathTraversal) {
   auto peer = welcome();
   peer->send(DatabaseStart{1, "../../etc/passwd", 0, {}, false, {}});
   expect_refused(*peer, "name");
 }
 
-TEST_F(HostilePrimary, AStaleEpoch) {
+TEST_F(HostilePrimary, RejectsStaleEpoch) {
   {
     auto peer = welcome();
     start(*peer);
@@ -283,7 +283,7 @@ TEST_F(HostilePrimary, AStaleEpoch) {
   expect_refused(*peer, "epoch 4");
 }
 
-TEST_F(HostilePrimary, WindowViolation) {
+TEST_F(HostilePrimary, RejectsWindowViolation) {
   auto peer = welcome(256 * 1024);
   start(*peer);
   replica_.fake().fake("a.db")->hold();
@@ -298,26 +298,26 @@ TEST_F(HostilePrimary, WindowViolation) {
   replica_.fake().fake("a.db")->release();
 }
 
-TEST_F(HostilePrimary, AWindowOutOfBounds) {
+TEST_F(HostilePrimary, RejectsOversizedWindow) {
   auto peer = welcome(std::uint64_t{1} << 40);
   expect_refused(*peer, "window");
 }
 
-TEST_F(HostilePrimary, AnotherVersion) {
+TEST_F(HostilePrimary, RejectsUnsupportedVersion) {
   auto peer = accept();
   peer->send(as_bytes(kGranted));
   peer->send(Welcome{kMaxVersion + 1, NodeId(1), "new", Epoch(1), 1 << 20});
   expect_refused(*peer, "upgrade the replica");
 }
 
-TEST_F(HostilePrimary, ItsOwnNodeId) {
+TEST_F(HostilePrimary, RejectsOwnNodeId) {
   auto peer = accept();
   peer->send(as_bytes(kGranted));
   peer->send(Welcome{1, NodeId(99), "me", Epoch(1), 1 << 20});
   expect_refused(*peer, "own id");
 }
 
-TEST_F(HostilePrimary, OutOfPlaceAndGarbage) {
+TEST_F(HostilePrimary, RejectsUnexpectedFramesAndGarbage) {
   {
     auto peer = accept();
     peer->send(as_bytes(kGranted));
@@ -354,7 +354,7 @@ TEST_F(HostilePrimary, RefusalsOfTheHttpServerAreReported) {
 }
 
 // The acknowledgement of one history says nothing about another.
-TEST_F(HostilePrimary, WhatWasDurableOfAnotherHistoryIsNotAcknowledged) {
+TEST_F(HostilePrimary, DurablePositionOfPreviousHistoryIsNotAcknowledged) {
   {
     auto peer = welcome();
     start(*peer);

@@ -34,7 +34,7 @@ class HostileReplica : public ::testing::Test {
   TestPrimary primary_;
 };
 
-TEST_F(HostileReplica, AnotherVersionIsToldWhichSideToUpgrade) {
+TEST_F(HostileReplica, VersionMismatchReportsWhichSideToUpgrade) {
   for (const bool newer : {true, false}) {
     RawPeer peer = RawPeer::to_primary(primary_.port());
     Hello hello;
@@ -48,7 +48,7 @@ TEST_F(HostileReplica, AnotherVersionIsToldWhichSideToUpgrade) {
   EXPECT_TRUE(primary_.publisher().replicas().empty());
 }
 
-TEST_F(HostileReplica, ANewerVersionThatAlsoSpeaksOursIsWelcome) {
+TEST_F(HostileReplica, AcceptsNewerCompatibleVersion) {
   RawPeer peer = RawPeer::to_primary(primary_.port());
   Hello hello;
   hello.max_version = kMaxVersion + 5;
@@ -59,13 +59,13 @@ TEST_F(HostileReplica, ANewerVersionThatAlsoSpeaksOursIsWelcome) {
   EXPECT_EQ(welcome->version, kMaxVersion);
 }
 
-TEST_F(HostileReplica, ANodeDoesNotReplicateItself) {
+TEST_F(HostileReplica, NodeDoesNotReplicateItself) {
   RawPeer peer = RawPeer::to_primary(primary_.port());
   peer.greet(primary_.store().node_id());
   expect_refused(peer, WireError::self, "itself");
 }
 
-TEST_F(HostileReplica, AReplicaOfALaterEpochFencesThePrimary) {
+TEST_F(HostileReplica, ReplicaOfALaterEpochFencesThePrimary) {
   RawPeer peer = RawPeer::to_primary(primary_.port());
   Hello hello;
   hello.node_id = NodeId(5);
@@ -76,7 +76,7 @@ TEST_F(HostileReplica, AReplicaOfALaterEpochFencesThePrimary) {
   expect_refused(peer, WireError::stale_epoch, "epoch 2");
 }
 
-TEST_F(HostileReplica, FramesOutOfPlace) {
+TEST_F(HostileReplica, RejectsUnexpectedFrames) {
   primary_.database("a.db").commit(3, 0);
   const std::vector<Message> wrong = {Ready{},
                                       Welcome{},
@@ -97,7 +97,7 @@ TEST_F(HostileReplica, FramesOutOfPlace) {
   expect_alive();
 }
 
-TEST_F(HostileReplica, DatabasesAnnouncedTwice) {
+TEST_F(HostileReplica, RejectsDuplicateDatabases) {
   RawPeer peer = RawPeer::to_primary(primary_.port());
   Hello hello;
   hello.node_id = NodeId(5);
@@ -108,7 +108,7 @@ TEST_F(HostileReplica, DatabasesAnnouncedTwice) {
   expect_refused(peer, WireError::protocol, "twice");
 }
 
-TEST_F(HostileReplica, OversizedAndGarbage) {
+TEST_F(HostileReplica, RejectsOversizedFramesAndGarbage) {
   RawPeer peer = RawPeer::to_primary(primary_.port());
   Bytes header(kFrameHeader, std::byte{0xff});
   peer.send(ByteView(header));
@@ -127,7 +127,7 @@ TEST_F(HostileReplica, OversizedAndGarbage) {
   expect_alive();
 }
 
-TEST_F(HostileReplica, SayingNothingIsNotWaitedForForEver) {
+TEST_F(HostileReplica, SilentPeerTimesOut) {
   RawPeer silent = RawPeer::to_primary(primary_.port());
   EXPECT_TRUE(silent.closed(std::chrono::seconds(5)));
   RawPeer half = RawPeer::to_primary(primary_.port());
@@ -136,7 +136,7 @@ TEST_F(HostileReplica, SayingNothingIsNotWaitedForForEver) {
 }
 
 // A replica that acknowledges nothing gets a window full and no more.
-TEST_F(HostileReplica, TheWindowIsRespected) {
+TEST_F(HostileReplica, WindowIsRespected) {
   auto& db = primary_.database("a.db");
   for (int i = 0; i < 40; ++i) db.commit(200, 200);
   db.commit(4000, 0);
@@ -158,7 +158,7 @@ TEST_F(HostileReplica, TheWindowIsRespected) {
   EXPECT_GT(got, welcome->window_bytes / 2);
 }
 
-TEST_F(HostileReplica, AResyncRequestForWhateverIsHarmless) {
+TEST_F(HostileReplica, ArbitraryResyncRequestIsHarmless) {
   auto& db = primary_.database("a.db");
   const Pos pos = db.commit(3, 0);
   RawPeer peer = RawPeer::to_primary(primary_.port());

@@ -66,7 +66,7 @@ TEST_F(LogReader, BatchesSmallChangeSetsWithinTheBudget) {
   EXPECT_EQ(cursor.sent, db_.database().pos());
 }
 
-TEST_F(LogReader, ALargeChangeSetInPieces) {
+TEST_F(LogReader, SplitsLargeChangeSet) {
   db_.commit(5000, 0);
   const std::uint64_t length = db_.database().log().find(Txid(1)).value().info.length;
   Cursor cursor;
@@ -87,7 +87,7 @@ TEST_F(LogReader, ALargeChangeSetInPieces) {
   EXPECT_TRUE(kinds.ends_with("ChangeSetData ChangeSetEnd ")) << kinds;
 }
 
-TEST_F(LogReader, StopsAtWhatIsDurable) {
+TEST_F(LogReader, StopsAtDurablePosition) {
   db_.commit(4, 0);
   db_.commit(4, 1, false);
   const LogPiece piece = read({}, 1 << 20);
@@ -96,7 +96,7 @@ TEST_F(LogReader, StopsAtWhatIsDurable) {
   EXPECT_FALSE(piece.needs_snapshot);
 }
 
-TEST_F(LogReader, SendsNothingBetweenATransactionAndWhatTookItBack) {
+TEST_F(LogReader, MergesTransactionWithItsReversal) {
   Cursor cursor;
   cursor.sent = db_.commit(4, 0);
   storage::ChangeLog& log = db_.database().log();
@@ -119,7 +119,7 @@ TEST_F(LogReader, SendsNothingBetweenATransactionAndWhatTookItBack) {
   EXPECT_EQ(piece.cursor.sent, db_.database().pos());
 }
 
-TEST_F(LogReader, SeesWhereTheLogDoesNotContinue) {
+TEST_F(LogReader, DetectsLogDiscontinuity) {
   const Pos first = db_.commit(4, 0);
   EXPECT_TRUE(can_continue(db_.database(), {}));
   EXPECT_TRUE(can_continue(db_.database(), first));

@@ -26,7 +26,7 @@ const NodeId kFirst(11);
 const NodeId kSecond(12);
 const NodeId kThird(13);
 
-TEST(Quorum, OneMemberWaitsForNobody) {
+TEST(Quorum, QuorumOfOneDoesNotWait) {
   Quorum quorum(needing(1));
   EXPECT_FALSE(quorum.gates("a.db"));
   EXPECT_TRUE(quorum.wait("a.db", Txid(7), in(0ms)).has_value());
@@ -54,7 +54,7 @@ TEST(Quorum, DatabasesHaveTheirOwnCounts) {
   EXPECT_TRUE(quorum.wait("free.db", Txid(1), in(0ms)).has_value());
 }
 
-TEST(Quorum, WhatWasEnoughOnceStaysSo) {
+TEST(Quorum, ReachedQuorumIsPermanent) {
   Quorum quorum(needing(2));
   quorum.record(kFirst, "a.db", Txid(5));
   quorum.forget(kFirst);
@@ -64,7 +64,7 @@ TEST(Quorum, WhatWasEnoughOnceStaysSo) {
   EXPECT_TRUE(quorum.wait("a.db", Txid(5), in(0ms)).has_value());
 }
 
-TEST(Quorum, AMemberThatLeftDoesNotCountForTheNext) {
+TEST(Quorum, RemovedMemberDoesNotCountTowardPendingCommits) {
   Quorum quorum(needing(3));
   quorum.record(kFirst, "a.db", Txid(8));
   quorum.forget(kFirst);
@@ -72,7 +72,7 @@ TEST(Quorum, AMemberThatLeftDoesNotCountForTheNext) {
   EXPECT_EQ(quorum.wait("a.db", Txid(8), in(0ms)).error().code, Errc::deadline);
 }
 
-TEST(Quorum, WakesExactlyThoseWhoseCommitIsHeld) {
+TEST(Quorum, WakesOnlyWaitersWhoseCommitReachedQuorum) {
   Quorum quorum(needing(2));
   std::atomic<int> done{0};
   std::vector<std::thread> threads;

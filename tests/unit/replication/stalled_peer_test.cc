@@ -44,7 +44,7 @@ class Idler {
   std::thread thread_;
 };
 
-TEST(StalledPeer, SnapshotsThatNobodyAcknowledgesMakeRoomForOthers) {
+TEST(StalledPeer, UnacknowledgedSnapshotsDoNotBlockOtherReplicas) {
   PublisherOptions options = impatient();
   options.window_bytes = 256 * 1024;
   TestPrimary primary(options);
@@ -64,7 +64,7 @@ TEST(StalledPeer, SnapshotsThatNobodyAcknowledgesMakeRoomForOthers) {
       << "those who acknowledge nothing are connected all the same";
 }
 
-TEST(StalledPeer, AReplicaThatReadsNothingIsDisconnected) {
+TEST(StalledPeer, ReplicaThatReadsNothingIsDisconnected) {
   PublisherOptions options = impatient();
   options.window_bytes = kMaxWindow;
   TestPrimary primary(options);

@@ -25,7 +25,7 @@ void overwrite(const std::string& path, std::uint64_t offset, std::size_t size) 
   file << std::string(size, '\x5a');
 }
 
-TEST(StreamDamage, ADamagedSegmentIsAnsweredByASnapshot) {
+TEST(StreamDamage, DamagedSegmentTriggersSnapshot) {
   TestPrimary primary(quick(), kSmallSegments);
   auto& db = primary.database("a.db");
   const Pos first = db.commit(20, 0);
@@ -47,7 +47,7 @@ TEST(StreamDamage, ADamagedSegmentIsAnsweredByASnapshot) {
 }
 
 // The replica has a part of the change set already.
-TEST(StreamDamage, InTheMiddleOfALargeChangeSet) {
+TEST(StreamDamage, RecoversFromDamageInsideLargeChangeSet) {
   TestPrimary primary(quick(), kSmallSegments);
   auto& db = primary.database("a.db");
   const Pos first = db.commit(4000, 0);
@@ -66,7 +66,7 @@ TEST(StreamDamage, InTheMiddleOfALargeChangeSet) {
 }
 
 // A log that was damaged when the store was opened: the database is there, though it is not served.
-TEST(StreamDamage, ADatabaseThatIsNotServedIsNotPutAway) {
+TEST(StreamDamage, ReplicaKeepsUnservedDatabase) {
   TestPrimary primary(quick());
   auto& db = primary.database("a.db");
   auto& other = primary.database("b.db");

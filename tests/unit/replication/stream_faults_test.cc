@@ -8,7 +8,7 @@
 namespace sluice::replication::testing {
 namespace {
 
-TEST(StreamFaults, CutAnywhereItGoesOnWithoutAGap) {
+TEST(StreamFaults, ResumesWithoutGapAfterDisconnectAtAnyPoint) {
   TestPrimary primary(quick());
   auto& db = primary.database("a.db");
   TestProxy proxy(primary.port());
@@ -30,7 +30,7 @@ TEST(StreamFaults, CutAnywhereItGoesOnWithoutAGap) {
       << "each exactly once";
 }
 
-TEST(StreamFaults, CutInsideSnapshots) {
+TEST(StreamFaults, RecoversFromDisconnectDuringSnapshot) {
   PublisherOptions options = quick();
   options.window_bytes = 256 * 1024;
   TestPrimary primary(options);
@@ -55,7 +55,7 @@ TEST(StreamFaults, CutInsideSnapshots) {
 }
 
 // Every byte of the stream at some time or other: nothing damaged is ever applied.
-TEST(StreamFaults, AFlippedByteIsRefusedAndHealed) {
+TEST(StreamFaults, RecoversFromFlippedByte) {
   TestPrimary primary(quick());
   auto& db = primary.database("a.db");
   TestProxy proxy(primary.port());
@@ -76,7 +76,7 @@ TEST(StreamFaults, AFlippedByteIsRefusedAndHealed) {
   EXPECT_GT(flips, 10);
 }
 
-TEST(StreamFaults, AFlippedByteInAPayloadResynchronisesThatDatabaseOnly) {
+TEST(StreamFaults, FlippedByteInAPayloadResynchronisesThatDatabaseOnly) {
   TestPrimary primary(quick());
   auto& db = primary.database("a.db");
   db.commit(200, 0);
@@ -92,7 +92,7 @@ TEST(StreamFaults, AFlippedByteInAPayloadResynchronisesThatDatabaseOnly) {
   expect_same(db, replica);
 }
 
-TEST(StreamFaults, AFrozenConnectionIsNoticedOnBothSides) {
+TEST(StreamFaults, FrozenConnectionIsNoticedOnBothSides) {
   PublisherOptions options = quick();
   options.peer_timeout_ms = 300;
   TestPrimary primary(options);
@@ -127,7 +127,7 @@ TEST(StreamFaults, ContentThatDiffersIsReplacedByASnapshot) {
   ASSERT_TRUE(replica.reaches("a.db", db.commit(31, 2)));
 }
 
-TEST(StreamFaults, ReplicaErrorsAreTriedAgain) {
+TEST(StreamFaults, RetriesAfterReplicaErrors) {
   TestPrimary primary(quick());
   auto& db = primary.database("a.db");
   TestReplica replica(primary.url());
@@ -141,7 +141,7 @@ TEST(StreamFaults, ReplicaErrorsAreTriedAgain) {
   expect_same(db, replica);
 }
 
-TEST(StreamFaults, ADatabaseThatCannotBeAppliedShowsAsLag) {
+TEST(StreamFaults, DatabaseThatCannotBeAppliedShowsAsLag) {
   TestPrimary primary(quick());
   auto& db = primary.database("a.db");
   TestReplica replica(primary.url());
@@ -156,7 +156,7 @@ TEST(StreamFaults, ADatabaseThatCannotBeAppliedShowsAsLag) {
   EXPECT_TRUE(wait_for([&] { return replica.status().lag_ms.value_or(1000) < 100; }));
 }
 
-TEST(StreamFaults, SnapshotsThatFailAreTriedAgain) {
+TEST(StreamFaults, RetriesFailedSnapshots) {
   TestPrimary primary(quick());
   auto& db = primary.database("a.db");
   db.commit(100, 0);
@@ -190,7 +190,7 @@ TEST(StreamFaults, ReconnectWhileADatabaseIsStillBusy) {
   EXPECT_EQ(replica.fake().find("a.db")->snapshots(), 0u);
 }
 
-TEST(StreamFaults, StopWhileConnectingToSomethingThatNeverAnswers) {
+TEST(StreamFaults, StopsWhileConnectingToUnresponsivePeer) {
   Listener silent([](UniqueFd socket) {
     static std::vector<UniqueFd> kept;
     kept.push_back(std::move(socket));

@@ -17,7 +17,7 @@ void part(TestDatabase& db, TestReplica& replica, std::uint32_t changed) {
   db.rebase();
 }
 
-TEST(StreamResync, OnlyWhatDiffersTravels) {
+TEST(StreamResync, SendsOnlyDifferingPages) {
   TestPrimary primary(quick());
   auto& db = primary.database("a.db");
   TestReplica replica(primary.url());
@@ -37,7 +37,7 @@ TEST(StreamResync, OnlyWhatDiffersTravels) {
   expect_same(db, replica);
 }
 
-TEST(StreamResync, NothingTravelsWhenNothingDiffers) {
+TEST(StreamResync, SendsNoPagesWhenContentMatches) {
   TestPrimary primary(quick());
   auto& db = primary.database("a.db");
   TestReplica replica(primary.url());
@@ -51,7 +51,7 @@ TEST(StreamResync, NothingTravelsWhenNothingDiffers) {
   EXPECT_EQ(replica.fake().find("a.db")->pages_received(), before);
 }
 
-TEST(StreamResync, WritersGoOnMeanwhile) {
+TEST(StreamResync, WritersContinueDuringResync) {
   TestPrimary primary(quick());
   auto& db = primary.database("a.db");
   TestReplica replica(primary.url());
@@ -64,7 +64,7 @@ TEST(StreamResync, WritersGoOnMeanwhile) {
   expect_same(db, replica);
 }
 
-TEST(StreamResync, CutAnywhereWhatCameIsNotSentAgain) {
+TEST(StreamResync, ResumesWithoutResendingReceivedPages) {
   PublisherOptions options = quick();
   options.window_bytes = 256 * 1024;
   TestPrimary primary(options);
@@ -89,7 +89,7 @@ TEST(StreamResync, CutAnywhereWhatCameIsNotSentAgain) {
   EXPECT_LE(fake->pages_received() - before, 1500u + proxy.connections() * (256 * 1024 / 4096));
 }
 
-TEST(StreamResync, AFlippedByteInTheComparisonIsHealed) {
+TEST(StreamResync, RecoversFromFlippedByteDuringComparison) {
   TestPrimary primary(quick());
   auto& db = primary.database("a.db");
   TestProxy proxy(primary.port());
@@ -106,7 +106,7 @@ TEST(StreamResync, AFlippedByteInTheComparisonIsHealed) {
   }
 }
 
-TEST(StreamResync, DeletedWhileItIsCompared) {
+TEST(StreamResync, HandlesDeletionDuringComparison) {
   TestPrimary primary(quick());
   auto& db = primary.database("a.db");
   TestReplica replica(primary.url());
@@ -120,7 +120,7 @@ TEST(StreamResync, DeletedWhileItIsCompared) {
 }
 
 // Nothing is wrong with the position: only the pages that are marked come.
-TEST(StreamResync, DamagedPagesAreSentAnew) {
+TEST(StreamResync, ResendsDamagedPages) {
   TestPrimary primary(quick());
   auto& db = primary.database("a.db");
   TestReplica replica(primary.url());
@@ -144,7 +144,7 @@ TEST(StreamResync, DamagedPagesAreSentAnew) {
   expect_same(db, replica);
 }
 
-TEST(StreamResync, ProgressIsToldOnBothSides) {
+TEST(StreamResync, ReportsProgressOnBothSides) {
   PublisherOptions options = quick();
   options.window_bytes = 256 * 1024;
   TestPrimary primary(options);
@@ -181,7 +181,7 @@ TEST(ResyncProgress, EtaAndRate) {
   EXPECT_FALSE(progress.eta_ms().has_value());
 }
 
-TEST(StreamResync, AReplicaOfVersion1IsSentEverything) {
+TEST(StreamResync, ReplicaOfVersion1IsSentEverything) {
   TestPrimary primary(quick());
   auto& db = primary.database("a.db");
   db.commit(20, 0);
@@ -228,7 +228,7 @@ class HostileSummary : public ::testing::Test {
   RawPeer peer_ = RawPeer::to_primary(primary_.port());
 };
 
-TEST_F(HostileSummary, SumsOfNothingGetEverything) {
+TEST_F(HostileSummary, SendsAllPagesWhenNoChecksumMatches) {
   ASSERT_TRUE(peer_.read_until<SummaryRequest>().has_value());
   peer_.send(PageSums{1, 0, Pgno(1)}, Bytes(8));        // not asked for
   peer_.send(Summary{1, 7, 4096, 10, 256}, Bytes(8));   // another attempt
@@ -250,7 +250,7 @@ TEST_F(HostileSummary, SumsOfNothingGetEverything) {
   expect_alive();
 }
 
-TEST_F(HostileSummary, AnSummaryOfMorePagesThanThereAre) {
+TEST_F(HostileSummary, ClampsSummaryToDatabaseSize) {
   ASSERT_TRUE(peer_.read_until<SummaryRequest>().has_value());
   peer_.send(Summary{1, 0, 4096, 0xffffffff, 65536}, Bytes(65536 * 8));
   const auto request = peer_.read_until<PageSumsRequest>();
@@ -259,14 +259,14 @@ TEST_F(HostileSummary, AnSummaryOfMorePagesThanThereAre) {
   expect_alive();
 }
 
-TEST_F(HostileSummary, WhoDoesNotAnswerHoldsNothingUp) {
+TEST_F(HostileSummary, UnresponsiveReplicaDoesNotBlockOthers) {
   ASSERT_TRUE(peer_.read_until<SummaryRequest>().has_value());
   peer_.send(Summary{1, 0, 4096, 3000, 256}, Bytes(12 * 8));
   ASSERT_TRUE(peer_.read_until<PageSumsRequest>().has_value());
   expect_alive();
 }
 
-TEST_F(HostileSummary, BrokenOnesAreRefused) {
+TEST_F(HostileSummary, RejectsMalformedSummary) {
   ASSERT_TRUE(peer_.read_until<SummaryRequest>().has_value());
   peer_.send(Summary{1, 0, 4096, 3000, 256}, Bytes(11 * 8));
   const auto error = peer_.read_until<ErrorFrame>();

@@ -38,7 +38,7 @@ TEST(StreamStop, ConnectedReplicasGetTheLastChangeSets) {
   expect_same(db, replica);
 }
 
-TEST(StreamStop, AReplicaThatHangsIsNotWaitedForForEver) {
+TEST(StreamStop, StopTimesOutOnHungReplica) {
   TestPrimary primary(patient(300));
   auto& db = primary.database("a.db");
   TestReplica replica(primary.url());
@@ -54,7 +54,7 @@ TEST(StreamStop, AReplicaThatHangsIsNotWaitedForForEver) {
   replica.fake().fake("a.db")->release();
 }
 
-TEST(StreamStop, NobodyIsWaitedForWhoHasEverything) {
+TEST(StreamStop, StopDoesNotWaitForCaughtUpReplicas) {
   TestPrimary primary(patient(20'000));
   auto& db = primary.database("a.db");
   TestReplica replica(primary.url());

@@ -61,7 +61,7 @@ TEST(Stream, OnlyDurableChangeSetsAreShipped) {
   EXPECT_TRUE(replica.reaches("a.db", db.database().pos()));
 }
 
-TEST(Stream, LargeChangeSetsGoInPiecesThroughASmallWindow) {
+TEST(Stream, LargeChangeSetsAreSplitToFitTheWindow) {
   PublisherOptions options = quick();
   options.window_bytes = 256 * 1024;
   options.chunk_bytes = 64 * 1024;
@@ -77,7 +77,7 @@ TEST(Stream, LargeChangeSetsGoInPiecesThroughASmallWindow) {
   EXPECT_EQ(replica.status().resyncs, 0u);
 }
 
-TEST(Stream, SnapshotWhenTheLogDoesNotReachBack) {
+TEST(Stream, SendsSnapshotWhenLogLacksOlderRecords) {
   TestPrimary primary(quick());
   auto& db = primary.database("a.db");
   db.commit(500, 0);
@@ -92,7 +92,7 @@ TEST(Stream, SnapshotWhenTheLogDoesNotReachBack) {
 }
 
 // What a database once was is not sent to a replica that never had it.
-TEST(Stream, AnEmptyReplicaIsSentTheSnapshotIfTheLogIsLonger) {
+TEST(Stream, EmptyReplicaIsSentTheSnapshotIfTheLogIsLonger) {
   TestPrimary primary(quick());
   auto& small = primary.database("small.db");
   for (int i = 0; i < 40; ++i) small.commit(100, 100);
@@ -104,7 +104,7 @@ TEST(Stream, AnEmptyReplicaIsSentTheSnapshotIfTheLogIsLonger) {
   expect_same(small, replica);
 }
 
-TEST(Stream, OfADatabaseThatIsGoneOnlyWhoHadItIsTold) {
+TEST(Stream, DeletionIsSentOnlyToReplicasWithACopy) {
   TestPrimary primary(quick());
   auto& gone = primary.database("gone.db");
   TestReplica old_one(primary.url(), NodeId(98));
@@ -142,7 +142,7 @@ TEST(Stream, SnapshotThroughASmallWindowAndOfEveryPageSize) {
   }
 }
 
-TEST(Stream, WritersGoOnWhileASnapshotIsSent) {
+TEST(Stream, WritersContinueDuringSnapshot) {
   TestPrimary primary(quick());
   auto& db = primary.database("a.db");
   db.commit(5000, 0);
@@ -167,7 +167,7 @@ TEST(Stream, RebaseWhileConnectedIsASnapshot) {
   EXPECT_GE(replica.fake().find("a.db")->snapshots(), 1u);
 }
 
-TEST(Stream, DatabasesThatAppearAreDeletedAndComeBack) {
+TEST(Stream, ReplicatesCreationDeletionAndRecreation) {
   TestPrimary primary(quick());
   TestReplica replica(primary.url());
   replica.start();
@@ -181,7 +181,7 @@ TEST(Stream, DatabasesThatAppearAreDeletedAndComeBack) {
   expect_same(db, replica);
 }
 
-TEST(Stream, WhatThePrimaryDoesNotHaveIsPutAway) {
+TEST(Stream, DatabaseUnknownToPrimaryIsDiscarded) {
   TestPrimary primary(quick());
   primary.database("kept.db").commit(3, 0);
   primary.store().open_database("empty.db").value();
@@ -221,7 +221,7 @@ TEST(Stream, ReplicaWithAnotherHistoryGetsASnapshot) {
   EXPECT_EQ(replica.fake().find("a.db")->snapshots(), 1u);
 }
 
-TEST(Stream, ASlowDatabaseDoesNotStallTheOthers) {
+TEST(Stream, SlowDatabaseDoesNotStallTheOthers) {
   PublisherOptions options = quick();
   options.window_bytes = 256 * 1024;
   TestPrimary primary(options);
@@ -243,7 +243,7 @@ TEST(Stream, ASlowDatabaseDoesNotStallTheOthers) {
   EXPECT_TRUE(wait_for([&] { return replica.status().lag_ms.value_or(1000) < 50; }));
 }
 
-TEST(Stream, AThousandDatabases) {
+TEST(Stream, ReplicatesOneThousandDatabases) {
   TestPrimary primary(quick());
   for (int i = 0; i < 1000; ++i) primary.database("t/" + std::to_string(i) + ".db", 512).commit(2, 0, true);
   TestReplica replica(primary.url());

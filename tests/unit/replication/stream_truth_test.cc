@@ -10,7 +10,7 @@
 namespace sluice::replication::testing {
 namespace {
 
-TEST(StreamTruth, ANameThatIsNotUtf8IsReplicatedAsAnyOther) {
+TEST(StreamTruth, ReplicatesNonUtf8Name) {
   const std::string odd = "tenants/caf\xe9.db";
   TestPrimary primary(quick());
   auto& db = primary.database(odd);
@@ -26,7 +26,7 @@ TEST(StreamTruth, ANameThatIsNotUtf8IsReplicatedAsAnyOther) {
 }
 
 // Nothing is sent, so nothing else would tell.
-TEST(StreamTruth, AfterARestartThePrimaryKnowsWhatIsDurable) {
+TEST(StreamTruth, PrimaryLearnsDurablePositionAfterRestart) {
   TestPrimary primary(quick());
   auto& db = primary.database("a.db");
   const Pos pos = db.commit(5, 1);
@@ -43,7 +43,7 @@ TEST(StreamTruth, AfterARestartThePrimaryKnowsWhatIsDurable) {
 }
 
 // It is at a later TXID, but of another history: not caught up before the snapshot is in.
-TEST(StreamTruth, AnotherHistoryIsNotInSync) {
+TEST(StreamTruth, DivergedReplicaIsNotInSync) {
   TestPrimary other(quick());
   auto& theirs = other.database("a.db");
   for (int i = 0; i < 5; ++i) theirs.commit(9, 2);
@@ -72,7 +72,7 @@ TEST(StreamTruth, AnotherHistoryIsNotInSync) {
 }
 
 // Removed and made anew while it is being sent: Ready, which waited for the old one, comes with the new one.
-TEST(StreamTruth, ADatabaseReplacedWhileCatchingUpDoesNotHoldReadyBack) {
+TEST(StreamTruth, DatabaseReplacedDuringCatchUpDoesNotBlockReady) {
   PublisherOptions options = quick();
   options.window_bytes = 256 * 1024;
   TestPrimary primary(options);
@@ -87,7 +87,7 @@ TEST(StreamTruth, ADatabaseReplacedWhileCatchingUpDoesNotHoldReadyBack) {
 }
 
 // A replica whose content fits no history asked for a snapshot; when that breaks off, the log would not do.
-TEST(StreamTruth, ASnapshotThatBreaksOffIsFollowedByASnapshot) {
+TEST(StreamTruth, AbortedSnapshotIsRetriedAsSnapshot) {
   PublisherOptions options = quick();
   options.window_bytes = 256 * 1024;
   options.peer_timeout_ms = 300;

@@ -50,7 +50,7 @@ unsigned status_of(Api& api, const HttpRequest& r) {
   return route.kind == RouteKind::reply ? route.error.status : 200;
 }
 
-TEST(ApiRoutes, Kinds) {
+TEST(ApiRoutes, ClassifiesRoutes) {
   Api api(primary());
   EXPECT_EQ(api.route(request("GET", {"v1", "status"})).kind, RouteKind::quick);
   EXPECT_EQ(api.route(request("GET", {"metrics"})).kind, RouteKind::quick);
@@ -64,7 +64,7 @@ TEST(ApiRoutes, Kinds) {
   EXPECT_EQ(api.route(request("GET", {"v1", "databases", "a.db", "log", "1.ltx"})).kind, RouteKind::slow);
 }
 
-TEST(ApiPromotion, KnowsWhatWasPassedOn) {
+TEST(ApiPromotion, RecognizesForwardedRequest) {
   ApiContext context = replica(true, true);
   std::vector<bool> seen;
   context.promote = [&](const std::string&, bool, bool passed_on) -> Result<void> {
@@ -103,7 +103,7 @@ TEST(ApiRoutes, ReplicaSendsWritersAndReplicasToThePrimary) {
   }
 }
 
-TEST(ApiRoutes, TokenIsNeededEverywhereButForProbes) {
+TEST(ApiRoutes, RequiresTokenExceptForProbes) {
   ApiContext c = primary();
   c.token = "secret";
   Api api(std::move(c));
@@ -121,7 +121,7 @@ TEST(ApiRoutes, TokenIsNeededEverywhereButForProbes) {
   EXPECT_EQ(status_of(api, request("GET", {"v1", "ready"})), 200u);
 }
 
-TEST(ApiRoutes, ImportsTakeNoNameThatBelongsToAnother) {
+TEST(ApiRoutes, ImportRejectsReservedAndInvalidNames) {
   Api api(primary());
   for (const std::string name : {"a.db-wal", "a.db-shm", "a.db-journal", "a.db-pos", ".primary", ".lag",
                                  "../a.db", "/etc/passwd", "a//b", "", "."}) {
@@ -131,7 +131,7 @@ TEST(ApiRoutes, ImportsTakeNoNameThatBelongsToAnother) {
   EXPECT_EQ(status_of(api, request("POST", {"v1", "databases", "tenants/wal", "import"})), 200u);
 }
 
-TEST(ApiReady, MeansSynced) {
+TEST(ApiReady, RequiresSyncedNode) {
   Api p(primary());
   EXPECT_EQ(p.handle(request("GET", {"v1", "ready"})).status, 200u);
   Api synced(replica(true, true));

@@ -36,7 +36,7 @@ TEST_F(AppRunnerTest, KilledBySignalIs128PlusN) {
   EXPECT_EQ(*start_shell("kill -9 $$").wait(*signals_), 128 + 9);
 }
 
-TEST_F(AppRunnerTest, SignalsArePassedOn) {
+TEST_F(AppRunnerTest, ForwardsSignals) {
   for (const int number : {SIGTERM, SIGINT, SIGHUP, SIGUSR1, SIGUSR2}) {
     // The child tells by a SIGCHLD that its trap stands.
     Child child = start_shell("trap 'exit 7' TERM INT HUP USR1 USR2; kill -CHLD " +
@@ -67,7 +67,7 @@ TEST_F(AppRunnerTest, NotExecutable) {
   EXPECT_NE(child.error().code, Errc::not_found);
 }
 
-TEST(ServiceManagerTest, IsToldAndTheApplicationIsNot) {
+TEST(ServiceManagerTest, NotifiesSocketAndHidesItFromApplication) {
   const std::string name = "@sluice-test-" + std::to_string(::getpid());
   sockaddr_un address{};
   address.sun_family = AF_UNIX;

@@ -41,7 +41,7 @@ TEST(ConfigKeys, EachHasAFlagOrIsPositional) {
   }
 }
 
-TEST(LoadYaml, TakesEverySetting) {
+TEST(LoadYaml, AcceptsEverySetting) {
   const Config c = load_ok(R"(
 fuse:
   dir: /mnt/a
@@ -117,7 +117,7 @@ TEST(LoadYaml, KnowsEveryKeyOfTheTable) {
   }
 }
 
-TEST(LoadYaml, ReportsAllMistakesWithLineAndKey) {
+TEST(LoadYaml, ReportsAllErrorsWithLineAndKey) {
   Config config;
   const auto errors = load_yaml(R"(fuse:
   dirr: /mnt/a
@@ -146,7 +146,7 @@ TEST(LoadYaml, BrokenYamlNamesTheLine) {
   EXPECT_THAT(errors[0].message, HasSubstr("not YAML"));
 }
 
-TEST(LoadYaml, WrongShapes) {
+TEST(LoadYaml, RejectsWrongNodeTypes) {
   Config config;
   EXPECT_THAT(lines(load_yaml("fuse: 3\n", config)), ElementsAre("1 fuse"));
   EXPECT_THAT(lines(load_yaml("data:\n  dir: [a, b]\n", config)), ElementsAre("2 data.dir"));
@@ -195,7 +195,7 @@ exec:
   EXPECT_FALSE(c.exec[1].if_candidate);
 }
 
-TEST(LoadYaml, ALeaseInConsulAsLiteFsHasIt) {
+TEST(LoadYaml, AcceptsLiteFsConsulLease) {
   Config c = load_ok(
       "fuse: {dir: /m}\ndata: {dir: /d}\nhttp: {addr: '10.0.0.1:20202', insecure: true}\nlease: {type: "
       "consul, candidate: false, "
@@ -209,7 +209,7 @@ TEST(LoadYaml, ALeaseInConsulAsLiteFsHasIt) {
   EXPECT_EQ(c.advertise_url, "http://10.0.0.1:20202");
 }
 
-TEST(FinishConfig, AnElectedPrimaryIsNotConfigured) {
+TEST(FinishConfig, RejectsInvalidElectionSettings) {
   Config c = load_ok(
       "fuse: {dir: /m}\ndata: {dir: /d}\nlease: {type: s3, primary-url: 'http://p:20202'}\nhot-restart: "
       "systemd\n");
@@ -226,7 +226,7 @@ TEST(FinishConfig, LiteFsStaticReplicaNamesThePrimaryAsAdvertiseUrl) {
   EXPECT_EQ(c.primary_url, "http://p:20202");
 }
 
-TEST(LoadYaml, LiteFsKeysThatAskForMoreThanWeDo) {
+TEST(LoadYaml, RejectsUnsupportedLiteFsKeys) {
   Config config;
   const auto errors =
       load_yaml("backup:\n  type: file\nproxy:\n  target: localhost:80\nstrict-verify: true\n", config);
@@ -234,7 +234,7 @@ TEST(LoadYaml, LiteFsKeysThatAskForMoreThanWeDo) {
   for (const ConfigError& e : errors) EXPECT_THAT(e.message, HasSubstr("not supported"));
 }
 
-TEST(FinishConfig, Rules) {
+TEST(FinishConfig, ValidatesSettingCombinations) {
   Config empty;
   EXPECT_THAT(lines(finish_config(empty)), ElementsAre("0 fuse.dir", "0 data.dir"));
   Config open;

@@ -18,7 +18,7 @@ std::string expand(std::string_view text) {
   });
 }
 
-TEST(ExpandEnvironment, LiteFsForms) {
+TEST(ExpandEnvironment, SupportsLiteFsSyntax) {
   EXPECT_EQ(expand("a $REGION b"), "a ams b");
   EXPECT_EQ(expand("${REGION}/${ X_1 }"), "ams/one");
   EXPECT_EQ(expand("${REGION == 'ams'}"), "true");
@@ -32,7 +32,7 @@ TEST(ExpandEnvironment, LiteFsForms) {
   EXPECT_EQ(expand("$1"), "$1");
 }
 
-TEST(ParseDuration, Forms) {
+TEST(ParseDuration, AcceptsOnlyValidDurations) {
   EXPECT_THAT(parse_duration_ms("10m"), Optional(600'000));
   EXPECT_THAT(parse_duration_ms("1h30m"), Optional(5'400'000));
   EXPECT_THAT(parse_duration_ms("1.5s"), Optional(1500));
@@ -44,7 +44,7 @@ TEST(ParseDuration, Forms) {
   }
 }
 
-TEST(ParseSize, Forms) {
+TEST(ParseSize, AcceptsOnlyValidSizes) {
   EXPECT_THAT(parse_size("0"), Optional(0u));
   EXPECT_THAT(parse_size("1024"), Optional(1024u));
   EXPECT_THAT(parse_size("1KB"), Optional(1000u));
@@ -61,7 +61,7 @@ TEST(SplitCommand, Quotes) {
   EXPECT_EQ(split_command("a 'b"), std::nullopt);
 }
 
-TEST(ParseHostPort, Forms) {
+TEST(ParseHostPort, AcceptsOnlyValidAddresses) {
   const auto plain = parse_host_port("127.0.0.1:80");
   ASSERT_TRUE(plain);
   EXPECT_EQ(plain->host, "127.0.0.1");
@@ -82,7 +82,7 @@ TEST(ParseHostPort, Forms) {
   }
 }
 
-TEST(ParseHttpUrl, Forms) {
+TEST(ParseHttpUrl, AcceptsOnlyValidUrls) {
   EXPECT_EQ(parse_http_url("http://a:1")->port, 1);
   EXPECT_EQ(parse_http_url("http://a/")->port, 80);
   EXPECT_EQ(parse_http_url("http://[::1]:7")->host, "::1");

@@ -81,7 +81,7 @@ bool is_idle(pid_t process) {
   return line.find(") S ") != std::string::npos;
 }
 
-TEST(ConnectionWatch, AbortsWhenTheDaemonCannotEnd) {
+TEST(ConnectionWatch, AbortsWhenDaemonCannotExit) {
   Watched watched([](pid_t watch) {
     while (!is_idle(watch)) std::this_thread::yield();
     end_main_thread_only();
@@ -94,12 +94,12 @@ TEST(ConnectionWatch, AbortsWhenTheDaemonWasKilledBeforeTheWatchBegan) {
   EXPECT_EQ(watched.first_words(), "1");
 }
 
-TEST(ConnectionWatch, EndsWithADaemonThatEnds) {
+TEST(ConnectionWatch, ExitsWithTheDaemon) {
   Watched watched([](pid_t) {});
   EXPECT_EQ(watched.first_words(), "");
 }
 
-TEST(ConnectionWatch, EndsWithADaemonThatWasGoneAlready) {
+TEST(ConnectionWatch, ExitsWhenDaemonHasAlreadyExited) {
   std::array<int, 2> ends{};
   ASSERT_EQ(::pipe(ends.data()), 0);
   const pid_t gone = ::fork();

@@ -16,7 +16,7 @@ using storage::apply_test::ReplicaNode;
 using storage::apply_test::Source;
 using storage::apply_test::TempDir;
 
-TEST(ElectionRpc, APromiseCrossesTheWireAsItIs) {
+TEST(ElectionRpc, PromiseRoundTrip) {
   cluster::Promise promise;
   promise.id = NodeId(0xfedcba9876543210);
   promise.adopted = Epoch(3);
@@ -79,7 +79,7 @@ void step(Source& source, int number) {
   source.sql().exec("INSERT INTO t VALUES(" + std::to_string(number) + ")");
 }
 
-TEST(ElectionRpc, WhatIsPulledIsAsTheMemberHasItWhateverWasHere) {
+TEST(ElectionRpc, PullReplacesLocalContentWithMemberContent) {
   TempDir dir;
   Member member(dir.path() + "/member");
   ReplicaNode here(dir.path() + "/here");

@@ -85,14 +85,14 @@ TEST_F(HttpClientTest, DownloadsIntoAFile) {
   EXPECT_EQ(std::filesystem::file_size(dir_ + "/out"), 4u);
 }
 
-TEST_F(HttpClientTest, ExpectOkTakesTheServersMessage) {
+TEST_F(HttpClientTest, ExpectOkReturnsServerMessage) {
   const auto reply = expect_ok(HttpClient(options_).get("/refuse"));
   ASSERT_TRUE(reply.has_error());
   EXPECT_EQ(reply.error().code, Errc::exists);
   EXPECT_EQ(reply.error().message, "it is there already");
 }
 
-TEST_F(HttpClientTest, NobodyThere) {
+TEST_F(HttpClientTest, ReportsUnreachableServer) {
   server_.reset();
   const auto reply = HttpClient(options_).get("/x");
   ASSERT_TRUE(reply.has_error());
@@ -100,7 +100,7 @@ TEST_F(HttpClientTest, NobodyThere) {
   EXPECT_THAT(reply.error().message, HasSubstr(options_.url));
 }
 
-TEST(PercentEncode, Names) {
+TEST(PercentEncode, EscapesReservedCharacters) {
   EXPECT_EQ(percent_encode("tenants/4 2.db%"), "tenants%2F4%202.db%25");
 }
 

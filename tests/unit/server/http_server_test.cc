@@ -163,7 +163,7 @@ TEST_F(HttpServerTest, KeepsTheConnectionAlive) {
   EXPECT_THAT(receive(fd.get(), "GET two"), HasSubstr("200 OK"));
 }
 
-TEST_F(HttpServerTest, AFeedSendsWhatComesWhenItComes) {
+TEST_F(HttpServerTest, FeedSendsEventsAsTheyArrive) {
   const UniqueFd fd = connect();
   handler_.feed->say("one\n");
   send_text(fd.get(), "GET /feed HTTP/1.1\r\nHost: h\r\n\r\n");
@@ -177,7 +177,7 @@ TEST_F(HttpServerTest, AFeedSendsWhatComesWhenItComes) {
   EXPECT_THAT(receive(fd.get()), HasSubstr("last\n\r\n0\r\n\r\n"));
 }
 
-TEST_F(HttpServerTest, AFeedThatIsSilentShowsThatItLives) {
+TEST_F(HttpServerTest, IdleFeedSendsKeepalives) {
   server_.reset();
   HttpServerOptions options;
   options.feed_beat_ms = 20;
@@ -189,7 +189,7 @@ TEST_F(HttpServerTest, AFeedThatIsSilentShowsThatItLives) {
 }
 
 // An election does not wait for somebody's exports.
-TEST_F(HttpServerTest, AnUrgentRequestDoesNotWaitForSlowOnes) {
+TEST_F(HttpServerTest, UrgentRequestDoesNotWaitForSlowOnes) {
   std::vector<UniqueFd> slow;
   for (int i = 0; i < 20; ++i) {
     slow.push_back(connect());
@@ -230,7 +230,7 @@ TEST_F(HttpServerTest, UnknownAddressGetsJson404) {
   EXPECT_THAT(reply, HasSubstr(R"({"code":"not found","message":"nothing here"})"));
 }
 
-TEST_F(HttpServerTest, SlowHeaderIsCutOff) {
+TEST_F(HttpServerTest, SlowHeaderTimesOut) {
   server_.reset();
   HttpServerOptions options;
   options.header_timeout_ms = 50;
@@ -240,7 +240,7 @@ TEST_F(HttpServerTest, SlowHeaderIsCutOff) {
   EXPECT_EQ(receive(fd.get()), "");
 }
 
-TEST_F(HttpServerTest, UploadGoesToAFileThatDisappears) {
+TEST_F(HttpServerTest, UploadUsesTemporaryFile) {
   std::string body(1'000'000, 'b');
   body.replace(0, 5, "begin");
   const std::string reply =
@@ -260,7 +260,7 @@ TEST_F(HttpServerTest, ChunkedUploadWithExpect) {
   EXPECT_THAT(receive(fd.get()), HasSubstr("POST upload 11:hello"));
 }
 
-TEST_F(HttpServerTest, BrokenUploadLeavesNothing) {
+TEST_F(HttpServerTest, AbortedUploadLeavesNoFile) {
   {
     const UniqueFd fd = connect();
     send_text(fd.get(), "POST /upload HTTP/1.1\r\nHost: h\r\nContent-Length: 1000\r\n\r\nabc");
@@ -308,7 +308,7 @@ TEST_F(HttpServerTest, TooManyConnectionsAreRefused) {
   EXPECT_EQ(receive(second.get()), "");
 }
 
-TEST_F(HttpServerTest, SecondServerOnThePortNamesIt) {
+TEST_F(HttpServerTest, PortConflictErrorNamesThePort) {
   HttpServerOptions options;
   options.listen = {"127.0.0.1", server_->port()};
   const auto second = HttpServer::bind(options);
@@ -318,7 +318,7 @@ TEST_F(HttpServerTest, SecondServerOnThePortNamesIt) {
 }
 
 // At boot it may come later: not a mistake in the configuration, which a service manager would not try again.
-TEST_F(HttpServerTest, AnAddressThatIsNotThereIsUnavailable) {
+TEST_F(HttpServerTest, NonlocalAddressIsUnavailable) {
   HttpServerOptions options;
   options.listen = {"192.0.2.1", 1};  // reserved for documentation
   const auto bound = HttpServer::bind(options);
@@ -335,7 +335,7 @@ TEST_F(HttpServerTest, StopsWithConnectionsOpen) {
   EXPECT_EQ(receive(fd.get()), "");
 }
 
-TEST(ConstantTimeCompare, ComparesWhole) {
+TEST(ConstantTimeCompare, ComparesEntireStrings) {
   EXPECT_TRUE(equal_constant_time("secret", "secret"));
   EXPECT_FALSE(equal_constant_time("secret", "secreT"));
   EXPECT_FALSE(equal_constant_time("secret", "secretsecret"));

@@ -57,7 +57,7 @@ std::unique_ptr<SharedLeaseState> open(Kept& kept) {
   return std::move(*state);
 }
 
-TEST(SharedLeaseState, TheNextProcessKnowsTheLease) {
+TEST(SharedLeaseState, LeaseSurvivesHotRestart) {
   Kept kept;
   const auto state = open(kept);
   EXPECT_FALSE(state->lease());
@@ -80,7 +80,7 @@ TEST(SharedLeaseState, TheNextProcessKnowsTheLease) {
   EXPECT_EQ(state->ends(), lease.ends) << "who may still write has to be stopped by then";
 }
 
-TEST(SharedLeaseState, ALeaseThatEndsWithItsProcessIsNotGoneOnWith) {
+TEST(SharedLeaseState, LeaseWithoutUsableIdentityIsNotResumed) {
   Kept kept;
   const auto state = open(kept);
   for (const std::string& identity : {std::string(), std::string(2001, 'x')}) {
@@ -91,7 +91,7 @@ TEST(SharedLeaseState, ALeaseThatEndsWithItsProcessIsNotGoneOnWith) {
   }
 }
 
-TEST(SharedLeaseState, RefusesWhatIsNotOne) {
+TEST(SharedLeaseState, RejectsInvalidStateFile) {
   Kept kept;
   const UniqueFd file(::memfd_create("other", MFD_CLOEXEC));
   ASSERT_TRUE(kept.keep("", file.get()).has_value());
@@ -101,7 +101,7 @@ TEST(SharedLeaseState, RefusesWhatIsNotOne) {
 }
 
 // Whenever the process is killed: there is a lease with its own name, or none.
-TEST(SharedLeaseState, AKilledProcessLeavesNoHalfOfALease) {
+TEST(SharedLeaseState, LeaseUpdateIsAtomicUnderKill) {
   Kept kept;
   const auto state = open(kept);
   const std::string tail(1500, 'x');
@@ -126,7 +126,7 @@ TEST(SharedLeaseState, AKilledProcessLeavesNoHalfOfALease) {
   EXPECT_GT(found, 0);
 }
 
-TEST(SharedLeaseState, NobodyWritesAnImmutableWal) {
+TEST(SharedLeaseState, ImmutableWalRejectsWrites) {
   const test::TempDir dir;
   if (fuse::can_be_immutable(dir.path()).has_error())
     GTEST_FAIL() << "this test needs a file system with immutable files";

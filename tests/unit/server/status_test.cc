@@ -53,7 +53,7 @@ NodeStatus replica_status() {
   return s;
 }
 
-TEST(Status, AResynchronisationIsShownOnBothSides) {
+TEST(Status, ResynchronisationIsShownOnBothSides) {
   using Progress = replication::ResyncProgress;
   NodeStatus replica = replica_status();
   replica.databases[0].resync = {Progress::Phase::copying, 250, 1000, 1 << 20, 500};
@@ -75,7 +75,7 @@ TEST(Status, AResynchronisationIsShownOnBothSides) {
   EXPECT_THAT(metrics_text(primary_status()), Not(HasSubstr("sluice_resync")));
 }
 
-TEST(Status, TheLastScrubIsShown) {
+TEST(Status, LastScrubIsShown) {
   NodeStatus status = replica_status();
   status.databases[0].scrub = ScrubStatus{5000, 512, 2, 3};
   const std::string json = status_json(status);
@@ -96,7 +96,7 @@ TEST(StatusJson, PrimaryShowsReplicasAndTheirLag) {
   EXPECT_EQ(r.at("lag_txids").to_number<int>(), 2);
 }
 
-TEST(StatusJson, ReplicaShowsThePrimaryAndWhyNot) {
+TEST(StatusJson, ReplicaShowsPrimaryAndLastError) {
   const auto json = boost::json::parse(status_json(replica_status()));
   EXPECT_FALSE(json.at("ready").as_bool());
   EXPECT_EQ(json.at("primary").at("last_error").as_string(), "connection refused");
@@ -105,7 +105,7 @@ TEST(StatusJson, ReplicaShowsThePrimaryAndWhyNot) {
 }
 
 // File names are bytes; what is said of them is JSON and text all the same.
-TEST(StatusJson, ANameThatIsNotUtf8) {
+TEST(StatusJson, HandlesNonUtf8Name) {
   NodeStatus s = primary_status();
   s.databases[0].name = "caf\xe9/1.db";
   s.replicas[0].databases[0].name = s.databases[0].name;
@@ -155,7 +155,7 @@ TEST(Metrics, PrometheusText) {
   EXPECT_THAT(replica, Not(HasSubstr("sluice_lag_seconds ")));
 }
 
-TEST(Metrics, OfAnElectedPrimary) {
+TEST(Metrics, IncludeElectionState) {
   NodeStatus status = primary_status();
   EXPECT_THAT(metrics_text(status), Not(HasSubstr("sluice_election_state")));
   cluster::ElectionStatus election;
@@ -177,7 +177,7 @@ TEST(Metrics, OfAnElectedPrimary) {
   EXPECT_THAT(text, HasSubstr("sluice_refused_commits_total 5\n"));
 }
 
-TEST(NodeFiles, AsLiteFsDefinesThem) {
+TEST(NodeFiles, MatchLiteFsFormat) {
   std::optional<std::int64_t> lag;
   std::string host;
   std::optional<Pos> pos;

@@ -106,14 +106,14 @@ TEST(WriteGuard, RenameOntoAReplicatedDatabaseIsRefused) {
   EXPECT_EQ(run(guard, op).result, 0);
 }
 
-TEST(WriteGuard, DirectoriesWithReplicatedDatabasesStay) {
+TEST(WriteGuard, DirectoriesWithReplicatedDatabasesCannotBeRenamed) {
   WriteGuard guard(options(false));
   guard.start_serving();
   EXPECT_EQ(run(guard, make(OpKind::rename, FileKind::directory, "dir")).result, EROFS);
   EXPECT_EQ(run(guard, make(OpKind::rename, FileKind::directory, "other")).result, 0);
 }
 
-TEST(WriteGuard, LocalFilesAreFree) {
+TEST(WriteGuard, LocalFilesAreWritable) {
   WriteGuard guard(options(false));
   guard.start_serving();
   EXPECT_EQ(run(guard, make(OpKind::create, FileKind::plain, "notes.txt")).result, 0);
@@ -122,7 +122,7 @@ TEST(WriteGuard, LocalFilesAreFree) {
   EXPECT_EQ(run(guard, make(OpKind::write, FileKind::database, "local.db", "local.db")).result, EROFS);
 }
 
-TEST(WriteGuard, TheNodeItselfPasses) {
+TEST(WriteGuard, AllowsOperationsOfTheNode) {
   WriteGuard guard(options(false));
   for (const OpKind kind :
        {OpKind::write, OpKind::truncate, OpKind::unlink, OpKind::open, OpKind::create, OpKind::rename}) {
@@ -159,7 +159,7 @@ class Lent final : public WriteForwarding {
   ThreadPool pool_{"halt", 1};
 };
 
-TEST(WriteGuard, ClientsWriteTheWalOfALentDatabaseWithThePrimarysLeave) {
+TEST(WriteGuard, AllowsWalWritesDuringWriteForwarding) {
   Lent forwarding;
   WriteGuardOptions o = options(false);
   o.forwarding = &forwarding;

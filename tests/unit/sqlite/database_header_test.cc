@@ -67,7 +67,7 @@ TEST(DatabaseHeader, EveryPageSize) {
   }
 }
 
-TEST(DatabaseHeader, RefusesWhatSQLiteRefuses) {
+TEST(DatabaseHeader, RejectsSameHeadersAsSQLite) {
   const auto code = [](Bytes h) {
     const auto header = parse_database_header(h);
     return header.has_value() ? "accepted" : std::string(errc_name(header.error().code));

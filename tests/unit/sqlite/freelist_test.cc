@@ -51,13 +51,13 @@ TEST(Freelist, FollowsTheTrunks) {
   EXPECT_EQ(error, "");
 }
 
-TEST(Freelist, NoneIsNoError) {
+TEST(Freelist, EmptyFreelistIsValid) {
   std::string error;
   EXPECT_TRUE(leaves(Database{}, journal_of(10), &error).empty());
   EXPECT_EQ(error, "");
 }
 
-TEST(Freelist, EndsWhereItLeadsNowhere) {
+TEST(Freelist, RejectsCorruptTrunkChain) {
   Database loop;
   loop.put(1, 32, 4);
   loop.trunk(4, 4, {2});

@@ -84,7 +84,7 @@ TEST(Journal, UnsyncedCountReadsToTheEnd) {
 
 // A header with count 0 is of a segment that was never synced: the pages in it were not yet written to the
 // database.
-TEST(Journal, CountZeroHoldsNothing) {
+TEST(Journal, ZeroCountYieldsNoPages) {
   JournalBuilder journal(512, 512, 9);
   journal.header(2, 1).record(1).record(2).header(0, 2).record(3);
   const Scanned got = scan(journal.bytes);
@@ -190,14 +190,14 @@ TEST(Journal, ImpossibleSizes) {
   EXPECT_EQ(scan(old.bytes).error, "unsupported");
 }
 
-TEST(Journal, ClaimsAreNotBelieved) {
+TEST(Journal, ToleratesHugeCountsAndPageNumbers) {
   JournalBuilder journal(512, 512, 0xfffffffe);
   journal.header(0xfffffffe, 1).record(1).record(0xfffffff0).record(0x80000000);
   const Scanned got = scan(journal.bytes);
   EXPECT_EQ(got.pages, (Pages{1, 0xfffffff0, 0x80000000}));
 }
 
-TEST(Journal, Content) {
+TEST(Journal, DetectsContent) {
   EXPECT_FALSE(*journal_has_content(MemoryFile({})));
   EXPECT_FALSE(*journal_has_content(MemoryFile(Bytes(1000))));
   EXPECT_TRUE(*journal_has_content(MemoryFile(Bytes{std::byte{1}})));
@@ -221,7 +221,7 @@ TEST(SuperJournal, NameIsRead) {
   }
 }
 
-TEST(SuperJournal, DamagedTrailerIsNone) {
+TEST(SuperJournal, DamagedTrailerYieldsNoName) {
   JournalBuilder journal(512, 512, 9);
   journal.header(1, 1).record(1).super_journal("/tmp/x-mj1");
   const std::size_t trailer = journal.bytes.size() - 26;

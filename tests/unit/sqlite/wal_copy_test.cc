@@ -40,7 +40,7 @@ Bytes copy(const WalBuilder& wal, std::uint32_t frames) {
   return *all;
 }
 
-TEST(WalCopy, TheIndexSaysWhatIsPublishedTheChainWhatIsComplete) {
+TEST(WalCopy, DistinguishesPublishedFromCompleteFrames) {
   WalBuilder wal(kPage, false);
   wal.frame(1, 0).frame(2, 2).frame(1, 2).frame(2, 0);
   MemoryFile file(wal.bytes);
@@ -53,7 +53,7 @@ TEST(WalCopy, TheIndexSaysWhatIsPublishedTheChainWhatIsComplete) {
   EXPECT_EQ(cut->complete, 3u);  // frame 4 belongs to a transaction that has no end
 }
 
-TEST(WalCopy, AnIndexOfAnotherWalDoesNotCount) {
+TEST(WalCopy, IgnoresIndexOfAnotherWal) {
   WalBuilder wal(kPage, true);
   wal.frame(1, 1).frame(1, 1);
   MemoryFile file(wal.bytes);
@@ -70,7 +70,7 @@ TEST(WalCopy, AnIndexOfAnotherWalDoesNotCount) {
   }
 }
 
-TEST(WalCopy, WithoutAHeaderNothingIsThere) {
+TEST(WalCopy, WalWithoutHeaderIsEmpty) {
   for (const Bytes& bytes : {Bytes(), Bytes(100)}) {
     MemoryFile file(bytes);
     const auto cut = find_committed(file, nullptr);
@@ -80,7 +80,7 @@ TEST(WalCopy, WithoutAHeaderNothingIsThere) {
   }
 }
 
-TEST(WalCopy, CopiesFramesAsTheyAre) {
+TEST(WalCopy, CopiesFramesUnchanged) {
   for (const bool big_endian : {false, true}) {
     WalBuilder wal(kPage, big_endian);
     for (std::uint32_t n = 1; n <= 5000; ++n) wal.frame(n % 7 + 1, 7);
@@ -94,7 +94,7 @@ TEST(WalCopy, CopiesFramesAsTheyAre) {
 
 // SQLite's savepoint bug leaves committed frames without salt and checksum, and goes on behind them from
 // nothing.
-TEST(WalCopy, GivesFramesWithoutSaltWhatTheyShouldHaveHad) {
+TEST(WalCopy, RepairsUnsaltedFrames) {
   WalBuilder wal(kPage, false);
   wal.frame(1, 2).frame(2, 0);
   const std::size_t unsalted = wal.at(2);
@@ -127,7 +127,7 @@ TEST(WalCopy, RefusesADamagedFrame) {
   EXPECT_EQ(copied.error().code, Errc::corrupt);
 }
 
-TEST(WalIndexPoison, KeepsWhatTheHeaderSaysAndIsNoSQLiteVersion) {
+TEST(WalIndexPoison, KeepsHeaderFieldsAndSetsInvalidVersion) {
   Bytes index(kWalIndexBlockSize);
   WalIndexHeader header;
   header.mx_frame = 17;

@@ -41,7 +41,7 @@ TEST(WalChecksum, MatchesTheDefinitionAtEveryLengthAndAlignment) {
   }
 }
 
-TEST(WalChecksum, ContinuesWhereItStopped) {
+TEST(WalChecksum, IsIncremental) {
   const Bytes data = pattern_page(1024, 9);
   for (std::size_t split = 0; split <= data.size(); split += 8) {
     const auto head = wal_checksum(true, ByteView(data).first(split), {});
@@ -96,7 +96,7 @@ TEST(WalHeader, PageSizeIsCheckedEvenWithARightChecksum) {
   }
 }
 
-TEST(WalFrame, WritesWhatTheFormatSays) {
+TEST(WalFrame, MatchesFileFormat) {
   for (const bool big_endian : {false, true}) {
     WalBuilder wal(1024, big_endian);
     const auto header = parse_wal_header(wal.bytes);

@@ -222,7 +222,7 @@ TEST(WalIndexFrames, LookupFindsTheLastVersion) {
   EXPECT_EQ(index.find(4000, frames), 0u);
 }
 
-TEST(WalIndexFrames, EveryPageTheSame) {
+TEST(WalIndexFrames, HandlesSamePageInEveryFrame) {
   Index index;
   for (std::uint32_t frame = 1; frame <= 4062 + 4096; ++frame)
     ASSERT_TRUE(index.append(frame, 1).has_value()) << frame;
@@ -277,7 +277,7 @@ TEST(WalIndexFrames, LeftoversOfADeadWriterAreRemoved) {
   }
 }
 
-TEST(WalIndexFrames, RemoveAboveZeroLeavesTheBlockToItsFirstEntry) {
+TEST(WalIndexFrames, RemoveAboveZeroDefersClearingToFirstAppend) {
   Index index;
   ASSERT_TRUE(index.append(1, 9).has_value());
   remove_frames_above(index.block(1), 0);

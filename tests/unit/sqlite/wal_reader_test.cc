@@ -34,7 +34,7 @@ Scanned scan_all(const Bytes& bytes) {
   return scan(file, *header, {header->salts, 0, header->checksum});
 }
 
-TEST(ReadWalHeader, EmptyAndZeroFilesHaveNone) {
+TEST(ReadWalHeader, EmptyAndZeroedFilesHaveNoHeader) {
   const WalBuilder wal(512, false);
   for (std::size_t size = 0; size < kWalHeaderSize; ++size) {
     Bytes bytes = wal.bytes;
@@ -71,7 +71,7 @@ TEST(ScanWal, VisitsCommittedFramesInOrder) {
   }
 }
 
-TEST(ScanWal, GoesOnFromAPosition) {
+TEST(ScanWal, ResumesFromAPosition) {
   WalBuilder wal(1024, false);
   wal.frame(1, 1).frame(2, 0).frame(3, 3).frame(1, 3);
   const MemoryFile file(wal.bytes);
@@ -156,7 +156,7 @@ TEST(ScanWal, PageNumberZeroEndsTheChain) {
   EXPECT_EQ(scan_all(wal.bytes).scan.end.frame, 1u);
 }
 
-TEST(ScanWal, LongTransactionsAcrossPieces) {
+TEST(ScanWal, LongTransactionsSpanReadBuffers) {
   for (const std::uint32_t page_size : {512u, 4096u, 65536u}) {
     WalBuilder wal(page_size, false);
     const std::uint32_t frames = page_size == 65536 ? 70 : 5 * (1u << 20) / page_size / 2;
@@ -174,7 +174,7 @@ TEST(ScanWal, LongTransactionsAcrossPieces) {
   }
 }
 
-TEST(ScanWal, ErrorsOfTheVisitorAndTheFileComeBack) {
+TEST(ScanWal, PropagatesVisitorAndFileErrors) {
   WalBuilder wal(512, false);
   wal.frame(1, 1).frame(2, 2);
   MemoryFile file(wal.bytes);

@@ -21,7 +21,7 @@ class ChangeLogFault : public testing::Test {
   FaultFileSystem fs_;
 };
 
-TEST_F(ChangeLogFault, AFullDiskCostsTheRecordButNotTheLog) {
+TEST_F(ChangeLogFault, FullDiskFailsAppendButKeepsLogUsable) {
   auto log = open(fs_);
   ASSERT_OK(append(*log, 1));
   for (const std::size_t size : {std::size_t{300}, std::size_t{400} << 10, std::size_t{3} << 20}) {
@@ -40,7 +40,7 @@ TEST_F(ChangeLogFault, AFullDiskCostsTheRecordButNotTheLog) {
   expect_holds(*log, 1, 2);
 }
 
-TEST_F(ChangeLogFault, ZerosAheadAreGivenUpWhenThereIsNoRoomForThem) {
+TEST_F(ChangeLogFault, SkipsPreallocationOnFullDisk) {
   const auto log = open(fs_);
   ASSERT_OK(log->begin_append());
   ASSERT_OK(log->append_bytes(image_of(1, image_size(1))));
@@ -49,7 +49,7 @@ TEST_F(ChangeLogFault, ZerosAheadAreGivenUpWhenThereIsNoRoomForThem) {
   expect_holds(*log, 1, 1);
 }
 
-TEST_F(ChangeLogFault, NoRoomForANewSegmentKeepsTheOldOne) {
+TEST_F(ChangeLogFault, KeepsCurrentSegmentWhenDiskIsFull) {
   const auto log = open(fs_, 500);
   std::uint64_t txid = 0;
   while (log->size_bytes() < 500) ASSERT_OK(append(*log, ++txid));
@@ -59,7 +59,7 @@ TEST_F(ChangeLogFault, NoRoomForANewSegmentKeepsTheOldOne) {
   expect_holds(*log, 1, txid + 1);
 }
 
-TEST_F(ChangeLogFault, AFailedSyncIsForGood) {
+TEST_F(ChangeLogFault, SyncFailureIsPermanent) {
   const auto log = open(fs_);
   ASSERT_OK(append(*log, 1));
   ASSERT_OK(log->sync());
@@ -75,7 +75,7 @@ TEST_F(ChangeLogFault, AFailedSyncIsForGood) {
   EXPECT_EQ(log->find(Txid(2))->info.post, pos_at(2));  // reading goes on
 }
 
-TEST_F(ChangeLogFault, AFailedSyncWhileSealingIsForGood) {
+TEST_F(ChangeLogFault, SyncFailureWhileSealingIsPermanent) {
   const auto log = open(fs_, 500);
   std::uint64_t txid = 0;
   while (log->size_bytes() < 500) ASSERT_OK(append(*log, ++txid));
@@ -86,7 +86,7 @@ TEST_F(ChangeLogFault, AFailedSyncWhileSealingIsForGood) {
 
 // The kernel marks pages clean that it could not write: the next process would read them and sync them
 // without an error.
-TEST_F(ChangeLogFault, AfterAFailedSyncTheNextOpenWritesWhatMayBeMissing) {
+TEST_F(ChangeLogFault, OpenRewritesUnsyncedDataAfterSyncFailure) {
   auto log = open(fs_);
   ASSERT_OK(append(*log, 1));
   ASSERT_OK(log->sync());
@@ -108,7 +108,7 @@ TEST_F(ChangeLogFault, AfterAFailedSyncTheNextOpenWritesWhatMayBeMissing) {
 
 // The file may have its name, and then the next open finds a newer generation than the one that would be
 // appended to.
-TEST_F(ChangeLogFault, ABaseThatMayBeThereEndsTheLog) {
+TEST_F(ChangeLogFault, BaseWithUnknownOutcomeStopsAppends) {
   for (const auto& [op, n] : {std::pair(FileOp::sync_directory, 1), std::pair(FileOp::open, 2)}) {
     std::filesystem::remove_all(dir());
     FaultFileSystem fs;
@@ -127,7 +127,7 @@ TEST_F(ChangeLogFault, ABaseThatMayBeThereEndsTheLog) {
   }
 }
 
-TEST_F(ChangeLogFault, ABaseThatIsNotThereCostsNothing) {
+TEST_F(ChangeLogFault, CleanlyFailedBaseKeepsLogUsable) {
   for (const FileOp op : {FileOp::write, FileOp::sync, FileOp::rename}) {
     std::filesystem::remove_all(dir());
     FaultFileSystem fs;
@@ -162,7 +162,7 @@ TEST_F(ChangeLogFault, RetentionThatCannotDeleteLeavesNoGap) {
   expect_holds(*log, now, 100);
 }
 
-TEST_F(ChangeLogFault, RemovalTakesAlongWhatFailuresLeft) {
+TEST_F(ChangeLogFault, RemovalDeletesLeftoverFiles) {
   const auto log = open(fs_);
   ASSERT_OK(append(*log, 1));
   fs_.fail(FileOp::write, 1, ENOSPC);
@@ -178,7 +178,7 @@ TEST_F(ChangeLogFault, RemovalTakesAlongWhatFailuresLeft) {
   expect_holds(*next, 1, 1);
 }
 
-TEST_F(ChangeLogFault, ADirectoryThatWasNotSureToStayIsMadeSure) {
+TEST_F(ChangeLogFault, OpenSyncsExistingEmptyDirectory) {
   std::filesystem::create_directories(dir());
   const auto log = open(fs_);
   EXPECT_GE(fs_.count(FileOp::sync_directory), 1);
@@ -216,7 +216,7 @@ Reached run_history(FileSystem& fs, const std::string& dir) {
   return reached;
 }
 
-TEST_F(ChangeLogFault, CutOffAtAnyOperationTheSyncedRecordsAreThere) {
+TEST_F(ChangeLogFault, SyncedRecordsSurviveCrashAtAnyOperation) {
   for (int n = 1;; ++n) {
     std::filesystem::remove_all(dir());
     FaultFileSystem fs;
@@ -237,7 +237,7 @@ TEST_F(ChangeLogFault, CutOffAtAnyOperationTheSyncedRecordsAreThere) {
 
 class ChangeLogPowerLoss : public ChangeLogFault, public testing::WithParamInterface<int> {};
 
-TEST_P(ChangeLogPowerLoss, WhatWasDurableSurvivesAndTheRestIsAPrefix) {
+TEST_P(ChangeLogPowerLoss, RecoversAPrefixWithAllDurableRecords) {
   std::mt19937_64 random(static_cast<std::uint64_t>(GetParam()));
   std::uint64_t have = 0;
   for (int life = 0; life < 25; ++life) {

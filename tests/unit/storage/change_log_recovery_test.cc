@@ -54,7 +54,7 @@ class ChangeLogRecovery : public testing::Test {
 
 // There can be thousands of logs: who starts does not wait for the disk, and claims nothing that is not known
 // to be on it.
-TEST_F(ChangeLogRecovery, OpeningSyncsNothingAndClaimsNothing) {
+TEST_F(ChangeLogRecovery, OpenNeitherSyncsNorAssumesDurability) {
   make(5, 3);
   const int syncs = fs_.count(FileOp::sync);
   auto log = open();
@@ -69,7 +69,7 @@ TEST_F(ChangeLogRecovery, OpeningSyncsNothingAndClaimsNothing) {
   expect_holds(**log, 1, 5);
 }
 
-TEST_F(ChangeLogRecovery, WhatIsKnownToBeDurableIsNotReadAgain) {
+TEST_F(ChangeLogRecovery, SkipsRecordsKnownToBeDurable) {
   Bytes bytes = make(5, 3);
   bytes[offset(2) + log_format::kRecordHeaderSize + 10] ^= std::byte{1};
   store(first_segment(), bytes);
@@ -82,7 +82,7 @@ TEST_F(ChangeLogRecovery, WhatIsKnownToBeDurableIsNotReadAgain) {
   EXPECT_EQ((*log)->last()->post.txid, Txid(5));
 }
 
-TEST_F(ChangeLogRecovery, RestingGivesBackWhatWasAllocatedAhead) {
+TEST_F(ChangeLogRecovery, IdleLogReleasesPreallocatedSpace) {
   auto log = open();
   ASSERT_OK(log);
   ASSERT_OK(append(**log, 1));
@@ -96,7 +96,7 @@ TEST_F(ChangeLogRecovery, RestingGivesBackWhatWasAllocatedAhead) {
   expect_holds(**log, 1, 2);
 }
 
-TEST_F(ChangeLogRecovery, TornTailAtEveryByteIsCutAndTheLogGoesOn) {
+TEST_F(ChangeLogRecovery, TornTailAtEveryByteIsTruncated) {
   const Bytes whole = make(3, 0);
   for (std::size_t size = log_format::kSegmentHeaderSize; size < whole.size(); ++size) {
     store(first_segment(), ByteView(whole).first(size));
@@ -116,7 +116,7 @@ TEST_F(ChangeLogRecovery, TornTailAtEveryByteIsCutAndTheLogGoesOn) {
   }
 }
 
-TEST_F(ChangeLogRecovery, TailOfZerosOrGarbageAtEveryByteIsCut) {
+TEST_F(ChangeLogRecovery, TailOfZerosOrGarbageIsTruncated) {
   const Bytes whole = make(3, 2);
   for (const std::byte fill : {std::byte{0}, std::byte{0xa5}}) {
     for (std::size_t at = static_cast<std::size_t>(offset(3)); at < offset(3) + 128 + image_size(3); ++at) {
@@ -161,7 +161,7 @@ TEST_F(ChangeLogRecovery, DamageBeforeASyncedPointIsAnErrorAtEveryByte) {
   }
 }
 
-TEST_F(ChangeLogRecovery, UnsyncedRecordsBehindATornOneAreCutWithIt) {
+TEST_F(ChangeLogRecovery, UnsyncedRecordsAfterTornRecordAreTruncated) {
   // 2 and 3 were never synced: the disk may have 3 without 2.
   Bytes torn = make(3, 1);
   torn[static_cast<std::size_t>(offset(2)) + 130] ^= std::byte{1};
@@ -171,7 +171,7 @@ TEST_F(ChangeLogRecovery, UnsyncedRecordsBehindATornOneAreCutWithIt) {
   expect_holds(**log, 1, 1);
 }
 
-TEST_F(ChangeLogRecovery, DamageFarBehindIsFoundAcrossPieces) {
+TEST_F(ChangeLogRecovery, DetectsDamageAcrossReadBuffers) {
   // The record that tells of the sync lies more than one read of the search away.
   {
     auto log = open();
@@ -188,7 +188,7 @@ TEST_F(ChangeLogRecovery, DamageFarBehindIsFoundAcrossPieces) {
   EXPECT_EQ(open().error().code, Errc::corrupt);
 }
 
-TEST_F(ChangeLogRecovery, ARecordOfAnotherPlaceOrFileIsNone) {
+TEST_F(ChangeLogRecovery, IgnoresRecordFromAnotherOffsetOrFile) {
   const Bytes whole = make(2, 0);
   Bytes moved = whole;
   moved.resize(static_cast<std::size_t>(offset(2)));
@@ -200,7 +200,7 @@ TEST_F(ChangeLogRecovery, ARecordOfAnotherPlaceOrFileIsNone) {
   EXPECT_EQ((*log)->last()->post, pos_at(1));
 }
 
-TEST_F(ChangeLogRecovery, TheSegmentHeaderIsCheckedAtEveryByte) {
+TEST_F(ChangeLogRecovery, SegmentHeaderIsCheckedAtEveryByte) {
   const Bytes whole = make(2, 2);
   for (std::size_t at = 0; at < log_format::kSegmentHeaderSize; ++at) {
     Bytes damaged = whole;
@@ -215,7 +215,7 @@ TEST_F(ChangeLogRecovery, TheSegmentHeaderIsCheckedAtEveryByte) {
   EXPECT_EQ(open().error().code, Errc::corrupt);
 }
 
-TEST_F(ChangeLogRecovery, ARenamedSegmentIsRefused) {
+TEST_F(ChangeLogRecovery, RenamedSegmentIsRefused) {
   make(2, 2);
   std::filesystem::rename(first_segment(), dir() + "/0000000000000002.seg");
   EXPECT_THAT(open().error().message, HasSubstr("holds the segment of TXID 0000000000000001"));
@@ -235,7 +235,7 @@ class ChangeLogSegments : public ChangeLogRecovery {
   std::vector<std::string> paths_;
 };
 
-TEST_F(ChangeLogSegments, AMissingSegmentIsAnError) {
+TEST_F(ChangeLogSegments, MissingSegmentIsAnError) {
   std::filesystem::remove(paths_[2]);
   const auto log = open(1000);
   ASSERT_TRUE(log.has_error());
@@ -243,7 +243,7 @@ TEST_F(ChangeLogSegments, AMissingSegmentIsAnError) {
   EXPECT_THAT(log.error().message, HasSubstr("a file is missing or cut short"));
 }
 
-TEST_F(ChangeLogSegments, ASealedSegmentCutShortIsAnError) {
+TEST_F(ChangeLogSegments, TruncatedSealedSegmentIsAnError) {
   std::filesystem::resize_file(paths_[1], std::filesystem::file_size(paths_[1]) - 1);
   EXPECT_EQ(open(1000).error().code, Errc::corrupt);
 }

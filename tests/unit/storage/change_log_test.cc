@@ -28,7 +28,7 @@ class ChangeLogTest : public testing::Test {
   FaultFileSystem fs_;
 };
 
-TEST_F(ChangeLogTest, ANewLogIsEmpty) {
+TEST_F(ChangeLogTest, NewLogIsEmpty) {
   const auto log = open();
   EXPECT_FALSE(log->last().has_value());
   EXPECT_EQ(log->first_readable(), Txid(1));
@@ -41,7 +41,7 @@ TEST_F(ChangeLogTest, ANewLogIsEmpty) {
   EXPECT_EQ(*synced, Txid(0));
 }
 
-TEST_F(ChangeLogTest, RecordsComeBackAsTheyWere) {
+TEST_F(ChangeLogTest, RecordsRoundTrip) {
   auto log = open();
   for (std::uint64_t txid = 1; txid <= 1000; ++txid) ASSERT_OK(append(*log, txid));
   expect_holds(*log, 1, 1000);
@@ -95,7 +95,7 @@ TEST_F(ChangeLogTest, LargeRecordsAreStreamed) {
   }
 }
 
-TEST_F(ChangeLogTest, ASmallRecordIsOneWrite) {
+TEST_F(ChangeLogTest, SmallRecordIsOneWrite) {
   const auto log = open();
   ASSERT_OK(append(*log, 1));
   const int writes = fs_.count(FileOp::write);
@@ -121,7 +121,7 @@ TEST_F(ChangeLogTest, ZerosAreWrittenAheadOfSmallRecords) {
   EXPECT_LE(fs_.count(FileOp::write) - writes, 1003);
 }
 
-TEST_F(ChangeLogTest, ReopeningGoesOnInTheZeros) {
+TEST_F(ChangeLogTest, ReopenAppendsIntoPreallocatedSpace) {
   auto log = open();
   for (std::uint64_t txid = 1; txid <= 3; ++txid) ASSERT_OK(append(*log, txid));
   const std::uint64_t used = log->size_bytes();
@@ -149,7 +149,7 @@ TEST_F(ChangeLogTest, SegmentsAreSealedBySize) {
   expect_holds(*log, 1, 320);
 }
 
-TEST_F(ChangeLogTest, ASegmentWithoutRecordsYetKnowsWhatCameBefore) {
+TEST_F(ChangeLogTest, EmptySegmentKeepsPreviousPosition) {
   auto log = open(500);
   std::uint64_t txid = 0;
   while (files() < 2) ASSERT_OK(append(*log, ++txid));
@@ -164,7 +164,7 @@ TEST_F(ChangeLogTest, ASegmentWithoutRecordsYetKnowsWhatCameBefore) {
   expect_holds(*log, 1, txid);
 }
 
-TEST_F(ChangeLogTest, RefusesRecordsThatDoNotFollow) {
+TEST_F(ChangeLogTest, RefusesNoncontiguousRecords) {
   const auto log = open();
   EXPECT_EQ(append(*log, 2).error().code, Errc::position);  // an empty log starts at 1
   ASSERT_OK(append(*log, 1));
@@ -210,7 +210,7 @@ TEST_F(ChangeLogTest, VisitingStartsAndStopsWhereAsked) {
   EXPECT_TRUE(seen.empty());
 }
 
-TEST_F(ChangeLogTest, ABaseStartsTheLogOver) {
+TEST_F(ChangeLogTest, BaseResetsTheLog) {
   auto log = open(2000);
   for (std::uint64_t txid = 1; txid <= 100; ++txid) ASSERT_OK(append(*log, txid));
   for (const std::uint64_t base :
@@ -246,7 +246,7 @@ TEST_F(ChangeLogTest, VisitingShowsTheBase) {
   EXPECT_THAT(bases, testing::ElementsAre(true, false));
 }
 
-TEST_F(ChangeLogTest, AnInterruptedBaseIsCompleted) {
+TEST_F(ChangeLogTest, InterruptedBaseIsCompleted) {
   auto log = open(2000);
   for (std::uint64_t txid = 1; txid <= 60; ++txid) ASSERT_OK(append(*log, txid));
   const std::size_t before = files();
@@ -290,7 +290,7 @@ TEST_F(ChangeLogTest, RetentionBySize) {
   EXPECT_EQ(log->last()->post, pos_at(100));
 }
 
-TEST_F(ChangeLogTest, RetentionKeepsWhatIsNeededAndTheLastSegment) {
+TEST_F(ChangeLogTest, RetentionKeepsNeededRecordsAndLastSegment) {
   const auto log = open(2000);
   for (std::uint64_t txid = 1; txid <= 100; ++txid) ASSERT_OK(append(*log, txid));
   const RetentionPolicy nothing{.max_age_ms = 0, .max_bytes = 0};
@@ -302,7 +302,7 @@ TEST_F(ChangeLogTest, RetentionKeepsWhatIsNeededAndTheLastSegment) {
   ASSERT_OK(append(*log, 101));
 }
 
-TEST_F(ChangeLogTest, AHandleOutlivesRetention) {
+TEST_F(ChangeLogTest, HandleOutlivesRetention) {
   auto log = open(2000);
   for (std::uint64_t txid = 1; txid <= 100; ++txid) ASSERT_OK(append(*log, txid));
   const auto handle = log->find(Txid(1));
@@ -320,7 +320,7 @@ TEST_F(ChangeLogTest, RemoveAllLeavesNothing) {
   EXPECT_FALSE(log->last().has_value());
 }
 
-TEST_F(ChangeLogTest, SyncMakesTheAppendedDurable) {
+TEST_F(ChangeLogTest, SyncMakesAppendedRecordsDurable) {
   const auto log = open();
   for (std::uint64_t txid = 1; txid <= 5; ++txid) ASSERT_OK(append(*log, txid));
   EXPECT_EQ(log->durable(), Txid(0));
@@ -355,7 +355,7 @@ TEST_F(ChangeLogTest, OnlySyncReleases) {
   EXPECT_EQ(fs_.count(FileOp::sync), syncs) << "it was on disk already";
 }
 
-TEST_F(ChangeLogTest, ABaseReadFromAWalIsReleasedBySync) {
+TEST_F(ChangeLogTest, BaseReadFromAWalIsReleasedBySync) {
   const auto log = open();
   for (std::uint64_t txid = 1; txid <= 9; ++txid) ASSERT_OK(append(*log, txid));
   ASSERT_OK(log->append_base(info_of(7)));
@@ -367,7 +367,7 @@ TEST_F(ChangeLogTest, ABaseReadFromAWalIsReleasedBySync) {
   EXPECT_EQ(log->durable(), Txid(8));
 }
 
-TEST_F(ChangeLogTest, OneSyncServesAllThatWait) {
+TEST_F(ChangeLogTest, OneSyncServesAllWaiters) {
   const auto log = open();
   ASSERT_OK(append(*log, 1));
   const int syncs = fs_.count(FileOp::sync);
@@ -403,7 +403,7 @@ TEST_F(ChangeLogTest, OneSyncServesAllThatWait) {
   EXPECT_EQ(fs_.count(FileOp::sync), syncs + 2);
 }
 
-TEST_F(ChangeLogTest, AppendersSyncersAndReadersTogether) {
+TEST_F(ChangeLogTest, ConcurrentAppendSyncAndRead) {
   const auto log = open(20'000);
   std::atomic<bool> stop{false};
   std::atomic<std::uint64_t> appended{0};

@@ -25,7 +25,7 @@ class EpochStoreTest : public testing::Test {
   const std::string path = dir.file("epochs");
 };
 
-TEST_F(EpochStoreTest, TheFileIsAsDocumented) {
+TEST_F(EpochStoreTest, FileMatchesDocumentedFormat) {
   const EpochNumbers numbers{Epoch(7), Epoch(5), NodeId(0x1122334455667788)};
   const Bytes file = encode_epochs(numbers);
   const unsigned char expected[] = {'S',  'L',  'U',  'I',  'C',  'R',  'G',  'N', 1, 0, 0, 0, 0, 0, 0, 0,  //
@@ -44,7 +44,7 @@ TEST_F(EpochStoreTest, TheFileIsAsDocumented) {
   }
 }
 
-TEST_F(EpochStoreTest, WhatWasPromisedHoldsAfterARestart) {
+TEST_F(EpochStoreTest, PromiseSurvivesRestart) {
   {
     const auto epochs = open();
     EXPECT_EQ(epochs->numbers(), EpochNumbers{});
@@ -60,7 +60,7 @@ TEST_F(EpochStoreTest, WhatWasPromisedHoldsAfterARestart) {
   EXPECT_TRUE(epochs->enter(Epoch(4)).has_value());
 }
 
-TEST_F(EpochStoreTest, TheFirstOfALaterEpochPromisesIt) {
+TEST_F(EpochStoreTest, EnteringLaterEpochPromisesIt) {
   {
     const auto epochs = open();
     EXPECT_TRUE(epochs->enter(Epoch(6)).has_value());
@@ -68,7 +68,7 @@ TEST_F(EpochStoreTest, TheFirstOfALaterEpochPromisesIt) {
   EXPECT_EQ(open()->promised(), Epoch(6));
 }
 
-TEST_F(EpochStoreTest, APromiseWaitsForWhoIsAtThePointOfNoReturnAndLetsNobodyElseIn) {
+TEST_F(EpochStoreTest, PromiseWaitsForActivePassesAndRejectsNewOnes) {
   const auto epochs = open();
   auto pass = epochs->enter(Epoch(1));
   ASSERT_TRUE(pass.has_value());
@@ -86,7 +86,7 @@ TEST_F(EpochStoreTest, APromiseWaitsForWhoIsAtThePointOfNoReturnAndLetsNobodyEls
   EXPECT_TRUE(promised);
 }
 
-TEST_F(EpochStoreTest, APromiseThatCouldNotBeWrittenIsNotGivenButHolds) {
+TEST_F(EpochStoreTest, FailedPromiseWriteReturnsErrorButStillFences) {
   const auto epochs = open();
   ASSERT_TRUE(epochs->promise(Epoch(1)).has_value());
   fs.fail(sluice::test::FileOp::write, 1, ENOSPC);

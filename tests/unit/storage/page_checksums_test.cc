@@ -59,7 +59,7 @@ class PageChecksumsTest : public testing::Test {
   FaultFileSystem fs_;
 };
 
-TEST_F(PageChecksumsTest, NewOnesAreUnknown) {
+TEST_F(PageChecksumsTest, NewEntriesAreUnknown) {
   const auto checksums = open();
   EXPECT_EQ(checksums->state(), ChecksumsState{});
   EXPECT_EQ(checksums->get(Pgno(1)), Checksum{});
@@ -67,7 +67,7 @@ TEST_F(PageChecksumsTest, NewOnesAreUnknown) {
   EXPECT_EQ(checksums->get(Pgno(0)), Checksum{});
 }
 
-TEST_F(PageChecksumsTest, KeepWhatIsSetAlsoWhenTheProcessIsKilled) {
+TEST_F(PageChecksumsTest, EntriesSurviveProcessKill) {
   const ChecksumsState state = checkpoint_pages(*open(), 10);
   {
     const auto checksums = open();
@@ -129,7 +129,7 @@ TEST_F(PageChecksumsTest, ResetForgetsEverything) {
   EXPECT_EQ(checksums->get(Pgno(1)), sum_of(8));
 }
 
-TEST_F(PageChecksumsTest, AnInterruptedResetIsCompleted) {
+TEST_F(PageChecksumsTest, InterruptedResetIsCompleted) {
   {
     const auto checksums = open();
     checkpoint_pages(*checksums, 1000);
@@ -152,7 +152,7 @@ TEST_F(PageChecksumsTest, CheckpointsSyncEntriesBeforeTheState) {
       << "a failed sync was tried again into success";
 }
 
-TEST_F(PageChecksumsTest, ATornStateLeavesTheOneBefore) {
+TEST_F(PageChecksumsTest, TornStateFallsBackToPreviousState) {
   const ChecksumsState first{pos_at(5), 4096, 10};
   const ChecksumsState second{pos_at(6), 4096, 11};
   {
@@ -175,7 +175,7 @@ TEST_F(PageChecksumsTest, ATornStateLeavesTheOneBefore) {
   EXPECT_EQ(torn, 64);
 }
 
-TEST_F(PageChecksumsTest, AFileThatStaysCutShortIsNotTouchedBehindItsEnd) {
+TEST_F(PageChecksumsTest, DoesNotAccessPastEndAfterFailedTruncate) {
   const auto checksums = open();
   for (const std::uint32_t page : {1u, 20'000u, 100'000u})
     ASSERT_OK(checksums->set(Pgno(page), sum_of(page)));
@@ -188,7 +188,7 @@ TEST_F(PageChecksumsTest, AFileThatStaysCutShortIsNotTouchedBehindItsEnd) {
   EXPECT_EQ(checksums->get(Pgno(20'000)), Checksum{});
 }
 
-TEST_F(PageChecksumsTest, WithoutAnyHeaderTheyAreCorrupt) {
+TEST_F(PageChecksumsTest, MissingHeaderIsCorruption) {
   open();
   overwrite(0, Bytes(4096, std::byte{0x77}));
   EXPECT_EQ(PageChecksums::open(fs_, path()).error().code, Errc::corrupt);
@@ -208,7 +208,7 @@ TEST_F(PageChecksumsTest, AnotherFormatIsUnsupported) {
   EXPECT_EQ(PageChecksums::open(fs_, path()).error().code, Errc::unsupported);
 }
 
-TEST_F(PageChecksumsTest, AFullDiskIsAnErrorBeforeAnEntryIsTouched) {
+TEST_F(PageChecksumsTest, FullDiskIsAnErrorBeforeAnEntryIsTouched) {
   const auto checksums = open();
   fs_.fail(FileOp::write, 1, ENOSPC, true);
   EXPECT_EQ(checksums->set(Pgno(1), sum_of(1)).error().code, Errc::no_space);
@@ -219,7 +219,7 @@ TEST_F(PageChecksumsTest, AFullDiskIsAnErrorBeforeAnEntryIsTouched) {
   ASSERT_OK(checksums->set(Pgno(70'000), sum_of(1)));  // there was room already
 }
 
-TEST_F(PageChecksumsTest, AfterARestartOfTheMachineACleanCheckpointIsKept) {
+TEST_F(PageChecksumsTest, RebootKeepsCleanCheckpoint) {
   const ChecksumsState state = checkpoint_pages(*open(), 1000);
   restart_machine();
   const auto checksums = open();
@@ -227,7 +227,7 @@ TEST_F(PageChecksumsTest, AfterARestartOfTheMachineACleanCheckpointIsKept) {
   EXPECT_EQ(checksums->get(Pgno(1000)), sum_of(1000));
 }
 
-TEST_F(PageChecksumsTest, AfterARestartOfTheMachineEntriesAheadOfTheCheckpointAreNotTrusted) {
+TEST_F(PageChecksumsTest, RebootDiscardsEntriesAheadOfCheckpoint) {
   ChecksumsState state;
   {
     const auto checksums = open();
@@ -247,7 +247,7 @@ TEST_F(PageChecksumsTest, AfterARestartOfTheMachineEntriesAheadOfTheCheckpointAr
   EXPECT_EQ(open()->get(Pgno(4)), sum_of(4));
 }
 
-TEST_F(PageChecksumsTest, AfterARestartOfTheMachineUnknownEntriesCannotBeChecked) {
+TEST_F(PageChecksumsTest, RebootDiscardsCheckpointWithUnknownEntries) {
   {
     const auto checksums = open();
     ChecksumsState state = checkpoint_pages(*checksums, 10);

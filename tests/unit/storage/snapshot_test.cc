@@ -157,14 +157,14 @@ class SnapshotTest : public testing::Test {
   CollectingSink sink_;
 };
 
-TEST_F(SnapshotTest, ADatabaseThatStandsStill) {
+TEST_F(SnapshotTest, CopiesUnchangingDatabase) {
   source_.commit(1000, {});
   copy_and_compare();
   EXPECT_EQ(sink_.received, 1000);
   EXPECT_EQ(source_.reads, 1000);
 }
 
-TEST_F(SnapshotTest, NothingYet) {
+TEST_F(SnapshotTest, CopiesEmptyDatabase) {
   const auto end = copy();
   ASSERT_OK(end);
   EXPECT_EQ(end->pos, Pos{});
@@ -173,7 +173,7 @@ TEST_F(SnapshotTest, NothingYet) {
   EXPECT_EQ(sink_.received, 0);
 }
 
-TEST_F(SnapshotTest, ADeletedDatabase) {
+TEST_F(SnapshotTest, CopiesDeletedDatabase) {
   source_.commit(10, {});
   source_.commit(0, {});
   const auto end = copy();
@@ -202,7 +202,7 @@ TEST_F(SnapshotTest, GrowingAndShrinking) {
   copy_and_compare();
 }
 
-TEST_F(SnapshotTest, AWriterThatNeverStops) {
+TEST_F(SnapshotTest, CompletesUnderContinuousWrites) {
   // Every ten pages that are sent, 400 of 600 change, also while the last round is being sent.
   source_.commit(600, {});
   sink_.on_page = [&](int n) {
@@ -232,7 +232,7 @@ TEST_F(SnapshotTest, DeletionAndRecreationMidway) {
   copy_and_compare();
 }
 
-TEST_F(SnapshotTest, ANewPageSizeStartsOver) {
+TEST_F(SnapshotTest, RestartsOnPageSizeChange) {
   source_.commit(1000, {});
   sink_.on_page = [&](int n) {
     if (n == 300) source_.change_page_size(1024, 400);
@@ -278,7 +278,7 @@ class Receiver final : public ReceiverPages {
   ChecksumSummary summary_;
 };
 
-TEST_F(SnapshotTest, OnlyWhatTheReceiverLacks) {
+TEST_F(SnapshotTest, SendsOnlyPagesTheReceiverLacks) {
   source_.commit(1000, {});
   Receiver receiver(source_.pages, source_.page_size);
   source_.commit(1100, {5, 6, 7});
@@ -292,7 +292,7 @@ TEST_F(SnapshotTest, OnlyWhatTheReceiverLacks) {
   for (const auto& [p, page] : sink_.pages) EXPECT_TRUE(page == source_.pages.at(p)) << p;
 }
 
-TEST_F(SnapshotTest, DifferingBlocksNextToEachOtherAreAskedForTogether) {
+TEST_F(SnapshotTest, AdjacentDifferingBlocksAreRequestedTogether) {
   source_.commit(3000, {});
   Receiver receiver(source_.pages, source_.page_size);
   source_.commit(2900, {1, 300, 1500, 2900});
@@ -303,7 +303,7 @@ TEST_F(SnapshotTest, DifferingBlocksNextToEachOtherAreAskedForTogether) {
   EXPECT_EQ(receiver.asked, 512u + 256u + (2900u - 11u * 256u));
 }
 
-TEST_F(SnapshotTest, TheReceiverHasMoreAndOtherPages) {
+TEST_F(SnapshotTest, ReceiverHasExtraAndDifferingPages) {
   source_.commit(700, {});
   Pages theirs = source_.pages;
   theirs.erase(350);
@@ -317,7 +317,7 @@ TEST_F(SnapshotTest, TheReceiverHasMoreAndOtherPages) {
   EXPECT_TRUE(sink_.pages.contains(10) && sink_.pages.contains(350));
 }
 
-TEST_F(SnapshotTest, ItChangesWhileItIsCompared) {
+TEST_F(SnapshotTest, HandlesChangesDuringComparison) {
   source_.commit(1000, {});
   Receiver receiver(source_.pages, source_.page_size);
   source_.commit(1000, {5});
@@ -336,7 +336,7 @@ TEST_F(SnapshotTest, NothingIsComparedAcrossPageSizes) {
   EXPECT_EQ(receiver.requests, 0u);
 }
 
-TEST_F(SnapshotTest, ANewPageSizeAfterTheComparisonSendsEverything) {
+TEST_F(SnapshotTest, NewPageSizeAfterTheComparisonSendsEverything) {
   source_.commit(1000, {});
   Receiver receiver(source_.pages, source_.page_size);
   source_.commit(1000, {5});
@@ -345,7 +345,7 @@ TEST_F(SnapshotTest, ANewPageSizeAfterTheComparisonSendsEverything) {
   copy_and_compare();
 }
 
-TEST_F(SnapshotTest, WrongSumsCostTrafficAndNothingElse) {
+TEST_F(SnapshotTest, WrongBlockSumsOnlyAddTraffic) {
   source_.commit(600, {});
   Receiver receiver(source_.pages, source_.page_size);
   for (auto& block : receiver.offer().blocks) block ^= 1;
@@ -355,7 +355,7 @@ TEST_F(SnapshotTest, WrongSumsCostTrafficAndNothingElse) {
   EXPECT_EQ(sink_.received, 0);
 }
 
-TEST(BlockSum, TheSameChangeOfTwoPagesDoesNotCancelOut) {
+TEST(BlockSum, SameChangeOfTwoPagesDoesNotCancelOut) {
   // As it does in the rolling checksum: CRCs are linear.
   const auto sum_of = [](std::uint64_t a, std::uint64_t b) {
     BlockSum sum;
@@ -380,7 +380,7 @@ TEST(ChecksumSummary, BlocksAreBounded) {
   EXPECT_FALSE(valid_block_pages(300));
 }
 
-TEST_F(SnapshotTest, BusyPagesAreAskedForAgain) {
+TEST_F(SnapshotTest, RetriesBusyPages) {
   source_.commit(200, {});
   source_.busy = {10, 199};
   sink_.on_page = [&](int n) {
@@ -389,7 +389,7 @@ TEST_F(SnapshotTest, BusyPagesAreAskedForAgain) {
   copy_and_compare();
 }
 
-TEST_F(SnapshotTest, BusyForTooLong) {
+TEST_F(SnapshotTest, TimesOutOnBusyPage) {
   source_.commit(200, {});
   source_.busy = {10};
   options_.busy_timeout_ms = 30;
@@ -412,14 +412,14 @@ TEST_F(SnapshotTest, Cancelled) {
   EXPECT_LT(sink_.received, 400);
 }
 
-TEST_F(SnapshotTest, TheSinksErrorIsPassedOn) {
+TEST_F(SnapshotTest, PropagatesSinkError) {
   source_.commit(1000, {});
   sink_.fail_at = 77;
   EXPECT_EQ(copy().error().code, Errc::unavailable);
   EXPECT_EQ(sink_.received, 77);
 }
 
-TEST_F(SnapshotTest, APageThatIsNotWhatItShouldBeIsFound) {
+TEST_F(SnapshotTest, DetectsCorruptPage) {
   source_.commit(1000, {});
   source_.pages[321][100] ^= std::byte{1};
   const auto end = copy();
@@ -429,7 +429,7 @@ TEST_F(SnapshotTest, APageThatIsNotWhatItShouldBeIsFound) {
   EXPECT_FALSE(sink_.ended.has_value());
 }
 
-TEST_F(SnapshotTest, UnknownChecksumsAreComputedAndTheSumStillProvesTheContent) {
+TEST_F(SnapshotTest, ComputesUnknownChecksumsAndVerifiesTotal) {
   source_.commit(300, {});
   {
     MutexLock lock(source_.database->commit_mutex());

@@ -46,7 +46,7 @@ class StoreTest : public testing::Test {
   FaultFileSystem fs_;
 };
 
-TEST_F(StoreTest, ANewDirectoryGetsItsLayoutAndAnIdentity) {
+TEST_F(StoreTest, NewDirectoryGetsItsLayoutAndAnIdentity) {
   NodeId id;
   {
     const auto store = open();
@@ -62,7 +62,7 @@ TEST_F(StoreTest, ANewDirectoryGetsItsLayoutAndAnIdentity) {
   EXPECT_EQ(open()->node_id(), id);
 }
 
-TEST_F(StoreTest, SyncsItsDirectoryOnlyWhenItMadeSomething) {
+TEST_F(StoreTest, SyncsDirectoryOnlyAfterCreatingEntries) {
   open();
   const int before = fs_.count(FileOp::sync_directory);
   open();
@@ -79,7 +79,7 @@ TEST_F(StoreTest, RemembersTheLastRole) {
   }
 }
 
-TEST_F(StoreTest, AFailedRoleChangeChangesNothing) {
+TEST_F(StoreTest, FailedRoleChangeChangesNothing) {
   const auto store = open();
   ASSERT_OK(store->set_last_role(Role::primary));
   fs_.fail(FileOp::write, 1, ENOSPC);
@@ -87,7 +87,7 @@ TEST_F(StoreTest, AFailedRoleChangeChangesNothing) {
   EXPECT_EQ(store->last_role(), Role::primary);
 }
 
-TEST_F(StoreTest, ASecondOneIsKeptOutAndToldByWhom) {
+TEST_F(StoreTest, SecondOpenFailsAndNamesTheHolder) {
   auto first = open();
   const auto second = try_open();
   ASSERT_TRUE(second.has_error());
@@ -98,7 +98,7 @@ TEST_F(StoreTest, ASecondOneIsKeptOutAndToldByWhom) {
 }
 
 // A node that was killed a moment ago: its last threads still have its files.
-TEST_F(StoreTest, AProcessThatIsEndingIsWaitedFor) {
+TEST_F(StoreTest, WaitsForExitingProcess) {
   open();
   const pid_t dead = ::fork();
   if (dead == 0) ::_exit(0);
@@ -120,7 +120,7 @@ TEST_F(StoreTest, AProcessThatIsEndingIsWaitedFor) {
   ::waitpid(dead, nullptr, 0);
 }
 
-TEST_F(StoreTest, ADamagedIdentityIsRefusedWithAdvice) {
+TEST_F(StoreTest, DamagedIdentityIsRefusedWithAdvice) {
   open();
   for (const char* text :
        {"", "{", "[]", "{}", R"({"format":"1","node_id":"0000000000000001"})", R"({"format":1})",
@@ -137,7 +137,7 @@ TEST_F(StoreTest, ADamagedIdentityIsRefusedWithAdvice) {
   EXPECT_EQ(try_open().error().code, Errc::corrupt);
 }
 
-TEST_F(StoreTest, ANewerFormatIsRefusedWithAdvice) {
+TEST_F(StoreTest, NewerFormatIsRefusedWithAdvice) {
   open();
   write_identity(R"({"format":2,"node_id":"0000000000000001"})");
   const auto store = try_open();
@@ -147,13 +147,13 @@ TEST_F(StoreTest, ANewerFormatIsRefusedWithAdvice) {
   EXPECT_THAT(store.error().message, HasSubstr("another --data directory"));
 }
 
-TEST_F(StoreTest, AMissingIdentityIsNotReplacedWhenThereAreDatabases) {
+TEST_F(StoreTest, MissingIdentityIsNotReplacedWhenThereAreDatabases) {
   fill(**open()->open_database("app.db"));
   std::filesystem::remove(data() + "/node.json");
   EXPECT_EQ(try_open().error().code, Errc::corrupt);
 }
 
-TEST_F(StoreTest, DatabasesWithALogAreThereAgain) {
+TEST_F(StoreTest, ReopensDatabasesThatHaveALog) {
   {
     const auto store = open();
     for (const char* name : {"b.db", "a.db", "tenants/7%/x.db"}) fill(**store->open_database(name));
@@ -170,7 +170,7 @@ TEST_F(StoreTest, DatabasesWithALogAreThereAgain) {
 }
 
 // Each new one waits for several syncs, and there can be thousands.
-TEST_F(StoreTest, DatabasesAreOpenedSideBySideButEachOnce) {
+TEST_F(StoreTest, OpensDatabasesConcurrentlyAndOnceEach) {
   const auto store = open();
   sluice::test::Meeting meeting;
   fs_.on_sync([&] { meeting.enter(); });
@@ -216,7 +216,7 @@ class CountingObserver : public DatabaseObserver {
   int appended = 0;
 };
 
-TEST_F(StoreTest, TheObserverReachesOldAndNewDatabases) {
+TEST_F(StoreTest, ObserverReachesOldAndNewDatabases) {
   const auto store = open();
   const auto before = *store->open_database("before.db");
   CountingObserver observer;
@@ -253,7 +253,7 @@ TEST(DatabaseName, EscapingIsReversible) {
     EXPECT_TRUE(unescape_name(bad).has_error()) << bad;
 }
 
-TEST_F(StoreTest, NamesThatAreNoFileNameAreRefused) {
+TEST_F(StoreTest, RejectsInvalidOrOverlongNames) {
   const auto store = open();
   EXPECT_EQ(store->open_database("../x").error().code, Errc::invalid_argument);
   EXPECT_EQ(store->open_database(std::string(300, 'x')).error().code, Errc::too_large);
@@ -261,7 +261,7 @@ TEST_F(StoreTest, NamesThatAreNoFileNameAreRefused) {
   ASSERT_OK(store->open_database(std::string(220, 'x')));
 }
 
-TEST_F(StoreTest, KnowsWhetherTheMachineWasRestartedSinceRecoveryWasComplete) {
+TEST_F(StoreTest, DetectsRebootSinceLastCompletedRecovery) {
   EXPECT_TRUE(open()->machine_restarted());
   EXPECT_TRUE(open()->machine_restarted()) << "recovery was not complete";
   ASSERT_OK(open()->note_recovered());
@@ -274,7 +274,7 @@ TEST_F(StoreTest, KnowsWhetherTheMachineWasRestartedSinceRecoveryWasComplete) {
   EXPECT_TRUE(open()->machine_restarted());
 }
 
-TEST_F(StoreTest, KeepsTheNotesOfFailedSyncs) {
+TEST_F(StoreTest, KeepsSyncFailureMarkers) {
   (void)open();
   const std::string note = data() + "/tmp/" + std::string(kSyncFailedInTmp) + "a.db";
   ASSERT_OK(write_file_atomically(real_file_system(), note, {}));
@@ -282,7 +282,7 @@ TEST_F(StoreTest, KeepsTheNotesOfFailedSyncs) {
   EXPECT_TRUE(std::filesystem::exists(note));
 }
 
-TEST_F(StoreTest, ADamagedLogKeepsOneDatabaseOut) {
+TEST_F(StoreTest, DamagedLogExcludesOnlyItsDatabase) {
   {
     const auto store = open();
     for (const char* name : {"a.db", "b.db"}) {
