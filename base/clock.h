@@ -9,6 +9,14 @@ namespace sluice {
 using MonotonicTime = std::chrono::steady_clock::time_point;
 using Duration = std::chrono::steady_clock::duration;
 
+/// The system's monotonic time, for deadlines that no test needs to control.
+inline MonotonicTime monotonic_now() {
+  return std::chrono::steady_clock::now();
+}
+inline MonotonicTime deadline_in(Duration timeout) {
+  return monotonic_now() + timeout;
+}
+
 /// Before every now(). Unlike MonotonicTime::min() it can be calculated with: min() minus a second is far in
 /// the future.
 inline constexpr MonotonicTime kLongAgo{};

@@ -5,6 +5,9 @@ set(CMAKE_CXX_EXTENSIONS OFF)
 set(CMAKE_EXPORT_COMPILE_COMMANDS ON)
 set(CMAKE_POSITION_INDEPENDENT_CODE ON)
 
+option(CMAKE_UNITY_BUILD "Compile several source files at once (see Library.cmake)" ON)
+set(CMAKE_UNITY_BUILD_BATCH_SIZE 0)
+
 option(SLUICE_BUILD_TESTS "Build the tests" ON)
 option(SLUICE_FUZZ "Build the libFuzzer targets (clang only)" OFF)
 option(SLUICE_WERROR "Treat warnings as errors" OFF)
@@ -19,5 +22,3 @@ endif()
 if(NOT CMAKE_BUILD_TYPE)
   set(CMAKE_BUILD_TYPE Release)
 endif()
-# Assertions (base/check.h) stay on in every build; NDEBUG only affects third-party headers.
-set(CMAKE_CXX_FLAGS_RELEASE "-O2 -g1 -DNDEBUG")

@@ -295,7 +295,7 @@ Result<void> NodeImpl::mount(fuse::Observer& observer,
       roles_->now()->role() == Role::primary && elector_ && !leads_on_;  // until it is a replica
   options.before_serving = std::move(before_serving);
   TRY_ASSIGN(mount_, fuse::Mount::start(options, observer, *files_, pool_));
-  const bool by_systemd = config_.supervisor == HotRestartMode::systemd;
+  const bool by_systemd = config_.hot_restart == HotRestartMode::systemd;
   const auto kind = by_systemd ? Successor::service_manager : Successor::supervisor;
   // At once: what follows may use the mount, and a process that dies then, together with its supervisor,
   // needs help to end.

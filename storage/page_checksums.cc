@@ -14,8 +14,8 @@ namespace sluice::storage {
 namespace {
 
 // Two header slots, written in turn: a torn write leaves the other one. The same for the marks between them.
-constexpr std::string_view kMagic = "SLUICSUM";
-constexpr std::uint32_t kVersion = 1;
+constexpr std::string_view kChecksumsMagic = "SLUICSUM";
+constexpr std::uint32_t kChecksumsVersion = 1;
 constexpr std::size_t kSlotSize = 64;
 constexpr std::uint64_t kSlotDistance = 2048;
 constexpr std::uint64_t kEntriesAt = 4096;
@@ -43,8 +43,8 @@ std::uint64_t slot_crc(ByteView slot) {
 void encode_slot(const Slot& slot, ByteSpan out) {
   std::fill(out.begin(), out.end(), std::byte{0});
   std::byte* p = out.data();
-  std::memcpy(p, kMagic.data(), kMagic.size());
-  store_le<std::uint32_t>(p + 8, kVersion);
+  std::memcpy(p, kChecksumsMagic.data(), kChecksumsMagic.size());
+  store_le<std::uint32_t>(p + 8, kChecksumsVersion);
   store_le<std::uint32_t>(p + 12, slot.state.page_size);
   store_le<std::uint64_t>(p + 16, slot.sequence);
   store_le<std::uint64_t>(p + 24, slot.state.checkpoint.txid.value());
@@ -57,10 +57,11 @@ void encode_slot(const Slot& slot, ByteSpan out) {
 /// Errc::corrupt unless the slot is whole.
 Result<Slot> parse_slot(ByteView in) {
   const std::byte* p = in.data();
-  if (as_text(in.first(kMagic.size())) != kMagic || load_le<std::uint64_t>(p + kSlotCrcAt) != slot_crc(in)) {
+  if (as_text(in.first(kChecksumsMagic.size())) != kChecksumsMagic ||
+      load_le<std::uint64_t>(p + kSlotCrcAt) != slot_crc(in)) {
     return make_error(Errc::corrupt, "header slot not valid");
   }
-  if (const auto version = load_le<std::uint32_t>(p + 8); version != kVersion) {
+  if (const auto version = load_le<std::uint32_t>(p + 8); version != kChecksumsVersion) {
     return make_error(
         Errc::unsupported,
         fmt::format("page checksums format {} is not known to this version of Sluice", version));

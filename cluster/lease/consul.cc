@@ -18,10 +18,6 @@ constexpr int kAttempts = 5;
 /// Between two looks when Consul answered early without a change.
 constexpr Duration kPause = milliseconds(100);
 
-MonotonicTime now() {
-  return std::chrono::steady_clock::now();
-}
-
 struct Clients {
   std::shared_ptr<ConsulClient> working;
   std::shared_ptr<ConsulClient> parting;  ///< gives leases up, also after cancel()
@@ -43,7 +39,7 @@ class ConsulLease final : public Lease {
   Duration renew_interval() const override { return ttl_.load() / 3; }
 
   Result<void> renew(MonotonicTime deadline) override {
-    const MonotonicTime begin = now();
+    const MonotonicTime begin = monotonic_now();
     const Result<Duration> ttl = clients_.working->renew_session(session_, deadline);
     if (ttl.has_error()) return ttl.error().code == Errc::not_found ? lost() : ttl.error();
     // The session can live without its lock: somebody may have removed the key by hand.
@@ -102,7 +98,7 @@ class ConsulLeaser final : public Leaser {
       }
       PrimaryInfo info = self;
       info.epoch = next_epoch(epoch, above);
-      const MonotonicTime begin = now();
+      const MonotonicTime begin = monotonic_now();
       TRY_ASSIGN(const std::string session,
                  client().create_session(options_.ttl, options_.lock_delay, deadline));
       const Result<std::uint64_t> taken =
@@ -141,11 +137,11 @@ class ConsulLeaser final : public Leaser {
     TRY_ASSIGN(ConsulKey key, client().get(key_, 0, deadline));
     for (;;) {
       TRY_ASSIGN(auto present, holder(key));
-      if (present != known || now() >= deadline) return present;
-      const MonotonicTime begin = now();
+      if (present != known || monotonic_now() >= deadline) return present;
+      const MonotonicTime begin = monotonic_now();
       Result<ConsulKey> next = client().get(key_, key.index, deadline);
       if (next.has_error() && next.error().code == Errc::cancelled) return next.error();
-      if (now() >= deadline && next.has_error()) return present;
+      if (monotonic_now() >= deadline && next.has_error()) return present;
       // An index that goes back is another store's, or a restored one's: begin anew.
       const bool anew = next.has_error() || next->index < key.index;
       if (anew || next->modified == key.modified) TRY(client().pause(std::min(deadline, begin + kPause)));

@@ -19,10 +19,6 @@ using std::chrono::seconds;
 /// So long Consul waits for a change before it answers that there was none; it adds up to a sixteenth.
 constexpr auto kWaitTime = seconds(10);
 
-MonotonicTime now() {
-  return std::chrono::steady_clock::now();
-}
-
 std::string in_path(std::string_view key) {
   constexpr std::string_view kHex = "0123456789ABCDEF";
   std::string result;
@@ -137,10 +133,10 @@ Error ConsulClient::not_allowed(const std::string& what) const {
 Result<ConsulKey> ConsulClient::get(const std::string& key, std::uint64_t after, MonotonicTime deadline) {
   std::string path = "kv/" + in_path(key) + "?consistent";
   if (after > 0) {
-    const auto left = std::chrono::duration_cast<milliseconds>(deadline - now());
+    const auto left = std::chrono::duration_cast<milliseconds>(deadline - monotonic_now());
     path += "&index=" + std::to_string(after) +
             "&wait=" + to_text(std::clamp<milliseconds>(left, milliseconds(1), kWaitTime));
-    deadline = std::min(deadline, now() + kWaitTime * 2);
+    deadline = std::min(deadline, monotonic_now() + kWaitTime * 2);
   }
   TRY_ASSIGN(const HttpResponse response, ask("GET", path, "", deadline));
   ConsulKey result;

@@ -14,11 +14,7 @@ namespace json = boost::json;
 using std::chrono::milliseconds;
 using std::chrono::seconds;
 
-constexpr int kAttempts = 5;
-
-MonotonicTime now() {
-  return std::chrono::steady_clock::now();
-}
+constexpr int kEtcdAttempts = 5;
 
 /// etcd writes 64-bit numbers as text and leaves out zeros.
 std::int64_t number(const json::object& object, std::string_view name) {
@@ -123,7 +119,7 @@ Result<void> revoke(EtcdClient& client, std::int64_t lease, MonotonicTime deadli
   return {};
 }
 
-struct Clients {
+struct EtcdClients {
   std::shared_ptr<EtcdClient> working;
   std::shared_ptr<EtcdClient> parting;  ///< gives leases up, also after cancel()
 };
@@ -136,7 +132,7 @@ class EtcdLease final : public Lease {
     Duration ttl{};
     Duration margin{};
   };
-  EtcdLease(Clients clients, std::string key, Terms terms, MonotonicTime expires)
+  EtcdLease(EtcdClients clients, std::string key, Terms terms, MonotonicTime expires)
       : clients_(std::move(clients)), key_(std::move(key)), terms_(terms), expires_(expires) {}
 
   Epoch epoch() const override { return terms_.epoch; }
@@ -147,8 +143,8 @@ class EtcdLease final : public Lease {
   /// nothing of (etcd's issue 15247). So a renewal counts when a majority, asked after it, is still in the
   /// same term. That look also finds a key that somebody removed by hand.
   Result<void> renew(MonotonicTime deadline) override {
-    for (int attempt = 0; attempt < kAttempts; ++attempt) {
-      const MonotonicTime begin = now();
+    for (int attempt = 0; attempt < kEtcdAttempts; ++attempt) {
+      const MonotonicTime begin = monotonic_now();
       TRY_ASSIGN(const json::object answer,
                  clients_.working->call("lease/keepalive", {{"ID", std::to_string(terms_.id)}}, deadline));
       const json::object& result = member(answer, "result");
@@ -177,7 +173,7 @@ class EtcdLease final : public Lease {
                       "the lease of epoch " + std::to_string(terms_.epoch.value()) + " has ended in etcd");
   }
 
-  const Clients clients_;
+  const EtcdClients clients_;
   const std::string key_;
   const Terms terms_;
   std::atomic<MonotonicTime> expires_;
@@ -185,7 +181,7 @@ class EtcdLease final : public Lease {
 
 class EtcdLeaser final : public Leaser {
  public:
-  EtcdLeaser(EtcdLeaseOptions options, Clients clients)
+  EtcdLeaser(EtcdLeaseOptions options, EtcdClients clients)
       : options_(std::move(options)),
         epoch_key_(options_.key + "/epoch"),
         record_key_(options_.key + "/record"),
@@ -195,7 +191,7 @@ class EtcdLeaser final : public Leaser {
 
   Result<std::unique_ptr<Lease>> acquire(const PrimaryInfo& self, Epoch above,
                                          MonotonicTime deadline) override {
-    for (int attempt = 0; attempt < kAttempts; ++attempt) {
+    for (int attempt = 0; attempt < kEtcdAttempts; ++attempt) {
       TRY_ASSIGN(const Outcome present, read(client(), {options_.key, epoch_key_}, deadline));
       if (present.keys[0].revision != 0) return held_by(present.keys[0]);
       const KeyValue& highest = present.keys[1];
@@ -232,13 +228,13 @@ class EtcdLeaser final : public Leaser {
       const Result<Outcome> present = read(client(), {options_.key}, deadline);
       if (present.has_error()) {
         // Nothing new was heard until the deadline.
-        if (asked && now() >= deadline && present.error().code != Errc::cancelled) return last;
+        if (asked && monotonic_now() >= deadline && present.error().code != Errc::cancelled) return last;
         return present.error();
       }
       TRY_ASSIGN(last, holder(present->keys[0]));
-      if (last != known || now() >= deadline) return last;
+      if (last != known || monotonic_now() >= deadline) return last;
       TRY(client().watch(options_.key, present->revision, deadline));
-      if (now() >= deadline) return last;
+      if (monotonic_now() >= deadline) return last;
     }
   }
 
@@ -283,7 +279,7 @@ class EtcdLeaser final : public Leaser {
   /// Nothing: that has changed.
   Result<std::unique_ptr<Lease>> take(const PrimaryInfo& info, std::int64_t highest_revision,
                                       MonotonicTime deadline) {
-    const MonotonicTime begin = now();
+    const MonotonicTime begin = monotonic_now();
     const std::int64_t ttl_s = std::chrono::duration_cast<seconds>(options_.ttl).count();
     TRY_ASSIGN(const json::object granted,
                client().call("lease/grant", {{"TTL", std::to_string(ttl_s)}}, deadline));
@@ -315,7 +311,7 @@ class EtcdLeaser final : public Leaser {
   const EtcdLeaseOptions options_;
   const std::string epoch_key_;
   const std::string record_key_;
-  const Clients clients_;
+  const EtcdClients clients_;
 };
 
 Result<void> check(const EtcdLeaseOptions& options) {
@@ -343,7 +339,7 @@ Result<std::unique_ptr<Leaser>> make_etcd_leaser(EtcdLeaseOptions options) {
   TRY(check(options));
   for (std::string& endpoint : options.endpoints)
     while (endpoint.ends_with('/')) endpoint.pop_back();
-  Clients clients;
+  EtcdClients clients;
   TRY_ASSIGN(clients.working, EtcdClient::create(options));
   TRY_ASSIGN(clients.parting, EtcdClient::create(options));
   return std::unique_ptr<Leaser>(std::make_unique<EtcdLeaser>(std::move(options), std::move(clients)));

@@ -19,10 +19,6 @@ constexpr Duration kMemberPatience = seconds(5);
 constexpr Duration kWatchTime = seconds(10);
 constexpr Duration kPauseAfterBrokenWatch = milliseconds(200);
 
-MonotonicTime now() {
-  return std::chrono::steady_clock::now();
-}
-
 // gRPC's codes, as far as they say something here.
 enum GrpcCode : std::int64_t {
   kInvalidArgument = 3,
@@ -103,7 +99,8 @@ Result<json::object> EtcdClient::call(std::string_view method, const json::objec
     const std::size_t member = (first + endpoints_.size() - left) % endpoints_.size();
     MonotonicTime until = deadline;
     if (left > 1)
-      until = std::min(now() + (deadline - now()) / static_cast<int>(left), now() + kMemberPatience);
+      until = std::min(monotonic_now() + (deadline - monotonic_now()) / static_cast<int>(left),
+                       monotonic_now() + kMemberPatience);
     Result<json::object> answer = ask(endpoints_[member], method, body, until);
     const Errc code = answer.has_error() ? answer.error().code : Errc::internal;
     if (code != Errc::unavailable && code != Errc::deadline && code != Errc::protocol) {
@@ -171,7 +168,7 @@ Result<std::string> EtcdClient::token(const std::string& endpoint, const std::op
 
 Result<void> EtcdClient::watch(const std::string& key, std::int64_t revision, MonotonicTime deadline) {
   const std::size_t member = preferred_;
-  const MonotonicTime until = std::min(deadline, now() + kWatchTime);
+  const MonotonicTime until = std::min(deadline, monotonic_now() + kWatchTime);
   std::string token;
   {
     const MutexLock lock(mutex_);
@@ -193,9 +190,9 @@ Result<void> EtcdClient::watch(const std::string& key, std::int64_t revision, Mo
     return !changed && !result->as_object().contains("canceled");
   });
   if (ended.has_error() && ended.error().code == Errc::cancelled) return ended.error();
-  if (changed || now() >= until) return {};
+  if (changed || monotonic_now() >= until) return {};
   preferred_ = (member + 1) % endpoints_.size();
-  return pause_.until(std::min(deadline, now() + kPauseAfterBrokenWatch));
+  return pause_.until(std::min(deadline, monotonic_now() + kPauseAfterBrokenWatch));
 }
 
 void EtcdClient::cancel() {

@@ -13,7 +13,7 @@ using std::chrono::milliseconds;
 
 constexpr std::uint64_t kVersion = 1;
 constexpr std::uint64_t kLongestTtlMs = 24 * 3600 * 1000;
-constexpr std::uint64_t kHighestEpoch = std::uint64_t{1} << 62;  // so that there is always a next one
+constexpr std::uint64_t kHighestDocumentEpoch = std::uint64_t{1} << 62;  // so that there is always a next one
 
 Error foreign(const std::string& what) {
   return make_error(Errc::corrupt,
@@ -81,7 +81,7 @@ Result<LeaseDocument> parse_lease_document(const std::string& text) {
     return foreign("a field is missing");
   }
   if (ttl_ms == 0 || ttl_ms > kLongestTtlMs) return foreign("a TTL of " + std::to_string(ttl_ms) + " ms");
-  if (epoch > kHighestEpoch) return foreign("epoch " + std::to_string(epoch));
+  if (epoch > kHighestDocumentEpoch) return foreign("epoch " + std::to_string(epoch));
   document.held = held->as_bool();
   document.epoch = Epoch(epoch);
   document.ttl = milliseconds(ttl_ms);

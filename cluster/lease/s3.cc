@@ -16,7 +16,7 @@
 namespace sluice::cluster {
 namespace {
 
-constexpr std::size_t kLongestReason = 300;
+constexpr std::size_t kLongestS3Reason = 300;
 constexpr int kProbes = 20;
 constexpr const char* kIfNew = "If-None-Match: *";
 
@@ -28,7 +28,7 @@ std::string element(const std::string& xml, const std::string& name) {
   const std::size_t from = begin + name.size() + 2;
   const std::size_t end = xml.find("</" + name + ">", from);
   if (end == std::string::npos) return "";
-  return clean_utf8(std::string_view(xml).substr(from, std::min(end - from, kLongestReason)));
+  return clean_utf8(std::string_view(xml).substr(from, std::min(end - from, kLongestS3Reason)));
 }
 
 /// 412: the condition did not hold. 409: something else happened to the object just then. 404: there is none

@@ -25,7 +25,7 @@ std::string address(const std::string& database, const std::string& what, const 
   return "/v1/halt" + what + "?database=" + percent_encode(database) + parameters;
 }
 
-Error is_over(const std::string& database) {
+Error halt_expired(const std::string& database) {
   return make_error(Errc::not_found, "the halt of '" + database + "' is over");
 }
 
@@ -84,7 +84,7 @@ Result<Halt> LocalHalts::halt(const std::string& database, const std::string& id
     if (taken.has_error()) LOG_WARN("{}: {}", database, taken.error().message);
     give_back(database, *begun);
     forget(database);
-    return is_over(database);
+    return halt_expired(database);
   }
   LOG_INFO("{}: clients of this node may write it", database);
   return Halt{begun->id, begun->epoch, begun->database->logged(), kHaltTtlMs};
@@ -158,13 +158,13 @@ void LocalHalts::give_back(const std::string& database, const Held& held) const 
 Result<LocalHalts::Held> LocalHalts::find(std::string_view database) const {
   MutexLock lock(mutex_);
   const auto it = held_.find(database);
-  if (it == held_.end() || !it->second.open) return is_over(std::string(database));
+  if (it == held_.end() || !it->second.open) return halt_expired(std::string(database));
   return it->second;
 }
 
 Result<Halt> LocalHalts::renew(const std::string& database, const std::string& id) {
   TRY_ASSIGN(const Held held, find(database));
-  if (held.id != id) return is_over(database);
+  if (held.id != id) return halt_expired(database);
   TRY_ASSIGN(const HttpReply reply,
              client(held.url, kHaltTtlMs / 2).post(address(database, "", "&id=" + id)));
   if (is_refusal(reply)) take_back(database, 0, false);
@@ -176,7 +176,7 @@ Result<Halt> LocalHalts::renew(const std::string& database, const std::string& i
 
 Result<void> LocalHalts::end_halt(const std::string& database, const std::string& id) {
   TRY_ASSIGN(const Held held, find(database));
-  if (held.id != id) return is_over(database);
+  if (held.id != id) return halt_expired(database);
   take_back(database, kTakeBackMs, true);
   return {};
 }

@@ -8,11 +8,11 @@
 namespace sluice::server {
 namespace {
 
-fuse::MountPulse* pulse = nullptr;  // as long as the process lives
+fuse::MountPulse* crash_pulse = nullptr;  // as long as the process lives
 
 void crashed(int number) {
-  pulse->suspect();    // one store
-  std::raise(number);  // with its default, which SA_RESETHAND has restored, as soon as this returns
+  crash_pulse->suspect();  // one store
+  std::raise(number);      // with its default, which SA_RESETHAND has restored, as soon as this returns
 }
 
 }  // namespace
@@ -23,7 +23,7 @@ void note_crashes(int hot_restart_state) {
     LOG_WARN("{}", opened.error().message);
     return;
   }
-  pulse = new fuse::MountPulse(std::move(*opened));
+  crash_pulse = new fuse::MountPulse(std::move(*opened));
   struct sigaction action {};
   action.sa_handler = crashed;
   action.sa_flags = SA_RESETHAND;

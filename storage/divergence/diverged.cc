@@ -11,7 +11,7 @@ namespace {
 
 /// Of one database at a time; where there are more change sets, some go into a file together.
 constexpr std::uint64_t kMostFiles = 256;
-constexpr std::string_view kSuffix = ".ltx";
+constexpr std::string_view kFileSuffix = ".ltx";
 constexpr std::size_t kCopySize = std::size_t{1} << 20;
 
 ltx::Source source_of(const ChangeLog::Handle& record) {
@@ -47,7 +47,7 @@ class ImageWriter {
  private:
   Result<void> write_group() {
     std::string stem = ltx::file_name(group_.front().min_txid, group_.back().post.txid);
-    stem.resize(stem.size() - kSuffix.size());
+    stem.resize(stem.size() - kFileSuffix.size());
     const std::string temporary = directory_ + "/" + stem + ".tmp";
     Result<void> written = write_image(temporary);
     if (!written.has_error()) written = name_file(temporary, stem);
@@ -87,7 +87,7 @@ class ImageWriter {
   /// The first name that is free, or has the same image since an attempt before.
   Result<void> name_file(const std::string& temporary, const std::string& stem) {
     for (unsigned n = 1;; ++n) {
-      const std::string name = stem + (n == 1 ? "" : "." + std::to_string(n)) + std::string(kSuffix);
+      const std::string name = stem + (n == 1 ? "" : "." + std::to_string(n)) + std::string(kFileSuffix);
       const std::string path = directory_ + "/" + name;
       TRY_ASSIGN(const bool taken, fs_.exists(path));
       if (taken) {

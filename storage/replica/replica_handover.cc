@@ -7,7 +7,7 @@
 namespace sluice::storage::apply {
 namespace {
 
-constexpr int kLockWaitMs = 5000;
+constexpr int kHandoverWaitMs = 5000;
 
 }  // namespace
 
@@ -26,7 +26,7 @@ Result<void> LiveReplicaDatabase::adopt(LockedFiles held) {
   sqlite::WalIndexHeader found;
   TRY(live->index->read_header(found));
   // For good: who is connected could write, and nobody would see it. It ends when the database sleeps.
-  const WalWriterOptions options{true, kLockWaitMs};
+  const WalWriterOptions options{true, kHandoverWaitMs};
   const Pos pos = database_->pos();
   if (found.mx_frame != 0) {
     TRY_ASSIGN(live->writer, WalWriter::resume(*live->files, *live->index, options));
@@ -91,8 +91,8 @@ Result<void> LiveReplicaDatabase::keep_for_clients(RoleChangeLocks& held) {
   MutexLock checkpoint_lock(checkpoint_mutex_);
   LiveFiles& files = *live_->files;
   TRY_ASSIGN(const BackfillResult done, checkpoint_locked(Record::now));
-  TRY(files.lock(sqlite::ShmLock::write, 1, kLockWaitMs));
-  TRY(files.lock(sqlite::ShmLock::checkpoint, 1, kLockWaitMs));
+  TRY(files.lock(sqlite::ShmLock::write, 1, kHandoverWaitMs));
+  TRY(files.lock(sqlite::ShmLock::checkpoint, 1, kHandoverWaitMs));
   TRY(live_->writer->end_frames());
   TRY(database_->sync());
   TRY(sync_data(files.wal(), files.wal_name()));

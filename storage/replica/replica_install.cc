@@ -10,7 +10,7 @@
 namespace sluice::storage::apply {
 namespace {
 
-constexpr int kAttachWaitMs = 5000;
+constexpr int kInstallWaitMs = 5000;
 
 /// An image under DATA/tmp; deleted unless it was renamed into place.
 class TemporaryImage {
@@ -436,7 +436,7 @@ Result<void> LiveReplicaDatabase::put_in_place(const std::string& image, std::ui
   detach();
   TRY(placement_.put(name_, image, page_size));
   TRY_ASSIGN(auto files, LiveFiles::open(context_.access, name_));
-  TRY(files->lock_shared(kAttachWaitMs));
+  TRY(files->lock_shared(kInstallWaitMs));
   return attach(std::move(files));
 }
 

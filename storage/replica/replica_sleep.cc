@@ -10,7 +10,7 @@
 namespace sluice::storage::apply {
 namespace {
 
-constexpr int kAttachWaitMs = 5000;
+constexpr int kReopenWaitMs = 5000;
 /// Databases that are asked to sleep for one that wakes up: clients may be connected to those that are asked
 /// first.
 constexpr std::size_t kMostAsked = 8;
@@ -80,7 +80,7 @@ Result<void> LiveReplicaDatabase::wake() {
     return {};
   }
   TRY(files);
-  TRY((*files)->lock_shared(kAttachWaitMs));
+  TRY((*files)->lock_shared(kReopenWaitMs));
   return attach(std::move(*files));
 }
 

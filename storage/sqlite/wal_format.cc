@@ -33,7 +33,7 @@ WalChecksum sum_words(const std::byte* p, const std::byte* end, WalChecksum sum)
   return {s0, s1};
 }
 
-Error bad_header(std::string what) {
+Error bad_wal_header(std::string what) {
   return make_error(Errc::corrupt, "WAL header: " + std::move(what));
 }
 
@@ -47,11 +47,11 @@ WalChecksum wal_checksum(bool big_endian_words, ByteView data, WalChecksum sum) 
 }
 
 Result<WalHeader> parse_wal_header(ByteView in) {
-  if (in.size() < kWalHeaderSize) return bad_header(fmt::format("only {} of 32 bytes", in.size()));
+  if (in.size() < kWalHeaderSize) return bad_wal_header(fmt::format("only {} of 32 bytes", in.size()));
   const std::byte* p = in.data();
   const auto magic = load_be<std::uint32_t>(p);
   if (magic != kWalMagicLittle && magic != kWalMagicBig)
-    return bad_header(fmt::format("magic is {:08x}", magic));
+    return bad_wal_header(fmt::format("magic is {:08x}", magic));
 
   WalHeader header;
   header.big_endian_checksums = magic == kWalMagicBig;
@@ -60,14 +60,15 @@ Result<WalHeader> parse_wal_header(ByteView in) {
   header.salts = {load_le<std::uint32_t>(p + 16), load_le<std::uint32_t>(p + 20)};
   header.checksum = {load_be<std::uint32_t>(p + 24), load_be<std::uint32_t>(p + 28)};
   if (!valid_page_size(header.page_size)) {
-    return bad_header(fmt::format("page size {} is impossible", header.page_size));
+    return bad_wal_header(fmt::format("page size {} is impossible", header.page_size));
   }
   if (wal_checksum(header.big_endian_checksums, in.first(24), {}) != header.checksum) {
-    return bad_header("checksum is wrong");
+    return bad_wal_header("checksum is wrong");
   }
   // After the checksum, as in walIndexRecover(): only an intact header can say that it is of another version.
   const auto version = load_be<std::uint32_t>(p + 4);
-  if (version != kWalVersion) return bad_header(fmt::format("version is {}, not {}", version, kWalVersion));
+  if (version != kWalVersion)
+    return bad_wal_header(fmt::format("version is {}, not {}", version, kWalVersion));
   return header;
 }
 

@@ -54,8 +54,8 @@ std::string between(const std::string& text, const std::string& before, const st
   return text.substr(from, text.find(after, from) - from);
 }
 
-FakeResponse fail(int status, const std::string& code, const std::string& message,
-                  const std::string& more = "") {
+FakeResponse s3_error(int status, const std::string& code, const std::string& message,
+                      const std::string& more = "") {
   return {status,
           "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<Error><Code>" + code + "</Code><Message>" + message +
               "</Message>" + more + "<RequestId>1</RequestId></Error>",
@@ -118,7 +118,7 @@ FakeResponse FakeS3::answer(const FakeRequest& request) {
   const std::string fault = fault_of_signature(request);
   if (!fault.empty()) {
     // Like the real one, it tells everything that was signed, the session token among it.
-    return fail(
+    return s3_error(
         403, "SignatureDoesNotMatch", fault,
         "<CanonicalRequest>" +
             canonical_request(request, between(header(request, "authorization"), "SignedHeaders=", ",")) +
@@ -126,12 +126,13 @@ FakeResponse FakeS3::answer(const FakeRequest& request) {
   }
   const bool by_host = header(request, "host").starts_with("bucket.");
   if (!by_host && !request.path.starts_with("/bucket/"))
-    return fail(404, "NoSuchBucket", "The specified bucket does not exist");
+    return s3_error(404, "NoSuchBucket", "The specified bucket does not exist");
   const std::string key = request.path.substr(by_host ? 1 : 8);
   if (request.method == "PUT") return put(key, request);
-  if (request.method != "GET") return fail(405, "MethodNotAllowed", "The specified method is not allowed");
+  if (request.method != "GET")
+    return s3_error(405, "MethodNotAllowed", "The specified method is not allowed");
   const auto found = objects_.find(key);
-  if (found == objects_.end()) return fail(404, "NoSuchKey", "The specified key does not exist.");
+  if (found == objects_.end()) return s3_error(404, "NoSuchKey", "The specified key does not exist.");
   return {200, found->second, {{"ETag", etag(found->second)}}, {}};
 }
 
@@ -139,20 +140,23 @@ FakeResponse FakeS3::put(const std::string& key, const FakeRequest& request) {
   const std::string if_new = header(request, "if-none-match");
   const std::string if_match = header(request, "if-match");
   const auto found = objects_.find(key);
-  if (if_new.empty() == if_match.empty()) return fail(403, "AccessDenied", "a write without a condition");
+  if (if_new.empty() == if_match.empty()) return s3_error(403, "AccessDenied", "a write without a condition");
   if (conditions_ == Conditions::refused || (!if_new.empty() && if_new != "*"))
-    return fail(501, "NotImplemented", "A header you provided implies functionality that is not implemented");
+    return s3_error(501, "NotImplemented",
+                    "A header you provided implies functionality that is not implemented");
   if (conflicts_ > 0) {
     --conflicts_;
-    return fail(409, "ConditionalRequestConflict",
-                "The conditional request cannot succeed due to a conflicting operation");
+    return s3_error(409, "ConditionalRequestConflict",
+                    "The conditional request cannot succeed due to a conflicting operation");
   }
   if (conditions_ != Conditions::none && !if_new.empty() && found != objects_.end())
-    return fail(412, "PreconditionFailed", "At least one of the pre-conditions you specified did not hold");
+    return s3_error(412, "PreconditionFailed",
+                    "At least one of the pre-conditions you specified did not hold");
   if ((conditions_ == Conditions::all || conditions_ == Conditions::no_match) && !if_match.empty()) {
-    if (found == objects_.end()) return fail(404, "NoSuchKey", "The specified key does not exist.");
+    if (found == objects_.end()) return s3_error(404, "NoSuchKey", "The specified key does not exist.");
     if (etag(found->second) != if_match || conditions_ == Conditions::no_match)
-      return fail(412, "PreconditionFailed", "At least one of the pre-conditions you specified did not hold");
+      return s3_error(412, "PreconditionFailed",
+                      "At least one of the pre-conditions you specified did not hold");
   }
   objects_[key] = request.body;
   return {200, "", {{"ETag", etag(request.body)}}, {}};

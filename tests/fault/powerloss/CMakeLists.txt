@@ -1,7 +1,11 @@
 # A loss of power at any point (docs/TESTING.md): operations recorded, images of what a disk may have then, a start on each.
-add_executable(powerloss main.cc trace.cc interpose.cc wakeups.cc disk.cc world.cc app_mount.cc primary_node.cc primary.cc
-  replica.cc)
-target_link_libraries(powerloss PRIVATE sluice_fuse apply_test_support PkgConfig::SQLITE3 Threads::Threads)
+add_library(simulated_disk OBJECT app_mount.cc disk.cc interpose.cc trace.cc)
+target_link_libraries(simulated_disk PRIVATE sluice_fuse)
+target_compile_options(simulated_disk PRIVATE $<$<CONFIG:Release>:-O2>)
+set_target_properties(simulated_disk PROPERTIES UNITY_BUILD OFF)
+
+add_executable(powerloss main.cc wakeups.cc world.cc primary_node.cc primary.cc replica.cc)
+target_link_libraries(powerloss PRIVATE simulated_disk sluice_fuse apply_test_support PkgConfig::SQLITE3 Threads::Threads)
 target_include_directories(powerloss PRIVATE "${CMAKE_SOURCE_DIR}")
 # Thousands of images are made and compared.
 target_compile_options(powerloss PRIVATE $<$<NOT:$<CONFIG:Debug>>:-O2>)

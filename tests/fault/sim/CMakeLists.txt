@@ -2,10 +2,9 @@
 if(SLUICE_SANITIZE)
   return()
 endif()
-set(powerloss "${CMAKE_SOURCE_DIR}/tests/fault/powerloss")
 add_executable(sim application.cc broken_lease.cc cluster.cc computer.cc interpose.cc lease_store.cc ledger.cc log.cc main.cc
-  mount.cc network.cc scheduler.cc ${powerloss}/app_mount.cc ${powerloss}/disk.cc ${powerloss}/interpose.cc ${powerloss}/trace.cc)
-target_link_libraries(sim PRIVATE sluice_server sluice_test_support apply_test_support PkgConfig::SQLITE3 Threads::Threads)
+  mount.cc network.cc scheduler.cc)
+target_link_libraries(sim PRIVATE simulated_disk sluice_server sluice_test_support apply_test_support PkgConfig::SQLITE3 Threads::Threads)
 target_include_directories(sim PRIVATE "${CMAKE_SOURCE_DIR}")
 target_compile_options(sim PRIVATE $<$<NOT:$<CONFIG:Debug>>:-O2>)
 # Other libraries must find the simulated calls.

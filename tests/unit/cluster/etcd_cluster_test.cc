@@ -24,16 +24,12 @@ using ::testing::AnyOf;
 using ::testing::HasSubstr;
 using ::testing::Not;
 
-constexpr Duration kPatience = seconds(50);
+constexpr Duration kEtcdPatience = seconds(50);
 constexpr int kMembers = 3;
 
 MonotonicTime now() {
   return std::chrono::steady_clock::now();
 }
-MonotonicTime in(Duration time) {
-  return now() + time;
-}
-
 class EtcdClusterTest : public ::testing::Test {
  protected:
   void SetUp() override {
@@ -64,7 +60,7 @@ class EtcdClusterTest : public ::testing::Test {
   }
 
   void start_members() {
-    const MonotonicTime deadline = in(kPatience);
+    const MonotonicTime deadline = deadline_in(kEtcdPatience);
     for (;;) {
       std::vector<EtcdProcess::Options> options(kMembers);
       std::string cluster;
@@ -108,7 +104,7 @@ class EtcdClusterTest : public ::testing::Test {
     for (const auto& member : members_) {
       HttpRequest request;
       request.url = member->url() + "/health";
-      const auto answer = http_->send(request, in(seconds(5)));
+      const auto answer = http_->send(request, deadline_in(seconds(5)));
       if (answer.has_error() || answer->status != 200) return false;
     }
     return true;
@@ -119,7 +115,7 @@ class EtcdClusterTest : public ::testing::Test {
     request.method = "POST";
     request.url = member.url() + "/v3/" + method;
     request.body = json::serialize(body);
-    const auto answer = http_->send(request, in(kPatience));
+    const auto answer = http_->send(request, deadline_in(kEtcdPatience));
     if (answer.has_error()) {
       ADD_FAILURE() << answer.error().message;
       return {};
@@ -173,7 +169,7 @@ class EtcdClusterTest : public ::testing::Test {
 
 template <class Call>
 auto at_last(const Call& call) {
-  const MonotonicTime deadline = in(kPatience);
+  const MonotonicTime deadline = deadline_in(kEtcdPatience);
   auto result = call();
   while (result.has_error() && now() < deadline) {
     std::this_thread::sleep_for(milliseconds(20));
@@ -186,22 +182,24 @@ auto at_last(const Call& call) {
 TEST_F(EtcdClusterTest, SurvivesLossOfEtcdLeader) {
   const auto first = *make_etcd_leaser(options());
   const auto second = *make_etcd_leaser(options());
-  auto lease = at_last([&] { return first->acquire({"a", "http://a", Epoch(0)}, Epoch(0), in(kPatience)); });
+  auto lease = at_last([&] {
+    return first->acquire({"a", "http://a", Epoch(0)}, Epoch(0), deadline_in(kEtcdPatience));
+  });
   ASSERT_TRUE(lease.has_value());
-  const auto known = at_last([&] { return second->primary(in(kPatience)); });
+  const auto known = at_last([&] { return second->primary(deadline_in(kEtcdPatience)); });
   ASSERT_TRUE(known.has_value() && known->has_value());
 
   const int dead = leader();
   members_[dead]->kill();
   // Tokens have expired by now, or went with the leader.
-  EXPECT_TRUE(at_last([&] { return (*lease)->renew(in(seconds(10))); }).has_value());
+  EXPECT_TRUE(at_last([&] { return (*lease)->renew(deadline_in(seconds(10))); }).has_value());
   auto seen = std::async(std::launch::async, [&] {
-    return at_last([&] { return second->await_change(*known, in(kPatience)); });
+    return at_last([&] { return second->await_change(*known, deadline_in(kEtcdPatience)); });
   });
-  EXPECT_TRUE(at_last([&] { return (*lease)->release(in(seconds(10))); }).has_value());
+  EXPECT_TRUE(at_last([&] { return (*lease)->release(deadline_in(seconds(10))); }).has_value());
   EXPECT_EQ(*seen.get(), std::nullopt);
   const auto next = at_last([&] {
-    return second->acquire({"b", "http://b", Epoch(0)}, Epoch(0), in(seconds(10)));
+    return second->acquire({"b", "http://b", Epoch(0)}, Epoch(0), deadline_in(seconds(10)));
   });
   ASSERT_TRUE(next.has_value());
   EXPECT_GT((*next)->epoch(), (*lease)->epoch());
@@ -217,7 +215,7 @@ TEST_F(EtcdClusterTest, SurvivesLossOfEtcdLeader) {
 TEST_F(EtcdClusterTest, ErrorsStateTheCause) {
   const auto error_with = [](const EtcdLeaseOptions& wrong) {
     const auto leaser = *make_etcd_leaser(wrong);
-    const auto primary = leaser->primary(in(kPatience));
+    const auto primary = leaser->primary(deadline_in(kEtcdPatience));
     EXPECT_TRUE(primary.has_error());
     const std::string message = primary.has_error() ? primary.error().to_string() : "";
     EXPECT_THAT(message, Not(HasSubstr("hidden")));

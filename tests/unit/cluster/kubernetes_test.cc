@@ -20,11 +20,7 @@ using std::chrono::seconds;
 using test::TempDir;
 using testing::FakeKubernetes;
 
-constexpr Duration kPatience = seconds(40);
-
-MonotonicTime in(Duration time) {
-  return std::chrono::steady_clock::now() + time;
-}
+constexpr Duration kKubernetesPatience = seconds(40);
 
 KubernetesLeaseOptions options_for(FakeKubernetes& kubernetes, Duration ttl) {
   KubernetesLeaseOptions options;
@@ -73,7 +69,7 @@ TEST_F(KubernetesTest, LeaseObjectIsReadableAndKeepsForeignMetadata) {
   // Made by an administrator, with a label of his own.
   kubernetes_.create(R"({"apiVersion":"coordination.k8s.io/v1","kind":"Lease",
                          "metadata":{"name":"sluice","labels":{"team":"data"},"annotations":{"a.b/c":"d"}}})");
-  auto lease = leaser(options_)->acquire(self_, Epoch(6), in(kPatience)).value();
+  auto lease = leaser(options_)->acquire(self_, Epoch(6), deadline_in(kKubernetesPatience)).value();
   EXPECT_EQ(kubernetes_.show("sluice", "spec.holderIdentity"), R"("node-1")");
   EXPECT_EQ(kubernetes_.show("sluice", "spec.leaseDurationSeconds"), "60");
   EXPECT_EQ(kubernetes_.show("sluice", "spec.leaseTransitions"), "7");
@@ -81,10 +77,10 @@ TEST_F(KubernetesTest, LeaseObjectIsReadableAndKeepsForeignMetadata) {
   const std::string renewed = kubernetes_.show("sluice", "spec.renewTime");
   EXPECT_EQ(acquired, renewed);
   std::this_thread::sleep_for(milliseconds(2));  // so that the time is another one
-  ASSERT_TRUE(lease->renew(in(kPatience)).has_value());
+  ASSERT_TRUE(lease->renew(deadline_in(kKubernetesPatience)).has_value());
   EXPECT_EQ(kubernetes_.show("sluice", "spec.acquireTime"), acquired);
   EXPECT_GT(kubernetes_.show("sluice", "spec.renewTime"), renewed);
-  ASSERT_TRUE(lease->release(in(kPatience)).has_value());
+  ASSERT_TRUE(lease->release(deadline_in(kKubernetesPatience)).has_value());
   EXPECT_EQ(kubernetes_.show("sluice", "spec.holderIdentity"), R"("")");
   EXPECT_EQ(kubernetes_.show("sluice", "spec.leaseTransitions"), "7");
   EXPECT_EQ(kubernetes_.show("sluice", "metadata.labels"), R"({"team":"data"})");
@@ -96,59 +92,63 @@ TEST_F(KubernetesTest, ReloadsRotatedToken) {
   kubernetes_.set_token("first-secret");
   options_.token_file = directory_.path() + "/token";
   const auto leaser = this->leaser(options_);
-  auto lease = leaser->acquire(self_, Epoch(0), in(kPatience)).value();
+  auto lease = leaser->acquire(self_, Epoch(0), deadline_in(kKubernetesPatience)).value();
   kubernetes_.set_token("second-secret");
-  const auto refused = leaser->primary(in(kPatience));
+  const auto refused = leaser->primary(deadline_in(kKubernetesPatience));
   ASSERT_TRUE(refused.has_error());
   EXPECT_EQ(refused.error().code, Errc::unavailable) << "the new one may be on its way";
   EXPECT_NE(refused.error().message.find(options_.token_file), std::string::npos) << refused.error().message;
   EXPECT_EQ(refused.error().message.find("secret"), std::string::npos) << refused.error().message;
   write("token", "second-secret\n");
-  EXPECT_TRUE(lease->renew(in(kPatience)).has_value());
-  EXPECT_EQ(leaser->primary(in(kPatience)).value()->hostname, "node-1");
+  EXPECT_TRUE(lease->renew(deadline_in(kKubernetesPatience)).has_value());
+  EXPECT_EQ(leaser->primary(deadline_in(kKubernetesPatience)).value()->hostname, "node-1");
 }
 
 TEST_F(KubernetesTest, ChangesAreWatchedNotPolled) {
   options_.poll_interval = seconds(30);
   const auto watcher = leaser(options_);
-  auto seen =
-      std::async(std::launch::async, [&] { return watcher->await_change(std::nullopt, in(kPatience)); });
+  auto seen = std::async(std::launch::async, [&] {
+    return watcher->await_change(std::nullopt, deadline_in(kKubernetesPatience));
+  });
   while (kubernetes_.watches() == 0) std::this_thread::sleep_for(milliseconds(1));
-  const MonotonicTime begin = in(Duration::zero());
-  const auto lease = leaser(options_)->acquire(self_, Epoch(0), in(kPatience)).value();
+  const MonotonicTime begin = deadline_in(Duration::zero());
+  const auto lease = leaser(options_)->acquire(self_, Epoch(0), deadline_in(kKubernetesPatience)).value();
   EXPECT_EQ(seen.get().value()->hostname, "node-1");
-  EXPECT_LT(in(Duration::zero()) - begin, seconds(20));
+  EXPECT_LT(deadline_in(Duration::zero()) - begin, seconds(20));
 }
 
 TEST_F(KubernetesTest, RestartsExpiredWatch) {
   const auto watcher = leaser(options_);
-  auto seen =
-      std::async(std::launch::async, [&] { return watcher->await_change(std::nullopt, in(kPatience)); });
+  auto seen = std::async(std::launch::async, [&] {
+    return watcher->await_change(std::nullopt, deadline_in(kKubernetesPatience));
+  });
   for (int i = 1; i < 4; ++i) {
     while (kubernetes_.watches() < i) std::this_thread::sleep_for(milliseconds(1));
     kubernetes_.expire_watches();
   }
-  const auto lease = leaser(options_)->acquire(self_, Epoch(0), in(kPatience)).value();
+  const auto lease = leaser(options_)->acquire(self_, Epoch(0), deadline_in(kKubernetesPatience)).value();
   EXPECT_EQ(seen.get().value()->hostname, "node-1");
 }
 
 TEST_F(KubernetesTest, PollsWithoutWatchPermission) {
   kubernetes_.forbid("watch");
   const auto watcher = leaser(options_);
-  auto seen =
-      std::async(std::launch::async, [&] { return watcher->await_change(std::nullopt, in(kPatience)); });
-  const auto lease = leaser(options_)->acquire(self_, Epoch(0), in(kPatience)).value();
+  auto seen = std::async(std::launch::async, [&] {
+    return watcher->await_change(std::nullopt, deadline_in(kKubernetesPatience));
+  });
+  const auto lease = leaser(options_)->acquire(self_, Epoch(0), deadline_in(kKubernetesPatience)).value();
   EXPECT_EQ(seen.get().value()->hostname, "node-1");
 }
 
 TEST_F(KubernetesTest, ReportsMissingPermissions) {
   kubernetes_.forbid("create");
-  const auto refused = leaser(options_)->acquire(self_, Epoch(0), in(kPatience));
+  const auto refused = leaser(options_)->acquire(self_, Epoch(0), deadline_in(kKubernetesPatience));
   ASSERT_TRUE(refused.has_error());
   EXPECT_EQ(refused.error().code, Errc::invalid_argument);
   EXPECT_NE(refused.error().message.find("may create Leases"), std::string::npos) << refused.error().message;
   options_.kube_namespace = "other";
-  EXPECT_EQ(leaser(options_)->acquire(self_, Epoch(0), in(kPatience)).error().code, Errc::invalid_argument);
+  EXPECT_EQ(leaser(options_)->acquire(self_, Epoch(0), deadline_in(kKubernetesPatience)).error().code,
+            Errc::invalid_argument);
 }
 
 TEST_F(KubernetesTest, DetectsInClusterConfiguration) {
@@ -161,12 +161,12 @@ TEST_F(KubernetesTest, DetectsInClusterConfiguration) {
   EXPECT_EQ(make_kubernetes_leaser(options_).error().code, Errc::invalid_argument) << "no namespace";
   write("namespace", "prod");
   const auto pod = leaser(options_);
-  const auto no_token = pod->primary(in(kPatience));
+  const auto no_token = pod->primary(deadline_in(kKubernetesPatience));
   ASSERT_TRUE(no_token.has_error());
   EXPECT_NE(no_token.error().message.find(directory_.path() + "/token"), std::string::npos)
       << no_token.error().message;
   write("token", "secret");
-  const auto nobody = pod->primary(in(kPatience));
+  const auto nobody = pod->primary(deadline_in(kKubernetesPatience));
   ASSERT_TRUE(nobody.has_error());
   EXPECT_NE(nobody.error().message.find("https://[::1]:1/"), std::string::npos) << nobody.error().message;
   ::unsetenv("KUBERNETES_SERVICE_HOST");

@@ -16,11 +16,7 @@ using std::chrono::seconds;
 using testing::Conditions;
 using testing::FakeS3;
 
-constexpr Duration kPatience = seconds(40);
-
-MonotonicTime in(Duration time) {
-  return std::chrono::steady_clock::now() + time;
-}
+constexpr Duration kS3Patience = seconds(40);
 
 S3LeaseOptions options_for(FakeS3& s3, Duration ttl) {
   S3LeaseOptions options;
@@ -58,7 +54,7 @@ class S3Test : public ::testing::Test {
   Result<std::unique_ptr<Lease>> acquire() {
     auto leaser = make_s3_leaser(options_);
     if (leaser.has_error()) return std::move(leaser).error();
-    return (*leaser)->acquire({"node-1", "http://node-1", Epoch(0)}, Epoch(0), in(kPatience));
+    return (*leaser)->acquire({"node-1", "http://node-1", Epoch(0)}, Epoch(0), deadline_in(kS3Patience));
   }
 
   FakeS3 s3_;
@@ -85,9 +81,9 @@ TEST_F(S3Test, RetriesConflicts) {
   const auto lease = acquire();
   ASSERT_TRUE(lease.has_value()) << lease.error().message;
   s3_.conflict_next(3);
-  EXPECT_TRUE((*lease)->renew(in(kPatience)).has_value());
+  EXPECT_TRUE((*lease)->renew(deadline_in(kS3Patience)).has_value());
   s3_.conflict_next(3);
-  EXPECT_TRUE((*lease)->release(in(kPatience)).has_value());
+  EXPECT_TRUE((*lease)->release(deadline_in(kS3Patience)).has_value());
   EXPECT_NE(s3_.content("sluice/lease.json").find(R"("epoch":1)"), std::string::npos) << "never deleted";
 }
 

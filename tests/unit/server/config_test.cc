@@ -248,7 +248,7 @@ TEST(FinishConfig, ValidatesSettingCombinations) {
   open.token_file = "/t";
   EXPECT_THAT(finish_config(open), IsEmpty());
   Config service = open;
-  service.supervisor = HotRestartMode::systemd;
+  service.hot_restart = HotRestartMode::systemd;
   EXPECT_THAT(finish_config(service), IsEmpty());
   service.exec = {{{"app"}, false}};
   EXPECT_THAT(lines(finish_config(service)), ElementsAre("0 supervisor"));

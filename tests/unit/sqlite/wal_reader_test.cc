@@ -11,13 +11,13 @@ namespace {
 using test::MemoryFile;
 using test::WalBuilder;
 
-struct Scanned {
+struct ScannedWal {
   WalScan scan;
   std::vector<ScannedFrame> frames;
 };
 
-Scanned scan(const MemoryFile& file, const WalHeader& header, const WalPosition& start) {
-  Scanned out;
+ScannedWal scan(const MemoryFile& file, const WalHeader& header, const WalPosition& start) {
+  ScannedWal out;
   const auto result = scan_wal(file, header, start, [&](const ScannedFrame& frame) -> Result<void> {
     out.frames.push_back(frame);
     return {};
@@ -27,7 +27,7 @@ Scanned scan(const MemoryFile& file, const WalHeader& header, const WalPosition&
   return out;
 }
 
-Scanned scan_all(const Bytes& bytes) {
+ScannedWal scan_all(const Bytes& bytes) {
   const MemoryFile file(bytes);
   const auto header = read_wal_header(file);
   EXPECT_TRUE(header.has_value());
@@ -54,7 +54,7 @@ TEST(ScanWal, VisitsCommittedFramesInOrder) {
   for (const bool big_endian : {false, true}) {
     WalBuilder wal(512, big_endian);
     wal.frame(1, 0).frame(2, 0).frame(5, 5).frame(2, 6).frame(9, 0).frame(3, 0);
-    const Scanned got = scan_all(wal.bytes);
+    const ScannedWal got = scan_all(wal.bytes);
     ASSERT_EQ(got.frames.size(), 4u);
     const std::vector<std::uint32_t> pages = {1, 2, 5, 2};
     const std::vector<std::uint32_t> commits = {0, 0, 5, 6};
@@ -81,14 +81,14 @@ TEST(ScanWal, ResumesFromAPosition) {
   const WalPosition end = scan(file, *header, begin).scan.end;
   ASSERT_EQ(end.frame, 4u);
 
-  const Scanned none = scan(file, *header, end);
+  const ScannedWal none = scan(file, *header, end);
   EXPECT_EQ(none.scan.end, end) << "nothing new: the position stays";
   EXPECT_EQ(none.scan.commit, 0u);
   EXPECT_EQ(none.scan.valid_frames, 4u);
   EXPECT_TRUE(none.frames.empty());
 
   wal.frame(7, 0).frame(8, 8);
-  const Scanned more = scan(MemoryFile(wal.bytes), *header, end);
+  const ScannedWal more = scan(MemoryFile(wal.bytes), *header, end);
   ASSERT_EQ(more.frames.size(), 2u);
   EXPECT_EQ(more.frames[0].frame, 5u);
   EXPECT_EQ(more.frames[1].commit, 8u);
@@ -113,7 +113,7 @@ TEST(ScanWal, EveryTruncationEndsAtTheLastWholeTransaction) {
     bytes.resize(size);
     const std::size_t whole = (size - 32) / frame;
     const std::uint32_t committed = whole == 2 ? 1 : static_cast<std::uint32_t>(whole);
-    const Scanned got = scan_all(bytes);
+    const ScannedWal got = scan_all(bytes);
     ASSERT_EQ(got.scan.end.frame, committed) << size;
     ASSERT_EQ(got.frames.size(), committed) << size;
     ASSERT_EQ(got.scan.valid_frames, whole) << size;
@@ -128,7 +128,7 @@ TEST(ScanWal, AnyChangedByteEndsTheChain) {
     bytes[at] ^= std::byte{0x40};
     const auto damaged = static_cast<std::uint32_t>((at - 32) / 536) + 1;
     const std::uint32_t committed = damaged == 4 ? 3 : 1;
-    const Scanned got = scan_all(bytes);
+    const ScannedWal got = scan_all(bytes);
     ASSERT_EQ(got.scan.end.frame, committed) << at;
     ASSERT_EQ(got.scan.valid_frames, damaged - 1) << at;
   }
@@ -165,7 +165,7 @@ TEST(ScanWal, LongTransactionsSpanReadBuffers) {
     MemoryFile file(wal.bytes);
     const auto header = read_wal_header(file);
     ASSERT_TRUE(header.has_value());
-    const Scanned got = scan(file, *header, {header->salts, 0, header->checksum});
+    const ScannedWal got = scan(file, *header, {header->salts, 0, header->checksum});
     EXPECT_EQ(got.scan.end.frame, frames);
     EXPECT_EQ(got.frames.size(), frames);
     EXPECT_EQ(got.frames.back().commit, frames);

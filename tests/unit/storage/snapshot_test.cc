@@ -256,8 +256,8 @@ class Receiver final : public ReceiverPages {
       summary_.blocks.push_back(sum.value());
     }
   }
-  const ChecksumSummary& offer() const override { return summary_; }
-  ChecksumSummary& offer() { return summary_; }
+  const ChecksumSummary& summary() const override { return summary_; }
+  ChecksumSummary& summary() { return summary_; }
   Result<void> page_sums(Pgno first, std::span<std::uint64_t> out) override {
     ++requests;
     asked += out.size();
@@ -348,7 +348,7 @@ TEST_F(SnapshotTest, NewPageSizeAfterTheComparisonSendsEverything) {
 TEST_F(SnapshotTest, WrongBlockSumsOnlyAddTraffic) {
   source_.commit(600, {});
   Receiver receiver(source_.pages, source_.page_size);
-  for (auto& block : receiver.offer().blocks) block ^= 1;
+  for (auto& block : receiver.summary().blocks) block ^= 1;
   options_.receiver = &receiver;
   ASSERT_OK(copy());
   EXPECT_EQ(receiver.asked, 600u);
