@@ -1,4 +1,4 @@
-// Replicas that serve replicas: what such a node tells those below it of those above.
+// Cascading replication: the upstream state that a replica passes on to its own replicas.
 #pragma once
 
 #include <algorithm>
@@ -19,8 +19,8 @@ inline bool leads_through(const NodePath& path, NodeId node) {
   return std::find(path.begin(), path.end(), node) != path.end();
 }
 
-/// Databases that the primary has and cannot serve now: those below keep what they have. A list as long as
-/// this is not complete: it stands for all.
+/// Databases that the primary has but cannot serve now. Replicas keep their copies. A list of kMaxUnserved
+/// names may be truncated and means all databases.
 using Unserved = std::vector<std::string>;
 inline constexpr std::size_t kMaxUnserved = 512;
 
@@ -29,20 +29,19 @@ inline bool is_unserved(const Unserved& unserved, const std::string& name) {
          std::find(unserved.begin(), unserved.end(), name) != unserved.end();
 }
 
-/// Whose content comes down a stream.
+/// The primary and epoch that a stream's content originates from.
 struct Upper {
   Epoch primary_epoch;
   NodeId primary;
-  bool sends_history_samples = false;  ///< in DatabaseStart, if there are any
+  bool sends_history_samples = false;  ///< the sender supports DatabaseStart::history_samples
 };
 
-/// What a replica knows of the nodes above it.
+/// A replica's view of its upstream nodes.
 struct Upstream {
-  std::string primary_hostname;  ///< of the primary itself; empty: never heard
-  Epoch epoch;                   ///< the primary's
-  NodePath path;                 ///< to the node that this one is connected to; empty: never connected
-  std::optional<std::int64_t>
-      lag_ms;  ///< nullopt: this node has never caught up, and has nothing to pass on yet
+  std::string primary_hostname;        ///< empty if not yet known
+  Epoch epoch;                         ///< the primary's
+  NodePath path;                       ///< from the primary to the upstream node; empty if disconnected
+  std::optional<std::int64_t> lag_ms;  ///< nullopt until this node first catches up and can serve replicas
   Unserved unserved{};
 };
 

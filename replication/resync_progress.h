@@ -1,4 +1,4 @@
-// How far the resynchronisation of one database is, as status and metrics show it.
+// Progress of one database's resynchronisation, for status and metrics.
 #pragma once
 
 #include <cstdint>
@@ -10,15 +10,15 @@ struct ResyncProgress {
   enum class Phase { none, comparing, copying };
   Phase phase = Phase::none;
   std::uint64_t pages = 0;      ///< sent or received
-  std::uint64_t expected = 0;   ///< about so many in all; 0: not known
-  std::uint64_t bytes = 0;      ///< of pages on the wire
-  std::int64_t elapsed_ms = 0;  ///< since the first page could come
+  std::uint64_t expected = 0;   ///< estimated total pages; 0 if unknown
+  std::uint64_t bytes = 0;      ///< page bytes on the wire
+  std::int64_t elapsed_ms = 0;  ///< since the phase began
 
-  /// Bytes a second.
+  /// Bytes per second.
   double rate() const {
     return elapsed_ms <= 0 ? 0 : static_cast<double>(bytes) * 1000 / static_cast<double>(elapsed_ms);
   }
-  /// Until the last page that is known of; nullopt: cannot be told.
+  /// Estimated time until all expected pages are copied; nullopt if unknown.
   std::optional<std::int64_t> eta_ms() const {
     if (phase != Phase::copying || pages == 0 || expected == 0) return std::nullopt;
     if (pages >= expected) return 0;

@@ -1,4 +1,4 @@
-// Counts tasks in flight, so that an object can wait for those it posted before it goes away.
+// Counts tasks in flight, so that an object can wait for its posted tasks before it is destroyed.
 #pragma once
 
 #include "base/mutex.h"
@@ -8,7 +8,7 @@ namespace sluice::replication {
 /// Thread-safe.
 class TaskGate {
  public:
-  /// False once closed: do not start the task.
+  /// Returns false after close(); the caller must not start the task.
   bool enter() EXCLUDES(mutex_) {
     MutexLock lock(mutex_);
     if (closed_) return false;
@@ -27,7 +27,7 @@ class TaskGate {
     MutexLock lock(mutex_);
     return closed_;
   }
-  /// Returns when every task that entered has left. Call close() first; the tasks end by themselves.
+  /// Blocks until every task that entered has left. Call close() first. Does not cancel tasks.
   void wait() EXCLUDES(mutex_) {
     MutexLock lock(mutex_);
     while (running_ != 0) idle_.wait(mutex_);

@@ -6,11 +6,11 @@
 namespace sluice::replication {
 namespace {
 
-constexpr auto kTurn = std::chrono::milliseconds(5);  // then other databases get the thread
+constexpr auto kTurn = std::chrono::milliseconds(5);  // time slice per database
 
-// The content did not fit: once may be damage on the way, or a position that moved, and the log can go on
-// from what is here. Twice in a row is a difference that only a snapshot heals. All other errors (busy
-// readers, a full disk) leave things as they are, or leave logged() at Pos{}, which says enough.
+// One content error may be transmission damage or a moved position, so the stream resumes from the log. Two
+// in a row require a snapshot. Other errors (busy readers, a full disk) either change nothing or reset
+// logged() to Pos{}, which already makes the primary resend the database.
 bool content_error(Errc code) {
   return code == Errc::protocol || code == Errc::corrupt || code == Errc::position;
 }
@@ -31,12 +31,12 @@ DatabaseFeed::DatabaseFeed(FeedContext& context, std::string name,
   status_.logged = database_->logged();
   status_.applied = database_->applied().txid;
   status_.epoch = database_->epoch();
-  status_.unsynced = true;  // how much of it is durable is not known before the first sync
+  status_.unsynced = true;  // the durable TXID is unknown until the first sync
 }
 
 std::uint64_t DatabaseFeed::restart() {
   MutexLock lock(mutex_);
-  // A DatabaseUnknown stays: what it says holds for whatever comes next.
+  // Keep DatabaseUnknown: it remains valid across restarts.
   std::erase_if(queue_,
                 [](const Item& item) { return !std::holds_alternative<DatabaseUnknown>(item.message); });
   queued_cost_ = 0;
@@ -60,7 +60,7 @@ std::uint64_t DatabaseFeed::push(Message message, ByteView payload, bool payload
   item.payload_intact = payload_intact;
   item.generation = status_.generation;
   item.arrived = context_.clock.now();
-  // After a failure the rest of the stream means nothing; the primary is told.
+  // After a failure, ignore frames until the session has requested a resync.
   if (status_.failure && !std::holds_alternative<DatabaseUnknown>(item.message)) return 0;
   touched_ = true;
   queued_cost_ += item.cost;
@@ -93,7 +93,7 @@ DatabaseFeed::Status DatabaseFeed::status() {
 
 std::optional<MonotonicTime> DatabaseFeed::pending_since() const {
   MutexLock lock(mutex_);
-  if (failing_since_) return failing_since_;  // older than whatever came since
+  if (failing_since_) return failing_since_;  // older than any queued frame
   if (working_on_) return working_on_;
   if (!queue_.empty()) return queue_.front().arrived;
   return std::nullopt;
@@ -135,7 +135,7 @@ DatabaseFeed::Step DatabaseFeed::next(Item& item) {
   return Step::idle;
 }
 
-// False: nothing to do; the task is over.
+// Returns false when no work remains and the task must end.
 bool DatabaseFeed::drain_one() {
   Item item;
   switch (next(item)) {
@@ -177,21 +177,21 @@ void DatabaseFeed::work_off(Item item) {
       status_.durable = Txid(0);  // known after the next sync
       status_.unsynced = true;
     }
-    // Never more than there is, whatever was durable of another history.
+    // The durable TXID may belong to a replaced history.
     status_.durable = std::min(status_.durable, status_.logged.txid);
     const bool installed = result.has_value() && (snapshot || status_.applied != before);
     if (status_.applied != before) {
       status_.unsynced = progressed_ = true;
       failing_since_.reset();
     }
-    // A restart meanwhile: nobody asks about the old stream any more.
+    // After a concurrent restart(), the item belongs to an abandoned stream and is not counted.
     if (item.generation == status_.generation) {
       queued_cost_ -= item.cost;
       status_.consumed += item.cost;
       status_.installed += installed ? 1 : 0;
       const auto* start = std::get_if<DatabaseStart>(&item.message);
       if (start != nullptr) awaited_ = start->awaited;
-      // Damage in what was sent twice, say: nothing is missing after all.
+      // The replica is current despite the failure, for example if the damaged frame was a duplicate.
       if (start != nullptr && start->newest == status_.logged) failing_since_.reset();
       if (result.has_error()) fail(result.error(), item.generation, item.arrived);
     }
@@ -201,7 +201,7 @@ void DatabaseFeed::work_off(Item item) {
   tell();
 }
 
-// The rest of the generation means nothing.
+// Records the failure and drops the rest of the generation.
 void DatabaseFeed::fail(const Error& error, std::uint64_t generation, MonotonicTime arrived) {
   if (generation != status_.generation) return;
   status_.failure = Failure{error, content_error(error.code) && !progressed_};
@@ -211,7 +211,7 @@ void DatabaseFeed::fail(const Error& error, std::uint64_t generation, MonotonicT
   queued_cost_ = 0;
 }
 
-// A piece of the work; in between other databases get their turn, and a new connection its abort.
+// Computes one part of the summary. Between parts, other databases can run and restart() can abort.
 void DatabaseFeed::continue_summary() {
   const Result<bool> done = database_->prepare_summary(summary_);
   if (done.has_value() && !*done) return;
@@ -274,7 +274,7 @@ void DatabaseFeed::sync(storage::ReplicaDatabase& database, std::uint64_t lineag
     syncing_ = false;
     if (shared_.get() != &database) return;  // discarded meanwhile
     if (lineage != lineage_) {
-      status_.unsynced = true;  // of the history before a snapshot: ask again
+      status_.unsynced = true;  // the sync predates a snapshot: repeat it
     } else if (durable.has_value()) {
       status_.durable = *durable;
     } else {

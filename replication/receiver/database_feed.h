@@ -1,6 +1,5 @@
-// What arrives for one database on a replica: a bounded queue between the network and
-// storage::ReplicaDatabase, worked off on the disk pool, one item at a time. Lives as long as the subscriber;
-// connections come and go.
+// A bounded queue of one database's frames, between the network and storage::ReplicaDatabase. The disk pool
+// validates and applies one frame at a time. A feed lives as long as the subscriber, across connections.
 #pragma once
 
 #include <cstdint>
@@ -23,13 +22,13 @@ namespace sluice::replication {
 
 class DatabaseFeed;
 
-/// What all feeds of a subscriber share.
+/// State shared by all feeds of a subscriber.
 struct FeedContext {
   storage::Replica& replica;
   ThreadPool& pool;
   Clock& clock;
   TaskGate& gate;
-  /// Something in status() changed. Called on pool threads, at most once until status() was asked.
+  /// Called on a pool thread when status() has changed, at most once between calls to status().
   std::function<void(std::shared_ptr<DatabaseFeed>)> news;
 };
 
@@ -38,19 +37,19 @@ class DatabaseFeed : public std::enable_shared_from_this<DatabaseFeed> {
  public:
   struct Failure {
     Error error;
-    bool snapshot = false;  ///< going on from the log would not help
+    bool snapshot = false;  ///< recovery needs a snapshot
   };
   struct Status {
     Pos logged;
     Txid applied;
     Txid durable;
     Epoch epoch;
-    std::uint64_t generation = 1;    ///< that the following belong to
+    std::uint64_t generation = 1;    ///< restart() increments it and resets the two counters
     std::uint64_t consumed = 0;      ///< window bytes processed
-    std::uint64_t installed = 0;     ///< change sets and snapshots that became the content
+    std::uint64_t installed = 0;     ///< change sets and snapshots applied
     bool busy = false;               ///< work is queued or running
-    bool unsynced = false;           ///< something applied is not durable
-    std::optional<Failure> failure;  ///< the rest of this generation is ignored
+    bool unsynced = false;           ///< some applied changes are not yet durable
+    std::optional<Failure> failure;  ///< if set, the rest of this generation is ignored
   };
 
   /// `database`: nullptr when the replica does not have it yet.
@@ -58,27 +57,26 @@ class DatabaseFeed : public std::enable_shared_from_this<DatabaseFeed> {
 
   const std::string& name() const { return name_; }
 
-  /// Forgets what is queued, aborts what was begun, and starts counting anew. Returns the new generation.
+  /// Drops queued frames, aborts any partial change set or snapshot, and returns the new generation.
   std::uint64_t restart() EXCLUDES(mutex_);
   /// Queues a frame about this database (DatabaseStart, ChangeSet…, Snapshot…, DatabaseUnknown), with a copy
   /// of its payload. Returns the window bytes now queued.
   std::uint64_t push(Message message, ByteView payload, bool payload_intact) EXCLUDES(mutex_);
-  /// Makes what is applied now durable, beside the work on the queue.
+  /// Starts a sync of the applied changes. It runs concurrently with the queue.
   void request_sync() EXCLUDES(mutex_);
-  /// Also allows the next call of news().
+  /// Also re-arms FeedContext::news.
   Status status() EXCLUDES(mutex_);
-  /// Of the resynchronisation under way; Phase::none: none is.
+  /// Progress of the current resynchronisation; Phase::none if there is none.
   ResyncProgress progress() const EXCLUDES(mutex_);
-  /// What is to be sent to the primary on behalf of `generation`: Summary and PageSums, whose number and
-  /// attempt the caller fills in. What belongs to another generation is dropped.
+  /// A Summary or PageSums reply for the primary. The caller fills in its id and attempt. take_outgoing()
+  /// drops replies from other generations.
   struct Outgoing {
     Message message;
     Bytes payload;
     std::uint64_t generation = 0;
   };
   std::vector<Outgoing> take_outgoing(std::uint64_t generation) EXCLUDES(mutex_);
-  /// Since when this copy is known to be behind: arrival of the oldest item not processed, or a failure not
-  /// healed.
+  /// Arrival time of the oldest frame that is unprocessed or has an unresolved failure; nullopt if none.
   std::optional<MonotonicTime> pending_since() const EXCLUDES(mutex_);
 
  private:
@@ -123,11 +121,11 @@ class DatabaseFeed : public std::enable_shared_from_this<DatabaseFeed> {
   FeedContext& context_;
   const std::string name_;
 
-  // Of the drain task, which runs once at a time.
+  // Used only by the drain task; at most one runs at a time.
   std::shared_ptr<storage::ReplicaDatabase> database_;
   Open open_ = Open::nothing;
   ChangeSet head_;
-  std::uint64_t received_ = 0;   // of the open change set's image
+  std::uint64_t received_ = 0;   // bytes of the open change set
   std::uint32_t page_size_ = 0;  // of the open snapshot
   Bytes scratch_;
   storage::ChecksumSummary summary_;  // while open_ is summary
@@ -142,21 +140,19 @@ class DatabaseFeed : public std::enable_shared_from_this<DatabaseFeed> {
   std::uint64_t queued_cost_ GUARDED_BY(mutex_) = 0;
   bool running_ GUARDED_BY(mutex_) = false;
   bool abort_ GUARDED_BY(mutex_) = false;
-  bool touched_ GUARDED_BY(mutex_) = false;  // something was queued since the last restart
+  bool touched_ GUARDED_BY(mutex_) = false;  // a frame was queued since the last restart
   bool syncing_ GUARDED_BY(mutex_) = false;
-  bool awaited_ GUARDED_BY(mutex_) =
-      false;  // commits on the primary wait until what is applied here is synced
-  std::uint64_t lineage_ GUARDED_BY(mutex_) =
-      0;  // counts snapshots: what was durable before one says nothing after it
+  bool awaited_ GUARDED_BY(mutex_) = false;       // commits on the primary wait for this replica's syncs
+  std::uint64_t lineage_ GUARDED_BY(mutex_) = 0;  // counts snapshots; each invalidates earlier syncs
   std::shared_ptr<storage::ReplicaDatabase> shared_ GUARDED_BY(mutex_);  // database_, for sync
   bool told_ GUARDED_BY(mutex_) = false;
-  bool progressed_ GUARDED_BY(mutex_) = true;  // something was applied since the last failure
+  bool progressed_ GUARDED_BY(mutex_) = true;  // a change was applied since the last content error
   std::optional<MonotonicTime> working_on_ GUARDED_BY(mutex_);
   std::optional<MonotonicTime> failing_since_ GUARDED_BY(mutex_);
   Status status_ GUARDED_BY(mutex_);
 };
 
-/// The part of a frame's window cost that counts: only frames about content do.
+/// The window cost of a frame in bytes; 0 unless the frame concerns database content.
 std::uint64_t content_cost(const Message& message, std::size_t payload);
 
 }  // namespace sluice::replication

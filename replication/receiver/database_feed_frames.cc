@@ -11,8 +11,7 @@
 namespace sluice::replication {
 namespace {
 
-constexpr std::size_t kMostAnswers =
-    4;  // a primary asks for the next page checksums when it has the last ones
+constexpr std::size_t kMostAnswers = 4;  // a correct primary waits for each reply before its next request
 
 Error broken(std::string what) {
   return make_error(Errc::protocol, std::move(what));
@@ -22,7 +21,7 @@ Error broken(std::string what) {
 
 Result<void> DatabaseFeed::handle(const Item& item) {
   if (!item.payload_intact)
-    return make_error(Errc::corrupt, "a payload arrived damaged (its CRC does not fit)");
+    return make_error(Errc::corrupt, "a frame payload arrived damaged (CRC mismatch)");
   const Message& message = item.message;
   if (const auto* m = std::get_if<DatabaseUnknown>(&message)) return discard(*m);
   if (!database_) TRY(open_database());
@@ -44,7 +43,7 @@ Result<void> DatabaseFeed::handle(const Item& item) {
     if (open_ == Open::snapshot) abort_open();
     return {};
   }
-  return broken(fmt::format("a {} frame is not about a database's content", kind_name(message)));
+  return broken(fmt::format("unexpected {} frame in a database stream", kind_name(message)));
 }
 
 Result<void> DatabaseFeed::open_database() {
@@ -54,8 +53,8 @@ Result<void> DatabaseFeed::open_database() {
 
 Result<void> DatabaseFeed::discard(const DatabaseUnknown& unknown) {
   abort_open();
-  LOG_WARN("the primary has no database {}; this node's copy is put away in lost+found", name_);
-  // When that fails it is still here, and is announced again with the next connection.
+  LOG_WARN("the primary has no database {}; moving this node's copy to lost+found", name_);
+  // On failure the database remains, and the next connection announces it again.
   TRY(context_.replica.discard(name_,
                                {unknown.upper.primary_epoch, unknown.upper.primary, {}, {}, {}, false}));
   database_ = nullptr;
@@ -77,7 +76,7 @@ Result<void> DatabaseFeed::change_set(const ChangeSet& head, ByteView image) {
 }
 
 Result<void> DatabaseFeed::begin_change_set(const ChangeSet& head) {
-  if (open_ != Open::nothing) return broken("a change set begins inside another one or a snapshot");
+  if (open_ != Open::nothing) return broken("received a change set inside another change set or a snapshot");
   storage::IncomingChangeSet incoming;
   incoming.epoch = head.epoch;
   incoming.pre = head.pre;
@@ -94,25 +93,26 @@ Result<void> DatabaseFeed::begin_change_set(const ChangeSet& head) {
 }
 
 Result<void> DatabaseFeed::change_set_data(std::uint64_t offset, ByteView bytes) {
-  if (open_ != Open::change_set) return broken("a piece of a change set that did not begin");
-  if (offset != received_) return broken(fmt::format("a piece at {} where {} was next", offset, received_));
-  if (bytes.size() > head_.length - received_) return broken("more of a change set than was announced");
+  if (open_ != Open::change_set) return broken("received data for a change set that did not begin");
+  if (offset != received_)
+    return broken(fmt::format("received change set data at offset {}, expected {}", offset, received_));
+  if (bytes.size() > head_.length - received_) return broken("change set exceeds its announced length");
   TRY(database_->change_set_bytes(bytes));
   received_ += bytes.size();
   return {};
 }
 
 Result<void> DatabaseFeed::end_change_set(Txid txid) {
-  if (open_ != Open::change_set) return broken("the end of a change set that did not begin");
+  if (open_ != Open::change_set) return broken("received the end of a change set that did not begin");
   if (received_ != head_.length || txid != head_.post.txid)
-    return broken("a change set ends before all of it came");
-  // Finished or failed, it is not open any more: finish cleans up after itself.
+    return broken("change set ended early or with the wrong TXID");
+  // finish_change_set() cleans up on failure, so no abort is needed.
   open_ = Open::nothing;
   return database_->finish_change_set();
 }
 
 Result<void> DatabaseFeed::summary(const Item& item) {
-  if (open_ == Open::change_set) return broken("an summary is asked for inside a change set");
+  if (open_ == Open::change_set) return broken("summary requested inside a change set");
   abort_open();
   open_ = Open::summary;
   summary_ = {};
@@ -123,10 +123,10 @@ Result<void> DatabaseFeed::summary(const Item& item) {
 }
 
 Result<void> DatabaseFeed::page_sums(const PageSumsRequest& request, std::uint64_t generation) {
-  if (open_ != Open::nothing) return broken("page checksums are asked for inside of something else");
+  if (open_ != Open::nothing) return broken("page checksums requested during another transfer");
   {
     MutexLock lock(mutex_);
-    if (outgoing_.size() >= kMostAnswers) return broken("more page checksums are asked for than are taken");
+    if (outgoing_.size() >= kMostAnswers) return broken("too many pending page checksum requests");
   }
   std::vector<std::uint64_t> sums(request.count);
   TRY(database_->summary_page_sums(request.first, sums));
@@ -145,9 +145,9 @@ Result<void> DatabaseFeed::snapshot_begin(const SnapshotBegin& begin) {
 }
 
 Result<void> DatabaseFeed::snapshot_pages(const SnapshotPages& pages, ByteView payload) {
-  if (open_ != Open::snapshot) return broken("pages of a snapshot that did not begin");
+  if (open_ != Open::snapshot) return broken("received pages outside a snapshot");
   if (pages.raw_length != pages.pgnos.size() * page_size_)
-    return broken("snapshot pages of another page size");
+    return broken("snapshot pages have the wrong page size");
   ByteView content = payload;
   if (pages.lz4) {
     scratch_.resize(pages.raw_length);
@@ -155,7 +155,7 @@ Result<void> DatabaseFeed::snapshot_pages(const SnapshotPages& pages, ByteView p
         reinterpret_cast<const char*>(payload.data()), reinterpret_cast<char*>(scratch_.data()),
         static_cast<int>(payload.size()), static_cast<int>(pages.raw_length));
     if (size < 0 || static_cast<std::uint32_t>(size) != pages.raw_length) {
-      return broken("snapshot pages that do not decompress");
+      return broken("cannot decompress snapshot pages");
     }
     content = scratch_;
   }
@@ -167,8 +167,8 @@ Result<void> DatabaseFeed::snapshot_pages(const SnapshotPages& pages, ByteView p
 }
 
 Result<void> DatabaseFeed::snapshot_end(const SnapshotDone& end) {
-  if (open_ != Open::snapshot) return broken("the end of a snapshot that did not begin");
-  if (end.commit != 0 && end.page_size != page_size_) return broken("a snapshot ends with another page size");
+  if (open_ != Open::snapshot) return broken("received SnapshotEnd outside a snapshot");
+  if (end.commit != 0 && end.page_size != page_size_) return broken("page size changed during a snapshot");
   open_ = Open::nothing;
   const Result<void> finished =
       database_->finish_snapshot({end.pos, end.epoch, end.page_size, end.commit, end.timestamp_ms});

@@ -22,7 +22,7 @@ class Puller final : public UpstreamSession::Owner {
     loop_.run([this] {
       if (dialer_) dialer_->cancel();
       dialer_ = nullptr;
-      if (session_) session_->close("the databases are here");
+      if (session_) session_->close("the fetch has ended");
       session_ = nullptr;
     });
     gate_.close();
@@ -85,7 +85,7 @@ class Puller final : public UpstreamSession::Owner {
 
   const Feeds& feeds() const override { return feeds_; }
   std::shared_ptr<DatabaseFeed> feed(const std::string& name) override {
-    auto& feed = feeds_[name];  // one that was not asked for is not sent either
+    auto& feed = feeds_[name];  // the member sends only requested databases
     if (!feed) feed = std::make_shared<DatabaseFeed>(context_, name, nullptr);
     return feed;
   }
@@ -111,7 +111,7 @@ class Puller final : public UpstreamSession::Owner {
   EventLoop loop_;
   TaskGate gate_;
   FeedContext context_;
-  // Loop thread, but before it begins.
+  // Loop thread only, once run() has posted connect().
   Feeds feeds_;
   std::shared_ptr<Dialer> dialer_;
   std::unique_ptr<UpstreamSession> session_;

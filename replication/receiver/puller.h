@@ -1,5 +1,5 @@
-// Fetches databases from another member while nobody is the primary (decision 0009, step 4): over a stream
-// like a replica's, but only those that are asked for, and from a node that need not be the primary.
+// Fetches selected databases from another member before this node becomes the primary (decision 0009, step
+// 4). Uses the replication stream; the member need not be a primary.
 #pragma once
 
 #include <map>
@@ -13,12 +13,11 @@
 
 namespace sluice::replication {
 
-/// `source`: as for a subscriber; primary_url is the member's, pull_for the epoch that this node is about to
-/// begin. Returns when every one of `databases` is at least where the member was when it was asked, durably;
-/// what only this node had of them is kept before (storage/divergence/diverged.h). No subscriber may work on
-/// `replica` meanwhile. Errc::deadline; Errc::unavailable: not reachable, or it broke off (asking again goes
-/// on where it was); Errc::not_found: the member lacks one; Errc::stale_epoch: a later epoch was promised
-/// here.
+/// Blocks until each of `databases` has durably reached the position that the member had at the request.
+/// Diverged local transactions are saved first (storage/divergence/diverged.h). `source.primary_url` is the
+/// member's URL, `source.pull_for` the new epoch. No subscriber may use `replica` concurrently.
+/// Errors: Errc::deadline; Errc::unavailable if the connection fails (a retry resumes); Errc::not_found if
+/// the member lacks a database; Errc::stale_epoch if this node has promised a later epoch.
 Result<void> pull_databases(storage::Replica& replica, Clock& clock, ThreadPool& pool,
                             const SubscriberOptions& source, const std::vector<std::string>& databases,
                             MonotonicTime deadline);

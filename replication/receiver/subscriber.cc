@@ -12,7 +12,7 @@ namespace sluice::replication {
 namespace {
 
 constexpr auto kStableAfter =
-    std::chrono::seconds(2);  // a connection that lived that long resets the backoff
+    std::chrono::seconds(2);  // a connection that lasts this long resets the backoff
 
 std::int64_t to_ms(Duration duration) {
   return std::chrono::duration_cast<std::chrono::milliseconds>(duration).count();
@@ -98,8 +98,8 @@ class SubscriberImpl final : public Subscriber, public UpstreamSession::Owner {
   SubscriberStatus status_ GUARDED_BY(mutex_);
   Unserved unserved_ GUARDED_BY(mutex_);
   bool ever_synced_ GUARDED_BY(mutex_) = false;
-  Duration primary_behind_ GUARDED_BY(mutex_){};   // what it said it has not sent yet
-  MonotonicTime known_synced_ GUARDED_BY(mutex_);  // content is at least as new as the primary's was then
+  Duration primary_behind_ GUARDED_BY(mutex_){};   // from the last Heartbeat::behind_ms
+  MonotonicTime known_synced_ GUARDED_BY(mutex_);  // all commits before this time are applied
 };
 
 void SubscriberImpl::connect() {
@@ -120,7 +120,7 @@ void SubscriberImpl::connected(Dialer::Upgraded upgraded) {
   session_->start(std::move(upgraded.socket), std::move(upgraded.early));
 }
 
-// Logged once for each cause, however often it is tried.
+// Schedules a reconnect. Logs the error unless it repeats the previous one.
 void SubscriberImpl::failed(const Error& error) {
   if (error.message != logged_error_) {
     LOG_WARN("stream from {}: {}; trying again", options_.primary_url, error.message);
@@ -150,7 +150,7 @@ void SubscriberImpl::on_news(std::shared_ptr<DatabaseFeed> feed) {
     if (session_) {
       session_->news(*feed);
     } else {
-      feed->status();  // heard, and of no use now
+      feed->status();  // re-arms the notification
     }
   });
 }
@@ -174,7 +174,7 @@ void SubscriberImpl::session_welcomed(const Welcome& welcome) {
 
 void SubscriberImpl::note_chain(std::string_view primary_hostname, const NodePath& path,
                                 const Unserved& unserved) {
-  // Nodes of an older version say nothing of this, and are primaries.
+  // Nodes of older versions send no path and are always primaries.
   status_.primary_hostname = path.size() <= 1 ? status_.upstream_hostname : std::string(primary_hostname);
   status_.path = path;
   unserved_ = unserved;
@@ -211,16 +211,15 @@ void SubscriberImpl::session_holds_all(const Upper& upper) {
 void SubscriberImpl::session_adopted(const Upper& upper, const Result<void>& noted) {
   if (noted.has_error() && noted.error().message != logged_error_) {
     logged_error_ = noted.error().message;
-    LOG_ERROR("epoch {} could not be noted as adopted, trying again: {}", upper.primary_epoch, logged_error_);
+    LOG_ERROR("cannot record epoch {} as adopted, trying again: {}", upper.primary_epoch, logged_error_);
   }
-  if (!noted.has_error())
-    LOG_INFO("everything that the primary had when epoch {} began is here", upper.primary_epoch);
+  if (!noted.has_error()) LOG_INFO("caught up to the start of epoch {}", upper.primary_epoch);
   if (session_) session_->adopted(upper, !noted.has_error());
 }
 
 void SubscriberImpl::session_heartbeat(const Heartbeat& heartbeat) {
   MutexLock lock(mutex_);
-  // A number from the network: bounded before it is calculated with.
+  // Clamp the untrusted value to prevent overflow.
   primary_behind_ =
       std::chrono::milliseconds(std::min<std::uint64_t>(heartbeat.behind_ms, std::uint64_t{1} << 40));
   status_.epoch = std::max(status_.epoch, heartbeat.adopted);
@@ -255,7 +254,7 @@ std::optional<std::string> SubscriberImpl::wanted_resync(const std::string& name
   return reason;
 }
 
-// Runs inside a call of the session, so it goes away later.
+// The session is the caller, so its destruction is deferred.
 void SubscriberImpl::session_ended(const Error& error) {
   {
     MutexLock lock(mutex_);
@@ -266,7 +265,7 @@ void SubscriberImpl::session_ended(const Error& error) {
   failed(error);
 }
 
-// While connected: what the primary has not sent, or what came and is not applied, whichever is older.
+// While connected: the age of the oldest change that is unsent, or received but not applied.
 Duration SubscriberImpl::lag(MonotonicTime now) const {
   Duration lag = primary_behind_;
   for (const auto& [name, feed] : feeds_)
@@ -305,7 +304,7 @@ void SubscriberImpl::stop() {
     if (dialer_) dialer_->cancel();
     dialer_ = nullptr;
     if (session_) session_->close("the replica is shutting down");
-    // What was begun is aborted before the gate closes; what is queued is dropped.
+    // close() dropped the queued frames and scheduled the aborts; this must precede closing the gate.
     session_ = nullptr;
   });
   gate_.close();

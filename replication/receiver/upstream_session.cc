@@ -11,11 +11,11 @@
 namespace sluice::replication {
 namespace {
 
-constexpr auto kSyncInterval = std::chrono::milliseconds(20);  // at most one sync a database in this time
+constexpr auto kSyncInterval = std::chrono::milliseconds(20);  // minimum time between a database's syncs
 constexpr auto kFirstRetry = std::chrono::milliseconds(100);
 constexpr auto kLastRetry = std::chrono::seconds(30);
-constexpr std::uint64_t kWindowSlack = 1024;   // frames that end a snapshot come without regard to the window
-constexpr std::size_t kMaxQueued = 64u << 20;  // answers that the primary has not read
+constexpr std::uint64_t kWindowSlack = 1024;   // frames that end a snapshot may exceed the window
+constexpr std::size_t kMaxQueued = 64u << 20;  // bytes of replies that the primary has not read
 constexpr std::size_t kMaxRetired = 1'000'000;
 
 Error from_wire(const ErrorFrame& frame) {
@@ -134,26 +134,26 @@ void UpstreamSession::handle_welcome(const Welcome& welcome) {
   }
   if (welcome.window_bytes == 0 || welcome.window_bytes > kMaxWindow) {
     return refuse(WireError::protocol,
-                  make_error(Errc::protocol, "the primary offers a window out of bounds"));
+                  make_error(Errc::protocol, "the primary's window size is out of range"));
   }
   welcomed_ = true;
   window_bytes_ = welcome.window_bytes;
   owner_.session_welcomed(welcome);
   if (adopted_) adopted(upper_, true);
-  // What ended meanwhile gave its news before anybody could use them.
+  // Feeds that became idle during the handshake sent notifications that news() ignored.
   for (auto& [name, entry] : links_)
     if (entry.was_busy) news(*entry.feed);
 }
 
-// From now on everything that comes is of this epoch, until it is over or the node above has come to another
-// one.
+// Binds the session to an epoch. All later frames belong to it, until it ends or the upstream node adopts
+// another.
 Result<void> UpstreamSession::take_epoch(const Welcome& welcome) {
   const storage::EpochNumbers numbers =
       owner_.epochs() != nullptr ? owner_.epochs()->numbers() : storage::EpochNumbers{};
   if (options_.pull_for) {
     if (welcome.version < kPullVersion) {
       return make_error(Errc::unsupported,
-                        fmt::format("{} speaks protocol {} and cannot give single databases: upgrade it",
+                        fmt::format("{} speaks protocol {}, which cannot fetch single databases: upgrade it",
                                     welcome.hostname, welcome.version));
     }
     upper_ = {*options_.pull_for, options_.node_id, true};
@@ -161,8 +161,9 @@ Result<void> UpstreamSession::take_epoch(const Welcome& welcome) {
   }
   newest_epoch_ = std::max(newest_epoch_, numbers.promised);
   if (welcome.epoch < newest_epoch_) {
-    return make_error(Errc::stale_epoch, fmt::format("the primary {} is of epoch {}, this node has seen {}",
-                                                     welcome.hostname, welcome.epoch, newest_epoch_));
+    return make_error(Errc::stale_epoch,
+                      fmt::format("the primary {} is at epoch {}, but this node has seen {}",
+                                  welcome.hostname, welcome.epoch, newest_epoch_));
   }
   const bool tells = welcome.version >= kPullVersion;
   upper_ = {welcome.epoch, welcome.path.empty() ? welcome.node_id : welcome.path.front(), tells};
@@ -173,11 +174,10 @@ Result<void> UpstreamSession::take_epoch(const Welcome& welcome) {
 }
 
 void UpstreamSession::refuse_circle() {
-  refuse(
-      WireError::self,
-      make_error(Errc::invalid_argument,
-                 "the node above gets its data from this very node: the primary URLs lead in a circle; one "
-                 "of these nodes must be the primary, or point to it"));
+  refuse(WireError::self,
+         make_error(Errc::invalid_argument,
+                    "the upstream node replicates from this node: the primary URLs form a circle; point one "
+                    "of these nodes to the primary, or make it the primary"));
 }
 
 void UpstreamSession::handle_streaming(Frame& frame) {
@@ -197,15 +197,16 @@ void UpstreamSession::handle_streaming(Frame& frame) {
     return adopt_if_due();
   }
   if (content_cost(message, 0) != 0) return handle_content(frame);
-  refuse(WireError::protocol,
-         make_error(Errc::protocol, fmt::format("the primary sent a {} frame, which does not belong here",
-                                                kind_name(message))));
+  refuse(
+      WireError::protocol,
+      make_error(Errc::protocol, fmt::format("the primary sent an unexpected {} frame", kind_name(message))));
 }
 
 void UpstreamSession::handle_start(const DatabaseStart& start) {
   const auto clean = storage::check_database_name(start.name);
   if (clean.has_error()) {
-    return refuse(WireError::protocol, with_context("the primary names a database wrongly", clean.error()));
+    return refuse(WireError::protocol,
+                  with_context("the primary sent an invalid database name", clean.error()));
   }
   if (links_.size() >= kMaxDatabases || retired_ids_.size() >= kMaxRetired) {
     return refuse(WireError::too_large, make_error(Errc::too_large, "the primary has too many databases"));
@@ -216,9 +217,9 @@ void UpstreamSession::handle_start(const DatabaseStart& start) {
   const bool again = entry.listening && entry.id == start.id;
   if (number_taken || again || start.attempt > entry.attempt) {
     return refuse(WireError::protocol,
-                  make_error(Errc::protocol, "the primary starts a database that it must not"));
+                  make_error(Errc::protocol, "the primary sent a duplicate or invalid DatabaseStart"));
   }
-  if (start.attempt < entry.attempt) return;  // overtaken by a request of ours
+  if (start.attempt < entry.attempt) return;  // superseded by a later resync request
   if (entry.id != 0 && entry.id != start.id) {
     by_id_.erase(entry.id);
     retired_ids_.insert(entry.id);
@@ -239,7 +240,7 @@ void UpstreamSession::handle_start(const DatabaseStart& start) {
   entry.foreign = start.snapshot;
   entry.feed->push(start, {}, true);
   if (start.snapshot) {
-    owner_.wanted_resync(start.name);  // this is it
+    owner_.wanted_resync(start.name);  // this snapshot satisfies any pending request
   } else {
     resync_if_wanted(start.name);
   }
@@ -253,7 +254,7 @@ void UpstreamSession::handle_unknown(const DatabaseUnknown& unknown) {
   entry.feed->push(unknown, {}, true);
   release_starting(entry);
   if (!entry.target) return;
-  // It was taken away while this node was catching up with it.
+  // The database was removed upstream while this node was catching up.
   entry.target.reset();
   --unsynced_;
   if (ready_ && unsynced_ == 0 && !std::exchange(synced_, true)) owner_.session_synced();
@@ -270,7 +271,7 @@ void UpstreamSession::handle_content(Frame& frame) {
                                                          kind_name(frame.message), id)));
   }
   Link& entry = *it->second;
-  if (!entry.listening) return;  // on its way before the primary heard that we start over
+  if (!entry.listening) return;  // sent before the primary received the resync request
   const std::uint64_t queued =
       entry.feed->push(std::move(frame.message), frame.payload, frame.payload_intact);
   if (queued <= window_bytes_ + kWindowSlack) return;
@@ -289,7 +290,7 @@ void UpstreamSession::news(DatabaseFeed& feed) {
     if (!status.busy) {
       entry.was_busy = false;
       entry.attempt = 1;
-      request_resync(feed.name(), false, "it was busy when this node connected");
+      request_resync(feed.name(), false, "the database was busy when this node connected");
     }
     return;
   }
@@ -305,7 +306,7 @@ void UpstreamSession::news(DatabaseFeed& feed) {
 }
 
 void UpstreamSession::acknowledge(Link& entry, const DatabaseFeed::Status& status) {
-  // What is on disk of another history says nothing of the primary's.
+  // A durable TXID from a different history must not be acknowledged.
   const Txid durable = is_foreign(entry, status) ? Txid(0) : status.durable;
   const Ack ack{entry.id, entry.attempt, durable, status.applied, status.consumed};
   const Ack& last = entry.acknowledged;
@@ -329,7 +330,7 @@ void UpstreamSession::send_outgoing(Link& entry) {
   }
   if (connection_->queued_bytes() <= kMaxQueued) return;
   refuse(WireError::protocol,
-         make_error(Errc::protocol, "the primary asks for more checksums than it reads"));
+         make_error(Errc::protocol, "the primary is not reading the checksums that it requested"));
 }
 
 void UpstreamSession::check_synced(Link& entry, const DatabaseFeed::Status& status) {
@@ -369,17 +370,17 @@ void UpstreamSession::handle_heartbeat(const Heartbeat& heartbeat) {
   const bool begun = ready_ || !by_id_.empty() || !retired_ids_.empty();
   if (!begun && owner_.epochs() != nullptr && heartbeat.adopted >= upper_.primary_epoch &&
       heartbeat.adopted != Epoch(0) && !heartbeat.path.empty()) {
-    // It waited until it had caught up itself.
+    // The upstream replica delayed streaming until it had caught up.
     upper_ = {heartbeat.adopted, heartbeat.path.front(), upper_.sends_history_samples};
     adoptable_ = true;
   }
-  // A replica that this one is connected to has come to another epoch, or to all of this one's: what it sends
-  // is that epoch's from a new beginning on.
+  // The upstream replica has adopted this or a later epoch since streaming began. Reconnect, so that the
+  // whole stream belongs to that epoch.
   if (heartbeat.adopted > upper_.primary_epoch ||
       (heartbeat.adopted == upper_.primary_epoch && !adoptable_ && owner_.epochs() != nullptr)) {
     return end(
         make_error(Errc::unavailable,
-                   fmt::format("the node above has adopted epoch {}; connecting anew", heartbeat.adopted)));
+                   fmt::format("the upstream node has adopted epoch {}; reconnecting", heartbeat.adopted)));
   }
   owner_.session_heartbeat(heartbeat);
 }
@@ -398,7 +399,7 @@ void UpstreamSession::resync_if_wanted(const std::string& name) {
   request_resync(name, true, *reason);
 }
 
-// Only this database starts over; the others go on.
+// Restarts this database's stream only.
 void UpstreamSession::handle_failure(Link& entry, const DatabaseFeed::Failure& failure) {
   const std::string& name = entry.feed->name();
   if (failure.error.code == Errc::stale_epoch) {
@@ -442,7 +443,7 @@ void UpstreamSession::sync_later(Link& entry) {
 void UpstreamSession::heartbeat() {
   const auto timeout = std::chrono::milliseconds(options_.peer_timeout_ms);
   if (clock_.now() - connection_->last_heard() > timeout) {
-    return end(make_error(Errc::deadline, fmt::format("nothing was heard from the primary for {} ms",
+    return end(make_error(Errc::deadline, fmt::format("received nothing from the primary for {} ms",
                                                       options_.peer_timeout_ms)));
   }
   if (connection_->write_stalled() > std::chrono::milliseconds(options_.stall_timeout_ms)) {
@@ -450,7 +451,7 @@ void UpstreamSession::heartbeat() {
                           fmt::format("the primary has read nothing for {} ms", options_.stall_timeout_ms)));
   }
   if (const auto* epochs = owner_.epochs(); epochs != nullptr && welcomed_) {
-    // The primary learns of it, even when it has nothing to send.
+    // Checked here so that even an idle primary learns that its epoch has ended.
     if (const auto valid = epochs->check(upper_.primary_epoch); valid.has_error())
       return refuse(WireError::stale_epoch, valid.error());
   }
@@ -500,8 +501,7 @@ void UpstreamSession::close(const std::string& reason) {
   finish();
 }
 
-// What is queued of this connection is dropped, what was begun is aborted: the next connection starts from
-// the log.
+// Drops queued frames and aborts partial transfers. The next connection resumes from the logged position.
 void UpstreamSession::finish() {
   ended_ = true;
   heartbeat_timer_.cancel();

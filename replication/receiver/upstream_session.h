@@ -1,5 +1,5 @@
-// One connection to the primary, seen from the replica: handshake, frames to the databases' feeds,
-// acknowledgements, requests to resynchronise. Loop thread only.
+// The replica's side of one connection. Performs the handshake, routes frames to the database feeds, and
+// sends acknowledgements and resync requests. Loop thread only.
 #pragma once
 
 #include <map>
@@ -19,7 +19,7 @@ using Feeds = std::map<std::string, std::shared_ptr<DatabaseFeed>>;
 
 class UpstreamSession : public Connection::Handler {
  public:
-  /// What the session needs of the subscriber.
+  /// Callbacks to the subscriber or puller.
   class Owner {
    public:
     virtual ~Owner() = default;
@@ -29,18 +29,17 @@ class UpstreamSession : public Connection::Handler {
     virtual void session_welcomed(const Welcome& welcome) = 0;
     /// Connected and caught up with every database since connecting.
     virtual void session_synced() = 0;
-    /// nullptr: this node promises and adopts nothing.
+    /// Returns nullptr if this node does not track epochs.
     virtual storage::EpochStore* epochs() = 0;
-    /// All of the starting content of this epoch is on disk: to be noted durably, then adopted() is to be
-    /// called.
+    /// The epoch's starting content is on disk. The owner must record that durably, then call adopted().
     virtual void session_holds_all(const Upper& upper) = 0;
-    /// While pulling: the node above does not have the database.
+    /// While pulling: the source node does not have the database.
     virtual void session_lacks(const std::string& /*name*/) {}
     virtual void session_heartbeat(const Heartbeat& heartbeat) = 0;
     virtual void session_resync() = 0;
-    /// Why the database is to be compared with the primary's; taken back by asking. nullopt: it is not.
+    /// Removes and returns the reason for a pending resync request; nullopt if there is none.
     virtual std::optional<std::string> wanted_resync(const std::string& name) = 0;
-    /// The last call; the session must not be destroyed inside.
+    /// The final callback. It must not destroy the session.
     virtual void session_ended(const Error& error) = 0;
   };
 
@@ -50,11 +49,11 @@ class UpstreamSession : public Connection::Handler {
   void start(UniqueFd socket, Bytes early);
   /// The status of `feed` changed.
   void news(DatabaseFeed& feed);
-  /// Asks for it if the database's stream runs; else that is done when it starts.
+  /// Sends a pending resync request, now if the database's stream is running, otherwise when it starts.
   void resync_if_wanted(const std::string& name);
-  /// Noted, or (a full disk) to be tried again. The primary is told.
+  /// If the adoption was recorded (`noted`), informs the primary. Otherwise the next heartbeat retries.
   void adopted(const Upper& upper, bool noted);
-  /// Says goodbye and closes. The owner is not told.
+  /// Sends Goodbye and closes the connection without notifying the owner.
   void close(const std::string& reason);
   /// Bytes on the wire since the last call.
   struct Traffic {
@@ -66,16 +65,16 @@ class UpstreamSession : public Connection::Handler {
  private:
   struct Link {
     std::shared_ptr<DatabaseFeed> feed;
-    std::uint32_t id = 0;  // 0: the primary has not named it yet
+    std::uint32_t id = 0;  // 0 until the primary assigns one
     std::uint32_t attempt = 0;
-    bool listening = false;  // DatabaseStart of `attempt` has come
-    bool was_busy = false;   // at the handshake: its position is told later
+    bool listening = false;  // DatabaseStart for `attempt` has arrived
+    bool was_busy = false;   // busy at the handshake, so its position is sent later
     std::uint64_t generation = 0;
-    std::optional<Txid> target;    // to be applied before this node counts as synced
-    std::optional<Txid> starting;  // to be durable before this node has adopted the epoch
-    bool foreign = false;          // what is applied is of another history: a snapshot comes first
+    std::optional<Txid> target;    // must be applied before this node counts as synced
+    std::optional<Txid> starting;  // must be durable before this node adopts the epoch
+    bool foreign = false;          // the local history may differ until a snapshot is installed
     Ack acknowledged;
-    int failures = 0;  // in a row
+    int failures = 0;  // consecutive
     Txid applied_at_failure;
     std::unique_ptr<Timer> retry;
   };
@@ -124,15 +123,15 @@ class UpstreamSession : public Connection::Handler {
   std::uint64_t window_bytes_ = 0;
   Traffic taken_;
   Epoch newest_epoch_;
-  Upper upper_;             // whose content comes
-  bool adoptable_ = false;  // the node above had adopted the epoch when this one connected
+  Upper upper_;             // origin of the stream's content
+  bool adoptable_ = false;  // the upstream node adopted the epoch before streaming began
   bool adopting_ = false;
   bool adopted_ = false;
-  std::size_t unheld_ = 0;  // links with a starting
+  std::size_t unheld_ = 0;  // links with `starting` set
   std::map<std::string, Link> links_;
   std::unordered_map<std::uint32_t, Link*> by_id_;
   std::unordered_set<std::uint32_t> retired_ids_;
-  std::size_t unsynced_ = 0;  // links with a target
+  std::size_t unsynced_ = 0;  // links with `target` set
   std::unordered_set<DatabaseFeed*> sync_due_;
   Timer sync_timer_;
   Timer heartbeat_timer_;

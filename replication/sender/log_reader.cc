@@ -12,7 +12,7 @@ namespace {
 
 using storage::ChangeLog;
 
-// Largest piece in one frame; leaves room for others in a window of any size.
+// Largest payload in one frame, in bytes.
 constexpr std::uint64_t kMaxPiece = 256 * 1024;
 
 ChangeSet head_of(const storage::RecordInfo& info, std::uint32_t id, bool whole) {
@@ -41,7 +41,7 @@ class Reader {
   }
 
  private:
-  // False: budget used up.
+  // Returns false if the budget is exhausted.
   Result<bool> send_piece() {
     Cursor& cursor = piece_.cursor;
     const storage::RecordInfo& info = cursor.current->info;
@@ -59,10 +59,10 @@ class Reader {
     return true;
   }
 
-  // False: nothing more that is durable, or budget used up, or a snapshot is needed.
+  // Returns false if no durable change set remains, the budget is exhausted, or a snapshot is needed.
   Result<bool> next_change_set() {
     Cursor& cursor = piece_.cursor;
-    // I2: only what is durable leaves the node.
+    // I2: only durable change sets leave the node.
     if (cursor.sent.txid >= log_.durable()) {
       piece_.needs_snapshot = log_.position_at(cursor.sent.txid) != cursor.sent && cursor.sent != Pos{};
       return false;
@@ -70,8 +70,7 @@ class Reader {
     if (left_ < kMinBudget) return budget_used();
     auto handle = log_.find(cursor.sent.txid.next());
     if (handle.has_error() && handle.error().code != Errc::not_found) return handle.error();
-    // The record must follow what was sent exactly; anything else (rebased, or fallen off the log) is a
-    // snapshot's case.
+    // The record must start exactly at the cursor. If the log was rebased or trimmed, send a snapshot.
     if (handle.has_error() || handle->info.pre != cursor.sent ||
         handle->info.min_txid != cursor.sent.txid.next()) {
       piece_.needs_snapshot = true;
@@ -85,7 +84,7 @@ class Reader {
       finish(handle->info);
       return true;
     }
-    // Something is there already: let the next turn have it in one piece, if it can be.
+    // The batch is not empty, so defer this change set: the next batch may fit it in one frame.
     if (length <= kMaxPiece && !piece_.frames.empty()) return budget_used();
     append(head_of(handle->info, id_, false), {});
     cursor.current = std::move(*handle);

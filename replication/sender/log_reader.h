@@ -1,5 +1,4 @@
-// Turns a database's change log into frames: where a replica's stream stands, and the next piece of it. File
-// reads only; runs on the disk pool.
+// Reads a database's change log and encodes it as frames. Blocks on file reads; runs on the disk pool.
 #pragma once
 
 #include <cstdint>
@@ -10,35 +9,34 @@
 
 namespace sluice::replication {
 
-/// Where the stream of one database to one replica stands.
+/// The position of one database's stream to one replica.
 struct Cursor {
   Pos sent;  ///< position after the last change set that was sent completely
   /// The change set that is being sent in pieces.
   std::optional<storage::ChangeLog::Handle> current;
-  std::uint64_t offset = 0;            ///< of its image, sent
+  std::uint64_t offset = 0;            ///< bytes of `current` already sent
   std::int64_t sent_timestamp_ms = 0;  ///< of the last change set sent completely
 };
 
-/// One turn of a database: whole frames.
+/// The result of one read_log() call. Contains only whole frames.
 struct LogPiece {
   Bytes frames;
-  std::uint64_t cost = 0;  ///< of the frames, in window bytes
-  Cursor cursor;           ///< afterwards
-  bool more = false;       ///< there is more that is durable
-  bool needs_snapshot =
-      false;  ///< the log does not continue the cursor (what was read before that is in `frames`)
-  std::optional<Error> damage;  ///< why, if the log is damaged there: it will never continue
+  std::uint64_t cost = 0;       ///< of the frames, in window bytes
+  Cursor cursor;                ///< after `frames`
+  bool more = false;            ///< more durable data remains
+  bool needs_snapshot = false;  ///< the log cannot continue after `frames`
+  std::optional<Error> damage;  ///< set if the cause is log corruption, which is permanent
 };
 
-/// Can the log continue from `pos`? False: a snapshot is needed.
+/// True if the log can continue from `pos`. Otherwise the replica needs a snapshot.
 bool can_continue(const storage::Database& database, const Pos& pos);
 
-/// Smallest `budget` that read_log makes use of.
+/// Smallest `budget` for which read_log() sends data.
 inline constexpr std::uint64_t kMinBudget = 4096;
 
-/// Frames for database number `id` from `cursor` on: of durable change sets only (I2), costing `budget`
-/// window bytes at most (nothing below kMinBudget). A change set that fits is one frame; a larger one goes in
-/// pieces. Several small ones are batched. Errors: reading the log failed, and may succeed later.
+/// Encodes the durable change sets (I2) after `cursor` as frames for database `id`, using at most `budget`
+/// window bytes. Batches small change sets, one frame each, and splits large ones. An error means that a log
+/// read failed; a retry may succeed.
 Result<LogPiece> read_log(const storage::Database& database, std::uint32_t id, Cursor cursor,
                           std::uint64_t budget);
 

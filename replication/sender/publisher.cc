@@ -16,8 +16,7 @@ constexpr std::size_t kMaxReplicas = 256;
 constexpr std::size_t kSnapshotThreads = 2;
 constexpr std::uint64_t kTailBudget = 64 * 1024;  // read in the committing thread, from the page cache
 constexpr std::uint64_t kMinWindow = 256 * 1024;
-constexpr std::size_t kMaxPostedTails =
-    256;  // when the loop does not come after, replicas read for themselves
+constexpr std::size_t kMaxPostedTails = 256;  // beyond this backlog, each stream reads the log itself
 
 PublisherOptions checked(PublisherOptions options) {
   options.window_bytes = std::clamp(options.window_bytes, kMinWindow, kMaxWindow);
@@ -28,10 +27,10 @@ PublisherOptions checked(PublisherOptions options) {
   return options;
 }
 
-// Where the shared reading of a database's newest change sets stands.
+// The cursor for reading a database's newest change sets once for all replicas.
 struct Tail {
   Mutex mutex;
-  std::optional<Pos> sent GUARDED_BY(mutex);  // nullopt: not known, the replicas' own streams go on
+  std::optional<Pos> sent GUARDED_BY(mutex);  // nullopt if unknown: each stream reads the log itself
 };
 
 struct Entry {
@@ -53,7 +52,7 @@ class PublisherImpl final : public Publisher, public ReplicaSession::Owner {
   std::vector<ReplicaStatus> replicas() const override EXCLUDES(mutex_);
   void database_added(const std::string& name) override EXCLUDES(mutex_);
   void stop() override EXCLUDES(mutex_);
-  void on_appended(storage::Database&) override {}  // I2: not before it is durable
+  void on_appended(storage::Database&) override {}  // I2: wait for on_durable()
   void on_durable(storage::Database& database) override EXCLUDES(mutex_);
   void on_removed(const std::string& name) override EXCLUDES(mutex_);
 
@@ -94,7 +93,7 @@ void PublisherImpl::accept(UniqueFd socket, Bytes early, std::string peer) {
     MutexLock lock(mutex_);
     if (draining_) return;
   }
-  // Counted from here on, so that nothing that becomes durable later is missed.
+  // Count the connection now, so that on_durable() skips no later change set.
   ++connections_;
   auto fd = std::make_shared<UniqueFd>(std::move(socket));
   loop_.post([this, fd, early = std::move(early), peer = std::move(peer)]() mutable {
@@ -102,7 +101,8 @@ void PublisherImpl::accept(UniqueFd socket, Bytes early, std::string peer) {
     {
       MutexLock lock(mutex_);
       if (draining_ || sessions_.size() >= kMaxReplicas) {
-        if (!draining_) LOG_WARN("replica {} turned away: {} are connected", peer, sessions_.size());
+        if (!draining_)
+          LOG_WARN("replica {} rejected: the limit of {} replicas is reached", peer, sessions_.size());
         --connections_;
         return;
       }
@@ -112,14 +112,14 @@ void PublisherImpl::accept(UniqueFd socket, Bytes early, std::string peer) {
   });
 }
 
-// Runs inside a call of the session, so it goes away later.
+// The session is the caller, so its destruction is deferred.
 void PublisherImpl::session_ended(ReplicaSession& session) {
   loop_.post([this, gone = session.shared_from_this()] {
     bool left = false;
     {
       MutexLock lock(mutex_);
       connections_ -= std::erase(sessions_, gone);
-      // Unless it has connected again meanwhile.
+      // The replica may have reconnected already.
       const auto same = [&](const auto& other) { return other->node_id() == gone->node_id(); };
       left = std::none_of(sessions_.begin(), sessions_.end(), same);
     }
@@ -146,7 +146,7 @@ std::vector<std::shared_ptr<Tracked>> PublisherImpl::all_databases() {
   return all;
 }
 
-// Called with whatever lock the caller holds (the commit lock, in a rebase), so nothing here waits for one.
+// The caller may hold database locks (the commit lock, in a rebase), so this must not wait for them.
 void PublisherImpl::on_durable(storage::Database& database) {
   if (connections_ == 0) return;
   Entry entry;
@@ -160,8 +160,8 @@ void PublisherImpl::on_durable(storage::Database& database) {
   wake_later(database.name());
 }
 
-// The short way for small change sets: read here, once for all replicas, and one hop to the sockets. False:
-// the replicas' streams have to read for themselves.
+// Fast path for small change sets: reads them on this thread, once for all replicas, and posts them to the
+// loop. Returns false if each stream must read the log itself.
 bool PublisherImpl::send_tail(const Entry& entry) {
   Tail& tail = *entry.tail;
   if (!tail.mutex.try_lock()) return false;
@@ -230,14 +230,14 @@ void PublisherImpl::database_added(const std::string& name) {
   {
     MutexLock lock(mutex_);
     if (stopped_) return;
-    // Rebased, perhaps: the shared tail must not go on from the old position.
+    // The database may have been rebased, so reset the shared cursor.
     const auto it = databases_.find(name);
     if (it != databases_.end()) it->second.tail = std::make_shared<Tail>();
   }
   wake_later(name);
 }
 
-// Only on a replica, whose primary does not have it: those below are told.
+// Called only on a replica whose primary lacks the database. Forwards the removal downstream.
 void PublisherImpl::on_removed(const std::string& name) {
   {
     MutexLock lock(mutex_);
@@ -266,8 +266,7 @@ std::vector<ReplicaStatus> PublisherImpl::replicas() const {
   return all;
 }
 
-// Replicas that are connected get what was committed last: a clean stop leaves nothing behind that only this
-// node has.
+// Waits for connected replicas to receive the last commits, so that none exists only on this node.
 void PublisherImpl::drain() {
   loop_.post([this] {
     Sessions sessions;

@@ -1,5 +1,5 @@
-// Primary side of replication: serves streams to replicas. One TCP connection a replica; databases flow
-// independently on it (chunked, with a window each). Protocol: docs/FORMATS.md, proto/stream.proto.
+// Primary side of replication. Each replica has one TCP connection, on which databases are multiplexed in
+// chunks with a flow-control window each. Protocol: docs/internals/formats.md, proto/stream.proto.
 #pragma once
 
 #include <cstdint>
@@ -30,22 +30,22 @@ struct Holds {
 struct PublisherOptions {
   std::string hostname;
   Epoch epoch{1};
-  /// A node below has promised, or seen, an epoch after this primary's: this one is over. May be called
-  /// again. On the publisher's thread, until stop() returns; must not block.
+  /// Called when a replica has promised or seen a later epoch, which ends this primary's epoch. May be called
+  /// repeatedly, on the publisher's thread, until stop() returns. Must not block.
   std::function<void(Epoch)> later_epoch{};
-  /// For counting who has a commit. Likewise. Each member's `durable` only grows, but after it has lost its
-  /// disk.
+  /// Reports members' durable positions, under the same rules as `later_epoch`. A member's `durable`
+  /// decreases only if it loses its disk.
   std::function<void(const Holds&)> holds{};
-  /// Set on a replica that serves replicas: what it knows of the nodes above it (`epoch` is then of no
-  /// meaning). Called on the publisher's thread, until stop() returns.
+  /// Set on a cascading replica, where it overrides `epoch`. Returns the upstream state. Called on the
+  /// publisher's thread until stop() returns.
   std::function<Upstream()> upstream;
-  std::uint32_t chunk_bytes = 256 * 1024;  ///< largest piece of one database before others get their turn
+  std::uint32_t chunk_bytes = 256 * 1024;  ///< most bytes that one database sends per turn
   std::uint64_t window_bytes = 8u << 20;   ///< unacknowledged bytes a database may have in flight
   int heartbeat_ms = 1000;
-  int peer_timeout_ms = 5000;     ///< nothing heard: the connection is closed
-  int stall_timeout_ms = 30'000;  ///< a peer that reads nothing; a snapshot of which nothing is acknowledged
-  Quorum* quorum = nullptr;       ///< a primary's: told what the replicas hold; outlives the publisher
-  int stop_wait_ms = 3000;        ///< stop() lets connected replicas confirm the last change sets so long
+  int peer_timeout_ms = 5000;     ///< disconnect a peer that is silent for this long
+  int stall_timeout_ms = 30'000;  ///< limit for a blocked socket or an unacknowledged snapshot
+  Quorum* quorum = nullptr;       ///< primary only: receives acknowledgements; must outlive the publisher
+  int stop_wait_ms = 3000;        ///< how long stop() waits for final acknowledgements
 };
 
 struct ReplicaDatabaseStatus {
@@ -58,31 +58,30 @@ struct ReplicaDatabaseStatus {
 struct ReplicaStatus {
   NodeId node_id;
   std::string hostname;
-  std::string url;  ///< of its API, as it says; may be empty
+  std::string url;  ///< advertised API URL; may be empty
   std::string address;
   Epoch promised;
-  Epoch adopted;  ///< this primary's epoch once it has all that was here when the epoch began; before that 0
-  std::int64_t connected_ms = 0;  ///< since, wall clock
+  Epoch adopted;  ///< this primary's epoch once the replica has its starting content, otherwise 0
+  std::int64_t connected_ms = 0;  ///< wall-clock time of connection
   std::vector<ReplicaDatabaseStatus> databases;
   std::uint64_t bytes_sent = 0;
   std::uint64_t bytes_received = 0;
-  std::optional<MonotonicTime>
-      confirmed{};  ///< all that was durable here then is on its disk; moves with its heartbeats
+  /// The replica has synced every commit that was durable here at this time. Advances with its heartbeats.
+  std::optional<MonotonicTime> confirmed{};
 };
 
-/// Set as the store's observer. Own thread for sockets; file work on `pool`. Thread-safe.
+/// Register it as the store's observer. Runs sockets on its own thread and file I/O on `pool`. Thread-safe.
 class Publisher : public storage::DatabaseObserver {
  public:
   static std::unique_ptr<Publisher> create(storage::Store& store, Clock& clock, ThreadPool& pool,
                                            PublisherOptions options);
-  /// Takes over a connection whose HTTP upgrade was answered with 101. `early`: bytes already read behind the
-  /// request.
+  /// Takes ownership of a connection after its HTTP upgrade (101). `early`: bytes read past the request.
   virtual void accept(UniqueFd socket, Bytes early, std::string peer) = 0;
   virtual std::vector<ReplicaStatus> replicas() const = 0;
-  /// A database appeared (or its position was rebased): tell the replicas.
+  /// Notifies replicas that a database was created or rebased.
   virtual void database_added(const std::string& name) = 0;
-  /// Waits at most stop_wait_ms until all connected replicas have confirmed everything that is durable here,
-  /// then closes all connections. Idempotent.
+  /// Waits up to stop_wait_ms for connected replicas to acknowledge all durable change sets, then closes all
+  /// connections. Idempotent.
   virtual void stop() = 0;
 };
 

@@ -8,8 +8,7 @@ namespace sluice::replication {
 
 namespace {
 
-constexpr auto kMembershipLook =
-    std::chrono::milliseconds(50);  // nothing tells that a node has become a member
+constexpr auto kMembershipLook = std::chrono::milliseconds(50);  // polled: membership has no change event
 
 }  // namespace
 
@@ -43,7 +42,7 @@ Result<void> Quorum::wait(const std::string& database, Txid txid, MonotonicTime 
   const unsigned needed = options_.needed(database);
   if (needed <= 1) return {};
   MutexLock lock(mutex_);
-  Holdings& holdings = databases_[database];  // stays where it is: nothing is ever erased
+  Holdings& holdings = databases_[database];  // stable reference: entries are never erased
   Waiter waiter{txid, {}};
   holdings.waiters.push_back(&waiter);
   ++waiting_;
@@ -60,7 +59,7 @@ Result<void> Quorum::wait(const std::string& database, Txid txid, MonotonicTime 
     return make_error(Errc::cancelled,
                       database + ": the node is stopping, and too few members have confirmed the commit");
   return make_error(Errc::deadline,
-                    fmt::format("{}: {} members have to hold a commit, and fewer have confirmed {} in time",
+                    fmt::format("{}: fewer than {} members confirmed commit {} in time; check the replicas",
                                 database, needed, txid));
 }
 

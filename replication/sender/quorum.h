@@ -1,5 +1,4 @@
-// Which members hold what durably, and the commits that wait for that
-// (docs/decisions/0010-quorum-commits.md).
+// Tracks each member's durable positions and blocks commits until a quorum has them (decision 0010).
 #pragma once
 
 #include <atomic>
@@ -15,32 +14,33 @@
 namespace sluice::replication {
 
 struct QuorumOptions {
-  /// How many members have to hold a commit of this database, the primary among them; up to 1: it waits for
-  /// nobody. Constant.
+  /// The number of members, including the primary, that must store a commit to this database. With 0 or 1,
+  /// commits do not wait. The result for a database must never change.
   std::function<unsigned(std::string_view database)> needed;
   Duration timeout = std::chrono::seconds(5);
-  /// Does this node count? Only who is asked before the next epoch may (decision 0009). Called with a lock
-  /// held; who counts once does so for good. Empty: all do.
+  /// True if the node counts towards the quorum. Only nodes that the next primary consults may count
+  /// (decision 0009). Called with a lock held. Once true for a node, it must stay true. If unset, all nodes
+  /// count.
   std::function<bool(NodeId)> is_member{};
 };
 
-/// Counts the other members' acknowledgements; the primary's own copy is its caller's business. Thread-safe.
+/// Counts the other members' acknowledgements. The caller syncs the primary's own copy. Thread-safe.
 class Quorum final : public storage::CommitGate {
  public:
   explicit Quorum(QuorumOptions options) : options_(std::move(options)) {}
 
-  /// `member` holds `database` up to `txid` on disk, in the history that this primary leads.
+  /// Records that `member` has synced `database` up to `txid` of this primary's history.
   void record(NodeId member, const std::string& database, Txid txid) EXCLUDES(mutex_);
-  /// It has left: what it may hold counts for no commit that is still waiting, unless it was enough already.
+  /// Drops a disconnected member's acknowledgements. Commits that already reached a quorum are unaffected.
   void forget(NodeId member) EXCLUDES(mutex_);
 
   bool gates(std::string_view database) const override { return options_.needed(database) > 1; }
   Duration timeout() const override { return options_.timeout; }
   Result<void> wait(const std::string& database, Txid txid, MonotonicTime deadline) override EXCLUDES(mutex_);
 
-  /// Commits that wait now.
+  /// The number of commits currently waiting.
   std::size_t waiting() const { return waiting_.load(std::memory_order_relaxed); }
-  /// Whoever waits, now or later, gets Errc::cancelled.
+  /// Makes current and future waits fail with Errc::cancelled.
   void stop() EXCLUDES(mutex_);
 
  private:
@@ -50,7 +50,7 @@ class Quorum final : public storage::CommitGate {
   };
   struct Holdings {
     std::map<NodeId, Txid> members;
-    Txid held;  ///< up to here enough members had it at one time; never goes back
+    Txid held;  ///< highest TXID that has reached a quorum; never decreases
     std::vector<Waiter*> waiters;
   };
 

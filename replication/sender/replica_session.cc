@@ -33,7 +33,7 @@ void ReplicaSession::wake(const std::shared_ptr<Tracked>& tracked) {
 }
 
 void ReplicaSession::database_removed(const std::string& name) {
-  if (phase_ != Phase::streaming) return;  // the list at the beginning will not have it
+  if (phase_ != Phase::streaming) return;  // begin_streams() will not list it
   sender_->remove(name);
   MutexLock lock(status_mutex_);
   databases_.erase(name);
@@ -49,7 +49,7 @@ void ReplicaSession::on_written() {
 
 void ReplicaSession::on_frame(Frame& frame) {
   if (!frame.payload_intact)
-    return refuse(WireError::protocol, "a payload arrived damaged (its CRC does not fit)");
+    return refuse(WireError::protocol, "a frame payload arrived damaged (CRC mismatch)");
   Message& message = frame.message;
   if (std::holds_alternative<Unknown>(message)) return;
   if (auto* heartbeat = std::get_if<Heartbeat>(&message)) return handle_heartbeat(*heartbeat);
@@ -77,7 +77,7 @@ void ReplicaSession::on_frame(Frame& frame) {
       return sender_->resync(*request);
     }
   }
-  refuse(WireError::protocol, fmt::format("a {} frame does not belong here", kind_name(message)));
+  refuse(WireError::protocol, fmt::format("unexpected {} frame", kind_name(message)));
 }
 
 void ReplicaSession::handle_hello(const Hello& hello) {
@@ -169,15 +169,13 @@ Epoch ReplicaSession::epoch() const {
 
 Result<void> ReplicaSession::check_circle(const Upstream& upstream, NodeId replica) const {
   if (!leads_through(upstream.path, replica)) return {};
-  return make_error(
-      Errc::invalid_argument,
-      fmt::format(
-          "node {} gets its data from the very node {} that asks for them here: the primary URLs lead in "
-          "a circle; one of these nodes must be the primary, or point to it",
-          context_.options.hostname, to_hex(replica.value())));
+  return make_error(Errc::invalid_argument,
+                    fmt::format("node {} replicates from the connecting node {}: the primary URLs form a "
+                                "circle; point one of these nodes to the primary, or make it the primary",
+                                context_.options.hostname, to_hex(replica.value())));
 }
 
-// A replica that serves replicas has nothing to say before it knows where the primary is.
+// A cascading replica starts streaming only after it has caught up with the primary.
 void ReplicaSession::begin_if_caught_up() {
   if (!pull_ && context_.options.upstream && !context_.options.upstream().lag_ms) return;
   begin_streams();
@@ -199,7 +197,7 @@ void ReplicaSession::begin_streams() {
     bool busy = false;
     const auto it = announced_.find(name);
     if (pull_ && it == announced_.end()) continue;
-    // Nothing to do, and much to sync for it over there. Should it come again, wake() finds it new.
+    // Sending a deletion to a replica without a copy only costs syncs. wake() handles a re-creation.
     if (it == announced_.end() && is_gone(*tracked->database)) continue;
     if (it != announced_.end()) {
       ++known;
@@ -212,7 +210,7 @@ void ReplicaSession::begin_streams() {
     sender_->add(tracked, pos, busy);
   }
   if (pull_) {
-    LOG_INFO("node {}, which is becoming the primary, fetches databases, {} of them from here", name_, known);
+    LOG_INFO("node {} is becoming the primary and fetches {} databases from this node", name_, known);
   } else {
     LOG_INFO("replica {} connected; it has {} of {} databases", name_, known, databases.size());
   }
@@ -223,8 +221,7 @@ void ReplicaSession::begin_streams() {
   sender_->all_added();
 }
 
-// What this node, or one above it, cannot serve now is there all the same: nobody below puts a copy away for
-// that.
+// Databases that this node or an upstream node cannot serve still exist, so replicas must keep their copies.
 Unserved ReplicaSession::unserved() const {
   Unserved names = context_.options.upstream ? context_.options.upstream().unserved : Unserved{};
   for (const auto& [name, error] : context_.store.damaged()) {
@@ -266,13 +263,13 @@ void ReplicaSession::handle_ack(const Ack& ack) {
     context_.options.quorum->record(node_id_, *name, sender_->held(*name));
 }
 
-/// I4: a primary that is not one any more is told by whoever has promised a later one.
+/// I4: a deposed primary learns of the later epoch from any replica that has promised it.
 void ReplicaSession::note_promise(Epoch promised) {
   if (pull_ || promised <= epoch()) return;
   if (context_.options.later_epoch) context_.options.later_epoch(promised);
 }
 
-/// The epoch that this node has adopted, if it is the one that its stream is of.
+/// Returns the stream's epoch if this node has adopted it, otherwise 0.
 Epoch ReplicaSession::adopted_here() const {
   if (!context_.options.upstream) return context_.options.epoch;
   const Upstream upstream = context_.options.upstream();
@@ -299,7 +296,7 @@ void ReplicaSession::handle_heartbeat(const Heartbeat& heartbeat) {
     for (const auto& [name, database] : databases_) databases.push_back(database);
   }
   adopted_ = true;
-  LOG_INFO("replica {} has everything that was here when epoch {} began", name_, heartbeat.adopted);
+  LOG_INFO("replica {} caught up to the start of epoch {}", name_, heartbeat.adopted);
   for (const auto& database : databases) {
     if (context_.options.quorum != nullptr)
       context_.options.quorum->record(node_id_, database.name, sender_->held(database.name));
@@ -308,7 +305,7 @@ void ReplicaSession::handle_heartbeat(const Heartbeat& heartbeat) {
   }
 }
 
-// False: refused.
+// Returns false if it refused the replica and ended the session.
 bool ReplicaSession::send_heartbeat() {
   if (phase_ != Phase::streaming && phase_ != Phase::waiting) return true;
   Heartbeat heartbeat;
@@ -321,7 +318,7 @@ bool ReplicaSession::send_heartbeat() {
       MutexLock lock(status_mutex_);
       replica = status_.node_id;
     }
-    // Those above may have changed since it connected.
+    // The upstream path may have changed since the replica connected.
     if (const auto circle = check_circle(upstream, replica); circle.has_error()) {
       refuse(WireError::self, circle.error().message);
       return false;
@@ -338,19 +335,19 @@ bool ReplicaSession::send_heartbeat() {
   return true;
 }
 
-// Also the watch over the peer: whoever says nothing for peer_timeout_ms is gone, whatever TCP thinks.
+// Also disconnects a peer that has been silent for peer_timeout_ms, regardless of the TCP state.
 void ReplicaSession::heartbeat() {
   const auto timeout = std::chrono::milliseconds(context_.options.peer_timeout_ms);
   const bool silent = context_.clock.now() - connection_->last_heard() > timeout;
   const bool greeting = phase_ == Phase::hello || phase_ == Phase::positions;
   const bool never_greeted = greeting && context_.clock.now() - started_ > 2 * timeout;
   if (silent || never_greeted) {
-    return on_closed(make_error(
-        Errc::deadline, fmt::format("nothing was heard for {} ms", context_.options.peer_timeout_ms)));
+    return on_closed(make_error(Errc::deadline,
+                                fmt::format("received nothing for {} ms", context_.options.peer_timeout_ms)));
   }
   if (connection_->write_stalled() > std::chrono::milliseconds(context_.options.stall_timeout_ms)) {
-    return on_closed(make_error(
-        Errc::deadline, fmt::format("it has read nothing for {} ms", context_.options.stall_timeout_ms)));
+    return on_closed(make_error(Errc::deadline, fmt::format("the peer has read nothing for {} ms",
+                                                            context_.options.stall_timeout_ms)));
   }
   if (!send_heartbeat()) return;
   heartbeat_timer_.start(std::chrono::milliseconds(context_.options.heartbeat_ms), [this] { heartbeat(); });
@@ -397,7 +394,7 @@ void ReplicaSession::end() {
 void ReplicaSession::close(const std::string& reason) {
   if (phase_ == Phase::closed) return;
   if (!drained())
-    LOG_WARN("replica {} has not confirmed everything; it goes on when this primary is back", name_);
+    LOG_WARN("replica {} has not confirmed all commits; it will catch up when this primary returns", name_);
   phase_ = Phase::closed;
   heartbeat_timer_.cancel();
   sender_->cancel();

@@ -1,5 +1,5 @@
-// One connected replica, seen from the primary: handshake, heartbeats, acknowledgements, status. What is sent
-// and when is StreamSender's. Loop thread only, but for status().
+// The primary's side of one connection: handshake, heartbeats, acknowledgements and status. StreamSender
+// schedules the content. Loop thread only, except status().
 #pragma once
 
 #include <map>
@@ -15,15 +15,14 @@ namespace sluice::replication {
 
 class ReplicaSession : public Connection::Handler, public std::enable_shared_from_this<ReplicaSession> {
  public:
-  /// What the session needs of the publisher.
+  /// Callbacks to the publisher.
   class Owner {
    public:
     virtual ~Owner() = default;
-    /// All databases there are now.
     virtual std::vector<std::shared_ptr<Tracked>> all_databases() = 0;
-    /// While draining: another acknowledgement came.
+    /// Called for each acknowledgement while draining.
     virtual void session_progressed() = 0;
-    /// The last call of a session; it must not be destroyed inside.
+    /// The final callback. It must not destroy the session.
     virtual void session_ended(ReplicaSession& session) = 0;
   };
 
@@ -34,11 +33,11 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
   void wake(const std::shared_ptr<Tracked>& tracked);
   void summary(const TailBatch& batch);
   void database_removed(const std::string& name);
-  /// From now on the owner hears of progress, and drained() is true once the replica has confirmed everything
-  /// (or is gone).
+  /// Starts reporting progress to the owner. drained() becomes true once the replica has acknowledged all
+  /// change sets or has disconnected.
   void begin_drain();
   bool drained();
-  /// Says goodbye and closes. The owner is not told.
+  /// Sends Goodbye and closes the connection without notifying the owner.
   void close(const std::string& reason);
   /// 0 before the handshake.
   NodeId node_id() const { return node_id_; }
@@ -71,7 +70,7 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
   Epoch adopted_here() const;
   void heartbeat();
   bool send_heartbeat();
-  /// Refuses: an Error frame, then the end. Logged.
+  /// Logs `text`, sends it in an Error frame and ends the session.
   void refuse(WireError code, const std::string& text);
   void end();
 
@@ -86,8 +85,8 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
   Timer heartbeat_timer_;
   MonotonicTime started_;
   bool draining_ = false;
-  bool pull_ = false;     // it fetches what it announced, and is nobody's replica
-  bool adopted_ = false;  // this primary's epoch
+  bool pull_ = false;     // the peer is not a replica; it fetches only the databases it announced
+  bool adopted_ = false;  // the replica has adopted this primary's epoch
   std::unordered_map<std::string, Positions::Entry> announced_;
 
   mutable Mutex status_mutex_;

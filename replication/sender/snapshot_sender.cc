@@ -11,8 +11,8 @@ namespace sluice::replication {
 namespace {
 
 constexpr std::size_t kBatchBytes = 256 * 1024;
-constexpr std::uint64_t kMaxUnwritten = 1u << 20;  // frames waiting for the network
-constexpr int kLz4Acceleration = 4;                // a gigabyte a second or so, for a few per cent in size
+constexpr std::uint64_t kMaxUnwritten = 1u << 20;  // bytes waiting for the network
+constexpr int kLz4Acceleration = 4;                // about 1 GB/s; output is a few per cent larger
 constexpr int kSkipAfterIncompressible = 15;
 constexpr auto kDurableTimeout = std::chrono::seconds(30);
 
@@ -94,7 +94,7 @@ Result<void> SnapshotSender::page_sums(Pgno first, std::span<std::uint64_t> out)
   MutexLock lock(mutex_);
   while (!sums_ && !cancelled_) {
     if (!changed_.wait_until(mutex_, deadline) && !sums_) {
-      return make_error(Errc::deadline, database_->name() + ": the replica does not tell its page checksums");
+      return make_error(Errc::deadline, database_->name() + ": the replica sent no page checksums in time");
     }
   }
   if (cancelled_) return cancelled_error();
@@ -112,7 +112,7 @@ bool SnapshotSender::cancelled() {
 Result<void> SnapshotSender::begin(std::uint32_t page_size, std::uint32_t pages) {
   pgnos_.clear();
   raw_.clear();
-  // Only the first: one that starts over sends everything.
+  // The comparison applies only to the first pass. A restarted snapshot sends all pages.
   const auto differing = std::exchange(differing_, std::nullopt);
   {
     MutexLock lock(mutex_);
@@ -145,7 +145,7 @@ Result<void> SnapshotSender::flush() {
     --skip_compression_;
   } else if (encoding_.compress()) {
     compressed_.resize(kBatchBytes);
-    // Not worth it, and does not fit, unless a tenth is saved.
+    // The output limit makes compression fail unless it saves 10%.
     const int limit = static_cast<int>(raw_.size() - raw_.size() / 10);
     const int size = LZ4_compress_fast(reinterpret_cast<const char*>(raw_.data()),
                                        reinterpret_cast<char*>(compressed_.data()),
@@ -177,7 +177,7 @@ Result<void> SnapshotSender::deliver(const Message& message, ByteView payload) {
   return {};
 }
 
-// A peer that does not read is the session's to notice; here it is one that has read and does nothing.
+// Times out if the peer reads frames but does not acknowledge them. The session detects a blocked socket.
 Result<void> SnapshotSender::wait_for_space(std::uint64_t cost) {
   MutexLock lock(mutex_);
   std::uint64_t acknowledged = acknowledged_;
@@ -189,15 +189,15 @@ Result<void> SnapshotSender::wait_for_space(std::uint64_t cost) {
       acknowledged = acknowledged_;
       deadline = std::chrono::steady_clock::now() + stall_;
     } else if (!woken) {
-      return make_error(Errc::deadline, fmt::format("{}: the replica acknowledges nothing of the snapshot",
-                                                    database_->name()));
+      return make_error(Errc::deadline,
+                        fmt::format("{}: the replica stopped acknowledging the snapshot", database_->name()));
     }
   }
   if (cancelled_) return cancelled_error();
   return {};
 }
 
-// I2: the position that the snapshot ends with must be on disk here before the replica hears of it.
+// I2: the snapshot's final position must be durable here before it is sent.
 Result<void> SnapshotSender::wait_durable(Txid txid) {
   const auto deadline = std::chrono::steady_clock::now() + kDurableTimeout;
   MutexLock lock(mutex_);

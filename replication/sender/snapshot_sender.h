@@ -1,6 +1,5 @@
-// Sends a snapshot of one database to one replica, or of it what differs from the replica's summary: copies
-// it on a thread of its own, compresses batches of pages, and waits when the replica or the network is slower
-// than the disk.
+// Sends one replica a snapshot of a database, or only the pages that differ from its checksum summary. Runs
+// on a snapshot thread, compresses pages in batches, and blocks when the replica or the network falls behind.
 #pragma once
 
 #include <chrono>
@@ -24,26 +23,25 @@ class SnapshotSender final : private storage::SnapshotSink, private storage::Rec
   /// Takes whole frames that cost `cost` window bytes. Called on the snapshot's thread.
   using Deliver = std::function<void(Buffer frames, std::uint64_t cost)>;
 
-  /// `sent`, `acknowledged`: where the window counters of the database stand now. run() gives up when the
-  /// replica acknowledges nothing for `stall` of what it has got, so that its thread is free for others.
-  /// `summary`: what the replica has, if it can say so.
+  /// `sent` and `acknowledged` are the stream's current window counters, in bytes. run() fails, freeing its
+  /// thread, if the replica acknowledges nothing for `stall`. Without `summary`, all pages are sent.
   SnapshotSender(std::shared_ptr<storage::Database> database, std::uint32_t id, std::string tmp_dir,
                  std::uint64_t window_bytes, Duration stall, std::uint64_t sent, std::uint64_t acknowledged,
                  Deliver deliver, std::optional<storage::ChecksumSummary> summary);
 
-  /// Copies everything; blocks until done or cancelled. On success all frames including SnapshotEnd were
-  /// delivered, and the position sent is durable here (I2). Not on the event loop.
+  /// Blocks until the copy completes or is cancelled; never call it on the event loop. On success, all frames
+  /// including SnapshotEnd have been delivered and the snapshot's position is durable here (I2).
   Result<storage::SnapshotEnd> run();
 
   /// Thread-safe.
   ResyncProgress progress() const EXCLUDES(mutex_);
   /// Makes run() return Errc::cancelled soon. Thread-safe.
   void cancel() EXCLUDES(mutex_);
-  /// The window counters: how much went to the network, and was acknowledged. Thread-safe.
+  /// Updates the window counters: bytes written to the network and bytes acknowledged. Thread-safe.
   void set_progress(std::uint64_t written, std::uint64_t acknowledged) EXCLUDES(mutex_);
-  /// The answer to a PageSumsRequest; one that was not asked for is ignored. Thread-safe.
+  /// Supplies the reply to a PageSumsRequest. Ignores unsolicited replies. Thread-safe.
   void page_sums_arrived(Pgno first, ByteView payload) EXCLUDES(mutex_);
-  /// The database's log may be durable up to a later position. Thread-safe.
+  /// Signals that the log's durable position may have advanced. Thread-safe.
   void durable_changed() EXCLUDES(mutex_);
 
  private:
@@ -68,7 +66,7 @@ class SnapshotSender final : private storage::SnapshotSink, private storage::Rec
   const Deliver deliver_;
   const std::optional<storage::ChecksumSummary> summary_;
 
-  // The copying thread's own.
+  // Snapshot thread only.
   std::vector<Pgno> pgnos_;
   Bytes raw_;
   Bytes compressed_;
@@ -85,7 +83,7 @@ class SnapshotSender final : private storage::SnapshotSink, private storage::Rec
   std::uint64_t written_ GUARDED_BY(mutex_);
   std::uint64_t acknowledged_ GUARDED_BY(mutex_);
   std::uint64_t durable_events_ GUARDED_BY(mutex_) = 0;
-  Pgno sums_first_ GUARDED_BY(mutex_);  // asked for now, if sums_count_
+  Pgno sums_first_ GUARDED_BY(mutex_);  // start of the pending request, if sums_count_ != 0
   std::size_t sums_count_ GUARDED_BY(mutex_) = 0;
   std::optional<std::vector<std::uint64_t>> sums_ GUARDED_BY(mutex_);
 };

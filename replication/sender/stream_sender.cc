@@ -11,10 +11,10 @@
 namespace sluice::replication {
 namespace {
 
-constexpr std::size_t kMaxReads = 4;          // of one replica on the disk pool at a time
-constexpr std::size_t kMaxQueued = 4u << 20;  // frames waiting for the network
+constexpr std::size_t kMaxReads = 4;          // concurrent disk pool reads per replica
+constexpr std::size_t kMaxQueued = 4u << 20;  // bytes waiting for the network
 constexpr std::size_t kLowQueue = 1u << 20;
-constexpr std::uint64_t kMaxOutstanding = 64u << 20;  // of one replica; above it windows get small
+constexpr std::uint64_t kMaxOutstanding = 64u << 20;  // per replica; above it, kSmallWindow applies
 constexpr std::uint64_t kSmallWindow = 256 * 1024;
 constexpr auto kRetryDelay = std::chrono::seconds(1);
 
@@ -86,12 +86,12 @@ const std::string* StreamSender::name_of(std::uint32_t id) const {
 void StreamSender::wake(const std::shared_ptr<Tracked>& tracked) {
   Stream* stream = find(tracked);
   if (stream == nullptr) {
-    if (!all_added_) return;  // the list at connect will have it
+    if (!all_added_) return;  // the initial list will include it
     Pos pos;
     bool waiting = false;
     std::uint32_t attempt = 0;
     bool counted = false;
-    // Another database of that name: the replica has what it was sent of the old one.
+    // The database was replaced: the replica is at the old stream's position.
     if (const auto old = numbers_.find(tracked->database->name()); old != numbers_.end()) {
       const Stream& gone = streams_[old->second];
       pos = gone.cursor.sent;
@@ -122,7 +122,7 @@ void StreamSender::wake(const std::shared_ptr<Tracked>& tracked) {
     case State::queued:
     case State::blocked:
     case State::delayed:
-      break;  // will read all that is durable when its turn comes
+      break;  // the next read will include the new change sets
   }
 }
 
@@ -240,8 +240,8 @@ StreamSender::ReadResult StreamSender::read(const Stream& stream, std::uint64_t 
   return result;
 }
 
-// An empty replica can be given all of the log or the database as it is now: whichever is less. The margin
-// keeps small databases on the log, which is at hand.
+// An empty replica gets the whole log or a snapshot, whichever is smaller. The margin favours the log for
+// small databases because it is already encoded.
 static bool snapshot_is_cheaper(const storage::Database& database, const Pos& from) {
   constexpr std::uint64_t kMargin = 4u << 20;
   const std::uint64_t bytes = std::uint64_t{database.page_count()} * database.page_size();
@@ -254,7 +254,7 @@ StreamSender::ReadResult StreamSender::read_start(const PublisherContext& contex
   Pos from = stream.cursor.sent;
   Bytes frames;
   if (database.pos().txid == Txid(0) && from != Pos{}) {
-    // Nothing was ever committed here: to the replica that is the same as no such database.
+    // To the replica, a database without commits is the same as a missing database.
     append_frame(frames, DatabaseUnknown{database.name()});
     from = Pos{};
   }
@@ -262,8 +262,8 @@ StreamSender::ReadResult StreamSender::read_start(const PublisherContext& contex
                         snapshot_is_cheaper(database, from);
   const Pos newest = database.log().position_at(database.log().durable()).value_or(database.pos());
   DatabaseStart start{stream.tracked->id, database.name(), stream.attempt, from, snapshot, newest};
-  // It has something: where does that part from what is here? (Whose content became unusable announces
-  // nothing, and asks.)
+  // History samples let the replica find where it diverged. A replica with unusable content announces no
+  // position but requests a snapshot.
   if (snapshot && from != Pos{}) start.history_samples = storage::history_samples(database, from.txid);
   if (snapshot && from == Pos{} && stream.want_snapshot)
     start.history_samples = storage::history_samples(database, newest.txid);
@@ -293,7 +293,7 @@ void StreamSender::read_done(std::uint32_t id, std::uint32_t attempt, ReadResult
   if (cancelled_ || it == streams_.end()) return pump();
   Stream& stream = it->second;
   if (stream.attempt != attempt) {
-    // The replica has asked for another start meanwhile.
+    // The replica requested a resync during the read.
     enqueue(stream);
     return;
   }
@@ -312,15 +312,15 @@ void StreamSender::read_done(std::uint32_t id, std::uint32_t attempt, ReadResult
   pump();
 }
 
-// In the middle of a change set the replica does not expect a snapshot: it asks anew, and then it is one from
-// the start.
+// The replica rejects a snapshot in the middle of a change set and requests a resync. log_damaged makes that
+// attempt start with a snapshot.
 void StreamSender::note_damage(Stream& stream, const Error& error) {
   stream.log_damaged = true;
   storage::Database& database = *stream.tracked->database;
-  const std::string what =
-      error.message.substr(0, error.message.find(';'));  // without the advice for a log that does not open
+  // Drop the remedy, which applies only to a log that cannot be opened.
+  const std::string what = error.message.substr(0, error.message.find(';'));
   const bool news = database.set_warning(
-      "replicas that need a damaged part of its change log are sent what differs instead: " + what);
+      "replicas that need a damaged part of its change log receive a snapshot instead: " + what);
   if (news) LOG_ERROR("{}: {}", database.name(), database.warning());
 }
 
@@ -343,12 +343,11 @@ void StreamSender::continue_after(Stream& stream, const LogPiece& piece) {
 Result<bool> StreamSender::acknowledge(const Ack& ack) {
   const auto it = streams_.find(ack.id);
   if (it == streams_.end()) {
-    if (ack.id != 0 && ack.id <= highest_number_) return false;  // of a database that is gone
+    if (ack.id != 0 && ack.id <= highest_number_) return false;  // the database was removed
     return make_error(Errc::protocol, "an acknowledgement for a database that was never sent");
   }
   Stream& stream = it->second;
-  if (ack.attempt != stream.attempt || stream.start)
-    return false;  // of what was sent before the replica asked anew
+  if (ack.attempt != stream.attempt || stream.start) return false;  // predates the resync request
   if (ack.consumed > stream.sent || ack.consumed < stream.acknowledged) {
     return make_error(Errc::protocol, "an acknowledgement of bytes that were not sent");
   }
@@ -357,7 +356,7 @@ Result<bool> StreamSender::acknowledge(const Ack& ack) {
   stream.durable = ack.durable;
   if (ack.consumed >= stream.ours_from) stream.held = ack.durable;
   if (stream.state == State::snapshot) report_snapshot_progress(stream);
-  // Not for every little bit: pieces would get small.
+  // Wait until enough of the window is free, to avoid tiny frames.
   if (stream.state == State::blocked &&
       (stream.acknowledged == stream.sent || window_left(stream) >= context_.options.window_bytes / 4)) {
     enqueue(stream);
@@ -373,7 +372,7 @@ Txid StreamSender::held(const std::string& name) const {
 
 void StreamSender::resync(const ResyncRequest& request) {
   const auto number = numbers_.find(request.name);
-  if (number == numbers_.end()) return;  // it may have gone meanwhile
+  if (number == numbers_.end()) return;  // the database may have been removed
   Stream& stream = streams_[number->second];
   if (request.attempt <= stream.attempt && stream.state != State::waiting) return;
   stream.attempt = request.attempt;
@@ -395,11 +394,11 @@ void StreamSender::restart(Stream& stream) {
     stream.snapshot.reset();
     snapshots_.erase(stream.tracked->id);
   }
-  // A read in flight comes back with the old attempt and queues it.
+  // If a read is in flight, read_done() sees the old attempt and queues the stream.
   if (stream.state != State::reading && stream.state != State::queued) enqueue(stream);
 }
 
-// What differs from what the replica has, if it can say what that is.
+// Requests a checksum summary first, if the replica supports it, so that only differing pages are sent.
 void StreamSender::begin_snapshot(Stream& stream) {
   if (version_ < kSummaryVersion) return run_snapshot(stream, std::nullopt);
   set_state(stream, State::offering);
@@ -475,7 +474,7 @@ void StreamSender::snapshot_done(std::uint32_t id, std::uint32_t attempt,
   stream.snapshot_again = result.has_error();
   if (result.has_error()) {
     connection_.send(SnapshotAbort{id, result.error().message.substr(0, kMaxText)});
-    // The window counts it, as every frame about content.
+    // SnapshotAbort counts against the window like any content frame.
     stream.sent += kFrameCost;
     outstanding_ += kFrameCost;
     delay(stream, result.error());
@@ -514,7 +513,7 @@ bool StreamSender::confirmed(const Stream& stream) {
   return stream.state == State::idle && stream.durable >= stream.cursor.sent.txid;
 }
 
-// Nothing is committed any more: what is confirmed stays so, and is looked at only once.
+// Commits have stopped, so a confirmed stream stays confirmed and is checked only once.
 bool StreamSender::drained() {
   while (!unconfirmed_.empty()) {
     const auto it = streams_.find(unconfirmed_.back());
@@ -534,7 +533,7 @@ std::optional<MonotonicTime> StreamSender::confirmed() {
   while (!awaited_.empty()) {
     const auto& [id, txid] = awaited_.back();
     const auto it = streams_.find(id);
-    // The primary may have taken a commit back.
+    // The primary may have retracted a commit.
     if (it != streams_.end() &&
         it->second.held < std::min(txid, it->second.tracked->database->log().durable()))
       return confirmed_;
@@ -562,7 +561,7 @@ std::uint64_t StreamSender::behind_ms() const {
     const Stream& stream = streams_.at(id);
     std::int64_t waiting =
         std::chrono::duration_cast<std::chrono::milliseconds>(now - stream.busy_since).count();
-    // Busy for long, but with what is new: the age of the last one sent says more.
+    // A continuously busy stream may still be current, so cap the lag at the age of the last change set sent.
     if (stream.cursor.sent_timestamp_ms != 0) {
       waiting = std::min(waiting, wall - stream.cursor.sent_timestamp_ms);
     }

@@ -1,5 +1,5 @@
-// The streams of all databases to one replica: what each still has to send, whose turn it is, snapshots. Loop
-// thread only; file work goes to the pools.
+// Schedules the change sets and snapshots of all databases for one replica. Loop thread only; file I/O runs
+// on the pools.
 #pragma once
 
 #include <deque>
@@ -21,8 +21,7 @@
 
 namespace sluice::replication {
 
-/// A database as the publisher knows it. Its number is the same for all replicas, so that frames can be
-/// shared.
+/// A published database. Its id is the same for all replicas, so that they can share encoded frames.
 struct Tracked {
   std::uint32_t id = 0;
   std::shared_ptr<storage::Database> database;
@@ -37,7 +36,7 @@ struct TailBatch {
   std::uint64_t cost = 0;
 };
 
-/// What all sessions of a publisher share.
+/// State shared by all sessions of a publisher.
 struct PublisherContext {
   EventLoop& loop;
   ThreadPool& pool;
@@ -53,51 +52,50 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
   StreamSender(PublisherContext& context, Connection& connection, std::string replica);
   ~StreamSender();
 
-  /// The protocol version spoken; before anything else.
+  /// Sets the negotiated protocol version. Call it first.
   void set_version(std::uint32_t version) { version_ = version; }
-  /// Begins the stream of a database that the replica has at `pos` (or, `busy`, will tell later).
+  /// Starts a database's stream from `pos`. If `busy`, waits for the replica to send its position.
   void add(std::shared_ptr<Tracked> tracked, const Pos& pos, bool busy, std::uint32_t attempt = 0);
-  /// Everything there was at connect has been added: Ready follows when it has been sent.
+  /// Marks the end of the initial add() calls. Ready follows once those databases have been sent.
   void all_added();
-  /// Something became durable, or the database is new or another one of that name.
+  /// Call when the database has new durable change sets, or was created or replaced.
   void wake(const std::shared_ptr<Tracked>& tracked);
   void summary(const TailBatch& batch);
-  /// This node does not have the database any more: the replica is told, too.
+  /// Ends the stream of a removed database and notifies the replica.
   void remove(const std::string& name);
-  /// What the replica has on disk of this node's history of the database.
+  /// The highest TXID of this node's history that the replica has synced.
   Txid held(const std::string& name) const;
-  /// False: of what was sent before the replica asked anew. Errc::protocol when the acknowledgement cannot
-  /// be.
+  /// Returns false for an acknowledgement of an abandoned stream, Errc::protocol for an impossible one.
   Result<bool> acknowledge(const Ack& ack);
   void resync(const ResyncRequest& request);
-  /// Of an attempt that is over, or not asked for: ignored.
+  /// Both ignore unsolicited replies and replies to an earlier attempt.
   void summary_arrived(const Summary& summary, ByteView payload);
   void page_sums_arrived(const PageSums& sums, ByteView payload);
   void on_written();
-  /// All that was durable here at that moment (to some milliseconds) is on the replica's disk. Each call
-  /// moves it, at most to the call before.
+  /// Returns a time (within a few milliseconds) such that the replica has synced every commit that was
+  /// durable here by then. Each call advances it, at most to the time of the previous call.
   std::optional<MonotonicTime> confirmed();
-  /// How long the oldest thing not yet sent has been waiting.
+  /// The age of the oldest unsent change.
   std::uint64_t behind_ms() const;
-  /// From now on drained() tells whether the replica has everything on disk that is durable here.
+  /// After this call, drained() reports whether the replica has synced all durable change sets.
   void begin_drain();
   bool drained();
-  /// No more frames; running snapshots end.
+  /// Stops sending and cancels running snapshots.
   void cancel();
 
-  /// Of the databases that are being resynchronised, by name.
+  /// Progress of the running resynchronisations, by database name.
   std::map<std::string, ResyncProgress> resyncing() const;
-  /// The database's name, if the number was ever given out here.
+  /// The name of database `id`; nullptr if it has no stream.
   const std::string* name_of(std::uint32_t id) const;
 
  private:
   enum class State {
-    waiting,   // for the replica to say what it has
+    waiting,   // for the replica's position
     idle,      // everything durable is sent
     queued,    // in runnable_
     reading,   // a pool task reads its next piece
     blocked,   // the replica has to acknowledge first
-    offering,  // the replica was asked what it has, before a snapshot
+    offering,  // waiting for the replica's checksum summary
     snapshot,  // a snapshot is queued or running
     delayed,   // after an error, until the retry timer
   };
@@ -106,8 +104,8 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
     State state = State::idle;
     bool start = true;            // DatabaseStart goes first
     bool want_snapshot = false;   // the replica asked for one
-    bool snapshot_again = false;  // the last one broke off; nothing else would do
-    bool log_damaged = false;     // where it would go on: only a snapshot leads past that
+    bool snapshot_again = false;  // the last snapshot failed and must be repeated
+    bool log_damaged = false;     // the log is corrupt at the cursor; a snapshot is needed
     bool again = false;           // woken while reading
     bool counted = false;         // Ready waits for it
     std::uint32_t attempt = 0;
@@ -116,15 +114,15 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
     std::uint64_t sent = 0;  // window counters of this attempt
     std::uint64_t acknowledged = 0;
     Txid durable;                          // on the replica's disk
-    Txid held;                             // the same, once what it has is known to be of our history:
-    std::uint64_t ours_from = UINT64_MAX;  // when so much of this attempt is processed
+    Txid held;                             // `durable`, once it is known to refer to this node's history
+    std::uint64_t ours_from = UINT64_MAX;  // Ack::consumed value from which that is known
     std::shared_ptr<SnapshotSender> snapshot;
     MonotonicTime busy_since;
   };
   struct ReadResult {
     LogPiece piece;
     bool started = false;    // DatabaseStart is in piece.frames
-    bool continues = false;  // and the replica goes on from what it has
+    bool continues = false;  // the stream resumes from the replica's position
     std::optional<Error> error;
   };
 
@@ -164,9 +162,8 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
   std::deque<std::uint32_t> runnable_;
   std::unordered_set<std::uint32_t> busy_;
   std::unordered_set<std::uint32_t> snapshots_;
-  std::vector<std::uint32_t> unconfirmed_;  // while draining
-  std::vector<std::pair<std::uint32_t, Txid>>
-      awaited_;  // what the replica still lacked of what was durable at marked_
+  std::vector<std::uint32_t> unconfirmed_;               // while draining
+  std::vector<std::pair<std::uint32_t, Txid>> awaited_;  // durable here at marked_, not yet on the replica
   MonotonicTime marked_;
   std::optional<MonotonicTime> confirmed_;
   std::size_t reads_ = 0;

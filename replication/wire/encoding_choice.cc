@@ -7,13 +7,13 @@ namespace sluice::replication {
 namespace {
 
 constexpr int kMostPatience = 64;
-/// Bytes on the network are not for nothing: they are worth saving if it takes hardly longer.
+/// Prefer compression, which saves bandwidth, unless raw transfer is faster by this factor.
 constexpr double kWorthIt = 1.1;
 
 }  // namespace
 
 void EncodingChoice::sent(std::uint64_t bytes, MonotonicTime now) {
-  if (since_ == MonotonicTime{}) {  // the first is not measured: how long it took is not known
+  if (since_ == MonotonicTime{}) {  // the first batch has no start time to measure from
     since_ = now;
     return;
   }
@@ -29,7 +29,7 @@ void EncodingChoice::decide(double rate) {
   rates_[compress_ ? 1 : 0] = rate;
   if (rates_[0] == 0) {
     compress_ = false;
-  } else if (++pieces_ > patience_) {  // the network and the machines may have other things to do now
+  } else if (++pieces_ > patience_) {  // network and CPU load may have changed
     pieces_ = 0;
     patience_ = std::min(2 * patience_, kMostPatience);
     compress_ = !compress_;

@@ -1,4 +1,4 @@
-// Compress what is sent, or not? On a fast network LZ4 is what takes longest, on a slow one the bytes are.
+// Decides whether to compress snapshot pages. LZ4 is the bottleneck on fast networks but helps on slow ones.
 #pragma once
 
 #include <array>
@@ -8,15 +8,14 @@
 
 namespace sluice::replication {
 
-/// Measures how fast content goes either way and stays with the faster one. Not thread-safe.
+/// Measures throughput with and without compression and keeps the faster mode. Not thread-safe.
 class EncodingChoice {
  public:
-  static constexpr std::uint64_t kPiece =
-      8u << 20;  ///< bytes of content between two decisions: more than the sockets hold
+  static constexpr std::uint64_t kPiece = 8u << 20;  ///< bytes between decisions; exceeds the socket buffers
 
   bool compress() const { return compress_; }
 
-  /// `bytes` of content (before compression) are on their way, at `now`.
+  /// Records that `bytes` of content, measured before compression, were sent at `now`.
   void sent(std::uint64_t bytes, MonotonicTime now);
 
  private:
@@ -25,8 +24,8 @@ class EncodingChoice {
   bool compress_ = true;
   std::uint64_t bytes_ = 0;
   MonotonicTime since_{};
-  std::array<double, 2> rates_{};  ///< bytes a second, raw and compressed; 0: not known
-  int pieces_ = 0;                 ///< since the other way was tried
+  std::array<double, 2> rates_{};  ///< bytes per second, raw and compressed; 0 if unknown
+  int pieces_ = 0;                 ///< since the other mode was last tried
   int patience_ = 8;               ///< pieces until it is tried again
 };
 

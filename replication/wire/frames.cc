@@ -30,7 +30,7 @@ void to_wire(const Pos& pos, stream::Pos* out) {
   out->set_checksum(pos.checksum.value());
 }
 
-// --- encoding: one overload a message ---
+// --- encoding ---
 
 void put(const Unknown&, stream::Frame&) {
   CHECK(false);
@@ -193,12 +193,12 @@ void put(const Goodbye& m, stream::Frame& f) {
 // --- decoding ---
 
 Error bad(std::string what) {
-  return make_error(Errc::protocol, "peer broke the protocol: " + std::move(what));
+  return make_error(Errc::protocol, "protocol violation by the peer: " + std::move(what));
 }
 
 template <class Ids>
 Result<NodePath> path_from_wire(const Ids& ids) {
-  if (static_cast<std::size_t>(ids.size()) > kMaxPath) return bad("a path of too many nodes");
+  if (static_cast<std::size_t>(ids.size()) > kMaxPath) return bad("too many nodes in the path");
   NodePath path;
   for (const auto id : ids) path.emplace_back(id);
   return path;
@@ -210,7 +210,7 @@ Result<void> check_text(const std::string& text, std::string_view what, std::siz
   return {};
 }
 
-// Lengths only; storage checks what a name may be.
+// Checks only the length; storage validates the name itself.
 Result<void> check_name(const std::string& name) {
   if (name.empty()) return bad("an empty database name");
   return check_text(name, "a database name", 1024);
@@ -241,17 +241,17 @@ Result<Message> decode_change_set(const stream::ChangeSet& m, bool whole, std::s
   if (!valid_page_size(out.page_size))
     return bad(fmt::format("a change set with page size {}", out.page_size));
   if (out.length == 0) return bad("a change set without an image");
-  if (out.post.txid <= out.pre.txid) return bad("a change set whose position does not go forward");
-  if (whole && out.length != payload) return bad("a change set whose length is not its payload's");
-  if (!whole && payload != 0) return bad("the beginning of a change set with a payload");
+  if (out.post.txid <= out.pre.txid) return bad("a change set does not advance the TXID");
+  if (whole && out.length != payload) return bad("change set length differs from its payload length");
+  if (!whole && payload != 0) return bad("unexpected payload at the start of a split change set");
   return Message(out);
 }
 
 Result<Message> decode_pages(const stream::SnapshotPages& m, std::size_t payload) {
   TRY(check_id(m.id()));
-  if (m.raw_length() == 0 || m.raw_length() > kMaxPayload) return bad("snapshot pages of a wrong length");
+  if (m.raw_length() == 0 || m.raw_length() > kMaxPayload) return bad("invalid length of snapshot pages");
   if (m.pgnos_size() == 0 || static_cast<std::size_t>(m.pgnos_size()) > kMaxPayload / 512) {
-    return bad("a wrong number of snapshot pages");
+    return bad("invalid number of snapshot pages");
   }
   SnapshotPages out;
   out.id = m.id();
@@ -262,12 +262,12 @@ Result<Message> decode_pages(const stream::SnapshotPages& m, std::size_t payload
       out.lz4 = true;
       break;
     default:
-      return bad("snapshot pages in an encoding this node does not know");
+      return bad("unknown encoding of snapshot pages");
   }
-  if (!out.lz4 && payload != m.raw_length()) return bad("snapshot pages whose length is not their payload's");
+  if (!out.lz4 && payload != m.raw_length()) return bad("snapshot page data has the wrong length");
   out.raw_length = m.raw_length();
   if (out.raw_length % static_cast<std::uint32_t>(m.pgnos_size()) != 0)
-    return bad("snapshot pages of a broken size");
+    return bad("snapshot data is not a whole number of pages");
   out.pgnos.reserve(static_cast<std::size_t>(m.pgnos_size()));
   for (const std::uint32_t pgno : m.pgnos()) {
     if (pgno == 0) return bad("snapshot page number 0");
@@ -301,7 +301,7 @@ Result<Message> decode_database(const stream::DatabaseStart& m) {
 
 Result<Message> decode_snapshot_end(const stream::SnapshotEnd& m) {
   TRY(check_id(m.id()));
-  if (m.commit() != 0 && !valid_page_size(m.page_size())) return bad("a snapshot with a broken page size");
+  if (m.commit() != 0 && !valid_page_size(m.page_size())) return bad("invalid snapshot page size");
   return Message(SnapshotDone{m.id(), from_wire(m.pos()), Epoch(m.epoch()), m.page_size(), m.commit(),
                               m.timestamp_ms()});
 }
@@ -310,7 +310,7 @@ Result<Message> decode_sums_request(const stream::PageSumsRequest& m) {
   TRY(check_id(m.id()));
   const bool fits = m.first() != 0 && m.count() != 0 && m.count() <= storage::kMaxPageSums &&
                     std::uint64_t{m.first()} + m.count() - 1 <= 0xffffffffu;
-  if (!fits) return bad(fmt::format("asks for the checksums of {} pages from {} on", m.count(), m.first()));
+  if (!fits) return bad(fmt::format("invalid checksum range: {} pages from page {}", m.count(), m.first()));
   return Message(PageSumsRequest{m.id(), Pgno(m.first()), m.count()});
 }
 
@@ -318,15 +318,15 @@ Result<Message> decode_summary(const stream::Summary& m, std::size_t payload) {
   TRY(check_id(m.id()));
   const Summary out{m.id(), m.attempt(), m.page_size(), m.pages(), m.block_pages()};
   if (out.pages == 0) {
-    if (payload != 0) return bad("an summary of nothing with a payload");
+    if (payload != 0) return bad("an empty summary has a payload");
     return Message(out);
   }
-  if (!valid_page_size(out.page_size)) return bad(fmt::format("an summary with page size {}", out.page_size));
+  if (!valid_page_size(out.page_size)) return bad(fmt::format("invalid summary page size {}", out.page_size));
   if (!storage::valid_block_pages(out.block_pages))
-    return bad(fmt::format("an summary with blocks of {}", out.block_pages));
+    return bad(fmt::format("invalid summary: blocks of {} pages", out.block_pages));
   const std::uint64_t blocks = storage::ChecksumSummary::block_count(out.pages, out.block_pages);
   if (blocks > storage::kMaxSummaryBlocks || payload != blocks * 8) {
-    return bad(fmt::format("an summary of {} blocks in {} bytes", blocks, payload));
+    return bad(fmt::format("invalid summary: {} blocks in {} bytes", blocks, payload));
   }
   return Message(out);
 }
@@ -334,7 +334,7 @@ Result<Message> decode_summary(const stream::Summary& m, std::size_t payload) {
 Result<Message> decode_page_sums(const stream::PageSums& m, std::size_t payload) {
   TRY(check_id(m.id()));
   if (m.first() == 0 || payload == 0 || payload % 8 != 0 || payload / 8 > storage::kMaxPageSums) {
-    return bad(fmt::format("page checksums from {} on in {} bytes", m.first(), payload));
+    return bad(fmt::format("invalid page checksums: first page {}, {} bytes", m.first(), payload));
   }
   return Message(PageSums{m.id(), m.attempt(), Pgno(m.first())});
 }
@@ -424,7 +424,7 @@ Result<Message> decode(const stream::Frame& f) {
     case stream::Frame::kSnapshotBegin: {
       const auto& m = f.snapshot_begin();
       TRY(check_id(m.id()));
-      if (m.pages() != 0 && !valid_page_size(m.page_size())) return bad("a snapshot with a broken page size");
+      if (m.pages() != 0 && !valid_page_size(m.page_size())) return bad("invalid snapshot page size");
       return Message(SnapshotBegin{m.id(), m.page_size(), m.pages(), m.compared(), m.differing()});
     }
     case stream::Frame::kSnapshotPages:
@@ -566,10 +566,10 @@ Result<bool> FrameReader::next(Frame& out) {
     r.needed = kFrameHeader + length;
     if (available < r.needed) return false;
     if (crc32c({data + kFrameHeader, length}) != load_be<std::uint32_t>(data + 4)) {
-      return make_error(Errc::corrupt, "a message arrived damaged (its CRC does not fit)");
+      return make_error(Errc::corrupt, "a message arrived damaged (CRC mismatch)");
     }
     if (!r.frame.ParseFromArray(data + kFrameHeader, static_cast<int>(length)))
-      return bad("a message does not parse");
+      return bad("cannot parse a message");
     if (r.frame.payload_length() > kMaxPayload) {
       return make_error(Errc::too_large,
                         fmt::format("peer sent a payload of {} bytes, at most {} are allowed",

@@ -1,5 +1,5 @@
-// The frames of the replication stream as plain structs, and their codec. Layout, order and limits:
-// docs/FORMATS.md; wire messages: proto/stream.proto. Bytes in, bytes out: no sockets, no threads.
+// The frames of the replication stream as plain structs, and their codec, which does no I/O.
+// proto/stream.proto documents the fields; docs/internals/formats.md gives layout, order and limits.
 #pragma once
 
 #include <cstdint>
@@ -18,20 +18,19 @@ namespace sluice::replication {
 
 inline constexpr std::uint32_t kMinVersion = 1;
 inline constexpr std::uint32_t kMaxVersion = 3;
-inline constexpr std::uint32_t kSummaryVersion =
-    2;  ///< from here on a snapshot begins with an SummaryRequest
+inline constexpr std::uint32_t kSummaryVersion = 2;  ///< first version with SummaryRequest
 
-inline constexpr std::uint32_t kPullVersion = 3;  ///< from here on Hello.pull is understood
+inline constexpr std::uint32_t kPullVersion = 3;  ///< first version with Hello::pull
 
 inline constexpr std::size_t kFrameHeader = 8;       ///< u32 message length, u32 CRC-32C of the message
 inline constexpr std::size_t kMaxMessage = 1 << 20;  ///< bytes of a frame's message
-inline constexpr std::size_t kMaxPayload = 1 << 20;  ///< bytes behind it
-inline constexpr std::uint64_t kFrameCost = 128;  ///< what a frame counts in the window, besides its payload
+inline constexpr std::size_t kMaxPayload = 1 << 20;  ///< bytes of a frame's payload
+inline constexpr std::uint64_t kFrameCost = 128;     ///< window bytes per frame, in addition to the payload
 inline constexpr std::uint64_t kMaxWindow = 64u << 20;      ///< largest window a replica accepts
 inline constexpr std::size_t kMaxText = 4096;               ///< host names, reasons
 inline constexpr std::size_t kMaxDatabases = 1'000'000;     ///< per connection
-inline constexpr std::size_t kPositionsPerFrame = 512;      ///< what is sent
-inline constexpr std::size_t kMaxPositionsPerFrame = 4096;  ///< what is accepted
+inline constexpr std::size_t kPositionsPerFrame = 512;      ///< limit when sending
+inline constexpr std::size_t kMaxPositionsPerFrame = 4096;  ///< limit when receiving
 inline constexpr std::size_t kMaxHistorySamples = 512;
 
 struct Hello {
@@ -74,13 +73,13 @@ struct DatabaseStart {
   Pos newest;
   bool awaited = false;
   std::vector<Pos> history_samples{};
-  Upper upper{};  ///< not on the wire: the receiver's note of who sent it
+  Upper upper{};  ///< not on the wire; set by the receiver
 };
 struct DatabaseUnknown {
   std::string name;
-  Upper upper{};  ///< likewise
+  Upper upper{};  ///< not on the wire; set by the receiver
 };
-/// With `whole`: the payload is the image. Else ChangeSetData and ChangeSetEnd follow.
+/// If `whole`, the payload is the LTX image. Otherwise ChangeSetData and ChangeSetEnd follow.
 struct ChangeSet {
   std::uint32_t id = 0;
   bool whole = false;
@@ -165,11 +164,11 @@ struct PageSums {
 struct Heartbeat {
   std::int64_t wall_ms = 0;
   std::uint64_t behind_ms = 0;
-  std::string primary_hostname{};  ///< from the node above only; as in Welcome
+  std::string primary_hostname{};  ///< from upstream only; as in Welcome
   NodePath path{};
   Unserved unserved{};
   Epoch adopted{};
-  Epoch promised{};  ///< from the node below only
+  Epoch promised{};  ///< from downstream only
 };
 enum class WireError { internal, protocol, version, stale_epoch, self, too_large, busy };
 struct ErrorFrame {
@@ -191,29 +190,28 @@ using Message = std::variant<Unknown, Hello, Positions, Welcome, DatabaseStart, 
 struct Frame {
   Message message;
   ByteView payload;            ///< valid until the reader is used again
-  bool payload_intact = true;  ///< its CRC fits; when not, the frame's own fields can still be trusted
+  bool payload_intact = true;  ///< the payload CRC matches; `message` is valid either way
 };
 
 /// Name of the message's kind, for errors.
 std::string kind_name(const Message& message);
-/// The database number a frame is about, if it is about one (primary to replica).
-std::uint32_t database_id(const Message& message);  ///< 0: none
-/// Sums as payload, and back.
+/// The id of the database that the message refers to, or 0.
+std::uint32_t database_id(const Message& message);
+/// Convert between checksums and a payload of big-endian u64 values.
 Bytes encode_sums(std::span<const std::uint64_t> sums);
 std::vector<std::uint64_t> decode_sums(ByteView payload);
-/// What a frame counts in the window of its database.
+/// The bytes that a frame counts against its database's window.
 inline std::uint64_t frame_cost(std::size_t payload) {
   return payload + kFrameCost;
 }
 
-/// Appends one frame. CHECKs the limits: only call with what keeps them.
+/// Appends one frame. Aborts if it exceeds kMaxMessage or kMaxPayload.
 void append_frame(Bytes& out, const Message& message, ByteView payload = {});
 
-/// Frames an encoded message as it is, whatever it holds: for tests and fuzzing.
+/// Frames an encoded message without validating it. For tests and fuzzing.
 void append_raw_frame(Bytes& out, ByteView message);
 
-/// Cuts a byte stream into frames and checks each by itself. Input is hostile; memory is bounded by the
-/// limits.
+/// Splits an untrusted byte stream into frames and validates each. Memory is bounded. Not thread-safe.
 class FrameReader {
  public:
   FrameReader();
@@ -221,14 +219,13 @@ class FrameReader {
   FrameReader(const FrameReader&) = delete;
   FrameReader& operator=(const FrameReader&) = delete;
 
-  /// Room to read into, not empty; then say how much came.
+  /// Returns a non-empty buffer to read into. Pass the number of bytes read to commit().
   ByteSpan prepare();
   void commit(std::size_t bytes);
-  /// prepare and commit in one: takes as much of `bytes` as there is room for (something, when next() said
-  /// false).
+  /// Buffers as much of `bytes` as fits and returns the count. There is space whenever next() returned false.
   std::size_t feed(ByteView bytes);
-  /// The next frame, or false: more bytes are needed. Errc::protocol, Errc::too_large, Errc::corrupt: the
-  /// stream cannot be read any further.
+  /// Decodes the next frame into `out`, or returns false if more bytes are needed. After an error
+  /// (Errc::protocol, Errc::too_large, Errc::corrupt) the stream is unusable.
   Result<bool> next(Frame& out);
 
  private:

@@ -256,7 +256,7 @@ TEST_F(HostilePrimary, RejectsDuplicateDatabaseId) {
   auto peer = welcome();
   start(*peer);
   peer->send(DatabaseStart{1, "b.db", 0, {}, false, {}});
-  expect_refused(*peer, "must not");
+  expect_refused(*peer, "invalid DatabaseStart");
 }
 
 TEST_F(HostilePrimary, RejectsPathTraversal) {
@@ -327,7 +327,7 @@ TEST_F(HostilePrimary, RejectsUnexpectedFramesAndGarbage) {
   {
     auto peer = welcome();
     peer->send(Hello{});
-    expect_refused(*peer, "does not belong");
+    expect_refused(*peer, "sent an unexpected");
   }
   {
     auto peer = welcome();
