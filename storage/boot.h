@@ -1,13 +1,13 @@
-// Which run of the machine this is: what was written in an earlier one and never synced may be lost.
+// Identifies the current boot. Unsynced writes from an earlier boot may have been lost.
 #pragma once
 
 #include <cstdint>
 
 namespace sluice::storage {
 
-/// Names the time since the machine started; random where the kernel does not tell.
+/// A hash of the kernel's boot id, or a random per-process number if that is unavailable. Thread-safe.
 std::uint64_t boot_number();
-/// From now on boot_number() is this: a test has the power fail. 0: the machine's again.
+/// Overrides boot_number() to simulate a power failure. 0 restores the real value.
 void set_boot_number_for_tests(std::uint64_t number);
 
 }  // namespace sluice::storage

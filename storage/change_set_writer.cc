@@ -28,7 +28,7 @@ ChangeSetWriter::ChangeSetWriter(Database& database, const CommitInput& input, E
 }
 
 Result<bool> ChangeSetWriter::write() {
-  // Pages beyond the old size must all be in the change set, also those nobody wrote (LTX's hole rule).
+  // LTX's hole rule: every page beyond the old size must be in the change set, even if it was never written.
   std::uint32_t required = old_pages_ + 1;
   for (const Pgno pgno : input_.pages) {
     if (pgno.value() == 0 || pgno.value() > input_.commit) continue;

@@ -1,5 +1,5 @@
-// Makes one change set from what capture found: compares pages with their checksums, encodes the changed
-// ones, keeps the rolling checksum. A part of Database::commit.
+// Builds one change set for Database::commit: compares captured pages with their stored checksums, encodes
+// the changed pages and updates the rolling checksum.
 #pragma once
 
 #include <vector>
@@ -9,14 +9,14 @@
 
 namespace sluice::storage {
 
-/// One use: construct, write(). The database's commit lock is held throughout.
+/// Single use. The caller holds the database's commit lock from construction until write() returns.
 class ChangeSetWriter {
  public:
-  /// `sink`: gets the record's image instead of the log.
+  /// If `sink` is set, the image goes there instead of to the log.
   ChangeSetWriter(Database& database, const CommitInput& input, Epoch epoch, NodeId node,
                   ltx::Sink sink = {});
 
-  /// Appends the record's image to the log, unfinished. False: nothing changed and nothing was appended.
+  /// Appends the image to the log without finishing the record. Returns false if nothing changed.
   Result<bool> write() NO_THREAD_SAFETY_ANALYSIS;
   /// For finish_append.
   const RecordInfo& info() const { return info_; }

@@ -1,5 +1,5 @@
-// Gated commits (DESIGN §3): who decides whether a commit counts. Capture asks before SQLite may publish it;
-// the answer comes from whoever knows what the other members hold (replication/sender/quorum.h).
+// The interface for quorum commits (decision 0010). Capture waits on the gate before SQLite may publish a
+// commit. replication/sender/quorum.h implements it.
 #pragma once
 
 #include <string>
@@ -16,12 +16,12 @@ class CommitGate {
  public:
   virtual ~CommitGate() = default;
 
-  /// Do commits of this database wait for other members? The same answer for as long as the node runs.
+  /// True if commits to this database wait for other members. Constant while the node runs.
   virtual bool gates(std::string_view database) const = 0;
   /// How long one commit may wait.
   virtual Duration timeout() const = 0;
-  /// Returns when enough members hold the database up to `txid` durably; the caller has seen to this one. An
-  /// error: they do not, or it is not known. Blocks until `deadline` at most: on a thread that may.
+  /// Blocks until enough members have synced the database up to `txid`, or until `deadline`. The caller must
+  /// have synced the local copy. After an error, other members may or may not have the commit.
   virtual Result<void> wait(const std::string& database, Txid txid, MonotonicTime deadline) = 0;
 };
 

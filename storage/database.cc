@@ -11,8 +11,8 @@
 namespace sluice::storage {
 namespace {
 
-/// For pages whose change set is in the log already: on a full disk an entry that is unknown stays so
-/// (false), which is always right.
+/// Sets the checksum of a page whose change set is already logged. If the disk is full and the entry is
+/// unknown, leaves it unknown, which is always safe, and returns false.
 Result<bool> set_if_space(PageChecksums& checksums, Pgno pgno, Checksum sum) {
   const Result<void> set = checksums.set(pgno, sum);
   if (!set.has_error()) return true;
@@ -32,24 +32,23 @@ Result<std::shared_ptr<Database>> Database::open(FileSystem& fs, std::string nam
   MutexLock lock(database->commit_mutex_);
   auto checksums = PageChecksums::open(fs, checksums_path);
   if (checksums.has_error() && checksums.error().code == Errc::corrupt) {
-    // Only a cache of what the pages are: start it over, it fills again page by page.
-    LOG_WARN("{}: {}; page checksums start over", database->name_, checksums.error().message);
+    // The file is only a cache, and refills page by page.
+    LOG_WARN("{}: {}; rebuilding the page checksums", database->name_, checksums.error().message);
     TRY(fs.unlink(checksums_path));
     checksums = PageChecksums::open(fs, checksums_path);
   }
   TRY_ASSIGN(database->checksums_, std::move(checksums));
   ChangeLogOptions log_options = options.log;
   log_options.known_durable =
-      database->checksums_->state().checkpoint.txid;  // recorded when the log had been synced
+      database->checksums_->state().checkpoint.txid;  // the log was synced before the checkpoint
   log_options.mark = database->checksums_->mark();
   TRY_ASSIGN(database->log_, ChangeLog::open(fs, log_dir, log_options));
   TRY(database->replay_log());
   return database;
 }
 
-// I3: after this the checksums are those of the pages at the log's last position, whatever mixture of older
-// and newer entries a crash left: every entry changed since the checkpoint (in this boot: since the mark) is
-// set again from the log.
+// I3: brings the checksums to the log's last position. A crash may leave a mixture of old and new entries, so
+// every entry changed since the checkpoint (within the same boot, since the mark) is set again from the log.
 Result<void> Database::replay_log() {
   const auto marked = log_->marked();
   marked_ = marked && checksums_->complete_at_mark();
@@ -69,16 +68,15 @@ Result<void> Database::replay_log() {
   const Txid checkpoint = from.checkpoint.txid;
   const bool reachable = checkpoint <= last->post.txid && checkpoint.next() >= log_->first_readable();
   if (!reachable || (checkpoint != Txid(0) && log_->position_at(checkpoint) != from.checkpoint)) {
-    LOG_WARN(
-        "{}: page checksums are of {}, which the change log does not continue; they fill again page by page",
-        name_, from.checkpoint);
+    LOG_WARN("{}: the change log does not continue from the page checksums at {}; rebuilding them on demand",
+             name_, from.checkpoint);
     TRY(checksums_->reset());
     publish(*last);
     return {};
   }
   TRY(replay(checkpoint, from.page_size));
   publish(*last);
-  mark_after(marked ? 0 : options_.mark_bytes);  // there can be thousands without
+  mark_after(marked ? 0 : options_.mark_bytes);  // avoids a write for each of many small, unmarked logs
   return {};
 }
 
@@ -112,8 +110,8 @@ Result<void> Database::replay(Txid after, std::uint32_t page_size) {
   return {};
 }
 
-// Every entry up to the position has been set: an operation that failed half-way leaves the log ahead of it,
-// for good.
+// A mark asserts that all entries up to it are set. After a partial failure the log stays ahead of pos(), and
+// no mark is written.
 void Database::mark_after(std::uint64_t log_bytes) {
   const auto mark = log_->mark(log_bytes);
   if (!mark || mark->pos != pos()) return;
@@ -191,7 +189,7 @@ void Database::note_attempt(const Result<void>& outcome) {
     LOG_ERROR("{}: the disk is full, replication of this database waits for space: {}", name_,
               outcome.error().message);
   } else {
-    LOG_INFO("{}: there is space again, replication goes on", name_);
+    LOG_INFO("{}: there is space again; replication has resumed", name_);
   }
 }
 
@@ -202,9 +200,9 @@ ltx::Encoder& Database::encoder() {
 
 Result<std::optional<Pos>> Database::commit(const CommitInput& input, Epoch epoch, NodeId node) {
   CHECK(valid_page_size(input.page_size) || input.commit == 0);
-  // Something failed between the two: only reading the log again, at the next start, brings them together.
+  // An earlier commit failed after its log append. Only the replay at the next start can repair this.
   if (const auto last = log_->last(); last && last->post != pos()) {
-    set_fault("the page checksums could not follow the change log; restart the node");
+    set_fault("the page checksums are behind the change log; restart the node");
     return make_error(Errc::io, name_ + ": " + fault());
   }
   ChangeSetWriter writer(*this, input, epoch, node);
@@ -215,12 +213,12 @@ Result<std::optional<Pos>> Database::commit(const CommitInput& input, Epoch epoc
   }
   if (!*written) return std::optional<Pos>();
   TRY(finish_received(writer.info(), writer.sums()));
-  if (writer.info().min_txid == Txid(1)) encoder_.reset();  // thousands can be new at once, and then rest
+  if (writer.info().min_txid == Txid(1)) encoder_.reset();  // many new databases are never written again
   return std::optional<Pos>(writer.info().post);
 }
 
 Result<void> Database::finish_received(const RecordInfo& info, std::span<const PageSum> pages) {
-  // Room in the side file before the point of no return: afterwards nothing may fail.
+  // Allocate checksum entries first: finish_append() is the point of no return.
   for (const PageSum& sum : pages) {
     Result<void> prepared = checksums_->prepare(sum.pgno);
     if (prepared.has_error()) {
@@ -239,8 +237,8 @@ Result<void> Database::finish_received(const RecordInfo& info, std::span<const P
 Result<void> Database::apply_sums(const RecordInfo& info, std::span<const PageSum> sums) {
   const State before = state();
   if (before.page_count != 0 && before.page_size != info.page_size) {
-    // The reset is durable at once. Without the change set that has every page, recovery would find nothing
-    // to start from.
+    // reset() is durable immediately, so first sync the change set that holds every page. Recovery would
+    // otherwise have no starting point.
     TRY(log_->flush());
     TRY(checksums_->reset());
     marked_ = false;
@@ -258,7 +256,7 @@ Result<void> Database::rebase(const RecordInfo& base, FunctionRef<Checksum(Pgno)
     const Pgno pgno(static_cast<std::uint32_t>(p));
     if (pgno == lock) continue;
     TRY_ASSIGN(const bool space, set_if_space(*checksums_, pgno, sum_of(pgno)));
-    if (!space) break;  // nor is there for the others
+    if (!space) break;  // the remaining entries stay unknown
   }
   if (const auto mark = log_->mark(0)) checksums_->set_mark(*mark);
   marked_ = true;
@@ -291,12 +289,12 @@ Result<void> Database::maintain(const RetentionPolicy& policy, Checkpoint checkp
       const State now = state();
       const ChecksumsState wanted{now.pos, now.page_size, now.page_count};
       if (now.pos.txid != Txid(0) && checksums_->state() != wanted) {
-        mark();  // reaches the disk with it, for nothing
+        mark();  // the checkpoint's sync also covers the mark
         TRY(checksums_->checkpoint(wanted));
       }
       log_bytes_at_checkpoint_ = bytes;
     }
-    // Nothing since the last time: there can be thousands like it.
+    // Free the resources of an idle database; there may be thousands.
     if (std::exchange(maintained_, pos().txid) == pos().txid) {
       TRY(log_->rest());
       encoder_.reset();

@@ -1,5 +1,5 @@
-// One replicated database: its position, page checksums and change log; and how change sets are made on a
-// primary.
+// One replicated database: its position, page checksums and change log. On a primary it also builds the
+// change sets.
 #pragma once
 
 #include <atomic>
@@ -23,31 +23,30 @@ namespace sluice::storage {
 
 class Database;
 
-/// Told about databases by the threads that change them. Must return quickly and call nothing back that
-/// blocks.
+/// Receives events on the threads that change a database. Callbacks must return quickly and must not block.
 class DatabaseObserver {
  public:
   virtual ~DatabaseObserver() = default;
   /// A change set was appended to the log; it may not be durable yet.
   virtual void on_appended(Database& database) = 0;
-  /// More may leave the node: everything up to database.log().durable() (I2). Time to ship.
+  /// Change sets up to database.log().durable() may now be sent (I2).
   virtual void on_durable(Database& database) = 0;
-  /// The store has forgotten the database of this name.
+  /// The database was removed from the store.
   virtual void on_removed(const std::string& /*name*/) {}
 };
 
-/// Reads pages of a database as of its position. Set by whoever maintains the content: capture on a primary,
-/// apply on a replica.
+/// Reads a database's pages at its current position. Implemented by capture on a primary and by the applier
+/// on a replica.
 class PageSource {
  public:
   virtual ~PageSource() = default;
-  /// Content of `pgno` (1…page_count, not the lock page) at database.pos(). Errc::busy: an open rollback
-  /// transaction has overwritten the page and its old content is not at hand; ask again after it ended.
-  /// Commit lock held.
+  /// Reads `pgno` (1…page_count, not the lock page) as of database.pos(). Requires the commit lock.
+  /// Errc::busy if an open rollback transaction has overwritten the page and its old content is unavailable;
+  /// retry after the transaction ends.
   virtual Result<void> read_page(Pgno pgno, ByteSpan out) = 0;
 };
 
-/// What capture found committed.
+/// The committed changes that capture passes to Database::commit.
 struct CommitInput {
   std::uint32_t page_size = 0;
   std::uint32_t commit = 0;  ///< size in pages afterwards; 0: the database was deleted
@@ -57,11 +56,10 @@ struct CommitInput {
   std::span<const Pgno> pages;
   /// Content after the commit. The span stays valid until the next call.
   FunctionRef<Result<ByteView>(Pgno)> read;
-  /// Content before, for a page whose checksum is not known (side file lost); Errc::not_found if that is gone
-  /// too.
+  /// Content before the commit, for a page with an unknown checksum. Errc::not_found if it is unavailable.
   FunctionRef<Result<ByteView>(Pgno)> read_old;
-  sqlite::WalPosition wal;        ///< where capture stands in the WAL afterwards
-  PackedPages* packed = nullptr;  ///< pages that were compressed before
+  sqlite::WalPosition wal;        ///< capture's WAL position after the commit
+  PackedPages* packed = nullptr;  ///< optional precompressed pages
 };
 
 class Database {
@@ -69,13 +67,12 @@ class Database {
   struct Options {
     ChangeLogOptions log;
     std::uint64_t checkpoint_bytes = 32u << 20;  ///< log bytes between syncs of the page checksums
-    std::uint64_t mark_bytes =
-        64u << 10;  ///< log bytes that the next process reads again, at most, if this one is killed
-    ThreadPool* helpers = nullptr;  ///< may compress pages; outlives the database
+    std::uint64_t mark_bytes = 64u << 10;        ///< most log bytes to replay if this process is killed
+    ThreadPool* helpers = nullptr;               ///< may compress pages; outlives the database
   };
 
-  /// Opens log and checksums (creating them) and replays the log's newer records into the checksums. Reads no
-  /// database page. `log_dir` and `checksums_path` are files of this database alone.
+  /// Opens or creates the log and the page checksums, and replays newer log records into the checksums. Reads
+  /// no database pages. `log_dir` and `checksums_path` must not be shared with another database.
   static Result<std::shared_ptr<Database>> open(FileSystem& fs, std::string name, const std::string& log_dir,
                                                 const std::string& checksums_path, Clock& clock,
                                                 const Options& options);
@@ -90,35 +87,35 @@ class Database {
   std::uint32_t page_count() const EXCLUDES(state_mutex_);
   Epoch epoch() const EXCLUDES(state_mutex_);  ///< of the last change set
   std::int64_t timestamp_ms() const EXCLUDES(state_mutex_);
-  /// Where capture stood when the last change set was made.
+  /// Capture's WAL position at the last change set.
   sqlite::WalPosition wal_position() const EXCLUDES(state_mutex_);
   bool deleted() const { return page_count() == 0; }
-  /// Why this node no longer accepts or applies changes of the database until it is restarted; empty: it
-  /// does. For people; who sets it refuses the operations itself. Thread-safe.
+  /// Why this node rejects changes to the database until it restarts; empty if healthy. For display only: the
+  /// caller of set_fault() must reject the operations itself. Thread-safe.
   std::string fault() const EXCLUDES(state_mutex_);
   void set_fault(std::string why) EXCLUDES(state_mutex_);
-  /// What keeps it behind for now and will be tried again (a full disk); empty: nothing. For people.
-  /// Thread-safe.
+  /// The temporary condition (a full disk) that delays replication, or empty. For display. Thread-safe.
   std::string waiting() const EXCLUDES(state_mutex_);
-  /// Of an attempt to capture or apply: Errc::no_space makes it wait, success ends that; both are logged
-  /// once.
+  /// Records the result of a capture or apply. Errc::no_space sets waiting() and success clears it. Each
+  /// transition is logged once.
   void note_attempt(const Result<void>& outcome) EXCLUDES(state_mutex_);
-  /// What people should know of how the database is used; empty: nothing. True if that is news. Thread-safe.
+  /// A warning for operators, or empty. set_warning() returns true if the text changed. Thread-safe.
   std::string warning() const EXCLUDES(state_mutex_);
   bool set_warning(std::string what) EXCLUDES(state_mutex_);
 
-  /// Serialises everything that moves the position or needs it to stand still. Held over file I/O (reads of
-  /// pages, appends to the log), never over network, FUSE requests or the answer to one.
+  /// The commit lock: serialises operations that move the position or need it stable. May be held during file
+  /// I/O (page reads, log appends), but not during network I/O, FUSE replies or FUSE requests other than
+  /// LiveFiles::write_wal().
   Mutex& commit_mutex() LOCK_RETURNED(commit_mutex_) { return commit_mutex_; }
   PageChecksums& checksums() REQUIRES(commit_mutex_) { return *checksums_; }
 
-  /// Makes one change set of `input` in the change log (not durable: see sync) and moves the position.
-  /// nullopt: nothing had changed. On an error the position and the log are as before.
+  /// Appends `input` to the log as one change set and advances the position; sync() makes it durable. Returns
+  /// nullopt if nothing changed. On error the position and the log are unchanged.
   Result<std::optional<Pos>> commit(const CommitInput& input, Epoch epoch, NodeId node)
       REQUIRES(commit_mutex_);
 
-  /// Replica: takes over a change set whose LTX image is being appended with log().begin_append/append_bytes.
-  /// Decodes and verifies nothing: the caller has. `pages` are the image's pages with their checksums.
+  /// finish_received() completes a change set whose LTX image was written with log().begin_append() and
+  /// append_bytes(). The caller must have verified the image. `pages` lists its pages and their checksums.
   struct PageSum {
     Pgno pgno;
     Checksum checksum;
@@ -126,33 +123,30 @@ class Database {
   Result<void> finish_received(const RecordInfo& info, std::span<const PageSum> pages)
       REQUIRES(commit_mutex_);
 
-  /// Starts over at a position whose content is the database file (snapshot installed, or a big file copied
-  /// in): base record, checksums from `sum_of` for pages 1…commit. Durable on return; what part of the
-  /// content was read from a WAL (base.wal) leaves the node after the next sync().
+  /// Restarts the log from a base record, after a snapshot was installed or a large file was copied in.
+  /// `sum_of` supplies the checksums of pages 1…commit. Durable on return, but content read from a WAL
+  /// (base.wal) may be sent only after the next sync().
   Result<void> rebase(const RecordInfo& base, FunctionRef<Checksum(Pgno)> sum_of) REQUIRES(commit_mutex_);
 
-  /// Makes the log durable, releases it up to `content` (default: all of it) and tells the observer. I2: on a
-  /// primary the caller has synced what these change sets were captured from. Blocks on the disk; without the
-  /// commit lock.
+  /// Syncs the log, releases change sets up to `content` (default: all) for sending, and notifies the
+  /// observer. I2: on a primary the caller must first sync the files they were captured from. Blocks on disk.
   Result<void> sync(std::optional<Txid> content = std::nullopt) EXCLUDES(commit_mutex_, state_mutex_);
-  /// Whether maintain() may move the checkpoint of the page checksums: never on a replica (apply does, after
-  /// a backfill).
+  /// Whether maintain() may checkpoint the page checksums. A replica passes `none` and checkpoints them after
+  /// a backfill.
   enum class Checkpoint { none, if_due, now };
-  /// Syncs log and page checksums (if_due: when checkpoint_bytes of log came since the last time), then
-  /// applies retention to what the checkpoint no longer needs. Releases nothing: who knows of the primary's
-  /// WAL does (I2). Blocks on the disk.
+  /// Syncs the log, checkpoints the page checksums (if_due: after checkpoint_bytes of new log), and applies
+  /// retention to records before the checkpoint. Releases no change sets; only sync() does (I2). Blocks.
   Result<void> maintain(const RetentionPolicy& policy, Checkpoint checkpoint)
       EXCLUDES(commit_mutex_, state_mutex_);
 
   /// Checksum of the page at the current position, computed and kept if it was not known.
   Result<Checksum> page_checksum(Pgno pgno, ByteSpan scratch) REQUIRES(commit_mutex_);
 
-  /// For the next process of this boot, which reads the log only from here (see PageChecksums::set_mark);
-  /// costs no sync.
+  /// Records where the next process in this boot starts replaying the log (PageChecksums::set_mark). No sync.
   void mark() REQUIRES(commit_mutex_) { mark_after(0); }
 
   void set_observer(DatabaseObserver* observer) { observer_.store(observer); }
-  /// The source outlives its use: reset it to nullptr under the commit lock before destroying it.
+  /// Reset the source to nullptr, under the commit lock, before destroying it.
   void set_page_source(PageSource* source) REQUIRES(commit_mutex_) { page_source_ = source; }
   PageSource* page_source() const REQUIRES(commit_mutex_) { return page_source_; }
 
@@ -183,10 +177,10 @@ class Database {
   std::unique_ptr<ChangeLog> log_;
   std::unique_ptr<PageChecksums> checksums_ GUARDED_BY(commit_mutex_);
   PageSource* page_source_ GUARDED_BY(commit_mutex_) = nullptr;
-  std::unique_ptr<ltx::Encoder> encoder_ GUARDED_BY(commit_mutex_);  ///< of a database that changes
+  std::unique_ptr<ltx::Encoder> encoder_ GUARDED_BY(commit_mutex_);  ///< freed while the database is idle
   std::uint64_t log_bytes_at_checkpoint_ GUARDED_BY(commit_mutex_) = 0;
   Txid maintained_ GUARDED_BY(commit_mutex_);      ///< position at the last maintain()
-  bool marked_ GUARDED_BY(commit_mutex_) = false;  ///< the log that is there has a mark of this boot
+  bool marked_ GUARDED_BY(commit_mutex_) = false;  ///< the current log has a mark from this boot
 
   mutable Mutex state_mutex_;
   State state_ GUARDED_BY(state_mutex_);

@@ -12,13 +12,13 @@
 
 namespace sluice {
 
-/// Number of a change set of one database, from 1 without gaps; 0 = none yet.
+/// Sequence number of a database's change sets, from 1 without gaps; 0 = none yet.
 using Txid = StrongInt<struct TxidTag, std::uint64_t>;
 /// SQLite page number, from 1.
 using Pgno = StrongInt<struct PgnoTag, std::uint32_t>;
-/// Number of a primary's epoch, strictly growing: the fencing token.
+/// A primary's term, strictly increasing; used as the fencing token.
 using Epoch = StrongInt<struct EpochTag, std::uint64_t>;
-/// Random number of a data directory, never 0.
+/// Random identifier of a data directory, never 0.
 using NodeId = StrongInt<struct NodeIdTag, std::uint64_t>;
 /// LTX checksum: bit 63 set, CRC-64/ISO below; 0 = unknown. Combined over pages by XOR (see
 /// storage/ltx/checksum.h).
@@ -36,11 +36,11 @@ struct Pos {
 
 /// 16 lower-case hex digits, as LTX file names and LiteFS's -pos files use.
 std::string to_hex(std::uint64_t value);
-/// Exactly 16 hex digits, else nothing.
+/// Returns nullopt unless `text` is exactly 16 hex digits.
 std::optional<std::uint64_t> parse_hex(std::string_view text);
 
-/// First page number of SQLite's lock page (the page that holds byte 0x40000000); it has no content and is
-/// never captured, sent or checksummed.
+/// The number of SQLite's lock page, which holds byte 0x40000000. It has no content and is never captured,
+/// sent or checksummed.
 constexpr Pgno lock_page(std::uint32_t page_size) {
   return Pgno(0x40000000u / page_size + 1);
 }

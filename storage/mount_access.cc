@@ -17,7 +17,7 @@
 namespace sluice::storage {
 namespace {
 
-// Nothing announces that another process let go of a lock (F_OFD_SETLKW could not be given up at a deadline).
+// Poll, because F_OFD_SETLKW has no timeout and the kernel does not announce an unlock.
 constexpr auto kRetry = std::chrono::milliseconds(1);
 
 struct flock make_lock(short type, std::uint64_t start, std::uint64_t length) {
@@ -45,7 +45,7 @@ bool parse_lock_line(const std::string& line, dev_t device, ino_t inode, LockLin
   std::istringstream in(line);
   std::string index, family, advice, type, file, last;
   if (!(in >> index >> family)) return false;
-  if (family == "->" && !(in >> family)) return false;  // somebody waiting: it does not hold the lock
+  if (family == "->" && !(in >> family)) return false;  // a waiter, not a holder
   if (line.find("->") != std::string::npos) return false;
   if (!(in >> advice >> type >> out.pid >> file >> out.first >> last)) return false;
   if (file != fmt::format("{:02x}:{:02x}:{}", major(device), minor(device), inode)) return false;
@@ -70,7 +70,7 @@ Result<void> ofd_lock(int fd, short type, std::uint64_t start, std::uint64_t len
 Result<void> ofd_lock_wait(int fd, short type, std::uint64_t start, std::uint64_t length, int deadline_ms) {
   const auto deadline = std::chrono::steady_clock::now() + std::chrono::milliseconds(deadline_ms);
   Mutex mutex;
-  CondVar never;  // nobody notifies it: a wait that ends by its deadline
+  CondVar never;  // never notified; used as a timed sleep
   MutexLock hold(mutex);
   for (;;) {
     auto locked = ofd_lock(fd, type, start, length);

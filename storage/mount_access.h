@@ -1,6 +1,5 @@
-// How storage reaches database files: through the node's own mount (where SQLite's locks live) and directly
-// in the backing tree. The implementation is fuse/client_locks; tests use a plain directory, where both are
-// the same file.
+// Access to database files, either through the node's own mount (where SQLite's locks are) or directly in the
+// backing tree. fuse/ implements it; tests use one plain directory for both.
 #pragma once
 
 #include <cstdint>
@@ -13,8 +12,8 @@
 
 namespace sluice::storage {
 
-/// Paths are relative to the mount ("tenants/42.db"). Thread-safe. Every call but open_backing may issue FUSE
-/// requests: never from a FUSE handler thread, never with a database's commit lock held.
+/// Paths are relative to the mount ("tenants/42.db"). Thread-safe. All calls except open_backing() may issue
+/// FUSE requests, so never make them from a FUSE handler or with a commit lock held.
 class MountAccess {
  public:
   virtual ~MountAccess() = default;
@@ -26,39 +25,36 @@ class MountAccess {
   /// ftruncate(2) of a descriptor from open(): the only way to change the size of a file that clients have
   /// open.
   virtual Result<void> truncate(int mount_fd, std::uint64_t size) = 0;
-  /// Drops the kernel's cached pages [offset, offset + length) and attributes of a plain (not passthrough)
-  /// file, and returns when that is done. length 0: to the end. A file nobody has looked up is no error.
+  /// Synchronously drops the kernel's cached attributes and bytes [offset, offset + length) of a file that is
+  /// not passthrough. Length 0 means to the end. Does nothing if the kernel has not looked the file up.
   virtual void invalidate(const std::string& path, std::uint64_t offset, std::uint64_t length) = 0;
-  /// Runs `change`, which takes the file at `path` away from there in the backing tree (unlink or rename,
-  /// also over it). Who has it open through the mount keeps it, also over a hot restart. Returns what
-  /// `change` does, or why that cannot be promised.
+  /// Runs `change`, which unlinks, renames or replaces `path` in the backing tree. Clients that have the file
+  /// open keep it, even across a hot restart. Returns the result of `change`, or an error if the open file
+  /// cannot be preserved.
   virtual Result<void> displace(const std::string& path, FunctionRef<Result<void>()> change) {
-    (void)path;  // files stay with who has them open
+    (void)path;  // in a plain directory, open files survive anyway
     return change();
   }
-  /// Forgets the cached directory entry (also a negative one), after the backing tree was changed beside the
-  /// mount.
+  /// Drops the cached directory entry (even a negative one) after a direct change to the backing tree.
   virtual void invalidate_entry(const std::string& path) = 0;
-  /// Where descriptors from open() can outlive this process, with the locks on them; nullptr: they cannot.
+  /// The store that keeps descriptors from open(), and their locks, across a hot restart; or nullptr.
   virtual DescriptorStore* descriptors() { return nullptr; }
   /// Absolute path of `path` in the backing tree.
   virtual std::string backing_path(const std::string& path) const = 0;
-  /// -wal and -shm are passthrough: what clients have mapped is the page cache of the backing files. False:
-  /// it is the page cache of the mount, and only what is read and written through the mount agrees with it
-  /// (descriptors from open(); a mapping never, a process cannot be killed while it maps a mount that it
-  /// serves itself).
+  /// True if -wal and -shm use FUSE passthrough, so clients map the page cache of the backing files.
+  /// Otherwise they map the mount's page cache, and only I/O on descriptors from open() is coherent with it.
+  /// Never map those descriptors: a process that maps a mount that it serves cannot be killed.
   virtual bool passthrough() const = 0;
   /// The inode number that a descriptor from open() shows for a file that has `inode` in the backing tree.
   virtual std::uint64_t shown_inode(std::uint64_t inode) const { return inode; }
 };
 
-/// Open-file-description lock (F_OFD_SETLK / F_OFD_SETLKW polled until `deadline_ms`); conflicts with
-/// SQLite's POSIX locks on the same inode. `type`: F_RDLCK, F_WRLCK, F_UNLCK. Errc::busy when held by
-/// somebody else.
+/// Takes an open file description lock (F_OFD_SETLK), which conflicts with SQLite's POSIX locks on the same
+/// inode. `type` is F_RDLCK, F_WRLCK or F_UNLCK. Errc::busy on a conflict. ofd_lock_wait() retries for up to
+/// `deadline_ms` milliseconds.
 Result<void> ofd_lock(int fd, short type, std::uint64_t start, std::uint64_t length);
 Result<void> ofd_lock_wait(int fd, short type, std::uint64_t start, std::uint64_t length, int deadline_ms);
-/// Does anyone else hold a lock on the range that conflicts with a write lock? (F_OFD_GETLK; no FUSE
-/// request.)
+/// True if another owner holds any lock on the range. Uses F_OFD_GETLK; issues no FUSE request.
 Result<bool> ofd_is_locked(int fd, std::uint64_t start, std::uint64_t length);
 /// Process ids that hold conflicting locks on the file's range (from /proc/locks), for messages.
 std::string lock_holders(int fd, std::uint64_t start, std::uint64_t length);

@@ -1,4 +1,4 @@
-// Pages that somebody compressed before they were asked for.
+// A cache of pages that were compressed ahead of their commit.
 #pragma once
 
 #include "base/bytes.h"

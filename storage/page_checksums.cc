@@ -13,7 +13,7 @@
 namespace sluice::storage {
 namespace {
 
-// Two header slots, written in turn: a torn write leaves the other one. The same for the marks between them.
+// The two header slots are written alternately, so one survives a torn write. Marks use the same scheme.
 constexpr std::string_view kChecksumsMagic = "SLUICSUM";
 constexpr std::uint32_t kChecksumsVersion = 1;
 constexpr std::size_t kSlotSize = 64;
@@ -26,7 +26,7 @@ constexpr std::uint64_t kGrowStep = std::uint64_t{1} << 20;     ///< bytes of en
 constexpr std::uint64_t kMinMapping = std::uint64_t{16} << 20;  ///< address space, not memory
 constexpr std::uint64_t kBlockSize = 64 * 1024;                 ///< bytes of entries allocated together
 constexpr std::uint64_t kEntriesPerBlock = kBlockSize / 8;
-constexpr std::size_t kMostMapped = 256;  ///< of all databases
+constexpr std::size_t kMostMapped = 256;  ///< across all databases
 
 struct Slot {
   std::uint64_t sequence = 0;
@@ -54,7 +54,7 @@ void encode_slot(const Slot& slot, ByteSpan out) {
   store_le<std::uint64_t>(p + kSlotCrcAt, slot_crc(out));
 }
 
-/// Errc::corrupt unless the slot is whole.
+/// Errc::corrupt unless the slot is intact.
 Result<Slot> parse_slot(ByteView in) {
   const std::byte* p = in.data();
   if (as_text(in.first(kChecksumsMagic.size())) != kChecksumsMagic ||
@@ -92,7 +92,7 @@ std::uint64_t* entries_of(const Mapping& mapping) {
 
 }  // namespace
 
-/// Mapped while one of these lives.
+/// Keeps the file mapped for its lifetime.
 class PageChecksums::Mapped {
  public:
   explicit Mapped(const PageChecksums& checksums)
@@ -151,30 +151,28 @@ Result<void> PageChecksums::load() {
     sequence_ = newest->sequence;
   }
   load_mark(header, newest->sequence);
-  // Whole entries only; a file cut short has lost the rest of them, and unknown entries are always right.
+  // Entries missing from a truncated file become unknown, which is always safe.
   TRY(reserve_file(size > kEntriesAt ? (size - kEntriesAt) / 8 : 0));
-  // A reset that was interrupted before it had cleared the entries; a mark beside this state came after that.
+  // Finish an interrupted reset(). A mark for this state proves that the reset completed.
   if (newest->state == ChecksumsState{} && !complete_at_mark()) TRY(truncate(0));
   if (newest->boot == boot_number()) return {};
   return distrust(newest->state);
 }
 
-/// The machine has been started since. When the power failed, the kernel may have written entries of change
-/// sets whose log records were lost; replaying the log does not repair those.
+/// Called after a reboot. Before a power failure, the kernel may have written entries for change sets whose
+/// log records were lost. Log replay cannot repair those entries.
 Result<void> PageChecksums::distrust(const ChecksumsState& state) {
   if (!matches(state)) {
-    LOG_INFO("page checksums {}: start over after the machine's restart; they fill again page by page",
-             file_->path());
+    LOG_INFO("page checksums {}: discarded after a reboot; rebuilding them on demand", file_->path());
     TRY(truncate(0));
     TRY(sync());
     return write_state(state);
   }
-  // Nothing but the number of this start of the machine is new: if it is lost with another one, this is done
-  // again.
+  // Only the boot number changes, so no sync is needed: if the write is lost, this check runs again.
   return write_slot(state, false);
 }
 
-/// Are the entries exactly those of the checkpoint?
+/// True if the entries add up to the checkpoint's checksum.
 bool PageChecksums::matches(const ChecksumsState& state) const {
   if (!valid_page_size(state.page_size)) return false;
   const Mapped mapped(*this);
@@ -194,7 +192,7 @@ ChecksumsState PageChecksums::state() const {
   return state_;
 }
 
-// Unmapped and no address space for a mapping: the file itself has it.
+// Fallback for when the file cannot be mapped.
 Checksum PageChecksums::read_entry(std::uint64_t index) const {
   std::byte bytes[8];
   const auto n = file_->read_at(kEntriesAt + index * 8, bytes);
@@ -224,7 +222,7 @@ Result<void> PageChecksums::set(Pgno pgno, Checksum checksum) {
   const std::uint64_t i = std::uint64_t{pgno.value()} - 1;
   const Mapped mapped(*this);
   if (mapped.opened().has_error()) {
-    // The block is allocated: this has room.
+    // prepare() allocated the block, so this write needs no new space.
     std::byte bytes[8];
     store_le<std::uint64_t>(bytes, checksum.value());
     return file_->write_at(kEntriesAt + i * 8, bytes);
@@ -235,13 +233,13 @@ Result<void> PageChecksums::set(Pgno pgno, Checksum checksum) {
   return {};
 }
 
-/// Bytes of entries when there is room for so many.
+/// Bytes needed for `entries` entries, rounded up to kGrowStep.
 static std::uint64_t bytes_for(std::uint64_t entries) {
   return (entries * 8 + kGrowStep - 1) / kGrowStep * kGrowStep;
 }
 
 Result<void> PageChecksums::reserve(std::uint64_t entries) {
-  const Mapped mapped(*this);  // not closed meanwhile
+  const Mapped mapped(*this);  // prevents a concurrent unmap
   const std::uint64_t bytes = bytes_for(entries);
   if (mapped.opened().has_value() && mappings_.back().size() < kEntriesAt + bytes) TRY(map(bytes));
   return reserve_file(entries);
@@ -258,7 +256,7 @@ Result<void> PageChecksums::reserve_file(std::uint64_t entries) {
 }
 
 Result<void> PageChecksums::map(std::uint64_t bytes) {
-  // Longer than the file: the part behind its end becomes usable as the file grows.
+  // The mapping extends past the end of the file, so the file can grow into it.
   const std::uint64_t length = kEntriesAt + std::max(kMinMapping, std::bit_ceil(bytes));
   TRY_ASSIGN(auto mapping, file_->map_shared(length));
   mappings_.push_back(std::move(mapping));
@@ -276,8 +274,8 @@ bool PageChecksums::close_resource() {
   return true;
 }
 
-/// A store through the mapping into a hole would raise SIGBUS on a full disk; writing the block as it is
-/// tells us of the full disk in time.
+/// On a full disk, a mapped store into a hole raises SIGBUS. Rewriting the block allocates it, or returns an
+/// error instead.
 Result<void> PageChecksums::allocate_block(std::uint64_t block) {
   Bytes content(kBlockSize);
   const std::uint64_t at = kEntriesAt + block * kBlockSize;
@@ -294,9 +292,8 @@ Result<void> PageChecksums::truncate(std::uint32_t page_count) {
   const Mapped mapped(*this);
   TRY(mapped.opened());
   const std::uint64_t blocks_kept = (page_count + kEntriesPerBlock - 1) / kEntriesPerBlock;
-  // The file's end goes back and forth over whole blocks, which leaves a hole; the rest of a block is set to
-  // zero.
-  // Should the second step fail, nobody may touch what is then behind the file's end (SIGBUS).
+  // Shrinking and regrowing the file clears whole blocks; the last partial block is zeroed below. Lower
+  // capacity_ first: if regrowing fails, an access past the end of the file would raise SIGBUS.
   capacity_.store(std::min(capacity, blocks_kept * kEntriesPerBlock), std::memory_order_release);
   std::fill(allocated_.begin() + static_cast<std::ptrdiff_t>(blocks_kept), allocated_.end(), false);
   TRY(file_->truncate(kEntriesAt + blocks_kept * kBlockSize));
@@ -312,12 +309,12 @@ Result<void> PageChecksums::truncate(std::uint32_t page_count) {
 
 Result<void> PageChecksums::checkpoint(const ChecksumsState& state) {
   stored_ = false;
-  TRY(sync());  // stores through a shared mapping included
+  TRY(sync());  // also syncs the mapped stores
   return write_state(state);
 }
 
-/// After a failure the kernel counts what it has lost as clean, and the next sync would succeed: no state may
-/// promise those entries. The one on disk does not, so the next start sets them again from the log.
+/// A failure is permanent: the kernel marks lost pages clean, so a retry would falsely succeed. The
+/// checkpoint on disk does not cover the lost entries, so the next start replays them from the log.
 Result<void> PageChecksums::sync() {
   {
     MutexLock lock(state_mutex_);
@@ -325,14 +322,14 @@ Result<void> PageChecksums::sync() {
   }
   const Result<void> synced = file_->sync_data();
   if (!synced.has_error()) return {};
-  Error error = with_context("page checksums can no longer be trusted to reach the disk, restart the node",
-                             synced.error());
+  Error error =
+      with_context("cannot sync the page checksums; check the disk and restart the node", synced.error());
   {
-    // Entries may go back when the kernel needs the memory. What marks say of the log stays true.
+    // Entries may revert when the kernel evicts them. The mark's log position remains valid.
     MutexLock lock(mark_mutex_);
     mark_ended_ = true;
     complete_ = false;
-    written_state_ = 0;  // no state has it
+    written_state_ = 0;  // matches no state
     for (int slot = 0; slot < 2 && mark_; ++slot) write_mark_slot(*mark_);
   }
   MutexLock lock(state_mutex_);
@@ -356,7 +353,7 @@ Result<void> PageChecksums::write_slot(const ChecksumsState& state, bool durable
     MutexLock lock(mark_mutex_);
     TRY(file_->write_at(slot.sequence % 2 == 1 ? 0 : kSlotDistance, bytes));
     written_state_ = slot.sequence;
-    if (complete_) write_mark_slot(*mark_);  // still so
+    if (complete_) write_mark_slot(*mark_);  // tie the mark to the new state
   }
   if (durable) TRY(sync());
   MutexLock lock(state_mutex_);
@@ -370,7 +367,7 @@ Result<void> PageChecksums::reset() {
     MutexLock lock(mark_mutex_);
     complete_ = false;
   }
-  // First the state, so that no crash leaves a checkpoint, or a mark beside it, that promises entries.
+  // Write the state first, so that a crash cannot leave a checkpoint or mark that covers cleared entries.
   TRY(write_state({}));
   TRY(truncate(0));
   return sync();

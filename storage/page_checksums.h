@@ -1,5 +1,5 @@
-// Per-page checksums of one database in a memory-mapped side file: what makes the rolling checksum of a
-// change set cheap and what resync and scrub compare. Format: docs/FORMATS.md.
+// Per-page checksums of one database, in a memory-mapped file. They make rolling checksum updates cheap, and
+// resync and scrub compare them. Format: docs/internals/formats.md.
 #pragma once
 
 #include <atomic>
@@ -16,11 +16,10 @@
 
 namespace sluice::storage {
 
-/// What the side file knows besides the checksums. `checkpoint` is the TXID up to which *all* of the file's
-/// entries were synced: after a crash the log's change sets above it are replayed into the file (entries are
-/// absolute, so replaying is idempotent and any mixture of older and newer entries is repaired). After a
-/// restart of the machine, which may have lost log records whose entries survived, opening keeps the entries
-/// only if they are exactly those of the checkpoint; else all become unknown.
+/// The file's header. All entries up to `checkpoint` are synced. After a crash, later change sets are
+/// replayed from the log; entries are absolute values, so replay is idempotent and repairs any mixture of old
+/// and new entries. A reboot may lose log records whose entries survived, so open() then keeps the entries
+/// only if they match the checkpoint exactly. Otherwise they all become unknown.
 struct ChecksumsState {
   Pos checkpoint;
   std::uint32_t page_size = 0;
@@ -28,9 +27,9 @@ struct ChecksumsState {
   bool operator==(const ChecksumsState&) const = default;
 };
 
-/// Not thread-safe for writers (the database's commit lock covers them); get() may race with set(), and
-/// checkpoint() with both: entries set meanwhile are newer than its state, which replaying the log repairs.
-/// Entries are mapped while they are used; of all that are open, a bounded number is.
+/// Writers must hold the database's commit lock. get() may run concurrently with set(), and checkpoint() with
+/// both: log replay repairs entries that are newer than the checkpoint. Files are mapped on demand, and a
+/// process-wide pool limits the number of mappings.
 class PageChecksums : private PooledResource {
  public:
   ~PageChecksums() override { leave_pool(); }
@@ -40,30 +39,29 @@ class PageChecksums : private PooledResource {
 
   /// Thread-safe.
   ChecksumsState state() const EXCLUDES(state_mutex_);
-  /// 0 = unknown. A few nanoseconds.
+  /// Returns 0 if the checksum is unknown.
   Checksum get(Pgno pgno) const;
   /// Grows the file as needed (in large, sparse steps). Errc::no_space before any entry could be lost to a
   /// full disk.
   Result<void> set(Pgno pgno, Checksum checksum);
-  /// Makes room for set() of this page, which then cannot fail: for what must not fail half-way. A few
-  /// nanoseconds when there is room.
+  /// Allocates the page's entry, so that a later set() cannot run out of space. Cheap if already allocated.
   Result<void> prepare(Pgno pgno);
-  /// Forgets pages above `page_count`. Not beside get().
+  /// Clears the entries above `page_count`. Must not run concurrently with get().
   Result<void> truncate(std::uint32_t page_count);
-  /// Makes every entry durable, then records `state` durably. Blocks on the disk: not under a lock that
+  /// Syncs all entries, then durably records `state`. Blocks on disk, so avoid holding a lock that FUSE
   /// handlers take.
   Result<void> checkpoint(const ChecksumsState& state) EXCLUDES(state_mutex_);
-  /// Forgets everything, durably: new page size, or rebuild. Not beside get().
+  /// Durably clears all entries, for a new page size or a rebuild. Must not run concurrently with get().
   Result<void> reset() EXCLUDES(mark_mutex_, state_mutex_);
 
-  /// Left in this boot, by the process before this one.
+  /// The latest mark written during this boot, possibly by a previous process.
   std::optional<LogMark> mark() const EXCLUDES(mark_mutex_);
-  /// Has every page changed up to the mark its checksum here, or none? (Not if they have started over since.)
+  /// True if the entry of every page changed up to the mark is correct or unknown. False after reset().
   bool complete_at_mark() const EXCLUDES(mark_mutex_);
-  /// Only when that is so. Survives the process, not the machine: nothing is synced. What fails costs the
-  /// next start time.
+  /// Records that the entries are complete up to `mark`. Not synced: it survives a process crash but not a
+  /// reboot. A failed write only slows the next start.
   void set_mark(const LogMark& mark) EXCLUDES(mark_mutex_, state_mutex_);
-  /// The log is not the one of mark(). Not beside get().
+  /// Discards a mark that does not match the log. Must not run concurrently with get().
   Result<void> forget_mark() EXCLUDES(mark_mutex_, state_mutex_);
 
  private:
@@ -87,14 +85,14 @@ class PageChecksums : private PooledResource {
   void erase_marks() EXCLUDES(mark_mutex_);
 
   std::unique_ptr<File> file_;
-  /// Larger ones come as the file grows; the smaller ones stay for a get() that is still in them.
+  /// Growth adds a larger mapping. Older ones remain because a concurrent get() may still use them.
   std::vector<Mapping> mappings_;
   std::atomic<std::uint64_t*> entries_{nullptr};  ///< entry of page 1, in the newest mapping
-  std::atomic<std::uint64_t> capacity_{0};        ///< entries that the file has room for; set after entries_
-  std::vector<bool> allocated_;                   ///< by block: a store cannot meet a full disk (SIGBUS)
-  std::atomic<bool> stored_{false};               ///< through the mapping, since the file was synced
+  std::atomic<std::uint64_t> capacity_{0};        ///< file size in entries; set after entries_
+  std::vector<bool> allocated_;                   ///< per block; a store into a hole could raise SIGBUS
+  std::atomic<bool> stored_{false};               ///< the mapping was written since the last sync
 
-  /// Held while a state or a mark is written: a checkpoint may run beside set_mark().
+  /// Held while a state or mark is written, because checkpoint() may run concurrently with set_mark().
   mutable Mutex mark_mutex_ ACQUIRED_BEFORE(state_mutex_);
   std::optional<LogMark> mark_ GUARDED_BY(mark_mutex_);
   bool complete_ GUARDED_BY(mark_mutex_) = false;  ///< see complete_at_mark()

@@ -9,7 +9,7 @@
 namespace sluice::storage {
 namespace {
 
-/// Of one database at a time; where there are more change sets, some go into a file together.
+/// Target file count per report. Beyond it, consecutive change sets are merged.
 constexpr std::uint64_t kMostFiles = 256;
 constexpr std::string_view kFileSuffix = ".ltx";
 constexpr std::size_t kCopySize = std::size_t{1} << 20;
@@ -22,7 +22,7 @@ ltx::Source source_of(const ChangeLog::Handle& record) {
   };
 }
 
-/// Change sets into files, each durable before it gets its name.
+/// Writes change sets to LTX files. Each file is synced before it gets its final name.
 class ImageWriter {
  public:
   ImageWriter(FileSystem& fs, std::string directory, std::uint64_t records)
@@ -53,7 +53,7 @@ class ImageWriter {
     if (!written.has_error()) written = name_file(temporary, stem);
     group_.clear();
     inputs_.clear();
-    // A disk that is full needs the room.
+    // Free the space, in case the disk is full.
     if (written.has_error()) (void)fs_.unlink(temporary);
     return written;
   }
@@ -84,7 +84,7 @@ class ImageWriter {
     return file->sync_data();
   }
 
-  /// The first name that is free, or has the same image since an attempt before.
+  /// Uses the first name that is free or already holds the same image from an earlier attempt.
   Result<void> name_file(const std::string& temporary, const std::string& stem) {
     for (unsigned n = 1;; ++n) {
       const std::string name = stem + (n == 1 ? "" : "." + std::to_string(n)) + std::string(kFileSuffix);
@@ -102,7 +102,7 @@ class ImageWriter {
     }
   }
 
-  /// By size and trailer, which has a checksum over all of the image.
+  /// Compares the size and the trailer, which holds a checksum of the whole image.
   Result<bool> same_image(const std::string& one, const std::string& other) {
     std::byte ends[2][ltx::kTrailerSize];
     std::uint64_t sizes[2];
@@ -133,7 +133,7 @@ Result<std::string> LostAndFound::make_directory(const std::string& database) {
   return directory;
 }
 
-// What the log has from the ancestor on. A log that was damaged in the middle gives what stands before that.
+// Saves the change sets after the ancestor. If the log is corrupt, saves those before the damage.
 Result<void> LostAndFound::keep_images(Database& database, Diverged& lost) {
   const Txid after = lost.ancestor ? lost.ancestor->txid : Txid(0);
   const auto each = [&](FunctionRef<Result<void>(const ChangeLog::Handle&)> visit) -> Result<void> {
@@ -160,7 +160,8 @@ Result<void> LostAndFound::keep_images(Database& database, Diverged& lost) {
   });
   if (written.has_error()) {
     if (!is_damage(written.error())) return written;
-    LOG_ERROR("{}: not all of its change log can be kept: {}", database.name(), written.error().message);
+    LOG_ERROR("{}: only part of the change log could be saved to lost+found: {}", database.name(),
+              written.error().message);
   }
   return writer.finish(lost);
 }
@@ -169,8 +170,7 @@ Result<void> LostAndFound::keep_copy(const Content& content, Diverged& lost) {
   TRY_ASSIGN(const std::string directory, make_directory(lost.database));
   const std::string name = lost.id + ".db";
   const Result<void> written = write_copy(content, directory + "/" + name);
-  if (written.has_error())
-    (void)store_.fs().unlink(directory + "/" + name);  // a disk that is full needs the room
+  if (written.has_error()) (void)store_.fs().unlink(directory + "/" + name);  // the disk may be full
   TRY(written);
   lost.copy = escape_name(lost.database) + "/" + name;
   return {};

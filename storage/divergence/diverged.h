@@ -1,5 +1,5 @@
-// I8: transactions that this node had and the cluster has not, kept in DATA/lost+found before the node's
-// content is replaced by the cluster's. What is there, and the report beside it, stands in docs/FORMATS.md.
+// I8: saves transactions that exist only on this node to DATA/lost+found before the cluster's content
+// replaces them. docs/internals/formats.md describes the files and the report.
 #pragma once
 
 #include <optional>
@@ -11,31 +11,29 @@
 
 namespace sluice::storage {
 
-/// One time that a database was replaced.
+/// The report of one divergence.
 struct Diverged {
   std::string database;
-  std::string
-      id;  ///< names the report among those of the database: <first TXID>-<last TXID>, perhaps with a number
+  std::string id;            ///< unique per database: <first TXID>-<last TXID>[.<n>]
   std::int64_t when_ms = 0;  ///< wall clock
-  NodeId node;               ///< this one
+  NodeId node;               ///< this node
   Epoch epoch;               ///< epoch in which the newest change set was made
-  Epoch primary_epoch;       ///< the epoch that does not have them, and its primary
+  Epoch primary_epoch;       ///< epoch of the primary that lacks the change sets
   NodeId primary;
-  std::optional<Pos> ancestor;  ///< the last position that both are known to have had; nullopt: none is known
+  std::optional<Pos> ancestor;  ///< the last shared position; nullopt if unknown
   Pos pos;                      ///< this node's content, which was replaced
   std::uint64_t change_sets = 0;
-  std::uint64_t pages = 0;         ///< in the change sets, each time that one was changed
-  std::vector<std::string> files;  ///< the change sets, LTX images, in their order; in the report's directory
-  std::string copy;  ///< the database at `pos`, a SQLite file below DATA/lost+found; empty: there is none
+  std::uint64_t pages = 0;         ///< total over all saved LTX files
+  std::vector<std::string> files;  ///< LTX file names in order, relative to the report
+  std::string copy;                ///< SQLite file at `pos`, relative to DATA/lost+found; may be empty
 };
 
-/// Databases up to this size are kept whole beside their change sets, so that nothing else is needed to look
-/// at them.
+/// Databases up to this many bytes are also saved whole, so that they can be inspected directly.
 inline constexpr std::uint64_t kKeepWhole = std::uint64_t{256} << 20;
 
 class LostAndFound {
  public:
-  /// `store` outlives it.
+  /// `store` must outlive this object.
   explicit LostAndFound(Store& store) : store_(store) {}
 
   struct Content {
@@ -43,18 +41,17 @@ class LostAndFound {
     std::uint32_t pages = 0;
     FunctionRef<Result<void>(Pgno pgno, ByteSpan out)> read;
   };
-  /// Keeps the change sets of `database` behind `lost.ancestor` (all that the log has, if there is none), and
-  /// `content`, if given. `lost` says the rest: database, epoch, primary, ancestor, pos. Everything is
-  /// durable on return, the report last; what was kept before is never overwritten, and found again by a call
-  /// with the same position. Errc::no_space: nothing may be replaced yet.
+  /// Saves the change sets after `lost.ancestor` (the whole log if unset) and, if given, `content`. The
+  /// caller fills in the database, epochs, primary, ancestor and pos of `lost`. All files are durable on
+  /// return; the report is written last. Never overwrites saved data: a repeated call returns the existing
+  /// report. After Errc::no_space the caller must not replace the database.
   Result<Diverged> keep(Database& database, Diverged lost, const Content* content);
-  /// A database that was put aside as it was: `copy` is there already.
+  /// Writes the report for a quarantined database. `lost.copy` must already exist.
   Result<Diverged> note(Diverged lost);
 
-  /// All reports, sorted by database and time. One that cannot be read is left out, with a warning in the
-  /// log.
+  /// Returns all reports, sorted by database and time. Logs and skips unreadable ones.
   Result<std::vector<Diverged>> list() const;
-  /// Errc::not_found.
+  /// Errc::not_found if there is no such report.
   Result<Diverged> find(const std::string& database, const std::string& id) const;
 
  private:
@@ -72,7 +69,7 @@ class LostAndFound {
 };
 
 std::string diverged_json(const Diverged& lost);
-/// Errc::corrupt.
+/// Errc::corrupt if the report is malformed; Errc::unsupported if its version is unknown.
 Result<Diverged> parse_diverged(std::string_view json);
 
 }  // namespace sluice::storage

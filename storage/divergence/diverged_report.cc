@@ -1,4 +1,4 @@
-// The reports of lost+found: written last, when everything that they name is on disk.
+// The reports in lost+found. A report is written only after all files that it names are durable.
 #include <algorithm>
 #include <boost/json.hpp>
 #include <tuple>
@@ -32,7 +32,7 @@ std::optional<Pos> position_field(const json::object& o, std::string_view key) {
   return Pos{Txid(hex_field(v.as_object(), "txid")), Checksum(hex_field(v.as_object(), "checksum"))};
 }
 
-// Of the database's name, which JSON cannot hold if it is not UTF-8.
+// Escapes a file name, because JSON cannot hold invalid UTF-8.
 std::string to_ascii(std::string_view name) {
   std::string out;
   for (const char c : name) {
@@ -85,7 +85,7 @@ Result<Diverged> parse_diverged(std::string_view text) {
     const json::value value = json::parse(json::string_view(text.data(), text.size()));
     const json::object& o = value.as_object();
     if (o.at("version").to_number<std::int64_t>() != kVersion)
-      return make_error(Errc::unsupported, "a report of another version");
+      return make_error(Errc::unsupported, "unsupported report version; upgrade Sluice");
     Diverged lost;
     lost.database = std::string(o.at("database").as_string());
     lost.id = std::string(o.at("id").as_string());
@@ -102,7 +102,7 @@ Result<Diverged> parse_diverged(std::string_view text) {
     lost.copy = from_ascii(std::string_view(o.at("copy").as_string()));
     return lost;
   } catch (const std::exception& e) {
-    return make_error(Errc::corrupt, std::string("not a report of lost transactions: ") + e.what());
+    return make_error(Errc::corrupt, std::string("invalid divergence report: ") + e.what());
   }
 }
 
@@ -126,7 +126,7 @@ Result<Diverged> LostAndFound::write_report(Diverged lost) {
   return lost;
 }
 
-/// Of an attempt before: nothing has changed here since, or the position would be another.
+/// Finds the report of an earlier attempt. An equal position means that the database has not changed since.
 Result<std::optional<Diverged>> LostAndFound::known(const Diverged& lost) const {
   TRY_ASSIGN(const auto reports, reports_of(escape_name(lost.database)));
   for (const Diverged& report : reports) {
@@ -178,7 +178,7 @@ Result<Diverged> LostAndFound::find(const std::string& database, const std::stri
     if (report.id == id) return report;
   return make_error(
       Errc::not_found,
-      fmt::format("nothing was lost of '{}' under the name '{}'; see `sluice diverged list`", database, id));
+      fmt::format("database '{}' has no divergence report '{}'; see `sluice diverged list`", database, id));
 }
 
 }  // namespace sluice::storage

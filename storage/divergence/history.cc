@@ -8,8 +8,7 @@ namespace {
 constexpr std::uint64_t kDense = 256;
 constexpr std::size_t kMostEpochs = 8;
 
-/// The position before the first change set of the epoch that `txid` belongs to; epochs only grow along a
-/// log.
+/// Returns the position before the first change set of `txid`'s epoch. Epochs never decrease along a log.
 std::optional<Pos> before_epoch(const ChangeLog& log, Txid first, Txid txid) {
   const auto newest = log.find(txid);
   if (newest.has_error()) return std::nullopt;
@@ -46,7 +45,7 @@ std::vector<Pos> history_samples(const Database& database, Txid upto) {
   for (std::uint64_t txid = dense; txid <= last.value(); ++txid) add(txid);
   for (std::uint64_t back = 2 * kDense; last.value() > oldest + back; back *= 2) add(last.value() - back);
   if (dense > oldest) add(oldest);
-  // The newest epoch of all counts as well: what is above `upto` may be its work alone.
+  // Start at the end of the log: the newest epoch may have written all change sets above `upto`.
   Txid at = log.durable();
   for (std::size_t epochs = 0; epochs < kMostEpochs && at >= first; ++epochs) {
     const auto before = before_epoch(log, first, at);

@@ -1,5 +1,5 @@
-// What a node tells one that it is going to give a database to: through which positions its own history went.
-// Where the two part is what the other has and the cluster has not (I8).
+// The sender's description of its history of a database. The receiver uses it to find the point after which
+// its own transactions have diverged (I8).
 #pragma once
 
 #include <optional>
@@ -10,22 +10,21 @@
 namespace sluice::storage {
 
 struct History {
-  Epoch primary_epoch;  ///< of the primary that it comes from; 0: not said
+  Epoch primary_epoch;  ///< 0 if unknown
   NodeId primary;
-  std::optional<Pos>
-      from;    ///< it goes on from this position of the receiver's; nullopt: a snapshot comes first
-  Pos newest;  ///< of the primary, when the stream began
-  std::vector<Pos> history_samples;    ///< ascending; see history samples()
-  bool sends_history_samples = false;  ///< that there are none says something
+  std::optional<Pos> from;             ///< where the stream resumes; nullopt if a snapshot comes first
+  Pos newest;                          ///< of the primary, when the stream began
+  std::vector<Pos> history_samples;    ///< ascending; see history_samples()
+  bool sends_history_samples = false;  ///< if true, an empty list is meaningful
 };
 
 inline constexpr std::size_t kMostHistorySamples = 320;
 
-/// Positions of `database` up to `upto`, ascending: the newest ones without a gap, older ones in growing
-/// steps, and those at which another epoch began to write. Reads the log.
+/// Samples the positions of `database` up to `upto`, ascending: all recent ones, older ones at doubling
+/// distances, and recent epoch boundaries. Reads the log.
 std::vector<Pos> history_samples(const Database& database, Txid upto);
 
-/// The highest history_sample that was a position of `database`, too.
+/// Returns the highest sample that is also in the history of `database`.
 std::optional<Pos> common_ancestor(const Database& database, const std::vector<Pos>& history_samples);
 
 }  // namespace sluice::storage

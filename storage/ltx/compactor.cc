@@ -77,7 +77,7 @@ class Compactor {
       piece.resize(static_cast<std::size_t>(std::min<std::uint64_t>(kPieceSize, end - at)));
       TRY(input.source(at, piece));
       std::size_t used = 0;
-      // A whole element is there, or the index's end is.
+      // Parse only entries that are completely in the buffer.
       while (done < count && (piece.size() - used >= kMaxIndexEntry || at + piece.size() == end)) {
         const auto pgno = static_cast<std::uint32_t>(take_uvarint(piece, used));
         const std::uint64_t offset = take_uvarint(piece, used);
@@ -129,8 +129,7 @@ class Compactor {
 
   Result<Decoded> write(bool no_checksum, Sink sink) {
     if (!no_checksum && !all_checksums_) {
-      return make_error(Errc::invalid_argument,
-                        "compaction: checksums asked for, but not every input has them");
+      return make_error(Errc::invalid_argument, "compaction: checksums requested, but an input has none");
     }
     Decoded result;
     result.header = merged_header(no_checksum);
@@ -164,13 +163,13 @@ class Compactor {
     const auto packed = load_be<std::uint32_t>(head + kPageHeaderSize);
     if (load_be<std::uint32_t>(head) != location.pgno.value() ||
         packed > static_cast<std::uint32_t>(LZ4_compressBound(size))) {
-      return refused(location.input, "it changed while it was read");
+      return refused(location.input, "the image changed while it was read");
     }
     frame.resize(packed);
     TRY(source(location.offset + kFrameHeadSize, frame));
     const int got = LZ4_decompress_safe(reinterpret_cast<const char*>(frame.data()),
                                         reinterpret_cast<char*>(page.data()), static_cast<int>(packed), size);
-    if (got != size) return refused(location.input, "it changed while it was read");
+    if (got != size) return refused(location.input, "the image changed while it was read");
     return {};
   }
 

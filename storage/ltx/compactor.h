@@ -14,11 +14,10 @@ struct CompactorInput {
   std::uint64_t size = 0;
 };
 
-/// Inputs oldest first and contiguous (next.min <= prev.max + 1 and next.max > prev.max), all of one page
-/// size, else Errc::invalid_argument. Memory: a few bytes per page of the result; page contents are read when
-/// they are written. `no_checksum`: write Flags=0x2 and zero checksums, as Litestream's restore demands.
-/// `before`: the result follows this earlier position; the first input needs nothing of what came between,
-/// because it has every page.
+/// Inputs must be oldest first, contiguous (next.min <= prev.max + 1 and next.max > prev.max) and of one page
+/// size; otherwise Errc::invalid_argument. Uses a few bytes of memory per output page. `no_checksum` writes
+/// Flags=0x2 and zero checksums, as Litestream's restore requires. If `before` is set, the result starts at
+/// that earlier position, and the first input must contain every page.
 Result<Decoded> compact(const std::vector<CompactorInput>& inputs, bool no_checksum, Sink sink,
                         const Pos* before = nullptr);
 

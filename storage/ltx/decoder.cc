@@ -11,7 +11,7 @@
 namespace sluice::ltx {
 namespace {
 
-/// The least an image can have: header, terminator, empty index with its length, trailer.
+/// The smallest valid image: header, terminator, empty index with its length, trailer.
 constexpr std::uint64_t kMinImageSize = kHeaderSize + kPageHeaderSize + 1 + 8 + kTrailerSize;
 
 Error corrupt(std::uint64_t offset, const std::string& what) {
@@ -61,7 +61,7 @@ class Reader {
   const Source* const source_ = nullptr;  ///< nullptr: everything is in view_
   const std::uint64_t size_;
   Bytes window_;
-  ByteView view_;                ///< what is there of the image
+  ByteView view_;                ///< the buffered part of the image
   std::uint64_t window_at_ = 0;  ///< offset in the image of view_[0]
   std::size_t used_ = 0;
 };
@@ -144,15 +144,15 @@ class ImageDecoder {
     index_size_ += n;
   }
 
-  /// The index must be the one that the pages call for. Comparing length and CRC-64 keeps memory constant,
-  /// and is as strong as the file checksum.
+  /// The index must match the decoded pages. Comparing its length and CRC-64 uses constant memory and is as
+  /// strong as the file checksum.
   Result<void> read_index() {
     const std::uint64_t offset = reader_.position();
     const std::byte end_mark[1] = {};
     index_crc_.update(end_mark);
     index_size_ += sizeof end_mark;
     if (reader_.left() != index_size_ + 8 + kTrailerSize) {
-      return corrupt(offset, fmt::format("{} bytes follow the pages where index and trailer have {}",
+      return corrupt(offset, fmt::format("{} bytes follow the pages, expected {} for the index and trailer",
                                          reader_.left(), index_size_ + 8 + kTrailerSize));
     }
     Crc64 actual;

@@ -1,5 +1,4 @@
-// Reads and verifies an LTX file image. Input is hostile until proven otherwise: every length is checked
-// before use.
+// Reads and verifies an LTX image. The input is untrusted: every length is checked before use.
 #pragma once
 
 #include <functional>
@@ -24,20 +23,19 @@ struct Decoded {
   std::uint32_t pages = 0;
 };
 
-/// Decodes the whole image of `size` bytes: checks header, order, page rules, LZ4 blocks, page index,
-/// terminator, file checksum and, for snapshots with checksums, the post-apply checksum over the pages; calls
-/// `visit` for each page in ascending order *before* the file checksum is known, so the caller must be able
-/// to drop what it was given. Reads through `source` in pieces of at most 1 MiB: memory is bounded.
-/// Errc::corrupt (what and where) for any violation; visit's own error is passed on.
+/// Decodes an image of `size` bytes. Checks the header, page order and rules, LZ4 blocks, page index,
+/// terminator, file checksum and, for snapshots with checksums, the post-apply checksum. Calls `visit` for
+/// each page in ascending order *before* verifying the file checksum, so the caller must be able to discard
+/// the pages. Reads at most 1 MiB at a time. Returns Errc::corrupt for any violation, or `visit`'s error.
 Result<Decoded> decode(const Source& source, std::uint64_t size, PageVisitor visit);
 
 /// The same for an image in memory, which is not copied.
 Result<Decoded> decode(ByteView image, PageVisitor visit);
 
-/// decode() without looking at pages.
+/// decode() without a visitor.
 Result<Decoded> verify(const Source& source, std::uint64_t size);
 
-/// Only header and trailer, unverified but for the header's own rules.
+/// Reads only the header and trailer, and validates only the header.
 Result<Decoded> peek(const Source& source, std::uint64_t size);
 
 }  // namespace sluice::ltx

@@ -11,8 +11,7 @@
 namespace sluice::ltx {
 namespace {
 
-/// Larger buffers than these are given back at the end of an image, so that an idle database costs little
-/// memory.
+/// Larger buffers are freed after each image, so that an idle database uses little memory.
 constexpr std::size_t kKeepIndexBytes = 64 * 1024;
 constexpr std::uint64_t kKeepBufferBytes = 256 * 1024;
 

@@ -12,11 +12,11 @@
 
 namespace sluice::ltx {
 
-/// Where an encoder puts its bytes, in order. Called with pieces of any size up to about 1 MiB.
+/// Receives an encoder's output in order, in pieces of up to about 1 MiB.
 using Sink = std::function<Result<void>(ByteView)>;
 
-/// Use: begin, add_page in ascending order, finish. After an error only begin() and destruction make sense.
-/// Not thread-safe; reusable: begin() starts over whatever happened before, and keeps the buffers.
+/// Call begin(), add_page() in ascending page order, then finish(). After an error, only begin() may be
+/// called; it resets the encoder and reuses its buffers. Not thread-safe.
 class Encoder {
  public:
   Encoder();
@@ -24,11 +24,11 @@ class Encoder {
   Encoder(const Encoder&) = delete;
   Encoder& operator=(const Encoder&) = delete;
 
-  /// Errc::invalid_argument when the header breaks a rule of the specification.
-  /// `helpers` may compress the pages of a large image; nullptr: the caller does it all.
+  /// Errc::invalid_argument if the header violates the specification. If `helpers` is set, its threads help
+  /// to compress large images.
   Result<void> begin(const Header& header, Sink sink, ThreadPool* helpers = nullptr);
-  /// Errc::invalid_argument: not ascending, over header.commit, the lock page, wrong size. Snapshots (min
-  /// TXID 1) must have every page 1…commit. `block`: the page as pack_page() compressed it before; or empty.
+  /// Errc::invalid_argument if the page is out of order, above header.commit, the lock page or the wrong
+  /// size. Snapshots (min TXID 1) need every page 1…commit. `block` is optional output of pack_page().
   Result<void> add_page(Pgno pgno, ByteView page, ByteView block = {});
   /// Writes terminator, page index and trailer. `post_apply` must be kEmptyChecksum when commit is 0, and
   /// Checksum{} when the header says no checksums.

@@ -9,7 +9,7 @@ namespace {
 
 constexpr std::string_view kMagic = "LTX1";
 
-// Offsets of the header's fields; docs/FORMATS.md has the table.
+// Header field offsets; see docs/internals/formats.md.
 constexpr std::size_t kFlagsAt = 4;
 constexpr std::size_t kPageSizeAt = 8;
 constexpr std::size_t kCommitAt = 12;

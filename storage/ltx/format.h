@@ -1,5 +1,5 @@
-// LTX version 3 with block-compressed pages: header, trailer, limits. All integers big-endian. Byte tables
-// and a worked example stand in docs/FORMATS.md.
+// LTX version 3 with block-compressed pages: header, trailer and limits. Integers are big-endian. See
+// docs/internals/formats.md for the byte layout.
 #pragma once
 
 #include <cstdint>

@@ -13,15 +13,14 @@
 namespace sluice::ltx {
 namespace {
 
-/// LZ4's: 2 takes 4/5 of the time of 1 (text in rows of 1 kB: 9.5 instead of 11.3 us a page), and gives 3 %
-/// more bytes.
+/// On text rows of 1 kB, LZ4 acceleration 2 takes 9.5 us per page instead of 11.3, for 3% more bytes.
 constexpr int kAcceleration = 2;
-constexpr std::uint32_t kAlonePages = 32;  ///< a smaller image is not worth a helper
+constexpr std::uint32_t kAlonePages = 32;  ///< smaller images are compressed inline
 constexpr std::size_t kBatchBytes = 64 * 1024;
 constexpr std::size_t kQueue = 8;    ///< batches that are full and not yet taken
-constexpr std::size_t kWaiting = 4;  ///< of them those that nobody has begun; over it the caller helps
+constexpr std::size_t kWaiting = 4;  ///< above this many unclaimed batches, the caller helps
 constexpr int kHelpers = 3;
-constexpr int kTurn = 32;  ///< batches that a helper does at a time: a few milliseconds
+constexpr int kTurn = 32;  ///< batches per pool task: a few milliseconds
 
 }  // namespace
 
@@ -41,7 +40,7 @@ std::size_t pack_page(ByteView page, ByteSpan block) {
 struct PagePacker::Batch {
   std::vector<Pgno> pages;
   Bytes content;
-  Bytes blocks;  ///< a bound's worth of room for each
+  Bytes blocks;  ///< packed_bound() bytes per page
   std::vector<std::size_t> block_sizes;
   bool done = false;  ///< under Shared::mutex
 
@@ -61,7 +60,7 @@ struct PagePacker::Batch {
   }
 };
 
-/// Of the packer and the helpers.
+/// State shared by the packer and its pool tasks.
 struct PagePacker::Shared {
   Mutex mutex;
   CondVar changed;
@@ -89,7 +88,7 @@ struct PagePacker::Shared {
     MutexLock lock(mutex);
     --helpers;
   }
-  /// A helper: until nothing waits. A transaction can be gigabytes long, so others get the thread in between.
+  /// Compresses waiting batches. Yields the thread every kTurn batches, since a transaction can be gigabytes.
   void help(ThreadPool& pool, const std::shared_ptr<Shared>& self) EXCLUDES(mutex) {
     for (int i = 0; i < kTurn; ++i) {
       const std::shared_ptr<Batch> batch = take();
@@ -117,7 +116,7 @@ void PagePacker::begin(std::uint32_t page_size, ThreadPool* pool) {
 void PagePacker::reset() {
   if (shared_ != nullptr) {
     MutexLock lock(shared_->mutex);
-    shared_->waiting.clear();  // what a helper has begun is its own
+    shared_->waiting.clear();  // running tasks keep their batches alive
   }
   shared_.reset();
   queue_.clear();
@@ -173,11 +172,10 @@ Result<void> PagePacker::take_front(Sink sink) {
   bool mine = false;
   {
     MutexLock lock(shared_->mutex);
-    // They begin in order: one that nobody has begun is the first that waits.
+    // Batches are claimed in order, so an unclaimed `front` is first in `waiting`.
     mine = !shared_->waiting.empty() && shared_->waiting.front() == front;
     if (mine) shared_->waiting.pop_front();
-    while (!mine && !front->done)
-      shared_->changed.wait(shared_->mutex);  // for who has begun it and does nothing else
+    while (!mine && !front->done) shared_->changed.wait(shared_->mutex);  // a running task is compressing it
   }
   if (mine) front->pack_all();
   for (std::size_t i = 0; i < front->pages.size(); ++i)

@@ -1,5 +1,5 @@
-// Compresses an image's pages, in large images with the help of pool threads: on a primary the checkpoint of
-// a big transaction waits for its capture, and most of a capture is LZ4 (docs/PERFORMANCE.md).
+// Compresses an image's pages, in parallel for large images. On a primary, SQLite's checkpoint waits for the
+// capture of a large transaction, and LZ4 dominates that time.
 #pragma once
 
 #include <deque>
@@ -13,29 +13,28 @@
 
 namespace sluice::ltx {
 
-/// Most bytes that a page's block can have.
+/// The largest possible compressed size of a page, in bytes.
 std::size_t packed_bound(std::uint32_t page_size);
-/// Compresses one page as all are compressed; `block` has room for packed_bound(). Returns the block's size.
-/// Thread-safe.
+/// Compresses `page` into `block` (at least packed_bound() bytes) and returns the size. Thread-safe.
 std::size_t pack_page(ByteView page, ByteSpan block);
 
 /// Each page becomes an LZ4 block of its own. Not thread-safe.
 class PagePacker {
  public:
-  /// Gets the pages in the order in which they were added, each once: the page and its LZ4 block.
+  /// Receives each page with its LZ4 block once, in the order added.
   using Sink = FunctionRef<Result<void>(Pgno, ByteView page, ByteView block)>;
 
   PagePacker();
   ~PagePacker();
 
-  /// `pool`: who may help, or nullptr. Its threads are not needed: what they do not come to is done here.
+  /// `pool` may be nullptr. Progress never depends on it: the caller compresses any unclaimed batches.
   void begin(std::uint32_t page_size, ThreadPool* pool);
-  /// The page's content is copied, or compressed and given to `sink` at once. `block`: it was compressed
-  /// before; or empty.
+  /// Copies the page into a batch, or passes it to `sink` immediately. `block` is its precompressed form, or
+  /// empty.
   Result<void> add(Pgno pgno, ByteView page, ByteView block, Sink sink);
-  /// Gives the rest to `sink`.
+  /// Passes the remaining pages to `sink`.
   Result<void> finish(Sink sink);
-  /// Forgets everything; gives large buffers back.
+  /// Discards pending pages and frees large buffers.
   void reset();
 
  private:

@@ -9,15 +9,14 @@
 namespace sluice::ltx {
 
 inline constexpr std::size_t kFrameHeadSize = kPageHeaderSize + 4;  ///< page header and compressed size
-inline constexpr std::size_t kPieceSize = std::size_t{1}
-                                          << 20;  ///< I/O goes in pieces of at most this, bytes
+inline constexpr std::size_t kPieceSize = std::size_t{1} << 20;     ///< maximum bytes per read or write
 
-/// Watches the page numbers of one image go by. Value type.
+/// Validates the sequence of page numbers in one image. Value type.
 class PageRules {
  public:
   explicit PageRules(const Header& header) : header_(header), lock_page_(lock_page(header.page_size)) {}
 
-  /// What is wrong with `pgno` as the next page; empty when nothing is.
+  /// Returns an error message if `pgno` cannot be the next page, otherwise an empty string.
   std::string next(Pgno pgno) {
     if (pgno == Pgno(0)) return "page number zero";
     if (pgno.value() > header_.commit)
@@ -31,7 +30,7 @@ class PageRules {
     return {};
   }
 
-  /// What is wrong with ending here.
+  /// Returns an error message if the image cannot end here, otherwise an empty string.
   std::string end() const {
     if (header_.is_snapshot() && successor(last_).value() <= header_.commit) {
       return fmt::format("a snapshot of {} pages ends at page {}", header_.commit, last_);
@@ -66,7 +65,7 @@ inline std::size_t put_index_entry(std::byte* out, Pgno pgno, std::uint64_t offs
 }
 inline constexpr std::size_t kMaxIndexEntry = 30;
 
-/// The specification's rules for the trailer's post-apply checksum; empty when it is right.
+/// Checks the trailer's post-apply checksum against the specification. Returns an error message or "".
 inline std::string check_post_apply(const Header& header, std::uint64_t post_apply) {
   if (header.no_checksum()) {
     if (header.commit == 0) return "a deletion cannot be written without checksums";

@@ -35,7 +35,7 @@ Result<void> ImageFile::write(Pgno pgno, ByteView page) {
 Result<void> ImageFile::flush() {
   if (run_.empty()) return {};
   TRY(file_->write_at(run_at_, run_));
-  // finish() waits for the disk: it works while the rest is still coming.
+  // Start writeback early to shorten the sync in finish().
   if (run_.size() >= kRunSize) file_->start_writeback(run_at_, run_.size());
   run_.clear();
   return {};

@@ -1,5 +1,4 @@
-// A database image being put together in a file of its own: page p at (p - 1) * page size, as in a database
-// file.
+// A file in which a database image is assembled. Page p is at offset (p - 1) * page size.
 #pragma once
 
 #include <memory>
@@ -13,7 +12,7 @@ namespace sluice::storage::apply {
 /// Not thread-safe.
 class ImageFile {
  public:
-  /// Creates `path` anew.
+  /// Creates or truncates `path`.
   static Result<ImageFile> create(FileSystem& fs, const std::string& path, std::uint32_t page_size);
   static Result<ImageFile> open(FileSystem& fs, const std::string& path, std::uint32_t page_size, bool write);
 
@@ -22,7 +21,7 @@ class ImageFile {
   /// Pages from `first` on, as many as `out` holds.
   Result<void> read(Pgno first, ByteSpan out);
   Result<void> flush();
-  /// Writes what is gathered, cuts or extends the file to `pages` pages and makes it durable.
+  /// Flushes buffered pages, resizes the file to `pages` pages and syncs it.
   Result<void> finish(std::uint32_t pages);
 
   std::uint32_t page_size() const { return page_size_; }

@@ -1,5 +1,5 @@
-// How a replica that is off the log says what it has, so that only what differs is sent (DESIGN §4, decision
-// 0005): sums over blocks of page checksums first, then the page checksums of the blocks that differ.
+// Checksum summaries for a replica that cannot continue from the log (decision 0005). The primary compares
+// block sums first, then the page checksums of differing blocks, and sends only the differing pages.
 #pragma once
 
 #include <algorithm>
@@ -15,10 +15,10 @@ namespace sluice::storage {
 
 inline constexpr std::uint32_t kMinBlockPages = 256;
 inline constexpr std::uint32_t kMaxSummaryBlocks = 65536;  ///< of one database: 512 KiB of sums
-inline constexpr std::uint32_t kMaxPageSums = 65536;       ///< page checksums asked for at a time
+inline constexpr std::uint32_t kMaxPageSums = 65536;       ///< page checksums per request
 
-/// Pages a block of a database of `pages` pages: a power of two, at least kMinBlockPages, at most
-/// kMaxSummaryBlocks blocks.
+/// Pages per block for a database of `pages` pages: a power of two, at least kMinBlockPages, and large enough
+/// for at most kMaxSummaryBlocks blocks.
 constexpr std::uint32_t block_pages_for(std::uint32_t pages) {
   const std::uint64_t needed = (std::uint64_t{pages} + kMaxSummaryBlocks - 1) / kMaxSummaryBlocks;
   return std::max(kMinBlockPages,
@@ -28,9 +28,8 @@ constexpr bool valid_block_pages(std::uint32_t n) {
   return n >= kMinBlockPages && std::has_single_bit(n);
 }
 
-/// Sum over the page checksums of a block in page order, the lock page left out, 0 for a page that is not
-/// there. Mixed by multiplication: page checksums are CRCs, and the same change of two pages would cancel out
-/// in whatever is linear.
+/// Hash of a block's page checksums in page order, skipping the lock page and using 0 for a missing page. It
+/// must be non-linear: page checksums are CRCs, so identical changes to two pages would cancel in an XOR.
 class BlockSum {
  public:
   void add(Checksum page) {
@@ -45,7 +44,7 @@ class BlockSum {
   std::uint64_t state_ = 0x9e3779b97f4a7c15u;
 };
 
-/// What a replica has. Block b covers the pages b * block_pages + 1 … (b + 1) * block_pages, none above
+/// Summarises a replica's pages. Block b covers pages b * block_pages + 1 … (b + 1) * block_pages, up to
 /// `pages`.
 struct ChecksumSummary {
   std::uint32_t page_size = 0;
@@ -58,13 +57,13 @@ struct ChecksumSummary {
   }
 };
 
-/// The receiver of a snapshot, as far as it can say what it has already.
+/// Describes the pages that a snapshot's receiver already has.
 class ReceiverPages {
  public:
   virtual ~ReceiverPages() = default;
   virtual const ChecksumSummary& summary() const = 0;
-  /// Its checksums of the pages from `first` on, 0 for a page it does not have. At most kMaxPageSums. May
-  /// wait for the network.
+  /// Fills `out` (at most kMaxPageSums entries) with the receiver's checksums from page `first`, using 0 for
+  /// missing pages. May block on the network.
   virtual Result<void> page_sums(Pgno first, std::span<std::uint64_t> out) = 0;
 };
 

@@ -19,14 +19,13 @@ constexpr std::size_t kBatchPages = 64;
 constexpr std::size_t kBatchBytes = 256 * 1024;
 /// Checksums compared in one hold of the commit lock: well below a millisecond.
 constexpr std::uint32_t kScanSlice = 32 * 1024;
-/// So few pages may be left for the last round, which keeps them in memory.
+/// Page limit for the last round, which buffers its pages in memory.
 constexpr std::uint64_t kFinalPages = 256;
-/// A writer that changes more than that all the time: after so many rounds the last one goes through a file.
+/// If writers keep exceeding that limit for this many rounds, the last round spills to a file.
 constexpr int kMaxRounds = 10;
 constexpr milliseconds kFirstRetry{2};
 constexpr milliseconds kLongestRetry{100};
 
-/// A file nobody else sees.
 Result<std::unique_ptr<File>> unlinked_file(const std::string& dir) {
   static std::atomic<std::uint64_t> counter{0};
   FileSystem& fs = real_file_system();
@@ -127,9 +126,9 @@ class Copier {
 
  private:
   enum class Outcome { done, start_over };
-  /// What one slice of a round met.
+  /// The result of one slice of a round.
   struct Slice {
-    std::uint32_t next = 1;  ///< page to go on with
+    std::uint32_t next = 1;  ///< the next page to examine
     bool last = false;       ///< reached the end of the database
     bool changed = false;    ///< page size changed or database deleted: start over
     bool busy = false;       ///< pages were left out
@@ -140,7 +139,7 @@ class Copier {
     const std::uint32_t pages = database_.page_count();
     if (!valid_page_size(page_size_)) page_size_ = 4096;
     TRY(forget_sent(pages));
-    // Once: whatever was sent after that is the receiver's, too.
+    // Compare only once: the summary is stale as soon as pages have been sent.
     if (ReceiverPages* const receiver = std::exchange(receiver_, nullptr)) TRY(compare(*receiver));
     TRY(sink_.begin(page_size_, pages));
     for (int round = 1;; ++round) {
@@ -160,13 +159,13 @@ class Copier {
     return {};
   }
 
-  // ---- comparing with what the receiver has ----
+  // ---- comparison with the receiver's pages ----
 
   Result<void> compare(ReceiverPages& receiver) {
     const ChecksumSummary& summary = receiver.summary();
     const std::uint32_t pages = std::min(summary.pages, database_.page_count());
     if (pages == 0 || summary.page_size != page_size_) return {};
-    // Pages first…last of blocks that differ and are next to each other are asked for together.
+    // Adjacent differing blocks are merged into one request, for pages first…last.
     std::uint64_t first = 0;
     std::uint64_t last = 0;
     for (std::size_t b = 0; b < summary.blocks.size(); ++b) {
@@ -188,8 +187,8 @@ class Copier {
     return {};
   }
 
-  /// Checksums that are not known are computed, a page in each hold of the commit lock; what cannot be read
-  /// now stays unknown and counts as different.
+  /// Computes unknown checksums, taking the commit lock for each page. A busy page stays unknown and counts
+  /// as different.
   Result<void> know_checksums(std::uint64_t begin, std::uint64_t end) NO_THREAD_SAFETY_ANALYSIS {
     scratch_.resize(page_size_);
     for (std::uint64_t p = begin; p <= end; ++p) {
@@ -203,7 +202,7 @@ class Copier {
     return {};
   }
 
-  /// If so, the receiver has our pages begin…end. A block is compared in one hold of the commit lock.
+  /// Compares one block under the commit lock. On a match, records pages begin…end as sent.
   bool block_matches(std::uint64_t begin, std::uint64_t end, std::uint64_t theirs) NO_THREAD_SAFETY_ANALYSIS {
     MutexLock lock(database_.commit_mutex());
     if (layout_changed() || end > database_.page_count() || end > sent_.capacity()) return false;
@@ -250,7 +249,7 @@ class Copier {
 
   // ---- rounds ----
 
-  /// Sends every page that differs from what was sent, once.
+  /// Makes one pass, sending each page that differs from the receiver's version.
   Result<Slice> run_round() {
     Slice result;
     bool busy = false;
@@ -268,7 +267,7 @@ class Copier {
 
   Result<void> make_table_large_enough() { return sent_.reserve(database_.page_count()); }
 
-  /// From page `from`: one batch of pages, or kScanSlice pages that need none.
+  /// Scans from page `from` until the batch is full or kScanSlice pages have been examined.
   Result<Slice> read_slice(std::uint32_t from, PageBatch& batch) NO_THREAD_SAFETY_ANALYSIS {
     MutexLock lock(database_.commit_mutex());
     Slice slice;
@@ -298,7 +297,7 @@ class Copier {
     const Checksum known = database_.checksums().get(pgno);
     if (known != Checksum{} && known.value() == sent_[pgno]) return true;
     PageSource* const source = database_.page_source();
-    if (source == nullptr) return false;  // its files are just being put in place
+    if (source == nullptr) return false;  // the database files are being installed
     scratch_.resize(page_size_);
     if (auto read = source->read_page(pgno, scratch_); read.has_error()) {
       if (read.error().code == Errc::busy) return false;
@@ -308,7 +307,7 @@ class Copier {
     if (known == Checksum{}) {
       TRY(database_.checksums().set(pgno, sum));
     } else if (known != sum) {
-      return make_error(Errc::corrupt, fmt::format("{}: page {} does not have its checksum at {}",
+      return make_error(Errc::corrupt, fmt::format("{}: page {} does not match its checksum at {}",
                                                    database_.name(), pgno, database_.pos()));
     }
     if (sum.value() == sent_[pgno]) return true;
@@ -317,15 +316,15 @@ class Copier {
     return true;
   }
 
-  /// The last round: everything that still differs, with the position standing still. False: too much differs
-  /// (unless `spill`), or a page was busy.
+  /// The last round: reads all remaining pages in one hold of the commit lock. Returns false if too many
+  /// differ (unless `spill`), a page is busy or the page size changed.
   Result<bool> try_to_finish(bool spill) {
     PageBatch batch;
     if (spill) TRY(batch.use_file(options_.tmp_dir));
     TRY(check_cancelled());
     TRY(make_table_large_enough());
     TRY_ASSIGN(const FinalRead result, read_rest(batch, spill));
-    TRY(batch.send(sink_, page_size_));  // also when it was not enough: the table says they were sent
+    TRY(batch.send(sink_, page_size_));  // even if incomplete: sent_ already lists these pages
     if (result == FinalRead::busy) TRY(wait_busy());
     if (result != FinalRead::all) return false;
     TRY(sink_.end(end_));
@@ -366,7 +365,7 @@ class Copier {
     return {};
   }
 
-  /// Waits a little for the transaction that holds pages; nothing tells us when it ends.
+  /// Backs off while a transaction holds pages. There is no notification when it ends.
   Result<void> wait_busy() {
     const auto now = std::chrono::steady_clock::now();
     if (!busy_since_) {
@@ -390,7 +389,7 @@ class Copier {
   Database& database_;
   const SnapshotOptions& options_;
   SnapshotSink& sink_;
-  ReceiverPages* receiver_;  ///< until it was asked
+  ReceiverPages* receiver_;  ///< nullptr after the comparison
   SentTable sent_;
   std::uint32_t page_size_ = 0;
   bool changed_ = false;

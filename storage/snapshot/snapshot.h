@@ -1,7 +1,6 @@
-// Copies a database at a position while writers and readers go on (DESIGN §4): pages are read in small
-// batches under the commit lock, pages that changed meanwhile are sent again, and the last, small round is
-// taken with the position standing still. Self-checking: a page counts as sent only with the checksum it has
-// at the final position.
+// Takes a consistent copy of a database while it is in use. Reads pages in small batches under the commit
+// lock and resends pages that change meanwhile. The last, small round holds the lock throughout. A page
+// counts as sent only if its checksum matches the one at the final position.
 #pragma once
 
 #include <functional>
@@ -19,15 +18,15 @@ struct SnapshotEnd {
   std::int64_t timestamp_ms = 0;
 };
 
-/// Receives pages. A page may come more than once: the last one counts. Pages above the final commit are to
-/// be dropped.
+/// Receives pages. If a page arrives more than once, the last version wins. The sink must drop pages above
+/// the final commit size.
 class SnapshotSink {
  public:
   virtual ~SnapshotSink() = default;
-  /// Before begin(), when the receiver's pages were compared: about so many differ.
+  /// Called before begin() if the receiver's pages were compared, with an estimate of how many differ.
   virtual void differing(std::uint32_t pages) { static_cast<void>(pages); }
-  /// Before the first page, and again (start over) if the page size changed meanwhile. `pages`: size now, for
-  /// progress.
+  /// Called before the first page, and again to restart if the page size changes. `pages` is the current
+  /// database size, for progress reports.
   virtual Result<void> begin(std::uint32_t page_size, std::uint32_t pages) = 0;
   /// May block for flow control (called without the commit lock).
   virtual Result<void> page(Pgno pgno, ByteView content) = 0;
@@ -38,8 +37,7 @@ struct SnapshotOptions {
   std::string tmp_dir;              ///< for the table of sent checksums (8 bytes a page, unlinked at once)
   std::function<bool()> cancelled;  ///< polled between batches
   int busy_timeout_ms = 60'000;     ///< for an open rollback transaction that holds pages
-  /// What the receiver already has, or nullptr. Pages that match are not sent. Asked once, before the first
-  /// page.
+  /// Optional. Pages that the receiver already has are not sent. Consulted once, before the first page.
   ReceiverPages* receiver = nullptr;
 };
 

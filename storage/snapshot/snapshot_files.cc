@@ -59,7 +59,7 @@ Result<Decoded> decode(ByteView in) {
   }
   const std::uint32_t version = load_be<std::uint32_t>(p + 8);
   if (version != kWhole && version != kPartial) {
-    return make_error(Errc::unsupported, "install marker is of a newer version of sluice");
+    return make_error(Errc::unsupported, "install marker has a newer version; upgrade Sluice");
   }
   Decoded out;
   out.partial = version == kPartial;
@@ -202,8 +202,8 @@ Result<void> SnapshotFiles::make_partial(std::uint32_t pages, FunctionRef<Checks
   return {};
 }
 
-// Not the table of checksums: after a restart of the machine that one trusts only what adds up to a whole
-// database.
+// The .sums file cannot serve as the list: after a reboot, PageChecksums discards entries that do not add up
+// to a whole database.
 Result<void> SnapshotFiles::write_list(std::uint32_t pages) {
   TRY_ASSIGN(const auto file, fs_.open(path(".list"), {.write = true, .create = true}));
   TRY(file->truncate(0));
@@ -263,7 +263,7 @@ Result<void> SnapshotFiles::mark(const SnapshotEnd& end) {
   }
   TRY(fs_.sync_directory(dir_));
   end_ = end;
-  // After a failure it is unknown whether the marker is there: it must then find its files.
+  // A failed write may still leave the marker, so the destructor must keep the files.
   marked_ = true;
   TRY(write_file_atomically(fs_, marker_path(), encode({end, number_, partial(), listed_})));
   return clean(fs_, dir_, escaped_, false);
@@ -271,15 +271,14 @@ Result<void> SnapshotFiles::mark(const SnapshotEnd& end) {
 
 void SnapshotFiles::note_shown() {
   const auto noted = fs_.open(path(".shown"), {.write = true, .create = true});
-  if (noted.has_error()) LOG_WARN("{}", noted.error().to_string());  // a hot restart takes longer
+  if (noted.has_error()) LOG_WARN("{}", noted.error().to_string());  // only slows a hot restart
 }
 
 Result<void> SnapshotFiles::remove() {
   TRY(fs_.unlink(marker_path()));
   TRY(fs_.sync_directory(dir_));
   marked_ = false;
-  // From here on the number may be taken again, by a thread that begins the next snapshot: these files are
-  // removed once.
+  // Another thread may now reuse the number for the next snapshot, so the destructor must not delete again.
   removed_ = true;
   return remove_files();
 }

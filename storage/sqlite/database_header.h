@@ -37,8 +37,8 @@ bool looks_like_database(ByteView in);
 /// Errc::corrupt: shorter than 100 bytes, wrong magic, impossible page size, versions over 2, payload
 /// fractions that are not 64/32/32, reserved bytes that leave less than 480 of a page.
 Result<DatabaseHeader> parse_database_header(ByteView in);
-/// Gives a valid header, in at least 100 bytes, a change counter that no connection can have seen: `value` is
-/// random. Whether the page count is valid stays as it is.
+/// Sets a valid header's change counter from the random `value`, so that connections drop their caches.
+/// Preserves count_valid(). `header` must hold at least 100 bytes.
 void renew_change_counter(ByteSpan header, std::uint32_t value);
 
 }  // namespace sluice::sqlite

@@ -49,7 +49,7 @@ Result<void> visit_free_leaves_before(const File& database, const File& journal,
   TRY_ASSIGN(const JournalHeader header, pages.load());
   if (header.original_pages == 0) return {};
   const auto bad = [&](std::uint32_t trunk) {
-    return make_error(Errc::corrupt, fmt::format("{}: freelist page {} is not one", database.path(), trunk));
+    return make_error(Errc::corrupt, fmt::format("{}: freelist page {} is invalid", database.path(), trunk));
   };
   TRY_ASSIGN(const ByteView first, pages.read(1));
   auto trunk = load_be<std::uint32_t>(&first[kFirstTrunkAt]);

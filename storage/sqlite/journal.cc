@@ -27,7 +27,7 @@ bool power_of_two(std::uint32_t n) {
   return n != 0 && (n & (n - 1)) == 0;
 }
 
-// Page numbers seen. Takes memory by what was seen, not by how large the numbers are.
+// A sparse set of page numbers. Memory grows with their count, not their magnitude.
 class PageSet {
  public:
   bool contains(std::uint32_t pgno) const {
@@ -41,7 +41,7 @@ class PageSet {
   std::unordered_map<std::uint32_t, std::bitset<kGroup>> groups_;
 };
 
-// pager_playback() of a hot journal, without the playing back.
+// Follows pager_playback() for a hot journal, without writing any pages.
 class JournalScanner {
  public:
   JournalScanner(const File& journal, std::uint64_t size, FunctionRef<void(Pgno, std::uint64_t)> visit)

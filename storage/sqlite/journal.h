@@ -33,16 +33,15 @@ struct JournalSummary {
 /// True for a journal that SQLite would consider for playback: at least one byte and the first byte not zero.
 Result<bool> journal_has_content(const File& journal);
 
-/// Reads every segment as the rollback of a hot journal would, and calls `visit` once with each page that it
-/// would play back. The first wrong checksum, page number 0 or the lock page ends the scan; pages beyond the
-/// old size and second records of a page are passed over. A segment with count 0 was never synced, so none of
-/// its pages has been written to the database: nothing is visited. Whether a super-journal exists is the
-/// caller's to find out. Errc::not_found: no valid header (nothing to play back). Errc::unsupported: without
-/// a page size (SQLite before 3.5.8). Impossible sizes end the scan as they end playback; nothing is
-/// allocated by what the file claims.
+/// Reads the journal as a hot-journal rollback would, and calls `visit` once for each page it would restore.
+/// A wrong checksum, an impossible size, page 0 or the lock page ends the scan. Skips duplicate records,
+/// pages beyond the original size, and segments with count 0 (never synced, so their pages never reached the
+/// database). Counts in the file never size an allocation. The caller must check whether a super-journal
+/// exists. Errc::not_found if there is no valid header; Errc::unsupported if the header has no page size
+/// (SQLite before 3.5.8).
 Result<JournalSummary> scan_journal(const File& journal, FunctionRef<void(Pgno)> visit);
 
-/// The same; `visit` is also told where in the file the page's old content stands.
+/// Like scan_journal(), but also passes the journal offset of each page's old content.
 Result<JournalSummary> scan_journal_content(const File& journal,
                                             FunctionRef<void(Pgno, std::uint64_t)> visit);
 

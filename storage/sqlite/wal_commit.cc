@@ -28,7 +28,7 @@ Result<std::uint32_t> commit_ended_by(const File& wal, std::uint64_t offset, Byt
   const FrameHeader header = parse_frame_header(bytes);
   if (header.commit == 0 || header.salts != wal_header->salts) return 0;
   if (!header_alone) return frame;
-  // Does it belong to the page that is there, or to one that comes next?
+  // The checksum shows whether this header belongs to the page already in the file or to one not yet written.
   WalChecksum before = wal_header->checksum;
   if (frame > 1) {
     std::array<std::byte, kWalFrameHeaderSize> previous{};

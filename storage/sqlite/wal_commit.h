@@ -1,4 +1,4 @@
-// Which write to a WAL makes a transaction whole, while nobody can see it yet.
+// Detects the WAL write that completes a transaction, before readers can see the transaction.
 #pragma once
 
 #include "base/os.h"
@@ -6,10 +6,9 @@
 
 namespace sluice::sqlite {
 
-/// The transaction whose last frame is whole in `wal` once `data` is written at `offset`, by the number of
-/// that frame; 0: none. Asked before the write. SQLite writes a frame as header and page, one after the
-/// other, and the kernel may cut each where a page of its cache ends; the frames of a transaction that has
-/// spilled get their headers at the end, once more.
+/// Returns the number of the commit frame that writing `data` at `offset` would complete, or 0. Call it
+/// before the write. SQLite writes a frame's header and page separately, and the kernel may split either at a
+/// page cache boundary. A transaction that has spilled rewrites its frame headers at commit.
 Result<std::uint32_t> commit_ended_by(const File& wal, std::uint64_t offset, ByteView data);
 
 }  // namespace sluice::sqlite

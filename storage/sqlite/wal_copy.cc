@@ -9,7 +9,7 @@ namespace {
 
 constexpr std::size_t kPiece = std::size_t{1} << 20;
 
-// The frame that the index names as the last one is really there.
+// True if the WAL contains the frame that the wal-index names as its last.
 Result<bool> is_last_frame(const File& wal, const WalHeader& header, const WalIndexHeader& index) {
   std::array<std::byte, kWalFrameHeaderSize> bytes{};
   TRY_ASSIGN(const std::size_t n, wal.read_at(frame_offset(header.page_size, index.mx_frame), bytes));
@@ -56,7 +56,7 @@ Result<void> copy_committed(const File& wal, const WalHeader& header, std::uint3
   WalChecksum theirs = header.checksum;
   WalChecksum ours = header.checksum;
   bool hole = false;        ///< some frame had neither salt nor checksum
-  bool chain_lost = false;  ///< the last one had not
+  bool chain_lost = false;  ///< the previous frame was such a frame
   for (std::uint32_t frame = 1; frame <= frames;) {
     const std::uint32_t count =
         std::min<std::uint32_t>(frames - frame + 1, static_cast<std::uint32_t>(piece.size() / size));
@@ -72,7 +72,7 @@ Result<void> copy_committed(const File& wal, const WalHeader& header, std::uint3
         hole = chain_lost = true;
       } else {
         const WalChecksum chained = frame_checksum(header.big_endian_checksums, one, page, theirs);
-        // The frame behind one without checksum goes on from a sum that only its writer knew.
+        // The frame after a zero-salt frame cannot be verified: its starting checksum was never stored.
         if (was.salts != header.salts || (chained != was.checksum && !chain_lost))
           return make_error(Errc::corrupt,
                             wal.path() + ": frame " + std::to_string(frame + i) + " is damaged");

@@ -1,5 +1,5 @@
-// What of a WAL is committed when nobody can write it any more, and a copy of exactly that (facts: wal.c
-// walIndexRecover, walFrames). The copy is one that SQLite's recovery reads to its end.
+// Finds and copies the committed frames of a WAL that has no writers left (wal.c walIndexRecover, walFrames).
+// SQLite's recovery accepts every frame of the copy.
 #pragma once
 
 #include "storage/sqlite/wal_index.h"
@@ -10,19 +10,17 @@ namespace sluice::sqlite {
 struct WalCut {
   bool empty = true;  ///< no WAL header: SQLite sees no frames
   WalHeader header;
-  bool index_counts = false;    ///< the index is of this WAL, and the frame it names is there
-  std::uint32_t published = 0;  ///< last frame that the index vouches for, if it counts
-  /// Last frame of the complete transactions at or behind `published`: what recovery would find from there
-  /// on.
+  bool index_counts = false;    ///< the wal-index matches this WAL and its last frame exists
+  std::uint32_t published = 0;  ///< the wal-index's mxFrame, if index_counts
+  /// The last commit frame at or after `published` that recovery would find, starting from there.
   std::uint32_t complete = 0;
 };
 
 /// `index`: a valid wal-index header, or nullptr.
 Result<WalCut> find_committed(const File& wal, const WalIndexHeader* index);
 
-/// Writes the header and frames 1…`frames` of `wal` to the empty file `to`. Frames are checked; from the
-/// first one without salt and checksum on (FrameHeader::zero_salt) they get the ones they should have had.
-/// Errc::corrupt: a frame is damaged.
+/// Verifies and copies the header and frames 1…`frames` to the empty file `to`. Recomputes salts and
+/// checksums from the first FrameHeader::zero_salt frame onwards. Errc::corrupt if a frame is damaged.
 Result<void> copy_committed(const File& wal, const WalHeader& header, std::uint32_t frames, File& to);
 
 }  // namespace sluice::sqlite

@@ -13,8 +13,8 @@ std::uint32_t load_word(const std::byte* p) {
   return kSwap ? byte_swap(word) : word;
 }
 
-// walChecksumBytes(). Each sum waits for the other, so the chain is two additions for every eight bytes at
-// best: the word is added to the sum's own last value, which is known early, and the other sum comes last.
+// walChecksumBytes(). Each sum depends on the other. Adding the word first and the other sum last keeps the
+// dependency chain at two additions per eight bytes.
 template <bool kSwap>
 WalChecksum sum_words(const std::byte* p, const std::byte* end, WalChecksum sum) {
   std::uint32_t s0 = sum.s0;
@@ -65,7 +65,7 @@ Result<WalHeader> parse_wal_header(ByteView in) {
   if (wal_checksum(header.big_endian_checksums, in.first(24), {}) != header.checksum) {
     return bad_wal_header("checksum is wrong");
   }
-  // After the checksum, as in walIndexRecover(): only an intact header can say that it is of another version.
+  // Checked after the checksum, as in walIndexRecover(): only an intact header has a meaningful version.
   const auto version = load_be<std::uint32_t>(p + 4);
   if (version != kWalVersion)
     return bad_wal_header(fmt::format("version is {}, not {}", version, kWalVersion));

@@ -47,8 +47,8 @@ struct FrameHeader {
   std::uint32_t commit = 0;  ///< database size in pages if this frame ends a transaction, else 0
   Salts salts;
   WalChecksum checksum;
-  /// SQLite before the fix of savepoint rollback over a spilled page leaves such frames committed with bytes
-  /// 8…23 zero; only a live wal-index vouches for them.
+  /// Bytes 8…23 are zero. Older SQLite versions commit such frames after a savepoint rollback over a spilled
+  /// page. Only a live wal-index shows that they are valid.
   bool zero_salt = false;
 };
 
@@ -68,8 +68,8 @@ constexpr std::uint64_t frame_offset(std::uint32_t page_size, std::uint32_t fram
   return kWalHeaderSize + std::uint64_t{frame - 1} * (page_size + kWalFrameHeaderSize);
 }
 
-/// Where a reader stands in a WAL. nCkpt changes can reuse the same salts for a new frame 1, so salts and
-/// frame alone do not name a position; the running checksum does.
+/// A reader's position in a WAL. A new frame 1 can reuse the same salts with another nCkpt, so the running
+/// checksum is needed to identify a position.
 struct WalPosition {
   Salts salts;
   std::uint32_t frame = 0;  ///< frames consumed

@@ -6,16 +6,15 @@
 
 #include "base/check.h"
 
-// How the memory is touched. The file is mapped by processes that share no lock with us for reading, so every
-// access is an atomic of the size SQLite uses. Headers are copied word by word with release/acquire; together
-// with the full barrier between the two copies (walShmBarrier()) that gives SQLite's protocol:
+// Other processes map the file and read it without locks, so every access is an atomic of the size that
+// SQLite uses. Headers are copied word by word with release/acquire ordering. With the full barrier between
+// the two copies (walShmBarrier()), this gives SQLite's protocol:
 //
-//   writer                          reader
+//   writer                      reader
 //   page numbers, hash slots
-//   copy [1]                        copy [0]
-//   barrier                         barrier
-//   copy [0]                        copy [1]      equal, checksum right -> everything up to mxFrame is
-//   visible
+//   copy [1]                    copy [0]
+//   barrier                     barrier
+//   copy [0]                    copy [1]   equal and intact -> all entries up to mxFrame are visible
 namespace sluice::sqlite {
 namespace {
 
@@ -37,8 +36,7 @@ constexpr std::uint32_t kHashMultiplier = 383;
 static_assert(kHashOffset + kHashSlots * sizeof(std::uint16_t) == kWalIndexBlockSize);
 static_assert(kWalIndexHeaderSize / sizeof(std::uint32_t) + kFirstBlockFrames == kBlockFrames);
 
-// A writer copies 48 bytes; a reader that has seen this many unequal pairs has met one that died or sleeps
-// between them.
+// After this many unequal reads, assume that the writer died or was suspended between the two copies.
 constexpr int kHeaderTries = 64;
 
 Word32* word_at(std::byte* p, std::size_t offset) {
@@ -93,7 +91,7 @@ bool header_intact(const WalIndexHeader& header) {
   return header.is_init != 0 && header_checksum(header) == header.checksum;
 }
 
-// Never 0. Any commit and any restart of the WAL needs another one.
+// Never 0. Changes with every commit and every WAL restart.
 std::uint32_t mark_of(const WalIndexHeader& header) {
   return (header.salts.raw0 ^ std::rotl(header.salts.raw1, 13) ^ (header.mx_frame * 0x9e3779b1u)) | 1u;
 }
@@ -215,12 +213,12 @@ Result<void> append_frame(std::byte* block, std::uint32_t frame, std::uint32_t p
   if (index == 1) {
     zero_block(block, array_offset(frame));
   } else if (frame_slot_used(block, frame)) {
-    return make_error(Errc::corrupt, "wal-index: frame " + std::to_string(frame) + " is there already");
+    return make_error(Errc::corrupt, "wal-index: frame " + std::to_string(frame) + " is already indexed");
   }
   Word16* const hash = hash_table(block);
   std::uint32_t slot = pgno * kHashMultiplier % kHashSlots;
   for (std::uint32_t collisions = 0; __atomic_load_n(&hash[slot], __ATOMIC_RELAXED) != 0; ++collisions) {
-    // No more entries than page numbers before this one can be in the way.
+    // A valid table cannot have more collisions than entries.
     if (collisions == index) {
       return make_error(Errc::corrupt, "wal-index: hash table is full at frame " + std::to_string(frame));
     }

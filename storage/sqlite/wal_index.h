@@ -11,7 +11,7 @@
 namespace sluice::sqlite {
 
 inline constexpr std::uint32_t kWalIndexVersion = 3007000;
-inline constexpr std::size_t kWalIndexBlockSize = 32768;  ///< the file grows in these
+inline constexpr std::size_t kWalIndexBlockSize = 32768;  ///< bytes; the file's unit of growth
 inline constexpr std::size_t kWalIndexHeaderSize = 136;   ///< two headers, checkpoint info
 inline constexpr std::uint32_t kFirstBlockFrames = 4062;  ///< page numbers in block 0
 inline constexpr std::uint32_t kBlockFrames = 4096;       ///< page numbers in later blocks
@@ -59,28 +59,27 @@ struct CheckpointInfo {
 };
 
 enum class HeaderState {
-  valid,  ///< both copies equal and their checksum right
-  torn,   ///< they differ (a writer died between the copies, or is there now): the one with a right checksum
-          ///< was taken
-  invalid,  ///< neither is right: recovery has not run
+  valid,    ///< both copies are equal and have a correct checksum
+  torn,     ///< the copies differ (a writer is active or died); an intact one was returned
+  invalid,  ///< neither copy is intact: recovery has not run
 };
 
 /// Reads copy [0], barrier, copy [1]; tries a bounded number of times for equal copies.
 /// Does not look at the version: compare it with kWalIndexVersion before believing the rest.
 HeaderState read_header(const std::byte* index, WalIndexHeader& out);
 CheckpointInfo read_checkpoint_info(const std::byte* index);
-/// Sets version, is_init and checksum, stores copy [1], full barrier, copy [0] (walIndexWriteHdr's order).
-/// The caller holds the WRITE lock and has counted `change` up; everything it stored in the index before is
-/// visible to whoever sees the header.
+/// Sets version, is_init and checksum, then stores copy [1], a full barrier and copy [0], like
+/// walIndexWriteHdr. The caller must hold the WRITE lock and have incremented `change`. A reader that sees
+/// the header also sees the caller's earlier stores to the index.
 void publish_header(std::byte* index, WalIndexHeader header);
-/// Marks a header as ours, before it is published. SQLite carries the mark on unseen, in `unused`, and then
-/// it does not fit any more.
+/// Tags a header as written by Sluice, before it is published. SQLite copies the tag (in `unused`) unchanged,
+/// so the tag no longer matches after SQLite publishes a header.
 void mark_as_ours(WalIndexHeader& header);
-/// A SQLite has published since. False also where one has made the whole index anew.
+/// True if SQLite has published a header since mark_as_ours(). False if it rebuilt the whole index.
 bool published_by_others(const WalIndexHeader& header);
-/// Both copies get a version that no SQLite knows and a right checksum: every read and write that begins from
-/// now on fails with SQLITE_CANTOPEN, and nobody recovers. What else the header says stays. A header that is
-/// not valid becomes one of mxFrame 0 and salts 0.
+/// poison_header() gives both copies an unknown version and a correct checksum. New reads and writes then
+/// fail with SQLITE_CANTOPEN, and no client runs recovery. Other fields are preserved; an invalid header gets
+/// mxFrame 0 and zero salts.
 inline constexpr std::uint32_t kPoisonedVersion = 0xffffffff;
 void poison_header(std::byte* index);
 
@@ -95,8 +94,8 @@ void store_read_mark(std::byte* index, unsigned mark, std::uint32_t frame);
 constexpr std::uint32_t block_of(std::uint32_t frame) {
   return (frame + kBlockFrames - kFirstBlockFrames - 1) / kBlockFrames;
 }
-/// Page number of `frame` from its block (32 KiB at `block`); 0 for frame 0. Frames up to a mx_frame that was
-/// read from the header before are there; anything else may be garbage.
+/// Returns the page number of `frame` from its 32 KiB `block`, or 0 for frame 0. Valid only for frames up to
+/// an mx_frame that was read from the header beforehand.
 std::uint32_t frame_page(const std::byte* block, std::uint32_t frame);
 /// Adds `frame` -> `pgno` to its block: zeroes the block at its first entry, stores the page number, then the
 /// hash slot (release). The caller has called remove_frames_above first if frames above mx_frame may be left

@@ -55,8 +55,7 @@ class ChainWalker {
   WalPosition at_;
   WalScan scan_;
   FunctionRef<Result<void>(const ScannedFrame&)> visit_;
-  std::vector<std::uint32_t>
-      open_;  // four bytes for each valid frame in the file: bounded by what is really there
+  std::vector<std::uint32_t> open_;  // four bytes per valid frame, so bounded by the file size
 };
 
 }  // namespace
@@ -75,7 +74,7 @@ Result<WalHeader> read_wal_header(const File& wal) {
 Result<WalScan> scan_wal(const File& wal, const WalHeader& header, const WalPosition& start,
                          FunctionRef<Result<void>(const ScannedFrame&)> visit) {
   if (!valid_page_size(header.page_size) || start.salts != header.salts) {
-    return make_error(Errc::position, wal.path() + ": the position is not of this generation of the WAL");
+    return make_error(Errc::position, wal.path() + ": the position belongs to another generation of the WAL");
   }
   const std::size_t frame_size = kWalFrameHeaderSize + header.page_size;
   ChainWalker walker(header, start, visit);

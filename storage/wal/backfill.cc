@@ -24,7 +24,7 @@ class Run {
   Run(LiveFiles& files, LiveIndex& index, const WalWriter::View& view, BackfillBuffers& buffers)
       : files_(files), index_(index), view_(view), buffers_(buffers) {}
 
-  /// How far every reader lets us go; moves marks that nobody uses out of the way.
+  /// Returns the last frame that all readers allow to be backfilled. Advances or clears unused read marks.
   Result<std::uint32_t> safe_frame() {
     std::uint32_t safe = view_.header.mx_frame;
     TRY_ASSIGN(const sqlite::CheckpointInfo info, index_.checkpoint_info());
@@ -51,7 +51,7 @@ class Run {
       TRY(files_.resize_database(buffers_.pages.back().first * page_size));
     }
     TRY(write_pages());
-    // Only if nothing was published since: a later commit may be larger again.
+    // Shrink the file only if no commit was published since: a later one may have grown the database.
     sqlite::WalIndexHeader now;
     TRY_ASSIGN(const sqlite::HeaderState state, index_.read_header(now));
     const bool newest = safe == view_.header.mx_frame && state == sqlite::HeaderState::valid &&
@@ -148,7 +148,7 @@ Result<void> run_locked(LiveFiles& files, LiveIndex& index, const WalWriter::Vie
   if (result.backfilled >= safe || !files.try_lock(ShmLock::read0, 1)) return {};
   Result<void> status = store(index, IndexWord::backfill_attempted, safe);
   if (!status.has_error()) status = run.copy(result.backfilled, safe);
-  // Readers that come from here on take the pages from the file: it, and the page cache, are complete.
+  // New readers now take these pages from the database file, so it and the page cache must be current.
   if (!status.has_error()) status = store(index, IndexWord::backfilled, safe);
   files.unlock(ShmLock::read0, 1);
   TRY(status);
@@ -161,7 +161,7 @@ Result<void> run_locked(LiveFiles& files, LiveIndex& index, const WalWriter::Vie
 
 Result<BackfillResult> backfill(LiveFiles& files, LiveIndex& index, const WalWriter& writer,
                                 BackfillBuffers& buffers, const std::function<Result<void>()>& sync_log) {
-  // The view before the sync: what it shows is durable afterwards.
+  // Take the view before the sync, so that the sync covers all of its frames.
   const WalWriter::View view = writer.view();
   BackfillResult result;
   result.mx_frame = view.header.mx_frame;

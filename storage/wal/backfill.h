@@ -13,8 +13,8 @@ namespace sluice::storage::apply {
 
 struct BackfillResult {
   std::uint32_t backfilled = 0;  ///< nBackfill afterwards
-  std::uint32_t mx_frame = 0;    ///< when it began
-  bool complete = false;         ///< all of mx_frame
+  std::uint32_t mx_frame = 0;    ///< at the start of the run
+  bool complete = false;         ///< all frames up to mx_frame are backfilled
 };
 
 /// Working memory, kept between runs.
@@ -23,9 +23,9 @@ struct BackfillBuffers {
   Bytes run;
 };
 
-/// One run at a time per database; beside the thread that applies, but not beside try_restart() or a
-/// replacement. `sync_log` makes durable what is published: decision 0001, nothing reaches the database file
-/// before the log that holds it is on disk. FUSE requests: no commit lock. A reader in the way is no error.
+/// One run at a time per database. May run concurrently with the applier, but not with try_restart() or a
+/// replacement. Calls `sync_log` first: a page must be durable in the log before it reaches the database file
+/// (decision 0001). Issues FUSE requests, so do not hold the commit lock. A blocking reader is not an error.
 Result<BackfillResult> backfill(LiveFiles& files, LiveIndex& index, const WalWriter& writer,
                                 BackfillBuffers& buffers, const std::function<Result<void>()>& sync_log);
 

@@ -14,9 +14,9 @@ struct FreshWalHeader {
 };
 
 sqlite::Salts random_salts();
-/// Salts of the next generation: the first is counted up, the second is random (walRestartHdr).
+/// Salts of the next generation: the first is incremented, the second is random (walRestartHdr).
 sqlite::Salts next_salts(sqlite::Salts salts);
-/// The header of a new generation with salts of its own.
+/// The header of a new generation with random salts.
 FreshWalHeader make_fresh_wal_header(std::uint32_t page_size, std::uint32_t checkpoint_sequence);
 FreshWalHeader make_wal_header(std::uint32_t page_size, std::uint32_t checkpoint_sequence,
                                sqlite::Salts salts);

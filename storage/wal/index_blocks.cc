@@ -75,7 +75,7 @@ Result<void> IndexBlocks::append(std::uint32_t first, std::span<const std::uint3
   std::byte* memory = block(current);
   if (memory == nullptr ||
       block(sqlite::block_of(first + static_cast<std::uint32_t>(pages.size()) - 1)) == nullptr) {
-    return make_error(Errc::internal, "wal-index: no room was made for frame " + std::to_string(first));
+    return make_error(Errc::internal, "wal-index: no space was reserved for frame " + std::to_string(first));
   }
   const bool continues_block = frame - 1 > frames_before(current);
   if (continues_block && sqlite::frame_slot_used(memory, frame))

@@ -1,4 +1,4 @@
-// The 32 KiB blocks of a wal-index in somebody's memory: of the file, mapped, or a copy of it.
+// The 32 KiB blocks of a wal-index, either mapped from the file or held as a private copy.
 #pragma once
 
 #include <cstdint>
@@ -12,18 +12,18 @@
 
 namespace sluice::storage::apply {
 
-/// One thread appends; everything else may run beside it.
+/// Only one thread may append. Other calls may run concurrently with it.
 class IndexBlocks {
  public:
-  /// Maps blocks up to `count` of the file `fd`; -1: memory of our own.
+  /// Maps the first `count` blocks of `fd`, or anonymous memory if `fd` is -1.
   Result<void> map(int fd, std::size_t count) EXCLUDES(mutex_);
   void clear() EXCLUDES(mutex_);
   std::size_t count() const EXCLUDES(mutex_);
   /// nullptr: not mapped.
   std::byte* block(std::uint32_t number) const EXCLUDES(mutex_);
 
-  /// Enters pages of frames first, first + 1, … Leftovers of an append that was never published go away.
-  /// Doing it again does no harm. Errc::corrupt, Errc::internal: blocks are not mapped.
+  /// Indexes `pages` as frames first, first + 1, …, removing entries left by an unpublished append.
+  /// Idempotent. Errc::corrupt if the index is damaged; Errc::internal if the blocks are not mapped.
   Result<void> append(std::uint32_t first, std::span<const std::uint32_t> pages);
   /// Page number of a frame, 0 if the block is not mapped or the slot is empty.
   std::uint32_t page_of(std::uint32_t frame) const;

@@ -21,7 +21,7 @@ constexpr const char* kDatabaseLabel = "db-";
 constexpr const char* kShmLabel = "shm-";
 constexpr const char* kLockedShmLabel = "shw-";  ///< WRITE and CKPT are held
 
-/// Names of kept descriptors are short; which file one is of is checked when it is taken.
+/// Labels must be short, so the name is hashed. take_left() verifies the inode.
 std::string label_of(const char* kind, const std::string& name) {
   std::uint64_t hash = 0xcbf29ce484222325;  // FNV-1a
   for (const char c : name) hash = (hash ^ static_cast<unsigned char>(c)) * 0x100000001b3;
@@ -46,8 +46,8 @@ bool LiveFiles::write_locks_were_left(MountAccess& access, const std::string& na
   return descriptors != nullptr && descriptors->has(label_of(kLockedShmLabel, name));
 }
 
-// Closing gives the locks back only where nobody keeps copies. Who does closes them in its own time, or never
-// if this process dies now.
+// Unlock explicitly, because closing does not release locks while the supervisor holds duplicate descriptors.
+// It closes them later, or never if this process dies now.
 LiveFiles::~LiveFiles() {
   DescriptorStore* const descriptors = access_.descriptors();
   if (descriptors == nullptr) return;
@@ -94,7 +94,7 @@ void LiveFiles::forget_left_shm() {
   }
 }
 
-// pwrite, not a mapping: as the orphan fence does it (fuse/orphans/fenced_files.cc).
+// Uses pwrite rather than a mapping, like the orphan fence (fuse/orphans/fenced_files.cc).
 Result<void> LiveFiles::bar_clients() {
   std::array<std::byte, sqlite::kWalIndexHeaderSize> bytes;
   TRY(read_full(shm_.get(), 0, bytes, shm_name()));
@@ -120,13 +120,13 @@ void LiveFiles::keep(const std::string& label, int fd) const {
   if (descriptors == nullptr) return;
   const Result<void> kept = descriptors->keep(label, fd);
   if (kept.has_error())
-    LOG_WARN("{}: its locks would not outlive this process: {}", name_, kept.error().message);
+    LOG_WARN("{}: cannot keep the database locks across a hot restart: {}", name_, kept.error().message);
 }
 
 namespace {
 
-/// Of a file that is in the backing tree. Recovery may have put it there while the kernel remembered that
-/// there is none: at a hot restart the mount is older than the recovery.
+/// Opens a file that exists in the backing tree. After a hot restart, the kernel may still cache a negative
+/// entry for a file that recovery has since created.
 Result<UniqueFd> open_through_mount(MountAccess& access, const std::string& name) {
   auto opened = access.open(name, O_RDWR);
   if (!opened.has_error() || opened.error().code != Errc::not_found) return opened;
@@ -227,8 +227,8 @@ Result<void> LiveFiles::open_index(int wait_ms) {
   } else {
     TRY_ASSIGN(shm_, open_beside(shm_name(), &mount_shm_));
   }
-  // A client that comes first truncates and recovers under the write lock of this byte. We never need to
-  // truncate: what the file says is judged, and put right, under the WRITE lock.
+  // The first client truncates and recovers -shm under a write lock on this byte. Sluice never needs to
+  // truncate it, because it validates and repairs the index under the WRITE lock.
   return ofd_lock_wait(mount_shm_.get(), F_RDLCK, static_cast<std::uint64_t>(ShmLock::dms), 1, wait_ms);
 }
 

@@ -11,74 +11,70 @@
 
 namespace sluice::storage::apply {
 
-/// Not thread-safe except for the locks: those of different bytes may be taken and given back by different
-/// threads. Locks belong to this object's open files, so two threads of ours do not exclude each other by
-/// them.
+/// Not thread-safe, except that different threads may lock and unlock different bytes. The locks belong to
+/// this object's open files, so they do not exclude other threads that use it.
 class LiveFiles {
  public:
-  /// Opens the database file, not yet locked. Errc::not_found when it is not there.
+  /// Opens the database file without locking it. Errc::not_found if it does not exist.
   static Result<std::unique_ptr<LiveFiles>> open(MountAccess& access, std::string name);
-  /// Did the process before this one have the database open to the end of outlive(), and left its
-  /// descriptors?
+  /// True if the previous process completed outlive() and left its database and -shm descriptors.
   static bool were_left(MountAccess& access, const std::string& name);
-  /// … or at least its file, locked or not?
+  /// True if the previous process left at least the database descriptor, locked or not.
   static bool database_was_left(MountAccess& access, const std::string& name);
-  /// … and SQLite's write locks on them?
+  /// True if the previous process left a -shm descriptor that holds SQLite's write locks.
   static bool write_locks_were_left(MountAccess& access, const std::string& name);
-  /// Lets go of the locks, also in the descriptors that were kept for the next process
-  /// (MountAccess::descriptors).
+  /// Releases the locks, including those of descriptors kept for a hot restart (MountAccess::descriptors).
   ~LiveFiles();
 
-  /// After open_wal(): what the locks are on was left by the process before us, which held them until now:
-  /// nobody else can have changed -wal or -shm. Locks of the wal-index that we have not asked for may be
-  /// held.
+  /// After open_wal(): true if the previous process's locks were inherited without a gap, so no client can
+  /// have changed -wal or -shm. Additional wal-index locks may have been inherited too.
   bool inherited() const { return inherited_database_ && inherited_shm_; }
 
-  /// SHARED, by way of PENDING as unixLock() takes it: while held, nobody deletes -wal or -shm or changes the
-  /// journal mode.
+  /// Takes SHARED via PENDING, like unixLock(). While it is held, no client can delete -wal or -shm or change
+  /// the journal mode.
   Result<void> lock_shared(int wait_ms);
-  /// SHARED and RESERVED: nobody else begins to write in rollback mode.
+  /// Takes SHARED and RESERVED, which blocks new writers in rollback mode.
   Result<void> lock_reserved(int wait_ms);
-  /// EXCLUSIVE: nobody is connected in WAL mode or reading in rollback mode. Errc::busy names the holders.
+  /// Takes EXCLUSIVE, which excludes WAL connections and rollback readers. Errc::busy names the holders.
   Result<void> lock_exclusive(int wait_ms);
   /// EXCLUSIVE -> SHARED without a gap.
   Result<void> downgrade();
 
-  /// Opens or creates -wal (never leaving it empty: a header for `page_size` at least) and -shm, and joins
-  /// the users of the -shm (SQLite's DMS lock), after which nobody truncates it. SHARED is held.
+  /// Opens or creates -wal (writing a header for `page_size` if it is empty) and -shm. Takes SQLite's DMS
+  /// lock, which stops clients from truncating -shm. Requires SHARED.
   Result<void> open_wal(std::uint32_t page_size, int wait_ms);
-  /// On a primary, whose clients may be writing, the same in two steps: the -shm, whose write locks can then
-  /// be had; and -wal, which stays as it is.
+  /// open_wal() in two steps, for a primary whose clients may be writing. join_index() opens -shm, so that
+  /// its write locks can be taken. join_wal() opens -wal without changing it.
   Result<void> join_index(int wait_ms) { return open_index(wait_ms); }
   Result<void> join_wal();
-  /// On a primary the kernel knows the size of the -wal from what is written through the mount: from now on
-  /// we do that, too.
+  /// Routes later WAL writes through the mount. On a primary, the kernel tracks the size of -wal from those
+  /// writes.
   Result<void> write_wal_through_mount();
-  /// The process before us held the write locks, and so do we.
+  /// True if the write locks were inherited from the previous process.
   bool inherited_write_locks() const;
-  /// From now on the locks of the -shm outlive this process, too. Called when the wal-index is whole and all
-  /// locks that are held for good are held: what the next process finds kept, it goes on from.
+  /// Keeps the -shm locks across a hot restart. Call it only when the wal-index is consistent and all
+  /// long-term locks are held, because the next process resumes from that state.
   void outlive(bool write_locks_held);
-  /// … or end with it: somebody else can write, and what is found then is not known to be ours.
+  /// Undoes outlive(). Use it when clients can write, since the next process cannot trust the state then.
   void end_with_process();
-  /// Who is connected begins no transaction any more (SQLITE_CANTOPEN), whatever becomes of our locks. WRITE
-  /// is held. Native path only: elsewhere -shm is not what clients have mapped.
+  /// Makes new transactions of connected clients fail with SQLITE_CANTOPEN, even after the locks are
+  /// released. Requires WRITE. Passthrough only: otherwise clients do not map the backing -shm file.
   Result<void> bar_clients();
-  /// EXCLUSIVE is held: what the process before us left of the -shm is not to be gone on from.
+  /// Discards the -shm descriptor that the previous process left. Requires EXCLUSIVE.
   void forget_left_shm();
 
   /// Write locks of `count` bytes of the -shm from `first`.
   Result<void> lock(sqlite::ShmLock first, unsigned count, int wait_ms);
   bool try_lock(sqlite::ShmLock first, unsigned count);
   void unlock(sqlite::ShmLock first, unsigned count);
-  /// All but DMS, and WRITE and CKPT if they are to stay: what the process before us may have left.
+  /// Releases possibly inherited -shm locks, except DMS and, if `but_write_locks`, WRITE and CKPT.
   void unlock_rest(bool but_write_locks) {
     unlock(but_write_locks ? sqlite::ShmLock::recover : sqlite::ShmLock::write, but_write_locks ? 6 : 8);
   }
-  /// The write lock of each of `count` bytes in turn, keeping those it has got: new readers cannot starve it.
-  /// Errc::busy with the holders' pids, and none is kept.
+  /// Write-locks `count` bytes one at a time, keeping each, so that new readers cannot starve the caller. On
+  /// failure releases them all; Errc::busy names the holders' pids.
   Result<void> lock_each(sqlite::ShmLock first, unsigned count, int wait_ms);
-  /// "pid 4711" of those who hold the read marks.
+  /// The comma-separated pids of the processes that hold read marks.
   std::string readers() const;
 
   /// Sets the size of the database, -shm or -wal through the mount: a FUSE request, never under a commit

@@ -17,9 +17,8 @@ Result<std::unique_ptr<LiveIndex>> LiveIndex::create(LiveFiles& files, WalIndexP
   return std::unique_ptr<LiveIndex>(std::make_unique<RemoteWalIndex>(files, *helper));
 }
 
-// A store through a mapping into a hole would raise SIGBUS on a full disk, or, on the plain path, get lost
-// when the kernel writes the page back. Zeros cannot be written instead: a client may be making the index at
-// this moment.
+// On a full disk, a mapped store into a hole raises SIGBUS or, on the plain path, is lost at writeback.
+// Writing zeros to allocate the blocks is unsafe, because a client may be building the index concurrently.
 Result<void> LiveIndex::grow(std::size_t from, std::size_t blocks) const {
   const std::uint64_t wanted = blocks * sqlite::kWalIndexBlockSize;
   TRY_ASSIGN(const std::uint64_t size, file_size(files_.shm(), files_.shm_name()));

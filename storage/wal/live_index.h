@@ -1,6 +1,5 @@
-// A live database's wal-index (-shm), as the side that applies uses it. Two ways to the memory that clients
-// have mapped: WalIndexMap maps the backing file (native path), RemoteWalIndex has another process map the
-// mount (plain path; decisions/0006).
+// The applier's interface to a live database's wal-index (-shm). With passthrough, WalIndexMap maps the
+// backing file. On the plain path, RemoteWalIndex has another process map the mount (decision 0006).
 #pragma once
 
 #include <cstdint>
@@ -32,30 +31,29 @@ struct IndexStore {
   std::uint32_t value = 0;
 };
 
-/// One thread publishes (the one that applies); everything else may run beside it. Errors: the index may be
-/// behind by what failed, never half-way in what readers trust.
+/// Only the applier thread may publish; other calls may run concurrently. After an error the index may lack
+/// the failed update, but readers never see a partial one.
 class LiveIndex {
  public:
   /// `helper` is needed unless -shm is passthrough; it outlives the index. `files` have -wal and -shm open.
   static Result<std::unique_ptr<LiveIndex>> create(LiveFiles& files, WalIndexProcess* helper);
   virtual ~LiveIndex() = default;
 
-  /// Makes room for frames up to `last_frame`: grows the file through the mount (a FUSE request, never under
-  /// the commit lock), allocates and maps what is new. The header's block is always there afterwards.
-  /// Errc::no_space before a store could meet a full disk.
+  /// Allocates and maps the header's block and the blocks up to `last_frame`. Grows the file with a FUSE
+  /// request, so do not hold the commit lock. Returns Errc::no_space here, so that later stores cannot fail.
   virtual Result<void> reserve(std::uint32_t last_frame) = 0;
-  /// Somebody else has entered frames.
+  /// Rereads the index after another process has added frames.
   virtual Result<void> reload() = 0;
 
   virtual Result<sqlite::HeaderState> read_header(sqlite::WalIndexHeader& out) const = 0;
   virtual Result<sqlite::CheckpointInfo> checkpoint_info() const = 0;
 
-  /// Enters pages of frames first, first + 1, … (reserved), then publishes the header, then stores the words,
-  /// in this order.
+  /// In order: indexes `pages` as the reserved frames first, first + 1, …, publishes `header`, then applies
+  /// `stores`.
   virtual Result<void> publish(std::uint32_t first, std::span<const std::uint32_t> pages,
                                const sqlite::WalIndexHeader& header, std::span<const IndexStore> stores) = 0;
   virtual Result<void> store(std::span<const IndexStore> stores) = 0;
-  /// Makes the header invalid: all locks are held.
+  /// Invalidates the header. Requires all wal-index locks.
   virtual Result<void> erase_header() = 0;
 
   std::uint32_t page_of(std::uint32_t frame) const { return blocks_.page_of(frame); }
@@ -67,13 +65,13 @@ class LiveIndex {
   Result<void> grow(std::size_t from, std::size_t blocks) const;
 
   LiveFiles& files_;
-  IndexBlocks blocks_;  ///< the file itself, or what we have stored there
+  IndexBlocks blocks_;  ///< the mapped file, or a private copy of it
 };
 
 inline std::size_t blocks_for(std::uint32_t last_frame) {
   return sqlite::block_of(last_frame == 0 ? 1 : last_frame) + std::size_t{1};
 }
-/// What publish(), store() and erase_header() do, on mapped blocks (block 0 is there).
+/// Implement publish(), store() and erase_header() on mapped blocks. Block 0 must be mapped.
 Result<void> publish_in(IndexBlocks& blocks, std::uint32_t first, std::span<const std::uint32_t> pages,
                         const sqlite::WalIndexHeader& header, std::span<const IndexStore> stores);
 void store_in(IndexBlocks& blocks, std::span<const IndexStore> stores);

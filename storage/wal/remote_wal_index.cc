@@ -8,7 +8,7 @@
 namespace sluice::storage::apply {
 namespace {
 
-struct alignas(8) Head {  // it is looked at in words
+struct alignas(8) Head {  // accessed as words
   std::array<std::byte, sqlite::kWalIndexHeaderSize> bytes{};
 };
 
@@ -42,7 +42,7 @@ Result<void> RemoteWalIndex::load(std::size_t from, std::size_t to) {
   return {};
 }
 
-// A client that recovers may be between its two copies: as in SQLite, it is looked at again.
+// Retries, like SQLite, because a recovering client may be between writing the two header copies.
 Result<sqlite::HeaderState> RemoteWalIndex::read_header(sqlite::WalIndexHeader& out) const {
   constexpr int kAttempts = 8;
   auto state = sqlite::HeaderState::invalid;

@@ -1,6 +1,6 @@
-// A database's wal-index on the plain path: stores go through the helper process, which maps the mount;
-// header and words are read with pread through the mount; page numbers and hash tables, which on a replica
-// nobody but us enters, from a copy.
+// A database's wal-index on the plain path. Stores go through WalIndexProcess, which maps the mount. The
+// header and checkpoint info are read with pread through the mount. Page numbers and hash tables come from a
+// private copy, since only Sluice writes them on a replica.
 #pragma once
 
 #include "storage/wal/live_index.h"

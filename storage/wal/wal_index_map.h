@@ -29,7 +29,7 @@ class WalIndexMap final : public LiveIndex {
     erase_header_in(blocks_);
     return {};
   }
-  /// Enters frames without publishing them.
+  /// Indexes frames without publishing them.
   Result<void> append(std::uint32_t first, std::span<const std::uint32_t> pages) {
     return blocks_.append(first, pages);
   }

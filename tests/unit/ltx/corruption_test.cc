@@ -200,7 +200,7 @@ TEST(LtxCorruption, IndexLength) {
 TEST(LtxCorruption, BytesBetweenIndexAndTrailer) {
   RawImage raw = good();
   raw.after_index = Bytes(3);
-  expect_refused(raw, "where index and trailer have");
+  expect_refused(raw, "for the index and trailer");
 }
 
 class LtxDamage : public testing::TestWithParam<bool> {
