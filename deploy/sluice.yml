@@ -1,37 +1,37 @@
-# A node's configuration: sluice mount --config sluice.yml. Every key has a flag and the other way round
-# (sluice mount --help). $NAME and ${NAME} are replaced from the environment. Shown are the defaults, where there are any.
+# Example for: sluice mount --config sluice.yml. See docs/reference/configuration.md for all keys and defaults.
+# $NAME and ${NAME} expand to environment variables.
 
 fuse:
   dir: /srv/databases        # mount point; must exist and be empty
-  allow-other: false         # let other users than sluice's use it
+  allow-other: false         # true: users other than the one that runs Sluice can use the mount
   io: auto                   # auto, native, plain
 
 data:
-  dir: /var/lib/sluice       # everything the node keeps; plain SQLite files are in fs/
-  retention: 10m             # how long change sets stay in the log: a replica away for longer gets what differs
-  retention-bytes: 1GiB      # for each database
-  log-segment: 64MiB         # size of the log's files; retention removes whole files
+  dir: /var/lib/sluice       # persistent state; the SQLite files are in fs/
+  retention: 10m             # how long change sets are kept; a replica that is away for longer resynchronises
+  retention-bytes: 1GiB      # per database
+  log-segment: 64MiB         # size of one log file; retention removes whole files
   retention-monitor-interval: 1m
-  scrub-interval: 24h        # every page compared with its checksum; a replica has damaged pages replaced by the primary
-  scrub-rate: 16MiB          # a second
+  scrub-interval: 24h        # how often every page is verified against its checksum
+  scrub-rate: 16MiB          # per second
 
 http:
-  addr: 127.0.0.1:20202      # API and replication; other than loopback needs one of the two below
+  addr: 127.0.0.1:20202      # API and replication; beyond loopback, one of the next two keys is required
   # token-file: /etc/sluice/token   # secret shared by all nodes and API clients
-  # insecure: true                  # no token although others can connect
+  # insecure: true                  # listen beyond loopback without a token
 
 lease:
-  type: static               # the primary is who this file says; etcd, consul, kubernetes, s3: it is elected through that store
+  type: static               # static: roles are configured; etcd, consul, kubernetes, s3: the primary is elected
   # hostname: node-1                 # default: the machine's
   # advertise-url: http://node-1:20202
   # primary-url: http://node-1:20202 # only on replicas, and only with type static
-  ## What follows is for an elected primary.
+  ## The remaining lease keys apply to an elected primary.
   # candidate: true                  # false: this node never becomes the primary
-  # key: sluice                      # one for each cluster that uses the store
-  # ttl: 10s                         # a primary that is gone is replaced after this time
+  # key: sluice                      # unique for each cluster in the store
+  # ttl: 10s                         # a failed primary is replaced after about this time
   # members: "http://node-1:20202,http://node-2:20202,http://node-3:20202"   # for a first start with sync: quorum
   # ca-file: /etc/sluice/ca.pem      # certificate authority of the store
-  # cert-file: /etc/sluice/node.pem  # client certificate for it
+  # cert-file: /etc/sluice/node.pem  # client certificate for the store
   # key-file: /etc/sluice/node.key
   # etcd: {endpoints: "http://etcd-1:2379,http://etcd-2:2379", user: sluice, password-file: /etc/sluice/etcd-password}
   # consul: {url: "http://127.0.0.1:8500", lock-delay: 1s}
@@ -39,17 +39,17 @@ lease:
   # s3: {bucket: my-bucket, region: eu-central-1, endpoint: "https://s3.example.com"} # keys: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY
 
 replica:
-  writes: reject             # reject: SQLite says "attempt to write a readonly database"; wait: BUSY
+  writes: reject             # a write on a replica gets SQLITE_READONLY (reject) or SQLITE_BUSY (wait)
 
-sync: async                  # async: a commit waits for no other node; quorum: for a majority; N: until N nodes have it on disk
-sync-members: 1              # nodes that hold data, the primary among them; needed for quorum
-sync-timeout: 5s             # a commit that is not acknowledged by then fails
-sync-databases: ""           # others for some databases: "cache/*=async,payments.db=3"
+sync: async                  # a commit waits for no other node (async), a majority (quorum) or N nodes
+sync-members: 1              # number of nodes, including the primary; change it for quorum, or the majority is 1
+sync-timeout: 5s             # an unacknowledged commit fails after this time
+sync-databases: ""           # per-database overrides: "cache/*=async,payments.db=3"
 
 skip-sync: false             # true: start the application before a replica has caught up
 unmount-wait: 5s
-hot-restart: false           # true: a small process keeps the mount while the node is started again (crash, sluice upgrade);
-                             # systemd: systemd does (deploy/systemd/descriptor-store.conf)
+hot-restart: false           # true: a supervisor keeps the mount across crashes and upgrades;
+                             # systemd: systemd keeps it (deploy/systemd/descriptor-store.conf)
 
 log:
   format: text               # text, json
@@ -58,5 +58,5 @@ log:
 # exec: "my-application --database /srv/databases/app.db"
 # exec:
 #   - cmd: "my-application migrate"
-#     if-candidate: true     # only on the primary
+#     if-candidate: true     # only on nodes that can become the primary
 #   - cmd: "my-application serve"

@@ -1,11 +1,11 @@
-# A cluster of three nodes whose primary is chosen through Kubernetes itself: a Lease named "sluice".
+# Three nodes that elect their primary through a Kubernetes Lease named "sluice".
 #
 #   kubectl create secret generic sluice-token --from-literal=token="$(head -c 32 /dev/urandom | base64)"
 #   kubectl apply -f deploy/kubernetes/sluice.yaml
 #   kubectl get lease sluice        # HOLDER is the primary
 #
-# The image is that of deploy/docker/Dockerfile with your application in it. Do not delete the Leases "sluice" and "sluice-record"
-# while the cluster is in use: they hold the number of its last epoch and who belongs to it.
+# Build the image from deploy/docker/Dockerfile and add your application; for a non-root application, see
+# docs/guides/getting-started.md. Do not delete the Leases "sluice" and "sluice-record": they hold the epoch and the members.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -20,7 +20,7 @@ rules:
     resources: [leases]
     resourceNames: [sluice, sluice-record]
     verbs: [get, patch, watch]
-  # Cannot be limited by name. Not needed if you create the two (empty) Leases yourself.
+  # "create" cannot be limited by name. Omit this rule if you create the two empty Leases yourself.
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
     verbs: [create]
@@ -37,7 +37,7 @@ subjects:
   - kind: ServiceAccount
     name: sluice
 ---
-# Gives every node a name of its own: sluice-0.sluice, sluice-1.sluice, …
+# Gives each node a stable DNS name, such as sluice-0.sluice.
 apiVersion: v1
 kind: Service
 metadata:
