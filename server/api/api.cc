@@ -23,7 +23,7 @@ Route reply(unsigned status, std::string_view code, std::string_view message) {
 
 Route require(const HttpRequest& request, std::string_view method, RouteKind kind) {
   if (request.method == method) return {kind, {}};
-  Route route = reply(405, "method not allowed", "this address takes " + std::string(method));
+  Route route = reply(405, "method not allowed", "this endpoint requires " + std::string(method));
   route.error.headers["Allow"] = std::string(method);
   return route;
 }
@@ -60,10 +60,11 @@ Result<void> check_import_name(const std::string& name) {
   TRY(storage::check_database_name(name));
   for (const std::string_view suffix : {"-journal", "-wal", "-shm", "-pos"}) {
     if (name.ends_with(suffix))
-      return make_error(Errc::invalid_argument, "'" + name + "' would be taken for a file beside a database");
+      return make_error(Errc::invalid_argument,
+                        "'" + name + "' ends in a reserved suffix; choose another name");
   }
   if (name == ".primary" || name == ".lag")
-    return make_error(Errc::invalid_argument, "'" + name + "' is one of the mount's own files");
+    return make_error(Errc::invalid_argument, "'" + name + "' is reserved; choose another name");
   return {};
 }
 
@@ -96,7 +97,7 @@ HttpResponse Api::not_primary() const {
 
 Route Api::route(const HttpRequest& request) {
   const auto& path = request.path;
-  // Probes carry no secret and learn none.
+  // Health probes need no token and reveal no secrets.
   const bool probe = path.size() == 2 && path[0] == "v1" && (path[1] == "health" || path[1] == "ready");
   if (!probe && !authorized(request)) {
     Route route = reply(401, "unauthorized",
@@ -126,7 +127,7 @@ Route Api::route(const HttpRequest& request) {
       return require(request, "GET", RouteKind::upgrade);
     }
   }
-  return reply(404, "not found", "there is nothing at this address");
+  return reply(404, "not found", "no such endpoint");
 }
 
 Route Api::database_route(const HttpRequest& request) const {
@@ -144,15 +145,14 @@ Route Api::database_route(const HttpRequest& request) const {
     }
   }
   if (path.size() == 5 && path[3] == "log") return require(request, "GET", RouteKind::slow);
-  return reply(404, "not found", "there is nothing at this address");
+  return reply(404, "not found", "no such endpoint");
 }
 
 HttpResponse Api::upgrade() const {
   if (!context_.upgrade)
     return error_response(
         409, "unsupported",
-        "this node runs without a supervisor (sluice mount --hot-restart): stop it and start the "
-        "new program");
+        "this node runs without a supervisor (--hot-restart); stop it and start the new version");
   const Result<void> asked = context_.upgrade();
   if (asked.has_error()) return error_response(asked.error());
   HttpResponse response;
@@ -160,7 +160,7 @@ HttpResponse Api::upgrade() const {
   return response;
 }
 
-// ?after.app.db=TXID: goes on behind that change set of app.db.
+// ?after.app.db=TXID resumes after that change set of app.db.
 HttpResponse Api::events(const HttpRequest& request) const {
   constexpr std::string_view kAfter = "after.";
   std::map<std::string, Txid> seen;
@@ -178,11 +178,11 @@ HttpResponse Api::events(const HttpRequest& request) const {
   return response;
 }
 
-// For whoever routes writers.
+// Lets a proxy or an application route writes to the primary.
 HttpResponse Api::primary() const {
   const bool here = context_.role == storage::Role::primary;
   if (!here && context_.primary_url.empty())
-    return error_response(503, "unavailable", "no primary is known now");
+    return error_response(503, "unavailable", "no primary is known; try again later");
   HttpResponse response;
   response.body = json::serialize(json::object{{"is_primary", here},
                                                {"hostname", clean_utf8(context_.primary_hostname)},
@@ -195,7 +195,7 @@ Result<HttpResponse> Api::promote(const HttpRequest& request) const {
   if (!context_.promote) {
     return make_error(
         Errc::unsupported,
-        "the primary is configured (lease.type static): stop the nodes and start them in other roles");
+        "the primary is fixed (lease.type static); stop the nodes and start them in their new roles");
   }
   const auto node = request.query.find("node");
   TRY(context_.promote(node == request.query.end() ? std::string() : node->second, flag(request, "force"),
@@ -207,10 +207,10 @@ Result<HttpResponse> Api::promote(const HttpRequest& request) const {
 
 Result<HttpResponse> Api::forget(const HttpRequest& request) const {
   if (!context_.forget)
-    return make_error(Errc::unsupported, "the members are configured (lease.type static)");
+    return make_error(Errc::unsupported, "the members are fixed (lease.type static); just stop the node");
   const auto node = request.query.find("node");
   if (node == request.query.end() || node->second.empty())
-    return make_error(Errc::invalid_argument, "the parameter is node=NODE");
+    return make_error(Errc::invalid_argument, "expected parameter node=NODE");
   TRY(context_.forget(node->second, flag(request, "passed-on")));
   HttpResponse response;
   response.body = "{\"status\":\"ok\"}\n";
@@ -220,8 +220,8 @@ Result<HttpResponse> Api::forget(const HttpRequest& request) const {
 Result<HttpResponse> Api::promise(const HttpRequest& request) const {
   const auto epoch = request.query.find("epoch");
   const auto number = epoch == request.query.end() ? std::nullopt : parse_txid(epoch->second);
-  if (!number || *number == 0) return make_error(Errc::invalid_argument, "the parameter is epoch=NUMBER");
-  if (!context_.promise) return make_error(Errc::unsupported, "this node has no part in elections");
+  if (!number || *number == 0) return make_error(Errc::invalid_argument, "expected parameter epoch=NUMBER");
+  if (!context_.promise) return make_error(Errc::unsupported, "this node does not take part in elections");
   TRY_ASSIGN(const cluster::Promise promise, context_.promise(Epoch(*number)));
   HttpResponse response;
   response.body = promise_json(promise);
@@ -348,10 +348,10 @@ Result<VerifyReport> Api::verify_and_repair(const HttpRequest& request, storage:
   options.cancelled = request.cancelled;
   const bool repair = flag(request, "repair");
   if (repair && !context_.repair) {
-    return make_error(Errc::unsupported,
-                      "this node is the primary, whose pages are what the others are repaired from. Verify a "
-                      "replica; if it is "
-                      "sound, export there and import the copy here with --replace (docs/OPERATING.md)");
+    return make_error(
+        Errc::unsupported,
+        "this node is the primary, and only replicas can be repaired. Verify a replica, export the database "
+        "there and import it here with --replace (docs/guides/troubleshooting.md)");
   }
   TRY_ASSIGN(VerifyReport before, verify_database(database, options));
   if (!repair || before.ok()) return before;
@@ -382,7 +382,7 @@ Result<HttpResponse> Api::log_list(const HttpRequest& request, storage::Database
   for (const auto& [key, value] : request.query) {
     const auto number = parse_txid(value);
     if ((key != "from" && key != "limit") || !number) {
-      return make_error(Errc::invalid_argument, "the parameters are from=TXID and limit=NUMBER");
+      return make_error(Errc::invalid_argument, "expected parameters from=TXID and limit=NUMBER");
     }
     (key == "from" ? from : limit) = *number;
   }
@@ -416,7 +416,7 @@ Result<HttpResponse> Api::log_image(const HttpRequest& request, storage::Databas
     if (n != out.size()) return make_error(Errc::corrupt, "the change log ends inside a record");
     return {};
   };
-  // Whoever keeps it has nothing else to tell a damaged one by.
+  // Verify before sending, because the client may store the file without checking it.
   const auto whole = ltx::verify(read, handle.info.length);
   if (whole.has_error())
     return with_context(fmt::format("change set {} is damaged in {}", *txid, handle.file->path()),

@@ -1,5 +1,4 @@
-// The node's HTTP API (README, "API"): which request means what. Gets what it works on handed over by the
-// node.
+// Routing and handlers of the node's HTTP API (docs/reference/api.md).
 #pragma once
 
 #include <functional>
@@ -18,29 +17,27 @@ namespace sluice::server {
 struct ApiContext {
   storage::Store* store = nullptr;
   storage::Role role = storage::Role::primary;
-  std::string token;        ///< empty: none needed
-  std::string primary_url;  ///< where to send writers and other replicas; empty: not known
+  std::string token;        ///< empty: no authentication
+  std::string primary_url;  ///< where to redirect writers and replicas; empty if unknown
   std::string primary_hostname;
   std::string mountpoint;
   std::function<NodeStatus()> status;
-  /// The same without databases, however many there are; empty: status() does.
+  /// Like `status`, without per-database data. If empty, `status` is used.
   std::function<NodeStatus()> summary;
-  /// Primary: captures what is committed before it is read. Replica: empty.
+  /// Captures a database's pending commits before it is read. Empty on a replica.
   std::function<Result<void>(const std::string&)> capture_now;
-  /// Replica: has the pages (none named: whichever differ) replaced by the primary's; returns when that is
-  /// done. Primary: empty.
+  /// Fetches the given pages (if none, all that differ) from the primary. Blocks. Empty on the primary.
   std::function<Result<void>(const std::string&, const std::vector<Pgno>&, const std::function<bool()>&)>
       repair;
-  /// Promises an epoch to another node that is becoming the primary (server/roles/election_rpc.h); empty:
-  /// this node cannot.
+  /// Promises an epoch to a candidate (server/roles/election_rpc.h). Empty if unsupported.
   std::function<Result<cluster::Promise>(Epoch)> promise;
-  /// Makes this node, or another, the primary (server/roles/elector.h); empty: the lease is static.
-  /// `passed_on`: by a node that took this one for the primary.
+  /// Makes a node the primary (server/roles/elector.h). Empty with a static lease. `passed_on` is true if
+  /// another node forwarded the request.
   std::function<Result<void>(const std::string& node, bool force, bool passed_on)> promote;
   std::function<Result<void>(const std::string& node, bool passed_on)> forget;
-  /// Takes a replica's connection.
+  /// Takes ownership of a replica's connection.
   std::function<void(UniqueFd, Bytes, std::string)> accept_stream;
-  /// Has the node replaced by the program that has its path now; empty: nobody would start it.
+  /// Requests a hot restart into the currently installed executable. Empty without hot restart.
   std::function<Result<void>()> upgrade;
   EventHub* events = nullptr;
   HaltApi* halts = nullptr;
@@ -80,11 +77,10 @@ class Api final : public HttpHandler {
   Mutex import_mutex_;  ///< one import at a time
 };
 
-/// Errc::invalid_argument unless a database of that name can be made by an import: no name that the mount or
-/// SQLite gives to a file beside a database.
+/// Returns Errc::invalid_argument if `name` is invalid, or reserved for a SQLite side file or a virtual file.
 Result<void> check_import_name(const std::string& name);
 
-/// Compares without telling by its time where the first difference is.
+/// Compares in a time that does not depend on the position of the first difference.
 bool equal_constant_time(std::string_view a, std::string_view b);
 
 }  // namespace sluice::server

@@ -1,4 +1,4 @@
-// The API of a node whose role changes: each request is answered as the role was when it came.
+// Dispatches each API request to the role that the node had when the request arrived.
 #pragma once
 
 #include <memory>
@@ -13,10 +13,10 @@ namespace sluice::server {
 /// Thread-safe.
 class ApiSwitch final : public HttpHandler {
  public:
-  /// `role` is what the API's functions belong to.
+  /// Keeps `role` alive because the callbacks of `api` refer to it.
   void set(std::shared_ptr<Api> api, std::shared_ptr<ServingRole> role) EXCLUDES(mutex_) {
     MutexLock lock(mutex_);
-    now_.first.swap(role);  // what was there goes after the lock
+    now_.first.swap(role);  // the old objects are destroyed after unlocking
     now_.second.swap(api);
   }
 

@@ -27,7 +27,7 @@ Result<HttpResponse> send_file(storage::Store& store, const std::string& path, c
                                    std::uint64_t offset, ByteSpan out) -> Result<void> {
                                  TRY_ASSIGN(const std::size_t n, file->read_at(offset, out));
                                  if (n != out.size())
-                                   return make_error(Errc::corrupt, file->path() + " got shorter");
+                                   return make_error(Errc::corrupt, file->path() + " was truncated");
                                  return {};
                                }};
   return response;
@@ -35,14 +35,13 @@ Result<HttpResponse> send_file(storage::Store& store, const std::string& path, c
 
 Result<HttpResponse> send_copy(storage::Store& store, const storage::Diverged& lost) {
   if (lost.copy.empty()) {
-    return make_error(Errc::not_found,
-                      "'" + lost.database +
-                          "' was too large to be kept whole: give the database as it was before, at TXID " +
-                          to_hex(lost.ancestor ? lost.ancestor->txid.value() : 0) +
-                          " (--base, from a backup)");
+    return make_error(
+        Errc::not_found,
+        "'" + lost.database + "' was too large to be saved in full; supply the database at TXID " +
+            to_hex(lost.ancestor ? lost.ancestor->txid.value() : 0) + " (--base, from a backup)");
   }
   const std::string path = store.lost_found_dir() + "/" + lost.copy;
-  // One that was put aside as it was may have a WAL.
+  // A quarantined database may still have a WAL.
   TRY_ASSIGN(const bool wal, store.fs().exists(path + "-wal"));
   if (wal) TRY(checkpoint_wal(path));
   return send_file(store, path, "application/vnd.sqlite3");
@@ -53,8 +52,7 @@ Result<HttpResponse> send_copy(storage::Store& store, const storage::Diverged& l
 Result<HttpResponse> diverged_request(storage::Store& store, const HttpRequest& request) {
   const auto& path = request.path;
   if (path.size() == 2) return list(store);
-  if (path.size() != 4 && path.size() != 5)
-    return make_error(Errc::not_found, "there is nothing at this address");
+  if (path.size() != 4 && path.size() != 5) return make_error(Errc::not_found, "no such endpoint");
   TRY(storage::check_database_name(path[2]));
   TRY_ASSIGN(const storage::Diverged lost, storage::LostAndFound(store).find(path[2], path[3]));
   if (path.size() == 4) {

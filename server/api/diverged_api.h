@@ -1,8 +1,8 @@
-// GET /v1/diverged…: what only this node had, kept in lost+found (storage/divergence/diverged.h).
-//   /v1/diverged                        the reports
-//   /v1/diverged/NAME/ID                one of them
-//   /v1/diverged/NAME/ID/copy           the database as it was, if it was kept whole
-//   /v1/diverged/NAME/ID/FILE           one of its change sets, an LTX image
+// GET endpoints for diverged transactions saved in lost+found (storage/divergence/diverged.h).
+//   /v1/diverged                all reports
+//   /v1/diverged/NAME/ID        one report
+//   /v1/diverged/NAME/ID/copy   the full copy of the diverged database, if one was saved
+//   /v1/diverged/NAME/ID/FILE   one change set, as an LTX file
 #pragma once
 
 #include "server/api/http_server.h"

@@ -12,10 +12,9 @@ namespace {
 
 namespace json = boost::json;
 constexpr std::size_t kPiece = 64 * 1024;
-constexpr std::size_t kMostQueued =
-    1024;  ///< events that are in no log; who does not read them has to connect again
+constexpr std::size_t kMostQueued = 1024;  ///< queued events per feed; more disconnect the client
 
-// RFC 3339 in UTC, as LiteFS has it.
+// RFC 3339 in UTC, as in LiteFS.
 std::string timestamp(std::int64_t ms) {
   const std::time_t seconds = ms / 1000;
   std::tm utc{};
@@ -66,7 +65,7 @@ class EventHub::Feed final : public HttpFeed {
     }
     for (auto it = changed.begin(); it != changed.end(); ++it) {
       if (text.size() < kPiece && add_changes(*it, text)) continue;
-      MutexLock lock(mutex_);  // the next piece begins with the rest
+      MutexLock lock(mutex_);  // leave the remaining databases for the next read
       changed_.insert(it, changed.end());
       break;
     }
@@ -92,7 +91,7 @@ class EventHub::Feed final : public HttpFeed {
   }
 
  private:
-  // The feed is registered by now: what changes while this looks is looked at again.
+  // The feed is already registered, so changes made during this scan are not missed.
   std::string begin() {
     begun_ = true;
     json::object data = primary_json(hub_.primary_());
@@ -112,7 +111,7 @@ class EventHub::Feed final : public HttpFeed {
     return line("init", nullptr, std::move(data));
   }
 
-  // False: there is more.
+  // Returns false if `text` filled up before all changes were added.
   bool add_changes(const std::string& name, std::string& text) {
     const auto database = hub_.store_.find(name);
     if (database == nullptr) return true;
@@ -122,7 +121,7 @@ class EventHub::Feed final : public HttpFeed {
     while (seen < upto) {
       if (text.size() >= kPiece) return false;
       const auto record = log.find(seen.next());
-      if (record.has_error()) break;  // no longer there, or the content came in another way
+      if (record.has_error()) break;  // removed by retention or replaced by a snapshot
       const storage::RecordInfo& info = record->info;
       json::object data = position_json(info.post);
       data["pageSize"] = info.page_size;
@@ -139,8 +138,8 @@ class EventHub::Feed final : public HttpFeed {
   }
 
   EventHub& hub_;
-  bool begun_ = false;                ///< reading threads only, one at a time
-  std::map<std::string, Txid> seen_;  ///< the same
+  bool begun_ = false;                ///< used only by read(), one thread at a time
+  std::map<std::string, Txid> seen_;  ///< likewise
   Mutex mutex_;
   std::function<void()> wake_ GUARDED_BY(mutex_);
   std::set<std::string> changed_ GUARDED_BY(mutex_);

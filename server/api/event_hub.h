@@ -1,6 +1,5 @@
-// GET /v1/events: what happens to this node's databases and to its role, one JSON object a line
-// (docs/FORMATS.md, "Events"). The change sets come from the change log, so a client that was away goes on
-// where it was.
+// GET /v1/events: database and role events, one JSON object per line (docs/reference/api.md). Transaction
+// events are read from the change log, so a client can resume after a disconnect.
 #pragma once
 
 #include <atomic>
@@ -16,30 +15,29 @@
 
 namespace sluice::server {
 
-/// Who is the primary, as this node knows.
+/// This node's view of the current primary.
 struct PrimaryEvent {
-  bool is_primary = false;  ///< this node
-  std::string hostname;     ///< of the primary; empty: none is known
+  bool is_primary = false;  ///< this node is the primary
+  std::string hostname;     ///< the primary's host name; empty if unknown
   bool operator==(const PrimaryEvent&) const = default;
 };
 
-/// Thread-safe. Costs nothing while nobody listens.
+/// Thread-safe. Does no work while there are no subscribers.
 class EventHub {
  public:
-  /// `store` and what `primary` uses outlive the hub and its feeds' last read.
+  /// `store` and the objects that `primary` uses must outlive the hub and the last read of any feed.
   EventHub(const storage::Store& store, std::function<PrimaryEvent()> primary)
       : store_(store), primary_(std::move(primary)) {}
 
-  /// More of this database may leave the node (DatabaseObserver::on_durable). Takes no lock of the
-  /// database's.
+  /// Announces new durable change sets (DatabaseObserver::on_durable). Takes no database lock.
   void changed(const std::string& database) EXCLUDES(mutex_);
-  /// Another primary, or none: see `primary`.
+  /// Announces that the primary has changed or is no longer known.
   void primary_changed() EXCLUDES(mutex_);
-  /// Change sets that the cluster does not have were put away; `report` is a JSON object.
+  /// Announces that diverged change sets were saved in lost+found. `report` is a JSON object.
   void diverged(const std::string& database, const std::string& report) EXCLUDES(mutex_);
 
-  /// A client's feed. `seen`: by database, the last TXID that it knows; of the others it is told what comes
-  /// from now on.
+  /// Creates a feed. `seen` maps a database to the last TXID that the client received; other databases start
+  /// at their current position.
   std::shared_ptr<HttpFeed> subscribe(const std::map<std::string, Txid>& seen) EXCLUDES(mutex_);
 
  private:

@@ -121,7 +121,7 @@ class Resync(ClusterCase):
         self.sluice("verify", "a.db", "--url", replica.url)
         self.assertEqual(count(replica.path("a.db")), 3000)
         _, err = self.sluice("verify", "--repair", "a.db", "--url", primary.url, code=1)
-        self.assertIn("export there and import the copy here", err)
+        self.assertIn("export the database there and import it here", err)
         primary.stop()
         flip(replica, "a.db", 50)  # not one of those that are in the WAL now
         _, err = self.sluice("verify", "--repair", "a.db", "--url", replica.url, code=3)
