@@ -1,11 +1,11 @@
-// sluice: the one executable. Exit codes, for every command:
-//   0    done
-//   1    failed (the message says what); `verify` found a mismatch; the mount was taken away from outside
-//   2    wrong flags or configuration
-//   3    a client command cannot reach the node, or the node cannot answer now
-//   126  the application of `mount … -- APP` cannot be executed
-//   127  it was not found
-//   else the application's own exit status; 128 + n if signal n killed it
+// Entry point of the sluice executable. Exit codes, for every command:
+//   0    success
+//   1    failure, a mismatch found by `verify`, or an external unmount
+//   2    invalid flags or configuration
+//   3    the node is unreachable or temporarily unavailable
+//   126  the application given in `mount … -- APP` cannot be executed
+//   127  the application was not found
+//   else the application's exit status, or 128 + n if signal n killed it
 #include <CLI/CLI.hpp>
 #include <algorithm>
 #include <cstdio>
@@ -30,7 +30,7 @@ int run(int argc, char** argv) {
   }
   const bool runs = !arguments.empty() && (arguments.front() == "mount" || arguments.front() == "run");
   if (!application.empty() && !runs) {
-    print_error("only 'sluice mount' and 'sluice run' take an application behind '--'");
+    print_error("only 'sluice mount' and 'sluice run' accept an application after '--'");
     return kExitUsage;
   }
 
@@ -48,7 +48,7 @@ int run(int argc, char** argv) {
       return static_cast<int>(kExitOk);
     };
   });
-  std::reverse(arguments.begin(), arguments.end());  // CLI11 takes them from the back
+  std::reverse(arguments.begin(), arguments.end());  // CLI11 expects reverse order
   try {
     app.parse(arguments);
   } catch (const CLI::Success& e) {

@@ -71,7 +71,7 @@ Result<HttpReply> download_file(const ClientArguments& a, const std::string& tar
 }
 
 Result<void> export_file(const ClientArguments& a) {
-  // A WAL or journal of another file with this name would be taken for this one's.
+  // SQLite would apply a leftover WAL or journal to the exported file.
   for (const char* suffix : {"-wal", "-journal"}) {
     if (::access((a.path + suffix).c_str(), F_OK) == 0) {
       return make_error(
@@ -85,7 +85,7 @@ Result<void> export_file(const ClientArguments& a) {
   return {};
 }
 
-// As they stand in an address.
+// Returns percent-encoded names.
 Result<std::vector<std::string>> names_to_verify(HttpClient& client, const ClientArguments& a) {
   if (!a.name.empty()) return std::vector<std::string>{percent_encode(a.name)};
   TRY_ASSIGN(const HttpReply reply, expect_ok(client.get("/v1/status")));
@@ -171,13 +171,13 @@ Arguments add_common(CLI::App* command) {
 }
 
 void add_log_commands(CLI::App& app, Command& selected) {
-  auto* log = app.add_subcommand("log", "Look into a database's change log");
+  auto* log = app.add_subcommand("log", "Inspect a database's change log");
   log->require_subcommand(1);
-  auto* list = log->add_subcommand("list", "List the change sets that the log has");
+  auto* list = log->add_subcommand("list", "List the change sets in the log");
   auto arguments = add_common(list);
   list->add_option("NAME", arguments->name, "database")->required();
   list->add_option("--from", arguments->txid, "first TXID");
-  list->add_option("--limit", arguments->limit, "most records (default 1000, at most 10000)");
+  list->add_option("--limit", arguments->limit, "records to list (default 1000, at most 10000)");
   list->add_flag("--json", arguments->as_json, "print the API's JSON");
   on_selected(list, arguments, selected, log_list);
   auto* dump = log->add_subcommand("dump", "Verify one change set and print its header and pages");
@@ -206,7 +206,7 @@ Result<std::pair<std::int64_t, std::string>> running_program(HttpClient& client)
   if (process == nullptr || !process->is_int64() || version == nullptr || !version->is_string())
     return make_error(
         Errc::protocol,
-        "the node's status does not name its process and version; is it older than this program?");
+        "the node's status lacks its process or version; the node may be older than this program");
   return std::pair(process->get_int64(), std::string(version->get_string()));
 }
 
@@ -216,7 +216,7 @@ Result<void> upgrade(const ClientArguments& a) {
   TRY(expect_ok(client.post("/v1/upgrade")));
   const auto deadline = std::chrono::steady_clock::now() + kUpgradeLimit;
   while (std::chrono::steady_clock::now() < deadline) {
-    std::this_thread::sleep_for(std::chrono::milliseconds(20));  // nothing announces the new process
+    std::this_thread::sleep_for(std::chrono::milliseconds(20));  // no notification to wait for
     const auto now = running_program(client);
     if (now.has_error() || now->first == before.first) continue;
     std::printf("process %lld (sluice %s) took over from %lld (sluice %s)\n",
@@ -224,7 +224,7 @@ Result<void> upgrade(const ClientArguments& a) {
                 before.second.c_str());
     return {};
   }
-  return make_error(Errc::deadline, "the node goes on with the program it has; its log says why");
+  return make_error(Errc::deadline, "the node still runs the old process; see its log for the cause");
 }
 
 }  // namespace
@@ -235,9 +235,9 @@ void add_client_commands(CLI::App& app, Command& selected) {
   status->add_flag("--json", arguments->as_json, "print the API's JSON");
   on_selected(status, arguments, selected, print_status);
 
-  auto* import = app.add_subcommand("import", "Make a SQLite file a database of the primary");
+  auto* import = app.add_subcommand("import", "Import a SQLite file into the primary");
   arguments = add_common(import);
-  import->add_option("PATH", arguments->path, "SQLite database file; nobody may write it meanwhile")
+  import->add_option("PATH", arguments->path, "SQLite database file; must not change during the import")
       ->required();
   import->add_option("--name", arguments->name, "path in the mount (default: the file's name)");
   import->add_flag("--replace", arguments->replace, "replace an existing database, in one transaction");
@@ -254,13 +254,12 @@ void add_client_commands(CLI::App& app, Command& selected) {
   arguments = add_common(check);
   check->add_option("NAME", arguments->name, "database (default: all)");
   check->add_flag("--integrity", arguments->integrity, "also run PRAGMA integrity_check on a copy");
-  check->add_flag("--repair", arguments->repair,
-                  "on a replica: have damaged pages replaced by the primary's");
+  check->add_flag("--repair", arguments->repair, "on a replica, fetch damaged pages from the primary");
   check->add_flag("--json", arguments->as_json, "print the API's JSON");
   on_selected(check, arguments, selected, verify);
 
   auto* renew = app.add_subcommand(
-      "upgrade", "Replace a node with a supervisor by the program that has its path now; applications go on");
+      "upgrade", "Hot-restart the node into the installed executable; applications stay connected");
   on_selected(renew, add_common(renew), selected, upgrade);
 
   add_log_commands(app, selected);

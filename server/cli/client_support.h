@@ -1,4 +1,4 @@
-// What the subcommands that talk to a running node share.
+// Shared code of the subcommands that talk to a running node.
 #pragma once
 
 #include <exception>
@@ -17,22 +17,22 @@ struct NodeArguments {
   std::string token_file;
 };
 
-/// --url and --token-file.
+/// Adds --url and --token-file.
 void add_node_options(CLI::App* command, NodeArguments& arguments);
 Result<HttpClient> make_client(const NodeArguments& arguments);
 
-/// OUT appears whole or not at all: `write` fills a temporary file beside it, which is synced and renamed.
-/// Errc::exists unless `force`.
+/// Creates `path` atomically: `write` fills a temporary file, which is then synced and renamed. Returns
+/// Errc::exists if `path` exists and `force` is false.
 Result<void> write_new_file(const std::string& path, bool force,
                             const std::function<Result<void>(int fd)>& write);
 
 int report_failure(const Error& error);
 
-/// Called when the command line has `command`.
+/// Calls `then` if the command line selects `command`.
 void when_selected(CLI::App* command, std::function<void()> then);
 
-/// Has `run(arguments)`, a Result<void>, Result<bool> or Result<int> (an exit code), be what the program does
-/// when `command` was given.
+/// Sets `selected` to call `run(*arguments)` if the command line selects `command`. `run` returns
+/// Result<void>, Result<bool> (success) or Result<int> (an exit code).
 template <class Arguments, class F>
 void on_selected(CLI::App* command, std::shared_ptr<Arguments> arguments, Command& selected, F run) {
   when_selected(command, [arguments, &selected, run] {
@@ -44,9 +44,9 @@ void on_selected(CLI::App* command, std::shared_ptr<Arguments> arguments, Comman
           return *result ? kExitOk : kExitFailure;
         if constexpr (std::is_same_v<decltype(result), const Result<int>>) return *result;
         return kExitOk;
-      } catch (const std::exception& e) {  // JSON that is not what a node sends
+      } catch (const std::exception& e) {  // unexpected JSON
         return report_failure(
-            make_error(Errc::protocol, std::string("the node's answer is not understood: ") + e.what()));
+            make_error(Errc::protocol, std::string("cannot parse the node's response: ") + e.what()));
       }
     };
   });

@@ -1,4 +1,4 @@
-// `sluice promote` and `sluice run`: who is the primary, and programs that care.
+// The subcommands promote, forget and run.
 #include <unistd.h>
 
 #include <CLI/CLI.hpp>
@@ -37,11 +37,11 @@ Result<json::object> get_status(HttpClient& client) {
   TRY_ASSIGN(const HttpReply reply, expect_ok(client.get("/v1/status")));
   boost::system::error_code ec;
   const json::value status = json::parse(reply.body, ec);
-  if (ec || !status.is_object()) return make_error(Errc::protocol, "the node's status is not understood");
+  if (ec || !status.is_object()) return make_error(Errc::protocol, "cannot parse the node's status");
   return status.get_object();
 }
 
-// Nothing announces it to this side.
+// Polls the node's status until it reports `role`.
 Result<void> await_role(HttpClient& client, std::string_view role) {
   const auto deadline = std::chrono::steady_clock::now() + kPromoteLimit;
   while (std::chrono::steady_clock::now() < deadline) {
@@ -50,7 +50,7 @@ Result<void> await_role(HttpClient& client, std::string_view role) {
     std::this_thread::sleep_for(std::chrono::milliseconds(20));
   }
   return make_error(Errc::deadline, "the node did not become the " + std::string(role) +
-                                        "; 'sluice status' says what it waits for");
+                                        "; see 'sluice status --json' for the cause");
 }
 
 Result<void> become_primary(HttpClient& client, bool force) {
@@ -64,7 +64,7 @@ Result<void> promote(const PromoteArguments& a) {
   TRY_ASSIGN(HttpClient client, make_client(a));
   if (!a.node.empty()) {
     TRY(expect_ok(client.post("/v1/promote?node=" + percent_encode(a.node))));
-    std::printf("%s takes over\n", a.node.c_str());
+    std::printf("%s is becoming the primary\n", a.node.c_str());
     return {};
   }
   TRY(become_primary(client, a.force));
@@ -75,7 +75,7 @@ Result<void> promote(const PromoteArguments& a) {
 Result<void> forget(const ForgetArguments& a) {
   TRY_ASSIGN(HttpClient client, make_client(a));
   TRY(expect_ok(client.post("/v1/forget?node=" + percent_encode(a.node))));
-  std::printf("%s is no member of the cluster any more\n", a.node.c_str());
+  std::printf("%s is no longer a member of the cluster\n", a.node.c_str());
   return {};
 }
 
@@ -83,12 +83,12 @@ std::string halt_address(const RunArguments& a, const std::string& id) {
   return "/v1/halt?database=" + percent_encode(a.halt) + (id.empty() ? "" : "&id=" + id);
 }
 
-/// Says so once: what the program has committed until now counts.
+/// Renews the halt lock and reports its loss once. Earlier commits remain valid.
 void renew(HttpClient& client, const RunArguments& a, const std::string& id, bool& lost) {
   const auto renewed = expect_ok(client.post(halt_address(a, id)));
   if (!renewed.has_error() || lost) return;
-  lost = renewed.error().code != Errc::unavailable;  // else it may still last
-  if (lost) print_error(renewed.error().message + "; commits of the program fail from now on");
+  lost = renewed.error().code != Errc::unavailable;  // if unreachable, the lock may still be held
+  if (lost) print_error(renewed.error().message + "; the program's further commits will fail");
 }
 
 Result<int> run_halted(HttpClient& client, const RunArguments& a,
@@ -121,7 +121,7 @@ Result<int> run_halted(HttpClient& client, const RunArguments& a,
   return *code;
 }
 
-// Without --halt the program runs in our place, so this does not return then.
+// Unless a halt lock must be held, the program replaces this process.
 Result<int> run(const RunArguments& a, const std::vector<std::string>& application) {
   if (application.empty())
     return make_error(Errc::invalid_argument, "no program: sluice run [options] -- PROGRAM ARGUMENTS…");
@@ -130,7 +130,7 @@ Result<int> run(const RunArguments& a, const std::vector<std::string>& applicati
     TRY_ASSIGN(const json::object status, get_status(client));
     const json::value* const candidate = status.if_contains("candidate");
     if (candidate == nullptr || !candidate->is_bool() || !candidate->get_bool())
-      return kExitOk;  // somebody else runs it
+      return kExitOk;  // a candidate node runs the program
   }
   if (a.promote) TRY(become_primary(client, false));
   if (!a.halt.empty()) {
@@ -147,34 +147,33 @@ Result<int> run(const RunArguments& a, const std::vector<std::string>& applicati
 }  // namespace
 
 void add_cluster_commands(CLI::App& app, const std::vector<std::string>& application, Command& selected) {
-  auto* command =
-      app.add_subcommand("promote", "Make this node, or NODE, the primary: the present one hands over");
+  auto* command = app.add_subcommand("promote", "Hand the primary role over to this node or to NODE");
   auto promotion = std::make_shared<PromoteArguments>();
   add_node_options(command, *promotion);
   command->add_option("NODE", promotion->node, "host name, URL or id of another node");
-  command->add_flag("--force", promotion->force,
-                    "when there is no primary and this node says that it is too old: go on with what it and "
-                    "those it can reach have; what only "
-                    "others have is put away when they come back");
+  command->add_flag(
+      "--force", promotion->force,
+      "if there is no primary and this node is out of date, promote it with the data of the reachable nodes; "
+      "other nodes move any newer transactions to lost+found when they return");
   on_selected(command, promotion, selected, promote);
 
-  command = app.add_subcommand("forget", "NODE is gone for good: the cluster counts without it");
+  command = app.add_subcommand("forget", "Remove a permanently lost node from the cluster");
   auto forgotten = std::make_shared<ForgetArguments>();
   add_node_options(command, *forgotten);
-  command->add_option("NODE", forgotten->node, "its host name, URL or id")->required();
+  command->add_option("NODE", forgotten->node, "host name, URL or id of the node")->required();
   on_selected(command, forgotten, selected, forget);
 
   command = app.add_subcommand("run", "Run PROGRAM (after --) once this node is in the right role");
   auto arguments = std::make_shared<RunArguments>();
   add_node_options(command, *arguments);
   command->add_flag("--if-candidate", arguments->if_candidate,
-                    "only if this node can become the primary; else end at once, with success");
+                    "run only if this node can become the primary; otherwise exit with status 0");
   auto* const promote_first =
       command->add_flag("--promote", arguments->promote, "make this node the primary first");
   command
-      ->add_option("--halt", arguments->halt,
-                   "let programs of this node, a replica, write DATABASE while PROGRAM runs; nobody else "
-                   "can. On the primary just run it")
+      ->add_option(
+          "--halt", arguments->halt,
+          "give this replica exclusive write access to DATABASE while PROGRAM runs; no effect on the primary")
       ->type_name("DATABASE")
       ->excludes(promote_first);
   on_selected(command, arguments, selected,

@@ -1,5 +1,5 @@
-// The subcommands of `sluice`. Each registers its flags on the app and sets what is to be run after parsing;
-// exit codes are main's table.
+// The subcommands of `sluice`. Each function registers flags on `app`; parsing then stores the chosen command
+// in `selected`.
 #pragma once
 
 #include <functional>
@@ -12,7 +12,7 @@ class App;
 
 namespace sluice::server {
 
-/// README, "Exit codes".
+/// See docs/reference/cli.md.
 enum ExitCode : int {
   kExitOk = 0,
   kExitFailure = 1,      ///< the operation failed; `verify` found a mismatch
@@ -22,13 +22,13 @@ enum ExitCode : int {
 
 using Command = std::function<int()>;
 
-/// `application`: what stood behind "--".
+/// `application` holds the arguments after "--".
 void add_mount_command(CLI::App& app, std::vector<std::string> application, Command& selected);
 void add_client_commands(CLI::App& app, Command& selected);
 /// `application`: as above, for `sluice run`.
 void add_cluster_commands(CLI::App& app, const std::vector<std::string>& application, Command& selected);
 void add_diverged_commands(CLI::App& app, Command& selected);
-/// Hidden: what an import runs as an ordinary client of the mount.
+/// Adds the hidden subcommands that the node runs as child processes.
 void add_internal_commands(CLI::App& app, Command& selected);
 
 /// Prints "sluice: MESSAGE" to standard error.

@@ -1,4 +1,4 @@
-// sluice diverged: transactions that a node had and the cluster has not.
+// `sluice diverged`: inspects transactions that a node committed or received but the cluster lacks.
 #include <unistd.h>
 
 #include <CLI/CLI.hpp>
@@ -47,12 +47,12 @@ Result<void> list(const DivergedArguments& a) {
     return {};
   }
   const boost::json::value reports = boost::json::parse(reply.body);
-  if (reports.as_array().empty()) std::puts("nothing: the cluster has all that this node ever had");
+  if (reports.as_array().empty()) std::puts("no diverged transactions");
   for (const boost::json::value& v : reports.as_array()) {
     TRY_ASSIGN(const Diverged lost, storage::parse_diverged(boost::json::serialize(v)));
     std::printf("%s  %s  %s  %llu change sets%s\n", local_time(lost.when_ms).c_str(), lost.database.c_str(),
                 lost.id.c_str(), static_cast<unsigned long long>(lost.change_sets),
-                lost.copy.empty() ? "" : ", the whole database");
+                lost.copy.empty() ? "" : ", full copy");
   }
   return {};
 }
@@ -73,17 +73,17 @@ Result<void> show(const DivergedArguments& a) {
     std::printf("%-14s %s\n", what, text.c_str());
   };
   line("database", lost.database);
-  line("replaced", local_time(lost.when_ms) + ", by what the primary " + to_hex(lost.primary.value()) +
-                       " of epoch " + std::to_string(lost.primary_epoch.value()) + " has");
+  line("replaced", local_time(lost.when_ms) + ", with data from primary " + to_hex(lost.primary.value()) +
+                       " (epoch " + std::to_string(lost.primary_epoch.value()) + ")");
   line("node",
        to_hex(lost.node.value()) + ", last change set of epoch " + std::to_string(lost.epoch.value()));
-  line("had in common", lost.ancestor ? fmt::format("{}", *lost.ancestor)
-                                      : "not known: these may be more than the cluster lacks");
-  line("was at", fmt::format("{}", lost.pos));
+  line("ancestor", lost.ancestor ? fmt::format("{}", *lost.ancestor)
+                                 : "unknown; the cluster may have some of these change sets");
+  line("last position", fmt::format("{}", lost.pos));
   line("change sets", fmt::format("{}, with {} pages", lost.change_sets, lost.pages));
   for (const std::string& file : lost.files) line("", file);
-  line("export", lost.copy.empty() ? "needs --base: the database as it was at the position in common"
-                                   : "the whole database was kept");
+  line("export",
+       lost.copy.empty() ? "needs --base: the database at the ancestor position" : "a full copy was saved");
   return {};
 }
 
@@ -116,18 +116,17 @@ Result<Checksum> copy_base(const std::string& path, int fd) {
   return sum;
 }
 
-/// The base with the lost change sets in their order.
+/// Writes the base database to `fd` and applies the diverged change sets in order.
 Result<void> rebuild(HttpClient& client, const DivergedArguments& a, const Diverged& lost, int fd) {
   if (!lost.ancestor)
     return make_error(Errc::unsupported,
-                      "no position is known that these change sets follow: --base is of no use");
+                      "--base cannot be used: the ancestor of these change sets is unknown");
   TRY_ASSIGN(const Checksum sum, copy_base(a.base, fd));
   if (sum != lost.ancestor->checksum) {
     return make_error(
         Errc::position,
         fmt::format(
-            "{} is not the database at {}, which the change sets follow; fold a -wal beside it into it "
-            "first",
+            "{} is not the database at {}, the ancestor position; if it has a WAL, checkpoint it first",
             a.base, *lost.ancestor));
   }
   for (const std::string& file : lost.files) {
@@ -139,7 +138,7 @@ Result<void> rebuild(HttpClient& client, const DivergedArguments& a, const Diver
       return write_all(fd, (pgno.value() - 1) * page_size, page);
     }));
     if (::ftruncate(fd, static_cast<off_t>(header.header.commit * page_size)) != 0)
-      return errno_error("cut the database", errno);
+      return errno_error("truncate the database", errno);
   }
   return {};
 }
@@ -152,7 +151,7 @@ Result<void> export_database(const DivergedArguments& a) {
     TRY(expect_ok(client.download(target_of(a, "/copy"), fd)));
     return {};
   }));
-  std::printf("%s as this node had it at TXID %s: %s\n", lost.database.c_str(),
+  std::printf("exported diverged %s at TXID %s to %s\n", lost.database.c_str(),
               to_hex(lost.pos.txid.value()).c_str(), a.out.c_str());
   return {};
 }
@@ -162,16 +161,16 @@ std::shared_ptr<DivergedArguments> add_common(CLI::App* command, bool one) {
   add_node_options(command, *arguments);
   if (!one) return arguments;
   command->add_option("NAME", arguments->name, "database")->required();
-  command->add_option("ID", arguments->id, "as `list` shows it")->required();
+  command->add_option("ID", arguments->id, "report id, as shown by `list`")->required();
   return arguments;
 }
 
 }  // namespace
 
 void add_diverged_commands(CLI::App& app, Command& selected) {
-  auto* diverged = app.add_subcommand("diverged", "Transactions that this node had and the cluster has not");
+  auto* diverged = app.add_subcommand("diverged", "Inspect this node's transactions that the cluster lacks");
   diverged->require_subcommand(1);
-  auto* all = diverged->add_subcommand("list", "List what is in lost+found");
+  auto* all = diverged->add_subcommand("list", "List the reports in lost+found");
   auto arguments = add_common(all, false);
   all->add_flag("--json", arguments->as_json, "print the API's JSON");
   on_selected(all, arguments, selected, list);
@@ -184,7 +183,7 @@ void add_diverged_commands(CLI::App& app, Command& selected) {
   arguments = add_common(out, true);
   out->add_option("OUT", arguments->out, "file to write")->required();
   out->add_option("--base", arguments->base,
-                  "the database at the position in common, if it was not kept whole");
+                  "the database at the ancestor position; required if no full copy was saved");
   out->add_flag("--force", arguments->force, "overwrite OUT");
   on_selected(out, arguments, selected, export_database);
 }

@@ -1,4 +1,4 @@
-// Prints change sets and lists of them for people.
+// Human-readable output for `sluice log`.
 #pragma once
 
 #include <string>
@@ -8,9 +8,9 @@
 
 namespace sluice::server {
 
-/// The table of `sluice log list` from the API's JSON.
+/// Prints the table of `sluice log list` from the API's JSON.
 Result<void> print_log_list(const std::string& json);
-/// Verifies an LTX image and prints header, pages and trailer. Errc::corrupt: what is wrong.
+/// Verifies an LTX file and prints its header, trailer and pages. Returns Errc::corrupt if it is invalid.
 Result<void> print_change_set(ByteView image);
 
 }  // namespace sluice::server

@@ -88,7 +88,7 @@ Message set_sync_members(Config& c, const std::string& v) {
 
 Message set_sync_databases(Config& c, const std::string& v) {
   auto rules = parse_sync_rules(v);
-  if (!rules) return "'" + v + "' is not PATTERN=MODE[,PATTERN=MODE…] with the modes of sync";
+  if (!rules) return "'" + v + "' is not PATTERN=MODE[,PATTERN=MODE…] (MODE: async, quorum or N)";
   c.sync.databases = std::move(*rules);
   return std::nullopt;
 }
@@ -106,10 +106,10 @@ Message set_log_format(Config& c, const std::string& v) {
   return std::nullopt;
 }
 
-// A key of LiteFS that Sluice knows and does not need, or does not support yet.
+// A LiteFS key that Sluice recognises but does not implement.
 struct ForeignKey {
   std::string_view key;
-  std::set<std::string> harmless;  // values that ask for nothing we do not do; empty: any value
+  std::set<std::string> harmless;  // values that match Sluice's behaviour; empty: any value
   std::string_view advice;
 };
 
@@ -164,7 +164,7 @@ class Loader {
       }
       const std::string key = prefix.empty() ? entry.first.Scalar() : prefix + "." + entry.first.Scalar();
       if (!seen.insert(key).second) {
-        errors_.push_back({line, key, "is there twice"});
+        errors_.push_back({line, key, "is set twice"});
         continue;
       }
       value(entry.second, key, line);
@@ -176,7 +176,7 @@ class Loader {
     if (key == "exec") return exec(node, line);
     if (is_section(key)) {
       if (node.IsMap()) return walk(node, key);
-      if (!node.IsNull()) errors_.push_back({line, key, "must have settings below it"});
+      if (!node.IsNull()) errors_.push_back({line, key, "must be a section with nested settings"});
       return;
     }
     if (key == "proxy.passthrough" || key == "proxy.always-forward") return;
@@ -238,7 +238,7 @@ class Loader {
   void command(const YAML::Node& node, int line, bool if_candidate) {
     auto argv = split_command(node.Scalar());
     if (!argv) {
-      errors_.push_back({line, "exec", "the command has a quote without an end"});
+      errors_.push_back({line, "exec", "the command has an unterminated quote"});
     } else if (!argv->empty()) {
       config_.exec.push_back({std::move(*argv), if_candidate});
     }
@@ -251,7 +251,7 @@ class Loader {
     return sections.contains(key);
   }
   static const ConfigKey* find(std::string key) {
-    // LiteFS's names for what other stores have, too.
+    // LiteFS's aliases for lease.key and lease.ttl.
     if (key == "lease.consul.key" || key == "lease.consul.ttl") key.erase(6, 7);
     for (const ConfigKey& k : config_keys())
       if (k.key == key) return &k;
@@ -277,8 +277,8 @@ const std::vector<ConfigKey>& node_keys() {
       {"fuse.allow-other", "--allow-other", "", "let other users use the mount",
        [](Config& c, const std::string& v) { return set_bool(c.allow_other, v); }},
       {"fuse.io", "--io", "native|plain|auto",
-       "native: WAL commits cost no request (Linux 6.9, CAP_SYS_ADMIN); plain: everywhere; auto (default): "
-       "native if it can be",
+       "I/O path: native uses FUSE passthrough (Linux 6.9, CAP_SYS_ADMIN); plain works everywhere; auto "
+       "(default) prefers native",
        set_io},
       {"data.dir", "--data", "DIR", "data directory (required)",
        [](Config& c, const std::string& v) -> Message {
@@ -289,21 +289,21 @@ const std::vector<ConfigKey>& node_keys() {
        "keep change sets this long (default 10m; 0: no limit by age)",
        [](Config& c, const std::string& v) { return set_duration(c.retention_ms, v); }},
       {"data.retention-bytes", "--retention-bytes", "SIZE",
-       "keep at most so much log for each database (default 1GiB; 0: no limit by size)",
+       "maximum change log size per database (default 1GiB; 0: no limit by size)",
        [](Config& c, const std::string& v) { return set_size(c.retention_bytes, v); }},
       {"data.retention-monitor-interval", "--retention-interval", "DURATION",
-       "how often to look (default 1m; 0: never)",
+       "how often to enforce retention (default 1m; 0: never)",
        [](Config& c, const std::string& v) { return set_duration(c.retention_interval_ms, v); }},
       {"data.log-segment", "--log-segment", "SIZE",
-       "log in one file, the least that is kept (default 64MiB; at least 64KiB)",
+       "size of a change log file, the unit of retention (default 64MiB; at least 64KiB)",
        [](Config& c, const std::string& v) { return set_size(c.log_segment_bytes, v); }},
       {"data.scrub-interval", "--scrub-interval", "DURATION",
        "how often every page is compared with its checksum (default 24h; 0: never)",
        [](Config& c, const std::string& v) { return set_duration(c.scrub_interval_ms, v); }},
       {"data.scrub-rate", "--scrub-rate", "SIZE",
-       "how much of that is read in a second (default 16MiB; 0: no limit)",
+       "bytes that the scrub reads per second (default 16MiB; 0: no limit)",
        [](Config& c, const std::string& v) { return set_size(c.scrub_rate, v); }},
-      {"http.addr", "--listen", "HOST:PORT", "address of API and stream (default 127.0.0.1:20202)",
+      {"http.addr", "--listen", "HOST:PORT", "API and replication address (default 127.0.0.1:20202)",
        [](Config& c, const std::string& v) { return set_address(c.listen, v); }},
       {"http.token-file", "--token-file", "FILE",
        "file with the secret that API clients and nodes must share; needed beyond loopback",
@@ -313,7 +313,7 @@ const std::vector<ConfigKey>& node_keys() {
        }},
       {"http.insecure", "--insecure", "", "listen beyond loopback without a token",
        [](Config& c, const std::string& v) { return set_bool(c.insecure, v); }},
-      {"lease.hostname", "--hostname", "NAME", "this node's name (default: the machine's)",
+      {"lease.hostname", "--hostname", "NAME", "this node's name (default: the host name)",
        [](Config& c, const std::string& v) -> Message {
          c.hostname = v;
          return std::nullopt;
@@ -323,9 +323,8 @@ const std::vector<ConfigKey>& node_keys() {
       {"lease.primary-url", "--primary-url", "URL", "the primary's URL; makes this node a replica",
        [](Config& c, const std::string& v) { return set_url(c.primary_url, v); }},
       {"lease.candidate", "--candidate", "true|false",
-       "may this node become the primary (default true); with a static lease: is it, or a replica of "
-       "lease.primary-url (or, as in "
-       "LiteFS, of advertise-url)",
+       "whether this node may become the primary (default true); with a static lease, false makes it a "
+       "replica of lease.primary-url (or, as in LiteFS, of advertise-url)",
        [](Config& c, const std::string& v) {
          bool value = false;
          const Message message = set_bool(value, v);
@@ -333,29 +332,29 @@ const std::vector<ConfigKey>& node_keys() {
          return message;
        }},
       {"replica.writes", "--replica-writes", "reject|wait",
-       "what writers meet on a replica: an error at once (default), or BUSY", set_replica_writes},
+       "writes on a replica fail immediately (reject, the default) or get SQLITE_BUSY (wait)",
+       set_replica_writes},
       {"sync", "--sync", "async|quorum|N",
-       "a commit succeeds when so many nodes have it on disk, the primary among them: async (default) is 1, "
-       "quorum a majority",
+       "number of nodes, including the primary, that must have a commit on disk before it succeeds: async "
+       "(default) is 1, quorum is a majority",
        set_sync},
       {"sync-members", "--sync-members", "N",
-       "how many nodes hold data, the primary among them; needed for quorum", set_sync_members},
+       "number of data nodes, including the primary; required for quorum", set_sync_members},
       {"sync-timeout", "--sync-timeout", "DURATION",
-       "a commit that is not acknowledged by then fails (default 5s)",
+       "fail commits that are not acknowledged within this time (default 5s)",
        [](Config& c, const std::string& v) { return set_duration(c.sync.timeout_ms, v); }},
       {"sync-databases", "--sync-databases", "PATTERN=MODE,…",
-       "another mode for some databases, by name; the first that fits", set_sync_databases},
+       "sync mode by database name; the first matching pattern applies", set_sync_databases},
       {"hot-restart", "--hot-restart", "",
-       "keep the mount, with what applications have open, over crashes and upgrades of the node; "
-       "--hot-restart=systemd: in the "
-       "descriptor store of the service",
+       "keep the mount and open files across crashes and upgrades of the node; --hot-restart=systemd uses "
+       "systemd's file descriptor store",
        set_hot_restart},
       {"skip-sync", "--no-wait-sync", "", "start APP before the replica has caught up",
        [](Config& c, const std::string& v) { return set_bool(c.skip_sync, v); }},
-      {"unmount-wait", "--unmount-wait", "DURATION", "at the end wait so long for open files (default 5s)",
+      {"unmount-wait", "--unmount-wait", "DURATION", "wait for open files at shutdown (default 5s)",
        [](Config& c, const std::string& v) { return set_duration(c.unmount_wait_ms, v); }},
       {"log.format", "--log-format", "text|json", "format of log lines (default text)", set_log_format},
-      {"log.debug", "--debug", "", "log more",
+      {"log.debug", "--debug", "", "enable debug logging",
        [](Config& c, const std::string& v) { return set_bool(c.debug, v); }},
   };
   return keys;
@@ -429,14 +428,13 @@ std::vector<ConfigError> finish_config(Config& config) {
   }
   if (config.hot_restart == HotRestartMode::systemd && !config.exec.empty()) {
     errors.push_back(
-        {0, "hot-restart", "systemd ends the application with the node: make it a service of its own"});
+        {0, "hot-restart", "systemd stops the application with the node; run it as a separate service"});
   }
-  // systemd drops what its store has no room for without a word, and with it the locks that keep clients from
-  // writing.
+  // systemd silently drops descriptors when its store is full, which would release the write locks.
   if (config.hot_restart == HotRestartMode::systemd && config.is_replica() &&
       config.replica_writes == ReplicaWrites::wait) {
     errors.push_back(
-        {0, "hot-restart", "systemd cannot promise to keep the locks of replica-writes: wait; use true"});
+        {0, "hot-restart", "systemd may drop the locks that replica-writes: wait needs; use true"});
   }
   if (const auto mistake = config.sync.mistake()) errors.push_back({0, "sync", *mistake});
   if (config.unmount_wait_ms < 0) errors.push_back({0, "unmount-wait", "must not be negative"});

@@ -1,6 +1,5 @@
-// What a node is told: defaults, then the YAML file, then command-line flags. One table (config_keys)
-// describes every setting, so that each flag has a key and each key a flag. Key names are LiteFS's where the
-// meaning is the same.
+// Node configuration. The YAML file overrides the defaults, and flags override the file. config_keys()
+// defines both the key and the flag of every setting. Keys use LiteFS's names where the meaning is the same.
 #pragma once
 
 #include <cstdint>
@@ -18,17 +17,17 @@ namespace sluice::server {
 
 enum class ReplicaWrites { reject, wait };
 enum class IoChoice { native, plain, automatic };
-/// What keeps the mount while the node is started again.
+/// Selects the process that holds the mount open while the node restarts.
 enum class HotRestartMode {
   none,
-  process,  ///< our own, which starts the node (server/supervisor/supervisor.h)
-  systemd,  ///< its descriptor store
+  process,  ///< Sluice's own supervisor (server/supervisor/supervisor.h)
+  systemd,  ///< systemd's file descriptor store
 };
 
 /// One program to run once the node is ready.
 struct ExecCommand {
   std::vector<std::string> argv;
-  bool if_candidate = false;  ///< only where this node can be the primary
+  bool if_candidate = false;  ///< run only if this node can become the primary
 };
 
 struct Config {
@@ -38,10 +37,10 @@ struct Config {
   std::string token_file;
   bool insecure = false;  ///< listen beyond loopback without a token
   LeaseConfig lease;
-  std::string hostname;  ///< empty: the machine's
+  std::string hostname;  ///< empty: the system host name
   std::string advertise_url;
   std::string primary_url;
-  std::optional<bool> candidate;  ///< may become the primary; with a static lease, as in LiteFS: is it
+  std::optional<bool> candidate;  ///< may become the primary; with a static lease, is the primary
   ReplicaWrites replica_writes = ReplicaWrites::reject;
   SyncPolicy sync;
   bool allow_other = false;
@@ -49,10 +48,9 @@ struct Config {
   std::int64_t retention_ms = 10 * 60 * 1000;              ///< <= 0: no limit by age
   std::uint64_t retention_bytes = std::uint64_t{1} << 30;  ///< 0: no limit by size
   std::int64_t retention_interval_ms = 60 * 1000;
-  std::uint64_t log_segment_bytes = std::uint64_t{64}
-                                    << 20;  ///< of log in a file; retention removes whole files
+  std::uint64_t log_segment_bytes = std::uint64_t{64} << 20;           ///< retention removes whole segments
   std::int64_t scrub_interval_ms = std::int64_t{24} * 60 * 60 * 1000;  ///< <= 0: never
-  std::uint64_t scrub_rate = std::uint64_t{16} << 20;  ///< bytes a second; 0: as fast as it goes
+  std::uint64_t scrub_rate = std::uint64_t{16} << 20;                  ///< bytes per second; 0: no limit
   std::int64_t unmount_wait_ms = 5000;
   bool skip_sync = false;  ///< start the application before a replica has caught up
   HotRestartMode hot_restart = HotRestartMode::none;
@@ -60,38 +58,38 @@ struct Config {
   bool debug = false;
   std::vector<ExecCommand> exec;
 
-  /// Static lease.
+  /// Meaningful only with a static lease.
   bool is_replica() const { return !primary_url.empty(); }
   bool is_candidate() const { return lease.elects() ? candidate.value_or(true) : !is_replica(); }
 };
 
-/// A mistake in the configuration. `line` counts from 1; 0: not from a file.
+/// A configuration error. `line` is 1-based, or 0 if the error has no position in a file.
 struct ConfigError {
   int line = 0;
   std::string key;
   std::string message;
 };
 
-/// One setting. Exactly one of flag and positional reaches it from the command line.
+/// One setting. On the command line it is either a flag or a positional argument.
 struct ConfigKey {
   std::string_view key;      ///< dotted YAML path
   std::string_view flag;     ///< "--listen"; empty: a positional argument or APP ARG…
   std::string_view metavar;  ///< shown in the help; empty: a switch
   std::string_view help;
-  /// Takes the text of the value over; the message if it is not understood.
+  /// Parses and stores `value`. Returns an error message if it is invalid.
   std::optional<std::string> (*set)(Config&, const std::string& value);
 };
 const std::vector<ConfigKey>& config_keys();
 
-/// Merges YAML text into `config`. All mistakes are reported, in the order of lines: unknown keys, wrong
-/// values, keys of LiteFS that Sluice does not support yet with another value than a harmless one.
+/// Merges YAML text into `config`. Returns all errors in line order: unknown keys, invalid values, and LiteFS
+/// settings that request unsupported behaviour.
 std::vector<ConfigError> load_yaml(std::string_view text, Config& config);
 
-/// Rules between settings, after all were merged: what is missing, what contradicts. Also resolves LiteFS's
-/// way to name the primary (lease.candidate: false with lease.advertise-url).
+/// Checks the merged configuration for missing and conflicting settings. Also resolves LiteFS's way of naming
+/// the primary (lease.candidate: false with lease.advertise-url).
 std::vector<ConfigError> finish_config(Config& config);
 
-/// "FILE:LINE: KEY: MESSAGE", one a line.
+/// Formats each error as a line "FILE:LINE: KEY: MESSAGE".
 std::string format_errors(const std::string& file, const std::vector<ConfigError>& errors);
 
 /// LiteFS's expansion of environment variables: $V, ${V}, ${V == 'x'}, ${V != "x"}, ${V == OTHER} (true or
@@ -99,12 +97,12 @@ std::string format_errors(const std::string& file, const std::vector<ConfigError
 std::string expand_environment(std::string_view text,
                                const std::function<std::optional<std::string>(const std::string&)>& lookup);
 
-/// Go's duration: "10m", "1h30m", "1.5s", "500ms", "0"; milliseconds.
+/// Parses a Go duration ("10m", "1h30m", "1.5s", "500ms", "0") into milliseconds.
 std::optional<std::int64_t> parse_duration_ms(std::string_view text);
 /// "1073741824", "512MiB", "1GB" (KB, MB, GB, TB are powers of 1000; KiB… of 1024).
 std::optional<std::uint64_t> parse_size(std::string_view text);
 std::optional<bool> parse_bool(std::string_view text);
-/// Splits as a POSIX shell does words and quotes (no expansion); nullopt: an open quote.
+/// Splits words like a POSIX shell, without expansion. Returns nullopt for an unterminated quote.
 std::optional<std::vector<std::string>> split_command(std::string_view text);
 
 struct HostPort {

@@ -37,7 +37,7 @@ std::string_view take_name(std::string_view& text) {
 
 using Lookup = std::function<std::optional<std::string>(const std::string&)>;
 
-// The inside of ${…}; nothing if it is not one of the forms.
+// Expands the text inside ${…}. Returns nullopt if it has no supported form.
 std::optional<std::string> expand_braces(std::string_view inside, const Lookup& lookup) {
   std::string_view rest = trim(inside);
   const std::string name(take_name(rest));

@@ -54,7 +54,7 @@ Message set_list(Config& c, const std::string& v) {
   return std::nullopt;
 }
 
-// Where the store's options and ours have the same names.
+// Copies the options that all stores share.
 template <class Options>
 void set_common(const LeaseConfig& config, Options& options) {
   if (config.ttl_ms > 0) {
@@ -121,36 +121,37 @@ Store s3(const LeaseConfig& config) {
 const std::vector<ConfigKey>& lease_keys() {
   static const std::vector<ConfigKey> keys = {
       {"lease.type", "--lease", "static|etcd|consul|kubernetes|s3",
-       "how the primary is chosen: static (default) as configured, else elected by a lease in that store",
-       set_type},
-      {"lease.key", "--lease-key", "NAME", "one for each cluster that uses the store",
+       "lease store that elects the primary; static (default) uses a fixed primary", set_type},
+      {"lease.key", "--lease-key", "NAME", "name of the lease; unique per cluster",
        set_text<&LeaseConfig::key>},
       {"lease.ttl", "--lease-ttl", "DURATION",
-       "how long after its last sign of life a primary is replaced (default 10s; s3: 30s)",
+       "time after its last lease renewal at which a primary is replaced (default 10s; s3: 30s)",
        set_time<&LeaseConfig::ttl_ms>},
-      {"lease.members", "--members", "URL,…",
-       "other nodes of the cluster, for a first start; later the store knows them",
+      {"lease.members", "--members", "URL,…", "other nodes of the cluster; needed only for the first start",
        set_list<&LeaseConfig::members>},
       {"lease.ca-file", "--lease-ca-file", "FILE", "certificate authority of the store, PEM",
        set_text<&LeaseConfig::ca_file>},
       {"lease.cert-file", "--lease-cert-file", "FILE", "client certificate for the store, PEM",
        set_text<&LeaseConfig::cert_file>},
-      {"lease.key-file", "--lease-key-file", "FILE", "and its private key", set_text<&LeaseConfig::key_file>},
+      {"lease.key-file", "--lease-key-file", "FILE", "client private key, PEM",
+       set_text<&LeaseConfig::key_file>},
       {"lease.etcd.endpoints", "--etcd", "URL,…",
        "members of the etcd cluster (default http://127.0.0.1:2379)", set_list<&LeaseConfig::etcd_endpoints>},
-      {"lease.etcd.user", "--etcd-user", "NAME", "if etcd asks for one", set_text<&LeaseConfig::etcd_user>},
-      {"lease.etcd.password-file", "--etcd-password-file", "FILE", "file with that user's password",
+      {"lease.etcd.user", "--etcd-user", "NAME", "etcd user name", set_text<&LeaseConfig::etcd_user>},
+      {"lease.etcd.password-file", "--etcd-password-file", "FILE", "file with the etcd password",
        set_text<&LeaseConfig::etcd_password_file>},
-      {"lease.consul.url", "--consul", "URL", "of a Consul agent, with a token as http://:TOKEN@HOST:8500",
+      {"lease.consul.url", "--consul", "URL", "Consul agent; pass a token as http://:TOKEN@HOST:8500",
        set_text<&LeaseConfig::consul_url>},
-      {"lease.consul.lock-delay", "--consul-lock-delay", "DURATION", "default 1s",
+      {"lease.consul.lock-delay", "--consul-lock-delay", "DURATION", "Consul lock delay (default 1s)",
        set_time<&LeaseConfig::consul_lock_delay_ms>},
-      {"lease.kubernetes.namespace", "--kubernetes-namespace", "NAME", "default: the pod's",
+      {"lease.kubernetes.namespace", "--kubernetes-namespace", "NAME", "Lease namespace (default: the pod's)",
        set_text<&LeaseConfig::kubernetes_namespace>},
-      {"lease.s3.bucket", "--s3-bucket", "NAME", "keys come from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
+      {"lease.s3.bucket", "--s3-bucket", "NAME",
+       "S3 bucket; credentials come from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
        set_text<&LeaseConfig::s3_bucket>},
-      {"lease.s3.region", "--s3-region", "NAME", "default us-east-1", set_text<&LeaseConfig::s3_region>},
-      {"lease.s3.endpoint", "--s3-endpoint", "URL", "of a store that is not AWS",
+      {"lease.s3.region", "--s3-region", "NAME", "S3 region (default us-east-1)",
+       set_text<&LeaseConfig::s3_region>},
+      {"lease.s3.endpoint", "--s3-endpoint", "URL", "endpoint of an S3-compatible store",
        set_text<&LeaseConfig::s3_endpoint>},
   };
   return keys;
@@ -165,9 +166,9 @@ void finish_lease(Config& config, std::vector<ConfigError>& errors) {
           "the primary is elected, through lease.type " + config.lease.type + ": remove it");
   if (config.lease.type == "s3" && config.lease.s3_bucket.empty())
     wrong("lease.s3.bucket", "is missing (--s3-bucket)");
-  // The store of a service manager may lose the locks that keep a former primary's clients from writing.
+  // systemd's descriptor store may drop the locks that keep a former primary's clients from writing.
   if (config.hot_restart == HotRestartMode::systemd)
-    wrong("hot-restart", "systemd can be it only with a static lease; use true");
+    wrong("hot-restart", "systemd is supported only with a static lease; use true");
   const auto listen = parse_host_port(config.listen);
   if (!config.advertise_url.empty() || listen.has_error()) return;
   if (listen->host.empty() || listen->port == 0) {

@@ -1,5 +1,4 @@
-// What a node is told of the lease store that chooses the primary: the `lease` section but for what a static
-// lease needs.
+// Configuration of the lease store that elects the primary.
 #pragma once
 
 #include <cstdint>
@@ -18,11 +17,10 @@ struct ConfigError;
 
 struct LeaseConfig {
   std::string type = "static";
-  std::string key;  ///< one for each cluster: a key in etcd and Consul, a Lease's name, a path in a bucket;
-                    ///< empty: "sluice"
-  std::int64_t ttl_ms = 0;           ///< 0: the store's default
-  std::vector<std::string> members;  ///< URLs of nodes that hold data; needed only until the store knows them
-  std::string ca_file;               ///< of the store's certificate, PEM
+  std::string key;          ///< per cluster: etcd or Consul key, Lease name or S3 path; empty: the default
+  std::int64_t ttl_ms = 0;  ///< 0: the store's default
+  std::vector<std::string> members;  ///< URLs of data nodes; needed until the store has recorded them
+  std::string ca_file;               ///< CA certificate of the store, PEM
   std::string cert_file;             ///< client certificate
   std::string key_file;
   std::vector<std::string> etcd_endpoints;
@@ -35,17 +33,17 @@ struct LeaseConfig {
   std::string s3_region;
   std::string s3_endpoint;
 
-  /// The primary is elected, and changes.
+  /// True if the primary is elected rather than configured.
   bool elects() const { return type != "static"; }
 };
 
-/// The settings that are about it; part of config_keys().
+/// The lease settings; a subset of config_keys().
 const std::vector<ConfigKey>& lease_keys();
 
-/// Rules between settings where the primary is elected.
+/// Checks the settings of a node that takes part in elections and fills in a default advertise_url.
 void finish_lease(Config& config, std::vector<ConfigError>& errors);
 
-/// The store that `config` names; not for a static lease. Errc::invalid_argument says which setting is wrong.
+/// Creates a client of the configured store. Errc::invalid_argument: an invalid setting or a static lease.
 Result<std::unique_ptr<cluster::Leaser>> make_leaser(const LeaseConfig& config);
 
 }  // namespace sluice::server

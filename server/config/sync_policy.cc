@@ -61,14 +61,13 @@ std::optional<std::string> SyncPolicy::mistake() const {
   std::vector<SyncMode> modes{mode};
   for (const Rule& rule : databases) modes.push_back(rule.mode);
   for (const SyncMode& m : modes) {
-    if (m.majority && members == 0)
-      return "quorum is a majority of the nodes that hold data: say how many there are (sync-members)";
+    if (m.majority && members == 0) return "quorum requires the number of data nodes; set sync-members";
     if (members != 0 && m.members > members) {
-      return std::to_string(m.members) + " members are asked for, and there are only " +
+      return std::to_string(m.members) + " members are required, but there are only " +
              std::to_string(members) + " (sync-members)";
     }
   }
-  if (timeout_ms <= 0) return "commits need some time to be acknowledged (sync-timeout)";
+  if (timeout_ms <= 0) return "sync-timeout must be positive";
   return std::nullopt;
 }
 

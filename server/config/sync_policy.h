@@ -1,4 +1,4 @@
-// Which commits wait for other nodes: the settings `sync…` (docs/decisions/0010-quorum-commits.md).
+// The `sync*` settings, which decide whether commits wait for other nodes (decision 0010).
 #pragma once
 
 #include <cstdint>
@@ -9,26 +9,26 @@
 
 namespace sluice::server {
 
-/// How many members hold a commit on disk before it counts, the primary among them.
+/// The number of members, including the primary, that must have a commit on disk before it succeeds.
 struct SyncMode {
-  bool majority = false;  ///< of all members
-  unsigned members = 1;   ///< if not: 1 is `async`
+  bool majority = false;  ///< require a majority of all members
+  unsigned members = 1;   ///< used unless `majority`; 1 means `async`
 };
 
 struct SyncPolicy {
   SyncMode mode;
   struct Rule {
-    std::string pattern;  ///< as a shell's; `*` also stands for `/`
+    std::string pattern;  ///< shell glob; `*` also matches `/`
     SyncMode mode;
   };
-  std::vector<Rule> databases;  ///< the first that fits
-  unsigned members = 0;         ///< nodes that hold data; 0: not said
+  std::vector<Rule> databases;  ///< the first match applies
+  unsigned members = 0;         ///< number of data nodes; 0: not configured
   std::int64_t timeout_ms = 5000;
 
   unsigned needed(std::string_view database) const;
-  /// Does any commit wait?
+  /// True if commits to any database wait for other nodes.
   bool waits() const;
-  /// What contradicts; nothing if all is well.
+  /// Returns an error message if the settings are inconsistent.
   std::optional<std::string> mistake() const;
 };
 
