@@ -104,18 +104,17 @@ class NodeImpl final : public Node {
   UniqueFd ended_;
   std::atomic<bool> stopping_{false};
 
-  // In the order of their making; stop() goes the other way.
+  // In order of construction; stop() works in reverse.
   ThreadPool pool_{"disk", kPoolThreads};
   std::unique_ptr<storage::Store> store_;
   std::unique_ptr<fuse::OrphanFence> fence_;
   std::chrono::steady_clock::time_point alone_since_{};
   std::unique_ptr<HttpServer> http_;
   std::unique_ptr<cluster::Leaser> leaser_;
-  std::unique_ptr<cluster::Lease> lease_;  // primary
-  std::unique_ptr<SharedLeaseState>
-      lease_state_;  // with an elected primary, if another process may take this one's place
-  std::optional<SharedLeaseState::HeldLease> lease_left_;  // by the process before this one
-  bool leads_on_ = false;                                  // with it
+  std::unique_ptr<cluster::Lease> lease_;                  // primary
+  std::unique_ptr<SharedLeaseState> lease_state_;          // only with elections and hot restart
+  std::optional<SharedLeaseState::HeldLease> lease_left_;  // left by the previous process
+  bool leads_on_ = false;                                  // still primary under lease_left_
   cluster::PrimaryInfo primary_;                           // replica
   StoreObserver observer_;
   std::unique_ptr<NodeFiles> files_;
@@ -138,7 +137,7 @@ Result<void> NodeImpl::open_store() {
   options.database.helpers = &pool_;
   const std::uint64_t segment = std::max(config_.log_segment_bytes, kSmallestSegment);
   options.database.log.segment_size = segment;
-  // Retention keeps what the page checksums still need.
+  // Retention keeps the log back to the last checksum checkpoint, so checkpoint at least once per segment.
   options.database.checkpoint_bytes = std::min(options.database.checkpoint_bytes, segment);
   TRY_ASSIGN(store_, storage::Store::open(real_file_system(), system_clock(), options));
   return {};
@@ -213,19 +212,19 @@ NodeFiles::Sources NodeImpl::file_sources() {
   return sources;
 }
 
-// I9. Before anything looks at a database file, and only when a fresh mount is made: a mount that is taken
-// over has clients, not orphans. The dead mount goes first, it keeps files open by itself.
+// I9. Must run before any database file is read. Only a new mount has orphans; after a hot restart the
+// clients are still connected. The dead mount is removed first because it holds files open itself.
 Result<void> NodeImpl::fence_orphans() {
   fence_ = std::make_unique<fuse::OrphanFence>(*store_);
   if (takes_over_) return fence_->resume();
-  TRY(set_wals_immutable(store_->fs_dir(), false));  // NodeRoles, or a supervisor, had to stop writers
+  TRY(set_wals_immutable(store_->fs_dir(), false));  // undo a forced write stop (I6)
   alone_since_ = std::chrono::steady_clock::now();
   TRY(fuse::Mount::clear_mount_point(config_.mountpoint));
   return fence_->run();
 }
 
-// I6. The process before this one was the primary, and its clients go on writing: they may if the lease is
-// good for longer than it takes to stop them. If not, their WALs are immutable until their databases are
+// I6. If the previous process was the primary, its clients are still writing. They may continue if the lease
+// outlasts the time needed to stop them. Otherwise their WALs are made immutable until their databases are
 // locked (NodeRoles::step_down).
 Result<void> NodeImpl::take_up_epoch() {
   constexpr auto kStopTime = std::chrono::milliseconds(500);
@@ -234,7 +233,7 @@ Result<void> NodeImpl::take_up_epoch() {
   if (!takes_over_ || store_->last_role() != Role::primary) return {};
   leads_on_ = lease_left_ && system_clock().now() + kStopTime < lease_left_->expires;
   if (!leads_on_) {
-    lease_left_.reset();  // it must not be renewed any more
+    lease_left_.reset();  // the lease must not be renewed
     lease_state_->stop_writers(store_->fs_dir());
   } else if (lease_state_->frozen()) {
     TRY(set_wals_immutable(store_->fs_dir(), false));
@@ -274,10 +273,10 @@ Result<Role> NodeImpl::prepare(Role role) {
     TRY(prepare_role(*store_, role, fence_->refused()));
     return role;
   }
-  // What is on disk is in use: it is taken up as it is, not put right.
+  // Clients are using the files, so resume them without recovery.
   if (store_->last_role() == role) return role;
   return make_error(Errc::invalid_argument,
-                    "the node cannot change its role while its mount is taken over; stop it first");
+                    "the node cannot change its role during a hot restart; stop it first");
 }
 
 Result<void> NodeImpl::mount(fuse::Observer& observer,
@@ -297,19 +296,19 @@ Result<void> NodeImpl::mount(fuse::Observer& observer,
   TRY_ASSIGN(mount_, fuse::Mount::start(options, observer, *files_, pool_));
   const bool by_systemd = config_.hot_restart == HotRestartMode::systemd;
   const auto kind = by_systemd ? Successor::service_manager : Successor::supervisor;
-  // At once: what follows may use the mount, and a process that dies then, together with its supervisor,
-  // needs help to end.
+  // Start the watcher now. The next steps may use the mount, and if this process then dies together with its
+  // supervisor, it cannot exit until the connection is aborted.
   watch_connection(descriptors_ != nullptr ? Successor{kind, ::getppid()} : Successor{});
   mount_->on_session_end([fd = ended_.get()] {
     const std::uint64_t one = 1;
     if (::write(fd, &one, sizeof one) != static_cast<ssize_t>(sizeof one))
-      LOG_ERROR("cannot tell that the mount ended");
+      LOG_ERROR("cannot notify the main thread that the mount ended");
   });
   return {};
 }
 
-// The order matters: what was committed while no daemon ran is captured before anybody can commit more, and
-// nothing is served before the tail runs.
+// Order matters: commits made while no daemon ran are captured before clients can commit again, and no
+// request is served before the WAL tailer runs.
 Result<void> NodeImpl::start_primary() {
   Epoch epoch = store_->epochs().adopted();
   if (lease_ || leads_on_) {
@@ -323,7 +322,7 @@ Result<void> NodeImpl::start_primary() {
     role->capture().refuse_commits(!leads_on_);
   }
   TRY(role->recover());
-  // Clients that are connected already may commit, and checkpoint, from the first moment.
+  // Clients that are already connected may commit and checkpoint immediately.
   TRY(mount(role->observer(), [&role](storage::MountAccess& access) { return role->serve(access); }));
   if (!takes_over_) return role->serve(mount_->access());
   storage::refresh_held(*store_, mount_->access());
@@ -352,7 +351,7 @@ void NodeImpl::serve_http(const std::shared_ptr<ServingRole>& role) {
   context.mountpoint = config_.mountpoint;
   context.status = [this] { return status(); };
   context.summary = [this] { return summary(); };
-  // The main thread passes it on.
+  // The main thread handles SIGUSR2.
   if (descriptors_ != nullptr)
     context.upgrade = []() -> Result<void> {
       return ::kill(::getpid(), SIGUSR2) == 0 ? Result<void>() : errno_error("kill", errno);
@@ -412,8 +411,8 @@ NodeStatus NodeImpl::status() const {
   return s;
 }
 
-// Graceful stop: (the application has ended) → no more requests → replicas and primary let go → unmount,
-// which lets capture or apply finish what clients did → log and checksums made durable → store and its lock.
+// Graceful stop, after the application has exited: stop API requests, close the role's files in the mount,
+// unmount (capture or apply finishes pending work), sync the log and checksums, then release the store.
 Result<void> NodeImpl::stop() {
   if (std::exchange(stopped_, true)) return {};
   stopping_ = true;
@@ -421,7 +420,7 @@ Result<void> NodeImpl::stop() {
   const auto keep = [&first](Result<void> result) {
     if (result.has_error() && !first.has_error()) first = std::move(result);
   };
-  if (elector_) elector_->stop();  // another node takes over what is served here
+  if (elector_) elector_->stop();  // a primary hands off to another node
   if (http_) http_->stop();
   scrubber_.stop();
   maintenance_.stop();

@@ -1,6 +1,5 @@
-// A running node: the only place that knows everything. Opens the data directory, takes the role the lease
-// gives, puts mount, capture or apply, replication and HTTP together, and takes them apart again in the right
-// order.
+// A running node. It opens the data directory, takes its role from the lease, and starts and stops the mount,
+// capture or apply, replication and HTTP in dependency order.
 #pragma once
 
 #include <memory>
@@ -15,34 +14,33 @@
 
 namespace sluice::server {
 
-/// Thread-safe but for stop().
+/// Thread-safe except for stop().
 class Node {
  public:
-  /// Returns when the node serves: mounted, recovered, listening. `token`: content of the token file, or
-  /// empty. On an error everything is taken apart again. `descriptors`: what outlives this process; if the
-  /// process before left its mount there this node takes it over, clients and all. nullptr: nothing outlives
-  /// it.
+  /// Returns once the node is mounted, recovered and listening; on error, stops whatever it started. `token`
+  /// is the API token, or empty. If `descriptors` holds the previous process's mount, the node resumes it
+  /// with its clients (hot restart). nullptr disables hot restart.
   static Result<std::unique_ptr<Node>> start(const Config& config, std::string token,
                                              DescriptorStore* descriptors = nullptr);
   virtual ~Node() = default;
 
   virtual NodeStatus status() const = 0;
-  /// Without databases and what grows with them: cheap.
+  /// Like status(), but omits per-database data and is therefore cheap.
   virtual NodeStatus summary() const = 0;
   virtual std::uint16_t http_port() const = 0;
-  /// Becomes readable when the mount ended by itself (somebody unmounted it): the node must stop.
+  /// Becomes readable after an external unmount. The caller must then stop the node.
   virtual int ended_fd() const = 0;
   /// See fuse::Mount::beat.
   virtual void beat() = 0;
   /// See fuse::Mount::hot_restart_state.
   virtual int hot_restart_state() const = 0;
-  /// Sees to it that another process watches this one (ConnectionWatch::keep_up). Done by start(), and now
-  /// and then by who runs the node: somebody may have killed the other. Main thread.
+  /// Ensures that a watcher process is running (ConnectionWatch::keep_up). start() calls this once; call it
+  /// periodically from the main thread in case the watcher is killed.
   virtual void watch_connection(const Successor& successor) = 0;
-  /// How the election changes the node's role (docs/decisions/0009-epochs.md). As long as the node runs.
+  /// The interface through which the election changes the role (decision 0009). Valid while the node runs.
   virtual cluster::NodeRole& role() = 0;
-  /// Stops serving, unmounts, captures or applies what is pending, closes. Idempotent; the first error is
-  /// returned, later steps are done all the same.
+  /// Stops serving, unmounts, and captures or applies pending changes. Idempotent. Continues after an error
+  /// and returns the first one.
   virtual Result<void> stop() = 0;
 };
 

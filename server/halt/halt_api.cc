@@ -29,7 +29,7 @@ Result<HttpResponse> halt_request(HaltApi& halts, const HttpRequest& request) {
   if (request.path.size() == 3) {
     const auto epoch = parse_hex(text_of(request, "epoch"));
     if (id.empty() || !epoch)
-      return make_error(Errc::invalid_argument, "the parameters are database=NAME, id=ID and epoch=NUMBER");
+      return make_error(Errc::invalid_argument, "expected parameters database=NAME, id=ID and epoch=NUMBER");
     TRY(halts.commit_halted(database, id, Epoch(*epoch), request.upload_path));
     return response;
   }
@@ -59,7 +59,7 @@ Result<Halt> parse_halt(std::string_view text) {
     halt.ttl_ms = o.at("ttl_ms").to_number<int>();
     return halt;
   } catch (const std::exception& e) {
-    return make_error(Errc::protocol, std::string("the answer is not a halt: ") + e.what());
+    return make_error(Errc::protocol, std::string("invalid halt lock response: ") + e.what());
   }
 }
 

@@ -1,8 +1,8 @@
-// The halt lock (docs/decisions/0011-halt-lock.md) as nodes and `sluice run --halt` ask for it:
-//   POST   /v1/halt?database=NAME[&node=HOST]             a new one; from a replica's node, or from a program
-//   beside it POST   /v1/halt?database=NAME&id=ID                   holds it for another ttl_ms DELETE
-//   /v1/halt?database=NAME&id=ID                   gives it back POST
-//   /v1/halt/commit?database=NAME&id=ID&epoch=N    a change set, on the primary
+// HTTP API of the halt lock (decision 0011), used by replicas and by `sluice run --halt`:
+//   POST   /v1/halt?database=NAME[&node=HOST]            acquire, for replica HOST or for a local program
+//   POST   /v1/halt?database=NAME&id=ID                  renew for another ttl_ms
+//   DELETE /v1/halt?database=NAME&id=ID                  release
+//   POST   /v1/halt/commit?database=NAME&id=ID&epoch=N   commit a change set on the primary
 #pragma once
 
 #include <string>
@@ -14,8 +14,8 @@ namespace sluice::server {
 
 struct Halt {
   std::string id;
-  Epoch epoch;  ///< of the primary
-  Pos pos;      ///< of the database when it was given, or now
+  Epoch epoch;  ///< the primary's epoch
+  Pos pos;      ///< the database's position at the grant or renewal
   int ttl_ms = 0;
 };
 
@@ -25,8 +25,8 @@ inline constexpr int kHaltTtlMs = 10'000;
 class HaltApi {
  public:
   virtual ~HaltApi() = default;
-  /// `id` empty: a new one, for the node `node`, or for a program of this node. Errc::busy: somebody has it;
-  /// Errc::not_found: no such database, or the halt is over.
+  /// Renews lock `id`. If `id` is empty, acquires a lock for `node` (empty: a local program). Errc::busy: the
+  /// lock is already held. Errc::not_found: no such database, or the lock has ended.
   virtual Result<Halt> halt(const std::string& database, const std::string& id, const std::string& node) = 0;
   virtual Result<void> end_halt(const std::string& database, const std::string& id) = 0;
   /// See storage::apply::HaltedDatabase::commit().
@@ -35,7 +35,7 @@ class HaltApi {
 };
 
 Result<HttpResponse> halt_request(HaltApi& halts, const HttpRequest& request);
-/// Errc::protocol.
+/// Parses the response of POST /v1/halt. Returns Errc::protocol if it is malformed.
 Result<Halt> parse_halt(std::string_view json);
 
 }  // namespace sluice::server

@@ -17,7 +17,7 @@ std::string random_id() {
 }
 
 Error is_over(const std::string& database) {
-  return make_error(Errc::not_found, "there is no such halt of '" + database +
+  return make_error(Errc::not_found, "no such halt lock on '" + database +
                                          "': it was not renewed in time, or the primary has changed");
 }
 
@@ -39,12 +39,11 @@ Result<Halt> HaltGrants::halt(const std::string& database, const std::string& id
   if (!id.empty()) return renew(database, id);
   if (node.empty())
     return make_error(Errc::invalid_argument,
-                      "this node is the primary: its programs can write without a halt");
+                      "this node is the primary; local programs can write without a halt lock");
   if (parts_.config.sync.needed(database) > 1) {
-    return make_error(Errc::unsupported,
-                      "commits in '" + database +
-                          "' wait for several nodes (sync), which a halt cannot do yet: run the "
-                          "program on the primary");
+    return make_error(Errc::unsupported, "commits in '" + database +
+                                             "' wait for several nodes (sync), which the halt lock does not "
+                                             "support; run the program on the primary");
   }
   Grant grant{random_id(), node, nullptr};
   {
@@ -69,11 +68,11 @@ Result<Halt> HaltGrants::halt(const std::string& database, const std::string& id
                                                          [this](const std::string& name) { expired(name); });
   }
   timer_->touch(database);
-  LOG_INFO("{}: only {} may write it now", database, node);
+  LOG_INFO("{}: halt lock granted to {}", database, node);
   return Halt{grant.id, epoch_, it->second.database->pos(), kHaltTtlMs};
 }
 
-/// What a process left that died goes first, as with the next client.
+/// Lets SQLite roll back any hot journal before taking the locks.
 Result<std::shared_ptr<storage::apply::HaltedDatabase>> HaltGrants::take(const std::string& database) {
   const auto known = parts_.store.find(database);
   if (known == nullptr || known->deleted())
@@ -126,8 +125,8 @@ Result<void> HaltGrants::end_halt(const std::string& database, const std::string
     const auto it = grants_.find(database);
     if (it != grants_.end() && it->second.id == id) grants_.erase(it);
   }
-  halted.reset();  // a commit under way has the locks until it ends
-  LOG_INFO("{}: clients of this node may write it again", database);
+  halted.reset();  // a commit in progress keeps the locks until it ends
+  LOG_INFO("{}: halt lock released; local clients can write again", database);
   return {};
 }
 
@@ -138,7 +137,7 @@ void HaltGrants::expired(const std::string& database) {
     const auto it = grants_.find(database);
     if (it == grants_.end()) return;
     id = it->second.id;
-    LOG_WARN("{}: {} has not renewed its halt, and loses it", database, it->second.node);
+    LOG_WARN("{}: halt lock expired because {} did not renew it", database, it->second.node);
   }
   (void)end_halt(database, id);
 }

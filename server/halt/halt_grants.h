@@ -1,4 +1,4 @@
-// The halt lock on the primary: which databases only another node may write now, and for how long.
+// The primary's side of the halt lock: grants a replica exclusive, time-limited write access to a database.
 #pragma once
 
 #include <map>
@@ -17,26 +17,25 @@ namespace sluice::server {
 /// Thread-safe.
 class HaltGrants final : public HaltApi {
  public:
-  /// `capture` outlives it.
+  /// `capture` must outlive this object.
   HaltGrants(const NodeParts& parts, Epoch epoch, fuse::Capture& capture);
   ~HaltGrants() override { end_all(); }
 
-  /// The mount serves; before that nothing is granted. `access` outlives end_all().
+  /// Starts granting locks. Call once the mount serves; `access` must stay valid until end_all() returns.
   void serve(storage::MountAccess& access) EXCLUDES(mutex_);
   Result<Halt> halt(const std::string& database, const std::string& id, const std::string& node) override
       EXCLUDES(mutex_);
   Result<void> end_halt(const std::string& database, const std::string& id) override EXCLUDES(mutex_);
   Result<void> commit_halted(const std::string& database, const std::string& id, Epoch epoch,
                              const std::string& image) override EXCLUDES(mutex_);
-  /// The epoch is over: no commit of another node is taken any more, and there are no new halts. Does not
-  /// wait for the disk.
+  /// Ends all grants at the end of the epoch and rejects further grants and commits. Does not wait for I/O.
   void end_all() EXCLUDES(mutex_);
 
  private:
   struct Grant {
     std::string id;
     std::string node;
-    std::shared_ptr<storage::apply::HaltedDatabase> database;  ///< nullptr: its locks are being taken
+    std::shared_ptr<storage::apply::HaltedDatabase> database;  ///< nullptr while acquiring SQLite's locks
   };
   Result<Halt> renew(const std::string& database, const std::string& id) EXCLUDES(mutex_);
   Result<std::shared_ptr<storage::apply::HaltedDatabase>> find(const std::string& database,
@@ -51,7 +50,7 @@ class HaltGrants final : public HaltApi {
   storage::MountAccess* access_ GUARDED_BY(mutex_) = nullptr;
   std::unique_ptr<storage::apply::WalIndexProcess> wal_index_process_ GUARDED_BY(mutex_);
   std::map<std::string, Grant> grants_ GUARDED_BY(mutex_);
-  std::unique_ptr<storage::apply::IdleTimer> timer_ GUARDED_BY(mutex_);  ///< since the first halt
+  std::unique_ptr<storage::apply::IdleTimer> timer_ GUARDED_BY(mutex_);  ///< created by the first grant
 };
 
 }  // namespace sluice::server

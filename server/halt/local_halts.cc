@@ -9,14 +9,14 @@
 namespace sluice::server {
 namespace {
 
-constexpr std::size_t kThreads = 4;                 ///< so many databases can commit at once
-constexpr auto kCatchUp = std::chrono::seconds(5);  ///< well before the halt would have to be renewed
+constexpr std::size_t kThreads = 4;                 ///< databases that can commit concurrently
+constexpr auto kCatchUp = std::chrono::seconds(5);  ///< well below kHaltTtlMs
 constexpr auto kCommitWait = std::chrono::seconds(10);
 constexpr auto kPause = std::chrono::milliseconds(5);
 constexpr auto kRetry = std::chrono::milliseconds(100);
 constexpr int kAnswerMs = 30'000;
-constexpr int kTransferMs = 10'000;            ///< for each piece of a change set
-constexpr std::uint64_t kBytesPerMs = 20'000;  ///< what a primary checks, writes and syncs at least
+constexpr int kTransferMs = 10'000;            ///< per chunk of a change set
+constexpr std::uint64_t kBytesPerMs = 20'000;  ///< assumed minimum commit throughput of the primary
 constexpr int kTakeBackMs = 2'000;
 constexpr int kGiveBackMs = 5'000;
 constexpr int kAgainMs = 1'000;
@@ -26,10 +26,10 @@ std::string address(const std::string& database, const std::string& what, const 
 }
 
 Error halt_expired(const std::string& database) {
-  return make_error(Errc::not_found, "the halt of '" + database + "' is over");
+  return make_error(Errc::not_found, "the halt lock on '" + database + "' has ended");
 }
 
-/// Has the primary said no? Else nobody knows.
+/// True if the primary definitely rejected the request. After other failures the outcome is unknown.
 bool is_refusal(const HttpReply& reply) {
   const auto says = [&reply](Errc code) {
     return reply.body.find("\"" + std::string(errc_name(code)) + "\"") != std::string::npos;
@@ -61,7 +61,7 @@ HttpClient LocalHalts::client(const std::string& url, int answer_ms) const {
   return HttpClient(std::move(options));
 }
 
-// ---- beginning and end ----
+// ---- Acquire and release ----
 
 Result<Halt> LocalHalts::halt(const std::string& database, const std::string& id, const std::string& node) {
   if (!node.empty()) return make_error(Errc::read_only, "this node is not the primary");
@@ -86,7 +86,7 @@ Result<Halt> LocalHalts::halt(const std::string& database, const std::string& id
     forget(database);
     return halt_expired(database);
   }
-  LOG_INFO("{}: clients of this node may write it", database);
+  LOG_INFO("{}: halt lock acquired; local clients can write", database);
   return Halt{begun->id, begun->epoch, begun->database->logged(), kHaltTtlMs};
 }
 
@@ -110,11 +110,11 @@ void LocalHalts::forget(const std::string& database) {
   any_ = !held_.empty();
 }
 
-// The primary's other writers wait from here on.
+// Acquires the lock, which blocks the primary's own writers, and catches up to the primary's position.
 Result<LocalHalts::Held> LocalHalts::begin(const std::string& database) {
   Held held;
   held.url = primary_url_();
-  if (held.url.empty()) return make_error(Errc::unavailable, "no primary is known now");
+  if (held.url.empty()) return make_error(Errc::unavailable, "no primary is known; try again later");
   TRY_ASSIGN(const HttpReply reply,
              expect_ok(client(held.url, kAnswerMs)
                            .post(address(database, "", "&node=" + percent_encode(parts_.hostname)))));
@@ -133,7 +133,7 @@ Result<LocalHalts::Held> LocalHalts::begin(const std::string& database) {
     if (held.forwarding == nullptr)
       return make_error(Errc::unsupported, "this node's databases cannot be written");
     const MonotonicTime deadline = system_clock().now() + kCatchUp;
-    while (held.database->logged() != given.pos) {  // it comes by the stream, which tells nobody here
+    while (held.database->logged() != given.pos) {  // the replication stream offers no notification
       if (system_clock().now() >= deadline) {
         return make_error(Errc::unavailable, fmt::format("{}: this node is at {}, the primary at {}",
                                                          database, held.database->logged(), given.pos));
@@ -152,7 +152,8 @@ Result<LocalHalts::Held> LocalHalts::begin(const std::string& database) {
 void LocalHalts::give_back(const std::string& database, const Held& held) const {
   const auto given = expect_ok(client(held.url, kGiveBackMs).remove(address(database, "", "&id=" + held.id)));
   if (given.has_error())
-    LOG_WARN("{}: the primary keeps it halted until the halt expires: {}", database, given.error().message);
+    LOG_WARN("{}: cannot release the halt lock; it is held until it expires: {}", database,
+             given.error().message);
 }
 
 Result<LocalHalts::Held> LocalHalts::find(std::string_view database) const {
@@ -181,8 +182,8 @@ Result<void> LocalHalts::end_halt(const std::string& database, const std::string
   return {};
 }
 
-// A client in the middle of a transaction cannot commit it any more, but has SQLite's lock: then this is
-// tried again and again.
+// A client with an open transaction can no longer commit but still holds SQLite's lock. The timer retries
+// until the client releases it.
 void LocalHalts::take_back(const std::string& database, int wait_ms, bool tell) {
   Held held;
   bool first = false;
@@ -191,7 +192,7 @@ void LocalHalts::take_back(const std::string& database, int wait_ms, bool tell) 
     const auto it = held_.find(database);
     if (it == held_.end()) return;
     first = !std::exchange(it->second.ending, true);
-    if (it->second.forwarding == nullptr) return;  // open() will say no
+    if (it->second.forwarding == nullptr) return;  // open() will return false
     held = it->second;
   }
   const Result<void> taken = held.forwarding->take_back(wait_ms);
@@ -203,7 +204,7 @@ void LocalHalts::take_back(const std::string& database, int wait_ms, bool tell) 
     any_ = !held_.empty();
     return;
   }
-  if (first) LOG_WARN("{}: {}; its changes do not arrive here until then", database, taken.error().message);
+  if (first) LOG_WARN("{}: {}; replication of this database is paused", database, taken.error().message);
   if (timer_) timer_->again(database, kAgainMs);
 }
 
@@ -229,7 +230,7 @@ void LocalHalts::stop() {
   }
 }
 
-// ---- what the mount asks ----
+// ---- fuse::WriteForwarding ----
 
 bool LocalHalts::may_write(std::string_view database) const {
   if (!any_) return false;
@@ -262,23 +263,23 @@ int LocalHalts::before_commit(const fuse::Op& op) {
     held.forwarding->commit_ended(outcome);
     if (outcome == storage::CommitOutcome::accepted) return {};
     const bool refused = outcome == storage::CommitOutcome::refused;
-    return make_error(Errc::io, refused ? "the primary has refused it" : "the primary does not answer");
+    return make_error(Errc::io, refused ? "the primary rejected it" : "the primary did not respond");
   };
   const Result<void> done = run();
   if (!done.has_error()) return 0;
-  LOG_WARN("{}: a client's commit fails: {}", database, done.error().message);
+  LOG_WARN("{}: forwarded commit failed: {}", database, done.error().message);
   return EIO;
 }
 
-/// A change of the role waits for commits that are under way.
+/// Lets send_commit() stop retrying, because a role change waits for commits in progress.
 bool LocalHalts::is_ending(const std::string& database, const std::string& id) const {
   MutexLock lock(mutex_);
   const auto it = held_.find(database);
   return it == held_.end() || it->second.id != id || it->second.ending;
 }
 
-// An answer can get lost: the primary knows a change set that it has. Once that may have happened no refusal
-// is certain any more: the halt can have ended since, and others have written.
+// Retrying is safe because the primary recognises a duplicate change set. After a lost response, however, a
+// rejection proves nothing: the first attempt may have succeeded before the lock ended and others wrote.
 storage::CommitOutcome LocalHalts::send_commit(const std::string& database, const Held& held,
                                                const storage::LocalCommit& commit,
                                                MonotonicTime deadline) const {

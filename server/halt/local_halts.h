@@ -1,4 +1,4 @@
-// The halt lock on a replica: the databases that clients of this node may write with the primary's leave.
+// The replica's side of the halt lock: lets local clients write and forwards their commits to the primary.
 #pragma once
 
 #include <map>
@@ -18,19 +18,19 @@ class HttpClient;
 /// Thread-safe.
 class LocalHalts final : public HaltApi, public fuse::WriteForwarding {
  public:
-  /// `primary_url`: empty while none is known.
+  /// `primary_url` returns an empty string while no primary is known.
   LocalHalts(const NodeParts& parts, std::function<std::string()> primary_url);
   ~LocalHalts() override;
 
-  /// Before that nothing can be halted. `replica` outlives stop().
+  /// Starts accepting halt requests. `replica` must stay valid until stop() returns.
   void serve(storage::Replica& replica) EXCLUDES(mutex_);
   Result<Halt> halt(const std::string& database, const std::string& id, const std::string& node) override
       EXCLUDES(mutex_);
   Result<void> end_halt(const std::string& database, const std::string& id) override EXCLUDES(mutex_);
-  /// Another primary comes, or this node becomes it: no commit of a client succeeds any more, and what the
-  /// primary has taken is in the log. Who does not end his transaction in `wait_ms` keeps SQLite's lock.
+  /// Ends all halts before the primary changes. Further commits fail, and every commit that the primary
+  /// accepted is in the log. A client whose transaction outlasts `wait_ms` keeps SQLite's lock.
   void end_all(int wait_ms = 0) EXCLUDES(mutex_) { end_all(wait_ms, false); }
-  /// … for good. The primary is told.
+  /// Ends all halts, notifies the primary and rejects new halts.
   void stop() EXCLUDES(mutex_);
 
   bool may_write(std::string_view database) const override EXCLUDES(mutex_);
@@ -42,21 +42,21 @@ class LocalHalts final : public HaltApi, public fuse::WriteForwarding {
  private:
   struct Held {
     std::string id;
-    std::string url;  ///< of the primary that gave it
+    std::string url;  ///< the primary that granted the lock
     Epoch epoch;
     std::shared_ptr<storage::ReplicaDatabase> database;
-    storage::ForwardingDatabase* forwarding = nullptr;  ///< the same; nullptr: it begins
+    storage::ForwardingDatabase* forwarding = nullptr;  ///< `database`; nullptr while acquiring
     bool open = false;                                  ///< clients may write
     bool ending = false;
   };
   void end_all(int wait_ms, bool tell) EXCLUDES(mutex_);
   Result<Held> begin(const std::string& database);
-  /// False: meanwhile another primary has come, or this node stops.
+  /// Allows client writes. Returns false if the primary changed or the node began to stop in the meantime.
   bool open(const std::string& database, const Held& begun) EXCLUDES(mutex_);
   void forget(const std::string& database) EXCLUDES(mutex_);
   Result<Halt> renew(const std::string& database, const std::string& id);
   Result<Held> find(std::string_view database) const EXCLUDES(mutex_);
-  /// `tell` the primary.
+  /// Ends write forwarding. If `tell` is true, also releases the lock on the primary.
   void take_back(const std::string& database, int wait_ms, bool tell) EXCLUDES(mutex_);
   void give_back(const std::string& database, const Held& held) const;
   storage::CommitOutcome send_commit(const std::string& database, const Held& held,
@@ -66,13 +66,12 @@ class LocalHalts final : public HaltApi, public fuse::WriteForwarding {
 
   const NodeParts parts_;
   const std::function<std::string()> primary_url_;
-  std::unique_ptr<ThreadPool>
-      waiting_;  ///< for commits that wait for the primary; there since the first halt
+  std::unique_ptr<ThreadPool> waiting_;  ///< runs forwarded commits; created by the first halt
   mutable Mutex mutex_;
   storage::Replica* replica_ GUARDED_BY(mutex_) = nullptr;
   std::map<std::string, Held, std::less<>> held_ GUARDED_BY(mutex_);
-  std::atomic<bool> any_{false};  ///< held_ is not empty: every open and write asks
-  std::unique_ptr<storage::apply::IdleTimer> timer_ GUARDED_BY(mutex_);  ///< since the first halt
+  std::atomic<bool> any_{false};  ///< !held_.empty(); read without the lock on every open and write
+  std::unique_ptr<storage::apply::IdleTimer> timer_ GUARDED_BY(mutex_);  ///< created by the first halt
 };
 
 }  // namespace sluice::server

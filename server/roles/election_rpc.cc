@@ -12,7 +12,7 @@ namespace {
 
 namespace json = boost::json;
 
-// What a replica has confirmed is two heartbeats old at most when it keeps up.
+// The last confirmation of a replica that keeps up is at most two heartbeats old.
 constexpr Duration kInSync = std::chrono::seconds(3);
 
 Result<std::string> percent_decode(std::string_view text) {
@@ -24,7 +24,7 @@ Result<std::string> percent_decode(std::string_view text) {
     }
     const auto byte =
         i + 2 < text.size() ? parse_hex("00000000000000" + std::string(text.substr(i + 1, 2))) : std::nullopt;
-    if (!byte) return make_error(Errc::protocol, "a database name is not encoded as it should be");
+    if (!byte) return make_error(Errc::protocol, "invalid percent-encoding in a database name");
     out += static_cast<char>(*byte);
     i += 2;
   }
@@ -34,11 +34,11 @@ Result<std::string> percent_decode(std::string_view text) {
 bool is_at(storage::Replica& replica, const storage::Database* database, const Pos& wanted) {
   if (database == nullptr || database->pos() != wanted) return database == nullptr && wanted.txid == Txid(0);
   const auto opened = replica.database(database->name());
-  return opened.has_value() && (*opened)->logged() == wanted;  // else its content is not usable
+  return opened.has_value() && (*opened)->logged() == wanted;  // otherwise its content is unusable
 }
 
-/// What leaves the node, with the epoch of its last change set: a later one would have it win over others for
-/// nothing.
+/// Returns the durable position and the epoch of its change set. Reporting a later epoch would wrongly rank
+/// this copy above those of other nodes.
 cluster::Holding holding_of(const storage::Database& database) {
   const Txid durable = database.log().durable();
   const auto pos = database.log().position_at(durable);
@@ -60,7 +60,7 @@ Result<cluster::Promise> promise_here(storage::Store& store, storage::Replica* r
   TRY(store.epochs().promise(epoch));
   const auto all = store.list();
   if (replica != nullptr) {
-    // What came before the promise may still be acknowledged as durable: the answer must not be behind that.
+    // Change sets received before the promise may still be acknowledged, so the response must include them.
     TRY(for_each_in_parallel(all.size(), [&](std::size_t i) -> Result<void> {
       storage::Database& database = *all[i];
       return database.log().synced() < database.pos().txid ? database.sync() : Result<void>();
@@ -101,14 +101,14 @@ Result<cluster::Promise> parse_promise(std::string_view text) {
       const json::array& entry = v.as_array();
       TRY_ASSIGN(std::string name, percent_decode(std::string_view(entry.at(0).as_string())));
       if (const auto clean = storage::check_database_name(name); clean.has_error()) {
-        return make_error(Errc::protocol, "the answer is not a promise: " + clean.error().message);
+        return make_error(Errc::protocol, "invalid promise response: " + clean.error().message);
       }
       const Pos pos{Txid(hex(entry.at(1))), Checksum(hex(entry.at(2)))};
       promise.databases[std::move(name)] = {pos, Epoch(entry.at(3).to_number<std::uint64_t>())};
     }
     return promise;
   } catch (const std::exception& e) {
-    return make_error(Errc::protocol, std::string("the answer is not a promise: ") + e.what());
+    return make_error(Errc::protocol, std::string("invalid promise response: ") + e.what());
   }
 }
 
@@ -116,7 +116,7 @@ Result<cluster::Promise> ask_promise(const cluster::Member& member, const std::s
                                      MonotonicTime deadline) {
   const auto left =
       std::chrono::duration_cast<std::chrono::milliseconds>(deadline - system_clock().now()).count();
-  if (left <= 0) return make_error(Errc::deadline, member.url + " was not asked in time");
+  if (left <= 0) return make_error(Errc::deadline, member.url + ": deadline passed before the request");
   HttpClientOptions options;
   options.url = member.url;
   options.token = token;
@@ -151,10 +151,11 @@ Result<void> pull(const PullContext& context, const cluster::Member& member,
   source.pull_for = primary_epoch;
   TRY(replication::pull_databases(context.replica, system_clock(), context.pool, source, lacking, deadline));
   for (const std::string& name : lacking) {
-    // All that is here now is the member's, which may have rolled back a transaction since it answered.
+    // The member may have rolled back a transaction since it reported its position.
     const auto database = context.store.find(name);
     if (database != nullptr && database->pos().txid >= databases.at(name).pos.txid) continue;
-    return make_error(Errc::unavailable, fmt::format("{} no longer has {} where it said", member.url, name));
+    return make_error(Errc::unavailable,
+                      fmt::format("{} no longer has {} at the promised position", member.url, name));
   }
   return {};
 }

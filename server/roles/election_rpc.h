@@ -1,5 +1,4 @@
-// What the nodes of a cluster ask each other when an epoch begins (decision 0009, steps 2 and 4), and the
-// answers. Building blocks for a cluster::NodeRole.
+// Requests between nodes at the start of an epoch (decision 0009, steps 2 and 4), for cluster::NodeRole.
 #pragma once
 
 #include <map>
@@ -13,38 +12,37 @@
 
 namespace sluice::server {
 
-/// Promised, adopted, or seen in a change set.
+/// Returns the highest epoch that this node has promised, adopted or seen in a change set.
 Epoch newest_epoch(const storage::Store& store);
 
-/// Promises `epoch` durably and says what is here. Everything that anybody may still be told is durable here
-/// is in the answer. On a node that was the primary until now: after its writers were stopped and what they
-/// committed was captured; its `replica` is nullptr. Errc::stale_epoch: a later one was promised.
+/// Durably promises `epoch` and returns this node's positions, which cover every change set that it may still
+/// acknowledge. A primary must first stop its writers and capture their commits, and passes nullptr for
+/// `replica`. Returns Errc::stale_epoch if a later epoch was promised.
 Result<cluster::Promise> promise_here(storage::Store& store, storage::Replica* replica, Epoch epoch);
 
-/// The answer of POST /v1/promise?epoch=N.
+/// Encodes the response of POST /v1/promise?epoch=N.
 std::string promise_json(const cluster::Promise& promise);
-/// Errc::protocol.
+/// Decodes that response. Returns Errc::protocol if it is malformed.
 Result<cluster::Promise> parse_promise(std::string_view json);
 
-/// Asks another node. Errc::stale_epoch: it has promised a later one; Errc::unavailable, Errc::deadline: no
-/// answer; it may have promised all the same.
+/// Requests a promise from `member`. Errc::stale_epoch: it has promised a later epoch. After
+/// Errc::unavailable or Errc::deadline the member may or may not have promised.
 Result<cluster::Promise> ask_promise(const cluster::Member& member, const std::string& token, Epoch epoch,
                                      MonotonicTime deadline);
 
 struct PullContext {
   storage::Store& store;
-  storage::Replica& replica;  ///< no subscriber works on it
+  storage::Replica& replica;  ///< must have no active subscriber
   ThreadPool& pool;
   std::string hostname;  ///< of this node
   std::string token;
 };
-/// Has these databases here as `member` said that it has them: what is here besides, of an older epoch, goes
-/// to lost+found, as does a database of which it said TXID 0, which the cluster does not have. What is the
-/// same already is left alone. The epoch is the one that was promised last.
+/// Brings `databases` to the positions that `member` reported, under the last promised epoch. Diverged local
+/// change sets go to lost+found, as does a database listed with TXID 0, which the cluster does not have.
 Result<void> pull(const PullContext& context, const cluster::Member& member,
                   const std::map<std::string, cluster::Holding>& databases, MonotonicTime deadline);
 
-/// Replicas that are connected to this primary of `epoch` and have adopted its epoch.
+/// Returns the connected replicas that have adopted `epoch`.
 std::vector<cluster::Member> adopted_members(const replication::Publisher& publisher, Epoch epoch);
 
 }  // namespace sluice::server

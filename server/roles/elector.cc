@@ -27,8 +27,8 @@ cluster::ClusterIdStore id_store(storage::Store& store) {
           }};
 }
 
-// On how many members an acknowledged commit is at least. Databases whose commits do not wait are left out:
-// for their sake alone any node that is up to date could lead.
+// Computes the minimum number of copies of an acknowledged commit. Asynchronous databases are ignored because
+// they allow any up-to-date node to lead.
 cluster::QuorumRules rules(const SyncPolicy& sync) {
   cluster::QuorumRules rules;
   rules.members = sync.members;
@@ -73,7 +73,7 @@ void Elector::resume(const std::optional<SharedLeaseState::HeldLease>& left, boo
   if (left) {
     auto resumed = leaser_->resume(left->identity, left->epoch, left->expires);
     if (resumed.has_error())
-      LOG_WARN("the lease of the process before this one runs out: {}", resumed.error().message);
+      LOG_WARN("cannot resume the previous process's lease; it will expire: {}", resumed.error().message);
     if (resumed.has_value()) lease = std::move(*resumed);
   }
   if (lease == nullptr) parts_.lease_state->note(nullptr);
@@ -108,13 +108,13 @@ Result<void> Elector::forget(const std::string& node, bool passed_on) {
   return {};
 }
 
-// It decides. While the primary changes, nodes may take each other for it: a request is passed on only once.
+// Forwards a request to the primary, at most once: during a change two nodes may each name the other.
 Result<void> Elector::ask_primary(const std::string& target, bool passed_on) const {
-  if (passed_on) return make_error(Errc::unavailable, "this node is not the primary any more, or not yet");
+  if (passed_on) return make_error(Errc::unavailable, "this node is not the primary; try again later");
   const auto primary = election_->status().primary;
-  // The store may name this node itself until the lease of a process before this one has run out.
+  // The store may name this node until the previous process's lease expires.
   if (!primary || primary->url == parts_.config.advertise_url)
-    return make_error(Errc::unavailable, "there is no primary now: the nodes elect one by themselves");
+    return make_error(Errc::unavailable, "there is no primary now; try again after the election");
   HttpClientOptions options;
   options.url = primary->url;
   options.token = parts_.token;
@@ -125,7 +125,7 @@ Result<void> Elector::ask_primary(const std::string& target, bool passed_on) con
 }
 
 bool Elector::is_member(NodeId node) {
-  // Who has joined counts at once; who was replaced by a new disk, a moment longer.
+  // Cache absence briefly so that a new member counts promptly. A replaced member may count a little longer.
   constexpr auto kAbsent = std::chrono::milliseconds(20);
   constexpr auto kPresent = std::chrono::seconds(1);
   MutexLock lock(members_mutex_);
@@ -138,7 +138,7 @@ bool Elector::is_member(NodeId node) {
   return members_.contains(node);
 }
 
-// ---- what the election asks ----
+// ---- ElectionRpc ----
 
 Epoch Elector::newest_epoch() const {
   return server::newest_epoch(parts_.store);
@@ -157,7 +157,7 @@ Result<cluster::Promise> Elector::ask_promise(const cluster::Member& member, Epo
 Result<void> Elector::pull(const cluster::Member& member,
                            const std::map<std::string, cluster::Holding>& databases, MonotonicTime deadline) {
   const auto replica = roles_.replica();
-  if (replica == nullptr) return make_error(Errc::internal, "a primary takes nothing from other nodes");
+  if (replica == nullptr) return make_error(Errc::internal, "a primary cannot pull from other nodes");
   const PullContext context{parts_.store, *replica->databases(), parts_.pool, parts_.hostname, parts_.token};
   return server::pull(context, member, databases, deadline);
 }

@@ -1,5 +1,4 @@
-// A node's part in electing the primary: the lease store, the election (cluster/election/election.h), and
-// what that asks of this node and of others.
+// Connects the election (cluster/election/election.h) to the lease store, this node and its peers.
 #pragma once
 
 #include <memory>
@@ -15,26 +14,26 @@ namespace sluice::server {
 /// Thread-safe between start() and stop().
 class Elector final : private ElectionRpc {
  public:
-  /// `parts` and `roles` outlive it. Errc::invalid_argument: the configuration of the lease store.
+  /// `parts` and `roles` must outlive the elector. Errc::invalid_argument: invalid lease configuration.
   static Result<std::unique_ptr<Elector>> create(const NodeParts& parts, NodeRoles& roles);
   ~Elector() { stop(); }
 
-  /// Before start(), see cluster::Election::resume: of a process before this one.
+  /// Resumes the previous process's lease (see cluster::Election::resume). Call before start().
   void resume(const std::optional<SharedLeaseState::HeldLease>& lease, bool leads);
-  /// The node serves.
+  /// Joins the election. Call once the node is serving.
   void start();
-  /// A primary hands over first. No change of the role afterwards.
+  /// Leaves the election; a primary hands off first. The role does not change afterwards.
   void stop();
 
   cluster::ElectionStatus status() const { return election_->status(); }
-  /// On the primary, or through it: `node` is gone for good (cluster::Election::forget()).
+  /// Removes `node` from the cluster (cluster::Election::forget). A replica forwards this to the primary.
   Result<void> forget(const std::string& node, bool passed_on) EXCLUDES(members_mutex_);
-  /// Is the node in the cluster's record? A moment old.
+  /// True if `node` is in the membership record. The result may be up to one second old.
   bool is_member(NodeId node) EXCLUDES(members_mutex_);
-  /// Another node asks (POST /v1/promise).
+  /// Handles POST /v1/promise from another node.
   Result<cluster::Promise> promise_to(Epoch epoch);
-  /// Makes `node` (id, hostname or URL; empty: this one, or where it is the primary the best other) the next
-  /// primary. `force`: this node, with what it and those who answer have.
+  /// Makes `node` (id, host name or URL) the next primary. Empty means this node or, on the primary, the best
+  /// other member. `force` promotes this node with the data of the reachable members.
   Result<void> promote(const std::string& node, bool force, bool passed_on);
 
  private:

@@ -16,14 +16,14 @@
 namespace sluice::server {
 namespace {
 
-/// How long clients may take to end their transactions when the node gives its role up in peace.
+/// Time that clients get to finish their transactions during a voluntary demotion.
 constexpr auto kGrace = std::chrono::seconds(5);
-/// One database that is in use must not keep the others from being held.
+/// Lock wait per database, so that one busy database does not delay locking the others.
 constexpr auto kSlice = std::chrono::milliseconds(50);
-/// Needed at the end to stop by force who does not end a transaction.
+/// Time reserved before the deadline to stop the remaining writers by force.
 constexpr auto kForce = std::chrono::milliseconds(200);
 
-/// What a change of the role writes, and some more.
+/// Free bytes required for a role change, with a margin.
 constexpr std::uint64_t kRoom = 1u << 20;
 constexpr auto kSpaceRetry = std::chrono::milliseconds(200);
 
@@ -38,7 +38,7 @@ bool may_exist(FileSystem& fs, const std::string& path) {
 }
 
 Error no_calls() {
-  return make_error(Errc::unsupported, "this node takes no part in elections");
+  return make_error(Errc::unsupported, "this node does not take part in elections");
 }
 
 }  // namespace
@@ -94,7 +94,7 @@ void NodeRoles::become(std::shared_ptr<ServingRole> role) {
     mount_->invalidate_virtual(std::string(name));
 }
 
-// ---- passed on ----
+// ---- Delegated to ElectionRpc ----
 
 Epoch NodeRoles::newest_epoch() const {
   if (calls_ != nullptr) return calls_->newest_epoch();
@@ -105,7 +105,7 @@ Epoch NodeRoles::newest_epoch() const {
 
 Result<cluster::Promise> NodeRoles::promise(Epoch epoch) {
   if (calls_ == nullptr) return no_calls();
-  if (leading_) stop_writes(system_clock().now() + kGrace);  // what is told of the databases must stay true
+  if (leading_) stop_writes(system_clock().now() + kGrace);  // the promised positions must not advance
   if (const auto following = replica()) following->end_halts();
   return calls_->promise(epoch);
 }
@@ -125,10 +125,10 @@ std::vector<cluster::Member> NodeRoles::adopted_members() const {
   return calls_ != nullptr ? calls_->adopted_members() : std::vector<cluster::Member>{};
 }
 
-// ---- I6 ----
+// ---- Stopping writers (I6) ----
 
-// Databases that are more than their file: a process died, or keeps its WAL. Nobody can write them, for who
-// opens one waits.
+// Returns the databases that have WAL frames or a journal, left by a crashed client or a persistent WAL. No
+// new client can write them, because opens are being held back.
 std::set<std::string> NodeRoles::left_behind() const {
   std::set<std::string> names;
   for (const auto& database : parts_.store.list()) {
@@ -142,8 +142,8 @@ std::set<std::string> NodeRoles::left_behind() const {
   return names;
 }
 
-/// Those that clients have open. False: not all of them by the deadline; the others are
-/// RoleChangeLocks::stuck().
+/// Takes the write locks of all open databases. Returns false if some are still busy at the deadline;
+/// RoleChangeLocks::stuck() lists them.
 bool NodeRoles::hold_all(bool left_behind_too) {
   for (;;) {
     std::set<std::string> names = mount_->databases_in_use();
@@ -156,22 +156,21 @@ bool NodeRoles::hold_all(bool left_behind_too) {
   }
 }
 
-// Somebody is in a write transaction. He may have it for as long as he likes, but cannot write the frames of
-// its commit.
+// Makes the WAL immutable where a write transaction is still open, so that it cannot commit.
 void NodeRoles::freeze_stuck() {
   if (parts_.lease_state != nullptr) parts_.lease_state->set_frozen(true);
   const bool native = mount_->io_path() == fuse::IoPath::native;
   for (const std::string& name : held_->stuck()) {
-    LOG_WARN("{}: a process does not end its write transaction; it cannot commit it any more", name);
+    LOG_WARN("{}: a process still has an open write transaction; its commit will fail", name);
     const std::string wal = parts_.store.backing_path(name) + "-wal";
     if (!native || !may_exist(parts_.store.fs(), wal))
-      continue;  // its writes are requests, which are refused
+      continue;  // its writes are FUSE requests, which the mount rejects
     const Result<void> frozen = fuse::set_immutable(wal, true);
     if (frozen.has_error()) give_up("writes to " + name + " cannot be stopped", frozen.error());
   }
 }
 
-// What was frozen while no process served (SharedLeaseState). Whatever can be written is locked.
+// Unfreezes WALs that were frozen while no process served (SharedLeaseState). The write locks are held.
 Result<void> NodeRoles::thaw() {
   if (parts_.lease_state == nullptr || !parts_.lease_state->frozen()) return {};
   const std::set<std::string> stuck = held_->stuck();
@@ -190,9 +189,9 @@ void NodeRoles::stop_writes(MonotonicTime deadline) {
     role->end_halts();
     mount_->hold_back_writers(true, stop_by_.load() - kForce);
     (void)hold_all(false);
-    role->refuse_waiting();  // who waits for other nodes has SQLite's write lock
+    role->refuse_waiting();  // a commit waiting for a quorum holds SQLite's write lock
     role->capture().refuse_commits(true);
-    const bool all = hold_all(false);  // a database may have been made in between
+    const bool all = hold_all(false);  // a database may have been created in the meantime
     if (!all) freeze_stuck();
     leading_ = false;
     if (parts_.lease_state != nullptr) parts_.lease_state->set_writable(false);
@@ -201,14 +200,14 @@ void NodeRoles::stop_writes(MonotonicTime deadline) {
   stop_by_ = MonotonicTime::max();
 }
 
-// ---- changes ----
+// ---- Role changes ----
 
 Result<void> NodeRoles::follow(const std::optional<cluster::PrimaryInfo>& primary_info) {
   MutexLock lock(change_mutex_);
   if (ended_) return make_error(Errc::cancelled, "the node is stopping");
-  // Who has the lease may still lack what this node has, until it leads that epoch: it is no source before.
+  // Until it leads its epoch, the lease holder may lack this node's data and must not be used as a source.
   if (primary_info) {
-    // What clients committed in a halt gets into the log first; afterwards it is of an older epoch.
+    // Log forwarded commits first; after the promise their epoch would be stale.
     const bool another = parts_.store.epochs().promised() < primary_info->epoch;
     if (const auto following = replica(); following && another) following->end_halts();
     TRY(parts_.store.epochs().promise(primary_info->epoch));
@@ -223,18 +222,16 @@ Result<void> NodeRoles::follow(const std::optional<cluster::PrimaryInfo>& primar
 Result<void> NodeRoles::lead(Epoch epoch) {
   MutexLock lock(change_mutex_);
   if (ended_) return make_error(Errc::cancelled, "the node is stopping");
-  if (primary() != nullptr)
-    TRY(step_down(std::nullopt));  // another epoch: what was captured until now belongs to the one before
+  if (primary() != nullptr) TRY(step_down(std::nullopt));  // changes captured so far belong to the old epoch
   return step_up(epoch);
 }
 
-//   clients                        primary                                    replica
-//   readers read on                SQLite's write locks (stop_writes)
-//   writers are told BUSY          the mount asks the write guard
-//                                  the rest is captured, durable, sent
-//                                  files as a replica has them, its role
-//                                  is noted                                   takes up files and locks as
-//                                  they are, follows
+// Readers continue throughout; writers get SQLITE_BUSY.
+//   1. Take SQLite's write locks (stop_writes).
+//   2. Switch the mount to the write guard.
+//   3. Capture, sync and send the remaining commits.
+//   4. Convert the files to replica form and record the role.
+//   5. The replica adopts the files and locks, and follows the new primary.
 Result<void> NodeRoles::step_down(const std::optional<cluster::PrimaryInfo>& primary_info) {
   const auto before = primary();
   stop_writes(system_clock().now() + kGrace);
@@ -248,7 +245,7 @@ Result<void> NodeRoles::step_down(const std::optional<cluster::PrimaryInfo>& pri
   next->serve_connected(nullptr);
   mount_->exchange_observer(next->observer());
   const std::set<std::string> unclean = before->hand_over(held_->stuck());
-  // No way back: capture has let go of the databases.
+  // Point of no return: capture has released the databases.
   Result<void> changed = make_replicas(unclean);
   if (!changed.has_error()) changed = next->serve(mount_->access(), false, held_.get());
   if (changed.has_error()) give_up("the node cannot become a replica", changed.error());
@@ -256,13 +253,13 @@ Result<void> NodeRoles::step_down(const std::optional<cluster::PrimaryInfo>& pri
   next->follow(primary_info);
   become(next);
   mount_->hold_back_writers(false);
-  LOG_INFO("this node is a replica now, of {}",
-           primary_info ? primary_info->hostname + " (" + primary_info->url + ")" : "nobody yet");
+  LOG_INFO("this node is a replica now; primary: {}",
+           primary_info ? primary_info->hostname + " (" + primary_info->url + ")" : "unknown");
   return {};
 }
 
-/// Of the databases held; `unclean`: those whose files have more than was captured. On a full disk readers
-/// read on and nobody writes, until there is room.
+/// Converts the locked databases to replicas and quarantines the `unclean` ones, which hold uncaptured
+/// changes. On a full disk it retries until there is space; clients can read but not write meanwhile.
 Result<void> NodeRoles::make_replicas(std::set<std::string> unclean) {
   const auto try_it = [&]() -> Result<void> {
     TRY(thaw());
@@ -278,18 +275,16 @@ Result<void> NodeRoles::make_replicas(std::set<std::string> unclean) {
   for (bool told = false;; told = true) {
     Result<void> made = try_it();
     if (!made.has_error() || made.error().code != Errc::no_space || parts_.stopping.load()) return made;
-    if (!told) LOG_ERROR("this node becomes a replica when its disk has room: {}", made.error().message);
+    if (!told) LOG_ERROR("demotion to replica is waiting for free disk space: {}", made.error().message);
     std::this_thread::sleep_for(kSpaceRetry);
   }
 }
 
-//   clients                        replica                                    primary
-//   readers read on                applies what it has received; files durable,
-//   writers are told BUSY, or      write locks held where somebody is connected
-//   wait to open                                                              role and epoch are noted
-//                                                                             capture takes up what it finds,
-//                                                                             the mount asks it
-//   writers write                                                             write locks are given back
+// Readers continue throughout; until the last step, writers get SQLITE_BUSY or wait in open().
+//   1. The replica applies all received changes, syncs its files and write-locks the open databases.
+//   2. Record the role and the epoch.
+//   3. Recover capture and switch the mount to it.
+//   4. Release the write locks.
 Result<void> NodeRoles::step_up(Epoch epoch) {
   if (!has_space(parts_.store.data_dir()))
     return make_error(Errc::unavailable, parts_.store.data_dir() + " is full: this node cannot lead");
@@ -319,7 +314,8 @@ Result<void> NodeRoles::step_up(Epoch epoch) {
   become(next);
   before->end();
   MutexLock lock(stop_mutex_);
-  if (stops_.load() != stops) return make_error(Errc::cancelled, "the epoch ended before it began");
+  if (stops_.load() != stops)
+    return make_error(Errc::cancelled, "promotion cancelled: writes were stopped during the role change");
   leading_ = true;
   if (parts_.lease_state != nullptr) parts_.lease_state->set_writable(true);
   held_->release();
@@ -328,7 +324,7 @@ Result<void> NodeRoles::step_up(Epoch epoch) {
   return {};
 }
 
-// A process that ends leaves the disk in a state that the next one knows how to go on from.
+// Exiting is safe at any step: the next process recovers from the state on disk.
 void NodeRoles::give_up(const std::string& what, const Error& error) {
   LOG_ERROR("{}: {}; ending the process", what, error.message);
   std::_Exit(EXIT_FAILURE);

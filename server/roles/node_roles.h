@@ -1,5 +1,5 @@
-// Which role the node has, and its change while the mount serves: follow(), lead() and stop_writes() of
-// cluster::NodeRole. docs/ARCHITECTURE.md, "A node changes its role".
+// Holds the node's role and changes it while the mount keeps serving: follow(), lead() and stop_writes() of
+// cluster::NodeRole. See docs/internals/election.md.
 #pragma once
 
 #include <atomic>
@@ -13,8 +13,7 @@
 
 namespace sluice::server {
 
-/// The other half of cluster::NodeRole: promises, and what goes over the network. NodeRoles passes these
-/// calls on.
+/// The promise and network calls of cluster::NodeRole, which NodeRoles delegates.
 class ElectionRpc {
  public:
   virtual ~ElectionRpc() = default;
@@ -26,30 +25,29 @@ class ElectionRpc {
                             const std::map<std::string, cluster::Holding>& databases,
                             MonotonicTime deadline) = 0;
   virtual std::vector<cluster::Member> adopted_members() const = 0;
-  /// This node leads `epoch` from now on: noted durably before a client can write.
+  /// Durably records that this node leads `epoch`. Called before clients can write.
   virtual Result<void> adopted(Epoch epoch) = 0;
 };
 
-/// Thread-safe; calls that change the role come one at a time, but for stop_writes().
+/// Thread-safe. Role changes are serialised, but stop_writes() may run concurrently with one.
 class NodeRoles final : public cluster::NodeRole {
  public:
   explicit NodeRoles(const NodeParts& parts) : parts_(parts) {}
 
-  /// The role that the node starts in; before the mount, which asks for it.
+  /// Sets the initial role. Call before mounting, because the mount queries the role.
   void begin(std::shared_ptr<ServingRole> role) EXCLUDES(state_mutex_);
-  /// There is a mount: what a change of the role in an earlier process could not bring to its end, if the
-  /// node is a replica now.
+  /// On a replica, finds the databases whose role change the previous process could not finish.
   storage::RoleChangeLocks& find_stuck(fuse::Mount& mount);
-  /// The mount serves the role: from now on it can be changed.
+  /// Enables role changes. Call once the mount serves the initial role.
   void serve(fuse::Mount& mount) EXCLUDES(state_mutex_);
-  /// Before the node offers role() to anybody.
+  /// Call before the election can use this object.
   void set_calls(ElectionRpc* calls) { calls_ = calls; }
-  /// Before serve(): called by it, and with each change, when the role serves.
+  /// Sets a callback that runs in serve() and after each role change. Call before serve().
   void on_change(std::function<void(const std::shared_ptr<ServingRole>&)> changed) {
     changed_ = std::move(changed);
   }
   std::shared_ptr<ServingRole> now() const EXCLUDES(state_mutex_);
-  /// The same, if it is that one; else nullptr.
+  /// Return the current role if it has that type, otherwise nullptr.
   std::shared_ptr<PrimaryRole> primary() const;
   std::shared_ptr<ReplicaRole> replica() const;
 
@@ -65,7 +63,7 @@ class NodeRoles final : public cluster::NodeRole {
   Result<void> lead(Epoch epoch) override EXCLUDES(change_mutex_);
   void stop_writes(MonotonicTime deadline) override EXCLUDES(stop_mutex_);
 
-  /// The node ends: no change of its role any more. The locks that a stopped primary holds are given back.
+  /// Rejects further role changes and releases the locks that a stopped primary holds. Called at shutdown.
   void end() EXCLUDES(change_mutex_);
 
  private:
@@ -89,8 +87,8 @@ class NodeRoles final : public cluster::NodeRole {
   bool ended_ GUARDED_BY(change_mutex_) = false;
   std::atomic<bool> leading_{false};                          ///< clients may write
   std::atomic<unsigned> stops_{0};                            ///< calls of stop_writes()
-  std::atomic<MonotonicTime> stop_by_{MonotonicTime::max()};  ///< the earliest that any of them asks for
-  Mutex stop_mutex_ ACQUIRED_BEFORE(state_mutex_);  ///< who takes the write locks, or gives them back
+  std::atomic<MonotonicTime> stop_by_{MonotonicTime::max()};  ///< earliest deadline of those calls
+  Mutex stop_mutex_ ACQUIRED_BEFORE(state_mutex_);  ///< held while taking or releasing the write locks
   std::unique_ptr<storage::RoleChangeLocks> held_;  ///< set once, by attach()
   mutable Mutex state_mutex_;
   std::shared_ptr<ServingRole> role_ GUARDED_BY(state_mutex_);

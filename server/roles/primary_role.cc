@@ -55,7 +55,7 @@ PrimaryRole::PrimaryRole(const NodeParts& parts, Epoch epoch, bool connected) : 
 Result<void> PrimaryRole::recover() {
   parts_.store_observer.set_publisher(publisher_);
   TRY(capture_->recover());
-  // From now on whoever watches this process notes its end there.
+  // From now on the watcher process records this process's exit in the file.
   TRY_ASSIGN(const auto life,
              parts_.store.fs().open(parts_.store.data_dir() + std::string(storage::kLifeFile),
                                     {.write = true, .create = true}));
@@ -90,19 +90,20 @@ void PrimaryRole::add_databases(NodeStatus& status) const {
 Pos PrimaryRole::position(storage::Database& database) {
   const auto captured = capture_->capture_now(database.name());
   if (captured.has_error())
-    LOG_WARN("{}: capture for its position: {}", database.name(), captured.error().message);
+    LOG_WARN("{}: cannot capture before reporting the position: {}", database.name(),
+             captured.error().message);
   return database.pos();
 }
 
 void PrimaryRole::scrub_found(const std::string& name, const VerifyReport&) {
-  LOG_ERROR("{}: this node is the primary; see docs/OPERATING.md, 'verify says MISMATCH'", name);
+  LOG_ERROR("{}: the primary cannot repair its own pages; see docs/guides/troubleshooting.md", name);
 }
 
 void PrimaryRole::stop() {
   capture_->stop();
-  // After this the next start has no log to replay into the page checksums.
+  // Checkpoint the page checksums so that the next start need not replay the log.
   Maintenance::run(parts_.store, parts_.store.options().retention, storage::Database::Checkpoint::now);
-  // Last, so that replicas get what the unmount captured.
+  // Stop last, so that replicas receive the changes captured during the unmount.
   publisher_->stop();
 }
 

@@ -12,13 +12,12 @@ namespace sluice::server {
 
 class PrimaryRole final : public ServingRole {
  public:
-  /// `connected`: clients are connected to the mount already (a hot restart, or the node was a replica until
-  /// now).
+  /// `connected` is true if the mount already has clients (after a hot restart or a promotion).
   PrimaryRole(const NodeParts& parts, Epoch epoch, bool connected);
 
-  /// Before the mount asks observer(). Captures what was committed while nobody did.
+  /// Captures commits made while capture was not running. Call before the mount uses observer().
   Result<void> recover();
-  /// The mount serves, or is about to.
+  /// Starts capture and halt grants. Call when the mount is serving or about to serve.
   Result<void> serve(storage::MountAccess& access) {
     halts_->serve(access);
     return capture_->start(access);
@@ -27,14 +26,13 @@ class PrimaryRole final : public ServingRole {
   fuse::Capture& capture() { return *capture_; }
   const replication::Publisher& publisher() const { return *publisher_; }
   Epoch epoch() const { return epoch_; }
-  /// No other node writes here any more.
+  /// Ends all halt locks, so that no replica can forward writes.
   void end_halts() { halts_->end_all(); }
-  /// Commits that wait for other nodes fail, now and from now on.
+  /// Fails all current and future commits that wait for a quorum.
   void refuse_waiting() {
     if (quorum_) quorum_->stop();
   }
-  /// The node is the primary no longer, while the mount serves on: see Capture::hand_over. Replicas are sent
-  /// the rest.
+  /// Stops capture for a demotion (see Capture::hand_over) and sends the remaining changes to the replicas.
   std::set<std::string> hand_over(const std::set<std::string>& in_use);
 
   storage::Role role() const override { return storage::Role::primary; }
@@ -57,7 +55,7 @@ class PrimaryRole final : public ServingRole {
   const NodeParts parts_;
   const Epoch epoch_;
   std::atomic<bool> leaving_{false};
-  std::unique_ptr<replication::Quorum> quorum_;  ///< if any commits wait
+  std::unique_ptr<replication::Quorum> quorum_;  ///< nullptr if all commits are asynchronous
   std::shared_ptr<replication::Publisher> publisher_;
   std::unique_ptr<fuse::Capture> capture_;
   std::unique_ptr<HaltGrants> halts_;

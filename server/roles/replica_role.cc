@@ -12,7 +12,7 @@ namespace {
 
 constexpr auto kRepairDeadline = std::chrono::minutes(10);
 constexpr auto kRepairPoll = std::chrono::milliseconds(20);
-/// For a transaction under way, whose commit is refused.
+/// Wait for an open transaction to end; its commit is rejected.
 constexpr int kEndHaltsMs = 2000;
 
 }  // namespace
@@ -59,7 +59,7 @@ Result<void> ReplicaRole::serve(storage::MountAccess& access, bool resume, stora
   live_ = replica_.get();
   halts_->serve(*replica_);
   guard_->start_serving();
-  // Replicas of this replica: served from its own log, like any node's.
+  // Cascading replicas are served from this node's change log.
   replication::PublisherOptions publisher_options;
   publisher_options.hostname = parts_.hostname;
   publisher_options.upstream = [this] {
@@ -80,7 +80,7 @@ void ReplicaRole::follow(const std::optional<cluster::PrimaryInfo>& primary) {
     if (same_url && subscriber_ != nullptr) return;
     before.swap(subscriber_);
   }
-  halts_->end_all();  // the primary that gave them is not this one's
+  halts_->end_all();  // the previous primary granted these locks
   if (before != nullptr) before->stop();
   if (!primary) return;
   replication::SubscriberOptions options;
@@ -166,11 +166,10 @@ Pos ReplicaRole::position(storage::Database& database) {
   return database.pos();
 }
 
-// The pages are left out of what the replica offers the primary, so they come.
+// Damaged pages are omitted from the checksum summary, so the primary resends them.
 Result<void> ReplicaRole::ask_for_pages(const std::string& name, const std::vector<Pgno>& pages) {
   const auto primary = subscriber();
-  if (primary == nullptr)
-    return make_error(Errc::unavailable, "no primary is known that could send the pages");
+  if (primary == nullptr) return make_error(Errc::unavailable, "cannot repair pages: no primary is known");
   TRY_ASSIGN(const auto database, replica_->database(name));
   database->mark_damaged(pages);
   primary->request_resync(name, fmt::format("{} damaged pages are to be repaired", pages.size()));
@@ -181,16 +180,14 @@ Result<void> ReplicaRole::repair(const std::string& name, const std::vector<Pgno
                                  const std::function<bool()>& cancelled) {
   const auto primary = subscriber();
   if (primary == nullptr || !primary->status().connected) {
-    return make_error(Errc::unavailable,
-                      "the primary has to send the pages, and this node is not connected to it");
+    return make_error(Errc::unavailable, "cannot repair pages: this node is not connected to the primary");
   }
   TRY_ASSIGN(const auto database, replica_->database(name));
   TRY(ask_for_pages(name, pages));
   const auto deadline = system_clock().now() + kRepairDeadline;
-  while (database->damaged() !=
-         0) {  // nothing tells when; it is a matter of a moment, and asked for by a person
+  while (database->damaged() != 0) {  // polling is acceptable for a short, manual operation
     if ((cancelled && cancelled()) || parts_.stopping)
-      return make_error(Errc::cancelled, name + ": the repair goes on without you");
+      return make_error(Errc::cancelled, name + ": request cancelled; the repair continues");
     if (system_clock().now() > deadline)
       return make_error(Errc::deadline, name + ": the primary has not sent the pages yet");
     std::this_thread::sleep_for(kRepairPoll);

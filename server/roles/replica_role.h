@@ -1,5 +1,4 @@
-// The replica's side of a node: apply, a subscriber to the primary if one is known, and a publisher for
-// replicas of its own.
+// The replica's side of a node: apply, a subscriber to the primary, and a publisher for cascading replicas.
 #pragma once
 
 #include "cluster/lease/lease.h"
@@ -15,21 +14,21 @@ class ReplicaRole final : public ServingRole {
  public:
   explicit ReplicaRole(const NodeParts& parts);
 
-  /// Clients that were connected before may open databases at once: they must not be told EAGAIN.
-  /// `locks_left`: by the process before this one.
+  /// Allows opens immediately, because clients that are already connected must not get EAGAIN. If
+  /// `locks_left` is not nullptr, it is used to find the locks that the previous process held.
   void serve_connected(storage::MountAccess* locks_left);
-  /// The mount serves. `resume`: it was taken over. `held`: from the primary that this node was, or nullptr;
-  /// outlives the role.
+  /// Opens the replica once the mount serves. `resume` is true after a hot restart. `held` has the locks from
+  /// a demotion, or is nullptr; it must outlive the role.
   Result<void> serve(storage::MountAccess& access, bool resume, storage::RoleChangeLocks* held);
-  /// Connects to `primary`, or to nobody. One call at a time.
+  /// Connects to `primary`, or disconnects if it is nullopt. Calls must not overlap.
   void follow(const std::optional<cluster::PrimaryInfo>& primary) EXCLUDES(mutex_);
-  /// The node becomes the primary, while the mount serves on: see storage::hand_over(). Follows nobody.
+  /// Disconnects from the primary and releases the databases for a promotion; see storage::hand_over().
   Result<void> hand_over(storage::RoleChangeLocks& held);
-  /// nullptr: not served yet.
+  /// Returns nullptr before serve().
   storage::Replica* databases() const { return live_; }
-  /// Before another epoch begins: clients of this node write nothing any more.
+  /// Stops local clients from writing. Call before a new epoch begins.
   void end_halts() { halts_->end_all(); }
-  /// After hand_over(), when another publisher has taken over.
+  /// Stops the publisher. Call after hand_over(), once the new role's publisher is running.
   void end() { publisher_->stop(); }
 
   storage::Role role() const override { return storage::Role::replica; }
@@ -58,8 +57,7 @@ class ReplicaRole final : public ServingRole {
   std::unique_ptr<LocalHalts> halts_;
   std::unique_ptr<fuse::WriteGuard> guard_;
   std::unique_ptr<storage::Replica> replica_;
-  std::atomic<storage::Replica*> live_{
-      nullptr};  ///< the same, for the virtual files, which may ask before it is there
+  std::atomic<storage::Replica*> live_{nullptr};  ///< replica_, for virtual file reads that race serve()
   std::shared_ptr<replication::Publisher> publisher_;
   mutable Mutex mutex_;
   std::optional<cluster::PrimaryInfo> primary_ GUARDED_BY(mutex_);

@@ -1,5 +1,5 @@
-// What a node does as the primary, or as a replica. What lives as long as the node is NodeParts; a role is
-// made anew each time.
+// The interface of the primary and replica roles. Each role change creates a new role object; NodeParts
+// refers to the components that live as long as the node.
 #pragma once
 
 #include <atomic>
@@ -20,7 +20,7 @@
 
 namespace sluice::server {
 
-/// The store's observer: the publisher of the present role, and who listens to events.
+/// Forwards store notifications to the current role's publisher and to the event hub.
 class StoreObserver final : public storage::DatabaseObserver {
  public:
   void set_publisher(std::shared_ptr<replication::Publisher> publisher) EXCLUDES(mutex_) {
@@ -34,7 +34,7 @@ class StoreObserver final : public storage::DatabaseObserver {
   void on_appended(storage::Database& database) override {
     if (const auto to = publisher()) to->on_appended(database);
   }
-  /// Before the store is used.
+  /// Call before the store is used.
   void set_events(EventHub* events) { events_ = events; }
   void on_durable(storage::Database& database) override {
     if (const auto to = publisher()) to->on_durable(database);
@@ -60,39 +60,37 @@ struct NodeParts {
   fuse::OrphanFence& fence;
   StoreObserver& store_observer;
   const std::atomic<bool>& stopping;
-  /// Is this node asked before another one becomes the primary? Empty: the lease is static. Set before a role
-  /// is made.
+  /// True for nodes that an election consults. Empty with a static lease. Set before creating a role.
   std::function<bool(NodeId)> is_member{};
-  SharedLeaseState* lease_state =
-      nullptr;  ///< where the primary is elected and another process may take this one's place
-  /// See fuse::Mount. Set before a role is made.
+  SharedLeaseState* lease_state = nullptr;  ///< only with elections and hot restart
+  /// See fuse::Mount::see_wal_writes. Set before creating a role.
   std::function<Result<void>(const std::string& database)> see_wal_writes{};
 };
 
-/// Thread-safe from serve() on, but for what begins and ends it. Kept by whoever still asks it when another
-/// one has taken its place.
+/// Thread-safe after serve(), except for the calls that start and stop the role. Callers share ownership, so
+/// a role may still be queried after it has been replaced.
 class ServingRole {
  public:
   virtual ~ServingRole() = default;
   virtual storage::Role role() const = 0;
   virtual fuse::Observer& observer() = 0;
 
-  /// What this role adds to the API.
+  /// Installs this role's API callbacks.
   virtual void add_to(ApiContext& context) = 0;
-  /// Without databases and what grows with them: cheap.
+  /// Adds the status fields that do not depend on the number of databases. Cheap.
   virtual void add_summary(NodeStatus& status) const = 0;
   virtual void add_databases(NodeStatus& status) const = 0;
-  /// Of the primary; empty: this node is, or it is not known.
+  /// Both are empty if this node is the primary or no primary is known.
   virtual std::string primary_host() const = 0;
   virtual std::string primary_url() const = 0;
   virtual std::optional<std::int64_t> lag_ms() const = 0;
-  /// Of a database that has content, after capturing what is committed.
+  /// Returns the position of a non-empty database. A primary captures pending commits first.
   virtual Pos position(storage::Database& database) = 0;
   virtual void scrub_found(const std::string& name, const VerifyReport& report) = 0;
 
-  /// The node stops. Before the mount does: nothing stays open through it.
+  /// Shutdown step before the unmount: closes every file opened through the mount.
   virtual void release_mount() = 0;
-  /// … and after.
+  /// Shutdown step after the unmount.
   virtual void stop() = 0;
 };
 

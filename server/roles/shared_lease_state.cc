@@ -15,15 +15,15 @@
 namespace sluice::server {
 namespace {
 
-constexpr std::uint64_t kMagic = 0x314e47494552'4c53;  // "SLREIGN1" in memory
+constexpr std::uint64_t kMagic = 0x314e47494552'4c53;  // identifies the layout and its version
 constexpr std::string_view kWal = "-wal";
 
 }  // namespace
 
-/// Stores become visible in program order: a process is killed, no machine loses power.
+/// Stores become visible in program order. The state must survive a killed process, but not a power loss.
 struct SharedLeaseState::Layout {
   std::atomic<std::uint64_t> magic;
-  std::atomic<std::uint64_t> epoch;  ///< of the lease; 0: there is none. Stored last
+  std::atomic<std::uint64_t> epoch;  ///< the lease's epoch, or 0 without a lease; stored last
   std::atomic<std::int64_t> expires_ns;
   std::atomic<std::uint32_t> writable;
   std::atomic<std::uint32_t> frozen;
@@ -38,12 +38,12 @@ SharedLeaseState::Layout& SharedLeaseState::layout() const {
 Result<std::unique_ptr<SharedLeaseState>> SharedLeaseState::map(int file) {
   struct stat st {};
   if (::fstat(file, &st) != 0 || static_cast<std::size_t>(st.st_size) < sizeof(Layout))
-    return make_error(Errc::unsupported, "the state of the epoch has an unexpected size");
+    return make_error(Errc::unsupported, "the shared lease state has an unexpected size");
   void* const memory = ::mmap(nullptr, sizeof(Layout), PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
-  if (memory == MAP_FAILED) return errno_error("map the state of the epoch", errno);
+  if (memory == MAP_FAILED) return errno_error("map the shared lease state", errno);
   std::unique_ptr<SharedLeaseState> state(new SharedLeaseState(Mapping(memory, sizeof(Layout))));
   if (state->layout().magic != kMagic)
-    return make_error(Errc::unsupported, "the state of the epoch is not Sluice's");
+    return make_error(Errc::unsupported, "the shared lease state has an unknown format");
   return state;
 }
 
@@ -51,9 +51,9 @@ Result<std::unique_ptr<SharedLeaseState>> SharedLeaseState::open(DescriptorStore
   if (const UniqueFd left = descriptors.take(kName)) return map(left.get());
   const UniqueFd file(::memfd_create("sluice-lease-state", MFD_CLOEXEC));
   if (!file || ::ftruncate(file.get(), sizeof(Layout)) != 0)
-    return errno_error("create the state of the epoch", errno);
+    return errno_error("create the shared lease state", errno);
   if (::pwrite(file.get(), &kMagic, sizeof kMagic, 0) != static_cast<ssize_t>(sizeof kMagic))
-    return errno_error("write the state of the epoch", errno);
+    return errno_error("write the shared lease state", errno);
   TRY(descriptors.keep(kName, file.get()));
   return map(file.get());
 }

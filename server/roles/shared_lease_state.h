@@ -1,7 +1,6 @@
-// What of an elected primary's epoch outlives its process, in memory that its supervisor keeps: the lease,
-// for the next process to go on with, and until when clients may write (I6). They write their WALs without
-// asking anybody, so if no process stops them in time the supervisor does. docs/ARCHITECTURE.md, "Hot
-// restart".
+// An elected primary's lease, in shared memory that survives a hot restart. The next process resumes the
+// lease from it. Clients write WALs without FUSE requests, so if no process stops them before the lease
+// expires, the supervisor does (I6). See docs/internals/hot-restart.md.
 #pragma once
 
 #include <memory>
@@ -14,12 +13,12 @@
 
 namespace sluice::server {
 
-/// Thread-safe, also between the processes that share it; note() by one thread at a time.
+/// Safe for concurrent use by threads and processes, but calls to note() must not overlap.
 class SharedLeaseState {
  public:
-  /// Where a DescriptorStore has it.
+  /// The state's name in the DescriptorStore.
   static constexpr const char* kName = "lease-state";
-  /// What the process before left; if nothing, a new one that is kept for the next.
+  /// Maps the previous process's state, or creates a new one and stores it in `descriptors`.
   static Result<std::unique_ptr<SharedLeaseState>> open(DescriptorStore& descriptors);
   static Result<std::unique_ptr<SharedLeaseState>> map(int file);
 
@@ -30,18 +29,18 @@ class SharedLeaseState {
     Epoch epoch;
     MonotonicTime expires;
   };
-  /// Also one that has run out; nothing: there is none that another process could go on with.
+  /// Returns the recorded lease, even if it has expired, or nullopt if there is none to resume.
   std::optional<HeldLease> lease() const;
-  /// Of the last lease, also one that was lost or given back: who may write has to be stopped by then.
+  /// Returns the expiry of the last lease, even a lost or released one. Writers must be stopped by then.
   MonotonicTime ends() const;
 
-  /// Clients can write. False only once they are locked out by what outlives the process.
+  /// Whether clients can write. Clear it only once they are blocked by a means that outlives this process.
   void set_writable(bool writable);
   bool writable() const;
-  /// Somebody has made WALs immutable, and not all of them are as before yet.
+  /// Whether any WAL may still be immutable.
   void set_frozen(bool frozen);
   bool frozen() const;
-  /// By making the WALs in `tree` immutable. Where that is not possible the log says so.
+  /// Makes the WALs in `tree` immutable. Logs failures.
   void stop_writers(const std::string& tree);
 
  private:
@@ -52,8 +51,8 @@ class SharedLeaseState {
   Mapping memory_;
 };
 
-/// I6 by force: nobody adds to a WAL in `tree` any more, also who has it open; or takes that back, but for
-/// those of the databases `but`. Goes on after an error with one of them, and returns the first.
+/// Sets or clears the immutable flag of every WAL in `tree`, except for the databases in `but`. The flag also
+/// blocks writes through open descriptors (I6). Continues after an error and returns the first one.
 Result<void> set_wals_immutable(const std::string& tree, bool immutable,
                                 const std::set<std::string>& but = {});
 

@@ -161,7 +161,7 @@ class Roles(RoleCase):
 
         change = threading.Thread(target=step_down)
         change.start()
-        wait_until(lambda: "when its disk has room" in one.log_tail(), 30, "it says what it waits for")
+        wait_until(lambda: "waiting for free disk space" in one.log_tail(), 30, "it says what it waits for")
         self.assertEqual(reader.execute("SELECT count(*) FROM t").fetchone(), (0,))
         with connect(two.path("wal.db")) as writer:
             writer.execute("INSERT INTO t(text) VALUES('meanwhile')")
