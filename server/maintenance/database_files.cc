@@ -62,7 +62,7 @@ Result<Db> open_db(const std::string& name, int flags, const std::string& what) 
   return db;
 }
 
-// A file: URI of a path, with everything but letters and '/' escaped.
+// Returns a percent-encoded file: URI that opens `path` as immutable.
 std::string immutable_uri(const std::string& path) {
   std::string uri = "file:";
   for (const char c : path) {
@@ -91,7 +91,7 @@ Result<std::string> query(sqlite3* db, const char* sql, const std::string& what)
   return out;
 }
 
-// SQLite refuses to change the page size of a WAL database by its backup: leave WAL first.
+// SQLite's backup API cannot change the page size of a WAL database, so leave WAL mode first.
 Result<void> match_page_size(sqlite3* source, sqlite3* destination, const std::string& name) {
   TRY_ASSIGN(const std::string from, query(source, "PRAGMA page_size", "the imported file"));
   TRY_ASSIGN(const std::string to, query(destination, "PRAGMA page_size", name));
@@ -139,11 +139,11 @@ Result<void> check_importable(const std::string& path, const std::string& what) 
   if (header.has_error()) return with_context(what, header.error());
   if (size % header->page_size != 0) {
     return make_error(Errc::corrupt,
-                      fmt::format("{} has {} bytes, not a whole number of pages of {} bytes: it was cut off",
+                      fmt::format("{} has {} bytes, not a whole number of pages of {} bytes: it is truncated",
                                   what, size, header->page_size));
   }
   if (header->pages(size) > size / header->page_size) {
-    return make_error(Errc::corrupt, fmt::format("{} has {} pages, its header says {}: it was cut off", what,
+    return make_error(Errc::corrupt, fmt::format("{} has {} pages, its header says {}: it is truncated", what,
                                                  size / header->page_size, header->pages(size)));
   }
   auto findings = integrity_check(path);

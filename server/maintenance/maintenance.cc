@@ -16,7 +16,7 @@ void Maintenance::start(storage::Store& store, fuse::OrphanFence& fence,
     while (!wait(interval_ms)) {
       run(store, policy, checkpoint());
       fence.sweep();
-      ::malloc_trim(0);  // what thousands of databases needed while they were busy
+      ::malloc_trim(0);  // return memory freed by idle databases to the system
     }
   });
 }
@@ -38,7 +38,7 @@ void Maintenance::run(storage::Store& store, const storage::RetentionPolicy& pol
   }
 }
 
-// True: stopping.
+// Returns true if stop() was called.
 bool Maintenance::wait(std::int64_t interval_ms) {
   const auto deadline = std::chrono::steady_clock::now() + std::chrono::milliseconds(interval_ms);
   MutexLock lock(mutex_);

@@ -1,4 +1,4 @@
-// What a node does at intervals: retention, checkpoints of the page checksums, orphans that have ended.
+// Periodic work: log retention, page checksum checkpoints, and cleanup after orphans that have exited.
 #pragma once
 
 #include <functional>
@@ -10,14 +10,14 @@
 
 namespace sluice::server {
 
-/// start() and stop() on one thread; stop() before `store` and `fence` go.
+/// Call start() and stop() from one thread, and stop() before destroying `store` or `fence`.
 class Maintenance {
  public:
-  /// `interval_ms` 0: never.
+  /// Does nothing if `interval_ms` <= 0.
   void start(storage::Store& store, fuse::OrphanFence& fence, const storage::RetentionPolicy& policy,
              std::int64_t interval_ms, std::function<storage::Database::Checkpoint()> checkpoint);
   void stop() EXCLUDES(mutex_);
-  /// Once, now. What fails is logged: the other databases do not wait.
+  /// Runs one pass. Logs a failure and continues with the next database.
   static void run(storage::Store& store, const storage::RetentionPolicy& policy,
                   storage::Database::Checkpoint checkpoint);
 

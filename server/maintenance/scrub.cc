@@ -40,7 +40,7 @@ bool Scrubber::stopping() const {
   return stopping_;
 }
 
-// True: stopping.
+// Returns true if stop() was called.
 bool Scrubber::wait(std::chrono::nanoseconds duration) {
   const auto until = std::chrono::steady_clock::now() + duration;
   MutexLock lock(mutex_);
@@ -62,7 +62,7 @@ void Scrubber::run() {
 
 void Scrubber::scrub(storage::Database& database) {
   const std::string& name = database.name();
-  // For reading ahead only; what is compared is read under the commit lock, from the page cache then.
+  // Used only to prefetch. The pages are read again under the commit lock for comparison.
   const auto file = store_->fs().open(store_->backing_path(name), {});
   Bytes ahead;
   VerifyOptions options;
@@ -93,11 +93,10 @@ void Scrubber::scrub(storage::Database& database) {
     status.bad_total += report->bad_count;
   }
   if (report->bad_count == 0 && report->sum_matches) return;
-  LOG_ERROR(
-      "{}: the scrub found {} of {} pages that are not what their checksums say (the first is page {}){}",
-      name, report->bad_count, report->pages,
-      report->bad_pages.empty() ? 0 : report->bad_pages.front().value(),
-      report->sum_matches ? "" : ", and checksums that do not add up to the position");
+  LOG_ERROR("{}: the scrub found {} of {} pages that do not match their checksums (the first is page {}){}",
+            name, report->bad_count, report->pages,
+            report->bad_pages.empty() ? 0 : report->bad_pages.front().value(),
+            report->sum_matches ? "" : ", and checksums that do not add up to the position");
   damaged_(name, *report);
 }
 

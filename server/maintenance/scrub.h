@@ -1,5 +1,4 @@
-// The background scrub: reads every page of every database now and then, slowly, and compares it with its
-// checksum (I3).
+// The background scrub: periodically compares every page with its checksum (I3), at a limited rate.
 #pragma once
 
 #include <cstdint>
@@ -17,28 +16,28 @@
 namespace sluice::server {
 
 struct ScrubOptions {
-  std::int64_t interval_ms = 0;  ///< from the end of one scrub of all databases to the next; <= 0: never
-  std::uint64_t bytes_per_second = 0;  ///< 0: as fast as it goes
+  std::int64_t interval_ms = 0;        ///< pause between passes over all databases; <= 0: disabled
+  std::uint64_t bytes_per_second = 0;  ///< 0: no limit
 };
 
-/// Of one database, since the node started.
+/// Scrub results of one database since the node started.
 struct ScrubStatus {
-  std::int64_t ended_ms = 0;    ///< of the last, wall clock
-  std::uint32_t pages = 0;      ///< read by it
-  std::uint64_t bad_pages = 0;  ///< found by it
-  std::uint64_t bad_total = 0;  ///< found by all
+  std::int64_t ended_ms = 0;    ///< wall-clock time at which the last scrub ended
+  std::uint32_t pages = 0;      ///< read by the last scrub
+  std::uint64_t bad_pages = 0;  ///< found by the last scrub
+  std::uint64_t bad_total = 0;  ///< found by all scrubs
 };
 
-/// Thread-safe. One thread, with the scheduling of any other: it holds the commit lock while it reads a few
-/// pages, and a thread that gets no CPU or disk then would hold up writers. What keeps it in the background
-/// is its pace, and that pages are brought into the page cache before the lock is taken.
+/// Thread-safe. The scrub thread runs at normal priority because it holds the commit lock while reading a
+/// batch, and starving it would block writers. It limits its impact by pacing itself and by prefetching each
+/// batch before taking the lock.
 class Scrubber {
  public:
   /// Called for a database with damaged pages, on the scrubber's thread.
   using Damaged = std::function<void(const std::string& name, const VerifyReport& report)>;
 
   ~Scrubber() { stop(); }
-  /// `store` outlives stop().
+  /// `store` must stay valid until stop() returns.
   void start(storage::Store& store, const ScrubOptions& options, Damaged damaged);
   void stop() EXCLUDES(mutex_);
   std::map<std::string, ScrubStatus> status() const EXCLUDES(mutex_);

@@ -1,4 +1,4 @@
-// A file in the node's own temporary directory that disappears with its owner.
+// A temporary file that its destructor deletes.
 #pragma once
 
 #include <string>
@@ -11,7 +11,7 @@ namespace sluice::server {
 
 class TempFile {
  public:
-  /// DIR/PREFIXxxxxxx, mode 0600.
+  /// Creates DIR/PREFIXxxxxxx with mode 0600.
   static Result<TempFile> create(const std::string& dir, const std::string& prefix);
   ~TempFile();
   TempFile(TempFile&& other) noexcept;
@@ -20,7 +20,7 @@ class TempFile {
   const std::string& path() const { return path_; }
   int fd() const { return fd_.get(); }
   Result<void> write_at(std::uint64_t offset, ByteView data);
-  /// All of `out`, or an error.
+  /// Fills `out`. A short read returns Errc::corrupt.
   Result<void> read_at(std::uint64_t offset, ByteSpan out) const;
   Result<std::uint64_t> size() const;
   Result<void> truncate(std::uint64_t size);

@@ -12,7 +12,7 @@ namespace {
 constexpr auto kBusyPause = std::chrono::milliseconds(20);
 constexpr auto kBusyDeadline = std::chrono::seconds(60);
 constexpr std::size_t kMostKept = 65536;
-constexpr std::size_t kMostListed = 100;  // in the answer
+constexpr std::size_t kMostListed = 100;  // in the JSON report
 
 class Verifier {
  public:
@@ -37,8 +37,8 @@ class Verifier {
   }
 
  private:
-  // One batch; false at the end. The position may move between batches: each page is compared with its
-  // checksum of that moment.
+  // Verifies one batch; returns false after the last. The position may advance between batches, so each page
+  // is compared with its current checksum.
   Result<bool> read_batch() NO_THREAD_SAFETY_ANALYSIS {
     MutexLock lock(database_.commit_mutex());
     const std::uint32_t page_size = database_.page_size();
@@ -57,7 +57,7 @@ class Verifier {
       const Pgno pgno(next_);
       if (pgno == lock_page(page_size)) continue;
       const Result<void> read = source->read_page(pgno, buffer_);
-      // Sources may compare themselves.
+      // Some page sources verify the checksum themselves.
       const bool corrupt = read.has_error() && read.error().code == Errc::corrupt;
       if (read.has_error() && !corrupt) return read.error();
       const Checksum known = database_.checksums().get(pgno);
@@ -74,7 +74,7 @@ class Verifier {
     return next_ <= count;
   }
 
-  // The recorded checksums must add up to the position's.
+  // The recorded page checksums must combine to the position's checksum.
   Result<void> compare_sum() NO_THREAD_SAFETY_ANALYSIS {
     MutexLock lock(database_.commit_mutex());
     report_.pos = database_.pos();

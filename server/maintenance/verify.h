@@ -1,4 +1,4 @@
-// Scrub: reads every page of a database and compares it with what replication believes it is (I3).
+// Compares every page of a database with its recorded checksum (I3).
 #pragma once
 
 #include <functional>
@@ -10,25 +10,25 @@
 namespace sluice::server {
 
 struct VerifyReport {
-  Pos pos;                      ///< position the final sum was compared at
-  std::uint32_t pages = 0;      ///< read
+  Pos pos;                      ///< position at which the database checksum was compared
+  std::uint32_t pages = 0;      ///< number of pages read
   std::vector<Pgno> bad_pages;  ///< content differs from the recorded checksum (at most 65536 are listed)
   std::uint64_t bad_count = 0;
   std::uint64_t unknown = 0;   ///< pages whose checksum was not on record and was computed now
   bool sum_matches = false;    ///< XOR of all page checksums equals pos.checksum
-  std::uint64_t repaired = 0;  ///< pages that were damaged before, and are as they should be now
-  std::string integrity;       ///< PRAGMA integrity_check: "ok", findings, or empty (not asked for)
+  std::uint64_t repaired = 0;  ///< number of damaged pages that were repaired
+  std::string integrity;       ///< PRAGMA integrity_check: "ok", findings, or empty (not requested)
   bool ok() const { return bad_count == 0 && sum_matches && (integrity.empty() || integrity == "ok"); }
 };
 
 struct VerifyOptions {
   std::function<bool()> cancelled;
-  std::uint32_t batch_pages = 64;  ///< read under one hold of the commit lock
-  /// Before each batch, without a lock: may wait. The pages from `first` on, of `page_size` bytes each.
+  std::uint32_t batch_pages = 64;  ///< pages read per acquisition of the commit lock
+  /// Called with no lock held before the batch that starts at page `first`. May block.
   std::function<void(Pgno first, std::uint32_t page_size)> before_batch;
 };
 
-/// Errc::cancelled, Errc::busy (a rollback transaction stayed open), Errc::unavailable, read errors.
+/// Blocks. Errors: cancelled, busy (a rollback-journal transaction stayed open), unavailable, I/O errors.
 Result<VerifyReport> verify_database(storage::Database& database, const VerifyOptions& options);
 
 std::string verify_json(const std::string& name, const VerifyReport& report);

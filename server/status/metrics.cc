@@ -1,4 +1,4 @@
-// Prometheus metrics, made from a NodeStatus at each scrape: no counters of our own to keep.
+// Prometheus metrics, computed from a NodeStatus at each scrape.
 #include <dirent.h>
 #include <prometheus/metric_family.h>
 #include <prometheus/text_serializer.h>
@@ -60,37 +60,35 @@ double resident_bytes() {
 double open_descriptors() {
   DIR* dir = ::opendir("/proc/self/fd");
   if (dir == nullptr) return 0;
-  int count = -3;  // ".", ".." and this directory's own
+  int count = -3;  // exclude ".", ".." and the descriptor of `dir`
   while (::readdir(dir) != nullptr) ++count;
   ::closedir(dir);
   return count;
 }
 
 void add_resync(Families& m, const Labels& labels, const replication::ResyncProgress& p) {
-  m.gauge("sluice_resync_pages", "Pages of the resynchronisation under way that were sent or received.",
-          labels, static_cast<double>(p.pages));
-  m.gauge("sluice_resync_expected_pages", "Pages that it will have in all, about.", labels,
+  m.gauge("sluice_resync_pages", "Pages transferred by the current resynchronisation.", labels,
+          static_cast<double>(p.pages));
+  m.gauge("sluice_resync_expected_pages", "Estimated total pages of the current resynchronisation.", labels,
           static_cast<double>(p.expected));
-  m.gauge("sluice_resync_bytes", "Bytes of pages that it has had on the wire.", labels,
+  m.gauge("sluice_resync_bytes", "Page bytes transferred by the current resynchronisation.", labels,
           static_cast<double>(p.bytes));
 }
 
 void add_database(Families& m, const DatabaseStatus& d) {
   const Labels db = {{"db", clean_utf8(d.name)}};
-  m.counter("sluice_db_txid", "TXID of the database: change sets since it began.", db,
-            static_cast<double>(d.pos.txid.value()));
+  m.counter("sluice_db_txid", "Current TXID of the database.", db, static_cast<double>(d.pos.txid.value()));
   if (d.applied) {
     m.gauge("sluice_db_applied_txid", "TXID that readers on this replica see.", db,
             static_cast<double>(d.applied->txid.value()));
   }
   m.gauge("sluice_db_durable_txid", "TXID up to which the change log is on disk.", db,
           static_cast<double>(d.durable.value()));
-  m.gauge("sluice_db_stopped", "1: operations on the database fail until the node is restarted, see its log.",
-          db, d.fault.empty() ? 0 : 1);
-  m.gauge("sluice_db_waiting",
-          "1: a full disk keeps the database from being captured or applied; it is tried again.", db,
+  m.gauge("sluice_db_stopped", "1 if the database has failed and needs a node restart; see the log.", db,
+          d.fault.empty() ? 0 : 1);
+  m.gauge("sluice_db_waiting", "1 while capture or apply is waiting for free disk space.", db,
           d.waiting.empty() ? 0 : 1);
-  m.gauge("sluice_db_orphans", "Processes that used an earlier mount and were cut off.", db,
+  m.gauge("sluice_db_orphans", "Processes of an earlier mount that were fenced off.", db,
           static_cast<double>(d.orphans.size()));
   if (d.resync.phase != replication::ResyncProgress::Phase::none) add_resync(m, db, d.resync);
   if (d.scrub) {
@@ -135,18 +133,18 @@ void add_subscriber(Families& m, const replication::SubscriberStatus& s) {
   m.gauge("sluice_connected", "1 while this replica is connected to the primary.", {}, s.connected ? 1 : 0);
   m.gauge("sluice_synced", "1 once this replica has caught up since it connected.", {}, s.synced ? 1 : 0);
   if (s.lag_ms) {
-    m.gauge("sluice_lag_seconds", "Age of what is applied against the primary's newest.", {},
+    m.gauge("sluice_lag_seconds", "Time by which the applied changes trail the primary.", {},
             static_cast<double>(*s.lag_ms) / 1000);
   }
   m.counter("sluice_received_bytes_total", "Bytes received from the primary.", {},
             static_cast<double>(s.bytes_received));
   m.counter("sluice_sent_bytes_total", "Bytes sent to the primary.", {}, static_cast<double>(s.bytes_sent));
-  m.counter("sluice_resyncs_total", "Snapshots asked for because something did not fit.", {},
+  m.counter("sluice_resyncs_total", "Resynchronisations that this replica requested.", {},
             static_cast<double>(s.resyncs));
 }
 
 void add_election(Families& m, const cluster::ElectionStatus& e) {
-  m.gauge("sluice_election_state", "1 for what the node does about the lease now.",
+  m.gauge("sluice_election_state", "1 for the node's current election state.",
           {{"state", std::string(cluster::to_string(e.state))}}, 1);
   m.gauge("sluice_lease_store_ok", "0 if the last call to the lease store failed.", {},
           e.store_error.empty() ? 1 : 0);
@@ -156,14 +154,14 @@ void add_election(Families& m, const cluster::ElectionStatus& e) {
           static_cast<double>(std::count_if(e.members.begin(), e.members.end(),
                                             [](const auto& member) { return member.in_sync; })));
   if (e.lease_left)
-    m.gauge("sluice_lease_left_seconds", "Until this primary's lease ends, unless it is renewed.", {},
+    m.gauge("sluice_lease_left_seconds", "Time until this primary's lease expires unless renewed.", {},
             std::chrono::duration<double>(*e.lease_left).count());
   m.counter("sluice_elections_won_total", "Times that this node became the primary since it started.", {},
             static_cast<double>(e.elections_won));
   m.counter("sluice_leases_lost_total",
-            "Times that it had to stop writers because the lease was not renewed.", {},
+            "Times that this node stopped writers because its lease was not renewed.", {},
             static_cast<double>(e.leases_lost));
-  m.counter("sluice_handoffs_total", "Times that it handed over to another member.", {},
+  m.counter("sluice_handoffs_total", "Times that this node handed off the primary role.", {},
             static_cast<double>(e.handoffs));
 }
 
@@ -174,14 +172,13 @@ std::string metrics_text(const NodeStatus& s) {
   m.gauge("sluice_build_info", "Version of Sluice.", {{"version", SLUICE_VERSION}}, 1);
   m.gauge("sluice_is_primary", "1 on the primary.", {}, s.role == storage::Role::primary ? 1 : 0);
   m.gauge("sluice_ready", "1 when /v1/ready answers 200.", {}, s.ready() ? 1 : 0);
-  m.gauge("sluice_epoch", "Epoch of the primary's epoch.", {}, static_cast<double>(s.epoch.value()));
-  m.gauge("sluice_uptime_seconds", "Since the node started.", {}, static_cast<double>(s.uptime_ms) / 1000);
+  m.gauge("sluice_epoch", "Epoch of the primary.", {}, static_cast<double>(s.epoch.value()));
+  m.gauge("sluice_uptime_seconds", "Uptime of the node.", {}, static_cast<double>(s.uptime_ms) / 1000);
   m.gauge("sluice_db_count", "Databases with content.", {},
           static_cast<double>(std::count_if(s.databases.begin(), s.databases.end(),
                                             [](const auto& d) { return d.pages != 0; })));
   for (const DatabaseStatus& d : s.databases) add_database(m, d);
-  m.gauge("sluice_diverged",
-          "Times that a database here had transactions that the cluster has not; they are in lost+found.", {},
+  m.gauge("sluice_diverged", "Reports of diverged transactions in lost+found.", {},
           static_cast<double>(s.diverged.size()));
   if (s.election) add_election(m, *s.election);
   if (!s.sync.empty()) {
@@ -202,7 +199,7 @@ std::string metrics_text(const NodeStatus& s) {
               static_cast<double>(count));
   }
   for (const auto& [name, count] : s.capture) {
-    m.counter("sluice_capture_" + name + "_total", "Counted by capture: " + name + ".", {},
+    m.counter("sluice_capture_" + name + "_total", "Capture counter: " + name + ".", {},
               static_cast<double>(count));
   }
   m.gauge("process_resident_memory_bytes", "Resident memory of the daemon.", {}, resident_bytes());

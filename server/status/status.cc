@@ -25,7 +25,7 @@ std::string journal_mode(FileSystem& fs, const std::string& path) {
   return parsed->is_wal() ? "wal" : "rollback";
 }
 
-// A name that cannot stand in JSON is shown as well as can be, and again as it stands in an address.
+// A name that is not valid UTF-8 is sanitised, and also given exactly in percent-encoded form.
 void put_name(json::object& o, const std::string& name) {
   o["name"] = clean_utf8(name);
   if (!is_utf8(name)) o["name_encoded"] = percent_encode(name);
@@ -215,7 +215,7 @@ std::string status_json(const NodeStatus& s) {
   json::array diverged;
   for (const auto& d : s.diverged) diverged.push_back(json::parse(storage::diverged_json(d)));
   if (!diverged.empty()) out["diverged"] = std::move(diverged);
-  out["replicas"] = std::move(replicas);  // a replica can have some, too
+  out["replicas"] = std::move(replicas);  // a replica can have cascading replicas
   if (s.role == storage::Role::replica) {
     json::object primary{{"url", s.primary_url}, {"hostname", clean_utf8(s.primary_hostname)}};
     if (s.subscriber) {

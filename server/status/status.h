@@ -1,4 +1,4 @@
-// What a node says of itself: one snapshot that /v1/status, /metrics and `sluice status` are made of.
+// The snapshot of node state behind /v1/status, /metrics and `sluice status`.
 #pragma once
 
 #include <cstdint>
@@ -20,8 +20,8 @@ namespace sluice::server {
 
 struct DatabaseStatus {
   std::string name;
-  Pos pos;                     ///< of the log; on a replica what was received
-  std::optional<Pos> applied;  ///< replica: what readers see
+  Pos pos;                     ///< end of the change log; on a replica, the last position received
+  std::optional<Pos> applied;  ///< replica: the position visible to readers
   std::uint32_t page_size = 0;
   std::uint32_t pages = 0;
   std::string journal_mode;  ///< "wal", "rollback"; "unknown" when the file cannot be read
@@ -32,7 +32,7 @@ struct DatabaseStatus {
   std::string fault;                     ///< storage::Database::fault
   std::string waiting;                   ///< storage::Database::waiting
   std::string warning;                   ///< storage::Database::warning
-  unsigned members_needed = 1;           ///< primary: before a commit counts
+  unsigned members_needed = 1;           ///< primary: copies required for a commit
   std::vector<fuse::Holder> orphans;     ///< fenced off since this node started (fuse/orphans/orphan_fence.h)
   replication::ResyncProgress resync{};  ///< replica
   std::optional<ScrubStatus> scrub;      ///< of the last scrub since the node started
@@ -43,7 +43,7 @@ struct NodeStatus {
   storage::Role role = storage::Role::primary;
   NodeId node_id;
   std::string hostname;
-  std::string primary_hostname;  ///< replica: as far as known
+  std::string primary_hostname;  ///< replica: empty if unknown
   std::string primary_url;       ///< replica
   std::string advertise_url;
   Epoch epoch;
@@ -59,35 +59,35 @@ struct NodeStatus {
   std::vector<replication::ReplicaStatus> replicas;         ///< primary
   std::optional<replication::SubscriberStatus> subscriber;  ///< replica
   std::string sync;                                         ///< primary: SyncPolicy::mode
-  std::uint64_t waiting_commits = 0;                        ///< primary: for acknowledgements
+  std::uint64_t waiting_commits = 0;                        ///< primary: awaiting acknowledgements
   std::uint64_t refused_commits = 0;                        ///< since the node started
   std::map<std::string, std::uint64_t> fuse_requests;       ///< by opcode
-  std::vector<storage::Diverged> diverged;                  ///< what only this node had, in lost+found
+  std::vector<storage::Diverged> diverged;                  ///< reports in lost+found
   std::map<std::string, std::uint64_t> capture;             ///< primary: fuse/capture/counters.h, by name
 
   bool ready() const {
     return role == storage::Role::primary || (subscriber && subscriber->connected && subscriber->synced);
   }
-  /// nullptr: none of that name.
+  /// Returns nullptr if there is no such database.
   const DatabaseStatus* find(std::string_view name) const;
   DatabaseStatus* find(std::string_view name);
-  /// Why not ready; empty if ready.
+  /// Returns an empty string if the node is ready.
   std::string not_ready_reason() const;
 };
 
-/// Everything about one database but `applied`. `backing_path`: of the file, for the journal mode.
+/// Fills the fields that do not depend on the role. Reads the journal mode from the file at `backing_path`.
 DatabaseStatus database_status(storage::Database& database, const std::string& backing_path);
 
-/// Store::damaged(): they are there, and stopped.
+/// Adds the databases of Store::damaged() as stopped.
 void add_unserved(NodeStatus& status, const std::map<std::string, Error>& damaged);
 
-/// What is in lost+found; what cannot be read there is logged.
+/// Adds the reports in lost+found. Logs read errors.
 void add_diverged(NodeStatus& status, storage::Store& store);
 
 std::string status_json(const NodeStatus& status);
-/// The Prometheus text format.
+/// Renders the Prometheus text format.
 std::string metrics_text(const NodeStatus& status);
-/// The table of `sluice status` from the JSON of /v1/status. Errc::protocol: not such a JSON.
+/// Renders the JSON of /v1/status for `sluice status`. Returns Errc::protocol if it is malformed.
 Result<std::string> status_table(const std::string& json);
 
 }  // namespace sluice::server

@@ -83,7 +83,7 @@ std::string scrub_line(const json::object& database) {
                      text(database, "name"), text(v->as_object(), "bad_pages"), text(database, "name"));
 }
 
-/// Empty if nothing was lost.
+/// Returns an empty string if there are no diverged transactions.
 std::string diverged_lines(const json::object& status) {
   const json::value* v = status.if_contains("diverged");
   if (v == nullptr) return {};
@@ -120,8 +120,8 @@ std::string render(const json::object& status) {
   if (const json::value* primary = status.if_contains("primary")) out += primary_line(primary->as_object());
   if (const json::value* sync = status.if_contains("sync")) {
     const json::object& o = sync->as_object();
-    out += fmt::format("sync      {}, {} commits wait, {} were refused\n", text(o, "mode"),
-                       text(o, "waiting"), text(o, "refused"));
+    out += fmt::format("sync      {}, {} commits waiting, {} refused\n", text(o, "mode"), text(o, "waiting"),
+                       text(o, "refused"));
   }
   Table databases({"DATABASE", "TXID", "CHECKSUM", "SIZE", "PAGE", "JOURNAL", "LOG"});
   for (const json::value& v : status.at("databases").as_array()) {
@@ -137,20 +137,19 @@ std::string render(const json::object& status) {
   for (const json::value& v : status.at("databases").as_array()) {
     const json::object& d = v.as_object();
     if (d.contains("fault"))
-      out += fmt::format("\n{} is STOPPED: {}; restart the node after the cause is gone\n", text(d, "name"),
+      out += fmt::format("\n{} is STOPPED: {}; fix the cause, then restart the node\n", text(d, "name"),
                          text(d, "fault"));
     if (d.contains("waiting"))
-      out +=
-          fmt::format("\n{} is WAITING for space on the disk: {}; it goes on by itself when there is some\n",
-                      text(d, "name"), text(d, "waiting"));
+      out += fmt::format("\n{} is WAITING for space on the disk: {}; it resumes when space is freed\n",
+                         text(d, "name"), text(d, "waiting"));
     if (d.contains("warning")) out += fmt::format("\n{}: warning: {}\n", text(d, "name"), text(d, "warning"));
     if (const json::value* orphans = d.if_contains("orphans")) {
       std::string processes;
       for (const json::value& o : orphans->as_array())
         processes += fmt::format("{}{} ({})", processes.empty() ? "" : ", ", text(o.as_object(), "pid"),
                                  text(o.as_object(), "command"));
-      out += fmt::format("\n{}: cut off since the last start, must connect again: {}\n", text(d, "name"),
-                         processes.empty() ? "a process that cannot be seen from here" : processes);
+      out += fmt::format("\n{}: processes fenced off at startup must reconnect: {}\n", text(d, "name"),
+                         processes.empty() ? "an unidentified process" : processes);
     }
     out += resync_line(d, "") + scrub_line(d);
   }
@@ -182,7 +181,7 @@ Result<std::string> status_table(const std::string& text) {
   try {
     return render(json::parse(text).as_object());
   } catch (const std::exception& e) {
-    return make_error(Errc::protocol, std::string("the node's status is not understood: ") + e.what());
+    return make_error(Errc::protocol, std::string("cannot parse the node's status: ") + e.what());
   }
 }
 

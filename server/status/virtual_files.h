@@ -17,7 +17,7 @@ class NodeFiles final : public fuse::VirtualFiles {
     std::function<std::string()> primary_host;
     /// Milliseconds; nullopt: never synchronised. 0 on the primary.
     std::function<std::optional<std::int64_t>()> lag_ms;
-    /// Position of a database that has content, after capturing what is committed.
+    /// Position of a database after capturing pending commits; nullopt if it has no content.
     std::function<std::optional<Pos>(const std::string&)> position;
   };
   explicit NodeFiles(Sources sources) : sources_(std::move(sources)) {}

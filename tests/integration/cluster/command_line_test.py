@@ -108,7 +108,7 @@ class ImportExport(ClusterCase):
             file.write(image[:-5000])
         with open(damaged, "wb") as file:
             file.write(image[:8192] + b"\xff" * 4096 + image[12288:])
-        for path, words in ((self.file("text.db", "hello " * 1000), "not a SQLite database"), (cut, "cut off"),
+        for path, words in ((self.file("text.db", "hello " * 1000), "not a SQLite database"), (cut, "truncated"),
                             (damaged, "damaged"), (self.file("empty.db"), "empty")):
             _, err = self.sluice("import", "--url", primary.url, path, code=1)
             self.assertIn(words, err)
