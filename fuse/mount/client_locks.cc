@@ -21,9 +21,8 @@ std::uint64_t ClientLocks::shown_inode(std::uint64_t inode) const {
 }
 
 Result<UniqueFd> ClientLocks::open(const std::string& path, int flags, unsigned mode) {
-  // The root is opened for each call and checked: a descriptor kept open would make the mount busy for ever,
-  // and without the check a mount that somebody took away would have us create files in the directory below
-  // it.
+  // Open the root for each call, because a cached descriptor would keep the mount busy. Check the device so
+  // that files are never created in the underlying directory after an external unmount.
   UniqueFd root(::open(mountpoint_.c_str(), O_PATH | O_DIRECTORY | O_CLOEXEC));
   if (!root) return errno_error("open mount point " + mountpoint_, errno);
   struct stat st {};
@@ -53,19 +52,19 @@ void ClientLocks::invalidate(const std::string& path, std::uint64_t offset, std:
   if (const auto node = nodes_.find_path(path)) invalidator_.inode(*node, offset, length);
 }
 
-// As an UNLINK or RENAME through the mount would (Operations::unlink_now, rename_now). Without a name the
-// file would end with this process, and the next one could give its inode number to a new file: the kernel
-// would show that one's readers the old pages.
+// Keeps an open file under a hidden name, as UNLINK and RENAME through the mount do. Otherwise the file would
+// vanish with this process, the next process could reuse its inode number, and the kernel would serve the old
+// pages to readers of the new file.
 Result<void> ClientLocks::displace(const std::string& path, FunctionRef<Result<void>()> change) {
   const auto id = hidden_ != nullptr ? nodes_.find_path(path) : std::nullopt;
   if (!id) return change();
-  MutexLock lock(nodes_.open_mutex(*id));  // nobody opens it between the look and the change
+  MutexLock lock(nodes_.open_mutex(*id));  // blocks opens between the check and the change
   const auto node = nodes_.find(*id);
   struct stat st {};
   const bool keep = node && node->opens > 0 && tree_.stat(path, st) == 0 && st.st_ino == node->backing_ino;
   if (!keep) return change();
   if (const int err = hidden_->link_into_quarantine(tree_, path, *id); err != 0)
-    return errno_error("keep " + path + " for those who have it open", err);
+    return errno_error("preserve " + path + " for its open handles", err);
   Result<void> changed = change();
   if (changed.has_error()) {
     hidden_->remove(*id);

@@ -1,5 +1,4 @@
-// The node's own way through its mount: it opens files there like any client, so that the locks it takes meet
-// SQLite's.
+// The node's access to its own mount. It opens files like a client, so its locks conflict with SQLite's.
 #pragma once
 
 #include <string>
@@ -14,7 +13,7 @@
 
 namespace sluice::fuse {
 
-/// Thread-safe. See storage::MountAccess for what each call promises.
+/// Thread-safe. See storage::MountAccess for the contract of each call.
 class ClientLocks : public storage::MountAccess {
  public:
   /// `hidden`: nullptr without hot restart.
@@ -22,7 +21,7 @@ class ClientLocks : public storage::MountAccess {
               const restart::HiddenFiles* hidden)
       : tree_(tree), nodes_(nodes), invalidator_(invalidator), own_threads_(own_threads), hidden_(hidden) {}
 
-  /// Where the mount is and which path (native or plain) it took, once it serves.
+  /// Sets the mount's location and I/O path. Call before opening files through it.
   void set_mount(std::string mountpoint, dev_t device, IoPath path);
   void set_descriptors(DescriptorStore* descriptors) { descriptors_ = descriptors; }
 

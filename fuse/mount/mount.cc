@@ -30,16 +30,16 @@ namespace sluice::fuse {
 namespace {
 
 constexpr int kInitDeadline_ms = 10'000;
-constexpr int kBusyRetry_ms = 50;  // nothing announces that the last client has left
+constexpr int kBusyRetry_ms = 50;  // there is no notification when the last client leaves
 constexpr int kBusyReport_ms = 2'000;
-constexpr int kEndDeadline_ms = 2'000;  // workers' last requests
+constexpr int kEndDeadline_ms = 2'000;  // for the workers to finish their requests
 constexpr auto kStable = std::chrono::seconds(10);
 
-/// What outlives the process.
+/// The resources that survive a hot restart.
 struct HotRestart {
   std::unique_ptr<restart::State> state;
   std::optional<restart::HiddenFiles> hidden;
-  UniqueFd device;  ///< of the process before; empty: to be mounted
+  UniqueFd device;  ///< the previous process's connection; empty for a new mount
 
   bool taken_over() const { return state && state->taken_over(); }
   static Result<HotRestart> prepare(const MountOptions& options);
@@ -61,7 +61,7 @@ Result<HotRestart> HotRestart::prepare(const MountOptions& options) {
 }
 
 constexpr auto kOrphansForget =
-    std::chrono::milliseconds(static_cast<int>(kDatabaseTimeout_s * 1000) + 10);  // and a tick
+    std::chrono::milliseconds(static_cast<int>(kDatabaseTimeout_s * 1000) + 10);  // plus one kernel tick
 
 class MountImpl final : public Mount {
  public:
@@ -123,15 +123,15 @@ class MountImpl final : public Mount {
   Operations operations_;
   ClientLocks access_;
   std::unique_ptr<Session> session_;
-  DescriptorStore* descriptors_ = nullptr;  ///< that keeps the connection
-  std::uint64_t taken_ = 0;                 ///< requests, at the last beat
+  DescriptorStore* descriptors_ = nullptr;  ///< the store that holds the connection
+  std::uint64_t taken_ = 0;                 ///< request count at the last beat()
   std::chrono::steady_clock::time_point serving_since_{};
   std::string mountpoint_;
   dev_t device_ = 0;
   IoPath io_ = IoPath::native;
   std::atomic<bool> stopping_{false};
   Mutex stop_mutex_;
-  CondVar never_;  // nobody notifies it: waits that end by their deadline
+  CondVar never_;  // never notified; used for timed waits
   bool mounted_ GUARDED_BY(stop_mutex_) = false;
 };
 
@@ -173,14 +173,13 @@ Result<void> MountImpl::serve(const MountOptions& options, std::string mountpoin
   TRY(session_->start(kInitDeadline_ms));
   auto path = choose_path(options.io, device_fd);
   io_ = path ? *path : IoPath::plain;
-  operations_.set_io_path(
-      io_);  // also on an error: who waits for it goes on, and meets the end of the connection
+  operations_.set_io_path(io_);  // even on error, to unblock requests that wait for the path
   if (!path) return std::move(path).error();
   access_.set_mount(mountpoint_, device_, io_);
   return hot_restart_.state ? keep(options, device_fd) : boost::system::in_place_value;
 }
 
-/// Serves what the process before served, on the path it took.
+/// Resumes serving after a hot restart, on the previous process's I/O path.
 Result<void> MountImpl::go_on(const MountOptions& options) {
   io_ = hot_restart_.state->header().plain != 0 ? IoPath::plain : IoPath::native;
   operations_.set_io_path(io_);
@@ -190,10 +189,10 @@ Result<void> MountImpl::go_on(const MountOptions& options) {
   if (options.before_serving) TRY(options.before_serving(access_));
   invalidator_.start(session_->handle());
   TRY(session_->start(kInitDeadline_ms));
-  invalidator_.post(kRootNode);  // its listing may have changed in between
+  invalidator_.post(kRootNode);  // the listing may have changed during the restart
   serving_since_ = std::chrono::steady_clock::now();
   MutexLock lock(stop_mutex_);
-  mounted_ = true;  // until here a failure leaves it to the next process
+  mounted_ = true;  // an earlier failure leaves the mount to the next process
   return boost::system::in_place_value;
 }
 
@@ -205,7 +204,7 @@ Result<UniqueFd> MountImpl::open_device(const MountOptions& options) {
       return make_error(Errc::unavailable, "mount point " + mountpoint_ + " was unmounted");
     return std::move(hot_restart_.device);
   }
-  // I9: by then nothing that the kernel remembers of a database of an earlier mount is valid any more.
+  // I9: wait until the kernel's cached data about the databases of an earlier mount has expired.
   std::this_thread::sleep_until(options.alone_since + kOrphansForget);
   TRY_ASSIGN(UniqueFd device, mount_fuse(mountpoint_, options.allow_other));
   {
@@ -216,7 +215,7 @@ Result<UniqueFd> MountImpl::open_device(const MountOptions& options) {
   return device;
 }
 
-/// The nodes and open files of the process before.
+/// Restores the previous process's nodes and open files.
 Result<void> MountImpl::restore(int device_fd) {
   std::unordered_map<std::uint64_t, unsigned> opens;
   for (const OpenFile& file : handles_.list()) ++opens[file.node.value()];
@@ -234,14 +233,14 @@ Result<void> MountImpl::restore(int device_fd) {
   return boost::system::in_place_value;
 }
 
-/// From here on the connection outlives this process.
+/// Stores the connection so that it outlives this process.
 Result<void> MountImpl::keep(const MountOptions& options, int device_fd) {
   hot_restart_.state->header().device = device_;
   hot_restart_.state->header().plain = io_ == IoPath::plain ? 1 : 0;
   if (!session_->can_resend()) {
     LOG_WARN(
-        "no hot restart on a kernel that cannot send unanswered requests again (Linux 6.9 can): a crash of "
-        "the node ends the mount");
+        "no hot restart: this kernel cannot resend FUSE requests (Linux 6.9 or later is required), so a "
+        "crash of the node ends the mount");
     return boost::system::in_place_value;
   }
   TRY(options.descriptors->keep(kHotRestartStateName, hot_restart_.state->fd()));
@@ -252,14 +251,14 @@ Result<void> MountImpl::keep(const MountOptions& options, int device_fd) {
 
 MountImpl::~MountImpl() {
   if (auto stopped = stop(0); !stopped) LOG_ERROR("{}", stopped.error().to_string());
-  invalidator_.stop();  // it uses the session, also of a hot restart that failed
+  invalidator_.stop();  // it uses the session, even after a failed hot restart
 }
 
 Result<void> MountImpl::unmount_patiently(int wait_ms) {
   const auto start = std::chrono::steady_clock::now();
   const auto deadline = start + std::chrono::milliseconds(wait_ms);
   auto next_report =
-      start + std::chrono::milliseconds(2 * kBusyRetry_ms);  // closing a file can outlast close()
+      start + std::chrono::milliseconds(2 * kBusyRetry_ms);  // RELEASE can arrive after close() returns
   for (;;) {
     auto done = unmount(mountpoint_, device_, false);
     if (done || done.error().code != Errc::busy) return done;
@@ -277,7 +276,7 @@ Result<void> MountImpl::unmount_patiently(int wait_ms) {
 void MountImpl::end_session() {
   if (!session_) return;
   if (!session_->wait_ended(kEndDeadline_ms)) {
-    // Detached with files open, or alive in another mount namespace: cut it off.
+    // The mount was detached with files open, or still exists in another mount namespace.
     if (!abort_connection(device_))
       LOG_WARN("the FUSE connection could not be aborted; waiting until its last file is closed");
     while (!session_->wait_ended(kBusyReport_ms)) LOG_WARN("waiting for the mount's worker threads to end");
@@ -290,7 +289,7 @@ Result<void> MountImpl::stop(int wait_ms) {
   stopping_.store(true);
   MutexLock lock(stop_mutex_);
   if (!std::exchange(mounted_, false)) return boost::system::in_place_value;
-  // Should we be killed from here on, the mount goes.
+  // From here on, killing the process ends the mount instead of causing a hot restart.
   if (descriptors_ != nullptr)
     for (const char* name : {kConnectionName, kHotRestartStateName}) descriptors_->drop(name);
   auto unmounted = unmount_patiently(wait_ms);
@@ -317,7 +316,7 @@ void MountImpl::beat() {
   pollfd device{fuse_session_fd(session_->handle()), POLLIN, 0};
   const bool waiting = ::poll(&device, 1, 0) > 0 && (device.revents & POLLIN) != 0;
   if (!waiting || taken != taken_) hot_restart_.state->header().beats.fetch_add(1, std::memory_order_relaxed);
-  // The node is ready. After a crash that proves little: the same request may come again.
+  // After a crash, count the restart as successful only after kStable: the fatal request may recur.
   if (!hot_restart_.state->after_crash() || std::chrono::steady_clock::now() - serving_since_ > kStable)
     hot_restart_.state->header().attempts = 0;
   taken_ = taken;
@@ -332,14 +331,13 @@ void MountImpl::on_session_end(std::function<void()> callback) {
 void MountImpl::exchange_observer(Observer& next) {
   observers_.exchange(next);
   operations_.announce_opens();
-  // What the kernel remembers of their sizes may not be true any more from now on
-  // (Observer::changes_side_files).
+  // Cached sizes may become stale under the new observer (Observer::changes_side_files).
   for (const NodeId node : nodes_.side_files()) invalidator_.attributes(node);
 }
 
 void MountImpl::invalidate_virtual(const std::string& path) {
   if (const auto node = nodes_.find_path(path)) invalidator_.post(*node);
-  // .primary comes and goes, and the listing shows it.
+  // .primary appears in and disappears from the root listing.
   if (path == kPrimaryName) invalidator_.post(kRootNode);
 }
 
@@ -383,7 +381,7 @@ Result<std::unique_ptr<Mount>> Mount::start(const MountOptions& options, Observe
                                             VirtualFiles& virtual_files, ThreadPool& pool) {
   TRY_ASSIGN(BackingTree tree, BackingTree::open(options.backing_dir));
   TRY_ASSIGN(HotRestart hot_restart, HotRestart::prepare(options));
-  // At a hot restart what is mounted there is ours.
+  // After a hot restart the existing mount is this node's own.
   auto mountpoint = hot_restart.taken_over() ? resolve_mount_point(options.mountpoint)
                                              : check_mount_point(options.mountpoint, tree.directory());
   if (!mountpoint) return std::move(mountpoint).error();

@@ -1,5 +1,5 @@
-// The mount: FUSE session, worker threads, inode table, passthrough, kernel invalidation, and the node's own
-// way through it (MountAccess). DESIGN §2; facts on passthrough and locks stand in docs/ARCHITECTURE.md.
+// The mount: FUSE session, worker threads, inode table, passthrough, cache invalidation, and the node's own
+// access (MountAccess). See docs/internals/architecture.md for passthrough and locking.
 #pragma once
 
 #include <chrono>
@@ -26,32 +26,30 @@ struct MountOptions {
   std::string backing_dir;
   bool allow_other = false;
   IoPath io = IoPath::native;
-  unsigned threads = 16;  ///< most FUSE workers
-  /// Hot restart: where the connection and what goes with it outlive this process, and where start() looks
-  /// for those of the process before. nullptr: the mount ends with the process.
+  unsigned threads = 16;  ///< maximum number of FUSE workers
+  /// Keeps the connection and its state across a hot restart; start() resumes any that it finds there. If
+  /// nullptr, the mount ends with the process.
   DescriptorStore* descriptors = nullptr;
-  /// With hot restart, just before requests are served: they may come from clients that have been connected
-  /// all the time.
+  /// Called after a hot restart, just before serving requests from the clients that stayed connected.
   std::function<Result<void>(storage::MountAccess&)> before_serving;
-  /// Since when no other process has served `backing_dir`.
+  /// The time since which no other process has served `backing_dir`.
   std::chrono::steady_clock::time_point alone_since{};
-  /// Who serves the databases may change between writing their -wal beside the mount (a replica) and through
-  /// it (a primary whose commits wait): where a -wal is not passthrough the kernel keeps none of its pages.
+  /// Disables the page cache for -wal files without passthrough. Needed if the node can alternate between
+  /// writing WALs directly (as a replica) and through the mount (as a primary with quorum commits).
   bool direct_wal = false;
-  bool hold_back_writers = false;  ///< as after that function, from the first request on
-  std::string hidden_dir;  ///< with hot restart: keeps files that were removed while open, on the backing
-                           ///< tree's file system
+  bool hold_back_writers = false;  ///< initial state of Mount::hold_back_writers()
+  /// With hot restart, holds files unlinked while open. Must be on the same file system as `backing_dir`.
+  std::string hidden_dir;
 };
 
-/// For who watches a process that serves a mount with hot restart: the part of the state that concerns it.
+/// The supervisor's view of the hot restart state: the serving process's heartbeat and crash flag.
 class MountPulse {
  public:
-  /// Of the state kept as kHotRestartStateName.
+  /// Maps the state stored as kHotRestartStateName.
   static Result<MountPulse> open(int state_fd);
-  /// Grows while the process serves.
+  /// Increases while the process is serving requests.
   std::uint64_t beats() const;
-  /// The process crashed, or is killed because it hangs: the next one must beware of the requests that were
-  /// being served.
+  /// Tells the next process that this one crashed or hung, possibly because of a request in flight.
   void suspect();
 
  private:
@@ -59,7 +57,7 @@ class MountPulse {
   Mapping memory_;
 };
 
-/// Names in MountOptions::descriptors: the connection, and what is known of it.
+/// Names of the FUSE connection and its state in MountOptions::descriptors.
 inline constexpr const char* kConnectionName = "fuse";
 inline constexpr const char* kHotRestartStateName = "hot-restart-state";
 
@@ -67,57 +65,55 @@ inline constexpr const char* kHotRestartStateName = "hot-restart-state";
 class Mount {
  public:
   /// Mounts and starts serving. Errc::unsupported: no /dev/fuse, no CAP_SYS_ADMIN, no passthrough for
-  /// IoPath::native (the message says which and what to do); Errc::invalid_argument: mount point missing, not
+  /// IoPath::native (the message gives cause and remedy); Errc::invalid_argument: mount point missing, not
   /// empty, inside the data directory, already a mount. `observer` and `virtual_files` must outlive the
   /// Mount. `pool` runs parked operations.
   static Result<std::unique_ptr<Mount>> start(const MountOptions& options, Observer& observer,
                                               VirtualFiles& virtual_files, ThreadPool& pool);
   virtual ~Mount() = default;
 
-  /// Will start() take over from a process before?
+  /// True if start() will resume a previous process's mount.
   static bool takes_over(const DescriptorStore* descriptors);
-  /// Could this program take over a connection whose state is in `state_fd`? Errc::unsupported says why not.
+  /// Returns Errc::unsupported, with the reason, if this program cannot resume the state in `state_fd`.
   static Result<void> check_hot_restart(int state_fd);
-  /// So many processes in a row have tried to, and did not come to serve, or crashed soon after.
+  /// Returns the number of consecutive hot restarts that failed before serving or crashed soon after.
   static unsigned failed_hot_restarts(int state_fd);
-  /// Takes away what a node that died left mounted there, with the files it keeps open. Call it before
-  /// looking for processes that still use the data directory; start() does it, too.
+  /// Detaches a dead node's mount, which holds backing files open. Call before searching for orphans; start()
+  /// also calls it.
   static Result<void> clear_mount_point(const std::string& mountpoint);
 
   virtual storage::MountAccess& access() = 0;
-  /// native or plain.
+  /// Never returns IoPath::automatic.
   virtual IoPath io_path() const = 0;
-  /// With hot restart: the state, for check_hot_restart() and MountPulse; else -1.
+  /// The state descriptor for check_hot_restart() and MountPulse, or -1 without hot restart.
   virtual int hot_restart_state() const = 0;
 
-  /// Unmounts. While clients have files open the mount point is busy: waits up to `wait_ms` (logging who),
-  /// then detaches it (MNT_DETACH) and answers what still comes with ENODEV after stopping. Idempotent.
+  /// Unmounts. If clients have files open, logs them and waits up to `wait_ms`, then detaches the mount
+  /// (MNT_DETACH) and aborts the connection, which fails their further requests. Idempotent.
   virtual Result<void> stop(int wait_ms) = 0;
-  /// The switch that aborts the mount's connection from outside, see server/process/connection_watch.h.
+  /// Opens the file through which another process can abort the connection (see ConnectionWatch).
   virtual Result<UniqueFd> open_abort_file() const = 0;
-  /// /dev/fuse once more: the connection lives as long as somebody has it.
+  /// Duplicates the /dev/fuse descriptor. The connection lives as long as any duplicate is open.
   virtual Result<UniqueFd> duplicate_connection() const = 0;
-  /// With hot restart: tells who watches that this process serves, unless requests wait and nobody takes one.
-  /// To be called about every second, from one thread.
+  /// Advances the heartbeat (MountPulse) unless requests are pending and none was read since the last call.
+  /// Call about once a second, from one thread.
   virtual void beat() = 0;
-  /// Called once, on a thread of the mount, when the session ended without stop(): somebody unmounted us.
+  /// Sets a callback that runs once, on a mount thread, if the session ends without stop().
   virtual void on_session_end(std::function<void()> callback) = 0;
 
-  /// The node's role changes: file operations that begin from now on are asked of `next`, which is told what
-  /// is open. Returns when nothing needs the observer before any more. One call at a time; on no thread of
-  /// the mount or the pool.
+  /// Directs new operations to `next` and notifies it of the open files. Returns once the old observer is
+  /// unused. Calls must not overlap or come from a mount or pool thread.
   virtual void exchange_observer(Observer& next) = 0;
-  /// While true, who opens a database for writing waits (open(2) fails with EINTR, on which SQLite tries
-  /// again). Returns when who was on his way before has his file, or at the deadline.
+  /// While `hold` is true, opening a database for writing fails with EINTR, which SQLite retries. Returns
+  /// when the opens already in progress have finished, or at the deadline.
   virtual void hold_back_writers(bool hold, MonotonicTime deadline = MonotonicTime::max()) = 0;
-  /// Databases that clients have open, or a file that belongs to them.
+  /// Returns the databases whose main file or side files clients have open.
   virtual std::set<std::string> databases_in_use() const = 0;
-  /// From now on every WRITE to the -wal of `database` is a request, if the observer needs_wal_writes() of
-  /// it. Who reads it by passthrough goes on with an inode of his own. Errc::in_use: somebody could write
-  /// that way.
+  /// Turns every further write to the database's -wal into a FUSE request, if Observer::needs_wal_writes().
+  /// Existing passthrough readers keep a separate inode. Errc::in_use: a client has passthrough write access.
   virtual Result<void> see_wal_writes(const std::string& database) = 0;
 
-  /// Contents of .primary, .lag or X-pos changed: drop what the kernel has cached of it.
+  /// Drops the kernel's cache of .primary, .lag or X-pos after its content changed.
   virtual void invalidate_virtual(const std::string& path) = 0;
 
   /// FUSE requests served since start, by opcode name (for metrics, tests and the benchmark).

@@ -63,8 +63,7 @@ struct MountedHere {
   dev_t device = 0;
 };
 
-/// The topmost mount at exactly `path`, from mountinfo (asking the mount itself could hang); no type if there
-/// is none.
+/// Returns the topmost mount at `path` (empty type if none). Uses mountinfo because stat() could hang.
 MountedHere mounted_at(const std::string& path) {
   std::ifstream in("/proc/self/mountinfo");
   std::string line;
@@ -87,9 +86,8 @@ MountedHere mounted_at(const std::string& path) {
   return top;
 }
 
-/// A client of a dead node creates journals by their path, and if nothing is mounted there at that moment
-/// they land in the directory itself. They are nobody's, and lie under the next mount: what belongs to a
-/// database of this directory is not among them.
+/// True for a side file without a database. A client of a dead node creates journals by path, so they land in
+/// the underlying directory while nothing is mounted. The next mount can safely hide them.
 bool is_unlogged(const std::string& directory, std::string_view name) {
   const auto side = side_file(name);
   struct stat st {};
@@ -130,9 +128,9 @@ bool process_uses(const std::string& proc, const std::string& path, dev_t device
 
 }  // namespace
 
-// A node that was killed leaves its mount behind; nobody can do anything in it any more.
+// A killed node leaves an unusable mount behind.
 Result<void> detach_if_dead(const std::string& path) {
-  // stat(2) is answered from attributes that the kernel remembers; statfs(2) always asks.
+  // stat(2) may use cached attributes, but statfs(2) always sends a request.
   struct statfs answer {};
   if (::statfs(path.c_str(), &answer) == 0 || (errno != ENOTCONN && errno != ECONNABORTED))
     return boost::system::in_place_value;
@@ -160,7 +158,7 @@ Result<std::string> check_mount_point(const std::string& path, const std::string
   TRY_ASSIGN(std::string absolute, resolve_mount_point(path));
   if (is_inside(absolute, backing_dir) || is_inside(backing_dir, absolute))
     return bad_mount_point(path,
-                           fmt::format("it and the data directory's {} contain one another", backing_dir));
+                           fmt::format("overlaps the data directory ({}); choose another", backing_dir));
   if (mounted_at(absolute).type == kType)
     return bad_mount_point(path, "already a Sluice mount; stop that node first (or umount it)");
   TRY(check_empty(absolute));
@@ -195,13 +193,12 @@ Result<UniqueFd> mount_fuse(const std::string& path, bool allow_other) {
 
 Result<dev_t> device_of(const std::string& path) {
   const MountedHere here = mounted_at(path);
-  if (here.type != kType)
-    return make_error(Errc::internal, "mount point " + path + " does not show our mount");
+  if (here.type != kType) return make_error(Errc::internal, "mount point " + path + " is not a Sluice mount");
   return here.device;
 }
 
 Result<void> unmount(const std::string& path, dev_t device, bool detach) {
-  // Somebody may have unmounted it, or mounted something over it: only ever take away our own.
+  // The path may have been unmounted or mounted over. Never remove another mount.
   const MountedHere here = mounted_at(path);
   if (here.type != kType || here.device != device) return boost::system::in_place_value;
   if (::umount2(path.c_str(), UMOUNT_NOFOLLOW | (detach ? MNT_DETACH : 0)) == 0)
@@ -216,8 +213,7 @@ Result<UniqueFd> open_abort_file(dev_t device) {
   const std::string file = fmt::format("{}/abort", minor(device));
   UniqueFd found(::open(("/sys/fs/fuse/connections/" + file).c_str(), O_WRONLY | O_CLOEXEC));
   if (found) return found;
-  // Where fusectl is not mounted (containers), a private instance of it does: attached nowhere, gone with the
-  // descriptor.
+  // Containers often do not mount fusectl. Use a detached instance, which disappears with its descriptor.
   const UniqueFd context(::fsopen("fusectl", FSOPEN_CLOEXEC));
   if (!context || ::fsconfig(context.get(), FSCONFIG_CMD_CREATE, nullptr, nullptr, 0) != 0)
     return errno_error("open fusectl", errno);

@@ -1,4 +1,4 @@
-// The mount point: checking it, mounting, unmounting, and finding out who keeps it busy.
+// Checks, mounts and unmounts the mount point, and finds the processes that keep it busy.
 #pragma once
 
 #include <sys/types.h>
@@ -10,35 +10,32 @@
 
 namespace sluice::fuse {
 
-/// Without symbolic links, as the kernel names it. Asks nothing of what is mounted there.
+/// Returns the canonical absolute path. Sends no request to a file system mounted there.
 Result<std::string> resolve_mount_point(const std::string& path);
 
-/// Checks what must hold before mounting and returns the absolute path. A mount of ours whose node is dead is
-/// detached. Errc::invalid_argument: missing, no directory, not empty, a live mount of ours, or nested with
-/// `backing_dir` (absolute).
+/// Validates the mount point and returns its absolute path. Detaches a dead Sluice mount. Returns
+/// Errc::invalid_argument if it is missing, not an empty directory, a live Sluice mount, or contains or lies
+/// inside `backing_dir` (an absolute path).
 Result<std::string> check_mount_point(const std::string& path, const std::string& backing_dir);
 
-/// Detaches the mount at `path` if it is ours and its node is dead: it can do nothing but keep files of the
-/// data directory open. Errc::invalid_argument: a dead mount of somebody else.
+/// Detaches a dead Sluice mount at `path`, which would hold files of the data directory open. Returns
+/// Errc::invalid_argument for a dead mount of another file system.
 Result<void> detach_if_dead(const std::string& path);
 
-/// Opens /dev/fuse and mounts it at `path`; the returned descriptor is the connection. Users without
-/// CAP_SYS_ADMIN have fusermount3 do it (fusermount.h). Errc::unsupported: no /dev/fuse, no rights, no
-/// fusermount3.
+/// Mounts at `path` and returns the /dev/fuse connection. Uses fusermount3 if the user lacks CAP_SYS_ADMIN.
+/// Errc::unsupported: /dev/fuse, privileges or fusermount3 are missing.
 Result<UniqueFd> mount_fuse(const std::string& path, bool allow_other);
 
-/// Device number of our mount at `path` (absolute). Asks the kernel, not the mount.
+/// Returns the device number of the Sluice mount at the absolute `path`. Sends no FUSE request.
 Result<dev_t> device_of(const std::string& path);
 
-/// umount(2) if `device` is what is mounted at `path` (nothing to do otherwise). Errc::busy while files are
-/// open.
+/// Unmounts `path` if `device` is mounted there. Returns Errc::busy while files are open.
 Result<void> unmount(const std::string& path, dev_t device, bool detach);
 
-/// The kernel's switch for the connection (fusectl): a "1" written to it aborts, also later and from another
-/// process, and never a connection that has the same number after ours is gone.
+/// Opens the connection's fusectl abort file. Any process may later write "1" to the descriptor to abort this
+/// connection; it never affects a later connection with the same number.
 Result<UniqueFd> open_abort_file(dev_t device);
-/// Cuts the connection: every request in the kernel fails, workers' reads end. False if the kernel gave no
-/// way to.
+/// Aborts the connection, failing pending requests and workers' reads. Returns false if that is impossible.
 bool abort_connection(dev_t device);
 
 /// "1234 (sqlite3), 1240 (bash)": processes with files, mappings, working or root directories in the mount;

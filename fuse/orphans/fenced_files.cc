@@ -17,12 +17,12 @@ ino_t inode_of(const std::string& path) {
   return ::lstat(path.c_str(), &st) == 0 ? st.st_ino : 0;
 }
 
-// With the rights of the file it takes the place of, so that those who could open that one can open this one.
+// Copies the owner and mode of `model`, so that the same users can open its replacement.
 void inherit_rights(int fd, const std::string& model) {
   struct stat st {};
   if (::stat(model.c_str(), &st) != 0) return;
-  if (::fchown(fd, st.st_uid, st.st_gid) != 0) LOG_DEBUG("{}: cannot hand its owner on", model);
-  if (::fchmod(fd, st.st_mode & 07777) != 0) LOG_WARN("{}: cannot hand its permissions on", model);
+  if (::fchown(fd, st.st_uid, st.st_gid) != 0) LOG_DEBUG("{}: cannot copy its owner", model);
+  if (::fchmod(fd, st.st_mode & 07777) != 0) LOG_WARN("{}: cannot copy its permissions", model);
 }
 
 bool same_wal(const sqlite::WalCut& a, const sqlite::WalCut& b) {
@@ -40,8 +40,8 @@ FencedFiles::FencedFiles(storage::Store& store, std::string name, std::string di
       path_(store.backing_path(name_)),
       can_stop_(can_stop) {}
 
-// The -wal keeps its old name, too, until there is something to put in its place: whoever looks into DATA/fs
-// after a crash finds a whole database. An immutable file could not be moved.
+// The -wal keeps its old name until its replacement is ready, so DATA/fs holds a complete database after a
+// crash. This step comes first because an immutable file cannot be linked or moved.
 Result<void> FencedFiles::take_aside() {
   TRY(fs_.make_directories(directory_));
   TRY_ASSIGN(const bool replaced, wal_replaced());
@@ -65,30 +65,30 @@ Result<void> FencedFiles::poison() {
   std::array<std::byte, sqlite::kWalIndexHeaderSize> bytes{};
   TRY_ASSIGN(const std::size_t n, index->read_at(0, bytes));
   if (n < bytes.size())
-    return boost::system::in_place_value;  // never used: whoever begins to must open files, and cannot
+    return boost::system::in_place_value;  // unused; a first user would have to open files, which fails
   sqlite::WalIndexHeader header;
   const auto state = sqlite::read_header(bytes.data(), header);
   if (state == sqlite::HeaderState::valid && header.version == sqlite::kPoisonedVersion)
     return boost::system::in_place_value;
   sqlite::poison_header(bytes.data());
-  // pwrite, not a mapping: somebody may truncate the file, and a mapping would then kill us.
+  // Use pwrite: with a mapping, a concurrent truncation would raise SIGBUS.
   return index->write_at(0, ByteView(bytes).first(2 * sizeof(sqlite::WalIndexHeader)));
 }
 
-// Which frames count. A commit is acknowledged when its writer has published it in the wal-index, but a
-// writer that had written its last frame before the -wal became immutable can do that at any time later, even
-// after the poison:
+// Decides which frames are committed. A commit is acknowledged once it is published in the wal-index. An
+// orphan that wrote its last frame before the -wal became immutable can publish at any later time, even after
+// the index is poisoned:
 //
-//   orphan                                        here
+//   orphan                                        this node
 //   lock WRITE
 //   write the commit frame
 //                                                 -wal immutable
 //                                                 WRITE is locked: the commit frame counts
 //   publish, unlock, COMMIT returns
 //
-// So the locks are looked at first. Nobody writing: what the index says is final, and complete transactions
-// behind it are failed commits (synchronous=FULL), which stay failed. Nobody connected through this index, as
-// far as can be seen: the chain decides, as in SQLite's recovery.
+// The locks are therefore read first. With clients but no writer, the index is final, and complete
+// transactions beyond it are failed commits (synchronous=FULL) that must stay failed. With no visible client,
+// the checksum chain decides, as in SQLite's recovery.
 Result<FencedFiles::Committed> FencedFiles::committed() {
   Committed result;
   const ino_t shm_inode = inode_of(shm());
@@ -131,12 +131,12 @@ Result<void> FencedFiles::put_copy(const Committed& committed, bool over_immutab
     TRY_ASSIGN(const auto to, fs_.open(temporary, {.write = true, .create = true}));
     TRY(to->truncate(0));
     inherit_rights(to->fd(), wal());
-    // With a header even if no frame counts: an empty file was emptied by somebody else, see extend_copy().
+    // Write the header even without frames, so that extend_copy() can recognise an externally emptied file.
     if (!committed.cut.empty) TRY(sqlite::copy_committed(*from, committed.cut.header, committed.frames, *to));
     TRY(to->sync_data());
   }
   if (over_immutable)
-    TRY(set_immutable(wal(), false));  // also where an earlier start could make it so and this one could not
+    TRY(set_immutable(wal(), false));  // even if !can_stop_: an earlier start may have set the flag
   Result<void> renamed = fs_.rename(temporary, path_ + "-wal");
   TRY(stop_orphans());
   TRY(renamed);
@@ -144,13 +144,11 @@ Result<void> FencedFiles::put_copy(const Committed& committed, bool over_immutab
   return fs_.sync_directory(parent_directory(path_));
 }
 
-// An earlier start came to the replacement and died: orphans may have written while the file could be
-// renamed.
+// An earlier start died after replacing the -wal. Orphans may have written while it was briefly mutable.
 Result<void> FencedFiles::extend_copy(const Committed& committed) {
   const std::string path = path_ + "-wal";
   if (inode_of(path) == 0) {
-    LOG_WARN("{}: somebody used it in DATA/fs while no node ran; its fenced WAL is not looked at again",
-             name_);
+    LOG_WARN("{}: ignoring its fenced WAL because the database was used in DATA/fs while no node ran", name_);
     return boost::system::in_place_value;
   }
   sqlite::WalCut copied;
@@ -170,7 +168,7 @@ Result<void> FencedFiles::replace() {
   if (inode_of(wal()) == 0) return boost::system::in_place_value;
   if (replaced) return extend_copy(first);
   TRY(put_copy(first, true));
-  // The rename needed a moment in which the old file could be written.
+  // The old file was writable during the rename, so check it again.
   TRY_ASSIGN(const Committed second, committed());
   if (second.frames == first.frames && same_wal(first.cut, second.cut)) return boost::system::in_place_value;
   LOG_INFO("{}: a process committed while its WAL was being moved: copying it again", name_);
@@ -190,7 +188,7 @@ Result<bool> FencedFiles::is_done() const {
 Result<void> FencedFiles::remove() {
   if (inode_of(wal()) != 0) TRY(set_immutable(wal(), false));
   TRY_ASSIGN(const auto entries, fs_.list(directory_));
-  // The marker last: without it the next start would go on with the fence.
+  // Remove the marker last; without it the next start would resume fencing.
   for (const DirEntry& entry : entries)
     if (entry.name != "done") TRY(fs_.unlink(directory_ + "/" + entry.name));
   TRY_ASSIGN(const bool marked, is_done());

@@ -1,9 +1,9 @@
-// The files of one fenced database: the orphans' -wal and -shm, moved out of the way step by step, so that
-// every prefix of the steps is something the next start can go on from.
+// Moves the orphans' -wal and -shm of one database out of the backing tree. The next start can resume after a
+// crash at any step.
 //
-//   DATA/fenced/<name>.<n>/wal   second name of the orphans' -wal; immutable while orphans live
+//   DATA/fenced/<name>.<n>/wal   hard link to the orphans' -wal; immutable while orphans live
 //   DATA/fenced/<name>.<n>/shm   the orphans' -shm, its headers poisoned
-//   DATA/fenced/<name>.<n>/done  the database has files of its own again
+//   DATA/fenced/<name>.<n>/done  marker: fencing is complete
 #pragma once
 
 #include <string>
@@ -16,30 +16,30 @@ namespace sluice::fuse {
 
 class FencedFiles {
  public:
-  /// `can_stop`: the file system has immutable files.
+  /// `can_stop` is true if the file system supports immutable files.
   FencedFiles(storage::Store& store, std::string name, std::string directory, bool can_stop);
 
   const std::string& name() const { return name_; }
   std::string wal() const { return directory_ + "/wal"; }
   std::string shm() const { return directory_ + "/shm"; }
 
-  /// 1. Gives the files their names in the directory. Changes nothing for anybody.
+  /// Step 1: links the -wal and moves the -shm into the directory. The orphans are not affected.
   Result<void> take_aside();
-  /// 2. From here on no write reaches the -wal (if that is possible here), and no transaction begins.
+  /// Step 2: makes the -wal immutable, if supported, so that the orphans cannot write to it.
   Result<void> stop_orphans();
-  /// 3. The database gets a -wal of its own with what is committed, and no -shm.
+  /// Step 3: poisons the old wal-index and gives the database a new -wal with the committed frames.
   Result<void> replace();
-  /// 4. Nothing is left to do but to wait for the orphans' end.
+  /// Step 4: writes the `done` marker. The files remain until the orphans exit.
   Result<void> finish();
 
   Result<bool> is_done() const;
-  /// Somebody still has the files open.
+  /// True if any process still has the files open.
   bool held() const { return is_held(wal()) || is_held(shm()); }
-  /// The headers in the orphans' wal-index, again: a process may have published a last commit, see
-  /// stop_orphans().
+  /// Poisons the orphans' wal-index headers so that no transaction can begin. Must be repeated, because an
+  /// orphan may overwrite them by publishing a last commit; see committed().
   Result<void> poison();
   Result<void> remove();
-  /// What processes call the files.
+  /// The names and inode numbers under which the orphans have the files open.
   std::vector<FileIdentity> identities() const;
 
   std::uint32_t kept_frames() const { return kept_frames_; }
@@ -58,7 +58,7 @@ class FencedFiles {
   FileSystem& fs_;
   const std::string name_;
   const std::string directory_;
-  const std::string path_;  ///< of the database
+  const std::string path_;  ///< the database's backing file
   const bool can_stop_;
   std::uint32_t kept_frames_ = 0;
 };

@@ -31,12 +31,12 @@ struct CloseDir {
 };
 using DirPtr = std::unique_ptr<DIR, CloseDir>;
 
-// Leases are for the file's owner. Who may not ask for others' (CAP_LEASE, which containers lack) becomes the
-// owner for it: clients of any user make files in the mount.
+// Without CAP_LEASE, which containers lack, only a file's owner may take a lease. Any user can create files
+// in the mount, so temporarily assume the owner's identity.
 int set_lease_as_owner(int fd, int type) {
   struct stat st {};
   if (::fstat(fd, &st) != 0) return -1;
-  const auto self = static_cast<uid_t>(::setfsuid(st.st_uid));  // of this thread only
+  const auto self = static_cast<uid_t>(::setfsuid(st.st_uid));  // affects only this thread
   const int rc = ::fcntl(fd, F_SETLEASE, type);
   const int err = errno;
   ::setfsuid(self);
@@ -47,7 +47,7 @@ int set_lease_as_owner(int fd, int type) {
 bool lease_refused(const std::string& path, int type) {
   const UniqueFd fd(::open(path.c_str(), O_RDONLY | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK));
   if (!fd) return false;
-  // Whoever opens the file just now has the kernel tell us; SIGIO, the usual way, would end the process.
+  // A concurrent open breaks the lease with a signal. The default, SIGIO, would kill this process.
   ::fcntl(fd.get(), F_SETSIG, SIGURG);
   int rc = ::fcntl(fd.get(), F_SETLEASE, type);
   if (rc != 0 && errno == EACCES) rc = set_lease_as_owner(fd.get(), type);
@@ -64,8 +64,7 @@ std::string read_link(const std::string& path) {
   return n > 0 ? std::string(target.data(), static_cast<std::size_t>(n)) : std::string();
 }
 
-// A process that has closed the file may still have it mapped, but SQLite keeps both as long as it is
-// connected.
+// Mappings need no check, because SQLite keeps the descriptor open for as long as it is connected.
 ino_t inode_of_descriptor(const std::string& fdinfo) {
   std::ifstream in(fdinfo);
   std::string key;
@@ -100,7 +99,7 @@ std::string to_string(const std::vector<Holder>& holders) {
   for (const Holder& h : holders) {
     text += (text.empty() ? "process " : ", ") + std::to_string(h.pid) + " (" + h.command + ")";
   }
-  return text.empty() ? "a process that cannot be seen from here" : text;
+  return text.empty() ? "an unidentified process" : text;
 }
 
 std::vector<std::vector<Holder>> find_holders(const std::vector<FileIdentity>& files) {
@@ -140,7 +139,7 @@ std::vector<std::vector<Holder>> find_holders(const std::vector<FileIdentity>& f
 }
 
 ShmLocks shm_locks(ino_t ino) {
-  // "12: POSIX  ADVISORY  READ 4711 00:2a:131073 128 128"; waiting ones have "->" behind the number.
+  // "12: POSIX  ADVISORY  READ 4711 00:2a:131073 128 128"; blocked requests have "->" after the number.
   ShmLocks locks;
   std::ifstream in("/proc/locks");
   std::string line;
@@ -195,7 +194,7 @@ Result<void> set_immutable(const std::string& path, bool immutable) {
   if (!file) return errno_error("open " + path, errno);
   unsigned flags = 0;
   if (::ioctl(file.get(), FS_IOC_GETFLAGS, &flags) != 0) {
-    if (!immutable) return boost::system::in_place_value;  // it never was
+    if (!immutable) return boost::system::in_place_value;  // no flag support, so nothing to clear
     return errno_error("read the attributes of " + path, errno);
   }
   const bool is = (flags & FS_IMMUTABLE_FL) != 0;

@@ -1,5 +1,5 @@
-// Who has a file of the backing tree open beside us. Processes of a mount that is gone hold -wal and -shm
-// files through passthrough: they are in no one's descriptor table, but the kernel counts them.
+// Finds other processes that have backing files open. Clients of a dead mount hold -wal and -shm files
+// through passthrough; these opens appear in no descriptor table, but the kernel counts them.
 #pragma once
 
 #include <sys/types.h>
@@ -13,17 +13,17 @@
 
 namespace sluice::fuse {
 
-/// Anybody has it open, read-only and mappings included (a write lease is refused). A file that is not there,
-/// or on which leases are not possible, counts as not held. Not while this process has it open.
+/// True if any process has the file open or mapped, which is tested with a write lease. False if the file is
+/// missing or leases are unsupported. The caller must not have the file open.
 bool is_held(const std::string& path);
-/// Somebody has it open for writing in the backing tree itself (not through a mount).
+/// True if a process has the backing file open for writing directly, not through a mount.
 bool is_written_directly(const std::string& path);
 
 struct Holder {
   pid_t pid = 0;
   std::string command;
 };
-/// "1234 (sqlite3), 1240 (python3)"; "a process that cannot be seen from here" if empty.
+/// Returns "process 1234 (sqlite3), 1240 (python3)", or "an unidentified process" if `holders` is empty.
 std::string to_string(const std::vector<Holder>& holders);
 
 /// The name that a file had in the mount, and its inode number in the backing tree.
@@ -31,19 +31,19 @@ struct FileIdentity {
   std::string base_name;
   ino_t ino = 0;
 };
-/// For each of the files: the processes that have it open, in the order of their ids, from /proc.
+/// Scans /proc and returns, for each file, the processes that have it open, ordered by process id.
 std::vector<std::vector<Holder>> find_holders(const std::vector<FileIdentity>& files);
 
-/// SQLite's locks on a -shm file of a mount that is gone: they are the kernel's, and live on.
+/// SQLite's locks on a -shm file. The kernel maintains them even after the mount has died.
 struct ShmLocks {
-  bool connected = false;  ///< DMS: somebody uses this wal-index
-  bool writing = false;    ///< WRITE: somebody is in a write transaction
+  bool connected = false;  ///< DMS lock: a process uses this wal-index
+  bool writing = false;    ///< WRITE lock: a process is in a write transaction
 };
-/// By the file's inode number, from /proc/locks. Processes in other pid namespaces are not seen.
+/// Reads the locks on inode `ino` from /proc/locks, which omits processes in other PID namespaces.
 ShmLocks shm_locks(ino_t ino);
 
-/// Can a file be made immutable there, so that writes fail even on descriptors that are open?
-/// Errc::unsupported says why not.
+/// Checks that files in `directory` can be made immutable and that this blocks writes on open descriptors.
+/// Otherwise returns Errc::unsupported with the reason.
 Result<void> can_be_immutable(const std::string& directory);
 Result<void> set_immutable(const std::string& path, bool immutable);
 

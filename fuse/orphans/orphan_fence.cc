@@ -18,8 +18,7 @@ namespace sluice::fuse {
 namespace {
 
 constexpr auto kRetry = std::chrono::milliseconds(20);
-// How long a commit may take from its last frame to its publication; what is slower is poisoned at the next
-// sweep.
+// Time allowed between a commit's last frame and its publication. The next sweep poisons a slower one.
 constexpr auto kPublishing = std::chrono::milliseconds(50);
 constexpr std::uint64_t kMaxRefusedFile = 64u << 20;
 
@@ -34,7 +33,7 @@ std::optional<std::string> base_of(const std::string& path) {
   return side ? std::optional(path.substr(0, path.size() - kSuffix)) : std::nullopt;
 }
 
-// The node that died had the database file open itself, and may be slow to go.
+// The dead node itself had the database open and may still be exiting.
 bool stays_written(const std::string& path, MonotonicTime deadline) {
   while (is_written_directly(path)) {
     if (system_clock().now() > deadline) return true;
@@ -100,7 +99,7 @@ class Run {
   Run(storage::Store& store, std::chrono::milliseconds ending, std::map<std::string, Error>& refused)
       : store_(store), ending_(ending), refused_(refused), immutable_(can_be_immutable(store.fs_dir())) {}
 
-  /// What earlier starts left unfinished.
+  /// Completes fencing that an earlier start left unfinished.
   Result<void> resume() {
     TRY_ASSIGN(const auto directories, list_fenced(store_));
     for (const FencedDirectory& d : directories) {
@@ -108,12 +107,12 @@ class Run {
       FencedFiles files(store_, d.name, d.path, immutable_.has_value());
       TRY_ASSIGN(const bool done, files.is_done());
       if (done) continue;
-      // The earlier start could stop them, this one cannot.
+      // The earlier start could make files immutable, but this one cannot.
       if (immutable_.has_error() && !is_disposable(d.name) && files.held()) {
         refuse(d.name, cannot_fence(d.name, find_users(files.identities())));
         continue;
       }
-      LOG_INFO("{}: an earlier start died while it fenced off processes; going on with that", d.name);
+      LOG_INFO("{}: resuming fencing that an earlier start did not finish", d.name);
       begin(std::move(files));
     }
     finish_all();
@@ -141,7 +140,7 @@ class Run {
   }
 
  private:
-  /// On a replica the log has everything; a WAL there is only a way to readers.
+  /// A replica's change log has all its data; the WAL only delivers changes to readers.
   bool is_disposable(const std::string& name) const {
     return store_.last_role() == storage::Role::replica && store_.find(name) != nullptr;
   }
@@ -215,7 +214,7 @@ class Run {
   static constexpr std::size_t kMaxEscapedName = 220;
   storage::Store& store_;
   const std::chrono::milliseconds ending_;
-  MonotonicTime ended_{};  ///< all that was to end has ended
+  MonotonicTime ended_{};  ///< deadline for killed processes to exit
   std::map<std::string, Error>& refused_;
   const Result<void> immutable_;
   std::map<std::string, unsigned> next_number_;
@@ -233,7 +232,7 @@ Result<void> OrphanFence::run() {
   TRY(save_refused());
   MutexLock lock(mutex_);
   for (const auto& [name, holders] : orphans_)
-    LOG_WARN("{}: {} still used a mount that is gone: cut off (SQLITE_CANTOPEN), it must connect again", name,
+    LOG_WARN("{}: fenced off {} of a dead mount; it gets SQLITE_CANTOPEN and must reconnect", name,
              to_string(holders));
   return boost::system::in_place_value;
 }
@@ -245,7 +244,7 @@ Result<void> OrphanFence::resume() {
   return boost::system::in_place_value;
 }
 
-// Whoever takes the mount over cannot tell orphans from clients any more.
+// Saved because, after a hot restart, the next process cannot tell orphans from clients.
 Result<void> OrphanFence::save_refused() const {
   const std::string path = directory(store_) + "/refused";
   FileSystem& fs = store_.fs();

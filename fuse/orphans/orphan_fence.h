@@ -1,6 +1,5 @@
-// I9: no database is served again before every process that outlived the mount it was opened through is
-// fenced off; what such orphans committed is kept. Why they exist, and each step: docs/ARCHITECTURE.md,
-// "Orphans".
+// I9: a database is not served until every process that still has it open from a dead mount (an orphan) is
+// fenced off. The orphans' commits are kept. See decision 0004.
 #pragma once
 
 #include <map>
@@ -16,21 +15,19 @@ namespace sluice::fuse {
 /// Works on DATA/fs and DATA/fenced of one node. Thread-safe.
 class OrphanFence {
  public:
-  /// `ending_ms`: how long processes that were killed together with their node may take to end.
+  /// `ending_ms` is how long to wait for the exit of processes that were killed along with the node.
   explicit OrphanFence(storage::Store& store, int ending_ms = 300) : store_(store), ending_ms_(ending_ms) {}
 
-  /// Once, when a fresh mount is about to be made and nobody else reads or writes database files (before
-  /// recovery). Fences databases one by one; finishes what an earlier start began. An error means that the
-  /// directory cannot be searched.
+  /// Fences every database that has orphans and completes any interrupted fencing. Call once before recovery
+  /// and a new mount, while the node accesses no database file. Failures of single databases go to refused();
+  /// an error means that the data directory is unusable.
   Result<void> run() EXCLUDES(mutex_);
-  /// Instead of run() when the mount of the process before is taken over, clients and all: what it did not
-  /// serve is not served now either.
+  /// Replaces run() after a hot restart. Databases that the previous process refused stay refused.
   Result<void> resume() EXCLUDES(mutex_);
   /// Databases that could not be fenced: they must not be served. The errors name processes and remedy.
   const std::map<std::string, Error>& refused() const { return refused_; }
 
-  /// Forgets orphans that have ended and removes what was kept for them. At start-up (run() does), and now
-  /// and then.
+  /// Removes the fenced files of orphans that have exited. run() calls this; also call it periodically.
   void sweep() EXCLUDES(mutex_);
   /// Fenced processes as of the last sweep, by database.
   std::map<std::string, std::vector<Holder>> orphans() const EXCLUDES(mutex_);

@@ -39,9 +39,9 @@ TEST_F(LifecycleTest, RefusesBadMountPoints) {
   EXPECT_THAT(start_error(o), HasSubstr("not empty"));
   std::filesystem::create_directory(backing_ + "/inside");
   o.mountpoint = backing_ + "/inside";
-  EXPECT_THAT(start_error(o), HasSubstr("contain one another"));
+  EXPECT_THAT(start_error(o), HasSubstr("overlaps the data directory"));
   o.mountpoint = directory_;
-  EXPECT_THAT(start_error(o), HasSubstr("contain one another"));
+  EXPECT_THAT(start_error(o), HasSubstr("overlaps the data directory"));
 }
 
 // SQLite opens journals by their path, also when the node has just died and nothing is mounted there.
