@@ -1,6 +1,5 @@
-// Files that were removed while open. Their descriptors die with the process, so with hot restart they keep a
-// name, in a directory beside the backing tree, until their last close: DATA/unlinked/<node id in
-// hexadecimal>.
+// Files unlinked while open. Descriptors do not survive a hot restart, so each file keeps the name
+// DATA/unlinked/<node id in hexadecimal> until its last close.
 #pragma once
 
 #include <string>
@@ -16,12 +15,13 @@ namespace sluice::fuse::restart {
 /// Thread-safe. Errors are errno values.
 class HiddenFiles {
  public:
-  /// On the backing tree's file system; created if missing.
+  /// `directory` must be on the backing tree's file system. It is created if missing.
   static Result<HiddenFiles> open(const std::string& directory);
 
-  /// Instead of unlink(): `path` becomes the hidden file of `node`.
+  /// Replaces unlink(): moves `path` to the hidden name of `node`.
   int put_aside(const BackingTree& tree, const std::string& path, NodeId node) const;
-  /// Before a rename over `path`: gives it a second, hidden name. One that is there already is replaced.
+  /// Links `path` to the hidden name of `node`, replacing any existing link. Call before a rename over
+  /// `path`.
   int link_into_quarantine(const BackingTree& tree, const std::string& path, NodeId node) const;
   int open_file(NodeId node, int flags, UniqueFd& out) const;
   void remove(NodeId node) const;

@@ -7,8 +7,7 @@
 namespace sluice::fuse::restart {
 namespace {
 
-/// Records left by processes this many hot restarts ago are of requests that were answered just before their
-/// process died.
+/// A record not resent within this many hot restarts was answered just before its process died.
 constexpr std::uint32_t kStaleAfter = 4;
 
 }  // namespace
@@ -105,7 +104,7 @@ bool InFlight::free_some() {
     it = left_.erase(it);
   }
   if (free_.empty())
-    LOG_WARN("{} requests are being served at once; a crash now may do some of them twice", kMaxRequests);
+    LOG_WARN("{} requests are being served at once; a crash now may repeat some of them", kMaxRequests);
   return !free_.empty();
 }
 

@@ -1,9 +1,8 @@
-// The requests that were read and are not answered yet, in memory that outlives the process: when it dies,
-// the kernel sends them again to the next one (FUSE_NOTIFY_RESEND), which must not do twice what changes
-// something each time it is done.
+// Tracks unanswered requests in shared memory. After a hot restart the kernel resends them
+// (FUSE_NOTIFY_RESEND), and the new process must not repeat a change that is not idempotent.
 //
 //   a request:   read ─► taken ─► begun ─► (the change) ─► bookkeeping ─► done ─► answered ─► forgotten
-//   sent again:          as new   look whether it happened           answer what was stored
+//   if resent:           run it   check whether it happened               send the stored result
 #pragma once
 
 #include <cstdint>
@@ -19,31 +18,31 @@ namespace sluice::fuse::restart {
 
 class InFlight;
 
-/// One request's record. Without a record (no hot restart, or the table is full) nothing is remembered and
-/// nothing was before. Copies are the same record; used by one thread at a time.
+/// A handle to one request's record. Without a record (no hot restart, or a full table), updates do nothing
+/// and the request appears new. Copies share the record; use it from one thread at a time.
 class Flight {
  public:
   Flight() = default;
 
-  /// A process before us died between begin() and done(): the change may have been made. What begin() was
-  /// told is in before().
+  /// True if a previous process died between begin() and done(), so the change may have been made. before()
+  /// returns the arguments of that begin().
   bool begun_before() const { return record_ != nullptr && earlier_ == Phase::begun; }
-  /// A process before us died between done() and the answer.
+  /// True if a previous process died between done() and the reply.
   bool done_before() const { return record_ != nullptr && earlier_ == Phase::done; }
   std::uint64_t before(unsigned i) const { return record_ != nullptr ? record_->before[i] : 0; }
   int result() const { return record_ != nullptr ? static_cast<int>(record_->result) : 0; }
   std::uint64_t node() const { return record_ != nullptr ? record_->node : 0; }
-  /// 0 without a record.
+  /// The FUSE request id, or 0 without a record.
   std::uint64_t unique() const {
     return record_ != nullptr ? record_->unique.load(std::memory_order_relaxed) : 0;
   }
   bool sent_again() const { return again_; }
 
-  /// Just before the change.
+  /// Call immediately before the change.
   void begin(std::uint64_t before0 = 0, std::uint64_t before1 = 0) const;
-  /// After the change and its bookkeeping.
+  /// Call after the change and its bookkeeping.
   void done(int result, std::uint64_t node = 0) const;
-  /// Answered.
+  /// Frees the record. Call after the reply.
   void finish();
 
  private:
@@ -59,13 +58,12 @@ class Flight {
 /// Thread-safe.
 class InFlight {
  public:
-  /// A request during which this many processes crashed is not tried once more.
+  /// A request is not retried after this many processes crashed while serving it.
   static constexpr std::uint32_t kMaxDeaths = 3;
 
   explicit InFlight(State& state);
 
-  /// A request was read. Nothing: it has ended too many processes and must be answered with EIO (it is
-  /// forgotten).
+  /// Records a request. If it has reached kMaxDeaths, drops it and returns nullopt; the caller replies EIO.
   std::optional<Flight> take(std::uint64_t unique, std::uint32_t opcode) EXCLUDES(mutex_);
 
  private:
@@ -78,10 +76,10 @@ class InFlight {
   Mutex mutex_;
   std::vector<std::uint32_t> free_ GUARDED_BY(mutex_);
   std::unordered_map<std::uint64_t, std::uint32_t> left_
-      GUARDED_BY(mutex_);  ///< by processes before us, by unique
+      GUARDED_BY(mutex_);  ///< previous processes' slots, by id
 };
 
-/// The record of the request that the calling thread has read and handed to no Request yet.
+/// The record of the request that this thread has read but not yet wrapped in a Request.
 Flight& current_flight();
 
 }  // namespace sluice::fuse::restart

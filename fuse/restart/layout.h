@@ -1,7 +1,6 @@
-// What a process needs to know to take a FUSE connection over from one that died: records in shared memory,
-// kept current while requests are served. Numbers only, no pointers. Stores become visible in program order
-// (a process was killed, no machine lost power), so every update is a sequence of stores of which each prefix
-// means something; docs/FORMATS.md, "Hot restart state".
+// Shared-memory records from which a new process resumes a FUSE connection (docs/internals/formats.md). They
+// contain no pointers. They must survive a killed process but not a power loss, so stores take effect in
+// program order, and every prefix of an update leaves a recoverable state.
 #pragma once
 
 #include <array>
@@ -28,31 +27,30 @@ struct NameRecord {
 };
 static_assert(sizeof(NameRecord) == 258);
 
-/// A node; its number is the slot. Stored last when it comes, first when it goes: `used`. The generation
-/// stays.
+/// A node, indexed by slot. `used` is set last and cleared first. The generation persists in a free slot.
 struct NodeRecord {
   std::uint32_t generation;
   std::uint8_t used;
-  std::uint8_t linked;  ///< its name leads to it
+  std::uint8_t linked;  ///< reachable by its name
   std::uint8_t kind;    ///< FileKind
   std::uint8_t padding;
   std::uint64_t parent;
   std::uint64_t backing_ino;
-  std::uint64_t lookups;    ///< raised before the answer: may be too many, never too few
+  std::uint64_t lookups;    ///< incremented before the reply: may be too high, never too low
   std::int32_t backing_id;  ///< 0: none. Cleared before the id is closed
   NameRecord name;
   std::uint16_t padding2;
 };
 static_assert(sizeof(NodeRecord) == 296);
 
-/// An open file: node ids' opens are counted from these.
+/// An open file. The open counts of nodes are rebuilt from these records.
 struct OpenRecord {
   std::uint32_t generation;
   std::uint8_t used;
   std::uint8_t flags;  ///< OpenFlag
   std::uint16_t padding;
   std::uint64_t node;
-  std::uint64_t unique;  ///< of the OPEN or CREATE that it answers
+  std::uint64_t unique;  ///< id of the OPEN or CREATE request
 };
 static_assert(sizeof(OpenRecord) == 24);
 enum OpenFlag : std::uint8_t { kWriteAccess = 1, kWriteOnly = 2, kOwn = 4 };
@@ -60,23 +58,23 @@ enum OpenFlag : std::uint8_t { kWriteAccess = 1, kWriteOnly = 2, kOwn = 4 };
 enum class Phase : std::uint32_t {
   taken = 0,  ///< read from the kernel; nothing has happened
   begun = 1,  ///< the change may or may not have happened
-  done = 2,   ///< it has, and so has the bookkeeping: `result`
+  done = 2,   ///< the change and its bookkeeping are complete; see `result`
 };
 
 /// A request that was read and is not answered yet.
 struct RequestRecord {
-  std::atomic<std::uint64_t> unique;  ///< 0: free. Stored last when it comes
+  std::atomic<std::uint64_t> unique;  ///< 0: free. Stored last
   std::uint32_t opcode;
   std::atomic<Phase> phase;
   std::uint32_t deaths;      ///< processes that crashed while they served it
-  std::uint32_t generation;  ///< of the process that did last
+  std::uint32_t generation;  ///< of the last process that served it
   std::int64_t result;       ///< 0 or errno
-  std::uint64_t node;        ///< the answer's
-  std::uint64_t before[2];   ///< what was there before; the operation's own
+  std::uint64_t node;        ///< node id for the reply
+  std::uint64_t before[2];   ///< operation-specific state from before the change
 };
 static_assert(sizeof(RequestRecord) == 56);
 
-/// A RENAME under way: where the file of `node` may be instead of under its name.
+/// A RENAME in progress. The backing file of `node` may already have the new name.
 struct RenameRecord {
   std::atomic<std::uint64_t> node;  ///< 0: free
   std::uint64_t new_parent;
@@ -85,7 +83,7 @@ struct RenameRecord {
 };
 static_assert(sizeof(RenameRecord) == 280);
 
-/// The last change of a node's name and parent: done again by who takes over, if `active`.
+/// Intent record for changing a node's name and parent. The next process replays it if `active` is set.
 struct MoveRecord {
   std::atomic<std::uint32_t> active;
   std::uint32_t slot;
@@ -104,12 +102,12 @@ struct StateHeader {
   std::uint32_t init_reply_size;  ///< 0: the kernel's INIT was not answered yet
   std::array<std::byte, 256> init_request;
   std::array<std::byte, 128> init_reply;
-  std::uint32_t node_slots;  ///< records beyond were never used
+  std::uint32_t node_slots;  ///< slots from this index on were never used
   std::uint32_t open_slots;
   std::atomic<std::uint64_t> beats;    ///< grows while requests are served
-  std::atomic<std::uint32_t> suspect;  ///< the process crashed or hung: what it was serving may be why
+  std::atomic<std::uint32_t> suspect;  ///< the process crashed or hung, possibly because of a request
   std::uint32_t plain;                 ///< -wal and -shm are not passthrough
-  std::uint32_t attempts;  ///< processes in a row that took over and did not come to serve, or crashed soon
+  std::uint32_t attempts;              ///< consecutive hot restarts that failed or crashed soon after
   std::uint32_t padding;
   MoveRecord move;
 };

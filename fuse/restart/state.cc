@@ -56,7 +56,7 @@ Result<void> State::check(int file) {
   struct stat st {};
   if (::fstat(file, &st) != 0 || static_cast<std::size_t>(st.st_size) != kSize)
     return make_error(Errc::unsupported, "the hot restart state has an unexpected size");
-  if (header.init_reply_size == 0) return make_error(Errc::unsupported, "the node before was never mounted");
+  if (header.init_reply_size == 0) return make_error(Errc::unsupported, "the previous process never mounted");
   return boost::system::in_place_value;
 }
 

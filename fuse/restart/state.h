@@ -1,4 +1,4 @@
-// The shared memory of layout.h, mapped.
+// Maps the shared memory described in layout.h.
 #pragma once
 
 #include <memory>
@@ -11,21 +11,20 @@
 
 namespace sluice::fuse::restart {
 
-/// The mapping is as large as everything could become; memory is used as far as records were.
+/// The mapping has its maximum size, but only the records in use so far occupy memory.
 class State {
  public:
-  /// Of a new connection.
+  /// Creates the state of a new connection.
   static Result<std::unique_ptr<State>> create();
-  /// Of a connection that another process has served; counts this process. Errc::unsupported: of another
-  /// version of Sluice.
+  /// Maps a previous process's state and advances its generation. Errc::unsupported: incompatible layout.
   static Result<std::unique_ptr<State>> adopt(UniqueFd file);
-  /// Could this program take over from one that left `file`? Changes nothing.
+  /// Checks, without changing it, that this program can resume the state in `file`.
   static Result<void> check(int file);
 
   int fd() const { return file_.get(); }
-  /// The process before us answered the kernel's INIT.
+  /// True after a hot restart: a previous process answered the kernel's INIT.
   bool taken_over() const { return header().generation > 1; }
-  /// It did not end by a clean kill: one of the requests it left may be the cause.
+  /// True if the previous process crashed or hung, possibly because of one of its unanswered requests.
   bool after_crash() const { return after_crash_; }
 
   StateHeader& header() const { return *reinterpret_cast<StateHeader*>(memory_.data()); }
@@ -33,9 +32,9 @@ class State {
   OpenRecord& open(std::uint32_t slot) const;
   std::span<RequestRecord> requests() const;
   std::span<RenameRecord> renames() const;
-  /// `node` is being renamed, in place of what is noted of it. Nothing is noted if too many are.
+  /// Records a rename in progress, replacing any earlier record of `node`. Does nothing if the table is full.
   void note_rename(std::uint64_t node, std::uint64_t new_parent, std::string_view new_name);
-  /// The table knows where it is. Of a process that died, too.
+  /// Removes the record, including one from a previous process, once the inode table is up to date.
   void forget_rename(std::uint64_t node);
 
  private:
@@ -47,7 +46,7 @@ class State {
   bool after_crash_ = false;
 };
 
-/// Stores that come before it in the program are made before those that come after it.
+/// Keeps the compiler from reordering stores across this call.
 inline void in_order() {
   std::atomic_signal_fence(std::memory_order_seq_cst);
 }

@@ -13,12 +13,11 @@
 namespace sluice::fuse {
 namespace {
 
-constexpr auto kBegun = std::chrono::seconds(1);  // the thread has to get a CPU
-constexpr auto kUnlocked =
-    std::chrono::milliseconds(20);  // pages that only the answer unlocks are still locked after it
+constexpr auto kBegun = std::chrono::seconds(1);           // wait for the thread to be scheduled
+constexpr auto kUnlocked = std::chrono::milliseconds(20);  // pages locked for longer await the reply
 
 void report(const char* what, int rc) {
-  // ENOENT: the kernel does not know it. ENODEV, ENOTCONN: unmounted meanwhile.
+  // ENOENT: not cached. ENODEV, ENOTCONN: unmounted meanwhile.
   if (rc == 0 || rc == -ENOENT || rc == -ENODEV || rc == -ENOTCONN || rc == -ENOTDIR || rc == -EBADF) return;
   LOG_WARN("{}: kernel notification failed (errno {})", what, -rc);
 }
@@ -61,9 +60,9 @@ void Invalidator::stop() {
     MutexLock lock(mutex_);
     stopping_ = true;
     session_ = nullptr;
-    dropping_.clear();  // who waits for them goes on
+    dropping_.clear();  // wakes the callers of drop()
     changed_.notify_all();
-    while (users_ > 0) changed_.wait(mutex_);  // ends: the connection is gone or being aborted by now
+    while (users_ > 0) changed_.wait(mutex_);  // terminates: the connection is closed or being aborted
   }
   if (thread_.joinable()) thread_.join();
 }

@@ -1,6 +1,5 @@
-// Tells the kernel to forget what it has cached. Notifications can wait for requests that are being served,
-// so they run on a thread of their own or on a caller's that is no FUSE worker, and never with a lock held
-// that a handler takes.
+// Invalidates kernel caches. A notification can wait for requests in progress, so it must never run on a FUSE
+// worker or under a lock that a request handler takes.
 #pragma once
 
 #include <cstdint>
@@ -19,25 +18,25 @@ namespace sluice::fuse {
 /// Thread-safe.
 class Invalidator {
  public:
-  /// Before the session exists, and after stop(), every call does nothing.
+  /// No notification is sent before start() or after stop().
   Invalidator() = default;
   ~Invalidator() { stop(); }
 
   void start(fuse_session* session) EXCLUDES(mutex_);
   void stop() EXCLUDES(mutex_);
 
-  /// Synchronous: cached pages [offset, offset + length) and attributes; length 0 is "to the end".
+  /// Synchronously drops the attributes and the pages in [offset, offset + length); length 0 means to the
+  /// end.
   void inode(NodeId node, std::uint64_t offset, std::uint64_t length) EXCLUDES(mutex_);
-  /// Synchronous: attributes alone.
+  /// Synchronously drops only the attributes.
   void attributes(NodeId node) EXCLUDES(mutex_);
-  /// Synchronous: the directory entry, and the parent's cached listing.
+  /// Synchronously drops the directory entry and the parent's listing.
   void entry(NodeId parent, std::string_view name) EXCLUDES(mutex_);
-  /// From anywhere, also a handler: drop all that is cached of `node` (for a directory: its listing), soon. A
-  /// node is at most once in the queue.
+  /// Asynchronously drops all cached data of `node`, including a directory's listing. Safe in a handler.
+  /// Duplicate requests are merged.
   void post(NodeId node) EXCLUDES(mutex_);
-  /// From a handler, before it answers: drops the cached pages [offset, offset + length). Returns when they
-  /// are gone, or cannot go before the answer, because the request itself has them locked: then they go right
-  /// after it.
+  /// Drops the pages in [offset, offset + length) for a handler that has not replied yet. Waits only briefly:
+  /// pages that the request itself has locked are dropped just after the reply.
   void drop(NodeId node, std::uint64_t offset, std::uint64_t length) EXCLUDES(mutex_);
 
  private:

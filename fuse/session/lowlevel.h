@@ -1,4 +1,4 @@
-// libfuse's low-level API, with the one version of it that we use. Only fuse/*.cc include this.
+// Includes libfuse's low-level API at a fixed version. Only source files under fuse/ may include this.
 #pragma once
 
 #define FUSE_USE_VERSION 314

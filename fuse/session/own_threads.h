@@ -1,5 +1,5 @@
-// Which threads of this process are inside a call through our own mount. The kernel stamps every request with
-// the calling thread's id, so a handler can tell the node's own accesses from its clients'.
+// Tracks the node's threads that are accessing its own mount. Every FUSE request carries the caller's thread
+// id, so a handler can distinguish the node from its clients.
 #pragma once
 
 #include <sys/types.h>
@@ -20,7 +20,7 @@ class OwnThreads {
     return std::find(ids_.begin(), ids_.end(), thread_id) != ids_.end();
   }
 
-  /// Marks the calling thread while it lives. Not nested.
+  /// Marks the calling thread for the lifetime of the scope. Scopes must not nest.
   class Scope {
    public:
     explicit Scope(OwnThreads& threads) : threads_(threads), id_(::gettid()) {

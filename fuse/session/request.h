@@ -16,7 +16,7 @@ struct fuse_req;
 
 namespace sluice::fuse {
 
-/// What LOOKUP, MKDIR, CREATE… answer.
+/// The reply to LOOKUP, MKDIR, CREATE and similar requests.
 struct EntryReply {
   NodeId node;
   struct stat attr {};
@@ -30,9 +30,9 @@ struct OpenReply {
   int backing_id = 0;
 };
 
-/// Made on the thread that read the request. Movable. A request that is dropped unanswered is answered with
-/// EIO. The answering calls return false when the kernel no longer wants the answer (the connection was
-/// aborted): what the answer handed out must then be taken back.
+/// Must be constructed on the thread that read the request; may then be moved. The destructor replies EIO if
+/// no reply was sent. The reply functions return false if the connection was aborted; the caller must then
+/// release any handle or lookup count that the reply carried.
 class Request {
  public:
   /// `inode_mask`: see Session::create().
@@ -45,21 +45,21 @@ class Request {
         flight_(std::exchange(other.flight_, {})) {}
   Request& operator=(Request&&) = delete;
 
-  /// The caller's thread id, as the mount's pid namespace has it, and its credentials.
+  /// The caller's thread id, in the mount's PID namespace, and its credentials.
   pid_t thread_id() const;
   uid_t uid() const;
   gid_t gid() const;
 
-  /// What is remembered of it should this process die.
+  /// The request's hot restart record.
   const restart::Flight& flight() const { return flight_; }
 
   /// The number that clients see for a file whose backing file has `inode`.
   std::uint64_t shown_inode(std::uint64_t inode) const { return inode ^ inode_mask_; }
 
-  /// errno; 0 for a success without a body.
+  /// Replies with an errno, or with 0 for success without a body.
   bool error(int err);
   bool entry(const EntryReply& reply);
-  /// "No such name", which the kernel may remember for `timeout_s`.
+  /// Replies that the name does not exist. The kernel may cache this for `timeout_s`.
   bool no_entry(double timeout_s);
   bool attr(const struct stat& st, double timeout_s);
   bool open(const OpenReply& reply);

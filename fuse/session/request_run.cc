@@ -20,8 +20,8 @@ constexpr int kToBegin = 16;
 constexpr int kShortRun = 64;
 constexpr int kToFollow = 16;
 constexpr std::int64_t kMillisecond = 1'000'000;
-constexpr std::int64_t kGap_ns = kMillisecond / 2;       // requests further apart are no run
-constexpr std::int64_t kPatience_ns = 3 * kMillisecond;  // for the next one
+constexpr std::int64_t kGap_ns = kMillisecond / 2;       // maximum gap between requests that start a run
+constexpr std::int64_t kPatience_ns = 3 * kMillisecond;  // a longer gap ends the run
 constexpr std::int64_t kHeldUp_ns = kMillisecond / 2;
 constexpr std::int64_t kStuck_ns = 5 * kMillisecond;
 constexpr std::int64_t kEqual_ns = 3 * kMillisecond;
@@ -38,8 +38,7 @@ bool set_policy(pid_t thread, int policy) {
   return ::sched_setscheduler(thread, policy, &none) == 0;
 }
 
-/// On which CPU the thread runs, or ran last; -1 if that cannot be told (another PID namespace). Field 39 of
-/// /proc/PID/stat.
+/// Returns the thread's last CPU (field 39 of /proc/PID/stat), or -1 if unknown (another PID namespace).
 int cpu_of(pid_t thread) {
   std::array<char, 32> path{"/proc/"};
   *std::to_chars(path.data() + 6, path.data() + 20, thread).ptr = '\0';
@@ -49,7 +48,7 @@ int cpu_of(pid_t thread) {
   const ssize_t n = fd ? ::read(fd.get(), text.data(), text.size()) : -1;
   if (n <= 0) return -1;
   std::string_view rest(text.data(), static_cast<std::size_t>(n));
-  const std::size_t name_end = rest.rfind(')');  // the name may have anything in it
+  const std::size_t name_end = rest.rfind(')');  // the name may itself contain ')'
   if (name_end == std::string_view::npos) return -1;
   rest.remove_prefix(name_end + 1);
   for (int field = 2; field < 39; ++field) {
@@ -65,7 +64,7 @@ int cpu_of(pid_t thread) {
 }  // namespace
 
 RequestRun::RequestRun() {
-  // A policy that the administrator chose stays.
+  // Never override a policy that the administrator chose.
   std::thread([this] {
     possible_ =
         ::sched_getscheduler(0) == SCHED_OTHER && set_policy(0, SCHED_IDLE) && set_policy(0, SCHED_OTHER);
@@ -103,10 +102,10 @@ void RequestRun::before_read() {
   self.reads = true;
 }
 
-// The first who waits looks at the runner every millisecond, for all.
+// The first parked worker becomes the watcher and checks the runner every millisecond.
 void RequestRun::watch() {
   if (watched_) {
-    changed_.wait(mutex_);  // whoever ends the run, or ends watching, says so
+    changed_.wait(mutex_);  // notified when the run ends or the watcher leaves
     return;
   }
   watched_ = true;
@@ -124,13 +123,13 @@ void RequestRun::look_at_runner() {
   if (idle_for > kPatience_ns || (busy_since != 0 && now - busy_since > kStuck_ns)) {
     end_locked(true);
   } else if (runner_ != 0 && (idle_for > kHeldUp_ns || (busy_since != 0 && now - busy_since > kHeldUp_ns))) {
-    // Somebody else computes on its CPU: it takes part as an equal for a while.
+    // Another thread is using the runner's CPU, so give the runner normal priority for a while.
     set_policy(runner_, SCHED_OTHER);
     equal_until_ns_.store(now + kEqual_ns, std::memory_order_relaxed);
   }
 }
 
-// The runner's place and policy follow without the mutex.
+// The caller sets the runner's affinity and policy after releasing the mutex.
 bool RequestRun::begin(Worker& self) {
   if (::sched_getaffinity(0, sizeof affinity_, &affinity_) != 0) {
     end_locked(true);
@@ -144,7 +143,7 @@ bool RequestRun::begin(Worker& self) {
   runner_ = self.thread;
   state_ = State::running;
   runs_.fetch_add(1, std::memory_order_relaxed);
-  changed_.notify_all();  // it may have been the one who watches
+  changed_.notify_all();  // this thread may have been the watcher
   return true;
 }
 
@@ -229,7 +228,7 @@ void RequestRun::received(Part part, pid_t thread) {
     return;
   }
   if (part != Part::member || thread != thread_.load(std::memory_order_relaxed)) {
-    // The sync at the end of a checkpoint, or somebody else's request.
+    // The sync at the end of a checkpoint, or another thread's request.
     self.runs = false;
     end(self, self.members < kShortRun);
     return;

@@ -42,11 +42,11 @@ const std::map<std::uint32_t, const char*>& opcode_names() {
   return names;
 }
 
-/// Of the INIT that is repeated; the kernel never gives it out.
+/// Request id of the replayed INIT; the kernel never uses it.
 constexpr std::uint64_t kRepeatedInit = 0x7fff'ffff'ffff'fff0;
 
-/// A process that is killed while read(2) waits for one of the buffer's pages fails the request it was about
-/// to receive (EIO): the pages are there before.
+/// Faults the buffer in. If the process were killed during a page fault in read(2), the kernel would fail the
+/// request being delivered with EIO.
 void keep_resident(void* buffer, std::size_t size) {
   thread_local const void* known = nullptr;
   if (known == buffer) return;
@@ -83,7 +83,7 @@ Result<std::unique_ptr<Session>> Session::create(UniqueFd device, Operations& op
       fuse_session_new(&args, &lowlevel_operations(), sizeof(fuse_lowlevel_ops), session.get());
   fuse_opt_free_args(&args);
   if (session->session_ == nullptr) return make_error(Errc::internal, "libfuse refused to create a session");
-  // One /dev/fuse description for all threads (no clone_fd): a later process can take it over whole.
+  // All threads share one /dev/fuse description (no clone_fd), so a hot restart can resume it as a whole.
   static constexpr fuse_custom_io kHooks = {write_hook, read_hook, nullptr, nullptr};
   const int rc = fuse_session_custom_io(session->session_, &kHooks, device.get());
   if (rc != 0) return errno_error("attach /dev/fuse to the session", rc < 0 ? -rc : EINVAL);
@@ -114,7 +114,7 @@ Result<void> Session::start(int deadline_ms) {
   return boost::system::in_place_value;
 }
 
-// One thread only so far: nobody must read a real request before libfuse has seen an INIT.
+// Runs before the workers start, because libfuse must see an INIT before any real request.
 Result<void> Session::take_over() {
   repeating_init_ = true;
   fuse_buf buffer{};
@@ -126,11 +126,10 @@ Result<void> Session::take_over() {
     MutexLock lock(mutex_);
     if (!initialised_ || init_differs_)
       return make_error(Errc::unsupported,
-                        "this program would use the FUSE connection in another way than the one that began "
-                        "it; stop the node "
-                        "and start it again");
+                        "this program uses different FUSE connection options than the previous process; stop "
+                        "the node and start it again");
   }
-  // Whoever served before has ended: nobody executes these requests any more.
+  // Safe because the previous process has exited and can no longer execute these requests.
   const protocol::OutHeader resend{sizeof resend, protocol::kNotifyResend, 0};
   if (::write(fuse_session_fd(session_), &resend, sizeof resend) != static_cast<ssize_t>(sizeof resend))
     return errno_error("ask the kernel for the unanswered requests", errno);
@@ -170,14 +169,14 @@ ssize_t Session::read_hook(int fd, void* buffer, std::size_t size, void* user) {
   }
 }
 
-/// Notes the request. False: it was answered here.
+/// Records the request for hot restart. Returns false if it has already replied.
 bool Session::admit(int fd, const protocol::InHeader& header) {
   switch (header.opcode) {
     case protocol::kOpcodeForget:
     case protocol::kOpcodeBatchForget:
       return true;  // no answer, and never sent again
     case protocol::kOpcodeInterrupt:
-      answer_error(fd, header.unique, ENOSYS);  // nothing is interruptible; the kernel sends no more of them
+      answer_error(fd, header.unique, ENOSYS);  // ENOSYS stops the kernel from sending further interrupts
       return false;
     default:
       break;
@@ -209,7 +208,7 @@ ssize_t Session::save_init_reply(int fd, const iovec* parts, int count) {
   reply.minor = before.minor;  // libfuse's own version
   init_differs_ =
       !has_body || saved.init_reply_size != sizeof reply || std::memcmp(&before, &reply, sizeof reply) != 0;
-  return total;  // the kernel has its answer
+  return total;  // the kernel already has the original reply
 }
 
 ssize_t Session::write_hook(int fd, iovec* parts, int count, void* user) {
@@ -236,13 +235,13 @@ void Session::add_worker() {
   pthread_setname_np(threads_.back().native_handle(), "sluice-fuse");
 }
 
-/// A worker that takes a request when no other is waiting adds one, up to the limit; workers stay until the
-/// end. With everything answered at once there are two.
+/// A worker that takes a request while no other is idle starts another, up to the limit. Workers exit only
+/// with the session. Sequential requests need two.
 void Session::work() {
   sigset_t all;
   sigfillset(&all);
   for (const int crash : {SIGSEGV, SIGBUS, SIGFPE, SIGILL, SIGABRT})
-    sigdelset(&all, crash);  // somebody may want to note them
+    sigdelset(&all, crash);  // let the crash handler run
   pthread_sigmask(SIG_BLOCK, &all, nullptr);
   fuse_buf buffer{};  // allocated by libfuse, reused: 1 MiB of address space, resident as far as it was used
   for (;;) {
@@ -258,7 +257,7 @@ void Session::work() {
       add_worker();
     }
     fuse_session_process_buf(session_, &buffer);
-    std::exchange(restart::current_flight(), {}).finish();  // of what libfuse answered itself
+    std::exchange(restart::current_flight(), {}).finish();  // in case libfuse replied itself
     run_.processed();
     idle_.fetch_add(1, std::memory_order_relaxed);
   }

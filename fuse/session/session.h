@@ -29,28 +29,27 @@ namespace sluice::fuse {
 /// Thread-safe after create().
 class Session {
  public:
-  /// `device`: /dev/fuse, already mounted. Takes it over. `inode_mask`: clients see the backing files' inode
-  /// numbers XOR this. `state`: what outlives this process; nullptr: nothing.
+  /// Takes ownership of `device`, a mounted /dev/fuse descriptor. Clients see backing inode numbers XOR
+  /// `inode_mask`. `state` is nullptr without hot restart.
   static Result<std::unique_ptr<Session>> create(UniqueFd device, Operations& operations,
                                                  unsigned max_threads, unsigned stack_depth,
                                                  std::uint64_t inode_mask, restart::State* state);
   /// The workers must have ended (wait_ended).
   ~Session();
 
-  /// Starts the workers and waits for the kernel's INIT. Errc::deadline if it does not come. On a connection
-  /// taken over: repeats the INIT exchange of the process that began it (Errc::unsupported: this program
-  /// would have answered otherwise), and asks the kernel for what was not answered.
+  /// Starts the workers and waits for the kernel's INIT, or returns Errc::deadline. After a hot restart it
+  /// replays the saved INIT and asks the kernel to resend unanswered requests; it returns Errc::unsupported
+  /// if this program would have negotiated different options.
   Result<void> start(int deadline_ms);
-  /// After start(): did the kernel offer passthrough?
+  /// True if the kernel supports passthrough. Valid after start().
   bool passthrough_offered() const { return init_.offered(); }
   fuse_session* handle() { return session_; }
-  /// After start(): can the kernel send unanswered requests again (Linux 6.9)?
+  /// True if the kernel can resend unanswered requests (Linux 6.9). Valid after start().
   bool can_resend() const { return init_.can_resend(); }
 
   /// True once every worker has ended: the file system was unmounted or the connection aborted.
   bool wait_ended(int timeout_ms) EXCLUDES(mutex_);
-  /// Called once by the last worker to end; at once if they have ended already. Must not wait for the
-  /// session.
+  /// `callback` runs once when the last worker exits, or now if all have. It must not wait for the session.
   void on_end(std::function<void()> callback) EXCLUDES(mutex_);
 
   std::map<std::string, std::uint64_t> request_counts() const;
@@ -78,7 +77,7 @@ class Session {
   InitPatch init_;
   restart::State* const state_;
   std::optional<restart::InFlight> in_flight_;
-  bool repeating_init_ = false;  // before there are workers
+  bool repeating_init_ = false;  // changed only before the workers start
   bool init_differs_ = false;
   fuse_session* session_ = nullptr;
   std::array<std::atomic<std::uint64_t>, 64> counts_{};
