@@ -1,12 +1,12 @@
-// How -wal and -shm are served (DESIGN §2; decisions/0006).
+// How -wal and -shm files are served (decision 0006).
 #pragma once
 
 namespace sluice::fuse {
 
 enum class IoPath {
-  native,  ///< FUSE passthrough: their reads, writes and mappings go to the backing files without a request
-  plain,   ///< files like any other, in the mount's page cache
-  automatic,  ///< native where kernel and rights allow it, else plain
+  native,     ///< FUSE passthrough: reads, writes and mappings reach the backing files directly
+  plain,      ///< ordinary FUSE files in the mount's page cache
+  automatic,  ///< native if the kernel and privileges allow it, otherwise plain
 };
 
 }  // namespace sluice::fuse

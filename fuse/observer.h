@@ -1,6 +1,5 @@
-// What the mount's file operations mean to replication. The file system core (fuse/operations*) asks an
-// Observer around every operation that can move a database's content; capture (primary) and the replica's
-// write guard implement it.
+// The interface between the file system (fuse/ops/) and replication. Every operation that can change a
+// database runs through an Observer: capture on the primary, the write guard on a replica.
 #pragma once
 
 #include <cstdint>
@@ -13,7 +12,7 @@
 
 namespace sluice::fuse {
 
-/// Kind of a file, by name and content (DESIGN §2).
+/// The kind of a file, determined from its name and content.
 enum class FileKind {
   directory,
   plain,     ///< kept locally, not replicated
@@ -30,10 +29,9 @@ enum class OpKind {
   truncate,  ///< size (also growing)
   fsync,
   unlink,
-  rename,  ///< path -> new_path (files and directories; kinds of source; what is replaced is in
-           ///< replaced_kind)
+  rename,  ///< path -> new_path, for files and directories; `file` is the source's kind
   create,  ///< a new file, or one that the opener may create
-  open,    ///< write_access says how
+  open,    ///< see write_access
 };
 
 /// One operation. Paths are relative to the mount. `database` is the path of the database the file belongs to
@@ -49,7 +47,7 @@ struct Op {
   std::string_view new_path;
   FileKind replaced_kind = FileKind::plain;
   bool replaces = false;         ///< rename: new_path existed
-  bool database_in_use = false;  ///< unlink of a -wal: somebody else has the database open, too
+  bool database_in_use = false;  ///< unlink of a -wal: another client also has the database open
   bool write_access = false;     ///< open, create: O_WRONLY or O_RDWR
   bool write_only = false;       ///< open, create: O_WRONLY (cp, dd: never SQLite)
   bool unlinked = false;         ///< the file has no name any more; path is its last one
@@ -61,46 +59,43 @@ class Observer {
  public:
   virtual ~Observer() = default;
 
-  /// May run() be called on a FUSE worker now? False: run() would have to wait for another FUSE request; the
-  /// core then calls it on the disk pool and answers from there.
+  /// Returns false if run() might wait for another FUSE request and so must not block a FUSE worker. The file
+  /// system then calls run() on pool_for(op) and replies from there.
   virtual bool can_run_inline(const Op& op) = 0;
 
-  /// Runs the operation: does what must come before, calls `perform` (the system call on the backing file;
-  /// returns 0 or an errno) at most once, does what must come after. Returns 0 or the errno to answer. Called
-  /// for kinds: write, truncate, unlink of database/journal/wal/shm/super_journal; fsync of database/wal;
-  /// rename where source or replaced file is one of these or a directory; create and open of all of these and
-  /// of plain files (perform there is empty: the answer decides whether the open is allowed).
+  /// Runs the operation, calling `perform` (the system call on the backing file) at most once. Both return 0
+  /// or an errno. Called for write, truncate and unlink of a database, journal, wal, shm or super_journal;
+  /// fsync of a database or wal; rename whose source or target is one of these or a directory; and create and
+  /// open of these and of plain files, where `perform` does nothing and the result allows or denies the open.
   virtual int run(const Op& op, FunctionRef<int()> perform) = 0;
 
-  /// An open was answered / the last reference of an open file went away (asynchronous, after close()
-  /// returned). `file` is the kind at that time; a plain file may have become a database while open.
+  /// Called after an open succeeds and after its last reference is dropped, possibly after close() returned.
+  /// `op.file` is the current kind; a plain file may have become a database while open.
   virtual void opened(const Op& op) = 0;
   virtual void released(const Op& op) = 0;
 
-  /// May clients write to this node's databases (primary)? Decides the mode bits that getattr shows.
+  /// True if clients may write databases. Determines the mode bits that getattr reports.
   virtual bool writable() const = 0;
-  /// Does this node change the size of -wal or -shm files beside the mount (a replica's apply)? If not, the
-  /// kernel may keep their attributes: it knows of every write through the mount, passthrough or not.
+  /// True if this node resizes -wal or -shm files directly in the backing tree, as a replica does. Otherwise
+  /// the kernel may cache their attributes, because it sees every write, with or without passthrough.
   virtual bool changes_side_files() const { return true; }
-  /// Must run() see every WRITE to this database's -wal? Then it is not opened for passthrough (native path).
-  /// Asked when it is opened and nobody has it open.
+  /// True if run() must see every WRITE to this database's -wal, which disables passthrough for the file.
+  /// Queried on the file's first open.
   virtual bool needs_wal_writes(std::string_view /*database*/) { return false; }
-  /// Where run() is called when it cannot be inline; nullptr: on the disk pool, which must not wait for other
-  /// nodes.
+  /// The pool for a run() that is not inline. nullptr: the disk pool, which must not wait for other nodes.
   virtual ThreadPool* pool_for(const Op& /*op*/) { return nullptr; }
 };
 
-/// Contents of the virtual files; thread-safe, cheap unless said otherwise.
+/// Contents of the virtual files. Thread-safe; only position() may block.
 class VirtualFiles {
  public:
   virtual ~VirtualFiles() = default;
-  /// ".primary": "host\n"; empty string: the file does not exist (this node is the primary, or none is
-  /// known).
+  /// ".primary": "host\n", or empty (no such file) if this node is the primary or no primary is known.
   virtual std::string primary() = 0;
   /// ".lag": 11 bytes, "%+010d\n" milliseconds; 0 on the primary, 2147483647 if never synchronised.
   virtual std::string lag() = 0;
-  /// "X-pos": 34 bytes "TXID/checksum\n"; captures what is committed first (may block: called on the disk
-  /// pool). Empty string: no such database.
+  /// "X-pos": 34 bytes, "TXID/checksum\n", or empty if there is no such database. Captures pending commits
+  /// first, so it is called on the disk pool.
   virtual std::string position(std::string_view database) = 0;
 };
 

@@ -14,9 +14,9 @@ constexpr auto kReport = std::chrono::seconds(5);
 
 //   request                              exchange()
 //   reads the generation
-//                                        generation + 1, waits until nobody uses the old side
-//   users + 1, looks again: another one
-//   now; users - 1, and once more
+//                                        generation + 1, waits until the old side is unused
+//   users + 1, sees a new generation
+//   users - 1, retries
 ObserverSwitch::Use::Use(ObserverSwitch& owner) : owner_(&owner) {
   for (;;) {
     generation_ = owner.generation_.load();
@@ -39,14 +39,14 @@ bool ObserverSwitch::await_unused(unsigned side, MonotonicTime deadline) {
     const MonotonicTime now = system_clock().now();
     if (now >= deadline) return false;
     if (!unused_.wait_until(mutex_, std::min(deadline, now + kReport)))
-      LOG_WARN("the role changes when {} file operations have ended", sides_[side].users.load());
+      LOG_WARN("the role change is waiting for {} file operations", sides_[side].users.load());
   }
   return true;
 }
 
 void ObserverSwitch::exchange(Observer& next) {
   const unsigned before = generation_.load() % 2;
-  // Both end: what a request waits for is the disk, or another request.
+  // Both waits terminate because a request waits only for the disk or for another request.
   (void)await_unused(1 - before, MonotonicTime::max());
   sides_[1 - before].observer = &next;
   ++generation_;

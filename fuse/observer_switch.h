@@ -1,5 +1,4 @@
-// Whom the file operations ask: an observer that can be exchanged while requests are served, when the node
-// changes its role.
+// Lets a role change replace the mount's observer while requests are being served.
 #pragma once
 
 #include <array>
@@ -12,12 +11,12 @@
 
 namespace sluice::fuse {
 
-/// Thread-safe. A request asks one observer from its beginning to its end, so for a moment both are asked.
+/// Thread-safe. Each request uses one observer throughout, so both are briefly in use during an exchange.
 class ObserverSwitch {
  public:
   explicit ObserverSwitch(Observer& first) { sides_[0].observer = &first; }
 
-  /// One request's observer. exchange() waits for its end.
+  /// Pins the current observer for one request. exchange() waits for its destruction.
   class Use {
    public:
     explicit Use(ObserverSwitch& owner);
@@ -39,12 +38,12 @@ class ObserverSwitch {
     Observer* observer_ = nullptr;
   };
 
-  /// Requests that begin from now on ask `next`; returns when the last one that asks the observer before has
-  /// ended, which may then go. One call at a time, on no thread that serves requests.
+  /// Directs new requests to `next` and returns once the old observer is unused and may be destroyed. Calls
+  /// must not overlap or come from a thread that serves requests.
   void exchange(Observer& next) EXCLUDES(mutex_);
-  /// Waits for the end of all requests that have begun, or the deadline.
+  /// Waits until all requests in progress have finished or the deadline passes.
   void drain(MonotonicTime deadline) EXCLUDES(mutex_);
-  /// Of the observer that is asked now; the first one's is 2, and it grows with every exchange.
+  /// The current observer's generation. Starts at 2 and increases with every exchange or drain.
   unsigned generation() const { return generation_.load(); }
 
  private:
@@ -56,7 +55,7 @@ class ObserverSwitch {
   bool await_unused(unsigned side, MonotonicTime deadline) EXCLUDES(mutex_);
 
   std::array<Side, 2> sides_;
-  std::atomic<unsigned> generation_{2};  ///< the side that is asked is generation_ % 2
+  std::atomic<unsigned> generation_{2};  ///< the current side is generation_ % 2
   Mutex mutex_;
   CondVar unused_;
 };

@@ -15,7 +15,7 @@ bool is_database_file(FileKind kind) {
 int WriteGuard::run(const Op& op, FunctionRef<int()> perform) {
   if (!op.own) {
     const bool ends_commit =
-        ends_forwarded_commit(op);  // first: if the halt ends in between, the write is refused
+        ends_forwarded_commit(op);  // check first, so that a halt ending in between rejects the write
     if (const int err = refuse(op)) return err;
     if (ends_commit) {
       if (const int err = options_.forwarding->before_commit(op)) return err;
@@ -42,7 +42,7 @@ int WriteGuard::refuse(const Op& op) const {
       if (op.file == FileKind::wal && !op.unlinked && is_forwarding(op)) return 0;
       return is_database_file(op.file) || op.file == FileKind::super_journal ? EROFS : 0;
     case OpKind::truncate:
-      // SQLite sizes the wal-index by ftruncate; it is the readers' as much as ours.
+      // SQLite sizes the wal-index with ftruncate, and readers need to do so too.
       if (op.file == FileKind::shm) return 0;
       return is_database_file(op.file) || op.file == FileKind::super_journal ? EROFS : 0;
   }
@@ -53,19 +53,19 @@ int WriteGuard::refuse_open(const Op& op) const {
   if (is_database_file(op.file) && !serving_) return EAGAIN;
   if (op.write_access && !op.write_only && is_forwarding(op)) {
     if (op.file == FileKind::database) return 0;
-    // The kernel still knows the inode that readers have open for passthrough: it is to look again.
+    // ESTALE makes the kernel look the name up again instead of using the readers' passthrough inode.
     if (op.file == FileKind::wal && op.kind == OpKind::open) return op.unlinked ? ESTALE : 0;
   }
   switch (op.file) {
     case FileKind::database:
-      // SQLite opens it read-only then, and says "attempt to write a readonly database" at the first write.
+      // On EROFS SQLite reopens read-only and reports "attempt to write a readonly database" on a write.
       if (!op.write_access) return 0;
       if (!options_.allow_write_opens) return EROFS;
       return options_.is_replicated(op.path) && !options_.is_locked(op.path) ? EROFS : 0;
     case FileKind::wal:
-      // A WAL is passthrough: a writer of it would not be seen. Existing ones SQLite then opens read-only
-      // (EACCES, not EROFS: unixOpen's way to tell). With write opens the node's WRITE lock keeps SQLite from
-      // writing.
+      // Passthrough writes to a WAL cannot be observed, so deny write access. On EACCES (not EROFS) SQLite's
+      // unixOpen opens an existing WAL read-only. With allow_write_opens, the node's WRITE lock blocks
+      // SQLite.
       if (!op.write_access) return 0;
       return op.kind == OpKind::open && options_.allow_write_opens && !op.write_only ? 0 : EACCES;
     case FileKind::journal:
@@ -84,7 +84,7 @@ int WriteGuard::refuse_rename(const Op& op) const {
   if (op.file == FileKind::directory) return options_.has_replicated_below(op.path) ? EROFS : 0;
   if (is_database_file(op.file) && options_.is_replicated(op.database)) return EROFS;
   if (op.replaces && is_database_file(op.replaced_kind) && options_.is_replicated(op.new_path)) return EROFS;
-  // X-wal, X-shm, X-journal of a replicated database: no name to take over.
+  // A rename must not replace a -wal, -shm or -journal file.
   if (op.replaces && op.replaced_kind != FileKind::database && is_database_file(op.replaced_kind))
     return EROFS;
   return 0;

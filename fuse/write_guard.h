@@ -1,5 +1,5 @@
-// The mount's observer on a replica: clients read databases, only the node itself (MountAccess) changes them.
-// What SQLite says to a writer follows from the errno chosen here (DESIGN §5).
+// The mount's observer on a replica: clients may read databases, but only the node (MountAccess) changes
+// them. The errno returned here determines the error that SQLite reports to a writer.
 #pragma once
 
 #include <atomic>
@@ -11,18 +11,17 @@
 
 namespace sluice::fuse {
 
-/// Databases that clients of a replica may write for a while (storage/halt/forwarding_database.h).
-/// Thread-safe.
+/// Lets a replica's clients write under the halt lock (storage/halt/forwarding_database.h). Thread-safe.
 class WriteForwarding {
  public:
   virtual ~WriteForwarding() = default;
-  /// May clients open this one for writing? Quick.
+  /// True if clients may open the database for writing. Does not block.
   virtual bool may_write(std::string_view database) const = 0;
-  /// Is it about to be lent, or is it? Then every WRITE to its -wal is to be seen. Quick.
+  /// True if forwarding is active or starting, so every WRITE to the -wal must be observed. Does not block.
   virtual bool sees_writes(std::string_view database) const = 0;
-  /// Does this WRITE to a -wal make a transaction whole? Quick.
+  /// True if this WRITE to a -wal completes a transaction. Fast enough for a FUSE worker.
   virtual bool ends_commit(const Op& op) const = 0;
-  /// Before such a write: 0, or the errno that refuses the commit. Waits for the primary, on pool().
+  /// Runs on pool() before such a write and waits for the primary. Returns 0, or an errno to fail the commit.
   virtual int before_commit(const Op& op) = 0;
   virtual ThreadPool& pool() = 0;
 };
@@ -31,30 +30,28 @@ struct WriteGuardOptions {
   /// replica-writes: wait. Databases may be opened read-write; the node holds SQLite's write locks, so
   /// writers get BUSY.
   bool allow_write_opens = false;
-  /// Is `name` a database that this node replicates (with content)? A database that only this node has is an
-  /// ordinary file that may be deleted or renamed. Thread-safe, quick.
+  /// True if `name` is a replicated database with content. A local-only database is an ordinary file that may
+  /// be deleted or renamed. Must be thread-safe and fast.
   std::function<bool(std::string_view name)> is_replicated;
-  /// With allow_write_opens: does the node hold the write locks of this replicated database? Until then it
-  /// opens read-only. Thread-safe, quick.
+  /// With allow_write_opens: true once the node holds the database's write locks. Until then clients can open
+  /// it only for reading. Must be thread-safe and fast.
   std::function<bool(std::string_view name)> is_locked;
-  /// Would this node's commits to the database wait, were it the primary (Observer::needs_wal_writes)? Empty:
-  /// no.
+  /// True if commits would wait for a quorum after a promotion (Observer::needs_wal_writes). Empty: false.
   std::function<bool(std::string_view name)> is_gated{};
-  /// Is there a replicated database below this directory? Thread-safe, quick.
+  /// True if a replicated database exists below `directory`. Must be thread-safe and fast.
   std::function<bool(std::string_view directory)> has_replicated_below;
-  /// nullptr: none ever is. Outlives the guard.
+  /// Must outlive the guard. nullptr disables write forwarding.
   WriteForwarding* forwarding = nullptr;
 };
 
-/// Thread-safe. Everything runs inline, but commits in databases that are lent.
+/// Thread-safe. All operations except forwarded commits run inline.
 class WriteGuard final : public Observer {
  public:
   explicit WriteGuard(WriteGuardOptions options) : options_(std::move(options)) {}
 
-  /// Clients may open databases from now on. Before, opens get EAGAIN: recovery has not made the files whole
-  /// yet.
+  /// Allows clients to open databases. Until then recovery is incomplete and opens fail with EAGAIN.
   void start_serving() { serving_ = true; }
-  /// The write locks are about to go. Where they are what keeps clients from writing, opens get EAGAIN again.
+  /// Call before releasing the write locks. If only they block writers, opens fail with EAGAIN again.
   void stop_serving() {
     if (options_.allow_write_opens) serving_ = false;
   }

@@ -1,6 +1,5 @@
-// The backing directory: every system call the mount makes on it, relative to one directory descriptor. Paths
-// are relative to the mount, "" is the root. Errors are errno values (they are what the kernel is answered
-// with).
+// The mount's system calls on the backing directory, all relative to one descriptor. Paths are relative to
+// the mount, and "" is the root. Functions return 0 or an errno, which is passed on to the kernel.
 #pragma once
 
 #include <sys/stat.h>
@@ -20,7 +19,7 @@ struct DirectoryEntry {
   std::string name;
   ino_t ino = 0;
   unsigned char type = 0;  ///< DT_…
-  std::int64_t next = 0;   ///< where the listing goes on after this entry
+  std::int64_t next = 0;   ///< directory offset of the following entry
 };
 
 /// Thread-safe.
@@ -45,8 +44,7 @@ class BackingTree {
   int set_times(const std::string& path, const timespec times[2]) const;
   int sync_directory(const std::string& path) const;
   int statfs(struct statvfs& st) const;
-  /// Entries of a directory from position `from` (0: the beginning; else an entry's `next`), as many as one
-  /// system call gives; none at the end.
+  /// Reads one batch of entries from offset `from` (0 or an entry's `next`). `out` is empty at the end.
   int list(const std::string& path, std::int64_t from, std::vector<DirectoryEntry>& out) const;
 
  private:
@@ -57,10 +55,10 @@ class BackingTree {
   std::string directory_;
 };
 
-/// pread / pwrite of everything; `done` tells how far it came.
+/// pread and pwrite that retry short transfers. `done` receives the number of bytes transferred.
 int read_all(int fd, std::uint64_t offset, ByteSpan out, std::size_t& done);
 int write_all(int fd, std::uint64_t offset, ByteView data, std::size_t& done);
-/// Does the file begin with SQLite's magic?
+/// True if the file begins with SQLite's magic string.
 bool file_has_magic(int fd);
 
 }  // namespace sluice::fuse

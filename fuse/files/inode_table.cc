@@ -175,7 +175,7 @@ void InodeTable::forget(NodeId id, std::uint64_t lookups) {
 void InodeTable::unlink_node(NodeId id) {
   Node& node = *get(id);
   CHECK(node.linked);
-  names_of(node);  // its last name stays with it
+  names_of(node);  // cache its last name
   by_name_.erase(Key{node.parent.value(), node.name});
   node.linked = false;
   if (auto* stored = record(id)) stored->linked = 0;
@@ -191,7 +191,7 @@ void InodeTable::release_if_unused(NodeId id) {
   Node* node = get(id);
   if (node == nullptr || id == kRootNode) return;
   if (node->lookups != 0 || node->children != 0 || node->opens != 0) return;
-  node->lookups = 1;  // unlink_node() below comes back here
+  node->lookups = 1;  // stops the recursion from unlink_node()
   if (node->linked) unlink_node(id);
   if (auto* stored = record(id)) stored->used = 0;
   const std::uint32_t generation = node->generation;
@@ -291,7 +291,7 @@ OpenState InodeTable::drop_open(NodeId id) {
   if (node == nullptr || node->opens == 0) return {};
   if (--node->opens > 0) return {};
   OpenState last = std::exchange(node->open, OpenState{});
-  if (auto* stored = record(id)) stored->backing_id = 0;  // before it is closed
+  if (auto* stored = record(id)) stored->backing_id = 0;  // before the id is closed
   release_if_unused(id);
   return last;
 }

@@ -1,7 +1,6 @@
-// The nodes the kernel knows: what a node id stands for. Names form a tree; a path is built by walking up, so
-// renaming a directory moves everything below it. Node ids are slot and generation, never pointers: they mean
-// the same to a process that takes the connection over. With hot restart every change is stored in
-// restart::State, in an order of which each prefix is put right by restore().
+// Maps FUSE node ids to files. Nodes form a tree and paths are built by walking up, so renaming a directory
+// moves its descendants. An id is a slot and a generation, never a pointer, so it stays valid across a hot
+// restart. Changes are mirrored to restart::State in an order from which restore() can recover at any point.
 #pragma once
 
 #include <sys/types.h>
@@ -26,7 +25,7 @@ namespace sluice::fuse {
 using NodeId = StrongInt<struct NodeIdTag, std::uint64_t>;
 inline constexpr NodeId kRootNode{1};  ///< FUSE_ROOT_ID
 
-/// A node's path and the database it belongs to, as of one moment.
+/// A snapshot of a node's path and of the database it belongs to.
 struct FileNames {
   std::string path;      ///< relative to the mount, "" for the root
   std::string database;  ///< see Op::database
@@ -38,25 +37,25 @@ struct BackingFile {
   bool writable = false;
 };
 
-/// A copy of what the table knows of a node.
+/// A snapshot of a node.
 struct NodeView {
   NodeId id;
   FileKind kind{};
   ino_t backing_ino = 0;
-  bool linked = false;  ///< its name still leads to it
+  bool linked = false;  ///< still reachable by its name
   unsigned opens = 0;
   std::shared_ptr<const FileNames> names;
-  std::shared_ptr<const BackingFile> file;  ///< null while nobody has it open, and see OpenState::file
+  std::shared_ptr<const BackingFile> file;  ///< null while the node is closed; see also OpenState
   int backing_id = 0;
   bool hidden = false;
 };
 
-/// How a node is open; `backing_id` 0 means that reads and writes come to us. `file` is null for a node that
-/// was opened before this process took over, until it is reopened (Operations::reopen).
+/// State shared by all opens of a node. `backing_id` is 0 without passthrough. After a hot restart, `file` is
+/// null until the node is reopened.
 struct OpenState {
   std::shared_ptr<const BackingFile> file;
   int backing_id = 0;
-  bool hidden = false;  ///< removed while open: it has a name among the restart::HiddenFiles
+  bool hidden = false;  ///< unlinked while open and kept in restart::HiddenFiles
 };
 
 /// Thread-safe. Every call is short and does no I/O.
@@ -65,47 +64,47 @@ class InodeTable {
   /// `state`: nullptr without hot restart.
   explicit InodeTable(ino_t root_ino, restart::State* state = nullptr);
 
-  /// Hot restart, before anything else: the nodes of the process before. `opens`: how often each is open.
-  /// Returns the backing ids that are to be closed.
+  /// Restores the previous process's nodes; must be the first call after a hot restart. `opens` maps node ids
+  /// to open counts. Returns the backing ids that the caller must close.
   std::vector<int> restore(const std::unordered_map<std::uint64_t, unsigned>& opens) EXCLUDES(mutex_);
 
   std::optional<NodeView> find(NodeId id) const EXCLUDES(mutex_);
   std::optional<NodeView> child(NodeId parent, std::string_view name) const EXCLUDES(mutex_);
   /// The linked node at `path` ("" is the root), if the kernel has looked it up.
   std::optional<NodeId> find_path(std::string_view path) const EXCLUDES(mutex_);
-  /// Path of `name` in `parent`; nothing if `parent` is unknown or was removed.
+  /// Path of `name` in `parent`; nullopt if `parent` is unknown or was removed.
   std::optional<std::string> child_path(NodeId parent, std::string_view name) const EXCLUDES(mutex_);
 
-  /// The node for `name` in `parent`, counted as looked up once more. A node that stands there for another
-  /// backing inode (or `fresh`: for whatever was there before a creation) loses the name and goes on for
-  /// those who have it. Nothing if `parent` is unknown.
+  /// Returns the node for `name` in `parent` and increments its lookup count. If the existing node has
+  /// another backing inode, or the file is `fresh` (just created), that node is unlinked but stays valid for
+  /// its users. Returns nullopt if `parent` is unknown or the table is full.
   std::optional<NodeId> enter(NodeId parent, std::string_view name, ino_t backing_ino, FileKind kind,
                               bool fresh) EXCLUDES(mutex_);
   void forget(NodeId id, std::uint64_t lookups) EXCLUDES(mutex_);
 
-  /// `name` was removed from `parent`.
+  /// Records that `name` was removed from `parent`.
   void removed(NodeId parent, std::string_view name) EXCLUDES(mutex_);
-  /// `name` became `new_name`; whatever stood there lost its name.
+  /// Records a rename and unlinks any node that had `new_name`.
   void moved(NodeId parent, std::string_view name, NodeId new_parent, std::string_view new_name)
       EXCLUDES(mutex_);
-  /// The backing tree changed beside the mount: a node nobody has open loses the name, so that the next
-  /// lookup makes a new one. One that is open keeps it while the name leads to its backing inode (its
-  /// clients' locks live there).
+  /// Call after changing the backing tree directly. Unlinks the node unless it is open, so that the next
+  /// lookup creates a new one. An open node carries its clients' locks, so it keeps the name for as long as
+  /// the name refers to its backing inode.
   void detach_idle(NodeId parent, std::string_view name) EXCLUDES(mutex_);
-  /// What the name of this node leads to is another file now, or none.
+  /// Records that the node's name now refers to another file or to none.
   void lost_name(NodeId id) EXCLUDES(mutex_);
   void set_kind(NodeId id, FileKind kind) EXCLUDES(mutex_);
 
-  /// Held from deciding how a node is opened (or closed) until the table knows it; protects nothing else.
-  /// Never held over a reply or a call to the observer.
+  /// Serialises opening and closing a node, from the decision until the table is updated. Never held during a
+  /// reply or a call to the observer.
   Mutex& open_mutex(NodeId id) { return open_mutexes_[(id.value() & 0xffffffff) % open_mutexes_.size()]; }
-  /// One more open of a node that is open already.
+  /// Counts another open. Returns nullopt if the node is not open yet.
   std::optional<OpenState> add_open(NodeId id) EXCLUDES(mutex_);
   void first_open(NodeId id, OpenState state) EXCLUDES(mutex_);
-  /// Replaces the shared descriptor (read-only so far, now read-write).
+  /// Replaces the shared descriptor, for example to upgrade it to read-write.
   void replace_file(NodeId id, std::shared_ptr<const BackingFile> file) EXCLUDES(mutex_);
   void set_hidden(NodeId id) EXCLUDES(mutex_);
-  /// One open less; returns what is to be closed if it was the last one.
+  /// Counts a close. After the last one, returns the state that the caller must close.
   OpenState drop_open(NodeId id) EXCLUDES(mutex_);
 
   /// All -wal and -shm files that the kernel knows.
@@ -132,7 +131,7 @@ class InodeTable {
   };
   struct Key {
     std::uint64_t parent;
-    std::string_view name;  // of the node itself
+    std::string_view name;  // points into Node::name
     bool operator==(const Key&) const = default;
   };
   struct KeyHash {

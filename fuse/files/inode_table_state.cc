@@ -1,4 +1,4 @@
-// InodeTable: what is stored for, and restored by, a process that takes the connection over.
+// Saves and restores the InodeTable for a hot restart.
 #include <algorithm>
 #include <utility>
 
@@ -35,7 +35,7 @@ void InodeTable::store_lookups(NodeId id) {
   if (auto* to = record(id)) to->lookups = get(id)->lookups;
 }
 
-// Name and parent change together: first noted, then changed, and what is noted can be done twice.
+// Name and parent must change atomically, so write an intent record first. Replaying it is idempotent.
 void InodeTable::store_move(std::uint32_t slot) {
   if (state_ == nullptr) return;
   restart::MoveRecord& move = state_->header().move;
@@ -73,7 +73,7 @@ void InodeTable::load(std::uint32_t slot) {
   node.open.backing_id = from.backing_id;
 }
 
-// A node whose parent is gone, or whose name another has, was losing its name when its process died.
+// If the parent is missing or the name is taken, the previous process died while unlinking this node.
 void InodeTable::link_up(std::uint32_t slot) {
   Node& node = *nodes_[slot];
   Node* parent = get(node.parent);

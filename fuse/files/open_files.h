@@ -1,6 +1,5 @@
-// The file handles that the kernel holds: what an `fh` in a request stands for. Like node ids they are slot
-// and generation, so that a RELEASE that comes twice closes nothing twice. With hot restart they outlive the
-// process.
+// Maps FUSE file handles (`fh`) to open files. A handle is a slot and a generation, so a repeated RELEASE is
+// harmless. Handles survive a hot restart.
 #pragma once
 
 #include <cstdint>
@@ -24,26 +23,25 @@ struct OpenFile {
   bool write_access = false;
   bool write_only = false;
   bool own = false;  ///< opened through MountAccess
-  /// Virtual files: what the last read from offset 0 saw.
+  /// Virtual files: the content as of the last read at offset 0.
   std::shared_ptr<const std::string> content;
-  unsigned told =
-      0;  ///< generation of the observer that was told of it (ObserverSwitch); 0: none of this process
+  unsigned told = 0;  ///< ObserverSwitch generation notified of this open; 0: none in this process
 };
 
 /// Thread-safe; every call is short.
 class OpenFiles {
  public:
-  /// `state`: nullptr without hot restart; else the handles of the process before are restored.
+  /// Restores the previous process's handles from `state`, which is nullptr without hot restart.
   explicit OpenFiles(restart::State* state = nullptr);
 
-  /// `unique`: of the request that opens it, if another process may have to answer it.
+  /// `unique` is the id of the opening request, needed if the kernel resends it after a hot restart.
   HandleId add(OpenFile file, std::uint64_t unique = 0) EXCLUDES(mutex_);
-  /// The handle that a process before us made for this request.
+  /// Returns the handle that a previous process created for request `unique`.
   std::optional<HandleId> restored(std::uint64_t unique) const EXCLUDES(mutex_);
   std::vector<OpenFile> list() const EXCLUDES(mutex_);
   std::optional<OpenFile> find(HandleId id) const EXCLUDES(mutex_);
   void set_content(HandleId id, std::shared_ptr<const std::string> content) EXCLUDES(mutex_);
-  /// Nothing if it was removed before.
+  /// Returns nullopt if the handle was already removed.
   std::optional<OpenFile> remove(HandleId id) EXCLUDES(mutex_);
 
  private:

@@ -1,8 +1,8 @@
-// Inode numbers as clients see them. I9: before SQLite makes a journal, and before it removes a WAL, it
-// compares the inode number at the database's path with that of the file it has open. A process that still
-// has it from a mount that is gone would write old pages into the journal of this mount's clients, and they
-// would roll back to them. So each mount shows numbers of its own: the backing files' with its device number
-// above them. A mount that somebody still uses keeps its device number.
+// Inode numbers as clients see them (I9). Before SQLite creates a journal or removes a WAL, it checks that
+// the database path still has the inode number of its open file. If a client of a dead mount passed that
+// check, it would write stale pages to a journal that this mount's clients would then roll back. Each mount
+// therefore mixes its device number into the high bits. The kernel does not reuse a device number while the
+// old mount has users.
 #pragma once
 
 #include <sys/sysmacros.h>
@@ -14,12 +14,12 @@ namespace sluice::fuse {
 
 inline constexpr int kAboveInodes = 40;
 
-/// What clients see is the backing file's number XOR this.
+/// Clients see the backing inode number XOR this mask.
 inline std::uint64_t inode_mask_of(dev_t device) {
   return std::uint64_t{minor(device)} << kAboveInodes;
 }
 
-/// Could `shown`, in whatever mount of ours or in none, be the file that has `inode` in the backing tree?
+/// True if `shown` could be the backing file `inode`, seen directly or through any Sluice mount.
 inline bool shows_inode(ino_t shown, ino_t inode) {
   return ((shown ^ inode) & ((std::uint64_t{1} << kAboveInodes) - 1)) == 0;
 }

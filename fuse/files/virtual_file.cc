@@ -32,7 +32,7 @@ int virtual_attr(VirtualFiles& files, VirtualKind kind, std::string_view path, s
       break;
   }
   st = {};
-  // Its own number, away from those that file systems give out.
+  // Use an inode number outside the range that file systems allocate.
   st.st_ino = (std::hash<std::string_view>{}(path)&0x0fffffffffffffffULL) | 0x7000000000000000ULL;
   st.st_mode = S_IFREG | 0444;
   st.st_nlink = 1;

@@ -1,4 +1,4 @@
-// .primary, .lag and X-pos: files that exist only in the mount (DESIGN §2).
+// .primary, .lag and X-pos: files that exist only in the mount.
 #pragma once
 
 #include <sys/stat.h>
@@ -18,12 +18,12 @@ inline constexpr std::string_view kLagName = ".lag";
 inline constexpr std::size_t kLagSize = 11;
 inline constexpr std::size_t kPositionSize = 34;
 
-/// By path alone; X-pos only names a virtual file if X is a database, which the caller finds out.
+/// Classifies by path alone. For X-pos, the caller must check that X is a database.
 std::optional<VirtualKind> virtual_kind(std::string_view path);
 
 /// Attributes of a virtual file; ENOENT if it does not exist now. Does not block.
 int virtual_attr(VirtualFiles& files, VirtualKind kind, std::string_view path, struct stat& st);
-/// Content. For VirtualKind::position this captures first and may block: on the disk pool.
+/// Returns the content. VirtualKind::position captures first and may block, so use the disk pool for it.
 std::string virtual_content(VirtualFiles& files, VirtualKind kind, std::string_view path);
 
 }  // namespace sluice::fuse
