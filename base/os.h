@@ -91,5 +91,19 @@ Result<Bytes> read_file(FileSystem& fs, const std::string& path, std::uint64_t l
 Result<void> write_file_atomically(FileSystem& fs, const std::string& path, ByteView data);
 /// Part of `path` before its last '/', or "." / "/".
 std::string parent_directory(const std::string& path);
+Result<void> unlink_if_exists(FileSystem& fs, const std::string& path);
+
+// Operations on descriptors that no FileSystem opened. `what` names the file in error messages.
+
+/// Fills `out`. Errc::corrupt if the file ends first.
+Result<void> read_full(int fd, std::uint64_t offset, ByteSpan out, const std::string& what);
+Result<void> write_full(int fd, std::uint64_t offset, ByteView data, const std::string& what);
+Result<std::uint64_t> file_size(int fd, const std::string& what);
+Result<void> sync_data(int fd, const std::string& what);
+/// Reserves disk space without changing the file size. Does nothing if the file system lacks fallocate.
+Result<void> allocate(int fd, std::uint64_t offset, std::uint64_t length, const std::string& what);
+/// Copies the owner and the permissions (limited by `mode_mask`) from the path `model`, as SQLite does for a
+/// database's auxiliary files (findCreateFileMode).
+void inherit_owner(int fd, const std::string& model, unsigned mode_mask);
 
 }  // namespace sluice

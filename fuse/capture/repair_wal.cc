@@ -6,10 +6,10 @@
 #include <unordered_map>
 
 #include "base/log.h"
+#include "base/os.h"
 #include "fuse/capture/captured_database.h"
 #include "storage/ltx/checksum.h"
 #include "storage/sqlite/wal_copy.h"
-#include "storage/wal/io.h"
 
 namespace sluice::fuse {
 
@@ -94,7 +94,7 @@ Result<bool> CapturedDatabase::repair_wal() NO_THREAD_SAFETY_ANALYSIS {
     {
       TRY_ASSIGN(const auto to, fs.open(temporary, {.write = true, .create = true}));
       TRY(to->truncate(0));
-      storage::apply::inherit_owner(to->fd(), path, 0666);
+      inherit_owner(to->fd(), path, 0666);
       TRY(wal_.write_salted(*to));
       TRY(to->sync_data());
     }

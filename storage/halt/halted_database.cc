@@ -2,11 +2,11 @@
 
 #include <algorithm>
 
+#include "base/os.h"
 #include "storage/ltx/checksum.h"
 #include "storage/replica/post_check.h"
 #include "storage/sqlite/journal.h"
 #include "storage/wal/fresh_wal.h"
-#include "storage/wal/io.h"
 #include "storage/wal/live_files.h"
 #include "storage/wal/live_index.h"
 #include "storage/wal/wal_writer.h"

@@ -6,13 +6,13 @@
 #include <array>
 
 #include "base/log.h"
+#include "base/os.h"
 #include "storage/ltx/checksum.h"
 #include "storage/ltx/decoder.h"
 #include "storage/recovery/unlogged_commits.h"
 #include "storage/snapshot/image_file.h"
 #include "storage/snapshot/snapshot_files.h"
 #include "storage/sqlite/database_header.h"
-#include "storage/wal/io.h"
 
 namespace sluice::storage::apply {
 namespace {

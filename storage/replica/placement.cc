@@ -5,8 +5,8 @@
 #include <vector>
 
 #include "base/log.h"
+#include "base/os.h"
 #include "storage/wal/fresh_wal.h"
-#include "storage/wal/io.h"
 
 namespace sluice::storage::apply {
 namespace {

@@ -2,8 +2,8 @@
 
 #include <algorithm>
 
+#include "base/os.h"
 #include "storage/wal/fresh_wal.h"
-#include "storage/wal/io.h"
 
 namespace sluice::storage::apply {
 

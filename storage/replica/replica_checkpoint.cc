@@ -1,8 +1,8 @@
 // When a replica backfills, and how it records what is in the database file.
 #include "base/log.h"
+#include "base/os.h"
 #include "storage/recovery/replica_recovery.h"
 #include "storage/replica/replica_database.h"
-#include "storage/wal/io.h"
 
 namespace sluice::storage::apply {
 namespace {

@@ -3,10 +3,10 @@
 #include <algorithm>
 
 #include "base/log.h"
+#include "base/os.h"
 #include "storage/ltx/checksum.h"
 #include "storage/recovery/replica_recovery.h"
 #include "storage/replica/post_check.h"
-#include "storage/wal/io.h"
 
 namespace sluice::storage::apply {
 namespace {

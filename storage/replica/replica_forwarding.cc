@@ -15,12 +15,12 @@
 #include <thread>
 
 #include "base/log.h"
+#include "base/os.h"
 #include "storage/change_set_writer.h"
 #include "storage/recovery/unlogged_commits.h"
 #include "storage/replica/replica_database.h"
 #include "storage/sqlite/wal_commit.h"
 #include "storage/sqlite/wal_reader.h"
-#include "storage/wal/io.h"
 
 namespace sluice::storage::apply {
 

@@ -1,8 +1,8 @@
 // A replica's database when the node changes its role and clients stay connected
 // (storage/role/role_change_locks.h).
 #include "base/log.h"
+#include "base/os.h"
 #include "storage/replica/replica_database.h"
-#include "storage/wal/io.h"
 
 namespace sluice::storage::apply {
 namespace {

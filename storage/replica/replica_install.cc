@@ -1,11 +1,11 @@
 // Databases that come, go or are replaced as a whole: first change sets, deletions, new page sizes,
 // snapshots.
 #include "base/log.h"
+#include "base/os.h"
 #include "storage/ltx/checksum.h"
 #include "storage/recovery/replica_recovery.h"
 #include "storage/replica/replacement.h"
 #include "storage/replica/replica_database.h"
-#include "storage/wal/io.h"
 
 namespace sluice::storage::apply {
 namespace {

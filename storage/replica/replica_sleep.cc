@@ -3,9 +3,9 @@
 // who reads it with SQLite: the database file has everything, the WAL has no frames, the wal-index is empty
 // and is rebuilt by whoever connects first.
 #include "base/log.h"
+#include "base/os.h"
 #include "storage/replica/open_databases.h"
 #include "storage/replica/replica_database.h"
-#include "storage/wal/io.h"
 
 namespace sluice::storage::apply {
 namespace {

@@ -8,10 +8,10 @@
 #include <thread>
 
 #include "base/log.h"
+#include "base/os.h"
 #include "storage/replica/placement.h"
 #include "storage/sqlite/wal_copy.h"
 #include "storage/wal/fresh_wal.h"
-#include "storage/wal/io.h"
 #include "storage/wal/live_files.h"
 
 namespace sluice::storage {
@@ -40,7 +40,7 @@ int ms_until(MonotonicTime deadline, int most) {
 /// Of the -shm that clients use, by way of the mount: what they have mapped.
 sqlite::HeaderState read_index(int mount_shm, sqlite::WalIndexHeader& header) {
   std::array<std::byte, sqlite::kWalIndexHeaderSize> bytes{};
-  const auto read = apply::read_full(mount_shm, 0, bytes, "a wal-index");
+  const auto read = read_full(mount_shm, 0, bytes, "a wal-index");
   return read.has_error() ? sqlite::HeaderState::invalid : sqlite::read_header(bytes.data(), header);
 }
 
@@ -91,7 +91,7 @@ Result<LockedFiles> RoleChangeLocks::hold_file(const std::string& name, Monotoni
   TRY_ASSIGN(held.files, LiveFiles::open(access_, name));
   const int wait_ms = ms_until(deadline, kExclusiveWaitMs);
   std::array<std::byte, kHeaderSize> header{};
-  const auto read = apply::read_full(held.files->database(), 0, header, name);
+  const auto read = read_full(held.files->database(), 0, header, name);
   // What is there decides, not what the header says (decision 0001): a replica has left a WAL with every
   // database.
   TRY_ASSIGN(const bool has_wal, store_.fs().exists(store_.backing_path(name) + "-wal"));
@@ -194,7 +194,7 @@ Result<void> RoleChangeLocks::become_replica(const std::string& name, LockedFile
   sqlite::WalIndexHeader header;
   if (read_index(held.files->mount_shm(), header) == sqlite::HeaderState::invalid)
     return make_error(Errc::corrupt, name + ": its wal-index is not valid any more");
-  TRY_ASSIGN(const std::uint64_t size, apply::file_size(held.files->wal(), held.files->wal_name()));
+  TRY_ASSIGN(const std::uint64_t size, file_size(held.files->wal(), held.files->wal_name()));
   if (header.mx_frame != 0) TRY(note_retained_wal(store_, name, {header.salts, header.mx_frame}));
   if (header.mx_frame == 0 && size < sqlite::kWalHeaderSize)
     TRY(held.files->write_wal(0, apply::make_fresh_wal_header(database->page_size(), 0).bytes));

@@ -1,14 +1,43 @@
 #include "storage/wal/backfill.h"
 
-#include <algorithm>
+#include <sys/uio.h>
 
-#include "storage/wal/io.h"
+#include <algorithm>
+#include <array>
+
+#include "base/os.h"
 
 namespace sluice::storage::apply {
 
 using sqlite::ShmLock;
 
 namespace {
+
+/// Fills `out` with the pages of consecutive WAL frames, starting with the frame at `offset`.
+Result<void> read_pages_of_frames(int fd, std::uint64_t offset, ByteSpan out, std::size_t page_size,
+                                  const std::string& what) {
+  constexpr std::size_t kFrames = 64;
+  std::array<std::byte, sqlite::kWalFrameHeaderSize> header{};  // frame headers are discarded
+  std::array<iovec, 2 * kFrames> parts;
+  while (!out.empty()) {
+    const std::size_t frames = std::min(out.size() / page_size, kFrames);
+    for (std::size_t i = 0; i < frames; ++i) {
+      parts[2 * i] = {header.data(), header.size()};
+      parts[2 * i + 1] = {out.data() + i * page_size, page_size};
+    }
+    const std::size_t size = frames * (header.size() + page_size);
+    const ssize_t n = ::preadv(fd, parts.data(), static_cast<int>(2 * frames), static_cast<off_t>(offset));
+    if (n < 0 && errno == EINTR) continue;
+    if (n < 0) return errno_error("read " + what, errno);
+    if (static_cast<std::size_t>(n) != size) {
+      return make_error(Errc::corrupt,
+                        what + " ends at byte " + std::to_string(offset + static_cast<std::size_t>(n)));
+    }
+    offset += size;
+    out = out.subspan(frames * page_size);
+  }
+  return {};
+}
 
 constexpr std::size_t kRunSize = std::size_t{256} << 10;
 /// Ranges of the page cache this close together are dropped in one request; clean pages between them are read

@@ -7,9 +7,9 @@
 #include <chrono>
 
 #include "base/log.h"
+#include "base/os.h"
 #include "storage/ids.h"
 #include "storage/wal/fresh_wal.h"
-#include "storage/wal/io.h"
 
 namespace sluice::storage::apply {
 

@@ -5,7 +5,7 @@
 #include <cerrno>
 
 #include "base/check.h"
-#include "storage/wal/io.h"
+#include "base/os.h"
 #include "storage/wal/remote_wal_index.h"
 #include "storage/wal/wal_index_map.h"
 

@@ -3,7 +3,7 @@
 #include <algorithm>
 #include <array>
 
-#include "storage/wal/io.h"
+#include "base/os.h"
 
 namespace sluice::storage::apply {
 namespace {

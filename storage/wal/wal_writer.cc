@@ -4,8 +4,8 @@
 #include <array>
 
 #include "base/check.h"
+#include "base/os.h"
 #include "storage/wal/fresh_wal.h"
-#include "storage/wal/io.h"
 
 namespace sluice::storage::apply {
 

@@ -2,8 +2,8 @@
 #include <array>
 
 #include "base/check.h"
+#include "base/os.h"
 #include "storage/wal/fresh_wal.h"
-#include "storage/wal/io.h"
 #include "storage/wal/wal_writer.h"
 
 namespace sluice::storage::apply {
