@@ -93,12 +93,12 @@ Epoch EpochStore::adopted() const {
   return numbers().adopted;
 }
 
-// Holds at once; whoever is inside with an older epoch comes to its end first.
+// The promise takes effect at once, but Passes of older epochs are allowed to finish.
 Result<void> EpochStore::raise(Epoch epoch) {
   MutexLock lock(mutex_);
   if (epoch < numbers_.promised) return stale(epoch, numbers_.promised);
   numbers_.promised = epoch;
-  while (!inside_.empty() && inside_.begin()->first < numbers_.promised) left_.wait(mutex_);
+  while (!passes_.empty() && passes_.begin()->first < numbers_.promised) pass_released_.wait(mutex_);
   return {};
 }
 
@@ -143,7 +143,7 @@ Result<EpochStore::Pass> EpochStore::enter(Epoch epoch) {
       MutexLock lock(mutex_);
       if (epoch < numbers_.promised) return stale(epoch, numbers_.promised);
       if (epoch <= saved_.promised) {
-        ++inside_[epoch];
+        ++passes_[epoch];
         return Pass(this, epoch);
       }
     }
@@ -153,10 +153,10 @@ Result<EpochStore::Pass> EpochStore::enter(Epoch epoch) {
 
 void EpochStore::leave(Epoch epoch) {
   MutexLock lock(mutex_);
-  const auto it = inside_.find(epoch);
+  const auto it = passes_.find(epoch);
   if (--it->second != 0) return;
-  inside_.erase(it);
-  left_.notify_all();
+  passes_.erase(it);
+  pass_released_.notify_all();
 }
 
 }  // namespace sluice::storage

@@ -1,6 +1,5 @@
-// A node's durable numbers of decision 0009: *promised* (it takes nothing from epochs before this one) and
-// *adopted* (the last epoch whose starting content it had completely). One file, replaced atomically; layout
-// in docs/FORMATS.md.
+// The promised and adopted epochs of a node (decision 0009), stored in DATA/epochs. The file is replaced
+// atomically; its layout is in docs/internals/formats.md.
 #pragma once
 
 #include <map>
@@ -14,10 +13,9 @@
 namespace sluice::storage {
 
 struct EpochNumbers {
-  Epoch promised;
-  Epoch adopted;
-  /// Who was the primary of `adopted`; the node itself, if it led. A static lease gives every primary the
-  /// same epoch.
+  Epoch promised;  ///< the node rejects changes from older epochs
+  Epoch adopted;   ///< the last epoch whose starting content the node had in full
+  /// The primary of `adopted`, possibly this node. Under a static lease all primaries have the same epoch.
   NodeId adopted_from;
   bool operator==(const EpochNumbers&) const = default;
 };
@@ -30,24 +28,21 @@ Result<EpochNumbers> parse_epochs(ByteView file);
 /// Thread-safe.
 class EpochStore {
  public:
-  /// A file that is missing: nothing was promised or adopted yet.
+  /// A missing file means that no epoch has been promised or adopted.
   static Result<std::unique_ptr<EpochStore>> open(FileSystem& fs, std::string path);
 
   Epoch promised() const EXCLUDES(mutex_);
   Epoch adopted() const EXCLUDES(mutex_);
   EpochNumbers numbers() const EXCLUDES(mutex_);
 
-  /// I4: from the return on nothing of an older epoch becomes content here, also not of what is under way;
-  /// and that is durable. Waits for those who are at the point of no return (a matter of a disk's sync).
-  /// Errc::stale_epoch: a later one was promised. After any other error the promise holds until the process
-  /// ends.
+  /// Durably fences off older epochs (I4) and waits until their Passes are released, which takes about one
+  /// disk sync. Errc::stale_epoch if a later epoch was promised. After any other error the promise holds
+  /// until the process ends.
   Result<void> promise(Epoch epoch) EXCLUDES(change_mutex_, mutex_);
-  /// The starting content of `epoch` is here, durably; promises it, too. `primary`: whose epoch it is.
-  /// Errc::stale_epoch: a later one was promised.
+  /// Records that the node durably has the starting content of `epoch`, led by `primary`. Implies promise().
   Result<void> adopt(Epoch epoch, NodeId primary) EXCLUDES(change_mutex_, mutex_);
 
-  /// While it lives, what came from the primary of `epoch` may be made content. Short; one at a time for a
-  /// thread.
+  /// Permission to log changes from the primary of one epoch. A thread holds at most one, and only briefly.
   class Pass {
    public:
     Pass(Pass&& other) noexcept : epochs_(std::exchange(other.epochs_, nullptr)), epoch_(other.epoch_) {}
@@ -62,9 +57,9 @@ class EpochStore {
     EpochStore* epochs_;
     Epoch epoch_;
   };
-  /// Errc::stale_epoch: a later epoch was promised. The first of a later epoch promises that.
+  /// Promises `epoch` if it is new. Errc::stale_epoch if a later epoch was promised.
   Result<Pass> enter(Epoch epoch) EXCLUDES(change_mutex_, mutex_);
-  /// The same, without taking anything.
+  /// Like enter(), but makes no promise and takes no Pass.
   Result<void> check(Epoch epoch) const EXCLUDES(mutex_);
 
  private:
@@ -78,10 +73,10 @@ class EpochStore {
   const std::string path_;
   Mutex change_mutex_ ACQUIRED_BEFORE(mutex_);  ///< one writer of the file; held over file I/O
   mutable Mutex mutex_;                         ///< leaf
-  CondVar left_;
-  EpochNumbers numbers_ GUARDED_BY(mutex_);  ///< what holds
-  EpochNumbers saved_ GUARDED_BY(mutex_);    ///< what is on disk
-  std::map<Epoch, int> inside_ GUARDED_BY(mutex_);
+  CondVar pass_released_;
+  EpochNumbers numbers_ GUARDED_BY(mutex_);  ///< in force
+  EpochNumbers saved_ GUARDED_BY(mutex_);    ///< on disk
+  std::map<Epoch, int> passes_ GUARDED_BY(mutex_);
 };
 
 }  // namespace sluice::storage

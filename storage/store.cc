@@ -11,16 +11,15 @@
 
 #include "base/log.h"
 #include "storage/boot.h"
+#include "storage/format_upgrade.h"
 #include "storage/log/change_log_format.h"
-#include "storage/role/role_change_locks.h"
 
 namespace sluice::storage {
 namespace {
 
-constexpr std::int64_t kFormat = 1;
+constexpr std::int64_t kFormat = 2;
 constexpr std::uint64_t kMaxNodeFile = 64 * 1024;
-/// File systems take 255 bytes; the log's and the checksums' name gets prefixes and suffixes in tmp/,
-/// install/, lost+found/.
+/// File names may have 255 bytes. The rest is for prefixes and suffixes.
 constexpr std::size_t kMaxEscapedName = 220;
 
 std::string_view role_name(Role role) {
@@ -45,16 +44,15 @@ std::string_view boot_line(std::string_view text) {
   return end == std::string_view::npos ? std::string_view() : first_line(text.substr(end + 1));
 }
 
-/// A process that was killed has no command line any more, but its locks until its last thread has ended;
-/// that can take a while where one waits for its own mount.
+/// A killed process loses its command line at once but keeps its locks until its last thread ends. That can
+/// take a while if a thread is waiting for the process's own mount.
 bool is_ending(const std::string& pid) {
   const UniqueFd file(::open(("/proc/" + pid + "/cmdline").c_str(), O_RDONLY | O_CLOEXEC));
   char first = 0;
   return file && ::read(file.get(), &first, 1) == 0;
 }
 
-/// Locks the whole file. Waits a little for who has it, and longer if that process is ending. EAGAIN: it
-/// stays locked.
+/// Locks the whole file, waiting longer if the holder is exiting. Returns 0 or an errno; EAGAIN on timeout.
 int lock_file(int fd) {
   using std::chrono::steady_clock;
   constexpr auto kAny = std::chrono::milliseconds(300);
@@ -73,7 +71,7 @@ int lock_file(int fd) {
   }
 }
 
-// In place: a full disk has no room for a file that was emptied first.
+// Overwrites in place: on a full disk, a file that was truncated first could not be written again.
 Result<void> write_lock_text(int fd, const std::string& path, const std::string& text) {
   if (::pwrite(fd, text.data(), text.size(), 0) != static_cast<ssize_t>(text.size()) ||
       ::ftruncate(fd, static_cast<off_t>(text.size())) != 0) {
@@ -106,6 +104,7 @@ Result<bool> has_log(FileSystem& fs, const std::string& dir) {
 }
 
 struct Identity {
+  std::int64_t format = 0;
   NodeId node_id;
   std::optional<Role> last_role;
 };
@@ -117,7 +116,7 @@ Result<Identity> parse_identity(const std::string& path, ByteView bytes) {
   if (object == nullptr) return bad_identity(path, "not a JSON object");
   const auto* format = object->if_contains("format");
   if (format == nullptr || !format->is_int64()) return bad_identity(path, "no \"format\" number");
-  if (format->get_int64() != kFormat) {
+  if (format->get_int64() < 1 || format->get_int64() > kFormat) {
     return make_error(
         Errc::unsupported,
         fmt::format("{}: the data directory has format {}, this version of Sluice knows format {}; use the "
@@ -125,6 +124,7 @@ Result<Identity> parse_identity(const std::string& path, ByteView bytes) {
                     path, format->get_int64(), kFormat));
   }
   Identity identity;
+  identity.format = format->get_int64();
   const auto* id = object->if_contains("node_id");
   const auto number =
       id != nullptr && id->is_string() ? parse_hex(std::string_view(id->get_string())) : std::nullopt;
@@ -143,7 +143,7 @@ Result<Identity> parse_identity(const std::string& path, ByteView bytes) {
 }  // namespace
 
 Store::Store(FileSystem& fs, Clock& clock, StoreOptions options)
-    : fs_(fs), clock_(clock), options_(std::move(options)) {}
+    : fs_(fs), clock_(clock), options_(std::move(options)), markers_(fs, options_.data_dir + "/state") {}
 
 Store::~Store() = default;
 
@@ -152,7 +152,7 @@ Result<std::unique_ptr<Store>> Store::open(FileSystem& fs, Clock& clock, StoreOp
   TRY(store->make_layout());
   TRY(store->lock_directory());
   TRY(store->load_identity());
-  TRY_ASSIGN(store->epochs_, EpochStore::open(fs, store->options_.data_dir + "/reigns"));
+  TRY_ASSIGN(store->epochs_, EpochStore::open(fs, store->options_.data_dir + "/epochs"));
   TRY(store->clear_tmp());
   TRY(store->open_existing());
   return store;
@@ -160,17 +160,17 @@ Result<std::unique_ptr<Store>> Store::open(FileSystem& fs, Clock& clock, StoreOp
 
 Result<void> Store::make_layout() {
   const std::string& data = options_.data_dir;
-  // Written last, and synced with its directory. Before that nobody knows what was.
+  // node.json is written last. Without it, the existing directories may not be durable yet.
   TRY_ASSIGN(const bool identified, fs_.exists(identity_path()));
   bool made = false;
-  for (const std::string& dir :
-       {data, fs_dir(), log_root(), checksums_root(), tmp_dir(), lost_found_dir(), data + "/install"}) {
+  for (const std::string& dir : {data, fs_dir(), log_root(), checksums_root(), tmp_dir(),
+                                 markers_.directory(), lost_found_dir(), data + "/install"}) {
     TRY_ASSIGN(const bool there, fs_.exists(dir));
     if (there) continue;
     TRY(fs_.make_directories(dir));
     made = true;
   }
-  // Clients of a mount that is taken over wait for this start, and on a busy disk any sync takes seconds.
+  // Avoid needless syncs: clients wait during a hot restart, and a sync on a busy disk takes seconds.
   if (identified && !made) return {};
   TRY(fs_.sync_directory(data));
   if (!identified) TRY(fs_.sync_directory(parent_directory(data)));
@@ -190,7 +190,7 @@ Result<void> Store::lock_directory() {
                                   "--data directory",
                                   options_.data_dir, pid));
   }
-  // Never synced: text that names this boot was written in it.
+  // The file needs no sync: if it names the current boot, it was written during this boot.
   const std::string before = read_lock_text(fd.get());
   const std::string boot(boot_line(before));
   machine_restarted_ = boot != to_hex(boot_number());
@@ -219,6 +219,10 @@ Result<void> Store::load_identity() {
   if (bytes.has_value()) {
     TRY_ASSIGN(const Identity identity, parse_identity(path, *bytes));
     node_id_ = identity.node_id;
+    if (identity.format == 1) {
+      LOG_INFO("upgrading data directory {} to format {}", options_.data_dir, kFormat);
+      TRY(upgrade_from_format_1(fs_, options_.data_dir, [&] { return save_identity(identity.last_role); }));
+    }
     MutexLock lock(mutex_);
     last_role_ = identity.last_role;
     return {};
@@ -256,10 +260,7 @@ Result<void> Store::set_last_role(Role role) {
 Result<void> Store::clear_tmp() {
   TRY_ASSIGN(const auto entries, fs_.list(tmp_dir()));
   for (const DirEntry& entry : entries) {
-    const bool kept = entry.name.starts_with(kKeptInTmp) || entry.name.starts_with(kSyncFailedInTmp) ||
-                      entry.name.starts_with(kRetainedInTmp) || entry.name.starts_with(kUnloggedInTmp) ||
-                      entry.name.starts_with(kHaltedInTmp);
-    if (!entry.is_directory && !kept) TRY(fs_.unlink(tmp_dir() + "/" + entry.name));
+    if (!entry.is_directory) TRY(fs_.unlink(tmp_dir() + "/" + entry.name));
   }
   return {};
 }
@@ -280,7 +281,7 @@ Result<void> Store::open_existing() {
     if (!is_damage(opened.error())) return std::move(opened).error();
     MutexLock lock(mutex_);
     Error error = with_context("its change log cannot be used", std::move(opened).error());
-    error.message += " (docs/OPERATING.md, \"A damaged change log\")";
+    error.message += " (docs/guides/troubleshooting.md, \"A damaged change log\")";
     damaged_.emplace(*name, std::move(error));
   }
   return {};

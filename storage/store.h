@@ -12,23 +12,14 @@
 #include "base/name_locks.h"
 #include "storage/database.h"
 #include "storage/epoch_store.h"
+#include "storage/marker_store.h"
 
 namespace sluice::storage {
 
 enum class Role { primary, replica };
 
-/// Files of DATA/tmp/ with this prefix outlive the daemon: capture's notes of changes that it has not
-/// captured yet.
-inline constexpr std::string_view kKeptInTmp = "unjournaled-";
-/// And with this one: a sync of the database's files failed, and they have not been written again since.
-inline constexpr std::string_view kSyncFailedInTmp = "sync-failed-";
-/// Of databases whose clients committed after the node had died (storage/recovery/unlogged_commits.h).
-inline constexpr std::string_view kUnloggedInTmp = "stray-commits-";
-/// The last commit that clients of a replica made in a halt (storage/halt/forwarding_database.h).
-inline constexpr std::string_view kHaltedInTmp = "halted-commit-";
-
-/// In the data directory of a primary: whether the last process that served it has ended, and by the time of
-/// the file's last change, when. Overwritten in place, by another process.
+/// In a primary's data directory: records whether the last daemon has ended and, as its modification time,
+/// when. Another process overwrites it in place.
 inline constexpr std::string_view kLifeFile = "/life";
 inline constexpr std::string_view kAlive = "alive\n";
 inline constexpr std::string_view kEnded = "ended\n";
@@ -39,17 +30,12 @@ struct StoreOptions {
   RetentionPolicy retention;
 };
 
-/// Layout: DATA/lock (held by an open-file-description lock; the pid, then the boot in which recovery
-/// was last complete), DATA/node.json (identity,
-/// format version, last role), DATA/reigns (storage/epoch_store.h), DATA/fs/ (backing tree),
-/// DATA/log/<name>/…seg, DATA/checksums/<name>, DATA/install/ (storage/snapshot/snapshot_files.h), DATA/tmp/
-/// (emptied at open but for kKeptInTmp…), DATA/lost+found/. <name> is the database's path with '%' and '/'
-/// percent-encoded. Thread-safe.
+/// The directory's layout is described in docs/internals/formats.md. Thread-safe.
 class Store {
  public:
-  /// Creates the directory if missing, takes DATA/lock (Errc::in_use names the holder's pid), reads node.json
-  /// (Errc::corrupt / Errc::unsupported with what to do) and opens every database that has a log; see
-  /// damaged().
+  /// Creates the directory if it is missing, locks it, upgrades an older format, empties DATA/tmp and opens
+  /// every database that has a change log (see damaged()). Errc::in_use if another process holds the lock;
+  /// Errc::corrupt or Errc::unsupported if node.json cannot be used.
   static Result<std::unique_ptr<Store>> open(FileSystem& fs, Clock& clock, StoreOptions options);
   ~Store();
 
@@ -59,34 +45,32 @@ class Store {
   /// Durable on return.
   Result<void> set_last_role(Role role) EXCLUDES(mutex_);
 
-  /// What this node has promised to later primaries, and whose content it has (decision 0009).
   EpochStore& epochs() const { return *epochs_; }
+  const MarkerStore& markers() const { return markers_; }
 
-  /// The machine was restarted since recovery last was complete here: what was not synced then may be lost.
+  /// True if the machine has rebooted since recovery last completed, so unsynced writes may be lost.
   bool machine_restarted() const { return machine_restarted_; }
-  /// Recovery is complete. Until then every start says machine_restarted().
+  /// Records that recovery has completed. Until then, machine_restarted() stays true across restarts.
   Result<void> note_recovered();
-  /// There is something to compare that could not be noted elsewhere: the next start says
-  /// machine_restarted(), too.
+  /// Makes machine_restarted() true at the next start. The fallback when a rescan marker cannot be written.
   void distrust_files();
 
   std::shared_ptr<Database> find(const std::string& name) const EXCLUDES(mutex_);
-  /// Opens or creates. Errc::invalid_argument for a name that is not a clean relative path, Errc::too_large
-  /// for one whose escaped form leaves no room for a suffix in a file name (over 220 bytes).
+  /// Opens or creates a database. Errc::invalid_argument if check_database_name() fails; Errc::too_large if
+  /// the escaped name exceeds 220 bytes.
   Result<std::shared_ptr<Database>> open_database(const std::string& name) EXCLUDES(mutex_);
-  /// Databases whose change log cannot be read: they are not open and cannot be opened. What to do about
-  /// each.
+  /// The databases that cannot be opened because their change log is unreadable, each with its error.
   std::map<std::string, Error> damaged() const EXCLUDES(mutex_);
   bool is_damaged(const std::string& name) const EXCLUDES(mutex_);
-  /// For who can get the database from elsewhere: moves its damaged log to DATA/lost+found and opens it as
-  /// one of which nothing is known. Returns where the log is now.
+  /// Moves a damaged change log to DATA/lost+found, opens the database with an empty log, and returns the old
+  /// log's new path. The caller must be able to fetch the database from another node.
   Result<std::string> quarantine_log(const std::string& name) EXCLUDES(mutex_);
   /// Sorted by name.
   std::vector<std::shared_ptr<Database>> list() const EXCLUDES(mutex_);
   /// Forgets a database and deletes its log and checksums (not its files under fs/).
   Result<void> remove_database(const std::string& name) EXCLUDES(mutex_);
 
-  /// Set before anything is opened for work; passed on to every database.
+  /// Applies to every database. Call it before capture or replication starts.
   void set_observer(DatabaseObserver* observer) EXCLUDES(mutex_);
 
   const std::string& data_dir() const { return options_.data_dir; }
@@ -113,13 +97,13 @@ class Store {
   FileSystem& fs_;
   Clock& clock_;
   const StoreOptions options_;
+  const MarkerStore markers_;
   NodeId node_id_;
   std::unique_ptr<EpochStore> epochs_;
   UniqueFd lock_;
   bool machine_restarted_ = false;
   std::atomic<bool> distrusted_{false};
-  // Before mutex_, and held over file I/O. Databases are opened side by side: many that are new wait for many
-  // syncs.
+  // These two are taken before mutex_ and held during file I/O, so databases can be opened in parallel.
   Mutex identity_mutex_ ACQUIRED_BEFORE(mutex_);
   NameLocks opening_;  ///< log and checksums of one database
   mutable Mutex mutex_;
@@ -132,6 +116,7 @@ class Store {
 /// Errc::invalid_argument unless `name` is a relative path of 1…1024 bytes without empty, "." or ".."
 /// components.
 Result<void> check_database_name(std::string_view name);
+/// Percent-encodes '%' and '/', which turns a database name into a file name.
 std::string escape_name(std::string_view name);
 Result<std::string> unescape_name(std::string_view escaped);
 

@@ -200,8 +200,6 @@ class CapturedDatabase : public storage::PageSource, public std::enable_shared_f
   Result<void> fail(Error error);
   Result<void> fail_sync(Error error);
   int to_errno(const Error& error) const;
-  std::string marker_path() const;
-  std::string sync_failed_path() const;
   Result<std::shared_ptr<File>> open_backing(const std::string& suffix);
 
   const std::shared_ptr<void> presence_;  // goes last
@@ -227,7 +225,7 @@ class CapturedDatabase : public storage::PageSource, public std::enable_shared_f
   bool journal_active_ = false;
   bool hot_journal_ = false;
   bool unjournaled_ = false;
-  bool marker_on_disk_ = false;  ///< marker_path() exists, or may
+  bool marker_on_disk_ = false;  ///< the rescan marker exists, or may
   bool needs_reconcile_ = false;
   bool being_replaced_ = false;
   std::atomic<bool> failed_{false};   ///< may be read without the lock

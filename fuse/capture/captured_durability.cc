@@ -21,18 +21,10 @@ Result<void> CapturedDatabase::fail(Error error) {
 // would the next start, from the page cache. The file on disk tells that start to write everything again.
 Result<void> CapturedDatabase::fail_sync(Error error) {
   if (failed_) return error;
-  FileSystem& fs = context_.store.fs();
-  auto noted = fs.open(sync_failed_path(), {.write = true, .create = true});
-  Result<void> durable =
-      noted.has_error() ? Result<void>(noted.error()) : fs.sync_directory(context_.store.tmp_dir());
+  const Result<void> durable = context_.store.markers().create(storage::Marker::sync_failed, name());
   if (durable.has_error()) LOG_ERROR("{}: {}", name(), durable.error().message);
   error.message += "; the disk may lack what was written (see the kernel's log)";
   return fail(std::move(error));
-}
-
-std::string CapturedDatabase::sync_failed_path() const {
-  return context_.store.tmp_dir() + "/" + std::string(storage::kSyncFailedInTmp) +
-         storage::escape_name(name());
 }
 
 bool CapturedDatabase::wal_durable() const {
@@ -126,22 +118,16 @@ Result<void> CapturedDatabase::make_durable() {
   return {};
 }
 
-std::string CapturedDatabase::marker_path() const {
-  return context_.store.tmp_dir() + "/unjournaled-" + storage::escape_name(name());
-}
-
 Result<void> CapturedDatabase::put_marker() {
   if (marker_on_disk_) return {};
-  TRY(context_.store.fs().open(marker_path(), {.write = true, .create = true}));
-  TRY(context_.store.fs().sync_directory(context_.store.tmp_dir()));
+  TRY(context_.store.markers().create(storage::Marker::rescan, name()));
   marker_on_disk_ = true;
   return {};
 }
 
 // Only when what it stood for is in the durable log.
 Result<void> CapturedDatabase::drop_marker() {
-  const Result<void> removed = context_.store.fs().unlink(marker_path());
-  if (removed.has_error() && removed.error().code != Errc::not_found) return removed;
+  TRY(context_.store.markers().remove_unsynced(storage::Marker::rescan, name()));
   marker_on_disk_ = false;
   return {};
 }

@@ -384,7 +384,7 @@ void CapturedDatabase::recover_connected(bool marked) NO_THREAD_SAFETY_ANALYSIS 
 
 Result<void> CapturedDatabase::recover(std::string_view rescan_reason) {
   const bool connected = context_.options.clients_connected;
-  TRY_ASSIGN(const bool sync_failed, context_.store.fs().exists(sync_failed_path()));
+  TRY_ASSIGN(const bool sync_failed, context_.store.markers().exists(storage::Marker::sync_failed, name()));
   if (sync_failed && connected)
     return make_error(Errc::io, "a sync of its files failed; stop the node and start it again");
   if (sync_failed) {
@@ -396,7 +396,7 @@ Result<void> CapturedDatabase::recover(std::string_view rescan_reason) {
   }
   TRY(open_files());
   TRY_ASSIGN(const std::shared_ptr<File> journal, open_backing("-journal"));
-  TRY_ASSIGN(const bool marked, context_.store.fs().exists(marker_path()));
+  TRY_ASSIGN(const bool marked, context_.store.markers().exists(storage::Marker::rescan, name()));
   {
     MutexLock lock(database_->commit_mutex());
     marker_on_disk_ = marked;
@@ -432,8 +432,7 @@ Result<void> CapturedDatabase::recover(std::string_view rescan_reason) {
   }
   if (!sync_failed) return {};  // all_captured() does it, for all databases together
   TRY(make_durable());
-  TRY(context_.store.fs().unlink(sync_failed_path()));
-  return context_.store.fs().sync_directory(context_.store.tmp_dir());
+  return context_.store.markers().remove(storage::Marker::sync_failed, name());
 }
 
 Result<void> CapturedDatabase::compare_or_capture(std::string_view rescan_reason) NO_THREAD_SAFETY_ANALYSIS {

@@ -34,10 +34,7 @@ Result<bool> is_hot(storage::Store& store, const std::string& journal) {
 /// As the next client would; capture compares the database then. The note of that comes first: after a crash
 /// the journal may be gone.
 Result<void> roll_back_hot(storage::Store& store, const std::string& name) {
-  const std::string note =
-      store.tmp_dir() + "/" + std::string(storage::kKeptInTmp) + storage::escape_name(name);
-  TRY(store.fs().open(note, {.write = true, .create = true}));
-  TRY(store.fs().sync_directory(store.tmp_dir()));
+  TRY(store.markers().create(storage::Marker::rescan, name));
   return checkpoint_wal(store.backing_path(name));
 }
 

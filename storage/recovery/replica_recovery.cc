@@ -9,7 +9,6 @@
 #include "base/os.h"
 #include "storage/ltx/checksum.h"
 #include "storage/ltx/decoder.h"
-#include "storage/recovery/unlogged_commits.h"
 #include "storage/snapshot/image_file.h"
 #include "storage/snapshot/snapshot_files.h"
 #include "storage/sqlite/database_header.h"
@@ -309,7 +308,7 @@ class Recovery {
   /// I3, cheaply: page 1 is in nearly every change set. The scrub compares the rest, unless somebody may have
   /// written to the file.
   Result<void> check_pages(File& file, std::uint32_t page_size) {
-    TRY_ASSIGN(const bool all, were_unlogged_commits(store_, database_.name()));
+    TRY_ASSIGN(const bool all, store_.markers().exists(Marker::unlogged_commits, database_.name()));
     const std::uint32_t last = all ? database_.page_count() : 1;
     const std::uint32_t lock_byte_page = lock_page(page_size).value();
     Bytes page(page_size);
@@ -369,15 +368,6 @@ class Recovery {
 };
 
 }  // namespace
-
-std::string sync_failed_note(const Store& store, const std::string& name) {
-  return store.tmp_dir() + "/" + std::string(kSyncFailedInTmp) + escape_name(name);
-}
-
-Result<void> remove_sync_failed_note(const Store& store, const std::string& name) {
-  const Result<void> removed = store.fs().unlink(sync_failed_note(store, name));
-  return removed.has_error() && removed.error().code == Errc::not_found ? Result<void>() : removed;
-}
 
 std::string install_directory(const Store& store) {
   return store.data_dir() + "/install";

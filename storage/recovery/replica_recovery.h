@@ -18,9 +18,6 @@ struct Recovered {
   std::uint64_t change_sets = 0;  ///< replayed
 };
 
-/// There while a sync of the database file has failed and it was not written again (kSyncFailedInTmp).
-std::string sync_failed_note(const Store& store, const std::string& name);
-Result<void> remove_sync_failed_note(const Store& store, const std::string& name);
 /// Directory of the snapshots being installed (storage/snapshot/snapshot_files.h).
 std::string install_directory(const Store& store);
 

@@ -14,10 +14,6 @@
 namespace sluice::storage {
 namespace {
 
-std::string note_path(const Store& store, const std::string& name) {
-  return store.tmp_dir() + "/" + std::string(kUnloggedInTmp) + escape_name(name);
-}
-
 /// An intact header, whoever published it.
 Result<std::optional<sqlite::WalIndexHeader>> read_index(const Store& store, const std::string& name) {
   const auto shm = store.fs().open(store.backing_path(name) + "-shm", {});
@@ -128,7 +124,7 @@ class LastSeen {
 };
 
 bool is_halted_commit(const Store& store, const std::string& name, const Checksum& sum) {
-  const auto image = store.fs().open(halted_commit_path(store, name), {});
+  const auto image = store.fs().open(store.markers().path(Marker::forwarded_commit, name), {});
   const auto size = image.has_value() ? (*image)->size() : Result<std::uint64_t>(image.error());
   if (size.has_error()) return false;
   const ltx::Source source = [&image](std::uint64_t offset, ByteSpan out) -> Result<void> {
@@ -179,21 +175,16 @@ Result<bool> has_unlogged_commits(const Store& store, const std::string& name,
 }
 
 Result<void> note_unlogged_commits(const Store& store, const std::string& name) {
-  return write_file_atomically(store.fs(), note_path(store, name), {});
+  return store.markers().write(Marker::unlogged_commits, name, {});
 }
 
 Result<bool> were_unlogged_commits(const Store& store, const std::string& name) {
-  return store.fs().exists(note_path(store, name));
+  return store.markers().exists(Marker::unlogged_commits, name);
 }
 
 Result<void> forget_unlogged_commits(const Store& store, const std::string& name) {
-  (void)store.fs().unlink(halted_commit_path(store, name));
-  const Result<void> removed = store.fs().unlink(note_path(store, name));
-  return removed.has_error() && removed.error().code != Errc::not_found ? removed : Result<void>();
-}
-
-std::string halted_commit_path(const Store& store, const std::string& name) {
-  return store.tmp_dir() + "/" + std::string(kHaltedInTmp) + escape_name(name);
+  (void)store.markers().remove_unsynced(Marker::forwarded_commit, name);
+  return store.markers().remove_unsynced(Marker::unlogged_commits, name);
 }
 
 Result<void> keep_unlogged_commits(Store& store) {
@@ -208,7 +199,7 @@ Result<void> keep_unlogged_commits(Store& store) {
       if (unlogged) TRY(note_unlogged_commits(store, name));
     }
     if (!unlogged) {
-      (void)store.fs().unlink(halted_commit_path(store, name));
+      (void)store.markers().remove_unsynced(Marker::forwarded_commit, name);
       continue;
     }
     const Result<void> kept = keep(store, *database, index);

@@ -19,10 +19,6 @@ Result<void> note_unlogged_commits(const Store& store, const std::string& name);
 Result<bool> were_unlogged_commits(const Store& store, const std::string& name);
 Result<void> forget_unlogged_commits(const Store& store, const std::string& name);
 
-/// Of a halt, whose commits the primary has before anybody can see them: what is here beyond the log is then
-/// no unlogged commit. LTX.
-std::string halted_commit_path(const Store& store, const std::string& name);
-
 /// Before a mount and before recovery: every database with such commits is copied to lost+found as its
 /// clients saw it last, with a report (I8). Errc::no_space: there is no room for the copy, and nothing may be
 /// recovered yet.

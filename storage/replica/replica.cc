@@ -60,7 +60,7 @@ Result<void> recover_one(const Placement& placement, Database& database, bool ma
       return may_lack_space && !unlogged ? Result<void>() : make_error(Errc::no_space, recovered.why);
   }
   if (unlogged) TRY(forget_unlogged_commits(placement.store, database.name()));
-  return apply::remove_sync_failed_note(placement.store, database.name());
+  return placement.store.markers().remove_unsynced(Marker::sync_failed, database.name());
 }
 
 class StoreReplica final : public Replica {

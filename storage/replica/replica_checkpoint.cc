@@ -86,7 +86,7 @@ Result<void> LiveReplicaDatabase::record_backfilled(const AppliedMark& mark) {
   // Not under the commit lock: it may run beside changes of the checksums, and everybody who starts them over
   // (new page size, snapshot) holds the checkpoint lock.
   TRY(checksums->checkpoint(state));
-  if (retained_) TRY(forget_retained_wal(context_.store, name_));
+  if (retained_) TRY(context_.store.markers().remove(Marker::retained_wal, name_));
   retained_ = false;
   log_bytes_recorded_ = database_->log().size_bytes();
   return database_->maintain(context_.store.options().retention, Database::Checkpoint::none);
@@ -94,8 +94,7 @@ Result<void> LiveReplicaDatabase::record_backfilled(const AppliedMark& mark) {
 
 /// A process that takes over would find the file as it should be, in the page cache.
 void LiveReplicaDatabase::fail_sync(const Error& error) {
-  FileSystem& fs = context_.store.fs();
-  const auto noted = fs.open(sync_failed_note(context_.store, name_), {.write = true, .create = true});
+  const auto noted = context_.store.markers().create_unsynced(Marker::sync_failed, name_);
   if (noted.has_error()) LOG_ERROR("{}: {}", name_, noted.error().to_string());
   fail(error.message);
 }

@@ -59,7 +59,7 @@ std::uint64_t LiveReplicaDatabase::failures() const {
 void LiveReplicaDatabase::heal(std::uint64_t failures_before) {
   MutexLock lock(state_mutex_);
   if (failures_ != failures_before || !failure_) return;
-  const Result<void> forgotten = remove_sync_failed_note(context_.store, name_);
+  const Result<void> forgotten = context_.store.markers().remove_unsynced(Marker::sync_failed, name_);
   if (forgotten.has_error())
     LOG_WARN("{}: {}", name_, forgotten.error().to_string());  // the next process asks once more
   failure_.reset();
@@ -86,7 +86,7 @@ Result<void> LiveReplicaDatabase::open() {
     if (held) return adopt(std::move(*held));
   }
   if (context_.options.resume) {
-    TRY_ASSIGN(const bool sync_failed, context_.store.fs().exists(sync_failed_note(context_.store, name_)));
+    TRY_ASSIGN(const bool sync_failed, context_.store.markers().exists(Marker::sync_failed, name_));
     if (sync_failed) fail("a sync of its file failed in the process before this one");
     TRY_ASSIGN(const bool resumed, resume());
     if (resumed) return {};

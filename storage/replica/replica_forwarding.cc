@@ -301,7 +301,7 @@ Result<std::optional<LocalCommit>> LiveReplicaDatabase::make_change_set(
     return ByteView(page);
   };
   CommitInput input{page_size, end.commit, written.pages, read, read_old, {}, nullptr};
-  next.made.image = halted_commit_path(context_.store, name_);
+  next.made.image = context_.store.markers().path(Marker::forwarded_commit, name_);
   own_.clear();
   TRY_ASSIGN(const auto image, context_.store.fs().open(next.made.image, {.write = true, .create = true}));
   TRY(image->truncate(0));

@@ -109,7 +109,7 @@ Result<bool> LiveReplicaDatabase::resume_live(std::unique_ptr<LiveFiles> files, 
 Result<void> LiveReplicaDatabase::continue_without_space(std::unique_ptr<LiveFiles> files,
                                                          const std::string& why) {
   const Error full = make_error(Errc::no_space, why);
-  TRY_ASSIGN(const bool sync_failed, context_.store.fs().exists(sync_failed_note(context_.store, name_)));
+  TRY_ASSIGN(const bool sync_failed, context_.store.markers().exists(Marker::sync_failed, name_));
   const bool as_left =
       !context_.store.machine_restarted() && !sync_failed && !context_.options.hold_write_locks;
   if (!files || !as_left || !context_.access.passthrough()) return full;

@@ -297,10 +297,6 @@ void refresh_held(Store& store, MountAccess& access) {
 
 namespace {
 
-std::string retained_path(const Store& store, const std::string& name) {
-  return store.tmp_dir() + "/" + std::string(kRetainedInTmp) + escape_name(name);
-}
-
 /// The frames after it came from the log, and may be torn.
 Result<void> checkpoint_retained_wal(Store& store, const std::string& name, const RetainedWal& retained,
                                      const RoleChangeLocks::Checkpoint& checkpoint) {
@@ -327,11 +323,12 @@ Result<void> checkpoint_retained_wal(Store& store, const std::string& name, cons
 
 Result<void> note_retained_wal(Store& store, const std::string& name, const RetainedWal& wal) {
   const std::string text = fmt::format("{} {} {}\n", wal.salts.raw0, wal.salts.raw1, wal.frames);
-  return write_file_atomically(store.fs(), retained_path(store, name), as_bytes(text));
+  return store.markers().write(Marker::retained_wal, name, as_bytes(text));
 }
 
 Result<std::optional<RetainedWal>> retained_wal(const Store& store, const std::string& name) {
-  const auto text = read_file(store.fs(), retained_path(store, name), 100);
+  const std::string path = store.markers().path(Marker::retained_wal, name);
+  const auto text = read_file(store.fs(), path, 100);
   if (text.has_error()) {
     if (text.error().code == Errc::not_found) return std::optional<RetainedWal>();
     return text.error();
@@ -339,15 +336,8 @@ Result<std::optional<RetainedWal>> retained_wal(const Store& store, const std::s
   RetainedWal wal;
   if (std::sscanf(std::string(as_text(*text)).c_str(), "%u %u %u", &wal.salts.raw0, &wal.salts.raw1,
                   &wal.frames) != 3)
-    return make_error(Errc::corrupt, retained_path(store, name) + " is damaged");
+    return make_error(Errc::corrupt, path + " is damaged");
   return std::optional(wal);
-}
-
-Result<void> forget_retained_wal(Store& store, const std::string& name) {
-  const Result<void> removed = store.fs().unlink(retained_path(store, name));
-  if (removed.has_error()) return removed.error().code == Errc::not_found ? Result<void>() : removed;
-  return store.fs().sync_directory(
-      store.tmp_dir());  // brought back, it would speak of a WAL that has started over
 }
 
 Result<void> sync_names(Store& store) {
@@ -368,14 +358,7 @@ Result<void> sync_names(Store& store) {
 }
 
 Result<void> forget_retained_wals(Store& store) {
-  TRY_ASSIGN(const auto entries, store.fs().list(store.tmp_dir()));
-  bool removed = false;
-  for (const DirEntry& entry : entries) {
-    if (!entry.name.starts_with(kRetainedInTmp)) continue;
-    TRY(store.fs().unlink(store.tmp_dir() + "/" + entry.name));
-    removed = true;
-  }
-  return removed ? store.fs().sync_directory(store.tmp_dir()) : Result<void>();
+  return store.markers().remove_all(Marker::retained_wal);
 }
 
 Result<void> checkpoint_retained_wals(Store& store, const RoleChangeLocks::Checkpoint& checkpoint) {
@@ -388,7 +371,7 @@ Result<void> checkpoint_retained_wals(Store& store, const RoleChangeLocks::Check
       TRY_ASSIGN(const std::string moved, Placement{store}.quarantine(name, "unfit"));
       LOG_ERROR("{}: {}; moved to {}, a snapshot is needed", name, folded.error().message, moved);
     }
-    TRY(forget_retained_wal(store, name));
+    TRY(store.markers().remove(Marker::retained_wal, name));
   }
   return {};
 }

@@ -107,14 +107,12 @@ void refresh_held(Store& store, MountAccess& access);
 
 /// A replica's WAL is disposable (decisions/0001), but for the frames up to this one: they are on disk, and
 /// the database file does not have all of them yet. Kept in DATA/tmp until it has.
-inline constexpr std::string_view kRetainedInTmp = "precious-wal-";
 struct RetainedWal {
   sqlite::Salts salts;
   std::uint32_t frames = 0;
 };
 Result<void> note_retained_wal(Store& store, const std::string& name, const RetainedWal& wal);
 Result<std::optional<RetainedWal>> retained_wal(const Store& store, const std::string& name);
-Result<void> forget_retained_wal(Store& store, const std::string& name);
 /// Before the node's new role is noted: a loss of power must not bring back the WALs that a replica replaced
 /// or removed, which count on a primary, nor journals that are done with, which have no place on a replica.
 Result<void> sync_names(Store& store);

@@ -15,9 +15,9 @@ constexpr std::uint32_t kPartial = 2;
 constexpr std::size_t kSummed = 64;
 constexpr std::size_t kListPiece = 64 * 1024;
 
-using Marker = std::array<std::byte, kInstallMarkerSize>;
+using InstallMarker = std::array<std::byte, kInstallMarkerSize>;
 
-std::uint64_t crc_of(const Marker& marker) {
+std::uint64_t crc_of(const InstallMarker& marker) {
   ltx::Crc64 crc;
   crc.update(ByteView(marker).first(kSummed));
   return crc.value();
@@ -30,9 +30,9 @@ struct Decoded {
   std::uint32_t listed = 0;
 };
 
-Marker encode(const Decoded& in) {
+InstallMarker encode(const Decoded& in) {
   const SnapshotEnd& end = in.end;
-  Marker marker{};
+  InstallMarker marker{};
   std::byte* p = marker.data();
   std::ranges::copy(as_bytes(kMagic), p);
   store_be<std::uint32_t>(p + 8, in.partial ? kPartial : kWhole);
@@ -49,7 +49,7 @@ Marker encode(const Decoded& in) {
 }
 
 Result<Decoded> decode(ByteView in) {
-  Marker marker{};
+  InstallMarker marker{};
   if (in.size() != marker.size()) return make_error(Errc::corrupt, "install marker has the wrong length");
   std::ranges::copy(in, marker.begin());
   const std::byte* p = marker.data();

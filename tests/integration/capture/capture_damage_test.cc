@@ -80,7 +80,7 @@ class OwedComparison : public CaptureDamage {
   void expect_captured() {
     EXPECT_EQ(sql("a.db", "select x from t;"), "new\n");
     expect_same("a.db");
-    EXPECT_TRUE(eventually([this] { return std::filesystem::is_empty(data_ + "/tmp"); }))
+    EXPECT_TRUE(eventually([this] { return std::filesystem::is_empty(data_ + "/state"); }))
         << "its note is still there";
   }
   test::FaultFileSystem disk_;

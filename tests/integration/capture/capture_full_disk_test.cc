@@ -169,7 +169,7 @@ TEST_F(NoSpace, ReplacedFileIsRescannedAtNextStart) {
   start_node();
   EXPECT_EQ(ask_image(replica_image("a.db"), "select x from t"), "new\n");
   expect_same("a.db");
-  EXPECT_TRUE(eventually([this] { return std::filesystem::is_empty(data_ + "/tmp"); }));
+  EXPECT_TRUE(eventually([this] { return std::filesystem::is_empty(data_ + "/state"); }));
 }
 
 // The WAL lost its end under a dead process. What the comparison finds is the only trace of that.
@@ -216,7 +216,7 @@ TEST_F(NoSpace, WalRemovalIsDetectedByTheNextProcess) {
   start_node();
   expect_same("a.db");
   EXPECT_EQ(sql("a.db", "select count(*) from t;"), "0\n");
-  EXPECT_TRUE(eventually([this] { return std::filesystem::is_empty(data_ + "/tmp"); }));
+  EXPECT_TRUE(eventually([this] { return std::filesystem::is_empty(data_ + "/state"); }));
 }
 
 // A comparison that the log has no room for is due until it was made: by this process or, if that is killed,
@@ -262,7 +262,7 @@ TEST_F(FullDiskComparison, ReplacedFileIsRescannedByTheNextProcess) {
   kill_node();
   start_node();
   expect_same("a.db");
-  EXPECT_TRUE(std::filesystem::is_empty(data_ + "/tmp")) << "and only once";
+  EXPECT_TRUE(std::filesystem::is_empty(data_ + "/state")) << "and only once";
 }
 
 // Frames that were captured are gone from the WAL: the database goes back, and so must the replicas.

@@ -84,7 +84,7 @@ TEST_F(CapturePower, DirectoryIsSyncedBeforeNewFilesShip) {
 
 TEST_F(CapturePower, UnjournaledWriteRequiresADurableMarker) {
   sql("a.db", "create table t(x);");
-  fail_syncs("/data/tmp");
+  fail_syncs("/data/state");
   const std::string answer = sql("a.db", "pragma journal_mode=off; insert into t values(1);", false);
   EXPECT_NE(answer.find("disk I/O error"), std::string::npos) << answer;
 }
@@ -122,7 +122,7 @@ TEST_F(CapturePower, FailedSyncIsRememberedUntilFilesAreRewritten) {
   sql("a.db", settings + "insert into t values(4);");
   expect_same("a.db");
   expect_same("b.db");
-  EXPECT_TRUE(std::filesystem::is_empty(data_ + "/tmp"));
+  EXPECT_TRUE(std::filesystem::is_empty(data_ + "/state"));
 }
 
 // The log kept what the WAL lost: TXIDs go forward, and the position is that of what SQLite has.

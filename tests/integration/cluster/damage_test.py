@@ -49,7 +49,7 @@ class DamagedLog(ClusterCase):
         middle.start()
         fault = status_of(primary)["fault"]
         self.assertIn(log_files(primary)[-1], fault)
-        self.assertIn("docs/OPERATING.md", fault)
+        self.assertIn("docs/guides/troubleshooting.md", fault)
         self.assertIn('sluice_db_stopped{db="a.db"} 1', primary.get("/metrics")[1].decode())
         stdout, _ = self.sluice("status", "--url", primary.url)
         self.assertIn("a.db is STOPPED", stdout)
@@ -61,7 +61,7 @@ class DamagedLog(ClusterCase):
         wait_same_position(primary, edge, "b.db")
         edge.wait_ready()
         self.assertEqual(count(edge.path("a.db")), 50, "the edge has put its copy away")
-        # As docs/OPERATING.md says.
+        # As docs/guides/troubleshooting.md says.
         primary.stop()
         os.rename(os.path.join(primary.data, "log", "a.db"), os.path.join(primary.data, "lost+found", "a.db-log"))
         primary.start()

@@ -272,7 +272,7 @@ class Roles(RoleCase):
         on_two.end()
         self.wait_same(one, two, "wal.db")
         # The database file lacks what the reader holds back, and the WAL that has it is not the one of a primary any more.
-        self.assertTrue(os.path.exists(os.path.join(one.data, "tmp", "precious-wal-wal.db")))
+        self.assertTrue(os.path.exists(os.path.join(one.data, "state", "retained-wal-wal.db")))
         one.kill()
         one.detach_dead()
         one.primary_url = two.url

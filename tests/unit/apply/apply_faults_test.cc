@@ -117,7 +117,7 @@ TEST_F(ApplyFaults, ConcurrentApplyDoesNotMaskFailedDatabaseSync) {
   applies.join();
   EXPECT_EQ(node.database("app.db")->logged(), Pos{});
   EXPECT_EQ(*node.database("app.db")->sync(), Txid(0));
-  EXPECT_TRUE(exists(node.data_dir() + "/tmp/sync-failed-app.db")) << "for a process that takes over";
+  EXPECT_TRUE(exists(node.data_dir() + "/state/sync-failed-app.db")) << "for a process that takes over";
   expect_healed_by_snapshot();
 }
 

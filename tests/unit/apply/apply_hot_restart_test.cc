@@ -284,7 +284,7 @@ TEST_F(ApplyHotRestart, PartialReplacementBlocksReaders) {
 
 // To the next process the file looks whole: the kernel has what the disk did not take.
 TEST_F(ApplyHotRestart, FailedSyncIsRemembered) {
-  const std::string note = data_ + "/tmp/sync-failed-app.db";
+  const std::string note = data_ + "/state/sync-failed-app.db";
   std::ofstream(note).close();
   start();
   EXPECT_EQ(database()->logged(), Pos{});

@@ -54,7 +54,7 @@ TEST_F(StoreTest, NewDirectoryGetsItsLayoutAndAnIdentity) {
     EXPECT_NE(id, NodeId(0));
     EXPECT_FALSE(store->last_role().has_value());
     EXPECT_TRUE(store->list().empty());
-    for (const char* dir : {"fs", "log", "checksums", "install", "tmp", "lost+found"}) {
+    for (const char* dir : {"fs", "log", "checksums", "install", "state", "tmp", "lost+found"}) {
       EXPECT_TRUE(std::filesystem::is_directory(data() + "/" + dir)) << dir;
     }
     EXPECT_EQ(store->backing_path("a/b.db"), data() + "/fs/a/b.db");
@@ -139,11 +139,11 @@ TEST_F(StoreTest, DamagedIdentityIsRefusedWithAdvice) {
 
 TEST_F(StoreTest, NewerFormatIsRefusedWithAdvice) {
   open();
-  write_identity(R"({"format":2,"node_id":"0000000000000001"})");
+  write_identity(R"({"format":3,"node_id":"0000000000000001"})");
   const auto store = try_open();
   ASSERT_TRUE(store.has_error());
   EXPECT_EQ(store.error().code, Errc::unsupported);
-  EXPECT_THAT(store.error().message, HasSubstr("has format 2"));
+  EXPECT_THAT(store.error().message, HasSubstr("has format 3"));
   EXPECT_THAT(store.error().message, HasSubstr("another --data directory"));
 }
 
@@ -202,7 +202,7 @@ TEST_F(StoreTest, RemovingADatabaseLeavesItsFileAlone) {
 TEST_F(StoreTest, TemporaryFilesOfADeadDaemonAreRemoved) {
   open();
   std::filesystem::copy_file("/proc/self/exe", data() + "/tmp/left");
-  const std::string note = data() + "/tmp/" + std::string(kKeptInTmp) + "app.db";
+  const std::string note = data() + "/state/rescan-app.db";
   std::filesystem::copy_file("/proc/self/exe", note);
   open();
   EXPECT_FALSE(std::filesystem::exists(data() + "/tmp/left"));
@@ -276,7 +276,7 @@ TEST_F(StoreTest, DetectsRebootSinceLastCompletedRecovery) {
 
 TEST_F(StoreTest, KeepsSyncFailureMarkers) {
   (void)open();
-  const std::string note = data() + "/tmp/" + std::string(kSyncFailedInTmp) + "a.db";
+  const std::string note = data() + "/state/sync-failed-a.db";
   ASSERT_OK(write_file_atomically(real_file_system(), note, {}));
   (void)open();
   EXPECT_TRUE(std::filesystem::exists(note));

@@ -1,0 +1,43 @@
+// Markers: files in DATA/state that tell the next start about unfinished work on a database.
+#pragma once
+
+#include <string>
+
+#include "base/os.h"
+
+namespace sluice::storage {
+
+enum class Marker {
+  rescan,            ///< the database has writes that capture can find only by comparing every page
+  sync_failed,       ///< a sync of the database's files failed, and they have not been rewritten since
+  unlogged_commits,  ///< clients committed on a replica after its daemon died (recovery/unlogged_commits.h)
+  forwarded_commit,  ///< the LTX image of the last commit made under a halt lock, until it is logged
+  retained_wal,      ///< a RetainedWal: the replica's WAL has frames that recovery must not discard
+};
+
+/// One file per kind and database, named "<kind>-<escaped database name>". Thread-safe, but callers serialize
+/// changes to the same marker. A change survives a power loss only where the method says "durable".
+class MarkerStore {
+ public:
+  MarkerStore(FileSystem& fs, std::string directory) : fs_(fs), directory_(std::move(directory)) {}
+
+  const std::string& directory() const { return directory_; }
+  std::string path(Marker kind, std::string_view database) const;
+  Result<bool> exists(Marker kind, std::string_view database) const;
+  /// Creates an empty marker if there is none. Durable.
+  Result<void> create(Marker kind, std::string_view database) const;
+  Result<void> create_unsynced(Marker kind, std::string_view database) const;
+  /// Replaces the marker's content atomically. Durable.
+  Result<void> write(Marker kind, std::string_view database, ByteView content) const;
+  /// Removes the marker if there is one. Durable.
+  Result<void> remove(Marker kind, std::string_view database) const;
+  Result<void> remove_unsynced(Marker kind, std::string_view database) const;
+  /// Removes this kind of marker from every database. Durable.
+  Result<void> remove_all(Marker kind) const;
+
+ private:
+  FileSystem& fs_;
+  const std::string directory_;
+};
+
+}  // namespace sluice::storage
