@@ -1,7 +1,7 @@
-"""tests/bench/run: Sluice against the plain file system. docs/PERFORMANCE.md says what is measured and how.
+"""Compares Sluice with the underlying file system. docs/reference/performance.md describes the method.
 
-Ends with 0; with 1 when a target is missed (never with --quick); with 2 when something failed or a result was wrong;
-with 130 when it was interrupted.
+Exit status: 0 on success, 1 if a target is missed (never with --quick), 2 on a failure or a wrong result,
+130 if interrupted.
 """
 
 import argparse
@@ -19,7 +19,7 @@ from workloads import run_rounds, workloads
 
 REPOSITORY = os.path.realpath(os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", ".."))
 TARGETS = ("raw", "mount", "replica")
-# seconds of a run, rounds, database for reads, bulk load, big transaction
+# (seconds per run, rounds, read database in MB, bulk load in MB, large transaction in MB)
 SIZES = {"quick": (0.1, 1, 8, 8, 16), "normal": (0.5, 3, 200, 200, 256), "full": (1.0, 5, 200, 200, 2000)}
 
 
@@ -72,7 +72,7 @@ def wanted(options, name):
 
 
 def make_sure_it_is_built(options):
-    """Builds the release preset if that is what is missing."""
+    """Builds the release preset if its programs are needed and missing."""
     need_binary = set(options.targets) != {"raw"}
     missing = [path for path in ([options.binary] if need_binary else []) + [options.worker] if not os.path.exists(path)]
     build = os.path.join(REPOSITORY, "build", "release")

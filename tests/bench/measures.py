@@ -1,4 +1,4 @@
-"""Measures that are not a rate on three targets: each returns a list of Finding."""
+"""Latency, replication and memory benchmarks. Each returns a list of Finding."""
 
 import os
 import signal
@@ -14,7 +14,7 @@ MEMORY_LIMIT_MB = 64
 
 
 def native(options, limit):
-    """Targets of speed are those of the native path; on the plain one every append to a WAL is a request."""
+    """Returns `limit`, or None on the plain path, where every WAL append is a FUSE request."""
     return None if options.io == "plain" else limit
 
 
@@ -40,15 +40,15 @@ class Finding:
 
     @property
     def met(self):
-        """None: there is no target."""
+        """Returns whether the target is met, or None if there is no target."""
         if self.at_most is not None:
             return self.value <= self.at_most
         return self.value >= self.at_least if self.at_least is not None else None
 
 
 def visibility(stage, options, note, name, what, modes, pace_us, limits):
-    """From COMMIT returned on the primary until a polling reader on the replica's mount sees the row. The same between two
-    processes on one raw database is the floor: what the machine itself takes to run both."""
+    """Measures the time from the return of COMMIT on the primary until a polling reader on the replica
+    sees the row. Two processes on a raw database give the baseline."""
     rounds = {"raw": [], "replica": []}
     for number in range(options.rounds):
         for kind, runs in rounds.items():
@@ -78,23 +78,23 @@ def visibility(stage, options, note, name, what, modes, pace_us, limits):
 
 
 def visibility_paced(stage, options, note):
-    """From COMMIT returned on the primary until a reader on the replica sees it; a commit about every 5 ms, WAL NORMAL."""
+    """Replication latency with a commit about every 5 ms, WAL NORMAL."""
     return visibility(stage, options, note, "visible_paced", "visible on the replica, a commit about every 5 ms, WAL NORMAL",
                       WAL, 5000, {"p50": 1, "p99": 3})
 
 
 def visibility_paced_delete(stage, options, note):
-    """The same, DELETE FULL."""
+    """Replication latency with a commit about every 5 ms, DELETE FULL."""
     return visibility(stage, options, note, "visible_delete", "the same, DELETE FULL", DELETE, 5000, {})
 
 
 def visibility_back_to_back(stage, options, note):
-    """The same, commits back to back, WAL NORMAL."""
+    """Replication latency with continuous commits, WAL NORMAL."""
     return visibility(stage, options, note, "visible_busy", "visible on the replica, commits back to back, WAL NORMAL", WAL, 0, {})
 
 
 def bulk_end_to_end(stage, options, note):
-    """From the first statement on the primary until the replica's X-pos is the primary's."""
+    """Bulk load rate, from the first statement until the replica reaches the primary's position."""
     target = stage.target("replica")
     rates = []
     cpu = {"application": [], "primary": [], "replica": []}
@@ -129,7 +129,7 @@ def standing_still(node):
 
 
 def apply_rate(stage, options, note):
-    """The replica stands still while the primary writes, then applies it all: its rate by the primary's."""
+    """Rate at which a paused replica applies its backlog, relative to the primary's write rate."""
     target = stage.target("replica")
     findings = []
     for name, what, command, values in (
@@ -161,8 +161,7 @@ def apply_rate(stage, options, note):
 
 
 def catch_up(stage, options, note):
-    """From starting an empty replica's process until its X-pos of every database is the primary's. A primary of its own: what
-    the other workloads made and removed is not what this is about."""
+    """Catch-up rate of an empty replica, including startup. Uses a new primary without older history."""
     primary = stage.start_node("catch-up-primary")
     target = Target("catch_up", primary.mount, primary, None)
     for name in ("wal", "delete"):
@@ -203,7 +202,7 @@ def memory_findings(target, name, what, limit):
 
 
 def memory(stage, options, note):
-    """Ten databases, each with a writer, on two nodes that did nothing else."""
+    """Peak memory of two new nodes with ten databases, each with one writer."""
     target = fresh_pair(stage, "memory")
     kinds = [(WAL, 1)] * 4 + [(WAL, 1000)] * 3 + [(WAL_FULL, 1)] + [(DELETE, 1)] * 2
     results = {}
@@ -232,7 +231,7 @@ def memory(stage, options, note):
 
 
 def big_transaction(stage, options, note):
-    """One transaction on two nodes that did nothing else. It streams if memory stays far below its size."""
+    """Peak memory of two new nodes during one large transaction. Shows whether they stream it."""
     target = fresh_pair(stage, "big")
     size = options.big_mb * 1_000_000
     with Worker(stage, "load", path=target.path("big.db"), **WAL, bytes=size, transaction=size, size=4000) as worker:

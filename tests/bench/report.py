@@ -1,4 +1,4 @@
-"""Medians, ratios, tables, the machine."""
+"""Computes medians and ratios, formats the result tables and describes the machine."""
 
 import os
 import platform
@@ -6,8 +6,8 @@ import sqlite3
 import statistics
 import subprocess
 
-# Reads send none; this much is left for what else the kernel and the node do on the mount meanwhile. A scan reads 49,000 pages;
-# the kernel may have taken some of them back for other uses, and reads those again with a request for up to 256.
+# Cached reads send no requests. These limits allow for background activity of the kernel and the node. A scan
+# reads 49,000 pages, and the kernel rereads evicted pages in requests of up to 256 pages.
 MOST_REQUESTS_PER_READ = {"reads/s": 0.001, "MB/s": 49}
 NOISY_SPREAD = 1.3
 NOISY_FOREIGN_CPU = 0.05
@@ -34,7 +34,7 @@ class Row:
         return statistics.median(run["value"] for run in runs) if runs else None
 
     def ratios(self, target):
-        """Per round, to raw of the same round."""
+        """Returns the ratio of `target` to raw for each round."""
         raw = self.rounds.get("raw")
         runs = self.rounds.get(target)
         return [run["value"] / base["value"] for run, base in zip(runs, raw)] if raw and runs else []
@@ -60,7 +60,7 @@ class Row:
 
     @property
     def met(self):
-        """None: no target, or not measured."""
+        """Returns whether the target is met, or None if there is no target or no measurement."""
         ratio = self.ratio("replica")
         if self.workload.target_ratio is None or ratio is None:
             return None
@@ -86,7 +86,7 @@ def verdict(met, judged):
 
 
 def table(head, rows):
-    """Markdown, columns padded."""
+    """Returns a Markdown table with padded columns."""
     rows = [head] + rows
     widths = [max(len(row[i]) for row in rows) for i in range(len(head))]
     lines = ["| " + " | ".join(cell.ljust(width) for cell, width in zip(row, widths)) + " |" for row in rows]

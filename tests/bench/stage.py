@@ -1,5 +1,5 @@
-"""Where the benchmark plays: three directories on one file system (raw, a mount alone, a mount with a replica), worker
-processes, and what is read off the nodes from outside: positions, FUSE requests, CPU time, memory."""
+"""The benchmark environment: three directories on one file system (raw, a mount, and a mount with a
+replica), worker processes, and probes for positions, FUSE requests, CPU time and memory."""
 
 import json
 import os
@@ -19,7 +19,7 @@ TICKS = os.sysconf("SC_CLK_TCK")
 
 
 class Worker:
-    """One bench_worker; see worker/main.cc. A context manager: kills what is still running."""
+    """Context manager for one bench_worker process (worker/main.cc). Kills the process on exit."""
 
     def __init__(self, stage, command, **values):
         words = [f"{name}={value}" for name, value in values.items()]
@@ -86,7 +86,7 @@ class Worker:
             raise self.failure(f"ended with {code}")
 
     def run(self, seconds=600):
-        """All steps of the handshake with nothing in between."""
+        """Runs the whole handshake and returns the result."""
         self.ready()
         self.go()
         result = self.result(seconds)
@@ -94,7 +94,7 @@ class Worker:
         return result
 
     def cpu_seconds(self):
-        """Of the process and its helpers."""
+        """Returns the CPU time of the process and its children."""
         pid = self.process.pid
         try:
             with open(f"/proc/{pid}/task/{pid}/children", encoding="ascii") as file:
@@ -146,14 +146,14 @@ class Target:
         return [node for node in (self.primary, self.replica) if node]
 
     def captured(self, database):
-        """The primary's position with all that is committed."""
+        """Returns the primary's position after it has captured all commits."""
         want = self.primary.position(database)
         if not want:
             raise TestFailure(f"{self.primary.name} has no position for {database}\n{self.primary.log_tail()}")
         return want
 
     def settle(self, database, seconds=300):
-        """Waits until everything committed is where it is to go. Returns time.monotonic_ns() of that moment."""
+        """Waits until all commits are captured and replicated. Returns time.monotonic_ns() at that moment."""
         if self.primary:
             want = self.captured(database)
             if self.replica:
@@ -197,8 +197,8 @@ def database_bytes(node):
 
 
 class Stage:
-    """A context manager: at the end, also of a failure, every process it started is gone, nothing is mounted, and the
-    directory is removed (unless options.keep)."""
+    """Context manager for the environment. On exit it stops its processes, unmounts and, unless
+    options.keep is set, removes the directory."""
 
     def __init__(self, options):
         self.binary = options.binary
@@ -244,13 +244,13 @@ class Stage:
         return node
 
     def stop_node(self, node):
-        """Stops it and removes its data."""
+        """Stops the node and removes its data."""
         node.stop()
         self.nodes.remove(node)
         shutil.rmtree(node.data)
 
     def target(self, name):
-        """raw, mount, replica: started when first asked for."""
+        """Returns the target "raw", "mount" or "replica", starting it on first use."""
         if name not in self.targets:
             if name == "raw":
                 target = Target(name, os.path.join(self.root, "raw"))
@@ -278,7 +278,7 @@ class Stage:
 
 
 def stop_on_signals():
-    """SIGTERM as SIGINT: through the context managers."""
+    """Treats SIGTERM like SIGINT, so that context managers clean up."""
     def interrupt(_number, _frame):
         raise KeyboardInterrupt
     signal.signal(signal.SIGTERM, interrupt)

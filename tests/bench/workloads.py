@@ -1,4 +1,4 @@
-"""Throughput workloads: the same run on every target, interleaved; the result is a rate and its ratio to raw."""
+"""Throughput workloads. Each runs on every target in turn and reports a rate and its ratio to raw."""
 
 import os
 import time
@@ -16,9 +16,9 @@ class Workload:
     name: str
     what: str
     unit: str
-    command: str  # of the worker
+    command: str  # bench_worker command
     values: dict
-    target_ratio: float = None     # to raw, with a live replica
+    target_ratio: float = None     # minimum ratio to raw, with a live replica
     no_requests: bool = False      # no FUSE request per operation allowed
     shared: str = None             # fixture it reads ("wal", "delete", "small-wal", …); None: a fresh database each run
     on_replica: bool = False       # runs on the replica's mount, too
@@ -82,12 +82,12 @@ def native_workloads(options):
     ]
 
 
-# On the plain path every append to the WAL is a request; reads cost what they cost on the native one.
+# On the plain path, every WAL append is a FUSE request. Reads cost the same as on the native path.
 PLAIN_WRITE_TARGETS = {"ins_wal_normal": 0.10}
 
 
 def workloads(options):
-    """All of them, with the targets of the I/O path."""
+    """Returns all workloads, with the performance targets of the selected I/O path."""
     found = native_workloads(options)
     if options.io == "plain":
         for workload in found:
@@ -116,7 +116,7 @@ def fixture(stage, target, name, options):
 
 
 class Observation:
-    """What one run cost, read off around it: FUSE requests and CPU of the nodes, CPU of everything that is not ours."""
+    """The cost of one run: FUSE requests, CPU time of the nodes and CPU time of unrelated processes."""
 
     def __init__(self, target, node, worker):
         self.node = node
@@ -165,7 +165,7 @@ def run_workload(stage, workload, name, round_number, options):
         with Worker(stage, "load", path=path, **WAL, bytes=1_000_000, transaction=1_000_000, size=100) as worker:
             worker.run()
     if not options.quick:
-        os.sync()  # what the run before left to be written is not this one's
+        os.sync()  # flush the dirty pages of the previous run
     with Worker(stage, workload.command, path=path, **values) as worker:
         worker.ready()
         observation = Observation(target, node, worker)
@@ -185,7 +185,7 @@ def run_workload(stage, workload, name, round_number, options):
 
 
 def verify(stage, target, database, rows, quick_check):
-    """Every acknowledged row is there, here and on the replica."""
+    """Checks that the target and its replica have every acknowledged row."""
     stage.check(target.path(database), rows, quick_check)
     if target.replica:
         target.settle(database)
@@ -193,7 +193,7 @@ def verify(stage, target, database, rows, quick_check):
 
 
 def run_rounds(stage, workload, options, note):
-    """{target: [result per round]}, the targets in another order every round."""
+    """Returns {target: [result per round]}. The order of the targets changes every round."""
     names = list(options.targets)
     if workload.on_replica and "replica" in names:
         names.append("at_replica")

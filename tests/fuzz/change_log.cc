@@ -1,5 +1,5 @@
-// A change log made and then damaged as the input says: opening it must give an error or a log that works and
-// holds a prefix of what was written.
+// Builds a change log and damages it as the input directs. Opening it must either fail or give a working log
+// that holds a prefix of the records.
 #include <filesystem>
 
 #include "base/check.h"
@@ -72,7 +72,7 @@ void damage(FileSystem& fs, const std::string& path, fuzz::Input& in) {
   const std::uint64_t record = log_format::kSegmentHeaderSize;
   Bytes bytes(log_format::kRecordHeaderSize);
   if ((*file)->read_at(record, bytes).value() != bytes.size()) return;
-  // Any fields at all under a checksum that holds.
+  // Arbitrary fields with a valid checksum.
   log_format::RecordHeader forged;
   forged.info = info_of(1 + in.byte() % 8);
   forged.info.length = in.byte() % 2 == 0 ? in.word32() : (std::uint64_t{in.word32()} << 32 | in.word32());

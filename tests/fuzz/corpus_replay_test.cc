@@ -1,5 +1,4 @@
-// Replays a fuzzer's corpus in an ordinary build: every file once. Linked with the fuzzer's own
-// LLVMFuzzerTestOneInput.
+// Passes each file of a corpus to the fuzzer's LLVMFuzzerTestOneInput in an ordinary build.
 #include <gtest/gtest.h>
 
 #include <algorithm>

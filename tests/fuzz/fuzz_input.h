@@ -1,4 +1,4 @@
-// Takes small values off the front of a fuzzer's input; zeros when it is used up.
+// Consumes small values from a fuzzer's input. Returns zeros once the input is exhausted.
 #pragma once
 
 #include <cstdint>

@@ -1,5 +1,5 @@
-// A history of change sets made from the input, compacted in the groups that it names: the result must be the
-// database. With a damaged input: an error, never a crash.
+// Builds change sets from the input and compacts them in groups. The result must equal the database. A
+// damaged change set must not cause a crash.
 #include <map>
 
 #include "base/check.h"

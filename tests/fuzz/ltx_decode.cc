@@ -1,4 +1,4 @@
-// Any bytes as an LTX image. What is accepted must survive being encoded and decoded again.
+// Decodes arbitrary bytes as an LTX image. An accepted image must survive an encode and decode round trip.
 #include "base/check.h"
 #include "storage/ltx/decoder.h"
 #include "storage/ltx/encoder.h"

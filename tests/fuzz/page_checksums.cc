@@ -1,4 +1,4 @@
-// Any bytes as the side file's header: opening must give an error or something that works.
+// Uses arbitrary bytes as the header of the page checksum file. Opening must fail or give a working object.
 #include "storage/page_checksums.h"
 
 #include <filesystem>

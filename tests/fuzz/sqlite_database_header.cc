@@ -1,4 +1,4 @@
-// Fuzzes parse_database_header: what it accepts has possible values.
+// Fuzzes parse_database_header. An accepted header must have valid field values.
 #include "base/check.h"
 #include "storage/sqlite/database_header.h"
 

@@ -1,5 +1,5 @@
-// Fuzzes scan_journal and read_super_journal_name. First byte even: the rest is the file. Odd: a program that
-// builds a journal with right checksums and then damages it.
+// Fuzzes scan_journal and read_super_journal_name. If the first byte is even, the rest is the file.
+// Otherwise, the rest is a program that builds a journal with valid checksums and then damages it.
 #include <set>
 
 #include "base/check.h"

@@ -1,6 +1,6 @@
-// Fuzzes read_wal_header and scan_wal. First byte even: the rest is the file. Odd: a program that builds a
-// WAL with right checksums and then damages it, since no mutation finds a checksum. The result is compared
-// with a naive scan.
+// Fuzzes read_wal_header and scan_wal against a naive scan. If the first byte is even, the rest is the file.
+// Otherwise, the rest is a program that builds a valid WAL and then damages it, because random mutation
+// cannot produce valid checksums.
 #include "base/check.h"
 #include "storage/sqlite/wal_reader.h"
 #include "tests/fuzz/fuzz_input.h"

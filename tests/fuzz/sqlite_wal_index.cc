@@ -1,5 +1,5 @@
-// Fuzzes the wal-index over arbitrary 32 KiB blocks. Input: operations (see run()), after a length byte; then
-// the block's content, repeated to its end.
+// Fuzzes the wal-index with arbitrary 32 KiB blocks. The input is a length byte, the operations (see run())
+// and a pattern that is repeated to fill the block.
 #include <algorithm>
 #include <memory>
 

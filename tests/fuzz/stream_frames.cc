@@ -1,5 +1,5 @@
-// The frames of the replication stream: any bytes, in any pieces, give frames or an error, and a frame that
-// is accepted can be encoded again.
+// Fuzzes the replication frame decoder. Any input, however it is split, must give frames or an error. An
+// accepted frame must be encodable.
 #include <algorithm>
 #include <cstdint>
 #include <cstdlib>
@@ -11,7 +11,7 @@ using namespace sluice::replication;  // NOLINT
 
 namespace {
 
-// The CRC keeps a fuzzer out; so the input is a list of messages, framed here with a CRC that fits.
+// A fuzzer cannot guess CRCs, so treat the input as a list of messages and frame each with a valid CRC.
 void frame_up(ByteView input, Bytes& stream) {
   while (input.size() > 2) {
     const std::size_t size = std::min<std::size_t>(load_be<std::uint16_t>(input.data()), input.size() - 2);

@@ -1,4 +1,4 @@
-"""Nodes of one cluster, each in a network of its own (network.py), and their lease store."""
+"""Cluster nodes, each in its own network namespace (network.py), and their lease store."""
 
 import json
 import os
@@ -14,7 +14,7 @@ STORE_PORT = 2379
 
 
 class Loopback:
-    """In place of a Network where no link has to fail: addresses that no other test has."""
+    """Replaces Network in tests without link faults. Provides loopback addresses unique to the test."""
 
     def __init__(self, nodes):
         self.nodes = self.store = nodes
@@ -29,7 +29,7 @@ class Loopback:
 
 
 class Etcd:
-    """One member in the test's own network, reached by the nodes over links that can be cut."""
+    """A single etcd member in the test's namespace. The links from the nodes can be cut."""
 
     def __init__(self, network, root):
         self.data = os.path.join(root, "etcd")
@@ -65,7 +65,7 @@ class Etcd:
 
 
 class ClusterNode(Node):
-    """A candidate for primary. Place `number` of the network is its own."""
+    """A node that can be elected primary. `number` is its index in the network."""
 
     def __init__(self, binary, root, network, store, number, extra=()):
         super().__init__(binary, root, f"node{number}", None, extra)
@@ -77,7 +77,7 @@ class ClusterNode(Node):
                        "--lease", "etcd", "--etcd", store.url]
 
     def stopped(self):
-        """SIGSTOP: in the middle of whatever it does."""
+        """Suspends the node with SIGSTOP."""
         self.process.send_signal(signal.SIGSTOP)
 
     def continued(self):
@@ -88,11 +88,11 @@ class ClusterNode(Node):
         return code == 200 and json.loads(body)["role"] == "primary"
 
     def diverged(self, database):
-        """What only this node had of the database, kept in its lost+found: ids for export_diverged()."""
+        """Returns the ids of the database's diverged histories in lost+found, for export_diverged()."""
         return [entry["id"] for entry in self.status().get("diverged", []) if entry["database"] == database]
 
     def export_diverged(self, database, identifier, target):
-        """The database as it was here, with the commits that the cluster does not have."""
+        """Exports this node's former copy of the database, including its diverged commits."""
         command = [self.binary, "diverged", "export", "--url", self.url, "--force", database, identifier, target]
         done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
         if done.returncode != 0:
@@ -100,13 +100,13 @@ class ClusterNode(Node):
 
 
 class GuardedClusterNode(Supervised, ClusterNode):
-    """The same with a supervisor."""
+    """A ClusterNode with a supervisor."""
 
     def __init__(self, binary, root, network, store, number, extra=()):
         super().__init__(binary, root, network, store, number, ["--hot-restart", *extra])
 
     def stopped(self):
-        """The whole machine. The supervisor first: it would replace a worker that stands still."""
+        """Suspends both processes. The supervisor goes first because it would replace a suspended worker."""
         super().stopped()
         self.kill_worker(signal.SIGSTOP)
 

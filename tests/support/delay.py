@@ -1,6 +1,6 @@
-"""Links between nodes that take their time: packets pass through this process, which keeps each one for a while.
+"""Adds latency between nodes by relaying their packets through this process.
 
-For kernels that cannot delay packets themselves. The least delay is about 0.1 ms each way.
+This works on kernels that cannot delay packets. The minimum delay is about 0.1 ms in each direction.
 """
 
 import collections
@@ -17,7 +17,7 @@ IFF_TUN, IFF_NO_PI = 1, 0x1000
 
 
 class SlowLink:
-    """What nodes `one` and `other` of the network send each other arrives `seconds` later, each way."""
+    """Delays packets between the nodes `one` and `other` by `seconds` in each direction."""
 
     def __init__(self, network, one, other, seconds):
         self.seconds = seconds

@@ -18,7 +18,7 @@ FakeResponse plain(int status, const std::string& body) {
   return {status, body, {}, {}};
 }
 
-/// "1500ms" or "10s"; -1: neither.
+/// Parses durations such as "1500ms" or "10s". Returns -1 for other formats.
 milliseconds parse_duration(const std::string& text) {
   std::int64_t amount = -1;
   const auto [end, ec] = std::from_chars(text.data(), text.data() + text.size(), amount);
@@ -154,7 +154,7 @@ FakeResponse FakeConsul::read_key(const FakeRequest& request, const std::string&
     const MutexLock lock(mutex_);
     expire();
     const auto found = entries_.find(key);
-    // Of a key that is not there: of all of them.
+    // A missing key reports the global index.
     const std::uint64_t index = found == entries_.end() ? index_ : found->second.modified;
     if (index <= after && now() < until && request.alive()) continue;
     FakeResponse response;
@@ -184,7 +184,7 @@ FakeResponse FakeConsul::release_key(const FakeRequest& request, const std::stri
   const auto entry = entries_.find(key);
   if (entry == entries_.end() || entry->second.session != session->second) return plain(200, "false");
   entry->second.session.clear();
-  entry->second.value.clear();  // what the request had as its body
+  entry->second.value.clear();  // discard the request body
   entry->second.modified = ++index_;
   return plain(200, "true");
 }
@@ -242,7 +242,7 @@ std::string FakeConsul::compare_and_set(const std::string& key, const std::strin
     return "failed to set key " + quoted(key) + ", index is stale";
   Entry& entry = entries_[key];
   if (entry.created == 0) entry.created = index_;
-  if (entry.modified != 0 && entry.value == value) return "";  // Consul writes nothing then
+  if (entry.modified != 0 && entry.value == value) return "";  // Consul skips an unchanged value
   entry.value = value;
   entry.modified = index_;
   return "";

@@ -1,5 +1,5 @@
-// What a lease needs of Consul, as its documentation has it: sessions, locked keys, transactions, blocking
-// queries. Whatever else is asked gets an error.
+// A fake Consul with the documented features that leases need: sessions, locked keys, transactions and
+// blocking queries. Any other request fails.
 #pragma once
 
 #include <chrono>
@@ -17,18 +17,18 @@ class FakeConsul {
  public:
   struct Options {
     std::chrono::milliseconds shortest_ttl = std::chrono::seconds(10);  ///< session_ttl_min
-    std::string token;  ///< empty: everybody may do everything
+    std::string token;                                                  ///< empty disables access control
   };
   explicit FakeConsul(Options options) : options_(std::move(options)) {}
 
-  /// Where clients go.
+  /// The server that clients connect to.
   FakeHttpServer& server() { return server_; }
-  /// Another server becomes the leader: sessions begin their TTL anew, lock delays are forgotten.
+  /// Simulates a leader change, which restarts session TTLs and clears lock delays.
   void restart();
   void forget();
-  /// Sessions get this TTL when they are renewed (Consul does that under load); 0: what they asked for.
+  /// Gives sessions this TTL on renewal, as Consul does under load. Zero restores the requested TTL.
   void raise_ttl(std::chrono::milliseconds ttl);
-  /// What an operator can do.
+  /// Operator actions.
   void destroy_sessions();
   void remove(const std::string& key);
 
@@ -53,7 +53,7 @@ class FakeConsul {
   FakeResponse read_key(const FakeRequest& request, const std::string& key) EXCLUDES(mutex_);
   FakeResponse release_key(const FakeRequest& request, const std::string& key) REQUIRES(mutex_);
   FakeResponse transact(const std::string& body) REQUIRES(mutex_);
-  /// Returns why it cannot be done; empty: done.
+  /// Returns an error message, or "" on success.
   std::string lock(const std::string& key, const std::string& value, const std::string& session)
       REQUIRES(mutex_);
   std::string compare_and_set(const std::string& key, const std::string& value, std::uint64_t modified)

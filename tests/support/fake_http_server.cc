@@ -49,7 +49,7 @@ void parse_target(std::string_view target, FakeRequest& request) {
   }
 }
 
-/// Appends what arrives; false at the end.
+/// Appends received bytes to `buffer`. Returns false at the end of the stream.
 bool receive(int fd, std::string& buffer) {
   std::array<char, 16384> piece;
   const ssize_t n = ::recv(fd, piece.data(), piece.size(), 0);

@@ -1,5 +1,4 @@
-// A small HTTP/1.1 server for fakes of lease stores: a handler answers, and the server can be slow, hang,
-// lose answers or be away.
+// A small HTTP/1.1 server for fake lease stores. It can delay, hang, drop responses and refuse connections.
 #pragma once
 
 #include <chrono>
@@ -19,10 +18,10 @@ namespace sluice::testing {
 struct FakeRequest {
   std::string method;
   std::string path;                            ///< without the query, percent-decoded
-  std::map<std::string, std::string> query;    ///< decoded; "?acquire" is there with an empty value
+  std::map<std::string, std::string> query;    ///< decoded; "?acquire" has an empty value
   std::map<std::string, std::string> headers;  ///< names in lower case
   std::string body;
-  /// False once the client has gone or the server stops. What waits in a handler asks every few milliseconds.
+  /// Returns false once the client disconnects or the server stops. A blocking handler must poll it.
   std::function<bool()> alive;
 };
 
@@ -30,19 +29,19 @@ struct FakeResponse {
   int status = 200;
   std::string body;
   std::map<std::string, std::string> headers;
-  /// If set, the answer is chunked: `body`, then what this returns, until nothing comes. It waits for news
-  /// itself, asking alive().
+  /// If set, the response is chunked: `body`, then each result until nullopt. May block while it polls
+  /// alive().
   std::function<std::optional<std::string>()> more;
 };
 
 enum class HttpFault {
   none,
-  hang,         ///< requests arrive, nothing happens, no answer
+  hang,         ///< requests are neither executed nor answered
   lose_answer,  ///< requests are carried out, then the connection is closed
   refuse,       ///< connections are closed at once, requests are not carried out
 };
 
-/// One thread a connection; the handler is called by many at once. Thread-safe.
+/// Runs one thread per connection and calls the handler concurrently. Thread-safe.
 class FakeHttpServer {
  public:
   using Handler = std::function<FakeResponse(const FakeRequest&)>;
@@ -51,12 +50,11 @@ class FakeHttpServer {
   FakeHttpServer(const FakeHttpServer&) = delete;
   FakeHttpServer& operator=(const FakeHttpServer&) = delete;
 
-  /// http://127.0.0.1:PORT; the port stays the same for ever.
+  /// Returns http://127.0.0.1:PORT. The port never changes.
   std::string url() const { return "http://127.0.0.1:" + std::to_string(port_); }
-  /// Of requests that arrive from now on, but for the first `skip`. `count`: only so many, then none again;
-  /// 0: all.
+  /// Skips the next `skip` requests, then applies `fault` to `count` requests, or to all if `count` is 0.
   void set_fault(HttpFault fault, int count = 0, int skip = 0);
-  /// Waits so long before each request is carried out.
+  /// Delays the execution of each request.
   void set_delay(std::chrono::milliseconds delay);
   /// Closes every connection.
   void disconnect();

@@ -51,7 +51,7 @@ void merge(json::object& target, const json::object& patch) {
   }
 }
 
-/// Compiled before there are threads: libstdc++'s compiler of expressions shares a cache without a lock.
+/// Compiled before any thread starts because libstdc++'s regex compiler uses an unlocked shared cache.
 const std::regex kMicroTime(R"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{6}Z)");
 const std::regex kSubdomain(R"([a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)");
 const std::regex kQualifiedName(R"(([a-z0-9.-]+/)?[A-Za-z0-9]([A-Za-z0-9_.-]*[A-Za-z0-9])?)");
@@ -60,7 +60,7 @@ bool is_text(const json::value& value, const std::regex& pattern) {
   return value.is_string() && std::regex_match(value.as_string().c_str(), pattern);
 }
 
-/// What is wrong with a member of `spec`; empty: nothing.
+/// Validates a member of `spec`. Returns an error message, or "".
 std::string fault_of_spec(const std::string& name, const json::value& value) {
   if (name == "holderIdentity") return value.is_string() ? "" : "must be a string";
   if (name == "acquireTime" || name == "renewTime")
@@ -187,7 +187,7 @@ FakeResponse FakeKubernetes::patch_object(const std::string& name, const FakeReq
 }
 
 FakeResponse FakeKubernetes::store(const std::string& name, std::unique_ptr<Object> object, bool is_new) {
-  version_ += 3;  // others write, too
+  version_ += 3;  // simulate writes to other objects
   json::object& metadata = object->value["metadata"].as_object();
   metadata["resourceVersion"] = std::to_string(version_);
   metadata["namespace"] = "prod";
@@ -215,7 +215,7 @@ FakeResponse FakeKubernetes::watch(const FakeRequest& request) {
   FakeResponse response;
   const MutexLock lock(mutex_);
   ++watches_;
-  // This one remembers nothing of what was before.
+  // The fake keeps no history of earlier versions.
   const json::value too_old = status_object(410, "Expired", "too old resource version");
   if (!parameter("resourceVersion").empty())
     return respond(200, json::object{{"type", "ERROR"}, {"object", too_old}});

@@ -1,6 +1,5 @@
-// As much of a Kubernetes API server as Leases need, as strict as the real one where it is (validation,
-// optimistic locking, watches; kubernetes.io/docs/reference/using-api/api-concepts) and stricter where that
-// finds mistakes: unknown fields are refused.
+// A fake Kubernetes API server for Lease objects. Validation, optimistic locking and watches follow
+// kubernetes.io/docs/reference/using-api/api-concepts. Unlike the real server, it rejects unknown fields.
 #pragma once
 
 #include <cstdint>
@@ -22,17 +21,16 @@ class FakeKubernetes {
   ~FakeKubernetes();
 
   FakeHttpServer& server() { return *server_; }
-  /// From now on only this bearer token counts. Empty: none is needed, as behind `kubectl proxy`.
+  /// Requires this bearer token. An empty token disables authentication, as behind `kubectl proxy`.
   void set_token(std::string token);
   /// 403 for this verb (get, create, patch, watch).
   void forbid(std::string verb);
-  /// Ends all watches as the real one does when it has forgotten what came since: an ERROR event with code
-  /// 410.
+  /// Ends all watches with an ERROR event of code 410, as the real server does after compacting its history.
   void expire_watches();
   void remove_all();
   /// `kubectl create`; `object` is JSON.
   void create(const std::string& object);
-  /// Members of the object, or of parts of it ("spec.holderIdentity"), as JSON; empty: not there.
+  /// Returns the member at `path` (such as "spec.holderIdentity") as JSON, or "" if it is missing.
   std::string show(const std::string& name, const std::string& path);
   int watches() const;  ///< begun so far
 
@@ -57,7 +55,7 @@ class FakeKubernetes {
   std::vector<Event> events_ GUARDED_BY(mutex_);
   int expired_ GUARDED_BY(mutex_) = 0;
   int watches_ GUARDED_BY(mutex_) = 0;
-  std::unique_ptr<FakeHttpServer> server_;  ///< last: its threads use the rest
+  std::unique_ptr<FakeHttpServer> server_;  ///< declared last because its threads use the other members
 };
 
 }  // namespace sluice::testing

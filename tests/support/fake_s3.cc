@@ -46,7 +46,7 @@ std::string header(const FakeRequest& request, const std::string& name) {
   return found == request.headers.end() ? "" : found->second;
 }
 
-/// Between `before` and `after` (or the end).
+/// Returns the text between `before` and `after`, or up to the end.
 std::string between(const std::string& text, const std::string& before, const std::string& after) {
   const std::size_t begin = text.find(before);
   if (begin == std::string::npos) return "";
@@ -80,7 +80,8 @@ FakeS3::FakeS3()
     : server_(
           std::make_unique<FakeHttpServer>([this](const FakeRequest& request) { return answer(request); })) {}
 
-/// docs.aws.amazon.com/IAM/latest/UserGuide/reference_sigv-create-signed-request.html. Empty: it is right.
+/// Verifies the signature and returns an error message, or "". Follows
+/// docs.aws.amazon.com/IAM/latest/UserGuide/reference_sigv-create-signed-request.html.
 std::string FakeS3::fault_of_signature(const FakeRequest& request) const {
   const std::string authorization = header(request, "authorization");
   const std::string time = header(request, "x-amz-date");
@@ -89,7 +90,7 @@ std::string FakeS3::fault_of_signature(const FakeRequest& request) const {
   if (!authorization.starts_with("AWS4-HMAC-SHA256 ")) return "no signature";
   if (time.size() != 16 || all.find(";host;") == std::string::npos) return "host or date are missing";
   for (const auto& [name, value] : request.headers) {
-    // What decides must be signed.
+    // Headers that affect the result must be signed.
     if ((name.starts_with("x-amz-") || name.starts_with("if-")) &&
         all.find(";" + name + ";") == std::string::npos)
       return name + " is not signed";
@@ -117,7 +118,7 @@ FakeResponse FakeS3::answer(const FakeRequest& request) {
   const MutexLock lock(mutex_);
   const std::string fault = fault_of_signature(request);
   if (!fault.empty()) {
-    // Like the real one, it tells everything that was signed, the session token among it.
+    // Like S3, echo all signed data, including the session token.
     return s3_error(
         403, "SignatureDoesNotMatch", fault,
         "<CanonicalRequest>" +

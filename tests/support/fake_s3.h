@@ -1,6 +1,5 @@
-// As much of S3 as a lease needs: GET and PUT of objects, conditional writes, and AWS's signatures (version
-// 4), computed again from the request as AWS documents them. Stricter than S3: every write must have a
-// condition.
+// A fake S3 with the features that leases need: GET, conditional PUT and verification of AWS Signature
+// Version 4. Unlike S3, it rejects unconditional writes.
 #pragma once
 
 #include <map>
@@ -12,12 +11,12 @@
 
 namespace sluice::testing {
 
-/// Which conditions of a PUT a store keeps to.
+/// The PUT preconditions that the store enforces.
 enum class Conditions {
   all,
   none,      ///< ignores them
   only_new,  ///< If-None-Match, but ignores If-Match
-  no_match,  ///< If-None-Match; no ETag is right for If-Match
+  no_match,  ///< If-None-Match, but If-Match always fails
   refused,   ///< 501 NotImplemented
 };
 
@@ -30,9 +29,9 @@ class FakeS3 {
   FakeS3();
   FakeHttpServer& server() { return *server_; }
   void set_conditions(Conditions conditions);
-  /// Requests must have it; empty: must have none.
+  /// Requires this token in requests. If it is empty, requests must have no token.
   void set_session_token(std::string token);
-  /// The next `count` conditional writes are answered 409, as when another one is under way.
+  /// Answers the next `count` conditional writes with 409, as during a concurrent write.
   void conflict_next(int count);
   void remove_all();
   std::string content(const std::string& key) const;  ///< empty: no such object
@@ -47,7 +46,7 @@ class FakeS3 {
   std::string session_token_ GUARDED_BY(mutex_);
   int conflicts_ GUARDED_BY(mutex_) = 0;
   std::map<std::string, std::string> objects_ GUARDED_BY(mutex_);
-  std::unique_ptr<FakeHttpServer> server_;  ///< last: its threads use the rest
+  std::unique_ptr<FakeHttpServer> server_;  ///< declared last because its threads use the other members
 };
 
 }  // namespace sluice::testing

@@ -46,7 +46,7 @@ class FaultFile final : public File {
     }
     if (hook) hook();
     TRY(fs_.enter(FileOp::sync, path(), true));
-    // What is written from here on is not covered.
+    // This sync does not cover later writes.
     MutexLock lock(fs_.mutex_);
     if (!volatile_) return {};
     for (const auto& change : volatile_->changes) {
@@ -146,7 +146,7 @@ std::shared_ptr<FaultFileSystem::Volatile> FaultFileSystem::track(const std::str
   auto& tracked = volatile_[path];
   if (!tracked) {
     tracked = std::make_shared<Volatile>();
-    // What was there before this object saw the file counts as synced.
+    // Existing content counts as synced.
     if (auto content = read_file(base_, path, std::uint64_t{1} << 30); content.has_value()) {
       tracked->synced = std::move(*content);
     }

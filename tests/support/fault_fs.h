@@ -1,11 +1,11 @@
-// A FileSystem that counts operations, fails chosen ones, and can lose what was not synced, as a power
-// failure does. Nothing is really synced, which makes tests fast.
+// A FileSystem that counts operations, injects errors and simulates power loss. It skips real syncs for
+// speed.
 //
-// Fault model: an operation fails before it does anything, except that a failed write leaves its first half
-// behind. After power_loss() each file that was written through this object has its content as of the last
-// sync_data() and, independently for each later write, any part of it in pieces of 512 bytes; truncations
-// since are done or not. Creations, renames and removals are never lost (a journaling file system that orders
-// metadata). Stores through mappings are not seen.
+// Fault model: a failed operation has no effect, except that a failed write stores its first half. After
+// power_loss(), each file written through this object has its content as of the last sync_data(), plus any
+// subset of the 512-byte pieces of later writes. Later truncations may or may not survive. Creations, renames
+// and removals always survive, as on a journaling file system that orders metadata. Stores through mappings
+// are not tracked.
 #pragma once
 
 #include <functional>
@@ -39,16 +39,17 @@ class FaultFileSystem final : public FileSystem {
  public:
   explicit FaultFileSystem(FileSystem& base = real_file_system()) : base_(base) {}
 
-  /// The `n`-th operation of kind `op` from now (1 = the next) fails with `err`; with `forever`, so do all
-  /// after it.
+  /// Fails the `n`-th next operation of kind `op` (counting from 1) with `err`, and all later ones if
+  /// `forever`.
   void fail(FileOp op, int n, int err, bool forever = false) EXCLUDES(mutex_);
-  /// The `n`-th operation that changes anything (write, sync, truncate, rename, unlink, sync_directory,
-  /// creating open) fails with EIO, and every one after it: the process is cut off from its disk.
+  /// Fails the `n`-th modifying operation (write, sync, truncate, rename, unlink, sync_directory or creating
+  /// open) and all later ones with EIO.
   void fail_changes_from(int n) EXCLUDES(mutex_);
   void heal() EXCLUDES(mutex_);
   /// Called before each sync_data, without a lock: lets a test act while a sync is under way.
   void on_sync(std::function<void()> hook) EXCLUDES(mutex_);
-  /// Called before each operation that changes anything, without a lock: where a process can be killed.
+  /// Sets a hook that runs, without a lock, before each modifying operation. These are the possible crash
+  /// points.
   void on_change(std::function<void()> hook) EXCLUDES(mutex_);
 
   int count(FileOp op) const EXCLUDES(mutex_);
@@ -68,7 +69,7 @@ class FaultFileSystem final : public FileSystem {
 
  private:
   friend class FaultFile;
-  /// What a file would be after a crash.
+  /// A file's synced content and its later changes.
   struct Volatile {
     Bytes synced;
     struct Change {
@@ -85,7 +86,7 @@ class FaultFileSystem final : public FileSystem {
     bool forever;
   };
 
-  /// Counts; the error that this operation shall have.
+  /// Counts the operation and returns the error to inject, if any.
   Result<void> enter(FileOp op, const std::string& path, bool changes_something) EXCLUDES(mutex_);
   std::shared_ptr<Volatile> track(const std::string& path) EXCLUDES(mutex_);
 

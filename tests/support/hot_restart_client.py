@@ -1,9 +1,12 @@
 #!/usr/bin/env python3
-"""hot_restart_client.py ROLE DIRECTORY STOP-FILE: an application that tolerates nothing, while a node's workers are killed.
+"""Usage: hot_restart_client.py ROLE DIRECTORY STOP-FILE
 
-Roles: wal, wal-full, delete, files, ping, read, look. Works until STOP-FILE exists, then checks what it did and prints one JSON
-object: {"errors": [...], "done": n, "longest_ms": x, "pauses_ms": [...], "slow": [[begin, ms], ...]}; begin: of the monotonic
-clock, seconds.
+A client for hot restart tests that reports every error. ROLE is wal, wal-full, delete, files, ping, read
+or look. The client runs until STOP-FILE exists, verifies its work and prints one JSON object:
+
+    {"errors": [...], "done": n, "longest_ms": x, "pauses_ms": [...], "slow": [[begin, ms], ...]}
+
+`begin` is in seconds of the monotonic clock.
 """
 
 import collections
@@ -40,7 +43,7 @@ def check(truth, what):
 
 
 def write_rows(path, mode, synchronous, stop):
-    """A row a transaction; every one that was acknowledged is there once."""
+    """Inserts one row per transaction and checks that each acknowledged row exists exactly once."""
     done = 0
     while not os.path.exists(stop):
         db = sqlite3.connect(path, isolation_level=None, timeout=30)
@@ -61,7 +64,7 @@ def write_rows(path, mode, synchronous, stop):
 
 
 def read_rows(path, stop):
-    """Never sees fewer rows than before, nor a half transaction."""
+    """Checks that the row count never decreases and that no partial transaction is visible."""
     done = before = 0
     while not os.path.exists(path) and not os.path.exists(stop):
         time.sleep(0.01)
@@ -91,7 +94,7 @@ def one_round(directory, number):
     timed(os.rename, a, b)
     second = timed(os.open, a, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o644)
     check(timed(os.pwrite, second, b"2" * 100, 0) == 100, "write")
-    timed(os.rename, a, b)  # over the first, which stays open
+    timed(os.rename, a, b)  # replaces the first file, which stays open
     check(os.fstat(fd).st_size == 3000 and os.pread(fd, 9000, 0) == b"1" * 3000, "content of the file that lost its name")
     timed(os.fsync, fd)
     timed(os.ftruncate, fd, 10)
@@ -122,7 +125,7 @@ def use_files(directory, stop):
 
 
 def ping(path, stop):
-    """One request after the other."""
+    """Sends FUSE requests continuously."""
     with open(path, "w", encoding="ascii"):
         pass
     done = 0
@@ -139,7 +142,7 @@ def content(path):
 
 
 def look(path, stop):
-    """The same on a replica: a virtual file is asked for every time."""
+    """Like ping(), for a replica. Each access to a virtual file causes a request."""
     done = 0
     while not os.path.exists(stop) if done % 16 == 0 else True:
         check(timed(content, path), "an empty file")
@@ -162,7 +165,7 @@ def main():
     }
     try:
         done = roles[role]()
-    except Exception as error:  # whatever it is: it is what an application would have seen
+    except Exception as error:  # report every error that an application would see
         code = getattr(error, "errno", None)
         errors.append(f"{role}: {errno.errorcode.get(code, code)} {traceback.format_exc(limit=4)}")
     print(json.dumps({"errors": errors, "done": done, "longest_ms": round(longest, 1), "pauses_ms": sorted(pauses)[-200:],

@@ -1,4 +1,4 @@
-// Do two threads ever do something at the same time?
+// Detects whether two threads ever run a section concurrently.
 #pragma once
 
 #include <chrono>
@@ -7,7 +7,7 @@
 
 namespace sluice::test {
 
-/// enter() waits until another thread is in it, too; who comes after that does not wait.
+/// enter() waits until a second thread has also entered. Later calls return immediately.
 class Meeting {
  public:
   void enter() EXCLUDES(mutex_) {

@@ -1,4 +1,4 @@
-// A DocumentStore in memory whose answers can get lost, for tests of what is built on it.
+// An in-memory DocumentStore that can lose writes and responses.
 #pragma once
 
 #include <deque>
@@ -13,13 +13,13 @@
 
 namespace sluice::testing {
 
-/// What happens to a write.
+/// The fault to inject into a write.
 enum class WriteFault {
   none,
   lose_answer,  ///< written, Errc::unavailable
   lose_write,   ///< not written, Errc::unavailable
-  sent_twice,   ///< written, then compared with itself: Errc::busy
-  late,         ///< Errc::deadline; written when deliver_late() is called, if its version is still there
+  sent_twice,   ///< written, but the retry conflicts: Errc::busy
+  late,         ///< Errc::deadline; deliver_late() writes it if the version still matches
 };
 
 /// The documents that several nodes share. Thread-safe.
@@ -29,9 +29,9 @@ class MemoryDocuments {
   using DocumentName = cluster::DocumentName;
 
   Document read(DocumentName name);
-  /// An empty string: the version is not there.
+  /// Returns the new version, or "" if the document's version is not current.
   std::string write(DocumentName name, const Document& document);
-  void put(DocumentName name, std::string text);  ///< whatever is there
+  void put(DocumentName name, std::string text);  ///< writes unconditionally
   void remove(DocumentName name);
   void later(DocumentName name, const Document& document);
   void deliver_late();
@@ -48,11 +48,10 @@ class MemoryDocuments {
   bool twice_ GUARDED_BY(mutex_) = false;
 };
 
-/// One node's way to them.
+/// One node's client for the shared documents.
 class MemoryStore final : public cluster::DocumentStore {
  public:
-  /// `fault` is asked before each write. `answering` is called when a request was carried out, before its
-  /// answer arrives.
+  /// Calls `fault` before each write, and `answering` between the execution of a request and its response.
   MemoryStore(MemoryDocuments& documents, std::function<WriteFault()> fault, std::function<void()> answering)
       : documents_(documents), fault_(std::move(fault)), answering_(std::move(answering)) {}
 

@@ -1,7 +1,7 @@
-"""A private network for nodes: each has a network namespace, a link to every other one and links to the test.
+"""A private network in which each node has a namespace and links to the other nodes and to the test.
 
-Links can be cut, both ways or one way (packets are sent and never arrive, as in a real partition), without a word to either side.
-Needs root and runs inside a network namespace of the test's own (own_network()), so tests do not meet each other's addresses.
+A link can be cut in one or both directions. It then drops packets silently, as in a real partition.
+Requires root. own_network() gives each test its own namespace, so that addresses do not collide.
 """
 
 import atexit
@@ -32,8 +32,9 @@ def mac(owner, link):
 
 
 class Network:
-    """Places 0 … `nodes` - 1 are nodes; place `nodes` is the lease store's, in the test's own namespace, whose links to the nodes can be
-    cut, too. The test reaches the nodes' addresses over links of its own that are never cut."""
+    """Indexes 0 to `nodes` - 1 are nodes. Index `nodes` is the lease store, which runs in the test's
+    namespace and whose links can also be cut. The test reaches the nodes over separate links that are
+    never cut."""
 
     def __init__(self, nodes):
         self.nodes = nodes
@@ -48,7 +49,7 @@ class Network:
             ip("addr", "add", f"{self.address(number)}/32", "dev", "lo", namespace=name)
         ip("addr", "add", f"{self.address(nodes)}/32", "dev", "lo")      # the store
         ip("addr", "add", f"{self.address(nodes + 1)}/32", "dev", "lo")  # the test
-        # Store and test share a namespace: which link an answer takes follows from the address that it comes from.
+        # The store and the test share a namespace, so the source address selects the link.
         ip("rule", "add", "from", self.address(nodes), "table", STORE_TABLE)
         for one in range(nodes):
             for other in range(one + 1, nodes + 2):
@@ -56,7 +57,7 @@ class Network:
 
     @staticmethod
     def _remove_stale():
-        """Of tests that were killed."""
+        """Removes the namespaces that killed tests left behind."""
         if not os.path.isdir("/run/netns"):
             return
         for name in os.listdir("/run/netns"):
@@ -72,7 +73,7 @@ class Network:
         return self.names[place] if place < self.nodes else None
 
     def _link(self, one, other):
-        """Neither side asks for the other's hardware address: what is configured is believed, also when it is wrong."""
+        """Creates a link with static neighbour entries, so that a wrong hardware address drops packets."""
         here, there = f"to{other}", f"from{one}to{other}"
         ip("link", "add", there, "address", mac(other, one), "type", "veth", "peer", "name", here, "address", mac(one, other))
         ip("link", "set", here, "netns", self.names[one])
@@ -100,11 +101,11 @@ class Network:
         return self.address(self.nodes + 1)
 
     def enter(self, node):
-        """In front of a command: it runs in the node's network, and else where the test is."""
+        """Returns a command prefix that enters only the node's network namespace."""
         return ["nsenter", f"--net=/run/netns/{self.names[node]}"]
 
     def cut(self, one, other, one_way=False):
-        """What `one` sends to `other` no longer arrives; nor, unless `one_way`, the other way round."""
+        """Drops packets from `one` to `other` and, unless `one_way` is set, in the opposite direction."""
         for sender, receiver in ((one, other),) if one_way else ((one, other), (other, one)):
             self._believe(sender, receiver, NOWHERE)
             self.cuts.add((sender, receiver))

@@ -1,6 +1,7 @@
-"""Sluice nodes as processes, for tests that drive them from outside: start, kill, stop, unmount, ask.
+"""Starts, stops, kills and queries Sluice nodes that run as separate processes.
 
-Every wait has a deadline and ends in TestFailure. close() kills by pid and unmounts, whatever state the node is in.
+Every wait has a deadline and raises TestFailure on a timeout. close() kills the node by pid and unmounts
+it in any state.
 """
 
 import array
@@ -18,18 +19,18 @@ import urllib.parse
 
 
 class TestFailure(Exception):
-    """A broken promise, or a step that did not finish in time."""
+    """A violated guarantee or a timeout."""
 
 
 def end_on_signals():
-    """SIGTERM and SIGHUP end the test like a failure: what was started is cleaned up."""
+    """Makes SIGTERM and SIGHUP raise TestFailure, so that cleanup runs."""
     def raise_failure(number, _frame):
         raise TestFailure(f"ended by signal {number}")
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, raise_failure)
 
 
-# In front of a command: the kernel kills the process when the thread that started it ends.
+# Command prefix that makes the kernel kill the process when the thread that started it exits.
 DIE_WITH_PARENT = ["setpriv", "--pdeathsig", "KILL"]
 
 
@@ -49,7 +50,7 @@ def free_port():
         return s.getsockname()[1]
 
 
-# Nodes under a sanitizer, several tests side by side: everything takes that many times longer.
+# Multiplier for timeouts, for runs under a sanitizer or in parallel with other tests.
 PATIENCE = float(os.environ.get("SLUICE_TEST_PATIENCE", "1"))
 
 
@@ -79,13 +80,13 @@ def detach(path):
 
 
 def small_disk(directory, megabytes):
-    """A file system of its own under `directory`; detach() ends it."""
+    """Mounts a small file system at `directory`. detach() removes it."""
     os.makedirs(directory, exist_ok=True)
     subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={megabytes}m", "small", directory], check=True, timeout=30)
 
 
 def fill_disk(directory, leave=0):
-    """Leaves `leave` bytes of the disk; returns the file that has to go for more."""
+    """Fills the disk except for `leave` bytes. Returns the path of the filler file."""
     path = os.path.join(directory, "filler")
     space = os.statvfs(directory)
     size = space.f_bavail * space.f_frsize - leave
@@ -94,12 +95,13 @@ def fill_disk(directory, leave=0):
             while size > 0:
                 size -= filler.write(bytes(min(size, 65536)))
         except OSError:
-            pass  # what others took meanwhile
+            pass  # another process used the space first
     return path
 
 
 def make_mutable(directory):
-    """Files of fenced processes are immutable until these have ended and the node has noticed: then nobody could remove them."""
+    """Clears the immutable flag so that the files can be removed. Fenced files keep the flag until the
+    node notices that their orphans have exited."""
     get_flags, set_flags, immutable = 0x80086601, 0x40086602, 0x10
     for folder, _, names in os.walk(directory):
         for name in names:
@@ -119,7 +121,8 @@ def make_mutable(directory):
 
 
 class Node:
-    """One `sluice mount`. `primary_url` makes it a replica, `user` (a number) has it run without rights."""
+    """One `sluice mount` process. `primary_url` makes it a replica, and `user` (a uid) makes it
+    unprivileged."""
 
     def __init__(self, binary, root, name, primary_url=None, extra=(), user=None):
         self.binary = os.path.abspath(binary)
@@ -197,7 +200,7 @@ class Node:
         detach(self.mount)
 
     def stop(self, seconds=60):
-        """SIGTERM; must end with exit code 0 and nothing mounted."""
+        """Sends SIGTERM and checks that the node unmounts and exits with status 0."""
         self.alive()
         self.process.send_signal(signal.SIGTERM)
         try:
@@ -217,7 +220,7 @@ class Node:
             make_mutable(self.data)
 
     def diagnose(self):
-        """Writes what can be learned of a living daemon beside its log: status, metrics, stacks (if there is a gdb)."""
+        """Saves the status, metrics and (if gdb is installed) stacks of a running daemon next to its log."""
         if self.process is None or self.process.poll() is not None:
             return
         base = self.log_path.removesuffix(".log")
@@ -238,7 +241,8 @@ class Node:
             return ""
 
     def request(self, method, path, sink=None, seconds=60):
-        """(status, body); with `sink` a 200's body goes there. Status 0: nobody answered."""
+        """Returns (status, body), with status 0 if there is no response. A 200 body goes to `sink`, if
+        given."""
         connection = http.client.HTTPConnection(self.host, self.port, timeout=seconds)
         try:
             connection.request(method, path)
@@ -263,7 +267,8 @@ class Node:
         return json.loads(body)
 
     def position(self, database):
-        """Content of X-pos ("TXID/checksum"), '' if there is no such database. Reading captures what is committed."""
+        """Returns "TXID/checksum" from the -pos file, or '' if the database is missing. Triggers a
+        capture."""
         try:
             with open(self.path(database) + "-pos", encoding="ascii") as file:
                 return file.read().strip()
@@ -271,7 +276,8 @@ class Node:
             return ""
 
     def export(self, database, target, seconds=60):
-        """Writes an image of the database; the export of a database that is not there is a TestFailure. A change of roles is waited for."""
+        """Exports the database, waiting for any role change. Raises TestFailure if the database is
+        missing."""
         deadline = time.monotonic() + 10
         code = 503
         while code == 503 and time.monotonic() < deadline:
@@ -281,7 +287,7 @@ class Node:
             raise TestFailure(f"{self.name}: export of {database} answers {code} {body[:300]!r}")
 
     def verify(self, database):
-        """The node's own scrub: every page against its checksum."""
+        """Makes the node verify every page against its checksum."""
         code, body = self.request("POST", f"/v1/databases/{urllib.parse.quote(database, safe='')}/verify")
         if code != 200:
             raise TestFailure(f"{self.name}: verify of {database} answers {code} {body[:300]!r}")
@@ -289,7 +295,7 @@ class Node:
 
 
 def wait_same_position(primary, replica, database, seconds=60):
-    """Captures on the primary, then waits until the replica stands at the same TXID and checksum."""
+    """Captures on the primary, then waits until the replica has the same TXID and checksum."""
     want = primary.position(database)
     if not want:
         raise TestFailure(f"{primary.name} has no position for {database}")
@@ -313,7 +319,7 @@ def first_difference(one, other):
 
 
 def child_of(parent, command):
-    """Process id of the `sluice COMMAND` that a thread of `parent` has started; None: there is none."""
+    """Returns the pid of the `sluice COMMAND` child of `parent`, or None."""
     try:
         children = []
         for thread in os.listdir(f"/proc/{parent}/task"):
@@ -333,14 +339,15 @@ def child_of(parent, command):
 
 
 class Supervised:
-    """Beside Node, for `sluice mount --hot-restart`: `process` is the supervisor, the node is its child, the worker."""
+    """Node mixin for `sluice mount --hot-restart`. `process` is the supervisor, and its child is the
+    worker."""
 
     def worker(self):
-        """Process id of the worker; None between two."""
+        """Returns the worker's pid, or None during a restart."""
         return child_of(self.process.pid, "mount")
 
     def kill_worker(self, number=signal.SIGKILL):
-        """Its process id; None if there was none just now."""
+        """Signals the worker and returns its pid, or None if no worker is running."""
         pid = self.worker()
         if pid is not None:
             try:
@@ -370,7 +377,7 @@ class Supervised:
         return found
 
     def kill(self):
-        """Supervisor and worker."""
+        """Kills the supervisor and the worker."""
         super().kill()
         for pid in self.orphans():
             try:

@@ -1,4 +1,4 @@
-"""A TCP proxy on loopback that a test can cut, stall and make corrupt bytes."""
+"""A loopback TCP proxy that can drop connections, stall them and corrupt bytes."""
 
 import random
 import socket
@@ -25,13 +25,13 @@ class Proxy:
         threading.Thread(target=self._accept, daemon=True).start()
 
     def cut(self):
-        """Breaks all connections, in the middle of whatever they carry, and refuses new ones until mend()."""
+        """Drops all connections immediately and refuses new ones until the fault is cleared."""
         with self.lock:
             self.refusing = True
         self._drop()
 
     def stall(self):
-        """Connections stay, nothing moves, until mend()."""
+        """Stops forwarding, but keeps the connections open, until the fault is cleared."""
         self.open_gate.clear()
 
     def mend(self):

@@ -1,8 +1,12 @@
 #!/usr/bin/env python3
-"""role_client.py write|read DATABASE LEDGER NAME: an application that stays connected while its node changes its role.
+"""Usage: role_client.py write|read DATABASE LEDGER NAME
 
-write: commits rows (NAME, 0), (NAME, 1), … and notes each in LEDGER after it was acknowledged; waits up to ten minutes for a lock.
-read: looks again and again; rows never become fewer. Any error ends it, with "error …" in LEDGER. Runs until it is killed.
+A client that stays connected during role changes and runs until it is killed. On any error, it appends
+"error ..." to LEDGER and exits.
+
+    write  commits the rows (NAME, 0), (NAME, 1), ... and records each acknowledged row in LEDGER;
+           waits up to ten minutes for a lock
+    read   checks repeatedly that the row count never decreases
 """
 
 import sqlite3

@@ -1,9 +1,12 @@
 #!/usr/bin/env python3
-"""service_manager.py COMMAND…: what systemd does for one service, as its manuals say and no kinder.
+"""Usage: service_manager.py COMMAND...
 
-Type=notify, NotifyAccess=main, FileDescriptorStoreMax=4096, Restart=always, RestartSec=0, KillMode=process. SIGTERM is `systemctl stop`.
-Keeps descriptors by the protocol of sd_notify(3) (FDSTORE, FDSTOREREMOVE, FDNAME, FDPOLL) and passes them on by that of
-sd_listen_fds_with_names(3). Whatever the manuals do not know ends the run with exit code 70. SIGUSR1 damages the stored hot restart state.
+Strictly emulates systemd for one service with Type=notify, NotifyAccess=main, FileDescriptorStoreMax=4096,
+Restart=always, RestartSec=0 and KillMode=process. It stores descriptors as in sd_notify(3) (FDSTORE,
+FDSTOREREMOVE, FDNAME, FDPOLL) and passes them on as in sd_listen_fds_with_names(3). Any undocumented use
+causes exit status 70.
+
+SIGTERM acts as `systemctl stop`. SIGUSR1 corrupts the stored hot restart state.
 """
 
 import array
@@ -44,7 +47,7 @@ class ServiceManager:
     def start(self):
         self.main = os.fork()
         if self.main == 0:
-            # Out of the way first: a descriptor may lie where another one is to go.
+            # Move the descriptors above the target range first, so that none is overwritten.
             moved = [fcntl.fcntl(fd, fcntl.F_DUPFD, 3 + len(self.store)) for _, fd in self.store]
             for i, fd in enumerate(moved):
                 os.dup2(fd, 3 + i)
@@ -103,7 +106,8 @@ class ServiceManager:
             self.store.append((name or "stored", fd))
             if "FDPOLL=0" not in lines:
                 try:
-                    self.epoll.register(fd, 0)  # a hang-up or an error is told in any case, and removes it
+                    # Epoll always reports hang-ups and errors, which remove the descriptor.
+                    self.epoll.register(fd, 0)
                 except PermissionError:
                     pass  # cannot be polled
 
@@ -122,7 +126,7 @@ class ServiceManager:
         self.start()
         while True:
             events = [fd for fd, _ in self.epoll.poll(0.05)]
-            self.read_notifications()  # before the end of who sent them
+            self.read_notifications()  # before handling the exit of their sender
             for fd in [fd for _, fd in self.store if fd in events]:
                 self.drop(fd)
             received = signal.sigtimedwait(signals, 0)

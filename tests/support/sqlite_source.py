@@ -1,9 +1,9 @@
-"""SQLite's own source, from the source package of the Debian release this machine runs, fetched and built at test time.
+"""Fetches and builds SQLite from the source package of the installed Debian release.
 
     python3 sqlite_source.py --cache build/sqlite-source
 
-The list of source mirrors is made from the machine's own APT configuration. Nothing is installed or changed outside the
-cache directory. Needs apt, dpkg-dev, gcc, make and tclsh.
+The source mirrors are derived from the APT configuration. Nothing outside the cache directory changes.
+Requires apt, dpkg-dev, gcc, make and tclsh.
 """
 
 import argparse
@@ -18,8 +18,8 @@ import sys
 TOP = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 DEFAULT_CACHE = os.path.join(TOP, "build", "sqlite-source")
 
-# Fault hooks: a call of sluice_fault_hook(n) before or after the only place in the amalgamation that reads so.
-# (number, function it is in, text, "before" | "after")
+# Each entry inserts sluice_fault_hook(n) before or after a unique text in the amalgamation.
+# (number, enclosing function, text, "before" | "after")
 HOOKS = [
     (1, "sqlite3WalFrames", "      walIndexWriteHdr(pWal);\n      pWal->iCallback = iFrame;", "before"),
     (2, "walIndexWriteHdr", "  memcpy((void*)&aHdr[0], (const void*)&pWal->hdr, sizeof(WalIndexHdr));", "before"),
@@ -32,7 +32,7 @@ HOOKS = [
 
 
 class SourceError(Exception):
-    """SQLite's source could not be fetched, patched or built; the text says which and what to do."""
+    """SQLite could not be fetched, patched or built. The message gives the cause and the remedy."""
 
 
 def run(command, what, **options):
@@ -44,7 +44,7 @@ def run(command, what, **options):
 
 
 def source_lists():
-    """deb-src twins of the machine's package sources: (text in one-line style, text in deb822 style)."""
+    """Returns deb-src entries for the configured package sources as (one-line text, deb822 text)."""
     lines, stanzas = [], []
     for path in ["/etc/apt/sources.list"] + sorted(glob.glob("/etc/apt/sources.list.d/*.list")):
         if os.path.exists(path):
@@ -77,7 +77,7 @@ def fetch(cache):
                 file.write(text)
     apt = ["apt-get", "-o", "Dir::Etc::sourcelist=/dev/null", "-o", f"Dir::Etc::sourceparts={cache}/parts",
            "-o", f"Dir::State::lists={cache}/lists", "-o", f"Dir::Cache={cache}", "-o", "APT::Sandbox::User=root"]
-    # A mirror without sources may fail here; what counts is whether the package is found.
+    # A mirror without sources may fail here. That is harmless if the package is found.
     subprocess.run(apt + ["update"], capture_output=True, check=False)
     run(apt + ["source", "sqlite3"], "fetching SQLite's Debian source package", cwd=cache)
     found = glob.glob(os.path.join(cache, "sqlite3-3*", "configure"))
@@ -161,7 +161,7 @@ def program(cache, name, sources, flags=(), with_hooks=False):
 
 
 class Locked:
-    """Holds the cache against other test programs that build in it."""
+    """Locks the cache against concurrent builds."""
 
     def __init__(self, cache):
         os.makedirs(os.path.dirname(cache), exist_ok=True)

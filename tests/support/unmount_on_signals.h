@@ -1,4 +1,4 @@
-// A test that is ended by SIGTERM (a time-out, a person) leaves no dead mount behind.
+// Prevents a test that is terminated by a signal from leaving a dead mount.
 #pragma once
 
 #include <signal.h>

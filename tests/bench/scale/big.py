@@ -1,4 +1,4 @@
-"""One big database: start after SIGKILL, export, VACUUM, and what memory they take."""
+"""Measures time and memory for one large database: start after SIGKILL, export and VACUUM."""
 
 import os
 import shutil
@@ -10,11 +10,11 @@ from nodes import Node
 
 START_S, MEMORY_MB = 1, 200
 PAGE = 4096
-NEEDED = 2.6  # times its size: beside it an export's copy; or what VACUUM writes, its WAL and its change set
+NEEDED = 2.6  # disk space per database byte: covers an export, or VACUUM's copy, WAL and change set
 
 
 def fill(path, gigabytes):
-    """Rows of 1 MiB, so that the time goes to the pages; written where the node finds them at its first start."""
+    """Creates the database before the node first starts. Rows of 1 MiB minimize the per-row overhead."""
     connection = sqlite3.connect(path, isolation_level=None)
     connection.executescript(f"PRAGMA page_size={PAGE}; PRAGMA journal_mode=OFF; PRAGMA synchronous=OFF;"
                              "CREATE TABLE t(id INTEGER PRIMARY KEY, v BLOB);")

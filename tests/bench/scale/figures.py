@@ -1,4 +1,4 @@
-"""Printing figures, and reading those of a process."""
+"""Prints measurements and reads the resource usage of a process."""
 
 import os
 import shutil
@@ -10,7 +10,7 @@ TICKS = os.sysconf("SC_CLK_TCK")
 
 
 class DiskUse:
-    """The most that was taken of a file system since the last most(), by whomever: SQLite's temporary files have no names."""
+    """Tracks the peak usage of a whole file system, which includes SQLite's unlinked temporary files."""
 
     def __init__(self, path):
         self.path = path
@@ -24,7 +24,7 @@ class DiskUse:
             self.least = min(self.least, shutil.disk_usage(self.path).free)
 
     def most(self):
-        """In GB."""
+        """Returns the peak usage since the previous call, in GiB."""
         now = shutil.disk_usage(self.path).free
         most, self.least = self.before - min(self.least, now), now
         return most / (1 << 30)

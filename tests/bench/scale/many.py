@@ -1,4 +1,4 @@
-"""Thousands of small databases in subdirectories, on a primary and a replica."""
+"""Measures a primary and a replica with thousands of small databases in subdirectories."""
 
 import os
 import sqlite3
@@ -9,7 +9,7 @@ import time
 from figures import Figures, cpu_seconds, descriptors, memory_mb, threads
 from nodes import Node, TestFailure, wait_until
 
-SOON = ("--retention-interval", "5s")  # maintenance gives memory back: nobody waits a minute for it here
+SOON = ("--retention-interval", "5s")  # maintenance releases memory, so run it often
 REST_S = 15
 START_S, MEMORY_MB, IDLE_PERCENT, DESCRIPTORS = 5, 100, 1, 4096
 
@@ -97,7 +97,7 @@ def write_at_once(options, figures, primary, replica):
 
 
 def compare(options, primary, replica, chosen):
-    """What readers see on both nodes, of some that were written and some that were not."""
+    """Compares a sample of written and unwritten databases on both nodes."""
     numbers = options.random.sample(chosen, min(10, len(chosen))) + [0, options.databases - 1]
     for number in numbers:
         rows = []

@@ -1,6 +1,7 @@
-"""Measures what the number and the size of databases cost: start, memory, descriptors, processor, many writers, replication.
+"""Measures how startup time, memory, descriptors, CPU, write throughput and replication scale with the
+number and size of databases.
 
-Every figure is printed as "name value unit"; with --limits a figure beyond its limit makes the run fail. Two nodes run as processes.
+Prints each result as "name value unit". With --limits, a result above its limit fails the run.
 """
 
 import argparse

@@ -1,4 +1,7 @@
-"""writer.py SECONDS SEED DATABASE...: one row at a time into one of them after the other; prints commits and the slowest in ms."""
+"""Usage: writer.py SECONDS SEED DATABASE...
+
+Inserts one row at a time into the databases. Prints the commit count and the slowest commit in ms.
+"""
 
 import random
 import sqlite3

@@ -1,4 +1,4 @@
-// mixed, visibility: several processes at once.
+// The multi-process commands: mixed and visibility.
 #include <algorithm>
 #include <atomic>
 
@@ -28,7 +28,7 @@ void mixed_writer(const Arguments& arguments, Barrier& barrier, MixedCounts& cou
     insert.step();
     insert.reset();
   };
-  one();  // the first of a new WAL waits for the disk
+  one();  // the first commit to a new WAL waits for the disk
   barrier.wait();
   barrier.wait();
   counts.start_ns = now_ns();
@@ -62,7 +62,7 @@ void mixed_reader(const Arguments& arguments, Barrier& barrier, std::uint64_t se
   barrier.wait();
 }
 
-// Times by id, of the writer's COMMIT and of the reader's first sight of it.
+// For each row id, the time when the writer committed it and the time when the reader first saw it.
 struct Sightings {
   static constexpr std::uint64_t kMost = 1u << 21;
   std::atomic<std::uint64_t> last_id;  // 0 until the writer has ended
@@ -79,7 +79,7 @@ void visibility_writer(const Arguments& arguments, Barrier& barrier, Sightings& 
   Database database(arguments.text("path"), false);
   database.set_modes(arguments);
   Statement insert(database, "insert into t(id, body) values(?1, ?2)");
-  database.run("insert into t(body) values('')");  // the first of a new WAL waits for the disk
+  database.run("insert into t(body) values('')");  // the first commit to a new WAL waits for the disk
   const auto first = static_cast<std::uint64_t>(database.integer("select max(id) from t")) + 1;
   const std::uint64_t budget_ns = arguments.seconds_ns();
   const std::uint64_t pace_ns = arguments.number_or("pace_us", 0) * 1000;
@@ -90,7 +90,7 @@ void visibility_writer(const Arguments& arguments, Barrier& barrier, Sightings& 
   std::uint64_t at = sightings.start_ns;
   std::uint64_t id = first;
   for (; at - sightings.start_ns < budget_ns && id < Sightings::kMost; ++id) {
-    // Uneven steps, so that they do not fall in step with anybody's timer.
+    // Random intervals prevent the commits from synchronizing with a timer.
     if (pace_ns != 0) sleep_until(at + pace_ns / 2 + random.below(pace_ns));
     sightings.began_ns[id] = now_ns();
     insert.bind(1, static_cast<std::int64_t>(id));
@@ -106,8 +106,7 @@ void visibility_writer(const Arguments& arguments, Barrier& barrier, Sightings& 
   barrier.wait();
 }
 
-// Polls until it has seen the writer's last id. An id that goes back would be a reader seeing an older
-// snapshot.
+// Polls until the writer's last id is visible. A decreasing id means that the reader saw an older snapshot.
 void visibility_reader(const Arguments& arguments, Barrier& barrier, Sightings& sightings) {
   constexpr std::uint64_t kDeadlineNs = 60'000'000'000u;
   Database database(arguments.text("replica"), true);
@@ -185,10 +184,10 @@ void run_visibility(const Arguments& arguments) {
   std::uint64_t early = 0;
   std::uint64_t ops = 0;
   for (std::uint64_t id = 1; id <= sightings.last_id.load(); ++id) {
-    if (sightings.committed_ns[id] == 0) continue;  // was there before
+    if (sightings.committed_ns[id] == 0) continue;  // the row predates the run
     ++ops;
     commit.add(sightings.committed_ns[id] - sightings.began_ns[id]);
-    // Published before COMMIT returned: the reader may be faster than the writer's way back.
+    // SQLite publishes a commit before COMMIT returns, so the reader may see the row first.
     const bool before = sightings.seen_ns[id] < sightings.committed_ns[id];
     early += before ? 1 : 0;
     visible.add(before ? 0 : sightings.seen_ns[id] - sightings.committed_ns[id]);

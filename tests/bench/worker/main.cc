@@ -1,13 +1,15 @@
-// bench_worker COMMAND NAME=VALUE…: one measured run on one database. Sets up, prints "ready", waits for "go"
-// on stdin, measures, prints one line of JSON, waits for "quit". With uid=N it gives up root first.
+// Usage: bench_worker COMMAND NAME=VALUE...
 //
-//   insert      path journal synchronous seconds rows size      autocommit inserts, or transactions of `rows`
-//   rows load        path journal synchronous bytes transaction size transactions of `transaction` bytes up
-//   to `bytes` read        path seconds kind=point|scan [cache] [touch] [truncate] [readonly] open-close path
-//   seconds [held]                             open, one query, close mixed       path seconds readers one
-//   writer and some readers, each a process visibility  path replica seconds pace_us poll_us            from
-//   COMMIT here to a reader there check       path [quick_check]                              counts rows;
-//   starts at once
+// Runs one measurement on one database. The worker sets up, prints "ready", waits for "go" on stdin,
+// measures, prints one line of JSON and waits for "quit". With uid=N it first drops root privileges.
+//
+//   insert      path journal synchronous seconds rows size       transactions of `rows` rows, or autocommit
+//   load        path journal synchronous bytes transaction size  loads `bytes`, `transaction` bytes at a time
+//   read        path seconds kind=point|scan [cache] [touch] [truncate] [readonly]
+//   open-close  path seconds [held]                              open, one query, close
+//   mixed       path seconds readers                             one writer and several reader processes
+//   visibility  path replica seconds pace_us poll_us             latency from COMMIT to a replica reader
+//   check       path [quick_check]                               counts rows without waiting for "go"
 #include <grp.h>
 #include <unistd.h>
 

@@ -1,4 +1,4 @@
-// Helper processes of a worker: forked, kept in step by barriers in shared memory, ended with the worker.
+// Child processes of a worker. They synchronize through barriers in shared memory and exit with the worker.
 #pragma once
 
 #include <pthread.h>
@@ -10,10 +10,10 @@
 
 namespace sluice::bench {
 
-/// In a helper: ends the worker too, so that nobody waits for it. Else nothing.
+/// In a child process, terminates the worker so that it does not wait for the child. Otherwise does nothing.
 void end_parent_of_helper();
 
-/// Zeroed memory that forked processes share; unmapped at the end.
+/// Zeroed memory shared with forked processes. The destructor unmaps it.
 class SharedMemory {
  public:
   explicit SharedMemory(std::size_t size);
@@ -30,7 +30,7 @@ class SharedMemory {
   std::size_t size_;
 };
 
-/// All processes of a worker meet here. Copy-free: lives in SharedMemory.
+/// A barrier in shared memory for all processes of a worker.
 class Barrier {
  public:
   explicit Barrier(unsigned processes);
@@ -40,7 +40,7 @@ class Barrier {
   SharedMemory memory_;
 };
 
-/// Forked processes that each ran one function; waits for them at the end and fails if one failed.
+/// Forked processes that each run one function. The destructor waits for them and fails if any failed.
 class Helpers {
  public:
   Helpers() = default;

@@ -1,4 +1,4 @@
-// read, open-close.
+// The read and open-close commands.
 #include <fcntl.h>
 #include <unistd.h>
 
@@ -57,7 +57,7 @@ std::uint64_t read_scans(Database& database, std::int64_t rows, std::uint64_t un
   return scans;
 }
 
-// A WAL with frames in it, or (truncate=1) an empty one: SQLite reads differently.
+// Leaves frames in the WAL, or empties it if truncate=1. SQLite reads differently in the two cases.
 void prepare_wal(Database& database, const Arguments& arguments) {
   if (const auto rows = arguments.number_or("touch", 0); rows != 0) {
     database.run("update t set body = body where id <= " + std::to_string(rows));

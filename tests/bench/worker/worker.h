@@ -1,6 +1,5 @@
-// What the commands of the benchmark worker share: arguments, clock, SQLite handles, the handshake with the
-// orchestrator. A worker that meets anything unexpected says what on stderr and ends with status 1: a
-// benchmark of failures is none.
+// Shared code of the benchmark commands: arguments, clock, SQLite handles and the orchestrator handshake. On
+// any unexpected result, the worker prints a message to stderr and exits with status 1.
 #pragma once
 
 #include <sqlite3.h>
@@ -13,14 +12,14 @@
 
 namespace sluice::bench {
 
-/// Prints the message to stderr and ends the worker; from a forked helper the whole worker.
+/// Prints the message to stderr and terminates the worker, even if called from a child process.
 [[noreturn]] void fail(const std::string& message);
 
 /// CLOCK_MONOTONIC, the clock of Python's time.monotonic_ns().
 std::uint64_t now_ns();
 void sleep_until(std::uint64_t at_ns);
 
-/// The words NAME=VALUE of the command line.
+/// The NAME=VALUE arguments of the command line.
 class Arguments {
  public:
   Arguments(int argc, char** argv);
@@ -28,7 +27,7 @@ class Arguments {
   std::string text_or(const std::string& name, const std::string& otherwise) const;
   std::uint64_t number(const std::string& name) const;
   std::uint64_t number_or(const std::string& name, std::uint64_t otherwise) const;
-  std::uint64_t seconds_ns() const;  ///< of "seconds", a decimal number
+  std::uint64_t seconds_ns() const;  ///< the decimal argument "seconds", in nanoseconds
 
  private:
   std::map<std::string, std::string> values_;
@@ -39,7 +38,7 @@ class Report {
  public:
   Report& add(std::string_view name, std::uint64_t value);
   Report& add(std::string_view name, double value);
-  Report& add(std::string_view name, std::string_view value);  ///< without characters that JSON escapes
+  Report& add(std::string_view name, std::string_view value);  ///< `value` must not need JSON escaping
   std::string line() const { return "{" + fields_ + "}\n"; }
 
  private:
@@ -47,7 +46,7 @@ class Report {
   std::string fields_;
 };
 
-/// Setting up is done: says "ready" and waits for "go".
+/// Prints "ready" and waits for "go". Call after setup.
 void wait_for_go();
 /// Prints the result and waits for "quit"; until then connections stay open, so that closing them is not
 /// measured.
@@ -58,7 +57,7 @@ class Latencies {
  public:
   Latencies() { ns_.reserve(1u << 18); }
   void add(std::uint64_t ns) { ns_.push_back(ns); }
-  /// Adds PREFIXp50_us, p90, p99, max; sorts. Nothing if there are none.
+  /// Sorts the durations and adds PREFIXp50_us, p90, p99 and max. Adds nothing if there are no durations.
   void report(Report& report, std::string_view prefix);
 
  private:
@@ -77,8 +76,7 @@ class Database {
   void run(const std::string& sql);
   std::int64_t integer(const std::string& sql);
   std::string text(const std::string& sql);
-  /// Sets journal mode ("wal", "delete", …) and synchronous ("normal", "full", …); fails if SQLite did not
-  /// take it.
+  /// Sets journal_mode and synchronous from the arguments. Fails if SQLite does not accept them.
   void set_modes(const Arguments& arguments);
   std::uint64_t size_bytes();
 
@@ -95,7 +93,7 @@ class Statement {
 
   void bind(int index, std::int64_t value);
   void bind(int index, std::string_view text);  ///< must stay alive until the statement is reset
-  bool step();                                  ///< true: a row
+  bool step();                                  ///< returns true if a row is available
   void reset();
   std::int64_t integer(int column) const { return sqlite3_column_int64(statement_, column); }
   std::string_view view(int column) const;
@@ -105,8 +103,8 @@ class Statement {
   sqlite3_stmt* statement_ = nullptr;
 };
 
-/// The table of every workload: t(id integer primary key, body text). A row's body follows from its id: words
-/// of a small vocabulary, which LZ4 compresses about as well as ordinary text.
+/// The table of every workload. A row's body is derived from its id and uses a small vocabulary, so LZ4
+/// compresses it about as well as ordinary text.
 constexpr const char* kCreateTable =
     "create table if not exists t(id integer primary key, body text not null)";
 std::string_view body_of(std::int64_t id, std::size_t size);
@@ -122,7 +120,7 @@ class Random {
   std::uint64_t state_;
 };
 
-// The commands; main.cc says what each measures.
+// The commands, described in main.cc.
 void run_insert(const Arguments& arguments);
 void run_load(const Arguments& arguments);
 void run_check(const Arguments& arguments);

@@ -1,4 +1,4 @@
-// insert, load, check.
+// The insert, load and check commands.
 #include <algorithm>
 
 #include "worker.h"

@@ -1,6 +1,7 @@
-"""Unmodified applications on both nodes: Python's sqlite3, Node with better-sqlite3, the sqlite3 shell.
+"""Runs unmodified applications on both nodes: Python's sqlite3, Node's better-sqlite3 and the sqlite3
+shell.
 
-    tests/compat/apps/run [--binary build/release/sluice] [--raw] [python|node|shell …]
+    tests/compat/apps/run [--binary build/release/sluice] [--raw] [python|node|shell ...]
 """
 
 import argparse

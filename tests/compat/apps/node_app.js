@@ -1,6 +1,6 @@
-// An ordinary Node application; knows nothing of Sluice. NODE_PATH names the folder of better-sqlite3 (or sqlite3).
+// A Node application with no Sluice-specific code. NODE_PATH must contain better-sqlite3 or sqlite3.
 //   node node_app.js write FOLDER      fills FOLDER/node.db
-//   node node_app.js read FOLDER       checks it; writing must be refused
+//   node node_app.js read FOLDER       checks the content and that writes are refused
 "use strict";
 const path = require("path");
 
@@ -11,7 +11,7 @@ const SETTINGS = ["journal_mode=WAL", "synchronous=NORMAL", "busy_timeout=5000",
 /** The few calls the application needs, over whichever binding is installed; all return promises. */
 function open(file) {
   let Better = null;
-  try { Better = require("better-sqlite3"); } catch (missing) { /* the other one then */ }
+  try { Better = require("better-sqlite3"); } catch (missing) { /* fall back to sqlite3 */ }
   if (Better) {
     const db = new Better(file, { timeout: 5000 });
     return {

@@ -1,7 +1,7 @@
-"""An ordinary Python application with production settings; knows nothing of Sluice.
+"""A Python application with production settings and no Sluice-specific code.
 
-    python_app.py write FOLDER SCRATCH       fills FOLDER/python.db and FOLDER/tenants/, does the usual maintenance
-    python_app.py read FOLDER SCRATCH        checks what it finds there; writing must be refused
+    python_app.py write FOLDER SCRATCH    fills FOLDER/python.db and FOLDER/tenants/, then runs maintenance
+    python_app.py read FOLDER SCRATCH     checks the content and that writes are refused
 """
 
 import collections
@@ -141,7 +141,7 @@ def check_everything(folder):
 
 
 def must_not_write(path):
-    """At once, whatever the busy timeout."""
+    """Checks that a write fails immediately, regardless of the busy timeout."""
     began = time.monotonic()
     connection = sqlite3.connect(path, timeout=30)
     try:

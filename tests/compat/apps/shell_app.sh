@@ -1,5 +1,5 @@
 #!/bin/sh
-# The sqlite3 shell, as an operator uses it:  shell_app.sh write|read FOLDER SCRATCH
+# Uses the sqlite3 shell as an operator would. Usage: shell_app.sh write|read FOLDER SCRATCH
 set -eu
 role=$1 db=$2/shell.db scratch=$3
 expect() { [ "$2" = "$3" ] || { echo "not as it should be: $1: '$2', not '$3'" >&2; exit 1; }; }

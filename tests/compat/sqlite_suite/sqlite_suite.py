@@ -1,10 +1,9 @@
-"""SQLite's own stress and speed programs, unmodified, on a primary's mount with a replica attached; then both nodes are
-compared.
+"""Runs SQLite's unmodified stress and speed programs on a primary, then compares it with its replica.
 
-    tests/compat/sqlite_suite/run [--binary build/release/sluice] [--small] [--raw] [NAME-PREFIX…]
+    tests/compat/sqlite_suite/run [--binary build/release/sluice] [--small] [--raw] [NAME-PREFIX...]
 
-mptester (config01, config02, crash01, multiwrite…), threadtest3, speedtest1 and kvtest come from Debian's source package,
-built at test time. Prints a table; exit code 0 if every program passed and the nodes are equal after each.
+mptester, threadtest3, speedtest1 and kvtest are built from Debian's source package at test time. The exit
+status is 0 if every program passes and the nodes are equal after each one.
 """
 
 import argparse
@@ -44,7 +43,7 @@ class Programs:
 
 
 def end_session(process):
-    """Kills what is left of the process's session and waits until it is gone."""
+    """Kills the remaining members of the process group and waits until they have exited."""
     def gone():
         try:
             os.killpg(process.pid, signal.SIGKILL)

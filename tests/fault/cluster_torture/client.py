@@ -1,8 +1,14 @@
-"""One application on one node: `client.py MOUNT LEDGER NAME SEED`. Writes where it is let, reads everywhere, until its input ends.
+"""Usage: client.py MOUNT LEDGER NAME SEED
 
-Every transaction takes the next number of its database, moves money between accounts and writes a line of its own into the history,
-so a commit that was lost, done twice or mixed with another primary's shows in the database itself. What it was told goes to the ledger,
-one line each: "doubt DATABASE NUMBER SEQ" (it may happen from now on), "ack DATABASE NUMBER SEQ", "wrong DATABASE TEXT".
+A client on one node. It reads, and writes whenever the node permits, until stdin is closed.
+
+Each transaction takes the next number of its database, transfers money between accounts and appends a
+history row. The database therefore reveals a commit that is lost, duplicated or mixed with those of
+another primary. The client appends these lines to the ledger:
+
+    "doubt DATABASE NUMBER SEQ"   the commit may take effect from now on
+    "ack DATABASE NUMBER SEQ"     COMMIT returned success
+    "wrong DATABASE TEXT"         the client found an inconsistency
 """
 
 import os
@@ -33,7 +39,7 @@ def connect(path, synchronous, timeout):
 
 
 def create(mount):
-    """On the first primary."""
+    """Creates the databases on the first primary."""
     for name, (journal, synchronous) in DATABASES.items():
         db = connect(os.path.join(mount, name), synchronous, 60)
         db.execute(f"PRAGMA journal_mode={journal}")
@@ -42,7 +48,7 @@ def create(mount):
 
 
 def problem(db):
-    """What is wrong with the database as this connection sees it; None: nothing."""
+    """Describes an inconsistency visible to this connection, or returns None."""
     db.execute("BEGIN")
     try:
         (count,) = db.execute("SELECT v FROM counter").fetchone()
@@ -76,7 +82,7 @@ class Client:
                 pass
 
     def write(self, database, db):
-        """True: committed."""
+        """Runs one transaction. Returns True if it committed."""
         self.seq += 1
         db.execute("BEGIN IMMEDIATE")
         (number,) = db.execute("UPDATE counter SET v = v + 1 RETURNING v").fetchall()[0]

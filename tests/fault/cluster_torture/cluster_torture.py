@@ -1,6 +1,7 @@
-"""The cluster torture test: nodes with an elected primary, applications on all of them, and whatever can happen to machines and networks.
+"""Injects machine and network faults into a cluster with an elected primary and clients on every node.
 
-See docs/TESTING.md. Decisions come from the seed; what the processes make of them depends on their timing.
+The seed determines the random choices, but the outcome also depends on process timing. See
+docs/internals/testing.md.
 """
 
 import argparse
@@ -40,8 +41,8 @@ class ClusterTorture:
         extra = ["--members", members, "--sync", options.sync, "--sync-members", str(options.nodes), "--lease-ttl", "2s", "--replica-writes", "wait"]
         kind = GuardedClusterNode if options.hot_restart else ClusterNode
         self.nodes = [kind(options.binary, directory, self.network, self.store, number, extra) for number in range(options.nodes)]
-        if not options.hot_restart:  # which needs immutable files
-            for node in self.nodes:  # a disk that can be full without the machine's being so
+        if not options.hot_restart:  # hot restart needs immutable files
+            for node in self.nodes:  # a separate file system that the test can fill
                 small_disk(node.data, DISK_MEGABYTES)
         self.saved_before = {}
         self.clients = {}
@@ -55,7 +56,7 @@ class ClusterTorture:
         print(f"[{time.monotonic() - self.started:7.2f}] {text}", flush=True)
 
     def note_fault(self, name, began):
-        """Beside the nodes' logs, with their time."""
+        """Appends the fault to faults.log, with a timestamp comparable to the node logs."""
         with open(os.path.join(self.directory, "faults.log"), "a", encoding="utf-8") as file:
             at = datetime.datetime.fromtimestamp(began, datetime.timezone.utc).strftime("%H:%M:%S.%f")[:-3]
             file.write(f"{at} {name} ({time.time() - began:.3f} s)\n")
@@ -90,7 +91,7 @@ class ClusterTorture:
         return [node for node in self.nodes if node.alive() and node.is_primary()]
 
     def settled(self):
-        """One primary, and everybody at its positions."""
+        """Checks that there is exactly one primary and that all nodes have reached its positions."""
         primaries = self.primaries()
         if len(primaries) != 1:
             return None
@@ -99,14 +100,14 @@ class ClusterTorture:
         return primaries[0] if same and self.primaries() == primaries else None
 
     def everybody_counts(self):
-        """The nodes, with the disks that they have now, are the members of the cluster's record, and up to date."""
+        """Checks that the cluster record lists every node, with its current disk, as an up-to-date member."""
         primaries = self.primaries()
         if len(primaries) != 1:
             return False
         try:
             members = primaries[0].status()["election"]["members"]
             here = {node.status()["node_id"] for node in self.nodes}
-        except TestFailure:  # somebody does not answer
+        except TestFailure:  # a node does not answer
             return False
         return here == {member["node_id"] for member in members if member["in_sync"]}
 
@@ -115,12 +116,12 @@ class ClusterTorture:
                          f" {[node.position(name)[:16] for name in DATABASES]}" for node in self.nodes if node.alive())
 
     def remember_saved(self, node):
-        """Its disk will be lost, and with it what it has put away."""
+        """Records the node's diverged histories before its disk is wiped."""
         for database in DATABASES:
             self.saved_before.setdefault(database, []).extend(self.saved_histories(database, [node]))
 
     def saved_histories(self, database, nodes):
-        """Of these nodes, what was put away when they came back with commits that the cluster did not have."""
+        """Returns the diverged histories that these nodes saved in lost+found."""
         found = []
         for node in nodes:
             for number, entry in enumerate(node.diverged(database)):
@@ -214,7 +215,7 @@ class ClusterTorture:
         self.say("faults: " + (", ".join(f"{name} {count}" for name, count in sorted(self.counts.items())) or "none"))
 
     def keep_disk(self, node):
-        """What was on it, for whoever looks for the fault, or removes the directory."""
+        """Copies the node's file system to an ordinary directory for later diagnosis."""
         if not is_mounted(node.data):
             return
         kept = node.data + "-kept"

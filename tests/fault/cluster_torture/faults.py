@@ -1,4 +1,4 @@
-"""What happens to the cluster. Each fault may last; heal() ends them all."""
+"""Faults injected into the cluster. A fault may persist until heal() ends all of them."""
 
 import os
 import shutil
@@ -21,16 +21,16 @@ class Faults:
         self.random = torture.random
         self.network = torture.network
         self.down = {}  # node: when to start it again
-        self.frozen = {}  # node: when to let it go on
-        self.full = {}  # node: when its disk has room again
+        self.frozen = {}  # node: when to resume it
+        self.full = {}  # node: when to free space on its disk
         self.slow = None
 
     def play(self, name):
-        """False: not possible now."""
+        """Injects the named fault. Returns False if it is not applicable now."""
         self.tick()
         return getattr(self, name)() is not False
 
-    # ---- what lasts ----
+    # ---- persistent faults ----
 
     def tick(self):
         now = time.monotonic()
@@ -38,7 +38,7 @@ class Faults:
             del self.frozen[node]
             node.continued()
         for node in [node for node, until in self.full.items() if until <= now or self.down.get(node, now + 1) <= now]:
-            self.free_disk(node)  # also before a start: that may fail for want of room, and say so
+            self.free_disk(node)  # also before a start, which may fail on a full disk
         for node in [node for node, until in self.down.items() if until <= now]:
             node.start()
             del self.down[node]
@@ -59,7 +59,7 @@ class Faults:
             self.slow = None
         self.network.mend()
 
-    # ---- who ----
+    # ---- node selection ----
 
     def up(self):
         return [node for node in self.torture.nodes if node not in self.down and node not in self.frozen]
@@ -122,7 +122,8 @@ class Faults:
         return self.freeze(self.replica())
 
     def wipe_replica(self):
-        """A new disk. Only while nothing else is wrong, and everybody counts: a cluster may lose one at a time."""
+        """Replaces a replica's disk. The cluster tolerates one such loss at a time, so this requires that
+        no other fault is active and all members are up to date."""
         node = self.replica()
         if node is None or self.down or self.frozen or self.network.cuts:
             return False
@@ -153,7 +154,7 @@ class Faults:
         self.full.pop(node)
         os.unlink(os.path.join(node.data, "filler"))
 
-    # ---- processes, where the next one takes over ----
+    # ---- hot restarts ----
 
     def kill_worker(self, node):
         return node is not None and node.kill_worker() is not None
@@ -177,7 +178,7 @@ class Faults:
         return True
 
     def hang_primarys_worker(self):
-        """For ever: its supervisor has to notice."""
+        """Suspends the worker indefinitely. Its supervisor must detect the hang."""
         node = self.primary()
         return node is not None and node.kill_worker(signal.SIGSTOP) is not None
 
@@ -213,14 +214,14 @@ class Faults:
         return True
 
     def deaf_primary(self):
-        """It is heard and hears nothing."""
+        """Drops packets to the primary but delivers packets from it."""
         return self.one_way(True)
 
     def mute_primary(self):
         return self.one_way(False)
 
     def split(self):
-        """Two halves; the store is with one of them."""
+        """Splits the network in two. The lease store is in one partition."""
         places = list(range(self.network.nodes + 1))
         self.random.shuffle(places)
         half = len(places) // 2
@@ -249,7 +250,7 @@ class Faults:
         self.network.mend()
         return True
 
-    # ---- the lease store, and people ----
+    # ---- the lease store and operator actions ----
 
     def restart_store(self):
         self.torture.store.kill()
@@ -260,5 +261,5 @@ class Faults:
         node = self.replica()
         if node is None:
             return False
-        node.request("POST", "/v1/promote", seconds=30)  # it may have no reason to succeed now
+        node.request("POST", "/v1/promote", seconds=30)  # the promotion may fail
         return True

@@ -1,4 +1,4 @@
-"""What must be true of a cluster when everybody can talk again (docs/GUARANTEES.md)."""
+"""Checks the guarantees (docs/reference/guarantees.md) after all faults have ended."""
 
 import contextlib
 import os
@@ -8,7 +8,8 @@ from client import DATABASES, problem
 
 
 def read_ledgers(directory):
-    """Per database: {(client, seq): number} of acknowledged and of doubtful commits; and what clients found wrong."""
+    """Returns the acknowledged and the attempted commits, each as {(client, seq): number} per database,
+    and the inconsistencies that clients reported."""
     acked = {name: {} for name in DATABASES}
     doubtful = {name: {} for name in DATABASES}
     wrong = []
@@ -24,7 +25,7 @@ def read_ledgers(directory):
 
 
 def history(path):
-    """{(client, seq): number} of a database file that nobody uses, and what is wrong with it."""
+    """Returns the commits of an unused database file as {(client, seq): number}, and any inconsistency."""
     with contextlib.closing(sqlite3.connect(f"file:{path}?mode=ro", uri=True)) as db:
         found = problem(db)
         if found is None and db.execute("PRAGMA integrity_check").fetchone()[0] != "ok":
@@ -33,7 +34,8 @@ def history(path):
 
 
 def judge(survived, saved, acked, doubtful, quorum):
-    """Errors of one database. `survived`: what the cluster has; `saved`: histories that were put away (lost+found)."""
+    """Returns the errors of one database. `survived` is the cluster's history, and `saved` lists the
+    histories in lost+found."""
     errors = []
     for key, number in survived.items():
         promised = acked.get(key)

@@ -1,5 +1,6 @@
-"""The counter-examples: SQLite processes that die at chosen places. Each shows that its situation arose (hooks reached,
-frames in the WAL's file) before it judges. Names and rules: docs/TESTING.md.
+"""Cases in which a SQLite process dies at a chosen point.
+
+Each case verifies that its situation arose (hook reached, frames in the WAL) before it checks its rule.
 """
 
 import os
@@ -215,7 +216,7 @@ def stale_checkpoint_after_wal_reset(scene):
         expect(code == SQLITE_IOERR_WRITE, f"the stale checkpoint ended with {code}, not SQLITE_IOERR_WRITE")
     writer.do(insert_one_by_one(200), "checkpoint 0", insert_one_by_one(100))
     if scene.primary is None:
-        scene.succeeded = True  # on a plain directory SQLite's bug may do its damage
+        scene.succeeded = True  # without Sluice, SQLite's bug may corrupt the database
         return
     expect(writer.sql("PRAGMA integrity_check") == ["ok"], "the database was damaged")
     scene.on_both("SELECT count(*) FROM t", 384)
@@ -269,8 +270,8 @@ def unpublished_commit_at_wal_restart(scene):
 
 
 def rollback_process_dies(scene, mode):
-    """Everything is in the database file, the journal is still hot: the transaction never happened. While nobody opens the
-    database the node must still be able to give out what it holds."""
+    """Kills a writer after it has written the database file, while its journal is still hot. The node must
+    export the committed content even if no client rolls the journal back."""
     create = (f"sql PRAGMA journal_mode={mode}", *CREATE[1:], insert(1, 10))
     scene.hk(*create).end()
     before = scene.synced()

@@ -1,13 +1,12 @@
-/* hk: a SQLite connection driven line by line, for the counter-examples; linked to a SQLite with fault hooks.
-**
-**   open PATH [VFS]      close      sql TEXT      repeat N TEXT      checkpoint MODE(0-3)
-**   hook N die|wait [SKIP]     act when the hook is reached the (SKIP+1)th time
-**   persist_wal          no_close_checkpoint      busy MS
-**
-** Answers: "row a|b|…", "error EXTENDED-CODE message", then "done". A waiting hook says "hook N" and goes on
-*after the
-** line "go". End of input closes the connection and ends the program.
-*/
+/* A SQLite connection controlled by lines on stdin, linked to a SQLite with fault hooks. Commands:
+ *
+ *   open PATH [VFS]      close      sql TEXT      repeat N TEXT      checkpoint MODE(0-3)
+ *   hook N die|wait [SKIP]     act when the hook is reached the (SKIP+1)th time
+ *   persist_wal          no_close_checkpoint      busy MS
+ *
+ * Replies are "row a|b|..." or "error EXTENDED-CODE message", followed by "done". A waiting hook prints
+ * "hook N" and continues after the line "go". At end of input, the program closes the connection and
+ * exits. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>

@@ -1,5 +1,8 @@
-"""Processes that outlive the mount they came through (I9): at the next start the node fences them off, keeps what they had
-committed, and nothing they do later counts. Without nodes (--raw) there is no mount to outlive: the steps alone."""
+"""Cases with orphans: client processes that outlive their mount (I9).
+
+At its next start, the node keeps their commits and fences them, so that later writes have no effect. With
+--raw there is no mount, and the cases only run their SQLite steps.
+"""
 
 import os
 
@@ -16,14 +19,14 @@ def primary_code(code):
 
 
 def restart(scene):
-    """The node is killed and started again over its living clients."""
+    """Kills and restarts the primary while its clients keep running."""
     if scene.primary is not None:
         scene.primary.kill()
         scene.primary.start()
 
 
 def is_cut_off(scene, orphan):
-    """Reading and writing fail, and what is tried changes nothing."""
+    """Checks that the orphan can neither read nor write."""
     if scene.primary is None:
         return
     read = orphan.error("sql SELECT count(*) FROM t")

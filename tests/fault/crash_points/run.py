@@ -1,7 +1,7 @@
-"""Runs counter-examples of WAL capture on a primary with a replica attached (docs/TESTING.md).
+"""Runs the crash-point cases on a primary with a replica (docs/internals/testing.md).
 
-    run.py [--binary build/release/sluice | --raw] [--cache DIR] [CASE…]        no case: all of them
-    run.py --prepare                                                           only fetches and compiles
+    run.py [--binary build/release/sluice | --raw] [--cache DIR] [CASE...]    default: all cases
+    run.py --prepare                                                          only fetch and build SQLite
 """
 
 import argparse

@@ -1,4 +1,4 @@
-"""What the counter-examples share: hk processes, two nodes (or a plain directory), and the verdict at the end."""
+"""Fixture of the crash-point cases: hk processes, two nodes (or a plain directory) and the final check."""
 
 import os
 import shutil
@@ -81,7 +81,7 @@ class Hk:
         expect(lines[-1].startswith("hook"), f"{command}: the hook was not reached: {lines}")
 
     def goes_on(self):
-        """From the hook to the end of the command; its error code or 0."""
+        """Resumes from the hook and returns the command's error code, or 0."""
         for line in self._talk("go", ("done",)):
             if line.startswith("error "):
                 return int(line.split()[1])
@@ -152,11 +152,11 @@ class Scene:
         return os.path.join(os.path.dirname(self.path), name)
 
     def position(self):
-        """The primary's position; asking captures what is committed now."""
+        """Returns the primary's position. The request makes the primary capture all commits."""
         return self.primary.position(self.name) if self.primary is not None else ""
 
     def synced(self, name=name):
-        """Waits until the replica is where the primary is, and returns that position."""
+        """Waits until the replica reaches the primary's position, and returns that position."""
         return wait_same_position(self.primary, self.replica, name) if self.primary is not None else ""
 
     def on_replica(self, sql, name=name):
@@ -170,7 +170,7 @@ class Scene:
             connection.close()
 
     def replica_comes_to(self, sql, value, name=name):
-        """The replica shows the value in time, though nobody asks the primary for anything."""
+        """Waits until the replica returns `value`, without triggering a capture on the primary."""
         if self.replica is not None:
             wait_until(lambda: self.replica.position(name) != "", 30, f"{name} is on the replica")
             wait_until(lambda: self.on_replica(sql, name) == value, 30,
@@ -194,7 +194,8 @@ class Scene:
         return [(*struct.unpack(">II", data[o:o + 8]), data[o + 8:o + 16], data[o + 16:o + 24]) for o in at]
 
     def verdict(self):
-        """Everybody gone: both nodes' exports are equal, sound, and what the primary's applications see."""
+        """Kills all clients, then checks that both nodes' exports are equal, intact and match the content
+        that a client reads on the primary."""
         for hk in self.processes:
             hk.kill()
         for name in self.names:
@@ -230,6 +231,6 @@ class Scene:
         return hk.sql("SELECT count(*) FROM sqlite_schema WHERE name='t'") == ["1"]
 
     def moved(self, before):
-        """Waits until the primary's position is another one."""
+        """Waits until the primary's position differs from `before`."""
         if self.primary is not None:
             wait_until(lambda: self.position() != before, 30, f"the position moves on from {before}")

@@ -1,6 +1,9 @@
-"""SQLite 3.40's savepoint bug: savepoint; spill; overwrite in place; rollback to; more; commit leaves committed frames in the WAL
-that have neither salt nor checksum. While somebody lives they count; SQLite's next recovery ends before them. What was captured is
-kept if the node comes before the recovery."""
+"""Cases with unsalted WAL frames, caused by a savepoint bug in SQLite 3.40.
+
+The sequence SAVEPOINT, cache spill, overwrite in place, ROLLBACK TO, further writes, COMMIT leaves
+committed frames without salts or a checksum. They are valid while a connection remains open, but SQLite's
+next recovery stops before them. The node keeps the captured commits if it starts before that recovery.
+"""
 
 import os
 import struct
@@ -14,7 +17,7 @@ CREATE = ("sql PRAGMA journal_mode=WAL", "sql PRAGMA synchronous=NORMAL", "sql C
 
 
 def commit_unsalted(scene):
-    """A process that has committed n=999 so, and lives."""
+    """Returns a running client that has committed the row n=999 in unsalted frames."""
     writer = scene.hk(*CREATE)
     scene.synced()
     writer.do("sql BEGIN", "sql SAVEPOINT s",
@@ -30,7 +33,7 @@ def commit_unsalted(scene):
 
 
 def is_kept(scene, rows):
-    """After a start: every commit is there, the replica was never taken back, and the WAL goes on."""
+    """Checks after a restart that both nodes have every commit and that new commits replicate."""
     scene.on_both("SELECT count(*) FROM t", rows)
     scene.hk("sql INSERT INTO t VALUES(5000, 'later')").end()
     scene.on_both("SELECT count(*) FROM t", rows + 1)

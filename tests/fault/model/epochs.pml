@@ -1,19 +1,24 @@
-/* The protocol of docs/decisions/0009-epochs.md with a quorum: N members, W of them acknowledge a commit, R promise before a new epoch.
- * No clock and no lease stand in it: any node may begin an epoch at any moment, and an old primary goes on until it hears of a later
- * one. So what is checked here holds whatever the lease store and the clocks do.
+/* Model of the epoch protocol (decision 0009). Of N members, W acknowledge a commit and R promise before a
+ * new epoch begins. The model has no clocks and no lease: any node may begin an epoch at any time, and an
+ * old primary continues until it learns of a later epoch. The results therefore hold for any behaviour of
+ * the lease store and the clocks.
  *
- * One step is what a node does atomically: it is on disk, or it did not happen. A node that is down and a message that is lost or late
- * are steps that are not taken, or taken later: members take what a primary sent even after that has gone. A commit counts as
- * acknowledged as soon as W members have ever acknowledged it, at whatever times.
+ * Each step is atomic and durable. Node downtime and lost or delayed messages are modelled as steps that
+ * are omitted or delayed, so members may receive data from a primary that has already failed. A commit is
+ * acknowledged once W members have acknowledged it, not necessarily at the same time.
  *
- * Checked: one primary an epoch; an epoch begins with every commit that was acknowledged before, and nothing is acknowledged later that a
- * later epoch began without; when nothing can happen any more, the newest epoch has its primary, every member, and all its commits
- * acknowledged, unless its node was restarted.
+ * Properties:
+ *   - Each epoch has at most one primary.
+ *   - An epoch begins with every commit acknowledged before it.
+ *   - A commit is never acknowledged after a later epoch began without it.
+ *   - In a final state, the newest epoch has a primary, all members have joined it and all its commits are
+ *     acknowledged, unless its node was restarted.
  *
- * -DASYNC: `sync: async`. Then what must not be lost is every commit that all members have which the cluster's record calls in sync.
- * -DBROKEN_…: a rule left out; the search has to end with a violation.
+ * -DASYNC models `sync: async`. A commit must then survive if every member that the cluster record lists
+ * as in sync has it.
+ * -DBROKEN_... omits one rule. The search must then find a violation.
  *
- * Commits have numbers from 1; a database's log is a number in octal, its first commit the lowest digit. */
+ * Commits are numbered from 1. A database's log is an octal number whose lowest digit is the first commit. */
 #ifndef N
 #define N 3
 #endif
@@ -44,29 +49,29 @@
 
 mtype = { following, standing, leading };
 
-/* What a node has on disk. */
+/* Durable state of each node. */
 byte promised[N];
 byte adopted[N];
 short log[N * DBS];
-/* What it forgets when it restarts. */
+/* Volatile state, lost at a restart. */
 mtype role[N] = following;
-byte primary_epoch[N];         /* that it stands for or leads */
+byte primary_epoch[N];         /* the epoch in which the node is a candidate or the primary */
 bit unsynced[N * DBS]; /* the log's last commit is not durable yet */
-byte answers[N];       /* who promised, a bit each */
+byte answers[N];       /* bit set of the members that promised */
 byte best_epoch[N * DBS]; /* the newest among the answers */
-short best[N * DBS];      /* the longest log of that */
+short best[N * DBS];      /* the longest log in that epoch */
 
-/* What happened. */
-byte epochs;                    /* that the lease store gave out */
+/* Global history. */
+byte epochs;                    /* number of epochs issued by the lease store */
 bit calm;                       /* no node restarts any more */
 bit given_up;                   /* the node of the newest epoch was restarted */
-byte led;                       /* epochs that began, a bit each */
-short sent[(EPOCHS + 1) * DBS]; /* what the primary of an epoch has on disk, */
-byte start[(EPOCHS + 1) * DBS]; /* and how much of it was there at the beginning */
+byte led;                       /* bit set of the epochs that began */
+short sent[(EPOCHS + 1) * DBS]; /* the durable log of each epoch's primary */
+byte start[(EPOCHS + 1) * DBS]; /* its length when the epoch began */
 byte commits;
 byte made_in[COMMITS + 1];
 byte database[COMMITS + 1];
-byte acks[COMMITS + 1];         /* who ever acknowledged it, a bit each */
+byte acks[COMMITS + 1];         /* bit set of the members that ever acknowledged the commit */
 
 byte kept_from[COMMITS + 1];    /* every epoch after this one must have it; 0: it may be lost */
 
@@ -75,16 +80,16 @@ byte kept_from[COMMITS + 1];    /* every epoch after this one must have it; 0: i
   (!(in_sync & (1 << (m))) || (HAS(log[AT(m, database[c])], c) && !(unsynced[AT(m, database[c])] && LAST(log[AT(m, database[c])]) == c)))
 #define ENOUGH ((led & (1 << record)) && HAS(sent[AT(record, database[c])], c) && HOLDS(0) && HOLDS(1) && HOLDS(2))
 #define KEPT_FROM record
-#ifdef BROKEN_RECORD /* judges by what it read before an old primary's last change */
+#ifdef BROKEN_RECORD /* the candidate uses a record that an old primary has changed since */
 #define MAY_LEAD (answers[me] & read_in_sync[me])
 byte read_in_sync[N];
 #else
 #define MAY_LEAD (record == primary_epoch[me] && (answers[me] & in_sync))
 #endif
 #define BEGINS (noted[me] && record == primary_epoch[me])
-byte record; /* its epoch */
+byte record; /* the epoch in the cluster record */
 byte in_sync = 7;
-bit noted[N]; /* who is in sync when this node's epoch begins stands in the record */
+bit noted[N]; /* the record lists the members that are in sync when this node's epoch begins */
 #else
 #define ENOUGH (COUNT(acks[c]) >= W)
 #define KEPT_FROM made_in[c]
@@ -119,7 +124,7 @@ hidden byte c, d, e;
 #define EPOCH_OF(m, d) (LAST_MADE_IN(log[AT(m, d)]) > adopted[m] -> LAST_MADE_IN(log[AT(m, d)]) : adopted[m])
 #endif
 
-/* `x` acknowledges what it has of its epoch. */
+/* Member `x` acknowledges the commits of its epoch that it holds. */
 inline acknowledge(x) {
   c = 1;
   do
@@ -135,7 +140,7 @@ inline acknowledge(x) {
   check()
 }
 
-/* Every epoch after that of a commit that counts began with it. */
+/* Asserts that every later epoch began with each commit that must survive. */
 inline check() {
   c = 1;
   do
@@ -157,8 +162,8 @@ inline check() {
   c = 0
 }
 
-/* The answer of `m` reaches `n`. A database counts by the newest epoch whose starting content it must have had: the one that the node
- * has adopted, or that of the last commit; then by its length. */
+/* Node `n` receives the answer of `m`. Logs are ranked first by the newest epoch whose starting content
+ * they must contain (the adopted epoch or that of the last commit), then by length. */
 inline hear(n, m) {
   answers[n] = answers[n] | (1 << m);
   d = 0;
@@ -186,7 +191,7 @@ inline forget_election(x) {
   c = 0
 }
 
-/* Whoever promises has finished what it was writing, and says only what is on disk. */
+/* A member finishes its pending writes before it promises, and reports only durable data. */
 inline promise(x, epoch) {
   if
   :: promised[x] < epoch ->
@@ -257,7 +262,7 @@ inline restart(x) {
        fi; \
        acknowledge(me) }
 #define TAKE(epoch, d0) \
-  :: d_step { ACCEPTS(me, epoch) && !IN_EPOCH(me, epoch, d0) -> /* what it has besides goes to lost+found */ \
+  :: d_step { ACCEPTS(me, epoch) && !IN_EPOCH(me, epoch, d0) -> /* diverged commits go to lost+found */ \
        promised[me] = epoch; \
        log[AT(me, d0)] = FIRST(sent[AT(epoch, d0)], start[AT(epoch, d0)]); unsynced[AT(me, d0)] = 0 } \
   :: d_step { ACCEPTS(me, epoch) && IN_EPOCH(me, epoch, d0) && !unsynced[AT(me, d0)] && \
@@ -277,8 +282,8 @@ inline restart(x) {
               IN_EPOCH(me, epoch, DBS - 1) -> \
        promised[me] = epoch; adopted[me] = epoch; acknowledge(me) }
 
-/* With `sync: async` the cluster's record decides. Who is becoming the primary writes its epoch into it before judging by it: after that an
- * old primary cannot change it any more. */
+/* With `sync: async`, the cluster record decides. A candidate writes its epoch to the record before it
+ * relies on the record, so that an old primary can no longer change it. */
 #ifdef BROKEN_RECORD
 #define CLAIM \
   :: d_step { role[me] == standing && !read_in_sync[me] -> read_in_sync[me] = in_sync }
@@ -288,7 +293,7 @@ inline restart(x) {
   :: d_step { role[me] == standing && record < primary_epoch[me] -> record = primary_epoch[me] }
 #define MAY_MARK role[me] == leading && record == primary_epoch[me]
 #endif
-/* `m` has answered, and what the new epoch begins with. */
+/* `m` has answered and holds the starting content of the new epoch. */
 #define SAME(m) \
   ((answers[me] & (1 << (m))) && log[AT(m, 0)] == log[AT(me, 0)] && \
    log[AT(m, DBS - 1)] == log[AT(me, DBS - 1)])

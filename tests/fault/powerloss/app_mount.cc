@@ -35,12 +35,12 @@ struct AppFile {
   std::string database;
   bool write_access = false;
   bool write_only = false;
-  bool asked_wal = false;  ///< a -wal of which every write is asked about
+  bool asked_wal = false;  ///< a -wal whose writes all go through the observer
 };
 
 std::map<std::string, Served> mounts;  ///< by prefix
 std::map<int, AppFile> files;
-std::set<int> backing_files;  ///< that were opened past their mount
+std::set<int> backing_files;  ///< descriptors opened without going through the mount
 std::function<void()> hook;
 bool inside = false;
 
@@ -200,7 +200,7 @@ int app_unlink(const char* path) {
   return ask(file, op, [&] { return ::unlink(real.c_str()) == 0 ? 0 : errno; });
 }
 
-// To SQLite a file in the mount and its backing file are two, as they are to the kernel.
+// Makes SQLite see a mounted file and its backing file as distinct files, as the kernel does.
 int two_files(int rc, bool in_mount, struct stat* st) {
   if (rc == 0 && in_mount) ++st->st_dev;
   return rc;
@@ -241,8 +241,7 @@ int app_fcntl(int fd, int command, ...) {
       return ::fcntl(fd, command, argument);
   }
   auto* const lock = static_cast<struct flock*>(argument);
-  if (backing_files.contains(
-          fd)) {  // to the kernel another file than that in the mount: nobody else locks it
+  if (backing_files.contains(fd)) {  // a backing file does not share locks with the mounted file
     if (command == F_OFD_GETLK) lock->l_type = F_UNLCK;
     return 0;
   }
@@ -307,7 +306,7 @@ int AppMount::remove(const std::string& path) {
 }
 
 int AppMount::copy_in(const std::string& from, const std::string& path) {
-  constexpr std::size_t kPiece = 10'000;  // not at the borders of pages
+  constexpr std::size_t kPiece = 10'000;  // not page-aligned
   const auto content = read_file(real_file_system(), from, std::uint64_t{1} << 32);
   if (content.has_error()) return -1;
   AppFile file = describe(path.c_str());

@@ -1,10 +1,10 @@
-// What the mount does for an application, without a mount: SQLite in this process opens files below a prefix,
-// its system calls are led to a directory, and an Observer (fuse/observer.h) is asked around them as the file
-// system would ask it: every write of a database or journal, no write of a -wal or -shm (passthrough), all
-// syncs, truncations and removals.
+// Emulates the mount inside the test process. SQLite's system calls on files below a prefix are redirected to
+// a directory and passed to a fuse::Observer, as in the real file system. The observer sees all syncs,
+// truncations and removals and all writes to databases and journals. Writes to -wal and -shm files bypass it
+// (passthrough).
 //
-// SQLite's POSIX locks become locks of open file descriptions: with those of the node's own they would be of
-// one process. Hence at most one connection to a database at a time.
+// SQLite's POSIX locks are converted to open file description locks because SQLite and the node share a
+// process. A database may therefore have at most one connection at a time.
 #pragma once
 
 #include <sqlite3.h>
@@ -19,20 +19,19 @@ namespace sluice::powerloss {
 class AppMount {
  public:
   static AppMount& instance();
-  /// Once, before SQLite is used.
+  /// Call once, before SQLite is used.
   void install();
-  /// Files below `prefix` are those in `directory` from now on. nullptr: nobody is asked. Several at a time,
-  /// by prefix.
+  /// Maps `prefix` to `directory`. `observer` may be null. Several prefixes can be served at once.
   void serve(const std::string& prefix, const std::string& directory, fuse::Observer* observer);
-  /// Called before a file below `prefix` is opened; not 0: that is the answer.
+  /// Sets a hook that runs before a file below `prefix` is opened. A nonzero result fails the open.
   void before_open(const std::string& prefix, std::function<int(const fuse::Op&)> hook);
-  /// Each file below `prefix` that is open, as the observer was told of it.
+  /// Visits each open file below `prefix` with the Op that was reported to the observer.
   void for_each_open(const std::string& prefix, const std::function<void(const fuse::Op&)>& visit);
-  /// Called before each operation that the observer is asked about, not within one.
+  /// Sets a hook that runs before each observed operation, except for nested ones.
   void before_operation(std::function<void()> hook);
-  /// unlink(2) as an application.
+  /// Emulates unlink(2) by an application.
   int remove(const std::string& path);
-  /// As cp and mv do it: -1, or 0.
+  /// Emulate cp and mv. Both return 0 on success and -1 on failure.
   int copy_in(const std::string& from, const std::string& path);
   int rename(const std::string& from, const std::string& to);
 };
@@ -46,7 +45,7 @@ class Connection {
   Connection& operator=(const Connection&) = delete;
   int open_code() const { return code_; }
   int run(const std::string& sql) { return sqlite3_exec(db_, sql.c_str(), nullptr, nullptr, nullptr); }
-  /// First column of the first row; empty if there is none or on an error (then `code` says which).
+  /// Returns the first column of the first row, or "" if there is no row or the query fails (see `code`).
   std::string value(const std::string& sql, int* code = nullptr);
   std::string message() const { return sqlite3_errmsg(db_); }
 

@@ -91,12 +91,12 @@ std::vector<bool> Disk::choose_names(std::mt19937_64& random, Names names) const
         static_cast<std::size_t>(std::count_if(ops.begin(), ops.end(), [this, d = directory](std::size_t i) {
           return names_[i].synced_in.contains(d);
         }));
-    // Often all or nothing: what a busy file system and an idle one do.
+    // Favour all and nothing, the typical outcomes on a busy and on an idle file system.
     const std::size_t open = ops.size() - certain;
     const std::size_t more = random() % 3 == 0 ? up_to(random, open) : random() % 2 == 0 ? open : 0;
     for (std::size_t i = 0; i < certain + more; ++i) kept[ops[i]] = true;
   }
-  // A rename that survives takes with it what came before it in both directories.
+  // If a rename survives, so do all earlier operations in both directories.
   for (bool changed = true; changed;) {
     changed = false;
     for (const auto& [directory, ops] : by_directory) {
@@ -117,7 +117,7 @@ void Disk::build(const std::vector<bool>& kept, std::map<int, std::map<std::stri
   known.insert(0);
   for (std::size_t i = 0; i < names_.size(); ++i) {
     const Op& op = ops_[names_[i].at];
-    // A directory is one whether its own name survives or not; then nothing leads to it.
+    // A directory exists even if its name is lost. It is then unreachable.
     if (op.kind == OpKind::make_directory) known.insert(op.file);
     if (!kept[i]) continue;
     auto& entries = directories[op.directory];
@@ -184,7 +184,7 @@ Image Disk::sample(std::mt19937_64& random, Policy policy) const {
         image.directories.insert(below);
         left.emplace_back(below, file);
       } else {
-        // A different way to lose things in every file: a busy one and a quiet one.
+        // The loss policy may differ from file to file.
         const Data data = policy.data == Data::luck && random() % 4 == 0 ? Data::all : policy.data;
         image.files[below] = content(file, random, data, cut);
       }

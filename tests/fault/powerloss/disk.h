@@ -1,16 +1,15 @@
-// What a disk may have after a loss of power: the fault model (docs/decisions/0007).
+// The fault model: the possible contents of a disk after a power loss (decision 0007).
 //
-//   journal   ext4 with data=ordered: creations, removals and renames survive as a prefix of their global
-//   order, and every sync of
-//             anything makes all of them that came before it survive.
-//   names     what POSIX promises: names survive in order within one directory, and for certain only up to
-//   its last sync; a rename
-//             between directories happens in both or in neither.
+// There are two models for creations, removals and renames:
 //
-// In both, a file's content is that of its last sync, and of what was written since, in pieces of at most 4
-// KiB that end at multiples of it, any subset: none, all, a prefix of the order in which it was written (with
-// a torn last piece), or each with its own luck. Pieces that are lost may leave the size that they would have
-// made (zeros). Truncations are kept or lost likewise.
+//   journal   ext4 with data=ordered. A prefix of their global order survives. Any sync makes all earlier
+//             ones durable.
+//   names     POSIX. A prefix survives within each directory, and only a sync of that directory makes them
+//             durable. A rename between directories survives in both or in neither.
+//
+// In both models, a file has the content of its last sync plus a subset of the later writes, split at 4 KiB
+// boundaries: none, all, a prefix in write order (with a torn last piece), or a random selection. A lost
+// piece may still extend the file with zeros. Truncations survive or are lost in the same way.
 #pragma once
 
 #include <map>
@@ -32,7 +31,7 @@ struct Policy {
   Data data{};
 };
 
-/// One in so many losses of power takes this or that.
+/// Chooses a random loss policy.
 Policy policy_of(std::mt19937_64& random);
 
 struct Image {
@@ -40,19 +39,19 @@ struct Image {
   std::set<std::string> directories;
 };
 
-/// The disk under a trace, at a point that only moves forward.
+/// The state of the disk at a point in a trace. The point only moves forward.
 class Disk {
  public:
   explicit Disk(const std::vector<Op>& ops) : ops_(ops) {}
-  /// The next `upto - point` operations happen.
+  /// Applies the operations from the current point up to `upto`.
   void advance(std::size_t upto);
-  /// One of the images that a loss of power now may leave.
+  /// Returns a random image that a power loss at the current point could leave.
   Image sample(std::mt19937_64& random, Policy policy) const;
 
  private:
   struct File {
     Bytes synced;
-    std::vector<std::size_t> since;  ///< writes and truncations
+    std::vector<std::size_t> since;  ///< writes and truncations since the last sync
   };
   struct NameOp {
     std::size_t at;
@@ -71,7 +70,7 @@ class Disk {
   std::vector<NameOp> names_;
 };
 
-/// Writes it to an empty directory.
+/// Writes the image to an empty directory.
 void write_image(const Image& image, const std::string& directory);
 
 }  // namespace sluice::powerloss

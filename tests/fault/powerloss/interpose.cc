@@ -1,5 +1,4 @@
-// This program's system calls on files, recorded (trace.h). The dynamic linker finds these before the C
-// library's.
+// Wrappers that record file system calls (trace.h). They take precedence over the C library's functions.
 #include <fcntl.h>
 #include <sys/mman.h>
 #include <sys/stat.h>
@@ -109,7 +108,7 @@ void forget_syncs(const std::string& suffix) {
 int real_sync(int fd, bool by_application) {
   const std::lock_guard lock(recorder().lock());
   if (!by_application && is_forgotten(fd)) return 0;
-  // Nothing is really synced: the model decides what is on disk.
+  // No real sync is needed because the model decides which data is durable.
   recorder().before_sync(fd);
   recorder().synced(fd);
   return 0;

@@ -1,5 +1,7 @@
-// powerloss --seed N --points N --steps N [--world primary|replica|foreign|all] [--at POINT --sample N]
-// [--forget SUFFIX] [--keep]: see docs/TESTING.md.
+// Driver of the power-loss suite. See docs/internals/testing.md.
+//
+//   powerloss --seed N --points N --steps N [--world primary|replica|foreign|all]
+//             [--at POINT --sample N] [--forget SUFFIX] [--keep]
 #include <signal.h>
 #include <stdlib.h>
 #include <unistd.h>
@@ -54,7 +56,7 @@ class Run {
       if (options_.world == "all" || options_.world == world) worlds.push_back(world);
     }
     const std::uint64_t share =
-        (options_.points + worlds.size() - 1) / worlds.size();  // few points are for all worlds, too
+        (options_.points + worlds.size() - 1) / worlds.size();  // short runs also cover every world
     for (std::uint64_t seed = options_.seed;
          totals_.points < options_.points && totals_.failures < options_.most_failures; ++seed) {
       for (const char* world : worlds) trace(world, seed, std::min(kPointsOfATrace, share));
@@ -86,7 +88,7 @@ class Run {
     const std::size_t all = world->ops().size() - world->first();
     totals_.operations += all;
     const std::uint64_t wanted = std::min(most, options_.points - std::min(options_.points, totals_.points));
-    // Every point between two operations in turn, as often as it takes.
+    // Cycle through the points between operations until enough images are checked.
     for (std::uint64_t i = 0; i < wanted && totals_.failures < options_.most_failures; ++i) {
       const std::size_t point =
           options_.at >= 0 ? static_cast<std::size_t>(options_.at) : world->first() + all * (i + 1) / wanted;
@@ -184,7 +186,7 @@ bool parse(int argc, char** argv, Options& options) {
 std::string scratch_directory;
 
 void clean_up_and_die(int) {
-  // Nothing is mounted and nobody else runs: only files are left.
+  // There are no mounts or child processes, so only files need cleanup.
   remove_tree(scratch_directory);
   ::_exit(1);
 }

@@ -1,5 +1,5 @@
-// A primary: SQLite commits through the mount's stand-in, capture makes change sets of it, a publisher that
-// only takes notes "ships" what it is told that it may ship.
+// The primary scenario. SQLite commits through the emulated mount and capture produces change sets. A fake
+// publisher records which of them are released for replication.
 #include <fmt/format.h>
 #include <sqlite3.h>
 #include <unistd.h>
@@ -20,7 +20,7 @@ namespace {
 /// How an application uses one database. Its transactions count in user_version, which is in page 1.
 struct Use {
   std::string name;
-  bool safe = true;  ///< no synchronous=OFF, no journal in memory: SQLite itself promises something
+  bool safe = true;  ///< SQLite guarantees integrity: neither synchronous=OFF nor an in-memory journal
   std::string mode;
   std::string synchronous;
   int page_size = 4096;
@@ -40,8 +40,8 @@ struct Note {
 
 class PrimaryWorld final : public World, public ShipObserver {
  public:
-  /// `foreign`: programs that are not SQLite change databases, too, and one has its journal in memory, or
-  /// none.
+  /// With `foreign`, programs other than SQLite also change databases, and one database has an in-memory
+  /// journal or none.
   PrimaryWorld(std::uint64_t seed, const std::string& scratch, bool foreign)
       : random_(seed),
         seed_(seed),
@@ -202,7 +202,7 @@ void PrimaryWorld::start_node() {
   if (!started.empty()) throw std::runtime_error(started);
 }
 
-// What recovery writes may be lost, too, and so may what comes after it. Promises stay.
+// A second power loss may also lose the writes of recovery and later writes. Earlier guarantees still apply.
 void PrimaryWorld::start_again_after_a_loss() {
   ops_ = Recorder::instance().stop();
   for (Use& use : uses_) use.connection.reset();
@@ -223,7 +223,7 @@ void PrimaryWorld::start_again_after_a_loss() {
   }
 }
 
-// cp over the database, which nobody has open.
+// Overwrites the closed database, as cp does.
 void PrimaryWorld::copy_in(Use& use) {
   const std::string outside = scratch_ + "/outside.db";
   remove_tree(outside);
@@ -239,7 +239,7 @@ void PrimaryWorld::copy_in(Use& use) {
   open(use);
 }
 
-// mv over the other database: a backup takes its place, say.
+// Renames one database over another, as when a backup is restored with mv.
 void PrimaryWorld::move(Use& from, Use& to) {
   from.count = std::max(from.count, to.count);
   transaction(from, true);
@@ -360,7 +360,7 @@ std::map<std::string, PrimaryWorld::Promise> PrimaryWorld::promises(std::size_t 
   return all;
 }
 
-/// What SQLite makes of the files that the mount leads to now.
+/// Reads the current state of the database with SQLite.
 PrimaryWorld::Found PrimaryWorld::look(const Use& use) {
   Found found;
   Connection sql(path(use), false);

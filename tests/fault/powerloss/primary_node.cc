@@ -49,7 +49,7 @@ PrimaryNode::PrimaryNode(std::string data, std::string prefix, ShipObserver* obs
       pool_(std::make_unique<SteppedPool>()) {}
 
 PrimaryNode::~PrimaryNode() {
-  // As if killed: nothing is captured and nobody is told.
+  // Emulates a kill: no final capture and no notifications.
   AppMount::instance().serve(prefix_, data_ + "/fs", nullptr);
   if (capture_) {
     allow_wakeups(true);
@@ -86,7 +86,7 @@ void PrimaryNode::stop() {
   allow_wakeups(true);
   capture_->release_mount();
   capture_->stop();
-  pool_.reset();  // it may still have tasks of capture's
+  pool_.reset();  // the pool may still hold capture tasks
   capture_.reset();
   for (const auto& database : store_->list())
     (void)database->maintain(store_->options().retention, Database::Checkpoint::now);
@@ -162,7 +162,7 @@ std::string PrimaryNode::check_content(const std::string& name) {
   Bytes content = load(path);
   const auto header = sqlite::parse_database_header(content);
   std::uint32_t pages = header.has_value() ? header->pages(content.size()) : 0;
-  // SQLite's next commit goes by the length, whatever page 1 says.
+  // SQLite's next commit uses the file length, regardless of the size in page 1.
   if (header.has_value() && header->is_wal())
     pages = static_cast<std::uint32_t>((content.size() + header->page_size - 1) / header->page_size);
   if (pages != database->page_count())
@@ -170,7 +170,7 @@ std::string PrimaryNode::check_content(const std::string& name) {
   if (pages == 0) return "";
   const std::uint32_t page_size = database->page_size();
   if (header->page_size != page_size) return "another page size";
-  // What cp had not written of the last page is zero to SQLite.
+  // SQLite reads the unwritten part of a partially copied page as zeros.
   if (content.size() + page_size <= std::size_t{pages} * page_size)
     return fmt::format("{} bytes only", content.size());
   content.resize(std::size_t{pages} * page_size);

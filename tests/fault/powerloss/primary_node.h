@@ -1,4 +1,4 @@
-// Store and capture of a primary without mount, network and threads of its own.
+// The store and capture of a primary, without a mount, a network or background threads.
 #pragma once
 
 #include <memory>
@@ -13,7 +13,7 @@ namespace sluice::powerloss {
 class ShipObserver {
  public:
   virtual ~ShipObserver() = default;
-  /// Everything up to `pos` may have left the node; `count` is the user_version in it.
+  /// Change sets up to `pos` may have been sent to replicas. `count` is the user_version at `pos`.
   virtual void shipped(const std::string& database, Pos pos, std::int64_t count) = 0;
 };
 
@@ -22,9 +22,9 @@ class PrimaryNode final : public storage::DatabaseObserver {
   /// Serves DATA/fs at `prefix` (app_mount.h).
   PrimaryNode(std::string data, std::string prefix, ShipObserver* observer);
   ~PrimaryNode() override;
-  /// Empty, or what went wrong.
+  /// Returns an error message, or "" on success.
   std::string start();
-  /// As a node stops in good order.
+  /// Shuts down cleanly.
   void stop();
 
   void drain() { pool_->drain(); }
@@ -32,16 +32,15 @@ class PrimaryNode final : public storage::DatabaseObserver {
   void maintain(const std::string& database, bool checkpoint);
   std::string fault(const std::string& database);
   Pos position(const std::string& database);
-  /// Pos{} if the log has none there.
+  /// Returns Pos{} if the log has no position for `txid`.
   Pos position_at(const std::string& database, Txid txid);
-  /// The log was started over, or its older part removed, past `txid`.
+  /// True if a log reset or retention has removed the records up to and beyond `txid`.
   bool started_over_after(const std::string& database, Txid txid);
-  /// I3: the database file, everything having been checkpointed into it, has the content of the position, and
-  /// the page checksums say so. Empty, or what does not fit.
+  /// Checks that the fully checkpointed database file matches the position and the page checksums (I3).
+  /// Returns a description of the mismatch, or "".
   std::string check_content(const std::string& database);
 
-  /// The same of a database that SQLite finds damaged: what a replica would be sent has the checksum of the
-  /// position.
+  /// For a database that SQLite reports as corrupt, checks that a snapshot matches the position's checksum.
   std::string check_pages(const std::string& database);
 
   void on_appended(storage::Database&) override {}
@@ -53,14 +52,14 @@ class PrimaryNode final : public storage::DatabaseObserver {
   const std::string data_;
   const std::string prefix_;
   ShipObserver* const observer_;
-  std::map<std::string, std::pair<Txid, std::int64_t>> shipped_;  ///< and the last user_version seen
+  std::map<std::string, std::pair<Txid, std::int64_t>> shipped_;  ///< TXID and last user_version
   std::unique_ptr<SteppedPool> pool_;
   std::unique_ptr<storage::Store> store_;
   std::unique_ptr<fuse::Capture> capture_;
   std::unique_ptr<Access> access_;
 };
 
-/// From now on the machine's boot has this number.
+/// Sets the simulated boot number of the machine.
 void storage_boot(std::uint64_t number);
 void make_directory(const std::string& path);
 bool exists(const std::string& path);

@@ -1,5 +1,5 @@
-// A replica: change sets and snapshots of real databases' histories arrive, are applied, synced and
-// acknowledged.
+// The replica scenario. The replica applies, syncs and acknowledges change sets and snapshots of real
+// databases.
 #include "storage/replica/replica.h"
 
 #include <fmt/format.h>
@@ -70,7 +70,7 @@ class ReplicaNode {
 struct Version {
   Pos pos;
   Bytes content;
-  std::optional<at::ChangeSet> change;  ///< that led here
+  std::optional<at::ChangeSet> change;  ///< the change set that produced this version
 };
 
 struct History {
@@ -149,7 +149,7 @@ void ReplicaWorld::snapshot(History& history) {
   remember(history, std::nullopt);
   const at::Source& source = *history.source;
   const auto to = node_->database(history.name);
-  if (pick(2) == 0) {  // only what differs, over the file that is there
+  if (pick(2) == 0) {  // send only the differing pages
     if (const auto sent = at::send_differences(*to, source.content(), source.end()); sent.has_error()) {
       LOG_ERROR("{}: snapshot: {}", history.name, sent.error().to_string());
     }
@@ -182,7 +182,7 @@ void ReplicaWorld::step() {
   switch (pick(20)) {
     case 0:
       snapshot(history);
-      if (pick(3) == 0) recreate(history);  // while the snapshot is on its way into the file
+      if (pick(3) == 0) recreate(history);  // before the snapshot is checkpointed
       break;
     case 1:
       if (pick(3) == 0) recreate(history);
@@ -218,7 +218,7 @@ void ReplicaWorld::step() {
   }
 }
 
-// As a primary does: what follows the position that the replica has, or a snapshot.
+// Sends the change sets after the replica's position, or a snapshot, as a primary does.
 void ReplicaWorld::catch_up(History& history) {
   const auto to = node_->database(history.name);
   for (;;) {

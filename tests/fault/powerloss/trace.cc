@@ -248,7 +248,7 @@ void Recorder::mapped(int fd) {
   mapped_[file] = {copy, content_of(copy)};
 }
 
-// Only where the file has data: what became a hole was truncated, which the record has.
+// Skips holes. A new hole results from a truncation, which the trace already contains.
 void Recorder::look_at_mappings() {
   static thread_local Bytes now(std::size_t{64} * 1024);
   for (auto& [file, mapping] : mapped_) {

@@ -1,8 +1,8 @@
-// What a process does to the files below one directory, in order: the input of the power-loss model (disk.h).
+// Records the file operations below one directory, in order, as input for the power-loss model (disk.h).
 //
-// This program's own open, write, sync, rename … are defined in interpose.cc; everything linked into it
-// (storage, fuse/capture, SQLite) calls them. Stores through a shared mapping have no call: they are found by
-// comparing the file with what is known of it before each later operation, in pieces of 512 bytes.
+// interpose.cc replaces open, write, sync, rename and related calls for all code in this program, including
+// SQLite. Stores through a shared mapping make no call. The recorder detects them before each later operation
+// by comparing the file with its known content in 512-byte blocks.
 #pragma once
 
 #include <sys/types.h>
@@ -31,42 +31,40 @@ enum class OpKind {
   note
 };
 
-/// Files and directories are numbers: their inodes, in order of appearance; the root is 0.
+/// One recorded operation. Inodes are numbered in order of appearance, and the root is 0.
 struct Op {
   OpKind kind{};
-  int file = -1;       ///< what it is about; of a rename or removal: what the name stands for
-  int directory = -1;  ///< that has `name`
+  int file = -1;       ///< the affected inode; for a rename or removal, the inode that `name` refers to
+  int directory = -1;  ///< the directory that contains `name`
   int to_directory = -1;
   std::string name;
   std::string to_name;
-  std::uint64_t offset = 0;  ///< of a write; the new size
+  std::uint64_t offset = 0;  ///< write offset, or the new size
   Bytes data;
-  int note = -1;  ///< index of what the recording test noted here
+  int note = -1;  ///< the number passed to note()
 };
 
-/// One at a time; thread-safe.
+/// Only one recorder is active at a time. Thread-safe.
 class Recorder {
  public:
-  /// The one that this program's calls go to.
+  /// Returns the active recorder.
   static Recorder& instance();
   static void use(Recorder& recorder);
 
-  /// Records what happens below `root`. What it has is on disk: the trace begins with operations that make it
-  /// so.
+  /// Starts recording below `root`. The trace begins with operations that create and sync the existing files.
   void start(const std::string& root);
   std::vector<Op> stop();
-  /// The same when whoever it recorded has been stopped for good in the middle of an operation.
+  /// Like stop(), for use when a recorded thread was killed in the middle of an operation.
   std::vector<Op> abandon();
-  /// Puts a mark at this point of the trace; false: nothing is being recorded (the node ships while it ends).
+  /// Adds a marker to the trace. Returns false if recording has stopped, as during the node's shutdown.
   bool note(int number);
   std::size_t size();
-  /// Stores through mappings are only looked for when something is synced, and at the end: quick, but when
-  /// they happened is not known.
+  /// Detects stores through mappings only at syncs and at the end. This is faster but loses their order.
   void look_rarely() { rarely_ = true; }
   /// Called after each operation that was recorded, with lock() held.
   void on_operation(std::function<void()> done) { done_ = std::move(done); }
 
-  // From here on: interpose.cc. `lock` serialises a system call with its record.
+  // The remaining methods are for interpose.cc. lock() makes a system call and its record atomic.
   std::recursive_mutex& lock() { return mutex_; }
   bool watches(const char* path) const;
   void opened(const char* path, int fd, bool created, bool truncated);
@@ -75,7 +73,7 @@ class Recorder {
   void before_sync(int fd);
   void synced(int fd);
   void made_directory(const char* path);
-  /// Before the operation: afterwards nothing has the name any more.
+  /// Returns the inode at `path`. Call before the operation removes the name.
   int file_at(const char* path);
   void removed(const char* path, int file, bool directory);
   void renamed(const char* from, const char* to, int file);
@@ -105,23 +103,21 @@ class Recorder {
   std::vector<Op> ops_;
   std::map<std::pair<dev_t, ino_t>, int> numbers_;
   std::map<int, MappedFile> mapped_;
-  std::map<int, bool> shared_memory_;  ///< -shm: what is in it means nothing after a loss of power
+  std::map<int, bool> shared_memory_;  ///< -shm files, whose content is irrelevant after a power loss
 };
 
-/// Told of syncs of the application's descriptors; see app_mount.cc. Returns true if it handled the call.
+/// Hook for syncs of the application's descriptors (app_mount.cc). Returns true if it handled the call.
 using AppSync = std::function<bool(int fd, int& result)>;
 void set_app_sync(AppSync hook);
-/// The system's own calls.
+/// The underlying system calls.
 int real_open(const char* path, int flags, mode_t mode);
 int real_sync(int fd, bool by_application);
-/// Called before each sync: a disk takes its time.
+/// Sets a hook that runs before each sync, to simulate disk latency.
 void before_sync(std::function<void()> hook);
-/// Mutation: the node's own syncs of paths that end so are left out of the trace, as if the code did not ask
-/// for them.
+/// For mutation tests: omits the node's syncs of paths that end in `suffix` from the trace.
 void forget_syncs(const std::string& suffix);
-// wakeups.cc
-/// While false, nobody's eventfd is written: capture's tail sleeps, and captures happen when the test asks
-/// for them.
+// While `allow` is false, eventfd writes are dropped. The capture tail then stays blocked, and captures run
+// only when the test requests them. Defined in wakeups.cc.
 void allow_wakeups(bool allow);
 
 }  // namespace sluice::powerloss

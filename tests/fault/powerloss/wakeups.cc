@@ -1,4 +1,4 @@
-// Capture's tail sleeps for good while allow_wakeups(false) holds (trace.h).
+// Keeps the capture tail blocked while allow_wakeups(false) is in effect (trace.h).
 #include <poll.h>
 #include <signal.h>
 #include <sys/eventfd.h>
@@ -26,7 +26,7 @@ namespace pl = sluice::powerloss;
 
 extern "C" {
 
-// The tail's: without wakeups no timer of its is due either.
+// Also suppresses the tail's timeouts while wakeups are disabled.
 int ppoll(struct pollfd* fds, nfds_t n, const struct timespec* timeout, const sigset_t* mask) {
   struct timespec left {};  // the kernel writes to it
   if (timeout != nullptr) left = *timeout;

@@ -1,6 +1,5 @@
-// What is recorded and what must hold afterwards. A world runs some seconds of a node's life under the
-// recorder, from a seed; then it is asked for as many images of as many points as wanted, whether a node that
-// starts on them keeps what was promised.
+// A World is a seeded scenario. It first runs a node under the recorder. It then checks, for disk images
+// sampled from the trace, that a node started on the image keeps its guarantees.
 #pragma once
 
 #include <condition_variable>
@@ -18,39 +17,39 @@ namespace sluice::powerloss {
 class World {
  public:
   virtual ~World() = default;
-  /// Lives for `steps`; the trace is then complete.
+  /// Runs the scenario for `steps` steps and completes the trace.
   virtual void record(int steps) = 0;
   const std::vector<Op>& ops() const { return ops_; }
-  /// Operations before this one only make what the last loss of power left.
+  /// Operations before this index only recreate the state after the previous power loss.
   std::size_t first() const { return first_; }
-  /// A node starts on what is in `image` (its data directory), the first `point` operations of the trace
-  /// having happened. Empty: all is well; else what is not.
+  /// Starts a node on the data directory `image`, sampled after the first `point` operations. Returns a
+  /// description of the violation, or "".
   virtual std::string check(const std::string& image, std::size_t point) = 0;
 
  protected:
-  /// Power is lost now, and the machine starts again: the trace is over, another one begins on what `data`
-  /// may have then. Nobody has a file open.
+  /// Simulates a power loss and a reboot. Starts a new trace on a sampled image of `data`. No file may be
+  /// open.
   void lose_power(const std::string& data, std::mt19937_64& random);
 
   std::vector<Op> ops_;
   std::size_t first_ = 0;
 };
 
-/// `scratch`: an empty directory of its own.
+/// `scratch` must be an empty directory that only this world uses.
 std::unique_ptr<World> make_primary_world(std::uint64_t seed, const std::string& scratch);
-/// The same beside cp, mv, and journal modes that protect nothing.
+/// Like make_primary_world(), with cp, mv and unsafe journal modes added.
 std::unique_ptr<World> make_foreign_world(std::uint64_t seed, const std::string& scratch);
 std::unique_ptr<World> make_replica_world(std::uint64_t seed, const std::string& scratch);
 
-/// A disk pool whose thread works only while drain() waits for it: what runs when is up to the seed.
+/// A disk pool whose thread runs only during drain(), so that the seed determines the schedule.
 class SteppedPool {
  public:
   SteppedPool();
   ~SteppedPool();
   ThreadPool& pool() { return pool_; }
-  /// Runs what has been posted before the call.
+  /// Runs the tasks posted before the call.
   void drain();
-  /// From now on it works as any other.
+  /// Lets the pool run freely from now on.
   void release();
 
  private:
@@ -59,18 +58,18 @@ class SteppedPool {
   ThreadPool pool_{"disk", 1};
   std::mutex mutex_;
   std::condition_variable changed_;
-  int gates_ = 0;    ///< posted
-  int reached_ = 0;  ///< the thread waits, or has waited, at so many
-  int open_ = 0;     ///< so many it may pass
+  int gates_ = 0;    ///< gates posted
+  int reached_ = 0;  ///< gates that the thread has reached
+  int open_ = 0;     ///< gates that the thread may pass
   bool released_ = false;
 };
 
-/// Goes on whenever somebody looks at it: what retention removes depends on nothing else.
+/// Returns a clock that advances on each read, which makes retention deterministic.
 Clock& stepped_clock();
 void remove_tree(const std::string& path);
 void copy_tree(const std::string& from, const std::string& to);
 Bytes load(const std::string& path);
-/// Errors that a world may meet are said in one sentence.
+/// Formats a failed action and its cause as one message.
 std::string describe(const std::string& what, const std::string& why);
 
 }  // namespace sluice::powerloss

@@ -14,7 +14,7 @@ namespace {
 
 using namespace std::chrono_literals;
 
-// A stopped process that goes on needs a moment to notice that its time is over.
+// A resumed process needs a moment to detect that its lease has expired.
 constexpr Time kMaxOpen = 100ms;
 
 }  // namespace
@@ -63,7 +63,7 @@ bool Application::ran(const std::string& sql) {
   return code == SQLITE_OK;
 }
 
-// Every state that a reader sees is one that was committed: no line is missing.
+// Checks that the reader sees a committed state without missing rows.
 void Application::read() {
   int code = SQLITE_OK;
   const std::string lines =
@@ -82,7 +82,7 @@ void Application::read() {
         fmt::format("I3: node {} shows {} lines of {} in {}", number_, count, last, database_.name));
 }
 
-// What a transaction has seen stays as it is, whatever happens to the node's role meanwhile.
+// Checks that a read transaction keeps its snapshot across role changes.
 void Application::read_for_long() {
   Scheduler& scheduler = Scheduler::instance();
   constexpr const char* kQuestion = "select coalesce(group_concat(number || ':' || tag), '') from log";
@@ -111,7 +111,7 @@ void Application::write() {
   if (!busy || scheduler.random(4) == 0) connection_ = nullptr;
 }
 
-// With the halt lock, on a replica (docs/decisions/0011-halt-lock.md).
+// Writes on a replica under the halt lock (decision 0011).
 void Application::write_halted() {
   if (is_primary()) return;
   Scheduler& scheduler = Scheduler::instance();
@@ -130,7 +130,7 @@ void Application::write_halted() {
   for (std::uint64_t left = scheduler.random(6); going && left > 0; --left) {
     Transaction transaction = next();
     going = commit(transaction);
-    // The primary's part of the mount is not simulated, where the commit would wait for others.
+    // The simulation omits the part of the primary's mount where this commit would wait for a quorum.
     if (going && !ledger_.quorum) ledger_.acknowledge_halted(transaction);
     scheduler.sleep(scheduler.random(1ms, 20ms));
   }

@@ -1,5 +1,4 @@
-// An application that writes one database of a node for as long as that lives: each transaction takes the
-// database's next line.
+// A client that writes to one database while its node runs. Each transaction appends the next numbered row.
 #pragma once
 
 #include <array>
@@ -15,7 +14,7 @@ class Node;
 
 namespace sluice::sim {
 
-/// Their names, and how they commit: each connection in one of these ways.
+/// A database name and the journal modes from which each connection chooses.
 struct Database {
   const char* name;
   std::array<const char*, 3> journal_modes;
@@ -33,7 +32,7 @@ class Application {
         path_(mountpoint + "/" + database.name),
         database_(database) {}
 
-  /// Until `stopping`; `busy` counts those that are in a transaction.
+  /// Runs until `stopping` is set. `busy` counts the applications that are in a transaction.
   void run(const bool& stopping, int& busy);
 
  private:

@@ -1,5 +1,4 @@
-// A fence that does not hold, for the simulation's own test: the holder of such a lease never learns that it
-// is over.
+// A faulty lease whose holder never learns of its expiry. The simulator must detect the resulting violation.
 #pragma once
 
 #include <memory>

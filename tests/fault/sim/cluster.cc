@@ -42,8 +42,7 @@ Cluster::Cluster(const Options& options) : options_(options) {
 std::string Cluster::run() {
   Scheduler& scheduler = Scheduler::instance();
   std::string wrong = await_rest();
-  // Others have all that it had. From here on the new disk counts for nothing, until the cluster has taken it
-  // in.
+  // The other nodes hold all data of the replaced disk. The new disk does not count until it has joined.
   if (wrong.empty() && random(4) == 0) replace_disk(random(kNodes));
   for (int i = 0; i < kDisturbances && wrong.empty() && ledger_.violation().empty(); ++i) {
     disturb();
@@ -184,7 +183,7 @@ void Cluster::mend() {
   }
 }
 
-// ---- what must hold ----
+// ---- invariants ----
 
 std::optional<std::size_t> Cluster::primary() const {
   for (std::size_t i = 0; i < kNodes; ++i)
@@ -192,7 +191,7 @@ std::optional<std::size_t> Cluster::primary() const {
   return std::nullopt;
 }
 
-/// Why the nodes are not all at the primary's positions; empty: they are.
+/// Returns the reason why a node has not reached the primary's positions, or "" if all have.
 std::string Cluster::unsettled() const {
   const auto leader = primary();
   if (!leader) return "there is no primary";
@@ -218,7 +217,7 @@ std::string Cluster::await_rest() {
   Scheduler& scheduler = Scheduler::instance();
   const Time limit = scheduler.now() + kLongestRepair;
   ledger_.applications_write = true;
-  // They have to be able to write, or nothing is worth much.
+  // Liveness: the applications must be able to commit.
   const std::size_t before = ledger_.acknowledged().size();
   while (ledger_.acknowledged().size() < before + 4 && scheduler.now() < limit && ledger_.violation().empty())
     scheduler.sleep(50ms);

@@ -1,4 +1,4 @@
-// A cluster through everything that may happen to it, from a seed, and what must hold then.
+// Runs a cluster through a seeded sequence of faults and checks the invariants.
 #pragma once
 
 #include <array>
@@ -12,7 +12,7 @@ namespace sluice::sim {
 class Cluster {
  public:
   explicit Cluster(const Options& options);
-  /// Empty: all rules held.
+  /// Returns a description of the first violation, or "".
   std::string run();
 
  private:
@@ -31,7 +31,7 @@ class Cluster {
   std::uint64_t random(std::uint64_t below) { return Scheduler::instance().random(below); }
 
   const Options options_;
-  /// Where the faults come from. What it does to files is not recorded.
+  /// The machine that injects faults. Its file operations are not recorded.
   struct World : Machine {
     World() : Machine("world") {}
     void enter() override { powerloss::Recorder::use(nothing); }

@@ -34,7 +34,7 @@ std::string lines_of(const std::string& path) {
 }  // namespace
 
 void install_disks() {
-  // One thread runs at a time, and one that is killed must not keep a lock of everybody's.
+  // Only one thread runs at a time, and a killed thread must not keep one of SQLite's global mutexes.
   sqlite3_config(SQLITE_CONFIG_SINGLETHREAD);
   powerloss::AppMount::instance().install();
   sqlite3_vfs_find("unix")->xRandomness = fill_random;
@@ -74,7 +74,7 @@ server::Config Computer::config() const {
   return config;
 }
 
-// What the last end has left, in files of its own: who was killed has the others open still.
+// Recreates the surviving data in a new directory, because killed threads still have the old files open.
 void Computer::make_disk() {
   const std::string before = data_;
   data_ = fmt::format("{}/{}", options_.scratch, machine_->name);

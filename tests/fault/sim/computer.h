@@ -1,5 +1,4 @@
-// One member of the simulated cluster: a disk, and on it, while there is power, a node (server::Node) with
-// its applications.
+// A member of the simulated cluster: a disk and, while powered on, a server::Node with its applications.
 #pragma once
 
 #include <memory>
@@ -20,9 +19,9 @@ inline constexpr std::size_t kNodes = 3;
 
 /// How a node ends.
 enum class End {
-  power,   ///< what was not synced may be lost
-  killed,  ///< SIGKILL, with its applications
-  wiped,   ///< … and its disk is replaced
+  power,   ///< unsynced data may be lost
+  killed,  ///< the node and its applications receive SIGKILL
+  wiped,   ///< like `killed`, and the disk is replaced
 };
 
 class Computer {
@@ -31,9 +30,9 @@ class Computer {
 
   void start();
   void end(End how);
-  /// At the disk's operation number `operations` from now.
+  /// Schedules a crash after `operations` further disk operations.
   void end_at(std::uint64_t operations) { operations_left_ = operations; }
-  /// SIGTERM; returns when it has ended.
+  /// Simulates SIGTERM and waits until the node has exited.
   void stop();
   void pause(Time duration);
 
@@ -44,14 +43,14 @@ class Computer {
   Machine& machine() { return *machine_; }
   server::Node& node() { return *node_; }
   static std::string url(std::size_t number);
-  /// `sluice promote` begins there.
+  /// Starts the equivalent of `sluice promote` on this node.
   void promote();
-  /// Asks its API; what it answers, or why it does not.
+  /// Sends a POST request to the node's API. Returns the response or an error message.
   std::string post(const std::string& target);
 
-  /// The lines of a database as applications see them here.
+  /// Returns the rows of a database as this node's applications see them.
   std::string content(const std::string& database);
-  /// The same of each copy that was kept in lost+found.
+  /// Returns the rows of each copy in lost+found.
   std::vector<std::string> quarantine(const std::string& database) const;
 
  private:
@@ -73,10 +72,10 @@ class Computer {
   const std::size_t number_;
   const Options& options_;
   Ledger& ledger_;
-  Booted* machine_ = nullptr;  ///< never freed: who was killed may have it still
+  Booted* machine_ = nullptr;  ///< never freed because killed threads may still refer to it
   server::Node* node_ = nullptr;
   std::string data_;
-  std::vector<powerloss::Op> trace_;  ///< of the last power that it had
+  std::vector<powerloss::Op> trace_;  ///< file operations of the last boot
   unsigned boots_ = 0;
   std::uint64_t boot_ = 0;
   End end_ = End::wiped;
@@ -84,7 +83,7 @@ class Computer {
   bool stopping_ = false;
 };
 
-/// Files are recorded as the machine's whose turn it is. Once, before there are any.
+/// Attributes file operations to the running machine. Call once, before any machine is created.
 void install_disks();
 
 }  // namespace sluice::sim

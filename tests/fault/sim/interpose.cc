@@ -1,5 +1,5 @@
-// The C library's threads, locks, waits and clocks, as the scheduler has them. The dynamic linker finds these
-// before the system's. Files are tests/fault/powerloss/interpose.cc's, connections network.cc's.
+// Replaces the C library's threads, locks, waits and clocks with the scheduler's. File calls are replaced in
+// tests/fault/powerloss/interpose.cc, and socket calls in network.cc.
 #include <dlfcn.h>
 #include <linux/futex.h>
 #include <pthread.h>
@@ -22,7 +22,8 @@
 namespace sluice::sim {
 namespace {
 
-// Later than any monotonic clock, earlier than any wall clock: who waits says only the time.
+// Separates monotonic times (below) from wall-clock times (above), because a deadline does not name its
+// clock.
 constexpr Time kBetween = std::chrono::seconds(1'000'000'000);
 
 Scheduler& scheduler() {
@@ -245,14 +246,14 @@ int epoll_wait(int fd, epoll_event* events, int most, int ms) {
       sim::system_call(SYS_epoll_wait, fd, reinterpret_cast<long>(events), most, active ? 0 : ms));
 }
 
-// Asio wakes its threads so: it asks again for what is always ready.
+// Asio wakes its threads by re-registering a descriptor that is always ready.
 int epoll_ctl(int fd, int operation, int what, epoll_event* event) noexcept {
   if (Scheduler::active()) ++sim::scheduler().machine().io;
   return static_cast<int>(
       sim::system_call(SYS_epoll_ctl, fd, operation, what, reinterpret_cast<long>(event)));
 }
 
-// Asio does without.
+// Asio works without timerfd.
 int timerfd_create(clockid_t, int) noexcept {
   errno = EINVAL;
   return -1;
@@ -267,7 +268,7 @@ int eventfd_write(int fd, eventfd_t value) {
   return write(fd, &value, sizeof value) == sizeof value ? 0 : -1;
 }
 
-// A node that does not know how to go on (NodeRoles::give_up).
+// Handles a node that exits after an unrecoverable error.
 void _Exit(int code) noexcept {
   if (Scheduler::active()) sim::scheduler().machine().exit();
   for (;;) sim::system_call(SYS_exit_group, code);
@@ -275,7 +276,7 @@ void _Exit(int code) noexcept {
 
 }  // extern "C"
 
-// The seed's, too.
+// std::random_device also follows the seed.
 std::random_device::result_type std::random_device::_M_getval() {
   return static_cast<result_type>(sim::scheduler().random(std::uint64_t{1} << 32));
 }

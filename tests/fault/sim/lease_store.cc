@@ -15,7 +15,7 @@ using cluster::Document;
 using cluster::DocumentName;
 using namespace std::chrono_literals;
 
-/// One machine's way to it.
+/// One machine's client for the lease store.
 class Client final : public cluster::DocumentStore {
  public:
   std::string type() const override { return "simulated"; }
@@ -39,7 +39,7 @@ class Client final : public cluster::DocumentStore {
   void cancel() override { cancelled_ = true; }
 
  private:
-  /// One way, or nothing until the deadline.
+  /// Simulates one network trip. A lost message blocks until the deadline.
   Result<void> travel(MonotonicTime deadline) {
     Scheduler& scheduler = Scheduler::instance();
     const bool lost = scheduler.random(100) < store_.lost_percent;

@@ -1,5 +1,5 @@
-// The lease store of the simulated cluster: documents that are changed by compare-and-swap, as S3 and
-// Kubernetes have them. The lease on them is the real one (cluster/lease/document_leaser.h).
+// The simulated lease store: documents with compare-and-swap, as in S3 and Kubernetes. The production leaser
+// (cluster/lease/document_leaser.h) runs on top of it.
 #pragma once
 
 #include <set>
@@ -13,10 +13,10 @@ struct LeaseStore {
   static LeaseStore& instance();
 
   testing::MemoryDocuments documents;
-  bool broken = false;  ///< leases never end for who has one
+  bool broken = false;  ///< holders never see their lease expire
   bool hangs = false;
-  unsigned lost_percent = 0;           ///< of requests, or of their answers
-  std::set<const Machine*> without{};  ///< who cannot reach it
+  unsigned lost_percent = 0;           ///< share of requests or responses that are lost
+  std::set<const Machine*> without{};  ///< machines that cannot reach the store
 };
 
 }  // namespace sluice::sim

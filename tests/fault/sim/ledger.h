@@ -1,4 +1,4 @@
-// What applications were told, and what must therefore be true.
+// Records the commits acknowledged to applications and checks them against the invariants.
 #pragma once
 
 #include <cstdint>
@@ -15,7 +15,7 @@ namespace sluice::sim {
 struct Transaction {
   std::string database;
   std::int64_t number = 0;
-  std::uint64_t tag = 0;  ///< nobody else's
+  std::uint64_t tag = 0;  ///< unique
   std::size_t node = 0;
   Epoch epoch;
   Time began{};
@@ -27,20 +27,21 @@ class Ledger {
   bool quorum = true;
 
   std::uint64_t next_tag() { return ++tags_; }
-  /// COMMIT has succeeded. `excused`: its process had just been stopped, see docs/GUARANTEES.md.
+  /// Records a successful COMMIT. `excused` means that the process had just been suspended (see
+  /// docs/reference/guarantees.md).
   void acknowledge(const Transaction& done, bool excused);
-  /// The same on a replica, with the primary's leave.
+  /// Records a successful COMMIT on a replica that holds the halt lock.
   void acknowledge_halted(const Transaction& done) { acknowledged_[done.tag] = done; }
   const std::map<std::uint64_t, Transaction>& acknowledged() const { return acknowledged_; }
 
-  /// The first rule that was broken; empty: none.
+  /// Returns the first violation, or "".
   const std::string& violation() const { return violation_; }
   void violate(const std::string& what);
 
  private:
   std::uint64_t tags_ = 0;
   std::map<std::uint64_t, Transaction> acknowledged_;
-  std::map<Epoch, std::pair<std::size_t, Time>> epochs_;  ///< whose, and its first success
+  std::map<Epoch, std::pair<std::size_t, Time>> epochs_;  ///< each epoch's primary and first commit time
   std::string violation_;
 };
 

@@ -1,5 +1,4 @@
-// What happens, for --trace: the nodes' messages and the simulation's own, with the true time and whose they
-// are.
+// Output of --trace: messages of the nodes and the simulator, with the simulated time and the machine name.
 #pragma once
 
 #include <string>
@@ -7,7 +6,7 @@
 
 namespace sluice::sim {
 
-/// `hidden`: how paths begin, which is not the same each time.
+/// `hidden` is a path prefix that varies between runs and is omitted from the output.
 void start_tracing(std::string hidden);
 void say(std::string_view what);
 

@@ -1,4 +1,4 @@
-// tests/fault/sim/run: see docs/TESTING.md.
+// Driver of the cluster simulator. See docs/internals/testing.md.
 #include <fcntl.h>
 #include <sched.h>
 #include <sys/personality.h>
@@ -21,7 +21,7 @@ namespace {
 using sluice::sim::Cluster;
 using sluice::sim::Options;
 
-constexpr unsigned kLimit_s = 120;  ///< real time, of one seed
+constexpr unsigned kLimit_s = 120;  ///< real-time limit per seed
 
 [[noreturn]] void live(const Options& options) {
   ::alarm(kLimit_s);
@@ -35,7 +35,7 @@ constexpr unsigned kLimit_s = 120;  ///< real time, of one seed
   const std::string wrong = cluster.run();
   if (!wrong.empty()) std::fprintf(stderr, "%s\n", wrong.c_str());
   std::fflush(stderr);
-  // Nothing is taken apart: those who were killed may have parts of it.
+  // Skip destructors because killed threads may still refer to the objects.
   for (;;) sluice::sim::system_call(SYS_exit_group, wrong.empty() ? 0 : 1);
 }
 
@@ -53,7 +53,7 @@ void clear_away(const std::string& directory) {
   std::filesystem::remove_all(directory);
 }
 
-/// Each seed has a process of its own, for what the killed leave behind.
+/// Runs one seed in a child process, which releases the resources of killed threads when it exits.
 bool run(Options options) {
   options.scratch = make_scratch();
   const pid_t child = ::fork();
@@ -71,7 +71,7 @@ bool run(Options options) {
 }  // namespace
 
 int main(int argc, char** argv) {
-  // The same addresses each time.
+  // Disable address randomization to make runs reproducible.
   if ((::personality(0xffffffff) & ADDR_NO_RANDOMIZE) == 0 && ::personality(ADDR_NO_RANDOMIZE) != -1)
     ::execv("/proc/self/exe", argv);
   Options options;

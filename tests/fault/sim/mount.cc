@@ -1,5 +1,5 @@
-// A mount without a kernel: its applications are SQLite connections in this process
-// (tests/fault/powerloss/app_mount.h). Defines fuse::Mount's own functions, so that server::Node mounts this.
+// Replaces the implementation of fuse::Mount, so that server::Node runs without the kernel. The applications
+// are SQLite connections in this process (tests/fault/powerloss/app_mount.h).
 #include "fuse/mount/mount.h"
 
 #include <fcntl.h>
@@ -24,7 +24,7 @@ Error not_simulated(const std::string& what) {
   return make_error(Errc::unsupported, what + " is not simulated");
 }
 
-/// The node's own way through the mount: its observer is told what it opens.
+/// The node's own access to the mount. Reports each open to the observer.
 class OwnAccess final : public storage::MountAccess {
  public:
   OwnAccess(const std::string& backing, ObserverSwitch& observers)
@@ -59,7 +59,7 @@ class OwnAccess final : public storage::MountAccess {
   ObserverSwitch& observers_;
 };
 
-/// What applications do is asked of whoever the node's role says.
+/// Passes application operations to the observer of the node's current role.
 class SimMount final : public Mount, private Observer {
  public:
   SimMount(const MountOptions& options, Observer& observer)
@@ -100,7 +100,7 @@ class SimMount final : public Mount, private Observer {
   }
   Result<void> see_wal_writes(const std::string&) override {
     return {};
-  }  // who halts has no connection then, and there is no other
+  }  // the only client is disconnected while it requests a halt
   void invalidate_virtual(const std::string&) override {}
   std::map<std::string, std::uint64_t> request_counts() const override { return {}; }
 
@@ -151,8 +151,7 @@ namespace sluice::server {
 /// There is no process that could outlive this one.
 void ConnectionWatch::keep_up(fuse::Mount&, DescriptorStore*, const Successor&, const std::string&) {}
 
-/// The next application rolls back what one before it has left; there is only one connection to a database at
-/// a time.
+/// The next application rolls back any hot journal. A database has only one connection at a time.
 Result<void> open_in_child(const std::string&, const std::function<bool()>&) {
   return {};
 }

@@ -15,7 +15,7 @@ namespace sluice::sim {
 namespace {
 
 constexpr std::size_t kPacket = 64 * 1024;
-constexpr Time kAgain = std::chrono::milliseconds(1);  // for what is cut, or does not read
+constexpr Time kAgain = std::chrono::milliseconds(1);  // retry interval for a cut link or a full socket
 
 /// A name that no file has.
 std::pair<sockaddr_un, socklen_t> unix_address(const std::string& name) {
@@ -63,7 +63,7 @@ Time Network::latency() {
   return Scheduler::instance().random(latency_ / 10, latency_);
 }
 
-// Who still waits for the machine that was here before learns that it knows nothing of him.
+// Resets the connections to the previous boot of this machine.
 void Network::attach(std::size_t number, Machine& machine) {
   machines_[number] = &machine;
   std::erase_if(links_, [&](const auto& link) {
@@ -82,7 +82,7 @@ void Network::detach(std::size_t number, bool silently) {
   stir();
 }
 
-// Connections have ended: whoever waits for them looks.
+// Wakes all machines so that waiting threads notice closed connections.
 void Network::stir() {
   for (Machine* const machine : machines_)
     if (machine != nullptr) ++machine->io;
@@ -194,7 +194,7 @@ Time Network::give(Link& link, std::size_t from) {
     }
     const long n = system_call(SYS_sendto, to, reinterpret_cast<long>(packet.data()),
                                static_cast<long>(packet.size()), MSG_DONTWAIT | MSG_NOSIGNAL);
-    if (n < 0 && errno != EAGAIN) {  // nobody reads it any more
+    if (n < 0 && errno != EAGAIN) {  // the receiver has closed its socket
       system_call(SYS_shutdown, link.ends[from].get(), SHUT_RDWR);
       if (Machine* const sender = machines_[link.machines[from]]) ++sender->io;
       pipe = {{}, true};

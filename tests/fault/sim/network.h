@@ -1,7 +1,6 @@
-// The network between the simulated machines, and their sockets: socket, connect, bind … of everything that
-// is linked into this program. A socket is one of the kernel's for local connections; what is sent through it
-// comes to this side first, and arrives when the network lets it. Like TCP it neither loses nor reorders what
-// is sent through one connection: what is cut off is late.
+// The simulated network. It replaces socket, connect, bind and related calls for the whole program. Each
+// socket is a Unix socket whose data passes through the simulator, which decides when to deliver it. As with
+// TCP, a connection neither loses nor reorders data, and a partition only delays it.
 #pragma once
 
 #include <netinet/in.h>
@@ -28,26 +27,26 @@ class Network {
 
   void begin(std::size_t machines);
   void attach(std::size_t number, Machine& machine);
-  /// Without a word (no power), or as the kernel closes the connections of a process that was killed.
+  /// Removes a machine, either `silently` (power loss) or by closing its connections (process kill).
   void detach(std::size_t number, bool silently);
-  /// Nothing goes from one to the other until it is mended.
+  /// Blocks or unblocks traffic in one direction.
   void cut(std::size_t from, std::size_t to, bool cut) { cut_[from][to] = cut; }
   void mend();
-  /// How long packets take.
+  /// Sets the maximum packet latency.
   void set_latency(Time most) { latency_ = most; }
   Time latency();
 
-  // the machines' calls
+  // Socket calls of the machines.
   int connect(int fd, const sockaddr_in& to);
   std::string name_of(const Machine& machine, std::uint16_t port) const;
   void something_sent() { ++machine_.io; }
 
  private:
   struct Pipe {
-    std::deque<std::pair<Time, Bytes>> packets;  ///< and when they arrive; an empty one is the end
+    std::deque<std::pair<Time, Bytes>> packets;  ///< with arrival times; an empty packet means EOF
     bool ended = false;
   };
-  /// pipes[0] goes from ends[0], who called, to ends[1].
+  /// pipes[0] leads from ends[0], the connecting side, to ends[1].
   struct Link {
     std::array<UniqueFd, 2> ends;
     std::array<std::size_t, 2> machines{};
@@ -55,7 +54,7 @@ class Network {
     std::uint16_t port = 0;
     Time opens{};
     bool open = false;
-    bool lost = false;  ///< one of the machines is gone without a word
+    bool lost = false;  ///< one machine disappeared without closing the connection
   };
 
   void run();
@@ -71,7 +70,7 @@ class Network {
   std::vector<Machine*> machines_;
   std::vector<std::vector<bool>> cut_;
   std::vector<std::unique_ptr<Link>> links_;
-  std::set<int> readable_;  ///< of their ends
+  std::set<int> readable_;  ///< descriptors of link ends
   UniqueFd listener_;
   Time latency_ = std::chrono::microseconds(500);
 };

@@ -1,4 +1,4 @@
-// What `tests/fault/sim/run` was asked for.
+// Command-line options of the simulator.
 #pragma once
 
 #include <cstdint>
@@ -8,12 +8,12 @@ namespace sluice::sim {
 
 struct Options {
   std::uint64_t seed = 1;
-  std::uint64_t count = 1;    ///< seeds, from that on
-  bool quorum = true;         ///< else async
-  bool trace = false;         ///< says what happens
-  bool broken_lease = false;  ///< for the simulation's own test
+  std::uint64_t count = 1;    ///< number of consecutive seeds
+  bool quorum = true;         ///< false selects async mode
+  bool trace = false;         ///< print every event
+  bool broken_lease = false;  ///< mutation test: leases never expire for their holder
   std::string scratch;        ///< an empty directory
-  std::string forget;         ///< the same: syncs of paths that end so do nothing
+  std::string forget;         ///< mutation test: skip syncs of paths with this suffix
 };
 
 }  // namespace sluice::sim

@@ -14,7 +14,7 @@
 namespace sluice::sim {
 namespace {
 
-constexpr Time kBooted = std::chrono::hours(1000);  // all machines, at true time 0
+constexpr Time kBooted = std::chrono::hours(1000);  // uptime of all machines at true time 0
 constexpr Time kWallClock = std::chrono::seconds(1'800'000'000);
 
 void await_turn(std::atomic<int>& turn) {
@@ -74,7 +74,7 @@ Time Scheduler::due(Thread& thread) {
   return thread.until == kNever ? kNever : std::max(thread.until, machine.stopped_until);
 }
 
-// Whoever can run may; if nobody can, time goes on.
+// Chooses a runnable thread. Advances the time if there is none.
 Scheduler::Thread& Scheduler::choose() {
   for (;;) {
     Time soonest = kNever;
@@ -210,7 +210,7 @@ void Scheduler::enter(Thread* thread) {
   self_ = thread;
 }
 
-// What the C library does at a thread's end is no part of the simulation any more.
+// The C library's thread cleanup runs outside the simulation.
 void Scheduler::leave() {
   Thread* const me = std::exchange(self_, nullptr);
   me->done = true;

@@ -1,6 +1,5 @@
-// Threads that run one at a time, in simulated time: who is next, and what time it is, depends on the seed
-// alone. interpose.cc makes the C library's threads, locks, waits and clocks of it, for everything that is
-// linked into this program.
+// A deterministic scheduler that runs one thread at a time. The thread order and the simulated time depend
+// only on the seed. interpose.cc builds the C library's threads, locks, waits and clocks on it.
 #pragma once
 
 #include <poll.h>
@@ -17,21 +16,21 @@
 
 namespace sluice::sim {
 
-/// True time since the simulation began. It is nobody's clock.
+/// True time since the simulation began. Each machine's clocks deviate from it.
 using Time = std::chrono::nanoseconds;
 inline constexpr Time kNever = Time::max();
 
-/// A computer from one start to the next. Its threads end with it, wherever they are.
+/// One boot of a computer. Its threads stop immediately when it is killed.
 struct Machine {
   explicit Machine(std::string called) : name(std::move(called)) {}
   virtual ~Machine() = default;
-  /// Its threads have the turn from now on.
+  /// Called when the scheduler switches to this machine.
   virtual void enter() {}
-  /// One of them has ended the process.
+  /// Called when one of the machine's threads exits the process.
   virtual void exit() {}
   std::string name;
-  double rate = 1;       ///< of its monotonic clock
-  Time wall_offset{};    ///< of its wall clock, which may jump
+  double rate = 1;       ///< speed of the monotonic clock
+  Time wall_offset{};    ///< offset of the wall clock, which may jump
   Time stopped_until{};  ///< SIGSTOP: its threads do not run, its clocks do
   bool dead = false;
   std::uint64_t io = 0;  ///< grows whenever one of its descriptors may have become ready
@@ -46,16 +45,16 @@ class Scheduler {
  public:
   static Scheduler& instance();
 
-  /// The calling thread becomes the first one, of `machine`.
+  /// Makes the calling thread the first simulated thread, on `machine`.
   void begin(std::uint64_t seed, Machine& machine);
-  /// Does the calling thread live in the simulation?
+  /// True if the calling thread is simulated.
   static bool active() { return self_ != nullptr; }
 
   Time now() const { return now_; }
-  /// Somebody looks at a clock. It stands still while one thread runs, unless that does nothing but look.
+  /// Reads the time. Time does not advance while a thread runs, unless the thread spins on the clock.
   Time look();
   Machine& machine() const { return *self_->machine; }
-  /// How often another thread came next: two runs of which this is the same have probably been the same.
+  /// Returns the number of thread switches. Two runs with equal counts were probably identical.
   std::uint64_t turns() const { return turns_; }
   std::uint64_t random(std::uint64_t below) { return random_() % below; }
   Time random(Time least, Time most) {
@@ -64,25 +63,25 @@ class Scheduler {
 
   void sleep(Time duration) { wait(nullptr, now_ + duration); }
   void yield() { wait(nullptr, now_); }
-  /// Until somebody calls wake(); false: not before `until`.
+  /// Blocks until wake(what). Returns false on a timeout at `until`.
   bool wait(const void* what, Time until);
   void wake(const void* what, bool all);
-  /// Returns when one of them is ready, at `until`, or when somebody wakes the machine.
+  /// Blocks until a descriptor is ready, `until` is reached or the machine is woken.
   void wait_ready(pollfd* fds, nfds_t count, Time until);
   /// For pthread_mutex_unlock, which is called often.
   bool somebody_waits_for_a_lock() const { return lock_waiters_ != 0; }
   void wait_for_lock(const void* lock);
 
-  /// The calling thread runs `body` there, and so do threads that it starts.
+  /// Runs `body` on `machine`. Threads that `body` starts belong to that machine.
   void on_machine(Machine& machine, const std::function<void()>& body);
-  /// None of its threads runs any more. Does not return if the caller is one of them.
+  /// Stops all threads of `machine` permanently. Does not return if the caller is one of them.
   void kill(Machine& machine);
 
-  // interpose.cc
+  // For interpose.cc.
   struct Thread {
     std::atomic<int> turn{0};
     Machine* machine = nullptr;
-    std::size_t place = 0;  ///< in timed_
+    std::size_t place = 0;  ///< index in timed_
     Time until{};           ///< runs at this time at the latest
     pollfd* fds = nullptr;
     nfds_t count = 0;
@@ -111,16 +110,16 @@ class Scheduler {
   std::mt19937_64 random_;
   Time now_{};
   std::uint64_t turns_ = 0;
-  unsigned looks_ = 0;  ///< since the turn was passed on
+  unsigned looks_ = 0;  ///< clock reads since the last thread switch
   Thread* running_ = nullptr;
-  std::vector<Thread*> timed_;  ///< whose turn may come without wake(): most threads sleep for good
+  std::vector<Thread*> timed_;  ///< threads that can run without wake(); most threads cannot
   std::unordered_map<const void*, std::vector<Thread*>> waiting_;
   std::vector<Thread*> ready_;
   std::unordered_map<pthread_t, Thread*> handles_;
   std::size_t lock_waiters_ = 0;
 };
 
-/// The system's own call, whatever this program defines.
+/// Makes a real system call, bypassing the replacements in this program.
 long system_call(long number, long a = 0, long b = 0, long c = 0, long d = 0, long e = 0, long f = 0);
 
 }  // namespace sluice::sim

@@ -1,4 +1,4 @@
-"""The torture's worker processes as the orchestrator sees them."""
+"""Starts and controls the worker processes of the torture test."""
 
 import os
 import signal
@@ -47,7 +47,7 @@ class Client:
         self.paused.clear()
         self.said_bye = self.killed = False
         self.moved_at = time.monotonic()
-        # Every start has a trail of its own: the killed ones are the interesting ones.
+        # Each start has its own trail file, so that the trails of killed processes are kept.
         trail = os.path.join(self.directory, "trails", f"{self.name}.{self.starts}")
         command = [self.worker, self.role, "--seed", str(hash_seed(self.seed, self.name, self.starts)),
                    "--writer", str(self.writer), "--node", str(self.node),
@@ -90,7 +90,7 @@ class Client:
             self.process.stdin.write(word.encode() + b"\n")
             self.process.stdin.flush()
         except OSError:
-            pass  # it ended; whoever looks at the exit code says so
+            pass  # the process has exited; the exit code check reports it
 
     def pause(self):
         self.paused.clear()
@@ -113,7 +113,7 @@ class Client:
         self.done = self.busy = self.odd = 0
 
     def kill(self):
-        """SIGKILL and gone."""
+        """Sends SIGKILL and waits for the process."""
         if self.process is None:
             return
         self.killed = True
@@ -126,7 +126,7 @@ class Client:
         self._sum_up()
 
     def quit(self, seconds=90):
-        """Ends it in an orderly way."""
+        """Stops the process cleanly."""
         if self.process is None or self.killed:
             return
         self.send("quit")

@@ -1,4 +1,4 @@
-"""What happens to the processes of the torture, from killed writers to a replica with an empty disk."""
+"""Faults that the torture test injects into clients, nodes and the replication connection."""
 
 import os
 import shutil
@@ -49,7 +49,7 @@ class Events:
         self._kill_and_restart([self.random.choice(self.torture.clients)])
 
     def kill_writers_of_one(self):
-        """Everybody who writes to one database: what they leave is for recovery."""
+        """Kills all writers of one database, which forces a recovery."""
         database = self.random.choice([d for d in self.torture.databases if d.profile != "churn"])
         self._kill_and_restart([client for client in self.torture.on_node(0)
                                 if any(target.startswith(database.id + ":") for target in client.targets)])
@@ -69,8 +69,8 @@ class Events:
     # ---- daemons ----
 
     def _kill_node(self, number):
-        """The daemon first; its clients may go on for a moment and must then die too: processes that outlive their
-        daemon are another issue's matter."""
+        """Kills the daemon and, a moment later, its clients. See _orphan_clients() for clients that
+        survive."""
         torture = self.torture
         node = torture.nodes[number]
         torture.outage_begins(number)
@@ -83,7 +83,7 @@ class Events:
         node.detach_dead()
 
     def _kill_worker(self, node, number=signal.SIGKILL):
-        """No outage: the clients go on, and nothing that they see may be wrong. Sometimes the next one, too, while it starts."""
+        """Kills the worker, and sometimes its successors during startup. Clients must see no errors."""
         before = None
         for _ in range(self.random.choice([1, 1, 1, 2, 4])):
             before = node.kill_worker(number) or before
@@ -129,15 +129,15 @@ class Events:
         self._revive_node(1)
 
     def _orphan_clients(self, number):
-        """The node dies (with --hot-restart: both its processes) and its clients live on, over the next start and beyond it. What they
-        are told is committed counts; errors are as legal as in any outage."""
+        """Kills the node, including any supervisor, and keeps its clients running past the restart. Their
+        acknowledged commits must survive. Errors are allowed, as in any outage."""
         torture = self.torture
         node = torture.nodes[number]
         torture.outage_begins(number)
         node.kill()
         torture.run_for(self.random.choice([0, 0.1, 0.5, 2]))
         node.start()
-        torture.run_for(self.random.choice([0, 0.3, 1, 2]))  # cut off; some come again, through the new mount
+        torture.run_for(self.random.choice([0, 0.3, 1, 2]))  # the orphans are fenced; some reconnect
         for client in torture.on_node(number):
             client.kill()
         if number == 0:
@@ -181,7 +181,7 @@ class Events:
         self._restart(1, wipe)
 
     def outlive_log(self):
-        """A replica away for so long that, where the log is short, it no longer reaches back to it; killed or stopped."""
+        """Kills or stops the replica for longer than a short log retains change sets."""
         pause = lambda: self.torture.run_for(self.random.uniform(1.5, 4))
         if self.random.random() < 0.5:
             self._restart(1, pause)
@@ -206,5 +206,5 @@ class Events:
         self._for_a_while(self.torture.proxy.stall, 3)
 
     def corrupt(self):
-        """One flipped bit must be refused, not applied; what follows repairs it."""
+        """Flips one bit in the stream. The replica must reject the data and recover."""
         self.torture.proxy.corrupt_one_byte(self.random.randrange(1, 200_000))

@@ -1,4 +1,4 @@
-"""Which databases the torture has and who works on them."""
+"""Defines the databases of the torture test and their clients."""
 
 from dataclasses import dataclass
 
@@ -17,7 +17,7 @@ class Database:
     checkpointed: bool = False
     partners: tuple = ()
     atomic_pairs: bool = False  # its transactions with partners use a super-journal
-    fragile: bool = False  # SQLite itself loses or damages it when everybody is killed: see docs/TESTING.md
+    fragile: bool = False  # SQLite itself may lose data if all clients are killed (docs/internals/testing.md)
 
     def target(self, path):
         return f"{self.id}:{self.profile}:{path}"

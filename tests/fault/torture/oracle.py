@@ -1,4 +1,4 @@
-"""Judges a moment of rest: are both nodes what they promise to be?"""
+"""Checks the guarantees on both nodes while the writers are paused."""
 
 import json
 import os
@@ -10,7 +10,8 @@ from nodes import TestFailure, first_difference, wait_same_position, wait_until 
 
 
 def cut_to_header(path):
-    """A writer that died between its commit and the cut of the file leaves pages behind it, which count for nobody."""
+    """Truncates the file to the size in its header. A writer that dies between its commit and the
+    truncation leaves unused pages at the end."""
     with open(path, "r+b") as file:
         header = file.read(100)
         size = int.from_bytes(header[16:18], "big")
@@ -28,7 +29,7 @@ class Oracle:
         self.databases_compared = 0
 
     def judge(self, database, path, with_ledger=True):
-        """The worker's verdict on one database file as a dict; TestFailure on any broken promise."""
+        """Returns the worker's verification result as a dict. Raises TestFailure on a violation."""
         target = f"{database.id}:{database.profile}:{path}"
         command = [self.worker, "verify", "--ledgers", self.ledgers if with_ledger else "-", target]
         run = subprocess.run(command, capture_output=True, timeout=180, check=False)
@@ -41,7 +42,8 @@ class Oracle:
         return result
 
     def presence(self, database):
-        """absent, present or changing: what the churner last wrote down. Others are always present."""
+        """Returns the state that the churner last recorded: absent, present or changing. Other databases
+        are always present."""
         if database.profile != "churn":
             return "present"
         if not os.path.exists(os.path.join(self.ledgers, database.id)):

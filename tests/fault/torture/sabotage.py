@@ -1,4 +1,4 @@
-"""The oracle's own test: damage that a replicator's bug could do must be found, and named."""
+"""Tests the oracle: it must detect and name the kinds of damage that a replication bug could cause."""
 
 import os
 import sqlite3

@@ -1,6 +1,7 @@
-"""The torture test: many processes, both nodes, everything killed at random, an oracle that knows what was acknowledged.
+"""Runs many clients on two nodes, kills processes at random and checks every acknowledged commit.
 
-See docs/TESTING.md. Decisions come from the seed; what the processes make of them depends on their timing.
+The seed determines the random choices, but the outcome also depends on process timing. See
+docs/internals/testing.md.
 """
 
 import argparse
@@ -33,11 +34,11 @@ signal.pause()
 """
 STUCK_SECONDS = 90 * PATIENCE  # a writer that is not paused commits something in this time
 CHECK_EVERY_SECONDS = 15
-LONGEST_READ_SECONDS = 10  # what a reader reports may have begun this long before
+LONGEST_READ_SECONDS = 10  # maximum age of the read behind an error report
 
 
 def txid_of(position):
-    """Of the content of an X-pos file; 0: there is no such database."""
+    """Returns the TXID in the content of a -pos file, or 0 if the database does not exist."""
     return int((position or "0").split("/")[0], 16)
 
 
@@ -48,9 +49,9 @@ class Torture:
         self.random = random.Random(options.seed)
         self.nodes = []
         self.primary = self.replica = self.proxy = None
-        self.outages = {0: [], 1: []}  # [start_ns, end_ns or None] by node: see docs/TESTING.md
-        self.doubts = []  # likewise: the replica may show a fragile database as the primary's death left it
-        self.made_anew = {}  # path of a fragile database: the TXID from which on it is whole again
+        self.outages = {0: [], 1: []}  # intervals [start_ns, end_ns or None] by node
+        self.doubts = []  # intervals in which the replica may serve a damaged fragile database
+        self.made_anew = {}  # path of a fragile database: the first TXID at which it is intact again
         self.event_counts = {}
         self.databases = make_databases(self.random)
         self.oracle = Oracle(options.worker, directory)
@@ -73,7 +74,7 @@ class Torture:
         if self.options.raw:
             return
         binary = self.options.binary
-        # In every other run the log is so short that a replica falls off it whenever it is away: what differs is sent.
+        # Every other run uses a log so short that any replica downtime requires a resync.
         short = ["--log-segment", "256KiB", "--retention-bytes", "256KiB", "--retention-interval", "500ms"]
         extra = short if self.options.seed % 2 == 0 else []
         extra = extra + ["--scrub-interval", "5s", "--scrub-rate", "0"]
@@ -104,7 +105,7 @@ class Torture:
             raise TestFailure(f"cannot create {database.path}: see workers.log")
 
     def recreate_fragile_databases(self):
-        """Nobody is connected, and everybody may have been killed."""
+        """Recreates the fragile databases, which a kill may have damaged. No client may be connected."""
         for database in self.databases:
             if not database.fragile:
                 continue
@@ -118,7 +119,7 @@ class Torture:
             self.made_anew[database.path] = txid_of(self.primary.position(database.path))
 
     def hold_fragile(self):
-        """Somebody is connected for as long as clients come and go: then nobody's first access is a recovery."""
+        """Keeps a connection to each fragile database open, so that no client runs WAL recovery."""
         paths = [self.path(database) for database in self.databases if database.fragile]
         self.holder = subprocess.Popen([sys.executable, "-c", HOLDER, *paths], stdin=subprocess.DEVNULL, stdout=subprocess.PIPE)
         if self.holder.stdout.readline() != b"connected\n":
@@ -132,7 +133,8 @@ class Torture:
             self.holder = None
 
     def quit_clients_of_primary(self):
-        """In an orderly way: the fragile databases have nothing in their WAL when the last connection closes."""
+        """Stops the clients cleanly. The WALs of fragile databases are empty when the last connection
+        closes."""
         writing = [client for client in self.on_node(0) if client.role != "reader" and not client.killed]
         for client in writing:
             if not client.paused.is_set():
@@ -145,7 +147,7 @@ class Torture:
         self.let_fragile_go()
 
     def empty_fragile_wals(self):
-        """While somebody is connected: what the WAL of such a database holds must not need a recovery."""
+        """Empties the WALs of fragile databases while a connection is open, so that they need no recovery."""
         for database in self.databases:
             if database.fragile:
                 with contextlib.closing(sqlite3.connect(self.path(database), timeout=60)) as db:
@@ -167,7 +169,7 @@ class Torture:
         self.outages[node][-1][1] = time.monotonic_ns()
 
     def look_at_doubts(self):
-        """They end when the replica has what was made anew."""
+        """Stops tolerating damaged fragile databases once the replica has the recreated ones."""
         if not self.made_anew or self.in_outage(1):
             return
         try:
@@ -179,7 +181,8 @@ class Torture:
             self.doubts[-1][1] = time.monotonic_ns() + LONGEST_READ_SECONDS * 1_000_000_000
 
     def excused(self, client, when, text):
-        """Errors that an outage explains, or, on the replica, the state of a fragile database that SQLite damaged on the primary."""
+        """True if the error is explained by an outage or, on the replica, by a fragile database that
+        SQLite damaged on the primary."""
         times = list(self.outages[client.node])
         if client.node == 1 and any(self.path(database, 1) in text for database in self.databases if database.fragile):
             times += self.doubts
@@ -188,7 +191,7 @@ class Torture:
     # ---- supervision ----
 
     def supervise(self):
-        """Looks at everything that may have gone wrong since the last time."""
+        """Checks for failures since the previous call."""
         self.look_at_doubts()
         for client in self.clients:
             for kind, when, text in client.take_reports():
@@ -219,7 +222,8 @@ class Torture:
             time.sleep(min(left, 0.05))
 
     def check(self, last=False):
-        """Pauses the writers and lets the oracle judge; readers go on. `last`: the writers stay paused."""
+        """Pauses the writers and runs the oracle while readers continue. With `last`, the writers stay
+        paused."""
         writing = [client for client in self.on_node(0) if client.role != "reader" and not client.killed]
         for client in writing:
             client.pause()
@@ -278,7 +282,7 @@ class Torture:
         for client in self.clients:
             client.quit()
         self.supervise()
-        # Once more with nobody connected, and with the daemons gone.
+        # Check again without clients, and then with the daemons stopped.
         self.oracle.check(self.databases, self.primary, self.replica, self.path)
         if self.replica is None:
             return

@@ -1,4 +1,4 @@
-// Databases that come and go, as with one database per tenant.
+// Creates and deletes databases, like an application with one database per tenant.
 #include <fcntl.h>
 #include <sys/stat.h>
 #include <unistd.h>
@@ -44,8 +44,8 @@ class Churner {
   std::vector<std::unique_ptr<Ledger>> ledgers_;
 };
 
-/// The directory as it is now: while nothing is mounted it is not there, and neither is a file that would be
-/// "removed" in it.
+/// A handle to the current directory. Without a mount the directory is missing, so a missing file cannot be
+/// mistaken for a successful removal.
 class Directory {
  public:
   explicit Directory(std::string path)
@@ -116,7 +116,7 @@ void Churner::fill(std::size_t index) {
 
 void Churner::visit(std::size_t index) {
   const auto presence = static_cast<Presence>((*ledgers_[index])->presence.load());
-  if (presence == Presence::changing) return remove(index);  // a killed predecessor left it half way
+  if (presence == Presence::changing) return remove(index);  // a killed churner left it incomplete
   if (presence == Presence::absent) create(index);
   fill(index);
   if (random_.chance(0.3)) remove(index);

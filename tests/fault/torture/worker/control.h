@@ -1,5 +1,5 @@
-// How the orchestrator steers a worker: words on stdin (pause, resume, quit; end of file = quit), lines on
-// stdout.
+// The control protocol of a worker. It reads pause, resume and quit from stdin (end of file means quit) and
+// writes reports to stdout.
 #pragma once
 
 #include <atomic>
@@ -14,9 +14,9 @@ namespace sluice::torture {
 /// Nanoseconds of CLOCK_MONOTONIC, the clock Python's time.monotonic_ns() reads too.
 std::uint64_t now_ns();
 
-/// Lines written: "ready", "paused", "stat k=v …", "sql <ns> <text>" (an SQL error that this worker may not
-/// expect: the orchestrator knows whether the node was down), "violation <ns> <text>" (broken promise, always
-/// a failure), "bye". Thread-safe.
+/// Thread-safe. Writes the lines "ready", "paused", "stat k=v ...", "bye" and:
+///   "sql <ns> <text>"        an unexpected SQL error, which the orchestrator tolerates during an outage
+///   "violation <ns> <text>"  a violated guarantee, which always fails the test
 class Control {
  public:
   Control();
@@ -24,14 +24,14 @@ class Control {
   Control(const Control&) = delete;
   Control& operator=(const Control&) = delete;
 
-  /// Between transactions: reports "paused" and blocks while the orchestrator wants a pause. False: end now.
+  /// Call between transactions. During a pause, reports "paused" and blocks. Returns false on quit.
   bool proceed();
   bool pause_wanted() const { return pause_.load(); }
   bool quit() const { return quit_.load(); }
-  /// Waits, interrupted by a pause or the end. False: end now.
+  /// Waits for `ms` milliseconds or until a pause or quit. Returns false on quit.
   bool wait_ms(int ms);
   void say(const std::string& line);
-  /// Where the error happened is in the text; the time is when it is reported.
+  /// Reports an error with the current time. `text` must state where it occurred.
   void sql_error(const std::string& text);
   void violation(const std::string& text);
 
@@ -47,7 +47,7 @@ class Control {
   std::condition_variable changed_;
   std::atomic<bool> pause_{false};
   std::atomic<bool> quit_{false};
-  bool waiting_ = false;  ///< proceed() does, under mutex_
+  bool waiting_ = false;  ///< proceed() is blocked; guarded by mutex_
   std::mutex output_mutex_;
   int wake_[2] = {-1, -1};
   std::thread listener_;

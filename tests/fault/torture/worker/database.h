@@ -1,5 +1,4 @@
-// SQLite for the torture worker: a connection with cached statements; failures are exceptions that carry
-// SQLite's code.
+// SQLite wrapper for the torture worker. It caches statements and throws exceptions with SQLite's error code.
 #pragma once
 
 #include <sqlite3.h>
@@ -38,7 +37,7 @@ class Query {
   Query& bind(std::string_view text);
   /// The bytes must live until the statement is reset.
   Query& bind_blob(std::string_view bytes);
-  /// True: a row is there. Throws SqlError.
+  /// Returns true if a row is available. Throws SqlError.
   bool step();
   /// Steps to the end.
   void run();
@@ -65,10 +64,10 @@ class Database {
   void open(const std::string& path, int flags, int busy_ms);
   void close() noexcept;
   bool is_open() const { return db_ != nullptr; }
-  /// Throws SqlError if the node behind the connection's files has died. What was read until then may be what
-  /// the kernel had in its cache of an unfinished transaction.
+  /// Throws SqlError if the node that serves the connection has died. Earlier reads may then have returned
+  /// cached pages of an unfinished transaction.
   void check_mount() const;
-  /// The file that the connection has open is not, or no longer, the one of that name.
+  /// True if the path does not refer to the file that the connection has open.
   bool was_replaced() const;
   sqlite3* handle() const { return db_; }
 
@@ -79,13 +78,12 @@ class Database {
   std::int64_t integer(const std::string& sql);
   std::string text(const std::string& sql);
   bool in_transaction() const { return sqlite3_get_autocommit(db_) == 0; }
-  /// ROLLBACK if a transaction is open; errors are SQLite's to have handled (it rolls back itself on I/O
-  /// errors).
+  /// Rolls back any open transaction. Ignores errors because SQLite rolls back by itself after an I/O error.
   void rollback() noexcept;
 
  private:
   sqlite3* db_ = nullptr;
-  int directory_ = -1;  ///< the database's, as it was when the database was opened
+  int directory_ = -1;  ///< the database's directory at the time of the open
   std::string path_;
   std::map<std::string, sqlite3_stmt*, std::less<>> statements_;
 };

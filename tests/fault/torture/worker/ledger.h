@@ -1,4 +1,4 @@
-// The oracle's memory: what was acknowledged, in shared memory files that survive every killed process.
+// Records acknowledged commits for the oracle, in shared memory files that survive process kills.
 #pragma once
 
 #include <array>
@@ -11,7 +11,7 @@ namespace sluice::torture {
 inline constexpr std::size_t kWriters = 16;
 inline constexpr std::size_t kTags = 8;
 
-/// Tag of an attempt to commit transaction `number`: random, but for the low bits of the number.
+/// Returns the tag of one commit attempt: random bits combined with the low bits of `number`.
 constexpr std::uint64_t make_tag(std::uint64_t random, std::uint64_t number) {
   return (random >> 2 & ~std::uint64_t{0xffff}) | (number & 0xffff);
 }
@@ -23,16 +23,16 @@ struct Slot {
   std::atomic<std::uint64_t> attempts;  ///< commits attempted; the last kTags tags are known
   std::array<std::atomic<std::uint64_t>, kTags> tags;
 
-  /// Before COMMIT: from here on the transaction may be there or not.
+  /// Call before COMMIT. From then on, the database may or may not contain the transaction.
   void begin(std::uint64_t tag);
-  /// After COMMIT returned success.
+  /// Call after COMMIT has succeeded.
   void acknowledge(std::uint64_t number) { acked.store(number, std::memory_order_release); }
-  /// Empty if a database in which `number` is the writer's last transaction and carries `tag` keeps every
-  /// promise: all acknowledged transactions are there, and nothing that was never committed.
+  /// Checks a database in which the writer's last transaction has `number` and `tag`. It must contain all
+  /// acknowledged transactions and no uncommitted one. Returns a description of the violation, or "".
   std::string judge(std::uint64_t number, std::uint64_t tag) const;
 };
 
-/// Life of a database that is deleted and created again.
+/// State of a database that is repeatedly deleted and recreated.
 enum class Presence : std::uint64_t { absent = 0, present = 1, changing = 2 };
 
 struct LedgerData {
@@ -56,7 +56,7 @@ class Ledger {
   LedgerData* data_ = nullptr;
 };
 
-/// The last events of one process, for looking at a failure afterwards ("worker trail FILE" prints them).
+/// The latest events of one process, for diagnosing a failure. "worker trail FILE" prints them.
 class Trail {
  public:
   static constexpr std::size_t kEvents = 1 << 14;

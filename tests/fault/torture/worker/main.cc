@@ -1,7 +1,7 @@
-// The torture worker: one process of the torture test. tests/fault/torture/run starts many of them.
+// One client process of the torture test.
+//
 //   worker ROLE --ledgers DIR [--seed N] [--writer N] [--node 0|1] [--trail FILE] [--scratch DIR]
-//   [--page-size N]
-//          ID:PROFILE:PATH…
+//          [--page-size N] ID:PROFILE:PATH...
 //   worker trail FILE
 #include <cstdio>
 #include <cstdlib>

@@ -1,9 +1,9 @@
-// What every database of the torture holds, and what must be true of it in every read transaction on every
-// node:
-//   accounts(id, balance)   transfers between accounts: the sum of all balances never changes
-//   progress(w, seq, tag)   each writer's last transaction; counter.n is the sum of all seq
-//   parts(w, seq, part, …)  the rows of the last transactions: all parts of a transaction or none, each with
-//   its checksum pairs(w, partner, n)    number of the last transaction over this and the partner database
+// The schema of the torture databases, and the invariants that hold in every read transaction on every node:
+//
+//   accounts(id, balance)     transfers never change the sum of all balances
+//   progress(w, seq, tag)     each writer's last transaction; counter.n is the sum of all seq
+//   parts(w, seq, part, ...)  checksummed rows of recent transactions; each has all its parts or none
+//   pairs(w, partner, n)      number of the last transaction that spanned this and the partner database
 #pragma once
 
 #include <cstdint>
@@ -19,7 +19,7 @@ inline constexpr int kAccounts = 64;
 inline constexpr int kBalance = 1000;
 inline constexpr int kWindow = 40;  ///< transactions of a writer whose parts are kept
 
-/// Creates the tables (in one transaction) unless they are there.
+/// Creates the tables in one transaction, unless they exist.
 void create_schema(Database& db);
 
 struct Progress {
@@ -27,7 +27,7 @@ struct Progress {
   std::uint64_t tag = 0;
 };
 
-/// What one transaction of writer `w` writes into one attached database ("main", "other").
+/// The changes of one transaction in one attached database ("main" or "other").
 struct Work {
   int writer = 0;
   std::uint64_t seq = 0;
@@ -38,7 +38,7 @@ struct Work {
 };
 
 Progress read_progress(Database& db, const std::string& schema, int writer);
-/// Inside a write transaction. Throws SqlError; std::logic_error when a row that must be there is not.
+/// Call inside a write transaction. Throws SqlError, or std::logic_error if a required row is missing.
 void do_work(Database& db, const std::string& schema, const Work& work, Random& random);
 /// Changes that a ROLLBACK or ROLLBACK TO must undo; `rows` rows are written, then changed again (a small
 /// cache spills).

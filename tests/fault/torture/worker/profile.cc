@@ -150,7 +150,7 @@ std::string choose_journal_mode(Database& db, const Profile& profile, Random& ra
 
 void maintain(Database& db, const Profile& profile, Random& random) {
   if (random.chance(profile.page_size_change)) {
-    // Only outside WAL; whoever else is connected makes this fail with BUSY.
+    // The page size cannot change in WAL mode. Leaving it fails with BUSY if another client is connected.
     db.exec("PRAGMA journal_mode=DELETE");
     db.exec("PRAGMA page_size=" + std::to_string(512 << random.below(8)));
     db.exec("VACUUM");

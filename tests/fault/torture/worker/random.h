@@ -1,4 +1,4 @@
-// A small seeded generator with the few shapes the worker needs.
+// A small seeded random number generator.
 #pragma once
 
 #include <cstdint>

@@ -1,4 +1,4 @@
-// Readers check the invariants; checkpointers check nothing and get in everybody's way.
+// The reader role checks the invariants. The checkpointer role only competes with the other clients.
 #include <sys/stat.h>
 #include <unistd.h>
 
@@ -34,7 +34,7 @@ class Reader {
                       const std::vector<std::uint64_t>& acked);
   void complain(std::size_t index, const std::vector<std::string>& problems);
   bool may_be_mixed(std::size_t index) const;
-  /// Deleted and created again, now and then.
+  /// True if the database is repeatedly deleted and recreated.
   bool comes_and_goes(std::size_t index) const {
     const std::string& profile = options_.targets[index].profile;
     return profile == "churn" || (profile == "zero_salt" && options_.node == 1);
@@ -57,8 +57,8 @@ void Reader::complain(std::size_t index, const std::vector<std::string>& problem
   }
 }
 
-// Who opened a file that was then deleted and made anew, and opens its WAL only now, has the new one's. On a
-// plain directory, too.
+// A reader that opens a database before it is recreated and its WAL afterwards gets the new database's WAL.
+// This also happens on a plain directory.
 bool Reader::may_be_mixed(std::size_t index) const {
   if (options_.node == 0 || !comes_and_goes(index)) return false;
   const auto connection = connections_.find(index);
@@ -70,7 +70,7 @@ void Reader::connect(std::size_t index) {
   auto& connection = connections_[index];
   if (connection != nullptr && connection->is_open()) return;
   const int flags = random_.chance(0.5) ? SQLITE_OPEN_READONLY : SQLITE_OPEN_READWRITE;
-  // Nobody but its owner reads a database in EXCLUSIVE mode: no use in waiting long.
+  // Only the lock holder can read a database in EXCLUSIVE mode, so use a short timeout.
   const int busy_ms = options_.node == 0 && options_.targets[index].profile == "exclusive" ? 20 : 5000;
   connection = std::make_unique<Database>(options_.targets[index].path, flags, busy_ms);
   connection->exec("PRAGMA cache_size=" + std::to_string(random_.pick(std::vector<int>{5, -2000, -64000})));
@@ -120,7 +120,7 @@ void Reader::read(std::size_t index) {
   Snapshot seen;
   const bool thorough = random_.chance(0.05);
   const auto problems = check_invariants(db, random_, thorough, &seen);
-  db.check_mount();  // before the ledger remembers anything of it
+  db.check_mount();  // before the ledger records the result
   complain(index, problems);
   check_promises(index, seen, floor, acked);
   if (random_.chance(0.01)) hold(db, seen, options_.targets[index].path);

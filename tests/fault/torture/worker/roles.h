@@ -1,4 +1,4 @@
-// What a worker process can be. Each run_… returns the exit code.
+// The roles of a worker process. Each role's function returns the exit code.
 #pragma once
 
 #include <cstdint>
@@ -9,7 +9,7 @@
 
 namespace sluice::torture {
 
-/// A database the worker was told of: "ID:PROFILE:PATH"; its ledger is LEDGERS/ID.
+/// A database given on the command line as "ID:PROFILE:PATH". Its ledger is LEDGERS/ID.
 struct Target {
   std::string id;
   std::string profile;
@@ -31,7 +31,7 @@ struct Options {
 
 /// Commits to targets[0], at times together with one of the others.
 int run_writer(const Options& options, Control& control);
-/// Creates, fills, deletes and recreates its databases; nobody else writes to them.
+/// Creates, fills, deletes and recreates its databases, which have no other writer.
 int run_churner(const Options& options, Control& control);
 /// Checks the invariants of all targets in turn, with short, long and reused read transactions.
 int run_reader(const Options& options, Control& control);
@@ -40,12 +40,12 @@ int run_checkpointer(const Options& options, Control& control);
 
 /// Creates targets[0] with the page size and the tables.
 int run_init(const Options& options);
-/// Checks targets[0] thoroughly and prints one line of JSON: problems, digest, size, counter, pairs. The path
-/// "-" in `ledgers` compares with no ledger.
+/// Checks targets[0] fully and prints one line of JSON: problems, digest, size, counter and pairs. Skips the
+/// ledger comparison if `ledgers` is "-".
 int run_verify(const Options& options);
 
-/// A checkpoint of any mode. BUSY is counted, and so is IOERR_WRITE: the guard against SQLite's WAL-reset bug
-/// refuses a stale checkpointer; anything else is reported. Returns SQLite's code.
+/// Runs a checkpoint in a random mode and returns SQLite's code. Counts BUSY and IOERR_WRITE (the guard
+/// against SQLite's WAL-reset bug refuses a stale checkpointer) and reports any other error.
 class Database;
 class Random;
 int run_checkpoint(Database& db, Control& control, Random& random, const std::string& where);

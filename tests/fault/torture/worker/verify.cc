@@ -1,4 +1,4 @@
-// One-shot roles: making a database and judging one.
+// The one-shot roles, which create or verify a database.
 #include <cstdio>
 
 #include "database.h"

@@ -1,4 +1,4 @@
-// A writer: sessions (connections) of transactions whose fate the ledger knows.
+// The writer role. It runs transactions over successive connections and records them in the ledger.
 #include <algorithm>
 #include <memory>
 #include <stdexcept>
