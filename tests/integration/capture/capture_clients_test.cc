@@ -1,6 +1,6 @@
-// More clients at once than there are FUSE workers or pool threads: whoever waits for a database's commit
-// lock must not be the one who would serve what its holder waits for (plain path: the wal-index is read
-// through the mount).
+// Tests capture with more clients than FUSE workers or pool threads. On the plain path, the holder of a
+// commit lock reads the wal-index through the mount, so threads that serve the mount must not wait for that
+// lock.
 #include <pthread.h>
 
 #include <array>
@@ -23,8 +23,8 @@ class CaptureClients : public CaptureFixture {};
 
 TEST_F(CaptureClients, ConcurrentShortLivedClientsAreCaptured) {
   sql("a.db", "pragma journal_mode=wal; create table t(x);");
-  // The last one to close removes -wal and -shm, the next one makes them: captures meet opens, checkpoints
-  // and removals.
+  // The last client removes -wal and -shm and the next recreates them, so captures race with opens,
+  // checkpoints and removals.
   const std::string client = "for i in 1 2 3; do timeout 60 sqlite3 -bail '" + path("a.db") +
                              "' '.timeout 50000' 'insert into t values(randomblob(3000)); pragma "
                              "wal_checkpoint; select count(*) from t;' || echo failed; done";
@@ -51,7 +51,7 @@ TEST_F(CaptureClients, ClientThatConnectsDuringStartupIsCaptured) {
   client.join();
   const auto database = store_->find("a.db");
   const auto deadline = std::chrono::steady_clock::now() + std::chrono::seconds(20);
-  const auto captured = [&] {  // whole frames, nobody checkpoints
+  const auto captured = [&] {  // only whole frames, and no checkpoint runs
     return database->wal_position().frame * 4120u + 32 == std::filesystem::file_size(backing("a.db-wal"));
   };
   while (!captured() && std::chrono::steady_clock::now() < deadline) std::this_thread::yield();
@@ -70,8 +70,8 @@ TEST_F(CaptureClients, ConnectingClientDoesNotWaitForCapture) {
   EXPECT_EQ(output, "1\n");
 }
 
-// A process that died between the last frame of a commit and the index. When the last of the others closes
-// the database SQLite removes the WAL, and that commit with it: it never was.
+// A writer dies between its commit frame and the wal-index update. When the last client closes, SQLite
+// removes the WAL, which discards that commit.
 TEST_F(CaptureClients, UnpublishedCommitOfDeadWriterIsDiscardedWithTheWal) {
   sql("a.db", "pragma journal_mode=wal; create table t(x); insert into t values('before');");
   Session session(path("a.db"));
@@ -97,8 +97,8 @@ TEST_F(CaptureClients, UnpublishedCommitOfDeadWriterIsDiscardedWithTheWal) {
   expect_same("a.db");
 }
 
-// As a replica, or another node's halt, does (decisions/0001, 0011): what is committed through that WAL
-// leaves the change counter alone.
+// Replicas and halts commit through a WAL (decisions 0001 and 0011), which does not update the change
+// counter.
 TEST_F(CaptureClients, IdleRollbackClientSeesCommitsMadeThroughAWal) {
   sql("a.db", "create table t(i integer primary key, x); insert into t values(1, 'old');");
   Session idle(path("a.db"));

@@ -1,5 +1,5 @@
-// What was found not to fit is compared until that succeeds, also by the next start; a damaged change log
-// stops one database.
+// Tests that a pending rescan is retried across restarts, and that a damaged change log stops only its
+// database.
 #include <unistd.h>
 
 #include <filesystem>
@@ -41,13 +41,13 @@ TEST_F(CaptureDamage, DamagedLogStopsOneDatabase) {
   ASSERT_TRUE(store_->is_damaged("a.db"));
   sql("b.db", "insert into t values(1);");
   expect_same("b.db");
-  // Nothing can change it without being captured, by whatever way.
+  // Every way to change the database without capture must fail.
   EXPECT_NE(sql("a.db", "insert into t values('lost');", false), "");
   for (const char* command : {"rm -f 'a.db'", "mv 'a.db' 'c.db'", "mv 'b.db' 'a.db'", "truncate -s 0 'a.db'",
                               "rm -f 'a.db-wal'", "sh -c 'echo x > a.db-journal'"}) {
     EXPECT_NE(shell("cd '" + mountpoint_ + "' && " + command), 0) << command;
   }
-  // docs/OPERATING.md, "A damaged change log"
+  // The documented recovery procedure for a damaged change log.
   stop_node();
   std::filesystem::rename(log("a.db"), data_ + "/lost+found/a.db-log");
   start_node();
@@ -57,7 +57,7 @@ TEST_F(CaptureDamage, DamagedLogStopsOneDatabase) {
   expect_same("b.db");
 }
 
-/// Another database in the place of a.db, while the disk is full: the difference is not captured.
+/// Replaces a.db while the disk is full, so that the difference is not captured.
 class OwedComparison : public CaptureDamage {
  protected:
   void SetUp() override {
@@ -93,7 +93,7 @@ TEST_F(OwedComparison, RunsAtNextStart) {
   expect_captured();
 }
 
-// Nothing but the note tells the next process.
+// Only the rescan marker informs the next process.
 TEST_F(OwedComparison, RunsAfterAKill) {
   const std::string image = dir_ + "/image";
   std::filesystem::copy(data_, image, std::filesystem::copy_options::recursive);

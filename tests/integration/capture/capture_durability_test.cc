@@ -1,4 +1,4 @@
-// I2: what leaves the node is in a WAL that is on disk.
+// Tests that a change set leaves the node only after its source data is durable (I2).
 #include <atomic>
 #include <filesystem>
 #include <string_view>
@@ -19,8 +19,7 @@ class CaptureDurability : public CaptureFixture {
   }
 };
 
-// SQLite syncs the header of a WAL that starts over, while the file behind it still has the frames of the
-// generation before.
+// SQLite syncs the header of a restarted WAL while the file still holds frames of the previous generation.
 TEST_F(CaptureDurability, WalSyncDoesNotCoverLaterFrames) {
   std::atomic<int> wal_syncs{0};
   test::before_sync([&](std::string_view file) {
@@ -79,7 +78,7 @@ TEST_F(CaptureDurability, NewDatabasesAreSyncedConcurrently) {
   EXPECT_EQ(txid(name(7)), Txid(1)) << "nothing was changed, nothing is doubted";
 }
 
-// Until the journal is gone the transaction may still be rolled back: nobody else may see it.
+// The transaction can be rolled back until its journal is removed, so replicas must not see it earlier.
 TEST_F(CaptureDurability, RollbackTransactionShipsAfterJournalRemoval) {
   sql("a.db", "create table t(x); insert into t values(1);");
   const auto database = store_->find("a.db");
@@ -123,7 +122,7 @@ TEST_F(CaptureDurability, FailedCommitIsRevertedAndNeverShips) {
     std::this_thread::yield();
   EXPECT_EQ(database->log().durable(), database->pos().txid);
   EXPECT_GT(database->pos().txid, before);
-  // A replica is sent the failed transaction and what took it back as one: its readers never see the row.
+  // The failed transaction and its reversal ship as one change set, so replica readers never see the row.
   const auto sent = database->log().find(before.next());
   ASSERT_TRUE(sent.has_value()) << sent.error().to_string();
   EXPECT_EQ(sent->info.pre.txid, before);

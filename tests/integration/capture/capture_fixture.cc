@@ -24,7 +24,7 @@ class NoVirtualFiles final : public VirtualFiles {
   std::string position(std::string_view) override { return ""; }
 };
 
-/// Capture, with a test in the place of the operations.
+/// Wraps capture so that a test can intercept operations.
 class Between final : public Observer {
  public:
   Between(Capture& capture, std::function<std::function<int(const Op&)>()> before)

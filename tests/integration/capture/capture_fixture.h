@@ -1,5 +1,5 @@
-// A primary without network: store, capture and mount in the test process; SQLite in others (the daemon's own
-// process must not use SQLite on its own mount: POSIX locks are per process).
+// A primary without a network. The store, capture and the mount run in the test process. SQLite runs in child
+// processes because POSIX locks are per process.
 #pragma once
 
 #include <gtest/gtest.h>
@@ -28,11 +28,10 @@ class CaptureFixture : public ::testing::Test {
   std::string path(const std::string& name) const { return mountpoint_ + "/" + name; }
   std::string backing(const std::string& name) const { return data_ + "/fs/" + name; }
 
-  /// Runs the sqlite3 shell on a mounted database; expects success unless told otherwise; returns standard
-  /// output.
+  /// Runs the sqlite3 shell on a mounted database and returns its standard output.
   std::string sql(const std::string& database, const std::string& statements, bool expect_success = true);
   int shell(const std::string& command, std::string* output = nullptr);
-  /// A sqlite3 shell that stays: write statements to its standard input.
+  /// A long-running sqlite3 shell that reads statements from its standard input.
   class Session {
    public:
     Session(const std::string& database_path);
@@ -51,25 +50,24 @@ class CaptureFixture : public ::testing::Test {
   };
 
   Txid txid(const std::string& name);
-  /// The database that a replica would have: all change sets of the log applied to nothing; or those up to
-  /// `last`.
+  /// Builds a replica's image by applying the logged change sets up to `last` to an empty database.
   Bytes replica_image(const std::string& name, Txid last = Txid(UINT64_MAX));
-  /// What the sqlite3 shell says to `statements` on such an image.
+  /// Runs `statements` on `image` and returns the output of the sqlite3 shell.
   std::string ask_image(const Bytes& image, const std::string& statements);
-  /// Captures, then compares replica_image with what SQLite has: the backing file, after all connections
-  /// closed and the WAL was checkpointed into it. Also integrity_check of the image.
+  /// Captures, then compares replica_image() with the fully checkpointed backing file. Also runs
+  /// integrity_check on the image.
   void expect_same(const std::string& name);
 
-  /// Called before every operation that capture lets through; an errno fails it, 0 lets it happen.
+  /// Hook that runs before each operation that capture allows. A nonzero errno fails the operation.
   /// Thread-safe.
   using Before = std::function<int(const Op&)>;
   void before_operation(Before before) EXCLUDES(before_mutex_);
   Before before_operation() EXCLUDES(before_mutex_);
 
-  std::function<void()> before_start_;  ///< called when the mount serves and the tail does not run yet
+  std::function<void()> before_start_;  ///< runs after mounting and before the tail starts
   Mutex before_mutex_;
   Before before_ GUARDED_BY(before_mutex_);
-  FileSystem* fs_ = &real_file_system();  ///< the store's; start_node() takes it
+  FileSystem* fs_ = &real_file_system();  ///< start_node() passes it to the store
   std::string dir_;
   std::string data_;
   std::string mountpoint_;

@@ -1,4 +1,5 @@
-// A primary whose disk is full: SQLite's own error for the application, nothing lost, and no restart needed.
+// Tests a primary with a full disk. Applications get SQLite's usual error, no data is lost, and the node
+// recovers without a restart.
 #include <sys/mount.h>
 #include <unistd.h>
 
@@ -67,7 +68,7 @@ TEST_P(FullDiskModes, ApplicationGetsAnErrorAndContinuesWhenSpaceIsFreed) {
 INSTANTIATE_TEST_SUITE_P(All, FullDiskModes, ::testing::Values("wal", "delete", "truncate", "persist"),
                          [](const auto& param) { return std::string(param.param); });
 
-// The WAL's blocks are there already: commits go on, the log has no room for them.
+// The WAL's blocks are already allocated, so commits succeed although the log has no space for them.
 TEST_F(FullDisk, CommitsAreCapturedOnceTheLogHasSpace) {
   Session session(path("a.db"));
   session.run("pragma journal_mode=wal; pragma wal_autocheckpoint=0; create table t(x);");
@@ -91,7 +92,7 @@ TEST_F(FullDisk, CommitsAreCapturedOnceTheLogHasSpace) {
   expect_same("a.db");
 }
 
-// Only the node finds no space, whatever the operation would need.
+// Injects ENOSPC into the node's own writes only.
 class NoSpace : public CaptureFixture {
  protected:
   void SetUp() override {
@@ -115,12 +116,12 @@ class NoSpace : public CaptureFixture {
   test::FaultFileSystem disk_;
 };
 
-// Nothing else ever happens to that name.
+// No later operation on this name triggers a capture.
 TEST_F(NoSpace, RemovalIsRecordedWhenThereIsSpace) {
   sql("a.db", "create table t(x); insert into t values(1);");
   (void)txid("a.db");
   const auto database = store_->find("a.db");
-  ::usleep(50'000);  // by then the poller has lost interest; if not, it finds the removal by itself
+  ::usleep(50'000);  // let the poller go idle; an active poller would find the removal itself
   fill_up();
   EXPECT_EQ(shell("rm " + path("a.db")), 0);
   EXPECT_FALSE(database->deleted());
@@ -156,7 +157,7 @@ TEST_P(NoSpaceModes, ReplacedFileIsCapturedBeforeLaterChanges) {
 INSTANTIATE_TEST_SUITE_P(All, NoSpaceModes, ::testing::Values("wal", "delete"),
                          [](const auto& param) { return std::string(param.param); });
 
-// Nothing but a note tells the next start that the file is another one.
+// Only the rescan marker records that the file was replaced.
 TEST_F(NoSpace, ReplacedFileIsRescannedAtNextStart) {
   sql("a.db", "create table t(x); insert into t values('old');");
   sql("b.db", "create table t(x); insert into t values('new');");
@@ -172,7 +173,7 @@ TEST_F(NoSpace, ReplacedFileIsRescannedAtNextStart) {
   EXPECT_TRUE(eventually([this] { return std::filesystem::is_empty(data_ + "/state"); }));
 }
 
-// The WAL lost its end under a dead process. What the comparison finds is the only trace of that.
+// The WAL lost its tail after the client died. Only the rescan can detect this.
 TEST_F(NoSpace, FailedRescanIsRetried) {
   Session session(path("a.db"));
   session.run(
@@ -191,7 +192,7 @@ TEST_F(NoSpace, FailedRescanIsRetried) {
   expect_same("a.db");
 }
 
-// Between the removal and its change set the log has what the database has lost.
+// Until the removal is captured, the log contains commits that the database has lost.
 TEST_F(NoSpace, WalRemovalIsDetectedByTheNextProcess) {
   {
     Session session(path("a.db"));
@@ -219,8 +220,7 @@ TEST_F(NoSpace, WalRemovalIsDetectedByTheNextProcess) {
   EXPECT_TRUE(eventually([this] { return std::filesystem::is_empty(data_ + "/state"); }));
 }
 
-// A comparison that the log has no room for is due until it was made: by this process or, if that is killed,
-// by the next one.
+// A rescan that fails for lack of log space stays pending until this process or the next one completes it.
 class FullDiskComparison : public FullDisk {
  protected:
   static std::string rows(int number) {
@@ -237,7 +237,7 @@ class FullDiskComparison : public FullDisk {
                     image),
               0);
   }
-  /// Another database takes the name, and the log has no room for it.
+  /// Replaces the database while the log has no space for the new content.
   void replace_on_a_full_disk() {
     sql("a.db", "create table t(x);" + rows(20));
     sql("other", "create table t(x);" + rows(200));
@@ -265,7 +265,7 @@ TEST_F(FullDiskComparison, ReplacedFileIsRescannedByTheNextProcess) {
   EXPECT_TRUE(std::filesystem::is_empty(data_ + "/state")) << "and only once";
 }
 
-// Frames that were captured are gone from the WAL: the database goes back, and so must the replicas.
+// The WAL has lost captured frames, so the replicas must revert them too.
 TEST_F(FullDiskComparison, TruncatedWalIsRescannedWhenSpaceIsFreed) {
   Session session(path("a.db"));
   session.run("pragma journal_mode=wal; pragma wal_autocheckpoint=0; create table t(x);" + rows(150));
@@ -276,7 +276,7 @@ TEST_F(FullDiskComparison, TruncatedWalIsRescannedWhenSpaceIsFreed) {
   const std::uint64_t last = std::filesystem::file_size(path("a.db-wal")) - 4096 - 24;
   fill_up(0);
   session.kill();
-  // Their headers, first and last, are gone; a shorter file would make room.
+  // Erase the first and last frame headers. Truncating the file would free space.
   std::fstream wal(path("a.db-wal"), std::ios::binary | std::ios::in | std::ios::out);
   for (const std::uint64_t at : {before, last})
     wal.seekp(static_cast<std::streamoff>(at)).write(std::string(24, '\0').data(), 24);
@@ -284,7 +284,7 @@ TEST_F(FullDiskComparison, TruncatedWalIsRescannedWhenSpaceIsFreed) {
   EXPECT_TRUE(eventually([&] { return capture_->capture_now("a.db").has_error(); }));
   std::filesystem::remove(filler());
   EXPECT_TRUE(eventually([&] { return !capture_->capture_now("a.db").has_error(); }));
-  Session next(path("a.db"));  // stays: the removal of a WAL is looked at in any case
+  Session next(path("a.db"));  // stays open because a WAL removal always triggers a check
   next.run("insert into t values('new');");
   EXPECT_EQ(next.run("pragma wal_checkpoint(truncate);").substr(0, 2), "0|");
   expect_same("a.db");

@@ -1,5 +1,5 @@
-// A primary after a loss of power, and after a sync that failed: what shipped was on disk (I2), the position
-// is that of the content (I3), and nothing that a sync lost comes back as if it was there.
+// Tests a primary after a power loss or a failed sync. Shipped data must be durable (I2), the position must
+// match the content (I3), and data lost by a failed sync must not be treated as durable.
 #include <fcntl.h>
 #include <unistd.h>
 
@@ -22,8 +22,7 @@ class CapturePower : public CaptureFixture {
     storage::set_boot_number_for_tests(0);
   }
 
-  /// The data directory as it is now becomes what the next start_node() finds, after a restart of the
-  /// machine.
+  /// Makes the next start_node() see the current data directory as if after a reboot.
   void lose_power() {
     const std::string image = dir_ + "/image";
     std::filesystem::copy(data_, image, std::filesystem::copy_options::recursive);
@@ -51,7 +50,7 @@ class CapturePower : public CaptureFixture {
 class JournalEnd : public CapturePower,
                    public ::testing::WithParamInterface<std::tuple<const char*, const char*>> {};
 
-// A journal that comes back rolls back what was shipped.
+// A journal that reappears after a power loss would roll back a shipped transaction.
 TEST_P(JournalEnd, IsOnDiskBeforeItsTransactionShips) {
   const auto [mode, synced] = GetParam();
   const std::string settings = std::string("pragma synchronous=off; pragma journal_mode=") + mode + ";";
@@ -98,7 +97,7 @@ TEST_F(CapturePower, FailedSyncIsRememberedUntilFilesAreRewritten) {
   EXPECT_NE(answer.find("disk I/O error"), std::string::npos) << answer;
   EXPECT_TRUE(stopped());
   sql("b.db", settings + "insert into t values(1);");
-  // The kernel would report success from now on; a start must not believe it.
+  // The kernel would report success from now on, which the restarted node must not trust.
   stop_node();
   int again = 0;
   test::before_sync([&](std::string_view file) {
@@ -125,7 +124,7 @@ TEST_F(CapturePower, FailedSyncIsRememberedUntilFilesAreRewritten) {
   EXPECT_TRUE(std::filesystem::is_empty(data_ + "/state"));
 }
 
-// The log kept what the WAL lost: TXIDs go forward, and the position is that of what SQLite has.
+// The log has commits that the WAL lost. The TXID advances, and the position matches SQLite's content.
 TEST_F(CapturePower, LostWalTailProducesANewChangeSet) {
   Session session(path("a.db"));
   session.run(
@@ -144,8 +143,7 @@ TEST_F(CapturePower, LostWalTailProducesANewChangeSet) {
   expect_same("a.db");
 }
 
-// The WAL on disk is the one before the one that capture knows: its header was not synced, or its name was
-// not.
+// The disk holds the previous WAL generation because the new header or directory entry was not synced.
 TEST_F(CapturePower, OlderWalGenerationIsNotMistakenForANewerOne) {
   Session session(path("a.db"));
   session.run(
@@ -165,7 +163,7 @@ TEST_F(CapturePower, OlderWalGenerationIsNotMistakenForANewerOne) {
   expect_same("a.db");
 }
 
-// synchronous=OFF: a page of the database file is an older one, and nothing but a comparison can tell.
+// With synchronous=OFF, the database file can hold a stale page that only a rescan detects.
 TEST_F(CapturePower, StalePagesAreDetected) {
   const std::string settings = "pragma synchronous=off; pragma journal_mode=delete;";
   sql("a.db", settings +
@@ -191,7 +189,7 @@ TEST_F(CapturePower, StalePagesAreDetected) {
   expect_same("a.db");
 }
 
-// synchronous=OFF: the file got its new length, page 1 is still the old one. SQLite's next commit goes by the
+// With synchronous=OFF, the file can have its new length and the old page 1. SQLite's next commit uses the
 // length.
 TEST_F(CapturePower, WalDatabaseSizeFollowsFileLength) {
   sql("a.db",

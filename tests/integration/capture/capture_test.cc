@@ -1,5 +1,5 @@
-// What capture makes of real SQLite's transactions on a real mount: the change sets, applied to nothing, must
-// give the database byte for byte.
+// Tests capture with real SQLite on a real mount. Applying all change sets to an empty file must reproduce
+// the database byte for byte.
 #include <fcntl.h>
 #include <unistd.h>
 
@@ -34,7 +34,7 @@ TEST_F(CaptureTest, TailCapturesWithoutAnyGate) {
   ASSERT_NE(database, nullptr);
   const Txid before = txid("a.db");
   session.run("insert into t values(2);");
-  // No gate, nobody asks: the poller alone must find it.
+  // No gate or position request triggers a capture, so the poller must find the commit.
   const auto deadline = std::chrono::steady_clock::now() + std::chrono::seconds(5);
   while (database->log().durable() <= before && std::chrono::steady_clock::now() < deadline) {
     std::this_thread::yield();
@@ -56,8 +56,8 @@ TEST_F(CaptureTest, IdleDatabaseResumesCaptureAtNextCommit) {
   EXPECT_GT(database->log().durable(), before);
 }
 
-// SQLite publishes a commit after its sync, through a mapping: by then the last write is long past, and
-// nothing tells of it.
+// SQLite publishes a commit through a mapping after its sync. This causes no event and can be long after the
+// last write.
 TEST_F(CaptureTest, CommitWithSlowSyncIsCaptured) {
   Session session(path("a.db"));
   session.run(
@@ -65,8 +65,7 @@ TEST_F(CaptureTest, CommitWithSlowSyncIsCaptured) {
   const Txid before = txid("a.db");
   const auto database = store_->find("a.db");
   before_operation([](const Op& op) {
-    if (op.kind == OpKind::fsync && op.file == FileKind::wal)
-      ::usleep(700'000);  // the poller has lost interest
+    if (op.kind == OpKind::fsync && op.file == FileKind::wal) ::usleep(700'000);  // let the poller go idle
     return 0;
   });
   session.run("insert into t values(1);");
@@ -76,7 +75,7 @@ TEST_F(CaptureTest, CommitWithSlowSyncIsCaptured) {
   EXPECT_GT(database->log().durable(), before);
 }
 
-// The poller comes by every millisecond and finds the lock of the one taken, by a long capture say.
+// The poller runs every millisecond and finds one database locked, as during a long capture.
 TEST_F(CaptureTest, BlockedDatabaseDoesNotStallOthers) {
   Session held(path("held.db"));
   held.run("pragma journal_mode=wal; create table t(x);");
@@ -184,7 +183,7 @@ TEST_F(CaptureTest, ExclusiveLockingMode) {
   expect_same("a.db");
 }
 
-// What an export or the scrub does. No wal-index tells which pages were in a WAL that is empty now.
+// Exports and scrubs read pages this way. No wal-index records which pages the emptied WAL held.
 TEST_F(CaptureTest, PagesCanBeReadWhenTheWalOfAPrivateIndexWasEmptied) {
   for (const char* mode : {"normal", "exclusive"}) {
     for (const char* before : {"", "pragma journal_size_limit=0;"}) {
@@ -220,8 +219,7 @@ TEST_F(CaptureTest, LargeTransactionIsStreamed) {
   expect_same("a.db");
 }
 
-// SQLite writes what does not fit into its cache to the WAL before the commit; pages may be written again, or
-// be rolled back.
+// SQLite spills pages to the WAL before the commit. They may later be overwritten or rolled back.
 TEST_F(CaptureTest, PrecompressedPagesMatchCommittedContent) {
   sql("a.db", "pragma journal_mode=wal; create table t(id integer primary key, x);");
   Session session(path("a.db"));
@@ -262,7 +260,7 @@ TEST_F(CaptureTest, DeletionAndRecreation) {
   expect_same("a.db");
 }
 
-// As a process leaves it that dies while it creates a database.
+// A process that dies while it creates a database leaves an empty file.
 TEST_F(CaptureTest, EmptyFileFoundAtTheStartMayBeReplaced) {
   sql("a.db", "create table t(x); insert into t values(1);");
   std::filesystem::remove(path("a.db"));
@@ -297,7 +295,7 @@ TEST_F(CaptureTest, CopyingADatabaseInImportsIt) {
   expect_same("in.db");
 }
 
-// What was written to the file is not what the database is, once there is a WAL beside it.
+// Once a WAL is present, the database content differs from the bytes written to the database file.
 TEST_F(CaptureTest, CopyingADatabaseInWithItsWal) {
   const std::string outside = dir_ + "/outside.db";
   ASSERT_EQ(shell("sqlite3 " + outside +
@@ -306,7 +304,7 @@ TEST_F(CaptureTest, CopyingADatabaseInWithItsWal) {
                   outside + " " + dir_ + "/saved && cp " + outside + "-wal " + dir_ + "/saved-wal'"),
             0);
   const int writer = ::open(path("in.db").c_str(), O_WRONLY | O_CREAT | O_CLOEXEC,
-                            0644);  // while it is open, nobody looks at the file
+                            0644);  // capture ignores the file while it is open
   ASSERT_GE(writer, 0);
   ASSERT_EQ(shell("cat " + dir_ + "/saved >> " + path("in.db") + " && cp " + dir_ + "/saved-wal " +
                   path("in.db-wal")),
@@ -465,7 +463,7 @@ TEST_F(CaptureTest, FilesOfDeadProcessCanBeRemovedAfterRestart) {
   ASSERT_TRUE(std::filesystem::exists(backing("a.db-shm")));
   stop_node();
   start_node();
-  // Nobody has opened the -shm through this mount, so nobody is connected, and there is nothing to look up.
+  // No client has opened the -shm through this mount, so capture needs no lookup.
   ASSERT_FALSE(capture_->capture_now("a.db").has_error());
   auto counts = mount_->request_counts();
   EXPECT_EQ(counts["LOOKUP"], 0u);
@@ -474,9 +472,9 @@ TEST_F(CaptureTest, FilesOfDeadProcessCanBeRemovedAfterRestart) {
   EXPECT_EQ(shell("timeout -s KILL 20 rm " + path("a.db-shm")), 0);
 }
 
-// The index of the next process ends before what was captured, as it does for a moment whenever a process
-// takes over a stale one. Its checkpoint must not get past that: afterwards the WAL starts over, and nothing
-// shows any more what replicas have too much.
+// The new client's wal-index ends before the captured frames, as it briefly does whenever a client recovers a
+// stale index. Capture must handle this before the checkpoint, because the WAL restart erases the evidence of
+// which commits the replicas must revert.
 TEST_F(CaptureTest, CheckpointRevertsCapturedFramesMissingFromTheWal) {
   std::promise<void> done;
   const std::shared_future<void> tail_may_go_on = done.get_future().share();

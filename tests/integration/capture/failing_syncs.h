@@ -1,5 +1,4 @@
-// This process's fsync and fdatasync, so that a test can see and fail those of chosen files. SQLite's own are
-// in other processes.
+// Intercepts fsync and fdatasync in the test process. SQLite runs in other processes and is not affected.
 #pragma once
 
 #include <functional>
@@ -7,8 +6,7 @@
 
 namespace sluice::test {
 
-/// Called before each sync with the file's path; an errno fails it, 0 lets it happen. nullptr: none. From any
-/// thread.
+/// Sets a hook that runs before each sync, on any thread. A nonzero errno fails the sync. nullptr removes it.
 void before_sync(std::function<int(std::string_view path)> hook);
 
 }  // namespace sluice::test

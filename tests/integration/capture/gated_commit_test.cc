@@ -1,5 +1,4 @@
-// Commits that count only when other members hold them (docs/decisions/0010-quorum-commits.md), with a test
-// in the place of the members.
+// Tests quorum commits (decision 0010). The test simulates the other members.
 #include <signal.h>
 
 #include <set>
@@ -13,7 +12,7 @@ namespace {
 
 using namespace std::chrono_literals;
 
-/// What the other members say.
+/// Simulates the answers of the other members.
 class Members final : public storage::CommitGate {
  public:
   enum class Answer { yes, no, later };
@@ -38,7 +37,7 @@ class Members final : public storage::CommitGate {
     answer_ = answer;
     changed_.notify_all();
   }
-  /// The newest change set that somebody asked about.
+  /// Returns the newest TXID for which a quorum was requested.
   Txid asked(const std::string& database) {
     MutexLock lock(mutex_);
     return asked_[database];
@@ -73,7 +72,7 @@ class GatedCommits : public CaptureFixture {
     members_.say(Members::Answer::yes);
     CaptureFixture::TearDown();
   }
-  /// Everything that is committed was asked about.
+  /// Checks that a quorum was requested for every commit.
   void expect_all_asked(const std::string& name, const std::string& after) {
     EXPECT_EQ(txid(name), members_.asked(name)) << "not asked about: " << after;
   }
@@ -121,7 +120,7 @@ TEST_P(GatedCommitModes, CommitIsInvisibleUntilTheQuorumAcknowledges) {
   expect_same("a.db");
 }
 
-// As at the end of an epoch, when nobody begins a commit any more.
+// New commits are refused, as at the end of an epoch.
 TEST_P(GatedCommitModes, RefusedCommitIsRevertedWhileWritersAreStopped) {
   Session writer(path("a.db"));
   open(writer);
@@ -145,7 +144,7 @@ TEST_P(GatedCommitModes, RefusedCommitFailsAndIsReverted) {
   members_.say(Members::Answer::no);
   const std::string answer = writer.run("insert into t values('refused');");
   EXPECT_NE(answer.find("disk I/O error"), std::string::npos) << answer;
-  // Nobody is there, and reading goes on; so do transactions that are rolled back.
+  // Reads and rolled-back transactions work without a quorum.
   EXPECT_EQ(rows(), "old\n");
   EXPECT_EQ(writer.run("begin; insert into t values('never'); rollback; select group_concat(x) from t;"),
             "old\n");
@@ -170,7 +169,7 @@ TEST_P(GatedCommitModes, RefusedCommitOfTheLastClientIsReverted) {
   EXPECT_EQ(capture_->counters().reconciliations.load(), 0u) << "the whole database was compared";
 }
 
-// What nobody overwrites must not come back when SQLite recovers the WAL, or finds the journal.
+// A refused commit that is never overwritten must not reappear in WAL or journal recovery.
 TEST_P(GatedCommitModes, RefusedCommitDoesNotReappearAfterRecovery) {
   {
     Session writer(path("a.db"));
@@ -203,7 +202,7 @@ TEST_P(GatedCommitModes, ToleratesWriterDeathDuringQuorumWait) {
     members_.say(decision);
     commit.join();
     members_.say(Members::Answer::yes);
-    // Whatever became of it: all see the same, and the members have it.
+    // Whatever the outcome, all clients see the same content and the members hold it.
     const std::string seen = other.run(".timeout 20000\nselect group_concat(x) from t;");
     EXPECT_EQ(rows(), seen);
     EXPECT_EQ(writer.run(".timeout 20000\ninsert into t values('next');"), "");
@@ -224,8 +223,7 @@ INSTANTIATE_TEST_SUITE_P(All, GatedCommitModes,
                                            Mode{"persist", "off"}, Mode{"persist", "extra"}),
                          mode_name);
 
-// The node stops being the primary, and holds SQLite's write lock. Here that is the lock of the writer
-// itself, who does nothing any more.
+// A primary that steps down holds SQLite's write lock. Here the blocked writer holds that lock in its place.
 TEST_F(GatedCommits, CommitRefusedAtEpochEndIsReverted) {
   Session writer(path("a.db"));
   writer.run("pragma journal_mode=wal; create table t(x); insert into t values('old');");
@@ -257,8 +255,7 @@ TEST_F(GatedCommits, CommitRefusedAtEpochEndIsReverted) {
   EXPECT_TRUE(mount_->stop(3000).has_value());
 }
 
-// What makes it hard to see where a transaction ends in the WAL: frames that are written twice, savepoints,
-// sizes, restarts.
+// Rewritten frames, savepoints, page sizes and WAL restarts make the end of a transaction hard to detect.
 TEST_F(GatedCommits, NoCommitIsMissed) {
   for (const char* page_size : {"512", "4096", "65536"}) {
     const std::string name = std::string(page_size) + ".db";
@@ -347,7 +344,7 @@ TEST_F(GatedCommits, MultiDatabaseTransactionIsAtomic) {
   expect_same("b.db");
 }
 
-// There are more of them than workers and disk threads: neither may wait for the network.
+// The commits outnumber the workers and disk threads, so neither may wait for the network.
 TEST_F(GatedCommits, WaitingCommitsDoNotBlockOtherDatabases) {
   constexpr int kDatabases = 24;
   std::vector<std::unique_ptr<Session>> sessions;

@@ -1,4 +1,4 @@
-"""`sluice mount … -- APP`: started when ready, told signals, its exit status passed on."""
+"""Tests `sluice mount ... -- APP`: start when ready, signal forwarding and the exit status."""
 
 import os
 import signal

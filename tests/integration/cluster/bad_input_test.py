@@ -1,4 +1,4 @@
-"""Mistakes get an error that names them."""
+"""Tests that invalid configuration, files and requests produce errors that state the cause."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-"""What the cluster tests share: a directory of their own, nodes that are cleaned up, the command line."""
+"""Fixture of the cluster tests: a temporary directory, nodes with automatic cleanup, and the command line."""
 
 import os
 import shutil
@@ -18,7 +18,7 @@ end_on_signals()  # a time-out leaves no mount behind
 
 
 class ClusterCase(unittest.TestCase):
-    """One temporary directory and its nodes a test; all is stopped, unmounted and removed at the end."""
+    """Gives each test a temporary directory. Stops, unmounts and removes its nodes afterwards."""
 
     def setUp(self):
         self.assertTrue(os.path.exists(BINARY), "SLUICE_BINARY must name the sluice executable")

@@ -1,4 +1,4 @@
-"""Replicas of replicas: positions, lag and the primary's name come through the whole chain; circles are refused."""
+"""Tests cascading replication. Positions, lag and the primary's name propagate, and cycles are refused."""
 
 import os
 import shutil
@@ -41,7 +41,7 @@ class Chain(ClusterCase):
         for n in range(20):
             db.execute("INSERT INTO t VALUES(?, 'x')", (1000 + n,))
         position = wait_same_position(primary, edge, "a.db")
-        # Acknowledged is what is on the next node's disk, at every joint.
+        # At each link, the acknowledged position is the durable position of the downstream node.
         for above, below in ((primary, middle), (middle, edge)):
             def acknowledged(node=above, name=below.status()["hostname"]):
                 return [d["durable"] for r in node.status()["replicas"] if r["hostname"] == name
@@ -70,7 +70,7 @@ class Chain(ClusterCase):
         wait_until(lambda: lag_ms(edge) < 3000, 20, lambda: f"the edge's lag is {lag_ms(edge)} ms")
         primary.process.send_signal(signal.SIGSTOP)
         try:
-            # Only the middle can see that its primary is silent: the edge has a lively connection.
+            # Only the middle node can detect the silent primary. The edge node's connection is healthy.
             wait_until(lambda: lag_ms(edge) > 4000, 30, lambda: f"the edge's lag is {lag_ms(edge)} ms")
             self.assertTrue(edge.status()["primary"]["connected"])
         finally:

@@ -1,4 +1,4 @@
-"""The subcommands that talk to a running node."""
+"""Tests the subcommands that connect to a running node."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-"""Files that were damaged, or changed while no node ran: one database is concerned, nothing is lost silently."""
+"""Tests files that are damaged or changed offline. Only one database is affected, and no loss is silent."""
 
 import glob
 import os
@@ -41,7 +41,7 @@ class DamagedLog(ClusterCase):
         wait_same_position(primary, edge, "b.db")
         primary.stop()
         damage(log_files(primary)[-1])
-        # It has nothing of its own now, and must not take that for the truth.
+        # The middle node restarts empty and must not conclude that the database is deleted.
         middle.stop()
         shutil.rmtree(middle.data)
         os.mkdir(middle.data)

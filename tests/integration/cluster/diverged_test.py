@@ -1,4 +1,5 @@
-"""A primary that died with commits that nobody else has comes back as a replica; and what a promise does to a stream."""
+"""Tests a former primary that rejoins with unreplicated commits, and the effect of promises on
+replication."""
 
 import json
 import os
@@ -11,7 +12,8 @@ from cases import ClusterCase, connect, count, fill, integrity, wait_same_positi
 
 class Diverged(ClusterCase):
     def fail_over(self, modes):
-        """The primary is killed with 50 rows a database that the replica never got; the replica becomes the primary and goes another way."""
+        """Kills the primary with 50 unreplicated rows per database. The replica becomes the primary and
+        diverges."""
         primary, replica = self.pair()
         for mode in modes:
             db = connect(primary.path(mode + ".db"))
@@ -50,7 +52,7 @@ class Diverged(ClusterCase):
             wait_same_position(now, before, mode + ".db")
             self.assertEqual(count(before.path(mode + ".db")), 20_003)
             self.assertEqual(integrity(before.path(mode + ".db")), "ok")
-        # What differs came, not the databases.
+        # Only the differing pages were transferred.
         size = sum(os.path.getsize(now.path(mode + ".db")) for mode in modes)
         self.assertLess(before.status()["primary"]["bytes_received"], size / 4)
 
@@ -98,7 +100,8 @@ class Diverged(ClusterCase):
         self.assertEqual(os.listdir(os.path.join(primary.data, "lost+found")), [])
 
     def test_commits_made_after_replica_crash_are_saved(self):
-        """Who waits for the write lock gets it when the node dies, and COMMIT succeeds: on the native path nobody is asked."""
+        """A waiting client gets the write lock when the node dies. On the native path, its COMMIT needs no
+        request and succeeds."""
         primary, replica = self.pair(["--replica-writes", "wait"])
         names = ("ended.db", "running.db", "idle.db", "was_wal.db")
         for name in names:

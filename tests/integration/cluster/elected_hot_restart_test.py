@@ -1,4 +1,4 @@
-"""Hot restart where the primary is elected: workers are killed, and neither applications nor the other nodes may notice."""
+"""Tests hot restart with an elected primary. Killing a worker must not affect clients or other nodes."""
 
 import json
 import signal
@@ -16,7 +16,7 @@ DATABASES = ("wal.db", "wal-full.db", "delete.db")
 
 
 class NativeWriter(threading.Thread):
-    """Commits without a request to the node, as long as SQLite can: when was the last one?"""
+    """Commits without FUSE requests for as long as possible and records the time of the last commit."""
 
     def __init__(self, path):
         super().__init__(daemon=True)
@@ -59,7 +59,7 @@ class ElectedCase(HotRestartCase):
         return primary, [node for node in self.nodes if node is not primary]
 
     def primary(self):
-        """The only one, with everybody following."""
+        """Returns the primary if there is exactly one and all nodes are ready."""
         found = [node for node in self.nodes if node.is_primary()]
         ready = all(node.get("/v1/ready")[0] == 200 for node in self.nodes)
         return found[0] if len(found) == 1 and ready else None
@@ -68,13 +68,13 @@ class ElectedCase(HotRestartCase):
         return node.status()["election"]["epoch"]
 
     def leads_after(self, node, epoch):
-        """Does it lead a later epoch? Who does not answer now does not."""
+        """True if the node responds and is the primary of an epoch after `epoch`."""
         code, body = node.get("/v1/status", seconds=5)
         status = json.loads(body) if code == 200 else {"role": "none"}
         return status["role"] == "primary" and status["election"]["epoch"] > epoch
 
     def expect_equal(self, databases):
-        """Everybody has what the primary has."""
+        """Checks that all nodes have the primary's content."""
         primary = wait_until(self.primary, 60, lambda: "one primary\n" + "\n".join(node.log_tail() for node in self.nodes))
         for name in databases:
             wait_until(lambda n=name: len({node.position(n) for node in self.nodes}) == 1, 60,
@@ -127,12 +127,12 @@ class Primary(ElectedCase):
 
 class Replica(ElectedCase):
     def test_hot_restart_resumes_the_current_role(self):
-        """Each node has been both; the state that a worker leaves is that of its last role."""
+        """Each node has had both roles. A new worker must resume the latest one."""
         primary, others = self.cluster("quorum")
         writer = connect(primary.path("wal.db"), timeout=60)
         writer.execute("PRAGMA journal_mode=WAL")
         fill(writer, 10)
-        self.expect_equal(["wal.db"])  # who opens it on a replica before that has a file of its own
+        self.expect_equal(["wal.db"])  # an earlier open on a replica would create a local file
         rows = 10
         for node in (others[0], primary, others[1]):
             readers = [connect(one.path("wal.db"), timeout=60) for one in self.nodes]
@@ -199,7 +199,8 @@ class LeaseEnds(ElectedCase):
         return primary, writer
 
     def expect_handed_over(self, old, epoch, writer):
-        """The next epoch's first moment comes after the last commit on the old primary, unless that is the next one, too."""
+        """Checks that the next epoch begins after the old primary's last commit, unless that node is
+        re-elected."""
         nodes = [node for node in self.nodes if node is not old] + [old]  # which may not answer
         new = wait_until(lambda: next((node for node in nodes if self.leads_after(node, epoch)), None), 30,
                          "the next epoch")
@@ -239,7 +240,8 @@ class LeaseEnds(ElectedCase):
         self.assertEqual(kept, 1, "what only this node had is put aside")
 
     def test_pending_commit_converges_after_worker_death_and_lease_expiry(self):
-        """The others have it in the end, and the node itself must have it like them; also if it is the first in a WAL that starts over."""
+        """The other nodes eventually hold the commit, so this node must too, even if it is the first in a
+        restarted WAL."""
         primary, others = self.cluster("quorum", ttl="2s")
         names = ("again.db", "on.db")
         writers = [connect(primary.path(name), timeout=60, check_same_thread=False) for name in names]
@@ -311,7 +313,7 @@ class Members(ElectedCase):
         time.sleep(11)
         self.sluice("forget", gone.name, *url)
         self.assertEqual(members(), {primary.name, other.name})
-        gone.start()  # it was not gone for good: it joins like any other
+        gone.start()  # a removed member can join again
         wait_until(lambda: len(members()) == 3, 60, "it has joined again")
 
 

@@ -1,4 +1,4 @@
-"""GET /v1/events: what happens to the databases, as it happens, and resumable."""
+"""Tests GET /v1/events, the resumable stream of database events."""
 
 import http.client
 import json
@@ -67,7 +67,7 @@ class Events(ClusterCase):
         listener = self.listen(node, {"tenants.db": "0000000000000002"})
         self.assertEqual(listener.next()["data"]["databases"]["tenants.db"]["txID"], position.split("/")[0])
         self.assertEqual([int(event["data"]["txID"], 16) for event in listener.until(position)], list(range(3, last + 1)))
-        # A TXID that this node never had: only where it is now.
+        # For an unknown TXID, the node reports only its current position.
         ahead = self.listen(node, {"tenants.db": str(last + 100)})
         ahead.next()
         self.assertEqual(ahead.next()["type"], "resync")

@@ -1,5 +1,5 @@
-"""Writers that have no commit event: journal_mode MEMORY and OFF, and programs that are not SQLite (cp, dd, truncate, mv, rm).
-What the primary's SQLite reads in the end is what the replica has."""
+"""Tests writers without a commit event: journal_mode MEMORY and OFF, and cp, dd, truncate, mv and rm. The
+replica must converge to the content that SQLite reads on the primary."""
 
 import os
 import shutil
@@ -28,7 +28,7 @@ class ForeignCase(ClusterCase):
         self.primary, self.replica = self.pair()
 
     def database(self, name, n=100, mode="delete"):
-        """A database on the primary, also on the replica; nobody connected."""
+        """Creates a database, closes it and waits until it is replicated."""
         db = connect(self.primary.path(name))
         db.execute(f"PRAGMA journal_mode={mode}")
         fill(db, n)
@@ -36,7 +36,7 @@ class ForeignCase(ClusterCase):
         wait_same_position(self.primary, self.replica, name)
 
     def equal(self, name="a.db", n=None):
-        """The replica comes to what the primary's file is, without anybody asking the primary for a position."""
+        """Waits until the replica matches the primary, without triggering a capture by a position request."""
         def same():
             try:
                 return rows(self.replica.path(name)) == rows(self.primary.path(name))
@@ -149,7 +149,7 @@ class Copies(ForeignCase):
             db.execute("PRAGMA wal_checkpoint(TRUNCATE)")
             db.close()
         except sqlite3.Error:
-            pass  # a file under a WAL that is not its own may be anything
+            pass  # the content is undefined with another database's WAL
         run("cp", outside, self.primary.path("a.db"))
         for suffix in ("-wal", "-shm"):
             if os.path.exists(self.primary.path("a.db") + suffix):
@@ -174,7 +174,7 @@ class Copies(ForeignCase):
             self.primary.kill()
             os.close(target)
             self.primary.start()
-            # What is there is half of one and half of the other: it has a position of its own, the one that was is not claimed.
+            # The file is a mixture of both databases and must get a new position.
             wait_same_position(self.primary, self.replica, "a.db")
             self.primary.verify("a.db")
             self.replica.verify("a.db")

@@ -1,4 +1,4 @@
-"""A full disk, on either node: nothing is lost, the others are told, and it goes on by itself when there is space again."""
+"""Tests a full disk on either node. The node loses no data, reports the condition and resumes by itself."""
 
 import contextlib
 import os
@@ -87,7 +87,7 @@ class FullDisk(ClusterCase):
         self.full_primary("persist")
 
     def try_everything(self, primary, n):
-        """What each step needs room for differs; any may be refused."""
+        """Runs operations with different space requirements. Any of them may fail."""
         db = connect(primary.path("a.db"))
         try:
             for step in (f"INSERT INTO t VALUES ({n}, 'x')", f"PRAGMA page_size={(1024, 2048, 4096)[n % 3]}", "VACUUM", f"DELETE FROM t WHERE id={n}"):
@@ -104,7 +104,8 @@ class FullDisk(ClusterCase):
             pass
 
     def any_rest(self, small):
-        """Whatever is left of the disk of one node: both are the same again when there is space, without a restart."""
+        """Checks that, for any amount of free space, the nodes converge without a restart once space is
+        freed."""
         primary = self.small_node("primary") if small == "primary" else self.node("primary")
         replica = self.small_node("replica", primary) if small == "replica" else self.node("replica", primary)
         replica.wait_ready()
@@ -165,7 +166,7 @@ class FullDisk(ClusterCase):
         self.assertEqual(count(replica.path("a.db")), 200)
 
     def restart_full_replica(self, end):
-        """It serves what it has, says that it waits, and goes on without another restart."""
+        """The replica serves its current data, reports the full disk and resumes without another restart."""
         primary = self.node("primary")
         replica = self.small_node("replica", primary)
         replica.wait_ready()
@@ -174,7 +175,7 @@ class FullDisk(ClusterCase):
         db.execute("PRAGMA journal_mode=wal")
         fill(db, 100)
         wait_same_position(primary, replica, "a.db")
-        reader = connect(replica.path("a.db"))  # pins the WAL: the file lacks what comes
+        reader = connect(replica.path("a.db"))  # pins the WAL, so new commits are not checkpointed
         reader.execute("BEGIN")
         self.assertEqual(reader.execute("SELECT count(*) FROM t").fetchone()[0], 100)
         fill(db, 3000, start=1000)
@@ -185,7 +186,8 @@ class FullDisk(ClusterCase):
         reader.close()
         end(replica)
         self.fill_rest(replica)
-        if os.environ.get("SLUICE_TEST_IO") == "plain":  # its wal-index went with the mount: it says so, ends, and loses nothing
+        # The wal-index is lost with the mount, so the node reports an error and exits.
+        if os.environ.get("SLUICE_TEST_IO") == "plain":
             with self.assertRaisesRegex(TestFailure, "No space left on device"):
                 replica.start()
             os.unlink(filler)

@@ -1,4 +1,4 @@
-"""The halt lock: programs on a replica write one database, with the primary's leave (docs/decisions/0011-halt-lock.md)."""
+"""Tests the halt lock, which lets clients of a replica write to one database (decision 0011)."""
 
 import json
 import os
@@ -16,7 +16,7 @@ from nodes import DIE_WITH_PARENT, SupervisedNode, TestFailure
 from proxy import Proxy
 from role_test import RoleCase
 
-# Commits rows until it is told to end, and says so for each; then prints what it was told at the end.
+# Commits rows until stopped. Prints each commit and the final result.
 WRITER = """
 import sqlite3, sys, time
 path, first, rows, pause = sys.argv[1], int(sys.argv[2]), int(sys.argv[3]), float(sys.argv[4])
@@ -33,7 +33,7 @@ for n in range(first, first + rows):
     time.sleep(pause)
 """
 
-# Is in the middle of a transaction until it gets a signal.
+# Keeps a transaction open until it receives a signal.
 DAWDLER = """
 import os, signal, sqlite3, sys
 signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGUSR1})
@@ -124,9 +124,9 @@ class HaltCase(ClusterCase):
 class Commits(HaltCase):
     def check_commits(self, journal_mode):
         primary, holder, other = self.trio("app.db", journal_mode)
-        reader = connect(f"file:{holder.path('app.db')}?mode=ro", uri=True)  # connected before, and goes on
+        reader = connect(f"file:{holder.path('app.db')}?mode=ro", uri=True)  # stays connected throughout
         self.addCleanup(reader.close)
-        idle = connect(primary.path("app.db"))  # the same on the primary, but it does not look in between
+        idle = connect(primary.path("app.db"))  # stays connected but idle
         self.addCleanup(idle.close)
         for connection in (reader, idle):
             self.assertEqual(connection.execute("SELECT count(*) FROM t").fetchone()[0], 100)
@@ -135,11 +135,11 @@ class Commits(HaltCase):
             halted = Halted(self, holder, "app.db", rows, 30, synchronous=synchronous)
             self.assertEqual(halted.wait(), 0, halted.lines()[-3:])
             rows += 30
-            self.assertEqual(count(primary.path("app.db")), rows)  # what was acknowledged is there
+            self.assertEqual(count(primary.path("app.db")), rows)  # all acknowledged rows
             self.assertEqual(reader.execute("SELECT count(*) FROM t").fetchone()[0], rows)
         self.expect_equal((primary, holder, other), "app.db", rows)
         self.assertEqual(idle.execute("SELECT count(*) FROM t").fetchone()[0], rows)
-        db = connect(primary.path("app.db"))  # and the primary's own go on
+        db = connect(primary.path("app.db"))  # the primary's clients can write again
         fill(db, 50, rows)
         db.close()
         self.expect_equal((primary, holder, other), "app.db", rows + 50)
@@ -230,7 +230,7 @@ class Ends(HaltCase):
         primary, holder, other = self.trio()
         halted = Halted(self, holder, "app.db", 1000, 100000, 0.02)
         halted.wait_rows(10)
-        halted.process.send_signal(signal.SIGSTOP)  # it renews nothing, but its program writes on
+        halted.process.send_signal(signal.SIGSTOP)  # renewals stop, but the child keeps writing
         patient = connect(primary.path("app.db"), timeout=60)
         self.addCleanup(patient.close)
         patient.execute("INSERT INTO t VALUES(5, 'x') ON CONFLICT DO NOTHING")
@@ -265,7 +265,7 @@ class Ends(HaltCase):
         primary, holder, _ = self.trio()
         halted = Halted(self, holder, "app.db", 1000, 100000, 0.01)
         halted.wait_rows(5)
-        halted.kill()  # it gives nothing back
+        halted.kill()  # does not release the halt
         holder.stop()
         with connect(primary.path("app.db"), timeout=3) as db:
             db.execute("INSERT INTO t VALUES(900, 'after')")

@@ -1,4 +1,4 @@
-"""Hot restart: workers of a node with a supervisor are killed under applications that tolerate nothing."""
+"""Tests hot restart by killing supervised workers under clients that tolerate no errors."""
 
 import ctypes
 import json
@@ -151,7 +151,8 @@ class ReplicaCase(HotRestartCase):
 
 class Replica(ReplicaCase):
     def test_deleted_database_remains_readable_while_open(self):
-        """Its file outlives the process, or the next database by that name could get its inode, and with it the kernel's old pages."""
+        """The deleted file must outlive the worker. Otherwise, a new database with the same name could
+        reuse its inode and its cached pages."""
         primary = self.node("primary")
         replica = self.guarded("replica", primary)
         for rows in (300, 20, 700):
@@ -170,7 +171,7 @@ class Replica(ReplicaCase):
                 before = replica.worker()
                 replica.kill_worker()
                 replica.wait_worker(after=before)
-                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)  # what the kernel has cached proves nothing
+                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)  # bypass the page cache
                 self.assertEqual(reader.execute("SELECT count(*), max(text) FROM t").fetchone()[0], rows)
                 self.assertEqual(file.read(16), b"SQLite format 3\0")
             reader.close()
@@ -198,7 +199,7 @@ class Replica(ReplicaCase):
         replica.stop()
 
     def test_new_worker_waits_for_previous_wal_index_process(self):
-        """Plain path: wal-indexes are stored into by a process that may outlive the node that asked for it."""
+        """On the plain path, a separate process writes the wal-indexes and may outlive its worker."""
         primary = self.node("primary")
         replica = self.guarded("replica", primary, ["--io", "plain"])
         db = connect(primary.path("a.db"))
@@ -207,7 +208,7 @@ class Replica(ReplicaCase):
         wait_same_position(primary, replica, "a.db")
         reader = connect(replica.path("a.db"))
         self.assertEqual(reader.execute("SELECT count(*) FROM t").fetchone()[0], 10)
-        held = packet_sockets(replica.worker())  # the process hears of the node's end when the last one is closed
+        held = packet_sockets(replica.worker())  # the process sees EOF only when the last copy is closed
         self.assertIsNotNone(child_of(replica.worker(), "internal-wal-index"))
         before = replica.kill_worker()
         fill(db, 10, start=10)
@@ -222,7 +223,7 @@ class Replica(ReplicaCase):
         replica.stop()
 
     def test_writers_stay_locked_out(self):
-        """replica-writes: wait. The locks that keep SQLite from writing are closed in the gap, too."""
+        """With replica-writes: wait, the write locks remain held between two workers."""
         primary, replica, finish = self.run_with(["--replica-writes", "wait"])
         db = connect(replica.path("wal.db"), timeout=0)
         end = time.monotonic() + 3
@@ -264,7 +265,8 @@ class Replica(ReplicaCase):
 
 
     def test_writers_cannot_commit_when_supervisor_gives_up(self):
-        """The locks end with it, but nobody would hear of what a client that waits for them commits then."""
+        """The locks are released when the supervisor exits. A commit by a waiting client would never be
+        captured."""
         primary = self.node("primary")
         replica = self.guarded("replica", primary, ["--replica-writes", "wait"])
         db = connect(primary.path("a.db"))
@@ -290,7 +292,7 @@ class Replica(ReplicaCase):
         subprocess.run(["mount", "-t", "fusectl", "none", control], check=True)
         self.addCleanup(detach, control)
         writer.start()
-        time.sleep(0.3)  # it waits for the lock, and nothing shows that
+        time.sleep(0.3)  # no observable event shows that the client is waiting for the lock
         replica.process.send_signal(signal.SIGSTOP)
         replica.kill_worker()
         with open(f"{control}/{connection}/abort", "w", encoding="ascii") as abort:
@@ -365,7 +367,8 @@ class Ends(HotRestartCase):
         node.stop()
 
     def test_receive_buffers_are_resident(self):
-        """A process that is killed in a page fault of read(2) fails the request: seldom, so look at what prevents it."""
+        """A kill during a page fault in read(2) fails the request. That is rare, so check the prevention
+        instead."""
         node = self.guarded("primary")
         before = node.worker()
         for _ in range(2):
@@ -384,7 +387,7 @@ class Ends(HotRestartCase):
             os.unlink(node.path(f"file{i}"))
 
     def test_connection_watch_is_restarted(self):
-        """Without it nobody would help a killed node to end one of whose threads waits for its own mount."""
+        """Without the watch, a killed node cannot exit while one of its threads waits for its own mount."""
         nodes = [self.node("alone"), self.guarded("guarded"), ServiceNode(BINARY, self.root, "service")]
         self.addCleanup(nodes[2].close)
         nodes[2].start()
@@ -463,7 +466,7 @@ class Upgrade(HotRestartCase):
         self.assertEqual(os.readlink(f"/proc/{node.worker()}/exe"), self.program)
         fill(db, 10, start=10)
         db.close()
-        # SIGUSR2, and a program that cannot take over: the one before goes on.
+        # If the new binary cannot resume the mount after SIGUSR2, the previous binary continues.
         before = node.worker()
         self.replace_program("/bin/false")
         node.process.send_signal(signal.SIGUSR2)
@@ -529,7 +532,7 @@ class Systemd(HotRestartCase):
         node.stop()
 
     def test_unusable_restart_state_does_not_block_applications(self):
-        """systemd would start one process after the other, for ever."""
+        """Otherwise, systemd would restart the process indefinitely."""
         node = self.service()
         db = connect(node.path("a.db"))
         fill(db, 10)

@@ -1,5 +1,5 @@
-"""Processes that outlive a node that was killed (I9): many kinds at once, nodes that die in the middle of fencing them off, and
-data directories on a file system where that is impossible."""
+"""Tests clients that outlive a killed node (I9): clients in various states, kills during fencing, and file
+systems that do not support fencing."""
 
 import json
 import os
@@ -12,8 +12,8 @@ import time
 from cases import BINARY, ClusterCase, Node, connect, count, fill, integrity, wait_same_position, wait_until
 from nodes import DIE_WITH_PARENT, SupervisedNode
 
-# Commits as fast as it can and says what was acknowledged: one line a transaction, flushed before the next begins. On an error it
-# goes on trying with the same connection.
+# Commits continuously and flushes one line per acknowledged transaction before it begins the next. After an
+# error, it retries on the same connection.
 WRITER = r"""
 import sqlite3, sys, time
 path, first, mode, synchronous = sys.argv[1], int(sys.argv[2]), sys.argv[3], sys.argv[4]
@@ -200,7 +200,8 @@ class Orphans(ClusterCase):
         return disk
 
     def test_refused_databases_stay_refused_after_hot_restart(self):
-        """A worker that takes the mount over cannot tell orphans from clients: it does what the one before it found out."""
+        """A new worker cannot distinguish orphans from clients, so it keeps the decisions of the previous
+        worker."""
         disk = self.disk_without_fences()
         node = SupervisedNode(BINARY, disk, "primary")
         self.addCleanup(node.close)

@@ -1,4 +1,4 @@
-"""The plain I/O path's own parts: the process that stores into a replica's wal-indexes, and its end."""
+"""Tests the process that writes a replica's wal-indexes on the plain I/O path."""
 
 import glob
 import os
@@ -12,7 +12,7 @@ PLAIN = ("--io", "plain")
 
 
 def helpers_of(node):
-    """Process ids of the node's index helpers."""
+    """Returns the pids of the node's wal-index processes."""
     found = []
     for path in glob.glob("/proc/[0-9]*/cmdline"):
         try:
@@ -75,7 +75,8 @@ class PlainPath(ClusterCase):
         primary.stop()
 
     def test_unchanged_databases_become_idle(self):
-        """More of them than are kept open: for those that sleep the kernel has no wal-index, until a reader makes one."""
+        """Uses more databases than the replica keeps open. An idle one has no wal-index until a reader
+        creates it."""
         count, read = 300, range(0, 300, 25)
         primary = self.node("primary", extra=PLAIN, start=False)
         template = self.database_file("template.db", rows=10, journal_mode="wal")

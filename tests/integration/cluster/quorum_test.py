@@ -1,4 +1,4 @@
-"""Commits that succeed only when another node holds them, too (--sync)."""
+"""Tests quorum commits (--sync), which succeed only after another node has stored them."""
 
 import os
 import shutil
@@ -13,7 +13,7 @@ TABLE = "CREATE TABLE IF NOT EXISTS t(n INTEGER PRIMARY KEY, pad)"
 
 
 class Writer(threading.Thread):
-    """Commits numbers one by one, and remembers what SQLite said of each."""
+    """Commits one number per transaction and records each result."""
 
     def __init__(self, path, journal, synchronous):
         super().__init__(name=f"{journal}-{synchronous}")

@@ -1,4 +1,4 @@
-"""Two nodes replicate what ordinary SQLite clients do."""
+"""Tests replication between two nodes with ordinary SQLite clients."""
 
 import os
 import sqlite3
@@ -175,7 +175,7 @@ class ReplicaWrites(ClusterCase):
         self.assertEqual(writer.execute("SELECT count(*) FROM t").fetchone()[0], 11)
 
     def test_waiting_writer_cannot_commit_during_shutdown(self):
-        """Nobody would ever hear of what it commits."""
+        """Such a commit would never be captured."""
         self.stop_under_a_writer(lambda db: self.assertEqual(db.execute("SELECT count(*) FROM t").fetchone()[0], 10))
 
     def test_new_writer_cannot_begin_during_shutdown(self):

@@ -1,4 +1,5 @@
-"""A replica that fell off the log is sent what differs; damaged pages are found and repaired."""
+"""Tests the resynchronization of a replica that is behind the retained log, and the repair of damaged
+pages."""
 
 import json
 import os
@@ -41,7 +42,7 @@ class Resync(ClusterCase):
         db.execute("PRAGMA journal_mode=wal")
         fill(db, 60000)
         txid = wait_same_position(primary, replica, "a.db").split("/")[0]
-        replica.stop()  # what was in its WAL is in the file then
+        replica.stop()  # a clean stop checkpoints the WAL
         size = os.path.getsize(os.path.join(replica.data, "fs", "a.db"))
         self.assertGreater(size, 5 << 20)
         db.execute("UPDATE t SET text = 'changed' WHERE id % 6000 = 7")

@@ -1,9 +1,10 @@
-// A node whose role is changed by words on standard input, as an election would: "lead EPOCH", "follow
-// HOSTNAME URL EPOCH", "follow" (nobody), "stop MILLISECONDS" (stop_writes), "quit". Each is answered by a
-// line: "ok MILLISECONDS" or "error …".
+// A node whose role is controlled through standard input instead of an election.
 //
-// role_node MOUNTPOINT DATA LISTEN IO reject|wait [PRIMARY-URL]. What a node starts of itself is run by the
-// real program: SLUICE_BINARY.
+//   role_node MOUNTPOINT DATA LISTEN IO reject|wait [PRIMARY-URL]
+//
+// The commands are "lead EPOCH", "follow HOSTNAME URL EPOCH", "follow" (no primary), "stop MILLISECONDS"
+// (stop_writes) and "quit". The reply is "ok MILLISECONDS" or "error ...". The node's child processes run the
+// program named by SLUICE_BINARY.
 #include <unistd.h>
 
 #include <chrono>

@@ -1,4 +1,4 @@
-"""A node becomes the primary, or a replica, under applications that stay connected."""
+"""Tests role changes while clients stay connected."""
 
 import os
 import sqlite3
@@ -38,7 +38,7 @@ class RoleNode(Node):
         wait_until(serving, seconds, lambda: f"{self.name} serves\n{self.log_tail()}")
 
     def tell(self, line):
-        """Milliseconds that it took; TestFailure if it could not be done."""
+        """Sends a command and returns its duration in milliseconds. Raises TestFailure if it fails."""
         self.process.stdin.write(line + "\n")
         self.process.stdin.flush()
         answer = self.process.stdout.readline().split()
@@ -65,7 +65,7 @@ class Client:
         case.addCleanup(self.end)
 
     def done(self):
-        """What was acknowledged; an error that the application saw is a failure."""
+        """Returns the number of acknowledged commits. Fails the test if the client reported an error."""
         if not os.path.exists(self.ledger):
             return 0
         with open(self.ledger, encoding="utf-8") as file:
@@ -112,7 +112,7 @@ class RoleCase(ClusterCase):
                            f"{one.log_tail()}\n{two.log_tail()}")
 
     def hand_over(self, old, new, epoch):
-        """As an election does it when both are there."""
+        """Performs a handoff between two running nodes, as an election would."""
         took = [old.tell("stop 5000")]
         for database in self.DATABASES:
             self.wait_same(old, new, database)
@@ -150,7 +150,7 @@ class Roles(RoleCase):
         one, two = self.role_pair()
         reader = connect(one.path("wal.db"))
         self.addCleanup(reader.close)
-        reader.execute("SELECT count(*) FROM t").fetchone()  # who is connected reads on
+        reader.execute("SELECT count(*) FROM t").fetchone()  # connected clients can still read
         filler = fill_disk(data)
 
         def step_down():  # as an election does it
@@ -231,7 +231,8 @@ class Roles(RoleCase):
             self.assertEqual(integrity(one.path(database)), "ok")
 
     def test_transaction_open_at_node_exit_is_rolled_back(self):
-        """The database file has pages of it, and its journal. They are rolled back; nothing is put aside."""
+        """The database file has uncommitted pages and a journal. The node rolls back and quarantines
+        nothing."""
         one, two = self.role_pair()
         writer = Client(self, "write", one, "delete.db", "before")
         writer.wait_more()
@@ -271,7 +272,7 @@ class Roles(RoleCase):
         self.assertEqual(reader.execute("SELECT count(*) FROM t").fetchone()[0], seen)
         on_two.end()
         self.wait_same(one, two, "wal.db")
-        # The database file lacks what the reader holds back, and the WAL that has it is not the one of a primary any more.
+        # The reader prevents a full checkpoint, so the former primary's WAL is retained.
         self.assertTrue(os.path.exists(os.path.join(one.data, "state", "retained-wal-wal.db")))
         one.kill()
         one.detach_dead()
@@ -285,7 +286,7 @@ class Roles(RoleCase):
             self.assertNotIn("a snapshot is needed", log.read())
 
     def test_promotion_fails_without_space_to_checkpoint_the_wal(self):
-        """It stays a replica, and can lead when there is."""
+        """The node stays a replica and can be promoted once space is freed."""
         one = self.role_node("one")
         db = connect(one.path("a.db"))
         self.addCleanup(db.close)
@@ -300,7 +301,7 @@ class Roles(RoleCase):
         reader = connect(two.path("a.db"))
         reader.execute("BEGIN")
         reader.execute("SELECT count(*) FROM t").fetchone()
-        fill(db, 50_000, start=10)  # stays in the replica's WAL as long as somebody reads what was before
+        fill(db, 50_000, start=10)  # the open read transaction keeps these rows in the replica's WAL
         self.wait_same(one, two, "a.db")
         filler = fill_disk(two.data, leave=2 << 20)
         reader.execute("COMMIT")
@@ -313,7 +314,7 @@ class Roles(RoleCase):
         reader.close()
 
     def test_role_change_keeps_commits_of_killed_application(self):
-        """A WAL that nobody has folded into its database; both roles, twice."""
+        """The killed client leaves a WAL that is not checkpointed. Each node takes both roles twice."""
         one, two = self.role_pair()
         done = {database: [] for database in self.DATABASES}
         old, new = one, two

@@ -1,4 +1,4 @@
-"""Nodes of a user without rights: mounted by fusermount3, on the plain path."""
+"""Tests unprivileged nodes, which mount with fusermount3 and use the plain path."""
 
 import os
 import shutil
@@ -31,7 +31,7 @@ class Rootless(ClusterCase):
         os.chmod(self.root, 0o755)
         if os.stat("/dev/fuse").st_mode & EVERYBODY != EVERYBODY:
             self.open_device()
-        # Where the executable is, others need not be allowed to look.
+        # Other users may lack access to the build directory.
         self.binary = shutil.copy(BINARY, os.path.join(self.root, "sluice"))
         os.chmod(self.binary, 0o755)
 

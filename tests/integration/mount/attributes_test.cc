@@ -1,5 +1,4 @@
-// What the kernel may keep of attributes is never wrong: sizes of passthrough files, which change without a
-// request.
+// Tests that cached attributes stay correct for passthrough files, whose size changes without a FUSE request.
 #include <fcntl.h>
 #include <sys/stat.h>
 #include <sys/wait.h>
@@ -22,7 +21,7 @@ off_t size_by_descriptor(int fd) {
   return ::fstat(fd, &st) == 0 ? st.st_size : -1;
 }
 
-// The kernel answers for a -wal that nobody writes to, and asks again once somebody did.
+// The kernel caches the attributes of an unchanged -wal and requests them again after a write.
 TEST_F(AttributesTest, SideFileAttributesAreCachedUntilTheFileChanges) {
   observer_.leave_side_files_alone();
   write_text(at("a.db"), "");

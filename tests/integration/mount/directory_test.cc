@@ -1,4 +1,4 @@
-// The mount as a directory tree: what every other file system does, it does.
+// Tests ordinary file and directory operations on the mount.
 #include <dirent.h>
 #include <fcntl.h>
 #include <grp.h>
@@ -120,7 +120,7 @@ TEST_F(DirectoryTest, RenameMovesAndReplaces) {
   ASSERT_EQ(::rename(at("a").c_str(), at("b").c_str()), 0);
   EXPECT_EQ(read_text(at("b")), "a");
   EXPECT_FALSE(fs::exists(at("a")));
-  // What was replaced goes on for those who have it open.
+  // The replaced file remains usable through open descriptors.
   char c = 0;
   EXPECT_EQ(::pread(old_b.get(), &c, 1, 0), 1);
   EXPECT_EQ(c, 'b');

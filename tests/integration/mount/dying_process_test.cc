@@ -1,5 +1,5 @@
-// Processes that cannot end because one of their threads waits for the mount that they serve. The mount here
-// is a bare connection, which nobody serves but as the test says.
+// Tests processes that cannot exit because one of their threads waits for the mount that they serve. The
+// mount is a bare FUSE connection whose requests the test answers.
 #include <fcntl.h>
 #include <gtest/gtest.h>
 #include <linux/fuse.h>
@@ -140,8 +140,7 @@ TEST_P(DyingProcess, ExitsWhenItsRequestIsAnswered) {
   expect_end();
 }
 
-// One of its threads drops cached pages, and a client's READ, which nobody answers any more, has one of them
-// locked.
+// One thread invalidates cached pages while a client's unanswered READ keeps one of the pages locked.
 class DyingProcessThatWaitsForAPage : public DyingProcess {
  protected:
   template <class Body>
@@ -232,7 +231,7 @@ TEST_P(DyingProcessThatWaitsForAPage, ExitsWhenTheClientRetries) {
   while (::poll(&ended, 1, 10) == 0 && steady_clock::now() < deadline);
   expect_end();
   int status = 0;
-  do answer_waiting(device_.get(), client, buffer_, true);  // what it has sent since, nobody serves
+  do answer_waiting(device_.get(), client, buffer_, true);  // no process serves its later requests
   while (::waitpid(client, &status, WNOHANG) == 0 && steady_clock::now() < deadline && ::usleep(10'000) == 0);
   ASSERT_TRUE(WIFEXITED(status));
   EXPECT_TRUE(WEXITSTATUS(status) == EINTR || WEXITSTATUS(status) == EIO) << WEXITSTATUS(status);

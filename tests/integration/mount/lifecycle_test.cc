@@ -1,4 +1,4 @@
-// Starting and stopping, changes beside the mount, locks from both sides, virtual files.
+// Tests mounting and unmounting, changes in the backing directory, locks and virtual files.
 #include <fcntl.h>
 #include <gmock/gmock.h>
 #include <poll.h>
@@ -106,12 +106,11 @@ TEST_F(LifecycleTest, SelectsRequestedOrAvailableIoPath) {
   o.io = IoPath::automatic;
   auto mount = Mount::start(o, observer_, virtual_files_, *pool_);
   ASSERT_TRUE(mount) << mount.error().message;
-  EXPECT_EQ((*mount)->io_path(), IoPath::native);  // these tests run where it is to be had
+  EXPECT_EQ((*mount)->io_path(), IoPath::native);  // the tests require passthrough support
   EXPECT_TRUE((*mount)->stop(1000));
 }
 
-// What replicas and capture on the plain path rest on: reading through the mount agrees with a client's
-// mapping.
+// On the plain path, replicas and capture require that reads through the mount agree with a client's mapping.
 TEST_F(LifecycleTest, OwnReadsAgreeWithMappingsOfClients) {
   sqlite("app.db", "PRAGMA journal_mode=WAL; CREATE TABLE t(x);");
   int to[2] = {};
@@ -197,7 +196,7 @@ TEST_F(LifecycleTest, ExternalUnmountEndsTheSession) {
   mount_->on_session_end([&] { ++ended; });
   ASSERT_EQ(::umount2(mountpoint_.c_str(), 0), 0);
   EXPECT_TRUE(wait_for([&] { return ended == 1; }));
-  // Our own way does not lead into the directory below.
+  // The node's own access must not reach the directory under the mount point.
   EXPECT_FALSE(mount_->access().open("unlogged", O_CREAT | O_RDWR, 0644));
   EXPECT_FALSE(std::filesystem::exists(at("unlogged")));
   EXPECT_TRUE(mount_->stop(1000));
@@ -251,7 +250,7 @@ TEST_F(LifecycleTest, FilesInstalledInBackingDirectoryAppear) {
   struct stat after {};
   ASSERT_EQ(::stat(at("f").c_str(), &after), 0);
   EXPECT_NE(after.st_ino, before.st_ino);
-  // Who had the old one keeps it.
+  // An open descriptor still refers to the old file.
   char buffer[4] = {};
   EXPECT_EQ(::pread(old_file.get(), buffer, 3, 0), 3);
   EXPECT_STREQ(buffer, "old");
@@ -272,7 +271,7 @@ TEST_F(LifecycleTest, FilesInstalledInBackingDirectoryAppear) {
 
 TEST_F(LifecycleTest, ReplacedWithoutInvalidationIsNoticedAtOpen) {
   write_text(at("f"), "old");
-  // While somebody has the old file open, opens by the old name share it.
+  // While the old file is open, new opens of that name share it.
   ASSERT_TRUE(wait_for(
       [&] { return observer_.saw([](const SeenOp& op) { return op.released && op.path == "f"; }); }));
   write_text(backing("tmp"), "new");

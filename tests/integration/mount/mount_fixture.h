@@ -1,6 +1,5 @@
-// A real mount in a temporary directory, with an observer that records (and can refuse or park) every
-// operation, and helpers to run programs and child processes on it. Needs root and /dev/fuse; without them
-// the tests fail.
+// A real mount in a temporary directory, with an observer that records, refuses or parks operations. The
+// tests fail without root and /dev/fuse.
 #pragma once
 
 #include <gtest/gtest.h>
@@ -33,7 +32,7 @@ struct SeenOp {
   std::string text() const;
 };
 
-/// Lets everything through and remembers it. Thread-safe.
+/// Records every operation and allows it by default. Thread-safe.
 class RecordingObserver : public Observer {
  public:
   bool can_run_inline(const Op& op) override;
@@ -46,7 +45,7 @@ class RecordingObserver : public Observer {
   /// As on a primary: the kernel may keep the attributes of -wal and -shm.
   void leave_side_files_alone() { changes_side_files_ = false; }
   void park_everything() { park_ = true; }
-  /// Answers an errno (not 0) instead of performing.
+  /// If `rule` returns a nonzero errno, the operation fails with it.
   void refuse(std::function<int(const Op&)> rule);
 
   std::vector<SeenOp> take();

@@ -1,5 +1,5 @@
-// What the observer is told: exactly the operations that can move a database's content, with the right kinds
-// and names.
+// Tests that the observer sees exactly the operations that can change a database, with correct kinds and
+// names.
 #include <fcntl.h>
 #include <gmock/gmock.h>
 #include <sys/stat.h>
@@ -224,11 +224,11 @@ TEST_F(ObserverTest, RefusalsReachTheClient) {
   EXPECT_EQ(::unlink(at("app.db").c_str()), -1);
   EXPECT_EQ(errno, EACCES);
   EXPECT_EQ(read_text(backing("app.db")), before);
-  // The node's own way is open.
+  // The node's own access is still allowed.
   EXPECT_TRUE(mount_->access().open("app.db", O_RDWR, 0));
 }
 
-// Linux 7 keeps in its cache what a WRITE that failed wanted to be there.
+// Linux 7 keeps the data of a failed WRITE in the page cache.
 TEST_F(ObserverTest, DataOfRefusedWriteIsNotReadable) {
   sqlite("app.db", "CREATE TABLE t(x); INSERT INTO t VALUES(zeroblob(20000));");
   write_text(backing("app.db-journal"), std::string(8192, 'j'));
@@ -315,7 +315,7 @@ TEST_F(ObserverTest, ReplacementObserverIsNotifiedOfOpenFiles) {
   sqlite("app.db", "INSERT INTO t VALUES(1);");
   EXPECT_THAT(next.take_changes(), Contains("write database app.db 20000+1"));
   EXPECT_THAT(observer_.take(), IsEmpty());
-  // And back: only what the first one was not told of.
+  // After switching back, the first observer is notified only of the files that it has not seen.
   const UniqueFd since(::open(at("app.db").c_str(), O_RDONLY | O_CLOEXEC));
   mount_->exchange_observer(observer_);
   EXPECT_EQ(observer_.take().size(), 3u);

@@ -1,4 +1,4 @@
-// Real SQLite on a real mount: every journal mode, several processes, and what it costs in requests.
+// Tests real SQLite on a real mount: all journal modes, multiple processes and the number of FUSE requests.
 #include <fcntl.h>
 #include <sqlite3.h>
 #include <sys/socket.h>
@@ -41,9 +41,8 @@ class Connection {
   sqlite3* db_ = nullptr;
 };
 
-/// A connection in a process of its own. This one must not map a -shm of the mount that it serves: unmapping
-/// it can wait, with the lock on all the process's memory, for a WRITE that another thread of it serves,
-/// which may need that lock (plain path).
+/// A connection in a child process. The test process must not map a -shm file of its own mount. On the plain
+/// path, munmap can hold the address space lock while it waits for a WRITE whose handler needs that lock.
 class Client {
  public:
   explicit Client(const std::string& path) {

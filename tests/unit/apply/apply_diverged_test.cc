@@ -1,5 +1,5 @@
-// A replica whose history is not the primary's: what only it has is kept before it is replaced (I8), and
-// nothing of an epoch before the one that it has promised becomes content (I4).
+// Tests a replica that has diverged from the primary. It saves its own commits before replacing them (I8) and
+// rejects data from epochs older than its promise (I4).
 #include <gtest/gtest.h>
 
 #include <filesystem>
@@ -15,19 +15,19 @@ namespace {
 constexpr Epoch kPrimaryEpoch{5};
 const NodeId kPrimary{77};
 
-/// The same wherever it is done.
+/// A deterministic transaction.
 void step(Connection& sql, int number) {
   const std::string n = std::to_string(number);
   sql.exec("BEGIN; UPDATE account SET v = v + " + n + " WHERE id % 50 = " + n +
            " % 50; UPDATE meta SET n = " + n + "; COMMIT");
 }
 
-/// Two nodes that had the same until one of them was cut off.
+/// Two nodes with a common history up to a network partition.
 class ApplyDiverged : public testing::Test {
  protected:
   static ReplicaOptions options() {
     ReplicaOptions options;
-    options.idle_checkpoint_ms = 60'000;  // nothing happens by itself
+    options.idle_checkpoint_ms = 60'000;  // no background checkpoints
     return options;
   }
 
@@ -99,7 +99,8 @@ TEST_F(ApplyDiverged, SavesDivergedChangeSetsAndInstallsPrimaryContent) {
   EXPECT_EQ(kept[0].primary_epoch, kPrimaryEpoch);
   EXPECT_EQ(kept[0].primary, kPrimary);
   ASSERT_EQ(kept[0].files.size(), 3u);
-  // Each can be read by itself, and they lead from the position in common to the one that was here.
+  // Each file decodes on its own. Together they lead from the common ancestor to the replica's former
+  // position.
   Checksum before = ancestor.checksum;
   for (const std::string& file : kept[0].files) {
     const Bytes image = file_content(lost("app.db/" + file));
@@ -198,7 +199,7 @@ TEST_F(ApplyDiverged, RejectsOlderEpochAfterPromise) {
   EXPECT_EQ(node.snapshot("app.db", ours).error().code, Errc::stale_epoch);
   EXPECT_EQ(node.replica().discard("app.db", of_the_past).error().code, Errc::stale_epoch);
   EXPECT_EQ(database->logged(), before);
-  // An old change set that comes from the new primary is another matter.
+  // The replica accepts an old change set if the new primary sends it.
   of_the_past.primary_epoch = Epoch(4);
   database->follow(of_the_past);
   EXPECT_TRUE(apply_to(*database, change).has_value());

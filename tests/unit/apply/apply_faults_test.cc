@@ -1,5 +1,5 @@
-// A disk that fails under the live files, which apply reaches without a FileSystem: some system calls are
-// replaced.
+// Tests disk errors on a replica's live files. Their I/O bypasses FileSystem, so the test replaces system
+// calls.
 #include <fcntl.h>
 #include <gtest/gtest.h>
 #include <sys/syscall.h>
@@ -19,7 +19,7 @@ enum class Gate { open, wait, fail };
 std::atomic<Gate> database_sync{Gate::open};  ///< fdatasync of a database file of a data directory
 std::atomic<int> syncs_waiting{0};
 std::atomic<int> wal_unlinks_to_fail{0};
-std::atomic<bool> disk_full{false};  ///< for what fallocate() is asked for
+std::atomic<bool> disk_full{false};  ///< makes fallocate() fail
 
 bool is_database_file(int fd) {
   std::array<char, 512> path{};

@@ -1,5 +1,5 @@
-// A replica's database while clients write it (storage/halt/forwarding_database.h). The test is the primary,
-// and brings its answers in every order.
+// Tests write forwarding on a replica (storage/halt/forwarding_database.h). The test acts as the primary and
+// delivers its responses in every order.
 #include <fcntl.h>
 #include <gtest/gtest.h>
 #include <unistd.h>
@@ -34,7 +34,7 @@ class ApplyForwarding : public testing::Test {
     const auto forwarding = forwarding_->begin_forwarding(source_.pos(), Epoch(1));
     ASSERT_TRUE(forwarding.has_value()) << forwarding.error().to_string();
   }
-  /// The client's commit is sent, and this is what comes of it.
+  /// Handles the client's forwarded commit with the configured outcome.
   bool answer(std::uint64_t offset, ByteView data) {
     const auto made = forwarding_->make_commit(offset, data, system_clock().now() + std::chrono::seconds(5));
     if (made.has_error()) return false;
@@ -60,7 +60,7 @@ class ApplyForwarding : public testing::Test {
   std::shared_ptr<ReplicaDatabase> database_;
   ForwardingDatabase* forwarding_ = nullptr;
   CommitOutcome outcome_ = CommitOutcome::accepted;
-  bool dies_ = false;  ///< the client, between the primary's answer and its own publishing
+  bool dies_ = false;  ///< the client dies after the primary's response and before publishing
   int commits_ = 0;
   ChangeSet last_;
   GatedWal gate_{[this](std::uint64_t offset, ByteView data) { return answer(offset, data); }};

@@ -1,5 +1,5 @@
-// A primary's database while another node writes it (storage/halt/halted_database.h). The test is the other
-// node, and captures.
+// Tests a halted database on the primary (storage/halt/halted_database.h). The test acts as both the halt
+// holder and capture.
 #include <gtest/gtest.h>
 #include <sqlite3.h>
 
@@ -65,7 +65,7 @@ class ApplyHalted : public testing::Test {
     ASSERT_TRUE(taken.has_value()) << taken.error().to_string();
     halted_ = std::move(*taken);
   }
-  /// The error's code; nullopt: it counts.
+  /// Returns the error code, or nullopt if the commit is accepted.
   std::optional<Errc> commit(const ChangeSet& change) {
     const std::string image = dir_.path() + "/image";
     EXPECT_TRUE(write_file_atomically(real_file_system(), image, change.image).has_value());
@@ -105,7 +105,7 @@ TEST_F(ApplyHalted, CommitsChangeSetsOnceAndLocksOthersOut) {
   Connection(path()).exec("DELETE FROM journal");
 }
 
-// The other node has given the first one up after a while, and its client has gone on from what it sees.
+// The holder timed out on the first commit, and its client continued from the older state.
 TEST_F(ApplyHalted, RejectsNextCommitWhilePreviousIsUncaptured) {
   halt();
   transfer(source_.sql(), 1);

@@ -1,5 +1,5 @@
-// A replica's process is killed while clients are connected, and the next one takes over its descriptors: it
-// waits for no client, and no client may see anything but states that were once committed.
+// Tests the hot restart of a replica with connected clients. The new process inherits the descriptors without
+// waiting for clients, and clients see only committed states.
 #include <fcntl.h>
 #include <gtest/gtest.h>
 #include <unistd.h>
@@ -19,7 +19,7 @@
 namespace sluice::storage::apply_test {
 namespace {
 
-/// What a supervisor does.
+/// Stores descriptors, as the supervisor does.
 class KeptDescriptors final : public DescriptorStore {
  public:
   bool has(const std::string& name) const override { return !dead && left_.contains(name); }
@@ -35,12 +35,12 @@ class KeptDescriptors final : public DescriptorStore {
     kept_[name] = UniqueFd(::fcntl(fd, F_DUPFD_CLOEXEC, 0));
     return {};
   }
-  /// It died before it had handed them over.
+  /// Simulates a process that died before it stored its descriptors.
   void lose() { kept_.clear(); }
   void drop(const std::string& name) override {
     if (!dead) kept_.erase(name);
   }
-  /// What this one's process has left is for `next`.
+  /// Passes the stored descriptors to `next`.
   void leave_to(KeptDescriptors& next) {
     dead = true;
     next.left_ = std::move(kept_);
@@ -121,8 +121,7 @@ class ApplyHotRestart : public testing::Test {
   std::string path() const { return data_ + "/fs/app.db"; }
   std::string install() const { return data_ + "/install"; }
 
-  /// The content becomes another one, a smaller one, and the killed process had begun to install it as a
-  /// snapshot.
+  /// Shrinks the source and simulates a process that was killed while it installed the result as a snapshot.
   void mark_next(bool logged) {
     before_ = source.content();
     source.sql().exec("DROP TABLE big; VACUUM");
@@ -159,7 +158,7 @@ class ApplyHotRestart : public testing::Test {
     EXPECT_EQ(database()->applied(), source.pos());
     EXPECT_EQ(difference(path(), source.content()), "");
   }
-  /// It goes on from there, and another process does.
+  /// Checks that replication continues, also after another restart.
   void expect_good() {
     expect_current();
     transfer(source.sql(), 2);
@@ -188,7 +187,7 @@ TEST_F(ApplyHotRestart, ResumesApplying) {
   expect_good();
 }
 
-// A new database was in place, and the kernel not told yet: clients had looked for it before.
+// Clients looked up the database before it existed, and the process died before invalidating that lookup.
 TEST_F(ApplyHotRestart, InvalidatesNegativeDirectoryEntries) {
   for (const char* missing : {"tenants", "tenants/1.db"}) {
     const auto made = processes_.back()->replica->database("tenants/1.db");
@@ -241,8 +240,7 @@ TEST_F(ApplyHotRestart, CheckpointsInstalledSnapshot) {
   EXPECT_EQ(file_content(path()), source.content());
 }
 
-// The log is at the snapshot, the files are not, and cannot get there: clients go on in the state that they
-// see.
+// The log has reached the snapshot, but the files cannot. Clients keep reading the previous state.
 TEST_F(ApplyHotRestart, KeepsPreviousStateWhenSnapshotCannotComplete) {
   mark_next(true);
   for (const auto& entry : std::filesystem::directory_iterator(install())) {
@@ -282,7 +280,7 @@ TEST_F(ApplyHotRestart, PartialReplacementBlocksReaders) {
   expect_healed_by_snapshot();
 }
 
-// To the next process the file looks whole: the kernel has what the disk did not take.
+// The file looks intact to the next process because the page cache holds the data that the disk rejected.
 TEST_F(ApplyHotRestart, FailedSyncIsRemembered) {
   const std::string note = data_ + "/state/sync-failed-app.db";
   std::ofstream(note).close();

@@ -1,5 +1,5 @@
-// Databases that nobody changes are closed. Nobody may notice: not readers that stay or come, not who reads
-// pages for an export, not a change set, a snapshot, a crash.
+// Tests that closing idle databases does not affect readers, exports, change sets, snapshots or crash
+// recovery.
 #include <gtest/gtest.h>
 
 #include <filesystem>
@@ -49,7 +49,7 @@ class ApplySleep : public testing::Test {
       ASSERT_TRUE(applied.has_value()) << applied.error().to_string();
     }
   }
-  /// The -shm of a database that sleeps has nothing in it.
+  /// An idle database has an empty -shm file.
   bool sleeps(std::size_t i) const { return std::filesystem::file_size(node_path(i) + "-shm") == 0; }
   std::string node_path(std::size_t i) const { return dir_.path() + "/data/fs/" + name(i); }
   std::size_t sleeping() const {
@@ -153,8 +153,7 @@ TEST_F(ApplySleep, RestartLeavesDatabasesIdleAndIntact) {
   expect_whole();
 }
 
-// With frames in the WAL, all of which are in the database file: what a killed node leaves of an idle
-// database.
+// A killed node can leave an idle database with WAL frames that are all backfilled.
 TEST_F(ApplySleep, FullyBackfilledWalIsReset) {
   copy_all();
   for (int round = 1; round <= 3; ++round) change(kDatabases - 1, round);

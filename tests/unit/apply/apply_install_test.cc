@@ -1,4 +1,4 @@
-// Databases that come, go, change their page size, or are replaced by a snapshot.
+// Tests database creation, deletion, page size changes and snapshot installation on a replica.
 #include <gtest/gtest.h>
 #include <sys/stat.h>
 

@@ -1,4 +1,4 @@
-// The parts on their own: wal-index lookups, image files, the idle timer.
+// Tests replica components in isolation: wal-index lookups, image files and the idle timer.
 #include <fcntl.h>
 #include <gtest/gtest.h>
 #include <sys/wait.h>
@@ -20,7 +20,7 @@
 namespace sluice::storage::apply_test {
 namespace {
 
-/// Has not got round to closing anything yet.
+/// A descriptor store that has not yet closed any descriptor.
 class SlowDescriptorStore final : public DescriptorStore {
  public:
   bool has(const std::string&) const override { return false; }
@@ -92,7 +92,7 @@ TEST(WalIndexMap, FindsTheLastFrameOfEveryPageUpToMxFrame) {
   for (std::uint32_t f = 1; f <= kFrames; ++f) ASSERT_EQ(index.page_of(f), pages[f - 1]);
 }
 
-// The helper process, and a second look at the file through a mapping of our own.
+// Runs the wal-index process and verifies its writes through a separate mapping.
 class WalIndexProcessTest : public ::testing::Test {
  protected:
   void SetUp() override {

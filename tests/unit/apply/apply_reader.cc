@@ -1,11 +1,11 @@
-// Reads an accounts database until its standard input ends, and checks what every reader may rely on: a
-// transaction sees one state, states never go backwards, no error but BUSY on opening.
+// Reads an accounts database until stdin is closed. Checks that each transaction sees one state, that states
+// never go backwards, and that the only error is BUSY on opening.
 //
 //   apply_reader MODE PATH      MODE: point | reopen | long | readonly | mmap | hold
 //
-// Prints "ready" after the first read, then "reads N states M" and exits with 0; or says what was wrong and
-// exits with 1. hold: one transaction, open until a line comes on the standard input; then prints the n of
-// the state after it.
+// Prints "ready" after the first read and "reads N states M" at the end. On a violation, prints it and exits
+// with status 1. In hold mode, keeps one transaction open until a line arrives on stdin, then prints the
+// current value of n.
 #include <poll.h>
 #include <sqlite3.h>
 #include <unistd.h>

@@ -1,4 +1,4 @@
-// Readers in other processes while change sets are applied, the WAL starts over and snapshots are installed.
+// Tests readers in other processes during change sets, WAL restarts and snapshot installations.
 #include <gtest/gtest.h>
 
 #include <chrono>

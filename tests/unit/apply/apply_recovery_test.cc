@@ -1,5 +1,4 @@
-// Whatever happens, the database file and the log lead back to the log's position, or a snapshot is asked
-// for.
+// Tests replica recovery, which must either restore the log's position or request a snapshot.
 #include <gtest/gtest.h>
 
 #include <filesystem>
@@ -225,7 +224,7 @@ TEST_F(ApplyRecovery, MarkedSnapshotIsInstalledAgain) {
   ASSERT_TRUE(node.apply("app.db", source.next()).has_value());
 }
 
-// Killed between the removal of a database file and that of the marker of a snapshot on its way into it.
+// The process is killed after it removes the database file and before it removes the snapshot marker.
 TEST_F(ApplyRecovery, IgnoresSnapshotMarkerOfDeletedDatabase) {
   const std::string install = node.data_dir() + "/install";
   const std::string left = dir.path() + "/left";
@@ -256,7 +255,7 @@ TEST_F(ApplyRecovery, IgnoresSnapshotMarkerOfDeletedDatabase) {
 }
 
 TEST_F(ApplyRecovery, DamagedMarkerMakesTheDatabaseUnusable) {
-  // The database file may be half-way to a snapshot that nobody knows any more.
+  // The database file may contain part of a snapshot that can no longer be identified.
   node.close();
   const std::string install = node.data_dir() + "/install";
   std::filesystem::create_directories(install);
@@ -349,7 +348,7 @@ class ApplyUnlogged : public ApplyRecovery {
       node.close();
       client.exec(checkpointed ? "PRAGMA wal_autocheckpoint=1" : "PRAGMA wal_autocheckpoint=0");
       client.exec("INSERT INTO account VALUES(100000, 0)");
-      // The client does not close its files in order.
+      // The client does not close its files cleanly.
       std::filesystem::copy(node.data_dir(), left, std::filesystem::copy_options::recursive);
     }
     StoreOptions options;
@@ -380,7 +379,7 @@ TEST_F(ApplyUnlogged, WalCommitIsSavedButNotServed) {
 TEST_F(ApplyUnlogged, FileWithUnloggedPagesIsNotServed) {
   commit_alone(true);
   EXPECT_FALSE(exists(store->backing_path("app.db"))) << "a snapshot is needed";
-  // The process died before it forgot them: the next start must not ask for the file.
+  // The process died before it removed the marker. The next start must not require the file.
   ASSERT_TRUE(note_unlogged_commits(*store, "app.db").has_value());
   const auto again = keep_unlogged_commits(*store);
   EXPECT_TRUE(again.has_value()) << again.error().to_string();

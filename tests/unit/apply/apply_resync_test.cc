@@ -1,5 +1,4 @@
-// A replica that is sent what differs (decision 0005): what it offers, what becomes of it, and what every
-// crash on the way leaves.
+// Tests resynchronization on a replica (decision 0005): checksum summaries, installation and crash recovery.
 #include <gtest/gtest.h>
 
 #include <filesystem>
@@ -17,7 +16,7 @@ class ApplyResync : public testing::Test {
  protected:
   static ReplicaOptions options() {
     ReplicaOptions options;
-    options.idle_checkpoint_ms = 60'000;  // nothing happens by itself
+    options.idle_checkpoint_ms = 60'000;  // no background checkpoints
     return options;
   }
   void SetUp() override {
@@ -135,7 +134,7 @@ TEST_F(ApplyResync, ResumesWithoutResendingReceivedPages) {
     ASSERT_EQ(cut.error().code, Errc::cancelled);
     sent += piece;
   }
-  // Meanwhile the primary goes on: what came may have changed again.
+  // The primary continues, so received pages may have changed again.
   transfer(source.sql(), ++number);
   const Bytes before = source.content();
   source.next();
@@ -256,7 +255,7 @@ TEST_F(ApplyResync, FailedDatabaseSendsNoSummary) {
     intruder.exec("INSERT INTO account VALUES(100000, 0)");
   }
   go_on(1);
-  // Noticed while it is installed: the content is not what was offered.
+  // The installation detects that the content does not match the summary.
   const auto refused = resync();
   ASSERT_TRUE(refused.has_error());
   EXPECT_EQ(node.database("app.db")->logged(), Pos{});
@@ -266,8 +265,8 @@ TEST_F(ApplyResync, FailedDatabaseSendsNoSummary) {
   expect_current(node);
 }
 
-/// At every other change of a file of ours, a copy of the data directory is what a kill leaves. All of them
-/// lead to a position that the node has had, with its content, and none to a snapshot.
+/// Copies the data directory at every second file change to simulate a kill. Each copy must recover, without
+/// a snapshot, to an earlier position of the node and its content.
 class ApplyResyncKilled : public ApplyResync {
  protected:
   void copy_at_changes() {

@@ -1,4 +1,4 @@
-// I4: what does not follow the position, or is not what it says, is refused and changes nothing.
+// Tests that the replica rejects out-of-order or corrupt data and stays unchanged (I4).
 #include <gtest/gtest.h>
 
 #include "tests/unit/apply/support.h"

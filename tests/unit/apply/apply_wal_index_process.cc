@@ -1,4 +1,4 @@
-// The process that maps wal-indexes for a node of the tests; its socket is descriptor 3.
+// The wal-index process for tests. Its socket is descriptor 3.
 #include "storage/wal/wal_index_process.h"
 
 int main() {

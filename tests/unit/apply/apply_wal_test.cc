@@ -1,4 +1,4 @@
-// Change sets become visible, in every page size and journal mode, and end up in the database file.
+// Tests that change sets become visible and are checkpointed, for every page size and journal mode.
 #include <fcntl.h>
 #include <gtest/gtest.h>
 
@@ -194,7 +194,7 @@ TEST_F(Apply, FirstReaderAfterRestartIsServed) {
   ASSERT_TRUE(node.apply("app.db", source.next()).has_value());
   node.close();
   {
-    // What the server does before it mounts.
+    // The server runs these steps before it mounts.
     StoreOptions options;
     options.data_dir = node.data_dir();
     auto store = Store::open(real_file_system(), system_clock(), options);
@@ -232,7 +232,7 @@ ChangeSet joined(const std::vector<const ChangeSet*>& changes) {
   return whole;
 }
 
-// As a primary sends a transaction and what took it back.
+// A primary merges a reverted transaction with its reversal.
 TEST_F(Apply, AppliesMergedChangeSets) {
   Source source(source_path, 4096, "DELETE");
   create_accounts(source.sql(), 100);
@@ -281,7 +281,7 @@ TEST_F(Apply, WritersGetBusyWhenTheWriteLocksAreHeld) {
   EXPECT_EQ(difference(node.path("app.db"), source.content()), "");
 }
 
-/// What a process that takes over after any of the calls would find.
+/// Checks the state that a new process would inherit after each call.
 class WatchedDescriptorStore final : public DescriptorStore {
  public:
   explicit WatchedDescriptorStore(std::string shm) : shm_(std::move(shm)) {}

@@ -1,9 +1,9 @@
-// Applies a history of change sets to a data directory, to be killed in the middle.
+// Applies a history of change sets to a data directory. The test kills it at a random point.
 //
-//   apply_worker DATA HISTORY       HISTORY: files 1, 2, … and some N.db (history.h): those are installed as
-//   snapshots
+//   apply_worker DATA HISTORY
 //
-// Prints the TXID after each sync ("durable N").
+// HISTORY contains the files 1, 2, ... (history.h). Any file N.db is installed as a snapshot. The program
+// prints "durable TXID" after each sync.
 #include <cstdio>
 #include <cstring>
 

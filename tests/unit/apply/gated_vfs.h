@@ -1,5 +1,4 @@
-// SQLite connections whose writes to a -wal are asked about first, as the mount does it for databases that
-// are lent.
+// A SQLite VFS that intercepts WAL writes, as the mount does during write forwarding.
 #pragma once
 
 #include <functional>
@@ -11,8 +10,7 @@ namespace sluice::storage::apply_test {
 /// Name of the VFS; registered by the first GatedWal.
 inline constexpr const char* kGatedVfs = "gated-wal";
 
-/// While it lives: `before` is called before each write to any -wal of the VFS. False: the write fails and is
-/// not made.
+/// While this object exists, the VFS calls `before` ahead of each WAL write. A false result fails the write.
 class GatedWal {
  public:
   explicit GatedWal(std::function<bool(std::uint64_t offset, ByteView data)> before);

@@ -1,4 +1,4 @@
-// Change sets in files, for another process to apply.
+// Stores change sets in files for another process to apply.
 #pragma once
 
 #include <cstring>

@@ -340,7 +340,7 @@ Result<void> apply_to(ReplicaDatabase& database, const ChangeSet& change) {
   return database.finish_change_set();
 }
 
-// ---- looking ----
+// ---- inspection ----
 
 Bytes file_content(const std::string& path) {
   auto content = read_file(real_file_system(), path, std::uint64_t{4} << 30);

@@ -1,5 +1,5 @@
-// What the tests of apply share: a plain directory as mount, real SQLite databases as source of change sets,
-// a replica on a data directory of its own.
+// Fixtures of the replica tests: a plain directory in place of the mount, real SQLite databases as sources of
+// change sets, and a replica with its own data directory.
 #pragma once
 
 #include <sqlite3.h>
@@ -40,13 +40,13 @@ class PlainDirAccess final : public MountAccess {
   void invalidate(const std::string& path, std::uint64_t offset, std::uint64_t length) override;
   void invalidate_entry(const std::string& path) override;
   std::string backing_path(const std::string& path) const override { return root_ + "/" + path; }
-  /// SLUICE_TEST_IO=plain: as on the plain path, with a helper process for the wal-index.
+  /// False if SLUICE_TEST_IO=plain. The replica then uses a wal-index process.
   bool passthrough() const override;
 
   DescriptorStore* descriptors() override { return kept; }
 
   DescriptorStore* kept = nullptr;
-  /// Paths that the kernel remembers as missing.
+  /// Simulated negative directory entries.
   std::set<std::string> missing;
   std::atomic<int> invalidations{0};
   std::atomic<int> forgotten_entries{0};
@@ -65,7 +65,7 @@ class Connection {
   Connection(const Connection&) = delete;
   Connection& operator=(const Connection&) = delete;
   void exec(const std::string& sql);
-  /// SQLite's result code instead of an exception.
+  /// Returns SQLite's result code instead of throwing.
   int try_exec(const std::string& sql);
   std::int64_t integer(const std::string& sql);
   std::string text(const std::string& sql);
@@ -86,9 +86,9 @@ class Source {
   Source(const std::string& path, std::uint32_t page_size, const std::string& journal_mode);
   ~Source();
   Connection& sql() { return *connection_; }
-  /// What changed since the last call, as one change set.
+  /// Returns the changes since the previous call as one change set.
   ChangeSet next();
-  /// Deletes the database, and its change set.
+  /// Deletes the database and returns the change set of the deletion.
   ChangeSet remove();
   /// Creates it again (after remove()).
   void create(std::uint32_t page_size, const std::string& journal_mode);
@@ -115,7 +115,7 @@ class Source {
 void create_accounts(Connection& sql, int accounts);
 void transfer(Connection& sql, int number);
 
-/// As a node does it: with an executable that runs serve_wal_index_process().
+/// Starts an executable that runs serve_wal_index_process(), as a node does.
 Result<HelperProcess> start_wal_index_process();
 
 class ReplicaNode {
@@ -135,7 +135,7 @@ class ReplicaNode {
   Result<void> snapshot(const std::string& name, const Source& source,
                         const std::vector<std::uint32_t>& leave_out = {});
   const std::string& data_dir() const { return data_dir_; }
-  /// The process that maps wal-indexes; -1: none was started.
+  /// Returns the pid of the wal-index process, or -1 if none was started.
   int helper_pid() const { return helper_pid_; }
 
  private:
@@ -150,19 +150,19 @@ class ReplicaNode {
   std::unique_ptr<Replica> replica_;
 };
 
-/// What a primary sends to a replica that says what it has: the pages of `content` that differ from the
-/// summary, at most `most` of them (more: the snapshot is aborted, Errc::cancelled). Returns how many.
+/// Sends the pages of `content` that differ from the replica's checksum summary and returns their number. If
+/// more than `most` differ, aborts the snapshot with Errc::cancelled.
 Result<std::size_t> send_differences(ReplicaDatabase& database, const Bytes& content, const SnapshotEnd& end,
                                      std::size_t most = static_cast<std::size_t>(-1));
 Result<void> apply_to(ReplicaDatabase& database, const ChangeSet& change);
-/// The database as `connection`'s read transaction sees it, page by page; compared with `expected`.
+/// Compares the pages that a reader of `path` sees with `expected`. Describes the difference, or returns "".
 std::string difference(const std::string& path, const Bytes& expected);
 Bytes file_content(const std::string& path);
 bool exists(const std::string& path);
 /// Waits for `condition`, at most `seconds`.
 bool eventually(const std::function<bool()>& condition, int seconds = 20);
 
-/// A program of ours with a pipe to its standard input (closed: it shall end) and from its standard output.
+/// A child process with pipes for stdin and stdout. Closing its stdin asks it to exit.
 class Child {
  public:
   explicit Child(const std::vector<std::string>& arguments);

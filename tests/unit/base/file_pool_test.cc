@@ -1,5 +1,4 @@
-// More files open than descriptors: who was not used lately is closed and comes back by its name, unless that
-// would lose something.
+// Tests FilePool, which closes the least recently used files and reopens them by name when that is safe.
 #include <gtest/gtest.h>
 #include <sys/stat.h>
 
@@ -43,7 +42,7 @@ class FilePool : public testing::Test {
     const auto n = file.read_at(0, bytes);
     return n.has_value() ? std::string(as_text(ByteView(bytes).first(*n))) : n.error().to_string();
   }
-  /// So many others that nothing which may be closed stays open.
+  /// Opens enough other files to evict every file that may be closed.
   void push_out() {
     for (std::size_t i = 0; i < 4 * kLimit; ++i) others_.push_back(create(1000 + others_.size()));
   }

@@ -1,4 +1,4 @@
-// The conformance suite against a strict fake of Consul, and what only Consul has.
+// Runs the conformance suite and Consul-specific tests against a strict fake of Consul.
 #include "cluster/lease/consul.h"
 
 #include <gmock/gmock.h>
@@ -88,7 +88,7 @@ TEST_F(ConsulTest, FollowsARaisedTtl) {
   EXPECT_GT((*lease)->expires(), in(seconds(15)));
 }
 
-// The primary has time to find out before anybody else can have the lease.
+// The delay lets the primary detect the loss before another node can acquire the lease.
 TEST_F(ConsulTest, DestroyedSessionBeginsTheLockDelay) {
   ConsulLeaseOptions delayed = options();
   delayed.lock_delay = seconds(60);

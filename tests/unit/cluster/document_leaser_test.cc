@@ -25,8 +25,7 @@ using testing::WriteFault;
 
 constexpr Duration kTtl = seconds(10);
 
-/// The time that passes, and one node's clock, which has an origin of its own and may run too fast or too
-/// slowly.
+/// One node's clock, with its own origin and drift relative to the test's time.
 class NodeClock final : public Clock {
  public:
   NodeClock(const std::atomic<std::int64_t>& passed_us, Duration origin, double rate)
@@ -35,7 +34,7 @@ class NodeClock final : public Clock {
     const double us = static_cast<double>(passed_us_.load()) * rate_;
     return MonotonicTime(origin_ + std::chrono::microseconds(static_cast<std::int64_t>(us)));
   }
-  std::int64_t wall_ms() const override { return 0; }  // of no use to anybody
+  std::int64_t wall_ms() const override { return 0; }  // unused
 
  private:
   const std::atomic<std::int64_t>& passed_us_;
@@ -324,8 +323,7 @@ TEST_F(DocumentLeaserTest, RejectsInconsistentDurations) {
   EXPECT_FALSE(make(options));
 }
 
-// I6 with everything at once: clocks of different speed, answers that are lost or late, nodes that stop
-// renewing and go on later.
+// Checks I6 under clock drift, lost and late responses, and nodes that pause their renewals.
 TEST_F(DocumentLeaserTest, NeverTwoPrimaries) {
   std::mt19937 random(1);
   const auto chance = [&](int percent) { return std::uniform_int_distribution(1, 100)(random) <= percent; };

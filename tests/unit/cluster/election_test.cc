@@ -73,7 +73,7 @@ TEST(Election, ExpiredLeaseIsNotResumed) {
   EXPECT_EQ(world.violation(), "");
 }
 
-// I6: whatever the store does.
+// I6 must hold regardless of the store's behaviour.
 TEST(Election, WritesStopWhenTheLeaseStoreHangs) {
   World world(3, {});
   ASSERT_TRUE(world.wait(30s, [&] { return world.settled(); })) << world.describe();
@@ -294,7 +294,7 @@ TEST(Election, NodeOfAnotherClusterIsRejected) {
       << world.describe();
   EXPECT_NE(world.status(2).waits_for.find("another"), std::string::npos);
   world.kill(2);
-  // One with databases that are nobody's is not emptied, either.
+  // A node whose databases belong to no cluster also keeps them.
   world.disk(2) = Disk{NodeId(102), "", Epoch(1), Epoch(1), {{"app.db", {{Epoch(1), 1'000'000}}}}, {}};
   world.start(2);
   ASSERT_TRUE(world.wait(20s, [&] { return world.status(2).state == ElectionState::foreign; }))
@@ -409,7 +409,7 @@ void run(std::uint64_t seed, unsigned copies) {
   std::set<std::uint64_t> kept;
   for (const auto& [name, history] : world.disk(*world.primary()).databases)
     for (const Commit& commit : history) kept.insert(commit.id);
-  if (copies == 1)  // what did not survive is kept aside somewhere
+  if (copies == 1)  // every lost commit must be in a lost+found
     for (std::size_t i = 0; i < 3; ++i)
       kept.insert(world.disk(i).lost_and_found.begin(), world.disk(i).lost_and_found.end());
   std::size_t lost = 0;

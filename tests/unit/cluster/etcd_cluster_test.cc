@@ -1,4 +1,4 @@
-// Three real etcd members with TLS, client certificates and passwords, of which some die.
+// Tests member failures in a real three-member etcd cluster with TLS, client certificates and passwords.
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 

@@ -1,4 +1,4 @@
-// The conformance suite against a real etcd, behind a proxy that delays, hangs and loses answers.
+// Runs the conformance suite against a real etcd behind a proxy that delays, hangs and drops responses.
 #include <condition_variable>
 #include <deque>
 #include <filesystem>
@@ -34,7 +34,7 @@ HttpRequest passed_on(const FakeRequest& request, const std::string& url) {
   return result;
 }
 
-/// The lines of an answer that goes on, taken by one thread from another.
+/// Passes the lines of a streaming response from one thread to another.
 class PassedStream {
  public:
   PassedStream(const HttpRequest& request, std::function<bool()> alive) : alive_(std::move(alive)) {

@@ -43,7 +43,7 @@ int EtcdProcess::free_port() {
 void EtcdProcess::start() {
   CHECK(pid_ == 0);
   const std::string peer = "http://127.0.0.1:" + std::to_string(options_.peer_port);
-  // setpriv: etcd ends with whoever started it, however that ends.
+  // setpriv kills etcd when its parent exits for any reason.
   std::vector<std::string> words = {"setpriv",
                                     "--pdeathsig",
                                     "KILL",

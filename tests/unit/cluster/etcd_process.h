@@ -8,13 +8,12 @@
 
 namespace sluice::cluster {
 
-/// One member, with its data in a directory of the test's. It ends with the object, and with the test
-/// program.
+/// One etcd member. It is killed when the object is destroyed or the test program exits.
 class EtcdProcess {
  public:
   struct Options {
     std::string name = "one";
-    std::string scheme = "http";  ///< of the address for clients
+    std::string scheme = "http";  ///< scheme of the client URL
     int client_port = 0;
     int peer_port = 0;
     std::string cluster;  ///< "one=http://127.0.0.1:PEER,…"; empty: this member alone
@@ -27,15 +26,14 @@ class EtcdProcess {
   EtcdProcess& operator=(const EtcdProcess&) = delete;
 
   void start();
-  void kill();   ///< SIGKILL; nothing if it does not run
-  bool ended();  ///< by itself, for example because a port was taken
+  void kill();   ///< sends SIGKILL if the process is running
+  bool ended();  ///< true if the process exited by itself, for example on a port conflict
   std::string url() const { return options_.scheme + "://127.0.0.1:" + std::to_string(options_.client_port); }
   std::string log() const;  ///< its last lines
 
-  /// Where its data should be: in memory if there is room, since it syncs every write and busy disks take
-  /// seconds for that.
+  /// Returns a parent for data directories. Prefers memory if there is space, because etcd syncs every write.
   static std::string data_parent();
-  /// Ports that nobody has and that the kernel gives to nobody else.
+  /// Returns an unused port outside the kernel's ephemeral range.
   static int free_port();
 
  private:

@@ -28,7 +28,7 @@ MonotonicTime in(Duration time) {
   return std::chrono::steady_clock::now() + time;
 }
 
-/// Says what it was asked.
+/// Echoes the request.
 FakeResponse echo(const FakeRequest& request) {
   FakeResponse response;
   response.body = request.method + " " + request.path + "\n" + request.body;
@@ -126,7 +126,7 @@ TEST_F(HttpClientTest, ConnectionsAreNotInherited) {
 TEST_F(HttpClientTest, RunsConcurrentRequests) {
   std::atomic<int> present = 0;
   handler_ = [&](const FakeRequest& request) {
-    // Nobody is answered before all are here.
+    // Respond only after all requests have arrived.
     for (++present; present < 8 && request.alive();) std::this_thread::sleep_for(milliseconds(1));
     return echo(request);
   };
@@ -198,7 +198,7 @@ TEST_F(HttpClientTest, ErrorsNameTheAddressWithoutItsSecrets) {
 }
 
 TEST_F(HttpClientTest, ReportsConnectionFailure) {
-  // A port that is taken, but nobody listens.
+  // A port that is bound but not listening.
   const UniqueFd port(::socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0));
   sockaddr_in address{};
   address.sin_family = AF_INET;

@@ -66,7 +66,7 @@ class KubernetesTest : public ::testing::Test {
 };
 
 TEST_F(KubernetesTest, LeaseObjectIsReadableAndKeepsForeignMetadata) {
-  // Made by an administrator, with a label of his own.
+  // An administrator created the object with a custom label.
   kubernetes_.create(R"({"apiVersion":"coordination.k8s.io/v1","kind":"Lease",
                          "metadata":{"name":"sluice","labels":{"team":"data"},"annotations":{"a.b/c":"d"}}})");
   auto lease = leaser(options_)->acquire(self_, Epoch(6), deadline_in(kKubernetesPatience)).value();

@@ -112,7 +112,7 @@ TEST_P(LeaseConformance, EpochsOnlyGrow) {
   expect_more(*lease, "the store has lost its memory");
 }
 
-// I6: the holder counts from before the store did.
+// I6: the holder starts counting the TTL before the store does.
 TEST_P(LeaseConformance, ValidFromTheStartOfTheRequest) {
   const auto leaser = store_->leaser(kLongTtl);
   const auto delay = milliseconds(300);
@@ -138,7 +138,7 @@ TEST_P(LeaseConformance, ValidFromTheStartOfTheRequest) {
 
 TEST_P(LeaseConformance, RenewedLeaseStaysValid) {
   const auto other = store_->leaser(kLongTtl);
-  // On a busy machine this thread may not run for so long that a short lease expires: then a longer one.
+  // On a busy machine, a short lease may expire while this thread is descheduled. Retry with a longer TTL.
   for (Duration ttl = store_->shortest_ttl();; ttl *= 2) {
     ASSERT_LE(ttl, seconds(20)) << "no lease is kept by renewing it";
     const auto leaser = store_->leaser(ttl);
@@ -426,7 +426,7 @@ TEST_P(LeaseConformance, RecordIsComparedAndSwapped) {
   EXPECT_EQ(first->read_record(in(kPatience))->text, "");
   EXPECT_TRUE(first->write_record({"three", *changed}, in(kPatience)).has_value());
 
-  // Who holds the lease, and that it ends, changes nothing.
+  // Acquiring and releasing the lease does not change the record.
   const auto lease = acquire_at_last(*first, node("a"));
   EXPECT_EQ(second->read_record(in(kPatience))->text, "three");
   ASSERT_TRUE(lease->release(in(kPatience)).has_value());

@@ -1,7 +1,6 @@
-// What every lease store must do (cluster/lease/lease.h): tests that run against each of them.
+// Conformance tests that every lease store must pass (cluster/lease/lease.h). Instantiate them with:
 //
-//   INSTANTIATE_TEST_SUITE_P(Etcd, LeaseConformance, ::testing::Values(LeaseStoreKind{"etcd", [] { return …;
-//   }}));
+//   INSTANTIATE_TEST_SUITE_P(Etcd, LeaseConformance, ::testing::Values(LeaseStoreKind{"etcd", make_store}));
 #pragma once
 
 #include <gtest/gtest.h>
@@ -16,22 +15,22 @@
 
 namespace sluice::cluster {
 
-/// A store of one test.
+/// A lease store that exists for one test.
 class LeaseStore {
  public:
-  /// What every leaser of the tests takes off the end of its leases.
+  /// The safety margin that every test leaser subtracts from its leases.
   static constexpr Duration kMargin = std::chrono::milliseconds(100);
 
   virtual ~LeaseStore() = default;
-  /// Of one more node. Leases of `ttl`.
+  /// Creates the leaser of another node, with leases of `ttl`.
   virtual std::unique_ptr<Leaser> leaser(Duration ttl) = 0;
-  /// The shortest TTL that store and leaser take, but not below 400 ms.
+  /// Returns the shortest TTL that the store and the leaser accept, but at least 400 ms.
   virtual Duration shortest_ttl() const = 0;
-  /// Every request of every leaser goes through it: it is slow, hangs and loses answers when a test says so.
+  /// Returns the server through which all requests pass. Tests use it to inject faults.
   virtual testing::FakeHttpServer& door() = 0;
-  /// Ends the store and starts it again, with everything that it had.
+  /// Restarts the store with its data.
   virtual void restart() = 0;
-  /// The same, but it has lost everything.
+  /// Restarts the store without its data.
   virtual void forget() = 0;
 };
 
@@ -43,19 +42,19 @@ struct LeaseStoreKind {
 
 class LeaseConformance : public ::testing::TestWithParam<LeaseStoreKind> {
  protected:
-  /// For what must not expire during a test on a busy machine.
+  /// TTL of leases that must not expire during a test, even on a busy machine.
   static constexpr Duration kLongTtl = std::chrono::seconds(60);
-  /// For what must happen, however busy the machine.
+  /// Timeout of operations that must succeed, even on a busy machine.
   static constexpr Duration kPatience = std::chrono::seconds(40);
 
   static MonotonicTime now() { return std::chrono::steady_clock::now(); }
   static MonotonicTime in(Duration time) { return now() + time; }
   static PrimaryInfo node(const std::string& name) { return {name, "http://" + name + ":20202", Epoch(0)}; }
 
-  /// Tries until it has the lease.
+  /// Retries until the lease is acquired.
   static std::unique_ptr<Lease> acquire_at_last(Leaser& leaser, const PrimaryInfo& self,
                                                 Epoch above = Epoch(0));
-  /// Renews until the store says that it did, or that the lease is lost (false).
+  /// Retries until the store confirms the renewal (true) or reports the lease as lost (false).
   static bool renew_at_last(Lease& lease);
 
   std::unique_ptr<LeaseStore> store_ = GetParam().make();

@@ -47,7 +47,7 @@ Duration Simulation::due(const Thread& thread) const {
                                              : thread.wake;
 }
 
-// Whoever is due first; among several, the seed decides.
+// Runs the thread that is due first. The seed breaks ties.
 void Simulation::pass_on(std::unique_lock<std::mutex>&) {
   Thread* next = nullptr;
   for (Thread* thread : threads_) {
@@ -56,7 +56,7 @@ void Simulation::pass_on(std::unique_lock<std::mutex>&) {
                                std::pair(std::max(due(*next), now_), next->order))
       next = thread;
   }
-  CHECK(next != nullptr && due(*next) != kNever);  // everybody waits for ever
+  CHECK(next != nullptr && due(*next) != kNever);  // deadlock
   if (due(*next) > now_) {
     if (at_rest_) at_rest_();
     now_ = due(*next);

@@ -1,5 +1,5 @@
-// Threads that run one at a time, by a clock that jumps to the next who has something to do: what they do
-// depends on the seed alone.
+// A deterministic scheduler. Threads run one at a time, the clock jumps to the next deadline, and the order
+// depends only on the seed.
 #pragma once
 
 #include <condition_variable>
@@ -16,7 +16,7 @@
 
 namespace sluice::cluster {
 
-/// True time starts at 0 and is nobody's clock: each machine's is faster or slower.
+/// True time starts at 0. Each machine's clock drifts relative to it.
 class Simulation {
  public:
   Simulation(std::uint64_t seed, std::size_t machines);
@@ -25,13 +25,13 @@ class Simulation {
   /// The clock and the threads of one machine.
   Tasks& machine(std::size_t index) { return *machines_[index]; }
   Duration now() const { return now_; }
-  /// By the calling thread, whoever it is; the others run meanwhile.
+  /// Blocks the calling thread while the other threads run.
   void sleep(Duration duration);
-  /// SIGSTOP: none of its threads runs for so long; its clock goes on.
+  /// Suspends the machine's threads for `duration`, like SIGSTOP. Its clock keeps running.
   void stop_machine(std::size_t index, Duration duration);
   bool stopped(std::size_t index) const { return now_ < machines_[index]->stopped_until; }
   Duration resumed_at(std::size_t index) const { return machines_[index]->stopped_until; }
-  /// Called whenever time goes on, when nobody runs.
+  /// Sets a check that runs whenever time advances, while all threads are blocked.
   void at_rest(std::function<void()> check) { at_rest_ = std::move(check); }
   std::uint64_t random(std::uint64_t below) { return random_() % below; }
   Duration random(Duration least, Duration most) {
@@ -64,7 +64,7 @@ class Simulation {
   };
 
   static thread_local Thread* self_;
-  void block(Duration until);  ///< gives the turn away until then
+  void block(Duration until);  ///< yields until `until`
   void pass_on(std::unique_lock<std::mutex>& lock);
   Duration due(const Thread& thread) const;
 

@@ -10,7 +10,7 @@ namespace {
 
 using namespace std::chrono_literals;
 
-// A machine that goes on after a SIGSTOP needs a moment to notice that its time is over.
+// A machine that resumes after SIGSTOP needs a moment to detect that its lease has expired.
 constexpr Duration kMaxOpen = 100ms;
 
 }  // namespace

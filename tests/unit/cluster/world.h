@@ -1,4 +1,4 @@
-// Nodes with an Election each, a lease store and a network between them, in simulated time.
+// A simulated cluster for election tests: nodes with one Election each, a lease store and a network.
 #pragma once
 
 #include <map>
@@ -20,7 +20,7 @@ struct Commit {
 };
 using History = std::vector<Commit>;
 
-/// What a node has on disk.
+/// A node's durable state.
 struct Disk {
   NodeId id;
   std::string cluster_id;
@@ -32,8 +32,8 @@ struct Disk {
 
 struct WorldOptions {
   std::size_t nodes = 3;
-  unsigned members = 0;       ///< N of the configuration; 0: as many as nodes
-  unsigned copies = 2;        ///< W
+  unsigned members = 0;       ///< configured member count (N); 0 means the number of nodes
+  unsigned copies = 2;        ///< write quorum (W)
   bool broken_fence = false;  ///< stop_writes() does nothing
   bool clients = true;
   std::set<std::size_t> not_candidates{};
@@ -54,34 +54,34 @@ class World {
   void start(std::size_t node);
   void stop(std::size_t node);  ///< SIGTERM
   void kill(std::size_t node);  ///< SIGKILL
-  /// SIGKILL with a supervisor: the next process goes on with clients and lease.
+  /// Simulates a hot restart. The new process keeps the clients and the lease.
   void take_over(std::size_t node);
   void cut_off(std::size_t node, bool from_store, bool from_nodes);
   void store_hangs(bool hangs) { store_.hangs = hangs; }
   void lose_answers(unsigned percent) { store_.lost_percent = percent; }
-  /// One transaction on `node` now; false: refused.
+  /// Runs one transaction on `node`. Returns false if it is refused.
   bool commit(std::size_t node, const std::string& database = "app.db");
 
   std::optional<std::size_t> primary() const;
-  /// Until `condition` holds; false after `limit`.
+  /// Runs until `condition` holds. Returns false after `limit`.
   bool wait(Duration limit, const std::function<bool()>& condition);
   bool wait_for_primary(Duration limit = std::chrono::seconds(60)) {
     return wait(limit, [this] { return primary().has_value(); });
   }
-  /// All nodes follow one primary and have what it has.
+  /// True if all nodes follow one primary and have caught up.
   bool settled() const;
 
   bool acknowledged(std::uint64_t id) const { return acknowledged_.contains(id); }
   const std::set<std::uint64_t>& acknowledged() const { return acknowledged_; }
   std::uint64_t last_commit() const { return commits_; }
-  /// "": two nodes never accepted commits at the same time.
+  /// Empty unless two nodes accepted commits at the same time.
   const std::string& violation() const { return violation_; }
   std::string describe() const;
 
  private:
   class Role;
   class Store;
-  /// What a process leaves for the next one.
+  /// State that survives a hot restart.
   struct Left {
     Epoch leads;  ///< 0: it was a replica
     std::map<std::string, std::size_t> starting;
@@ -98,7 +98,7 @@ class World {
     bool dead = true;
     bool without_store = false;
     bool without_nodes = false;
-    int calls = 0;  ///< of other nodes, under way
+    int calls = 0;  ///< calls from other nodes in progress
   };
   struct Lease {
     std::size_t holder = 0;

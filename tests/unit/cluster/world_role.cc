@@ -47,7 +47,7 @@ Result<Promise> World::Role::ask_promise(const Member& member, Epoch epoch, Mono
     Election* election = world_.nodes_[*other]->election.get();
     Tasks& there = world_.simulation_.machine(*other);
     const MonotonicTime until = there.clock().now() + (deadline - clock.now());
-    // Its own thread, so that it stands still when that machine does.
+    // The call runs on the target machine, so that it pauses when that machine is suspended.
     ++world_.nodes_[*other]->calls;
     there.start("api", [&] { answer = election->promise(epoch, until); }).reset();
     --world_.nodes_[*other]->calls;

@@ -1,4 +1,4 @@
-// A simulated node: databases are lists of commits, which replicas copy now and then.
+// A simulated node. Its databases are lists of commits, which replicas copy periodically.
 #pragma once
 
 #include "tests/unit/cluster/world.h"
@@ -33,9 +33,9 @@ class World::Role final : public NodeRole {
   Epoch leads() const { return leads_; }
   const std::optional<PrimaryInfo>& follows() const { return follows_; }
   void commit(const std::string& database, std::uint64_t id);
-  /// Takes some of what the primary has and this node has not.
+  /// Copies some of the missing commits from the primary.
   void replicate();
-  /// How many of a database's commits it had when its epoch began.
+  /// Returns the number of commits in the database when this node's epoch began.
   std::size_t starting(const std::string& database) const;
   bool has_all_of(const Role& other) const { return disk().databases == other.disk().databases; }
   /// Members that hold this commit and have adopted the epoch.

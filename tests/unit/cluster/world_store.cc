@@ -111,7 +111,7 @@ Result<std::optional<PrimaryInfo>> World::Store::await_change(const std::optiona
     if (cancelled_) return make_error(Errc::cancelled, "cancelled");
     if (connected() && (present() != known || now() >= deadline)) return present();
     if (now() >= deadline) return make_error(Errc::deadline, "no answer from the lease store");
-    // When the lease ends nobody says so.
+    // The store sends no notification when the lease expires.
     const auto& lease = world_.store_.lease;
     const Duration left = lease && connected() ? lease->until - world_.simulation_.now() : Duration(100ms);
     changed_->wait_until(std::min(deadline, now() + std::max<Duration>(left, 1ms)));

@@ -27,7 +27,7 @@ class World::Store final : public Leaser {
   class HeldLease;
   Tasks& machine() { return world_.simulation_.machine(node_); }
   MonotonicTime now() { return machine().clock().now(); }
-  /// A call and its answer; what it does happens in the middle, or not at all.
+  /// Simulates a round trip. `body` runs between the request and the response, or not at all.
   Result<void> call(MonotonicTime deadline, const std::function<void()>& body);
   bool connected() const;
   std::optional<PrimaryInfo> present() const;

@@ -1,5 +1,5 @@
-// Database: change sets are minimal and complete, the rolling checksum is that of the pages, and opening
-// again gives the same position, bytes and checksums.
+// Tests Database: change sets are minimal and complete, the rolling checksum matches the pages, and reopening
+// restores the position, bytes and checksums.
 #include "storage/database.h"
 
 #include <gtest/gtest.h>
@@ -169,7 +169,7 @@ TEST_F(DatabaseTest, PageSizeChangeIsDurableBeforeChecksumsReset) {
   database_.reset();
 }
 
-// A new page size starts the checksums over, behind the point of no return.
+// A new page size resets the checksums after the point of no return.
 TEST_F(DatabaseTest, FullDiskDuringPageSizeChangeIsRecoverable) {
   sluice::test::FaultFileSystem fs;
   int stopped = 0;
@@ -286,7 +286,7 @@ TEST_F(DatabaseTest, ReopenRestoresPositionAndChecksums) {
   }
 }
 
-// I2: maintenance knows nothing of the WAL that holds what was captured.
+// I2: maintenance does not know whether the WAL of the captured commits is synced.
 TEST_F(DatabaseTest, MaintenanceReleasesNothing) {
   for (std::uint32_t p = 1; p <= 6; ++p) fill(p, p);
   ASSERT_TRUE(commit({}, 6)->has_value());
@@ -306,7 +306,7 @@ TEST_F(DatabaseTest, MaintenanceReleasesNothing) {
   EXPECT_EQ(database_->log().durable(), Txid(3));
 }
 
-// A rollback transaction whose journal could not be removed, and what took it back.
+// A rollback-mode transaction is reverted because its journal could not be removed.
 TEST_F(DatabaseTest, RevertedTransactionShipsWithItsReversal) {
   open(1);  // every record would have a segment of its own
   for (std::uint32_t p = 1; p <= 5; ++p) fill(p, p);

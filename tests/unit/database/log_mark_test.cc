@@ -1,5 +1,5 @@
-// The mark that a process leaves for the next one of the same boot: a start reads the log from there, and
-// whatever happened before or after the kill, no page has a checksum that is not its own.
+// Tests the log mark, from which the next process in the same boot starts reading the log. No kill may leave
+// a page with a wrong checksum.
 #include "storage/log/log_mark.h"
 
 #include <gtest/gtest.h>
@@ -36,7 +36,7 @@ class LogMarkTest : public testing::Test {
   std::string log_dir() const { return temp_.file("log"); }
   std::string sums_path() const { return temp_.file("checksums"); }
 
-  /// What a SIGKILL leaves, and a new process.
+  /// Reopens the database as after a SIGKILL.
   void open() {
     database_.reset();
     auto opened = Database::open(fs_, "app.db", log_dir(), sums_path(), system_clock(), options_);
@@ -57,8 +57,7 @@ class LogMarkTest : public testing::Test {
     return sum;
   }
 
-  /// Makes `pages` the content. What it would be is noted before: the log may have the record although this
-  /// fails.
+  /// Commits `pages`. Records the expected state first because the log may keep the record even on failure.
   Result<void> commit(const Pages& pages, std::uint32_t page_size) {
     const Pages before = history_[database_->pos().txid.value()];
     std::vector<Pgno> changed;
@@ -95,7 +94,7 @@ class LogMarkTest : public testing::Test {
                              [&](Pgno pgno) { return ltx::page_checksum(pgno, pages.at(pgno.value())); });
   }
 
-  /// The position is one that was, and every checksum is unknown or the page's. Returns how many are known.
+  /// Checks that the position is in the history and all known checksums are correct. Returns their number.
   std::size_t check() {
     const Pages& pages = history_[database_->pos().txid.value()];
     EXPECT_EQ(database_->pos().checksum, checksum_of(pages));
@@ -229,7 +228,7 @@ TEST_F(LogMarkTest, ReadsWholeLogWhenMarkDoesNotMatch) {
   open();
   EXPECT_LT(database_->pos().txid, Txid(200));
   EXPECT_EQ(check(), 16u);
-  // Another log altogether: nothing of what the checksums say is of it.
+  // The checksums do not belong to the new log.
   database_.reset();
   std::filesystem::remove_all(log_dir());
   history_.clear();
@@ -238,8 +237,7 @@ TEST_F(LogMarkTest, ReadsWholeLogWhenMarkDoesNotMatch) {
   EXPECT_EQ(check(), 0u);
 }
 
-// What leaves the node as one change set (ChangeLog::hold), whether the next process reads its records again
-// or not.
+// Records joined by ChangeLog::hold ship as one change set, whether or not the next process rereads them.
 TEST_F(LogMarkTest, JoinedRecordsStayTogether) {
   options_.log.segment_size = 256 * 1024;
   open();
@@ -274,8 +272,7 @@ TEST_F(LogMarkTest, IgnoresCorruptMark) {
   }
 }
 
-/// Everything that moves a database, killed anywhere, by programs with marks and by one that does not know
-/// them.
+/// Kills every kind of database update at any point, in versions with and without support for marks.
 class LogMarkKilled : public LogMarkTest, public testing::WithParamInterface<int> {
  protected:
   LogMarkKilled() : random_(static_cast<std::uint64_t>(GetParam())) {

@@ -1,5 +1,4 @@
-// What one process stores for the next: nodes, open files and requests are what they were, wherever the
-// process was stopped.
+// Tests that the hot restart state restores nodes, open files and requests after a kill at any instruction.
 #include <gtest/gtest.h>
 #include <sys/ptrace.h>
 #include <sys/wait.h>
@@ -50,8 +49,8 @@ bool same(const State& a, const State& b) {
          std::memcmp(&a.open(0), &b.open(0), kUsed * sizeof(restart::OpenRecord)) == 0;
 }
 
-/// Runs `change` in a process of its own, one machine instruction at a time, and shows each state that a
-/// process which takes over after that instruction would find. Returns how many there were.
+/// Single-steps `change` in a child process and visits the state that a kill after each instruction would
+/// leave. Returns the number of states.
 int at_every_prefix(State& state, FunctionRef<void()> change, FunctionRef<void(State&)> look) {
   const pid_t child = ::fork();
   if (child == 0) {
@@ -244,7 +243,7 @@ TEST_F(HotRestartStateTest, AbandonsRequestThatCausesRepeatedCrashes) {
     state = next(*state);
     EXPECT_TRUE(InFlight(*state).take(11 | kAgain, 1)) << crash;
   }
-  state = next(*state);  // killed by somebody: no fault of the request
+  state = next(*state);  // an external kill does not count against the request
   EXPECT_TRUE(InFlight(*state).take(11 | kAgain, 1));
   state->header().suspect = 1;
   state = next(*state);

@@ -1,5 +1,5 @@
-// The steps of the fence on a plain directory. Descriptors of this process play the orphans: to the kernel an
-// open file is an open file. Their locks cannot be played here; tests/fault/crash_points O-… have real ones.
+// Tests fencing on a plain directory. Descriptors of the test process act as orphans. Locks cannot be
+// simulated this way; the orphan_* cases in tests/fault/crash_points cover them.
 #include "fuse/orphans/orphan_fence.h"
 
 #include <fcntl.h>
@@ -35,7 +35,7 @@ ino_t inode(const std::string& path) {
   return ::stat(path.c_str(), &st) == 0 ? st.st_ino : 0;
 }
 
-/// This thread does without a capability for a while.
+/// Temporarily drops a capability of this thread.
 class WithoutCapability {
  public:
   explicit WithoutCapability(unsigned number) {
@@ -242,7 +242,7 @@ TEST_F(OrphanFenceTest, DetectsOpenFilesOwnedByOtherUsers) {
   EXPECT_TRUE(UniqueFd(::open(path("a.db-wal").c_str(), O_RDWR | O_CLOEXEC)));
 }
 
-// The kernel tells the holder of a lease by a signal that somebody wants the file.
+// The kernel signals the holder of a file lease when another process opens the file.
 TEST_F(OrphanFenceTest, ConcurrentOpenDuringProbeDoesNotKillTheProcess) {
   make_database("a.db", kCommitted);
   const std::string file = path("a.db-wal");
@@ -252,7 +252,7 @@ TEST_F(OrphanFenceTest, ConcurrentOpenDuringProbeDoesNotKillTheProcess) {
     ::alarm(60);
     for (;;) ::close(::open(file.c_str(), O_RDWR | O_CLOEXEC));
   }
-  // Until it was in the way often enough.
+  // Repeat until the race has occurred often enough.
   const MonotonicTime deadline = system_clock().now() + std::chrono::seconds(20);
   for (int met = 0; met < 2000 && system_clock().now() < deadline;) met += is_held(file) ? 1 : 0;
   ::kill(other, SIGKILL);
@@ -260,7 +260,7 @@ TEST_F(OrphanFenceTest, ConcurrentOpenDuringProbeDoesNotKillTheProcess) {
   EXPECT_FALSE(is_held(file));
 }
 
-// Orphans and clients look the same to the process that takes a mount over.
+// After a hot restart, the new process cannot distinguish orphans from clients.
 TEST_F(OrphanFenceTest, RefusalSurvivesHotRestart) {
   make_database("a.db", kCommitted);
   make_database("b.db", kCommitted);
@@ -283,8 +283,8 @@ TEST_F(OrphanFenceTest, RefusalSurvivesHotRestart) {
   EXPECT_EQ(fenced_count(), 0u);
 }
 
-// An earlier start began to fence, this one cannot stop anybody: it must not take the WAL away from who still
-// writes it.
+// An earlier start began fencing, and this one cannot stop writers. It must not replace a WAL that an orphan
+// can still write to.
 TEST_F(OrphanFenceTest, RefusesDatabaseWhenFencingCannotResume) {
   for (const int step : {2, 4, 7}) {
     SCOPED_TRACE(step);
@@ -344,8 +344,8 @@ TEST_F(OrphanFenceTest, KeepsCommitMadeDuringWalReplacement) {
   }
 }
 
-// Between two starts somebody used the database in DATA/fs, and emptied its new WAL: the old one's frames are
-// older than that.
+// Between two starts, a client opened the database in DATA/fs and emptied the new WAL. The frames of the old
+// WAL are then obsolete.
 TEST_F(OrphanFenceTest, WalEmptiedBetweenStartsStaysEmpty) {
   int emptied = 0;
   bool finished = false;
@@ -379,8 +379,7 @@ TEST_F(OrphanFenceTest, WalEmptiedBetweenStartsStaysEmpty) {
   EXPECT_GT(emptied, 0);
 }
 
-// Dies at every operation that changes something; the next start must find its way from there, with the
-// orphan alive or dead.
+// Crashes at every modifying operation. The next start must recover, whether or not the orphan is alive.
 TEST_F(OrphanFenceTest, RecoversFromCrashAtEveryStep) {
   for (const bool orphan_dies : {false, true}) {
     bool finished = false;
@@ -399,7 +398,7 @@ TEST_F(OrphanFenceTest, RecoversFromCrashAtEveryStep) {
         fs_.heal();
         finished = ran.has_value() && fence.refused().empty();
       }
-      // Whoever looks into the directory now finds the committed frames.
+      // The WAL in the directory contains the committed frames at every step.
       const Bytes now = content(path("a.db-wal"));
       ASSERT_GE(now.size(), committed_.size());
       EXPECT_TRUE(std::equal(committed_.begin(), committed_.end(), now.begin()));
@@ -416,7 +415,7 @@ TEST_F(OrphanFenceTest, RecoversFromCrashAtEveryStep) {
       orphans_.clear();
       fence.sweep();
       EXPECT_EQ(fenced_count(), 0u);
-      // What is left can be changed and removed again.
+      // The remaining files are mutable and can be removed.
       for (const char* suffix : {"", "-wal", "-shm"}) {
         const Result<void> removed = real_file_system().unlink(path("a.db") + suffix);
         EXPECT_TRUE(removed.has_value() || removed.error().code == Errc::not_found)

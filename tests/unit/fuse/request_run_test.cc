@@ -1,4 +1,4 @@
-// When a run of requests begins and ends, and that its worker has its scheduling back afterwards.
+// Tests when a request run begins and ends, and that its worker regains normal scheduling afterwards.
 #include "fuse/session/request_run.h"
 
 #include <gtest/gtest.h>
@@ -30,10 +30,10 @@ Scheduling scheduling(pid_t thread = 0) {
   return {::sched_getscheduler(thread), CPU_COUNT(&set)};
 }
 
-/// The application whose requests they are; a thread of this process will do.
+/// A thread of this process acts as the application.
 class RequestRunTest : public ::testing::Test {
  protected:
-  /// What a worker does for each request.
+  /// Handles one request as a worker does.
   void serve(RequestRun::Part part, pid_t thread) {
     run_.before_read();
     run_.received(part, thread);
@@ -72,7 +72,7 @@ TEST_F(RequestRunTest, StartsWithRequestsOfOneThreadAndEndsOnOtherRequest) {
   run_.leave();
 }
 
-// The kernel sends RELEASE in its own time, in nobody's name.
+// The kernel sends RELEASE asynchronously and without a thread id.
 TEST_F(RequestRunTest, ReleaseNeitherEndsNorPreventsARun) {
   for (int i = 0; i < 1000 && run_.runs() == 0; ++i)
     serve(i % 2 == 0 ? kMember : kNeutral, i % 2 == 0 ? application_ : 0);
@@ -111,7 +111,7 @@ TEST_F(RequestRunTest, NewWorkerGetsNormalScheduling) {
   run_.leave();
 }
 
-// SCHED_IDLE gets nothing on a busy CPU; whoever waits in the meantime sees to it.
+// A SCHED_IDLE thread starves on a busy CPU, so a waiting worker restores its scheduling.
 TEST_F(RequestRunTest, StalledRunnerRegainsNormalScheduling) {
   const pid_t runner = ::gettid();
   begin_run();
@@ -144,9 +144,8 @@ TEST_F(RequestRunTest, RunWithoutFurtherRequestsEnds) {
   run_.leave();
 }
 
-// A runner that holds the mutex while it is SCHED_IDLE, or on its way to a busy CPU, keeps everybody from
-// looking at it: for as long as that CPU is busy, and it is all a worker can do to read the requests of other
-// applications.
+// A runner must not hold the mutex while it is SCHED_IDLE or migrating to a busy CPU. That would block the
+// other workers, and the requests of other applications, for as long as the CPU is busy.
 TEST_F(RequestRunTest, RunnerOnBusyMachineDoesNotBlockOtherWorkers) {
   std::atomic<bool> stop{false};
   std::vector<std::thread> hogs;

@@ -1,4 +1,4 @@
-// The committed golden files (data/make_data.py), and the byte tables of docs/FORMATS.md against the code.
+// Checks the code against the golden files (data/make_data.py) and the tables in docs/internals/formats.md.
 #include <gtest/gtest.h>
 
 #include <cstddef>
@@ -109,7 +109,7 @@ TEST(GoldenData, Journal) {
   EXPECT_EQ(summary->super_journal, "");
 }
 
-// FORMATS.md
+// Returns the text of the format documentation.
 std::string documentation() {
   const std::string docs = SLUICE_DOCS;
   for (const char* name : {"/FORMATS.md"}) {

@@ -1,6 +1,5 @@
-// Rollback journals of real SQLite, copied while the transaction is open (what a killed process leaves),
-// undamaged and damaged: scan_journal must see exactly the pages that SQLite's hot-journal rollback plays
-// back.
+// Tests scan_journal on intact and damaged journals that are copied from real SQLite during a transaction. It
+// must report exactly the pages that SQLite's hot-journal rollback restores.
 #include <gtest/gtest.h>
 
 #include <filesystem>
@@ -53,7 +52,7 @@ class JournalGolden : public testing::Test {
     db.sql("UPDATE t SET b=randomblob(length(b)) WHERE a<70;");  // leaves a long old journal in mode PERSIST
     db.sql("PRAGMA synchronous=FULL;");
   }
-  // Copies the database and its journal to a place where nobody has them open.
+  // Copies the database and its journal, so that no process has the copies open.
   void copy_crashed(const std::string& suffix = "") {
     for (const char* old : {"-journal", "-wal", "-shm"}) std::filesystem::remove(copy_ + old);
     copy_files(path_ + suffix, copy_, {"", "-journal"});

@@ -1,7 +1,8 @@
-// A real SQLite in a process of its own: sqlite_actor DATABASE. Reads one line of SQL after the other from
-// standard input and answers with lines: "row a|b" for each row, "log TEXT" for messages of SQLite's error
-// log, then "ok" or "error CODE TEXT". ".hold SUFFIX" makes the next deletion of a file whose name contains
-// SUFFIX print "held NAME" and wait for another line of input (or for being killed).
+// Usage: sqlite_actor DATABASE
+//
+// Runs each line of stdin as SQL. Prints "row a|b" for each row and "log TEXT" for each message in SQLite's
+// error log, then "ok" or "error CODE TEXT". After ".hold SUFFIX", the next deletion of a file whose name
+// contains SUFFIX prints "held NAME" and waits for another line of input.
 #include <sqlite3.h>
 
 #include <cstdio>

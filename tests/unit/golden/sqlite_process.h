@@ -1,8 +1,7 @@
-// Drives sqlite_actor, and keeps the files of a test in a directory of its own.
+// Controls sqlite_actor processes.
 //
-// The test process itself never opens a database with SQLite: closing any descriptor of a file drops all
-// POSIX locks that the process holds on it, so a test that reads files beside its own SQLite would break the
-// locks it wants to look at.
+// The test process never opens a database with SQLite. It also reads the files directly, and closing any
+// descriptor of a file releases all POSIX locks that the process holds on that file.
 #pragma once
 
 #include <sys/types.h>
@@ -44,13 +43,13 @@ class SqliteProcess {
   SqliteProcess(const SqliteProcess&) = delete;
   SqliteProcess& operator=(const SqliteProcess&) = delete;
 
-  /// Runs statements; the rows. An SQL error is a test failure.
+  /// Runs statements and returns the rows. An SQL error fails the test.
   std::vector<std::string> sql(const std::string& statements);
   /// Single value of a query.
   std::string value(const std::string& statement);
-  /// Sends a line and does not wait for its end; the next held() does.
+  /// Sends a line without waiting for the reply. Follow it with held().
   void send(const std::string& line);
-  /// Waits until a deletion is held (see sqlite_actor's .hold); the file's name.
+  /// Waits until a deletion is held (.hold in sqlite_actor) and returns the file name.
   std::string held();
   /// SQLite's log messages so far.
   const std::vector<std::string>& log() const { return log_; }
@@ -61,7 +60,7 @@ class SqliteProcess {
   void kill();
 
  private:
-  /// Reads answers until "ok", "error …" or "held …"; that line.
+  /// Reads up to a line "ok", "error ..." or "held ..." and returns that line.
   std::string read_answer(std::vector<std::string>& rows);
   bool read_line(std::string& line);
   void reap();

@@ -1,4 +1,4 @@
-// WAL files of real SQLite, undamaged and damaged: scan_wal must see exactly what SQLite's recovery sees.
+// Tests that scan_wal agrees with SQLite's recovery on intact and damaged WAL files of real SQLite.
 #include <gtest/gtest.h>
 
 #include <filesystem>
@@ -34,7 +34,7 @@ class WalGolden : public testing::TestWithParam<std::uint32_t> {
   const std::string copy_ = dir_.path("b.db");
 };
 
-// What a checkpoint by SQLite makes of the copied files.
+// Returns the database after SQLite has checkpointed the copied files.
 Bytes checkpointed(const std::string& path, std::uint32_t expected_frames) {
   SqliteProcess db(path);
   EXPECT_EQ(db.value("PRAGMA integrity_check"), "ok");

@@ -1,5 +1,4 @@
-// The wal-index against real SQLite: what it wrote is compared with what we build from the same WAL, byte by
-// byte, and a SQLite process works on an index that we wrote.
+// Tests that Sluice and SQLite build identical wal-indexes from the same WAL, and that SQLite can use ours.
 #include <fcntl.h>
 #include <gtest/gtest.h>
 #include <sys/mman.h>

@@ -1,4 +1,4 @@
-// Looks at WAL files of real SQLite with the code under test.
+// Scans WAL files of real SQLite with the code under test.
 #pragma once
 
 #include <gtest/gtest.h>

@@ -1,4 +1,4 @@
-// Encoder and decoder together: round trips, page rules, the shape of what reaches the sink.
+// Tests the LTX encoder and decoder: round trips, page rules and calls to the sink.
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 
@@ -234,7 +234,7 @@ TEST(LtxEncoder, ReusedObjectsWriteTheSameBytes) {
   }
 }
 
-// Whoever compresses, and whenever: the bytes are the same.
+// The output does not depend on which thread compresses a page, or when.
 TEST(LtxEncoder, ParallelAndEarlyCompressionProduceIdenticalBytes) {
   ThreadPool helpers("help", 3);
   ThreadPool stopped("stopped", 1);

@@ -1,4 +1,4 @@
-// Hostile and damaged images: whatever is done to one, it is refused, and for the stated reason.
+// Tests that the decoder rejects malicious and damaged images with the correct reason.
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 #include <lz4.h>

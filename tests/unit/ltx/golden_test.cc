@@ -1,5 +1,5 @@
-// Vectors by two encoders that are not ours: golden/make_vectors.py (byte-exact) and golden/official (the LTX
-// library that Litestream uses).
+// Tests against vectors from two independent encoders: golden/make_vectors.py (byte-exact) and
+// golden/official (the LTX library that Litestream uses).
 #include <gtest/gtest.h>
 
 #include "base/os.h"

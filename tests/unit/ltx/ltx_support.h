@@ -1,4 +1,4 @@
-// What the tests of the LTX codecs share: deterministic pages, and encoding to memory.
+// Support for the LTX tests: deterministic pages and encoding to memory.
 #pragma once
 
 #include <gtest/gtest.h>

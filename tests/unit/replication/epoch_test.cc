@@ -1,5 +1,5 @@
-// EpochStore over the stream (decision 0009): a primary whose time is over is refused and learns of it; who
-// has everything says so; and a node that is becoming the primary fetches what it lacks.
+// Tests epochs in the replication stream (decision 0009): replicas reject a stale primary and report when
+// they have caught up, and a new primary fetches missing commits.
 #include <gtest/gtest.h>
 
 #include "replication/receiver/puller.h"
@@ -8,7 +8,7 @@
 namespace sluice::replication::testing {
 namespace {
 
-/// What a publisher tells its owner.
+/// Records the publisher's callbacks.
 class Heard {
  public:
   PublisherOptions options(Epoch epoch) {
@@ -91,7 +91,7 @@ TEST_F(EpochStream, CaughtUpReplicaAdoptsEpochAndCountsTowardQuorum) {
   EXPECT_TRUE(wait_for([&] { return heard.held("a.db") == last.txid; }));
 }
 
-// It decides who may lead after an asynchronous primary.
+// This time determines which replicas may succeed an asynchronous primary.
 TEST_F(EpochStream, ReportsWhenReplicaWasLastCaughtUp) {
   TestPrimary primary(heard.options(Epoch(4)));
   auto& a = primary.database("a.db");
@@ -164,7 +164,7 @@ TEST_F(EpochStream, SnapshotCarriesHistorySamples) {
             told.history_samples.end());
 }
 
-// The member follows nobody, and has never been in sync with anybody.
+// The member has no primary and has never been in sync.
 TEST_F(EpochStream, NewPrimaryPullsRequestedDatabasesFromMember) {
   PublisherOptions options = quick();
   options.upstream = [] { return Upstream{}; };
@@ -192,7 +192,7 @@ TEST_F(EpochStream, NewPrimaryPullsRequestedDatabasesFromMember) {
   EXPECT_EQ(pull_databases(here, system_clock(), pool, source, {"mine.db"}, deadline).error().code,
             Errc::not_found);
   EXPECT_TRUE(here.discarded().empty());
-  ASSERT_TRUE(epochs->promise(Epoch(10)).has_value());  // somebody else was faster
+  ASSERT_TRUE(epochs->promise(Epoch(10)).has_value());  // another candidate has a later epoch
   member.database("a.db").commit(20, 1);
   EXPECT_TRUE(pull_databases(here, system_clock(), pool, source, {"a.db"}, deadline).has_error());
 }

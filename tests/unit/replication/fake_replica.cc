@@ -172,7 +172,7 @@ std::size_t FakeDatabase::pages_received() const {
   return pages_received_;
 }
 
-/// Staged from a snapshot that was broken off, or of the content.
+/// Uses the staged page of an interrupted snapshot if there is one, or else the current page.
 Checksum FakeDatabase::sum_of(std::uint32_t pgno) {
   const std::uint32_t page_size = staged_.empty() ? page_size_ : staged_page_size_;
   if (page_size == 0 || Pgno(pgno) == lock_page(page_size)) return Checksum{};
@@ -243,7 +243,7 @@ Result<void> FakeDatabase::finish_snapshot(const storage::SnapshotEnd& end) {
     --fail_snapshots_;
     return make_error(fail_snapshot_code_, "made to fail by the test");
   }
-  if (page_size_ == end.page_size) staged_.insert(pages_.begin(), pages_.end());  // what was left out
+  if (page_size_ == end.page_size) staged_.insert(pages_.begin(), pages_.end());  // unsent pages
   staged_.erase(staged_.upper_bound(end.commit), staged_.end());
   if (checksum_of(staged_, end.page_size) != end.pos.checksum) {
     staged_.clear();
@@ -269,7 +269,7 @@ std::size_t FakeDatabase::damaged() {
   return damaged_.size();
 }
 
-void FakeDatabase::abort_snapshot() {}  // what came stays for the next summary
+void FakeDatabase::abort_snapshot() {}  // staged pages are kept for the next summary
 
 Result<Txid> FakeDatabase::sync() {
   return pos().txid;

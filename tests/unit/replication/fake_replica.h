@@ -1,6 +1,5 @@
-// A replica that keeps its databases in memory and checks everything a change set or snapshot claims, as the
-// real one does. Tests can make it slow, make it fail, and look at the whole sequence of positions it went
-// through.
+// An in-memory replica that verifies change sets and snapshots like the real one. Tests can delay it, inject
+// errors and inspect its sequence of positions.
 #pragma once
 
 #include <atomic>
@@ -43,25 +42,25 @@ class FakeDatabase final : public storage::ReplicaDatabase {
 
   Pos pos() const EXCLUDES(mutex_);
   std::map<std::uint32_t, Bytes> pages() const EXCLUDES(mutex_);
-  /// Pages that snapshots brought.
+  /// Returns the number of pages received in snapshots.
   std::size_t pages_received() const EXCLUDES(mutex_);
-  /// prepare_summary() says "call again" so often first.
+  /// Makes prepare_summary() ask to be called again `times` times.
   void slow_summary(int times) { slow_summary_ = times; }
   std::size_t snapshots() const EXCLUDES(mutex_);
   std::size_t change_sets() const EXCLUDES(mutex_);
-  /// Empty, or what was wrong with the order of what was applied.
+  /// Describes any violation of the apply order, or returns "".
   std::string order_error() const EXCLUDES(mutex_);
 
-  /// While set, every finish_change_set waits. Cleared by release().
+  /// Blocks finish_change_set() until release().
   void hold() EXCLUDES(mutex_);
   void release() EXCLUDES(mutex_);
-  /// Something waits for release() now.
+  /// True if a call is waiting for release().
   bool waiting() const EXCLUDES(mutex_);
-  /// The next `times` calls of finish_change_set fail like this.
+  /// Makes the next `times` calls of finish_change_set() fail with `code`.
   void fail_next(int times, Errc code) EXCLUDES(mutex_);
   void fail_snapshots(int times, Errc code) EXCLUDES(mutex_);
-  void wander_off() EXCLUDES(mutex_);  ///< commits something of its own
-  void damage() EXCLUDES(mutex_);      ///< its content is no longer what its position says
+  void wander_off() EXCLUDES(mutex_);  ///< diverges by a local commit
+  void damage() EXCLUDES(mutex_);      ///< changes the content but not the position
 
  private:
   using Pages = std::map<std::uint32_t, Bytes>;
@@ -105,7 +104,7 @@ class FakeReplica final : public storage::Replica {
   std::vector<std::shared_ptr<storage::ReplicaDatabase>> list() const override EXCLUDES(mutex_);
   Result<void> discard(const std::string& name, const storage::History& history) override EXCLUDES(mutex_);
   storage::EpochStore* epochs() override { return epochs_; }
-  /// Before a subscriber is made.
+  /// Enables epochs. Call before creating a subscriber.
   void take_part(storage::EpochStore& epochs) { epochs_ = &epochs; }
   void stop() override {}
 

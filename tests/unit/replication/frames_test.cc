@@ -1,4 +1,4 @@
-// The frame codec: everything survives the way, and nothing hostile gets past it.
+// Tests the frame codec: round trips and the rejection of malformed input.
 #include "replication/wire/frames.h"
 
 #include <gtest/gtest.h>
@@ -168,7 +168,7 @@ TEST(Frames, SummariesAndChecksumsAreBounded) {
   EXPECT_EQ(error_of(PageSums{1, 0, Pgno(1)}, Bytes(65537 * 8)), Errc::protocol);
 }
 
-// The worked example of docs/FORMATS.md.
+// The worked example in docs/internals/formats.md.
 TEST(Frames, BytesOfTheDocumentedExample) {
   const unsigned char expected[] = {0, 0, 0, 5, 0x96, 0xe2, 0x86, 0x6d, 0x92, 0x03, 0x02, 0x08, 0x01};
   const Bytes frame = encode(Heartbeat{1, 0});

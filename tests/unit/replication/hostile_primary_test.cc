@@ -1,4 +1,4 @@
-// What a primary, or somebody in its place, can send to a replica.
+// Tests a replica against a faulty or malicious primary.
 #include <gtest/gtest.h>
 
 #include "storage/ltx/decoder.h"
@@ -82,7 +82,7 @@ class HostilePrimary : public ::testing::Test {
     if (end) peer.send(ChangeSetEnd{1, head.post.txid});
   }
   Pos post(std::size_t n) const { return sets_[n].head.post; }
-  // The database asks to start over; the stream goes on from where it stood, on the same connection.
+  // Expects a resync request, after which the stream resumes at `pos` on the same connection.
   void expect_resync(RawPeer& peer, const Pos& pos) {
     const auto request = peer.read_until<ResyncRequest>();
     ASSERT_TRUE(request.has_value());

@@ -1,4 +1,4 @@
-// What a replica, or somebody who claims to be one, can send to the primary.
+// Tests the primary against a faulty or malicious replica.
 #include <gtest/gtest.h>
 
 #include <random>
@@ -17,7 +17,7 @@ class HostileReplica : public ::testing::Test {
     options.peer_timeout_ms = 1000;
     return options;
   }
-  // The primary is as good as new.
+  // Checks that the primary still serves a normal replica.
   void expect_alive() {
     TestReplica replica(primary_.url());
     replica.start();

@@ -1,4 +1,4 @@
-// One end of a stream spoken by hand: to say what a well-behaved peer never would.
+// A manually controlled end of a replication stream, for sending protocol violations.
 #pragma once
 
 #include <optional>
@@ -18,18 +18,18 @@ class RawPeer {
   std::string read_head();
   void send(ByteView bytes);
   void send(const Message& message, ByteView payload = {});
-  /// Hello and an empty list.
+  /// Sends Hello and an empty list of positions.
   void greet(NodeId node_id = NodeId(77));
-  /// The next frame but heartbeats; nullopt: closed, or nothing within the limit.
+  /// Returns the next frame other than a heartbeat, or nullopt on a close or timeout.
   std::optional<Message> read(std::chrono::milliseconds limit = std::chrono::seconds(10));
-  /// Reads until a frame of that kind came; nullopt as above.
+  /// Reads until a frame of type M arrives. Returns nullopt on a close or timeout.
   template <class M>
   std::optional<M> read_until(std::chrono::milliseconds limit = std::chrono::seconds(10)) {
     while (auto message = read(limit))
       if (M* found = std::get_if<M>(&*message)) return *found;
     return std::nullopt;
   }
-  /// The peer has closed.
+  /// True if the peer closes the connection within `limit`.
   bool closed(std::chrono::milliseconds limit = std::chrono::seconds(10));
   Bytes& payload() { return payload_; }
 

@@ -1,4 +1,4 @@
-// Replicas that are alive and do nothing: they cost the others nothing.
+// Tests that connected but stalled replicas do not affect other replicas.
 #include <atomic>
 #include <thread>
 

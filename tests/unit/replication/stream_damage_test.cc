@@ -1,4 +1,4 @@
-// A change log that is damaged where a replica needs it, and databases that the primary cannot serve.
+// Tests replication with a damaged change log and with databases that the primary cannot serve.
 #include <filesystem>
 #include <fstream>
 
@@ -18,7 +18,7 @@ std::vector<std::string> segments(TestPrimary& primary, const std::string& name)
   return files;
 }
 
-/// What is in the page cache of this process's descriptors changes, too.
+/// Overwrites the file in place, so that open descriptors see the change.
 void overwrite(const std::string& path, std::uint64_t offset, std::size_t size) {
   std::fstream file(path, std::ios::binary | std::ios::in | std::ios::out);
   file.seekp(static_cast<std::streamoff>(offset));

@@ -1,5 +1,5 @@
-// What the network and the replica's disk can do to a stream: whatever happens, the replica's content is the
-// primary's at the position it names, and it gets there.
+// Tests replication under network and replica disk faults. The replica must always match the primary's
+// content at its reported position and must eventually catch up.
 #include <random>
 
 #include "tests/unit/replication/stream_fixture.h"
@@ -54,7 +54,7 @@ TEST(StreamFaults, RecoversFromDisconnectDuringSnapshot) {
   expect_same(db, replica);
 }
 
-// Every byte of the stream at some time or other: nothing damaged is ever applied.
+// Flips bytes throughout the stream. The replica must never apply damaged data.
 TEST(StreamFaults, RecoversFromFlippedByte) {
   TestPrimary primary(quick());
   auto& db = primary.database("a.db");

@@ -1,4 +1,4 @@
-// Primary and replica in one process, over loopback.
+// Runs a primary and a replica in one process, connected over loopback.
 #pragma once
 
 #include <gtest/gtest.h>
@@ -57,7 +57,7 @@ inline PublisherOptions quick() {
   return options;
 }
 
-/// The same content, page by page.
+/// Checks that both nodes have the same pages.
 inline void expect_same(TestDatabase& primary, TestReplica& replica) {
   const auto fake = replica.fake().find(primary.database().name());
   ASSERT_NE(fake, nullptr);

@@ -1,4 +1,5 @@
-// A replica that is off the log says what it has and is sent what differs (decision 0005).
+// Tests resynchronization: the replica sends a checksum summary and receives the differing pages (decision
+// 0005).
 #include <gtest/gtest.h>
 
 #include "tests/unit/replication/raw_peer.h"
@@ -85,7 +86,7 @@ TEST(StreamResync, ResumesWithoutResendingReceivedPages) {
   proxy.cut_after(0);
   ASSERT_TRUE(replica.reaches("a.db", db.database().pos()));
   expect_same(db, replica);
-  // What was on its way at each cut, at most a window, may come twice.
+  // Data in flight at a disconnect, at most one window, may be sent twice.
   EXPECT_LE(fake->pages_received() - before, 1500u + proxy.connections() * (256 * 1024 / 4096));
 }
 
@@ -213,7 +214,7 @@ class HostileSummary : public ::testing::Test {
   }
   static PublisherOptions options() {
     PublisherOptions options = quick();
-    options.peer_timeout_ms = 5000;  // not what is tested: a raw peer sends no heartbeats
+    options.peer_timeout_ms = 5000;  // a raw peer sends no heartbeats
     options.stall_timeout_ms = 300;
     return options;
   }

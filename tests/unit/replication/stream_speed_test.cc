@@ -1,5 +1,4 @@
-// Floors that a mistake in batching or wake-ups would fall through, far below what is usual. The numbers are
-// printed.
+// Prints replication speeds and checks generous bounds that detect errors in batching or wakeups.
 #include <algorithm>
 #include <cstdio>
 

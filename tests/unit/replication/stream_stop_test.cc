@@ -1,4 +1,4 @@
-// A primary that stops cleanly lets the replicas that are connected have everything.
+// Tests that a clean shutdown of the primary delivers all change sets to the connected replicas.
 #include <future>
 
 #include "tests/unit/replication/stream_fixture.h"
@@ -33,7 +33,7 @@ TEST(StreamStop, ConnectedReplicasGetTheLastChangeSets) {
       << "the replica lacks something";
   replica.fake().fake("a.db")->release();
   ASSERT_EQ(stopped.wait_for(std::chrono::seconds(20)), std::future_status::ready);
-  // At once: it was waited for.
+  // No wait is needed because stop() waited for the replica.
   EXPECT_EQ(replica.pos("a.db"), db.database().pos());
   expect_same(db, replica);
 }

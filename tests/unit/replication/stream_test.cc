@@ -1,4 +1,4 @@
-// Publisher and subscriber when nothing goes wrong on the way.
+// Tests the publisher and the subscriber without faults.
 #include "tests/unit/replication/stream_fixture.h"
 
 namespace sluice::replication::testing {
@@ -43,7 +43,7 @@ TEST(Stream, PrimaryKnowsThePositionsOfItsReplicas) {
   EXPECT_TRUE(wait_for([&] { return primary.publisher().replicas().empty(); }));
 }
 
-// I2: what is not on disk here does not leave.
+// I2: a change set leaves the node only when it is durable.
 TEST(Stream, OnlyDurableChangeSetsAreShipped) {
   TestPrimary primary(quick());
   auto& db = primary.database("a.db");
@@ -91,7 +91,7 @@ TEST(Stream, SendsSnapshotWhenLogLacksOlderRecords) {
   EXPECT_EQ(replica.fake().find("a.db")->snapshots(), 1u);
 }
 
-// What a database once was is not sent to a replica that never had it.
+// A new replica does not need the history of the database.
 TEST(Stream, EmptyReplicaIsSentTheSnapshotIfTheLogIsLonger) {
   TestPrimary primary(quick());
   auto& small = primary.database("small.db");
@@ -187,7 +187,7 @@ TEST(Stream, DatabaseUnknownToPrimaryIsDiscarded) {
   primary.store().open_database("empty.db").value();
   TestReplica replica(primary.url());
   {
-    // Give it two databases of another life.
+    // Give the replica two databases from another primary.
     TestPrimary other(quick());
     other.database("gone.db").commit(4, 0);
     other.database("empty.db").commit(4, 0);

@@ -1,4 +1,4 @@
-// What both sides say of themselves is true.
+// Tests that the primary and the replica report their state accurately.
 #include <fcntl.h>
 
 #include <filesystem>

@@ -235,7 +235,7 @@ TestDatabase& TestPrimary::database(const std::string& name, std::uint32_t page_
   return *database;
 }
 
-// What the HTTP server does, without its manners.
+// A minimal version of the HTTP server's upgrade handling.
 void TestPrimary::serve(UniqueFd socket) {
   std::string head;
   std::byte buffer[4096];

@@ -1,5 +1,5 @@
-// A primary without FUSE and HTTP server: a store in a temporary directory, databases made of generated
-// pages, a publisher, and a listener that grants every upgrade.
+// A primary without FUSE or an HTTP server. It has a temporary store, databases of generated pages, a
+// publisher and a listener that accepts every upgrade.
 #pragma once
 
 #include <map>
@@ -52,7 +52,7 @@ class Listener {
 /// Connects to a loopback port; invalid when refused.
 UniqueFd connect_to(std::uint16_t port);
 
-/// Content of one database and a way to change it. Its own page source.
+/// A database with modifiable in-memory content. It acts as its own page source.
 class TestDatabase final : public storage::PageSource {
  public:
   TestDatabase(std::shared_ptr<storage::Database> database, std::uint32_t page_size);
@@ -63,7 +63,7 @@ class TestDatabase final : public storage::PageSource {
   Pos commit(std::uint32_t pages, std::uint32_t changed, bool sync = true);
   /// Deletes the database.
   Pos commit_deletion();
-  /// Starts the log over at the present content, as after an import.
+  /// Resets the log at the current content, as an import does.
   Pos rebase();
   void sync();
   storage::Database& database() { return *database_; }
@@ -92,7 +92,7 @@ class TestPrimary {
   std::string url() const { return listener_->url(); }
   /// New publisher on the same store and port, as after a restart of the daemon.
   void restart();
-  /// The store, too. What database() returned before is gone.
+  /// Like restart(), but also reopens the store. Invalidates references returned by database().
   void reopen();
 
  private:

@@ -1,4 +1,4 @@
-// A TCP proxy between replica and primary that cuts, damages, freezes and slows what goes through.
+// A TCP proxy between a replica and its primary that drops, corrupts or stalls connections.
 #pragma once
 
 #include <atomic>
@@ -16,12 +16,12 @@ class TestProxy {
   ~TestProxy();
   std::string url() const { return listener_->url(); }
 
-  /// Every connection from now on is cut after so many bytes from the primary; 0: not.
+  /// Drops each later connection after `bytes` bytes from the primary. Zero disables the fault.
   void cut_after(std::uint64_t bytes) { cut_after_ = bytes; }
-  /// The byte that many bytes of the next connection's primary-to-replica direction in is flipped; once. 0:
-  /// not.
+  /// Flips the byte at `offset` of the next connection's data from the primary, once. Zero disables the
+  /// fault.
   void flip_at(std::uint64_t offset) { flip_at_ = offset; }
-  /// Nothing goes through while set; connections stay open.
+  /// Stops forwarding while `frozen` is set. Connections stay open.
   void freeze(bool frozen) { frozen_ = frozen; }
   /// Cuts all connections now.
   void cut();

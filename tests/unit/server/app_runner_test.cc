@@ -38,7 +38,7 @@ TEST_F(AppRunnerTest, KilledBySignalIs128PlusN) {
 
 TEST_F(AppRunnerTest, ForwardsSignals) {
   for (const int number : {SIGTERM, SIGINT, SIGHUP, SIGUSR1, SIGUSR2}) {
-    // The child tells by a SIGCHLD that its trap stands.
+    // The child sends SIGCHLD once its trap is installed.
     Child child = start_shell("trap 'exit 7' TERM INT HUP USR1 USR2; kill -CHLD " +
                               std::to_string(::getpid()) + "; while :; do sleep 0.05; done");
     const auto ready = signals_->wait(10'000);

@@ -322,7 +322,7 @@ TEST(ExampleConfig, IsAcceptedAndComplete) {
     if (leaf == "candidate") continue;  // LiteFS's way to say what primary-url says
     EXPECT_THAT(text, HasSubstr(leaf + ":"));
   }
-  // What is commented out is right, too.
+  // The commented-out settings must also be valid.
   std::string all;
   for (std::size_t at = 0; at < text.size();) {
     const std::size_t end = std::min(text.find('\n', at), text.size());

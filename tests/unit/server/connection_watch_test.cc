@@ -52,7 +52,7 @@ class Watched {
   Watched(const Watched&) = delete;
   Watched& operator=(const Watched&) = delete;
 
-  /// What the watch wrote first; empty if it ended without a word.
+  /// Returns the first output of the watch, or "" if it exited without output.
   std::string first_words() {
     pollfd wait{aborted_.get(), POLLIN, 0};
     if (::poll(&wait, 1, kPatience_ms) <= 0) return "(nothing happened)";

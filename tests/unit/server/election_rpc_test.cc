@@ -1,4 +1,4 @@
-// A node that is about to be the primary asks another for its promise, and fetches what it lacks.
+// Tests the calls by which a candidate obtains a member's promise and fetches missing data.
 #include "server/roles/election_rpc.h"
 
 #include <gtest/gtest.h>

@@ -188,7 +188,7 @@ TEST_F(HttpServerTest, IdleFeedSendsKeepalives) {
   server_->stop();  // with a feed open
 }
 
-// An election does not wait for somebody's exports.
+// Election requests must not wait for exports.
 TEST_F(HttpServerTest, UrgentRequestDoesNotWaitForSlowOnes) {
   std::vector<UniqueFd> slow;
   for (int i = 0; i < 20; ++i) {
@@ -317,7 +317,7 @@ TEST_F(HttpServerTest, PortConflictErrorNamesThePort) {
   EXPECT_THAT(second.error().message, HasSubstr("127.0.0.1:" + std::to_string(server_->port())));
 }
 
-// At boot it may come later: not a mistake in the configuration, which a service manager would not try again.
+// At boot, the address may appear later. A service manager would not retry after a configuration error.
 TEST_F(HttpServerTest, NonlocalAddressIsUnavailable) {
   HttpServerOptions options;
   options.listen = {"192.0.2.1", 1};  // reserved for documentation

@@ -18,7 +18,7 @@ namespace {
 
 using namespace std::chrono_literals;
 
-/// Of a supervisor: one process after another gets what was kept.
+/// Passes stored descriptors to successive processes, as the supervisor does.
 class Kept final : public DescriptorStore {
  public:
   bool has(const std::string&) const override { return static_cast<bool>(fd_); }
@@ -100,7 +100,7 @@ TEST(SharedLeaseState, RejectsInvalidStateFile) {
   EXPECT_TRUE(SharedLeaseState::open(kept).has_error());
 }
 
-// Whenever the process is killed: there is a lease with its own name, or none.
+// After a kill at any point, the state holds either a lease with its matching identity or no lease.
 TEST(SharedLeaseState, LeaseUpdateIsAtomicUnderKill) {
   Kept kept;
   const auto state = open(kept);

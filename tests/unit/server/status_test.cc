@@ -104,7 +104,7 @@ TEST(StatusJson, ReplicaShowsPrimaryAndLastError) {
   EXPECT_EQ(json.at("databases").as_array().at(0).at("applied_txid").as_string(), "000000000000000e");
 }
 
-// File names are bytes; what is said of them is JSON and text all the same.
+// File names are arbitrary bytes, but the status must still be valid JSON and text.
 TEST(StatusJson, HandlesNonUtf8Name) {
   NodeStatus s = primary_status();
   s.databases[0].name = "caf\xe9/1.db";

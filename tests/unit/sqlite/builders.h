@@ -1,5 +1,4 @@
-// WAL and journal images made by hand, byte for byte by the format's description and not with the code under
-// test.
+// Builds WAL and journal images from the format specification, independently of the code under test.
 #pragma once
 
 #include <cstdint>

@@ -1,4 +1,4 @@
-// A read-only File in memory, for decoders. Counts reads and the largest one.
+// A read-only in-memory File for decoders. It records the number of reads and the largest read.
 #pragma once
 
 #include <algorithm>

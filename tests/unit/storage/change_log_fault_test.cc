@@ -1,4 +1,4 @@
-// The change log on a disk that fails, fills up, or loses power.
+// Tests the change log under I/O errors, a full disk and power loss.
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 
@@ -170,7 +170,7 @@ TEST_F(ChangeLogFault, RemovalDeletesLeftoverFiles) {
   EXPECT_TRUE(std::filesystem::exists(dir() + "/segment.tmp"));
   ASSERT_OK(log->remove_all());
   EXPECT_FALSE(std::filesystem::exists(dir()));
-  // Somebody who still has it cannot write into the log that takes its place.
+  // A remaining reference to the removed log cannot write to its replacement.
   const auto next = open(fs_);
   ASSERT_OK(append(*next, 1));
   EXPECT_EQ(append(*log, 1).error().code, Errc::not_found);
@@ -184,8 +184,8 @@ TEST_F(ChangeLogFault, OpenSyncsExistingEmptyDirectory) {
   EXPECT_GE(fs_.count(FileOp::sync_directory), 1);
 }
 
-/// One history with everything in it; stops at the first error. What was durable, and what was appended at
-/// most.
+/// The highest durable and appended TXIDs of a history that uses every operation and stops at the first
+/// error.
 struct Reached {
   std::uint64_t durable = 0;
   std::uint64_t appended = 0;
@@ -209,7 +209,7 @@ Reached run_history(FileSystem& fs, const std::string& dir) {
       if (synced.has_error()) return reached;
       reached.durable = synced->value();
     }
-    // What append made durable on its own, by sealing, counts as well.
+    // Records that append made durable by sealing a segment also count.
     reached.durable = std::max(reached.durable, (*log)->durable().value());
   }
   reached.complete = true;

@@ -1,4 +1,4 @@
-// What opening makes of a change log that a crash or a bad disk has left.
+// Tests the recovery of a change log after a crash or disk corruption.
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 
@@ -52,8 +52,8 @@ class ChangeLogRecovery : public testing::Test {
   std::vector<std::uint64_t> offsets_;
 };
 
-// There can be thousands of logs: who starts does not wait for the disk, and claims nothing that is not known
-// to be on it.
+// A node can have thousands of logs, so opening does not sync and reports only known durable records as
+// durable.
 TEST_F(ChangeLogRecovery, OpenNeitherSyncsNorAssumesDurability) {
   make(5, 3);
   const int syncs = fs_.count(FileOp::sync);

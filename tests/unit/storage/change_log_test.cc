@@ -1,4 +1,4 @@
-// The change log while everything goes well.
+// Tests the change log without faults.
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 

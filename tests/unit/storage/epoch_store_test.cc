@@ -1,4 +1,4 @@
-// What a node has promised and adopted: the file, and that nothing of an older epoch gets past a promise.
+// Tests the file of promised and adopted epochs, and that a promise fences older epochs.
 #include "storage/epoch_store.h"
 
 #include <gtest/gtest.h>

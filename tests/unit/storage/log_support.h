@@ -1,4 +1,4 @@
-// What the change log's tests share: records that follow each other, with images that name their TXID.
+// Support for the change log tests: consecutive records whose images identify their TXID.
 #pragma once
 
 #include <gtest/gtest.h>
@@ -41,7 +41,7 @@ inline Bytes image_of(std::uint64_t txid, std::size_t size) {
   for (std::size_t i = 0; i < size; ++i) image[i] = static_cast<std::byte>(txid * 31 + i * 7 + i / 251);
   return image;
 }
-/// Sizes that are no multiple of anything.
+/// Returns irregular, unaligned sizes.
 inline std::size_t image_size(std::uint64_t txid) {
   return 100 + static_cast<std::size_t>(txid * 37 % 91);
 }
@@ -75,7 +75,7 @@ inline void expect_same(const RecordInfo& actual, RecordInfo expected, std::uint
   EXPECT_EQ(actual.wal, expected.wal);
 }
 
-/// The log holds exactly first…last, each with its content, however one asks.
+/// Checks through each read method that the log holds exactly the records `first` to `last`.
 inline void expect_holds(const ChangeLog& log, std::uint64_t first, std::uint64_t last) {
   EXPECT_EQ(log.first_readable(), Txid(first));
   ASSERT_TRUE(log.last().has_value());

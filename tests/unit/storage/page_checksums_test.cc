@@ -216,7 +216,7 @@ TEST_F(PageChecksumsTest, FullDiskIsAnErrorBeforeAnEntryIsTouched) {
   fs_.heal();
   ASSERT_OK(checksums->prepare(Pgno(70'000)));
   fs_.fail(FileOp::write, 1, ENOSPC, true);
-  ASSERT_OK(checksums->set(Pgno(70'000), sum_of(1)));  // there was room already
+  ASSERT_OK(checksums->set(Pgno(70'000), sum_of(1)));  // the space is already allocated
 }
 
 TEST_F(PageChecksumsTest, RebootKeepsCleanCheckpoint) {
@@ -242,7 +242,7 @@ TEST_F(PageChecksumsTest, RebootDiscardsEntriesAheadOfCheckpoint) {
     EXPECT_EQ(checksums->get(Pgno(3)), Checksum{});
     EXPECT_EQ(checksums->get(Pgno(4)), Checksum{});
   }
-  // What is filled in from now on is of this boot.
+  // Entries set from now on belong to the current boot.
   ASSERT_OK(open()->set(Pgno(4), sum_of(4)));
   EXPECT_EQ(open()->get(Pgno(4)), sum_of(4));
 }

@@ -1,4 +1,4 @@
-// copy_database while the database changes under it.
+// Tests copy_database during concurrent changes.
 #include "storage/snapshot/snapshot.h"
 
 #include <gmock/gmock.h>

@@ -300,7 +300,7 @@ TEST_F(StoreTest, DamagedLogExcludesOnlyItsDatabase) {
     EXPECT_EQ(store->list()[0]->name(), "b.db");
     ASSERT_TRUE(store->is_damaged("a.db"));
     EXPECT_THAT(store->damaged().at("a.db").message, HasSubstr(log));
-    // Nobody gets an empty one in its place.
+    // The store must not create an empty database in its place.
     EXPECT_EQ(store->open_database("a.db").error().code, Errc::corrupt);
     EXPECT_EQ(store->find("a.db"), nullptr);
   }
@@ -313,7 +313,7 @@ TEST_F(StoreTest, DamagedLogExcludesOnlyItsDatabase) {
   EXPECT_EQ(store->find("a.db")->pos(), Pos{});
 }
 
-// Not the fault of one database: nothing is served with half of them missing.
+// The error is not specific to one database, so the node must not start with some databases missing.
 TEST_F(StoreTest, OtherErrorsStopTheStart) {
   {
     const auto store = open();

@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""Makes the golden files of this directory with the SQLite of Python's sqlite3 module.
+"""Generates the golden files in this directory with Python's sqlite3 module.
 
-The salts and nonces are random, so another run gives other bytes: golden_data_test.cc holds the values of the committed
-files. Run it only to add a file, and keep the old ones.
+Salts and nonces are random, and golden_data_test.cc expects the values in the committed files. Run this
+script only to add a file, and keep the existing ones.
 """
 import os
 import shutil

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""Writes the python-*.ltx vectors: an LTX version 3 encoder of its own, from the specification, with the standard library
-only. Pages are noise, which any LZ4 encoder leaves as one run of literals, so our encoder must give the same bytes.
+"""Writes the python-*.ltx vectors with an independent LTX version 3 encoder based on the specification.
 
+The pages are random, so any LZ4 encoder emits one run of literals and Sluice must produce the same bytes.
 Run in this directory: python3 make_vectors.py
 """
 import struct
