@@ -27,22 +27,22 @@ def parse(arguments):
     parser = argparse.ArgumentParser(prog="tests/bench/run", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     size = parser.add_mutually_exclusive_group()
     size.add_argument("--quick", dest="size", action="store_const", const="quick", default="normal",
-                      help="does everything once and small, in less than a minute; its figures mean nothing")
-    size.add_argument("--full", dest="size", action="store_const", const="full", help="5 rounds of 1 s, a transaction of 2 GB")
-    parser.add_argument("--only", metavar="NAME", action="append", default=[], help="these (NAME,NAME or a pattern as point_*)")
-    parser.add_argument("--list", action="store_true", help="names and meanings, then ends")
-    parser.add_argument("--targets", default=",".join(TARGETS), help="some of raw,mount,replica (default all)")
-    parser.add_argument("--seconds", type=float, help="of one run")
+                      help="smoke test that takes less than a minute; the results are not meaningful")
+    size.add_argument("--full", dest="size", action="store_const", const="full", help="run 5 rounds of 1 s and a 2 GB transaction")
+    parser.add_argument("--only", metavar="NAME", action="append", default=[], help="run only these benchmarks (NAME,NAME or a pattern such as point_*)")
+    parser.add_argument("--list", action="store_true", help="list the benchmarks and exit")
+    parser.add_argument("--targets", default=",".join(TARGETS), help="subset of raw,mount,replica (default: all)")
+    parser.add_argument("--seconds", type=float, help="duration of one run")
     parser.add_argument("--rounds", type=int)
-    parser.add_argument("--database-mb", type=int, help="size of the databases that are read and caught up with")
+    parser.add_argument("--database-mb", type=int, help="database size for the read and catch-up benchmarks")
     parser.add_argument("--load-mb", type=int, help="size of a bulk load")
     parser.add_argument("--big-mb", type=int, help="size of the big transaction")
-    parser.add_argument("--poll-us", type=int, default=0, help="pause of the reader that waits for a row (default 0: none)")
+    parser.add_argument("--poll-us", type=int, default=0, help="polling interval of the latency reader (default: 0)")
     parser.add_argument("--io", choices=("native", "plain", "auto"), default="", help="the I/O path of the nodes")
-    parser.add_argument("--dir", default=os.environ.get("TMPDIR", "/tmp"), help="where to work: the file system that is measured")
+    parser.add_argument("--dir", default=os.environ.get("TMPDIR", "/tmp"), help="working directory on the file system to measure")
     parser.add_argument("--binary", default=os.path.join(REPOSITORY, "build", "release", "sluice"))
-    parser.add_argument("--worker", help="default: bench_worker of the binary's build")
-    parser.add_argument("--json", metavar="FILE", help="every round of everything")
+    parser.add_argument("--worker", help="path of bench_worker (default: in the binary's build directory)")
+    parser.add_argument("--json", metavar="FILE", help="write the results of all rounds to FILE")
     parser.add_argument("--keep", action="store_true", help="do not remove data and logs")
     options = parser.parse_args(arguments)
     if options.io:
@@ -84,7 +84,7 @@ def make_sure_it_is_built(options):
     if missing:
         raise TestFailure("not built: " + ", ".join(missing))
     if os.geteuid() != 0:
-        raise TestFailure("must run as root: passthrough needs CAP_SYS_ADMIN, and some runs are as another user")
+        raise TestFailure("must run as root: passthrough needs CAP_SYS_ADMIN, and some benchmarks switch to another user")
 
 
 def note(text):
@@ -111,8 +111,8 @@ def print_report(options, machine, rows, findings):
     print(f"tests/bench/run, {options.rounds} rounds of {options.seconds:g} s. " + ", ".join(f"{k}: {v}" for k, v in machine.items()))
     if rows:
         print("\n" + report.throughput_table(rows, judged))
-        print("\nmedians; ratio: median of the per-round ratios to raw; req/op: FUSE requests on that node's mount; ~ noisy (raw"
-              " varies by more than 30 %,\nor others used more than 5 % of the CPUs)")
+        print("\nValues are medians; ratio: median of the per-round ratios to raw; req/op: FUSE requests on that node's mount; ~ noisy (raw"
+              " varies by more than 30 %,\nor other processes used more than 5 % of the CPUs)")
     if findings:
         print("\n" + report.findings_table(findings, judged))
 

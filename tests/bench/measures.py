@@ -79,18 +79,18 @@ def visibility(stage, options, note, name, what, modes, pace_us, limits):
 
 def visibility_paced(stage, options, note):
     """Replication latency with a commit about every 5 ms, WAL NORMAL."""
-    return visibility(stage, options, note, "visible_paced", "visible on the replica, a commit about every 5 ms, WAL NORMAL",
+    return visibility(stage, options, note, "visible_paced", "replication latency, a commit about every 5 ms, WAL NORMAL",
                       WAL, 5000, {"p50": 1, "p99": 3})
 
 
 def visibility_paced_delete(stage, options, note):
     """Replication latency with a commit about every 5 ms, DELETE FULL."""
-    return visibility(stage, options, note, "visible_delete", "the same, DELETE FULL", DELETE, 5000, {})
+    return visibility(stage, options, note, "visible_delete", "replication latency, a commit about every 5 ms, DELETE FULL", DELETE, 5000, {})
 
 
 def visibility_back_to_back(stage, options, note):
     """Replication latency with continuous commits, WAL NORMAL."""
-    return visibility(stage, options, note, "visible_busy", "visible on the replica, commits back to back, WAL NORMAL", WAL, 0, {})
+    return visibility(stage, options, note, "visible_busy", "replication latency, commits back to back, WAL NORMAL", WAL, 0, {})
 
 
 def bulk_end_to_end(stage, options, note):
@@ -116,7 +116,7 @@ def bulk_end_to_end(stage, options, note):
         note(f"bulk_end_to_end {number + 1}/{options.rounds}: {rates[-1]:.0f} MB/s")
     return [Finding("bulk_end_to_end", f"load of {options.load_mb} MB until the replica has applied it", "MB/s", rates,
                     at_least=native(options, 150))] + [
-        Finding(f"bulk_end_to_end.{who}", f"the same: CPU of the {who} for 10 MB", "ms", values) for who, values in cpu.items()]
+        Finding(f"bulk_end_to_end.{who}", f"bulk load: CPU time of the {who} per 10 MB", "ms", values) for who, values in cpu.items()]
 
 
 @contextmanager
@@ -154,8 +154,8 @@ def apply_rate(stage, options, note):
             ratios.append((result["end_ns"] - result["start_ns"]) / applied)
             verify(stage, target, database, result["rows_total"], False)
             target.remove(database)
-            note(f"apply_rate.{name} {number + 1}/{options.rounds}: {ratios[-1]:.2f} of the primary's")
-        findings.append(Finding(f"apply_rate.{name}", f"apply by the primary's own rate, {what}", "ratio", ratios,
+            note(f"apply_rate.{name} {number + 1}/{options.rounds}: {ratios[-1]:.2f} of the primary's rate")
+        findings.append(Finding(f"apply_rate.{name}", f"apply rate relative to the primary's write rate, {what}", "ratio", ratios,
                                 at_least=native(options, 1)))
     return findings
 
@@ -181,7 +181,7 @@ def catch_up(stage, options, note):
         stage.stop_node(replica)
         note(f"catch_up {number + 1}/{options.rounds}: {sum(sizes.values()) / 1e6:.0f} MB, {rates[-1]:.0f} MB/s")
     stage.stop_node(primary)
-    what = f"an empty replica catches up, {options.database_mb} MB WAL and {options.database_mb} MB DELETE, with its start"
+    what = f"an empty replica catches up, {options.database_mb} MB WAL and {options.database_mb} MB DELETE, including startup"
     return [Finding("catch_up", what, "MB/s", rates, at_least=native(options, 500)),
             Finding("catch_up.memory", "peak memory of the replica that caught up", "MB", peaks)]
 
@@ -243,7 +243,7 @@ def big_transaction(stage, options, note):
     verify(stage, target, "big.db", result["rows_total"], False)
     limit = None if options.quick else max(MEMORY_LIMIT_MB, options.big_mb / 16)
     findings = memory_findings(target, "big_transaction", f"one transaction of {options.big_mb} MB", limit)
-    findings.append(Finding("big_transaction.rate", "the same, until the replica has applied it", "MB/s", [rate]))
+    findings.append(Finding("big_transaction.rate", "one large transaction, until the replica has applied it", "MB/s", [rate]))
     note(f"big_transaction: {[round(f.value, 1) for f in findings]}")
     for node in (target.replica, target.primary):
         stage.stop_node(node)

@@ -50,10 +50,10 @@ class Worker:
         while b"\n" not in self.pending:
             left = deadline - time.monotonic()
             if left <= 0 or not select.select([self.process.stdout], [], [], left)[0]:
-                raise self.failure(f"says nothing for {seconds:g} s")
+                raise self.failure(f"printed nothing for {seconds:g} s")
             data = os.read(self.process.stdout.fileno(), 65536)
             if not data:
-                raise self.failure(f"ended with {self.process.wait(30)}")
+                raise self.failure(f"exited with status {self.process.wait(30)}")
             self.pending += data
         line, self.pending = self.pending.split(b"\n", 1)
         return line.decode()
@@ -63,12 +63,12 @@ class Worker:
             self.process.stdin.write(word.encode() + b"\n")
             self.process.stdin.flush()
         except BrokenPipeError as broken:
-            raise self.failure("is gone") from broken
+            raise self.failure("has exited") from broken
 
     def ready(self, seconds=120):
         line = self.line(seconds)
         if line != "ready":
-            raise self.failure(f"says '{line}', not 'ready'")
+            raise self.failure(f"printed '{line}' instead of 'ready'")
 
     def go(self):
         self.say("go")
@@ -81,9 +81,9 @@ class Worker:
         try:
             code = self.process.wait(seconds)
         except subprocess.TimeoutExpired as late:
-            raise self.failure(f"does not end within {seconds} s") from late
+            raise self.failure(f"did not exit within {seconds} s") from late
         if code != 0:
-            raise self.failure(f"ended with {code}")
+            raise self.failure(f"exited with status {code}")
 
     def run(self, seconds=600):
         """Runs the whole handshake and returns the result."""
@@ -168,7 +168,7 @@ class Target:
                 pass
         if self.replica:
             copy = self.replica.path(database)
-            wait_until(lambda: not os.path.exists(copy), seconds, f"{copy} goes after its deletion on the primary")
+            wait_until(lambda: not os.path.exists(copy), seconds, f"{copy} disappears after its deletion on the primary")
 
 
 def wait_position(node, database, want, seconds):
@@ -273,7 +273,7 @@ class Stage:
         if result["rows_total"] != rows or result["max_id"] != rows:
             raise TestFailure(f"{path} has {result['rows_total']} rows up to {result['max_id']}, not {rows}")
         if quick_check and result["quick_check"] != "ok":
-            raise TestFailure(f"{path}: quick_check says {result['quick_check']}")
+            raise TestFailure(f"{path}: quick_check returned {result['quick_check']}")
 
 
 

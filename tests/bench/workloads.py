@@ -77,8 +77,8 @@ def native_workloads(options):
         opens("open_wal_held", "open+query+close, WAL, another connection open", "small-wal", held=1),
         opens("open_wal_sole", "open+query+close, WAL, sole connection", "small-wal"),
         opens("open_delete", "open+query+close, DELETE", "small-delete"),
-        opens("open_wal_held_nobody", "the same as uid 65534, WAL, another connection open", "nobody/small-wal", NOBODY, held=1),
-        opens("open_delete_nobody", "the same as uid 65534, DELETE", "nobody/small-delete", NOBODY),
+        opens("open_wal_held_nobody", "open+query+close as uid 65534, WAL, another connection open", "nobody/small-wal", NOBODY, held=1),
+        opens("open_delete_nobody", "open+query+close as uid 65534, DELETE", "nobody/small-delete", NOBODY),
     ]
 
 

@@ -68,7 +68,7 @@ Result<std::string> MemoryStore::write(DocumentName name, const Document& docume
   answering_();
   if (fault == WriteFault::lose_answer) return make_error(Errc::unavailable, "the answer was lost");
   if (fault == WriteFault::sent_twice || version.empty())
-    return make_error(Errc::busy, "changed by somebody else");
+    return make_error(Errc::busy, "changed by another writer");
   return version;
 }
 

@@ -94,7 +94,7 @@ class ServiceManager:
         name = next((line[7:] for line in lines if line.startswith("FDNAME=")), None)
         unknown = [line for line in lines if line not in KNOWN and not line.startswith("FDNAME=")]
         if unknown or (fds and "FDSTORE=1" not in lines) or (name is not None and (":" in name or not 0 < len(name) < 256)):
-            print(f"service manager: {lines} with {len(fds)} descriptors is nonsense", flush=True)
+            print(f"service manager: {lines} with {len(fds)} descriptors is invalid", flush=True)
             sys.exit(70)
         if "FDSTOREREMOVE=1" in lines:
             for _, fd in [kept for kept in self.store if kept[0] == name]:

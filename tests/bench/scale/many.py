@@ -43,7 +43,7 @@ def wait_replicated(primary, replica, count, seconds):
     def same():
         have = positions(replica)
         return len(have) == count and have == positions(primary)
-    wait_until(same, seconds, lambda: f"the replica has {len(positions(replica))} of {count} databases, or not the newest",
+    wait_until(same, seconds, lambda: f"the replica has {len(positions(replica))} of {count} databases, or is behind",
                interval=0.2)
 
 
@@ -58,7 +58,7 @@ def timed_start(figures, node, what, database, limit):
 
 
 def show_state(figures, node, when, limited):
-    figures.show(f"{node.name} {when}: resident", memory_mb(node), "MB", MEMORY_MB if limited else None)
+    figures.show(f"{node.name} {when}: resident memory", memory_mb(node), "MB", MEMORY_MB if limited else None)
     figures.show(f"{node.name} {when}: descriptors", descriptors(node), "", DESCRIPTORS if limited else None)
     figures.show(f"{node.name} {when}: threads", threads(node), "")
 
@@ -67,7 +67,7 @@ def idle(figures, nodes, seconds, limit):
     before = [cpu_seconds(node) for node in nodes]
     time.sleep(seconds)
     for node, start in zip(nodes, before):
-        figures.show(f"{node.name} idle: processor", 100 * (cpu_seconds(node) - start) / seconds, "%", limit)
+        figures.show(f"{node.name} idle: CPU", 100 * (cpu_seconds(node) - start) / seconds, "%", limit)
 
 
 def write_at_once(options, figures, primary, replica):
@@ -90,9 +90,9 @@ def write_at_once(options, figures, primary, replica):
         raise TestFailure("a writer failed")
     begin = time.monotonic()
     wait_replicated(primary, replica, options.databases, 120)
-    figures.show(f"{len(chosen)} databases written at once", sum(int(r[0]) for r in results) / options.seconds, "commits/s")
+    figures.show(f"{len(chosen)} databases written concurrently", sum(int(r[0]) for r in results) / options.seconds, "commits/s")
     figures.show("  slowest commit with open and close", max(float(r[1]) for r in results), "ms")
-    figures.show("  until the replica had it all", time.monotonic() - begin, "s")
+    figures.show("  until the replica caught up", time.monotonic() - begin, "s")
     return chosen
 
 
@@ -119,12 +119,12 @@ def run(options, root):
     seed(options, primary.data)
     try:
         first = name_of(0, options.dirs)
-        timed_start(figures, primary, "that finds them all new", first, None)
-        show_state(figures, primary, "after that", False)
+        timed_start(figures, primary, "with new databases", first, None)
+        show_state(figures, primary, "after the first start", False)
         begin = time.monotonic()
         replica.start()
         wait_replicated(primary, replica, options.databases, 1200)
-        figures.show("first copy of all of them", time.monotonic() - begin, "s")
+        figures.show("initial copy of all databases", time.monotonic() - begin, "s")
         for node in (primary, replica):
             show_state(figures, node, "after the copy", False)
         for node in (replica, primary):

@@ -92,8 +92,8 @@ def compare(primary, replica, directory):
 def main():
     parser = argparse.ArgumentParser(prog="tests/compat/apps/run", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--binary", default=os.path.join(TOP, "build/release/sluice"))
-    parser.add_argument("--cache", default=os.path.join(TOP, "build", "apps-node"), help="for what comes from npm")
-    parser.add_argument("--raw", action="store_true", help="a plain directory: tests the applications")
+    parser.add_argument("--cache", default=os.path.join(TOP, "build", "apps-node"), help="cache directory for npm packages")
+    parser.add_argument("--raw", action="store_true", help="run on a plain directory, without Sluice")
     parser.add_argument("apps", nargs="*", default=[], metavar="APP")
     options = parser.parse_args()
     end_on_signals()

@@ -189,8 +189,8 @@ def parse_arguments():
                                      formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--binary", default=os.path.join(sqlite_source.TOP, "build/release/sluice"))
     parser.add_argument("--cache", default=sqlite_source.DEFAULT_CACHE)
-    parser.add_argument("--small", action="store_true", help="a few minutes instead of half an hour")
-    parser.add_argument("--raw", action="store_true", help="a plain directory: what SQLite does without Sluice")
+    parser.add_argument("--small", action="store_true", help="run for a few minutes instead of half an hour")
+    parser.add_argument("--raw", action="store_true", help="run on a plain directory, without Sluice")
     parser.add_argument("only", nargs="*", metavar="NAME-PREFIX")
     return parser.parse_args()
 

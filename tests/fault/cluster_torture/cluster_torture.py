@@ -171,7 +171,7 @@ class ClusterTorture:
             node.start()
         primary = wait_until(lambda: next(iter(self.primaries()), None), 60, "a first primary")
         create(primary.mount)
-        wait_until(self.settled, SETTLE_SECONDS, lambda: "everybody has the databases: " + self.describe(), interval=0.2)
+        wait_until(self.settled, SETTLE_SECONDS, lambda: "all nodes have the databases: " + self.describe(), interval=0.2)
         self.say(f"{primary.name} is the first primary")
 
     def supervise(self, faults):
@@ -241,13 +241,13 @@ class ClusterTorture:
 def parse_arguments():
     top = os.path.normpath(os.path.join(HERE, "..", "..", ".."))
     parser = argparse.ArgumentParser(prog="tests/fault/cluster_torture/run", description=__doc__)
-    parser.add_argument("--seed", type=int, default=None, help="default: from the clock; always printed")
+    parser.add_argument("--seed", type=int, default=None, help="random seed, always printed (default: from the clock)")
     parser.add_argument("--seconds", type=float, default=120)
     parser.add_argument("--nodes", type=int, default=3)
     parser.add_argument("--sync", default="quorum", help="async, quorum, or a number of nodes")
     parser.add_argument("--binary", default=os.path.join(top, "build/release/sluice"))
     parser.add_argument("--io", choices=("native", "plain", "auto"), default="", help="the I/O path of all nodes")
-    parser.add_argument("--hot-restart", action="store_true", help="nodes with a supervisor; worker processes are killed, too")
+    parser.add_argument("--hot-restart", action="store_true", help="run supervised nodes and also kill their workers")
     parser.add_argument("--keep", action="store_true", help="keep the directory even after success")
     options = parser.parse_args()
     if options.io:

@@ -279,7 +279,7 @@ def orphan_repeated_restarts(scene):
     for process in scene.processes:
         process.kill()
     restart(scene)
-    expect(os.listdir(os.path.join(scene.primary.data, "fenced")) == [], "what was kept for orphans is still there")
+    expect(os.listdir(os.path.join(scene.primary.data, "fenced")) == [], "the fenced files were not removed")
     scene.on_both("SELECT count(*) FROM t", 4)
 
 

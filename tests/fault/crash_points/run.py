@@ -37,7 +37,7 @@ def run_case(name, program, binary):
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--binary", default=os.path.join(sqlite_source.TOP, "build/release/sluice"))
-    parser.add_argument("--raw", action="store_true", help="a plain directory: shows that the steps do what they say")
+    parser.add_argument("--raw", action="store_true", help="run on a plain directory to check that each situation arises")
     parser.add_argument("--cache", default=sqlite_source.DEFAULT_CACHE)
     parser.add_argument("--prepare", action="store_true")
     parser.add_argument("cases", nargs="*", metavar="CASE", help=", ".join(CASES))

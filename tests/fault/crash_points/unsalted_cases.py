@@ -87,7 +87,7 @@ def unsalted_client_killed_first(scene):
     if scene.primary is None:
         return
     for _ in range(3):  # each asks for a capture
-        expect(scene.position() == before, "the position moved though nobody has recovered")
+        expect(scene.position() == before, "the position moved although no client has recovered the WAL")
     scene.primary.kill()
     scene.primary.start()
     expect(scene.position() == before, "the position is not that of before")

@@ -118,7 +118,7 @@ class Run {
     }
     ++totals_.failures;
     std::printf(
-        "FAILED: %s, seed %llu, point %zu of %zu, sample %llu (%s): %s\n  again: tests/fault/powerloss/run "
+        "FAILED: %s, seed %llu, point %zu of %zu, sample %llu (%s): %s\n  rerun: tests/fault/powerloss/run "
         "--steps %d --seed %llu --world %s --at %zu --sample %llu --keep\n",
         kind.c_str(), static_cast<unsigned long long>(seed), point, world.ops().size(),
         static_cast<unsigned long long>(sample), name_of(policy), wrong.c_str(), options_.steps,

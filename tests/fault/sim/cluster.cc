@@ -167,7 +167,7 @@ void Cluster::replace_disk(std::size_t node) {
 }
 
 void Cluster::mend() {
-  say("all is mended");
+  say("all faults are cleared");
   Network::instance().mend();
   Network::instance().set_latency(500us);
   LeaseStore& store = LeaseStore::instance();

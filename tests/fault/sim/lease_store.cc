@@ -30,7 +30,7 @@ class Client final : public cluster::DocumentStore {
     TRY(travel(deadline));
     std::string version = store_.documents.write(name, document);
     TRY(travel(deadline));
-    if (version.empty()) return make_error(Errc::busy, "changed by somebody else");
+    if (version.empty()) return make_error(Errc::busy, "changed by another writer");
     return version;
   }
   Result<void> watch(const std::function<bool(const Document&)>&, MonotonicTime) override {

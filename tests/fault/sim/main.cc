@@ -77,16 +77,17 @@ int main(int argc, char** argv) {
   Options options;
   std::string sync = "quorum";
   bool go_on = false;
-  CLI::App app("Clusters in simulated time, from a seed");
-  app.add_option("--seed", options.seed, "the first")->capture_default_str();
-  app.add_option("--count", options.count, "so many seeds")->capture_default_str();
-  app.add_option("--sync", sync, "of all databases")
+  CLI::App app("Deterministic cluster simulator");
+  app.add_option("--seed", options.seed, "first seed")->capture_default_str();
+  app.add_option("--count", options.count, "number of seeds")->capture_default_str();
+  app.add_option("--sync", sync, "sync mode of all databases")
       ->check(CLI::IsMember({"quorum", "async"}))
       ->capture_default_str();
-  app.add_flag("--trace", options.trace, "say what happens");
-  app.add_flag("--go-on", go_on, "also after a failure");
-  app.add_flag("--broken-lease", options.broken_lease, "nobody learns that his lease is over: must fail");
-  app.add_option("--forget", options.forget, "syncs of paths that end so do nothing: must fail");
+  app.add_flag("--trace", options.trace, "print every event");
+  app.add_flag("--go-on", go_on, "continue after a failure");
+  app.add_flag("--broken-lease", options.broken_lease,
+               "hide lease expiry from the holder; the run must fail");
+  app.add_option("--forget", options.forget, "skip syncs of paths with this suffix; the run must fail");
   CLI11_PARSE(app, argc, argv);
   options.quorum = sync == "quorum";
   std::uint64_t failed = 0;

@@ -88,7 +88,7 @@ Scheduler::Thread& Scheduler::choose() {
     }
     if (!ready_.empty()) return *ready_[ready_.size() == 1 ? 0 : random_() % ready_.size()];
     if (soonest == kNever) {
-      std::fprintf(stderr, "everybody waits for somebody else\n");
+      std::fprintf(stderr, "deadlock: all threads are blocked\n");
       std::abort();
     }
     now_ = soonest;

@@ -84,7 +84,7 @@ class Oracle:
         for node in (primary, replica):
             if node.position(database.path) != position:
                 raise TestFailure(f"{database.path}: {node.name} moved from {position} to {node.position(database.path)}"
-                                  " while nobody wrote")
+                                  " while all writers were paused")
             node.verify(database.path)
         exported = self.judge(database, images[0])
         digests = {on_primary["digest"], on_replica["digest"], exported["digest"]}

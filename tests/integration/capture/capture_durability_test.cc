@@ -75,7 +75,7 @@ TEST_F(CaptureDurability, NewDatabasesAreSyncedConcurrently) {
   EXPECT_TRUE(syncs_meet([&] { stop_node(); }));
   start_node();
   for (int i = 0; i < kDatabases; i += 13) expect_same(name(i));
-  EXPECT_EQ(txid(name(7)), Txid(1)) << "nothing was changed, nothing is doubted";
+  EXPECT_EQ(txid(name(7)), Txid(1)) << "an unchanged database keeps its TXID";
 }
 
 // The transaction can be rolled back until its journal is removed, so replicas must not see it earlier.

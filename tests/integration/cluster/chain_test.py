@@ -112,7 +112,7 @@ class Chain(ClusterCase):
         primary.start()
         db = self.database(primary, "new.db")
         wait_same_position(primary, edge, "new.db")
-        wait_until(lambda: not os.path.exists(edge.path("old.db")), 20, "the edge has set old.db aside")
+        wait_until(lambda: not os.path.exists(edge.path("old.db")), 20, "the edge has quarantined old.db")
         self.assertTrue(os.listdir(os.path.join(edge.data, "lost+found")))
         db.execute("INSERT INTO t VALUES(1000, 'after')")
         self.database(primary, "old.db", rows=7)

@@ -237,7 +237,7 @@ class LeaseEnds(ElectedCase):
         writer.end()
         self.expect_equal(["wal.db"])
         kept = sum(entry["database"] == "wal.db" for entry in primary.status()["diverged"])
-        self.assertEqual(kept, 1, "what only this node had is put aside")
+        self.assertEqual(kept, 1, "the diverged commits are saved")
 
     def test_pending_commit_converges_after_worker_death_and_lease_expiry(self):
         """The other nodes eventually hold the commit, so this node must too, even if it is the first in a

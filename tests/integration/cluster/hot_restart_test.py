@@ -175,7 +175,7 @@ class Replica(ReplicaCase):
                 self.assertEqual(reader.execute("SELECT count(*), max(text) FROM t").fetchone()[0], rows)
                 self.assertEqual(file.read(16), b"SQLite format 3\0")
             reader.close()
-        wait_until(lambda: os.listdir(os.path.join(replica.data, "unlinked")) == [], 30, "what nobody has open is gone")
+        wait_until(lambda: os.listdir(os.path.join(replica.data, "unlinked")) == [], 30, "closed files are removed")
         replica.stop()
 
     def test_quarantined_file_remains_usable_while_open(self):

@@ -66,7 +66,7 @@ class Quorum(ClusterCase):
         db.execute(TABLE)
         db.execute("INSERT INTO t VALUES(1, 'kept')")
         db.commit()
-        self.assertEqual(numbers(replica.path("a.db")), {1}, "what is acknowledged can be read there")
+        self.assertEqual(numbers(replica.path("a.db")), {1}, "the replica has the acknowledged commit")
         replica.process.send_signal(signal.SIGSTOP)
         with self.assertRaisesRegex(sqlite3.OperationalError, "disk I/O error"):
             db.execute("INSERT INTO t VALUES(2, 'refused')")

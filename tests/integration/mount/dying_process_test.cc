@@ -133,7 +133,7 @@ TEST_P(DyingProcess, ExitsWhenItsRequestIsAnswered) {
   start(Watch::no);
   const auto deadline = steady_clock::now() + std::chrono::milliseconds(kPatience_ms);
   while (!(is_dying(pid_) && what_remains(pid_) == Remains::mount)) {
-    ASSERT_LT(steady_clock::now(), deadline) << "nobody would help it";
+    ASSERT_LT(steady_clock::now(), deadline) << "the process was not detected as stuck";
     std::this_thread::sleep_for(std::chrono::milliseconds(1));
   }
   answer_waiting(device_.get(), pid_, buffer_);
@@ -222,7 +222,7 @@ TEST_P(DyingProcessThatWaitsForAPage, ExitsWhenTheClientRetries) {
   }
   const auto deadline = steady_clock::now() + std::chrono::milliseconds(kPatience_ms);
   while (!(is_dying(pid_) && what_remains(pid_) == Remains::page)) {
-    ASSERT_LT(steady_clock::now(), deadline) << "nobody would help it";
+    ASSERT_LT(steady_clock::now(), deadline) << "the process was not detected as stuck";
     std::this_thread::sleep_for(std::chrono::milliseconds(1));
   }
   // The client's next READ may lock the page again before it is dropped.

@@ -70,7 +70,7 @@ TEST(ThreadPool, OneThreadKeepsTheOrder) {
   std::vector<int> order;
   for (int i = 0; i < 1000; ++i) pool.post([&order, i] { order.push_back(i); });
   pool.stop();
-  ASSERT_EQ(order.size(), 1000u) << "stop() runs what is queued";
+  ASSERT_EQ(order.size(), 1000u) << "stop() runs the queued tasks";
   for (int i = 0; i < 1000; ++i) EXPECT_EQ(order[static_cast<std::size_t>(i)], i);
 }
 

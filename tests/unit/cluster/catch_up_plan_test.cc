@@ -74,7 +74,7 @@ TEST(CatchUpPlan, AsyncModeRequiresAnswerFromInSyncMember) {
   EXPECT_FALSE(alone.enough);
   EXPECT_NE(alone.waits_for.find("node1, node3"), std::string::npos) << alone.waits_for;
   EXPECT_TRUE(plan_catch_up(record_of({member(2, false)}), {3, 1}, {answer(2, 1, {})}, {}).enough)
-      << "nobody else can have more";
+      << "no other member can be ahead";
 }
 
 TEST(CatchUpPlan, EmptyRecordRequiresAllConfiguredMembers) {

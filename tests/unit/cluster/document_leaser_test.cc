@@ -129,7 +129,7 @@ TEST_F(DocumentLeaserTest, LeaseExpiresOneTtlAfterLastRenewal) {
   EXPECT_LT((*lease)->expires(), a.clock->now());
   EXPECT_TRUE((*lease)->release(a.in(seconds(1))).has_value());
   EXPECT_EQ(a.primary(), (PrimaryInfo{"b", "http://b", Epoch(2)}))
-      << "a release of what was lost changes nothing";
+      << "releasing a lost lease changes nothing";
 }
 
 TEST_F(DocumentLeaserTest, NewObserverWaitsAFullTtl) {
@@ -222,7 +222,7 @@ TEST_F(DocumentLeaserTest, UnnoticedAcquisitionDoesNotLockOutItsNode) {
   faults_ = {WriteFault::late};
   EXPECT_EQ(a.leaser->acquire(a.self, Epoch(0), a.in(milliseconds(1500))).error().code, Errc::deadline);
   documents_.deliver_late();
-  EXPECT_EQ(a.primary(), std::nullopt) << "nobody acts on it";
+  EXPECT_EQ(a.primary(), std::nullopt) << "no node uses this lease";
   const auto lease = a.acquire();
   ASSERT_TRUE(lease.has_value());
   EXPECT_EQ((*lease)->epoch(), Epoch(2));

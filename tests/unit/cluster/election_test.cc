@@ -417,7 +417,7 @@ void run(std::uint64_t seed, unsigned copies) {
   EXPECT_EQ(lost, 0u) << "of " << world.acknowledged().size() << " acknowledged commits\n"
                       << world.describe();
   const std::size_t before = world.acknowledged().size();
-  EXPECT_TRUE(world.wait(10s, [&] { return world.acknowledged().size() > before; })) << "nobody can commit";
+  EXPECT_TRUE(world.wait(10s, [&] { return world.acknowledged().size() > before; })) << "no node can commit";
 }
 
 void run_all(unsigned copies) {

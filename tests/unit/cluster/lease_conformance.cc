@@ -70,7 +70,7 @@ TEST_P(LeaseConformance, ExactlyOneContenderAcquiresTheLease) {
       expected = node(std::to_string(i));
       expected.epoch = winner->epoch();
     }
-    ASSERT_NE(winner, nullptr) << "nobody got a free lease";
+    ASSERT_NE(winner, nullptr) << "no node acquired the free lease";
     EXPECT_GT(winner->epoch(), last);
     last = winner->epoch();
     for (const auto& leaser : leasers) {
@@ -184,7 +184,7 @@ TEST_P(LeaseConformance, AnotherProcessResumesTheLease) {
 
   auto late = after->resume(left->identity(), left->epoch(), left->expires());
   ASSERT_TRUE(late.has_value()) << late.error().message;
-  EXPECT_FALSE(renew_at_last(**late)) << "somebody else has it";
+  EXPECT_FALSE(renew_at_last(**late)) << "another node holds the lease";
   EXPECT_TRUE((*late)->release(in(kPatience)).has_value());
   EXPECT_TRUE(renew_at_last(*next));
 }
@@ -292,7 +292,7 @@ TEST_P(LeaseConformance, AwaitChangeSeesEveryChange) {
   }
   known = node("nobody");
   EXPECT_EQ(*watcher->await_change(known, in(kPatience)), std::nullopt)
-      << "what is new already returns at once";
+      << "an earlier change returns immediately";
 }
 
 namespace {

@@ -27,7 +27,7 @@ class World::Store::HeldLease final : public cluster::Lease {
       ours = lease && lease->info.epoch == epoch_ && lease->until > store_.world_.simulation_.now();
       if (ours) lease->until = store_.world_.simulation_.now() + kTtl;
     }));
-    if (!ours) return make_error(Errc::stale_epoch, "somebody else's by now");
+    if (!ours) return make_error(Errc::stale_epoch, "another node holds the lease");
     expires_ = sent + kTtl - kMargin;
     return {};
   }

@@ -204,7 +204,7 @@ TEST_F(DatabaseTest, FullDiskDuringPageSizeChangeIsRecoverable) {
     EXPECT_EQ(database_->pos().checksum, model_checksum()) << "write " << n;
     if (!reached) break;
   }
-  EXPECT_LE(stopped, 1) << "only the header of the side file may stop it, and that has its room";
+  EXPECT_LE(stopped, 1) << "only the header of the side file may stop it, and it is preallocated";
   database_.reset();
 }
 
@@ -298,7 +298,7 @@ TEST_F(DatabaseTest, MaintenanceReleasesNothing) {
   for (const auto checkpoint : {Database::Checkpoint::none, Database::Checkpoint::now}) {
     ASSERT_FALSE(database_->maintain({}, checkpoint).has_error());
     EXPECT_EQ(database_->log().durable(), Txid(1));
-    EXPECT_EQ(database_->log().synced(), Txid(1)) << "somebody still has to sync the WAL";
+    EXPECT_EQ(database_->log().synced(), Txid(1)) << "the WAL is not synced yet";
   }
   ASSERT_FALSE(database_->sync(Txid(2)).has_error());
   EXPECT_EQ(database_->log().durable(), Txid(2));
@@ -337,7 +337,8 @@ TEST_F(DatabaseTest, RevertedTransactionShipsWithItsReversal) {
     EXPECT_EQ(both->info.post, after);
     EXPECT_EQ(both->info.commit, 5u);
     EXPECT_EQ(pages_of(Txid(2)), std::vector<std::uint32_t>{2}) << "with its old content";
-    EXPECT_EQ(database_->log().find(Txid(3))->info.min_txid, Txid(3)) << "for who has the first of them";
+    EXPECT_EQ(database_->log().find(Txid(3))->info.min_txid, Txid(3))
+        << "for a replica with the first record";
     EXPECT_EQ(database_->log().find(Txid(4))->info.min_txid, Txid(4));
     EXPECT_EQ(pages_of(Txid(4)), std::vector<std::uint32_t>{4});
     EXPECT_EQ(std::distance(std::filesystem::directory_iterator(dir_ + "/log"), {}), 3);

@@ -60,8 +60,7 @@ TEST(StalledPeer, UnacknowledgedSnapshotsDoNotBlockOtherReplicas) {
   TestReplica replica(primary.url());
   replica.start();
   EXPECT_TRUE(replica.reaches("a.db", db.database().pos()));
-  EXPECT_EQ(primary.publisher().replicas().size(), 5u)
-      << "those who acknowledge nothing are connected all the same";
+  EXPECT_EQ(primary.publisher().replicas().size(), 5u) << "stalled replicas stay connected";
 }
 
 TEST(StalledPeer, ReplicaThatReadsNothingIsDisconnected) {

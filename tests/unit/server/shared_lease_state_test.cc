@@ -77,7 +77,7 @@ TEST(SharedLeaseState, LeaseSurvivesHotRestart) {
 
   next->note(nullptr);
   EXPECT_FALSE(state->lease());
-  EXPECT_EQ(state->ends(), lease.ends) << "who may still write has to be stopped by then";
+  EXPECT_EQ(state->ends(), lease.ends) << "writers must be stopped by this time";
 }
 
 TEST(SharedLeaseState, LeaseWithoutUsableIdentityIsNotResumed) {

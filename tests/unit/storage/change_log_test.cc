@@ -48,7 +48,7 @@ TEST_F(ChangeLogTest, RecordsRoundTrip) {
   log = nullptr;
   log = open();
   expect_holds(*log, 1, 1000);
-  EXPECT_EQ(log->durable(), Txid(0)) << "nobody has synced it";
+  EXPECT_EQ(log->durable(), Txid(0)) << "the log was not synced";
   ASSERT_OK(log->sync());
   EXPECT_EQ(log->durable(), Txid(1000));
   ASSERT_OK(append(*log, 1001));
