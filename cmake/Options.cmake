@@ -8,7 +8,7 @@ set(CMAKE_POSITION_INDEPENDENT_CODE ON)
 option(CMAKE_UNITY_BUILD "Compile several source files at once (see Library.cmake)" ON)
 set(CMAKE_UNITY_BUILD_BATCH_SIZE 0)
 
-option(SLUICE_BUILD_TESTS "Build the tests" ON)
+option(SLUICE_BUILD_TESTS "Build the tests" OFF)
 option(SLUICE_FUZZ "Build the libFuzzer targets (clang only)" OFF)
 option(SLUICE_WERROR "Treat warnings as errors" OFF)
 set(SLUICE_SANITIZE "" CACHE STRING "Sanitizers: empty, 'address' (with UBSan) or 'thread'")
