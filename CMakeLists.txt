@@ -10,8 +10,7 @@ include(Sanitizers)
 include(Dependencies)
 include(Library)
 
-set(SLUICE_FOLDERS "base;proto;storage;fuse;replication;cluster;server" CACHE STRING "Folders to build")
-foreach(folder ${SLUICE_FOLDERS})
+foreach(folder base proto storage fuse replication cluster server)
   add_subdirectory(${folder})
 endforeach()
 

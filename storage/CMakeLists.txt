@@ -1,6 +1,6 @@
 # Databases at rest: codecs (sqlite/, ltx/: bytes in, bytes out), change log, page checksums, positions, snapshots and
 # the replica's apply. Knows nothing of FUSE, sockets or leases.
-sluice_library(sluice_storage)
+sluice_library(sluice_storage SEPARATE sqlite/wal_format.cc)
 target_link_libraries(sluice_storage PUBLIC sluice_base PkgConfig::LZ4 PkgConfig::ISAL PRIVATE Boost::json)
 
 # The WAL checksum covers every committed byte. Under the thread sanitizer it would run at 2 MB/s, and capture would fall

@@ -4,9 +4,8 @@ add_executable(bench_worker worker/main.cc worker/worker.cc worker/processes.cc 
                worker/concurrent.cc)
 target_link_libraries(bench_worker PRIVATE PkgConfig::SQLITE3 Threads::Threads)
 
-# Its figures mean nothing next to other tests; that it runs, and that what it reads back is right, does.
-if(TARGET sluice)
-  add_test(NAME bench.quick
-           COMMAND "${CMAKE_SOURCE_DIR}/tests/bench/run" --quick --binary $<TARGET_FILE:sluice> --worker $<TARGET_FILE:bench_worker>)
-  set_tests_properties(bench.quick PROPERTIES LABELS "bench" TIMEOUT 180 RUN_SERIAL TRUE)
-endif()
+# These runs check that the benchmarks work and read back correct data. They do not check speed.
+sluice_command_test(bench.quick FULL SERIAL
+  COMMAND "${CMAKE_CURRENT_SOURCE_DIR}/run" --quick --binary $<TARGET_FILE:sluice> --worker $<TARGET_FILE:bench_worker>)
+sluice_command_test(scale.smoke FULL CPU_BOUND
+  COMMAND "${CMAKE_CURRENT_SOURCE_DIR}/scale/run" --databases 300 --dirs 10 --writers 40 --seconds 2 --binary $<TARGET_FILE:sluice>)

@@ -1,29 +1,21 @@
-# sluice_fuzzer(NAME SOURCES file… [LIBS target…]): one decoder under fuzz. The sources define LLVMFuzzerTestOneInput.
-#  - SLUICE_FUZZ on (preset "fuzz"): libFuzzer program fuzz_NAME; run it as  fuzz_NAME <scratch dir> tests/fuzz/corpus/NAME
-#  - else: the same function is run over every file of corpus/NAME by the CTest entry fuzz_NAME, so that every finding
-#    that was added to the corpus stays fixed.
-function(sluice_fuzzer name)
-  cmake_parse_arguments(ARG "" "" "SOURCES;LIBS" ${ARGN})
-  if(NOT ARG_LIBS)
-    set(ARG_LIBS sluice_storage)
-  endif()
-  set(target fuzz_${name})
-  add_executable(${target} ${ARG_SOURCES} ${ARG_UNPARSED_ARGUMENTS})
-  target_include_directories(${target} PRIVATE "${CMAKE_SOURCE_DIR}")
-  target_link_libraries(${target} PRIVATE ${ARG_LIBS})
-  if(SLUICE_FUZZ)
-    target_link_options(${target} PRIVATE -fsanitize=fuzzer)
-    return()
-  endif()
-  target_sources(${target} PRIVATE corpus_replay_test.cc)
-  target_compile_definitions(${target} PRIVATE
-    SLUICE_CORPUS_DIR="${CMAKE_CURRENT_SOURCE_DIR}/corpus/${name}")
-  target_link_libraries(${target} PRIVATE GTest::gtest GTest::gtest_main)
-  add_test(NAME ${target} COMMAND ${target})
-  set_tests_properties(${target} PROPERTIES TIMEOUT 60 LABELS fuzz)
-endfunction()
+# Each folder corpus/NAME belongs to the fuzz target NAME.cc, which defines LLVMFuzzerTestOneInput. The fuzz preset links the
+# target with libFuzzer (tests/fuzz/run). Every other build links it with a test that replays the corpus.
+file(GLOB names CONFIGURE_DEPENDS RELATIVE "${CMAKE_CURRENT_SOURCE_DIR}" *.cc)
+list(REMOVE_ITEM names corpus_replay_test.cc)
+list(TRANSFORM names REPLACE "[.]cc$" "")
 
-# One file per group of decoders.
-foreach(group sqlite ltx stream)
-  include(${CMAKE_CURRENT_SOURCE_DIR}/${group}.cmake OPTIONAL)
+add_custom_target(fuzzers)
+add_library(corpus_replay OBJECT corpus_replay_test.cc)
+target_link_libraries(corpus_replay PUBLIC GTest::gtest GTest::gtest_main)
+foreach(name ${names})
+  add_executable(fuzz_${name} ${name}.cc)
+  add_dependencies(fuzzers fuzz_${name})
+  target_link_libraries(fuzz_${name} PRIVATE sluice_replication sluice_test_support)
+  if(SLUICE_FUZZ)
+    target_link_options(fuzz_${name} PRIVATE -fsanitize=fuzzer)
+  else()
+    target_link_libraries(fuzz_${name} PRIVATE corpus_replay)
+    sluice_command_test(fuzz_${name} ENV "SLUICE_CORPUS_DIR=${CMAKE_CURRENT_SOURCE_DIR}/corpus/${name}"
+      COMMAND $<TARGET_FILE:fuzz_${name}>)
+  endif()
 endforeach()

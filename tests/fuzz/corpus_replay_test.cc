@@ -3,6 +3,7 @@
 
 #include <algorithm>
 #include <cstdint>
+#include <cstdlib>
 #include <filesystem>
 #include <fstream>
 #include <iterator>
@@ -12,17 +13,19 @@ extern "C" int LLVMFuzzerTestOneInput(const std::uint8_t* data, std::size_t size
 
 namespace {
 
-std::vector<std::filesystem::path> corpus_files() {
+std::vector<std::filesystem::path> corpus_files(const char* directory) {
   std::vector<std::filesystem::path> files;
-  for (const auto& entry : std::filesystem::directory_iterator(SLUICE_CORPUS_DIR))
+  for (const auto& entry : std::filesystem::directory_iterator(directory))
     if (entry.is_regular_file()) files.push_back(entry.path());
   std::sort(files.begin(), files.end());
   return files;
 }
 
 TEST(FuzzCorpus, EveryFileReplays) {
-  const auto files = corpus_files();
-  ASSERT_FALSE(files.empty()) << "no corpus in " SLUICE_CORPUS_DIR;
+  const char* const directory = std::getenv("SLUICE_CORPUS_DIR");
+  ASSERT_NE(directory, nullptr) << "set SLUICE_CORPUS_DIR to the corpus of this fuzz target";
+  const auto files = corpus_files(directory);
+  ASSERT_FALSE(files.empty()) << "no corpus in " << directory;
   for (const auto& path : files) {
     SCOPED_TRACE(path.string());
     std::ifstream in(path, std::ios::binary);

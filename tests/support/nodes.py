@@ -44,10 +44,21 @@ def use_io_path(path):
     IO_PATH = path
 
 
+# These ports are below the kernel's ephemeral range, so an outgoing connection never takes one. The start differs between
+# processes for the sake of suites that run outside tests/support/isolate.
+_PORTS = iter(range(21000 + os.getpid() % 100 * 100, 32768))
+
+
 def free_port():
-    with socket.socket() as s:
-        s.bind(("127.0.0.1", 0))
-        return s.getsockname()[1]
+    """Returns an unused TCP port, and never the same one twice."""
+    for port in _PORTS:
+        with socket.socket() as probe:
+            try:
+                probe.bind(("127.0.0.1", port))
+            except OSError:
+                continue
+        return port
+    raise TestFailure("no TCP port is free")
 
 
 # Multiplier for timeouts, for runs under a sanitizer or in parallel with other tests.

@@ -29,8 +29,7 @@ def run(command, what, seconds=SECONDS, **options):
 def node_modules(cache):
     """Installs the binding for Node once; returns the folder for NODE_PATH."""
     if not shutil.which("node") or not shutil.which("npm"):
-        run(["apt-get", "install", "-y", "--no-install-recommends", "nodejs", "npm"],
-            "Node is missing and cannot be installed (apt install nodejs npm)", 900)
+        raise TestFailure("Node.js or npm is missing; run deploy/setup --full")
     folder = os.path.join(cache, run(["node", "--version"], "node"))
     modules = os.path.join(folder, "node_modules")
     if os.path.exists(os.path.join(folder, "done")):
@@ -95,7 +94,11 @@ def main():
     parser.add_argument("--cache", default=os.path.join(TOP, "build", "apps-node"), help="cache directory for npm packages")
     parser.add_argument("--raw", action="store_true", help="run on a plain directory, without Sluice")
     parser.add_argument("apps", nargs="*", default=[], metavar="APP")
+    parser.add_argument("--prepare", action="store_true", help="only download and build the Node.js binding")
     options = parser.parse_args()
+    if options.prepare:
+        node_modules(options.cache)
+        return 0
     end_on_signals()
     directory = tempfile.mkdtemp(prefix="sluice-apps-")
     scratch = os.path.join(directory, "scratch")

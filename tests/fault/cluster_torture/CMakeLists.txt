@@ -1,6 +1,6 @@
-# A short run of each kind; the long ones are started by hand (docs/TESTING.md).
+# An elected cluster of real processes under kills, partitions and full disks.
+set(torture "${CMAKE_CURRENT_SOURCE_DIR}/run" --binary $<TARGET_FILE:sluice>)
+sluice_command_test(torture.cluster.short CPU_BOUND TIMEOUT 600 COMMAND ${torture} --sync quorum --seed 1 --seconds 10)
 foreach(sync quorum async)
-  add_test(NAME torture.cluster.${sync}
-           COMMAND "${CMAKE_SOURCE_DIR}/tests/fault/cluster_torture/run" --binary ${CMAKE_BINARY_DIR}/sluice --sync ${sync} --seed 1 --seconds 60)
-  set_tests_properties(torture.cluster.${sync} PROPERTIES LABELS "torture" TIMEOUT 600 RUN_SERIAL ON)
+  sluice_command_test(torture.cluster.${sync} FULL CPU_BOUND TIMEOUT 600 COMMAND ${torture} --sync ${sync} --seed 1 --seconds 60)
 endforeach()

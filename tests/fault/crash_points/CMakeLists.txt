@@ -1,8 +1,6 @@
 # Crash-point tests of capture (docs/internals/testing.md). They use a SQLite with fault hooks, built from
-# Debian's source package when the tests run.
+# Debian's source package by deploy/setup --tests.
 set(crash_points python3 "${CMAKE_CURRENT_SOURCE_DIR}/run.py")
-add_test(NAME crash_points.prepare COMMAND ${crash_points} --prepare)
-set_tests_properties(crash_points.prepare PROPERTIES FIXTURES_SETUP sqlite_with_hooks LABELS "mount" TIMEOUT 300)
 
 set(cases
     unpublished_commit_with_survivor unpublished_commit_without_survivor unpublished_commit_recovered_first
@@ -19,14 +17,11 @@ set(cases
     orphan_creates_journal orphan_unused_connection orphan_closes_last orphan_repeated_restarts
     orphan_on_replica)
 foreach(case ${cases})
-  set(tests crash_points.raw.${case} crash_points.${case})
-  add_test(NAME crash_points.raw.${case} COMMAND ${crash_points} --raw ${case})
-  add_test(NAME crash_points.${case} COMMAND ${crash_points} --binary ${CMAKE_BINARY_DIR}/sluice ${case})
+  set(mounted ${crash_points} --binary $<TARGET_FILE:sluice> ${case})
+  sluice_command_test(crash_points.raw.${case} FULL COMMAND ${crash_points} --raw ${case})
+  sluice_command_test(crash_points.${case} COMMAND ${mounted})
   # On the plain path, an orphan's I/O on open files fails at the dead mount, so most orphan cases do not apply.
   if(NOT case MATCHES "^orphan_" OR case MATCHES "^orphan_(creates_journal|unused_connection|closes_last)$")
-    list(APPEND tests crash_points.plain.${case})
-    add_test(NAME crash_points.plain.${case} COMMAND ${crash_points} --binary ${CMAKE_BINARY_DIR}/sluice ${case})
-    set_tests_properties(crash_points.plain.${case} PROPERTIES ENVIRONMENT SLUICE_TEST_IO=plain)
+    sluice_command_test(crash_points.plain.${case} ENV SLUICE_TEST_IO=plain COMMAND ${mounted})
   endif()
-  set_tests_properties(${tests} PROPERTIES FIXTURES_REQUIRED sqlite_with_hooks LABELS "mount" TIMEOUT 120)
 endforeach()

@@ -1,17 +1,18 @@
-# The protocol of decision 0009, and that its model notices when a rule is missing.
+# Spin checks the election protocol (decision 0009). The finds_ tests remove one rule each and expect a violation.
 set(check "${CMAKE_CURRENT_SOURCE_DIR}/check")
-add_test(NAME model.quorum COMMAND ${check})
-add_test(NAME model.async COMMAND ${check} -D ASYNC -D COMMITS=1)
-set(tests model.quorum model.async)
+function(model_test name)
+  sluice_command_test(model.${name} FULL CPU_BOUND TIMEOUT 600 COMMAND ${check} ${ARGN})
+endfunction()
+
+sluice_command_test(model.short CPU_BOUND COMMAND ${check} -D EPOCHS=2 -D COMMITS=1)
+model_test(quorum)
+model_test(async -D ASYNC -D COMMITS=1)
 foreach(rule PROMISE ACK_BEFORE_SYNC ADOPT_BEFORE_SYNC LONGEST_LOG)
-  string(TOLOWER "model.finds_${rule}" name)
-  add_test(NAME ${name} COMMAND ${check} --finds -D BROKEN_${rule})
-  list(APPEND tests ${name})
+  string(TOLOWER ${rule} name)
+  model_test(finds_${name} --finds -D BROKEN_${rule})
 endforeach()
-# A copy of which the last commit's epoch is not known (ONLY_ADOPTED) counts too little, unless only those acknowledge who have adopted.
-add_test(NAME model.finds_ack_before_adopted COMMAND ${check} --finds -D BROKEN_ACK_BEFORE_ADOPTED -D BROKEN_ONLY_ADOPTED)
-add_test(NAME model.finds_too_few_answers COMMAND ${check} --finds -D R=1)
-add_test(NAME model.finds_only_adopted COMMAND ${check} --finds -D ASYNC -D BROKEN_ONLY_ADOPTED)
-add_test(NAME model.finds_record_not_claimed COMMAND ${check} --finds -D ASYNC -D BROKEN_RECORD)
-set_tests_properties(${tests} model.finds_ack_before_adopted model.finds_too_few_answers model.finds_only_adopted model.finds_record_not_claimed
-                     PROPERTIES LABELS "model;release-only" TIMEOUT 600)
+# An early acknowledgement is harmful only if the election also ignores the epoch of a copy's last commit.
+model_test(finds_ack_before_adopted --finds -D BROKEN_ACK_BEFORE_ADOPTED -D BROKEN_ONLY_ADOPTED)
+model_test(finds_too_few_answers --finds -D R=1)
+model_test(finds_only_adopted --finds -D ASYNC -D BROKEN_ONLY_ADOPTED)
+model_test(finds_record_not_claimed --finds -D ASYNC -D BROKEN_RECORD)

@@ -12,20 +12,19 @@ target_compile_options(powerloss PRIVATE $<$<NOT:$<CONFIG:Debug>>:-O2>)
 # SQLite's library must find the recording calls.
 set_target_properties(powerloss PROPERTIES ENABLE_EXPORTS ON)
 
-add_test(NAME powerloss.smoke COMMAND "${CMAKE_SOURCE_DIR}/tests/fault/powerloss/run" --binary $<TARGET_FILE:powerloss> --seed 1 --points 240 --steps 50)
-set_tests_properties(powerloss.smoke PROPERTIES LABELS "powerloss" TIMEOUT 120)
+set(powerloss $<TARGET_FILE:powerloss>)
+sluice_command_test(powerloss.smoke CPU_BOUND COMMAND ${powerloss} --seed 1 --points 240 --steps 50)
+sluice_command_test(powerloss.fresh_seed FULL CPU_BOUND COMMAND ${SLUICE_WITH_FRESH_SEED} ${powerloss} --points 1200)
 
-# Its own test: without one of the node's syncs it must fail. name, suffix of the path, world, seed
-foreach(mutation "names /data/fs primary 1" "log .seg replica 1" "wal -wal primary 2" "journal -journal primary 1"
-        "database fs/a.db replica 1" "checksums checksums/a.db replica 1" "install /data/install replica 1")
-  separate_arguments(parts UNIX_COMMAND "${mutation}")
-  list(GET parts 0 name)
-  list(GET parts 1 suffix)
-  list(GET parts 2 world)
-  list(GET parts 3 seed)
-  add_test(NAME powerloss.finds_${name}
-           COMMAND "${CMAKE_SOURCE_DIR}/tests/fault/powerloss/run" --binary $<TARGET_FILE:powerloss> --seed ${seed} --points 1200 --world ${world}
-                   --forget ${suffix})
-  set_tests_properties(powerloss.finds_${name} PROPERTIES LABELS "powerloss" TIMEOUT 240
-                       PASS_REGULAR_EXPRESSION "FAILED: ")
-endforeach()
+# The suite must fail when the node's syncs of the paths that end in `suffix` are left out.
+function(finds_missing_sync name suffix world seed)
+  sluice_command_test(powerloss.finds_${name} FULL CPU_BOUND EXPECT "FAILED: "
+    COMMAND ${powerloss} --seed ${seed} --points 1200 --world ${world} --forget ${suffix})
+endfunction()
+finds_missing_sync(names /data/fs primary 1)
+finds_missing_sync(log .seg replica 1)
+finds_missing_sync(wal -wal primary 2)
+finds_missing_sync(journal -journal primary 1)
+finds_missing_sync(database fs/a.db replica 1)
+finds_missing_sync(checksums checksums/a.db replica 1)
+finds_missing_sync(install /data/install replica 1)

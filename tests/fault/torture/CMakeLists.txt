@@ -6,18 +6,13 @@ target_link_libraries(torture_worker PRIVATE PkgConfig::SQLITE3 Threads::Threads
 
 set(torture "${CMAKE_SOURCE_DIR}/tests/fault/torture/run" --worker $<TARGET_FILE:torture_worker>)
 
-# The oracle first: damage that a replicator's bug could do is found and called by its name.
+# The oracle must detect and name each kind of damage that a replication bug could cause.
 foreach(damage lost torn sum counter body rolled-back phantom mixed)
-  add_test(NAME torture.oracle.finds_${damage} COMMAND ${torture} --raw --seed 1 --sabotage ${damage})
-  set_tests_properties(torture.oracle.finds_${damage} PROPERTIES LABELS "torture" TIMEOUT 60)
+  sluice_command_test(torture.oracle.finds_${damage} FULL CPU_BOUND COMMAND ${torture} --raw --seed 1 --sabotage ${damage})
 endforeach()
-add_test(NAME torture.raw_directory COMMAND ${torture} --raw --seed 1 --seconds 10)
-set_tests_properties(torture.raw_directory PROPERTIES LABELS "torture" TIMEOUT 120 PROCESSORS 2)
+sluice_command_test(torture.raw_directory FULL SERIAL COMMAND ${torture} --raw --seed 1 --seconds 10)
 
-# One seed for ever, one that is new every day.
-string(TIMESTAMP today "%Y%m%d")
-foreach(seed 1 ${today})
-  add_test(NAME torture.two_nodes.seed_${seed}
-           COMMAND ${torture} --binary ${CMAKE_BINARY_DIR}/sluice --seed ${seed} --seconds 60)
-  set_tests_properties(torture.two_nodes.seed_${seed} PROPERTIES LABELS "torture" TIMEOUT 600 RUN_SERIAL ON)
-endforeach()
+list(APPEND torture --binary $<TARGET_FILE:sluice>)
+sluice_command_test(torture.two_nodes.short SERIAL TIMEOUT 600 COMMAND ${torture} --seed 1 --seconds 10)
+sluice_command_test(torture.two_nodes.seed_1 FULL SERIAL TIMEOUT 600 COMMAND ${torture} --seed 1 --seconds 60)
+sluice_command_test(torture.two_nodes.fresh_seed FULL SERIAL TIMEOUT 600 COMMAND ${SLUICE_WITH_FRESH_SEED} ${torture} --seconds 60)

@@ -26,6 +26,11 @@ class ClusterCase(unittest.TestCase):
         self.root = tempfile.mkdtemp(prefix="sluice-cluster-")
         self.addCleanup(shutil.rmtree, self.root)
 
+    def assert_elapsed_below(self, elapsed, limit):
+        """Bounds on elapsed time depend on the machine's load, so only tests/run --full checks them."""
+        if "SLUICE_CHECK_TIMING" in os.environ:
+            self.assertLess(elapsed, limit)
+
     def node(self, name, primary=None, extra=(), start=True):
         node = Node(BINARY, self.root, name, primary.url if primary else None, extra)
         self.addCleanup(node.close)

@@ -284,7 +284,7 @@ class LeaseEnds(ElectedCase):
         primary.start()
         began = time.monotonic()
         self.assertEqual(primary.request("POST", "/v1/promote")[0], 503)
-        self.assertLess(time.monotonic() - began, 5)
+        self.assert_elapsed_below(time.monotonic() - began, 5)
 
     def test_frozen_worker_is_replaced(self):
         primary, writer = self.writing_primary()

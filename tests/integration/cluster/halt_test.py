@@ -252,7 +252,7 @@ class Ends(HaltCase):
         self.addCleanup(patient.close)
         began = time.monotonic()
         patient.execute("INSERT INTO t VALUES(900, 'after')")
-        self.assertLess(time.monotonic() - began, 20)
+        self.assert_elapsed_below(time.monotonic() - began, 20)
         rows = count(primary.path("app.db"))
         self.assertIn(rows, (101 + done, 102 + done))  # one may have been under way
         holder.detach_dead()

@@ -71,7 +71,8 @@ class HotRestartCase(ClusterCase):
         chance = random.Random(seed)
         end = time.monotonic() + seconds
         kills = 0
-        while time.monotonic() < end:
+        # A slow machine gets more time for the number of kills that the callers expect.
+        while time.monotonic() < (end if kills > 3 else end + 60):
             time.sleep(chance.uniform(*between))
             pid = node.kill_worker(number)
             kills += pid is not None

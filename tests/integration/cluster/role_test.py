@@ -213,7 +213,7 @@ class Roles(RoleCase):
             self.addCleanup(stuck[database].close)
             stuck[database].execute("BEGIN IMMEDIATE")
             stuck[database].execute("INSERT INTO t(writer, seq) VALUES('stuck', 0)")
-        self.assertLess(one.tell("stop 1000"), 3000)
+        self.assert_elapsed_below(one.tell("stop 1000"), 3000)
         for database, db in stuck.items():
             self.assertEqual(self.rows(one, database), [])  # reading goes on
             with self.assertRaises(sqlite3.OperationalError):

@@ -11,21 +11,7 @@ USER = 65534
 EVERYBODY = stat.S_IROTH | stat.S_IWOTH
 
 
-def let_others_go():
-    """This mount namespace is a copy: mounts of tests that run beside this one would stay alive in it."""
-    with open("/proc/self/mounts", encoding="utf-8") as mounts:
-        paths = [line.split(" ")[1].replace("\\040", " ") for line in mounts if line.split(" ")[2].startswith("fuse.")]
-    for path in reversed(paths):
-        subprocess.run(["umount", "-l", path], check=False, capture_output=True, timeout=30)
-
-
 class Rootless(ClusterCase):
-    @classmethod
-    def setUpClass(cls):
-        super().setUpClass()
-        if os.environ.get("SLUICE_OWN_MOUNTS") == "1":
-            let_others_go()
-
     def setUp(self):
         super().setUp()
         os.chmod(self.root, 0o755)
@@ -37,7 +23,7 @@ class Rootless(ClusterCase):
 
     def open_device(self):
         """In this mount namespace only."""
-        self.assertEqual(os.environ.get("SLUICE_OWN_MOUNTS"), "1", "run me by unshare --mount env SLUICE_OWN_MOUNTS=1 …")
+        self.assertEqual(os.environ.get("SLUICE_TEST_ISOLATED"), "1", "run this test through tests/support/isolate")
         device = os.path.join(self.root, "fuse")
         os.mknod(device, 0o666 | stat.S_IFCHR, os.stat("/dev/fuse").st_rdev)
         os.chmod(device, 0o666)

@@ -6,13 +6,9 @@ target_include_directories(sluice_mount_support PUBLIC "${CMAKE_SOURCE_DIR}")
 sluice_test(
   mount_core_test
   SOURCES attributes_test.cc directory_test.cc lifecycle_test.cc observer_test.cc sqlite_test.cc
-  LIBS sluice_mount_support PkgConfig::SQLITE3
-  LABELS mount
-  TIMEOUT 120 BOTH_PATHS)
+  LIBS sluice_mount_support PkgConfig::SQLITE3 BOTH_PATHS)
 
 sluice_test(
   dying_process_test
   SOURCES dying_process_test.cc
-  LIBS sluice_server sluice_test_support
-  LABELS mount
-  TIMEOUT 120)
+  LIBS sluice_server sluice_test_support)

@@ -16,12 +16,11 @@ sluice_test(apply_test
   SOURCES apply_wal_test.cc apply_readers_test.cc apply_verify_test.cc apply_install_test.cc apply_recovery_test.cc apply_resync_test.cc
           apply_parts_test.cc apply_faults_test.cc apply_idle_test.cc apply_forwarding_test.cc apply_halted_test.cc
           gated_vfs.cc
-  LIBS apply_test_support sluice_test_support
-  TIMEOUT 120)
+  LIBS apply_test_support sluice_test_support)
 target_compile_definitions(apply_test PRIVATE
   SLUICE_APPLY_READER="$<TARGET_FILE:apply_reader>" SLUICE_APPLY_WORKER="$<TARGET_FILE:apply_worker>")
 add_dependencies(apply_test apply_reader apply_worker)
 
-sluice_test(apply_hot_restart_test BOTH_PATHS SOURCES apply_hot_restart_test.cc LIBS apply_test_support sluice_test_support TIMEOUT 120)
+sluice_test(apply_hot_restart_test BOTH_PATHS SOURCES apply_hot_restart_test.cc LIBS apply_test_support sluice_test_support)
 
-sluice_test(apply_diverged_test SOURCES apply_diverged_test.cc LIBS apply_test_support sluice_test_support TIMEOUT 120)
+sluice_test(apply_diverged_test SOURCES apply_diverged_test.cc LIBS apply_test_support sluice_test_support)

@@ -12,6 +12,7 @@
 #include "cluster/http_client.h"
 #include "cluster/lease/etcd.h"
 #include "tests/support/temp_dir.h"
+#include "tests/support/timing.h"
 #include "tests/unit/cluster/etcd_process.h"
 
 namespace sluice::cluster {
@@ -209,7 +210,7 @@ TEST_F(EtcdClusterTest, SurvivesLossOfEtcdLeader) {
   const auto renewed = (*next)->renew(begin + seconds(1));
   ASSERT_TRUE(renewed.has_error());
   EXPECT_THAT(renewed.error().code, AnyOf(Errc::deadline, Errc::unavailable)) << renewed.error().message;
-  EXPECT_LT(now(), begin + seconds(15));
+  EXPECT_ELAPSED_LT(now(), begin + seconds(15));
 }
 
 TEST_F(EtcdClusterTest, ErrorsStateTheCause) {

@@ -12,7 +12,6 @@
 #include <filesystem>
 #include <fstream>
 #include <iterator>
-#include <random>
 #include <system_error>
 
 #include "base/check.h"
@@ -28,9 +27,9 @@ std::string EtcdProcess::data_parent() {
 }
 
 int EtcdProcess::free_port() {
-  std::random_device random;
+  static int next = 21000;  // below the ephemeral range
   for (;;) {
-    const int port = static_cast<int>(20000 + random() % 10000);  // below those that the kernel gives out
+    const int port = next++;
     const UniqueFd fd(::socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0));
     sockaddr_in address{};
     address.sin_family = AF_INET;

@@ -11,6 +11,7 @@
 
 #include "base/fd.h"
 #include "tests/support/fake_http_server.h"
+#include "tests/support/timing.h"
 
 namespace sluice::cluster {
 namespace {
@@ -148,7 +149,7 @@ TEST_F(HttpClientTest, ReturnsAtTheDeadline) {
   ASSERT_TRUE(response.has_error());
   EXPECT_EQ(response.error().code, Errc::deadline);
   EXPECT_GE(std::chrono::steady_clock::now() - begin, milliseconds(100));
-  EXPECT_LT(std::chrono::steady_clock::now() - begin, seconds(10));
+  EXPECT_ELAPSED_LT(std::chrono::steady_clock::now() - begin, seconds(10));
   const auto passed = send("GET", "/", milliseconds(-5));
   ASSERT_TRUE(passed.has_error());
   EXPECT_EQ(passed.error().code, Errc::deadline);

@@ -10,6 +10,7 @@
 
 #include "tests/support/fake_kubernetes.h"
 #include "tests/support/temp_dir.h"
+#include "tests/support/timing.h"
 #include "tests/unit/cluster/lease_conformance.h"
 
 namespace sluice::cluster {
@@ -111,10 +112,10 @@ TEST_F(KubernetesTest, ChangesAreWatchedNotPolled) {
     return watcher->await_change(std::nullopt, deadline_in(kKubernetesPatience));
   });
   while (kubernetes_.watches() == 0) std::this_thread::sleep_for(milliseconds(1));
-  const MonotonicTime begin = deadline_in(Duration::zero());
+  const MonotonicTime begin = monotonic_now();
   const auto lease = leaser(options_)->acquire(self_, Epoch(0), deadline_in(kKubernetesPatience)).value();
   EXPECT_EQ(seen.get().value()->hostname, "node-1");
-  EXPECT_LT(deadline_in(Duration::zero()) - begin, seconds(20));
+  EXPECT_ELAPSED_LT(monotonic_now() - begin, seconds(20));
 }
 
 TEST_F(KubernetesTest, RestartsExpiredWatch) {

@@ -7,6 +7,8 @@
 #include <latch>
 #include <thread>
 
+#include "tests/support/timing.h"
+
 namespace sluice::cluster {
 
 using std::chrono::hours;
@@ -275,7 +277,7 @@ TEST_P(LeaseConformance, AwaitChangeSeesEveryChange) {
     const MonotonicTime changed = now();
     const auto result = seen.get();
     EXPECT_TRUE(result.has_value()) << result.error().message;
-    EXPECT_LT(now() - changed, seconds(10) + store_->shortest_ttl() * 3);
+    EXPECT_ELAPSED_LT(now() - changed, seconds(10) + store_->shortest_ttl() * 3);
     return result.has_value() ? *result : std::nullopt;
   };
   std::unique_ptr<Lease> lease;
@@ -340,7 +342,7 @@ TEST_P(LeaseConformance, CallsEndAtTheirDeadline) {
     ASSERT_TRUE(result.has_error()) << call.name;
     EXPECT_THAT(result.error().code, AnyOf(Errc::deadline, Errc::unavailable))
         << call.name << result.error().message;
-    EXPECT_LT(now() - begin, seconds(8)) << call.name;
+    EXPECT_ELAPSED_LT(now() - begin, seconds(8)) << call.name;
   }
   store_->door().set_fault(HttpFault::none);
   EXPECT_TRUE(lease->release(in(kPatience)).has_value());

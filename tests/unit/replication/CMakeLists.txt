@@ -3,6 +3,6 @@ sluice_test(test_replication
           raw_peer.cc stalled_peer_test.cc stream_damage_test.cc stream_faults_test.cc stream_resync_test.cc stream_stop_test.cc stream_test.cc
           stream_truth_test.cc
           stream_speed_test.cc test_primary.cc test_proxy.cc
-  LIBS sluice_replication LABELS unit TIMEOUT 120)
-sluice_test(test_epochs SOURCES epoch_test.cc fake_replica.cc test_primary.cc LIBS sluice_replication LABELS unit TIMEOUT 120)
-sluice_test(quorum_test SOURCES quorum_test.cc LIBS sluice_replication LABELS unit)
+  LIBS sluice_replication FULL "StreamSpeed.*")
+sluice_test(test_epochs SOURCES epoch_test.cc fake_replica.cc test_primary.cc LIBS sluice_replication)
+sluice_test(quorum_test SOURCES quorum_test.cc LIBS sluice_replication)

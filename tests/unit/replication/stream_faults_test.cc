@@ -2,6 +2,7 @@
 // content at its reported position and must eventually catch up.
 #include <random>
 
+#include "tests/support/timing.h"
 #include "tests/unit/replication/stream_fixture.h"
 #include "tests/unit/replication/test_proxy.h"
 
@@ -200,7 +201,7 @@ TEST(StreamFaults, StopsWhileConnectingToUnresponsivePeer) {
   wait_for([] { return false; }, std::chrono::milliseconds(50));
   const auto start = std::chrono::steady_clock::now();
   replica.stop();
-  EXPECT_LT(std::chrono::steady_clock::now() - start, std::chrono::seconds(1));
+  EXPECT_ELAPSED_LT(std::chrono::steady_clock::now() - start, std::chrono::seconds(1));
 }
 
 }  // namespace

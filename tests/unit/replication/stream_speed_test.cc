@@ -2,6 +2,7 @@
 #include <algorithm>
 #include <cstdio>
 
+#include "tests/support/timing.h"
 #include "tests/unit/replication/stream_fixture.h"
 
 namespace sluice::replication::testing {
@@ -50,7 +51,7 @@ TEST(StreamSpeed, VisibilityLatency) {
   }
   std::sort(micros.begin(), micros.end());
   std::printf("durable to applied: p50 %.0f us, p99 %.0f us\n", micros[150], micros[297]);
-  EXPECT_LT(micros[150], 20'000);
+  EXPECT_ELAPSED_LT(micros[150], 20'000);
 }
 
 TEST(StreamSpeed, Snapshot) {

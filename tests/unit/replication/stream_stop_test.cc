@@ -1,6 +1,7 @@
 // Tests that a clean shutdown of the primary delivers all change sets to the connected replicas.
 #include <future>
 
+#include "tests/support/timing.h"
 #include "tests/unit/replication/stream_fixture.h"
 
 namespace sluice::replication::testing {
@@ -50,7 +51,7 @@ TEST(StreamStop, StopTimesOutOnHungReplica) {
   primary.publisher().stop();
   const auto took = steady_clock::now() - begin;
   EXPECT_GE(took, std::chrono::milliseconds(290));
-  EXPECT_LT(took, std::chrono::seconds(5));
+  EXPECT_ELAPSED_LT(took, std::chrono::seconds(5));
   replica.fake().fake("a.db")->release();
 }
 
@@ -66,7 +67,7 @@ TEST(StreamStop, StopDoesNotWaitForCaughtUpReplicas) {
   gone.stop();
   const auto begin = steady_clock::now();
   primary.publisher().stop();
-  EXPECT_LT(steady_clock::now() - begin, std::chrono::seconds(5));
+  EXPECT_ELAPSED_LT(steady_clock::now() - begin, std::chrono::seconds(5));
 }
 
 }  // namespace

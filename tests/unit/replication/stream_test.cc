@@ -1,4 +1,5 @@
 // Tests the publisher and the subscriber without faults.
+#include "tests/support/timing.h"
 #include "tests/unit/replication/stream_fixture.h"
 
 namespace sluice::replication::testing {
@@ -288,14 +289,14 @@ TEST(Stream, StopIsPromptAndCanBeRepeated) {
   auto start = std::chrono::steady_clock::now();
   replica.subscriber().stop();
   replica.subscriber().stop();
-  EXPECT_LT(since_ms(start), 1000);
+  EXPECT_ELAPSED_LT(since_ms(start), 1000);
   EXPECT_FALSE(replica.status().connected);
 
   replica.start();
   start = std::chrono::steady_clock::now();
   primary.publisher().stop();
   primary.publisher().stop();
-  EXPECT_LT(since_ms(start), 1000);
+  EXPECT_ELAPSED_LT(since_ms(start), 1000);
   db.commit(4000, 1);  // an observer that was stopped is still called
 }
 
@@ -311,7 +312,7 @@ TEST(Stream, LagGrowsWithoutAPrimaryAndIsUnknownBeforeTheFirstSync) {
   replica.options().primary_url = primary->url();
   replica.start();
   ASSERT_TRUE(replica.synced());
-  EXPECT_LT(replica.status().lag_ms.value_or(1000), 500);
+  EXPECT_ELAPSED_LT(replica.status().lag_ms.value_or(1000), 500);
   primary = nullptr;
   ASSERT_TRUE(wait_for([&] { return replica.status().lag_ms.value_or(0) > 300; }));
   EXPECT_FALSE(replica.status().synced);

@@ -1,5 +1,4 @@
 sluice_test(sqlite_unit_test
   SOURCES database_header_test.cc freelist_test.cc journal_test.cc wal_copy_test.cc wal_format_test.cc
           wal_index_test.cc wal_reader_test.cc
-  LIBS sluice_storage sluice_test_support
-  LABELS unit)
+  LIBS sluice_storage sluice_test_support)

@@ -1,0 +1,58 @@
+# Functions that register tests with CTest. Every test runs through tests/support/isolate. The gate skips the label "full".
+include(GoogleTest)
+set(SLUICE_ISOLATE "${CMAKE_SOURCE_DIR}/tests/support/isolate")
+set(SLUICE_WITH_FRESH_SEED "${CMAKE_SOURCE_DIR}/tests/support/with_fresh_seed")
+
+# sluice_test(NAME SOURCES files... [LIBS targets...] [TIMEOUT seconds] [BOTH_PATHS] [FULL filter])
+# Builds a GoogleTest program and registers each of its cases.
+#   BOTH_PATHS  registers each case again as plain.CASE, on the plain I/O path
+#   FULL        a GoogleTest filter for the cases that are too slow for the gate
+function(sluice_test name)
+  cmake_parse_arguments(ARG "BOTH_PATHS" "TIMEOUT;FULL" "SOURCES;LIBS" ${ARGN})
+  add_executable(${name} ${ARG_SOURCES})
+  target_link_libraries(${name} PRIVATE ${ARG_LIBS} sluice_test_support GTest::gtest GTest::gmock GTest::gtest_main)
+  # CMake 3.25 has no other way to put a launcher in front of discovered tests.
+  set_target_properties(${name} PROPERTIES CROSSCOMPILING_EMULATOR "${SLUICE_ISOLATE}")
+  if(SLUICE_SANITIZE)
+    set(ARG_TIMEOUT 600)
+  elseif(NOT ARG_TIMEOUT)
+    set(ARG_TIMEOUT 120)
+  endif()
+  set(common DISCOVERY_MODE PRE_TEST DISCOVERY_TIMEOUT 60 NO_PRETTY_VALUES PROPERTIES TIMEOUT ${ARG_TIMEOUT})
+  set(plain TEST_PREFIX plain. ${common} ENVIRONMENT SLUICE_TEST_IO=plain)
+  gtest_discover_tests(${name} TEST_FILTER "*-${ARG_FULL}" ${common})
+  if(ARG_BOTH_PATHS)
+    gtest_discover_tests(${name} TEST_FILTER "*-${ARG_FULL}" ${plain})
+  endif()
+  if(ARG_FULL)
+    gtest_discover_tests(${name} TEST_FILTER "${ARG_FULL}" ${common} LABELS full)
+    if(ARG_BOTH_PATHS)
+      gtest_discover_tests(${name} TEST_FILTER "${ARG_FULL}" ${plain} LABELS full)
+    endif()
+  endif()
+endfunction()
+
+# sluice_command_test(NAME [FULL] [CPU_BOUND] [SERIAL] [TIMEOUT seconds] [EXPECT regex] [ENV name=value...] COMMAND words...)
+# Registers a command as a test.
+#   FULL       only tests/run --full runs it
+#   CPU_BOUND  it keeps a core busy
+#   SERIAL     no other test runs beside it
+#   EXPECT     it passes if its output matches, whatever its exit status
+function(sluice_command_test name)
+  cmake_parse_arguments(ARG "FULL;CPU_BOUND;SERIAL" "TIMEOUT;EXPECT" "ENV;COMMAND" ${ARGN})
+  if(NOT ARG_TIMEOUT)
+    set(ARG_TIMEOUT 300)
+  endif()
+  add_test(NAME ${name} COMMAND "${SLUICE_ISOLATE}" ${ARG_COMMAND})
+  set_tests_properties(${name} PROPERTIES TIMEOUT ${ARG_TIMEOUT} RUN_SERIAL ${ARG_SERIAL})
+  set_property(TEST ${name} PROPERTY ENVIRONMENT PYTHONDONTWRITEBYTECODE=1 ${ARG_ENV})
+  if(ARG_FULL)
+    set_property(TEST ${name} PROPERTY LABELS full)
+  endif()
+  if(ARG_CPU_BOUND)
+    set_property(TEST ${name} PROPERTY PROCESSORS 2)
+  endif()
+  if(ARG_EXPECT)
+    set_property(TEST ${name} PROPERTY PASS_REGULAR_EXPRESSION "${ARG_EXPECT}")
+  endif()
+endfunction()

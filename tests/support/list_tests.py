@@ -1,0 +1,15 @@
+"""Prints the unittest cases of every *_test.py in the current directory as a CMake list of module.Class.method."""
+
+import glob
+import importlib
+import os
+import sys
+import unittest
+
+sys.path.insert(0, os.getcwd())
+names = set()
+for path in glob.glob("*_test.py"):
+    module = importlib.import_module(path.removesuffix(".py"))
+    for suite in unittest.defaultTestLoader.loadTestsFromModule(module):
+        names.update(case.id() for case in suite)
+print(";".join(sorted(names)), end="")
