@@ -29,7 +29,7 @@ const Member* Record::find(NodeId id) const {
   return found == members.end() ? nullptr : &*found;
 }
 
-bool is_called(const Member& member, std::string_view name) {
+bool has_name(const Member& member, std::string_view name) {
   return name == to_hex(member.id.value()) || name == member.hostname || name == member.url;
 }
 

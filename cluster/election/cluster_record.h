@@ -20,7 +20,7 @@ struct Record {
 };
 
 /// By its id (16 hex digits), host name or URL.
-bool is_called(const Member& member, std::string_view name);
+bool has_name(const Member& member, std::string_view name);
 
 std::string encode_record(const Record& record);
 /// An empty text is an empty record. Errc::corrupt: not one. Errc::unsupported: of a newer version; an old

@@ -53,7 +53,7 @@ MonotonicTime LeaseKeeper::ends() const {
   return lease_ != nullptr && !ended_ ? lease_->expires() : kLongAgo;
 }
 
-std::shared_ptr<Lease> LeaseKeeper::let_go() {
+std::shared_ptr<Lease> LeaseKeeper::detach() {
   MutexLock lock(mutex_);
   note(nullptr);
   return std::exchange(lease_, nullptr);

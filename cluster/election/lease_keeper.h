@@ -14,7 +14,7 @@ namespace sluice::cluster {
 struct LeaseKeeperOptions {
   Duration stop_time;  ///< so long before the lease ends the writers are stopped
   /// When it returns no commit of a client succeeds any more; from the thread that looks at the clock. Called
-  /// again until let_go(): the node may just have been about to let clients write.
+  /// again until detach(): the node may just have been about to let clients write.
   std::function<void(MonotonicTime deadline)> stop_writes;
   std::function<void()> ended;  ///< the lease is lost or ran out, and writes were stopped
   /// The lease that is held, with each renewal, or nullptr: none, before anybody else can have it. With a
@@ -34,7 +34,7 @@ class LeaseKeeper {
   /// When it ends if it is not renewed any more; the past if there is none.
   MonotonicTime ends() const EXCLUDES(mutex_);
   /// Neither renews nor watches any more. The caller has stopped the writers. nullptr: there was none.
-  std::shared_ptr<Lease> let_go() EXCLUDES(mutex_);
+  std::shared_ptr<Lease> detach() EXCLUDES(mutex_);
 
  private:
   void renew_until_stopped() EXCLUDES(mutex_);

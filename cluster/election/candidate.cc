@@ -1,0 +1,114 @@
+#include "cluster/election/candidate.h"
+
+#include "cluster/election/members.h"
+
+namespace sluice::cluster {
+
+Result<void> Candidate::campaign() {
+  if (ctx_.static_lease) return ctx_.role.lead(epoch_);
+  const ElectionOptions& options = ctx_.options;
+  TRY(ctx_.membership.claim(
+      epoch_, [this] { return check_lease(); }, ctx_.rng));
+  TRY(ctx_.role.follow(std::nullopt));
+  std::vector<Answer> answers;
+  TRY_ASSIGN(Promise own, ctx_.role.promise(epoch_));
+  answers.push_back({{options.node_id, options.self.hostname, options.self.url, false}, std::move(own)});
+  std::vector<Member> silent;
+  collect_promises(answers, silent);
+  TRY(check_lease());
+
+  const CatchUpPlan plan = plan_catch_up(ctx_.membership.record(), options.rules, answers, silent);
+  if (!plan.enough) {
+    if (!ctx_.forced())
+      return make_error(
+          Errc::position,
+          plan.waits_for + "; start the missing nodes, or accept data loss with `sluice promote --force`");
+    LOG_WARN("promoting by force, although {}", plan.waits_for);
+  }
+  if (!plan.lacking.empty()) ctx_.publish(ElectionState::catching_up, epoch_);
+  for (const Lacking& lacking : plan.lacking) TRY(fetch(lacking));
+  TRY(ctx_.membership.begin_epoch(answers, plan.complete));
+  TRY(check_lease());
+  return ctx_.role.lead(epoch_);
+}
+
+Result<void> Candidate::check_lease() const {
+  if (ctx_.jobs.stopping()) return make_error(Errc::cancelled, "the node is stopping");
+  if (superseded_) return make_error(Errc::stale_epoch, "another node has begun a later epoch");
+  if (!ctx_.keeper.valid()) return make_error(Errc::stale_epoch, "the lease expired during the promotion");
+  return {};
+}
+
+std::vector<Member> Candidate::members_to_ask() const {
+  std::vector<Member> members;
+  std::set<std::string> urls;
+  const auto add = [&](const Member& member) {
+    if (member.url.empty() || member.id == ctx_.options.node_id || member.url == ctx_.options.self.url)
+      return;
+    if (urls.insert(member.url).second) members.push_back(member);
+  };
+  for (const Member& member : ctx_.membership.record().members) add(member);
+  // DNS can take longer than the lease lasts, and the record suffices unless a member's address has changed.
+  if (ctx_.membership.record().members.empty() || ctx_.failures > 0)
+    for (const std::string& url : resolve_members(ctx_.options.members)) add({NodeId(0), "", url, false});
+  return members;
+}
+
+// Asks all members in parallel. This thread keeps running jobs, because they may ask it for a promise too.
+void Candidate::collect_promises(std::vector<Answer>& answers, std::vector<Member>& silent) {
+  const std::vector<Member> members = members_to_ask();
+  const MonotonicTime deadline = ctx_.after(ctx_.options.ask_timeout);
+  Mutex mutex;
+  std::size_t left = members.size();
+  std::vector<std::optional<Promise>> promises(members.size());
+  std::vector<std::unique_ptr<Tasks::Task>> tasks;
+  for (std::size_t i = 0; i < members.size(); ++i) {
+    tasks.push_back(ctx_.tasks.start("ask-promise", [&, i] {
+      Result<Promise> promise = ctx_.role.ask_promise(members[i], epoch_, deadline);
+      if (promise.has_error()) LOG_INFO("no promise from {}: {}", members[i].url, promise.error().message);
+      {
+        MutexLock lock(mutex);
+        if (promise.has_value()) promises[i] = std::move(*promise);
+        --left;
+      }
+      ctx_.jobs.notify();
+    }));
+  }
+  for (;;) {
+    {
+      MutexLock lock(mutex);
+      if (left == 0 || ctx_.now() >= deadline) break;
+    }
+    if (ctx_.jobs.stopping()) break;
+    ctx_.jobs.wait_until(deadline);
+  }
+  tasks.clear();  // joins the threads, which return by the deadline
+
+  std::set<NodeId> seen{ctx_.options.node_id};
+  for (std::size_t i = 0; i < members.size(); ++i) {
+    if (!promises[i]) {
+      silent.push_back(members[i]);
+    } else if (seen.insert(promises[i]->id).second) {  // one node may have several addresses
+      const Member* known = ctx_.membership.record().find(promises[i]->id);
+      const std::string& hostname = known != nullptr ? known->hostname : members[i].hostname;
+      answers.push_back({{promises[i]->id, hostname, members[i].url, false}, std::move(*promises[i])});
+    }
+  }
+}
+
+Result<void> Candidate::fetch(const Lacking& lacking) {
+  constexpr Duration kFetchSlice = std::chrono::seconds(3);  // queued jobs run between slices
+  const MonotonicTime deadline = ctx_.after(ctx_.options.catch_up_timeout);
+  LOG_INFO("fetching {} databases from {}", lacking.databases.size(), lacking.member.url);
+  for (;;) {
+    TRY(check_lease());
+    const Result<void> pulled =
+        ctx_.role.pull(lacking.member, lacking.databases, std::min(ctx_.after(kFetchSlice), deadline));
+    if (pulled.has_value()) return {};
+    if (pulled.error().code != Errc::deadline || ctx_.now() >= deadline)
+      return with_context("fetching missing data from " + lacking.member.url, pulled.error());
+    ctx_.jobs.run_pending();
+  }
+}
+
+}  // namespace sluice::cluster

@@ -1,0 +1,30 @@
+#pragma once
+
+#include "cluster/election/election_context.h"
+
+namespace sluice::cluster {
+
+/// The state that holds the lease but does not accept writes yet.
+class Candidate {
+ public:
+  Candidate(ElectionContext& context, Epoch lease_epoch) : ctx_(context), epoch_(lease_epoch) {}
+
+  Epoch epoch() const { return epoch_; }
+  /// Records that another node has begun a later epoch.
+  void supersede() { superseded_ = true; }
+  /// Collects promises, fetches missing data and makes the node the primary. Runs queued jobs meanwhile.
+  /// Errc::position: too few members responded. Errc::invalid_argument: the data is another cluster's.
+  Result<void> campaign();
+
+ private:
+  Result<void> check_lease() const;
+  std::vector<Member> members_to_ask() const;
+  void collect_promises(std::vector<Answer>& answers, std::vector<Member>& silent);
+  Result<void> fetch(const Lacking& lacking);
+
+  ElectionContext& ctx_;
+  Epoch epoch_;
+  bool superseded_ = false;
+};
+
+}  // namespace sluice::cluster

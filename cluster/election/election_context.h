@@ -1,0 +1,74 @@
+#pragma once
+
+#include <algorithm>
+#include <random>
+
+#include "cluster/election/job_queue.h"
+#include "cluster/election/membership_store.h"
+#include "cluster/election/status_board.h"
+
+namespace sluice::cluster {
+
+/// The services and the retry state that outlive Follower, Candidate and Leader. Only the election thread
+/// uses `membership` and the retry state.
+struct ElectionContext {
+  ElectionContext(Tasks& threads, Leaser& store, NodeRole& node, ClusterIdStore id_store,
+                  ElectionOptions config)
+      : tasks(threads),
+        leaser(store),
+        role(node),
+        options(std::move(config)),
+        static_lease(store.type() == "static"),
+        rng(options.node_id.value()),
+        jobs(threads),
+        membership(store, threads.clock(), options.store_timeout, options.node_id, std::move(id_store),
+                   [this](const std::string& id) { publish_cluster_id(id); }),
+        keeper(threads, {options.stop_time, [this](MonotonicTime deadline) { role.stop_writes(deadline); },
+                         [this] { jobs.notify(); }, options.note_lease}) {
+    status.update([this](ElectionStatus& s) { s.candidate = options.candidate; });
+    publish_cluster_id(membership.joined_cluster());
+  }
+
+  MonotonicTime now() const { return tasks.clock().now(); }
+  MonotonicTime after(Duration delay) const { return now() + delay; }
+  bool forced() const { return now() < forced_until; }
+  Duration random_up_to(Duration limit) {
+    return Duration(std::uniform_int_distribution<Duration::rep>(0, limit.count())(rng));
+  }
+  void publish_cluster_id(const std::string& id) {
+    status.update([&](ElectionStatus& s) { s.cluster_id = id; });
+  }
+  void publish(ElectionState state, Epoch epoch, const std::string& waits_for = "") {
+    status.update([&](ElectionStatus& s) {
+      s.state = state;
+      s.epoch = epoch;
+      s.waits_for = waits_for;
+      s.members = membership.record().members;
+    });
+  }
+  /// Publishes `error` and delays the next attempt to follow or to acquire the lease.
+  void back_off(const Error& error, ElectionState state, Epoch epoch) {
+    LOG_WARN("{}", error.message);
+    const Duration delay = options.retry * (1 << std::min(failures++, 4U));
+    retry_at = after(delay + random_up_to(delay));
+    publish(state, epoch, error.message);
+  }
+
+  Tasks& tasks;
+  Leaser& leaser;
+  NodeRole& role;
+  const ElectionOptions options;
+  const bool static_lease;  ///< the configuration names the primary: no cluster record and no promises
+
+  std::mt19937_64 rng;
+  unsigned failures = 0;  ///< consecutive
+  MonotonicTime retry_at{};
+  MonotonicTime forced_until{};  ///< when `sluice promote --force` expires
+
+  JobQueue jobs;
+  StatusBoard status;
+  MembershipStore membership;
+  LeaseKeeper keeper;  // last, because its threads use the other members
+};
+
+}  // namespace sluice::cluster

@@ -1,0 +1,172 @@
+#include "cluster/election/leader.h"
+
+namespace sluice::cluster {
+
+constexpr Duration kRecordInterval = std::chrono::seconds(1);
+// A member stays in sync in the record for this long, so that short interruptions cause no write.
+constexpr Duration kInSyncGrace = std::chrono::seconds(3);
+// Exceeds the lag of any in-sync member, which therefore has every commit that is older than this.
+constexpr std::chrono::seconds kLagBound{10};
+
+Leader::Leader(ElectionContext& context, Epoch lease_epoch, Origin origin)
+    : ctx_(context), epoch_(lease_epoch), record_loaded_(origin == Origin::elected) {
+  reset_timers();
+}
+
+void Leader::reset_timers() {
+  record_due_ = ctx_.now();
+  in_sync_since_.clear();
+  in_sync_until_.clear();
+  last_connected_.clear();
+  for (const Member& member : ctx_.membership.record().members)
+    if (member.in_sync) in_sync_until_[member.id] = ctx_.after(kInSyncGrace);
+}
+
+void Leader::report_lost_lease() {
+  if (epoch_ == Epoch(0))
+    LOG_WARN("the epoch of the previous process is over");
+  else
+    LOG_WARN("epoch {} is over: {}", epoch_,
+             superseded_ ? "a later epoch has begun" : "the lease was not renewed in time");
+  if (!superseded_) ctx_.status.update([](ElectionStatus& s) { ++s.leases_lost; });
+}
+
+Result<Leader::NextStep> Leader::step() {
+  if (!record_loaded_) return load_record();
+  if (ctx_.static_lease) return NextStep(ctx_.after(std::chrono::minutes(1)));
+  if (ctx_.now() >= record_due_) {
+    if (quorum_lost())
+      return make_error(Errc::unavailable, "stepped down: too few members are connected for a commit");
+    update_record();
+    record_due_ = ctx_.after(kRecordInterval);
+  }
+  return superseded_ ? NextStep() : NextStep(record_due_);
+}
+
+Leader::NextStep Leader::load_record() {
+  if (const Result<void> loaded = ctx_.membership.read(); loaded.has_error()) {
+    LOG_WARN("could not read the cluster record, will retry: {}", loaded.error().message);
+    return ctx_.after(ctx_.options.retry / 4);
+  }
+  record_loaded_ = true;
+  if (ctx_.membership.record().epoch != epoch_) supersede();
+  reset_timers();
+  // Assume that every member had adopted the epoch and was connected to the previous process until now.
+  quorum_expires_ = ctx_.after(ctx_.options.cut_off_timeout);
+  for (const Member& member : ctx_.membership.record().members) last_connected_[member.id] = ctx_.now();
+  if (!superseded_) ctx_.publish(ElectionState::leading, epoch_);
+  return std::nullopt;
+}
+
+// The timer starts with the first quorum, because members may need long to catch up and adopt the epoch.
+bool Leader::quorum_lost() {
+  const unsigned copies =
+      copies_needed(static_cast<unsigned>(ctx_.membership.record().members.size()), ctx_.options.rules);
+  if (copies <= 1) return false;
+  if (ctx_.role.adopted_members().size() + 1 >= copies)
+    quorum_expires_ = ctx_.after(ctx_.options.cut_off_timeout);
+  return quorum_expires_ && ctx_.now() >= *quorum_expires_;
+}
+
+void Leader::update_record() {
+  Record record = ctx_.membership.record();
+  record.preferred = NodeId(0);  // left by a failed handoff
+  update_members(record);
+  if (encode_record(record) == encode_record(ctx_.membership.record())) return;
+  if (ctx_.membership.write(record).has_value()) return ctx_.publish(ElectionState::leading, epoch_);
+  // The response was lost, or another node has changed the record.
+  if (ctx_.membership.read().has_value() && ctx_.membership.record().epoch > epoch_) supersede();
+}
+
+void Leader::update_members(Record& record) {
+  const NodeId self = ctx_.options.node_id;
+  std::map<NodeId, MonotonicTime> since;
+  for (const Member& seen : ctx_.role.adopted_members()) {
+    if (seen.id == self || seen.id == NodeId(0)) continue;
+    last_connected_[seen.id] = ctx_.now();
+    if (seen.in_sync) {
+      const auto known = in_sync_since_.find(seen.id);
+      since[seen.id] = known != in_sync_since_.end() ? known->second : ctx_.now();
+      in_sync_until_[seen.id] = ctx_.after(kInSyncGrace);
+    }
+    if (Member* member = record.find(seen.id)) {
+      member->hostname = seen.hostname;
+      member->url = seen.url;
+      continue;
+    }
+    const auto old = std::find_if(record.members.begin(), record.members.end(),
+                                  [&](const Member& m) { return !seen.url.empty() && m.url == seen.url; });
+    if (old == record.members.end()) {
+      if (seen.in_sync) record.members.push_back(seen);
+    } else if (seen.in_sync && ctx_.now() - since[seen.id] >= kLagBound) {
+      *old = seen;  // the node's new disk now has every commit that its old disk had
+    }
+  }
+  in_sync_since_ = std::move(since);
+  for (Member& member : record.members) {
+    const auto until = in_sync_until_.find(member.id);
+    member.in_sync = member.id == self || (until != in_sync_until_.end() && ctx_.now() < until->second);
+  }
+}
+
+Result<Member> Leader::find_successor(const std::string& node) const {
+  std::string reason = "there is no connected member " + node;
+  for (const Member& member : ctx_.role.adopted_members()) {
+    if (member.id == ctx_.options.node_id || (!node.empty() && !has_name(member, node))) continue;
+    if (member.in_sync && ctx_.membership.record().find(member.id) != nullptr) return member;
+    reason = node + " is not up to date yet";
+  }
+  if (node.empty()) return make_error(Errc::not_found, "no other member is up to date");
+  return make_error(Errc::busy, reason);
+}
+
+Result<void> Leader::prepare_handoff(const std::string& node) {
+  if (ctx_.static_lease)
+    return make_error(Errc::unsupported, "a static lease cannot be handed over; change the configuration");
+  TRY_ASSIGN(const Member next, find_successor(node));
+  Record record = ctx_.membership.record();
+  record.preferred = next.id;
+  TRY(ctx_.membership.write(record));
+
+  LOG_INFO("handing over to {}", next.hostname.empty() ? next.url : next.hostname);
+  const MonotonicTime deadline = std::min(ctx_.keeper.ends(), ctx_.after(ctx_.options.handoff_timeout));
+  ctx_.role.stop_writes(deadline);
+  if (const Result<void> caught_up = ctx_.role.await_caught_up(next, deadline); caught_up.has_error())
+    LOG_WARN("{} will fetch the remaining commits itself: {}", next.url, caught_up.error().message);
+  return {};
+}
+
+// No acknowledged commit may depend on the removed member. Once it has been disconnected for kLagBound, every
+// in-sync member has all commits that it acknowledged, so any W in-sync members replace the original quorum.
+Result<void> Leader::forget(const std::string& node) {
+  if (ctx_.static_lease) return make_error(Errc::unsupported, "a static lease has no members to forget");
+  update_record();
+  if (superseded_) return make_error(Errc::read_only, "a later epoch has begun; retry on the new primary");
+  Record record = ctx_.membership.record();
+  const auto member = std::find_if(record.members.begin(), record.members.end(),
+                                   [&](const Member& m) { return has_name(m, node); });
+  if (member == record.members.end())
+    return make_error(Errc::not_found, "the cluster has no member " + node + "; see `sluice status --json`");
+  if (member->id == ctx_.options.node_id)
+    return make_error(Errc::invalid_argument, node + " is the primary: promote another node first");
+  const auto connected = last_connected_.find(member->id);
+  if (connected != last_connected_.end() && ctx_.now() - connected->second < kLagBound)
+    return make_error(
+        Errc::busy, fmt::format("{} is connected, or was a moment ago: shut it down and try again after {} s",
+                                node, kLagBound.count()));
+  const Member removed = *member;
+  record.members.erase(member);
+  const auto up_to_date =
+      std::count_if(record.members.begin(), record.members.end(), [](const Member& m) { return m.in_sync; });
+  const unsigned needed = copies_needed(static_cast<unsigned>(record.members.size()), ctx_.options.rules);
+  if (up_to_date < needed)
+    return make_error(Errc::busy, fmt::format("{} members besides {} are up to date, but commits need {}",
+                                              up_to_date, node, needed));
+  TRY(ctx_.membership.write(record));
+  in_sync_until_.erase(removed.id);
+  LOG_INFO("removed member {} ({}) from the cluster", removed.hostname, removed.url);
+  ctx_.publish(ElectionState::leading, epoch_);
+  return {};
+}
+
+}  // namespace sluice::cluster

@@ -1,0 +1,51 @@
+#pragma once
+
+#include <algorithm>
+
+#include "base/function_ref.h"
+#include "base/log.h"
+#include "base/mutex.h"
+#include "cluster/election/election.h"
+#include "cluster/election/lease_keeper.h"
+
+namespace sluice::cluster {
+
+/// The status that the election's threads publish. Thread-safe. Locks before LeaseKeeper.
+class StatusBoard {
+ public:
+  struct Observation {
+    bool known;  ///< false until the lease store has responded once
+    std::optional<PrimaryInfo> primary;
+  };
+  Observation observation() const EXCLUDES(mutex_) {
+    MutexLock lock(mutex_);
+    return {primary_known_, status_.primary};
+  }
+  void observe(const std::optional<PrimaryInfo>& primary) EXCLUDES(mutex_) {
+    MutexLock lock(mutex_);
+    primary_known_ = true;
+    status_.primary = primary;
+    status_.store_error.clear();
+  }
+  void update(FunctionRef<void(ElectionStatus&)> change) EXCLUDES(mutex_) {
+    MutexLock lock(mutex_);
+    const ElectionState before = status_.state;
+    change(status_);
+    if (status_.state != before) LOG_INFO("election: {}", to_string(status_.state));
+  }
+  ElectionStatus snapshot(const LeaseKeeper& keeper, const Clock& clock) const EXCLUDES(mutex_) {
+    MutexLock lock(mutex_);
+    ElectionStatus status = status_;
+    const MonotonicTime ends = keeper.ends();
+    if (status.state == ElectionState::leading && ends != MonotonicTime::max())
+      status.lease_left = std::max(ends - clock.now(), Duration::zero());
+    return status;
+  }
+
+ private:
+  mutable Mutex mutex_;
+  ElectionStatus status_ GUARDED_BY(mutex_);
+  bool primary_known_ GUARDED_BY(mutex_) = false;
+};
+
+}  // namespace sluice::cluster
