@@ -12,8 +12,8 @@ const Holding* find(const Answer& answer, const std::string& database) {
   return found == answer.promise.databases.end() ? nullptr : &found->second;
 }
 
-/// Which copy of a database counts: the one of the newest epoch whose starting content it must have had, then
-/// the longest. That a node lacks a database is a copy of its own.
+/// Orders the copies of a database by the newest epoch whose initial content they include, then by TXID. The
+/// absence of a database also ranks as a copy.
 std::pair<Epoch, Txid> rank(const Answer& answer, const std::string& database) {
   const Holding* holding = find(answer, database);
   if (holding == nullptr) return {answer.promise.adopted, Txid(0)};
@@ -24,10 +24,10 @@ std::string names(const std::vector<Member>& members) {
   std::string out;
   for (const Member& m : members)
     out += (out.empty() ? "" : ", ") + (m.hostname.empty() ? m.url : m.hostname);
-  return out.empty() ? "a member that is not known here" : out;
+  return out.empty() ? "an unknown member" : out;
 }
 
-/// Members of the record that did not answer as who they were.
+/// Names the members that did not respond under their recorded id.
 std::string missing_members(const Record& record, const std::vector<Answer>& answers) {
   std::vector<Member> missing;
   for (const Member& member : record.members) {
@@ -37,7 +37,7 @@ std::string missing_members(const Record& record, const std::vector<Answer>& ans
     missing.push_back(member);
     if (answered == answers.end()) continue;
     if (missing.back().hostname.empty()) missing.back().hostname = member.url;
-    missing.back().hostname += " as it was before its disk was replaced";
+    missing.back().hostname += " (its disk was replaced)";
   }
   return names(missing);
 }
@@ -68,13 +68,13 @@ void find_lacking(const std::vector<Answer>& answers, CatchUpPlan& result) {
   result.complete.insert(answers[0].promise.id);
 }
 
-/// Async: someone who was in sync has to be among those who answered, unless all did.
+/// With asynchronous replication, one in-sync member must respond, or else all members.
 void judge_in_sync(const Record& record, const std::vector<Answer>& answers,
                    const std::vector<Member>& silent, CatchUpPlan& result) {
   if (record.members.empty()) {
     result.enough = silent.empty();
     if (!result.enough)
-      result.waits_for = "the lease store knows no members, and there is no answer from " + names(silent);
+      result.waits_for = "the lease store lists no members, and there is no answer from " + names(silent);
     return;
   }
   std::vector<Member> missing;
@@ -88,15 +88,14 @@ void judge_in_sync(const Record& record, const std::vector<Answer>& answers,
   }
   result.enough = result.enough || all;
   if (!result.enough)
-    result.waits_for =
-        "only a node that was up to date may begin, and there is no answer from " + names(missing);
+    result.waits_for = "an up-to-date member must take part, but there is no answer from " + names(missing);
 }
 
 void judge_quorum(const Record& record, const QuorumRules& rules, const std::vector<Answer>& answers,
                   const std::vector<Member>& silent, CatchUpPlan& result) {
   const unsigned members = std::max(rules.members, static_cast<unsigned>(record.members.size()));
   const unsigned needed = answers_needed(members, rules);
-  std::set<NodeId> counted;  // a node with a new disk is not the member that it was
+  std::set<NodeId> counted;  // a node with a new disk has a new id and does not count
   for (const Answer& answer : answers)
     if (record.members.empty() || record.find(answer.promise.id) != nullptr)
       counted.insert(answer.promise.id);

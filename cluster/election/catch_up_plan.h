@@ -1,5 +1,5 @@
-// What the answers to "promise" say (decision 0009, steps 3 and 4): may this node begin an epoch, and what
-// does it lack? No side effects.
+// Decides from the members' promises whether this node may begin an epoch and which data it must fetch first
+// (decision 0009, steps 3 and 4). Pure functions.
 #pragma once
 
 #include <set>
@@ -15,23 +15,22 @@ struct Answer {
   Promise promise;
 };
 
-/// What to fetch from one member. A holding with TXID 0: the cluster does not have this database, ours is put
-/// away.
+/// Databases to fetch from one member. TXID 0: the cluster lacks the database; the local copy is quarantined.
 struct Lacking {
   Member member;
   std::map<std::string, Holding> databases;
 };
 
 struct CatchUpPlan {
-  bool enough = false;    ///< these nodes can speak for the cluster
-  std::string waits_for;  ///< if not: whom, for people
+  bool enough = false;    ///< enough members responded to begin an epoch
+  std::string waits_for;  ///< otherwise, the human-readable reason
   std::vector<Lacking> lacking;
-  std::set<NodeId> complete;  ///< who has everything that the epoch begins with; this node will
+  std::set<NodeId> complete;  ///< this node, and the nodes that have the epoch's initial data
 };
 
 struct QuorumRules {
-  unsigned members = 0;  ///< N of the configuration; 0: as many as the record has
-  /// W: 1 if every database is `async`, else the least of those that are not; 0: a majority of N.
+  unsigned members = 0;  ///< configured N; 0 means the number in the cluster record
+  /// W: 1 if every database is `async`, else the minimum over the others. 0 means a majority of N.
   unsigned copies = 1;
 };
 /// W: how many of `members` hold a commit before it is acknowledged.
@@ -39,7 +38,7 @@ unsigned copies_needed(unsigned members, const QuorumRules& rules);
 /// How many of `members` (N, or more that have joined) have to promise.
 unsigned answers_needed(unsigned members, const QuorumRules& rules);
 
-/// `answers` begins with this node's own; `silent`: who was asked and did not answer.
+/// `answers` begins with this node's own. `silent` lists the members that did not respond.
 CatchUpPlan plan_catch_up(const Record& record, const QuorumRules& rules, const std::vector<Answer>& answers,
                           const std::vector<Member>& silent);
 

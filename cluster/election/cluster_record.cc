@@ -12,7 +12,7 @@ constexpr std::uint64_t kVersion = 1;
 
 NodeId node_id(const json::value& value) {
   const auto id = parse_hex(std::string_view(value.as_string()));
-  if (!id) throw std::invalid_argument("a node id has 16 hex digits");
+  if (!id) throw std::invalid_argument("a node id must have 16 hex digits");
   return NodeId(*id);
 }
 
@@ -54,7 +54,7 @@ Result<Record> parse_record(std::string_view input) {
     const json::object& object = value.as_object();
     if (object.at("version").to_number<std::uint64_t>() != kVersion)
       return make_error(Errc::unsupported,
-                        "the cluster's record is of a newer version of Sluice; upgrade this node");
+                        "the cluster record was written by a newer version of Sluice; upgrade this node");
     record.cluster_id = text(object, "cluster_id");
     record.epoch = Epoch(object.at("epoch").to_number<std::uint64_t>());
     if (const json::value* preferred = object.if_contains("preferred"))
@@ -63,12 +63,12 @@ Result<Record> parse_record(std::string_view input) {
       const json::object& m = entry.as_object();
       const NodeId id = node_id(m.at("id"));
       if (id == NodeId(0) || record.find(id) != nullptr)
-        throw std::invalid_argument("two members with one id");
+        throw std::invalid_argument("a member id is zero or duplicated");
       record.members.push_back({id, text(m, "hostname"), text(m, "url"), m.at("in_sync").as_bool()});
     }
   } catch (const std::exception& e) {
     return make_error(Errc::corrupt,
-                      std::string("the cluster's record in the lease store cannot be read: ") + e.what());
+                      std::string("the cluster record in the lease store is malformed: ") + e.what());
   }
   return record;
 }

@@ -1,4 +1,4 @@
-// The cluster's record in the lease store (decision 0009): who belongs to it and who is up to date. JSON.
+// The cluster record (decision 0009): the members and their in-sync flags, kept as JSON in the lease store.
 #pragma once
 
 #include <string>
@@ -11,20 +11,20 @@
 namespace sluice::cluster {
 
 struct Record {
-  std::string cluster_id;  ///< made by the first primary; 16 hex digits
-  Epoch epoch;       ///< the newest epoch that began to take over; an older primary changes nothing any more
-  NodeId preferred;  ///< takes the lease first when it is free; 0: nobody
-  std::vector<Member> members;  ///< by id; their data count
+  std::string cluster_id;       ///< 16 hex digits, chosen by the first primary
+  Epoch epoch;                  ///< the newest claimed epoch; older primaries no longer change the record
+  NodeId preferred;             ///< the handoff target, which acquires the free lease first; 0 if none
+  std::vector<Member> members;  ///< unique by id; only these count in elections
   const Member* find(NodeId id) const;
   Member* find(NodeId id) { return const_cast<Member*>(static_cast<const Record*>(this)->find(id)); }
 };
 
-/// By its id (16 hex digits), host name or URL.
+/// True if `name` is the member's id (16 hex digits), hostname or URL.
 bool has_name(const Member& member, std::string_view name);
 
 std::string encode_record(const Record& record);
-/// An empty text is an empty record. Errc::corrupt: not one. Errc::unsupported: of a newer version; an old
-/// node must not change it.
+/// Empty text yields an empty record. Errc::corrupt: malformed. Errc::unsupported: written by a newer
+/// version, so this node must not change it.
 Result<Record> parse_record(std::string_view text);
 
 }  // namespace sluice::cluster

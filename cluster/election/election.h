@@ -1,6 +1,5 @@
-// Who leads: takes the lease, makes sure that nothing is missing, lets the node lead or follow, and ends a
-// epoch in time. The protocol is docs/decisions/0009-epochs.md; docs/ARCHITECTURE.md has the states and
-// threads.
+// Leader election: acquires the lease, fetches missing data, makes the node a primary or a replica, and steps
+// down before the lease expires. See decision 0009 and docs/internals/election.md.
 #pragma once
 
 #include <functional>
@@ -18,47 +17,42 @@
 
 namespace sluice::cluster {
 
-/// What the configuration says.
 struct ElectionOptions {
   PrimaryInfo self;  ///< hostname and url of this node
   NodeId node_id;
   bool candidate = true;  ///< may become the primary
-  /// http://host:port of nodes that hold data, this one may be among them. A host name with several addresses
-  /// stands for all of them. Needed only until the lease store's record has them.
+  /// Seed URLs (http://host:port), possibly including this node; a host name stands for all its addresses.
+  /// Needed only until the cluster record lists the members.
   std::vector<std::string> members;
-  QuorumRules rules;  ///< `sync`: how many members there are, how many hold a commit
-  Duration jitter = std::chrono::milliseconds(
-      200);  ///< at most so long a candidate waits when the lease is free; one that is behind waits longer
+  QuorumRules rules;                                     ///< from the `sync` setting
+  Duration jitter = std::chrono::milliseconds(200);      ///< longest random delay before a candidacy
   Duration ask_timeout = std::chrono::seconds(1);        ///< for the members' promises
   Duration store_timeout = std::chrono::seconds(3);      ///< for one call to the lease store
-  Duration catch_up_timeout = std::chrono::seconds(60);  ///< for fetching what this node lacks
-  Duration stop_time = std::chrono::milliseconds(
-      500);  ///< before the lease ends writers are stopped; less than a third of its TTL
-  Duration handoff_timeout = std::chrono::seconds(
-      2);  ///< for the next primary to have everything, then to take the lease before others try
-  Duration cut_off_timeout = std::chrono::seconds(5);  ///< a primary that has lost its quorum lets others try
-  Duration retry = std::chrono::milliseconds(500);     ///< after a failure; doubles up to 16 times as long
-  std::function<void(const Lease* held)>
-      note_lease{};  ///< for a process after this one, see LeaseKeeperOptions::note
+  Duration catch_up_timeout = std::chrono::seconds(60);  ///< for fetching missing data
+  Duration stop_time = std::chrono::milliseconds(500);   ///< writes stop this early; below TTL / 3
+  Duration handoff_timeout = std::chrono::seconds(2);    ///< for the successor to catch up; its head start
+  Duration cut_off_timeout = std::chrono::seconds(5);    ///< a primary without a quorum then steps down
+  Duration retry = std::chrono::milliseconds(500);       ///< backoff; doubles up to 16 times this value
+  std::function<void(const Lease* held)> note_lease{};   ///< for hot restart; see LeaseKeeperOptions::note
 };
 
-/// A text in DATA: the cluster that this node's data belong to; with a '?' behind it while the node is
-/// joining that and has not all of its data yet. Empty: none.
+/// Stores the id of this node's cluster in the data directory (empty if none). A trailing '?' means that the
+/// node is still joining and does not have all the data yet.
 struct ClusterIdStore {
   std::function<std::string()> load;
   std::function<Result<void>(const std::string&)> save;  ///< durable on return
 };
 
 enum class ElectionState {
-  starting,     ///< the lease store was not heard yet
+  starting,     ///< the lease store has not responded yet
   following,    ///< another node is the primary
-  waiting,      ///< nobody is, and this node does not try (now)
-  candidate,    ///< has the lease, asks the members
-  catching_up,  ///< fetches what it lacks
+  waiting,      ///< neither following nor trying to acquire the lease
+  candidate,    ///< acquiring the lease or collecting promises
+  catching_up,  ///< fetching missing data
   leading,
   stepping_down,
-  stale,    ///< it, or whoever it could reach, is too old to speak for the cluster: others, or a person
-  foreign,  ///< the lease store is another cluster's
+  stale,    ///< the reachable nodes may lack commits; needs more members or a forced promotion
+  foreign,  ///< the lease store belongs to another cluster
   stopped,
 };
 std::string_view to_string(ElectionState state);
@@ -67,50 +61,46 @@ std::string_view to_string(ElectionState state);
 struct ElectionStatus {
   ElectionState state = ElectionState::starting;
   bool candidate = false;
-  Epoch epoch;  ///< of the epoch that this node stands for or leads, or of the primary that it follows
-  std::optional<PrimaryInfo> primary;  ///< as the lease store said last
+  Epoch epoch;                         ///< of this node's lease, or of the followed primary
+  std::optional<PrimaryInfo> primary;  ///< as last reported by the lease store
   std::string cluster_id;
-  std::string waits_for;               ///< why nothing goes on, for people; empty: all is well
+  std::string waits_for;               ///< human-readable reason for waiting, or empty
   std::string store_error;             ///< of the last call to the lease store, if that failed
-  std::vector<Member> members;         ///< the record as last seen here
-  std::optional<Duration> lease_left;  ///< while leading; nothing with a static lease
-  std::uint64_t elections_won = 0;     ///< begun by this node since its start
-  std::uint64_t leases_lost = 0;       ///< epochs that the watch had to end
+  std::vector<Member> members;         ///< from the cached cluster record
+  std::optional<Duration> lease_left;  ///< set while leading, unless the lease is static
+  std::uint64_t elections_won = 0;     ///< since the process started
+  std::uint64_t leases_lost = 0;       ///< epochs ended by an expired or revoked lease
   std::uint64_t handoffs = 0;
 };
 
-/// Thread-safe. `leaser` and `role` outlive it; it is `role`'s only caller.
+/// Thread-safe. `leaser` and `role` must outlive the election, which is the only caller of `role`.
 class Election {
  public:
   Election(Tasks& tasks, Leaser& leaser, NodeRole& role, ClusterIdStore id_store, ElectionOptions options);
   /// Calls stop().
   ~Election();
 
-  /// Before start(), for a node that took over from a process before it, clients and all. `lease`: that
-  /// process's, nullptr if it had none any more. `leads`: it served as the primary, and so does this one.
-  /// Without a lease that is still good writers are stopped at once, and the epoch ends as any other. The
-  /// node serves already.
+  /// Continues after a hot restart, with the node already serving. Call it at most once, before start().
+  /// `lease` is the previous process's lease, or nullptr; `leads` is true if that process was the primary.
+  /// Without a valid lease, the primary stops writes at once and steps down.
   void resume(std::shared_ptr<Lease> lease, bool leads);
   void start();
-  /// A primary hands over to a member that is up to date, if there is one. No role changes afterwards;
-  /// cancels `leaser`.
+  /// A primary first hands over to an in-sync member, if any. Cancels `leaser`; no role change follows.
   void stop();
 
   ElectionStatus status() const;
-  /// What another node asks for. A primary or candidate of an older epoch steps down. Errors as
-  /// NodeRole::promise(), Errc::deadline.
+  /// Handles a candidate's request for a promise. A primary or candidate of an older epoch steps down. Fails
+  /// like NodeRole::promise(), or with Errc::deadline.
   Result<Promise> promise(Epoch epoch, MonotonicTime deadline);
-  /// On the primary: makes `node` (id as 16 hex digits, hostname or url; empty: the best) the next one.
-  /// Returns when it may take the lease. Errc::read_only: not the primary; Errc::not_found; Errc::busy: it is
-  /// not up to date.
+  /// Hands the lease to `node` (16 hex digit id, hostname or URL; empty for any in-sync member) and returns
+  /// when it may acquire the lease. Errc::read_only: this node is not the primary. Errc::not_found: no member
+  /// is in sync. Errc::busy: `node` is disconnected or behind.
   Result<void> hand_over(const std::string& node, MonotonicTime deadline);
-  /// On the primary: `node` (as for hand_over()) is no member any more, so nobody waits for its answer when
-  /// there is no primary. Errc::busy: what it has may not be on enough other members yet, or it is connected.
-  /// Errc::read_only, Errc::not_found.
+  /// On the primary, removes `node` from the cluster, so that elections no longer wait for it. Errc::busy: it
+  /// is connected, or too few other members have its commits. Also Errc::read_only and Errc::not_found.
   Result<void> forget(const std::string& node, MonotonicTime deadline);
-  /// `sluice promote --force`: this node takes the lease when it is free, with what it and those who answer
-  /// have. May lose what others have. Errc::busy: there is a primary. Returns before it has happened;
-  /// status() tells.
+  /// Implements `sluice promote --force`: the node acquires the free lease even if too few members respond,
+  /// which can lose commits. Returns before the promotion; see status(). Errc::busy: a primary exists.
   Result<void> force(MonotonicTime deadline);
 
  private:

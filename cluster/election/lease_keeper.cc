@@ -8,7 +8,7 @@ namespace sluice::cluster {
 namespace {
 
 constexpr Duration kIdle = std::chrono::minutes(1);
-constexpr Duration kAgain = std::chrono::milliseconds(20);  // between calls of stop_writes()
+constexpr Duration kStopInterval = std::chrono::milliseconds(20);  // between calls of stop_writes()
 
 }  // namespace
 
@@ -76,7 +76,7 @@ void LeaseKeeper::renew_until_stopped() {
     }
     const MonotonicTime now = tasks_.clock().now();
     const Duration interval = lease != nullptr ? lease->renew_interval() : Duration::zero();
-    // Of a lease that a process before this one held, most may have passed.
+    // A lease resumed after a hot restart may be close to expiry.
     if (lease != renewed && lease != nullptr)
       next = std::min(now, lease->expires() - 3 * interval) + interval;
     renewed = lease;
@@ -95,7 +95,7 @@ void LeaseKeeper::renew_until_stopped() {
       if (lease_ == lease && !ended_) note(lease.get());
       continue;
     }
-    if (done.error().code == Errc::cancelled) {  // for ever; the epoch runs out
+    if (done.error().code == Errc::cancelled) {  // permanent, so the lease will expire
       next = now + kIdle;
     } else if (done.error().code == Errc::stale_epoch) {
       LOG_WARN("the lease is lost: {}", done.error().message);
@@ -105,16 +105,15 @@ void LeaseKeeper::renew_until_stopped() {
       }
       watch_wakeup_->notify();
     } else {
-      LOG_WARN("the lease could not be renewed yet: {}", done.error().message);
+      LOG_WARN("could not renew the lease, will retry: {}", done.error().message);
       next = tasks_.clock().now() + interval / 8;
     }
   }
 }
 
-// This thread waits for nobody but stop_writes(), which keeps its deadline. After a SIGSTOP it is here that
-// the node notices.
+// Blocks only in stop_writes(), which keeps its deadline. Also detects expiry during a SIGSTOP.
 void LeaseKeeper::watch_until_stopped() {
-  std::shared_ptr<Lease> told;
+  std::shared_ptr<Lease> reported;
   for (;;) {
     std::shared_ptr<Lease> lease;
     bool ended = false;
@@ -131,7 +130,7 @@ void LeaseKeeper::watch_until_stopped() {
     }
     const MonotonicTime stop_at = lease->expires() - options_.stop_time;
     if (!ended && now < stop_at) {
-      watch_wakeup_->wait_until(stop_at);  // renewed meanwhile: it is later then
+      watch_wakeup_->wait_until(stop_at);  // a renewal may postpone it
       continue;
     }
     {
@@ -139,15 +138,15 @@ void LeaseKeeper::watch_until_stopped() {
       if (lease_ != lease) continue;
       end();
     }
-    options_.stop_writes(std::max(std::min(lease->expires(), now + options_.stop_time), now + kAgain));
+    options_.stop_writes(std::max(std::min(lease->expires(), now + options_.stop_time), now + kStopInterval));
     {
-      // Meanwhile the next epoch may have begun, and its writers were stopped just now.
+      // If the next epoch began meanwhile, the call may have stopped its writes, so that epoch must end too.
       MutexLock lock(mutex_);
       if (lease_ != lease) end();
     }
-    if (told != lease) options_.ended();
-    told = lease;
-    watch_wakeup_->wait_until(tasks_.clock().now() + kAgain);
+    if (reported != lease) options_.ended();
+    reported = lease;
+    watch_wakeup_->wait_until(tasks_.clock().now() + kStopInterval);
   }
 }
 

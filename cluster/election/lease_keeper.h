@@ -1,5 +1,5 @@
-// Renews a lease, and ends the epoch in time if that does not succeed (I6). Two threads that nothing else can
-// hold up: one talks to the lease store, the other only looks at the clock.
+// Renews a lease and stops writes before it expires (I6). Two dedicated threads do this: the renewer calls
+// the lease store, and the watchdog only reads the clock, so a slow store cannot delay it.
 #pragma once
 
 #include <functional>
@@ -12,13 +12,13 @@
 namespace sluice::cluster {
 
 struct LeaseKeeperOptions {
-  Duration stop_time;  ///< so long before the lease ends the writers are stopped
-  /// When it returns no commit of a client succeeds any more; from the thread that looks at the clock. Called
-  /// again until detach(): the node may just have been about to let clients write.
+  Duration stop_time;  ///< writes stop this long before the lease expires
+  /// No client commit may succeed after this returns. The watchdog repeats the call until detach(), because a
+  /// concurrent promotion may be about to allow writes.
   std::function<void(MonotonicTime deadline)> stop_writes;
-  std::function<void()> ended;  ///< the lease is lost or ran out, and writes were stopped
-  /// The lease that is held, with each renewal, or nullptr: none, before anybody else can have it. With a
-  /// lock held: short. May be empty.
+  std::function<void()> ended;  ///< called after the lease was lost or expired and writes were stopped
+  /// Optional. Receives the lease on hold() and on each renewal, and nullptr before another node can acquire
+  /// it. Runs under a lock, so it must be fast.
   std::function<void(const Lease* held)> note{};
 };
 
@@ -29,11 +29,11 @@ class LeaseKeeper {
   ~LeaseKeeper();
 
   void hold(std::shared_ptr<Lease> lease) EXCLUDES(mutex_);
-  /// There is a lease, and it has not ended. It may end at any moment; stop_writes() sees to that.
+  /// True if a lease is held and has not ended. It can end at any moment; the watchdog then stops writes.
   bool valid() const EXCLUDES(mutex_);
-  /// When it ends if it is not renewed any more; the past if there is none.
+  /// The expiry time without further renewals; in the past if no lease is held.
   MonotonicTime ends() const EXCLUDES(mutex_);
-  /// Neither renews nor watches any more. The caller has stopped the writers. nullptr: there was none.
+  /// Stops renewing and watching, and returns the lease or nullptr. The caller must have stopped writes.
   std::shared_ptr<Lease> detach() EXCLUDES(mutex_);
 
  private:

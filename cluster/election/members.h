@@ -1,4 +1,3 @@
-// Members by configuration.
 #pragma once
 
 #include <string>
@@ -6,9 +5,8 @@
 
 namespace sluice::cluster {
 
-/// `urls` (http://host:port), each host name that has several addresses replaced by these: a name of DNS can
-/// stand for all members. One that cannot be resolved now stays as it is. Asks the resolver: may take
-/// seconds.
+/// Expands each URL (http://host:port) whose host has several addresses into one URL per address, so that one
+/// DNS name can list all members. Other URLs are returned unchanged. May block on DNS for seconds.
 std::vector<std::string> resolve_members(const std::vector<std::string>& urls);
 
 }  // namespace sluice::cluster

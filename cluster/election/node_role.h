@@ -1,5 +1,4 @@
-// What the election tells its node to do, and asks it. server/ implements it: only that knows mount, capture,
-// apply and replication. docs/decisions/0009-epochs.md has the protocol.
+// The interface through which the election controls its node (decision 0009). server/ implements it.
 #pragma once
 
 #include <map>
@@ -13,58 +12,58 @@ namespace sluice::cluster {
 
 /// A node that holds data of this cluster.
 struct Member {
-  NodeId id;  ///< 0: not known yet (from the configuration)
+  NodeId id;  ///< 0 for a seed URL from the configuration
   std::string hostname;
   std::string url;
   bool in_sync = false;
 };
 
-/// What a node has of one database.
+/// The state of one database on one node.
 struct Holding {
   Pos pos;
-  Epoch epoch;  ///< of the last change set; never later than that
+  Epoch epoch;  ///< at most the epoch of the last change set
 };
 
-/// A node's answer to "promise to take nothing from epochs before this one".
+/// A node's promise to reject change sets from older epochs, with the state of its databases.
 struct Promise {
   NodeId id;
   Epoch adopted;
   std::map<std::string, Holding> databases;
 };
 
-/// Called by one thread at a time, the election's, but for stop_writes(), which may come from another at any
-/// moment, and ask_promise(), which asks several members side by side.
+/// Only the election thread calls these methods, with two exceptions: stop_writes() may come from another
+/// thread at any time, and ask_promise() runs in parallel for several members.
 class NodeRole {
  public:
   virtual ~NodeRole() = default;
 
   /// The newest epoch that this node has promised or seen.
   virtual Epoch newest_epoch() const = 0;
-  /// Promises `epoch` durably and says what is here. Errc::stale_epoch: a later one was promised already. On
-  /// a primary: stops writers first.
+  /// Durably promises `epoch` and reports the local databases. A primary stops writes first.
+  /// Errc::stale_epoch: a later epoch was already promised.
   virtual Result<Promise> promise(Epoch epoch) = 0;
-  /// The same of another node, over the network. Errc::unavailable, Errc::deadline: no answer.
+  /// Calls promise() on `member` over the network. Errc::unavailable, Errc::deadline: no response.
   virtual Result<Promise> ask_promise(const Member& member, Epoch epoch, MonotonicTime deadline) = 0;
-  /// Pulls these databases from `member` until they are at least where it said they are. TXID 0: it has none,
-  /// ours is put away. Only while following nobody.
+  /// Pulls `databases` from `member` up to at least the given positions. TXID 0 means that the member lacks
+  /// the database, and the local copy is quarantined. The node must not be following a primary.
   virtual Result<void> pull(const Member& member, const std::map<std::string, Holding>& databases,
                             MonotonicTime deadline) = 0;
 
-  /// Becomes or stays a replica of `primary`; nullopt: of nobody until one is known (databases can be read).
-  /// On a primary: stops writers first, captures what they committed. Clients keep their connections.
+  /// Makes the node a replica of `primary`; with nullopt it only serves reads. A primary first stops writes
+  /// and captures the committed transactions. Clients keep their connections.
   virtual Result<void> follow(const std::optional<PrimaryInfo>& primary) = 0;
-  /// Replica to primary in the epoch `epoch`: applies what was received, notes `epoch` as adopted, then lets
-  /// clients write. Clients keep their connections. On an error the node is a replica of nobody.
+  /// Promotes the replica: applies the received change sets, adopts `epoch`, then allows writes. Clients keep
+  /// their connections. After an error the node is a replica without a primary.
   virtual Result<void> lead(Epoch epoch) = 0;
-  /// I6: when this returns no commit of a client succeeds any more; reading goes on. It returns by `deadline`
-  /// or ends the process.
+  /// After the call no client commit succeeds (I6); reads continue. Returns by `deadline` or ends the
+  /// process.
   virtual void stop_writes(MonotonicTime deadline) = 0;
 
-  /// On a primary: the members that are connected and have adopted its epoch. in_sync: not behind by more
-  /// than some seconds.
+  /// On a primary, returns the connected members that have adopted its epoch. A member is in sync if it lags
+  /// by at most a few seconds.
   virtual std::vector<Member> adopted_members() const = 0;
-  /// On a primary whose writers are stopped: returns when `member` has everything, durably. Without it the
-  /// next primary fetches what it lacks: nothing is lost, but it takes longer.
+  /// On a primary with writes stopped, waits until `member` has every commit durably. This only saves time:
+  /// the next primary would otherwise fetch the missing commits.
   virtual Result<void> await_caught_up(const Member& /*member*/, MonotonicTime /*deadline*/) { return {}; }
 };
 

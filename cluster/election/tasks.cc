@@ -20,7 +20,7 @@ class RealWakeup final : public Wakeup {
     changed_.notify_one();
   }
   void wait_until(MonotonicTime time) override {
-    // Far times overflow on their way to the kernel.
+    // Distant times overflow when converted for the kernel.
     const MonotonicTime until = std::min(time, system_clock().now() + std::chrono::hours(1));
     MutexLock lock(mutex_);
     while (!notified_ && changed_.wait_until(mutex_, until)) {

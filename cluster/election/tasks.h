@@ -1,4 +1,4 @@
-// The election's threads and how they wait, so that a test can own both (tests/unit/cluster/simulation.h).
+// Threads and waits behind an interface, so that tests can simulate them (tests/unit/cluster/simulation.h).
 #pragma once
 
 #include <functional>
@@ -9,7 +9,7 @@
 
 namespace sluice::cluster {
 
-/// For one waiting thread; notify() from any.
+/// One thread may wait; any thread may notify.
 class Wakeup {
  public:
   virtual ~Wakeup() = default;
@@ -20,7 +20,7 @@ class Wakeup {
 
 class Tasks {
  public:
-  /// Its destructor waits for the end of the thread.
+  /// The destructor joins the thread.
   class Task {
    public:
     virtual ~Task() = default;
@@ -32,7 +32,7 @@ class Tasks {
   virtual std::unique_ptr<Task> start(const std::string& name, std::function<void()> body) = 0;
 };
 
-/// Real threads, the machine's clock. Lives for the whole process.
+/// Operating system threads and the system clock. Lives as long as the process.
 Tasks& real_tasks();
 
 }  // namespace sluice::cluster

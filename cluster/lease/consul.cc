@@ -15,12 +15,12 @@ using std::chrono::milliseconds;
 using std::chrono::seconds;
 
 constexpr int kAttempts = 5;
-/// Between two looks when Consul answered early without a change.
+/// Delay before the next read when Consul responds early without a change.
 constexpr Duration kPause = milliseconds(100);
 
 struct Clients {
   std::shared_ptr<ConsulClient> working;
-  std::shared_ptr<ConsulClient> parting;  ///< gives leases up, also after cancel()
+  std::shared_ptr<ConsulClient> parting;  ///< releases leases, even after cancel()
 };
 
 class ConsulLease final : public Lease {
@@ -42,7 +42,7 @@ class ConsulLease final : public Lease {
     const MonotonicTime begin = monotonic_now();
     const Result<Duration> ttl = clients_.working->renew_session(session_, deadline);
     if (ttl.has_error()) return ttl.error().code == Errc::not_found ? lost() : ttl.error();
-    // The session can live without its lock: somebody may have removed the key by hand.
+    // The session can outlive its lock if an operator deletes the key.
     TRY_ASSIGN(const ConsulKey key, clients_.working->get(clients_.working->key(), 0, deadline));
     if (key.session != session_) return lost();
     ttl_ = *ttl;
@@ -52,7 +52,7 @@ class ConsulLease final : public Lease {
     return {};
   }
 
-  /// The lock first: ending a session that has one begins the lock delay.
+  /// Unlocks first, because destroying a session that holds a lock starts the lock delay.
   Result<void> release(MonotonicTime deadline) override {
     TRY(clients_.parting->unlock(clients_.parting->key(), session_, deadline));
     return clients_.parting->destroy_session(session_, deadline);
@@ -70,7 +70,7 @@ class ConsulLease final : public Lease {
   const std::string session_;
   const Epoch epoch_;
   const Duration margin_;
-  std::atomic<Duration> ttl_;  ///< Consul makes it longer when it has much to do
+  std::atomic<Duration> ttl_;  ///< Consul raises it under load
   std::atomic<MonotonicTime> expires_;
 };
 
@@ -109,16 +109,15 @@ class ConsulLeaser final : public Leaser {
         return std::unique_ptr<Lease>(std::make_unique<ConsulLease>(clients_, session, info.epoch, options_,
                                                                     begin + options_.ttl - options_.margin));
       }
-      // Without an answer it may be ours, or become ours yet. Not once the session has ended, here or by
-      // itself.
+      // After a lost response the write may still take effect, but not once the session has ended.
       static_cast<void>(client().destroy_session(session, deadline));
       if (taken.error().code != Errc::busy) return taken.error();
-      // Else only the epoch has changed: somebody took the lease and gave it back.
+      // A stale index means that another node acquired and released the lease meanwhile: retry.
       if (taken.error().message.find("index is stale") == std::string::npos)
         return make_error(Errc::busy,
                           "another node holds the lease, or has just lost it: " + taken.error().message);
     }
-    return make_error(Errc::busy, "other nodes take and release the lease all the time");
+    return make_error(Errc::busy, "other nodes keep acquiring and releasing the lease");
   }
 
   Result<std::unique_ptr<Lease>> resume(const std::string& identity, Epoch epoch,
@@ -142,7 +141,7 @@ class ConsulLeaser final : public Leaser {
       Result<ConsulKey> next = client().get(key_, key.index, deadline);
       if (next.has_error() && next.error().code == Errc::cancelled) return next.error();
       if (monotonic_now() >= deadline && next.has_error()) return present;
-      // An index that goes back is another store's, or a restored one's: begin anew.
+      // A lower index comes from a different or restored store: restart the watch.
       const bool anew = next.has_error() || next->index < key.index;
       if (anew || next->modified == key.modified) TRY(client().pause(std::min(deadline, begin + kPause)));
       if (anew) {
@@ -164,12 +163,12 @@ class ConsulLeaser final : public Leaser {
     std::uint64_t modified = 0;
     const char* end = record.version.data() + record.version.size();
     if (!record.version.empty() && std::from_chars(record.version.data(), end, modified).ptr != end)
-      return make_error(Errc::invalid_argument, "not a version of Consul's: " + record.version);
+      return make_error(Errc::invalid_argument, "invalid Consul record version: " + record.version);
     const Result<std::uint64_t> written =
         client().write({{record_key_, record.text, "", modified}}, deadline);
     if (written.has_value()) return std::to_string(*written);
     if (written.error().code != Errc::busy) return written.error();
-    return make_error(Errc::busy, "somebody else has changed the cluster's record");
+    return make_error(Errc::busy, "another node has changed the cluster record");
   }
 
   void cancel() override { client().cancel(); }
@@ -197,9 +196,9 @@ Result<void> check(const ConsulLeaseOptions& options) {
   if (options.key.empty() || options.key.starts_with('/') || options.key.ends_with('/'))
     return wrong("the key must not be empty, nor begin or end with '/'");
   if (options.ttl < milliseconds(100) || options.ttl > std::chrono::hours(24))
-    return wrong("the TTL must be at most a day, and Consul wants ten seconds at least");
+    return wrong("the TTL must be at most a day, and Consul requires at least ten seconds");
   if (options.lock_delay < milliseconds(1) || options.lock_delay > seconds(60))
-    return wrong("the lock delay must be more than nothing and at most a minute");
+    return wrong("the lock delay must be positive and at most a minute");
   if (options.margin < Duration::zero() || options.margin > options.ttl / 3)
     return wrong("the margin must be at most a third of the TTL");
   return {};

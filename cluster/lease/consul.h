@@ -1,14 +1,14 @@
-// The lease in Consul: a session with a TTL that locks a key.
+// Consul lease store: a session with a TTL locks a key.
 //
-//   KEY          who is primary, while it is locked
-//   KEY/epoch    the highest epoch ever given out; stays
-//   KEY/record   the cluster's record; stays
+//   KEY          the primary, while the key is locked
+//   KEY/epoch    the highest epoch ever issued; persistent
+//   KEY/record   the cluster record; persistent
 //
-// Options mean what LiteFS's configuration means by them, but its nodes and ours cannot share a key. A token
-// needs key:write for what begins with KEY and session:write; with a path in the URL also node:write.
+// The options match those of LiteFS, but LiteFS and Sluice nodes cannot share a key. The token needs
+// key:write on the prefix KEY, session:write and, if the URL has a path, node:write.
 //
-// A primary that vanished is replaced between TTL and twice the TTL after its last renewal (Consul promises
-// the first only), plus the lock delay.
+// A failed primary is replaced one to two TTLs after its last renewal, plus the lock delay. Consul guarantees
+// only the lower bound.
 #pragma once
 
 #include <memory>
@@ -20,28 +20,26 @@
 namespace sluice::cluster {
 
 struct ConsulLeaseOptions {
-  /// http[s]://[:TOKEN@]HOST:PORT[/PREFIX] of an agent. A prefix stands before the key, and sessions then
-  /// belong to a node PREFIX/sluice that is registered for them (Consul clusters that many share want that),
-  /// else to the agent.
+  /// http[s]://[:TOKEN@]HOST:PORT[/PREFIX] of an agent. PREFIX is prepended to the key, and sessions then
+  /// belong to a registered node PREFIX/sluice instead of the agent, as shared Consul clusters require.
   std::string url = "http://127.0.0.1:8500";
-  /// One for each Sluice cluster.
+  /// Unique per Sluice cluster.
   std::string key = "sluice/primary";
-  std::string token;      ///< wins over the one in the URL; empty: none
+  std::string token;      ///< optional; overrides the token in the URL
   std::string ca_file;    ///< PEM; empty: the machine's certificate authorities
   std::string cert_file;  ///< client certificate, PEM; empty: none
   std::string key_file;
-  /// A primary renews every third of that. Consul takes ten seconds to a day, if it is not configured
-  /// otherwise.
+  /// The primary renews every TTL / 3. By default Consul accepts ten seconds to one day.
   Duration ttl = std::chrono::seconds(10);
-  /// How long nobody gets the lease of a session that ended without giving it up; at most a minute. For
-  /// sessions that are destroyed early, by hand or with their Consul node: the primary may not know yet.
+  /// How long the lease stays unavailable after its session ends without a release; at most a minute. Gives
+  /// the primary time to notice that an operator or a Consul node failure destroyed its session.
   Duration lock_delay = std::chrono::seconds(1);
-  /// How much earlier than the TTL a primary that cannot renew stops by itself: for clocks that do not run
-  /// equally fast, and for stopping its writers.
+  /// A primary that cannot renew stops this long before the TTL, to allow for clock drift and stopping
+  /// writes.
   Duration margin = std::chrono::seconds(1);
 };
 
-/// Errc::invalid_argument: an option that is wrong. Talks to nobody yet.
+/// Does not contact Consul. Errc::invalid_argument: an option is invalid.
 Result<std::unique_ptr<Leaser>> make_consul_leaser(ConsulLeaseOptions options);
 
 }  // namespace sluice::cluster

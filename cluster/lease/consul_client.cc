@@ -16,7 +16,7 @@ namespace json = boost::json;
 using std::chrono::milliseconds;
 using std::chrono::seconds;
 
-/// So long Consul waits for a change before it answers that there was none; it adds up to a sixteenth.
+/// Duration of a blocking query. Consul adds up to a sixteenth.
 constexpr auto kWaitTime = seconds(10);
 
 std::string in_path(std::string_view key) {
@@ -42,7 +42,7 @@ std::uint64_t number_of(const json::object& object, std::string_view name) {
   return value != nullptr && value->is_int64() ? static_cast<std::uint64_t>(value->as_int64()) : 0;
 }
 
-/// Go's way to write durations: "1m30s", "10s", "1500ms".
+/// Parses a Go duration such as "1m30s" or "1500ms".
 std::optional<Duration> parse_duration(std::string_view text) {
   Duration sum{};
   if (text.empty()) return std::nullopt;
@@ -84,8 +84,7 @@ Result<std::shared_ptr<ConsulClient>> ConsulClient::create(const ConsulLeaseOpti
   std::shared_ptr<ConsulClient> client(new ConsulClient);
   const std::size_t scheme = options.url.find("://");
   if (!options.url.starts_with("http://") && !options.url.starts_with("https://"))
-    return make_error(Errc::invalid_argument,
-                      "Consul's URL is written http://HOST:PORT or https://HOST:PORT");
+    return make_error(Errc::invalid_argument, "the Consul URL must be http://HOST:PORT or https://HOST:PORT");
   std::string rest = options.url.substr(scheme + 3);
   if (const std::size_t slash = rest.find('/'); slash != std::string::npos) {
     client->prefix_ = rest.substr(slash + 1);
@@ -125,8 +124,7 @@ Result<HttpResponse> ConsulClient::ask(const std::string& method, const std::str
 }
 
 Error ConsulClient::not_allowed(const std::string& what) const {
-  return make_error(Errc::invalid_argument, what + "; the token needs key:write for what begins with " +
-                                                key_ +
+  return make_error(Errc::invalid_argument, what + "; the token needs key:write on the prefix " + key_ +
                                                 ", session:write, and with a path in the URL node:write");
 }
 
@@ -148,7 +146,7 @@ Result<ConsulKey> ConsulClient::get(const std::string& key, std::uint64_t after,
   result.session = text_of(entry, "Session");
   const std::optional<std::string> value = from_base64(text_of(entry, "Value"));
   if (result.modified == 0 || !value.has_value())
-    return make_error(Errc::protocol, url_ + " does not answer as Consul does");
+    return make_error(Errc::protocol, url_ + " sent an invalid Consul key response; check the URL");
   result.value = *value;
   return result;
 }
@@ -172,7 +170,7 @@ Result<std::uint64_t> ConsulClient::write(const std::vector<ConsulWrite>& writes
   const json::value* entries = answer.if_contains(list);
   if (entries == nullptr || !entries->is_array() || entries->as_array().empty() ||
       !entries->as_array().back().is_object())
-    return make_error(Errc::protocol, url_ + " does not answer transactions as Consul does");
+    return make_error(Errc::protocol, url_ + " sent an invalid Consul transaction response; check the URL");
   if (response.status != 200) {
     const json::value& first = entries->as_array()[0];
     const std::string what = first.is_object() ? text_of(first.as_object(), "What") : "";
@@ -198,7 +196,7 @@ Result<std::string> ConsulClient::create_session(Duration ttl, Duration lock_del
   }
   TRY_ASSIGN(const HttpResponse response, ask("PUT", "session/create", json::serialize(session), deadline));
   std::string id = text_of(object_of(response.body), "ID");
-  if (id.empty()) return make_error(Errc::protocol, url_ + " does not create sessions as Consul does");
+  if (id.empty()) return make_error(Errc::protocol, url_ + " returned no Consul session id; check the URL");
   return id;
 }
 
@@ -206,7 +204,7 @@ Result<Duration> ConsulClient::renew_session(const std::string& session, Monoton
   TRY_ASSIGN(const HttpResponse response, ask("PUT", "session/renew/" + session, "", deadline));
   if (response.status == 404) return make_error(Errc::not_found, "Consul has ended the session");
   const std::optional<Duration> ttl = parse_duration(text_of(first_of(response.body), "TTL"));
-  if (!ttl.has_value()) return make_error(Errc::protocol, url_ + " does not renew sessions as Consul does");
+  if (!ttl.has_value()) return make_error(Errc::protocol, url_ + " returned no valid Consul session TTL");
   return *ttl;
 }
 

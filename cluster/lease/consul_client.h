@@ -12,20 +12,20 @@
 
 namespace sluice::cluster {
 
-/// A key as it is. `modified` 0: it is not there.
+/// `modified` is 0 if the key does not exist.
 struct ConsulKey {
   std::string value;
-  std::string session;         ///< that has locked it; empty: none
+  std::string session;         ///< the lock holder, or empty
   std::uint64_t modified = 0;  ///< index of its last change
-  std::uint64_t index = 0;     ///< to wait for the next change
+  std::uint64_t index = 0;     ///< pass to get() to wait for the next change
 };
 
-/// A change that is made if the key is as said.
+/// A conditional write.
 struct ConsulWrite {
   std::string key;
   std::string value;
-  std::string session;         ///< not empty: locks the key, if nobody else has
-  std::uint64_t modified = 0;  ///< else: writes it if this was its last change; 0: if it is not there
+  std::string session;         ///< if set, the key must be unlocked, and this session locks it
+  std::uint64_t modified = 0;  ///< otherwise, the required ConsulKey::modified
 };
 
 /// Thread-safe. Every call returns by its deadline, and soon after cancel().
@@ -36,17 +36,15 @@ class ConsulClient {
   /// The options' key with the URL's prefix.
   const std::string& key() const { return key_; }
 
-  /// As the leader has it. `after`: waits until the key has changed since that index, for some seconds; 0: at
-  /// once.
+  /// A consistent read. Unless `after` is 0, waits up to several seconds for a change after that index.
   Result<ConsulKey> get(const std::string& key, std::uint64_t after, MonotonicTime deadline);
-  /// All or nothing. Returns the index of the last one. Errc::busy: a key is not as said (the message says
-  /// which).
+  /// Writes atomically and returns the last write's index. Errc::busy: a condition failed (see the message).
   Result<std::uint64_t> write(const std::vector<ConsulWrite>& writes, MonotonicTime deadline);
 
   Result<std::string> create_session(Duration ttl, Duration lock_delay, MonotonicTime deadline);
-  /// Returns its TTL, which may be longer than it was. Errc::not_found: it has ended.
+  /// Returns the TTL, which Consul may have raised. Errc::not_found: the session has ended.
   Result<Duration> renew_session(const std::string& session, MonotonicTime deadline);
-  /// Not having it is no error.
+  /// Succeeds even if the session does not hold the lock.
   Result<void> unlock(const std::string& key, const std::string& session, MonotonicTime deadline);
   Result<void> destroy_session(const std::string& session, MonotonicTime deadline);
 

@@ -14,16 +14,16 @@ using std::chrono::milliseconds;
 constexpr Duration kFirstPause = milliseconds(20);
 constexpr Duration kLongestPause = std::chrono::seconds(1);
 constexpr std::size_t kLongestRecord = std::size_t{64} << 10;
-// The record's document: this, a nonce, a line feed, the record. So that no text is ever written twice.
+// The record document is this prefix, a nonce, a line feed and the record. The nonce makes each text unique.
 constexpr std::string_view kRecordMark = "sluice-record 1 ";
 constexpr std::size_t kRecordHeader = kRecordMark.size() + 32 + 1;
 
-/// Whether the same request may do better later.
-bool may_pass(const Error& error) {
+/// True if a retry may succeed.
+bool is_transient(const Error& error) {
   return error.code == Errc::unavailable || error.code == Errc::deadline;
 }
 
-/// The store, and what to do when it does not answer. Shared by the leaser and its leases. Thread-safe.
+/// Adds retries and cancellation to a store. Shared by the leaser and its leases. Thread-safe.
 class Access {
  public:
   Access(std::unique_ptr<DocumentStore> store, DocumentLeaserOptions options)
@@ -31,31 +31,30 @@ class Access {
 
   struct Outcome {
     bool written = false;
-    Document there;  ///< as it is now: what was written, or what somebody else did
+    Document there;  ///< the current document, written by this node or another
   };
 
-  /// Writes `document.text`, which nobody ever wrote before, if the document still has `document.version`,
-  /// and finds out whether that happened. An error: refused, or still unknown at the deadline.
+  /// Writes `document.text`, which must be unique, if the stored version is `document.version`. Fails if the
+  /// store rejects the write or the outcome is still unknown at the deadline.
   Result<Outcome> swap(DocumentName name, const Document& document, const LeaseView* view,
                        MonotonicTime deadline) {
     for (Duration rest = kFirstPause;; rest = std::min(2 * rest, kLongestPause)) {
       auto written = store_->write(name, document, view, attempt(deadline));
       if (written.has_value()) return Outcome{true, {document.text, std::move(*written)}};
       Error error = std::move(written).error();
-      if (error.code != Errc::busy && !may_pass(error)) return error;
+      if (error.code != Errc::busy && !is_transient(error)) return error;
 
-      // What became of it? Even "somebody changed it" can mean this very text: written, its answer lost, sent
-      // again on the way.
+      // Read back. Even a conflict can mean success, if the request was resent after a lost response.
       auto there = store_->read(name, attempt(deadline));
       if (there.has_value()) {
         if (there->text == document.text) return Outcome{true, std::move(*there)};
         if (there->version != document.version) return Outcome{false, std::move(*there)};
-        // Not written, or not yet. Once more does no harm: only one of the two can find this version.
-      } else if (!may_pass(there.error())) {
+        // Not written yet. A retry is safe, because only one of the requests can match this version.
+      } else if (!is_transient(there.error())) {
         return std::move(there).error();
       }
       if (!pause(rest, deadline)) {
-        TRY(going_on());
+        TRY(check_cancelled());
         return make_error(error.code == Errc::busy ? Errc::unavailable : error.code,
                           std::move(error.message));
       }
@@ -65,14 +64,14 @@ class Access {
   /// False when it was cut short by the deadline or by cancel().
   bool pause(Duration duration, MonotonicTime deadline) EXCLUDES(mutex_) {
     const Duration left = deadline - now();
-    // now() may be a test's clock; sleeping is done by the machine's.
+    // now() may be a test clock, but the sleep uses the system clock.
     const MonotonicTime until = std::chrono::steady_clock::now() + std::min(duration, left);
     const MutexLock lock(mutex_);
     while (!cancelled_ && std::chrono::steady_clock::now() < until) wakeup_.wait_until(mutex_, until);
     return duration < left && !cancelled_;
   }
 
-  /// When to give up a single request: early enough to ask again after an answer that was lost.
+  /// The deadline of one request, early enough to retry after a lost response.
   MonotonicTime attempt(MonotonicTime deadline) const {
     const MonotonicTime started = now();
     const Duration left = deadline - started;
@@ -89,10 +88,9 @@ class Access {
     store_->cancel();
   }
 
-  Result<void> going_on() EXCLUDES(mutex_) {
+  Result<void> check_cancelled() EXCLUDES(mutex_) {
     const MutexLock lock(mutex_);
-    if (cancelled_)
-      return make_error(Errc::cancelled, "the lease store is not asked any more: this node stops");
+    if (cancelled_) return make_error(Errc::cancelled, "lease store request cancelled: the node is stopping");
     return {};
   }
 
@@ -112,8 +110,7 @@ std::string name_of(const LeaseDocument& document) {
   return document.url.empty() ? document.hostname : document.hostname + " (" + document.url + ")";
 }
 
-/// Calls of several threads meet in the store, not here: whoever finds the document changed looks whose it is
-/// now.
+/// The store serializes concurrent calls: a thread that finds the document changed checks its holder.
 class DocumentLease final : public Lease {
  public:
   /// `document` was written as `version`; writing began at `started`.
@@ -124,8 +121,8 @@ class DocumentLease final : public Lease {
         mine_(std::move(document)),
         version_(std::move(version)),
         expires_(end_of(started)) {}
-  /// Written by a process before this one, which may have sent more than it heard of. No text may be written
-  /// twice, so counting goes on from the clock: it is ahead of one write a microsecond.
+  /// Resumes the lease of the previous process, which may have sent unconfirmed writes. To keep texts unique,
+  /// the change counter restarts from the clock in microseconds, which exceeds any earlier count.
   DocumentLease(std::shared_ptr<Access> access, std::shared_ptr<Access> parting, LeaseDocument document,
                 MonotonicTime expires)
       : access_(std::move(access)),
@@ -151,14 +148,14 @@ class DocumentLease final : public Lease {
       auto outcome = swap(*access_, next, true, deadline);
       if (outcome.has_error()) {
         Error error = std::move(outcome).error();
-        // Also a refusal can be taken back before the lease ends.
+        // A rejection may also be temporary, so the caller retries until the lease expires.
         if (error.code != Errc::cancelled && error.code != Errc::deadline) error.code = Errc::unavailable;
         return error;
       }
       const MutexLock lock(mutex_);
       if (!note(*outcome)) return lost();
       if (state_ != State::held) return given_up();
-      if (!outcome->written) continue;  // an earlier renewal came through after all, and its answer did not
+      if (!outcome->written) continue;  // an earlier renewal succeeded, but its response was lost
       expires_ = std::max(expires_, end_of(started));
       return {};
     }
@@ -169,12 +166,12 @@ class DocumentLease final : public Lease {
       const MutexLock lock(mutex_);
       if (state_ == State::over) return {};
       state_ = State::released;
-      expires_ = kLongAgo;  // I6: before anybody else can have it
+      expires_ = kLongAgo;  // before another node can acquire it (I6)
     }
     TRY(find_version(deadline));
     for (;;) {
       const auto next = next_document(false);
-      if (next.has_error()) return {};  // another thread found it lost, or gave it up
+      if (next.has_error()) return {};  // another thread released the lease or found it lost
       auto outcome = swap(*access_, *next, false, deadline);
       if (outcome.has_error() && outcome.error().code == Errc::cancelled)
         outcome = swap(*parting_, *next, false, deadline);
@@ -193,7 +190,7 @@ class DocumentLease final : public Lease {
     return started + access_->options().ttl - access_->options().margin;
   }
 
-  /// Of what a process before this one wrote.
+  /// Reads the document version of a resumed lease.
   Result<void> find_version(MonotonicTime deadline) EXCLUDES(mutex_) {
     {
       const MutexLock lock(mutex_);
@@ -219,7 +216,7 @@ class DocumentLease final : public Lease {
     return access.swap(DocumentName::lease, next, &view, deadline);
   }
 
-  /// False if the document is not this lease's any more.
+  /// Returns false if the document no longer belongs to this lease.
   bool note(const Access::Outcome& outcome) REQUIRES(mutex_) {
     bool mine = outcome.written;
     if (!mine) {
@@ -241,11 +238,11 @@ class DocumentLease final : public Lease {
   }
   Error given_up() const {
     return make_error(Errc::stale_epoch,
-                      "the lease of epoch " + std::to_string(mine_.epoch.value()) + " was given up");
+                      "the lease of epoch " + std::to_string(mine_.epoch.value()) + " was released");
   }
 
   const std::shared_ptr<Access> access_;
-  const std::shared_ptr<Access> parting_;  ///< is never cancelled
+  const std::shared_ptr<Access> parting_;  ///< never cancelled
   const LeaseDocument mine_;
   mutable Mutex mutex_;
   State state_ GUARDED_BY(mutex_) = State::held;
@@ -300,13 +297,13 @@ class DocumentLeaser final : public Leaser {
                                         MonotonicTime expires) override {
     TRY_ASSIGN(LeaseDocument document, parse_lease_document(identity));
     if (!document.held || document.epoch != epoch || document.nonce.empty())
-      return make_error(Errc::invalid_argument, "not a lease of this store's: " + identity);
+      return make_error(Errc::invalid_argument, "invalid lease identity: " + identity);
     return std::unique_ptr<Lease>(
         std::make_unique<DocumentLease>(access_, parting_, std::move(document), expires));
   }
 
   Result<std::optional<PrimaryInfo>> primary(MonotonicTime deadline) override {
-    TRY(access_->going_on());
+    TRY(access_->check_cancelled());
     TRY_ASSIGN(const Document there, access_->store().read(DocumentName::lease, deadline));
     TRY_ASSIGN(const Sighting seen, observe(there));
     return seen.primary();
@@ -314,9 +311,9 @@ class DocumentLeaser final : public Leaser {
 
   Result<std::optional<PrimaryInfo>> await_change(const std::optional<PrimaryInfo>& known,
                                                   MonotonicTime deadline) override {
-    std::optional<MonotonicTime> unchanged_until;  // as far as one can tell when the store does not answer
+    std::optional<MonotonicTime> unchanged_until;  // assumed while the store does not respond
     for (Duration rest = kFirstPause;; rest = std::min(2 * rest, kLongestPause)) {
-      TRY(access_->going_on());
+      TRY(access_->check_cancelled());
       auto there = access_->store().read(DocumentName::lease, access_->attempt(deadline));
       if (there.has_value()) {
         TRY_ASSIGN(const Sighting seen, observe(*there));
@@ -326,10 +323,10 @@ class DocumentLeaser final : public Leaser {
         if (present != known || access_->now() >= deadline) return present;
         unchanged_until = access_->now() + access_->options().ttl;
         rest = kFirstPause;
-      } else if (!may_pass(there.error())) {
+      } else if (!is_transient(there.error())) {
         return std::move(there).error();
       } else if (!access_->pause(rest, deadline)) {
-        TRY(access_->going_on());
+        TRY(access_->check_cancelled());
         if (unchanged_until.has_value() && access_->now() < *unchanged_until) return known;
         return std::move(there).error();
       }
@@ -337,25 +334,25 @@ class DocumentLeaser final : public Leaser {
   }
 
   Result<ClusterRecord> read_record(MonotonicTime deadline) override {
-    TRY(access_->going_on());
+    TRY(access_->check_cancelled());
     TRY_ASSIGN(Document there, access_->store().read(DocumentName::record, deadline));
-    // An administrator may have made an empty one.
+    // An administrator may have created an empty document.
     if (there.text.empty()) return ClusterRecord{"", std::move(there.version)};
     if (!there.text.starts_with(kRecordMark) || there.text.size() < kRecordHeader ||
         there.text[kRecordHeader - 1] != '\n')
-      return make_error(Errc::corrupt, "the cluster's record in the lease store is not one of Sluice's");
+      return make_error(Errc::corrupt, "the cluster record in the lease store was not written by Sluice");
     return ClusterRecord{there.text.substr(kRecordHeader), std::move(there.version)};
   }
 
   Result<std::string> write_record(const ClusterRecord& record, MonotonicTime deadline) override {
     if (record.text.size() > kLongestRecord)
-      return make_error(Errc::too_large, "the cluster's record would have " +
+      return make_error(Errc::too_large, "the cluster record would have " +
                                              std::to_string(record.text.size()) + " bytes; " +
-                                             std::to_string(kLongestRecord) + " are the most");
+                                             std::to_string(kLongestRecord) + " is the limit");
     TRY(check_store(deadline));
     const Document next{std::string(kRecordMark) + random_nonce() + "\n" + record.text, record.version};
     TRY_ASSIGN(Access::Outcome outcome, access_->swap(DocumentName::record, next, nullptr, deadline));
-    if (!outcome.written) return make_error(Errc::busy, "another node has changed the cluster's record");
+    if (!outcome.written) return make_error(Errc::busy, "another node has changed the cluster record");
     return std::move(outcome.there.version);
   }
 
@@ -365,8 +362,7 @@ class DocumentLeaser final : public Leaser {
   struct Sighting {
     LeaseDocument lease;
     bool free = false;
-    MonotonicTime
-        look_again;  ///< when it will have stood still for long enough, or else may have been missed
+    MonotonicTime look_again;  ///< the expiry or, for a free lease, when to check for a missed change
 
     std::optional<PrimaryInfo> primary() const {
       if (free) return std::nullopt;
@@ -374,24 +370,24 @@ class DocumentLeaser final : public Leaser {
     }
   };
 
-  /// What a document that was just read means.
+  /// Decides from a freshly read document whether the lease is free.
   Result<Sighting> observe(const Document& there) EXCLUDES(mutex_) {
     TRY_ASSIGN(LeaseDocument lease, parse_lease_document(there.text));
     const MonotonicTime now = access_->now();
     const MutexLock lock(mutex_);
-    // The text, not the version: others may put labels on an object of Kubernetes.
+    // Compares the text, because labelling a Kubernetes object also changes its version.
     if (there.text != seen_text_) {
       seen_text_ = there.text;
       seen_since_ = now;
     }
-    // An attempt of ours that nobody acts on: its answer came too late, or not at all.
+    // This node wrote the lease but never used it, because the response was late or lost.
     const bool abandoned = !abandoned_.empty() && lease.nonce == abandoned_;
     const bool free = !lease.held || abandoned || now - seen_since_ >= lease.ttl;
     const MonotonicTime look_again = free ? now + access_->options().ttl : seen_since_ + lease.ttl;
     return Sighting{std::move(lease), free, look_again};
   }
 
-  /// Returns the present primary when it is not `known` any more, and at the latest at `until`.
+  /// Returns the current primary once it differs from `known`, or at `until`.
   Result<std::optional<PrimaryInfo>> watch(const std::optional<PrimaryInfo>& known, MonotonicTime until) {
     Result<std::optional<PrimaryInfo>> present = known;
     const auto see = [&](const Document& there) {
@@ -402,14 +398,14 @@ class DocumentLeaser final : public Leaser {
         present = seen->primary();
       return present.has_value() && *present == known;
     };
-    // Whatever ends a watch too early must not make it a busy loop.
+    // The pause prevents a busy loop when watches end early.
     static_cast<void>(access_->store().watch(see, until));
     if (present.has_value() && *present == known) access_->pause(access_->options().poll_interval, until);
     return present;
   }
 
   Result<void> check_store(MonotonicTime deadline) EXCLUDES(mutex_) {
-    TRY(access_->going_on());
+    TRY(access_->check_cancelled());
     {
       const MutexLock lock(mutex_);
       if (checked_) return {};
@@ -424,9 +420,9 @@ class DocumentLeaser final : public Leaser {
   const std::shared_ptr<Access> parting_;
   Mutex mutex_;
   bool checked_ GUARDED_BY(mutex_) = false;
-  std::string abandoned_ GUARDED_BY(mutex_);  ///< nonce of the last attempt whose outcome nobody knows
-  std::optional<std::string> seen_text_ GUARDED_BY(mutex_);  ///< what was read last…
-  MonotonicTime seen_since_ GUARDED_BY(mutex_);              ///< …and when it was for the first time
+  std::string abandoned_ GUARDED_BY(mutex_);  ///< nonce of the last attempt with an unknown outcome
+  std::optional<std::string> seen_text_ GUARDED_BY(mutex_);  ///< the text last read
+  MonotonicTime seen_since_ GUARDED_BY(mutex_);              ///< when that text was first read
 };
 
 }  // namespace
@@ -438,9 +434,9 @@ Result<std::unique_ptr<Leaser>> make_document_leaser(std::unique_ptr<DocumentSto
     return make_error(Errc::invalid_argument, "a lease's TTL must be between 0.1 seconds and an hour");
   if (options.margin <= Duration::zero() || options.margin > options.ttl / 2)
     return make_error(Errc::invalid_argument,
-                      "a lease's margin must be more than nothing and at most half of its TTL");
+                      "a lease's margin must be positive and at most half of its TTL");
   if (options.poll_interval <= Duration::zero() || options.poll_interval > options.ttl / 2)
-    return make_error(Errc::invalid_argument, "the lease store must be looked at at least twice in a TTL");
+    return make_error(Errc::invalid_argument, "the poll interval must be positive and at most half the TTL");
   return std::unique_ptr<Leaser>(
       std::make_unique<DocumentLeaser>(std::move(store), std::move(parting), options));
 }

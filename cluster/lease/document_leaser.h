@@ -1,14 +1,12 @@
-// A lease in a document that is changed by compare-and-swap.
+// Implements a lease on a document that is changed by compare-and-swap.
 //
-// The store knows no time, and the clocks of the nodes do not agree. So whoever wants the lease watches its
-// document: a holder writes it again and again, and when it has stood still for its TTL, on the watcher's own
-// monotonic clock, the holder is gone or has stopped acting as the primary (I6):
+// The store has no clock, and the nodes' clocks differ. The holder therefore rewrites the document regularly.
+// If a watcher sees no change for one TTL on its own monotonic clock, the holder has stopped writes (I6):
 //
-//   holder    starts to write v ──► v is written                         stops: start + TTL - margin
-//   watcher                             reads v (never before it was written) ──────── TTL ────────► takes
-//   it, if it is still v
+//   holder    starts writing v ──► v is stored           stops at start + TTL - margin
+//   watcher                        reads v ───────────── TTL ───────────────► acquires if still v
 //
-// The epoch stays in the document, which is therefore never deleted.
+// The document also stores the epoch, so it is never deleted.
 #pragma once
 
 #include <memory>
@@ -21,15 +19,15 @@ namespace sluice::cluster {
 
 struct DocumentLeaserOptions {
   Duration ttl = std::chrono::seconds(10);
-  /// How much earlier the holder stops: for clocks that do not run equally fast, and for stopping itself.
+  /// The holder stops this long before the TTL, to allow for clock drift and stopping writes.
   Duration margin = std::chrono::seconds(1);
-  /// How often to look where the store cannot tell of changes, or just did not.
+  /// Applies if the store has no watch, or a watch ends early.
   Duration poll_interval = std::chrono::seconds(1);
   Clock* clock = &system_clock();
 };
 
-/// `parting`: a second way to the same documents. A node that stops cancels what it waits for, and then gives
-/// its lease up. Errc::invalid_argument: durations that do not go together.
+/// `parting` is a second client for the same documents, which releases the lease after cancel().
+/// Errc::invalid_argument: the durations are inconsistent.
 Result<std::unique_ptr<Leaser>> make_document_leaser(std::unique_ptr<DocumentStore> store,
                                                      std::unique_ptr<DocumentStore> parting,
                                                      DocumentLeaserOptions options);

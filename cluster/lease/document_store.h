@@ -1,5 +1,4 @@
-// What a lease store must be able to do when all it has is documents that are changed by compare-and-swap (a
-// Kubernetes object, an object in S3). DocumentLeaser makes a lease of it.
+// A store of documents with compare-and-swap, such as Kubernetes or S3. DocumentLeaser builds a lease on it.
 #pragma once
 
 #include <functional>
@@ -14,16 +13,15 @@ namespace sluice::cluster {
 /// A cluster has two documents.
 enum class DocumentName { lease, record };
 
-/// `version` is the store's own word for "as it was then" and differs for every text written; empty: there is
-/// no document.
+/// `version` is an opaque token that differs for every text written; it is empty if no document exists.
 struct Document {
   std::string text;
   std::string version;
 };
 
-/// The lease in the terms of people, for a store that can show it to them. Nothing is decided by it.
+/// A summary that the store can display to operators. It affects no decision.
 struct LeaseView {
-  std::string holder;  ///< empty: nobody
+  std::string holder;  ///< empty if the lease is free
   Epoch epoch;
   Duration ttl{};
   bool begins = false;  ///< a new holder, not a renewal
@@ -34,20 +32,18 @@ class DocumentStore {
  public:
   virtual ~DocumentStore() = default;
   virtual std::string type() const = 0;
-  /// Called until it succeeds once, before the first write. Errc::unsupported: the store cannot compare and
-  /// swap.
+  /// Called before writes until it succeeds once. Errc::unsupported: the store lacks compare-and-swap.
   virtual Result<void> check(MonotonicTime) { return {}; }
   virtual Result<Document> read(DocumentName name, MonotonicTime deadline) = 0;
-  /// Writes `document.text` if the document still has `document.version`, and returns the new version.
-  /// Errc::busy: it has not. Errc::unavailable, Errc::deadline: unknown; it may be written now, later or
-  /// never. Anything else: refused. `view`: of the lease.
+  /// Writes `document.text` if the stored version is `document.version`, and returns the new version. `view`
+  /// is set for the lease only. Errc::busy: the versions differ. Errc::unavailable, Errc::deadline: the write
+  /// may take effect now, later or never. Other errors: the store rejected the write.
   virtual Result<std::string> write(DocumentName name, const Document& document, const LeaseView* view,
                                     MonotonicTime deadline) = 0;
-  /// Gives the lease's document as it is and then whenever it changes, until `seen` returns false or the
-  /// deadline passes. May end earlier, and may miss changes. Errc::unsupported: it has to be read now and
-  /// then instead.
+  /// Passes the lease document to `seen`, at once and on each change, until `seen` returns false or the
+  /// deadline passes. May end early or miss changes. Errc::unsupported: the caller must poll.
   virtual Result<void> watch(const std::function<bool(const Document&)>& seen, MonotonicTime deadline) = 0;
-  /// Ends every call under way and every later one with Errc::cancelled.
+  /// Fails all current and future calls with Errc::cancelled.
   virtual void cancel() = 0;
 };
 

@@ -39,7 +39,7 @@ const json::array& list(const json::object& object, std::string_view name) {
   return value != nullptr && value->is_array() ? value->as_array() : empty;
 }
 
-/// A key as it is; revision 0: it is not there.
+/// `revision` is 0 if the key does not exist.
 struct KeyValue {
   std::string value;
   std::int64_t revision = 0;  ///< of its last change
@@ -66,7 +66,7 @@ json::object put(const std::string& key, const std::string& value, std::int64_t 
   return {{"request_put", std::move(request)}};
 }
 
-/// The key was last changed in this revision; 0: it is not there.
+/// A condition: the key was last changed in `revision`, or does not exist if that is 0.
 json::object unchanged(const std::string& key, std::int64_t revision) {
   return {{"key", to_base64(key)},
           {"target", "MOD"},
@@ -80,7 +80,7 @@ json::array list_of(std::initializer_list<json::object> objects) {
   return array;
 }
 
-/// What a transaction did, and the keys that it read.
+/// The result of a transaction and the keys that it read.
 struct Outcome {
   bool succeeded = false;
   std::int64_t revision = 0;  ///< of the store
@@ -102,17 +102,17 @@ Result<Outcome> transact(EtcdClient& client, const json::object& transaction, Mo
   return outcome;
 }
 
-/// The present state of these keys, as a majority has it.
+/// A linearizable read.
 Result<Outcome> read(EtcdClient& client, std::initializer_list<std::string> names, MonotonicTime deadline) {
   json::array reads;
   for (const std::string& name : names) reads.push_back(get(name));
   TRY_ASSIGN(Outcome outcome, transact(client, {{"success", std::move(reads)}}, deadline));
   if (outcome.keys.size() != names.size())
-    return make_error(Errc::protocol, "etcd did not answer what it was asked");
+    return make_error(Errc::protocol, "etcd returned the wrong number of keys");
   return outcome;
 }
 
-/// Ends an etcd lease, and the keys that go with it.
+/// Revokes an etcd lease, which deletes its keys.
 Result<void> revoke(EtcdClient& client, std::int64_t lease, MonotonicTime deadline) {
   const auto answer = client.call("lease/revoke", {{"ID", std::to_string(lease)}}, deadline);
   if (answer.has_error() && answer.error().code != Errc::not_found) return answer.error();
@@ -121,14 +121,14 @@ Result<void> revoke(EtcdClient& client, std::int64_t lease, MonotonicTime deadli
 
 struct EtcdClients {
   std::shared_ptr<EtcdClient> working;
-  std::shared_ptr<EtcdClient> parting;  ///< gives leases up, also after cancel()
+  std::shared_ptr<EtcdClient> parting;  ///< releases leases, even after cancel()
 };
 
 class EtcdLease final : public Lease {
  public:
   struct Terms {
     Epoch epoch;
-    std::int64_t id = 0;  ///< etcd's, of its lease
+    std::int64_t id = 0;  ///< the etcd lease id
     Duration ttl{};
     Duration margin{};
   };
@@ -139,9 +139,9 @@ class EtcdLease final : public Lease {
   MonotonicTime expires() const override { return expires_; }
   Duration renew_interval() const override { return terms_.ttl / 3; }
 
-  /// A leader that was replaced without noticing goes on to answer renewals, which its successor knows
-  /// nothing of (etcd's issue 15247). So a renewal counts when a majority, asked after it, is still in the
-  /// same term. That look also finds a key that somebody removed by hand.
+  /// A deposed etcd leader may still confirm renewals that its successor never sees (etcd issue 15247). A
+  /// renewal therefore counts only if a later quorum read has the same term. The read also detects a deleted
+  /// key.
   Result<void> renew(MonotonicTime deadline) override {
     for (int attempt = 0; attempt < kEtcdAttempts; ++attempt) {
       const MonotonicTime begin = monotonic_now();
@@ -158,7 +158,7 @@ class EtcdLease final : public Lease {
       while (before < expires && !expires_.compare_exchange_weak(before, expires)) continue;
       return {};
     }
-    return make_error(Errc::unavailable, "etcd changes its leader again and again");
+    return make_error(Errc::unavailable, "the etcd leader keeps changing; check the health of etcd");
   }
 
   Result<void> release(MonotonicTime deadline) override {
@@ -204,7 +204,7 @@ class EtcdLeaser final : public Leaser {
       TRY_ASSIGN(auto lease, take(info, highest.revision, deadline));
       if (lease != nullptr) return lease;
     }
-    return make_error(Errc::busy, "other nodes take and release the lease all the time");
+    return make_error(Errc::busy, "other nodes keep acquiring and releasing the lease");
   }
 
   Result<std::unique_ptr<Lease>> resume(const std::string& identity, Epoch epoch,
@@ -212,7 +212,7 @@ class EtcdLeaser final : public Leaser {
     EtcdLease::Terms terms{epoch, 0, options_.ttl, options_.margin};
     const char* const end = identity.data() + identity.size();
     if (identity.empty() || std::from_chars(identity.data(), end, terms.id).ptr != end)
-      return make_error(Errc::invalid_argument, "not a lease of etcd's: " + identity);
+      return make_error(Errc::invalid_argument, "invalid etcd lease id: " + identity);
     return std::unique_ptr<Lease>(std::make_unique<EtcdLease>(clients_, options_.key, terms, expires));
   }
 
@@ -227,7 +227,7 @@ class EtcdLeaser final : public Leaser {
     for (bool asked = false;; asked = true) {
       const Result<Outcome> present = read(client(), {options_.key}, deadline);
       if (present.has_error()) {
-        // Nothing new was heard until the deadline.
+        // No change was seen before the deadline.
         if (asked && monotonic_now() >= deadline && present.error().code != Errc::cancelled) return last;
         return present.error();
       }
@@ -250,12 +250,12 @@ class EtcdLeaser final : public Leaser {
     std::int64_t revision = 0;
     const char* end = record.version.data() + record.version.size();
     if (!record.version.empty() && std::from_chars(record.version.data(), end, revision).ptr != end)
-      return make_error(Errc::invalid_argument, "not a version of etcd's: " + record.version);
+      return make_error(Errc::invalid_argument, "invalid etcd record version: " + record.version);
     json::object transaction = {{"compare", list_of({unchanged(record_key_, revision)})},
                                 {"success", list_of({put(record_key_, record.text)})}};
     TRY_ASSIGN(const Outcome outcome, transact(client(), transaction, deadline));
     if (outcome.succeeded) return std::to_string(outcome.revision);
-    return make_error(Errc::busy, "somebody else has changed the cluster's record");
+    return make_error(Errc::busy, "another node has changed the cluster record");
   }
 
   void cancel() override { client().cancel(); }
@@ -275,8 +275,8 @@ class EtcdLeaser final : public Leaser {
     return make_error(Errc::busy, info->hostname + " (" + info->url + ") holds the lease");
   }
 
-  /// Writes the lease and its epoch if nobody has taken it and the epoch is still as in `highest_revision`.
-  /// Nothing: that has changed.
+  /// Writes the lease and its epoch if the lease is free. Returns nullptr if the epoch key has changed since
+  /// `highest_revision`.
   Result<std::unique_ptr<Lease>> take(const PrimaryInfo& info, std::int64_t highest_revision,
                                       MonotonicTime deadline) {
     const MonotonicTime begin = monotonic_now();
@@ -286,7 +286,7 @@ class EtcdLeaser final : public Leaser {
     const EtcdLease::Terms terms{info.epoch, number(granted, "ID"), seconds(number(granted, "TTL")),
                                  options_.margin};
     if (terms.id == 0 || terms.ttl < options_.ttl)
-      return make_error(Errc::protocol, "etcd granted no such lease");
+      return make_error(Errc::protocol, "etcd did not grant a lease with the requested TTL");
 
     json::object transaction = {
         {"compare", list_of({unchanged(options_.key, 0), unchanged(epoch_key_, highest_revision)})},
@@ -294,14 +294,13 @@ class EtcdLeaser final : public Leaser {
                              put(epoch_key_, encode_epoch(info.epoch))})},
         {"failure", list_of({get(options_.key)})}};
     const Result<Outcome> outcome = transact(client(), transaction, deadline);
-    // The second of two members that were asked finds what the first one did.
+    // A retry on another member sees the effect of the first attempt.
     const bool mine = outcome.has_value() &&
                       (outcome->succeeded || (!outcome->keys.empty() && outcome->keys[0].lease == terms.id));
     if (mine)
       return std::unique_ptr<Lease>(
           std::make_unique<EtcdLease>(clients_, options_.key, terms, begin + terms.ttl - terms.margin));
-    // Without an answer it may be ours, or become ours yet. Not once the etcd lease has ended, here or by
-    // itself.
+    // After a lost response the write may still take effect, but not once the etcd lease has ended.
     static_cast<void>(revoke(client(), terms.id, deadline));
     if (outcome.has_error()) return outcome.error();
     if (!outcome->keys.empty() && outcome->keys[0].revision != 0) return held_by(outcome->keys[0]);
@@ -321,7 +320,7 @@ Result<void> check(const EtcdLeaseOptions& options) {
   if (options.endpoints.empty()) return wrong("no endpoints");
   for (const std::string& endpoint : options.endpoints)
     if (!endpoint.starts_with("http://") && !endpoint.starts_with("https://"))
-      return wrong("an endpoint is written http://HOST:PORT or https://HOST:PORT");
+      return wrong("an endpoint must be http://HOST:PORT or https://HOST:PORT");
   if (options.key.empty() || options.key.ends_with('/'))
     return wrong("the key must not be empty or end with '/'");
   if (options.ttl < seconds(1) || options.ttl % seconds(1) != Duration::zero() ||
@@ -329,7 +328,7 @@ Result<void> check(const EtcdLeaseOptions& options) {
     return wrong("the TTL must be whole seconds, from one second to a day");
   if (options.margin < Duration::zero() || options.margin > options.ttl / 3)
     return wrong("the margin must be at most a third of the TTL");
-  if (options.user.empty() && !options.password.empty()) return wrong("a password, but no user");
+  if (options.user.empty() && !options.password.empty()) return wrong("a password requires a user");
   return {};
 }
 

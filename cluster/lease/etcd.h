@@ -1,14 +1,13 @@
-// The lease in etcd, version 3.4 or later, by its JSON gateway (which every etcd has).
+// etcd lease store. Uses the built-in JSON gateway of etcd 3.4 or later.
 //
-//   KEY          who is primary; goes with the etcd lease of the holder
-//   KEY/epoch    the highest epoch ever given out; stays
-//   KEY/record   the cluster's record; stays
+//   KEY          the primary; attached to the holder's etcd lease
+//   KEY/epoch    the highest epoch ever issued; persistent
+//   KEY/record   the cluster record; persistent
 //
-// A user needs read and write permission for these three.
+// The user needs read and write permission on these keys.
 //
-// An etcd from before 2024 whose leader's disk hangs for longer than the TTL can end leases that were renewed
-// (etcd's issue 15247): another node may then become primary up to a renewal interval before the old one
-// notices.
+// Releases before 2024 can revoke renewed leases if the etcd leader's disk stalls for longer than the TTL
+// (etcd issue 15247). A new primary may then start up to one renewal interval before the old one notices.
 #pragma once
 
 #include <memory>
@@ -21,26 +20,25 @@
 namespace sluice::cluster {
 
 struct EtcdLeaseOptions {
-  /// http://HOST:PORT or https://HOST:PORT of members. When one does not answer the next one is asked, each
-  /// with its part of the time that there is.
+  /// http[s]://HOST:PORT of the members. The client tries them in turn, each with a share of the timeout.
   std::vector<std::string> endpoints = {"http://127.0.0.1:2379"};
-  /// One for each Sluice cluster.
+  /// Unique per Sluice cluster.
   std::string key = "sluice/primary";
   std::string user;  ///< empty: no authentication by password
   std::string password;
   std::string ca_file;  ///< PEM; empty: the machine's certificate authorities
-  /// Client certificate, PEM; empty: none. etcd wants it without a common name when there are users.
+  /// Optional client certificate, PEM. It must have no common name if etcd authentication is enabled.
   std::string cert_file;
   std::string key_file;
-  /// How long after its last renewal a primary that vanished is replaced, in whole seconds. It renews every
-  /// third of that. etcd makes it longer if it is less than one and a half of its election timeouts.
+  /// Whole seconds from the last renewal until a failed primary is replaced. The primary renews every TTL /
+  /// 3. etcd raises the TTL to at least 1.5 times its election timeout.
   Duration ttl = std::chrono::seconds(10);
-  /// How much earlier than the TTL a primary that cannot renew stops by itself: for clocks that do not run
-  /// equally fast, and for stopping its writers.
+  /// A primary that cannot renew stops this long before the TTL, to allow for clock drift and stopping
+  /// writes.
   Duration margin = std::chrono::seconds(1);
 };
 
-/// Errc::invalid_argument: an option that is wrong. Talks to nobody yet.
+/// Does not contact etcd. Errc::invalid_argument: an option is invalid.
 Result<std::unique_ptr<Leaser>> make_etcd_leaser(EtcdLeaseOptions options);
 
 }  // namespace sluice::cluster

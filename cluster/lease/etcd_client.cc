@@ -12,14 +12,13 @@ namespace json = boost::json;
 using std::chrono::milliseconds;
 using std::chrono::seconds;
 
-/// So long one member may be silent while there is another one to ask.
+/// Timeout for one member while others remain to be tried.
 constexpr Duration kMemberPatience = seconds(5);
-/// A watch that hears nothing is begun anew, after a look: the member may have lost the others without
-/// noticing.
+/// An idle watch restarts after a read, because the member may be partitioned without noticing.
 constexpr Duration kWatchTime = seconds(10);
 constexpr Duration kPauseAfterBrokenWatch = milliseconds(200);
 
-// gRPC's codes, as far as they say something here.
+// The gRPC status codes that this client distinguishes.
 enum GrpcCode : std::int64_t {
   kInvalidArgument = 3,
   kNotFound = 5,
@@ -28,7 +27,7 @@ enum GrpcCode : std::int64_t {
   kUnauthenticated = 16,
 };
 
-/// What etcd says when it refuses: {"error":"…","message":"…","code":5}
+/// An etcd error response: {"error":"…","message":"…","code":5}
 struct Refusal {
   std::int64_t code = 0;
   std::string message;
@@ -57,7 +56,7 @@ Error to_error(const std::string& endpoint, const HttpResponse& response) {
   switch (refusal.code) {
     case 0:
       return make_error(Errc::protocol,
-                        shown_url(endpoint) + " does not answer as etcd 3.4 or later does: status " +
+                        shown_url(endpoint) + " is not an endpoint of etcd 3.4 or later: status " +
                             std::to_string(response.status) + ", " + response.body.substr(0, 200));
     case kNotFound:
       return make_error(Errc::not_found, what);
@@ -132,7 +131,8 @@ Result<json::object> EtcdClient::ask(const std::string& endpoint, std::string_vi
       boost::system::error_code ec;
       json::value answer = json::parse(response.body, ec);
       if (!ec && answer.is_object()) return std::move(answer.as_object());
-      return make_error(Errc::protocol, shown_url(endpoint) + " answers, but not as etcd does");
+      return make_error(Errc::protocol,
+                        shown_url(endpoint) + " sent an invalid etcd response; check the URL");
     }
     if (user_.empty() || attempt > 0 || !wants_token(parse_refusal(response.body)))
       return to_error(endpoint, response);
@@ -156,9 +156,9 @@ Result<std::string> EtcdClient::token(const std::string& endpoint, const std::op
     const json::value answer = json::parse(response.body, ec);
     const json::value* text = !ec && answer.is_object() ? answer.as_object().if_contains("token") : nullptr;
     if (text == nullptr || !text->is_string())
-      return make_error(Errc::protocol, shown_url(endpoint) + " gives no token, as etcd does");
+      return make_error(Errc::protocol, shown_url(endpoint) + " returned no etcd authentication token");
     token = text->as_string();
-  } else if (parse_refusal(response.body).code != kFailedPrecondition) {  // that: it wants no authentication
+  } else if (parse_refusal(response.body).code != kFailedPrecondition) {  // authentication is enabled
     return with_context("user " + user_, to_error(endpoint, response));
   }
   const MutexLock lock(mutex_);
@@ -175,8 +175,7 @@ Result<void> EtcdClient::watch(const std::string& key, std::int64_t revision, Mo
     token = token_.value_or("");
   }
   HttpRequest request = this->request(endpoints_[member], "watch", token);
-  request.headers.push_back(
-      "Grpc-Metadata-hasleader: true");  // ends the watch when the member loses the others
+  request.headers.push_back("Grpc-Metadata-hasleader: true");  // a partition then ends the watch
   const json::object create = {{"key", to_base64(key)}, {"start_revision", std::to_string(revision + 1)}};
   request.body = json::serialize(json::object{{"create_request", create}});
   bool changed = false;

@@ -1,4 +1,4 @@
-// etcd's v3 API through its JSON gateway: members that stand in for each other, and tokens that expire.
+// A client for etcd's v3 JSON gateway, with endpoint failover and token refresh.
 #pragma once
 
 #include <atomic>
@@ -21,12 +21,11 @@ class EtcdClient {
  public:
   static Result<std::shared_ptr<EtcdClient>> create(const EtcdLeaseOptions& options);
 
-  /// POST /v3/METHOD; asks the next member when one fails, so a request may be carried out more than once.
-  /// Errc::not_found: what etcd says of a lease it does not know.
+  /// Sends POST /v3/METHOD. Retries on the next member, so the request may execute more than once.
+  /// Errc::not_found: etcd does not know the lease.
   Result<boost::json::object> call(std::string_view method, const boost::json::object& request,
                                    MonotonicTime deadline);
-  /// Returns when `key` changes after `revision`, also if it just did; at the deadline; or earlier, because
-  /// the watch broke.
+  /// Returns once `key` has changed after `revision`, the deadline passes or the watch breaks.
   Result<void> watch(const std::string& key, std::int64_t revision, MonotonicTime deadline);
   void cancel();
 
@@ -45,7 +44,7 @@ class EtcdClient {
   std::atomic<std::size_t> preferred_ = 0;  ///< the member that answered last
   Pause pause_;
   Mutex mutex_;
-  /// Empty: etcd wants none.
+  /// An empty string means that authentication is disabled.
   std::optional<std::string> token_ GUARDED_BY(mutex_);
 };
 

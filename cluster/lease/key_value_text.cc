@@ -13,8 +13,8 @@ namespace json = boost::json;
 constexpr std::string_view kDigits = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
 
 Error foreign(const std::string& key, const std::string& what) {
-  return make_error(Errc::corrupt, "the key " + key + " in the lease store is not one of Sluice's (" + what +
-                                       "); give this cluster another key, or remove it if nobody needs it");
+  return make_error(Errc::corrupt, "the key " + key + " in the lease store was not written by Sluice (" +
+                                       what + "); configure another key, or remove this one if it is unused");
 }
 
 }  // namespace
@@ -63,7 +63,7 @@ std::string encode_primary(const PrimaryInfo& info) {
 Result<PrimaryInfo> parse_primary(const std::string& key, const std::string& text) {
   boost::system::error_code ec;
   const json::value root = json::parse(text, ec);
-  if (ec || !root.is_object()) return foreign(key, "no JSON object");
+  if (ec || !root.is_object()) return foreign(key, "not a JSON object");
   const json::object& object = root.as_object();
   const json::value* hostname = object.if_contains("hostname");
   const json::value* url = object.if_contains("advertise-url");
@@ -90,8 +90,8 @@ Result<Epoch> parse_epoch(const std::string& key, const std::string& text) {
 
 Result<void> check_record(const std::string& text) {
   if (text.size() <= kMaxRecordBytes) return {};
-  return make_error(Errc::too_large, "the cluster's record has " + std::to_string(text.size()) +
-                                         " bytes; the lease store takes " + std::to_string(kMaxRecordBytes));
+  return make_error(Errc::too_large, "the cluster record has " + std::to_string(text.size()) +
+                                         " bytes; the limit is " + std::to_string(kMaxRecordBytes));
 }
 
 }  // namespace sluice::cluster

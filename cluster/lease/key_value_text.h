@@ -1,4 +1,4 @@
-// What Sluice writes into stores of keys and values (etcd, Consul), and how their JSON APIs carry it.
+// Encodings of the values that Sluice keeps in key-value stores (etcd, Consul).
 #pragma once
 
 #include <cstddef>
@@ -12,23 +12,23 @@
 namespace sluice::cluster {
 
 inline constexpr std::size_t kMaxRecordBytes = std::size_t{64} << 10;
-/// Above it there would be no next one.
+/// Bounded so that the next epoch cannot overflow.
 inline constexpr Epoch kHighestEpoch{std::uint64_t{1} << 62};
 
 std::string to_base64(std::string_view bytes);
-/// Nothing if it is not base64 with its padding.
+/// Returns nullopt unless `text` is padded base64 (RFC 4648) without white space.
 std::optional<std::string> from_base64(std::string_view text);
 
-/// {"hostname":"a","advertise-url":"http://a:20202","epoch":7}: LiteFS's words, and the epoch.
+/// {"hostname":"a","advertise-url":"http://a:20202","epoch":7}: LiteFS's fields plus the epoch.
 std::string encode_primary(const PrimaryInfo& info);
-/// Errc::corrupt: the key is not one of ours.
+/// Errc::corrupt: Sluice did not write the value.
 Result<PrimaryInfo> parse_primary(const std::string& key, const std::string& text);
 
-/// The highest epoch ever given out, in decimal.
+/// Decimal text.
 std::string encode_epoch(Epoch epoch);
 Result<Epoch> parse_epoch(const std::string& key, const std::string& text);
 
-/// Errc::too_large.
+/// Errc::too_large: `text` exceeds kMaxRecordBytes.
 Result<void> check_record(const std::string& text);
 
 /// The epoch after `highest` and `above`.

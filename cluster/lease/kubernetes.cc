@@ -41,14 +41,14 @@ std::string text_at(const json::value& object, std::string_view name) {
   return value != nullptr && value->is_string() ? std::string(value->as_string()) : "";
 }
 
-/// What the API server says about a failure. Nothing else of an answer is repeated in a message.
+/// The API server's failure message, the only part of a response that errors quote.
 std::string reason_of(const std::string& body) {
   boost::system::error_code ec;
   const json::value status = json::parse(body, ec);
   return ec ? "" : text_at(status, "message").substr(0, kLongestReason);
 }
 
-/// Text and version of an object as the API server shows it.
+/// Extracts the text and version from a Lease object.
 Result<Document> document_of(const json::value& object) {
   Document document;
   if (const json::value* metadata = find(object, "metadata")) {
@@ -56,9 +56,9 @@ Result<Document> document_of(const json::value& object) {
     if (const json::value* annotations = find(*metadata, "annotations"))
       document.text = text_at(*annotations, kAnnotation);
   }
-  // Written or not: whoever reads it again will know.
+  // The outcome of a write is then unknown until the next read.
   if (document.version.empty())
-    return make_error(Errc::unavailable, "the Kubernetes API server gave an answer that is no Lease");
+    return make_error(Errc::unavailable, "the Kubernetes API server returned an object that is not a Lease");
   return document;
 }
 
@@ -106,7 +106,7 @@ class KubernetesStore final : public DocumentStore {
         {"apiVersion", "coordination.k8s.io/v1"}, {"kind", "Lease"}, {"metadata", std::move(metadata)}};
     if (view != nullptr) body["spec"] = spec_of(*view);
 
-    // A merge patch leaves alone what others have added to the object: labels, annotations, owners.
+    // A merge patch preserves the labels, annotations and owners that other clients added.
     TRY_ASSIGN(HttpRequest request, creates ? make_request("POST", leases_)
                                             : make_request("PATCH", leases_ + "/" + object_name(name)));
     request.headers.push_back(creates ? "Content-Type: application/json"
@@ -123,9 +123,8 @@ class KubernetesStore final : public DocumentStore {
 
   Result<void> watch(const std::function<bool(const Document&)>& seen, MonotonicTime deadline) override {
     const auto left = std::chrono::ceil<seconds>(deadline - std::chrono::steady_clock::now()).count();
-    // Without a resourceVersion it begins with the object as it is. With one it would be refused (410)
-    // whenever the object has not changed for longer than the API server remembers: a lease that nobody
-    // holds.
+    // Without a resourceVersion the watch starts from the current object. With one, the API server returns
+    // 410 if the last change predates its history, as happens with a free lease.
     TRY_ASSIGN(const HttpRequest request,
                make_request("GET", leases_ + "?watch=true&fieldSelector=metadata.name%3D" + options_.name +
                                        "&timeoutSeconds=" + std::to_string(std::max<std::int64_t>(left, 1))));
@@ -169,7 +168,7 @@ class KubernetesStore final : public DocumentStore {
     request.headers = {"Accept: application/json", "User-Agent: sluice"};
     if (!options_.token_file.empty()) {
       auto token = read_credential(options_.token_file);
-      // May be there again in a moment.
+      // The file may be missing only briefly.
       if (token.has_error()) return make_error(Errc::unavailable, std::move(token.error().message));
       request.headers.push_back("Authorization: Bearer " + *token);
     }
@@ -182,10 +181,9 @@ class KubernetesStore final : public DocumentStore {
     if (const std::string reason = reason_of(response.body); !reason.empty()) message += ": " + reason;
     if (status == 429 || status >= 500) return make_error(Errc::unavailable, std::move(message));
     if (status == 401) {
-      message += options_.token_file.empty()
-                     ? "; it wants a token or a client certificate"
-                     : "; the token in " + options_.token_file + " does not count there";
-      return make_error(Errc::unavailable, std::move(message));  // a new one may be on its way
+      message += options_.token_file.empty() ? "; configure a token or a client certificate"
+                                             : "; the token in " + options_.token_file + " was rejected";
+      return make_error(Errc::unavailable, std::move(message));  // the token may be rotated soon
     }
     if (status == 403)
       message += "; this node needs a role that may " + verb + " Leases (see deploy/kubernetes)";
@@ -211,14 +209,14 @@ std::string environment(const char* name) {
   return value == nullptr ? "" : value;
 }
 
-/// Fills in what a pod finds in its environment and its service account.
+/// Fills in defaults from the pod's environment and service account.
 Result<void> complete(KubernetesLeaseOptions& options) {
   if (options.url.empty()) {
     std::string host = environment("KUBERNETES_SERVICE_HOST");
     if (host.empty())
       return make_error(Errc::invalid_argument,
-                        "this is no pod of Kubernetes (KUBERNETES_SERVICE_HOST is not set): the lease needs "
-                        "the URL of the API server");
+                        "not running in a Kubernetes pod (KUBERNETES_SERVICE_HOST is not set); configure the "
+                        "URL of the API server");
     if (host.find(':') != std::string::npos) host = "[" + host + "]";
     const std::string port = environment("KUBERNETES_SERVICE_PORT");
     options.url = "https://" + host + ":" + (port.empty() ? "443" : port);
@@ -243,8 +241,8 @@ Result<std::unique_ptr<Leaser>> make_kubernetes_leaser(KubernetesLeaseOptions op
   constexpr std::size_t kLongestName = 253 - std::string_view("-record").size();
   if (!is_object_name(options.name, kLongestName) || !is_object_name(options.kube_namespace, 63))
     return make_error(Errc::invalid_argument,
-                      "the names of a Kubernetes Lease and its namespace have lower-case letters, digits, "
-                      "'-' and '.' only");
+                      "the names of a Kubernetes Lease and its namespace may contain only lower-case "
+                      "letters, digits, '-' and '.'");
   const DocumentLeaserOptions timing{options.ttl, options.margin, options.poll_interval};
   const auto connect = [&]() -> Result<std::unique_ptr<DocumentStore>> {
     HttpClientOptions connection;

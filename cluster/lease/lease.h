@@ -1,11 +1,14 @@
-// Who is the primary: a lease with a fencing epoch, behind an interface that every lease store implements
-// (DESIGN §6).
+// The interface of a lease store (docs/internals/election.md). A store keeps three things for a cluster:
+//   the lease     the primary, its epoch and its expiry
+//   the epoch     the highest ever issued; persists while the lease is free
+//   the record    the member list, a short text changed by compare-and-swap
 //
-// A store keeps three things for a cluster:
-//   the lease     who is primary, until when, in which epoch
-//   the epoch     the highest one ever given out; kept when nobody holds the lease
-//   the record    a small text of the cluster's own (who belongs to it, who is up to date), changed by
-//   compare-and-swap
+// To add a lease store:
+//  1. If it has expiring sessions, implement Leaser and Lease, as etcd.cc does. If it only has
+//     compare-and-swap, implement DocumentStore and call make_document_leaser(), as s3.cc does.
+//  2. Add its settings in server/config/, construct it in lease_config.cc there, and document it in
+//     docs/reference/configuration.md.
+//  3. Instantiate the tests of tests/unit/cluster/lease_conformance.h for it.
 #pragma once
 
 #include <functional>
@@ -19,38 +22,34 @@
 
 namespace sluice::cluster {
 
-/// What nodes tell each other about the primary through the lease store.
+/// The primary's identity, as published in the lease store.
 struct PrimaryInfo {
   std::string hostname;  ///< shown in .primary
-  std::string url;       ///< http://host:port where its API and stream are
+  std::string url;       ///< http://host:port of its API and replication stream
   Epoch epoch;
   bool operator==(const PrimaryInfo&) const = default;
 };
 
-/// A held lease. I6: the holder acts as primary only while now < expires() on its own monotonic clock.
-/// Thread-safe.
+/// A held lease. The holder acts as primary only until expires() on its monotonic clock (I6). Thread-safe.
 class Lease {
  public:
   virtual ~Lease() = default;
-  /// Greater than that of every lease that the store gave out before.
+  /// Greater than every epoch that the store issued before.
   virtual Epoch epoch() const = 0;
-  /// End of validity: start of the last successful renewal + TTL - margin. MonotonicTime::max() for a static
-  /// lease.
+  /// Start of the last successful renewal + TTL - margin; MonotonicTime::max() for a static lease.
   virtual MonotonicTime expires() const = 0;
-  /// How often to renew; zero: never.
+  /// Zero if the lease needs no renewal.
   virtual Duration renew_interval() const = 0;
-  /// Errc::stale_epoch: lost. Errc::unavailable, Errc::deadline: unknown, try again before expires(). Blocks
-  /// at most until `deadline`.
+  /// Returns by `deadline`. Errc::stale_epoch: the lease is lost. Errc::unavailable, Errc::deadline: the
+  /// outcome is unknown; retry before expires().
   virtual Result<void> renew(MonotonicTime deadline) = 0;
-  /// Gives the lease up so that others can take it at once. Losing it before is no error.
+  /// Lets other nodes acquire the lease at once. Succeeds if the lease was already lost.
   virtual Result<void> release(MonotonicTime deadline) = 0;
-  /// What the store knows it by, for Leaser::resume(); the same as long as it is held. At most 2000 bytes;
-  /// empty: it ends with this process.
+  /// A constant token of at most 2000 bytes for Leaser::resume(); empty if the lease cannot be resumed.
   virtual std::string identity() const { return {}; }
 };
 
-/// The cluster's record. `version` is the store's own word for "as I read it"; empty: there is no record. The
-/// same text can have the same version again.
+/// `version` is an opaque compare-and-swap token, empty if no record exists. Equal texts may share a version.
 struct ClusterRecord {
   std::string text;
   std::string version;
@@ -61,38 +60,36 @@ class Leaser {
  public:
   virtual ~Leaser() = default;
   virtual std::string type() const = 0;  ///< "static", "etcd", …
-  /// Takes the lease if it is free. `above`: the newest epoch that this node has seen; the lease's is
-  /// greater, even when the store lost its memory. Errc::busy: somebody else holds it. An answer that was
-  /// lost leaves no lease behind that nobody renews for longer than its TTL.
+  /// Acquires the lease with an epoch greater than `above`, even if the store has lost its data. Errc::busy:
+  /// the lease is held. If the response is lost, the unused lease expires within its TTL.
   virtual Result<std::unique_ptr<Lease>> acquire(const PrimaryInfo& self, Epoch above,
                                                  MonotonicTime deadline) = 0;
-  /// A lease that an earlier process of this node held and did not give up, and that nobody renews but the
-  /// caller. `expires`: what it said last, on the clock of the same boot. Asks nobody: the next renewal finds
-  /// out whether the lease is still there.
+  /// Resumes a lease that the previous process held and no longer renews. `expires` is its last expiry, from
+  /// the same boot. Does not contact the store: the next renewal detects a lost lease.
   virtual Result<std::unique_ptr<Lease>> resume(const std::string& /*identity*/, Epoch /*epoch*/,
                                                 MonotonicTime /*expires*/) {
-    return make_error(Errc::unsupported, "a " + type() + " lease ends with its process");
+    return make_error(Errc::unsupported, "a " + type() + " lease cannot be resumed after a restart");
   }
-  /// The present primary, if any is known.
+  /// The current primary, if any.
   virtual Result<std::optional<PrimaryInfo>> primary(MonotonicTime deadline) = 0;
-  /// Returns the present primary as soon as it is not `known` any more (another one, or none), or at the
-  /// deadline. Waits in the store where that can (a watch), else looks now and then.
+  /// Returns the current primary once it differs from `known`, or at the deadline. Watches or polls the
+  /// store.
   virtual Result<std::optional<PrimaryInfo>> await_change(const std::optional<PrimaryInfo>& known,
                                                           MonotonicTime deadline) = 0;
-  /// The record, empty with an empty version if there is none.
+  /// Text and version are empty if no record exists.
   virtual Result<ClusterRecord> read_record(MonotonicTime deadline) = 0;
-  /// Writes `record.text` if the record is still as `record.version` says, and returns the new version.
-  /// Errc::busy: it is not. At most 64 KiB.
+  /// Writes `record.text` (at most 64 KiB) if the stored version is `record.version`, and returns the new
+  /// version. Errc::busy: the versions differ.
   virtual Result<std::string> write_record(const ClusterRecord& record, MonotonicTime deadline) = 0;
-  /// Ends every call under way and every later one with Errc::cancelled, also of its leases. For stopping.
-  /// Only Lease::release() goes on: a node that stops gives its lease up last.
+  /// Fails all current and future calls, including those of the leases, with Errc::cancelled. Only
+  /// Lease::release() still works, because a stopping node releases its lease last.
   virtual void cancel() = 0;
 };
 
-/// This node is the primary for ever (epoch 1), or `primary` is. Has no record.
+/// A fixed primary in epoch 1, without a cluster record.
 struct StaticLeaseOptions {
   bool is_primary = false;
-  PrimaryInfo primary;  ///< where the primary is (replicas), or how this node announces itself
+  PrimaryInfo primary;  ///< describes this node if `is_primary`
 };
 std::unique_ptr<Leaser> make_static_leaser(StaticLeaseOptions options);
 

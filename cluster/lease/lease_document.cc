@@ -13,12 +13,11 @@ using std::chrono::milliseconds;
 
 constexpr std::uint64_t kVersion = 1;
 constexpr std::uint64_t kLongestTtlMs = 24 * 3600 * 1000;
-constexpr std::uint64_t kHighestDocumentEpoch = std::uint64_t{1} << 62;  // so that there is always a next one
+constexpr std::uint64_t kHighestDocumentEpoch = std::uint64_t{1} << 62;  // the next epoch must not overflow
 
 Error foreign(const std::string& what) {
-  return make_error(Errc::corrupt,
-                    "the lease's document in the store is not one of Sluice's (" + what +
-                        "); give this cluster another name there, or remove the document if nobody needs it");
+  return make_error(Errc::corrupt, "the lease document in the store was not written by Sluice (" + what +
+                                       "); configure another name, or remove the document if it is unused");
 }
 
 const json::value* member(const json::object& object, std::string_view name, json::kind kind) {
@@ -51,7 +50,7 @@ std::string encode_lease_document(const LeaseDocument& document) {
       {"version", kVersion},
       {"epoch", document.epoch.value()},
       {"held", document.held},
-      {"hostname", clean_utf8(document.hostname)},  // what nobody can read would lock everybody out
+      {"hostname", clean_utf8(document.hostname)},  // invalid JSON would lock out every node
       {"url", clean_utf8(document.url)},
       {"ttl_ms", std::chrono::duration_cast<milliseconds>(document.ttl).count()},
       {"nonce", document.nonce},
@@ -64,13 +63,13 @@ Result<LeaseDocument> parse_lease_document(const std::string& text) {
   if (text.empty()) return document;
   boost::system::error_code ec;
   const json::value root = json::parse(text, ec);
-  if (ec || !root.is_object()) return foreign("no JSON object");
+  if (ec || !root.is_object()) return foreign("not a JSON object");
   const json::object& object = root.as_object();
   std::uint64_t version = 0;
   if (!read_number(object, "version", version) || version == 0) return foreign("no version");
   if (version > kVersion)
     return make_error(Errc::protocol,
-                      "the lease's document in the store was written by a newer Sluice; update this node");
+                      "the lease document in the store was written by a newer Sluice; update this node");
 
   std::uint64_t epoch = 0;
   std::uint64_t ttl_ms = 0;

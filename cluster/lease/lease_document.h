@@ -1,4 +1,4 @@
-// The text of a lease's document:
+// The format of the lease document:
 //   {"version":1,"epoch":7,"held":true,"hostname":"a","url":"http://a:20202","ttl_ms":10000,"nonce":"5f…","change":12}
 #pragma once
 
@@ -12,24 +12,23 @@
 namespace sluice::cluster {
 
 struct LeaseDocument {
-  Epoch epoch;        ///< the highest ever given out; stays when the lease is free
-  bool held = false;  ///< by whom follows; if not: by whom it was
+  Epoch epoch;        ///< the highest ever issued; persists while the lease is free
+  bool held = false;  ///< if false, the next fields describe the last holder
   std::string hostname;
   std::string url;
   Duration ttl{};
-  /// Random for each epoch, counted up with each write: no text is ever written twice, so a store whose
-  /// versions are checksums of the content (S3) has a new version for each, and a writer whose answer was
-  /// lost knows its own text.
+  /// The nonce is random per epoch and `change` counts writes, so no text repeats. Content-based versions
+  /// (S3) therefore always differ, and a writer recognizes its own text after a lost response.
   std::string nonce;
   std::uint64_t change = 0;
 };
 
 std::string encode_lease_document(const LeaseDocument& document);
-/// An empty text is a free lease of epoch 0 (an object that an administrator made). Errc::corrupt: not of
-/// ours. Errc::protocol: of a newer version.
+/// Empty text (an object created by an administrator) is a free lease of epoch 0. Errc::corrupt: not written
+/// by Sluice. Errc::protocol: written by a newer version.
 Result<LeaseDocument> parse_lease_document(const std::string& text);
 
-/// 32 hex digits that nobody else has.
+/// 32 random hex digits.
 std::string random_nonce();
 
 }  // namespace sluice::cluster

@@ -1,4 +1,4 @@
-// Waiting between two looks at a lease store, until cancel().
+// A cancellable sleep between requests to a lease store.
 #pragma once
 
 #include "base/clock.h"
@@ -14,7 +14,7 @@ class Pause {
   Result<void> until(MonotonicTime time) EXCLUDES(mutex_) {
     const MutexLock lock(mutex_);
     while (!cancelled_ && std::chrono::steady_clock::now() < time) wakeup_.wait_until(mutex_, time);
-    if (cancelled_) return make_error(Errc::cancelled, "waiting for the lease store was ended");
+    if (cancelled_) return make_error(Errc::cancelled, "waiting for the lease store was cancelled");
     return {};
   }
   void cancel() EXCLUDES(mutex_) {

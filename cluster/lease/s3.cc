@@ -20,8 +20,7 @@ constexpr std::size_t kLongestS3Reason = 300;
 constexpr int kProbes = 20;
 constexpr const char* kIfNew = "If-None-Match: *";
 
-/// What an S3 error says in one of its elements. Nothing else of it is repeated: it can hold the session
-/// token.
+/// Extracts one element of an S3 error. Never quote the whole body: it can contain the session token.
 std::string element(const std::string& xml, const std::string& name) {
   const std::size_t begin = xml.find("<" + name + ">");
   if (begin == std::string::npos) return "";
@@ -31,8 +30,7 @@ std::string element(const std::string& xml, const std::string& name) {
   return clean_utf8(std::string_view(xml).substr(from, std::min(end - from, kLongestS3Reason)));
 }
 
-/// 412: the condition did not hold. 409: something else happened to the object just then. 404: there is none
-/// to match.
+/// 412: the condition failed. 409: a concurrent operation conflicted. 404: no object exists to match.
 bool not_as_expected(const HttpResponse& response) {
   return response.status == 412 || response.status == 409 ||
          (response.status == 404 && element(response.body, "Code") != "NoSuchBucket");
@@ -74,7 +72,7 @@ class S3Store final : public DocumentStore {
 
   std::string type() const override { return "s3"; }
 
-  // Every node that starts does this with the same object, so another one may come between two steps.
+  // All nodes probe the same object, so another node may write between two steps.
   Result<void> check(MonotonicTime deadline) override {
     TRY(check_new(deadline));
     TRY(check_other(deadline));
@@ -92,12 +90,12 @@ class S3Store final : public DocumentStore {
     if (not_as_expected(response)) return make_error(Errc::busy, "the S3 object was changed by another node");
     if (response.status != 200) return refusal(response);
     std::string etag = etag_of(response);
-    if (etag.empty()) return make_error(Errc::unavailable, "the S3 store did not say what the new ETag is");
+    if (etag.empty()) return make_error(Errc::unavailable, "the S3 store did not return the new ETag");
     return etag;
   }
 
   Result<void> watch(const std::function<bool(const Document&)>&, MonotonicTime) override {
-    return make_error(Errc::unsupported, "S3 does not tell of changes");
+    return make_error(Errc::unsupported, "S3 does not support watches");
   }
 
   void cancel() override { http_->cancel(); }
@@ -110,13 +108,13 @@ class S3Store final : public DocumentStore {
                           "conditional writes (If-None-Match and If-Match)");
   }
 
-  /// Whether If-None-Match keeps an object from being replaced.
+  /// Checks that If-None-Match protects an existing object.
   Result<void> check_new(MonotonicTime deadline) {
     bool is_there = false;
     for (int probe = 0; probe < kProbes; ++probe) {
       TRY_ASSIGN(const HttpResponse response, put("probe", random_nonce(), kIfNew, deadline));
       if (response.status == 412) return {};
-      if (response.status == 501) return cannot("does not know If-None-Match");
+      if (response.status == 501) return cannot("does not support If-None-Match");
       if (response.status != 200 && response.status != 409) return refusal(response);
       if (response.status == 200 && is_there) return cannot("replaces an object in spite of If-None-Match");
       is_there = is_there || response.status == 200;
@@ -124,20 +122,20 @@ class S3Store final : public DocumentStore {
     return too_busy();
   }
 
-  /// Whether If-Match keeps an object from being replaced that is another one.
+  /// Checks that If-Match rejects a wrong ETag.
   Result<void> check_other(MonotonicTime deadline) {
     for (int probe = 0; probe < kProbes; ++probe) {
       TRY_ASSIGN(const HttpResponse response,
                  put("probe", random_nonce(), "If-Match: \"00000000000000000000000000000000\"", deadline));
       if (response.status == 412) return {};
       if (response.status == 200) return cannot("replaces an object in spite of If-Match");
-      if (response.status == 501) return cannot("does not know If-Match");
+      if (response.status == 501) return cannot("does not support If-Match");
       if (response.status != 409) return refusal(response);
     }
     return too_busy();
   }
 
-  /// Whether an object's ETag is what If-Match wants.
+  /// Checks that If-Match accepts the current ETag.
   Result<void> check_match(MonotonicTime deadline) {
     std::string refused;
     for (int probe = 0; probe < kProbes; ++probe) {
@@ -157,7 +155,7 @@ class S3Store final : public DocumentStore {
 
   static Error too_busy() {
     return make_error(Errc::unavailable,
-                      "too many others write to the S3 store to find out whether it has conditional writes");
+                      "concurrent writers prevented the test of the S3 store's conditional writes");
   }
 
   static std::string object_name(DocumentName name) {
@@ -173,7 +171,7 @@ class S3Store final : public DocumentStore {
     request.aws_sigv4 = "aws:amz:" + options_.region + ":s3";
     request.user = options_.access_key_id;
     request.password = options_.secret_access_key;
-    // S3 wants it; libcurl adds it by itself since version 8 only.
+    // S3 requires this header, and libcurl adds it only from version 8.
     request.headers.push_back("x-amz-content-sha256: " + sha256(body));
     if (!options_.session_token.empty())
       request.headers.push_back("x-amz-security-token: " + options_.session_token);
@@ -194,7 +192,7 @@ class S3Store final : public DocumentStore {
     if (response.status != 200) return refusal(response);
     Document document{std::move(response.body), etag_of(response)};
     if (document.version.empty())
-      return make_error(Errc::unsupported, "this S3 store gives no ETag with an object");
+      return make_error(Errc::unsupported, "this S3 store returns no ETag with an object");
     return document;
   }
 
@@ -207,7 +205,7 @@ void take_from_environment(std::string& value, const char* name) {
   if (const char* found = std::getenv(name)) value = found;
 }
 
-/// Characters that mean the same in a URL and in what is signed.
+/// True if `text` needs no escaping in a URL or a signature.
 bool is_plain(const std::string& text, std::string_view others) {
   return !text.empty() && std::all_of(text.begin(), text.end(), [others](char c) {
     return (c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z') || (c >= '0' && c <= '9') ||

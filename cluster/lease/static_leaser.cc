@@ -7,7 +7,7 @@
 namespace sluice::cluster {
 namespace {
 
-// Configuration is the lease store: what the administrator wrote holds for ever.
+// The configuration names the primary, so the epoch never changes.
 constexpr Epoch kStaticEpoch{1};
 
 class StaticLease final : public Lease {
@@ -39,20 +39,19 @@ class StaticLeaser final : public Leaser {
     return std::optional<PrimaryInfo>(options_.primary);
   }
 
-  // Nothing ever changes: waits for the deadline or cancel().
   Result<std::optional<PrimaryInfo>> await_change(const std::optional<PrimaryInfo>& known,
                                                   MonotonicTime deadline) override {
     TRY_ASSIGN(auto present, primary(deadline));
     if (present != known) return present;
     std::unique_lock lock(mutex_);
     if (cancelled_wakeup_.wait_until(lock, deadline, [this] { return cancelled_; }))
-      return make_error(Errc::cancelled, "the wait for another primary was ended");
+      return make_error(Errc::cancelled, "the wait for another primary was cancelled");
     return present;
   }
 
   Result<ClusterRecord> read_record(MonotonicTime) override { return ClusterRecord{}; }
   Result<std::string> write_record(const ClusterRecord&, MonotonicTime) override {
-    return make_error(Errc::unsupported, "a static lease has no store to keep the cluster's record in");
+    return make_error(Errc::unsupported, "a static lease has no store for the cluster record");
   }
 
   void cancel() override {

@@ -62,9 +62,8 @@ TEST(CatchUpPlan, NodeWithNewDiskDoesNotCountAsFormerMember) {
   const auto result =
       plan_catch_up(record, {3, 2}, {answer(1, 1, {}), {member(2), {NodeId(99), Epoch(0), {}}}}, {member(3)});
   EXPECT_FALSE(result.enough);
-  EXPECT_EQ(
-      result.waits_for,
-      "2 of 3 members have to answer, 1 did; missing: node2 as it was before its disk was replaced, node3");
+  EXPECT_EQ(result.waits_for,
+            "2 of 3 members have to answer, 1 did; missing: node2 (its disk was replaced), node3");
 }
 
 TEST(CatchUpPlan, AsyncModeRequiresAnswerFromInSyncMember) {

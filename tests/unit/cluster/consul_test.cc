@@ -64,8 +64,7 @@ TEST_F(ConsulTest, TokenAndPrefixOfTheUrl) {
   const auto refused = (*make_consul_leaser(wrong))->primary(in(seconds(40)));
   ASSERT_TRUE(refused.has_error());
   EXPECT_EQ(refused.error().code, Errc::invalid_argument);
-  EXPECT_THAT(refused.error().message,
-              HasSubstr("key:write for what begins with shared/ours/sluice/primary"));
+  EXPECT_THAT(refused.error().message, HasSubstr("key:write on the prefix shared/ours/sluice/primary"));
   EXPECT_THAT(refused.error().message, Not(HasSubstr("hidden")));
 
   wrong = options();
