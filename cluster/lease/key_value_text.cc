@@ -1,9 +1,13 @@
 #include "cluster/lease/key_value_text.h"
 
-#include <array>
+#include <openssl/evp.h>
+
 #include <boost/json.hpp>
 #include <charconv>
+#include <climits>
 #include <cstdint>
+
+#include "base/check.h"
 
 namespace sluice::cluster {
 namespace {
@@ -20,38 +24,27 @@ Error foreign(const std::string& key, const std::string& what) {
 }  // namespace
 
 std::string to_base64(std::string_view bytes) {
-  std::string text;
-  text.reserve((bytes.size() + 2) / 3 * 4);
-  for (std::size_t i = 0; i < bytes.size(); i += 3) {
-    const std::string_view group = bytes.substr(i, 3);
-    std::uint32_t value = 0;
-    for (std::size_t n = 0; n < 3; ++n)
-      value = value << 8 | (n < group.size() ? static_cast<unsigned char>(group[n]) : 0U);
-    for (std::size_t n = 0; n < 4; ++n) text += n <= group.size() ? kDigits[value >> (18 - 6 * n) & 63] : '=';
-  }
+  CHECK(bytes.size() <= INT_MAX / 2);
+  std::string text((bytes.size() + 2) / 3 * 4 + 1, '\0');
+  EVP_EncodeBlock(reinterpret_cast<unsigned char*>(text.data()),
+                  reinterpret_cast<const unsigned char*>(bytes.data()), static_cast<int>(bytes.size()));
+  text.pop_back();  // the terminator that OpenSSL writes
   return text;
 }
 
 std::optional<std::string> from_base64(std::string_view text) {
-  if (text.size() % 4 != 0) return std::nullopt;
-  std::size_t padding = 0;
-  while (padding < 2 && text.ends_with('=')) {
-    text.remove_suffix(1);
-    ++padding;
-  }
-  std::string bytes;
-  bytes.reserve(text.size() / 4 * 3 + 2);
-  std::uint32_t value = 0;
-  int bits = 0;
-  for (const char digit : text) {
-    const std::size_t place = kDigits.find(digit);
-    if (place == std::string_view::npos) return std::nullopt;
-    value = value << 6 | static_cast<std::uint32_t>(place);
-    bits += 6;
-    if (bits < 8) continue;
-    bits -= 8;
-    bytes += static_cast<char>(value >> bits & 255);
-  }
+  if (text.empty()) return std::string();
+  // OpenSSL accepts surrounding white space and misplaced padding, and decodes padding as zero bytes.
+  const std::size_t padding = text.ends_with("==") ? 2U : text.ends_with('=') ? 1U : 0U;
+  if (text.size() % 4 != 0 || text.size() > INT_MAX ||
+      text.find_first_not_of(kDigits) < text.size() - padding)
+    return std::nullopt;
+  std::string bytes(text.size() / 4 * 3, '\0');
+  const int decoded =
+      EVP_DecodeBlock(reinterpret_cast<unsigned char*>(bytes.data()),
+                      reinterpret_cast<const unsigned char*>(text.data()), static_cast<int>(text.size()));
+  if (decoded < 0) return std::nullopt;
+  bytes.resize(bytes.size() - padding);
   return bytes;
 }
 
