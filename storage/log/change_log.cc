@@ -15,13 +15,12 @@ using log_format::kRecordHeaderSize;
 using log_format::kSegmentHeaderSize;
 
 constexpr std::size_t kBufferLimit = std::size_t{1} << 20;  ///< larger records are streamed
-constexpr std::size_t kKeepBuffer = 256 * 1024;  ///< a larger buffer is given back after the record
+constexpr std::size_t kKeepBuffer = 256 * 1024;             ///< a larger buffer is freed after the record
 constexpr std::size_t kRecentRecords = 256;
-/// Zeros are written ahead of small records, as many as there are records already, up to this: fdatasync of a
-/// place that is already allocated needs no journal commit (ext4: 0.10 instead of 0.17 ms; fallocate's
-/// unwritten extents gain nothing).
+/// The writer preallocates with zeros, doubling the file up to this step. An fdatasync of allocated blocks
+/// needs no journal commit (ext4: 0.10 instead of 0.17 ms). The unwritten extents of fallocate do not help.
 constexpr std::size_t kZeroStep = 256 * 1024;
-constexpr std::size_t kFirstZeros = 16 * 1024;  ///< there can be thousands of logs with little in them
+constexpr std::size_t kFirstZeros = 16 * 1024;  ///< a node can have thousands of small logs
 constexpr std::uint64_t kForgetStep = std::uint64_t{1} << 20;
 constexpr std::uint64_t kKeepCached = 8 * kForgetStep;
 
@@ -49,10 +48,9 @@ Result<void> ChangeLog::Impl::roll_over() {
   }
   header.salt = random_salt();
   if (header.previous) {
-    // A segment is on disk before the next one exists: damage in it can then be no torn write.
+    // A segment is durable before the next one exists, so damage in it is never a torn write.
     TRY(flush());
-    // Only returns the zeros written ahead to the file system; the next segment's header says where this one
-    // ends.
+    // Only frees the preallocated space: the next segment's header records the end of this one.
     if (const auto cut = current->truncate(header.previous->end); cut.has_error()) {
       LOG_WARN("change log: {}", cut.error().to_string());
     }
@@ -62,7 +60,7 @@ Result<void> ChangeLog::Impl::roll_over() {
 
 Result<void> ChangeLog::Impl::start_segment(const log_format::SegmentHeader& header,
                                             const log_format::RecordHeader* base) {
-  bool named = false;  // left over, it is a last segment without records: harmless
+  bool named = false;  // unused: an empty last segment is harmless
   TRY_ASSIGN(auto file, create_segment(fs, dir, header, base, named));
   auto segment = std::make_shared<Segment>();
   segment->header = header;
@@ -84,7 +82,7 @@ void ChangeLog::Impl::write_zeros_ahead(std::uint64_t from, std::uint64_t to) {
   static constexpr std::byte kZeros[kZeroStep] = {};
   const std::uint64_t start = std::max(from, zeroed_end);
   const auto step = static_cast<std::size_t>(std::clamp<std::uint64_t>(to, kFirstZeros, kZeroStep));
-  // Only for speed: a disk that is too full for it may still have room for the record.
+  // Preallocation is optional: a nearly full disk may still have space for the record.
   if (current->write_at(start, ByteView(kZeros, step)).has_error()) return;
   zeroed_end = start + step;
 }
@@ -102,7 +100,7 @@ Result<void> ChangeLog::Impl::stream_pending() {
   const std::size_t n = image.size();
   p.streamed += n;
   TRY(current->write_at(at, image));
-  current->start_writeback(at, n);  // the fdatasync at the end then waits for less
+  current->start_writeback(at, n);  // shortens the final fdatasync
   p.buffer.resize(kRecordHeaderSize);
   return {};
 }
@@ -123,7 +121,7 @@ Result<void> ChangeLog::Impl::write_pending(const log_format::RecordHeader& give
   const std::uint64_t length = header.info.length;
   const std::uint64_t end = log_format::record_end(at, length);
   if (p.streamed > 0) {
-    // The header last: until it is there, the record is not.
+    // The header makes the record valid, so it is written last.
     TRY(stream_pending());
     const std::byte padding[log_format::kAlignment] = {};
     const std::uint64_t image_end = at + kRecordHeaderSize + length;
@@ -147,12 +145,12 @@ void ChangeLog::Impl::drop_pending(bool wrote) {
   if (segments.empty()) return;
   const std::uint64_t end = segments.back()->end;
   zeroed_end = end;
-  // What is left behind the end is overwritten by the next record, and no valid record in any case.
+  // If this fails, the leftover bytes are not a valid record, and the next record overwrites them.
   if (const auto cut = current->truncate(end); cut.has_error())
     LOG_WARN("change log: {}", cut.error().to_string());
 }
 
-// Nothing is appended meanwhile. What a crash leaves of the zeros is harmless.
+// No append runs concurrently. Zeros that survive a crash are harmless.
 Result<void> ChangeLog::Impl::rest() {
   std::uint64_t end = 0;
   {
@@ -188,8 +186,7 @@ void ChangeLog::Impl::publish(const log_format::RecordHeader& header, std::uint6
 
 // ---- syncing ----
 
-// Replicas have read all but the newest soon after it was written; after that the log is rarely read. The
-// page cache belongs to the databases.
+// Replicas read records soon after they are written. Evicting older ones leaves the cache to the databases.
 void ChangeLog::Impl::forget_cached(File& file, std::uint64_t durable_end) {
   if (file.path() != forgotten_path) {
     forgotten_path = file.path();
@@ -237,8 +234,8 @@ Result<void> ChangeLog::Impl::flush() {
   return outcome;
 }
 
-// I2: the log alone is not enough. A roll-over or a checkpoint of the page checksums syncs it at any time,
-// also when the WAL that holds the newest records has not been synced.
+// A durable record is not yet releasable (I2). A roll-over or a page checksum checkpoint can sync the log
+// before the WAL that holds the newest transactions is synced.
 Result<Txid> ChangeLog::Impl::sync(std::optional<Txid> content) {
   Txid target;
   std::uint64_t started_in = 0;
@@ -260,9 +257,8 @@ void ChangeLog::Impl::note_durable(Txid upto) {
   released = std::max(released, upto);
 }
 
-// The kernel drops what it could not write but keeps it in the page cache as clean: to the next process that
-// part of the log looks as if it was on disk, and a sync of it succeeds. The file lives as long as that
-// cache.
+// After a failed writeback the kernel keeps the pages cached as clean, so the next process would consider
+// them durable. The marker file needs no sync, because it only has to last as long as the page cache.
 void ChangeLog::Impl::note_failed_sync() {
   const auto noted = fs.open(dir + "/" + kSyncFailed, {.write = true, .create = true});
   if (noted.has_error()) LOG_ERROR("change log: {}", noted.error().to_string());

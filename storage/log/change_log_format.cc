@@ -111,7 +111,7 @@ void write_segment_header(const SegmentHeader& header, ByteSpan out) {
 }
 
 Result<SegmentHeader> parse_segment_header(ByteView in) {
-  if (in.size() < kSegmentHeaderSize) return make_error(Errc::corrupt, "the segment header is cut short");
+  if (in.size() < kSegmentHeaderSize) return make_error(Errc::corrupt, "the segment header is truncated");
   const std::byte* p = in.data();
   if (as_text(in.first(kSegmentMagic.size())) != kSegmentMagic) {
     return make_error(Errc::corrupt, "not a change log segment (wrong magic)");

@@ -1,5 +1,4 @@
-// Bytes of the change log's segments: segment header, record header. All integers little-endian; byte tables
-// and a worked example stand in docs/FORMATS.md. Used by change_log*.cc, its tests and its fuzzer.
+// Codecs for segment and record headers. Integers are little-endian; see docs/internals/formats.md.
 #pragma once
 
 #include <cstdint>
@@ -18,11 +17,11 @@ inline constexpr std::uint32_t kVersion = 1;
 
 /// At the start of each segment file; written and synced before the file gets its name.
 struct SegmentHeader {
-  std::uint64_t generation = 0;  ///< grows with every base record: files of an older generation are leftovers
+  std::uint64_t generation = 0;  ///< incremented by each base record; older generations are obsolete
   std::uint64_t salt = 0;        ///< random; part of every record header's checksum
-  Txid first;  ///< min TXID of the first record; of a base record its TXID. Also the file's name
+  Txid first;  ///< min TXID of the first record, or the TXID of a base record; names the file
   bool starts_with_base = false;
-  /// The segment before, sealed and synced when this one was made; nothing for the first of a generation.
+  /// The preceding segment, sealed and synced before this one was created; absent for a generation's first.
   struct Previous {
     Txid first;
     std::uint64_t end = 0;  ///< bytes of that file that hold records
@@ -33,10 +32,9 @@ struct SegmentHeader {
 
 struct RecordHeader {
   RecordInfo info;
-  std::uint64_t image_crc = 0;  ///< CRC-64/ISO of the image's bytes
-  std::uint64_t durable_offset =
-      0;  ///< everything before it in this file was synced when the record was written
-  /// The commit that the record before is of was not certain yet: nobody is to see the state between the two
+  std::uint64_t image_crc = 0;       ///< CRC-64/ISO of the image's bytes
+  std::uint64_t durable_offset = 0;  ///< the file was synced up to here when the record was written
+  /// The previous record's commit was uncertain, so readers must not see the state between the two records
   /// (ChangeLog::hold).
   bool joined = false;
 };
@@ -45,7 +43,7 @@ void write_segment_header(const SegmentHeader& header, ByteSpan out);
 /// Errc::corrupt; Errc::unsupported for another format version.
 Result<SegmentHeader> parse_segment_header(ByteView in);
 
-/// `offset`: of the record in its file; it is part of the checksum, so a copy elsewhere is no record.
+/// The checksum covers `offset`, the record's place in its file, so a copy elsewhere is invalid.
 void write_record_header(const RecordHeader& header, std::uint64_t salt, std::uint64_t offset, ByteSpan out);
 /// nullopt unless the bytes are a record header written for this segment and offset.
 std::optional<RecordHeader> parse_record_header(ByteView in, std::uint64_t salt, std::uint64_t offset);

@@ -19,7 +19,7 @@ ltx::CompactorInput input_of(const std::shared_ptr<File>& file, std::uint64_t of
   return {source, length};
 }
 
-/// Needs nothing of what `before` left: it has every page, or there are none.
+/// True if `info` does not depend on `before`: it contains every page, or the database is empty.
 bool is_complete(const RecordInfo& before, const RecordInfo& info) {
   return info.commit == 0 || before.commit == 0 || info.page_size != before.page_size;
 }
@@ -39,7 +39,7 @@ Txid ChangeLog::Impl::leaves() const {
 
 Result<std::unique_ptr<File>> ChangeLog::Impl::unnamed_file() {
   const std::string path = dir + "/" + kJoinedName;
-  MutexLock files(directory_mutex);  // one has the name at a time, and nobody removes the directory meanwhile
+  MutexLock files(directory_mutex);  // reserves the name and prevents removal of the directory
   TRY_ASSIGN(auto file, fs.open(path, {.write = true, .create = true, .exclusive = true}));
   TRY(fs.unlink(path));
   return file;

@@ -28,7 +28,7 @@ Result<void> ChangeLog::Impl::load() {
       distrusted = true;
     }
   }
-  // Whoever made the directory may have died before it was sure to stay.
+  // The process that created the directory may have crashed before syncing its parent.
   if (names.empty()) TRY(fs.sync_directory(parent_directory(dir)));
   std::sort(names.begin(), names.end());
   TRY(load_segments(names));
@@ -44,7 +44,7 @@ Result<void> ChangeLog::Impl::load_segments(const std::vector<Txid>& names) {
   for (const Txid name : names) {
     auto segment = std::make_shared<Segment>();
     segment->path = dir + "/" + log_format::segment_name(name);
-    // The last one is gone on with.
+    // Appends continue in the last segment.
     const OpenMode mode{.write = name == names.back()};
     TRY_ASSIGN(auto opened, fs.open(segment->path, mode));
     const std::shared_ptr<File> file = std::move(opened);
@@ -69,14 +69,14 @@ Result<void> ChangeLog::Impl::load_segments(const std::vector<Txid>& names) {
   return {};
 }
 
-/// Sealed segments are not read at open: the header of the next one says how they end.
+/// Recovery does not scan a sealed segment: the header of the next segment records its end.
 Result<void> ChangeLog::Impl::join(const Segment& next, Segment& before) const {
   const auto& previous = next.header.previous;
   if (!previous || previous->first != before.header.first || before.end < previous->end) {
     return make_error(
         Errc::corrupt,
         fmt::format("change log {}: segment {} does not follow {}, a file is missing or cut short; move the "
-                    "log directory away to start the database's history anew, replicas will then "
+                    "log directory away to restart the database's history; replicas will then "
                     "resynchronise",
                     dir, log_format::segment_name(next.header.first),
                     log_format::segment_name(before.header.first)));
@@ -87,8 +87,7 @@ Result<void> ChangeLog::Impl::join(const Segment& next, Segment& before) const {
   return {};
 }
 
-/// The process before was killed, or stopped, in this boot: what it had written by then is in the page cache,
-/// if not on disk.
+/// A mark comes from the same boot, so the records before it are on disk or in the page cache.
 Result<void> ChangeLog::Impl::find_mark() {
   if (!options.mark) return {};
   const auto it = std::find_if(segments.begin(), segments.end(),
@@ -103,7 +102,7 @@ Result<void> ChangeLog::Impl::find_mark() {
   if (!record) return {};
   marked = Marked{*it, *record};
   segment.unindexed = record->offset;
-  // Of the last segment recover_tail() notes what follows.
+  // In the last segment, recover_tail() indexes the records after the mark.
   const std::uint64_t end = *it != segments.back() ? segment.end : record->end();
   RecordWalker walker(file, segment.header.salt, record->offset, end);
   for (;;) {
@@ -128,7 +127,7 @@ Result<void> ChangeLog::Impl::load_tail(bool distrusted) {
   TRY_ASSIGN(const RecoveredTail tail, recover_tail(current, segment, options.known_durable, start));
   unmarked = tail.end - (start != nullptr ? start->end() : kSegmentHeaderSize);
   if (tail.cut_bytes > 0) {
-    LOG_WARN("change log {}: cut {} bytes of unfinished records behind TXID {}", segment.path, tail.cut_bytes,
+    LOG_WARN("change log {}: cut {} bytes of unfinished records after TXID {}", segment.path, tail.cut_bytes,
              tail.last ? tail.last->post.txid : Txid(0));
   }
   segment.end = tail.end;
@@ -136,7 +135,7 @@ Result<void> ChangeLog::Impl::load_tail(bool distrusted) {
   if (tail.cut_bytes > 0) {
     TRY(current->truncate(tail.end));
   } else {
-    zeroed_end = tail.size;  // zeros written ahead are as good as they were
+    zeroed_end = tail.size;  // reuse the preallocated space
   }
   if (distrusted) {
     TRY(rewrite(tail.durable_offset, tail.end));
@@ -148,10 +147,10 @@ Result<void> ChangeLog::Impl::load_tail(bool distrusted) {
     segment.last_timestamp_ms = last->timestamp_ms;
   }
   if (tail.last_offset != 0) recent.push_back({*last, current, tail.last_offset});
-  // The process before may have died between its last write and the sync. What it was captured from was
-  // synced before the log was: released is no more than that.
+  // The previous process may have crashed between its last write and the sync. Source data is synced before
+  // the log, so at most the durable records are released.
   durable = distrusted ? last_txid() : std::max(tail.durable, std::min(options.known_durable, last_txid()));
-  // The log alone may have been synced since (a roll-over, maintenance): a mark says what was released.
+  // A roll-over or maintenance may have synced only the log. The mark records the released TXID.
   released = marked ? std::min(durable, options.mark->released) : durable;
   const bool partly_in_wal = last && last->base && last->wal.frame != 0;  // see append_base
   if (!marked && partly_in_wal) released = Txid(last->post.txid.value() - 1);
@@ -159,7 +158,7 @@ Result<void> ChangeLog::Impl::load_tail(bool distrusted) {
   return {};
 }
 
-/// Makes the kernel write again what a failed sync has lost on the way to the disk.
+/// Dirties the pages that a failed sync left unwritten, so that the kernel writes them again.
 Result<void> ChangeLog::Impl::rewrite(std::uint64_t from, std::uint64_t to) {
   constexpr std::uint64_t kPiece = std::uint64_t{1} << 20;
   Bytes piece;
@@ -194,12 +193,12 @@ Result<void> ChangeLog::Impl::append_base(RecordInfo info) {
   auto created = create_segment(fs, dir, header, &record, named);
   if (created.has_error()) {
     MutexLock lock(mutex);
-    // Records appended now would be of a generation that the next open throws away.
+    // Further records would belong to a generation that the next open() discards.
     if (named) failed = with_context("change log may have started over, restart the node", created.error());
     return std::move(created).error();
   }
   const std::shared_ptr<File> file = std::move(*created);
-  // From here on the new generation counts, whatever happens to the old files.
+  // Point of no return: the new generation is valid even if the old files remain.
   auto segment = std::make_shared<Segment>();
   segment->header = header;
   segment->path = file->path();
@@ -235,7 +234,7 @@ Result<void> ChangeLog::Impl::remove_segments(const std::vector<std::shared_ptr<
     if (segment->path == keep) continue;  // the new one was renamed over it
     const Result<void> removed_one = fs.unlink(segment->path);
     if (removed_one.has_error() && removed_one.error().code != Errc::not_found) return removed_one;
-    // One by one, so that what a crash leaves is always the newest part.
+    // Sync each removal, so that a crash leaves a contiguous suffix of the log.
     TRY(fs.sync_directory(dir));
   }
   return {};
@@ -262,7 +261,7 @@ Result<void> ChangeLog::remove_all() {
     i.last.reset();
     i.durable = Txid(0);
     i.released = Txid(0);
-    // The directory may soon be another log's.
+    // A new log may reuse the directory.
     if (!i.failed) i.failed = i.removed();
     ++i.generation;
     i.current.reset();

@@ -24,14 +24,14 @@ Result<std::shared_ptr<File>> ChangeLog::Impl::open_segment(const std::shared_pt
     MutexLock lock(mutex);
     if (auto file = segment->file.lock()) return file;
   }
-  TRY_ASSIGN(auto opened, fs.open(segment->path, {}));  // Errc::not_found: retention was faster
+  TRY_ASSIGN(auto opened, fs.open(segment->path, {}));  // Errc::not_found: removed by retention
   std::shared_ptr<File> file = std::move(opened);
   MutexLock lock(mutex);
   segment->file = file;
   return file;
 }
 
-// For a search of `txid`: what was not read at open goes before what has been indexed since.
+// Prepends the records that open() skipped to the index, if a search for `txid` needs them.
 Result<void> ChangeLog::Impl::build_index(const std::shared_ptr<Segment>& segment, Txid txid) {
   std::uint64_t end = 0;
   {
@@ -127,7 +127,7 @@ Result<ChangeLog::Handle> ChangeLog::find(Txid txid) const {
 
 std::optional<Pos> ChangeLog::position_at(Txid txid) const {
   {
-    // Known without reading a segment, which may be damaged.
+    // Avoids reading a segment, which may be damaged.
     MutexLock lock(impl_->mutex);
     if (impl_->last && impl_->last->post.txid == txid) return impl_->last->post;
   }
@@ -164,7 +164,7 @@ Result<void> ChangeLog::for_each(Txid from, FunctionRef<bool(const Handle&)> vis
   bool visited = false;
   for (const Range& range : ranges) {
     auto file = impl_->open_segment(range.segment);
-    // Retention may remove the oldest before we come to it, but nothing from the middle of what we visit.
+    // Retention may remove leading segments meanwhile, but a gap after the first visit is an error.
     if (file.has_error() && file.error().code == Errc::not_found && !visited) continue;
     TRY(file);
     RecordWalker walker(*file, range.segment->header.salt, range.from, range.end);
@@ -179,7 +179,7 @@ Result<void> ChangeLog::for_each(Txid from, FunctionRef<bool(const Handle&)> vis
   return {};
 }
 
-/// The oldest segment, if `policy` does not want it: out of the list, not yet deleted.
+/// Takes the oldest segment out of the list if it exceeds `policy`. The caller deletes the file.
 std::shared_ptr<Segment> ChangeLog::Impl::take_unwanted(const RetentionPolicy& policy, Txid keep_from,
                                                         std::int64_t now_ms) {
   MutexLock lock(mutex);
@@ -203,12 +203,12 @@ Result<std::size_t> ChangeLog::retain(const RetentionPolicy& policy, Txid keep_f
   while (const auto oldest = i.take_unwanted(policy, keep_from, now_ms)) {
     const Result<void> unlinked = i.fs.unlink(oldest->path);
     if (unlinked.has_error() && unlinked.error().code != Errc::not_found) {
-      // Back with it: to remove the next one would leave a gap, and the next open takes a gap for damage.
+      // Restore it: removing the next segment would leave a gap, which open() treats as corruption.
       MutexLock lock(i.mutex);
       i.segments.insert(i.segments.begin(), oldest);
       return unlinked.error();
     }
-    // One by one, so that what a crash leaves is always the newest part.
+    // Sync each removal, so that a crash leaves a contiguous suffix of the log.
     TRY(i.fs.sync_directory(i.dir));
     ++count;
   }

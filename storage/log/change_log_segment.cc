@@ -17,14 +17,13 @@ constexpr std::size_t kWindowSize = 32 * 1024;
 constexpr std::size_t kPieceSize = std::size_t{1} << 20;
 
 Error damaged(const File& file, std::uint64_t offset, const std::string& what) {
-  return make_error(
-      Errc::corrupt,
-      fmt::format("change log {} is damaged at byte {}: {}; move the log directory away to start the "
-                  "database's history anew, replicas will then resynchronise",
-                  file.path(), offset, what));
+  return make_error(Errc::corrupt,
+                    fmt::format("change log {} is damaged at byte {}: {}; move the log directory away to "
+                                "restart the database's history; replicas will then resynchronise",
+                                file.path(), offset, what));
 }
 
-/// Could a file of this size hold the record?
+/// True if the record's image ends within `file_size`.
 bool fits(const RecordHeader& header, std::uint64_t offset, std::uint64_t file_size) {
   const std::uint64_t space = file_size - offset - kRecordHeaderSize;
   return header.info.length <= space;
@@ -45,8 +44,8 @@ Result<bool> image_is_whole(const File& file, std::uint64_t offset, const Record
   return crc.value() == header.image_crc;
 }
 
-/// Looks through the bytes behind a broken record at `broken`. Errc::corrupt if one of them is a record that
-/// was written after the broken place had been synced. Returns whether there is anything but zeros.
+/// Returns whether any nonzero byte follows `broken`, the offset of an invalid record. Errc::corrupt: a later
+/// record was written after that offset had been synced.
 Result<bool> inspect_tail(const File& file, std::uint64_t salt, std::uint64_t broken,
                           std::uint64_t file_size) {
   std::uint64_t used = 0;
@@ -78,7 +77,7 @@ Result<bool> inspect_tail(const File& file, std::uint64_t salt, std::uint64_t br
 Result<std::optional<RecordWalker::Item>> RecordWalker::next() {
   if (next_ >= end_) return std::optional<Item>();
   if (next_ < window_at_ || next_ + kRecordHeaderSize > window_at_ + window_.size()) {
-    // The first read is for one record only: often no more are asked for.
+    // Many callers need only one record, so the first read covers one header.
     const std::uint64_t want =
         std::min<std::uint64_t>(window_.empty() ? kRecordHeaderSize : kWindowSize, end_ - next_);
     window_.resize(static_cast<std::size_t>(want));
@@ -161,7 +160,7 @@ Result<RecoveredTail> recover_tail(const std::shared_ptr<File>& file, Segment& s
   const std::uint64_t salt = segment.header.salt;
   RecoveredTail tail;
   tail.size = size;
-  std::vector<std::pair<std::uint64_t, Txid>> ends;  // of the records behind the durable offset
+  std::vector<std::pair<std::uint64_t, Txid>> ends;  // of the records after the durable offset
   tail.end = kSegmentHeaderSize;
   tail.durable_offset = kSegmentHeaderSize;
   if (segment.header.previous) {
@@ -189,7 +188,7 @@ Result<RecoveredTail> recover_tail(const std::shared_ptr<File>& file, Segment& s
     }
     const RecordInfo& info = record->info;
     const bool first = tail.end == kSegmentHeaderSize;
-    // The header's checksum vouches for these fields, so this is not a torn write.
+    // The header checksum covers these fields, so a mismatch is not a torn write.
     if (info.base ? !(first && segment.header.starts_with_base && info.post.txid == segment.header.first)
                   : check_follows(tail.last, info).has_error() ||
                         (first && info.min_txid != segment.header.first)) {

@@ -1,4 +1,4 @@
-// One segment file of a change log: making it, walking its record headers, and finding its end after a crash.
+// One segment file of a change log: creation, iteration over record headers, and crash recovery.
 #pragma once
 
 #include <memory>
@@ -9,28 +9,25 @@
 
 namespace sluice::storage {
 
-/// A segment as the log knows it in memory. The fields above the line never change; those below it are
-/// guarded by the log's mutex.
+/// A segment's in-memory state. The fields above the line are immutable; SegmentSet::mutex guards the rest.
 struct Segment {
   log_format::SegmentHeader header;
   std::string path;
   // ---
-  std::uint64_t end = 0;  ///< where the next record goes; sealed segments: where the records end
+  std::uint64_t end = 0;  ///< offset after the last record
   Txid last;              ///< of the last record; header.first - 1 (or less) when there is none
   std::int64_t last_timestamp_ms = 0;
   std::weak_ptr<File> file;
 
-  /// Every kIndexStep-th record: where a search starts. Made while records are appended; for what open() did
-  /// not read, when it is first searched.
+  /// Indexes every kIndexStep-th record. Records that open() skipped are indexed by the first search.
   struct IndexEntry {
     Txid min;
     std::uint64_t offset;
   };
   static constexpr std::uint32_t kIndexStep = 64;
   std::vector<IndexEntry> index;
-  std::uint32_t records = 0;  ///< seen so far, for the step
-  std::vector<Txid>
-      joined;  ///< records that leave the node only together with the one before; there are hardly any
+  std::uint32_t records = 0;    ///< seen so far, for the step
+  std::vector<Txid> joined;     ///< rare records that leave the node only together with their predecessor
   std::uint64_t unindexed = 0;  ///< records below this offset are not in the index yet
 
   void note_record(const log_format::RecordHeader& record, std::uint64_t offset) {
@@ -40,8 +37,7 @@ struct Segment {
   }
 };
 
-/// Reads record headers one after the other; for a range of a segment that is known to hold whole records.
-/// Many small records cost one read for all of them.
+/// Iterates over the record headers in a range that holds only complete records. Batches its reads.
 class RecordWalker {
  public:
   RecordWalker(std::shared_ptr<const File> file, std::uint64_t salt, std::uint64_t from, std::uint64_t end)
@@ -51,7 +47,7 @@ class RecordWalker {
     log_format::RecordHeader header;
     std::uint64_t offset = 0;  ///< of the record header
   };
-  /// nullopt at the end. Errc::corrupt for anything that is no record.
+  /// Returns nullopt at the end. Errc::corrupt: invalid record.
   Result<std::optional<Item>> next();
 
  private:
@@ -63,30 +59,29 @@ class RecordWalker {
   std::uint64_t window_at_ = 0;
 };
 
-/// Creates DIR/<first>.seg with `header` (and `first_record`, if given: a base record), durable under its
-/// name when this returns: written and synced under another name first, so that a .seg file is never without
-/// a valid header. After an error `named` says whether the file may have its name nevertheless.
+/// Durably creates DIR/<first>.seg with `header` and an optional base record. The file is synced before it is
+/// renamed, so a .seg file always has a valid header. After an error, `named` is true if the rename may have
+/// happened.
 Result<std::shared_ptr<File>> create_segment(FileSystem& fs, const std::string& dir,
                                              const log_format::SegmentHeader& header,
                                              const log_format::RecordHeader* first_record, bool& named);
 
-/// Reads and checks the header of the file at `path`, which must be named after its first TXID.
+/// Reads and validates the header of `file`, which must be named after its first TXID.
 Result<log_format::SegmentHeader> read_segment_header(const File& file);
 
-/// A record that is known to be whole, with all before it.
+/// A record known to be complete, as are all records before it.
 struct MarkedRecord {
   log_format::RecordHeader header;
   std::uint64_t offset = 0;
-  Txid durable;  ///< of a record before it, or its own
+  Txid durable;  ///< at most this record's TXID
   std::uint64_t end() const { return log_format::record_end(offset, header.info.length); }
 };
 
-/// The record that `mark` names, if it is in this segment; nullopt if the mark is of another log or another
-/// history.
+/// Returns the marked record, or nullopt if the mark belongs to another segment, log or history.
 Result<std::optional<MarkedRecord>> find_marked(const File& file, const Segment& segment,
                                                 const LogMark& mark);
 
-/// What is valid in the last segment of a log.
+/// The valid part of the last segment.
 struct RecoveredTail {
   std::uint64_t end = 0;
   std::optional<RecordInfo> last;
@@ -94,14 +89,13 @@ struct RecoveredTail {
   std::uint64_t durable_offset = 0;  ///< everything before it was synced when the last record was written
   Txid durable;                      ///< of the last record before durable_offset
   std::uint64_t size = 0;            ///< of the file
-  std::uint64_t cut_bytes = 0;       ///< not zero: there was a torn tail of so many bytes behind `end`
+  std::uint64_t cut_bytes = 0;       ///< nonzero if a torn tail follows `end`
 };
 
-/// Verifies the records of the last segment, images included, from its start to the first that is not valid,
-/// and decides whether what follows is a torn tail or damage: it is damage (Errc::corrupt) if any later
-/// record header of this segment says that the log had been synced past the broken place. Fills `segment`'s
-/// index. Images of records up to `known_durable` are not read, nor is anything before `marked` (may be
-/// null).
+/// Verifies the last segment up to its first invalid record and fills the index of `segment`. The remainder
+/// is a torn tail, unless a later record header shows that the invalid record had been synced
+/// (Errc::corrupt). Skips the images up to `known_durable`, and all records before `marked`, which may be
+/// null.
 Result<RecoveredTail> recover_tail(const std::shared_ptr<File>& file, Segment& segment, Txid known_durable,
                                    const MarkedRecord* marked);
 

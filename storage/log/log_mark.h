@@ -1,6 +1,5 @@
-// Where the change log stood when all page checksums up to there had been set. It is kept in the page
-// checksums' file for the next process of the same boot, which reads the log only from there. Format:
-// docs/FORMATS.md.
+// A log position up to which all page checksums are set. The page checksum file stores it, so that the next
+// process in the same boot reads the log only from there. See docs/internals/formats.md.
 #pragma once
 
 #include <cstddef>
@@ -13,20 +12,19 @@
 namespace sluice::storage {
 
 struct LogMark {
-  Pos pos;                   ///< after the record that it names
+  Pos pos;                   ///< after the marked record
   Txid segment;              ///< first TXID of the record's segment
-  std::uint64_t salt = 0;    ///< that segment's: no other file has it
-  std::uint64_t offset = 0;  ///< of the record header in it
-  Txid durable;              ///< was on disk in the log then
-  Txid released;             ///< and could leave the node (ChangeLog::synced())
+  std::uint64_t salt = 0;    ///< of that segment; identifies the file
+  std::uint64_t offset = 0;  ///< of the record header in that segment
+  Txid durable;              ///< highest TXID synced in the log at the time
+  Txid released;             ///< highest TXID that could leave the node (ChangeLog::durable())
   bool operator==(const LogMark&) const = default;
 };
 
-/// A mark as it stands in the file.
+/// The stored form of a mark.
 struct StoredMark {
-  std::uint64_t sequence = 0;  ///< the higher valid one counts
-  std::uint64_t state =
-      0;  ///< sequence of the state beside it; with another one it says nothing about the checksums
+  std::uint64_t sequence = 0;  ///< the valid mark with the higher sequence wins
+  std::uint64_t state = 0;     ///< the mark applies only to the checksum state with this sequence
   std::uint64_t boot = 0;
   LogMark mark;
 };
