@@ -1,6 +1,7 @@
 // One segment file of a change log: creation, iteration over record headers, and crash recovery.
 #pragma once
 
+#include <algorithm>
 #include <memory>
 #include <string>
 #include <vector>
@@ -8,6 +9,11 @@
 #include "storage/log/change_log_format.h"
 
 namespace sluice::storage {
+
+/// The TXID under which a segment or an index lists a record.
+inline Txid listed_txid(const RecordInfo& info) {
+  return info.base ? info.post.txid : info.min_txid;
+}
 
 /// A segment's in-memory state. The fields above the line are immutable; SegmentSet::mutex guards the rest.
 struct Segment {
@@ -31,9 +37,15 @@ struct Segment {
   std::uint64_t unindexed = 0;  ///< records below this offset are not in the index yet
 
   void note_record(const log_format::RecordHeader& record, std::uint64_t offset) {
-    const Txid min = record.info.base ? record.info.post.txid : record.info.min_txid;
+    const Txid min = listed_txid(record.info);
     if (records++ % kIndexStep == 0) index.push_back({min, offset});
     if (record.joined) joined.push_back(min);
+  }
+  /// The offset from which to scan for `txid`.
+  std::uint64_t search_start(Txid txid) const {
+    const auto after = std::upper_bound(index.begin(), index.end(), txid,
+                                        [](Txid value, const IndexEntry& e) { return value < e.min; });
+    return after == index.begin() ? log_format::kSegmentHeaderSize : std::prev(after)->offset;
   }
 };
 

@@ -1,0 +1,95 @@
+#include "storage/log/segment_set.h"
+
+namespace sluice::storage {
+
+std::shared_ptr<Segment> SegmentSet::segment_of(Txid txid) const {
+  const auto after = std::upper_bound(segments.begin(), segments.end(), txid,
+                                      [](Txid value, const auto& s) { return value < s->header.first; });
+  if (after == segments.begin()) return nullptr;
+  const auto& segment = *std::prev(after);
+  return txid <= segment->last ? segment : nullptr;
+}
+
+bool SegmentSet::is_joined(Txid txid) const {
+  const auto segment = segment_of(txid);
+  return segment && std::binary_search(segment->joined.begin(), segment->joined.end(), txid);
+}
+
+Txid SegmentSet::sendable() const {
+  Txid upto = held && *held <= released ? Txid(held->value() - 1) : released;
+  while (is_joined(upto.next())) upto = Txid(upto.value() - 1);
+  return upto;
+}
+
+/// Takes the oldest segment out of the list if it exceeds `policy`. The caller deletes the file.
+std::shared_ptr<Segment> SegmentSet::take_expired(const RetentionPolicy& policy, Txid keep_from,
+                                                  std::int64_t now_ms) {
+  MutexLock lock(mutex);
+  if (segments.size() <= 1) return nullptr;
+  std::uint64_t total = 0;
+  for (const auto& segment : segments) total += segment->end;
+  const std::shared_ptr<Segment> oldest = segments.front();
+  const bool too_old = now_ms - oldest->last_timestamp_ms > policy.max_age_ms;
+  if (oldest->last >= keep_from || !(too_old || total > policy.max_bytes)) return nullptr;
+  segments.erase(segments.begin());
+  cache.evict(oldest, segments.front()->header.first);
+  return oldest;
+}
+
+Result<std::size_t> SegmentSet::retain(const RetentionPolicy& policy, Txid keep_from, std::int64_t now_ms) {
+  MutexLock files(directory_mutex);
+  std::size_t count = 0;
+  while (const auto oldest = take_expired(policy, keep_from, now_ms)) {
+    const Result<void> unlinked = fs.unlink(oldest->path);
+    if (unlinked.has_error() && unlinked.error().code != Errc::not_found) {
+      // Restore it: removing the next segment would leave a gap, which open() treats as corruption.
+      MutexLock lock(mutex);
+      segments.insert(segments.begin(), oldest);
+      return unlinked.error();
+    }
+    // Sync each removal, so that a crash leaves a contiguous suffix of the log.
+    TRY(fs.sync_directory(dir));
+    ++count;
+  }
+  return count;
+}
+
+Result<void> SegmentSet::remove_segments(const std::vector<std::shared_ptr<Segment>>& old,
+                                         const std::string& keep) {
+  for (const auto& segment : old) {
+    if (segment->path == keep) continue;  // the new one was renamed over it
+    const Result<void> removed_one = fs.unlink(segment->path);
+    if (removed_one.has_error() && removed_one.error().code != Errc::not_found) return removed_one;
+    // Sync each removal, so that a crash leaves a contiguous suffix of the log.
+    TRY(fs.sync_directory(dir));
+  }
+  return {};
+}
+
+Result<void> SegmentSet::remove_all() {
+  MutexLock files(directory_mutex);
+  std::vector<std::shared_ptr<Segment>> old;
+  {
+    MutexLock lock(mutex);
+    old.swap(segments);
+    cache.clear();
+    last.reset();
+    durable = Txid(0);
+    released = Txid(0);
+    // A new log may reuse the directory.
+    if (!failed) failed = removed();
+    ++generation;
+    current.reset();
+    synced.notify_all();
+  }
+  TRY(remove_segments(old, ""));
+  for (const std::string& leftover :
+       {std::string("segment.tmp"), std::string(kJoinedName), std::string(kSyncFailed)}) {
+    const Result<void> removed_one = fs.unlink(dir + "/" + leftover);
+    if (removed_one.has_error() && removed_one.error().code != Errc::not_found) return removed_one;
+  }
+  TRY(fs.remove_directory(dir));
+  return fs.sync_directory(parent_directory(dir));
+}
+
+}  // namespace sluice::storage
