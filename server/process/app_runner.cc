@@ -1,7 +1,6 @@
 #include "server/process/app_runner.h"
 
 #include <poll.h>
-#include <spawn.h>
 #include <sys/signalfd.h>
 #include <sys/socket.h>
 #include <sys/un.h>
@@ -13,8 +12,7 @@
 #include <cstdlib>
 
 #include "base/log.h"
-
-extern char** environ;
+#include "base/subprocess.h"
 
 namespace sluice::server {
 namespace {
@@ -46,25 +44,11 @@ Result<std::optional<Signals::Received>> Signals::wait(int timeout_ms, int also_
 }
 
 Result<Child> Child::start(const std::vector<std::string>& argv) {
-  std::vector<std::string> copy = argv;
-  std::vector<char*> pointers;
-  for (std::string& word : copy) pointers.push_back(word.data());
-  pointers.push_back(nullptr);
-  posix_spawnattr_t attributes;
-  posix_spawnattr_init(&attributes);
-  sigset_t none;
-  sigemptyset(&none);
-  sigset_t defaults;
-  sigemptyset(&defaults);
-  sigaddset(&defaults, SIGPIPE);
-  posix_spawnattr_setsigmask(&attributes, &none);
-  posix_spawnattr_setsigdefault(&attributes, &defaults);
-  posix_spawnattr_setflags(&attributes, POSIX_SPAWN_SETSIGMASK | POSIX_SPAWN_SETSIGDEF);
-  pid_t pid = -1;
-  const int err = ::posix_spawnp(&pid, pointers[0], nullptr, &attributes, pointers.data(), environ);
-  posix_spawnattr_destroy(&attributes);
-  if (err != 0) return errno_error("start " + argv[0], err);
-  return Child(pid);
+  SpawnOptions options;
+  options.argv = argv;
+  options.signals = ChildSignals::reset;
+  TRY_ASSIGN(const pid_t started, spawn_process(std::move(options)));
+  return Child(started);
 }
 
 Child::Child(Child&& other) noexcept : pid_(std::exchange(other.pid_, -1)), code_(other.code_) {}
@@ -105,7 +89,7 @@ std::optional<int> Child::try_wait() {
   // Only this child: others (internal-restore) are waited for by who started them.
   const pid_t got = ::waitpid(pid_, &status, WNOHANG);
   if (got == pid_)
-    code_ = WIFEXITED(status) ? WEXITSTATUS(status) : 128 + WTERMSIG(status);
+    code_ = shell_exit_code(status);
   else if (got < 0 && errno != EINTR)
     code_ = 1;
   return code_;

@@ -1,10 +1,8 @@
 #include "server/process/connection_watch.h"
 
 #include <fcntl.h>
-#include <poll.h>
 #include <signal.h>
 #include <sys/prctl.h>
-#include <sys/syscall.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
@@ -12,11 +10,10 @@
 #include <cerrno>
 #include <fstream>
 #include <string>
-#include <vector>
 
 #include "base/log.h"
 #include "base/os.h"
-#include "server/process/spawn_self.h"
+#include "base/subprocess.h"
 #include "server/supervisor/worker_process.h"
 #include "storage/store.h"
 
@@ -41,17 +38,11 @@ bool is_dead(pid_t process) {
   return name_end != std::string::npos && name_end + 2 < line.size() && line[name_end + 2] == 'Z';
 }
 
-// `handle`: a pidfd, or the pipe of announce().
-bool has_ended(int handle, int wait_ms) {
-  pollfd ended{handle, POLLIN, 0};
-  return ::poll(&ended, 1, wait_ms) > 0;
-}
-
 // True: the process has ended. Its own requests were in nobody's hands any more.
 bool help_to_end(pid_t parent, int process) {
   std::vector<std::byte> buffer(kRequestSpace);
   for (int i = 0; i < kAnswers; ++i) {
-    if (has_ended(process, kAnswerEvery_ms)) return true;
+    if (wait_readable(process, kAnswerEvery_ms)) return true;
     const Remains remains = what_remains(parent);
     const bool locked_out =
         remains == Remains::page && i * std::chrono::milliseconds(kAnswerEvery_ms) > kPageWait;
@@ -75,7 +66,7 @@ Result<UniqueFd> announce(DescriptorStore& descriptors) {
 
 Result<void> ConnectionWatch::await_end(DescriptorStore& descriptors) {
   const UniqueFd alive = descriptors.take(kAliveName);
-  if (!alive || has_ended(alive.get(), kEndDeadline_ms)) return {};
+  if (!alive || wait_readable(alive.get(), kEndDeadline_ms)) return {};
   return make_error(Errc::deadline, "the process that watched the node before this one does not end");
 }
 
@@ -86,24 +77,28 @@ Result<pid_t> ConnectionWatch::start(fuse::Mount& mount, DescriptorStore* descri
     const auto kept = descriptors->keep(kAbortName, abort_file.get());
     if (kept.has_error()) LOG_WARN("{}", kept.error().message);
   }
-  std::vector<std::string> arguments{"internal-watch", std::to_string(::getpid())};
-  std::vector<int> inherited{abort_file.get()};
+  SpawnOptions options;
+  options.argv = {"internal-watch", std::to_string(::getpid())};
+  options.subcommand = true;
+  options.signals = ChildSignals::blocked;  // it must outlive the node, and takes SIGUSR1 by sigtimedwait
+  options.descriptors[kWatchedConnection] = abort_file.get();
   UniqueFd device;
   UniqueFd alive;
   if (successor.kind == Successor::supervisor) {
-    arguments.push_back(std::to_string(successor.pid));
+    options.argv.push_back(std::to_string(successor.pid));
   } else if (successor.kind == Successor::service_manager) {
     TRY_ASSIGN(device, mount.duplicate_connection());
     TRY_ASSIGN(alive, announce(*descriptors));
-    inherited.insert(inherited.end(), {device.get(), alive.get()});
-    arguments.emplace_back("--answer");
+    options.descriptors[kWatchedDevice] = device.get();
+    options.descriptors[kWatchedDevice + 1] = alive.get();
+    options.argv.emplace_back("--answer");
   }
   if (!life.empty()) {
     const auto file = real_file_system().open(life, {.write = true});
     if (file.has_value()) TRY((*file)->write_at(0, as_bytes(storage::kAlive)));  // another watch was killed
-    arguments.insert(arguments.end(), {"--life", life});
+    options.argv.insert(options.argv.end(), {"--life", life});
   }
-  return spawn_self(std::move(arguments), inherited);
+  return spawn_process(std::move(options));
 }
 
 void ConnectionWatch::keep_up(fuse::Mount& mount, DescriptorStore* descriptors, const Successor& successor,
@@ -131,7 +126,7 @@ Result<void> note_end(const std::string& life) {
 }
 
 Result<void> watch_connection(pid_t parent, const Successor& successor) {
-  const UniqueFd process(static_cast<int>(::syscall(SYS_pidfd_open, parent, 0)));
+  const UniqueFd process = open_pidfd(parent);
   if (!process) return errno == ESRCH ? Result<void>() : errno_error("pidfd_open", errno);
   sigset_t told;
   sigemptyset(&told);
@@ -148,7 +143,7 @@ Result<void> watch_connection(pid_t parent, const Successor& successor) {
   // The supervisor hears of its child's end only when all of it has ended; it looks now.
   if (successor.kind == Successor::supervisor && !is_dead(successor.pid)) ::kill(successor.pid, SIGCHLD);
   for (int attempt = 0; attempt < kAttempts; ++attempt) {
-    if (has_ended(process.get(), kGrace_ms)) return {};
+    if (wait_readable(process.get(), kGrace_ms)) return {};
     const bool left_to_supervisor = successor.kind == Successor::supervisor && !is_dead(successor.pid);
     if (left_to_supervisor || what_remains(parent) == Remains::dump) {
       attempt = 0;

@@ -1,6 +1,5 @@
 #include "server/process/index_process.h"
 
-#include <poll.h>
 #include <sys/socket.h>
 #include <sys/syscall.h>
 #include <unistd.h>
@@ -10,30 +9,21 @@
 #include <csignal>
 
 #include "base/log.h"
-#include "server/process/spawn_self.h"
+#include "base/subprocess.h"
 #include "storage/wal/wal_index_process.h"
 
 namespace sluice::server {
 namespace {
 
-constexpr int kSocket = 3;                             // the first that spawn_self() hands on
+constexpr int kSocket = 3;                             // descriptor number in the child
 constexpr const char* kProcessName = "index-process";  // its pidfd, in the descriptor store
 constexpr int kEndDeadline_ms = 5'000;
 
 /// Before the process gets its first file: one that nobody could wait for must not store anything.
 Result<void> keep_process(DescriptorStore& descriptors, pid_t pid) {
-  const UniqueFd process(static_cast<int>(::syscall(SYS_pidfd_open, pid, 0)));
+  const UniqueFd process = open_pidfd(pid);
   if (!process) return errno_error("pidfd_open", errno);
   return descriptors.keep(kProcessName, process.get());
-}
-
-bool has_ended(int process, int wait_ms) {
-  pollfd ended{process, POLLIN, 0};
-  int n = 0;
-  do {
-    n = ::poll(&ended, 1, wait_ms);
-  } while (n < 0 && errno == EINTR);
-  return n > 0;
 }
 
 }  // namespace
@@ -45,17 +35,22 @@ Result<storage::HelperProcess> start_index_process(DescriptorStore* descriptors)
   storage::HelperProcess process;
   process.socket = UniqueFd(ends[0]);
   const UniqueFd theirs(ends[1]);
-  TRY_ASSIGN(process.pid, spawn_self({"internal-wal-index"}, {theirs.get()}));
+  SpawnOptions options;
+  options.argv = {"internal-wal-index"};
+  options.subcommand = true;
+  options.signals = ChildSignals::blocked;  // signals from the terminal or systemd are meant for the node
+  options.descriptors[kSocket] = theirs.get();
+  TRY_ASSIGN(process.pid, spawn_process(std::move(options)));
   if (descriptors != nullptr) TRY(keep_process(*descriptors, process.pid));
   return process;
 }
 
 Result<void> await_end_of_index_process(DescriptorStore& descriptors) {
   const UniqueFd process = descriptors.take(kProcessName);
-  if (!process || has_ended(process.get(), kEndDeadline_ms)) return {};
+  if (!process || wait_readable(process.get(), kEndDeadline_ms)) return {};
   LOG_WARN("the process that maps the wal-indexes does not end; killing it");
   (void)::syscall(SYS_pidfd_send_signal, process.get(), SIGKILL, nullptr, 0);
-  if (has_ended(process.get(), kEndDeadline_ms)) return {};
+  if (wait_readable(process.get(), kEndDeadline_ms)) return {};
   return make_error(Errc::deadline,
                     "the process that maps the wal-indexes for the node before this one does not end");
 }

@@ -9,11 +9,11 @@
 #include <cerrno>
 #include <charconv>
 #include <cstdlib>
-#include <cstring>
 #include <optional>
 #include <sstream>
 #include <string_view>
 
+#include "base/descriptor_passing.h"
 #include "base/log.h"
 #include "fuse/mount/mount.h"
 
@@ -158,27 +158,10 @@ Result<void> DescriptorLink::tell(const std::string& text) const {
 }
 
 Result<void> DescriptorLink::send(const std::string& text, int fd) const {
-  iovec data{const_cast<char*>(text.data()), text.size()};
-  msghdr message{};
-  message.msg_iov = &data;
-  message.msg_iovlen = 1;
-  alignas(cmsghdr) std::array<char, CMSG_SPACE(sizeof(int))> control{};
-  if (fd >= 0) {
-    message.msg_control = control.data();
-    message.msg_controllen = control.size();
-    cmsghdr* header = CMSG_FIRSTHDR(&message);
-    header->cmsg_level = SOL_SOCKET;
-    header->cmsg_type = SCM_RIGHTS;
-    header->cmsg_len = CMSG_LEN(sizeof(int));
-    std::memcpy(CMSG_DATA(header), &fd, sizeof fd);
-  }
-  ssize_t sent = 0;
-  do {
-    sent = ::sendmsg(socket_.get(), &message, MSG_NOSIGNAL);
-  } while (sent < 0 && errno == EINTR);
-  if (sent != static_cast<ssize_t>(text.size()))
-    return errno_error("tell '" + text.substr(0, text.find('\n')) + "' to who starts this node again", errno);
-  return {};
+  const auto sent = send_with_fd(socket_.get(), fd, as_bytes(text));
+  if (!sent.has_error()) return {};
+  return errno_error("send '" + text.substr(0, text.find('\n')) + "' to the supervisor or systemd",
+                     sent.error().sys_errno);
 }
 
 }  // namespace sluice::server

@@ -4,7 +4,6 @@
 #include <poll.h>
 #include <sys/resource.h>
 #include <sys/socket.h>
-#include <sys/syscall.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
@@ -13,11 +12,12 @@
 #include <cerrno>
 #include <chrono>
 #include <climits>
-#include <cstring>
 #include <optional>
 #include <utility>
 
+#include "base/descriptor_passing.h"
 #include "base/log.h"
+#include "base/subprocess.h"
 #include "fuse/mount/mount.h"
 #include "server/cli/commands.h"
 #include "server/process/app_runner.h"
@@ -41,10 +41,6 @@ constexpr auto kFirstPause = milliseconds(100);
 constexpr auto kLongestPause = milliseconds(5'000);
 constexpr int kMostFailures = 10;
 constexpr auto kForce = milliseconds(100);  // before a lease ends: to stop writers whom nobody has stopped
-
-int pidfd_open(pid_t pid) {
-  return static_cast<int>(::syscall(SYS_pidfd_open, pid, 0));
-}
 
 bool is_stop(int number) {
   return number == SIGTERM || number == SIGINT || number == SIGHUP;
@@ -162,7 +158,7 @@ void Supervisor::start() {
   }
   worker_ = Worker{};
   worker_.pid = *pid;
-  worker_.ended = UniqueFd(pidfd_open(*pid));
+  worker_.ended = open_pidfd(*pid);
   worker_.started = worker_.beat_at = Clock::now();
 }
 
@@ -188,24 +184,10 @@ void Supervisor::poll_once() {
 
 void Supervisor::read_messages() {
   for (;;) {
-    std::array<char, 512> text{};
-    iovec data{text.data(), text.size() - 1};
-    alignas(cmsghdr) std::array<char, CMSG_SPACE(sizeof(int))> control{};
-    msghdr message{};
-    message.msg_iov = &data;
-    message.msg_iovlen = 1;
-    message.msg_control = control.data();
-    message.msg_controllen = control.size();
-    const ssize_t n = ::recvmsg(socket_.get(), &message, MSG_DONTWAIT | MSG_CMSG_CLOEXEC);
-    if (n <= 0) return;
-    UniqueFd fd;
-    if (const cmsghdr* header = CMSG_FIRSTHDR(&message);
-        header != nullptr && header->cmsg_type == SCM_RIGHTS) {
-      int number = -1;
-      std::memcpy(&number, CMSG_DATA(header), sizeof number);
-      fd = UniqueFd(number);
-    }
-    handle(std::string_view(text.data(), static_cast<std::size_t>(n)), std::move(fd));
+    std::array<std::byte, 512> buffer{};
+    ReceivedMessage message = receive_with_fd(socket_.get(), MSG_DONTWAIT, buffer);
+    if (message.size == 0) return;
+    handle(as_text(buffer).substr(0, message.size), std::move(message.fd));
   }
 }
 
@@ -290,7 +272,7 @@ void Supervisor::reap_worker() {
 void Supervisor::worker_ended(int status) {
   const Worker ended = std::exchange(worker_, Worker{});
   death_ = Clock::now();
-  const int code = WIFEXITED(status) ? WEXITSTATUS(status) : 128 + WTERMSIG(status);
+  const int code = shell_exit_code(status);
   if (ended.stopping && WIFEXITED(status)) {
     code_ = code_.value_or(kExitOk) == kExitOk ? code : *code_;
   } else if (!served_) {

@@ -3,10 +3,7 @@
 #include <dirent.h>
 #include <fcntl.h>
 #include <fmt/format.h>
-#include <poll.h>
 #include <sys/mman.h>
-#include <sys/syscall.h>
-#include <sys/wait.h>
 #include <unistd.h>
 
 #include <algorithm>
@@ -18,9 +15,8 @@
 #include <memory>
 
 #include "base/log.h"
+#include "base/subprocess.h"
 #include "server/supervisor/descriptor_link.h"
-
-extern char** environ;
 
 namespace sluice::server {
 namespace {
@@ -83,25 +79,6 @@ std::vector<std::string> own_arguments() {
   return arguments;
 }
 
-std::vector<std::string> worker_environment(const std::string& supervisor) {
-  std::vector<std::string> variables;
-  for (char** variable = environ; *variable != nullptr; ++variable) {
-    const std::string_view text = *variable;
-    const bool ours =
-        text.starts_with("NOTIFY_SOCKET=") || text.starts_with("LISTEN_") || text.starts_with("WATCHDOG_");
-    if (!ours) variables.emplace_back(text);
-  }
-  variables.push_back(std::string(kSupervisorVariable) + "=" + supervisor);
-  return variables;
-}
-
-std::vector<char*> pointers(std::vector<std::string>& words) {
-  std::vector<char*> result;
-  for (std::string& word : words) result.push_back(word.data());
-  result.push_back(nullptr);
-  return result;
-}
-
 }  // namespace
 
 void KeptDescriptors::keep(std::string_view name, UniqueFd fd) {
@@ -147,40 +124,27 @@ Result<pid_t> start_worker(int executable, const KeptDescriptors& kept, int sock
   const UniqueFd list(::memfd_create("sluice-descriptors", MFD_CLOEXEC));
   if (!list) return errno_error("list the descriptors", errno);
   TRY(kept.write_list(list.get()));
-  std::vector<std::string> arguments = own_arguments();
-  std::vector<std::string> variables = worker_environment(fmt::format("{}:{}", socket, list.get()));
-  const std::vector<char*> argv = pointers(arguments);
-  const std::vector<char*> envp = pointers(variables);
-  const pid_t pid = ::fork();
-  if (pid < 0) return errno_error("fork", errno);
-  if (pid > 0) return pid;
-  ::setpgid(0, 0);  // the terminal's signals are for the supervisor
-  sigset_t none;
-  sigemptyset(&none);
-  ::sigprocmask(SIG_SETMASK, &none, nullptr);
-  ::signal(SIGPIPE, SIG_DFL);
-  kept.pass_on();
-  for (const int fd : {socket, list.get()}) ::fcntl(fd, F_SETFD, 0);
-  ::execveat(executable, "", argv.data(), envp.data(), AT_EMPTY_PATH);
-  ::_exit(127);
+  std::vector<std::string> environment = environment_without({"NOTIFY_SOCKET=", "LISTEN_", "WATCHDOG_"});
+  environment.push_back(fmt::format("{}={}:{}", kSupervisorVariable, socket, list.get()));
+  return fork_exec(executable, own_arguments(), std::move(environment), [&] {
+    ::setpgid(0, 0);  // only the supervisor receives signals from the terminal
+    sigset_t none;
+    sigemptyset(&none);
+    ::sigprocmask(SIG_SETMASK, &none, nullptr);
+    ::signal(SIGPIPE, SIG_DFL);
+    kept.pass_on();
+    for (const int fd : {socket, list.get()}) ::fcntl(fd, F_SETFD, 0);
+  });
 }
 
 bool accepts_state(int executable, int state) {
   constexpr int kLimit_ms = 10'000;
-  const pid_t pid = ::fork();
-  if (pid == 0) {
-    ::dup2(state, STDIN_FILENO);
-    const char* const argv[] = {"sluice", "internal-hot-restart-check", nullptr};
-    ::execveat(executable, "", const_cast<char* const*>(argv), environ, AT_EMPTY_PATH);
-    ::_exit(127);
-  }
-  if (pid < 0) return false;
-  const UniqueFd process(static_cast<int>(::syscall(SYS_pidfd_open, pid, 0)));
-  pollfd ended{process.get(), POLLIN, 0};
-  if (::poll(&ended, 1, kLimit_ms) <= 0) ::kill(pid, SIGKILL);
-  int status = 0;
-  ::waitpid(pid, &status, 0);
-  return WIFEXITED(status) && WEXITSTATUS(status) == 0;
+  const auto pid = fork_exec(executable, {"sluice", "internal-hot-restart-check"}, environment_without({}),
+                             [state] { ::dup2(state, STDIN_FILENO); });
+  if (pid.has_error()) return false;
+  if (!wait_readable(open_pidfd(*pid).get(), kLimit_ms)) ::kill(*pid, SIGKILL);
+  const auto code = reap_process(*pid);
+  return code.has_value() && *code == 0;
 }
 
 bool is_dying(pid_t process) {

@@ -2,10 +2,10 @@
 #include <sys/socket.h>
 
 #include <cerrno>
-#include <cstring>
 #include <map>
 #include <vector>
 
+#include "base/descriptor_passing.h"
 #include "storage/wal/wal_index_process.h"
 
 namespace sluice::storage::apply {
@@ -40,27 +40,11 @@ class Server {
 
   // False: the node has ended, or talks nonsense.
   bool receive(IndexRequest& request, std::size_t& pages, UniqueFd& fd) {
-    std::array<iovec, 2> parts{
-        {{&request, sizeof request}, {pages_.data(), pages_.size() * sizeof(std::uint32_t)}}};
-    alignas(cmsghdr) std::array<char, CMSG_SPACE(sizeof(int))> control{};
-    msghdr message{};
-    message.msg_iov = parts.data();
-    message.msg_iovlen = parts.size();
-    message.msg_control = control.data();
-    message.msg_controllen = control.size();
-    ssize_t n = 0;
-    do {
-      n = ::recvmsg(socket_, &message, MSG_CMSG_CLOEXEC);
-    } while (n < 0 && errno == EINTR);
-    if (n < static_cast<ssize_t>(sizeof request) || (message.msg_flags & MSG_TRUNC) != 0) return false;
-    pages = (static_cast<std::size_t>(n) - sizeof request) / sizeof(std::uint32_t);
-    fd.reset();
-    const cmsghdr* head = CMSG_FIRSTHDR(&message);
-    if (head != nullptr && head->cmsg_level == SOL_SOCKET && head->cmsg_type == SCM_RIGHTS) {
-      int received = -1;
-      std::memcpy(&received, CMSG_DATA(head), sizeof received);
-      fd = UniqueFd(received);
-    }
+    ReceivedMessage message = receive_with_fd(socket_, 0, std::as_writable_bytes(std::span(&request, 1)),
+                                              std::as_writable_bytes(std::span(pages_)));
+    if (message.size < sizeof request || message.truncated) return false;
+    pages = (message.size - sizeof request) / sizeof(std::uint32_t);
+    fd = std::move(message.fd);
     return true;
   }
 

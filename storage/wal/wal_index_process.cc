@@ -7,11 +7,12 @@
 
 #include <algorithm>
 #include <cerrno>
-#include <cstring>
 #include <string>
 #include <utility>
 
+#include "base/descriptor_passing.h"
 #include "base/log.h"
+#include "base/subprocess.h"
 
 namespace sluice::storage::apply {
 namespace {
@@ -130,47 +131,23 @@ Result<void> WalIndexProcess::map_now(std::uint32_t file, Registered& registered
 
 Result<void> WalIndexProcess::call_once(const IndexRequest& request, std::span<const std::uint32_t> pages,
                                         int fd) {
-  TRY(send(request, pages, fd));
-  pollfd wait{process_.socket.get(), POLLIN, 0};
-  int ready = 0;
-  do {
-    ready = ::poll(&wait, 1, kReplyDeadline_ms);
-  } while (ready < 0 && errno == EINTR);
+  const auto sent =
+      send_with_fd(process_.socket.get(), fd, std::as_bytes(std::span(&request, 1)), std::as_bytes(pages));
+  if (sent.has_error()) {
+    lost_ = true;
+    return with_context("wal-index process", sent.error());
+  }
+  const bool ready = wait_readable(process_.socket.get(), kReplyDeadline_ms);
   IndexReply reply;
-  const ssize_t n = ready > 0 ? ::recv(process_.socket.get(), &reply, sizeof reply, MSG_DONTWAIT) : 0;
+  const ssize_t n = ready ? ::recv(process_.socket.get(), &reply, sizeof reply, MSG_DONTWAIT) : 0;
   if (n != static_cast<ssize_t>(sizeof reply)) {
     lost_ = true;
-    return make_error(Errc::unavailable, ready == 0 ? "no answer in time" : "it has ended");
+    return make_error(Errc::unavailable,
+                      ready ? "the wal-index process exited" : "the wal-index process timed out");
   }
   if (reply.code == kIndexDone) return {};
   reply.message.back() = '\0';
   return make_error(static_cast<Errc>(reply.code), reply.message.data());
-}
-
-Result<void> WalIndexProcess::send(const IndexRequest& request, std::span<const std::uint32_t> pages,
-                                   int fd) {
-  std::array<iovec, 2> parts{{{const_cast<IndexRequest*>(&request), sizeof request},
-                              {const_cast<std::uint32_t*>(pages.data()), pages.size_bytes()}}};
-  msghdr message{};
-  message.msg_iov = parts.data();
-  message.msg_iovlen = pages.empty() ? 1 : 2;
-  alignas(cmsghdr) std::array<char, CMSG_SPACE(sizeof(int))> control{};
-  if (fd >= 0) {
-    message.msg_control = control.data();
-    message.msg_controllen = control.size();
-    cmsghdr* head = CMSG_FIRSTHDR(&message);
-    head->cmsg_level = SOL_SOCKET;
-    head->cmsg_type = SCM_RIGHTS;
-    head->cmsg_len = CMSG_LEN(sizeof fd);
-    std::memcpy(CMSG_DATA(head), &fd, sizeof fd);
-  }
-  ssize_t n = 0;
-  do {
-    n = ::sendmsg(process_.socket.get(), &message, MSG_NOSIGNAL);
-  } while (n < 0 && errno == EINTR);
-  if (n >= 0) return {};
-  lost_ = true;
-  return errno_error("ask the process that maps the wal-indexes", errno);
 }
 
 Result<void> WalIndexProcess::start() {

@@ -62,8 +62,6 @@ class WalIndexProcess {
   Result<void> call(const IndexRequest& request, std::span<const std::uint32_t> pages) REQUIRES(mutex_);
   Result<void> call_once(const IndexRequest& request, std::span<const std::uint32_t> pages, int fd)
       REQUIRES(mutex_);
-  Result<void> send(const IndexRequest& request, std::span<const std::uint32_t> pages, int fd)
-      REQUIRES(mutex_);
   Result<void> start() REQUIRES(mutex_);
   Result<void> map_now(std::uint32_t file, Registered& registered) REQUIRES(mutex_);
   void stop(bool kill) REQUIRES(mutex_);
