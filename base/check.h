@@ -1,5 +1,5 @@
-// CHECK: for what only a bug can break. On in every build. Bad input, corrupt files and hostile peers are
-// never a CHECK: they get a typed Error.
+// CHECK asserts a condition that only a bug can violate, in every build type. Report bad input, corrupt files
+// and hostile peers with an Error instead.
 #pragma once
 
 namespace sluice {

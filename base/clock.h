@@ -1,4 +1,4 @@
-// Time behind an interface, so that a simulator can own it.
+// The clock interface, which tests replace with simulated time.
 #pragma once
 
 #include <chrono>
@@ -17,8 +17,7 @@ inline MonotonicTime deadline_in(Duration timeout) {
   return monotonic_now() + timeout;
 }
 
-/// Before every now(). Unlike MonotonicTime::min() it can be calculated with: min() minus a second is far in
-/// the future.
+/// Earlier than every now(). Unlike with MonotonicTime::min(), subtracting a duration does not overflow.
 inline constexpr MonotonicTime kLongAgo{};
 
 /// Thread-safe.
@@ -26,8 +25,7 @@ class Clock {
  public:
   virtual ~Clock() = default;
   virtual MonotonicTime now() const = 0;
-  /// Milliseconds since 1970-01-01 UTC. Only for timestamps that people read; never for deciding who is
-  /// right.
+  /// Milliseconds since 1970-01-01 UTC. For timestamps only; never use it to order events between nodes.
   virtual std::int64_t wall_ms() const = 0;
 };
 

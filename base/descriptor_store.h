@@ -1,4 +1,4 @@
-// Descriptors that outlive the process: kept by who starts it again (`sluice mount --hot-restart`).
+// Descriptors that the supervisor or systemd keeps open across a hot restart.
 #pragma once
 
 #include <string>
@@ -12,13 +12,13 @@ namespace sluice {
 class DescriptorStore {
  public:
   virtual ~DescriptorStore() = default;
-  /// Did the process before this one leave a descriptor under `name`, not taken yet?
+  /// True if the previous process stored a descriptor under `name` that has not been taken yet.
   virtual bool has(const std::string& name) const = 0;
-  /// It, once; close-on-exec. It stays kept for the next process.
+  /// Returns that descriptor (close-on-exec) once, else an invalid one. The store keeps its duplicate.
   virtual UniqueFd take(const std::string& name) = 0;
-  /// Keeps a duplicate for the process after this one, in place of what was kept under the name.
+  /// Stores a duplicate for the next process, replacing any descriptor of the same name.
   virtual Result<void> keep(const std::string& name, int fd) = 0;
-  /// Closes the kept duplicate.
+  /// Closes the stored duplicate.
   virtual void drop(const std::string& name) = 0;
 };
 

@@ -11,8 +11,8 @@ namespace sluice {
 enum class Errc {
   invalid_argument,  ///< the caller's input is wrong: flag, config key, database name
   not_found,         ///< no such database, file, TXID
-  exists,            ///< already there
-  busy,              ///< locked by somebody else; trying again later may help
+  exists,            ///< the file or database already exists
+  busy,              ///< a conflicting lock is held; a retry may succeed
   read_only,         ///< this node is not the primary
   corrupt,           ///< bytes on disk or on the wire that fail their checks
   io,                ///< the operating system reported an error (see Error::sys_errno)
@@ -32,8 +32,7 @@ enum class Errc {
 /// Lower-case name of `code`, for logs and JSON.
 std::string_view errc_name(Errc code);
 
-/// What went wrong, where, and (where there is something to do) what to do. `message` is a whole sentence
-/// without the final full stop.
+/// `message` states the cause, the affected object and any remedy. It has no final full stop.
 struct Error {
   Errc code = Errc::internal;
   std::string message;
@@ -43,7 +42,7 @@ struct Error {
   std::string to_string() const;
 };
 
-/// Boost.System calls this when value() is asked of a failed Result: a bug in the caller.
+/// Called by Boost.System for value() on a failed Result, which is a bug. Throws std::logic_error.
 [[noreturn]] void throw_exception_from_error(const Error& error, const boost::source_location& where);
 
 template <class T>
@@ -61,8 +60,8 @@ Error with_context(std::string_view context, Error error);
 
 }  // namespace sluice
 
-// TRY(expr): return the error of a failed Result<…>, else go on.
-// TRY_ASSIGN(auto x, expr): the same, and keep the value.
+// TRY(expr) returns from the enclosing function with the error if the Result `expr` failed.
+// TRY_ASSIGN(auto x, expr) does the same, and otherwise assigns the value.
 #define SLUICE_CONCAT_INNER(a, b) a##b
 #define SLUICE_CONCAT(a, b) SLUICE_CONCAT_INNER(a, b)
 #define TRY_INNER(tmp, expr)                            \

@@ -54,7 +54,7 @@ class JsonMessageFlag final : public spdlog::custom_flag_formatter {
   }
 };
 
-// spdlog makes it when it is first asked for. That must not be by two threads at once.
+// spdlog creates its default logger on first use, which must not happen on two threads at once.
 [[maybe_unused]] const spdlog::logger* const made_before_threads = spdlog::default_logger_raw();
 
 spdlog::level::level_enum spdlog_level(LogLevel level) {

@@ -1,7 +1,7 @@
 // Logging: spdlog behind one function. LOG_INFO("applied {} on {}", txid, name). Formatting is fmt's; give
 // types a fmt::formatter. Thread-safe. Never log page contents or SQL.
 //
-// spdlog stays in log.cc: its header costs every file that logs seconds of compilation.
+// Only log.cc includes spdlog, whose header adds seconds to each compilation.
 #pragma once
 
 #include <fmt/core.h>
@@ -17,8 +17,8 @@ namespace sluice {
 
 enum class LogLevel { debug, info, warning, error };
 
-/// What is below the level that was set is not formatted. Does not throw: a message that cannot be formatted
-/// says so.
+/// Skips messages below the configured level without formatting them. Reports formatting errors on standard
+/// error.
 void log_formatted(LogLevel level, fmt::string_view format, fmt::format_args arguments) noexcept;
 
 template <class... Arguments>
@@ -27,13 +27,13 @@ void log(LogLevel level, fmt::format_string<Arguments...> format, Arguments&&...
 }
 
 struct LogOptions {
-  bool json = false;   ///< one JSON object a line instead of text
-  bool debug = false;  ///< also debug messages
+  bool json = false;   ///< one JSON object per line instead of text
+  bool debug = false;  ///< include debug messages
 };
 
 /// Sets up the process-wide logger on standard error. Call once, before other threads start.
 void init_logging(const LogOptions& options);
-/// Nothing is logged any more (fuzzers).
+/// Disables all logging. For fuzzers.
 void silence_logging();
 
 }  // namespace sluice

@@ -46,8 +46,8 @@ class SCOPED_CAPABILITY MutexLock {
   Mutex& mutex_;
 };
 
-/// Condition variable for Mutex. Every wait of the project has a deadline or a cancel: use
-/// wait_until/wait_for, or wait() in a loop whose condition includes "stopping".
+/// Condition variable for Mutex. Every wait must have a deadline or be cancellable: use wait_until(), or call
+/// wait() in a loop that also checks for shutdown.
 class CondVar {
  public:
   void wait(Mutex& mutex) REQUIRES(mutex) NO_THREAD_SAFETY_ANALYSIS {

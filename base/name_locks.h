@@ -1,4 +1,4 @@
-// A mutex for each of many names.
+// Striped locks, keyed by name.
 #pragma once
 
 #include <array>
@@ -9,7 +9,7 @@
 
 namespace sluice {
 
-/// Names that happen to share a mutex wait for each other: never hold two.
+/// Different names can share a mutex, so holding two at once can deadlock.
 class NameLocks {
  public:
   Mutex& of(std::string_view name) { return mutexes_[std::hash<std::string_view>{}(name) % mutexes_.size()]; }

@@ -21,22 +21,21 @@ class File {
   virtual ~File() = default;
   /// Fills as much of `out` as the file has; the number of bytes read is short only at the end of the file.
   virtual Result<std::size_t> read_at(std::uint64_t offset, ByteSpan out) const = 0;
-  /// Writes all of `data`, or fails (part of it may then be there).
+  /// Writes all of `data`. After a failure, part of it may have been written.
   virtual Result<void> write_at(std::uint64_t offset, ByteView data) = 0;
-  /// fdatasync. After a failure the file's dirty pages are in an unknown state: never retry it into success.
+  /// fdatasync. After a failure the state of the dirty pages is unknown, even if a retry succeeds.
   virtual Result<void> sync_data() = 0;
-  /// Hints, which may do nothing: begin to write these bytes to the disk, without waiting (length 0: to the
-  /// end); they will not be read soon, the page cache need not keep what is on the disk already.
+  /// Optional hints for a byte range (length 0: to the end of the file). The first starts writeback without
+  /// waiting; the second lets the kernel evict clean pages.
   virtual void start_writeback(std::uint64_t /*offset*/, std::uint64_t /*length*/) {}
   virtual void forget_cached(std::uint64_t /*offset*/, std::uint64_t /*length*/) {}
   virtual Result<void> truncate(std::uint64_t size) = 0;
   virtual Result<std::uint64_t> size() const = 0;
   /// Shared mapping of [0, length), read-write if the file is open for writing.
   virtual Result<Mapping> map_shared(std::size_t length) = 0;
-  /// Stores through a mapping changed the file; what is not synced yet must not be forgotten (see
-  /// real_file_system()).
+  /// Marks the file as unsynced after a write through a mapping (see real_file_system()).
   virtual void changed_through_mapping() {}
-  /// The descriptor, for locks and fstat only; from then on it stays open.
+  /// The descriptor, for locks and fstat only. Pins it open for the lifetime of the File.
   virtual int fd() const = 0;
   virtual const std::string& path() const = 0;
 };
@@ -67,20 +66,18 @@ class FileSystem {
   virtual Result<std::vector<DirEntry>> list(const std::string& path) = 0;
   /// fsync of the directory: makes creations, renames and removals in it durable.
   virtual Result<void> sync_directory(const std::string& path) = 0;
-  /// syncfs: makes everything in the file system that `path` is in durable. Errc::unsupported: not known to
-  /// this one; sync file by file.
+  /// syncfs of the file system that contains `path`. On Errc::unsupported, the caller must sync each file.
   virtual Result<void> sync_everything(const std::string& path) {
     return make_error(Errc::unsupported, "sync of the whole file system of " + path);
   }
 };
 
-/// The machine's file system. Lives for the whole process. Its files share a bounded number of descriptors:
-/// one that was not used lately is closed and opened again by its name when it is next used, which fails with
-/// Errc::not_found if the name has gone or leads to another file by then. Never closed: what has changes that
-/// were not synced (a failed write to the disk would be forgotten with the descriptor), what has lost its
-/// name already, what fd() was asked for.
+/// The operating system's file system; never destroyed. Its files share a bounded pool of descriptors. An
+/// idle file is closed and reopened by path on its next use, which fails with Errc::not_found if the file was
+/// removed or replaced meanwhile. The pool never closes a file that has unsynced changes (a writeback error
+/// would be lost), is already unlinked, or was pinned by fd().
 FileSystem& real_file_system();
-/// That number. At the start a quarter of RLIMIT_NOFILE, at most 1024.
+/// Sets the size of that pool. The default is a quarter of RLIMIT_NOFILE, at most 1024.
 void set_open_file_limit(std::size_t limit);
 std::size_t open_file_count();
 

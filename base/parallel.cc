@@ -12,8 +12,8 @@
 namespace sluice {
 namespace {
 
-constexpr std::size_t kThreads = 8;  ///< more gain nothing on the disks that were tried
-constexpr std::size_t kShare = 4;    ///< that are worth a thread
+constexpr std::size_t kThreads = 8;  ///< more threads gave no measurable gain
+constexpr std::size_t kShare = 4;    ///< items needed to justify a thread
 
 }  // namespace
 
@@ -38,7 +38,7 @@ Result<void> for_each_in_parallel(std::size_t count, FunctionRef<Result<void>(st
   try {
     while (threads.size() + 1 < wanted) threads.emplace_back(run);
   } catch (const std::system_error&) {
-    // Fewer do it, too.
+    // Continue with the threads that did start.
   }
   run();
   for (std::thread& thread : threads) thread.join();

@@ -1,4 +1,4 @@
-// Work on many files of which each waits for the disk.
+// Runs disk-bound work on many files in parallel.
 #pragma once
 
 #include <cstddef>
@@ -8,9 +8,9 @@
 
 namespace sluice {
 
-/// Calls work(0) … work(count - 1), in any order, on this thread and some that are made for it, and returns
-/// when all have ended. After an error no further ones begin; the first is returned. `work` must be
-/// thread-safe. Syncs that overlap cost little more than one.
+/// Calls work(0) to work(count - 1) in any order, on this thread and on temporary threads, and waits for
+/// them. After an error no further call starts, and the first error is returned. `work` must be thread-safe.
+/// Concurrent syncs cost little more than one.
 Result<void> for_each_in_parallel(std::size_t count, FunctionRef<Result<void>(std::size_t)> work);
 
 }  // namespace sluice

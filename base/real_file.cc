@@ -23,7 +23,7 @@ constexpr std::size_t kMostOpen = 1024;
 constexpr std::size_t kFewestOpen = 64;
 constexpr auto kAfterFailure = std::chrono::seconds(30);
 
-/// What a file is, whatever its name: a number that is used again comes with another time.
+/// Identifies a file independently of its path. The timestamp distinguishes reused inode numbers.
 struct Identity {
   std::uint64_t device = 0;
   std::uint64_t inode = 0;
@@ -32,7 +32,7 @@ struct Identity {
   bool operator==(const Identity&) const = default;
 };
 
-/// nullopt: there is none, or it has no name left.
+/// Returns nullopt if the file does not exist or is unlinked.
 std::optional<Identity> identity_of(int dir, const char* path, int flags) {
   struct statx st {};
   if (::statx(dir, path, flags, STATX_INO | STATX_NLINK | STATX_BTIME, &st) != 0 || st.stx_nlink == 0)
@@ -60,12 +60,12 @@ class FilePool final : public ResourcePool {
     if (::getrlimit(RLIMIT_NOFILE, &limit) != 0) return kFewestOpen;
     return std::clamp<std::size_t>(limit.rlim_max / 4, kFewestOpen, kMostOpen);
   }
-  Mutex settling_;  ///< before the pool's mutex
+  Mutex settling_;  ///< acquired before the pool's mutex
   std::chrono::steady_clock::time_point failed_at_ GUARDED_BY(settling_){};
 };
 
 FilePool& file_pool() {
-  static auto* const pool = new FilePool;  // files may be closed by destructors that run last
+  static auto* const pool = new FilePool;  // leaked, because static destructors may close files
   return *pool;
 }
 
@@ -116,7 +116,7 @@ class RealFile final : public File, private PooledResource {
     TRY(use.opened);
     const std::uint64_t covered = changes_;
     if (::fdatasync(fd_.get()) != 0) {
-      ++changes_;  // open for good: the kernel has told, and would not tell again
+      ++changes_;  // prevents eviction: the kernel reports the error only once
       sync_failed_ = true;
       return errno_error("fdatasync " + path_, errno);
     }
@@ -166,7 +166,7 @@ class RealFile final : public File, private PooledResource {
   void changed_through_mapping() override { ++changes_; }
 
   int fd() const override {
-    // In use from here on.
+    // Never released, so that the descriptor stays valid.
     if (!pinned_.exchange(true) && self().acquire().has_error()) pinned_ = false;
     return fd_.get();
   }
@@ -184,7 +184,7 @@ class RealFile final : public File, private PooledResource {
     RealFile& file;
     Result<void> opened;
   };
-  /// A change counts when it is done: a sync that begins meanwhile does not cover it.
+  /// Counts a change on completion, because a sync that starts earlier does not cover it.
   struct Counted {
     explicit Counted(RealFile& f) : file(f) {}
     ~Counted() { ++file.changes_; }
@@ -203,7 +203,7 @@ class RealFile final : public File, private PooledResource {
     UniqueFd fd(::open(path_.c_str(), O_CLOEXEC | O_NOFOLLOW | (writable_ ? O_RDWR : O_RDONLY)));
     if (!fd) return errno_error("open " + path_, errno);
     if (identity_of(fd.get(), "", AT_EMPTY_PATH) != identity_)
-      return make_error(Errc::not_found, path_ + " is another file than the one that was open here");
+      return make_error(Errc::not_found, path_ + " was replaced by another file while in use");
     fd_ = std::move(fd);
     return {};
   }
@@ -219,19 +219,18 @@ class RealFile final : public File, private PooledResource {
   UniqueFd fd_;
   const std::string path_;
   const bool writable_;
-  std::optional<Identity> identity_;  ///< while it is closed
+  std::optional<Identity> identity_;  ///< recorded at eviction
   mutable std::atomic<bool> pinned_{false};
   std::atomic<bool> sync_failed_{false};
-  // How often it was changed, and how many of those changes are known to be on disk.
+  // The number of changes made, and the number known to be durable.
   std::atomic<std::uint64_t> changes_{0};
   std::atomic<std::uint64_t> synced_{0};
-  std::uint64_t settling_ =
-      0;  ///< the pool's mutex: changes_ before the sync of everything that is under way
+  std::uint64_t settling_ = 0;  ///< changes_ before the running syncfs; guarded by the pool's mutex
 };
 
-// Hundreds of files wait for somebody to sync them one by one: the whole file system is synced at once.
+// The pool is full of unsynced files. One syncfs is cheaper than hundreds of separate syncs.
 bool FilePool::make_closable() {
-  if (!settling_.try_lock()) return false;  // somebody is at it
+  if (!settling_.try_lock()) return false;  // another thread is syncing
   bool done = false;
   if (std::chrono::steady_clock::now() - failed_at_ > kAfterFailure) {
     std::map<dev_t, std::pair<std::size_t, UniqueFd>> devices;
@@ -257,8 +256,8 @@ bool FilePool::make_closable() {
         });
         done = true;
       } else {
-        // Each file's own sync will tell which one it was.
-        LOG_WARN("syncing the file system of the data directory: errno {}", errno);
+        // The affected file's own sync will report the error.
+        LOG_WARN("cannot sync the file system of the data directory (errno {}); check the disk", errno);
         failed_at_ = std::chrono::steady_clock::now();
       }
     }

@@ -1,5 +1,4 @@
-// Files of the machine's file system, with descriptors from a pool (base/os.h says what that means to their
-// users).
+// The File implementation with pooled descriptors; see real_file_system().
 #pragma once
 
 #include <memory>

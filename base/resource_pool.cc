@@ -77,7 +77,7 @@ void ResourcePool::forget(PooledResource& member) {
   member.counted_ = false;
 }
 
-// Second chance: what was used since the hand came by is passed once.
+// Clock (second-chance) eviction: a member used since the last sweep is skipped once.
 bool ResourcePool::close_one() {
   for (std::size_t left = 2 * open_.size(); left > 0; --left) {
     if (hand_ >= open_.size()) hand_ = 0;
@@ -93,7 +93,7 @@ bool ResourcePool::close_one() {
 }
 
 bool ResourcePool::close(PooledResource& member) {
-  // Only tried: it is held over file I/O, and nothing waits for that here.
+  // Do not block: the member's mutex is held over file I/O.
   if (!member.mutex_.try_lock()) return false;
   member.open_.store(false);
   const bool closed = member.users_.load() == 0 && member.close_resource();

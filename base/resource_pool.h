@@ -1,12 +1,12 @@
-// Bounds how many resources of a kind (file descriptors, mappings) are open at a time: who opens one more
-// than the limit closes one that was not used lately. What was closed opens again when it is used next.
+// Limits the number of open resources of one kind (descriptors, mappings). Exceeding the limit evicts a
+// resource that was not used recently; it reopens on its next use.
 //
-//   user                                   whoever opens one too many (pool mutex, the member's mutex by try)
+//   using thread                           evicting thread (holds the pool's and the member's mutex)
 //   users_++                               open_ = false
-//   open_?  yes: use it                    users_ != 0?  yes: open_ = true, another one
-//           no: wait for the mutex, open   close()
+//   open_?  yes: use it                    users_ != 0?  yes: open_ = true, try another member
+//           no: wait for the mutex, open                 no: close()
 //
-// One of the two sees the other: both sides are sequentially consistent.
+// The accesses are sequentially consistent, so at least one thread sees the other's write.
 #pragma once
 
 #include <atomic>
@@ -34,22 +34,22 @@ class PooledResource {
   /// Opens the resource if it is closed and keeps it open until release(). An error needs no release().
   Result<void> acquire() EXCLUDES(mutex_);
   void release() { users_.fetch_sub(1, std::memory_order_release); }
-  /// It is open already: counts it, and closes others if that is one too many.
+  /// Registers a resource that is already open, evicting others if the limit is exceeded.
   void join_pool() EXCLUDES(mutex_);
   void leave_pool();
 
   virtual Result<void> open_resource() = 0;
-  /// Called while nobody uses it. False: it must stay open; nothing was done.
+  /// Called only while the resource is unused. Returns false, with no effect, if it must stay open.
   virtual bool close_resource() = 0;
 
  private:
   friend class ResourcePool;
   ResourcePool& pool_;
-  Mutex mutex_;  ///< opening; held over file I/O
+  Mutex mutex_;  ///< serializes opening; held over file I/O
   std::atomic<bool> open_{false};
   std::atomic<std::uint32_t> users_{0};
   std::atomic<bool> used_lately_{false};
-  bool counted_ = false;  ///< this and the place: the pool's mutex
+  bool counted_ = false;  ///< guarded by the pool's mutex, as is place_
   std::size_t place_ = 0;
 };
 
@@ -61,14 +61,14 @@ class ResourcePool {
   ResourcePool(const ResourcePool&) = delete;
   ResourcePool& operator=(const ResourcePool&) = delete;
   std::size_t limit() const { return limit_.load(); }
-  /// Takes effect when the next one opens.
+  /// Takes effect when the next resource opens.
   void set_limit(std::size_t limit) { limit_.store(limit); }
   std::size_t open_count() const EXCLUDES(mutex_);
-  /// Resources that were closed to make room, ever.
+  /// Total number of evictions.
   std::uint64_t closed_count() const EXCLUDES(mutex_);
 
  protected:
-  /// There are more than the limit and none of them can be closed. Without locks; true: try again.
+  /// Called without the pool's mutex when the pool is over its limit and cannot evict. Return true to retry.
   virtual bool make_closable() { return false; }
   /// Calls `visit` for every open member, under the pool's mutex.
   template <class Visit>
@@ -87,7 +87,7 @@ class ResourcePool {
 
   std::atomic<std::size_t> limit_;
   mutable Mutex mutex_;
-  std::vector<PooledResource*> open_ GUARDED_BY(mutex_);  ///< a ring; the hand goes round
+  std::vector<PooledResource*> open_ GUARDED_BY(mutex_);  ///< the ring of the clock algorithm
   std::size_t hand_ GUARDED_BY(mutex_) = 0;
   std::uint64_t closed_ GUARDED_BY(mutex_) = 0;
 };

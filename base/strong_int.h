@@ -1,5 +1,4 @@
-// StrongInt<Tag, Rep>: an integer that does not mix with others. Explicit in, explicit out, ordered,
-// hashable.
+// StrongInt<Tag, Rep>: an ordered, hashable integer type without implicit conversions.
 #pragma once
 
 #include <compare>

@@ -86,8 +86,8 @@ void SerialQueue::run_one() {
         return;
       }
     }
-    // Back of the pool's queue, so that one busy database does not starve the others. A pool that is stopping
-    // runs what was accepted: then right here.
+    // Requeue, so that one busy database does not starve the others. If the pool is stopping, run the
+    // accepted tasks on this thread.
     if (pool_.post([self = shared_from_this()] { self->run_one(); })) return;
   }
 }

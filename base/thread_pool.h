@@ -23,10 +23,10 @@ class ThreadPool {
   ThreadPool(const ThreadPool&) = delete;
   ThreadPool& operator=(const ThreadPool&) = delete;
 
-  /// False after stop(): the task was dropped. The queue is bounded by its users (each object keeps at most a
-  /// few tasks in flight), not here.
+  /// After stop(), drops the task and returns false. The queue has no limit, so each caller must bound its
+  /// own tasks in flight.
   bool post(std::function<void()> task) EXCLUDES(mutex_);
-  /// Runs what is queued, then joins the threads. Idempotent. Not from a pool thread.
+  /// Runs the queued tasks, then joins the threads. Idempotent. Must not be called from a pool thread.
   void stop() EXCLUDES(mutex_);
 
  private:
@@ -40,8 +40,8 @@ class ThreadPool {
   std::vector<std::thread> threads_;
 };
 
-/// Runs its tasks one after the other on a pool, whichever thread that is. Thread-safe. Must be held by
-/// shared_ptr: tasks in flight keep it alive.
+/// Runs its tasks one at a time, in order, on any thread of a pool. Thread-safe. Tasks in flight keep the
+/// queue alive.
 class SerialQueue : public std::enable_shared_from_this<SerialQueue> {
  public:
   static std::shared_ptr<SerialQueue> create(ThreadPool& pool);

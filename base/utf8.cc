@@ -5,8 +5,8 @@
 namespace sluice {
 namespace {
 
-// Length of the sequence that `text` begins with; 0: not valid (too long a form, a surrogate, above U+10FFFF,
-// cut off).
+// Length in bytes of the first sequence in `text`, or 0 if it is overlong, a surrogate, above U+10FFFF or
+// truncated.
 std::size_t sequence_length(std::string_view text) {
   const auto first = static_cast<unsigned char>(text[0]);
   if (first < 0x80) return 1;

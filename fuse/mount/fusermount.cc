@@ -62,9 +62,8 @@ Result<UniqueFd> fusermount(const std::string& path, bool allow_other) {
     text << file.rdbuf();
     if (file && !permits_allow_other(text.str())) {
       return make_error(Errc::invalid_argument,
-                        std::string("allow-other is for root only, unless the administrator writes the line "
-                                    "user_allow_other into ") +
-                            kConfiguration + "; leave it out, or run as root");
+                        std::string("allow-other requires root or the line user_allow_other in ") +
+                            kConfiguration + "; add that line, omit allow-other, or run as root");
     }
   }
   std::array<int, 2> ends{};
@@ -79,12 +78,13 @@ Result<UniqueFd> fusermount(const std::string& path, bool allow_other) {
              run_fusermount({kProgram, "-o", options, "--", path}, theirs.get()));
   theirs.reset();
   if (outcome.exit_code != 0) {
-    return make_error(Errc::unsupported, "without CAP_SYS_ADMIN mounting is fusermount3's, which says: " +
-                                             (outcome.message.empty() ? "nothing" : outcome.message));
+    return make_error(Errc::unsupported,
+                      "cannot mount without CAP_SYS_ADMIN because fusermount3 failed: " +
+                          (outcome.message.empty() ? "no error message" : outcome.message));
   }
   std::array<std::byte, 1> ignored{};
   UniqueFd device = receive_with_fd(ours.get(), MSG_DONTWAIT, ignored).fd;  // the sender has already exited
-  if (!device) return make_error(Errc::internal, "fusermount3 mounted " + path + " but gave no /dev/fuse");
+  if (!device) return make_error(Errc::internal, "fusermount3 sent no descriptor after mounting " + path);
   return device;
 }
 

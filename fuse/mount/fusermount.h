@@ -1,5 +1,4 @@
-// Mounting and unmounting without CAP_SYS_ADMIN: through fusermount3, which is set-user-ID root (package
-// fuse3).
+// Mounts and unmounts without CAP_SYS_ADMIN, through the set-user-ID program fusermount3 (package fuse3).
 #pragma once
 
 #include <string>
@@ -9,15 +8,14 @@
 
 namespace sluice::fuse {
 
-/// Has fusermount3 mount at `path`; the returned descriptor is the connection. Errc::unsupported: there is no
-/// fusermount3, or it refuses (its message says why); Errc::invalid_argument: `allow_other`, and
-/// /etc/fuse.conf does not permit it.
+/// Mounts at `path` and returns the /dev/fuse descriptor. Errc::unsupported: fusermount3 is missing or
+/// failed. Errc::invalid_argument: /etc/fuse.conf does not permit `allow_other`.
 Result<UniqueFd> fusermount(const std::string& path, bool allow_other);
 
-/// Errc::busy while files are open (not with `detach`).
+/// Returns Errc::busy while files are open, unless `detach` is set.
 Result<void> fuserunmount(const std::string& path, bool detach);
 
-/// Does the text of a fuse.conf let users mount with allow_other?
+/// True if this fuse.conf text lets unprivileged users mount with allow_other.
 bool permits_allow_other(const std::string& fuse_conf);
 
 }  // namespace sluice::fuse

@@ -32,21 +32,20 @@ void add_internal_commands(CLI::App& app, Command& selected) {
       return opened.has_error() ? kExitFailure : kExitOk;
     };
   });
-  app.add_subcommand("internal-wal-index",
-                     "Store into the wal-indexes of a mount for the node that serves it")
+  app.add_subcommand("internal-wal-index", "Update the wal-indexes of a mount on behalf of its node")
       ->group("")
       ->callback([&selected] { selected = [] { return run_index_process(); }; });
   auto* watch =
-      app.add_subcommand("internal-watch", "Abort the mount of PROCESS if it is killed and does not end")
+      app.add_subcommand("internal-watch", "Abort the mount of PROCESS if it is killed but cannot exit")
           ->group("");
   auto process = std::make_shared<int>(0);
   watch->add_option("PROCESS", *process)->required();
   auto successor = std::make_shared<Successor>();
-  watch->add_option("SUPERVISOR", successor->pid, "takes the connection over");
+  watch->add_option("SUPERVISOR", successor->pid, "process that keeps the FUSE connection open");
   auto answer = std::make_shared<bool>(false);
-  watch->add_flag("--answer", *answer, "a service manager does: help PROCESS to end");
+  watch->add_flag("--answer", *answer, "fail the pending requests of PROCESS before resorting to an abort");
   auto life = std::make_shared<std::string>();
-  watch->add_option("--life", *life, "note the end of PROCESS in this file");
+  watch->add_option("--life", *life, "record the exit of PROCESS in this file");
   watch->callback([process, successor, answer, life, &selected] {
     selected = [process, successor, answer, life]() -> int {
       successor->kind = *answer              ? Successor::service_manager
@@ -59,8 +58,7 @@ void add_internal_commands(CLI::App& app, Command& selected) {
     };
   });
   auto* check = app.add_subcommand("internal-hot-restart-check",
-                                   "Can this program take over from the node whose state is "
-                                   "standard input?")
+                                   "Check the hot restart state on standard input for compatibility")
                     ->group("");
   check->callback([&selected] {
     selected = []() -> int {

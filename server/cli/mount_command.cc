@@ -1,4 +1,4 @@
-// `sluice mount`: configuration, the node, the application beside it, signals.
+// `sluice mount`: loads the configuration, runs the node and the application, and handles signals.
 #include <fcntl.h>
 #include <malloc.h>
 #include <poll.h>
@@ -47,7 +47,7 @@ std::optional<std::string> lookup_environment(const std::string& name) {
   return value != nullptr ? std::optional<std::string>(value) : std::nullopt;
 }
 
-// Defaults, file, flags, rules; every mistake of all of them in one message.
+// Applies defaults, the file and the flags in that order, then validates. Reports all errors at once.
 Result<Config> make_config(const MountArguments& arguments) {
   Config config;
   std::vector<ConfigError> errors;
@@ -66,7 +66,7 @@ Result<Config> make_config(const MountArguments& arguments) {
   }
   if (!arguments.mountpoint.empty()) config.mountpoint = arguments.mountpoint;
   if (!arguments.application.empty()) config.exec = {{arguments.application, false}};
-  // Paths hold whatever the working directory becomes, and are shown as what they are.
+  // Absolute paths survive a change of working directory and are unambiguous in messages.
   for (std::string* path : {&config.mountpoint, &config.data_dir, &config.token_file}) {
     if (!path->empty()) *path = std::filesystem::absolute(*path).lexically_normal().string();
     if (path->size() > 1 && path->ends_with("/")) path->pop_back();
@@ -90,13 +90,13 @@ Result<std::string> read_token(const std::string& path) {
 constexpr int kBeat_ms = 1000;
 constexpr unsigned kMostFailedHotRestarts = 10;
 
-// The node as a worker: a supervisor, or systemd, starts it again with the descriptors that it keeps there.
+// Runs the node as a worker, which the supervisor or systemd restarts with its stored descriptors.
 class WorkerRun {
  public:
   WorkerRun(Signals& signals, Node& node, DescriptorLink& link)
       : signals_(signals), node_(node), link_(link) {}
 
-  // Until the node is to stop; the exit code.
+  // Returns the exit code when the node must stop.
   int run() {
     tell("READY=1");
     const Successor successor{link_.is_service_manager() ? Successor::service_manager : Successor::supervisor,
@@ -114,7 +114,7 @@ class WorkerRun {
       }
       std::uint64_t count = 0;
       if (::read(node_.ended_fd(), &count, sizeof count) == static_cast<ssize_t>(sizeof count)) {
-        LOG_ERROR("the mount was taken away from outside; stopping");
+        LOG_ERROR("the file system was unmounted or aborted externally; stopping");
         return kExitFailure;
       }
       if (*received && is_stop((*received)->number)) return kExitOk;
@@ -147,7 +147,7 @@ class WorkerRun {
     if (std::exchange(beats_, beats) != beats) tell("WATCHDOG=1");
   }
 
-  // systemd starts whatever has the program's path, and does not ask it first: we do.
+  // systemd starts the installed program without a compatibility check, so check before exiting.
   void upgrade() {
     if (!link_.is_service_manager()) {
       tell("UPGRADE=1");
@@ -161,7 +161,7 @@ class WorkerRun {
       LOG_ERROR("no upgrade: {} cannot take over from this node", path);
       return;
     }
-    LOG_INFO("ending, for systemd to start {}", path);
+    LOG_INFO("exiting so that systemd starts {}", path);
     ::kill(::getpid(), SIGKILL);
   }
 
@@ -171,8 +171,8 @@ class WorkerRun {
     if (alone_ || ::poll(&supervisor, 1, 0) <= 0 || (supervisor.revents & (POLLHUP | POLLERR)) == 0) return;
     alone_ = true;
     LOG_ERROR(
-        "the supervisor has died: this process serves on, but its own end will be the mount's; restart the "
-        "node when you can");
+        "the supervisor has died: the mount still works, but without hot restart; restart the node when you "
+        "can");
   }
 
   Signals& signals_;
@@ -188,7 +188,7 @@ class MountRun {
   MountRun(const Config& config, Signals& signals, Node& node)
       : config_(config), signals_(signals), node_(node) {}
 
-  // Until the node is to stop; the exit code.
+  // Returns the exit code when the node must stop.
   int run() {
     if (!config_.exec.empty() && !config_.skip_sync && !wait_ready()) return stop_code_;
     const bool candidate = config_.is_candidate();
@@ -198,7 +198,7 @@ class MountRun {
     if (commands.empty()) return wait_for_stop();
     for (std::size_t i = 0; i < commands.size(); ++i) {
       const int code = run_application(*commands[i]);
-      // All but the last prepare: they must succeed.
+      // Every command but the last is a setup step and must succeed.
       if (code != 0 || i + 1 == commands.size() || interrupted_) return code;
     }
     return kExitOk;
@@ -269,7 +269,7 @@ class MountRun {
 
   static bool is_stop(int number) { return number == SIGTERM || number == SIGINT || number == SIGHUP; }
 
-  // It may be the watch that has ended.
+  // Restarts the connection watcher if that is the child that exited.
   void look_at_child(const std::optional<Signals::Received>& received) {
     if (received && received->number == SIGCHLD) node_.watch_connection({});
   }
@@ -277,7 +277,7 @@ class MountRun {
   bool node_ended() {
     std::uint64_t count = 0;
     if (::read(node_.ended_fd(), &count, sizeof count) != static_cast<ssize_t>(sizeof count)) return false;
-    LOG_ERROR("the mount {} was taken away from outside; stopping", config_.mountpoint);
+    LOG_ERROR("{} was unmounted or aborted externally; stopping", config_.mountpoint);
     stop_code_ = kExitFailure;
     return true;
   }
@@ -294,13 +294,12 @@ int exit_code(const Error& error) {
   return error.code == Errc::invalid_argument ? kExitUsage : kExitFailure;
 }
 
-// A node has some thirty threads and buffers that one allocates and another frees: with glibc's default of
-// eight arenas a CPU each arena keeps its peak.
+// A node has about thirty threads, which free each other's buffers. With glibc's default of eight arenas per
+// CPU, every arena would stay at its peak size.
 void bound_heap() {
   ::mallopt(M_ARENA_MAX, 2);
   ::mallopt(M_MMAP_THRESHOLD, 1 << 20);  // large buffers go back to the system when they are freed
-  ::mallopt(M_TRIM_THRESHOLD,
-            8 << 20);  // the others come again: each page given back costs a fault, on some hosts two
+  ::mallopt(M_TRIM_THRESHOLD, 8 << 20);  // keep small ones: reusing a trimmed page costs page faults
 }
 
 // Open databases take a handful of descriptors each, and the usual soft limit is for programs that use
@@ -312,7 +311,7 @@ void raise_file_limit() {
   ::setrlimit(RLIMIT_NOFILE, &limit);
 }
 
-// The exit code: `code`, if nothing fails.
+// Returns `code`, or kExitFailure if `code` is kExitOk and stopping fails.
 int stop_node(Node& node, int code) {
   const auto stopped = node.stop();
   if (stopped.has_error()) {
@@ -323,9 +322,8 @@ int stop_node(Node& node, int code) {
   return code;
 }
 
-// Applications wait for requests that nobody answers, and other work of theirs competes for the CPU with the
-// thread that is to end this. Threads and processes that it starts are ordinary ones. Without the right to it
-// everything is as before.
+// Raises this thread's priority during a hot restart, while applications are blocked on the mount. New
+// threads and processes do not inherit the priority. Has no effect without the privilege.
 class Hurry {
  public:
   explicit Hurry(bool wanted) {
@@ -358,8 +356,8 @@ int run_worker(const Config& config, std::string token, Signals& signals, Descri
     LOG_ERROR("cannot start: {}", node.error().message);
     return exit_code(node.error());
   }
-  // What nobody has asked for belongs to databases that went while the process before died. The abort switch
-  // stays for who needs it.
+  // Unclaimed descriptors belong to databases that were removed as the previous worker died. The abort file
+  // must stay in the store.
   const UniqueFd abort_file = link.take(kAbortName);
   link.drop_left();
   const int code = WorkerRun(signals, **node, link).run();
@@ -368,17 +366,18 @@ int run_worker(const Config& config, std::string token, Signals& signals, Descri
   return stop_node(**node, code);
 }
 
-// What the process before left in systemd's store is of use only if this one can take over. If not, the mount
-// ends here, and the node starts as without it: systemd would try for ever, and applications would wait.
+// If this process cannot resume from the descriptors in systemd's store, aborts the old connection so that
+// the node starts cold. Otherwise systemd would retry forever while applications wait.
 void judge_store(DescriptorLink& link) {
   if (fuse::Mount::takes_over(&link)) {
     const int state = link.peek(fuse::kHotRestartStateName);
     auto possible = fuse::Mount::check_hot_restart(state);
     if (possible && fuse::Mount::failed_hot_restarts(state) >= kMostFailedHotRestarts)
       possible = make_error(Errc::unavailable,
-                            fmt::format("{} processes in a row have failed to", kMostFailedHotRestarts));
+                            fmt::format("{} processes in a row failed to start", kMostFailedHotRestarts));
     if (possible) return;
-    LOG_ERROR("the mount cannot be taken over, its users get errors now: {}", possible.error().message);
+    LOG_ERROR("the mount cannot be taken over; clients must reopen their databases: {}",
+              possible.error().message);
     if (::write(link.peek(kAbortName), "1", 1) != 1)
       LOG_WARN("the FUSE connection could not be aborted (errno {})", errno);
   }
@@ -447,9 +446,9 @@ void add_mount_command(CLI::App& app, std::vector<std::string> application, Comm
                     "directory to mount on; must exist and be empty (key fuse.dir)");
   mount
       ->add_option("--config", arguments->config_file,
-                   "YAML file with the same settings (a litefs.yml will do)")
+                   "YAML configuration file (litefs.yml is also accepted)")
       ->type_name("FILE");
-  mount->add_flag("--no-expand-env", arguments->no_expand, "take $NAME in the file as it stands");
+  mount->add_flag("--no-expand-env", arguments->no_expand, "do not expand $NAME in the configuration file");
   for (const ConfigKey& key : config_keys()) {
     if (key.flag.empty()) continue;
     const std::string flag(key.flag);
@@ -462,8 +461,8 @@ void add_mount_command(CLI::App& app, std::vector<std::string> application, Comm
     }
   }
   mount->footer(
-      "Behind '--' stands the application to run once the node is ready: sluice mount … -- APP ARG…\n"
-      "Signals are passed on to it, its exit status becomes sluice's.");
+      "To run an application once the node is ready: sluice mount ... -- APP ARG...\n"
+      "Sluice forwards signals to the application and exits with its status.");
   mount->callback([arguments, &selected] { selected = [arguments] { return run_mount(*arguments); }; });
 }
 

@@ -76,7 +76,7 @@ void ServiceManager::tell(const std::string& state) const {
   const ssize_t sent = ::sendto(fd.get(), state.data(), state.size(), MSG_NOSIGNAL,
                                 reinterpret_cast<const sockaddr*>(&address), length);
   if (sent != static_cast<ssize_t>(state.size()))
-    LOG_WARN("cannot tell the service manager '{}': {}", state, errno_error(socket_, errno).message);
+    LOG_WARN("cannot send '{}' to the service manager: {}", state, errno_error(socket_, errno).message);
 }
 
 bool Child::signal(int number) const {
@@ -86,7 +86,7 @@ bool Child::signal(int number) const {
 std::optional<int> Child::try_wait() {
   if (code_ || pid_ <= 0) return code_;
   int status = 0;
-  // Only this child: others (internal-restore) are waited for by who started them.
+  // Reap only this child. Other children, such as internal-restore, have their own waiters.
   const pid_t got = ::waitpid(pid_, &status, WNOHANG);
   if (got == pid_)
     code_ = shell_exit_code(status);

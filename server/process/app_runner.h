@@ -1,5 +1,5 @@
-// The application beside the node (`sluice mount … -- APP ARG…`): started when the node is ready, told our
-// signals, waited for. Its exit status becomes ours.
+// Runs the application of `sluice mount ... -- APP ARG...`. Sluice starts it when the node is ready, forwards
+// signals to it, and exits with its status. The classes here are not thread-safe.
 #pragma once
 
 #include <sys/types.h>
@@ -14,21 +14,20 @@
 
 namespace sluice::server {
 
-/// Blocks the signals that a node handles in this and every later thread, and delivers them through a
-/// descriptor. SIGTERM, SIGINT, SIGHUP, SIGUSR1, SIGUSR2, SIGCHLD; SIGPIPE is ignored. Create before other
-/// threads.
+/// Blocks SIGTERM, SIGINT, SIGHUP, SIGUSR1, SIGUSR2 and SIGCHLD and delivers them through a signalfd. Ignores
+/// SIGPIPE. Create it before any other thread, so that all threads inherit the mask.
 class Signals {
  public:
   static Result<Signals> create();
   struct Received {
     int number = 0;
-    /// Sent by the terminal: children in the same process group have got it themselves.
+    /// Sent by the terminal, so children in the same process group have also received it.
     bool from_terminal = false;
   };
-  /// Waits at most `timeout_ms` (-1: for ever) for a signal or until `also_fd` (if >= 0) becomes readable.
-  /// Nothing: timeout or also_fd.
+  /// Waits for a signal. Returns nullopt after `timeout_ms` (-1: no limit), or when `also_fd` (if >= 0)
+  /// becomes readable.
   Result<std::optional<Received>> wait(int timeout_ms, int also_fd = -1);
-  /// Readable when there is one.
+  /// Readable while a signal is pending.
   int fd() const { return fd_.get(); }
 
  private:
@@ -38,20 +37,20 @@ class Signals {
 
 class Child {
  public:
-  /// Runs argv[0] (looked up in PATH) with the signals unblocked and SIGPIPE's default. Errc::not_found: no
-  /// such program; Errc::io: cannot be executed.
+  /// Runs argv[0] (looked up in PATH) with ChildSignals::reset. Errc::not_found: no such program; Errc::io:
+  /// the program cannot be executed.
   static Result<Child> start(const std::vector<std::string>& argv);
   Child(Child&& other) noexcept;
   Child& operator=(Child&& other) noexcept;
-  /// A child that still runs is left alone: the owner has waited or decided otherwise.
+  /// Does not kill or reap the child.
   ~Child() = default;
 
   pid_t pid() const { return pid_; }
-  /// False when it has ended.
+  /// Returns false if the child has already been reaped.
   bool signal(int number) const;
-  /// Exit code if it has ended: its own, or 128 + the signal that killed it. Does not block.
+  /// The shell_exit_code() of the child, or nullopt if it is still running.
   std::optional<int> try_wait();
-  /// Waits for the end, passing signals on.
+  /// Waits for the child to exit, forwarding signals to it.
   Result<int> wait(Signals& signals);
 
  private:
@@ -60,19 +59,19 @@ class Child {
   std::optional<int> code_;
 };
 
-/// systemd's sd_notify protocol, for Type=notify. Takes NOTIFY_SOCKET out of the environment, so that the
-/// application does not speak for the node: create before other threads.
+/// sd_notify(3) for Type=notify services. Removes NOTIFY_SOCKET from the environment so that the application
+/// cannot report on behalf of the node. Create it before any other thread.
 class ServiceManager {
  public:
   ServiceManager();
-  /// "READY=1", "STOPPING=1". Does nothing without a service manager.
+  /// Sends "READY=1" or "STOPPING=1". Does nothing without a service manager.
   void tell(const std::string& state) const;
 
  private:
   std::string socket_;
 };
 
-/// Exit codes for an application that could not be started, as a shell has them.
+/// The shell's exit codes for an application that could not be started.
 inline constexpr int kExitNotExecutable = 126;
 inline constexpr int kExitNotFound = 127;
 

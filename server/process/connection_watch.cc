@@ -20,16 +20,16 @@
 namespace sluice::server {
 namespace {
 
-// A daemon that is on its way out needs no help; a large one takes a moment to give its memory back.
+// Time for the node to exit unaided. A large process needs a moment to release its memory.
 constexpr int kGrace_ms = 250;
 constexpr int kAttempts = 100;
-// With a next daemon to come nobody waits longer than need be: an answer too many harms nobody.
+// Short, because clients wait until the next worker starts and a redundant pass is harmless.
 constexpr int kAnswerEvery_ms = 10;
 constexpr int kAnswers = 1000;
-constexpr const char* kAliveName = "watch";  // a pipe whose other end only the watch has
+constexpr const char* kAliveName = "watch";  // a pipe whose write end only the watcher holds
 constexpr int kEndDeadline_ms = 10'000;
 
-// The main thread has ended: it stays as a zombie for as long as other threads of the process live.
+// True if the main thread has exited. It remains a zombie while other threads of the process live.
 bool is_dead(pid_t process) {
   std::ifstream in("/proc/" + std::to_string(process) + "/stat");
   std::string line;
@@ -38,7 +38,7 @@ bool is_dead(pid_t process) {
   return name_end != std::string::npos && name_end + 2 < line.size() && line[name_end + 2] == 'Z';
 }
 
-// True: the process has ended. Its own requests were in nobody's hands any more.
+// Fails the dying node's requests to its own mount. Returns true once the node has exited.
 bool help_to_end(pid_t parent, int process) {
   std::vector<std::byte> buffer(kRequestSpace);
   for (int i = 0; i < kAnswers; ++i) {
@@ -47,12 +47,12 @@ bool help_to_end(pid_t parent, int process) {
     const bool locked_out =
         remains == Remains::page && i * std::chrono::milliseconds(kAnswerEvery_ms) > kPageWait;
     if (remains == Remains::mount || locked_out) answer_waiting(kWatchedDevice, parent, buffer, locked_out);
-    if (remains == Remains::dump) i = 0;  // it ends by itself, however long its core takes
+    if (remains == Remains::dump) i = 0;  // writing a core dump has no deadline
   }
   return false;
 }
 
-// Before there is a watch: at no moment can there be one that the next process does not know of.
+// Called before the watcher starts, so that no watcher can exist unknown to the next worker.
 Result<UniqueFd> announce(DescriptorStore& descriptors) {
   std::array<int, 2> ends{};
   if (::pipe2(ends.data(), O_CLOEXEC) != 0) return errno_error("pipe", errno);
@@ -67,7 +67,7 @@ Result<UniqueFd> announce(DescriptorStore& descriptors) {
 Result<void> ConnectionWatch::await_end(DescriptorStore& descriptors) {
   const UniqueFd alive = descriptors.take(kAliveName);
   if (!alive || wait_readable(alive.get(), kEndDeadline_ms)) return {};
-  return make_error(Errc::deadline, "the process that watched the node before this one does not end");
+  return make_error(Errc::deadline, "the previous worker's `sluice internal-watch` has not exited; kill it");
 }
 
 Result<pid_t> ConnectionWatch::start(fuse::Mount& mount, DescriptorStore* descriptors,
@@ -95,7 +95,7 @@ Result<pid_t> ConnectionWatch::start(fuse::Mount& mount, DescriptorStore* descri
   }
   if (!life.empty()) {
     const auto file = real_file_system().open(life, {.write = true});
-    if (file.has_value()) TRY((*file)->write_at(0, as_bytes(storage::kAlive)));  // another watch was killed
+    if (file.has_value()) TRY((*file)->write_at(0, as_bytes(storage::kAlive)));  // clear an earlier mark
     options.argv.insert(options.argv.end(), {"--life", life});
   }
   return spawn_process(std::move(options));
@@ -108,14 +108,15 @@ void ConnectionWatch::keep_up(fuse::Mount& mount, DescriptorStore* descriptors, 
     int status = 0;
     if (::waitpid(process_, &status, WNOHANG) != process_) return;
     if (!WIFSIGNALED(status)) {
-      process_ = -1;  // it cannot watch, and has said why
+      process_ = -1;  // the watcher failed and has printed the reason
       return;
     }
-    LOG_WARN("the process that watches the connection was killed; starting another");
+    LOG_WARN("the connection watcher was killed; starting another");
   }
   const auto started = start(mount, descriptors, successor, life);
   if (started.has_error())
-    LOG_WARN("nothing watches the connection should this node be killed: {}", started.error().to_string());
+    LOG_WARN("cannot start the connection watcher, so killing this node may hang its mount: {}",
+             started.error().to_string());
   process_ = started.has_error() ? -1 : *started;
 }
 
@@ -131,16 +132,16 @@ Result<void> watch_connection(pid_t parent, const Successor& successor) {
   sigset_t told;
   sigemptyset(&told);
   sigaddset(&told, SIGUSR1);
-  // Comes when the daemon's main thread ends, which is before the process has ended as a whole.
+  // The signal arrives when the node's main thread exits, before the whole process has exited.
   if (::prctl(PR_SET_PDEATHSIG, SIGUSR1) != 0) return errno_error("prctl(PR_SET_PDEATHSIG)", errno);
-  // It never comes if the main thread itself is the one that waits for the mount, as it may at the start:
-  // hence the look.
+  // No signal arrives if the main thread itself is blocked on the mount, as it can be during startup, so poll
+  // as well.
   constexpr timespec kLook{0, 250'000'000};
   while (::getppid() == parent && !is_dying(parent) && ::sigtimedwait(&told, nullptr, &kLook) < 0) {
     if (errno != EINTR && errno != EAGAIN) return errno_error("sigtimedwait", errno);
   }
   if (successor.kind == Successor::service_manager && help_to_end(parent, process.get())) return {};
-  // The supervisor hears of its child's end only when all of it has ended; it looks now.
+  // The kernel notifies the supervisor only after all threads have exited. Wake it now.
   if (successor.kind == Successor::supervisor && !is_dead(successor.pid)) ::kill(successor.pid, SIGCHLD);
   for (int attempt = 0; attempt < kAttempts; ++attempt) {
     if (wait_readable(process.get(), kGrace_ms)) return {};
@@ -149,14 +150,12 @@ Result<void> watch_connection(pid_t parent, const Successor& successor) {
       attempt = 0;
       continue;
     }
-    LOG_WARN(
-        "sluice (process {}) was killed and cannot end while it waits for its own mount: aborting the "
-        "connection",
-        parent);
+    LOG_WARN("sluice (process {}) was killed but is blocked on its own mount: aborting the connection",
+             parent);
     if (::write(kWatchedConnection, "1", 1) < 0 && errno != ENOENT)
       return errno_error("abort the connection", errno);
   }
-  return make_error(Errc::deadline, "process " + std::to_string(parent) + " does not end");
+  return make_error(Errc::deadline, "process " + std::to_string(parent) + " did not exit after the abort");
 }
 
 }  // namespace sluice::server

@@ -1,11 +1,9 @@
-// A process beside the daemon that sees to it that the daemon ends should it be killed.
+// The connection watcher: a child process that ensures that a killed node exits.
 //
-// A daemon that is killed while one of its threads waits for its own mount (a file opened through it, a page
-// of it being invalidated) never ends: the thread waits for an answer that no worker gives any more, and as
-// long as it lives so does its /dev/fuse, whose closing is what would end the wait (the kernel's
-// Documentation/filesystems/fuse.rst, "Scenario 1"). Applications would wait with it. So the watch cuts the
-// connection; or, where somebody keeps that for the next daemon, it answers these threads, which only the
-// dead one would hear.
+// A node that is killed while one of its threads is blocked on its own mount (using a file, or invalidating a
+// page) never exits, and applications hang with it. No FUSE worker is left to reply, and the blocked thread
+// keeps /dev/fuse open (Linux Documentation/filesystems/fuse.rst, "Scenario 1"). The watcher aborts the
+// connection or, if a hot restart needs the connection, fails only the requests that block the exit.
 #pragma once
 
 #include <sys/types.h>
@@ -18,30 +16,29 @@
 
 namespace sluice::server {
 
-/// Who takes the connection over should the daemon die.
+/// The process that keeps the FUSE connection open if the node dies.
 struct Successor {
   enum Kind {
     none,
-    supervisor,  ///< the process `pid`, which helps a daemon to end, too: while it lives the watch leaves
-                 ///< that to it
-    service_manager,  ///< starts the next daemon when this one has ended, and knows nothing else
+    supervisor,       ///< process `pid`; while it lives, it unblocks a dying node itself
+    service_manager,  ///< only starts the next worker after this one has exited
   };
   Kind kind = none;
   pid_t pid = 0;
 };
 
-/// This process's watch. For its main thread: the end of that is what the watch is told of.
+/// Manages this process's watcher. Main thread only: PR_SET_PDEATHSIG tracks the spawning thread.
 class ConnectionWatch {
  public:
-  /// Starts `sluice internal-watch` if there is none, also when somebody has killed it. It ends by itself,
-  /// soon after this process has. `descriptors`: where a successor finds the switch that aborts the
-  /// connection (kAbortName); may be nullptr. `life`: storage::kLifeFile, in which the watch notes the end of
-  /// this process, if it is there then: it is while the node is the primary.
+  /// Starts `sluice internal-watch`, or restarts it if it was killed. The watcher exits soon after this
+  /// process. `descriptors` (may be null) receives the connection's abort file as kAbortName. `life` is the
+  /// path of storage::kLifeFile, which exists only on a primary; the watcher records this process's exit
+  /// there.
   void keep_up(fuse::Mount& mount, DescriptorStore* descriptors, const Successor& successor,
                const std::string& life);
 
-  /// For a process that a service manager has started: waits until the watch of the one before has ended. It
-  /// reads requests of the connection, and those that it leaves come again only to who asks for them later.
+  /// Under a service manager, waits for the previous worker's watcher to exit, or returns Errc::deadline.
+  /// That watcher reads requests, and only a later FUSE_NOTIFY_RESEND redelivers those it leaves unanswered.
   static Result<void> await_end(DescriptorStore& descriptors);
 
  private:
@@ -50,13 +47,12 @@ class ConnectionWatch {
   pid_t process_ = 0;  ///< -1: cannot be started
 };
 
-/// What `sluice internal-watch` does. `parent`: process id of the daemon. Descriptors:
-/// fuse::Mount::open_abort_file as kWatchedConnection, for a service manager the connection as
-/// kWatchedDevice.
+/// Implements `sluice internal-watch` for the node `parent`. Expects fuse::Mount::open_abort_file as
+/// descriptor kWatchedConnection and, under a service manager, /dev/fuse as kWatchedDevice.
 inline constexpr int kWatchedConnection = 3;
 inline constexpr int kWatchedDevice = 4;
 Result<void> watch_connection(pid_t parent, const Successor& successor = {});
-/// Nothing if the file is gone: so is the node.
+/// Records the node's exit in storage::kLifeFile. Does nothing if the file does not exist.
 Result<void> note_end(const std::string& life);
 
 }  // namespace sluice::server

@@ -19,7 +19,7 @@ constexpr int kSocket = 3;                             // descriptor number in t
 constexpr const char* kProcessName = "index-process";  // its pidfd, in the descriptor store
 constexpr int kEndDeadline_ms = 5'000;
 
-/// Before the process gets its first file: one that nobody could wait for must not store anything.
+/// Must precede the first request: the process may write only if the next worker can wait for its exit.
 Result<void> keep_process(DescriptorStore& descriptors, pid_t pid) {
   const UniqueFd process = open_pidfd(pid);
   if (!process) return errno_error("pidfd_open", errno);
@@ -48,11 +48,10 @@ Result<storage::HelperProcess> start_index_process(DescriptorStore* descriptors)
 Result<void> await_end_of_index_process(DescriptorStore& descriptors) {
   const UniqueFd process = descriptors.take(kProcessName);
   if (!process || wait_readable(process.get(), kEndDeadline_ms)) return {};
-  LOG_WARN("the process that maps the wal-indexes does not end; killing it");
+  LOG_WARN("the previous worker's wal-index process has not exited; killing it");
   (void)::syscall(SYS_pidfd_send_signal, process.get(), SIGKILL, nullptr, 0);
   if (wait_readable(process.get(), kEndDeadline_ms)) return {};
-  return make_error(Errc::deadline,
-                    "the process that maps the wal-indexes for the node before this one does not end");
+  return make_error(Errc::deadline, "the previous worker's wal-index process did not exit after SIGKILL");
 }
 
 int run_index_process() {

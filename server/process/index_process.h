@@ -6,15 +6,15 @@
 
 namespace sluice::server {
 
-/// Starts `sluice internal-wal-index`. It ends when the other end of its socket, which only this process has,
-/// is closed. `descriptors`: where the process after this one finds it; nullptr: there will be none.
+/// Starts `sluice internal-wal-index`, which exits when the returned socket is closed. Stores its pidfd in
+/// `descriptors` for the next worker; pass null if hot restart is off.
 Result<storage::HelperProcess> start_index_process(DescriptorStore* descriptors);
 
-/// After a hot restart: waits for the end of the one that the process before us had, which may be making its
-/// last stores. The mount must be served, it may be waiting for that.
+/// After a hot restart, waits for the previous worker's wal-index process, which may still be writing, and
+/// kills it after 5 s. The mount must already be served, because that process may be blocked on it.
 Result<void> await_end_of_index_process(DescriptorStore& descriptors);
 
-/// What `sluice internal-wal-index` does.
+/// Implements `sluice internal-wal-index`. Returns the exit code.
 int run_index_process();
 
 }  // namespace sluice::server

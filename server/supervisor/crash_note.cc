@@ -8,11 +8,11 @@
 namespace sluice::server {
 namespace {
 
-fuse::MountPulse* crash_pulse = nullptr;  // as long as the process lives
+fuse::MountPulse* crash_pulse = nullptr;  // never freed
 
 void crashed(int number) {
-  crash_pulse->suspect();  // one store
-  std::raise(number);      // with its default, which SA_RESETHAND has restored, as soon as this returns
+  crash_pulse->suspect();  // a single store, so async-signal-safe
+  std::raise(number);      // delivered on return; SA_RESETHAND has restored the default action
 }
 
 }  // namespace

@@ -1,10 +1,10 @@
-// systemd does not tell the process that it starts how the one before ended. One that crashes says so itself:
-// the requests that it was serving may be why (restart::InFlight::kMaxDeaths).
+// systemd does not tell a worker how its predecessor exited, so a crashing worker records the crash itself. A
+// request in flight may be the cause (restart::InFlight::kMaxDeaths).
 #pragma once
 
 namespace sluice::server {
 
-/// From now on a crash of this process is noted in the hot restart state. Once, on the main thread.
+/// Installs signal handlers that record a crash in the hot restart state. Call once, on the main thread.
 void note_crashes(int hot_restart_state);
 
 }  // namespace sluice::server

@@ -63,11 +63,10 @@ Result<std::unique_ptr<DescriptorLink>> DescriptorLink::to_service_manager() {
   address.sun_family = AF_UNIX;
   if (!path || path->size() < 2 || path->size() >= sizeof address.sun_path)
     return make_error(Errc::invalid_argument,
-                      "hot-restart: systemd is for a node that systemd starts, as a service with Type=notify "
-                      "and FileDescriptorStoreMax= "
-                      "(deploy/systemd)");
+                      "hot-restart: systemd requires a systemd service with Type=notify and "
+                      "FileDescriptorStoreMax= (see deploy/systemd)");
   path->copy(address.sun_path, path->size());
-  if (address.sun_path[0] == '@') address.sun_path[0] = '\0';  // of the abstract name space
+  if (address.sun_path[0] == '@') address.sun_path[0] = '\0';  // abstract socket address
   std::unique_ptr<DescriptorLink> link(new DescriptorLink);
   link->service_manager_ = true;
   link->socket_ = UniqueFd(::socket(AF_UNIX, SOCK_DGRAM | SOCK_CLOEXEC, 0));
@@ -79,8 +78,7 @@ Result<std::unique_ptr<DescriptorLink>> DescriptorLink::to_service_manager() {
   return link;
 }
 
-// sd_listen_fds_with_names(3). Anything may stand in the store; what is not ours by its name is never asked
-// for.
+// See sd_listen_fds_with_names(3). Descriptors with unknown names are never used.
 void DescriptorLink::take_passed() {
   constexpr int kFirst = 3;
   const auto pid = take_variable("LISTEN_PID");
@@ -96,8 +94,7 @@ void DescriptorLink::take_passed() {
 }
 
 void DescriptorLink::drop_left() {
-  MutexLock lock(
-      mutex_);  // until they are dropped: nobody may keep another one under the same name in between
+  MutexLock lock(mutex_);  // held throughout, so that keep() cannot reuse a name that is about to be dropped
   for (const auto& [name, fd] : left_) drop(name);
   left_.clear();
 }
@@ -142,8 +139,8 @@ Result<void> DescriptorLink::keep(const std::string& name, int fd) {
   MutexLock lock(mutex_);
   left_.erase(name);
   TRY(send("FDSTOREREMOVE=1\nFDNAME=" + name, -1));
-  // Files of the mount must never be polled by a service manager: it would wait for the node that it is to
-  // start. That the connection has ended it may notice.
+  // The service manager must never poll a file on the mount: it would block on the node that it has to start.
+  // Polling the connection itself is safe.
   const bool pollable = !service_manager_ || name == fuse::kConnectionName;
   return send("FDSTORE=1\nFDNAME=" + name + (pollable ? "" : "\nFDPOLL=0"), fd);
 }

@@ -1,6 +1,5 @@
-// The worker's side of who starts it again: its supervisor (server/supervisor/supervisor.h) or systemd, which
-// keeps descriptors for it and is told how it is doing. The messages are those of systemd's descriptor store
-// (sd_notify(3), sd_pid_notify_with_fds(3)).
+// The worker's connection to the supervisor or systemd, which stores its descriptors and receives its status.
+// Both speak systemd's protocol: sd_notify(3), sd_pid_notify_with_fds(3).
 #pragma once
 
 #include <map>
@@ -12,23 +11,22 @@
 
 namespace sluice::server {
 
-/// Environment of a worker: "SOCKET:LIST", numbers of two descriptors. LIST has a line "FD NAME" for each
-/// kept descriptor.
+/// Set for a worker to "SOCKET:LIST", two descriptor numbers. LIST has one "FD NAME" line per stored
+/// descriptor.
 inline constexpr const char* kSupervisorVariable = "SLUICE_SUPERVISOR";
 
 class DescriptorLink : public DescriptorStore {
  public:
-  /// From the environment, which is cleared of it; nullptr: this process has no supervisor. Before other
-  /// threads.
+  /// Reads and unsets kSupervisorVariable; null without a supervisor. Call before other threads start.
   static std::unique_ptr<DescriptorLink> from_environment();
-  /// The same for a service manager: NOTIFY_SOCKET, LISTEN_PID, LISTEN_FDS, LISTEN_FDNAMES.
-  /// Errc::invalid_argument: none started us.
+  /// Likewise for NOTIFY_SOCKET, LISTEN_PID, LISTEN_FDS and LISTEN_FDNAMES. Errc::invalid_argument: this
+  /// process was not started by a service manager.
   static Result<std::unique_ptr<DescriptorLink>> to_service_manager();
 
   bool is_service_manager() const { return service_manager_; }
-  /// What take() would return, without taking it; -1: nothing.
+  /// The descriptor that take() would return, or -1. The link keeps ownership.
   int peek(const std::string& name) const EXCLUDES(mutex_);
-  /// Closes and drops all that the process before left and nobody took.
+  /// Closes and drops every inherited descriptor that has not been taken.
   void drop_left() EXCLUDES(mutex_);
 
   bool has(const std::string& name) const override EXCLUDES(mutex_);
@@ -36,9 +34,9 @@ class DescriptorLink : public DescriptorStore {
   Result<void> keep(const std::string& name, int fd) override EXCLUDES(mutex_);
   void drop(const std::string& name) override;
 
-  /// "READY=1", "STOPPING=1"; to the supervisor "SYNCED=1", "UPGRADE=1"; to a service manager "WATCHDOG=1".
+  /// Sends READY=1, STOPPING=1, SYNCED=1 or UPGRADE=1 (supervisor only), or WATCHDOG=1 (systemd only).
   Result<void> tell(const std::string& text) const;
-  /// Hung up when the supervisor has died. Of a service manager: nothing to be learned.
+  /// Reports POLLHUP when the supervisor has died. Meaningless under a service manager.
   int supervisor_fd() const { return socket_.get(); }
 
  private:

@@ -32,15 +32,15 @@ using std::chrono::milliseconds;
 
 constexpr auto kTick = milliseconds(250);
 constexpr auto kDyingTick = milliseconds(10);
-constexpr auto kStuck = milliseconds(20);           // a process that was killed and has not ended
-constexpr auto kAbortAfter = milliseconds(10'000);  // … and cannot be helped otherwise
-constexpr auto kHung = milliseconds(30'000);        // without a sign of life
+constexpr auto kStuck = milliseconds(20);           // until a dying worker is inspected
+constexpr auto kAbortAfter = milliseconds(10'000);  // until its connection is aborted
+constexpr auto kHung = milliseconds(30'000);        // without a heartbeat, or writing a core dump
 constexpr auto kStartLimit = milliseconds(120'000);
 constexpr auto kStable = milliseconds(10'000);
 constexpr auto kFirstPause = milliseconds(100);
 constexpr auto kLongestPause = milliseconds(5'000);
 constexpr int kMostFailures = 10;
-constexpr auto kForce = milliseconds(100);  // before a lease ends: to stop writers whom nobody has stopped
+constexpr auto kForce = milliseconds(100);  // the supervisor stops writers this long before lease expiry
 
 bool is_stop(int number) {
   return number == SIGTERM || number == SIGINT || number == SIGHUP;
@@ -64,9 +64,9 @@ class Supervisor {
     Clock::time_point started{};
     bool ready = false;
     bool stopping = false;
-    bool too_slow = false;  ///< killed by us because it did not get ready, or did not finish its core
-    std::optional<Clock::time_point> dying;    ///< killed or crashed, but not ended
-    std::optional<Clock::time_point> dumping;  ///< its core, while `dying`: since then
+    bool too_slow = false;                     ///< killed because startup or its core dump timed out
+    std::optional<Clock::time_point> dying;    ///< when it was seen killed or crashed, yet not exited
+    std::optional<Clock::time_point> dumping;  ///< when its core dump was first seen
     bool late = false;                         ///< killed because it did not stop writers in time
     bool helped = false;
     bool aborted = false;
@@ -96,27 +96,27 @@ class Supervisor {
   void upgrade();
 
   const Config& config_;
-  const std::string tree_;  ///< the databases
+  const std::string tree_;  ///< backing directory of the databases
   Signals signals_;
   const ServiceManager manager_;
-  std::string path_;     ///< of the program
-  UniqueFd executable_;  ///< that is run
-  UniqueFd proven_;      ///< the one before an upgrade, until the new one serves
+  std::string path_;     ///< path of the program
+  UniqueFd executable_;  ///< the program that workers run
+  UniqueFd proven_;      ///< the program before an upgrade, until the new one is ready
   UniqueFd socket_;
   UniqueFd worker_socket_;
   KeptDescriptors kept_;
   Worker worker_;
   std::optional<fuse::MountPulse> pulse_;
-  std::unique_ptr<SharedLeaseState> lease_state_;  ///< where the primary is elected
+  std::unique_ptr<SharedLeaseState> lease_state_;  ///< only with elections
   std::vector<std::byte> request_ = std::vector<std::byte>(kRequestSpace);
   Clock::time_point death_{};
   std::optional<Clock::time_point> start_at_;
   int failures_ = 0;
-  bool served_ = false;  ///< some worker has
+  bool served_ = false;  ///< at least one worker has become ready
   bool synced_ = false;
   bool upgrading_ = false;
-  bool stop_ = false;        ///< the worker is to stop
-  std::optional<int> code_;  ///< the end: as soon as worker and application have
+  bool stop_ = false;        ///< shutdown was requested
+  std::optional<int> code_;  ///< exit with this code once the worker and the application have exited
   std::vector<const ExecCommand*> commands_;
   std::size_t next_command_ = 0;
   std::optional<Child> application_;
@@ -224,7 +224,7 @@ void Supervisor::worker_ready() {
   upgrading_ = false;
   worker_.beat_at = Clock::now();
   if (served_)
-    LOG_INFO("process {} serves {} now, {} ms after the end of the one before", worker_.pid,
+    LOG_INFO("process {} serves {} now, {} ms after the previous worker exited", worker_.pid,
              config_.mountpoint, std::chrono::duration_cast<milliseconds>(Clock::now() - death_).count());
   else
     manager_.tell("READY=1");
@@ -265,7 +265,7 @@ void Supervisor::stop_worker() {
 void Supervisor::reap_worker() {
   int status = 0;
   if (::waitpid(worker_.pid, &status, WNOHANG) != worker_.pid) return;
-  read_messages();  // its last ones
+  read_messages();  // sent just before it exited
   worker_ended(status);
 }
 
@@ -276,7 +276,7 @@ void Supervisor::worker_ended(int status) {
   if (ended.stopping && WIFEXITED(status)) {
     code_ = code_.value_or(kExitOk) == kExitOk ? code : *code_;
   } else if (!served_) {
-    if (WIFSIGNALED(status)) LOG_ERROR("the node was killed by signal {} before it served", WTERMSIG(status));
+    if (WIFSIGNALED(status)) LOG_ERROR("the node was killed by signal {} during startup", WTERMSIG(status));
     code_ = code;
   } else if (!can_take_over()) {
     leave_clients();
@@ -288,7 +288,7 @@ void Supervisor::worker_ended(int status) {
       LOG_ERROR("process {}, which served {}, ended with status {}", ended.pid, config_.mountpoint, code);
     const bool killed = WIFSIGNALED(status) && WTERMSIG(status) == SIGKILL;
     if (WIFSIGNALED(status) && !killed && pulse_) pulse_->suspect();
-    if (killed && !ended.too_slow) {  // somebody's doing, not its own
+    if (killed && !ended.too_slow) {  // SIGKILL does not count as a failure of the worker
       failures_ = 0;
       start();
     } else {
@@ -301,29 +301,29 @@ void Supervisor::worker_ended(int status) {
 bool Supervisor::can_take_over() {
   const int device = kept_.find(fuse::kConnectionName);
   if (device < 0 || kept_.find(fuse::kHotRestartStateName) < 0) {
-    LOG_ERROR("the node died and cannot be taken over; start it again");
+    LOG_ERROR("the node has no hot restart state and cannot be taken over; start it again");
     return false;
   }
   pollfd connection{device, 0, 0};
   if (::poll(&connection, 1, 0) > 0 && (connection.revents & POLLERR) != 0) {
-    LOG_ERROR("the mount {} was taken away", config_.mountpoint);
+    LOG_ERROR("{} was unmounted or aborted externally; start the node again", config_.mountpoint);
     return false;
   }
   return true;
 }
 
-// What keeps crashing is tried less and less often, and not for ever: whoever waits for the mount gets an
-// error then.
+// Restarts with exponential backoff. After kMostFailures, closes the connection so that clients get errors.
 void Supervisor::count_failure(int) {
   if (proven_) {
-    LOG_ERROR("the new program {} does not take over; going on with the one before", path_);
+    LOG_ERROR("the new program {} failed to start; reverting to the previous program", path_);
     executable_ = std::move(proven_);
     start_at_ = Clock::now();
     return;
   }
   if (++failures_ >= kMostFailures) {
-    LOG_ERROR("{} processes in a row failed to serve {}; giving up: the mount's users get errors now",
-              failures_, config_.mountpoint);
+    LOG_ERROR(
+        "{} processes in a row failed to serve {}; giving up: clients get errors until the node is restarted",
+        failures_, config_.mountpoint);
     kept_.drop(fuse::kConnectionName);
     leave_clients();
     return;
@@ -341,7 +341,7 @@ void Supervisor::look_at_worker(Clock::time_point now) {
     return;
   }
   if (!worker_.ready && now - worker_.started > kStartLimit) {
-    LOG_ERROR("process {} does not get ready; killing it", worker_.pid);
+    LOG_ERROR("process {} did not become ready in time; killing it", worker_.pid);
     worker_.too_slow = true;
     ::kill(worker_.pid, SIGKILL);
   }
@@ -354,42 +354,43 @@ void Supervisor::look_at_pulse(Clock::time_point now) {
     worker_.beats = beats;
     worker_.beat_at = now;
   } else if (now - worker_.beat_at > kHung) {
-    LOG_ERROR("process {} has given no sign of life for {} s; killing it", worker_.pid, kHung.count() / 1000);
+    LOG_ERROR("process {} has sent no heartbeat for {} s; killing it", worker_.pid, kHung.count() / 1000);
     pulse_->suspect();
     ::kill(worker_.pid, SIGKILL);
     worker_.beat_at = now;
   }
 }
 
-// There will be no next process, and the locks that keep clients from writing a replica end with this one:
-// they would commit what nobody hears of. The next start makes the WALs mutable again.
+// No worker will follow, and the locks that block writes on a replica are released when the supervisor exits.
+// Immutable WALs prevent unreplicated commits. The next start makes them mutable again.
 void Supervisor::leave_clients() {
   code_ = kExitFailure;
   const bool locked =
       config_.lease.elects() || (config_.is_replica() && config_.replica_writes == ReplicaWrites::wait);
   const auto frozen = locked ? set_wals_immutable(tree_, true) : Result<void>();
-  if (frozen.has_error()) LOG_ERROR("clients may go on writing to their WALs: {}", frozen.error().message);
+  if (frozen.has_error())
+    LOG_ERROR("cannot make the WALs immutable; stop all clients: {}", frozen.error().message);
 }
 
-// I6. Who serves stops its writers by the same clock, in good time, unless it is stopped or hangs, or does
-// not serve yet.
+// I6. A worker stops its writers earlier, by the same clock. This covers a worker that is suspended, hung or
+// still starting.
 void Supervisor::check_lease_deadline(Clock::time_point now) {
   if (!lease_state_ || !lease_state_->writable()) return;
   const bool alive = worker_.pid >= 0 && !worker_.dying;
   if (now + kForce < lease_state_->ends() && (alive || lease_state_->lease())) return;
   if (!alive) {
-    LOG_WARN("the lease ends and no process serves {}: nobody can write there until the next one does",
+    LOG_WARN("the lease is expiring and no worker serves {}: blocking writes until the next worker starts",
              config_.mountpoint);
     lease_state_->stop_writers(tree_);
   } else if (!std::exchange(worker_.late, true)) {
-    LOG_ERROR("the lease ends and process {} has not stopped its writers; killing it", worker_.pid);
+    LOG_ERROR("the lease is expiring and process {} has not stopped its writers; killing it", worker_.pid);
     ::kill(worker_.pid, SIGKILL);
   }
 }
 
-// Killed or crashed, but some thread of it is still in the kernel. One that waits for the mount itself ends
-// when it is answered, and only then: the others have ended or are about to write the core, so nobody
-// executes a request any more, and its locks, port and files are free when it has, too.
+// The worker was killed or crashed, but a thread is still in the kernel. A thread blocked on the mount exits
+// only after a reply. Replying is safe: all other threads have exited or await the core dump, so none
+// executes a request. The worker's locks, port and files are released when the last thread exits.
 void Supervisor::look_at_dying(Clock::time_point now) {
   if (!worker_.dying) worker_.dying = now;
   if (now - *worker_.dying < kStuck) return;
@@ -401,20 +402,18 @@ void Supervisor::look_at_dying(Clock::time_point now) {
       LOG_INFO("process {} died while it waited for its own mount; answering in its place", worker_.pid);
     answer_waiting(kept_.find(fuse::kConnectionName), worker_.pid, request_, locked_out);
   }
-  if (remains == Remains::dump && !worker_.too_slow) {  // it ends by itself, but the mount's users wait
+  if (remains == Remains::dump && !worker_.too_slow) {  // finishes unaided, but clients wait
     if (!worker_.dumping) worker_.dumping = now;
-    worker_.dying = now;  // it has all its time to end when the core is written
+    worker_.dying = now;  // kAbortAfter counts from the end of the dump
     if (now - *worker_.dumping < kHung) return;
-    LOG_ERROR("process {} crashed and has not finished its core in {} s; killing it", worker_.pid,
+    LOG_ERROR("process {} crashed and has not finished its core dump in {} s; killing it", worker_.pid,
               kHung.count() / 1000);
     worker_.too_slow = true;
     ::kill(worker_.pid, SIGKILL);
   }
   if (remains != Remains::none && !worker_.aborted && now - *worker_.dying > kAbortAfter) {
-    LOG_ERROR(
-        "process {} was killed and cannot end: aborting its FUSE connection, the mount's users get errors "
-        "now",
-        worker_.pid);
+    LOG_ERROR("process {} was killed but cannot exit: aborting its FUSE connection; clients get errors",
+              worker_.pid);
     const int abort_file = kept_.find(kAbortName);
     if (abort_file < 0 || ::write(abort_file, "1", 1) != 1)
       LOG_ERROR("the FUSE connection could not be aborted");
@@ -457,7 +456,7 @@ void Supervisor::look_at_application() {
   }
 }
 
-// The next worker is of the program that has our path now, if it understands the state.
+// Replaces the worker with the program now installed at path_, if that accepts the hot restart state.
 void Supervisor::upgrade() {
   if (!worker_.ready || worker_.stopping || upgrading_ || stop_) {
     LOG_WARN("no upgrade now: the node is starting or stopping");
@@ -465,7 +464,7 @@ void Supervisor::upgrade() {
   }
   UniqueFd fresh(::open(path_.c_str(), O_RDONLY | O_CLOEXEC));
   if (!fresh || !accepts_state(fresh.get(), kept_.find(fuse::kHotRestartStateName))) {
-    LOG_ERROR("no upgrade: {} cannot take over from this node; it goes on with the program it has", path_);
+    LOG_ERROR("no upgrade: {} cannot take over from this node; keeping the current program", path_);
     return;
   }
   if (!can_take_over()) return;

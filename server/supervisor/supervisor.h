@@ -1,15 +1,10 @@
-// The supervisor (`sluice mount --hot-restart`): a small process that starts the node as its child, the
-// worker, keeps the descriptors that must outlive it (/dev/fuse, the hot restart state, …), starts the next
-// worker when one has died, and is the parent of the application. It never touches the mount: a process that
-// waits for it could not help it.
+// The supervisor (`sluice mount --hot-restart`) is the parent of the application and of the worker, the
+// process that runs the node. It never accesses the mount: blocked there, it could not restart the worker.
 //
-//   worker                                        supervisor
-//   mounts, READY=1, keeps fuse, hot-restart-state   holds duplicates
-//   dies                                          waits until it is reaped: nobody serves, requests wait in
-//   the kernel
-//                                                 starts the next one with the descriptors
-//   repeats INIT, asks for the unanswered         counts deaths, waits longer and longer between them, gives
-//   up
+// 1. The worker mounts, sends the descriptors that must outlive it (/dev/fuse, ...), and reports READY=1.
+// 2. The worker dies. Requests wait in the kernel while the supervisor reaps it.
+// 3. The supervisor starts a new worker with the descriptors. It backs off after repeated failures.
+// 4. The new worker replays INIT and asks the kernel to resend the unanswered requests.
 #pragma once
 
 #include <string>
@@ -19,8 +14,7 @@
 
 namespace sluice::server {
 
-/// Runs until the node was stopped; the exit code of `sluice`. Single-threaded: call it before anything makes
-/// threads.
+/// Runs until the node stops and returns the exit code. The process must be single-threaded.
 int run_supervisor(const Config& config);
 
 }  // namespace sluice::server

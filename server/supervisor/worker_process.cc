@@ -21,7 +21,7 @@
 namespace sluice::server {
 namespace {
 
-/// One small file of /proc, without allocation.
+/// Reads a small /proc file without allocating.
 struct ProcText {
   std::array<char, 4096> bytes{};
   std::string_view text;
@@ -33,7 +33,7 @@ struct ProcText {
   }
 };
 
-// Of a thread's flags (the kernel's include/linux/sched.h):
+// PF_DUMPCORE and PF_EXITING | PF_POSTCOREDUMP, from Linux include/linux/sched.h.
 constexpr unsigned kDumpsCore = 0x200;
 constexpr unsigned kLeaves = 0x4 | 0x8;  // in exit(2), where it stays until the core is written
 
@@ -54,7 +54,7 @@ struct ThreadStat {
   bool has_ended() const { return state == 'Z' || state == 'X' || state == '\0'; }
 };
 
-/// A field of /proc/…/status; 0: it has none.
+/// A numeric field of /proc/PID/status, or 0 if it is missing.
 std::uint64_t status_field(const ProcText& status, std::string_view name, int base) {
   const std::size_t at = status.text.find(name);
   std::uint64_t value = 0;
@@ -159,10 +159,9 @@ bool is_dying(pid_t process) {
   return status_field(status, "CoreDumping:\t", 10) != 0 && what_remains(process) == Remains::mount;
 }
 
-// A thread that is killed while it waits for an answer of the mount waits on, for what nobody serves any more
-// (the kernel's Documentation/filesystems/fuse.rst). After a crash it keeps the others, too: the one that
-// crashed writes the core when all others are in exit(2), and they leave that when it has. Neither executes a
-// request any more.
+// A killed thread keeps waiting for its FUSE reply (Linux Documentation/filesystems/fuse.rst). After a crash
+// it also blocks the other threads: the core dump starts only when all others are in exit(2), where they stay
+// until it is written. Neither the dumping thread nor the exiting threads execute requests.
 Remains what_remains(pid_t process) {
   std::array<char, 96> path{};
   *fmt::format_to_n(path.data(), path.size() - 1, "/proc/{}/task", process).out = '\0';
@@ -181,11 +180,11 @@ Remains what_remains(pid_t process) {
     *fmt::format_to_n(path.data(), path.size() - 1, "/proc/{}/task/{}/wchan", process, entry->d_name).out =
         '\0';
     const ProcText where(path.data());
-    // fuse_…: waits for its own connection by other ways than a request.
+    // A thread in fuse_* is blocked on the connection without a request of its own.
     const bool mount =
         stat.state == 'D' && (where.text == "request_wait_answer" || where.text.starts_with("fuse_") ||
                               where.text.starts_with("__fuse_"));
-    // A notification that drops pages waits for those that are locked.
+    // A cache invalidation waits for locked pages.
     const bool page = stat.state == 'D' && (where.text.find("folio_lock") != std::string_view::npos ||
                                             where.text.starts_with("folio_wait_bit"));
     if (page)
@@ -205,8 +204,8 @@ Remains what_remains(pid_t process) {
   return dumps ? Remains::dump : Remains::none;
 }
 
-// What was sent to the dead process comes again after FUSE_NOTIFY_RESEND, and once more when the next worker
-// asks for it.
+// FUSE_NOTIFY_RESEND requeues the requests that the dead process had read. The next worker sends it again to
+// receive the requests that are skipped here.
 void answer_waiting(int device, pid_t process, std::vector<std::byte>& buffer, bool pages_too) {
   struct In {
     std::uint32_t length, opcode;
@@ -238,7 +237,7 @@ void answer_waiting(int device, pid_t process, std::vector<std::byte>& buffer, b
     if (!own && !locks_page) continue;
     const Out out{sizeof(Out), own ? -EIO : -EINTR, in.unique};
     if (::write(device, &out, sizeof out) < 0 && errno != ENOENT)
-      LOG_WARN("a request could not be answered (errno {})", errno);
+      LOG_WARN("cannot reply to a pending FUSE request (errno {})", errno);
   }
   ::fcntl(device, F_SETFL, flags);
 }

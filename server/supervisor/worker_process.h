@@ -1,5 +1,4 @@
-// What the supervisor does to processes: starting a worker with the kept descriptors, and finding out what
-// one that does not end waits for.
+// Starts workers, and diagnoses and unblocks a dead worker that cannot exit.
 #pragma once
 
 #include <sys/types.h>
@@ -16,17 +15,17 @@
 
 namespace sluice::server {
 
-/// The descriptors that are kept. No allocation after construction.
+/// The supervisor's descriptor store. Not thread-safe. Does not allocate after construction.
 class KeptDescriptors {
  public:
   KeptDescriptors() : slots_(kMost) {}
   void keep(std::string_view name, UniqueFd fd);
   void drop(std::string_view name);
-  /// -1: there is none.
+  /// Returns -1 if the name is unknown.
   int find(std::string_view name) const;
-  /// Writes the list of them for a worker, see DescriptorLink.
+  /// Writes the list that kSupervisorVariable describes.
   Result<void> write_list(int fd) const;
-  /// In a new process: they stay open over exec.
+  /// Clears close-on-exec on every descriptor. Call in the child, between fork and exec.
   void pass_on() const;
 
  private:
@@ -39,37 +38,33 @@ class KeptDescriptors {
   std::size_t used_ = 0;  ///< slots from here on were never used
 };
 
-/// Runs the program `executable` (any open descriptor of it) with our own arguments as a worker. Returns its
-/// process id.
+/// Runs the open file `executable` as a worker, with this process's arguments, in a new process group.
 Result<pid_t> start_worker(int executable, const KeptDescriptors& kept, int socket);
 
-/// Can that program take over from a node whose state (fuse::Mount::hot_restart_state) is `state`? It is
-/// asked.
+/// Runs `executable` for up to 10 s to check that it can resume from `state` (Mount::hot_restart_state).
 bool accepts_state(int executable, int state);
 
-/// A process that was killed or has crashed, and does not end: what do its last threads wait for?
+/// The reason why the remaining threads of a killed or crashed process have not exited.
 enum class Remains {
-  mount,  ///< only for answers of the mount: they end when somebody serves it
-  page,   ///< also for a cached page: if it is one of the mount, a client's request that nobody serves has it
-          ///< locked
-  dump,   ///< nothing: its core is being written
-  other,  ///< something else, or it cannot be told
+  mount,  ///< they wait only for FUSE replies
+  page,   ///< one waits for a cached page, which an unanswered client request may have locked
+  dump,   ///< the core dump is being written
+  other,  ///< another or an unknown reason
   none,
 };
 Remains what_remains(pid_t process);
-/// Answers the requests of the threads of a killed process that wait for the mount, so that it can end: with
-/// an error, which nobody sees. `device`: /dev/fuse, which nobody else reads; all other requests stay for the
-/// next worker to ask for. `buffer`: room for one. `pages_too` (Remains::page): clients' READs and WRITEs get
-/// EINTR, on which SQLite tries again, so that their pages are unlocked.
+/// Fails the dead process's own requests with EIO so that it can exit; other requests remain for the next
+/// worker. `device` is /dev/fuse and must have no other reader. `buffer` has kRequestSpace bytes. With
+/// `pages_too`, clients' READs and WRITEs fail with EINTR, which unlocks their pages; SQLite retries them.
 void answer_waiting(int device, pid_t process, std::vector<std::byte>& buffer, bool pages_too = false);
-/// How long a page may be locked for other reasons (the disk).
+/// How long a page may stay locked for other reasons, such as disk I/O.
 inline constexpr auto kPageWait = std::chrono::milliseconds(200);
 inline constexpr std::size_t kRequestSpace = (1u << 20) + 4096;
-/// Killed: its main thread has ended, or is about to, whatever others do. Or crashed, and only answers of the
-/// mount let it end.
+/// True if the main thread has exited or has SIGKILL pending, or if the process crashed and is blocked only
+/// on the mount.
 bool is_dying(pid_t process);
 
-/// A worker keeps the switch that aborts its connection (fuse::Mount::open_abort_file) under this name.
+/// The name of fuse::Mount::open_abort_file in the descriptor store.
 inline constexpr const char* kAbortName = "fuse-abort";
 
 }  // namespace sluice::server

@@ -1,5 +1,5 @@
-// What the node and the process that maps its wal-indexes say to each other (wal_index_process.h), one
-// message a packet of a SOCK_SEQPACKET pair. Both are the same program: native byte order, no version.
+// Messages between the node and its wal-index process (wal_index_process.h), one per SOCK_SEQPACKET packet.
+// Both sides run the same binary, so the format has native byte order and no version.
 #pragma once
 
 #include <array>
@@ -10,12 +10,12 @@
 namespace sluice::storage::apply {
 
 enum class IndexOp : std::uint32_t {
-  map,      ///< count: blocks of the file there shall be; a file that is new comes with its descriptor
+  map,      ///< map `count` blocks; the first request for a file carries its descriptor
   forget,   ///< unmap and close the file
-  append,   ///< first, count page numbers
-  publish,  ///< first, count page numbers; header; stores
-  store,    ///< stores
-  erase,    ///< the header
+  append,   ///< add `count` page numbers, starting at frame `first`
+  publish,  ///< like append, and also write `header` and `words`
+  store,    ///< write `words`
+  erase,    ///< erase the header
 };
 
 /// Followed by `count` page numbers (append, publish).
@@ -36,7 +36,7 @@ struct IndexReply {
   std::array<char, 124> message{};
 };
 
-/// Page numbers in a packet at most: with the request well below what a socket takes by default.
+/// Maximum page numbers per packet. Keeps a packet well below the default socket buffer size.
 inline constexpr std::uint32_t kIndexPagesAtOnce = 8192;
 
 }  // namespace sluice::storage::apply

@@ -1,4 +1,4 @@
-// The helper's side of wal_index_process.h.
+// The child's side of wal_index_process.h.
 #include <sys/socket.h>
 
 #include <cerrno>
@@ -22,7 +22,7 @@ class Server {
     while (receive(request, pages, fd)) {
       const Result<void> done = pages == expected(request)
                                     ? perform(request, std::move(fd))
-                                    : make_error(Errc::protocol, "a message of the wrong length");
+                                    : make_error(Errc::protocol, "wal-index request has the wrong length");
       if (!answer(done)) return 1;
     }
     return 0;
@@ -38,7 +38,7 @@ class Server {
     return request.op == IndexOp::append || request.op == IndexOp::publish ? request.count : 0;
   }
 
-  // False: the node has ended, or talks nonsense.
+  // Returns false if the node has exited or the message is malformed.
   bool receive(IndexRequest& request, std::size_t& pages, UniqueFd& fd) {
     ReceivedMessage message = receive_with_fd(socket_, 0, std::as_writable_bytes(std::span(&request, 1)),
                                               std::as_writable_bytes(std::span(pages_)));
@@ -59,16 +59,16 @@ class Server {
         file.blocks.clear();
         file.fd = std::move(fd);
       }
-      if (!file.fd) return make_error(Errc::protocol, "a file without a descriptor");
+      if (!file.fd) return make_error(Errc::protocol, "wal-index map request has no descriptor");
       return file.blocks.map(file.fd.get(), request.count);
     }
     if (file.blocks.count() == 0 || request.stores > request.words.size() / 2) {
-      return make_error(Errc::protocol, "a file that is not mapped, or too many stores");
+      return make_error(Errc::protocol, "wal-index request names an unmapped file or has too many stores");
     }
     std::array<IndexStore, std::tuple_size_v<decltype(request.words)> / 2> stores{};
     for (std::uint32_t i = 0; i < request.stores; ++i) {
       if (request.words[2 * i] > static_cast<std::uint32_t>(IndexWord::backfill_attempted)) {
-        return make_error(Errc::protocol, "an unknown word");
+        return make_error(Errc::protocol, "wal-index request names an unknown word");
       }
       stores.at(i) = {static_cast<IndexWord>(request.words[2 * i]), request.words[2 * i + 1]};
     }
@@ -86,7 +86,7 @@ class Server {
         erase_header_in(file.blocks);
         return {};
       default:
-        return make_error(Errc::protocol, "an unknown request");
+        return make_error(Errc::protocol, "unknown wal-index request");
     }
   }
 

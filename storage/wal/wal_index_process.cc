@@ -17,7 +17,7 @@
 namespace sluice::storage::apply {
 namespace {
 
-// A helper that waits for a page of the mount waits for one of our workers.
+// A page fault in the child waits for one of this node's FUSE workers.
 constexpr int kReplyDeadline_ms = 30'000;
 constexpr int kAttempts = 3;
 
@@ -49,7 +49,7 @@ void WalIndexProcess::remove(std::uint32_t file) {
   const bool known = it->second.known;
   files_.erase(it);
   if (!known || !process_.socket) return;
-  // A helper that does not answer is no reason to start another: with it the mappings are gone, too.
+  // On failure there is no need to retry: killing the child also removes its mappings.
   const Result<void> forgotten =
       call_once({.op = IndexOp::forget, .file = file, .words = {}, .header = {}}, {}, -1);
   if (forgotten.has_error()) stop(true);
@@ -113,14 +113,13 @@ Result<void> WalIndexProcess::call(const IndexRequest& request, std::span<const 
     if (maps || !file.known) done = map_now(request.file, file);
     if (!done.has_error() && !maps) done = call_once(request, pages, -1);
     if (!done.has_error() || !lost_) return done;
-    LOG_WARN("the process that maps the wal-indexes is gone or stuck ({}); starting another",
-             done.error().message);
+    LOG_WARN("{}; starting another wal-index process", done.error().message);
     stop(true);
   }
   return done;
 }
 
-/// The descriptor goes along once; later blocks are mapped from it.
+/// Sends the descriptor only once per child, which maps later blocks from the same descriptor.
 Result<void> WalIndexProcess::map_now(std::uint32_t file, Registered& registered) {
   IndexRequest request{.op = IndexOp::map, .file = file, .words = {}, .header = {}};
   request.count = registered.blocks;
@@ -157,20 +156,20 @@ Result<void> WalIndexProcess::start() {
 }
 
 void WalIndexProcess::stop(bool kill) {
-  process_.socket.reset();  // which ends it
+  process_.socket.reset();  // the child exits at end of file
   const int pid = std::exchange(process_.pid, -1);
   if (pid <= 0) return;
   if (kill) ::kill(pid, SIGKILL);
-  // It gives its mappings back, which our workers must still serve. Bounded: a helper that does not end is
-  // left behind.
+  // Unmapping sends requests that the FUSE workers must still serve. Abandon a child that does not exit in
+  // time.
   constexpr int kPatience_ms = 5'000;
   for (int waited = 0; waited < kPatience_ms; ++waited) {
     int status = 0;
     const pid_t ended = ::waitpid(pid, &status, WNOHANG);
     if (ended == pid || (ended < 0 && errno != EINTR)) return;
-    ::poll(nullptr, 0, 1);  // nothing announces it here
+    ::poll(nullptr, 0, 1);  // waitpid has no timeout
   }
-  LOG_WARN("the process that maps the wal-indexes ({}) does not end", pid);
+  LOG_WARN("the wal-index process ({}) did not exit; abandoning it", pid);
 }
 
 }  // namespace sluice::storage::apply

@@ -1,19 +1,18 @@
-// The plain path's way to store into wal-indexes that clients have mapped (decisions/0006).
+// Updates wal-indexes that clients have mapped, on the plain path (decision 0006).
 //
-// A store is seen by every process that has mapped the mount's -shm if it is made through such a mapping, and
-// only then: written to the backing file it would be lost under a page that a reader has dirtied. The node
-// cannot map its own mount: it could no longer be killed (exit writes the pages back, through the file system
-// that the exiting process serves). So another process has the mappings, one for all databases, and makes the
-// node's stores one after the other. It has no /dev/fuse: when the node dies the connection ends, and with it
-// everything that the helper could wait for.
+// Clients see an update only if it is made through a mapping of the mount's -shm file; a write to the backing
+// file would be lost under a page that a reader has dirtied. The node cannot map its own mount: when killed,
+// it would hang writing the pages back to the file system that it serves. One child process therefore holds
+// the mappings of all databases and applies the updates in order. The child does not hold /dev/fuse, so it
+// cannot keep the connection of a dead node open and block on it.
 //
-//   node                                    helper
+//   node                                    child
 //   map (descriptor) ───────────────────►   mmap
 //   publish: page numbers, header  ─────►   atomic stores, in SQLite's order
 //                              ◄─────────   done
 //
-// Everything asked of it can be done twice. If it dies, another one is started, is given the files and asked
-// again; the locks are the node's own, so nobody comes in between.
+// Requests are idempotent. If the child dies, the node starts another, resends the files and repeats the
+// request. The node holds the SQLite locks throughout, so no client can intervene.
 #pragma once
 
 #include <cstdint>
@@ -29,16 +28,15 @@
 
 namespace sluice::storage::apply {
 
-/// Thread-safe. Calls wait for the helper, which may wait for requests of our mount to be answered: not on a
-/// FUSE worker.
+/// Thread-safe. Never call from a FUSE worker: calls wait for the child, which may wait for the mount.
 class WalIndexProcess {
  public:
   using Start = std::function<Result<HelperProcess>()>;
-  /// Nothing is started before it is needed.
+  /// The child starts on first use.
   explicit WalIndexProcess(Start start) : start_(std::move(start)) {}
   ~WalIndexProcess();
 
-  /// A file to store into; `fd` (through the mount) stays open until remove().
+  /// Registers a -shm file and returns its id. `fd`, opened through the mount, must stay open until remove().
   std::uint32_t add(int fd) EXCLUDES(mutex_);
   void remove(std::uint32_t file) EXCLUDES(mutex_);
 
@@ -49,14 +47,14 @@ class WalIndexProcess {
   Result<void> store(std::uint32_t file, std::span<const IndexStore> stores) EXCLUDES(mutex_);
   Result<void> erase_header(std::uint32_t file) EXCLUDES(mutex_);
 
-  /// Of the helper; -1: none runs. For tests.
+  /// The child's process id, or -1 if none is running. For tests.
   int pid() const EXCLUDES(mutex_);
 
  private:
   struct Registered {
     int fd = -1;
     std::uint32_t blocks = 0;
-    bool known = false;  ///< the helper that runs has the descriptor
+    bool known = false;  ///< the current child has the descriptor
   };
 
   Result<void> call(const IndexRequest& request, std::span<const std::uint32_t> pages) REQUIRES(mutex_);
@@ -67,15 +65,14 @@ class WalIndexProcess {
   void stop(bool kill) REQUIRES(mutex_);
 
   const Start start_;
-  mutable Mutex mutex_;  ///< a leaf; held while the helper works
+  mutable Mutex mutex_;  ///< leaf lock; held while waiting for the child
   HelperProcess process_ GUARDED_BY(mutex_);
-  bool lost_ GUARDED_BY(mutex_) = false;  ///< the last call found no helper at the other end
+  bool lost_ GUARDED_BY(mutex_) = false;  ///< the child died or timed out in the last call
   std::map<std::uint32_t, Registered> files_ GUARDED_BY(mutex_);
   std::uint32_t next_ GUARDED_BY(mutex_) = 0;
 };
 
-/// The helper's whole life: does what comes from `socket` until the other end is closed. Returns an exit
-/// status.
+/// The child's main loop: serves requests until the peer closes `socket`. Returns the exit code.
 int serve_wal_index_process(int socket);
 
 }  // namespace sluice::storage::apply

@@ -100,7 +100,7 @@ exec:
         node = self.node("primary")
         subprocess.run(["umount", node.mount], check=True, timeout=30)
         self.assertEqual(node.process.wait(30), 1)
-        self.assertIn("taken away from outside", node.log_tail())
+        self.assertIn("unmounted or aborted externally", node.log_tail())
 
 
 if __name__ == "__main__":

@@ -216,7 +216,7 @@ class Replica(ReplicaCase):
         replica.wait_worker(after=before)
         for one in held:
             one.close()
-        self.assertIn("that maps the wal-indexes does not end; killing it", replica.log_tail())
+        self.assertIn("wal-index process has not exited; killing it", replica.log_tail())
         wait_same_position(primary, replica, "a.db")
         self.assertEqual(reader.execute("SELECT count(*) FROM t").fetchone()[0], 20)
         reader.close()
