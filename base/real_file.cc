@@ -19,8 +19,8 @@
 namespace sluice {
 namespace {
 
-constexpr std::size_t kMostOpen = 1024;
-constexpr std::size_t kFewestOpen = 64;
+constexpr std::size_t kMaxOpen = 1024;
+constexpr std::size_t kMinOpen = 64;
 constexpr auto kAfterFailure = std::chrono::seconds(30);
 
 /// Identifies a file independently of its path. The timestamp distinguishes reused inode numbers.
@@ -52,16 +52,16 @@ class FilePool final : public ResourcePool {
   FilePool() : ResourcePool(default_limit()) {}
 
  protected:
-  bool make_closable() override EXCLUDES(settling_);
+  bool make_closable() override EXCLUDES(syncfs_mutex_);
 
  private:
   static std::size_t default_limit() {
     rlimit limit{};
-    if (::getrlimit(RLIMIT_NOFILE, &limit) != 0) return kFewestOpen;
-    return std::clamp<std::size_t>(limit.rlim_max / 4, kFewestOpen, kMostOpen);
+    if (::getrlimit(RLIMIT_NOFILE, &limit) != 0) return kMinOpen;
+    return std::clamp<std::size_t>(limit.rlim_max / 4, kMinOpen, kMaxOpen);
   }
-  Mutex settling_;  ///< acquired before the pool's mutex
-  std::chrono::steady_clock::time_point failed_at_ GUARDED_BY(settling_){};
+  Mutex syncfs_mutex_;  ///< acquired before the pool's mutex
+  std::chrono::steady_clock::time_point failed_at_ GUARDED_BY(syncfs_mutex_){};
 };
 
 FilePool& file_pool() {
@@ -225,21 +225,21 @@ class RealFile final : public File, private PooledResource {
   // The number of changes made, and the number known to be durable.
   std::atomic<std::uint64_t> changes_{0};
   std::atomic<std::uint64_t> synced_{0};
-  std::uint64_t settling_ = 0;  ///< changes_ before the running syncfs; guarded by the pool's mutex
+  std::uint64_t syncing_ = 0;  ///< changes_ before the running syncfs; guarded by the pool's mutex
 };
 
 // The pool is full of unsynced files. One syncfs is cheaper than hundreds of separate syncs.
 bool FilePool::make_closable() {
-  if (!settling_.try_lock()) return false;  // another thread is syncing
+  if (!syncfs_mutex_.try_lock()) return false;  // another thread is syncing
   bool done = false;
   if (std::chrono::steady_clock::now() - failed_at_ > kAfterFailure) {
     std::map<dev_t, std::pair<std::size_t, UniqueFd>> devices;
     for_each_open([&](PooledResource& member) {
       auto& file = static_cast<RealFile&>(member);
-      file.settling_ = 0;
+      file.syncing_ = 0;
       struct stat st {};
       if (!file.dirty() || file.sync_failed_ || ::fstat(file.fd_.get(), &st) != 0) return;
-      file.settling_ = file.changes_.load();
+      file.syncing_ = file.changes_.load();
       auto& [count, fd] = devices[st.st_dev];
       if (++count == 1) fd = UniqueFd(::fcntl(file.fd_.get(), F_DUPFD_CLOEXEC, 0));
     });
@@ -251,8 +251,8 @@ bool FilePool::make_closable() {
         for_each_open([&, device = most->first](PooledResource& member) {
           auto& file = static_cast<RealFile&>(member);
           struct stat st {};
-          if (file.settling_ == 0 || ::fstat(file.fd_.get(), &st) != 0 || st.st_dev != device) return;
-          file.note_synced(file.settling_);
+          if (file.syncing_ == 0 || ::fstat(file.fd_.get(), &st) != 0 || st.st_dev != device) return;
+          file.note_synced(file.syncing_);
         });
         done = true;
       } else {
@@ -262,7 +262,7 @@ bool FilePool::make_closable() {
       }
     }
   }
-  settling_.unlock();
+  syncfs_mutex_.unlock();
   return done;
 }
 

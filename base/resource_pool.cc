@@ -6,7 +6,7 @@ namespace sluice {
 
 Result<void> PooledResource::acquire() {
   users_.fetch_add(1);
-  used_lately_.store(true, std::memory_order_relaxed);
+  recently_used_.store(true, std::memory_order_relaxed);
   if (open_.load()) return {};
   {
     MutexLock lock(mutex_);
@@ -25,7 +25,7 @@ Result<void> PooledResource::acquire() {
 void PooledResource::join_pool() {
   users_.fetch_add(1);
   open_.store(true);
-  used_lately_.store(true, std::memory_order_relaxed);
+  recently_used_.store(true, std::memory_order_relaxed);
   pool_.add(*this);
   release();
 }
@@ -82,7 +82,7 @@ bool ResourcePool::close_one() {
   for (std::size_t left = 2 * open_.size(); left > 0; --left) {
     if (hand_ >= open_.size()) hand_ = 0;
     PooledResource& member = *open_[hand_];
-    if (member.users_.load() == 0 && !member.used_lately_.exchange(false) && close(member)) {
+    if (member.users_.load() == 0 && !member.recently_used_.exchange(false) && close(member)) {
       forget(member);
       ++closed_;
       return true;

@@ -48,7 +48,7 @@ class PooledResource {
   Mutex mutex_;  ///< serializes opening; held over file I/O
   std::atomic<bool> open_{false};
   std::atomic<std::uint32_t> users_{0};
-  std::atomic<bool> used_lately_{false};
+  std::atomic<bool> recently_used_{false};
   bool counted_ = false;  ///< guarded by the pool's mutex, as is place_
   std::size_t place_ = 0;
 };

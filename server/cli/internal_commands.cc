@@ -52,7 +52,7 @@ void add_internal_commands(CLI::App& app, Command& selected) {
                         : successor->pid > 0 ? Successor::supervisor
                                              : Successor::none;
       Result<void> watched = watch_connection(*process, *successor);
-      if (!watched.has_error() && !life->empty()) watched = note_end(*life);
+      if (!watched.has_error() && !life->empty()) watched = record_exit(*life);
       if (watched.has_error()) print_error(watched.error().to_string());
       return watched.has_error() ? kExitFailure : kExitOk;
     };

@@ -88,7 +88,7 @@ Result<std::string> read_token(const std::string& path) {
 }
 
 constexpr int kBeat_ms = 1000;
-constexpr unsigned kMostFailedHotRestarts = 10;
+constexpr unsigned kMaxFailedHotRestarts = 10;
 
 // Runs the node as a worker, which the supervisor or systemd restarts with its stored descriptors.
 class WorkerRun {
@@ -98,11 +98,11 @@ class WorkerRun {
 
   // Returns the exit code when the node must stop.
   int run() {
-    tell("READY=1");
+    notify("READY=1");
     const Successor successor{link_.is_service_manager() ? Successor::service_manager : Successor::supervisor,
                               ::getppid()};
     if (link_.is_service_manager()) {
-      note_crashes(node_.hot_restart_state());
+      record_crashes(node_.hot_restart_state());
       if (auto pulse = fuse::MountPulse::open(node_.hot_restart_state())) pulse_ = std::move(*pulse);
     }
     bool synced = false;
@@ -121,7 +121,7 @@ class WorkerRun {
       if (*received && (*received)->number == SIGUSR2) upgrade();
       if (!synced && node_.summary().ready()) {
         synced = true;
-        if (!link_.is_service_manager()) tell("SYNCED=1");
+        if (!link_.is_service_manager()) notify("SYNCED=1");
       }
       const auto now = std::chrono::steady_clock::now();
       if (now < next_beat) continue;
@@ -136,21 +136,21 @@ class WorkerRun {
  private:
   static bool is_stop(int number) { return number == SIGTERM || number == SIGINT || number == SIGHUP; }
 
-  void tell(const std::string& text) {
-    const auto told = link_.tell(text);
-    if (told.has_error()) LOG_WARN("{}", told.error().message);
+  void notify(const std::string& text) {
+    const auto sent = link_.notify(text);
+    if (sent.has_error()) LOG_WARN("{}", sent.error().message);
   }
 
   // For WatchdogSec=.
   void feed_watchdog() {
     const std::uint64_t beats = pulse_ ? pulse_->beats() : beats_;
-    if (std::exchange(beats_, beats) != beats) tell("WATCHDOG=1");
+    if (std::exchange(beats_, beats) != beats) notify("WATCHDOG=1");
   }
 
   // systemd starts the installed program without a compatibility check, so check before exiting.
   void upgrade() {
     if (!link_.is_service_manager()) {
-      tell("UPGRADE=1");
+      notify("UPGRADE=1");
       return;
     }
     std::string path = std::filesystem::read_symlink("/proc/self/exe").string();
@@ -168,8 +168,9 @@ class WorkerRun {
   void check_supervisor() {
     if (link_.is_service_manager()) return;
     pollfd supervisor{link_.supervisor_fd(), 0, 0};
-    if (alone_ || ::poll(&supervisor, 1, 0) <= 0 || (supervisor.revents & (POLLHUP | POLLERR)) == 0) return;
-    alone_ = true;
+    if (supervisor_died_ || ::poll(&supervisor, 1, 0) <= 0 || (supervisor.revents & (POLLHUP | POLLERR)) == 0)
+      return;
+    supervisor_died_ = true;
     LOG_ERROR(
         "the supervisor has died: the mount still works, but without hot restart; restart the node when you "
         "can");
@@ -180,7 +181,7 @@ class WorkerRun {
   DescriptorLink& link_;
   std::optional<fuse::MountPulse> pulse_;  ///< systemd only
   std::uint64_t beats_ = 0;
-  bool alone_ = false;
+  bool supervisor_died_ = false;
 };
 
 class MountRun {
@@ -209,9 +210,9 @@ class MountRun {
     for (;;) {
       const NodeStatus status = node_.summary();
       if (status.ready()) return true;
-      if (!told_) {
+      if (!logged_wait_) {
         LOG_INFO("the application waits until this node is ready: {}", status.not_ready_reason());
-        told_ = true;
+        logged_wait_ = true;
       }
       const auto received = signals_.wait(kSyncCheckMs, node_.ended_fd());
       if (received.has_error()) {
@@ -219,7 +220,7 @@ class MountRun {
         stop_code_ = kExitFailure;
       }
       if (received.has_error() || node_ended()) return false;
-      look_at_child(*received);
+      check_watcher(*received);
       if (*received && is_stop((*received)->number)) return false;
     }
   }
@@ -232,7 +233,7 @@ class MountRun {
         return kExitFailure;
       }
       if (node_ended()) return kExitFailure;
-      look_at_child(*received);
+      check_watcher(*received);
       if (*received && is_stop((*received)->number)) return kExitOk;
     }
   }
@@ -244,23 +245,23 @@ class MountRun {
       return child.error().code == Errc::not_found ? kExitNotFound : kExitNotExecutable;
     }
     LOG_INFO("started {} as process {}", command.argv[0], child->pid());
-    bool told_end = false;
+    bool sent_sigterm = false;
     for (;;) {
       if (const auto code = child->try_wait()) {
         LOG_INFO("{} ended with status {}", command.argv[0], *code);
-        return told_end && *code == 0 ? kExitFailure : *code;
+        return sent_sigterm && *code == 0 ? kExitFailure : *code;
       }
-      const auto received = signals_.wait(-1, told_end ? -1 : node_.ended_fd());
+      const auto received = signals_.wait(-1, sent_sigterm ? -1 : node_.ended_fd());
       if (received.has_error()) {
         LOG_ERROR("{}", received.error().to_string());
         child->signal(SIGTERM);
         return kExitFailure;
       }
-      if (!told_end && node_ended()) {
-        told_end = true;
+      if (!sent_sigterm && node_ended()) {
+        sent_sigterm = true;
         child->signal(SIGTERM);
       }
-      look_at_child(*received);
+      check_watcher(*received);
       if (!*received || (*received)->number == SIGCHLD) continue;
       interrupted_ = interrupted_ || is_stop((*received)->number);
       if (!(*received)->from_terminal) child->signal((*received)->number);
@@ -270,7 +271,7 @@ class MountRun {
   static bool is_stop(int number) { return number == SIGTERM || number == SIGINT || number == SIGHUP; }
 
   // Restarts the connection watcher if that is the child that exited.
-  void look_at_child(const std::optional<Signals::Received>& received) {
+  void check_watcher(const std::optional<Signals::Received>& received) {
     if (received && received->number == SIGCHLD) node_.watch_connection({});
   }
 
@@ -285,7 +286,7 @@ class MountRun {
   const Config& config_;
   Signals& signals_;
   Node& node_;
-  bool told_ = false;
+  bool logged_wait_ = false;
   bool interrupted_ = false;
   int stop_code_ = kExitOk;
 };
@@ -324,29 +325,29 @@ int stop_node(Node& node, int code) {
 
 // Raises this thread's priority during a hot restart, while applications are blocked on the mount. New
 // threads and processes do not inherit the priority. Has no effect without the privilege.
-class Hurry {
+class PriorityBoost {
  public:
-  explicit Hurry(bool wanted) {
+  explicit PriorityBoost(bool wanted) {
     const sched_param ordinary{};
     errno = 0;
     if (!wanted || ::getpriority(PRIO_PROCESS, 0) != 0 || errno != 0) return;
     if (::sched_setscheduler(0, SCHED_OTHER | SCHED_RESET_ON_FORK, &ordinary) != 0) return;
-    hurries_ = ::setpriority(PRIO_PROCESS, 0, kFirst) == 0;
+    boosted_ = ::setpriority(PRIO_PROCESS, 0, kHighestPriority) == 0;
   }
-  ~Hurry() {
-    if (hurries_) ::setpriority(PRIO_PROCESS, 0, 0);
+  ~PriorityBoost() {
+    if (boosted_) ::setpriority(PRIO_PROCESS, 0, 0);
   }
-  Hurry(const Hurry&) = delete;
-  Hurry& operator=(const Hurry&) = delete;
+  PriorityBoost(const PriorityBoost&) = delete;
+  PriorityBoost& operator=(const PriorityBoost&) = delete;
 
  private:
-  static constexpr int kFirst = -20;
-  bool hurries_ = false;
+  static constexpr int kHighestPriority = -20;
+  bool boosted_ = false;
 };
 
 Result<std::unique_ptr<Node>> start_worker_node(const Config& config, std::string token,
                                                 DescriptorLink& link) {
-  const Hurry hurry(fuse::Mount::takes_over(&link));
+  const PriorityBoost priority(fuse::Mount::takes_over(&link));
   return Node::start(config, std::move(token), &link);
 }
 
@@ -359,29 +360,29 @@ int run_worker(const Config& config, std::string token, Signals& signals, Descri
   // Unclaimed descriptors belong to databases that were removed as the previous worker died. The abort file
   // must stay in the store.
   const UniqueFd abort_file = link.take(kAbortName);
-  link.drop_left();
+  link.drop_unclaimed();
   const int code = WorkerRun(signals, **node, link).run();
-  const auto told = link.tell("STOPPING=1");
-  if (told.has_error()) LOG_WARN("{}", told.error().message);
+  const auto sent = link.notify("STOPPING=1");
+  if (sent.has_error()) LOG_WARN("{}", sent.error().message);
   return stop_node(**node, code);
 }
 
 // If this process cannot resume from the descriptors in systemd's store, aborts the old connection so that
 // the node starts cold. Otherwise systemd would retry forever while applications wait.
-void judge_store(DescriptorLink& link) {
+void discard_unusable_state(DescriptorLink& link) {
   if (fuse::Mount::takes_over(&link)) {
     const int state = link.peek(fuse::kHotRestartStateName);
     auto possible = fuse::Mount::check_hot_restart(state);
-    if (possible && fuse::Mount::failed_hot_restarts(state) >= kMostFailedHotRestarts)
+    if (possible && fuse::Mount::failed_hot_restarts(state) >= kMaxFailedHotRestarts)
       possible = make_error(Errc::unavailable,
-                            fmt::format("{} processes in a row failed to start", kMostFailedHotRestarts));
+                            fmt::format("{} processes in a row failed to start", kMaxFailedHotRestarts));
     if (possible) return;
     LOG_ERROR("the mount cannot be taken over; clients must reopen their databases: {}",
               possible.error().message);
     if (::write(link.peek(kAbortName), "1", 1) != 1)
       LOG_WARN("the FUSE connection could not be aborted (errno {})", errno);
   }
-  link.drop_left();
+  link.drop_unclaimed();
 }
 
 int run_mount(const MountArguments& arguments) {
@@ -418,11 +419,11 @@ int run_mount(const MountArguments& arguments) {
   }
   init_logging({.json = config->log_json, .debug = config->debug});
   if (link && link->is_service_manager()) {
-    if (const auto alone = ConnectionWatch::await_end(*link); alone.has_error()) {
-      LOG_ERROR("cannot start: {}", alone.error().message);
+    if (const auto exited = ConnectionWatch::await_end(*link); exited.has_error()) {
+      LOG_ERROR("cannot start: {}", exited.error().message);
       return kExitFailure;
     }
-    judge_store(*link);
+    discard_unusable_state(*link);
   }
   if (link) return run_worker(*config, std::move(*token), *signals, *link);
   auto node = Node::start(*config, std::move(*token));
@@ -430,9 +431,9 @@ int run_mount(const MountArguments& arguments) {
     LOG_ERROR("cannot start: {}", node.error().message);
     return exit_code(node.error());
   }
-  service_manager.tell("READY=1");
+  service_manager.notify("READY=1");
   const int code = MountRun(*config, *signals, **node).run();
-  service_manager.tell("STOPPING=1");
+  service_manager.notify("STOPPING=1");
   return stop_node(**node, code);
 }
 

@@ -65,7 +65,7 @@ ServiceManager::ServiceManager() {
   ::unsetenv("NOTIFY_SOCKET");
 }
 
-void ServiceManager::tell(const std::string& state) const {
+void ServiceManager::notify(const std::string& state) const {
   sockaddr_un address{};
   if (socket_.empty() || socket_.size() >= sizeof address.sun_path) return;
   address.sun_family = AF_UNIX;

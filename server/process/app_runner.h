@@ -65,7 +65,7 @@ class ServiceManager {
  public:
   ServiceManager();
   /// Sends "READY=1" or "STOPPING=1". Does nothing without a service manager.
-  void tell(const std::string& state) const;
+  void notify(const std::string& state) const;
 
  private:
   std::string socket_;

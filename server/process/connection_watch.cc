@@ -39,21 +39,22 @@ bool is_dead(pid_t process) {
 }
 
 // Fails the dying node's requests to its own mount. Returns true once the node has exited.
-bool help_to_end(pid_t parent, int process) {
+bool unblock_exit(pid_t parent, int process) {
   std::vector<std::byte> buffer(kRequestSpace);
   for (int i = 0; i < kAnswers; ++i) {
     if (wait_readable(process, kAnswerEvery_ms)) return true;
-    const Remains remains = what_remains(parent);
+    const ExitBlocker blocker = exit_blocker(parent);
     const bool locked_out =
-        remains == Remains::page && i * std::chrono::milliseconds(kAnswerEvery_ms) > kPageWait;
-    if (remains == Remains::mount || locked_out) answer_waiting(kWatchedDevice, parent, buffer, locked_out);
-    if (remains == Remains::dump) i = 0;  // writing a core dump has no deadline
+        blocker == ExitBlocker::page && i * std::chrono::milliseconds(kAnswerEvery_ms) > kPageWait;
+    if (blocker == ExitBlocker::mount || locked_out)
+      fail_pending_requests(kWatchedDevice, parent, buffer, locked_out);
+    if (blocker == ExitBlocker::dump) i = 0;  // writing a core dump has no deadline
   }
   return false;
 }
 
 // Called before the watcher starts, so that no watcher can exist unknown to the next worker.
-Result<UniqueFd> announce(DescriptorStore& descriptors) {
+Result<UniqueFd> register_watcher(DescriptorStore& descriptors) {
   std::array<int, 2> ends{};
   if (::pipe2(ends.data(), O_CLOEXEC) != 0) return errno_error("pipe", errno);
   const UniqueFd reader(ends[0]);
@@ -88,7 +89,7 @@ Result<pid_t> ConnectionWatch::start(fuse::Mount& mount, DescriptorStore* descri
     options.argv.push_back(std::to_string(successor.pid));
   } else if (successor.kind == Successor::service_manager) {
     TRY_ASSIGN(device, mount.duplicate_connection());
-    TRY_ASSIGN(alive, announce(*descriptors));
+    TRY_ASSIGN(alive, register_watcher(*descriptors));
     options.descriptors[kWatchedDevice] = device.get();
     options.descriptors[kWatchedDevice + 1] = alive.get();
     options.argv.emplace_back("--answer");
@@ -120,7 +121,7 @@ void ConnectionWatch::keep_up(fuse::Mount& mount, DescriptorStore* descriptors, 
   process_ = started.has_error() ? -1 : *started;
 }
 
-Result<void> note_end(const std::string& life) {
+Result<void> record_exit(const std::string& life) {
   const auto file = real_file_system().open(life, {.write = true});
   if (file.has_error()) return file.error().code == Errc::not_found ? Result<void>() : file.error();
   return (*file)->write_at(0, as_bytes(storage::kEnded));
@@ -129,24 +130,25 @@ Result<void> note_end(const std::string& life) {
 Result<void> watch_connection(pid_t parent, const Successor& successor) {
   const UniqueFd process = open_pidfd(parent);
   if (!process) return errno == ESRCH ? Result<void>() : errno_error("pidfd_open", errno);
-  sigset_t told;
-  sigemptyset(&told);
-  sigaddset(&told, SIGUSR1);
+  sigset_t death_signal;
+  sigemptyset(&death_signal);
+  sigaddset(&death_signal, SIGUSR1);
   // The signal arrives when the node's main thread exits, before the whole process has exited.
   if (::prctl(PR_SET_PDEATHSIG, SIGUSR1) != 0) return errno_error("prctl(PR_SET_PDEATHSIG)", errno);
   // No signal arrives if the main thread itself is blocked on the mount, as it can be during startup, so poll
   // as well.
-  constexpr timespec kLook{0, 250'000'000};
-  while (::getppid() == parent && !is_dying(parent) && ::sigtimedwait(&told, nullptr, &kLook) < 0) {
+  constexpr timespec kPollInterval{0, 250'000'000};
+  while (::getppid() == parent && !is_dying(parent) &&
+         ::sigtimedwait(&death_signal, nullptr, &kPollInterval) < 0) {
     if (errno != EINTR && errno != EAGAIN) return errno_error("sigtimedwait", errno);
   }
-  if (successor.kind == Successor::service_manager && help_to_end(parent, process.get())) return {};
+  if (successor.kind == Successor::service_manager && unblock_exit(parent, process.get())) return {};
   // The kernel notifies the supervisor only after all threads have exited. Wake it now.
   if (successor.kind == Successor::supervisor && !is_dead(successor.pid)) ::kill(successor.pid, SIGCHLD);
   for (int attempt = 0; attempt < kAttempts; ++attempt) {
     if (wait_readable(process.get(), kGrace_ms)) return {};
     const bool left_to_supervisor = successor.kind == Successor::supervisor && !is_dead(successor.pid);
-    if (left_to_supervisor || what_remains(parent) == Remains::dump) {
+    if (left_to_supervisor || exit_blocker(parent) == ExitBlocker::dump) {
       attempt = 0;
       continue;
     }

@@ -53,6 +53,6 @@ inline constexpr int kWatchedConnection = 3;
 inline constexpr int kWatchedDevice = 4;
 Result<void> watch_connection(pid_t parent, const Successor& successor = {});
 /// Records the node's exit in storage::kLifeFile. Does nothing if the file does not exist.
-Result<void> note_end(const std::string& life);
+Result<void> record_exit(const std::string& life);
 
 }  // namespace sluice::server

@@ -17,7 +17,7 @@ void crashed(int number) {
 
 }  // namespace
 
-void note_crashes(int hot_restart_state) {
+void record_crashes(int hot_restart_state) {
   auto opened = fuse::MountPulse::open(hot_restart_state);
   if (opened.has_error()) {
     LOG_WARN("{}", opened.error().message);

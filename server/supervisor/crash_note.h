@@ -5,6 +5,6 @@
 namespace sluice::server {
 
 /// Installs signal handlers that record a crash in the hot restart state. Call once, on the main thread.
-void note_crashes(int hot_restart_state);
+void record_crashes(int hot_restart_state);
 
 }  // namespace sluice::server

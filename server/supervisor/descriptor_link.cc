@@ -89,14 +89,14 @@ void DescriptorLink::take_passed() {
   MutexLock lock(mutex_);
   for (int fd = kFirst; fd < kFirst + parse_number(*count).value_or(0); ++fd) {
     if (!std::getline(names, name, ':')) name = "unknown";
-    left_[name] = own(fd);
+    unclaimed_[name] = own(fd);
   }
 }
 
-void DescriptorLink::drop_left() {
+void DescriptorLink::drop_unclaimed() {
   MutexLock lock(mutex_);  // held throughout, so that keep() cannot reuse a name that is about to be dropped
-  for (const auto& [name, fd] : left_) drop(name);
-  left_.clear();
+  for (const auto& [name, fd] : unclaimed_) drop(name);
+  unclaimed_.clear();
 }
 
 void DescriptorLink::take_list(int list_fd) {
@@ -112,32 +112,32 @@ void DescriptorLink::take_list(int list_fd) {
   int fd = -1;
   std::string name;
   MutexLock lock(mutex_);
-  while (lines >> fd >> name) left_[name] = own(fd);
+  while (lines >> fd >> name) unclaimed_[name] = own(fd);
 }
 
 bool DescriptorLink::has(const std::string& name) const {
   MutexLock lock(mutex_);
-  return left_.contains(name);
+  return unclaimed_.contains(name);
 }
 
 int DescriptorLink::peek(const std::string& name) const {
   MutexLock lock(mutex_);
-  const auto it = left_.find(name);
-  return it == left_.end() ? -1 : it->second.get();
+  const auto it = unclaimed_.find(name);
+  return it == unclaimed_.end() ? -1 : it->second.get();
 }
 
 UniqueFd DescriptorLink::take(const std::string& name) {
   MutexLock lock(mutex_);
-  const auto it = left_.find(name);
-  if (it == left_.end()) return {};
+  const auto it = unclaimed_.find(name);
+  if (it == unclaimed_.end()) return {};
   UniqueFd fd = std::move(it->second);
-  left_.erase(it);
+  unclaimed_.erase(it);
   return fd;
 }
 
 Result<void> DescriptorLink::keep(const std::string& name, int fd) {
   MutexLock lock(mutex_);
-  left_.erase(name);
+  unclaimed_.erase(name);
   TRY(send("FDSTOREREMOVE=1\nFDNAME=" + name, -1));
   // The service manager must never poll a file on the mount: it would block on the node that it has to start.
   // Polling the connection itself is safe.
@@ -150,7 +150,7 @@ void DescriptorLink::drop(const std::string& name) {
   if (sent.has_error()) LOG_WARN("{}", sent.error().message);
 }
 
-Result<void> DescriptorLink::tell(const std::string& text) const {
+Result<void> DescriptorLink::notify(const std::string& text) const {
   return send(text, -1);
 }
 

@@ -27,7 +27,7 @@ class DescriptorLink : public DescriptorStore {
   /// The descriptor that take() would return, or -1. The link keeps ownership.
   int peek(const std::string& name) const EXCLUDES(mutex_);
   /// Closes and drops every inherited descriptor that has not been taken.
-  void drop_left() EXCLUDES(mutex_);
+  void drop_unclaimed() EXCLUDES(mutex_);
 
   bool has(const std::string& name) const override EXCLUDES(mutex_);
   UniqueFd take(const std::string& name) override EXCLUDES(mutex_);
@@ -35,7 +35,7 @@ class DescriptorLink : public DescriptorStore {
   void drop(const std::string& name) override;
 
   /// Sends READY=1, STOPPING=1, SYNCED=1 or UPGRADE=1 (supervisor only), or WATCHDOG=1 (systemd only).
-  Result<void> tell(const std::string& text) const;
+  Result<void> notify(const std::string& text) const;
   /// Reports POLLHUP when the supervisor has died. Meaningless under a service manager.
   int supervisor_fd() const { return socket_.get(); }
 
@@ -47,7 +47,7 @@ class DescriptorLink : public DescriptorStore {
   UniqueFd socket_;
   bool service_manager_ = false;
   mutable Mutex mutex_;
-  std::map<std::string, UniqueFd> left_ GUARDED_BY(mutex_);
+  std::map<std::string, UniqueFd> unclaimed_ GUARDED_BY(mutex_);
 };
 
 }  // namespace sluice::server

@@ -39,8 +39,9 @@ constexpr auto kStartLimit = milliseconds(120'000);
 constexpr auto kStable = milliseconds(10'000);
 constexpr auto kFirstPause = milliseconds(100);
 constexpr auto kLongestPause = milliseconds(5'000);
-constexpr int kMostFailures = 10;
-constexpr auto kForce = milliseconds(100);  // the supervisor stops writers this long before lease expiry
+constexpr int kMaxFailures = 10;
+constexpr auto kFenceMargin =
+    milliseconds(100);  // the supervisor stops writers this long before lease expiry
 
 bool is_stop(int number) {
   return number == SIGTERM || number == SIGINT || number == SIGHUP;
@@ -82,17 +83,17 @@ class Supervisor {
   void worker_ready();
   void reap_worker();
   void worker_ended(int status);
-  bool can_take_over();
+  bool can_hot_restart();
   void count_failure(int status);
-  void look_at_worker(Clock::time_point now);
-  void look_at_dying(Clock::time_point now);
-  void look_at_pulse(Clock::time_point now);
+  void check_worker(Clock::time_point now);
+  void check_dying_worker(Clock::time_point now);
+  void check_heartbeat(Clock::time_point now);
   void check_lease_deadline(Clock::time_point now);
-  void leave_clients();
+  void abandon_mount();
   void stop_worker();
   void finish(int code);
   void run_application();
-  void look_at_application();
+  void check_application();
   void upgrade();
 
   const Config& config_;
@@ -101,7 +102,7 @@ class Supervisor {
   const ServiceManager manager_;
   std::string path_;     ///< path of the program
   UniqueFd executable_;  ///< the program that workers run
-  UniqueFd proven_;      ///< the program before an upgrade, until the new one is ready
+  UniqueFd fallback_;    ///< the program before an upgrade, until the new one is ready
   UniqueFd socket_;
   UniqueFd worker_socket_;
   KeptDescriptors kept_;
@@ -121,7 +122,7 @@ class Supervisor {
   std::size_t next_command_ = 0;
   std::optional<Child> application_;
   bool interrupted_ = false;
-  bool told_end_ = false;
+  bool sent_sigterm_ = false;
 };
 
 Result<void> Supervisor::prepare() {
@@ -169,15 +170,15 @@ void Supervisor::poll_once() {
   if (start_at_)
     wait = std::clamp(std::chrono::ceil<milliseconds>(*start_at_ - Clock::now()), milliseconds(0), kTick);
   if (lease_state_ && lease_state_->writable())
-    wait = std::clamp(std::chrono::ceil<milliseconds>(lease_state_->ends() - kForce - Clock::now()),
+    wait = std::clamp(std::chrono::ceil<milliseconds>(lease_state_->ends() - kFenceMargin - Clock::now()),
                       std::min(wait, kDyingTick), wait);
   (void)::poll(fds.data(), worker_.pid >= 0 ? 3 : 2, static_cast<int>(wait.count()));
   read_messages();
   if ((fds[0].revents & POLLIN) != 0) handle_signals();
   if (worker_.pid >= 0 && (fds[2].revents & POLLIN) != 0) reap_worker();
-  look_at_application();
+  check_application();
   const auto now = Clock::now();
-  if (worker_.pid >= 0) look_at_worker(now);
+  if (worker_.pid >= 0) check_worker(now);
   check_lease_deadline(now);
   if (worker_.pid < 0 && start_at_ && now >= *start_at_) start();
 }
@@ -212,7 +213,7 @@ void Supervisor::handle(std::string_view message, UniqueFd fd) {
     synced_ = true;
   } else if (message == "STOPPING=1") {
     worker_.stopping = true;
-    manager_.tell("STOPPING=1");
+    manager_.notify("STOPPING=1");
   } else if (message == "UPGRADE=1") {
     upgrade();
   }
@@ -220,14 +221,14 @@ void Supervisor::handle(std::string_view message, UniqueFd fd) {
 
 void Supervisor::worker_ready() {
   worker_.ready = true;
-  proven_.reset();
+  fallback_.reset();
   upgrading_ = false;
   worker_.beat_at = Clock::now();
   if (served_)
     LOG_INFO("process {} serves {} now, {} ms after the previous worker exited", worker_.pid,
              config_.mountpoint, std::chrono::duration_cast<milliseconds>(Clock::now() - death_).count());
   else
-    manager_.tell("READY=1");
+    manager_.notify("READY=1");
   served_ = true;
   if (stop_) stop_worker();
 }
@@ -278,8 +279,8 @@ void Supervisor::worker_ended(int status) {
   } else if (!served_) {
     if (WIFSIGNALED(status)) LOG_ERROR("the node was killed by signal {} during startup", WTERMSIG(status));
     code_ = code;
-  } else if (!can_take_over()) {
-    leave_clients();
+  } else if (!can_hot_restart()) {
+    abandon_mount();
   } else {
     if (WIFSIGNALED(status))
       LOG_ERROR("process {}, which served {}, was killed by signal {}", ended.pid, config_.mountpoint,
@@ -298,7 +299,7 @@ void Supervisor::worker_ended(int status) {
   }
 }
 
-bool Supervisor::can_take_over() {
+bool Supervisor::can_hot_restart() {
   const int device = kept_.find(fuse::kConnectionName);
   if (device < 0 || kept_.find(fuse::kHotRestartStateName) < 0) {
     LOG_ERROR("the node has no hot restart state and cannot be taken over; start it again");
@@ -312,20 +313,20 @@ bool Supervisor::can_take_over() {
   return true;
 }
 
-// Restarts with exponential backoff. After kMostFailures, closes the connection so that clients get errors.
+// Restarts with exponential backoff. After kMaxFailures, closes the connection so that clients get errors.
 void Supervisor::count_failure(int) {
-  if (proven_) {
+  if (fallback_) {
     LOG_ERROR("the new program {} failed to start; reverting to the previous program", path_);
-    executable_ = std::move(proven_);
+    executable_ = std::move(fallback_);
     start_at_ = Clock::now();
     return;
   }
-  if (++failures_ >= kMostFailures) {
+  if (++failures_ >= kMaxFailures) {
     LOG_ERROR(
         "{} processes in a row failed to serve {}; giving up: clients get errors until the node is restarted",
         failures_, config_.mountpoint);
     kept_.drop(fuse::kConnectionName);
-    leave_clients();
+    abandon_mount();
     return;
   }
   auto pause = milliseconds(0);
@@ -335,9 +336,9 @@ void Supervisor::count_failure(int) {
   start_at_ = Clock::now() + pause;
 }
 
-void Supervisor::look_at_worker(Clock::time_point now) {
+void Supervisor::check_worker(Clock::time_point now) {
   if (worker_.dying || is_dying(worker_.pid)) {
-    look_at_dying(now);
+    check_dying_worker(now);
     return;
   }
   if (!worker_.ready && now - worker_.started > kStartLimit) {
@@ -345,10 +346,10 @@ void Supervisor::look_at_worker(Clock::time_point now) {
     worker_.too_slow = true;
     ::kill(worker_.pid, SIGKILL);
   }
-  if (worker_.ready && !worker_.stopping && pulse_) look_at_pulse(now);
+  if (worker_.ready && !worker_.stopping && pulse_) check_heartbeat(now);
 }
 
-void Supervisor::look_at_pulse(Clock::time_point now) {
+void Supervisor::check_heartbeat(Clock::time_point now) {
   const std::uint64_t beats = pulse_->beats();
   if (beats != worker_.beats) {
     worker_.beats = beats;
@@ -363,7 +364,7 @@ void Supervisor::look_at_pulse(Clock::time_point now) {
 
 // No worker will follow, and the locks that block writes on a replica are released when the supervisor exits.
 // Immutable WALs prevent unreplicated commits. The next start makes them mutable again.
-void Supervisor::leave_clients() {
+void Supervisor::abandon_mount() {
   code_ = kExitFailure;
   const bool locked =
       config_.lease.elects() || (config_.is_replica() && config_.replica_writes == ReplicaWrites::wait);
@@ -377,7 +378,7 @@ void Supervisor::leave_clients() {
 void Supervisor::check_lease_deadline(Clock::time_point now) {
   if (!lease_state_ || !lease_state_->writable()) return;
   const bool alive = worker_.pid >= 0 && !worker_.dying;
-  if (now + kForce < lease_state_->ends() && (alive || lease_state_->lease())) return;
+  if (now + kFenceMargin < lease_state_->ends() && (alive || lease_state_->lease())) return;
   if (!alive) {
     LOG_WARN("the lease is expiring and no worker serves {}: blocking writes until the next worker starts",
              config_.mountpoint);
@@ -391,18 +392,18 @@ void Supervisor::check_lease_deadline(Clock::time_point now) {
 // The worker was killed or crashed, but a thread is still in the kernel. A thread blocked on the mount exits
 // only after a reply. Replying is safe: all other threads have exited or await the core dump, so none
 // executes a request. The worker's locks, port and files are released when the last thread exits.
-void Supervisor::look_at_dying(Clock::time_point now) {
+void Supervisor::check_dying_worker(Clock::time_point now) {
   if (!worker_.dying) worker_.dying = now;
   if (now - *worker_.dying < kStuck) return;
-  const Remains remains = what_remains(worker_.pid);
-  const bool helpable = served_ && !worker_.stopping && kept_.find(fuse::kConnectionName) >= 0;
-  const bool locked_out = remains == Remains::page && now - *worker_.dying > kPageWait;
-  if ((remains == Remains::mount || locked_out) && helpable) {
+  const ExitBlocker blocker = exit_blocker(worker_.pid);
+  const bool can_unblock = served_ && !worker_.stopping && kept_.find(fuse::kConnectionName) >= 0;
+  const bool locked_out = blocker == ExitBlocker::page && now - *worker_.dying > kPageWait;
+  if ((blocker == ExitBlocker::mount || locked_out) && can_unblock) {
     if (!std::exchange(worker_.helped, true))
       LOG_INFO("process {} died while it waited for its own mount; answering in its place", worker_.pid);
-    answer_waiting(kept_.find(fuse::kConnectionName), worker_.pid, request_, locked_out);
+    fail_pending_requests(kept_.find(fuse::kConnectionName), worker_.pid, request_, locked_out);
   }
-  if (remains == Remains::dump && !worker_.too_slow) {  // finishes unaided, but clients wait
+  if (blocker == ExitBlocker::dump && !worker_.too_slow) {  // finishes unaided, but clients wait
     if (!worker_.dumping) worker_.dumping = now;
     worker_.dying = now;  // kAbortAfter counts from the end of the dump
     if (now - *worker_.dumping < kHung) return;
@@ -411,7 +412,7 @@ void Supervisor::look_at_dying(Clock::time_point now) {
     worker_.too_slow = true;
     ::kill(worker_.pid, SIGKILL);
   }
-  if (remains != Remains::none && !worker_.aborted && now - *worker_.dying > kAbortAfter) {
+  if (blocker != ExitBlocker::none && !worker_.aborted && now - *worker_.dying > kAbortAfter) {
     LOG_ERROR("process {} was killed but cannot exit: aborting its FUSE connection; clients get errors",
               worker_.pid);
     const int abort_file = kept_.find(kAbortName);
@@ -435,13 +436,13 @@ void Supervisor::run_application() {
   application_.emplace(std::move(*child));
 }
 
-void Supervisor::look_at_application() {
+void Supervisor::check_application() {
   if (!application_) {
     run_application();
     return;
   }
-  if (code_ && worker_.pid < 0 && !told_end_) {  // the node is gone
-    told_end_ = true;
+  if (code_ && worker_.pid < 0 && !sent_sigterm_) {  // the node is gone
+    sent_sigterm_ = true;
     application_->signal(SIGTERM);
   }
   const auto ended = application_->try_wait();
@@ -449,7 +450,7 @@ void Supervisor::look_at_application() {
   LOG_INFO("{} ended with status {}", commands_[next_command_]->argv[0], *ended);
   application_.reset();
   ++next_command_;
-  if (told_end_) {
+  if (sent_sigterm_) {
     code_ = *ended == 0 ? kExitFailure : *ended;
   } else if (*ended != 0 || next_command_ == commands_.size() || interrupted_) {
     finish(*ended);
@@ -467,10 +468,10 @@ void Supervisor::upgrade() {
     LOG_ERROR("no upgrade: {} cannot take over from this node; keeping the current program", path_);
     return;
   }
-  if (!can_take_over()) return;
+  if (!can_hot_restart()) return;
   LOG_INFO("upgrading to {}", path_);
   upgrading_ = true;
-  proven_ = std::exchange(executable_, std::move(fresh));
+  fallback_ = std::exchange(executable_, std::move(fresh));
   ::kill(worker_.pid, SIGKILL);
 }
 

@@ -35,7 +35,7 @@ struct ProcText {
 
 // PF_DUMPCORE and PF_EXITING | PF_POSTCOREDUMP, from Linux include/linux/sched.h.
 constexpr unsigned kDumpsCore = 0x200;
-constexpr unsigned kLeaves = 0x4 | 0x8;  // in exit(2), where it stays until the core is written
+constexpr unsigned kExiting = 0x4 | 0x8;  // in exit(2), where it stays until the core is written
 
 /// Fields 3 and 9 of /proc/…/stat.
 struct ThreadStat {
@@ -115,7 +115,7 @@ Result<void> KeptDescriptors::write_list(int fd) const {
   return {};
 }
 
-void KeptDescriptors::pass_on() const {
+void KeptDescriptors::make_inheritable() const {
   for (std::size_t at = 0; at < used_; ++at)
     if (slots_[at].fd) ::fcntl(slots_[at].fd.get(), F_SETFD, 0);
 }
@@ -132,7 +132,7 @@ Result<pid_t> start_worker(int executable, const KeptDescriptors& kept, int sock
     sigemptyset(&none);
     ::sigprocmask(SIG_SETMASK, &none, nullptr);
     ::signal(SIGPIPE, SIG_DFL);
-    kept.pass_on();
+    kept.make_inheritable();
     for (const int fd : {socket, list.get()}) ::fcntl(fd, F_SETFD, 0);
   });
 }
@@ -156,17 +156,17 @@ bool is_dying(pid_t process) {
   *fmt::format_to_n(path.data(), path.size() - 1, "/proc/{}/status", process).out = '\0';
   const ProcText status(path.data());
   if ((status_field(status, "SigPnd:\t", 16) >> (SIGKILL - 1) & 1) != 0) return true;
-  return status_field(status, "CoreDumping:\t", 10) != 0 && what_remains(process) == Remains::mount;
+  return status_field(status, "CoreDumping:\t", 10) != 0 && exit_blocker(process) == ExitBlocker::mount;
 }
 
 // A killed thread keeps waiting for its FUSE reply (Linux Documentation/filesystems/fuse.rst). After a crash
 // it also blocks the other threads: the core dump starts only when all others are in exit(2), where they stay
 // until it is written. Neither the dumping thread nor the exiting threads execute requests.
-Remains what_remains(pid_t process) {
+ExitBlocker exit_blocker(pid_t process) {
   std::array<char, 96> path{};
   *fmt::format_to_n(path.data(), path.size() - 1, "/proc/{}/task", process).out = '\0';
   const std::unique_ptr<DIR, int (*)(DIR*)> tasks(::opendir(path.data()), ::closedir);
-  if (!tasks) return Remains::none;
+  if (!tasks) return ExitBlocker::none;
   bool waits = false;
   bool waits_for_page = false;
   bool dumps = false;
@@ -193,20 +193,20 @@ Remains what_remains(pid_t process) {
       waits = true;
     else if ((stat.flags & kDumpsCore) != 0)
       dumps = true;
-    else if ((stat.flags & kLeaves) != 0)
+    else if ((stat.flags & kExiting) != 0)
       leaves = true;
     else
-      return Remains::other;
+      return ExitBlocker::other;
   }
-  if (leaves && !dumps) return Remains::other;
-  if (waits_for_page) return Remains::page;
-  if (waits) return Remains::mount;
-  return dumps ? Remains::dump : Remains::none;
+  if (leaves && !dumps) return ExitBlocker::other;
+  if (waits_for_page) return ExitBlocker::page;
+  if (waits) return ExitBlocker::mount;
+  return dumps ? ExitBlocker::dump : ExitBlocker::none;
 }
 
 // FUSE_NOTIFY_RESEND requeues the requests that the dead process had read. The next worker sends it again to
 // receive the requests that are skipped here.
-void answer_waiting(int device, pid_t process, std::vector<std::byte>& buffer, bool pages_too) {
+void fail_pending_requests(int device, pid_t process, std::vector<std::byte>& buffer, bool pages_too) {
   struct In {
     std::uint32_t length, opcode;
     std::uint64_t unique, node;
@@ -220,12 +220,12 @@ void answer_waiting(int device, pid_t process, std::vector<std::byte>& buffer, b
   constexpr std::int32_t kResend = 7;
   constexpr std::uint32_t kRead = 15;
   constexpr std::uint32_t kWrite = 16;
-  constexpr int kMost = 10'000;
+  constexpr int kLimit = 10'000;
   const Out resend{sizeof(Out), kResend, 0};
   if (::write(device, &resend, sizeof resend) != static_cast<ssize_t>(sizeof resend)) return;
   const int flags = ::fcntl(device, F_GETFL);
   ::fcntl(device, F_SETFL, flags | O_NONBLOCK);
-  for (int i = 0; i < kMost; ++i) {
+  for (int i = 0; i < kLimit; ++i) {
     const ssize_t n = ::read(device, buffer.data(), buffer.size());
     if (n < static_cast<ssize_t>(sizeof(In))) break;
     In in{};

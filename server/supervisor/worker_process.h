@@ -18,7 +18,7 @@ namespace sluice::server {
 /// The supervisor's descriptor store. Not thread-safe. Does not allocate after construction.
 class KeptDescriptors {
  public:
-  KeptDescriptors() : slots_(kMost) {}
+  KeptDescriptors() : slots_(kLimit) {}
   void keep(std::string_view name, UniqueFd fd);
   void drop(std::string_view name);
   /// Returns -1 if the name is unknown.
@@ -26,10 +26,10 @@ class KeptDescriptors {
   /// Writes the list that kSupervisorVariable describes.
   Result<void> write_list(int fd) const;
   /// Clears close-on-exec on every descriptor. Call in the child, between fork and exec.
-  void pass_on() const;
+  void make_inheritable() const;
 
  private:
-  static constexpr std::size_t kMost = 32768;
+  static constexpr std::size_t kLimit = 32768;
   struct Slot {
     UniqueFd fd;
     std::array<char, 64> name{};
@@ -45,18 +45,18 @@ Result<pid_t> start_worker(int executable, const KeptDescriptors& kept, int sock
 bool accepts_state(int executable, int state);
 
 /// The reason why the remaining threads of a killed or crashed process have not exited.
-enum class Remains {
+enum class ExitBlocker {
   mount,  ///< they wait only for FUSE replies
   page,   ///< one waits for a cached page, which an unanswered client request may have locked
   dump,   ///< the core dump is being written
   other,  ///< another or an unknown reason
   none,
 };
-Remains what_remains(pid_t process);
+ExitBlocker exit_blocker(pid_t process);
 /// Fails the dead process's own requests with EIO so that it can exit; other requests remain for the next
 /// worker. `device` is /dev/fuse and must have no other reader. `buffer` has kRequestSpace bytes. With
 /// `pages_too`, clients' READs and WRITEs fail with EINTR, which unlocks their pages; SQLite retries them.
-void answer_waiting(int device, pid_t process, std::vector<std::byte>& buffer, bool pages_too = false);
+void fail_pending_requests(int device, pid_t process, std::vector<std::byte>& buffer, bool pages_too = false);
 /// How long a page may stay locked for other reasons, such as disk I/O.
 inline constexpr auto kPageWait = std::chrono::milliseconds(200);
 inline constexpr std::size_t kRequestSpace = (1u << 20) + 4096;

@@ -132,11 +132,11 @@ class DyingProcess : public testing::TestWithParam<Dies> {
 TEST_P(DyingProcess, ExitsWhenItsRequestIsAnswered) {
   start(Watch::no);
   const auto deadline = steady_clock::now() + std::chrono::milliseconds(kPatience_ms);
-  while (!(is_dying(pid_) && what_remains(pid_) == Remains::mount)) {
+  while (!(is_dying(pid_) && exit_blocker(pid_) == ExitBlocker::mount)) {
     ASSERT_LT(steady_clock::now(), deadline) << "the process was not detected as stuck";
     std::this_thread::sleep_for(std::chrono::milliseconds(1));
   }
-  answer_waiting(device_.get(), pid_, buffer_);
+  fail_pending_requests(device_.get(), pid_, buffer_);
   expect_end();
 }
 
@@ -188,13 +188,13 @@ class DyingProcessThatWaitsForAPage : public DyingProcess {
           (void)!::write(device_.get(), &drop, sizeof drop);
           ::_exit(3);  // it did not wait
         }).detach();
-        while (what_remains_of_threads() == 0) std::this_thread::sleep_for(std::chrono::milliseconds(1));
+        while (exit_blocker_of_threads() == 0) std::this_thread::sleep_for(std::chrono::milliseconds(1));
         ::kill(::getpid(), SIGKILL);
       }
     }
   }
   /// Threads of this process that wait for a page.
-  static int what_remains_of_threads() {
+  static int exit_blocker_of_threads() {
     int count = 0;
     for (const auto& task : std::filesystem::directory_iterator("/proc/self/task")) {
       std::ifstream in(task.path() / "wchan");
@@ -221,17 +221,17 @@ TEST_P(DyingProcessThatWaitsForAPage, ExitsWhenTheClientRetries) {
     ::_exit(fd >= 0 && ::pread(fd, &byte, 1, 0) < 0 ? errno : 0);
   }
   const auto deadline = steady_clock::now() + std::chrono::milliseconds(kPatience_ms);
-  while (!(is_dying(pid_) && what_remains(pid_) == Remains::page)) {
+  while (!(is_dying(pid_) && exit_blocker(pid_) == ExitBlocker::page)) {
     ASSERT_LT(steady_clock::now(), deadline) << "the process was not detected as stuck";
     std::this_thread::sleep_for(std::chrono::milliseconds(1));
   }
   // The client's next READ may lock the page again before it is dropped.
   pollfd ended{ended_.get(), POLLIN, 0};
-  do answer_waiting(device_.get(), pid_, buffer_, true);
+  do fail_pending_requests(device_.get(), pid_, buffer_, true);
   while (::poll(&ended, 1, 10) == 0 && steady_clock::now() < deadline);
   expect_end();
   int status = 0;
-  do answer_waiting(device_.get(), client, buffer_, true);  // no process serves its later requests
+  do fail_pending_requests(device_.get(), client, buffer_, true);  // no process serves its later requests
   while (::waitpid(client, &status, WNOHANG) == 0 && steady_clock::now() < deadline && ::usleep(10'000) == 0);
   ASSERT_TRUE(WIFEXITED(status));
   EXPECT_TRUE(WEXITSTATUS(status) == EINTR || WEXITSTATUS(status) == EIO) << WEXITSTATUS(status);

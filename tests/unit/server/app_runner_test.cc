@@ -79,11 +79,11 @@ TEST(ServiceManagerTest, NotifiesSocketAndHidesItFromApplication) {
   ::setenv("NOTIFY_SOCKET", name.c_str(), 1);
   const ServiceManager service_manager;
   EXPECT_EQ(::getenv("NOTIFY_SOCKET"), nullptr);
-  service_manager.tell("READY=1");
+  service_manager.notify("READY=1");
   char text[32] = {};
   EXPECT_EQ(::recv(manager.get(), text, sizeof text, MSG_DONTWAIT), 7);
   EXPECT_STREQ(text, "READY=1");
-  ServiceManager().tell("READY=1");  // none: nothing happens
+  ServiceManager().notify("READY=1");  // none: nothing happens
 }
 
 TEST_F(AppRunnerTest, WaitTimesOut) {
