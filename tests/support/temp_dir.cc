@@ -17,6 +17,11 @@ std::string usual_parent() {
 
 }  // namespace
 
+std::string TempDir::memory_parent() {
+  if (std::getenv("TMPDIR") == nullptr && std::filesystem::exists("/dev/shm")) return "/dev/shm";
+  return usual_parent();
+}
+
 TempDir::TempDir() : TempDir(usual_parent()) {}
 
 TempDir::TempDir(const std::string& parent) : path_(parent + "/sluice-test-XXXXXX") {

@@ -7,6 +7,9 @@ namespace sluice::test {
 
 class TempDir {
  public:
+  /// $TMPDIR, else /dev/shm, else /tmp. For tests that create many files and do not depend on a disk.
+  static std::string memory_parent();
+
   /// Under $TMPDIR or /tmp. Aborts the test program if that fails.
   TempDir();
   explicit TempDir(const std::string& parent);

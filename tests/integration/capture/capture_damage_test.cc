@@ -7,17 +7,15 @@
 
 #include "tests/integration/capture/capture_fixture.h"
 #include "tests/support/fault_fs.h"
+#include "tests/support/wait.h"
 
 namespace sluice::fuse {
 namespace {
 
+using sluice::test::eventually;
+
 class CaptureDamage : public CaptureFixture {
  protected:
-  bool eventually(const std::function<bool()>& condition) {
-    const auto deadline = std::chrono::steady_clock::now() + std::chrono::seconds(20);
-    while (!condition() && std::chrono::steady_clock::now() < deadline) ::usleep(1000);
-    return condition();
-  }
   std::string log(const std::string& name) const { return data_ + "/log/" + name; }
   void damage_log(const std::string& name) {
     for (const auto& entry : std::filesystem::directory_iterator(log(name))) {

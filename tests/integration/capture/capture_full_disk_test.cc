@@ -8,9 +8,12 @@
 
 #include "tests/integration/capture/capture_fixture.h"
 #include "tests/support/fault_fs.h"
+#include "tests/support/wait.h"
 
 namespace sluice::fuse {
 namespace {
+
+using sluice::test::eventually;
 
 class FullDisk : public CaptureFixture {
  protected:
@@ -34,11 +37,6 @@ class FullDisk : public CaptureFixture {
     std::ofstream file(filler(), std::ios::binary);
     const std::string piece(4096, 'x');
     for (std::uint64_t n = leave; n + piece.size() <= space; n += piece.size()) file << piece;
-  }
-  bool eventually(const std::function<bool()>& condition) {
-    const auto deadline = std::chrono::steady_clock::now() + std::chrono::seconds(10);
-    while (!condition() && std::chrono::steady_clock::now() < deadline) ::usleep(1000);
-    return condition();
   }
 };
 
@@ -107,11 +105,6 @@ class NoSpace : public CaptureFixture {
     CaptureFixture::TearDown();
   }
   void fill_up() { disk_.fail(test::FileOp::write, 1, ENOSPC, true); }
-  bool eventually(const std::function<bool()>& condition) {
-    const auto deadline = std::chrono::steady_clock::now() + std::chrono::seconds(10);
-    while (!condition() && std::chrono::steady_clock::now() < deadline) ::usleep(1000);
-    return condition();
-  }
 
   test::FaultFileSystem disk_;
 };

@@ -10,9 +10,12 @@
 #include "storage/boot.h"
 #include "tests/integration/capture/capture_fixture.h"
 #include "tests/integration/capture/failing_syncs.h"
+#include "tests/support/wait.h"
 
 namespace sluice::fuse {
 namespace {
+
+using sluice::test::eventually;
 
 class CapturePower : public CaptureFixture {
  protected:
@@ -33,11 +36,6 @@ class CapturePower : public CaptureFixture {
   }
   void fail_syncs(std::string suffix) {
     test::before_sync([suffix](std::string_view file) { return file.ends_with(suffix) ? EIO : 0; });
-  }
-  bool eventually(const std::function<bool()>& condition) {
-    const auto deadline = std::chrono::steady_clock::now() + std::chrono::seconds(10);
-    while (!condition() && std::chrono::steady_clock::now() < deadline) ::usleep(1000);
-    return condition();
   }
   bool stopped() {
     return eventually([this] { return !store_->find("a.db")->fault().empty(); });

@@ -195,10 +195,10 @@ TEST_F(LifecycleTest, ExternalUnmountEndsTheSession) {
   std::atomic<int> ended{0};
   mount_->on_session_end([&] { ++ended; });
   ASSERT_EQ(::umount2(mountpoint_.c_str(), 0), 0);
-  EXPECT_TRUE(wait_for([&] { return ended == 1; }));
+  EXPECT_TRUE(eventually([&] { return ended == 1; }));
   // The node's own access must not reach the directory under the mount point.
-  EXPECT_FALSE(mount_->access().open("unlogged", O_CREAT | O_RDWR, 0644));
-  EXPECT_FALSE(std::filesystem::exists(at("unlogged")));
+  EXPECT_FALSE(mount_->access().open("misplaced", O_CREAT | O_RDWR, 0644));
+  EXPECT_FALSE(std::filesystem::exists(at("misplaced")));
   EXPECT_TRUE(mount_->stop(1000));
   EXPECT_EQ(ended, 1);
 }
@@ -272,7 +272,7 @@ TEST_F(LifecycleTest, FilesInstalledInBackingDirectoryAppear) {
 TEST_F(LifecycleTest, ReplacedWithoutInvalidationIsNoticedAtOpen) {
   write_text(at("f"), "old");
   // While the old file is open, new opens of that name share it.
-  ASSERT_TRUE(wait_for(
+  ASSERT_TRUE(eventually(
       [&] { return observer_.saw([](const SeenOp& op) { return op.released && op.path == "f"; }); }));
   write_text(backing("tmp"), "new");
   ASSERT_EQ(::rename(backing("tmp").c_str(), backing("f").c_str()), 0);
@@ -386,7 +386,7 @@ TEST_F(LifecycleTest, VirtualFiles) {
   EXPECT_THAT(list("sub"), ::testing::UnorderedElementsAre("app.db"));
   virtual_files_.set_primary("");
   mount_->invalidate_virtual(".primary");
-  EXPECT_TRUE(wait_for([&] { return list("").size() == 2; }));
+  EXPECT_TRUE(eventually([&] { return list("").size() == 2; }));
   EXPECT_FALSE(std::filesystem::exists(at(".primary")));
 
   EXPECT_EQ(::open(at(".lag").c_str(), O_RDWR), -1);
@@ -399,7 +399,7 @@ TEST_F(LifecycleTest, VirtualFiles) {
   EXPECT_EQ(read_text(at("mine-pos")), "plain");
   ASSERT_EQ(::unlink(at("sub/app.db").c_str()), 0);
   EXPECT_FALSE(std::filesystem::exists(at("sub/app.db-pos")));
-  EXPECT_TRUE(wait_for([&] { return list("sub").empty(); }));
+  EXPECT_TRUE(eventually([&] { return list("sub").empty(); }));
 }
 
 }  // namespace

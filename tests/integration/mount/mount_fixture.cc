@@ -273,15 +273,6 @@ IoPath test_io_path() {
   return path != nullptr && std::string(path) == "plain" ? IoPath::plain : IoPath::native;
 }
 
-bool wait_for(const std::function<bool()>& condition, int deadline_ms) {
-  const auto deadline = std::chrono::steady_clock::now() + std::chrono::milliseconds(deadline_ms);
-  while (!condition()) {
-    if (std::chrono::steady_clock::now() > deadline) return false;
-    ::poll(nullptr, 0, 2);
-  }
-  return true;
-}
-
 std::string read_text(const std::string& path) {
   std::ifstream in(path, std::ios::binary);
   std::ostringstream out;

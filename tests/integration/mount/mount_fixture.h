@@ -15,8 +15,11 @@
 
 #include "base/thread_pool.h"
 #include "fuse/mount/mount.h"
+#include "tests/support/wait.h"
 
 namespace sluice::fuse {
+
+using sluice::test::eventually;
 
 /// A copy of an Op.
 struct SeenOp {
@@ -121,8 +124,6 @@ inline bool plain_path() {
   return test_io_path() == IoPath::plain;
 }
 
-/// Waits until `condition` holds, at most `deadline_ms`.
-bool wait_for(const std::function<bool()>& condition, int deadline_ms = 10'000);
 std::string read_text(const std::string& path);
 /// Creates or replaces; throws std::runtime_error on failure.
 void write_text(const std::string& path, const std::string& text);

@@ -27,7 +27,7 @@ class ObserverTest : public MountFixture {
     observer_.take();
     sqlite(database, sql);
     // RELEASE comes after close() has returned.
-    EXPECT_TRUE(wait_for(
+    EXPECT_TRUE(eventually(
         [&] { return observer_.saw([&](const SeenOp& op) { return op.released && op.path == database; }); }));
     return observer_.take_changes();
   }
@@ -141,7 +141,7 @@ TEST_F(ObserverTest, CopiedDatabaseIsClassifiedAtFirstWrite) {
   const std::string content = read_text(at("app.db"));
   observer_.take();
   ASSERT_EQ(run({"cp", at("app.db"), at("copy.db")}).status, 0);
-  ASSERT_TRUE(wait_for([&] {
+  ASSERT_TRUE(eventually([&] {
     return observer_.saw(
         [](const SeenOp& op) { return op.released && op.path == "copy.db" && op.write_only; });
   }));
@@ -158,7 +158,7 @@ TEST_F(ObserverTest, CopiedDatabaseIsClassifiedAtFirstWrite) {
 
   // Also if no single write shows the magic.
   ASSERT_EQ(run({"dd", "if=" + at("app.db"), "of=" + at("slow.db"), "bs=5", "count=2000"}).status, 0);
-  EXPECT_TRUE(wait_for([&] {
+  EXPECT_TRUE(eventually([&] {
     return observer_.saw([](const SeenOp& op) {
       return op.released && op.path == "slow.db" && op.file == FileKind::database && op.write_access;
     });
@@ -280,7 +280,7 @@ TEST_F(ObserverTest, OwnAccessesAreRecognised) {
                   std::pair("write database app.db 20479+1", false)));
   fd->reset();
   EXPECT_TRUE(
-      wait_for([&] { return observer_.saw([](const SeenOp& op) { return op.released && op.own; }); }));
+      eventually([&] { return observer_.saw([](const SeenOp& op) { return op.released && op.own; }); }));
 }
 
 TEST_F(ObserverTest, ParkedOperationsServeAWholeWorkload) {
@@ -334,7 +334,7 @@ TEST_F(ObserverTest, OpenForWritingWaitsDuringRoleChange) {
     written = true;
   });
   const std::uint64_t opens = requests("OPEN");
-  EXPECT_TRUE(wait_for([&] { return requests("OPEN") > opens + 10; }));
+  EXPECT_TRUE(eventually([&] { return requests("OPEN") > opens + 10; }));
   EXPECT_FALSE(written);
   mount_->hold_back_writers(false);
   client.join();

@@ -24,17 +24,6 @@ extern char** environ;
 
 namespace sluice::storage::apply_test {
 
-TempDir::TempDir() {
-  const char* base = std::getenv("TMPDIR");
-  std::string pattern = std::string(base != nullptr ? base : "/tmp") + "/sluice-apply-XXXXXX";
-  if (::mkdtemp(pattern.data()) == nullptr) throw std::runtime_error("mkdtemp");
-  path_ = pattern;
-}
-TempDir::~TempDir() {
-  std::error_code ignored;
-  std::filesystem::remove_all(path_, ignored);
-}
-
 // ---- access ----
 
 Result<UniqueFd> PlainDirAccess::open(const std::string& path, int flags, unsigned mode) {
@@ -369,15 +358,6 @@ std::string difference(const std::string& path, const Bytes& expected) {
     if (seen[i] != expected[i]) return "differs at byte " + std::to_string(i);
   }
   return {};
-}
-
-bool eventually(const std::function<bool()>& condition, int seconds) {
-  const auto deadline = std::chrono::steady_clock::now() + std::chrono::seconds(seconds);
-  while (!condition()) {
-    if (std::chrono::steady_clock::now() > deadline) return false;
-    std::this_thread::sleep_for(std::chrono::milliseconds(5));
-  }
-  return true;
 }
 
 // ---- children ----

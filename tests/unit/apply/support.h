@@ -14,21 +14,13 @@
 
 #include "base/os.h"
 #include "storage/replica/replica.h"
+#include "tests/support/temp_dir.h"
+#include "tests/support/wait.h"
 
 namespace sluice::storage::apply_test {
 
-/// Removed with everything in it.
-class TempDir {
- public:
-  TempDir();
-  ~TempDir();
-  TempDir(const TempDir&) = delete;
-  TempDir& operator=(const TempDir&) = delete;
-  const std::string& path() const { return path_; }
-
- private:
-  std::string path_;
-};
+using sluice::test::eventually;
+using sluice::test::TempDir;
 
 /// Mount and backing tree are the same directory.
 class PlainDirAccess final : public MountAccess {
@@ -159,8 +151,6 @@ Result<void> apply_to(ReplicaDatabase& database, const ChangeSet& change);
 std::string difference(const std::string& path, const Bytes& expected);
 Bytes file_content(const std::string& path);
 bool exists(const std::string& path);
-/// Waits for `condition`, at most `seconds`.
-bool eventually(const std::function<bool()>& condition, int seconds = 20);
 
 /// A child process with pipes for stdin and stdout. Closing its stdin asks it to exit.
 class Child {

@@ -5,13 +5,13 @@
 
 #include <set>
 
-#include "tests/unit/fuse/temp_dir.h"
+#include "tests/support/temp_dir.h"
 
 namespace sluice::fuse {
 namespace {
 
 TEST(BackingTree, ListsFromAnyPosition) {
-  const TempDir dir;
+  const sluice::test::TempDir dir;
   auto tree = BackingTree::open(dir.path());
   ASSERT_TRUE(tree);
   for (int i = 0; i < 300; ++i) {
@@ -35,7 +35,7 @@ TEST(BackingTree, ListsFromAnyPosition) {
 }
 
 TEST(BackingTree, FollowsNoSymlinkOutOfTheTree) {
-  const TempDir dir;
+  const sluice::test::TempDir dir;
   auto tree = BackingTree::open(dir.path());
   ASSERT_TRUE(tree);
   ASSERT_EQ(tree->make_symlink("/etc/passwd", "link"), 0);
@@ -51,7 +51,7 @@ TEST(BackingTree, MissingDirectoryIsAnError) {
 }
 
 TEST(BackingTree, ReadsStopAtTheEnd) {
-  const TempDir dir;
+  const sluice::test::TempDir dir;
   auto tree = BackingTree::open(dir.path());
   UniqueFd fd;
   ASSERT_EQ(tree->open_file("f", O_CREAT | O_RDWR, 0644, fd), 0);

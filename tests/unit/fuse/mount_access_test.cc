@@ -5,7 +5,7 @@
 
 #include <chrono>
 
-#include "tests/unit/fuse/temp_dir.h"
+#include "tests/support/temp_dir.h"
 
 namespace sluice::storage {
 namespace {
@@ -16,7 +16,7 @@ class OfdLockTest : public ::testing::Test {
     return UniqueFd(::open((dir_.path() + "/f").c_str(), O_CREAT | O_RDWR | O_CLOEXEC, 0644));
   }
 
-  fuse::TempDir dir_;
+  sluice::test::TempDir dir_;
 };
 
 TEST_F(OfdLockTest, ExcludesOtherDescriptionsOnTheSameRange) {

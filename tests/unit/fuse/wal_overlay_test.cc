@@ -7,7 +7,7 @@
 
 #include <filesystem>
 
-#include "tests/unit/fuse/temp_dir.h"
+#include "tests/support/temp_dir.h"
 
 namespace sluice::fuse {
 namespace {
@@ -15,7 +15,7 @@ namespace {
 // A process that connects first has truncated the -shm and not yet recovered: it holds the lock that makes
 // the index count as live.
 TEST(WalOverlay, IgnoresIndexDuringRebuild) {
-  const TempDir dir;
+  const sluice::test::TempDir dir;
   const std::string path = dir.path() + "/a.db";
   sqlite3* db = nullptr;
   ASSERT_EQ(sqlite3_open(path.c_str(), &db), SQLITE_OK);

@@ -76,8 +76,8 @@ class JournalGolden : public testing::Test {
   }
 
   TempDir dir_;
-  const std::string path_ = dir_.path("a.db");
-  const std::string copy_ = dir_.path("b.db");
+  const std::string path_ = dir_.file("a.db");
+  const std::string copy_ = dir_.file("b.db");
 };
 
 struct JournalCase {
@@ -244,7 +244,7 @@ TEST_F(JournalGolden, HandcraftedSectorSizes) {
 }
 
 TEST_F(JournalGolden, SuperJournalOfAnAttachedTransaction) {
-  const std::string second = dir_.path("second.db");
+  const std::string second = dir_.file("second.db");
   SqliteProcess db(path_);
   create(db, "DELETE", 4096);
   db.sql("ATTACH '" + second + "' AS s; CREATE TABLE s.u(x); INSERT INTO s.u VALUES(1);");

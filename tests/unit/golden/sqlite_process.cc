@@ -25,17 +25,6 @@ bool starts_with(const std::string& text, std::string_view prefix) {
 
 }  // namespace
 
-TempDir::TempDir() {
-  const char* base = std::getenv("TMPDIR");
-  dir_ = std::string(base != nullptr ? base : "/tmp") + "/sluice-golden-XXXXXX";
-  if (::mkdtemp(dir_.data()) == nullptr) ADD_FAILURE() << "mkdtemp " << dir_;
-}
-
-TempDir::~TempDir() {
-  std::error_code ignored;
-  std::filesystem::remove_all(dir_, ignored);
-}
-
 Bytes read_bytes(const std::string& path) {
   std::ifstream in(path, std::ios::binary);
   EXPECT_TRUE(in.good()) << path;

@@ -13,21 +13,9 @@
 
 #include "base/bytes.h"
 #include "base/fd.h"
+#include "tests/support/temp_dir.h"
 
 namespace sluice::test {
-
-/// mkdtemp under $TMPDIR or /tmp; removed with everything in it.
-class TempDir {
- public:
-  TempDir();
-  ~TempDir();
-  TempDir(const TempDir&) = delete;
-  TempDir& operator=(const TempDir&) = delete;
-  std::string path(std::string_view name) const { return dir_ + "/" + std::string(name); }
-
- private:
-  std::string dir_;
-};
 
 Bytes read_bytes(const std::string& path);
 void write_bytes(const std::string& path, ByteView bytes);

@@ -30,8 +30,8 @@ class WalGolden : public testing::TestWithParam<std::uint32_t> {
   }
 
   TempDir dir_;
-  const std::string path_ = dir_.path("a.db");
-  const std::string copy_ = dir_.path("b.db");
+  const std::string path_ = dir_.file("a.db");
+  const std::string copy_ = dir_.file("b.db");
 };
 
 // Returns the database after SQLite has checkpointed the copied files.
@@ -120,7 +120,7 @@ INSTANTIATE_TEST_SUITE_P(PageSize, WalGolden,
 class WalDamage : public WalGolden {
  protected:
   void expect_same(const std::string& what, const Bytes& damaged) {
-    const std::string path = dir_.path("damaged.db");
+    const std::string path = dir_.file("damaged.db");
     copy_files(path_, path, {""});
     write_bytes(path + "-wal", damaged);
     std::filesystem::remove(path + "-shm");

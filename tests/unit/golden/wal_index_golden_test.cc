@@ -96,8 +96,8 @@ class WalIndexGolden : public testing::Test {
   }
 
   TempDir dir_;
-  const std::string path_ = dir_.path("a.db");
-  const std::string copy_ = dir_.path("b.db");
+  const std::string path_ = dir_.file("a.db");
+  const std::string copy_ = dir_.file("b.db");
 };
 
 struct IndexCase {

@@ -54,7 +54,7 @@ class EpochStream : public ::testing::Test {
     return std::move(*opened);
   }
 
-  TempDir dir;
+  TempDir dir{TempDir::memory_parent()};
   std::unique_ptr<storage::EpochStore> epochs = open_epochs("epochs");
   Heard heard;
 };
@@ -71,24 +71,24 @@ TEST_F(EpochStream, CaughtUpReplicaAdoptsEpochAndCountsTowardQuorum) {
   held_up->hold();
   replica.start();
   ASSERT_TRUE(replica.reaches("a.db", first));
-  ASSERT_TRUE(wait_for([&] { return held_up->waiting(); }));
+  ASSERT_TRUE(eventually([&] { return held_up->waiting(); }));
   // All of one database, and nothing of the other.
   EXPECT_EQ(heard.held("a.db"), Txid(0));
   EXPECT_EQ(epochs->adopted(), Epoch(0));
   held_up->release();
-  ASSERT_TRUE(wait_for(
+  ASSERT_TRUE(eventually(
       [&] { return heard.held("a.db") == first.txid && heard.held("b.db") == b.database().pos().txid; }));
   EXPECT_EQ(heard.member(), NodeId(99));
   EXPECT_EQ(epochs->numbers(), (storage::EpochNumbers{Epoch(4), Epoch(4), primary.store().node_id()}));
   EXPECT_EQ(primary.publisher().replicas().at(0).adopted, Epoch(4));
   EXPECT_TRUE(replica.status().adopted);
   const Pos next = a.commit(20, 3);
-  EXPECT_TRUE(wait_for([&] { return heard.held("a.db") == next.txid; }));
+  EXPECT_TRUE(eventually([&] { return heard.held("a.db") == next.txid; }));
   // It counts at once when it comes again.
   replica.stop();
   const Pos last = a.commit(20, 3);
   replica.start();
-  EXPECT_TRUE(wait_for([&] { return heard.held("a.db") == last.txid; }));
+  EXPECT_TRUE(eventually([&] { return heard.held("a.db") == last.txid; }));
 }
 
 // This time determines which replicas may succeed an asynchronous primary.
@@ -101,7 +101,7 @@ TEST_F(EpochStream, ReportsWhenReplicaWasLastCaughtUp) {
     return replicas.empty() ? std::optional<MonotonicTime>() : replicas[0].confirmed;
   };
   const auto confirms = [&](MonotonicTime since) {
-    return wait_for([&] { return confirmed() && *confirmed() >= since; });
+    return eventually([&] { return confirmed() && *confirmed() >= since; });
   };
   TestReplica replica(primary.url());
   replica.fake().take_part(*epochs);
@@ -112,7 +112,7 @@ TEST_F(EpochStream, ReportsWhenReplicaWasLastCaughtUp) {
   held_up->hold();
   const Pos late = a.commit(20, 1);
   const MonotonicTime after = system_clock().now();
-  ASSERT_TRUE(wait_for([&] { return held_up->waiting(); }));
+  ASSERT_TRUE(eventually([&] { return held_up->waiting(); }));
   std::this_thread::sleep_for(std::chrono::milliseconds(10 * quick().heartbeat_ms));
   EXPECT_LT(confirmed(), after);
   held_up->release();
@@ -134,11 +134,11 @@ TEST_F(EpochStream, ReplicaDisconnectsFromStalePrimaryAndNotifiesIt) {
   EXPECT_EQ(heard.later(), Epoch(0));
   // While the stream runs, and with nothing to send.
   ASSERT_TRUE(epochs->promise(Epoch(6)).has_value());
-  EXPECT_TRUE(wait_for([&] { return heard.later() == Epoch(6); }));
-  EXPECT_TRUE(wait_for([&] {
+  EXPECT_TRUE(eventually([&] { return heard.later() == Epoch(6); }));
+  EXPECT_TRUE(eventually([&] {
     return !replica.status().connected && replica.status().last_error.find("6") != std::string::npos;
   })) << replica.status().last_error;
-  EXPECT_TRUE(wait_for([&] { return primary.publisher().replicas().empty(); }));
+  EXPECT_TRUE(eventually([&] { return primary.publisher().replicas().empty(); }));
 }
 
 TEST_F(EpochStream, SnapshotCarriesHistorySamples) {

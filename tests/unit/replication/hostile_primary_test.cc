@@ -50,7 +50,7 @@ class HostilePrimary : public ::testing::Test {
   // The replica's next connection, after its HTTP request.
   std::unique_ptr<RawPeer> accept() {
     std::unique_ptr<RawPeer> peer;
-    EXPECT_TRUE(wait_for([&] {
+    EXPECT_TRUE(eventually([&] {
       MutexLock lock(mutex_);
       if (incoming_.empty()) return false;
       peer = std::move(incoming_.front());
@@ -99,7 +99,7 @@ class HostilePrimary : public ::testing::Test {
     const auto error = peer.read_until<ErrorFrame>();
     ASSERT_TRUE(error.has_value());
     EXPECT_NE(error->text.find(part), std::string::npos) << error->text;
-    EXPECT_TRUE(wait_for([&] { return replica_.status().last_error.find(part) != std::string::npos; }))
+    EXPECT_TRUE(eventually([&] { return replica_.status().last_error.find(part) != std::string::npos; }))
         << replica_.status().last_error;
   }
 
@@ -343,13 +343,13 @@ TEST_F(HostilePrimary, RejectsUnexpectedFramesAndGarbage) {
 TEST_F(HostilePrimary, RefusalsOfTheHttpServerAreReported) {
   auto peer = accept();
   peer->send(as_bytes("HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\n\r\n"));
-  EXPECT_TRUE(wait_for([&] { return replica_.status().last_error.find("503") != std::string::npos; }));
+  EXPECT_TRUE(eventually([&] { return replica_.status().last_error.find("503") != std::string::npos; }));
   peer = accept();
   peer->send(as_bytes("HTTP/1.1 401 Unauthorized\r\n\r\n"));
-  EXPECT_TRUE(wait_for([&] { return replica_.status().last_error.find("token") != std::string::npos; }));
+  EXPECT_TRUE(eventually([&] { return replica_.status().last_error.find("token") != std::string::npos; }));
   peer = accept();
   peer->send(as_bytes("SSH-2.0-OpenSSH_9.2\r\n\r\n"));
-  EXPECT_TRUE(wait_for(
+  EXPECT_TRUE(eventually(
       [&] { return replica_.status().last_error.find("does not speak HTTP") != std::string::npos; }));
 }
 

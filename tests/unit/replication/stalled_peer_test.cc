@@ -26,7 +26,7 @@ class Idler {
         if (reads_) {
           while (peer_.read(std::chrono::milliseconds(10))) ++frames_;
         }
-        wait_for([this] { return stop_.load(); }, std::chrono::milliseconds(20));
+        eventually([this] { return stop_.load(); }, std::chrono::milliseconds(20));
       }
     });
   }
@@ -54,7 +54,7 @@ TEST(StalledPeer, UnacknowledgedSnapshotsDoNotBlockOtherReplicas) {
   std::vector<std::unique_ptr<Idler>> idlers;
   for (int i = 0; i < 4; ++i) {  // more than there are threads for snapshots
     idlers.push_back(std::make_unique<Idler>(primary, true));
-    ASSERT_TRUE(wait_for([&] { return idlers.back()->frames() > 1 || i > 1; }))
+    ASSERT_TRUE(eventually([&] { return idlers.back()->frames() > 1 || i > 1; }))
         << "its snapshot has not begun";
   }
   TestReplica replica(primary.url());
@@ -69,8 +69,8 @@ TEST(StalledPeer, ReplicaThatReadsNothingIsDisconnected) {
   TestPrimary primary(options);
   primary.database("a.db").commit(16'000, 0);  // more than sockets hold
   const Idler idler(primary, false);
-  ASSERT_TRUE(wait_for([&] { return primary.publisher().replicas().size() == 1; }));
-  EXPECT_TRUE(wait_for([&] { return primary.publisher().replicas().empty(); }));
+  ASSERT_TRUE(eventually([&] { return primary.publisher().replicas().size() == 1; }));
+  EXPECT_TRUE(eventually([&] { return primary.publisher().replicas().empty(); }));
 }
 
 }  // namespace

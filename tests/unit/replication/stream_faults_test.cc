@@ -19,7 +19,7 @@ TEST(StreamFaults, ResumesWithoutGapAfterDisconnectAtAnyPoint) {
   for (int round = 0; round < 40; ++round) {
     proxy.cut_after(random() % 60'000 + 200);
     for (int i = 0; i < 5; ++i) db.commit(40, 6);
-    wait_for([&] { return replica.pos("a.db") == db.database().pos(); }, std::chrono::milliseconds(20));
+    eventually([&] { return replica.pos("a.db") == db.database().pos(); }, std::chrono::milliseconds(20));
   }
   proxy.cut_after(0);
   proxy.cut();
@@ -46,7 +46,7 @@ TEST(StreamFaults, RecoversFromDisconnectDuringSnapshot) {
   for (int round = 0; round < 20; ++round) {
     proxy.cut_after(random() % 1'500'000 + 1000);
     const auto before = proxy.connections();
-    wait_for([&] { return proxy.connections() > before + 1; }, std::chrono::milliseconds(100));
+    eventually([&] { return proxy.connections() > before + 1; }, std::chrono::milliseconds(100));
     db.commit(1000, 3);
   }
   proxy.cut_after(0);
@@ -104,9 +104,9 @@ TEST(StreamFaults, FrozenConnectionIsNoticedOnBothSides) {
   replica.start();
   ASSERT_TRUE(replica.reaches("a.db", db.commit(5, 0)));
   proxy.freeze(true);
-  EXPECT_TRUE(wait_for([&] { return primary.publisher().replicas().empty(); }))
+  EXPECT_TRUE(eventually([&] { return primary.publisher().replicas().empty(); }))
       << "the primary waits for ever";
-  EXPECT_TRUE(wait_for([&] { return !replica.status().connected; })) << "the replica waits for ever";
+  EXPECT_TRUE(eventually([&] { return !replica.status().connected; })) << "the replica waits for ever";
   db.commit(5, 1);
   proxy.freeze(false);
   EXPECT_TRUE(replica.reaches("a.db", db.database().pos()));
@@ -151,10 +151,10 @@ TEST(StreamFaults, DatabaseThatCannotBeAppliedShowsAsLag) {
   ASSERT_TRUE(replica.synced());
   replica.fake().fake("a.db")->fail_next(1'000'000, Errc::busy);
   db.commit(30, 2);
-  EXPECT_TRUE(wait_for([&] { return replica.status().lag_ms.value_or(0) > 300; }));
+  EXPECT_TRUE(eventually([&] { return replica.status().lag_ms.value_or(0) > 300; }));
   replica.fake().fake("a.db")->fail_next(0, Errc::busy);
   ASSERT_TRUE(replica.reaches("a.db", db.database().pos()));
-  EXPECT_TRUE(wait_for([&] { return replica.status().lag_ms.value_or(1000) < 100; }));
+  EXPECT_TRUE(eventually([&] { return replica.status().lag_ms.value_or(1000) < 100; }));
 }
 
 TEST(StreamFaults, RetriesFailedSnapshots) {
@@ -198,7 +198,7 @@ TEST(StreamFaults, StopsWhileConnectingToUnresponsivePeer) {
   });
   TestReplica replica(silent.url());
   replica.start();
-  wait_for([] { return false; }, std::chrono::milliseconds(50));
+  eventually([] { return false; }, std::chrono::milliseconds(50));
   const auto start = std::chrono::steady_clock::now();
   replica.stop();
   EXPECT_ELAPSED_LT(std::chrono::steady_clock::now() - start, std::chrono::seconds(1));

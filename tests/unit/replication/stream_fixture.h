@@ -37,10 +37,10 @@ class TestReplica {
   }
   bool reaches(const std::string& name, const Pos& pos,
                std::chrono::milliseconds limit = std::chrono::seconds(20)) const {
-    return wait_for([&] { return this->pos(name) == pos; }, limit);
+    return eventually([&] { return this->pos(name) == pos; }, limit);
   }
   bool synced() const {
-    return wait_for([&] { return status().synced; });
+    return eventually([&] { return status().synced; });
   }
 
  private:

@@ -31,9 +31,9 @@ TEST(StreamResync, SendsOnlyDifferingPages) {
   EXPECT_LE(replica.fake().find("a.db")->pages_received() - before, 30u);
   EXPECT_LT(replica.status().bytes_received, 2u * 30 * 4096 + 3000 * 8);
   // Checksums of the pages in blocks that differ go the other way.
-  EXPECT_TRUE(wait_for([&] { return replica.status().bytes_sent > 3000 * 8 / 4; }))
+  EXPECT_TRUE(eventually([&] { return replica.status().bytes_sent > 3000 * 8 / 4; }))
       << replica.status().bytes_sent;
-  EXPECT_TRUE(wait_for([&] { return primary.publisher().replicas().at(0).bytes_received > 3000 * 8 / 4; }));
+  EXPECT_TRUE(eventually([&] { return primary.publisher().replicas().at(0).bytes_received > 3000 * 8 / 4; }));
   ASSERT_TRUE(replica.reaches("a.db", db.commit(3000, 5)));
   expect_same(db, replica);
 }
@@ -79,7 +79,7 @@ TEST(StreamResync, ResumesWithoutResendingReceivedPages) {
   for (int round = 1; round <= 12; ++round) {
     proxy.cut_after(static_cast<std::uint64_t>(round) * 100'000);
     const auto connections = proxy.connections();
-    wait_for(
+    eventually(
         [&] { return proxy.connections() > connections + 1 || replica.pos("a.db") == db.database().pos(); },
         std::chrono::milliseconds(300));
   }
@@ -136,7 +136,7 @@ TEST(StreamResync, ResendsDamagedPages) {
     fake->mark_damaged(damaged);
     if (!connected) replica.start();
     replica.subscriber().request_resync("a.db", "a test");
-    ASSERT_TRUE(wait_for([&] { return fake->damaged() == 0; }));
+    ASSERT_TRUE(eventually([&] { return fake->damaged() == 0; }));
     EXPECT_EQ(fake->pages_received() - before, 2u);
     expect_same(db, replica);
   }
@@ -159,7 +159,7 @@ TEST(StreamResync, ReportsProgressOnBothSides) {
     for (const auto& [name, progress] : replica.status().resyncing) return progress;
     return std::nullopt;
   };
-  ASSERT_TRUE(wait_for([&] { return fake->waiting(); }));  // all of it is there, and being installed
+  ASSERT_TRUE(eventually([&] { return fake->waiting(); }));  // all of it is there, and being installed
   const auto here = told();
   ASSERT_TRUE(here.has_value());
   EXPECT_EQ(here->phase, ResyncProgress::Phase::copying);
@@ -169,7 +169,7 @@ TEST(StreamResync, ReportsProgressOnBothSides) {
   EXPECT_EQ(here->eta_ms(), 0);
   fake->release();
   ASSERT_TRUE(replica.reaches("a.db", db.database().pos()));
-  EXPECT_TRUE(wait_for([&] { return !told().has_value(); }));
+  EXPECT_TRUE(eventually([&] { return !told().has_value(); }));
 }
 
 TEST(ResyncProgress, EtaAndRate) {

@@ -27,7 +27,7 @@ TEST(StreamStop, ConnectedReplicasGetTheLastChangeSets) {
   replica.fake().fake("a.db")->hold();
   for (int i = 0; i < 20; ++i) db.commit(200, 150);
   other.commit(10, 2);
-  ASSERT_TRUE(wait_for([&] { return replica.fake().fake("a.db")->waiting(); }));
+  ASSERT_TRUE(eventually([&] { return replica.fake().fake("a.db")->waiting(); }));
   auto stopped = std::async(std::launch::async, [&] { primary.publisher().stop(); });
   ASSERT_TRUE(replica.reaches("b.db", other.database().pos()));
   EXPECT_NE(stopped.wait_for(std::chrono::milliseconds(50)), std::future_status::ready)

@@ -31,7 +31,7 @@ TEST(Stream, PrimaryKnowsThePositionsOfItsReplicas) {
   TestReplica replica(primary.url());
   replica.start();
   const Pos pos = db.commit(5, 1);
-  ASSERT_TRUE(wait_for([&] {
+  ASSERT_TRUE(eventually([&] {
     const auto all = primary.publisher().replicas();
     return all.size() == 1 && all[0].databases.size() == 1 && all[0].databases[0].durable == pos.txid;
   })) << "the durable acknowledgement did not arrive";
@@ -41,7 +41,7 @@ TEST(Stream, PrimaryKnowsThePositionsOfItsReplicas) {
   EXPECT_EQ(status.databases[0].name, "a.db");
   EXPECT_EQ(status.databases[0].applied, pos.txid);
   replica.stop();
-  EXPECT_TRUE(wait_for([&] { return primary.publisher().replicas().empty(); }));
+  EXPECT_TRUE(eventually([&] { return primary.publisher().replicas().empty(); }));
 }
 
 // I2: a change set leaves the node only when it is durable.
@@ -200,7 +200,7 @@ TEST(Stream, DatabaseUnknownToPrimaryIsDiscarded) {
   replica.options().primary_url = primary.url();
   replica.start();
   ASSERT_TRUE(replica.synced());
-  EXPECT_TRUE(wait_for([&] { return replica.fake().discarded().size() == 2; }));
+  EXPECT_TRUE(eventually([&] { return replica.fake().discarded().size() == 2; }));
   EXPECT_EQ(replica.fake().find("gone.db"), nullptr);
   EXPECT_TRUE(replica.reaches("kept.db", primary.database("kept.db").database().pos()));
 }
@@ -237,11 +237,11 @@ TEST(Stream, SlowDatabaseDoesNotStallTheOthers) {
   for (int i = 0; i < 200; ++i) quick_one.commit(100, 5);
   EXPECT_TRUE(replica.reaches("quick.db", quick_one.database().pos()));
   EXPECT_LT(replica.pos("slow.db").txid, slow.database().pos().txid);
-  ASSERT_TRUE(wait_for([&] { return replica.status().lag_ms.value_or(0) > 100; })) << "the lag must show";
+  ASSERT_TRUE(eventually([&] { return replica.status().lag_ms.value_or(0) > 100; })) << "the lag must show";
   replica.fake().fake("slow.db")->release();
   EXPECT_TRUE(replica.reaches("slow.db", slow.database().pos()));
   EXPECT_EQ(replica.status().resyncs, 0u);
-  EXPECT_TRUE(wait_for([&] { return replica.status().lag_ms.value_or(1000) < 50; }));
+  EXPECT_TRUE(eventually([&] { return replica.status().lag_ms.value_or(1000) < 50; }));
 }
 
 TEST(Stream, ReplicatesOneThousandDatabases) {
@@ -285,7 +285,7 @@ TEST(Stream, StopIsPromptAndCanBeRepeated) {
   db.rebase();
   TestReplica replica(primary.url());
   replica.start();
-  ASSERT_TRUE(wait_for([&] { return replica.status().bytes_received > 0 || replica.status().connected; }));
+  ASSERT_TRUE(eventually([&] { return replica.status().bytes_received > 0 || replica.status().connected; }));
   auto start = std::chrono::steady_clock::now();
   replica.subscriber().stop();
   replica.subscriber().stop();
@@ -305,7 +305,7 @@ TEST(Stream, LagGrowsWithoutAPrimaryAndIsUnknownBeforeTheFirstSync) {
   primary->database("a.db").commit(3, 0);
   TestReplica replica("http://127.0.0.1:1");
   replica.start();
-  ASSERT_TRUE(wait_for([&] { return !replica.status().last_error.empty(); }));
+  ASSERT_TRUE(eventually([&] { return !replica.status().last_error.empty(); }));
   EXPECT_FALSE(replica.status().lag_ms.has_value());
   EXPECT_FALSE(replica.status().connected);
   replica.stop();
@@ -314,7 +314,7 @@ TEST(Stream, LagGrowsWithoutAPrimaryAndIsUnknownBeforeTheFirstSync) {
   ASSERT_TRUE(replica.synced());
   EXPECT_ELAPSED_LT(replica.status().lag_ms.value_or(1000), 500);
   primary = nullptr;
-  ASSERT_TRUE(wait_for([&] { return replica.status().lag_ms.value_or(0) > 300; }));
+  ASSERT_TRUE(eventually([&] { return replica.status().lag_ms.value_or(0) > 300; }));
   EXPECT_FALSE(replica.status().synced);
   EXPECT_EQ(replica.status().primary_hostname, "the-primary");
 }

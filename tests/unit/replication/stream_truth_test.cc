@@ -34,9 +34,9 @@ TEST(StreamTruth, PrimaryLearnsDurablePositionAfterRestart) {
   replica.start();
   ASSERT_TRUE(replica.reaches("a.db", pos));
   replica.stop();
-  ASSERT_TRUE(wait_for([&] { return primary.publisher().replicas().empty(); }));
+  ASSERT_TRUE(eventually([&] { return primary.publisher().replicas().empty(); }));
   replica.start();
-  EXPECT_TRUE(wait_for([&] {
+  EXPECT_TRUE(eventually([&] {
     const auto all = primary.publisher().replicas();
     return all.size() == 1 && all[0].databases.size() == 1 && all[0].databases[0].durable == pos.txid;
   }));
@@ -58,11 +58,11 @@ TEST(StreamTruth, DivergedReplicaIsNotInSync) {
   replica.options().primary_url = primary.url();
   replica.fake().fake("a.db")->hold();
   replica.start();
-  ASSERT_TRUE(wait_for([&] { return replica.fake().fake("a.db")->waiting(); })) << "the snapshot is there";
+  ASSERT_TRUE(eventually([&] { return replica.fake().fake("a.db")->waiting(); })) << "the snapshot is there";
   // Ready came with it; two heartbeats later it has been heard.
   for (int i = 0; i < 2; ++i) {
     const auto before = replica.status().bytes_received;
-    ASSERT_TRUE(wait_for([&] { return replica.status().bytes_received > before; }));
+    ASSERT_TRUE(eventually([&] { return replica.status().bytes_received > before; }));
   }
   EXPECT_TRUE(replica.status().connected);
   EXPECT_FALSE(replica.status().synced);

@@ -24,27 +24,6 @@ class Logging final : public ::testing::Environment {
 
 }  // namespace
 
-bool wait_for(const std::function<bool()>& condition, std::chrono::milliseconds limit) {
-  const auto deadline = std::chrono::steady_clock::now() + limit;
-  while (!condition()) {
-    if (std::chrono::steady_clock::now() > deadline) return false;
-    ::poll(nullptr, 0, 1);
-  }
-  return true;
-}
-
-TempDir::TempDir() {
-  // Nothing here tests the disk: memory, where there is some, makes a thousand databases quick.
-  const char* base = ::getenv("TMPDIR");
-  if (base == nullptr) base = std::filesystem::exists("/dev/shm") ? "/dev/shm" : "/tmp";
-  path_ = std::string(base) + "/sluice-replication-XXXXXX";
-  CHECK(::mkdtemp(path_.data()) != nullptr);
-}
-
-TempDir::~TempDir() {
-  std::filesystem::remove_all(path_);
-}
-
 Listener::Listener(std::function<void(UniqueFd)> handle)
     : socket_(::socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0)), handle_(std::move(handle)) {
   sockaddr_in address{};

@@ -11,25 +11,13 @@
 #include "base/thread_pool.h"
 #include "replication/sender/publisher.h"
 #include "storage/store.h"
+#include "tests/support/temp_dir.h"
+#include "tests/support/wait.h"
 
 namespace sluice::replication::testing {
 
-/// Polls `condition` until it holds or the deadline passes.
-bool wait_for(const std::function<bool()>& condition,
-              std::chrono::milliseconds limit = std::chrono::seconds(20));
-
-/// A temporary directory, removed with the object.
-class TempDir {
- public:
-  TempDir();
-  ~TempDir();
-  TempDir(const TempDir&) = delete;
-  TempDir& operator=(const TempDir&) = delete;
-  const std::string& path() const { return path_; }
-
- private:
-  std::string path_;
-};
+using sluice::test::eventually;
+using sluice::test::TempDir;
 
 /// A loopback TCP listener on a free port; each connection is handed to `handle` on the listener's thread.
 class Listener {
@@ -101,7 +89,7 @@ class TestPrimary {
   void stop_publisher();
   void start_publisher();
 
-  TempDir dir_;
+  TempDir dir_{TempDir::memory_parent()};
   PublisherOptions options_;
   const std::uint64_t segment_size_;
   std::unique_ptr<storage::Store> store_;

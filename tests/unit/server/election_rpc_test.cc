@@ -11,10 +11,10 @@
 namespace sluice::server {
 namespace {
 
+using sluice::test::TempDir;
 using storage::apply_test::difference;
 using storage::apply_test::ReplicaNode;
 using storage::apply_test::Source;
-using storage::apply_test::TempDir;
 
 TEST(ElectionRpc, PromiseRoundTrip) {
   cluster::Promise promise;
