@@ -10,7 +10,7 @@ include(Sanitizers)
 include(Dependencies)
 include(Library)
 
-foreach(folder base proto storage fuse replication cluster server)
+foreach(folder base net proto storage fuse replication cluster server)
   add_subdirectory(${folder})
 endforeach()
 

@@ -13,8 +13,8 @@ class io_context;
 
 namespace sluice {
 
-/// A thread for sockets and timers. Handlers run one at a time, so what only they touch needs no lock. They
-/// must not throw, block on files, or wait for contended mutexes (STYLE §5).
+/// A thread for sockets and timers. Handlers run one at a time, so their state needs no lock. They
+/// must not throw, block on files, or wait for contended mutexes.
 class EventLoop {
  public:
   /// `name` becomes the thread's name (15 characters at most).
@@ -30,7 +30,7 @@ class EventLoop {
   void run(const std::function<void()>& task);
   bool in_thread() const;
   boost::asio::io_context& context();
-  /// Ends the thread after what was posted before. Idempotent. Not from the thread itself.
+  /// Runs the posted tasks, then ends the thread. Idempotent. Not from the thread itself.
   void stop();
 
  private:

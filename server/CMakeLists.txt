@@ -3,8 +3,8 @@
 sluice_library(sluice_server SEPARATE config/lease_config.cc process/client_process.cc process/connection_watch.cc)
 target_compile_definitions(sluice_server PUBLIC SLUICE_VERSION="${PROJECT_VERSION}")
 target_link_libraries(sluice_server
-  PUBLIC sluice_base sluice_storage sluice_fuse sluice_replication sluice_cluster
-  PRIVATE Boost::json Boost::url PkgConfig::SQLITE3 prometheus-cpp::core yaml-cpp)
+  PUBLIC sluice_base sluice_net sluice_storage sluice_fuse sluice_replication sluice_cluster
+  PRIVATE Boost::json PkgConfig::SQLITE3 prometheus-cpp::core yaml-cpp)
 
 add_executable(sluice main.cc)
 target_link_libraries(sluice PRIVATE sluice_server)

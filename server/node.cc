@@ -12,6 +12,7 @@
 #include "cluster/lease/lease.h"
 #include "fuse/mount/mount.h"
 #include "fuse/orphans/orphan_fence.h"
+#include "net/url.h"
 #include "server/api/api_switch.h"
 #include "server/maintenance/maintenance.h"
 #include "server/maintenance/scrub.h"
@@ -109,7 +110,7 @@ class NodeImpl final : public Node {
   std::unique_ptr<storage::Store> store_;
   std::unique_ptr<fuse::OrphanFence> fence_;
   std::chrono::steady_clock::time_point alone_since_{};
-  std::unique_ptr<HttpServer> http_;
+  std::unique_ptr<net::HttpServer> http_;
   std::unique_ptr<cluster::Leaser> leaser_;
   std::unique_ptr<cluster::Lease> lease_;                  // primary
   std::unique_ptr<SharedLeaseState> lease_state_;          // only with elections and hot restart
@@ -148,10 +149,10 @@ Result<void> NodeImpl::start() {
   ended_ = UniqueFd(::eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK));
   if (!ended_) return errno_error("eventfd", errno);
   TRY(open_store());
-  HttpServerOptions http_options;
-  TRY_ASSIGN(http_options.listen, parse_host_port(config_.listen));
+  net::HttpServerOptions http_options;
+  TRY_ASSIGN(http_options.listen, net::parse_host_port(config_.listen));
   http_options.upload_dir = store_->tmp_dir();
-  TRY_ASSIGN(http_, HttpServer::bind(std::move(http_options)));
+  TRY_ASSIGN(http_, net::HttpServer::bind(std::move(http_options)));
   if (config_.lease.elects() && descriptors_ != nullptr) {
     TRY_ASSIGN(lease_state_, SharedLeaseState::open(*descriptors_));
     TRY(take_up_epoch());
@@ -254,7 +255,7 @@ Result<Role> NodeImpl::take_role() {
   if (options.is_primary) {
     options.primary = self;
   } else {
-    TRY_ASSIGN(const HostPort host, parse_http_url(config_.primary_url));
+    TRY_ASSIGN(const net::HostPort host, net::parse_node_url(config_.primary_url));
     options.primary.hostname = host.host;
     options.primary.url = config_.primary_url;
   }

@@ -8,6 +8,7 @@
 #include <utility>
 
 #include "cluster/lease/key_value_text.h"
+#include "net/url.h"
 
 namespace sluice::cluster {
 namespace {
@@ -20,16 +21,7 @@ using std::chrono::seconds;
 constexpr auto kWaitTime = seconds(10);
 
 std::string in_path(std::string_view key) {
-  constexpr std::string_view kHex = "0123456789ABCDEF";
-  std::string result;
-  for (const char c : key) {
-    const auto byte = static_cast<unsigned char>(c);
-    if (std::isalnum(byte) != 0 || std::string_view("-._~/").find(c) != std::string_view::npos)
-      result += c;
-    else
-      result += {'%', kHex[byte >> 4], kHex[byte & 15]};
-  }
-  return result;
+  return net::percent_encode(key, "/");
 }
 
 std::string text_of(const json::object& object, std::string_view name) {
@@ -82,40 +74,29 @@ json::object object_of(const std::string& body) {
 
 Result<std::shared_ptr<ConsulClient>> ConsulClient::create(const ConsulLeaseOptions& options) {
   std::shared_ptr<ConsulClient> client(new ConsulClient);
-  const std::size_t scheme = options.url.find("://");
-  if (!options.url.starts_with("http://") && !options.url.starts_with("https://"))
-    return make_error(Errc::invalid_argument, "the Consul URL must be http://HOST:PORT or https://HOST:PORT");
-  std::string rest = options.url.substr(scheme + 3);
-  if (const std::size_t slash = rest.find('/'); slash != std::string::npos) {
-    client->prefix_ = rest.substr(slash + 1);
-    rest.erase(slash);
-    while (client->prefix_.ends_with('/')) client->prefix_.pop_back();
-    if (!client->prefix_.empty()) client->prefix_ += '/';
-  }
-  if (const std::size_t at = rest.rfind('@'); at != std::string::npos) {
-    const std::size_t colon = rest.find(':');
-    if (colon < at) client->token_ = rest.substr(colon + 1, at - colon - 1);
-    rest.erase(0, at + 1);
-  }
-  if (!options.token.empty()) client->token_ = options.token;
-  client->url_ = options.url.substr(0, scheme + 3) + rest;
+  const auto url = net::parse_url(options.url);
+  if (!url) return with_context("the Consul URL", url.error());
+  if (const std::size_t last = url->path.find_last_not_of('/'); last != std::string::npos)
+    client->prefix_ = url->path.substr(1, last) + '/';
+  client->token_ = options.token.empty() ? url->password : options.token;
+  client->url_ = url->origin();
   client->key_ = client->prefix_ + options.key;
-  HttpClientOptions http;
+  net::HttpClientOptions http;
   http.ca_file = options.ca_file;
   http.cert_file = options.cert_file;
   http.key_file = options.key_file;
-  TRY_ASSIGN(client->http_, HttpClient::create(std::move(http)));
+  TRY_ASSIGN(client->http_, net::HttpClient::create(std::move(http)));
   return client;
 }
 
-Result<HttpResponse> ConsulClient::ask(const std::string& method, const std::string& path,
-                                       const std::string& body, MonotonicTime deadline) {
-  HttpRequest request;
+Result<net::HttpResponse> ConsulClient::ask(const std::string& method, const std::string& path,
+                                            const std::string& body, MonotonicTime deadline) {
+  net::HttpRequest request;
   request.method = method;
   request.url = url_ + "/v1/" + path;
   request.body = body;
   if (!token_.empty()) request.headers.push_back("X-Consul-Token: " + token_);
-  TRY_ASSIGN(HttpResponse response, http_->send(request, deadline));
+  TRY_ASSIGN(net::HttpResponse response, http_->send(request, deadline));
   if (response.status == 200 || response.status == 404 || response.status == 409) return response;
   const std::string what = "Consul at " + url_ + " answers " + std::to_string(response.status) + ": " +
                            response.body.substr(0, 300);
@@ -136,7 +117,7 @@ Result<ConsulKey> ConsulClient::get(const std::string& key, std::uint64_t after,
             "&wait=" + to_text(std::clamp<milliseconds>(left, milliseconds(1), kWaitTime));
     deadline = std::min(deadline, monotonic_now() + kWaitTime * 2);
   }
-  TRY_ASSIGN(const HttpResponse response, ask("GET", path, "", deadline));
+  TRY_ASSIGN(const net::HttpResponse response, ask("GET", path, "", deadline));
   ConsulKey result;
   if (const auto index = response.headers.find("x-consul-index"); index != response.headers.end())
     std::from_chars(index->second.data(), index->second.data() + index->second.size(), result.index);
@@ -164,7 +145,7 @@ Result<std::uint64_t> ConsulClient::write(const std::vector<ConsulWrite>& writes
     }
     operations.push_back(json::object{{"KV", std::move(operation)}});
   }
-  TRY_ASSIGN(const HttpResponse response, ask("PUT", "txn", json::serialize(operations), deadline));
+  TRY_ASSIGN(const net::HttpResponse response, ask("PUT", "txn", json::serialize(operations), deadline));
   const json::object answer = object_of(response.body);
   const char* const list = response.status == 200 ? "Results" : "Errors";
   const json::value* entries = answer.if_contains(list);
@@ -194,14 +175,15 @@ Result<std::string> ConsulClient::create_session(Duration ttl, Duration lock_del
     TRY(ask("PUT", "catalog/register", json::serialize(registration), deadline));
     session["Node"] = node;
   }
-  TRY_ASSIGN(const HttpResponse response, ask("PUT", "session/create", json::serialize(session), deadline));
+  TRY_ASSIGN(const net::HttpResponse response,
+             ask("PUT", "session/create", json::serialize(session), deadline));
   std::string id = text_of(object_of(response.body), "ID");
   if (id.empty()) return make_error(Errc::protocol, url_ + " returned no Consul session id; check the URL");
   return id;
 }
 
 Result<Duration> ConsulClient::renew_session(const std::string& session, MonotonicTime deadline) {
-  TRY_ASSIGN(const HttpResponse response, ask("PUT", "session/renew/" + session, "", deadline));
+  TRY_ASSIGN(const net::HttpResponse response, ask("PUT", "session/renew/" + session, "", deadline));
   if (response.status == 404) return make_error(Errc::not_found, "Consul has ended the session");
   const std::optional<Duration> ttl = parse_duration(text_of(first_of(response.body), "TTL"));
   if (!ttl.has_value()) return make_error(Errc::protocol, url_ + " returned no valid Consul session TTL");

@@ -6,9 +6,9 @@
 #include <string>
 #include <vector>
 
-#include "cluster/http_client.h"
 #include "cluster/lease/consul.h"
 #include "cluster/lease/pause.h"
+#include "net/http_client.h"
 
 namespace sluice::cluster {
 
@@ -53,15 +53,15 @@ class ConsulClient {
 
  private:
   ConsulClient() = default;
-  Result<HttpResponse> ask(const std::string& method, const std::string& path, const std::string& body,
-                           MonotonicTime deadline);
+  Result<net::HttpResponse> ask(const std::string& method, const std::string& path, const std::string& body,
+                                MonotonicTime deadline);
   Error not_allowed(const std::string& what) const;
 
   std::string url_;     ///< without token and prefix
   std::string prefix_;  ///< empty or "…/"
   std::string token_;
   std::string key_;
-  std::unique_ptr<HttpClient> http_;
+  std::unique_ptr<net::HttpClient> http_;
   Pause pause_;
 };
 

@@ -6,6 +6,7 @@
 
 #include "cluster/lease/etcd_client.h"
 #include "cluster/lease/key_value_text.h"
+#include "net/url.h"
 
 namespace sluice::cluster {
 namespace {
@@ -319,8 +320,7 @@ Result<void> check(const EtcdLeaseOptions& options) {
   };
   if (options.endpoints.empty()) return wrong("no endpoints");
   for (const std::string& endpoint : options.endpoints)
-    if (!endpoint.starts_with("http://") && !endpoint.starts_with("https://"))
-      return wrong("an endpoint must be http://HOST:PORT or https://HOST:PORT");
+    if (!net::parse_url(endpoint)) return wrong("an endpoint must be http://HOST:PORT or https://HOST:PORT");
   if (options.key.empty() || options.key.ends_with('/'))
     return wrong("the key must not be empty or end with '/'");
   if (options.ttl < seconds(1) || options.ttl % seconds(1) != Duration::zero() ||

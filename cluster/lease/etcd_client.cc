@@ -4,6 +4,7 @@
 #include <utility>
 
 #include "cluster/lease/key_value_text.h"
+#include "net/url.h"
 
 namespace sluice::cluster {
 namespace {
@@ -50,13 +51,13 @@ bool wants_token(const Refusal& refusal) {
          refusal.message.find("revision of auth store is old") != std::string::npos;
 }
 
-Error to_error(const std::string& endpoint, const HttpResponse& response) {
+Error to_error(const std::string& endpoint, const net::HttpResponse& response) {
   const Refusal refusal = parse_refusal(response.body);
-  const std::string what = "etcd at " + shown_url(endpoint) + ": " + refusal.message;
+  const std::string what = "etcd at " + net::redact_url(endpoint) + ": " + refusal.message;
   switch (refusal.code) {
     case 0:
       return make_error(Errc::protocol,
-                        shown_url(endpoint) + " is not an endpoint of etcd 3.4 or later: status " +
+                        net::redact_url(endpoint) + " is not an endpoint of etcd 3.4 or later: status " +
                             std::to_string(response.status) + ", " + response.body.substr(0, 200));
     case kNotFound:
       return make_error(Errc::not_found, what);
@@ -76,15 +77,15 @@ Error to_error(const std::string& endpoint, const HttpResponse& response) {
 }  // namespace
 
 Result<std::shared_ptr<EtcdClient>> EtcdClient::create(const EtcdLeaseOptions& options) {
-  HttpClientOptions http_options;
+  net::HttpClientOptions http_options;
   http_options.ca_file = options.ca_file;
   http_options.cert_file = options.cert_file;
   http_options.key_file = options.key_file;
-  TRY_ASSIGN(auto http, HttpClient::create(std::move(http_options)));
+  TRY_ASSIGN(auto http, net::HttpClient::create(std::move(http_options)));
   return std::shared_ptr<EtcdClient>(new EtcdClient(options, std::move(http)));
 }
 
-EtcdClient::EtcdClient(const EtcdLeaseOptions& options, std::unique_ptr<HttpClient> http)
+EtcdClient::EtcdClient(const EtcdLeaseOptions& options, std::unique_ptr<net::HttpClient> http)
     : endpoints_(options.endpoints),
       user_(options.user),
       password_(options.password),
@@ -110,9 +111,9 @@ Result<json::object> EtcdClient::call(std::string_view method, const json::objec
   }
 }
 
-HttpRequest EtcdClient::request(const std::string& endpoint, std::string_view method,
-                                const std::string& token) const {
-  HttpRequest request;
+net::HttpRequest EtcdClient::request(const std::string& endpoint, std::string_view method,
+                                     const std::string& token) const {
+  net::HttpRequest request;
   request.method = "POST";
   request.url = endpoint + "/v3/" + std::string(method);
   if (!token.empty()) request.headers.push_back("Authorization: " + token);
@@ -124,15 +125,15 @@ Result<json::object> EtcdClient::ask(const std::string& endpoint, std::string_vi
   std::optional<std::string> refused;
   for (int attempt = 0;; ++attempt) {
     TRY_ASSIGN(const std::string token, this->token(endpoint, refused, deadline));
-    HttpRequest request = this->request(endpoint, method, token);
+    net::HttpRequest request = this->request(endpoint, method, token);
     request.body = body;
-    TRY_ASSIGN(const HttpResponse response, http_->send(request, deadline));
+    TRY_ASSIGN(const net::HttpResponse response, http_->send(request, deadline));
     if (response.status == 200) {
       boost::system::error_code ec;
       json::value answer = json::parse(response.body, ec);
       if (!ec && answer.is_object()) return std::move(answer.as_object());
       return make_error(Errc::protocol,
-                        shown_url(endpoint) + " sent an invalid etcd response; check the URL");
+                        net::redact_url(endpoint) + " sent an invalid etcd response; check the URL");
     }
     if (user_.empty() || attempt > 0 || !wants_token(parse_refusal(response.body)))
       return to_error(endpoint, response);
@@ -147,16 +148,16 @@ Result<std::string> EtcdClient::token(const std::string& endpoint, const std::op
     const MutexLock lock(mutex_);
     if (token_.has_value() && token_ != refused) return *token_;
   }
-  HttpRequest request = this->request(endpoint, "auth/authenticate", "");
+  net::HttpRequest request = this->request(endpoint, "auth/authenticate", "");
   request.body = json::serialize(json::object{{"name", user_}, {"password", password_}});
-  TRY_ASSIGN(const HttpResponse response, http_->send(request, deadline));
+  TRY_ASSIGN(const net::HttpResponse response, http_->send(request, deadline));
   std::string token;
   if (response.status == 200) {
     boost::system::error_code ec;
     const json::value answer = json::parse(response.body, ec);
     const json::value* text = !ec && answer.is_object() ? answer.as_object().if_contains("token") : nullptr;
     if (text == nullptr || !text->is_string())
-      return make_error(Errc::protocol, shown_url(endpoint) + " returned no etcd authentication token");
+      return make_error(Errc::protocol, net::redact_url(endpoint) + " returned no etcd authentication token");
     token = text->as_string();
   } else if (parse_refusal(response.body).code != kFailedPrecondition) {  // authentication is enabled
     return with_context("user " + user_, to_error(endpoint, response));
@@ -174,7 +175,7 @@ Result<void> EtcdClient::watch(const std::string& key, std::int64_t revision, Mo
     const MutexLock lock(mutex_);
     token = token_.value_or("");
   }
-  HttpRequest request = this->request(endpoints_[member], "watch", token);
+  net::HttpRequest request = this->request(endpoints_[member], "watch", token);
   request.headers.push_back("Grpc-Metadata-hasleader: true");  // a partition then ends the watch
   const json::object create = {{"key", to_base64(key)}, {"start_revision", std::to_string(revision + 1)}};
   request.body = json::serialize(json::object{{"create_request", create}});

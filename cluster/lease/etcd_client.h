@@ -10,9 +10,9 @@
 #include <string_view>
 
 #include "base/mutex.h"
-#include "cluster/http_client.h"
 #include "cluster/lease/etcd.h"
 #include "cluster/lease/pause.h"
+#include "net/http_client.h"
 
 namespace sluice::cluster {
 
@@ -30,17 +30,18 @@ class EtcdClient {
   void cancel();
 
  private:
-  EtcdClient(const EtcdLeaseOptions& options, std::unique_ptr<HttpClient> http);
+  EtcdClient(const EtcdLeaseOptions& options, std::unique_ptr<net::HttpClient> http);
   Result<boost::json::object> ask(const std::string& endpoint, std::string_view method,
                                   const std::string& body, MonotonicTime deadline);
   Result<std::string> token(const std::string& endpoint, const std::optional<std::string>& refused,
                             MonotonicTime deadline) EXCLUDES(mutex_);
-  HttpRequest request(const std::string& endpoint, std::string_view method, const std::string& token) const;
+  net::HttpRequest request(const std::string& endpoint, std::string_view method,
+                           const std::string& token) const;
 
   const std::vector<std::string> endpoints_;
   const std::string user_;
   const std::string password_;
-  const std::unique_ptr<HttpClient> http_;
+  const std::unique_ptr<net::HttpClient> http_;
   std::atomic<std::size_t> preferred_ = 0;  ///< the member that answered last
   Pause pause_;
   Mutex mutex_;

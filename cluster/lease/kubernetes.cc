@@ -8,8 +8,8 @@
 #include <utility>
 
 #include "base/os.h"
-#include "cluster/http_client.h"
 #include "cluster/lease/document_leaser.h"
+#include "net/http_client.h"
 
 namespace sluice::cluster {
 namespace {
@@ -79,7 +79,7 @@ Result<std::string> read_credential(const std::string& path) {
 
 class KubernetesStore final : public DocumentStore {
  public:
-  KubernetesStore(KubernetesLeaseOptions options, std::unique_ptr<HttpClient> http)
+  KubernetesStore(KubernetesLeaseOptions options, std::unique_ptr<net::HttpClient> http)
       : options_(std::move(options)), http_(std::move(http)) {
     leases_ = options_.url + "/apis/coordination.k8s.io/v1/namespaces/" + options_.kube_namespace + "/leases";
   }
@@ -87,8 +87,8 @@ class KubernetesStore final : public DocumentStore {
   std::string type() const override { return "kubernetes"; }
 
   Result<Document> read(DocumentName name, MonotonicTime deadline) override {
-    TRY_ASSIGN(HttpRequest request, make_request("GET", leases_ + "/" + object_name(name)));
-    TRY_ASSIGN(const HttpResponse response, http_->send(request, deadline));
+    TRY_ASSIGN(net::HttpRequest request, make_request("GET", leases_ + "/" + object_name(name)));
+    TRY_ASSIGN(const net::HttpResponse response, http_->send(request, deadline));
     if (response.status == 404) return Document{};
     if (response.status != 200) return refusal(response, "read");
     return document_of(response.body);
@@ -107,12 +107,12 @@ class KubernetesStore final : public DocumentStore {
     if (view != nullptr) body["spec"] = spec_of(*view);
 
     // A merge patch preserves the labels, annotations and owners that other clients added.
-    TRY_ASSIGN(HttpRequest request, creates ? make_request("POST", leases_)
-                                            : make_request("PATCH", leases_ + "/" + object_name(name)));
+    TRY_ASSIGN(net::HttpRequest request, creates ? make_request("POST", leases_)
+                                                 : make_request("PATCH", leases_ + "/" + object_name(name)));
     request.headers.push_back(creates ? "Content-Type: application/json"
                                       : "Content-Type: application/merge-patch+json");
     request.body = json::serialize(body);
-    TRY_ASSIGN(const HttpResponse response, http_->send(request, deadline));
+    TRY_ASSIGN(const net::HttpResponse response, http_->send(request, deadline));
     if (response.status == 409 || (response.status == 404 && !creates))
       return make_error(Errc::busy, "the Lease " + object_name(name) + " was changed by another node");
     if (response.status != 200 && response.status != 201)
@@ -125,7 +125,7 @@ class KubernetesStore final : public DocumentStore {
     const auto left = std::chrono::ceil<seconds>(deadline - std::chrono::steady_clock::now()).count();
     // Without a resourceVersion the watch starts from the current object. With one, the API server returns
     // 410 if the last change predates its history, as happens with a free lease.
-    TRY_ASSIGN(const HttpRequest request,
+    TRY_ASSIGN(const net::HttpRequest request,
                make_request("GET", leases_ + "?watch=true&fieldSelector=metadata.name%3D" + options_.name +
                                        "&timeoutSeconds=" + std::to_string(std::max<std::int64_t>(left, 1))));
     return http_->stream(request, deadline, [&seen](std::string_view line) {
@@ -161,8 +161,8 @@ class KubernetesStore final : public DocumentStore {
     return spec;
   }
 
-  Result<HttpRequest> make_request(std::string method, std::string url) const {
-    HttpRequest request;
+  Result<net::HttpRequest> make_request(std::string method, std::string url) const {
+    net::HttpRequest request;
     request.method = std::move(method);
     request.url = std::move(url);
     request.headers = {"Accept: application/json", "User-Agent: sluice"};
@@ -175,7 +175,7 @@ class KubernetesStore final : public DocumentStore {
     return request;
   }
 
-  Error refusal(const HttpResponse& response, const std::string& verb) const {
+  Error refusal(const net::HttpResponse& response, const std::string& verb) const {
     const int status = response.status;
     std::string message = "the Kubernetes API server answered " + std::to_string(status);
     if (const std::string reason = reason_of(response.body); !reason.empty()) message += ": " + reason;
@@ -191,7 +191,7 @@ class KubernetesStore final : public DocumentStore {
   }
 
   const KubernetesLeaseOptions options_;
-  const std::unique_ptr<HttpClient> http_;
+  const std::unique_ptr<net::HttpClient> http_;
   std::string leases_;  ///< URL of the collection
 };
 
@@ -245,11 +245,11 @@ Result<std::unique_ptr<Leaser>> make_kubernetes_leaser(KubernetesLeaseOptions op
                       "letters, digits, '-' and '.'");
   const DocumentLeaserOptions timing{options.ttl, options.margin, options.poll_interval};
   const auto connect = [&]() -> Result<std::unique_ptr<DocumentStore>> {
-    HttpClientOptions connection;
+    net::HttpClientOptions connection;
     connection.ca_file = options.ca_file;
     connection.cert_file = options.cert_file;
     connection.key_file = options.key_file;
-    TRY_ASSIGN(auto http, HttpClient::create(std::move(connection)));
+    TRY_ASSIGN(auto http, net::HttpClient::create(std::move(connection)));
     return std::unique_ptr<DocumentStore>(std::make_unique<KubernetesStore>(options, std::move(http)));
   };
   TRY_ASSIGN(auto store, connect());

@@ -9,9 +9,10 @@
 
 #include "base/check.h"
 #include "base/utf8.h"
-#include "cluster/http_client.h"
 #include "cluster/lease/document_leaser.h"
 #include "cluster/lease/lease_document.h"
+#include "net/http_client.h"
+#include "net/url.h"
 
 namespace sluice::cluster {
 namespace {
@@ -31,12 +32,12 @@ std::string element(const std::string& xml, const std::string& name) {
 }
 
 /// 412: the condition failed. 409: a concurrent operation conflicted. 404: no object exists to match.
-bool not_as_expected(const HttpResponse& response) {
+bool not_as_expected(const net::HttpResponse& response) {
   return response.status == 412 || response.status == 409 ||
          (response.status == 404 && element(response.body, "Code") != "NoSuchBucket");
 }
 
-Error refusal(const HttpResponse& response) {
+Error refusal(const net::HttpResponse& response) {
   const int status = response.status;
   const std::string code = element(response.body, "Code");
   std::string message = "the S3 store answered " + std::to_string(status) + (code.empty() ? "" : " " + code);
@@ -48,7 +49,7 @@ Error refusal(const HttpResponse& response) {
   return make_error(Errc::invalid_argument, std::move(message));
 }
 
-std::string etag_of(const HttpResponse& response) {
+std::string etag_of(const net::HttpResponse& response) {
   const auto found = response.headers.find("etag");
   return found == response.headers.end() ? "" : found->second;
 }
@@ -67,7 +68,7 @@ std::string sha256(const std::string& text) {
 
 class S3Store final : public DocumentStore {
  public:
-  S3Store(S3LeaseOptions options, std::string prefix, std::unique_ptr<HttpClient> http)
+  S3Store(S3LeaseOptions options, std::string prefix, std::unique_ptr<net::HttpClient> http)
       : options_(std::move(options)), prefix_(std::move(prefix)), http_(std::move(http)) {}
 
   std::string type() const override { return "s3"; }
@@ -86,7 +87,7 @@ class S3Store final : public DocumentStore {
   Result<std::string> write(DocumentName name, const Document& document, const LeaseView*,
                             MonotonicTime deadline) override {
     const std::string condition = document.version.empty() ? kIfNew : "If-Match: " + document.version;
-    TRY_ASSIGN(const HttpResponse response, put(object_name(name), document.text, condition, deadline));
+    TRY_ASSIGN(const net::HttpResponse response, put(object_name(name), document.text, condition, deadline));
     if (not_as_expected(response)) return make_error(Errc::busy, "the S3 object was changed by another node");
     if (response.status != 200) return refusal(response);
     std::string etag = etag_of(response);
@@ -112,7 +113,7 @@ class S3Store final : public DocumentStore {
   Result<void> check_new(MonotonicTime deadline) {
     bool is_there = false;
     for (int probe = 0; probe < kProbes; ++probe) {
-      TRY_ASSIGN(const HttpResponse response, put("probe", random_nonce(), kIfNew, deadline));
+      TRY_ASSIGN(const net::HttpResponse response, put("probe", random_nonce(), kIfNew, deadline));
       if (response.status == 412) return {};
       if (response.status == 501) return cannot("does not support If-None-Match");
       if (response.status != 200 && response.status != 409) return refusal(response);
@@ -125,7 +126,7 @@ class S3Store final : public DocumentStore {
   /// Checks that If-Match rejects a wrong ETag.
   Result<void> check_other(MonotonicTime deadline) {
     for (int probe = 0; probe < kProbes; ++probe) {
-      TRY_ASSIGN(const HttpResponse response,
+      TRY_ASSIGN(const net::HttpResponse response,
                  put("probe", random_nonce(), "If-Match: \"00000000000000000000000000000000\"", deadline));
       if (response.status == 412) return {};
       if (response.status == 200) return cannot("replaces an object in spite of If-Match");
@@ -142,7 +143,7 @@ class S3Store final : public DocumentStore {
       TRY_ASSIGN(const Document there, get("probe", deadline));
       if (there.version.empty()) return too_busy();  // removed just now
       if (there.version == refused) return cannot("does not recognise its own ETag in If-Match");
-      TRY_ASSIGN(const HttpResponse response,
+      TRY_ASSIGN(const net::HttpResponse response,
                  put("probe", random_nonce(), "If-Match: " + there.version, deadline));
       if (response.status == 200) return {};
       if (response.status == 412)
@@ -162,9 +163,9 @@ class S3Store final : public DocumentStore {
     return name == DocumentName::lease ? "lease.json" : "record";
   }
 
-  HttpRequest make_request(const std::string& method, const std::string& object,
-                           const std::string& body) const {
-    HttpRequest request;
+  net::HttpRequest make_request(const std::string& method, const std::string& object,
+                                const std::string& body) const {
+    net::HttpRequest request;
     request.method = method;
     request.url = prefix_ + object;
     request.body = body;
@@ -178,16 +179,16 @@ class S3Store final : public DocumentStore {
     return request;
   }
 
-  Result<HttpResponse> put(const std::string& object, const std::string& text, const std::string& condition,
-                           MonotonicTime deadline) {
-    HttpRequest request = make_request("PUT", object, text);
+  Result<net::HttpResponse> put(const std::string& object, const std::string& text,
+                                const std::string& condition, MonotonicTime deadline) {
+    net::HttpRequest request = make_request("PUT", object, text);
     request.headers.push_back("Content-Type: application/json");
     request.headers.push_back(condition);
     return http_->send(request, deadline);
   }
 
   Result<Document> get(const std::string& object, MonotonicTime deadline) {
-    TRY_ASSIGN(HttpResponse response, http_->send(make_request("GET", object, ""), deadline));
+    TRY_ASSIGN(net::HttpResponse response, http_->send(make_request("GET", object, ""), deadline));
     if (response.status == 404 && element(response.body, "Code") != "NoSuchBucket") return Document{};
     if (response.status != 200) return refusal(response);
     Document document{std::move(response.body), etag_of(response)};
@@ -198,7 +199,7 @@ class S3Store final : public DocumentStore {
 
   const S3LeaseOptions options_;
   const std::string prefix_;  ///< URL of an object without its name
-  const std::unique_ptr<HttpClient> http_;
+  const std::unique_ptr<net::HttpClient> http_;
 };
 
 void take_from_environment(std::string& value, const char* name) {
@@ -217,15 +218,13 @@ Result<std::string> object_prefix(const S3LeaseOptions& options) {
   std::string endpoint =
       options.endpoint.empty() ? "https://s3." + options.region + ".amazonaws.com" : options.endpoint;
   while (endpoint.ends_with('/')) endpoint.pop_back();
-  const std::size_t scheme = endpoint.find("://");
-  const bool known = endpoint.starts_with("http://") || endpoint.starts_with("https://");
-  if (!known || !is_plain(endpoint.substr(scheme + 3), "-.:[]"))
+  const auto url = net::parse_url(endpoint);
+  if (!url || !url->is_origin)
     return make_error(Errc::invalid_argument,
                       "the S3 endpoint must be http://HOST[:PORT] or https://HOST[:PORT]");
-  const std::string host = endpoint.substr(scheme + 3);
   const std::string base = options.path_style.value_or(!options.endpoint.empty())
                                ? endpoint + "/" + options.bucket
-                               : endpoint.substr(0, scheme + 3) + options.bucket + "." + host;
+                               : url->scheme + "://" + options.bucket + "." + url->authority;
   std::string path = options.path;
   while (path.ends_with('/')) path.pop_back();
   while (path.starts_with('/')) path.erase(0, 1);
@@ -255,9 +254,9 @@ Result<std::unique_ptr<Leaser>> make_s3_leaser(S3LeaseOptions options) {
   TRY_ASSIGN(std::string prefix, object_prefix(options));
   const DocumentLeaserOptions timing{options.ttl, options.margin, options.poll_interval};
   const auto connect = [&]() -> Result<std::unique_ptr<DocumentStore>> {
-    HttpClientOptions connection;
+    net::HttpClientOptions connection;
     connection.ca_file = options.ca_file;
-    TRY_ASSIGN(auto http, HttpClient::create(std::move(connection)));
+    TRY_ASSIGN(auto http, net::HttpClient::create(std::move(connection)));
     return std::unique_ptr<DocumentStore>(std::make_unique<S3Store>(options, prefix, std::move(http)));
   };
   TRY_ASSIGN(auto store, connect());

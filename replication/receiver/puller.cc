@@ -3,7 +3,8 @@
 #include <utility>
 
 #include "base/log.h"
-#include "replication/receiver/dialer.h"
+#include "net/dialer.h"
+#include "net/url.h"
 #include "replication/receiver/upstream_session.h"
 
 namespace sluice::replication {
@@ -31,7 +32,7 @@ class Puller final : public UpstreamSession::Owner {
   }
 
   Result<void> run(const std::vector<std::string>& databases, MonotonicTime deadline) {
-    const auto endpoint = parse_primary_url(source_.primary_url);
+    const auto endpoint = net::parse_node_url(source_.primary_url);
     if (endpoint.has_error()) return endpoint.error();
     std::map<std::string, std::shared_ptr<storage::ReplicaDatabase>> known;
     for (const auto& database : context_.replica.list()) known[database->name()] = database;
@@ -55,14 +56,14 @@ class Puller final : public UpstreamSession::Owner {
   }
 
  private:
-  void connect(const Endpoint& endpoint) {
-    dialer_ = std::make_shared<Dialer>(loop_, endpoint, source_.token);
+  void connect(const net::HostPort& endpoint) {
+    dialer_ = std::make_shared<net::Dialer>(loop_, endpoint, source_.token);
     dialer_->start(std::chrono::milliseconds(source_.connect_timeout_ms),
-                   [this](Result<Dialer::Upgraded> result) {
+                   [this](Result<net::Dialer::Upgraded> result) {
                      dialer_ = nullptr;
                      if (result.has_error()) return finish(result.error());
                      session_ = std::make_unique<UpstreamSession>(loop_, clock_, *this, source_);
-                     session_->start(std::move(result->socket), std::move(result->early));
+                     session_->start(std::move(*result));
                    });
   }
 
@@ -113,7 +114,7 @@ class Puller final : public UpstreamSession::Owner {
   FeedContext context_;
   // Loop thread only, once run() has posted connect().
   Feeds feeds_;
-  std::shared_ptr<Dialer> dialer_;
+  std::shared_ptr<net::Dialer> dialer_;
   std::unique_ptr<UpstreamSession> session_;
 
   Mutex mutex_;

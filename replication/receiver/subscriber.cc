@@ -5,7 +5,8 @@
 #include <utility>
 
 #include "base/log.h"
-#include "replication/receiver/dialer.h"
+#include "net/dialer.h"
+#include "net/url.h"
 #include "replication/receiver/upstream_session.h"
 
 namespace sluice::replication {
@@ -54,7 +55,7 @@ class SubscriberImpl final : public Subscriber, public UpstreamSession::Owner {
 
  private:
   void connect();
-  void connected(Dialer::Upgraded upgraded);
+  void connected(net::Dialer::Upgraded upgraded);
   void failed(const Error& error) EXCLUDES(mutex_);
   void on_news(std::shared_ptr<DatabaseFeed> feed);
   Duration lag(MonotonicTime now) const REQUIRES(mutex_);
@@ -84,7 +85,7 @@ class SubscriberImpl final : public Subscriber, public UpstreamSession::Owner {
 
   // Loop thread.
   Timer reconnect_timer_;
-  std::shared_ptr<Dialer> dialer_;
+  std::shared_ptr<net::Dialer> dialer_;
   std::unique_ptr<UpstreamSession> session_;
   MonotonicTime connected_at_;
   int attempts_ = 0;
@@ -103,21 +104,21 @@ class SubscriberImpl final : public Subscriber, public UpstreamSession::Owner {
 };
 
 void SubscriberImpl::connect() {
-  auto endpoint = parse_primary_url(options_.primary_url);
+  auto endpoint = net::parse_node_url(options_.primary_url);
   if (endpoint.has_error()) return failed(endpoint.error());
-  dialer_ = std::make_shared<Dialer>(loop_, *endpoint, options_.token);
+  dialer_ = std::make_shared<net::Dialer>(loop_, *endpoint, options_.token);
   dialer_->start(std::chrono::milliseconds(options_.connect_timeout_ms),
-                 [this](Result<Dialer::Upgraded> result) {
+                 [this](Result<net::Dialer::Upgraded> result) {
                    dialer_ = nullptr;
                    if (result.has_error()) return failed(result.error());
                    connected(std::move(*result));
                  });
 }
 
-void SubscriberImpl::connected(Dialer::Upgraded upgraded) {
+void SubscriberImpl::connected(net::Dialer::Upgraded upgraded) {
   connected_at_ = clock_.now();
   session_ = std::make_unique<UpstreamSession>(loop_, clock_, *this, options_);
-  session_->start(std::move(upgraded.socket), std::move(upgraded.early));
+  session_->start(std::move(upgraded));
 }
 
 // Schedules a reconnect. Logs the error unless it repeats the previous one.

@@ -58,8 +58,8 @@ UpstreamSession::~UpstreamSession() {
   if (connection_ && !ended_) connection_->close();
 }
 
-void UpstreamSession::start(UniqueFd socket, Bytes early) {
-  connection_ = Connection::create(loop_, std::move(socket), std::move(early), *this);
+void UpstreamSession::start(std::unique_ptr<net::Stream> stream) {
+  connection_ = Connection::create(loop_, std::move(stream), *this);
   greet();
   heartbeat();
   connection_->start();

@@ -9,6 +9,7 @@
 #include <unordered_map>
 #include <unordered_set>
 
+#include "net/stream.h"
 #include "replication/receiver/database_feed.h"
 #include "replication/receiver/subscriber.h"
 #include "replication/wire/connection.h"
@@ -46,7 +47,7 @@ class UpstreamSession : public Connection::Handler {
   UpstreamSession(EventLoop& loop, Clock& clock, Owner& owner, const SubscriberOptions& options);
   ~UpstreamSession() override;
 
-  void start(UniqueFd socket, Bytes early);
+  void start(std::unique_ptr<net::Stream> stream);
   /// The status of `feed` changed.
   void news(DatabaseFeed& feed);
   /// Sends a pending resync request, now if the database's stream is running, otherwise when it starts.

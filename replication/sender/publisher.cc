@@ -48,7 +48,7 @@ class PublisherImpl final : public Publisher, public ReplicaSession::Owner {
 
   ~PublisherImpl() override { stop(); }
 
-  void accept(UniqueFd socket, Bytes early, std::string peer) override;
+  void accept(std::unique_ptr<net::Stream> stream, std::string peer) override;
   std::vector<ReplicaStatus> replicas() const override EXCLUDES(mutex_);
   void database_added(const std::string& name) override EXCLUDES(mutex_);
   void stop() override EXCLUDES(mutex_);
@@ -88,15 +88,15 @@ class PublisherImpl final : public Publisher, public ReplicaSession::Owner {
   Sessions sessions_ GUARDED_BY(mutex_);  // changed on the loop thread only
 };
 
-void PublisherImpl::accept(UniqueFd socket, Bytes early, std::string peer) {
+void PublisherImpl::accept(std::unique_ptr<net::Stream> stream, std::string peer) {
   {
     MutexLock lock(mutex_);
     if (draining_) return;
   }
   // Count the connection now, so that on_durable() skips no later change set.
   ++connections_;
-  auto fd = std::make_shared<UniqueFd>(std::move(socket));
-  loop_.post([this, fd, early = std::move(early), peer = std::move(peer)]() mutable {
+  auto shared = std::make_shared<std::unique_ptr<net::Stream>>(std::move(stream));
+  loop_.post([this, shared, peer = std::move(peer)]() mutable {
     auto session = std::make_shared<ReplicaSession>(context_, *this, peer);
     {
       MutexLock lock(mutex_);
@@ -108,7 +108,7 @@ void PublisherImpl::accept(UniqueFd socket, Bytes early, std::string peer) {
       }
       sessions_.push_back(session);
     }
-    session->start(std::move(*fd), std::move(early));
+    session->start(std::move(*shared));
   });
 }
 

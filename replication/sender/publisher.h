@@ -13,6 +13,7 @@
 #include "base/clock.h"
 #include "base/fd.h"
 #include "base/thread_pool.h"
+#include "net/stream.h"
 #include "replication/chain.h"
 #include "replication/resync_progress.h"
 #include "replication/sender/quorum.h"
@@ -75,8 +76,8 @@ class Publisher : public storage::DatabaseObserver {
  public:
   static std::unique_ptr<Publisher> create(storage::Store& store, Clock& clock, ThreadPool& pool,
                                            PublisherOptions options);
-  /// Takes ownership of a connection after its HTTP upgrade (101). `early`: bytes read past the request.
-  virtual void accept(UniqueFd socket, Bytes early, std::string peer) = 0;
+  /// Serves a replica whose HTTP upgrade is complete. `peer` is its address, for messages.
+  virtual void accept(std::unique_ptr<net::Stream> stream, std::string peer) = 0;
   virtual std::vector<ReplicaStatus> replicas() const = 0;
   /// Notifies replicas that a database was created or rebased.
   virtual void database_added(const std::string& name) = 0;

@@ -21,8 +21,8 @@ ReplicaSession::~ReplicaSession() {
   if (connection_ && phase_ != Phase::closed) connection_->close();
 }
 
-void ReplicaSession::start(UniqueFd socket, Bytes early) {
-  connection_ = Connection::create(context_.loop, std::move(socket), std::move(early), *this);
+void ReplicaSession::start(std::unique_ptr<net::Stream> stream) {
+  connection_ = Connection::create(context_.loop, std::move(stream), *this);
   sender_ = std::make_shared<StreamSender>(context_, *connection_, address_);
   heartbeat();
   connection_->start();

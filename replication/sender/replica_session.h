@@ -9,6 +9,7 @@
 #include <vector>
 
 #include "base/mutex.h"
+#include "net/stream.h"
 #include "replication/sender/stream_sender.h"
 
 namespace sluice::replication {
@@ -29,7 +30,7 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
   ReplicaSession(PublisherContext& context, Owner& owner, std::string address);
   ~ReplicaSession() override;
 
-  void start(UniqueFd socket, Bytes early);
+  void start(std::unique_ptr<net::Stream> stream);
   void wake(const std::shared_ptr<Tracked>& tracked);
   void summary(const TailBatch& batch);
   void database_removed(const std::string& name);

@@ -1,15 +1,6 @@
 #include "replication/wire/connection.h"
 
-#include <netinet/in.h>
-#include <sys/socket.h>
-
 #include <array>
-#include <boost/asio/buffer.hpp>
-#include <boost/asio/completion_condition.hpp>
-#include <boost/asio/generic/stream_protocol.hpp>
-#include <boost/asio/io_context.hpp>
-#include <boost/asio/ip/tcp.hpp>
-#include <boost/asio/write.hpp>
 #include <deque>
 #include <utility>
 
@@ -17,25 +8,9 @@
 
 namespace sluice::replication {
 
-namespace asio = boost::asio;
-
 namespace {
 
-constexpr std::size_t kBuffersPerWrite = 16;
 constexpr auto kFlushTime = std::chrono::seconds(1);
-
-Error closed_error(const boost::system::error_code& code) {
-  if (code == asio::error::eof) return make_error(Errc::unavailable, "the peer closed the connection");
-  return make_error(Errc::unavailable, "the connection failed: " + code.message());
-}
-
-// The address family only matters for asio's bookkeeping.
-asio::generic::stream_protocol protocol_of(int fd) {
-  sockaddr_storage address{};
-  socklen_t length = sizeof address;
-  if (::getsockname(fd, reinterpret_cast<sockaddr*>(&address), &length) != 0) address.ss_family = AF_INET;
-  return {address.ss_family, SOCK_STREAM};
-}
 
 }  // namespace
 
@@ -46,14 +21,12 @@ Buffer make_buffer(const Message& message) {
 }
 
 struct Connection::Impl {
-  Impl(EventLoop& event_loop, Handler& frame_handler)
-      : socket(event_loop.context()), handler(&frame_handler), flush_timer(event_loop) {}
+  Impl(EventLoop& event_loop, Handler& frame_handler) : handler(&frame_handler), flush_timer(event_loop) {}
 
-  asio::generic::stream_protocol::socket socket;
+  std::unique_ptr<net::Stream> stream;
   Handler* handler;  // nullptr: closed, or only flushing
   Timer flush_timer;
   FrameReader reader;
-  Bytes early;
   std::array<std::byte, 4096> scratch{};
   std::deque<Buffer> queue;
   std::size_t queued = 0;
@@ -68,61 +41,42 @@ struct Connection::Impl {
 Connection::Connection(std::unique_ptr<Impl> impl) : impl_(std::move(impl)) {}
 Connection::~Connection() = default;
 
-std::shared_ptr<Connection> Connection::create(EventLoop& loop, UniqueFd socket, Bytes early,
+std::shared_ptr<Connection> Connection::create(EventLoop& loop, std::unique_ptr<net::Stream> stream,
                                                Handler& handler) {
   auto impl = std::make_unique<Impl>(loop, handler);
-  boost::system::error_code ignored;  // a bad descriptor fails in the first read, with a message
-  const auto protocol = protocol_of(socket.get());
-  impl->socket.assign(protocol, socket.get(), ignored);
-  if (!ignored) socket.release();
-  if (protocol.family() != AF_UNIX) impl->socket.set_option(asio::ip::tcp::no_delay(true), ignored);
-  impl->socket.non_blocking(true, ignored);
-  impl->early = std::move(early);
+  stream->attach(loop);
+  impl->stream = std::move(stream);
   return std::shared_ptr<Connection>(new Connection(std::move(impl)));
 }
 
 void Connection::start() {
-  const auto self = shared_from_this();  // a handler may drop the last other reference
-  Bytes early = std::move(impl_->early);
-  ByteView rest = early;
-  while (!rest.empty()) {
-    const std::size_t taken = impl_->reader.feed(rest);
-    impl_->received += taken;
-    rest = rest.subspan(taken);
-    if (!deliver()) return drain({});
-  }
   read();
 }
 
 void Connection::read() {
-  const ByteSpan space = impl_->reader.prepare();
-  impl_->socket.async_read_some(
-      asio::buffer(space.data(), space.size()),
-      [self = shared_from_this()](const boost::system::error_code& error, std::size_t bytes) {
-        if (self->impl_->handler == nullptr) return self->drain(error);
-        if (error) return self->fail(closed_error(error));
-        self->impl_->reader.commit(bytes);
-        self->impl_->received += bytes;
-        self->impl_->heard = std::chrono::steady_clock::now();
-        if (self->deliver()) {
-          self->read();
-        } else {
-          self->drain(error);
-        }
-      });
+  impl_->stream->read_some(impl_->reader.prepare(), [self = shared_from_this()](Result<std::size_t> bytes) {
+    Impl& impl = *self->impl_;
+    if (!bytes) return self->fail(bytes.error());
+    if (impl.handler == nullptr) return self->drain();
+    impl.reader.commit(*bytes);
+    impl.received += *bytes;
+    impl.heard = monotonic_now();
+    if (self->deliver()) return self->read();
+    self->drain();
+  });
 }
 
-// While the last frames go out, what the peer still sends is thrown away: closing a socket with unread input
-// makes the kernel send a reset, which can overtake them.
-void Connection::drain(const boost::system::error_code& error) {
+// Discards input while the last frames go out. Closing a socket with unread input makes the kernel send a
+// reset, which can overtake those frames.
+void Connection::drain() {
   if (!impl_->flushing) return;
-  if (error) return close();
-  impl_->socket.async_read_some(
-      asio::buffer(impl_->scratch),
-      [self = shared_from_this()](const boost::system::error_code& code, std::size_t) { self->drain(code); });
+  impl_->stream->read_some(impl_->scratch, [self = shared_from_this()](const Result<std::size_t>& bytes) {
+    if (bytes) return self->drain();
+    self->close();
+  });
 }
 
-// Hands over all frames that are there; false when there is no more reading.
+// Passes all complete frames to the handler. Returns false if reading must stop.
 bool Connection::deliver() {
   Frame frame;
   for (;;) {
@@ -147,32 +101,23 @@ void Connection::send(Buffer buffer) {
 
 void Connection::write() {
   Impl& c = *impl_;
-  std::array<asio::const_buffer, kBuffersPerWrite> buffers;
-  c.writing = std::min(c.queue.size(), kBuffersPerWrite);
-  for (std::size_t i = 0; i < c.writing; ++i)
-    buffers[i] = asio::const_buffer(c.queue[i]->data(), c.queue[i]->size());
-  const auto done = [self = shared_from_this()](const boost::system::error_code& error, std::size_t bytes) {
+  std::array<ByteView, net::Stream::kMaxWriteBuffers> buffers;
+  c.writing = std::min(c.queue.size(), net::Stream::kMaxWriteBuffers);
+  for (std::size_t i = 0; i < c.writing; ++i) buffers[i] = *c.queue[i];
+  const auto done = [self = shared_from_this()](Result<std::size_t> bytes) {
     Impl& impl = *self->impl_;
-    if (error) {
-      if (impl.handler != nullptr) self->fail(closed_error(error));
-      if (impl.flushing) self->close();
-      return;
-    }
+    if (!bytes) return self->fail(bytes.error());
     impl.queue.erase(impl.queue.begin(), impl.queue.begin() + static_cast<std::ptrdiff_t>(impl.writing));
     impl.writing = 0;
-    impl.queued -= bytes;
-    impl.sent += bytes;
+    impl.queued -= *bytes;
+    impl.sent += *bytes;
     if (!impl.queue.empty()) self->write();
     if (impl.handler != nullptr) impl.handler->on_written();
     self->finish_if_flushed();
   };
-  // A slow peer takes long for all of it: what counts is that it takes anything.
-  const auto progress = [self = shared_from_this()](const boost::system::error_code& error,
-                                                    std::size_t bytes) {
-    if (bytes != 0) self->impl_->taken = std::chrono::steady_clock::now();
-    return asio::transfer_all()(error, bytes);
-  };
-  asio::async_write(c.socket, buffers, progress, done);
+  // A slow peer is not stalled as long as it accepts some data.
+  c.stream->write(
+      std::span(buffers).first(c.writing), [&c] { c.taken = monotonic_now(); }, done);
 }
 
 std::size_t Connection::queued_bytes() const {
@@ -183,8 +128,7 @@ void Connection::close() {
   impl_->handler = nullptr;
   impl_->flushing = false;
   impl_->flush_timer.cancel();
-  boost::system::error_code ignored;  // nothing can be done about a socket that does not close
-  impl_->socket.close(ignored);
+  impl_->stream->close();
 }
 
 void Connection::close_after(const Message& last) {
@@ -199,8 +143,7 @@ void Connection::close_after(const Message& last) {
 
 void Connection::finish_if_flushed() {
   if (!impl_->flushing || !impl_->queue.empty()) return;
-  boost::system::error_code ignored;
-  impl_->socket.shutdown(asio::socket_base::shutdown_send, ignored);
+  impl_->stream->shutdown_send();
 }
 
 void Connection::fail(Error error) {

@@ -8,12 +8,8 @@
 
 #include "base/async.h"
 #include "base/bytes.h"
-#include "base/fd.h"
+#include "net/stream.h"
 #include "replication/wire/frames.h"
-
-namespace boost::system {
-class error_code;
-}
 
 namespace sluice::replication {
 
@@ -31,14 +27,15 @@ class Connection : public std::enable_shared_from_this<Connection> {
     virtual void on_frame(Frame& frame) = 0;
     /// Something was written: queued_bytes() went down.
     virtual void on_written() = 0;
-    /// The peer broke the framing: nothing more is read. To be answered with close() or close_after().
+    /// The peer sent an invalid frame, and reading has stopped. Must call close() or close_after().
     virtual void on_broken(const Error& error) = 0;
     /// The peer closed, or the network failed. The last call. Not called after close().
     virtual void on_closed(const Error& error) = 0;
   };
 
-  /// `early`: bytes that were read already. The handler must outlive the connection or call close() first.
-  static std::shared_ptr<Connection> create(EventLoop& loop, UniqueFd socket, Bytes early, Handler& handler);
+  /// The handler must outlive the connection or call close() first.
+  static std::shared_ptr<Connection> create(EventLoop& loop, std::unique_ptr<net::Stream> stream,
+                                            Handler& handler);
   ~Connection();
   Connection(const Connection&) = delete;
   Connection& operator=(const Connection&) = delete;
@@ -51,11 +48,11 @@ class Connection : public std::enable_shared_from_this<Connection> {
   std::size_t queued_bytes() const;
   /// Closes at once. No more calls to the handler.
   void close();
-  /// The same, but lets what is queued and `last` go out first (at most a second).
+  /// Like close(), but first sends the queue and `last`, for at most a second.
   void close_after(const Message& last);
 
   MonotonicTime last_heard() const;
-  /// How long the peer has taken nothing of what is queued; zero: nothing is.
+  /// Time since the peer last accepted queued data; zero if the queue is empty.
   Duration write_stalled() const;
   std::uint64_t bytes_received() const;
   std::uint64_t bytes_sent() const;
@@ -64,7 +61,7 @@ class Connection : public std::enable_shared_from_this<Connection> {
   struct Impl;
   explicit Connection(std::unique_ptr<Impl> impl);
   void read();
-  void drain(const boost::system::error_code& error);
+  void drain();
   bool deliver();
   void write();
   void finish_if_flushed();

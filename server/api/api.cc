@@ -17,18 +17,18 @@ namespace json = boost::json;
 constexpr std::uint64_t kDefaultRecords = 1000;
 constexpr std::uint64_t kMostRecords = 10'000;
 
-Route reply(unsigned status, std::string_view code, std::string_view message) {
-  return {RouteKind::reply, error_response(status, code, message)};
+net::Route reply(unsigned status, std::string_view code, std::string_view message) {
+  return {net::RouteKind::reply, net::error_response(status, code, message)};
 }
 
-Route require(const HttpRequest& request, std::string_view method, RouteKind kind) {
+net::Route require(const net::ServerRequest& request, std::string_view method, net::RouteKind kind) {
   if (request.method == method) return {kind, {}};
-  Route route = reply(405, "method not allowed", "this endpoint requires " + std::string(method));
+  net::Route route = reply(405, "method not allowed", "this endpoint requires " + std::string(method));
   route.error.headers["Allow"] = std::string(method);
   return route;
 }
 
-bool flag(const HttpRequest& request, const std::string& name) {
+bool flag(const net::ServerRequest& request, const std::string& name) {
   const auto it = request.query.find(name);
   return it != request.query.end() && (it->second == "1" || it->second == "true");
 }
@@ -77,15 +77,15 @@ bool equal_constant_time(std::string_view a, std::string_view b) {
   return difference == 0;
 }
 
-bool Api::authorized(const HttpRequest& request) const {
+bool Api::authorized(const net::ServerRequest& request) const {
   if (context_.token.empty()) return true;
   constexpr std::string_view kScheme = "Bearer ";
   const std::string_view given = request.authorization;
   return given.starts_with(kScheme) && equal_constant_time(given.substr(kScheme.size()), context_.token);
 }
 
-HttpResponse Api::not_primary() const {
-  HttpResponse response;
+net::ServerResponse Api::not_primary() const {
+  net::ServerResponse response;
   response.status = 503;
   response.body = json::serialize(json::object{
                       {"code", "read only"},
@@ -95,95 +95,96 @@ HttpResponse Api::not_primary() const {
   return response;
 }
 
-Route Api::route(const HttpRequest& request) {
+net::Route Api::route(const net::ServerRequest& request) {
   const auto& path = request.path;
   // Health probes need no token and reveal no secrets.
   const bool probe = path.size() == 2 && path[0] == "v1" && (path[1] == "health" || path[1] == "ready");
   if (!probe && !authorized(request)) {
-    Route route = reply(401, "unauthorized",
-                        "wrong or missing token: send 'Authorization: Bearer TOKEN' (--token-file)");
+    net::Route route = reply(401, "unauthorized",
+                             "wrong or missing token: send 'Authorization: Bearer TOKEN' (--token-file)");
     route.error.headers["WWW-Authenticate"] = "Bearer";
     return route;
   }
-  if (path.size() == 1 && path[0] == "metrics") return require(request, "GET", RouteKind::quick);
+  if (path.size() == 1 && path[0] == "metrics") return require(request, "GET", net::RouteKind::quick);
   if (path.size() >= 2 && path[0] == "v1") {
     if (path[1] == "databases") return database_route(request);
-    if (path.size() == 2 && (probe || path[1] == "status")) return require(request, "GET", RouteKind::quick);
-    if (path.size() == 2 && path[1] == "events") return require(request, "GET", RouteKind::quick);
-    if (path.size() == 2 && path[1] == "upgrade") return require(request, "POST", RouteKind::quick);
+    if (path.size() == 2 && (probe || path[1] == "status"))
+      return require(request, "GET", net::RouteKind::quick);
+    if (path.size() == 2 && path[1] == "events") return require(request, "GET", net::RouteKind::quick);
+    if (path.size() == 2 && path[1] == "upgrade") return require(request, "POST", net::RouteKind::quick);
     if (path[1] == "halt" && context_.halts != nullptr) {
-      if (path.size() == 3 && path[2] == "commit") return require(request, "POST", RouteKind::upload);
+      if (path.size() == 3 && path[2] == "commit") return require(request, "POST", net::RouteKind::upload);
       if (path.size() == 2)
-        return require(request, request.method == "DELETE" ? "DELETE" : "POST", RouteKind::slow);
+        return require(request, request.method == "DELETE" ? "DELETE" : "POST", net::RouteKind::slow);
     }
     if (path[1] == "diverged")
-      return require(request, "GET", path.size() == 5 ? RouteKind::slow : RouteKind::quick);
-    if (path.size() == 2 && path[1] == "primary") return require(request, "GET", RouteKind::quick);
+      return require(request, "GET", path.size() == 5 ? net::RouteKind::slow : net::RouteKind::quick);
+    if (path.size() == 2 && path[1] == "primary") return require(request, "GET", net::RouteKind::quick);
     if (path.size() == 2 && (path[1] == "promote" || path[1] == "forget"))
-      return require(request, "POST", RouteKind::slow);
-    if (path.size() == 2 && path[1] == "promise") return require(request, "POST", RouteKind::urgent);
+      return require(request, "POST", net::RouteKind::slow);
+    if (path.size() == 2 && path[1] == "promise") return require(request, "POST", net::RouteKind::urgent);
     if (path.size() == 2 && path[1] == "stream") {
-      if (!context_.accept_stream) return {RouteKind::reply, not_primary()};
-      return require(request, "GET", RouteKind::upgrade);
+      if (!context_.accept_stream) return {net::RouteKind::reply, not_primary()};
+      return require(request, "GET", net::RouteKind::upgrade);
     }
   }
   return reply(404, "not found", "no such endpoint");
 }
 
-Route Api::database_route(const HttpRequest& request) const {
+net::Route Api::database_route(const net::ServerRequest& request) const {
   const auto& path = request.path;
   if (path.size() == 4) {
     const std::string& action = path[3];
-    if (action == "export") return require(request, "GET", RouteKind::slow);
-    if (action == "verify") return require(request, "POST", RouteKind::slow);
-    if (action == "log") return require(request, "GET", RouteKind::quick);
+    if (action == "export") return require(request, "GET", net::RouteKind::slow);
+    if (action == "verify") return require(request, "POST", net::RouteKind::slow);
+    if (action == "log") return require(request, "GET", net::RouteKind::quick);
     if (action == "import") {
-      if (context_.role != storage::Role::primary) return {RouteKind::reply, not_primary()};
+      if (context_.role != storage::Role::primary) return {net::RouteKind::reply, not_primary()};
       const auto good = check_import_name(path[2]);
-      if (good.has_error()) return {RouteKind::reply, error_response(good.error())};
-      return require(request, "POST", RouteKind::upload);
+      if (good.has_error()) return {net::RouteKind::reply, net::error_response(good.error())};
+      return require(request, "POST", net::RouteKind::upload);
     }
   }
-  if (path.size() == 5 && path[3] == "log") return require(request, "GET", RouteKind::slow);
+  if (path.size() == 5 && path[3] == "log") return require(request, "GET", net::RouteKind::slow);
   return reply(404, "not found", "no such endpoint");
 }
 
-HttpResponse Api::upgrade() const {
+net::ServerResponse Api::upgrade() const {
   if (!context_.upgrade)
-    return error_response(
+    return net::error_response(
         409, "unsupported",
         "this node runs without a supervisor (--hot-restart); stop it and start the new version");
   const Result<void> asked = context_.upgrade();
-  if (asked.has_error()) return error_response(asked.error());
-  HttpResponse response;
+  if (asked.has_error()) return net::error_response(asked.error());
+  net::ServerResponse response;
   response.body = json::serialize(json::object{{"process", ::getpid()}}) + "\n";
   return response;
 }
 
 // ?after.app.db=TXID resumes after that change set of app.db.
-HttpResponse Api::events(const HttpRequest& request) const {
+net::ServerResponse Api::events(const net::ServerRequest& request) const {
   constexpr std::string_view kAfter = "after.";
   std::map<std::string, Txid> seen;
   for (const auto& [key, value] : request.query) {
     if (key.empty() && value.empty()) continue;  // "events?"
     const auto txid = parse_txid(value);
     if (!key.starts_with(kAfter) || !txid)
-      return error_response(
+      return net::error_response(
           make_error(Errc::invalid_argument, "'" + key + "=" + value + "' is not after.DATABASE=TXID"));
     seen.emplace(key.substr(kAfter.size()), Txid(*txid));
   }
-  HttpResponse response;
+  net::ServerResponse response;
   response.content_type = "application/x-ndjson";
   response.feed = context_.events->subscribe(seen);
   return response;
 }
 
 // Lets a proxy or an application route writes to the primary.
-HttpResponse Api::primary() const {
+net::ServerResponse Api::primary() const {
   const bool here = context_.role == storage::Role::primary;
   if (!here && context_.primary_url.empty())
-    return error_response(503, "unavailable", "no primary is known; try again later");
-  HttpResponse response;
+    return net::error_response(503, "unavailable", "no primary is known; try again later");
+  net::ServerResponse response;
   response.body = json::serialize(json::object{{"is_primary", here},
                                                {"hostname", clean_utf8(context_.primary_hostname)},
                                                {"url", clean_utf8(context_.primary_url)}}) +
@@ -191,7 +192,7 @@ HttpResponse Api::primary() const {
   return response;
 }
 
-Result<HttpResponse> Api::promote(const HttpRequest& request) const {
+Result<net::ServerResponse> Api::promote(const net::ServerRequest& request) const {
   if (!context_.promote) {
     return make_error(
         Errc::unsupported,
@@ -200,39 +201,39 @@ Result<HttpResponse> Api::promote(const HttpRequest& request) const {
   const auto node = request.query.find("node");
   TRY(context_.promote(node == request.query.end() ? std::string() : node->second, flag(request, "force"),
                        flag(request, "passed-on")));
-  HttpResponse response;
+  net::ServerResponse response;
   response.body = "{\"status\":\"ok\"}\n";
   return response;
 }
 
-Result<HttpResponse> Api::forget(const HttpRequest& request) const {
+Result<net::ServerResponse> Api::forget(const net::ServerRequest& request) const {
   if (!context_.forget)
     return make_error(Errc::unsupported, "the members are fixed (lease.type static); just stop the node");
   const auto node = request.query.find("node");
   if (node == request.query.end() || node->second.empty())
     return make_error(Errc::invalid_argument, "expected parameter node=NODE");
   TRY(context_.forget(node->second, flag(request, "passed-on")));
-  HttpResponse response;
+  net::ServerResponse response;
   response.body = "{\"status\":\"ok\"}\n";
   return response;
 }
 
-Result<HttpResponse> Api::promise(const HttpRequest& request) const {
+Result<net::ServerResponse> Api::promise(const net::ServerRequest& request) const {
   const auto epoch = request.query.find("epoch");
   const auto number = epoch == request.query.end() ? std::nullopt : parse_txid(epoch->second);
   if (!number || *number == 0) return make_error(Errc::invalid_argument, "expected parameter epoch=NUMBER");
   if (!context_.promise) return make_error(Errc::unsupported, "this node does not take part in elections");
   TRY_ASSIGN(const cluster::Promise promise, context_.promise(Epoch(*number)));
-  HttpResponse response;
+  net::ServerResponse response;
   response.body = promise_json(promise);
   return response;
 }
 
-HttpResponse Api::handle(const HttpRequest& request) {
-  const auto answer = [](Result<HttpResponse> result) {
-    return result.has_error() ? error_response(result.error()) : std::move(*result);
+net::ServerResponse Api::handle(const net::ServerRequest& request) {
+  const auto answer = [](Result<net::ServerResponse> result) {
+    return result.has_error() ? net::error_response(result.error()) : std::move(*result);
   };
-  HttpResponse response;
+  net::ServerResponse response;
   if (request.path[0] == "metrics") {
     response.content_type = "text/plain; version=0.0.4; charset=utf-8";
     response.body = metrics_text(context_.status());
@@ -264,16 +265,16 @@ HttpResponse Api::handle(const HttpRequest& request) {
   return response;
 }
 
-HttpResponse Api::ready() const {
+net::ServerResponse Api::ready() const {
   const NodeStatus status = context_.summary ? context_.summary() : context_.status();
-  if (!status.ready()) return error_response(503, "not ready", status.not_ready_reason());
-  HttpResponse response;
+  if (!status.ready()) return net::error_response(503, "not ready", status.not_ready_reason());
+  net::ServerResponse response;
   response.body = "{\"status\":\"ready\"}\n";
   return response;
 }
 
-void Api::upgraded(UniqueFd socket, Bytes early, std::string peer) {
-  context_.accept_stream(std::move(socket), std::move(early), std::move(peer));
+void Api::upgraded(std::unique_ptr<net::Stream> stream, std::string peer) {
+  context_.accept_stream(std::move(stream), std::move(peer));
 }
 
 Result<std::shared_ptr<storage::Database>> Api::find(const std::string& name) const {
@@ -283,10 +284,10 @@ Result<std::shared_ptr<storage::Database>> Api::find(const std::string& name) co
   return database;
 }
 
-HttpResponse Api::database_request(const HttpRequest& request) {
+net::ServerResponse Api::database_request(const net::ServerRequest& request) {
   const std::string& name = request.path[2];
   const std::string& action = request.path[3];
-  const auto run = [&]() -> Result<HttpResponse> {
+  const auto run = [&]() -> Result<net::ServerResponse> {
     TRY(storage::check_database_name(name));
     if (action == "import") return import_upload(request, name);
     if (context_.capture_now && context_.store->find(name) != nullptr) TRY(context_.capture_now(name));
@@ -295,25 +296,26 @@ HttpResponse Api::database_request(const HttpRequest& request) {
     if (action == "verify") return verify(request, *database);
     return request.path.size() == 5 ? log_image(request, *database) : log_list(request, *database);
   };
-  Result<HttpResponse> result = run();
-  if (result.has_error()) return error_response(result.error());
+  Result<net::ServerResponse> result = run();
+  if (result.has_error()) return net::error_response(result.error());
   return std::move(*result);
 }
 
-Result<HttpResponse> Api::export_copy(const HttpRequest& request, storage::Database& database) const {
+Result<net::ServerResponse> Api::export_copy(const net::ServerRequest& request,
+                                             storage::Database& database) const {
   TRY_ASSIGN(DatabaseCopy copied, copy_to_temp(database, context_.store->tmp_dir(), request.cancelled));
   const auto copy = std::make_shared<DatabaseCopy>(std::move(copied));
-  HttpResponse response;
+  net::ServerResponse response;
   response.content_type = "application/vnd.sqlite3";
   response.headers["Sluice-Txid"] = to_hex(copy->end.pos.txid.value());
   response.headers["Sluice-Checksum"] = to_hex(copy->end.pos.checksum.value());
   TRY_ASSIGN(const std::uint64_t size, copy->file.size());
-  response.stream = HttpStream{
+  response.stream = net::HttpStream{
       size, [copy](std::uint64_t offset, ByteSpan out) { return copy->file.read_at(offset, out); }};
   return response;
 }
 
-Result<HttpResponse> Api::import_upload(const HttpRequest& request, const std::string& name) {
+Result<net::ServerResponse> Api::import_upload(const net::ServerRequest& request, const std::string& name) {
   if (!import_mutex_.try_lock()) return make_error(Errc::busy, "another import is running");
   const std::unique_ptr<Mutex, void (*)(Mutex*)> unlock(
       &import_mutex_, [](Mutex* m) NO_THREAD_SAFETY_ANALYSIS { m->unlock(); });
@@ -333,7 +335,7 @@ Result<HttpResponse> Api::import_upload(const HttpRequest& request, const std::s
   TRY(context_.capture_now(name));
   TRY_ASSIGN(const auto database, find(name));
   const Pos pos = database->pos();
-  HttpResponse response;
+  net::ServerResponse response;
   response.body = json::serialize(json::object{{"name", clean_utf8(name)},
                                                {"txid", to_hex(pos.txid.value())},
                                                {"checksum", to_hex(pos.checksum.value())},
@@ -343,7 +345,8 @@ Result<HttpResponse> Api::import_upload(const HttpRequest& request, const std::s
   return response;
 }
 
-Result<VerifyReport> Api::verify_and_repair(const HttpRequest& request, storage::Database& database) const {
+Result<VerifyReport> Api::verify_and_repair(const net::ServerRequest& request,
+                                            storage::Database& database) const {
   VerifyOptions options;
   options.cancelled = request.cancelled;
   const bool repair = flag(request, "repair");
@@ -361,7 +364,8 @@ Result<VerifyReport> Api::verify_and_repair(const HttpRequest& request, storage:
   return after;
 }
 
-Result<HttpResponse> Api::verify(const HttpRequest& request, storage::Database& database) const {
+Result<net::ServerResponse> Api::verify(const net::ServerRequest& request,
+                                        storage::Database& database) const {
   if (database.deleted())
     return make_error(Errc::not_found, "the database '" + database.name() + "' has no content");
   TRY_ASSIGN(VerifyReport report, verify_and_repair(request, database));
@@ -371,12 +375,13 @@ Result<HttpResponse> Api::verify(const HttpRequest& request, storage::Database& 
     const auto findings = copy ? integrity_check(copy->file.path()) : Result<std::string>(copy.error());
     report.integrity = findings ? *findings : findings.error().message;
   }
-  HttpResponse response;
+  net::ServerResponse response;
   response.body = verify_json(database.name(), report);
   return response;
 }
 
-Result<HttpResponse> Api::log_list(const HttpRequest& request, storage::Database& database) const {
+Result<net::ServerResponse> Api::log_list(const net::ServerRequest& request,
+                                          storage::Database& database) const {
   std::uint64_t from = database.log().first_readable().value();
   std::uint64_t limit = kDefaultRecords;
   for (const auto& [key, value] : request.query) {
@@ -394,7 +399,7 @@ Result<HttpResponse> Api::log_list(const HttpRequest& request, storage::Database
     if (!more) records.push_back(record_json(handle.info));
     return !more;
   }));
-  HttpResponse response;
+  net::ServerResponse response;
   response.body = json::serialize(json::object{{"name", clean_utf8(database.name())},
                                                {"first", to_hex(database.log().first_readable().value())},
                                                {"durable", to_hex(database.log().durable().value())},
@@ -404,7 +409,8 @@ Result<HttpResponse> Api::log_list(const HttpRequest& request, storage::Database
   return response;
 }
 
-Result<HttpResponse> Api::log_image(const HttpRequest& request, storage::Database& database) const {
+Result<net::ServerResponse> Api::log_image(const net::ServerRequest& request,
+                                           storage::Database& database) const {
   std::string text = request.path[4];
   if (!text.ends_with(".ltx")) return make_error(Errc::not_found, "change sets are named TXID.ltx");
   text.resize(text.size() - 4);
@@ -421,11 +427,11 @@ Result<HttpResponse> Api::log_image(const HttpRequest& request, storage::Databas
   if (whole.has_error())
     return with_context(fmt::format("change set {} is damaged in {}", *txid, handle.file->path()),
                         whole.error());
-  HttpResponse response;
+  net::ServerResponse response;
   response.content_type = "application/octet-stream";
   response.headers["Sluice-Min-Txid"] = to_hex(handle.info.min_txid.value());
   response.headers["Sluice-Max-Txid"] = to_hex(handle.info.post.txid.value());
-  response.stream = HttpStream{handle.info.length, read};
+  response.stream = net::HttpStream{handle.info.length, read};
   return response;
 }
 

@@ -6,8 +6,9 @@
 
 #include "base/mutex.h"
 #include "cluster/election/node_role.h"
+#include "net/http_server.h"
+#include "net/stream.h"
 #include "server/api/event_hub.h"
-#include "server/api/http_server.h"
 #include "server/halt/halt_api.h"
 #include "server/maintenance/verify.h"
 #include "server/status/status.h"
@@ -36,7 +37,7 @@ struct ApiContext {
   std::function<Result<void>(const std::string& node, bool force, bool passed_on)> promote;
   std::function<Result<void>(const std::string& node, bool passed_on)> forget;
   /// Takes ownership of a replica's connection.
-  std::function<void(UniqueFd, Bytes, std::string)> accept_stream;
+  std::function<void(std::unique_ptr<net::Stream>, std::string)> accept_stream;
   /// Requests a hot restart into the currently installed executable. Empty without hot restart.
   std::function<Result<void>()> upgrade;
   EventHub* events = nullptr;
@@ -44,33 +45,35 @@ struct ApiContext {
 };
 
 /// Thread-safe.
-class Api final : public HttpHandler {
+class Api final : public net::HttpHandler {
  public:
   explicit Api(ApiContext context) : context_(std::move(context)) {}
 
-  Route route(const HttpRequest& request) override;
-  HttpResponse handle(const HttpRequest& request) override;
-  void upgraded(UniqueFd socket, Bytes early, std::string peer) override;
+  net::Route route(const net::ServerRequest& request) override;
+  net::ServerResponse handle(const net::ServerRequest& request) override;
+  void upgraded(std::unique_ptr<net::Stream> stream, std::string peer) override;
 
  private:
-  Route database_route(const HttpRequest& request) const;
-  bool authorized(const HttpRequest& request) const;
-  HttpResponse not_primary() const;
+  net::Route database_route(const net::ServerRequest& request) const;
+  bool authorized(const net::ServerRequest& request) const;
+  net::ServerResponse not_primary() const;
 
-  HttpResponse ready() const;
-  HttpResponse upgrade() const;
-  HttpResponse events(const HttpRequest& request) const;
-  HttpResponse primary() const;
-  Result<HttpResponse> promote(const HttpRequest& request) const;
-  Result<HttpResponse> forget(const HttpRequest& request) const;
-  Result<HttpResponse> promise(const HttpRequest& request) const;
-  HttpResponse database_request(const HttpRequest& request);
-  Result<HttpResponse> export_copy(const HttpRequest& request, storage::Database& database) const;
-  Result<HttpResponse> import_upload(const HttpRequest& request, const std::string& name);
-  Result<VerifyReport> verify_and_repair(const HttpRequest& request, storage::Database& database) const;
-  Result<HttpResponse> verify(const HttpRequest& request, storage::Database& database) const;
-  Result<HttpResponse> log_list(const HttpRequest& request, storage::Database& database) const;
-  Result<HttpResponse> log_image(const HttpRequest& request, storage::Database& database) const;
+  net::ServerResponse ready() const;
+  net::ServerResponse upgrade() const;
+  net::ServerResponse events(const net::ServerRequest& request) const;
+  net::ServerResponse primary() const;
+  Result<net::ServerResponse> promote(const net::ServerRequest& request) const;
+  Result<net::ServerResponse> forget(const net::ServerRequest& request) const;
+  Result<net::ServerResponse> promise(const net::ServerRequest& request) const;
+  net::ServerResponse database_request(const net::ServerRequest& request);
+  Result<net::ServerResponse> export_copy(const net::ServerRequest& request,
+                                          storage::Database& database) const;
+  Result<net::ServerResponse> import_upload(const net::ServerRequest& request, const std::string& name);
+  Result<VerifyReport> verify_and_repair(const net::ServerRequest& request,
+                                         storage::Database& database) const;
+  Result<net::ServerResponse> verify(const net::ServerRequest& request, storage::Database& database) const;
+  Result<net::ServerResponse> log_list(const net::ServerRequest& request, storage::Database& database) const;
+  Result<net::ServerResponse> log_image(const net::ServerRequest& request, storage::Database& database) const;
   Result<std::shared_ptr<storage::Database>> find(const std::string& name) const;
 
   const ApiContext context_;

@@ -5,13 +5,14 @@
 #include <utility>
 
 #include "base/mutex.h"
+#include "net/stream.h"
 #include "server/api/api.h"
 #include "server/roles/serving_role.h"
 
 namespace sluice::server {
 
 /// Thread-safe.
-class ApiSwitch final : public HttpHandler {
+class ApiSwitch final : public net::HttpHandler {
  public:
   /// Keeps `role` alive because the callbacks of `api` refer to it.
   void set(std::shared_ptr<Api> api, std::shared_ptr<ServingRole> role) EXCLUDES(mutex_) {
@@ -20,14 +21,14 @@ class ApiSwitch final : public HttpHandler {
     now_.second.swap(api);
   }
 
-  Route route(const HttpRequest& request) override { return now().second->route(request); }
-  HttpResponse handle(const HttpRequest& request) override {
+  net::Route route(const net::ServerRequest& request) override { return now().second->route(request); }
+  net::ServerResponse handle(const net::ServerRequest& request) override {
     const Serving serving = now();
     return serving.second->handle(request);
   }
-  void upgraded(UniqueFd socket, Bytes early, std::string peer) override {
+  void upgraded(std::unique_ptr<net::Stream> stream, std::string peer) override {
     const Serving serving = now();
-    serving.second->upgraded(std::move(socket), std::move(early), std::move(peer));
+    serving.second->upgraded(std::move(stream), std::move(peer));
   }
 
  private:

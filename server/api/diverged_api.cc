@@ -8,32 +8,33 @@
 namespace sluice::server {
 namespace {
 
-Result<HttpResponse> list(storage::Store& store) {
+Result<net::ServerResponse> list(storage::Store& store) {
   TRY_ASSIGN(const auto reports, storage::LostAndFound(store).list());
-  HttpResponse response;
+  net::ServerResponse response;
   for (const storage::Diverged& lost : reports)
     response.body += (response.body.empty() ? "[" : ",") + storage::diverged_json(lost);
   response.body += response.body.empty() ? "[]\n" : "]\n";
   return response;
 }
 
-Result<HttpResponse> send_file(storage::Store& store, const std::string& path, const std::string& type) {
+Result<net::ServerResponse> send_file(storage::Store& store, const std::string& path,
+                                      const std::string& type) {
   TRY_ASSIGN(auto opened, store.fs().open(path, {}));
   TRY_ASSIGN(const std::uint64_t size, opened->size());
-  HttpResponse response;
+  net::ServerResponse response;
   response.content_type = type;
-  response.stream = HttpStream{size,
-                               [file = std::shared_ptr<const File>(std::move(opened))](
-                                   std::uint64_t offset, ByteSpan out) -> Result<void> {
-                                 TRY_ASSIGN(const std::size_t n, file->read_at(offset, out));
-                                 if (n != out.size())
-                                   return make_error(Errc::corrupt, file->path() + " was truncated");
-                                 return {};
-                               }};
+  response.stream = net::HttpStream{size,
+                                    [file = std::shared_ptr<const File>(std::move(opened))](
+                                        std::uint64_t offset, ByteSpan out) -> Result<void> {
+                                      TRY_ASSIGN(const std::size_t n, file->read_at(offset, out));
+                                      if (n != out.size())
+                                        return make_error(Errc::corrupt, file->path() + " was truncated");
+                                      return {};
+                                    }};
   return response;
 }
 
-Result<HttpResponse> send_copy(storage::Store& store, const storage::Diverged& lost) {
+Result<net::ServerResponse> send_copy(storage::Store& store, const storage::Diverged& lost) {
   if (lost.copy.empty()) {
     return make_error(
         Errc::not_found,
@@ -49,14 +50,14 @@ Result<HttpResponse> send_copy(storage::Store& store, const storage::Diverged& l
 
 }  // namespace
 
-Result<HttpResponse> diverged_request(storage::Store& store, const HttpRequest& request) {
+Result<net::ServerResponse> diverged_request(storage::Store& store, const net::ServerRequest& request) {
   const auto& path = request.path;
   if (path.size() == 2) return list(store);
   if (path.size() != 4 && path.size() != 5) return make_error(Errc::not_found, "no such endpoint");
   TRY(storage::check_database_name(path[2]));
   TRY_ASSIGN(const storage::Diverged lost, storage::LostAndFound(store).find(path[2], path[3]));
   if (path.size() == 4) {
-    HttpResponse response;
+    net::ServerResponse response;
     response.body = storage::diverged_json(lost) + "\n";
     return response;
   }

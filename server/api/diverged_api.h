@@ -5,11 +5,11 @@
 //   /v1/diverged/NAME/ID/FILE   one change set, as an LTX file
 #pragma once
 
-#include "server/api/http_server.h"
+#include "net/http_server.h"
 #include "storage/store.h"
 
 namespace sluice::server {
 
-Result<HttpResponse> diverged_request(storage::Store& store, const HttpRequest& request);
+Result<net::ServerResponse> diverged_request(storage::Store& store, const net::ServerRequest& request);
 
 }  // namespace sluice::server

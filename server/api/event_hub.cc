@@ -43,7 +43,7 @@ std::string line(std::string_view type, const std::string* database, json::objec
 
 }  // namespace
 
-class EventHub::Feed final : public HttpFeed {
+class EventHub::Feed final : public net::HttpFeed {
  public:
   Feed(EventHub& hub, const std::map<std::string, Txid>& seen) : hub_(hub), seen_(seen) { ++hub_.listeners_; }
   ~Feed() override { --hub_.listeners_; }
@@ -179,7 +179,7 @@ void EventHub::diverged(const std::string& database, const std::string& report) 
   for (const auto& feed : feeds()) feed->queue(event);
 }
 
-std::shared_ptr<HttpFeed> EventHub::subscribe(const std::map<std::string, Txid>& seen) {
+std::shared_ptr<net::HttpFeed> EventHub::subscribe(const std::map<std::string, Txid>& seen) {
   auto feed = std::make_shared<Feed>(*this, seen);
   MutexLock lock(mutex_);
   feeds_.push_back(feed);

@@ -10,7 +10,7 @@
 #include <vector>
 
 #include "base/mutex.h"
-#include "server/api/http_server.h"
+#include "net/http_server.h"
 #include "storage/store.h"
 
 namespace sluice::server {
@@ -38,7 +38,7 @@ class EventHub {
 
   /// Creates a feed. `seen` maps a database to the last TXID that the client received; other databases start
   /// at their current position.
-  std::shared_ptr<HttpFeed> subscribe(const std::map<std::string, Txid>& seen) EXCLUDES(mutex_);
+  std::shared_ptr<net::HttpFeed> subscribe(const std::map<std::string, Txid>& seen) EXCLUDES(mutex_);
 
  private:
   class Feed;

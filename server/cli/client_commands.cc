@@ -8,6 +8,7 @@
 #include <memory>
 #include <thread>
 
+#include "net/url.h"
 #include "server/cli/client_support.h"
 #include "server/cli/log_dump.h"
 #include "server/status/status.h"
@@ -31,12 +32,12 @@ struct ClientArguments : NodeArguments {
 using Arguments = std::shared_ptr<ClientArguments>;
 
 std::string database_target(const ClientArguments& a, const std::string& rest) {
-  return "/v1/databases/" + percent_encode(a.name) + "/" + rest;
+  return "/v1/databases/" + net::percent_encode(a.name) + "/" + rest;
 }
 
 Result<void> print_status(const ClientArguments& a) {
-  TRY_ASSIGN(HttpClient client, make_client(a));
-  TRY_ASSIGN(const HttpReply reply, expect_ok(client.get("/v1/status")));
+  TRY_ASSIGN(ApiClient client, make_client(a));
+  TRY_ASSIGN(const net::HttpResponse reply, expect_ok(client.get("/v1/status")));
   if (a.as_json) {
     std::fputs(reply.body.c_str(), stdout);
     return {};
@@ -49,9 +50,9 @@ Result<void> print_status(const ClientArguments& a) {
 Result<void> import_file(const ClientArguments& a) {
   ClientArguments named = a;
   if (named.name.empty()) named.name = a.path.substr(a.path.rfind('/') + 1);
-  TRY_ASSIGN(HttpClient client, make_client(a));
+  TRY_ASSIGN(ApiClient client, make_client(a));
   const std::string target = database_target(named, a.replace ? "import?replace=1" : "import");
-  TRY_ASSIGN(const HttpReply reply, expect_ok(client.post_file(target, a.path)));
+  TRY_ASSIGN(const net::HttpResponse reply, expect_ok(client.post_file(target, a.path)));
   const json::value body = json::parse(reply.body);
   std::printf("imported %s: TXID %s, %lld pages of %lld bytes\n", named.name.c_str(),
               body.at("txid").as_string().c_str(),
@@ -60,10 +61,10 @@ Result<void> import_file(const ClientArguments& a) {
   return {};
 }
 
-Result<HttpReply> download_file(const ClientArguments& a, const std::string& target) {
-  HttpReply reply;
+Result<net::HttpResponse> download_file(const ClientArguments& a, const std::string& target) {
+  net::HttpResponse reply;
   TRY(write_new_file(a.path, a.force, [&](int fd) -> Result<void> {
-    TRY_ASSIGN(HttpClient client, make_client(a));
+    TRY_ASSIGN(ApiClient client, make_client(a));
     TRY_ASSIGN(reply, expect_ok(client.download(target, fd)));
     return {};
   }));
@@ -79,23 +80,23 @@ Result<void> export_file(const ClientArguments& a) {
           a.path + suffix + " exists and would be applied to the exported database; remove it first");
     }
   }
-  TRY_ASSIGN(const HttpReply reply, download_file(a, database_target(a, "export")));
+  TRY_ASSIGN(const net::HttpResponse reply, download_file(a, database_target(a, "export")));
   std::printf("exported %s at TXID %s to %s\n", a.name.c_str(), reply.headers.at("sluice-txid").c_str(),
               a.path.c_str());
   return {};
 }
 
 // Returns percent-encoded names.
-Result<std::vector<std::string>> names_to_verify(HttpClient& client, const ClientArguments& a) {
-  if (!a.name.empty()) return std::vector<std::string>{percent_encode(a.name)};
-  TRY_ASSIGN(const HttpReply reply, expect_ok(client.get("/v1/status")));
+Result<std::vector<std::string>> names_to_verify(ApiClient& client, const ClientArguments& a) {
+  if (!a.name.empty()) return std::vector<std::string>{net::percent_encode(a.name)};
+  TRY_ASSIGN(const net::HttpResponse reply, expect_ok(client.get("/v1/status")));
   std::vector<std::string> names;
   const json::value status = json::parse(reply.body);
   for (const json::value& d : status.at("databases").as_array()) {
     if (d.at("pages").to_number<std::int64_t>() == 0) continue;
     const json::value* encoded = d.as_object().if_contains("name_encoded");
     names.push_back(encoded != nullptr ? std::string(encoded->as_string())
-                                       : percent_encode(d.at("name").as_string()));
+                                       : net::percent_encode(d.at("name").as_string()));
   }
   return names;
 }
@@ -123,13 +124,13 @@ void print_verified(const json::value& report) {
 }
 
 Result<bool> verify(const ClientArguments& a) {
-  TRY_ASSIGN(HttpClient client, make_client(a));
+  TRY_ASSIGN(ApiClient client, make_client(a));
   TRY_ASSIGN(const auto names, names_to_verify(client, a));
   bool ok = true;
   for (const std::string& name : names) {
     const std::string target = "/v1/databases/" + name + "/verify?integrity=" + (a.integrity ? "1" : "0") +
                                (a.repair ? "&repair=1" : "");
-    TRY_ASSIGN(const HttpReply reply, expect_ok(client.post(target)));
+    TRY_ASSIGN(const net::HttpResponse reply, expect_ok(client.post(target)));
     const json::value report = json::parse(reply.body);
     ok = ok && report.at("ok").as_bool();
     if (a.as_json)
@@ -141,9 +142,9 @@ Result<bool> verify(const ClientArguments& a) {
 }
 
 Result<void> log_list(const ClientArguments& a) {
-  TRY_ASSIGN(HttpClient client, make_client(a));
+  TRY_ASSIGN(ApiClient client, make_client(a));
   const std::string from = a.txid.empty() ? "" : "&from=" + a.txid;
-  TRY_ASSIGN(const HttpReply reply,
+  TRY_ASSIGN(const net::HttpResponse reply,
              expect_ok(client.get(database_target(a, "log?limit=" + std::to_string(a.limit) + from))));
   if (a.as_json) {
     std::fputs(reply.body.c_str(), stdout);
@@ -153,13 +154,14 @@ Result<void> log_list(const ClientArguments& a) {
 }
 
 Result<void> log_dump(const ClientArguments& a) {
-  TRY_ASSIGN(HttpClient client, make_client(a));
-  TRY_ASSIGN(const HttpReply reply, expect_ok(client.get(database_target(a, "log/" + a.txid + ".ltx"))));
+  TRY_ASSIGN(ApiClient client, make_client(a));
+  TRY_ASSIGN(const net::HttpResponse reply,
+             expect_ok(client.get(database_target(a, "log/" + a.txid + ".ltx"))));
   return print_change_set(as_bytes(reply.body));
 }
 
 Result<void> log_extract(const ClientArguments& a) {
-  TRY_ASSIGN(const HttpReply reply, download_file(a, database_target(a, "log/" + a.txid + ".ltx")));
+  TRY_ASSIGN(const net::HttpResponse reply, download_file(a, database_target(a, "log/" + a.txid + ".ltx")));
   std::printf("wrote change set %s to %s\n", reply.headers.at("sluice-max-txid").c_str(), a.path.c_str());
   return {};
 }
@@ -196,8 +198,8 @@ void add_log_commands(CLI::App& app, Command& selected) {
 
 constexpr auto kUpgradeLimit = std::chrono::seconds(30);
 
-Result<std::pair<std::int64_t, std::string>> running_program(HttpClient& client) {
-  TRY_ASSIGN(const HttpReply reply, expect_ok(client.get("/v1/status")));
+Result<std::pair<std::int64_t, std::string>> running_program(ApiClient& client) {
+  TRY_ASSIGN(const net::HttpResponse reply, expect_ok(client.get("/v1/status")));
   boost::system::error_code ec;
   const json::value status = json::parse(reply.body, ec);
   const json::object* const fields = ec ? nullptr : status.if_object();
@@ -211,7 +213,7 @@ Result<std::pair<std::int64_t, std::string>> running_program(HttpClient& client)
 }
 
 Result<void> upgrade(const ClientArguments& a) {
-  TRY_ASSIGN(HttpClient client, make_client(a));
+  TRY_ASSIGN(ApiClient client, make_client(a));
   TRY_ASSIGN(const auto before, running_program(client));
   TRY(expect_ok(client.post("/v1/upgrade")));
   const auto deadline = std::chrono::steady_clock::now() + kUpgradeLimit;

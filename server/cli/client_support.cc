@@ -22,8 +22,8 @@ void add_node_options(CLI::App* command, NodeArguments& arguments) {
       ->envname("SLUICE_TOKEN_FILE");
 }
 
-Result<HttpClient> make_client(const NodeArguments& arguments) {
-  HttpClientOptions options;
+Result<ApiClient> make_client(const NodeArguments& arguments) {
+  ApiClientOptions options;
   options.url = arguments.url;
   if (!arguments.token_file.empty()) {
     TRY_ASSIGN(const Bytes content, read_file(real_file_system(), arguments.token_file, 4096));
@@ -31,7 +31,7 @@ Result<HttpClient> make_client(const NodeArguments& arguments) {
     while (!options.token.empty() && std::isspace(static_cast<unsigned char>(options.token.back())) != 0)
       options.token.pop_back();
   }
-  return HttpClient(std::move(options));
+  return ApiClient(std::move(options));
 }
 
 Result<void> write_new_file(const std::string& path, bool force,

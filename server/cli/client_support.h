@@ -7,8 +7,8 @@
 #include <string>
 #include <type_traits>
 
+#include "server/api/api_client.h"
 #include "server/cli/commands.h"
-#include "server/cli/http_client.h"
 
 namespace sluice::server {
 
@@ -19,7 +19,7 @@ struct NodeArguments {
 
 /// Adds --url and --token-file.
 void add_node_options(CLI::App* command, NodeArguments& arguments);
-Result<HttpClient> make_client(const NodeArguments& arguments);
+Result<ApiClient> make_client(const NodeArguments& arguments);
 
 /// Creates `path` atomically: `write` fills a temporary file, which is then synced and renamed. Returns
 /// Errc::exists if `path` exists and `force` is false.

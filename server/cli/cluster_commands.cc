@@ -10,6 +10,7 @@
 #include <optional>
 #include <thread>
 
+#include "net/url.h"
 #include "server/cli/client_support.h"
 #include "server/halt/halt_api.h"
 #include "server/process/app_runner.h"
@@ -33,8 +34,8 @@ struct RunArguments : NodeArguments {
   bool promote = false;
 };
 
-Result<json::object> get_status(HttpClient& client) {
-  TRY_ASSIGN(const HttpReply reply, expect_ok(client.get("/v1/status")));
+Result<json::object> get_status(ApiClient& client) {
+  TRY_ASSIGN(const net::HttpResponse reply, expect_ok(client.get("/v1/status")));
   boost::system::error_code ec;
   const json::value status = json::parse(reply.body, ec);
   if (ec || !status.is_object()) return make_error(Errc::protocol, "cannot parse the node's status");
@@ -42,7 +43,7 @@ Result<json::object> get_status(HttpClient& client) {
 }
 
 // Polls the node's status until it reports `role`.
-Result<void> await_role(HttpClient& client, std::string_view role) {
+Result<void> await_role(ApiClient& client, std::string_view role) {
   const auto deadline = std::chrono::steady_clock::now() + kPromoteLimit;
   while (std::chrono::steady_clock::now() < deadline) {
     const auto status = get_status(client);
@@ -53,7 +54,7 @@ Result<void> await_role(HttpClient& client, std::string_view role) {
                                         "; see 'sluice status --json' for the cause");
 }
 
-Result<void> become_primary(HttpClient& client, bool force) {
+Result<void> become_primary(ApiClient& client, bool force) {
   TRY_ASSIGN(const json::object status, get_status(client));
   if (status.at("role").as_string() == "primary") return {};
   TRY(expect_ok(client.post(force ? "/v1/promote?force=1" : "/v1/promote")));
@@ -61,9 +62,9 @@ Result<void> become_primary(HttpClient& client, bool force) {
 }
 
 Result<void> promote(const PromoteArguments& a) {
-  TRY_ASSIGN(HttpClient client, make_client(a));
+  TRY_ASSIGN(ApiClient client, make_client(a));
   if (!a.node.empty()) {
-    TRY(expect_ok(client.post("/v1/promote?node=" + percent_encode(a.node))));
+    TRY(expect_ok(client.post("/v1/promote?node=" + net::percent_encode(a.node))));
     std::printf("%s is becoming the primary\n", a.node.c_str());
     return {};
   }
@@ -73,28 +74,28 @@ Result<void> promote(const PromoteArguments& a) {
 }
 
 Result<void> forget(const ForgetArguments& a) {
-  TRY_ASSIGN(HttpClient client, make_client(a));
-  TRY(expect_ok(client.post("/v1/forget?node=" + percent_encode(a.node))));
+  TRY_ASSIGN(ApiClient client, make_client(a));
+  TRY(expect_ok(client.post("/v1/forget?node=" + net::percent_encode(a.node))));
   std::printf("%s is no longer a member of the cluster\n", a.node.c_str());
   return {};
 }
 
 std::string halt_address(const RunArguments& a, const std::string& id) {
-  return "/v1/halt?database=" + percent_encode(a.halt) + (id.empty() ? "" : "&id=" + id);
+  return "/v1/halt?database=" + net::percent_encode(a.halt) + (id.empty() ? "" : "&id=" + id);
 }
 
 /// Renews the halt lock and reports its loss once. Earlier commits remain valid.
-void renew(HttpClient& client, const RunArguments& a, const std::string& id, bool& lost) {
+void renew(ApiClient& client, const RunArguments& a, const std::string& id, bool& lost) {
   const auto renewed = expect_ok(client.post(halt_address(a, id)));
   if (!renewed.has_error() || lost) return;
   lost = renewed.error().code != Errc::unavailable;  // if unreachable, the lock may still be held
   if (lost) print_error(renewed.error().message + "; the program's further commits will fail");
 }
 
-Result<int> run_halted(HttpClient& client, const RunArguments& a,
+Result<int> run_halted(ApiClient& client, const RunArguments& a,
                        const std::vector<std::string>& application) {
   TRY_ASSIGN(Signals signals, Signals::create());
-  TRY_ASSIGN(const HttpReply given, expect_ok(client.post(halt_address(a, ""))));
+  TRY_ASSIGN(const net::HttpResponse given, expect_ok(client.post(halt_address(a, ""))));
   TRY_ASSIGN(const Halt halt, parse_halt(given.body));
   const auto give_back = [&] { return expect_ok(client.remove(halt_address(a, halt.id))); };
   auto child = Child::start(application);
@@ -125,7 +126,7 @@ Result<int> run_halted(HttpClient& client, const RunArguments& a,
 Result<int> run(const RunArguments& a, const std::vector<std::string>& application) {
   if (application.empty())
     return make_error(Errc::invalid_argument, "no program: sluice run [options] -- PROGRAM ARGUMENTS…");
-  TRY_ASSIGN(HttpClient client, make_client(a));
+  TRY_ASSIGN(ApiClient client, make_client(a));
   if (a.if_candidate) {
     TRY_ASSIGN(const json::object status, get_status(client));
     const json::value* const candidate = status.if_contains("candidate");

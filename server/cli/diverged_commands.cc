@@ -7,6 +7,7 @@
 #include <ctime>
 
 #include "base/os.h"
+#include "net/url.h"
 #include "server/cli/client_support.h"
 #include "storage/divergence/diverged.h"
 #include "storage/ltx/checksum.h"
@@ -36,12 +37,12 @@ std::string local_time(std::int64_t ms) {
 }
 
 std::string target_of(const DivergedArguments& a, const std::string& rest) {
-  return "/v1/diverged/" + percent_encode(a.name) + "/" + percent_encode(a.id) + rest;
+  return "/v1/diverged/" + net::percent_encode(a.name) + "/" + net::percent_encode(a.id) + rest;
 }
 
 Result<void> list(const DivergedArguments& a) {
-  TRY_ASSIGN(HttpClient client, make_client(a));
-  TRY_ASSIGN(const HttpReply reply, expect_ok(client.get("/v1/diverged")));
+  TRY_ASSIGN(ApiClient client, make_client(a));
+  TRY_ASSIGN(const net::HttpResponse reply, expect_ok(client.get("/v1/diverged")));
   if (a.as_json) {
     std::fputs(reply.body.c_str(), stdout);
     return {};
@@ -57,13 +58,13 @@ Result<void> list(const DivergedArguments& a) {
   return {};
 }
 
-Result<Diverged> fetch(HttpClient& client, const DivergedArguments& a) {
-  TRY_ASSIGN(const HttpReply reply, expect_ok(client.get(target_of(a, ""))));
+Result<Diverged> fetch(ApiClient& client, const DivergedArguments& a) {
+  TRY_ASSIGN(const net::HttpResponse reply, expect_ok(client.get(target_of(a, ""))));
   return storage::parse_diverged(reply.body);
 }
 
 Result<void> show(const DivergedArguments& a) {
-  TRY_ASSIGN(HttpClient client, make_client(a));
+  TRY_ASSIGN(ApiClient client, make_client(a));
   TRY_ASSIGN(const Diverged lost, fetch(client, a));
   if (a.as_json) {
     std::puts(storage::diverged_json(lost).c_str());
@@ -117,7 +118,7 @@ Result<Checksum> copy_base(const std::string& path, int fd) {
 }
 
 /// Writes the base database to `fd` and applies the diverged change sets in order.
-Result<void> rebuild(HttpClient& client, const DivergedArguments& a, const Diverged& lost, int fd) {
+Result<void> rebuild(ApiClient& client, const DivergedArguments& a, const Diverged& lost, int fd) {
   if (!lost.ancestor)
     return make_error(Errc::unsupported,
                       "--base cannot be used: the ancestor of these change sets is unknown");
@@ -130,7 +131,7 @@ Result<void> rebuild(HttpClient& client, const DivergedArguments& a, const Diver
             a.base, *lost.ancestor));
   }
   for (const std::string& file : lost.files) {
-    TRY_ASSIGN(const HttpReply reply, expect_ok(client.get(target_of(a, "/" + file))));
+    TRY_ASSIGN(const net::HttpResponse reply, expect_ok(client.get(target_of(a, "/" + file))));
     const ByteView image = as_bytes(reply.body);
     TRY_ASSIGN(const ltx::Decoded header, ltx::peek(ltx::memory_source(image), image.size()));
     const std::uint64_t page_size = header.header.page_size;
@@ -144,7 +145,7 @@ Result<void> rebuild(HttpClient& client, const DivergedArguments& a, const Diver
 }
 
 Result<void> export_database(const DivergedArguments& a) {
-  TRY_ASSIGN(HttpClient client, make_client(a));
+  TRY_ASSIGN(ApiClient client, make_client(a));
   TRY_ASSIGN(const Diverged lost, fetch(client, a));
   TRY(write_new_file(a.out, a.force, [&](int fd) -> Result<void> {
     if (!a.base.empty()) return rebuild(client, a, lost, fd);

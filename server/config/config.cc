@@ -6,6 +6,8 @@
 #include <map>
 #include <set>
 
+#include "net/url.h"
+
 namespace sluice::server {
 namespace {
 
@@ -26,14 +28,14 @@ Message set_duration(std::int64_t& target, const std::string& value) {
 }
 
 Message set_address(std::string& target, const std::string& value) {
-  const auto parsed = parse_host_port(value);
+  const auto parsed = net::parse_host_port(value);
   if (parsed.has_error()) return parsed.error().message;
   target = value;
   return std::nullopt;
 }
 
 Message set_url(std::string& target, const std::string& value) {
-  const auto parsed = parse_http_url(value);
+  const auto parsed = net::parse_node_url(value);
   if (parsed.has_error()) return parsed.error().message;
   target = value.ends_with("/") ? value.substr(0, value.size() - 1) : value;
   return std::nullopt;
@@ -418,7 +420,7 @@ std::vector<ConfigError> finish_config(Config& config) {
   if (inside(config.mountpoint, config.data_dir)) {
     errors.push_back({0, "fuse.dir", "must not be inside the data directory"});
   }
-  const auto address = parse_host_port(config.listen);
+  const auto address = net::parse_host_port(config.listen);
   if (address && !address->loopback() && config.token_file.empty() && !config.insecure) {
     errors.push_back(
         {0, "http.addr",

@@ -105,14 +105,4 @@ std::optional<bool> parse_bool(std::string_view text);
 /// Splits words like a POSIX shell, without expansion. Returns nullopt for an unterminated quote.
 std::optional<std::vector<std::string>> split_command(std::string_view text);
 
-struct HostPort {
-  std::string host;  ///< without brackets; empty: every address
-  std::uint16_t port = 0;
-  bool loopback() const;
-};
-/// "host:port", ":port", "[v6]:port".
-Result<HostPort> parse_host_port(std::string_view text);
-/// "http://host:port[/]" -> host and port (80 when missing).
-Result<HostPort> parse_http_url(std::string_view url);
-
 }  // namespace sluice::server

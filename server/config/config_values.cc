@@ -1,5 +1,4 @@
 // The parsers of single values: durations, sizes, addresses, commands, environment references.
-#include <arpa/inet.h>
 
 #include <algorithm>
 #include <cctype>
@@ -57,15 +56,6 @@ std::optional<std::string> expand_braces(std::string_view inside, const Lookup& 
     right = lookup(other).value_or("");
   }
   return (left == right) == equal ? "true" : "false";
-}
-
-Result<std::uint16_t> parse_port(std::string_view text, std::string_view whole) {
-  unsigned port = 0;
-  const auto [end, code] = std::from_chars(text.data(), text.data() + text.size(), port);
-  if (code != std::errc() || end != text.data() + text.size() || port > 65535) {
-    return make_error(Errc::invalid_argument, "'" + std::string(whole) + "' needs a port from 0 to 65535");
-  }
-  return static_cast<std::uint16_t>(port);
 }
 
 }  // namespace
@@ -191,58 +181,6 @@ std::optional<std::vector<std::string>> split_command(std::string_view text) {
   if (quote != 0) return std::nullopt;
   if (in_word) words.push_back(std::move(word));
   return words;
-}
-
-bool HostPort::loopback() const {
-  in_addr v4{};
-  if (::inet_pton(AF_INET, host.c_str(), &v4) == 1) return (ntohl(v4.s_addr) >> 24) == 127;
-  return host == "localhost" || host == "::1";
-}
-
-Result<HostPort> parse_host_port(std::string_view text) {
-  const std::string whole(text);
-  HostPort result;
-  if (text.starts_with("[")) {
-    const std::size_t close = text.find("]:");
-    if (close == std::string_view::npos) {
-      return make_error(Errc::invalid_argument, "'" + whole + "' is not [address]:port");
-    }
-    result.host = text.substr(1, close - 1);
-    text.remove_prefix(close + 2);
-  } else {
-    const std::size_t colon = text.rfind(':');
-    if (colon == std::string_view::npos || text.find(':') != colon) {
-      return make_error(Errc::invalid_argument, "'" + whole + "' is not host:port");
-    }
-    result.host = text.substr(0, colon);
-    text.remove_prefix(colon + 1);
-  }
-  TRY_ASSIGN(result.port, parse_port(text, whole));
-  return result;
-}
-
-Result<HostPort> parse_http_url(std::string_view url) {
-  const std::string whole(url);
-  if (url.starts_with("https://")) {
-    return make_error(Errc::unsupported,
-                      "'" + whole + "': TLS is not available yet, use http:// on a trusted network");
-  }
-  if (!url.starts_with("http://")) {
-    return make_error(Errc::invalid_argument, "'" + whole + "' is not a URL of the form http://host:port");
-  }
-  url.remove_prefix(7);
-  if (url.ends_with("/")) url.remove_suffix(1);
-  if (url.empty() || url.find_first_of("/?#@ ") != std::string_view::npos) {
-    return make_error(Errc::invalid_argument, "'" + whole + "' is not a URL of the form http://host:port");
-  }
-  const std::size_t last_colon = url.rfind(':');
-  const bool has_port =
-      last_colon != std::string_view::npos && (url.front() != '[' || url[last_colon - 1] == ']');
-  TRY_ASSIGN(HostPort result, parse_host_port(has_port ? std::string(url) : std::string(url) + ":80"));
-  if (result.host.empty()) {
-    return make_error(Errc::invalid_argument, "'" + whole + "' names no host");
-  }
-  return result;
 }
 
 }  // namespace sluice::server

@@ -8,6 +8,7 @@
 #include "cluster/lease/etcd.h"
 #include "cluster/lease/kubernetes.h"
 #include "cluster/lease/s3.h"
+#include "net/url.h"
 #include "server/config/config.h"
 
 namespace sluice::server {
@@ -46,8 +47,7 @@ Message set_list(Config& c, const std::string& v) {
     const std::size_t end = std::min(v.find(',', at), v.size());
     std::string one = v.substr(at, end - at);
     one.erase(0, one.find_first_not_of(' '));
-    if (!one.starts_with("http://") && !one.starts_with("https://"))
-      return "'" + one + "' is not an http:// or https:// URL";
+    if (!net::parse_url(one)) return "'" + one + "' is not an http:// or https:// URL";
     list.push_back(std::move(one));
     at = end + 1;
   }
@@ -169,7 +169,7 @@ void finish_lease(Config& config, std::vector<ConfigError>& errors) {
   // systemd's descriptor store may drop the locks that keep a former primary's clients from writing.
   if (config.hot_restart == HotRestartMode::systemd)
     wrong("hot-restart", "systemd is supported only with a static lease; use true");
-  const auto listen = parse_host_port(config.listen);
+  const auto listen = net::parse_host_port(config.listen);
   if (!config.advertise_url.empty() || listen.has_error()) return;
   if (listen->host.empty() || listen->port == 0) {
     wrong("lease.advertise-url",

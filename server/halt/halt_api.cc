@@ -9,7 +9,7 @@ namespace {
 
 namespace json = boost::json;
 
-std::string text_of(const HttpRequest& request, const std::string& key) {
+std::string text_of(const net::ServerRequest& request, const std::string& key) {
   const auto it = request.query.find(key);
   return it == request.query.end() ? std::string() : it->second;
 }
@@ -20,11 +20,11 @@ Result<void> HaltApi::commit_halted(const std::string&, const std::string&, Epoc
   return make_error(Errc::read_only, "this node is not the primary");
 }
 
-Result<HttpResponse> halt_request(HaltApi& halts, const HttpRequest& request) {
+Result<net::ServerResponse> halt_request(HaltApi& halts, const net::ServerRequest& request) {
   const std::string database = text_of(request, "database");
   const std::string id = text_of(request, "id");
   TRY(storage::check_database_name(database));
-  HttpResponse response;
+  net::ServerResponse response;
   response.body = "{\"status\":\"ok\"}\n";
   if (request.path.size() == 3) {
     const auto epoch = parse_hex(text_of(request, "epoch"));

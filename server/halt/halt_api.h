@@ -7,7 +7,7 @@
 
 #include <string>
 
-#include "server/api/http_server.h"
+#include "net/http_server.h"
 #include "storage/ids.h"
 
 namespace sluice::server {
@@ -34,7 +34,7 @@ class HaltApi {
                                      const std::string& image);
 };
 
-Result<HttpResponse> halt_request(HaltApi& halts, const HttpRequest& request);
+Result<net::ServerResponse> halt_request(HaltApi& halts, const net::ServerRequest& request);
 /// Parses the response of POST /v1/halt. Returns Errc::protocol if it is malformed.
 Result<Halt> parse_halt(std::string_view json);
 

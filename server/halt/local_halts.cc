@@ -4,7 +4,8 @@
 #include <thread>
 
 #include "base/log.h"
-#include "server/cli/http_client.h"
+#include "net/url.h"
+#include "server/api/api_client.h"
 
 namespace sluice::server {
 namespace {
@@ -22,7 +23,7 @@ constexpr int kGiveBackMs = 5'000;
 constexpr int kAgainMs = 1'000;
 
 std::string address(const std::string& database, const std::string& what, const std::string& parameters) {
-  return "/v1/halt" + what + "?database=" + percent_encode(database) + parameters;
+  return "/v1/halt" + what + "?database=" + net::percent_encode(database) + parameters;
 }
 
 Error halt_expired(const std::string& database) {
@@ -30,7 +31,7 @@ Error halt_expired(const std::string& database) {
 }
 
 /// True if the primary definitely rejected the request. After other failures the outcome is unknown.
-bool is_refusal(const HttpReply& reply) {
+bool is_refusal(const net::HttpResponse& reply) {
   const auto says = [&reply](Errc code) {
     return reply.body.find("\"" + std::string(errc_name(code)) + "\"") != std::string::npos;
   };
@@ -52,13 +53,13 @@ void LocalHalts::serve(storage::Replica& replica) {
   replica_ = &replica;
 }
 
-HttpClient LocalHalts::client(const std::string& url, int answer_ms) const {
-  HttpClientOptions options;
+ApiClient LocalHalts::client(const std::string& url, int answer_ms) const {
+  ApiClientOptions options;
   options.url = url;
   options.token = parts_.token;
   options.answer_timeout_ms = answer_ms;
   options.transfer_timeout_ms = kTransferMs;
-  return HttpClient(std::move(options));
+  return ApiClient(std::move(options));
 }
 
 // ---- Acquire and release ----
@@ -115,9 +116,9 @@ Result<LocalHalts::Held> LocalHalts::begin(const std::string& database) {
   Held held;
   held.url = primary_url_();
   if (held.url.empty()) return make_error(Errc::unavailable, "no primary is known; try again later");
-  TRY_ASSIGN(const HttpReply reply,
+  TRY_ASSIGN(const net::HttpResponse reply,
              expect_ok(client(held.url, kAnswerMs)
-                           .post(address(database, "", "&node=" + percent_encode(parts_.hostname)))));
+                           .post(address(database, "", "&node=" + net::percent_encode(parts_.hostname)))));
   TRY_ASSIGN(const Halt given, parse_halt(reply.body));
   held.id = given.id;
   held.epoch = given.epoch;
@@ -166,7 +167,7 @@ Result<LocalHalts::Held> LocalHalts::find(std::string_view database) const {
 Result<Halt> LocalHalts::renew(const std::string& database, const std::string& id) {
   TRY_ASSIGN(const Held held, find(database));
   if (held.id != id) return halt_expired(database);
-  TRY_ASSIGN(const HttpReply reply,
+  TRY_ASSIGN(const net::HttpResponse reply,
              client(held.url, kHaltTtlMs / 2).post(address(database, "", "&id=" + id)));
   if (is_refusal(reply)) take_back(database, 0, false);
   TRY(expect_ok(reply));

@@ -13,7 +13,7 @@
 
 namespace sluice::server {
 
-class HttpClient;
+class ApiClient;
 
 /// Thread-safe.
 class LocalHalts final : public HaltApi, public fuse::WriteForwarding {
@@ -61,7 +61,7 @@ class LocalHalts final : public HaltApi, public fuse::WriteForwarding {
   void give_back(const std::string& database, const Held& held) const;
   storage::CommitOutcome send_commit(const std::string& database, const Held& held,
                                      const storage::LocalCommit& commit, MonotonicTime deadline) const;
-  HttpClient client(const std::string& url, int answer_ms) const;
+  ApiClient client(const std::string& url, int answer_ms) const;
   bool is_ending(const std::string& database, const std::string& id) const EXCLUDES(mutex_);
 
   const NodeParts parts_;

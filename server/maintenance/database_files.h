@@ -5,7 +5,7 @@
 #include <string>
 
 #include "base/mutex.h"
-#include "server/maintenance/temp_file.h"
+#include "base/temp_file.h"
 #include "storage/snapshot/snapshot.h"
 #include "storage/store.h"
 

@@ -4,8 +4,9 @@
 #include <boost/json.hpp>
 
 #include "base/parallel.h"
+#include "net/url.h"
 #include "replication/receiver/puller.h"
-#include "server/cli/http_client.h"
+#include "server/api/api_client.h"
 
 namespace sluice::server {
 namespace {
@@ -14,22 +15,6 @@ namespace json = boost::json;
 
 // The last confirmation of a replica that keeps up is at most two heartbeats old.
 constexpr Duration kInSync = std::chrono::seconds(3);
-
-Result<std::string> percent_decode(std::string_view text) {
-  std::string out;
-  for (std::size_t i = 0; i < text.size(); ++i) {
-    if (text[i] != '%') {
-      out += text[i];
-      continue;
-    }
-    const auto byte =
-        i + 2 < text.size() ? parse_hex("00000000000000" + std::string(text.substr(i + 1, 2))) : std::nullopt;
-    if (!byte) return make_error(Errc::protocol, "invalid percent-encoding in a database name");
-    out += static_cast<char>(*byte);
-    i += 2;
-  }
-  return out;
-}
 
 bool is_at(storage::Replica& replica, const storage::Database* database, const Pos& wanted) {
   if (database == nullptr || database->pos() != wanted) return database == nullptr && wanted.txid == Txid(0);
@@ -80,7 +65,7 @@ std::string promise_json(const cluster::Promise& promise) {
   json::array databases;
   databases.reserve(promise.databases.size());
   for (const auto& [name, holding] : promise.databases) {
-    databases.push_back(json::array{percent_encode(name), to_hex(holding.pos.txid.value()),
+    databases.push_back(json::array{net::percent_encode(name), to_hex(holding.pos.txid.value()),
                                     to_hex(holding.pos.checksum.value()), holding.epoch.value()});
   }
   return json::serialize(json::object{{"node_id", to_hex(promise.id.value())},
@@ -99,7 +84,9 @@ Result<cluster::Promise> parse_promise(std::string_view text) {
     promise.adopted = Epoch(o.at("adopted").to_number<std::uint64_t>());
     for (const json::value& v : o.at("databases").as_array()) {
       const json::array& entry = v.as_array();
-      TRY_ASSIGN(std::string name, percent_decode(std::string_view(entry.at(0).as_string())));
+      auto decoded = net::percent_decode(std::string_view(entry.at(0).as_string()));
+      if (!decoded) return make_error(Errc::protocol, "invalid promise response: " + decoded.error().message);
+      std::string name = std::move(*decoded);
       if (const auto clean = storage::check_database_name(name); clean.has_error()) {
         return make_error(Errc::protocol, "invalid promise response: " + clean.error().message);
       }
@@ -117,13 +104,13 @@ Result<cluster::Promise> ask_promise(const cluster::Member& member, const std::s
   const auto left =
       std::chrono::duration_cast<std::chrono::milliseconds>(deadline - system_clock().now()).count();
   if (left <= 0) return make_error(Errc::deadline, member.url + ": deadline passed before the request");
-  HttpClientOptions options;
+  ApiClientOptions options;
   options.url = member.url;
   options.token = token;
   options.connect_timeout_ms = options.transfer_timeout_ms = options.answer_timeout_ms =
       static_cast<int>(std::min<std::int64_t>(left, 1 << 30));
-  TRY_ASSIGN(const HttpReply reply,
-             HttpClient(std::move(options)).post("/v1/promise?epoch=" + to_hex(epoch.value())));
+  TRY_ASSIGN(const net::HttpResponse reply,
+             ApiClient(std::move(options)).post("/v1/promise?epoch=" + to_hex(epoch.value())));
   if (reply.status == 200) return parse_promise(reply.body);
   const Error refused = expect_ok(reply).error();
   const bool stale =

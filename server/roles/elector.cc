@@ -5,7 +5,8 @@
 
 #include "base/log.h"
 #include "base/os.h"
-#include "server/cli/http_client.h"
+#include "net/url.h"
+#include "server/api/api_client.h"
 #include "server/roles/election_rpc.h"
 
 namespace sluice::server {
@@ -96,11 +97,12 @@ Result<void> Elector::promote(const std::string& node, bool force, bool passed_o
   if (force) return election_->force(deadline);
   if (roles_.primary() != nullptr) return election_->hand_over(node, deadline);
   const std::string wanted = node.empty() ? to_hex(parts_.store.node_id().value()) : node;
-  return ask_primary("/v1/promote?node=" + percent_encode(wanted), passed_on);
+  return ask_primary("/v1/promote?node=" + net::percent_encode(wanted), passed_on);
 }
 
 Result<void> Elector::forget(const std::string& node, bool passed_on) {
-  if (roles_.primary() == nullptr) return ask_primary("/v1/forget?node=" + percent_encode(node), passed_on);
+  if (roles_.primary() == nullptr)
+    return ask_primary("/v1/forget?node=" + net::percent_encode(node), passed_on);
   TRY(election_->forget(node, system_clock().now() + kHandoverLimit));
   MutexLock lock(members_mutex_);
   members_.clear();
@@ -115,11 +117,11 @@ Result<void> Elector::ask_primary(const std::string& target, bool passed_on) con
   // The store may name this node until the previous process's lease expires.
   if (!primary || primary->url == parts_.config.advertise_url)
     return make_error(Errc::unavailable, "there is no primary now; try again after the election");
-  HttpClientOptions options;
+  ApiClientOptions options;
   options.url = primary->url;
   options.token = parts_.token;
   options.answer_timeout_ms = static_cast<int>(std::chrono::milliseconds(kHandoverLimit).count());
-  HttpClient client(std::move(options));
+  ApiClient client(std::move(options));
   TRY(expect_ok(client.post(target + "&passed-on=1")));
   return {};
 }

@@ -72,8 +72,8 @@ std::set<std::string> PrimaryRole::hand_over(const std::set<std::string>& in_use
 void PrimaryRole::add_to(ApiContext& context) {
   context.capture_now = [this](const std::string& name) { return capture_->capture_now(name); };
   context.halts = halts_.get();
-  context.accept_stream = [publisher = publisher_](UniqueFd socket, Bytes early, std::string peer) {
-    publisher->accept(std::move(socket), std::move(early), std::move(peer));
+  context.accept_stream = [publisher = publisher_](std::unique_ptr<net::Stream> stream, std::string peer) {
+    publisher->accept(std::move(stream), std::move(peer));
   };
 }
 

@@ -114,8 +114,8 @@ void ReplicaRole::add_to(ApiContext& context) {
     return promise_here(parts_.store, replica_.get(), epoch);
   };
   context.halts = halts_.get();
-  context.accept_stream = [publisher = publisher_](UniqueFd socket, Bytes early, std::string peer) {
-    publisher->accept(std::move(socket), std::move(early), std::move(peer));
+  context.accept_stream = [publisher = publisher_](std::unique_ptr<net::Stream> stream, std::string peer) {
+    publisher->accept(std::move(stream), std::move(peer));
   };
 }
 

@@ -6,7 +6,7 @@
 
 #include "base/log.h"
 #include "base/utf8.h"
-#include "server/cli/http_client.h"
+#include "net/url.h"
 #include "storage/sqlite/database_header.h"
 
 namespace sluice::server {
@@ -28,7 +28,7 @@ std::string journal_mode(FileSystem& fs, const std::string& path) {
 // A name that is not valid UTF-8 is sanitised, and also given exactly in percent-encoded form.
 void put_name(json::object& o, const std::string& name) {
   o["name"] = clean_utf8(name);
-  if (!is_utf8(name)) o["name_encoded"] = percent_encode(name);
+  if (!is_utf8(name)) o["name_encoded"] = net::percent_encode(name);
 }
 
 void put_resync(json::object& o, const replication::ResyncProgress& p) {

@@ -5,7 +5,7 @@
 #include <cstdlib>
 #include <thread>
 
-#include "server/cli/http_client.h"
+#include "server/api/api_client.h"
 #include "server/halt/halt_api.h"
 #include "server/node.h"
 
@@ -116,10 +116,10 @@ void Application::write_halted() {
   if (is_primary()) return;
   Scheduler& scheduler = Scheduler::instance();
   connection_ = nullptr;
-  server::HttpClientOptions options;
+  server::ApiClientOptions options;
   options.url = fmt::format("http://10.0.0.{}:20202", number_ + 1);
   options.answer_timeout_ms = 60'000;
-  server::HttpClient client(std::move(options));
+  server::ApiClient client(std::move(options));
   const std::string target = fmt::format("/v1/halt?database={}", database_.name);
   const auto reply = server::expect_ok(client.post(target));
   const auto halt = reply.has_value() ? server::parse_halt(reply->body) : Result<server::Halt>(reply.error());

@@ -5,7 +5,7 @@
 #include <filesystem>
 #include <thread>
 
-#include "server/cli/http_client.h"
+#include "server/api/api_client.h"
 #include "storage/boot.h"
 #include "tests/fault/powerloss/app_mount.h"
 #include "tests/fault/powerloss/disk.h"
@@ -161,10 +161,10 @@ void Computer::promote() {
 std::string Computer::post(const std::string& target) {
   std::string answer;
   Scheduler::instance().on_machine(*machine_, [&] {
-    server::HttpClientOptions options;
+    server::ApiClientOptions options;
     options.url = url(number_);
     options.answer_timeout_ms = 60'000;
-    const auto reply = server::HttpClient(std::move(options)).post(target);
+    const auto reply = server::ApiClient(std::move(options)).post(target);
     answer = reply.has_value() ? reply->body : reply.error().to_string();
   });
   return answer;

@@ -9,8 +9,8 @@
 #include <memory>
 #include <thread>
 
-#include "cluster/http_client.h"
 #include "cluster/lease/etcd.h"
+#include "net/http_client.h"
 #include "tests/support/temp_dir.h"
 #include "tests/support/timing.h"
 #include "tests/unit/cluster/etcd_process.h"
@@ -39,11 +39,11 @@ class EtcdClusterTest : public ::testing::Test {
     ASSERT_EQ(std::system(
                   ("cat " + file("server.pem") + " " + file("client.pem") + " > " + file("all.pem")).c_str()),
               0);
-    HttpClientOptions options;
+    net::HttpClientOptions options;
     options.ca_file = file("server.pem");
     options.cert_file = file("client.pem");
     options.key_file = file("client.key");
-    http_ = *HttpClient::create(options);
+    http_ = *net::HttpClient::create(options);
     start_members();
     protect();
   }
@@ -103,7 +103,7 @@ class EtcdClusterTest : public ::testing::Test {
 
   bool healthy() const {
     for (const auto& member : members_) {
-      HttpRequest request;
+      net::HttpRequest request;
       request.url = member->url() + "/health";
       const auto answer = http_->send(request, deadline_in(seconds(5)));
       if (answer.has_error() || answer->status != 200) return false;
@@ -112,7 +112,7 @@ class EtcdClusterTest : public ::testing::Test {
   }
 
   json::object call(const EtcdProcess& member, const std::string& method, const json::object& body) const {
-    HttpRequest request;
+    net::HttpRequest request;
     request.method = "POST";
     request.url = member.url() + "/v3/" + method;
     request.body = json::serialize(body);
@@ -164,7 +164,7 @@ class EtcdClusterTest : public ::testing::Test {
   }
 
   const test::TempDir directory_{EtcdProcess::data_parent()};
-  std::unique_ptr<HttpClient> http_;
+  std::unique_ptr<net::HttpClient> http_;
   std::array<std::unique_ptr<EtcdProcess>, kMembers> members_;
 };
 

@@ -7,8 +7,8 @@
 #include <thread>
 
 #include "base/check.h"
-#include "cluster/http_client.h"
 #include "cluster/lease/etcd.h"
+#include "net/http_client.h"
 #include "tests/support/temp_dir.h"
 #include "tests/unit/cluster/etcd_process.h"
 #include "tests/unit/cluster/lease_conformance.h"
@@ -22,12 +22,12 @@ using testing::FakeHttpServer;
 using testing::FakeRequest;
 using testing::FakeResponse;
 
-std::unique_ptr<HttpClient> make_client() {
-  return *HttpClient::create({});
+std::unique_ptr<net::HttpClient> make_client() {
+  return *net::HttpClient::create({});
 }
 
-HttpRequest passed_on(const FakeRequest& request, const std::string& url) {
-  HttpRequest result;
+net::HttpRequest passed_on(const FakeRequest& request, const std::string& url) {
+  net::HttpRequest result;
   result.method = request.method;
   result.url = url + request.path;
   result.body = request.body;
@@ -37,7 +37,7 @@ HttpRequest passed_on(const FakeRequest& request, const std::string& url) {
 /// Passes the lines of a streaming response from one thread to another.
 class PassedStream {
  public:
-  PassedStream(const HttpRequest& request, std::function<bool()> alive) : alive_(std::move(alive)) {
+  PassedStream(const net::HttpRequest& request, std::function<bool()> alive) : alive_(std::move(alive)) {
     thread_ = std::thread([this, request] {
       const auto ended = client_->stream(request, MonotonicTime::max(), [this](std::string_view line) {
         const std::lock_guard lock(mutex_);
@@ -68,7 +68,7 @@ class PassedStream {
 
  private:
   const std::function<bool()> alive_;
-  const std::unique_ptr<HttpClient> client_ = make_client();
+  const std::unique_ptr<net::HttpClient> client_ = make_client();
   std::mutex mutex_;
   std::condition_variable changed_;
   std::deque<std::string> lines_;
@@ -102,7 +102,7 @@ class EtcdStore final : public LeaseStore {
  private:
   void start() {
     const MonotonicTime deadline = std::chrono::steady_clock::now() + seconds(40);
-    HttpRequest health;
+    net::HttpRequest health;
     for (;; std::this_thread::sleep_for(milliseconds(5))) {
       if (server_ == nullptr || server_->ended()) {
         EtcdProcess::Options options;
@@ -137,7 +137,7 @@ class EtcdStore final : public LeaseStore {
   }
 
   const test::TempDir directory_{EtcdProcess::data_parent()};
-  const std::unique_ptr<HttpClient> client_ = make_client();
+  const std::unique_ptr<net::HttpClient> client_ = make_client();
   std::unique_ptr<EtcdProcess> server_;
   FakeHttpServer door_{[this](const FakeRequest& request) { return pass(request); }};
 };

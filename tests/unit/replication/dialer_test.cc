@@ -1,4 +1,4 @@
-#include "replication/receiver/dialer.h"
+#include "net/dialer.h"
 
 #include <arpa/inet.h>
 #include <gtest/gtest.h>
@@ -8,39 +8,21 @@
 #include <cstring>
 #include <future>
 
+#include "net/url.h"
 #include "tests/unit/replication/stream_fixture.h"
 
 namespace sluice::replication {
 namespace {
 
-TEST(PrimaryUrl, AcceptsValidUrls) {
-  const auto full = parse_primary_url("http://db-1.internal:20203/");
-  ASSERT_TRUE(full.has_value());
-  EXPECT_EQ(full->host, "db-1.internal");
-  EXPECT_EQ(full->port, "20203");
-  EXPECT_EQ(parse_primary_url("http://10.0.0.1").value().port, "20202");
-  EXPECT_EQ(parse_primary_url("http://[::1]:9").value().host, "::1");
-}
-
-TEST(PrimaryUrl, RejectsInvalidUrls) {
-  for (const char* url : {"", "db-1", "db-1:20202", "ftp://x:1", "http://", "http://x:notaport",
-                          "http://x/path", "http://u:p@x"}) {
-    const auto parsed = parse_primary_url(url);
-    ASSERT_TRUE(parsed.has_error()) << url;
-    EXPECT_EQ(parsed.error().code, Errc::invalid_argument) << url;
-  }
-  EXPECT_EQ(parse_primary_url("https://x:1").error().code, Errc::unsupported);
-}
-
 TEST(UpgradeAnswer, AcceptsOnlySluiceUpgrade) {
-  EXPECT_TRUE(check_upgrade_answer(
+  EXPECT_TRUE(net::check_upgrade_answer(
                   "HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nUPGRADE:  Sluice\r\n\r\n")
                   .has_value());
-  EXPECT_TRUE(check_upgrade_answer("HTTP/1.1 101 OK\r\nUpgrade: websocket\r\n\r\n").has_error());
-  EXPECT_TRUE(check_upgrade_answer("HTTP/1.1 101 OK\r\n\r\n").has_error());
-  EXPECT_TRUE(check_upgrade_answer("HTTP/1.1 200 OK\r\nUpgrade: sluice\r\n\r\n").has_error());
-  EXPECT_TRUE(check_upgrade_answer("\r\n\r\n").has_error());
-  const auto refused = check_upgrade_answer("HTTP/1.1 503 \x1b[31mnot primary\r\n\r\n");
+  EXPECT_TRUE(net::check_upgrade_answer("HTTP/1.1 101 OK\r\nUpgrade: websocket\r\n\r\n").has_error());
+  EXPECT_TRUE(net::check_upgrade_answer("HTTP/1.1 101 OK\r\n\r\n").has_error());
+  EXPECT_TRUE(net::check_upgrade_answer("HTTP/1.1 200 OK\r\nUpgrade: sluice\r\n\r\n").has_error());
+  EXPECT_TRUE(net::check_upgrade_answer("\r\n\r\n").has_error());
+  const auto refused = net::check_upgrade_answer("HTTP/1.1 503 \x1b[31mnot primary\r\n\r\n");
   ASSERT_TRUE(refused.has_error());
   EXPECT_EQ(refused.error().message.find('\x1b'), std::string::npos) << "no control characters in messages";
 }
@@ -53,9 +35,9 @@ sockaddr_in loopback(std::uint16_t port) {
   return address;
 }
 
-Dialer::Address address_of(std::uint16_t port) {
+net::Dialer::Address address_of(std::uint16_t port) {
   const sockaddr_in from = loopback(port);
-  Dialer::Address address{};
+  net::Dialer::Address address{};
   std::memcpy(&address.bytes, &from, sizeof from);
   address.size = sizeof from;
   return address;
@@ -89,19 +71,19 @@ class DeadEnd {
 TEST(Dialer, UnresponsiveAddressLeavesTimeForTheNext) {
   testing::TestPrimary primary;
   const DeadEnd dead;
-  const auto resolve = [&](const Endpoint&) -> Result<Dialer::Addresses> {
-    Dialer::Addresses all;
+  const auto resolve = [&](const net::HostPort&) -> Result<net::Dialer::Addresses> {
+    net::Dialer::Addresses all;
     for (const std::uint16_t port : {dead.port(), dead.port(), primary.port()})
       all.push_back(address_of(port));
     return all;
   };
   EventLoop loop("dial");
-  std::promise<Result<Dialer::Upgraded>> answer;
-  std::shared_ptr<Dialer> dialer;
+  std::promise<Result<net::Dialer::Upgraded>> answer;
+  std::shared_ptr<net::Dialer> dialer;
   loop.run([&] {
-    dialer = std::make_shared<Dialer>(loop, Endpoint{"primary", "1"}, std::string(), resolve);
+    dialer = std::make_shared<net::Dialer>(loop, net::HostPort{"primary", 1}, std::string(), resolve);
     dialer->start(std::chrono::seconds(3),
-                  [&](Result<Dialer::Upgraded> result) { answer.set_value(std::move(result)); });
+                  [&](Result<net::Dialer::Upgraded> result) { answer.set_value(std::move(result)); });
   });
   auto future = answer.get_future();
   ASSERT_EQ(future.wait_for(std::chrono::seconds(10)), std::future_status::ready);
@@ -112,16 +94,16 @@ TEST(Dialer, UnresponsiveAddressLeavesTimeForTheNext) {
 
 TEST(Dialer, TimesOutWhenAllAddressesAreUnresponsive) {
   const DeadEnd dead;
-  const auto resolve = [&](const Endpoint&) -> Result<Dialer::Addresses> {
-    return Dialer::Addresses(2, address_of(dead.port()));
+  const auto resolve = [&](const net::HostPort&) -> Result<net::Dialer::Addresses> {
+    return net::Dialer::Addresses(2, address_of(dead.port()));
   };
   EventLoop loop("dial");
-  std::promise<Result<Dialer::Upgraded>> answer;
-  std::shared_ptr<Dialer> dialer;
+  std::promise<Result<net::Dialer::Upgraded>> answer;
+  std::shared_ptr<net::Dialer> dialer;
   loop.run([&] {
-    dialer = std::make_shared<Dialer>(loop, Endpoint{"primary", "1"}, std::string(), resolve);
+    dialer = std::make_shared<net::Dialer>(loop, net::HostPort{"primary", 1}, std::string(), resolve);
     dialer->start(std::chrono::milliseconds(300),
-                  [&](Result<Dialer::Upgraded> result) { answer.set_value(std::move(result)); });
+                  [&](Result<net::Dialer::Upgraded> result) { answer.set_value(std::move(result)); });
   });
   auto future = answer.get_future();
   ASSERT_EQ(future.wait_for(std::chrono::seconds(10)), std::future_status::ready);

@@ -232,7 +232,9 @@ void TestPrimary::serve(UniqueFd socket) {
   if (::send(socket.get(), answer.data(), answer.size(), MSG_NOSIGNAL) != static_cast<ssize_t>(answer.size()))
     return;
   MutexLock lock(mutex_);
-  if (publisher_) publisher_->accept(std::move(socket), Bytes(early.begin(), early.end()), "127.0.0.1");
+  if (publisher_)
+    publisher_->accept(net::make_tcp_stream(std::move(socket), Bytes(early.begin(), early.end())),
+                       "127.0.0.1");
 }
 
 }  // namespace sluice::replication::testing

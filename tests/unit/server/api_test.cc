@@ -8,8 +8,9 @@ namespace {
 
 using ::testing::HasSubstr;
 
-HttpRequest request(const std::string& method, std::vector<std::string> path, const std::string& token = "") {
-  HttpRequest r;
+net::ServerRequest request(const std::string& method, std::vector<std::string> path,
+                           const std::string& token = "") {
+  net::ServerRequest r;
   r.method = method;
   r.path = std::move(path);
   if (!token.empty()) r.authorization = "Bearer " + token;
@@ -24,7 +25,7 @@ ApiContext primary() {
     s.role = storage::Role::primary;
     return s;
   };
-  c.accept_stream = [](UniqueFd, Bytes, std::string) {};
+  c.accept_stream = [](std::unique_ptr<net::Stream>, std::string) {};
   return c;
 }
 
@@ -45,23 +46,24 @@ ApiContext replica(bool connected, bool synced) {
   return c;
 }
 
-unsigned status_of(Api& api, const HttpRequest& r) {
-  const Route route = api.route(r);
-  return route.kind == RouteKind::reply ? route.error.status : 200;
+unsigned status_of(Api& api, const net::ServerRequest& r) {
+  const net::Route route = api.route(r);
+  return route.kind == net::RouteKind::reply ? route.error.status : 200;
 }
 
 TEST(ApiRoutes, ClassifiesRoutes) {
   Api api(primary());
-  EXPECT_EQ(api.route(request("GET", {"v1", "status"})).kind, RouteKind::quick);
-  EXPECT_EQ(api.route(request("GET", {"metrics"})).kind, RouteKind::quick);
-  EXPECT_EQ(api.route(request("GET", {"v1", "stream"})).kind, RouteKind::upgrade);
-  EXPECT_EQ(api.route(request("POST", {"v1", "promote"})).kind, RouteKind::slow);
-  EXPECT_EQ(api.route(request("POST", {"v1", "promise"})).kind, RouteKind::urgent);
-  EXPECT_EQ(api.route(request("GET", {"v1", "databases", "a/b.db", "export"})).kind, RouteKind::slow);
-  EXPECT_EQ(api.route(request("POST", {"v1", "databases", "a.db", "import"})).kind, RouteKind::upload);
-  EXPECT_EQ(api.route(request("POST", {"v1", "databases", "a.db", "verify"})).kind, RouteKind::slow);
-  EXPECT_EQ(api.route(request("GET", {"v1", "databases", "a.db", "log"})).kind, RouteKind::quick);
-  EXPECT_EQ(api.route(request("GET", {"v1", "databases", "a.db", "log", "1.ltx"})).kind, RouteKind::slow);
+  EXPECT_EQ(api.route(request("GET", {"v1", "status"})).kind, net::RouteKind::quick);
+  EXPECT_EQ(api.route(request("GET", {"metrics"})).kind, net::RouteKind::quick);
+  EXPECT_EQ(api.route(request("GET", {"v1", "stream"})).kind, net::RouteKind::upgrade);
+  EXPECT_EQ(api.route(request("POST", {"v1", "promote"})).kind, net::RouteKind::slow);
+  EXPECT_EQ(api.route(request("POST", {"v1", "promise"})).kind, net::RouteKind::urgent);
+  EXPECT_EQ(api.route(request("GET", {"v1", "databases", "a/b.db", "export"})).kind, net::RouteKind::slow);
+  EXPECT_EQ(api.route(request("POST", {"v1", "databases", "a.db", "import"})).kind, net::RouteKind::upload);
+  EXPECT_EQ(api.route(request("POST", {"v1", "databases", "a.db", "verify"})).kind, net::RouteKind::slow);
+  EXPECT_EQ(api.route(request("GET", {"v1", "databases", "a.db", "log"})).kind, net::RouteKind::quick);
+  EXPECT_EQ(api.route(request("GET", {"v1", "databases", "a.db", "log", "1.ltx"})).kind,
+            net::RouteKind::slow);
 }
 
 TEST(ApiPromotion, RecognizesForwardedRequest) {
@@ -72,7 +74,7 @@ TEST(ApiPromotion, RecognizesForwardedRequest) {
     return {};
   };
   Api api(std::move(context));
-  HttpRequest promote = request("POST", {"v1", "promote"});
+  net::ServerRequest promote = request("POST", {"v1", "promote"});
   EXPECT_EQ(api.handle(promote).status, 200u);
   promote.query["passed-on"] = "1";
   EXPECT_EQ(api.handle(promote).status, 200u);
@@ -96,8 +98,8 @@ TEST(ApiRoutes, ReplicaSendsWritersAndReplicasToThePrimary) {
   Api api(replica(true, true));
   for (const auto& r :
        {request("POST", {"v1", "databases", "a.db", "import"}), request("GET", {"v1", "stream"})}) {
-    const Route route = api.route(r);
-    ASSERT_EQ(route.kind, RouteKind::reply);
+    const net::Route route = api.route(r);
+    ASSERT_EQ(route.kind, net::RouteKind::reply);
     EXPECT_EQ(route.error.status, 503u);
     EXPECT_THAT(route.error.body, HasSubstr(R"("primary_url":"http://p:20202")"));
   }
@@ -139,20 +141,29 @@ TEST(ApiReady, RequiresSyncedNode) {
   Api behind(replica(true, false));
   EXPECT_EQ(behind.handle(request("GET", {"v1", "ready"})).status, 503u);
   Api away(replica(false, true));
-  const HttpResponse response = away.handle(request("GET", {"v1", "ready"}));
+  const net::ServerResponse response = away.handle(request("GET", {"v1", "ready"}));
   EXPECT_EQ(response.status, 503u);
   EXPECT_THAT(response.body, HasSubstr("connection refused"));
   EXPECT_EQ(away.handle(request("GET", {"v1", "health"})).status, 200u);
 }
 
 TEST(ApiErrors, EveryCodeHasAStatus) {
-  EXPECT_EQ(http_status(Errc::not_found), 404u);
-  EXPECT_EQ(http_status(Errc::invalid_argument), 400u);
-  EXPECT_EQ(http_status(Errc::busy), 409u);
-  EXPECT_EQ(http_status(Errc::internal), 500u);
-  EXPECT_THAT(error_response(make_error(Errc::not_found, "no \"x\"")).body,
+  EXPECT_EQ(net::http_status(Errc::not_found), 404u);
+  EXPECT_EQ(net::http_status(Errc::invalid_argument), 400u);
+  EXPECT_EQ(net::http_status(Errc::busy), 409u);
+  EXPECT_EQ(net::http_status(Errc::internal), 500u);
+  EXPECT_THAT(net::error_response(make_error(Errc::not_found, "no \"x\"")).body,
               HasSubstr(R"("message":"no \"x\"")"));
-  EXPECT_THAT(error_response(make_error(Errc::not_found, "no \xff")).body, HasSubstr("no \xef\xbf\xbd"));
+  EXPECT_THAT(net::error_response(make_error(Errc::not_found, "no \xff")).body, HasSubstr("no \xef\xbf\xbd"));
+}
+
+TEST(ConstantTimeCompare, ComparesEntireStrings) {
+  EXPECT_TRUE(equal_constant_time("secret", "secret"));
+  EXPECT_FALSE(equal_constant_time("secret", "secreT"));
+  EXPECT_FALSE(equal_constant_time("secret", "secretsecret"));
+  EXPECT_FALSE(equal_constant_time("secretsecret", "secret"));
+  EXPECT_FALSE(equal_constant_time("", "secret"));
+  EXPECT_FALSE(equal_constant_time("secret", ""));
 }
 
 }  // namespace

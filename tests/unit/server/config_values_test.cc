@@ -61,37 +61,5 @@ TEST(SplitCommand, Quotes) {
   EXPECT_EQ(split_command("a 'b"), std::nullopt);
 }
 
-TEST(ParseHostPort, AcceptsOnlyValidAddresses) {
-  const auto plain = parse_host_port("127.0.0.1:80");
-  ASSERT_TRUE(plain);
-  EXPECT_EQ(plain->host, "127.0.0.1");
-  EXPECT_EQ(plain->port, 80);
-  EXPECT_TRUE(plain->loopback());
-  const auto all = parse_host_port(":20202");
-  ASSERT_TRUE(all);
-  EXPECT_EQ(all->host, "");
-  EXPECT_FALSE(all->loopback());
-  const auto v6 = parse_host_port("[::1]:1");
-  ASSERT_TRUE(v6);
-  EXPECT_EQ(v6->host, "::1");
-  EXPECT_TRUE(v6->loopback());
-  EXPECT_FALSE(parse_host_port("0.0.0.0:1")->loopback());
-  EXPECT_FALSE(parse_host_port("127.evil.example:1")->loopback());
-  for (const char* bad : {"", "host", "host:", "host:x", "host:70000", "::1:80", "[::1]80", "h:-1"}) {
-    EXPECT_TRUE(parse_host_port(bad).has_error()) << bad;
-  }
-}
-
-TEST(ParseHttpUrl, AcceptsOnlyValidUrls) {
-  EXPECT_EQ(parse_http_url("http://a:1")->port, 1);
-  EXPECT_EQ(parse_http_url("http://a/")->port, 80);
-  EXPECT_EQ(parse_http_url("http://[::1]:7")->host, "::1");
-  EXPECT_EQ(parse_http_url("http://[::1]")->host, "::1");
-  EXPECT_EQ(parse_http_url("https://a").error().code, Errc::unsupported);
-  for (const char* bad : {"", "a:1", "ftp://a", "http://", "http://:1", "http://a/b", "http://u@a:1"}) {
-    EXPECT_TRUE(parse_http_url(bad).has_error()) << bad;
-  }
-}
-
 }  // namespace
 }  // namespace sluice::server

@@ -61,7 +61,7 @@ class Member {
     publisher = replication::Publisher::create(node.store(), system_clock(), pool, options);
     listener = std::make_unique<replication::testing::Listener>([this](UniqueFd socket) {
       upgrade(socket.get());
-      publisher->accept(std::move(socket), {}, "here");
+      publisher->accept(net::make_tcp_stream(std::move(socket), {}), "here");
     });
   }
   ~Member() {

@@ -7,7 +7,7 @@
 #include "base/errors.h"
 #include "base/fd.h"
 
-namespace sluice::server {
+namespace sluice {
 
 class TempFile {
  public:
@@ -31,7 +31,4 @@ class TempFile {
   std::string path_;
 };
 
-/// Reads all of `out` at `offset` of `fd`; `what` names the file in the error.
-Result<void> read_exactly(int fd, std::uint64_t offset, ByteSpan out, const std::string& what);
-
-}  // namespace sluice::server
+}  // namespace sluice

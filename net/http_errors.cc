@@ -2,9 +2,9 @@
 #include <boost/json.hpp>
 
 #include "base/utf8.h"
-#include "server/api/http_server.h"
+#include "net/http_server.h"
 
-namespace sluice::server {
+namespace sluice::net {
 
 unsigned http_status(Errc code) {
   switch (code) {
@@ -44,16 +44,16 @@ unsigned http_status(Errc code) {
   return 500;
 }
 
-HttpResponse error_response(unsigned status, std::string_view code, std::string_view message) {
-  HttpResponse response;
+ServerResponse error_response(unsigned status, std::string_view code, std::string_view message) {
+  ServerResponse response;
   response.status = status;
   const boost::json::object body{{"code", code}, {"message", clean_utf8(message)}};
   response.body = boost::json::serialize(body) + "\n";
   return response;
 }
 
-HttpResponse error_response(const Error& error) {
+ServerResponse error_response(const Error& error) {
   return error_response(http_status(error.code), errc_name(error.code), error.message);
 }
 
-}  // namespace sluice::server
+}  // namespace sluice::net

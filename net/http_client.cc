@@ -1,4 +1,4 @@
-#include "cluster/http_client.h"
+#include "net/http_client.h"
 
 #include <curl/curl.h>
 #include <sys/socket.h>
@@ -12,23 +12,22 @@
 
 #include "base/check.h"
 #include "base/mutex.h"
+#include "base/os.h"
+#include "net/url.h"
 
-namespace sluice::cluster {
+namespace sluice::net {
 namespace {
 
 using std::chrono::milliseconds;
 
 constexpr std::size_t kIdleChannels = 4;
-constexpr std::size_t kShownBody = 300;  ///< of an answer, in an error message
+constexpr std::size_t kShownBody = 300;  ///< bytes of a response in an error message
 
 struct FreeEasy {
   void operator()(CURL* easy) const { curl_easy_cleanup(easy); }
 };
 struct FreeMulti {
   void operator()(CURLM* multi) const { curl_multi_cleanup(multi); }
-};
-struct FreeUrl {
-  void operator()(CURLU* url) const { curl_url_cleanup(url); }
 };
 struct FreeList {
   void operator()(curl_slist* list) const { curl_slist_free_all(list); }
@@ -37,48 +36,24 @@ using Easy = std::unique_ptr<CURL, FreeEasy>;
 using Multi = std::unique_ptr<CURLM, FreeMulti>;  ///< one call at a time; keeps its connections for the next
 using Headers = std::unique_ptr<curl_slist, FreeList>;
 
-std::string url_part(CURLU* url, CURLUPart part) {
-  char* text = nullptr;
-  if (curl_url_get(url, part, &text, 0) != CURLUE_OK) return {};
-  std::string result = text;
-  curl_free(text);
-  return result;
-}
-
-/// What a message may show of an address: neither its user and password nor its query, which can hold a
-/// token.
-struct Address {
-  std::string shown;
-  bool loopback = false;
-};
-
-Result<Address> parse_address(const std::string& text) {
-  const std::unique_ptr<CURLU, FreeUrl> url(curl_url());
-  CHECK(url != nullptr);
-  const CURLUcode rc = curl_url_set(url.get(), CURLUPART_URL, text.c_str(), 0);
-  const std::string scheme = rc == CURLUE_OK ? url_part(url.get(), CURLUPART_SCHEME) : "";
-  if (scheme != "http" && scheme != "https")
-    return make_error(Errc::invalid_argument,
-                      "the address of the lease store must be http://HOST:PORT or https://HOST:PORT");
-  const std::string host = url_part(url.get(), CURLUPART_HOST);
-  const std::string port = url_part(url.get(), CURLUPART_PORT);
-  Address result;
-  const std::string path = url_part(url.get(), CURLUPART_PATH);
-  result.shown = scheme + "://" + host + (port.empty() ? "" : ":" + port) + (path == "/" ? "" : path);
-  result.loopback = host == "localhost" || host == "[::1]" || host.starts_with("127.");
-  return result;
-}
-
-/// One request under way and what came back so far.
+/// One request in progress and the response so far.
 struct Transfer {
+  explicit Transfer(const HttpRequest& to_send) : request(to_send), shown(redact_url(to_send.url)) {}
+
+  const HttpRequest& request;
+  const std::string shown;  ///< the URL for messages
   CURL* easy = nullptr;
   std::size_t max_body = 0;
-  bool repeatable = false;
-  const std::function<bool(std::string_view)>* line = nullptr;  ///< of a streamed answer
+  const std::function<bool(std::string_view)>* line = nullptr;  ///< set by stream()
 
   HttpResponse response;
   std::size_t header_bytes = 0;
   int sent = 0;  ///< how often the request was written to a connection
+  std::uint64_t upload_size = 0;
+  std::uint64_t uploaded = 0;
+  std::uint64_t downloaded = 0;
+  MonotonicTime last_progress = monotonic_now();
+  Result<void> file_io;  ///< of upload_fd and download_fd
   bool too_large = false;
   bool line_ended_it = false;
   std::array<char, CURL_ERROR_SIZE> detail{};
@@ -90,22 +65,25 @@ struct Transfer {
   }
 };
 
-/// libcurl writes a request again, on a new connection, when a kept one turns out to be closed. It may have
-/// been carried out already, so only what changes nothing is repeated.
+/// libcurl resends a request when a reused connection turns out to be closed. The server may have executed it
+/// already, so only GET and HEAD may be resent.
 int before_sending(void* user, char*, char*, int, int) {
   auto& transfer = *static_cast<Transfer*>(user);
-  if (transfer.sent > 0 && !transfer.repeatable) return CURL_PREREQFUNC_ABORT;
+  const std::string& method = transfer.request.method;
+  if (transfer.sent > 0 && method != "GET" && method != "HEAD") return CURL_PREREQFUNC_ABORT;
   ++transfer.sent;
+  transfer.last_progress = monotonic_now();
   return CURL_PREREQFUNC_OK;
 }
 
-/// libcurl's own sockets would be open in every program that this process starts.
+/// Without SOCK_CLOEXEC, child processes would inherit libcurl's sockets.
 curl_socket_t open_socket(void*, curlsocktype, curl_sockaddr* address) {
   return ::socket(address->family, address->socktype | SOCK_CLOEXEC, address->protocol);
 }
 
 std::size_t on_header(char* data, std::size_t, std::size_t size, void* user) {
   auto& transfer = *static_cast<Transfer*>(user);
+  transfer.last_progress = monotonic_now();
   transfer.header_bytes += size;
   if (transfer.header_bytes > transfer.max_body) {
     transfer.too_large = true;
@@ -126,7 +104,7 @@ std::size_t on_header(char* data, std::size_t, std::size_t size, void* user) {
   return size;
 }
 
-/// Hands out whole lines; false: enough.
+/// Delivers the complete lines. Returns false if the callback wants no more.
 bool give_lines(Transfer& transfer) {
   std::string& rest = transfer.response.body;
   std::size_t begin = 0;
@@ -141,6 +119,13 @@ bool give_lines(Transfer& transfer) {
 
 std::size_t on_body(char* data, std::size_t, std::size_t size, void* user) {
   auto& transfer = *static_cast<Transfer*>(user);
+  transfer.last_progress = monotonic_now();
+  if (const int fd = transfer.request.download_fd; fd >= 0 && transfer.status() == 200) {
+    transfer.file_io =
+        write_full(fd, transfer.downloaded, std::as_bytes(std::span(data, size)), "the download");
+    transfer.downloaded += size;
+    return transfer.file_io ? size : 0;
+  }
   if (transfer.response.body.size() + size > transfer.max_body) {
     transfer.too_large = true;
     return 0;
@@ -149,6 +134,16 @@ std::size_t on_body(char* data, std::size_t, std::size_t size, void* user) {
   if (transfer.line == nullptr || transfer.status() != 200) return size;
   transfer.line_ended_it = !give_lines(transfer);
   return transfer.line_ended_it ? 0 : size;
+}
+
+std::size_t on_upload(char* data, std::size_t, std::size_t capacity, void* user) {
+  auto& transfer = *static_cast<Transfer*>(user);
+  const std::span piece(data, std::min<std::uint64_t>(capacity, transfer.upload_size - transfer.uploaded));
+  transfer.file_io =
+      read_full(transfer.request.upload_fd, transfer.uploaded, std::as_writable_bytes(piece), "the upload");
+  transfer.uploaded += piece.size();
+  transfer.last_progress = monotonic_now();
+  return transfer.file_io ? piece.size() : CURL_READFUNC_ABORT;
 }
 
 long ms_until(MonotonicTime deadline) {
@@ -161,32 +156,30 @@ class CurlClient final : public HttpClient {
   explicit CurlClient(HttpClientOptions options) : options_(std::move(options)) {}
 
   Result<HttpResponse> send(const HttpRequest& request, MonotonicTime deadline) override {
-    TRY_ASSIGN(const Address address, parse_address(request.url));
-    Transfer transfer;
-    TRY_ASSIGN(const CURLcode code, run(request, address, deadline, transfer));
+    Transfer transfer(request);
+    TRY_ASSIGN(const CURLcode code, run(transfer, deadline));
     if (code == kDeadlinePassed) {
-      return make_error(Errc::deadline, address.shown + " did not answer in time" +
+      return make_error(Errc::deadline, transfer.shown + " did not answer in time" +
                                             (transfer.sent == 0 ? ": no connection was made" : ""));
     }
-    if (code != CURLE_OK) return failure(code, address, transfer);
+    if (code != CURLE_OK) return failure(code, transfer);
     transfer.response.status = static_cast<int>(transfer.status());
     return std::move(transfer.response);
   }
 
   Result<void> stream(const HttpRequest& request, MonotonicTime deadline,
                       const std::function<bool(std::string_view)>& line) override {
-    TRY_ASSIGN(const Address address, parse_address(request.url));
-    Transfer transfer;
+    Transfer transfer(request);
     transfer.line = &line;
-    TRY_ASSIGN(const CURLcode code, run(request, address, deadline, transfer));
+    TRY_ASSIGN(const CURLcode code, run(transfer, deadline));
     if (transfer.line_ended_it || code == kDeadlinePassed) return {};
     const long status = transfer.status();
-    if (transfer.too_large || status == 0) return failure(code, address, transfer);
+    if (transfer.too_large || status == 0) return failure(code, transfer);
     if (status != 200) {
-      return make_error(Errc::unavailable, address.shown + " answered " + std::to_string(status) + ": " +
+      return make_error(Errc::unavailable, transfer.shown + " answered " + std::to_string(status) + ": " +
                                                transfer.response.body.substr(0, kShownBody));
     }
-    // However the answer ended, the caller asks again. What a cut has left of a line is nobody's.
+    // The caller reconnects in any case. A line that a broken connection cut short is dropped.
     if (code == CURLE_OK && !transfer.response.body.empty()) line(transfer.response.body);
     return {};
   }
@@ -200,53 +193,65 @@ class CurlClient final : public HttpClient {
  private:
   static constexpr CURLcode kDeadlinePassed = CURLE_OPERATION_TIMEDOUT;
 
-  static Error failure(CURLcode code, const Address& address, const Transfer& transfer) {
+  static Error failure(CURLcode code, const Transfer& transfer) {
     if (transfer.too_large) {
-      return make_error(Errc::too_large, "the answer of " + address.shown + " is longer than " +
+      return make_error(Errc::too_large, "the answer of " + transfer.shown + " is longer than " +
                                              std::to_string(transfer.max_body) + " bytes");
     }
     std::string why = transfer.detail[0] != 0 ? transfer.detail.data() : curl_easy_strerror(code);
     if (code == CURLE_ABORTED_BY_CALLBACK) why = "the connection was closed";
     if (code == CURLE_PEER_FAILED_VERIFICATION || code == CURLE_SSL_CACERT_BADFILE ||
         code == CURLE_SSL_CERTPROBLEM)
-      why += "; check the files of certificates and key";
-    return make_error(
-        Errc::unavailable,
-        (transfer.sent == 0 ? "no connection was made to " : "no answer from ") + address.shown + ": " + why);
+      why += "; check the certificate and key files";
+    return make_error(Errc::unavailable,
+                      (transfer.sent == 0 ? "no connection was made to " : "no answer from ") +
+                          transfer.shown + ": " + why);
   }
 
-  Error cancelled(const Address& address) const {
-    return make_error(Errc::cancelled, "the request to " + address.shown + " was ended");
+  static Error cancelled(const Transfer& transfer) {
+    return make_error(Errc::cancelled, "the request to " + transfer.shown + " was cancelled");
   }
 
-  Result<CURLcode> run(const HttpRequest& request, const Address& address, MonotonicTime deadline,
-                       Transfer& transfer) {
+  Result<CURLcode> run(Transfer& transfer, MonotonicTime deadline) {
+    TRY_ASSIGN(const Url url, parse_url(transfer.request.url));
+    if (transfer.request.upload_fd >= 0) {
+      TRY_ASSIGN(transfer.upload_size, file_size(transfer.request.upload_fd, "the upload"));
+    }
     const Easy easy(curl_easy_init());
     CHECK(easy != nullptr);
     transfer.easy = easy.get();
     transfer.max_body = options_.max_body;
-    transfer.repeatable = request.method == "GET" || request.method == "HEAD";
-    const Headers headers = set_up(request, address, deadline, transfer);
+    const Headers headers = set_up(transfer, url, deadline);
 
     Multi multi = take_channel();
-    if (multi == nullptr) return cancelled(address);
+    if (multi == nullptr) return cancelled(transfer);
     CHECK(curl_multi_add_handle(multi.get(), easy.get()) == CURLM_OK);
-    const CURLcode code = drive(multi.get(), deadline);
+    const CURLcode code = drive(multi.get(), transfer, deadline);
     curl_multi_remove_handle(multi.get(), easy.get());
     const bool ended = cancelled_;
     give_back(std::move(multi));
-    if (code == kDeadlinePassed && ended) return cancelled(address);
+    if (code == kDeadlinePassed && ended) return cancelled(transfer);
+    TRY(transfer.file_io);
     return code;
   }
 
-  /// Until the transfer is done, the deadline passes or cancel() is called (kDeadlinePassed for both).
-  CURLcode drive(CURLM* multi, MonotonicTime deadline) {
+  /// Returns `deadline`, or the timeout of the transfer's current phase if that comes first.
+  MonotonicTime phase_deadline(const Transfer& transfer, MonotonicTime deadline) const {
+    auto timeout = options_.stall_timeout;
+    if (transfer.uploaded == transfer.upload_size && transfer.status() < 200)
+      timeout = options_.response_timeout;
+    if (transfer.sent == 0) timeout = options_.connect_timeout;
+    return timeout ? std::min(deadline, transfer.last_progress + *timeout) : deadline;
+  }
+
+  /// Runs the transfer to its end. Returns kDeadlinePassed after a timeout or cancel().
+  CURLcode drive(CURLM* multi, const Transfer& transfer, MonotonicTime deadline) {
     while (!cancelled_) {
       int running = 0;
       if (curl_multi_perform(multi, &running) != CURLM_OK) return CURLE_FAILED_INIT;
       int left = 0;
       if (const CURLMsg* message = curl_multi_info_read(multi, &left)) return message->data.result;
-      const long wait_ms = ms_until(deadline);
+      const long wait_ms = ms_until(phase_deadline(transfer, deadline));
       if (wait_ms == 0) break;
       if (curl_multi_poll(multi, nullptr, 0, static_cast<int>(wait_ms), nullptr) != CURLM_OK)
         return CURLE_FAILED_INIT;
@@ -254,8 +259,8 @@ class CurlClient final : public HttpClient {
     return kDeadlinePassed;
   }
 
-  Headers set_up(const HttpRequest& request, const Address& address, MonotonicTime deadline,
-                 Transfer& transfer) const {
+  Headers set_up(Transfer& transfer, const Url& url, MonotonicTime deadline) const {
+    const HttpRequest& request = transfer.request;
     CURL* easy = transfer.easy;
     const auto set = [easy](CURLoption option, auto value) {
       CHECK(curl_easy_setopt(easy, option, value) == CURLE_OK);
@@ -265,10 +270,11 @@ class CurlClient final : public HttpClient {
     set(CURLOPT_QUICK_EXIT, 1L);  // does not wait for a name lookup that hangs
     set(CURLOPT_PROTOCOLS_STR, "http,https");
     set(CURLOPT_HTTP_VERSION, static_cast<long>(CURL_HTTP_VERSION_1_1));
-    if (address.loopback) set(CURLOPT_PROXY, "");
-    // With several addresses of one name, a part of the time for each.
-    set(CURLOPT_CONNECTTIMEOUT_MS, std::max(1L, ms_until(deadline)));
-    set(CURLOPT_DNS_CACHE_TIMEOUT, 0L);  // connections are kept; a new one goes where the name points now
+    set(CURLOPT_PATH_AS_IS, 1L);
+    if (!options_.use_proxy || url.address.loopback()) set(CURLOPT_PROXY, "");
+    // libcurl divides this time among the host's addresses.
+    set(CURLOPT_CONNECTTIMEOUT_MS, std::max(1L, ms_until(phase_deadline(transfer, deadline))));
+    set(CURLOPT_DNS_CACHE_TIMEOUT, 0L);  // every new connection resolves the name again
     set(CURLOPT_TCP_KEEPALIVE, 1L);
     set(CURLOPT_TCP_KEEPIDLE, 5L);
     set(CURLOPT_TCP_KEEPINTVL, 5L);
@@ -290,7 +296,12 @@ class CurlClient final : public HttpClient {
     set(CURLOPT_WRITEDATA, &transfer);
 
     const bool has_body = !request.body.empty() || request.method == "POST" || request.method == "PUT";
-    if (has_body) {
+    if (request.upload_fd >= 0) {
+      set(CURLOPT_UPLOAD, 1L);
+      set(CURLOPT_INFILESIZE_LARGE, static_cast<curl_off_t>(transfer.upload_size));
+      set(CURLOPT_READFUNCTION, &on_upload);
+      set(CURLOPT_READDATA, &transfer);
+    } else if (has_body) {
       set(CURLOPT_POSTFIELDSIZE_LARGE, static_cast<curl_off_t>(request.body.size()));
       set(CURLOPT_POSTFIELDS, request.body.c_str());
     } else if (request.method == "HEAD") {
@@ -318,7 +329,7 @@ class CurlClient final : public HttpClient {
     return headers;
   }
 
-  /// Nothing after cancel().
+  /// Returns nullptr after cancel().
   Multi take_channel() EXCLUDES(mutex_) {
     const MutexLock lock(mutex_);
     if (cancelled_) return nullptr;
@@ -349,19 +360,14 @@ class CurlClient final : public HttpClient {
 
 }  // namespace
 
-std::string shown_url(const std::string& url) {
-  const Result<Address> address = parse_address(url);
-  return address.has_value() ? address->shown : "(not a URL)";
-}
-
 Result<std::unique_ptr<HttpClient>> HttpClient::create(HttpClientOptions options) {
   static const CURLcode ready = curl_global_init(CURL_GLOBAL_DEFAULT);
   if (ready != CURLE_OK)
-    return make_error(Errc::internal, std::string("libcurl does not start: ") + curl_easy_strerror(ready));
+    return make_error(Errc::internal, std::string("cannot initialise libcurl: ") + curl_easy_strerror(ready));
   if (options.cert_file.empty() != options.key_file.empty())
     return make_error(Errc::invalid_argument,
                       "a client certificate needs both its certificate file and its key file");
   return std::unique_ptr<HttpClient>(std::make_unique<CurlClient>(std::move(options)));
 }
 
-}  // namespace sluice::cluster
+}  // namespace sluice::net

@@ -1,4 +1,4 @@
-#include "server/api/http_server.h"
+#include "net/http_server.h"
 
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
@@ -13,9 +13,8 @@
 #include <vector>
 
 #include "base/mutex.h"
-#include "server/api/api.h"
 
-namespace sluice::server {
+namespace sluice::net {
 namespace {
 
 using ::testing::HasSubstr;
@@ -53,7 +52,7 @@ class FakeFeed final : public HttpFeed {
 
 class FakeHandler final : public HttpHandler {
  public:
-  Route route(const HttpRequest& request) override {
+  Route route(const ServerRequest& request) override {
     if (request.path.size() != 1) return {RouteKind::reply, error_response(404, "not found", "nothing here")};
     if (request.path[0] == "upload") return {RouteKind::upload, {}};
     if (request.path[0] == "up") return {RouteKind::upgrade, {}};
@@ -61,8 +60,8 @@ class FakeHandler final : public HttpHandler {
     if (request.path[0] == "urgent") return {RouteKind::urgent, {}};
     return {RouteKind::quick, {}};
   }
-  HttpResponse handle(const HttpRequest& request) override {
-    HttpResponse response;
+  ServerResponse handle(const ServerRequest& request) override {
+    ServerResponse response;
     response.body = request.method + " " + request.path[0];
     for (const auto& [key, value] : request.query) response.body += " " + key + "=" + value;
     if (!request.upload_path.empty()) {
@@ -82,12 +81,12 @@ class FakeHandler final : public HttpHandler {
     }
     return response;
   }
-  void upgraded(UniqueFd socket, Bytes early, std::string) override {
-    handed_over.set_value({std::move(socket), std::string(as_text(early))});
+  void upgraded(std::unique_ptr<Stream> stream, std::string) override {
+    handed_over.set_value(std::move(stream));
   }
   std::string uploaded;
   std::shared_ptr<FakeFeed> feed = std::make_shared<FakeFeed>();
-  std::promise<std::pair<UniqueFd, std::string>> handed_over;
+  std::promise<std::unique_ptr<Stream>> handed_over;
   std::promise<void> end_slow;
   const std::shared_future<void> slow_may_end = end_slow.get_future().share();
 };
@@ -283,12 +282,21 @@ TEST_F(HttpServerTest, StreamsLargeBodies) {
 TEST_F(HttpServerTest, HandsUpgradedConnectionsOverWithEarlyBytes) {
   const UniqueFd fd = connect();
   send_text(fd.get(), "GET /up HTTP/1.1\r\nHost: h\r\nConnection: Upgrade\r\nUpgrade: sluice\r\n\r\nearly");
-  auto handed = handler_.handed_over.get_future().get();
+  EventLoop loop("owner");
+  const auto stream = handler_.handed_over.get_future().get();
   EXPECT_THAT(receive(fd.get(), "\r\n\r\n"), StartsWith("HTTP/1.1 101"));
-  // "early" may come with the header or after it.
-  if (handed.second.empty()) handed.second = receive(handed.first.get(), "early");
-  EXPECT_EQ(handed.second, "early");
-  send_text(handed.first.get(), "from the new owner");
+  Bytes buffer(16);
+  std::promise<std::size_t> received;
+  const ByteView reply[] = {as_bytes("from the new owner")};
+  loop.run([&] {
+    stream->attach(loop);
+    stream->read_some(buffer, [&](Result<std::size_t> bytes) { received.set_value(bytes.value()); });
+    stream->write(
+        reply, [] {}, [](const Result<std::size_t>& bytes) { EXPECT_TRUE(bytes); });
+  });
+  buffer.resize(received.get_future().get());
+  loop.stop();
+  EXPECT_EQ(as_text(buffer), "early");
   EXPECT_THAT(receive(fd.get(), "owner"), HasSubstr("from the new owner"));
 }
 
@@ -335,14 +343,5 @@ TEST_F(HttpServerTest, StopsWithConnectionsOpen) {
   EXPECT_EQ(receive(fd.get()), "");
 }
 
-TEST(ConstantTimeCompare, ComparesEntireStrings) {
-  EXPECT_TRUE(equal_constant_time("secret", "secret"));
-  EXPECT_FALSE(equal_constant_time("secret", "secreT"));
-  EXPECT_FALSE(equal_constant_time("secret", "secretsecret"));
-  EXPECT_FALSE(equal_constant_time("secretsecret", "secret"));
-  EXPECT_FALSE(equal_constant_time("", "secret"));
-  EXPECT_FALSE(equal_constant_time("secret", ""));
-}
-
 }  // namespace
-}  // namespace sluice::server
+}  // namespace sluice::net

@@ -1,4 +1,4 @@
-#include "cluster/http_client.h"
+#include "net/http_client.h"
 
 #include <fcntl.h>
 #include <gmock/gmock.h>
@@ -13,7 +13,7 @@
 #include "tests/support/fake_http_server.h"
 #include "tests/support/timing.h"
 
-namespace sluice::cluster {
+namespace sluice::net {
 namespace {
 
 using std::chrono::milliseconds;
@@ -308,4 +308,4 @@ TEST_F(HttpClientTest, StreamEndsAtTheDeadlineAndOnErrors) {
 }
 
 }  // namespace
-}  // namespace sluice::cluster
+}  // namespace sluice::net

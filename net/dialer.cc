@@ -1,4 +1,4 @@
-#include "replication/receiver/dialer.h"
+#include "net/dialer.h"
 
 #include <fmt/format.h>
 #include <netdb.h>
@@ -6,13 +6,12 @@
 
 #include <algorithm>
 #include <array>
-#include <boost/algorithm/string/predicate.hpp>
 #include <boost/asio/buffer.hpp>
 #include <boost/asio/generic/stream_protocol.hpp>
 #include <boost/asio/io_context.hpp>
 #include <boost/asio/write.hpp>
-#include <boost/url/parse.hpp>
-#include <boost/url/url_view.hpp>
+#include <boost/beast/http/empty_body.hpp>
+#include <boost/beast/http/parser.hpp>
 #include <cstring>
 #include <thread>
 #include <utility>
@@ -20,7 +19,7 @@
 
 #include "base/mutex.h"
 
-namespace sluice::replication {
+namespace sluice::net {
 
 namespace asio = boost::asio;
 using asio::generic::stream_protocol;
@@ -32,18 +31,17 @@ constexpr std::string_view kHeadEnd = "\r\n\r\n";
 
 using Addresses = Dialer::Addresses;
 
-// getaddrinfo cannot be cancelled and may take as long as the name servers like, so nobody waits for its
-// thread; it only holds this, and finds out there whether the answer is still wanted.
+// getaddrinfo cannot be cancelled, so it runs on a detached thread that shares only this state.
 struct Lookup {
   Mutex mutex;
   std::function<void(Result<Addresses>)> done GUARDED_BY(mutex);
 };
 
-Result<Addresses> look_up(const Endpoint& endpoint) {
+Result<Addresses> look_up(const HostPort& endpoint) {
   addrinfo hints{};
   hints.ai_socktype = SOCK_STREAM;
   addrinfo* list = nullptr;
-  const int code = ::getaddrinfo(endpoint.host.c_str(), endpoint.port.c_str(), &hints, &list);
+  const int code = ::getaddrinfo(endpoint.host.c_str(), std::to_string(endpoint.port).c_str(), &hints, &list);
   if (code != 0) {
     return make_error(Errc::unavailable,
                       fmt::format("host {} is not known: {}", endpoint.host, gai_strerror(code)));
@@ -60,14 +58,7 @@ Result<Addresses> look_up(const Endpoint& endpoint) {
   return all;
 }
 
-std::string_view line_of(std::string_view& text) {
-  const std::size_t end = text.find("\r\n");
-  const std::string_view line = text.substr(0, end);
-  text.remove_prefix(end == std::string_view::npos ? text.size() : end + 2);
-  return line;
-}
-
-// For messages and logs: what a stranger sent is not put on the terminal as it is.
+// Keeps a peer's control characters out of the log.
 std::string printable(std::string_view text) {
   std::string out(text.substr(0, 200));
   std::replace_if(
@@ -77,56 +68,30 @@ std::string printable(std::string_view text) {
 
 }  // namespace
 
-Result<Endpoint> parse_primary_url(const std::string& url) {
-  const auto parsed = boost::urls::parse_uri(url);
-  if (!parsed)
-    return make_error(Errc::invalid_argument, fmt::format("{} is not a URL such as http://host:20202", url));
-  if (parsed->scheme() == "https") return make_error(Errc::unsupported, url + ": only http is supported");
-  // Boost 1.81 takes a port that is no number as it is.
-  const bool bad_port = parsed->has_port() && !parsed->port().empty() && parsed->port_number() == 0;
-  if (parsed->scheme() != "http" || parsed->host().empty() || bad_port) {
-    return make_error(Errc::invalid_argument, fmt::format("{} is not a URL such as http://host:20202", url));
-  }
-  if (!parsed->path().empty() && parsed->path() != "/") {
-    return make_error(Errc::invalid_argument, url + ": a primary URL has no path");
-  }
-  if (parsed->has_userinfo() || parsed->has_query()) {
-    return make_error(Errc::invalid_argument, url + ": only host and port are wanted");
-  }
-  Endpoint endpoint;
-  endpoint.host = parsed->host_address();
-  endpoint.port = !parsed->port().empty() ? std::string(parsed->port()) : "20202";
-  return endpoint;
-}
-
 Result<void> check_upgrade_answer(std::string_view head) {
-  const std::string_view status = line_of(head);
-  if (!status.starts_with("HTTP/1.1 ")) {
-    return make_error(Errc::protocol, fmt::format("the peer does not speak HTTP: \"{}\"", printable(status)));
-  }
-  if (!status.starts_with("HTTP/1.1 101")) {
-    const std::string_view reason = status.substr(9);
-    if (reason.starts_with("401") || reason.starts_with("403")) {
-      return make_error(Errc::unavailable,
-                        fmt::format("the primary refuses this node's token ({})", printable(reason)));
-    }
-    return make_error(Errc::unavailable,
-                      fmt::format("the primary refuses the stream: {}", printable(reason)));
-  }
-  while (!head.empty()) {
-    const std::string_view line = line_of(head);
-    const std::size_t colon = line.find(':');
-    if (colon == std::string_view::npos || !boost::algorithm::iequals(line.substr(0, colon), "Upgrade"))
-      continue;
-    std::string_view value = line.substr(colon + 1);
-    while (value.starts_with(' ')) value.remove_prefix(1);
-    if (boost::algorithm::iequals(value, "sluice")) return {};
-  }
-  return make_error(Errc::protocol, "the peer switched to another protocol than sluice");
+  namespace http = boost::beast::http;
+  http::response_parser<http::empty_body> parser;
+  parser.header_limit(kMaxHead);
+  parser.skip(true);
+  boost::system::error_code error;
+  parser.put(asio::buffer(head), error);
+  if (error)
+    return make_error(Errc::protocol, fmt::format("the peer does not speak HTTP: '{}'",
+                                                  printable(head.substr(0, head.find('\r')))));
+  const auto& response = parser.get();
+  const std::string status = fmt::format("{} {}", response.result_int(), printable(response.reason()));
+  if (response.result() == http::status::unauthorized || response.result() == http::status::forbidden)
+    return make_error(Errc::unavailable, "the primary refuses this node's token (" + status +
+                                             "); give all nodes the same token file");
+  if (response.result() != http::status::switching_protocols)
+    return make_error(Errc::unavailable, "the primary refuses the stream: " + status);
+  if (!boost::beast::iequals(response[http::field::upgrade], "sluice"))
+    return make_error(Errc::protocol, "the peer switched to a protocol other than sluice");
+  return {};
 }
 
 struct Dialer::Impl {
-  Impl(EventLoop& event_loop, Endpoint where, std::string secret, Resolve resolver)
+  Impl(EventLoop& event_loop, HostPort where, std::string secret, Resolve resolver)
       : loop(event_loop),
         endpoint(std::move(where)),
         token(std::move(secret)),
@@ -136,7 +101,7 @@ struct Dialer::Impl {
         share(event_loop) {}
 
   EventLoop& loop;
-  const Endpoint endpoint;
+  const HostPort endpoint;
   const std::string token;
   const Resolve resolve;
   stream_protocol::socket socket;
@@ -151,10 +116,10 @@ struct Dialer::Impl {
   std::string answer;
   std::array<char, 4096> buffer{};
 
-  std::string where() const { return endpoint.host + ":" + endpoint.port; }
+  std::string where() const { return endpoint.to_string(); }
 };
 
-Dialer::Dialer(EventLoop& loop, Endpoint endpoint, std::string token, Resolve resolve)
+Dialer::Dialer(EventLoop& loop, HostPort endpoint, std::string token, Resolve resolve)
     : impl_(std::make_unique<Impl>(loop, std::move(endpoint), std::move(token),
                                    resolve ? std::move(resolve) : Resolve(look_up))) {}
 
@@ -227,8 +192,7 @@ void Dialer::connect(std::size_t index) {
     impl_->share.start(std::max<Duration>(all / left, Duration::zero()),
                        [this, index] { connect(index + 1); });
   }
-  // Asio's own sockets would be inherited by the application that runs beside this node, and outlive it
-  // there.
+  // Asio does not set SOCK_CLOEXEC, and the application must not inherit this socket.
   const auto& endpoint = impl_->endpoints[index];
   UniqueFd fd(::socket(endpoint.protocol().family(), SOCK_STREAM | SOCK_CLOEXEC, 0));
   impl_->socket.assign(endpoint.protocol(), fd.get(), ignored);
@@ -272,7 +236,7 @@ void Dialer::read_answer() {
         }
         impl.answer.append(impl.buffer.data(), bytes);
         const std::size_t end = impl.answer.find(kHeadEnd);
-        if (end != std::string::npos) return self->judge_answer(end + kHeadEnd.size());
+        if (end != std::string::npos) return self->handle_answer(end + kHeadEnd.size());
         if (impl.answer.size() > kMaxHead) {
           return self->finish(make_error(Errc::protocol, impl.where() + " sent an endless HTTP answer"));
         }
@@ -280,15 +244,14 @@ void Dialer::read_answer() {
       });
 }
 
-void Dialer::judge_answer(std::size_t head_size) {
+void Dialer::handle_answer(std::size_t head_size) {
   const auto granted = check_upgrade_answer(std::string_view(impl_->answer).substr(0, head_size));
   if (granted.has_error()) return finish(with_context(impl_->where(), granted.error()));
   boost::system::error_code error;
   UniqueFd socket(impl_->socket.release(error));
   if (error) return finish(make_error(Errc::internal, "taking over the socket: " + error.message()));
   const ByteView early = as_bytes(std::string_view(impl_->answer).substr(head_size));
-  Upgraded upgraded{std::move(socket), Bytes(early.begin(), early.end())};
-  finish(std::move(upgraded));
+  finish(make_tcp_stream(std::move(socket), Bytes(early.begin(), early.end())));
 }
 
-}  // namespace sluice::replication
+}  // namespace sluice::net

@@ -1,7 +1,7 @@
 // The only translation unit with Beast's server side. Note for changes: g++ 12.2 miscompiles braced
 // temporaries, capturing lambdas and defaulted `= {}` arguments inside a co_await full-expression; name them
 // on the line above.
-#include "server/api/http_server.h"
+#include "net/http_server.h"
 
 #include <fcntl.h>
 #include <unistd.h>
@@ -14,10 +14,10 @@
 #include <thread>
 
 #include "base/log.h"
+#include "base/temp_file.h"
 #include "base/thread_pool.h"
-#include "server/maintenance/temp_file.h"
 
-namespace sluice::server {
+namespace sluice::net {
 namespace {
 
 namespace asio = boost::asio;
@@ -68,10 +68,10 @@ bool wants_upgrade(const http::fields& header, std::string_view protocol) {
   return connection.exists("upgrade") && iequals(header[http::field::upgrade], protocol);
 }
 
-Result<HttpRequest> parse_target(std::string_view method, std::string_view target) {
+Result<ServerRequest> parse_target(std::string_view method, std::string_view target) {
   const auto url = boost::urls::parse_origin_form(target);
   if (!url) return make_error(Errc::invalid_argument, "the request target is not a valid path");
-  HttpRequest request;
+  ServerRequest request;
   request.method = method;
   for (const auto segment : url->segments()) request.path.push_back(segment);
   for (const auto parameter : url->params()) request.query[parameter.key] = parameter.value;
@@ -92,17 +92,17 @@ struct HttpServer::Impl : std::enable_shared_from_this<HttpServer::Impl> {
   using HeaderParser = http::request_parser<http::empty_body>;
   // True: the connection can take another request.
   asio::awaitable<bool> one_request(beast::tcp_stream& stream, beast::flat_buffer& buffer, bool first);
-  asio::awaitable<std::optional<HttpResponse>> upload(beast::tcp_stream& stream, beast::flat_buffer& buffer,
-                                                      HeaderParser& parser, HttpRequest& request);
+  asio::awaitable<std::optional<ServerResponse>> upload(beast::tcp_stream& stream, beast::flat_buffer& buffer,
+                                                        HeaderParser& parser, ServerRequest& request);
   asio::awaitable<bool> drain_body(beast::tcp_stream& stream, beast::flat_buffer& buffer,
                                    HeaderParser& parser);
-  asio::awaitable<bool> send(beast::tcp_stream& stream, HttpResponse response, bool keep_alive, bool head);
+  asio::awaitable<bool> send(beast::tcp_stream& stream, ServerResponse response, bool keep_alive, bool head);
   asio::awaitable<bool> send_stream(beast::tcp_stream& stream, const HttpStream& body);
   asio::awaitable<void> send_feed(beast::tcp_stream& stream, std::shared_ptr<HttpFeed> feed);
   asio::awaitable<void> upgrade(beast::tcp_stream& stream, beast::flat_buffer& buffer);
   // Sends the last answer on this connection while the peer may still be sending: closing at once would reset
   // the connection and the answer could be lost on the way.
-  asio::awaitable<void> send_and_close(beast::tcp_stream& stream, HttpResponse response, bool head);
+  asio::awaitable<void> send_and_close(beast::tcp_stream& stream, ServerResponse response, bool head);
 
   void expire(beast::tcp_stream& stream, int ms) { stream.expires_after(std::chrono::milliseconds(ms)); }
 
@@ -244,7 +244,7 @@ asio::awaitable<bool> HttpServer::Impl::one_request(beast::tcp_stream& stream, b
   }
   if (ec) {
     const unsigned status = ec == http::error::header_limit ? 431 : 400;
-    HttpResponse bad = error_response(status, status == 400 ? "bad request" : "too large", ec.message());
+    ServerResponse bad = error_response(status, status == 400 ? "bad request" : "too large", ec.message());
     co_await send_and_close(stream, std::move(bad), false);
     co_return false;
   }
@@ -252,11 +252,11 @@ asio::awaitable<bool> HttpServer::Impl::one_request(beast::tcp_stream& stream, b
   const bool head = header.method() == http::verb::head;
   auto parsed = parse_target(head ? "GET" : std::string_view(header.method_string()), header.target());
   if (parsed.has_error()) {
-    HttpResponse bad = error_response(parsed.error());
+    ServerResponse bad = error_response(parsed.error());
     co_await send_and_close(stream, std::move(bad), head);
     co_return false;
   }
-  HttpRequest request = std::move(*parsed);
+  ServerRequest request = std::move(*parsed);
   request.authorization = header[http::field::authorization];
   request.cancelled = [this] { return stopping.load(); };
   const bool keep_alive = header.keep_alive();
@@ -278,11 +278,11 @@ asio::awaitable<bool> HttpServer::Impl::one_request(beast::tcp_stream& stream, b
   }
   const bool uploads = route.kind == RouteKind::upload;
   if (parser.content_length().value_or(0) > (uploads ? options.upload_limit : options.body_limit)) {
-    HttpResponse bad = error_response(413, "too large", "this request takes no body of that size");
+    ServerResponse bad = error_response(413, "too large", "this request takes no body of that size");
     co_await send_and_close(stream, std::move(bad), head);
     co_return false;
   }
-  std::optional<HttpResponse> response;
+  std::optional<ServerResponse> response;
   if (uploads) {
     response = co_await upload(stream, buffer, parser, request);
     if (!response) co_return false;
@@ -292,7 +292,7 @@ asio::awaitable<bool> HttpServer::Impl::one_request(beast::tcp_stream& stream, b
   }
   if (!co_await drain_body(stream, buffer, parser)) co_return false;
   stream.expires_never();
-  std::function<HttpResponse()> work = [this, &request] { return handler->handle(request); };
+  std::function<ServerResponse()> work = [this, &request] { return handler->handle(request); };
   ThreadPool& pool = route.kind == RouteKind::slow ? slow : route.kind == RouteKind::urgent ? urgent : quick;
   response = co_await on_pool(pool, work);
   if (!response) co_return false;
@@ -307,17 +307,17 @@ asio::awaitable<bool> HttpServer::Impl::drain_body(beast::tcp_stream& stream, be
   expire(stream, options.io_timeout_ms);
   const auto [ec, n] = co_await http::async_read(stream, buffer, body, kUseTuple);
   if (!ec) co_return true;
-  HttpResponse bad = ec == http::error::body_limit
-                         ? error_response(413, "too large", "this request takes no body of that size")
-                         : error_response(400, "bad request", ec.message());
+  ServerResponse bad = ec == http::error::body_limit
+                           ? error_response(413, "too large", "this request takes no body of that size")
+                           : error_response(400, "bad request", ec.message());
   co_await send_and_close(stream, std::move(bad), false);
   co_return false;
 }
 
-asio::awaitable<std::optional<HttpResponse>> HttpServer::Impl::upload(beast::tcp_stream& stream,
-                                                                      beast::flat_buffer& buffer,
-                                                                      HeaderParser& parser,
-                                                                      HttpRequest& request) {
+asio::awaitable<std::optional<ServerResponse>> HttpServer::Impl::upload(beast::tcp_stream& stream,
+                                                                        beast::flat_buffer& buffer,
+                                                                        HeaderParser& parser,
+                                                                        ServerRequest& request) {
   if (iequals(parser.get()[http::field::expect], "100-continue")) {
     http::response<http::empty_body> go_on(http::status::continue_, 11);
     expire(stream, options.io_timeout_ms);
@@ -351,11 +351,11 @@ asio::awaitable<std::optional<HttpResponse>> HttpServer::Impl::upload(beast::tcp
   }
   request.upload_path = file.path();
   stream.expires_never();
-  std::function<HttpResponse()> work = [this, &request] { return handler->handle(request); };
+  std::function<ServerResponse()> work = [this, &request] { return handler->handle(request); };
   co_return co_await on_pool(slow, work);
 }
 
-asio::awaitable<bool> HttpServer::Impl::send(beast::tcp_stream& stream, HttpResponse response,
+asio::awaitable<bool> HttpServer::Impl::send(beast::tcp_stream& stream, ServerResponse response,
                                              bool keep_alive, bool head) {
   http::response<http::empty_body> out(static_cast<http::status>(response.status), 11);
   out.set(http::field::server, "sluice");
@@ -385,7 +385,7 @@ asio::awaitable<bool> HttpServer::Impl::send(beast::tcp_stream& stream, HttpResp
   co_return !ec2 && keep_alive;
 }
 
-asio::awaitable<void> HttpServer::Impl::send_and_close(beast::tcp_stream& stream, HttpResponse response,
+asio::awaitable<void> HttpServer::Impl::send_and_close(beast::tcp_stream& stream, ServerResponse response,
                                                        bool head) {
   co_await send(stream, std::move(response), false, head);
   error_code ec;
@@ -474,7 +474,7 @@ asio::awaitable<void> HttpServer::Impl::upgrade(beast::tcp_stream& stream, beast
     LOG_ERROR("handing over the stream of {} failed: {}", peer, release_ec.message());
     co_return;
   }
-  handler->upgraded(std::move(fd), std::move(early), peer);
+  handler->upgraded(make_tcp_stream(std::move(fd), std::move(early)), peer);
 }
 
 HttpServer::HttpServer(std::unique_ptr<Impl> impl) : impl_(std::move(impl)) {}
@@ -497,4 +497,4 @@ Result<std::unique_ptr<HttpServer>> HttpServer::bind(HttpServerOptions options) 
   return std::unique_ptr<HttpServer>(new HttpServer(std::move(impl)));
 }
 
-}  // namespace sluice::server
+}  // namespace sluice::net

@@ -1,9 +1,6 @@
-// The node's one TCP port: HTTP/1.1 for the API, and the way in for replicas' streams (GET /v1/stream,
-// Upgrade: sluice). Knows HTTP and nothing of Sluice: what a request means is the HttpHandler's.
-//
-// Threads: one thread with one io_context for the sockets; handlers and files on pools. Limits: header 16
-// KiB, body 64 KiB unless the route is an upload, 256 connections, 10 s for a header, 30 s for every other
-// read or write, 60 s idle between requests. What is not HTTP is answered with 400 and closed.
+// The HTTP/1.1 server for a node's port. An HttpHandler gives requests their meaning. One thread serves all
+// sockets; handlers and file I/O run on thread pools. A malformed request gets status 400 and closes the
+// connection.
 #pragma once
 
 #include <cstdint>
@@ -16,12 +13,12 @@
 
 #include "base/bytes.h"
 #include "base/errors.h"
-#include "base/fd.h"
-#include "server/config/config.h"
+#include "net/stream.h"
+#include "net/url.h"
 
-namespace sluice::server {
+namespace sluice::net {
 
-struct HttpRequest {
+struct ServerRequest {
   std::string method;
   std::vector<std::string> path;  ///< percent-decoded segments: /v1/databases/a%2Fb -> v1, databases, a/b
   std::map<std::string, std::string> query;  ///< percent-decoded
@@ -38,18 +35,18 @@ struct HttpStream {
   std::function<Result<void>(std::uint64_t offset, ByteSpan out)> read;
 };
 
-/// A body that goes on for as long as the client listens.
+/// A chunked body that continues until the client disconnects.
 class HttpFeed {
  public:
   virtual ~HttpFeed() = default;
-  /// Once, before read(). `wake`: thread-safe, quick, to be called when there is something to read again.
+  /// Called once, before read(). The feed calls `wake`, from any thread, when it has new data.
   virtual void start(std::function<void()> wake) = 0;
-  /// What there is now; empty: nothing; nullopt: the end. On a pool thread, one call at a time, again after
-  /// each that was not empty.
+  /// Returns the available data, possibly empty, or nullopt at the end. Calls run on a pool thread, one at a
+  /// time, and repeat until the result is empty.
   virtual std::optional<std::string> read() = 0;
 };
 
-struct HttpResponse {
+struct ServerResponse {
   unsigned status = 200;
   std::string content_type = "application/json";
   std::string body;
@@ -59,8 +56,8 @@ struct HttpResponse {
 };
 
 /// {"code":…,"message":…}, with the status that belongs to the code.
-HttpResponse error_response(const Error& error);
-HttpResponse error_response(unsigned status, std::string_view code, std::string_view message);
+ServerResponse error_response(const Error& error);
+ServerResponse error_response(unsigned status, std::string_view code, std::string_view message);
 /// The table Errc -> HTTP status.
 unsigned http_status(Errc code);
 
@@ -68,24 +65,24 @@ enum class RouteKind {
   reply,    ///< answer with `error` at once
   quick,    ///< handle() on the pool for short work
   slow,     ///< handle() on the pool for long work
-  urgent,   ///< handle() on a pool that waits for nobody else
+  urgent,   ///< handle() on a pool that other requests cannot fill
   upload,   ///< body to a temporary file first, then handle() on the pool for long work
   upgrade,  ///< 101, then upgraded()
 };
 struct Route {
   RouteKind kind = RouteKind::reply;
-  HttpResponse error;
+  ServerResponse error;
 };
 
 class HttpHandler {
  public:
   virtual ~HttpHandler() = default;
   /// Decides by the header alone; on the network thread: must not block.
-  virtual Route route(const HttpRequest& request) = 0;
+  virtual Route route(const ServerRequest& request) = 0;
   /// On a pool thread; may block.
-  virtual HttpResponse handle(const HttpRequest& request) = 0;
-  /// Takes over a connection that was answered 101. `early`: bytes read behind the request. Network thread.
-  virtual void upgraded(UniqueFd socket, Bytes early, std::string peer) = 0;
+  virtual ServerResponse handle(const ServerRequest& request) = 0;
+  /// Receives the connection after a 101 response. Runs on the network thread.
+  virtual void upgraded(std::unique_ptr<Stream> stream, std::string peer) = 0;
 };
 
 struct HttpServerOptions {
@@ -95,8 +92,7 @@ struct HttpServerOptions {
   int header_timeout_ms = 10'000;
   int io_timeout_ms = 30'000;
   int idle_timeout_ms = 60'000;
-  int feed_beat_ms =
-      15'000;  ///< a feed that has nothing to say sends an empty line, and so notices that nobody listens
+  int feed_beat_ms = 15'000;  ///< an idle feed sends an empty line to detect a closed connection
   std::size_t header_limit = 16 * 1024;
   std::size_t body_limit = 64 * 1024;
   std::uint64_t upload_limit = std::uint64_t{1} << 40;
@@ -113,7 +109,7 @@ class HttpServer {
 
   /// `handler` outlives stop().
   void serve(HttpHandler& handler);
-  /// What it listens on (the real port, if 0 was asked for).
+  /// The bound port, which the kernel chose if the options said 0.
   std::uint16_t port() const;
   /// Closes the port and all connections, cancels and waits for handlers. Idempotent.
   void stop();
@@ -124,4 +120,4 @@ class HttpServer {
   std::unique_ptr<Impl> impl_;
 };
 
-}  // namespace sluice::server
+}  // namespace sluice::net

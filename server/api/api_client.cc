@@ -1,0 +1,88 @@
+#include "server/api/api_client.h"
+
+#include <fcntl.h>
+#include <sys/stat.h>
+
+#include <boost/json.hpp>
+
+#include "base/fd.h"
+#include "net/url.h"
+
+namespace sluice::server {
+
+Result<net::HttpResponse> ApiClient::send(const char* method, const std::string& target,
+                                          net::HttpRequest request) const {
+  using std::chrono::milliseconds;
+  TRY_ASSIGN(const net::HostPort node, net::parse_node_url(options_.url));
+  net::HttpClientOptions http;
+  http.max_body = std::size_t{256} << 20;
+  http.use_proxy = false;
+  http.connect_timeout = milliseconds(options_.connect_timeout_ms);
+  http.response_timeout = milliseconds(options_.answer_timeout_ms);
+  http.stall_timeout = milliseconds(options_.transfer_timeout_ms);
+  TRY_ASSIGN(const auto client, net::HttpClient::create(std::move(http)));
+
+  request.method = method;
+  request.url = "http://" + node.to_string() + target;
+  request.headers.emplace_back("User-Agent: sluice/" SLUICE_VERSION);
+  request.headers.emplace_back("Connection: close");
+  if (!options_.token.empty()) request.headers.push_back("Authorization: Bearer " + options_.token);
+  auto response = client->send(request, MonotonicTime::max());
+  if (response.has_error() && response.error().code == Errc::deadline)
+    return make_error(Errc::unavailable, response.error().message);
+  return response;
+}
+
+Result<net::HttpResponse> ApiClient::post_file(const std::string& target, const std::string& path) const {
+  const UniqueFd file(::open(path.c_str(), O_RDONLY | O_CLOEXEC));
+  if (!file) return errno_error("open " + path, errno);
+  struct stat st {};
+  if (::fstat(file.get(), &st) != 0) return errno_error("stat " + path, errno);
+  if (!S_ISREG(st.st_mode)) return make_error(Errc::invalid_argument, path + " is not a file");
+  net::HttpRequest request;
+  request.upload_fd = file.get();
+  // Expect lets the node reject the request before the file is sent.
+  request.headers = {"Content-Type: application/octet-stream", "Expect: 100-continue"};
+  return send("POST", target, std::move(request));
+}
+
+Result<net::HttpResponse> ApiClient::download(const std::string& target, int fd) const {
+  net::HttpRequest request;
+  request.download_fd = fd;
+  return send("GET", target, std::move(request));
+}
+
+Result<net::HttpResponse> expect_ok(Result<net::HttpResponse> reply) {
+  if (reply.has_error() || reply->status == 200) return reply;
+  std::string message = "the node answered with status " + std::to_string(reply->status);
+  boost::system::error_code ec;
+  const auto value = boost::json::parse(reply->body, ec);
+  if (!ec && value.is_object()) {
+    if (const auto* text = value.as_object().if_contains("message"); text != nullptr && text->is_string()) {
+      message = text->as_string();
+    }
+  }
+  Errc code = Errc::internal;
+  switch (reply->status) {
+    case 400:
+      code = Errc::invalid_argument;
+      break;
+    case 404:
+      code = Errc::not_found;
+      break;
+    case 409:
+      code = Errc::exists;
+      break;
+    case 422:
+      code = Errc::corrupt;
+      break;
+    case 503:
+      code = Errc::unavailable;
+      break;
+    default:
+      break;
+  }
+  return make_error(code, message);
+}
+
+}  // namespace sluice::server
