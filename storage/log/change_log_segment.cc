@@ -44,10 +44,10 @@ Result<bool> image_is_whole(const File& file, std::uint64_t offset, const Record
   return crc.value() == header.image_crc;
 }
 
-/// Returns whether any nonzero byte follows `broken`, the offset of an invalid record. Errc::corrupt: a later
+/// Returns the length in bytes of the torn tail at `broken`, an invalid record. Errc::corrupt: a later
 /// record was written after that offset had been synced.
-Result<bool> inspect_tail(const File& file, std::uint64_t salt, std::uint64_t broken,
-                          std::uint64_t file_size) {
+Result<std::uint64_t> inspect_tail(const File& file, std::uint64_t salt, std::uint64_t broken,
+                                   std::uint64_t file_size) {
   std::uint64_t used = 0;
   Bytes piece;
   for (std::uint64_t at = broken; at < file_size; at += kPieceSize) {
