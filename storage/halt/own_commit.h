@@ -29,7 +29,7 @@ struct OwnCommit {
   bool accepted = false;          ///< by the primary
 
   /// Does a valid wal-index show it?
-  bool is_shown(const sqlite::WalIndexHeader& now) const {
+  bool is_published(const sqlite::WalIndexHeader& now) const {
     return accepted && (now.mx_frame != before.mx_frame || now.salts != before.salts);
   }
 };

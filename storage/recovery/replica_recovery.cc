@@ -151,20 +151,12 @@ class Recovery {
     });
   }
 
-  static ltx::Source image_of(const ChangeLog::Handle& record) {
-    return [&record](std::uint64_t offset, ByteSpan out) -> Result<void> {
-      TRY_ASSIGN(const std::size_t n, record.file->read_at(record.offset + offset, out));
-      if (n != out.size()) return make_error(Errc::corrupt, "the change log ends inside a record");
-      return {};
-    };
-  }
-
   static bool has_every_page(const ChangeLog::Handle& record) {
     if (record.info.commit == 0) return true;
     const Pgno lock = lock_page(record.info.page_size);
     std::uint64_t pages = lock.value() <= record.info.commit ? 1 : 0;
     const auto decoded =
-        ltx::decode(image_of(record), record.info.length, [&pages](Pgno, ByteView) -> Result<void> {
+        ltx::decode(record_source(record), record.info.length, [&pages](Pgno, ByteView) -> Result<void> {
           ++pages;
           return {};
         });
@@ -276,7 +268,7 @@ class Recovery {
     const std::uint32_t page_size = record.info.page_size;
     Bytes run;
     std::uint64_t run_at = 0;
-    TRY(ltx::decode(image_of(record), record.info.length, [&](Pgno pgno, ByteView page) -> Result<void> {
+    TRY(ltx::decode(record_source(record), record.info.length, [&](Pgno pgno, ByteView page) -> Result<void> {
       const std::uint64_t offset = std::uint64_t{pgno.value() - 1} * page_size;
       if (!run.empty() && (offset != run_at + run.size() || run.size() >= kCopySize)) {
         TRY(file.write_at(run_at, run));
@@ -368,6 +360,14 @@ class Recovery {
 };
 
 }  // namespace
+
+ltx::Source record_source(const ChangeLog::Handle& record) {
+  return [&record](std::uint64_t offset, ByteSpan out) -> Result<void> {
+    TRY_ASSIGN(const std::size_t n, record.file->read_at(record.offset + offset, out));
+    if (n != out.size()) return make_error(Errc::corrupt, "the change log ends inside a record");
+    return {};
+  };
+}
 
 std::string install_directory(const Store& store) {
   return store.data_dir() + "/install";

@@ -6,6 +6,7 @@
 #include <string>
 
 #include "storage/database.h"
+#include "storage/ltx/decoder.h"
 #include "storage/replica/placement.h"
 
 namespace sluice::storage::apply {
@@ -18,6 +19,8 @@ struct Recovered {
   std::uint64_t change_sets = 0;  ///< replayed
 };
 
+/// Reads the LTX image of `record`, which must outlive the result.
+ltx::Source record_source(const ChangeLog::Handle& record);
 /// Directory of the snapshots being installed (storage/snapshot/snapshot_files.h).
 std::string install_directory(const Store& store);
 

@@ -27,8 +27,7 @@ class Incoming {
   /// Errc::corrupt when more bytes come than were announced.
   Result<void> add(ByteView bytes);
   void reset();
-  /// Frees the buffer.
-  void give_back() { memory_ = {}; }
+  void free_buffer() { memory_ = {}; }
 
   bool active() const { return active_; }
   const IncomingChangeSet& head() const { return head_; }

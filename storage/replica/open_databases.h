@@ -1,41 +1,47 @@
-// Which databases of a replica have their files open. Of thousands only some change: the others sleep
-// (replica_database.h).
 #pragma once
 
-#include <cstddef>
 #include <list>
 #include <memory>
 #include <unordered_map>
-#include <vector>
 
 #include "base/mutex.h"
 
 namespace sluice::storage::apply {
 
-class LiveReplicaDatabase;
-
-/// Thread-safe; calls nothing.
+/// Limits how many databases of a replica have their files open, by making the least recently used ones idle.
+/// Thread-safe.
 class OpenDatabases {
  public:
+  class Evictable {
+   public:
+    /// Closes the database's files unless they are in use. Must not wait for a lock that the caller may hold.
+    virtual bool try_become_idle() = 0;
+
+   protected:
+    ~Evictable() = default;
+  };
+  using Key = const void*;
+
   explicit OpenDatabases(std::size_t limit) : limit_(limit) {}
 
-  /// Its files are open; it is the one used last.
-  void used(LiveReplicaDatabase& database) EXCLUDES(mutex_);
-  void gone(const LiveReplicaDatabase& database) EXCLUDES(mutex_);
-  /// Those beyond the limit that were used least lately, at most `most`; nobody but them should be asked to
-  /// sleep.
-  std::vector<std::shared_ptr<LiveReplicaDatabase>> surplus(std::size_t most) const EXCLUDES(mutex_);
-  std::size_t count() const EXCLUDES(mutex_);
+  /// Registers a database, initially closed. The other methods ignore unknown keys.
+  void add(Key key, std::weak_ptr<Evictable> database) EXCLUDES(mutex_);
+  void remove(Key key) EXCLUDES(mutex_);
+  /// Marks the database as open and most recently used.
+  void used(Key key) EXCLUDES(mutex_);
+  void closed(Key key) EXCLUDES(mutex_);
+  /// If the limit is exceeded, tries to make one database other than `except` idle.
+  void evict_one(Key except) EXCLUDES(mutex_);
 
  private:
   struct Entry {
-    LiveReplicaDatabase* key;
-    std::weak_ptr<LiveReplicaDatabase> database;
+    std::weak_ptr<Evictable> database;
+    std::list<Key>::iterator place;  ///< open_.end() while closed
   };
   const std::size_t limit_;
-  mutable Mutex mutex_;
-  std::list<Entry> order_ GUARDED_BY(mutex_);  ///< the one used last in front
-  std::unordered_map<const LiveReplicaDatabase*, std::list<Entry>::iterator> places_ GUARDED_BY(mutex_);
+  Mutex mutex_;
+  std::list<Key> open_ GUARDED_BY(mutex_);  ///< most recently used first
+  std::unordered_map<Key, Entry> entries_ GUARDED_BY(mutex_);
 };
 
 }  // namespace sluice::storage::apply

@@ -70,12 +70,18 @@ class StoreReplica final : public Replica {
       : store_(store),
         pool_(pool),
         options_(options),
-        helper_(options.start_wal_index_process && !access.passthrough()
-                    ? std::make_unique<apply::WalIndexProcess>(options.start_wal_index_process)
-                    : nullptr),
-        awake_(std::make_shared<apply::OpenDatabases>(options.max_open)),
-        context_{store,         access, pool,   options,
-                 helper_.get(), held,   awake_, [this](const std::string& name) { timer_->touch(name); }},
+        wal_index_process_(options.start_wal_index_process && !access.passthrough()
+                               ? std::make_unique<apply::WalIndexProcess>(options.start_wal_index_process)
+                               : nullptr),
+        open_databases_(std::make_shared<apply::OpenDatabases>(options.max_open)),
+        context_{store,
+                 access,
+                 pool,
+                 options,
+                 wal_index_process_.get(),
+                 held,
+                 open_databases_,
+                 [this](const std::string& name) { timer_->touch(name); }},
         timer_(std::make_shared<apply::IdleTimer>(
             options.idle_checkpoint_ms, [this](const std::string& name) { post_idle_checkpoint(name); })) {}
 
@@ -202,8 +208,8 @@ class StoreReplica final : public Replica {
   Store& store_;
   ThreadPool& pool_;
   const ReplicaOptions options_;
-  const std::unique_ptr<apply::WalIndexProcess> helper_;
-  const std::shared_ptr<apply::OpenDatabases> awake_;
+  const std::unique_ptr<apply::WalIndexProcess> wal_index_process_;
+  const std::shared_ptr<apply::OpenDatabases> open_databases_;
   apply::ReplicaContext context_;
   NameLocks opening_;  ///< before mutex_, which no disk is waited for under: thousands may come at once
   mutable Mutex mutex_;

@@ -1,24 +1,12 @@
-// LiveReplicaDatabase while clients of this node write it (storage/halt/forwarding_database.h).
-//
-//   client                       this node                                  primary
-//   WRITE lock, frames
-//   last frame  ───────────────► change set ────────────────────────────► checks, commits, durable
-//                                the write is performed  ◄──────────────────
-//   publishes, unlocks
-//                                log, position           ◄────────────────── the change set, as every replica
-//                                gets it
-//
-// A client that dies before it publishes leaves a commit that counts: what comes from the primary is then
-// applied as usual.
+#include "storage/replica/write_forwarder.h"
+
 #include <algorithm>
 #include <array>
 #include <thread>
 
+#include "base/check.h"
 #include "base/log.h"
-#include "base/os.h"
 #include "storage/change_set_writer.h"
-#include "storage/recovery/unlogged_commits.h"
-#include "storage/replica/replica_database.h"
 #include "storage/sqlite/wal_commit.h"
 #include "storage/sqlite/wal_reader.h"
 
@@ -29,10 +17,9 @@ using sqlite::WalIndexHeader;
 
 namespace {
 
-constexpr int kLockWaitMs = 5000;
 constexpr int kYieldWaitMs = 1000;  ///< other databases wait for the thread
 constexpr auto kOwnWait = std::chrono::seconds(5);
-constexpr auto kPause = std::chrono::milliseconds(1);
+constexpr auto kPublishPoll = std::chrono::milliseconds(1);
 constexpr std::uint32_t kLastMark = 4;
 
 ShmLock lock_of_mark(std::uint32_t mark) {
@@ -70,8 +57,8 @@ Result<Written> written_in(const WalAfterWrite& wal, const sqlite::WalHeader& he
   return written;
 }
 
-/// With psow=0 SQLite writes the last frame of a commit again until a sector is full. The checksum of a frame
-/// is one of all before it, too.
+/// True if the frames after `commit` are only padding: with psow=0, SQLite repeats a commit frame until the
+/// sector is full. A frame's checksum covers all earlier frames, so it identifies the commit.
 Result<bool> only_repeats(const WalAfterWrite& wal, std::uint32_t page_size,
                           const sqlite::WalPosition& commit, std::uint32_t last) {
   TRY_ASSIGN(const sqlite::FrameHeader end, wal.frame(page_size, commit.frame));
@@ -107,177 +94,157 @@ Result<sqlite::FrameHeader> WalAfterWrite::frame(std::uint32_t page_size, std::u
   return sqlite::parse_frame_header(bytes);
 }
 
-// ---- lending ----
+// ---- beginning and ending ----
 
-Result<void> LiveReplicaDatabase::begin_forwarding(const Pos& pos, Epoch epoch) {
-  MutexLock lock(apply_mutex_);
-  if (stopped_) return make_error(Errc::cancelled, name_ + ": stopped");
-  TRY(wake());
-  if (failed() || !live_ || live_->blocked || database_->page_count() == 0)
+bool WriteForwarder::can_transition(State from, State to) {
+  if (to == State::open) return from == State::off;
+  return to == State::off || from != State::off;
+}
+
+void WriteForwarder::transition(State to) {
+  CHECK(can_transition(state_, to));
+  state_ = to;
+}
+
+Result<void> WriteForwarder::begin(const Pos& pos, Epoch epoch) {
+  TRY(files_.reopen_if_idle());
+  if (health_.failed() || !files_.accepts_appends() || database_.page_count() == 0)
     return make_error(Errc::unavailable, name_ + ": its content is not usable here now");
-  if (database_->pos() != pos)
-    return make_error(Errc::position, fmt::format("{}: at {}, not at {}", name_, database_->pos(), pos));
-  if (forwarding_) return make_error(Errc::busy, name_ + ": it is lent already");
-  if (const auto pass = admit(epoch); pass.has_error()) return pass.error();
+  if (database_.pos() != pos)
+    return make_error(Errc::position, fmt::format("{}: at {}, not at {}", name_, database_.pos(), pos));
+  if (active()) return make_error(Errc::busy, name_ + ": write forwarding is already active");
+  if (const auto pass = divergence_.admit(epoch); pass.has_error()) return pass.error();
   TRY_ASSIGN(std::shared_ptr<const File> wal,
              context_.store.fs().open(context_.store.backing_path(name_) + "-wal", {}));
   {
-    MutexLock state_lock(state_mutex_);
-    forwarding_wal_ = std::move(wal);
+    MutexLock lock(wal_mutex_);
+    wal_ = std::move(wal);
   }
-  TRY(hold_write_locks());
+  TRY(files_.hold_write_locks());  // clients must not checkpoint: backfilled frames have to be in the log
   TRY(pin_wal());
   {
-    MutexLock commit_lock(database_->commit_mutex());
-    forwarding_epoch_ = epoch;
-    forwarding_closed_ = false;
-    forwarding_ = true;
+    MutexLock commit_lock(database_.commit_mutex());
+    epoch_ = epoch;
+    transition(State::open);
   }
-  live_->files->end_with_process();
-  live_->files->unlock(ShmLock::write, 1);
+  files_.live().end_with_process();
+  files_.live().unlock(ShmLock::write, 1);
   return {};
 }
 
-/// Clients must not checkpoint: what is backfilled has to be in the log. So CKPT is ours until the database
-/// sleeps again.
-Result<void> LiveReplicaDatabase::hold_write_locks() {
-  if (live_->writer->holds_write_locks()) return {};
-  MutexLock checkpoint_lock(checkpoint_mutex_);
-  auto writer = WalWriter::resume(*live_->files, *live_->index, {true, kLockWaitMs});
-  if (writer.has_error()) {
-    live_->files->unlock(ShmLock::write, 2);
-    return std::move(writer).error();
-  }
-  (*writer)->note_position(database_->pos(), database_->page_count());
-  (*writer)->cancel();
-  MutexLock commit_lock(database_->commit_mutex());
-  live_->writer.swap(*writer);
-  return {};
-}
-
-/// SQLite starts a WAL over when it gets the locks of all read marks. Then the frames that we know would be
-/// others.
-Result<void> LiveReplicaDatabase::pin_wal() {
+// SQLite restarts a WAL when it can lock every read mark. Holding one keeps the known frames valid.
+Result<void> WriteForwarder::pin_wal() {
   for (std::uint32_t mark = kLastMark; mark > 0; --mark) {
-    if (!live_->files->try_lock(lock_of_mark(mark), 1)) continue;
+    if (!files_.live().try_lock(lock_of_mark(mark), 1)) continue;
     const IndexStore unused{static_cast<IndexWord>(mark), sqlite::kReadMarkNotUsed};
-    TRY(live_->index->store({&unused, 1}));
+    TRY(files_.index().store({&unused, 1}));
     pinned_mark_ = mark;
     return {};
   }
   return make_error(Errc::busy, name_ + ": too many read transactions are open");
 }
 
-// If there is time, between two transactions: then nobody is told that his COMMIT failed.
-Result<void> LiveReplicaDatabase::take_back(int wait_ms) {
-  const MonotonicTime deadline = system_clock().now() + std::chrono::milliseconds(wait_ms);
-  for (;; std::this_thread::sleep_for(kPause)) {  // nothing announces the end of a transaction
-    (void)own_.await_logged(deadline);
-    MutexLock lock(apply_mutex_);
-    if (!forwarding_ || !live_) return {};
-    const bool late = system_clock().now() >= deadline;
-    if (late || lock_between_clients()) return take_back_locked(late ? wait_ms : 0);
-  }
-}
-
-/// Takes WRITE, if nobody has it and everything is in the log.
-bool LiveReplicaDatabase::lock_between_clients() {
-  if (!live_->files->try_lock(ShmLock::write, 1)) return false;
+bool WriteForwarder::lock_between_clients() {
+  if (!files_.live().try_lock(ShmLock::write, 1)) return false;
   const auto own = own_.get();
   if (!own || !own->accepted) return true;
-  live_->files->unlock(ShmLock::write, 1);
+  files_.live().unlock(ShmLock::write, 1);
   return false;
 }
 
-Result<void> LiveReplicaDatabase::take_back_locked(int wait_ms) {
-  if (!forwarding_ || !live_) return {};
+Result<void> WriteForwarder::end(int wait_ms) {
+  if (!active() || !files_.is_open()) return {};
   {
-    MutexLock commit_lock(database_->commit_mutex());
-    forwarding_closed_ = true;
+    MutexLock commit_lock(database_.commit_mutex());
+    transition(State::draining);
   }
   for (;;) {
     TRY(log_own());
-    TRY(live_->files->lock(ShmLock::write, 1, wait_ms));
+    TRY(files_.live().lock(ShmLock::write, 1, wait_ms));
     const auto own = own_.get();
     if (!own || !own->accepted) break;
-    live_->files->unlock(ShmLock::write, 1);  // it was on its way
+    files_.live().unlock(ShmLock::write, 1);  // a commit was accepted meanwhile
   }
   WalIndexHeader now;
-  TRY(live_->index->read_header(now));
-  TRY(live_->index->reserve(now.mx_frame));
+  TRY(files_.index().read_header(now));
+  TRY(files_.index().reserve(now.mx_frame));
   {
-    MutexLock commit_lock(database_->commit_mutex());
+    MutexLock commit_lock(database_.commit_mutex());
     TRY(adopt_written(true));
-    forwarding_ = false;
+    transition(State::off);
   }
-  live_->files->unlock(lock_of_mark(pinned_mark_), 1);
+  files_.live().unlock(lock_of_mark(pinned_mark_), 1);
   own_.clear();
-  locks_complete(*live_);
+  files_.persist_locks(files_.live(), files_.writer());
   LOG_INFO("{}: clients of this node can no longer write it", name_);
   return {};
 }
 
-/// What is published is the content at the position, unless it has failed. Commit lock held; room in the
-/// index was made.
-Result<void> LiveReplicaDatabase::adopt_written(bool locked) {
-  TRY(live_->writer->catch_up(locked));
-  if (!failed()) live_->writer->note_position(database_->pos(), database_->page_count());
+void WriteForwarder::abandon() {
+  MutexLock lock(database_.commit_mutex());
+  transition(State::off);
+  own_.clear();
+}
+
+// Adopts the frames that clients have published as the content at the logged position. The caller holds the
+// commit mutex and has reserved space in the wal-index.
+Result<void> WriteForwarder::adopt_written(bool locked) {
+  TRY(files_.writer().catch_up(locked));
+  if (!health_.failed()) files_.writer().note_position(database_.pos(), database_.page_count());
   return {};
 }
 
 // ---- a client's commit ----
 
-std::shared_ptr<const File> LiveReplicaDatabase::forwarding_wal() const {
-  MutexLock lock(state_mutex_);
-  return forwarding_wal_;
+std::shared_ptr<const File> WriteForwarder::wal_file() const {
+  MutexLock lock(wal_mutex_);
+  return wal_;
 }
 
-Result<bool> LiveReplicaDatabase::ends_commit(std::uint64_t offset, ByteView data) const {
-  const auto wal = forwarding_wal();
+Result<bool> WriteForwarder::ends_commit(std::uint64_t offset, ByteView data) const {
+  const auto wal = wal_file();
   if (wal == nullptr) return false;
   TRY_ASSIGN(const std::uint32_t frame, sqlite::commit_ended_by(*wal, offset, data));
   return frame != 0;
 }
 
-Result<std::optional<LocalCommit>> LiveReplicaDatabase::make_commit(std::uint64_t offset, ByteView data,
-                                                                    MonotonicTime deadline) {
-  const auto file = forwarding_wal();
+Result<std::optional<LocalCommit>> WriteForwarder::make_commit(std::uint64_t offset, ByteView data,
+                                                               MonotonicTime deadline) {
+  const auto file = wal_file();
   if (file == nullptr) return std::optional<LocalCommit>();
   TRY_ASSIGN(const std::uint32_t last, sqlite::commit_ended_by(*file, offset, data));
   if (last == 0) return std::optional<LocalCommit>();
   for (;;) {
     {
-      MutexLock lock(database_->commit_mutex());
-      if (!forwarding_ || forwarding_closed_ || !live_)
+      MutexLock lock(database_.commit_mutex());
+      if (state_ != State::open || !files_.is_open())
         return make_error(Errc::read_only,
                           name_ + ": the halt is over, clients of this node cannot commit any more");
       OwnCommit next;
-      TRY_ASSIGN(const sqlite::HeaderState state, live_->index->read_header(next.before));
+      TRY_ASSIGN(const sqlite::HeaderState state, files_.index().read_header(next.before));
       if (state != sqlite::HeaderState::valid)
         return make_error(Errc::busy, name_ + ": its wal-index is not valid");
       const WalAfterWrite wal{*file, offset, data};
-      TRY_ASSIGN(const sqlite::FrameHeader end, wal.frame(live_->writer->view().page_size, last));
+      TRY_ASSIGN(const sqlite::FrameHeader end, wal.frame(files_.writer().view().page_size, last));
       next.end = {end.salts, last, end.checksum};
       const auto before = own_.get();
       if (!before || !before->accepted) return make_change_set(std::move(next), wal);
       if (before->end == next.end) return std::optional<LocalCommit>();  // the same write again
-      TRY_ASSIGN(const bool repeats, only_repeats(wal, live_->writer->view().page_size, before->end, last));
+      TRY_ASSIGN(const bool repeats, only_repeats(wal, files_.writer().view().page_size, before->end, last));
       if (repeats) return std::optional<LocalCommit>();
-      if (!before->is_shown(next.before))
+      if (!before->is_published(next.before))
         return make_error(Errc::busy,
-                          name_ + ": the commit before this one, whose client has died, is not applied yet");
+                          name_ + ": the previous commit, whose client has died, is not applied yet");
     }
     if (!own_.await_logged(deadline))
-      return make_error(Errc::deadline,
-                        name_ + ": the commit before this one has not come back from the primary");
+      return make_error(Errc::deadline, name_ + ": the previous commit has not come back from the primary");
   }
 }
 
-/// Commit lock held: nobody else writes the database, so what is published is the content at the position.
-Result<std::optional<LocalCommit>> LiveReplicaDatabase::make_change_set(
-    OwnCommit next, const WalAfterWrite& wal) NO_THREAD_SAFETY_ANALYSIS {
+// The client is the only writer, so the published content is the content at the logged position.
+Result<std::optional<LocalCommit>> WriteForwarder::make_change_set(OwnCommit next, const WalAfterWrite& wal) {
   TRY_ASSIGN(const sqlite::WalHeader header, sqlite::read_wal_header(wal.wal));
-  const std::uint32_t page_size = database_->page_size();
+  const std::uint32_t page_size = database_.page_size();
   if (header.page_size != page_size)
     return make_error(Errc::unsupported, name_ + ": its page size cannot be changed here");
   const bool continues = next.before.mx_frame != 0 && next.before.salts == header.salts;
@@ -287,7 +254,7 @@ Result<std::optional<LocalCommit>> LiveReplicaDatabase::make_change_set(
   Bytes page(page_size);
   Bytes old_page(page_size);
   const auto read_old = [&](Pgno pgno) -> Result<ByteView> {
-    TRY(read_page(pgno, old_page));
+    TRY(files_.read_page(pgno, old_page));
     return ByteView(old_page);
   };
   const auto read = [&](Pgno pgno) -> Result<ByteView> {
@@ -296,7 +263,7 @@ Result<std::optional<LocalCommit>> LiveReplicaDatabase::make_change_set(
       TRY(wal.read(sqlite::frame_offset(page_size, frame) + sqlite::kWalFrameHeaderSize, page));
       return ByteView(page);
     }
-    if (pgno.value() <= database_->page_count()) return read_old(pgno);
+    if (pgno.value() <= database_.page_count()) return read_old(pgno);
     std::fill(page.begin(), page.end(), std::byte{0});
     return ByteView(page);
   };
@@ -306,7 +273,7 @@ Result<std::optional<LocalCommit>> LiveReplicaDatabase::make_change_set(
   TRY_ASSIGN(const auto image, context_.store.fs().open(next.made.image, {.write = true, .create = true}));
   TRY(image->truncate(0));
   std::uint64_t size = 0;
-  ChangeSetWriter writer(*database_, input, forwarding_epoch_, context_.store.node_id(),
+  ChangeSetWriter writer(database_, input, epoch_, context_.store.node_id(),
                          [&](ByteView bytes) -> Result<void> {
                            TRY(image->write_at(size, bytes));
                            size += bytes.size();
@@ -325,33 +292,32 @@ Result<std::optional<LocalCommit>> LiveReplicaDatabase::make_change_set(
   return made;
 }
 
-void LiveReplicaDatabase::commit_ended(CommitOutcome outcome) {
+void WriteForwarder::commit_ended(CommitOutcome outcome) {
   if (outcome == CommitOutcome::accepted) own_.accept();
   if (outcome == CommitOutcome::refused) own_.clear();
 }
 
-// ---- the change set comes back ----
+// ---- the change set returns from the primary ----
 
-/// False: what has come is nobody's here.
-Result<bool> LiveReplicaDatabase::apply_own() {
-  const Pos post = incoming_.head().post;
-  LiveFiles& files = *live_->files;
+Result<bool> WriteForwarder::apply_if_own() {
+  const Pos post = applier_.incoming().head().post;
+  LiveFiles& files = files_.live();
   const MonotonicTime deadline = system_clock().now() + kOwnWait;
-  const auto log_if_shown = [&]() NO_THREAD_SAFETY_ANALYSIS -> Result<bool> {
+  const auto log_if_published = [&]() -> Result<bool> {
     const auto own = own_.get();
     WalIndexHeader now;
-    TRY_ASSIGN(const sqlite::HeaderState state, live_->index->read_header(now));
-    if (!own || state != sqlite::HeaderState::valid || !own->is_shown(now)) return false;
-    TRY(log_shown(now.mx_frame));
+    TRY_ASSIGN(const sqlite::HeaderState state, files_.index().read_header(now));
+    if (!own || state != sqlite::HeaderState::valid || !own->is_published(now)) return false;
+    TRY(log_published(now.mx_frame));
     return true;
   };
-  for (;; std::this_thread::sleep_for(kPause)) {  // SQLite tells nobody that it has published
+  for (;; std::this_thread::sleep_for(kPublishPoll)) {  // SQLite does not signal that it has published
     const auto own = own_.get();
     if (!own || own->made.head.post != post) return false;
-    TRY_ASSIGN(bool done, log_if_shown());
-    if (!done && files.try_lock(ShmLock::write, 1)) {  // its client is gone, or was told that it failed
-      const Result<void> applied = [&]() NO_THREAD_SAFETY_ANALYSIS -> Result<void> {
-        TRY_ASSIGN(done, log_if_shown());
+    TRY_ASSIGN(bool done, log_if_published());
+    if (!done && files.try_lock(ShmLock::write, 1)) {  // the client died or got an error
+      const Result<void> applied = [&]() -> Result<void> {
+        TRY_ASSIGN(done, log_if_published());
         return done ? Result<void>() : apply_between_clients();
       }();
       files.unlock(ShmLock::write, 1);
@@ -367,63 +333,57 @@ Result<bool> LiveReplicaDatabase::apply_own() {
   }
 }
 
-/// WRITE is held.
-Result<void> LiveReplicaDatabase::apply_between_clients() {
+// The caller holds WRITE.
+Result<void> WriteForwarder::apply_between_clients() {
   WalIndexHeader now;
-  TRY(live_->index->read_header(now));
-  TRY(live_->index->reserve(now.mx_frame));
+  TRY(files_.index().read_header(now));
+  TRY(files_.index().reserve(now.mx_frame));
   {
-    MutexLock lock(database_->commit_mutex());
+    MutexLock lock(database_.commit_mutex());
     TRY(adopt_written(true));
   }
-  return apply_to_wal();
+  return applier_.append_to_wal(WalRestart::forbidden);
 }
 
-/// Its frames are in the WAL.
-Result<void> LiveReplicaDatabase::log_shown(std::uint32_t mx_frame) {
-  TRY(live_->index->reserve(mx_frame));
-  TRY(decode_incoming([](Pgno, ByteView) -> Result<void> { return {}; }));
-  {
-    MutexLock lock(database_->commit_mutex());
-    TRY(check_post());
-    TRY(log_incoming());
-    const Result<void> adopted = adopt_written(false);
-    if (adopted.has_error()) fail(adopted.error().message);
-    TRY(adopted);
-  }
-  set_applied(incoming_.head().post);
-  after_apply();
+// Logs the incoming change set, whose frames the client has already published.
+Result<void> WriteForwarder::log_published(std::uint32_t mx_frame) {
+  TRY(files_.index().reserve(mx_frame));
+  TRY(applier_.decode([](Pgno, ByteView) -> Result<void> { return {}; }));
+  Result<void> adopted;
+  TRY(applier_.verify_and_log([&] { adopted = health_.fail_on_error(adopt_written(false)); }));
+  TRY(adopted);
+  health_.set_applied(applier_.incoming().head().post);
+  checkpointer_.after_append();
   return {};
 }
 
-/// The primary has let somebody else write it: the halt is over.
-Result<void> LiveReplicaDatabase::yield_to_primary() {
+Result<void> WriteForwarder::yield_to_primary() {
   const auto own = own_.get();
-  if (!own || !own->accepted) return take_back_locked(kYieldWaitMs);
-  incoming_.reset();
+  if (!own || !own->accepted) return end(kYieldWaitMs);
+  applier_.incoming().reset();
   TRY(log_own());
   return make_error(Errc::position, "a commit of this node's clients comes first");
 }
 
-/// The primary took it, and may be gone. If the cluster has gone on without it, this node's readers may have
-/// seen it all the same: then all of the content is compared.
-Result<void> LiveReplicaDatabase::log_own() {
+// Logs an accepted commit without the primary, which may be gone. If the cluster has moved on without the
+// commit, local readers may still have seen it, so the database needs a snapshot.
+Result<void> WriteForwarder::log_own() {
   const Result<void> logged = log_own_image();
   if (!logged.has_error()) return logged;
   const Errc code = logged.error().code;
   if (code != Errc::position && code != Errc::stale_epoch && code != Errc::corrupt) return logged;
-  fail("a commit of this node's clients is not in the cluster's history: " + logged.error().message);
+  health_.fail("a commit of this node's clients is not in the cluster's history: " + logged.error().message);
   own_.clear();
   return {};
 }
 
-Result<void> LiveReplicaDatabase::log_own_image() {
+Result<void> WriteForwarder::log_own_image() {
   const auto own = own_.get();
   if (!own || !own->accepted) return {};
-  if (own->made.head.pre != logged())
+  if (own->made.head.pre != files_.logged())
     return make_error(Errc::position, name_ + ": the last commit of its clients does not fit");
   TRY_ASSIGN(const auto image, context_.store.fs().open(own->made.image, {}));
-  incoming_.begin(own->made.head);
+  applier_.incoming().begin(own->made.head);
   Bytes piece(std::size_t{256} << 10);
   Result<void> done;
   for (std::uint64_t at = 0; at < own->made.head.length && !done.has_error();) {
@@ -432,15 +392,15 @@ Result<void> LiveReplicaDatabase::log_own_image() {
       done = n.has_error() ? Result<void>(n.error())
                            : make_error(Errc::corrupt, own->made.image + " is too short");
     } else {
-      done = incoming_.add(ByteView(piece).first(*n));
+      done = applier_.incoming().add(ByteView(piece).first(*n));
       at += *n;
     }
   }
   if (!done.has_error()) {
-    const Result<bool> applied = apply_own();
+    const Result<bool> applied = apply_if_own();
     if (applied.has_error()) done = applied.error();
   }
-  incoming_.reset();
+  applier_.incoming().reset();
   return done;
 }
 

@@ -1,0 +1,210 @@
+#include "storage/replica/checkpointer.h"
+
+#include <algorithm>
+
+#include "base/log.h"
+
+namespace sluice::storage::apply {
+namespace {
+
+constexpr auto kPinReportInterval = std::chrono::seconds(60);
+constexpr std::uint32_t kFullCheckpointFactor = 4;
+
+}  // namespace
+
+Result<BackfillResult> Checkpointer::run(Record record) {
+  MutexLock lock(mutex_);
+  return run_locked(record);
+}
+
+bool Checkpointer::try_run(Record record) {
+  const auto result = run(record);
+  if (result.has_error()) LOG_WARN("{}: checkpoint: {}", name_, result.error().to_string());
+  return result.has_value() && result->complete;
+}
+
+void Checkpointer::run_in_background() {
+  if (posted_.exchange(true)) return;
+  const bool posted = executor_([this] {
+    posted_ = false;
+    try_run(Record::if_due);
+  });
+  if (!posted) posted_ = false;
+}
+
+Result<BackfillResult> Checkpointer::run_locked(Record record) {
+  BackfillResult nothing;
+  nothing.complete = true;
+  if (!files_.accepts_appends() || health_.failed()) return nothing;
+  TRY_ASSIGN(const BackfillResult result, backfill(files_.live(), files_.index(), files_.writer(), buffers_,
+                                                   [this] { return database_.sync(); }));
+  const auto mark = files_.writer().reached(result.backfilled);
+  if (mark && (record == Record::now || recording_due(*mark))) TRY(record_backfilled(*mark));
+  report_pinned(result);
+  return result;
+}
+
+bool Checkpointer::recording_due(const AppliedMark& mark) {
+  if (retained_ || (pending_snapshot_ && mark.pos.txid >= pending_snapshot_->end().pos.txid)) return true;
+  const std::uint64_t bytes = database_.log().size_bytes();
+  return bytes < log_bytes_recorded_ ||
+         bytes - log_bytes_recorded_ >= context_.store.options().database.checkpoint_bytes;
+}
+
+// The database file has everything up to `mark`, so recovery may start there.
+Result<void> Checkpointer::record_backfilled(const AppliedMark& mark) {
+  PageChecksums* checksums = nullptr;
+  {
+    MutexLock lock(database_.commit_mutex());
+    checksums = &database_.checksums();
+  }
+  const ChecksumsState state{mark.pos, files_.writer().view().page_size, mark.page_count};
+  const bool installed = pending_snapshot_ && mark.pos.txid >= pending_snapshot_->end().pos.txid;
+  if (checksums->state() == state && !installed && !retained_) return {};
+  TRY(database_.sync());
+  if (const auto synced = sync_data(files_.live().database(), name_); synced.has_error()) {
+    // The kernel has dropped the pages that it could not write, although the wal-index counts them as
+    // backfilled.
+    health_.fail_sync(synced.error());
+    return synced;
+  }
+  // Remove the install marker first; recovery then starts from the checkpoint, which is at the snapshot. In
+  // the opposite order, retention could cut the log after the snapshot and leave a marker that recovery
+  // cannot use.
+  if (installed) {
+    TRY(pending_snapshot_->remove());
+    pending_snapshot_.reset();
+  }
+  {
+    MutexLock lock(database_.commit_mutex());
+    database_.mark();
+  }
+  // The commit mutex is not needed: single checksums may change concurrently, and resetting all of them (new
+  // page size, snapshot) requires the checkpoint mutex.
+  TRY(checksums->checkpoint(state));
+  if (retained_) TRY(context_.store.markers().remove(Marker::retained_wal, name_));
+  retained_ = false;
+  log_bytes_recorded_ = database_.log().size_bytes();
+  return database_.maintain(context_.store.options().retention, Database::Checkpoint::none);
+}
+
+Result<void> Checkpointer::record_position() {
+  MutexLock checkpoint_lock(mutex_);
+  PageChecksums* checksums = nullptr;
+  {
+    MutexLock lock(database_.commit_mutex());
+    checksums = &database_.checksums();
+  }
+  TRY(checksums->checkpoint({database_.pos(), database_.page_size(), database_.page_count()}));
+  log_bytes_recorded_ = database_.log().size_bytes();
+  return {};
+}
+
+void Checkpointer::report_pinned(const BackfillResult& result) {
+  if (result.complete || result.mx_frame < context_.options.max_wal_frames) {
+    if (pin_reported_ != MonotonicTime{}) (void)database_.set_warning({});
+    pin_reported_ = {};
+    return;
+  }
+  const MonotonicTime now = context_.store.clock().now();
+  if (pin_reported_ != MonotonicTime{} && now - pin_reported_ < kPinReportInterval) return;
+  pin_reported_ = now;
+  const std::string readers = files_.live().readers();
+  LOG_WARN("{}: the WAL has {} frames and cannot start over: a long read transaction of process {} needs it",
+           name_, result.mx_frame, readers.empty() ? "unknown" : readers);
+  (void)database_.set_warning(
+      fmt::format("its WAL cannot start over: a long read transaction of process {} needs it",
+                  readers.empty() ? "unknown" : readers));
+}
+
+void Checkpointer::after_append() {
+  const std::uint32_t frames = files_.writer().view().header.mx_frame;
+  if (frames < background_at_) return;
+  const ReplicaOptions& options = context_.options;
+  background_at_ = frames + options.checkpoint_frames;
+  const auto info = files_.index().checkpoint_info();
+  const std::uint32_t rest = frames - std::min(frames, info.has_value() ? info->backfilled : 0);
+  const bool short_rest = rest <= kFullCheckpointFactor * options.checkpoint_frames;
+  if (frames < foreground_at_ || (!short_rest && frames < options.max_wal_frames)) {
+    run_in_background();
+    return;
+  }
+  foreground_at_ = frames + kFullCheckpointFactor * options.checkpoint_frames;
+  try_run(Record::if_due);
+}
+
+Result<void> Checkpointer::restart_wal_if_due(WalRestart restart) {
+  WalWriter& writer = files_.writer();
+  TRY_ASSIGN(const bool due, writer.restart_due());
+  // If a backfill is running, the WAL is not ready for a restart.
+  if (!due || !mutex_.try_lock()) return {};
+  Result<void> restarted;
+  if (!retained_ && restart == WalRestart::allowed) {
+    MutexLock lock(database_.commit_mutex());
+    restarted = writer.try_restart();
+  }
+  mutex_.unlock();
+  TRY(health_.fail_on_error(restarted));  // readers may or may not have seen the restart
+  if (writer.view().header.mx_frame == 0) reset_thresholds();
+  return {};
+}
+
+void Checkpointer::reset_thresholds() {
+  background_at_ = context_.options.checkpoint_frames;
+  foreground_at_ = kFullCheckpointFactor * background_at_;
+}
+
+void Checkpointer::set_wal_retained(bool retained) {
+  MutexLock lock(mutex_);
+  retained_ = retained;
+}
+
+bool Checkpointer::try_close_idle() {
+  if (!mutex_.try_lock()) return false;
+  const bool closed = close_idle();
+  mutex_.unlock();
+  return closed;
+}
+
+bool Checkpointer::close_idle() {
+  const auto done = run_locked(Record::now);
+  if (done.has_error() || !done->complete || pending_snapshot_) return false;
+  {
+    MutexLock lock(database_.commit_mutex());
+    if (database_.checksums().state().checkpoint != database_.pos()) return false;
+  }
+  // EXCLUSIVE proves that no client is connected: a client holds SHARED as long as it uses the WAL.
+  if (files_.live().lock_exclusive(0).has_error()) return false;
+  const auto files = files_.release(ReplicaFiles::State::idle);
+  Result<void> emptied = files->resize_shm(0);
+  if (!emptied.has_error()) emptied = context_.placement().reset_wal_only(name_, database_.page_size());
+  // Leftover frames match the database file, so readers are safe. At worst, reopening needs a snapshot.
+  if (emptied.has_error())
+    LOG_WARN("{}: cannot empty the WAL of the idle database: {}", name_, emptied.error().to_string());
+  buffers_ = {};
+  return true;
+}
+
+// A primary's WAL is not disposable: it must be durable and end where the wal-index says.
+Result<LockedFiles> Checkpointer::release_for_promotion() {
+  MutexLock checkpoint_lock(mutex_);
+  LiveFiles& files = files_.live();
+  TRY_ASSIGN(const BackfillResult done, run_locked(Record::now));
+  TRY(files.lock(sqlite::ShmLock::write, 1, kReplicaLockWaitMs));
+  TRY(files.lock(sqlite::ShmLock::checkpoint, 1, kReplicaLockWaitMs));
+  TRY(files_.writer().end_frames());
+  TRY(database_.sync());
+  TRY(sync_data(files.wal(), files.wal_name()));
+  TRY(sync_data(files.database(), name_));
+  const sqlite::WalIndexHeader header = files_.writer().view().header;
+  if (!done.complete) {
+    TRY(note_retained_wal(context_.store, name_, {header.salts, header.mx_frame}));
+    if (pending_snapshot_) TRY(pending_snapshot_->remove());
+    pending_snapshot_.reset();
+  }
+  LockedFiles locked;
+  locked.files = files_.release(ReplicaFiles::State::closed);
+  return locked;
+}
+
+}  // namespace sluice::storage::apply

@@ -1,0 +1,86 @@
+#include "storage/replica/divergence_tracker.h"
+
+#include "base/log.h"
+
+namespace sluice::storage::apply {
+
+void DivergenceTracker::follow(const History& history) {
+  history_ = history;
+  in_history_ = history.from && *history.from == database_.pos();
+  saved_.reset();
+}
+
+Result<EpochStore::Pass> DivergenceTracker::admit(Epoch epoch) {
+  const Epoch primary_epoch = std::max(history_.primary_epoch, epoch);
+  if (primary_epoch < database_.epoch()) {
+    return make_error(Errc::stale_epoch,
+                      fmt::format("of epoch {}, the newest seen is {}", primary_epoch, database_.epoch()));
+  }
+  return context_.store.epochs().enter(primary_epoch);
+}
+
+Result<EpochStore::Pass> DivergenceTracker::admit_discard() {
+  return admit(history_.primary_epoch == Epoch(0) ? database_.epoch() : history_.primary_epoch);
+}
+
+Result<void> DivergenceTracker::save_diverged() {
+  const Pos mine = database_.pos();
+  if (in_history_ || mine.txid == Txid(0) || saved_ == mine || history_.primary_epoch == Epoch(0)) return {};
+  Diverged lost;
+  lost.ancestor = common_ancestor(database_, history_.history_samples);
+  if (lost.ancestor == mine) return {};
+  const EpochNumbers numbers = context_.store.epochs().numbers();
+  if (!lost.ancestor) {
+    // The replica is too far behind to compare. The primary certainly has everything that it sent in this
+    // epoch. A node that never adopted an epoch was a replica under a version without epochs.
+    const bool same_epoch =
+        numbers.adopted == history_.primary_epoch && numbers.adopted_from == history_.primary;
+    const bool behind = mine.txid <= history_.newest.txid;
+    if (behind && (same_epoch || numbers.adopted == Epoch(0) || !history_.sends_history_samples)) return {};
+  }
+  lost.database = name_;
+  lost.epoch = database_.epoch();
+  lost.primary_epoch = history_.primary_epoch;
+  lost.primary = history_.primary;
+  lost.pos = mine;
+  const auto read = [this](Pgno pgno, ByteSpan out) { return files_.lock_and_read_page(pgno, out); };
+  const LostAndFound::Content content{database_.page_size(), database_.page_count(), read};
+  const bool readable = (files_.is_open() || files_.idle()) && !health_.failed() && content.pages != 0;
+  const bool whole = readable && (std::uint64_t{content.pages} * content.page_size <= kKeepWhole ||
+                                  !log_has_all(lost, numbers));
+  LostAndFound lost_and_found(context_.store);
+  TRY_ASSIGN(const Diverged kept,
+             lost_and_found.keep(database_, std::move(lost), whole ? &content : nullptr));
+  saved_ = mine;
+  LOG_ERROR(
+      "{}: {} change sets up to {} that the cluster {} in epoch {} are kept in lost+found; see `sluice "
+      "diverged show {} {}`",
+      name_, kept.change_sets, mine.txid, kept.ancestor ? "does not have" : "may not have",
+      history_.primary_epoch, name_, kept.id);
+  return {};
+}
+
+// True if the log still has every change set that only this node may have. Retention on a primary does not
+// wait for replicas.
+bool DivergenceTracker::log_has_all(const Diverged& lost, const EpochNumbers& numbers) const {
+  const ChangeLog& log = database_.log();
+  if (lost.ancestor) return lost.ancestor->txid.next() >= log.first_readable();
+  if (numbers.adopted_from != context_.store.node_id() || database_.epoch() < numbers.adopted) return true;
+  const auto oldest = log.find(log.first_readable());
+  return oldest.has_value() && oldest->info.epoch < numbers.adopted;
+}
+
+Result<void> DivergenceTracker::report_discarded(const std::string& moved) {
+  Diverged lost;
+  lost.database = name_;
+  lost.epoch = database_.epoch();
+  lost.primary_epoch = history_.primary_epoch;
+  lost.primary = history_.primary;
+  lost.pos = database_.pos();
+  lost.copy =
+      moved.substr(context_.store.lost_found_dir().size() + 1) + "/" + name_.substr(name_.rfind('/') + 1);
+  TRY(LostAndFound(context_.store).note(std::move(lost)));
+  return {};
+}
+
+}  // namespace sluice::storage::apply

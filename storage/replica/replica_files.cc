@@ -1,0 +1,171 @@
+#include "storage/replica/replica_files.h"
+
+#include "base/check.h"
+#include "base/log.h"
+
+namespace sluice::storage::apply {
+
+bool ReplicaFiles::can_transition(State from, State to) {
+  switch (to) {
+    case State::closed:
+      return true;
+    case State::open:
+      return from != State::open;
+    case State::idle:
+      return from == State::closed || from == State::open;
+    case State::blocked:
+      return from != State::idle;
+  }
+  return false;
+}
+
+void ReplicaFiles::transition(State to) {
+  CHECK(can_transition(state_, to));
+  CHECK(is_open() == (to == State::open || to == State::blocked));
+  state_ = to;
+}
+
+Result<void> ReplicaFiles::open() {
+  TRY_ASSIGN(auto files, LiveFiles::open(context_.access, name_));
+  TRY(files->lock_shared(kReplicaLockWaitMs));
+  return attach(std::move(files));
+}
+
+Result<void> ReplicaFiles::attach(std::unique_ptr<LiveFiles> files) {
+  auto opened = std::make_unique<OpenFiles>(std::move(files));
+  TRY(opened->files->open_wal(database_.page_size(), kReplicaLockWaitMs));
+  opened->files->unlock_rest(context_.options.hold_write_locks);
+  TRY_ASSIGN(opened->index, LiveIndex::create(*opened->files, context_.wal_index_process));
+  TRY_ASSIGN(opened->writer,
+             WalWriter::attach(*opened->files, *opened->index, database_.page_size(), database_.page_count(),
+                               database_.pos(), {context_.options.hold_write_locks, kReplicaLockWaitMs}));
+  if (opened->writer->adopted_frames() && !health_.failed())
+    health_.fail("its WAL has frames that another process wrote");
+  persist_locks(*opened->files, *opened->writer);
+  activate(std::move(opened), State::open);
+  return {};
+}
+
+void ReplicaFiles::activate(std::unique_ptr<OpenFiles> files, State state) {
+  {
+    MutexLock checkpoint_lock(checkpoint_mutex_);
+    MutexLock commit_lock(database_.commit_mutex());
+    open_ = std::move(files);
+    transition(state);
+    idle_file_.reset();
+    replacing_ = state == State::blocked;
+    database_.set_page_source(this);
+  }
+  open_databases_->used(this);
+  if (context_.allows_idle()) open_databases_->evict_one(this);
+}
+
+void ReplicaFiles::start_idle() {
+  MutexLock checkpoint_lock(checkpoint_mutex_);
+  MutexLock commit_lock(database_.commit_mutex());
+  transition(State::idle);
+  replacing_ = false;
+  database_.set_page_source(this);
+}
+
+Result<void> ReplicaFiles::reopen_if_idle() {
+  if (!idle()) return {};
+  auto files = LiveFiles::open(context_.access, name_);
+  if (files.has_error() && files.error().code == Errc::not_found) {
+    health_.fail("its file is gone");
+    close();
+    return {};
+  }
+  TRY(files);
+  TRY((*files)->lock_shared(kReplicaLockWaitMs));
+  return attach(std::move(*files));
+}
+
+void ReplicaFiles::close() {
+  MutexLock checkpoint_lock(checkpoint_mutex_);
+  MutexLock commit_lock(database_.commit_mutex());
+  // If the files are closed already, the context may no longer exist.
+  if (is_open() && context_.options.locked != nullptr) context_.options.locked->remove(name_);
+  if (database_.page_source() == this) database_.set_page_source(nullptr);
+  open_.reset();
+  transition(State::closed);
+  idle_file_.reset();
+  open_databases_->closed(this);
+}
+
+std::unique_ptr<LiveFiles> ReplicaFiles::release(State next) {
+  std::unique_ptr<OpenFiles> released;
+  {
+    MutexLock lock(database_.commit_mutex());
+    released = std::move(open_);
+    transition(next);
+  }
+  return std::move(released->files);
+}
+
+void ReplicaFiles::persist_locks(LiveFiles& files, const WalWriter& wal_writer) {
+  const bool held = wal_writer.holds_write_locks();
+  files.outlive(held);
+  if (held && context_.options.locked != nullptr) context_.options.locked->add(name_);
+}
+
+Result<void> ReplicaFiles::hold_write_locks() {
+  if (writer().holds_write_locks()) return {};
+  MutexLock checkpoint_lock(checkpoint_mutex_);
+  auto holder = WalWriter::resume(live(), index(), {true, kReplicaLockWaitMs});
+  if (holder.has_error()) {
+    live().unlock(sqlite::ShmLock::write, 2);
+    return std::move(holder).error();
+  }
+  (*holder)->note_position(database_.pos(), database_.page_count());
+  (*holder)->cancel();
+  MutexLock commit_lock(database_.commit_mutex());
+  open_->writer.swap(*holder);
+  return {};
+}
+
+Result<void> ReplicaFiles::begin_append(bool adopt) {
+  Result<void> begun = writer().begin(adopt);
+  if (begun.has_error() && begun.error().code == Errc::internal) health_.fail(begun.error().message);
+  return begun;
+}
+
+// The caller holds the commit mutex, so the published content is the content at the logged position.
+Result<void> ReplicaFiles::read_page(Pgno pgno, ByteSpan out) {
+  if (idle() && !health_.failed()) return read_while_idle(pgno, out);
+  if (!is_open() || replacing_ || health_.failed()) {
+    return make_error(Errc::busy, name_ + ": the content is being replaced");
+  }
+  const WalWriter::View view = writer().view();
+  if (out.size() != view.page_size || pgno == Pgno(0) || pgno.value() > view.header.page_count) {
+    return make_error(Errc::invalid_argument,
+                      fmt::format("{}: no page {} of {} bytes", name_, pgno, out.size()));
+  }
+  // A frame stays valid until the WAL restarts, which needs the commit mutex.
+  if (const std::uint32_t frame = index().find(pgno, view.header.mx_frame); frame != 0) {
+    const std::uint64_t at = sqlite::frame_offset(view.page_size, frame) + sqlite::kWalFrameHeaderSize;
+    return read_full(live().wal(), at, out, live().wal_name());
+  }
+  return read_full(live().database(), std::uint64_t{pgno.value() - 1} * view.page_size, out, name_);
+}
+
+Result<void> ReplicaFiles::lock_and_read_page(Pgno pgno, ByteSpan out) {
+  MutexLock lock(database_.commit_mutex());
+  return read_page(pgno, out);
+}
+
+Result<void> ReplicaFiles::read_while_idle(Pgno pgno, ByteSpan out) {
+  if (out.size() != database_.page_size() || pgno == Pgno(0) || pgno.value() > database_.page_count()) {
+    return make_error(Errc::invalid_argument,
+                      fmt::format("{}: no page {} of {} bytes", name_, pgno, out.size()));
+  }
+  if (!idle_file_) {
+    TRY_ASSIGN(idle_file_, context_.store.fs().open(context_.store.backing_path(name_), {}));
+  }
+  TRY_ASSIGN(const std::size_t n, idle_file_->read_at(std::uint64_t{pgno.value() - 1} * out.size(), out));
+  if (n != out.size())
+    return make_error(Errc::corrupt, fmt::format("{}: the file ends before page {}", name_, pgno));
+  return {};
+}
+
+}  // namespace sluice::storage::apply

@@ -1,0 +1,440 @@
+#include "storage/replica/snapshot_installer.h"
+
+#include "base/log.h"
+#include "storage/ltx/checksum.h"
+#include "storage/recovery/replica_recovery.h"
+#include "storage/replica/replacement.h"
+
+namespace sluice::storage::apply {
+namespace {
+
+/// An image under DATA/tmp; deleted unless it was renamed into place.
+class TemporaryImage {
+ public:
+  static Result<TemporaryImage> create(Store& store, const std::string& name, std::uint32_t page_size) {
+    const std::string path = store.tmp_dir() + "/" + escape_name(name) + ".image";
+    TRY_ASSIGN(ImageFile image, ImageFile::create(store.fs(), path, page_size));
+    return TemporaryImage(store.fs(), std::move(image));
+  }
+  TemporaryImage(TemporaryImage&& other) noexcept : fs_(other.fs_), image_(std::move(other.image_)) {
+    other.image_.reset();
+  }
+  ~TemporaryImage() {
+    if (!image_) return;
+    const Result<void> removed = fs_->unlink(image_->path());
+    if (removed.has_error() && removed.error().code != Errc::not_found)
+      LOG_WARN("{}", removed.error().to_string());
+  }
+  ImageFile& operator*() { return *image_; }
+  ImageFile* operator->() { return &*image_; }
+
+ private:
+  TemporaryImage(FileSystem& fs, ImageFile image) : fs_(&fs), image_(std::move(image)) {}
+
+  FileSystem* fs_;
+  std::optional<ImageFile> image_;
+};
+
+}  // namespace
+
+// ---- change sets that are not a WAL append ----
+
+Result<void> SnapshotInstaller::create_from_incoming() {
+  const IncomingChangeSet head = applier_.incoming().head();
+  TRY_ASSIGN(TemporaryImage image, TemporaryImage::create(context_.store, name_, head.page_size));
+  TRY(applier_.decode([&image](Pgno pgno, ByteView page) { return image->write(pgno, page); }));
+  TRY(image->finish(head.commit));
+  TRY(applier_.verify_and_log([] {}));
+  // Point of no return: it is logged. If a later step fails, recovery or a snapshot repeats it.
+  const auto place = [&]() -> Result<void> {
+    TRY(database_.sync());
+    TRY(put_in_place(image->path(), head.page_size));
+    return checkpointer_.record_position();
+  };
+  TRY(health_.fail_on_error(place()));
+  health_.set_applied(head.post);
+  return {};
+}
+
+Result<void> SnapshotInstaller::delete_by_incoming() {
+  const IncomingChangeSet head = applier_.incoming().head();
+  TRY(applier_.decode([](Pgno, ByteView) -> Result<void> { return {}; }));
+  TRY(applier_.verify_and_log([this] { files_.set_replacing(true); }));
+  const auto remove = [&]() -> Result<void> {
+    TRY(database_.sync());
+    TRY(remove_files());
+    return checkpointer_.record_position();
+  };
+  TRY(health_.fail_on_error(remove()));
+  health_.set_applied(head.post);
+  return {};
+}
+
+Result<void> SnapshotInstaller::replace_by_incoming() {
+  const IncomingChangeSet head = applier_.incoming().head();
+  TRY_ASSIGN(TemporaryImage image, TemporaryImage::create(context_.store, name_, head.page_size));
+  TRY(applier_.decode([&image](Pgno pgno, ByteView page) { return image->write(pgno, page); }));
+  TRY(image->flush());
+  TRY(replace_content(*image, head.commit, [&]() -> Result<void> {
+    TRY(applier_.verify_and_log([this] { files_.set_replacing(true); }));
+    // Decision 0001: durable in the log before the database file is touched.
+    return health_.fail_on_error(database_.sync());
+  }));
+  health_.set_applied(head.post);
+  return checkpointer_.record_position();
+}
+
+Result<void> SnapshotInstaller::install_incoming() {
+  const IncomingChangeSet head = applier_.incoming().head();
+  TRY_ASSIGN(auto snapshot, SnapshotFiles::create(context_.store.fs(), install_directory(context_.store),
+                                                  escape_name(name_), head.page_size));
+  TRY(applier_.decode([&](Pgno pgno, ByteView page) { return snapshot->add(pgno, page); }));
+  SnapshotEnd end;
+  end.pos = head.post;
+  end.epoch = head.epoch;
+  end.page_size = head.page_size;
+  end.commit = head.commit;
+  end.timestamp_ms = head.timestamp_ms;
+  return install(snapshot, end);
+}
+
+// ---- snapshots ----
+
+Result<void> SnapshotInstaller::install(std::unique_ptr<SnapshotFiles>& owned, const SnapshotEnd& end) {
+  SnapshotFiles& snapshot = *owned;
+  if (const auto pass = divergence_.admit(end.epoch); pass.has_error()) return pass.error();  // I4
+  if (end.pos.txid == Txid(0)) return make_error(Errc::corrupt, "has no position");
+  const std::uint64_t failures_before = health_.failures();
+  Result<void> installed;
+  if (end.commit == 0) {
+    TRY(divergence_.save_diverged());  // I8
+    installed = install_deletion(snapshot, end);
+  } else {
+    if (end.page_size != snapshot.image().page_size())
+      return make_error(Errc::corrupt, "page size changed at the end");
+    TRY(complete_snapshot(snapshot, end));
+    TRY(divergence_.save_diverged());  // I8
+    const bool append = files_.accepts_appends() && files_.writer().view().page_size == end.page_size;
+    installed = append             ? install_by_append(owned, end)
+                : files_.is_open() ? install_by_replacement(snapshot, end)
+                                   : install_as_new(snapshot, end);
+  }
+  if (installed.has_error()) return installed;
+  LOG_INFO("{}: installed the snapshot at {}", name_, end.pos);
+  divergence_.snapshot_installed();
+  health_.set_applied(end.pos);
+  health_.clear_failure(failures_before);
+  if (files_.is_open()) checkpointer_.after_append();
+  return {};
+}
+
+// Verifies that the received pages, plus the local pages that the primary left out, are the content at
+// end.pos. Copies nothing: an image that lacks pages is marked partial.
+Result<void> SnapshotInstaller::complete_snapshot(SnapshotFiles& snapshot, const SnapshotEnd& end) {
+  const bool local = local_.usable(end.page_size);
+  const std::uint32_t lock = lock_page(end.page_size).value();
+  const auto sum_of = [&](Pgno pgno) -> Checksum {
+    const Checksum sum = snapshot.collected(pgno);
+    return sum == Checksum{} && local ? local_.stored(pgno) : sum;
+  };
+  Checksum total = kEmptyChecksum;
+  bool partial = false;
+  for (std::uint64_t p = 1; p <= end.commit; ++p) {
+    if (p == lock) continue;
+    const Pgno pgno(static_cast<std::uint32_t>(p));
+    Checksum sum = sum_of(pgno);
+    if (sum == Checksum{} && local) sum = local_.compute(pgno);
+    if (sum == Checksum{})
+      return make_error(Errc::corrupt, fmt::format("lacks page {} of {}", p, end.commit));
+    partial = partial || snapshot.collected(pgno) == Checksum{};
+    total = ltx::toggle(total, sum);
+  }
+  if (total != end.pos.checksum) {
+    return make_error(Errc::corrupt, fmt::format("has checksum {}, not {}", to_hex(total.value()),
+                                                 to_hex(end.pos.checksum.value())));
+  }
+  return partial ? snapshot.make_partial(end.commit, sum_of) : Result<void>();
+}
+
+// Adds the local pages that are so far only in the WAL to a partial image. Crash recovery can then rebuild
+// the snapshot from the database file and the image alone.
+Result<void> SnapshotInstaller::carry_over(SnapshotFiles& snapshot, const SnapshotEnd& end) {
+  const WalWriter::View view = files_.writer().view();
+  TRY_ASSIGN(const sqlite::CheckpointInfo info, files_.index().checkpoint_info());
+  Bytes page(end.page_size);
+  for (std::uint32_t frame = info.backfilled + 1; frame <= view.header.mx_frame; ++frame) {
+    const Pgno pgno(files_.index().page_of(frame));
+    if (pgno == Pgno(0) || pgno.value() > end.commit || snapshot.collected(pgno) != Checksum{}) continue;
+    TRY(files_.lock_and_read_page(pgno, page));
+    if (ltx::page_checksum(pgno, page) != snapshot.sum(pgno)) {
+      health_.fail(fmt::format("page {} in the WAL does not match its checksum", pgno));
+      return make_error(Errc::corrupt, fmt::format("page {} in the WAL is damaged", pgno));
+    }
+    TRY(snapshot.add(pgno, page));
+  }
+  const Result<void> synced = sync_data(files_.live().database(), name_);
+  if (synced.has_error())
+    health_.fail_sync(synced.error());  // the kernel has dropped what it could not write
+  return synced;
+}
+
+Result<void> SnapshotInstaller::rebase(SnapshotFiles& snapshot, const SnapshotEnd& end) {
+  RecordInfo base;
+  base.epoch = end.epoch;
+  base.post = end.pos;
+  base.page_size = valid_page_size(end.page_size) ? end.page_size : 4096;
+  base.commit = end.commit;
+  base.timestamp_ms = end.timestamp_ms;
+  base.base = true;
+  // After an error, the log and the checksums may each be at the old or the new position.
+  return health_.fail_on_error(database_.rebase(base, [&](Pgno pgno) { return snapshot.sum(pgno); }));
+}
+
+Result<void> SnapshotInstaller::install_as_new(SnapshotFiles& snapshot, const SnapshotEnd& end) {
+  TRY_ASSIGN(auto admitted, divergence_.admit(end.epoch));  // I4: until the log has it
+  std::optional<EpochStore::Pass> pass(std::move(admitted));
+  const auto steps = [&]() -> Result<void> {
+    {
+      MutexLock checkpoint_lock(checkpointer_.mutex());
+      // Point of no return. After a crash, recovery installs it again; after an error, the next snapshot
+      // replaces the marker.
+      TRY(mark_snapshot(snapshot, end));
+      MutexLock lock(database_.commit_mutex());
+      TRY(rebase(snapshot, end));
+    }
+    pass.reset();
+    TRY(put_in_place(snapshot.image().path(), end.page_size));
+    return snapshot.remove();
+  };
+  return health_.fail_on_error(steps());
+}
+
+// Needs the checkpoint mutex: there is only one install marker, and a checkpoint that finishes backfilling
+// the previous snapshot removes it.
+Result<void> SnapshotInstaller::mark_snapshot(SnapshotFiles& snapshot, const SnapshotEnd& end) {
+  TRY(health_.fail_on_error(snapshot.mark(end)));  // after an error the marker may or may not exist
+  checkpointer_.set_pending_snapshot(nullptr);     // its marker has been replaced
+  return {};
+}
+
+// Readers see the snapshot as one more transaction. Until it is backfilled, the install marker makes crash
+// recovery install it again.
+Result<void> SnapshotInstaller::install_by_append(std::unique_ptr<SnapshotFiles>& owned,
+                                                  const SnapshotEnd& end) {
+  SnapshotFiles& snapshot = *owned;
+  if (snapshot.partial()) {
+    // The less is left in the WAL, the less has to be carried over.
+    if (const auto result = checkpointer_.run(Checkpointer::Record::if_due); result.has_error())
+      return result.error();
+    if (health_.failed()) return make_error(Errc::io, "the content became unusable");
+  }
+  WalWriter& writer = files_.writer();
+  // Another process's frames can be adopted only if every page is rewritten.
+  TRY(files_.begin_append(!snapshot.partial()));
+  const auto append = [&]() -> Result<void> {
+    TRY(checkpointer_.restart_wal_if_due(WalRestart::allowed));
+    TRY(add_differing_pages(snapshot, end));
+    TRY(writer.reserve());
+    TRY(writer.seal(end.commit));
+    MutexLock checkpoint_lock(checkpointer_.mutex());
+    if (snapshot.partial()) TRY(carry_over(snapshot, end));
+    TRY_ASSIGN(const auto pass, divergence_.admit(end.epoch));  // I4
+    TRY(mark_snapshot(snapshot, end));
+    MutexLock lock(database_.commit_mutex());
+    TRY(rebase(snapshot, end));
+    TRY(health_.fail_on_error(writer.publish(end.pos, end.commit)));
+    snapshot.note_shown();
+    checkpointer_.set_pending_snapshot(std::move(owned));
+    return {};
+  };
+  const Result<void> appended = append();
+  if (appended.has_error()) writer.cancel();
+  return appended;
+}
+
+Result<void> SnapshotInstaller::add_differing_pages(SnapshotFiles& snapshot, const SnapshotEnd& end) {
+  WalWriter& writer = files_.writer();
+  const bool all = health_.failed();
+  Bytes page(end.page_size);
+  const std::uint32_t lock = lock_page(end.page_size).value();
+  for (std::uint64_t p = 1; p <= end.commit; ++p) {
+    const Pgno pgno(static_cast<std::uint32_t>(p));
+    if (p == lock) continue;
+    const bool collected = snapshot.collected(pgno) != Checksum{};
+    const bool same = !collected || (!all && local_.stored(pgno) == snapshot.collected(pgno));
+    // Only a commit frame can change the database size, so page 1 is always written.
+    if (same && p != 1) continue;
+    if (collected) {
+      TRY(snapshot.image().read(pgno, page));
+    } else {
+      TRY(files_.lock_and_read_page(pgno, page));
+    }
+    TRY(writer.add(pgno, page));
+  }
+  return {};
+}
+
+Result<void> SnapshotInstaller::install_by_replacement(SnapshotFiles& snapshot, const SnapshotEnd& end) {
+  TRY(replace_content(snapshot.image(), end.commit, [&]() REQUIRES(checkpointer_.mutex()) -> Result<void> {
+    TRY_ASSIGN(const auto pass, divergence_.admit(end.epoch));  // I4
+    TRY(mark_snapshot(snapshot, end));
+    MutexLock lock(database_.commit_mutex());
+    TRY(rebase(snapshot, end));
+    files_.set_replacing(true);
+    return {};
+  }));
+  return snapshot.remove();
+}
+
+// Removes the files first. After a crash in between, recovery notices that they are missing and requests
+// another snapshot.
+Result<void> SnapshotInstaller::install_deletion(SnapshotFiles& snapshot, const SnapshotEnd& end) {
+  TRY_ASSIGN(const auto pass, divergence_.admit(end.epoch));  // I4
+  {
+    MutexLock lock(database_.commit_mutex());
+    files_.set_replacing(true);
+  }
+  const auto steps = [&]() -> Result<void> {
+    if (!database_.deleted()) TRY(remove_files());
+    MutexLock checkpoint_lock(checkpointer_.mutex());
+    MutexLock lock(database_.commit_mutex());
+    return rebase(snapshot, end);
+  };
+  return health_.fail_on_error(steps());
+}
+
+// ---- after a hot restart ----
+
+Result<std::unique_ptr<SnapshotFiles>> SnapshotInstaller::open_marked() {
+  return SnapshotFiles::open_marked(context_.store.fs(), install_directory(context_.store),
+                                    escape_name(name_));
+}
+
+Result<void> SnapshotInstaller::resume_replacement() {
+  TRY_ASSIGN(auto owned, open_marked());
+  if (!owned || owned->partial() || !owned->has_image()) return {};
+  const SnapshotEnd end = owned->end();
+  if (database_.pos() != end.pos && database_.log().position_at(end.pos.txid) == end.pos)
+    return {};  // the marker belongs to an earlier snapshot
+  const std::uint64_t failures_before = health_.failures();
+  SnapshotFiles& snapshot = *owned;
+  TRY(replace_content(snapshot.image(), end.commit, [&]() {
+    MutexLock lock(database_.commit_mutex());
+    return rebase(snapshot, end);
+  }));
+  TRY(snapshot.remove());
+  LOG_INFO("{}: finished the installation of the snapshot at {}", name_, end.pos);
+  health_.set_applied(end.pos);
+  health_.clear_failure(failures_before);
+  return {};
+}
+
+// With an install marker, the content is the snapshot plus the log after it, however far the previous process
+// got. Unlike crash recovery, this shows it to the connected readers as one more transaction.
+Result<bool> SnapshotInstaller::resume_append() {
+  TRY_ASSIGN(auto owned, open_marked());
+  if (!owned) return false;
+  const SnapshotEnd end = owned->end();
+  SnapshotFiles& snapshot = *owned;
+  const Pos pos = database_.pos();
+  const bool superseded = pos != end.pos && database_.log().position_at(end.pos.txid) == end.pos;
+  TRY_ASSIGN(const bool shown, snapshot.is_shown());
+  TRY_ASSIGN(const bool visible, superseded || shown ? Result<bool>(true) : is_visible(snapshot));
+  if (!visible) {
+    LOG_INFO("{}: finishing the installation of the snapshot at {}", name_, end.pos);
+    TRY(add_collected_pages(snapshot));
+  }
+  MutexLock checkpoint_lock(checkpointer_.mutex());
+  MutexLock lock(database_.commit_mutex());
+  if (!superseded && database_.checksums().state().checkpoint != end.pos) TRY(rebase(snapshot, end));
+  if (!visible) {
+    TRY(files_.writer().seal(end.commit));
+    TRY(files_.writer().publish(end.pos, end.commit));
+  } else if (!superseded) {
+    files_.writer().note_position(end.pos, end.commit);
+  }
+  if (!shown) snapshot.note_shown();
+  checkpointer_.set_pending_snapshot(std::move(owned));
+  return !superseded;
+}
+
+Result<bool> SnapshotInstaller::is_visible(SnapshotFiles& snapshot) {
+  const SnapshotEnd& end = snapshot.end();
+  const WalWriter::View view = files_.writer().view();
+  if (view.header.page_count != end.commit || view.page_size != end.page_size) return false;
+  Bytes page(end.page_size);
+  for (std::uint64_t p = 1; p <= end.commit; ++p) {
+    const Pgno pgno(static_cast<std::uint32_t>(p));
+    if (snapshot.collected(pgno) == Checksum{}) continue;
+    TRY(files_.lock_and_read_page(pgno, page));
+    if (ltx::page_checksum(pgno, page) != snapshot.collected(pgno)) return false;
+  }
+  return true;
+}
+
+Result<void> SnapshotInstaller::add_collected_pages(SnapshotFiles& snapshot) {
+  const SnapshotEnd& end = snapshot.end();
+  if (!snapshot.has_image()) return make_error(Errc::corrupt, "the pages of a snapshot are missing");
+  if (files_.writer().view().page_size != end.page_size)
+    return make_error(Errc::corrupt, "a snapshot changes the page size");
+  Bytes page(end.page_size);
+  for (std::uint64_t p = 1; p <= end.commit; ++p) {
+    const Pgno pgno(static_cast<std::uint32_t>(p));
+    if (snapshot.collected(pgno) == Checksum{}) continue;
+    TRY(snapshot.image().read(pgno, page));
+    if (ltx::page_checksum(pgno, page) != snapshot.collected(pgno)) {
+      return make_error(Errc::corrupt, fmt::format("page {} of a snapshot is damaged", pgno));
+    }
+    TRY(files_.writer().add(pgno, page));
+  }
+  return files_.writer().reserve();
+}
+
+// ---- shared steps ----
+
+Result<void> SnapshotInstaller::put_in_place(const std::string& image, std::uint32_t page_size) {
+  files_.close();
+  TRY(context_.placement().put(name_, image, page_size));
+  return files_.open();
+}
+
+Result<void> SnapshotInstaller::remove_files() {
+  const Result<void> removed = context_.placement().remove(name_);
+  // Close even after an error: the open files may be unlinked, and must not receive a snapshot.
+  files_.close();
+  TRY(removed);
+  return remove_snapshots();
+}
+
+Result<void> SnapshotInstaller::remove_snapshots() {
+  MutexLock lock(checkpointer_.mutex());
+  checkpointer_.set_pending_snapshot(nullptr);
+  return SnapshotFiles::clean(context_.store.fs(), install_directory(context_.store), escape_name(name_),
+                              true);
+}
+
+// `prepare` logs the change. It runs under the checkpoint mutex, once readers are locked out.
+Result<void> SnapshotInstaller::replace_content(ImageFile& image, std::uint32_t commit, const auto& prepare) {
+  MutexLock checkpoint_lock(checkpointer_.mutex());
+  Replacement replacement(files_.live(), files_.index(), files_.writer(), files_.blocked());
+  TRY(replacement.lock(context_.options.exclusive_wait_ms));
+  const Result<void> prepared = prepare();
+  if (prepared.has_error()) {
+    if (!files_.blocked()) replacement.unlock();
+    return prepared;
+  }
+  // Point of no return: the log or the marker has it. After an error, readers get BUSY until a snapshot
+  // arrives.
+  files_.set_blocked(true);
+  TRY(health_.fail_on_error(replacement.write(image, commit)));
+  {
+    MutexLock lock(database_.commit_mutex());
+    TRY(health_.fail_on_error(replacement.publish(commit, database_.pos())));
+    files_.set_replacing(false);
+  }
+  files_.set_blocked(false);
+  replacement.unlock();
+  return {};
+}
+
+}  // namespace sluice::storage::apply

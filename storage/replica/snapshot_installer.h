@@ -1,0 +1,68 @@
+#pragma once
+
+#include "storage/replica/change_set_applier.h"
+#include "storage/replica/local_checksums.h"
+
+namespace sluice::storage::apply {
+
+/// Creates, replaces or deletes a replica database as a whole, from a snapshot or from a change set that
+/// cannot be appended to the WAL. An error after the point of no return fails the database. Not thread-safe.
+class SnapshotInstaller {
+ public:
+  SnapshotInstaller(ReplicaFiles& files, Checkpointer& checkpointer, DivergenceTracker& divergence,
+                    ChangeSetApplier& applier, LocalChecksums& local)
+      : files_(files),
+        checkpointer_(checkpointer),
+        divergence_(divergence),
+        applier_(applier),
+        local_(local) {}
+
+  /// Verifies and installs a snapshot. On success, takes ownership of it if it still has to be backfilled.
+  Result<void> install(std::unique_ptr<SnapshotFiles>& owned, const SnapshotEnd& end);
+
+  // These apply the applier's incoming change set.
+  Result<void> create_from_incoming();
+  Result<void> delete_by_incoming();
+  /// For a change of page size.
+  Result<void> replace_by_incoming();
+  /// For a failed database. The primary restarts at TXID 1, so the change set is equivalent to a snapshot.
+  Result<void> install_incoming();
+
+  // After a hot restart, these finish the installation that the install marker describes, if there is one.
+  /// Readers have been locked out since the previous process began the replacement.
+  Result<void> resume_replacement();
+  /// True if there is a snapshot and no change set follows it, so that the logged position is now published.
+  Result<bool> resume_append();
+
+  /// Deletes the install marker and all snapshot files of the database.
+  Result<void> remove_snapshots();
+
+ private:
+  Result<void> complete_snapshot(SnapshotFiles& snapshot, const SnapshotEnd& end);
+  Result<void> install_as_new(SnapshotFiles& snapshot, const SnapshotEnd& end);
+  Result<void> install_by_append(std::unique_ptr<SnapshotFiles>& owned, const SnapshotEnd& end);
+  Result<void> install_by_replacement(SnapshotFiles& snapshot, const SnapshotEnd& end);
+  Result<void> install_deletion(SnapshotFiles& snapshot, const SnapshotEnd& end);
+  Result<void> add_differing_pages(SnapshotFiles& snapshot, const SnapshotEnd& end);
+  Result<void> carry_over(SnapshotFiles& snapshot, const SnapshotEnd& end) REQUIRES(checkpointer_.mutex());
+  Result<void> mark_snapshot(SnapshotFiles& snapshot, const SnapshotEnd& end) REQUIRES(checkpointer_.mutex());
+  Result<void> rebase(SnapshotFiles& snapshot, const SnapshotEnd& end) REQUIRES(database_.commit_mutex());
+  Result<std::unique_ptr<SnapshotFiles>> open_marked();
+  Result<bool> is_visible(SnapshotFiles& snapshot);
+  Result<void> add_collected_pages(SnapshotFiles& snapshot);
+  Result<void> put_in_place(const std::string& image, std::uint32_t page_size);
+  Result<void> remove_files();
+  Result<void> replace_content(ImageFile& image, std::uint32_t commit, const auto& prepare);
+
+  ReplicaFiles& files_;
+  Checkpointer& checkpointer_;
+  DivergenceTracker& divergence_;
+  ChangeSetApplier& applier_;
+  LocalChecksums& local_;
+  ReplicaContext& context_ = files_.context();
+  Database& database_ = files_.database();
+  ReplicaHealth& health_ = files_.health();
+  const std::string& name_ = database_.name();
+};
+
+}  // namespace sluice::storage::apply

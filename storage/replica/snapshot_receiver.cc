@@ -1,0 +1,146 @@
+#include "storage/replica/snapshot_receiver.h"
+
+#include <chrono>
+
+#include "base/check.h"
+#include "storage/recovery/replica_recovery.h"
+
+namespace sluice::storage::apply {
+namespace {
+
+constexpr auto kSummarySlice = std::chrono::milliseconds(10);
+constexpr std::uint64_t kPagesPerClockCheck = 4096;  ///< for pages that need not be read
+
+}  // namespace
+
+void SnapshotReceiver::transition(State to) {
+  CHECK(to != State::interrupted || state_ != State::empty);
+  CHECK(to == State::empty || snapshot_ != nullptr);
+  if (to == State::empty) snapshot_.reset();
+  state_ = to;
+}
+
+void SnapshotReceiver::begin_summary() {
+  transition(snapshot_ && mismatches_ <= 1 ? State::interrupted : State::empty);
+  SummaryProgress& progress = progress_.emplace();
+  const std::uint32_t page_size = snapshot_ ? snapshot_->page_size() : database_.page_size();
+  progress.local = mismatches_ <= 1 && local_.usable(page_size);
+  progress.summary.page_size = page_size;
+  progress.summary.pages =
+      std::max(progress.local ? database_.page_count() : 0, snapshot_ ? snapshot_->highest() : 0);
+  progress.summary.block_pages = block_pages_for(progress.summary.pages);
+}
+
+bool SnapshotReceiver::continue_summary(ChecksumSummary& summary) {
+  CHECK(summarizing());
+  SummaryProgress& progress = *progress_;
+  const auto until = std::chrono::steady_clock::now() + kSummarySlice;
+  const std::uint32_t lock_pgno =
+      progress.summary.pages == 0 ? 0 : lock_page(progress.summary.page_size).value();
+  for (std::uint64_t cheap = 0; progress.next <= progress.summary.pages; ++progress.next) {
+    const Pgno pgno(static_cast<std::uint32_t>(progress.next));
+    if (progress.next != lock_pgno) {
+      Checksum sum = snapshot_ ? snapshot_->collected(pgno) : Checksum{};
+      bool computed = false;
+      if (sum == Checksum{} && progress.local) {
+        if (mismatches_ == 0) sum = local_.stored(pgno);
+        computed = sum == Checksum{} && progress.next <= database_.page_count();
+        if (computed) sum = local_.compute(pgno);
+      }
+      progress.block.add(sum);
+      ++cheap;
+      if (computed) cheap = kPagesPerClockCheck;
+    }
+    if (progress.next % progress.summary.block_pages == 0 || progress.next == progress.summary.pages) {
+      progress.summary.blocks.push_back(std::exchange(progress.block, BlockSum()).value());
+    }
+    if (cheap < kPagesPerClockCheck) continue;
+    cheap = 0;
+    if (std::chrono::steady_clock::now() < until) continue;
+    ++progress.next;
+    if (progress.next <= progress.summary.pages) return false;
+    break;
+  }
+  progress.complete = true;
+  summary = std::move(progress.summary);
+  progress.summary.blocks.clear();
+  return true;
+}
+
+Result<void> SnapshotReceiver::summary_page_sums(Pgno first, std::span<std::uint64_t> out) {
+  if (!progress_ || !progress_->complete)
+    return make_error(Errc::position, name_ + ": no checksum summary was prepared");
+  const SummaryProgress& progress = *progress_;
+  for (std::size_t i = 0; i < out.size(); ++i) {
+    const std::uint64_t p = first.value() + std::uint64_t{i};
+    out[i] = 0;
+    if (p == 0 || p > progress.summary.pages ||
+        Pgno(static_cast<std::uint32_t>(p)) == lock_page(progress.summary.page_size))
+      continue;
+    const Pgno pgno(static_cast<std::uint32_t>(p));
+    Checksum sum = snapshot_ ? snapshot_->collected(pgno) : Checksum{};
+    if (sum == Checksum{} && progress.local) sum = local_.stored(pgno);
+    out[i] = sum.value();
+  }
+  return {};
+}
+
+Result<void> SnapshotReceiver::begin(std::uint32_t page_size) {
+  // The pages of an interrupted snapshot remain useful, because the last version of a page wins.
+  if (!snapshot_ || snapshot_->page_size() != page_size) {
+    transition(State::empty);
+    TRY_ASSIGN(snapshot_, SnapshotFiles::create(context_.store.fs(), install_directory(context_.store),
+                                                escape_name(name_), page_size));
+  }
+  transition(State::receiving);
+  return {};
+}
+
+Result<void> SnapshotReceiver::add_page(Pgno pgno, ByteView content) {
+  if (state_ != State::receiving)
+    return make_error(Errc::invalid_argument, name_ + ": no snapshot was begun");
+  Result<void> added = snapshot_->add(pgno, content);
+  if (added.has_error()) database_.note_attempt(added);
+  return added;
+}
+
+Result<void> SnapshotReceiver::finish(Install install) {
+  if (state_ != State::receiving)
+    return make_error(Errc::invalid_argument, name_ + ": no snapshot was begun");
+  Result<void> installed = install(snapshot_);
+  database_.note_attempt(installed);
+  progress_.reset();
+  if (installed.has_error()) {
+    // Keep the pages if the obstacle is temporary, such as busy readers or a full disk.
+    const bool wrong = installed.error().code == Errc::corrupt;
+    if (wrong) ++mismatches_;
+    transition(wrong || health_.failed() ? State::empty : State::interrupted);
+    return with_context(name_ + ": snapshot", std::move(installed).error());
+  }
+  transition(State::empty);
+  local_.clear_damage();
+  mismatches_ = 0;
+  return {};
+}
+
+void SnapshotReceiver::abort() {
+  progress_.reset();
+  transition(snapshot_ && snapshot_->highest() != 0 ? State::interrupted : State::empty);
+}
+
+void SnapshotReceiver::reset() {
+  progress_.reset();
+  transition(State::empty);
+}
+
+void SnapshotReceiver::mark_damaged(std::span<const Pgno> pages) {
+  progress_.reset();
+  for (const Pgno pgno : pages) local_.mark_damaged(pgno);
+  if (pages.empty()) mismatches_ = std::max(mismatches_, 1);
+}
+
+std::size_t SnapshotReceiver::damaged() {
+  return std::max<std::size_t>(local_.damaged(), mismatches_ > 0 ? 1 : 0);
+}
+
+}  // namespace sluice::storage::apply

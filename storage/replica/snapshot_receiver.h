@@ -1,0 +1,71 @@
+#pragma once
+
+#include <optional>
+#include <span>
+
+#include "storage/replica/local_checksums.h"
+#include "storage/snapshot/snapshot_files.h"
+
+namespace sluice::storage::apply {
+
+/// Not nested in SnapshotReceiver, because clang 14 cannot default-construct a nested type in std::optional.
+struct SummaryProgress {
+  ChecksumSummary summary;
+  std::uint64_t next = 1;  ///< page number
+  BlockSum block;
+  bool local = false;  ///< covers the local content as well as the pages of an interrupted snapshot
+  bool complete = false;
+};
+
+/// Builds the checksum summary for the primary and collects the snapshot pages that it sends in return
+/// (decision 0005). ReplicaDatabase documents the protocol. Not thread-safe.
+class SnapshotReceiver {
+ public:
+  enum class State {
+    empty,
+    receiving,
+    interrupted,  ///< the pages received so far are kept for the next attempt
+  };
+  /// Installs the collected pages, and may take ownership of them.
+  using Install = FunctionRef<Result<void>(std::unique_ptr<SnapshotFiles>&)>;
+
+  SnapshotReceiver(ReplicaFiles& files, LocalChecksums& local) : files_(files), local_(local) {}
+
+  State state() const { return state_; }
+  bool in_use() const { return state_ != State::empty || progress_; }
+  bool summarizing() const { return progress_ && !progress_->complete; }
+
+  void begin_summary();
+  /// Works for a few milliseconds. Returns true and fills `summary` when it is complete.
+  bool continue_summary(ChecksumSummary& summary);
+  Result<void> summary_page_sums(Pgno first, std::span<std::uint64_t> out);
+
+  Result<void> begin(std::uint32_t page_size);
+  Result<void> add_page(Pgno pgno, ByteView content);
+  Result<void> finish(Install install);
+  void abort();
+  void discard_pages() { transition(State::empty); }
+  /// Discards both the summary and the pages.
+  void reset();
+
+  void mark_damaged(std::span<const Pgno> pages);
+  std::size_t damaged();
+
+ private:
+  void transition(State to);
+
+  ReplicaFiles& files_;
+  LocalChecksums& local_;
+  ReplicaContext& context_ = files_.context();
+  Database& database_ = files_.database();
+  ReplicaHealth& health_ = files_.health();
+  const std::string& name_ = database_.name();
+  State state_ = State::empty;
+  std::unique_ptr<SnapshotFiles> snapshot_;
+  std::optional<SummaryProgress> progress_;  ///< stays valid while pages arrive
+  /// Consecutive snapshots that failed verification. After one, the summary reads every page instead of
+  /// trusting stored checksums. After two, it is empty and the primary sends everything.
+  int mismatches_ = 0;
+};
+
+}  // namespace sluice::storage::apply

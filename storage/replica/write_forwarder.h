@@ -1,0 +1,83 @@
+// Forwards the commits of a replica's clients to the primary while the node holds the halt lock.
+//
+//   client                       this node                                  primary
+//   WRITE lock, frames
+//   last frame  ───────────────► change set ────────────────────────────► checks, commits, durable
+//                                the write is performed  ◄──────────────────
+//   publishes, unlocks
+//                                log, position           ◄────────────────── the change set, as to any
+//                                replica
+//
+// If the client dies before it publishes, the commit still stands, and is applied like any other change set.
+#pragma once
+
+#include "storage/halt/own_commit.h"
+#include "storage/replica/change_set_applier.h"
+
+namespace sluice::storage::apply {
+
+/// Implements ForwardingDatabase, which documents the methods of the same name.
+class WriteForwarder {
+ public:
+  enum class State {
+    off,
+    open,      ///< clients may commit
+    draining,  ///< new commits are refused; the last accepted one may still have to be logged
+  };
+  static bool can_transition(State from, State to);
+
+  WriteForwarder(ReplicaFiles& files, Checkpointer& checkpointer, DivergenceTracker& divergence,
+                 ChangeSetApplier& applier)
+      : files_(files), checkpointer_(checkpointer), divergence_(divergence), applier_(applier) {}
+
+  // Thread-safe.
+  bool active() const { return state_ != State::off; }
+  Result<bool> ends_commit(std::uint64_t offset, ByteView data) const;
+  Result<std::optional<LocalCommit>> make_commit(std::uint64_t offset, ByteView data, MonotonicTime deadline);
+  void commit_ended(CommitOutcome outcome);
+  /// Waits until the last accepted commit is logged or the deadline passes.
+  void await_logged(MonotonicTime deadline) { (void)own_.await_logged(deadline); }
+
+  // The caller holds the apply mutex.
+  Result<void> begin(const Pos& pos, Epoch epoch);
+  /// Applies the incoming change set if it is a local client's commit. False if it is not.
+  Result<bool> apply_if_own();
+  /// Ends forwarding because the primary has let another writer in. Errc::position if an accepted local
+  /// commit had to be logged first.
+  Result<void> yield_to_primary();
+  /// Takes WRITE if no client holds it and every accepted commit is logged.
+  bool lock_between_clients();
+  /// Refuses new commits, logs the last accepted one and takes WRITE. Errc::busy after `wait_ms`.
+  Result<void> end(int wait_ms);
+  /// Ends forwarding after the files have been closed.
+  void abandon();
+
+ private:
+  void transition(State to) REQUIRES(database_.commit_mutex());
+  Result<void> pin_wal();
+  Result<void> adopt_written(bool locked);
+  std::shared_ptr<const File> wal_file() const EXCLUDES(wal_mutex_);
+  Result<std::optional<LocalCommit>> make_change_set(OwnCommit next, const WalAfterWrite& wal)
+      REQUIRES(database_.commit_mutex());
+  Result<void> apply_between_clients();
+  Result<void> log_published(std::uint32_t mx_frame);
+  Result<void> log_own();
+  Result<void> log_own_image();
+
+  ReplicaFiles& files_;
+  Checkpointer& checkpointer_;
+  DivergenceTracker& divergence_;
+  ChangeSetApplier& applier_;
+  ReplicaContext& context_ = files_.context();
+  Database& database_ = files_.database();
+  ReplicaHealth& health_ = files_.health();
+  const std::string& name_ = database_.name();
+  std::atomic<State> state_{State::off};
+  Epoch epoch_ GUARDED_BY(database_.commit_mutex());
+  std::uint32_t pinned_mark_ = 0;  ///< the read mark that pin_wal() locked
+  OwnCommitSlot own_{context_.store.fs()};
+  mutable Mutex wal_mutex_;
+  std::shared_ptr<const File> wal_ GUARDED_BY(wal_mutex_);
+};
+
+}  // namespace sluice::storage::apply
