@@ -86,10 +86,9 @@ class NodeImpl final : public Node {
   Result<void> open_store();
   Result<void> take_up_epoch();
   Result<void> fence_orphans();
-  Result<Role> take_role();
-  Result<Role> prepare(Role role);
-  Result<void> start_primary();
-  Result<void> start_replica();
+  Result<std::optional<Role>> take_static_role();
+  Result<void> start_primary(const storage::RecoveryPlan& plan);
+  Result<void> start_replica(const storage::RecoveryPlan& plan);
   Result<void> mount(fuse::Observer& observer,
                      std::function<Result<void>(storage::MountAccess&)> before_serving);
   NodeFiles::Sources file_sources();
@@ -158,7 +157,11 @@ Result<void> NodeImpl::start() {
     TRY(take_up_epoch());
   }
   TRY(fence_orphans());
-  TRY_ASSIGN(const Role role, take_role());
+  TRY_ASSIGN(const auto static_role, take_static_role());
+  using Trigger = storage::RecoveryTrigger;
+  const Trigger trigger = takes_over_ ? Trigger::hot_restart : Trigger::cold_start;
+  TRY_ASSIGN(const auto plan, prepare_role(*store_, trigger, static_role, fence_->refused()));
+  const Role role = plan.role;
   events_ = std::make_unique<EventHub>(*store_, [this] {
     return PrimaryEvent{is_primary(), roles_->now()->primary_host()};
   });
@@ -174,7 +177,7 @@ Result<void> NodeImpl::start() {
   if (config_.lease.elects()) {
     TRY_ASSIGN(elector_, Elector::create(*parts_, *roles_));
   }
-  TRY(role == Role::primary ? start_primary() : start_replica());
+  TRY(role == Role::primary ? start_primary(plan) : start_replica(plan));
   maintenance_.start(*store_, *fence_, store_->options().retention, config_.retention_interval_ms, [this] {
     return is_primary() ? storage::Database::Checkpoint::if_due : storage::Database::Checkpoint::none;
   });
@@ -243,10 +246,8 @@ Result<void> NodeImpl::take_up_epoch() {
   return {};
 }
 
-Result<Role> NodeImpl::take_role() {
-  if (config_.lease.elects()) {  // a replica until it is elected
-    return prepare(takes_over_ ? store_->last_role().value_or(Role::replica) : Role::replica);
-  }
+Result<std::optional<Role>> NodeImpl::take_static_role() {
+  if (config_.lease.elects()) return std::optional<Role>();
   cluster::StaticLeaseOptions options;
   options.is_primary = !config_.is_replica();
   cluster::PrimaryInfo self;
@@ -266,18 +267,7 @@ Result<Role> NodeImpl::take_role() {
   const Role role = lease ? Role::primary : Role::replica;
   if (lease) lease_ = std::move(*lease);
   primary_ = options.primary;
-  return prepare(role);
-}
-
-Result<Role> NodeImpl::prepare(Role role) {
-  if (!takes_over_) {
-    TRY(prepare_role(*store_, role, fence_->refused()));
-    return role;
-  }
-  // Clients are using the files, so resume them without recovery.
-  if (store_->last_role() == role) return role;
-  return make_error(Errc::invalid_argument,
-                    "the node cannot change its role during a hot restart; stop it first");
+  return std::optional(role);
 }
 
 Result<void> NodeImpl::mount(fuse::Observer& observer,
@@ -310,35 +300,35 @@ Result<void> NodeImpl::mount(fuse::Observer& observer,
 
 // Order matters: commits made while no daemon ran are captured before clients can commit again, and no
 // request is served before the WAL tailer runs.
-Result<void> NodeImpl::start_primary() {
+Result<void> NodeImpl::start_primary(const storage::RecoveryPlan& plan) {
   Epoch epoch = store_->epochs().adopted();
   if (lease_ || leads_on_) {
     epoch = lease_ ? lease_->epoch() : lease_left_->epoch;
     TRY(store_->epochs().adopt(epoch, store_->node_id()));
   }
-  const auto role = std::make_shared<PrimaryRole>(*parts_, epoch, takes_over_);
+  const auto role = std::make_shared<PrimaryRole>(*parts_, epoch, plan.clients_connected);
   roles_->begin(role);
   if (elector_) {
-    TRY(storage::forget_retained_wals(*store_));
+    TRY(store_->markers().remove_all(storage::Marker::retained_wal));
     role->capture().refuse_commits(!leads_on_);
   }
   TRY(role->recover());
   // Clients that are already connected may commit and checkpoint immediately.
   TRY(mount(role->observer(), [&role](storage::MountAccess& access) { return role->serve(access); }));
-  if (!takes_over_) return role->serve(mount_->access());
+  if (!plan.clients_connected) return role->serve(mount_->access());
   storage::refresh_held(*store_, mount_->access());
   return {};
 }
 
-Result<void> NodeImpl::start_replica() {
+Result<void> NodeImpl::start_replica(const storage::RecoveryPlan& plan) {
   const auto role = std::make_shared<ReplicaRole>(*parts_);
   roles_->begin(role);
   TRY(mount(role->observer(), [&role](storage::MountAccess& access) -> Result<void> {
     role->serve_connected(&access);
     return {};
   }));
-  const bool stuck = takes_over_ && lease_state_ && lease_state_->frozen();
-  TRY(role->serve(mount_->access(), takes_over_, stuck ? &roles_->find_stuck(*mount_) : nullptr));
+  const bool stuck = plan.clients_connected && lease_state_ && lease_state_->frozen();
+  TRY(role->serve(mount_->access(), plan.clients_connected, stuck ? &roles_->find_stuck(*mount_) : nullptr));
   if (!elector_) role->follow(primary_);
   return {};
 }

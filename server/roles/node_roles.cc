@@ -1,7 +1,6 @@
 #include "server/roles/node_roles.h"
 
 #include <sys/stat.h>
-#include <sys/statvfs.h>
 
 #include <algorithm>
 #include <cstdlib>
@@ -23,14 +22,7 @@ constexpr auto kSlice = std::chrono::milliseconds(50);
 /// Time reserved before the deadline to stop the remaining writers by force.
 constexpr auto kForce = std::chrono::milliseconds(200);
 
-/// Free bytes required for a role change, with a margin.
-constexpr std::uint64_t kRoom = 1u << 20;
 constexpr auto kSpaceRetry = std::chrono::milliseconds(200);
-
-bool has_space(const std::string& directory) {
-  struct statvfs disk {};
-  return ::statvfs(directory.c_str(), &disk) != 0 || disk.f_bavail * disk.f_frsize >= kRoom;
-}
 
 bool may_exist(FileSystem& fs, const std::string& path) {
   const auto exists = fs.exists(path);
@@ -265,12 +257,8 @@ Result<void> NodeRoles::make_replicas(std::set<std::string> unclean) {
     TRY(thaw());
     for (; !unclean.empty(); unclean.erase(unclean.begin())) TRY(held_->quarantine(*unclean.begin()));
     TRY(held_->become_replicas(checkpoint_wal));
-    TRY(storage::sync_names(parts_.store));
-    const auto life = parts_.store.fs().unlink(parts_.store.data_dir() + std::string(storage::kLifeFile));
-    if (life.has_error() && life.error().code != Errc::not_found) return life;
-    if (!has_space(parts_.store.data_dir()))
-      return make_error(Errc::no_space, parts_.store.data_dir() + " is full");
-    return parts_.store.set_last_role(storage::Role::replica);
+    TRY(prepare_role(parts_.store, storage::RecoveryTrigger::role_change, storage::Role::replica));
+    return {};
   };
   for (bool told = false;; told = true) {
     Result<void> made = try_it();
@@ -301,9 +289,7 @@ Result<void> NodeRoles::step_up(Epoch epoch) {
   }
   const auto next = std::make_shared<PrimaryRole>(parts_, epoch, true);
   const Result<void> changed = [&]() -> Result<void> {
-    TRY(storage::sync_names(parts_.store));
-    TRY(parts_.store.set_last_role(storage::Role::primary));
-    TRY(storage::forget_retained_wals(parts_.store));
+    TRY(prepare_role(parts_.store, storage::RecoveryTrigger::role_change, storage::Role::primary));
     if (calls_ != nullptr) TRY(calls_->adopted(epoch));
     TRY(thaw());
     TRY(next->recover());

@@ -1,6 +1,7 @@
 #include "server/roles/role_change.h"
 
 #include <sqlite3.h>
+#include <sys/statvfs.h>
 
 #include <memory>
 
@@ -13,7 +14,6 @@
 
 namespace sluice::server {
 
-// Every frame in the WAL is in the change log already (I1).
 Result<void> checkpoint_wal(const std::string& path) {
   sqlite3* raw = nullptr;
   int rc = sqlite3_open_v2(path.c_str(), &raw, SQLITE_OPEN_READWRITE, nullptr);
@@ -27,12 +27,18 @@ Result<void> checkpoint_wal(const std::string& path) {
   }
   if (rc == SQLITE_OK) return {};
   return make_error(rc == SQLITE_BUSY ? Errc::in_use : Errc::corrupt,
-                    "fold the WAL of " + path + " into it: " + sqlite3_errmsg(raw));
+                    "checkpoint " + path + ": " + sqlite3_errmsg(raw));
+}
+
+bool has_space(const std::string& directory) {
+  constexpr std::uint64_t kMinFreeBytes = 1u << 20;
+  struct statvfs disk {};
+  return ::statvfs(directory.c_str(), &disk) != 0 || disk.f_bavail * disk.f_frsize >= kMinFreeBytes;
 }
 
 namespace {
 
-/// False: it cannot be told what its database is with it.
+/// False if the journal's effect on the database cannot be determined.
 Result<bool> roll_back(FileSystem& fs, const std::string& path) {
   TRY_ASSIGN(const bool there, fs.exists(path));
   TRY_ASSIGN(const bool wal, fs.exists(path + "-wal"));
@@ -44,12 +50,9 @@ Result<bool> roll_back(FileSystem& fs, const std::string& path) {
   return true;
 }
 
-// A replica's databases have no journals, but those that somebody had open when the node ceased to be the
-// primary, and still had when it ended (storage::RoleChangeLocks): one that was done with
-// (journal_mode=PERSIST), or of a transaction, which is rolled back. After a loss of power neither the
-// journal nor the file need be what they were: recovery puts them aside.
+// A replica has a journal only if a client had it open from the demotion until the daemon ended (see
+// RoleChangeLocks). It is either inactive (journal_mode=PERSIST) or hot.
 Result<void> roll_back_journals(storage::Store& store) {
-  if (store.machine_restarted()) return {};
   FileSystem& fs = store.fs();
   for (const auto& database : store.list()) {
     const std::string path = store.backing_path(database->name());
@@ -57,7 +60,7 @@ Result<void> roll_back_journals(storage::Store& store) {
     if (!journal || database->deleted()) continue;
     const Result<bool> done = roll_back(fs, path);
     if (done.has_error()) LOG_WARN("{}: {}", database->name(), done.error().message);
-    if (done.has_error() || !*done) continue;  // recovery puts it aside
+    if (done.has_error() || !*done) continue;  // the replay quarantines the database
     const Result<void> removed = fs.unlink(path + "-journal");
     if (removed.has_error() && removed.error().code != Errc::not_found) return removed;
     TRY(fs.sync_directory(parent_directory(path)));
@@ -65,44 +68,64 @@ Result<void> roll_back_journals(storage::Store& store) {
   return {};
 }
 
+Result<void> checkpoint_replica_wals(storage::Store& store) {
+  for (const auto& database : store.list()) {
+    if (database->deleted()) continue;
+    const std::string path = store.backing_path(database->name());
+    TRY_ASSIGN(const bool exists, store.fs().exists(path));
+    if (!exists) {
+      return make_error(Errc::unavailable, "this replica has no complete copy of the database '" +
+                                               database->name() +
+                                               "' and cannot become the primary; let it catch up first");
+    }
+    TRY(checkpoint_wal(path));
+  }
+  return {};
+}
+
+Result<void> run_step(storage::Store& store, storage::RecoveryStep step, storage::Role role,
+                      const std::map<std::string, Error>& refused) {
+  using Step = storage::RecoveryStep;
+  switch (step) {
+    case Step::save_unlogged_commits:
+      return storage::keep_unlogged_commits(store);
+    case Step::checkpoint_retained_wals:
+      return storage::checkpoint_retained_wals(store, checkpoint_wal);
+    case Step::drop_retained_wal_markers:
+      return store.markers().remove_all(storage::Marker::retained_wal);
+    case Step::roll_back_journals:
+      return roll_back_journals(store);
+    case Step::convert_former_primary:
+      return leave_primary_role(store, refused);
+    case Step::replay_logs:
+      LOG_INFO("this data directory was last a replica's; preparing its databases for a primary");
+      return storage::Replica::recover(store);
+    case Step::replay_logs_if_space:
+      return storage::Replica::recover(store, true);
+    case Step::checkpoint_replica_wals:
+      return checkpoint_replica_wals(store);
+    case Step::remove_life_file:
+      return unlink_if_exists(store.fs(), store.data_dir() + std::string(storage::kLifeFile));
+    case Step::sync_directories:
+      return storage::sync_names(store);
+    case Step::require_free_space:
+      if (has_space(store.data_dir())) return {};
+      return make_error(Errc::no_space, store.data_dir() + " is full");
+    case Step::record_role:
+      return store.set_last_role(role);
+  }
+  return make_error(Errc::internal, "unknown recovery step");
+}
+
 }  // namespace
 
-Result<void> prepare_role(storage::Store& store, storage::Role role,
-                          const std::map<std::string, Error>& refused) {
-  const auto last = store.last_role();
-  if (last == storage::Role::replica) {
-    TRY(storage::keep_unlogged_commits(store));
-    // Left by a primary that had just become a replica, or was about to.
-    TRY(storage::checkpoint_retained_wals(store, checkpoint_wal));
-    TRY(roll_back_journals(store));
-  } else {
-    TRY(storage::forget_retained_wals(store));
-  }
-  // Replays the log into the files; what may lack room is dealt with when it serves.
-  if (role == storage::Role::replica) {
-    if (last == storage::Role::primary) TRY(leave_primary_role(store, refused));
-    return storage::Replica::recover(store, true);
-  }
-  if (last == storage::Role::replica) {
-    LOG_INFO("this data directory was last a replica's; making its databases whole for a primary");
-    TRY(storage::Replica::recover(store));
-    // What changes the files from here on is this.
-    const auto forgotten = store.fs().unlink(store.data_dir() + std::string(storage::kLifeFile));
-    if (forgotten.has_error() && forgotten.error().code != Errc::not_found) return forgotten;
-    for (const auto& database : store.list()) {
-      if (database->deleted()) continue;
-      TRY_ASSIGN(const bool there, store.fs().exists(store.backing_path(database->name())));
-      if (!there) {
-        return make_error(
-            Errc::unavailable,
-            "the database '" + database->name() +
-                "' never reached this replica whole: it cannot become the primary; let it catch up first");
-      }
-      TRY(checkpoint_wal(store.backing_path(database->name())));
-    }
-    TRY(storage::sync_names(store));
-  }
-  return store.set_last_role(role);
+Result<storage::RecoveryPlan> prepare_role(storage::Store& store, storage::RecoveryTrigger trigger,
+                                           std::optional<storage::Role> role,
+                                           const std::map<std::string, Error>& refused) {
+  TRY_ASSIGN(auto plan,
+             storage::plan_recovery({trigger, store.last_role(), role, store.machine_restarted()}));
+  for (const storage::RecoveryStep step : plan.steps) TRY(run_step(store, step, plan.role, refused));
+  return plan;
 }
 
 }  // namespace sluice::server

@@ -1,22 +1,24 @@
-// What a data directory needs before it is mounted in a role, and above all when that is not its last one.
+// Prepares the data directory for a role by running the steps that storage::plan_recovery() chooses.
 #pragma once
 
 #include <map>
 #include <string>
 
-#include "storage/store.h"
+#include "storage/recovery/recovery_plan.h"
 
 namespace sluice::server {
 
-/// Replica: replays the log into the database files (a directory last used by a primary: after
-/// leave_primary_role()). Primary: a directory last
-/// used by a replica is made whole: the log is replayed, the replica's WALs are folded into the files.
-/// Records the role. `refused`: OrphanFence::refused().
-Result<void> prepare_role(storage::Store& store, storage::Role role,
-                          const std::map<std::string, Error>& refused = {});
+/// Returns the plan that it has run. On success the role is recorded. `role` is nullopt if an election will
+/// decide; `refused` is OrphanFence::refused().
+Result<storage::RecoveryPlan> prepare_role(storage::Store& store, storage::RecoveryTrigger trigger,
+                                           std::optional<storage::Role> role,
+                                           const std::map<std::string, Error>& refused = {});
 
-/// Lets SQLite itself move the WAL's content into the database file and remove the WAL, or roll a journal
-/// back. Of a file that nobody has open; what is in the WAL is in the change log already (I1).
+/// Has SQLite checkpoint and remove the WAL, or roll back a hot journal. No client may have the file open,
+/// and every frame must be in the change log (I1).
 Result<void> checkpoint_wal(const std::string& path);
+
+/// True if the file system has enough free space for a role change.
+bool has_space(const std::string& directory);
 
 }  // namespace sluice::server

@@ -357,10 +357,6 @@ Result<void> sync_names(Store& store) {
   return {};
 }
 
-Result<void> forget_retained_wals(Store& store) {
-  return store.markers().remove_all(Marker::retained_wal);
-}
-
 Result<void> checkpoint_retained_wals(Store& store, const RoleChangeLocks::Checkpoint& checkpoint) {
   for (const auto& database : store.list()) {
     const std::string& name = database->name();

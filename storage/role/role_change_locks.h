@@ -116,8 +116,6 @@ Result<std::optional<RetainedWal>> retained_wal(const Store& store, const std::s
 /// Before the node's new role is noted: a loss of power must not bring back the WALs that a replica replaced
 /// or removed, which count on a primary, nor journals that are done with, which have no place on a replica.
 Result<void> sync_names(Store& store);
-/// The node is a primary: every WAL counts.
-Result<void> forget_retained_wals(Store& store);
 /// Before a mount: nobody has the files open. Brings those frames to the database files with `fold`, see
 /// RoleChangeLocks.
 Result<void> checkpoint_retained_wals(Store& store, const RoleChangeLocks::Checkpoint& checkpoint);
