@@ -22,9 +22,7 @@ std::uint64_t crc_of(ByteView file) {
 Error stale(Epoch epoch, Epoch promised) {
   return make_error(
       Errc::stale_epoch,
-      fmt::format("of epoch {}, but this node has promised to take nothing from before epoch {}: "
-                  "another node is, or becomes, the primary",
-                  epoch, promised));
+      fmt::format("epoch {} is stale: this node has promised epoch {} to a newer primary", epoch, promised));
 }
 
 }  // namespace
@@ -42,7 +40,7 @@ Bytes encode_epochs(const EpochNumbers& numbers) {
 
 Result<EpochNumbers> parse_epochs(ByteView file) {
   if (file.size() < 12 || as_text(file.first(kMagic.size())) != kMagic)
-    return make_error(Errc::corrupt, "not a file of epochs");
+    return make_error(Errc::corrupt, "not an epoch file");
   const std::uint32_t version = load_le<std::uint32_t>(file.data() + 8);
   if (version != kVersion) {
     return make_error(
@@ -50,7 +48,7 @@ Result<EpochNumbers> parse_epochs(ByteView file) {
         fmt::format("has version {}, this Sluice knows {}; use the version that made it", version, kVersion));
   }
   if (file.size() != kEpochFileSize || load_le<std::uint64_t>(file.data() + kCrcAt) != crc_of(file)) {
-    return make_error(Errc::corrupt, "is damaged (its checksum does not fit)");
+    return make_error(Errc::corrupt, "is damaged (its checksum does not match)");
   }
   EpochNumbers numbers;
   numbers.promised = Epoch(load_le<std::uint64_t>(file.data() + 16));
@@ -69,8 +67,7 @@ Result<std::unique_ptr<EpochStore>> EpochStore::open(FileSystem& fs, std::string
       if (error.code == Errc::corrupt) {
         error.message +=
             "; without it the node does not know what it has promised. Remove it only while the cluster has "
-            "a primary "
-            "and no older one can come back";
+            "a primary and no older one can come back";
       }
       return error;
     }

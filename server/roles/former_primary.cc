@@ -17,36 +17,33 @@ namespace {
 
 constexpr std::size_t kThreads = 4;
 
-/// One that ended well may stay, empty or with zeros at its beginning (journal_mode=PERSIST).
+/// A committed transaction may leave its journal behind, empty or with a zeroed header.
 Result<bool> is_hot(storage::Store& store, const std::string& journal) {
   TRY_ASSIGN(const auto file, store.fs().open(journal, {}));
   TRY_ASSIGN(const bool hot, sqlite::journal_has_content(*file));
   if (!hot) return false;
-  // It names the super-journal by its path in the mount. Without that SQLite would take the transaction for
-  // committed.
+  // The super-journal's path is inside the mount. SQLite would not find it, and would treat the transaction
+  // as committed.
   TRY_ASSIGN(const auto super, sqlite::read_super_journal_name(*file));
   if (super)
     return make_error(Errc::unsupported,
-                      journal + " is of a transaction over several databases that did not end");
+                      journal + " belongs to an unfinished transaction over several databases");
   return true;
 }
 
-/// As the next client would; capture compares the database then. The note of that comes first: after a crash
-/// the journal may be gone.
+/// The marker comes first: once the journal is gone, nothing else tells capture to compare the database.
 Result<void> roll_back_hot(storage::Store& store, const std::string& name) {
   TRY(store.markers().create(storage::Marker::rescan, name));
   return checkpoint_wal(store.backing_path(name));
 }
 
-/// Of a transaction that died with its process.
 Result<void> roll_back(storage::Store& store, const std::string& name) {
   const std::string path = store.backing_path(name);
   TRY_ASSIGN(const bool journal, store.fs().exists(path + "-journal"));
   if (!journal) return {};
   TRY_ASSIGN(const bool hot, is_hot(store, path + "-journal"));
   if (hot) TRY(roll_back_hot(store, name));
-  const Result<void> removed = store.fs().unlink(path + "-journal");
-  if (removed.has_error() && removed.error().code != Errc::not_found) return removed;
+  TRY(unlink_if_exists(store.fs(), path + "-journal"));
   return store.fs().sync_directory(parent_directory(path));
 }
 
@@ -56,7 +53,7 @@ Result<void> capture_rest(storage::Store& store, Epoch epoch, const std::map<std
     if (store.is_damaged(name) || refused.contains(name)) continue;
     const Result<void> rolled_back = roll_back(store, name);
     if (rolled_back.has_error())
-      LOG_WARN("{}: {}", name, rolled_back.error().message);  // the journal is found again below
+      LOG_WARN("{}: {}", name, rolled_back.error().message);  // checkpoint_database() finds the journal
   }
   ThreadPool pool("role", kThreads);
   fuse::CaptureOptions options;
@@ -68,8 +65,8 @@ Result<void> capture_rest(storage::Store& store, Epoch epoch, const std::map<std
   return recovered;
 }
 
-/// The content at its position is in the file, and that is recorded.
-Result<void> make_whole(storage::Store& store, storage::Database& database) {
+/// Brings the database file to the logged position, and records that.
+Result<void> checkpoint_database(storage::Store& store, storage::Database& database) {
   if (!database.fault().empty()) return make_error(Errc::corrupt, database.fault());
   const std::string path = store.backing_path(database.name());
   TRY_ASSIGN(const bool journal, store.fs().exists(path + "-journal"));
@@ -103,10 +100,10 @@ Result<void> quarantine(storage::Store& store, storage::Database& database, cons
 }  // namespace
 
 Result<void> leave_primary_role(storage::Store& store, const std::map<std::string, Error>& refused) {
-  LOG_INFO("this data directory was last a primary's; making its databases a replica's");
+  LOG_INFO("this data directory was last a primary's; preparing its databases for a replica");
   Epoch epoch = std::max(store.epochs().adopted(), Epoch(1));
   for (const auto& database : store.list()) epoch = std::max(epoch, database->epoch());
-  // Of a version that did not note it: what it has besides is its own.
+  // Older versions did not record the epoch. Any extra transactions are this node's own.
   if (store.epochs().adopted() == Epoch(0))
     TRY(store.epochs().adopt(std::max(epoch, store.epochs().promised()), store.node_id()));
   TRY(capture_rest(store, epoch, refused));
@@ -114,8 +111,8 @@ Result<void> leave_primary_role(storage::Store& store, const std::map<std::strin
   TRY(for_each_in_parallel(all.size(), [&](std::size_t i) -> Result<void> {
     if (all[i]->deleted() && all[i]->fault().empty())
       return all[i]->maintain(store.options().retention, storage::Database::Checkpoint::now);
-    const Result<void> whole = make_whole(store, *all[i]);
-    return whole.has_error() ? quarantine(store, *all[i], whole.error()) : whole;
+    const Result<void> done = checkpoint_database(store, *all[i]);
+    return done.has_error() ? quarantine(store, *all[i], done.error()) : done;
   }));
   TRY(storage::sync_names(store));
   return store.set_last_role(storage::Role::replica);

@@ -1,4 +1,4 @@
-// The data directory of a node that was the primary becomes a replica's.
+// Converts a former primary's data directory into a replica's.
 #pragma once
 
 #include <map>
@@ -8,11 +8,10 @@
 
 namespace sluice::server {
 
-/// Before anything is mounted. Captures what was committed and not captured (the process may have been
-/// killed), has the databases whole in their files and records the role: from then on they are a replica's,
-/// at the positions of their log, and only what the new primary lacks of them goes to lost+found when it
-/// connects (I8). One that cannot be captured is set aside whole; it comes anew. So is one of `refused`
-/// (OrphanFence::refused()): somebody may still write it. Done again after a crash in the middle.
+/// Runs before the mount, and can be repeated after a crash. Captures the remaining commits, checkpoints
+/// every database and records the role. When the new primary connects, only the transactions that it lacks go
+/// to lost+found (I8). Quarantines databases that cannot be captured, and those in `refused`
+/// (OrphanFence::refused()), which another process may still write.
 Result<void> leave_primary_role(storage::Store& store, const std::map<std::string, Error>& refused);
 
 }  // namespace sluice::server

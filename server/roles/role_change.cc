@@ -61,8 +61,7 @@ Result<void> roll_back_journals(storage::Store& store) {
     const Result<bool> done = roll_back(fs, path);
     if (done.has_error()) LOG_WARN("{}: {}", database->name(), done.error().message);
     if (done.has_error() || !*done) continue;  // the replay quarantines the database
-    const Result<void> removed = fs.unlink(path + "-journal");
-    if (removed.has_error() && removed.error().code != Errc::not_found) return removed;
+    TRY(unlink_if_exists(fs, path + "-journal"));
     TRY(fs.sync_directory(parent_directory(path)));
   }
   return {};

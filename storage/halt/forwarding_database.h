@@ -1,10 +1,8 @@
-// A replica's database that clients of its node may write for a while: the halt lock
-// (docs/decisions/0011-halt-lock.md).
+// Write forwarding: a replica's clients write a database while the node holds its halt lock (decision 0011).
 //
-// Whoever lends it has the primary's word that nobody else writes it. A client commits into the WAL as SQLite
-// does. The write that makes the commit's last frame whole waits until the primary has taken the change set;
-// then SQLite publishes it. The replica's log moves when the primary sends the change set back, as it sends
-// it to everybody.
+// A client commits into the local WAL. The write that completes its commit frame blocks until the primary has
+// accepted the change set; then SQLite publishes it. The replica logs the change set when it comes back in
+// the replication stream.
 #pragma once
 
 #include <optional>
@@ -15,37 +13,36 @@
 
 namespace sluice::storage {
 
-/// What a client is about to commit.
+/// A transaction that a client is about to commit.
 struct LocalCommit {
   IncomingChangeSet head;
-  std::string image;  ///< LTX, a file in DATA/tmp that stays until the commit is in the log
+  std::string image;  ///< path of the LTX file (Marker::forwarded_commit)
 };
 
 enum class CommitOutcome {
   accepted,  ///< the primary has it durably
   refused,
-  unknown,  ///< nobody answered; the client is told that it failed
+  unknown,  ///< the primary did not answer; the client gets an error
 };
 
-/// Implemented by the databases of a Replica. Thread-safe. Nothing here may be called on a FUSE worker, but
-/// for ends_commit().
+/// Implemented by a Replica's databases. Thread-safe. Only ends_commit() may be called on a FUSE worker.
 class ForwardingDatabase {
  public:
   virtual ~ForwardingDatabase() = default;
 
-  /// From now on clients can commit, if the file system lets them. Errc::position: the database is not at
-  /// `pos`; Errc::unavailable: it has no usable content.
+  /// Lets clients commit, provided that the mount allows their writes. Errc::position if the database is not
+  /// at `pos`; Errc::unavailable if it has no usable content.
   virtual Result<void> begin_forwarding(const Pos& pos, Epoch epoch) = 0;
-  /// Does this write to the -wal make a transaction whole?
+  /// True if this write to the WAL completes a commit frame.
   virtual Result<bool> ends_commit(std::uint64_t offset, ByteView data) const = 0;
-  /// Before such a write: the change set. Nothing: the transaction changes nothing, or the same write was
-  /// accepted already. commit_ended() follows a commit. Errc::read_only: the database is not lent any more.
+  /// Builds the change set before such a write; the caller then calls commit_ended(). Returns nullopt if
+  /// nothing changes or the write was already accepted. Errc::read_only if forwarding has ended.
   virtual Result<std::optional<LocalCommit>> make_commit(std::uint64_t offset, ByteView data,
                                                          MonotonicTime deadline) = 0;
   virtual void commit_ended(CommitOutcome outcome) = 0;
-  /// No commit succeeds any more; what was accepted gets into the log, also if the primary is gone. Waits so
-  /// long for a moment between two transactions, and as long again for one whose commit is refused.
-  /// Errc::busy: a client does not end its transaction; call it again.
+  /// Ends forwarding and logs any accepted commit, even if the primary is gone. Waits `wait_ms` for a gap
+  /// between transactions, then refuses commits and waits as long again. Errc::busy if a transaction is still
+  /// open; the caller should retry.
   virtual Result<void> take_back(int wait_ms) = 0;
 };
 

@@ -22,7 +22,7 @@ int ms_until(MonotonicTime deadline) {
   return static_cast<int>(std::clamp<std::int64_t>(left, 0, kLockWaitMs));
 }
 
-/// What the image says of itself; decode() checks it.
+/// Reads the header and the trailer without verifying them.
 Result<IncomingChangeSet> head_of(const ltx::Source& source, std::uint64_t size) {
   TRY_ASSIGN(const ltx::Decoded image, ltx::peek(source, size));
   const ltx::Header& header = image.header;
@@ -59,8 +59,7 @@ Result<std::unique_ptr<HaltedDatabase>> HaltedDatabase::take(const Parts& parts,
   return halted;
 }
 
-// A database that nobody is connected to through a WAL gets one (decisions/0001): then every reader reads on
-// while another node writes.
+// Gives the database a WAL if it has none (decision 0001), so that forwarded commits do not block readers.
 Result<void> HaltedDatabase::attach(LockedFiles held, MonotonicTime deadline) {
   held_ = std::move(held);
   LiveFiles& files = *held_.files;
@@ -77,7 +76,7 @@ Result<void> HaltedDatabase::attach(LockedFiles held, MonotonicTime deadline) {
     TRY(index_->reserve(1));
     sqlite::WalIndexHeader found;
     TRY(index_->read_header(found));
-    if (found.mx_frame == 0) {  // who only reads an empty WAL has not said in the index what pages it has
+    if (found.mx_frame == 0) {  // readers of an empty WAL do not store the page count in the wal-index
       TRY_ASSIGN(writer_, WalWriter::attach(files, *index_, database_->page_size(), database_->page_count(),
                                             database_->pos(), options));
       return {};
@@ -123,8 +122,8 @@ Result<void> HaltedDatabase::commit(const std::string& path) {
   return settled_ ? published : settle();
 }
 
-/// What was published counts, whatever happens. Until it is captured the pages that a change set is checked
-/// with are of the state before, so nothing can follow it.
+/// A published commit is final. It must be captured before the next one, which is verified against the page
+/// checksums.
 Result<void> HaltedDatabase::settle() {
   if (settled_) return {};
   const Result<void> captured = parts_.capture(database_->name());
@@ -133,7 +132,7 @@ Result<void> HaltedDatabase::settle() {
   return make_error(
       Errc::unavailable,
       fmt::format("{}: {} is committed, and not captured yet: {}", database_->name(), published_,
-                  captured.has_error() ? captured.error().message : "something else was"));
+                  captured.has_error() ? captured.error().message : "the position differs"));
 }
 
 Result<void> HaltedDatabase::publish(const ltx::Source& image, const IncomingChangeSet& head) {
@@ -146,7 +145,7 @@ Result<void> HaltedDatabase::publish(const ltx::Source& image, const IncomingCha
   if (head.page_size != database_->page_size())
     return make_error(Errc::corrupt, name + ": the change set has another page size");
   TRY(writer_->begin(false));
-  const auto append = [&]() NO_THREAD_SAFETY_ANALYSIS -> Result<void> {
+  const auto append = [&]() REQUIRES(commit_mutex_) -> Result<void> {
     std::vector<Database::PageSum> sums;
     TRY(ltx::decode(image, head.length, [&](Pgno pgno, ByteView page) -> Result<void> {
       sums.push_back({pgno, ltx::page_checksum(pgno, page)});

@@ -1,9 +1,7 @@
-// A primary's database that only another node may change for a while: the halt lock
-// (docs/decisions/0011-halt-lock.md).
+// A primary's database while a replica holds its halt lock (decision 0011).
 //
-// To capture it is the database's one writer: SQLite's write locks are held, and what the other node commits
-// is appended to the WAL and published as SQLite would do it. So nothing else has to know of it, and a crash
-// leaves what a crash of any writer leaves.
+// This class acts as an ordinary SQLite writer: it holds the write locks and appends the replica's commits to
+// the WAL. Capture and crash recovery therefore need no special case.
 #pragma once
 
 #include <functional>
@@ -21,30 +19,29 @@ class WalIndexProcess;
 class LiveIndex;
 class WalWriter;
 
-/// Thread-safe. The locks are given back when it goes.
+/// Thread-safe. The destructor releases the locks.
 class HaltedDatabase {
  public:
   struct Parts {
     Store& store;
     MountAccess& access;
     WalIndexProcess* wal_index_process;  ///< nullptr with passthrough
-    /// Captures what is committed, durably.
+    /// Durably captures all commits.
     std::function<Result<void>(const std::string& name)> capture;
   };
 
-  /// Waits for transactions under way, and, if the database is in rollback mode, for a moment without
-  /// readers. Errc::busy, Errc::deadline: there was none; Errc::not_found.
+  /// Waits for write transactions to end and, in rollback mode, for readers too. Errc::busy or Errc::deadline
+  /// on timeout; Errc::not_found.
   static Result<std::unique_ptr<HaltedDatabase>> take(const Parts& parts, const std::string& name,
                                                       MonotonicTime deadline);
   ~HaltedDatabase();
 
-  /// Of all that was committed.
   Pos pos() const { return database_->pos(); }
-  /// Commits the change set in the LTX file at `path`; returns when it is captured and durable. Once more is
-  /// no error. Errc::position: it is not made for what is here; Errc::corrupt; Errc::stale_epoch: after
-  /// end(). Any other error: it may have been committed, ask again.
+  /// Commits the LTX file at `path` and returns once it is captured and durable. Repeating the last commit is
+  /// harmless. Rejects it with Errc::position, Errc::corrupt or, after end(), Errc::stale_epoch. After any
+  /// other error the outcome is unknown, and the caller should retry.
   Result<void> commit(const std::string& path) EXCLUDES(commit_mutex_, publish_mutex_);
-  /// Nothing is committed any more. Does not wait for a commit that is being checked.
+  /// Refuses further commits. Does not wait for one that is being verified.
   void end() EXCLUDES(publish_mutex_);
 
  private:
@@ -58,10 +55,10 @@ class HaltedDatabase {
   const std::shared_ptr<Database> database_;
   LockedFiles held_;
   std::unique_ptr<LiveIndex> index_;
-  std::unique_ptr<WalWriter> writer_;  ///< goes first
+  std::unique_ptr<WalWriter> writer_;  ///< destroyed first
   Mutex commit_mutex_;
   Pos published_ GUARDED_BY(commit_mutex_);
-  bool settled_ GUARDED_BY(commit_mutex_) = true;  ///< what is published is captured and durable
+  bool settled_ GUARDED_BY(commit_mutex_) = true;  ///< published_ is captured and durable
   Bytes scratch_ GUARDED_BY(commit_mutex_);
   Mutex publish_mutex_;
   bool ended_ GUARDED_BY(publish_mutex_) = false;

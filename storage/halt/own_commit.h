@@ -1,5 +1,4 @@
-// The last commit that a client made in a lent database (storage/halt/forwarding_database.h), until it is in
-// the log.
+// Holds the last forwarded commit (forwarding_database.h) until it is logged.
 #pragma once
 
 #include <memory>
@@ -24,11 +23,11 @@ struct WalAfterWrite {
 
 struct OwnCommit {
   LocalCommit made;
-  sqlite::WalIndexHeader before;  ///< what was published then
+  sqlite::WalIndexHeader before;  ///< the published state before the commit
   sqlite::WalPosition end;        ///< its last frame
   bool accepted = false;          ///< by the primary
 
-  /// Does a valid wal-index show it?
+  /// `now` must be a valid header.
   bool is_published(const sqlite::WalIndexHeader& now) const {
     return accepted && (now.mx_frame != before.mx_frame || now.salts != before.salts);
   }
@@ -52,11 +51,11 @@ class OwnCommitSlot {
     MutexLock lock(mutex_);
     if (commit_) commit_->accepted = true;
   }
-  /// It will never be in the log.
+  /// Discards a commit that will never be logged.
   void clear() EXCLUDES(mutex_) { clear(std::nullopt); }
-  /// The log is at `post`. Another client may have made the next one since.
+  /// Clears the slot only if it holds the commit that ends at `post`; a client may have made the next one.
   void logged(const Pos& post) EXCLUDES(mutex_) { clear(post); }
-  /// Waits until no accepted commit is left. False: the deadline has passed.
+  /// Waits until no accepted commit is left. False on timeout.
   bool await_logged(MonotonicTime deadline) EXCLUDES(mutex_) {
     MutexLock lock(mutex_);
     while (commit_ && commit_->accepted)
@@ -69,7 +68,7 @@ class OwnCommitSlot {
     {
       MutexLock lock(mutex_);
       if (!commit_ || (only && commit_->made.head.post != *only)) return;
-      (void)fs_.unlink(commit_->made.image);  // the next start removes what is left
+      (void)fs_.unlink(commit_->made.image);  // after an error, the next start removes it
       commit_.reset();
     }
     cleared_.notify_all();

@@ -31,32 +31,32 @@ class Recovery {
     TRY(SnapshotFiles::clean(fs_, install_directory(store_), escape_name(database_.name()), false));
     if (const auto installed = install_snapshot(); installed.has_error()) {
       if (installed.error().code != Errc::corrupt) return installed.error();
-      return unfit(installed.error().message);
+      return quarantine(installed.error().message);
     }
     if (!from_) TRY(find_start());
-    if (database_.pos().txid == Txid(0)) return result_;  // nothing of ours yet
+    if (database_.pos().txid == Txid(0)) return result_;  // nothing has been replicated yet
     TRY_ASSIGN(const bool journal, fs_.exists(path_ + "-journal"));
-    if (journal) return unfit("there is a rollback journal beside it");
+    if (journal) return quarantine("there is a rollback journal beside it");
     TRY(check_checkpoint());
     if (!result_.needs_snapshot) TRY(check_size());
-    if (result_.needs_snapshot) return unfit(result_.why);
+    if (result_.needs_snapshot) return quarantine(result_.why);
     if (database_.deleted()) return finish_deleted();
     if (const auto reserved = reserve(); reserved.has_error()) {
-      // File and WAL together are still what readers saw last, unless a snapshot was being installed.
+      // The files still show the last published state, unless a snapshot was being installed.
       if (reserved.error().code != Errc::no_space || snapshot_) return reserved.error();
       result_.lacks_space = true;
       result_.why = reserved.error().message;
       return result_;
     }
     TRY(replay());
-    if (result_.needs_snapshot) return unfit(result_.why);
+    if (result_.needs_snapshot) return quarantine(result_.why);
     TRY(finish());
-    if (result_.needs_snapshot) return unfit(result_.why);
+    if (result_.needs_snapshot) return quarantine(result_.why);
     return result_;
   }
 
  private:
-  /// A marker means that the content is the snapshot's, whatever was reached before the crash.
+  /// With an install marker, the content is the snapshot, however far the installation got.
   Result<void> install_snapshot() {
     TRY_ASSIGN(snapshot_,
                SnapshotFiles::open_marked(fs_, install_directory(store_), escape_name(database_.name())));
@@ -103,8 +103,7 @@ class Recovery {
     return fs_.sync_directory(parent_directory(path_));
   }
 
-  /// Decision 0005: what the image lacks is in the file, and nothing has changed it since that is not in the
-  /// log.
+  /// The file has the pages that a partial image lacks, and the log has all later changes (decision 0005).
   Result<void> patch_file() {
     const SnapshotEnd& end = snapshot_->end();
     auto file = fs_.open(path_, {.write = true});
@@ -131,8 +130,8 @@ class Recovery {
     return deleted;
   }
 
-  /// The checkpoint of the page checksums; when that was lost (a new page size starts them over), the last
-  /// change set that holds every page: what the file was before does not matter to it.
+  /// Replay starts at the checkpoint of the page checksums. If that is lost (a new page size resets it), it
+  /// starts at the last change set that contains every page.
   Result<void> find_start() {
     {
       MutexLock lock(database_.commit_mutex());
@@ -142,7 +141,7 @@ class Recovery {
     std::optional<RecordInfo> before;
     return database_.log().for_each(Txid(1), [&](const ChangeLog::Handle& record) {
       const RecordInfo& info = record.info;
-      // Retention may have removed what would tell of the first one.
+      // Retention may have removed the first record's predecessor.
       const bool whole = !info.base && (before ? before->page_size != info.page_size || before->commit == 0
                                                : has_every_page(record));
       if (whole) from_ = ChecksumsState{info.pre, 0, 0};
@@ -179,7 +178,7 @@ class Recovery {
     return {};
   }
 
-  void misfit(std::string why) {
+  void mismatch(std::string why) {
     result_.needs_snapshot = true;
     result_.why = std::move(why);
   }
@@ -189,11 +188,11 @@ class Recovery {
     const Pos from = from_->checkpoint;
     const Pos last = database_.pos();
     if (from.txid > last.txid || from.txid.next() < log.first_readable()) {
-      misfit(fmt::format("the database file is at {}, the change log has {} to {}", from.txid,
-                         log.first_readable(), last.txid));
+      mismatch(fmt::format("the database file is at {}, the change log has {} to {}", from.txid,
+                           log.first_readable(), last.txid));
     } else if (const auto known = log.position_at(from.txid);
                known && from.txid != Txid(0) && *known != from) {
-      misfit(fmt::format("the database file is at {}, the change log at {}", from, *known));
+      mismatch(fmt::format("the database file is at {}, the change log at {}", from, *known));
     }
     return {};
   }
@@ -214,16 +213,16 @@ class Recovery {
     TRY_ASSIGN(const bool exists, fs_.exists(path_));
     if (needed == 0) return {};
     if (!exists) {
-      misfit("the database file is missing");
+      mismatch("the database file is missing");
       return {};
     }
     TRY_ASSIGN(const auto file, fs_.open(path_, {}));
     TRY_ASSIGN(const std::uint64_t size, file->size());
-    if (size < needed) misfit(fmt::format("the database file has {} bytes of at least {}", size, needed));
+    if (size < needed) mismatch(fmt::format("the database file has {} bytes of at least {}", size, needed));
     return {};
   }
 
-  /// Room for all that replay() writes: half of it would damage what file and WAL are together.
+  /// Reserves all the space that replay() needs: a partial replay would leave file and WAL inconsistent.
   Result<void> reserve() {
     std::uint64_t size = 0;
     TRY(database_.log().for_each(from_->checkpoint.txid.next(), [&](const ChangeLog::Handle& record) {
@@ -234,9 +233,9 @@ class Recovery {
     if (!file) return {};
     TRY_ASSIGN(const std::uint64_t now, file_size(file.get(), path_));
     Result<void> reserved = allocate(file.get(), 0, size, path_);
-    // What it got behind the end is wanted elsewhere.
+    // Free any blocks that were allocated beyond the end.
     if (reserved.has_error() && ::ftruncate(file.get(), static_cast<off_t>(now)) != 0)
-      LOG_WARN("{}: cannot give room back", path_);
+      LOG_WARN("{}: cannot release reserved space", path_);
     return reserved;
   }
 
@@ -248,7 +247,7 @@ class Recovery {
     TRY(database_.log().for_each(at.next(), [&](const ChangeLog::Handle& record) {
       if (record.info.base || record.info.post.txid <= at) return true;
       if (record.info.min_txid != at.next()) {
-        misfit(fmt::format("the change log has a gap after {}", at));
+        mismatch(fmt::format("the change log has a gap after {}", at));
         return false;
       }
       status = replay_record(record, *file);
@@ -257,7 +256,7 @@ class Recovery {
       return !status.has_error();
     }));
     if (status.has_error() && status.error().code == Errc::corrupt) {
-      misfit(status.error().message);
+      mismatch(status.error().message);
       return {};
     }
     return status;
@@ -297,8 +296,8 @@ class Recovery {
     return {};
   }
 
-  /// I3, cheaply: page 1 is in nearly every change set. The scrub compares the rest, unless somebody may have
-  /// written to the file.
+  /// A cheap check of I3: page 1 is in nearly every change set, and the scrub covers the rest. Checks every
+  /// page if clients may have written to the file.
   Result<void> check_pages(File& file, std::uint32_t page_size) {
     TRY_ASSIGN(const bool all, store_.markers().exists(Marker::unlogged_commits, database_.name()));
     const std::uint32_t last = all ? database_.page_count() : 1;
@@ -311,21 +310,20 @@ class Recovery {
       if (expected == Checksum{} || pgno.value() == lock_byte_page) continue;
       TRY_ASSIGN(const std::size_t n, file.read_at((p - 1) * page_size, page));
       if (n == page.size() && ltx::page_checksum(pgno, page) == expected) continue;
-      misfit(fmt::format("page {} is not what the change log says", pgno));
+      mismatch(fmt::format("page {} does not match the change log", pgno));
       break;
     }
     return {};
   }
 
   Result<Recovered> finish_deleted() {
-    // At the deletion itself already: what has that name now is a local file.
+    // If the checkpoint is already at the deletion, a file of this name is a local file.
     if (from_->checkpoint != database_.pos() || snapshot_) TRY(placement_.remove(database_.name()));
     TRY(move_checkpoint());
     return result_;
   }
 
-  /// The log before the checkpoint: recovery may have replayed records that the page cache had and the disk
-  /// has not.
+  /// Syncs the log first: the replayed records may have been only in the page cache.
   Result<void> move_checkpoint() {
     const ChecksumsState state{database_.pos(), database_.page_size(), database_.page_count()};
     if (!snapshot_ && from_ == state) return {};  // nothing was replayed, and that was recorded
@@ -337,7 +335,7 @@ class Recovery {
     return snapshot_ ? snapshot_->remove() : Result<void>();
   }
 
-  Result<Recovered> unfit(std::string why) {
+  Result<Recovered> quarantine(std::string why) {
     result_ = {};
     result_.needs_snapshot = true;
     result_.why = std::move(why);
@@ -355,7 +353,7 @@ class Recovery {
   Database& database_;
   const std::string path_;
   std::unique_ptr<SnapshotFiles> snapshot_;
-  std::optional<ChecksumsState> from_;  ///< what the file is complete at
+  std::optional<ChecksumsState> from_;  ///< the position at which the file is complete
   Recovered result_;
 };
 

@@ -1,6 +1,5 @@
-// Bringing a replica's database file to the position of its change log. On a replica -wal and -shm are
-// disposable: what counts is the database file, complete up to the checkpoint of the page checksums, and the
-// log above it.
+// Brings a replica's database file to the position of its change log. The -wal and -shm files are disposable:
+// the content is the database file at the checkpoint of the page checksums, plus the log after that.
 #pragma once
 
 #include <string>
@@ -13,8 +12,8 @@ namespace sluice::storage::apply {
 
 struct Recovered {
   bool present = false;         ///< there is a database file to serve
-  bool needs_snapshot = false;  ///< what is there does not fit the log; `why` says how
-  bool lacks_space = false;  ///< the disk is full; file, WAL and wal-index are together what readers saw last
+  bool needs_snapshot = false;  ///< the files do not match the log; see `why`
+  bool lacks_space = false;     ///< the disk is full; the files still show the last published state
   std::string why;
   std::uint64_t change_sets = 0;  ///< replayed
 };
@@ -24,17 +23,14 @@ ltx::Source record_source(const ChangeLog::Handle& record);
 /// Directory of the snapshots being installed (storage/snapshot/snapshot_files.h).
 std::string install_directory(const Store& store);
 
-/// True when recover_database() has nothing to do but look: the file is at the log's position and the WAL has
-/// no frames.
+/// True if is_recorded() and the WAL has no frames, so that recover_database() is not needed.
 Result<bool> is_recovered(const Store& store, Database& database);
-/// Is the database file whole at the position, and durable? Then the WAL's frames are of no use.
+/// True if the database file is complete and durable at the logged position, which makes the WAL redundant.
 Result<bool> is_recorded(const Store& store, Database& database);
 
-/// Nobody may have the database open: before the mount, or with EXCLUSIVE held. In order: a snapshot whose
-/// marker was written is installed again; -wal and -shm go; the log's change sets above the checkpoint are
-/// written into the file, which is cut to size and synced; the checkpoint is moved; a WAL of a header only is
-/// put beside it. A file that does not fit (missing, too short, other content of page 1) is set aside:
-/// needs_snapshot. An error means that the disk failed.
+/// Reinstalls a marked snapshot, replays the log into the file, syncs it, resets the WAL and the wal-index,
+/// and advances the checkpoint. Quarantines a file that does not match the log (needs_snapshot). Returns an
+/// error only if the disk fails. Call it before the mount or with EXCLUSIVE held.
 Result<Recovered> recover_database(const Placement& placement, Database& database);
 
 }  // namespace sluice::storage::apply

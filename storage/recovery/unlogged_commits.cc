@@ -14,7 +14,7 @@
 namespace sluice::storage {
 namespace {
 
-/// An intact header, whoever published it.
+/// The wal-index header, if there is a valid one.
 Result<std::optional<sqlite::WalIndexHeader>> read_index(const Store& store, const std::string& name) {
   const auto shm = store.fs().open(store.backing_path(name) + "-shm", {});
   if (shm.has_error()) {
@@ -47,7 +47,7 @@ class LastSeen {
     if (wal.has_error() && wal.error().code != Errc::not_found) return wal.error();
     if (wal.has_value()) {
       Result<void> found = find_frames(**wal, index);
-      // What the index vouches for did not reach the disk before a power failure.
+      // The wal-index lists frames that a power failure has lost.
       if (found.has_error() && found.error().code == Errc::corrupt) found = find_frames(**wal, std::nullopt);
       TRY(found);
     }
@@ -65,7 +65,7 @@ class LastSeen {
         in_wal ? sqlite::frame_offset(page_size_, frame->second) + sqlite::kWalFrameHeaderSize
                : std::uint64_t{pgno.value() - 1} * page_size_;
     TRY_ASSIGN(const std::size_t n, (in_wal ? wal_ : file_)->read_at(at, out));
-    // What only the WAL has may lie behind the file's end.
+    // The WAL may have grown the database beyond the end of the file.
     std::fill(out.begin() + static_cast<std::ptrdiff_t>(n), out.end(), std::byte{0});
     return {};
   }
@@ -84,7 +84,7 @@ class LastSeen {
   }
 
  private:
-  /// Of a copy in which every frame has its checksum; a writer may leave them out for a while.
+  /// Scans a copy with the frame checksums filled in, because a writer may defer them.
   Result<void> find_frames(const File& wal, const std::optional<sqlite::WalIndexHeader>& index) {
     TRY_ASSIGN(const sqlite::WalCut cut, sqlite::find_committed(wal, index ? &*index : nullptr));
     if (cut.empty || cut.complete == 0) return {};
@@ -106,7 +106,7 @@ class LastSeen {
     TRY_ASSIGN(const std::size_t n, file_->read_at(0, bytes));
     if (n < bytes.size()) return {};
     const auto header = sqlite::parse_database_header(bytes);
-    if (header.has_error()) return {};  // recovery finds the damage, and puts the file aside
+    if (header.has_error()) return {};  // recovery will quarantine the file
     TRY_ASSIGN(const std::uint64_t size, file_->size());
     page_size_ = header->page_size;
     pages_ = static_cast<std::uint32_t>(size / page_size_);
@@ -123,7 +123,8 @@ class LastSeen {
   std::uint32_t pages_ = 0;
 };
 
-bool is_halted_commit(const Store& store, const std::string& name, const Checksum& sum) {
+/// The primary has a forwarded commit before any client can see it, so that commit is not lost.
+bool is_forwarded_commit(const Store& store, const std::string& name, const Checksum& sum) {
   const auto image = store.fs().open(store.markers().path(Marker::forwarded_commit, name), {});
   const auto size = image.has_value() ? (*image)->size() : Result<std::uint64_t>(image.error());
   if (size.has_error()) return false;
@@ -131,19 +132,19 @@ bool is_halted_commit(const Store& store, const std::string& name, const Checksu
     TRY_ASSIGN(const std::size_t n, (*image)->read_at(offset, out));
     return n == out.size() ? Result<void>() : make_error(Errc::corrupt, "it ends too early");
   };
-  const auto halted = ltx::peek(source, *size);
-  return halted.has_value() && Checksum(halted->trailer.post_apply_checksum) == sum;
+  const auto commit = ltx::peek(source, *size);
+  return commit.has_value() && Checksum(commit->trailer.post_apply_checksum) == sum;
 }
 
 Result<void> keep(Store& store, Database& database, const std::optional<sqlite::WalIndexHeader>& index) {
   const std::string& name = database.name();
   TRY_ASSIGN(const bool there, store.fs().exists(store.backing_path(name)));
-  if (!there) return {};  // recovery has put it aside, and died before it forgot the note
+  if (!there) return {};  // recovery quarantined it and died before it removed the marker
   LastSeen seen(store, name);
   TRY(seen.open(index));
   if (seen.pages() == 0) return {};
   TRY_ASSIGN(const Checksum sum, seen.checksum());
-  if (sum == database.pos().checksum || is_halted_commit(store, name, sum)) return {};
+  if (sum == database.pos().checksum || is_forwarded_commit(store, name, sum)) return {};
   const EpochNumbers numbers = store.epochs().numbers();
   Diverged lost;
   lost.database = name;
@@ -157,8 +158,7 @@ Result<void> keep(Store& store, Database& database, const std::optional<sqlite::
   TRY_ASSIGN(const Diverged kept, LostAndFound(store).keep(database, std::move(lost), &content));
   LOG_ERROR(
       "{}: clients committed here after the node had died, while it was a replica. The primary does not have "
-      "that; it is kept, see "
-      "`sluice diverged show {} {}`",
+      "these commits; they are saved, see `sluice diverged show {} {}`",
       name, name, kept.id);
   return {};
 }
@@ -168,7 +168,7 @@ Result<void> keep(Store& store, Database& database, const std::optional<sqlite::
 Result<bool> has_unlogged_commits(const Store& store, const std::string& name,
                                   const sqlite::WalIndexHeader& index) {
   if (!sqlite::published_by_others(index)) return false;
-  // Of the time when this node was the primary.
+  // Commits in a retained WAL date from this node's time as the primary, and are logged.
   TRY_ASSIGN(const auto retained, retained_wal(store, name));
   return !retained ||
          (retained->frames != 0 && (retained->salts != index.salts || retained->frames != index.mx_frame));
@@ -176,10 +176,6 @@ Result<bool> has_unlogged_commits(const Store& store, const std::string& name,
 
 Result<void> note_unlogged_commits(const Store& store, const std::string& name) {
   return store.markers().write(Marker::unlogged_commits, name, {});
-}
-
-Result<bool> were_unlogged_commits(const Store& store, const std::string& name) {
-  return store.markers().exists(Marker::unlogged_commits, name);
 }
 
 Result<void> forget_unlogged_commits(const Store& store, const std::string& name) {
@@ -192,10 +188,10 @@ Result<void> keep_unlogged_commits(Store& store) {
     if (database->deleted()) continue;
     const std::string& name = database->name();
     TRY_ASSIGN(const auto index, read_index(store, name));
-    TRY_ASSIGN(bool unlogged, were_unlogged_commits(store, name));
+    TRY_ASSIGN(bool unlogged, store.markers().exists(Marker::unlogged_commits, name));
     if (!unlogged && index) {
       TRY_ASSIGN(unlogged, has_unlogged_commits(store, name, *index));
-      // First: what follows may change the files.
+      // Write the marker first, because later steps may change the files.
       if (unlogged) TRY(note_unlogged_commits(store, name));
     }
     if (!unlogged) {
@@ -205,7 +201,7 @@ Result<void> keep_unlogged_commits(Store& store) {
     const Result<void> kept = keep(store, *database, index);
     if (kept.has_error())
       return with_context(
-          "clients of '" + name + "' committed after the node had died, and that cannot be kept",
+          "clients of '" + name + "' committed after the node had died, and the commits cannot be kept",
           kept.error());
   }
   return {};

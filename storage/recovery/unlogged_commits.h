@@ -1,6 +1,5 @@
-// Commits that a replica's clients made after the node had died. Who waits for SQLite's write lock
-// (`replica-writes: wait`) gets it then, because a process's locks end with it, and commits into the WAL:
-// acknowledged, and in no change log.
+// Commits that a replica's clients made after the daemon died. With `replica-writes: wait`, a waiting client
+// gets SQLite's write lock when the daemon's locks are released. Its commit succeeds but is in no change log.
 #pragma once
 
 #include <string>
@@ -10,18 +9,16 @@
 
 namespace sluice::storage {
 
-/// Does the wal-index say so? `index` is intact, of a database that is or was a replica's.
+/// True if `index`, a valid header from a replica's database, shows such commits.
 Result<bool> has_unlogged_commits(const Store& store, const std::string& name,
                                   const sqlite::WalIndexHeader& index);
-/// For who moves the wal-index away before keep_unlogged_commits() could see it.
+/// Writes the marker. Call it before moving a wal-index that keep_unlogged_commits() has not seen. The marker
+/// stays until the database is recovered, because the file may contain pages of those commits.
 Result<void> note_unlogged_commits(const Store& store, const std::string& name);
-/// A note is there until the database was recovered; its file may have any of those commits' pages.
-Result<bool> were_unlogged_commits(const Store& store, const std::string& name);
 Result<void> forget_unlogged_commits(const Store& store, const std::string& name);
 
-/// Before a mount and before recovery: every database with such commits is copied to lost+found as its
-/// clients saw it last, with a report (I8). Errc::no_space: there is no room for the copy, and nothing may be
-/// recovered yet.
+/// Copies each database with such commits to lost+found as its clients last saw it, with a report (I8). Runs
+/// before the mount and before recovery, which must not proceed after an error such as Errc::no_space.
 Result<void> keep_unlogged_commits(Store& store);
 
 }  // namespace sluice::storage

@@ -13,8 +13,8 @@ void DivergenceTracker::follow(const History& history) {
 Result<EpochStore::Pass> DivergenceTracker::admit(Epoch epoch) {
   const Epoch primary_epoch = std::max(history_.primary_epoch, epoch);
   if (primary_epoch < database_.epoch()) {
-    return make_error(Errc::stale_epoch,
-                      fmt::format("of epoch {}, the newest seen is {}", primary_epoch, database_.epoch()));
+    return make_error(Errc::stale_epoch, fmt::format("epoch {} is stale: the database is in epoch {}",
+                                                     primary_epoch, database_.epoch()));
   }
   return context_.store.epochs().enter(primary_epoch);
 }

@@ -25,9 +25,9 @@ void IdleTimer::touch(const std::string& name) {
 void IdleTimer::again(const std::string& name, int delay_ms) {
   const Time due = std::chrono::steady_clock::now() + std::chrono::milliseconds(delay_ms);
   MutexLock lock(mutex_);
-  const bool asleep_for_good = due_.empty();
+  const bool was_empty = due_.empty();
   due_[name] = due;
-  if (asleep_for_good) wake_.notify_one();
+  if (was_empty) wake_.notify_one();
 }
 
 void IdleTimer::stop() {
@@ -46,8 +46,7 @@ void IdleTimer::run() {
       MutexLock lock(mutex_);
       if (stopping_) return;
       const Time now = std::chrono::steady_clock::now();
-      // An entry set while we sleep is never due before the sleep's end by more than the idle time: no wakeup
-      // for it.
+      // Waiting at most idle_ means that an entry added meanwhile needs no wakeup.
       Time next = due_.empty() ? now + kLongestSleep : now + idle_;
       for (auto it = due_.begin(); it != due_.end();) {
         if (it->second <= now) {

@@ -11,7 +11,7 @@
 
 namespace sluice::storage::apply {
 
-/// Thread-safe. One thread of its own, asleep while nothing is due.
+/// Thread-safe. Runs one thread.
 class IdleTimer {
  public:
   /// `callback` must not block for long.

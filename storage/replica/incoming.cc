@@ -8,11 +8,11 @@ namespace sluice::storage::apply {
 namespace {
 
 constexpr std::uint64_t kAlwaysInMemory = std::uint64_t{1} << 20;
-constexpr std::uint64_t kMostTogether = std::uint64_t{12} << 20;  ///< of the larger ones, all databases
+constexpr std::uint64_t kMemoryBudget = std::uint64_t{12} << 20;  ///< for the large images of all databases
 constexpr std::size_t kKeptBuffer = std::size_t{64} << 10;
 constexpr std::size_t kPieceSize = std::size_t{256} << 10;
 
-std::atomic<std::uint64_t> taken_together{0};
+std::atomic<std::uint64_t> budget_used{0};
 
 }  // namespace
 
@@ -24,11 +24,11 @@ void Incoming::begin(const IncomingChangeSet& head) {
 }
 
 bool Incoming::take_space() {
-  std::uint64_t taken = taken_together.load(std::memory_order_relaxed);
+  std::uint64_t taken = budget_used.load(std::memory_order_relaxed);
   do {
-    if (head_.length > kMostTogether - taken) return false;
-  } while (!taken_together.compare_exchange_weak(taken, taken + head_.length, std::memory_order_relaxed));
-  room_ = head_.length;
+    if (head_.length > kMemoryBudget - taken) return false;
+  } while (!budget_used.compare_exchange_weak(taken, taken + head_.length, std::memory_order_relaxed));
+  reserved_ = head_.length;
   return true;
 }
 
@@ -38,7 +38,7 @@ void Incoming::reset() {
   memory_.clear();
   if (memory_.capacity() > kKeptBuffer) Bytes().swap(memory_);
   spool_.reset();
-  taken_together.fetch_sub(std::exchange(room_, 0), std::memory_order_relaxed);
+  budget_used.fetch_sub(std::exchange(reserved_, 0), std::memory_order_relaxed);
 }
 
 Result<void> Incoming::add(ByteView bytes) {
@@ -47,7 +47,7 @@ Result<void> Incoming::add(ByteView bytes) {
                                                  head_.post.txid, head_.length));
   }
   if (in_memory_) {
-    if (room_ != 0) memory_.reserve(head_.length);
+    if (reserved_ != 0) memory_.reserve(head_.length);
     memory_.insert(memory_.end(), bytes.begin(), bytes.end());
   } else {
     if (!spool_) TRY(open_spool());
@@ -83,13 +83,13 @@ Result<void> Incoming::decode(ltx::PageVisitor visit) {
   return check_header(decoded);
 }
 
-// I4: what is inside must be what was announced, or a frame of another database or position would pass by its
-// own checksum.
+// I4: the image must match its announcement. An image for another database or position has a valid checksum
+// too.
 Result<void> Incoming::check_header(const ltx::Decoded& decoded) const {
   const ltx::Header& header = decoded.header;
   const auto wrong = [this](std::string_view what) {
-    return make_error(Errc::corrupt,
-                      fmt::format("change set {}: its {} is not what was announced", head_.post.txid, what));
+    return make_error(Errc::corrupt, fmt::format("change set {}: its {} differs from the announced one",
+                                                 head_.post.txid, what));
   };
   if (header.no_checksum())
     return make_error(Errc::corrupt, "a change set without checksums cannot be applied");

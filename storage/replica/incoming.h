@@ -1,6 +1,5 @@
-// A change set's LTX image while it arrives: small ones in memory, larger ones as long as there is room for
-// them in it, else in an unlinked file under DATA/tmp. Nothing reaches the change log before the whole image
-// was verified.
+// Buffers a change set's LTX image until it is verified: in memory if it is small or fits a shared budget,
+// otherwise in an unlinked file under DATA/tmp.
 #pragma once
 
 #include <functional>
@@ -32,8 +31,7 @@ class Incoming {
   bool active() const { return active_; }
   const IncomingChangeSet& head() const { return head_; }
 
-  /// Decodes the image, handing its pages to `visit` before it is known to be good; then checks that it is
-  /// complete and is what the head announced. Errc::corrupt.
+  /// Passes each page to `visit`, and only then verifies the image against head(). Errc::corrupt.
   Result<void> decode(ltx::PageVisitor visit);
   /// The image's bytes in order, in pieces.
   Result<void> copy_to(FunctionRef<Result<void>(ByteView)> sink);
@@ -49,7 +47,7 @@ class Incoming {
   IncomingChangeSet head_;
   std::uint64_t received_ = 0;
   bool in_memory_ = false;
-  std::uint64_t room_ = 0;  ///< taken of what all images have together
+  std::uint64_t reserved_ = 0;  ///< bytes of the shared budget
   Bytes memory_;
   std::unique_ptr<File> spool_;
 };

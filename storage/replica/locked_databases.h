@@ -1,5 +1,4 @@
-// Of which databases a replica holds SQLite's write locks (replica-writes: wait): only these may clients open
-// for writing.
+// The databases whose write locks the replica holds. Clients may open only these for writing.
 #pragma once
 
 #include <set>

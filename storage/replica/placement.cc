@@ -47,8 +47,7 @@ Result<void> Placement::displace(const std::string& name, FunctionRef<Result<voi
 
 Result<void> Placement::unlink_if_there(const std::string& name) const {
   return displace(name, [&]() -> Result<void> {
-    const Result<void> removed = store.fs().unlink(store.backing_path(name));
-    if (removed.has_error() && removed.error().code != Errc::not_found) return removed;
+    TRY(unlink_if_exists(store.fs(), store.backing_path(name)));
     return {};
   });
 }
@@ -75,7 +74,7 @@ Result<void> Placement::put(const std::string& name, const std::string& image,
   return fs.sync_directory(parent);
 }
 
-/// Makes the directories of `name` and moves away what is in the way of them and of the database itself.
+/// Creates the parent directories of `name`, and quarantines local files that are in the way.
 Result<void> Placement::clear_way(const std::string& name) const {
   FileSystem& fs = store.fs();
   for (std::size_t slash = name.find('/'); slash != std::string::npos; slash = name.find('/', slash + 1)) {
@@ -165,9 +164,8 @@ Result<void> Placement::reset_wal_only(const std::string& name, std::uint32_t pa
   const Result<void> written = write_fresh_wal(store.fs(), wal, path, page_size);
   if (!written.has_error()) return rename_to(name + "-wal", wal);
   if (written.error().code != Errc::no_space) return written;
-  // The one that is there has room. With other salts its frames are nobody's.
-  const Result<void> removed = store.fs().unlink(wal);
-  if (removed.has_error() && removed.error().code != Errc::not_found) return removed;
+  // The disk is full, so reuse the existing WAL. New salts invalidate its frames.
+  TRY(unlink_if_exists(store.fs(), wal));
   const auto there = store.fs().open(path + "-wal", {.write = true});
   if (there.has_error()) return written;
   TRY((*there)->write_at(0, make_fresh_wal_header(page_size, 0).bytes));

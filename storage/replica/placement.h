@@ -1,5 +1,4 @@
-// A replica's files in the backing tree: putting a finished database in place, taking it away, setting things
-// aside in DATA/lost+found. The mount is told about every name that changes.
+// Creates, removes and quarantines a replica's files in the backing tree, and tells the mount of each change.
 #pragma once
 
 #include <string>
@@ -9,34 +8,33 @@
 
 namespace sluice::storage::apply {
 
-/// Where the mount's view is told of changed names; nullptr: no mount yet (recovery before mounting).
+/// `access` is nullptr before the mount exists. The methods that change a single auxiliary file require that
+/// no client has it open.
 struct Placement {
   Store& store;
   MountAccess* access = nullptr;
 
-  /// Renames `image` (complete, durable) to the database `name`, with a WAL of a header only beside it
-  /// *before* it: SQLite must never find the database without a WAL, or a reader would read it in rollback
-  /// mode, beside our backfills. Whatever else stood there is set aside first, with a warning. Durable.
+  /// Durably renames the synced `image` to the database `name`, quarantining any local file in the way.
+  /// Creates the WAL first: without one, SQLite would read in rollback mode and race with backfills.
   Result<void> put(const std::string& name, const std::string& image, std::uint32_t page_size) const;
   /// Unlinks the database, then -wal and -shm (in this order: never a database without its WAL). Durable.
   Result<void> remove(const std::string& name) const;
-  /// Moves the database with -wal, -shm and -journal to DATA/lost+found/<escaped>-<tag>-<n>/; nothing there
-  /// is no error. Returns the directory, empty if there was nothing.
+  /// Moves the database and its auxiliary files to DATA/lost+found/<escaped>-<tag>-<n>/. Returns that
+  /// directory, or an empty string if there were no files.
   Result<std::string> quarantine(const std::string& name, const std::string& tag) const;
-  /// Replaces -wal by one of a header only. Nobody has it open.
+  /// Replaces the WAL with one that has only a header.
   Result<void> reset_wal_only(const std::string& name, std::uint32_t page_size) const;
-  /// Leaves an empty -shm, which whoever connects first fills: what a power loss leaves of it says nothing
-  /// about the WAL, and not every client may create one. Nobody has it open.
+  /// Empties -shm, which may be stale after a power loss. Keeps the file, because not every client may create
+  /// it.
   Result<void> empty_wal_index(const std::string& name) const;
-  /// Removes the -journal, which has nothing to roll back. Nobody has it open.
+  /// The journal must not be hot.
   Result<void> drop_journal(const std::string& name) const { return unlink_if_there(name + "-journal"); }
-  /// Removes -shm: what a power loss leaves of it says nothing about the WAL. Nobody has it open.
   Result<void> drop_wal_index(const std::string& name) const;
-  /// Replaces -wal by one of a header only, removes -shm. Nobody has them open.
+  /// drop_wal_index() and reset_wal_only().
   Result<void> reset_wal(const std::string& name, std::uint32_t page_size) const;
 
-  /// After a hot restart: the process before may have died between a change of the tree and telling the
-  /// kernel, which remembers also what was not there.
+  /// Invalidates the kernel's entries for the database, including negative ones. Before a hot restart, the
+  /// previous process may have died between changing a name and invalidating it.
   void forget_all(const std::string& name) const;
 
  private:

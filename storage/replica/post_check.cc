@@ -5,7 +5,7 @@
 namespace sluice::storage::apply {
 
 Result<void> check_post(Database& database, const IncomingChangeSet& head,
-                        std::span<const Database::PageSum> sums, Bytes& scratch) NO_THREAD_SAFETY_ANALYSIS {
+                        std::span<const Database::PageSum> sums, Bytes& scratch) {
   if (database.pos() != head.pre) return make_error(Errc::position, fmt::format("no longer at {}", head.pre));
   const bool whole = database.page_count() == 0 || head.page_size != database.page_size() || head.commit == 0;
   const std::uint32_t old_pages = whole ? 0 : database.page_count();

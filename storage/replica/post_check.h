@@ -1,4 +1,4 @@
-// Does a change set lead where it says?
+// Verifies a change set's post-apply checksum.
 #pragma once
 
 #include <span>
@@ -8,9 +8,10 @@
 
 namespace sluice::storage::apply {
 
-/// I4: the rolling checksum over the database's own pages, with this change set's in their place, must be the
-/// announced one. `sums`: of the pages in it. The commit lock is held. Errc::position, Errc::corrupt.
+/// I4: applying the pages with the checksums `sums` must lead to the checksum in `head`. Errc::position,
+/// Errc::corrupt.
 Result<void> check_post(Database& database, const IncomingChangeSet& head,
-                        std::span<const Database::PageSum> sums, Bytes& scratch);
+                        std::span<const Database::PageSum> sums, Bytes& scratch)
+    REQUIRES(database.commit_mutex());
 
 }  // namespace sluice::storage::apply

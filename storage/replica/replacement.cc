@@ -15,7 +15,7 @@ constexpr std::size_t kCopySize = std::size_t{1} << 20;
 
 }  // namespace
 
-// CKPT, RECOVER, READ0…4 follow WRITE; CKPT is ours already when the write locks are held for good.
+// CKPT, RECOVER and READ0…4 follow WRITE. With hold_write_locks, CKPT is already held.
 ShmLock Replacement::first_lock() const {
   return writer_.holds_write_locks() ? ShmLock::recover : ShmLock::checkpoint;
 }
@@ -41,8 +41,7 @@ Result<void> Replacement::write(ImageFile& image, std::uint32_t commit) {
   TRY(index_.erase_header());
   const FreshWalHeader fresh = make_fresh_wal_header(page_size_, sequence_);
   salts_ = fresh.header.salts;
-  // The header first: with other salts the old frames are none, also for somebody who opens the file without
-  // the daemon.
+  // Write the header first: new salts invalidate the old frames, even for a reader outside the mount.
   TRY(files_.write_wal(0, fresh.bytes));
   TRY(files_.resize_wal(sqlite::kWalHeaderSize));
   const std::uint64_t size = std::uint64_t{commit} * page_size_;

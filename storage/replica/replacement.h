@@ -2,11 +2,10 @@
 // of the wal-index (decision 0001): idle connections hold none of them, and find a changed header at their
 // next read.
 //
-//   us                                          a reader that comes meanwhile
+//   the replica                                 a concurrent reader
 //   WRITE, CKPT, RECOVER, READ0…4 exclusively
 //   header of the wal-index zeroed              header unreadable, WRITE busy, RECOVER busy ->
-//   SQLITE_BUSY_RECOVERY,
-//                                               its busy handler
+//                                               SQLITE_BUSY_RECOVERY, its busy handler
 //   -wal cut to a header with new salts
 //   database file rewritten, page cache dropped
 //   header published, locks released            new header -> cache dropped, page 1 read, new page size

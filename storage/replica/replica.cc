@@ -20,8 +20,8 @@ using apply::Placement;
 /// A backfill that readers hold back is tried again after this many idle times.
 constexpr int kRetryFactor = 5;
 
-/// What a primary leaves behind is more than its log knows (its WAL is retained): kept, not used.
-Result<void> leave_primary_role(const Placement& placement) {
+/// An unconverted primary's WALs may hold commits that are not in the log.
+Result<void> quarantine_primary_files(const Placement& placement) {
   for (const auto& database : placement.store.list()) {
     if (database->deleted()) continue;
     TRY_ASSIGN(const std::string moved, placement.quarantine(database->name(), "primary"));
@@ -33,7 +33,7 @@ Result<void> leave_primary_role(const Placement& placement) {
   return {};
 }
 
-/// The primary has it all. Files first: a crash in between finds the log as damaged as before.
+/// Moves the files first, so that after a crash in between the damaged log triggers this again.
 Result<void> replace_damaged(const Placement& placement) {
   for (const auto& [name, error] : placement.store.damaged()) {
     TRY_ASSIGN(const std::string files, placement.quarantine(name, "damaged"));
@@ -44,9 +44,10 @@ Result<void> replace_damaged(const Placement& placement) {
   return {};
 }
 
-/// Most need nothing of this: there can be thousands.
+/// Takes shortcuts, because there can be thousands of databases and most need no replay.
 Result<void> recover_one(const Placement& placement, Database& database, bool may_lack_space) {
-  TRY_ASSIGN(const bool unlogged, were_unlogged_commits(placement.store, database.name()));
+  TRY_ASSIGN(const bool unlogged,
+             placement.store.markers().exists(Marker::unlogged_commits, database.name()));
   TRY_ASSIGN(bool done, unlogged ? Result<bool>(false) : apply::is_recovered(placement.store, database));
   if (!done && !unlogged) {
     TRY_ASSIGN(done, apply::is_recorded(placement.store, database));
@@ -91,12 +92,12 @@ class StoreReplica final : public Replica {
     for (const auto& database : store_.list()) {
       const auto opened = open_one(database);
       if (!opened.has_error()) continue;
-      // Somebody does not end a transaction that began on the primary that this node was, or in a halt before
-      // the process before us died. database() tries it again.
+      // A transaction from before a demotion, or from a halt before a hot restart, is still open. database()
+      // retries.
       const bool stuck = context_.held != nullptr && context_.held->stuck().contains(database->name());
       const bool halted = options_.resume && opened.error().code == Errc::busy;
       if (!stuck && !halted) return opened.error();
-      LOG_WARN("{}: stays as it is for now: {}", database->name(), opened.error().message);
+      LOG_WARN("{}: cannot be opened yet: {}", database->name(), opened.error().message);
     }
     return {};
   }
@@ -166,7 +167,7 @@ class StoreReplica final : public Replica {
 
  private:
   static Result<void> unusable(const std::string& name) {
-    return make_error(Errc::unavailable, name + ": this node does not have it whole, and cannot lead");
+    return make_error(Errc::unavailable, name + ": this node has no complete copy and cannot lead");
   }
 
   Result<std::shared_ptr<LiveReplicaDatabase>> find(const std::string& name) {
@@ -211,11 +212,11 @@ class StoreReplica final : public Replica {
   const std::unique_ptr<apply::WalIndexProcess> wal_index_process_;
   const std::shared_ptr<apply::OpenDatabases> open_databases_;
   apply::ReplicaContext context_;
-  NameLocks opening_;  ///< before mutex_, which no disk is waited for under: thousands may come at once
+  NameLocks opening_;  ///< taken before mutex_; held during disk I/O, unlike mutex_
   mutable Mutex mutex_;
   std::map<std::string, std::shared_ptr<LiveReplicaDatabase>> databases_ GUARDED_BY(mutex_);
   bool stopped_ GUARDED_BY(mutex_) = false;
-  /// Last: its thread uses the rest. Shared with tasks on the pool, which may end after us.
+  /// Declared last, because its thread uses the other members. Pool tasks may keep it alive longer.
   std::shared_ptr<apply::IdleTimer> timer_;
 };
 
@@ -223,10 +224,10 @@ class StoreReplica final : public Replica {
 
 Result<void> Replica::recover(Store& store, bool may_lack_space) {
   const Placement placement{store, nullptr};
-  if (store.last_role() == Role::primary) TRY(leave_primary_role(placement));
+  if (store.last_role() == Role::primary) TRY(quarantine_primary_files(placement));
   const auto all = store.list();
-  const bool as_left =
-      may_lack_space && !store.machine_restarted();  // else WAL and wal-index may lack anything
+  // After a reboot, the WAL and the wal-index cannot be trusted.
+  const bool as_left = may_lack_space && !store.machine_restarted();
   TRY(for_each_in_parallel(all.size(),
                            [&](std::size_t i) { return recover_one(placement, *all[i], as_left); }));
   TRY(store.set_last_role(Role::replica));
@@ -243,7 +244,7 @@ namespace {
 Result<std::unique_ptr<Replica>> open_with(Store& store, MountAccess& access, ThreadPool& pool,
                                            const ReplicaOptions& options, RoleChangeLocks* held) {
   if (store.last_role() == Role::primary) {
-    TRY(leave_primary_role({store, &access}));
+    TRY(quarantine_primary_files({store, &access}));
     TRY(store.set_last_role(Role::replica));
   }
   TRY(replace_damaged({store, &access}));

@@ -97,7 +97,7 @@ Result<void> ReplicaOpener::continue_without_space(std::unique_ptr<LiveFiles> fi
   if (!files || !as_left || !context_.access.passthrough()) return full;
   TRY(files->downgrade());
   const auto resumed = resume_live(std::move(files), true);
-  if (resumed.has_error()) LOG_WARN("{}: cannot go on from its WAL: {}", name_, resumed.error().to_string());
+  if (resumed.has_error()) LOG_WARN("{}: cannot resume from its WAL: {}", name_, resumed.error().to_string());
   if (resumed.has_error() || !*resumed) return full;
   LOG_WARN("{}: {}; its WAL is kept until there is space", name_, why);
   context_.changed(name_);

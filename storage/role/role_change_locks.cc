@@ -23,11 +23,11 @@ using sqlite::ShmLock;
 namespace {
 
 constexpr auto kRetry = std::chrono::milliseconds(2);
-/// While EXCLUSIVE is waited for no reader begins.
+/// Short, because new readers are blocked during the wait.
 constexpr int kExclusiveWaitMs = 200;
-/// For those that read in rollback mode while the node becomes a replica.
+/// How long a demotion waits for readers in rollback mode.
 constexpr int kReadersWaitMs = 2000;
-/// Of the database file: where it says that it is in WAL mode.
+/// The part of the database header that includes the WAL mode flag.
 constexpr std::size_t kHeaderSize = 20;
 constexpr std::size_t kReadVersionAt = 19;
 
@@ -37,14 +37,14 @@ int ms_until(MonotonicTime deadline, int most) {
   return static_cast<int>(std::clamp<std::int64_t>(left, 0, most));
 }
 
-/// Of the -shm that clients use, by way of the mount: what they have mapped.
+/// Reads the header through the mount, to see the same bytes as clients.
 sqlite::HeaderState read_index(int mount_shm, sqlite::WalIndexHeader& header) {
   std::array<std::byte, sqlite::kWalIndexHeaderSize> bytes{};
   const auto read = read_full(mount_shm, 0, bytes, "a wal-index");
   return read.has_error() ? sqlite::HeaderState::invalid : sqlite::read_header(bytes.data(), header);
 }
 
-bool may_pass(const Error& error) {
+bool is_lock_timeout(const Error& error) {
   return error.code == Errc::busy || error.code == Errc::deadline;
 }
 
@@ -75,14 +75,14 @@ Result<void> RoleChangeLocks::hold(const std::string& name, MonotonicTime deadli
   return {};
 }
 
-// Which lock it is can change until one is held. Readers must go on: EXCLUSIVE is only for a database in WAL
-// mode that nobody is connected to.
+// The journal mode, and with it the lock to take, can change until a lock is held. To let readers continue,
+// EXCLUSIVE is used only for a WAL database without connections.
 Result<LockedFiles> RoleChangeLocks::try_hold(const std::string& name, MonotonicTime deadline) {
   for (;;) {
     auto held = hold_live(name, deadline);
     if (held.has_error() && held.error().code == Errc::not_found) held = hold_file(name, deadline);
-    if (held.has_value() || !may_pass(held.error()) || system_clock().now() >= deadline) return held;
-    std::this_thread::sleep_for(kRetry);  // nothing announces the end of a transaction
+    if (held.has_value() || !is_lock_timeout(held.error()) || system_clock().now() >= deadline) return held;
+    std::this_thread::sleep_for(kRetry);  // SQLite does not signal the end of a transaction
   }
 }
 
@@ -92,26 +92,24 @@ Result<LockedFiles> RoleChangeLocks::hold_file(const std::string& name, Monotoni
   const int wait_ms = ms_until(deadline, kExclusiveWaitMs);
   std::array<std::byte, kHeaderSize> header{};
   const auto read = read_full(held.files->database(), 0, header, name);
-  // What is there decides, not what the header says (decision 0001): a replica has left a WAL with every
-  // database.
+  // An existing WAL overrides the header (decision 0001), and a replica leaves one beside every database.
   TRY_ASSIGN(const bool has_wal, store_.fs().exists(store_.backing_path(name) + "-wal"));
   const bool wal_mode = has_wal || (!read.has_error() && header[kReadVersionAt] == std::byte{2});
   held.lock = wal_mode ? LockedFiles::Lock::exclusive : LockedFiles::Lock::reserved;
   TRY(wal_mode ? held.files->lock_exclusive(wait_ms) : held.files->lock_reserved(wait_ms));
-  // From here on none comes or goes. With one that a halt has put there meanwhile clients would not need the
-  // lock that we have.
+  // No WAL can appear or disappear now. If a halt created one meanwhile, this lock does not stop writers.
   TRY_ASSIGN(const bool has_wal_now, store_.fs().exists(store_.backing_path(name) + "-wal"));
   if (has_wal_now != has_wal) return make_error(Errc::busy, name + ": its journal mode has just changed");
   if (wal_mode && freed_) freed_(name);
   return held;
 }
 
-/// Errc::not_found: nobody is connected through a wal-index.
+/// Errc::not_found if no client is connected through a wal-index.
 Result<LockedFiles> RoleChangeLocks::hold_live(const std::string& name, MonotonicTime deadline) {
   {
     TRY_ASSIGN(const UniqueFd shm, access_.open(name + "-shm", O_RDWR));
     TRY_ASSIGN(const bool connected, ofd_is_locked(shm.get(), static_cast<std::uint64_t>(ShmLock::dms), 1));
-    if (!connected) return make_error(Errc::not_found, name + ": nobody is connected");
+    if (!connected) return make_error(Errc::not_found, name + ": no client is connected");
   }
   LockedFiles held;
   TRY_ASSIGN(held.files, LiveFiles::open(access_, name));
@@ -121,10 +119,10 @@ Result<LockedFiles> RoleChangeLocks::hold_live(const std::string& name, Monotoni
   TRY(held.files->lock(ShmLock::write, 1, ms_until(deadline, kMostMs)));
   TRY(held.files->lock(ShmLock::checkpoint, 1, ms_until(deadline, kMostMs)));
   sqlite::WalIndexHeader header;
-  // Who connects next makes it anew, and needs the lock for that.
+  // The next client will rebuild the wal-index, and needs these locks to do so.
   if (read_index(held.files->mount_shm(), header) == sqlite::HeaderState::invalid)
-    return make_error(Errc::busy, name + ": its wal-index is being made");
-  held.files->outlive(true);  // who takes this process's place finds them locked, whatever role that has
+    return make_error(Errc::busy, name + ": its wal-index is being rebuilt");
+  held.files->outlive(true);  // the locks survive a hot restart into either role
   if (freed_) freed_(name);
   TRY(held.files->join_wal());
   return held;
@@ -135,8 +133,8 @@ std::set<std::string> RoleChangeLocks::stuck() const {
   return stuck_;
 }
 
-/// A replica locks what clients could write, for good; what is more than its file and not locked was left to
-/// them.
+/// A replica keeps the write locks of every database that clients could write. An unlocked database with a
+/// retained WAL or a journal was therefore stuck.
 void RoleChangeLocks::find_stuck() {
   for (const auto& database : store_.list()) {
     const std::string& name = database->name();
@@ -163,7 +161,7 @@ Result<void> RoleChangeLocks::become_replicas(Checkpoint checkpoint) {
   }
   for (auto& [name, files] : held) {
     const Result<void> done = become_replica(name, files, kReadersWaitMs);
-    const bool busy = done.has_error() && may_pass(done.error());
+    const bool busy = done.has_error() && is_lock_timeout(done.error());
     if (done.has_error() && !busy && !first.has_error()) first = done;
     put(name, std::move(files));
     MutexLock lock(mutex_);
@@ -172,7 +170,7 @@ Result<void> RoleChangeLocks::become_replicas(Checkpoint checkpoint) {
   return first;
 }
 
-/// It stays as it is, and nothing can be committed: should this process die, its WAL counts.
+/// A stuck database accepts no commits, but recovery must keep its WAL if this process dies.
 Result<void> RoleChangeLocks::note_stuck(const std::string& name) {
   const auto shm = access_.open(name + "-shm", O_RDWR);
   if (shm.has_error())
@@ -185,11 +183,11 @@ Result<void> RoleChangeLocks::note_stuck(const std::string& name) {
 
 Result<void> RoleChangeLocks::become_replica(const std::string& name, LockedFiles& held, int wait_ms) {
   const auto database = store_.find(name);
-  if (held.settled || database == nullptr || database->deleted()) return {};
+  if (held.converted || database == nullptr || database->deleted()) return {};
   if (held.lock != LockedFiles::Lock::live) {
     if (held.lock == LockedFiles::Lock::reserved) TRY(held.files->lock_exclusive(wait_ms));
     held.lock = LockedFiles::Lock::exclusive;
-    return settle_alone(*database, held);
+    return convert_exclusive(*database, held);
   }
   sqlite::WalIndexHeader header;
   if (read_index(held.files->mount_shm(), header) == sqlite::HeaderState::invalid)
@@ -198,11 +196,11 @@ Result<void> RoleChangeLocks::become_replica(const std::string& name, LockedFile
   if (header.mx_frame != 0) TRY(note_retained_wal(store_, name, {header.salts, header.mx_frame}));
   if (header.mx_frame == 0 && size < sqlite::kWalHeaderSize)
     TRY(held.files->write_wal(0, apply::make_fresh_wal_header(database->page_size(), 0).bytes));
-  held.settled = true;
+  held.converted = true;
   return {};
 }
 
-Result<void> RoleChangeLocks::settle_alone(Database& database, LockedFiles& held) {
+Result<void> RoleChangeLocks::convert_exclusive(Database& database, LockedFiles& held) {
   const std::string& name = database.name();
   const std::string path = store_.backing_path(name);
   const Placement placement{store_, &access_};
@@ -215,13 +213,13 @@ Result<void> RoleChangeLocks::settle_alone(Database& database, LockedFiles& held
   if (wal_size > sqlite::kWalHeaderSize || journal) {
     TRY(checkpoint_(path));
     TRY(placement.drop_journal(name));
-    TRY(store_.fs().sync_directory(
-        parent_directory(path)));  // it must not come back beside a file that has changed since
+    // The journal must not reappear beside a file that has changed since.
+    TRY(store_.fs().sync_directory(parent_directory(path)));
     access_.invalidate(name, 0, 0);
   }
   TRY(placement.reset_wal_only(name, database.page_size()));
   TRY(placement.empty_wal_index(name));
-  held.settled = true;
+  held.converted = true;
   return {};
 }
 
@@ -297,7 +295,7 @@ void refresh_held(Store& store, MountAccess& access) {
 
 namespace {
 
-/// The frames after it came from the log, and may be torn.
+/// Drops the frames after the retained ones: they are in the log, and may be torn.
 Result<void> checkpoint_retained_wal(Store& store, const std::string& name, const RetainedWal& retained,
                                      const RoleChangeLocks::Checkpoint& checkpoint) {
   FileSystem& fs = store.fs();
@@ -314,8 +312,7 @@ Result<void> checkpoint_retained_wal(Store& store, const std::string& name, cons
     TRY(to->sync_data());
   }
   TRY(fs.rename(cut, path + "-wal"));
-  const Result<void> index = fs.unlink(path + "-shm");
-  if (index.has_error() && index.error().code != Errc::not_found) return index;
+  TRY(unlink_if_exists(fs, path + "-shm"));
   return checkpoint(path);
 }
 
@@ -362,10 +359,10 @@ Result<void> checkpoint_retained_wals(Store& store, const RoleChangeLocks::Check
     const std::string& name = database->name();
     TRY_ASSIGN(const auto retained, retained_wal(store, name));
     if (!retained) continue;
-    const Result<void> folded = checkpoint_retained_wal(store, name, *retained, checkpoint);
-    if (folded.has_error()) {
+    const Result<void> done = checkpoint_retained_wal(store, name, *retained, checkpoint);
+    if (done.has_error()) {
       TRY_ASSIGN(const std::string moved, Placement{store}.quarantine(name, "unfit"));
-      LOG_ERROR("{}: {}; moved to {}, a snapshot is needed", name, folded.error().message, moved);
+      LOG_ERROR("{}: {}; moved to {}, a snapshot is needed", name, done.error().message, moved);
     }
     TRY(store.markers().remove(Marker::retained_wal, name));
   }

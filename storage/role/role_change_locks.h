@@ -1,6 +1,5 @@
-// Databases on their way between a primary's capture and a replica's apply, while the mount serves on:
-// SQLite's write locks on them are ours, so nobody commits and readers read on. docs/ARCHITECTURE.md, "A node
-// changes its role".
+// Holds SQLite's write locks while databases pass between capture and the replica during a role change.
+// Clients can read but not commit (docs/internals/election.md).
 #pragma once
 
 #include <functional>
@@ -25,8 +24,8 @@ class LiveFiles;
 struct LockedFiles {
   enum class Lock {
     live,       ///< clients are connected through a wal-index, whose write locks are held
-    reserved,   ///< rollback mode: nobody can begin to write
-    exclusive,  ///< nobody else uses it
+    reserved,   ///< rollback mode: no client can begin to write
+    exclusive,  ///< no client is using the database
   };
   LockedFiles();
   LockedFiles(LockedFiles&&) noexcept;
@@ -34,42 +33,37 @@ struct LockedFiles {
   ~LockedFiles();
   std::unique_ptr<apply::LiveFiles> files;
   Lock lock = Lock::live;
-  bool settled = false;  ///< the files are as a replica has them
+  bool converted = false;  ///< the files have been converted for a replica
 };
 
-/// Thread-safe. What is still held when it goes is given back to the applications.
+/// Thread-safe. The destructor releases the remaining locks.
 class RoleChangeLocks {
  public:
   /// Both outlive it.
   RoleChangeLocks(Store& store, MountAccess& access) : store_(store), access_(access) {}
 
-  /// On a primary: takes the write locks, waiting for transactions that are under way until `deadline`. From
-  /// then on writers are told BUSY. A database that is not there is none to hold. Errc::busy: somebody does
-  /// not end a transaction; see stuck().
+  /// On a primary: takes the write locks, after which writers get BUSY. Ignores a missing database.
+  /// Errc::busy if a transaction is still open at `deadline`; the database is then stuck.
   Result<void> hold(const std::string& name, MonotonicTime deadline);
-  /// Could not be held, or not become a replica's yet: somebody is in the middle of a transaction. take()
-  /// tries it again.
+  /// The databases that an open transaction keeps from being locked or converted. take() retries them.
   std::set<std::string> stuck() const EXCLUDES(mutex_);
 
-  /// On a replica that took over: those that were stuck in the process before are so here, too.
+  /// After a replica's hot restart: finds the databases that were stuck in the previous process.
   void find_stuck() EXCLUDES(mutex_);
 
-  /// Everything committed is captured and durable, capture has let go of the files: makes them those of a
-  /// replica. `fold` lets SQLite itself bring the file at this path (in the backing tree) to what is
-  /// committed, without a WAL.
+  /// Has SQLite checkpoint and remove the WAL of the file at this backing path.
   using Checkpoint = std::function<Result<void>(const std::string& path)>;
+  /// Converts the files for a replica. Capture must have made all commits durable and closed the files.
   Result<void> become_replicas(Checkpoint checkpoint) EXCLUDES(mutex_);
 
-  /// What its files have is not known: moves them to DATA/lost+found, so that the new primary sends it.
+  /// Moves a database with unknown content to DATA/lost+found, so that the new primary sends it again.
   Result<void> quarantine(const std::string& name) EXCLUDES(mutex_);
 
   void put(const std::string& name, LockedFiles files) EXCLUDES(mutex_);
-  /// Hands the database over; nothing if it is not held. Errc::busy, Errc::deadline: it is stuck, and still
-  /// is.
+  /// Hands over the locked files; nullptr if there are none. Errc::busy or Errc::deadline while it is stuck.
   Result<std::unique_ptr<LockedFiles>> take(const std::string& name) EXCLUDES(mutex_);
-  /// Gives everything back to the applications.
   void release() EXCLUDES(mutex_);
-  /// The same for what is no database that a replica took up; those that are stuck stay.
+  /// Releases the locks that the replica has not taken, except those of stuck databases.
   void release_unclaimed() EXCLUDES(mutex_);
   /// Called when the write locks of a database that has a -wal are held, before that is opened or replaced.
   void on_freed(std::function<void(const std::string& name)> freed) { freed_ = std::move(freed); }
@@ -80,7 +74,7 @@ class RoleChangeLocks {
   Result<LockedFiles> hold_live(const std::string& name, MonotonicTime deadline);
   Result<void> become_replica(const std::string& name, LockedFiles& held, int wait_ms);
   Result<void> note_stuck(const std::string& name);
-  Result<void> settle_alone(storage::Database& database, LockedFiles& held);
+  Result<void> convert_exclusive(storage::Database& database, LockedFiles& held);
   std::unique_ptr<LockedFiles> remove(const std::string& name) EXCLUDES(mutex_);
 
   Store& store_;
@@ -92,32 +86,29 @@ class RoleChangeLocks {
   std::set<std::string> stuck_ GUARDED_BY(mutex_);
 };
 
-/// Replica::open() for a node that was the primary until now: its clients are connected, what is in `held` is
-/// taken up as it is. `held` outlives the replica.
+/// Replica::open() after a demotion: adopts the files in `held`, which must outlive the replica.
 Result<std::unique_ptr<Replica>> open_replica(Store& store, MountAccess& access, ThreadPool& pool,
                                               ReplicaOptions options, RoleChangeLocks& held);
-/// The node becomes the primary while the mount serves on: what `replica` received is in SQLite's files,
-/// durable, and as a primary's may be. Databases that clients use go to `held`. Instead of stop().
-/// Errc::unavailable: the content of a database is not usable; nothing has changed.
+/// Stops `replica` for a promotion, with all received changes durable in SQLite's files. Databases that
+/// clients are using go to `held`. Errc::unavailable, with nothing changed, if a database is not usable.
 Result<void> hand_over(Replica& replica, RoleChangeLocks& held);
 
-/// A primary took over from a process that was changing its role: what that held may have been changed beside
-/// the mount, which still shows it as it was. Before the locks that are left on it are given back.
+/// After a primary's hot restart: invalidates the kernel's caches for databases that an interrupted role
+/// change may have modified in the backing tree. Call it before the inherited locks are released.
 void refresh_held(Store& store, MountAccess& access);
 
-/// A replica's WAL is disposable (decisions/0001), but for the frames up to this one: they are on disk, and
-/// the database file does not have all of them yet. Kept in DATA/tmp until it has.
+/// A replica's WAL is disposable (decision 0001), except for these first frames, which are durable but not
+/// yet backfilled. The content of Marker::retained_wal.
 struct RetainedWal {
   sqlite::Salts salts;
   std::uint32_t frames = 0;
 };
 Result<void> note_retained_wal(Store& store, const std::string& name, const RetainedWal& wal);
 Result<std::optional<RetainedWal>> retained_wal(const Store& store, const std::string& name);
-/// Before the node's new role is noted: a loss of power must not bring back the WALs that a replica replaced
-/// or removed, which count on a primary, nor journals that are done with, which have no place on a replica.
+/// Syncs the databases' directories before a new role is recorded. Otherwise a power loss could bring back a
+/// discarded WAL, which a primary would trust, or a finished journal, which a replica must not have.
 Result<void> sync_names(Store& store);
-/// Before a mount: nobody has the files open. Brings those frames to the database files with `fold`, see
-/// RoleChangeLocks.
+/// Backfills all retained frames. Runs before the mount, when no client has the files open.
 Result<void> checkpoint_retained_wals(Store& store, const RoleChangeLocks::Checkpoint& checkpoint);
 
 }  // namespace sluice::storage

@@ -50,12 +50,12 @@ Result<std::unique_ptr<WalWriter>> WalWriter::attach(LiveFiles& files, LiveIndex
   TRY(files.lock(ShmLock::write, 1, options.lock_wait_ms));
   writer->locked_ = true;
   if (options.hold_write_locks) TRY(files.lock(ShmLock::checkpoint, 1, options.lock_wait_ms));
-  TRY(writer->take_up(page_size, page_count, pos));
+  TRY(writer->init_index(page_size, page_count, pos));
   writer->release();
   return writer;
 }
 
-Result<void> WalWriter::take_up(std::uint32_t page_size, std::uint32_t page_count, const Pos& pos) {
+Result<void> WalWriter::init_index(std::uint32_t page_size, std::uint32_t page_count, const Pos& pos) {
   WalIndexHeader found;
   TRY_ASSIGN(const sqlite::HeaderState state, index_.read_header(found));
   page_size_ = page_size;
@@ -63,19 +63,19 @@ Result<void> WalWriter::take_up(std::uint32_t page_size, std::uint32_t page_coun
     adopted_frames_ = true;
     return adopt_header(found);
   }
-  // No frames: what readers see is the database file. Whoever initialised the index before us (a client that
-  // found only our header in the WAL) keeps its read marks.
-  mine_ = state == sqlite::HeaderState::valid ? found : WalIndexHeader{};
-  mine_.mx_frame = 0;
-  mine_.page_count = page_count;
-  mine_.page_size_code = sqlite::encode_page_size(page_size);
-  mine_.big_endian_checksums = 0;
-  mine_.salts = random_salts();
-  ++mine_.change;
-  TRY(index_.publish(1, {}, mine_, {}));
+  // With no frames, readers see the database file. If a client has already initialized the wal-index, its
+  // read marks are kept.
+  published_ = state == sqlite::HeaderState::valid ? found : WalIndexHeader{};
+  published_.mx_frame = 0;
+  published_.page_count = page_count;
+  published_.page_size_code = sqlite::encode_page_size(page_size);
+  published_.big_endian_checksums = 0;
+  published_.salts = random_salts();
+  ++published_.change;
+  TRY(index_.publish(1, {}, published_, {}));
   if (state != sqlite::HeaderState::valid) TRY(init_checkpoint_info());
   MutexLock lock(mutex_);
-  view_ = {mine_, page_size};
+  view_ = {published_, page_size};
   base_ = AppliedMark{0, pos, page_count};
   return {};
 }
@@ -104,12 +104,12 @@ Result<void> WalWriter::adopt_header(const WalIndexHeader& found) {
                       files_.wal_name() + " is not the WAL that " + files_.shm_name() + " describes");
   }
   TRY(index_.reload());
-  mine_ = found;
+  published_ = found;
   wal_ = wal;
   sequence_ = wal.checkpoint_sequence;
   page_size_ = wal.page_size;
   MutexLock lock(mutex_);
-  view_ = {mine_, page_size_};
+  view_ = {published_, page_size_};
   base_.reset();
   marks_.clear();
   return {};
@@ -124,31 +124,31 @@ Result<void> WalWriter::begin(bool adopt) {
   WalIndexHeader now;
   const auto read = index_.read_header(now);
   const bool valid = read.has_value() && *read == sqlite::HeaderState::valid;
-  if (valid && same_content(now, mine_)) {
-    mine_.change = now.change;
+  if (valid && same_content(now, published_)) {
+    published_.change = now.change;
     return {};
   }
   Result<void> adopted =
       read.has_error() ? Result<void>(read.error())
-                       : make_error(Errc::internal, files_.wal_name() + " was written by somebody else");
+                       : make_error(Errc::internal, files_.wal_name() + " was written by another process");
   if (adopt && valid) adopted = adopt_header(now);
   if (adopted.has_error()) cancel();
   return adopted;
 }
 
 Result<bool> WalWriter::restart_due() const {
-  if (mine_.mx_frame == 0) return false;
+  if (published_.mx_frame == 0) return false;
   TRY_ASSIGN(const sqlite::CheckpointInfo info, index_.checkpoint_info());
-  return info.backfilled == mine_.mx_frame;
+  return info.backfilled == published_.mx_frame;
 }
 
 Result<void> WalWriter::try_restart() {
   CHECK(locked_ && !started_);
   TRY_ASSIGN(const bool due, restart_due());
   if (!due || !files_.try_lock(ShmLock::read1, 4)) return {};
-  WalIndexHeader next = mine_;
+  WalIndexHeader next = published_;
   next.mx_frame = 0;
-  next.salts = next_salts(mine_.salts);
+  next.salts = next_salts(published_.salts);
   next.big_endian_checksums = 0;
   ++next.change;
   // The header first: a reader that still believes in the old frames then finds it changed (walRestartHdr).
@@ -156,9 +156,9 @@ Result<void> WalWriter::try_restart() {
   files_.unlock(ShmLock::read1, 4);
   TRY(restarted);
   ++sequence_;
-  mine_ = next;
+  published_ = next;
   MutexLock lock(mutex_);
-  view_.header = mine_;
+  view_.header = published_;
   if (!marks_.empty()) base_ = marks_.back();
   if (base_) base_->frame = 0;
   marks_.clear();
@@ -170,8 +170,8 @@ Result<void> WalWriter::start_frames() {
   started_ = true;
   used_ = 0;
   frame_open_ = false;
-  if (mine_.mx_frame == 0) {
-    const FreshWalHeader fresh = make_wal_header(page_size_, sequence_, mine_.salts);
+  if (published_.mx_frame == 0) {
+    const FreshWalHeader fresh = make_wal_header(page_size_, sequence_, published_.salts);
     wal_ = fresh.header;
     checksum_ = wal_.checksum;
     write_at_ = 0;
@@ -179,8 +179,8 @@ Result<void> WalWriter::start_frames() {
     std::ranges::copy(fresh.bytes, buffer_.begin());
     used_ = fresh.bytes.size();
   } else {
-    checksum_ = mine_.frame_checksum;
-    write_at_ = sqlite::frame_offset(page_size_, mine_.mx_frame + 1);
+    checksum_ = published_.frame_checksum;
+    write_at_ = sqlite::frame_offset(page_size_, published_.mx_frame + 1);
   }
   return {};
 }
@@ -217,7 +217,7 @@ Result<void> WalWriter::flush() {
 }
 
 Result<void> WalWriter::reserve() {
-  return index_.reserve(mine_.mx_frame + frames_added());
+  return index_.reserve(published_.mx_frame + frames_added());
 }
 
 Result<void> WalWriter::seal(std::uint32_t commit) {
@@ -229,7 +229,7 @@ Result<void> WalWriter::seal(std::uint32_t commit) {
 Result<void> WalWriter::publish(const Pos& pos, std::uint32_t commit) {
   CHECK(locked_);
   if (!pages_.empty()) {
-    WalIndexHeader next = mine_;
+    WalIndexHeader next = published_;
     next.mx_frame += frames_added();
     next.page_count = commit;
     next.page_size_code = sqlite::encode_page_size(page_size_);
@@ -237,13 +237,13 @@ Result<void> WalWriter::publish(const Pos& pos, std::uint32_t commit) {
     next.salts = wal_.salts;
     next.frame_checksum = checksum_;
     ++next.change;
-    TRY(index_.publish(mine_.mx_frame + 1, pages_, next, {}));
-    mine_ = next;
+    TRY(index_.publish(published_.mx_frame + 1, pages_, next, {}));
+    published_ = next;
   }
   {
     MutexLock lock(mutex_);
-    view_ = {mine_, page_size_};
-    add_mark({mine_.mx_frame, pos, commit});
+    view_ = {published_, page_size_};
+    add_mark({published_.mx_frame, pos, commit});
   }
   cancel();
   return {};
@@ -297,17 +297,17 @@ Result<void> WalWriter::start_over(std::uint32_t page_size, std::uint32_t page_c
                                    sqlite::Salts salts, std::uint32_t checkpoint_sequence) {
   page_size_ = page_size;
   sequence_ = checkpoint_sequence;
-  mine_.mx_frame = 0;
-  mine_.page_count = page_count;
-  mine_.page_size_code = sqlite::encode_page_size(page_size);
-  mine_.big_endian_checksums = 0;
-  mine_.salts = salts;
-  ++mine_.change;
-  // Nobody reads: the order of a restart does not matter, the header still comes last.
+  published_.mx_frame = 0;
+  published_.page_count = page_count;
+  published_.page_size_code = sqlite::encode_page_size(page_size);
+  published_.big_endian_checksums = 0;
+  published_.salts = salts;
+  ++published_.change;
+  // Readers are locked out, so the order that a restart needs does not apply.
   TRY(index_.store(kNoFrames));
-  TRY(index_.publish(1, {}, mine_, {}));
+  TRY(index_.publish(1, {}, published_, {}));
   MutexLock lock(mutex_);
-  view_ = {mine_, page_size};
+  view_ = {published_, page_size};
   base_ = AppliedMark{0, pos, page_count};
   marks_.clear();
   return {};
@@ -320,7 +320,7 @@ Result<std::unique_ptr<WalWriter>> WalWriter::resume(LiveFiles& files, LiveIndex
   TRY(files.lock(ShmLock::write, 1, options.lock_wait_ms));
   writer->locked_ = true;
   if (options.hold_write_locks) TRY(files.lock(ShmLock::checkpoint, 1, options.lock_wait_ms));
-  TRY(writer->take_up_again());
+  TRY(writer->repair_index());
   return writer;
 }
 
@@ -334,20 +334,18 @@ std::unique_ptr<WalWriter> WalWriter::block(LiveFiles& files, LiveIndex& index, 
   return writer;
 }
 
-//   the process before us died               what is found                       what is done
-//   while it wrote frames, or the log        leftovers behind mxFrame            nothing: the next append
-//   overwrites them between the two copies of the header     torn: [0] old, [1] new              [0] again
-//   while it wrote copy [0]                  torn: [0] wrong, [1] new            [1] again
-//   after a restart's header                 mxFrame 0, nBackfill of before      nBackfill 0
-//   in a backfill                            part of it in the file              the next backfill starts
-//   where this one did
-Result<void> WalWriter::take_up_again() {
+//   the previous process died       state found                  repair
+//   writing frames or the log       leftovers beyond mxFrame     none: the next append overwrites them
+//   between the header copies       torn: [0] old, [1] new       publish [0] again
+//   writing copy [0]                torn: [0] invalid, [1] new   publish [1] again
+//   after a WAL restart's header    mxFrame 0, old nBackfill     set nBackfill to 0
+//   during a backfill               some pages copied            none: the next backfill repeats it
+Result<void> WalWriter::repair_index() {
   sqlite::WalIndexHeader found;
   TRY_ASSIGN(const sqlite::HeaderState state, index_.read_header(found));
   if (state == sqlite::HeaderState::invalid || found.version != sqlite::kWalIndexVersion)
     return make_error(Errc::corrupt, files_.shm_name() + " has no valid header");
-  // Also what a primary's clients published last: from here on it is ours, see
-  // storage/recovery/unlogged_commits.h.
+  // Republish a header that clients wrote, to mark it as the daemon's (storage/recovery/unlogged_commits.h).
   const bool ours = found.unused != 0 && !sqlite::published_by_others(found);
   if (state == sqlite::HeaderState::torn || !ours) TRY(index_.publish(found.mx_frame + 1, {}, found, {}));
   if (found.mx_frame != 0) {
@@ -360,11 +358,11 @@ Result<void> WalWriter::take_up_again() {
   std::array<std::byte, sqlite::kWalHeaderSize> bytes;
   TRY(read_full(files_.wal(), 0, bytes, files_.wal_name()));
   TRY_ASSIGN(const sqlite::WalHeader wal, sqlite::parse_wal_header(bytes));
-  mine_ = found;
+  published_ = found;
   page_size_ = found.page_size();
   sequence_ = wal.checkpoint_sequence + 1;
   MutexLock lock(mutex_);
-  view_ = {mine_, page_size_};
+  view_ = {published_, page_size_};
   return {};
 }
 
@@ -376,16 +374,16 @@ Result<void> WalWriter::catch_up(bool locked) {
     return make_error(Errc::corrupt, files_.shm_name() + " has no valid header");
   if (locked && (state == sqlite::HeaderState::torn || sqlite::published_by_others(now)))
     TRY(index_.publish(now.mx_frame + 1, {}, now, {}));
-  if (now.mx_frame != mine_.mx_frame || now.salts != mine_.salts) return adopt_header(now);
-  mine_.change = now.change;
+  if (now.mx_frame != published_.mx_frame || now.salts != published_.salts) return adopt_header(now);
+  published_.change = now.change;
   return {};
 }
 
 Result<void> WalWriter::end_frames() {
   CHECK(!started_);
-  if (mine_.mx_frame == 0)
-    return files_.write_wal(0, make_wal_header(page_size_, sequence_, mine_.salts).bytes);
-  const std::uint64_t end = sqlite::frame_offset(page_size_, mine_.mx_frame + 1);
+  if (published_.mx_frame == 0)
+    return files_.write_wal(0, make_wal_header(page_size_, sequence_, published_.salts).bytes);
+  const std::uint64_t end = sqlite::frame_offset(page_size_, published_.mx_frame + 1);
   TRY_ASSIGN(const std::uint64_t size, file_size(files_.wal(), files_.wal_name()));
   constexpr std::array<std::byte, sqlite::kWalFrameHeaderSize> kNoFrame{};
   return size > end ? files_.write_wal(end, kNoFrame) : Result<void>();
@@ -393,7 +391,7 @@ Result<void> WalWriter::end_frames() {
 
 void WalWriter::note_position(const Pos& pos, std::uint32_t page_count) {
   MutexLock lock(mutex_);
-  add_mark({mine_.mx_frame, pos, page_count});
+  add_mark({published_.mx_frame, pos, page_count});
 }
 
 }  // namespace sluice::storage::apply

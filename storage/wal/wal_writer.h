@@ -1,10 +1,10 @@
 // Appends change sets to a live database's WAL and publishes them in the wal-index, as a SQLite writer would.
 //
 // One change set: begin(), add() for each page, reserve(), seal(), then publish() or cancel(). Frames go to
-// the file as they come, behind the published mxFrame, where nobody looks; the frame that carries the commit
+// the file as they come, beyond the published mxFrame, unseen by readers; the frame that carries the commit
 // is written by seal(), once the change set is known to be good. publish() touches memory only.
 //
-//   us                                       a reader
+//   the writer                               a reader
 //   pwrite frames (same page cache)
 //   page numbers, hash slots (release)
 //   header copy [1]
@@ -28,11 +28,11 @@
 namespace sluice::storage::apply {
 
 struct WalWriterOptions {
-  bool hold_write_locks = false;  ///< keep WRITE and CKPT for good
+  bool hold_write_locks = false;  ///< keep WRITE and CKPT between change sets
   int lock_wait_ms = 5000;
 };
 
-/// The last frame of an applied change set, and what the database is from there on.
+/// The last frame of an applied change set, and the database's state after it.
 struct AppliedMark {
   std::uint32_t frame = 0;
   Pos pos;
@@ -42,34 +42,30 @@ struct AppliedMark {
 /// One thread applies; view() and reached() may be called beside it.
 class WalWriter {
  public:
-  /// Takes up the wal-index: a new or unreadable one is initialised for a database of `page_count` pages that
-  /// is at `pos`, one with frames of somebody else's is adopted (see adopted_frames()). `files` have -wal and
-  /// -shm open.
+  /// Initializes a new or invalid wal-index for a database of `page_count` pages at `pos`, or adopts existing
+  /// frames (see adopted_frames()). `files` must have -wal and -shm open.
   static Result<std::unique_ptr<WalWriter>> attach(LiveFiles& files, LiveIndex& index,
                                                    std::uint32_t page_size, std::uint32_t page_count,
                                                    const Pos& pos, const WalWriterOptions& options);
-  /// After a hot restart: takes up the wal-index that the process before us wrote, under locks that nobody
-  /// else got in between (LiveFiles::inherited()), whatever it was doing. Holds WRITE until publish() or
-  /// cancel(). Errc::corrupt: it must be made anew.
+  /// Continues from an existing wal-index, repairing any interrupted update. The write locks must have been
+  /// held since its last writer (LiveFiles::inherited()). Holds WRITE until publish() or cancel().
+  /// Errc::corrupt if the wal-index has to be rebuilt.
   static Result<std::unique_ptr<WalWriter>> resume(LiveFiles& files, LiveIndex& index,
                                                    const WalWriterOptions& options);
-  /// … one that must be made anew, by a replacement: keeps WRITE (held) from readers until then.
+  /// For a wal-index that a Replacement has to rebuild. Keeps WRITE, which the caller holds, until then.
   static std::unique_ptr<WalWriter> block(LiveFiles& files, LiveIndex& index, std::uint32_t page_size,
                                           const WalWriterOptions& options);
-  /// What is published is the database at `pos`.
+  /// Records that the published content is the database at `pos`.
   void note_position(const Pos& pos, std::uint32_t page_count) EXCLUDES(mutex_);
   ~WalWriter();
 
-  /// The WAL held frames when we came: the content is not known to be at any position until every page was
-  /// written.
+  /// True if attach() found frames. The position is then unknown until every page has been rewritten.
   bool adopted_frames() const { return adopted_frames_; }
 
-  /// Takes WRITE. Errc::busy; Errc::internal when somebody else has written to the WAL (`adopt`: take over
-  /// what is there).
+  /// Takes WRITE, or fails with Errc::busy. Errc::internal if another process wrote frames, unless `adopt`.
   Result<void> begin(bool adopt);
-  /// Takes over what others have published, who write, too. `locked`: WRITE is held; then what one of them
-  /// left half published is put right, and the header is ours again (storage/recovery/unlogged_commits.h).
-  /// Between change sets.
+  /// Adopts frames that clients have published. Call it between change sets. If WRITE is held (`locked`),
+  /// also repairs a torn header and marks it as the daemon's (storage/recovery/unlogged_commits.h).
   Result<void> catch_up(bool locked);
   /// Everything is backfilled, so that the WAL could start over.
   Result<bool> restart_due() const;
@@ -77,18 +73,17 @@ class WalWriter {
   Result<void> try_restart();
   Result<void> add(Pgno pgno, ByteView page);
   std::uint32_t frames_added() const { return static_cast<std::uint32_t>(pages_.size()); }
-  /// Room in the wal-index for what was added. A FUSE request: not under the commit lock.
+  /// Grows the wal-index for the added frames. Makes a FUSE request, so the commit mutex must not be held.
   Result<void> reserve();
-  /// Writes what is buffered, with the commit in the last frame. Nothing to do if nothing was added.
+  /// Writes the buffered frames, the last one as a commit frame. Does nothing if none were added.
   Result<void> seal(std::uint32_t commit);
-  /// Makes it visible and gives WRITE back. On an error the wal-index is broken: readers have the state
-  /// before.
+  /// Publishes the frames and releases WRITE. After an error the wal-index is unusable for writing, and
+  /// readers see the previous state.
   Result<void> publish(const Pos& pos, std::uint32_t commit);
-  /// Forgets what was added and gives WRITE back.
+  /// Discards the added frames and releases WRITE.
   void cancel();
 
-  /// The WAL is about to be a primary's: what stands behind the published frames is nobody's, and must not be
-  /// found by a recovery.
+  /// Invalidates unpublished frames before a promotion, so that SQLite's recovery cannot find them.
   Result<void> end_frames();
 
   struct View {
@@ -99,7 +94,7 @@ class WalWriter {
   /// The newest change set that is complete at `frame`; nullopt while the content is not known.
   std::optional<AppliedMark> reached(std::uint32_t frame) const EXCLUDES(mutex_);
 
-  /// For a replacement: all locks of the wal-index are held by the caller (see replace.h).
+  /// For a replacement: all locks of the wal-index are held by the caller (see replacement.h).
   Result<void> start_over(std::uint32_t page_size, std::uint32_t page_count, const Pos& pos,
                           sqlite::Salts salts, std::uint32_t checkpoint_sequence) EXCLUDES(mutex_);
   std::uint32_t next_checkpoint_sequence() const { return sequence_ + 1; }
@@ -107,8 +102,8 @@ class WalWriter {
 
  private:
   WalWriter(LiveFiles& files, LiveIndex& index, const WalWriterOptions& options);
-  Result<void> take_up_again();
-  Result<void> take_up(std::uint32_t page_size, std::uint32_t page_count, const Pos& pos);
+  Result<void> repair_index();
+  Result<void> init_index(std::uint32_t page_size, std::uint32_t page_count, const Pos& pos);
   Result<void> init_checkpoint_info();
   Result<void> adopt_header(const sqlite::WalIndexHeader& found);
   Result<void> start_frames();
@@ -123,7 +118,7 @@ class WalWriter {
   bool adopted_frames_ = false;
 
   // The applying thread's.
-  sqlite::WalIndexHeader mine_;  ///< as last published
+  sqlite::WalIndexHeader published_;  ///< as last published
   std::uint32_t page_size_ = 0;
   std::uint32_t sequence_ = 0;  ///< of the WAL's header
   bool locked_ = false;
