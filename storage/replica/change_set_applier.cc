@@ -118,8 +118,8 @@ void ChangeSetApplier::finish() {
 }
 
 void ChangeSetApplier::free_buffers() {
-  sums_ = {};
-  scratch_ = {};
+  sums_ = std::vector<Database::PageSum>();
+  scratch_ = Bytes();
   incoming_.free_buffer();
 }
 

@@ -26,7 +26,7 @@ class Incoming {
   /// Errc::corrupt when more bytes come than were announced.
   Result<void> add(ByteView bytes);
   void reset();
-  void free_buffer() { memory_ = {}; }
+  void free_buffer() { memory_ = Bytes(); }
 
   bool active() const { return active_; }
   const IncomingChangeSet& head() const { return head_; }
