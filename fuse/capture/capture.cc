@@ -11,6 +11,7 @@
 #include "base/log.h"
 #include "base/parallel.h"
 #include "fuse/capture/captured_database.h"
+#include "fuse/capture/database_recovery.h"
 #include "fuse/capture/recovery.h"
 #include "fuse/capture/tailer.h"
 
@@ -18,15 +19,14 @@ namespace sluice::fuse {
 namespace {
 
 constexpr auto kUnjournaledDelay = std::chrono::milliseconds(30);
-/// The application itself comes first: SQLite's recoveries of two databases that share a super-journal
-/// disturb each other (one removes it under the other, which then says IOERR_DELETE_NOENT or CANTOPEN).
+/// Lets the application roll back first. Concurrent rollbacks of databases that share a super-journal
+/// interfere: one removes it, and the other fails with IOERR_DELETE_NOENT or CANTOPEN.
 constexpr auto kAbandonedDelay = std::chrono::seconds(1);
 constexpr auto kUnpublishedDelay = std::chrono::seconds(1);
-/// Databases that are synced one by one, side by side. One sync of the file system is less than more of them,
-/// but waits for what others have written there, too.
+/// Above this many databases, one sync of the file system is cheaper, although it waits for unrelated writes.
 constexpr std::size_t kSyncEverything = 256;
-/// So many databases can commit at once when they wait for other members; the next ones wait for a thread.
-constexpr std::size_t kWaitingThreads = 256;
+/// The number of databases that can wait for a quorum at the same time.
+constexpr std::size_t kQuorumThreads = 256;
 constexpr auto kAbandonedRetryDelay = std::chrono::seconds(10);
 
 class CaptureImpl final : public Capture {
@@ -36,9 +36,9 @@ class CaptureImpl final : public Capture {
         context_{store, pool, options_, counters_},
         file_system_(::open(store.data_dir().c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC)),
         tailer_(
-            options_, [](const auto& database) { database->schedule_capture(); },
+            options_, [](const auto& database) { database->scheduler().schedule(); },
             [this](const auto& database, Timer timer) { timer_due(database, timer); }) {
-    if (options_.gate != nullptr) waiting_ = std::make_unique<ThreadPool>("commit", kWaitingThreads);
+    if (options_.gate != nullptr) quorum_pool_ = std::make_unique<ThreadPool>("commit", kQuorumThreads);
   }
   ~CaptureImpl() override { stop(); }
 
@@ -70,13 +70,13 @@ class CaptureImpl final : public Capture {
 
   DatabasePtr find(std::string_view name) EXCLUDES(mutex_);
   Result<DatabasePtr> open_database(std::string_view name) EXCLUDES(mutex_);
-  void make_durable(const std::vector<DatabasePtr>& behind);
+  void make_durable(const std::vector<DatabasePtr>& unsynced);
   std::set<std::string> capture_at_stop();
   DatabasePtr database_of(const Op& op);
   std::vector<DatabasePtr> list() EXCLUDES(mutex_);
   std::vector<DatabasePtr> below(std::string_view directory) EXCLUDES(mutex_);
   int may_open(const Op& op);
-  bool is_unserved(std::string_view path) const;
+  bool is_damaged(std::string_view path) const;
   std::vector<DatabasePtr> replaced_by(const Op& op, const std::vector<DatabasePtr>& moved,
                                        const DatabasePtr& source) EXCLUDES(mutex_);
   int rename(const Op& op, FunctionRef<int()> perform);
@@ -97,10 +97,10 @@ class CaptureImpl final : public Capture {
   CaptureContext context_;
   const UniqueFd file_system_;
   Tailer tailer_;
-  std::map<std::string, Error> unserved_;  ///< their change log is damaged; constant after recover()
-  // Waits for clients of ours whose requests may need the pool: so it cannot be the pool.
-  ThreadPool rollback_{"rollback", 1};
-  std::unique_ptr<ThreadPool> waiting_;  ///< for commits that wait for other members
+  std::map<std::string, Error> damaged_;  ///< unreadable change logs; constant after recover()
+  // Separate from the disk pool, because it waits for clients whose requests may need that pool.
+  ThreadPool rollback_pool_{"rollback", 1};
+  std::unique_ptr<ThreadPool> quorum_pool_;
   Mutex mutex_;
   std::map<std::string, DatabasePtr, std::less<>> databases_ GUARDED_BY(mutex_);
   std::map<std::string, int, std::less<>> writers_ GUARDED_BY(mutex_);  ///< write-only handles by path
@@ -136,7 +136,7 @@ Result<CaptureImpl::DatabasePtr> CaptureImpl::open_database(std::string_view nam
   return databases_.try_emplace(std::string(name), std::move(captured)).first->second;
 }
 
-// What happens to a file without a name concerns only those who still have it open.
+// Operations on unlinked files are not captured.
 CaptureImpl::DatabasePtr CaptureImpl::database_of(const Op& op) {
   if (op.unlinked) return nullptr;
   switch (op.file) {
@@ -148,7 +148,7 @@ CaptureImpl::DatabasePtr CaptureImpl::database_of(const Op& op) {
     default:
       return nullptr;
   }
-  if (op.database.empty() || is_unserved(op.database)) return nullptr;
+  if (op.database.empty() || is_damaged(op.database)) return nullptr;
   if (DatabasePtr known = find(op.database)) return known;
   auto opened = open_database(op.database);
   if (opened.has_value()) return *opened;
@@ -163,45 +163,43 @@ Result<void> CaptureImpl::recover() {
   for (const auto& [name, error] : options_.refused) names.push_back(name);
   std::sort(names.begin(), names.end());
   names.erase(std::unique(names.begin(), names.end()), names.end());
-  // Nothing can be captured of them. What their files have stays there, to be captured when there is a log
-  // again.
-  unserved_ = context_.store.damaged();
-  for (const auto& [name, error] : unserved_) LOG_ERROR("{}: not served: {}", name, error.message);
-  std::erase_if(names, [this](const std::string& name) { return unserved_.contains(name); });
+  // The files of these databases stay untouched until they have a usable change log.
+  damaged_ = context_.store.damaged();
+  for (const auto& [name, error] : damaged_) LOG_ERROR("{}: not served: {}", name, error.message);
+  std::erase_if(names, [this](const std::string& name) { return damaged_.contains(name); });
   TRY(for_each_in_parallel(names.size(), [&](std::size_t i) -> Result<void> {
     const std::string& name = names[i];
     TRY_ASSIGN(const DatabasePtr database, open_database(name));
     const auto refused = options_.refused.find(name);
     const std::string_view rescan_reason = clean.rescan_reason(context_.store, name);
-    const Result<void> recovered =
-        refused != options_.refused.end() ? Result<void>(refused->second) : database->recover(rescan_reason);
+    const Result<void> recovered = refused != options_.refused.end()
+                                       ? Result<void>(refused->second)
+                                       : recover_database(context_, database->pipeline(), rescan_reason);
     if (!recovered.has_error()) return {};
-    // Whoever is the reason for a refusal may go on changing its files.
-    if (refused != options_.refused.end() || !rescan_reason.empty()) database->compare_at_next_start();
-    database->refuse(recovered.error());  // the others can be served
+    // An orphan that caused the refusal can still change the files. The other databases are served.
+    database->reject(recovered.error(), refused != options_.refused.end() || !rescan_reason.empty());
     return {};
   }));
-  TRY(forget_clean_stop(
-      context_.store));               // not before: a start that dies in between has the same doubts again
-  if (!options_.clients_connected) {  // else the tail does it: clients wait
-    // I2 for what the last run left: nothing is served before it is on disk.
-    std::vector<DatabasePtr> behind = list();
-    std::erase_if(behind, [](const DatabasePtr& database) { return database->is_durable(); });
-    make_durable(behind);
+  TRY(forget_clean_stop(context_.store));  // only now, so that an interrupted start repeats the rescans
+  if (!options_.clients_connected) {       // connected clients are waiting, so the tailer syncs later
+    // I2: the previous process's writes must be durable before anything is served.
+    std::vector<DatabasePtr> unsynced = list();
+    std::erase_if(unsynced, [](const DatabasePtr& database) { return database->pipeline().is_durable(); });
+    make_durable(unsynced);
   }
   return context_.store.note_recovered();
 }
 
-// No client is there, at the start or at the end.
-void CaptureImpl::make_durable(const std::vector<DatabasePtr>& behind) {
-  // The kernel tells a failed write-back once to each descriptor that was there before: ours has to be as old
-  // as the writes.
-  const bool everything = behind.size() > kSyncEverything &&
+// Runs at start and stop, with no client connected.
+void CaptureImpl::make_durable(const std::vector<DatabasePtr>& unsynced) {
+  // The kernel reports a failed write-back only to descriptors that were already open, like file_system_.
+  const bool everything = unsynced.size() > kSyncEverything &&
                           context_.store.fs().sync_everything(context_.store.data_dir()).has_value() &&
                           ::syncfs(file_system_.get()) == 0;
-  (void)for_each_in_parallel(behind.size(), [&](std::size_t i) -> Result<void> {
-    const Result<void> durable = behind[i]->all_captured(everything);
-    if (durable.has_error()) behind[i]->refuse(durable.error());
+  (void)for_each_in_parallel(unsynced.size(), [&](std::size_t i) -> Result<void> {
+    CapturePipeline& pipeline = unsynced[i]->pipeline();
+    const Result<void> durable = everything ? pipeline.mark_durable() : pipeline.make_durable();
+    if (durable.has_error()) unsynced[i]->reject(durable.error(), false);
     return {};
   });
 }
@@ -213,9 +211,10 @@ Result<void> CaptureImpl::start(storage::MountAccess& access) {
   for (const DatabasePtr& database : list()) {
     if (options_.clients_connected) {
       wake(database);
-      // Whose process lives is going on with it.
+      // The journal's client may still be running.
       if (database->has_hot_journal()) tailer_.schedule(database, Timer::abandoned_journal, kAbandonedDelay);
-      if (database->unjournaled_pending()) tailer_.schedule(database, Timer::unjournaled, kUnjournaledDelay);
+      if (database->needs_rescan(Rescan::unjournaled))
+        tailer_.schedule(database, Timer::unjournaled, kUnjournaledDelay);
       continue;
     }
     if (!database->has_hot_journal()) {
@@ -223,7 +222,7 @@ Result<void> CaptureImpl::start(storage::MountAccess& access) {
       continue;
     }
     if (!options_.recover_client) continue;
-    rollback_.post([this, database] {
+    rollback_pool_.post([this, database] {
       const Result<void> rolled_back = options_.recover_client(database->name());
       if (rolled_back.has_error())
         LOG_WARN("{}: hot journal: {}", database->name(), rolled_back.error().message);
@@ -239,8 +238,8 @@ void CaptureImpl::stop() {
     if (stopped_) return;
     stopped_ = true;
   }
-  rollback_.stop();
-  if (waiting_) waiting_->stop();
+  rollback_pool_.stop();
+  if (quorum_pool_) quorum_pool_->stop();
   tailer_.stop();
   const bool mounted = context_.access.exchange(nullptr) != nullptr;
   const std::set<std::string> unclean = capture_at_stop();
@@ -257,7 +256,7 @@ std::set<std::string> CaptureImpl::hand_over(const std::set<std::string>& in_use
     MutexLock lock(mutex_);
     if (std::exchange(stopped_, true)) return {};
   }
-  rollback_.stop();
+  rollback_pool_.stop();
   tailer_.stop();
   context_.stopping.store(true);  // nothing stays open through the mount
   std::vector<DatabasePtr> databases = list();
@@ -277,16 +276,16 @@ std::set<std::string> CaptureImpl::hand_over(const std::set<std::string>& in_use
     MutexLock lock(mutex_);
     databases_.clear();
   }
-  context_.presence->await_none();  // tasks on the pool
+  context_.pipelines->wait_for_zero();  // tasks on the pool
   return unclean;
 }
 
-// Returns databases of which not all that the applications did is captured, and on disk.
+// Returns the databases that may have uncaptured or unsynced writes.
 std::set<std::string> CaptureImpl::capture_at_stop() {
   std::vector<DatabasePtr> databases = list();
   std::set<std::string> unclean;
   for (const DatabasePtr& database : databases) unclean.insert(database->name());
-  // Those that fail take no part in the next step.
+  // A database that fails a step skips the following steps.
   const auto each = [&databases](Result<void> (CapturedDatabase::*step)()) {
     (void)for_each_in_parallel(databases.size(), [&](std::size_t i) -> Result<void> {
       const Result<void> done = (*databases[i].*step)();
@@ -299,7 +298,7 @@ std::set<std::string> CaptureImpl::capture_at_stop() {
   };
   each(&CapturedDatabase::capture_at_stop);
   make_durable(databases);
-  each(&CapturedDatabase::end);
+  each(&CapturedDatabase::close);
   for (const DatabasePtr& database : databases) unclean.erase(database->name());
   return unclean;
 }
@@ -309,12 +308,13 @@ Result<void> CaptureImpl::capture_now(const std::string& name) {
   if (database == nullptr) {
     MutexLock lock(mutex_);
     if (stopped_)
-      return make_error(Errc::unavailable, "this node ceases to be the primary just now; try again");
+      return make_error(Errc::unavailable, "this node is stepping down as the primary; try again");
     return make_error(Errc::not_found, "no database " + name);
   }
-  // Not if somebody is in the middle of it: then it is not committed.
-  if (database->unjournaled_pending() && !being_written(name)) (void)database->capture_unjournaled();
-  return database->capture_and_sync();
+  // A file that is still open write-only may be incomplete.
+  if (database->needs_rescan(Rescan::unjournaled) && !being_written(name))
+    (void)database->capture_unjournaled();
+  return database->scheduler().capture_and_sync();
 }
 
 bool CaptureImpl::can_run_inline(const Op& op) {
@@ -329,10 +329,10 @@ bool CaptureImpl::can_run_inline(const Op& op) {
 }
 
 ThreadPool* CaptureImpl::pool_for(const Op& op) {
-  if (waiting_ == nullptr || op.kind == OpKind::rename) return nullptr;
-  if (op.file == FileKind::super_journal) return waiting_.get();
+  if (quorum_pool_ == nullptr || op.kind == OpKind::rename) return nullptr;
+  if (op.file == FileKind::super_journal) return quorum_pool_.get();
   const DatabasePtr database = find(op.database);
-  return database != nullptr && database->gated() ? waiting_.get() : nullptr;
+  return database != nullptr && database->pipeline().uses_quorum() ? quorum_pool_.get() : nullptr;
 }
 
 int CaptureImpl::run(const Op& op, FunctionRef<int()> perform) {
@@ -345,23 +345,23 @@ int CaptureImpl::run(const Op& op, FunctionRef<int()> perform) {
   const int rc = database->run(op, perform);
   const bool may_change_file =
       op.file == FileKind::database || (op.file == FileKind::wal && op.database_in_use);
-  if (may_change_file && rc == 0 && database->unjournaled_pending()) {
+  if (may_change_file && rc == 0 && database->needs_rescan(Rescan::unjournaled)) {
     tailer_.schedule(database, Timer::unjournaled, kUnjournaledDelay);
   }
-  if (op.kind == OpKind::unlink && database->missed_replacement()) wake(database);
+  if (op.kind == OpKind::unlink && database->needs_rescan(Rescan::replaced)) wake(database);
   return rc;
 }
 
-// I9: through an open -wal a database could be written without us.
+// I9: a client with an open -wal could write to the database unobserved.
 int CaptureImpl::may_open(const Op& op) {
-  if (!op.database.empty() && is_unserved(op.database)) return EIO;
+  if (!op.database.empty() && is_damaged(op.database)) return EIO;
   const DatabasePtr database = op.database.empty() ? nullptr : find(op.database);
-  return database != nullptr && database->refused() ? EIO : 0;
+  return database != nullptr && database->pipeline().health() == CapturePipeline::Health::rejected ? EIO : 0;
 }
 
-// The database itself, a file beside it, or a directory above it.
-bool CaptureImpl::is_unserved(std::string_view path) const {
-  return std::any_of(unserved_.begin(), unserved_.end(), [path](const auto& entry) {
+// Matches a damaged database, its side files and the directories above it.
+bool CaptureImpl::is_damaged(std::string_view path) const {
+  return std::any_of(damaged_.begin(), damaged_.end(), [path](const auto& entry) {
     const std::string& name = entry.first;
     if (path.starts_with(name)) {
       const std::string_view rest = path.substr(name.size());
@@ -371,20 +371,15 @@ bool CaptureImpl::is_unserved(std::string_view path) const {
   });
 }
 
-// A multi-database transaction commits when its super-journal goes: all its databases are captured before.
+// Removing the super-journal commits a multi-database transaction, so its databases are captured first.
 int CaptureImpl::remove_super_journal(const Op& op, FunctionRef<int()> perform) {
   if (op.kind != OpKind::unlink) return perform();
-  const std::string path(op.path);
-  for (const DatabasePtr& database : list()) {
-    if (!database->journal_names(path)) continue;
-    const int rc = database->capture_for_super_journal();
-    if (rc != 0) return rc;
-  }
+  for (const DatabasePtr& database : list())
+    if (const int rc = database->prepare_super_journal_commit(op.path); rc != 0) return rc;
   return perform();
 }
 
-// Names that are known, and will have other content. (Those that are not are compared when they are first
-// met.)
+// Returns the known databases whose content the rename replaces. New ones are always rescanned.
 std::vector<CaptureImpl::DatabasePtr> CaptureImpl::replaced_by(const Op& op,
                                                                const std::vector<DatabasePtr>& moved,
                                                                const DatabasePtr& source) {
@@ -402,13 +397,13 @@ std::vector<CaptureImpl::DatabasePtr> CaptureImpl::replaced_by(const Op& op,
 int CaptureImpl::rename(const Op& op, FunctionRef<int()> perform) {
   const std::string from(op.path);
   const std::string to(op.new_path);
-  if (is_unserved(from) || is_unserved(to) || context_.refuse_commits) return EIO;
+  if (is_damaged(from) || is_damaged(to) || context_.refuse_commits) return EIO;
   const std::vector<DatabasePtr> moved =
       op.file == FileKind::directory ? below(from) : std::vector<DatabasePtr>{};
-  for (const DatabasePtr& database : moved) (void)database->capture_and_sync(false);
+  for (const DatabasePtr& database : moved) (void)database->scheduler().capture_and_sync(false);
   const DatabasePtr source = op.file == FileKind::directory ? nullptr : database_of(op);
   if (source == nullptr && op.file == FileKind::database) return EIO;  // as in run()
-  if (source != nullptr) (void)source->capture_and_sync(false);
+  if (source != nullptr) (void)source->scheduler().capture_and_sync(false);
   const std::vector<DatabasePtr> replaced = replaced_by(op, moved, source);
   for (const DatabasePtr& database : replaced) database->expect_replacement(true);
   const int rc = perform();
@@ -425,27 +420,27 @@ int CaptureImpl::rename(const Op& op, FunctionRef<int()> perform) {
     disappeared(source);
     appeared(to);
   } else if (source != nullptr) {
-    source->content_replaced();  // it lost its -wal or -journal
-    if (source->missed_replacement()) wake(source);
+    source->file_replaced();  // it lost its -wal or -journal
+    if (source->needs_rescan(Rescan::replaced)) wake(source);
   }
   if (op.file != FileKind::database && op.replaces && op.replaced_kind == FileKind::database) appeared(to);
   return 0;
 }
 
 void CaptureImpl::disappeared(const DatabasePtr& database) {
-  database->content_removed();
+  database->file_removed();
   tailer_.forget(database->name());
-  if (database->missed_replacement()) wake(database);
+  if (database->needs_rescan(Rescan::replaced)) wake(database);
 }
 
-// The path has a database that came there by rename.
+// A rename has moved a database to `path`.
 void CaptureImpl::appeared(const std::string& path) {
   const auto database = open_database(path);
   if (database.has_error()) {
     LOG_ERROR("{}: cannot be replicated: {}", path, database.error().message);
     return;
   }
-  (*database)->content_replaced();
+  (*database)->file_replaced();
   wake(*database);
 }
 
@@ -481,21 +476,21 @@ void CaptureImpl::released(const Op& op) {
   }
   const bool may_be_abandoned = op.write_access && !op.own;
   if (!op.write_only && !may_be_abandoned) return;
-  const auto look = [this, database, write_only = op.write_only, may_be_abandoned] {
-    if (write_only && database->unjournaled_pending())
+  const auto check = [this, database, write_only = op.write_only, may_be_abandoned] {
+    if (write_only && database->needs_rescan(Rescan::unjournaled))
       tailer_.schedule(database, Timer::unjournaled, Duration::zero());
-    if (may_be_abandoned && database->journal_open())
+    if (may_be_abandoned && database->has_open_journal())
       tailer_.schedule(database, Timer::abandoned_journal, kAbandonedDelay);
   };
-  if (!database->reads_mount() || !context_.pool.post(look)) look();
+  if (!database->reads_mount() || !context_.pool.post(check)) check();
 }
 
-// A process died in the middle of a rollback transaction. SQLite rolls it back when somebody opens the
-// database; until then no snapshot can be taken of the pages it overwrote. So somebody does.
+// If a client dies in a journal transaction, no snapshot can read the pages that it overwrote. Opening the
+// database makes SQLite roll the transaction back.
 void CaptureImpl::roll_back_abandoned(const DatabasePtr& database) {
   if (!options_.recover_client) return;
-  rollback_.post([this, database] {
-    if (!database->abandoned_journal()) return;
+  rollback_pool_.post([this, database] {
+    if (!database->has_abandoned_journal()) return;
     const Result<void> rolled_back = options_.recover_client(database->name());
     if (!rolled_back.has_error()) return;
     LOG_WARN("{}: abandoned journal: {}", database->name(), rolled_back.error().message);
@@ -517,8 +512,9 @@ void CaptureImpl::timer_due(const DatabasePtr& database, Timer timer) {
     case Timer::abandoned_journal:
       return roll_back_abandoned(database);
     case Timer::unpublished:
-      if (database->poll()) return wake(database);
-      if (database->has_unpublished()) tailer_.schedule(database, Timer::unpublished, kUnpublishedDelay);
+      if (database->scheduler().poll()) return wake(database);
+      if (database->scheduler().has_uncommitted_frames())
+        tailer_.schedule(database, Timer::unpublished, kUnpublishedDelay);
       return;
   }
 }

@@ -1,4 +1,4 @@
-// Capture on the primary: turns committed SQLite transactions into change sets (DESIGN §3; invariants I1-I3).
+// Turns the transactions committed on a primary into change sets (I1-I3; docs/internals/capture.md).
 #pragma once
 
 #include <functional>
@@ -17,23 +17,19 @@ namespace sluice::fuse {
 
 struct CaptureOptions {
   Epoch epoch{1};
-  int poll_us = 1000;  ///< tail interval while a database is busy; half of it while few are and rarely commit
-  int idle_after_ms = 200;  ///< unchanged for so long: wait for inotify instead
-  std::uint64_t stream_bytes =
-      1u << 20;  ///< transactions over this are read twice from the WAL instead of kept in memory
-  std::uint64_t ahead_bytes =
-      8u << 20;  ///< most that is kept, for all databases, of transactions that are not committed yet
-  std::uint64_t base_bytes =
-      256u << 20;  ///< a new database over this gets a base record instead of a full change set
-  /// Hot restart: the clients of the process before are still connected to the mount; opened() tells of their
-  /// files before anything is served.
+  int poll_us = 1000;       ///< polling interval for busy databases; a quarter of it while commits are rare
+  int idle_after_ms = 200;  ///< after this long without a change, inotify replaces polling
+  std::uint64_t stream_bytes = 1u << 20;  ///< larger transactions are read from the WAL twice
+  std::uint64_t ahead_bytes = 8u << 20;   ///< memory limit of all PagesAhead objects together
+  std::uint64_t base_bytes = 256u << 20;  ///< a larger new database starts with a base record
+  /// True if clients are already connected, as in a hot restart. opened() reports their files first.
   bool clients_connected = false;
-  /// Opens the database at this path below the mount as an ordinary SQLite client in another process, which
-  /// rolls a hot journal back. Empty: that waits for the first application that opens the database.
+  /// Rolls back a hot journal by opening the database through the mount in another process. If this is empty,
+  /// the journal stays until an application opens the database.
   std::function<Result<void>(const std::string& database)> recover_client;
   /// Databases that are not served: their files cannot be opened (OrphanFence::refused()).
   std::map<std::string, Error> refused;
-  /// Decides which commits count; outlives capture. nullptr: all do, at once.
+  /// Acknowledges quorum commits, and outlives capture. If it is nullptr, no commit waits.
   storage::CommitGate* gate = nullptr;
 };
 
@@ -45,29 +41,26 @@ class Capture : public Observer {
   /// `pool` is used for captures and parked operations.
   static std::unique_ptr<Capture> create(storage::Store& store, ThreadPool& pool, CaptureOptions options);
 
-  /// Before the mount serves: recovers every database of the backing tree (captures what was committed while
-  /// no daemon ran), finds new ones. Nobody has files of the backing tree open: OrphanFence has seen to that
-  /// (I9).
+  /// Finds the databases in the backing tree and captures the commits that the previous process missed. Call
+  /// before the mount serves requests, and after OrphanFence has cut off the clients of earlier mounts (I9).
   virtual Result<void> recover() = 0;
-  /// After the mount serves: starts the tail. `access` outlives stop().
+  /// Starts the tailer once the mount serves requests. `access` must outlive stop().
   virtual Result<void> start(storage::MountAccess& access) = 0;
-  /// Captures what is committed in `database` now and makes it durable. Blocks; not on a FUSE worker.
-  /// Errc::not_found; Errc::unavailable after stop() and hand_over().
+  /// Captures the committed transactions and makes them durable. Blocks, so a FUSE worker must not call it.
+  /// Errc::not_found for an unknown database; Errc::unavailable after stop() or hand_over().
   virtual Result<void> capture_now(const std::string& database) = 0;
-  /// Before unmounting: lets go of the files that capture has open through the mount (they keep it busy), and
-  /// from now on holds none longer than it needs.
+  /// Closes the files that capture holds open through the mount, which would prevent the unmount.
   virtual void release_mount() = 0;
   virtual const CaptureCounters& counters() const = 0;
-  /// I6. While true no commit that needs a file operation succeeds (rollback journals, writes without a
-  /// journal, removed and replaced databases: EIO); rolling back does. Commits in a WAL need none: who wants
-  /// them stopped holds SQLite's write locks.
+  /// I6. While true, commits that need a file operation fail with EIO: journal commits, unjournaled writes,
+  /// removals and renames. Rollbacks succeed. To stop WAL commits, the caller holds SQLite's write locks.
   virtual void refuse_commits(bool refuse) = 0;
-  /// The node is no longer the primary, and the mount asks another observer already. Nobody commits any more.
-  /// Captures the rest and makes it durable; returns the databases of which that failed: nobody knows what
-  /// their files have. Instead of stop(). The caller holds SQLite's write locks, but not those of `in_use`:
-  /// somebody does not end a transaction there.
+  /// Replaces stop() when the node steps down and the mount already has another observer. Captures the
+  /// remaining commits and makes them durable. Returns the databases for which that failed; their content is
+  /// unknown. The caller holds SQLite's write locks on all databases except `in_use`, which have an open
+  /// transaction.
   virtual std::set<std::string> hand_over(const std::set<std::string>& in_use) = 0;
-  /// After the mount stopped serving. Captures the rest, notes that this was a clean stop.
+  /// Captures the remaining commits and records a clean stop. Call after the mount has stopped.
   virtual void stop() = 0;
 };
 

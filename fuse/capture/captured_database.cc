@@ -2,525 +2,505 @@
 
 #include <fcntl.h>
 
-#include <algorithm>
+#include <array>
 #include <cerrno>
-#include <utility>
+#include <random>
 
 #include "base/log.h"
-#include "storage/ltx/checksum.h"
+#include "storage/sqlite/database_header.h"
 #include "storage/sqlite/journal.h"
 
 namespace sluice::fuse {
 namespace {
 
-constexpr auto kRetryPause = std::chrono::milliseconds(200);
-constexpr std::size_t kSmallestPage = 512;
-
-// cp, dd and truncate write into the file of a database whose WAL has frames, too. SQLite opens files
-// read-write, writes whole pages (which the kernel may cut where its own end) and never leaves nothing.
+// Tells a checkpoint from cp, dd or truncate. SQLite opens files read-write, never empties them, and writes
+// whole pages, which the kernel may split at its own page boundaries.
 bool can_be_backfill(const Op& op) {
+  constexpr std::size_t kSmallestPage = 512;
   if (op.write_only) return false;
   if (op.kind == OpKind::truncate) return op.size != 0;
   return op.offset % kSmallestPage == 0 && op.data.size() % kSmallestPage == 0;
 }
 
-}  // namespace
-
-CapturedDatabase::CapturedDatabase(CaptureContext& context, std::shared_ptr<storage::Database> database)
-    : presence_(Presence::enter(context.presence)),
-      context_(context),
-      database_(std::move(database)),
-      ahead_(context.ahead_bytes, context.options.ahead_bytes, context.counters.pages_ahead),
-      wal_(*database_, context.store.node_id(), context.options, context.counters, ahead_) {
-  gate_.on = context_.options.gate != nullptr && context_.options.gate->gates(name());
-  MutexLock lock(database_->commit_mutex());
-  database_->set_page_source(this);
-}
-
-CapturedDatabase::~CapturedDatabase() {
-  MutexLock lock(database_->commit_mutex());
-  if (database_->page_source() == this) database_->set_page_source(nullptr);
-}
-
-Result<std::shared_ptr<File>> CapturedDatabase::open_backing(const std::string& suffix) {
-  auto file = context_.store.fs().open(context_.store.backing_path(name()) + suffix, {});
-  if (file.has_error()) {
-    if (file.error().code == Errc::not_found) return std::shared_ptr<File>();
-    return file.error();
-  }
-  return std::shared_ptr<File>(std::move(*file));
-}
-
-Result<void> CapturedDatabase::open_files() {
-  TRY_ASSIGN(const std::shared_ptr<File> file, open_backing(""));
-  TRY_ASSIGN(const std::shared_ptr<File> wal, open_backing("-wal"));
-  TRY_ASSIGN(const std::shared_ptr<File> shm, open_backing("-shm"));
-  MutexLock lock(database_->commit_mutex());
-  file_ = file;
-  wal_.set_database_file(file);
-  wal_.set_wal(wal);
-  wal_.set_shm_present(shm != nullptr);
-  ++shm_generation_;
-  durable_captured_ = {};
-  set_durable_end({});
-  ++file_changes_;
-  ++changes_.names;
-  ++changes_.ancestors;
-  return {};
-}
-
-int CapturedDatabase::to_errno(const Error& error) const {
-  switch (error.code) {
-    case Errc::no_space:
-      return ENOSPC;
-    case Errc::read_only:
-      return EROFS;
-    default:
-      break;
-  }
-  LOG_WARN("{}: refused an operation: {}", name(), error.message);
-  return EIO;
-}
-
-// A capture that failed is tried again by the poller, with a pause; what it says is logged when it is news.
-void CapturedDatabase::note_outcome(const Result<void>& outcome) {
-  if (outcome.has_error() && outcome.error().code == Errc::busy) return;
-  database_->note_attempt(outcome);
-  std::string said;
-  if (outcome.has_error()) {
-    const auto retry = std::chrono::steady_clock::now() + kRetryPause;
-    retry_at_.store(retry.time_since_epoch().count(), std::memory_order_relaxed);
-    if (outcome.error().code != Errc::no_space) said = outcome.error().message;
-  }
-  MutexLock lock(trouble_mutex_);
-  if (said == trouble_) return;
-  trouble_ = said;
-  if (!said.empty()) LOG_WARN("{}: {}", name(), said);
-}
-
-// Plain path: appends to the WAL say nothing about what is committed, and the wal-index's pages come when the
-// kernel likes. The thread that reads the index through the mount may be waiting for just this request: no
-// lock.
-bool CapturedDatabase::is_free(const Op& op) {
+// On the plain path, WAL appends and wal-index write-backs say nothing about commits. They must not take the
+// commit lock, because its holder may be reading the wal-index through the mount and waiting for them.
+bool bypasses_commit_lock(const Op& op) {
   if (op.file == FileKind::wal) return op.kind == OpKind::write;
   return op.file == FileKind::shm && (op.kind == OpKind::write || op.kind == OpKind::truncate);
 }
 
+// The commit point of journal_mode DELETE, TRUNCATE or PERSIST.
+bool ends_journal(const Op& op) {
+  if (op.kind == OpKind::unlink) return true;
+  if (op.kind == OpKind::truncate) return op.size == 0;
+  return op.kind == OpKind::write && op.offset == 0 && op.data.size() == sqlite::kJournalHeaderSize &&
+         all_zero(op.data);
+}
+
+}  // namespace
+
+bool CapturedDatabase::reads_mount() const {
+  return context_.plain.load(std::memory_order_relaxed) && files_.shm_state() == ShmState::present;
+}
+
+bool CapturedDatabase::has_wal() {
+  MutexLock lock(pipeline_->mutex());
+  return files_.wal() != nullptr;
+}
+
+bool CapturedDatabase::has_hot_journal() {
+  MutexLock lock(pipeline_->mutex());
+  return pipeline_->journal().is_hot();
+}
+
+bool CapturedDatabase::has_open_journal() {
+  MutexLock lock(pipeline_->mutex());
+  return pipeline_->journal().has_uncommitted_pages();
+}
+
+bool CapturedDatabase::has_abandoned_journal() {
+  storage::MountAccess* access = context_.access.load();
+  if (access == nullptr || !has_open_journal()) return false;
+  const auto fd = access->open(name(), O_RDWR);
+  if (fd.has_error()) return false;
+  const auto reserved = storage::ofd_is_locked(fd->get(), sqlite::kReservedByte, 1);
+  return reserved.has_value() && !*reserved && has_open_journal();
+}
+
+bool CapturedDatabase::needs_rescan(Rescan reason) {
+  MutexLock lock(pipeline_->mutex());
+  return pipeline_->rescans().has(reason) && !pipeline_->failed();
+}
+
+bool CapturedDatabase::waits_for_quorum(const Op& op) {
+  if (!pipeline_->uses_quorum()) return false;
+  if (op.file == FileKind::journal) return ends_journal(op);
+  if (op.file == FileKind::database) return op.kind == OpKind::fsync;
+  if (op.file != FileKind::wal || op.kind != OpKind::write) return false;
+  const auto frame = quorum_.commit_frame(op);
+  return frame.has_error() || *frame != 0;
+}
+
 bool CapturedDatabase::can_run_inline(const Op& op) {
-  if (op.kind == OpKind::rename) return false;
-  if (may_wait(op)) return false;
-  if (is_free(op)) return true;
+  if (op.kind == OpKind::rename || waits_for_quorum(op)) return false;
+  if (bypasses_commit_lock(op)) return true;
   if (reads_mount()) return false;
   if (op.kind == OpKind::open || op.kind == OpKind::create) return true;
   if (op.file == FileKind::database && op.kind == OpKind::unlink) return false;
-  if (!database_->commit_mutex().try_lock()) return false;
-  const bool needs_view = wal_.needs_shm_view();
-  database_->commit_mutex().unlock();
-  return !needs_view;
+  if (!pipeline_->mutex().try_lock()) return false;
+  const bool needs_index = files_.needs_index();
+  pipeline_->mutex().unlock();
+  return !needs_index;
+}
+
+int CapturedDatabase::to_errno(const Error& error) const {
+  if (error.code == Errc::no_space) return ENOSPC;
+  if (error.code == Errc::read_only) return EROFS;
+  LOG_WARN("{}: refused an operation: {}", name(), error.message);
+  return EIO;
 }
 
 int CapturedDatabase::run(const Op& op, FunctionRef<int()> perform) {
   if (op.kind == OpKind::open || op.kind == OpKind::create) return 0;
-  if (is_free(op)) {
-    if (op.file == FileKind::wal && !op.own && context_.refuse_commits) return EIO;
-    return gate_.on && op.file == FileKind::wal ? write_wal(op, perform) : perform();
-  }
-  int rc = 0;
-  // Only on the pool can this find anything to do: can_run_inline() sent the operation there for it.
-  if (op.kind == OpKind::write || op.kind == OpKind::truncate || op.kind == OpKind::unlink) ensure_shm_view();
+  const bool locks = !bypasses_commit_lock(op);
+  // If the wal-index has to be opened, can_run_inline() has sent the operation to the pool.
+  if (locks && op.kind != OpKind::fsync) pipeline_->open_index();
+  const Result<int> rc = dispatch(op, perform);
+  if (locks && context_.stopping.load(std::memory_order_relaxed)) release_mount_files();
+  return rc.has_error() ? to_errno(rc.error()) : *rc;
+}
+
+Result<int> CapturedDatabase::dispatch(const Op& op, FunctionRef<int()> perform) {
   switch (op.file) {
-    case FileKind::database:
-      rc = run_database(op, perform);
-      break;
-    case FileKind::journal:
-      rc = run_journal(op, perform);
-      break;
-    case FileKind::wal:
-      rc = run_wal(op, perform);
-      break;
-    case FileKind::shm:
-      rc = run_shm(op, perform);
-      break;
-    default:
-      return perform();
-  }
-  if (context_.stopping.load(std::memory_order_relaxed)) release_mount_files();
-  return rc;
-}
-
-void CapturedDatabase::release_mount_files() {
-  MutexLock lock(database_->commit_mutex());
-  wal_.set_shm(nullptr);
-}
-
-int CapturedDatabase::run_database(const Op& op, FunctionRef<int()> perform) {
-  switch (op.kind) {
-    case OpKind::write:
-    case OpKind::truncate:
-      return write_database(op, perform);
-    case OpKind::fsync:
-      return sync_database(perform);
-    case OpKind::unlink:
-      return remove_database(perform);
-    default:
-      return perform();
-  }
-}
-
-// Opens the probe on the current -shm through the mount. Not on a FUSE worker, not under the lock.
-void CapturedDatabase::ensure_shm_view() {
-  storage::MountAccess* access = context_.access.load();
-  std::uint64_t generation = 0;
-  {
-    MutexLock lock(database_->commit_mutex());
-    if (access == nullptr || !wal_.needs_shm_view()) return;
-    generation = shm_generation_;
-  }
-  auto backing = open_backing("-shm");
-  auto probe = access->open(name() + "-shm", O_RDWR);
-  if (backing.has_error() || *backing == nullptr || probe.has_error()) {
-    const bool expected =
-        context_.stopping.load() || (probe.has_error() && probe.error().code == Errc::not_found);
-    if (probe.has_error() && !expected) {
-      LOG_WARN("{}: cannot open its -shm: {}", name(), probe.error().message);
+    case FileKind::database: {
+      if (op.kind == OpKind::write || op.kind == OpKind::truncate) return write_database(op, perform);
+      if (op.kind == OpKind::fsync) return sync_database(perform);
+      const int rc = perform();
+      if (rc == 0 && op.kind == OpKind::unlink) file_removed();
+      return rc;
     }
-    return;
+    case FileKind::journal:
+      if (ends_journal(op)) return end_journal(op, perform);
+      if (op.kind == OpKind::write) {
+        MutexLock lock(pipeline_->mutex());
+        if (pipeline_->failed()) return EIO;
+        pipeline_->journal().begin();
+      }
+      return perform();
+    case FileKind::wal:
+      if (op.kind == OpKind::fsync) return sync_wal(perform);
+      if (op.kind == OpKind::truncate || op.kind == OpKind::unlink) return remove_wal(op, perform);
+      if (!op.own && context_.refuse_commits) return EIO;
+      return pipeline_->uses_quorum() ? quorum_.write_wal(op, perform) : perform();
+    case FileKind::shm:
+      return op.kind == OpKind::unlink ? remove_shm(perform) : perform();
+    default:
+      return perform();
   }
-  if (!access->passthrough()) *backing = nullptr;
-  auto file = gate_.on ? access->open(name(), O_RDONLY) : Result<UniqueFd>(UniqueFd());
-  if (file.has_error()) return;
-  auto view = std::make_shared<const ShmView>(*backing, std::move(*probe), std::move(*file));
-  MutexLock lock(database_->commit_mutex());
-  // Unlinked or replaced meanwhile: the probe is on an old inode, whose locks say nothing.
-  if (generation != shm_generation_ || !wal_.needs_shm_view()) return;
-  wal_.set_shm(std::move(view));
 }
 
-// I1, capture before backfill: nothing proceeds before every committed frame is in the durable log.
-Result<void> CapturedDatabase::gate(Reason reason) NO_THREAD_SAFETY_ANALYSIS {
-  if (!wal_.has_wal()) return {};
-  TRY(remembering([&]() NO_THREAD_SAFETY_ANALYSIS -> Result<void> {
-    TRY(capture_replaced());
-    return wal_.capture(reason);
-  }));
-  return flush_log();
-}
-
-Result<void> CapturedDatabase::flush_log() NO_THREAD_SAFETY_ANALYSIS {
-  if (database_->log().synced() < database_->pos().txid) {
-    auto flushed = database_->log().flush();
-    if (flushed.has_error()) return fail(std::move(flushed).error());
-  }
-  return {};
-}
-
-void CapturedDatabase::schedule_capture() {
-  if (std::chrono::steady_clock::now().time_since_epoch().count() < retry_at_.load(std::memory_order_relaxed))
-    return;
-  if (capture_turn_.ask()) post_round(capture_turn_, &CapturedDatabase::capture_round);
-}
-
-void CapturedDatabase::post_round(Turn& turn, void (CapturedDatabase::*round)()) {
-  if (!context_.pool.post([self = shared_from_this(), round] { (self.get()->*round)(); })) turn.drop();
-}
-
-int CapturedDatabase::write_database(const Op& op, FunctionRef<int()> perform) {
-  bool notify = false;
+Result<int> CapturedDatabase::write_database(const Op& op, FunctionRef<int()> perform) {
+  const bool is_write = op.kind == OpKind::write;
+  bool captured = false;
   int rc = 0;
   {
-    MutexLock lock(database_->commit_mutex());
-    if (failed_) return EIO;
-    // An empty file is no database yet: nobody told us if another one took its place.
-    if (file_ == nullptr || (database_->page_count() == 0 && !dirty_.any())) {
-      auto file = open_backing("");
-      if (file.has_error()) return to_errno(file.error());
-      file_ = *file;
-      wal_.set_database_file(file_);
-      ++changes_.ancestors;
+    MutexLock lock(pipeline_->mutex());
+    if (pipeline_->failed()) return EIO;
+    JournalCapture& journal = pipeline_->journal();
+    // An empty file is not yet a database, so capture is not told when another file replaces it.
+    if (files_.database() == nullptr || (database_.page_count() == 0 && !journal.dirty().any())) {
+      TRY_ASSIGN(auto file, files_.open(""));
+      files_.set_database(std::move(file));
+      durability_.ancestors_changed();
     }
-    const Pos before = database_->pos();
-    const Result<void> gated = gate(Reason::backfill);
-    if (gated.has_error()) return to_errno(gated.error());
-    notify = database_->pos() != before;
-    const bool backfill =
-        wal_.has_wal() && !journal_active_ && wal_.position().frame != 0 && can_be_backfill(op);
-    // SQLite ends a commit that made the database smaller by cutting the file, when the journal is gone
-    // already.
-    const std::uint64_t captured_size = std::uint64_t{database_->page_count()} * database_->page_size();
-    const bool cuts_rest = op.kind == OpKind::truncate && !op.write_only && op.size != 0 &&
-                           op.size == captured_size && !dirty_.any();
-    if (!backfill && !cuts_rest) {
-      if (!journal_active_) {
+    const Pos before = database_.pos();
+    TRY(pipeline_->gate(Trigger::backfill));
+    captured = database_.pos() != before;
+    const bool wal_has_frames = files_.wal() && pipeline_->wal().cursor().position().frame != 0;
+    const bool backfill = wal_has_frames && !journal.is_active() && can_be_backfill(op);
+    // If a commit shrinks the database, SQLite truncates the file after the journal has ended.
+    const std::uint64_t size = std::uint64_t{database_.page_count()} * database_.page_size();
+    const bool trims =
+        !is_write && !op.write_only && op.size != 0 && op.size == size && !journal.dirty().any();
+    if (!backfill && !trims) {
+      if (!journal.is_active()) {
         if (context_.refuse_commits) return EIO;
-        const Result<void> allowed = refuse_unjournaled(op);
-        if (allowed.has_error()) return to_errno(allowed.error());
-        const Result<void> marked = mark_unjournaled();
-        if (marked.has_error()) return to_errno(marked.error());
+        if (pipeline_->uses_quorum() && !op.write_only && database_.page_count() != 0)  // no commit point
+          return make_error(Errc::io,
+                            "its commits have to be acknowledged by other nodes (sync), which needs a "
+                            "journal on disk: use journal_mode WAL, DELETE, TRUNCATE or PERSIST");
+        TRY(pipeline_->mark_unjournaled());
       }
-      const std::uint64_t end = op.kind == OpKind::write ? op.offset + op.data.size() : UINT64_MAX;
-      const Result<void> kept = remember_old(op.kind == OpKind::write ? op.offset : op.size, end);
-      if (kept.has_error()) return to_errno(kept.error());
+      TRY(is_write ? journal.before_write(op.offset, op.offset + op.data.size())
+                   : journal.before_write(op.size, std::nullopt));
     }
     rc = perform();
-    ++file_changes_;
-    if (backfill && op.kind == OpKind::write) start_writeback(op.data.size());
+    durability_.file_changed();
+    if (backfill && is_write) start_writeback(op.data.size());
   }
-  if (notify) schedule_capture();
+  if (captured) scheduler_->schedule();
   return rc;
 }
 
-// A checkpoint ends with a sync of what it wrote: the disk works while it is still writing.
+// A checkpoint ends with a sync, which is shorter if the disk starts writing earlier.
 void CapturedDatabase::start_writeback(std::size_t bytes) {
-  constexpr std::uint64_t kStep = 1u << 20;
-  backfilled_ += bytes;
-  if (backfilled_ < kStep) return;
-  backfilled_ = 0;
-  // On a slow disk this can block: one at a time, so that captures find a thread of the pool.
+  constexpr std::uint64_t kStepBytes = 1u << 20;
+  bytes_since_writeback_ += bytes;
+  if (bytes_since_writeback_ < kStepBytes) return;
+  bytes_since_writeback_ = 0;
+  // The call can block on a slow disk. Allowing one at a time leaves pool threads for captures.
   if (context_.writing_back->exchange(true)) return;
-  const bool posted = context_.pool.post([busy = context_.writing_back, file = file_] {
+  const bool posted = context_.pool.post([busy = context_.writing_back, file = files_.database()] {
     file->start_writeback(0, 0);
     busy->store(false);
   });
   if (!posted) context_.writing_back->store(false);
 }
 
-int CapturedDatabase::sync_database(FunctionRef<int()> perform) {
+Result<int> CapturedDatabase::sync_database(FunctionRef<int()> perform) {
   std::uint64_t covered = 0;
   {
-    MutexLock lock(database_->commit_mutex());
-    if (failed_) return EIO;
-    covered = file_changes_;
+    MutexLock lock(pipeline_->mutex());
+    if (pipeline_->failed()) return EIO;
+    covered = durability_.file_changes();
   }
   const int rc = perform();
   {
-    MutexLock lock(database_->commit_mutex());
-    if (rc != 0)
-      (void)fail_sync(errno_error("fsync of its database file " + context_.store.backing_path(name()), rc));
-    if (rc == 0) file_changes_synced_ = std::max(file_changes_synced_, covered);
+    MutexLock lock(pipeline_->mutex());
+    if (rc != 0) pipeline_->fail_sync(errno_error("fsync of its database file " + files_.path(), rc));
+    if (rc == 0) durability_.file_synced(covered);
   }
-  if (rc != 0 || !gate_.on) return rc;
-  const Result<void> counts = acknowledge_journal();
-  return counts.has_error() ? to_errno(counts.error()) : 0;
-}
-
-// Marks the pages dirty, and computes checksums that are not known while the old content is still there.
-Result<void> CapturedDatabase::remember_old(std::uint64_t first_byte,
-                                            std::uint64_t end_byte) NO_THREAD_SAFETY_ANALYSIS {
-  if (needs_reconcile_) dirty_.add_all();  // the file does not have the content of the position
-  const std::uint32_t page_size = database_->page_size();
-  const std::uint32_t known_pages = database_->page_count();
-  if (page_size == 0 || known_pages == 0) {
-    dirty_.add_all();
-    return {};
-  }
-  TRY_ASSIGN(const std::uint64_t file_size, file_->size());
-  if (end_byte == UINT64_MAX) end_byte = std::max(file_size, first_byte);
-  if (end_byte <= first_byte) return {};
-  const auto first = static_cast<std::uint32_t>(first_byte / page_size + 1);
-  const auto last = static_cast<std::uint32_t>((end_byte - 1) / page_size + 1);
-  scratch_.resize(page_size);
-  for (std::uint32_t page = first; page <= std::min(last, known_pages); ++page) {
-    const Pgno pgno(page);
-    if (dirty_.contains(pgno) || pgno == lock_page(page_size)) continue;
-    if (database_->checksums().get(pgno) != Checksum{}) continue;
-    TRY_ASSIGN(const std::size_t n, file_->read_at(std::uint64_t{page - 1} * page_size, scratch_));
-    std::fill(scratch_.begin() + static_cast<std::ptrdiff_t>(n), scratch_.end(), std::byte{0});
-    TRY(database_->checksums().set(pgno, ltx::page_checksum(pgno, scratch_)));
-  }
-  dirty_.add(first, last);
-  return {};
-}
-
-Result<void> CapturedDatabase::capture_rollback() NO_THREAD_SAFETY_ANALYSIS {
-  if (!dirty_.any() || file_ == nullptr) return {};
-  TRY_ASSIGN(const FileSummary file, summarise(file_.get()));
-  if (!file.is_database && file.size != 0) {
-    LOG_WARN("{}: the file has no valid SQLite header; replicas stay at {}", name(), database_->pos());
-    file_unreadable_ = true;
-    return {};
-  }
-  if (file.size == 0 && database_->page_count() == 0) return {};
-  const bool other_size = database_->page_count() != 0 && database_->page_size() != file.page_size;
-  if (other_size || file_unreadable_) dirty_.add_all();
-  const std::vector<Pgno> pages = dirty_.list(file.pages);
-  scratch_.resize(file.page_size);
-  const auto read = [&](Pgno pgno) -> Result<ByteView> {
-    TRY_ASSIGN(const std::size_t n,
-               file_->read_at(std::uint64_t{pgno.value() - 1} * file.page_size, scratch_));
-    std::fill(scratch_.begin() + static_cast<std::ptrdiff_t>(n), scratch_.end(), std::byte{0});
-    return ByteView(scratch_);
-  };
-  const auto read_old = [](Pgno) -> Result<ByteView> {
-    return make_error(Errc::not_found, "old content is gone");
-  };
-  const storage::CommitInput input{file.page_size, file.pages, pages, read, read_old, {}};
-  TRY_ASSIGN(const auto made,
-             commit_or_rebase(*database_, input, context_.options, context_.store.node_id()));
-  file_unreadable_ = false;
-  if (!made) return {};
-  file_captured_ = true;
-  context_.counters.change_sets.fetch_add(1, std::memory_order_relaxed);
-  return {};
-}
-
-// The commit of a rollback transaction. The change set is durable before the operation that commits is
-// performed, and leaves the node after it: should the operation fail, or we die in between, SQLite rolls
-// back, and the next event makes a change set that takes this one back.
-int CapturedDatabase::commit_event(const Op& op, FunctionRef<int()> perform) {
-  if (gate_.on) {
-    const Result<void> counts = acknowledge_journal();
-    if (counts.has_error()) return to_errno(counts.error());
-  }
-  bool ship = false;
-  int rc = 0;
-  {
-    MutexLock lock(database_->commit_mutex());
-    if (failed_) return EIO;
-    if (dirty_.any() && !(gate_.on && gate_.settled_changes == file_changes_)) {
-      // What was refused before is in a change set already, and taken back by this one.
-      if (context_.refuse_commits && !gate_.refused) {
-        const auto changes = changes_content();
-        if (changes.has_error() || *changes) return EIO;  // SQLite rolls back, and comes here again
-      }
-      database_->log().hold(database_->pos().txid.next());
-      const Result<void> captured = capture_rollback();
-      if (captured.has_error()) return to_errno(captured.error());
-      const Result<void> flushed = flush_log();
-      if (flushed.has_error()) return to_errno(flushed.error());
-    }
-    rc = perform();
-    if (rc == 0) {
-      ++(op.kind == OpKind::unlink ? changes_.names : changes_.journal_ends);
-      ship = settle_journal();
-    }
-  }
-  if (ship) schedule_capture();
+  if (rc == 0 && pipeline_->uses_quorum()) TRY(quorum_.commit_journal());
   return rc;
 }
 
-// The journal is gone: what the database file holds is committed. True if a change set waited for that.
-bool CapturedDatabase::settle_journal() {
-  dirty_.clear();
-  journal_active_ = false;
-  hot_journal_ = false;
-  unjournaled_ = false;
-  gate_.refused = false;
-  gate_.settled = database_->pos();
-  if (!database_->log().release_hold()) return false;
-  shippable_ = true;
+// The change set is durable before the committing operation, and leaves the node after it. If the operation
+// fails or this process dies first, SQLite rolls back, and the next change set reverts this one.
+Result<int> CapturedDatabase::end_journal(const Op& op, FunctionRef<int()> perform) {
+  if (pipeline_->uses_quorum()) TRY(quorum_.commit_journal());
+  {
+    MutexLock lock(pipeline_->mutex());
+    if (pipeline_->failed()) return EIO;
+    const CapturePipeline::Acknowledged& acknowledged = pipeline_->acknowledged();
+    const bool logged = pipeline_->uses_quorum() && acknowledged.file_changes == durability_.file_changes();
+    if (pipeline_->journal().dirty().any() && !logged) {
+      // A transaction that the quorum refused is already in the log, so its rollback looks like a change.
+      if (context_.refuse_commits && !acknowledged.rolling_back) {
+        const auto changes = pipeline_->journal().has_changes();
+        if (changes.has_error() || *changes) return EIO;  // SQLite rolls back and ends the journal again
+      }
+      TRY(pipeline_->prepare_journal_commit());
+    }
+    if (const int rc = perform(); rc != 0) return rc;
+    op.kind == OpKind::unlink ? durability_.names_changed() : durability_.journal_ended();
+    if (!finish_transaction()) return 0;
+  }
+  scheduler_->schedule();
+  return 0;
+}
+
+// The content of the database file is committed. Returns true if a change set was held back until now.
+bool CapturedDatabase::finish_transaction() {
+  pipeline_->journal().finish();
+  pipeline_->acknowledged().rolling_back = false;
+  pipeline_->acknowledged().pos = database_.pos();
+  if (!database_.log().release_hold()) return false;
+  scheduler_->request_sync();
   return true;
 }
 
-bool CapturedDatabase::ends_journal(const Op& op) {
-  switch (op.kind) {
-    case OpKind::unlink:
-      return true;
-    case OpKind::truncate:
-      return op.size == 0;
-    // journal_mode=PERSIST
-    case OpKind::write:
-      return op.offset == 0 && op.data.size() == sqlite::kJournalHeaderSize && all_zero(op.data);
-    default:
-      return false;
+// The change set stays held back until the database's own journal ends.
+int CapturedDatabase::prepare_super_journal_commit(std::string_view super_journal) {
+  if (!has_open_journal()) return 0;
+  {
+    const auto journal = files_.open("-journal");
+    if (journal.has_error() || *journal == nullptr) return 0;
+    const auto named = sqlite::read_super_journal_name(**journal);
+    // The journal records the path that the client sees. The base name is random enough to identify the file.
+    const auto base = [](std::string_view path) { return path.substr(path.rfind('/') + 1); };
+    if (named.has_error() || !named->has_value() || base(**named) != base(super_journal)) return 0;
   }
+  Result<void> prepared;
+  if (pipeline_->uses_quorum()) {
+    prepared = quorum_.commit_journal();
+  } else {
+    MutexLock lock(pipeline_->mutex());
+    if (pipeline_->failed() || context_.refuse_commits) return EIO;
+    prepared = pipeline_->prepare_journal_commit();
+  }
+  return prepared.has_error() ? to_errno(prepared.error()) : 0;
 }
 
-int CapturedDatabase::run_journal(const Op& op, FunctionRef<int()> perform) {
-  if (ends_journal(op)) return commit_event(op, perform);
-  if (op.kind == OpKind::write) {
-    MutexLock lock(database_->commit_mutex());
-    if (failed_) return EIO;
-    journal_active_ = true;
-  }
-  return perform();
-}
-
-int CapturedDatabase::run_wal(const Op& op, FunctionRef<int()> perform) {
-  switch (op.kind) {
-    case OpKind::fsync:
-      return sync_wal(perform);
-    case OpKind::truncate:
-    case OpKind::unlink:
-      return remove_wal(op, perform);
-    default:
-      return perform();
-  }
-}
-
-// synchronous=FULL syncs the WAL before it publishes a commit, a checkpoint syncs it before it begins: either
-// way the application has done what I2 asks for.
-int CapturedDatabase::sync_wal(FunctionRef<int()> perform) {
-  if (failed_) return EIO;
-  const auto end = wal_.end_of_chain(durable_end());
+// SQLite syncs the WAL before a checkpoint and, with synchronous=FULL, before publishing a commit. That
+// satisfies I2, so capture does not sync those frames again.
+Result<int> CapturedDatabase::sync_wal(FunctionRef<int()> perform) {
+  if (pipeline_->failed()) return EIO;
+  const auto end = last_commit_in_wal(files_, durability_.client_synced());
   const int rc = perform();
-  if (rc == 0 && end) set_durable_end(*end);
+  if (rc == 0 && end) durability_.set_client_synced(*end);
   if (rc != 0) {
-    MutexLock lock(database_->commit_mutex());
-    (void)fail_sync(errno_error("fsync of its WAL " + context_.store.backing_path(name()) + "-wal", rc));
+    MutexLock lock(pipeline_->mutex());
+    pipeline_->fail_sync(errno_error("fsync of its WAL " + files_.path("-wal"), rc));
   }
   return rc;
 }
 
-int CapturedDatabase::remove_wal(const Op& op, FunctionRef<int()> perform) {
-  bool made = false;
+// Handles both unlink and truncate.
+Result<int> CapturedDatabase::remove_wal(const Op& op, FunctionRef<int()> perform) {
+  const bool unlinks = op.kind == OpKind::unlink;
   int rc = 0;
   {
-    MutexLock lock(database_->commit_mutex());
-    if (failed_) return EIO;
-    const Pos before = database_->pos();
-    const Result<void> gated = gate(Reason::gate);
-    if (gated.has_error()) return to_errno(gated.error());
-    if (op.kind == OpKind::truncate && op.size == 0) wal_.note_backfilled();
-    const bool loses = op.kind == OpKind::unlink && !wal_.is_all_in_file();
-    if (loses) note_comparison();  // should this process die before it has recorded that
+    MutexLock lock(pipeline_->mutex());
+    if (pipeline_->failed()) return EIO;
+    const Pos before = database_.pos();
+    TRY(pipeline_->gate(Trigger::gate));
+    if (!unlinks && op.size == 0) pipeline_->wal().note_backfilled();
+    const bool loses_frames = unlinks && !pipeline_->wal().is_backfilled();
+    if (loses_frames) pipeline_->persist_rescan(true);  // in case this process dies before it logs the loss
     rc = perform();
-    if (rc == 0 && op.kind == OpKind::unlink) {
-      const auto pages = [this]() -> Result<std::uint32_t> {
-        TRY_ASSIGN(const FileSummary file, summarise(file_.get()));
-        return file.wal_mode ? file.length : file.pages;
-      };
-      const Result<void> settled = wal_.after_wal_removal(pages);
-      if (settled.has_error()) {
-        needs_reconcile_ = true;
-        remember_comparison();
-        LOG_WARN("{}: {}", name(), settled.error().message);
+    if (rc == 0 && unlinks) {
+      if (const Result<void> logged = pipeline_->wal().wal_removed(); logged.has_error()) {
+        defer_rescan();
+        LOG_WARN("{}: {}", name(), logged.error().message);
       }
-    }
-    if (rc == 0 && op.kind == OpKind::unlink && op.database_in_use) {
-      const Result<void> renewed = renew_change_counter();
+      const Result<void> renewed = op.database_in_use ? renew_change_counter() : Result<void>();
       if (renewed.has_error())
-        LOG_ERROR("{}: who has it open may go on from old pages: {}", name(), renewed.error().message);
+        LOG_ERROR("{}: open connections may use stale cached pages: {}", name(), renewed.error().message);
     }
-    made = database_->pos() != before || needs_reconcile_ || loses;
-    if (made && op.kind == OpKind::unlink)
-      file_captured_ = true;  // what came after the gate was read from the file
+    if (database_.pos() == before && !pipeline_->rescans().has(Rescan::replaced) && !loses_frames) return rc;
+    if (unlinks) durability_.captured_from_file();  // any change set after the gate came from the file
   }
-  if (made) schedule_capture();
+  scheduler_->schedule();
   return rc;
 }
 
-int CapturedDatabase::run_shm(const Op& op, FunctionRef<int()> perform) {
-  if (op.kind != OpKind::unlink) return perform();
-  bool made = false;
+// Sluice can put a WAL beside a database in rollback mode (decisions 0001 and 0011), and commits in that WAL
+// may leave the change counter as it is. An idle connection needs a new counter to notice that its cache is
+// stale. SQLite holds an exclusive lock while it removes a WAL, so no client is reading the counter.
+Result<void> CapturedDatabase::renew_change_counter() {
+  JournalCapture& journal = pipeline_->journal();
+  RescanTracker& rescans = pipeline_->rescans();
+  if (files_.database() == nullptr || journal.is_active() || rescans.has(Rescan::replaced)) return {};
+  if (database_.page_count() == 0 || context_.refuse_commits) return {};
+  std::array<std::byte, sqlite::kDatabaseHeaderSize> bytes{};
+  TRY_ASSIGN(const std::size_t n, files_.database()->read_at(0, bytes));
+  const auto header = sqlite::parse_database_header(ByteView(bytes).first(n));
+  if (header.has_error() || header->is_wal()) return {};
+  TRY(rescans.create_marker());
+  rescans.set(Rescan::unjournaled);  // if the capture below fails, a later one picks up the write
+  TRY(journal.before_write(0, bytes.size()));
+  sqlite::renew_change_counter(bytes, std::random_device()());
+  TRY_ASSIGN(const auto file, context_.store.fs().open(files_.path(), {.write = true}));
+  durability_.file_changed();
+  TRY(file->write_at(0, bytes));
+  if (journal.capture().has_value()) journal.finish();
+  return {};
+}
+
+Result<int> CapturedDatabase::remove_shm(FunctionRef<int()> perform) {
   int rc = 0;
   {
-    MutexLock lock(database_->commit_mutex());
-    if (failed_) return EIO;
-    const Pos before = database_->pos();
-    const Result<void> gated = gate(Reason::gate);
-    if (gated.has_error()) return to_errno(gated.error());
-    made = database_->pos() != before;
-    wal_.note_backfilled();
-    const bool live = wal_.is_live();
+    MutexLock lock(pipeline_->mutex());
+    if (pipeline_->failed()) return EIO;
+    const Pos before = database_.pos();
+    TRY(pipeline_->gate(Trigger::gate));
+    pipeline_->wal().note_backfilled();
+    const bool live = files_.liveness() == Liveness::live;
     rc = perform();
-    if (rc == 0) {
-      ++shm_generation_;
-      wal_.set_shm_present(false);
-      if (live) wal_.end_with_index();
+    if (rc == 0) files_.set_shm_state(live ? ShmState::closing : ShmState::absent);
+    if (database_.pos() == before) return rc;
+  }
+  scheduler_->schedule();
+  return rc;
+}
+
+void CapturedDatabase::opened(const Op& op) {
+  if (files_.is_tracked(op.file)) return;  // open(2) should not wait for the capture of a large transaction
+  MutexLock lock(pipeline_->mutex());
+  if (op.file == FileKind::database && files_.database() == nullptr) {
+    if (const auto file = files_.open(""); file.has_value()) files_.set_database(*file);
+    durability_.ancestors_changed();
+  }
+  const bool connects = op.file == FileKind::shm && !op.own;
+  if (op.file != FileKind::wal && !connects) return;
+  files_.cancel_closing();
+  if (files_.wal() == nullptr) {
+    if (const auto wal = files_.open("-wal"); wal.has_value()) pipeline_->wal().set_wal(*wal);
+    durability_.names_changed();
+  }
+  if (connects && files_.shm_state() != ShmState::present) files_.set_shm_state(ShmState::present);
+}
+
+void CapturedDatabase::released(const Op& op) {
+  // A client that died can leave a synced but unpublished commit, which the next writer overwrites.
+  if (op.file == FileKind::wal) durability_.set_client_synced({});
+}
+
+void CapturedDatabase::defer_rescan() {
+  pipeline_->rescans().set(Rescan::replaced);
+  pipeline_->persist_rescan();
+}
+
+void CapturedDatabase::expect_replacement(bool expected) {
+  MutexLock lock(pipeline_->mutex());
+  const bool replacing = expected && database_.page_count() != 0;  // the next start rescans a new one anyway
+  pipeline_->rescans().set(Rescan::replacing, replacing);
+  if (replacing) pipeline_->persist_rescan();
+}
+
+void CapturedDatabase::file_replaced() {
+  const Result<void> reopened = pipeline_->open_files();
+  {
+    MutexLock lock(pipeline_->mutex());
+    pipeline_->wal().forget();
+    finish_transaction();
+    pipeline_->rescans().set(Rescan::replaced);
+    pipeline_->rescans().clear(Rescan::replacing);
+    if (reopened.has_error()) LOG_WARN("{}: {}", name(), reopened.error().message);
+  }
+  const Result<void> captured = scheduler_->capture_and_sync(false);  // the RENAME has not been answered yet
+  if (captured.has_error()) LOG_WARN("{}: {}", name(), captured.error().message);
+}
+
+void CapturedDatabase::file_removed() {
+  {
+    MutexLock lock(pipeline_->mutex());
+    pipeline_->wal().set_wal(nullptr);
+    files_.set_shm_state(ShmState::absent);
+    pipeline_->wal().forget();
+    files_.set_database(nullptr);
+    durability_.names_changed();
+    const Result<void> logged = pipeline_->capture_deletion();
+    finish_transaction();  // an uncommitted change set is released together with the deletion
+    if (logged.has_error()) {
+      defer_rescan();
+      LOG_ERROR("{}: deleted, but that could not be recorded yet: {}", name(), logged.error().message);
+      return;
     }
   }
-  if (made) schedule_capture();
-  return rc;
+  (void)pipeline_->make_durable();
+}
+
+// journal_mode MEMORY and OFF have no commit point, so a SHARED lock keeps writers out during the capture.
+bool CapturedDatabase::capture_unjournaled() {
+  storage::MountAccess* access = context_.access.load();
+  if (access == nullptr) return false;
+  auto fd = access->open(name(), O_RDONLY);
+  if (fd.has_error()) return fd.error().code == Errc::not_found;
+  if (storage::ofd_lock(fd->get(), F_RDLCK, sqlite::kPendingByte, 1).has_error()) return false;
+  if (storage::ofd_lock(fd->get(), F_RDLCK, sqlite::kSharedFirst, sqlite::kSharedSize).has_error())
+    return false;
+  {
+    MutexLock lock(pipeline_->mutex());
+    if (!pipeline_->rescans().has(Rescan::unjournaled) || pipeline_->failed()) return true;
+    if (pipeline_->journal().is_active()) return false;
+    const Result<void> captured = pipeline_->capture_unjournaled();
+    scheduler_->note_outcome(captured);
+    if (captured.has_error()) return false;
+    context_.counters.unjournaled.fetch_add(1, std::memory_order_relaxed);
+  }
+  return pipeline_->make_durable().has_value();
+}
+
+void CapturedDatabase::reject(const Error& error, bool rescan) {
+  MutexLock lock(pipeline_->mutex());
+  if (rescan) defer_rescan();
+  pipeline_->fail(error, CapturePipeline::Health::rejected);
+}
+
+void CapturedDatabase::release_mount_files() {
+  MutexLock lock(pipeline_->mutex());
+  files_.set_index(nullptr);
+}
+
+Result<void> CapturedDatabase::capture_at_stop() {
+  TRY(pipeline_->open_files());
+  MutexLock lock(pipeline_->mutex());
+  TRY(pipeline_->check_health());
+  files_.set_shm_state(ShmState::absent);  // the next start fences any orphan that still holds the -shm
+  TRY(pipeline_->capture([](WalCapture& wal, JournalCapture& journal) {
+    // Unlike a gate, Trigger::tail leaves unsalted frames for the next start to repair.
+    return journal.is_active() ? Result<void>() : wal.capture(Trigger::tail);
+  }));
+  if (pipeline_->rescans().has(Rescan::unjournaled) && !pipeline_->journal().is_active())
+    TRY(pipeline_->capture_unjournaled());
+  // The clean-stop record must stay true after a power loss, so both files have to be synced.
+  durability_.file_changed();
+  durability_.captured_from_file();
+  durability_.reset_wal();
+  return {};
+}
+
+Result<void> CapturedDatabase::close() {
+  {
+    MutexLock lock(pipeline_->mutex());
+    TRY(pipeline_->check_health());
+  }
+  TRY(database_.sync());
+  return database_.maintain(context_.store.options().retention, storage::Database::Checkpoint::now);
+}
+
+Result<void> CapturedDatabase::hand_over(bool in_use) {
+  if (needs_rescan(Rescan::unjournaled)) (void)capture_unjournaled();
+  {
+    MutexLock lock(pipeline_->mutex());
+    files_.cancel_closing();  // the conversion to a replica keeps every commit in the WAL
+    if (!in_use) pipeline_->wal().exclude_writers();
+  }
+  TRY(scheduler_->capture_and_sync());
+  {
+    MutexLock lock(pipeline_->mutex());
+    const bool behind = pipeline_->wal().cursor().state() == WalCursor::State::behind;
+    if (pipeline_->wal().pending().state() != PendingCommit::State::none || (in_use && behind))
+      return make_error(Errc::busy, "a commit may still be published");
+    files_.set_index(nullptr);
+    (void)database_.log().release_hold();
+    if (pipeline_->journal().is_hot())
+      return make_error(Errc::busy, "a hot journal has not been rolled back");
+    if (pipeline_->rescans().has_uncaptured_writes())
+      return make_error(Errc::busy, "it is still being written");
+  }
+  return close();
 }
 
 }  // namespace sluice::fuse

@@ -1,33 +1,13 @@
 #include "fuse/capture/commit.h"
 
-#include <array>
-
 #include "base/log.h"
 #include "storage/ltx/checksum.h"
-#include "storage/sqlite/database_header.h"
 
 namespace sluice::fuse {
-
-Result<FileSummary> summarise(const File* file) {
-  FileSummary summary;
-  if (file == nullptr) return summary;
-  std::array<std::byte, sqlite::kDatabaseHeaderSize> bytes{};
-  TRY_ASSIGN(summary.size, file->size());
-  TRY_ASSIGN(const std::size_t n, file->read_at(0, bytes));
-  const auto header = sqlite::parse_database_header(ByteView(bytes).first(n));
-  if (header.has_error()) return summary;
-  summary.is_database = true;
-  summary.wal_mode = header->is_wal();
-  summary.page_size = header->page_size;
-  summary.pages = header->pages(summary.size);
-  summary.length = static_cast<std::uint32_t>((summary.size + header->page_size - 1) / header->page_size);
-  return summary;
-}
-
 namespace {
 
 Result<std::optional<Pos>> rebase(storage::Database& database, const storage::CommitInput& input,
-                                  const CaptureOptions& options) NO_THREAD_SAFETY_ANALYSIS {
+                                  const CaptureOptions& options) REQUIRES(database.commit_mutex()) {
   storage::RecordInfo base;
   base.epoch = options.epoch;
   base.pre = database.pos();
@@ -52,11 +32,10 @@ Result<std::optional<Pos>> rebase(storage::Database& database, const storage::Co
   return std::optional<Pos>(base.post);
 }
 
-// After a loss of power most checksums can be unknown. Those of pages that the log has changed since their
-// checkpoint are known from the log; if all others are as the file has them, and the rolling checksum proves
-// it, they need not be sent to anybody.
-Result<bool> learn_unknown(storage::Database& database,
-                           const storage::CommitInput& input) NO_THREAD_SAFETY_ANALYSIS {
+// After a power loss, only the checksums that the log records may be known. If the database checksum proves
+// that all other pages are unchanged, their checksums are restored and replicas need no snapshot.
+Result<bool> restore_checksums(storage::Database& database, const storage::CommitInput& input)
+    REQUIRES(database.commit_mutex()) {
   if (input.page_size != database.page_size()) return false;
   const Pgno lock = lock_page(input.page_size);
   std::vector<Checksum> found(std::size_t{database.page_count()} + 1);
@@ -80,20 +59,27 @@ Result<bool> learn_unknown(storage::Database& database,
   return true;
 }
 
-}  // namespace
-
-Result<std::optional<Pos>> commit_or_rebase(storage::Database& database, const storage::CommitInput& input,
-                                            const CaptureOptions& options,
-                                            NodeId node) NO_THREAD_SAFETY_ANALYSIS {
+Result<std::optional<Pos>> append_to_log(storage::Database& database, const storage::CommitInput& input,
+                                         const CaptureOptions& options, sluice::NodeId node)
+    REQUIRES(database.commit_mutex()) {
   const bool is_new = database.pos().txid == Txid(0);
   if (is_new && input.commit != 0 && std::uint64_t{input.commit} * input.page_size > options.base_bytes) {
     return rebase(database, input, options);
   }
   auto made = database.commit(input, options.epoch, node);
   if (made.has_value() || made.error().code != Errc::not_found || input.commit == 0) return made;
-  TRY_ASSIGN(const bool learned, learn_unknown(database, input));
-  if (learned) return database.commit(input, options.epoch, node);
+  TRY_ASSIGN(const bool restored, restore_checksums(database, input));
+  if (restored) return database.commit(input, options.epoch, node);
   return rebase(database, input, options);
+}
+
+}  // namespace
+
+Result<std::optional<Pos>> commit_or_rebase(CaptureContext& context, storage::Database& database,
+                                            const storage::CommitInput& input) NO_THREAD_SAFETY_ANALYSIS {
+  auto made = append_to_log(database, input, context.options, context.store.node_id());
+  if (made.has_value() && *made) context.counters.change_sets.fetch_add(1, std::memory_order_relaxed);
+  return made;
 }
 
 }  // namespace sluice::fuse

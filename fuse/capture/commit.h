@@ -1,30 +1,28 @@
-// Making change sets: what WAL and rollback capture share.
+// Creation of change sets, shared by WAL capture and rollback journal capture.
 #pragma once
 
 #include <optional>
 
-#include "fuse/capture/capture.h"
+#include "fuse/capture/context.h"
 #include "storage/database.h"
 
 namespace sluice::fuse {
 
-/// What the database file itself says.
-struct FileSummary {
-  bool is_database = false;  ///< valid header
-  bool wal_mode = false;     ///< header says so
-  std::uint64_t size = 0;    ///< bytes
-  std::uint32_t page_size = 0;
-  std::uint32_t pages = 0;  ///< header's count if valid, else by size
-  std::uint32_t length =
-      0;  ///< pages by size: how large a WAL database is that has no frames, whatever its header says
-};
-/// `file` may be nullptr: all zero.
-Result<FileSummary> summarise(const File* file);
+/// Returns the page checksums. The caller holds the commit lock; clang checks that in CapturePipeline,
+/// because it cannot tell that the pipeline's components refer to the same database.
+inline storage::PageChecksums& locked_checksums(storage::Database& database) NO_THREAD_SAFETY_ANALYSIS {
+  return database.checksums();
+}
 
-/// database.commit(input); but the log starts over at the new content (a base record, so replicas are sent a
-/// snapshot) where a new database is over options.base_bytes, or where an old checksum is unknown and the old
-/// content is gone. Commit lock held.
-Result<std::optional<Pos>> commit_or_rebase(storage::Database& database, const storage::CommitInput& input,
-                                            const CaptureOptions& options, NodeId node);
+/// A CommitInput::read_old for pages that have been overwritten.
+inline constexpr auto kNoOldContent = [](Pgno) -> Result<ByteView> {
+  return make_error(Errc::not_found, "the previous page content is no longer available");
+};
+
+/// Like Database::commit(), but restarts the log with a base record (so replicas receive a snapshot) if a new
+/// database exceeds `base_bytes`, or if a page's old checksum and content are both lost. Needs the commit
+/// lock.
+Result<std::optional<Pos>> commit_or_rebase(CaptureContext& context, storage::Database& database,
+                                            const storage::CommitInput& input);
 
 }  // namespace sluice::fuse

@@ -1,5 +1,3 @@
-// The pages of a database file that were written since the last commit event of a rollback journal: a bitmap,
-// or "all".
 #pragma once
 
 #include <cstdint>
@@ -9,12 +7,12 @@
 
 namespace sluice::fuse {
 
-/// Not thread-safe.
+/// The pages of a database file that were written since its last commit. Not thread-safe.
 class DirtyPages {
  public:
   /// Pages first…last, from 1.
   void add(std::uint32_t first, std::uint32_t last);
-  /// Anything may have changed: the page size is unknown, or nobody saw the writes.
+  /// For an unknown page size or unobserved writes.
   void add_all() { all_ = true; }
   void clear();
   bool any() const { return all_ || count_ != 0; }

@@ -1,23 +1,16 @@
 #include "fuse/capture/pages_ahead.h"
 
-#include <array>
 #include <cstring>
 
+#include "fuse/capture/frame_reader.h"
 #include "storage/ltx/checksum.h"
 #include "storage/ltx/page_packer.h"
-#include "storage/sqlite/wal_reader.h"
 
 namespace sluice::fuse {
 namespace {
 
-constexpr std::uint32_t kWorthFrames = 32;
+constexpr std::uint32_t kMinFramesAhead = 32;
 constexpr std::size_t kReadBytes = 32u << 10;
-
-bool is_frame_of(const File& wal, const sqlite::WalHeader& header, std::uint32_t frame) {
-  std::array<std::byte, sqlite::kWalFrameHeaderSize> bytes{};
-  const auto n = wal.read_at(sqlite::frame_offset(header.page_size, frame), bytes);
-  return n.has_value() && *n == bytes.size() && sqlite::parse_frame_header(bytes).salts == header.salts;
-}
 
 }  // namespace
 
@@ -26,7 +19,7 @@ std::uint32_t PagesAhead::next_frame(const File& wal, const sqlite::WalPosition&
   const auto read = sqlite::read_wal_header(wal);
   if (read.has_error()) return 0;
   header = *read;
-  // The first transaction after a restart of the WAL: its header is there before the index says so.
+  // After a WAL restart, the file has the new header before the wal-index does.
   const std::uint32_t first = header.salts == captured.salts ? captured.frame + 1 : 1;
   MutexLock lock(mutex_);
   if (full_) return 0;
@@ -34,13 +27,15 @@ std::uint32_t PagesAhead::next_frame(const File& wal, const sqlite::WalPosition&
   return std::max(first, last_ + 1);
 }
 
-bool PagesAhead::worth_it(const File& wal, const sqlite::WalPosition& captured) {
+bool PagesAhead::has_enough_frames(const File& wal, const sqlite::WalPosition& captured) {
   sqlite::WalHeader header;
   const std::uint32_t next = next_frame(wal, captured, header);
-  return next != 0 && is_frame_of(wal, header, next + kWorthFrames - 1);
+  if (next == 0) return false;
+  const auto found = has_frame(wal, header, next + kMinFramesAhead - 1);
+  return found.has_value() && *found;
 }
 
-void PagesAhead::prepare(const File& wal, const sqlite::WalPosition& captured, FunctionRef<bool()> go_on) {
+void PagesAhead::prepare(const File& wal, const sqlite::WalPosition& captured, FunctionRef<bool()> proceed) {
   sqlite::WalHeader header;
   std::uint32_t frame = next_frame(wal, captured, header);
   if (frame == 0) return;
@@ -53,7 +48,7 @@ void PagesAhead::prepare(const File& wal, const sqlite::WalPosition& captured, F
   Bytes bytes(std::max<std::size_t>(1, kReadBytes / frame_size) * frame_size);
   Bytes block(ltx::packed_bound(header.page_size));
   ByteView rest;
-  for (; go_on(); ++frame, rest = rest.subspan(frame_size)) {
+  for (; proceed(); ++frame, rest = rest.subspan(frame_size)) {
     if (rest.size() < frame_size) {
       const auto n = wal.read_at(sqlite::frame_offset(header.page_size, frame), bytes);
       if (n.has_error() || *n < frame_size) return;

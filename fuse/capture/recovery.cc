@@ -43,8 +43,7 @@ std::string stamp(const std::string& path) {
   return text;
 }
 
-// By the time of the last change of the inode, which nobody can set: a copy or another file of that name
-// shows, too.
+// Uses ctime, which programs cannot set, so a copy or a replacement is detected too.
 bool changed_after(const std::string& path, const timespec& time) {
   struct stat st {};
   if (::lstat(path.c_str(), &st) != 0) return false;
@@ -71,8 +70,8 @@ Result<std::vector<std::string>> find_database_files(storage::Store& store) {
   return names;
 }
 
-// After a loss of power nothing but a comparison tells what the files have: with synchronous=OFF any page can
-// be an old one, and with any other setting a WAL can have lost what the log has.
+// A power loss forces a rescan: with synchronous=OFF any page can be stale, and with any setting the WAL can
+// have lost frames that are in the log.
 std::string_view CleanStop::rescan_reason(storage::Store& store, const std::string& name) const {
   if (!was_clean_) {
     if (store.machine_restarted()) return "the machine was restarted before this node was stopped";
@@ -81,15 +80,15 @@ std::string_view CleanStop::rescan_reason(storage::Store& store, const std::stri
   }
   const auto it = stamps_.find(storage::escape_name(name));
   const bool same = it != stamps_.end() && it->second == stamp(store.backing_path(name));
-  return same ? std::string_view() : "its files are not those the node left";
+  return same ? std::string_view() : "its files were changed after the node stopped";
 }
 
 CleanStop read_clean_stop(storage::Store& store) {
   CleanStop clean;
   const std::string life = store.data_dir() + std::string(storage::kLifeFile);
-  const auto last_words = read_file(store.fs(), life, 64);
+  const auto life_state = read_file(store.fs(), life, 64);
   struct stat st {};
-  if (last_words.has_value() && as_text(*last_words) == storage::kEnded && ::lstat(life.c_str(), &st) == 0)
+  if (life_state.has_value() && as_text(*life_state) == storage::kEnded && ::lstat(life.c_str(), &st) == 0)
     clean.ended_ = st.st_ctim;
   const std::string path = store.data_dir() + std::string(kCleanStopFile);
   const auto content = read_file(store.fs(), path, 256u << 20);

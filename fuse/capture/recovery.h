@@ -1,5 +1,4 @@
-// Start-up and clean stop of capture: which databases there are, and whether they are as the last run left
-// them.
+// Finds the databases at start-up, and detects changes made to their files while the node was stopped.
 #pragma once
 
 #include <cstdint>
@@ -22,27 +21,25 @@ Result<void> walk_files(storage::Store& store, FunctionRef<Result<void>(const st
 /// Names of all SQLite databases in the backing tree, by content.
 Result<std::vector<std::string>> find_database_files(storage::Store& store);
 
-/// What the last run left behind: at a clean stop size and modification time of every database's files, else
-/// when it ended.
+/// The record of the previous run: file sizes and times after a clean stop, otherwise the time it ended.
 class CleanStop {
  public:
-  /// Why recovery must not go on from the recorded position; empty: it may. It may after an unclean stop
-  /// (every write since then passed a gate, or is in the WAL), and after a clean one; not if somebody changed
-  /// the files while no node ran, nor if the machine was restarted without a clean stop.
+  /// Returns why the recorded position cannot be trusted, or an empty string. A crash alone is no reason,
+  /// because every write has passed a gate or is in the WAL. Changed files are one, as is a reboot without a
+  /// clean stop.
   std::string_view rescan_reason(storage::Store& store, const std::string& name) const;
 
  private:
   friend CleanStop read_clean_stop(storage::Store& store);
   bool was_clean_ = false;
   std::map<std::string, std::string> stamps_;
-  std::optional<timespec> ended_;  ///< nobody could change a database file through the mount any more
+  std::optional<timespec> ended_;  ///< when writes through the mount became impossible
 };
 
-/// What note_clean_stop left, if anything.
 CleanStop read_clean_stop(storage::Store& store);
-/// Before anything is served: it is true once only.
+/// Removes the record. Call before serving requests, which make it out of date.
 Result<void> forget_clean_stop(storage::Store& store);
-/// `unclean`: databases whose files it does not vouch for.
+/// Records a clean stop for all databases except `unclean`.
 Result<void> note_clean_stop(storage::Store& store, const std::set<std::string>& unclean);
 
 }  // namespace sluice::fuse

@@ -30,8 +30,8 @@ Result<std::size_t> ShmView::read_at(std::uint64_t offset, ByteSpan out) const {
 
 Result<IndexState> ShmView::read() const {
   IndexState index;
-  // Two readings that differ only because a writer is between its two copies are settled by reading again; a
-  // writer that died there leaves them different for good, and then the copy with a right checksum counts.
+  // The two header copies differ while a writer updates them, so the read is retried. If the writer died,
+  // they stay different, and the copy with a valid checksum is used.
   constexpr int kAttempts = 8;
   for (int attempt = 0; attempt < kAttempts; ++attempt) {
     std::array<std::byte, sqlite::kWalIndexHeaderSize> bytes{};
@@ -55,8 +55,7 @@ bool ShmView::has_writer() const {
   const auto locked =
       storage::ofd_is_locked(probe_.get(), static_cast<std::uint64_t>(sqlite::ShmLock::write), 1);
   if (locked.has_error() || *locked || !database_) return true;
-  // With locking_mode=EXCLUSIVE SQLite takes no locks in the -shm, but one on the database file that keeps
-  // all others out.
+  // With locking_mode=EXCLUSIVE, SQLite locks the database file instead of the -shm.
   struct flock exclusive {};
   exclusive.l_type = F_RDLCK;
   exclusive.l_whence = SEEK_SET;

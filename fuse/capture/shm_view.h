@@ -1,11 +1,9 @@
-// A look at a database's wal-index from outside: read with pread, never mapped, because another process may
-// truncate the file at any time (SQLite does when it is first to open it) and a mapping would then kill us.
+// Reads a wal-index with pread. A mapping could raise SIGBUS, because the first client to connect truncates
+// it.
 //
-// On the native path it is read from the backing file, whose page cache the clients have mapped. On the plain
-// path they have mapped the mount's page cache: there it is read through the mount, which agrees with their
-// stores as any two processes' read(2) and mmap(2) of one file do. What the kernel has dropped from that
-// cache it fetches by a READ request, so on the plain path nothing here may run on a FUSE worker, nor may a
-// worker wait for whoever calls it.
+// The reads use the page cache that the clients have mapped: the backing file's on the native path, and the
+// mount's on the plain path. There, a cache miss causes a READ request, so a FUSE worker must neither read
+// the wal-index nor wait for a thread that does.
 #pragma once
 
 #include <memory>
@@ -22,13 +20,13 @@ struct IndexState {
   sqlite::HeaderState state = sqlite::HeaderState::invalid;
   sqlite::WalIndexHeader header;
   sqlite::CheckpointInfo checkpoint;
+  sqlite::WalPosition position() const { return {header.salts, header.mx_frame, header.frame_checksum}; }
 };
 
-/// Is anybody connected in WAL mode? Decided by SQLite's DMS lock on the current -shm inode.
+/// Whether any client is connected in WAL mode, according to SQLite's DMS lock on the current -shm inode.
 enum class Liveness { dead, live, unknown };
 
-/// The -shm file and our descriptor on it through the mount (where the locks are). Immutable and thread-safe
-/// after construction.
+/// An -shm file and a descriptor for it on the mount, where the locks are. Immutable and thread-safe.
 class ShmView {
  public:
   /// `backing`: nullptr on the plain path. `database`: the database file through the mount, for has_writer().
@@ -37,9 +35,9 @@ class ShmView {
 
   /// Reads header and checkpoint info; a torn header is read again a few times.
   Result<IndexState> read() const;
-  /// No FUSE request: the kernel keeps the locks of the mount itself.
+  /// Sends no FUSE request, because the kernel manages the mount's locks.
   Liveness liveness() const;
-  /// Can a transaction be under way? True if that cannot be told. No FUSE request, either.
+  /// True if a write transaction may be open, including when the test fails. Sends no FUSE request.
   bool has_writer() const;
   /// Page numbers of frames first…last.
   Result<void> frame_pages(std::uint32_t first, std::uint32_t last, std::uint32_t* out) const;

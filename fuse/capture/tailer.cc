@@ -31,7 +31,7 @@ Tailer::~Tailer() {
 }
 
 Result<void> Tailer::start() {
-  if (!wakeup_) return make_error(Errc::io, "eventfd: no descriptor to be had");
+  if (!wakeup_) return make_error(Errc::io, "cannot create an eventfd; raise the open file limit");
   inotify_ = UniqueFd(::inotify_init1(IN_CLOEXEC | IN_NONBLOCK));
   if (!inotify_) return errno_error("inotify_init (raise fs.inotify.max_user_instances)", errno);
   thread_ = std::thread([this] { run(); });
@@ -49,21 +49,21 @@ void Tailer::stop() {
   entries_.clear();
   decltype(timers_) timers;
   decltype(requests_) requests;
-  MutexLock lock(mutex_);  // goes before what was in them
+  MutexLock lock(mutex_);  // released before the swapped-out entries are destroyed
   timers.swap(timers_);
   requests.swap(requests_);
 }
 
-// Called several times for every open and close: no system call for a thread that will look anyway.
+// Runs several times per open and close, so it skips the system call if the thread is already polling.
 void Tailer::wake(const std::shared_ptr<CapturedDatabase>& database, std::string wal_path) {
-  bool asleep = false;
+  bool was_idle = false;
   {
     MutexLock lock(mutex_);
     if (stopping_) return;
     requests_[database->name()] = {database, std::move(wal_path)};
-    asleep = std::exchange(idle_, false);
+    was_idle = std::exchange(idle_, false);
   }
-  if (asleep) ::eventfd_write(wakeup_.get(), 1);
+  if (was_idle) ::eventfd_write(wakeup_.get(), 1);
 }
 
 void Tailer::schedule(const std::shared_ptr<CapturedDatabase>& database, Timer timer, Duration delay) {
@@ -115,8 +115,7 @@ void Tailer::run() {
 int Tailer::timeout_us(MonotonicTime now) {
   MutexLock lock(mutex_);
   idle_ = busy_.empty() && requests_.empty();
-  // Who commits all the time is captured in groups. Where commits are rare, each of them waits for the next
-  // look.
+  // Frequent commits are captured in groups. A rare commit waits for the next poll, so that comes sooner.
   const bool rare = !found_ && busy_.size() <= kFewBusy;
   int wait = idle_ ? -1 : busy_.empty() ? 0 : rare ? options_.poll_us / 4 : options_.poll_us;
   for (const auto& [key, timer] : timers_) {
@@ -183,14 +182,14 @@ void Tailer::poll_busy(MonotonicTime now) {
   found_ = false;
   std::erase_if(busy_, [&](Entry* const busy) {
     Entry& entry = *busy;
-    if (entry.database->poll()) {
+    if (entry.database->scheduler().poll()) {
       entry.last_change = now;
       found_ = true;
       capture_(entry.database);
       return false;
     }
     if (now - entry.last_change <= idle_after()) return false;
-    // No WAL to wait for: opened() wakes us when there is one again.
+    // There is no WAL to watch. Capture calls wake() when a client opens one.
     if (!go_idle(entry))
       entries_.erase(std::string(entry.database->name()));
     else if (entry.busy)
@@ -199,25 +198,26 @@ void Tailer::poll_busy(MonotonicTime now) {
   });
 }
 
-// The watch is armed before the last look, so that a write between the two is not missed.
+// The watch is added before the last poll, so that no write is missed.
 bool Tailer::go_idle(Entry& entry) {
   const int watch = ::inotify_add_watch(inotify_.get(), entry.wal_path.c_str(), IN_MODIFY | IN_ONESHOT);
   if (watch < 0) {
     if (errno == ENOENT) return false;
-    LOG_WARN("{}: cannot watch its WAL (errno {}; fs.inotify.max_user_watches?): polling goes on",
+    LOG_WARN("{}: cannot watch its WAL (errno {}), so it is polled; check fs.inotify.max_user_watches",
              entry.database->name(), errno);
     return true;
   }
   entry.watch = watch;
   by_watch_[watch] = entry.database->name();
-  if (entry.database->poll()) {
+  if (entry.database->scheduler().poll()) {
     capture_(entry.database);
     entry.last_change = std::chrono::steady_clock::now();
     return true;
   }
   entry.busy = false;
-  // Their writer waits for its sync, say. It publishes them through a mapping, and no event tells of that.
-  if (entry.database->has_unpublished()) schedule(entry.database, Timer::unpublished, idle_after());
+  // The writer may be waiting for its sync. It will publish through a mapping, which inotify does not report.
+  if (entry.database->scheduler().has_uncommitted_frames())
+    schedule(entry.database, Timer::unpublished, idle_after());
   return true;
 }
 

@@ -1,5 +1,4 @@
-// The poller: watches the wal-index of every busy WAL database at a short interval and waits with inotify for
-// the idle ones; asks for a capture when there is something to capture.
+// Polls the wal-index of busy databases, watches idle ones with inotify, and requests captures.
 #pragma once
 
 #include <functional>
@@ -17,7 +16,7 @@
 
 namespace sluice::fuse {
 
-/// What is to be done for a database later.
+/// Deferred work on a database.
 enum class Timer { unjournaled, abandoned_journal, unpublished };
 
 /// Thread-safe. One thread.
@@ -31,9 +30,9 @@ class Tailer {
 
   Result<void> start();
   void stop();
-  /// Something happened to `database`: poll it for a while. `wal_path`: its backing WAL, for inotify.
+  /// Polls `database` until it becomes idle, then watches its backing WAL at `wal_path`.
   void wake(const std::shared_ptr<CapturedDatabase>& database, std::string wal_path) EXCLUDES(mutex_);
-  /// Calls `due` for it after `delay`, counted from the last request.
+  /// Calls `due` after `delay`. Another call for the same database and timer restarts the delay.
   void schedule(const std::shared_ptr<CapturedDatabase>& database, Timer timer, Duration delay)
       EXCLUDES(mutex_);
   void forget(const std::string& name) EXCLUDES(mutex_);
@@ -60,25 +59,25 @@ class Tailer {
   const CaptureOptions options_;
   const Callback capture_;
   const TimerCallback due_;
-  const UniqueFd wakeup_;  ///< eventfd; clients of the mount may be faster than start()
+  const UniqueFd wakeup_;  ///< an eventfd; wake() can be called before start()
   UniqueFd inotify_;
   std::thread thread_;
 
   Mutex mutex_;
   bool stopping_ GUARDED_BY(mutex_) = false;
-  bool idle_ GUARDED_BY(mutex_) = true;  ///< it does not look at requests_ before it is woken
+  bool idle_ GUARDED_BY(mutex_) = true;  ///< the thread must be woken to see requests_
   std::map<std::string, std::pair<std::shared_ptr<CapturedDatabase>, std::string>> requests_
       GUARDED_BY(mutex_);
   std::vector<std::string> forgotten_ GUARDED_BY(mutex_);
   std::map<std::pair<std::string, Timer>, std::pair<MonotonicTime, std::shared_ptr<CapturedDatabase>>> timers_
       GUARDED_BY(mutex_);
 
-  // The thread's own.
+  // Used only by the thread.
   using Entries = std::map<std::string, Entry>;
   Entries entries_;
   std::unordered_map<int, std::string> by_watch_;
-  bool found_ = false;        ///< something to capture, at the last look
-  std::vector<Entry*> busy_;  ///< few of many; their addresses stay as long as they are in entries_
+  bool found_ = false;        ///< the last poll found work
+  std::vector<Entry*> busy_;  ///< points into entries_
 };
 
 }  // namespace sluice::fuse

@@ -1,17 +1,15 @@
-// Work on one database that many ask for and one thread at a time does.
 #pragma once
 
 #include <atomic>
 
 namespace sluice::fuse {
 
-/// Whoever asks while the work is being done is served by one more round after it, and need not wait for
-/// that. So a database whose lock or disk is slow holds one thread, however often it is asked about.
-/// Thread-safe.
+/// Coalesces requests for a task: all requests made during a round cause one more round. A slow database
+/// therefore occupies one thread, however many requests it gets. Thread-safe.
 class Turn {
  public:
-  /// True: the caller now sees to it that a round begins and ends.
-  bool ask() {
+  /// Returns true if the caller must run a round, from begin() to end().
+  bool request() {
     State now = State::idle;
     for (;;) {
       if (now == State::queued || now == State::again) return false;
@@ -20,15 +18,15 @@ class Turn {
     }
   }
   void begin() { state_.store(State::running); }
-  /// True: somebody asked since begin(). As after ask(), the caller sees to the next round.
+  /// Returns true if a request has arrived since begin(), and the caller must run another round.
   bool end() {
     State now = State::running;
     if (state_.compare_exchange_strong(now, State::idle)) return false;
     state_.store(State::queued);
     return true;
   }
-  /// There will be no round, although ask() or end() said true.
-  void drop() { state_.store(State::idle); }
+  /// Abandons the round that request() or end() asked for.
+  void cancel() { state_.store(State::idle); }
 
  private:
   enum class State { idle, queued, running, again };

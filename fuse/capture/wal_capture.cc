@@ -1,10 +1,9 @@
 #include "fuse/capture/wal_capture.h"
 
 #include <algorithm>
-#include <array>
 
 #include "base/log.h"
-#include "storage/ltx/checksum.h"
+#include "storage/sqlite/wal_copy.h"
 
 namespace sluice::fuse {
 
@@ -12,499 +11,523 @@ using sqlite::HeaderState;
 using sqlite::WalPosition;
 
 namespace {
-constexpr std::size_t kReadPiece = 128u << 10;
-constexpr std::size_t kKeptBuffer = 256u << 10;
-// A live index that is behind what was captured is normal for as long as it takes a new process to truncate
-// and rebuild a stale one; longer than this it is SQLite's view of a history that lost frames.
+
+// A live wal-index may end before the cursor while a new client rebuilds it. If that lasts longer than this,
+// SQLite has lost frames.
 constexpr auto kBehindLimit = std::chrono::seconds(2);
-constexpr std::string_view kRecovered =
-    "SQLite has recovered its WAL without the frames that had no checksums";
+constexpr auto kUnsaltedLost = "SQLite has recovered its WAL without the frames that had no checksums";
+constexpr auto kRescanInterrupted = "the last comparison was not finished";
+constexpr auto kWalChanging = "its WAL is being recovered or restarted";
+constexpr auto kLivenessUnknown = "cannot tell whether its WAL is in use";
+
+// A regular restart after a backfill would have changed the salts.
+bool has_lost_all(const sqlite::WalIndexHeader& live, const WalPosition& captured) {
+  return live.mx_frame == 0 && captured.frame != 0 && live.salts == captured.salts;
+}
+
+// SQLite sees no frames in a WAL that is empty (as after a TRUNCATE checkpoint) or has an invalid header.
+bool means_no_frames(const Error& error) {
+  return error.code == Errc::not_found || error.code == Errc::corrupt;
+}
+
 }  // namespace
 
-WalCapture::WalCapture(storage::Database& database, NodeId node, const CaptureOptions& options,
-                       CaptureCounters& counters, PagesAhead& ahead)
-    : database_(database), node_(node), options_(options), counters_(counters), ahead_(ahead) {}
+bool WalCapture::has_logged_frames() const {
+  return files_.wal() && cursor_.state() != WalCursor::State::unknown && logged_position().frame != 0;
+}
 
 void WalCapture::set_wal(std::shared_ptr<File> wal) {
-  {
-    MutexLock lock(files_mutex_);
-    wal_ = std::move(wal);
-  }
-  begin_again();
-  overlay_.clear();
-}
-
-void WalCapture::set_shm(std::shared_ptr<const ShmView> shm) {
-  MutexLock lock(files_mutex_);
-  shm_ = std::move(shm);
-}
-
-void WalCapture::set_shm_present(bool present) {
-  shm_present_.store(present, std::memory_order_relaxed);
-  begin_again();
-  set_shm(nullptr);
-}
-
-bool WalCapture::expects(FileKind file) const {
-  if (file == FileKind::database) return has_database_file_;
-  MutexLock lock(files_mutex_);
-  const bool has_wal = wal_ != nullptr && !ended_with_index_;
-  return file == FileKind::wal ? has_wal : file == FileKind::shm && has_wal && shm_present();
+  files_.set_wal(std::move(wal));
+  cursor_.overlay().clear();
 }
 
 void WalCapture::resume(const WalPosition& position) {
-  position_ = position;
-  unpublished_.reset();
-  compare_again_ = false;
-  header_known_ = false;
-  unsalted_ = 0;
-  was_live_ = true;  // so that the first look without a live index walks the chain from frame 1
-  previous_.reset();
-  overlay_.clear();
+  cursor_.reset(position);
+  pending_.resolve();
+  rescans_.clear(Rescan::interrupted);
+  chain_unverified_ = true;
 }
 
 void WalCapture::forget() {
-  position_ = {};
-  unpublished_.reset();
-  compare_again_ = false;
-  header_known_ = false;
-  previous_.reset();
-  was_live_ = false;
+  resume({});
+  chain_unverified_ = false;
   all_backfilled_ = false;
-  unsalted_ = 0;
-  overlay_.clear();
 }
 
-// With synchronous=FULL the sync comes before the commit is published, so what the index says is where to
-// look from.
-std::optional<WalPosition> WalCapture::end_of_chain(const WalPosition& known) const {
-  std::shared_ptr<File> wal;
-  std::shared_ptr<const ShmView> shm;
-  {
-    MutexLock lock(files_mutex_);
-    wal = wal_;
-    shm = shm_;
+Result<void> WalCapture::capture(Trigger trigger) {
+  if (files_.wal() == nullptr) return {};
+  const Liveness liveness = files_.liveness();
+  if (liveness == Liveness::unknown)
+    return trigger == Trigger::tail ? Result<void>() : busy(kLivenessUnknown);
+  if (rescans_.has(Rescan::interrupted)) TRY(rescan(kRescanInterrupted));
+  if (liveness == Liveness::dead) {
+    cursor_.clear_behind();
+    if (files_.shm_state() != ShmState::closing) return capture_dead(trigger);
+    return pending_.blocks_writer() ? Result<void>() : revert_pending();
   }
-  if (wal == nullptr) return std::nullopt;
-  const auto header = sqlite::read_wal_header(*wal);
-  if (header.has_error()) return std::nullopt;
-  WalPosition start = header->salts == known.salts ? known : WalPosition{header->salts, 0, header->checksum};
-  if (shm != nullptr && shm->liveness() == Liveness::live) {
-    const auto index = shm->read();
-    const bool published =
-        index.has_value() && index->state == HeaderState::valid && index->header.mx_frame > start.frame;
-    if (published && index->header.salts == header->salts)
-      start = {header->salts, index->header.mx_frame, index->header.frame_checksum};
-  }
-  const auto scan =
-      sqlite::scan_wal(*wal, *header, start, [](const sqlite::ScannedFrame&) -> Result<void> { return {}; });
-  if (scan.has_error()) return std::nullopt;
-  return scan->end;
+  TRY_ASSIGN(const IndexState index, files_.index()->read());
+  if (index.state == HeaderState::torn)
+    context_.counters.torn_headers.fetch_add(1, std::memory_order_relaxed);
+  if (index.state != HeaderState::invalid) return capture_live(index, trigger);
+  // A client is running recovery and will publish the result. A process that reaches a gate meanwhile does
+  // not use this wal-index, so the checksum chain decides.
+  return trigger == Trigger::tail ? Result<void>() : capture_dead(trigger);
 }
 
-Error WalCapture::alarm(std::string message) {
-  counters_.anomalies.fetch_add(1, std::memory_order_relaxed);
-  LOG_ERROR("{}: {}", database_.name(), message);
-  return make_error(Errc::corrupt, database_.name() + ": " + std::move(message));
-}
-
-Liveness WalCapture::liveness() const {
-  if (!shm_present_) return Liveness::dead;
-  if (shm_ == nullptr) return Liveness::unknown;
-  return shm_->liveness();
-}
-
-Result<void> WalCapture::capture(Reason reason) {
-  if (wal_ == nullptr) return {};
-  const Liveness now = liveness();
-  // For a full disk, say. What came since is part of the difference.
-  if (compare_again_ && now != Liveness::unknown) TRY(reconcile("the last comparison was not finished"));
-  switch (now) {
-    case Liveness::live: {
-      TRY_ASSIGN(const IndexState index, shm_->read());
-      if (index.state == HeaderState::torn) counters_.torn_headers.fetch_add(1, std::memory_order_relaxed);
-      if (index.state != HeaderState::invalid) return capture_live(index, reason);
-      // Recovery is on its way and will publish what it finds. Whoever writes the database file meanwhile
-      // does not use this index: then the chain decides.
-      if (reason == Reason::tail) return {};
-      return capture_dead(reason);
-    }
-    case Liveness::dead:
-      behind_since_ = {};
-      if (!ended_with_index_) return capture_dead(reason);
-      return writer_waits_ ? Result<void>() : take_back();
-    case Liveness::unknown:
-      if (reason == Reason::tail) return {};
-      return make_error(Errc::busy, database_.name() + ": cannot tell whether its WAL is in use");
-  }
-  return {};
-}
-
-// A WAL that was backfilled and starts over has new salts.
-bool WalCapture::has_lost_all(const sqlite::WalIndexHeader& live) const {
-  return live.mx_frame == 0 && position_.frame != 0 && live.salts == position_.salts;
-}
-
-Result<void> WalCapture::capture_live(const IndexState& index, Reason reason) {
+Result<void> WalCapture::capture_live(const IndexState& index, Trigger trigger) {
   const sqlite::WalIndexHeader& live = index.header;
-  if (reason == Reason::backfill && index.state == HeaderState::valid &&
-      index.checkpoint.backfill_attempted > live.mx_frame) {
-    // SQLite's WAL-reset bug (before 3.51.3): a checkpointer whose idea of mxFrame is from before the WAL was
-    // restarted. Its backfill would count frames as copied that were never written. EIO makes it give up;
-    // nothing is lost.
-    counters_.guarded_writes.fetch_add(1, std::memory_order_relaxed);
+  const WalPosition& position = cursor_.position();
+  const bool valid = index.state == HeaderState::valid;
+  if (trigger == Trigger::backfill && valid && index.checkpoint.backfill_attempted > live.mx_frame) {
+    // SQLite's WAL-reset bug (before 3.51.3): the checkpointer read mxFrame before the WAL restarted, and
+    // would mark frames as backfilled that it never copied. EIO makes it give up without losing data.
+    context_.counters.guarded_writes.fetch_add(1, std::memory_order_relaxed);
     LOG_WARN("{}: refused a backfill by a checkpoint that is older than the WAL (SQLite's WAL-reset bug)",
-             database_.name());
-    return make_error(Errc::io, database_.name() + ": stale checkpoint");
+             files_.name());
+    return make_error(Errc::io, files_.name() + ": stale checkpoint");
   }
-  was_live_ = true;
+  chain_unverified_ = true;
   all_backfilled_ = false;
-  if (unsalted_ != 0) {
-    // Whoever connects first finds the index of before, for as long as it takes to rebuild it.
-    const bool before = live.salts == position_.salts && live.mx_frame == position_.frame &&
-                        live.frame_checksum == position_.checksum;
-    return before ? Result<void>() : reconcile(kRecovered);
-  }
-  if (unpublished_) {
-    TRY_ASSIGN(const bool nothing_new, settle_unpublished(live));
+  if (cursor_.first_unsalted() != 0)  // the old wal-index stays visible until the first client rebuilds it
+    return index.position() == position ? Result<void>() : rescan(kUnsaltedLost);
+  if (pending_.frames() != nullptr) {
+    TRY_ASSIGN(const bool nothing_new, resolve_pending(live));
     if (nothing_new) return {};
   }
-  if (live.mx_frame == 0 && !has_lost_all(live)) {
-    behind_since_ = {};
+  if (live.mx_frame == 0 && !has_lost_all(live, position)) {
+    cursor_.clear_behind();
     return {};
   }
-  if (!header_known_ || live.salts != position_.salts) TRY(switch_generation(live.salts));
-  if (live.mx_frame < position_.frame) {
-    const MonotonicTime now = system_clock().now();
-    if (behind_since_ == MonotonicTime{}) behind_since_ = now;
-    // At a gate nobody is rebuilding it. What is backfilled now can be overwritten in the WAL next, and then
-    // nothing tells any more, to this process or to the one that takes over, that the database has left the
-    // captured history.
-    if (reason == Reason::tail && !writers_excluded_ && now - behind_since_ < kBehindLimit) return {};
-    behind_since_ = {};
-    return reconcile("its live WAL ends before what was captured");
+  if (!cursor_.tracks(live.salts)) {
+    TRY_ASSIGN(const sqlite::WalHeader header, sqlite::read_wal_header(*files_.wal()));
+    if (header.salts != live.salts) return busy("the WAL and its index belong to different generations");
+    cursor_.follow(header);
   }
-  behind_since_ = {};
-  if (live.mx_frame == position_.frame) {
-    if (live.frame_checksum == position_.checksum || index.state != HeaderState::valid) return {};
-    return reconcile("the last captured WAL frame was replaced by another");
+  // A gate cannot wait, and no client rebuilds the wal-index at a gate. Once backfilled, the frames can be
+  // overwritten, and neither this process nor the next could detect that the database has diverged from the
+  // log.
+  const bool behind = live.mx_frame < position.frame;
+  const bool may_wait = trigger == Trigger::tail && !writers_excluded_;
+  if (behind && cursor_.mark_behind(system_clock().now()) < kBehindLimit && may_wait) return {};
+  cursor_.clear_behind();
+  if (behind) return rescan("its live WAL ends before the last captured frame");
+  if (live.mx_frame == position.frame) {
+    if (live.frame_checksum == position.checksum || !valid) return {};
+    return rescan("the last captured WAL frame was replaced by another");
   }
-  Batch& batch = batch_;
-  Result<void> read = read_frames(live.mx_frame, live, batch);
-  if (read.has_error()) {
-    if (read.error().code != Errc::corrupt) return read;
-    return reconcile(read.error().message);
-  }
-  return commit(batch, reason);
+  const Result<void> read = frames_.read_batch(live.mx_frame, live.frame_checksum);
+  if (read.has_error()) return read.error().code == Errc::corrupt ? rescan(read.error().message) : read;
+  return commit_batch(trigger);
 }
 
-// I1 bounds this: a generation can only be followed by another once all of it was captured and backfilled, so
-// there is never anything left to read in the old one.
-Result<void> WalCapture::switch_generation(sqlite::Salts salts) {
-  TRY_ASSIGN(const sqlite::WalHeader header, sqlite::read_wal_header(*wal_));
-  if (header.salts != salts) {
-    return make_error(Errc::busy,
-                      database_.name() + ": the WAL's header and its index are of different generations");
-  }
-  return adopt_header(header);
-}
-
-Result<void> WalCapture::adopt_header(const sqlite::WalHeader& header) {
-  overlay_.clear();
-  zero_salt_seen_ = false;
-  if (header.salts == position_.salts && position_.frame != 0) {  // after resume()
-    header_ = header;
-    header_known_ = true;
-    return {};
-  }
-  if (previous_ && previous_->salts == header.salts) {
-    // A process died between publishing a restart of the WAL and writing it; recovery went back.
-    counters_.generations_back.fetch_add(1, std::memory_order_relaxed);
-    std::swap(*previous_, position_);
-  } else {
-    counters_.generations.fetch_add(1, std::memory_order_relaxed);
-    if (position_.frame != 0) previous_ = position_;
-    position_ = WalPosition{header.salts, 0, header.checksum};
-  }
-  header_ = header;
-  header_known_ = true;
-  return {};
-}
-
-// Nobody is connected through a wal-index (or only a process with a private one: locking_mode=EXCLUSIVE):
-// what SQLite's recovery would find is what is committed.
-Result<void> WalCapture::capture_dead(Reason reason) {
-  if (writer_waits_) return {};  // a process with a private index; it has published nothing since
-  auto header = sqlite::read_wal_header(*wal_);
-  if (unsalted_ != 0) {
-    // A process with a private index, perhaps, has gone on from where its recovery ended.
-    TRY_ASSIGN(const bool same, unsalted_frame(unsalted_));
-    if (!same || header.has_error() || header->salts != position_.salts) return reconcile(kRecovered);
+// No client uses a shared wal-index, although one may have a private one (locking_mode=EXCLUSIVE). The
+// committed frames are those that SQLite's recovery would find.
+Result<void> WalCapture::capture_dead(Trigger trigger) {
+  if (pending_.blocks_writer()) return {};  // the only client is blocked and has committed nothing since
+  const WalPosition& position = cursor_.position();
+  const auto header = sqlite::read_wal_header(*files_.wal());
+  if (cursor_.first_unsalted() != 0) {
+    // A client with a private wal-index may have run recovery and overwritten the frame.
+    TRY_ASSIGN(const bool same, frames_.is_unsalted(cursor_.first_unsalted()));
+    if (!same || header.has_error() || header->salts != position.salts) return rescan(kUnsaltedLost);
   }
   if (header.has_error()) {
-    if (header.error().code != Errc::not_found && header.error().code != Errc::corrupt) return header.error();
-    // Empty or not a WAL: SQLite sees no frames in it. TRUNCATE checkpoints leave it so, after a full
-    // backfill.
-    was_live_ = false;
-    return take_back();
+    if (!means_no_frames(header.error())) return header.error();
+    chain_unverified_ = false;
+    return revert_pending();
   }
-  if (!header_known_ || header->salts != position_.salts) {
-    if (!(position_.frame != 0 && header->salts == position_.salts)) was_live_ = false;
-    TRY(adopt_header(*header));
+  if (!cursor_.tracks(header->salts)) {
+    if (position.frame == 0 || header->salts != position.salts) chain_unverified_ = false;
+    cursor_.follow(*header);
   }
-  if (was_live_ && !all_backfilled_) {
-    was_live_ = false;
-    TRY(check_chain_after_death(*header));
+  if (chain_unverified_ && !all_backfilled_) {
+    chain_unverified_ = false;
+    TRY(verify_chain(*header));
   } else {
-    TRY_ASSIGN(const bool continues, chain_continues(*header));
-    if (!continues) return take_back();
+    TRY_ASSIGN(const bool continues, chain_continues());
+    if (!continues) return revert_pending();
   }
-  // Nobody writes the database file or removes the WAL without having recovered.
-  if (unsalted_ != 0 && reason != Reason::tail) return reconcile(kRecovered);
-  Batch& batch = batch_;
-  batch.entries.clear();
-  batch.frames.clear();
-  batch.first_frame = position_.frame + 1;
-  TRY_ASSIGN(
-      const sqlite::WalScan scan,
-      sqlite::scan_wal(*wal_, header_, position_, [&](const sqlite::ScannedFrame& frame) -> Result<void> {
-        batch.entries.push_back({frame.pgno, frame.frame});
-        return {};
-      }));
-  if (scan.end.frame == position_.frame) return take_back();
-  // A process may have connected during the scan and be writing frames it has not published yet.
-  if (liveness() != Liveness::dead) {
-    if (reason == Reason::tail) return {};
-    TRY_ASSIGN(const IndexState index, shm_->read());
-    if (index.state != HeaderState::invalid) return capture_live(index, reason);
+  // A client that reaches a gate has already run recovery.
+  if (cursor_.first_unsalted() != 0 && trigger != Trigger::tail) return rescan(kUnsaltedLost);
+  TRY(scan_chain(*files_.wal(), cursor_.header(), position, &frames_.new_batch()));
+  if (frames_.batch().end.frame == position.frame) return revert_pending();
+  // A client may have connected during the scan and written frames that it has not published yet.
+  if (files_.liveness() != Liveness::dead) {
+    if (trigger == Trigger::tail) return {};
+    TRY_ASSIGN(const IndexState index, files_.index()->read());
+    if (index.state != HeaderState::invalid) return capture_live(index, trigger);
   }
-  batch.commit = scan.commit;
-  batch.end = scan.end;
-  keep_newest(batch.entries);
-  counters_.chain_captures.fetch_add(1, std::memory_order_relaxed);
-  return commit(batch, reason);
+  context_.counters.chain_captures.fetch_add(1, std::memory_order_relaxed);
+  return commit_batch(trigger);
 }
 
-Result<bool> WalCapture::pending() {
-  if (wal_ == nullptr) return false;
-  if (compare_again_) return true;
-  if (unpublished_) return !writer_waits_;
-  switch (liveness()) {
-    case Liveness::unknown:
-      return true;
-    case Liveness::live: {
-      TRY_ASSIGN(const IndexState index, shm_->read());
-      if (index.state == HeaderState::invalid) return false;
-      if (index.header.mx_frame == 0) return has_lost_all(index.header);
-      return index.header.salts != position_.salts || index.header.mx_frame != position_.frame ||
-             !header_known_;
-    }
-    case Liveness::dead:
-      break;
-  }
-  if (ended_with_index_) return false;
-  if (was_live_) return true;
-  const auto header = sqlite::read_wal_header(*wal_);
-  if (header.has_error()) return unsalted_ != 0;
-  if (!header_known_ || header->salts != position_.salts) return true;
-  if (unsalted_ != 0) {
-    TRY_ASSIGN(const bool same, unsalted_frame(unsalted_));
-    if (!same) return true;
-  }
-  std::array<std::byte, sqlite::kWalFrameHeaderSize> bytes{};
-  TRY_ASSIGN(const std::size_t n,
-             wal_->read_at(sqlite::frame_offset(header_.page_size, position_.frame + 1), bytes));
-  return n == bytes.size() && sqlite::parse_frame_header(bytes).salts == position_.salts;
-}
-
-bool WalCapture::has_frames_ahead() const {
-  if (wal_ == nullptr || !shm_present_)
-    return false;  // without an index pending() looks at the frames itself
-  const auto header = sqlite::read_wal_header(*wal_);
-  if (header.has_error()) return false;
-  const std::uint32_t next = header->salts == position_.salts ? position_.frame + 1 : 1;
-  std::array<std::byte, sqlite::kWalFrameHeaderSize> bytes{};
-  const auto n = wal_->read_at(sqlite::frame_offset(header->page_size, next), bytes);
-  return n.has_value() && *n == bytes.size() && sqlite::parse_frame_header(bytes).salts == header->salts;
-}
-
-// Cheap test before a scan: is there a frame of this generation after the captured one, and is the captured
-// one still there?
-Result<bool> WalCapture::chain_continues(const sqlite::WalHeader&) {
-  std::array<std::byte, sqlite::kWalFrameHeaderSize> bytes{};
-  if (position_.frame != 0) {
-    TRY_ASSIGN(const std::size_t n,
-               wal_->read_at(sqlite::frame_offset(header_.page_size, position_.frame), bytes));
-    const sqlite::FrameHeader last = sqlite::parse_frame_header(bytes);
-    const bool there = (last.salts == position_.salts && last.checksum == position_.checksum) ||
-                       (unsalted_ != 0 && last.zero_salt);
-    if (n != bytes.size() || !there) {
-      TRY(reconcile("the WAL no longer holds the last captured frame"));
+// A cheap test before a scan: the last captured frame must still exist, and another must follow it.
+Result<bool> WalCapture::chain_continues() {
+  const WalPosition& position = cursor_.position();
+  if (position.frame != 0) {
+    TRY_ASSIGN(const auto last, frames_.header(position.frame));
+    const bool intact = last && ((last->salts == position.salts && last->checksum == position.checksum) ||
+                                 (cursor_.first_unsalted() != 0 && last->zero_salt));
+    if (!intact) {
+      TRY(rescan("the WAL no longer holds the last captured frame"));
       return false;
     }
   }
-  TRY_ASSIGN(const std::size_t n,
-             wal_->read_at(sqlite::frame_offset(header_.page_size, position_.frame + 1), bytes));
-  return n == bytes.size() && sqlite::parse_frame_header(bytes).salts == position_.salts;
+  return has_frame(*files_.wal(), cursor_.header(), position.frame + 1);
 }
 
-// live -> not live: what recovery will see may end before what was published and captured (frames without
-// checksums, a lost write-back). TXIDs only go forward: the difference becomes a change set, unless recovery
-// can still be spared it.
-Result<void> WalCapture::check_chain_after_death(const sqlite::WalHeader& header) {
-  if (position_.frame == 0) return {};
-  const WalPosition start{header.salts, 0, header.checksum};
-  TRY_ASSIGN(
-      const sqlite::WalScan scan,
-      sqlite::scan_wal(*wal_, header, start, [](const sqlite::ScannedFrame&) -> Result<void> { return {}; }));
-  if (scan.end.frame >= position_.frame) {
-    std::array<std::byte, sqlite::kWalFrameHeaderSize> bytes{};
-    TRY(wal_->read_at(sqlite::frame_offset(header.page_size, position_.frame), bytes));
-    const sqlite::WalChecksum at_position = sqlite::parse_frame_header(bytes).checksum;
-    if (at_position == position_.checksum) return {};
-    // Written again with checksums since (repair_wal.cc, OrphanFence)?
-    TRY_ASSIGN(const bool same, holds_captured_pages());
-    if (same) position_.checksum = at_position;
-    if (same) return {};
-  } else {
-    TRY_ASSIGN(const bool unsalted, unsalted_frame(scan.valid_frames + 1));
-    if (unsalted) {
-      unsalted_ = scan.valid_frames + 1;
+// After the last client has gone, recovery may stop before the cursor (unsalted frames, a lost write-back).
+// TXIDs never go back, so the difference becomes a change set, unless repair() can still prevent the loss.
+Result<void> WalCapture::verify_chain(const sqlite::WalHeader& header) {
+  const WalPosition position = cursor_.position();
+  if (position.frame == 0) return {};
+  TRY_ASSIGN(const auto scan, scan_chain(*files_.wal(), header, {header.salts, 0, header.checksum}));
+  if (scan.end.frame >= position.frame) {
+    TRY_ASSIGN(const auto last, frames_.header(position.frame));
+    const sqlite::WalChecksum found = last ? last->checksum : sqlite::WalChecksum{};
+    if (found == position.checksum) return {};
+    TRY_ASSIGN(const bool rewritten, pages_.wal_matches_log());  // by repair() or OrphanFence
+    if (rewritten) {
+      cursor_.seek({position.salts, position.frame, found});
       return {};
     }
+  } else {
+    TRY_ASSIGN(const bool repairable, note_unsalted(scan));
+    if (repairable) return {};
   }
-  return reconcile(fmt::format("its WAL is valid up to frame {} only, frame {} had been captured",
-                               scan.end.frame, position_.frame));
+  return rescan(fmt::format("its WAL is valid up to frame {} only, but frame {} was captured", scan.end.frame,
+                            position.frame));
 }
 
-Result<bool> WalCapture::check_frame(const std::byte* frame, std::uint32_t number,
-                                     sqlite::WalChecksum& running) {
-  const ByteView header_bytes(frame, sqlite::kWalFrameHeaderSize);
-  const sqlite::FrameHeader header = sqlite::parse_frame_header(header_bytes);
-  if (header.zero_salt) {
-    // Published by a live index, so committed, although SQLite never filled in its salt and checksum.
-    counters_.zero_salt_frames.fetch_add(1, std::memory_order_relaxed);
-    zero_salt_seen_ = true;
-    running = {};
-    return header.commit != 0;
-  }
-  if (header.salts != position_.salts) {
-    return alarm(
-        fmt::format("WAL frame {} is of another generation, although the index vouches for it", number));
-  }
-  const ByteView page(frame + sqlite::kWalFrameHeaderSize, header_.page_size);
-  running = sqlite::frame_checksum(header_.big_endian_checksums, header_bytes, page, running);
-  if (running != header.checksum && zero_salt_seen_) {
-    // The frames without checksum break the chain; SQLite itself went on from nothing.
-    running = sqlite::frame_checksum(header_.big_endian_checksums, header_bytes, page, {});
-  }
-  if (running != header.checksum) {
-    return alarm(fmt::format("WAL frame {} has a wrong checksum, although the index vouches for it", number));
-  }
-  return header.commit != 0;
-}
-
-// Reads and checks frames after position_ up to `upto`; keeps their content if it is not too much.
-Result<void> WalCapture::read_frames(std::uint32_t upto, const sqlite::WalIndexHeader& index, Batch& batch) {
-  const std::size_t size = frame_size();
-  const std::uint64_t total = std::uint64_t{upto - position_.frame} * size;
-  const bool keep = total <= options_.stream_bytes;
-  batch.entries.clear();
-  batch.first_frame = position_.frame + 1;
-  batch.frames.resize(keep ? total : std::max(size, kReadPiece / size * size));
-  sqlite::WalChecksum running = position_.checksum;
-  bool ends_transaction = false;
-  for (std::uint32_t frame = position_.frame + 1; frame <= upto;) {
-    const std::uint32_t count =
-        std::min<std::uint32_t>(upto - frame + 1, static_cast<std::uint32_t>(batch.frames.size() / size));
-    const ByteSpan piece(batch.frames.data(), count * size);
-    TRY_ASSIGN(const std::size_t n, wal_->read_at(sqlite::frame_offset(header_.page_size, frame), piece));
-    if (n != piece.size()) {
-      return alarm(fmt::format("the WAL ends inside frame {}, although the index vouches for frame {}",
-                               frame + n / size, upto));
-    }
-    for (std::uint32_t i = 0; i < count; ++i) {
-      const std::byte* bytes = piece.data() + i * size;
-      TRY_ASSIGN(ends_transaction, check_frame(bytes, frame + i, running));
-      batch.entries.push_back({load_be<std::uint32_t>(bytes), frame + i});
-      if (ends_transaction) batch.commit = load_be<std::uint32_t>(bytes + 4);
-    }
-    frame += count;
-  }
-  if (!ends_transaction)
-    return alarm(fmt::format("frame {} is published but does not end a transaction", upto));
-  if (running != index.frame_checksum) {
-    if (!zero_salt_seen_) return alarm(fmt::format("frame {} is not the one the index published", upto));
-    running = index.frame_checksum;
-  }
-  if (!keep) batch.frames.clear();
-  batch.end = WalPosition{position_.salts, upto, running};
-  keep_newest(batch.entries);
-  return {};
-}
-
-void WalCapture::keep_newest(std::vector<Entry>& entries) {
-  std::sort(entries.begin(), entries.end(), [](const Entry& a, const Entry& b) {
-    return a.pgno != b.pgno ? a.pgno < b.pgno : a.frame > b.frame;
-  });
-  const auto end = std::unique(entries.begin(), entries.end(),
-                               [](const Entry& a, const Entry& b) { return a.pgno == b.pgno; });
-  entries.erase(end, entries.end());
-}
-
-Result<void> WalCapture::commit(Batch& batch, Reason reason) {
-  const std::uint32_t page_size = header_.page_size;
-  page_buffer_.resize(page_size);
+Result<void> WalCapture::commit_batch(Trigger trigger) {
+  const FrameSet& batch = frames_.batch();
+  const std::uint32_t page_size = cursor_.header().page_size;
+  page_.resize(page_size);
   Bytes old_page(page_size);
   std::vector<Pgno> pages;
   pages.reserve(batch.entries.size());
-  for (const Entry& entry : batch.entries) pages.emplace_back(entry.pgno);
-  if (unpublished_) {
-    // Whatever becomes of that transaction: its pages have the content of what is committed now.
-    for (const Entry& entry : unpublished_->entries) pages.emplace_back(entry.pgno);
+  for (const auto& entry : batch.entries) pages.emplace_back(entry.pgno);
+  if (const FrameSet* pending = pending_.frames()) {
+    // Whether or not that transaction was published, its pages get the content that is committed now.
+    for (const auto& entry : pending->entries) pages.emplace_back(entry.pgno);
     std::sort(pages.begin(), pages.end());
     pages.erase(std::unique(pages.begin(), pages.end()), pages.end());
   }
-  std::size_t cursor = 0;
-  FrameRun run;
-  const auto read = [&](Pgno pgno) -> Result<ByteView> {
-    if (cursor > 0 && batch.entries[cursor - 1].pgno >= pgno.value()) cursor = 0;
-    while (cursor < batch.entries.size() && batch.entries[cursor].pgno < pgno.value()) ++cursor;
-    if (cursor < batch.entries.size() && batch.entries[cursor].pgno == pgno.value()) {
-      const std::uint32_t frame = batch.entries[cursor].frame;
-      if (!batch.frames.empty()) {
-        return ByteView(
-            batch.frames.data() + (frame - batch.first_frame) * frame_size() + sqlite::kWalFrameHeaderSize,
-            page_size);
-      }
-      if (!run.has(frame)) TRY(read_run(batch.entries, cursor, run));
-      return ByteView(run.bytes).subspan((frame - run.first) * frame_size() + sqlite::kWalFrameHeaderSize,
-                                         page_size);
-    }
-    // A page that the database grew over without writing it.
-    TRY(read_logical(pgno, page_buffer_));
-    return ByteView(page_buffer_);
+  std::size_t at = 0;
+  const auto read = [&](Pgno pgno) {
+    if (at > 0 && batch.entries[at - 1].pgno >= pgno.value()) at = 0;
+    while (at < batch.entries.size() && batch.entries[at].pgno < pgno.value()) ++at;
+    if (at < batch.entries.size() && batch.entries[at].pgno == pgno.value()) return frames_.batch_page(at);
+    return pages_.read(pgno, page_);  // reverted, or the database grew past it without writing it
   };
-  const auto read_old = [&](Pgno pgno) -> Result<ByteView> {
-    TRY(read_logical(pgno, old_page));
-    return ByteView(old_page);
-  };
+  const auto read_old = [&](Pgno pgno) { return pages_.read(pgno, old_page); };
   const storage::CommitInput input{page_size, batch.commit, pages, read, read_old, batch.end, &ahead_};
-  const auto committed = commit_or_rebase(database_, input, options_, node_);
+  const auto committed = commit_or_rebase(context_, database_, input);
   ahead_.clear();
-  forget_file_run();
+  pages_.drop_read_ahead();
   TRY_ASSIGN(const auto made, committed);
-  counters_.frames.fetch_add(batch.end.frame - position_.frame, std::memory_order_relaxed);
-  position_ = batch.end;
-  unpublished_.reset();
-  if (batch.frames.capacity() > kKeptBuffer) {  // there can be many databases
-    batch.frames = {};
-    batch.entries = {};
-  }
-  if (!made) return {};
-  counters_.change_sets.fetch_add(1, std::memory_order_relaxed);
-  if (reason != Reason::tail) counters_.gate_captures.fetch_add(1, std::memory_order_relaxed);
+  CaptureCounters& counters = context_.counters;
+  counters.frames.fetch_add(batch.end.frame - cursor_.position().frame, std::memory_order_relaxed);
+  if (made && trigger != Trigger::tail) counters.gate_captures.fetch_add(1, std::memory_order_relaxed);
+  cursor_.seek(batch.end);
+  pending_.resolve();
   return {};
+}
+
+Result<bool> WalCapture::has_work() {
+  if (files_.wal() == nullptr) return false;
+  if (rescans_.has(Rescan::interrupted)) return true;
+  if (pending_.frames() != nullptr) return !pending_.blocks_writer();
+  const Liveness liveness = files_.liveness();
+  if (liveness == Liveness::unknown) return true;
+  if (liveness == Liveness::live) {
+    TRY_ASSIGN(const IndexState index, files_.index()->read());
+    if (index.state == HeaderState::invalid) return false;
+    if (index.header.mx_frame == 0) return has_lost_all(index.header, cursor_.position());
+    return !cursor_.tracks(index.header.salts) || index.header.mx_frame != cursor_.position().frame;
+  }
+  if (files_.shm_state() == ShmState::closing) return false;
+  if (chain_unverified_) return true;
+  const auto header = sqlite::read_wal_header(*files_.wal());
+  if (header.has_error()) return cursor_.first_unsalted() != 0;
+  if (!cursor_.tracks(header->salts)) return true;
+  if (cursor_.first_unsalted() != 0) {
+    TRY_ASSIGN(const bool same, frames_.is_unsalted(cursor_.first_unsalted()));
+    if (!same) return true;
+  }
+  return has_frame(*files_.wal(), cursor_.header(), cursor_.position().frame + 1);
+}
+
+bool WalCapture::has_uncommitted_frames() const {
+  // Without a wal-index, has_work() examines the frames itself.
+  if (files_.wal() == nullptr || files_.shm_state() != ShmState::present) return false;
+  const auto header = sqlite::read_wal_header(*files_.wal());
+  if (header.has_error()) return false;
+  const std::uint32_t next = header->salts == cursor_.position().salts ? cursor_.position().frame + 1 : 1;
+  const auto found = has_frame(*files_.wal(), *header, next);
+  return found.has_value() && *found;
+}
+
+Result<sqlite::WalChecksum> WalCapture::checksum_at(std::uint32_t frame) const {
+  TRY_ASSIGN(const auto header, frames_.header(frame));
+  if (!header) return busy(kWalChanging);
+  return header->checksum;
+}
+
+Result<void> WalCapture::capture_unpublished(std::uint32_t last) {
+  if (files_.wal() == nullptr) return busy(kWalChanging);
+  if (rescans_.has(Rescan::interrupted)) TRY(rescan(kRescanInterrupted));
+  TRY_ASSIGN(const sqlite::WalHeader header, sqlite::read_wal_header(*files_.wal()));
+  const auto is_last = [&](const WalPosition& at) { return at.salts == header.salts && at.frame == last; };
+  if (const FrameSet* logged = pending_.frames(); logged != nullptr && is_last(logged->end)) {
+    TRY_ASSIGN(const auto checksum, checksum_at(last));
+    if (checksum == logged->end.checksum) {  // SQLite has repeated the write
+      pending_.block_writer();
+      return {};
+    }
+  }
+  pending_.release_writer();  // until all earlier commits are captured
+  const Liveness liveness = files_.liveness();
+  if (liveness == Liveness::unknown) return busy(kLivenessUnknown);
+  if (liveness == Liveness::dead && is_last(cursor_.position())) {  // captured before a hot restart
+    pending_.block_writer();
+    return {};
+  }
+  TRY(liveness == Liveness::live ? catch_up_live(header, last) : catch_up_dead(header, last));
+  const WalPosition begin = cursor_.position();
+  if (begin.frame >= last) return busy(kWalChanging);
+  const auto pages_before = pending_.frames() != nullptr ? pending_.pages_before() : database_.page_count();
+  TRY_ASSIGN(const auto checksum, checksum_at(last));
+  TRY(frames_.read_batch(last, checksum));
+  FrameSet frames = frames_.batch();
+  TRY(commit_batch(Trigger::gate));
+  cursor_.seek(begin);
+  pending_.set_logged(std::move(frames), pages_before);
+  return {};
+}
+
+// Moves the cursor to the start of the transaction that ends with frame `last`.
+Result<void> WalCapture::catch_up_live(const sqlite::WalHeader& header, std::uint32_t last) {
+  TRY_ASSIGN(const IndexState index, files_.index()->read());
+  if (index.state == HeaderState::invalid) return busy(kWalChanging);
+  // When a WAL restarts, the file gets the new salts before the wal-index does.
+  const bool published = index.header.salts == header.salts && index.header.mx_frame != 0;
+  const WalPosition begin = published ? index.position() : WalPosition{header.salts, 0, header.checksum};
+  const WalPosition& position = cursor_.position();
+  if (!pending_.frames() && position.salts == header.salts && position.frame == last && begin.frame < last) {
+    // The transaction was captured before a hot restart, and the kernel has resent the write.
+    cursor_.set_header(header);
+    TRY_ASSIGN(const auto checksum, checksum_at(last));
+    if (checksum == position.checksum) {
+      cursor_.overlay().clear();
+      cursor_.seek(begin);
+      return {};
+    }
+  }
+  TRY(capture(Trigger::gate));
+  if (!cursor_.tracks(header.salts)) cursor_.follow(header);
+  return position == begin ? Result<void>() : busy(kWalChanging);
+}
+
+// The same for a writer with a private wal-index, whose earlier commits show only in the checksum chain.
+Result<void> WalCapture::catch_up_dead(const sqlite::WalHeader& header, std::uint32_t last) {
+  if (!cursor_.tracks(header.salts)) cursor_.follow(header);
+  std::uint32_t previous = cursor_.position().frame;
+  const auto visit = [&](const sqlite::ScannedFrame& frame) -> Result<void> {
+    if (frame.commit != 0 && frame.frame < last) previous = frame.frame;
+    return {};
+  };
+  TRY(sqlite::scan_wal(*files_.wal(), header, cursor_.position(), visit));
+  if (previous == cursor_.position().frame) return {};
+  TRY_ASSIGN(const auto checksum, checksum_at(previous));
+  TRY(frames_.read_batch(previous, checksum));
+  return commit_batch(Trigger::gate);
+}
+
+// Returns false if the wal-index shows changes other than the pending commit.
+Result<bool> WalCapture::resolve_pending(const sqlite::WalIndexHeader& live) {
+  if (pending_.blocks_writer()) return true;
+  if (pending_.frames()->end == WalPosition{live.salts, live.mx_frame, live.frame_checksum}) {
+    cursor_.seek(pending_.frames()->end);
+    pending_.resolve();
+    return true;
+  }
+  const auto is_at_cursor = [&at = cursor_.position()](const sqlite::WalIndexHeader& header) {
+    return header.mx_frame == at.frame && (header.mx_frame == 0 || header.salts == at.salts);
+  };
+  if (!is_at_cursor(live)) return false;
+  // The writer publishes before it unlocks, so a wal-index that is read after the unlock shows the outcome.
+  if (!writers_excluded_ && files_.index()->has_writer()) return true;
+  TRY_ASSIGN(const IndexState index, files_.index()->read());
+  if (index.state == HeaderState::valid && is_at_cursor(index.header)) TRY(revert_pending());
+  return true;
+}
+
+Result<void> WalCapture::revert_pending() {
+  if (pending_.frames() == nullptr) return {};
+  LOG_INFO("{}: a commit that was sent to other members was never published; reverting it", files_.name());
+  FrameSet& batch = frames_.new_batch();
+  batch.commit = pending_.pages_before();
+  batch.end = cursor_.position();
+  return commit_batch(Trigger::tail);
+}
+
+Result<void> WalCapture::rescan(std::string_view why) {
+  if (!rescans_.has(Rescan::interrupted))
+    LOG_WARN("{}: {}; comparing the whole database with the captured state", files_.name(), why);
+  context_.counters.reconciliations.fetch_add(1, std::memory_order_relaxed);
+  rescans_.set(Rescan::interrupted);
+  Result<void> compared = compare_all();
+  rescans_.set(Rescan::interrupted, compared.has_error() && compared.error().code != Errc::unsupported);
+  return compared;
+}
+
+// Returns the frames that SQLite would read now, and resets the cursor to their end.
+Result<FrameSet> WalCapture::seek_to_visible_end() {
+  FrameSet visible;
+  std::optional<sqlite::WalHeader> header;
+  if (files_.wal() != nullptr) {
+    const auto read = sqlite::read_wal_header(*files_.wal());
+    if (read.has_error() && !means_no_frames(read.error())) return read.error();
+    if (read.has_value()) header = *read;
+  }
+  if (!header) {
+    cursor_.reset({});
+    return visible;
+  }
+  const WalPosition start{header->salts, 0, header->checksum};
+  if (files_.liveness() == Liveness::live) {
+    TRY_ASSIGN(const IndexState index, files_.index()->read());
+    const std::uint32_t count = index.header.mx_frame;
+    if (index.state == HeaderState::invalid || (count != 0 && index.header.salts != header->salts))
+      return busy(kWalChanging);
+    std::vector<std::uint32_t> pages(count);
+    TRY(files_.index()->frame_pages(1, count, pages.data()));
+    for (std::uint32_t i = 0; i < count; ++i) visible.entries.push_back({pages[i], i + 1});
+    visible.normalize();
+    visible.commit = index.header.page_count;
+    visible.end = count != 0 ? index.position() : start;
+  } else {
+    TRY(scan_chain(*files_.wal(), *header, start, &visible));
+  }
+  cursor_.reset(visible.end);
+  if (visible.end.salts != sqlite::Salts{} || visible.end.frame != 0) cursor_.set_header(*header);
+  return visible;
+}
+
+Result<void> WalCapture::compare_all() {
+  TRY_ASSIGN(FrameSet visible, seek_to_visible_end());
+  std::uint32_t page_size = cursor_.header().page_size;
+  if (visible.entries.empty()) {
+    TRY_ASSIGN(const FileSummary file, files_.summarize());
+    if (file.is_unreadable())
+      return make_error(Errc::unsupported, files_.name() + ": the file is no longer an SQLite database");
+    page_size = file.page_size;
+    visible.commit = file.pages_without_wal;
+  }
+  if (visible.commit == 0 && database_.page_count() == 0) return {};
+  std::vector<Pgno> pages;
+  pages.reserve(visible.commit);
+  for (std::uint64_t p = 1; p <= visible.commit; ++p) pages.emplace_back(static_cast<std::uint32_t>(p));
+  page_.resize(page_size);
+  const auto read = [&](Pgno pgno) {
+    const auto* entry = visible.find(pgno);
+    return entry != nullptr ? frames_.read_page(entry->frame, page_) : files_.read_page(pgno, page_);
+  };
+  const storage::CommitInput input{page_size, visible.commit, pages, read, kNoOldContent, visible.end};
+  TRY(commit_or_rebase(context_, database_, input));
+  pending_.resolve();  // its pages were compared too
+  return {};
+}
+
+void WalCapture::note_backfilled() {
+  all_backfilled_ = false;
+  if (files_.index() == nullptr || files_.wal() == nullptr) return;
+  const auto index = files_.index()->read();
+  if (index.has_error() || index->state == HeaderState::invalid) return;
+  const std::uint32_t count = index->header.mx_frame;
+  const bool at_cursor = index->header.salts == cursor_.position().salts && count == cursor_.position().frame;
+  all_backfilled_ = (count == 0 || at_cursor) && index->checkpoint.backfilled >= count;
+}
+
+// SQLite backfills a WAL completely before removing it, but `rm` does not.
+Result<void> WalCapture::wal_removed() {
+  const bool clean = is_backfilled();
+  const std::uint32_t page_size = cursor_.header().page_size;
+  std::vector<Pgno> pages;
+  Result<void> listed;
+  if (!clean && files_.wal() != nullptr) {
+    WalOverlay lost;  // read from the WAL itself: a page that is missed here would never be corrected
+    listed = lost.extend(*files_.wal(), page_size, cursor_.position().frame, nullptr);
+    for (const auto& [pgno, frame] : lost.pages()) pages.emplace_back(pgno);
+    std::sort(pages.begin(), pages.end());
+  }
+  set_wal(nullptr);
+  forget();
+  if (clean || files_.database() == nullptr) return {};
+  if (listed.has_error()) return rescan(listed.error().message);
+  TRY_ASSIGN(const FileSummary file, files_.summarize());
+  page_.resize(page_size);
+  const auto read = [&](Pgno pgno) { return files_.read_page(pgno, page_); };
+  const storage::CommitInput input{page_size, file.pages_without_wal, pages, read, kNoOldContent, {}};
+  const auto made = commit_or_rebase(context_, database_, input);
+  if (made.has_error()) return rescan(made.error().message);
+  if (!*made) return {};
+  LOG_WARN("{}: its WAL was removed before a full checkpoint; all nodes revert to the database file ({})",
+           files_.name(), **made);
+  return {};
+}
+
+// Returns true if `scan` stopped at an unsalted frame.
+Result<bool> WalCapture::note_unsalted(const sqlite::WalScan& scan) {
+  TRY_ASSIGN(const bool unsalted, frames_.is_unsalted(scan.valid_frames + 1));
+  if (unsalted) cursor_.set_first_unsalted(scan.valid_frames + 1);
+  return unsalted;
+}
+
+Result<void> WalCapture::find_unsalted() {
+  if (files_.wal() == nullptr || cursor_.position().frame == 0) return {};
+  const auto header = sqlite::read_wal_header(*files_.wal());
+  if (header.has_error() || header->salts != cursor_.position().salts) return {};
+  cursor_.follow(*header);
+  TRY_ASSIGN(const auto scan, scan_chain(*files_.wal(), *header, {header->salts, 0, header->checksum}));
+  if (scan.end.frame < cursor_.position().frame) TRY(note_unsalted(scan));
+  return {};
+}
+
+// SQLite 3.40 commits frames without salts and checksum after rolling back a savepoint whose pages spilled
+// twice. A live wal-index keeps them visible, but recovery stops at them and loses acknowledged commits. When
+// a node starts, no client has run recovery yet, so the WAL can still be rewritten with valid checksums.
+Result<bool> WalCapture::repair() {
+  if (cursor_.first_unsalted() == 0) return true;
+  TRY_ASSIGN(const bool proven, pages_.wal_matches_log());
+  if (!proven) return false;
+  FileSystem& fs = context_.store.fs();
+  const std::string path = files_.path("-wal");
+  const std::string temporary = path + ".repaired";  // after a crash, the next start overwrites it
+  const auto replace = [&]() -> Result<void> {
+    {
+      TRY_ASSIGN(const auto to, fs.open(temporary, {.write = true, .create = true}));
+      TRY(to->truncate(0));
+      inherit_owner(to->fd(), path, 0666);
+      TRY_ASSIGN(const auto scan, scan_chain(*files_.wal(), cursor_.header(), cursor_.position()));
+      TRY(sqlite::copy_committed(*files_.wal(), cursor_.header(), scan.end.frame, *to));
+      TRY(to->sync_data());
+    }
+    TRY(fs.rename(temporary, path));
+    return fs.sync_directory(parent_directory(path));
+  };
+  if (const Result<void> replaced = replace(); replaced.has_error()) {
+    (void)fs.unlink(temporary);
+    if (replaced.error().code == Errc::corrupt) return false;
+    return with_context("cannot rewrite its WAL, which has commits that SQLite would lose", replaced.error());
+  }
+  LOG_WARN("{}: repaired WAL frames without checksums (an SQLite bug); nothing is lost", files_.name());
+  TRY_ASSIGN(const std::shared_ptr<File> wal, files_.open("-wal"));
+  set_wal(wal);
+  resume(cursor_.position());
+  TRY(capture(Trigger::tail));
+  return true;
 }
 
 }  // namespace sluice::fuse

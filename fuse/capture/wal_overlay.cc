@@ -19,8 +19,7 @@ Result<void> pages_of_frames(const File& wal, std::uint32_t page_size, std::uint
     std::array<std::byte, sqlite::kWalFrameHeaderSize> header{};
     TRY_ASSIGN(const std::size_t n, wal.read_at(sqlite::frame_offset(page_size, first++), header));
     if (n != header.size())
-      return make_error(Errc::corrupt,
-                        "the WAL " + wal.path() + " is shorter than what was captured from it");
+      return make_error(Errc::corrupt, "the WAL " + wal.path() + " ends before the last captured frame");
     page = sqlite::parse_frame_header(header).pgno;
   }
   return {};
@@ -38,7 +37,7 @@ Result<void> WalOverlay::extend(const File& wal, std::uint32_t page_size, std::u
     const std::uint32_t last = std::min(upto, upto_ + kBatch);
     pages.assign(last - first + 1, 0);
     if (live != nullptr) TRY(live->frame_pages(first, last, pages.data()));
-    // Who connects first, or after a process died, makes the index anew: until then it has nothing.
+    // A wal-index has zero entries while a client rebuilds it.
     const bool known = live != nullptr && std::find(pages.begin(), pages.end(), 0U) == pages.end();
     if (!known) TRY(pages_of_frames(wal, page_size, first, pages));
     for (std::uint32_t frame = first; frame <= last; ++frame) frame_of_[pages[frame - first]] = frame;

@@ -1,5 +1,3 @@
-// Which frame of the WAL holds the newest captured version of a page. Built on demand (export, snapshot,
-// verify, pages that grow the database), forgotten when the WAL starts over.
 #pragma once
 
 #include <cstdint>
@@ -12,12 +10,11 @@
 
 namespace sluice::fuse {
 
-/// Not thread-safe.
+/// Maps each page to its newest captured WAL frame. Built on demand. Not thread-safe.
 class WalOverlay {
  public:
   void clear();
-  /// Makes the overlay cover frames 1…`upto`; page numbers from the live wal-index if given, else from the
-  /// WAL itself.
+  /// Extends the map to frames 1…`upto`. Page numbers come from `live` if it is given, otherwise from `wal`.
   Result<void> extend(const File& wal, std::uint32_t page_size, std::uint32_t upto, const ShmView* live);
   std::optional<std::uint32_t> frame_of(Pgno pgno) const;
   const std::unordered_map<std::uint32_t, std::uint32_t>& pages() const { return frame_of_; }

@@ -1,0 +1,253 @@
+#include "fuse/capture/capture_pipeline.h"
+
+#include <fcntl.h>
+
+#include "base/log.h"
+
+namespace sluice::fuse {
+
+CapturePipeline::CapturePipeline(CaptureContext& context, std::shared_ptr<storage::Database> database)
+    : counted_(PipelineCount::enter(context.pipelines)),
+      context_(context),
+      database_(std::move(database)),
+      mutex_(database_->commit_mutex()),
+      uses_quorum_(context.options.gate != nullptr && context.options.gate->gates(name())),
+      files_(context.store.fs(), name(), context.store.backing_path(name())),
+      ahead_(context.ahead_bytes, context.options.ahead_bytes, context.counters.pages_ahead),
+      rescans_(context.store.markers(), name()),
+      wal_(context, *database_, files_, rescans_, ahead_),
+      journal_(context, *database_, files_, rescans_, durability_) {
+  MutexLock lock(mutex_);
+  database_->set_page_source(this);
+}
+
+CapturePipeline::~CapturePipeline() {
+  MutexLock lock(mutex_);
+  if (database_->page_source() == this) database_->set_page_source(nullptr);
+}
+
+Result<void> CapturePipeline::check_health() const {
+  return failed() ? make_error(Errc::io, failure_) : Result<void>();
+}
+
+Error CapturePipeline::fail(Error error, Health next) {
+  CHECK(next != Health::ok);
+  if (health_ != Health::rejected) health_ = next;
+  failure_ = error.message;
+  database_->set_fault(error.message);
+  LOG_ERROR("{}: stopped: {}; fix the cause and restart the node", name(), error.message);
+  return error;
+}
+
+// After a failed sync, the kernel marks the unwritten pages as clean. A second sync would succeed, and the
+// next start would read the pages from the cache.
+Error CapturePipeline::fail_sync(Error error) {
+  if (failed()) return error;
+  const Result<void> marked = context_.store.markers().create(storage::Marker::sync_failed, name());
+  if (marked.has_error()) LOG_ERROR("{}: {}", name(), marked.error().message);
+  error.message += "; recent writes may not be on the disk (see the kernel's log)";
+  return fail(std::move(error));
+}
+
+Result<void> CapturePipeline::open_files() {
+  TRY_ASSIGN(const auto file, files_.open(""));
+  TRY_ASSIGN(const auto wal, files_.open("-wal"));
+  TRY_ASSIGN(const auto shm, files_.open("-shm"));
+  MutexLock lock(mutex_);
+  files_.set_database(file);
+  wal_.set_wal(wal);
+  files_.set_shm_state(shm != nullptr ? ShmState::present : ShmState::absent);
+  durability_.reset_wal();
+  durability_.file_changed();
+  durability_.names_changed();
+  durability_.ancestors_changed();
+  return {};
+}
+
+void CapturePipeline::open_index() {
+  storage::MountAccess* access = context_.access.load();
+  std::uint64_t generation = 0;
+  {
+    MutexLock lock(mutex_);
+    if (access == nullptr || !files_.needs_index()) return;
+    generation = files_.shm_generation();
+  }
+  auto backing = files_.open("-shm");
+  auto probe = access->open(name() + "-shm", O_RDWR);
+  if (probe.has_error() && probe.error().code != Errc::not_found && !context_.stopping.load())
+    LOG_WARN("{}: cannot open its -shm: {}", name(), probe.error().message);
+  if (backing.has_error() || *backing == nullptr || probe.has_error()) return;
+  if (!access->passthrough()) *backing = nullptr;
+  auto file = uses_quorum_ ? access->open(name(), O_RDONLY) : Result<UniqueFd>(UniqueFd());
+  if (file.has_error()) return;
+  auto view = std::make_shared<const ShmView>(*backing, std::move(*probe), std::move(*file));
+  MutexLock lock(mutex_);
+  // If the -shm was removed or replaced meanwhile, the view would probe the locks of the old inode.
+  if (generation == files_.shm_generation() && files_.needs_index()) files_.set_index(std::move(view));
+}
+
+Result<void> CapturePipeline::capture(Step step) {
+  Result<void> captured = capture_replacement();
+  if (captured.has_value()) captured = step(wal_, journal_);
+  if (captured.has_error()) persist_rescan();
+  return captured;
+}
+
+// A replacement comes before any newer change. Applied to the old file, that change would produce a database
+// that never existed.
+Result<void> CapturePipeline::capture_replacement() {
+  if (!rescans_.has(Rescan::replaced)) return {};
+  if (files_.database() == nullptr) {
+    TRY(capture_deletion());
+  } else if (journal_.is_active()) {
+    journal_.mark_all_dirty();  // captured when the journal ends
+    rescans_.clear(Rescan::interrupted);
+  } else {
+    TRY(rescan("its file was replaced"));
+  }
+  rescans_.clear(Rescan::replaced);
+  return {};
+}
+
+Result<void> CapturePipeline::gate(Trigger trigger) {
+  if (files_.wal() == nullptr) return {};
+  TRY(capture([trigger](WalCapture& wal, JournalCapture&) { return wal.capture(trigger); }));
+  return flush_log();
+}
+
+Result<void> CapturePipeline::prepare_journal_commit() {
+  database_->log().hold(database_->pos().txid.next());
+  TRY(journal_.capture());
+  return flush_log();
+}
+
+Result<void> CapturePipeline::flush_log() {
+  if (database_->log().synced() >= database_->pos().txid) return {};
+  const auto flushed = database_->log().flush();
+  return flushed.has_error() ? fail(flushed.error()) : Result<void>();
+}
+
+Result<void> CapturePipeline::mark_unjournaled() {
+  TRY(rescans_.create_marker());
+  rescans_.set(Rescan::unjournaled);
+  if (database_->page_count() == 0) return {};  // a file that is being copied in needs no warning
+  const bool first = database_->set_warning(
+      "written without a journal that protects it (journal_mode MEMORY or OFF, or a program that is not "
+      "SQLite): a crash in the middle of such a write can damage it");
+  if (first) LOG_WARN("{}: {}", name(), database_->warning());
+  return {};
+}
+
+Result<void> CapturePipeline::capture_unjournaled() {
+  // WAL frames can hide pages of the file, so the dirty pages are enough only without a WAL.
+  TRY(files_.wal() ? rescan("its file was written without a journal, beside a WAL") : journal_.capture());
+  journal_.finish();
+  return {};
+}
+
+Result<void> CapturePipeline::capture_deletion() NO_THREAD_SAFETY_ANALYSIS {  // mutex_ is the commit lock
+  if (database_->page_count() == 0) return {};
+  const auto none = [](Pgno) -> Result<ByteView> {
+    return make_error(Errc::internal, "a deletion has no pages");
+  };
+  const storage::CommitInput input{database_->page_size(), 0, {}, none, none, {}};
+  TRY(database_->commit(input, context_.options.epoch, context_.store.node_id()));
+  return {};
+}
+
+Result<void> CapturePipeline::rescan(std::string_view why) {
+  Result<void> compared = wal_.rescan(why);
+  rescans_.set(Rescan::unreadable, compared.has_error() && compared.error().code == Errc::unsupported);
+  if (rescans_.has(Rescan::unreadable)) {
+    LOG_WARN("{}; replicas stay at {}", compared.error().message, database_->pos());
+    return {};
+  }
+  durability_.captured_from_file();
+  return compared;
+}
+
+void CapturePipeline::persist_rescan(bool always) {
+  if (!always && (!rescans_.needs_full_rescan() || failed())) return;
+  const Result<void> marked = rescans_.create_marker();
+  if (!marked.has_error()) return;
+  LOG_ERROR("{}: {}; the next start will compare all databases", name(), marked.error().message);
+  context_.store.distrust_files();
+}
+
+bool CapturePipeline::marker_is_obsolete() const {
+  return rescans_.has_marker() && !rescans_.has_uncaptured_writes() && !journal_.is_active();
+}
+
+std::optional<sqlite::WalPosition> CapturePipeline::logged_frames() const {
+  return wal_.has_logged_frames() ? std::optional(wal_.logged_position()) : std::nullopt;
+}
+
+bool CapturePipeline::needs_sync() {
+  return database_->log().synced() < database_->pos().txid || marker_is_obsolete();
+}
+
+bool CapturePipeline::is_durable() {
+  MutexLock lock(mutex_);
+  return failed() || journal_.is_hot() || (durability_.is_durable(logged_frames()) && !needs_sync());
+}
+
+// SQLite syncs the directory after creating and syncing a journal or WAL, but after a removal only with
+// synchronous=EXTRA. A power loss can therefore bring back a journal, which SQLite rolls back, or lose a WAL.
+Result<void> CapturePipeline::sync_directories(bool ancestors) {
+  const std::string root = context_.store.fs_dir();
+  for (std::string path = parent_directory(files_.path());; path = parent_directory(path)) {
+    const Result<void> synced = context_.store.fs().sync_directory(path);
+    if (synced.has_error() && synced.error().code != Errc::not_found)
+      return synced;  // it may have been moved
+    if (!ancestors || path.size() <= root.size()) return {};
+  }
+}
+
+Result<void> CapturePipeline::make_durable() {
+  DurabilityTracker::Plan plan;
+  std::shared_ptr<File> wal;
+  std::shared_ptr<File> file;
+  Txid captured;  // other threads can capture more during the syncs
+  bool remove_marker = false;
+  {
+    MutexLock lock(mutex_);
+    TRY(check_health());
+    captured = database_->pos().txid;
+    plan = durability_.plan(logged_frames());
+    if (plan.wal) wal = files_.wal();
+    if (plan.file) file = files_.database();
+    plan.file = file != nullptr;
+    remove_marker = marker_is_obsolete();
+  }
+  const Result<void> files = [&]() -> Result<void> {
+    if (wal != nullptr) TRY(wal->sync_data());
+    if (file != nullptr) TRY(file->sync_data());
+    if (plan.journal) {
+      TRY_ASSIGN(const auto journal, files_.open("-journal"));
+      if (journal != nullptr) TRY(journal->sync_data());
+    }
+    return plan.names || plan.ancestors ? sync_directories(plan.ancestors) : Result<void>();
+  }();
+  const Result<void> log = files.has_error() ? files : database_->sync(captured);
+  MutexLock lock(mutex_);
+  if (files.has_error()) return fail_sync(files.error());
+  if (log.has_error()) return fail(log.error());
+  durability_.complete(plan, database_->pos().txid != captured);
+  return remove_marker && marker_is_obsolete() ? rescans_.remove_marker() : Result<void>();
+}
+
+Result<void> CapturePipeline::mark_durable() {
+  MutexLock lock(mutex_);
+  TRY(check_health());
+  durability_.complete_all(wal_.logged_position());
+  database_->log().note_durable(database_->pos().txid);
+  return marker_is_obsolete() ? rescans_.remove_marker() : Result<void>();
+}
+
+Result<void> CapturePipeline::read_page(Pgno pgno, ByteSpan out) {
+  if (!journal_.dirty().contains(pgno)) return wal_.read_page(pgno, out);
+  return make_error(Errc::busy,
+                    fmt::format("{}: page {} belongs to an open transaction", name(), pgno.value()));
+}
+
+}  // namespace sluice::fuse

@@ -1,0 +1,41 @@
+#pragma once
+
+#include <atomic>
+#include <memory>
+
+#include "fuse/capture/capture.h"
+#include "fuse/capture/counters.h"
+
+namespace sluice::fuse {
+
+/// Counts live capture pipelines, which pool tasks can keep alive after capture has stopped. Thread-safe.
+class PipelineCount {
+ public:
+  /// Counts one pipeline until the returned token is destroyed.
+  static std::shared_ptr<void> enter(const std::shared_ptr<PipelineCount>& count);
+  void wait_for_zero() EXCLUDES(mutex_);
+
+ private:
+  Mutex mutex_;
+  CondVar zero_;
+  std::size_t count_ GUARDED_BY(mutex_) = 0;
+};
+
+/// State shared by all captured databases. It outlives them.
+struct CaptureContext {
+  storage::Store& store;
+  ThreadPool& pool;
+  const CaptureOptions& options;
+  CaptureCounters& counters;
+  std::atomic<storage::MountAccess*> access{nullptr};
+  std::atomic<bool> plain{false};  ///< -shm files are read through the mount; set before `access`
+  /// While unmounting, files opened through the mount are closed after each use: they would keep it busy.
+  std::atomic<bool> stopping{false};
+  std::atomic<bool> refuse_commits{false};  ///< see Capture::refuse_commits()
+  const std::shared_ptr<PipelineCount> pipelines = std::make_shared<PipelineCount>();
+  std::atomic<std::uint64_t> ahead_bytes{0};  ///< memory used by all PagesAhead objects
+  /// True while a pool task starts a write-back. Shared, because that task can outlive the context.
+  std::shared_ptr<std::atomic<bool>> writing_back = std::make_shared<std::atomic<bool>>(false);
+};
+
+}  // namespace sluice::fuse

@@ -1,0 +1,93 @@
+#include "fuse/capture/database_files.h"
+
+#include <algorithm>
+#include <array>
+
+#include "base/check.h"
+#include "storage/sqlite/database_header.h"
+
+namespace sluice::fuse {
+
+Result<std::shared_ptr<File>> DatabaseFiles::open(const char* suffix) const {
+  auto file = fs_.open(path(suffix), {});
+  if (file.has_value()) return std::shared_ptr<File>(std::move(*file));
+  if (file.error().code == Errc::not_found) return std::shared_ptr<File>();
+  return file.error();
+}
+
+bool DatabaseFiles::is_tracked(FileKind file) const {
+  if (file == FileKind::database) return has_database_;
+  MutexLock lock(mutex_);
+  if (wal_ == nullptr) return false;
+  if (file == FileKind::wal) return shm_state() != ShmState::closing;
+  return file == FileKind::shm && shm_state() == ShmState::present;
+}
+
+std::shared_ptr<File> DatabaseFiles::share_wal() const {
+  MutexLock lock(mutex_);
+  return wal_;
+}
+
+std::pair<std::shared_ptr<File>, std::shared_ptr<const ShmView>> DatabaseFiles::share_wal_and_index() const {
+  MutexLock lock(mutex_);
+  return {wal_, index_};
+}
+
+void DatabaseFiles::set_database(std::shared_ptr<File> file) {
+  has_database_ = file != nullptr;
+  database_ = std::move(file);
+}
+
+void DatabaseFiles::set_wal(std::shared_ptr<File> wal) {
+  {
+    MutexLock lock(mutex_);
+    wal_ = std::move(wal);
+  }
+  cancel_closing();
+}
+
+void DatabaseFiles::set_index(std::shared_ptr<const ShmView> index) {
+  MutexLock lock(mutex_);
+  index_ = std::move(index);
+}
+
+void DatabaseFiles::set_shm_state(ShmState next) {
+  CHECK(next != ShmState::closing || shm_state() == ShmState::present);
+  shm_state_.store(next);
+  ++shm_generation_;
+  set_index(nullptr);
+}
+
+void DatabaseFiles::cancel_closing() {
+  if (shm_state() == ShmState::closing) set_shm_state(ShmState::absent);
+}
+
+Liveness DatabaseFiles::liveness() const {
+  if (shm_state() != ShmState::present) return Liveness::dead;
+  return index_ == nullptr ? Liveness::unknown : index_->liveness();
+}
+
+Result<FileSummary> DatabaseFiles::summarize() const {
+  FileSummary summary;
+  if (database_ == nullptr) return summary;
+  std::array<std::byte, sqlite::kDatabaseHeaderSize> bytes{};
+  TRY_ASSIGN(summary.size, database_->size());
+  TRY_ASSIGN(const std::size_t n, database_->read_at(0, bytes));
+  const auto header = sqlite::parse_database_header(ByteView(bytes).first(n));
+  if (header.has_error()) return summary;
+  summary.is_database = true;
+  summary.page_size = header->page_size;
+  summary.pages = header->pages(summary.size);
+  const auto by_size = static_cast<std::uint32_t>((summary.size + header->page_size - 1) / header->page_size);
+  summary.pages_without_wal = header->is_wal() ? by_size : summary.pages;
+  return summary;
+}
+
+Result<ByteView> DatabaseFiles::read_page(Pgno pgno, ByteSpan out) const {
+  if (database_ == nullptr) return make_error(Errc::not_found, name_ + ": no database file");
+  TRY_ASSIGN(const std::size_t n, database_->read_at(std::uint64_t{pgno.value() - 1} * out.size(), out));
+  std::fill(out.begin() + static_cast<std::ptrdiff_t>(n), out.end(), std::byte{0});
+  return ByteView(out);
+}
+
+}  // namespace sluice::fuse

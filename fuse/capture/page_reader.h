@@ -1,0 +1,37 @@
+#pragma once
+
+#include "fuse/capture/frame_reader.h"
+#include "storage/database.h"
+
+namespace sluice::fuse {
+
+/// Reads pages as of the cursor's position, from the WAL or the database file. Needs the commit lock.
+class PageReader {
+ public:
+  PageReader(storage::Database& database, const DatabaseFiles& files, WalCursor& cursor,
+             const FrameReader& frames)
+      : database_(database), files_(files), cursor_(cursor), frames_(frames) {}
+
+  /// Reads a page as SQLite's pager would. Backfilled pages come from the file, which may have shrunk since.
+  Result<ByteView> read(Pgno pgno, ByteSpan out);
+  /// Reads a page as of the end of the change log, which includes `pending` unless that is nullptr.
+  /// Errc::corrupt: it does not match its recorded checksum. Errc::busy: `pending` has been overwritten.
+  Result<void> read_verified(Pgno pgno, const FrameSet* pending, ByteSpan out);
+  /// True if checksums prove that the WAL, up to the cursor, holds the captured pages.
+  Result<bool> wal_matches_log();
+  void drop_read_ahead() { Bytes().swap(read_ahead_); }
+
+ private:
+  Result<void> extend_overlay(bool use_index);
+  bool read_sequential(Pgno pgno, Checksum known, ByteSpan out);
+
+  storage::Database& database_;
+  const DatabaseFiles& files_;
+  WalCursor& cursor_;
+  const FrameReader& frames_;
+  Bytes read_ahead_;  ///< pages of the database file, starting at first_ahead_
+  std::uint32_t first_ahead_ = 0;
+  std::uint32_t last_read_ = 0;
+};
+
+}  // namespace sluice::fuse

@@ -1,0 +1,37 @@
+#pragma once
+
+#include "fuse/capture/capture_pipeline.h"
+
+namespace sluice::fuse {
+
+/// Delays a commit until enough members hold its change set (decision 0010). The request that waits is
+/// SQLite's last one before readers can see the transaction:
+///
+///   WAL      the WRITE that completes the commit frame
+///   journal  the FSYNC of the database file or, if no FSYNC covers the writes, the end of the journal
+///            (a last resort, because a waiting UNLINK holds the directory lock in the kernel)
+///
+/// If the request fails, SQLite rolls back and another change set reverts the first. Thread-safe.
+class QuorumCommit {
+ public:
+  QuorumCommit(CaptureContext& context, CapturePipeline& pipeline) : context_(context), pipeline_(pipeline) {}
+
+  /// Returns the number of the commit frame that this WAL write will complete, or 0.
+  Result<std::uint32_t> commit_frame(const Op& op);
+  /// Performs a WAL write, and waits if it ends a transaction. Returns 0 or an errno, or an error if the
+  /// commit is refused.
+  Result<int> write_wal(const Op& op, FunctionRef<int()> perform);
+  /// Waits for the open journal transaction, unless it is being rolled back or is already acknowledged.
+  Result<void> commit_journal();
+
+ private:
+  Result<void> replicate(CapturePipeline::Step capture, MonotonicTime deadline);
+  Result<void> invalidate_frame(const Op& op);
+
+  CaptureContext& context_;
+  CapturePipeline& pipeline_;
+  std::atomic<std::uint64_t> commit_offset_{0};  ///< of the last committing write, while SQLite can repeat it
+  std::atomic<MonotonicTime> commit_deadline_{};
+};
+
+}  // namespace sluice::fuse
