@@ -18,7 +18,7 @@
 #include "fuse/files/shown_inode.h"
 #include "fuse/mount/client_locks.h"
 #include "fuse/mount/mount_point.h"
-#include "fuse/ops/operations_internal.h"
+#include "fuse/ops/operations.h"
 #include "fuse/restart/hidden_files.h"
 #include "fuse/restart/state.h"
 #include "fuse/session/invalidator.h"
@@ -91,12 +91,12 @@ class MountImpl final : public Mount {
   void beat() override;
   void exchange_observer(Observer& next) override;
   void hold_back_writers(bool hold, MonotonicTime deadline) override {
-    operations_.hold_back_writers(hold);
+    operations_.files.hold_back_writers(hold);
     if (hold) observers_.drain(deadline);
   }
-  std::set<std::string> databases_in_use() const override { return operations_.databases_in_use(); }
+  std::set<std::string> databases_in_use() const override { return operations_.files.databases_in_use(); }
   Result<void> see_wal_writes(const std::string& database) override {
-    TRY(operations_.separate_passthrough(database + "-wal"));
+    TRY(operations_.open_nodes.separate_passthrough(database + "-wal"));
     access_.invalidate_entry(database + "-wal");
     return boost::system::in_place_value;
   }
@@ -159,7 +159,7 @@ Result<IoPath> MountImpl::choose_path(IoPath wanted, int device_fd) {
 
 Result<void> MountImpl::serve(const MountOptions& options, std::string mountpoint) {
   mountpoint_ = std::move(mountpoint);
-  operations_.hold_back_writers(options.hold_back_writers);
+  operations_.files.hold_back_writers(options.hold_back_writers);
   TRY_ASSIGN(UniqueFd device, open_device(options));
   const int device_fd = device.get();
   if (hot_restart_.taken_over()) TRY(restore(device_fd));
@@ -173,7 +173,7 @@ Result<void> MountImpl::serve(const MountOptions& options, std::string mountpoin
   TRY(session_->start(kInitDeadline_ms));
   auto path = choose_path(options.io, device_fd);
   io_ = path ? *path : IoPath::plain;
-  operations_.set_io_path(io_);  // even on error, to unblock requests that wait for the path
+  operations_.open_nodes.set_io_path(io_);  // even on error, to unblock requests that wait for the path
   if (!path) return std::move(path).error();
   access_.set_mount(mountpoint_, device_, io_);
   return hot_restart_.state ? keep(options, device_fd) : boost::system::in_place_value;
@@ -182,7 +182,7 @@ Result<void> MountImpl::serve(const MountOptions& options, std::string mountpoin
 /// Resumes serving after a hot restart, on the previous process's I/O path.
 Result<void> MountImpl::go_on(const MountOptions& options) {
   io_ = hot_restart_.state->header().plain != 0 ? IoPath::plain : IoPath::native;
-  operations_.set_io_path(io_);
+  operations_.open_nodes.set_io_path(io_);
   access_.set_mount(mountpoint_, device_, io_);
   descriptors_ = options.descriptors;
   access_.set_descriptors(descriptors_);
@@ -228,8 +228,8 @@ Result<void> MountImpl::restore(int device_fd) {
     else
       hot_restart_.hidden->remove(id);
   }
-  operations_.set_device(device_fd);
-  operations_.announce_opens();
+  operations_.open_nodes.set_device(device_fd);
+  operations_.files.announce_opens();
   return boost::system::in_place_value;
 }
 
@@ -282,7 +282,7 @@ void MountImpl::end_session() {
     while (!session_->wait_ended(kBusyReport_ms)) LOG_WARN("waiting for the mount's worker threads to end");
   }
   invalidator_.stop();
-  operations_.drain();
+  operations_.dispatcher.drain();
 }
 
 Result<void> MountImpl::stop(int wait_ms) {
@@ -330,7 +330,7 @@ void MountImpl::on_session_end(std::function<void()> callback) {
 
 void MountImpl::exchange_observer(Observer& next) {
   observers_.exchange(next);
-  operations_.announce_opens();
+  operations_.files.announce_opens();
   // Cached sizes may become stale under the new observer (Observer::changes_side_files).
   for (const NodeId node : nodes_.side_files()) invalidator_.attributes(node);
 }

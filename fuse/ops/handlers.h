@@ -1,13 +1,13 @@
-// libfuse's callbacks: each turns its arguments into ours and hands the request to Operations.
+// The libfuse callbacks, which convert their arguments and call Operations.
 #pragma once
 
 struct fuse_lowlevel_ops;
 
 namespace sluice::fuse {
 
-/// Expects the Session as the fuse_session's user data. Requests that are not in it (locks, xattr, access,
-/// flush, fallocate …) are answered ENOSYS by libfuse, and the kernel stops sending them or acts itself:
-/// POSIX and flock locks stay in the kernel, where SQLite's locks meet ours.
+/// The fuse_session's user data must be the Session. libfuse answers other requests (locks, xattr, access,
+/// flush, fallocate) with ENOSYS. The kernel then manages POSIX and flock locks itself, for both SQLite and
+/// Sluice.
 const fuse_lowlevel_ops& lowlevel_operations();
 
 }  // namespace sluice::fuse

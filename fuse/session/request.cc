@@ -42,8 +42,8 @@ gid_t Request::gid() const {
   return fuse_req_ctx(req_)->gid;
 }
 
-bool Request::error(int err) {
-  return answered(fuse_reply_err(take(), err));
+void Request::error(int err) {
+  answered(fuse_reply_err(take(), err));
 }
 
 bool Request::entry(const EntryReply& reply) {
@@ -55,7 +55,7 @@ bool Request::entry(const EntryReply& reply) {
 bool Request::no_entry(double timeout_s) {
   fuse_entry_param e{};
   e.entry_timeout = timeout_s;
-  return timeout_s > 0 ? answered(fuse_reply_entry(take(), &e)) : error(ENOENT);
+  return answered(timeout_s > 0 ? fuse_reply_entry(take(), &e) : fuse_reply_err(take(), ENOENT));
 }
 
 bool Request::attr(const struct stat& st, double timeout_s) {

@@ -57,7 +57,7 @@ class Request {
   std::uint64_t shown_inode(std::uint64_t inode) const { return inode ^ inode_mask_; }
 
   /// Replies with an errno, or with 0 for success without a body.
-  bool error(int err);
+  void error(int err);
   bool entry(const EntryReply& reply);
   /// Replies that the name does not exist. The kernel may cache this for `timeout_s`.
   bool no_entry(double timeout_s);

@@ -87,7 +87,7 @@ Result<std::unique_ptr<Session>> Session::create(UniqueFd device, Operations& op
   static constexpr fuse_custom_io kHooks = {write_hook, read_hook, nullptr, nullptr};
   const int rc = fuse_session_custom_io(session->session_, &kHooks, device.get());
   if (rc != 0) return errno_error("attach /dev/fuse to the session", rc < 0 ? -rc : EINVAL);
-  operations.set_device(device.release());  // closed by fuse_session_destroy
+  operations.open_nodes.set_device(device.release());  // closed by fuse_session_destroy
   return session;
 }
 

@@ -1,0 +1,386 @@
+#include "fuse/ops/file_ops.h"
+
+#include <fcntl.h>
+
+#include <algorithm>
+#include <thread>
+
+#include "fuse/files/kind.h"
+#include "fuse/session/lowlevel.h"
+#include "fuse/session/protocol.h"
+
+namespace sluice::fuse {
+namespace {
+
+constexpr auto kWriterRetryPause = std::chrono::milliseconds(1);
+
+Op op_on(const NodeView& node, OpKind kind) {
+  Op op;
+  op.kind = kind;
+  op.file = node.kind;
+  op.path = node.names->path;
+  op.database = node.names->database;
+  op.unlinked = !node.linked;
+  return op;
+}
+
+Op op_of_open(const NodeView& node, const OpenFile& file) {
+  Op op = op_on(node, OpKind::open);
+  op.write_access = file.write_access;
+  op.write_only = file.write_only;
+  op.own = file.own;
+  return op;
+}
+
+/// Grows to the largest read this thread has served (the kernel asks for max_readahead or 1 MiB at most).
+ByteSpan read_buffer(std::size_t size) {
+  thread_local Bytes buffer;
+  if (buffer.size() < size) buffer.resize(size);
+  return ByteSpan(buffer).first(size);
+}
+
+}  // namespace
+
+void FileOps::create(Request request, NodeId parent, const char* name, mode_t mode, int flags) {
+  Creation creation{parent,
+                    name,
+                    mode,
+                    request.uid(),
+                    request.gid(),
+                    (flags & O_EXCL) != 0,
+                    (flags & O_ACCMODE) != O_RDONLY,
+                    request.flight()};
+  if (replay_.answer_create_again(request)) return;
+  std::string path;
+  Op op = open_op(OpKind::create, request, flags);
+  {
+    const std::shared_lock tree(names_.tree_mutex());
+    const auto found = p_.nodes.child_path(parent, name);
+    if (!found) return request.error(ESTALE);
+    path = *found;
+    op.file = names_.kind_by_name(path);
+  }
+  op.path = path;
+  op.database = database_of(op.file, path);
+  dispatcher_.observe(
+      std::move(request), op,
+      [this, creation = std::move(creation)](const ObserverSwitch::Use& observer, Request& r, const Op& o) {
+        int err = observer->run(o, [] { return 0; });
+        EntryReply entry;
+        OpenState state;
+        if (err == 0) err = open_nodes_.create_node(creation, entry, state);
+        if (err != 0) return r.error(err);
+        const HandleId handle = add_handle(observer, r, entry.node, o);
+        if (r.create(entry, open_nodes_.make_open_reply(state, handle, o.file))) return;
+        p_.handles.remove(handle);
+        open_nodes_.close_node(entry.node);
+        p_.nodes.forget(entry.node, 1);
+        observer->released(o);
+      });
+}
+
+void FileOps::open(Request request, NodeId id, int flags) {
+  if (replay_.answer_open_again(request)) return;
+  const auto node = p_.nodes.find(id);
+  if (!node) return request.error(ESTALE);
+  if (node->kind == FileKind::virtual_file) {
+    open_virtual(request, id, flags);
+    return;
+  }
+  Op op = open_op(OpKind::open, request, flags);
+  op.file = node->kind;
+  op.path = node->names->path;
+  op.database = node->names->database;
+  op.unlinked = !node->linked;
+  if (writers_wait_.load() && op.file == FileKind::database && op.write_access && !op.own) {
+    std::this_thread::sleep_for(kWriterRetryPause);
+    request.error(EINTR);
+    return;
+  }
+  dispatcher_.observe(std::move(request), op,
+                      [this, id](const ObserverSwitch::Use& observer, Request& r, const Op& o) {
+                        int err = observer->run(o, [] { return 0; });
+                        OpenState state;
+                        if (err == 0) err = open_nodes_.open_node(id, o.write_access, state);
+                        if (err != 0) return r.error(err);
+                        const HandleId handle = add_handle(observer, r, id, o);
+                        if (r.open(open_nodes_.make_open_reply(state, handle, o.file))) return;
+                        p_.handles.remove(handle);
+                        open_nodes_.close_node(id);
+                        observer->released(o);
+                      });
+}
+
+void FileOps::release(Request request, NodeId id, HandleId handle) {
+  const ObserverSwitch::Use observer(p_.observers);
+  const std::shared_lock announcing(announce_mutex_);
+  const auto file = p_.handles.remove(handle);
+  auto node = p_.nodes.find(id);
+  if (!file || !node || node->kind == FileKind::virtual_file) return request.error(0);
+  if (node->kind == FileKind::plain && file->write_access) node = open_nodes_.find_node(id);
+  // Small writes can create a database header without any single write containing it.
+  if (node->kind == FileKind::plain && file->write_access && node->file &&
+      file_has_magic(node->file->fd.get())) {
+    names_.become_database(*node);
+    node = p_.nodes.find(id);
+  }
+  node->file.reset();  // so that open_nodes_.close_node() closes it
+  open_nodes_.close_node(id);
+  observer->released(op_of_open(*node, *file));
+  request.error(0);
+}
+
+void FileOps::read(Request request, NodeId id, HandleId handle, std::size_t size, std::uint64_t offset) {
+  const auto node = open_nodes_.find_node(id);
+  if (!node) return request.error(ESTALE);
+  if (node->kind == FileKind::virtual_file) {
+    read_virtual(std::move(request), *node, handle, size, offset);
+    return;
+  }
+  if (!node->file) return request.error(EBADF);
+  const ByteSpan buffer = read_buffer(size);
+  std::size_t done = 0;
+  const int err = read_all(node->file->fd.get(), offset, buffer, done);
+  if (err != 0)
+    request.error(err);
+  else
+    request.data(buffer.first(done));
+}
+
+void FileOps::write(Request request, NodeId id, HandleId handle, ByteView data, std::uint64_t offset) {
+  auto node = open_nodes_.find_node(id);
+  if (!node || !node->file || !node->file->writable) return request.error(node ? EBADF : ESTALE);
+  if (node->kind == FileKind::plain && offset == 0 && begins_with_magic(data)) {
+    names_.become_database(*node);
+    node = p_.nodes.find(id);
+  }
+  if (!is_observed(node->kind)) {
+    std::size_t done = 0;
+    const int err = write_all(node->file->fd.get(), offset, data, done);
+    if (err != 0 && done == 0)
+      request.error(err);
+    else
+      request.written(done);
+    return;
+  }
+  const auto file = p_.handles.find(handle);
+  Op op = op_on(*node, OpKind::write);
+  op.offset = offset;
+  op.data = data;
+  op.write_access = true;
+  op.write_only = file && file->write_only;
+  op.own = (file && file->own) || p_.own_threads.contains(request.thread_id());
+  dispatcher_.observe(
+      std::move(request), op,
+      [this, id, backing = node->file](const ObserverSwitch::Use& observer, Request& r, const Op& o) {
+        std::size_t done = 0;
+        const int err =
+            observer->run(o, [&] { return write_all(backing->fd.get(), o.offset, o.data, done); });
+        if (err == 0) {
+          r.written(done);
+          return;
+        }
+        // Linux 7, unlike 6.18, keeps the data of a failed write in its cache. After EINTR, SQLite repeats
+        // the write (see QuorumCommit). Journals are not cached.
+        if (err != EINTR && o.file != FileKind::journal) p_.invalidator.drop(id, o.offset, o.data.size());
+        r.error(err);
+      });
+}
+
+void FileOps::fsync(Request request, NodeId id, HandleId handle, bool data_only) {
+  const auto node = open_nodes_.find_node(id);
+  if (!node || !node->file) {
+    // Virtual files have nothing to sync.
+    request.error(!node ? ESTALE : node->kind == FileKind::virtual_file ? 0 : EIO);
+    return;
+  }
+  auto perform = [backing = node->file, data_only] {
+    const int fd = backing->fd.get();
+    return (data_only ? ::fdatasync(fd) : ::fsync(fd)) == 0 ? 0 : errno;
+  };
+  if (node->kind != FileKind::database && node->kind != FileKind::wal) return request.error(perform());
+  const auto file = p_.handles.find(handle);
+  Op op = op_on(*node, OpKind::fsync);
+  op.own = (file && file->own) || p_.own_threads.contains(request.thread_id());
+  dispatcher_.observe(std::move(request), op,
+                      [perform](const ObserverSwitch::Use& observer, Request& r, const Op& o) {
+                        r.error(observer->run(o, perform));
+                      });
+}
+
+void FileOps::getattr(Request request, NodeId node) {
+  struct stat st {};
+  FileKind kind{};
+  const int err = open_nodes_.stat_node(node, st, kind);
+  if (err != 0)
+    request.error(err);
+  else
+    request.attr(st, names_.attr_timeout_s(kind, st));
+}
+
+void FileOps::setattr(Request request, NodeId id, const AttrChange& change) {
+  const auto node = p_.nodes.find(id);
+  if (!node) return request.error(ESTALE);
+  if (node->kind == FileKind::virtual_file) return request.error(EACCES);
+  if ((change.what & FUSE_SET_ATTR_SIZE) == 0) {
+    finish_setattr(request, id, change);
+    return;
+  }
+  const auto size = static_cast<std::uint64_t>(change.attr.st_size);
+  if (!is_observed(node->kind)) {
+    if (const int err = open_nodes_.truncate_node(id, size); err != 0)
+      request.error(err);
+    else
+      finish_setattr(request, id, change);
+    return;
+  }
+  Op op = op_on(*node, OpKind::truncate);
+  op.size = size;
+  op.own = p_.own_threads.contains(request.thread_id());
+  dispatcher_.observe(std::move(request), op,
+                      [this, id, change](const ObserverSwitch::Use& observer, Request& r, const Op& o) {
+                        const int err =
+                            observer->run(o, [&] { return open_nodes_.truncate_node(id, o.size); });
+                        if (err != 0) return r.error(err);
+                        if (o.file == FileKind::shm && !o.own) drop_cached_wal(o.database);
+                        finish_setattr(r, id, change);
+                      });
+}
+
+void FileOps::announce_opens() {
+  const ObserverSwitch::Use observer(p_.observers);
+  const std::unique_lock announcing(announce_mutex_);
+  for (const OpenFile& file : p_.handles.list()) {
+    const auto node = p_.nodes.find(file.node);
+    const bool known = !node || node->kind == FileKind::virtual_file || file.told == observer.generation();
+    if (!known) observer->opened(op_of_open(*node, file));
+  }
+}
+
+std::set<std::string> FileOps::databases_in_use() const {
+  std::set<std::string> names;
+  for (const OpenFile& file : p_.handles.list()) {
+    const auto node = p_.nodes.find(file.node);
+    if (node && !file.own && node->linked && !node->names->database.empty())
+      names.insert(node->names->database);
+  }
+  return names;
+}
+
+Op FileOps::open_op(OpKind kind, const Request& request, int flags) const {
+  Op op;
+  op.kind = kind;
+  const int access = flags & O_ACCMODE;
+  op.write_access = access != O_RDONLY;
+  op.write_only = access == O_WRONLY;
+  op.own = p_.own_threads.contains(request.thread_id());
+  return op;
+}
+
+HandleId FileOps::add_handle(const ObserverSwitch::Use& observer, const Request& request, NodeId node,
+                             const Op& op) {
+  const std::shared_lock announcing(announce_mutex_);
+  const OpenFile file{node, op.write_access, op.write_only, op.own, nullptr, observer.generation()};
+  const HandleId handle = p_.handles.add(file, request.flight().unique());
+  observer->opened(op);
+  return handle;
+}
+
+void FileOps::open_virtual(Request& request, NodeId id, int flags) {
+  if ((flags & O_ACCMODE) != O_RDONLY) return request.error(EACCES);
+  OpenReply reply;
+  const HandleId handle =
+      p_.handles.add(OpenFile{id, false, false, false, nullptr}, request.flight().unique());
+  reply.handle = handle.value();
+  reply.flags = protocol::kOpenDirectIo | protocol::kOpenNoFlush;  // every read comes here
+  if (!request.open(reply)) p_.handles.remove(handle);
+}
+
+void FileOps::read_virtual(Request request, const NodeView& node, HandleId handle, std::size_t size,
+                           std::uint64_t offset) {
+  const VirtualKind kind = *virtual_kind(node.names->path);
+  auto answer = [](Request& r, const std::string& content, std::uint64_t from, std::size_t most) {
+    const std::size_t begin = std::min<std::uint64_t>(from, content.size());
+    r.data(as_bytes(std::string_view(content).substr(begin, most)));
+  };
+  // A read at offset 0 generates the content, and later reads continue in the same copy.
+  const auto file = p_.handles.find(handle);
+  if (offset != 0 && file && file->content) {
+    answer(request, *file->content, offset, size);
+    return;
+  }
+  auto fresh = [this, answer, kind, names = node.names, handle, size, offset](Request& r) {
+    auto content = std::make_shared<const std::string>(virtual_content(p_.virtual_files, kind, names->path));
+    if (content->empty()) return r.error(ENOENT);
+    p_.handles.set_content(handle, content);
+    answer(r, *content, offset, size);
+  };
+  if (kind != VirtualKind::position) {
+    fresh(request);
+    return;
+  }
+  auto shared = std::make_shared<Request>(std::move(request));
+  dispatcher_.post([shared, fresh] { fresh(*shared); });
+}
+
+int FileOps::apply_attr(NodeId id, const AttrChange& change) {
+  struct stat st {};
+  FileKind kind{};
+  if (const int err = open_nodes_.stat_node(id, st, kind); err != 0) return err;
+  const std::shared_lock tree(names_.tree_mutex());
+  const auto node = p_.nodes.find(id);
+  if (!node) return ESTALE;
+  const bool by_fd = node->file != nullptr;
+  if (!by_fd && !node->linked) return ESTALE;
+  const int fd = by_fd ? node->file->fd.get() : -1;
+  const std::string& path = node->names->path;
+  if ((change.what & (FUSE_SET_ATTR_UID | FUSE_SET_ATTR_GID)) != 0) {
+    const uid_t uid = (change.what & FUSE_SET_ATTR_UID) != 0 ? change.attr.st_uid : static_cast<uid_t>(-1);
+    const gid_t gid = (change.what & FUSE_SET_ATTR_GID) != 0 ? change.attr.st_gid : static_cast<gid_t>(-1);
+    const int err = by_fd ? (::fchown(fd, uid, gid) == 0 ? 0 : errno) : p_.tree.chown(path, uid, gid);
+    if (err != 0) return err;
+  }
+  if ((change.what & FUSE_SET_ATTR_MODE) != 0) {
+    const mode_t mode = change.attr.st_mode & 07777;
+    const int err = by_fd ? (::fchmod(fd, mode) == 0 ? 0 : errno) : p_.tree.chmod(path, mode);
+    if (err != 0) return err;
+  }
+  constexpr int kTimes = FUSE_SET_ATTR_ATIME | FUSE_SET_ATTR_MTIME;
+  if ((change.what & kTimes) != 0) {
+    timespec times[2] = {{0, UTIME_OMIT}, {0, UTIME_OMIT}};
+    if ((change.what & FUSE_SET_ATTR_ATIME_NOW) != 0)
+      times[0].tv_nsec = UTIME_NOW;
+    else if ((change.what & FUSE_SET_ATTR_ATIME) != 0)
+      times[0] = change.attr.st_atim;
+    if ((change.what & FUSE_SET_ATTR_MTIME_NOW) != 0)
+      times[1].tv_nsec = UTIME_NOW;
+    else if ((change.what & FUSE_SET_ATTR_MTIME) != 0)
+      times[1] = change.attr.st_mtim;
+    return by_fd ? (::futimens(fd, times) == 0 ? 0 : errno) : p_.tree.set_times(path, times);
+  }
+  return 0;
+}
+
+void FileOps::finish_setattr(Request& request, NodeId node, const AttrChange& change) {
+  int err = apply_attr(node, change);
+  struct stat st {};
+  FileKind kind{};
+  if (err == 0) err = open_nodes_.stat_node(node, st, kind);
+  if (err != 0)
+    request.error(err);
+  else
+    request.attr(st, names_.attr_timeout_s(kind, st));
+}
+
+// The first client to connect truncates the -shm and reads the whole -wal. It must not see data that a
+// refused WRITE has left in the kernel's cache (see Invalidator::drop).
+void FileOps::drop_cached_wal(std::string_view database) {
+  const auto id = p_.nodes.find_path(std::string(database) + "-wal");
+  const auto wal = id ? p_.nodes.find(*id) : std::nullopt;
+  if (!wal || wal->backing_id != 0) return;
+  struct stat st {};
+  const bool empty = wal->file && ::fstat(wal->file->fd.get(), &st) == 0 && st.st_size == 0;
+  if (!empty) p_.invalidator.drop(*id, 0, 0);
+}
+
+}  // namespace sluice::fuse

@@ -1,0 +1,58 @@
+#pragma once
+
+#include <set>
+
+#include "fuse/ops/dispatcher.h"
+#include "fuse/ops/request_replay.h"
+
+namespace sluice::fuse {
+
+/// The arguments of SETATTR. `what` holds the FUSE_SET_ATTR_* bits.
+struct AttrChange {
+  int what = 0;
+  struct stat attr {};
+};
+
+/// Handles the FUSE requests on file handles, content and attributes.
+class FileOps {
+ public:
+  FileOps(const OperationParts& parts, Dispatcher& dispatcher, NameResolver& names, OpenNodes& open_nodes)
+      : p_(parts), dispatcher_(dispatcher), names_(names), open_nodes_(open_nodes) {}
+
+  void create(Request request, NodeId parent, const char* name, mode_t mode, int flags);
+  void open(Request request, NodeId id, int flags);
+  void release(Request request, NodeId id, HandleId handle);
+  void read(Request request, NodeId id, HandleId handle, std::size_t size, std::uint64_t offset);
+  void write(Request request, NodeId id, HandleId handle, ByteView data, std::uint64_t offset);
+  void fsync(Request request, NodeId id, HandleId handle, bool data_only);
+  void getattr(Request request, NodeId node);
+  void setattr(Request request, NodeId id, const AttrChange& change);
+
+  /// Reports the open files to a new observer, after a hot restart or a role change.
+  void announce_opens();
+  /// Returns the databases of which a client has any file open.
+  std::set<std::string> databases_in_use() const;
+  /// While true, opening a database for writing fails with EINTR, which SQLite retries indefinitely.
+  void hold_back_writers(bool hold) { writers_wait_.store(hold); }
+
+ private:
+  Op open_op(OpKind kind, const Request& request, int flags) const;
+  HandleId add_handle(const ObserverSwitch::Use& observer, const Request& request, NodeId node, const Op& op);
+  void open_virtual(Request& request, NodeId id, int flags);
+  void read_virtual(Request request, const NodeView& node, HandleId handle, std::size_t size,
+                    std::uint64_t offset);
+  int apply_attr(NodeId id, const AttrChange& change);
+  void finish_setattr(Request& request, NodeId node, const AttrChange& change);
+  void drop_cached_wal(std::string_view database);
+
+  const OperationParts& p_;
+  Dispatcher& dispatcher_;
+  NameResolver& names_;
+  OpenNodes& open_nodes_;
+  RequestReplay replay_{p_, names_, open_nodes_};
+  /// Shared from adding or removing a handle until the observer has been told; exclusive in announce_opens().
+  std::shared_mutex announce_mutex_;
+  std::atomic<bool> writers_wait_{false};
+};
+
+}  // namespace sluice::fuse

@@ -1,0 +1,180 @@
+#include "fuse/ops/name_resolver.h"
+
+#include <fcntl.h>
+#include <unistd.h>
+
+#include "fuse/files/kind.h"
+
+namespace sluice::fuse {
+
+int NameResolver::find_entry(NodeId parent, std::string_view name, EntryReply& reply) {
+  const std::shared_lock tree(tree_mutex_);
+  const auto path = p_.nodes.child_path(parent, name);
+  if (!path) return ESTALE;
+  struct stat st {};
+  const int err = p_.tree.stat(*path, st);
+  if (err == 0) return enter(parent, name, *path, st, false, reply);
+  if (err != ENOENT) return err;
+  if (is_virtual(parent, name, *path)) {
+    if (const int none = virtual_attr(p_.virtual_files, *virtual_kind(*path), *path, st); none != 0)
+      return none;
+    const auto node = p_.nodes.enter(parent, name, st.st_ino, FileKind::virtual_file, false);
+    if (!node) return ESTALE;
+    reply = EntryReply{*node, st, 0, 0};
+    return 0;
+  }
+  p_.nodes.removed(parent, name);  // any node there has lost its backing file
+  reply.entry_timeout_s = virtual_kind(*path) ? 0 : kLongTimeout_s;
+  return ENOENT;
+}
+
+int NameResolver::make_node(const Creation& creation, EntryReply& entry, UniqueFd& file) {
+  const std::shared_lock tree(tree_mutex_);
+  const auto path = p_.nodes.child_path(creation.parent, creation.name);
+  if (!path) return ESTALE;
+  if (virtual_kind(*path) && is_virtual(creation.parent, creation.name, *path)) return EACCES;
+  struct stat st {};
+  const restart::Flight& flight = creation.flight;
+  const bool existed = existed_before(flight, *path);
+  flight.begin(existed ? 1 : 0);
+  int err = p_.tree.open_file(*path, O_RDWR | O_CREAT | O_EXCL, creation.mode & 07777, file);
+  const bool made_before = err == EEXIST && flight.begun_before() && !existed;
+  if (made_before) err = p_.tree.open_file(*path, O_RDWR, 0, file);
+  if (err == EEXIST && !creation.exclusive) {
+    if (err = p_.tree.stat(*path, st); err != 0) return err;
+    return S_ISREG(st.st_mode) ? enter(creation.parent, creation.name, *path, st, false, entry) : EEXIST;
+  }
+  if (err == 0 && ::fstat(file.get(), &st) != 0) err = errno;
+  if (err == 0) err = take_ownership(creation, *path, st);
+  if (err != 0) return err;
+  promote_base(creation.parent, creation.name, *path);
+  return enter(creation.parent, creation.name, *path, st, !made_before, entry);
+}
+
+// The lookup has been counted, and must not be counted again after a hot restart.
+void NameResolver::answer_entry(Request& request, const EntryReply& reply) {
+  request.flight().done(0, reply.node.value());
+  if (!request.entry(reply)) p_.nodes.forget(reply.node, 1);
+}
+
+void NameResolver::become_database(const NodeView& node) {
+  p_.nodes.set_kind(node.id, FileKind::database);
+  if (!node.linked) return;
+  const std::string& path = node.names->path;
+  const std::size_t slash = path.rfind('/');
+  // X-pos appears beside it.
+  if (const auto parent = p_.nodes.find_path(slash == std::string::npos ? "" : path.substr(0, slash)))
+    p_.invalidator.post(*parent);
+}
+
+// Virtual files change constantly. The kernel sees clients' changes to -wal and -shm, even with passthrough.
+double NameResolver::attr_timeout_s(FileKind kind, const struct stat& st) const {
+  const bool side_file = kind == FileKind::wal || kind == FileKind::shm;
+  const bool changes = kind == FileKind::virtual_file ||
+                       (side_file && ObserverSwitch::Use(p_.observers)->changes_side_files());
+  if (changes) return 0;
+  const bool may_become_database = kind == FileKind::plain && S_ISREG(st.st_mode) && st.st_size == 0;
+  return kind == FileKind::database || may_become_database ? kDatabaseTimeout_s : kLongTimeout_s;
+}
+
+FileKind NameResolver::classify(const std::string& path, const struct stat& st) const {
+  if (S_ISDIR(st.st_mode)) return FileKind::directory;
+  if (!S_ISREG(st.st_mode)) return FileKind::plain;
+  if (const FileKind kind = kind_by_name(path); kind != FileKind::plain) return kind;
+  if (st.st_size == 0)
+    return is_regular(path + "-journal") || is_regular(path + "-wal") ? FileKind::database : FileKind::plain;
+  if (st.st_size < static_cast<off_t>(kMagicSize)) return FileKind::plain;
+  UniqueFd fd;
+  if (p_.tree.open_file(path, O_RDONLY, 0, fd) != 0) return FileKind::plain;
+  return file_has_magic(fd.get()) ? FileKind::database : FileKind::plain;
+}
+
+FileKind NameResolver::kind_by_name(const std::string& path) const {
+  const std::size_t slash = path.rfind('/');
+  const std::size_t name_at = slash == std::string::npos ? 0 : slash + 1;
+  const auto side = side_file(std::string_view(path).substr(name_at));
+  if (side && is_regular(path.substr(0, name_at) + std::string(side->base))) return side->kind;
+  return FileKind::plain;
+}
+
+FileKind NameResolver::kind_of_child(NodeId parent, std::string_view name, const std::string& path,
+                                     const struct stat& st) const {
+  const auto known = p_.nodes.child(parent, name);
+  if (known && known->backing_ino == st.st_ino) return known->kind;
+  return classify(path, st);
+}
+
+bool NameResolver::is_virtual(NodeId parent, std::string_view name, const std::string& path) const {
+  const auto kind = virtual_kind(path);
+  if (!kind) return false;
+  if (*kind != VirtualKind::position) return true;
+  return is_database(parent, position_base(name).value_or(name),
+                     std::string(position_base(path).value_or(path)));
+}
+
+int NameResolver::enter(NodeId parent, std::string_view name, const std::string& path, const struct stat& st,
+                        bool fresh, EntryReply& reply) {
+  const FileKind kind = fresh ? classify(path, st) : kind_of_child(parent, name, path, st);
+  const auto node = p_.nodes.enter(parent, name, st.st_ino, kind, fresh);
+  if (!node) return ESTALE;
+  reply = EntryReply{*node, st, entry_timeout_s(kind), attr_timeout_s(kind, st)};
+  return 0;
+}
+
+void NameResolver::promote_base(NodeId parent, std::string_view name, const std::string& path) {
+  const auto side = side_file(name);
+  if (!side || (side->kind != FileKind::journal && side->kind != FileKind::wal)) return;
+  const auto base = p_.nodes.child(parent, side->base);
+  if (!base || base->kind != FileKind::plain) return;
+  struct stat st {};
+  if (p_.tree.stat(std::string(database_of(side->kind, path)), st) == 0 && S_ISREG(st.st_mode) &&
+      st.st_size == 0)
+    become_database(*base);
+}
+
+int NameResolver::take_ownership(const Creation& creation, const std::string& path, struct stat& st) const {
+  const std::size_t slash = path.rfind('/');
+  struct stat parent {};
+  if (const int err = p_.tree.stat(slash == std::string::npos ? "" : path.substr(0, slash), parent); err != 0)
+    return err;
+  // In a set-group-id directory the file system has chosen the group.
+  const gid_t gid = (parent.st_mode & S_ISGID) != 0 ? st.st_gid : creation.gid;
+  if (st.st_uid != creation.uid || st.st_gid != gid) {
+    // An unprivileged daemon cannot chown, so it owns the files that other users create (allow_other).
+    const int err = p_.tree.chown(path, creation.uid, gid);
+    if (err != 0 && (err != EPERM || ::geteuid() == 0)) return err;
+  }
+  if (!S_ISLNK(st.st_mode)) {
+    // The daemon's umask and chown may have cleared bits. The kernel has already applied the caller's umask.
+    const mode_t wanted = (creation.mode & 07777) | (S_ISDIR(st.st_mode) ? st.st_mode & S_ISGID : 0);
+    if (const int err = p_.tree.chmod(path, wanted); err != 0) return err;
+  }
+  return p_.tree.stat(path, st);
+}
+
+bool NameResolver::existed_before(const restart::Flight& flight, const std::string& path) const {
+  if (flight.begun_before()) return flight.before(0) != 0;
+  struct stat st {};
+  return flight.unique() == 0 || p_.tree.stat(path, st) == 0;
+}
+
+bool NameResolver::removed_before(const restart::Flight& flight, const std::string& path) const {
+  if (flight.done_before()) return flight.result() == 0;
+  if (!flight.begun_before() || flight.before(0) == 0) return false;
+  struct stat st {};
+  const int err = p_.tree.stat(path, st);
+  return err == ENOENT || (err == 0 && st.st_ino != flight.before(0));
+}
+
+bool NameResolver::is_regular(const std::string& path) const {
+  struct stat st {};
+  return p_.tree.stat(path, st) == 0 && S_ISREG(st.st_mode);
+}
+
+bool NameResolver::is_database(NodeId parent, std::string_view name, const std::string& path) const {
+  struct stat st {};
+  if (p_.tree.stat(path, st) != 0) return false;
+  return kind_of_child(parent, name, path, st) == FileKind::database;
+}
+
+}  // namespace sluice::fuse

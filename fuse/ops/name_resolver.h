@@ -1,0 +1,73 @@
+#pragma once
+
+#include <shared_mutex>
+
+#include "fuse/ops/parts.h"
+
+namespace sluice::fuse {
+
+/// The kernel may cache for a day, because every change outside the mount is followed by an invalidation.
+inline constexpr double kLongTimeout_s = 86400;
+/// A database's attributes expire quickly. SQLite reads the size before it reads, writes or opens a -wal, and
+/// a client of a dead mount must get an error at that point (I9).
+inline constexpr double kDatabaseTimeout_s = 0.1;
+
+inline double entry_timeout_s(FileKind kind) {
+  return kind == FileKind::virtual_file ? 0 : kLongTimeout_s;
+}
+
+/// The common arguments of CREATE, MKNOD, MKDIR and SYMLINK.
+struct Creation {
+  NodeId parent;
+  std::string name;
+  mode_t mode = 0;
+  uid_t uid = 0;
+  gid_t gid = 0;
+  bool exclusive = false;
+  bool write = false;
+  restart::Flight flight{};
+};
+
+/// Classifies backing files and enters their names in the inode table. An int result is 0 or an errno.
+class NameResolver {
+ public:
+  explicit NameResolver(const OperationParts& parts) : p_(parts) {}
+
+  /// Keeps paths valid: shared from building a path until it has been used, exclusive while a directory
+  /// moves.
+  std::shared_mutex& tree_mutex() { return tree_mutex_; }
+  /// Looks up a name and counts the lookup.
+  int find_entry(NodeId parent, std::string_view name, EntryReply& reply);
+  /// Creates a regular file, or finds one that appeared in the backing tree, and counts a lookup. Sets `file`
+  /// only if the file is new.
+  int make_node(const Creation& creation, EntryReply& entry, UniqueFd& file);
+  void answer_entry(Request& request, const EntryReply& reply);
+  void become_database(const NodeView& node);
+  double attr_timeout_s(FileKind kind, const struct stat& st) const;
+
+  // For these, the caller holds tree_mutex(). `path` is the path of `name` in `parent`.
+  FileKind classify(const std::string& path, const struct stat& st) const;
+  FileKind kind_by_name(const std::string& path) const;
+  FileKind kind_of_child(NodeId parent, std::string_view name, const std::string& path,
+                         const struct stat& st) const;
+  bool is_virtual(NodeId parent, std::string_view name, const std::string& path) const;
+  /// Adds the name to the inode table. `fresh` is true for a file that was just created.
+  int enter(NodeId parent, std::string_view name, const std::string& path, const struct stat& st, bool fresh,
+            EntryReply& reply);
+  /// An empty file becomes a database when its -journal or -wal appears.
+  void promote_base(NodeId parent, std::string_view name, const std::string& path);
+  int take_ownership(const Creation& creation, const std::string& path, struct stat& st) const;
+  /// True if `path` existed when the request first ran, which may have been before a hot restart.
+  bool existed_before(const restart::Flight& flight, const std::string& path) const;
+  /// True if the request removed or renamed `path` before a hot restart. flight.before(0) is the inode.
+  bool removed_before(const restart::Flight& flight, const std::string& path) const;
+
+ private:
+  bool is_regular(const std::string& path) const;
+  bool is_database(NodeId parent, std::string_view name, const std::string& path) const;
+
+  const OperationParts& p_;
+  std::shared_mutex tree_mutex_;
+};
+
+}  // namespace sluice::fuse

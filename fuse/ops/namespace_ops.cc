@@ -1,0 +1,464 @@
+#include "fuse/ops/namespace_ops.h"
+
+#include <dirent.h>
+#include <fcntl.h>
+#include <linux/fs.h>
+
+#include <algorithm>
+
+#include "fuse/files/kind.h"
+#include "fuse/session/lowlevel.h"
+#include "storage/sqlite/database_header.h"
+
+namespace sluice::fuse {
+namespace {
+
+// OPENDIR is not implemented, which saves two requests per directory sync. Listings therefore have no handle
+// and use the backing file system's offsets, which stay valid while entries change. Virtual files come last,
+// at offsets that no file system uses (ext4 reserves the hash 0x7fffffff for the end of a directory).
+constexpr std::int64_t kVirtualBase = 0x7fffffff'00000000;
+constexpr std::int64_t kVirtualLimit = kVirtualBase + 0x0fffffff;
+
+class Listing {
+ public:
+  explicit Listing(std::size_t size) : buffer_(size) {}
+
+  bool add(const std::string& name, ino_t ino, mode_t mode, std::int64_t next) {
+    struct stat st {};
+    st.st_ino = ino;
+    st.st_mode = mode;
+    const std::size_t space = buffer_.size() - used_;
+    const std::size_t need =
+        fuse_add_direntry(nullptr, buffer_.data() + used_, space, name.c_str(), &st, next);
+    if (need > space) return false;
+    used_ += need;
+    return true;
+  }
+  ByteView bytes() const { return std::as_bytes(std::span(buffer_.data(), used_)); }
+
+ private:
+  std::vector<char> buffer_;
+  std::size_t used_ = 0;
+};
+
+}  // namespace
+
+struct NamespaceOps::Removal {
+  ino_t ino = 0;
+  FileKind kind = FileKind::plain;
+  bool happened = false;  ///< before a hot restart; only the bookkeeping is left
+  restart::Flight flight{};
+};
+
+struct NamespaceOps::Renaming {
+  NodeId parent;
+  std::string name;
+  NodeId new_parent;
+  std::string new_name;
+  unsigned flags = 0;
+  bool directory = false;
+  ino_t ino = 0;
+  std::uint64_t kinds = 0;  ///< for restart::Flight::before(1)
+  bool happened = false;    ///< see Removal
+  restart::Flight flight{};
+};
+
+void NamespaceOps::lookup(Request request, NodeId parent, const char* name) {
+  if (replay_.answer_entry_again(request)) return;
+  EntryReply reply;
+  const int err = names_.find_entry(parent, name, reply);
+  if (err == ENOENT)
+    request.no_entry(reply.entry_timeout_s);
+  else if (err != 0)
+    request.error(err);
+  else
+    names_.answer_entry(request, reply);
+}
+
+void NamespaceOps::forget(NodeId node, std::uint64_t lookups) {
+  p_.nodes.forget(node, lookups);
+}
+
+void NamespaceOps::readlink(Request request, NodeId id) {
+  std::string target;
+  int err = ESTALE;
+  {
+    const std::shared_lock tree(names_.tree_mutex());
+    const auto node = p_.nodes.find(id);
+    if (node && node->linked) err = p_.tree.read_symlink(node->names->path, target);
+  }
+  if (err != 0)
+    request.error(err);
+  else
+    request.link(target);
+}
+
+void NamespaceOps::mknod(Request request, NodeId parent, const char* name, mode_t mode) {
+  if (!S_ISREG(mode)) return request.error(EPERM);
+  if (replay_.answer_entry_again(request)) return;
+  Creation creation{parent, name, mode, request.uid(), request.gid(), true, false, request.flight()};
+  std::string path;
+  Op op;
+  op.kind = OpKind::create;
+  op.own = p_.own_threads.contains(request.thread_id());
+  {
+    const std::shared_lock tree(names_.tree_mutex());
+    path = p_.nodes.child_path(parent, name).value_or(std::string{});
+    op.file = names_.kind_by_name(path);
+  }
+  op.path = path;
+  op.database = database_of(op.file, path);
+  dispatcher_.observe(
+      std::move(request), op,
+      [this, creation = std::move(creation)](const ObserverSwitch::Use& observer, Request& r, const Op& o) {
+        int err = observer->run(o, [] { return 0; });
+        EntryReply entry;
+        UniqueFd fd;
+        if (err == 0) err = names_.make_node(creation, entry, fd);
+        if (err != 0)
+          r.error(err);
+        else
+          names_.answer_entry(r, entry);
+      });
+}
+
+void NamespaceOps::mkdir(Request request, NodeId parent, const char* name, mode_t mode) {
+  const Creation creation{parent, name, mode, request.uid(), request.gid(), true, false, request.flight()};
+  make_entry(request, creation,
+             [&](const std::string& path) { return p_.tree.make_directory(path, mode & 07777); });
+}
+
+void NamespaceOps::symlink(Request request, const char* target, NodeId parent, const char* name) {
+  const Creation creation{parent, name, 0777, request.uid(), request.gid(), true, false, request.flight()};
+  make_entry(request, creation, [&](const std::string& path) { return p_.tree.make_symlink(target, path); });
+}
+
+void NamespaceOps::unlink(Request request, NodeId parent, const char* name) {
+  Removal removal;
+  removal.flight = request.flight();
+  std::string path;
+  int err = ESTALE;
+  {
+    const std::shared_lock tree(names_.tree_mutex());
+    if (const auto found = p_.nodes.child_path(parent, name)) {
+      path = *found;
+      struct stat st {};
+      err = p_.tree.stat(path, st);
+      removal.happened = names_.removed_before(removal.flight, path);
+      if (removal.happened) {
+        err = removal.flight.result();
+        removal.ino = removal.flight.before(0);
+        removal.kind = static_cast<FileKind>(removal.flight.before(1));
+      } else if (err == 0) {
+        removal.ino = st.st_ino;
+        removal.kind = names_.kind_of_child(parent, name, path, st);
+      } else if (err == ENOENT && names_.is_virtual(parent, name, path)) {
+        err = EACCES;
+      }
+    }
+  }
+  if (err != 0) return request.error(err);
+  const FileKind kind = removal.kind;
+  auto perform = [this, parent, copy = std::string(name), removal] {
+    const auto node = p_.hidden != nullptr ? p_.nodes.child(parent, copy) : std::nullopt;
+    if (!node) return unlink_now(parent, copy, removal);
+    MutexLock lock(p_.nodes.open_mutex(node->id));  // prevents an open between the check and the removal
+    return unlink_now(parent, copy, removal);
+  };
+  if (!is_observed(kind)) return request.error(perform());
+  Op op;
+  op.kind = OpKind::unlink;
+  op.file = kind;
+  op.path = path;
+  op.database = database_of(kind, path);
+  op.own = p_.own_threads.contains(request.thread_id());
+  const auto side = kind == FileKind::wal ? side_file(name) : std::nullopt;
+  const auto database = side ? p_.nodes.child(parent, side->base) : std::nullopt;
+  op.database_in_use = database && database->opens > 1;  // SQLite has it open while it removes the -wal
+  dispatcher_.observe(
+      std::move(request), op,
+      [this, parent, kind, perform, database](const ObserverSwitch::Use& observer, Request& r, const Op& o) {
+        const int rc = observer->run(o, perform);
+        if (rc == 0 && kind == FileKind::database) p_.invalidator.post(parent);  // X-pos goes with it
+        if (rc == 0 && o.database_in_use) p_.invalidator.drop(database->id, 0, sqlite::kDatabaseHeaderSize);
+        r.error(rc);
+      });
+}
+
+void NamespaceOps::rmdir(Request request, NodeId parent, const char* name) {
+  int err = ESTALE;
+  {
+    const std::shared_lock tree(names_.tree_mutex());
+    if (const auto path = p_.nodes.child_path(parent, name)) {
+      const restart::Flight& flight = request.flight();
+      struct stat st {};
+      if (names_.removed_before(flight, *path)) {
+        err = flight.result();
+      } else if (err = p_.tree.stat(*path, st); err == 0) {
+        flight.begin(st.st_ino);
+        err = p_.tree.remove_directory(*path);
+      }
+      if (err == 0 && !flight.done_before()) p_.nodes.removed(parent, name);
+      flight.done(err);
+    }
+  }
+  request.error(err);
+}
+
+void NamespaceOps::rename(Request request, NodeId parent, const char* name, NodeId new_parent,
+                          const char* new_name, unsigned flags) {
+  if ((flags & ~static_cast<unsigned>(RENAME_NOREPLACE)) != 0) return request.error(EINVAL);
+  Renaming renaming{parent, name, new_parent, new_name, flags};
+  renaming.flight = request.flight();
+  Op op;
+  op.kind = OpKind::rename;
+  std::string path;
+  std::string new_path;
+  if (const int err = describe_rename(renaming, op, path, new_path); err != 0) return request.error(err);
+  renaming.directory = op.file == FileKind::directory;
+  const bool observed =
+      renaming.directory || is_observed(op.file) ||
+      (op.replaces && (is_observed(op.replaced_kind) || op.replaced_kind == FileKind::directory));
+  auto perform = [this, renaming = std::move(renaming)] {
+    const auto target =
+        p_.hidden != nullptr ? p_.nodes.child(renaming.new_parent, renaming.new_name) : std::nullopt;
+    if (!target) return rename_now(renaming);
+    MutexLock lock(p_.nodes.open_mutex(target->id));  // see unlink()
+    return rename_now(renaming);
+  };
+  if (!observed) return request.error(perform());
+  op.path = path;
+  op.database = database_of(op.file, path);
+  op.new_path = new_path;
+  op.own = p_.own_threads.contains(request.thread_id());
+  dispatcher_.observe(
+      std::move(request), op,
+      [this, parent, new_parent, perform](const ObserverSwitch::Use& observer, Request& r, const Op& o) {
+        const int rc = observer->run(o, perform);
+        if (rc == 0 && (o.file == FileKind::database || o.replaced_kind == FileKind::database)) {
+          p_.invalidator.post(parent);
+          p_.invalidator.post(new_parent);
+        }
+        r.error(rc);
+      });
+}
+
+void NamespaceOps::readdir(Request request, NodeId id, std::size_t size, std::int64_t offset) {
+  Listing listing(size);
+  int err = 0;
+  bool full = false;
+  {
+    const std::shared_lock tree(names_.tree_mutex());
+    const auto node = p_.nodes.find(id);
+    if (!node || !node->linked || node->kind != FileKind::directory) {
+      err = ESTALE;
+      full = true;
+    }
+    bool at_end = offset >= kVirtualBase && offset <= kVirtualLimit;
+    std::vector<DirectoryEntry> entries;
+    std::int64_t at = offset;
+    while (!full && !at_end) {
+      if (err = p_.tree.list(node->names->path, at, entries); err != 0) break;
+      at_end = entries.empty();
+      for (const DirectoryEntry& entry : entries) {
+        if (!listing.add(entry.name, request.shown_inode(entry.ino), static_cast<mode_t>(DTTOIF(entry.type)),
+                         entry.next)) {
+          full = true;
+          break;
+        }
+        at = entry.next;
+      }
+    }
+    if (err == 0 && !full) {
+      const auto names = virtual_names(id, node->names->path);
+      std::size_t next = offset >= kVirtualBase && offset <= kVirtualLimit
+                             ? static_cast<std::size_t>(offset - kVirtualBase)
+                             : 0;
+      while (next < names.size() &&
+             listing.add(names[next], request.shown_inode(0x7000000000000000ULL + next), S_IFREG,
+                         kVirtualBase + static_cast<std::int64_t>(next) + 1))
+        ++next;
+    }
+  }
+  if (err != 0)
+    request.error(err == ENOENT ? ESTALE : err);
+  else
+    request.data(listing.bytes());
+}
+
+void NamespaceOps::fsyncdir(Request request, NodeId id) {
+  UniqueFd directory;
+  int err = ESTALE;
+  {
+    const std::shared_lock tree(names_.tree_mutex());
+    const auto node = p_.nodes.find(id);
+    if (node && node->linked)
+      err = p_.tree.open_file(node->names->path, O_RDONLY | O_DIRECTORY, 0, directory);
+  }
+  if (err == 0 && ::fsync(directory.get()) != 0) err = errno;
+  request.error(err);
+}
+
+void NamespaceOps::statfs(Request request) {
+  struct statvfs st {};
+  if (const int err = p_.tree.statfs(st); err != 0)
+    request.error(err);
+  else
+    request.statfs(st);
+}
+
+void NamespaceOps::make_entry(Request& request, const Creation& creation,
+                              FunctionRef<int(const std::string&)> make) {
+  if (replay_.answer_entry_again(request)) return;
+  const restart::Flight& flight = creation.flight;
+  EntryReply reply;
+  int err = ESTALE;
+  {
+    const std::shared_lock tree(names_.tree_mutex());
+    if (const auto path = p_.nodes.child_path(creation.parent, creation.name)) {
+      struct stat st {};
+      const bool existed = names_.existed_before(flight, *path);
+      flight.begin(existed ? 1 : 0);
+      err = make(*path);
+      const bool made_before = err == EEXIST && flight.begun_before() && !existed;
+      if (made_before) err = 0;
+      if (err == 0) err = p_.tree.stat(*path, st);
+      if (err == 0) err = names_.take_ownership(creation, *path, st);
+      if (err == 0) err = names_.enter(creation.parent, creation.name, *path, st, !made_before, reply);
+    }
+  }
+  if (err != 0)
+    request.error(err);
+  else
+    names_.answer_entry(request, reply);
+}
+
+// With hot restart a file that is open keeps a hidden name.
+int NamespaceOps::unlink_now(NodeId parent, const std::string& name, const Removal& removal) {
+  const std::shared_lock tree(names_.tree_mutex());
+  const auto path = p_.nodes.child_path(parent, name);
+  if (!path) return ESTALE;
+  const auto node = p_.nodes.child(parent, name);
+  if (removal.happened) {
+    if (!removal.flight.done_before() && node && node->backing_ino == removal.ino)
+      p_.nodes.removed(parent, name);
+    removal.flight.done(0);
+    return 0;
+  }
+  removal.flight.begin(removal.ino, static_cast<std::uint64_t>(removal.kind));
+  const bool hide = p_.hidden != nullptr && node && node->opens > 0;
+  const int rc = hide ? p_.hidden->put_aside(p_.tree, *path, node->id) : p_.tree.unlink(*path);
+  if (hide && rc == 0) p_.nodes.set_hidden(node->id);
+  if (rc == 0 || rc == ENOENT) p_.nodes.removed(parent, name);
+  removal.flight.done(rc);
+  return rc;
+}
+
+// Fills in `op`. If the rename happened before a hot restart, the file kinds come from the request's record.
+int NamespaceOps::describe_rename(Renaming& r, Op& op, std::string& path, std::string& new_path) {
+  const std::shared_lock tree(names_.tree_mutex());
+  const auto from = p_.nodes.child_path(r.parent, r.name);
+  const auto to = p_.nodes.child_path(r.new_parent, r.new_name);
+  if (!from || !to) return ESTALE;
+  path = *from;
+  new_path = *to;
+  r.happened = names_.removed_before(r.flight, path);
+  if (r.happened) {
+    r.ino = r.flight.before(0);
+    r.kinds = r.flight.before(1);
+    op.file = static_cast<FileKind>(r.kinds & 0xff);
+    op.replaced_kind = static_cast<FileKind>(r.kinds >> 8 & 0xff);
+    op.replaces = r.kinds >> 16 != 0;
+    return r.flight.result();
+  }
+  struct stat st {};
+  const int err = p_.tree.stat(path, st);
+  if (err != 0) return err == ENOENT && names_.is_virtual(r.parent, r.name, path) ? EACCES : err;
+  r.ino = st.st_ino;
+  op.file = names_.kind_of_child(r.parent, r.name, path, st);
+  op.replaces = p_.tree.stat(new_path, st) == 0;
+  if (op.replaces)
+    op.replaced_kind = names_.kind_of_child(r.new_parent, r.new_name, new_path, st);
+  else if (names_.is_virtual(r.new_parent, r.new_name, new_path))
+    return EACCES;
+  r.kinds = static_cast<std::uint64_t>(op.file) | static_cast<std::uint64_t>(op.replaced_kind) << 8 |
+            (op.replaces ? 1u << 16 : 0u);
+  return 0;
+}
+
+int NamespaceOps::rename_now(const Renaming& r) {
+  std::unique_lock<std::shared_mutex> exclusive(names_.tree_mutex(), std::defer_lock);
+  std::shared_lock shared(names_.tree_mutex(), std::defer_lock);
+  if (r.directory)
+    exclusive.lock();
+  else
+    shared.lock();
+  const auto from = p_.nodes.child_path(r.parent, r.name);
+  const auto to = p_.nodes.child_path(r.new_parent, r.new_name);
+  if (!from || !to) return ESTALE;
+  const auto source = p_.nodes.child(r.parent, r.name);
+  if (r.happened) {
+    if (!r.flight.done_before() && source && source->backing_ino == r.ino)
+      p_.nodes.moved(r.parent, r.name, r.new_parent, r.new_name);
+    if (!r.directory) reclassify(r, *to);
+    r.flight.done(0);
+    forget_rename(p_.nodes.child(r.new_parent, r.new_name));
+    return 0;
+  }
+  const auto target = p_.hidden != nullptr ? p_.nodes.child(r.new_parent, r.new_name) : std::nullopt;
+  const bool hide = target && target->opens > 0 && (!source || target->id != source->id);
+  note_rename(r);
+  r.flight.begin(r.ino, r.kinds);
+  int err = hide ? p_.hidden->link_into_quarantine(p_.tree, *to, target->id) : 0;
+  if (err == 0) {
+    err = p_.tree.rename(*from, *to, r.flags);
+    if (hide && err == 0) p_.nodes.set_hidden(target->id);
+    if (hide && err != 0) p_.hidden->remove(target->id);
+  }
+  if (err == 0) p_.nodes.moved(r.parent, r.name, r.new_parent, r.new_name);
+  r.flight.done(err);
+  forget_rename(source);
+  if (err == 0 && !r.directory) reclassify(r, *to);
+  return err;
+}
+
+// A side file is classified by its name, but a database remains a database.
+void NamespaceOps::reclassify(const Renaming& r, const std::string& to) {
+  const auto node = p_.nodes.child(r.new_parent, r.new_name);
+  struct stat st {};
+  if (!node || node->kind == FileKind::directory || p_.tree.stat(to, st) != 0) return;
+  const FileKind kind = names_.classify(to, st);
+  if (kind != node->kind && (kind != FileKind::plain || node->kind != FileKind::database))
+    p_.nodes.set_kind(node->id, kind);
+  names_.promote_base(r.new_parent, r.new_name, to);
+}
+
+void NamespaceOps::note_rename(const Renaming& renaming) {
+  if (p_.state == nullptr) return;
+  if (const auto source = p_.nodes.child(renaming.parent, renaming.name))
+    p_.state->note_rename(source->id.value(), renaming.new_parent.value(), renaming.new_name);
+}
+
+void NamespaceOps::forget_rename(const std::optional<NodeView>& source) {
+  if (p_.state != nullptr && source) p_.state->forget_rename(source->id.value());
+}
+
+// X-pos files can be looked up but are not listed, so `rm X*`, `cp -r` and `tar` skip them (decision 0002).
+std::vector<std::string> NamespaceOps::virtual_names(NodeId id, const std::string& path) {
+  std::vector<std::string> names;
+  struct stat st {};
+  const std::string prefix = path.empty() ? "" : path + "/";
+  auto absent = [&](std::string_view name) {
+    struct stat ignored {};
+    return p_.tree.stat(prefix + std::string(name), ignored) == ENOENT;
+  };
+  if (id == kRootNode) {
+    if (virtual_attr(p_.virtual_files, VirtualKind::primary, kPrimaryName, st) == 0 && absent(kPrimaryName))
+      names.emplace_back(kPrimaryName);
+    if (absent(kLagName)) names.emplace_back(kLagName);
+  }
+  std::sort(names.begin(), names.end());
+  return names;
+}
+
+}  // namespace sluice::fuse

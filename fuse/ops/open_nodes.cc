@@ -1,0 +1,279 @@
+#include "fuse/ops/open_nodes.h"
+
+#include <fcntl.h>
+#include <unistd.h>
+
+#include "base/log.h"
+#include "fuse/files/kind.h"
+#include "fuse/session/passthrough.h"
+#include "fuse/session/protocol.h"
+
+namespace sluice::fuse {
+
+std::optional<NodeView> OpenNodes::find_node(NodeId id) {
+  auto node = p_.nodes.find(id);
+  if (node && node->opens > 0 && !node->file && node->kind != FileKind::virtual_file) reopen(*node);
+  return node;
+}
+
+int OpenNodes::stat_node(NodeId id, struct stat& st, FileKind& kind) {
+  find_node(id);  // may reopen the file, which takes the tree lock
+  const std::shared_lock tree(names_.tree_mutex());
+  const auto node = p_.nodes.find(id);
+  if (!node) return ESTALE;
+  kind = node->kind;
+  const std::string& path = node->names->path;
+  if (kind == FileKind::virtual_file) return virtual_attr(p_.virtual_files, *virtual_kind(path), path, st);
+  if (node->file) {
+    if (::fstat(node->file->fd.get(), &st) != 0) return errno;
+    if (node->hidden && !node->linked) st.st_nlink = 0;  // the hidden name does not count
+    return 0;
+  }
+  if (!node->linked) return ESTALE;
+  const int err = p_.tree.stat(path, st);
+  if (err != 0) return err == ENOENT ? ESTALE : err;
+  return st.st_ino == node->backing_ino ? 0 : ESTALE;
+}
+
+int OpenNodes::truncate_node(NodeId id, std::uint64_t size) {
+  auto node = find_node(id);
+  if (!node) return ESTALE;
+  std::shared_ptr<const BackingFile> file = node->file;
+  if (!file || !file->writable) {
+    const std::shared_lock tree(names_.tree_mutex());
+    node = p_.nodes.find(id);
+    if (!node || !node->linked) return ESTALE;
+    FileKind kind{};
+    if (const int err = open_backing(*node, true, file, kind); err != 0) return err;
+  }
+  return ::ftruncate(file->fd.get(), static_cast<off_t>(size)) == 0 ? 0 : errno;
+}
+
+int OpenNodes::open_node(NodeId id, bool write, OpenState& state) {
+  MutexLock lock(p_.nodes.open_mutex(id));
+  const auto already = p_.nodes.add_open(id);
+  if (!already) return open_first(id, write, state);
+  state = *already;
+  if (!state.file) {  // open since before a hot restart
+    const auto inherited = p_.nodes.find(id);
+    if (inherited) state.file = reopen_file(*inherited);
+    if (state.file) {
+      p_.nodes.replace_file(id, state.file);
+    } else {
+      p_.nodes.drop_open(id);
+      return ESTALE;
+    }
+  }
+  if (!write || state.file->writable) return 0;
+  std::shared_ptr<const BackingFile> file;
+  FileKind kind{};
+  int err = ESTALE;
+  {
+    const std::shared_lock tree(names_.tree_mutex());
+    const auto node = p_.nodes.find(id);
+    if (node && node->linked) err = open_backing(*node, true, file, kind);
+  }
+  if (err == 0) {
+    p_.nodes.replace_file(id, file);
+    state.file = std::move(file);
+  } else {
+    p_.nodes.drop_open(id);
+  }
+  return err;
+}
+
+int OpenNodes::create_node(const Creation& creation, EntryReply& entry, OpenState& state) {
+  UniqueFd fd;
+  if (const int err = names_.make_node(creation, entry, fd); err != 0) return err;
+  int err = 0;
+  if (!fd) {
+    // The observer approved a new file. ESTALE makes the kernel repeat the lookup and open the existing one.
+    const auto existing = p_.nodes.find(entry.node);
+    const bool other = existing && existing->kind != FileKind::plain;
+    err = other ? ESTALE : open_node(entry.node, creation.write, state);
+  } else {
+    auto file = std::make_shared<const BackingFile>(BackingFile{std::move(fd), true});
+    const auto node = p_.nodes.find(entry.node);
+    MutexLock lock(p_.nodes.open_mutex(entry.node));
+    if (const auto already = p_.nodes.add_open(entry.node))
+      state = *already;
+    else
+      err = node ? register_open(entry.node, node->kind, std::move(file), state) : ESTALE;
+  }
+  if (err != 0) p_.nodes.forget(entry.node, 1);
+  return err;
+}
+
+void OpenNodes::close_node(NodeId id) {
+  OpenState last;
+  {
+    MutexLock lock(p_.nodes.open_mutex(id));
+    last = p_.nodes.drop_open(id);
+    if (last.backing_id != 0) close_backing_id(device_fd_, last.backing_id);
+  }
+  if (last.hidden && p_.hidden != nullptr) p_.hidden->remove(id);
+  // The descriptor closes here, without the mutex: dropping a removed file's last reference can take long.
+}
+
+OpenReply OpenNodes::make_open_reply(const OpenState& state, HandleId handle, FileKind kind) const {
+  OpenReply reply;
+  reply.handle = handle.value();
+  reply.flags = protocol::kOpenNoFlush;
+  if (state.backing_id != 0) {
+    reply.flags |= protocol::kOpenPassthrough;
+    reply.backing_id = state.backing_id;
+  } else if (kind == FileKind::journal) {
+    // Other clients read the journal to decide on a rollback, so they must not see data of a refused WRITE.
+    reply.flags |= protocol::kOpenDirectIo;
+  } else if (kind == FileKind::wal && io_path_.load() == IoPath::native && wal_changes_externally()) {
+    reply.flags |= protocol::kOpenDirectIo;
+  } else {
+    reply.flags |= protocol::kOpenKeepCache;
+  }
+  return reply;
+}
+
+Result<void> OpenNodes::separate_passthrough(const std::string& path) {
+  const auto id = p_.nodes.find_path(path);
+  if (!id) return boost::system::in_place_value;
+  MutexLock lock(p_.nodes.open_mutex(*id));
+  const auto node = p_.nodes.find(*id);
+  if (!node || node->opens == 0 || node->backing_id == 0) return boost::system::in_place_value;
+  for (const OpenFile& file : p_.handles.list()) {
+    if (file.node == *id && file.write_access && !file.own)
+      return make_error(
+          Errc::in_use,
+          path +
+              " was opened for writing before this node became a replica, or with --replica-writes wait; "
+              "close that connection first");
+  }
+  if (p_.hidden != nullptr) {
+    if (const int err = p_.hidden->link_into_quarantine(p_.tree, path, *id); err != 0)
+      return errno_error("keep " + path + " for its readers", err);
+    p_.nodes.set_hidden(*id);
+  }
+  p_.nodes.lost_name(*id);
+  return boost::system::in_place_value;
+}
+
+// Opens the file read-write, falling back to read-only unless `write` is set. The caller holds the tree lock.
+int OpenNodes::open_backing(const NodeView& node, bool write, std::shared_ptr<const BackingFile>& file,
+                            FileKind& kind) {
+  const std::string& path = node.names->path;
+  UniqueFd fd;
+  bool writable = true;
+  int err = p_.tree.open_file(path, O_RDWR, 0, fd);
+  if (err != 0 && err != ENOENT && !write) {
+    writable = false;
+    err = p_.tree.open_file(path, O_RDONLY, 0, fd);
+  }
+  if (err == ENOENT) return ESTALE;
+  if (err != 0) return err;
+  struct stat st {};
+  if (::fstat(fd.get(), &st) != 0) return errno;
+  // The backing file was replaced. ESTALE makes the kernel repeat the lookup.
+  if (st.st_ino != node.backing_ino) return ESTALE;
+  kind = names_.kind_by_name(path);
+  if (kind == FileKind::plain) {
+    const bool was_database = node.kind == FileKind::database;
+    kind = was_database || file_has_magic(fd.get()) ? FileKind::database : FileKind::plain;
+  }
+  file = std::make_shared<const BackingFile>(BackingFile{std::move(fd), writable});
+  return 0;
+}
+
+// Makes `file` the node's shared descriptor. The caller holds the node's open_mutex and found it not open.
+int OpenNodes::register_open(NodeId id, FileKind kind, std::shared_ptr<const BackingFile> file,
+                             OpenState& state) {
+  state = OpenState{std::move(file), 0};
+  if (is_side_file(kind)) io_path_.wait(IoPath::automatic);
+  bool passthrough = is_side_file(kind) && io_path_.load() == IoPath::native;
+  if (passthrough && kind == FileKind::wal) {
+    const auto node = p_.nodes.find(id);
+    const ObserverSwitch::Use observer(p_.observers);
+    passthrough = !node || !observer->needs_wal_writes(node->names->database);
+  }
+  if (passthrough) {
+    const auto backing_id = open_backing_id(device_fd_, state.file->fd.get());
+    if (!backing_id) {
+      LOG_ERROR("{}", backing_id.error().to_string());
+      return EIO;
+    }
+    state.backing_id = *backing_id;
+  }
+  p_.nodes.first_open(id, state);
+  return 0;
+}
+
+int OpenNodes::open_first(NodeId id, bool write, OpenState& state) {
+  std::shared_ptr<const BackingFile> file;
+  FileKind kind{};
+  std::optional<NodeView> node;
+  {
+    const std::shared_lock tree(names_.tree_mutex());
+    node = p_.nodes.find(id);
+    if (!node || !node->linked) return ESTALE;
+    if (const int err = open_backing(*node, write, file, kind); err != 0) return err;
+  }
+  if (kind != node->kind) {
+    if (kind == FileKind::database)
+      names_.become_database(*node);
+    else
+      p_.nodes.set_kind(id, kind);
+  }
+  return register_open(id, kind, std::move(file), state);
+}
+
+// True if a -wal without passthrough can change without the kernel's knowledge.
+bool OpenNodes::wal_changes_externally() const {
+  const ObserverSwitch::Use observer(p_.observers);
+  return p_.direct_wal || observer->changes_side_files();
+}
+
+void OpenNodes::reopen(NodeView& node) {
+  MutexLock lock(p_.nodes.open_mutex(node.id));
+  const auto now = p_.nodes.find(node.id);
+  if (!now) return;
+  node = *now;
+  if (node.file || node.opens == 0) return;
+  node.file = reopen_file(node);
+  // A -wal can be made immutable to fence writers. Its read-only descriptor is not cached.
+  const bool frozen = node.file && !node.file->writable && node.kind == FileKind::wal;
+  if (node.file && !frozen)
+    p_.nodes.replace_file(node.id, node.file);
+  else if (!node.file)
+    LOG_ERROR("{}: cannot reopen the file after the hot restart", node.names->path);
+}
+
+// Returns nullptr if the file cannot be found. The caller holds the node's open_mutex.
+std::shared_ptr<const BackingFile> OpenNodes::reopen_file(const NodeView& node) {
+  for (const bool writable : {true, false}) {
+    UniqueFd fd;
+    if (open_inherited(node, writable ? O_RDWR : O_RDONLY, fd) == 0)
+      return std::make_shared<const BackingFile>(BackingFile{std::move(fd), writable});
+  }
+  return nullptr;
+}
+
+// Tries the file's name, its hidden name, and the target of an unfinished RENAME.
+int OpenNodes::open_inherited(const NodeView& node, int flags, UniqueFd& fd) {
+  int first = ENOENT;
+  const auto matches = [&](int err) {
+    struct stat st {};
+    if (err == 0 && ::fstat(fd.get(), &st) == 0 && st.st_ino == node.backing_ino) return true;
+    if (err != 0 && err != ENOENT) first = err;
+    return false;
+  };
+  const std::shared_lock tree(names_.tree_mutex());
+  if (node.linked && matches(p_.tree.open_file(node.names->path, flags, 0, fd))) return 0;
+  if (p_.hidden != nullptr && matches(p_.hidden->open_file(node.id, flags, fd))) return 0;
+  if (p_.state == nullptr) return first;
+  for (const restart::RenameRecord& rename : p_.state->renames()) {
+    if (rename.node.load(std::memory_order_acquire) != node.id.value()) continue;
+    const auto path = p_.nodes.child_path(NodeId(rename.new_parent), restart::load_name(rename.new_name));
+    if (path && matches(p_.tree.open_file(*path, flags, 0, fd))) return 0;
+  }
+  return first;
+}
+
+}  // namespace sluice::fuse

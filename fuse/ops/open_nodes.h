@@ -1,0 +1,51 @@
+#pragma once
+
+#include <atomic>
+
+#include "fuse/ops/name_resolver.h"
+
+namespace sluice::fuse {
+
+/// Manages the backing descriptor that all opens of a node share, and its passthrough registration. After a
+/// hot restart, it reopens descriptors on demand. An int result is 0 or an errno.
+class OpenNodes {
+ public:
+  OpenNodes(const OperationParts& parts, NameResolver& names) : p_(parts), names_(names) {}
+
+  /// Sets the FUSE connection for passthrough registrations. Call before the first request.
+  void set_device(int device_fd) { device_fd_ = device_fd; }
+  /// Opens of -wal and -shm files wait for this call: the path can be probed only once the session runs, and
+  /// all opens of a file must use the same path.
+  void set_io_path(IoPath path) {
+    io_path_.store(path);
+    io_path_.notify_all();
+  }
+  /// Returns the node, with its file if it is open.
+  std::optional<NodeView> find_node(NodeId id);
+  int stat_node(NodeId id, struct stat& st, FileKind& kind);
+  int truncate_node(NodeId id, std::uint64_t size);
+  int open_node(NodeId id, bool write, OpenState& state);
+  /// Creates and opens a file.
+  int create_node(const Creation& creation, EntryReply& entry, OpenState& state);
+  void close_node(NodeId id);
+  OpenReply make_open_reply(const OpenState& state, HandleId handle, FileKind kind) const;
+  /// See Mount::see_wal_writes(). The caller must then invalidate the kernel's entry for the name.
+  Result<void> separate_passthrough(const std::string& path);
+
+ private:
+  int open_backing(const NodeView& node, bool write, std::shared_ptr<const BackingFile>& file,
+                   FileKind& kind);
+  int register_open(NodeId id, FileKind kind, std::shared_ptr<const BackingFile> file, OpenState& state);
+  int open_first(NodeId id, bool write, OpenState& state);
+  bool wal_changes_externally() const;
+  void reopen(NodeView& node);
+  std::shared_ptr<const BackingFile> reopen_file(const NodeView& node);
+  int open_inherited(const NodeView& node, int flags, UniqueFd& fd);
+
+  const OperationParts& p_;
+  NameResolver& names_;
+  int device_fd_ = -1;
+  std::atomic<IoPath> io_path_{IoPath::automatic};  ///< automatic: not known yet
+};
+
+}  // namespace sluice::fuse

@@ -1,0 +1,33 @@
+#pragma once
+
+#include "base/thread_pool.h"
+#include "fuse/files/backing_tree.h"
+#include "fuse/files/inode_table.h"
+#include "fuse/files/open_files.h"
+#include "fuse/files/virtual_file.h"
+#include "fuse/io_path.h"
+#include "fuse/observer_switch.h"
+#include "fuse/restart/hidden_files.h"
+#include "fuse/session/invalidator.h"
+#include "fuse/session/own_threads.h"
+#include "fuse/session/request.h"
+
+namespace sluice::fuse {
+
+/// The parts of the mount that the file operations use. They outlive the operations.
+struct OperationParts {
+  const BackingTree& tree;
+  InodeTable& nodes;
+  OpenFiles& handles;
+  ObserverSwitch& observers;
+  VirtualFiles& virtual_files;
+  ThreadPool& pool;
+  OwnThreads& own_threads;
+  Invalidator& invalidator;
+  /// These two are nullptr without hot restart.
+  restart::State* state = nullptr;
+  const restart::HiddenFiles* hidden = nullptr;
+  bool direct_wal = false;  ///< see MountOptions
+};
+
+}  // namespace sluice::fuse
