@@ -34,7 +34,7 @@ class PrimaryNode final : public storage::DatabaseObserver {
   Pos position(const std::string& database);
   /// Returns Pos{} if the log has no position for `txid`.
   Pos position_at(const std::string& database, Txid txid);
-  /// True if a log reset or retention has removed the records up to and beyond `txid`.
+  /// True if a log reset or retention has removed the records up to and including `txid`.
   bool started_over_after(const std::string& database, Txid txid);
   /// Checks that the fully checkpointed database file matches the position and the page checksums (I3).
   /// Returns a description of the mismatch, or "".

@@ -44,7 +44,7 @@ class Churner {
   std::vector<std::unique_ptr<Ledger>> ledgers_;
 };
 
-/// A handle to the current directory. Without a mount the directory is missing, so a missing file cannot be
+/// An open directory on the mount. Without a mount the directory is missing, so a missing file cannot be
 /// mistaken for a successful removal.
 class Directory {
  public:
