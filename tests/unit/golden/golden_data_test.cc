@@ -112,7 +112,7 @@ TEST(GoldenData, Journal) {
 // Returns the text of the format documentation.
 std::string documentation() {
   const std::string docs = SLUICE_DOCS;
-  for (const char* name : {"/FORMATS.md"}) {
+  for (const char* name : {"/internals/formats.md"}) {
     if (!std::filesystem::exists(docs + name)) continue;
     std::string text(as_text(read_bytes(docs + name)));
     if (text.find("SQLite files we read and write") != std::string::npos) return text;
