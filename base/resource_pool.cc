@@ -39,11 +39,6 @@ std::size_t ResourcePool::open_count() const {
   return open_.size();
 }
 
-std::uint64_t ResourcePool::closed_count() const {
-  MutexLock lock(mutex_);
-  return closed_;
-}
-
 void ResourcePool::add(PooledResource& member) {
   bool short_of = false;
   {
@@ -84,7 +79,6 @@ bool ResourcePool::close_one() {
     PooledResource& member = *open_[hand_];
     if (member.users_.load() == 0 && !member.recently_used_.exchange(false) && close(member)) {
       forget(member);
-      ++closed_;
       return true;
     }
     ++hand_;

@@ -64,8 +64,6 @@ class ResourcePool {
   /// Takes effect when the next resource opens.
   void set_limit(std::size_t limit) { limit_.store(limit); }
   std::size_t open_count() const EXCLUDES(mutex_);
-  /// Total number of evictions.
-  std::uint64_t closed_count() const EXCLUDES(mutex_);
 
  protected:
   /// Called without the pool's mutex when the pool is over its limit and cannot evict. Return true to retry.
@@ -89,7 +87,6 @@ class ResourcePool {
   mutable Mutex mutex_;
   std::vector<PooledResource*> open_ GUARDED_BY(mutex_);  ///< the ring of the clock algorithm
   std::size_t hand_ GUARDED_BY(mutex_) = 0;
-  std::uint64_t closed_ GUARDED_BY(mutex_) = 0;
 };
 
 }  // namespace sluice

@@ -51,10 +51,6 @@ class WriteGuard final : public Observer {
 
   /// Allows clients to open databases. Until then recovery is incomplete and opens fail with EAGAIN.
   void start_serving() { serving_ = true; }
-  /// Call before releasing the write locks. If only they block writers, opens fail with EAGAIN again.
-  void stop_serving() {
-    if (options_.allow_write_opens) serving_ = false;
-  }
 
   bool can_run_inline(const Op& op) override { return !ends_forwarded_commit(op); }
   int run(const Op& op, FunctionRef<int()> perform) override;

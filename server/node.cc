@@ -72,7 +72,6 @@ class NodeImpl final : public Node {
   Result<void> start();
   NodeStatus status() const override;
   NodeStatus summary() const override;
-  std::uint16_t http_port() const override { return http_->port(); }
   int ended_fd() const override { return ended_.get(); }
   void beat() override { mount_->beat(); }
   int hot_restart_state() const override { return mount_->hot_restart_state(); }

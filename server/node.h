@@ -27,7 +27,6 @@ class Node {
   virtual NodeStatus status() const = 0;
   /// Like status(), but omits per-database data and is therefore cheap.
   virtual NodeStatus summary() const = 0;
-  virtual std::uint16_t http_port() const = 0;
   /// Becomes readable after an external unmount. The caller must then stop the node.
   virtual int ended_fd() const = 0;
   /// See fuse::Mount::beat.

@@ -12,7 +12,6 @@ namespace sluice::cluster {
 namespace {
 
 namespace json = boost::json;
-using std::chrono::milliseconds;
 using std::chrono::seconds;
 
 constexpr int kEtcdAttempts = 5;

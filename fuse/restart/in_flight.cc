@@ -73,10 +73,10 @@ std::optional<Flight> InFlight::take(std::uint64_t unique, std::uint32_t opcode)
         free_.push_back(slot_of(record));
         return std::nullopt;
       }
-      return Flight(this, &record, record.phase.load(std::memory_order_relaxed), true);
+      return Flight(this, &record, record.phase.load(std::memory_order_relaxed));
     }
   }
-  if (free_.empty() && !free_some()) return Flight(nullptr, nullptr, Phase::taken, again);
+  if (free_.empty() && !free_some()) return Flight(nullptr, nullptr, Phase::taken);
   RequestRecord& record = state_.requests()[free_.back()];
   free_.pop_back();
   record.opcode = opcode;
@@ -88,7 +88,7 @@ std::optional<Flight> InFlight::take(std::uint64_t unique, std::uint32_t opcode)
   record.before[0] = record.before[1] = 0;
   in_order();
   record.unique.store(unique, std::memory_order_release);
-  return Flight(this, &record, Phase::taken, again);
+  return Flight(this, &record, Phase::taken);
 }
 
 bool InFlight::free_some() {

@@ -36,7 +36,6 @@ class Flight {
   std::uint64_t unique() const {
     return record_ != nullptr ? record_->unique.load(std::memory_order_relaxed) : 0;
   }
-  bool sent_again() const { return again_; }
 
   /// Call immediately before the change.
   void begin(std::uint64_t before0 = 0, std::uint64_t before1 = 0) const;
@@ -47,12 +46,11 @@ class Flight {
 
  private:
   friend class InFlight;
-  Flight(InFlight* table, RequestRecord* record, Phase earlier, bool again)
-      : table_(table), record_(record), earlier_(earlier), again_(again) {}
+  Flight(InFlight* table, RequestRecord* record, Phase earlier)
+      : table_(table), record_(record), earlier_(earlier) {}
   InFlight* table_ = nullptr;
   RequestRecord* record_ = nullptr;
   Phase earlier_ = Phase::taken;
-  bool again_ = false;
 };
 
 /// Thread-safe.

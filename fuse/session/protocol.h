@@ -10,7 +10,6 @@
 
 namespace sluice::fuse::protocol {
 
-inline constexpr std::uint32_t kOpcodeWrite = 16;
 inline constexpr std::uint32_t kOpcodeInit = 26;
 inline constexpr std::uint32_t kOpcodeForget = 2;
 inline constexpr std::uint32_t kOpcodeInterrupt = 36;

@@ -18,8 +18,6 @@ struct History {
   bool sends_history_samples = false;  ///< if true, an empty list is meaningful
 };
 
-inline constexpr std::size_t kMostHistorySamples = 320;
-
 /// Samples the positions of `database` up to `upto`, ascending: all recent ones, older ones at doubling
 /// distances, and recent epoch boundaries. Reads the log.
 std::vector<Pos> history_samples(const Database& database, Txid upto);
