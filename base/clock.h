@@ -3,6 +3,7 @@
 
 #include <chrono>
 #include <cstdint>
+#include <string>
 
 namespace sluice {
 
@@ -16,6 +17,11 @@ inline MonotonicTime monotonic_now() {
 inline MonotonicTime deadline_in(Duration timeout) {
   return monotonic_now() + timeout;
 }
+/// Whole milliseconds until `deadline`, limited to [0, most].
+int ms_until(MonotonicTime deadline, int most);
+
+/// Formats Clock::wall_ms() as in RFC 3339: 2026-01-31T12:34:56.789Z.
+std::string format_utc(std::int64_t ms);
 
 /// Earlier than every now(). Unlike with MonotonicTime::min(), subtracting a duration does not overflow.
 inline constexpr MonotonicTime kLongAgo{};

@@ -138,26 +138,39 @@ Result<void> unlink_if_exists(FileSystem& fs, const std::string& path) {
   return removed.has_error() && removed.error().code == Errc::not_found ? Result<void>() : removed;
 }
 
-Result<void> read_full(int fd, std::uint64_t offset, ByteSpan out, const std::string& what) {
-  std::size_t done = 0;
+int read_all(int fd, std::uint64_t offset, ByteSpan out, std::size_t& done) {
+  done = 0;
   while (done < out.size()) {
     const ssize_t n = ::pread(fd, out.data() + done, out.size() - done, static_cast<off_t>(offset + done));
     if (n < 0 && errno == EINTR) continue;
-    if (n < 0) return errno_error("read " + what, errno);
-    if (n == 0) return make_error(Errc::corrupt, what + " ends at byte " + std::to_string(offset + done));
+    if (n < 0) return errno;
+    if (n == 0) break;
     done += static_cast<std::size_t>(n);
   }
-  return {};
+  return 0;
+}
+
+int write_all(int fd, std::uint64_t offset, ByteView data, std::size_t& done) {
+  done = 0;
+  while (done < data.size()) {
+    const ssize_t n = ::pwrite(fd, data.data() + done, data.size() - done, static_cast<off_t>(offset + done));
+    if (n < 0 && errno == EINTR) continue;
+    if (n < 0) return errno;
+    done += static_cast<std::size_t>(n);
+  }
+  return 0;
+}
+
+Result<void> read_full(int fd, std::uint64_t offset, ByteSpan out, const std::string& what) {
+  std::size_t done = 0;
+  if (const int err = read_all(fd, offset, out, done)) return errno_error("read " + what, err);
+  if (done == out.size()) return {};
+  return make_error(Errc::corrupt, what + " ends at byte " + std::to_string(offset + done));
 }
 
 Result<void> write_full(int fd, std::uint64_t offset, ByteView data, const std::string& what) {
   std::size_t done = 0;
-  while (done < data.size()) {
-    const ssize_t n = ::pwrite(fd, data.data() + done, data.size() - done, static_cast<off_t>(offset + done));
-    if (n < 0 && errno == EINTR) continue;
-    if (n < 0) return errno_error("write " + what, errno);
-    done += static_cast<std::size_t>(n);
-  }
+  if (const int err = write_all(fd, offset, data, done)) return errno_error("write " + what, err);
   return {};
 }
 

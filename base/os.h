@@ -92,6 +92,9 @@ Result<void> unlink_if_exists(FileSystem& fs, const std::string& path);
 
 // Operations on descriptors that no FileSystem opened. `what` names the file in error messages.
 
+/// pread and pwrite that retry short transfers. Return 0 or an errno; `done` receives the byte count.
+int read_all(int fd, std::uint64_t offset, ByteSpan out, std::size_t& done);
+int write_all(int fd, std::uint64_t offset, ByteView data, std::size_t& done);
 /// Fills `out`. Errc::corrupt if the file ends first.
 Result<void> read_full(int fd, std::uint64_t offset, ByteSpan out, const std::string& what);
 Result<void> write_full(int fd, std::uint64_t offset, ByteView data, const std::string& what);

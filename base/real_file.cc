@@ -81,16 +81,7 @@ class RealFile final : public File, private PooledResource {
     Use use(*this);
     TRY(use.opened);
     std::size_t done = 0;
-    while (done < out.size()) {
-      const ssize_t n =
-          ::pread(fd_.get(), out.data() + done, out.size() - done, static_cast<off_t>(offset + done));
-      if (n < 0) {
-        if (errno == EINTR) continue;
-        return errno_error("read " + path_, errno);
-      }
-      if (n == 0) break;
-      done += static_cast<std::size_t>(n);
-    }
+    if (const int err = read_all(fd_.get(), offset, out, done)) return errno_error("read " + path_, err);
     return done;
   }
 
@@ -98,17 +89,7 @@ class RealFile final : public File, private PooledResource {
     Use use(*this);
     TRY(use.opened);
     const Counted counted(*this);
-    std::size_t done = 0;
-    while (done < data.size()) {
-      const ssize_t n =
-          ::pwrite(fd_.get(), data.data() + done, data.size() - done, static_cast<off_t>(offset + done));
-      if (n < 0) {
-        if (errno == EINTR) continue;
-        return errno_error("write " + path_, errno);
-      }
-      done += static_cast<std::size_t>(n);
-    }
-    return {};
+    return write_full(fd_.get(), offset, data, path_);
   }
 
   Result<void> sync_data() override {
@@ -149,9 +130,7 @@ class RealFile final : public File, private PooledResource {
   Result<std::uint64_t> size() const override {
     Use use(*this);
     TRY(use.opened);
-    struct stat st {};
-    if (::fstat(fd_.get(), &st) != 0) return errno_error("stat " + path_, errno);
-    return static_cast<std::uint64_t>(st.st_size);
+    return file_size(fd_.get(), path_);
   }
 
   Result<Mapping> map_shared(std::size_t length) override {

@@ -3,14 +3,6 @@
 #include <cerrno>
 
 namespace sluice::fuse {
-namespace {
-
-bool is_database_file(FileKind kind) {
-  return kind == FileKind::database || kind == FileKind::journal || kind == FileKind::wal ||
-         kind == FileKind::shm;
-}
-
-}  // namespace
 
 int WriteGuard::run(const Op& op, FunctionRef<int()> perform) {
   if (!op.own) {

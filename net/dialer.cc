@@ -129,7 +129,7 @@ Dialer::~Dialer() {
 
 void Dialer::start(Duration timeout, Done done) {
   impl_->done = std::move(done);
-  impl_->until = std::chrono::steady_clock::now() + timeout;
+  impl_->until = monotonic_now() + timeout;
   impl_->deadline.start(timeout, [this] {
     finish(make_error(Errc::deadline, fmt::format("{} did not answer in time", impl_->where())));
   });
@@ -188,7 +188,7 @@ void Dialer::connect(std::size_t index) {
   impl_->trying = index;
   const std::size_t left = impl_->endpoints.size() - index;
   if (left > 1) {
-    const Duration all = impl_->until - std::chrono::steady_clock::now();
+    const Duration all = impl_->until - monotonic_now();
     impl_->share.start(std::max<Duration>(all / left, Duration::zero()),
                        [this, index] { connect(index + 1); });
   }

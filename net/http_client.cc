@@ -146,8 +146,8 @@ std::size_t on_upload(char* data, std::size_t, std::size_t capacity, void* user)
   return transfer.file_io ? piece.size() : CURL_READFUNC_ABORT;
 }
 
-long ms_until(MonotonicTime deadline) {
-  const auto left = std::chrono::ceil<milliseconds>(deadline - std::chrono::steady_clock::now()).count();
+long curl_wait_ms(MonotonicTime deadline) {
+  const auto left = std::chrono::ceil<milliseconds>(deadline - monotonic_now()).count();
   return static_cast<long>(std::clamp<std::int64_t>(left, 0, 3'600'000));
 }
 
@@ -251,7 +251,7 @@ class CurlClient final : public HttpClient {
       if (curl_multi_perform(multi, &running) != CURLM_OK) return CURLE_FAILED_INIT;
       int left = 0;
       if (const CURLMsg* message = curl_multi_info_read(multi, &left)) return message->data.result;
-      const long wait_ms = ms_until(phase_deadline(transfer, deadline));
+      const long wait_ms = curl_wait_ms(phase_deadline(transfer, deadline));
       if (wait_ms == 0) break;
       if (curl_multi_poll(multi, nullptr, 0, static_cast<int>(wait_ms), nullptr) != CURLM_OK)
         return CURLE_FAILED_INIT;
@@ -273,7 +273,7 @@ class CurlClient final : public HttpClient {
     set(CURLOPT_PATH_AS_IS, 1L);
     if (!options_.use_proxy || url.address.loopback()) set(CURLOPT_PROXY, "");
     // libcurl divides this time among the host's addresses.
-    set(CURLOPT_CONNECTTIMEOUT_MS, std::max(1L, ms_until(phase_deadline(transfer, deadline))));
+    set(CURLOPT_CONNECTTIMEOUT_MS, std::max(1L, curl_wait_ms(phase_deadline(transfer, deadline))));
     set(CURLOPT_DNS_CACHE_TIMEOUT, 0L);  // every new connection resolves the name again
     set(CURLOPT_TCP_KEEPALIVE, 1L);
     set(CURLOPT_TCP_KEEPIDLE, 5L);

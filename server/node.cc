@@ -107,7 +107,7 @@ class NodeImpl final : public Node {
   ThreadPool pool_{"disk", kPoolThreads};
   std::unique_ptr<storage::Store> store_;
   std::unique_ptr<fuse::OrphanFence> fence_;
-  std::chrono::steady_clock::time_point alone_since_{};
+  MonotonicTime alone_since_{};
   std::unique_ptr<net::HttpServer> http_;
   std::unique_ptr<cluster::Leaser> leaser_;
   std::unique_ptr<cluster::Lease> lease_;                  // primary
@@ -221,7 +221,7 @@ Result<void> NodeImpl::fence_orphans() {
   fence_ = std::make_unique<fuse::OrphanFence>(*store_);
   if (takes_over_) return fence_->resume();
   TRY(set_wals_immutable(store_->fs_dir(), false));  // undo a forced write stop (I6)
-  alone_since_ = std::chrono::steady_clock::now();
+  alone_since_ = monotonic_now();
   TRY(fuse::Mount::clear_mount_point(config_.mountpoint));
   return fence_->run();
 }

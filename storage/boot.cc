@@ -18,13 +18,8 @@ std::atomic<std::uint64_t> test_number{0};
 std::uint64_t read_boot_number() {
   std::byte text[36];
   const UniqueFd fd(::open("/proc/sys/kernel/random/boot_id", O_RDONLY | O_CLOEXEC));
-  if (fd && ::read(fd.get(), text, sizeof text) == static_cast<ssize_t>(sizeof text)) {
-    ltx::Crc64 crc;
-    crc.update(text);
-    return crc.value();
-  }
-  std::random_device device;
-  return std::uint64_t{device()} << 32 | device();
+  if (fd && ::read(fd.get(), text, sizeof text) == static_cast<ssize_t>(sizeof text)) return ltx::crc64(text);
+  return random_u64();
 }
 
 }  // namespace

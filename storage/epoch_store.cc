@@ -13,12 +13,6 @@ constexpr std::string_view kMagic = "SLUICRGN";
 constexpr std::uint32_t kVersion = 1;
 constexpr std::size_t kCrcAt = kEpochFileSize - 8;
 
-std::uint64_t crc_of(ByteView file) {
-  ltx::Crc64 crc;
-  crc.update(file.first(kCrcAt));
-  return crc.value();
-}
-
 Error stale(Epoch epoch, Epoch promised) {
   return make_error(
       Errc::stale_epoch,
@@ -34,7 +28,7 @@ Bytes encode_epochs(const EpochNumbers& numbers) {
   store_le<std::uint64_t>(file.data() + 16, numbers.promised.value());
   store_le<std::uint64_t>(file.data() + 24, numbers.adopted.value());
   store_le<std::uint64_t>(file.data() + 32, numbers.adopted_from.value());
-  store_le<std::uint64_t>(file.data() + kCrcAt, crc_of(file));
+  store_le<std::uint64_t>(file.data() + kCrcAt, ltx::crc64(ByteView(file).first(kCrcAt)));
   return file;
 }
 
@@ -47,7 +41,8 @@ Result<EpochNumbers> parse_epochs(ByteView file) {
         Errc::unsupported,
         fmt::format("has version {}, this Sluice knows {}; use the version that made it", version, kVersion));
   }
-  if (file.size() != kEpochFileSize || load_le<std::uint64_t>(file.data() + kCrcAt) != crc_of(file)) {
+  if (file.size() != kEpochFileSize ||
+      load_le<std::uint64_t>(file.data() + kCrcAt) != ltx::crc64(ByteView(file).first(kCrcAt))) {
     return make_error(Errc::corrupt, "is damaged (its checksum does not match)");
   }
   EpochNumbers numbers;

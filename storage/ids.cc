@@ -1,5 +1,7 @@
 #include "storage/ids.h"
 
+#include <random>
+
 namespace sluice {
 
 std::string to_hex(std::uint64_t value) {
@@ -23,6 +25,15 @@ std::optional<std::uint64_t> parse_hex(std::string_view text) {
     value = value << 4 | digit;
   }
   return value;
+}
+
+std::uint64_t random_u64() {
+  std::random_device device;
+  return std::uint64_t{device()} << 32 | device();
+}
+
+std::string random_nonce() {
+  return to_hex(random_u64()) + to_hex(random_u64());
 }
 
 }  // namespace sluice

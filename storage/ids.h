@@ -34,6 +34,11 @@ struct Pos {
   auto operator<=>(const Pos&) const = default;
 };
 
+/// 64 bits from std::random_device. Thread-safe.
+std::uint64_t random_u64();
+/// 128 random bits as 32 hex digits.
+std::string random_nonce();
+
 /// 16 lower-case hex digits, as LTX file names and LiteFS's -pos files use.
 std::string to_hex(std::uint64_t value);
 /// Returns nullopt unless `text` is exactly 16 hex digits.

@@ -34,12 +34,6 @@ struct Slot {
   ChecksumsState state;
 };
 
-std::uint64_t slot_crc(ByteView slot) {
-  ltx::Crc64 crc;
-  crc.update(slot.first(kSlotCrcAt));
-  return crc.value();
-}
-
 void encode_slot(const Slot& slot, ByteSpan out) {
   std::fill(out.begin(), out.end(), std::byte{0});
   std::byte* p = out.data();
@@ -51,14 +45,14 @@ void encode_slot(const Slot& slot, ByteSpan out) {
   store_le<std::uint64_t>(p + 32, slot.state.checkpoint.checksum.value());
   store_le<std::uint32_t>(p + 40, slot.state.page_count);
   store_le<std::uint64_t>(p + 48, slot.boot);
-  store_le<std::uint64_t>(p + kSlotCrcAt, slot_crc(out));
+  store_le<std::uint64_t>(p + kSlotCrcAt, ltx::crc64(ByteView(out).first(kSlotCrcAt)));
 }
 
 /// Errc::corrupt unless the slot is intact.
 Result<Slot> parse_slot(ByteView in) {
   const std::byte* p = in.data();
   if (as_text(in.first(kChecksumsMagic.size())) != kChecksumsMagic ||
-      load_le<std::uint64_t>(p + kSlotCrcAt) != slot_crc(in)) {
+      load_le<std::uint64_t>(p + kSlotCrcAt) != ltx::crc64(in.first(kSlotCrcAt))) {
     return make_error(Errc::corrupt, "header slot not valid");
   }
   if (const auto version = load_le<std::uint32_t>(p + 8); version != kChecksumsVersion) {

@@ -81,9 +81,8 @@ Result<void> write_lock_text(int fd, const std::string& path, const std::string&
 }
 
 NodeId random_node_id() {
-  std::random_device device;
   std::uint64_t id = 0;
-  while (id == 0) id = std::uint64_t{device()} << 32 | device();
+  while (id == 0) id = random_u64();
   return NodeId(id);
 }
 

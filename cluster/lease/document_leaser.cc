@@ -5,6 +5,7 @@
 
 #include "base/mutex.h"
 #include "cluster/lease/lease_document.h"
+#include "cluster/lease/pause.h"
 
 namespace sluice::cluster {
 namespace {
@@ -62,13 +63,10 @@ class Access {
   }
 
   /// False when it was cut short by the deadline or by cancel().
-  bool pause(Duration duration, MonotonicTime deadline) EXCLUDES(mutex_) {
+  bool pause(Duration duration, MonotonicTime deadline) {
     const Duration left = deadline - now();
     // now() may be a test clock, but the sleep uses the system clock.
-    const MonotonicTime until = std::chrono::steady_clock::now() + std::min(duration, left);
-    const MutexLock lock(mutex_);
-    while (!cancelled_ && std::chrono::steady_clock::now() < until) wakeup_.wait_until(mutex_, until);
-    return duration < left && !cancelled_;
+    return pause_.until(deadline_in(std::min(duration, left))).has_value() && duration < left;
   }
 
   /// The deadline of one request, early enough to retry after a lost response.
@@ -79,19 +77,14 @@ class Access {
     return started + std::min(left / 2, std::max<Duration>(options_.ttl / 3, std::chrono::seconds(1)));
   }
 
-  void cancel() EXCLUDES(mutex_) {
-    {
-      const MutexLock lock(mutex_);
-      cancelled_ = true;
-    }
-    wakeup_.notify_all();
+  void cancel() {
+    pause_.cancel();
     store_->cancel();
   }
 
-  Result<void> check_cancelled() EXCLUDES(mutex_) {
-    const MutexLock lock(mutex_);
-    if (cancelled_) return make_error(Errc::cancelled, "lease store request cancelled: the node is stopping");
-    return {};
+  Result<void> check_cancelled() {
+    if (pause_.until(kLongAgo).has_value()) return {};
+    return make_error(Errc::cancelled, "lease store request cancelled: the node is stopping");
   }
 
   DocumentStore& store() { return *store_; }
@@ -101,9 +94,7 @@ class Access {
  private:
   const DocumentLeaserOptions options_;
   const std::unique_ptr<DocumentStore> store_;
-  Mutex mutex_;
-  CondVar wakeup_;
-  bool cancelled_ GUARDED_BY(mutex_) = false;
+  Pause pause_;
 };
 
 std::string name_of(const LeaseDocument& document) {

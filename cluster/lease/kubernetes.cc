@@ -3,7 +3,6 @@
 #include <algorithm>
 #include <boost/json.hpp>
 #include <cstdlib>
-#include <ctime>
 #include <limits>
 #include <utility>
 
@@ -23,13 +22,8 @@ constexpr std::size_t kLongestReason = 300;
 
 /// 2026-01-31T12:34:56.000000Z, which Kubernetes calls MicroTime.
 std::string micro_time(std::int64_t wall_ms) {
-  const std::time_t when = wall_ms / 1000;
-  std::tm utc{};
-  gmtime_r(&when, &utc);
-  char text[32];
-  std::strftime(text, sizeof text, "%Y-%m-%dT%H:%M:%S", &utc);
-  const std::string ms = std::to_string(1000 + wall_ms % 1000).substr(1);
-  return text + ("." + ms + "000Z");
+  std::string time = format_utc(wall_ms);
+  return time.insert(time.size() - 1, "000");
 }
 
 const json::value* find(const json::value& object, std::string_view name) {
@@ -122,7 +116,7 @@ class KubernetesStore final : public DocumentStore {
   }
 
   Result<void> watch(const std::function<bool(const Document&)>& seen, MonotonicTime deadline) override {
-    const auto left = std::chrono::ceil<seconds>(deadline - std::chrono::steady_clock::now()).count();
+    const auto left = std::chrono::ceil<seconds>(deadline - monotonic_now()).count();
     // Without a resourceVersion the watch starts from the current object. With one, the API server returns
     // 410 if the last change predates its history, as happens with a free lease.
     TRY_ASSIGN(const net::HttpRequest request,

@@ -87,10 +87,4 @@ Result<LeaseDocument> parse_lease_document(const std::string& text) {
   return document;
 }
 
-std::string random_nonce() {
-  std::random_device device;
-  const auto half = [&device] { return to_hex(std::uint64_t{device()} << 32 | device()); };
-  return half() + half();
-}
-
 }  // namespace sluice::cluster

@@ -28,7 +28,4 @@ std::string encode_lease_document(const LeaseDocument& document);
 /// by Sluice. Errc::protocol: written by a newer version.
 Result<LeaseDocument> parse_lease_document(const std::string& text);
 
-/// 32 random hex digits.
-std::string random_nonce();
-
 }  // namespace sluice::cluster

@@ -13,7 +13,7 @@ class Pause {
   /// Errc::cancelled at once after cancel().
   Result<void> until(MonotonicTime time) EXCLUDES(mutex_) {
     const MutexLock lock(mutex_);
-    while (!cancelled_ && std::chrono::steady_clock::now() < time) wakeup_.wait_until(mutex_, time);
+    while (!cancelled_ && monotonic_now() < time) wakeup_.wait_until(mutex_, time);
     if (cancelled_) return make_error(Errc::cancelled, "waiting for the lease store was cancelled");
     return {};
   }

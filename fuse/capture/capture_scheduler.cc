@@ -34,7 +34,7 @@ Result<void> CaptureScheduler::capture_and_sync(bool may_open) {
 }
 
 void CaptureScheduler::schedule() {
-  if (std::chrono::steady_clock::now() < retry_at_.load(std::memory_order_relaxed)) return;
+  if (monotonic_now() < retry_at_.load(std::memory_order_relaxed)) return;
   if (capture_turn_.request()) post(capture_turn_, &CaptureScheduler::capture_round);
 }
 
@@ -97,7 +97,7 @@ void CaptureScheduler::note_outcome(const Result<void>& outcome) {
   pipeline_->database().note_attempt(outcome);  // logs Errc::no_space
   std::string message;
   if (outcome.has_error()) {
-    retry_at_.store(std::chrono::steady_clock::now() + kRetryPause, std::memory_order_relaxed);
+    retry_at_.store(monotonic_now() + kRetryPause, std::memory_order_relaxed);
     if (outcome.error().code != Errc::no_space) message = outcome.error().message;
   }
   MutexLock lock(mutex_);

@@ -19,7 +19,7 @@ void PipelineCount::wait_for_zero() {
   constexpr auto kReportInterval = std::chrono::seconds(5);
   MutexLock lock(mutex_);
   while (count_ != 0)  // ends, because the tasks wait only for the disk
-    if (!zero_.wait_until(mutex_, std::chrono::steady_clock::now() + kReportInterval))
+    if (!zero_.wait_until(mutex_, monotonic_now() + kReportInterval))
       LOG_WARN("the role change is waiting for the capture of {} databases to finish", count_);
 }
 

@@ -70,7 +70,7 @@ void Tailer::schedule(const std::shared_ptr<CapturedDatabase>& database, Timer t
   {
     MutexLock lock(mutex_);
     if (stopping_) return;
-    timers_[{database->name(), timer}] = {std::chrono::steady_clock::now() + delay, database};
+    timers_[{database->name(), timer}] = {monotonic_now() + delay, database};
   }
   ::eventfd_write(wakeup_.get(), 1);
 }
@@ -93,7 +93,7 @@ void Tailer::run() {
       if (stopping_) return;
     }
     std::array<pollfd, 2> fds{{{wakeup_.get(), POLLIN, 0}, {inotify_.get(), POLLIN, 0}}};
-    const int wait_us = timeout_us(std::chrono::steady_clock::now());
+    const int wait_us = timeout_us(monotonic_now());
     timespec ts{wait_us / 1'000'000, (wait_us % 1'000'000) * 1000L};
     const int n = ::ppoll(fds.data(), fds.size(), wait_us < 0 ? nullptr : &ts, nullptr);
     if (n < 0 && errno != EINTR) {
@@ -106,7 +106,7 @@ void Tailer::run() {
     }
     take_requests();
     if ((fds[1].revents & POLLIN) != 0) read_events();
-    const MonotonicTime now = std::chrono::steady_clock::now();
+    const MonotonicTime now = monotonic_now();
     fire_timers(now);
     poll_busy(now);
   }
@@ -144,7 +144,7 @@ void Tailer::take_requests() {
     std::erase(busy_, &it->second);
     entries_.erase(it);
   }
-  const MonotonicTime now = std::chrono::steady_clock::now();
+  const MonotonicTime now = monotonic_now();
   for (auto& [name, request] : requests) {
     Entry& entry = entries_[name];
     entry.database = std::move(request.first);
@@ -173,7 +173,7 @@ void Tailer::read_events() {
       by_watch_.erase(watch);
       if (it == entries_.end()) continue;
       it->second.watch = -1;
-      make_busy(it->second, std::chrono::steady_clock::now());
+      make_busy(it->second, monotonic_now());
     }
   }
 }
@@ -211,7 +211,7 @@ bool Tailer::go_idle(Entry& entry) {
   by_watch_[watch] = entry.database->name();
   if (entry.database->scheduler().poll()) {
     capture_(entry.database);
-    entry.last_change = std::chrono::steady_clock::now();
+    entry.last_change = monotonic_now();
     return true;
   }
   entry.busy = false;

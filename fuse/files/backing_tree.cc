@@ -10,6 +10,7 @@
 #include <cerrno>
 #include <utility>
 
+#include "base/os.h"
 #include "fuse/files/kind.h"
 
 namespace sluice::fuse {
@@ -116,29 +117,6 @@ int BackingTree::list(const std::string& path, std::int64_t from, std::vector<Di
     std::memcpy(&header, raw, kDirentName);
     out.push_back(DirectoryEntry{raw + kDirentName, header.ino, header.type, header.next});
     at += header.length;
-  }
-  return 0;
-}
-
-int read_all(int fd, std::uint64_t offset, ByteSpan out, std::size_t& done) {
-  done = 0;
-  while (done < out.size()) {
-    const ssize_t n = ::pread(fd, out.data() + done, out.size() - done, static_cast<off_t>(offset + done));
-    if (n < 0 && errno == EINTR) continue;
-    if (n < 0) return errno;
-    if (n == 0) break;
-    done += static_cast<std::size_t>(n);
-  }
-  return 0;
-}
-
-int write_all(int fd, std::uint64_t offset, ByteView data, std::size_t& done) {
-  done = 0;
-  while (done < data.size()) {
-    const ssize_t n = ::pwrite(fd, data.data() + done, data.size() - done, static_cast<off_t>(offset + done));
-    if (n < 0 && errno == EINTR) continue;
-    if (n < 0) return errno;
-    done += static_cast<std::size_t>(n);
   }
   return 0;
 }

@@ -55,9 +55,6 @@ class BackingTree {
   std::string directory_;
 };
 
-/// pread and pwrite that retry short transfers. `done` receives the number of bytes transferred.
-int read_all(int fd, std::uint64_t offset, ByteSpan out, std::size_t& done);
-int write_all(int fd, std::uint64_t offset, ByteView data, std::size_t& done);
 /// True if the file begins with SQLite's magic string.
 bool file_has_magic(int fd);
 

@@ -61,19 +61,7 @@ std::string_view database_of(FileKind kind, std::string_view path) {
 }
 
 bool is_observed(FileKind kind) {
-  switch (kind) {
-    case FileKind::database:
-    case FileKind::journal:
-    case FileKind::wal:
-    case FileKind::shm:
-    case FileKind::super_journal:
-      return true;
-    case FileKind::directory:
-    case FileKind::plain:
-    case FileKind::virtual_file:
-      return false;
-  }
-  return false;
+  return is_database_file(kind) || kind == FileKind::super_journal;
 }
 
 bool is_side_file(FileKind kind) {
@@ -100,6 +88,11 @@ std::string_view kind_name(FileKind kind) {
       return "virtual";
   }
   return "?";
+}
+
+bool is_database_file(FileKind kind) {
+  return kind == FileKind::database || kind == FileKind::journal || kind == FileKind::wal ||
+         kind == FileKind::shm;
 }
 
 }  // namespace sluice::fuse

@@ -125,7 +125,7 @@ class MountImpl final : public Mount {
   std::unique_ptr<Session> session_;
   DescriptorStore* descriptors_ = nullptr;  ///< the store that holds the connection
   std::uint64_t taken_ = 0;                 ///< request count at the last beat()
-  std::chrono::steady_clock::time_point serving_since_{};
+  MonotonicTime serving_since_{};
   std::string mountpoint_;
   dev_t device_ = 0;
   IoPath io_ = IoPath::native;
@@ -190,7 +190,7 @@ Result<void> MountImpl::go_on(const MountOptions& options) {
   invalidator_.start(session_->handle());
   TRY(session_->start(kInitDeadline_ms));
   invalidator_.post(kRootNode);  // the listing may have changed during the restart
-  serving_since_ = std::chrono::steady_clock::now();
+  serving_since_ = monotonic_now();
   MutexLock lock(stop_mutex_);
   mounted_ = true;  // an earlier failure leaves the mount to the next process
   return boost::system::in_place_value;
@@ -255,14 +255,14 @@ MountImpl::~MountImpl() {
 }
 
 Result<void> MountImpl::unmount_patiently(int wait_ms) {
-  const auto start = std::chrono::steady_clock::now();
+  const auto start = monotonic_now();
   const auto deadline = start + std::chrono::milliseconds(wait_ms);
   auto next_report =
       start + std::chrono::milliseconds(2 * kBusyRetry_ms);  // RELEASE can arrive after close() returns
   for (;;) {
     auto done = unmount(mountpoint_, device_, false);
     if (done || done.error().code != Errc::busy) return done;
-    const auto now = std::chrono::steady_clock::now();
+    const auto now = monotonic_now();
     if (now >= next_report || now >= deadline) {
       const std::string users = mount_users(mountpoint_, device_);
       LOG_WARN("mount point {} is in use by {}", mountpoint_, users.empty() ? "the kernel only" : users);
@@ -317,7 +317,7 @@ void MountImpl::beat() {
   const bool waiting = ::poll(&device, 1, 0) > 0 && (device.revents & POLLIN) != 0;
   if (!waiting || taken != taken_) hot_restart_.state->header().beats.fetch_add(1, std::memory_order_relaxed);
   // After a crash, count the restart as successful only after kStable: the fatal request may recur.
-  if (!hot_restart_.state->after_crash() || std::chrono::steady_clock::now() - serving_since_ > kStable)
+  if (!hot_restart_.state->after_crash() || monotonic_now() - serving_since_ > kStable)
     hot_restart_.state->header().attempts = 0;
   taken_ = taken;
 }

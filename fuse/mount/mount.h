@@ -33,7 +33,7 @@ struct MountOptions {
   /// Called after a hot restart, just before serving requests from the clients that stayed connected.
   std::function<Result<void>(storage::MountAccess&)> before_serving;
   /// The time since which no other process has served `backing_dir`.
-  std::chrono::steady_clock::time_point alone_since{};
+  MonotonicTime alone_since{};
   /// Disables the page cache for -wal files without passthrough. Needed if the node can alternate between
   /// writing WALs directly (as a replica) and through the mount (as a primary with quorum commits).
   bool direct_wal = false;

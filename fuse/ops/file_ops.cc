@@ -5,6 +5,7 @@
 #include <algorithm>
 #include <thread>
 
+#include "base/os.h"
 #include "fuse/files/kind.h"
 #include "fuse/session/lowlevel.h"
 #include "fuse/session/protocol.h"

@@ -23,7 +23,7 @@ constexpr auto kPublishing = std::chrono::milliseconds(50);
 constexpr std::uint64_t kMaxRefusedFile = 64u << 20;
 
 void pause(std::chrono::milliseconds time) {
-  std::this_thread::sleep_until(std::chrono::steady_clock::now() + time);
+  std::this_thread::sleep_until(monotonic_now() + time);
 }
 
 /// Path of the database that a -wal or -shm belongs to, by its name.

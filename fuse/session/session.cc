@@ -105,7 +105,7 @@ Session::~Session() {
 Result<void> Session::start(int deadline_ms) {
   if (state_ != nullptr && state_->taken_over()) TRY(take_over());
   add_worker();
-  const auto deadline = std::chrono::steady_clock::now() + std::chrono::milliseconds(deadline_ms);
+  const auto deadline = monotonic_now() + std::chrono::milliseconds(deadline_ms);
   MutexLock lock(mutex_);
   while (!initialised_ && !ended_)
     if (!changed_.wait_until(mutex_, deadline)) break;
@@ -285,7 +285,7 @@ void Session::worker_ended() {
 }
 
 bool Session::wait_ended(int timeout_ms) {
-  const auto deadline = std::chrono::steady_clock::now() + std::chrono::milliseconds(timeout_ms);
+  const auto deadline = monotonic_now() + std::chrono::milliseconds(timeout_ms);
   MutexLock lock(mutex_);
   while (running_ > 0)
     if (!changed_.wait_until(mutex_, deadline)) return running_ == 0;

@@ -277,7 +277,7 @@ void PublisherImpl::drain() {
     for (const auto& session : sessions) session->begin_drain();
     check_drained();
   });
-  const auto deadline = std::chrono::steady_clock::now() + std::chrono::milliseconds(options_.stop_wait_ms);
+  const auto deadline = monotonic_now() + std::chrono::milliseconds(options_.stop_wait_ms);
   MutexLock lock(mutex_);
   while (!drained_ && drained_changed_.wait_until(mutex_, deadline)) {
   }

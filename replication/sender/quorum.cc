@@ -47,7 +47,7 @@ Result<void> Quorum::wait(const std::string& database, Txid txid, MonotonicTime 
   holdings.waiters.push_back(&waiter);
   ++waiting_;
   while (!stopped_ && holdings.held < txid) {
-    const MonotonicTime now = std::chrono::steady_clock::now();
+    const MonotonicTime now = monotonic_now();
     if (now >= deadline) break;
     const MonotonicTime look = options_.is_member ? std::min(deadline, now + kMembershipLook) : deadline;
     if (!waiter.woken.wait_until(mutex_, look) && options_.is_member) count(database, holdings);

@@ -51,7 +51,7 @@ ResyncProgress SnapshotSender::progress() const {
   MutexLock lock(mutex_);
   ResyncProgress progress = progress_;
   if (progress.phase == ResyncProgress::Phase::none) progress.phase = ResyncProgress::Phase::comparing;
-  const auto elapsed = std::chrono::steady_clock::now() - began_;
+  const auto elapsed = monotonic_now() - began_;
   progress.elapsed_ms = std::chrono::duration_cast<std::chrono::milliseconds>(elapsed).count();
   return progress;
 }
@@ -90,7 +90,7 @@ Result<void> SnapshotSender::page_sums(Pgno first, std::span<std::uint64_t> out)
     sums_.reset();
   }
   TRY(deliver(PageSumsRequest{id_, first, static_cast<std::uint32_t>(out.size())}, {}));
-  const auto deadline = std::chrono::steady_clock::now() + stall_;
+  const auto deadline = monotonic_now() + stall_;
   MutexLock lock(mutex_);
   while (!sums_ && !cancelled_) {
     if (!changed_.wait_until(mutex_, deadline) && !sums_) {
@@ -119,7 +119,7 @@ Result<void> SnapshotSender::begin(std::uint32_t page_size, std::uint32_t pages)
     progress_ = {};
     progress_.phase = ResyncProgress::Phase::copying;
     progress_.expected = differing.value_or(pages);
-    began_ = std::chrono::steady_clock::now();
+    began_ = monotonic_now();
   }
   return deliver(SnapshotBegin{id_, page_size, pages, differing.has_value(), differing.value_or(0)}, {});
 }
@@ -158,7 +158,7 @@ Result<void> SnapshotSender::flush() {
     }
   }
   TRY(deliver(message, payload));
-  encoding_.sent(raw_.size(), std::chrono::steady_clock::now());
+  encoding_.sent(raw_.size(), monotonic_now());
   raw_.clear();
   MutexLock lock(mutex_);
   progress_.pages += message.pgnos.size();
@@ -181,13 +181,13 @@ Result<void> SnapshotSender::deliver(const Message& message, ByteView payload) {
 Result<void> SnapshotSender::wait_for_space(std::uint64_t cost) {
   MutexLock lock(mutex_);
   std::uint64_t acknowledged = acknowledged_;
-  auto deadline = std::chrono::steady_clock::now() + stall_;
+  auto deadline = monotonic_now() + stall_;
   while (!cancelled_ &&
          (delivered_ - written_ > kMaxUnwritten || delivered_ + cost - acknowledged_ > window_bytes_)) {
     const bool woken = changed_.wait_until(mutex_, deadline);
     if (acknowledged_ != acknowledged || written_ < delivered_) {
       acknowledged = acknowledged_;
-      deadline = std::chrono::steady_clock::now() + stall_;
+      deadline = monotonic_now() + stall_;
     } else if (!woken) {
       return make_error(Errc::deadline,
                         fmt::format("{}: the replica stopped acknowledging the snapshot", database_->name()));
@@ -199,7 +199,7 @@ Result<void> SnapshotSender::wait_for_space(std::uint64_t cost) {
 
 // I2: the snapshot's final position must be durable here before it is sent.
 Result<void> SnapshotSender::wait_durable(Txid txid) {
-  const auto deadline = std::chrono::steady_clock::now() + kDurableTimeout;
+  const auto deadline = monotonic_now() + kDurableTimeout;
   MutexLock lock(mutex_);
   for (;;) {
     if (cancelled_) return cancelled_error();

@@ -78,7 +78,7 @@ class SnapshotSender final : private storage::SnapshotSink, private storage::Rec
   mutable Mutex mutex_;
   CondVar changed_;
   ResyncProgress progress_ GUARDED_BY(mutex_);
-  std::chrono::steady_clock::time_point began_ GUARDED_BY(mutex_) = std::chrono::steady_clock::now();
+  MonotonicTime began_ GUARDED_BY(mutex_) = monotonic_now();
   bool cancelled_ GUARDED_BY(mutex_) = false;
   std::uint64_t written_ GUARDED_BY(mutex_);
   std::uint64_t acknowledged_ GUARDED_BY(mutex_);

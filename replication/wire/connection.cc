@@ -32,7 +32,7 @@ struct Connection::Impl {
   std::size_t queued = 0;
   std::size_t writing = 0;  // buffers of the write in flight
   bool flushing = false;
-  MonotonicTime heard = std::chrono::steady_clock::now();
+  MonotonicTime heard = monotonic_now();
   MonotonicTime taken = heard;  // when the peer last took something, or the queue began
   std::uint64_t received = 0;
   std::uint64_t sent = 0;
@@ -93,7 +93,7 @@ bool Connection::deliver() {
 
 void Connection::send(Buffer buffer) {
   if (impl_->handler == nullptr || buffer->empty()) return;
-  if (impl_->queue.empty()) impl_->taken = std::chrono::steady_clock::now();
+  if (impl_->queue.empty()) impl_->taken = monotonic_now();
   impl_->queued += buffer->size();
   impl_->queue.push_back(std::move(buffer));
   if (impl_->writing == 0) write();
@@ -156,7 +156,7 @@ MonotonicTime Connection::last_heard() const {
   return impl_->heard;
 }
 Duration Connection::write_stalled() const {
-  return impl_->queue.empty() ? Duration::zero() : Duration(std::chrono::steady_clock::now() - impl_->taken);
+  return impl_->queue.empty() ? Duration::zero() : Duration(monotonic_now() - impl_->taken);
 }
 std::uint64_t Connection::bytes_received() const {
   return impl_->received;

@@ -2,9 +2,9 @@
 
 #include <algorithm>
 #include <boost/json.hpp>
-#include <ctime>
 #include <set>
 
+#include "base/clock.h"
 #include "base/utf8.h"
 
 namespace sluice::server {
@@ -13,15 +13,6 @@ namespace {
 namespace json = boost::json;
 constexpr std::size_t kPiece = 64 * 1024;
 constexpr std::size_t kMostQueued = 1024;  ///< queued events per feed; more disconnect the client
-
-// RFC 3339 in UTC, as in LiteFS.
-std::string timestamp(std::int64_t ms) {
-  const std::time_t seconds = ms / 1000;
-  std::tm utc{};
-  ::gmtime_r(&seconds, &utc);
-  return fmt::format("{:04}-{:02}-{:02}T{:02}:{:02}:{:02}.{:03}Z", utc.tm_year + 1900, utc.tm_mon + 1,
-                     utc.tm_mday, utc.tm_hour, utc.tm_min, utc.tm_sec, ms % 1000);
-}
 
 json::object position_json(const Pos& pos) {
   return json::object{{"txID", to_hex(pos.txid.value())},
@@ -126,7 +117,7 @@ class EventHub::Feed final : public net::HttpFeed {
       json::object data = position_json(info.post);
       data["pageSize"] = info.page_size;
       data["commit"] = info.commit;
-      data["timestamp"] = timestamp(info.timestamp_ms);
+      data["timestamp"] = format_utc(info.timestamp_ms);
       data["epoch"] = info.epoch.value();
       text += line("tx", &name, std::move(data));
       seen = info.post.txid;

@@ -216,8 +216,8 @@ Result<void> upgrade(const ClientArguments& a) {
   TRY_ASSIGN(ApiClient client, make_client(a));
   TRY_ASSIGN(const auto before, running_program(client));
   TRY(expect_ok(client.post("/v1/upgrade")));
-  const auto deadline = std::chrono::steady_clock::now() + kUpgradeLimit;
-  while (std::chrono::steady_clock::now() < deadline) {
+  const auto deadline = monotonic_now() + kUpgradeLimit;
+  while (monotonic_now() < deadline) {
     std::this_thread::sleep_for(std::chrono::milliseconds(20));  // no notification to wait for
     const auto now = running_program(client);
     if (now.has_error() || now->first == before.first) continue;

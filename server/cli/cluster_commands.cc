@@ -44,8 +44,8 @@ Result<json::object> get_status(ApiClient& client) {
 
 // Polls the node's status until it reports `role`.
 Result<void> await_role(ApiClient& client, std::string_view role) {
-  const auto deadline = std::chrono::steady_clock::now() + kPromoteLimit;
-  while (std::chrono::steady_clock::now() < deadline) {
+  const auto deadline = monotonic_now() + kPromoteLimit;
+  while (monotonic_now() < deadline) {
     const auto status = get_status(client);
     if (status && status->at("role").as_string() == role) return {};
     std::this_thread::sleep_for(std::chrono::milliseconds(20));
@@ -105,17 +105,16 @@ Result<int> run_halted(ApiClient& client, const RunArguments& a,
     return child.error().code == Errc::not_found ? kExitNotFound : kExitNotExecutable;
   }
   const auto interval = std::chrono::milliseconds(halt.ttl_ms / 4);
-  auto due = std::chrono::steady_clock::now() + interval;
+  auto due = monotonic_now() + interval;
   bool lost = false;
   std::optional<int> code;
   while (!(code = child->try_wait())) {
-    const auto left =
-        std::chrono::duration_cast<std::chrono::milliseconds>(due - std::chrono::steady_clock::now()).count();
+    const auto left = std::chrono::duration_cast<std::chrono::milliseconds>(due - monotonic_now()).count();
     TRY_ASSIGN(const auto signal, signals.wait(static_cast<int>(std::max<std::int64_t>(left, 0))));
     if (signal && signal->number != SIGCHLD && !signal->from_terminal) child->signal(signal->number);
-    if (std::chrono::steady_clock::now() < due) continue;
+    if (monotonic_now() < due) continue;
     renew(client, a, halt.id, lost);
-    due = std::chrono::steady_clock::now() + interval;
+    due = monotonic_now() + interval;
   }
   const auto given_back = give_back();
   if (given_back.has_error() && !lost) print_error(given_back.error().message);

@@ -88,16 +88,6 @@ Result<void> show(const DivergedArguments& a) {
   return {};
 }
 
-Result<void> write_all(int fd, std::uint64_t offset, ByteView data) {
-  while (!data.empty()) {
-    const ssize_t n = ::pwrite(fd, data.data(), data.size(), static_cast<off_t>(offset));
-    if (n < 0) return errno_error("write the database", errno);
-    data = data.subspan(static_cast<std::size_t>(n));
-    offset += static_cast<std::uint64_t>(n);
-  }
-  return {};
-}
-
 /// Copies the database and returns the checksum over its pages.
 Result<Checksum> copy_base(const std::string& path, int fd) {
   TRY_ASSIGN(const auto base, real_file_system().open(path, {}));
@@ -110,7 +100,7 @@ Result<Checksum> copy_base(const std::string& path, int fd) {
   Checksum sum = kEmptyChecksum;
   for (std::uint64_t at = 0; at + page.size() <= size; at += page.size()) {
     TRY(base->read_at(at, page));
-    TRY(write_all(fd, at, page));
+    TRY(write_full(fd, at, page, "the database"));
     const Pgno pgno(static_cast<std::uint32_t>(at / page.size() + 1));
     if (pgno != lock_page(parsed.page_size)) sum = ltx::toggle(sum, ltx::page_checksum(pgno, page));
   }
@@ -136,7 +126,7 @@ Result<void> rebuild(ApiClient& client, const DivergedArguments& a, const Diverg
     TRY_ASSIGN(const ltx::Decoded header, ltx::peek(ltx::memory_source(image), image.size()));
     const std::uint64_t page_size = header.header.page_size;
     TRY(ltx::decode(image, [&](Pgno pgno, ByteView page) {
-      return write_all(fd, (pgno.value() - 1) * page_size, page);
+      return write_full(fd, (pgno.value() - 1) * page_size, page, "the database");
     }));
     if (::ftruncate(fd, static_cast<off_t>(header.header.commit * page_size)) != 0)
       return errno_error("truncate the database", errno);

@@ -4,21 +4,13 @@
 
 #include <boost/json.hpp>
 #include <cstdio>
-#include <ctime>
 
+#include "base/clock.h"
 #include "storage/ltx/checksum.h"
 #include "storage/ltx/decoder.h"
 
 namespace sluice::server {
 namespace {
-
-std::string utc(std::int64_t ms) {
-  const std::time_t seconds = static_cast<std::time_t>(ms / 1000);
-  std::tm parts{};
-  gmtime_r(&seconds, &parts);
-  return fmt::format("{:04}-{:02}-{:02}T{:02}:{:02}:{:02}.{:03}Z", parts.tm_year + 1900, parts.tm_mon + 1,
-                     parts.tm_mday, parts.tm_hour, parts.tm_min, parts.tm_sec, ms % 1000);
-}
 
 void print(const std::string& line) {
   std::fputs((line + "\n").c_str(), stdout);
@@ -34,7 +26,7 @@ Result<void> print_log_list(const std::string& text) {
     const std::string kind = r.at("base").as_bool() ? " (base)" : "";
     print(fmt::format("{:<16}  {:<16}  {:<24}  {:>9}  {:>10}  {}{}", r.at("min_txid").as_string().c_str(),
                       r.at("max_txid").as_string().c_str(),
-                      utc(r.at("timestamp_ms").to_number<std::int64_t>()),
+                      format_utc(r.at("timestamp_ms").to_number<std::int64_t>()),
                       r.at("commit").to_number<std::int64_t>(), r.at("bytes").to_number<std::int64_t>(),
                       r.at("post_checksum").as_string().c_str(), kind));
   }
@@ -52,7 +44,7 @@ Result<void> print_change_set(ByteView image) {
   TRY_ASSIGN(const ltx::Decoded decoded, ltx::decode(ltx::memory_source(image), image.size(), visit));
   const ltx::Header& h = decoded.header;
   print(fmt::format("TXID           {} - {}", h.min_txid, h.max_txid));
-  print(fmt::format("time           {}", utc(h.timestamp_ms)));
+  print(fmt::format("time           {}", format_utc(h.timestamp_ms)));
   print(fmt::format("node           {}", to_hex(h.node_id)));
   print(fmt::format("page size      {}", h.page_size));
   print(fmt::format("pages after    {}", h.commit));

@@ -106,7 +106,7 @@ class WorkerRun {
       if (auto pulse = fuse::MountPulse::open(node_.hot_restart_state())) pulse_ = std::move(*pulse);
     }
     bool synced = false;
-    for (auto next_beat = std::chrono::steady_clock::now();;) {
+    for (auto next_beat = monotonic_now();;) {
       const auto received = signals_.wait(synced ? kBeat_ms : kSyncCheckMs, node_.ended_fd());
       if (received.has_error()) {
         LOG_ERROR("{}", received.error().to_string());
@@ -123,7 +123,7 @@ class WorkerRun {
         synced = true;
         if (!link_.is_service_manager()) notify("SYNCED=1");
       }
-      const auto now = std::chrono::steady_clock::now();
+      const auto now = monotonic_now();
       if (now < next_beat) continue;
       node_.watch_connection(successor);
       next_beat = now + std::chrono::milliseconds(kBeat_ms);

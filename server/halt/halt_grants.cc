@@ -11,11 +11,6 @@ namespace {
 
 constexpr auto kTakeDeadline = std::chrono::seconds(10);
 
-std::string random_id() {
-  std::random_device device;
-  return to_hex(std::uint64_t{device()} << 32 | device()) + to_hex(std::uint64_t{device()} << 32 | device());
-}
-
 Error is_over(const std::string& database) {
   return make_error(Errc::not_found, "no such halt lock on '" + database +
                                          "': it was not renewed in time, or the primary has changed");
@@ -45,7 +40,7 @@ Result<Halt> HaltGrants::halt(const std::string& database, const std::string& id
                                              "' wait for several nodes (sync), which the halt lock does not "
                                              "support; run the program on the primary");
   }
-  Grant grant{random_id(), node, nullptr};
+  Grant grant{random_nonce(), node, nullptr};
   {
     MutexLock lock(mutex_);
     if (access_ == nullptr) return make_error(Errc::unavailable, "this node is not the primary any more");

@@ -40,7 +40,7 @@ void Maintenance::run(storage::Store& store, const storage::RetentionPolicy& pol
 
 // Returns true if stop() was called.
 bool Maintenance::wait(std::int64_t interval_ms) {
-  const auto deadline = std::chrono::steady_clock::now() + std::chrono::milliseconds(interval_ms);
+  const auto deadline = monotonic_now() + std::chrono::milliseconds(interval_ms);
   MutexLock lock(mutex_);
   while (!stopping_ && wake_.wait_until(mutex_, deadline)) {
   }

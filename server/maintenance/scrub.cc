@@ -42,7 +42,7 @@ bool Scrubber::stopping() const {
 
 // Returns true if stop() was called.
 bool Scrubber::wait(std::chrono::nanoseconds duration) {
-  const auto until = std::chrono::steady_clock::now() + duration;
+  const auto until = monotonic_now() + duration;
   MutexLock lock(mutex_);
   while (!stopping_ && wake_.wait_until(mutex_, until)) {
   }

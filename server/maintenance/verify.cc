@@ -93,7 +93,7 @@ class Verifier {
   }
 
   Result<void> pause(const Error& busy) {
-    const auto now = std::chrono::steady_clock::now();
+    const auto now = monotonic_now();
     if (!busy_since_) busy_since_ = now;
     if (now - *busy_since_ > kBusyDeadline) return busy;
     MutexLock lock(pause_mutex_);
@@ -107,7 +107,7 @@ class Verifier {
   std::uint32_t page_size_ = 0;
   std::uint32_t next_ = 1;
   Bytes buffer_;
-  std::optional<std::chrono::steady_clock::time_point> busy_since_;
+  std::optional<MonotonicTime> busy_since_;
   Mutex pause_mutex_;
   CondVar pause_wake_;
 };

@@ -16,12 +16,6 @@ namespace {
 
 constexpr int kLockWaitMs = 5000;
 
-int ms_until(MonotonicTime deadline) {
-  const auto left =
-      std::chrono::duration_cast<std::chrono::milliseconds>(deadline - system_clock().now()).count();
-  return static_cast<int>(std::clamp<std::int64_t>(left, 0, kLockWaitMs));
-}
-
 /// Reads the header and the trailer without verifying them.
 Result<IncomingChangeSet> head_of(const ltx::Source& source, std::uint64_t size) {
   TRY_ASSIGN(const ltx::Decoded image, ltx::peek(source, size));
@@ -64,7 +58,7 @@ Result<void> HaltedDatabase::attach(LockedFiles held, MonotonicTime deadline) {
   held_ = std::move(held);
   LiveFiles& files = *held_.files;
   const std::string& name = database_->name();
-  if (held_.lock == LockedFiles::Lock::reserved) TRY(files.lock_exclusive(ms_until(deadline)));
+  if (held_.lock == LockedFiles::Lock::reserved) TRY(files.lock_exclusive(ms_until(deadline, kLockWaitMs)));
   TRY(parts_.capture(name));
   TRY(files.write_wal_through_mount());
   const WalWriterOptions options{true, kLockWaitMs};

@@ -73,20 +73,11 @@ RecordInfo parse_info(const std::byte* p) {
   return info;
 }
 
-std::uint64_t crc64(ByteView data) {
-  ltx::Crc64 crc;
-  crc.update(data);
-  return crc.value();
-}
-
 std::uint64_t record_crc(ByteView head, std::uint64_t salt, std::uint64_t offset) {
   std::byte place[16];
   store_le<std::uint64_t>(place, salt);
   store_le<std::uint64_t>(place + 8, offset);
-  ltx::Crc64 crc;
-  crc.update(place);
-  crc.update(head);
-  return crc.value();
+  return ltx::crc64(head, ltx::crc64(place));
 }
 
 }  // namespace
@@ -107,7 +98,7 @@ void write_segment_header(const SegmentHeader& header, ByteSpan out) {
     store_le<std::uint64_t>(p + kPreviousEndAt, header.previous->end);
     write_info(header.previous->last, p + kPreviousInfoAt);
   }
-  store_le<std::uint64_t>(p + kSegmentCrcAt, crc64(out.first(kSegmentCrcAt)));
+  store_le<std::uint64_t>(p + kSegmentCrcAt, ltx::crc64(out.first(kSegmentCrcAt)));
 }
 
 Result<SegmentHeader> parse_segment_header(ByteView in) {
@@ -121,7 +112,7 @@ Result<SegmentHeader> parse_segment_header(ByteView in) {
     return make_error(Errc::unsupported,
                       fmt::format("change log format {} is not known to this version of Sluice", version));
   }
-  if (load_le<std::uint64_t>(p + kSegmentCrcAt) != crc64(in.first(kSegmentCrcAt))) {
+  if (load_le<std::uint64_t>(p + kSegmentCrcAt) != ltx::crc64(in.first(kSegmentCrcAt))) {
     return make_error(Errc::corrupt, "the segment header's checksum does not match");
   }
   const auto flags = load_le<std::uint32_t>(p + kFlagsAt);

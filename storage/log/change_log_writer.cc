@@ -18,11 +18,6 @@ constexpr std::size_t kKeepBuffer = 256 * 1024;             ///< a larger buffer
 constexpr std::size_t kZeroStep = 256 * 1024;
 constexpr std::size_t kFirstZeros = 16 * 1024;  ///< a node can have thousands of small logs
 
-std::uint64_t random_salt() {
-  std::random_device device;
-  return std::uint64_t{device()} << 32 | device();
-}
-
 }  // namespace
 
 Result<void> ChangeLogWriter::begin_append() {
@@ -89,7 +84,7 @@ Result<void> ChangeLogWriter::append_base(RecordInfo info) {
   log_format::SegmentHeader header;
   header.first = info.post.txid;
   header.starts_with_base = true;
-  header.salt = random_salt();
+  header.salt = random_u64();
   {
     MutexLock lock(set_.mutex);
     if (set_.failed) return *set_.failed;
@@ -177,7 +172,7 @@ Result<void> ChangeLogWriter::roll_over() {
     }
     header.first = set_.last_txid().next();
   }
-  header.salt = random_salt();
+  header.salt = random_u64();
   if (header.previous) {
     // A segment is durable before the next one exists, so damage in it is never a torn write.
     TRY(syncer_.flush());

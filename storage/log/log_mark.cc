@@ -13,12 +13,6 @@ namespace {
 constexpr std::string_view kMagic = "SLUICMRK";
 constexpr std::size_t kCrcAt = kStoredMarkSize - 8;
 
-std::uint64_t crc_of(ByteView mark) {
-  ltx::Crc64 crc;
-  crc.update(mark.first(kCrcAt));
-  return crc.value();
-}
-
 }  // namespace
 
 void write_mark(const StoredMark& stored, ByteSpan out) {
@@ -36,13 +30,13 @@ void write_mark(const StoredMark& stored, ByteSpan out) {
   store_le<std::uint64_t>(p + 72, stored.mark.durable.value());
   store_le<std::uint64_t>(p + 80, stored.mark.released.value());
   store_le<std::uint64_t>(p + 88, 0);
-  store_le<std::uint64_t>(p + kCrcAt, crc_of(out));
+  store_le<std::uint64_t>(p + kCrcAt, ltx::crc64(ByteView(out).first(kCrcAt)));
 }
 
 std::optional<StoredMark> parse_mark(ByteView in) {
   if (in.size() != kStoredMarkSize || as_text(in.first(kMagic.size())) != kMagic) return std::nullopt;
   const std::byte* const p = in.data();
-  if (load_le<std::uint64_t>(p + kCrcAt) != crc_of(in)) return std::nullopt;
+  if (load_le<std::uint64_t>(p + kCrcAt) != ltx::crc64(in.first(kCrcAt))) return std::nullopt;
   StoredMark stored;
   stored.sequence = load_le<std::uint64_t>(p + 8);
   stored.state = load_le<std::uint64_t>(p + 16);

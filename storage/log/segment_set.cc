@@ -58,8 +58,7 @@ Result<void> SegmentSet::remove_segments(const std::vector<std::shared_ptr<Segme
                                          const std::string& keep) {
   for (const auto& segment : old) {
     if (segment->path == keep) continue;  // the new one was renamed over it
-    const Result<void> removed_one = fs.unlink(segment->path);
-    if (removed_one.has_error() && removed_one.error().code != Errc::not_found) return removed_one;
+    TRY(unlink_if_exists(fs, segment->path));
     // Sync each removal, so that a crash leaves a contiguous suffix of the log.
     TRY(fs.sync_directory(dir));
   }
@@ -85,8 +84,7 @@ Result<void> SegmentSet::remove_all() {
   TRY(remove_segments(old, ""));
   for (const std::string& leftover :
        {std::string("segment.tmp"), std::string(kJoinedName), std::string(kSyncFailed)}) {
-    const Result<void> removed_one = fs.unlink(dir + "/" + leftover);
-    if (removed_one.has_error() && removed_one.error().code != Errc::not_found) return removed_one;
+    TRY(unlink_if_exists(fs, dir + "/" + leftover));
   }
   TRY(fs.remove_directory(dir));
   return fs.sync_directory(parent_directory(dir));

@@ -7,10 +7,13 @@
 
 namespace sluice::ltx {
 
+/// CRC-64/ISO of `data`. `previous` is the result for the bytes that precede it.
+std::uint64_t crc64(ByteView data, std::uint64_t previous = 0);
+
 /// Running CRC-64/ISO. Value type; not thread-safe.
 class Crc64 {
  public:
-  void update(ByteView data);
+  void update(ByteView data) { crc_ = crc64(data, crc_); }
   std::uint64_t value() const { return crc_; }
 
  private:

@@ -21,9 +21,8 @@ class TemporaryImage {
   }
   ~TemporaryImage() {
     if (!image_) return;
-    const Result<void> removed = fs_->unlink(image_->path());
-    if (removed.has_error() && removed.error().code != Errc::not_found)
-      LOG_WARN("{}", removed.error().to_string());
+    const Result<void> removed = unlink_if_exists(*fs_, image_->path());
+    if (removed.has_error()) LOG_WARN("{}", removed.error().to_string());
   }
   ImageFile& operator*() { return *image_; }
   ImageFile* operator->() { return &*image_; }

@@ -34,7 +34,7 @@ void SnapshotReceiver::begin_summary() {
 bool SnapshotReceiver::continue_summary(ChecksumSummary& summary) {
   CHECK(summarizing());
   SummaryProgress& progress = *progress_;
-  const auto until = std::chrono::steady_clock::now() + kSummarySlice;
+  const auto until = monotonic_now() + kSummarySlice;
   const std::uint32_t lock_pgno =
       progress.summary.pages == 0 ? 0 : lock_page(progress.summary.page_size).value();
   for (std::uint64_t cheap = 0; progress.next <= progress.summary.pages; ++progress.next) {
@@ -56,7 +56,7 @@ bool SnapshotReceiver::continue_summary(ChecksumSummary& summary) {
     }
     if (cheap < kPagesPerClockCheck) continue;
     cheap = 0;
-    if (std::chrono::steady_clock::now() < until) continue;
+    if (monotonic_now() < until) continue;
     ++progress.next;
     if (progress.next <= progress.summary.pages) return false;
     break;

@@ -31,12 +31,6 @@ constexpr int kReadersWaitMs = 2000;
 constexpr std::size_t kHeaderSize = 20;
 constexpr std::size_t kReadVersionAt = 19;
 
-int ms_until(MonotonicTime deadline, int most) {
-  const auto left =
-      std::chrono::duration_cast<std::chrono::milliseconds>(deadline - system_clock().now()).count();
-  return static_cast<int>(std::clamp<std::int64_t>(left, 0, most));
-}
-
 /// Reads the header through the mount, to see the same bytes as clients.
 sqlite::HeaderState read_index(int mount_shm, sqlite::WalIndexHeader& header) {
   std::array<std::byte, sqlite::kWalIndexHeaderSize> bytes{};

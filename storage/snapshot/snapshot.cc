@@ -367,7 +367,7 @@ class Copier {
 
   /// Backs off while a transaction holds pages. There is no notification when it ends.
   Result<void> wait_busy() {
-    const auto now = std::chrono::steady_clock::now();
+    const auto now = monotonic_now();
     if (!busy_since_) {
       busy_since_ = now;
       retry_ = kFirstRetry;
@@ -380,7 +380,7 @@ class Copier {
     }
     MutexLock lock(wait_mutex_);
     const auto until = now + retry_;
-    while (std::chrono::steady_clock::now() < until && wait_.wait_until(wait_mutex_, until)) {
+    while (monotonic_now() < until && wait_.wait_until(wait_mutex_, until)) {
     }
     retry_ = std::min(retry_ * 2, kLongestRetry);
     return check_cancelled();
@@ -395,7 +395,7 @@ class Copier {
   bool changed_ = false;
   Bytes scratch_;
   SnapshotEnd end_;
-  std::optional<std::chrono::steady_clock::time_point> busy_since_;
+  std::optional<MonotonicTime> busy_since_;
   milliseconds retry_ = kFirstRetry;
   Mutex wait_mutex_;
   CondVar wait_;

@@ -17,12 +17,6 @@ constexpr std::size_t kListPiece = 64 * 1024;
 
 using InstallMarker = std::array<std::byte, kInstallMarkerSize>;
 
-std::uint64_t crc_of(const InstallMarker& marker) {
-  ltx::Crc64 crc;
-  crc.update(ByteView(marker).first(kSummed));
-  return crc.value();
-}
-
 struct Decoded {
   SnapshotEnd end;
   std::uint64_t number = 0;
@@ -44,7 +38,7 @@ InstallMarker encode(const Decoded& in) {
   store_be<std::uint64_t>(p + 40, end.pos.checksum.value());
   store_be<std::uint64_t>(p + 48, static_cast<std::uint64_t>(end.timestamp_ms));
   store_be<std::uint64_t>(p + 56, in.number);
-  store_be<std::uint64_t>(p + 64, crc_of(marker));
+  store_be<std::uint64_t>(p + 64, ltx::crc64(ByteView(marker).first(kSummed)));
   return marker;
 }
 
@@ -54,7 +48,7 @@ Result<Decoded> decode(ByteView in) {
   std::ranges::copy(in, marker.begin());
   const std::byte* p = marker.data();
   if (as_text(ByteView(marker).first(kMagic.size())) != kMagic ||
-      load_be<std::uint64_t>(p + 64) != crc_of(marker)) {
+      load_be<std::uint64_t>(p + 64) != ltx::crc64(ByteView(marker).first(kSummed))) {
     return make_error(Errc::corrupt, "install marker is damaged");
   }
   const std::uint32_t version = load_be<std::uint32_t>(p + 8);

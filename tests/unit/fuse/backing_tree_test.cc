@@ -5,6 +5,7 @@
 
 #include <set>
 
+#include "base/os.h"
 #include "tests/support/temp_dir.h"
 
 namespace sluice::fuse {

@@ -15,12 +15,6 @@ std::uint64_t reference_crc64(ByteView data) {
   return ~crc;
 }
 
-std::uint64_t crc64(ByteView data) {
-  Crc64 crc;
-  crc.update(data);
-  return crc.value();
-}
-
 TEST(LtxChecksum, HasTheCheckValueOfCrc64Iso) {
   EXPECT_EQ(crc64(as_bytes("123456789")), 0xb90956c775a41001u);
 }
