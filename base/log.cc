@@ -19,28 +19,13 @@ class JsonMessageFlag final : public spdlog::custom_flag_formatter {
   void format(const spdlog::details::log_msg& message, const std::tm&, spdlog::memory_buf_t& out) override {
     // Names and paths are bytes, JSON is UTF-8.
     for (const char c : clean_utf8({message.payload.data(), message.payload.size()})) {
-      switch (c) {
-        case '"':
-          append(out, "\\\"");
-          break;
-        case '\\':
-          append(out, "\\\\");
-          break;
-        case '\n':
-          append(out, "\\n");
-          break;
-        case '\r':
-          append(out, "\\r");
-          break;
-        case '\t':
-          append(out, "\\t");
-          break;
-        default:
-          if (static_cast<unsigned char>(c) < 0x20) {
-            append(out, fmt::format("\\u{:04x}", static_cast<unsigned>(c)));
-          } else {
-            out.push_back(c);
-          }
+      if (const std::size_t at = kEscaped.find(c); at != std::string_view::npos) {
+        out.push_back('\\');
+        out.push_back(kEscapeLetters[at]);
+      } else if (static_cast<unsigned char>(c) < 0x20) {
+        fmt::format_to(fmt::appender(out), "\\u{:04x}", static_cast<unsigned>(c));
+      } else {
+        out.push_back(c);
       }
     }
   }
@@ -49,9 +34,8 @@ class JsonMessageFlag final : public spdlog::custom_flag_formatter {
   }
 
  private:
-  static void append(spdlog::memory_buf_t& out, std::string_view text) {
-    out.append(text.data(), text.data() + text.size());
-  }
+  static constexpr std::string_view kEscaped = "\"\\\n\r\t";
+  static constexpr std::string_view kEscapeLetters = "\"\\nrt";
 };
 
 // spdlog creates its default logger on first use, which must not happen on two threads at once.

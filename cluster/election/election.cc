@@ -1,5 +1,6 @@
 #include "cluster/election/election.h"
 
+#include <array>
 #include <variant>
 
 #include "base/check.h"
@@ -10,29 +11,10 @@
 namespace sluice::cluster {
 
 std::string_view to_string(ElectionState state) {
-  switch (state) {
-    case ElectionState::starting:
-      return "starting";
-    case ElectionState::following:
-      return "following";
-    case ElectionState::waiting:
-      return "waiting";
-    case ElectionState::candidate:
-      return "candidate";
-    case ElectionState::catching_up:
-      return "catching up";
-    case ElectionState::leading:
-      return "leading";
-    case ElectionState::stepping_down:
-      return "stepping down";
-    case ElectionState::stale:
-      return "stale";
-    case ElectionState::foreign:
-      return "foreign";
-    case ElectionState::stopped:
-      return "stopped";
-  }
-  return "unknown";
+  static constexpr std::array kNames = {"starting", "following",     "waiting", "candidate", "catching up",
+                                        "leading",  "stepping down", "stale",   "foreign",   "stopped"};
+  static_assert(kNames.size() == static_cast<std::size_t>(ElectionState::stopped) + 1);
+  return kNames.at(static_cast<std::size_t>(state));
 }
 
 /// Owns the threads and the current state. A handoff job destroys the Leader, so Follower and Leader never

@@ -1,6 +1,7 @@
 #include "fuse/files/kind.h"
 
 #include <algorithm>
+#include <array>
 
 namespace sluice::fuse {
 namespace {
@@ -69,25 +70,10 @@ bool is_side_file(FileKind kind) {
 }
 
 std::string_view kind_name(FileKind kind) {
-  switch (kind) {
-    case FileKind::directory:
-      return "directory";
-    case FileKind::plain:
-      return "plain";
-    case FileKind::database:
-      return "database";
-    case FileKind::journal:
-      return "journal";
-    case FileKind::wal:
-      return "wal";
-    case FileKind::shm:
-      return "shm";
-    case FileKind::super_journal:
-      return "super-journal";
-    case FileKind::virtual_file:
-      return "virtual";
-  }
-  return "?";
+  static constexpr std::array kNames = {"directory", "plain", "database",      "journal",
+                                        "wal",       "shm",   "super-journal", "virtual"};
+  static_assert(kNames.size() == static_cast<std::size_t>(FileKind::virtual_file) + 1);
+  return kNames.at(static_cast<std::size_t>(kind));
 }
 
 bool is_database_file(FileKind kind) {

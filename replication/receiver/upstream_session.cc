@@ -20,26 +20,11 @@ constexpr std::size_t kMaxRetired = 1'000'000;
 
 Error from_wire(const ErrorFrame& frame) {
   Errc code = Errc::unavailable;
-  switch (frame.code) {
-    case WireError::version:
-      code = Errc::unsupported;
-      break;
-    case WireError::stale_epoch:
-      code = Errc::stale_epoch;
-      break;
-    case WireError::self:
-      code = Errc::invalid_argument;
-      break;
-    case WireError::protocol:
-      code = Errc::protocol;
-      break;
-    case WireError::too_large:
-      code = Errc::too_large;
-      break;
-    case WireError::internal:
-    case WireError::busy:
-      break;
-  }
+  if (frame.code == WireError::version) code = Errc::unsupported;
+  if (frame.code == WireError::stale_epoch) code = Errc::stale_epoch;
+  if (frame.code == WireError::self) code = Errc::invalid_argument;
+  if (frame.code == WireError::protocol) code = Errc::protocol;
+  if (frame.code == WireError::too_large) code = Errc::too_large;
   return make_error(code, frame.text);
 }
 

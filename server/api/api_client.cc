@@ -63,25 +63,11 @@ Result<net::HttpResponse> expect_ok(Result<net::HttpResponse> reply) {
     }
   }
   Errc code = Errc::internal;
-  switch (reply->status) {
-    case 400:
-      code = Errc::invalid_argument;
-      break;
-    case 404:
-      code = Errc::not_found;
-      break;
-    case 409:
-      code = Errc::exists;
-      break;
-    case 422:
-      code = Errc::corrupt;
-      break;
-    case 503:
-      code = Errc::unavailable;
-      break;
-    default:
-      break;
-  }
+  if (reply->status == 400) code = Errc::invalid_argument;
+  if (reply->status == 404) code = Errc::not_found;
+  if (reply->status == 409) code = Errc::exists;
+  if (reply->status == 422) code = Errc::corrupt;
+  if (reply->status == 503) code = Errc::unavailable;
   return make_error(code, message);
 }
 
