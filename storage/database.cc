@@ -91,11 +91,7 @@ Result<void> Database::replay(Txid after, std::uint32_t page_size) {
         marked_ = false;
       }
       page_size = handle.info.page_size;
-      const ltx::Source source = [&handle](std::uint64_t offset, ByteSpan out) -> Result<void> {
-        TRY_ASSIGN(const std::size_t n, handle.file->read_at(handle.offset + offset, out));
-        if (n != out.size()) return make_error(Errc::corrupt, "change log ends inside a record");
-        return {};
-      };
+      const ltx::Source source = ltx::file_source(handle.file, handle.offset);
       TRY(ltx::decode(source, handle.info.length,
                       [&](Pgno pgno, ByteView page) NO_THREAD_SAFETY_ANALYSIS -> Result<void> {
                         TRY(set_if_space(*checksums_, pgno, ltx::page_checksum(pgno, page)));

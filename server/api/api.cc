@@ -417,11 +417,7 @@ Result<net::ServerResponse> Api::log_image(const net::ServerRequest& request,
   const auto txid = parse_txid(text);
   if (!txid) return make_error(Errc::invalid_argument, "'" + text + "' is not a TXID");
   TRY_ASSIGN(const storage::ChangeLog::Handle handle, database.log().find(Txid(*txid)));
-  const auto read = [handle](std::uint64_t offset, ByteSpan out) -> Result<void> {
-    TRY_ASSIGN(const std::size_t n, handle.file->read_at(handle.offset + offset, out));
-    if (n != out.size()) return make_error(Errc::corrupt, "the change log ends inside a record");
-    return {};
-  };
+  const auto read = ltx::file_source(handle.file, handle.offset);
   // Verify before sending, because the client may store the file without checking it.
   const auto whole = ltx::verify(read, handle.info.length);
   if (whole.has_error())

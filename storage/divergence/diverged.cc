@@ -18,14 +18,6 @@ constexpr std::uint64_t kMostFiles = 256;
 constexpr std::string_view kFileSuffix = ".ltx";
 constexpr std::size_t kCopySize = std::size_t{1} << 20;
 
-ltx::Source source_of(const ChangeLog::Handle& record) {
-  return [file = record.file, at = record.offset](std::uint64_t offset, ByteSpan out) -> Result<void> {
-    TRY_ASSIGN(const std::size_t n, file->read_at(at + offset, out));
-    if (n != out.size()) return make_error(Errc::corrupt, file->path() + " ends inside a record");
-    return {};
-  };
-}
-
 /// Writes change sets to LTX files. Each file is synced before it gets its final name.
 class ImageWriter {
  public:
@@ -37,7 +29,7 @@ class ImageWriter {
                        record.info.commit != 0 && group_.back().page_size == record.info.page_size;
     if (!group_.empty() && !joins) TRY(write_group());
     group_.push_back(record.info);
-    inputs_.push_back({source_of(record), record.info.length});
+    inputs_.push_back({ltx::file_source(record.file, record.offset), record.info.length});
     return {};
   }
 

@@ -105,10 +105,7 @@ Result<void> HaltedDatabase::commit(const std::string& path) {
   MutexLock lock(commit_mutex_);
   TRY(settle());
   TRY_ASSIGN(const auto file, parts_.store.fs().open(path, {}));
-  const ltx::Source image = [&file](std::uint64_t offset, ByteSpan out) -> Result<void> {
-    TRY_ASSIGN(const std::size_t n, file->read_at(offset, out));
-    return n == out.size() ? Result<void>() : make_error(Errc::corrupt, "the change set ends too early");
-  };
+  const ltx::Source image = ltx::file_source(file.get());
   TRY_ASSIGN(const std::uint64_t size, file->size());
   TRY_ASSIGN(const IncomingChangeSet head, head_of(image, size));
   if (head.post == database_->pos()) return {};

@@ -10,15 +10,6 @@ namespace {
 using log_format::kRecordHeaderSize;
 using log_format::kSegmentHeaderSize;
 
-ltx::CompactorInput input_of(const std::shared_ptr<File>& file, std::uint64_t offset, std::uint64_t length) {
-  const auto source = [file, offset](std::uint64_t at, ByteSpan out) -> Result<void> {
-    TRY_ASSIGN(const std::size_t n, file->read_at(offset + at, out));
-    if (n != out.size()) return make_error(Errc::corrupt, file->path() + " ends inside a record");
-    return {};
-  };
-  return {source, length};
-}
-
 /// True if `info` does not depend on `before`: it contains every page, or the database is empty.
 bool is_complete(const RecordInfo& before, const RecordInfo& info) {
   return info.commit == 0 || before.commit == 0 || info.page_size != before.page_size;
@@ -163,7 +154,7 @@ Result<ChangeLog::Handle> ChangeLogReader::join_records(const RecordLocation& fi
   RecordLocation record = first;
   for (;;) {
     if (is_complete(info, record.info)) inputs.clear();
-    inputs.push_back(input_of(record.file, record.offset + kRecordHeaderSize, record.info.length));
+    inputs.push_back({ltx::file_source(record.file, record.offset + kRecordHeaderSize), record.info.length});
     info = record.info;
     {
       MutexLock lock(set_.mutex);

@@ -14,6 +14,15 @@ namespace sluice::ltx {
 /// Random access to the bytes of an image: fills `out` from `offset`, or fails. Short data is Errc::corrupt.
 using Source = std::function<Result<void>(std::uint64_t offset, ByteSpan out)>;
 Source memory_source(ByteView image);
+/// The image at byte `start` of a File. The Source keeps a copy of `file`, a raw or a shared pointer.
+template <class FilePointer>
+Source file_source(FilePointer file, std::uint64_t start = 0) {
+  return [file, start](std::uint64_t offset, ByteSpan out) -> Result<void> {
+    TRY_ASSIGN(const std::size_t n, file->read_at(start + offset, out));
+    if (n != out.size()) return make_error(Errc::corrupt, file->path() + " ends inside a record");
+    return {};
+  };
+}
 
 using PageVisitor = FunctionRef<Result<void>(Pgno pgno, ByteView page)>;
 

@@ -360,11 +360,7 @@ class Recovery {
 }  // namespace
 
 ltx::Source record_source(const ChangeLog::Handle& record) {
-  return [&record](std::uint64_t offset, ByteSpan out) -> Result<void> {
-    TRY_ASSIGN(const std::size_t n, record.file->read_at(record.offset + offset, out));
-    if (n != out.size()) return make_error(Errc::corrupt, "the change log ends inside a record");
-    return {};
-  };
+  return ltx::file_source(record.file, record.offset);
 }
 
 std::string install_directory(const Store& store) {

@@ -128,10 +128,7 @@ bool is_forwarded_commit(const Store& store, const std::string& name, const Chec
   const auto image = store.fs().open(store.markers().path(Marker::forwarded_commit, name), {});
   const auto size = image.has_value() ? (*image)->size() : Result<std::uint64_t>(image.error());
   if (size.has_error()) return false;
-  const ltx::Source source = [&image](std::uint64_t offset, ByteSpan out) -> Result<void> {
-    TRY_ASSIGN(const std::size_t n, (*image)->read_at(offset, out));
-    return n == out.size() ? Result<void>() : make_error(Errc::corrupt, "it ends too early");
-  };
+  const ltx::Source source = ltx::file_source(image->get());
   const auto commit = ltx::peek(source, *size);
   return commit.has_value() && Checksum(commit->trailer.post_apply_checksum) == sum;
 }

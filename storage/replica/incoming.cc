@@ -68,11 +68,7 @@ Result<void> Incoming::decode(ltx::PageVisitor visit) {
     return make_error(Errc::corrupt, fmt::format("change set {} ends after {} of {} bytes", head_.post.txid,
                                                  received_, head_.length));
   }
-  const ltx::Source source = [this](std::uint64_t offset, ByteSpan out) -> Result<void> {
-    TRY_ASSIGN(const std::size_t n, spool_->read_at(offset, out));
-    if (n != out.size()) return make_error(Errc::corrupt, "the image ends too early");
-    return {};
-  };
+  const ltx::Source source = ltx::file_source(spool_.get());
   const auto visit_announced = [&](Pgno pgno, ByteView page) -> Result<void> {
     if (page.size() != head_.page_size)
       return make_error(Errc::corrupt, "the image has another page size than announced");
