@@ -2,9 +2,11 @@
 #pragma once
 
 #include <bit>
+#include <charconv>
 #include <cstddef>
 #include <cstdint>
 #include <cstring>
+#include <optional>
 #include <span>
 #include <string_view>
 #include <vector>
@@ -60,6 +62,15 @@ inline bool all_zero(ByteView b) {
   for (std::byte v : b)
     if (v != std::byte{0}) return false;
   return true;
+}
+
+/// Returns nullopt unless all of `text` is an integer that fits in T.
+template <class T>
+std::optional<T> parse_integer(std::string_view text, int base = 10) {
+  T value = 0;
+  const auto parsed = std::from_chars(text.data(), text.data() + text.size(), value, base);
+  if (parsed.ec != std::errc() || parsed.ptr != text.data() + text.size()) return std::nullopt;
+  return value;
 }
 
 }  // namespace sluice

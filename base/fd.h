@@ -1,10 +1,12 @@
 // UniqueFd: owns a file descriptor. Mapping: owns an mmap.
 #pragma once
 
+#include <dirent.h>
 #include <sys/mman.h>
 #include <unistd.h>
 
 #include <cstddef>
+#include <memory>
 #include <utility>
 
 namespace sluice {
@@ -62,5 +64,10 @@ class Mapping {
   void* address_ = nullptr;
   std::size_t length_ = 0;
 };
+
+struct CloseDir {
+  void operator()(DIR* d) const { ::closedir(d); }
+};
+using DirPtr = std::unique_ptr<DIR, CloseDir>;
 
 }  // namespace sluice

@@ -60,7 +60,6 @@ class ResourcePool {
   virtual ~ResourcePool() = default;
   ResourcePool(const ResourcePool&) = delete;
   ResourcePool& operator=(const ResourcePool&) = delete;
-  std::size_t limit() const { return limit_.load(); }
   /// Takes effect when the next resource opens.
   void set_limit(std::size_t limit) { limit_.store(limit); }
   std::size_t open_count() const EXCLUDES(mutex_);

@@ -6,6 +6,8 @@
 #include <charconv>
 #include <optional>
 
+#include "base/bytes.h"
+
 namespace sluice::net {
 namespace {
 
@@ -13,10 +15,7 @@ namespace urls = boost::urls;
 
 // Boost 1.81 accepts ports that are out of range or not numbers.
 std::optional<std::uint16_t> parse_port(std::string_view text) {
-  std::uint16_t port = 0;
-  const auto [end, code] = std::from_chars(text.data(), text.data() + text.size(), port);
-  if (code != std::errc() || end != text.data() + text.size()) return std::nullopt;
-  return port;
+  return parse_integer<std::uint16_t>(text);
 }
 
 }  // namespace

@@ -22,13 +22,13 @@ Result<bool> set_if_space(PageChecksums& checksums, Pgno pgno, Checksum sum) {
 
 }  // namespace
 
-Database::Database(FileSystem& fs, std::string name, Clock& clock, const Options& options)
-    : fs_(fs), name_(std::move(name)), clock_(clock), options_(options) {}
+Database::Database(std::string name, Clock& clock, const Options& options)
+    : name_(std::move(name)), clock_(clock), options_(options) {}
 
 Result<std::shared_ptr<Database>> Database::open(FileSystem& fs, std::string name, const std::string& log_dir,
                                                  const std::string& checksums_path, Clock& clock,
                                                  const Options& options) {
-  std::shared_ptr<Database> database(new Database(fs, std::move(name), clock, options));
+  std::shared_ptr<Database> database(new Database(std::move(name), clock, options));
   MutexLock lock(database->commit_mutex_);
   auto checksums = PageChecksums::open(fs, checksums_path);
   if (checksums.has_error() && checksums.error().code == Errc::corrupt) {

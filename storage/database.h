@@ -159,7 +159,7 @@ class Database {
     std::int64_t timestamp_ms = 0;
     sqlite::WalPosition wal;
   };
-  Database(FileSystem& fs, std::string name, Clock& clock, const Options& options);
+  Database(std::string name, Clock& clock, const Options& options);
   friend class ChangeSetWriter;
   State state() const EXCLUDES(state_mutex_);
   ltx::Encoder& encoder() REQUIRES(commit_mutex_);
@@ -169,7 +169,6 @@ class Database {
   Result<void> apply_sums(const RecordInfo& info, std::span<const PageSum> sums) REQUIRES(commit_mutex_);
   void publish(const RecordInfo& info) EXCLUDES(state_mutex_);
 
-  FileSystem& fs_;
   const std::string name_;
   Clock& clock_;
   const Options options_;

@@ -7,6 +7,7 @@
 #include <climits>
 #include <cstdint>
 
+#include "base/bytes.h"
 #include "base/check.h"
 
 namespace sluice::cluster {
@@ -74,11 +75,9 @@ std::string encode_epoch(Epoch epoch) {
 }
 
 Result<Epoch> parse_epoch(const std::string& key, const std::string& text) {
-  std::uint64_t value = 0;
-  const auto [end, ec] = std::from_chars(text.data(), text.data() + text.size(), value);
-  if (ec != std::errc() || end != text.data() + text.size() || Epoch(value) > kHighestEpoch)
-    return foreign(key, "no epoch");
-  return Epoch(value);
+  const auto value = parse_integer<std::uint64_t>(text);
+  if (!value || Epoch(*value) > kHighestEpoch) return foreign(key, "no epoch");
+  return Epoch(*value);
 }
 
 Result<void> check_record(const std::string& text) {

@@ -6,6 +6,7 @@
 #include <array>
 #include <cerrno>
 
+#include "base/os.h"
 #include "storage/mount_access.h"
 
 namespace sluice::fuse {
@@ -15,16 +16,8 @@ using sqlite::HeaderState;
 Result<std::size_t> ShmView::read_at(std::uint64_t offset, ByteSpan out) const {
   if (backing_ != nullptr) return backing_->read_at(offset, out);
   std::size_t done = 0;
-  while (done < out.size()) {
-    const ssize_t n =
-        ::pread(probe_.get(), out.data() + done, out.size() - done, static_cast<off_t>(offset + done));
-    if (n == 0) break;
-    if (n < 0) {
-      if (errno == EINTR) continue;
-      return errno_error("read the wal-index through the mount", errno);
-    }
-    done += static_cast<std::size_t>(n);
-  }
+  if (const int err = read_all(probe_.get(), offset, out, done))
+    return errno_error("read the wal-index through the mount", err);
   return done;
 }
 

@@ -20,6 +20,7 @@
 #include <sstream>
 #include <string_view>
 
+#include "base/fd.h"
 #include "base/log.h"
 #include "fuse/files/kind.h"
 #include "fuse/mount/fusermount.h"
@@ -28,11 +29,6 @@ namespace sluice::fuse {
 namespace {
 
 constexpr const char* kType = "fuse.sluice";
-
-struct CloseDir {
-  void operator()(DIR* d) const { ::closedir(d); }
-};
-using DirPtr = std::unique_ptr<DIR, CloseDir>;
 
 Error bad_mount_point(const std::string& path, std::string_view why) {
   return make_error(Errc::invalid_argument, fmt::format("mount point {}: {}", path, why));

@@ -19,17 +19,13 @@
 #include <memory>
 #include <sstream>
 
+#include "base/bytes.h"
 #include "base/fd.h"
 #include "fuse/files/shown_inode.h"
 #include "storage/sqlite/wal_index.h"
 
 namespace sluice::fuse {
 namespace {
-
-struct CloseDir {
-  void operator()(DIR* d) const { ::closedir(d); }
-};
-using DirPtr = std::unique_ptr<DIR, CloseDir>;
 
 // Without CAP_LEASE, which containers lack, only a file's owner may take a lease. Any user can create files
 // in the mount, so temporarily assume the owner's identity.
@@ -110,10 +106,8 @@ std::vector<std::vector<Holder>> find_holders(const std::vector<FileIdentity>& f
   const DirPtr proc(::opendir("/proc"));
   while (const dirent* entry = proc ? ::readdir(proc.get()) : nullptr) {
     const std::string_view id = entry->d_name;
-    pid_t pid = 0;
-    if (std::from_chars(id.data(), id.data() + id.size(), pid).ptr != id.data() + id.size() ||
-        pid == ::getpid())
-      continue;
+    const pid_t pid = parse_integer<pid_t>(id).value_or(0);
+    if (pid == 0 || pid == ::getpid()) continue;
     const std::string process = "/proc/" + std::string(id);
     const DirPtr fds(::opendir((process + "/fd").c_str()));
     while (const dirent* fd = fds ? ::readdir(fds.get()) : nullptr) {

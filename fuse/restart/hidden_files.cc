@@ -11,6 +11,7 @@
 #include <memory>
 #include <string_view>
 
+#include "base/bytes.h"
 #include "base/log.h"
 
 namespace sluice::fuse::restart {
@@ -57,14 +58,11 @@ void HiddenFiles::remove(NodeId node) const {
 
 Result<std::vector<NodeId>> HiddenFiles::list() const {
   const int copy = ::openat(directory_.get(), ".", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-  const std::unique_ptr<DIR, int (*)(DIR*)> dir(copy < 0 ? nullptr : ::fdopendir(copy), ::closedir);
+  const DirPtr dir(copy < 0 ? nullptr : ::fdopendir(copy));
   if (!dir) return errno_error("list the files that were removed while open", errno);
   std::vector<NodeId> nodes;
   while (const dirent* entry = ::readdir(dir.get())) {
-    const std::string_view name = entry->d_name;
-    std::uint64_t id = 0;
-    const auto parsed = std::from_chars(name.data(), name.data() + name.size(), id, 16);
-    if (parsed.ec == std::errc() && parsed.ptr == name.data() + name.size()) nodes.emplace_back(id);
+    if (const auto id = parse_integer<std::uint64_t>(entry->d_name, 16)) nodes.emplace_back(*id);
   }
   return nodes;
 }

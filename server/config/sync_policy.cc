@@ -5,6 +5,8 @@
 #include <algorithm>
 #include <charconv>
 
+#include "base/bytes.h"
+
 namespace sluice::server {
 namespace {
 
@@ -15,10 +17,8 @@ constexpr unsigned kMostMembers = 100;
 std::optional<SyncMode> parse_sync_mode(std::string_view text) {
   if (text == "async") return SyncMode{};
   if (text == "quorum") return SyncMode{true, 0};
-  unsigned members = 0;
-  const auto [end, code] = std::from_chars(text.data(), text.data() + text.size(), members);
-  if (code != std::errc() || end != text.data() + text.size() || members == 0 || members > kMostMembers)
-    return std::nullopt;
+  const unsigned members = parse_integer<unsigned>(text).value_or(0U);
+  if (members == 0 || members > kMostMembers) return std::nullopt;
   return SyncMode{false, members};
 }
 

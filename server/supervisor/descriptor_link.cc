@@ -13,6 +13,7 @@
 #include <sstream>
 #include <string_view>
 
+#include "base/bytes.h"
 #include "base/descriptor_passing.h"
 #include "base/log.h"
 #include "fuse/mount/mount.h"
@@ -29,10 +30,8 @@ std::optional<std::string> take_variable(const char* name) {
 }
 
 std::optional<int> parse_number(std::string_view text) {
-  int number = -1;
-  const auto parsed = std::from_chars(text.data(), text.data() + text.size(), number);
-  if (parsed.ec != std::errc() || parsed.ptr != text.data() + text.size() || number < 0) return std::nullopt;
-  return number;
+  const auto number = parse_integer<int>(text);
+  return number && *number >= 0 ? number : std::nullopt;
 }
 
 UniqueFd own(int fd) {

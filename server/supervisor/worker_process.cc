@@ -165,7 +165,7 @@ bool is_dying(pid_t process) {
 ExitBlocker exit_blocker(pid_t process) {
   std::array<char, 96> path{};
   *fmt::format_to_n(path.data(), path.size() - 1, "/proc/{}/task", process).out = '\0';
-  const std::unique_ptr<DIR, int (*)(DIR*)> tasks(::opendir(path.data()), ::closedir);
+  const DirPtr tasks(::opendir(path.data()));
   if (!tasks) return ExitBlocker::none;
   bool waits = false;
   bool waits_for_page = false;

@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <array>
 
+#include "base/bytes.h"
 #include "base/log.h"
 #include "storage/ltx/checksum.h"
 
@@ -77,12 +78,7 @@ std::optional<std::uint64_t> number_of(const std::string& file, const std::strin
   const std::string suffix = rest.substr(dot);
   if (suffix != ".pages" && suffix != ".sums" && suffix != ".all" && suffix != ".list" && suffix != ".shown")
     return std::nullopt;
-  std::uint64_t number = 0;
-  for (const char c : rest.substr(0, dot)) {
-    if (c < '0' || c > '9') return std::nullopt;
-    number = number * 10 + static_cast<std::uint64_t>(c - '0');
-  }
-  return number;
+  return parse_integer<std::uint64_t>(rest.substr(0, dot));
 }
 
 Result<std::optional<Bytes>> read_marker(FileSystem& fs, const std::string& path) {
