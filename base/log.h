@@ -6,8 +6,6 @@
 
 #include <fmt/core.h>
 
-#include <string>
-
 #define LOG_DEBUG(...) ::sluice::log(::sluice::LogLevel::debug, __VA_ARGS__)
 #define LOG_INFO(...) ::sluice::log(::sluice::LogLevel::info, __VA_ARGS__)
 #define LOG_WARN(...) ::sluice::log(::sluice::LogLevel::warning, __VA_ARGS__)

@@ -11,7 +11,6 @@
 #include <chrono>
 #include <map>
 #include <optional>
-#include <vector>
 
 #include "base/log.h"
 #include "base/resource_pool.h"

@@ -1,7 +1,5 @@
 #include "base/resource_pool.h"
 
-#include <algorithm>
-
 namespace sluice {
 
 Result<void> PooledResource::acquire() {

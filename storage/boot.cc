@@ -4,9 +4,7 @@
 #include <unistd.h>
 
 #include <atomic>
-#include <random>
 
-#include "base/bytes.h"
 #include "base/fd.h"
 #include "storage/ltx/checksum.h"
 

@@ -4,9 +4,7 @@
 
 #include <array>
 #include <boost/json.hpp>
-#include <charconv>
 #include <chrono>
-#include <random>
 #include <thread>
 
 #include "base/log.h"

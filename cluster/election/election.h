@@ -10,7 +10,6 @@
 #include <vector>
 
 #include "cluster/election/catch_up_plan.h"
-#include "cluster/election/cluster_record.h"
 #include "cluster/election/node_role.h"
 #include "cluster/election/tasks.h"
 #include "cluster/lease/lease.h"

@@ -1,6 +1,5 @@
 #include "cluster/lease/etcd.h"
 
-#include <algorithm>
 #include <charconv>
 #include <utility>
 

@@ -3,7 +3,6 @@
 #include <openssl/evp.h>
 
 #include <boost/json.hpp>
-#include <charconv>
 #include <climits>
 #include <cstdint>
 

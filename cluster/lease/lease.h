@@ -11,7 +11,6 @@
 //  3. Instantiate the tests of tests/unit/cluster/lease_conformance.h for it.
 #pragma once
 
-#include <functional>
 #include <memory>
 #include <optional>
 #include <string>

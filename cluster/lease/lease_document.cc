@@ -1,7 +1,6 @@
 #include "cluster/lease/lease_document.h"
 
 #include <boost/json.hpp>
-#include <random>
 
 #include "base/utf8.h"
 

@@ -1,7 +1,6 @@
 // Finds the databases at start-up, and detects changes made to their files while the node was stopped.
 #pragma once
 
-#include <cstdint>
 #include <ctime>
 #include <map>
 #include <optional>

@@ -6,7 +6,6 @@
 
 #include "base/os.h"
 #include "fuse/capture/shm_view.h"
-#include "storage/sqlite/wal_format.h"
 
 namespace sluice::fuse {
 

@@ -2,7 +2,6 @@
 // access (MountAccess). See docs/internals/architecture.md for passthrough and locking.
 #pragma once
 
-#include <chrono>
 #include <cstdint>
 #include <functional>
 #include <map>

@@ -16,7 +16,6 @@
 #include <climits>
 #include <cstdlib>
 #include <fstream>
-#include <memory>
 #include <sstream>
 #include <string_view>
 

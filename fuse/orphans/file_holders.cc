@@ -12,11 +12,9 @@
 #include <algorithm>
 #include <array>
 #include <cerrno>
-#include <charconv>
 #include <climits>
 #include <cstdio>
 #include <fstream>
-#include <memory>
 #include <sstream>
 
 #include "base/bytes.h"

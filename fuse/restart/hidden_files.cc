@@ -7,9 +7,6 @@
 #include <unistd.h>
 
 #include <cerrno>
-#include <charconv>
-#include <memory>
-#include <string_view>
 
 #include "base/bytes.h"
 #include "base/log.h"

@@ -1,6 +1,5 @@
 #include "fuse/restart/in_flight.h"
 
-#include "base/check.h"
 #include "base/log.h"
 #include "fuse/session/protocol.h"
 

@@ -2,7 +2,6 @@
 // 4). Uses the replication stream; the member need not be a primary.
 #pragma once
 
-#include <map>
 #include <string>
 #include <vector>
 

@@ -9,9 +9,7 @@
 #include <string>
 #include <vector>
 
-#include "base/bytes.h"
 #include "base/clock.h"
-#include "base/fd.h"
 #include "base/thread_pool.h"
 #include "net/stream.h"
 #include "replication/chain.h"

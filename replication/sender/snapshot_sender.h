@@ -2,7 +2,6 @@
 // on a snapshot thread, compresses pages in batches, and blocks when the replica or the network falls behind.
 #pragma once
 
-#include <chrono>
 #include <functional>
 #include <memory>
 #include <optional>

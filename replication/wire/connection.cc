@@ -4,8 +4,6 @@
 #include <deque>
 #include <utility>
 
-#include "base/check.h"
-
 namespace sluice::replication {
 
 namespace {

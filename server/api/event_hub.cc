@@ -1,6 +1,5 @@
 #include "server/api/event_hub.h"
 
-#include <algorithm>
 #include <boost/json.hpp>
 #include <set>
 

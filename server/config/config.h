@@ -9,7 +9,6 @@
 #include <string_view>
 #include <vector>
 
-#include "base/errors.h"
 #include "server/config/lease_config.h"
 #include "server/config/sync_policy.h"
 

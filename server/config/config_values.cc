@@ -1,6 +1,5 @@
 // The parsers of single values: durations, sizes, addresses, commands, environment references.
 
-#include <algorithm>
 #include <cctype>
 #include <charconv>
 #include <cmath>

@@ -1,7 +1,5 @@
 #include "server/halt/halt_grants.h"
 
-#include <random>
-
 #include "base/log.h"
 #include "server/maintenance/database_files.h"
 #include "server/process/index_process.h"

@@ -4,7 +4,6 @@
 #include <functional>
 #include <string>
 
-#include "base/mutex.h"
 #include "base/temp_file.h"
 #include "storage/snapshot/snapshot.h"
 #include "storage/store.h"

@@ -4,10 +4,8 @@
 #include <cstdint>
 #include <functional>
 #include <map>
-#include <memory>
 #include <string>
 #include <thread>
-#include <vector>
 
 #include "base/mutex.h"
 #include "server/maintenance/verify.h"

@@ -15,7 +15,6 @@
 #include "server/config/config.h"
 #include "server/roles/shared_lease_state.h"
 #include "server/status/status.h"
-#include "storage/mount_access.h"
 #include "storage/store.h"
 
 namespace sluice::server {

@@ -7,9 +7,6 @@
 // 4. The new worker replays INIT and asks the kernel to resend the unanswered requests.
 #pragma once
 
-#include <string>
-#include <vector>
-
 #include "server/config/config.h"
 
 namespace sluice::server {

@@ -1,7 +1,5 @@
 #include "storage/halt/halted_database.h"
 
-#include <algorithm>
-
 #include "base/os.h"
 #include "storage/ltx/checksum.h"
 #include "storage/replica/post_check.h"

@@ -1,7 +1,6 @@
 // Holds the last forwarded commit (forwarding_database.h) until it is logged.
 #pragma once
 
-#include <memory>
 #include <optional>
 
 #include "base/mutex.h"

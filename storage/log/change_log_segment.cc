@@ -1,7 +1,6 @@
 #include "storage/log/change_log_segment.h"
 
 #include <algorithm>
-#include <limits>
 
 #include "storage/ltx/checksum.h"
 

@@ -1,7 +1,5 @@
 #include "storage/log/change_log_writer.h"
 
-#include <random>
-
 #include "base/check.h"
 #include "base/log.h"
 

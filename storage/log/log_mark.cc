@@ -1,6 +1,5 @@
 #include "storage/log/log_mark.h"
 
-#include <algorithm>
 #include <cstring>
 #include <string_view>
 

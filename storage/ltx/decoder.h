@@ -2,7 +2,6 @@
 #pragma once
 
 #include <functional>
-#include <memory>
 
 #include "base/errors.h"
 #include "base/function_ref.h"

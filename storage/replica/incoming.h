@@ -2,7 +2,6 @@
 // otherwise in an unlinked file under DATA/tmp.
 #pragma once
 
-#include <functional>
 #include <memory>
 #include <string>
 

@@ -1,7 +1,5 @@
 #include "storage/sqlite/journal.h"
 
-#include <fmt/format.h>
-
 #include <array>
 #include <bitset>
 #include <unordered_map>

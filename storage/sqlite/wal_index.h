@@ -5,7 +5,6 @@
 #include <array>
 #include <cstdint>
 
-#include "base/bytes.h"
 #include "storage/sqlite/wal_format.h"
 
 namespace sluice::sqlite {

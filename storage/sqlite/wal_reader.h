@@ -1,8 +1,6 @@
 // Walks the frames of a WAL file by its chain of salts and checksums: what SQLite's recovery would see.
 #pragma once
 
-#include <functional>
-
 #include "base/function_ref.h"
 #include "base/os.h"
 #include "storage/sqlite/wal_format.h"

@@ -1,9 +1,5 @@
 #include "storage/wal/live_index.h"
 
-#include <fcntl.h>
-
-#include <cerrno>
-
 #include "base/check.h"
 #include "base/os.h"
 #include "storage/wal/remote_wal_index.h"

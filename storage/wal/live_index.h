@@ -5,7 +5,6 @@
 #include <cstdint>
 #include <memory>
 #include <span>
-#include <vector>
 
 #include "base/errors.h"
 #include "storage/sqlite/wal_index.h"

@@ -1,6 +1,5 @@
 #include "storage/wal/remote_wal_index.h"
 
-#include <algorithm>
 #include <array>
 
 #include "base/os.h"
