@@ -59,11 +59,11 @@ class RealFileSystem final : public FileSystem {
   }
 
   Result<std::vector<DirEntry>> list(const std::string& path) override {
-    DIR* dir = ::opendir(path.c_str());
+    const DirPtr dir(::opendir(path.c_str()));
     if (dir == nullptr) return errno_error("open directory " + path, errno);
     std::vector<DirEntry> entries;
     errno = 0;
-    while (const dirent* entry = ::readdir(dir)) {
+    while (const dirent* entry = ::readdir(dir.get())) {
       const std::string name = entry->d_name;
       if (name == "." || name == "..") continue;
       bool is_directory = entry->d_type == DT_DIR;
@@ -75,7 +75,6 @@ class RealFileSystem final : public FileSystem {
       errno = 0;
     }
     const int err = errno;
-    ::closedir(dir);
     if (err != 0) return errno_error("read directory " + path, err);
     return entries;
   }

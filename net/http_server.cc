@@ -59,13 +59,9 @@ struct FeedSignal {
   std::atomic<bool> told{false};
 };
 
-bool iequals(std::string_view a, std::string_view b) {
-  return beast::iequals(a, b);
-}
-
 bool wants_upgrade(const http::fields& header, std::string_view protocol) {
   http::token_list connection{header[http::field::connection]};
-  return connection.exists("upgrade") && iequals(header[http::field::upgrade], protocol);
+  return connection.exists("upgrade") && beast::iequals(header[http::field::upgrade], protocol);
 }
 
 Result<ServerRequest> parse_target(std::string_view method, std::string_view target) {
@@ -318,7 +314,7 @@ asio::awaitable<std::optional<ServerResponse>> HttpServer::Impl::upload(beast::t
                                                                         beast::flat_buffer& buffer,
                                                                         HeaderParser& parser,
                                                                         ServerRequest& request) {
-  if (iequals(parser.get()[http::field::expect], "100-continue")) {
+  if (beast::iequals(parser.get()[http::field::expect], "100-continue")) {
     http::response<http::empty_body> go_on(http::status::continue_, 11);
     expire(stream, options.io_timeout_ms);
     const auto [ec, n] = co_await http::async_write(stream, go_on, kUseTuple);

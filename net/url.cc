@@ -3,7 +3,6 @@
 #include <fmt/core.h>
 
 #include <boost/url.hpp>
-#include <charconv>
 #include <optional>
 
 #include "base/bytes.h"

@@ -28,15 +28,8 @@ struct ResyncProgress {
 };
 
 constexpr const char* phase_name(ResyncProgress::Phase phase) {
-  switch (phase) {
-    case ResyncProgress::Phase::comparing:
-      return "comparing";
-    case ResyncProgress::Phase::copying:
-      return "copying";
-    case ResyncProgress::Phase::none:
-      break;
-  }
-  return "";
+  if (phase == ResyncProgress::Phase::comparing) return "comparing";
+  return phase == ResyncProgress::Phase::copying ? "copying" : "";
 }
 
 }  // namespace sluice::replication

@@ -46,15 +46,8 @@ storage::RetentionPolicy retention(const Config& config) {
 }
 
 fuse::IoPath io_path(IoChoice choice) {
-  switch (choice) {
-    case IoChoice::native:
-      return fuse::IoPath::native;
-    case IoChoice::plain:
-      return fuse::IoPath::plain;
-    case IoChoice::automatic:
-      break;
-  }
-  return fuse::IoPath::automatic;
+  if (choice == IoChoice::native) return fuse::IoPath::native;
+  return choice == IoChoice::plain ? fuse::IoPath::plain : fuse::IoPath::automatic;
 }
 
 class NodeImpl final : public Node {

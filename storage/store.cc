@@ -2,6 +2,7 @@
 
 #include <fcntl.h>
 
+#include <algorithm>
 #include <array>
 #include <boost/json.hpp>
 #include <chrono>
@@ -94,10 +95,8 @@ Error bad_identity(const std::string& path, const std::string& what) {
 /// Has a log with at least one segment.
 Result<bool> has_log(FileSystem& fs, const std::string& dir) {
   TRY_ASSIGN(const auto entries, fs.list(dir));
-  for (const DirEntry& entry : entries) {
-    if (log_format::parse_segment_name(entry.name)) return true;
-  }
-  return false;
+  return std::any_of(entries.begin(), entries.end(),
+                     [](const DirEntry& e) { return log_format::parse_segment_name(e.name).has_value(); });
 }
 
 struct Identity {
@@ -416,11 +415,8 @@ Result<std::string> unescape_name(std::string_view escaped) {
   for (std::size_t i = 0; i < escaped.size(); ++i) {
     if (escaped[i] != '%') {
       name += escaped[i];
-    } else if (escaped.substr(i, 3) == "%25") {
-      name += '%';
-      i += 2;
-    } else if (escaped.substr(i, 3) == "%2F") {
-      name += '/';
+    } else if (escaped.substr(i, 3) == "%25" || escaped.substr(i, 3) == "%2F") {
+      name += escaped[i + 2] == '5' ? '%' : '/';
       i += 2;
     } else {
       return make_error(Errc::invalid_argument,

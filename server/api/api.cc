@@ -35,10 +35,7 @@ bool flag(const net::ServerRequest& request, const std::string& name) {
 
 // A decimal or 16-hex-digit TXID.
 std::optional<std::uint64_t> parse_txid(const std::string& text) {
-  if (const auto hex = parse_hex(text)) return hex;
-  if (text.empty() || text.size() > 15 || text.find_first_not_of("0123456789") != std::string::npos)
-    return std::nullopt;
-  return std::stoull(text);
+  return text.size() < 16 ? parse_integer<std::uint64_t>(text) : parse_hex(text);
 }
 
 json::object record_json(const storage::RecordInfo& r) {

@@ -6,6 +6,7 @@
 
 #include <cstdio>
 
+#include "base/fd.h"
 #include "base/utf8.h"
 #include "server/status/status.h"
 
@@ -58,11 +59,10 @@ double resident_bytes() {
 }
 
 double open_descriptors() {
-  DIR* dir = ::opendir("/proc/self/fd");
+  const DirPtr dir(::opendir("/proc/self/fd"));
   if (dir == nullptr) return 0;
   int count = -3;  // exclude ".", ".." and the descriptor of `dir`
-  while (::readdir(dir) != nullptr) ++count;
-  ::closedir(dir);
+  while (::readdir(dir.get()) != nullptr) ++count;
   return count;
 }
 

@@ -40,8 +40,8 @@ Result<std::size_t> SegmentSet::retain(const RetentionPolicy& policy, Txid keep_
   MutexLock files(directory_mutex);
   std::size_t count = 0;
   while (const auto oldest = take_expired(policy, keep_from, now_ms)) {
-    const Result<void> unlinked = fs.unlink(oldest->path);
-    if (unlinked.has_error() && unlinked.error().code != Errc::not_found) {
+    const Result<void> unlinked = unlink_if_exists(fs, oldest->path);
+    if (unlinked.has_error()) {
       // Restore it: removing the next segment would leave a gap, which open() treats as corruption.
       MutexLock lock(mutex);
       segments.insert(segments.begin(), oldest);

@@ -1,6 +1,7 @@
 #include "storage/sqlite/journal.h"
 
 #include <array>
+#include <bit>
 #include <bitset>
 #include <unordered_map>
 
@@ -19,10 +20,6 @@ constexpr std::size_t kSuperJournalTrailer = 16;   // length, checksum, magic
 
 bool is_magic(ByteView in) {
   return std::memcmp(in.data(), kJournalMagic.data(), kJournalMagic.size()) == 0;
-}
-
-bool power_of_two(std::uint32_t n) {
-  return n != 0 && (n & (n - 1)) == 0;
 }
 
 // A sparse set of page numbers. Memory grows with their count, not their magnitude.
@@ -70,7 +67,7 @@ class JournalScanner {
                         journal_.path() + ": journal of a SQLite before 3.5.8 (no page size)");
     }
     if (!valid_page_size(header.page_size) || header.sector_size < kMinSectorSize ||
-        header.sector_size > kMaxSectorSize || !power_of_two(header.sector_size)) {
+        header.sector_size > kMaxSectorSize || !std::has_single_bit(header.sector_size)) {
       return false;
     }
     offset_ = header.sector_size;
