@@ -24,6 +24,12 @@ enum class FileKind {
   virtual_file,   ///< .primary, .lag, X-pos
 };
 
+/// True for a database and for its journal, WAL and wal-index.
+inline bool is_database_file(FileKind kind) {
+  return kind == FileKind::database || kind == FileKind::journal || kind == FileKind::wal ||
+         kind == FileKind::shm;
+}
+
 enum class OpKind {
   write,     ///< offset, data
   truncate,  ///< size (also growing)

@@ -32,11 +32,11 @@ int WriteGuard::refuse(const Op& op) const {
       // Journals and WALs could only have been opened before this node became a replica.
       if (op.file == FileKind::shm) return 0;
       if (op.file == FileKind::wal && !op.unlinked && is_forwarding(op)) return 0;
-      return is_observed(op.file) ? EROFS : 0;
+      return is_database_file(op.file) || op.file == FileKind::super_journal ? EROFS : 0;
     case OpKind::truncate:
       // SQLite sizes the wal-index with ftruncate, and readers need to do so too.
       if (op.file == FileKind::shm) return 0;
-      return is_observed(op.file) ? EROFS : 0;
+      return is_database_file(op.file) || op.file == FileKind::super_journal ? EROFS : 0;
   }
   return EROFS;
 }

@@ -138,7 +138,7 @@ Result<CaptureImpl::DatabasePtr> CaptureImpl::open_database(std::string_view nam
 
 // Operations on unlinked files are not captured.
 CaptureImpl::DatabasePtr CaptureImpl::database_of(const Op& op) {
-  if (op.unlinked || !fuse::is_database_file(op.file)) return nullptr;
+  if (op.unlinked || !is_database_file(op.file)) return nullptr;
   if (op.database.empty() || is_damaged(op.database)) return nullptr;
   if (DatabasePtr known = find(op.database)) return known;
   auto opened = open_database(op.database);

@@ -76,9 +76,4 @@ std::string_view kind_name(FileKind kind) {
   return kNames.at(static_cast<std::size_t>(kind));
 }
 
-bool is_database_file(FileKind kind) {
-  return kind == FileKind::database || kind == FileKind::journal || kind == FileKind::wal ||
-         kind == FileKind::shm;
-}
-
 }  // namespace sluice::fuse

@@ -28,8 +28,6 @@ inline constexpr std::size_t kMagicSize = 16;
 std::string_view database_of(FileKind kind, std::string_view path);
 /// Kinds whose writes, truncations and removals go through the observer.
 bool is_observed(FileKind kind);
-/// True for a database and for its journal, WAL and wal-index.
-bool is_database_file(FileKind kind);
 /// True for -wal and -shm, which use passthrough on the native path.
 bool is_side_file(FileKind kind);
 std::string_view kind_name(FileKind kind);
