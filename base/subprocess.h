@@ -43,7 +43,7 @@ Result<pid_t> fork_exec(int executable, std::vector<std::string> argv, std::vect
 
 struct ProcessOutcome {
   int exit_code = 0;       ///< see shell_exit_code()
-  bool timed_out = false;  ///< or was cancelled
+  bool timed_out = false;  ///< the timeout expired or the caller cancelled
   std::string message;     ///< about the first 4 KiB of standard error, without trailing newlines
 };
 enum class OnTimeout { kill, wait };

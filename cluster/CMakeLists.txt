@@ -1,4 +1,4 @@
-# Who is the primary: the lease interface and its stores, and the election.
+# Primary election, the lease interface and the lease stores.
 sluice_library(sluice_cluster)
 target_link_libraries(sluice_cluster PUBLIC sluice_base sluice_net sluice_storage
                       PRIVATE Boost::json Boost::url OpenSSL::Crypto)

@@ -1,4 +1,4 @@
-# Every third-party library, found once. Debian 12 package names stand in deploy/setup.
+# Finds the third-party libraries. deploy/setup lists their Debian 12 packages.
 find_package(Threads REQUIRED)
 find_package(PkgConfig REQUIRED)
 set(Boost_USE_STATIC_LIBS OFF)

@@ -1,4 +1,4 @@
-# URLs, byte streams, and the HTTP client and server. Nothing here knows about databases. Beast and libcurl stay inside.
+# URLs, byte streams, and the HTTP client and server. No header exposes Beast or libcurl.
 # The server is SEPARATE because Beast makes it the slowest file to compile.
 sluice_library(sluice_net SEPARATE http_server.cc)
 target_link_libraries(sluice_net PUBLIC sluice_base PRIVATE Boost::json Boost::url CURL::libcurl)

@@ -1,4 +1,4 @@
-# Wire messages only: depends on nothing of ours. The generated header is "proto/stream.pb.h".
+# Replication messages. This library depends on no other folder. The generated header is "proto/stream.pb.h".
 set(generated "${CMAKE_BINARY_DIR}/generated")
 file(MAKE_DIRECTORY "${generated}/proto")
 add_library(sluice_proto STATIC)

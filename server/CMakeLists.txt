@@ -1,4 +1,4 @@
-# The node: configuration, HTTP API, command line, and what puts the other folders together.
+# The node: configuration, HTTP API, command line, and the roles that connect the other libraries.
 # The simulator replaces the SEPARATE files at link time.
 sluice_library(sluice_server SEPARATE config/lease_config.cc process/client_process.cc process/connection_watch.cc)
 target_compile_definitions(sluice_server PUBLIC SLUICE_VERSION="${PROJECT_VERSION}")

@@ -290,7 +290,7 @@ Result<void> NodeImpl::mount(fuse::Observer& observer,
   return {};
 }
 
-// Order matters: commits made while no daemon ran are captured before clients can commit again, and no
+// Order matters: commits made while the node was down are captured before clients can commit again, and no
 // request is served before the WAL tailer runs.
 Result<void> NodeImpl::start_primary(const storage::RecoveryPlan& plan) {
   Epoch epoch = store_->epochs().adopted();

@@ -10,7 +10,7 @@ namespace sluice::storage {
 enum class Marker {
   rescan,            ///< the database has writes that capture can find only by comparing every page
   sync_failed,       ///< a sync of the database's files failed, and they have not been rewritten since
-  unlogged_commits,  ///< clients committed on a replica after its daemon died (recovery/unlogged_commits.h)
+  unlogged_commits,  ///< clients committed on a replica after its node died (recovery/unlogged_commits.h)
   forwarded_commit,  ///< the LTX image of the last commit made under a halt lock, until it is logged
   retained_wal,      ///< a RetainedWal: the replica's WAL has frames that recovery must not discard
 };

@@ -1,4 +1,4 @@
-// A node's data directory: its identity, its databases, the lock that keeps a second daemon out.
+// A node's data directory: its identity, its databases, the lock that keeps a second node out.
 #pragma once
 
 #include <atomic>
@@ -18,7 +18,7 @@ namespace sluice::storage {
 
 enum class Role { primary, replica };
 
-/// In a primary's data directory: records whether the last daemon has ended and, as its modification time,
+/// In a primary's data directory: records whether the node has exited and, as its modification time,
 /// when. Another process overwrites it in place.
 inline constexpr std::string_view kLifeFile = "/life";
 inline constexpr std::string_view kAlive = "alive\n";

@@ -54,7 +54,7 @@ std::vector<Member> Candidate::members_to_ask() const {
   return members;
 }
 
-// Asks all members in parallel. This thread keeps running jobs, because they may ask it for a promise too.
+// Asks all members in parallel. This thread keeps running jobs, because a member may request a promise too.
 void Candidate::collect_promises(std::vector<Answer>& answers, std::vector<Member>& silent) {
   const std::vector<Member> members = members_to_ask();
   const MonotonicTime deadline = ctx_.after(ctx_.options.ask_timeout);

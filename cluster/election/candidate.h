@@ -4,7 +4,7 @@
 
 namespace sluice::cluster {
 
-/// The state that holds the lease but does not accept writes yet.
+/// The election state in which the node holds the lease but does not accept writes yet.
 class Candidate {
  public:
   Candidate(ElectionContext& context, Epoch lease_epoch) : ctx_(context), epoch_(lease_epoch) {}

@@ -20,7 +20,7 @@ class Leader {
   using NextStep = std::optional<MonotonicTime>;
   /// Errc::unavailable: the quorum is lost, and the caller must step down.
   Result<NextStep> step();
-  /// Names the successor in the record, stops writes and lets it catch up. The caller then steps down.
+  /// Records the successor, stops writes and lets the successor catch up. The caller then steps down.
   Result<void> prepare_handoff(const std::string& node);
   /// See Election::forget().
   Result<void> forget(const std::string& node);

@@ -10,7 +10,7 @@
 
 namespace sluice::cluster {
 
-/// The status that the election's threads publish. Thread-safe. Locks before LeaseKeeper.
+/// The status that the election's threads publish. Thread-safe. Lock order: this mutex, then LeaseKeeper's.
 class StatusBoard {
  public:
   struct Observation {

@@ -6,8 +6,8 @@
 // To add a lease store:
 //  1. If it has expiring sessions, implement Leaser and Lease, as etcd.cc does. If it only has
 //     compare-and-swap, implement DocumentStore and call make_document_leaser(), as s3.cc does.
-//  2. Add its settings in server/config/, construct it in lease_config.cc there, and document it in
-//     docs/reference/configuration.md.
+//  2. Add its settings and construct it in make_leaser(). "Adding a lease store" in
+//     docs/internals/architecture.md lists the files to change.
 //  3. Instantiate the tests of tests/unit/cluster/lease_conformance.h for it.
 #pragma once
 

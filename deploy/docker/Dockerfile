@@ -1,7 +1,7 @@
 # docker build -f deploy/docker/Dockerfile -t sluice .
 # docker run --init --stop-timeout 60 --device /dev/fuse --cap-add SYS_ADMIN --cap-add LINUX_IMMUTABLE --security-opt apparmor=unconfined \
 #   -v sluice-data:/var/lib/sluice sluice -- my-application
-# The kernel needs FUSE passthrough (Linux 6.9 or newer).
+# FUSE passthrough needs Linux 6.9 or later. Without it, Sluice uses the slower plain path.
 FROM debian:12 AS build
 WORKDIR /src
 COPY deploy/setup deploy/setup

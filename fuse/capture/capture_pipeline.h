@@ -49,8 +49,8 @@ class CapturePipeline final : public storage::PageSource {
 
   /// Opens the current backing files and treats them as unsynced.
   Result<void> open_files() EXCLUDES(mutex_);
-  /// Opens the wal-index through the mount if DatabaseFiles::needs_index(). Not on a FUSE worker in that
-  /// case.
+  /// Opens the wal-index through the mount if DatabaseFiles::needs_index(). A FUSE worker must not
+  /// make that request, because it could deadlock.
   void open_index() EXCLUDES(mutex_);
 
   /// Captures a pending replacement of the file, then runs `step`. Calls persist_rescan() after an error.
@@ -61,7 +61,7 @@ class CapturePipeline final : public storage::PageSource {
   Result<void> prepare_journal_commit() REQUIRES(mutex_);
   /// Call before a write that no journal records. Creates the rescan marker.
   Result<void> mark_unjournaled() REQUIRES(mutex_);
-  /// No journal may be active.
+  /// Captures the writes that followed mark_unjournaled(). No journal may be active.
   Result<void> capture_unjournaled() REQUIRES(mutex_);
   Result<void> capture_deletion() REQUIRES(mutex_);
   /// Like WalCapture::rescan(), but a file that is not a database is skipped until it becomes one again.
@@ -73,7 +73,7 @@ class CapturePipeline final : public storage::PageSource {
   bool needs_sync() REQUIRES(mutex_);
   /// True if recovery has left nothing to sync.
   bool is_durable() EXCLUDES(mutex_);
-  /// I2: syncs the files that the change sets were read from, then the log, then notifies the replicas.
+  /// I2: syncs the files that the change sets were read from, then the log, then notifies the sender.
   Result<void> make_durable() EXCLUDES(mutex_);
   /// Replaces make_durable() after the whole file system was synced with no client connected.
   Result<void> mark_durable() EXCLUDES(mutex_);

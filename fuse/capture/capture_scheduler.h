@@ -18,9 +18,9 @@ class CaptureScheduler : public std::enable_shared_from_this<CaptureScheduler> {
   /// Captures the committed transactions and makes them durable. Pool threads only. `may_open` must be false
   /// inside a request that holds a directory lock in the kernel, which an open through the mount may need.
   Result<void> capture_and_sync(bool may_open = true);
-  /// Does the same on the pool, and coalesces requests. Uses at most one thread to capture and one to sync.
+  /// Schedules a capture and a sync on the pool, and coalesces requests. Each uses at most one thread.
   void schedule();
-  /// Makes the next capture sync and notify the replicas even if it finds nothing new.
+  /// Makes the next capture sync and notify the sender even if it finds nothing new.
   void request_sync() { sync_requested_.store(true, std::memory_order_relaxed); }
   /// After an error, pauses schedule() briefly and logs the error unless it is a repeat.
   void note_outcome(const Result<void>& outcome) EXCLUDES(mutex_);

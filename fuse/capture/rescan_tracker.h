@@ -7,8 +7,8 @@
 
 namespace sluice::fuse {
 
-/// Reasons why a database may differ from its change log in ways that no WAL or journal records. They
-/// overlap.
+/// Reasons why a database may differ from its change log in ways that no WAL or journal records. Several
+/// reasons can apply at once.
 enum class Rescan {
   unjournaled,  ///< the file was written without a journal
   replacing,    ///< a rename that replaces the file is in progress

@@ -6,7 +6,7 @@
 
 namespace sluice::fuse {
 
-/// Manages the backing descriptor that all opens of a node share, and its passthrough registration. After a
+/// Manages the backing descriptor that all opens of an inode share, and its passthrough registration. After a
 /// hot restart, it reopens descriptors on demand. An int result is 0 or an errno.
 class OpenNodes {
  public:
@@ -14,13 +14,13 @@ class OpenNodes {
 
   /// Sets the FUSE connection for passthrough registrations. Call before the first request.
   void set_device(int device_fd) { device_fd_ = device_fd; }
-  /// Opens of -wal and -shm files wait for this call: the path can be probed only once the session runs, and
-  /// all opens of a file must use the same path.
+  /// Opens of -wal and -shm files wait for this call: the I/O path can be probed only once the session runs,
+  /// and all opens of a file must use the same I/O path.
   void set_io_path(IoPath path) {
     io_path_.store(path);
     io_path_.notify_all();
   }
-  /// Returns the node, with its file if it is open.
+  /// Returns the inode, with its file if it is open.
   std::optional<NodeView> find_node(NodeId id);
   int stat_node(NodeId id, struct stat& st, FileKind& kind);
   int truncate_node(NodeId id, std::uint64_t size);

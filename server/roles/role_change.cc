@@ -50,7 +50,7 @@ Result<bool> roll_back(FileSystem& fs, const std::string& path) {
   return true;
 }
 
-// A replica has a journal only if a client had it open from the demotion until the daemon ended (see
+// A replica has a journal only if a client had it open from the demotion until the node ended (see
 // RoleChangeLocks). It is either inactive (journal_mode=PERSIST) or hot.
 Result<void> roll_back_journals(storage::Store& store) {
   FileSystem& fs = store.fs();

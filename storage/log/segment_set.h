@@ -48,8 +48,8 @@ struct SegmentSet {
   std::vector<std::shared_ptr<Segment>> segments GUARDED_BY(mutex);  ///< oldest first
   std::optional<RecordInfo> last GUARDED_BY(mutex);
   RecordCache cache GUARDED_BY(mutex);
-  Txid durable GUARDED_BY(mutex);                      ///< synced in the log
-  Txid released GUARDED_BY(mutex);                     ///< the source data is synced too; at most `durable`
+  Txid durable GUARDED_BY(mutex);                      ///< the log is on disk up to here
+  Txid released GUARDED_BY(mutex);                     ///< see ChangeLog::synced(); at most `durable`
   std::optional<Txid> held GUARDED_BY(mutex);          ///< first record that sendable() excludes
   std::uint64_t durable_offset GUARDED_BY(mutex) = 0;  ///< in `current`
   std::uint64_t generation GUARDED_BY(mutex) = 0;      ///< incremented by each base record

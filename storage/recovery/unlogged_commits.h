@@ -1,5 +1,5 @@
-// Commits that a replica's clients made after the daemon died. With `replica-writes: wait`, a waiting client
-// gets SQLite's write lock when the daemon's locks are released. Its commit succeeds but is in no change log.
+// Commits that a replica's clients made after the node died. With `replica-writes: wait`, a waiting client
+// gets SQLite's write lock when the node's locks are released. Its commit succeeds but is in no change log.
 #pragma once
 
 #include <string>

@@ -47,7 +47,7 @@ Result<void> ChangeSetApplier::append_to_wal(WalRestart restart) {
     TRY(check_post(database_, incoming_.head(), sums_, scratch_));
     TRY(writer.seal(head.commit));
     TRY(log_incoming());
-    // Point of no return: it is logged.
+    // Point of no return: the change set is logged.
     return health_.fail_on_error(writer.publish(head.post, head.commit));
   };
   const Result<void> appended = append();

@@ -21,7 +21,7 @@ class ChangeSetApplier {
 
   /// For callers that place the pages themselves. `visit` sees each page before the image is verified.
   Result<void> decode(ltx::PageVisitor visit);
-  /// Follows decode(). On success, calls `on_logged` before it releases the commit mutex.
+  /// Follows decode(). On success, calls `on_logged` before it releases the commit lock.
   Result<void> verify_and_log(FunctionRef<void()> on_logged);
 
   /// Discards the change set. Keeps small buffers for the next one.

@@ -79,7 +79,7 @@ Result<void> Checkpointer::record_backfilled(const AppliedMark& mark) {
     MutexLock lock(database_.commit_mutex());
     database_.mark();
   }
-  // The commit mutex is not needed: single checksums may change concurrently, and resetting all of them (new
+  // The commit lock is not needed: single checksums may change concurrently, and resetting all of them (new
   // page size, snapshot) requires the checkpoint mutex.
   TRY(checksums->checkpoint(state));
   if (retained_) TRY(context_.store.markers().remove(Marker::retained_wal, name_));

@@ -41,7 +41,7 @@ class Checkpointer {
   /// Makes the files fit for a primary and returns them write-locked, for a promotion with clients connected.
   Result<LockedFiles> release_for_promotion() EXCLUDES(mutex_);
 
-  /// Takes a snapshot that is so far only in the WAL, and removes its install marker once it is backfilled.
+  /// Takes ownership of a snapshot that is only in the WAL. Removes its install marker after the backfill.
   void set_pending_snapshot(std::unique_ptr<SnapshotFiles> snapshot) REQUIRES(mutex_) {
     pending_snapshot_ = std::move(snapshot);
   }

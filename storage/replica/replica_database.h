@@ -3,7 +3,7 @@
 // Lock order, outermost first:
 //   apply mutex       receiving, installing, opening and stopping
 //   checkpoint mutex  a backfill; opening, replacing or closing the files
-//   commit mutex      position, log and checksums. Also held while a change set becomes visible, so that page
+//   commit lock       position, log and checksums. Also held while a change set becomes visible, so that page
 //                     reads match the position. No FUSE request under it, except LiveFiles::write_wal().
 //   leaf mutexes      ReplicaHealth, WriteForwarder, OpenDatabases
 #pragma once

@@ -130,7 +130,7 @@ Result<void> ReplicaFiles::begin_append(bool adopt) {
   return begun;
 }
 
-// The caller holds the commit mutex, so the published content is the content at the logged position.
+// The caller holds the commit lock, so the published content is the content at the logged position.
 Result<void> ReplicaFiles::read_page(Pgno pgno, ByteSpan out) {
   if (idle() && !health_.failed()) return read_while_idle(pgno, out);
   if (!is_open() || replacing_ || health_.failed()) {
@@ -141,7 +141,7 @@ Result<void> ReplicaFiles::read_page(Pgno pgno, ByteSpan out) {
     return make_error(Errc::invalid_argument,
                       fmt::format("{}: no page {} of {} bytes", name_, pgno, out.size()));
   }
-  // A frame stays valid until the WAL restarts, which needs the commit mutex.
+  // A frame stays valid until the WAL restarts, which needs the commit lock.
   if (const std::uint32_t frame = index().find(pgno, view.header.mx_frame); frame != 0) {
     const std::uint64_t at = sqlite::frame_offset(view.page_size, frame) + sqlite::kWalFrameHeaderSize;
     return read_full(live().wal(), at, out, live().wal_name());

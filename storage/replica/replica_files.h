@@ -90,7 +90,7 @@ class ReplicaFiles final : public PageSource {
   Result<void> begin_append(bool adopt);
   /// The caller holds the checkpoint mutex.
   void set_blocked(bool block) { transition(block ? State::blocked : State::open); }
-  /// While set, the files lag behind the log and reads return Errc::busy. The caller holds the commit mutex.
+  /// While set, the files lag behind the log and reads return Errc::busy. The caller holds the commit lock.
   void set_replacing(bool replacing) { replacing_ = replacing; }
 
   Result<void> read_page(Pgno pgno, ByteSpan out) override;
@@ -108,7 +108,7 @@ class ReplicaFiles final : public PageSource {
   Mutex checkpoint_mutex_;
   std::atomic<State> state_{State::closed};
   std::unique_ptr<OpenFiles> open_;
-  // Guarded by the commit mutex.
+  // Guarded by the commit lock.
   std::unique_ptr<File> idle_file_;  ///< for page reads while idle
   bool replacing_ = false;
 };

@@ -87,8 +87,8 @@ Result<void> ReplicaOpener::recover_live() {
 }
 
 // The disk has no space to replay the log into the file. Unless the machine rebooted or clients could write,
-// the WAL still has what the previous process published. Serve readers from it and keep retrying the
-// backfill.
+// the WAL still has the frames that the previous process published. Serve readers from it and keep retrying
+// the backfill.
 Result<void> ReplicaOpener::continue_without_space(std::unique_ptr<LiveFiles> files, const std::string& why) {
   const Error full = make_error(Errc::no_space, why);
   TRY_ASSIGN(const bool sync_failed, context_.store.markers().exists(Marker::sync_failed, name_));

@@ -172,8 +172,7 @@ Result<void> SnapshotInstaller::carry_over(SnapshotFiles& snapshot, const Snapsh
     TRY(snapshot.add(pgno, page));
   }
   const Result<void> synced = sync_data(files_.live().database(), name_);
-  if (synced.has_error())
-    health_.fail_sync(synced.error());  // the kernel has dropped what it could not write
+  if (synced.has_error()) health_.fail_sync(synced.error());  // the kernel has dropped the unwritten pages
   return synced;
 }
 

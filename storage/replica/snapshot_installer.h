@@ -23,7 +23,7 @@ class SnapshotInstaller {
   // These apply the applier's incoming change set.
   Result<void> create_from_incoming();
   Result<void> delete_by_incoming();
-  /// For a change of page size.
+  /// Replaces the database when its page size changes.
   Result<void> replace_by_incoming();
   /// For a failed database. The primary restarts at TXID 1, so the change set is equivalent to a snapshot.
   Result<void> install_incoming();

@@ -187,7 +187,7 @@ void WriteForwarder::abandon() {
 }
 
 // Adopts the frames that clients have published as the content at the logged position. The caller holds the
-// commit mutex and has reserved space in the wal-index.
+// commit lock and has reserved space in the wal-index.
 Result<void> WriteForwarder::adopt_written(bool locked) {
   TRY(files_.writer().catch_up(locked));
   if (!health_.failed()) files_.writer().note_position(database_.pos(), database_.page_count());

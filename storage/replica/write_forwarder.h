@@ -1,12 +1,10 @@
 // Forwards the commits of a replica's clients to the primary while the node holds the halt lock.
 //
-//   client                       this node                                  primary
-//   WRITE lock, frames
-//   last frame  ───────────────► change set ────────────────────────────► checks, commits, durable
-//                                the write is performed  ◄──────────────────
-//   publishes, unlocks
-//                                log, position           ◄────────────────── the change set, as to any
-//                                replica
+//   1. The client takes SQLite's WRITE lock and writes frames to the WAL.
+//   2. This node delays the write of the last frame and sends a change set to the primary.
+//   3. The primary checks the change set, commits it and makes it durable.
+//   4. This node performs the delayed write. The client publishes the commit and releases the lock.
+//   5. The primary replicates the change set as usual. This node logs it and advances its position.
 //
 // If the client dies before it publishes, the commit still stands, and is applied like any other change set.
 #pragma once

@@ -53,8 +53,8 @@ void store_release(std::byte* p, std::size_t offset, std::uint32_t value) {
 }
 
 void full_barrier() {
-  // gcc warns that TSan does not model fences; the release/acquire words above already order what TSan can
-  // see.
+  // gcc warns that TSan does not model fences; the release/acquire words above already order the accesses
+  // that TSan can see.
 #if defined(__GNUC__) && !defined(__clang__)
 #pragma GCC diagnostic push
 #pragma GCC diagnostic ignored "-Wtsan"

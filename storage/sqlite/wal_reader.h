@@ -1,4 +1,4 @@
-// Walks the frames of a WAL file by its chain of salts and checksums: what SQLite's recovery would see.
+// Walks the frames of a WAL file by its chain of salts and checksums, as SQLite's recovery does.
 #pragma once
 
 #include "base/function_ref.h"

@@ -345,7 +345,7 @@ Result<void> WalWriter::repair_index() {
   TRY_ASSIGN(const sqlite::HeaderState state, index_.read_header(found));
   if (state == sqlite::HeaderState::invalid || found.version != sqlite::kWalIndexVersion)
     return make_error(Errc::corrupt, files_.shm_name() + " has no valid header");
-  // Republish a header that clients wrote, to mark it as the daemon's (storage/recovery/unlogged_commits.h).
+  // Republish a header that clients wrote, to mark it as the node's (storage/recovery/unlogged_commits.h).
   const bool ours = found.unused != 0 && !sqlite::published_by_others(found);
   if (state == sqlite::HeaderState::torn || !ours) TRY(index_.publish(found.mx_frame + 1, {}, found, {}));
   if (found.mx_frame != 0) {

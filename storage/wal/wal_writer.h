@@ -65,7 +65,7 @@ class WalWriter {
   /// Takes WRITE, or fails with Errc::busy. Errc::internal if another process wrote frames, unless `adopt`.
   Result<void> begin(bool adopt);
   /// Adopts frames that clients have published. Call it between change sets. If WRITE is held (`locked`),
-  /// also repairs a torn header and marks it as the daemon's (storage/recovery/unlogged_commits.h).
+  /// also repairs a torn header and marks it as the node's (storage/recovery/unlogged_commits.h).
   Result<void> catch_up(bool locked);
   /// Everything is backfilled, so that the WAL could start over.
   Result<bool> restart_due() const;
@@ -73,7 +73,7 @@ class WalWriter {
   Result<void> try_restart();
   Result<void> add(Pgno pgno, ByteView page);
   std::uint32_t frames_added() const { return static_cast<std::uint32_t>(pages_.size()); }
-  /// Grows the wal-index for the added frames. Makes a FUSE request, so the commit mutex must not be held.
+  /// Grows the wal-index for the added frames. Makes a FUSE request, so the commit lock must not be held.
   Result<void> reserve();
   /// Writes the buffered frames, the last one as a commit frame. Does nothing if none were added.
   Result<void> seal(std::uint32_t commit);

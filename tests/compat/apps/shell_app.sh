@@ -19,7 +19,7 @@ expect csv "$(sqlite3 "$db" 'SELECT sum(v) FROM csv')" 6
 expect integrity "$(sqlite3 "$db" 'PRAGMA integrity_check')" ok
 sqlite3 "$db" ".backup $scratch/shell-backup.db"
 sqlite3 "$db" .dump | sqlite3 "$scratch/shell-dump.db"
-cp "$db" "$scratch/shell-copy.db"   # nobody writes now, and the WAL is in the copy's database or empty
+cp "$db" "$scratch/shell-copy.db"   # no client is writing, and the WAL is in the copy's database or empty
 for copy in shell-backup shell-dump; do
   expect "$copy" "$(sqlite3 "$scratch/$copy.db" 'SELECT count(*) FROM t')" 15
 done

@@ -1,4 +1,5 @@
-# A loss of power at any point (docs/TESTING.md): operations recorded, images of what a disk may have then, a start on each.
+# The power-loss test (docs/internals/testing.md) records file operations, builds the disk images that a power loss
+# could leave, and runs recovery on each image.
 add_library(simulated_disk OBJECT app_mount.cc disk.cc interpose.cc trace.cc)
 target_link_libraries(simulated_disk PRIVATE sluice_fuse)
 target_compile_options(simulated_disk PRIVATE $<$<CONFIG:Release>:-O2>)
@@ -7,9 +8,9 @@ set_target_properties(simulated_disk PROPERTIES UNITY_BUILD OFF)
 add_executable(powerloss main.cc wakeups.cc world.cc primary_node.cc primary.cc replica.cc)
 target_link_libraries(powerloss PRIVATE simulated_disk sluice_fuse apply_test_support PkgConfig::SQLITE3 Threads::Threads)
 target_include_directories(powerloss PRIVATE "${CMAKE_SOURCE_DIR}")
-# Thousands of images are made and compared.
+# Optimised, because the test builds and compares thousands of images.
 target_compile_options(powerloss PRIVATE $<$<NOT:$<CONFIG:Debug>>:-O2>)
-# SQLite's library must find the recording calls.
+# Export the interposed libc functions, so that the SQLite library calls them.
 set_target_properties(powerloss PROPERTIES ENABLE_EXPORTS ON)
 
 set(powerloss $<TARGET_FILE:powerloss>)

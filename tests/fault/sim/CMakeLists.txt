@@ -1,10 +1,11 @@
-# Clusters in one process, in simulated time (docs/TESTING.md). It has the C library's threads for itself, as a sanitizer would.
+# The simulator (docs/internals/testing.md) runs a cluster in one process, in simulated time. It interposes libc's thread
+# functions, so it conflicts with sanitizers.
 add_executable(sim application.cc broken_lease.cc cluster.cc computer.cc interpose.cc lease_store.cc ledger.cc log.cc main.cc
   mount.cc network.cc scheduler.cc)
 target_link_libraries(sim PRIVATE simulated_disk sluice_server sluice_test_support apply_test_support PkgConfig::SQLITE3 Threads::Threads)
 target_include_directories(sim PRIVATE "${CMAKE_SOURCE_DIR}")
 target_compile_options(sim PRIVATE $<$<NOT:$<CONFIG:Debug>>:-O2>)
-# Other libraries must find the simulated calls.
+# Export the interposed libc functions, so that shared libraries call them.
 set_target_properties(sim PROPERTIES ENABLE_EXPORTS ON)
 
 set(sim $<TARGET_FILE:sim>)

@@ -1,5 +1,5 @@
 add_compile_options($<$<CONFIG:Release>:-O2>)
-# The torture test (docs/TESTING.md): a worker process in C++, an orchestrator in Python.
+# The torture test (docs/internals/testing.md): a worker process in C++, an orchestrator in Python.
 add_executable(torture_worker worker/main.cc worker/control.cc worker/database.cc worker/ledger.cc worker/model.cc
                worker/profile.cc worker/writer.cc worker/churner.cc worker/reader.cc worker/verify.cc)
 target_link_libraries(torture_worker PRIVATE PkgConfig::SQLITE3 Threads::Threads)

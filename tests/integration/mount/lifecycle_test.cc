@@ -309,7 +309,7 @@ TEST_F(LifecycleTest, LocksConflictBetweenClientsAndNode) {
   for (const std::string file : {"app.db", "app.db-shm"}) {
     auto own = mount_->access().open(file, O_RDWR, 0);
     ASSERT_TRUE(own);
-    // Ours against a client's.
+    // The node's lock blocks a client.
     ASSERT_TRUE(storage::ofd_lock(own->get(), F_WRLCK, 120, 1));
     EXPECT_EQ(try_posix(file, F_WRLCK, 120), 1);
     EXPECT_EQ(try_posix(file, F_RDLCK, 120), 1);
@@ -319,7 +319,7 @@ TEST_F(LifecycleTest, LocksConflictBetweenClientsAndNode) {
     ASSERT_TRUE(storage::ofd_lock(own->get(), F_UNLCK, 120, 1));
     EXPECT_EQ(try_posix(file, F_WRLCK, 120), 0);
 
-    // A client's against ours; gone when the client is killed.
+    // A client's lock blocks the node until the client is killed.
     int ready[2] = {};
     ASSERT_EQ(::pipe2(ready, O_CLOEXEC), 0);
     const pid_t child = ::fork();
@@ -375,7 +375,7 @@ TEST_F(LifecycleTest, VirtualFiles) {
   char buffer[64] = {};
   EXPECT_EQ(::read(position.get(), buffer, 20), 20);
   virtual_files_.set_position("0000000000000002/8000000000000000\n");
-  EXPECT_EQ(::read(position.get(), buffer + 20, 40), 14);  // the rest of what the first read saw
+  EXPECT_EQ(::read(position.get(), buffer + 20, 40), 14);  // the rest of the old position
   EXPECT_STREQ(buffer, "0000000000000001/8000000000000000\n");
   EXPECT_EQ(::pread(position.get(), buffer, 64, 0), 34);
   EXPECT_EQ(buffer[15], '2');

@@ -127,7 +127,7 @@ class EtcdClusterTest : public ::testing::Test {
 
   void protect() const {
     const EtcdProcess& member = *members_[0];
-    const std::string begin = "c2x1aWNlL3ByaW1hcnk=";  // "sluice/primary" and what begins with it
+    const std::string begin = "c2x1aWNlL3ByaW1hcnk=";  // keys with the prefix "sluice/primary"
     const std::string end = "c2x1aWNlL3ByaW1hcno=";
     call(member, "auth/user/add", {{"name", "root"}, {"password", "root"}});
     call(member, "auth/user/grant", {{"user", "root"}, {"role", "root"}});

@@ -222,7 +222,7 @@ TEST_P(LeaseConformance, ToleratesLostAcquireResponses) {
       last = (*lease)->epoch();
       ASSERT_TRUE((*lease)->release(in(kPatience)).has_value());
     }
-    // Whatever is left of it is gone after a while.
+    // Any leftover lease expires.
     const auto next = acquire_at_last(*second, node("b"));
     EXPECT_GT(next->epoch(), last) << "after the loss of answer " << lost;
     last = next->epoch();
@@ -267,7 +267,7 @@ TEST_P(LeaseConformance, AwaitChangeSeesEveryChange) {
   }
   EXPECT_GE(now(), deadline);
 
-  // Waits for what `change` does, and says what it saw.
+  // Runs `change` while the watcher waits in await_change().
   const auto watch = [&](const std::function<void()>& change) {
     const int before = store_->door().requests();
     auto seen = std::async(std::launch::async, [&] { return watcher->await_change(known, in(kPatience)); });

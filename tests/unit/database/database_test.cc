@@ -41,7 +41,7 @@ class DatabaseTest : public ::testing::Test {
     database_ = *opened;
   }
 
-  // The model: what the database holds.
+  // The model of the database's expected content.
   void fill(std::uint32_t pgno, unsigned seed, std::uint32_t page_size = kPageSize) {
     std::mt19937 random(seed);
     Bytes page(page_size);

@@ -26,7 +26,7 @@ TEST(BackingTree, ListsFromAnyPosition) {
     all.insert(all.end(), part.begin(), part.end());
   }
   ASSERT_EQ(all.size(), 302u);  // with "." and ".."
-  // From each entry's position follows exactly the rest, also after what came before was removed.
+  // A listing resumes at an entry's offset, even after the earlier entries are removed.
   const std::size_t cut = 100;
   for (std::size_t i = 0; i < cut; ++i) (void)tree->unlink(all[i].name);
   std::vector<DirectoryEntry> rest;

@@ -62,7 +62,7 @@ class OrphanFenceTest : public ::testing::Test {
     orphans_.clear();
     if (store_ == nullptr) (void)open_store();
     OrphanFence(*store_).sweep();
-    // What a failed test left must not survive its directory's removal.
+    // A failed test can leave immutable files, which would prevent the removal of the directory.
     const auto entries = real_file_system().list(OrphanFence::directory(*store_));
     for (const DirEntry& e : entries.has_value() ? *entries : std::vector<DirEntry>())
       (void)set_immutable(OrphanFence::directory(*store_) + "/" + e.name + "/wal", false);

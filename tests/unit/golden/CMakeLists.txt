@@ -1,4 +1,4 @@
-# Files made by real SQLite, at test time (by sqlite_actor, a separate process that can be killed) and committed (data/).
+# Tests against files that SQLite wrote: fixtures in data/, and the output of sqlite_actor, a process that tests can kill.
 add_executable(sqlite_actor sqlite_actor.cc)
 target_link_libraries(sqlite_actor PRIVATE PkgConfig::SQLITE3)
 

@@ -5,7 +5,7 @@
 namespace sluice::ltx {
 namespace {
 
-/// Bit by bit, from the polynomial: what ISA-L must agree with.
+/// A bitwise reference implementation to compare with ISA-L.
 std::uint64_t reference_crc64(ByteView data) {
   std::uint64_t crc = ~std::uint64_t{0};
   for (const std::byte b : data) {

@@ -10,7 +10,7 @@ namespace {
 
 using testing::HasSubstr;
 
-/// A database that changes, and the change sets it leaves: what compaction must agree with.
+/// The reference model for compaction: a database and its change sets.
 class History {
  public:
   explicit History(std::uint32_t page_size) : page_size_(page_size) {}

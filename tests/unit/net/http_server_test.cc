@@ -20,7 +20,7 @@ namespace {
 using ::testing::HasSubstr;
 using ::testing::StartsWith;
 
-// Says what the test tells it to.
+// A feed whose output the test supplies.
 class FakeFeed final : public HttpFeed {
  public:
   void start(std::function<void()> wake) override {

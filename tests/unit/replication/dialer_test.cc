@@ -43,7 +43,7 @@ net::Dialer::Address address_of(std::uint16_t port) {
   return address;
 }
 
-/// A listener whose queue is full: the kernel drops what else comes, as a dead host does.
+/// A listener whose queue is full: the kernel drops further connection attempts, as a dead host does.
 class DeadEnd {
  public:
   DeadEnd() {

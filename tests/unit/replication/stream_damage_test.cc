@@ -36,7 +36,7 @@ TEST(StreamDamage, DamagedSegmentTriggersSnapshot) {
   for (int i = 0; i < 400; ++i) db.commit(20, 2);
   const auto files = segments(primary, "a.db");
   ASSERT_GT(files.size(), 8u);
-  overwrite(files[4], 192, 30'000);  // its first records: what comes before can be sent
+  overwrite(files[4], 192, 30'000);  // its first records: earlier segments can be sent
   replica.start();
   EXPECT_TRUE(replica.reaches("a.db", db.database().pos())) << replica.status().last_error;
   expect_same(db, replica);

@@ -302,7 +302,7 @@ TEST(SyncPolicy, Modes) {
   }
 }
 
-// deploy/sluice.yml is taken as it is, says what the defaults are, and names every setting.
+// deploy/sluice.yml is valid, states the defaults, and names every setting.
 TEST(ExampleConfig, IsAcceptedAndComplete) {
   const auto bytes = read_file(real_file_system(), SLUICE_EXAMPLE_CONFIG, 1 << 20);
   ASSERT_TRUE(bytes) << bytes.error().message;
@@ -319,7 +319,7 @@ TEST(ExampleConfig, IsAcceptedAndComplete) {
   EXPECT_TRUE(config.exec.empty());
   for (const ConfigKey& key : config_keys()) {
     const std::string leaf(key.key.substr(key.key.rfind('.') + 1));
-    if (leaf == "candidate") continue;  // LiteFS's way to say what primary-url says
+    if (leaf == "candidate") continue;  // LiteFS's alternative to primary-url
     EXPECT_THAT(text, HasSubstr(leaf + ":"));
   }
   // The commented-out settings must also be valid.

@@ -67,7 +67,7 @@ TEST_F(ChangeLogFault, SyncFailureIsPermanent) {
   fs_.fail(FileOp::sync, 1, EIO);
   EXPECT_EQ(log->sync().error().code, Errc::io);
   EXPECT_EQ(log->durable(), Txid(1));
-  // The device is fine again, but what the failed sync lost is lost.
+  // The device is fine again, but the failed sync has lost data permanently.
   EXPECT_EQ(log->sync().error().code, Errc::io);
   EXPECT_EQ(append(*log, 3).error().code, Errc::io);
   EXPECT_EQ(log->append_base(info_of(9)).error().code, Errc::io);

@@ -88,7 +88,7 @@ class MemoryDatabase : public PageSource {
   std::uint64_t version_ = 0;
 };
 
-/// Keeps what a replica would, and lets the test act in the middle.
+/// Collects a snapshot's pages, and lets the test intervene during the transfer.
 class CollectingSink : public SnapshotSink {
  public:
   void differing(std::uint32_t count) override { expected = count; }
@@ -241,7 +241,7 @@ TEST_F(SnapshotTest, RestartsOnPageSizeChange) {
   EXPECT_EQ(sink_.begins, 2);
 }
 
-/// A receiver with the given pages; counts what it is asked for.
+/// A receiver with the given pages; counts the sender's requests.
 class Receiver final : public ReceiverPages {
  public:
   Receiver(Pages pages, std::uint32_t page_size) : pages_(std::move(pages)) {
