@@ -55,8 +55,8 @@ asio::awaitable<std::optional<T>> on_pool(ThreadPool& pool, std::function<T()> w
 struct FeedSignal {
   explicit FeedSignal(asio::io_context& io) : timer(io) {}
   asio::steady_timer timer;  // network thread
-  bool news = false;         // network thread
-  std::atomic<bool> told{false};
+  bool has_events = false;   // network thread
+  std::atomic<bool> notified{false};
 };
 
 bool wants_upgrade(const http::fields& header, std::string_view protocol) {
@@ -315,9 +315,9 @@ asio::awaitable<std::optional<ServerResponse>> HttpServer::Impl::upload(beast::t
                                                                         HeaderParser& parser,
                                                                         ServerRequest& request) {
   if (beast::iequals(parser.get()[http::field::expect], "100-continue")) {
-    http::response<http::empty_body> go_on(http::status::continue_, 11);
+    http::response<http::empty_body> continue_response(http::status::continue_, 11);
     expire(stream, options.io_timeout_ms);
-    const auto [ec, n] = co_await http::async_write(stream, go_on, kUseTuple);
+    const auto [ec, n] = co_await http::async_write(stream, continue_response, kUseTuple);
     if (ec) co_return std::nullopt;
   }
   auto opened = TempFile::create(options.upload_dir, "upload-");
@@ -420,24 +420,24 @@ asio::awaitable<bool> HttpServer::Impl::send_stream(beast::tcp_stream& stream, c
 asio::awaitable<void> HttpServer::Impl::send_feed(beast::tcp_stream& stream, std::shared_ptr<HttpFeed> feed) {
   const auto signal = std::make_shared<FeedSignal>(io);
   feed->start([this, signal] {
-    if (signal->told.exchange(true)) return;
+    if (signal->notified.exchange(true)) return;
     asio::post(io, [signal] {
-      signal->told = false;
-      signal->news = true;
+      signal->notified = false;
+      signal->has_events = true;
       signal->timer.cancel();
     });
   });
   const std::function<std::optional<std::string>()> read = [feed] { return feed->read(); };
   for (;;) {
-    signal->news = false;
+    signal->has_events = false;
     const auto piece = co_await on_pool(quick, read);
     if (!piece || !*piece) break;
     std::string text = **piece;
-    if (text.empty() && !signal->news) {
+    if (text.empty() && !signal->has_events) {
       signal->timer.expires_after(std::chrono::milliseconds(options.feed_beat_ms));
       stream.expires_never();
       co_await signal->timer.async_wait(kUseTuple);
-      if (!signal->news) text = "\n";
+      if (!signal->has_events) text = "\n";
     }
     if (text.empty()) continue;
     expire(stream, options.io_timeout_ms);

@@ -30,7 +30,7 @@ inline bool is_unserved(const Unserved& unserved, const std::string& name) {
 }
 
 /// The primary and epoch that a stream's content originates from.
-struct Upper {
+struct StreamOrigin {
   Epoch primary_epoch;
   NodeId primary;
   bool sends_history_samples = false;  ///< the sender supports DatabaseStart::history_samples

@@ -56,7 +56,7 @@ class NodeImpl final : public Node {
       : config_(std::move(config)),
         token_(std::move(token)),
         descriptors_(descriptors),
-        takes_over_(fuse::Mount::takes_over(descriptors)) {}
+        is_hot_restart_(fuse::Mount::is_hot_restart(descriptors)) {}
   ~NodeImpl() override {
     const auto stopped = stop();
     if (stopped.has_error()) LOG_ERROR("stopping the node: {}", stopped.error().to_string());
@@ -76,7 +76,7 @@ class NodeImpl final : public Node {
 
  private:
   Result<void> open_store();
-  Result<void> take_up_epoch();
+  Result<void> resume_lease();
   Result<void> fence_orphans();
   Result<std::optional<Role>> take_static_role();
   Result<void> start_primary(const storage::RecoveryPlan& plan);
@@ -90,7 +90,7 @@ class NodeImpl final : public Node {
   const Config config_;
   const std::string token_;
   DescriptorStore* const descriptors_;
-  const bool takes_over_;
+  const bool is_hot_restart_;
   const MonotonicTime started_ = system_clock().now();
   std::string hostname_;
   UniqueFd ended_;
@@ -103,11 +103,11 @@ class NodeImpl final : public Node {
   MonotonicTime alone_since_{};
   std::unique_ptr<net::HttpServer> http_;
   std::unique_ptr<cluster::Leaser> leaser_;
-  std::unique_ptr<cluster::Lease> lease_;                  // primary
-  std::unique_ptr<SharedLeaseState> lease_state_;          // only with elections and hot restart
-  std::optional<SharedLeaseState::HeldLease> lease_left_;  // left by the previous process
-  bool leads_on_ = false;                                  // still primary under lease_left_
-  cluster::PrimaryInfo primary_;                           // replica
+  std::unique_ptr<cluster::Lease> lease_;                       // primary
+  std::unique_ptr<SharedLeaseState> lease_state_;               // only with elections and hot restart
+  std::optional<SharedLeaseState::HeldLease> inherited_lease_;  // left by the previous process
+  bool remains_primary_ = false;                                // still primary under inherited_lease_
+  cluster::PrimaryInfo primary_;                                // replica
   StoreObserver observer_;
   std::unique_ptr<NodeFiles> files_;
   std::unique_ptr<NodeParts> parts_;
@@ -146,12 +146,12 @@ Result<void> NodeImpl::start() {
   TRY_ASSIGN(http_, net::HttpServer::bind(std::move(http_options)));
   if (config_.lease.elects() && descriptors_ != nullptr) {
     TRY_ASSIGN(lease_state_, SharedLeaseState::open(*descriptors_));
-    TRY(take_up_epoch());
+    TRY(resume_lease());
   }
   TRY(fence_orphans());
   TRY_ASSIGN(const auto static_role, take_static_role());
   using Trigger = storage::RecoveryTrigger;
-  const Trigger trigger = takes_over_ ? Trigger::hot_restart : Trigger::cold_start;
+  const Trigger trigger = is_hot_restart_ ? Trigger::hot_restart : Trigger::cold_start;
   TRY_ASSIGN(const auto plan, prepare_role(*store_, trigger, static_role, fence_->refused()));
   const Role role = plan.role;
   events_ = std::make_unique<EventHub>(*store_, [this] {
@@ -183,7 +183,7 @@ Result<void> NodeImpl::start() {
                   [this](const std::string& name, const VerifyReport& report) {
                     roles_->now()->scrub_found(name, report);
                   });
-  if (elector_ && takes_over_) elector_->resume(lease_left_, role == Role::primary);
+  if (elector_ && is_hot_restart_) elector_->resume(inherited_lease_, role == Role::primary);
   if (elector_) elector_->start();
   LOG_INFO("{} {} serves {} from {}, API on port {}", role == Role::primary ? "primary" : "replica",
            hostname_, config_.mountpoint, config_.data_dir, http_->port());
@@ -212,7 +212,7 @@ NodeFiles::Sources NodeImpl::file_sources() {
 // clients are still connected. The dead mount is removed first because it holds files open itself.
 Result<void> NodeImpl::fence_orphans() {
   fence_ = std::make_unique<fuse::OrphanFence>(*store_);
-  if (takes_over_) return fence_->resume();
+  if (is_hot_restart_) return fence_->resume();
   TRY(set_wals_immutable(store_->fs_dir(), false));  // undo a forced write stop (I6)
   alone_since_ = monotonic_now();
   TRY(fuse::Mount::clear_mount_point(config_.mountpoint));
@@ -222,14 +222,14 @@ Result<void> NodeImpl::fence_orphans() {
 // I6. If the previous process was the primary, its clients are still writing. They may continue if the lease
 // outlasts the time needed to stop them. Otherwise their WALs are made immutable until their databases are
 // locked (NodeRoles::step_down).
-Result<void> NodeImpl::take_up_epoch() {
+Result<void> NodeImpl::resume_lease() {
   constexpr auto kStopTime = std::chrono::milliseconds(500);
-  lease_left_ = lease_state_->lease();
-  if (lease_left_ && lease_left_->epoch < store_->epochs().promised()) lease_left_.reset();
-  if (!takes_over_ || store_->last_role() != Role::primary) return {};
-  leads_on_ = lease_left_ && system_clock().now() + kStopTime < lease_left_->expires;
-  if (!leads_on_) {
-    lease_left_.reset();  // the lease must not be renewed
+  inherited_lease_ = lease_state_->lease();
+  if (inherited_lease_ && inherited_lease_->epoch < store_->epochs().promised()) inherited_lease_.reset();
+  if (!is_hot_restart_ || store_->last_role() != Role::primary) return {};
+  remains_primary_ = inherited_lease_ && system_clock().now() + kStopTime < inherited_lease_->expires;
+  if (!remains_primary_) {
+    inherited_lease_.reset();  // the lease must not be renewed
     lease_state_->stop_writers(store_->fs_dir());
   } else if (lease_state_->frozen()) {
     TRY(set_wals_immutable(store_->fs_dir(), false));
@@ -274,7 +274,7 @@ Result<void> NodeImpl::mount(fuse::Observer& observer,
   options.alone_since = alone_since_;
   options.direct_wal = config_.lease.elects() && config_.sync.waits();
   options.hold_back_writers =
-      roles_->now()->role() == Role::primary && elector_ && !leads_on_;  // until it is a replica
+      roles_->now()->role() == Role::primary && elector_ && !remains_primary_;  // until it is a replica
   options.before_serving = std::move(before_serving);
   TRY_ASSIGN(mount_, fuse::Mount::start(options, observer, *files_, pool_));
   const bool by_systemd = config_.hot_restart == HotRestartMode::systemd;
@@ -294,15 +294,15 @@ Result<void> NodeImpl::mount(fuse::Observer& observer,
 // request is served before the WAL tailer runs.
 Result<void> NodeImpl::start_primary(const storage::RecoveryPlan& plan) {
   Epoch epoch = store_->epochs().adopted();
-  if (lease_ || leads_on_) {
-    epoch = lease_ ? lease_->epoch() : lease_left_->epoch;
+  if (lease_ || remains_primary_) {
+    epoch = lease_ ? lease_->epoch() : inherited_lease_->epoch;
     TRY(store_->epochs().adopt(epoch, store_->node_id()));
   }
   const auto role = std::make_shared<PrimaryRole>(*parts_, epoch, plan.clients_connected);
   roles_->begin(role);
   if (elector_) {
     TRY(store_->markers().remove_all(storage::Marker::retained_wal));
-    role->capture().refuse_commits(!leads_on_);
+    role->capture().refuse_commits(!remains_primary_);
   }
   TRY(role->recover());
   // Clients that are already connected may commit and checkpoint immediately.

@@ -26,7 +26,7 @@ constexpr std::uint64_t kGrowStep = std::uint64_t{1} << 20;     ///< bytes of en
 constexpr std::uint64_t kMinMapping = std::uint64_t{16} << 20;  ///< address space, not memory
 constexpr std::uint64_t kBlockSize = 64 * 1024;                 ///< bytes of entries allocated together
 constexpr std::uint64_t kEntriesPerBlock = kBlockSize / 8;
-constexpr std::size_t kMostMapped = 256;  ///< across all databases
+constexpr std::size_t kMaxMapped = 256;  ///< across all databases
 
 struct Slot {
   std::uint64_t sequence = 0;
@@ -72,7 +72,7 @@ Result<Slot> parse_slot(ByteView in) {
 
 class Mappings final : public ResourcePool {
  public:
-  Mappings() : ResourcePool(kMostMapped) {}
+  Mappings() : ResourcePool(kMaxMapped) {}
 };
 
 ResourcePool& mappings() {
@@ -150,12 +150,12 @@ Result<void> PageChecksums::load() {
   // Finish an interrupted reset(). A mark for this state proves that the reset completed.
   if (newest->state == ChecksumsState{} && !complete_at_mark()) TRY(truncate(0));
   if (newest->boot == boot_number()) return {};
-  return distrust(newest->state);
+  return verify_after_reboot(newest->state);
 }
 
 /// Called after a reboot. Before a power failure, the kernel may have written entries for change sets whose
 /// log records were lost. Log replay cannot repair those entries.
-Result<void> PageChecksums::distrust(const ChecksumsState& state) {
+Result<void> PageChecksums::verify_after_reboot(const ChecksumsState& state) {
   if (!matches(state)) {
     LOG_INFO("page checksums {}: discarded after a reboot; rebuilding them on demand", file_->path());
     TRY(truncate(0));

@@ -67,7 +67,7 @@ class PageChecksums : private PooledResource {
  private:
   explicit PageChecksums(std::unique_ptr<File> file);
   Result<void> load();
-  Result<void> distrust(const ChecksumsState& state);
+  Result<void> verify_after_reboot(const ChecksumsState& state);
   bool matches(const ChecksumsState& state) const;
   class Mapped;
   Result<void> open_resource() override;

@@ -196,15 +196,15 @@ Result<void> Store::lock_directory() {
   return {};
 }
 
-void Store::distrust_files() {
-  distrusted_ = true;
+void Store::mark_files_untrusted() {
+  files_untrusted_ = true;
   const Result<void> noted =
       write_lock_text(lock_.get(), options_.data_dir + "/lock", std::to_string(::getpid()) + "\n-\n");
   if (noted.has_error()) LOG_ERROR("{}", noted.error().message);
 }
 
 Result<void> Store::note_recovered() {
-  if (distrusted_) return {};
+  if (files_untrusted_) return {};
   return write_lock_text(lock_.get(), options_.data_dir + "/lock",
                          std::to_string(::getpid()) + "\n" + to_hex(boot_number()) + "\n");
 }

@@ -53,7 +53,7 @@ class Store {
   /// Records that recovery has completed. Until then, machine_restarted() stays true across restarts.
   Result<void> note_recovered();
   /// Makes machine_restarted() true at the next start. The fallback when a rescan marker cannot be written.
-  void distrust_files();
+  void mark_files_untrusted();
 
   std::shared_ptr<Database> find(const std::string& name) const EXCLUDES(mutex_);
   /// Opens or creates a database. Errc::invalid_argument if check_database_name() fails; Errc::too_large if
@@ -102,7 +102,7 @@ class Store {
   std::unique_ptr<EpochStore> epochs_;
   UniqueFd lock_;
   bool machine_restarted_ = false;
-  std::atomic<bool> distrusted_{false};
+  std::atomic<bool> files_untrusted_{false};
   // These two are taken before mutex_ and held during file I/O, so databases can be opened in parallel.
   Mutex identity_mutex_ ACQUIRED_BEFORE(mutex_);
   NameLocks opening_;  ///< log and checksums of one database

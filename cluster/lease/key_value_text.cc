@@ -16,7 +16,7 @@ namespace json = boost::json;
 
 constexpr std::string_view kDigits = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
 
-Error foreign(const std::string& key, const std::string& what) {
+Error unrecognized_value(const std::string& key, const std::string& what) {
   return make_error(Errc::corrupt, "the key " + key + " in the lease store was not written by Sluice (" +
                                        what + "); configure another key, or remove this one if it is unused");
 }
@@ -56,15 +56,15 @@ std::string encode_primary(const PrimaryInfo& info) {
 Result<PrimaryInfo> parse_primary(const std::string& key, const std::string& text) {
   boost::system::error_code ec;
   const json::value root = json::parse(text, ec);
-  if (ec || !root.is_object()) return foreign(key, "not a JSON object");
+  if (ec || !root.is_object()) return unrecognized_value(key, "not a JSON object");
   const json::object& object = root.as_object();
   const json::value* hostname = object.if_contains("hostname");
   const json::value* url = object.if_contains("advertise-url");
   const json::value* epoch = object.if_contains("epoch");
   if (hostname == nullptr || url == nullptr || !hostname->is_string() || !url->is_string())
-    return foreign(key, "no hostname and advertise-url");
+    return unrecognized_value(key, "no hostname and advertise-url");
   if (epoch == nullptr || !epoch->is_int64() || epoch->as_int64() <= 0)
-    return foreign(key, "no epoch: LiteFS writes such a key");
+    return unrecognized_value(key, "no epoch: LiteFS writes such a key");
   return PrimaryInfo{std::string(hostname->as_string()), std::string(url->as_string()),
                      Epoch(static_cast<std::uint64_t>(epoch->as_int64()))};
 }
@@ -75,7 +75,7 @@ std::string encode_epoch(Epoch epoch) {
 
 Result<Epoch> parse_epoch(const std::string& key, const std::string& text) {
   const auto value = parse_integer<std::uint64_t>(text);
-  if (!value || Epoch(*value) > kHighestEpoch) return foreign(key, "no epoch");
+  if (!value || Epoch(*value) > kHighestEpoch) return unrecognized_value(key, "no epoch");
   return Epoch(*value);
 }
 

@@ -14,7 +14,7 @@ constexpr std::uint64_t kVersion = 1;
 constexpr std::uint64_t kLongestTtlMs = 24 * 3600 * 1000;
 constexpr std::uint64_t kHighestDocumentEpoch = std::uint64_t{1} << 62;  // the next epoch must not overflow
 
-Error foreign(const std::string& what) {
+Error unrecognized_value(const std::string& what) {
   return make_error(Errc::corrupt, "the lease document in the store was not written by Sluice (" + what +
                                        "); configure another name, or remove the document if it is unused");
 }
@@ -62,10 +62,10 @@ Result<LeaseDocument> parse_lease_document(const std::string& text) {
   if (text.empty()) return document;
   boost::system::error_code ec;
   const json::value root = json::parse(text, ec);
-  if (ec || !root.is_object()) return foreign("not a JSON object");
+  if (ec || !root.is_object()) return unrecognized_value("not a JSON object");
   const json::object& object = root.as_object();
   std::uint64_t version = 0;
-  if (!read_number(object, "version", version) || version == 0) return foreign("no version");
+  if (!read_number(object, "version", version) || version == 0) return unrecognized_value("no version");
   if (version > kVersion)
     return make_error(Errc::protocol,
                       "the lease document in the store was written by a newer Sluice; update this node");
@@ -76,10 +76,11 @@ Result<LeaseDocument> parse_lease_document(const std::string& text) {
   if (held == nullptr || !read_number(object, "epoch", epoch) || !read_number(object, "ttl_ms", ttl_ms) ||
       !read_number(object, "change", document.change) || !read_text(object, "hostname", document.hostname) ||
       !read_text(object, "url", document.url) || !read_text(object, "nonce", document.nonce)) {
-    return foreign("a field is missing");
+    return unrecognized_value("a field is missing");
   }
-  if (ttl_ms == 0 || ttl_ms > kLongestTtlMs) return foreign("a TTL of " + std::to_string(ttl_ms) + " ms");
-  if (epoch > kHighestDocumentEpoch) return foreign("epoch " + std::to_string(epoch));
+  if (ttl_ms == 0 || ttl_ms > kLongestTtlMs)
+    return unrecognized_value("a TTL of " + std::to_string(ttl_ms) + " ms");
+  if (epoch > kHighestDocumentEpoch) return unrecognized_value("epoch " + std::to_string(epoch));
   document.held = held->as_bool();
   document.epoch = Epoch(epoch);
   document.ttl = milliseconds(ttl_ms);

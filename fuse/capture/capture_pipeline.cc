@@ -122,7 +122,7 @@ Result<void> CapturePipeline::prepare_journal_commit() {
 }
 
 Result<void> CapturePipeline::flush_log() {
-  if (database_->log().synced() >= database_->pos().txid) return {};
+  if (database_->log().released() >= database_->pos().txid) return {};
   const auto flushed = database_->log().flush();
   return flushed.has_error() ? fail(flushed.error()) : Result<void>();
 }
@@ -171,7 +171,7 @@ void CapturePipeline::persist_rescan(bool always) {
   const Result<void> marked = rescans_.create_marker();
   if (!marked.has_error()) return;
   LOG_ERROR("{}: {}; the next start will compare all databases", name(), marked.error().message);
-  context_.store.distrust_files();
+  context_.store.mark_files_untrusted();
 }
 
 bool CapturePipeline::marker_is_obsolete() const {
@@ -183,7 +183,7 @@ std::optional<sqlite::WalPosition> CapturePipeline::logged_frames() const {
 }
 
 bool CapturePipeline::needs_sync() {
-  return database_->log().synced() < database_->pos().txid || marker_is_obsolete();
+  return database_->log().released() < database_->pos().txid || marker_is_obsolete();
 }
 
 bool CapturePipeline::is_durable() {

@@ -9,7 +9,7 @@ bool CaptureScheduler::poll() {
   if (!pipeline_->mutex().try_lock()) return true;
   const DatabaseFiles& files = pipeline_->files();
   const auto work = pipeline_->wal().has_work();
-  const bool unsynced = pipeline_->database().log().synced() < pipeline_->database().pos().txid;
+  const bool unsynced = pipeline_->database().log().released() < pipeline_->database().pos().txid;
   const bool found = pipeline_->rescans().has(Rescan::replaced) || unsynced || work.has_error() || *work;
   const bool failed = pipeline_->failed();
   const bool ahead = !found && ++polls_ % kLookAheadEvery == 0 && files.wal() && files.index() &&

@@ -63,7 +63,7 @@ Result<void> ClientLocks::displace(const std::string& path, FunctionRef<Result<v
   struct stat st {};
   const bool keep = node && node->opens > 0 && tree_.stat(path, st) == 0 && st.st_ino == node->backing_ino;
   if (!keep) return change();
-  if (const int err = hidden_->link_into_quarantine(tree_, path, *id); err != 0)
+  if (const int err = hidden_->link_hidden(tree_, path, *id); err != 0)
     return errno_error("preserve " + path + " for its open handles", err);
   Result<void> changed = change();
   if (changed.has_error()) {

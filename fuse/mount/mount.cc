@@ -41,7 +41,7 @@ struct HotRestart {
   std::optional<restart::HiddenFiles> hidden;
   UniqueFd device;  ///< the previous process's connection; empty for a new mount
 
-  bool taken_over() const { return state && state->taken_over(); }
+  bool is_inherited() const { return state && state->is_inherited(); }
   static Result<HotRestart> prepare(const MountOptions& options);
 };
 
@@ -49,7 +49,7 @@ Result<HotRestart> HotRestart::prepare(const MountOptions& options) {
   HotRestart result;
   if (options.descriptors == nullptr) return result;
   TRY_ASSIGN(result.hidden, restart::HiddenFiles::open(options.hidden_dir));
-  if (Mount::takes_over(options.descriptors)) {
+  if (Mount::is_hot_restart(options.descriptors)) {
     TRY_ASSIGN(result.state, restart::State::adopt(options.descriptors->take(kHotRestartStateName)));
     result.device = options.descriptors->take(kConnectionName);
     return result;
@@ -108,7 +108,7 @@ class MountImpl final : public Mount {
   Result<IoPath> choose_path(IoPath wanted, int device_fd);
   Result<UniqueFd> open_device(const MountOptions& options);
   Result<void> restore(int device_fd);
-  Result<void> go_on(const MountOptions& options);
+  Result<void> resume_serving(const MountOptions& options);
   Result<void> keep(const MountOptions& options, int device_fd);
   Result<void> unmount_patiently(int wait_ms) REQUIRES(stop_mutex_);
   void end_session() REQUIRES(stop_mutex_);
@@ -137,10 +137,10 @@ class MountImpl final : public Mount {
 
 Result<void> MountImpl::probe_passthrough(int device_fd) {
   if (!session_->passthrough_offered())
-    return make_error(
-        Errc::unsupported,
-        "this kernel offers no FUSE passthrough (Linux 6.9 or later with CONFIG_FUSE_PASSTHROUGH); use --io "
-        "plain or auto");
+    return make_error(Errc::unsupported,
+                      "this kernel provides no FUSE passthrough (Linux 6.9 or later with "
+                      "CONFIG_FUSE_PASSTHROUGH); use --io "
+                      "plain or auto");
   UniqueFd file(::openat(tree_.fd(), ".", O_TMPFILE | O_RDWR | O_CLOEXEC, 0600));
   if (!file) return errno_error("create a temporary file in " + tree_.directory(), errno);
   TRY_ASSIGN(const int id, open_backing_id(device_fd, file.get()));
@@ -162,13 +162,13 @@ Result<void> MountImpl::serve(const MountOptions& options, std::string mountpoin
   operations_.files.hold_back_writers(options.hold_back_writers);
   TRY_ASSIGN(UniqueFd device, open_device(options));
   const int device_fd = device.get();
-  if (hot_restart_.taken_over()) TRY(restore(device_fd));
+  if (hot_restart_.is_inherited()) TRY(restore(device_fd));
   auto session = Session::create(std::move(device), operations_, std::max(options.threads, 2u),
                                  options.io == IoPath::plain ? 0 : required_stack_depth(tree_.fd()),
                                  inode_mask_of(device_), hot_restart_.state.get());
   if (!session) return std::move(session).error();
   session_ = std::move(*session);
-  if (hot_restart_.taken_over()) return go_on(options);
+  if (hot_restart_.is_inherited()) return resume_serving(options);
   invalidator_.start(session_->handle());  // the first request may need it
   TRY(session_->start(kInitDeadline_ms));
   auto path = choose_path(options.io, device_fd);
@@ -180,7 +180,7 @@ Result<void> MountImpl::serve(const MountOptions& options, std::string mountpoin
 }
 
 /// Resumes serving after a hot restart, on the previous process's I/O path.
-Result<void> MountImpl::go_on(const MountOptions& options) {
+Result<void> MountImpl::resume_serving(const MountOptions& options) {
   io_ = hot_restart_.state->header().plain != 0 ? IoPath::plain : IoPath::native;
   operations_.open_nodes.set_io_path(io_);
   access_.set_mount(mountpoint_, device_, io_);
@@ -197,7 +197,7 @@ Result<void> MountImpl::go_on(const MountOptions& options) {
 }
 
 Result<UniqueFd> MountImpl::open_device(const MountOptions& options) {
-  if (hot_restart_.taken_over()) {
+  if (hot_restart_.is_inherited()) {
     device_ = hot_restart_.state->header().device;
     TRY_ASSIGN(const dev_t there, device_of(mountpoint_));
     if (there != device_)
@@ -343,22 +343,22 @@ void MountImpl::invalidate_virtual(const std::string& path) {
 
 }  // namespace
 
-Result<MountPulse> MountPulse::open(int state_fd) {
+Result<MountHeartbeat> MountHeartbeat::open(int state_fd) {
   constexpr std::size_t kSize = sizeof(restart::StateHeader);
   void* memory = ::mmap(nullptr, kSize, PROT_READ | PROT_WRITE, MAP_SHARED, state_fd, 0);
   if (memory == MAP_FAILED) return errno_error("map the hot restart state", errno);
-  return MountPulse(Mapping(memory, kSize));
+  return MountHeartbeat(Mapping(memory, kSize));
 }
 
-std::uint64_t MountPulse::beats() const {
+std::uint64_t MountHeartbeat::beats() const {
   return reinterpret_cast<restart::StateHeader*>(memory_.data())->beats.load(std::memory_order_relaxed);
 }
 
-void MountPulse::suspect() {
-  reinterpret_cast<restart::StateHeader*>(memory_.data())->suspect.store(1);
+void MountHeartbeat::mark_crashed() {
+  reinterpret_cast<restart::StateHeader*>(memory_.data())->crashed.store(1);
 }
 
-bool Mount::takes_over(const DescriptorStore* descriptors) {
+bool Mount::is_hot_restart(const DescriptorStore* descriptors) {
   return descriptors != nullptr && descriptors->has(kConnectionName) &&
          descriptors->has(kHotRestartStateName);
 }
@@ -382,8 +382,8 @@ Result<std::unique_ptr<Mount>> Mount::start(const MountOptions& options, Observe
   TRY_ASSIGN(BackingTree tree, BackingTree::open(options.backing_dir));
   TRY_ASSIGN(HotRestart hot_restart, HotRestart::prepare(options));
   // After a hot restart the existing mount is this node's own.
-  auto mountpoint = hot_restart.taken_over() ? resolve_mount_point(options.mountpoint)
-                                             : check_mount_point(options.mountpoint, tree.directory());
+  auto mountpoint = hot_restart.is_inherited() ? resolve_mount_point(options.mountpoint)
+                                               : check_mount_point(options.mountpoint, tree.directory());
   if (!mountpoint) return std::move(mountpoint).error();
   struct stat root {};
   if (const int err = tree.stat("", root); err != 0) return errno_error("stat " + tree.directory(), err);

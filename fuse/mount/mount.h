@@ -42,17 +42,17 @@ struct MountOptions {
 };
 
 /// The supervisor's view of the hot restart state: the serving process's heartbeat and crash flag.
-class MountPulse {
+class MountHeartbeat {
  public:
   /// Maps the state stored as kHotRestartStateName.
-  static Result<MountPulse> open(int state_fd);
+  static Result<MountHeartbeat> open(int state_fd);
   /// Increases while the process is serving requests.
   std::uint64_t beats() const;
   /// Tells the next process that this one crashed or hung, possibly because of a request in flight.
-  void suspect();
+  void mark_crashed();
 
  private:
-  explicit MountPulse(Mapping memory) : memory_(std::move(memory)) {}
+  explicit MountHeartbeat(Mapping memory) : memory_(std::move(memory)) {}
   Mapping memory_;
 };
 
@@ -72,7 +72,7 @@ class Mount {
   virtual ~Mount() = default;
 
   /// True if start() will resume a previous process's mount.
-  static bool takes_over(const DescriptorStore* descriptors);
+  static bool is_hot_restart(const DescriptorStore* descriptors);
   /// Returns Errc::unsupported, with the reason, if this program cannot resume the state in `state_fd`.
   static Result<void> check_hot_restart(int state_fd);
   /// Returns the number of consecutive hot restarts that failed before serving or crashed soon after.
@@ -84,7 +84,7 @@ class Mount {
   virtual storage::MountAccess& access() = 0;
   /// Never returns IoPath::automatic.
   virtual IoPath io_path() const = 0;
-  /// The state descriptor for check_hot_restart() and MountPulse, or -1 without hot restart.
+  /// The state descriptor for check_hot_restart() and MountHeartbeat, or -1 without hot restart.
   virtual int hot_restart_state() const = 0;
 
   /// Unmounts. If clients have files open, logs them and waits up to `wait_ms`, then detaches the mount
@@ -94,8 +94,8 @@ class Mount {
   virtual Result<UniqueFd> open_abort_file() const = 0;
   /// Duplicates the /dev/fuse descriptor. The connection lives as long as any duplicate is open.
   virtual Result<UniqueFd> duplicate_connection() const = 0;
-  /// Advances the heartbeat (MountPulse) unless requests are pending and none was read since the last call.
-  /// Call about once a second, from one thread.
+  /// Advances the heartbeat (MountHeartbeat) unless requests are pending and none was read since the last
+  /// call. Call about once a second, from one thread.
   virtual void beat() = 0;
   /// Sets a callback that runs once, on a mount thread, if the session ends without stop().
   virtual void on_session_end(std::function<void()> callback) = 0;

@@ -83,7 +83,7 @@ MountedHere mounted_at(const std::string& path) {
 
 /// True for a side file without a database. A client of a dead node creates journals by path, so they land in
 /// the underlying directory while nothing is mounted. The next mount can safely hide them.
-bool is_unlogged(const std::string& directory, std::string_view name) {
+bool is_leftover_side_file(const std::string& directory, std::string_view name) {
   const auto side = side_file(name);
   struct stat st {};
   return side && ::lstat((directory + "/" + std::string(side->base)).c_str(), &st) != 0 && errno == ENOENT;
@@ -95,7 +95,7 @@ Result<void> check_empty(const std::string& path) {
   while (const dirent* entry = ::readdir(dir.get())) {
     const std::string_view name = entry->d_name;
     if (name == "." || name == "..") continue;
-    if (!is_unlogged(path, name))
+    if (!is_leftover_side_file(path, name))
       return bad_mount_point(path, fmt::format("the directory is not empty (it has \"{}\")", name));
     LOG_WARN("{}/{} was left by a process that had lost its mount; it stays under the new one", path, name);
   }

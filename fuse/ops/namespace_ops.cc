@@ -347,7 +347,7 @@ int NamespaceOps::unlink_now(NodeId parent, const std::string& name, const Remov
   }
   removal.flight.begin(removal.ino, static_cast<std::uint64_t>(removal.kind));
   const bool hide = p_.hidden != nullptr && node && node->opens > 0;
-  const int rc = hide ? p_.hidden->put_aside(p_.tree, *path, node->id) : p_.tree.unlink(*path);
+  const int rc = hide ? p_.hidden->hide(p_.tree, *path, node->id) : p_.tree.unlink(*path);
   if (hide && rc == 0) p_.nodes.set_hidden(node->id);
   if (rc == 0 || rc == ENOENT) p_.nodes.removed(parent, name);
   removal.flight.done(rc);
@@ -409,7 +409,7 @@ int NamespaceOps::rename_now(const Renaming& r) {
   const bool hide = target && target->opens > 0 && (!source || target->id != source->id);
   note_rename(r);
   r.flight.begin(r.ino, r.kinds);
-  int err = hide ? p_.hidden->link_into_quarantine(p_.tree, *to, target->id) : 0;
+  int err = hide ? p_.hidden->link_hidden(p_.tree, *to, target->id) : 0;
   if (err == 0) {
     err = p_.tree.rename(*from, *to, r.flags);
     if (hide && err == 0) p_.nodes.set_hidden(target->id);

@@ -148,7 +148,7 @@ Result<void> OpenNodes::separate_passthrough(const std::string& path) {
               "close that connection first");
   }
   if (p_.hidden != nullptr) {
-    if (const int err = p_.hidden->link_into_quarantine(p_.tree, path, *id); err != 0)
+    if (const int err = p_.hidden->link_hidden(p_.tree, path, *id); err != 0)
       return errno_error("keep " + path + " for its readers", err);
     p_.nodes.set_hidden(*id);
   }

@@ -42,7 +42,7 @@ FencedFiles::FencedFiles(storage::Store& store, std::string name, std::string di
 
 // The -wal keeps its old name until its replacement is ready, so DATA/fs holds a complete database after a
 // crash. This step comes first because an immutable file cannot be linked or moved.
-Result<void> FencedFiles::take_aside() {
+Result<void> FencedFiles::stage_files() {
   TRY(fs_.make_directories(directory_));
   TRY_ASSIGN(const bool replaced, wal_replaced());
   if (!replaced && inode_of(wal()) == 0 && ::link((path_ + "-wal").c_str(), wal().c_str()) != 0 &&

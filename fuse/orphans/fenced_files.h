@@ -24,7 +24,7 @@ class FencedFiles {
   std::string shm() const { return directory_ + "/shm"; }
 
   /// Step 1: links the -wal and moves the -shm into the directory. The orphans are not affected.
-  Result<void> take_aside();
+  Result<void> stage_files();
   /// Step 2: makes the -wal immutable, if supported, so that the orphans cannot write to it.
   Result<void> stop_orphans();
   /// Step 3: poisons the old wal-index and gives the database a new -wal with the committed frames.

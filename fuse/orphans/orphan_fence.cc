@@ -126,7 +126,7 @@ class Run {
     ended_ = system_clock().now() + ending_;
     for (const std::string& name : names) {
       if (refused_.contains(name)) continue;
-      if (auto error = why_not(name)) {
+      if (auto error = fence_refusal(name)) {
         refuse(name, std::move(*error));
         continue;
       }
@@ -145,7 +145,7 @@ class Run {
     return store_.last_role() == storage::Role::replica && store_.find(name) != nullptr;
   }
 
-  std::optional<Error> why_not(const std::string& name) const {
+  std::optional<Error> fence_refusal(const std::string& name) const {
     if (storage::escape_name(name).size() > kMaxEscapedName)
       return make_error(Errc::too_large, name + ": its name is too long");
     const bool direct = stays_written(store_.backing_path(name), ended_);
@@ -190,7 +190,7 @@ class Run {
   }
 
   void begin(FencedFiles files) {
-    Result<void> begun = files.take_aside();
+    Result<void> begun = files.stage_files();
     if (begun.has_value()) begun = files.stop_orphans();
     if (begun.has_error())
       refuse(files.name(), begun.error());

@@ -28,11 +28,11 @@ Result<HiddenFiles> HiddenFiles::open(const std::string& directory) {
   return HiddenFiles(std::move(fd));
 }
 
-int HiddenFiles::put_aside(const BackingTree& tree, const std::string& path, NodeId node) const {
+int HiddenFiles::hide(const BackingTree& tree, const std::string& path, NodeId node) const {
   return ::renameat(tree.fd(), path.c_str(), directory_.get(), name_of(node).c_str()) == 0 ? 0 : errno;
 }
 
-int HiddenFiles::link_into_quarantine(const BackingTree& tree, const std::string& path, NodeId node) const {
+int HiddenFiles::link_hidden(const BackingTree& tree, const std::string& path, NodeId node) const {
   const std::string name = name_of(node);
   if (::linkat(tree.fd(), path.c_str(), directory_.get(), name.c_str(), 0) == 0) return 0;
   if (errno != EEXIST) return errno;

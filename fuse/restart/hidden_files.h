@@ -19,10 +19,10 @@ class HiddenFiles {
   static Result<HiddenFiles> open(const std::string& directory);
 
   /// Replaces unlink(): moves `path` to the hidden name of `node`.
-  int put_aside(const BackingTree& tree, const std::string& path, NodeId node) const;
+  int hide(const BackingTree& tree, const std::string& path, NodeId node) const;
   /// Links `path` to the hidden name of `node`, replacing any existing link. Call before a rename over
   /// `path`.
-  int link_into_quarantine(const BackingTree& tree, const std::string& path, NodeId node) const;
+  int link_hidden(const BackingTree& tree, const std::string& path, NodeId node) const;
   int open_file(NodeId node, int flags, UniqueFd& out) const;
   void remove(NodeId node) const;
   Result<std::vector<NodeId>> list() const;

@@ -105,7 +105,7 @@ struct StateHeader {
   std::uint32_t node_slots;  ///< slots from this index on were never used
   std::uint32_t open_slots;
   std::atomic<std::uint64_t> beats;    ///< grows while requests are served
-  std::atomic<std::uint32_t> suspect;  ///< the process crashed or hung, possibly because of a request
+  std::atomic<std::uint32_t> crashed;  ///< the process crashed or hung, possibly because of a request
   std::uint32_t plain;                 ///< -wal and -shm are not passthrough
   std::uint32_t attempts;              ///< consecutive hot restarts that failed or crashed soon after
   std::uint32_t padding;

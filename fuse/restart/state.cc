@@ -65,7 +65,7 @@ Result<std::unique_ptr<State>> State::adopt(UniqueFd file) {
   TRY_ASSIGN(auto state, map(std::move(file)));
   ++state->header().generation;
   ++state->header().attempts;
-  state->after_crash_ = state->header().suspect.exchange(0) != 0;
+  state->after_crash_ = state->header().crashed.exchange(0) != 0;
   state->forget_rename(kBeingNoted);
   return state;
 }

@@ -23,7 +23,7 @@ class State {
 
   int fd() const { return file_.get(); }
   /// True after a hot restart: a previous process answered the kernel's INIT.
-  bool taken_over() const { return header().generation > 1; }
+  bool is_inherited() const { return header().generation > 1; }
   /// True if the previous process crashed or hung, possibly because of one of its unanswered requests.
   bool after_crash() const { return after_crash_; }
 

@@ -25,7 +25,7 @@ class InitPatch {
   /// Patches the reply to INIT in place before it is written. Returns true only for that reply.
   bool on_reply(const iovec* parts, int count);
   /// True if the kernel supports passthrough. Valid after the INIT request.
-  bool offered() const { return summarized_.load(std::memory_order_acquire); }
+  bool offered() const { return passthrough_offered_.load(std::memory_order_acquire); }
   /// True if the kernel supports FUSE_NOTIFY_RESEND. Valid after the INIT request.
   bool can_resend() const { return can_resend_.load(std::memory_order_acquire); }
 
@@ -33,7 +33,7 @@ class InitPatch {
   const unsigned stack_depth_;
   std::atomic<std::uint64_t> init_unique_{0};
   std::atomic<bool> seen_{false};
-  std::atomic<bool> summarized_{false};
+  std::atomic<bool> passthrough_offered_{false};
   std::atomic<bool> can_resend_{false};
 };
 

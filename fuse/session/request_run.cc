@@ -111,11 +111,11 @@ void RequestRun::watch() {
   watched_ = true;
   changed_.wait_until(mutex_, std::chrono::steady_clock::now() + kLookAgain);
   watched_ = false;
-  look_at_runner();
+  check_runner();
   if (state_ == State::gathering && readers_ == 0) changed_.notify_all();
 }
 
-void RequestRun::look_at_runner() {
+void RequestRun::check_runner() {
   if (state_ == State::none) return;
   const std::int64_t now = now_ns();
   const std::int64_t busy_since = busy_since_ns_.load(std::memory_order_relaxed);

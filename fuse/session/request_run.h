@@ -77,7 +77,7 @@ class RequestRun {
   void end(Worker& self, bool broken) EXCLUDES(mutex_);
   void end_locked(bool broken) REQUIRES(mutex_);
   void watch() REQUIRES(mutex_);
-  void look_at_runner() REQUIRES(mutex_);
+  void check_runner() REQUIRES(mutex_);
   void follow(Worker& self) EXCLUDES(mutex_);
 
   bool possible_ = false;

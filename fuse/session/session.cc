@@ -103,7 +103,7 @@ Session::~Session() {
 }
 
 Result<void> Session::start(int deadline_ms) {
-  if (state_ != nullptr && state_->taken_over()) TRY(take_over());
+  if (state_ != nullptr && state_->is_inherited()) TRY(resume_connection());
   add_worker();
   const auto deadline = monotonic_now() + std::chrono::milliseconds(deadline_ms);
   MutexLock lock(mutex_);
@@ -115,7 +115,7 @@ Result<void> Session::start(int deadline_ms) {
 }
 
 // Runs before the workers start, because libfuse must see an INIT before any real request.
-Result<void> Session::take_over() {
+Result<void> Session::resume_connection() {
   repeating_init_ = true;
   fuse_buf buffer{};
   const int n = fuse_session_receive_buf(session_, &buffer);

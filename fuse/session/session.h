@@ -60,7 +60,7 @@ class Session {
 
   static ssize_t read_hook(int fd, void* buffer, std::size_t size, void* user);
   static ssize_t write_hook(int fd, iovec* parts, int count, void* user);
-  Result<void> take_over();
+  Result<void> resume_connection();
   ssize_t give_saved_init(void* buffer, std::size_t size);
   ssize_t save_init_reply(int fd, const iovec* parts, int count);
   bool admit(int fd, const protocol::InHeader& header);

@@ -20,7 +20,7 @@ bool content_error(Errc code) {
   return code == Errc::protocol || code == Errc::corrupt || code == Errc::position;
 }
 
-constexpr std::size_t kMostAnswers = 4;  // a correct primary waits for each reply before its next request
+constexpr std::size_t kMaxAnswers = 4;  // a correct primary waits for each reply before its next request
 
 Error broken(std::string what) {
   return make_error(Errc::protocol, std::move(what));
@@ -96,7 +96,7 @@ void DatabaseFeed::request_sync() {
 
 DatabaseFeed::Status DatabaseFeed::status() {
   MutexLock lock(mutex_);
-  told_ = false;
+  notified_ = false;
   Status status = status_;
   status.busy = running_ || abort_;
   return status;
@@ -151,7 +151,7 @@ bool DatabaseFeed::drain_one() {
   Item item;
   switch (next(item)) {
     case Step::idle:
-      tell();
+      notify();
       return false;
     case Step::abort:
       abort_open();
@@ -160,13 +160,13 @@ bool DatabaseFeed::drain_one() {
       continue_summary();
       return true;
     case Step::item:
-      work_off(std::move(item));
+      process_item(std::move(item));
       return true;
   }
   return false;
 }
 
-void DatabaseFeed::work_off(Item item) {
+void DatabaseFeed::process_item(Item item) {
   const Txid before = database_ ? database_->applied().txid : Txid(0);
   const bool snapshot = std::holds_alternative<SnapshotDone>(item.message);
   Result<void> result = handle(item);
@@ -209,7 +209,7 @@ void DatabaseFeed::work_off(Item item) {
     awaited = awaited_;
   }
   if (awaited) request_sync();
-  tell();
+  notify();
 }
 
 // Records the failure and drops the rest of the generation.
@@ -236,7 +236,7 @@ void DatabaseFeed::continue_summary() {
     MutexLock lock(mutex_);
     fail(done.error(), summary_generation_, summary_arrived_);
   }
-  tell();
+  notify();
 }
 
 ResyncProgress DatabaseFeed::progress() const {
@@ -267,7 +267,7 @@ void DatabaseFeed::post(Message message, Bytes payload, std::uint64_t generation
     if (generation != status_.generation) return;
     outgoing_.push_back({std::move(message), std::move(payload), generation});
   }
-  tell();
+  notify();
 }
 
 std::vector<DatabaseFeed::Outgoing> DatabaseFeed::take_outgoing(std::uint64_t generation) {
@@ -294,15 +294,15 @@ void DatabaseFeed::sync(storage::ReplicaDatabase& database, std::uint64_t lineag
     again = awaited_ && status_.unsynced && durable.has_value();
   }
   if (again) request_sync();
-  tell();
+  notify();
 }
 
-void DatabaseFeed::tell() {
+void DatabaseFeed::notify() {
   {
     MutexLock lock(mutex_);
-    if (std::exchange(told_, true)) return;
+    if (std::exchange(notified_, true)) return;
   }
-  context_.news(shared_from_this());
+  context_.status_changed(shared_from_this());
 }
 
 // Passes one frame to the database. A frame that violates the protocol order fails and is not applied.
@@ -314,14 +314,14 @@ Result<void> DatabaseFeed::handle(const Item& item) {
   if (!database_) TRY(open_database());
   if (const auto* m = std::get_if<DatabaseStart>(&message)) {
     const auto from = m->snapshot ? std::nullopt : std::optional(m->from);
-    database_->follow({m->upper.primary_epoch, m->upper.primary, from, m->newest, m->history_samples,
-                       m->upper.sends_history_samples});
+    database_->follow({m->origin.primary_epoch, m->origin.primary, from, m->newest, m->history_samples,
+                       m->origin.sends_history_samples});
     return {};
   }
   if (const auto* m = std::get_if<ChangeSet>(&message)) return change_set(*m, item.payload);
   if (const auto* m = std::get_if<ChangeSetData>(&message)) return change_set_data(m->offset, item.payload);
   if (const auto* m = std::get_if<ChangeSetEnd>(&message)) return end_change_set(m->txid);
-  if (std::holds_alternative<SummaryRequest>(message)) return summary(item);
+  if (std::holds_alternative<SummaryRequest>(message)) return handle_summary_request(item);
   if (const auto* m = std::get_if<PageSumsRequest>(&message)) return page_sums(*m, item.generation);
   if (const auto* m = std::get_if<SnapshotBegin>(&message)) return snapshot_begin(*m);
   if (const auto* m = std::get_if<SnapshotPages>(&message)) return snapshot_pages(*m, item.payload);
@@ -343,7 +343,7 @@ Result<void> DatabaseFeed::discard(const DatabaseUnknown& unknown) {
   LOG_WARN("the primary has no database {}; moving this node's copy to lost+found", name_);
   // On failure the database remains, and the next connection announces it again.
   TRY(context_.replica.discard(name_,
-                               {unknown.upper.primary_epoch, unknown.upper.primary, {}, {}, {}, false}));
+                               {unknown.origin.primary_epoch, unknown.origin.primary, {}, {}, {}, false}));
   database_ = nullptr;
   return {};
 }
@@ -398,7 +398,7 @@ Result<void> DatabaseFeed::end_change_set(Txid txid) {
   return database_->finish_change_set();
 }
 
-Result<void> DatabaseFeed::summary(const Item& item) {
+Result<void> DatabaseFeed::handle_summary_request(const Item& item) {
   if (open_ == Open::change_set) return broken("summary requested inside a change set");
   abort_open();
   open_ = Open::summary;
@@ -413,7 +413,7 @@ Result<void> DatabaseFeed::page_sums(const PageSumsRequest& request, std::uint64
   if (open_ != Open::nothing) return broken("page checksums requested during another transfer");
   {
     MutexLock lock(mutex_);
-    if (outgoing_.size() >= kMostAnswers) return broken("too many pending page checksum requests");
+    if (outgoing_.size() >= kMaxAnswers) return broken("too many pending page checksum requests");
   }
   std::vector<std::uint64_t> sums(request.count);
   TRY(database_->summary_page_sums(request.first, sums));

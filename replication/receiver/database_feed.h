@@ -29,7 +29,7 @@ struct FeedContext {
   Clock& clock;
   TaskGate& gate;
   /// Called on a pool thread when status() has changed, at most once between calls to status().
-  std::function<void(std::shared_ptr<DatabaseFeed>)> news;
+  std::function<void(std::shared_ptr<DatabaseFeed>)> status_changed;
 };
 
 /// Thread-safe.
@@ -64,7 +64,7 @@ class DatabaseFeed : public std::enable_shared_from_this<DatabaseFeed> {
   std::uint64_t push(Message message, ByteView payload, bool payload_intact) EXCLUDES(mutex_);
   /// Starts a sync of the applied changes. It runs concurrently with the queue.
   void request_sync() EXCLUDES(mutex_);
-  /// Also re-arms FeedContext::news.
+  /// Also re-arms FeedContext::status_changed.
   Status status() EXCLUDES(mutex_);
   /// Progress of the current resynchronisation; Phase::none if there is none.
   ResyncProgress progress() const EXCLUDES(mutex_);
@@ -95,12 +95,12 @@ class DatabaseFeed : public std::enable_shared_from_this<DatabaseFeed> {
   void drain() EXCLUDES(mutex_);
   Step next(Item& item) EXCLUDES(mutex_);
   bool drain_one() EXCLUDES(mutex_);
-  void work_off(Item item) EXCLUDES(mutex_);
+  void process_item(Item item) EXCLUDES(mutex_);
   void sync(storage::ReplicaDatabase& database, std::uint64_t lineage) EXCLUDES(mutex_);
   void continue_summary() EXCLUDES(mutex_);
   void fail(const Error& error, std::uint64_t generation, MonotonicTime arrived) REQUIRES(mutex_);
   void abort_open();
-  void tell() EXCLUDES(mutex_);
+  void notify() EXCLUDES(mutex_);
 
   Result<void> handle(const Item& item);
   Result<void> open_database();
@@ -109,7 +109,7 @@ class DatabaseFeed : public std::enable_shared_from_this<DatabaseFeed> {
   Result<void> begin_change_set(const ChangeSet& head);
   Result<void> change_set_data(std::uint64_t offset, ByteView bytes);
   Result<void> end_change_set(Txid txid);
-  Result<void> summary(const Item& item);
+  Result<void> handle_summary_request(const Item& item);
   Result<void> page_sums(const PageSumsRequest& request, std::uint64_t generation) EXCLUDES(mutex_);
   void set_phase(ResyncProgress::Phase phase, std::uint64_t expected) EXCLUDES(mutex_);
   void count_pages(std::uint64_t pages, std::uint64_t bytes) EXCLUDES(mutex_);
@@ -145,7 +145,7 @@ class DatabaseFeed : public std::enable_shared_from_this<DatabaseFeed> {
   bool awaited_ GUARDED_BY(mutex_) = false;       // commits on the primary wait for this replica's syncs
   std::uint64_t lineage_ GUARDED_BY(mutex_) = 0;  // counts snapshots; each invalidates earlier syncs
   std::shared_ptr<storage::ReplicaDatabase> shared_ GUARDED_BY(mutex_);  // database_, for sync
-  bool told_ GUARDED_BY(mutex_) = false;
+  bool notified_ GUARDED_BY(mutex_) = false;
   bool progressed_ GUARDED_BY(mutex_) = true;  // a change was applied since the last content error
   std::optional<MonotonicTime> working_on_ GUARDED_BY(mutex_);
   std::optional<MonotonicTime> failing_since_ GUARDED_BY(mutex_);

@@ -17,7 +17,7 @@ class Puller final : public UpstreamSession::Owner {
         clock_(clock),
         loop_("pull"),
         context_{replica, pool, clock, gate_,
-                 [this](std::shared_ptr<DatabaseFeed> feed) { on_news(std::move(feed)); }} {}
+                 [this](std::shared_ptr<DatabaseFeed> feed) { on_status_changed(std::move(feed)); }} {}
 
   ~Puller() override {
     loop_.run([this] {
@@ -67,10 +67,10 @@ class Puller final : public UpstreamSession::Owner {
                    });
   }
 
-  void on_news(std::shared_ptr<DatabaseFeed> feed) {
+  void on_status_changed(std::shared_ptr<DatabaseFeed> feed) {
     loop_.post([this, feed = std::move(feed)] {
       if (session_) {
-        session_->news(*feed);
+        session_->status_changed(*feed);
       } else {
         feed->status();
       }
@@ -95,8 +95,8 @@ class Puller final : public UpstreamSession::Owner {
   }
   void session_synced() override { finish({}); }
   storage::EpochStore* epochs() override { return context_.replica.epochs(); }
-  void session_holds_all(const Upper&) override {}
-  void session_lacks(const std::string& name) override {
+  void session_ready_to_adopt(const StreamOrigin&) override {}
+  void session_database_missing(const std::string& name) override {
     finish(make_error(Errc::not_found, source_.primary_url + " does not have the database " + name));
   }
   void session_heartbeat(const Heartbeat&) override {}

@@ -35,7 +35,7 @@ class SubscriberImpl final : public Subscriber, public UpstreamSession::Owner {
         clock_(clock),
         loop_("subscriber"),
         context_{replica, pool, clock, gate_,
-                 [this](std::shared_ptr<DatabaseFeed> feed) { on_news(std::move(feed)); }},
+                 [this](std::shared_ptr<DatabaseFeed> feed) { on_status_changed(std::move(feed)); }},
         reconnect_timer_(loop_) {
     {
       MutexLock lock(mutex_);
@@ -57,7 +57,7 @@ class SubscriberImpl final : public Subscriber, public UpstreamSession::Owner {
   void connect();
   void connected(net::Dialer::Upgraded upgraded);
   void failed(const Error& error) EXCLUDES(mutex_);
-  void on_news(std::shared_ptr<DatabaseFeed> feed);
+  void on_status_changed(std::shared_ptr<DatabaseFeed> feed);
   Duration lag(MonotonicTime now) const REQUIRES(mutex_);
   void note_chain(std::string_view primary_hostname, const NodePath& path, const Unserved& unserved)
       REQUIRES(mutex_);
@@ -70,8 +70,8 @@ class SubscriberImpl final : public Subscriber, public UpstreamSession::Owner {
   void session_welcomed(const Welcome& welcome) override EXCLUDES(mutex_);
   void session_synced() override EXCLUDES(mutex_);
   storage::EpochStore* epochs() override { return context_.replica.epochs(); }
-  void session_holds_all(const Upper& upper) override;
-  void session_adopted(const Upper& upper, const Result<void>& noted);
+  void session_ready_to_adopt(const StreamOrigin& origin) override;
+  void session_adopted(const StreamOrigin& origin, const Result<void>& noted);
   void session_heartbeat(const Heartbeat& heartbeat) override EXCLUDES(mutex_);
   void session_resync() override EXCLUDES(mutex_);
   std::optional<std::string> wanted_resync(const std::string& name) override;
@@ -146,10 +146,10 @@ std::shared_ptr<DatabaseFeed> SubscriberImpl::feed(const std::string& name) {
   return feed;
 }
 
-void SubscriberImpl::on_news(std::shared_ptr<DatabaseFeed> feed) {
+void SubscriberImpl::on_status_changed(std::shared_ptr<DatabaseFeed> feed) {
   loop_.post([this, feed = std::move(feed)] {
     if (session_) {
-      session_->news(*feed);
+      session_->status_changed(*feed);
     } else {
       feed->status();  // re-arms the notification
     }
@@ -199,23 +199,23 @@ void SubscriberImpl::session_synced() {
   known_synced_ = clock_.now();
 }
 
-void SubscriberImpl::session_holds_all(const Upper& upper) {
+void SubscriberImpl::session_ready_to_adopt(const StreamOrigin& origin) {
   if (!gate_.enter()) return;
-  const bool posted = context_.pool.post([this, upper] {
-    auto noted = std::make_shared<Result<void>>(epochs()->adopt(upper.primary_epoch, upper.primary));
-    loop_.post([this, upper, noted] { session_adopted(upper, *noted); });
+  const bool posted = context_.pool.post([this, origin] {
+    auto noted = std::make_shared<Result<void>>(epochs()->adopt(origin.primary_epoch, origin.primary));
+    loop_.post([this, origin, noted] { session_adopted(origin, *noted); });
     gate_.leave();
   });
   if (!posted) gate_.leave();
 }
 
-void SubscriberImpl::session_adopted(const Upper& upper, const Result<void>& noted) {
+void SubscriberImpl::session_adopted(const StreamOrigin& origin, const Result<void>& noted) {
   if (noted.has_error() && noted.error().message != logged_error_) {
     logged_error_ = noted.error().message;
-    LOG_ERROR("cannot record epoch {} as adopted, trying again: {}", upper.primary_epoch, logged_error_);
+    LOG_ERROR("cannot record epoch {} as adopted, trying again: {}", origin.primary_epoch, logged_error_);
   }
-  if (!noted.has_error()) LOG_INFO("caught up to the start of epoch {}", upper.primary_epoch);
-  if (session_) session_->adopted(upper, !noted.has_error());
+  if (!noted.has_error()) LOG_INFO("caught up to the start of epoch {}", origin.primary_epoch);
+  if (session_) session_->adopted(origin, !noted.has_error());
 }
 
 void SubscriberImpl::session_heartbeat(const Heartbeat& heartbeat) {

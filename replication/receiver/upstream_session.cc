@@ -112,7 +112,7 @@ void UpstreamSession::handle_welcome(const Welcome& welcome) {
                              "the primary has this node's own id: the primary URL points to this "
                              "node, or its data directory is a copy"));
   }
-  if (!options_.pull_for && leads_through(welcome.path, options_.node_id)) return refuse_circle();
+  if (!options_.pull_for && leads_through(welcome.path, options_.node_id)) return refuse_cycle();
   if (const auto taken = take_epoch(welcome); taken.has_error()) {
     return refuse(taken.error().code == Errc::stale_epoch ? WireError::stale_epoch : WireError::version,
                   taken.error());
@@ -124,10 +124,10 @@ void UpstreamSession::handle_welcome(const Welcome& welcome) {
   welcomed_ = true;
   window_bytes_ = welcome.window_bytes;
   owner_.session_welcomed(welcome);
-  if (adopted_) adopted(upper_, true);
-  // Feeds that became idle during the handshake sent notifications that news() ignored.
+  if (adopted_) adopted(origin_, true);
+  // Feeds that became idle during the handshake sent notifications that status_changed() ignored.
   for (auto& [name, entry] : links_)
-    if (entry.was_busy) news(*entry.feed);
+    if (entry.was_busy) status_changed(*entry.feed);
 }
 
 // Binds the session to an epoch. All later frames belong to it, until it ends or the upstream node adopts
@@ -141,8 +141,8 @@ Result<void> UpstreamSession::take_epoch(const Welcome& welcome) {
                         fmt::format("{} speaks protocol {}, which cannot fetch single databases: upgrade it",
                                     welcome.hostname, welcome.version));
     }
-    upper_ = {*options_.pull_for, options_.node_id, true};
-    return owner_.epochs() != nullptr ? owner_.epochs()->check(upper_.primary_epoch) : Result<void>();
+    origin_ = {*options_.pull_for, options_.node_id, true};
+    return owner_.epochs() != nullptr ? owner_.epochs()->check(origin_.primary_epoch) : Result<void>();
   }
   newest_epoch_ = std::max(newest_epoch_, numbers.promised);
   if (welcome.epoch < newest_epoch_) {
@@ -150,15 +150,16 @@ Result<void> UpstreamSession::take_epoch(const Welcome& welcome) {
                       fmt::format("the primary {} is at epoch {}, but this node has seen {}",
                                   welcome.hostname, welcome.epoch, newest_epoch_));
   }
-  const bool tells = welcome.version >= kPullVersion;
-  upper_ = {welcome.epoch, welcome.path.empty() ? welcome.node_id : welcome.path.front(), tells};
-  adoptable_ =
-      owner_.epochs() != nullptr && (tells ? welcome.adopted == welcome.epoch : welcome.path.size() <= 1);
-  adopted_ = adoptable_ && numbers.adopted == upper_.primary_epoch && numbers.adopted_from == upper_.primary;
+  const bool has_history = welcome.version >= kPullVersion;
+  origin_ = {welcome.epoch, welcome.path.empty() ? welcome.node_id : welcome.path.front(), has_history};
+  adoptable_ = owner_.epochs() != nullptr &&
+               (has_history ? welcome.adopted == welcome.epoch : welcome.path.size() <= 1);
+  adopted_ =
+      adoptable_ && numbers.adopted == origin_.primary_epoch && numbers.adopted_from == origin_.primary;
   return {};
 }
 
-void UpstreamSession::refuse_circle() {
+void UpstreamSession::refuse_cycle() {
   refuse(WireError::self,
          make_error(Errc::invalid_argument,
                     "the upstream node replicates from this node: the primary URLs form a circle; point one "
@@ -169,12 +170,12 @@ void UpstreamSession::handle_streaming(Frame& frame) {
   Message& message = frame.message;
   if (auto* heartbeat = std::get_if<Heartbeat>(&message)) return handle_heartbeat(*heartbeat);
   if (auto* start = std::get_if<DatabaseStart>(&message)) {
-    start->upper = upper_;
+    start->origin = origin_;
     return handle_start(*start);
   }
   if (auto* unknown = std::get_if<DatabaseUnknown>(&message)) {
-    unknown->upper = upper_;
-    return options_.pull_for ? owner_.session_lacks(unknown->name) : handle_unknown(*unknown);
+    unknown->origin = origin_;
+    return options_.pull_for ? owner_.session_database_missing(unknown->name) : handle_unknown(*unknown);
   }
   if (std::holds_alternative<Ready>(message)) {
     ready_ = true;
@@ -220,9 +221,9 @@ void UpstreamSession::handle_start(const DatabaseStart& start) {
   entry.acknowledged = Ack{start.id, start.attempt, {}, {}, 0};
   if (!entry.target) ++unsynced_;
   entry.target = start.newest.txid;
-  if (!entry.starting && !adopting_) ++unheld_;
+  if (!entry.starting && !adopting_) ++pending_adoption_;
   if (!adopting_) entry.starting = start.newest.txid;
-  entry.foreign = start.snapshot;
+  entry.needs_snapshot = start.snapshot;
   entry.feed->push(start, {}, true);
   if (start.snapshot) {
     owner_.wanted_resync(start.name);  // this snapshot satisfies any pending request
@@ -266,7 +267,7 @@ void UpstreamSession::handle_content(Frame& frame) {
                                                 entry.feed->name(), window_bytes_)));
 }
 
-void UpstreamSession::news(DatabaseFeed& feed) {
+void UpstreamSession::status_changed(DatabaseFeed& feed) {
   const DatabaseFeed::Status status = feed.status();
   const auto it = links_.find(feed.name());
   if (ended_ || !welcomed_ || it == links_.end()) return;
@@ -292,7 +293,7 @@ void UpstreamSession::news(DatabaseFeed& feed) {
 
 void UpstreamSession::acknowledge(Link& entry, const DatabaseFeed::Status& status) {
   // A durable TXID from a different history must not be acknowledged.
-  const Txid durable = is_foreign(entry, status) ? Txid(0) : status.durable;
+  const Txid durable = may_be_diverged(entry, status) ? Txid(0) : status.durable;
   const Ack ack{entry.id, entry.attempt, durable, status.applied, status.consumed};
   const Ack& last = entry.acknowledged;
   if (ack.durable == last.durable && ack.applied == last.applied && ack.consumed == last.consumed) return;
@@ -320,49 +321,49 @@ void UpstreamSession::send_outgoing(Link& entry) {
 
 void UpstreamSession::check_synced(Link& entry, const DatabaseFeed::Status& status) {
   if (!entry.target || status.applied < *entry.target) return;
-  if (is_foreign(entry, status)) return;
+  if (may_be_diverged(entry, status)) return;
   entry.target.reset();
   --unsynced_;
   if (ready_ && unsynced_ == 0 && !std::exchange(synced_, true)) owner_.session_synced();
 }
 
 void UpstreamSession::check_held(Link& entry, const DatabaseFeed::Status& status) {
-  if (entry.starting && status.durable >= *entry.starting && !is_foreign(entry, status))
+  if (entry.starting && status.durable >= *entry.starting && !may_be_diverged(entry, status))
     release_starting(entry);
 }
 
 void UpstreamSession::release_starting(Link& entry) {
   if (!entry.starting) return;
   entry.starting.reset();
-  --unheld_;
+  --pending_adoption_;
   adopt_if_due();
 }
 
 void UpstreamSession::adopt_if_due() {
-  if (!ready_ || unheld_ != 0 || !adoptable_ || adopted_ || std::exchange(adopting_, true)) return;
-  owner_.session_holds_all(upper_);
+  if (!ready_ || pending_adoption_ != 0 || !adoptable_ || adopted_ || std::exchange(adopting_, true)) return;
+  owner_.session_ready_to_adopt(origin_);
 }
 
-void UpstreamSession::adopted(const Upper& upper, bool noted) {
-  if (ended_ || upper.primary_epoch != upper_.primary_epoch || upper.primary != upper_.primary) return;
+void UpstreamSession::adopted(const StreamOrigin& origin, bool noted) {
+  if (ended_ || origin.primary_epoch != origin_.primary_epoch || origin.primary != origin_.primary) return;
   adopted_ = adopting_ = noted;
   if (noted) send_heartbeat();
 }
 
 void UpstreamSession::handle_heartbeat(const Heartbeat& heartbeat) {
   if (options_.pull_for) return;
-  if (leads_through(heartbeat.path, options_.node_id)) return refuse_circle();
+  if (leads_through(heartbeat.path, options_.node_id)) return refuse_cycle();
   const bool begun = ready_ || !by_id_.empty() || !retired_ids_.empty();
-  if (!begun && owner_.epochs() != nullptr && heartbeat.adopted >= upper_.primary_epoch &&
+  if (!begun && owner_.epochs() != nullptr && heartbeat.adopted >= origin_.primary_epoch &&
       heartbeat.adopted != Epoch(0) && !heartbeat.path.empty()) {
     // The upstream replica delayed streaming until it had caught up.
-    upper_ = {heartbeat.adopted, heartbeat.path.front(), upper_.sends_history_samples};
+    origin_ = {heartbeat.adopted, heartbeat.path.front(), origin_.sends_history_samples};
     adoptable_ = true;
   }
   // The upstream replica has adopted this or a later epoch since streaming began. Reconnect, so that the
   // whole stream belongs to that epoch.
-  if (heartbeat.adopted > upper_.primary_epoch ||
-      (heartbeat.adopted == upper_.primary_epoch && !adoptable_ && owner_.epochs() != nullptr)) {
+  if (heartbeat.adopted > origin_.primary_epoch ||
+      (heartbeat.adopted == origin_.primary_epoch && !adoptable_ && owner_.epochs() != nullptr)) {
     return end(
         make_error(Errc::unavailable,
                    fmt::format("the upstream node has adopted epoch {}; reconnecting", heartbeat.adopted)));
@@ -437,7 +438,7 @@ void UpstreamSession::heartbeat() {
   }
   if (const auto* epochs = owner_.epochs(); epochs != nullptr && welcomed_) {
     // Checked here so that even an idle primary learns that its epoch has ended.
-    if (const auto valid = epochs->check(upper_.primary_epoch); valid.has_error())
+    if (const auto valid = epochs->check(origin_.primary_epoch); valid.has_error())
       return refuse(WireError::stale_epoch, valid.error());
   }
   if (welcomed_) send_heartbeat();
@@ -449,7 +450,7 @@ void UpstreamSession::send_heartbeat() {
   Heartbeat heartbeat;
   heartbeat.wall_ms = clock_.wall_ms();
   if (const auto* epochs = owner_.epochs()) heartbeat.promised = epochs->promised();
-  if (adopted_) heartbeat.adopted = upper_.primary_epoch;
+  if (adopted_) heartbeat.adopted = origin_.primary_epoch;
   connection_->send(heartbeat);
 }
 

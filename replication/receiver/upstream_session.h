@@ -33,9 +33,9 @@ class UpstreamSession : public Connection::Handler {
     /// Returns nullptr if this node does not track epochs.
     virtual storage::EpochStore* epochs() = 0;
     /// The epoch's starting content is on disk. The owner must record that durably, then call adopted().
-    virtual void session_holds_all(const Upper& upper) = 0;
+    virtual void session_ready_to_adopt(const StreamOrigin& origin) = 0;
     /// While pulling: the source node does not have the database.
-    virtual void session_lacks(const std::string& /*name*/) {}
+    virtual void session_database_missing(const std::string& /*name*/) {}
     virtual void session_heartbeat(const Heartbeat& heartbeat) = 0;
     virtual void session_resync() = 0;
     /// Removes and returns the reason for a pending resync request; nullopt if there is none.
@@ -49,11 +49,11 @@ class UpstreamSession : public Connection::Handler {
 
   void start(std::unique_ptr<net::Stream> stream);
   /// The status of `feed` changed.
-  void news(DatabaseFeed& feed);
+  void status_changed(DatabaseFeed& feed);
   /// Sends a pending resync request, now if the database's stream is running, otherwise when it starts.
   void resync_if_wanted(const std::string& name);
   /// If the adoption was recorded (`noted`), informs the primary. Otherwise the next heartbeat retries.
-  void adopted(const Upper& upper, bool noted);
+  void adopted(const StreamOrigin& origin, bool noted);
   /// Sends Goodbye and closes the connection without notifying the owner.
   void close(const std::string& reason);
   /// Bytes on the wire since the last call.
@@ -73,7 +73,7 @@ class UpstreamSession : public Connection::Handler {
     std::uint64_t generation = 0;
     std::optional<Txid> target;    // must be applied before this node counts as synced
     std::optional<Txid> starting;  // must be durable before this node adopts the epoch
-    bool foreign = false;          // the local history may differ until a snapshot is installed
+    bool needs_snapshot = false;   // the local history may differ until a snapshot is installed
     Ack acknowledged;
     int failures = 0;  // consecutive
     Txid applied_at_failure;
@@ -85,7 +85,7 @@ class UpstreamSession : public Connection::Handler {
   void on_broken(const Error& error) override;
   void on_closed(const Error& error) override;
   void greet();
-  void refuse_circle();
+  void refuse_cycle();
   void handle_welcome(const Welcome& welcome);
   void handle_streaming(Frame& frame);
   void handle_start(const DatabaseStart& start);
@@ -103,8 +103,8 @@ class UpstreamSession : public Connection::Handler {
   Result<void> take_epoch(const Welcome& welcome);
   void send_heartbeat();
   void handle_heartbeat(const Heartbeat& heartbeat);
-  bool is_foreign(const Link& link, const DatabaseFeed::Status& status) const {
-    return link.foreign && status.installed == 0;
+  bool may_be_diverged(const Link& link, const DatabaseFeed::Status& status) const {
+    return link.needs_snapshot && status.installed == 0;
   }
   void sync_later(Link& link);
   void heartbeat();
@@ -124,11 +124,11 @@ class UpstreamSession : public Connection::Handler {
   std::uint64_t window_bytes_ = 0;
   Traffic taken_;
   Epoch newest_epoch_;
-  Upper upper_;             // origin of the stream's content
+  StreamOrigin origin_;     // origin of the stream's content
   bool adoptable_ = false;  // the upstream node adopted the epoch before streaming began
   bool adopting_ = false;
   bool adopted_ = false;
-  std::size_t unheld_ = 0;  // links with `starting` set
+  std::size_t pending_adoption_ = 0;  // links with `starting` set
   std::map<std::string, Link> links_;
   std::unordered_map<std::uint32_t, Link*> by_id_;
   std::unordered_set<std::uint32_t> retired_ids_;

@@ -185,7 +185,7 @@ bool PublisherImpl::send_tail(const Entry& entry) {
             MutexLock lock(mutex_);
             sessions = sessions_;
           }
-          for (const auto& session : sessions) session->summary(batch);
+          for (const auto& session : sessions) session->send_tail(batch);
         });
       }
       sent = true;

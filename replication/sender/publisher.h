@@ -20,7 +20,7 @@
 namespace sluice::replication {
 
 /// A member that has adopted this primary's epoch has a database on disk up to `durable`.
-struct Holds {
+struct DurableAck {
   NodeId member;
   const std::string& database;
   Txid durable;
@@ -34,7 +34,7 @@ struct PublisherOptions {
   std::function<void(Epoch)> later_epoch{};
   /// Reports members' durable positions, under the same rules as `later_epoch`. A member's `durable`
   /// decreases only if it loses its disk.
-  std::function<void(const Holds&)> holds{};
+  std::function<void(const DurableAck&)> on_durable_ack{};
   /// Set on a cascading replica, where it overrides `epoch`. Returns the upstream state. Called on the
   /// publisher's thread until stop() returns.
   std::function<Upstream()> upstream;

@@ -8,7 +8,8 @@ namespace sluice::replication {
 
 namespace {
 
-constexpr auto kMembershipLook = std::chrono::milliseconds(50);  // polled: membership has no change event
+constexpr auto kMembershipPollInterval =
+    std::chrono::milliseconds(50);  // polled: membership has no change event
 
 }  // namespace
 
@@ -49,8 +50,9 @@ Result<void> Quorum::wait(const std::string& database, Txid txid, MonotonicTime 
   while (!stopped_ && holdings.held < txid) {
     const MonotonicTime now = monotonic_now();
     if (now >= deadline) break;
-    const MonotonicTime look = options_.is_member ? std::min(deadline, now + kMembershipLook) : deadline;
-    if (!waiter.woken.wait_until(mutex_, look) && options_.is_member) count(database, holdings);
+    const MonotonicTime next_poll =
+        options_.is_member ? std::min(deadline, now + kMembershipPollInterval) : deadline;
+    if (!waiter.woken.wait_until(mutex_, next_poll) && options_.is_member) count(database, holdings);
   }
   --waiting_;
   std::erase(holdings.waiters, &waiter);

@@ -39,8 +39,8 @@ void ReplicaSession::database_removed(const std::string& name) {
   databases_.erase(name);
 }
 
-void ReplicaSession::summary(const TailBatch& batch) {
-  if (phase_ == Phase::streaming) sender_->summary(batch);
+void ReplicaSession::send_tail(const TailBatch& batch) {
+  if (phase_ == Phase::streaming) sender_->send_tail(batch);
 }
 
 void ReplicaSession::on_written() {
@@ -93,8 +93,8 @@ void ReplicaSession::handle_hello(const Hello& hello) {
   pull_ = hello.pull;
   if (context_.options.upstream) {
     Upstream upstream = context_.options.upstream();
-    if (const auto circle = check_circle(upstream, hello.node_id); circle.has_error() && !pull_) {
-      return refuse(WireError::self, circle.error().message);
+    if (const auto cycle = check_cycle(upstream, hello.node_id); cycle.has_error() && !pull_) {
+      return refuse(WireError::self, cycle.error().message);
     }
     welcome.epoch = upstream.epoch;
     welcome.primary_hostname = std::move(upstream.primary_hostname);
@@ -167,7 +167,7 @@ Epoch ReplicaSession::epoch() const {
   return context_.options.upstream ? context_.options.upstream().epoch : context_.options.epoch;
 }
 
-Result<void> ReplicaSession::check_circle(const Upstream& upstream, NodeId replica) const {
+Result<void> ReplicaSession::check_cycle(const Upstream& upstream, NodeId replica) const {
   if (!leads_through(upstream.path, replica)) return {};
   return make_error(Errc::invalid_argument,
                     fmt::format("node {} replicates from the connecting node {}: the primary URLs form a "
@@ -247,18 +247,18 @@ void ReplicaSession::handle_ack(const Ack& ack) {
   const std::string* const name = sender_->name_of(ack.id);
   if (name == nullptr) return;
   NodeId node;
-  bool news = false;
+  bool changed = false;
   {
     MutexLock lock(status_mutex_);
     ReplicaDatabaseStatus& database = databases_[*name];
     if (database.name.empty()) database.name = *name;
-    news = database.durable != ack.durable;
+    changed = database.durable != ack.durable;
     database.durable = ack.durable;
     database.applied = ack.applied;
     node = status_.node_id;
   }
   if (!adopted_) return;
-  if (news && context_.options.holds) context_.options.holds({node, *name, ack.durable});
+  if (changed && context_.options.on_durable_ack) context_.options.on_durable_ack({node, *name, ack.durable});
   if (context_.options.quorum != nullptr)
     context_.options.quorum->record(node_id_, *name, sender_->held(*name));
 }
@@ -300,8 +300,8 @@ void ReplicaSession::handle_heartbeat(const Heartbeat& heartbeat) {
   for (const auto& database : databases) {
     if (context_.options.quorum != nullptr)
       context_.options.quorum->record(node_id_, database.name, sender_->held(database.name));
-    if (context_.options.holds && database.durable != Txid(0))
-      context_.options.holds({node, database.name, database.durable});
+    if (context_.options.on_durable_ack && database.durable != Txid(0))
+      context_.options.on_durable_ack({node, database.name, database.durable});
   }
 }
 
@@ -319,8 +319,8 @@ bool ReplicaSession::send_heartbeat() {
       replica = status_.node_id;
     }
     // The upstream path may have changed since the replica connected.
-    if (const auto circle = check_circle(upstream, replica); circle.has_error()) {
-      refuse(WireError::self, circle.error().message);
+    if (const auto cycle = check_cycle(upstream, replica); cycle.has_error()) {
+      refuse(WireError::self, cycle.error().message);
       return false;
     }
     heartbeat.behind_ms += static_cast<std::uint64_t>(std::max<std::int64_t>(upstream.lag_ms.value_or(0), 0));

@@ -32,7 +32,7 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
 
   void start(std::unique_ptr<net::Stream> stream);
   void wake(const std::shared_ptr<Tracked>& tracked);
-  void summary(const TailBatch& batch);
+  void send_tail(const TailBatch& batch);
   void database_removed(const std::string& name);
   /// Starts reporting progress to the owner. drained() becomes true once the replica has acknowledged all
   /// change sets or has disconnected.
@@ -64,7 +64,7 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
   Unserved unserved() const;
   void begin_if_caught_up();
   Epoch epoch() const;
-  Result<void> check_circle(const Upstream& upstream, NodeId replica) const;
+  Result<void> check_cycle(const Upstream& upstream, NodeId replica) const;
   void handle_ack(const Ack& ack);
   void handle_heartbeat(const Heartbeat& heartbeat);
   void note_promise(Epoch promised);

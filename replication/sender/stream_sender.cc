@@ -117,7 +117,7 @@ void StreamSender::wake(const std::shared_ptr<Tracked>& tracked) {
       stream->snapshot->durable_changed();
       break;
     case State::waiting:
-    case State::offering:
+    case State::awaiting_summary:
     case State::queued:
     case State::blocked:
     case State::delayed:
@@ -146,7 +146,7 @@ void StreamSender::remove(const std::string& name) {
   send_ready_if_due();
 }
 
-void StreamSender::summary(const TailBatch& batch) {
+void StreamSender::send_tail(const TailBatch& batch) {
   Stream* const stream = find(batch.tracked);
   if (stream == nullptr || stream->state != State::idle || stream->cursor.sent != batch.from ||
       window_left(*stream) < batch.cost || connection_.queued_bytes() + batch.cost > kMaxQueued) {
@@ -162,7 +162,7 @@ std::map<std::string, ResyncProgress> StreamSender::resyncing() const {
   std::map<std::string, ResyncProgress> all;
   for (const std::uint32_t id : busy_) {
     const Stream& stream = streams_.at(id);
-    if (stream.state != State::snapshot && stream.state != State::offering) continue;
+    if (stream.state != State::snapshot && stream.state != State::awaiting_summary) continue;
     ResyncProgress progress;
     progress.phase = ResyncProgress::Phase::comparing;
     all[stream.tracked->database->name()] = stream.snapshot ? stream.snapshot->progress() : progress;
@@ -297,7 +297,7 @@ void StreamSender::read_done(std::uint32_t id, std::uint32_t attempt, ReadResult
     return;
   }
   if (result.started) stream.start = stream.want_snapshot = false;
-  if (result.started && result.continues) stream.ours_from = 0;
+  if (result.started && result.continues) stream.same_history_from = 0;
   stream.sent += result.piece.cost;
   outstanding_ += result.piece.cost;
   if (!result.piece.frames.empty())
@@ -318,9 +318,9 @@ void StreamSender::note_damage(Stream& stream, const Error& error) {
   storage::Database& database = *stream.tracked->database;
   // Drop the remedy, which applies only to a log that cannot be opened.
   const std::string what = error.message.substr(0, error.message.find(';'));
-  const bool news = database.set_warning(
+  const bool changed = database.set_warning(
       "replicas that need a damaged part of its change log receive a snapshot instead: " + what);
-  if (news) LOG_ERROR("{}: {}", database.name(), database.warning());
+  if (changed) LOG_ERROR("{}: {}", database.name(), database.warning());
 }
 
 void StreamSender::continue_after(Stream& stream, const LogPiece& piece) {
@@ -353,7 +353,7 @@ Result<bool> StreamSender::acknowledge(const Ack& ack) {
   outstanding_ -= ack.consumed - stream.acknowledged;
   stream.acknowledged = ack.consumed;
   stream.durable = ack.durable;
-  if (ack.consumed >= stream.ours_from) stream.held = ack.durable;
+  if (ack.consumed >= stream.same_history_from) stream.held = ack.durable;
   if (stream.state == State::snapshot) report_snapshot_progress(stream);
   // Wait until enough of the window is free, to avoid tiny frames.
   if (stream.state == State::blocked &&
@@ -386,7 +386,7 @@ void StreamSender::restart(Stream& stream) {
   outstanding_ -= stream.sent - stream.acknowledged;
   stream.sent = stream.acknowledged = 0;
   stream.durable = stream.held = Txid(0);
-  stream.ours_from = UINT64_MAX;
+  stream.same_history_from = UINT64_MAX;
   stream.snapshot_again = false;
   if (stream.snapshot) {
     stream.snapshot->cancel();
@@ -400,7 +400,7 @@ void StreamSender::restart(Stream& stream) {
 // Requests a checksum summary first, if the replica supports it, so that only differing pages are sent.
 void StreamSender::begin_snapshot(Stream& stream) {
   if (version_ < kSummaryVersion) return run_snapshot(stream, std::nullopt);
-  set_state(stream, State::offering);
+  set_state(stream, State::awaiting_summary);
   connection_.send(SummaryRequest{stream.tracked->id});
   stream.sent += kFrameCost;
   outstanding_ += kFrameCost;
@@ -408,7 +408,8 @@ void StreamSender::begin_snapshot(Stream& stream) {
 
 void StreamSender::summary_arrived(const Summary& summary, ByteView payload) {
   const auto it = streams_.find(summary.id);
-  if (it == streams_.end() || it->second.attempt != summary.attempt || it->second.state != State::offering)
+  if (it == streams_.end() || it->second.attempt != summary.attempt ||
+      it->second.state != State::awaiting_summary)
     return;
   run_snapshot(it->second, storage::ChecksumSummary{summary.page_size, summary.pages, summary.block_pages,
                                                     decode_sums(payload)});
@@ -483,7 +484,7 @@ void StreamSender::snapshot_done(std::uint32_t id, std::uint32_t attempt,
   stream.cursor.sent = result->pos;
   stream.cursor.sent_timestamp_ms = result->timestamp_ms;
   stream.log_damaged = false;
-  stream.ours_from = stream.sent;
+  stream.same_history_from = stream.sent;
   check_target(stream);
   enqueue(stream);
 }

@@ -60,7 +60,7 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
   void all_added();
   /// Call when the database has new durable change sets, or was created or replaced.
   void wake(const std::shared_ptr<Tracked>& tracked);
-  void summary(const TailBatch& batch);
+  void send_tail(const TailBatch& batch);
   /// Ends the stream of a removed database and notifies the replica.
   void remove(const std::string& name);
   /// The highest TXID of this node's history that the replica has synced.
@@ -90,14 +90,14 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
 
  private:
   enum class State {
-    waiting,   // for the replica's position
-    idle,      // everything durable is sent
-    queued,    // in runnable_
-    reading,   // a pool task reads its next piece
-    blocked,   // the replica has to acknowledge first
-    offering,  // waiting for the replica's checksum summary
-    snapshot,  // a snapshot is queued or running
-    delayed,   // after an error, until the retry timer
+    waiting,           // for the replica's position
+    idle,              // everything durable is sent
+    queued,            // in runnable_
+    reading,           // a pool task reads its next piece
+    blocked,           // the replica has to acknowledge first
+    awaiting_summary,  // waiting for the replica's checksum summary
+    snapshot,          // a snapshot is queued or running
+    delayed,           // after an error, until the retry timer
   };
   struct Stream {
     std::shared_ptr<Tracked> tracked;
@@ -113,9 +113,9 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
     Cursor cursor;
     std::uint64_t sent = 0;  // window counters of this attempt
     std::uint64_t acknowledged = 0;
-    Txid durable;                          // on the replica's disk
-    Txid held;                             // `durable`, once it is known to refer to this node's history
-    std::uint64_t ours_from = UINT64_MAX;  // Ack::consumed value from which that is known
+    Txid durable;  // on the replica's disk
+    Txid held;     // `durable`, once it is known to refer to this node's history
+    std::uint64_t same_history_from = UINT64_MAX;  // Ack::consumed value from which that is known
     std::shared_ptr<SnapshotSender> snapshot;
     MonotonicTime busy_since;
   };

@@ -6,7 +6,7 @@
 namespace sluice::replication {
 namespace {
 
-constexpr int kMostPatience = 64;
+constexpr int kMaxPatience = 64;
 /// Prefer compression, which saves bandwidth, unless raw transfer is faster by this factor.
 constexpr double kWorthIt = 1.1;
 
@@ -31,7 +31,7 @@ void EncodingChoice::decide(double rate) {
     compress_ = false;
   } else if (++pieces_ > patience_) {  // network and CPU load may have changed
     pieces_ = 0;
-    patience_ = std::min(2 * patience_, kMostPatience);
+    patience_ = std::min(2 * patience_, kMaxPatience);
     compress_ = !compress_;
   } else {
     compress_ = rates_[0] < kWorthIt * rates_[1];

@@ -73,11 +73,11 @@ struct DatabaseStart {
   Pos newest;
   bool awaited = false;
   std::vector<Pos> history_samples{};
-  Upper upper{};  ///< not on the wire; set by the receiver
+  StreamOrigin origin{};  ///< not on the wire; set by the receiver
 };
 struct DatabaseUnknown {
   std::string name;
-  Upper upper{};  ///< not on the wire; set by the receiver
+  StreamOrigin origin{};  ///< not on the wire; set by the receiver
 };
 /// If `whole`, the payload is the LTX image. Otherwise ChangeSetData and ChangeSetEnd follow.
 struct ChangeSet {

@@ -15,7 +15,7 @@ namespace {
 
 namespace json = boost::json;
 constexpr std::uint64_t kDefaultRecords = 1000;
-constexpr std::uint64_t kMostRecords = 10'000;
+constexpr std::uint64_t kMaxRecords = 10'000;
 
 net::Route reply(unsigned status, std::string_view code, std::string_view message) {
   return {net::RouteKind::reply, net::error_response(status, code, message)};
@@ -388,7 +388,7 @@ Result<net::ServerResponse> Api::log_list(const net::ServerRequest& request,
     }
     (key == "from" ? from : limit) = *number;
   }
-  limit = std::min(limit, kMostRecords);
+  limit = std::min(limit, kMaxRecords);
   json::array records;
   bool more = false;
   TRY(database.log().for_each(Txid(from), [&](const storage::ChangeLog::Handle& handle) {

@@ -11,7 +11,7 @@ namespace {
 
 namespace json = boost::json;
 constexpr std::size_t kPiece = 64 * 1024;
-constexpr std::size_t kMostQueued = 1024;  ///< queued events per feed; more disconnect the client
+constexpr std::size_t kMaxQueuedEvents = 1024;  ///< queued events per feed; more disconnect the client
 
 json::object position_json(const Pos& pos) {
   return json::object{{"txID", to_hex(pos.txid.value())},
@@ -73,7 +73,7 @@ class EventHub::Feed final : public net::HttpFeed {
   void queue(std::string event) {
     const auto wake = [&] {
       MutexLock lock(mutex_);
-      overrun_ = overrun_ || queued_.size() >= kMostQueued;
+      overrun_ = overrun_ || queued_.size() >= kMaxQueuedEvents;
       if (!overrun_) queued_.push_back(std::move(event));
       return wake_;
     }();

@@ -103,7 +103,8 @@ class WorkerRun {
                               ::getppid()};
     if (link_.is_service_manager()) {
       record_crashes(node_.hot_restart_state());
-      if (auto pulse = fuse::MountPulse::open(node_.hot_restart_state())) pulse_ = std::move(*pulse);
+      if (auto heartbeat = fuse::MountHeartbeat::open(node_.hot_restart_state()))
+        heartbeat_ = std::move(*heartbeat);
     }
     bool synced = false;
     for (auto next_beat = monotonic_now();;) {
@@ -143,7 +144,7 @@ class WorkerRun {
 
   // For WatchdogSec=.
   void feed_watchdog() {
-    const std::uint64_t beats = pulse_ ? pulse_->beats() : beats_;
+    const std::uint64_t beats = heartbeat_ ? heartbeat_->beats() : beats_;
     if (std::exchange(beats_, beats) != beats) notify("WATCHDOG=1");
   }
 
@@ -179,7 +180,7 @@ class WorkerRun {
   Signals& signals_;
   Node& node_;
   DescriptorLink& link_;
-  std::optional<fuse::MountPulse> pulse_;  ///< systemd only
+  std::optional<fuse::MountHeartbeat> heartbeat_;  ///< systemd only
   std::uint64_t beats_ = 0;
   bool supervisor_died_ = false;
 };
@@ -347,7 +348,7 @@ class PriorityBoost {
 
 Result<std::unique_ptr<Node>> start_worker_node(const Config& config, std::string token,
                                                 DescriptorLink& link) {
-  const PriorityBoost priority(fuse::Mount::takes_over(&link));
+  const PriorityBoost priority(fuse::Mount::is_hot_restart(&link));
   return Node::start(config, std::move(token), &link);
 }
 
@@ -370,7 +371,7 @@ int run_worker(const Config& config, std::string token, Signals& signals, Descri
 // If this process cannot resume from the descriptors in systemd's store, aborts the old connection so that
 // the node starts cold. Otherwise systemd would retry forever while applications wait.
 void discard_unusable_state(DescriptorLink& link) {
-  if (fuse::Mount::takes_over(&link)) {
+  if (fuse::Mount::is_hot_restart(&link)) {
     const int state = link.peek(fuse::kHotRestartStateName);
     auto possible = fuse::Mount::check_hot_restart(state);
     if (possible && fuse::Mount::failed_hot_restarts(state) >= kMaxFailedHotRestarts)

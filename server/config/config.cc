@@ -108,14 +108,14 @@ Message set_log_format(Config& c, const std::string& v) {
 }
 
 // A LiteFS key that Sluice recognises but does not implement.
-struct ForeignKey {
+struct LitefsKey {
   std::string_view key;
   std::set<std::string> harmless;  // values that match Sluice's behaviour; empty: any value
   std::string_view advice;
 };
 
-const std::vector<ForeignKey>& foreign_keys() {
-  static const std::vector<ForeignKey> keys = {
+const std::vector<LitefsKey>& litefs_keys() {
+  static const std::vector<LitefsKey> keys = {
       {"exit-on-error", {"true"}, "Sluice always exits when it cannot start; remove the key"},
       {"strict-verify", {"false"}, "use 'sluice verify' from a timer instead"},
       {"data.compress", {"true"}, "change sets are always compressed; remove the key"},
@@ -187,7 +187,7 @@ class Loader {
             {line, key, "replicating only some databases is not supported yet; remove the key"});
       return;
     }
-    const bool known = find(key) != nullptr || find_foreign(key) != nullptr;
+    const bool known = find(key) != nullptr || find_litefs_key(key) != nullptr;
     if (!known) {
       errors_.push_back({line, key, "is not a setting of Sluice"});
     } else if (!node.IsScalar() && !node.IsNull()) {
@@ -202,9 +202,9 @@ class Loader {
       if (const Message message = own->set(config_, text)) errors_.push_back({line, key, *message});
       return;
     }
-    const ForeignKey* foreign = find_foreign(key);
-    if (!foreign->harmless.empty() && !foreign->harmless.contains(text)) {
-      errors_.push_back({line, key, "'" + text + "' is not supported: " + std::string(foreign->advice)});
+    const LitefsKey* litefs_key = find_litefs_key(key);
+    if (!litefs_key->harmless.empty() && !litefs_key->harmless.contains(text)) {
+      errors_.push_back({line, key, "'" + text + "' is not supported: " + std::string(litefs_key->advice)});
     }
   }
 
@@ -258,8 +258,8 @@ class Loader {
       if (k.key == key) return &k;
     return nullptr;
   }
-  static const ForeignKey* find_foreign(const std::string& key) {
-    for (const ForeignKey& k : foreign_keys())
+  static const LitefsKey* find_litefs_key(const std::string& key) {
+    for (const LitefsKey& k : litefs_keys())
       if (k.key == key) return &k;
     return nullptr;
   }
@@ -437,7 +437,7 @@ std::vector<ConfigError> finish_config(Config& config) {
     errors.push_back(
         {0, "hot-restart", "systemd may drop the locks that replica-writes: wait needs; use true"});
   }
-  if (const auto mistake = config.sync.mistake()) errors.push_back({0, "sync", *mistake});
+  if (const auto mistake = config.sync.validate()) errors.push_back({0, "sync", *mistake});
   if (config.unmount_wait_ms < 0) errors.push_back({0, "unmount-wait", "must not be negative"});
   return errors;
 }

@@ -9,7 +9,7 @@
 namespace sluice::server {
 namespace {
 
-constexpr unsigned kMostMembers = 100;
+constexpr unsigned kMaxMembers = 100;
 
 }  // namespace
 
@@ -17,7 +17,7 @@ std::optional<SyncMode> parse_sync_mode(std::string_view text) {
   if (text == "async") return SyncMode{};
   if (text == "quorum") return SyncMode{true, 0};
   const unsigned members = parse_integer<unsigned>(text).value_or(0U);
-  if (members == 0 || members > kMostMembers) return std::nullopt;
+  if (members == 0 || members > kMaxMembers) return std::nullopt;
   return SyncMode{false, members};
 }
 
@@ -56,7 +56,7 @@ bool SyncPolicy::waits() const {
                                             [&](const Rule& r) { return more_than_one(r.mode); });
 }
 
-std::optional<std::string> SyncPolicy::mistake() const {
+std::optional<std::string> SyncPolicy::validate() const {
   std::vector<SyncMode> modes{mode};
   for (const Rule& rule : databases) modes.push_back(rule.mode);
   for (const SyncMode& m : modes) {

@@ -29,7 +29,7 @@ struct SyncPolicy {
   /// True if commits to any database wait for other nodes.
   bool waits() const;
   /// Returns an error message if the settings are inconsistent.
-  std::optional<std::string> mistake() const;
+  std::optional<std::string> validate() const;
 };
 
 /// "async", "quorum" or a number.

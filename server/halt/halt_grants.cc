@@ -9,7 +9,7 @@ namespace {
 
 constexpr auto kTakeDeadline = std::chrono::seconds(10);
 
-Error is_over(const std::string& database) {
+Error lock_not_held(const std::string& database) {
   return make_error(Errc::not_found, "no such halt lock on '" + database +
                                          "': it was not renewed in time, or the primary has changed");
 }
@@ -90,7 +90,8 @@ Result<std::shared_ptr<storage::apply::HaltedDatabase>> HaltGrants::find(const s
                                                                          const std::string& id) {
   MutexLock lock(mutex_);
   const auto it = grants_.find(database);
-  if (it == grants_.end() || it->second.id != id || it->second.database == nullptr) return is_over(database);
+  if (it == grants_.end() || it->second.id != id || it->second.database == nullptr)
+    return lock_not_held(database);
   return it->second.database;
 }
 
@@ -98,14 +99,14 @@ Result<Halt> HaltGrants::renew(const std::string& database, const std::string& i
   TRY_ASSIGN(const auto halted, find(database, id));
   MutexLock lock(mutex_);
   const auto it = grants_.find(database);
-  if (it == grants_.end() || it->second.id != id) return is_over(database);
+  if (it == grants_.end() || it->second.id != id) return lock_not_held(database);
   timer_->touch(database);
   return Halt{id, epoch_, halted->pos(), kHaltTtlMs};
 }
 
 Result<void> HaltGrants::commit_halted(const std::string& database, const std::string& id, Epoch epoch,
                                        const std::string& image) {
-  if (epoch != epoch_) return is_over(database);
+  if (epoch != epoch_) return lock_not_held(database);
   TRY_ASSIGN(const auto halted, find(database, id));
   return halted->commit(image);
 }

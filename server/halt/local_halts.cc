@@ -18,7 +18,7 @@ constexpr auto kRetry = std::chrono::milliseconds(100);
 constexpr int kAnswerMs = 30'000;
 constexpr int kTransferMs = 10'000;            ///< per chunk of a change set
 constexpr std::uint64_t kBytesPerMs = 20'000;  ///< assumed minimum commit throughput of the primary
-constexpr int kTakeBackMs = 2'000;
+constexpr int kEndForwardingMs = 2'000;
 constexpr int kGiveBackMs = 5'000;
 constexpr int kAgainMs = 1'000;
 
@@ -81,9 +81,9 @@ Result<Halt> LocalHalts::halt(const std::string& database, const std::string& id
     return begun.error();
   }
   if (!open(database, *begun)) {
-    const Result<void> taken = begun->forwarding->take_back(kTakeBackMs);
+    const Result<void> taken = begun->forwarding->end_forwarding(kEndForwardingMs);
     if (taken.has_error()) LOG_WARN("{}: {}", database, taken.error().message);
-    give_back(database, *begun);
+    release_on_primary(database, *begun);
     forget(database);
     return halt_expired(database);
   }
@@ -99,7 +99,7 @@ bool LocalHalts::open(const std::string& database, const Held& begun) {
   it->second.open = true;
   if (!timer_) {
     timer_ = std::make_unique<storage::apply::IdleTimer>(
-        kHaltTtlMs, [this](const std::string& name) { take_back(name, 0, true); });
+        kHaltTtlMs, [this](const std::string& name) { end_forwarding(name, 0, true); });
   }
   timer_->touch(database);
   return true;
@@ -134,7 +134,7 @@ Result<LocalHalts::Held> LocalHalts::begin(const std::string& database) {
     if (held.forwarding == nullptr)
       return make_error(Errc::unsupported, "this node's databases cannot be written");
     const MonotonicTime deadline = system_clock().now() + kCatchUp;
-    while (held.database->logged() != given.pos) {  // the replication stream offers no notification
+    while (held.database->logged() != given.pos) {  // the replication stream provides no notification
       if (system_clock().now() >= deadline) {
         return make_error(Errc::unavailable, fmt::format("{}: this node is at {}, the primary at {}",
                                                          database, held.database->logged(), given.pos));
@@ -146,11 +146,11 @@ Result<LocalHalts::Held> LocalHalts::begin(const std::string& database) {
   };
   const Result<void> forwarding = begin_forwarding();
   if (!forwarding.has_error()) return held;
-  give_back(database, held);
+  release_on_primary(database, held);
   return forwarding.error();
 }
 
-void LocalHalts::give_back(const std::string& database, const Held& held) const {
+void LocalHalts::release_on_primary(const std::string& database, const Held& held) const {
   const auto given = expect_ok(client(held.url, kGiveBackMs).remove(address(database, "", "&id=" + held.id)));
   if (given.has_error())
     LOG_WARN("{}: cannot release the halt lock; it is held until it expires: {}", database,
@@ -169,7 +169,7 @@ Result<Halt> LocalHalts::renew(const std::string& database, const std::string& i
   if (held.id != id) return halt_expired(database);
   TRY_ASSIGN(const net::HttpResponse reply,
              client(held.url, kHaltTtlMs / 2).post(address(database, "", "&id=" + id)));
-  if (is_refusal(reply)) take_back(database, 0, false);
+  if (is_refusal(reply)) end_forwarding(database, 0, false);
   TRY(expect_ok(reply));
   MutexLock lock(mutex_);
   if (timer_) timer_->touch(database);
@@ -179,13 +179,13 @@ Result<Halt> LocalHalts::renew(const std::string& database, const std::string& i
 Result<void> LocalHalts::end_halt(const std::string& database, const std::string& id) {
   TRY_ASSIGN(const Held held, find(database));
   if (held.id != id) return halt_expired(database);
-  take_back(database, kTakeBackMs, true);
+  end_forwarding(database, kEndForwardingMs, true);
   return {};
 }
 
 // A client with an open transaction can no longer commit but still holds SQLite's lock. The timer retries
 // until the client releases it.
-void LocalHalts::take_back(const std::string& database, int wait_ms, bool tell) {
+void LocalHalts::end_forwarding(const std::string& database, int wait_ms, bool notify_primary) {
   Held held;
   bool first = false;
   {
@@ -196,8 +196,8 @@ void LocalHalts::take_back(const std::string& database, int wait_ms, bool tell) 
     if (it->second.forwarding == nullptr) return;  // open() will return false
     held = it->second;
   }
-  const Result<void> taken = held.forwarding->take_back(wait_ms);
-  if (first && tell) give_back(database, held);
+  const Result<void> taken = held.forwarding->end_forwarding(wait_ms);
+  if (first && notify_primary) release_on_primary(database, held);
   MutexLock lock(mutex_);
   if (!taken.has_error()) {
     const auto it = held_.find(database);
@@ -209,14 +209,14 @@ void LocalHalts::take_back(const std::string& database, int wait_ms, bool tell) 
   if (timer_) timer_->again(database, kAgainMs);
 }
 
-void LocalHalts::end_all(int wait_ms, bool tell) {
+void LocalHalts::end_all(int wait_ms, bool notify_primary) {
   if (!any_) return;
   std::vector<std::string> names;
   {
     MutexLock lock(mutex_);
     for (const auto& [name, held] : held_) names.push_back(name);
   }
-  for (const std::string& name : names) take_back(name, wait_ms, tell);
+  for (const std::string& name : names) end_forwarding(name, wait_ms, notify_primary);
 }
 
 void LocalHalts::stop() {

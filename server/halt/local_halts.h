@@ -49,16 +49,16 @@ class LocalHalts final : public HaltApi, public fuse::WriteForwarding {
     bool open = false;                                  ///< clients may write
     bool ending = false;
   };
-  void end_all(int wait_ms, bool tell) EXCLUDES(mutex_);
+  void end_all(int wait_ms, bool notify_primary) EXCLUDES(mutex_);
   Result<Held> begin(const std::string& database);
   /// Allows client writes. Returns false if the primary changed or the node began to stop in the meantime.
   bool open(const std::string& database, const Held& begun) EXCLUDES(mutex_);
   void forget(const std::string& database) EXCLUDES(mutex_);
   Result<Halt> renew(const std::string& database, const std::string& id);
   Result<Held> find(std::string_view database) const EXCLUDES(mutex_);
-  /// Ends write forwarding. If `tell` is true, also releases the lock on the primary.
-  void take_back(const std::string& database, int wait_ms, bool tell) EXCLUDES(mutex_);
-  void give_back(const std::string& database, const Held& held) const;
+  /// Ends write forwarding. If `notify_primary` is true, also releases the lock on the primary.
+  void end_forwarding(const std::string& database, int wait_ms, bool notify_primary) EXCLUDES(mutex_);
+  void release_on_primary(const std::string& database, const Held& held) const;
   storage::CommitOutcome send_commit(const std::string& database, const Held& held,
                                      const storage::LocalCommit& commit, MonotonicTime deadline) const;
   ApiClient client(const std::string& url, int answer_ms) const;

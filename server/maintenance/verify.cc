@@ -11,8 +11,8 @@ namespace {
 
 constexpr auto kBusyPause = std::chrono::milliseconds(20);
 constexpr auto kBusyDeadline = std::chrono::seconds(60);
-constexpr std::size_t kMostKept = 65536;
-constexpr std::size_t kMostListed = 100;  // in the JSON report
+constexpr std::size_t kMaxKept = 65536;
+constexpr std::size_t kMaxListed = 100;  // in the JSON report
 
 class Verifier {
  public:
@@ -67,7 +67,7 @@ class Verifier {
         ++report_.unknown;
         TRY(database_.checksums().set(pgno, found));
       } else if (corrupt || known != found) {
-        if (report_.bad_pages.size() < kMostKept) report_.bad_pages.push_back(pgno);
+        if (report_.bad_pages.size() < kMaxKept) report_.bad_pages.push_back(pgno);
         ++report_.bad_count;
       }
     }
@@ -121,7 +121,7 @@ Result<VerifyReport> verify_database(storage::Database& database, const VerifyOp
 std::string verify_json(const std::string& name, const VerifyReport& report) {
   boost::json::array bad;
   for (const Pgno pgno : report.bad_pages)
-    if (bad.size() < kMostListed) bad.push_back(pgno.value());
+    if (bad.size() < kMaxListed) bad.push_back(pgno.value());
   boost::json::object out{{"name", clean_utf8(name)},
                           {"ok", report.ok()},
                           {"txid", to_hex(report.pos.txid.value())},

@@ -41,14 +41,14 @@ Epoch newest_epoch(const storage::Store& store) {
   return newest;
 }
 
-Result<cluster::Promise> promise_here(storage::Store& store, storage::Replica* replica, Epoch epoch) {
+Result<cluster::Promise> promise_locally(storage::Store& store, storage::Replica* replica, Epoch epoch) {
   TRY(store.epochs().promise(epoch));
   const auto all = store.list();
   if (replica != nullptr) {
     // Change sets received before the promise may still be acknowledged, so the response must include them.
     TRY(for_each_in_parallel(all.size(), [&](std::size_t i) -> Result<void> {
       storage::Database& database = *all[i];
-      return database.log().synced() < database.pos().txid ? database.sync() : Result<void>();
+      return database.log().released() < database.pos().txid ? database.sync() : Result<void>();
     }));
   }
   cluster::Promise promise;

@@ -18,7 +18,7 @@ Epoch newest_epoch(const storage::Store& store);
 /// Durably promises `epoch` and returns this node's positions, which cover every change set that it may still
 /// acknowledge. A primary must first stop its writers and capture their commits, and passes nullptr for
 /// `replica`. Returns Errc::stale_epoch if a later epoch was promised.
-Result<cluster::Promise> promise_here(storage::Store& store, storage::Replica* replica, Epoch epoch);
+Result<cluster::Promise> promise_locally(storage::Store& store, storage::Replica* replica, Epoch epoch);
 
 /// Encodes the response of POST /v1/promise?epoch=N.
 std::string promise_json(const cluster::Promise& promise);

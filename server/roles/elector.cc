@@ -65,7 +65,7 @@ Result<std::unique_ptr<Elector>> Elector::create(const NodeParts& parts, NodeRol
     };
   elector->election_ = std::make_unique<cluster::Election>(cluster::real_tasks(), *elector->leaser_, roles,
                                                            id_store(parts.store), std::move(options));
-  roles.set_calls(elector.get());
+  roles.set_rpc(elector.get());
   return elector;
 }
 
@@ -148,7 +148,7 @@ Epoch Elector::newest_epoch() const {
 
 Result<cluster::Promise> Elector::promise(Epoch epoch) {
   const auto replica = roles_.replica();
-  return promise_here(parts_.store, replica != nullptr ? replica->databases() : nullptr, epoch);
+  return promise_locally(parts_.store, replica != nullptr ? replica->databases() : nullptr, epoch);
 }
 
 Result<cluster::Promise> Elector::ask_promise(const cluster::Member& member, Epoch epoch,

@@ -29,7 +29,7 @@ bool may_exist(FileSystem& fs, const std::string& path) {
   return exists.has_error() || *exists;
 }
 
-Error no_calls() {
+Error no_rpc() {
   return make_error(Errc::unsupported, "this node does not take part in elections");
 }
 
@@ -89,39 +89,39 @@ void NodeRoles::become(std::shared_ptr<ServingRole> role) {
 // ---- Delegated to ElectionRpc ----
 
 Epoch NodeRoles::newest_epoch() const {
-  if (calls_ != nullptr) return calls_->newest_epoch();
+  if (rpc_ != nullptr) return rpc_->newest_epoch();
   Epoch newest;
   for (const auto& database : parts_.store.list()) newest = std::max(newest, database->epoch());
   return newest;
 }
 
 Result<cluster::Promise> NodeRoles::promise(Epoch epoch) {
-  if (calls_ == nullptr) return no_calls();
+  if (rpc_ == nullptr) return no_rpc();
   if (leading_) stop_writes(system_clock().now() + kGrace);  // the promised positions must not advance
   if (const auto following = replica()) following->end_halts();
-  return calls_->promise(epoch);
+  return rpc_->promise(epoch);
 }
 
 Result<cluster::Promise> NodeRoles::ask_promise(const cluster::Member& member, Epoch epoch,
                                                 MonotonicTime deadline) {
-  return calls_ != nullptr ? calls_->ask_promise(member, epoch, deadline) : no_calls();
+  return rpc_ != nullptr ? rpc_->ask_promise(member, epoch, deadline) : no_rpc();
 }
 
 Result<void> NodeRoles::pull(const cluster::Member& member,
                              const std::map<std::string, cluster::Holding>& databases,
                              MonotonicTime deadline) {
-  return calls_ != nullptr ? calls_->pull(member, databases, deadline) : no_calls();
+  return rpc_ != nullptr ? rpc_->pull(member, databases, deadline) : no_rpc();
 }
 
 std::vector<cluster::Member> NodeRoles::adopted_members() const {
-  return calls_ != nullptr ? calls_->adopted_members() : std::vector<cluster::Member>{};
+  return rpc_ != nullptr ? rpc_->adopted_members() : std::vector<cluster::Member>{};
 }
 
 // ---- Stopping writers (I6) ----
 
 // Returns the databases that have WAL frames or a journal, left by a crashed client or a persistent WAL. No
 // new client can write them, because opens are being held back.
-std::set<std::string> NodeRoles::left_behind() const {
+std::set<std::string> NodeRoles::unclean_databases() const {
   std::set<std::string> names;
   for (const auto& database : parts_.store.list()) {
     const std::string path = parts_.store.backing_path(database->name());
@@ -136,10 +136,10 @@ std::set<std::string> NodeRoles::left_behind() const {
 
 /// Takes the write locks of all open databases. Returns false if some are still busy at the deadline;
 /// RoleChangeLocks::stuck() lists them.
-bool NodeRoles::hold_all(bool left_behind_too) {
+bool NodeRoles::hold_all(bool include_unclean) {
   for (;;) {
     std::set<std::string> names = mount_->databases_in_use();
-    if (left_behind_too) names.merge(left_behind());
+    if (include_unclean) names.merge(unclean_databases());
     const bool all = std::count_if(names.begin(), names.end(), [this](const std::string& name) {
                        return held_->hold(name, system_clock().now() + kSlice).has_error();
                      }) == 0;
@@ -260,10 +260,10 @@ Result<void> NodeRoles::make_replicas(std::set<std::string> unclean) {
     TRY(prepare_role(parts_.store, storage::RecoveryTrigger::role_change, storage::Role::replica));
     return {};
   };
-  for (bool told = false;; told = true) {
+  for (bool logged = false;; logged = true) {
     Result<void> made = try_it();
     if (!made.has_error() || made.error().code != Errc::no_space || parts_.stopping.load()) return made;
-    if (!told) LOG_ERROR("demotion to replica is waiting for free disk space: {}", made.error().message);
+    if (!logged) LOG_ERROR("demotion to replica is waiting for free disk space: {}", made.error().message);
     std::this_thread::sleep_for(kSpaceRetry);
   }
 }
@@ -290,7 +290,7 @@ Result<void> NodeRoles::step_up(Epoch epoch) {
   const auto next = std::make_shared<PrimaryRole>(parts_, epoch, true);
   const Result<void> changed = [&]() -> Result<void> {
     TRY(prepare_role(parts_.store, storage::RecoveryTrigger::role_change, storage::Role::primary));
-    if (calls_ != nullptr) TRY(calls_->adopted(epoch));
+    if (rpc_ != nullptr) TRY(rpc_->adopted(epoch));
     TRY(thaw());
     TRY(next->recover());
     mount_->exchange_observer(next->observer());

@@ -41,7 +41,7 @@ class NodeRoles final : public cluster::NodeRole {
   /// Enables role changes. Call once the mount serves the initial role.
   void serve(fuse::Mount& mount) EXCLUDES(state_mutex_);
   /// Call before the election can use this object.
-  void set_calls(ElectionRpc* calls) { calls_ = calls; }
+  void set_rpc(ElectionRpc* rpc) { rpc_ = rpc; }
   /// Sets a callback that runs in serve() and after each role change. Call before serve().
   void on_change(std::function<void(const std::shared_ptr<ServingRole>&)> changed) {
     changed_ = std::move(changed);
@@ -69,8 +69,8 @@ class NodeRoles final : public cluster::NodeRole {
  private:
   void attach(fuse::Mount& mount);
   void become(std::shared_ptr<ServingRole> role) EXCLUDES(state_mutex_);
-  std::set<std::string> left_behind() const;
-  bool hold_all(bool left_behind_too) REQUIRES(stop_mutex_);
+  std::set<std::string> unclean_databases() const;
+  bool hold_all(bool include_unclean) REQUIRES(stop_mutex_);
   void freeze_stuck() REQUIRES(stop_mutex_);
   Result<void> thaw();
   Result<void> step_down(const std::optional<cluster::PrimaryInfo>& primary) REQUIRES(change_mutex_);
@@ -79,7 +79,7 @@ class NodeRoles final : public cluster::NodeRole {
   [[noreturn]] static void give_up(const std::string& what, const Error& error);
 
   const NodeParts parts_;
-  ElectionRpc* calls_ = nullptr;
+  ElectionRpc* rpc_ = nullptr;
   std::function<void(const std::shared_ptr<ServingRole>&)> changed_;
   fuse::Mount* mount_ = nullptr;
 

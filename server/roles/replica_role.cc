@@ -38,8 +38,9 @@ ReplicaRole::ReplicaRole(const NodeParts& parts) : parts_(parts) {
   guard_ = std::make_unique<fuse::WriteGuard>(std::move(options));
 }
 
-void ReplicaRole::serve_connected(storage::MountAccess* locks_left) {
-  if (locks_left != nullptr) storage::Replica::find_locks_left(parts_.store, *locks_left, locked_);
+void ReplicaRole::serve_connected(storage::MountAccess* inherited_locks) {
+  if (inherited_locks != nullptr)
+    storage::Replica::find_inherited_locks(parts_.store, *inherited_locks, locked_);
   guard_->start_serving();
 }
 
@@ -111,7 +112,7 @@ void ReplicaRole::add_to(ApiContext& context) {
                           const std::function<bool()>& cancelled) { return repair(name, pages, cancelled); };
   context.promise = [this](Epoch epoch) {
     end_halts();
-    return promise_here(parts_.store, replica_.get(), epoch);
+    return promise_locally(parts_.store, replica_.get(), epoch);
   };
   context.halts = halts_.get();
   context.accept_stream = [publisher = publisher_](std::unique_ptr<net::Stream> stream, std::string peer) {

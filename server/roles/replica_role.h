@@ -15,8 +15,8 @@ class ReplicaRole final : public ServingRole {
   explicit ReplicaRole(const NodeParts& parts);
 
   /// Allows opens immediately, because clients that are already connected must not get EAGAIN. If
-  /// `locks_left` is not nullptr, it is used to find the locks that the previous process held.
-  void serve_connected(storage::MountAccess* locks_left);
+  /// `inherited_locks` is not nullptr, it is used to find the locks that the previous process held.
+  void serve_connected(storage::MountAccess* inherited_locks);
   /// Opens the replica once the mount serves. `resume` is true after a hot restart. `held` has the locks from
   /// a demotion, or is nullptr; it must outlive the role.
   Result<void> serve(storage::MountAccess& access, bool resume, storage::RoleChangeLocks* held);

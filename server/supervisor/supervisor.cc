@@ -107,7 +107,7 @@ class Supervisor {
   UniqueFd worker_socket_;
   KeptDescriptors kept_;
   Worker worker_;
-  std::optional<fuse::MountPulse> pulse_;
+  std::optional<fuse::MountHeartbeat> heartbeat_;
   std::unique_ptr<SharedLeaseState> lease_state_;  ///< only with elections
   std::vector<std::byte> request_ = std::vector<std::byte>(kRequestSpace);
   Clock::time_point death_{};
@@ -199,12 +199,12 @@ void Supervisor::handle(std::string_view message, UniqueFd fd) {
     name = name.substr(0, name.find('\n'));
     if (message.starts_with("FDSTOREREMOVE=1")) {
       kept_.drop(name);
-      if (name == fuse::kHotRestartStateName) pulse_.reset();
+      if (name == fuse::kHotRestartStateName) heartbeat_.reset();
     } else if (fd) {
       if (name == SharedLeaseState::kName)
         if (auto lease_state = SharedLeaseState::map(fd.get())) lease_state_ = std::move(*lease_state);
       if (name == fuse::kHotRestartStateName)
-        if (auto pulse = fuse::MountPulse::open(fd.get())) pulse_ = std::move(*pulse);
+        if (auto heartbeat = fuse::MountHeartbeat::open(fd.get())) heartbeat_ = std::move(*heartbeat);
       kept_.keep(name, std::move(fd));
     }
   } else if (message == "READY=1") {
@@ -288,7 +288,7 @@ void Supervisor::worker_ended(int status) {
     else
       LOG_ERROR("process {}, which served {}, ended with status {}", ended.pid, config_.mountpoint, code);
     const bool killed = WIFSIGNALED(status) && WTERMSIG(status) == SIGKILL;
-    if (WIFSIGNALED(status) && !killed && pulse_) pulse_->suspect();
+    if (WIFSIGNALED(status) && !killed && heartbeat_) heartbeat_->mark_crashed();
     if (killed && !ended.too_slow) {  // SIGKILL does not count as a failure of the worker
       failures_ = 0;
       start();
@@ -346,17 +346,17 @@ void Supervisor::check_worker(Clock::time_point now) {
     worker_.too_slow = true;
     ::kill(worker_.pid, SIGKILL);
   }
-  if (worker_.ready && !worker_.stopping && pulse_) check_heartbeat(now);
+  if (worker_.ready && !worker_.stopping && heartbeat_) check_heartbeat(now);
 }
 
 void Supervisor::check_heartbeat(Clock::time_point now) {
-  const std::uint64_t beats = pulse_->beats();
+  const std::uint64_t beats = heartbeat_->beats();
   if (beats != worker_.beats) {
     worker_.beats = beats;
     worker_.beat_at = now;
   } else if (now - worker_.beat_at > kHung) {
     LOG_ERROR("process {} has sent no heartbeat for {} s; killing it", worker_.pid, kHung.count() / 1000);
-    pulse_->suspect();
+    heartbeat_->mark_crashed();
     ::kill(worker_.pid, SIGKILL);
     worker_.beat_at = now;
   }

@@ -14,7 +14,7 @@ namespace sluice::storage {
 namespace {
 
 /// Target file count per report. Beyond it, consecutive change sets are merged.
-constexpr std::uint64_t kMostFiles = 256;
+constexpr std::uint64_t kMaxFiles = 256;
 constexpr std::string_view kFileSuffix = ".ltx";
 constexpr std::size_t kCopySize = std::size_t{1} << 20;
 
@@ -22,7 +22,7 @@ constexpr std::size_t kCopySize = std::size_t{1} << 20;
 class ImageWriter {
  public:
   ImageWriter(FileSystem& fs, std::string directory, std::uint64_t records)
-      : fs_(fs), directory_(std::move(directory)), group_size_((records + kMostFiles - 1) / kMostFiles) {}
+      : fs_(fs), directory_(std::move(directory)), group_size_((records + kMaxFiles - 1) / kMaxFiles) {}
 
   Result<void> add(const ChangeLog::Handle& record) {
     const bool joins = !group_.empty() && group_.size() < group_size_ && group_.back().commit != 0 &&

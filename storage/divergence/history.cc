@@ -6,7 +6,7 @@ namespace sluice::storage {
 namespace {
 
 constexpr std::uint64_t kDense = 256;
-constexpr std::size_t kMostEpochs = 8;
+constexpr std::size_t kMaxEpochs = 8;
 
 /// Returns the position before the first change set of `txid`'s epoch. Epochs never decrease along a log.
 std::optional<Pos> before_epoch(const ChangeLog& log, Txid first, Txid txid) {
@@ -47,7 +47,7 @@ std::vector<Pos> history_samples(const Database& database, Txid upto) {
   if (dense > oldest) add(oldest);
   // Start at the end of the log: the newest epoch may have written all change sets above `upto`.
   Txid at = log.durable();
-  for (std::size_t epochs = 0; epochs < kMostEpochs && at >= first; ++epochs) {
+  for (std::size_t epochs = 0; epochs < kMaxEpochs && at >= first; ++epochs) {
     const auto before = before_epoch(log, first, at);
     if (!before || before->txid == Txid(0)) break;
     if (before->txid <= last) found.push_back(*before);

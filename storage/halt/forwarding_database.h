@@ -43,7 +43,7 @@ class ForwardingDatabase {
   /// Ends forwarding and logs any accepted commit, even if the primary is gone. Waits `wait_ms` for a gap
   /// between transactions, then refuses commits and waits as long again. Errc::busy if a transaction is still
   /// open; the caller should retry.
-  virtual Result<void> take_back(int wait_ms) = 0;
+  virtual Result<void> end_forwarding(int wait_ms) = 0;
 };
 
 }  // namespace sluice::storage

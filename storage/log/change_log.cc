@@ -54,7 +54,7 @@ Txid ChangeLog::durable() const {
   return impl_->set->sendable();
 }
 
-Txid ChangeLog::synced() const {
+Txid ChangeLog::released() const {
   MutexLock lock(impl_->set->mutex);
   return impl_->set->released;
 }

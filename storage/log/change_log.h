@@ -55,8 +55,8 @@ class ChangeLog {
  public:
   /// Opens or creates the log in `dir`, verifies the last segment and truncates a torn tail. Errc::corrupt:
   /// an earlier record is damaged, or the segments are not contiguous. Records are normally not synced,
-  /// because a node can have thousands of logs: synced() covers those known to be durable, and sync() covers
-  /// the rest.
+  /// because a node can have thousands of logs: released() covers those known to be durable, and sync()
+  /// covers the rest.
   static Result<std::unique_ptr<ChangeLog>> open(FileSystem& fs, std::string dir, ChangeLogOptions options);
   ~ChangeLog();
 
@@ -68,10 +68,10 @@ class ChangeLog {
   std::optional<LogMark> mark(std::uint64_t step);
   /// The smallest readable TXID: t + 1 after a base record at t, and last + 1 if the log has no change sets.
   Txid first_readable() const;
-  /// The highest TXID that may leave the node (I2): synced(), excluding held records.
+  /// The highest TXID that may leave the node (I2): released(), excluding held records.
   Txid durable() const;
   /// The highest TXID that sync() has released: both the record and its source data are durable.
-  Txid synced() const;
+  Txid released() const;
   /// Excludes records from `first` on from durable() while their commit is uncertain. An earlier hold
   /// remains.
   void hold(Txid first);
@@ -91,7 +91,7 @@ class ChangeLog {
   /// then sync() releases it. An error after the point of no return fails the log until the next open().
   Result<void> append_base(RecordInfo info);
 
-  /// Makes all earlier appends durable, releases them up to `content` (default: all) and returns synced().
+  /// Makes all earlier appends durable, releases them up to `content` (default: all) and returns released().
   /// The caller guarantees that their source data is durable (I2); a replica's log has no source. Concurrent
   /// callers share one fdatasync. If that fails, every later sync and append returns the error, because a
   /// retried fsync reports success for lost pages.

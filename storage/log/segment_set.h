@@ -49,7 +49,7 @@ struct SegmentSet {
   std::optional<RecordInfo> last GUARDED_BY(mutex);
   RecordCache cache GUARDED_BY(mutex);
   Txid durable GUARDED_BY(mutex);                      ///< the log is on disk up to here
-  Txid released GUARDED_BY(mutex);                     ///< see ChangeLog::synced(); at most `durable`
+  Txid released GUARDED_BY(mutex);                     ///< see ChangeLog::released(); at most `durable`
   std::optional<Txid> held GUARDED_BY(mutex);          ///< first record that sendable() excludes
   std::uint64_t durable_offset GUARDED_BY(mutex) = 0;  ///< in `current`
   std::uint64_t generation GUARDED_BY(mutex) = 0;      ///< incremented by each base record

@@ -6,9 +6,9 @@
 namespace sluice::storage::apply {
 
 bool LocalChecksums::usable(std::uint32_t page_size) {
-  constexpr std::size_t kMostDamaged = 65536;  // beyond this, comparing is not worthwhile
+  constexpr std::size_t kMaxDamaged = 65536;  // beyond this, comparing is not worthwhile
   return files_.accepts_appends() && !health_.failed() && database_.page_count() != 0 &&
-         database_.page_size() == page_size && damaged_.size() <= kMostDamaged;
+         database_.page_size() == page_size && damaged_.size() <= kMaxDamaged;
 }
 
 Checksum LocalChecksums::stored(Pgno pgno) {

@@ -234,9 +234,9 @@ Result<void> Replica::recover(Store& store, bool may_lack_space) {
   return store.note_recovered();
 }
 
-void Replica::find_locks_left(const Store& store, MountAccess& access, LockedDatabases& locked) {
+void Replica::find_inherited_locks(const Store& store, MountAccess& access, LockedDatabases& locked) {
   for (const auto& database : store.list())
-    if (apply::LiveFiles::write_locks_were_left(access, database->name())) locked.add(database->name());
+    if (apply::LiveFiles::has_inherited_write_locks(access, database->name())) locked.add(database->name());
 }
 
 namespace {

@@ -116,7 +116,7 @@ class Replica {
   static Result<std::unique_ptr<Replica>> open(Store& store, MountAccess& access, ThreadPool& pool,
                                                ReplicaOptions options);
   /// Finds the databases whose write locks survived a hot restart. Call it before the mount serves.
-  static void find_locks_left(const Store& store, MountAccess& access, LockedDatabases& locked);
+  static void find_inherited_locks(const Store& store, MountAccess& access, LockedDatabases& locked);
   virtual ~Replica() = default;
   virtual Result<std::shared_ptr<ReplicaDatabase>> database(const std::string& name) = 0;
   virtual std::vector<std::shared_ptr<ReplicaDatabase>> list() const = 0;

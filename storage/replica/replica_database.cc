@@ -66,9 +66,9 @@ void LiveReplicaDatabase::stop() {
   if (files_.is_open() && context_.options.hold_write_locks && context_.access.passthrough()) {
     // Open files keep the mount busy, so the locks are released before the unmount. A client that is waiting
     // for them would then commit unnoticed.
-    const Result<void> barred = files_.live().bar_clients();
-    if (barred.has_error())
-      LOG_ERROR("{}: clients may write until the mount is gone: {}", name_, barred.error().to_string());
+    const Result<void> fenced = files_.live().fence_clients();
+    if (fenced.has_error())
+      LOG_ERROR("{}: clients may write until the mount is gone: {}", name_, fenced.error().to_string());
   }
   close();
 }
@@ -261,7 +261,7 @@ Result<void> LiveReplicaDatabase::begin_forwarding(const Pos& pos, Epoch epoch) 
 }
 
 // Prefers a moment between two transactions, so that no client's COMMIT fails.
-Result<void> LiveReplicaDatabase::take_back(int wait_ms) {
+Result<void> LiveReplicaDatabase::end_forwarding(int wait_ms) {
   const MonotonicTime deadline = system_clock().now() + std::chrono::milliseconds(wait_ms);
   for (;; std::this_thread::sleep_for(std::chrono::milliseconds(1))) {  // SQLite signals no unlock
     forwarder_.await_logged(deadline);

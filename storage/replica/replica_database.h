@@ -59,7 +59,7 @@ class LiveReplicaDatabase final : public ReplicaDatabase,
     return forwarder_.make_commit(offset, data, deadline);
   }
   void commit_ended(CommitOutcome outcome) override { forwarder_.commit_ended(outcome); }
-  Result<void> take_back(int wait_ms) override EXCLUDES(apply_mutex_);
+  Result<void> end_forwarding(int wait_ms) override EXCLUDES(apply_mutex_);
 
   bool try_become_idle() override EXCLUDES(apply_mutex_);
   /// Backfills as far as readers allow and records the position. True if nothing is left to do.

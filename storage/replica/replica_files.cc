@@ -105,7 +105,7 @@ std::unique_ptr<LiveFiles> ReplicaFiles::release(State next) {
 
 void ReplicaFiles::persist_locks(LiveFiles& files, const WalWriter& wal_writer) {
   const bool held = wal_writer.holds_write_locks();
-  files.outlive(held);
+  files.retain_locks(held);
   if (held && context_.options.locked != nullptr) context_.options.locked->add(name_);
 }
 

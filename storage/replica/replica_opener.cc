@@ -46,8 +46,8 @@ Result<void> ReplicaOpener::recover_live() {
     if (opened.has_value()) files = std::move(*opened);
   }
   if (files) {
-    const int most_ms = context_.options.resume ? kHotRestartWaitMs : context_.options.exclusive_wait_ms;
-    const Result<void> alone = files->lock_exclusive(most_ms);
+    const int max_ms = context_.options.resume ? kHotRestartWaitMs : context_.options.exclusive_wait_ms;
+    const Result<void> alone = files->lock_exclusive(max_ms);
     if (alone.has_error()) {
       // Readers are using a state that was once committed but may not match the log. Replay would change the
       // file under them, whereas a snapshot can be appended.
@@ -55,7 +55,7 @@ Result<void> ReplicaOpener::recover_live() {
       const auto kept = resume_live(std::move(files));
       return kept.has_error() ? Result<void>(kept.error()) : Result<void>();
     }
-    files->forget_left_shm();
+    files->discard_inherited_shm();
     if (context_.held != nullptr) {
       // Shortcut: a former primary can have thousands of databases, most of them complete and unused.
       TRY_ASSIGN(const bool whole, is_recorded(context_.store, database_));
@@ -158,7 +158,7 @@ Result<void> ReplicaOpener::open_checkpointed(std::unique_ptr<LiveFiles> files) 
 // Readers are still connected. The previous process's locks are still held (LiveFiles::inherited()), so the
 // WAL and the wal-index are as it left them. Returns false if ordinary recovery is needed.
 Result<bool> ReplicaOpener::resume() {
-  if (database_.page_count() == 0 || !LiveFiles::were_left(context_.access, name_))
+  if (database_.page_count() == 0 || !LiveFiles::has_inherited_files(context_.access, name_))
     return false;  // the database was idle
   auto files = LiveFiles::open(context_.access, name_);
   if (files.has_error()) {

@@ -106,16 +106,16 @@ Result<LockedFiles> RoleChangeLocks::hold_live(const std::string& name, Monotoni
   }
   LockedFiles held;
   TRY_ASSIGN(held.files, LiveFiles::open(access_, name));
-  constexpr int kMostMs = 60'000;
+  constexpr int kMaxMs = 60'000;
   TRY(held.files->lock_shared(ms_until(deadline, kExclusiveWaitMs)));
   TRY(held.files->join_index(ms_until(deadline, kExclusiveWaitMs)));
-  TRY(held.files->lock(ShmLock::write, 1, ms_until(deadline, kMostMs)));
-  TRY(held.files->lock(ShmLock::checkpoint, 1, ms_until(deadline, kMostMs)));
+  TRY(held.files->lock(ShmLock::write, 1, ms_until(deadline, kMaxMs)));
+  TRY(held.files->lock(ShmLock::checkpoint, 1, ms_until(deadline, kMaxMs)));
   sqlite::WalIndexHeader header;
   // The next client will rebuild the wal-index, and needs these locks to do so.
   if (read_index(held.files->mount_shm(), header) == sqlite::HeaderState::invalid)
     return make_error(Errc::busy, name + ": its wal-index is being rebuilt");
-  held.files->outlive(true);  // the locks survive a hot restart into either role
+  held.files->retain_locks(true);  // the locks survive a hot restart into either role
   if (freed_) freed_(name);
   TRY(held.files->join_wal());
   return held;
@@ -131,7 +131,7 @@ std::set<std::string> RoleChangeLocks::stuck() const {
 void RoleChangeLocks::find_stuck() {
   for (const auto& database : store_.list()) {
     const std::string& name = database->name();
-    if (database->deleted() || LiveFiles::write_locks_were_left(access_, name)) continue;
+    if (database->deleted() || LiveFiles::has_inherited_write_locks(access_, name)) continue;
     const auto retained = retained_wal(store_, name);
     const auto journal = store_.fs().exists(store_.backing_path(name) + "-journal");
     if ((retained.has_value() && !*retained) && (journal.has_value() && !*journal)) continue;
@@ -278,7 +278,7 @@ Result<void> RoleChangeLocks::quarantine(const std::string& name) {
 void refresh_held(Store& store, MountAccess& access) {
   for (const auto& database : store.list()) {
     const std::string& name = database->name();
-    if (!LiveFiles::database_was_left(access, name)) continue;
+    if (!LiveFiles::has_inherited_database(access, name)) continue;
     Placement{store, &access}.forget_all(name);
     access.invalidate(name, 0, 0);
   }

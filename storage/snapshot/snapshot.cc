@@ -173,7 +173,7 @@ class Copier {
       const std::uint64_t end = std::min<std::uint64_t>(begin + summary.block_pages - 1, summary.pages);
       if (begin > pages) break;
       TRY(check_cancelled());
-      TRY(know_checksums(begin, std::min<std::uint64_t>(end, pages)));
+      TRY(ensure_checksums(begin, std::min<std::uint64_t>(end, pages)));
       if (block_matches(begin, end, summary.blocks[b])) continue;
       if (first == 0) first = begin;
       if (begin != last + 1 && last != 0) {
@@ -189,7 +189,7 @@ class Copier {
 
   /// Computes unknown checksums, taking the commit lock for each page. A busy page stays unknown and counts
   /// as different.
-  Result<void> know_checksums(std::uint64_t begin, std::uint64_t end) NO_THREAD_SAFETY_ANALYSIS {
+  Result<void> ensure_checksums(std::uint64_t begin, std::uint64_t end) NO_THREAD_SAFETY_ANALYSIS {
     scratch_.resize(page_size_);
     for (std::uint64_t p = begin; p <= end; ++p) {
       const Pgno pgno(static_cast<std::uint32_t>(p));

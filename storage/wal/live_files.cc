@@ -21,7 +21,7 @@ constexpr const char* kDatabaseLabel = "db-";
 constexpr const char* kShmLabel = "shm-";
 constexpr const char* kLockedShmLabel = "shw-";  ///< WRITE and CKPT are held
 
-/// Labels must be short, so the name is hashed. take_left() verifies the inode.
+/// Labels must be short, so the name is hashed. take_inherited() verifies the inode.
 std::string label_of(const char* kind, const std::string& name) {
   std::uint64_t hash = 0xcbf29ce484222325;  // FNV-1a
   for (const char c : name) hash = (hash ^ static_cast<unsigned char>(c)) * 0x100000001b3;
@@ -30,18 +30,18 @@ std::string label_of(const char* kind, const std::string& name) {
 
 }  // namespace
 
-bool LiveFiles::were_left(MountAccess& access, const std::string& name) {
+bool LiveFiles::has_inherited_files(MountAccess& access, const std::string& name) {
   const DescriptorStore* const descriptors = access.descriptors();
   return descriptors != nullptr && descriptors->has(label_of(kDatabaseLabel, name)) &&
          (descriptors->has(label_of(kLockedShmLabel, name)) || descriptors->has(label_of(kShmLabel, name)));
 }
 
-bool LiveFiles::database_was_left(MountAccess& access, const std::string& name) {
+bool LiveFiles::has_inherited_database(MountAccess& access, const std::string& name) {
   const DescriptorStore* const descriptors = access.descriptors();
   return descriptors != nullptr && descriptors->has(label_of(kDatabaseLabel, name));
 }
 
-bool LiveFiles::write_locks_were_left(MountAccess& access, const std::string& name) {
+bool LiveFiles::has_inherited_write_locks(MountAccess& access, const std::string& name) {
   const DescriptorStore* const descriptors = access.descriptors();
   return descriptors != nullptr && descriptors->has(label_of(kLockedShmLabel, name));
 }
@@ -61,7 +61,7 @@ LiveFiles::~LiveFiles() {
   }
 }
 
-UniqueFd LiveFiles::take_left(const std::string& label, int backing) const {
+UniqueFd LiveFiles::take_inherited(const std::string& label, int backing) const {
   DescriptorStore* const descriptors = access_.descriptors();
   if (descriptors == nullptr) return {};
   UniqueFd left = descriptors->take(label);
@@ -73,11 +73,11 @@ UniqueFd LiveFiles::take_left(const std::string& label, int backing) const {
   return same ? std::move(left) : UniqueFd();
 }
 
-UniqueFd LiveFiles::take_left_shm() {
+UniqueFd LiveFiles::take_inherited_shm() {
   const auto backing = access_.open_backing(shm_name(), O_RDWR);
   if (backing.has_error()) return {};
   for (const char* const kind : {kLockedShmLabel, kShmLabel}) {
-    UniqueFd left = take_left(label_of(kind, name_), backing->get());
+    UniqueFd left = take_inherited(label_of(kind, name_), backing->get());
     if (!left) continue;
     shm_kept_as_ = kind;
     return left;
@@ -85,7 +85,7 @@ UniqueFd LiveFiles::take_left_shm() {
   return {};
 }
 
-void LiveFiles::forget_left_shm() {
+void LiveFiles::discard_inherited_shm() {
   DescriptorStore* const descriptors = access_.descriptors();
   if (descriptors == nullptr) return;
   for (const char* const kind : {kLockedShmLabel, kShmLabel}) {
@@ -95,14 +95,14 @@ void LiveFiles::forget_left_shm() {
 }
 
 // Uses pwrite rather than a mapping, like the orphan fence (fuse/orphans/fenced_files.cc).
-Result<void> LiveFiles::bar_clients() {
+Result<void> LiveFiles::fence_clients() {
   std::array<std::byte, sqlite::kWalIndexHeaderSize> bytes;
   TRY(read_full(shm_.get(), 0, bytes, shm_name()));
   sqlite::poison_header(bytes.data());
   return write_full(shm_.get(), 0, ByteView(bytes).first(2 * sizeof(sqlite::WalIndexHeader)), shm_name());
 }
 
-void LiveFiles::outlive(bool write_locks_held) {
+void LiveFiles::retain_locks(bool write_locks_held) {
   const char* const kind = write_locks_held ? kLockedShmLabel : kShmLabel;
   if (access_.descriptors() == nullptr || shm_kept_as_ == kind) return;
   keep(label_of(kind, name_), mount_shm_.get());
@@ -141,7 +141,7 @@ Result<std::unique_ptr<LiveFiles>> LiveFiles::open(MountAccess& access, std::str
   files->wal_through_mount_ = !access.passthrough();
   TRY_ASSIGN(files->database_, access.open_backing(files->name_, O_RDWR));
   const std::string label = label_of(kDatabaseLabel, files->name_);
-  files->mount_database_ = files->take_left(label, files->database_.get());
+  files->mount_database_ = files->take_inherited(label, files->database_.get());
   files->inherited_database_ = static_cast<bool>(files->mount_database_);
   if (!files->mount_database_) {
     TRY_ASSIGN(files->mount_database_, open_through_mount(access, files->name_));
@@ -220,7 +220,7 @@ Result<void> LiveFiles::write_wal_through_mount() {
 }
 
 Result<void> LiveFiles::open_index(int wait_ms) {
-  mount_shm_ = take_left_shm();
+  mount_shm_ = take_inherited_shm();
   inherited_shm_ = static_cast<bool>(mount_shm_);
   if (inherited_shm_) {
     TRY_ASSIGN(shm_, access_.open_backing(shm_name(), O_RDWR));

@@ -17,12 +17,12 @@ class LiveFiles {
  public:
   /// Opens the database file without locking it. Errc::not_found if it does not exist.
   static Result<std::unique_ptr<LiveFiles>> open(MountAccess& access, std::string name);
-  /// True if the previous process completed outlive() and left its database and -shm descriptors.
-  static bool were_left(MountAccess& access, const std::string& name);
+  /// True if the previous process completed retain_locks() and left its database and -shm descriptors.
+  static bool has_inherited_files(MountAccess& access, const std::string& name);
   /// True if the previous process left at least the database descriptor, locked or not.
-  static bool database_was_left(MountAccess& access, const std::string& name);
+  static bool has_inherited_database(MountAccess& access, const std::string& name);
   /// True if the previous process left a -shm descriptor that holds SQLite's write locks.
-  static bool write_locks_were_left(MountAccess& access, const std::string& name);
+  static bool has_inherited_write_locks(MountAccess& access, const std::string& name);
   /// Releases the locks, including those of descriptors kept for a hot restart (MountAccess::descriptors).
   ~LiveFiles();
 
@@ -54,14 +54,15 @@ class LiveFiles {
   bool inherited_write_locks() const;
   /// Keeps the -shm locks across a hot restart. Call it only when the wal-index is consistent and all
   /// long-term locks are held, because the next process resumes from that state.
-  void outlive(bool write_locks_held);
-  /// Undoes outlive(). Use it when clients can write, since the next process cannot trust the state then.
+  void retain_locks(bool write_locks_held);
+  /// Undoes retain_locks(). Use it when clients can write, since the next process cannot trust the state
+  /// then.
   void end_with_process();
   /// Makes new transactions of connected clients fail with SQLITE_CANTOPEN, even after the locks are
   /// released. Requires WRITE. Passthrough only: otherwise clients do not map the backing -shm file.
-  Result<void> bar_clients();
+  Result<void> fence_clients();
   /// Discards the -shm descriptor that the previous process left. Requires EXCLUSIVE.
-  void forget_left_shm();
+  void discard_inherited_shm();
 
   /// Write locks of `count` bytes of the -shm from `first`.
   Result<void> lock(sqlite::ShmLock first, unsigned count, int wait_ms);
@@ -98,8 +99,8 @@ class LiveFiles {
  private:
   LiveFiles(MountAccess& access, std::string name) : access_(access), name_(std::move(name)) {}
   Result<UniqueFd> open_beside(const std::string& path, UniqueFd* through_mount);
-  UniqueFd take_left(const std::string& label, int backing) const;
-  UniqueFd take_left_shm();
+  UniqueFd take_inherited(const std::string& label, int backing) const;
+  UniqueFd take_inherited_shm();
   Result<void> open_index(int wait_ms);
   void keep(const std::string& label, int fd) const;
 

@@ -120,7 +120,7 @@ def bulk_end_to_end(stage, options, note):
 
 
 @contextmanager
-def standing_still(node):
+def paused(node):
     os.kill(node.process.pid, signal.SIGSTOP)
     try:
         yield
@@ -144,7 +144,7 @@ def apply_rate(stage, options, note):
             with Worker(stage, command, path=target.path(database), **WAL, **values) as worker:
                 worker.ready()
                 target.settle(database)
-                with standing_still(target.replica):
+                with paused(target.replica):
                     worker.go()
                     result = worker.result()
                     target.captured(database)

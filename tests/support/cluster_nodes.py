@@ -99,7 +99,7 @@ class ClusterNode(Node):
             raise TestFailure(f"{self.name}: {' '.join(command[1:])}: {done.stderr}")
 
 
-class GuardedClusterNode(Supervised, ClusterNode):
+class SupervisedClusterNode(Supervised, ClusterNode):
     """A ClusterNode with a supervisor."""
 
     def __init__(self, binary, root, network, store, number, extra=()):

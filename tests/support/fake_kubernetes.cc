@@ -193,11 +193,11 @@ FakeResponse FakeKubernetes::store(const std::string& name, std::unique_ptr<Obje
   metadata["namespace"] = "prod";
   FakeResponse response = respond(is_new ? 201 : 200, object->value);
   objects_[name] = std::move(object);
-  tell(is_new ? "ADDED" : "MODIFIED", name);
+  notify_watchers(is_new ? "ADDED" : "MODIFIED", name);
   return response;
 }
 
-void FakeKubernetes::tell(const std::string& type, const std::string& name) {
+void FakeKubernetes::notify_watchers(const std::string& type, const std::string& name) {
   events_.push_back({name, event(type, objects_[name]->value)});
 }
 
@@ -259,7 +259,7 @@ void FakeKubernetes::expire_watches() {
 
 void FakeKubernetes::remove_all() {
   const MutexLock lock(mutex_);
-  for (const auto& [name, object] : objects_) tell("DELETED", name);
+  for (const auto& [name, object] : objects_) notify_watchers("DELETED", name);
   objects_.clear();
 }
 

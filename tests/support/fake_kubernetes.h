@@ -45,7 +45,7 @@ class FakeKubernetes {
   FakeResponse patch_object(const std::string& name, const FakeRequest& request) REQUIRES(mutex_);
   FakeResponse watch(const FakeRequest& request);
   FakeResponse store(const std::string& name, std::unique_ptr<Object> object, bool is_new) REQUIRES(mutex_);
-  void tell(const std::string& type, const std::string& name) REQUIRES(mutex_);
+  void notify_watchers(const std::string& type, const std::string& name) REQUIRES(mutex_);
 
   mutable Mutex mutex_;
   std::string token_ GUARDED_BY(mutex_);

@@ -115,7 +115,7 @@ class Network:
             if other != node:
                 self.cut(node, other)
 
-    def mend(self):
+    def heal(self):
         for sender, receiver in self.cuts:
             self._believe(sender, receiver, mac(receiver, sender))
         self.cuts = set()

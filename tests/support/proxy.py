@@ -34,7 +34,7 @@ class Proxy:
         """Stops forwarding, but keeps the connections open, until the fault is cleared."""
         self.open_gate.clear()
 
-    def mend(self):
+    def heal(self):
         with self.lock:
             self.refusing = False
         self.open_gate.set()

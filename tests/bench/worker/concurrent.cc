@@ -8,14 +8,14 @@
 namespace sluice::bench {
 namespace {
 
-constexpr unsigned kMostReaders = 64;
+constexpr unsigned kMaxReaders = 64;
 
 struct MixedCounts {
   std::uint64_t start_ns;
   std::uint64_t end_ns;
   std::uint64_t writes;
   std::uint64_t rows;
-  std::uint64_t reads[kMostReaders];
+  std::uint64_t reads[kMaxReaders];
 };
 
 void mixed_writer(const Arguments& arguments, Barrier& barrier, MixedCounts& counts) {
@@ -64,15 +64,15 @@ void mixed_reader(const Arguments& arguments, Barrier& barrier, std::uint64_t se
 
 // For each row id, the time when the writer committed it and the time when the reader first saw it.
 struct Sightings {
-  static constexpr std::uint64_t kMost = 1u << 21;
+  static constexpr std::uint64_t kMax = 1u << 21;
   std::atomic<std::uint64_t> last_id;  // 0 until the writer has ended
   std::atomic<std::uint64_t> seen_id;
   std::uint64_t polls;
   std::uint64_t start_ns;
   std::uint64_t end_ns;
-  std::uint64_t began_ns[kMost];
-  std::uint64_t committed_ns[kMost];
-  std::uint64_t seen_ns[kMost];
+  std::uint64_t began_ns[kMax];
+  std::uint64_t committed_ns[kMax];
+  std::uint64_t seen_ns[kMax];
 };
 
 void visibility_writer(const Arguments& arguments, Barrier& barrier, Sightings& sightings) {
@@ -89,7 +89,7 @@ void visibility_writer(const Arguments& arguments, Barrier& barrier, Sightings& 
   sightings.start_ns = now_ns();
   std::uint64_t at = sightings.start_ns;
   std::uint64_t id = first;
-  for (; at - sightings.start_ns < budget_ns && id < Sightings::kMost; ++id) {
+  for (; at - sightings.start_ns < budget_ns && id < Sightings::kMax; ++id) {
     // Random intervals prevent the commits from synchronizing with a timer.
     if (pace_ns != 0) sleep_until(at + pace_ns / 2 + random.below(pace_ns));
     sightings.began_ns[id] = now_ns();
@@ -143,7 +143,7 @@ void visibility_reader(const Arguments& arguments, Barrier& barrier, Sightings& 
 
 void run_mixed(const Arguments& arguments) {
   const auto readers =
-      static_cast<unsigned>(std::min<std::uint64_t>(arguments.number("readers"), kMostReaders));
+      static_cast<unsigned>(std::min<std::uint64_t>(arguments.number("readers"), kMaxReaders));
   const SharedMemory memory(sizeof(MixedCounts));
   auto& counts = *memory.as<MixedCounts>();
   Barrier barrier(readers + 2);

@@ -6,7 +6,7 @@ Each transaction takes the next number of its database, transfers money between 
 history row. The database therefore reveals a commit that is lost, duplicated or mixed with those of
 another primary. The client appends these lines to the ledger:
 
-    "doubt DATABASE NUMBER SEQ"   the commit may take effect from now on
+    "maybe DATABASE NUMBER SEQ"   the commit may take effect from now on
     "ack DATABASE NUMBER SEQ"     COMMIT returned success
     "wrong DATABASE TEXT"         the client found an inconsistency
 """
@@ -92,7 +92,7 @@ class Client:
         db.execute("UPDATE accounts SET balance = balance + ? WHERE id = ?", (amount, other))
         text = "x" * self.random.choice((10, 100, 1000, 6000))
         db.execute("INSERT INTO history VALUES(?, ?, ?, ?)", (number, self.name, self.seq, text))
-        self.note("doubt", database, number, self.seq)
+        self.note("maybe", database, number, self.seq)
         db.execute("COMMIT")
         self.note("ack", database, number, self.seq)
 

@@ -17,8 +17,8 @@ import time
 HERE = os.path.dirname(os.path.abspath(__file__))
 sys.path[:0] = [HERE, os.path.join(HERE, "..", "..", "support")]
 from client import DATABASES, create  # noqa: E402
-from cluster_nodes import PORT, ClusterNode, Etcd, GuardedClusterNode  # noqa: E402
-from faults import DECK, GUARDED_DECK, Faults  # noqa: E402
+from cluster_nodes import PORT, ClusterNode, Etcd, SupervisedClusterNode  # noqa: E402
+from faults import DECK, HOT_RESTART_DECK, Faults  # noqa: E402
 from network import Network, own_network  # noqa: E402
 from nodes import DIE_WITH_PARENT, TestFailure, detach, end_on_signals, is_mounted, small_disk, use_io_path, wait_until  # noqa: E402
 from oracle import history, judge, read_ledgers  # noqa: E402
@@ -39,7 +39,7 @@ class ClusterTorture:
         self.store = Etcd(self.network, directory)
         members = ",".join(f"http://{self.network.address(number)}:{PORT}" for number in range(options.nodes))
         extra = ["--members", members, "--sync", options.sync, "--sync-members", str(options.nodes), "--lease-ttl", "2s", "--replica-writes", "wait"]
-        kind = GuardedClusterNode if options.hot_restart else ClusterNode
+        kind = SupervisedClusterNode if options.hot_restart else ClusterNode
         self.nodes = [kind(options.binary, directory, self.network, self.store, number, extra) for number in range(options.nodes)]
         if not options.hot_restart:  # hot restart needs immutable files
             for node in self.nodes:  # a separate file system that the test can fill
@@ -136,7 +136,7 @@ class ClusterTorture:
         for node in self.nodes:
             self.end_client(node)
         primary = wait_until(self.settled, SETTLE_SECONDS, lambda: "one primary and equal replicas: " + self.describe(), interval=0.2)
-        acked, doubtful, wrong = read_ledgers(self.ledgers)
+        acked, indeterminate, wrong = read_ledgers(self.ledgers)
         errors = list(wrong)
         total = 0
         for database in DATABASES:
@@ -154,7 +154,7 @@ class ClusterTorture:
             if problem is not None:
                 errors.append(f"{database}: {problem}")
             saved = [] if self.quorum else self.saved_histories(database, self.nodes) + self.saved_before.get(database, [])
-            found, lost = judge(survived, saved, acked[database], doubtful[database], self.quorum)
+            found, lost = judge(survived, saved, acked[database], indeterminate[database], self.quorum)
             errors += [f"{database}: {text}" for text in found]
             self.lost += lost
             total += len(survived)
@@ -196,7 +196,7 @@ class ClusterTorture:
                 next_check = time.monotonic() + CHECK_EVERY_SECONDS
                 continue
             if not deck:
-                deck = [name for name, count in DECK + (GUARDED_DECK if self.options.hot_restart else []) for _ in range(count)]
+                deck = [name for name, count in DECK + (HOT_RESTART_DECK if self.options.hot_restart else []) for _ in range(count)]
                 self.random.shuffle(deck)
             name = deck.pop()
             began = time.time()

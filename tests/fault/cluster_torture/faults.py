@@ -11,8 +11,8 @@ from nodes import detach, fill_disk, is_mounted, make_mutable
 DECK = [("kill_primary", 4), ("kill_replica", 3), ("kill_all", 1), ("freeze_primary", 3), ("freeze_replica", 1), ("isolate_primary", 3),
         ("isolate_replica", 2), ("cut_store_from_primary", 3), ("deaf_primary", 2), ("mute_primary", 2), ("split", 2), ("slow_link", 2),
         ("restart_store", 2), ("promote", 5), ("stop_primary", 2), ("wipe_replica", 1), ("fill_disk", 2),
-        ("mend", 6)]
-GUARDED_DECK = [("kill_primarys_worker", 8), ("kill_replicas_worker", 4), ("kill_workers_in_a_handover", 5), ("hang_primarys_worker", 2)]
+        ("heal_network", 6)]
+HOT_RESTART_DECK = [("kill_primarys_worker", 8), ("kill_replicas_worker", 4), ("kill_workers_in_a_handover", 5), ("hang_primarys_worker", 2)]
 
 
 class Faults:
@@ -44,7 +44,7 @@ class Faults:
             del self.down[node]
 
     def heal(self):
-        self.mend()
+        self.heal_network()
         for node in self.frozen:
             self.frozen[node] = 0
         for node in self.full:
@@ -53,11 +53,11 @@ class Faults:
             self.down[node] = 0
         self.tick()
 
-    def mend(self):
+    def heal_network(self):
         if self.slow is not None:
             self.slow.set()
             self.slow = None
-        self.network.mend()
+        self.network.heal()
 
     # ---- node selection ----
 
@@ -240,14 +240,14 @@ class Faults:
             while not stop.wait(0.05):
                 self.network.isolate(node.number, with_store=False)
                 stop.wait(0.15)
-                self.network.mend()
+                self.network.heal()
         thread = threading.Thread(target=toggle, daemon=True)
         thread.start()
         time.sleep(3)
         stop.set()
         thread.join()
         self.slow = None
-        self.network.mend()
+        self.network.heal()
         return True
 
     # ---- the lease store and operator actions ----

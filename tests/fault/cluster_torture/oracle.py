@@ -11,7 +11,7 @@ def read_ledgers(directory):
     """Returns the acknowledged and the attempted commits, each as {(client, seq): number} per database,
     and the inconsistencies that clients reported."""
     acked = {name: {} for name in DATABASES}
-    doubtful = {name: {} for name in DATABASES}
+    indeterminate = {name: {} for name in DATABASES}
     wrong = []
     for entry in sorted(os.listdir(directory)):
         with open(os.path.join(directory, entry), encoding="ascii") as file:
@@ -20,8 +20,8 @@ def read_ledgers(directory):
                 if kind == "wrong":
                     wrong.append(f"{entry}: {database}: {' '.join(rest)}")
                 else:
-                    {"ack": acked, "doubt": doubtful}[kind][database][entry, int(rest[1])] = int(rest[0])
-    return acked, doubtful, wrong
+                    {"ack": acked, "maybe": indeterminate}[kind][database][entry, int(rest[1])] = int(rest[0])
+    return acked, indeterminate, wrong
 
 
 def history(path):
@@ -33,7 +33,7 @@ def history(path):
         return {(client, seq): number for number, client, seq in db.execute("SELECT v, client, seq FROM history")}, found
 
 
-def judge(survived, saved, acked, doubtful, quorum):
+def judge(survived, saved, acked, indeterminate, quorum):
     """Returns the errors of one database. `survived` is the cluster's history, and `saved` lists the
     histories in lost+found."""
     errors = []
@@ -41,7 +41,7 @@ def judge(survived, saved, acked, doubtful, quorum):
         promised = acked.get(key)
         if promised is not None and promised != number:
             errors.append(f"{key} was acknowledged as number {promised} and is number {number}")
-        if promised is None and key not in doubtful:
+        if promised is None and key not in indeterminate:
             errors.append(f"{key}, number {number}, was never committed")
     lost = {key: number for key, number in acked.items() if key not in survived}
     if quorum and lost:

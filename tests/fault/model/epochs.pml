@@ -47,7 +47,7 @@
 #define AT(n, d) ((n) * DBS + (d))
 #define ALL(x) (x(0) && (DBS == 1 || x(DBS - 1)))
 
-mtype = { following, standing, leading };
+mtype = { following, candidate, leading };
 
 /* Durable state of each node. */
 byte promised[N];
@@ -242,11 +242,11 @@ inline restart(x) {
 
 /* The steps of node `me` as alternatives of its loop. */
 #define ASK(m) \
-  :: d_step { role[me] == standing && !(answers[me] & (1 << (m))) && promised[m] <= primary_epoch[me] -> \
+  :: d_step { role[me] == candidate && !(answers[me] & (1 << (m))) && promised[m] <= primary_epoch[me] -> \
        promise(m, primary_epoch[me]); hear(me, m) } \
-  :: d_step { role[me] == standing && promised[m] < primary_epoch[me] -> promise(m, primary_epoch[me]) } /* the answer is lost */
+  :: d_step { role[me] == candidate && promised[m] < primary_epoch[me] -> promise(m, primary_epoch[me]) } /* the answer is lost */
 #define PULL(d0) \
-  :: d_step { role[me] == standing && MAY_LEAD && log[AT(me, d0)] != best[AT(me, d0)] -> \
+  :: d_step { role[me] == candidate && MAY_LEAD && log[AT(me, d0)] != best[AT(me, d0)] -> \
        log[AT(me, d0)] = best[AT(me, d0)] }
 #define COMMIT(d0) \
   :: d_step { role[me] == leading && commits < COMMITS && !unsynced[AT(me, d0)] && LEN(log[AT(me, d0)]) < 3 -> \
@@ -286,11 +286,11 @@ inline restart(x) {
  * relies on the record, so that an old primary can no longer change it. */
 #ifdef BROKEN_RECORD
 #define CLAIM \
-  :: d_step { role[me] == standing && !read_in_sync[me] -> read_in_sync[me] = in_sync }
+  :: d_step { role[me] == candidate && !read_in_sync[me] -> read_in_sync[me] = in_sync }
 #define MAY_MARK role[me] == leading
 #else
 #define CLAIM \
-  :: d_step { role[me] == standing && record < primary_epoch[me] -> record = primary_epoch[me] }
+  :: d_step { role[me] == candidate && record < primary_epoch[me] -> record = primary_epoch[me] }
 #define MAY_MARK role[me] == leading && record == primary_epoch[me]
 #endif
 /* `m` has answered and holds the starting content of the new epoch. */
@@ -299,7 +299,7 @@ inline restart(x) {
    log[AT(m, DBS - 1)] == log[AT(me, DBS - 1)])
 /* Before a client can write. */
 #define NOTE \
-  :: d_step { role[me] == standing && !noted[me] && MAY_LEAD && PULLED(0) && PULLED(DBS - 1) -> \
+  :: d_step { role[me] == candidate && !noted[me] && MAY_LEAD && PULLED(0) && PULLED(DBS - 1) -> \
        noted[me] = 1; record = primary_epoch[me]; \
        in_sync = (1 << me) | (SAME(0) << 0) | (SAME(1) << 1) | (SAME(2) << 2); check() }
 #define MARK(m) \
@@ -318,7 +318,7 @@ end:
   :: d_step { role[me] == following && epochs < EPOCHS && (epochs > 0 || me == 0) -> /* the lease store gives it a new epoch */
        epochs++; given_up = 0;
        promise(me, epochs);
-       role[me] = standing; primary_epoch[me] = epochs;
+       role[me] = candidate; primary_epoch[me] = epochs;
        hear(me, me) }
   ASK(0)
   ASK(1)
@@ -350,7 +350,7 @@ end:
   TAKE(4, 1)
 #endif
 #endif
-  :: d_step { role[me] == standing && BEGINS && PULLED(0) && PULLED(DBS - 1) ->
+  :: d_step { role[me] == candidate && BEGINS && PULLED(0) && PULLED(DBS - 1) ->
        assert(!(led & (1 << primary_epoch[me])));
        led = led | (1 << primary_epoch[me]); adopted[me] = primary_epoch[me]; role[me] = leading;
        d = 0;

@@ -28,7 +28,7 @@ struct Options {
   std::int64_t sample = 0;
   bool keep = false;
   bool verbose = false;
-  std::uint64_t most_failures = 1;
+  std::uint64_t max_failures = 1;
 };
 
 constexpr std::uint64_t kPointsOfATrace = 400;
@@ -58,7 +58,7 @@ class Run {
     const std::uint64_t share =
         (options_.points + worlds.size() - 1) / worlds.size();  // short runs also cover every world
     for (std::uint64_t seed = options_.seed;
-         totals_.points < options_.points && totals_.failures < options_.most_failures; ++seed) {
+         totals_.points < options_.points && totals_.failures < options_.max_failures; ++seed) {
       for (const char* world : worlds) trace(world, seed, std::min(kPointsOfATrace, share));
       if (options_.at >= 0) break;
     }
@@ -89,7 +89,7 @@ class Run {
     totals_.operations += all;
     const std::uint64_t wanted = std::min(most, options_.points - std::min(options_.points, totals_.points));
     // Cycle through the points between operations until enough images are checked.
-    for (std::uint64_t i = 0; i < wanted && totals_.failures < options_.most_failures; ++i) {
+    for (std::uint64_t i = 0; i < wanted && totals_.failures < options_.max_failures; ++i) {
       const std::size_t point =
           options_.at >= 0 ? static_cast<std::size_t>(options_.at) : world->first() + all * (i + 1) / wanted;
       disk.advance(point);
@@ -175,7 +175,7 @@ bool parse(int argc, char** argv, Options& options) {
     } else if (flag == "--forget") {
       forget_syncs(value);
     } else if (flag == "--failures") {
-      options.most_failures = std::stoull(value);
+      options.max_failures = std::stoull(value);
     } else {
       return false;
     }

@@ -91,7 +91,7 @@ std::vector<Op> Recorder::stop() {
 
 std::vector<Op> Recorder::abandon() {
   done_ = nullptr;
-  look_at_mappings();
+  scan_mappings();
   on_ = false;
   for (auto& [file, mapping] : mapped_) ::close(mapping.fd);
   mapped_.clear();
@@ -101,7 +101,7 @@ std::vector<Op> Recorder::abandon() {
 bool Recorder::note(int number) {
   const std::lock_guard lock(mutex_);
   if (!on_) return false;
-  look_at_mappings();
+  scan_mappings();
   Op op;
   op.kind = OpKind::note;
   op.note = number;
@@ -172,7 +172,7 @@ void Recorder::written(int fd, std::uint64_t offset, const void* data, std::size
   if (file < 0 || shared_memory_.contains(file)) return;
   const auto mapping = mapped_.find(file);
   if (mapping != mapped_.end()) {
-    look_at_mappings();  // finds this write, too
+    scan_mappings();  // finds this write, too
     return;
   }
   look_often();
@@ -199,7 +199,7 @@ void Recorder::truncated(int fd, std::uint64_t size) {
 }
 
 void Recorder::before_sync(int fd) {
-  if (number_of_fd(fd) >= 0) look_at_mappings();
+  if (number_of_fd(fd) >= 0) scan_mappings();
 }
 
 void Recorder::synced(int fd) {
@@ -249,7 +249,7 @@ void Recorder::mapped(int fd) {
 }
 
 // Skips holes. A new hole results from a truncation, which the trace already contains.
-void Recorder::look_at_mappings() {
+void Recorder::scan_mappings() {
   static thread_local Bytes now(std::size_t{64} * 1024);
   for (auto& [file, mapping] : mapped_) {
     struct stat st {};

@@ -87,9 +87,9 @@ class Recorder {
   int number_of(dev_t device, ino_t inode, bool add);
   int number_of_fd(int fd, bool* directory = nullptr);
   int parent_of(const char* path, std::string& name);
-  void look_at_mappings();
+  void scan_mappings();
   void look_often() {
-    if (!rarely_) look_at_mappings();
+    if (!rarely_) scan_mappings();
   }
   void compare_mapped(int file, MappedFile& mapping, std::size_t offset, ByteView now);
   void add_existing(const std::string& directory);

@@ -47,10 +47,10 @@ std::string Cluster::run() {
   for (int i = 0; i < kDisturbances && wrong.empty() && ledger_.violation().empty(); ++i) {
     disturb();
     scheduler.sleep(scheduler.random(10ms, 3s));
-    if (random(3) == 0) mend();
+    if (random(3) == 0) heal();
   }
   if (wrong.empty() && ledger_.violation().empty()) {
-    mend();
+    heal();
     wrong = await_rest();
   }
   return !ledger_.violation().empty() ? ledger_.violation() : wrong;
@@ -166,9 +166,9 @@ void Cluster::replace_disk(std::size_t node) {
   nodes_[node]->start();
 }
 
-void Cluster::mend() {
+void Cluster::heal() {
   say("all faults are cleared");
-  Network::instance().mend();
+  Network::instance().heal();
   Network::instance().set_latency(500us);
   LeaseStore& store = LeaseStore::instance();
   store.hangs = false;

@@ -22,7 +22,7 @@ class Cluster {
   void lose_store(std::size_t node);
   void disturb_node(std::size_t node);
   void replace_disk(std::size_t node);
-  void mend();
+  void heal();
   std::optional<std::size_t> primary() const;
   std::string unsettled() const;
   std::string await_rest();

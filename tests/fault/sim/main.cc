@@ -76,7 +76,7 @@ int main(int argc, char** argv) {
     ::execv("/proc/self/exe", argv);
   Options options;
   std::string sync = "quorum";
-  bool go_on = false;
+  bool keep_going = false;
   CLI::App app("Deterministic cluster simulator");
   app.add_option("--seed", options.seed, "first seed")->capture_default_str();
   app.add_option("--count", options.count, "number of seeds")->capture_default_str();
@@ -84,7 +84,7 @@ int main(int argc, char** argv) {
       ->check(CLI::IsMember({"quorum", "async"}))
       ->capture_default_str();
   app.add_flag("--trace", options.trace, "print every event");
-  app.add_flag("--go-on", go_on, "continue after a failure");
+  app.add_flag("--go-on", keep_going, "continue after a failure");
   app.add_flag("--broken-lease", options.broken_lease,
                "hide lease expiry from the holder; the run must fail");
   app.add_option("--forget", options.forget, "skip syncs of paths with this suffix; the run must fail");
@@ -92,7 +92,7 @@ int main(int argc, char** argv) {
   options.quorum = sync == "quorum";
   std::uint64_t failed = 0;
   std::uint64_t done = 0;
-  for (; done < options.count && (failed == 0 || go_on); ++done, ++options.seed)
+  for (; done < options.count && (failed == 0 || keep_going); ++done, ++options.seed)
     failed += run(options) ? 0 : 1;
   std::printf("%llu seeds, %llu failed\n", static_cast<unsigned long long>(done),
               static_cast<unsigned long long>(failed));

@@ -137,7 +137,7 @@ Result<std::unique_ptr<Mount>> Mount::start(const MountOptions& options, Observe
   if (options.before_serving) TRY(options.before_serving(mount->access()));
   return mount;
 }
-bool Mount::takes_over(const DescriptorStore*) {
+bool Mount::is_hot_restart(const DescriptorStore*) {
   return false;
 }
 Result<void> Mount::clear_mount_point(const std::string&) {

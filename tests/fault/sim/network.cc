@@ -55,7 +55,7 @@ std::string Network::name_of(const Machine& machine, std::uint16_t port) const {
   return "sluice-sim." + std::to_string(::getpid()) + "." + machine.name + "." + std::to_string(port);
 }
 
-void Network::mend() {
+void Network::heal() {
   for (auto& row : cut_) std::fill(row.begin(), row.end(), false);
 }
 

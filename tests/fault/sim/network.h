@@ -31,7 +31,7 @@ class Network {
   void detach(std::size_t number, bool silently);
   /// Blocks or unblocks traffic in one direction.
   void cut(std::size_t from, std::size_t to, bool cut) { cut_[from][to] = cut; }
-  void mend();
+  void heal();
   /// Sets the maximum packet latency.
   void set_latency(Time most) { latency_ = most; }
   Time latency();

@@ -197,7 +197,7 @@ class Events:
         try:
             self.torture.run_for(self.random.uniform(0.01, longest))
         finally:
-            self.torture.proxy.mend()
+            self.torture.proxy.heal()
 
     def cut(self):
         self._for_a_while(self.torture.proxy.cut, 2)

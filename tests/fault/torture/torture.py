@@ -50,7 +50,7 @@ class Torture:
         self.nodes = []
         self.primary = self.replica = self.proxy = None
         self.outages = {0: [], 1: []}  # intervals [start_ns, end_ns or None] by node
-        self.doubts = []  # intervals in which the replica may serve a damaged fragile database
+        self.damage_intervals = []  # intervals in which the replica may serve a damaged fragile database
         self.made_anew = {}  # path of a fragile database: the first TXID at which it is intact again
         self.event_counts = {}
         self.databases = make_databases(self.random)
@@ -162,13 +162,13 @@ class Torture:
         self.outages[node].append([now, None])
         if node == 0:
             self.made_anew = {}
-            if not self.doubts or self.doubts[-1][1] is not None:
-                self.doubts.append([now, None])
+            if not self.damage_intervals or self.damage_intervals[-1][1] is not None:
+                self.damage_intervals.append([now, None])
 
     def outage_ends(self, node):
         self.outages[node][-1][1] = time.monotonic_ns()
 
-    def look_at_doubts(self):
+    def update_damage_intervals(self):
         """Stops tolerating damaged fragile databases once the replica has the recreated ones."""
         if not self.made_anew or self.in_outage(1):
             return
@@ -178,21 +178,21 @@ class Torture:
             return
         if there:
             self.made_anew = {}
-            self.doubts[-1][1] = time.monotonic_ns() + LONGEST_READ_SECONDS * 1_000_000_000
+            self.damage_intervals[-1][1] = time.monotonic_ns() + LONGEST_READ_SECONDS * 1_000_000_000
 
     def excused(self, client, when, text):
         """True if the error is explained by an outage or, on the replica, by a fragile database that
         SQLite damaged on the primary."""
         times = list(self.outages[client.node])
         if client.node == 1 and any(self.path(database, 1) in text for database in self.databases if database.fragile):
-            times += self.doubts
+            times += self.damage_intervals
         return any(begin <= when and (end is None or when <= end) for begin, end in times)
 
     # ---- supervision ----
 
     def supervise(self):
         """Checks for failures since the previous call."""
-        self.look_at_doubts()
+        self.update_damage_intervals()
         for client in self.clients:
             for kind, when, text in client.take_reports():
                 if not self.excused(client, when, text):

@@ -477,7 +477,7 @@ TEST_F(CaptureTest, FilesOfDeadProcessCanBeRemovedAfterRestart) {
 // which commits the replicas must revert.
 TEST_F(CaptureTest, CheckpointRevertsCapturedFramesMissingFromTheWal) {
   std::promise<void> done;
-  const std::shared_future<void> tail_may_go_on = done.get_future().share();
+  const std::shared_future<void> tail_may_continue = done.get_future().share();
   const auto first = std::make_unique<Session>(path("a.db"));
   first->run(
       "pragma journal_mode=wal; pragma wal_autocheckpoint=0; create table t(x);"
@@ -488,7 +488,7 @@ TEST_F(CaptureTest, CheckpointRevertsCapturedFramesMissingFromTheWal) {
   (void)txid("a.db");
   // On the plain path operations need the pool, too.
   for (int i = 0; i < 4 && mount_->io_path() == IoPath::native; ++i)
-    pool_->post([tail_may_go_on] { (void)tail_may_go_on.wait_for(std::chrono::seconds(5)); });
+    pool_->post([tail_may_continue] { (void)tail_may_continue.wait_for(std::chrono::seconds(5)); });
   first->kill();
   std::filesystem::resize_file(path("a.db-wal"), before);
   Session second(path("a.db"));

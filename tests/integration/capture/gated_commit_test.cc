@@ -195,7 +195,7 @@ TEST_P(GatedCommitModes, ToleratesWriterDeathDuringQuorumWait) {
     members_.say(Members::Answer::later);
     Session doomed(path("a.db"));
     doomed.run(std::string("pragma synchronous=") + GetParam().synchronous +
-               "; begin immediate; insert into t values('in doubt');");
+               "; begin immediate; insert into t values('indeterminate');");
     std::thread commit([&] { doomed.run("commit;"); });
     EXPECT_TRUE(members_.await_waiting(1));
     ::kill(doomed.pid(), SIGKILL);

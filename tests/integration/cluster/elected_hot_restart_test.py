@@ -9,7 +9,7 @@ import time
 import unittest
 
 from cases import BINARY, connect, count, fill, integrity, wait_until
-from cluster_nodes import PORT, Etcd, GuardedClusterNode, Loopback
+from cluster_nodes import PORT, Etcd, SupervisedClusterNode, Loopback
 from hot_restart_test import SECONDS, SEED, HotRestartCase
 
 DATABASES = ("wal.db", "wal-full.db", "delete.db")
@@ -51,7 +51,7 @@ class ElectedCase(HotRestartCase):
         self.store.start()
         members = ",".join(f"http://{network.address(number)}:{PORT}" for number in range(nodes))
         extra = ["--members", members, "--sync", sync, "--sync-members", str(nodes), "--lease-ttl", ttl, "--replica-writes", "wait", *extra]
-        self.nodes = [GuardedClusterNode(BINARY, self.root, network, self.store, number, extra) for number in range(nodes)]
+        self.nodes = [SupervisedClusterNode(BINARY, self.root, network, self.store, number, extra) for number in range(nodes)]
         for node in self.nodes:
             self.addCleanup(node.close)
             node.start()
@@ -255,7 +255,7 @@ class LeaseEnds(ElectedCase):
 
         def commit(db):
             try:
-                db.execute("INSERT INTO t VALUES(1000, 'in doubt')")
+                db.execute("INSERT INTO t VALUES(1000, 'indeterminate')")
             except sqlite3.OperationalError:
                 pass
 

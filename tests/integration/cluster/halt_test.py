@@ -316,7 +316,7 @@ class Ends(HaltCase):
         for _ in range(15):
             time.sleep(chance.uniform(0.01, 0.2))
             proxy.cut()
-            proxy.mend()
+            proxy.heal()
         self.assertEqual(halted.wait(), 0, halted.lines()[-3:])
         self.expect_equal((primary, holder), "app.db", 500)
 
@@ -350,7 +350,7 @@ class Ends(HaltCase):
 class HotRestart(HaltCase):
     """A worker dies, its supervisor starts another one; clients stay connected."""
 
-    def guarded(self, name, primary=None):
+    def supervised_node(self, name, primary=None):
         node = SupervisedNode(BINARY, self.root, name, primary.url if primary else None)
         self.addCleanup(node.close)
         node.start()
@@ -359,7 +359,7 @@ class HotRestart(HaltCase):
     def check_holder(self, program):
         primary = self.node("primary")
         self.make(primary, "app.db")
-        holder = self.guarded("holder", primary)
+        holder = self.supervised_node("holder", primary)
         holder.wait_ready()
         wait_same_position(primary, holder, "app.db")
         reader = connect(f"file:{holder.path('app.db')}?mode=ro", uri=True)
@@ -389,7 +389,7 @@ class HotRestart(HaltCase):
         self.expect_equal((primary, holder), "app.db", 101)
 
     def test_primary_worker_is_killed(self):
-        primary = self.guarded("primary")
+        primary = self.supervised_node("primary")
         self.make(primary, "app.db")
         holder = self.node("holder", primary)
         holder.wait_ready()

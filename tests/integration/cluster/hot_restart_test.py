@@ -41,7 +41,7 @@ def packet_sockets(process):
 
 
 class HotRestartCase(ClusterCase):
-    def guarded(self, name, primary=None, extra=()):
+    def supervised_node(self, name, primary=None, extra=()):
         node = SupervisedNode(BINARY, self.root, name, primary.url if primary else None, extra)
         self.addCleanup(node.close)
         node.start()
@@ -88,7 +88,7 @@ class HotRestartCase(ClusterCase):
 
 class Primary(HotRestartCase):
     def test_kills_under_load(self):
-        primary = self.guarded("primary")
+        primary = self.supervised_node("primary")
         replica = self.node("replica", primary)
         replica.wait_ready()
         finish = self.clients(primary.mount, "wal", "wal-full", "delete", "files", "ping", "read")
@@ -112,7 +112,7 @@ class Primary(HotRestartCase):
 class ReplicaCase(HotRestartCase):
     def run_with(self, extra):
         primary = self.node("primary")
-        replica = self.guarded("replica", primary, extra)
+        replica = self.supervised_node("replica", primary, extra)
         replica.wait_ready()
         finish_writers = self.clients(primary.mount, "wal", "delete")
         # The position is zero until the first change set is in place.
@@ -155,7 +155,7 @@ class Replica(ReplicaCase):
         """The deleted file must outlive the worker. Otherwise, a new database with the same name could
         reuse its inode and its cached pages."""
         primary = self.node("primary")
-        replica = self.guarded("replica", primary)
+        replica = self.supervised_node("replica", primary)
         for rows in (300, 20, 700):
             db = connect(primary.path("a.db"))
             db.execute("PRAGMA journal_mode=WAL")
@@ -182,7 +182,7 @@ class Replica(ReplicaCase):
     def test_quarantined_file_remains_usable_while_open(self):
         """The primary has a database where the replica has a file of its own, which is moved to lost+found."""
         primary = self.node("primary")
-        replica = self.guarded("replica", primary)
+        replica = self.supervised_node("replica", primary)
         with open(replica.path("a.db"), "w+b") as file:
             file.write(b"of this node only")
             file.flush()
@@ -202,7 +202,7 @@ class Replica(ReplicaCase):
     def test_new_worker_waits_for_previous_wal_index_process(self):
         """On the plain path, a separate process writes the wal-indexes and may outlive its worker."""
         primary = self.node("primary")
-        replica = self.guarded("replica", primary, ["--io", "plain"])
+        replica = self.supervised_node("replica", primary, ["--io", "plain"])
         db = connect(primary.path("a.db"))
         db.execute("PRAGMA journal_mode=WAL")
         fill(db, 10)
@@ -243,7 +243,7 @@ class Replica(ReplicaCase):
     def test_new_databases_are_locked_before_writers_can_open_them(self):
         """replica-writes: wait. Workers die while they put new databases in place, and clients are there at once."""
         primary = self.node("primary")
-        replica = self.guarded("replica", primary, ["--replica-writes", "wait"])
+        replica = self.supervised_node("replica", primary, ["--replica-writes", "wait"])
         replica.wait_ready()
         for i in range(8):
             name = f"new{i}.db"
@@ -269,7 +269,7 @@ class Replica(ReplicaCase):
         """The locks are released when the supervisor exits. A commit by a waiting client would never be
         captured."""
         primary = self.node("primary")
-        replica = self.guarded("replica", primary, ["--replica-writes", "wait"])
+        replica = self.supervised_node("replica", primary, ["--replica-writes", "wait"])
         db = connect(primary.path("a.db"))
         db.execute("PRAGMA journal_mode=WAL")
         fill(db, 10)
@@ -318,7 +318,7 @@ class Ends(HotRestartCase):
         return db
 
     def test_crash_triggers_hot_restart(self):
-        node = self.guarded("primary")
+        node = self.supervised_node("primary")
         db = self.write(node)
         for number in (signal.SIGSEGV, signal.SIGABRT):
             before = node.worker()
@@ -332,7 +332,7 @@ class Ends(HotRestartCase):
 
     def test_client_locks_mappings_and_transactions_survive(self):
         """Locks, mappings and open transactions."""
-        node = self.guarded("primary")
+        node = self.supervised_node("primary")
         db = self.write(node)
         db.execute("BEGIN IMMEDIATE")
         db.execute("INSERT INTO t VALUES(1000, 'in the middle')")
@@ -349,7 +349,7 @@ class Ends(HotRestartCase):
         self.assertEqual(count(os.path.join(node.data, "fs", "a.db")), 11)
 
     def test_mount_path_may_contain_a_symlink(self):
-        node = self.guarded("primary")
+        node = self.supervised_node("primary")
         node.stop()
         real = node.mount
         os.symlink(self.root, os.path.join(self.root, "link"))
@@ -370,7 +370,7 @@ class Ends(HotRestartCase):
     def test_receive_buffers_are_resident(self):
         """A kill during a page fault in read(2) fails the request. That is rare, so check the prevention
         instead."""
-        node = self.guarded("primary")
+        node = self.supervised_node("primary")
         before = node.worker()
         for _ in range(2):
             self.write_files(node)
@@ -389,7 +389,7 @@ class Ends(HotRestartCase):
 
     def test_connection_watch_is_restarted(self):
         """Without the watch, a killed node cannot exit while one of its threads waits for its own mount."""
-        nodes = [self.node("alone"), self.guarded("guarded"), ServiceNode(BINARY, self.root, "service")]
+        nodes = [self.node("alone"), self.supervised_node("supervised"), ServiceNode(BINARY, self.root, "service")]
         self.addCleanup(nodes[2].close)
         nodes[2].start()
         for node, pid in zip(nodes, (nodes[0].process.pid, nodes[1].worker(), nodes[2].worker())):
@@ -400,7 +400,7 @@ class Ends(HotRestartCase):
             node.stop()
 
     def test_worker_survives_supervisor_death(self):
-        node = self.guarded("primary")
+        node = self.supervised_node("primary")
         db = self.write(node)
         worker = node.worker()
         node.process.kill()
@@ -413,7 +413,7 @@ class Ends(HotRestartCase):
         wait_until(lambda: not node.orphans(), 30, "the worker ends")
 
     def test_node_starts_after_supervisor_and_worker_die(self):
-        node = self.guarded("primary")
+        node = self.supervised_node("primary")
         db = self.write(node)
         db.close()
         node.kill()
@@ -551,7 +551,7 @@ class Systemd(HotRestartCase):
 
 
 class SystemdReplica(ReplicaCase):
-    def guarded(self, name, primary=None, extra=()):
+    def supervised_node(self, name, primary=None, extra=()):
         node = ServiceNode(BINARY, self.root, name, primary.url if primary else None, extra)
         self.addCleanup(node.close)
         node.start()

@@ -81,7 +81,7 @@ TEST_F(ApplyForwarding, ForwardedCommitsAreReplicatedBackAndLogged) {
   client.exec("VACUUM");
   come_back();
   EXPECT_EQ(transfers(), 60);
-  ASSERT_TRUE(forwarding_->take_back(1000).has_value());
+  ASSERT_TRUE(forwarding_->end_forwarding(1000).has_value());
   sqlite3_busy_timeout(client.handle(), 0);
   EXPECT_EQ(client.try_exec("DELETE FROM journal"), SQLITE_BUSY);
   EXPECT_EQ(client.integer("SELECT sum(v) FROM account"), 0);
@@ -135,7 +135,7 @@ TEST_F(ApplyForwarding, AcceptedCommitIsLoggedWithoutThePrimary) {
   begin_forwarding();
   Connection client(uri(), kFlags);
   transfer(client, 0);
-  ASSERT_TRUE(forwarding_->take_back(0).has_value());
+  ASSERT_TRUE(forwarding_->end_forwarding(0).has_value());
   EXPECT_EQ(database_->logged(), last_.head.post);
   EXPECT_EQ(transfers(), 1);
 }
@@ -159,7 +159,7 @@ TEST_F(ApplyForwarding, CommitMissingFromNewEpochIsReplacedBySnapshot) {
   Connection client(uri(), kFlags);
   transfer(client, 0);
   ASSERT_TRUE(node_.store().epochs().promise(Epoch(2)).has_value());
-  ASSERT_TRUE(forwarding_->take_back(0).has_value());
+  ASSERT_TRUE(forwarding_->end_forwarding(0).has_value());
   EXPECT_EQ(database_->logged(), Pos{});
   transfer(source_.sql(), 5);
   source_.epoch = Epoch(2);
@@ -184,12 +184,12 @@ TEST_F(ApplyForwarding, OpenTransactionCannotCommitAfterForwardingEnds) {
   begin_forwarding();
   Connection client(uri(), kFlags);
   client.exec("BEGIN IMMEDIATE; DELETE FROM journal; UPDATE account SET v = v + 1");
-  const auto taken = forwarding_->take_back(20);
+  const auto taken = forwarding_->end_forwarding(20);
   ASSERT_TRUE(taken.has_error());
   EXPECT_NE(client.try_exec("COMMIT"), SQLITE_OK);
   client.try_exec("ROLLBACK");
   EXPECT_EQ(commits_, 0);
-  EXPECT_TRUE(forwarding_->take_back(1000).has_value());
+  EXPECT_TRUE(forwarding_->end_forwarding(1000).has_value());
   EXPECT_EQ(difference(node_.path("a.db"), source_.content()), "");
 }
 

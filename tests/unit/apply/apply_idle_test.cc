@@ -26,9 +26,9 @@ std::size_t own_descriptors() {
   return count;
 }
 
-class ApplySleep : public testing::Test {
+class ApplyIdle : public testing::Test {
  protected:
-  ApplySleep() : node_(dir_.path() + "/data", few_open()) {
+  ApplyIdle() : node_(dir_.path() + "/data", few_open()) {
     for (std::size_t i = 0; i < kDatabases; ++i) {
       sources_.push_back(
           std::make_unique<Source>(dir_.path() + "/source" + std::to_string(i), 1024, "DELETE"));
@@ -69,7 +69,7 @@ class ApplySleep : public testing::Test {
   std::vector<std::unique_ptr<Source>> sources_;
 };
 
-TEST_F(ApplySleep, LimitsOpenDatabasesAndKeepsContentCorrect) {
+TEST_F(ApplyIdle, LimitsOpenDatabasesAndKeepsContentCorrect) {
   copy_all();
   EXPECT_EQ(sleeping(), kDatabases - 3);
   expect_whole();
@@ -82,7 +82,7 @@ TEST_F(ApplySleep, LimitsOpenDatabasesAndKeepsContentCorrect) {
   expect_whole();
 }
 
-TEST_F(ApplySleep, ReaderKeepsDatabaseOpenAndRetainsItsSnapshot) {
+TEST_F(ApplyIdle, ReaderKeepsDatabaseOpenAndRetainsItsSnapshot) {
   copy_all();
   Connection reader(node_path(kDatabases - 1), SQLITE_OPEN_READONLY);
   reader.exec("BEGIN");
@@ -96,7 +96,7 @@ TEST_F(ApplySleep, ReaderKeepsDatabaseOpenAndRetainsItsSnapshot) {
   expect_whole();
 }
 
-TEST_F(ApplySleep, ReaderOfIdleDatabaseSeesNewChanges) {
+TEST_F(ApplyIdle, ReaderOfIdleDatabaseSeesNewChanges) {
   copy_all();
   ASSERT_TRUE(sleeps(0));
   Connection reader(node_path(0), SQLITE_OPEN_READONLY);
@@ -112,7 +112,7 @@ TEST_F(ApplySleep, ReaderOfIdleDatabaseSeesNewChanges) {
   EXPECT_EQ(reader.text("PRAGMA integrity_check"), "ok");
 }
 
-TEST_F(ApplySleep, PageReadsLeaveDatabaseIdle) {
+TEST_F(ApplyIdle, PageReadsLeaveDatabaseIdle) {
   copy_all();
   ASSERT_TRUE(sleeps(1));
   const auto database = node_.store().find(name(1));
@@ -128,7 +128,7 @@ TEST_F(ApplySleep, PageReadsLeaveDatabaseIdle) {
   EXPECT_TRUE(sleeps(1));
 }
 
-TEST_F(ApplySleep, SnapshotsAndDeletionsReopenIdleDatabase) {
+TEST_F(ApplyIdle, SnapshotsAndDeletionsReopenIdleDatabase) {
   copy_all();
   ASSERT_TRUE(sleeps(0) && sleeps(1) && sleeps(2));
   transfer(sources_[0]->sql(), 1);
@@ -143,7 +143,7 @@ TEST_F(ApplySleep, SnapshotsAndDeletionsReopenIdleDatabase) {
   EXPECT_FALSE(exists(node_path(2)));
 }
 
-TEST_F(ApplySleep, RestartLeavesDatabasesIdleAndIntact) {
+TEST_F(ApplyIdle, RestartLeavesDatabasesIdleAndIntact) {
   copy_all();
   for (std::size_t i = 0; i < kDatabases; i += 2) change(i, 1);
   node_.restart(few_open());
@@ -154,7 +154,7 @@ TEST_F(ApplySleep, RestartLeavesDatabasesIdleAndIntact) {
 }
 
 // A killed node can leave an idle database with WAL frames that are all backfilled.
-TEST_F(ApplySleep, FullyBackfilledWalIsReset) {
+TEST_F(ApplyIdle, FullyBackfilledWalIsReset) {
   copy_all();
   for (int round = 1; round <= 3; ++round) change(kDatabases - 1, round);
   ASSERT_FALSE(sleeps(kDatabases - 1));

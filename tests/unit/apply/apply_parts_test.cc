@@ -47,7 +47,7 @@ TEST(LiveFiles, ReleasesLocksDespiteDuplicatedDescriptors) {
     ASSERT_TRUE((*files)->lock_shared(1000).has_value());
     ASSERT_TRUE((*files)->open_wal(4096, 1000).has_value());
     ASSERT_TRUE((*files)->lock(sqlite::ShmLock::write, 1, 1000).has_value());
-    (*files)->outlive(true);
+    (*files)->retain_locks(true);
     ASSERT_TRUE((*files)->lock_exclusive(1000).has_value());
     EXPECT_EQ(client.try_exec("SELECT * FROM t"), SQLITE_BUSY);
   }

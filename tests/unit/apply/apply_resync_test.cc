@@ -26,7 +26,7 @@ class ApplyResync : public testing::Test {
   }
   void remember() { states[source.pos()] = source.content(); }
   /// The source moves on without the replica.
-  void go_on(int transfers) {
+  void commit_transfers(int transfers) {
     for (int i = 0; i < transfers; ++i) transfer(source.sql(), ++number);
     source.next();
     remember();
@@ -67,7 +67,7 @@ class ApplyResync : public testing::Test {
 };
 
 TEST_F(ApplyResync, SendsOnlyDifferingPages) {
-  go_on(3);
+  commit_transfers(3);
   const std::size_t expected = differing();
   ASSERT_LT(expected, source.pages() / 2);
   const auto sent = resync();
@@ -85,11 +85,11 @@ TEST_F(ApplyResync, SendsOnlyDifferingPages) {
 
 TEST_F(ApplyResync, HandlesGrowthAndShrinkage) {
   source.sql().exec("CREATE TABLE big AS SELECT randomblob(300000) AS b");
-  go_on(1);
+  commit_transfers(1);
   ASSERT_TRUE(resync().has_value());
   expect_current(node);
   source.sql().exec("DROP TABLE big; DELETE FROM account WHERE id > 100; VACUUM");
-  go_on(1);
+  commit_transfers(1);
   ASSERT_TRUE(resync().has_value());
   expect_current(node);
   node.restart(options());
@@ -115,7 +115,7 @@ TEST_F(ApplyResync, ReadersKeepTheirSnapshotAndSeeOneTransaction) {
   Connection reader(node.path("app.db"), SQLITE_OPEN_READONLY);
   reader.exec("BEGIN");
   EXPECT_EQ(reader.integer("SELECT n FROM meta"), 0);
-  go_on(7);
+  commit_transfers(7);
   ASSERT_TRUE(resync().has_value());
   EXPECT_EQ(reader.integer("SELECT COUNT(*) FROM journal"), 0);
   reader.exec("COMMIT");
@@ -125,7 +125,7 @@ TEST_F(ApplyResync, ReadersKeepTheirSnapshotAndSeeOneTransaction) {
 
 TEST_F(ApplyResync, ResumesWithoutResendingReceivedPages) {
   source.sql().exec("UPDATE account SET v = 0.5");
-  go_on(1);
+  commit_transfers(1);
   const std::size_t all = differing();
   ASSERT_GT(all, 30u);
   std::size_t sent = 0;
@@ -173,7 +173,7 @@ TEST_F(ApplyResync, PartialSnapshotIsDiscardedWhenLogAdvances) {
 TEST_F(ApplyResync, UnknownChecksumsAreComputed) {
   const std::uint32_t pages = source.pages();
   for (std::uint32_t p = 1; p <= pages; ++p) ASSERT_TRUE(checksums().set(Pgno(p), Checksum{}).has_value());
-  go_on(3);
+  commit_transfers(3);
   const std::size_t expected = differing();
   const auto sent = resync();
   ASSERT_TRUE(sent.has_value()) << sent.error().to_string();
@@ -187,7 +187,7 @@ TEST_F(ApplyResync, ChecksumMismatchRevealsDamagedPages) {
   ASSERT_EQ(file_content(node.path("app.db")), source.content());
   flip(20);
   flip(21);
-  go_on(1);
+  commit_transfers(1);
   SnapshotEnd lie = source.end();
   lie.pos.checksum = Checksum(lie.pos.checksum.value() ^ 1);
   const auto refused = send_differences(*node.database("app.db"), source.content(), lie);
@@ -237,7 +237,7 @@ TEST_F(ApplyResync, ReadsEveryPageWhenDamageLocationIsUnknown) {
 }
 
 TEST_F(ApplyResync, SendsNoSummaryAfterTwoChecksumMismatches) {
-  go_on(1);
+  commit_transfers(1);
   SnapshotEnd lie = source.end();
   lie.pos.checksum = Checksum(lie.pos.checksum.value() ^ 1);
   for (int i = 0; i < 2; ++i) {
@@ -254,7 +254,7 @@ TEST_F(ApplyResync, FailedDatabaseSendsNoSummary) {
     Connection intruder(node.path("app.db"), SQLITE_OPEN_READWRITE);
     intruder.exec("INSERT INTO account VALUES(100000, 0)");
   }
-  go_on(1);
+  commit_transfers(1);
   // The installation detects that the content does not match the summary.
   const auto refused = resync();
   ASSERT_TRUE(refused.has_error());
@@ -307,7 +307,7 @@ TEST_F(ApplyResyncKilled, RecoversWithFramesPinnedByReaders) {
     ASSERT_TRUE(node.apply("app.db", source.next()).has_value());
     remember();
   }
-  go_on(2);
+  commit_transfers(2);
   copy_at_changes();
   const auto sent = resync();
   ASSERT_TRUE(sent.has_value()) << sent.error().to_string();
@@ -317,7 +317,7 @@ TEST_F(ApplyResyncKilled, RecoversWithFramesPinnedByReaders) {
   ASSERT_TRUE(node.apply("app.db", source.next()).has_value());
   remember();
   // A second one before the first is in the file.
-  go_on(1);
+  commit_transfers(1);
   ASSERT_TRUE(resync().has_value());
   transfer(source.sql(), ++number);
   ASSERT_TRUE(node.apply("app.db", source.next()).has_value());
@@ -332,11 +332,11 @@ TEST_F(ApplyResyncKilled, RecoversWithFramesPinnedByReaders) {
 
 TEST_F(ApplyResyncKilled, ShrinkingAndGrowing) {
   source.sql().exec("DELETE FROM account WHERE id > 300; VACUUM");
-  go_on(1);
+  commit_transfers(1);
   copy_at_changes();
   ASSERT_TRUE(resync().has_value());
   source.sql().exec("CREATE TABLE big AS SELECT randomblob(100000) AS b");
-  go_on(1);
+  commit_transfers(1);
   ASSERT_TRUE(resync().has_value());
   node.close();
   expect_all_recover();
@@ -346,7 +346,7 @@ TEST_F(ApplyResyncKilled, ShrinkingAndGrowing) {
 // Recovery goes on from the checkpoint, and retention may cut the log below it: while a marker is there, it
 // stays at the marker.
 TEST_F(ApplyResync, MarkerIsRemovedBeforeCheckpointAdvances) {
-  go_on(1);
+  commit_transfers(1);
   const auto database = node.store().find("app.db");
   PageChecksums& sums = checksums();
   ASSERT_TRUE(resync().has_value());

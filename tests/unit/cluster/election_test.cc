@@ -46,13 +46,13 @@ TEST(Election, EpochContinuesAfterHotRestart) {
   const std::size_t primary = *world.primary();
   const Epoch epoch = world.status(primary).epoch;
   for (int i = 0; i < 5; ++i) {
-    world.take_over(primary);
+    world.hot_restart(primary);
     EXPECT_TRUE(world.commit(primary)) << "at once";
     world.simulation().sleep(3s);  // longer than the lease is good without a renewal
     EXPECT_TRUE(world.commit(primary));
   }
   for (int i = 0; i < 30; ++i) {
-    world.take_over(primary);
+    world.hot_restart(primary);
     world.simulation().sleep(200ms);  // none of them lives for as long as there is between two renewals
   }
   EXPECT_EQ(world.status(primary).epoch, epoch);
@@ -66,7 +66,7 @@ TEST(Election, ExpiredLeaseIsNotResumed) {
   const std::size_t old = *world.primary();
   world.cut_off(old, true, false);
   ASSERT_TRUE(world.wait(3s, [&] { return !world.commit(old); }));
-  world.take_over(old);
+  world.hot_restart(old);
   EXPECT_FALSE(world.commit(old));
   world.cut_off(old, false, false);
   EXPECT_TRUE(world.wait(30s, [&] { return world.settled(); })) << world.describe();
@@ -378,7 +378,7 @@ void disturb(World& world, unsigned copies) {
     }
     case 9:
     case 10:
-      if (world.running(node)) world.take_over(node);
+      if (world.running(node)) world.hot_restart(node);
       break;
   }
   simulation.sleep(simulation.random(10ms, 4s));

@@ -20,10 +20,11 @@
 namespace sluice::cluster {
 
 std::string EtcdProcess::data_parent() {
-  constexpr std::uintmax_t kRoom = std::uintmax_t{1} << 30;
+  constexpr std::uintmax_t kMinFreeSpace = std::uintmax_t{1} << 30;
   std::error_code ec;
   const std::filesystem::space_info memory = std::filesystem::space("/dev/shm", ec);
-  return !ec && memory.available > kRoom ? "/dev/shm" : std::filesystem::temp_directory_path().string();
+  return !ec && memory.available > kMinFreeSpace ? "/dev/shm"
+                                                 : std::filesystem::temp_directory_path().string();
 }
 
 int EtcdProcess::free_port() {

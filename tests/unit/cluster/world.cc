@@ -35,7 +35,7 @@ void World::start(std::size_t index) {
   start(index, nullptr);
 }
 
-void World::take_over(std::size_t index) {
+void World::hot_restart(std::size_t index) {
   Left left = nodes_[index]->left;
   nodes_[index]->role->leave(left);
   kill(index);

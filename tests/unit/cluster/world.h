@@ -55,7 +55,7 @@ class World {
   void stop(std::size_t node);  ///< SIGTERM
   void kill(std::size_t node);  ///< SIGKILL
   /// Simulates a hot restart. The new process keeps the clients and the lease.
-  void take_over(std::size_t node);
+  void hot_restart(std::size_t node);
   void cut_off(std::size_t node, bool from_store, bool from_nodes);
   void store_hangs(bool hangs) { store_.hangs = hangs; }
   void lose_answers(unsigned percent) { store_.lost_percent = percent; }

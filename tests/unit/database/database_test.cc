@@ -212,10 +212,10 @@ TEST_F(DatabaseTest, WaitsWhileTheDiskIsFull) {
   EXPECT_EQ(database_->waiting(), "");
   database_->note_attempt(make_error(Errc::io, "something else"));
   EXPECT_EQ(database_->waiting(), "");
-  database_->note_attempt(make_error(Errc::no_space, "no room"));
-  EXPECT_EQ(database_->waiting(), "no room");
+  database_->note_attempt(make_error(Errc::no_space, "no space"));
+  EXPECT_EQ(database_->waiting(), "no space");
   database_->note_attempt(make_error(Errc::io, "something else"));
-  EXPECT_EQ(database_->waiting(), "no room");
+  EXPECT_EQ(database_->waiting(), "no space");
   database_->note_attempt({});
   EXPECT_EQ(database_->waiting(), "");
 }
@@ -298,7 +298,7 @@ TEST_F(DatabaseTest, MaintenanceReleasesNothing) {
   for (const auto checkpoint : {Database::Checkpoint::none, Database::Checkpoint::now}) {
     ASSERT_FALSE(database_->maintain({}, checkpoint).has_error());
     EXPECT_EQ(database_->log().durable(), Txid(1));
-    EXPECT_EQ(database_->log().synced(), Txid(1)) << "the WAL is not synced yet";
+    EXPECT_EQ(database_->log().released(), Txid(1)) << "the WAL is not synced yet";
   }
   ASSERT_FALSE(database_->sync(Txid(2)).has_error());
   EXPECT_EQ(database_->log().durable(), Txid(2));

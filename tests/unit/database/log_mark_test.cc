@@ -193,10 +193,10 @@ TEST_F(LogMarkTest, SmallLogHasAMark) {
   // As a gate and a roll-over do: the log is on disk, the WAL that the records came from is not.
   ASSERT_FALSE(database_->log().flush().has_error());
   ASSERT_FALSE(commit_some(1).has_error());
-  const Txid released = database_->log().synced();
+  const Txid released = database_->log().released();
   ASSERT_EQ(released, Txid(1));
   open();
-  EXPECT_LE(database_->log().synced(), released) << "I2: more leaves the node than is known to be on disk";
+  EXPECT_LE(database_->log().released(), released) << "I2: more leaves the node than is known to be on disk";
   EXPECT_EQ(database_->pos().txid, Txid(4));
 }
 
@@ -337,7 +337,7 @@ TEST_P(LogMarkKilled, PageChecksumsAreNeverWrong) {
     if (below(3) != 0) fs_.fail_changes_from(static_cast<int>(1 + below(400)));
     for (std::uint64_t steps = below(120); steps > 0; --steps)
       if (one_step().has_error()) break;  // cut off
-    const Txid released = database_->log().synced();
+    const Txid released = database_->log().released();
     database_.reset();
     fs_.heal();
     if (of_old) put_marks(left);
@@ -350,7 +350,7 @@ TEST_P(LogMarkKilled, PageChecksumsAreNeverWrong) {
       FAIL() << "process " << process << " after steps" << steps_ << (of_old ? ", an old one" : "")
              << (same_boot ? "" : ", new boot");
     if (same_boot && !of_old) {
-      EXPECT_LE(database_->log().synced(), released) << "process " << process << " after steps" << steps_;
+      EXPECT_LE(database_->log().released(), released) << "process " << process << " after steps" << steps_;
     }
   }
   EXPECT_GT(known, 100u);

@@ -239,13 +239,13 @@ TEST_F(HotRestartStateTest, AbandonsRequestThatCausesRepeatedCrashes) {
   auto state = next(*state_);
   InFlight(*state).take(11, 1);
   for (unsigned crash = 1; crash < InFlight::kMaxDeaths; ++crash) {
-    state->header().suspect = 1;
+    state->header().crashed = 1;
     state = next(*state);
     EXPECT_TRUE(InFlight(*state).take(11 | kAgain, 1)) << crash;
   }
   state = next(*state);  // an external kill does not count against the request
   EXPECT_TRUE(InFlight(*state).take(11 | kAgain, 1));
-  state->header().suspect = 1;
+  state->header().crashed = 1;
   state = next(*state);
   EXPECT_FALSE(InFlight(*state).take(11 | kAgain, 1));
 }

@@ -18,10 +18,10 @@ class Heard {
       MutexLock lock(mutex_);
       later_ = std::max(later_, later);
     };
-    options.holds = [this](const Holds& holds) {
+    options.on_durable_ack = [this](const DurableAck& ack) {
       MutexLock lock(mutex_);
-      held_[holds.database] = holds.durable;
-      member_ = holds.member;
+      held_[ack.database] = ack.durable;
+      member_ = ack.member;
     };
     return options;
   }

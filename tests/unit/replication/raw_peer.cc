@@ -53,8 +53,8 @@ void RawPeer::greet(NodeId node_id) {
 bool RawPeer::fill(std::chrono::milliseconds limit) {
   pollfd ready{socket_.get(), POLLIN, 0};
   if (::poll(&ready, 1, static_cast<int>(limit.count())) <= 0) return false;
-  const ByteSpan room = reader_->prepare();
-  const ssize_t n = ::recv(socket_.get(), room.data(), room.size(), 0);
+  const ByteSpan space = reader_->prepare();
+  const ssize_t n = ::recv(socket_.get(), space.data(), space.size(), 0);
   if (n <= 0) return false;
   reader_->commit(static_cast<std::size_t>(n));
   return true;

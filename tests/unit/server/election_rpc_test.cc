@@ -104,10 +104,10 @@ TEST(ElectionRpc, PullReplacesLocalContentWithMemberContent) {
   step(alone, 1);
   ASSERT_TRUE(here.apply("gone.db", alone.next()).has_value());
 
-  const auto own = promise_here(here.store(), &here.replica(), Epoch(3));
+  const auto own = promise_locally(here.store(), &here.replica(), Epoch(3));
   ASSERT_TRUE(own.has_value());
   EXPECT_EQ(own->databases.at("a.db").pos, ours.pos());
-  const auto answer = promise_here(member.node.store(), &member.node.replica(), Epoch(3));
+  const auto answer = promise_locally(member.node.store(), &member.node.replica(), Epoch(3));
   ASSERT_TRUE(answer.has_value());
   EXPECT_EQ(answer->databases.at("a.db").pos, theirs.pos());
   EXPECT_EQ(answer->databases.at("a.db").epoch, Epoch(2));
@@ -130,7 +130,7 @@ TEST(ElectionRpc, PullReplacesLocalContentWithMemberContent) {
   EXPECT_EQ(kept->at(0).change_sets, 3u);
   EXPECT_EQ(kept->at(1).database, "gone.db");
   EXPECT_TRUE(pull(context, from, wanted, deadline).has_value());  // nothing to do
-  EXPECT_EQ(promise_here(here.store(), &here.replica(), Epoch(2)).error().code, Errc::stale_epoch);
+  EXPECT_EQ(promise_locally(here.store(), &here.replica(), Epoch(2)).error().code, Errc::stale_epoch);
 }
 
 }  // namespace

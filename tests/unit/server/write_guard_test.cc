@@ -142,7 +142,7 @@ TEST(WriteGuard, NothingIsOpenedBeforeRecovery) {
 }
 
 /// The primary says `answer` to every commit in a.db.
-class Lent final : public WriteForwarding {
+class FakeForwarding final : public WriteForwarding {
  public:
   bool may_write(std::string_view database) const override { return database == "a.db"; }
   bool sees_writes(std::string_view database) const override { return database == "a.db"; }
@@ -160,7 +160,7 @@ class Lent final : public WriteForwarding {
 };
 
 TEST(WriteGuard, AllowsWalWritesDuringWriteForwarding) {
-  Lent forwarding;
+  FakeForwarding forwarding;
   WriteGuardOptions o = options(false);
   o.forwarding = &forwarding;
   WriteGuard guard(o);

@@ -61,7 +61,7 @@ TEST_F(ChangeLogRecovery, OpenNeitherSyncsNorAssumesDurability) {
   ASSERT_OK(log);
   EXPECT_EQ(fs_.count(FileOp::sync), syncs);
   EXPECT_EQ((*log)->last()->post.txid, Txid(5));
-  EXPECT_EQ((*log)->synced(), Txid(3)) << "record 4 says so";
+  EXPECT_EQ((*log)->released(), Txid(3)) << "record 4 says so";
   EXPECT_EQ((*log)->durable(), Txid(3));
   ASSERT_OK((*log)->sync());
   EXPECT_EQ(fs_.count(FileOp::sync), syncs + 1);
@@ -78,7 +78,7 @@ TEST_F(ChangeLogRecovery, SkipsRecordsKnownToBeDurable) {
   options.known_durable = Txid(5);
   auto log = ChangeLog::open(fs_, dir(), options);
   ASSERT_OK(log);
-  EXPECT_EQ((*log)->synced(), Txid(5));
+  EXPECT_EQ((*log)->released(), Txid(5));
   EXPECT_EQ((*log)->last()->post.txid, Txid(5));
 }
 

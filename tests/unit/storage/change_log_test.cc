@@ -339,7 +339,7 @@ TEST_F(ChangeLogTest, OnlySyncReleases) {
   std::uint64_t txid = 0;
   while (files() < 2) ASSERT_OK(append(*log, ++txid));  // sealing the first segment synced it
   EXPECT_EQ(log->durable(), Txid(0));
-  EXPECT_EQ(log->synced(), Txid(0));
+  EXPECT_EQ(log->released(), Txid(0));
   ASSERT_OK(log->flush());
   EXPECT_EQ(log->durable(), Txid(0));
   const int syncs = fs_.count(FileOp::sync);
@@ -348,7 +348,7 @@ TEST_F(ChangeLogTest, OnlySyncReleases) {
   EXPECT_EQ(*log->sync(Txid(1)), Txid(2));
   log->hold(Txid(3));
   EXPECT_EQ(*log->sync(), Txid(txid));
-  EXPECT_EQ(log->synced(), Txid(txid));
+  EXPECT_EQ(log->released(), Txid(txid));
   EXPECT_EQ(log->durable(), Txid(2));
   EXPECT_TRUE(log->release_hold());
   EXPECT_EQ(log->durable(), Txid(txid));
@@ -374,12 +374,12 @@ TEST_F(ChangeLogTest, OneSyncServesAllWaiters) {
   constexpr int kWaiters = 8;
   // The first sync is held up until all have asked.
   std::latch first_is_syncing(1);
-  std::latch go_on(1);
+  std::latch proceed(1);
   std::atomic<bool> held{false};
   fs_.on_sync([&] {
     if (held.exchange(true)) return;
     first_is_syncing.count_down();
-    go_on.wait();
+    proceed.wait();
   });
   std::thread first([&] { EXPECT_TRUE(log->sync().has_value()); });
   first_is_syncing.wait();
@@ -395,7 +395,7 @@ TEST_F(ChangeLogTest, OneSyncServesAllWaiters) {
     });
   }
   while (asking < kWaiters) std::this_thread::yield();
-  go_on.count_down();
+  proceed.count_down();
   first.join();
   for (std::thread& waiter : waiters) waiter.join();
   EXPECT_EQ(log->durable(), Txid(2));
