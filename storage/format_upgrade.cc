@@ -5,6 +5,7 @@
 namespace sluice::storage {
 namespace {
 
+constexpr const char* kOldEpochsFile = "/reigns";
 /// Marker file prefixes: in DATA/tmp (format 1) and in DATA/state (format 2).
 constexpr std::pair<std::string_view, const char*> kRenamedMarkers[] = {
     {"unjournaled-", "rescan-"},
@@ -32,7 +33,7 @@ Result<void> upgrade_from_format_1(FileSystem& fs, const std::string& data_dir,
                                    FunctionRef<Result<void>()> commit) {
   const std::string tmp = data_dir + "/tmp";
   const std::string state = data_dir + "/state";
-  const std::string old_epochs = data_dir + "/reigns";
+  const std::string old_epochs = data_dir + kOldEpochsFile;
   const std::string epochs = data_dir + "/epochs";
 
   // Copies from an interrupted upgrade are stale if the older version has run since.
@@ -51,9 +52,17 @@ Result<void> upgrade_from_format_1(FileSystem& fs, const std::string& data_dir,
   if (has_epochs) TRY(copy_and_sync(fs, old_epochs, epochs));
   TRY(fs.sync_directory(state));
   TRY(fs.sync_directory(data_dir));
+  return commit();
+}
 
-  TRY(commit());
-  return unlink_if_exists(fs, old_epochs);
+Result<void> finish_upgrade(FileSystem& fs, const std::string& data_dir) {
+  TRY_ASSIGN(bool has_originals, fs.exists(data_dir + kOldEpochsFile));
+  TRY_ASSIGN(const auto entries, fs.list(data_dir + "/tmp"));
+  for (const DirEntry& entry : entries)
+    for (const auto& marker : kRenamedMarkers) has_originals |= entry.name.starts_with(marker.first);
+  if (!has_originals) return {};
+  TRY(fs.sync_directory(data_dir));
+  return unlink_if_exists(fs, data_dir + kOldEpochsFile);
 }
 
 }  // namespace sluice::storage

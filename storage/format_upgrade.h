@@ -15,4 +15,8 @@ namespace sluice::storage {
 Result<void> upgrade_from_format_1(FileSystem& fs, const std::string& data_dir,
                                    FunctionRef<Result<void>()> commit);
 
+/// Call at every start, before emptying DATA/tmp. If format 1 files remain, this makes node.json durable
+/// before any of them is removed: the previous process may have died inside `commit`.
+Result<void> finish_upgrade(FileSystem& fs, const std::string& data_dir);
+
 }  // namespace sluice::storage

@@ -149,6 +149,7 @@ Result<std::unique_ptr<Store>> Store::open(FileSystem& fs, Clock& clock, StoreOp
   TRY(store->lock_directory());
   TRY(store->load_identity());
   TRY_ASSIGN(store->epochs_, EpochStore::open(fs, store->options_.data_dir + "/epochs"));
+  TRY(finish_upgrade(fs, store->options_.data_dir));
   TRY(store->clear_tmp());
   TRY(store->open_existing());
   return store;

@@ -123,6 +123,18 @@ TEST_F(FormatUpgradeTest, PowerLossAtAnyStepLeavesOneCompleteFormat) {
   EXPECT_GT(step, 20);
 }
 
+TEST_F(FormatUpgradeTest, KeepsTheOriginalsUntilTheNewFormatIsDurable) {
+  make_format_1();
+  expect_upgrade();
+  // A process that dies between the rename of node.json and the directory sync leaves the originals.
+  put(markers_[0].file, "");
+  FaultFileSystem fs;
+  fs.fail(FileOp::sync_directory, 1, EIO);
+  EXPECT_TRUE(open(fs).has_error());
+  EXPECT_TRUE(std::filesystem::exists(data_ + markers_[0].file));
+  expect_upgrade();
+}
+
 TEST_F(FormatUpgradeTest, DiscardsCopiesFromAnInterruptedUpgrade) {
   make_format_1();
   FaultFileSystem fs;
