@@ -37,8 +37,8 @@ Result<Url> parse_url(std::string_view text) {
   url.scheme = parsed->scheme();
   url.authority = parsed->encoded_host_and_port();
   url.address = {parsed->host_address(), parse_port(parsed->port()).value_or(0)};
-  url.password = parsed->password();
-  url.path = parsed->path();
+  url.password = parsed->encoded_password();
+  url.path = parsed->encoded_path();
   url.is_origin =
       !parsed->has_userinfo() && url.path.size() <= 1 && !parsed->has_query() && !parsed->has_fragment();
   return url;
@@ -69,7 +69,7 @@ Result<HostPort> parse_node_url(std::string_view text) {
 std::string redact_url(std::string_view text) {
   const auto url = parse_url(text);
   if (!url) return "(not a URL)";
-  return url->origin() + (url->path == "/" ? "" : percent_encode(url->path, "/"));
+  return url->origin() + (url->path == "/" ? "" : url->path);
 }
 
 std::string percent_encode(std::string_view text, const char* keep) {

@@ -25,8 +25,8 @@ struct Url {
   std::string scheme;
   std::string authority;   ///< host and optional port as written, without credentials
   HostPort address;        ///< the port is 0 if the URL has none
-  std::string password;    ///< decoded
-  std::string path;        ///< decoded
+  std::string password;    ///< as written
+  std::string path;        ///< as written
   bool is_origin = false;  ///< true if the URL has no credentials, path, query or fragment
 
   std::string origin() const { return scheme + "://" + authority; }

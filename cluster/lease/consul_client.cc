@@ -75,6 +75,8 @@ Result<std::shared_ptr<ConsulClient>> ConsulClient::create(const ConsulLeaseOpti
   std::shared_ptr<ConsulClient> client(new ConsulClient);
   const auto url = net::parse_url(options.url);
   if (!url) return with_context("the Consul URL", url.error());
+  if (options.url.find_first_of("?#") != std::string::npos)
+    return make_error(Errc::invalid_argument, "the Consul URL has a query or fragment; remove it");
   if (const std::size_t last = url->path.find_last_not_of('/'); last != std::string::npos)
     client->prefix_ = url->path.substr(1, last) + '/';
   client->token_ = options.token.empty() ? url->password : options.token;

@@ -122,6 +122,7 @@ TEST_F(ConsulTest, OptionsAreChecked) {
     return leaser.has_error() ? std::optional<Errc>(leaser.error().code) : std::nullopt;
   };
   EXPECT_EQ(code([](auto&) {}), std::nullopt);
+  EXPECT_EQ(code([](auto& changed) { changed.url = "http://a/prod?dc=b"; }), Errc::invalid_argument);
   EXPECT_EQ(code([](auto& changed) { changed.url = "localhost:8500"; }), Errc::invalid_argument);
   EXPECT_EQ(code([](auto& changed) { changed.key = "/a"; }), Errc::invalid_argument);
   EXPECT_EQ(code([](auto& changed) { changed.ttl = Duration::zero(); }), Errc::invalid_argument);

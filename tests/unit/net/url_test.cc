@@ -74,8 +74,8 @@ TEST(ParseUrl, SeparatesCredentialsFromTheOrigin) {
   const Url url = parse_url(text).value();
   EXPECT_EQ(url.origin(), "https://[::1]:8500");
   EXPECT_EQ(url.address.to_string(), "[::1]:8500");
-  EXPECT_EQ(url.password, "s/cret");
-  EXPECT_EQ(url.path, "/a b");
+  EXPECT_EQ(url.password, "s%2Fcret");
+  EXPECT_EQ(url.path, "/a%20b");
   EXPECT_EQ(redact_url(text), "https://[::1]:8500/a%20b");
 }
 
