@@ -160,15 +160,6 @@ void EventHub::primary_changed() {
   for (const auto& feed : feeds()) feed->queue(event);
 }
 
-void EventHub::diverged(const std::string& database, const std::string& report) {
-  if (listeners_ == 0) return;
-  boost::system::error_code ec;
-  const json::value data = json::parse(report, ec);
-  const std::string event =
-      line("diverged", &database, data.is_object() ? data.get_object() : json::object{});
-  for (const auto& feed : feeds()) feed->queue(event);
-}
-
 std::shared_ptr<net::HttpFeed> EventHub::subscribe(const std::map<std::string, Txid>& seen) {
   auto feed = std::make_shared<Feed>(*this, seen);
   MutexLock lock(mutex_);

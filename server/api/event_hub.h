@@ -33,8 +33,6 @@ class EventHub {
   void changed(const std::string& database) EXCLUDES(mutex_);
   /// Announces that the primary has changed or is no longer known.
   void primary_changed() EXCLUDES(mutex_);
-  /// Announces that diverged change sets were saved in lost+found. `report` is a JSON object.
-  void diverged(const std::string& database, const std::string& report) EXCLUDES(mutex_);
 
   /// Creates a feed. `seen` maps a database to the last TXID that the client received; other databases start
   /// at their current position.
