@@ -1,8 +1,11 @@
 #include "net/url.h"
 
+#include <arpa/inet.h>
+#include <curl/curl.h>
 #include <fmt/core.h>
 
 #include <boost/url.hpp>
+#include <memory>
 #include <optional>
 
 #include "base/bytes.h"
@@ -12,15 +15,18 @@ namespace {
 
 namespace urls = boost::urls;
 
-// Boost 1.81 accepts ports that are out of range or not numbers.
 std::optional<std::uint16_t> parse_port(std::string_view text) {
   return parse_integer<std::uint16_t>(text);
+}
+
+std::string_view without_brackets(std::string_view host) {
+  return host.starts_with('[') && host.ends_with(']') ? host.substr(1, host.size() - 2) : host;
 }
 
 }  // namespace
 
 bool HostPort::loopback() const {
-  if (const auto v4 = urls::parse_ipv4_address(host)) return v4->is_loopback();
+  if (in_addr v4{}; ::inet_pton(AF_INET, host.c_str(), &v4) == 1) return ntohl(v4.s_addr) >> 24 == 127;
   return host == "localhost" || host == "::1";
 }
 
@@ -28,30 +34,39 @@ std::string HostPort::to_string() const {
   return (host.find(':') == std::string::npos ? host : "[" + host + "]") + ":" + std::to_string(port);
 }
 
+// Boost.URL 1.81 cannot do this: it silently cuts a host name such as 10.0.0.1.example.com after the numbers.
 Result<Url> parse_url(std::string_view text) {
-  const auto parsed = urls::parse_uri(text);
-  if (!parsed || (parsed->scheme() != "http" && parsed->scheme() != "https") ||
-      parsed->encoded_host().empty() || (parsed->has_port() && parse_port(parsed->port()).value_or(0) == 0))
+  const std::unique_ptr<CURLU, void (*)(CURLU*)> parsed(curl_url(), curl_url_cleanup);
+  const auto part = [&](CURLUPart which, const char* prefix = "") {
+    char* value = nullptr;
+    if (curl_url_get(parsed.get(), which, &value, 0) != CURLUE_OK) return std::string();
+    const std::unique_ptr<char, void (*)(void*)> owner(value, curl_free);
+    return std::string(prefix) + value;
+  };
+  if (!(text.starts_with("http://") || text.starts_with("https://")) ||
+      curl_url_set(parsed.get(), CURLUPART_URL, std::string(text).c_str(), CURLU_PATH_AS_IS) != CURLUE_OK ||
+      part(CURLUPART_PORT) == "0")
     return make_error(Errc::invalid_argument, "not a URL of the form http://HOST:PORT or https://HOST:PORT");
   Url url;
-  url.scheme = parsed->scheme();
-  url.authority = parsed->encoded_host_and_port();
-  url.address = {parsed->host_address(), parse_port(parsed->port()).value_or(0)};
-  url.password = parsed->encoded_password();
-  url.path = parsed->encoded_path();
-  url.is_origin =
-      !parsed->has_userinfo() && url.path.size() <= 1 && !parsed->has_query() && !parsed->has_fragment();
+  url.scheme = part(CURLUPART_SCHEME);
+  url.address.host = std::string(without_brackets(part(CURLUPART_HOST))) + part(CURLUPART_ZONEID, "%");
+  url.address.port = parse_port(part(CURLUPART_PORT)).value_or(0);
+  url.authority = url.address.port != 0 ? url.address.to_string() : part(CURLUPART_HOST);
+  url.password = part(CURLUPART_PASSWORD);
+  url.path = part(CURLUPART_PATH);
+  url.is_origin = url.path == "/" && text.find_first_of("@?#") == std::string_view::npos;
   return url;
 }
 
 Result<HostPort> parse_host_port(std::string_view text) {
-  const auto parsed = urls::parse_authority(text);
-  const auto port = parsed && !parsed->has_userinfo() ? parse_port(parsed->port()) : std::nullopt;
-  if (!port)
+  const std::size_t colon = text.rfind(':');
+  const std::string_view host = without_brackets(text.substr(0, colon));
+  const auto port = colon == std::string_view::npos ? std::nullopt : parse_port(text.substr(colon + 1));
+  if (!port || (host.size() == colon && host.find_first_of(":[") != std::string_view::npos))
     return make_error(
         Errc::invalid_argument,
         fmt::format("'{}' is not host:port or [address]:port with a port from 0 to 65535", text));
-  return HostPort{parsed->host_address(), *port};
+  return HostPort{std::string(host), *port};
 }
 
 Result<HostPort> parse_node_url(std::string_view text) {

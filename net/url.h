@@ -1,4 +1,4 @@
-// Network addresses and URLs (RFC 3986), parsed by Boost.URL. Malformed input is Errc::invalid_argument. All
+// Network addresses and URLs (RFC 3986). Malformed input is Errc::invalid_argument. All
 // functions are thread-safe.
 #pragma once
 

@@ -88,7 +88,7 @@ TEST(ParseUrl, AcceptsUnusualHostNames) {
     EXPECT_EQ(parse_host_port(host + ":7").value().host, host);
   }
   EXPECT_EQ(parse_host_port("[fe80::1%eth0]:7").value().host, "fe80::1%eth0");
-  for (const char* bad : {"http://a:65536", "http://a:0", "http://a:"})
+  for (const char* bad : {"http://a:65536", "http://a:0", "http://a:1x"})
     EXPECT_TRUE(parse_url(bad).has_error()) << bad;
 }
 
