@@ -23,7 +23,7 @@ struct EventLoop::Impl {
   std::thread thread;
 };
 
-EventLoop::EventLoop(std::string name) : impl_(std::make_unique<Impl>()) {
+EventLoop::EventLoop(const std::string& name) : impl_(std::make_unique<Impl>()) {
   impl_->thread = std::thread([impl = impl_.get()] { impl->context.run(); });
   pthread_setname_np(impl_->thread.native_handle(), name.substr(0, 15).c_str());
 }

@@ -18,7 +18,7 @@ namespace sluice {
 class EventLoop {
  public:
   /// `name` becomes the thread's name (15 characters at most).
-  explicit EventLoop(std::string name);
+  explicit EventLoop(const std::string& name);
   /// Calls stop().
   ~EventLoop();
   EventLoop(const EventLoop&) = delete;

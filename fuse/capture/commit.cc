@@ -60,7 +60,7 @@ Result<bool> restore_checksums(storage::Database& database, const storage::Commi
 }
 
 Result<std::optional<Pos>> append_to_log(storage::Database& database, const storage::CommitInput& input,
-                                         const CaptureOptions& options, sluice::NodeId node)
+                                         const CaptureOptions& options, NodeId node)
     REQUIRES(database.commit_mutex()) {
   const bool is_new = database.pos().txid == Txid(0);
   if (is_new && input.commit != 0 && std::uint64_t{input.commit} * input.page_size > options.base_bytes) {

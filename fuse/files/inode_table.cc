@@ -10,10 +10,10 @@
 namespace sluice::fuse {
 namespace {
 
-std::uint32_t slot_of(NodeId id) {
+std::uint32_t slot_of(InodeId id) {
   return static_cast<std::uint32_t>(id.value());
 }
-std::uint32_t generation_of(NodeId id) {
+std::uint32_t generation_of(InodeId id) {
   return static_cast<std::uint32_t>(id.value() >> 32);
 }
 
@@ -48,18 +48,18 @@ InodeTable::InodeTable(ino_t root_ino, restart::State* state) : state_(state) {
   nodes_.push_back(std::move(root));
 }
 
-InodeTable::Node* InodeTable::get(NodeId id) const {
+InodeTable::Node* InodeTable::get(InodeId id) const {
   const std::uint32_t slot = slot_of(id);
   if (slot == 0 || slot >= nodes_.size()) return nullptr;
   Node& node = *nodes_[slot];
   return node.used && node.generation == generation_of(id) ? &node : nullptr;
 }
 
-NodeId InodeTable::id_of(std::uint32_t slot) const {
-  return NodeId(std::uint64_t{nodes_[slot]->generation} << 32 | slot);
+InodeId InodeTable::id_of(std::uint32_t slot) const {
+  return InodeId(std::uint64_t{nodes_[slot]->generation} << 32 | slot);
 }
 
-std::optional<NodeId> InodeTable::lookup_name(NodeId parent, std::string_view name) const {
+std::optional<InodeId> InodeTable::lookup_name(InodeId parent, std::string_view name) const {
   const auto it = by_name_.find(Key{parent.value(), name});
   if (it == by_name_.end()) return std::nullopt;
   return id_of(it->second);
@@ -74,7 +74,7 @@ std::shared_ptr<const FileNames> InodeTable::names_of(const Node& node) const {
   return node.names;
 }
 
-NodeView InodeTable::view(NodeId id, const Node& node) const {
+NodeView InodeTable::view(InodeId id, const Node& node) const {
   return NodeView{id,
                   node.kind,
                   node.backing_ino,
@@ -86,23 +86,23 @@ NodeView InodeTable::view(NodeId id, const Node& node) const {
                   node.open.hidden};
 }
 
-std::optional<NodeView> InodeTable::find(NodeId id) const {
+std::optional<NodeView> InodeTable::find(InodeId id) const {
   MutexLock lock(mutex_);
   const Node* node = get(id);
   if (node == nullptr) return std::nullopt;
   return view(id, *node);
 }
 
-std::optional<NodeView> InodeTable::child(NodeId parent, std::string_view name) const {
+std::optional<NodeView> InodeTable::child(InodeId parent, std::string_view name) const {
   MutexLock lock(mutex_);
   const auto id = lookup_name(parent, name);
   if (!id) return std::nullopt;
   return view(*id, *get(*id));
 }
 
-std::optional<NodeId> InodeTable::find_path(std::string_view path) const {
+std::optional<InodeId> InodeTable::find_path(std::string_view path) const {
   MutexLock lock(mutex_);
-  NodeId at = kRootNode;
+  InodeId at = kRootNode;
   while (!path.empty()) {
     const std::size_t slash = path.find('/');
     const auto next = lookup_name(at, path.substr(0, slash));
@@ -113,15 +113,15 @@ std::optional<NodeId> InodeTable::find_path(std::string_view path) const {
   return at;
 }
 
-std::optional<std::string> InodeTable::child_path(NodeId parent, std::string_view name) const {
+std::optional<std::string> InodeTable::child_path(InodeId parent, std::string_view name) const {
   MutexLock lock(mutex_);
   const Node* node = get(parent);
   if (node == nullptr || !node->linked) return std::nullopt;
   return join(names_of(*node)->path, name);
 }
 
-std::optional<NodeId> InodeTable::enter(NodeId parent, std::string_view name, ino_t backing_ino,
-                                        FileKind kind, bool fresh) {
+std::optional<InodeId> InodeTable::enter(InodeId parent, std::string_view name, ino_t backing_ino,
+                                         FileKind kind, bool fresh) {
   MutexLock lock(mutex_);
   Node* directory = get(parent);
   if (directory == nullptr || !directory->linked) return std::nullopt;
@@ -164,7 +164,7 @@ std::optional<std::uint32_t> InodeTable::free_slot() {
   return static_cast<std::uint32_t>(nodes_.size() - 1);
 }
 
-void InodeTable::forget(NodeId id, std::uint64_t lookups) {
+void InodeTable::forget(InodeId id, std::uint64_t lookups) {
   MutexLock lock(mutex_);
   Node* node = get(id);
   if (node == nullptr || id == kRootNode) return;
@@ -173,14 +173,14 @@ void InodeTable::forget(NodeId id, std::uint64_t lookups) {
   release_if_unused(id);
 }
 
-void InodeTable::unlink_node(NodeId id) {
+void InodeTable::unlink_node(InodeId id) {
   Node& node = *get(id);
   CHECK(node.linked);
   names_of(node);  // cache its last name
   by_name_.erase(Key{node.parent.value(), node.name});
   node.linked = false;
   if (auto* stored = record(id)) stored->linked = 0;
-  const NodeId parent = std::exchange(node.parent, NodeId{});
+  const InodeId parent = std::exchange(node.parent, InodeId{});
   Node* directory = get(parent);
   CHECK(directory != nullptr && directory->children > 0);
   --directory->children;
@@ -188,7 +188,7 @@ void InodeTable::unlink_node(NodeId id) {
   release_if_unused(id);
 }
 
-void InodeTable::release_if_unused(NodeId id) {
+void InodeTable::release_if_unused(InodeId id) {
   Node* node = get(id);
   if (node == nullptr || id == kRootNode) return;
   if (node->lookups != 0 || node->children != 0 || node->opens != 0) return;
@@ -201,12 +201,12 @@ void InodeTable::release_if_unused(NodeId id) {
   free_slots_.push_back(slot_of(id));
 }
 
-void InodeTable::removed(NodeId parent, std::string_view name) {
+void InodeTable::removed(InodeId parent, std::string_view name) {
   MutexLock lock(mutex_);
   if (const auto id = lookup_name(parent, name)) unlink_node(*id);
 }
 
-void InodeTable::detach_idle(NodeId parent, std::string_view name) {
+void InodeTable::detach_idle(InodeId parent, std::string_view name) {
   MutexLock lock(mutex_);
   const auto id = lookup_name(parent, name);
   if (!id) return;
@@ -214,7 +214,7 @@ void InodeTable::detach_idle(NodeId parent, std::string_view name) {
   if (node.opens == 0 && node.kind != FileKind::directory) unlink_node(*id);
 }
 
-void InodeTable::moved(NodeId parent, std::string_view name, NodeId new_parent, std::string_view new_name) {
+void InodeTable::moved(InodeId parent, std::string_view name, InodeId new_parent, std::string_view new_name) {
   MutexLock lock(mutex_);
   const auto id = lookup_name(parent, name);
   if (const auto replaced = lookup_name(new_parent, new_name); replaced && replaced != id)
@@ -240,12 +240,12 @@ void InodeTable::moved(NodeId parent, std::string_view name, NodeId new_parent, 
   release_if_unused(parent);
 }
 
-void InodeTable::lost_name(NodeId id) {
+void InodeTable::lost_name(InodeId id) {
   MutexLock lock(mutex_);
   if (const Node* node = get(id); node != nullptr && node->linked) unlink_node(id);
 }
 
-void InodeTable::set_kind(NodeId id, FileKind kind) {
+void InodeTable::set_kind(InodeId id, FileKind kind) {
   MutexLock lock(mutex_);
   Node* node = get(id);
   if (node == nullptr || node->kind == kind) return;
@@ -257,7 +257,7 @@ void InodeTable::set_kind(NodeId id, FileKind kind) {
     node->names = make_names(names_of(*node)->path, kind);
 }
 
-std::optional<OpenState> InodeTable::add_open(NodeId id) {
+std::optional<OpenState> InodeTable::add_open(InodeId id) {
   MutexLock lock(mutex_);
   Node* node = get(id);
   if (node == nullptr || node->opens == 0) return std::nullopt;
@@ -265,7 +265,7 @@ std::optional<OpenState> InodeTable::add_open(NodeId id) {
   return node->open;
 }
 
-void InodeTable::first_open(NodeId id, OpenState state) {
+void InodeTable::first_open(InodeId id, OpenState state) {
   MutexLock lock(mutex_);
   Node* node = get(id);
   CHECK(node != nullptr && node->opens == 0);
@@ -274,19 +274,19 @@ void InodeTable::first_open(NodeId id, OpenState state) {
   if (auto* stored = record(id)) stored->backing_id = node->open.backing_id;
 }
 
-void InodeTable::set_hidden(NodeId id) {
+void InodeTable::set_hidden(InodeId id) {
   MutexLock lock(mutex_);
   if (Node* node = get(id)) node->open.hidden = true;
 }
 
-void InodeTable::replace_file(NodeId id, std::shared_ptr<const BackingFile> file) {
+void InodeTable::replace_file(InodeId id, std::shared_ptr<const BackingFile> file) {
   MutexLock lock(mutex_);
   Node* node = get(id);
   CHECK(node != nullptr && node->opens > 0);
   std::swap(node->open.file, file);
 }
 
-OpenState InodeTable::drop_open(NodeId id) {
+OpenState InodeTable::drop_open(InodeId id) {
   MutexLock lock(mutex_);
   Node* node = get(id);
   if (node == nullptr || node->opens == 0) return {};
@@ -297,9 +297,9 @@ OpenState InodeTable::drop_open(NodeId id) {
   return last;
 }
 
-std::vector<NodeId> InodeTable::side_files() const {
+std::vector<InodeId> InodeTable::side_files() const {
   MutexLock lock(mutex_);
-  std::vector<NodeId> found;
+  std::vector<InodeId> found;
   for (std::uint32_t slot = 1; slot < nodes_.size(); ++slot) {
     const Node& node = *nodes_[slot];
     if (node.used && (node.kind == FileKind::wal || node.kind == FileKind::shm)) found.push_back(id_of(slot));
@@ -314,7 +314,7 @@ std::size_t InodeTable::size() const {
 
 // Saves and restores the InodeTable for a hot restart.
 
-restart::NodeRecord* InodeTable::record(NodeId id) const {
+restart::NodeRecord* InodeTable::record(InodeId id) const {
   const auto slot = static_cast<std::uint32_t>(id.value());
   return state_ == nullptr || id == kRootNode ? nullptr : &state_->node(slot);
 }
@@ -337,7 +337,7 @@ void InodeTable::store_new(std::uint32_t slot) {
   restart::in_order();
 }
 
-void InodeTable::store_lookups(NodeId id) {
+void InodeTable::store_lookups(InodeId id) {
   if (auto* to = record(id)) to->lookups = get(id)->lookups;
 }
 
@@ -372,7 +372,7 @@ void InodeTable::load(std::uint32_t slot) {
   node.used = true;
   node.linked = from.linked != 0;
   node.kind = static_cast<FileKind>(from.kind);
-  node.parent = NodeId(from.parent);
+  node.parent = InodeId(from.parent);
   node.name = restart::load_name(from.name);
   node.backing_ino = from.backing_ino;
   node.lookups = from.lookups;
@@ -390,7 +390,7 @@ void InodeTable::link_up(std::uint32_t slot) {
     return;
   }
   node.linked = false;
-  node.parent = NodeId{};
+  node.parent = InodeId{};
   node.names = std::make_shared<const FileNames>(FileNames{node.name, {}});
   state_->node(slot).linked = 0;
 }

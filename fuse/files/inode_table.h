@@ -22,8 +22,8 @@
 
 namespace sluice::fuse {
 
-using NodeId = StrongInt<struct NodeIdTag, std::uint64_t>;
-inline constexpr NodeId kRootNode{1};  ///< FUSE_ROOT_ID
+using InodeId = StrongInt<struct InodeIdTag, std::uint64_t>;
+inline constexpr InodeId kRootNode{1};  ///< FUSE_ROOT_ID
 
 /// A snapshot of a node's path and of the database it belongs to.
 struct FileNames {
@@ -39,7 +39,7 @@ struct BackingFile {
 
 /// A snapshot of a node.
 struct NodeView {
-  NodeId id;
+  InodeId id;
   FileKind kind{};
   ino_t backing_ino = 0;
   bool linked = false;  ///< still reachable by its name
@@ -68,47 +68,47 @@ class InodeTable {
   /// to open counts. Returns the backing ids that the caller must close.
   std::vector<int> restore(const std::unordered_map<std::uint64_t, unsigned>& opens) EXCLUDES(mutex_);
 
-  std::optional<NodeView> find(NodeId id) const EXCLUDES(mutex_);
-  std::optional<NodeView> child(NodeId parent, std::string_view name) const EXCLUDES(mutex_);
+  std::optional<NodeView> find(InodeId id) const EXCLUDES(mutex_);
+  std::optional<NodeView> child(InodeId parent, std::string_view name) const EXCLUDES(mutex_);
   /// The linked node at `path` ("" is the root), if the kernel has looked it up.
-  std::optional<NodeId> find_path(std::string_view path) const EXCLUDES(mutex_);
+  std::optional<InodeId> find_path(std::string_view path) const EXCLUDES(mutex_);
   /// Path of `name` in `parent`; nullopt if `parent` is unknown or was removed.
-  std::optional<std::string> child_path(NodeId parent, std::string_view name) const EXCLUDES(mutex_);
+  std::optional<std::string> child_path(InodeId parent, std::string_view name) const EXCLUDES(mutex_);
 
   /// Returns the node for `name` in `parent` and increments its lookup count. If the existing node has
   /// another backing inode, or the file is `fresh` (just created), that node is unlinked but stays valid for
   /// its users. Returns nullopt if `parent` is unknown or the table is full.
-  std::optional<NodeId> enter(NodeId parent, std::string_view name, ino_t backing_ino, FileKind kind,
-                              bool fresh) EXCLUDES(mutex_);
-  void forget(NodeId id, std::uint64_t lookups) EXCLUDES(mutex_);
+  std::optional<InodeId> enter(InodeId parent, std::string_view name, ino_t backing_ino, FileKind kind,
+                               bool fresh) EXCLUDES(mutex_);
+  void forget(InodeId id, std::uint64_t lookups) EXCLUDES(mutex_);
 
   /// Records that `name` was removed from `parent`.
-  void removed(NodeId parent, std::string_view name) EXCLUDES(mutex_);
+  void removed(InodeId parent, std::string_view name) EXCLUDES(mutex_);
   /// Records a rename and unlinks any node that had `new_name`.
-  void moved(NodeId parent, std::string_view name, NodeId new_parent, std::string_view new_name)
+  void moved(InodeId parent, std::string_view name, InodeId new_parent, std::string_view new_name)
       EXCLUDES(mutex_);
   /// Call after changing the backing tree directly. Unlinks the node unless it is open, so that the next
   /// lookup creates a new one. An open node carries its clients' locks, so it keeps the name for as long as
   /// the name refers to its backing inode.
-  void detach_idle(NodeId parent, std::string_view name) EXCLUDES(mutex_);
+  void detach_idle(InodeId parent, std::string_view name) EXCLUDES(mutex_);
   /// Records that the node's name now refers to another file or to none.
-  void lost_name(NodeId id) EXCLUDES(mutex_);
-  void set_kind(NodeId id, FileKind kind) EXCLUDES(mutex_);
+  void lost_name(InodeId id) EXCLUDES(mutex_);
+  void set_kind(InodeId id, FileKind kind) EXCLUDES(mutex_);
 
   /// Serialises opening and closing a node, from the decision until the table is updated. Never held during a
   /// reply or a call to the observer.
-  Mutex& open_mutex(NodeId id) { return open_mutexes_[(id.value() & 0xffffffff) % open_mutexes_.size()]; }
+  Mutex& open_mutex(InodeId id) { return open_mutexes_[(id.value() & 0xffffffff) % open_mutexes_.size()]; }
   /// Counts another open. Returns nullopt if the node is not open yet.
-  std::optional<OpenState> add_open(NodeId id) EXCLUDES(mutex_);
-  void first_open(NodeId id, OpenState state) EXCLUDES(mutex_);
+  std::optional<OpenState> add_open(InodeId id) EXCLUDES(mutex_);
+  void first_open(InodeId id, OpenState state) EXCLUDES(mutex_);
   /// Replaces the shared descriptor, for example to upgrade it to read-write.
-  void replace_file(NodeId id, std::shared_ptr<const BackingFile> file) EXCLUDES(mutex_);
-  void set_hidden(NodeId id) EXCLUDES(mutex_);
+  void replace_file(InodeId id, std::shared_ptr<const BackingFile> file) EXCLUDES(mutex_);
+  void set_hidden(InodeId id) EXCLUDES(mutex_);
   /// Counts a close. After the last one, returns the state that the caller must close.
-  OpenState drop_open(NodeId id) EXCLUDES(mutex_);
+  OpenState drop_open(InodeId id) EXCLUDES(mutex_);
 
   /// All -wal and -shm files that the kernel knows.
-  std::vector<NodeId> side_files() const EXCLUDES(mutex_);
+  std::vector<InodeId> side_files() const EXCLUDES(mutex_);
 
   /// Number of nodes known (for tests).
   std::size_t size() const EXCLUDES(mutex_);
@@ -119,7 +119,7 @@ class InodeTable {
     bool used = false;
     bool linked = false;
     FileKind kind = FileKind::plain;
-    NodeId parent;
+    InodeId parent;
     std::string name;
     ino_t backing_ino = 0;
     std::uint64_t lookups = 0;
@@ -138,21 +138,21 @@ class InodeTable {
     std::size_t operator()(const Key& key) const noexcept;
   };
 
-  Node* get(NodeId id) const REQUIRES(mutex_);
-  NodeId id_of(std::uint32_t slot) const REQUIRES(mutex_);
-  std::optional<NodeId> lookup_name(NodeId parent, std::string_view name) const REQUIRES(mutex_);
+  Node* get(InodeId id) const REQUIRES(mutex_);
+  InodeId id_of(std::uint32_t slot) const REQUIRES(mutex_);
+  std::optional<InodeId> lookup_name(InodeId parent, std::string_view name) const REQUIRES(mutex_);
   std::shared_ptr<const FileNames> names_of(const Node& node) const REQUIRES(mutex_);
-  NodeView view(NodeId id, const Node& node) const REQUIRES(mutex_);
-  void unlink_node(NodeId id) REQUIRES(mutex_);
+  NodeView view(InodeId id, const Node& node) const REQUIRES(mutex_);
+  void unlink_node(InodeId id) REQUIRES(mutex_);
   std::optional<std::uint32_t> free_slot() REQUIRES(mutex_);
-  restart::NodeRecord* record(NodeId id) const REQUIRES(mutex_);
+  restart::NodeRecord* record(InodeId id) const REQUIRES(mutex_);
   void store_new(std::uint32_t slot) REQUIRES(mutex_);
-  void store_lookups(NodeId id) REQUIRES(mutex_);
+  void store_lookups(InodeId id) REQUIRES(mutex_);
   void store_move(std::uint32_t slot) REQUIRES(mutex_);
   void finish_move() REQUIRES(mutex_);
   void load(std::uint32_t slot) REQUIRES(mutex_);
   void link_up(std::uint32_t slot) REQUIRES(mutex_);
-  void release_if_unused(NodeId id) REQUIRES(mutex_);
+  void release_if_unused(InodeId id) REQUIRES(mutex_);
 
   restart::State* const state_;
   mutable Mutex mutex_;

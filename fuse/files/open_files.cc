@@ -34,7 +34,7 @@ OpenFiles::OpenFiles(restart::State* state) : state_(state) {
       continue;
     }
     entry.file =
-        OpenFile{NodeId(record.node), (record.flags & restart::kWriteAccess) != 0,
+        OpenFile{InodeId(record.node), (record.flags & restart::kWriteAccess) != 0,
                  (record.flags & restart::kWriteOnly) != 0, (record.flags & restart::kOwn) != 0, nullptr};
     if (record.unique != 0) restored_[record.unique] = id_of(slot, entry.generation);
   }

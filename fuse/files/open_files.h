@@ -19,7 +19,7 @@ namespace sluice::fuse {
 using HandleId = StrongInt<struct HandleIdTag, std::uint64_t>;
 
 struct OpenFile {
-  NodeId node;
+  InodeId node;
   bool write_access = false;
   bool write_only = false;
   bool own = false;  ///< opened through MountAccess

@@ -56,7 +56,7 @@ Result<HotRestart> HotRestart::prepare(const MountOptions& options) {
   }
   TRY_ASSIGN(result.state, restart::State::create());
   TRY_ASSIGN(const auto left, result.hidden->list());
-  for (const NodeId node : left) result.hidden->remove(node);
+  for (const InodeId node : left) result.hidden->remove(node);
   return result;
 }
 
@@ -221,7 +221,7 @@ Result<void> MountImpl::restore(int device_fd) {
   for (const OpenFile& file : handles_.list()) ++opens[file.node.value()];
   for (const int id : nodes_.restore(opens)) close_backing_id(device_fd, id);
   TRY_ASSIGN(const auto hidden, hot_restart_.hidden->list());
-  for (const NodeId id : hidden) {
+  for (const InodeId id : hidden) {
     const auto node = nodes_.find(id);
     if (node && node->opens > 0)
       nodes_.set_hidden(id);
@@ -332,7 +332,7 @@ void MountImpl::exchange_observer(Observer& next) {
   observers_.exchange(next);
   operations_.files.announce_opens();
   // Cached sizes may become stale under the new observer (Observer::changes_side_files).
-  for (const NodeId node : nodes_.side_files()) invalidator_.attributes(node);
+  for (const InodeId node : nodes_.side_files()) invalidator_.attributes(node);
 }
 
 void MountImpl::invalidate_virtual(const std::string& path) {

@@ -42,7 +42,7 @@ ByteSpan read_buffer(std::size_t size) {
 
 }  // namespace
 
-void FileOps::create(Request request, NodeId parent, const char* name, mode_t mode, int flags) {
+void FileOps::create(Request request, InodeId parent, const char* name, mode_t mode, int flags) {
   Creation creation{parent,
                     name,
                     mode,
@@ -80,7 +80,7 @@ void FileOps::create(Request request, NodeId parent, const char* name, mode_t mo
       });
 }
 
-void FileOps::open(Request request, NodeId id, int flags) {
+void FileOps::open(Request request, InodeId id, int flags) {
   if (replay_.answer_open_again(request)) return;
   const auto node = p_.nodes.find(id);
   if (!node) return request.error(ESTALE);
@@ -112,7 +112,7 @@ void FileOps::open(Request request, NodeId id, int flags) {
                       });
 }
 
-void FileOps::release(Request request, NodeId id, HandleId handle) {
+void FileOps::release(Request request, InodeId id, HandleId handle) {
   const ObserverSwitch::Use observer(p_.observers);
   const std::shared_lock announcing(announce_mutex_);
   const auto file = p_.handles.remove(handle);
@@ -131,7 +131,7 @@ void FileOps::release(Request request, NodeId id, HandleId handle) {
   request.error(0);
 }
 
-void FileOps::read(Request request, NodeId id, HandleId handle, std::size_t size, std::uint64_t offset) {
+void FileOps::read(Request request, InodeId id, HandleId handle, std::size_t size, std::uint64_t offset) {
   const auto node = open_nodes_.find_node(id);
   if (!node) return request.error(ESTALE);
   if (node->kind == FileKind::virtual_file) {
@@ -148,7 +148,7 @@ void FileOps::read(Request request, NodeId id, HandleId handle, std::size_t size
     request.data(buffer.first(done));
 }
 
-void FileOps::write(Request request, NodeId id, HandleId handle, ByteView data, std::uint64_t offset) {
+void FileOps::write(Request request, InodeId id, HandleId handle, ByteView data, std::uint64_t offset) {
   auto node = open_nodes_.find_node(id);
   if (!node || !node->file || !node->file->writable) return request.error(node ? EBADF : ESTALE);
   if (node->kind == FileKind::plain && offset == 0 && begins_with_magic(data)) {
@@ -188,7 +188,7 @@ void FileOps::write(Request request, NodeId id, HandleId handle, ByteView data, 
       });
 }
 
-void FileOps::fsync(Request request, NodeId id, HandleId handle, bool data_only) {
+void FileOps::fsync(Request request, InodeId id, HandleId handle, bool data_only) {
   const auto node = open_nodes_.find_node(id);
   if (!node || !node->file) {
     // Virtual files have nothing to sync.
@@ -209,7 +209,7 @@ void FileOps::fsync(Request request, NodeId id, HandleId handle, bool data_only)
                       });
 }
 
-void FileOps::getattr(Request request, NodeId node) {
+void FileOps::getattr(Request request, InodeId node) {
   struct stat st {};
   FileKind kind{};
   const int err = open_nodes_.stat_node(node, st, kind);
@@ -219,7 +219,7 @@ void FileOps::getattr(Request request, NodeId node) {
     request.attr(st, names_.attr_timeout_s(kind, st));
 }
 
-void FileOps::setattr(Request request, NodeId id, const AttrChange& change) {
+void FileOps::setattr(Request request, InodeId id, const AttrChange& change) {
   const auto node = p_.nodes.find(id);
   if (!node) return request.error(ESTALE);
   if (node->kind == FileKind::virtual_file) return request.error(EACCES);
@@ -278,7 +278,7 @@ Op FileOps::open_op(OpKind kind, const Request& request, int flags) const {
   return op;
 }
 
-HandleId FileOps::add_handle(const ObserverSwitch::Use& observer, const Request& request, NodeId node,
+HandleId FileOps::add_handle(const ObserverSwitch::Use& observer, const Request& request, InodeId node,
                              const Op& op) {
   const std::shared_lock announcing(announce_mutex_);
   const OpenFile file{node, op.write_access, op.write_only, op.own, nullptr, observer.generation()};
@@ -287,7 +287,7 @@ HandleId FileOps::add_handle(const ObserverSwitch::Use& observer, const Request&
   return handle;
 }
 
-void FileOps::open_virtual(Request& request, NodeId id, int flags) {
+void FileOps::open_virtual(Request& request, InodeId id, int flags) {
   if ((flags & O_ACCMODE) != O_RDONLY) return request.error(EACCES);
   OpenReply reply;
   const HandleId handle =
@@ -324,7 +324,7 @@ void FileOps::read_virtual(Request request, const NodeView& node, HandleId handl
   dispatcher_.post([shared, fresh] { fresh(*shared); });
 }
 
-int FileOps::apply_attr(NodeId id, const AttrChange& change) {
+int FileOps::apply_attr(InodeId id, const AttrChange& change) {
   struct stat st {};
   FileKind kind{};
   if (const int err = open_nodes_.stat_node(id, st, kind); err != 0) return err;
@@ -362,7 +362,7 @@ int FileOps::apply_attr(NodeId id, const AttrChange& change) {
   return 0;
 }
 
-void FileOps::finish_setattr(Request& request, NodeId node, const AttrChange& change) {
+void FileOps::finish_setattr(Request& request, InodeId node, const AttrChange& change) {
   int err = apply_attr(node, change);
   struct stat st {};
   FileKind kind{};

@@ -19,14 +19,14 @@ class FileOps {
   FileOps(const OperationParts& parts, Dispatcher& dispatcher, NameResolver& names, OpenNodes& open_nodes)
       : p_(parts), dispatcher_(dispatcher), names_(names), open_nodes_(open_nodes) {}
 
-  void create(Request request, NodeId parent, const char* name, mode_t mode, int flags);
-  void open(Request request, NodeId id, int flags);
-  void release(Request request, NodeId id, HandleId handle);
-  void read(Request request, NodeId id, HandleId handle, std::size_t size, std::uint64_t offset);
-  void write(Request request, NodeId id, HandleId handle, ByteView data, std::uint64_t offset);
-  void fsync(Request request, NodeId id, HandleId handle, bool data_only);
-  void getattr(Request request, NodeId node);
-  void setattr(Request request, NodeId id, const AttrChange& change);
+  void create(Request request, InodeId parent, const char* name, mode_t mode, int flags);
+  void open(Request request, InodeId id, int flags);
+  void release(Request request, InodeId id, HandleId handle);
+  void read(Request request, InodeId id, HandleId handle, std::size_t size, std::uint64_t offset);
+  void write(Request request, InodeId id, HandleId handle, ByteView data, std::uint64_t offset);
+  void fsync(Request request, InodeId id, HandleId handle, bool data_only);
+  void getattr(Request request, InodeId node);
+  void setattr(Request request, InodeId id, const AttrChange& change);
 
   /// Reports the open files to a new observer, after a hot restart or a role change.
   void announce_opens();
@@ -37,12 +37,13 @@ class FileOps {
 
  private:
   Op open_op(OpKind kind, const Request& request, int flags) const;
-  HandleId add_handle(const ObserverSwitch::Use& observer, const Request& request, NodeId node, const Op& op);
-  void open_virtual(Request& request, NodeId id, int flags);
+  HandleId add_handle(const ObserverSwitch::Use& observer, const Request& request, InodeId node,
+                      const Op& op);
+  void open_virtual(Request& request, InodeId id, int flags);
   void read_virtual(Request request, const NodeView& node, HandleId handle, std::size_t size,
                     std::uint64_t offset);
-  int apply_attr(NodeId id, const AttrChange& change);
-  void finish_setattr(Request& request, NodeId node, const AttrChange& change);
+  int apply_attr(InodeId id, const AttrChange& change);
+  void finish_setattr(Request& request, InodeId node, const AttrChange& change);
   void drop_cached_wal(std::string_view database);
 
   const OperationParts& p_;

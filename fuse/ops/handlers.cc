@@ -34,91 +34,94 @@ struct Handlers {
   }
 
   static void lookup(fuse_req_t req, fuse_ino_t parent, const char* name) {
-    call(req, [&](Operations& ops, Request r) { ops.names.lookup(std::move(r), NodeId(parent), name); });
+    call(req, [&](Operations& ops, Request r) { ops.names.lookup(std::move(r), InodeId(parent), name); });
   }
   static void forget(fuse_req_t req, fuse_ino_t ino, std::uint64_t lookups) {
     call(req, [&](Operations& ops, Request r) {
-      ops.names.forget(NodeId(ino), lookups);
+      ops.names.forget(InodeId(ino), lookups);
       r.none();
     });
   }
   static void forget_multi(fuse_req_t req, std::size_t count, fuse_forget_data* forgets) {
     call(req, [&](Operations& ops, Request r) {
-      for (std::size_t i = 0; i < count; ++i) ops.names.forget(NodeId(forgets[i].ino), forgets[i].nlookup);
+      for (std::size_t i = 0; i < count; ++i) ops.names.forget(InodeId(forgets[i].ino), forgets[i].nlookup);
       r.none();
     });
   }
   static void getattr(fuse_req_t req, fuse_ino_t ino, fuse_file_info*) {
-    call(req, [&](Operations& ops, Request r) { ops.files.getattr(std::move(r), NodeId(ino)); });
+    call(req, [&](Operations& ops, Request r) { ops.files.getattr(std::move(r), InodeId(ino)); });
   }
   static void setattr(fuse_req_t req, fuse_ino_t ino, struct stat* attr, int to_set, fuse_file_info*) {
     call(req, [&](Operations& ops, Request r) {
-      ops.files.setattr(std::move(r), NodeId(ino), AttrChange{to_set, *attr});
+      ops.files.setattr(std::move(r), InodeId(ino), AttrChange{to_set, *attr});
     });
   }
   static void readlink(fuse_req_t req, fuse_ino_t ino) {
-    call(req, [&](Operations& ops, Request r) { ops.names.readlink(std::move(r), NodeId(ino)); });
+    call(req, [&](Operations& ops, Request r) { ops.names.readlink(std::move(r), InodeId(ino)); });
   }
   static void mknod(fuse_req_t req, fuse_ino_t parent, const char* name, mode_t mode, dev_t) {
-    call(req, [&](Operations& ops, Request r) { ops.names.mknod(std::move(r), NodeId(parent), name, mode); });
+    call(req,
+         [&](Operations& ops, Request r) { ops.names.mknod(std::move(r), InodeId(parent), name, mode); });
   }
   static void mkdir(fuse_req_t req, fuse_ino_t parent, const char* name, mode_t mode) {
-    call(req, [&](Operations& ops, Request r) { ops.names.mkdir(std::move(r), NodeId(parent), name, mode); });
+    call(req,
+         [&](Operations& ops, Request r) { ops.names.mkdir(std::move(r), InodeId(parent), name, mode); });
   }
   static void symlink(fuse_req_t req, const char* target, fuse_ino_t parent, const char* name) {
     call(req,
-         [&](Operations& ops, Request r) { ops.names.symlink(std::move(r), target, NodeId(parent), name); });
+         [&](Operations& ops, Request r) { ops.names.symlink(std::move(r), target, InodeId(parent), name); });
   }
   static void unlink(fuse_req_t req, fuse_ino_t parent, const char* name) {
-    call(req, [&](Operations& ops, Request r) { ops.names.unlink(std::move(r), NodeId(parent), name); });
+    call(req, [&](Operations& ops, Request r) { ops.names.unlink(std::move(r), InodeId(parent), name); });
   }
   static void rmdir(fuse_req_t req, fuse_ino_t parent, const char* name) {
-    call(req, [&](Operations& ops, Request r) { ops.names.rmdir(std::move(r), NodeId(parent), name); });
+    call(req, [&](Operations& ops, Request r) { ops.names.rmdir(std::move(r), InodeId(parent), name); });
   }
   static void rename(fuse_req_t req, fuse_ino_t parent, const char* name, fuse_ino_t new_parent,
                      const char* new_name, unsigned flags) {
     call(req, [&](Operations& ops, Request r) {
-      ops.names.rename(std::move(r), NodeId(parent), name, NodeId(new_parent), new_name, flags);
+      ops.names.rename(std::move(r), InodeId(parent), name, InodeId(new_parent), new_name, flags);
     });
   }
   // A hard link would give a database two names, and two sets of journals.
   static void link(fuse_req_t req, fuse_ino_t, fuse_ino_t, const char*) { fuse_reply_err(req, EPERM); }
   static void create(fuse_req_t req, fuse_ino_t parent, const char* name, mode_t mode, fuse_file_info* fi) {
     call(req, [&](Operations& ops, Request r) {
-      ops.files.create(std::move(r), NodeId(parent), name, mode, fi->flags);
+      ops.files.create(std::move(r), InodeId(parent), name, mode, fi->flags);
     });
   }
   static void open(fuse_req_t req, fuse_ino_t ino, fuse_file_info* fi) {
-    call(req, [&](Operations& ops, Request r) { ops.files.open(std::move(r), NodeId(ino), fi->flags); });
+    call(req, [&](Operations& ops, Request r) { ops.files.open(std::move(r), InodeId(ino), fi->flags); });
   }
   static void release(fuse_req_t req, fuse_ino_t ino, fuse_file_info* fi) {
-    call(req,
-         [&](Operations& ops, Request r) { ops.files.release(std::move(r), NodeId(ino), HandleId(fi->fh)); });
+    call(req, [&](Operations& ops, Request r) {
+      ops.files.release(std::move(r), InodeId(ino), HandleId(fi->fh));
+    });
   }
   static void read(fuse_req_t req, fuse_ino_t ino, std::size_t size, off_t offset, fuse_file_info* fi) {
     call(req, [&](Operations& ops, Request r) {
-      ops.files.read(std::move(r), NodeId(ino), HandleId(fi->fh), size, static_cast<std::uint64_t>(offset));
+      ops.files.read(std::move(r), InodeId(ino), HandleId(fi->fh), size, static_cast<std::uint64_t>(offset));
     });
   }
   static void write(fuse_req_t req, fuse_ino_t ino, const char* data, std::size_t size, off_t offset,
                     fuse_file_info* fi) {
     call(req, [&](Operations& ops, Request r) {
-      ops.files.write(std::move(r), NodeId(ino), HandleId(fi->fh), std::as_bytes(std::span(data, size)),
+      ops.files.write(std::move(r), InodeId(ino), HandleId(fi->fh), std::as_bytes(std::span(data, size)),
                       static_cast<std::uint64_t>(offset));
     });
   }
   static void fsync(fuse_req_t req, fuse_ino_t ino, int data_only, fuse_file_info* fi) {
     call(req, [&](Operations& ops, Request r) {
-      ops.files.fsync(std::move(r), NodeId(ino), HandleId(fi->fh), data_only != 0);
+      ops.files.fsync(std::move(r), InodeId(ino), HandleId(fi->fh), data_only != 0);
     });
   }
   static void opendir(fuse_req_t req, fuse_ino_t, fuse_file_info*) { fuse_reply_err(req, ENOSYS); }
   static void readdir(fuse_req_t req, fuse_ino_t ino, std::size_t size, off_t offset, fuse_file_info*) {
     call(req,
-         [&](Operations& ops, Request r) { ops.names.readdir(std::move(r), NodeId(ino), size, offset); });
+         [&](Operations& ops, Request r) { ops.names.readdir(std::move(r), InodeId(ino), size, offset); });
   }
   static void fsyncdir(fuse_req_t req, fuse_ino_t ino, int, fuse_file_info*) {
-    call(req, [&](Operations& ops, Request r) { ops.names.fsyncdir(std::move(r), NodeId(ino)); });
+    call(req, [&](Operations& ops, Request r) { ops.names.fsyncdir(std::move(r), InodeId(ino)); });
   }
   static void statfs(fuse_req_t req, fuse_ino_t) {
     call(req, [&](Operations& ops, Request r) { ops.names.statfs(std::move(r)); });

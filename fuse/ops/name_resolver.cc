@@ -7,7 +7,7 @@
 
 namespace sluice::fuse {
 
-int NameResolver::find_entry(NodeId parent, std::string_view name, EntryReply& reply) {
+int NameResolver::find_entry(InodeId parent, std::string_view name, EntryReply& reply) {
   const std::shared_lock tree(tree_mutex_);
   const auto path = p_.nodes.child_path(parent, name);
   if (!path) return ESTALE;
@@ -97,14 +97,14 @@ FileKind NameResolver::kind_by_name(const std::string& path) const {
   return FileKind::plain;
 }
 
-FileKind NameResolver::kind_of_child(NodeId parent, std::string_view name, const std::string& path,
+FileKind NameResolver::kind_of_child(InodeId parent, std::string_view name, const std::string& path,
                                      const struct stat& st) const {
   const auto known = p_.nodes.child(parent, name);
   if (known && known->backing_ino == st.st_ino) return known->kind;
   return classify(path, st);
 }
 
-bool NameResolver::is_virtual(NodeId parent, std::string_view name, const std::string& path) const {
+bool NameResolver::is_virtual(InodeId parent, std::string_view name, const std::string& path) const {
   const auto kind = virtual_kind(path);
   if (!kind) return false;
   if (*kind != VirtualKind::position) return true;
@@ -112,7 +112,7 @@ bool NameResolver::is_virtual(NodeId parent, std::string_view name, const std::s
                      std::string(position_base(path).value_or(path)));
 }
 
-int NameResolver::enter(NodeId parent, std::string_view name, const std::string& path, const struct stat& st,
+int NameResolver::enter(InodeId parent, std::string_view name, const std::string& path, const struct stat& st,
                         bool fresh, EntryReply& reply) {
   const FileKind kind = fresh ? classify(path, st) : kind_of_child(parent, name, path, st);
   const auto node = p_.nodes.enter(parent, name, st.st_ino, kind, fresh);
@@ -121,7 +121,7 @@ int NameResolver::enter(NodeId parent, std::string_view name, const std::string&
   return 0;
 }
 
-void NameResolver::promote_base(NodeId parent, std::string_view name, const std::string& path) {
+void NameResolver::promote_base(InodeId parent, std::string_view name, const std::string& path) {
   const auto side = side_file(name);
   if (!side || (side->kind != FileKind::journal && side->kind != FileKind::wal)) return;
   const auto base = p_.nodes.child(parent, side->base);
@@ -171,7 +171,7 @@ bool NameResolver::is_regular(const std::string& path) const {
   return p_.tree.stat(path, st) == 0 && S_ISREG(st.st_mode);
 }
 
-bool NameResolver::is_database(NodeId parent, std::string_view name, const std::string& path) const {
+bool NameResolver::is_database(InodeId parent, std::string_view name, const std::string& path) const {
   struct stat st {};
   if (p_.tree.stat(path, st) != 0) return false;
   return kind_of_child(parent, name, path, st) == FileKind::database;

@@ -18,7 +18,7 @@ inline double entry_timeout_s(FileKind kind) {
 
 /// The common arguments of CREATE, MKNOD, MKDIR and SYMLINK.
 struct Creation {
-  NodeId parent;
+  InodeId parent;
   std::string name;
   mode_t mode = 0;
   uid_t uid = 0;
@@ -37,7 +37,7 @@ class NameResolver {
   /// moves.
   std::shared_mutex& tree_mutex() { return tree_mutex_; }
   /// Looks up a name and counts the lookup.
-  int find_entry(NodeId parent, std::string_view name, EntryReply& reply);
+  int find_entry(InodeId parent, std::string_view name, EntryReply& reply);
   /// Creates a regular file, or finds one that appeared in the backing tree, and counts a lookup. Sets `file`
   /// only if the file is new.
   int make_node(const Creation& creation, EntryReply& entry, UniqueFd& file);
@@ -48,14 +48,14 @@ class NameResolver {
   // For these, the caller holds tree_mutex(). `path` is the path of `name` in `parent`.
   FileKind classify(const std::string& path, const struct stat& st) const;
   FileKind kind_by_name(const std::string& path) const;
-  FileKind kind_of_child(NodeId parent, std::string_view name, const std::string& path,
+  FileKind kind_of_child(InodeId parent, std::string_view name, const std::string& path,
                          const struct stat& st) const;
-  bool is_virtual(NodeId parent, std::string_view name, const std::string& path) const;
+  bool is_virtual(InodeId parent, std::string_view name, const std::string& path) const;
   /// Adds the name to the inode table. `fresh` is true for a file that was just created.
-  int enter(NodeId parent, std::string_view name, const std::string& path, const struct stat& st, bool fresh,
+  int enter(InodeId parent, std::string_view name, const std::string& path, const struct stat& st, bool fresh,
             EntryReply& reply);
   /// An empty file becomes a database when its -journal or -wal appears.
-  void promote_base(NodeId parent, std::string_view name, const std::string& path);
+  void promote_base(InodeId parent, std::string_view name, const std::string& path);
   int take_ownership(const Creation& creation, const std::string& path, struct stat& st) const;
   /// True if `path` existed when the request first ran, which may have been before a hot restart.
   bool existed_before(const restart::Flight& flight, const std::string& path) const;
@@ -64,7 +64,7 @@ class NameResolver {
 
  private:
   bool is_regular(const std::string& path) const;
-  bool is_database(NodeId parent, std::string_view name, const std::string& path) const;
+  bool is_database(InodeId parent, std::string_view name, const std::string& path) const;
 
   const OperationParts& p_;
   std::shared_mutex tree_mutex_;

@@ -51,9 +51,9 @@ struct NamespaceOps::Removal {
 };
 
 struct NamespaceOps::Renaming {
-  NodeId parent;
+  InodeId parent;
   std::string name;
-  NodeId new_parent;
+  InodeId new_parent;
   std::string new_name;
   unsigned flags = 0;
   bool directory = false;
@@ -63,7 +63,7 @@ struct NamespaceOps::Renaming {
   restart::Flight flight{};
 };
 
-void NamespaceOps::lookup(Request request, NodeId parent, const char* name) {
+void NamespaceOps::lookup(Request request, InodeId parent, const char* name) {
   if (replay_.answer_entry_again(request)) return;
   EntryReply reply;
   const int err = names_.find_entry(parent, name, reply);
@@ -75,11 +75,11 @@ void NamespaceOps::lookup(Request request, NodeId parent, const char* name) {
     names_.answer_entry(request, reply);
 }
 
-void NamespaceOps::forget(NodeId node, std::uint64_t lookups) {
+void NamespaceOps::forget(InodeId node, std::uint64_t lookups) {
   p_.nodes.forget(node, lookups);
 }
 
-void NamespaceOps::readlink(Request request, NodeId id) {
+void NamespaceOps::readlink(Request request, InodeId id) {
   std::string target;
   int err = ESTALE;
   {
@@ -93,7 +93,7 @@ void NamespaceOps::readlink(Request request, NodeId id) {
     request.link(target);
 }
 
-void NamespaceOps::mknod(Request request, NodeId parent, const char* name, mode_t mode) {
+void NamespaceOps::mknod(Request request, InodeId parent, const char* name, mode_t mode) {
   if (!S_ISREG(mode)) return request.error(EPERM);
   if (replay_.answer_entry_again(request)) return;
   Creation creation{parent, name, mode, request.uid(), request.gid(), true, false, request.flight()};
@@ -122,18 +122,18 @@ void NamespaceOps::mknod(Request request, NodeId parent, const char* name, mode_
       });
 }
 
-void NamespaceOps::mkdir(Request request, NodeId parent, const char* name, mode_t mode) {
+void NamespaceOps::mkdir(Request request, InodeId parent, const char* name, mode_t mode) {
   const Creation creation{parent, name, mode, request.uid(), request.gid(), true, false, request.flight()};
   make_entry(request, creation,
              [&](const std::string& path) { return p_.tree.make_directory(path, mode & 07777); });
 }
 
-void NamespaceOps::symlink(Request request, const char* target, NodeId parent, const char* name) {
+void NamespaceOps::symlink(Request request, const char* target, InodeId parent, const char* name) {
   const Creation creation{parent, name, 0777, request.uid(), request.gid(), true, false, request.flight()};
   make_entry(request, creation, [&](const std::string& path) { return p_.tree.make_symlink(target, path); });
 }
 
-void NamespaceOps::unlink(Request request, NodeId parent, const char* name) {
+void NamespaceOps::unlink(Request request, InodeId parent, const char* name) {
   Removal removal;
   removal.flight = request.flight();
   std::string path;
@@ -185,7 +185,7 @@ void NamespaceOps::unlink(Request request, NodeId parent, const char* name) {
       });
 }
 
-void NamespaceOps::rmdir(Request request, NodeId parent, const char* name) {
+void NamespaceOps::rmdir(Request request, InodeId parent, const char* name) {
   int err = ESTALE;
   {
     const std::shared_lock tree(names_.tree_mutex());
@@ -205,7 +205,7 @@ void NamespaceOps::rmdir(Request request, NodeId parent, const char* name) {
   request.error(err);
 }
 
-void NamespaceOps::rename(Request request, NodeId parent, const char* name, NodeId new_parent,
+void NamespaceOps::rename(Request request, InodeId parent, const char* name, InodeId new_parent,
                           const char* new_name, unsigned flags) {
   if ((flags & ~static_cast<unsigned>(RENAME_NOREPLACE)) != 0) return request.error(EINVAL);
   Renaming renaming{parent, name, new_parent, new_name, flags};
@@ -243,7 +243,7 @@ void NamespaceOps::rename(Request request, NodeId parent, const char* name, Node
       });
 }
 
-void NamespaceOps::readdir(Request request, NodeId id, std::size_t size, std::int64_t offset) {
+void NamespaceOps::readdir(Request request, InodeId id, std::size_t size, std::int64_t offset) {
   Listing listing(size);
   int err = 0;
   bool full = false;
@@ -286,7 +286,7 @@ void NamespaceOps::readdir(Request request, NodeId id, std::size_t size, std::in
     request.data(listing.bytes());
 }
 
-void NamespaceOps::fsyncdir(Request request, NodeId id) {
+void NamespaceOps::fsyncdir(Request request, InodeId id) {
   UniqueFd directory;
   int err = ESTALE;
   {
@@ -334,7 +334,7 @@ void NamespaceOps::make_entry(Request& request, const Creation& creation,
 }
 
 // With hot restart a file that is open keeps a hidden name.
-int NamespaceOps::unlink_now(NodeId parent, const std::string& name, const Removal& removal) {
+int NamespaceOps::unlink_now(InodeId parent, const std::string& name, const Removal& removal) {
   const std::shared_lock tree(names_.tree_mutex());
   const auto path = p_.nodes.child_path(parent, name);
   if (!path) return ESTALE;
@@ -444,7 +444,7 @@ void NamespaceOps::forget_rename(const std::optional<NodeView>& source) {
 }
 
 // X-pos files can be looked up but are not listed, so `rm X*`, `cp -r` and `tar` skip them (decision 0002).
-std::vector<std::string> NamespaceOps::virtual_names(NodeId id, const std::string& path) {
+std::vector<std::string> NamespaceOps::virtual_names(InodeId id, const std::string& path) {
   std::vector<std::string> names;
   struct stat st {};
   const std::string prefix = path.empty() ? "" : path + "/";

@@ -12,18 +12,18 @@ class NamespaceOps {
                OpenNodes& open_nodes)
       : p_(parts), dispatcher_(dispatcher), names_(names), replay_(parts, names, open_nodes) {}
 
-  void lookup(Request request, NodeId parent, const char* name);
-  void forget(NodeId node, std::uint64_t lookups);
-  void readlink(Request request, NodeId id);
-  void mknod(Request request, NodeId parent, const char* name, mode_t mode);
-  void mkdir(Request request, NodeId parent, const char* name, mode_t mode);
-  void symlink(Request request, const char* target, NodeId parent, const char* name);
-  void unlink(Request request, NodeId parent, const char* name);
-  void rmdir(Request request, NodeId parent, const char* name);
-  void rename(Request request, NodeId parent, const char* name, NodeId new_parent, const char* new_name,
+  void lookup(Request request, InodeId parent, const char* name);
+  void forget(InodeId node, std::uint64_t lookups);
+  void readlink(Request request, InodeId id);
+  void mknod(Request request, InodeId parent, const char* name, mode_t mode);
+  void mkdir(Request request, InodeId parent, const char* name, mode_t mode);
+  void symlink(Request request, const char* target, InodeId parent, const char* name);
+  void unlink(Request request, InodeId parent, const char* name);
+  void rmdir(Request request, InodeId parent, const char* name);
+  void rename(Request request, InodeId parent, const char* name, InodeId new_parent, const char* new_name,
               unsigned flags);
-  void readdir(Request request, NodeId id, std::size_t size, std::int64_t offset);
-  void fsyncdir(Request request, NodeId id);
+  void readdir(Request request, InodeId id, std::size_t size, std::int64_t offset);
+  void fsyncdir(Request request, InodeId id);
   void statfs(Request request);
 
  private:
@@ -31,13 +31,13 @@ class NamespaceOps {
   struct Renaming;
 
   void make_entry(Request& request, const Creation& creation, FunctionRef<int(const std::string&)> make);
-  int unlink_now(NodeId parent, const std::string& name, const Removal& removal);
+  int unlink_now(InodeId parent, const std::string& name, const Removal& removal);
   int describe_rename(Renaming& r, Op& op, std::string& path, std::string& new_path);
   int rename_now(const Renaming& r);
   void reclassify(const Renaming& r, const std::string& to);
   void note_rename(const Renaming& renaming);
   void forget_rename(const std::optional<NodeView>& source);
-  std::vector<std::string> virtual_names(NodeId id, const std::string& path);
+  std::vector<std::string> virtual_names(InodeId id, const std::string& path);
 
   const OperationParts& p_;
   Dispatcher& dispatcher_;

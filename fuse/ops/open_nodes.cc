@@ -10,13 +10,13 @@
 
 namespace sluice::fuse {
 
-std::optional<NodeView> OpenNodes::find_node(NodeId id) {
+std::optional<NodeView> OpenNodes::find_node(InodeId id) {
   auto node = p_.nodes.find(id);
   if (node && node->opens > 0 && !node->file && node->kind != FileKind::virtual_file) reopen(*node);
   return node;
 }
 
-int OpenNodes::stat_node(NodeId id, struct stat& st, FileKind& kind) {
+int OpenNodes::stat_node(InodeId id, struct stat& st, FileKind& kind) {
   find_node(id);  // may reopen the file, which takes the tree lock
   const std::shared_lock tree(names_.tree_mutex());
   const auto node = p_.nodes.find(id);
@@ -35,7 +35,7 @@ int OpenNodes::stat_node(NodeId id, struct stat& st, FileKind& kind) {
   return st.st_ino == node->backing_ino ? 0 : ESTALE;
 }
 
-int OpenNodes::truncate_node(NodeId id, std::uint64_t size) {
+int OpenNodes::truncate_node(InodeId id, std::uint64_t size) {
   auto node = find_node(id);
   if (!node) return ESTALE;
   std::shared_ptr<const BackingFile> file = node->file;
@@ -49,7 +49,7 @@ int OpenNodes::truncate_node(NodeId id, std::uint64_t size) {
   return ::ftruncate(file->fd.get(), static_cast<off_t>(size)) == 0 ? 0 : errno;
 }
 
-int OpenNodes::open_node(NodeId id, bool write, OpenState& state) {
+int OpenNodes::open_node(InodeId id, bool write, OpenState& state) {
   MutexLock lock(p_.nodes.open_mutex(id));
   const auto already = p_.nodes.add_open(id);
   if (!already) return open_first(id, write, state);
@@ -104,7 +104,7 @@ int OpenNodes::create_node(const Creation& creation, EntryReply& entry, OpenStat
   return err;
 }
 
-void OpenNodes::close_node(NodeId id) {
+void OpenNodes::close_node(InodeId id) {
   OpenState last;
   {
     MutexLock lock(p_.nodes.open_mutex(id));
@@ -122,10 +122,9 @@ OpenReply OpenNodes::make_open_reply(const OpenState& state, HandleId handle, Fi
   if (state.backing_id != 0) {
     reply.flags |= protocol::kOpenPassthrough;
     reply.backing_id = state.backing_id;
-  } else if (kind == FileKind::journal) {
+  } else if (kind == FileKind::journal ||
+             (kind == FileKind::wal && io_path_.load() == IoPath::native && wal_changes_externally())) {
     // Other clients read the journal to decide on a rollback, so they must not see data of a refused WRITE.
-    reply.flags |= protocol::kOpenDirectIo;
-  } else if (kind == FileKind::wal && io_path_.load() == IoPath::native && wal_changes_externally()) {
     reply.flags |= protocol::kOpenDirectIo;
   } else {
     reply.flags |= protocol::kOpenKeepCache;
@@ -183,7 +182,7 @@ int OpenNodes::open_backing(const NodeView& node, bool write, std::shared_ptr<co
 }
 
 // Makes `file` the node's shared descriptor. The caller holds the node's open_mutex and found it not open.
-int OpenNodes::register_open(NodeId id, FileKind kind, std::shared_ptr<const BackingFile> file,
+int OpenNodes::register_open(InodeId id, FileKind kind, std::shared_ptr<const BackingFile> file,
                              OpenState& state) {
   state = OpenState{std::move(file), 0};
   if (is_side_file(kind)) io_path_.wait(IoPath::automatic);
@@ -205,7 +204,7 @@ int OpenNodes::register_open(NodeId id, FileKind kind, std::shared_ptr<const Bac
   return 0;
 }
 
-int OpenNodes::open_first(NodeId id, bool write, OpenState& state) {
+int OpenNodes::open_first(InodeId id, bool write, OpenState& state) {
   std::shared_ptr<const BackingFile> file;
   FileKind kind{};
   std::optional<NodeView> node;
@@ -270,7 +269,7 @@ int OpenNodes::open_inherited(const NodeView& node, int flags, UniqueFd& fd) {
   if (p_.state == nullptr) return first;
   for (const restart::RenameRecord& rename : p_.state->renames()) {
     if (rename.node.load(std::memory_order_acquire) != node.id.value()) continue;
-    const auto path = p_.nodes.child_path(NodeId(rename.new_parent), restart::load_name(rename.new_name));
+    const auto path = p_.nodes.child_path(InodeId(rename.new_parent), restart::load_name(rename.new_name));
     if (path && matches(p_.tree.open_file(*path, flags, 0, fd))) return 0;
   }
   return first;

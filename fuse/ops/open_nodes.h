@@ -21,13 +21,13 @@ class OpenNodes {
     io_path_.notify_all();
   }
   /// Returns the inode, with its file if it is open.
-  std::optional<NodeView> find_node(NodeId id);
-  int stat_node(NodeId id, struct stat& st, FileKind& kind);
-  int truncate_node(NodeId id, std::uint64_t size);
-  int open_node(NodeId id, bool write, OpenState& state);
+  std::optional<NodeView> find_node(InodeId id);
+  int stat_node(InodeId id, struct stat& st, FileKind& kind);
+  int truncate_node(InodeId id, std::uint64_t size);
+  int open_node(InodeId id, bool write, OpenState& state);
   /// Creates and opens a file.
   int create_node(const Creation& creation, EntryReply& entry, OpenState& state);
-  void close_node(NodeId id);
+  void close_node(InodeId id);
   OpenReply make_open_reply(const OpenState& state, HandleId handle, FileKind kind) const;
   /// See Mount::see_wal_writes(). The caller must then invalidate the kernel's entry for the name.
   Result<void> separate_passthrough(const std::string& path);
@@ -35,8 +35,8 @@ class OpenNodes {
  private:
   int open_backing(const NodeView& node, bool write, std::shared_ptr<const BackingFile>& file,
                    FileKind& kind);
-  int register_open(NodeId id, FileKind kind, std::shared_ptr<const BackingFile> file, OpenState& state);
-  int open_first(NodeId id, bool write, OpenState& state);
+  int register_open(InodeId id, FileKind kind, std::shared_ptr<const BackingFile> file, OpenState& state);
+  int open_first(InodeId id, bool write, OpenState& state);
   bool wal_changes_externally() const;
   void reopen(NodeView& node);
   std::shared_ptr<const BackingFile> reopen_file(const NodeView& node);

@@ -7,7 +7,7 @@ namespace sluice::fuse {
 bool RequestReplay::answer_entry_again(Request& request) {
   if (!request.flight().done_before()) return false;
   EntryReply reply;
-  reply.node = NodeId(request.flight().node());
+  reply.node = InodeId(request.flight().node());
   FileKind kind{};
   if (const int err = open_nodes_.stat_node(reply.node, reply.attr, kind); err != 0) {
     request.error(err);

@@ -19,13 +19,13 @@ class HiddenFiles {
   static Result<HiddenFiles> open(const std::string& directory);
 
   /// Replaces unlink(): moves `path` to the hidden name of `node`.
-  int hide(const BackingTree& tree, const std::string& path, NodeId node) const;
+  int hide(const BackingTree& tree, const std::string& path, InodeId node) const;
   /// Links `path` to the hidden name of `node`, replacing any existing link. Call before a rename over
   /// `path`.
-  int link_hidden(const BackingTree& tree, const std::string& path, NodeId node) const;
-  int open_file(NodeId node, int flags, UniqueFd& out) const;
-  void remove(NodeId node) const;
-  Result<std::vector<NodeId>> list() const;
+  int link_hidden(const BackingTree& tree, const std::string& path, InodeId node) const;
+  int open_file(InodeId node, int flags, UniqueFd& out) const;
+  void remove(InodeId node) const;
+  Result<std::vector<InodeId>> list() const;
 
  private:
   explicit HiddenFiles(UniqueFd directory) : directory_(std::move(directory)) {}

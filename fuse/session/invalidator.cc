@@ -67,7 +67,7 @@ void Invalidator::stop() {
   if (thread_.joinable()) thread_.join();
 }
 
-void Invalidator::inode(NodeId node, std::uint64_t offset, std::uint64_t length) {
+void Invalidator::inode(InodeId node, std::uint64_t offset, std::uint64_t length) {
   const Use use(*this);
   if (use.session == nullptr) return;
   report("invalidate pages",
@@ -75,13 +75,13 @@ void Invalidator::inode(NodeId node, std::uint64_t offset, std::uint64_t length)
                                           static_cast<off_t>(length)));
 }
 
-void Invalidator::attributes(NodeId node) {
+void Invalidator::attributes(InodeId node) {
   const Use use(*this);
   if (use.session != nullptr)
     report("invalidate attributes", fuse_lowlevel_notify_inval_inode(use.session, node.value(), -1, 0));
 }
 
-void Invalidator::entry(NodeId parent, std::string_view name) {
+void Invalidator::entry(InodeId parent, std::string_view name) {
   const Use use(*this);
   if (use.session == nullptr) return;
   report("invalidate entry",
@@ -90,14 +90,14 @@ void Invalidator::entry(NodeId parent, std::string_view name) {
   report("invalidate listing", fuse_lowlevel_notify_inval_inode(use.session, parent.value(), 0, 0));
 }
 
-void Invalidator::post(NodeId node) {
+void Invalidator::post(InodeId node) {
   MutexLock lock(mutex_);
   if (stopping_ || std::find(posted_.begin(), posted_.end(), node) != posted_.end()) return;
   posted_.push_back(node);
   changed_.notify_all();
 }
 
-void Invalidator::drop(NodeId node, std::uint64_t offset, std::uint64_t length) {
+void Invalidator::drop(InodeId node, std::uint64_t offset, std::uint64_t length) {
   Dropping dropping{node, offset, length, {}, {}};
   const std::future<void> begun = dropping.begun.get_future();
   const std::future<void> done = dropping.done.get_future();
@@ -112,7 +112,7 @@ void Invalidator::drop(NodeId node, std::uint64_t offset, std::uint64_t length) 
 
 void Invalidator::run() {
   for (;;) {
-    std::vector<NodeId> nodes;
+    std::vector<InodeId> nodes;
     std::vector<Dropping> dropping;
     {
       MutexLock lock(mutex_);
@@ -126,7 +126,7 @@ void Invalidator::run() {
       inode(one.node, one.offset, one.length);
       one.done.set_value();
     }
-    for (const NodeId node : nodes) inode(node, 0, 0);
+    for (const InodeId node : nodes) inode(node, 0, 0);
   }
 }
 

@@ -27,22 +27,22 @@ class Invalidator {
 
   /// Synchronously drops the attributes and the pages in [offset, offset + length); length 0 means to the
   /// end.
-  void inode(NodeId node, std::uint64_t offset, std::uint64_t length) EXCLUDES(mutex_);
+  void inode(InodeId node, std::uint64_t offset, std::uint64_t length) EXCLUDES(mutex_);
   /// Synchronously drops only the attributes.
-  void attributes(NodeId node) EXCLUDES(mutex_);
+  void attributes(InodeId node) EXCLUDES(mutex_);
   /// Synchronously drops the directory entry and the parent's listing.
-  void entry(NodeId parent, std::string_view name) EXCLUDES(mutex_);
+  void entry(InodeId parent, std::string_view name) EXCLUDES(mutex_);
   /// Asynchronously drops all cached data of `node`, including a directory's listing. Safe in a handler.
   /// Duplicate requests are merged.
-  void post(NodeId node) EXCLUDES(mutex_);
+  void post(InodeId node) EXCLUDES(mutex_);
   /// Drops the pages in [offset, offset + length) for a handler that has not replied yet. Waits only briefly:
   /// pages that the request itself has locked are dropped just after the reply.
-  void drop(NodeId node, std::uint64_t offset, std::uint64_t length) EXCLUDES(mutex_);
+  void drop(InodeId node, std::uint64_t offset, std::uint64_t length) EXCLUDES(mutex_);
 
  private:
   class Use;
   struct Dropping {
-    NodeId node;
+    InodeId node;
     std::uint64_t offset = 0;
     std::uint64_t length = 0;
     std::promise<void> begun;
@@ -55,7 +55,7 @@ class Invalidator {
   fuse_session* session_ GUARDED_BY(mutex_) = nullptr;
   unsigned users_ GUARDED_BY(mutex_) = 0;  // calls that are using session_
   bool stopping_ GUARDED_BY(mutex_) = false;
-  std::vector<NodeId> posted_ GUARDED_BY(mutex_);
+  std::vector<InodeId> posted_ GUARDED_BY(mutex_);
   std::vector<Dropping> dropping_ GUARDED_BY(mutex_);
   std::thread thread_;
 };

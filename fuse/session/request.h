@@ -18,7 +18,7 @@ namespace sluice::fuse {
 
 /// The reply to LOOKUP, MKDIR, CREATE and similar requests.
 struct EntryReply {
-  NodeId node;
+  InodeId node;
   struct stat attr {};
   double entry_timeout_s = 0;
   double attr_timeout_s = 0;

@@ -462,7 +462,7 @@ void UpstreamSession::on_closed(const Error& error) {
   end(error);
 }
 
-void UpstreamSession::refuse(WireError code, Error error) {
+void UpstreamSession::refuse(WireError code, const Error& error) {
   if (ended_) return;
   ErrorFrame frame{code, error.message.substr(0, kMaxText)};
   if (code == WireError::stale_epoch)

@@ -108,7 +108,7 @@ class UpstreamSession : public Connection::Handler {
   }
   void sync_later(Link& link);
   void heartbeat();
-  void refuse(WireError code, Error error);
+  void refuse(WireError code, const Error& error);
   void end(const Error& error);
   void finish();
 

@@ -144,7 +144,7 @@ void Connection::finish_if_flushed() {
   impl_->stream->shutdown_send();
 }
 
-void Connection::fail(Error error) {
+void Connection::fail(const Error& error) {
   Handler* const handler = std::exchange(impl_->handler, nullptr);
   close();
   if (handler != nullptr) handler->on_closed(error);

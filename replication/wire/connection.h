@@ -64,7 +64,7 @@ class Connection : public std::enable_shared_from_this<Connection> {
   bool deliver();
   void write();
   void finish_if_flushed();
-  void fail(Error error);
+  void fail(const Error& error);
 
   std::unique_ptr<Impl> impl_;
 };

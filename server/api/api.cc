@@ -314,8 +314,7 @@ Result<net::ServerResponse> Api::export_copy(const net::ServerRequest& request,
 
 Result<net::ServerResponse> Api::import_upload(const net::ServerRequest& request, const std::string& name) {
   if (!import_mutex_.try_lock()) return make_error(Errc::busy, "another import is running");
-  const std::unique_ptr<Mutex, void (*)(Mutex*)> unlock(
-      &import_mutex_, [](Mutex* m) NO_THREAD_SAFETY_ANALYSIS { m->unlock(); });
+  const MutexLock lock(import_mutex_, std::adopt_lock);
   TRY(check_importable(request.upload_path, "the uploaded file"));
   const auto existing = context_.store->find(name);
   const bool has_content = existing != nullptr && !existing->deleted();

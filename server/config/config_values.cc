@@ -151,17 +151,12 @@ std::optional<std::vector<std::string>> split_command(std::string_view text) {
   char quote = 0;
   for (std::size_t i = 0; i < text.size(); ++i) {
     const char c = text[i];
-    if (quote == '\'') {
-      if (c == quote)
-        quote = 0;
-      else
-        word += c;
-    } else if (c == '\\' && i + 1 < text.size()) {
+    if (quote != '\'' && c == '\\' && i + 1 < text.size()) {
       const char next = text[++i];
       if (quote == '"' && next != '"' && next != '\\' && next != '$' && next != '`') word += c;
       word += next;
       in_word = true;
-    } else if (quote == '"') {
+    } else if (quote != 0) {
       if (c == quote)
         quote = 0;
       else

@@ -16,7 +16,7 @@ class Elector final : private ElectionRpc {
  public:
   /// `parts` and `roles` must outlive the elector. Errc::invalid_argument: invalid lease configuration.
   static Result<std::unique_ptr<Elector>> create(const NodeParts& parts, NodeRoles& roles);
-  ~Elector() { stop(); }
+  ~Elector() override { stop(); }
 
   /// Resumes the previous process's lease (see cluster::Election::resume). Call before start().
   void resume(const std::optional<SharedLeaseState::HeldLease>& lease, bool leads);

@@ -18,7 +18,7 @@ std::string text(const json::object& o, std::string_view key) {
   return json::serialize(*v);
 }
 
-std::string short_txid(std::string hex) {
+std::string short_txid(const std::string& hex) {
   const std::size_t digit = hex.find_first_not_of('0');
   return digit == std::string::npos ? "0" : hex.substr(digit);
 }

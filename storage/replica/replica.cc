@@ -256,12 +256,12 @@ Result<std::unique_ptr<Replica>> open_with(Store& store, MountAccess& access, Th
 }  // namespace
 
 Result<std::unique_ptr<Replica>> Replica::open(Store& store, MountAccess& access, ThreadPool& pool,
-                                               ReplicaOptions options) {
+                                               const ReplicaOptions& options) {
   return open_with(store, access, pool, options, nullptr);
 }
 
 Result<std::unique_ptr<Replica>> open_replica(Store& store, MountAccess& access, ThreadPool& pool,
-                                              ReplicaOptions options, RoleChangeLocks& held) {
+                                              const ReplicaOptions& options, RoleChangeLocks& held) {
   return open_with(store, access, pool, options, &held);
 }
 

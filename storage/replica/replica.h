@@ -114,7 +114,7 @@ class Replica {
   /// Opens every database, recovering it if necessary. Quarantines those with a damaged log. `pool` runs
   /// checkpoints.
   static Result<std::unique_ptr<Replica>> open(Store& store, MountAccess& access, ThreadPool& pool,
-                                               ReplicaOptions options);
+                                               const ReplicaOptions& options);
   /// Finds the databases whose write locks survived a hot restart. Call it before the mount serves.
   static void find_inherited_locks(const Store& store, MountAccess& access, LockedDatabases& locked);
   virtual ~Replica() = default;

@@ -88,7 +88,7 @@ class RoleChangeLocks {
 
 /// Replica::open() after a demotion: adopts the files in `held`, which must outlive the replica.
 Result<std::unique_ptr<Replica>> open_replica(Store& store, MountAccess& access, ThreadPool& pool,
-                                              ReplicaOptions options, RoleChangeLocks& held);
+                                              const ReplicaOptions& options, RoleChangeLocks& held);
 /// Stops `replica` for a promotion, with all received changes durable in SQLite's files. Databases that
 /// clients are using go to `held`. Errc::unavailable, with nothing changed, if a database is not usable.
 Result<void> hand_over(Replica& replica, RoleChangeLocks& held);

@@ -79,7 +79,7 @@ int at_every_prefix(State& state, FunctionRef<void()> change, FunctionRef<void(S
 
 class HotRestartStateTest : public ::testing::Test {
  protected:
-  NodeId enter(NodeId parent, std::string_view name, ino_t ino, FileKind kind = FileKind::plain) {
+  InodeId enter(InodeId parent, std::string_view name, ino_t ino, FileKind kind = FileKind::plain) {
     return table_.enter(parent, name, ino, kind, false).value();
   }
 
@@ -88,15 +88,15 @@ class HotRestartStateTest : public ::testing::Test {
 };
 
 TEST_F(HotRestartStateTest, RestoresNodes) {
-  const NodeId directory = enter(kRootNode, "d", 10, FileKind::directory);
-  const NodeId file = enter(directory, "f", 11, FileKind::database);
+  const InodeId directory = enter(kRootNode, "d", 10, FileKind::directory);
+  const InodeId file = enter(directory, "f", 11, FileKind::database);
   enter(directory, "f", 11, FileKind::database);  // looked up twice
-  const NodeId gone = enter(kRootNode, "gone", 12);
+  const InodeId gone = enter(kRootNode, "gone", 12);
   table_.forget(gone, 1);
-  const NodeId removed = enter(kRootNode, "removed", 13, FileKind::wal);
+  const InodeId removed = enter(kRootNode, "removed", 13, FileKind::wal);
   table_.first_open(removed, OpenState{nullptr, 7});
   table_.removed(kRootNode, "removed");
-  const NodeId closed = enter(kRootNode, "closed", 14, FileKind::shm);
+  const InodeId closed = enter(kRootNode, "closed", 14, FileKind::shm);
   table_.first_open(closed, OpenState{nullptr, 8});
 
   auto state = next(*state_);
@@ -117,14 +117,14 @@ TEST_F(HotRestartStateTest, RestoresNodes) {
   EXPECT_TRUE(after.find(file));
   after.forget(file, 1);
   EXPECT_FALSE(after.find(file));
-  const NodeId fresh = after.enter(kRootNode, "new", 20, FileKind::plain, false).value();
-  for (const NodeId id : {directory, file, gone, removed, closed}) EXPECT_NE(fresh, id);
+  const InodeId fresh = after.enter(kRootNode, "new", 20, FileKind::plain, false).value();
+  for (const InodeId id : {directory, file, gone, removed, closed}) EXPECT_NE(fresh, id);
 }
 
 TEST_F(HotRestartStateTest, MoveIsAtomic) {
-  const NodeId a = enter(kRootNode, "a", 10, FileKind::directory);
-  const NodeId b = enter(kRootNode, "b", 11, FileKind::directory);
-  const NodeId file = enter(a, "with-a-long-name-that-takes-many-stores", 12);
+  const InodeId a = enter(kRootNode, "a", 10, FileKind::directory);
+  const InodeId b = enter(kRootNode, "b", 11, FileKind::directory);
+  const InodeId file = enter(a, "with-a-long-name-that-takes-many-stores", 12);
   enter(b, "y", 13);
   const int states = at_every_prefix(
       *state_, [&] { table_.moved(a, "with-a-long-name-that-takes-many-stores", b, "y"); },
@@ -156,8 +156,8 @@ TEST_F(HotRestartStateTest, NodeCreationIsAtomic) {
 }
 
 TEST_F(HotRestartStateTest, RemovalAndLastForgetFreeTheNode) {
-  const NodeId directory = enter(kRootNode, "d", 9, FileKind::directory);
-  const NodeId file = enter(directory, "f", 10);
+  const InodeId directory = enter(kRootNode, "d", 9, FileKind::directory);
+  const InodeId file = enter(directory, "f", 10);
   table_.forget(directory, 1);  // kept by its child
   const int states = at_every_prefix(
       *state_,
@@ -179,18 +179,18 @@ TEST_F(HotRestartStateTest, RemovalAndLastForgetFreeTheNode) {
 
 TEST_F(HotRestartStateTest, OpenFileUpdateIsAtomic) {
   OpenFiles files(state_.get());
-  const HandleId first = files.add(OpenFile{NodeId(5), true, false, false, nullptr}, 77);
+  const HandleId first = files.add(OpenFile{InodeId(5), true, false, false, nullptr}, 77);
   const int states = at_every_prefix(
       *state_,
       [&] {
-        files.add(OpenFile{NodeId(6), true, true, true, nullptr}, 78);
+        files.add(OpenFile{InodeId(6), true, true, true, nullptr}, 78);
         files.remove(first);
       },
       [&](State& found) {
         const OpenFiles after(&found);
         for (const OpenFile& file : after.list()) {
-          const bool is_first = file.node == NodeId(5) && !file.own;
-          const bool is_second = file.node == NodeId(6) && file.own && file.write_only;
+          const bool is_first = file.node == InodeId(5) && !file.own;
+          const bool is_second = file.node == InodeId(6) && file.own && file.write_only;
           EXPECT_TRUE(is_first || is_second);
         }
         if (after.list().empty()) ADD_FAILURE() << "at least one is open at any time";
@@ -201,12 +201,12 @@ TEST_F(HotRestartStateTest, OpenFileUpdateIsAtomic) {
 
 TEST_F(HotRestartStateTest, HandlesAreNotReused) {
   OpenFiles files(state_.get());
-  const HandleId first = files.add(OpenFile{NodeId(5), false, false, false, nullptr}, 77);
+  const HandleId first = files.add(OpenFile{InodeId(5), false, false, false, nullptr}, 77);
   files.remove(first);
   auto state = next(*state_);
   OpenFiles after(state.get());
   EXPECT_FALSE(after.restored(77));
-  EXPECT_NE(after.add(OpenFile{NodeId(6), false, false, false, nullptr}), first);
+  EXPECT_NE(after.add(OpenFile{InodeId(6), false, false, false, nullptr}), first);
   EXPECT_FALSE(after.remove(first));
 }
 

@@ -7,11 +7,11 @@ namespace {
 
 class InodeTableTest : public ::testing::Test {
  protected:
-  NodeId enter(NodeId parent, std::string_view name, ino_t ino, FileKind kind = FileKind::plain,
-               bool fresh = false) {
+  InodeId enter(InodeId parent, std::string_view name, ino_t ino, FileKind kind = FileKind::plain,
+                bool fresh = false) {
     return table_.enter(parent, name, ino, kind, fresh).value();
   }
-  std::string path(NodeId id) { return table_.find(id).value().names->path; }
+  std::string path(InodeId id) { return table_.find(id).value().names->path; }
 
   InodeTable table_{2};
 };
@@ -27,7 +27,7 @@ TEST_F(InodeTableTest, RootAlwaysExists) {
 }
 
 TEST_F(InodeTableTest, SameNameAndInodeIsTheSameNode) {
-  const NodeId a = enter(kRootNode, "a", 10);
+  const InodeId a = enter(kRootNode, "a", 10);
   EXPECT_EQ(enter(kRootNode, "a", 10), a);
   table_.forget(a, 1);
   EXPECT_TRUE(table_.find(a));
@@ -37,17 +37,17 @@ TEST_F(InodeTableTest, SameNameAndInodeIsTheSameNode) {
 }
 
 TEST_F(InodeTableTest, IdsAreNeverReused) {
-  const NodeId a = enter(kRootNode, "a", 10);
+  const InodeId a = enter(kRootNode, "a", 10);
   table_.forget(a, 1);
-  const NodeId b = enter(kRootNode, "a", 10);
+  const InodeId b = enter(kRootNode, "a", 10);
   EXPECT_NE(a, b);
   EXPECT_EQ(a.value() & 0xffffffff, b.value() & 0xffffffff);  // same slot, next generation
   EXPECT_FALSE(table_.find(a));
 }
 
 TEST_F(InodeTableTest, ReplacedBackingFileGetsNewNode) {
-  const NodeId old_node = enter(kRootNode, "a", 10);
-  const NodeId new_node = enter(kRootNode, "a", 11);
+  const InodeId old_node = enter(kRootNode, "a", 10);
+  const InodeId new_node = enter(kRootNode, "a", 11);
   EXPECT_NE(old_node, new_node);
   EXPECT_FALSE(table_.find(old_node)->linked);
   EXPECT_EQ(path(old_node), "a");
@@ -57,9 +57,9 @@ TEST_F(InodeTableTest, ReplacedBackingFileGetsNewNode) {
 }
 
 TEST_F(InodeTableTest, PathsFollowRenames) {
-  const NodeId d = enter(kRootNode, "d", 10, FileKind::directory);
-  const NodeId e = enter(d, "e", 11, FileKind::directory);
-  const NodeId f = enter(e, "f.db-wal", 12, FileKind::wal);
+  const InodeId d = enter(kRootNode, "d", 10, FileKind::directory);
+  const InodeId e = enter(d, "e", 11, FileKind::directory);
+  const InodeId f = enter(e, "f.db-wal", 12, FileKind::wal);
   EXPECT_EQ(path(f), "d/e/f.db-wal");
   EXPECT_EQ(table_.find(f)->names->database, "d/e/f.db");
   EXPECT_EQ(table_.find_path("d/e/f.db-wal"), f);
@@ -71,8 +71,8 @@ TEST_F(InodeTableTest, PathsFollowRenames) {
 }
 
 TEST_F(InodeTableTest, MoveReplacesTarget) {
-  const NodeId a = enter(kRootNode, "a", 10);
-  const NodeId b = enter(kRootNode, "b", 11);
+  const InodeId a = enter(kRootNode, "a", 10);
+  const InodeId b = enter(kRootNode, "b", 11);
   table_.moved(kRootNode, "a", kRootNode, "b");
   EXPECT_EQ(table_.find_path("b"), a);
   EXPECT_FALSE(table_.find_path("a"));
@@ -82,8 +82,8 @@ TEST_F(InodeTableTest, MoveReplacesTarget) {
 }
 
 TEST_F(InodeTableTest, RemovedNodeKeepsItsLastName) {
-  const NodeId d = enter(kRootNode, "d", 10, FileKind::directory);
-  const NodeId a = enter(d, "a", 11, FileKind::database);
+  const InodeId d = enter(kRootNode, "d", 10, FileKind::directory);
+  const InodeId a = enter(d, "a", 11, FileKind::database);
   table_.removed(d, "a");
   EXPECT_EQ(path(a), "d/a");
   EXPECT_EQ(table_.find(a)->names->database, "d/a");
@@ -97,8 +97,8 @@ TEST_F(InodeTableTest, RemovedNodeKeepsItsLastName) {
 }
 
 TEST_F(InodeTableTest, ParentsOutliveChildren) {
-  const NodeId d = enter(kRootNode, "d", 10, FileKind::directory);
-  const NodeId f = enter(d, "f", 11);
+  const InodeId d = enter(kRootNode, "d", 10, FileKind::directory);
+  const InodeId f = enter(d, "f", 11);
   table_.forget(d, 1);  // FORGETs come in any order
   EXPECT_EQ(path(f), "d/f");
   table_.forget(f, 1);
@@ -107,7 +107,7 @@ TEST_F(InodeTableTest, ParentsOutliveChildren) {
 }
 
 TEST_F(InodeTableTest, OpensShareOneDescriptor) {
-  const NodeId a = enter(kRootNode, "a", 10);
+  const InodeId a = enter(kRootNode, "a", 10);
   EXPECT_FALSE(table_.add_open(a));
   const auto file = std::make_shared<const BackingFile>();
   table_.first_open(a, OpenState{file, 7});
@@ -127,8 +127,8 @@ TEST_F(InodeTableTest, OpensShareOneDescriptor) {
 }
 
 TEST_F(InodeTableTest, DetachIdleLeavesOpenFiles) {
-  const NodeId idle = enter(kRootNode, "idle", 10);
-  const NodeId open = enter(kRootNode, "open", 11);
+  const InodeId idle = enter(kRootNode, "idle", 10);
+  const InodeId open = enter(kRootNode, "open", 11);
   table_.first_open(open, OpenState{std::make_shared<const BackingFile>(), 0});
   table_.detach_idle(kRootNode, "idle");
   table_.detach_idle(kRootNode, "open");
@@ -138,14 +138,14 @@ TEST_F(InodeTableTest, DetachIdleLeavesOpenFiles) {
 }
 
 TEST_F(InodeTableTest, UnknownIdsAreHarmless) {
-  const NodeId nonsense(0x1234'0000'ffffULL);
+  const InodeId nonsense(0x1234'0000'ffffULL);
   EXPECT_FALSE(table_.find(nonsense));
   EXPECT_FALSE(table_.child_path(nonsense, "a"));
   EXPECT_FALSE(table_.enter(nonsense, "a", 1, FileKind::plain, false));
   table_.forget(nonsense, 1);
   table_.set_kind(nonsense, FileKind::wal);
   EXPECT_FALSE(table_.add_open(nonsense));
-  EXPECT_FALSE(table_.find(NodeId(0)));
+  EXPECT_FALSE(table_.find(InodeId(0)));
 }
 
 }  // namespace
