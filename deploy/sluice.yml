@@ -42,7 +42,7 @@ replica:
   writes: reject             # a write on a replica gets SQLITE_READONLY (reject) or SQLITE_BUSY (wait)
 
 sync: async                  # a commit waits for no other node (async), a majority (quorum) or N nodes
-sync-members: 1              # number of nodes, including the primary; change it for quorum, or the majority is 1
+# sync-members: 3            # number of nodes, including the primary; required for quorum
 sync-timeout: 5s             # an unacknowledged commit fails after this time
 sync-databases: ""           # per-database overrides: "cache/*=async,payments.db=3"
 
