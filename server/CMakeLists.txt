@@ -1,6 +1,6 @@
 # The node: configuration, HTTP API, command line, and the roles that connect the other libraries.
 # The simulator replaces the SEPARATE files at link time.
-sluice_library(sluice_server SEPARATE config/lease_config.cc process/client_process.cc process/connection_watch.cc)
+sluice_library(sluice_server SEPARATE config/make_leaser.cc process/client_process.cc process/connection_watch.cc)
 target_compile_definitions(sluice_server PUBLIC SLUICE_VERSION="${PROJECT_VERSION}")
 target_link_libraries(sluice_server
   PUBLIC sluice_base sluice_net sluice_storage sluice_fuse sluice_replication sluice_cluster

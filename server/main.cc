@@ -14,11 +14,6 @@
 #include "server/cli/commands.h"
 
 namespace sluice::server {
-
-void print_error(const std::string& message) {
-  std::fprintf(stderr, "sluice: %s\n", message.c_str());
-}
-
 namespace {
 
 int run(int argc, char** argv) {

@@ -2,6 +2,7 @@
 // in `selected`.
 #pragma once
 
+#include <cstdio>
 #include <functional>
 #include <string>
 #include <vector>
@@ -32,6 +33,8 @@ void add_diverged_commands(CLI::App& app, Command& selected);
 void add_internal_commands(CLI::App& app, Command& selected);
 
 /// Prints "sluice: MESSAGE" to standard error.
-void print_error(const std::string& message);
+inline void print_error(const std::string& message) {
+  std::fprintf(stderr, "sluice: %s\n", message.c_str());
+}
 
 }  // namespace sluice::server

@@ -1,13 +1,7 @@
 #include "server/config/lease_config.h"
 
 #include <algorithm>
-#include <chrono>
 
-#include "base/os.h"
-#include "cluster/lease/consul.h"
-#include "cluster/lease/etcd.h"
-#include "cluster/lease/kubernetes.h"
-#include "cluster/lease/s3.h"
 #include "net/url.h"
 #include "server/config/config.h"
 
@@ -15,7 +9,6 @@ namespace sluice::server {
 namespace {
 
 using Message = std::optional<std::string>;
-using Store = Result<std::unique_ptr<cluster::Leaser>>;
 
 Message set_type(Config& c, const std::string& v) {
   constexpr std::string_view kTypes[] = {"static", "etcd", "consul", "kubernetes", "s3"};
@@ -52,68 +45,6 @@ Message set_list(Config& c, const std::string& v) {
     at = end + 1;
   }
   return std::nullopt;
-}
-
-// Copies the options that all stores share.
-template <class Options>
-void set_common(const LeaseConfig& config, Options& options) {
-  if (config.ttl_ms > 0) {
-    options.ttl = std::chrono::milliseconds(config.ttl_ms);
-    options.margin = std::min<Duration>(options.margin, options.ttl / 10);
-  }
-  options.ca_file = config.ca_file;
-}
-
-template <class Options>
-void set_certificate(const LeaseConfig& config, Options& options) {
-  options.cert_file = config.cert_file;
-  options.key_file = config.key_file;
-}
-
-Store etcd(const LeaseConfig& config) {
-  cluster::EtcdLeaseOptions options;
-  set_common(config, options);
-  set_certificate(config, options);
-  if (!config.etcd_endpoints.empty()) options.endpoints = config.etcd_endpoints;
-  if (!config.key.empty()) options.key = config.key;
-  options.user = config.etcd_user;
-  if (!config.etcd_password_file.empty()) {
-    TRY_ASSIGN(const Bytes content, read_file(real_file_system(), config.etcd_password_file, 4096));
-    options.password = as_text(content);
-    while (!options.password.empty() && (options.password.back() == '\n' || options.password.back() == '\r'))
-      options.password.pop_back();
-  }
-  return cluster::make_etcd_leaser(std::move(options));
-}
-
-Store consul(const LeaseConfig& config) {
-  cluster::ConsulLeaseOptions options;
-  set_common(config, options);
-  set_certificate(config, options);
-  if (!config.consul_url.empty()) options.url = config.consul_url;
-  if (!config.key.empty()) options.key = config.key;
-  options.lock_delay = std::chrono::milliseconds(config.consul_lock_delay_ms);
-  return cluster::make_consul_leaser(std::move(options));
-}
-
-Store kubernetes(const LeaseConfig& config) {
-  cluster::KubernetesLeaseOptions options;
-  set_common(config, options);
-  set_certificate(config, options);
-  if (!config.key.empty()) options.name = config.key;
-  options.kube_namespace = config.kubernetes_namespace;
-  return cluster::make_kubernetes_leaser(std::move(options));
-}
-
-Store s3(const LeaseConfig& config) {
-  cluster::S3LeaseOptions options;
-  set_common(config, options);
-  options.bucket = config.s3_bucket;
-  if (!config.key.empty()) options.path = config.key;
-  if (!config.s3_region.empty()) options.region = config.s3_region;
-  options.endpoint = config.s3_endpoint;
-  options.poll_interval = std::min<Duration>(options.poll_interval, options.ttl / 2);
-  return cluster::make_s3_leaser(std::move(options));
 }
 
 }  // namespace
@@ -177,14 +108,6 @@ void finish_lease(Config& config, std::vector<ConfigError>& errors) {
   } else {
     config.advertise_url = "http://" + config.listen;
   }
-}
-
-Result<std::unique_ptr<cluster::Leaser>> make_leaser(const LeaseConfig& config) {
-  if (config.type == "etcd") return etcd(config);
-  if (config.type == "consul") return consul(config);
-  if (config.type == "kubernetes") return kubernetes(config);
-  if (config.type == "s3") return s3(config);
-  return make_error(Errc::invalid_argument, "lease type " + config.type + " has no store");
 }
 
 }  // namespace sluice::server
