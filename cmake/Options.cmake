@@ -13,12 +13,6 @@ option(SLUICE_FUZZ "Build the libFuzzer targets (clang only)" OFF)
 option(SLUICE_WERROR "Treat warnings as errors" OFF)
 set(SLUICE_SANITIZE "" CACHE STRING "Sanitizers: empty, 'address' (with UBSan) or 'thread'")
 
-find_program(SLUICE_CCACHE ccache)
-if(SLUICE_CCACHE)
-  set(CMAKE_CXX_COMPILER_LAUNCHER "${SLUICE_CCACHE}")
-  set(CMAKE_C_COMPILER_LAUNCHER "${SLUICE_CCACHE}")
-endif()
-
 if(NOT CMAKE_BUILD_TYPE)
   set(CMAKE_BUILD_TYPE Release)
 endif()

@@ -6,5 +6,6 @@ target_link_libraries(sluice_storage PUBLIC sluice_base PkgConfig::LZ4 PkgConfig
 # The WAL checksum covers every committed byte. Under the thread sanitizer it would run at 2 MB/s, and capture would fall
 # far behind the applications.
 if(SLUICE_SANITIZE STREQUAL "thread")
-  set_source_files_properties(sqlite/wal_format.cc PROPERTIES COMPILE_OPTIONS "-O2;-fno-sanitize=thread")
+  set_source_files_properties(sqlite/wal_format.cc PROPERTIES COMPILE_OPTIONS "-O2;-fno-sanitize=thread"
+                              SKIP_PRECOMPILE_HEADERS ON)
 endif()
