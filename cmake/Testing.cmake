@@ -1,5 +1,6 @@
 # Functions that register tests with CTest. Every test runs through tests/support/isolate. The gate skips the label "full".
 include(GoogleTest)
+find_program(SLUICE_PYTHON python3 HINTS /usr/bin REQUIRED)  # prefer the one that deploy/setup installs
 set(SLUICE_ISOLATE "${CMAKE_SOURCE_DIR}/tests/support/isolate")
 set(SLUICE_WITH_FRESH_SEED "${CMAKE_SOURCE_DIR}/tests/support/with_fresh_seed")
 

@@ -1,6 +1,6 @@
 # Crash-point tests of capture (docs/internals/testing.md). They use a SQLite with fault hooks, built from
 # Debian's source package by deploy/setup --tests.
-set(crash_points python3 "${CMAKE_CURRENT_SOURCE_DIR}/run.py")
+set(crash_points ${SLUICE_PYTHON} "${CMAKE_CURRENT_SOURCE_DIR}/run.py")
 
 set(cases
     unpublished_commit_with_survivor unpublished_commit_without_survivor unpublished_commit_recovered_first

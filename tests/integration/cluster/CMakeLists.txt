@@ -6,7 +6,7 @@ target_link_libraries(role_node PRIVATE sluice_server)
 
 file(GLOB modules CONFIGURE_DEPENDS *_test.py)
 set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS ${modules})
-execute_process(COMMAND python3 -B "${CMAKE_SOURCE_DIR}/tests/support/list_tests.py" OUTPUT_VARIABLE cases
+execute_process(COMMAND ${SLUICE_PYTHON} -B "${CMAKE_SOURCE_DIR}/tests/support/list_tests.py" OUTPUT_VARIABLE cases
                 WORKING_DIRECTORY "${CMAKE_CURRENT_SOURCE_DIR}" COMMAND_ERROR_IS_FATAL ANY)
 
 # --full repeats these cases on the plain I/O path.
@@ -20,9 +20,9 @@ if(SLUICE_SANITIZE)
   list(APPEND env SLUICE_TEST_PATIENCE=4)
 endif()
 foreach(case ${cases})
-  sluice_command_test(cluster.${case} ENV ${env} COMMAND python3 -m unittest ${case})
+  sluice_command_test(cluster.${case} ENV ${env} COMMAND ${SLUICE_PYTHON} -m unittest ${case})
   if(case MATCHES "${also_plain}" AND NOT SLUICE_SANITIZE)
-    sluice_command_test(cluster.plain.${case} FULL ENV ${env} SLUICE_TEST_IO=plain COMMAND python3 -m unittest ${case})
+    sluice_command_test(cluster.plain.${case} FULL ENV ${env} SLUICE_TEST_IO=plain COMMAND ${SLUICE_PYTHON} -m unittest ${case})
   endif()
 endforeach()
 
