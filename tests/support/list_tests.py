@@ -1,4 +1,7 @@
-"""Prints the unittest cases of every *_test.py in the current directory as a CMake list of module.Class.method."""
+"""Prints the unittest cases of every *_test.py in the current directory as a CMake list of module.Class.method.
+
+Classes whose names end in Case are base classes; their methods run in the subclasses.
+"""
 
 import glob
 import importlib
@@ -11,5 +14,5 @@ names = set()
 for path in glob.glob("*_test.py"):
     module = importlib.import_module(path.removesuffix(".py"))
     for suite in unittest.defaultTestLoader.loadTestsFromModule(module):
-        names.update(case.id() for case in suite)
+        names.update(case.id() for case in suite if not type(case).__name__.endswith("Case"))
 print(";".join(sorted(names)), end="")

@@ -22,6 +22,6 @@ foreach(case ${cases})
   sluice_command_test(crash_points.${case} COMMAND ${mounted})
   # On the plain path, an orphan's I/O on open files fails at the dead mount, so most orphan cases do not apply.
   if(NOT case MATCHES "^orphan_" OR case MATCHES "^orphan_(creates_journal|unused_connection|closes_last)$")
-    sluice_command_test(crash_points.plain.${case} ENV SLUICE_TEST_IO=plain COMMAND ${mounted})
+    sluice_command_test(crash_points.plain.${case} FULL ENV SLUICE_TEST_IO=plain COMMAND ${mounted})
   endif()
 endforeach()

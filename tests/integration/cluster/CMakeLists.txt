@@ -9,6 +9,10 @@ set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS ${modules})
 execute_process(COMMAND ${SLUICE_PYTHON} -B "${CMAKE_SOURCE_DIR}/tests/support/list_tests.py" OUTPUT_VARIABLE cases
                 WORKING_DIRECTORY "${CMAKE_CURRENT_SOURCE_DIR}" COMMAND_ERROR_IS_FATAL ANY)
 
+# These cases handle a gigabyte, or wait ten seconds or more for a timer to expire.
+set(slow become_idle beyond_the_lock_page orphans_in_every_state lost_member_can_be_removed halt_expires halt_ends
+         holder_worker_is_killed holder_becomes_the_primary)
+list(JOIN slow "|" slow)
 # --full repeats these cases on the plain I/O path.
 set(also_plain "^(replication|full_disk|halt|role)_test|^hot_restart_test[.](Primary|Replica|Ends)[.]|^quorum_test[.]Quorum")
 # These cases also run with nodes that are built with a sanitizer.
@@ -17,10 +21,15 @@ set(also_sanitized "^(replication|command_line|events|role)_test|^halt_test[.]Co
 set(env SLUICE_BINARY=$<TARGET_FILE:sluice> SLUICE_ROLE_NODE=$<TARGET_FILE:role_node> "PYTHONPATH=${CMAKE_CURRENT_SOURCE_DIR}")
 if(SLUICE_SANITIZE)
   list(FILTER cases INCLUDE REGEX "${also_sanitized}")
+  list(FILTER cases EXCLUDE REGEX "${slow}")
   list(APPEND env SLUICE_TEST_PATIENCE=4)
 endif()
 foreach(case ${cases})
-  sluice_command_test(cluster.${case} ENV ${env} COMMAND ${SLUICE_PYTHON} -m unittest ${case})
+  set(scope "")
+  if(case MATCHES "${slow}")
+    set(scope FULL)
+  endif()
+  sluice_command_test(cluster.${case} ${scope} ENV ${env} COMMAND ${SLUICE_PYTHON} -m unittest ${case})
   if(case MATCHES "${also_plain}" AND NOT SLUICE_SANITIZE)
     sluice_command_test(cluster.plain.${case} FULL ENV ${env} SLUICE_TEST_IO=plain COMMAND ${SLUICE_PYTHON} -m unittest ${case})
   endif()

@@ -214,7 +214,7 @@ TEST(FinishConfig, RejectsInvalidElectionSettings) {
       "fuse: {dir: /m}\ndata: {dir: /d}\nlease: {type: s3, primary-url: 'http://p:20202'}\nhot-restart: "
       "systemd\n");
   EXPECT_THAT(lines(finish_config(c)),
-              ElementsAre("0 lease.primary-url", "0 lease.s3.bucket", "0 supervisor"));
+              ElementsAre("0 lease.primary-url", "0 lease.s3.bucket", "0 hot-restart"));
 }
 
 TEST(FinishConfig, LiteFsStaticReplicaNamesThePrimaryAsAdvertiseUrl) {
@@ -251,12 +251,12 @@ TEST(FinishConfig, ValidatesSettingCombinations) {
   service.hot_restart = HotRestartMode::systemd;
   EXPECT_THAT(finish_config(service), IsEmpty());
   service.exec = {{{"app"}, false}};
-  EXPECT_THAT(lines(finish_config(service)), ElementsAre("0 supervisor"));
+  EXPECT_THAT(lines(finish_config(service)), ElementsAre("0 hot-restart"));
   service.exec.clear();
   service.primary_url = "http://p:1";
   EXPECT_THAT(finish_config(service), IsEmpty());
   service.replica_writes = ReplicaWrites::wait;
-  EXPECT_THAT(lines(finish_config(service)), ElementsAre("0 supervisor"));
+  EXPECT_THAT(lines(finish_config(service)), ElementsAre("0 hot-restart"));
   Config quorum = open;
   quorum.sync.mode = *parse_sync_mode("quorum");
   EXPECT_THAT(lines(finish_config(quorum)), ElementsAre("0 sync"));
