@@ -85,7 +85,7 @@ void Elector::start() {
   election_->start();
 }
 void Elector::stop() {
-  election_->stop();
+  if (election_) election_->stop();  // there is none if the lease settings were invalid
 }
 
 Result<cluster::Promise> Elector::promise_to(Epoch epoch) {

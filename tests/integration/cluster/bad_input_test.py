@@ -45,6 +45,11 @@ class Configuration(ClusterCase):
         self.assertIn("No such file", self.mount("--data", "d", "--config", self.root + "/none.yml", "/mnt"))
         self.assertIn("is empty", self.mount("--data", "d", "--token-file", self.file("token"), "/mnt"))
 
+    def test_invalid_lease_settings_are_reported(self):
+        node = self.node("node", start=False)
+        err = self.mount("--data", node.data, "--listen", f"127.0.0.1:{node.port}", "--lease", "consul", "--consul", "nowhere", node.mount)
+        self.assertIn("the Consul URL", err)
+
     def test_litefs_file(self):
         mount = os.path.join(self.root, "m")
         os.makedirs(mount)
