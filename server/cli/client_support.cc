@@ -36,8 +36,11 @@ Result<ApiClient> make_client(const NodeArguments& arguments) {
 
 Result<void> write_new_file(const std::string& path, bool force,
                             const std::function<Result<void>(int fd)>& write) {
-  if (::access(path.c_str(), F_OK) == 0 && !force)
-    return make_error(Errc::exists, path + " exists; overwrite it with --force");
+  struct stat old {};
+  const bool exists = ::stat(path.c_str(), &old) == 0;
+  if (exists && !S_ISREG(old.st_mode))
+    return make_error(Errc::invalid_argument, path + " is not a regular file; choose another output path");
+  if (exists && !force) return make_error(Errc::exists, path + " exists; overwrite it with --force");
   std::string temporary = path + ".XXXXXX";
   const UniqueFd file(::mkostemp(temporary.data(), O_CLOEXEC));
   if (!file) return errno_error("create " + temporary, errno);

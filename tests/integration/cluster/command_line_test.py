@@ -75,6 +75,9 @@ class ImportExport(ClusterCase):
         self.assertIn("--force", err)
         with open(out, encoding="utf-8") as file:
             self.assertEqual(file.read(), "retained")
+        os.mkfifo(out + ".fifo")
+        _, err = self.sluice("export", "--force", "--name", "a.db", "--url", primary.url, out + ".fifo", code=1)
+        self.assertIn("not a regular file", err)
         self.sluice("export", "--force", "--name", "a.db", "--url", primary.url, out)
         self.assertEqual(count(out), 10)
         _, err = self.sluice("export", "--name", "none.db", "--url", primary.url, out + "2", code=1)
