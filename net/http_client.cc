@@ -203,9 +203,11 @@ class CurlClient final : public HttpClient {
     if (code == CURLE_PEER_FAILED_VERIFICATION || code == CURLE_SSL_CACERT_BADFILE ||
         code == CURLE_SSL_CERTPROBLEM)
       why += "; check the certificate and key files";
-    return make_error(Errc::unavailable,
-                      (transfer.sent == 0 ? "no connection was made to " : "no answer from ") +
-                          transfer.shown + ": " + why);
+    if (code == CURLE_COULDNT_CONNECT)
+      why = "refused or unreachable; check the address and that the server runs";
+    const char* const what = transfer.status() >= 200 ? "incomplete answer from " : "no answer from ";
+    return make_error(Errc::unavailable, (transfer.sent == 0 ? "no connection was made to " : what) +
+                                             transfer.shown + ": " + why);
   }
 
   static Error cancelled(const Transfer& transfer) {

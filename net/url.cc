@@ -43,10 +43,12 @@ Result<Url> parse_url(std::string_view text) {
     const std::unique_ptr<char, void (*)(void*)> owner(value, curl_free);
     return std::string(prefix) + value;
   };
-  if (!(text.starts_with("http://") || text.starts_with("https://")) ||
-      curl_url_set(parsed.get(), CURLUPART_URL, std::string(text).c_str(), CURLU_PATH_AS_IS) != CURLUE_OK ||
-      part(CURLUPART_PORT) == "0")
-    return make_error(Errc::invalid_argument, "not a URL of the form http://HOST:PORT or https://HOST:PORT");
+  if (!text.starts_with("http://") && !text.starts_with("https://"))
+    return make_error(Errc::invalid_argument, "not a URL of the form http://host:port");
+  CURLUcode code = curl_url_set(parsed.get(), CURLUPART_URL, std::string(text).c_str(), CURLU_PATH_AS_IS);
+  if (code == CURLUE_OK && part(CURLUPART_PORT) == "0") code = CURLUE_BAD_PORT_NUMBER;
+  if (code != CURLUE_OK)
+    return make_error(Errc::invalid_argument, fmt::format("not a valid URL ({})", curl_url_strerror(code)));
   Url url;
   url.scheme = part(CURLUPART_SCHEME);
   url.address.host = std::string(without_brackets(part(CURLUPART_HOST))) + part(CURLUPART_ZONEID, "%");
@@ -71,7 +73,8 @@ Result<HostPort> parse_host_port(std::string_view text) {
 
 Result<HostPort> parse_node_url(std::string_view text) {
   auto url = parse_url(text);
-  if (!url || !url->is_origin)
+  if (!url) return with_context(fmt::format("'{}'", text), url.error());
+  if (!url->is_origin)
     return make_error(Errc::invalid_argument,
                       fmt::format("'{}' is not a URL of the form http://host:port", text));
   if (url->scheme == "https")

@@ -79,7 +79,8 @@ Result<std::shared_ptr<ConsulClient>> ConsulClient::create(const ConsulLeaseOpti
     return make_error(Errc::invalid_argument, "the Consul URL has a query or fragment; remove it");
   if (const std::size_t last = url->path.find_last_not_of('/'); last != std::string::npos)
     client->prefix_ = url->path.substr(1, last) + '/';
-  client->token_ = options.token.empty() ? url->password : options.token;
+  TRY_ASSIGN(client->token_, net::percent_decode(url->password));
+  if (!options.token.empty()) client->token_ = options.token;
   client->url_ = url->origin();
   client->key_ = client->prefix_ + options.key;
   net::HttpClientOptions http;

@@ -448,7 +448,7 @@ void add_mount_command(CLI::App& app, std::vector<std::string> application, Comm
                     "directory to mount on; must exist and be empty (key fuse.dir)");
   mount
       ->add_option("--config", arguments->config_file,
-                   "YAML configuration file (litefs.yml is also accepted)")
+                   "YAML configuration file (a litefs.yml usually needs editing)")
       ->type_name("FILE");
   mount->add_flag("--no-expand-env", arguments->no_expand, "do not expand $NAME in the configuration file");
   for (const ConfigKey& key : config_keys()) {

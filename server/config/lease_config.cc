@@ -40,7 +40,7 @@ Message set_list(Config& c, const std::string& v) {
     const std::size_t end = std::min(v.find(',', at), v.size());
     std::string one = v.substr(at, end - at);
     one.erase(0, one.find_first_not_of(' '));
-    if (!net::parse_url(one)) return "'" + one + "' is not an http:// or https:// URL";
+    if (const auto url = net::parse_url(one); !url) return "'" + one + "' is " + url.error().message;
     list.push_back(std::move(one));
     at = end + 1;
   }

@@ -46,7 +46,7 @@ class ConsulTest : public ::testing::Test {
 
   ConsulLeaseOptions options() {
     ConsulLeaseOptions options;
-    options.url = "http://:hidden@" + consul_.server().url().substr(7) + "/shared/ours";
+    options.url = "http://:hi%64den@" + consul_.server().url().substr(7) + "/shared/ours";
     return options;
   }
 
