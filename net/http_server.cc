@@ -56,7 +56,6 @@ struct FeedSignal {
   explicit FeedSignal(asio::io_context& io) : timer(io) {}
   asio::steady_timer timer;  // network thread
   bool has_events = false;   // network thread
-  std::atomic<bool> notified{false};
 };
 
 bool wants_upgrade(const http::fields& header, std::string_view protocol) {
@@ -419,12 +418,15 @@ asio::awaitable<bool> HttpServer::Impl::send_stream(beast::tcp_stream& stream, c
 
 asio::awaitable<void> HttpServer::Impl::send_feed(beast::tcp_stream& stream, std::shared_ptr<HttpFeed> feed) {
   const auto signal = std::make_shared<FeedSignal>(io);
-  feed->start([this, signal] {
-    if (signal->notified.exchange(true)) return;
-    asio::post(io, [signal] {
-      signal->notified = false;
-      signal->has_events = true;
-      signal->timer.cancel();
+  // The feed can outlive the io_context, so its callback must not own the timer.
+  feed->start([this, weak = std::weak_ptr(signal), posted = std::make_shared<std::atomic<bool>>()] {
+    if (weak.expired() || posted->exchange(true)) return;
+    asio::post(io, [weak, posted] {
+      *posted = false;
+      if (const auto waiting = weak.lock()) {
+        waiting->has_events = true;
+        waiting->timer.cancel();
+      }
     });
   });
   const std::function<std::optional<std::string>()> read = [feed] { return feed->read(); };
