@@ -4,6 +4,7 @@
 fuse:
   dir: /srv/databases        # mount point; must exist and be empty
   allow-other: false         # true: users other than the one that runs Sluice can use the mount
+  # owner: "1000:1000"       # gives the mount's root to the application's user; implies allow-other
   io: auto                   # auto, native, plain
 
 data:

@@ -132,6 +132,8 @@ Result<void> NodeImpl::open_store() {
   // Retention keeps the log back to the last checksum checkpoint, so checkpoint at least once per segment.
   options.database.checkpoint_bytes = std::min(options.database.checkpoint_bytes, segment);
   TRY_ASSIGN(store_, storage::Store::open(real_file_system(), system_clock(), options));
+  if (config_.owner && ::lchown(store_->fs_dir().c_str(), config_.owner->uid, config_.owner->gid) != 0)
+    return errno_error("cannot apply --owner; run Sluice as root, or name the user that runs it", errno);
   return {};
 }
 
@@ -267,7 +269,7 @@ Result<void> NodeImpl::mount(fuse::Observer& observer,
   fuse::MountOptions options;
   options.mountpoint = config_.mountpoint;
   options.backing_dir = store_->fs_dir();
-  options.allow_other = config_.allow_other;
+  options.allow_other = config_.allow_other || (config_.owner && config_.owner->uid != ::geteuid());
   options.io = io_path(config_.io);
   options.descriptors = descriptors_;
   options.hidden_dir = store_->data_dir() + "/unlinked";

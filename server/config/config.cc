@@ -277,6 +277,13 @@ const std::vector<ConfigKey>& node_keys() {
        }},
       {"fuse.allow-other", "--allow-other", "", "let other users use the mount",
        [](Config& c, const std::string& v) { return set_bool(c.allow_other, v); }},
+      {"fuse.owner", "--owner", "UID:GID",
+       "give the mount's root to this user and group; implies --allow-other for another user",
+       [](Config& c, const std::string& v) -> Message {
+         c.owner = parse_owner(v);
+         if (!c.owner) return "'" + v + "' is not a numeric UID:GID, such as 1000:1000";
+         return std::nullopt;
+       }},
       {"fuse.io", "--io", "native|plain|auto",
        "I/O path: native uses FUSE passthrough (Linux 6.9, CAP_SYS_ADMIN); plain works everywhere; auto "
        "(default) prefers native",

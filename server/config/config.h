@@ -29,6 +29,12 @@ struct ExecCommand {
   bool if_candidate = false;  ///< run only if this node can become the primary
 };
 
+struct Owner {
+  std::uint32_t uid = 0;
+  std::uint32_t gid = 0;
+  bool operator==(const Owner&) const = default;
+};
+
 struct Config {
   std::string mountpoint;
   std::string data_dir;
@@ -43,6 +49,7 @@ struct Config {
   ReplicaWrites replica_writes = ReplicaWrites::reject;
   SyncPolicy sync;
   bool allow_other = false;
+  std::optional<Owner> owner;  ///< of the mount's root
   IoChoice io = IoChoice::automatic;
   std::int64_t retention_ms = 10 * 60 * 1000;              ///< <= 0: no limit by age
   std::uint64_t retention_bytes = std::uint64_t{1} << 30;  ///< 0: no limit by size
@@ -101,6 +108,8 @@ std::optional<std::int64_t> parse_duration_ms(std::string_view text);
 /// "1073741824", "512MiB", "1GB" (KB, MB, GB, TB are powers of 1000; KiB… of 1024).
 std::optional<std::uint64_t> parse_size(std::string_view text);
 std::optional<bool> parse_bool(std::string_view text);
+/// Parses numeric "UID:GID".
+std::optional<Owner> parse_owner(std::string_view text);
 /// Splits words like a POSIX shell, without expansion. Returns nullopt for an unterminated quote.
 std::optional<std::vector<std::string>> split_command(std::string_view text);
 

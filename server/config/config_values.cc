@@ -138,6 +138,21 @@ std::optional<std::uint64_t> parse_size(std::string_view text) {
   return value * scale;
 }
 
+std::optional<Owner> parse_owner(std::string_view text) {
+  const auto parse_id = [](std::string_view digits, std::uint32_t& id) {
+    const char* const end = digits.data() + digits.size();
+    const auto parsed = std::from_chars(digits.data(), end, id);
+    // chown(2) takes the highest value to mean "unchanged".
+    return parsed.ec == std::errc() && parsed.ptr == end && id != std::numeric_limits<std::uint32_t>::max();
+  };
+  const std::size_t colon = text.find(':');
+  Owner owner;
+  if (colon == std::string_view::npos || !parse_id(text.substr(0, colon), owner.uid) ||
+      !parse_id(text.substr(colon + 1), owner.gid))
+    return std::nullopt;
+  return owner;
+}
+
 std::optional<bool> parse_bool(std::string_view text) {
   if (text == "true" || text == "1") return true;
   if (text == "false" || text == "0") return false;

@@ -18,6 +18,12 @@ std::string expand(std::string_view text) {
   });
 }
 
+TEST(ConfigOwner, NeedsTwoNumericIds) {
+  EXPECT_EQ(parse_owner("1000:0"), (Owner{1000, 0}));
+  for (const char* text : {"", "1000", "1000:", ":1", "app:app", "-1:1", "1:2:3", "4294967295:1"})
+    EXPECT_FALSE(parse_owner(text)) << text;
+}
+
 TEST(ExpandEnvironment, SupportsLiteFsSyntax) {
   EXPECT_EQ(expand("a $REGION b"), "a ams b");
   EXPECT_EQ(expand("${REGION}/${ X_1 }"), "ams/one");
