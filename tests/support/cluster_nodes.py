@@ -8,6 +8,7 @@ import subprocess
 import urllib.request
 
 from nodes import DIE_WITH_PARENT, Supervised, Node, TestFailure, wait_until
+from users import as_root
 
 PORT = 20202
 STORE_PORT = 2379
@@ -42,6 +43,7 @@ class Etcd:
             raise TestFailure("etcd is not installed: run deploy/setup --tests")
         self.program = program
 
+    @as_root()
     def start(self):
         command = [self.program, "--data-dir", self.data, "--listen-client-urls", self.url, "--advertise-client-urls", self.url,
                    "--listen-peer-urls", f"http://{self.address}:{STORE_PORT + 1}", "--log-level", "error", "--unsafe-no-fsync"]
@@ -87,10 +89,20 @@ class ClusterNode(Node):
         code, body = self.get("/v1/status", seconds=seconds)
         return code == 200 and json.loads(body)["role"] == "primary"
 
+    def promote(self):
+        """Hands the primary role to this node and waits until it accepts writes."""
+        wait_until(lambda: self.request("POST", "/v1/promote")[0] == 200 or self.is_primary(), 30, f"{self.name} is promoted")
+        self.wait_primary()
+
+    def wait_primary(self, seconds=60):
+        wait_until(self.is_primary, seconds, lambda: f"{self.name} is the primary\n{self.log_tail()}")
+        self.wait_ready(seconds)
+
     def diverged(self, database):
         """Returns the ids of the database's diverged histories in lost+found, for export_diverged()."""
         return [entry["id"] for entry in self.status().get("diverged", []) if entry["database"] == database]
 
+    @as_root()
     def export_diverged(self, database, identifier, target):
         """Exports this node's former copy of the database, including its diverged commits."""
         command = [self.binary, "diverged", "export", "--url", self.url, "--force", database, identifier, target]

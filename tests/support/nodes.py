@@ -17,6 +17,8 @@ import sys
 import time
 import urllib.parse
 
+from users import as_root
+
 
 class TestFailure(Exception):
     """A violated guarantee or a timeout."""
@@ -83,6 +85,7 @@ def is_mounted(path):
         return any(line.split(" ")[1] == path.replace(" ", "\\040") for line in mounts)
 
 
+@as_root()
 def detach(path):
     """umount -l, until nothing is mounted there any more."""
     while is_mounted(path):
@@ -90,12 +93,14 @@ def detach(path):
         subprocess.run(tool, check=True, capture_output=True, timeout=30)
 
 
+@as_root()
 def small_disk(directory, megabytes):
     """Mounts a small file system at `directory`. detach() removes it."""
     os.makedirs(directory, exist_ok=True)
     subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={megabytes}m", "small", directory], check=True, timeout=30)
 
 
+@as_root()
 def fill_disk(directory, leave=0):
     """Fills the disk except for `leave` bytes. Returns the path of the filler file."""
     path = os.path.join(directory, "filler")
@@ -110,6 +115,7 @@ def fill_disk(directory, leave=0):
     return path
 
 
+@as_root()
 def make_mutable(directory):
     """Clears the immutable flag so that the files can be removed. Fenced files keep the flag until the
     node notices that their orphans have exited."""
@@ -135,6 +141,10 @@ class Node:
     """One `sluice mount` process. `primary_url` makes it a replica, and `user` (a uid) makes it
     unprivileged."""
 
+    # The uid that root's nodes give their mounts to, or None.
+    owner = None
+
+    @as_root()
     def __init__(self, binary, root, name, primary_url=None, extra=(), user=None):
         self.binary = os.path.abspath(binary)
         self.name = name
@@ -147,6 +157,7 @@ class Node:
         self.extra = list(extra)
         if IO_PATH and "--io" not in self.extra:
             self.extra += ["--io", IO_PATH]
+        self.user = user
         self.process = None
         self.peak_rss_kb = 0
         self.prefix = DIE_WITH_PARENT
@@ -164,12 +175,20 @@ class Node:
     def path(self, database):
         return os.path.join(self.mount, database)
 
+    def owner_flags(self):
+        """Returns the flags that give the mount to `owner`, except for those that `extra` sets."""
+        if not self.owner or self.user is not None:
+            return []
+        flags = (["--allow-other"], ["--owner", f"{self.owner}:{self.owner}"])
+        return [word for flag in flags if flag[0] not in self.extra for word in flag]
+
+    @as_root()
     def start(self, seconds=60):
         """Starts the daemon and waits until it serves the mount and its API. Replaces the mount that kill() left."""
         command = [self.binary, "mount", "--data", self.data, "--listen", f"{self.host}:{self.port}"]
         if self.primary_url:
             command += ["--primary-url", self.primary_url]
-        command += self.extra + [self.mount]
+        command += self.owner_flags() + self.extra + [self.mount]
         with open(self.log_path, "ab") as log:
             log.write(f"==== {time.monotonic():.6f} {' '.join(command)}\n".encode())
             log.flush()
@@ -230,6 +249,7 @@ class Node:
             detach(self.mount)
             make_mutable(self.data)
 
+    @as_root()
     def diagnose(self):
         """Saves the status, metrics and (if gdb is installed) stacks of a running daemon next to its log."""
         if self.process is None or self.process.poll() is not None:
@@ -277,6 +297,7 @@ class Node:
             raise TestFailure(f"{self.name}: /v1/status answers {code} {body[:200]!r}")
         return json.loads(body)
 
+    @as_root()
     def position(self, database):
         """Returns "TXID/checksum" from the -pos file, or '' if the database is missing. Triggers a
         capture."""

@@ -10,7 +10,10 @@ import unittest
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "..", "support"))
 
+from cluster_nodes import ClusterNode, Etcd, Loopback  # noqa: E402
+from connection_process import ConnectionProcess, python_client  # noqa: E402
 from nodes import Node, detach, end_on_signals, wait_same_position, wait_until  # noqa: E402  (the path comes first)
+from users import OTHER_USER, ROOT, USER, as_root, as_user, become  # noqa: E402
 
 BINARY = os.environ.get("SLUICE_BINARY", "")
 
@@ -18,13 +21,27 @@ end_on_signals()  # a time-out leaves no mount behind
 
 
 class ClusterCase(unittest.TestCase):
-    """Gives each test a temporary directory. Stops, unmounts and removes its nodes afterwards."""
+    """Gives each test a temporary directory. Stops, unmounts and removes its nodes afterwards.
+
+    The test, its threads and its child processes run as `user`, which owns the directory and the mounts. Nodes, the
+    command line and cleanups run as root. Use as_root() for an administrator's actions, such as reading a data directory.
+    """
+
+    user = ROOT
 
     def setUp(self):
         self.assertTrue(os.path.exists(BINARY), "SLUICE_BINARY must name the sluice executable")
         self.assertTrue(os.path.exists("/dev/fuse"), "these tests need /dev/fuse")
         self.root = tempfile.mkdtemp(prefix="sluice-cluster-")
         self.addCleanup(shutil.rmtree, self.root)
+        os.chown(self.root, self.user, self.user)
+        os.chmod(self.root, 0o755)
+        Node.owner = self.user
+        become(self.user)
+
+    def doCleanups(self):
+        become(ROOT)
+        return super().doCleanups()
 
     def assert_elapsed_below(self, elapsed, limit):
         """Bounds on elapsed time depend on the machine's load, so only tests/run --full checks them."""
@@ -44,6 +61,29 @@ class ClusterCase(unittest.TestCase):
         replica.wait_ready()
         return primary, replica
 
+    def elected_pair(self, extra=(), ttl="10s", node_class=ClusterNode):
+        """Returns (primary, replica), both ready, with a lease in the etcd `self.store`. `extra` applies to both."""
+        network = Loopback(2)
+        self.store = Etcd(network, self.root)
+        self.addCleanup(self.store.kill)
+        self.store.start()
+        primary, replica = (node_class(BINARY, self.root, network, self.store, number, ["--lease-ttl", ttl, *extra])
+                            for number in range(2))
+        self.addCleanup(primary.close)
+        self.addCleanup(replica.close)
+        primary.start()
+        primary.wait_primary()
+        replica.start()
+        replica.wait_ready()
+        return primary, replica
+
+    def connection_process(self, path, user=None, **options):
+        """Returns a ConnectionProcess that has opened `path`, a file name or a URI. `options` go to python_client()."""
+        connection = ConnectionProcess(python_client(path, **options), user)
+        self.addCleanup(connection.kill)
+        connection.execute("SELECT 1")
+        return connection
+
     def file(self, name, content=""):
         path = os.path.join(self.root, name)
         with open(path, "w", encoding="utf-8") as file:
@@ -60,6 +100,7 @@ class ClusterCase(unittest.TestCase):
         db.close()
         return path
 
+    @as_root()
     def sluice(self, *arguments, code=0, environment=None, seconds=60):
         """Runs the command line; checks its exit code; (stdout, stderr)."""
         done = subprocess.run([BINARY, *arguments], capture_output=True, text=True, timeout=seconds, check=False,
@@ -95,4 +136,5 @@ def integrity(path):
         db.close()
 
 
-__all__ = ["BINARY", "ClusterCase", "Node", "connect", "count", "detach", "fill", "integrity", "wait_same_position", "wait_until"]
+__all__ = ["BINARY", "OTHER_USER", "ROOT", "USER", "ClusterCase", "Node", "as_root", "as_user",
+           "connect", "count", "detach", "fill", "integrity", "wait_same_position", "wait_until"]
