@@ -5,7 +5,10 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include <array>
 #include <cerrno>
+#include <climits>
+#include <cstdlib>
 
 #include "base/log.h"
 #include "base/real_file.h"
@@ -15,52 +18,69 @@ namespace {
 
 class RealFileSystem final : public FileSystem {
  public:
+  RealFileSystem() = default;
+  RealFileSystem(UniqueFd root, std::string directory)
+      : root_(std::move(root)), directory_(std::move(directory)) {}
+
+  confined::Path locate(const std::string& path) const override {
+    if (!root_) return {AT_FDCWD, path, true};
+    if (path == directory_) return {root_.get(), ""};
+    const bool inside = path.starts_with(directory_) && path[directory_.size()] == '/';
+    return {root_.get(), inside ? path.substr(directory_.size() + 1) : std::string("..")};
+  }
+
   Result<std::unique_ptr<File>> open(const std::string& path, OpenMode mode) override {
-    int flags = O_CLOEXEC | (mode.write ? O_RDWR : O_RDONLY);
+    int flags = mode.write ? O_RDWR : O_RDONLY;
     if (mode.create) flags |= O_CREAT;
     if (mode.exclusive) flags |= O_EXCL;
-    UniqueFd fd(::open(path.c_str(), flags, 0644));
-    if (!fd) return errno_error("open " + path, errno);
-    return make_real_file(std::move(fd), path, mode.write);
+    UniqueFd fd;
+    if (const int err = confined::open_regular(locate(path), flags, 0644, fd))
+      return errno_error("open " + path, err);
+    return make_real_file(*this, std::move(fd), path, mode.write);
   }
 
   Result<void> rename(const std::string& from, const std::string& to) override {
-    if (::rename(from.c_str(), to.c_str()) != 0) return errno_error("rename " + from + " to " + to, errno);
+    if (const int err = confined::rename(locate(from), locate(to)))
+      return errno_error("rename " + from + " to " + to, err);
     return {};
   }
 
   Result<void> unlink(const std::string& path) override {
-    if (::unlink(path.c_str()) != 0) return errno_error("unlink " + path, errno);
+    if (const int err = confined::unlink(locate(path))) return errno_error("unlink " + path, err);
     return {};
   }
 
   Result<void> remove_directory(const std::string& path) override {
-    if (::rmdir(path.c_str()) != 0) return errno_error("rmdir " + path, errno);
+    if (const int err = confined::remove_directory(locate(path))) return errno_error("rmdir " + path, err);
     return {};
   }
 
   Result<bool> exists(const std::string& path) override {
     struct stat st {};
-    if (::lstat(path.c_str(), &st) == 0) return true;
-    if (errno == ENOENT || errno == ENOTDIR) return false;
-    return errno_error("stat " + path, errno);
+    const int err = confined::stat(locate(path), st);
+    if (err == 0) return true;
+    if (err == ENOENT || err == ENOTDIR || err == ENAMETOOLONG) return false;
+    return errno_error("stat " + path, err);
   }
 
   Result<void> make_directories(const std::string& path) override {
-    for (std::size_t end = path.find('/', 1);; end = path.find('/', end + 1)) {
+    for (std::size_t end = path.find('/', directory_.size() + 1);; end = path.find('/', end + 1)) {
       const std::string prefix = path.substr(0, end);
-      if (::mkdir(prefix.c_str(), 0755) != 0 && errno != EEXIST) return errno_error("mkdir " + prefix, errno);
+      const int err = confined::make_directory(locate(prefix), 0755);
+      if (err != 0 && err != EEXIST) return errno_error("mkdir " + prefix, err);
       if (end == std::string::npos) break;
     }
-    struct stat st {};
-    if (::stat(path.c_str(), &st) != 0) return errno_error("stat " + path, errno);
-    if (!S_ISDIR(st.st_mode)) return errno_error("mkdir " + path, ENOTDIR);
+    UniqueFd fd;
+    if (const int err = confined::open(locate(path), O_PATH | O_DIRECTORY, 0, fd))
+      return errno_error("mkdir " + path, err);
     return {};
   }
 
   Result<std::vector<DirEntry>> list(const std::string& path) override {
-    const DirPtr dir(::opendir(path.c_str()));
+    TRY_ASSIGN(UniqueFd fd, open_directory(path));
+    const DirPtr dir(::fdopendir(fd.get()));
     if (dir == nullptr) return errno_error("open directory " + path, errno);
+    const int listed = fd.release();
     std::vector<DirEntry> entries;
     errno = 0;
     while (const dirent* entry = ::readdir(dir.get())) {
@@ -69,7 +89,7 @@ class RealFileSystem final : public FileSystem {
       bool is_directory = entry->d_type == DT_DIR;
       if (entry->d_type == DT_UNKNOWN) {
         struct stat st {};
-        is_directory = ::lstat((path + "/" + name).c_str(), &st) == 0 && S_ISDIR(st.st_mode);
+        is_directory = confined::stat({listed, name}, st) == 0 && S_ISDIR(st.st_mode);
       }
       entries.push_back({name, is_directory});
       errno = 0;
@@ -80,25 +100,54 @@ class RealFileSystem final : public FileSystem {
   }
 
   Result<void> sync_directory(const std::string& path) override {
-    UniqueFd fd(::open(path.c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC));
-    if (!fd) return errno_error("open directory " + path, errno);
+    if (root_ && path == parent_directory(directory_)) return real_file_system().sync_directory(path);
+    TRY_ASSIGN(const UniqueFd fd, open_directory(path));
     if (::fsync(fd.get()) != 0) return errno_error("fsync directory " + path, errno);
     return {};
   }
 
   Result<void> sync_everything(const std::string& path) override {
-    UniqueFd fd(::open(path.c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC));
-    if (!fd) return errno_error("open directory " + path, errno);
+    TRY_ASSIGN(const UniqueFd fd, open_directory(path));
     if (::syncfs(fd.get()) != 0) return errno_error("syncfs " + path, errno);
     return {};
   }
+
+ private:
+  Result<UniqueFd> open_directory(const std::string& path) const {
+    UniqueFd fd;
+    if (const int err = confined::open(locate(path), O_RDONLY | O_DIRECTORY, 0, fd))
+      return errno_error("open directory " + path, err);
+    return fd;
+  }
+
+  UniqueFd root_;  ///< not open in real_file_system()
+  std::string directory_;
 };
 
 }  // namespace
 
 FileSystem& real_file_system() {
-  static RealFileSystem fs;
-  return fs;
+  static auto* const fs = new RealFileSystem;
+  return *fs;
+}
+
+Result<std::unique_ptr<FileSystem>> file_system_beneath(const std::string& directory) {
+  UniqueFd root(::open(directory.c_str(), O_PATH | O_DIRECTORY | O_CLOEXEC));
+  if (!root) return errno_error("open directory " + directory, errno);
+  return std::unique_ptr<FileSystem>(new RealFileSystem(std::move(root), directory));
+}
+
+Result<std::string> canonical_path(const std::string& path) {
+  std::array<char, PATH_MAX> resolved{};
+  if (::realpath(path.c_str(), resolved.data()) == nullptr) return errno_error("resolve " + path, errno);
+  return std::string(resolved.data());
+}
+
+Result<bool> file_exists(FileSystem& fs, const std::string& path) {
+  struct stat st {};
+  const int err = confined::stat_regular(fs.locate(path), st);
+  if (err != 0 && err != ENOENT) return errno_error("stat " + path, err);
+  return err == 0;
 }
 
 Result<Bytes> read_file(FileSystem& fs, const std::string& path, std::uint64_t limit_bytes) {
@@ -134,7 +183,8 @@ std::string parent_directory(const std::string& path) {
 
 Result<void> unlink_if_exists(FileSystem& fs, const std::string& path) {
   const Result<void> removed = fs.unlink(path);
-  return removed.has_error() && removed.error().code == Errc::not_found ? Result<void>() : removed;
+  const int err = removed.has_error() ? removed.error().sys_errno : 0;
+  return err == ENOENT || err == ENOTDIR || err == EISDIR || err == ENAMETOOLONG ? Result<void>() : removed;
 }
 
 int read_all(int fd, std::uint64_t offset, ByteSpan out, std::size_t& done) {
@@ -195,7 +245,7 @@ Result<void> allocate(int fd, std::uint64_t offset, std::uint64_t length, const 
 
 void inherit_owner(int fd, const std::string& model, unsigned mode_mask) {
   struct stat st {};
-  if (::stat(model.c_str(), &st) != 0) return;
+  if (confined::stat_regular(confined::absolute(model), st) != 0) return;
   // Best effort: only root can change the owner.
   if (::fchmod(fd, st.st_mode & mode_mask & 0777) != 0) LOG_DEBUG("fchmod like {}: errno {}", model, errno);
   if (::geteuid() == 0 && ::fchown(fd, st.st_uid, st.st_gid) != 0) {

@@ -10,6 +10,7 @@
 #include <vector>
 
 #include "base/bytes.h"
+#include "base/confined.h"
 #include "base/errors.h"
 #include "base/fd.h"
 
@@ -55,6 +56,8 @@ struct DirEntry {
 class FileSystem {
  public:
   virtual ~FileSystem() = default;
+  /// `path` in the form that the functions of base/confined.h take. Valid as long as this object.
+  virtual confined::Path locate(const std::string& path) const = 0;
   virtual Result<std::unique_ptr<File>> open(const std::string& path, OpenMode mode) = 0;
   virtual Result<void> rename(const std::string& from, const std::string& to) = 0;
   virtual Result<void> unlink(const std::string& path) = 0;
@@ -76,7 +79,15 @@ class FileSystem {
 /// idle file is closed and reopened by path on its next use, which fails with Errc::not_found if the file was
 /// removed or replaced meanwhile. The pool never closes a file that has unsynced changes (a writeback error
 /// would be lost), is already unlinked, or was pinned by fd().
+///
+/// It follows symbolic links, so it is only for paths that the operator chose.
 FileSystem& real_file_system();
+/// Like real_file_system(), but resolves each path beneath a descriptor of `directory` without following
+/// links (I12), and opens only regular files. Paths must start with `directory`; the one exception is a sync
+/// of its parent. The result must outlive the use of its files.
+Result<std::unique_ptr<FileSystem>> file_system_beneath(const std::string& directory);
+/// realpath(3)
+Result<std::string> canonical_path(const std::string& path);
 /// Sets the size of that pool. The default is a quarter of RLIMIT_NOFILE, at most 1024.
 void set_open_file_limit(std::size_t limit);
 std::size_t open_file_count();
@@ -88,6 +99,9 @@ Result<Bytes> read_file(FileSystem& fs, const std::string& path, std::uint64_t l
 Result<void> write_file_atomically(FileSystem& fs, const std::string& path, ByteView data);
 /// Part of `path` before its last '/', or "." / "/".
 std::string parent_directory(const std::string& path);
+/// True if `path` is a regular file.
+Result<bool> file_exists(FileSystem& fs, const std::string& path);
+/// Succeeds without effect if `path` is missing or a directory.
 Result<void> unlink_if_exists(FileSystem& fs, const std::string& path);
 
 // Operations on descriptors that no FileSystem opened. `what` names the file in error messages.

@@ -31,10 +31,10 @@ struct Identity {
   bool operator==(const Identity&) const = default;
 };
 
-/// Returns nullopt if the file does not exist or is unlinked.
-std::optional<Identity> identity_of(int dir, const char* path, int flags) {
+/// Returns nullopt if the file is unlinked.
+std::optional<Identity> identity_of(int fd) {
   struct statx st {};
-  if (::statx(dir, path, flags, STATX_INO | STATX_NLINK | STATX_BTIME, &st) != 0 || st.stx_nlink == 0)
+  if (::statx(fd, "", AT_EMPTY_PATH, STATX_INO | STATX_NLINK | STATX_BTIME, &st) != 0 || st.stx_nlink == 0)
     return std::nullopt;
   Identity identity;
   identity.device = std::uint64_t{st.stx_dev_major} << 32 | st.stx_dev_minor;
@@ -70,8 +70,12 @@ FilePool& file_pool() {
 
 class RealFile final : public File, private PooledResource {
  public:
-  RealFile(UniqueFd fd, std::string path, bool writable)
-      : PooledResource(file_pool()), fd_(std::move(fd)), path_(std::move(path)), writable_(writable) {
+  RealFile(const FileSystem& fs, UniqueFd fd, std::string path, bool writable)
+      : PooledResource(file_pool()),
+        fs_(fs),
+        fd_(std::move(fd)),
+        path_(std::move(path)),
+        writable_(writable) {
     join_pool();
   }
   ~RealFile() override { leave_pool(); }
@@ -178,9 +182,10 @@ class RealFile final : public File, private PooledResource {
   bool dirty() const { return sync_failed_ || synced_.load() < changes_.load(); }
 
   Result<void> open_resource() override {
-    UniqueFd fd(::open(path_.c_str(), O_CLOEXEC | O_NOFOLLOW | (writable_ ? O_RDWR : O_RDONLY)));
-    if (!fd) return errno_error("open " + path_, errno);
-    if (identity_of(fd.get(), "", AT_EMPTY_PATH) != identity_)
+    UniqueFd fd;
+    if (const int err = confined::open_regular(fs_.locate(path_), writable_ ? O_RDWR : O_RDONLY, 0, fd))
+      return errno_error("open " + path_, err);
+    if (identity_of(fd.get()) != identity_)
       return make_error(Errc::not_found, path_ + " was replaced by another file while in use");
     fd_ = std::move(fd);
     return {};
@@ -188,12 +193,15 @@ class RealFile final : public File, private PooledResource {
 
   bool close_resource() override {
     if (dirty()) return false;
-    identity_ = identity_of(fd_.get(), "", AT_EMPTY_PATH);
-    if (!identity_ || identity_of(AT_FDCWD, path_.c_str(), AT_SYMLINK_NOFOLLOW) != identity_) return false;
+    identity_ = identity_of(fd_.get());
+    struct stat named {};
+    if (!identity_ || confined::stat(fs_.locate(path_), named) != 0 || named.st_ino != identity_->inode)
+      return false;
     fd_.reset();
     return true;
   }
 
+  const FileSystem& fs_;
   UniqueFd fd_;
   const std::string path_;
   const bool writable_;
@@ -246,8 +254,8 @@ bool FilePool::make_closable() {
 
 }  // namespace
 
-std::unique_ptr<File> make_real_file(UniqueFd fd, std::string path, bool writable) {
-  return std::make_unique<RealFile>(std::move(fd), std::move(path), writable);
+std::unique_ptr<File> make_real_file(const FileSystem& fs, UniqueFd fd, std::string path, bool writable) {
+  return std::make_unique<RealFile>(fs, std::move(fd), std::move(path), writable);
 }
 
 void set_open_file_limit(std::size_t limit) {

@@ -8,7 +8,7 @@
 
 namespace sluice {
 
-/// `fd` was just opened at `path`.
-std::unique_ptr<File> make_real_file(UniqueFd fd, std::string path, bool writable);
+/// `fs` has just opened `fd` at `path`.
+std::unique_ptr<File> make_real_file(const FileSystem& fs, UniqueFd fd, std::string path, bool writable);
 
 }  // namespace sluice

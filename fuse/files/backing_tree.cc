@@ -2,7 +2,6 @@
 
 #include <dirent.h>
 #include <fcntl.h>
-#include <limits.h>
 #include <sys/syscall.h>
 #include <unistd.h>
 
@@ -16,9 +15,6 @@
 namespace sluice::fuse {
 namespace {
 
-const char* relative(const std::string& path) {
-  return path.empty() ? "." : path.c_str();
-}
 int result(int rc) {
   return rc == 0 ? 0 : errno;
 }
@@ -34,63 +30,54 @@ constexpr std::size_t kDirentName = 19;
 }  // namespace
 
 Result<BackingTree> BackingTree::open(const std::string& directory) {
-  UniqueFd root(::open(directory.c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC));
-  if (!root) return errno_error("open backing directory " + directory, errno);
-  std::array<char, PATH_MAX> resolved{};
-  if (::realpath(directory.c_str(), resolved.data()) == nullptr)
-    return errno_error("resolve backing directory " + directory, errno);
-  return BackingTree(std::move(root), std::string(resolved.data()));
+  UniqueFd root;
+  if (const int err = confined::open(confined::absolute(directory), O_RDONLY | O_DIRECTORY, 0, root))
+    return errno_error("open backing directory " + directory, err);
+  return BackingTree(std::move(root), directory);
 }
 
 int BackingTree::stat(const std::string& path, struct stat& st) const {
-  return result(::fstatat(root_.get(), relative(path), &st, AT_SYMLINK_NOFOLLOW));
+  return confined::stat(locate(path), st);
 }
 
 int BackingTree::open_file(const std::string& path, int flags, mode_t mode, UniqueFd& out) const {
-  const int fd = ::openat(root_.get(), relative(path), flags | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK, mode);
-  if (fd < 0) return errno;
-  out = UniqueFd(fd);
-  return 0;
+  return confined::open(locate(path), flags, mode, out);
 }
 
 int BackingTree::make_directory(const std::string& path, mode_t mode) const {
-  return result(::mkdirat(root_.get(), relative(path), mode));
+  return confined::make_directory(locate(path), mode);
 }
 
 int BackingTree::make_symlink(const std::string& target, const std::string& path) const {
-  return result(::symlinkat(target.c_str(), root_.get(), relative(path)));
+  return confined::make_symlink(target, locate(path));
 }
 
 int BackingTree::read_symlink(const std::string& path, std::string& target) const {
-  std::array<char, PATH_MAX> buffer{};
-  const ssize_t n = ::readlinkat(root_.get(), relative(path), buffer.data(), buffer.size());
-  if (n < 0) return errno;
-  target.assign(buffer.data(), static_cast<std::size_t>(n));
-  return 0;
+  return confined::read_symlink(locate(path), target);
 }
 
 int BackingTree::unlink(const std::string& path) const {
-  return result(::unlinkat(root_.get(), relative(path), 0));
+  return confined::unlink(locate(path));
 }
 
 int BackingTree::remove_directory(const std::string& path) const {
-  return result(::unlinkat(root_.get(), relative(path), AT_REMOVEDIR));
+  return confined::remove_directory(locate(path));
 }
 
 int BackingTree::rename(const std::string& path, const std::string& new_path, unsigned flags) const {
-  return result(::renameat2(root_.get(), relative(path), root_.get(), relative(new_path), flags));
+  return confined::rename(locate(path), locate(new_path), flags);
 }
 
 int BackingTree::chmod(const std::string& path, mode_t mode) const {
-  return result(::fchmodat(root_.get(), relative(path), mode, 0));
+  return confined::chmod(locate(path), mode);
 }
 
 int BackingTree::chown(const std::string& path, uid_t uid, gid_t gid) const {
-  return result(::fchownat(root_.get(), relative(path), uid, gid, AT_SYMLINK_NOFOLLOW));
+  return confined::chown(locate(path), uid, gid);
 }
 
 int BackingTree::set_times(const std::string& path, const timespec times[2]) const {
-  return result(::utimensat(root_.get(), relative(path), times, AT_SYMLINK_NOFOLLOW));
+  return confined::set_times(locate(path), times);
 }
 
 int BackingTree::sync_directory(const std::string& path) const {

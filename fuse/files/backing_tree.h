@@ -10,6 +10,7 @@
 #include <vector>
 
 #include "base/bytes.h"
+#include "base/confined.h"
 #include "base/errors.h"
 #include "base/fd.h"
 
@@ -25,13 +26,15 @@ struct DirectoryEntry {
 /// Thread-safe.
 class BackingTree {
  public:
+  /// `directory` must be canonical.
   static Result<BackingTree> open(const std::string& directory);
 
   int fd() const { return root_.get(); }
+  confined::Path locate(const std::string& path) const { return {root_.get(), path}; }
   const std::string& directory() const { return directory_; }
 
   int stat(const std::string& path, struct stat& st) const;
-  /// openat with O_CLOEXEC and O_NOFOLLOW.
+  /// See confined::open().
   int open_file(const std::string& path, int flags, mode_t mode, UniqueFd& out) const;
   int make_directory(const std::string& path, mode_t mode) const;
   int make_symlink(const std::string& target, const std::string& path) const;

@@ -58,6 +58,7 @@ class FaultFileSystem final : public FileSystem {
   /// Rewrites the files behind every File of this object. Open Files must no longer be used.
   void power_loss(std::mt19937_64& random) EXCLUDES(mutex_);
 
+  confined::Path locate(const std::string& path) const override { return base_.locate(path); }
   Result<std::unique_ptr<File>> open(const std::string& path, OpenMode mode) override;
   Result<void> rename(const std::string& from, const std::string& to) override;
   Result<void> unlink(const std::string& path) override;

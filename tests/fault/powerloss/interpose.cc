@@ -8,6 +8,7 @@
 #include <cerrno>
 #include <cstdarg>
 #include <cstdio>
+#include <cstdlib>
 #include <string>
 
 #include "tests/fault/powerloss/trace.h"
@@ -33,6 +34,14 @@ Recorder& recorder() {
 bool is_there(const char* path) {
   struct stat st {};
   return ::lstat(path, &st) == 0;
+}
+
+std::string full_path(int directory, const char* name) {
+  if (directory == AT_FDCWD || name[0] == '/') return name;
+  char path[4096];
+  const ssize_t n = ::readlink(("/proc/self/fd/" + std::to_string(directory)).c_str(), path, sizeof path);
+  if (n <= 0) std::abort();
+  return std::string(path, static_cast<std::size_t>(n)) + "/" + name;
 }
 
 int recorded_open(const char* path, int flags, mode_t mode) {
@@ -174,6 +183,28 @@ int mkdir(const char* path, mode_t mode) noexcept {
   const int rc = static_cast<int>(::syscall(SYS_mkdir, path, mode));
   if (rc == 0) pl::recorder().made_directory(path);
   return rc;
+}
+
+// The calls of base/confined.cc.
+int openat(int directory, const char* name, int flags, ...) {
+  va_list rest;
+  va_start(rest, flags);
+  const mode_t mode = (flags & O_CREAT) != 0 ? va_arg(rest, mode_t) : 0;
+  va_end(rest);
+  if ((flags & (O_CREAT | O_TRUNC)) == 0)
+    return static_cast<int>(::syscall(SYS_openat, directory, name, flags, mode));
+  return pl::recorded_open(pl::full_path(directory, name).c_str(), flags, mode);
+}
+int unlinkat(int directory, const char* name, int flags) noexcept {
+  return pl::recorded_remove(pl::full_path(directory, name).c_str(), (flags & AT_REMOVEDIR) != 0);
+}
+int renameat2(int directory, const char* name, int new_directory, const char* new_name,
+              unsigned flags) noexcept {
+  if (flags != 0) std::abort();  // not in the model
+  return rename(pl::full_path(directory, name).c_str(), pl::full_path(new_directory, new_name).c_str());
+}
+int mkdirat(int directory, const char* name, mode_t mode) noexcept {
+  return mkdir(pl::full_path(directory, name).c_str(), mode);
 }
 
 void* mmap(void* address, size_t length, int protection, int flags, int fd, off_t offset) noexcept {
