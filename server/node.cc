@@ -205,7 +205,9 @@ NodeFiles::Sources NodeImpl::file_sources() {
   sources.position = [this, role](const std::string& name) -> std::optional<Pos> {
     const auto database = store_->find(name);
     if (database == nullptr || database->deleted()) return std::nullopt;
-    return role()->position(*database);
+    Pos pos = role()->position(*database);
+    if (!store_->unreplicated().reason(name).empty()) pos.checksum = Checksum{};  // I14
+    return pos;
   };
   return sources;
 }
@@ -387,6 +389,7 @@ NodeStatus NodeImpl::status() const {
     s.databases.push_back(std::move(one));
   }
   add_unserved(s, store_->damaged());
+  add_unreplicated(s, store_->unreplicated().list());
   role->add_databases(s);
   for (const auto& [name, scrubbed] : scrubber_.status())
     if (DatabaseStatus* one = s.find(name)) one->scrub = scrubbed;

@@ -13,6 +13,7 @@
 #include "storage/database.h"
 #include "storage/epoch_store.h"
 #include "storage/marker_store.h"
+#include "storage/unreplicated.h"
 
 namespace sluice::storage {
 
@@ -47,6 +48,7 @@ class Store {
 
   EpochStore& epochs() const { return *epochs_; }
   const MarkerStore& markers() const { return markers_; }
+  Unreplicated& unreplicated() { return unreplicated_; }
 
   /// True if the machine has rebooted since recovery last completed, so unsynced writes may be lost.
   bool machine_restarted() const { return machine_restarted_; }
@@ -98,6 +100,7 @@ class Store {
   Clock& clock_;
   const StoreOptions options_;
   const MarkerStore markers_;
+  Unreplicated unreplicated_;
   NodeId node_id_;
   std::unique_ptr<EpochStore> epochs_;
   UniqueFd lock_;

@@ -86,6 +86,8 @@ void add_database(Families& m, const DatabaseStatus& d) {
           static_cast<double>(d.durable.value()));
   m.gauge("sluice_db_stopped", "1 if the database has failed and needs a node restart; see the log.", db,
           d.fault.empty() ? 0 : 1);
+  m.gauge("sluice_db_not_replicated", "1 while the database has content that replicas do not receive.", db,
+          d.not_replicated.empty() ? 0 : 1);
   m.gauge("sluice_db_waiting", "1 while capture or apply is waiting for free disk space.", db,
           d.waiting.empty() ? 0 : 1);
   m.gauge("sluice_db_orphans", "Processes of an earlier mount that were fenced off.", db,

@@ -60,6 +60,7 @@ json::object database_json(const DatabaseStatus& d) {
   if (!d.fault.empty()) o["fault"] = clean_utf8(d.fault);
   if (!d.waiting.empty()) o["waiting"] = clean_utf8(d.waiting);
   if (!d.warning.empty()) o["warning"] = clean_utf8(d.warning);
+  if (!d.not_replicated.empty()) o["not_replicated"] = clean_utf8(d.not_replicated);
   if (d.members_needed > 1) o["members_needed"] = d.members_needed;
   if (!d.orphans.empty()) {
     json::array list;
@@ -144,16 +145,24 @@ DatabaseStatus database_status(storage::Database& database, const std::string& b
   return s;
 }
 
+static DatabaseStatus& find_or_add(NodeStatus& status, const std::string& name) {
+  const auto at = std::ranges::lower_bound(status.databases, name, {}, &DatabaseStatus::name);
+  if (at != status.databases.end() && at->name == name) return *at;
+  DatabaseStatus one;
+  one.name = name;
+  one.journal_mode = "unknown";
+  return *status.databases.insert(at, std::move(one));
+}
+
 void add_unserved(NodeStatus& status, const std::map<std::string, Error>& damaged) {
-  for (const auto& [name, error] : damaged) {
-    DatabaseStatus one;
-    one.name = name;
-    one.fault = error.message;
-    one.journal_mode = "unknown";
-    const auto at =
-        std::lower_bound(status.databases.begin(), status.databases.end(), name,
-                         [](const DatabaseStatus& d, const std::string& n) { return d.name < n; });
-    status.databases.insert(at, std::move(one));
+  for (const auto& [name, error] : damaged) find_or_add(status, name).fault = error.message;
+}
+
+void add_unreplicated(NodeStatus& status, const std::map<std::string, std::string>& reasons) {
+  for (const auto& [name, reason] : reasons) {
+    DatabaseStatus& one = find_or_add(status, name);
+    one.not_replicated = reason;
+    one.pos.checksum = Checksum{};
   }
 }
 

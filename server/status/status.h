@@ -32,6 +32,7 @@ struct DatabaseStatus {
   std::string fault;                     ///< storage::Database::fault
   std::string waiting;                   ///< storage::Database::waiting
   std::string warning;                   ///< storage::Database::warning
+  std::string not_replicated{};          ///< storage::Unreplicated::reason
   unsigned members_needed = 1;           ///< primary: copies required for a commit
   std::vector<fuse::Holder> orphans;     ///< fenced off since this node started (fuse/orphans/orphan_fence.h)
   replication::ResyncProgress resync{};  ///< replica
@@ -80,6 +81,10 @@ DatabaseStatus database_status(storage::Database& database, const std::string& b
 
 /// Adds the databases of Store::damaged() as stopped.
 void add_unserved(NodeStatus& status, const std::map<std::string, Error>& damaged);
+
+/// I14: marks or adds the databases of Unreplicated::list(), and zeroes their checksums so that their
+/// positions equal no replica's.
+void add_unreplicated(NodeStatus& status, const std::map<std::string, std::string>& reasons);
 
 /// Adds the reports in lost+found. Logs read errors.
 void add_diverged(NodeStatus& status, storage::Store& store);

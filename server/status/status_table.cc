@@ -139,6 +139,8 @@ std::string render(const json::object& status) {
     if (d.contains("fault"))
       out += fmt::format("\n{} is STOPPED: {}; fix the cause, then restart the node\n", text(d, "name"),
                          text(d, "fault"));
+    if (d.contains("not_replicated"))
+      out += fmt::format("\n{} is not replicated: {}\n", text(d, "name"), text(d, "not_replicated"));
     if (d.contains("waiting"))
       out += fmt::format("\n{} is WAITING for space on the disk: {}; it resumes when space is freed\n",
                          text(d, "name"), text(d, "waiting"));
