@@ -15,6 +15,8 @@ namespace sluice::confined {
 namespace {
 
 constexpr int kDirectoryFlags = O_PATH | O_DIRECTORY | O_CLOEXEC;
+/// Bounds the depth of a tree, and with it the work and the recursion that a path can cause.
+constexpr std::size_t kLongestPath = 2 * PATH_MAX;
 
 int result_of(int rc) {
   return rc < 0 ? errno : 0;
@@ -55,6 +57,7 @@ int in_parent(const Path& path, Call call) {
   const std::string& text = path.relative;
   if (path.trusted) return call(path.root, text.c_str());
   if (text.find('\0') != std::string::npos) return EINVAL;
+  if (text.size() > kLongestPath) return ENAMETOOLONG;
   if (climbs(text) || (path.root != AT_FDCWD && text.starts_with('/'))) return EXDEV;
   const std::size_t slash = text.rfind('/');
   if (slash == std::string::npos) return call(path.root, text.empty() ? "." : text.c_str());

@@ -8,7 +8,7 @@
 
 namespace sluice {
 
-/// Thread-safe. Names: up to 200 letters, digits, '-', '.' and '_'.
+/// Thread-safe. Names: up to 63 letters, digits, '-', '.' and '_'.
 class DescriptorStore {
  public:
   virtual ~DescriptorStore() = default;

@@ -116,7 +116,7 @@ class RealFileSystem final : public FileSystem {
   Result<UniqueFd> open_directory(const std::string& path) const {
     UniqueFd fd;
     if (const int err = confined::open(locate(path), O_RDONLY | O_DIRECTORY, 0, fd))
-      return errno_error("open directory " + path, err);
+      return errno_error("open directory " + path, root_ && err == ENOTDIR ? ENOENT : err);
     return fd;
   }
 

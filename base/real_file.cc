@@ -258,6 +258,10 @@ std::unique_ptr<File> make_real_file(const FileSystem& fs, UniqueFd fd, std::str
   return std::make_unique<RealFile>(fs, std::move(fd), std::move(path), writable);
 }
 
+std::unique_ptr<File> make_unlinked_file(UniqueFd fd, std::string what) {
+  return make_real_file(real_file_system(), std::move(fd), std::move(what), true);
+}
+
 void set_open_file_limit(std::size_t limit) {
   file_pool().set_limit(limit);
 }

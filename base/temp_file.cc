@@ -1,9 +1,9 @@
 #include "base/temp_file.h"
 
 #include <fcntl.h>
-#include <stdlib.h>
 #include <unistd.h>
 
+#include <atomic>
 #include <cerrno>
 
 #include "base/os.h"
@@ -11,10 +11,14 @@
 namespace sluice {
 
 Result<TempFile> TempFile::create(const std::string& dir, const std::string& prefix) {
-  std::string path = dir + "/" + prefix + "XXXXXX";
-  UniqueFd fd(::mkostemp(path.data(), O_CLOEXEC));
-  if (!fd) return errno_error("create a temporary file in " + dir, errno);
-  return TempFile(std::move(fd), std::move(path));
+  static std::atomic<std::uint64_t> counter{0};
+  for (;;) {
+    std::string path = dir + "/" + prefix + std::to_string(counter++);
+    UniqueFd fd;
+    const int err = confined::open(confined::absolute(path), O_RDWR | O_CREAT | O_EXCL, 0600, fd);
+    if (err == 0) return TempFile(std::move(fd), std::move(path));
+    if (err != EEXIST) return errno_error("create a temporary file in " + dir, err);
+  }
 }
 
 TempFile::TempFile(TempFile&& other) noexcept
@@ -22,7 +26,7 @@ TempFile::TempFile(TempFile&& other) noexcept
 
 TempFile::~TempFile() {
   if (path_.empty()) return;
-  ::unlink(path_.c_str());
+  (void)confined::unlink(confined::absolute(path_));
 }
 
 Result<void> TempFile::write_at(std::uint64_t offset, ByteView data) {

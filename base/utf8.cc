@@ -1,5 +1,7 @@
 #include "base/utf8.h"
 
+#include <fmt/format.h>
+
 #include <cstdint>
 
 namespace sluice {
@@ -23,6 +25,12 @@ std::size_t sequence_length(std::string_view text) {
   return code < kSmallest[length] || code > 0x10ffff || surrogate ? 0 : length;
 }
 
+// C0, DEL, C1, and U+2028 to U+202E (line separators and bidirectional overrides).
+bool is_control(std::string_view character) {
+  return character < " " || (character >= "\x7f" && character < "\xc2\xa0") ||
+         (character >= "\xe2\x80\xa8" && character < "\xe2\x80\xaf");
+}
+
 }  // namespace
 
 bool is_utf8(std::string_view text) {
@@ -40,6 +48,21 @@ std::string clean_utf8(std::string_view text) {
     const std::size_t length = sequence_length(text);
     if (length == 0) {
       out += "\xef\xbf\xbd";
+      text.remove_prefix(1);
+    } else {
+      out += text.substr(0, length);
+      text.remove_prefix(length);
+    }
+  }
+  return out;
+}
+
+std::string printable(std::string_view text) {
+  std::string out;
+  while (!text.empty()) {
+    const std::size_t length = sequence_length(text);
+    if (length == 0 || is_control(text.substr(0, length))) {
+      out += fmt::format("\\x{:02x}", unsigned{static_cast<unsigned char>(text[0])});
       text.remove_prefix(1);
     } else {
       out += text.substr(0, length);

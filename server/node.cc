@@ -97,6 +97,7 @@ class NodeImpl final : public Node {
   std::atomic<bool> stopping_{false};
 
   // In order of construction; stop() works in reverse.
+  std::unique_ptr<FileSystem> data_files_;
   ThreadPool pool_{"disk", kPoolThreads};
   std::unique_ptr<storage::Store> store_;
   std::unique_ptr<fuse::OrphanFence> fence_;
@@ -124,16 +125,21 @@ class NodeImpl final : public Node {
 
 Result<void> NodeImpl::open_store() {
   storage::StoreOptions options;
-  options.data_dir = config_.data_dir;
+  // The operator's path may contain symbolic links. Nothing beneath it is followed (I12).
+  TRY(real_file_system().make_directories(config_.data_dir));
+  TRY_ASSIGN(options.data_dir, canonical_path(config_.data_dir));
+  TRY_ASSIGN(data_files_, file_system_beneath(options.data_dir));
   options.retention = retention(config_);
   options.database.helpers = &pool_;
   const std::uint64_t segment = std::max(config_.log_segment_bytes, kSmallestSegment);
   options.database.log.segment_size = segment;
   // Retention keeps the log back to the last checksum checkpoint, so checkpoint at least once per segment.
   options.database.checkpoint_bytes = std::min(options.database.checkpoint_bytes, segment);
-  TRY_ASSIGN(store_, storage::Store::open(real_file_system(), system_clock(), options));
-  if (config_.owner && ::lchown(store_->fs_dir().c_str(), config_.owner->uid, config_.owner->gid) != 0)
-    return errno_error("cannot apply --owner; run Sluice as root, or name the user that runs it", errno);
+  TRY_ASSIGN(store_, storage::Store::open(*data_files_, system_clock(), options));
+  if (!config_.owner) return {};
+  if (const int err =
+          confined::chown(data_files_->locate(store_->fs_dir()), config_.owner->uid, config_.owner->gid))
+    return errno_error("cannot apply --owner; run Sluice as root, or name the user that runs it", err);
   return {};
 }
 
@@ -384,7 +390,7 @@ NodeStatus NodeImpl::status() const {
   const auto orphans = fence_->orphans();
   for (const auto& database : store_->list()) {
     if (database->pos().txid == Txid(0) && database->fault().empty()) continue;
-    DatabaseStatus one = database_status(*database, store_->backing_path(database->name()));
+    DatabaseStatus one = database_status(*database, *store_);
     if (const auto it = orphans.find(database->name()); it != orphans.end()) one.orphans = it->second;
     s.databases.push_back(std::move(one));
   }

@@ -1,7 +1,7 @@
 # File formats (sqlite/, ltx/), change log, page checksums, positions, snapshots, recovery, and apply on a replica.
 # This library does not depend on FUSE, sockets or leases.
 sluice_library(sluice_storage SEPARATE sqlite/wal_format.cc)
-target_link_libraries(sluice_storage PUBLIC sluice_base PkgConfig::LZ4 PkgConfig::ISAL PRIVATE Boost::json)
+target_link_libraries(sluice_storage PUBLIC sluice_base PkgConfig::LZ4 PkgConfig::ISAL PRIVATE Boost::json OpenSSL::Crypto)
 
 # The WAL checksum covers every committed byte. Under the thread sanitizer it would run at 2 MB/s, and capture would fall
 # far behind the applications.

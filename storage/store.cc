@@ -18,8 +18,6 @@ namespace {
 
 constexpr std::int64_t kFormat = 2;
 constexpr std::uint64_t kMaxNodeFile = 64 * 1024;
-/// File names may have 255 bytes. The rest is for prefixes and suffixes.
-constexpr std::size_t kMaxEscapedName = 220;
 
 std::string_view role_name(Role role) {
   return role == Role::primary ? "primary" : "replica";
@@ -147,6 +145,7 @@ Result<std::unique_ptr<Store>> Store::open(FileSystem& fs, Clock& clock, StoreOp
   std::unique_ptr<Store> store(new Store(fs, clock, std::move(options)));
   TRY(store->make_layout());
   TRY(store->lock_directory());
+  TRY(store->make_private());
   TRY(store->load_identity());
   TRY_ASSIGN(store->epochs_, EpochStore::open(fs, store->options_.data_dir + "/epochs"));
   TRY(finish_upgrade(fs, store->options_.data_dir));
@@ -155,13 +154,19 @@ Result<std::unique_ptr<Store>> Store::open(FileSystem& fs, Clock& clock, StoreOp
   return store;
 }
 
+std::vector<std::string> Store::layout() const {
+  return {data_dir(),       fs_dir(),
+          log_root(),       checksums_root(),
+          tmp_dir(),        markers_.directory(),
+          lost_found_dir(), data_dir() + "/install"};
+}
+
 Result<void> Store::make_layout() {
   const std::string& data = options_.data_dir;
   // node.json is written last. Without it, the existing directories may not be durable yet.
   TRY_ASSIGN(const bool identified, fs_.exists(identity_path()));
   bool made = false;
-  for (const std::string& dir : {data, fs_dir(), log_root(), checksums_root(), tmp_dir(),
-                                 markers_.directory(), lost_found_dir(), data + "/install"}) {
+  for (const std::string& dir : layout()) {
     TRY_ASSIGN(const bool there, fs_.exists(dir));
     if (there) continue;
     TRY(fs_.make_directories(dir));
@@ -174,10 +179,28 @@ Result<void> Store::make_layout() {
   return {};
 }
 
+// I12. The subdirectories are private too, because the root of a volume may belong to another user. The mode
+// of fs/ is that of the mount's root.
+Result<void> Store::make_private() {
+  for (const std::string& dir : layout()) {
+    struct stat st {};
+    if (const int err = confined::stat(fs_.locate(dir + "/"), st)) {
+      return errno_error(dir + " must be a directory (use a bind mount instead of a symbolic link)", err);
+    }
+    if (dir == fs_dir() || (st.st_mode & 077) == 0) continue;
+    if (const int err = confined::chmod(fs_.locate(dir), st.st_mode & 07700)) {
+      LOG_WARN("{}; other users may reach the databases until you run chmod 700 on it",
+               errno_error("make " + dir + " private", err).message);
+    }
+  }
+  return {};
+}
+
 Result<void> Store::lock_directory() {
   const std::string path = options_.data_dir + "/lock";
-  UniqueFd fd(::open(path.c_str(), O_RDWR | O_CREAT | O_CLOEXEC, 0644));
-  if (!fd) return errno_error("open " + path, errno);
+  UniqueFd fd;
+  if (const int err = confined::open_regular(fs_.locate(path), O_RDWR | O_CREAT, 0600, fd))
+    return errno_error("open " + path, err);
   if (const int err = lock_file(fd.get()); err != 0) {
     if (err != EAGAIN) return errno_error("lock " + path, err);
     const std::string text = read_lock_text(fd.get());
@@ -266,7 +289,7 @@ Result<void> Store::open_existing() {
   TRY_ASSIGN(const auto entries, fs_.list(log_root()));
   for (const DirEntry& entry : entries) {
     if (!entry.is_directory) continue;
-    const auto name = unescape_name(entry.name);
+    const auto name = names().find(entry.name);
     if (name.has_error() || check_database_name(*name).has_error()) {
       LOG_WARN("{}/{} is not the log of a database; ignored", log_root(), entry.name);
       continue;
@@ -324,17 +347,14 @@ Result<std::shared_ptr<Database>> Store::open_database(const std::string& name) 
   if (auto database = find(name)) return database;
   TRY(check_database_name(name));
   const std::string escaped = escape_name(name);
-  if (escaped.size() > kMaxEscapedName) {
-    return make_error(Errc::too_large,
-                      fmt::format("database name {} is longer than {} bytes when '/' and '%' count three",
-                                  name, kMaxEscapedName));
-  }
+  TRY(check_name_length(name));
   MutexLock opening(opening_.of(name));
   if (auto database = find(name)) return database;
   {
     MutexLock lock(mutex_);
     if (const auto it = damaged_.find(name); it != damaged_.end()) return it->second;
   }
+  TRY(names().record(name));
   TRY_ASSIGN(auto database, Database::open(fs_, name, log_root() + "/" + escaped,
                                            checksums_root() + "/" + escaped, clock_, options_.database));
   MutexLock lock(mutex_);
@@ -378,53 +398,6 @@ void Store::set_observer(DatabaseObserver* observer) {
   MutexLock lock(mutex_);
   observer_ = observer;
   for (const auto& [name, database] : databases_) database->set_observer(observer);
-}
-
-Result<void> check_database_name(std::string_view name) {
-  const auto refuse = [&](const char* why) {
-    return make_error(Errc::invalid_argument,
-                      fmt::format("database name \"{}\" {}", name.substr(0, 100), why));
-  };
-  if (name.empty()) return refuse("is empty");
-  if (name.size() > 1024) return refuse("is longer than 1024 bytes");
-  if (name.find('\0') != std::string_view::npos) return refuse("has a zero byte");
-  for (std::size_t at = 0; at <= name.size();) {
-    const std::size_t slash = std::min(name.find('/', at), name.size());
-    const std::string_view part = name.substr(at, slash - at);
-    if (part.empty() || part == "." || part == "..") return refuse("is not a clean relative path");
-    at = slash + 1;
-  }
-  return {};
-}
-
-std::string escape_name(std::string_view name) {
-  std::string escaped;
-  for (const char c : name) {
-    if (c == '%') {
-      escaped += "%25";
-    } else if (c == '/') {
-      escaped += "%2F";
-    } else {
-      escaped += c;
-    }
-  }
-  return escaped;
-}
-
-Result<std::string> unescape_name(std::string_view escaped) {
-  std::string name;
-  for (std::size_t i = 0; i < escaped.size(); ++i) {
-    if (escaped[i] != '%') {
-      name += escaped[i];
-    } else if (escaped.substr(i, 3) == "%25" || escaped.substr(i, 3) == "%2F") {
-      name += escaped[i + 2] == '5' ? '%' : '/';
-      i += 2;
-    } else {
-      return make_error(Errc::invalid_argument,
-                        fmt::format("\"{}\" is not an escaped database name", escaped));
-    }
-  }
-  return name;
 }
 
 }  // namespace sluice::storage

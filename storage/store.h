@@ -11,6 +11,7 @@
 #include "base/mutex.h"
 #include "base/name_locks.h"
 #include "storage/database.h"
+#include "storage/database_name.h"
 #include "storage/epoch_store.h"
 #include "storage/marker_store.h"
 #include "storage/unreplicated.h"
@@ -47,6 +48,7 @@ class Store {
   Result<void> set_last_role(Role role) EXCLUDES(mutex_);
 
   EpochStore& epochs() const { return *epochs_; }
+  NameIndex names() const { return {fs_, options_.data_dir + "/names"}; }
   const MarkerStore& markers() const { return markers_; }
   Unreplicated& unreplicated() { return unreplicated_; }
 
@@ -59,7 +61,7 @@ class Store {
 
   std::shared_ptr<Database> find(const std::string& name) const EXCLUDES(mutex_);
   /// Opens or creates a database. Errc::invalid_argument if check_database_name() fails; Errc::too_large if
-  /// the escaped name exceeds 220 bytes.
+  /// check_name_length() does.
   Result<std::shared_ptr<Database>> open_database(const std::string& name) EXCLUDES(mutex_);
   /// The databases that cannot be opened because their change log is unreadable, each with its error.
   std::map<std::string, Error> damaged() const EXCLUDES(mutex_);
@@ -86,7 +88,9 @@ class Store {
 
  private:
   Store(FileSystem& fs, Clock& clock, StoreOptions options);
+  std::vector<std::string> layout() const;
   Result<void> make_layout();
+  Result<void> make_private();
   Result<void> lock_directory();
   Result<void> load_identity();
   Result<void> save_identity(std::optional<Role> role);
@@ -115,12 +119,5 @@ class Store {
   std::map<std::string, Error> damaged_ GUARDED_BY(mutex_);
   DatabaseObserver* observer_ GUARDED_BY(mutex_) = nullptr;
 };
-
-/// Errc::invalid_argument unless `name` is a relative path of 1…1024 bytes without empty, "." or ".."
-/// components.
-Result<void> check_database_name(std::string_view name);
-/// Percent-encodes '%' and '/', which turns a database name into a file name.
-std::string escape_name(std::string_view name);
-Result<std::string> unescape_name(std::string_view escaped);
 
 }  // namespace sluice::storage

@@ -29,15 +29,19 @@ constexpr std::size_t kSyncEverything = 256;
 constexpr std::size_t kQuorumThreads = 256;
 constexpr auto kAbandonedRetryDelay = std::chrono::seconds(10);
 
+bool is_too_long(std::string_view name) {
+  return storage::check_name_length(name).has_error();
+}
+
 class CaptureImpl final : public Capture {
  public:
   CaptureImpl(storage::Store& store, ThreadPool& pool, CaptureOptions options)
       : options_(std::move(options)),
         context_{store, pool, options_, counters_},
-        file_system_(::open(store.data_dir().c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC)),
         tailer_(
             options_, [](const auto& database) { database->scheduler().schedule(); },
             [this](const auto& database, Timer timer) { timer_due(database, timer); }) {
+    (void)confined::open(store.fs().locate(store.data_dir()), O_RDONLY | O_DIRECTORY, 0, file_system_);
     if (options_.gate != nullptr) quorum_pool_ = std::make_unique<ThreadPool>("commit", kQuorumThreads);
   }
   ~CaptureImpl() override { stop(); }
@@ -77,6 +81,7 @@ class CaptureImpl final : public Capture {
   std::vector<DatabasePtr> below(std::string_view directory) EXCLUDES(mutex_);
   int may_open(const Op& op);
   bool is_damaged(std::string_view path) const;
+  std::optional<int> limit_name_length(const Op& op, FunctionRef<int()> perform);
   std::vector<DatabasePtr> replaced_by(const Op& op, const std::vector<DatabasePtr>& moved,
                                        const DatabasePtr& source) EXCLUDES(mutex_);
   int rename(const Op& op, FunctionRef<int()> perform);
@@ -95,7 +100,7 @@ class CaptureImpl final : public Capture {
   const CaptureOptions options_;
   CaptureCounters counters_;
   CaptureContext context_;
-  const UniqueFd file_system_;
+  UniqueFd file_system_;
   Tailer tailer_;
   std::map<std::string, Error> damaged_;  ///< unreadable change logs; constant after recover()
   // Separate from the disk pool, because it waits for clients whose requests may need that pool.
@@ -139,7 +144,7 @@ Result<CaptureImpl::DatabasePtr> CaptureImpl::open_database(std::string_view nam
 // Operations on unlinked files are not captured.
 CaptureImpl::DatabasePtr CaptureImpl::database_of(const Op& op) {
   if (op.unlinked || !is_database_file(op.file)) return nullptr;
-  if (op.database.empty() || is_damaged(op.database)) return nullptr;
+  if (op.database.empty() || is_damaged(op.database) || is_too_long(op.database)) return nullptr;
   if (DatabasePtr known = find(op.database)) return known;
   auto opened = open_database(op.database);
   if (opened.has_value()) return *opened;
@@ -160,6 +165,10 @@ Result<void> CaptureImpl::recover() {
   std::erase_if(names, [this](const std::string& name) { return damaged_.contains(name); });
   TRY(for_each_in_parallel(names.size(), [&](std::size_t i) -> Result<void> {
     const std::string& name = names[i];
+    if (const Result<void> fits = storage::check_name_length(name); fits.has_error()) {
+      context_.store.unreplicated().report(name, storage::Unreplicated::Cause::no_log, fits.error().message);
+      return {};
+    }
     TRY_ASSIGN(const DatabasePtr database, open_database(name));
     const auto refused = options_.refused.find(name);
     const std::string_view rescan_reason = clean.rescan_reason(context_.store, name);
@@ -326,7 +335,29 @@ ThreadPool* CaptureImpl::pool_for(const Op& op) {
   return database != nullptr && database->pipeline().uses_quorum() ? quorum_pool_.get() : nullptr;
 }
 
+// A database whose name is too long cannot be created or changed, but it can be read, moved and removed.
+// Returns nullopt if all names are within the limit.
+std::optional<int> CaptureImpl::limit_name_length(const Op& op, FunctionRef<int()> perform) {
+  if (op.kind == OpKind::rename && op.file == FileKind::directory) {
+    for (const DatabasePtr& database : below(op.path))
+      if (is_too_long(std::string(op.new_path) + database->name().substr(op.path.size())))
+        return ENAMETOOLONG;
+  }
+  if (op.kind == OpKind::rename && op.file == FileKind::database && is_too_long(op.new_path))
+    return ENAMETOOLONG;
+  if (op.unlinked || !is_too_long(op.database)) return std::nullopt;
+  if (op.kind == OpKind::rename) return EXDEV;  // mv(1) then copies the file, which capture observes
+  if (op.write_access || op.kind == OpKind::truncate) {
+    LOG_WARN("{}: {}", op.database, storage::check_name_length(op.database).error().message);
+    return ENAMETOOLONG;
+  }
+  if (op.kind == OpKind::unlink && op.file == FileKind::database)
+    context_.store.unreplicated().forget(op.database);
+  return perform();
+}
+
 int CaptureImpl::run(const Op& op, FunctionRef<int()> perform) {
+  if (const auto rc = limit_name_length(op, perform)) return *rc;
   if (op.kind == OpKind::rename) return rename(op, perform);
   if (op.kind == OpKind::open || op.kind == OpKind::create) return may_open(op);
   if (op.file == FileKind::super_journal) return remove_super_journal(op, perform);

@@ -7,34 +7,20 @@
 #include <utility>
 
 #include "base/log.h"
+#include "base/utf8.h"
 #include "storage/sqlite/database_header.h"
+#include "storage/walk_tree.h"
 
 namespace sluice::fuse {
 namespace {
 
 constexpr std::string_view kCleanStopFile = "/clean-stop";
 
-using Visitor = FunctionRef<Result<void>(const std::string& relative)>;
-
-Result<void> walk(storage::Store& store, const std::string& relative, Visitor visit) {
-  const std::string directory = relative.empty() ? store.fs_dir() : store.fs_dir() + "/" + relative;
-  TRY_ASSIGN(const auto entries, store.fs().list(directory));
-  for (const DirEntry& entry : entries) {
-    const std::string path = relative.empty() ? entry.name : relative + "/" + entry.name;
-    if (entry.is_directory) {
-      TRY(walk(store, path, visit));
-    } else {
-      TRY(visit(path));
-    }
-  }
-  return {};
-}
-
-std::string stamp(const std::string& path) {
+std::string stamp(FileSystem& fs, const std::string& path) {
   std::string text;
   for (const char* suffix : {"", "-wal", "-journal"}) {
     struct stat st {};
-    if (::lstat((path + suffix).c_str(), &st) != 0) {
+    if (confined::stat_regular(fs.locate(path + suffix), st) != 0) {
       text += "- ";
       continue;
     }
@@ -44,24 +30,24 @@ std::string stamp(const std::string& path) {
 }
 
 // Uses ctime, which programs cannot set, so a copy or a replacement is detected too.
-bool changed_after(const std::string& path, const timespec& time) {
+bool changed_after(FileSystem& fs, const std::string& path, const timespec& time) {
   struct stat st {};
-  if (::lstat(path.c_str(), &st) != 0) return false;
+  if (confined::stat(fs.locate(path), st) != 0) return false;
   return std::pair(st.st_ctim.tv_sec, st.st_ctim.tv_nsec) > std::pair(time.tv_sec, time.tv_nsec);
 }
 
 }  // namespace
 
 Result<void> walk_files(storage::Store& store, FunctionRef<Result<void>(const std::string& path)> visit) {
-  return walk(store, "", visit);
+  return storage::walk_tree(store.fs(), store.fs_dir(), visit);
 }
 
 Result<std::vector<std::string>> find_database_files(storage::Store& store) {
   std::vector<std::string> names;
   TRY(walk_files(store, [&](const std::string& path) -> Result<void> {
-    struct stat st {};
-    if (::lstat(store.backing_path(path).c_str(), &st) != 0 || !S_ISREG(st.st_mode)) return {};
-    TRY_ASSIGN(const auto file, store.fs().open(store.backing_path(path), {}));
+    auto opened = store.fs().open(store.backing_path(path), {});
+    if (opened.has_error() && storage::is_out_of_reach(opened.error())) return {};
+    TRY_ASSIGN(const auto file, std::move(opened));
     std::array<std::byte, sqlite::kMagic.size()> magic{};
     TRY_ASSIGN(const std::size_t n, file->read_at(0, magic));
     if (sqlite::looks_like_database(ByteView(magic).first(n))) names.push_back(path);
@@ -75,11 +61,11 @@ Result<std::vector<std::string>> find_database_files(storage::Store& store) {
 std::string_view CleanStop::rescan_reason(storage::Store& store, const std::string& name) const {
   if (!was_clean_) {
     if (store.machine_restarted()) return "the machine was restarted before this node was stopped";
-    const bool later = ended_ && changed_after(store.backing_path(name), *ended_);
+    const bool later = ended_ && changed_after(store.fs(), store.backing_path(name), *ended_);
     return later ? "its file was changed while no node ran" : std::string_view();
   }
-  const auto it = stamps_.find(storage::escape_name(name));
-  const bool same = it != stamps_.end() && it->second == stamp(store.backing_path(name));
+  const auto it = stamps_.find(printable(storage::escape_name(name)));
+  const bool same = it != stamps_.end() && it->second == stamp(store.fs(), store.backing_path(name));
   return same ? std::string_view() : "its files were changed after the node stopped";
 }
 
@@ -88,7 +74,8 @@ CleanStop read_clean_stop(storage::Store& store) {
   const std::string life = store.data_dir() + std::string(storage::kLifeFile);
   const auto life_state = read_file(store.fs(), life, 64);
   struct stat st {};
-  if (life_state.has_value() && as_text(*life_state) == storage::kEnded && ::lstat(life.c_str(), &st) == 0)
+  if (life_state.has_value() && as_text(*life_state) == storage::kEnded &&
+      confined::stat(store.fs().locate(life), st) == 0)
     clean.ended_ = st.st_ctim;
   const std::string path = store.data_dir() + std::string(kCleanStopFile);
   const auto content = read_file(store.fs(), path, 256u << 20);
@@ -120,8 +107,8 @@ Result<void> note_clean_stop(storage::Store& store, const std::set<std::string>&
   std::string text;
   for (const auto& database : store.list()) {
     if (unclean.contains(database->name())) continue;
-    text +=
-        storage::escape_name(database->name()) + "\t" + stamp(store.backing_path(database->name())) + "\n";
+    text += printable(storage::escape_name(database->name())) + "\t" +
+            stamp(store.fs(), store.backing_path(database->name())) + "\n";
   }
   return write_file_atomically(store.fs(), store.data_dir() + std::string(kCleanStopFile), as_bytes(text));
 }

@@ -11,6 +11,7 @@
 #include <cerrno>
 #include <utility>
 
+#include "base/confined.h"
 #include "base/log.h"
 
 namespace sluice::fuse {
@@ -200,9 +201,12 @@ void Tailer::poll_busy(MonotonicTime now) {
 
 // The watch is added before the last poll, so that no write is missed.
 bool Tailer::go_idle(Entry& entry) {
-  const int watch = ::inotify_add_watch(inotify_.get(), entry.wal_path.c_str(), IN_MODIFY | IN_ONESHOT);
+  UniqueFd wal;
+  if (const int err = confined::open_regular(confined::absolute(entry.wal_path), O_PATH, 0, wal))
+    return err != ENOENT;
+  const int watch = ::inotify_add_watch(inotify_.get(), confined::descriptor_path(wal.get()).c_str(),
+                                        IN_MODIFY | IN_ONESHOT);
   if (watch < 0) {
-    if (errno == ENOENT) return false;
     LOG_WARN("{}: cannot watch its WAL (errno {}), so it is polled; check fs.inotify.max_user_watches",
              entry.database->name(), errno);
     return true;

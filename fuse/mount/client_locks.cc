@@ -30,14 +30,16 @@ Result<UniqueFd> ClientLocks::open(const std::string& path, int flags, unsigned 
   if (st.st_dev != device_)
     return make_error(Errc::unavailable, "mount point " + mountpoint_ + " is not mounted any more");
   const OwnThreads::Scope own(own_threads_);
-  const int fd = ::openat(root.get(), path.c_str(), flags | O_CLOEXEC, mode);
-  if (fd < 0) return errno_error("open " + path + " through the mount", errno);
-  return UniqueFd(fd);
+  UniqueFd fd;
+  if (const int err = confined::open_regular({root.get(), path}, flags, mode, fd))
+    return errno_error("open " + path + " through the mount", err);
+  return fd;
 }
 
 Result<UniqueFd> ClientLocks::open_backing(const std::string& path, int flags, unsigned mode) {
-  UniqueFd fd(::openat(tree_.fd(), path.empty() ? "." : path.c_str(), flags | O_CLOEXEC, mode));
-  if (!fd) return errno_error("open " + backing_path(path), errno);
+  UniqueFd fd;
+  if (const int err = confined::open_regular(tree_.locate(path), flags, mode, fd))
+    return errno_error("open " + backing_path(path), err);
   return fd;
 }
 

@@ -141,8 +141,9 @@ Result<void> MountImpl::probe_passthrough(int device_fd) {
                       "this kernel provides no FUSE passthrough (Linux 6.9 or later with "
                       "CONFIG_FUSE_PASSTHROUGH); use --io "
                       "plain or auto");
-  UniqueFd file(::openat(tree_.fd(), ".", O_TMPFILE | O_RDWR | O_CLOEXEC, 0600));
-  if (!file) return errno_error("create a temporary file in " + tree_.directory(), errno);
+  UniqueFd file;
+  if (const int err = tree_.open_file("", O_TMPFILE | O_RDWR, 0600, file))
+    return errno_error("create a temporary file in " + tree_.directory(), err);
   TRY_ASSIGN(const int id, open_backing_id(device_fd, file.get()));
   close_backing_id(device_fd, id);
   return boost::system::in_place_value;

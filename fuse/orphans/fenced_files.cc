@@ -14,15 +14,15 @@ namespace {
 
 ino_t inode_of(const std::string& path) {
   struct stat st {};
-  return ::lstat(path.c_str(), &st) == 0 ? st.st_ino : 0;
+  return confined::stat_regular(confined::absolute(path), st) == 0 ? st.st_ino : 0;
 }
 
 // Copies the owner and mode of `model`, so that the same users can open its replacement.
 void inherit_rights(int fd, const std::string& model) {
   struct stat st {};
-  if (::stat(model.c_str(), &st) != 0) return;
+  if (confined::stat_regular(confined::absolute(model), st) != 0) return;
   if (::fchown(fd, st.st_uid, st.st_gid) != 0) LOG_DEBUG("{}: cannot copy its owner", model);
-  if (::fchmod(fd, st.st_mode & 07777) != 0) LOG_WARN("{}: cannot copy its permissions", model);
+  if (::fchmod(fd, st.st_mode & 0777) != 0) LOG_WARN("{}: cannot copy its permissions", model);
 }
 
 bool same_wal(const sqlite::WalCut& a, const sqlite::WalCut& b) {
@@ -45,9 +45,10 @@ FencedFiles::FencedFiles(storage::Store& store, std::string name, std::string di
 Result<void> FencedFiles::stage_files() {
   TRY(fs_.make_directories(directory_));
   TRY_ASSIGN(const bool replaced, wal_replaced());
-  if (!replaced && inode_of(wal()) == 0 && ::link((path_ + "-wal").c_str(), wal().c_str()) != 0 &&
-      errno != ENOENT)
-    return errno_error("link " + path_ + "-wal to " + wal(), errno);
+  if (!replaced && inode_of(wal()) == 0 && inode_of(path_ + "-wal") != 0) {
+    if (const int err = confined::link(fs_.locate(path_ + "-wal"), fs_.locate(wal())))
+      return errno_error("link " + path_ + "-wal to " + wal(), err);
+  }
   if (inode_of(path_ + "-shm") != 0 && inode_of(shm()) == 0) TRY(fs_.rename(path_ + "-shm", shm()));
   TRY(fs_.sync_directory(directory_));
   TRY(fs_.sync_directory(parent_directory(directory_)));

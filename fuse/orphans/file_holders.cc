@@ -18,6 +18,7 @@
 #include <sstream>
 
 #include "base/bytes.h"
+#include "base/confined.h"
 #include "base/fd.h"
 #include "fuse/files/shown_inode.h"
 #include "storage/sqlite/wal_index.h"
@@ -39,8 +40,8 @@ int set_lease_as_owner(int fd, int type) {
 }
 
 bool lease_refused(const std::string& path, int type) {
-  const UniqueFd fd(::open(path.c_str(), O_RDONLY | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK));
-  if (!fd) return false;
+  UniqueFd fd;
+  if (confined::open_regular(confined::absolute(path), O_RDONLY, 0, fd) != 0) return false;
   // A concurrent open breaks the lease with a signal. The default, SIGIO, would kill this process.
   ::fcntl(fd.get(), F_SETSIG, SIGURG);
   int rc = ::fcntl(fd.get(), F_SETLEASE, type);
@@ -159,8 +160,9 @@ ShmLocks shm_locks(ino_t ino) {
 }
 
 Result<void> can_be_immutable(const std::string& directory) {
-  const UniqueFd file(::open(directory.c_str(), O_TMPFILE | O_RDWR | O_CLOEXEC, 0600));
-  if (!file) return errno_error("create a temporary file in " + directory, errno);
+  UniqueFd file;
+  if (const int err = confined::open(confined::absolute(directory), O_TMPFILE | O_RDWR, 0600, file))
+    return errno_error("create a temporary file in " + directory, err);
   unsigned flags = 0;
   if (::ioctl(file.get(), FS_IOC_GETFLAGS, &flags) != 0)
     return Error{Errc::unsupported, "the file system of " + directory + " has no immutable files", errno};
@@ -182,8 +184,9 @@ Result<void> can_be_immutable(const std::string& directory) {
 }
 
 Result<void> set_immutable(const std::string& path, bool immutable) {
-  const UniqueFd file(::open(path.c_str(), O_RDONLY | O_CLOEXEC | O_NOFOLLOW));
-  if (!file) return errno_error("open " + path, errno);
+  UniqueFd file;
+  if (const int err = confined::open_regular(confined::absolute(path), O_RDONLY, 0, file))
+    return errno_error("open " + path, err);
   unsigned flags = 0;
   if (::ioctl(file.get(), FS_IOC_GETFLAGS, &flags) != 0) {
     if (!immutable) return boost::system::in_place_value;  // no flag support, so nothing to clear

@@ -82,7 +82,7 @@ Result<std::vector<FencedDirectory>> list_fenced(storage::Store& store) {
     if (!entry.is_directory || dot == std::string::npos ||
         std::from_chars(entry.name.data() + dot + 1, end, one.number).ptr != end)
       continue;
-    const auto name = storage::unescape_name(entry.name.substr(0, dot));
+    const auto name = store.names().find(entry.name.substr(0, dot));
     if (name.has_error()) continue;
     one.name = *name;
     one.path = root + "/" + entry.name;
@@ -146,8 +146,7 @@ class Run {
   }
 
   std::optional<Error> fence_refusal(const std::string& name) const {
-    if (storage::escape_name(name).size() > kMaxEscapedName)
-      return make_error(Errc::too_large, name + ": its name is too long");
+    if (const auto recorded = store_.names().record(name); recorded.has_error()) return recorded.error();
     const bool direct = stays_written(store_.backing_path(name), ended_);
     const bool no_fence = immutable_.has_error() && !is_disposable(name);
     if (!direct && !no_fence) return std::nullopt;
@@ -172,7 +171,7 @@ class Run {
     const std::string base = name.substr(name.rfind('/') + 1);
     for (const char* suffix : {"", "-wal", "-shm"}) {
       struct stat st {};
-      if (::lstat((store_.backing_path(name) + suffix).c_str(), &st) == 0)
+      if (confined::stat_regular(store_.fs().locate(store_.backing_path(name) + suffix), st) == 0)
         files.push_back({base + suffix, st.st_ino});
     }
     return find_users(files);
@@ -211,7 +210,6 @@ class Run {
     begun_.clear();
   }
 
-  static constexpr std::size_t kMaxEscapedName = 220;
   storage::Store& store_;
   const std::chrono::milliseconds ending_;
   MonotonicTime ended_{};  ///< deadline for killed processes to exit

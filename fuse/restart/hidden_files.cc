@@ -21,42 +21,40 @@ std::string name_of(InodeId node) {
 }  // namespace
 
 Result<HiddenFiles> HiddenFiles::open(const std::string& directory) {
-  if (::mkdir(directory.c_str(), 0700) != 0 && errno != EEXIST)
-    return errno_error("create " + directory, errno);
-  UniqueFd fd(::open(directory.c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC));
-  if (!fd) return errno_error("open " + directory, errno);
+  const confined::Path path = confined::absolute(directory);
+  if (const int err = confined::make_directory(path, 0700); err != 0 && err != EEXIST)
+    return errno_error("create " + directory, err);
+  UniqueFd fd;
+  if (const int err = confined::open(path, O_RDONLY | O_DIRECTORY, 0, fd))
+    return errno_error("open " + directory, err);
   return HiddenFiles(std::move(fd));
 }
 
 int HiddenFiles::hide(const BackingTree& tree, const std::string& path, InodeId node) const {
-  return ::renameat(tree.fd(), path.c_str(), directory_.get(), name_of(node).c_str()) == 0 ? 0 : errno;
+  return confined::rename(tree.locate(path), {directory_.get(), name_of(node)});
 }
 
 int HiddenFiles::link_hidden(const BackingTree& tree, const std::string& path, InodeId node) const {
-  const std::string name = name_of(node);
-  if (::linkat(tree.fd(), path.c_str(), directory_.get(), name.c_str(), 0) == 0) return 0;
-  if (errno != EEXIST) return errno;
-  ::unlinkat(directory_.get(), name.c_str(), 0);
-  return ::linkat(tree.fd(), path.c_str(), directory_.get(), name.c_str(), 0) == 0 ? 0 : errno;
+  const confined::Path hidden{directory_.get(), name_of(node)};
+  if (const int err = confined::link(tree.locate(path), hidden); err != EEXIST) return err;
+  (void)confined::unlink(hidden);
+  return confined::link(tree.locate(path), hidden);
 }
 
 int HiddenFiles::open_file(InodeId node, int flags, UniqueFd& out) const {
-  const int fd =
-      ::openat(directory_.get(), name_of(node).c_str(), flags | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK);
-  if (fd < 0) return errno;
-  out = UniqueFd(fd);
-  return 0;
+  return confined::open({directory_.get(), name_of(node)}, flags, 0, out);
 }
 
 void HiddenFiles::remove(InodeId node) const {
-  if (::unlinkat(directory_.get(), name_of(node).c_str(), 0) != 0 && errno != ENOENT)
-    LOG_WARN("a removed file could not be deleted (unlinked/{:x}, errno {})", node.value(), errno);
+  if (const int err = confined::unlink({directory_.get(), name_of(node)}); err != 0 && err != ENOENT)
+    LOG_WARN("a removed file could not be deleted (unlinked/{:x}, errno {})", node.value(), err);
 }
 
 Result<std::vector<InodeId>> HiddenFiles::list() const {
-  const int copy = ::openat(directory_.get(), ".", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-  const DirPtr dir(copy < 0 ? nullptr : ::fdopendir(copy));
-  if (!dir) return errno_error("list the files that were removed while open", errno);
+  UniqueFd copy;
+  const int err = confined::open({directory_.get(), ""}, O_RDONLY | O_DIRECTORY, 0, copy);
+  const DirPtr dir(err != 0 ? nullptr : ::fdopendir(copy.release()));
+  if (!dir) return errno_error("list the files that were removed while open", err != 0 ? err : errno);
   std::vector<InodeId> nodes;
   while (const dirent* entry = ::readdir(dir.get())) {
     if (const auto id = parse_integer<std::uint64_t>(entry->d_name, 16)) nodes.emplace_back(*id);

@@ -46,8 +46,7 @@ Result<void> write_new_file(const std::string& path, bool force,
   if (!file) return errno_error("create " + temporary, errno);
   const auto finish = [&]() -> Result<void> {
     TRY(write(file.get()));
-    if (::fchmod(file.get(), 0644) != 0 || ::fsync(file.get()) != 0)
-      return errno_error("write " + temporary, errno);
+    if (::fsync(file.get()) != 0) return errno_error("write " + temporary, errno);
     TRY(real_file_system().rename(temporary, path));
     return real_file_system().sync_directory(parent_directory(path));
   };

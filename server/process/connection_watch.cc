@@ -63,6 +63,14 @@ Result<UniqueFd> register_watcher(DescriptorStore& descriptors) {
   return writer;
 }
 
+Result<void> overwrite_life_file(const std::string& path, std::string_view state) {
+  UniqueFd file;
+  const int err = confined::open_regular(confined::absolute(path), O_WRONLY, 0, file);
+  if (err == ENOENT) return {};
+  if (err != 0) return errno_error("open " + path, err);
+  return write_full(file.get(), 0, as_bytes(state), path);
+}
+
 }  // namespace
 
 Result<void> ConnectionWatch::await_end(DescriptorStore& descriptors) {
@@ -95,8 +103,7 @@ Result<pid_t> ConnectionWatch::start(fuse::Mount& mount, DescriptorStore* descri
     options.argv.emplace_back("--answer");
   }
   if (!life.empty()) {
-    const auto file = real_file_system().open(life, {.write = true});
-    if (file.has_value()) TRY((*file)->write_at(0, as_bytes(storage::kAlive)));  // clear an earlier mark
+    TRY(overwrite_life_file(life, storage::kAlive));  // clear an earlier mark
     options.argv.insert(options.argv.end(), {"--life", life});
   }
   return spawn_process(std::move(options));
@@ -122,9 +129,7 @@ void ConnectionWatch::keep_up(fuse::Mount& mount, DescriptorStore* descriptors, 
 }
 
 Result<void> record_exit(const std::string& life) {
-  const auto file = real_file_system().open(life, {.write = true});
-  if (file.has_error()) return file.error().code == Errc::not_found ? Result<void>() : file.error();
-  return (*file)->write_at(0, as_bytes(storage::kEnded));
+  return overwrite_life_file(life, storage::kEnded);
 }
 
 Result<void> watch_connection(pid_t parent, const Successor& successor) {

@@ -25,7 +25,7 @@ constexpr auto kForce = std::chrono::milliseconds(200);
 constexpr auto kSpaceRetry = std::chrono::milliseconds(200);
 
 bool may_exist(FileSystem& fs, const std::string& path) {
-  const auto exists = fs.exists(path);
+  const auto exists = file_exists(fs, path);
   return exists.has_error() || *exists;
 }
 
@@ -126,7 +126,7 @@ std::set<std::string> NodeRoles::unclean_databases() const {
   for (const auto& database : parts_.store.list()) {
     const std::string path = parts_.store.backing_path(database->name());
     struct stat wal {};
-    const bool frames = ::stat((path + "-wal").c_str(), &wal) == 0 &&
+    const bool frames = confined::stat_regular(parts_.store.fs().locate(path + "-wal"), wal) == 0 &&
                         wal.st_size > static_cast<off_t>(sqlite::kWalHeaderSize);
     if (!database->deleted() && (frames || may_exist(parts_.store.fs(), path + "-journal")))
       names.insert(database->name());

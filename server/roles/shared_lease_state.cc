@@ -7,10 +7,10 @@
 #include <array>
 #include <atomic>
 #include <cerrno>
-#include <filesystem>
 
 #include "base/log.h"
 #include "fuse/orphans/file_holders.h"
+#include "storage/walk_tree.h"
 
 namespace sluice::server {
 namespace {
@@ -108,22 +108,18 @@ void SharedLeaseState::stop_writers(const std::string& tree) {
 }
 
 Result<void> set_wals_immutable(const std::string& tree, bool immutable, const std::set<std::string>& but) {
-  namespace fs = std::filesystem;
-  if (immutable) TRY(fuse::can_be_immutable(tree));
+  TRY_ASSIGN(const std::string data_dir, canonical_path(parent_directory(tree)));
+  TRY_ASSIGN(const auto fs, file_system_beneath(data_dir));
+  const std::string root = data_dir + tree.substr(tree.rfind('/'));
+  if (immutable) TRY(fuse::can_be_immutable(root));
   Result<void> first;
-  std::error_code error;
-  const auto options = fs::directory_options::skip_permission_denied;
-  for (fs::recursive_directory_iterator it(tree, options, error), end; !error && it != end;
-       it.increment(error)) {
-    const std::string& path = it->path().native();
-    std::error_code unknown;
-    if (!path.ends_with(kWal) || !it->is_regular_file(unknown)) continue;
-    if (but.contains(path.substr(tree.size() + 1, path.size() - tree.size() - 1 - kWal.size()))) continue;
-    Result<void> done = fuse::set_immutable(path, immutable);
-    if (done.has_error() && done.error().code != Errc::not_found && !first.has_error())
+  TRY(storage::walk_tree(*fs, root, [&](const std::string& path) -> Result<void> {
+    if (!path.ends_with(kWal) || but.contains(path.substr(0, path.size() - kWal.size()))) return {};
+    Result<void> done = fuse::set_immutable(root + "/" + path, immutable);
+    if (done.has_error() && !storage::is_out_of_reach(done.error()) && !first.has_error())
       first = std::move(done);
-  }
-  if (error && !first.has_error()) return errno_error("look for WALs in " + tree, error.value());
+    return {};
+  }));
   return first;
 }
 

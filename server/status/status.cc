@@ -128,7 +128,7 @@ std::string NodeStatus::not_ready_reason() const {
   return "still catching up with the primary " + primary_url;
 }
 
-DatabaseStatus database_status(storage::Database& database, const std::string& backing_path) {
+DatabaseStatus database_status(storage::Database& database, const storage::Store& store) {
   DatabaseStatus s;
   s.name = database.name();
   s.pos = database.pos();
@@ -141,7 +141,7 @@ DatabaseStatus database_status(storage::Database& database, const std::string& b
   s.fault = database.fault();
   s.waiting = database.waiting();
   s.warning = database.warning();
-  s.journal_mode = s.pages == 0 ? "deleted" : journal_mode(real_file_system(), backing_path);
+  s.journal_mode = s.pages == 0 ? "deleted" : journal_mode(store.fs(), store.backing_path(s.name));
   return s;
 }
 

@@ -77,7 +77,7 @@ struct NodeStatus {
 };
 
 /// Fills the fields that do not depend on the role. Reads the journal mode from the file at `backing_path`.
-DatabaseStatus database_status(storage::Database& database, const std::string& backing_path);
+DatabaseStatus database_status(storage::Database& database, const storage::Store& store);
 
 /// Adds the databases of Store::damaged() as stopped.
 void add_unserved(NodeStatus& status, const std::map<std::string, Error>& damaged);

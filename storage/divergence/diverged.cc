@@ -341,7 +341,7 @@ Result<std::optional<Diverged>> LostAndFound::known(const Diverged& lost) const 
 
 Result<std::vector<Diverged>> LostAndFound::reports_of(const std::string& escaped) const {
   std::vector<Diverged> reports;
-  const auto name = unescape_name(escaped);
+  const auto name = store_.names().find(escaped);
   if (name.has_error()) return reports;
   const auto entries = store_.fs().list(path(escaped));
   if (entries.has_error())

@@ -229,8 +229,8 @@ class Recovery {
       if (!record.info.base) size = std::max(size, std::uint64_t{record.info.commit} * record.info.page_size);
       return true;
     }));
-    const UniqueFd file(size != 0 ? ::open(path_.c_str(), O_WRONLY | O_CLOEXEC) : -1);
-    if (!file) return {};
+    UniqueFd file;
+    if (size == 0 || confined::open_regular(fs_.locate(path_), O_WRONLY, 0, file) != 0) return {};
     TRY_ASSIGN(const std::uint64_t now, file_size(file.get(), path_));
     Result<void> reserved = allocate(file.get(), 0, size, path_);
     // Free any blocks that were allocated beyond the end.

@@ -15,7 +15,7 @@ constexpr const char* kBeside[] = {"-wal", "-shm", "-journal"};
 
 bool is_directory(const std::string& path) {
   struct stat st {};
-  return ::stat(path.c_str(), &st) == 0 && S_ISDIR(st.st_mode);
+  return confined::stat(confined::absolute(path), st) == 0 && S_ISDIR(st.st_mode);
 }
 
 Result<void> write_fresh_wal(FileSystem& fs, const std::string& path, const std::string& model,

@@ -8,6 +8,7 @@
 #include <utility>
 #include <vector>
 
+#include "base/real_file.h"
 #include "storage/ltx/checksum.h"
 
 namespace sluice::storage {
@@ -28,12 +29,13 @@ constexpr milliseconds kLongestRetry{100};
 
 Result<std::unique_ptr<File>> unlinked_file(const std::string& dir) {
   static std::atomic<std::uint64_t> counter{0};
-  FileSystem& fs = real_file_system();
   const std::string path = fmt::format("{}/snapshot-{}-{}.tmp", dir, ::getpid(), counter.fetch_add(1));
-  TRY(fs.make_directories(dir));
-  TRY_ASSIGN(auto file, fs.open(path, {.write = true, .create = true, .exclusive = true}));
-  TRY(fs.unlink(path));
-  return file;
+  (void)confined::make_directory(confined::absolute(dir), 0700);
+  UniqueFd fd;
+  int err = confined::open(confined::absolute(path), O_RDWR | O_CREAT | O_EXCL, 0600, fd);
+  if (err == 0) err = confined::unlink(confined::absolute(path));
+  if (err != 0) return errno_error("create " + path, err);
+  return make_unlinked_file(std::move(fd), path);
 }
 
 /// Checksum of each page as the receiver has it, 0 for none; on disk, because a database may have billions of

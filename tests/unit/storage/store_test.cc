@@ -257,8 +257,19 @@ TEST_F(StoreTest, RejectsInvalidOrOverlongNames) {
   const auto store = open();
   EXPECT_EQ(store->open_database("../x").error().code, Errc::invalid_argument);
   EXPECT_EQ(store->open_database(std::string(300, 'x')).error().code, Errc::too_large);
-  EXPECT_EQ(store->open_database(std::string(221, 'x')).error().code, Errc::too_large);
-  ASSERT_OK(store->open_database(std::string(220, 'x')));
+  EXPECT_EQ(store->open_database(std::string(252, 'x')).error().code, Errc::too_large);
+  ASSERT_OK(store->open_database(std::string(251, 'x')));
+}
+
+TEST_F(StoreTest, RemembersAbbreviatedNames) {
+  EXPECT_EQ(escape_name(std::string(220, 'x')), std::string(220, 'x'));
+  const std::string name = std::string(200, '%') + "/a";
+  const std::string escaped = escape_name(name);
+  EXPECT_LE(escaped.size(), 220u);
+  EXPECT_NE(escaped, escape_name(name + "b"));
+  EXPECT_TRUE(open()->names().find(escaped).has_error());
+  EXPECT_TRUE(open()->open_database(name).has_value());
+  EXPECT_EQ(open()->names().find(escaped).value(), name);
 }
 
 TEST_F(StoreTest, DetectsRebootSinceLastCompletedRecovery) {
