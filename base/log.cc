@@ -38,6 +38,17 @@ class JsonMessageFlag final : public spdlog::custom_flag_formatter {
   static constexpr std::string_view kEscapeLetters = "\"\\nrt";
 };
 
+// %* in the text pattern. Messages contain names that users chose.
+class TextMessageFlag final : public spdlog::custom_flag_formatter {
+ public:
+  void format(const spdlog::details::log_msg& message, const std::tm&, spdlog::memory_buf_t& out) override {
+    for (const char c : printable({message.payload.data(), message.payload.size()})) out.push_back(c);
+  }
+  std::unique_ptr<custom_flag_formatter> clone() const override {
+    return std::make_unique<TextMessageFlag>();
+  }
+};
+
 // spdlog creates its default logger on first use, which must not happen on two threads at once.
 [[maybe_unused]] const spdlog::logger* const made_before_threads = spdlog::default_logger_raw();
 
@@ -80,7 +91,8 @@ void init_logging(const LogOptions& options) {
     formatter->add_flag<JsonMessageFlag>('*');
     formatter->set_pattern(R"({"time":"%Y-%m-%dT%H:%M:%S.%eZ","level":"%l","thread":%t,"message":"%*"})");
   } else {
-    formatter->set_pattern("%Y-%m-%dT%H:%M:%S.%eZ %l %v");
+    formatter->add_flag<TextMessageFlag>('*');
+    formatter->set_pattern("%Y-%m-%dT%H:%M:%S.%eZ %l %*");
   }
   logger->set_formatter(std::move(formatter));
   logger->set_level(options.debug ? spdlog::level::debug : spdlog::level::info);

@@ -19,14 +19,12 @@ namespace {
 int run(int argc, char** argv) {
   std::vector<std::string> arguments(argv + 1, argv + argc);
   std::vector<std::string> application;
-  if (const auto dashes = std::find(arguments.begin(), arguments.end(), "--"); dashes != arguments.end()) {
+  // For other commands, "--" ends the options, so that a name can begin with a dash.
+  const bool runs = !arguments.empty() && (arguments.front() == "mount" || arguments.front() == "run");
+  if (const auto dashes = std::find(arguments.begin(), arguments.end(), "--");
+      runs && dashes != arguments.end()) {
     application.assign(dashes + 1, arguments.end());
     arguments.erase(dashes, arguments.end());
-  }
-  const bool runs = !arguments.empty() && (arguments.front() == "mount" || arguments.front() == "run");
-  if (!application.empty() && !runs) {
-    print_error("only 'sluice mount' and 'sluice run' accept an application after '--'");
-    return kExitUsage;
   }
 
   CLI::App app("Sluice: a replicated file system for SQLite", "sluice");

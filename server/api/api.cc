@@ -55,7 +55,8 @@ json::object record_json(const storage::RecordInfo& r) {
 
 Result<void> check_import_name(const std::string& name) {
   TRY(storage::check_database_name(name));
-  for (const std::string_view suffix : {"-journal", "-wal", "-shm", "-pos"}) {
+  TRY(storage::check_name_length(name));
+  for (const std::string_view suffix : {"-journal", "-wal", "-shm"}) {
     if (name.ends_with(suffix))
       return make_error(Errc::invalid_argument,
                         "'" + name + "' ends in a reserved suffix; choose another name");

@@ -54,10 +54,9 @@ Result<void> import_file(const ClientArguments& a) {
   const std::string target = database_target(named, a.replace ? "import?replace=1" : "import");
   TRY_ASSIGN(const net::HttpResponse reply, expect_ok(client.post_file(target, a.path)));
   const json::value body = json::parse(reply.body);
-  std::printf("imported %s: TXID %s, %lld pages of %lld bytes\n", named.name.c_str(),
-              body.at("txid").as_string().c_str(),
-              static_cast<long long>(body.at("pages").to_number<std::int64_t>()),
-              static_cast<long long>(body.at("page_size").to_number<std::int64_t>()));
+  print_line(fmt::format("imported {}: TXID {}, {} pages of {} bytes", named.name,
+                         body.at("txid").as_string().c_str(), body.at("pages").to_number<std::int64_t>(),
+                         body.at("page_size").to_number<std::int64_t>()));
   return {};
 }
 
@@ -81,8 +80,7 @@ Result<void> export_file(const ClientArguments& a) {
     }
   }
   TRY_ASSIGN(const net::HttpResponse reply, download_file(a, database_target(a, "export")));
-  std::printf("exported %s at TXID %s to %s\n", a.name.c_str(), reply.headers.at("sluice-txid").c_str(),
-              a.path.c_str());
+  print_line(fmt::format("exported {} at TXID {} to {}", a.name, reply.headers.at("sluice-txid"), a.path));
   return {};
 }
 
@@ -103,16 +101,14 @@ Result<std::vector<std::string>> names_to_verify(ApiClient& client, const Client
 
 void print_verified(const json::value& report) {
   const bool ok = report.at("ok").as_bool();
-  std::printf("%s: %s, %lld pages at TXID %s", report.at("name").as_string().c_str(), ok ? "ok" : "MISMATCH",
-              static_cast<long long>(report.at("pages").to_number<std::int64_t>()),
-              report.at("txid").as_string().c_str());
-  if (const auto* integrity = report.as_object().if_contains("integrity_check")) {
-    std::printf(", integrity_check: %s", integrity->as_string().c_str());
-  }
-  if (const auto* repaired = report.as_object().if_contains("repaired")) {
-    std::printf(", %lld pages repaired", static_cast<long long>(repaired->to_number<std::int64_t>()));
-  }
-  std::printf("\n");
+  std::string line = fmt::format("{}: {}, {} pages at TXID {}", report.at("name").as_string().c_str(),
+                                 ok ? "ok" : "MISMATCH", report.at("pages").to_number<std::int64_t>(),
+                                 report.at("txid").as_string().c_str());
+  if (const auto* integrity = report.as_object().if_contains("integrity_check"))
+    line += fmt::format(", integrity_check: {}", integrity->as_string().c_str());
+  if (const auto* repaired = report.as_object().if_contains("repaired"))
+    line += fmt::format(", {} pages repaired", repaired->to_number<std::int64_t>());
+  print_line(line);
   if (ok) return;
   std::printf("  pages that differ: %lld",
               static_cast<long long>(report.at("bad_count").to_number<std::int64_t>()));

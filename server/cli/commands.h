@@ -7,6 +7,8 @@
 #include <string>
 #include <vector>
 
+#include "base/utf8.h"
+
 namespace CLI {
 class App;
 }
@@ -34,7 +36,12 @@ void add_internal_commands(CLI::App& app, Command& selected);
 
 /// Prints "sluice: MESSAGE" to standard error.
 inline void print_error(const std::string& message) {
-  std::fprintf(stderr, "sluice: %s\n", message.c_str());
+  std::fprintf(stderr, "sluice: %s\n", printable(message).c_str());
+}
+
+/// Prints one line of output. It may contain names that users chose.
+inline void print_line(const std::string& line) {
+  std::puts(printable(line).c_str());
 }
 
 }  // namespace sluice::server

@@ -51,9 +51,8 @@ Result<void> list(const DivergedArguments& a) {
   if (reports.as_array().empty()) std::puts("no diverged transactions");
   for (const boost::json::value& v : reports.as_array()) {
     TRY_ASSIGN(const Diverged lost, storage::parse_diverged(boost::json::serialize(v)));
-    std::printf("%s  %s  %s  %llu change sets%s\n", local_time(lost.when_ms).c_str(), lost.database.c_str(),
-                lost.id.c_str(), static_cast<unsigned long long>(lost.change_sets),
-                lost.copy.empty() ? "" : ", full copy");
+    print_line(fmt::format("{}  {}  {}  {} change sets{}", local_time(lost.when_ms), lost.database, lost.id,
+                           lost.change_sets, lost.copy.empty() ? "" : ", full copy"));
   }
   return {};
 }
@@ -71,7 +70,7 @@ Result<void> show(const DivergedArguments& a) {
     return {};
   }
   const auto line = [](const char* what, const std::string& text) {
-    std::printf("%-14s %s\n", what, text.c_str());
+    print_line(fmt::format("{:<14} {}", what, text));
   };
   line("database", lost.database);
   line("replaced", local_time(lost.when_ms) + ", with data from primary " + to_hex(lost.primary.value()) +
@@ -142,8 +141,8 @@ Result<void> export_database(const DivergedArguments& a) {
     TRY(expect_ok(client.download(target_of(a, "/copy"), fd)));
     return {};
   }));
-  std::printf("exported diverged %s at TXID %s to %s\n", lost.database.c_str(),
-              to_hex(lost.pos.txid.value()).c_str(), a.out.c_str());
+  print_line(fmt::format("exported diverged {} at TXID {} to {}", lost.database,
+                         to_hex(lost.pos.txid.value()), a.out));
   return {};
 }
 

@@ -15,6 +15,7 @@
 #include <filesystem>
 #include <map>
 #include <memory>
+#include <sstream>
 
 #include "base/log.h"
 #include "base/os.h"
@@ -390,7 +391,8 @@ int run_mount(const MountArguments& arguments) {
   raise_file_limit();
   auto config = make_config(arguments);
   if (config.has_error()) {
-    print_error(config.error().message);
+    std::istringstream errors(config.error().message);
+    for (std::string line; std::getline(errors, line);) print_error(line);
     return kExitUsage;
   }
   auto token = read_token(config->token_file);

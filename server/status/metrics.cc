@@ -18,6 +18,11 @@ using prometheus::MetricFamily;
 using prometheus::MetricType;
 using Labels = std::vector<ClientMetric::Label>;
 
+// Replacement characters could give two databases the same label, which makes the scrape invalid.
+std::string database_label(const std::string& name) {
+  return is_utf8(name) ? name : printable(name);
+}
+
 class Families {
  public:
   void gauge(const std::string& name, const std::string& help, Labels labels, double value) {
@@ -76,7 +81,7 @@ void add_resync(Families& m, const Labels& labels, const replication::ResyncProg
 }
 
 void add_database(Families& m, const DatabaseStatus& d) {
-  const Labels db = {{"db", clean_utf8(d.name)}};
+  const Labels db = {{"db", database_label(d.name)}};
   m.counter("sluice_db_txid", "Current TXID of the database.", db, static_cast<double>(d.pos.txid.value()));
   if (d.applied) {
     m.gauge("sluice_db_applied_txid", "TXID that readers on this replica see.", db,
@@ -117,7 +122,8 @@ void add_replica(Families& m, const replication::ReplicaStatus& r, const NodeSta
   m.counter("sluice_replica_received_bytes_total", "Bytes received from the replica since it connected.",
             {{"replica", id}, {"hostname", clean_utf8(r.hostname)}}, static_cast<double>(r.bytes_received));
   for (const auto& d : r.databases) {
-    const Labels labels = {{"replica", id}, {"hostname", clean_utf8(r.hostname)}, {"db", clean_utf8(d.name)}};
+    const Labels labels = {
+        {"replica", id}, {"hostname", clean_utf8(r.hostname)}, {"db", database_label(d.name)}};
     m.gauge("sluice_replica_durable_txid", "TXID the replica has on disk.", labels,
             static_cast<double>(d.durable.value()));
     m.gauge("sluice_replica_applied_txid", "TXID the replica's readers see.", labels,

@@ -4,6 +4,7 @@
 #include <algorithm>
 #include <boost/json.hpp>
 
+#include "base/utf8.h"
 #include "server/status/status.h"
 
 namespace sluice::server {
@@ -14,7 +15,7 @@ namespace json = boost::json;
 std::string text(const json::object& o, std::string_view key) {
   const json::value* v = o.if_contains(key);
   if (v == nullptr || v->is_null()) return "-";
-  if (v->is_string()) return std::string(v->get_string());
+  if (v->is_string()) return printable(std::string_view(v->get_string()));
   return json::serialize(*v);
 }
 

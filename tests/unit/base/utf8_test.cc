@@ -34,5 +34,10 @@ TEST(Utf8, InvalidBytesAreReplacedIndividually) {
   }
 }
 
+TEST(Utf8, PrintableEscapesControlsAndInvalidBytes) {
+  EXPECT_EQ(printable("a b/\xc3\xa9%"), "a b/\xc3\xa9%");
+  EXPECT_EQ(printable("\n\x1b[\x7f\xc2\x9b\xff\xe2\x80\xa8"), R"(\x0a\x1b[\x7f\xc2\x9b\xff\xe2\x80\xa8)");
+}
+
 }  // namespace
 }  // namespace sluice

@@ -125,8 +125,8 @@ TEST(ApiRoutes, RequiresTokenExceptForProbes) {
 
 TEST(ApiRoutes, ImportRejectsReservedAndInvalidNames) {
   Api api(primary());
-  for (const std::string name : {"a.db-wal", "a.db-shm", "a.db-journal", "a.db-pos", ".primary", ".lag",
-                                 "../a.db", "/etc/passwd", "a//b", "", "."}) {
+  for (const std::string name : {"a.db-wal", "a.db-shm", "a.db-journal", ".primary", ".lag", "../a.db",
+                                 "/etc/passwd", "a//b", "", "."}) {
     EXPECT_EQ(status_of(api, request("POST", {"v1", "databases", name, "import"})), 400u) << name;
   }
   EXPECT_EQ(status_of(api, request("POST", {"v1", "databases", std::string("a\0b", 3), "import"})), 400u);
