@@ -10,6 +10,7 @@
 
 #include "base/log.h"
 #include "cluster/lease/lease.h"
+#include "fuse/mount/change_notifier.h"
 #include "fuse/mount/mount.h"
 #include "fuse/orphans/orphan_fence.h"
 #include "net/url.h"
@@ -110,6 +111,7 @@ class NodeImpl final : public Node {
   bool remains_primary_ = false;                                // still primary under inherited_lease_
   cluster::PrimaryInfo primary_;                                // replica
   StoreObserver observer_;
+  fuse::ChangeNotifier notifier_;
   std::unique_ptr<NodeFiles> files_;
   std::unique_ptr<NodeParts> parts_;
   std::unique_ptr<NodeRoles> roles_;
@@ -173,6 +175,7 @@ Result<void> NodeImpl::start() {
   parts_->lease_state = lease_state_.get();
   if (config_.lease.elects()) parts_->is_member = [this](NodeId node) { return elector_->is_member(node); };
   parts_->see_wal_writes = [this](const std::string& database) { return mount_->see_wal_writes(database); };
+  parts_->on_applied = [this](const std::string& database) { notifier_.changed(database); };
   roles_ = std::make_unique<NodeRoles>(*parts_);
   if (config_.lease.elects()) {
     TRY_ASSIGN(elector_, Elector::create(*parts_, *roles_));
@@ -186,6 +189,7 @@ Result<void> NodeImpl::start() {
     events_->primary_changed();
   });
   roles_->serve(*mount_);
+  notifier_.start(mount_->access());
   http_->serve(api_);
   scrubber_.start(*store_, {config_.scrub_interval_ms, config_.scrub_rate},
                   [this](const std::string& name, const VerifyReport& report) {
@@ -418,6 +422,7 @@ Result<void> NodeImpl::stop() {
   if (http_) http_->stop();
   scrubber_.stop();
   maintenance_.stop();
+  notifier_.stop();
   if (roles_) roles_->end();
   const auto role = roles_ ? roles_->now() : nullptr;
   if (role) role->release_mount();

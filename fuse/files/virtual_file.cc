@@ -17,6 +17,10 @@ std::optional<VirtualKind> virtual_kind(std::string_view path) {
   return std::nullopt;
 }
 
+ino_t virtual_inode(std::string_view path) {
+  return (std::hash<std::string_view>{}(path)&0x0fffffffffffffffULL) | 0x7000000000000000ULL;
+}
+
 int virtual_attr(VirtualFiles& files, VirtualKind kind, std::string_view path, struct stat& st) {
   std::size_t size = 0;
   switch (kind) {
@@ -32,8 +36,7 @@ int virtual_attr(VirtualFiles& files, VirtualKind kind, std::string_view path, s
       break;
   }
   st = {};
-  // Use an inode number outside the range that file systems allocate.
-  st.st_ino = (std::hash<std::string_view>{}(path)&0x0fffffffffffffffULL) | 0x7000000000000000ULL;
+  st.st_ino = virtual_inode(path);
   st.st_mode = S_IFREG | 0444;
   st.st_nlink = 1;
   st.st_uid = ::getuid();

@@ -222,7 +222,9 @@ void FileOps::getattr(Request request, InodeId node) {
 void FileOps::setattr(Request request, InodeId id, const AttrChange& change) {
   const auto node = p_.nodes.find(id);
   if (!node) return request.error(ESTALE);
-  if (node->kind == FileKind::virtual_file) return request.error(EACCES);
+  // A virtual file accepts, and ignores, only the new modification time that ChangeNotifier sets.
+  constexpr int kTouch = FUSE_SET_ATTR_MTIME | FUSE_SET_ATTR_MTIME_NOW;
+  if (node->kind == FileKind::virtual_file && change.what != kTouch) return request.error(EACCES);
   if ((change.what & FUSE_SET_ATTR_SIZE) == 0) {
     finish_setattr(request, id, change);
     return;
@@ -328,6 +330,7 @@ int FileOps::apply_attr(InodeId id, const AttrChange& change) {
   struct stat st {};
   FileKind kind{};
   if (const int err = open_nodes_.stat_node(id, st, kind); err != 0) return err;
+  if (kind == FileKind::virtual_file) return 0;
   const std::shared_lock tree(names_.tree_mutex());
   const auto node = p_.nodes.find(id);
   if (!node) return ESTALE;

@@ -54,6 +54,7 @@ Result<void> ReplicaRole::serve(storage::MountAccess& access, bool resume, stora
     return start_index_process(descriptors);
   };
   options.start_idle = true;
+  options.on_applied = parts_.on_applied;
   TRY_ASSIGN(replica_, held != nullptr
                            ? storage::open_replica(parts_.store, access, parts_.pool, options, *held)
                            : storage::Replica::open(parts_.store, access, parts_.pool, options));

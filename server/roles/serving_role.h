@@ -64,6 +64,8 @@ struct NodeParts {
   SharedLeaseState* lease_state = nullptr;  ///< only with elections and hot restart
   /// See fuse::Mount::see_wal_writes. Set before creating a role.
   std::function<Result<void>(const std::string& database)> see_wal_writes{};
+  /// See storage::ReplicaOptions::on_applied. Set before creating a role.
+  std::function<void(const std::string& database)> on_applied{};
 };
 
 /// Thread-safe after serve(), except for the calls that start and stop the role. Callers share ownership, so

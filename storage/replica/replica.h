@@ -39,6 +39,8 @@ struct ReplicaOptions {
   bool start_idle = false;  ///< databases that need nothing stay closed until they change
   /// Databases beyond this number become idle. Ignored with hold_write_locks, which keeps all of them open.
   std::size_t max_open = 256;
+  /// Called with a database's name after its readers can see a new position. Must not block.
+  std::function<void(const std::string&)> on_applied{};
 };
 
 /// The header that announces a change set.

@@ -91,7 +91,7 @@ class LiveReplicaDatabase final : public ReplicaDatabase,
   Mutex apply_mutex_;
   bool stopped_ GUARDED_BY(apply_mutex_) = false;
   // Each component uses only those above it.
-  ReplicaHealth health_{context_.store.markers(), name_};
+  ReplicaHealth health_{context_.store.markers(), name_, context_.options.on_applied};
   ReplicaFiles files_{context_, *database_, health_};
   Checkpointer checkpointer_;
   DivergenceTracker divergence_ GUARDED_BY(apply_mutex_){files_};

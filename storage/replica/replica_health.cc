@@ -46,8 +46,12 @@ Pos ReplicaHealth::applied() const {
 }
 
 void ReplicaHealth::set_applied(const Pos& pos) {
-  MutexLock lock(mutex_);
-  applied_ = pos;
+  {
+    MutexLock lock(mutex_);
+    if (applied_ == pos) return;
+    applied_ = pos;
+  }
+  if (on_applied_) on_applied_(name_);
 }
 
 }  // namespace sluice::storage::apply

@@ -1,0 +1,81 @@
+#include "fuse/mount/change_notifier.h"
+
+#include <fcntl.h>
+#include <pthread.h>
+#include <sys/stat.h>
+
+#include <array>
+#include <cerrno>
+#include <chrono>
+#include <utility>
+
+#include "base/clock.h"
+#include "base/log.h"
+#include "fuse/files/virtual_file.h"
+
+namespace sluice::fuse {
+namespace {
+
+constexpr auto kPauseBetweenRounds = std::chrono::milliseconds(100);
+constexpr std::size_t kEventsPerRound = 100;
+
+Result<void> touch_position_file(storage::MountAccess& mount, const std::string& database) {
+  const std::string path = database + "-pos";
+  TRY_ASSIGN(const UniqueFd file, mount.open(path, O_RDONLY | O_NONBLOCK | O_NOFOLLOW));
+  struct stat st {};
+  if (::fstat(file.get(), &st) != 0) return errno_error("stat " + path, errno);
+  if (st.st_ino != mount.shown_inode(virtual_inode(path)))
+    return make_error(Errc::unavailable, "an application's file has the name " + path);
+  // Setting both times would raise IN_ATTRIB instead of IN_MODIFY.
+  const std::array<timespec, 2> times{{{0, UTIME_OMIT}, {0, UTIME_NOW}}};
+  if (::futimens(file.get(), times.data()) != 0) return errno_error("touch " + path, errno);
+  return boost::system::in_place_value;
+}
+
+}  // namespace
+
+void ChangeNotifier::start(storage::MountAccess& mount) {
+  thread_ = std::thread([this, &mount] {
+    for (auto databases = next_round(); !databases.empty(); databases = next_round()) {
+      for (const std::string& database : databases) {
+        const auto touched = touch_position_file(mount, database);  // fails for a deleted database
+        if (touched.has_error()) LOG_DEBUG("no inotify event: {}", touched.error().to_string());
+      }
+    }
+  });
+  pthread_setname_np(thread_.native_handle(), "sluice-notify");
+}
+
+void ChangeNotifier::stop() {
+  {
+    MutexLock lock(mutex_);
+    stopping_ = true;
+  }
+  wake_.notify_all();
+  if (thread_.joinable()) thread_.join();
+}
+
+void ChangeNotifier::changed(const std::string& database) {
+  MutexLock lock(mutex_);
+  if (!queued_.insert(database).second) return;
+  queue_.push_back(database);
+  if (queue_.size() == 1) wake_.notify_all();
+}
+
+std::vector<std::string> ChangeNotifier::next_round() {
+  const auto earliest = monotonic_now() + kPauseBetweenRounds;
+  MutexLock lock(mutex_);
+  while (!stopping_ && wake_.wait_until(mutex_, earliest)) {
+  }
+  while (!stopping_ && queue_.empty()) wake_.wait(mutex_);
+  // A name leaves the queue before its event is raised, so a later change always gets another event.
+  std::vector<std::string> databases;
+  while (!stopping_ && !queue_.empty() && databases.size() < kEventsPerRound) {
+    queued_.erase(queue_.front());
+    databases.push_back(std::move(queue_.front()));
+    queue_.pop_front();
+  }
+  return databases;
+}
+
+}  // namespace sluice::fuse
