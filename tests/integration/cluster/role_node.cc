@@ -46,6 +46,7 @@ int run(char** argv, int argc) {
   config.replica_writes =
       std::string(argv[5]) == "wait" ? server::ReplicaWrites::wait : server::ReplicaWrites::reject;
   if (argc > 6) config.primary_url = argv[6];
+  if (const char* owner = std::getenv("SLUICE_TEST_OWNER")) config.owner = server::parse_owner(owner);
   config.hostname = argv[3];
   init_logging({});
   auto node = server::Node::start(config, "");
