@@ -1,5 +1,9 @@
-# Programs from outside the project on a primary and a replica: applications, and SQLite's own test programs.
-sluice_command_test(compat.apps FULL CPU_BOUND TIMEOUT 1500
-  COMMAND "${CMAKE_CURRENT_SOURCE_DIR}/apps/run" --binary $<TARGET_FILE:sluice>)
+# Programs from outside the project on a primary and a replica: drivers, applications, and SQLite's own test programs.
+set(env SLUICE_BINARY=$<TARGET_FILE:sluice> "PYTHONPATH=${CMAKE_CURRENT_SOURCE_DIR}:${CMAKE_SOURCE_DIR}/tests/integration/cluster")
+foreach(suite applications drivers engines)
+  sluice_command_test(compat.${suite} FULL CPU_BOUND TIMEOUT 900 ENV ${env} COMMAND ${SLUICE_PYTHON} -m unittest ${suite}_test)
+endforeach()
+sluice_command_test(compat.plain.drivers FULL CPU_BOUND TIMEOUT 900 ENV ${env} SLUICE_TEST_IO=plain
+  COMMAND ${SLUICE_PYTHON} -m unittest drivers_test)
 sluice_command_test(compat.sqlite_suite FULL SERIAL TIMEOUT 1500
   COMMAND "${CMAKE_CURRENT_SOURCE_DIR}/sqlite_suite/run" --binary $<TARGET_FILE:sluice> --small)

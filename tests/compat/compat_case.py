@@ -1,0 +1,32 @@
+"""Fixture of the compatibility tests."""
+
+import glob
+import os
+
+from cases import USER, ClusterCase, wait_same_position, wait_until
+from drivers import PREFIX
+from nodes import first_difference
+
+
+def databases(node):
+    return sorted(glob.glob("**/*.db", root_dir=node.mount, recursive=True))
+
+
+class CompatCase(ClusterCase):
+    user = USER
+
+    def setUp(self):
+        self.assertTrue(os.path.isdir(PREFIX), "the drivers are not installed; run deploy/setup --full")
+        super().setUp()
+
+    def assert_same_databases(self, primary, replica):
+        """Waits for the replica, then compares the exports of all databases byte by byte."""
+        names = databases(primary)
+        self.assertTrue(names)
+        wait_until(lambda: databases(replica) == names, 60, "the replica has the same databases")
+        images = [os.path.join(self.root, node.name + ".image") for node in (primary, replica)]
+        for name in names:
+            wait_same_position(primary, replica, name)
+            primary.export(name, images[0])
+            replica.export(name, images[1])
+            self.assertIsNone(first_difference(*images), name)

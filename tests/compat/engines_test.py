@@ -1,0 +1,62 @@
+"""Tests SQLite's checksum VFS and Turso's engine."""
+
+import os
+import sqlite3
+import subprocess
+
+from cases import count, wait_same_position, wait_until
+from compat_case import CompatCase
+from drivers import PYTHON
+
+WITH_CHECKSUMS = """
+import apsw, apsw.sqlite_extra, sys
+apsw.sqlite_extra.load(apsw.Connection(""), "cksumvfs")
+db = apsw.Connection(sys.argv[1])
+db.set_busy_timeout(10000)
+db.reserve_bytes("main", 8)
+print(*(row[0] for row in db.execute(sys.argv[2])))
+db.close()
+"""
+
+
+class ChecksumVfs(CompatCase):
+    def execute(self, path, statements):
+        return subprocess.check_output([PYTHON, "-I", "-c", WITH_CHECKSUMS, path, statements], text=True, timeout=60).strip()
+
+    def test_checksums_stay_valid_through_a_handoff(self):
+        first, second = self.elected_pair()
+        modes = ("wal", "delete")
+        for mode in modes:
+            self.execute(first.path(f"{mode}.db"), f"CREATE TABLE t(x); VACUUM; PRAGMA journal_mode={mode}")
+        for rows, primary, replica in ((1, first, second), (2, second, first)):
+            primary.promote()
+            for mode in modes:
+                self.execute(primary.path(f"{mode}.db"), "INSERT INTO t VALUES(randomblob(20000))")
+                wait_same_position(primary, replica, f"{mode}.db")
+                for node in (primary, replica):
+                    checks = "SELECT count(*) FROM t; PRAGMA checksum_verification; PRAGMA integrity_check"
+                    self.assertEqual(self.execute(node.path(f"{mode}.db"), checks), f"{rows} 1 ok", f"{mode} on {node.name}")
+
+
+class Turso(CompatCase):
+    def turso(self, path):
+        return self.connection_process(path, module="turso", python=PYTHON)
+
+    def test_replica_refuses_the_engine_but_serves_sqlite_and_exports(self):
+        primary, replica = self.pair()
+        waiting = self.node("waiting", primary, ["--replica-writes", "wait"])
+        db = self.turso(primary.path("a.db"))
+        db.execute("CREATE TABLE t(x)", "INSERT INTO t VALUES(1), (2)")
+        db.close()
+        for node in (replica, waiting):
+            wait_same_position(primary, node, "a.db")
+            self.assertRaisesRegex(sqlite3.OperationalError, "ReadOnly|Permission|Locking", self.turso, node.path("a.db"))
+            self.assertEqual(count(node.path("a.db")), 2)
+            copy = os.path.join(self.root, f"{node.name}-copy.db")
+            node.export("a.db", copy)
+            self.assertEqual(self.turso(copy).value("SELECT count(*) FROM t"), 2)
+
+    def test_mvcc_mode_is_reported_as_not_replicated(self):
+        node = self.node("primary")
+        self.turso(node.path("a.db")).execute("PRAGMA journal_mode=mvcc", "CREATE TABLE t(x)", "INSERT INTO t VALUES(1)")
+        wait_until(lambda: "a.db is not replicated" in self.sluice("status", "--url", node.url)[0], 20, "the status reports it")
