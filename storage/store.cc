@@ -12,6 +12,7 @@
 #include "storage/boot.h"
 #include "storage/format_upgrade.h"
 #include "storage/log/change_log_format.h"
+#include "storage/timeline_store.h"
 
 namespace sluice::storage {
 namespace {
@@ -149,6 +150,7 @@ Result<std::unique_ptr<Store>> Store::open(FileSystem& fs, Clock& clock, StoreOp
   TRY(store->load_identity());
   TRY_ASSIGN(store->epochs_, EpochStore::open(fs, store->options_.data_dir + "/epochs"));
   TRY(finish_upgrade(fs, store->options_.data_dir));
+  store->timelines_ = std::make_unique<TimelineStore>(store->fs(), store->data_dir() + "/timelines");
   TRY(store->clear_tmp());
   TRY(store->open_existing());
   return store;
@@ -241,7 +243,8 @@ Result<void> Store::load_identity() {
     node_id_ = identity.node_id;
     if (identity.format == 1) {
       LOG_INFO("upgrading data directory {} to format {}", options_.data_dir, kFormat);
-      TRY(upgrade_from_format_1(fs_, options_.data_dir, [&] { return save_identity(identity.last_role); }));
+      TRY(upgrade_from_format_1(fs_, options_.data_dir,
+                                [&] { return save_identity(node_id(), identity.last_role); }));
     }
     MutexLock lock(mutex_);
     last_role_ = identity.last_role;
@@ -252,15 +255,25 @@ Result<void> Store::load_identity() {
   TRY_ASSIGN(const auto logs, fs_.list(log_root()));
   if (!logs.empty()) return bad_identity(path, "it is missing, but the directory has databases");
   node_id_ = random_node_id();
-  return save_identity(std::nullopt);
+  return save_identity(node_id(), std::nullopt);
 }
 
-Result<void> Store::save_identity(std::optional<Role> role) {
+Result<void> Store::save_identity(NodeId node, std::optional<Role> role) {
   boost::json::object object;
   object["format"] = kFormat;
-  object["node_id"] = to_hex(node_id_.value());
+  object["node_id"] = to_hex(node.value());
   object["last_role"] = role ? boost::json::value(role_name(*role)) : boost::json::value(nullptr);
   return write_file_atomically(fs_, identity_path(), as_bytes(boost::json::serialize(object) + "\n"));
+}
+
+Result<void> Store::renew_node_id() {
+  MutexLock identity(identity_mutex_);
+  const NodeId renewed = random_node_id();
+  TRY(save_identity(renewed, last_role()));
+  const NodeId original = node_id_.exchange(renewed);
+  LOG_WARN("{} is a copy of the data directory of node {}; this node continues as the new node {}",
+           options_.data_dir, to_hex(original.value()), to_hex(renewed.value()));
+  return {};
 }
 
 std::optional<Role> Store::last_role() const {
@@ -271,7 +284,7 @@ std::optional<Role> Store::last_role() const {
 Result<void> Store::set_last_role(Role role) {
   MutexLock identity(identity_mutex_);
   if (last_role() == role) return {};
-  TRY(save_identity(role));
+  TRY(save_identity(node_id(), role));
   MutexLock lock(mutex_);
   last_role_ = role;
   return {};

@@ -18,6 +18,8 @@
 
 namespace sluice::storage {
 
+class TimelineStore;
+
 enum class Role { primary, replica };
 
 /// In a primary's data directory: records whether the node has exited and, as its modification time,
@@ -41,13 +43,16 @@ class Store {
   static Result<std::unique_ptr<Store>> open(FileSystem& fs, Clock& clock, StoreOptions options);
   ~Store();
 
-  NodeId node_id() const { return node_id_; }
+  NodeId node_id() const { return node_id_.load(); }
+  /// Gives a copy of another node's directory its own id. Durable on return; no effect on error.
+  Result<void> renew_node_id() EXCLUDES(mutex_);
   /// Role this directory was last used in; nullopt for a new one.
   std::optional<Role> last_role() const EXCLUDES(mutex_);
   /// Durable on return.
   Result<void> set_last_role(Role role) EXCLUDES(mutex_);
 
   EpochStore& epochs() const { return *epochs_; }
+  TimelineStore& timelines() const { return *timelines_; }
   NameIndex names() const { return {fs_, options_.data_dir + "/names"}; }
   const MarkerStore& markers() const { return markers_; }
   Unreplicated& unreplicated() { return unreplicated_; }
@@ -93,7 +98,7 @@ class Store {
   Result<void> make_private();
   Result<void> lock_directory();
   Result<void> load_identity();
-  Result<void> save_identity(std::optional<Role> role);
+  Result<void> save_identity(NodeId node, std::optional<Role> role);
   Result<void> clear_tmp();
   Result<void> open_existing();
   std::string identity_path() const { return options_.data_dir + "/node.json"; }
@@ -105,8 +110,9 @@ class Store {
   const StoreOptions options_;
   const MarkerStore markers_;
   Unreplicated unreplicated_;
-  NodeId node_id_;
+  std::atomic<NodeId> node_id_{NodeId(0)};
   std::unique_ptr<EpochStore> epochs_;
+  std::unique_ptr<TimelineStore> timelines_;
   UniqueFd lock_;
   bool machine_restarted_ = false;
   std::atomic<bool> files_untrusted_{false};

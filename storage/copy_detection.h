@@ -1,0 +1,17 @@
+// Detects a data directory that was copied or restored file by file (decision 0018). DATA/volume contains its
+// own birth time or inode number, which cp, tar and rsync cannot preserve. A block-level copy looks
+// unchanged.
+#pragma once
+
+#include "storage/store.h"
+
+namespace sluice::storage {
+
+/// Renews the node id if the directory is a copy, then calls stamp_volume(). A directory without a stamp
+/// counts as the original. Call it at a cold start, before the id is used.
+Result<void> renew_id_if_copied(Store& store);
+/// Replaces the stamp, so that earlier copies are detected even if they are written over the existing files.
+/// Logs a failure, which leaves the old stamp.
+void stamp_volume(Store& store);
+
+}  // namespace sluice::storage
