@@ -12,9 +12,9 @@ Result<void> Candidate::campaign() {
   TRY(ctx_.role.follow(std::nullopt));
   std::vector<Answer> answers;
   TRY_ASSIGN(Promise own, ctx_.role.promise(epoch_));
-  answers.push_back({{options.node_id, options.self.hostname, options.self.url, false}, std::move(own)});
+  answers.push_back({{ctx_.node_id(), options.self.hostname, options.self.url, false}, std::move(own)});
   std::vector<Member> silent;
-  collect_promises(answers, silent);
+  TRY(collect_promises(answers, silent));
   TRY(check_lease());
 
   const CatchUpPlan plan = plan_catch_up(ctx_.membership.record(), options.rules, answers, silent);
@@ -43,8 +43,7 @@ std::vector<Member> Candidate::members_to_ask() const {
   std::vector<Member> members;
   std::set<std::string> urls;
   const auto add = [&](const Member& member) {
-    if (member.url.empty() || member.id == ctx_.options.node_id || member.url == ctx_.options.self.url)
-      return;
+    if (member.url.empty() || member.url == ctx_.options.self.url) return;
     if (urls.insert(member.url).second) members.push_back(member);
   };
   for (const Member& member : ctx_.membership.record().members) add(member);
@@ -55,7 +54,7 @@ std::vector<Member> Candidate::members_to_ask() const {
 }
 
 // Asks all members in parallel. This thread keeps running jobs, because a member may request a promise too.
-void Candidate::collect_promises(std::vector<Answer>& answers, std::vector<Member>& silent) {
+Result<void> Candidate::collect_promises(std::vector<Answer>& answers, std::vector<Member>& silent) {
   const std::vector<Member> members = members_to_ask();
   const MonotonicTime deadline = ctx_.after(ctx_.options.ask_timeout);
   Mutex mutex;
@@ -84,16 +83,21 @@ void Candidate::collect_promises(std::vector<Answer>& answers, std::vector<Membe
   }
   tasks.clear();  // joins the threads, which return by the deadline
 
-  std::set<NodeId> seen{ctx_.options.node_id};
+  std::set<NodeId> seen{ctx_.node_id()};
   for (std::size_t i = 0; i < members.size(); ++i) {
     if (!promises[i]) {
       silent.push_back(members[i]);
+    } else if (promises[i]->id == ctx_.node_id() && promises[i]->url != ctx_.options.self.url &&
+               ctx_.membership.record().lists(promises[i]->id, promises[i]->url)) {
+      return make_error(Errc::position, "this node runs on a clone of the volume of " + promises[i]->url +
+                                            "; it joins as a new member once there is a primary");
     } else if (seen.insert(promises[i]->id).second) {  // one node may have several addresses
       const Member* known = ctx_.membership.record().find(promises[i]->id);
       const std::string& hostname = known != nullptr ? known->hostname : members[i].hostname;
       answers.push_back({{promises[i]->id, hostname, members[i].url, false}, std::move(*promises[i])});
     }
   }
+  return {};
 }
 
 Result<void> Candidate::fetch(const Lacking& lacking) {

@@ -19,7 +19,7 @@ class Candidate {
  private:
   Result<void> check_lease() const;
   std::vector<Member> members_to_ask() const;
-  void collect_promises(std::vector<Answer>& answers, std::vector<Member>& silent);
+  Result<void> collect_promises(std::vector<Answer>& answers, std::vector<Member>& silent);
   Result<void> fetch(const Lacking& lacking);
 
   ElectionContext& ctx_;

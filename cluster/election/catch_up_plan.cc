@@ -42,7 +42,7 @@ std::string missing_members(const Record& record, const std::vector<Answer>& ans
   return names(missing);
 }
 
-void find_lacking(const std::vector<Answer>& answers, CatchUpPlan& result) {
+void find_lacking(const Record& record, const std::vector<Answer>& answers, CatchUpPlan& result) {
   std::set<std::string> databases;
   for (const Answer& answer : answers) {
     result.complete.insert(answer.promise.id);
@@ -50,9 +50,13 @@ void find_lacking(const std::vector<Answer>& answers, CatchUpPlan& result) {
   }
   std::map<std::size_t, Lacking> from;
   for (const std::string& name : databases) {
+    // A clone of a primary captures the rest of its WAL itself, so the same TXID may cover fewer commits.
+    const auto order = [&](const Answer& a) {
+      return std::pair(rank(a, name), record.lists(a.promise.id, a.url()));
+    };
     std::size_t best = 0;
     for (std::size_t i = 1; i < answers.size(); ++i)
-      if (rank(answers[i], name) > rank(answers[best], name)) best = i;
+      if (order(answers[i]) > order(answers[best])) best = i;
     const Holding* wanted = find(answers[best], name);
     const Pos pos = wanted != nullptr ? wanted->pos : Pos{};
     for (const Answer& answer : answers) {
@@ -68,6 +72,19 @@ void find_lacking(const std::vector<Answer>& answers, CatchUpPlan& result) {
   result.complete.insert(answers[0].promise.id);
 }
 
+/// The ids whose answers count. A node with a new disk has a new id. A node at a new URL may be an outdated
+/// clone of the member, so it counts only if no member is missing (decision 0018).
+std::set<NodeId> counted_answers(const Record& record, const std::vector<Answer>& answers) {
+  std::set<NodeId> answered;
+  std::set<NodeId> unmoved;
+  for (const Answer& answer : answers) {
+    if (record.members.empty() || record.find(answer.promise.id) != nullptr)
+      answered.insert(answer.promise.id);
+    if (record.lists(answer.promise.id, answer.url())) unmoved.insert(answer.promise.id);
+  }
+  return answered.size() >= record.members.size() ? answered : unmoved;
+}
+
 /// With asynchronous replication, one in-sync member must respond, or else all members.
 void judge_in_sync(const Record& record, const std::vector<Answer>& answers,
                    const std::vector<Member>& silent, CatchUpPlan& result) {
@@ -78,10 +95,10 @@ void judge_in_sync(const Record& record, const std::vector<Answer>& answers,
     return;
   }
   std::vector<Member> missing;
+  const std::set<NodeId> counted = counted_answers(record, answers);
   bool all = true;
   for (const Member& member : record.members) {
-    const bool answered = std::any_of(answers.begin(), answers.end(),
-                                      [&](const Answer& a) { return a.promise.id == member.id; });
+    const bool answered = counted.contains(member.id);
     if (answered && member.in_sync) result.enough = true;
     if (!answered && member.in_sync) missing.push_back(member);
     all = all && answered;
@@ -95,10 +112,7 @@ void judge_quorum(const Record& record, const QuorumRules& rules, const std::vec
                   const std::vector<Member>& silent, CatchUpPlan& result) {
   const unsigned members = std::max(rules.members, static_cast<unsigned>(record.members.size()));
   const unsigned needed = answers_needed(members, rules);
-  std::set<NodeId> counted;  // a node with a new disk has a new id and does not count
-  for (const Answer& answer : answers)
-    if (record.members.empty() || record.find(answer.promise.id) != nullptr)
-      counted.insert(answer.promise.id);
+  const std::set<NodeId> counted = counted_answers(record, answers);
   result.enough = counted.size() >= needed;
   if (!result.enough)
     result.waits_for =
@@ -121,11 +135,17 @@ unsigned answers_needed(unsigned members, const QuorumRules& rules) {
 CatchUpPlan plan_catch_up(const Record& record, const QuorumRules& rules, const std::vector<Answer>& answers,
                           const std::vector<Member>& silent) {
   CatchUpPlan result;
-  find_lacking(answers, result);
+  find_lacking(record, answers, result);
   if (rules.copies == 1)
     judge_in_sync(record, answers, silent, result);
   else
     judge_quorum(record, rules, answers, silent, result);
+  for (const Answer& answer : answers) {
+    const Member* const member = record.find(answer.promise.id);
+    if (!result.enough && member != nullptr && member->url != answer.url())
+      result.waits_for += fmt::format("; {} may be a clone of {} and counts only if all members answer",
+                                      answer.url(), member->url);
+  }
   return result;
 }
 

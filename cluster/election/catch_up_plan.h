@@ -13,6 +13,8 @@ namespace sluice::cluster {
 struct Answer {
   Member member;
   Promise promise;
+  /// The advertised URL. `member.url` is the address that was asked.
+  const std::string& url() const { return promise.url.empty() ? member.url : promise.url; }
 };
 
 /// Databases to fetch from one member. TXID 0: the cluster lacks the database; the local copy is quarantined.

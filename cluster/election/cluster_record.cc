@@ -29,6 +29,11 @@ const Member* Record::find(NodeId id) const {
   return found == members.end() ? nullptr : &*found;
 }
 
+bool Record::lists(NodeId id, std::string_view url) const {
+  const Member* const member = find(id);
+  return member != nullptr && member->url == url;
+}
+
 bool has_name(const Member& member, std::string_view name) {
   return name == to_hex(member.id.value()) || name == member.hostname || name == member.url;
 }

@@ -15,6 +15,8 @@ struct Record {
   Epoch epoch;                  ///< the newest claimed epoch; older primaries no longer change the record
   NodeId preferred;             ///< the handoff target, which acquires the free lease first; 0 if none
   std::vector<Member> members;  ///< unique by id; only these count in elections
+  /// True if `id` is a member and recorded at `url`.
+  bool lists(NodeId id, std::string_view url) const;
   const Member* find(NodeId id) const;
   Member* find(NodeId id) { return const_cast<Member*>(static_cast<const Record*>(this)->find(id)); }
 };

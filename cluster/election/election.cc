@@ -69,6 +69,7 @@ class Election::Machine {
       if (is<Candidate>() && epoch > own) std::get<Candidate>(state_).supersede();
     }
     auto promised = ctx_.role.promise(epoch);
+    if (promised.has_value()) promised->url = ctx_.options.self.url;
     ctx_.jobs.notify();
     return promised;
   }

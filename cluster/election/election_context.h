@@ -21,14 +21,16 @@ struct ElectionContext {
         static_lease(store.type() == "static"),
         rng(options.node_id.value()),
         jobs(threads),
-        membership(store, threads.clock(), options.store_timeout, options.node_id, std::move(id_store),
-                   [this](const std::string& id) { publish_cluster_id(id); }),
+        membership(
+            store, threads.clock(), options.store_timeout, [this] { return node_id(); }, std::move(id_store),
+            [this](const std::string& id) { publish_cluster_id(id); }),
         keeper(threads, {options.stop_time, [this](MonotonicTime deadline) { role.stop_writes(deadline); },
                          [this] { jobs.notify(); }, options.note_lease}) {
     status.update([this](ElectionStatus& s) { s.candidate = options.candidate; });
     publish_cluster_id(membership.joined_cluster());
   }
 
+  NodeId node_id() const { return options.current_node_id ? options.current_node_id() : options.node_id; }
   MonotonicTime now() const { return tasks.clock().now(); }
   MonotonicTime after(Duration delay) const { return now() + delay; }
   bool forced() const { return now() < forced_until; }

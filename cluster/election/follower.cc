@@ -50,10 +50,12 @@ std::optional<MonotonicTime> Follower::schedule_candidacy() {
       return ctx_.retry_at;
     }
     const Record& record = ctx_.membership.record();
-    const bool preferred = record.preferred == ctx_.options.node_id && ctx_.failures == 0;
+    const bool preferred = record.preferred == ctx_.node_id() && ctx_.failures == 0;
     const Duration delay = preferred || ctx_.forced() ? Duration::zero() : candidacy_delay(record);
-    if (!record.members.empty() && record.find(ctx_.options.node_id) == nullptr && !ctx_.forced())
-      return blocked(ElectionState::stale, "this node does not have the cluster's data; start a member");
+    if (!record.members.empty() && record.find(ctx_.node_id()) == nullptr && !ctx_.forced())
+      return blocked(ElectionState::stale,
+                     "this node's disk is new or a copy, and may lack the cluster's data; start a member, or "
+                     "accept data loss with `sluice promote --force`");
     acquire_at_ = preferred ? ctx_.now() : std::max(ctx_.after(delay), ctx_.retry_at);
   }
   const MonotonicTime due = acquire_at_.value_or(ctx_.retry_at);
@@ -66,9 +68,10 @@ std::optional<MonotonicTime> Follower::schedule_candidacy() {
 Duration Follower::candidacy_delay(const Record& record) {
   Duration delay = ctx_.random_up_to(ctx_.options.jitter);
   if (record.preferred != NodeId(0)) delay += ctx_.options.handoff_timeout;
-  const Member* self = record.find(ctx_.options.node_id);
-  const bool behind =
-      record.members.empty() ? ctx_.role.newest_epoch() == Epoch(0) : self == nullptr || !self->in_sync;
+  const Member* self = record.find(ctx_.node_id());
+  const bool behind = record.members.empty()
+                          ? ctx_.role.newest_epoch() == Epoch(0)
+                          : self == nullptr || !self->in_sync || self->url != ctx_.options.self.url;
   if (behind) delay += 4 * ctx_.options.jitter;
   return delay;
 }

@@ -78,11 +78,24 @@ void Leader::update_record() {
   if (ctx_.membership.read().has_value() && ctx_.membership.record().epoch > epoch_) supersede();
 }
 
+// A node with a member's id at a new URL has moved or is a clone. It may take the member's place if the
+// member is gone and the node has every commit that the member acknowledged.
+bool Leader::may_move(const Member& seen, const std::vector<Member>& connected) const {
+  const auto is_twin = [&](const Member& other) { return other.id == seen.id && other.url != seen.url; };
+  if (!seen.in_sync || std::any_of(connected.begin(), connected.end(), is_twin)) return false;
+  const auto last = last_connected_.find(seen.id);
+  return ctx_.options.rules.copies == 1 || last == last_connected_.end() ||
+         ctx_.now() - last->second >= kInSyncGrace + kRecordInterval;
+}
+
 void Leader::update_members(Record& record) {
-  const NodeId self = ctx_.options.node_id;
+  const NodeId self = ctx_.node_id();
   std::map<NodeId, MonotonicTime> since;
-  for (const Member& seen : ctx_.role.adopted_members()) {
+  const std::vector<Member> connected = ctx_.role.adopted_members();
+  for (const Member& seen : connected) {
     if (seen.id == self || seen.id == NodeId(0)) continue;
+    if (record.find(seen.id) != nullptr && !record.lists(seen.id, seen.url) && !may_move(seen, connected))
+      continue;
     last_connected_[seen.id] = ctx_.now();
     if (seen.in_sync) {
       const auto known = in_sync_since_.find(seen.id);
@@ -112,8 +125,8 @@ void Leader::update_members(Record& record) {
 Result<Member> Leader::find_successor(const std::string& node) const {
   std::string reason = "there is no connected member " + node;
   for (const Member& member : ctx_.role.adopted_members()) {
-    if (member.id == ctx_.options.node_id || (!node.empty() && !has_name(member, node))) continue;
-    if (member.in_sync && ctx_.membership.record().find(member.id) != nullptr) return member;
+    if (member.id == ctx_.node_id() || (!node.empty() && !has_name(member, node))) continue;
+    if (member.in_sync && ctx_.membership.record().lists(member.id, member.url)) return member;
     reason = node + " is not up to date yet";
   }
   if (node.empty()) return make_error(Errc::not_found, "no other member is up to date");
@@ -147,7 +160,7 @@ Result<void> Leader::forget(const std::string& node) {
                                    [&](const Member& m) { return has_name(m, node); });
   if (member == record.members.end())
     return make_error(Errc::not_found, "the cluster has no member " + node + "; see `sluice status --json`");
-  if (member->id == ctx_.options.node_id)
+  if (member->id == ctx_.node_id())
     return make_error(Errc::invalid_argument, node + " is the primary: promote another node first");
   const auto connected = last_connected_.find(member->id);
   if (connected != last_connected_.end() && ctx_.now() - connected->second < kLagBound)

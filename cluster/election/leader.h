@@ -31,6 +31,7 @@ class Leader {
   bool quorum_lost();
   void update_record();
   void update_members(Record& record);
+  bool may_move(const Member& seen, const std::vector<Member>& connected) const;
   Result<Member> find_successor(const std::string& node) const;
 
   ElectionContext& ctx_;

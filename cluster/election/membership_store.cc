@@ -26,7 +26,7 @@ Result<void> MembershipStore::join(NodeRole& role) {
   if (!joined_cluster().empty()) return {};
   if (record_.cluster_id.empty())
     return make_error(Errc::unavailable, "the first primary has not initialized the cluster yet");
-  if (record_.find(self_) != nullptr) return adopt_cluster_id();
+  if (record_.find(self_()) != nullptr) return adopt_cluster_id();
   if (!id_store_.load().empty()) return {};
   TRY_ASSIGN(const Promise own, role.promise(role.newest_epoch()));
   if (own.databases.empty()) return id_store_.save(record_.cluster_id + "?");
@@ -59,9 +59,12 @@ Result<void> MembershipStore::begin_epoch(const std::vector<Answer>& answers,
   const bool first = updated.members.empty();
   for (const Answer& answer : answers) {
     const NodeId id = answer.promise.id;
-    if (updated.find(id) == nullptr && (id == self_ || (first && complete.contains(id))))
+    if (updated.find(id) == nullptr && (id == self_() || (first && complete.contains(id))))
       updated.members.push_back(answer.member);
-    if (Member* member = updated.find(id)) *member = {id, answer.member.hostname, answer.member.url, false};
+    // A node at a new URL may be an outdated clone, so it takes the member's place only if it is complete.
+    Member* const member = updated.find(id);
+    if (member != nullptr && complete.contains(id))
+      *member = {id, answer.member.hostname, answer.url(), false};
   }
   for (Member& member : updated.members) member.in_sync = complete.contains(member.id);
   TRY(write(updated));

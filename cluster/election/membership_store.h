@@ -10,12 +10,12 @@ namespace sluice::cluster {
 class MembershipStore {
  public:
   /// `timeout` limits each lease store call. `on_joined` receives the cluster id once that is saved.
-  MembershipStore(Leaser& leaser, const Clock& clock, Duration timeout, NodeId self, ClusterIdStore id_store,
-                  std::function<void(const std::string&)> on_joined)
+  MembershipStore(Leaser& leaser, const Clock& clock, Duration timeout, std::function<NodeId()> self,
+                  ClusterIdStore id_store, std::function<void(const std::string&)> on_joined)
       : leaser_(leaser),
         clock_(clock),
         timeout_(timeout),
-        self_(self),
+        self_(std::move(self)),
         id_store_(std::move(id_store)),
         on_joined_(std::move(on_joined)) {}
 
@@ -44,7 +44,7 @@ class MembershipStore {
   Leaser& leaser_;
   const Clock& clock_;
   const Duration timeout_;
-  const NodeId self_;
+  const std::function<NodeId()> self_;
   const ClusterIdStore id_store_;
   const std::function<void(const std::string&)> on_joined_;
   Record record_;

@@ -29,6 +29,7 @@ struct Promise {
   NodeId id;
   Epoch adopted;
   std::map<std::string, Holding> databases;
+  std::string url{};  ///< the URL that the node advertises; empty if unknown
 };
 
 /// Only the election thread calls these methods, with two exceptions: stop_writes() may come from another

@@ -39,8 +39,9 @@ class MembershipStoreTest : public ::testing::Test {
       saved_id_ = id;
       return Result<void>();
     };
-    return MembershipStore(leaser_, sluice::system_clock(), std::chrono::seconds(1), NodeId(1), ids,
-                           [this](const std::string& id) { published_id_ = id; });
+    return MembershipStore(
+        leaser_, sluice::system_clock(), std::chrono::seconds(1), [] { return NodeId(1); }, ids,
+        [this](const std::string& id) { published_id_ = id; });
   }
   Result<void> claim(MembershipStore& store, std::uint64_t epoch) {
     return store.claim(
