@@ -43,6 +43,7 @@ struct Upstream {
   NodePath path;                       ///< from the primary to the upstream node; empty if disconnected
   std::optional<std::int64_t> lag_ms;  ///< nullopt until this node first catches up and can serve replicas
   Unserved unserved{};
+  bool synced = false;  ///< this node has caught up on its current connection
 };
 
 }  // namespace sluice::replication

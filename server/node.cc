@@ -22,6 +22,8 @@
 #include "server/roles/node_roles.h"
 #include "server/roles/role_change.h"
 #include "server/status/virtual_files.h"
+#include "storage/copy_detection.h"
+#include "storage/timeline_store.h"
 
 namespace sluice::server {
 namespace {
@@ -150,6 +152,7 @@ Result<void> NodeImpl::start() {
   ended_ = UniqueFd(::eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK));
   if (!ended_) return errno_error("eventfd", errno);
   TRY(open_store());
+  if (!is_hot_restart_) TRY(storage::renew_id_if_copied(*store_));
   net::HttpServerOptions http_options;
   TRY_ASSIGN(http_options.listen, net::parse_host_port(config_.listen));
   http_options.upload_dir = store_->tmp_dir();
@@ -173,7 +176,12 @@ Result<void> NodeImpl::start() {
   parts_ = std::make_unique<NodeParts>(
       NodeParts{config_, hostname_, token_, descriptors_, *store_, pool_, *fence_, observer_, stopping_});
   parts_->lease_state = lease_state_.get();
-  if (config_.lease.elects()) parts_->is_member = [this](NodeId node) { return elector_->is_member(node); };
+  if (config_.lease.elects()) {
+    parts_->is_member = [this](NodeId node) { return elector_->is_member(node); };
+    parts_->has_moved = [this](NodeId node, const std::string& url) {
+      return elector_->has_moved(node, url);
+    };
+  }
   parts_->see_wal_writes = [this](const std::string& database) { return mount_->see_wal_writes(database); };
   parts_->on_applied = [this](const std::string& database) { notifier_.changed(database); };
   roles_ = std::make_unique<NodeRoles>(*parts_);
@@ -273,6 +281,11 @@ Result<std::optional<Role>> NodeImpl::take_static_role() {
   const Role role = lease ? Role::primary : Role::replica;
   if (lease) lease_ = std::move(*lease);
   primary_ = options.primary;
+  if (role == Role::replica && store_->last_role() == Role::primary && !is_hot_restart_) {
+    // A manual failover: the operator has chosen another node's data.
+    store_->timelines().set_may_rewind(true);
+    store_->timelines().save();
+  }
   return std::optional(role);
 }
 
@@ -307,6 +320,7 @@ Result<void> NodeImpl::mount(fuse::Observer& observer,
 // Order matters: commits made while the node was down are captured before clients can commit again, and no
 // request is served before the WAL tailer runs.
 Result<void> NodeImpl::start_primary(const storage::RecoveryPlan& plan) {
+  if (!is_hot_restart_ || store_->timelines().lineage().root == 0) begin_timeline(*store_);
   Epoch epoch = store_->epochs().adopted();
   if (lease_ || remains_primary_) {
     epoch = lease_ ? lease_->epoch() : inherited_lease_->epoch;
@@ -428,6 +442,7 @@ Result<void> NodeImpl::stop() {
   if (role) role->release_mount();
   if (mount_) keep(mount_->stop(static_cast<int>(config_.unmount_wait_ms)));
   if (role) role->stop();
+  if (role) storage::stamp_volume(*store_);
   observer_.set_publisher(nullptr);
   if (lease_) keep(lease_->release(system_clock().now() + kLeaseDeadline));
   pool_.stop();

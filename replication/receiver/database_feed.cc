@@ -313,6 +313,7 @@ Result<void> DatabaseFeed::handle(const Item& item) {
   if (const auto* m = std::get_if<DatabaseUnknown>(&message)) return discard(*m);
   if (!database_) TRY(open_database());
   if (const auto* m = std::get_if<DatabaseStart>(&message)) {
+    if (context_.timelines != nullptr) context_.timelines->save();
     const auto from = m->snapshot ? std::nullopt : std::optional(m->from);
     database_->follow({m->origin.primary_epoch, m->origin.primary, from, m->newest, m->history_samples,
                        m->origin.sends_history_samples});

@@ -30,6 +30,7 @@ struct FeedContext {
   TaskGate& gate;
   /// Called on a pool thread when status() has changed, at most once between calls to status().
   std::function<void(std::shared_ptr<DatabaseFeed>)> status_changed;
+  storage::TimelineStore* timelines = nullptr;  ///< if set, saved before a database's stream starts
 };
 
 /// Thread-safe.

@@ -43,6 +43,7 @@ class SubscriberImpl final : public Subscriber, public UpstreamSession::Owner {
         feeds_[database->name()] = std::make_shared<DatabaseFeed>(context_, database->name(), database);
       }
     }
+    if (options_.store != nullptr) context_.timelines = &options_.store->timelines();
     loop_.post([this] { connect(); });
   }
 
@@ -51,6 +52,7 @@ class SubscriberImpl final : public Subscriber, public UpstreamSession::Owner {
   SubscriberStatus status() const override EXCLUDES(mutex_);
   Upstream upstream() const override EXCLUDES(mutex_);
   void request_resync(const std::string& name, const std::string& reason) override;
+  Result<void> force_follow() override EXCLUDES(mutex_);
   void stop() override EXCLUDES(mutex_);
 
  private:
@@ -62,11 +64,18 @@ class SubscriberImpl final : public Subscriber, public UpstreamSession::Owner {
   void note_chain(std::string_view primary_hostname, const NodePath& path, const Unserved& unserved)
       REQUIRES(mutex_);
   void count_traffic() REQUIRES(mutex_);
+  void note_connected(const Welcome& welcome) EXCLUDES(mutex_);
+  void refuse_upstream(const Error& error) EXCLUDES(mutex_);
+  void accept_upstream() EXCLUDES(mutex_);
+  void renew_node_id(const Error& error);
+  void save_timelines();
+  void on_pool(std::function<void()> work);
 
   const Feeds& feeds() const override NO_THREAD_SAFETY_ANALYSIS {
     return feeds_;
   }  // loop thread, the only writer
   std::shared_ptr<DatabaseFeed> feed(const std::string& name) override EXCLUDES(mutex_);
+  void session_greeting(Hello& hello) override;
   void session_welcomed(const Welcome& welcome) override EXCLUDES(mutex_);
   void session_synced() override EXCLUDES(mutex_);
   storage::EpochStore* epochs() override { return context_.replica.epochs(); }
@@ -77,7 +86,14 @@ class SubscriberImpl final : public Subscriber, public UpstreamSession::Owner {
   std::optional<std::string> wanted_resync(const std::string& name) override;
   void session_ended(const Error& error) override;
 
-  const SubscriberOptions options_;
+  enum class Trust {
+    normal,
+    refused,        // the last history check failed
+    force_pending,  // the next connection skips the check
+    forced,         // this connection has skipped it
+  };
+
+  SubscriberOptions options_;  // the loop thread may change node_id between sessions
   Clock& clock_;
   EventLoop loop_;
   TaskGate gate_;
@@ -89,6 +105,8 @@ class SubscriberImpl final : public Subscriber, public UpstreamSession::Owner {
   std::unique_ptr<UpstreamSession> session_;
   MonotonicTime connected_at_;
   int attempts_ = 0;
+  Trust trust_ = Trust::normal;
+  Welcome welcome_;                            // of the current session
   std::map<std::string, std::string> wanted_;  // databases to resynchronise, with the reason
   std::string logged_error_;
   std::minstd_rand random_{std::random_device{}()};
@@ -110,6 +128,8 @@ void SubscriberImpl::connect() {
   dialer_->start(std::chrono::milliseconds(options_.connect_timeout_ms),
                  [this](Result<net::Dialer::Upgraded> result) {
                    dialer_ = nullptr;
+                   // The override must not apply to a node that appears at this URL later.
+                   if (result.has_error() && trust_ == Trust::force_pending) trust_ = Trust::refused;
                    if (result.has_error()) return failed(result.error());
                    connected(std::move(*result));
                  });
@@ -123,6 +143,10 @@ void SubscriberImpl::connected(net::Dialer::Upgraded upgraded) {
 
 // Schedules a reconnect. Logs the error unless it repeats the previous one.
 void SubscriberImpl::failed(const Error& error) {
+  {
+    MutexLock lock(mutex_);
+    if (stopped_) return;
+  }
   if (error.message != logged_error_) {
     LOG_WARN("stream from {}: {}; trying again", options_.primary_url, error.message);
     logged_error_ = error.message;
@@ -156,7 +180,88 @@ void SubscriberImpl::on_status_changed(std::shared_ptr<DatabaseFeed> feed) {
   });
 }
 
+void SubscriberImpl::on_pool(std::function<void()> work) {
+  if (!gate_.enter()) return;
+  const bool posted = context_.pool.post([this, task = std::move(work)] {
+    task();
+    gate_.leave();
+  });
+  if (!posted) gate_.leave();
+}
+
+void SubscriberImpl::save_timelines() {
+  on_pool([this] { context_.timelines->save(); });
+}
+
+void SubscriberImpl::session_greeting(Hello& hello) {
+  if (options_.store == nullptr) return;
+  hello.can_renew_id = true;
+  if (trust_ == Trust::force_pending) trust_ = Trust::forced;
+  if (!options_.check_history || trust_ == Trust::forced) return;
+  const storage::Lineage lineage = context_.timelines->lineage();
+  hello.history = HistoryCheck{lineage.root, lineage.current(), context_.timelines->may_rewind()};
+}
+
+// This node has the better copy, so it serves its applications and its own replicas as if it had caught up.
+void SubscriberImpl::refuse_upstream(const Error& error) {
+  if (trust_ != Trust::force_pending) trust_ = Trust::refused;
+  const std::string refusal =
+      error.message +
+      ". This replica keeps its data. Correct the primary, or run `sluice follow --force` on this replica to "
+      "take the primary's data and move its own to lost+found";
+  std::int64_t newest_ms = 0;
+  for (const auto& database : options_.store->list())
+    newest_ms = std::max(newest_ms, database->timestamp_ms());
+  {
+    MutexLock lock(mutex_);
+    status_.refusal = refusal;
+    if (!std::exchange(ever_synced_, true))
+      known_synced_ =
+          clock_.now() - std::chrono::milliseconds(std::max<std::int64_t>(clock_.wall_ms() - newest_ms, 0));
+  }
+  failed(make_error(error.code, refusal));
+}
+
+// The upstream node has begun to stream, so the history check has passed or was skipped.
+void SubscriberImpl::accept_upstream() {
+  if (trust_ == Trust::forced) context_.timelines->set_may_rewind(true);  // in case of an interruption
+  if (std::exchange(trust_, Trust::normal) != Trust::normal) note_connected(welcome_);
+}
+
+Result<void> SubscriberImpl::force_follow() {
+  if (status().refusal.empty())
+    return make_error(Errc::invalid_argument,
+                      "this replica does not refuse its primary; see `sluice status`");
+  // I8: a restored primary may have kept its id, but no longer has everything that it sent.
+  TRY(epochs()->adopt(std::max(epochs()->promised(), Epoch(1)), NodeId(0)));
+  loop_.post([this] {
+    if (trust_ != Trust::refused) return;
+    LOG_WARN("following {} by force", options_.primary_url);
+    trust_ = Trust::force_pending;
+    attempts_ = 0;
+    if (!reconnect_timer_.armed()) return;
+    reconnect_timer_.cancel();
+    connect();
+  });
+  return {};
+}
+
+void SubscriberImpl::renew_node_id(const Error& error) {
+  on_pool([this, error] {
+    const Result<void> renewed = options_.store->renew_node_id();
+    loop_.post([this, cause = renewed.has_error() ? renewed.error() : error] {
+      options_.node_id = options_.store->node_id();
+      failed(cause);
+    });
+  });
+}
+
 void SubscriberImpl::session_welcomed(const Welcome& welcome) {
+  welcome_ = welcome;
+  if (trust_ == Trust::normal) note_connected(welcome);  // otherwise another refusal is likely
+}
+
+void SubscriberImpl::note_connected(const Welcome& welcome) {
   if (welcome.path.size() <= 1) {
     LOG_INFO("connected to the primary {} ({})", welcome.hostname, options_.primary_url);
   } else {
@@ -170,6 +275,7 @@ void SubscriberImpl::session_welcomed(const Welcome& welcome) {
   status_.epoch = welcome.epoch;
   note_chain(welcome.primary_hostname, welcome.path, welcome.unserved);
   status_.last_error.clear();
+  status_.refusal.clear();
   primary_behind_ = {};
 }
 
@@ -185,6 +291,7 @@ Upstream SubscriberImpl::upstream() const {
   MutexLock lock(mutex_);
   Upstream upstream{status_.primary_hostname, status_.epoch, status_.path, std::nullopt, unserved_};
   if (!status_.connected) upstream.path.clear();
+  upstream.synced = status_.synced;
   if (!ever_synced_) return upstream;
   const MonotonicTime now = clock_.now();
   upstream.lag_ms = to_ms(status_.synced ? lag(now) : now - known_synced_);
@@ -192,6 +299,11 @@ Upstream SubscriberImpl::upstream() const {
 }
 
 void SubscriberImpl::session_synced() {
+  accept_upstream();
+  if (context_.timelines != nullptr) {
+    context_.timelines->set_may_rewind(false);
+    save_timelines();
+  }
   LOG_INFO("caught up with the primary");
   MutexLock lock(mutex_);
   status_.synced = true;
@@ -200,13 +312,10 @@ void SubscriberImpl::session_synced() {
 }
 
 void SubscriberImpl::session_ready_to_adopt(const StreamOrigin& origin) {
-  if (!gate_.enter()) return;
-  const bool posted = context_.pool.post([this, origin] {
+  on_pool([this, origin] {
     auto noted = std::make_shared<Result<void>>(epochs()->adopt(origin.primary_epoch, origin.primary));
     loop_.post([this, origin, noted] { session_adopted(origin, *noted); });
-    gate_.leave();
   });
-  if (!posted) gate_.leave();
 }
 
 void SubscriberImpl::session_adopted(const StreamOrigin& origin, const Result<void>& noted) {
@@ -219,6 +328,11 @@ void SubscriberImpl::session_adopted(const StreamOrigin& origin, const Result<vo
 }
 
 void SubscriberImpl::session_heartbeat(const Heartbeat& heartbeat) {
+  if (context_.timelines != nullptr && heartbeat.lineage.current() != 0) {
+    accept_upstream();
+    context_.timelines->follow(heartbeat.lineage);
+    save_timelines();
+  }
   MutexLock lock(mutex_);
   // Clamp the untrusted value to prevent overflow.
   primary_behind_ =
@@ -263,6 +377,9 @@ void SubscriberImpl::session_ended(const Error& error) {
   }
   if (clock_.now() - connected_at_ > kStableAfter) attempts_ = 0;
   loop_.post([gone = std::shared_ptr<UpstreamSession>(std::move(session_))]() mutable { gone.reset(); });
+  if (trust_ == Trust::forced) trust_ = Trust::refused;
+  if (options_.check_history && error.code == Errc::position) return refuse_upstream(error);
+  if (options_.store != nullptr && error.code == Errc::exists) return renew_node_id(error);
   failed(error);
 }
 

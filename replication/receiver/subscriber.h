@@ -13,6 +13,7 @@
 #include "replication/chain.h"
 #include "replication/resync_progress.h"
 #include "storage/replica/replica.h"
+#include "storage/store.h"
 
 namespace sluice::replication {
 
@@ -30,6 +31,10 @@ struct SubscriberOptions {
   int stall_timeout_ms = 30'000;  ///< disconnect if the primary reads nothing for this long
   int backoff_min_ms = 50;
   int backoff_max_ms = 2000;
+  /// If set, the subscriber records the upstream timeline there, and renews a duplicate node id.
+  storage::Store* store = nullptr;
+  /// Refuse an upstream node that lacks transactions of this node (I7). Needs `store`.
+  bool check_history = false;
 };
 
 struct SubscriberStatus {
@@ -40,6 +45,9 @@ struct SubscriberStatus {
   NodePath path;                  ///< from the primary to that node
   Epoch epoch;                    ///< the primary's
   std::string last_error;         ///< of the last failed attempt, empty while connected
+  /// Why this node keeps its data instead of following, and the remedy; empty unless the history check
+  /// failed.
+  std::string refusal;
   /// Replication lag behind the primary; nullopt until the replica first catches up.
   std::optional<std::int64_t> lag_ms;
   std::uint64_t bytes_received = 0;
@@ -61,6 +69,10 @@ class Subscriber {
   /// Requests a page-by-page comparison with the primary, now or on the next connection. This repairs pages
   /// that storage::ReplicaDatabase has marked as damaged.
   virtual void request_resync(const std::string& name, const std::string& reason) = 0;
+  /// Reconnects once without the history check, so that the upstream data replaces this node's. Returns
+  /// before
+  /// the attempt; see status().refusal. Blocks on disk. Errc::invalid_argument: no upstream node is refused.
+  virtual Result<void> force_follow() = 0;
   /// Disconnects and stops. Idempotent.
   virtual void stop() = 0;
 };

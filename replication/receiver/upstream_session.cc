@@ -25,6 +25,8 @@ Error from_wire(const ErrorFrame& frame) {
   if (frame.code == WireError::self) code = Errc::invalid_argument;
   if (frame.code == WireError::protocol) code = Errc::protocol;
   if (frame.code == WireError::too_large) code = Errc::too_large;
+  if (frame.code == WireError::history) code = Errc::position;
+  if (frame.code == WireError::duplicate_id) code = Errc::exists;
   return make_error(code, frame.text);
 }
 
@@ -61,6 +63,7 @@ void UpstreamSession::greet() {
     hello.promised = numbers.promised;
     hello.adopted = numbers.adopted;
   }
+  owner_.session_greeting(hello);
   connection_->send(hello);
   Positions positions;
   for (const auto& [name, feed] : owner_.feeds()) {
@@ -369,6 +372,8 @@ void UpstreamSession::handle_heartbeat(const Heartbeat& heartbeat) {
                    fmt::format("the upstream node has adopted epoch {}; reconnecting", heartbeat.adopted)));
   }
   owner_.session_heartbeat(heartbeat);
+  // The upstream node ignores an adoption that is reported during its history check.
+  if (adopted_ && heartbeat.lineage.current() != 0) send_heartbeat();
 }
 
 void UpstreamSession::resync_if_wanted(const std::string& name) {

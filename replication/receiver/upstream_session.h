@@ -26,6 +26,8 @@ class UpstreamSession : public Connection::Handler {
     virtual ~Owner() = default;
     virtual const Feeds& feeds() const = 0;
     virtual std::shared_ptr<DatabaseFeed> feed(const std::string& name) = 0;
+    /// Lets the owner complete the first frame.
+    virtual void session_greeting(Hello& /*hello*/) {}
     /// The handshake is done.
     virtual void session_welcomed(const Welcome& welcome) = 0;
     /// Connected and caught up with every database since connecting.
@@ -40,7 +42,9 @@ class UpstreamSession : public Connection::Handler {
     virtual void session_resync() = 0;
     /// Removes and returns the reason for a pending resync request; nullopt if there is none.
     virtual std::optional<std::string> wanted_resync(const std::string& name) = 0;
-    /// The final callback. It must not destroy the session.
+    /// The final callback. It must not destroy the session. Errc::position: the upstream node failed the
+    /// history
+    /// check. Errc::exists: another node has this node's id.
     virtual void session_ended(const Error& error) = 0;
   };
 

@@ -62,6 +62,7 @@ class PublisherImpl final : public Publisher, public ReplicaSession::Owner {
   std::vector<std::shared_ptr<Tracked>> all_databases() override EXCLUDES(mutex_);
   void session_ended(ReplicaSession& session) override;
   void session_progressed() override { check_drained(); }
+  bool is_clone(const ReplicaSession& session) override EXCLUDES(mutex_);
   void drain() EXCLUDES(mutex_);
   void check_drained() EXCLUDES(mutex_);
   bool send_tail(const Entry& entry) EXCLUDES(mutex_);
@@ -110,6 +111,12 @@ void PublisherImpl::accept(std::unique_ptr<net::Stream> stream, std::string peer
     }
     session->start(std::move(*shared));
   });
+}
+
+bool PublisherImpl::is_clone(const ReplicaSession& session) {
+  MutexLock lock(mutex_);
+  return std::any_of(sessions_.begin(), sessions_.end(),
+                     [&](const auto& other) { return session.is_clone_of(*other); });
 }
 
 // The session is the caller, so its destruction is deferred.

@@ -38,6 +38,9 @@ struct PublisherOptions {
   /// Set on a cascading replica, where it overrides `epoch`. Returns the upstream state. Called on the
   /// publisher's thread until stop() returns.
   std::function<Upstream()> upstream;
+  /// True if the cluster record lists `node` at another URL. The replica may then be a clone, and its
+  /// acknowledgements do not count. Optional; same rules as `later_epoch`.
+  std::function<bool(NodeId node, const std::string& url)> has_moved{};
   std::uint32_t chunk_bytes = 256 * 1024;  ///< most bytes that one database sends per turn
   std::uint64_t window_bytes = 8u << 20;   ///< unacknowledged bytes a database may have in flight
   int heartbeat_ms = 1000;

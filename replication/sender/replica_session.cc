@@ -6,6 +6,7 @@
 #include <utility>
 
 #include "base/log.h"
+#include "replication/sender/history_check.h"
 #include "storage/store.h"
 
 namespace sluice::replication {
@@ -66,6 +67,11 @@ void ReplicaSession::on_frame(Frame& frame) {
     if (auto* hello = std::get_if<Hello>(&message)) return handle_hello(*hello);
   } else if (phase_ == Phase::positions) {
     if (auto* positions = std::get_if<Positions>(&message)) return handle_positions(*positions);
+  } else if (phase_ == Phase::waiting || phase_ == Phase::checking) {
+    // A database that was busy at the handshake reports its position.
+    auto* request = std::get_if<ResyncRequest>(&message);
+    if (request != nullptr && early_requests_.size() < announced_.size())
+      return early_requests_.push_back(std::move(*request));
   } else if (phase_ == Phase::streaming) {
     if (auto* ack = std::get_if<Ack>(&message)) return handle_ack(*ack);
     if (auto* summary = std::get_if<Summary>(&message))
@@ -88,6 +94,8 @@ void ReplicaSession::handle_hello(const Hello& hello) {
                               hello.hostname, newer ? hello.min_version : hello.max_version,
                               newer ? kMaxVersion : kMinVersion, newer ? "primary" : "replica"));
   }
+  hello_ = hello;
+  if (has_copied_id(hello)) return refuse_clone();
   Welcome welcome;
   welcome.epoch = context_.options.epoch;
   pull_ = hello.pull;
@@ -139,6 +147,35 @@ void ReplicaSession::handle_hello(const Hello& hello) {
   connection_->send(welcome);
 }
 
+// True if the replica has the id of this node or of an upstream node, and cannot be that node.
+bool ReplicaSession::has_copied_id(const Hello& hello) const {
+  if (!hello.can_renew_id) return false;
+  const bool own = hello.node_id == context_.store.node_id();
+  if (!context_.options.upstream) return own;  // a primary follows no node
+  if (!hello.history) return false;            // during an election, two members may follow each other
+  const Upstream upstream = context_.options.upstream();  // nodes in a circle never catch up
+  return upstream.synced && (own || leads_through(upstream.path, hello.node_id));
+}
+
+bool ReplicaSession::is_clone_of(const ReplicaSession& other) const {
+  if (&other == this || !hello_.can_renew_id || other.node_id_ != node_id_ || other.pull_ ||
+      other.phase_ == Phase::closed)
+    return false;
+  if (!hello_.url.empty() && hello_.url == other.hello_.url && context_.options.has_moved) return false;
+  // The previous connection of a restarted node stays open for a while, but is silent.
+  const MonotonicTime both_connected = std::max(started_, other.started_);
+  const MonotonicTime both_heard = std::min(connection_->last_heard(), other.connection_->last_heard());
+  if (both_heard - both_connected < std::chrono::milliseconds(context_.options.heartbeat_ms / 2))
+    return false;
+  return moved_ != other.moved_ ? moved_ : started_ > other.started_;
+}
+
+void ReplicaSession::refuse_clone() {
+  refuse(WireError::duplicate_id,
+         fmt::format("another running node has the id {}, so the replica runs on a cloned volume",
+                     to_hex(hello_.node_id.value())));
+}
+
 void ReplicaSession::handle_positions(Positions& positions) {
   const Epoch own = epoch();
   for (auto& entry : positions.databases) {
@@ -178,7 +215,33 @@ Result<void> ReplicaSession::check_cycle(const Upstream& upstream, NodeId replic
 // A cascading replica starts streaming only after it has caught up with the primary.
 void ReplicaSession::begin_if_caught_up() {
   if (!pull_ && context_.options.upstream && !context_.options.upstream().lag_ms) return;
+  if (hello_.history && !announced_.empty()) return begin_history_check();
   begin_streams();
+}
+
+// I7. No data is sent until the check has passed.
+void ReplicaSession::begin_history_check() {
+  if (!context_.gate.enter()) return;
+  phase_ = Phase::checking;
+  HistoryCheck replica = hello_.history.value_or(HistoryCheck{});
+  // An election has already decided which transactions survive.
+  if (epoch() > std::max(hello_.adopted, Epoch(1))) replica.may_rewind = true;
+  const Unserved skipped = unserved();
+  std::vector<Positions::Entry> positions;
+  for (const auto& [name, entry] : announced_)
+    if (entry.pos.txid != Txid(0) && !is_unserved(skipped, name)) positions.push_back(entry);
+  const bool relays = context_.options.upstream && context_.options.upstream().synced;
+  auto task = [weak = weak_from_this(), &context = context_, replica, relays, held = std::move(positions)] {
+    const Result<void> outcome = check_history(context.store, replica, held, relays);
+    context.loop.post([weak, outcome] {
+      const auto self = weak.lock();
+      if (self == nullptr || self->phase_ != Phase::checking) return;
+      if (outcome.has_error()) return self->refuse(WireError::history, outcome.error().message);
+      self->begin_streams();
+    });
+    context.gate.leave();
+  };
+  if (!context_.pool.post(std::move(task))) context_.gate.leave();
 }
 
 static bool is_gone(const storage::Database& database) {
@@ -187,6 +250,8 @@ static bool is_gone(const storage::Database& database) {
 
 void ReplicaSession::begin_streams() {
   phase_ = Phase::streaming;
+  // The replica records the timeline before it applies the timeline's first change set.
+  if (!pull_ && context_.store.timelines().lineage().current() != 0 && !send_heartbeat()) return;
   std::size_t known = 0;
   const auto databases = owner_.all_databases();
   const Unserved unserved = this->unserved();
@@ -219,6 +284,7 @@ void ReplicaSession::begin_streams() {
   }
   announced_.clear();
   sender_->all_added();
+  for (const ResyncRequest& request : std::exchange(early_requests_, {})) sender_->resync(request);
 }
 
 // Databases that this node or an upstream node cannot serve still exist, so replicas must keep their copies.
@@ -281,6 +347,9 @@ Epoch ReplicaSession::adopted_here() const {
 
 void ReplicaSession::handle_heartbeat(const Heartbeat& heartbeat) {
   note_promise(heartbeat.promised);
+  moved_ = context_.options.has_moved && context_.options.has_moved(node_id_, hello_.url);
+  if (owner_.is_clone(*this)) return refuse_clone();
+  if (moved_) adopted_ = false;
   const Epoch own = epoch();
   const auto confirmed = sender_->confirmed();
   std::vector<ReplicaDatabaseStatus> databases;
@@ -292,6 +361,7 @@ void ReplicaSession::handle_heartbeat(const Heartbeat& heartbeat) {
     if (phase_ != Phase::streaming || adopted_ || heartbeat.adopted != own || heartbeat.adopted == Epoch(0))
       return;
     status_.adopted = heartbeat.adopted;
+    if (moved_) return;  // I7: a clone must not acknowledge commits for its original
     node = status_.node_id;
     for (const auto& [name, database] : databases_) databases.push_back(database);
   }
@@ -307,7 +377,7 @@ void ReplicaSession::handle_heartbeat(const Heartbeat& heartbeat) {
 
 // Returns false if it refused the replica and ended the session.
 bool ReplicaSession::send_heartbeat() {
-  if (phase_ != Phase::streaming && phase_ != Phase::waiting) return true;
+  if (phase_ != Phase::streaming && phase_ != Phase::waiting && phase_ != Phase::checking) return true;
   Heartbeat heartbeat;
   heartbeat.wall_ms = context_.clock.wall_ms();
   heartbeat.behind_ms = sender_->behind_ms();
@@ -329,6 +399,11 @@ bool ReplicaSession::send_heartbeat() {
   }
   heartbeat.unserved = unserved();
   heartbeat.adopted = adopted_here();
+  if (phase_ == Phase::streaming) {
+    storage::Lineage lineage = context_.store.timelines().lineage();
+    if (std::exchange(sent_timeline_, lineage.current()) != lineage.current())
+      heartbeat.lineage = std::move(lineage);
+  }
   heartbeat.path.push_back(context_.store.node_id());
   connection_->send(heartbeat);
   if (phase_ == Phase::waiting) begin_if_caught_up();

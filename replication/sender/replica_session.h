@@ -23,6 +23,8 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
     virtual std::vector<std::shared_ptr<Tracked>> all_databases() = 0;
     /// Called for each acknowledgement while draining.
     virtual void session_progressed() = 0;
+    /// True if is_clone_of() holds for any other session.
+    virtual bool is_clone(const ReplicaSession& session) = 0;
     /// The final callback. It must not destroy the session.
     virtual void session_ended(ReplicaSession& session) = 0;
   };
@@ -42,6 +44,8 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
   void close(const std::string& reason);
   /// 0 before the handshake.
   NodeId node_id() const { return node_id_; }
+  /// True if two running replicas have one id, and this one must give it up.
+  bool is_clone_of(const ReplicaSession& other) const;
   /// Thread-safe. nullopt before the handshake is done.
   std::optional<ReplicaStatus> status() const EXCLUDES(status_mutex_);
 
@@ -49,7 +53,8 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
   enum class Phase {
     hello,
     positions,
-    waiting,  // until this node, itself a replica, has caught up
+    waiting,   // until this node, itself a replica, has caught up
+    checking,  // the disk pool compares the histories
     streaming,
     closed
   };
@@ -63,6 +68,10 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
   void begin_streams();
   Unserved unserved() const;
   void begin_if_caught_up();
+  void begin_history_check();
+
+  bool has_copied_id(const Hello& hello) const;
+  void refuse_clone();
   Epoch epoch() const;
   Result<void> check_cycle(const Upstream& upstream, NodeId replica) const;
   void handle_ack(const Ack& ack);
@@ -87,8 +96,12 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
   MonotonicTime started_;
   bool draining_ = false;
   bool pull_ = false;     // the peer is not a replica; it fetches only the databases it announced
-  bool adopted_ = false;  // the replica has adopted this primary's epoch
+  bool adopted_ = false;  // the replica has adopted this primary's epoch, and its acknowledgements count
+  bool moved_ = false;    // PublisherOptions::has_moved, as of the last heartbeat
+  Hello hello_;
+  std::uint64_t sent_timeline_ = 0;
   std::unordered_map<std::string, Positions::Entry> announced_;
+  std::vector<ResyncRequest> early_requests_;  // received before streaming began
 
   mutable Mutex status_mutex_;
   ReplicaStatus status_ GUARDED_BY(status_mutex_);

@@ -45,6 +45,12 @@ void put(const Hello& m, stream::Frame& f) {
   out->set_adopted(m.adopted.value());
   out->set_url(m.url);
   out->set_pull(m.pull);
+  out->set_can_renew_id(m.can_renew_id);
+  if (m.history) {
+    out->mutable_history()->set_root(m.history->root);
+    out->mutable_history()->set_timeline(m.history->timeline);
+    out->mutable_history()->set_may_rewind(m.history->may_rewind);
+  }
 }
 void put(const Positions& m, stream::Frame& f) {
   auto* out = f.mutable_positions();
@@ -180,6 +186,8 @@ void put(const Heartbeat& m, stream::Frame& f) {
   for (const std::string& name : m.unserved) f.mutable_heartbeat()->add_unserved(name);
   f.mutable_heartbeat()->set_adopted(m.adopted.value());
   f.mutable_heartbeat()->set_promised(m.promised.value());
+  f.mutable_heartbeat()->set_root(m.lineage.root);
+  for (const std::uint64_t timeline : m.lineage.timelines) f.mutable_heartbeat()->add_timelines(timeline);
 }
 void put(const ErrorFrame& m, stream::Frame& f) {
   f.mutable_error()->set_code(static_cast<stream::ErrorCode>(m.code));
@@ -340,8 +348,8 @@ Result<Message> decode_page_sums(const stream::PageSums& m, std::size_t payload)
 }
 
 WireError wire_error(stream::ErrorCode code) {
-  return code >= stream::ERROR_INTERNAL && code <= stream::ERROR_BUSY ? static_cast<WireError>(code)
-                                                                      : WireError::internal;
+  return code >= stream::ERROR_INTERNAL && code <= stream::ERROR_DUPLICATE_ID ? static_cast<WireError>(code)
+                                                                              : WireError::internal;
 }
 
 // Frames that are not about the content of one database.
@@ -351,8 +359,12 @@ Result<Message> decode_general(const stream::Frame& f) {
       const auto& m = f.hello();
       TRY(check_text(m.hostname(), "a host name"));
       TRY(check_text(m.url(), "a URL"));
+      std::optional<HistoryCheck> history;
+      if (m.has_history())
+        history = HistoryCheck{m.history().root(), m.history().timeline(), m.history().may_rewind()};
       return Message(Hello{m.min_version(), m.max_version(), NodeId(m.node_id()), m.hostname(),
-                           Epoch(m.promised()), Epoch(m.adopted()), m.url(), m.pull()});
+                           Epoch(m.promised()), Epoch(m.adopted()), m.url(), m.pull(), history,
+                           m.can_renew_id()});
     }
     case stream::Frame::kPositions:
       return decode_positions(f.positions());
@@ -383,8 +395,13 @@ Result<Message> decode_general(const stream::Frame& f) {
       TRY(check_text(m.primary_hostname(), "a host name"));
       TRY_ASSIGN(NodePath path, path_from_wire(m.path()));
       TRY_ASSIGN(Unserved unserved, unserved_from_wire(m.unserved()));
+      storage::Lineage lineage;
+      lineage.root = m.root();
+      lineage.timelines.assign(m.timelines().begin(), m.timelines().end());
+      if (lineage.timelines.size() > storage::kMaxTimelines) return bad("too many timelines");
       return Message(Heartbeat{m.wall_ms(), m.behind_ms(), m.primary_hostname(), std::move(path),
-                               std::move(unserved), Epoch(m.adopted()), Epoch(m.promised())});
+                               std::move(unserved), Epoch(m.adopted()), Epoch(m.promised()),
+                               std::move(lineage)});
     }
     case stream::Frame::kError: {
       TRY(check_text(f.error().text(), "an error text"));

@@ -4,6 +4,7 @@
 
 #include <cstdint>
 #include <memory>
+#include <optional>
 #include <span>
 #include <string>
 #include <variant>
@@ -13,6 +14,7 @@
 #include "base/errors.h"
 #include "replication/chain.h"
 #include "storage/ids.h"
+#include "storage/timeline_store.h"
 
 namespace sluice::replication {
 
@@ -33,6 +35,11 @@ inline constexpr std::size_t kPositionsPerFrame = 512;      ///< limit when send
 inline constexpr std::size_t kMaxPositionsPerFrame = 4096;  ///< limit when receiving
 inline constexpr std::size_t kMaxHistorySamples = 512;
 
+struct HistoryCheck {
+  std::uint64_t root = 0;
+  std::uint64_t timeline = 0;
+  bool may_rewind = false;
+};
 struct Hello {
   std::uint32_t min_version = kMinVersion;
   std::uint32_t max_version = kMaxVersion;
@@ -42,6 +49,8 @@ struct Hello {
   Epoch adopted{};
   std::string url{};
   bool pull = false;
+  std::optional<HistoryCheck> history{};
+  bool can_renew_id = false;
 };
 struct Positions {
   struct Entry {
@@ -168,9 +177,20 @@ struct Heartbeat {
   NodePath path{};
   Unserved unserved{};
   Epoch adopted{};
-  Epoch promised{};  ///< from downstream only
+  Epoch promised{};            ///< from downstream only
+  storage::Lineage lineage{};  ///< from upstream only; empty if unchanged
 };
-enum class WireError { internal, protocol, version, stale_epoch, self, too_large, busy };
+enum class WireError {
+  internal,
+  protocol,
+  version,
+  stale_epoch,
+  self,
+  too_large,
+  busy,
+  history,
+  duplicate_id
+};
 struct ErrorFrame {
   WireError code = WireError::internal;
   std::string text;

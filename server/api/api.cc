@@ -118,7 +118,7 @@ net::Route Api::route(const net::ServerRequest& request) {
     if (path[1] == "diverged")
       return require(request, "GET", path.size() == 5 ? net::RouteKind::slow : net::RouteKind::quick);
     if (path.size() == 2 && path[1] == "primary") return require(request, "GET", net::RouteKind::quick);
-    if (path.size() == 2 && (path[1] == "promote" || path[1] == "forget"))
+    if (path.size() == 2 && (path[1] == "promote" || path[1] == "forget" || path[1] == "follow"))
       return require(request, "POST", net::RouteKind::slow);
     if (path.size() == 2 && path[1] == "promise") return require(request, "POST", net::RouteKind::urgent);
     if (path.size() == 2 && path[1] == "stream") {
@@ -204,6 +204,16 @@ Result<net::ServerResponse> Api::promote(const net::ServerRequest& request) cons
   return response;
 }
 
+Result<net::ServerResponse> Api::follow(const net::ServerRequest& request) const {
+  if (!context_.force_follow)
+    return make_error(Errc::invalid_argument, "this node is the primary; run the command on the replica");
+  if (!flag(request, "force")) return make_error(Errc::invalid_argument, "expected parameter force=1");
+  TRY(context_.force_follow());
+  net::ServerResponse response;
+  response.body = "{\"status\":\"ok\"}\n";
+  return response;
+}
+
 Result<net::ServerResponse> Api::forget(const net::ServerRequest& request) const {
   if (!context_.forget)
     return make_error(Errc::unsupported, "the members are fixed (lease.type static); just stop the node");
@@ -247,6 +257,8 @@ net::ServerResponse Api::handle(const net::ServerRequest& request) {
     return answer(promote(request));
   } else if (request.path[1] == "forget") {
     return answer(forget(request));
+  } else if (request.path[1] == "follow") {
+    return answer(follow(request));
   } else if (request.path[1] == "promise") {
     return answer(promise(request));
   } else if (request.path[1] == "halt") {

@@ -36,6 +36,8 @@ struct ApiContext {
   /// another node forwarded the request.
   std::function<Result<void>(const std::string& node, bool force, bool passed_on)> promote;
   std::function<Result<void>(const std::string& node, bool passed_on)> forget;
+  /// See replication::Subscriber::force_follow. Empty on the primary.
+  std::function<Result<void>()> force_follow;
   /// Takes ownership of a replica's connection.
   std::function<void(std::unique_ptr<net::Stream>, std::string)> accept_stream;
   /// Requests a hot restart into the currently installed executable. Empty without hot restart.
@@ -63,6 +65,7 @@ class Api final : public net::HttpHandler {
   net::ServerResponse events(const net::ServerRequest& request) const;
   net::ServerResponse primary() const;
   Result<net::ServerResponse> promote(const net::ServerRequest& request) const;
+  Result<net::ServerResponse> follow(const net::ServerRequest& request) const;
   Result<net::ServerResponse> forget(const net::ServerRequest& request) const;
   Result<net::ServerResponse> promise(const net::ServerRequest& request) const;
   net::ServerResponse database_request(const net::ServerRequest& request);

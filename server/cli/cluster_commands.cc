@@ -1,4 +1,4 @@
-// The subcommands promote, forget and run.
+// The subcommands promote, follow, forget and run.
 #include <unistd.h>
 
 #include <CLI/CLI.hpp>
@@ -20,6 +20,8 @@ namespace {
 
 namespace json = boost::json;
 constexpr auto kPromoteLimit = std::chrono::seconds(60);
+constexpr auto kFollowLimit = std::chrono::seconds(10);
+constexpr auto kStatusPoll = std::chrono::milliseconds(20);
 
 struct PromoteArguments : NodeArguments {
   std::string node;
@@ -70,6 +72,22 @@ Result<void> promote(const PromoteArguments& a) {
   }
   TRY(become_primary(client, a.force));
   std::printf("%s is the primary\n", client.url().c_str());
+  return {};
+}
+
+Result<void> follow(const NodeArguments& a) {
+  TRY_ASSIGN(ApiClient client, make_client(a));
+  TRY(expect_ok(client.post("/v1/follow?force=1")));
+  for (const auto deadline = monotonic_now() + kFollowLimit;; std::this_thread::sleep_for(kStatusPoll)) {
+    TRY_ASSIGN(const json::object status, get_status(client));
+    const json::object& primary = status.at("primary").as_object();
+    if (!primary.contains("refusal")) break;
+    if (monotonic_now() >= deadline)
+      return make_error(Errc::unavailable, "the replica has not connected: " +
+                                               std::string(primary.at("last_error").as_string()));
+  }
+  std::printf("%s follows its primary; `sluice diverged list` shows the data that it saves\n",
+              client.url().c_str());
   return {};
 }
 
@@ -156,6 +174,15 @@ void add_cluster_commands(CLI::App& app, const std::vector<std::string>& applica
       "if there is no primary and this node is out of date, promote it with the data of the reachable nodes; "
       "other nodes move any newer transactions to lost+found when they return");
   on_selected(command, promotion, selected, promote);
+
+  command = app.add_subcommand("follow", "Make this replica follow a primary that lacks its transactions");
+  auto follower = std::make_shared<NodeArguments>();
+  add_node_options(command, *follower);
+  command
+      ->add_flag("--force",
+                 "confirm that this replica and its connected replicas move those transactions to lost+found")
+      ->required();
+  on_selected(command, follower, selected, follow);
 
   command = app.add_subcommand("forget", "Remove a permanently lost node from the cluster");
   auto forgotten = std::make_shared<ForgetArguments>();

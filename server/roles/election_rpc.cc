@@ -70,6 +70,7 @@ std::string promise_json(const cluster::Promise& promise) {
   }
   return json::serialize(json::object{{"node_id", to_hex(promise.id.value())},
                                       {"adopted", promise.adopted.value()},
+                                      {"url", promise.url},
                                       {"databases", std::move(databases)}}) +
          "\n";
 }
@@ -81,6 +82,7 @@ Result<cluster::Promise> parse_promise(std::string_view text) {
     const auto hex = [](const json::value& v) { return parse_hex(std::string_view(v.as_string())).value(); };
     cluster::Promise promise;
     promise.id = NodeId(hex(o.at("node_id")));
+    if (const json::value* url = o.if_contains("url")) promise.url = std::string(url->as_string());
     promise.adopted = Epoch(o.at("adopted").to_number<std::uint64_t>());
     for (const json::value& v : o.at("databases").as_array()) {
       const json::array& entry = v.as_array();

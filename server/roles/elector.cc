@@ -8,6 +8,8 @@
 #include "net/url.h"
 #include "server/api/api_client.h"
 #include "server/roles/election_rpc.h"
+#include "server/roles/role_change.h"
+#include "storage/timeline_store.h"
 
 namespace sluice::server {
 namespace {
@@ -53,6 +55,7 @@ Result<std::unique_ptr<Elector>> Elector::create(const NodeParts& parts, NodeRol
   options.self.hostname = parts.hostname;
   options.self.url = parts.config.advertise_url;
   options.node_id = parts.store.node_id();
+  options.current_node_id = [&store = parts.store] { return store.node_id(); };
   options.candidate = parts.config.is_candidate();
   options.members = parts.config.lease.members;
   options.rules = rules(parts.config.sync);
@@ -140,6 +143,12 @@ bool Elector::is_member(NodeId node) {
   return members_.contains(node);
 }
 
+bool Elector::has_moved(NodeId node, const std::string& url) const {
+  const std::vector<cluster::Member> members = election_->status().members;
+  return std::any_of(members.begin(), members.end(),
+                     [&](const cluster::Member& member) { return member.id == node && member.url != url; });
+}
+
 // ---- ElectionRpc ----
 
 Epoch Elector::newest_epoch() const {
@@ -171,6 +180,8 @@ std::vector<cluster::Member> Elector::adopted_members() const {
 }
 
 Result<void> Elector::adopted(Epoch epoch) {
+  // Epochs order an elected cluster's history. One timeline identifies it to replicas with a fixed upstream.
+  if (parts_.store.timelines().lineage().root == 0) begin_timeline(parts_.store);
   return parts_.store.epochs().adopt(epoch, parts_.store.node_id());
 }
 

@@ -30,6 +30,8 @@ class Elector final : private ElectionRpc {
   Result<void> forget(const std::string& node, bool passed_on) EXCLUDES(members_mutex_);
   /// True if `node` is in the membership record. The result may be up to one second old.
   bool is_member(NodeId node) EXCLUDES(members_mutex_);
+  /// True if the record lists `node` at a URL other than `url`.
+  bool has_moved(NodeId node, const std::string& url) const;
   /// Handles POST /v1/promise from another node.
   Result<cluster::Promise> promise_to(Epoch epoch);
   /// Makes `node` (id, host name or URL) the next primary. Empty means this node or, on the primary, the best

@@ -25,6 +25,7 @@ PrimaryRole::PrimaryRole(const NodeParts& parts, Epoch epoch, bool connected) : 
   replication::PublisherOptions publisher_options;
   publisher_options.hostname = parts_.hostname;
   publisher_options.epoch = epoch_;
+  publisher_options.has_moved = parts_.has_moved;
   publisher_options.later_epoch = [name = parts_.hostname](Epoch later) {
     LOG_WARN("{}: another node became the primary after this one, in epoch {}", name, later);
   };

@@ -90,6 +90,8 @@ void ReplicaRole::follow(const std::optional<cluster::PrimaryInfo>& primary) {
   options.hostname = parts_.hostname;
   options.node_id = parts_.store.node_id();
   options.token = parts_.token;
+  options.store = &parts_.store;
+  options.check_history = !parts_.config.lease.elects();  // an election compares the members itself
   options.url = parts_.config.advertise_url;
   std::shared_ptr<replication::Subscriber> next =
       replication::Subscriber::create(*replica_, system_clock(), parts_.pool, options);
@@ -114,6 +116,11 @@ void ReplicaRole::add_to(ApiContext& context) {
   context.promise = [this](Epoch epoch) {
     end_halts();
     return promise_locally(parts_.store, replica_.get(), epoch);
+  };
+  context.force_follow = [this]() -> Result<void> {
+    const auto known = subscriber();
+    if (known == nullptr) return make_error(Errc::unavailable, "no primary is known; try again later");
+    return known->force_follow();
   };
   context.halts = halts_.get();
   context.accept_stream = [publisher = publisher_](std::unique_ptr<net::Stream> stream, std::string peer) {

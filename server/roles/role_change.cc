@@ -11,6 +11,7 @@
 #include "storage/replica/replica.h"
 #include "storage/role/role_change_locks.h"
 #include "storage/sqlite/journal.h"
+#include "storage/timeline_store.h"
 
 namespace sluice::server {
 
@@ -28,6 +29,13 @@ Result<void> checkpoint_wal(const std::string& path) {
   if (rc == SQLITE_OK) return {};
   return make_error(rc == SQLITE_BUSY ? Errc::in_use : Errc::corrupt,
                     "checkpoint " + path + ": " + sqlite3_errmsg(raw));
+}
+
+void begin_timeline(storage::Store& store) {
+  storage::TimelineEnd end;
+  for (const auto& database : store.list()) end.set(database->name(), database->pos().txid);
+  const Result<void> begun = store.timelines().begin(std::move(end));
+  if (begun.has_error()) LOG_WARN("cannot begin a new timeline: {}", begun.error().message);
 }
 
 bool has_space(const std::string& directory) {

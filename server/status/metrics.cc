@@ -139,6 +139,8 @@ void add_replica(Families& m, const replication::ReplicaStatus& r, const NodeSta
 
 void add_subscriber(Families& m, const replication::SubscriberStatus& s) {
   m.gauge("sluice_connected", "1 while this replica is connected to the primary.", {}, s.connected ? 1 : 0);
+  m.gauge("sluice_primary_refused", "1 while this replica refuses a primary that lacks its transactions.", {},
+          s.refusal.empty() ? 0 : 1);
   m.gauge("sluice_synced", "1 once this replica has caught up since it connected.", {}, s.synced ? 1 : 0);
   if (s.lag_ms) {
     m.gauge("sluice_lag_seconds", "Time by which the applied changes trail the primary.", {},

@@ -231,6 +231,7 @@ std::string status_json(const NodeStatus& s) {
       primary["connected"] = s.subscriber->connected;
       if (s.subscriber->path.size() > 1) primary["via"] = clean_utf8(s.subscriber->upstream_hostname);
       primary["synced"] = s.subscriber->synced;
+      if (!s.subscriber->refusal.empty()) primary["refusal"] = clean_utf8(s.subscriber->refusal);
       primary["adopted"] = s.subscriber->adopted;
       primary["last_error"] = clean_utf8(s.subscriber->last_error);
       primary["bytes_received"] = s.subscriber->bytes_received;

@@ -66,7 +66,9 @@ struct NodeStatus {
   std::vector<storage::Diverged> diverged;                  ///< reports in lost+found
   std::map<std::string, std::uint64_t> capture;             ///< primary: fuse/capture/counters.h, by name
 
+  /// A replica that refuses its primary is ready: it has the best copy that it knows of.
   bool ready() const {
+    if (subscriber && !subscriber->refusal.empty()) return true;
     return role == storage::Role::primary || (subscriber && subscriber->connected && subscriber->synced);
   }
   /// Returns nullptr if there is no such database.

@@ -92,6 +92,7 @@ void Computer::start() {
   machine_ = new Booted(fmt::format("node{}.{}", number_, ++boots_), *this);
   machine_->rate = 0.98 + 0.0004 * static_cast<double>(scheduler.random(100));
   make_disk();
+  std::filesystem::remove(data_ + "/volume");  // the new directory stands for the same disk, not for a copy
   trace_.clear();
   if (end_ != End::killed) ++boot_;
   machine_->boot = boot_;

@@ -1,0 +1,17 @@
+// Decides whether a replica would lose transactions by following this node (I7, decision 0018).
+#pragma once
+
+#include <vector>
+
+#include "replication/wire/frames.h"
+#include "storage/store.h"
+
+namespace sluice::replication {
+
+/// Returns Errc::position, with the reason, unless every position of the replica is in the history of `store`
+/// or `replica` permits the loss. `relays` is true if this node is itself a replica and has caught up. Reads
+/// the change logs. Thread-safe.
+Result<void> check_history(const storage::Store& store, const HistoryCheck& replica,
+                           const std::vector<Positions::Entry>& positions, bool relays);
+
+}  // namespace sluice::replication
