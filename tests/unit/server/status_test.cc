@@ -117,7 +117,7 @@ TEST(StatusJson, HandlesNonUtf8Name) {
   EXPECT_EQ(d.at("name_encoded").as_string(), "caf%E9%2F1.db");
   EXPECT_EQ(json.at("replicas").as_array().at(0).at("databases").as_array().at(0).at("lag_txids"), 2);
   EXPECT_TRUE(status_table(status_json(s)));
-  EXPECT_THAT(metrics_text(s), HasSubstr("sluice_db_pages{db=\"caf\xef\xbf\xbd/1.db\"} 512\n"));
+  EXPECT_THAT(metrics_text(s), HasSubstr("sluice_db_pages{db=\"caf\\\\xe9/1.db\"} 512\n"));
 }
 
 TEST(StatusTable, BothRoles) {
