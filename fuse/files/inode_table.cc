@@ -65,6 +65,12 @@ std::optional<InodeId> InodeTable::lookup_name(InodeId parent, std::string_view 
   return id_of(it->second);
 }
 
+std::optional<InodeId> InodeTable::resolve_name(InodeId parent, std::string_view name) const {
+  const auto id = lookup_name(parent, name);
+  if (!id || get(*id)->links != Links::alias) return id;
+  return shared_.at(get(*id)->backing_ino).node;
+}
+
 std::shared_ptr<const FileNames> InodeTable::names_of(const Node& node) const {
   if (node.names && (!node.linked || node.names_epoch == names_epoch_)) return node.names;
   std::string path;
@@ -83,7 +89,8 @@ NodeView InodeTable::view(InodeId id, const Node& node) const {
                   names_of(node),
                   node.open.file,
                   node.open.backing_id,
-                  node.open.hidden};
+                  node.open.hidden,
+                  node.links == Links::shared};
 }
 
 std::optional<NodeView> InodeTable::find(InodeId id) const {
@@ -95,7 +102,7 @@ std::optional<NodeView> InodeTable::find(InodeId id) const {
 
 std::optional<NodeView> InodeTable::child(InodeId parent, std::string_view name) const {
   MutexLock lock(mutex_);
-  const auto id = lookup_name(parent, name);
+  const auto id = resolve_name(parent, name);
   if (!id) return std::nullopt;
   return view(*id, *get(*id));
 }
@@ -105,7 +112,7 @@ std::optional<InodeId> InodeTable::find_path(std::string_view path) const {
   InodeId at = kRootNode;
   while (!path.empty()) {
     const std::size_t slash = path.find('/');
-    const auto next = lookup_name(at, path.substr(0, slash));
+    const auto next = resolve_name(at, path.substr(0, slash));
     if (!next) return std::nullopt;
     at = *next;
     path = slash == std::string_view::npos ? std::string_view{} : path.substr(slash + 1);
@@ -121,11 +128,11 @@ std::optional<std::string> InodeTable::child_path(InodeId parent, std::string_vi
 }
 
 std::optional<InodeId> InodeTable::enter(InodeId parent, std::string_view name, ino_t backing_ino,
-                                         FileKind kind, bool fresh) {
+                                         FileKind kind, bool fresh, bool shared) {
   MutexLock lock(mutex_);
   Node* directory = get(parent);
   if (directory == nullptr || !directory->linked) return std::nullopt;
-  if (const auto known = lookup_name(parent, name)) {
+  if (const auto known = resolve_name(parent, name)) {
     Node& node = *get(*known);
     const bool same_type = (node.kind == FileKind::directory) == (kind == FileKind::directory);
     if (!fresh && node.backing_ino == backing_ino && same_type) {
@@ -133,8 +140,93 @@ std::optional<InodeId> InodeTable::enter(InodeId parent, std::string_view name, 
       store_lookups(*known);
       return known;
     }
-    unlink_node(*known);
+    remove_name(*lookup_name(parent, name));
   }
+  if (const auto it = shared_.find(backing_ino); it != shared_.end()) {
+    const InodeId id = it->second.node;
+    Node& node = *get(id);
+    // Without a name or an open descriptor, the inode number may have passed to another file.
+    if (!fresh && kind == FileKind::plain && node.kind == kind && (node.linked ? shared : node.opens > 0)) {
+      if (!node.linked) {
+        set_name(id, parent, name);
+      } else if (const auto alias = add_node(parent, name, backing_ino, kind, Links::alias)) {
+        it->second.aliases.push_back(*alias);
+      } else {
+        return std::nullopt;
+      }
+      ++node.lookups;
+      store_lookups(id);
+      return id;
+    }
+  }
+  const auto added = add_node(parent, name, backing_ino, kind, Links::single);
+  if (added && shared) mark_shared(*added);
+  return added;
+}
+
+void InodeTable::share(InodeId id) {
+  MutexLock lock(mutex_);
+  if (const Node* node = get(id); node != nullptr && node->links == Links::single) mark_shared(id);
+}
+
+bool InodeTable::has_aliases(InodeId id) const {
+  MutexLock lock(mutex_);
+  const Node* node = get(id);
+  return node != nullptr && node->links == Links::shared && !shared_.at(node->backing_ino).aliases.empty();
+}
+
+void InodeTable::mark_shared(InodeId id) {
+  Node& node = *get(id);
+  if (const auto it = shared_.find(node.backing_ino); it != shared_.end()) unshare(it->second.node);
+  shared_[node.backing_ino].node = id;
+  node.links = Links::shared;
+  if (auto* stored = record(id)) stored->links = static_cast<std::uint8_t>(node.links);
+}
+
+void InodeTable::unshare(InodeId id) {
+  Node& node = *get(id);
+  const std::vector<InodeId> aliases = std::move(shared_.at(node.backing_ino).aliases);
+  shared_.erase(node.backing_ino);
+  for (const InodeId alias : aliases) unlink_node(alias);
+  node.links = Links::single;
+  if (auto* stored = record(id)) stored->links = static_cast<std::uint8_t>(node.links);
+}
+
+void InodeTable::set_name(InodeId id, InodeId parent, std::string_view name) {
+  Node& node = *get(id);
+  const InodeId old_parent = node.parent;
+  const bool had_name = std::exchange(node.linked, true);
+  if (had_name) by_name_.erase(Key{old_parent.value(), node.name});
+  ++get(parent)->children;
+  node.parent = parent;
+  node.name = name;
+  store_move(slot_of(id));
+  if (auto* stored = record(id)) stored->linked = 1;
+  node.names.reset();
+  if (node.kind == FileKind::directory) ++names_epoch_;
+  by_name_.emplace(Key{parent.value(), node.name}, slot_of(id));
+  if (!had_name) return;
+  Node* source = get(old_parent);
+  CHECK(source != nullptr && source->children > 0);
+  --source->children;
+  release_if_unused(old_parent);
+}
+
+// A shared node that loses its own name takes over the name of an alias.
+void InodeTable::remove_name(InodeId id) {
+  Node& node = *get(id);
+  if (node.links == Links::single) return unlink_node(id);
+  std::vector<InodeId>& aliases = shared_.at(node.backing_ino).aliases;
+  if (std::erase(aliases, id) != 0 || aliases.empty()) return unlink_node(id);
+  const InodeId alias = aliases.back();
+  aliases.pop_back();
+  set_name(id, get(alias)->parent, get(alias)->name);  // first, so that a crash leaves the node a name
+  unlink_node(alias);
+  by_name_.emplace(Key{node.parent.value(), node.name}, slot_of(id));
+}
+
+std::optional<InodeId> InodeTable::add_node(InodeId parent, std::string_view name, ino_t backing_ino,
+                                            FileKind kind, Links links) {
   const auto slot = free_slot();
   if (!slot) return std::nullopt;
   Node& node = *nodes_[*slot];
@@ -146,8 +238,9 @@ std::optional<InodeId> InodeTable::enter(InodeId parent, std::string_view name, 
   node.parent = parent;
   node.name = name;
   node.backing_ino = backing_ino;
-  node.lookups = 1;
-  ++directory->children;
+  node.links = links;
+  node.lookups = links == Links::alias ? 0 : 1;
+  ++get(parent)->children;
   by_name_.emplace(Key{parent.value(), node.name}, *slot);
   store_new(*slot);
   return id_of(*slot);
@@ -191,8 +284,10 @@ void InodeTable::unlink_node(InodeId id) {
 void InodeTable::release_if_unused(InodeId id) {
   Node* node = get(id);
   if (node == nullptr || id == kRootNode) return;
+  if (node->links == Links::alias && node->linked) return;
   if (node->lookups != 0 || node->children != 0 || node->opens != 0) return;
   node->lookups = 1;  // stops the recursion from unlink_node()
+  if (node->links == Links::shared) unshare(id);
   if (node->linked) unlink_node(id);
   if (auto* stored = record(id)) stored->used = 0;
   const std::uint32_t generation = node->generation;
@@ -203,7 +298,7 @@ void InodeTable::release_if_unused(InodeId id) {
 
 void InodeTable::removed(InodeId parent, std::string_view name) {
   MutexLock lock(mutex_);
-  if (const auto id = lookup_name(parent, name)) unlink_node(*id);
+  if (const auto id = lookup_name(parent, name)) remove_name(*id);
 }
 
 void InodeTable::detach_idle(InodeId parent, std::string_view name) {
@@ -211,38 +306,23 @@ void InodeTable::detach_idle(InodeId parent, std::string_view name) {
   const auto id = lookup_name(parent, name);
   if (!id) return;
   const Node& node = *get(*id);
-  if (node.opens == 0 && node.kind != FileKind::directory) unlink_node(*id);
+  if (node.opens == 0 && node.kind != FileKind::directory) remove_name(*id);
 }
 
 void InodeTable::moved(InodeId parent, std::string_view name, InodeId new_parent, std::string_view new_name) {
   MutexLock lock(mutex_);
   const auto id = lookup_name(parent, name);
   if (const auto replaced = lookup_name(new_parent, new_name); replaced && replaced != id)
-    unlink_node(*replaced);
+    remove_name(*replaced);
   Node* target = get(new_parent);
   if (!id) return;
-  Node& node = *get(*id);
-  if (target == nullptr || !target->linked) {
-    unlink_node(*id);
-    return;
-  }
-  by_name_.erase(Key{parent.value(), node.name});
-  ++target->children;
-  node.parent = new_parent;
-  node.name = new_name;
-  store_move(slot_of(*id));
-  node.names.reset();
-  if (node.kind == FileKind::directory) ++names_epoch_;
-  by_name_.emplace(Key{new_parent.value(), node.name}, slot_of(*id));
-  Node* source = get(parent);
-  CHECK(source != nullptr && source->children > 0);
-  --source->children;
-  release_if_unused(parent);
+  if (target == nullptr || !target->linked) return remove_name(*id);
+  set_name(*id, new_parent, new_name);
 }
 
 void InodeTable::lost_name(InodeId id) {
   MutexLock lock(mutex_);
-  if (const Node* node = get(id); node != nullptr && node->linked) unlink_node(id);
+  if (const Node* node = get(id); node != nullptr && node->linked) remove_name(id);
 }
 
 void InodeTable::set_kind(InodeId id, FileKind kind) {
@@ -325,6 +405,7 @@ void InodeTable::store_new(std::uint32_t slot) {
   restart::NodeRecord& to = state_->node(slot);
   to.generation = node.generation;
   to.linked = 1;
+  to.links = static_cast<std::uint8_t>(node.links);
   to.kind = static_cast<std::uint8_t>(node.kind);
   to.parent = node.parent.value();
   to.backing_ino = node.backing_ino;
@@ -371,6 +452,7 @@ void InodeTable::load(std::uint32_t slot) {
   if (from.used == 0) return;
   node.used = true;
   node.linked = from.linked != 0;
+  node.links = static_cast<Links>(from.links);
   node.kind = static_cast<FileKind>(from.kind);
   node.parent = InodeId(from.parent);
   node.name = restart::load_name(from.name);
@@ -395,6 +477,18 @@ void InodeTable::link_up(std::uint32_t slot) {
   state_->node(slot).linked = 0;
 }
 
+// Runs after the other nodes have their names, so that an alias yields a name that its node has taken over.
+void InodeTable::restore_aliases(std::uint32_t slots) {
+  for (std::uint32_t slot = 2; slot < slots; ++slot) {
+    Node& node = *nodes_[slot];
+    if (!node.used || node.links != Links::alias) continue;
+    const auto it = shared_.find(node.backing_ino);
+    if (it == shared_.end()) node.linked = false;
+    link_up(slot);
+    if (node.linked) it->second.aliases.push_back(id_of(slot));
+  }
+}
+
 std::vector<int> InodeTable::restore(const std::unordered_map<std::uint64_t, unsigned>& opens) {
   CHECK(state_ != nullptr);
   MutexLock lock(mutex_);
@@ -405,7 +499,8 @@ std::vector<int> InodeTable::restore(const std::unordered_map<std::uint64_t, uns
   std::vector<int> unused_ids;
   for (std::uint32_t slot = 2; slot < slots; ++slot) {
     Node& node = *nodes_[slot];
-    if (!node.used) continue;
+    if (!node.used || node.links == Links::alias) continue;
+    if (node.links == Links::shared) mark_shared(id_of(slot));
     const auto open = opens.find(id_of(slot).value());
     node.opens = open == opens.end() || node.kind == FileKind::virtual_file ? 0 : open->second;
     if (node.opens == 0 && node.open.backing_id != 0) {
@@ -414,6 +509,7 @@ std::vector<int> InodeTable::restore(const std::unordered_map<std::uint64_t, uns
     }
     link_up(slot);
   }
+  restore_aliases(slots);
   for (std::uint32_t slot = 2; slot < slots; ++slot)
     if (!nodes_[slot]->used) free_slots_.push_back(slot);
   for (std::uint32_t slot = 2; slot < slots; ++slot)

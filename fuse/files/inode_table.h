@@ -48,6 +48,7 @@ struct NodeView {
   std::shared_ptr<const BackingFile> file;  ///< null while the node is closed; see also OpenState
   int backing_id = 0;
   bool hidden = false;
+  bool shared = false;  ///< has or had hard links; `names` is any one of its names
 };
 
 /// State shared by all opens of a node. `backing_id` is 0 without passthrough. After a hot restart, `file` is
@@ -78,8 +79,15 @@ class InodeTable {
   /// Returns the node for `name` in `parent` and increments its lookup count. If the existing node has
   /// another backing inode, or the file is `fresh` (just created), that node is unlinked but stays valid for
   /// its users. Returns nullopt if `parent` is unknown or the table is full.
+  ///
+  /// `shared`: the file is ordinary and has hard links. All its names then give the same node, so that the
+  /// kernel keeps one cache and one set of locks.
   std::optional<InodeId> enter(InodeId parent, std::string_view name, ino_t backing_ino, FileKind kind,
-                               bool fresh) EXCLUDES(mutex_);
+                               bool fresh, bool shared = false) EXCLUDES(mutex_);
+  /// Call before giving an ordinary file a second name.
+  void share(InodeId id) EXCLUDES(mutex_);
+  /// True if the table knows more than one name of the node.
+  bool has_aliases(InodeId id) const EXCLUDES(mutex_);
   void forget(InodeId id, std::uint64_t lookups) EXCLUDES(mutex_);
 
   /// Records that `name` was removed from `parent`.
@@ -114,7 +122,17 @@ class InodeTable {
   std::size_t size() const EXCLUDES(mutex_);
 
  private:
+  enum class Links : std::uint8_t {
+    single,
+    shared,  ///< listed in shared_
+    alias,   ///< a further name of the shared node with the same backing inode; unknown to the kernel
+  };
+  struct SharedFile {
+    InodeId node;
+    std::vector<InodeId> aliases;
+  };
   struct Node {
+    Links links = Links::single;
     std::uint32_t generation = 0;
     bool used = false;
     bool linked = false;
@@ -143,6 +161,14 @@ class InodeTable {
   std::optional<InodeId> lookup_name(InodeId parent, std::string_view name) const REQUIRES(mutex_);
   std::shared_ptr<const FileNames> names_of(const Node& node) const REQUIRES(mutex_);
   NodeView view(InodeId id, const Node& node) const REQUIRES(mutex_);
+  std::optional<InodeId> resolve_name(InodeId parent, std::string_view name) const REQUIRES(mutex_);
+  std::optional<InodeId> add_node(InodeId parent, std::string_view name, ino_t backing_ino, FileKind kind,
+                                  Links links) REQUIRES(mutex_);
+  void mark_shared(InodeId id) REQUIRES(mutex_);
+  void unshare(InodeId id) REQUIRES(mutex_);
+  void set_name(InodeId id, InodeId parent, std::string_view name) REQUIRES(mutex_);
+  void remove_name(InodeId id) REQUIRES(mutex_);
+  void restore_aliases(std::uint32_t slots) REQUIRES(mutex_);
   void unlink_node(InodeId id) REQUIRES(mutex_);
   std::optional<std::uint32_t> free_slot() REQUIRES(mutex_);
   restart::NodeRecord* record(InodeId id) const REQUIRES(mutex_);
@@ -159,6 +185,7 @@ class InodeTable {
   std::vector<std::unique_ptr<Node>> nodes_ GUARDED_BY(mutex_);  // slot -> node; slot 0 is never used
   std::vector<std::uint32_t> free_slots_ GUARDED_BY(mutex_);
   std::unordered_map<Key, std::uint32_t, KeyHash> by_name_ GUARDED_BY(mutex_);
+  std::unordered_map<ino_t, SharedFile> shared_ GUARDED_BY(mutex_);
   std::uint64_t names_epoch_ GUARDED_BY(mutex_) = 1;  // grows when a directory moves
   std::array<Mutex, 64> open_mutexes_;
 };

@@ -338,8 +338,6 @@ void MountImpl::exchange_observer(Observer& next) {
 
 void MountImpl::invalidate_virtual(const std::string& path) {
   if (const auto node = nodes_.find_path(path)) invalidator_.post(*node);
-  // .primary appears in and disappears from the root listing.
-  if (path == kPrimaryName) invalidator_.post(kRootNode);
 }
 
 }  // namespace

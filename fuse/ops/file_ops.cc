@@ -7,6 +7,7 @@
 
 #include "base/os.h"
 #include "fuse/files/kind.h"
+#include "fuse/ops/hard_links.h"
 #include "fuse/session/lowlevel.h"
 #include "fuse/session/protocol.h"
 
@@ -151,6 +152,7 @@ void FileOps::read(Request request, InodeId id, HandleId handle, std::size_t siz
 void FileOps::write(Request request, InodeId id, HandleId handle, ByteView data, std::uint64_t offset) {
   auto node = open_nodes_.find_node(id);
   if (!node || !node->file || !node->file->writable) return request.error(node ? EBADF : ESTALE);
+  if (!hard_links::allows_write(*node, offset, data)) return request.error(EPERM);
   if (node->kind == FileKind::plain && offset == 0 && begins_with_magic(data)) {
     names_.become_database(*node);
     node = p_.nodes.find(id);
@@ -207,6 +209,14 @@ void FileOps::fsync(Request request, InodeId id, HandleId handle, bool data_only
                       [perform](const ObserverSwitch::Use& observer, Request& r, const Op& o) {
                         r.error(observer->run(o, perform));
                       });
+}
+
+// Capture must see every change of a database. On EOPNOTSUPP, glibc's posix_fallocate() writes instead.
+void FileOps::fallocate(Request request, InodeId id, int mode, off_t offset, off_t length) {
+  const auto node = open_nodes_.find_node(id);
+  if (!node || !node->file) return request.error(node ? EBADF : ESTALE);
+  if (node->kind != FileKind::plain) return request.error(EOPNOTSUPP);
+  request.error(::fallocate(node->file->fd.get(), mode, offset, length) == 0 ? 0 : errno);
 }
 
 void FileOps::getattr(Request request, InodeId node) {

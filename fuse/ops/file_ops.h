@@ -25,6 +25,7 @@ class FileOps {
   void read(Request request, InodeId id, HandleId handle, std::size_t size, std::uint64_t offset);
   void write(Request request, InodeId id, HandleId handle, ByteView data, std::uint64_t offset);
   void fsync(Request request, InodeId id, HandleId handle, bool data_only);
+  void fallocate(Request request, InodeId id, int mode, off_t offset, off_t length);
   void getattr(Request request, InodeId node);
   void setattr(Request request, InodeId id, const AttrChange& change);
 

@@ -83,8 +83,17 @@ struct Handlers {
       ops.names.rename(std::move(r), InodeId(parent), name, InodeId(new_parent), new_name, flags);
     });
   }
-  // A hard link would give a database two names, and two sets of journals.
-  static void link(fuse_req_t req, fuse_ino_t, fuse_ino_t, const char*) { fuse_reply_err(req, EPERM); }
+  static void link(fuse_req_t req, fuse_ino_t ino, fuse_ino_t parent, const char* name) {
+    call(req, [&](Operations& ops, Request r) {
+      ops.names.link(std::move(r), InodeId(ino), InodeId(parent), name);
+    });
+  }
+  static void fallocate(fuse_req_t req, fuse_ino_t ino, int mode, off_t offset, off_t length,
+                        fuse_file_info*) {
+    call(req, [&](Operations& ops, Request r) {
+      ops.files.fallocate(std::move(r), InodeId(ino), mode, offset, length);
+    });
+  }
   static void create(fuse_req_t req, fuse_ino_t parent, const char* name, mode_t mode, fuse_file_info* fi) {
     call(req, [&](Operations& ops, Request r) {
       ops.files.create(std::move(r), InodeId(parent), name, mode, fi->flags);
@@ -143,6 +152,7 @@ struct Handlers {
     t.rmdir = rmdir;
     t.rename = rename;
     t.link = link;
+    t.fallocate = fallocate;
     t.create = create;
     t.open = open;
     t.release = release;

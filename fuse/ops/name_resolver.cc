@@ -4,6 +4,7 @@
 #include <unistd.h>
 
 #include "fuse/files/kind.h"
+#include "fuse/ops/hard_links.h"
 
 namespace sluice::fuse {
 
@@ -33,11 +34,12 @@ int NameResolver::make_node(const Creation& creation, EntryReply& entry, UniqueF
   const auto path = p_.nodes.child_path(creation.parent, creation.name);
   if (!path) return ESTALE;
   if (virtual_kind(*path) && is_virtual(creation.parent, creation.name, *path)) return EACCES;
+  if (hard_links::is_beside_linked_file(p_.tree, p_.nodes, *path)) return EPERM;
   struct stat st {};
   const restart::Flight& flight = creation.flight;
   const bool existed = existed_before(flight, *path);
   flight.begin(existed ? 1 : 0);
-  int err = p_.tree.open_file(*path, O_RDWR | O_CREAT | O_EXCL, creation.mode & 07777, file);
+  int err = p_.tree.open_file(*path, O_RDWR | O_CREAT | O_EXCL, creation.mode & 0777, file);
   const bool made_before = err == EEXIST && flight.begun_before() && !existed;
   if (made_before) err = p_.tree.open_file(*path, O_RDWR, 0, file);
   if (err == EEXIST && !creation.exclusive) {
@@ -115,9 +117,12 @@ bool NameResolver::is_virtual(InodeId parent, std::string_view name, const std::
 int NameResolver::enter(InodeId parent, std::string_view name, const std::string& path, const struct stat& st,
                         bool fresh, EntryReply& reply) {
   const FileKind kind = fresh ? classify(path, st) : kind_of_child(parent, name, path, st);
-  const auto node = p_.nodes.enter(parent, name, st.st_ino, kind, fresh);
+  const bool shared = kind == FileKind::plain && st.st_nlink > 1;
+  const auto node = p_.nodes.enter(parent, name, st.st_ino, kind, fresh, shared);
   if (!node) return ESTALE;
   reply = EntryReply{*node, st, entry_timeout_s(kind), attr_timeout_s(kind, st)};
+  if (const auto view = shared ? p_.nodes.find(*node) : std::nullopt; view && view->hidden)
+    --reply.attr.st_nlink;
   return 0;
 }
 

@@ -7,6 +7,7 @@
 #include <algorithm>
 
 #include "fuse/files/kind.h"
+#include "fuse/ops/hard_links.h"
 #include "fuse/session/lowlevel.h"
 #include "storage/sqlite/database_header.h"
 
@@ -14,11 +15,8 @@ namespace sluice::fuse {
 namespace {
 
 // OPENDIR is not implemented, which saves two requests per directory sync. Listings therefore have no handle
-// and use the backing file system's offsets, which stay valid while entries change. Virtual files come last,
-// at offsets that no file system uses (ext4 reserves the hash 0x7fffffff for the end of a directory).
-constexpr std::int64_t kVirtualBase = 0x7fffffff'00000000;
-constexpr std::int64_t kVirtualLimit = kVirtualBase + 0x0fffffff;
-
+// and use the backing file system's offsets, which stay valid while entries change.
+// Virtual files are not listed, so that recursive tools skip them (decision 0002).
 class Listing {
  public:
   explicit Listing(std::size_t size) : buffer_(size) {}
@@ -94,7 +92,12 @@ void NamespaceOps::readlink(Request request, InodeId id) {
 }
 
 void NamespaceOps::mknod(Request request, InodeId parent, const char* name, mode_t mode) {
-  if (!S_ISREG(mode)) return request.error(EPERM);
+  if (!S_ISREG(mode)) {
+    const Creation special{parent, name, mode, request.uid(), request.gid(), true, false, request.flight()};
+    make_entry(request, special,
+               [&](const std::string& at) { return confined::make_node(p_.tree.locate(at), mode); });
+    return;
+  }
   if (replay_.answer_entry_again(request)) return;
   Creation creation{parent, name, mode, request.uid(), request.gid(), true, false, request.flight()};
   std::string path;
@@ -131,6 +134,36 @@ void NamespaceOps::mkdir(Request request, InodeId parent, const char* name, mode
 void NamespaceOps::symlink(Request request, const char* target, InodeId parent, const char* name) {
   const Creation creation{parent, name, 0777, request.uid(), request.gid(), true, false, request.flight()};
   make_entry(request, creation, [&](const std::string& path) { return p_.tree.make_symlink(target, path); });
+}
+
+void NamespaceOps::link(Request request, InodeId id, InodeId parent, const char* name) {
+  if (replay_.answer_entry_again(request)) return;
+  EntryReply reply;
+  if (const int err = link_now(request.flight(), id, parent, name, reply)) return request.error(err);
+  names_.answer_entry(request, reply);
+}
+
+int NamespaceOps::link_now(const restart::Flight& flight, InodeId id, InodeId parent, const char* name,
+                           EntryReply& reply) {
+  const std::shared_lock tree(names_.tree_mutex());
+  const auto node = p_.nodes.find(id);
+  const auto path = p_.nodes.child_path(parent, name);
+  if (!node || !node->linked || !path) return ESTALE;
+  if (node->kind != FileKind::plain) return EPERM;
+  const std::string& from = node->names->path;
+  struct stat st {};
+  if (p_.tree.stat(from, st) != 0 || st.st_ino != node->backing_ino) return ESTALE;
+  // Symbolic links are replicated by name, so they cannot share an inode either.
+  if (S_ISLNK(st.st_mode) || names_.classify(from, st) != FileKind::plain ||
+      !hard_links::allows_name(p_.tree, from) || !hard_links::allows_name(p_.tree, *path))
+    return EPERM;
+  const bool existed = names_.existed_before(flight, *path);
+  flight.begin(existed ? 1 : 0);
+  p_.nodes.share(id);
+  int err = confined::link(p_.tree.locate(from), p_.tree.locate(*path));
+  if (err == EEXIST && flight.begun_before() && !existed) err = 0;
+  if (err == 0) err = p_.tree.stat(*path, st);
+  return err != 0 ? err : names_.enter(parent, name, *path, st, false, reply);
 }
 
 void NamespaceOps::unlink(Request request, InodeId parent, const char* name) {
@@ -254,7 +287,7 @@ void NamespaceOps::readdir(Request request, InodeId id, std::size_t size, std::i
       err = ESTALE;
       full = true;
     }
-    bool at_end = offset >= kVirtualBase && offset <= kVirtualLimit;
+    bool at_end = false;
     std::vector<DirectoryEntry> entries;
     std::int64_t at = offset;
     while (!full && !at_end) {
@@ -268,16 +301,6 @@ void NamespaceOps::readdir(Request request, InodeId id, std::size_t size, std::i
         }
         at = entry.next;
       }
-    }
-    if (err == 0 && !full) {
-      const auto names = virtual_names(id, node->names->path);
-      std::size_t next = offset >= kVirtualBase && offset <= kVirtualLimit
-                             ? static_cast<std::size_t>(offset - kVirtualBase)
-                             : 0;
-      while (next < names.size() &&
-             listing.add(names[next], request.shown_inode(0x7000000000000000ULL + next), S_IFREG,
-                         kVirtualBase + static_cast<std::int64_t>(next) + 1))
-        ++next;
     }
   }
   if (err != 0)
@@ -346,7 +369,7 @@ int NamespaceOps::unlink_now(InodeId parent, const std::string& name, const Remo
     return 0;
   }
   removal.flight.begin(removal.ino, static_cast<std::uint64_t>(removal.kind));
-  const bool hide = p_.hidden != nullptr && node && node->opens > 0;
+  const bool hide = needs_hidden_name(node);
   const int rc = hide ? p_.hidden->hide(p_.tree, *path, node->id) : p_.tree.unlink(*path);
   if (hide && rc == 0) p_.nodes.set_hidden(node->id);
   if (rc == 0 || rc == ENOENT) p_.nodes.removed(parent, name);
@@ -376,6 +399,9 @@ int NamespaceOps::describe_rename(Renaming& r, Op& op, std::string& path, std::s
   if (err != 0) return err == ENOENT && names_.is_virtual(r.parent, r.name, path) ? EACCES : err;
   r.ino = st.st_ino;
   op.file = names_.kind_of_child(r.parent, r.name, path, st);
+  if (op.file == FileKind::plain && st.st_nlink > 1 && !hard_links::allows_name(p_.tree, new_path))
+    return EPERM;
+  if (hard_links::is_beside_linked_file(p_.tree, p_.nodes, new_path)) return EPERM;
   op.replaces = p_.tree.stat(new_path, st) == 0;
   if (op.replaces)
     op.replaced_kind = names_.kind_of_child(r.new_parent, r.new_name, new_path, st);
@@ -406,7 +432,7 @@ int NamespaceOps::rename_now(const Renaming& r) {
     return 0;
   }
   const auto target = p_.hidden != nullptr ? p_.nodes.child(r.new_parent, r.new_name) : std::nullopt;
-  const bool hide = target && target->opens > 0 && (!source || target->id != source->id);
+  const bool hide = needs_hidden_name(target) && (!source || target->id != source->id);
   note_rename(r);
   r.flight.begin(r.ino, r.kinds);
   int err = hide ? p_.hidden->link_hidden(p_.tree, *to, target->id) : 0;
@@ -443,22 +469,9 @@ void NamespaceOps::forget_rename(const std::optional<NodeView>& source) {
   if (p_.state != nullptr && source) p_.state->forget_rename(source->id.value());
 }
 
-// X-pos files can be looked up but are not listed, so `rm X*`, `cp -r` and `tar` skip them (decision 0002).
-std::vector<std::string> NamespaceOps::virtual_names(InodeId id, const std::string& path) {
-  std::vector<std::string> names;
-  struct stat st {};
-  const std::string prefix = path.empty() ? "" : path + "/";
-  auto absent = [&](std::string_view name) {
-    struct stat ignored {};
-    return p_.tree.stat(prefix + std::string(name), ignored) == ENOENT;
-  };
-  if (id == kRootNode) {
-    if (virtual_attr(p_.virtual_files, VirtualKind::primary, kPrimaryName, st) == 0 && absent(kPrimaryName))
-      names.emplace_back(kPrimaryName);
-    if (absent(kLagName)) names.emplace_back(kLagName);
-  }
-  std::sort(names.begin(), names.end());
-  return names;
+bool NamespaceOps::needs_hidden_name(const std::optional<NodeView>& node) const {
+  if (p_.hidden == nullptr || !node || node->opens == 0) return false;
+  return !node->shared || (!node->hidden && !p_.nodes.has_aliases(node->id));
 }
 
 }  // namespace sluice::fuse

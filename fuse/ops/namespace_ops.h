@@ -18,6 +18,7 @@ class NamespaceOps {
   void mknod(Request request, InodeId parent, const char* name, mode_t mode);
   void mkdir(Request request, InodeId parent, const char* name, mode_t mode);
   void symlink(Request request, const char* target, InodeId parent, const char* name);
+  void link(Request request, InodeId id, InodeId parent, const char* name);
   void unlink(Request request, InodeId parent, const char* name);
   void rmdir(Request request, InodeId parent, const char* name);
   void rename(Request request, InodeId parent, const char* name, InodeId new_parent, const char* new_name,
@@ -37,7 +38,9 @@ class NamespaceOps {
   void reclassify(const Renaming& r, const std::string& to);
   void note_rename(const Renaming& renaming);
   void forget_rename(const std::optional<NodeView>& source);
-  std::vector<std::string> virtual_names(InodeId id, const std::string& path);
+  int link_now(const restart::Flight& flight, InodeId id, InodeId parent, const char* name,
+               EntryReply& reply);
+  bool needs_hidden_name(const std::optional<NodeView>& node) const;
 
   const OperationParts& p_;
   Dispatcher& dispatcher_;

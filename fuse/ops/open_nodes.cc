@@ -26,7 +26,9 @@ int OpenNodes::stat_node(InodeId id, struct stat& st, FileKind& kind) {
   if (kind == FileKind::virtual_file) return virtual_attr(p_.virtual_files, *virtual_kind(path), path, st);
   if (node->file) {
     if (::fstat(node->file->fd.get(), &st) != 0) return errno;
-    if (node->hidden && !node->linked) st.st_nlink = 0;  // the hidden name does not count
+    // The hidden name does not count.
+    if (node->hidden && node->shared && st.st_nlink > 0) --st.st_nlink;
+    if (node->hidden && !node->shared && !node->linked) st.st_nlink = 0;
     return 0;
   }
   if (!node->linked) return ESTALE;

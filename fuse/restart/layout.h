@@ -33,7 +33,7 @@ struct NodeRecord {
   std::uint8_t used;
   std::uint8_t linked;  ///< reachable by its name
   std::uint8_t kind;    ///< FileKind
-  std::uint8_t padding;
+  std::uint8_t links;   ///< InodeTable::Links
   std::uint64_t parent;
   std::uint64_t backing_ino;
   std::uint64_t lookups;    ///< incremented before the reply: may be too high, never too low

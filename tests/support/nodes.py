@@ -12,6 +12,7 @@ import os
 import shutil
 import signal
 import socket
+import stat
 import subprocess
 import sys
 import time
@@ -123,6 +124,8 @@ def make_mutable(directory):
     for folder, _, names in os.walk(directory):
         for name in names:
             if name != "wal" and not name.endswith("-wal"):
+                continue
+            if not stat.S_ISREG(os.lstat(os.path.join(folder, name)).st_mode):
                 continue
             descriptor = os.open(os.path.join(folder, name), os.O_RDONLY | os.O_NOFOLLOW)
             try:

@@ -198,13 +198,13 @@ TEST_F(DirectoryTest, FiveThousandEntries) {
 }
 
 TEST_F(DirectoryTest, ListingFollowsChanges) {
-  EXPECT_EQ(list(mountpoint_), (std::multiset<std::string>{".lag"}));
+  EXPECT_EQ(list(mountpoint_), (std::multiset<std::string>{}));
   write_text(at("a"), "");
-  EXPECT_EQ(list(mountpoint_), (std::multiset<std::string>{".lag", "a"}));
+  EXPECT_EQ(list(mountpoint_), (std::multiset<std::string>{"a"}));
   ASSERT_EQ(::rename(at("a").c_str(), at("b").c_str()), 0);
-  EXPECT_EQ(list(mountpoint_), (std::multiset<std::string>{".lag", "b"}));
+  EXPECT_EQ(list(mountpoint_), (std::multiset<std::string>{"b"}));
   ASSERT_EQ(::unlink(at("b").c_str()), 0);
-  EXPECT_EQ(list(mountpoint_), (std::multiset<std::string>{".lag"}));
+  EXPECT_EQ(list(mountpoint_), (std::multiset<std::string>{}));
 }
 
 TEST_F(DirectoryTest, SymlinksModesTimesAndRefusals) {
@@ -222,9 +222,9 @@ TEST_F(DirectoryTest, SymlinksModesTimesAndRefusals) {
   EXPECT_EQ(stat_of(at("f")).st_mtim.tv_sec, 2000);
   EXPECT_EQ(stat_of(backing("f")).st_mtim.tv_nsec, 7);
 
-  EXPECT_EQ(::link(at("f").c_str(), at("g").c_str()), -1);
-  EXPECT_EQ(errno, EPERM);
-  EXPECT_EQ(::mkfifo(at("fifo").c_str(), 0600), -1);
+  EXPECT_EQ(::link(at("f").c_str(), at("g").c_str()), 0);
+  EXPECT_EQ(::mkfifo(at("fifo").c_str(), 0600), 0);
+  EXPECT_EQ(::mknod(at("device").c_str(), S_IFCHR | 0600, 0x103), -1);
   EXPECT_EQ(errno, EPERM);
   EXPECT_EQ(::mknod(at("node").c_str(), S_IFREG | 0600, 0), 0);
   EXPECT_EQ(stat_of(backing("node")).st_size, 0);
@@ -298,7 +298,7 @@ TEST_F(DirectoryTest, ManyThreadsInOneDirectory) {
   for (auto& thread : threads) thread.join();
   EXPECT_EQ(failures, 0);
   ::unlink(at("shared").c_str());
-  EXPECT_EQ(list(mountpoint_), (std::multiset<std::string>{".lag"}));
+  EXPECT_EQ(list(mountpoint_), (std::multiset<std::string>{}));
 }
 
 }  // namespace

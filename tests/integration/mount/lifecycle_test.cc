@@ -260,13 +260,13 @@ TEST_F(LifecycleTest, FilesInstalledInBackingDirectoryAppear) {
   std::vector<std::string> names;
   for (const auto& entry : std::filesystem::directory_iterator(mountpoint_))
     names.push_back(entry.path().filename());
-  EXPECT_THAT(names, ::testing::UnorderedElementsAre(".lag", "f", "fresh"));
+  EXPECT_THAT(names, ::testing::UnorderedElementsAre("f", "fresh"));
   write_text(backing("unseen"), "never looked up");
   mount_->access().invalidate_entry("unseen");
   names.clear();
   for (const auto& entry : std::filesystem::directory_iterator(mountpoint_))
     names.push_back(entry.path().filename());
-  EXPECT_THAT(names, ::testing::UnorderedElementsAre(".lag", "f", "fresh", "unseen"));
+  EXPECT_THAT(names, ::testing::UnorderedElementsAre("f", "fresh", "unseen"));
 }
 
 TEST_F(LifecycleTest, ReplacedWithoutInvalidationIsNoticedAtOpen) {
@@ -382,11 +382,10 @@ TEST_F(LifecycleTest, VirtualFiles) {
   ASSERT_EQ(::stat(at("sub/app.db-pos").c_str(), &st), 0);
   EXPECT_EQ(st.st_size, 34);
 
-  EXPECT_THAT(list(""), ::testing::UnorderedElementsAre(".primary", ".lag", "sub"));
+  EXPECT_THAT(list(""), ::testing::UnorderedElementsAre("sub"));
   EXPECT_THAT(list("sub"), ::testing::UnorderedElementsAre("app.db"));
   virtual_files_.set_primary("");
   mount_->invalidate_virtual(".primary");
-  EXPECT_TRUE(eventually([&] { return list("").size() == 2; }));
   EXPECT_FALSE(std::filesystem::exists(at(".primary")));
 
   EXPECT_EQ(::open(at(".lag").c_str(), O_RDWR), -1);

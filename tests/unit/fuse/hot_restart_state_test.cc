@@ -279,5 +279,24 @@ TEST_F(HotRestartStateTest, AnotherLayoutIsRefused) {
   EXPECT_FALSE(State::adopt(UniqueFd(::dup(state_->fd()))));
 }
 
+TEST(HardLinkState, NodeKeepsItsOtherNameAtEveryPrefixOfAnUnlink) {
+  const auto state = new_state();
+  InodeTable table(1, state.get());
+  const InodeId id = *table.enter(kRootNode, "a", 7, FileKind::plain, false, true);
+  ASSERT_TRUE(table.enter(kRootNode, "b", 7, FileKind::plain, false, true) == id);
+  const auto look = [&](State& found) {
+    InodeTable restored(1, &found);
+    restored.restore({});
+    ASSERT_TRUE(restored.find_path("b") == id);
+    restored.removed(kRootNode, "a");
+    EXPECT_EQ(restored.find(id)->names->path, "b");
+    restored.forget(id, 2);
+    EXPECT_EQ(restored.size(), 1u);
+  };
+  EXPECT_GT(at_every_prefix(
+                *state, [&] { table.removed(kRootNode, "a"); }, look),
+            2);
+}
+
 }  // namespace
 }  // namespace sluice::fuse

@@ -1,0 +1,49 @@
+#include "fuse/ops/hard_links.h"
+
+#include <algorithm>
+#include <array>
+
+#include "base/os.h"
+#include "fuse/files/kind.h"
+
+namespace sluice::fuse::hard_links {
+namespace {
+
+bool has_other_name(const NodeView& node, const struct stat& st) {
+  return st.st_nlink > (node.linked ? 1u : 0u) + (node.hidden ? 1u : 0u);
+}
+
+}  // namespace
+
+bool allows_name(const BackingTree& tree, const std::string& path) {
+  struct stat st {};
+  return !side_file(path) && tree.stat(path + "-journal", st) != 0 && tree.stat(path + "-wal", st) != 0;
+}
+
+bool is_beside_linked_file(const BackingTree& tree, const InodeTable& nodes, const std::string& path) {
+  const auto side = side_file(path);
+  if (!side) return false;
+  const auto id = nodes.find_path(side->base);
+  const auto base = id ? nodes.find(*id) : std::nullopt;
+  if (base && !base->shared) return false;
+  struct stat st {};
+  if (confined::stat_regular(tree.locate(std::string(side->base)), st) != 0) return false;
+  return base ? has_other_name(*base, st) : st.st_nlink > 1;
+}
+
+bool allows_write(const NodeView& node, std::uint64_t offset, ByteView data) {
+  if (!node.shared || (node.kind == FileKind::plain && offset >= kMagicSize)) return true;
+  const int fd = node.file->fd.get();
+  struct stat st {};
+  if (::fstat(fd, &st) == 0 && !has_other_name(node, st)) return true;
+  if (node.kind != FileKind::plain) return false;
+  // The magic string ends with a zero byte, which extending a short file would supply.
+  std::array<std::byte, kMagicSize> head{};
+  std::size_t done = 0;
+  if (read_all(fd, 0, head, done) != 0) return false;
+  std::copy_n(data.data(), std::min<std::size_t>(data.size(), kMagicSize - offset), head.data() + offset);
+  head.back() = std::byte{0};
+  return !begins_with_magic(head);
+}
+
+}  // namespace sluice::fuse::hard_links

@@ -1,0 +1,18 @@
+// Keeps hard links away from databases. A database with two names would have two journals, and a write
+// through one name would escape the capture of the other. So a file with several names never becomes a
+// database or one of its side files.
+#pragma once
+
+#include "fuse/files/backing_tree.h"
+#include "fuse/files/inode_table.h"
+
+namespace sluice::fuse::hard_links {
+
+/// True if a file with several names may have this one: it does not name a side file, and has none.
+bool allows_name(const BackingTree& tree, const std::string& path);
+/// True if a file at `path` would be a side file of an ordinary file with several names.
+bool is_beside_linked_file(const BackingTree& tree, const InodeTable& nodes, const std::string& path);
+/// False if the open `node` has another name, and is a database or would begin like one after the write.
+bool allows_write(const NodeView& node, std::uint64_t offset, ByteView data);
+
+}  // namespace sluice::fuse::hard_links
