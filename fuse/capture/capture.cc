@@ -106,6 +106,7 @@ class CaptureImpl final : public Capture {
   // Separate from the disk pool, because it waits for clients whose requests may need that pool.
   ThreadPool rollback_pool_{"rollback", 1};
   std::unique_ptr<ThreadPool> quorum_pool_;
+  Mutex opening_mutex_;  ///< taken before the commit lock of a new database
   Mutex mutex_;
   std::map<std::string, DatabasePtr, std::less<>> databases_ GUARDED_BY(mutex_);
   std::map<std::string, int, std::less<>> writers_ GUARDED_BY(mutex_);  ///< write-only handles by path
@@ -136,6 +137,9 @@ std::vector<CaptureImpl::DatabasePtr> CaptureImpl::below(std::string_view direct
 Result<CaptureImpl::DatabasePtr> CaptureImpl::open_database(std::string_view name) {
   if (DatabasePtr known = find(name)) return known;
   TRY_ASSIGN(auto database, context_.store.open_database(std::string(name)));
+  // A pipeline registers itself as the database's page source, so a second one must never be constructed.
+  MutexLock opening(opening_mutex_);
+  if (DatabasePtr known = find(name)) return known;
   auto captured = std::make_shared<CapturedDatabase>(context_, std::move(database));
   MutexLock lock(mutex_);
   return databases_.try_emplace(std::string(name), std::move(captured)).first->second;
