@@ -204,6 +204,9 @@ Result<void> CapturePipeline::sync_directories(bool ancestors) {
 }
 
 Result<void> CapturePipeline::make_durable() {
+  // I2: the kernel reports a failed write-back once per descriptor. Of two concurrent syncs, one would get
+  // the error while the other succeeded and released the change sets.
+  MutexLock syncing(sync_mutex_);
   DurabilityTracker::Plan plan;
   std::shared_ptr<File> wal;
   std::shared_ptr<File> file;
@@ -228,9 +231,11 @@ Result<void> CapturePipeline::make_durable() {
     }
     return plan.names || plan.ancestors ? sync_directories(plan.ancestors) : Result<void>();
   }();
-  const Result<void> log = files.has_error() ? files : database_->sync(captured);
+  // A client's sync may have failed meanwhile.
+  const Result<void> log = files.has_error() || failed() ? files : database_->sync(captured);
   MutexLock lock(mutex_);
   if (files.has_error()) return fail_sync(files.error());
+  TRY(check_health());
   if (log.has_error()) return fail(log.error());
   durability_.complete(plan, database_->pos().txid != captured);
   return remove_marker && marker_is_obsolete() ? rescans_.remove_marker() : Result<void>();

@@ -92,6 +92,7 @@ class CapturePipeline final : public storage::PageSource {
   const std::shared_ptr<void> counted_;  // destroyed last
   CaptureContext& context_;
   const std::shared_ptr<storage::Database> database_;
+  Mutex sync_mutex_;  ///< serialises make_durable(); taken before the commit lock
   Mutex& mutex_;
   const bool uses_quorum_;
   DatabaseFiles files_;

@@ -198,20 +198,24 @@ void CapturedDatabase::start_writeback(std::size_t bytes) {
 }
 
 Result<int> CapturedDatabase::sync_database(FunctionRef<int()> perform) {
-  std::uint64_t covered = 0;
   {
+    MutexLock syncing(database_sync_mutex_);
+    std::uint64_t covered = 0;
+    {
+      MutexLock lock(pipeline_->mutex());
+      if (pipeline_->failed()) return EIO;
+      covered = durability_.file_changes();
+    }
+    const int rc = perform();
     MutexLock lock(pipeline_->mutex());
-    if (pipeline_->failed()) return EIO;
-    covered = durability_.file_changes();
+    if (rc != 0) {
+      pipeline_->fail_sync(errno_error("fsync of its database file " + files_.path(), rc));
+      return rc;
+    }
+    durability_.file_synced(covered);
   }
-  const int rc = perform();
-  {
-    MutexLock lock(pipeline_->mutex());
-    if (rc != 0) pipeline_->fail_sync(errno_error("fsync of its database file " + files_.path(), rc));
-    if (rc == 0) durability_.file_synced(covered);
-  }
-  if (rc == 0 && pipeline_->uses_quorum()) TRY(quorum_.commit_journal());
-  return rc;
+  if (pipeline_->uses_quorum()) TRY(quorum_.commit_journal());
+  return 0;
 }
 
 // The change set is durable before the committing operation, and leaves the node after it. If the operation
@@ -274,8 +278,9 @@ int CapturedDatabase::prepare_super_journal_commit(std::string_view super_journa
 // SQLite syncs the WAL before a checkpoint and, with synchronous=FULL, before publishing a commit. That
 // satisfies I2, so capture does not sync those frames again.
 Result<int> CapturedDatabase::sync_wal(FunctionRef<int()> perform) {
-  if (pipeline_->failed()) return EIO;
   const auto end = last_commit_in_wal(files_, durability_.client_synced());
+  MutexLock syncing(wal_sync_mutex_);
+  if (pipeline_->failed()) return EIO;
   const int rc = perform();
   if (rc == 0 && end) durability_.set_client_synced(*end);
   if (rc != 0) {

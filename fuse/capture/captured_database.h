@@ -76,6 +76,10 @@ class CapturedDatabase {
   const std::shared_ptr<CaptureScheduler> scheduler_ =
       std::make_shared<CaptureScheduler>(context_, pipeline_);
   QuorumCommit quorum_{context_, *pipeline_};
+  // I2: all clients sync a file through one backing descriptor, which reports an error only once. A sync
+  // therefore records its outcome before the next one starts. Taken before the commit lock.
+  Mutex database_sync_mutex_;
+  Mutex wal_sync_mutex_;
   std::uint64_t bytes_since_writeback_ GUARDED_BY(pipeline_->mutex()) = 0;
 };
 

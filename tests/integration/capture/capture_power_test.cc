@@ -6,6 +6,7 @@
 #include <atomic>
 #include <filesystem>
 #include <fstream>
+#include <future>
 
 #include "storage/boot.h"
 #include "tests/integration/capture/capture_fixture.h"
@@ -77,6 +78,27 @@ TEST_F(CapturePower, DirectoryIsSyncedBeforeNewFilesShip) {
   session.run("pragma synchronous=off; pragma journal_mode=wal; create table t(x); insert into t values(1);");
   EXPECT_TRUE(stopped());
   EXPECT_EQ(store_->find("a.db")->log().durable(), Txid(0));
+}
+
+// The kernel reports a failed write-back to only one of two concurrent syncs of a descriptor.
+TEST_F(CapturePower, ConcurrentSyncDoesNotHideAFailedOne) {
+  Session session(path("a.db"));
+  session.run("pragma synchronous=off; pragma journal_mode=wal; create table t(x);");
+  const Txid before = txid("a.db");
+  std::atomic<bool> failing = false;
+  std::promise<void> second_done;
+  test::before_sync([&failing, done = second_done.get_future().share()](std::string_view file) {
+    if (!file.ends_with("/a.db-wal") || failing.exchange(true)) return 0;
+    (void)done.wait_for(std::chrono::milliseconds(300));  // expires if the second sync waits, as it must
+    return EIO;
+  });
+  session.run("insert into t values(1);");
+  EXPECT_TRUE(eventually([&] { return failing.load(); }));
+  EXPECT_TRUE(capture_->capture_now("a.db").has_error());
+  second_done.set_value();
+  EXPECT_TRUE(stopped());
+  EXPECT_EQ(store_->find("a.db")->log().durable(), before);
+  test::before_sync(nullptr);
 }
 
 TEST_F(CapturePower, UnjournaledWriteRequiresADurableMarker) {
