@@ -12,6 +12,8 @@
 
 namespace sluice::storage {
 
+enum class FileUse { closed, open, unknown };
+
 /// Paths are relative to the mount ("tenants/42.db"). Thread-safe. All calls except open_backing() may issue
 /// FUSE requests, so never make them from a FUSE handler or with a commit lock held.
 class MountAccess {
@@ -37,6 +39,9 @@ class MountAccess {
   }
   /// Drops the cached directory entry (even a negative one) after a direct change to the backing tree.
   virtual void invalidate_entry(const std::string& path) = 0;
+  /// Whether any process, including this one, has `path` open through the mount. A file can count as open
+  /// briefly after close(2). Issues no FUSE request, and may be called with a commit lock held.
+  virtual FileUse file_use(const std::string& /*path*/) const { return FileUse::unknown; }
   /// The store that keeps descriptors from open(), and their locks, across a hot restart; or nullptr.
   virtual DescriptorStore* descriptors() { return nullptr; }
   /// Absolute path of `path` in the backing tree.

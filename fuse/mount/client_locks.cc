@@ -86,6 +86,12 @@ void ClientLocks::invalidate_entry(const std::string& path) {
   invalidator_.entry(*parent, name);
 }
 
+storage::FileUse ClientLocks::file_use(const std::string& path) const {
+  const auto id = nodes_.find_path(path);
+  const auto node = id ? nodes_.find(*id) : std::nullopt;
+  return node && node->opens > 0 ? storage::FileUse::open : storage::FileUse::closed;
+}
+
 std::string ClientLocks::backing_path(const std::string& path) const {
   return path.empty() ? tree_.directory() : tree_.directory() + "/" + path;
 }

@@ -31,6 +31,7 @@ class ClientLocks : public storage::MountAccess {
   void invalidate(const std::string& path, std::uint64_t offset, std::uint64_t length) override;
   Result<void> displace(const std::string& path, FunctionRef<Result<void>()> change) override;
   void invalidate_entry(const std::string& path) override;
+  storage::FileUse file_use(const std::string& path) const override;
   std::string backing_path(const std::string& path) const override;
   bool passthrough() const override { return path_ == IoPath::native; }
   std::uint64_t shown_inode(std::uint64_t inode) const override;

@@ -1,0 +1,100 @@
+#include "storage/recovery/file_set.h"
+
+#include <fcntl.h>
+
+namespace sluice::storage {
+namespace {
+
+using sqlite::CommittedView;
+
+/// Returns nullptr if the file does not exist.
+Result<CommittedView::FilePtr> open_member(Store& store, const std::string& path) {
+  auto file = store.fs().open(path, {});
+  if (file.has_value()) return CommittedView::FilePtr(std::move(*file));
+  if (file.error().code == Errc::not_found) return CommittedView::FilePtr();
+  return file.error();
+}
+
+// A client may see the mount under any path, so each tail of `client_path` is tried as a name in the mount.
+bool exists_in_mount(Store& store, const std::string& client_path) {
+  for (std::size_t at = client_path.find('/'); at != std::string::npos; at = client_path.find('/', at + 1)) {
+    if ((client_path.substr(at) + "/").find("/../") != std::string::npos) continue;
+    const auto exists = store.fs().exists(store.backing_path(client_path.substr(at + 1)));
+    if (exists.has_value() && *exists) return true;
+  }
+  return false;
+}
+
+Result<CommittedView::Ptr> checkpointed_view(Store& store, const std::string& path) {
+  TRY_ASSIGN(const auto wal, open_member(store, path + "-wal"));
+  if (wal == nullptr) return CommittedView::Ptr();
+  TRY_ASSIGN(const CommittedView::FilePtr database, store.fs().open(path, {}));
+  return CommittedView::through_wal(database, wal);
+}
+
+// The side file is synced first, so that a power loss cannot leave the database partly written without it.
+Result<void> write_view(FileSystem& fs, const CommittedView& view, const char* suffix) {
+  const std::string side_path = view.path() + suffix;
+  TRY_ASSIGN(const auto side, fs.open(side_path, {}));
+  TRY(side->sync_data());
+  TRY_ASSIGN(const auto file, fs.open(view.path(), {.write = true}));
+  TRY(view.for_each_change([&](std::uint64_t at, ByteView page) { return file->write_at(at, page); }));
+  TRY(file->truncate(*view.size()));
+  TRY(file->sync_data());
+  TRY(fs.unlink(side_path));
+  return fs.sync_directory(parent_directory(side_path));
+}
+
+Result<void> merge_through_mount(MountAccess& access, const std::string& name, const CommittedView::Ptr& view,
+                                 const char* suffix) {
+  const auto side = access.open(name + suffix, O_RDWR);
+  if (side.has_error()) return side.error().code == Errc::not_found ? Result<void>() : side.error();
+  TRY_ASSIGN(const std::uint64_t side_bytes, file_size(side->get(), name + suffix));
+  if (side_bytes == 0) return {};
+  if (view != nullptr) {
+    TRY(sync_data(side->get(), name + suffix));
+    TRY_ASSIGN(const UniqueFd file, access.open(name, O_RDWR));
+    TRY(view->for_each_change(
+        [&](std::uint64_t at, ByteView page) { return write_full(file.get(), at, page, name); }));
+    TRY(access.truncate(file.get(), *view->size()));
+    TRY(sync_data(file.get(), name));
+  }
+  TRY(access.truncate(side->get(), 0));
+  return sync_data(side->get(), name + suffix);
+}
+
+}  // namespace
+
+Result<sqlite::CommittedView::Ptr> rolled_back_view(Store& store, const std::string& path) {
+  TRY_ASSIGN(const auto journal, open_member(store, path + "-journal"));
+  if (journal == nullptr) return CommittedView::Ptr();
+  TRY_ASSIGN(const CommittedView::FilePtr database, store.fs().open(path, {}));
+  // A super-journal is beside the transaction's main database, and its removal is the commit. If that
+  // database is outside the mount, the outcome is unknown. COMMIT has not returned, so a rollback loses
+  // nothing.
+  const auto is_uncommitted = [&store](const std::string& super) -> Result<bool> {
+    return exists_in_mount(store, super) || !exists_in_mount(store, super.substr(0, super.rfind("-mj")));
+  };
+  return CommittedView::through_journal(database, journal, is_uncommitted);
+}
+
+Result<void> merge_file_set(Store& store, const std::string& path) {
+  FileSystem& fs = store.fs();
+  TRY_ASSIGN(const auto rolled_back, rolled_back_view(store, path));
+  if (rolled_back != nullptr) TRY(write_view(fs, *rolled_back, "-journal"));
+  TRY_ASSIGN(const auto checkpointed, checkpointed_view(store, path));
+  if (checkpointed != nullptr) TRY(write_view(fs, *checkpointed, "-wal"));
+  TRY(unlink_if_exists(fs, path + "-shm"));
+  return unlink_if_exists(fs, path + "-wal");
+}
+
+Result<void> merge_file_set_through_mount(Store& store, MountAccess& access, const std::string& name) {
+  const std::string path = store.backing_path(name);
+  TRY_ASSIGN(const auto rolled_back, rolled_back_view(store, path));
+  TRY(merge_through_mount(access, name, rolled_back, "-journal"));
+  TRY_ASSIGN(const auto checkpointed, checkpointed_view(store, path));
+  TRY(merge_through_mount(access, name, checkpointed, "-wal"));
+  return merge_through_mount(access, name, nullptr, "-shm");
+}
+
+}  // namespace sluice::storage

@@ -1,0 +1,26 @@
+// A database's file set is its file together with its journal, WAL and wal-index. These functions do the work
+// of SQLite's recovery on a file set in the data directory, without running SQLite (decision 0013).
+#pragma once
+
+#include <string>
+
+#include "storage/mount_access.h"
+#include "storage/sqlite/committed_view.h"
+#include "storage/store.h"
+
+namespace sluice::storage {
+
+/// The database at the absolute `path` as a rollback would leave it; nullptr if it has no journal to play
+/// back. A super-journal is looked up in the backing tree only. Changes no file.
+Result<sqlite::CommittedView::Ptr> rolled_back_view(Store& store, const std::string& path);
+
+/// Durably rolls back a hot journal and backfills the WAL of the database at the absolute `path`. Removes
+/// both, and the wal-index. No client may be using the files, and every commit must be in the change log
+/// (I1). Can be repeated after a crash.
+Result<void> merge_file_set(Store& store, const std::string& path);
+
+/// The same on a serving primary: writes through the mount, so that capture observes it, and empties the side
+/// files instead of removing them. The caller holds SQLite's EXCLUSIVE lock on the database `name`.
+Result<void> merge_file_set_through_mount(Store& store, MountAccess& access, const std::string& name);
+
+}  // namespace sluice::storage
