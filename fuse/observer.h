@@ -80,6 +80,13 @@ class Observer {
   virtual void opened(const Op& op) = 0;
   virtual void released(const Op& op) = 0;
 
+  /// False if clients may not remove, rename or replace the directory or symbolic link `path`.
+  virtual bool may_remove(const std::string& /*path*/) const { return true; }
+  /// Called after a directory, symbolic link or database at `path` may have appeared or disappeared, and
+  /// after its owner or mode has changed. Neither may send a request to the mount.
+  virtual void entry_changed(const std::string& /*path*/) {}
+  virtual void attributes_changed(const std::string& /*path*/) {}
+
   /// True if clients may write databases. Determines the mode bits that getattr reports.
   virtual bool writable() const = 0;
   /// True if this node resizes -wal or -shm files directly in the backing tree, as a replica does. Otherwise

@@ -41,6 +41,8 @@ struct WriteGuardOptions {
   std::function<bool(std::string_view directory)> has_replicated_below;
   /// Must outlive the guard. nullptr disables write forwarding.
   WriteForwarding* forwarding = nullptr;
+  /// True for the primary's directories and symbolic links. Must be thread-safe and fast. Empty: false.
+  std::function<bool(const std::string& path)> is_replicated_entry{};
 };
 
 /// Thread-safe. All operations except forwarded commits run inline.
@@ -55,6 +57,9 @@ class WriteGuard final : public Observer {
   int run(const Op& op, FunctionRef<int()> perform) override;
   void opened(const Op&) override {}
   void released(const Op&) override {}
+  bool may_remove(const std::string& path) const override {
+    return !options_.is_replicated_entry || !options_.is_replicated_entry(path);
+  }
   bool writable() const override { return options_.allow_write_opens; }
   bool needs_wal_writes(std::string_view database) override {
     return (options_.is_gated && options_.is_gated(database)) ||

@@ -23,6 +23,8 @@
 #include "server/roles/role_change.h"
 #include "server/status/virtual_files.h"
 #include "storage/copy_detection.h"
+#include "storage/manifest/manifest_applier.h"
+#include "storage/manifest/manifest_file.h"
 #include "storage/timeline_store.h"
 
 namespace sluice::server {
@@ -81,6 +83,7 @@ class NodeImpl final : public Node {
   Result<void> open_store();
   Result<void> resume_lease();
   Result<void> fence_orphans();
+  void recover_manifest(std::optional<Role> static_role);
   Result<std::optional<Role>> take_static_role();
   Result<void> start_primary(const storage::RecoveryPlan& plan);
   Result<void> start_replica(const storage::RecoveryPlan& plan);
@@ -134,6 +137,7 @@ Result<void> NodeImpl::open_store() {
   TRY_ASSIGN(options.data_dir, canonical_path(config_.data_dir));
   TRY_ASSIGN(data_files_, file_system_beneath(options.data_dir));
   options.retention = retention(config_);
+  options.keep_root_owner = config_.owner.has_value();
   options.database.helpers = &pool_;
   const std::uint64_t segment = std::max(config_.log_segment_bytes, kSmallestSegment);
   options.database.log.segment_size = segment;
@@ -165,6 +169,7 @@ Result<void> NodeImpl::start() {
   TRY_ASSIGN(const auto static_role, take_static_role());
   using Trigger = storage::RecoveryTrigger;
   const Trigger trigger = is_hot_restart_ ? Trigger::hot_restart : Trigger::cold_start;
+  if (!is_hot_restart_) recover_manifest(static_role);
   TRY_ASSIGN(const auto plan, prepare_role(*store_, trigger, static_role, fence_->refused()));
   const Role role = plan.role;
   events_ = std::make_unique<EventHub>(*store_, [this] {
@@ -172,6 +177,7 @@ Result<void> NodeImpl::start() {
   });
   observer_.set_events(events_.get());
   store_->set_observer(&observer_);
+  store_->manifest().set_listener([this] { observer_.on_manifest_changed(); });
   files_ = std::make_unique<NodeFiles>(file_sources());
   parts_ = std::make_unique<NodeParts>(
       NodeParts{config_, hostname_, token_, descriptors_, *store_, pool_, *fence_, observer_, stopping_});
@@ -208,6 +214,16 @@ Result<void> NodeImpl::start() {
   LOG_INFO("{} {} serves {} from {}, API on port {}", role == Role::primary ? "primary" : "replica",
            hostname_, config_.mountpoint, config_.data_dir, http_->port());
   return {};
+}
+
+// A crash can leave the tree and the manifest apart. The last role decides which of them is right.
+void NodeImpl::recover_manifest(std::optional<Role> static_role) {
+  if (store_->last_role() == Role::replica) {
+    storage::apply::ManifestApplier(storage::apply::Placement{*store_, nullptr}).restore();
+  } else if (store_->last_role() == Role::primary && static_role != Role::primary) {
+    storage::ManifestRecorder(*store_, store_->epochs().adopted()).record_subtree("");
+    store_->manifest_file().sync();
+  }
 }
 
 bool NodeImpl::is_primary() const {
@@ -444,6 +460,7 @@ Result<void> NodeImpl::stop() {
   if (role) role->stop();
   if (role) storage::stamp_volume(*store_);
   observer_.set_publisher(nullptr);
+  if (store_) store_->manifest_file().sync();
   if (lease_) keep(lease_->release(system_clock().now() + kLeaseDeadline));
   pool_.stop();
   return first;

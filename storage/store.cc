@@ -12,6 +12,7 @@
 #include "storage/boot.h"
 #include "storage/format_upgrade.h"
 #include "storage/log/change_log_format.h"
+#include "storage/manifest/manifest_file.h"
 #include "storage/timeline_store.h"
 
 namespace sluice::storage {
@@ -152,6 +153,8 @@ Result<std::unique_ptr<Store>> Store::open(FileSystem& fs, Clock& clock, StoreOp
   TRY(finish_upgrade(fs, store->options_.data_dir));
   store->timelines_ = std::make_unique<TimelineStore>(store->fs(), store->data_dir() + "/timelines");
   TRY(store->clear_tmp());
+  store->manifest_file_ = std::make_unique<ManifestFile>(store->fs(), store->data_dir() + "/manifest");
+  TRY(store->manifest_file_->load());
   TRY(store->open_existing());
   return store;
 }
@@ -161,6 +164,10 @@ std::vector<std::string> Store::layout() const {
           log_root(),       checksums_root(),
           tmp_dir(),        markers_.directory(),
           lost_found_dir(), data_dir() + "/install"};
+}
+
+Manifest& Store::manifest() const {
+  return manifest_file_->manifest();
 }
 
 Result<void> Store::make_layout() {

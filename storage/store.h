@@ -19,6 +19,8 @@
 namespace sluice::storage {
 
 class TimelineStore;
+class Manifest;
+class ManifestFile;
 
 enum class Role { primary, replica };
 
@@ -32,6 +34,7 @@ struct StoreOptions {
   std::string data_dir;
   Database::Options database;
   RetentionPolicy retention;
+  bool keep_root_owner = false;  ///< the primary's owner and group do not apply to DATA/fs itself
 };
 
 /// The directory's layout is described in docs/internals/formats.md. Thread-safe.
@@ -53,6 +56,8 @@ class Store {
 
   EpochStore& epochs() const { return *epochs_; }
   TimelineStore& timelines() const { return *timelines_; }
+  Manifest& manifest() const;
+  ManifestFile& manifest_file() const { return *manifest_file_; }
   NameIndex names() const { return {fs_, options_.data_dir + "/names"}; }
   const MarkerStore& markers() const { return markers_; }
   Unreplicated& unreplicated() { return unreplicated_; }
@@ -113,6 +118,7 @@ class Store {
   std::atomic<NodeId> node_id_{NodeId(0)};
   std::unique_ptr<EpochStore> epochs_;
   std::unique_ptr<TimelineStore> timelines_;
+  std::unique_ptr<ManifestFile> manifest_file_;
   UniqueFd lock_;
   bool machine_restarted_ = false;
   std::atomic<bool> files_untrusted_{false};

@@ -68,6 +68,10 @@ void find_lacking(const Record& record, const std::vector<Answer>& answers, Catc
     from[best].member = answers[best].member;
     from[best].databases[name] = wanted != nullptr ? *wanted : Holding{};
   }
+  std::size_t newest = 0;
+  for (std::size_t i = 1; i < answers.size(); ++i)
+    if (answers[i].promise.manifest > answers[newest].promise.manifest) newest = i;
+  if (newest != 0) from[newest].member = answers[newest].member;
   for (auto& [index, lacking] : from) result.lacking.push_back(std::move(lacking));
   result.complete.insert(answers[0].promise.id);
 }

@@ -18,6 +18,7 @@ struct Answer {
 };
 
 /// Databases to fetch from one member. TXID 0: the cluster lacks the database; the local copy is quarantined.
+/// The list is empty if only the member's manifest is needed.
 struct Lacking {
   Member member;
   std::map<std::string, Holding> databases;

@@ -7,6 +7,7 @@
 #include <vector>
 
 #include "cluster/lease/lease.h"
+#include "storage/manifest/manifest_version.h"
 
 namespace sluice::cluster {
 
@@ -30,6 +31,7 @@ struct Promise {
   Epoch adopted;
   std::map<std::string, Holding> databases;
   std::string url{};  ///< the URL that the node advertises; empty if unknown
+  storage::ManifestVersion manifest{};
 };
 
 /// Only the election thread calls these methods, with two exceptions: stop_writes() may come from another
@@ -47,6 +49,7 @@ class NodeRole {
   virtual Result<Promise> ask_promise(const Member& member, Epoch epoch, MonotonicTime deadline) = 0;
   /// Pulls `databases` from `member` up to at least the given positions. TXID 0 means that the member lacks
   /// the database, and the local copy is quarantined. The node must not be following a primary.
+  /// Also takes the member's manifest if it is newer.
   virtual Result<void> pull(const Member& member, const std::map<std::string, Holding>& databases,
                             MonotonicTime deadline) = 0;
 

@@ -62,6 +62,12 @@ class CaptureImpl final : public Capture {
   int run(const Op& op, FunctionRef<int()> perform) override;
   void opened(const Op& op) override;
   void released(const Op& op) override;
+  void entry_changed(const std::string& path) override {
+    if (options_.recorder != nullptr) options_.recorder->record_subtree(path);
+  }
+  void attributes_changed(const std::string& path) override {
+    if (options_.recorder != nullptr) options_.recorder->record_attributes(path);
+  }
   bool writable() const override { return true; }
   bool changes_side_files() const override { return false; }
   bool needs_wal_writes(std::string_view name) override {

@@ -10,6 +10,7 @@
 #include "base/thread_pool.h"
 #include "fuse/observer.h"
 #include "storage/commit_gate.h"
+#include "storage/manifest/manifest_recorder.h"
 #include "storage/mount_access.h"
 #include "storage/store.h"
 
@@ -31,6 +32,8 @@ struct CaptureOptions {
   std::map<std::string, Error> refused;
   /// Acknowledges quorum commits, and outlives capture. If it is nullptr, no commit waits.
   storage::CommitGate* gate = nullptr;
+  /// Receives changes of metadata, and outlives capture. May be nullptr.
+  const storage::ManifestRecorder* recorder = nullptr;
 };
 
 struct CaptureCounters;

@@ -5,6 +5,7 @@
 #include <algorithm>
 #include <thread>
 
+#include "base/log.h"
 #include "base/os.h"
 #include "fuse/files/kind.h"
 #include "fuse/ops/hard_links.h"
@@ -359,6 +360,11 @@ int FileOps::apply_attr(InodeId id, const AttrChange& change) {
     const int err = by_fd ? (::fchmod(fd, mode) == 0 ? 0 : errno) : p_.tree.chmod(path, mode);
     if (err != 0) return err;
   }
+  if ((change.what & (FUSE_SET_ATTR_UID | FUSE_SET_ATTR_GID | FUSE_SET_ATTR_MODE)) != 0 && node->linked) {
+    if (kind == FileKind::database) update_side_files(path, st.st_uid);
+    if (kind == FileKind::database || !S_ISREG(st.st_mode))
+      ObserverSwitch::Use(p_.observers)->attributes_changed(path);
+  }
   constexpr int kTimes = FUSE_SET_ATTR_ATIME | FUSE_SET_ATTR_MTIME;
   if ((change.what & kTimes) != 0) {
     timespec times[2] = {{0, UTIME_OMIT}, {0, UTIME_OMIT}};
@@ -373,6 +379,24 @@ int FileOps::apply_attr(InodeId id, const AttrChange& change) {
     return by_fd ? (::futimens(fd, times) == 0 ? 0 : errno) : p_.tree.set_times(path, times);
   }
   return 0;
+}
+
+// The node keeps -wal and -shm files where SQLite would have removed them, so they must follow their
+// database. Files of another user are skipped, because the caller has no right to change them.
+void FileOps::update_side_files(const std::string& database, uid_t former_owner) {
+  struct stat wanted {};
+  if (p_.tree.stat(database, wanted) != 0) return;
+  for (const std::string& path : {database + "-wal", database + "-shm"}) {
+    UniqueFd file;
+    struct stat st {};
+    if (p_.tree.open_file(path, O_RDONLY, 0, file) != 0 || ::fstat(file.get(), &st) != 0) continue;
+    if (!S_ISREG(st.st_mode) || st.st_uid != former_owner) continue;
+    if (::fchown(file.get(), wanted.st_uid, wanted.st_gid) != 0 ||
+        ::fchmod(file.get(), wanted.st_mode & 0666) != 0)
+      LOG_WARN("{}: cannot copy the owner and mode of its database (errno {})", path, errno);
+    // Dropping only attributes takes no kernel lock that a request can hold.
+    if (const auto id = p_.nodes.find_path(path)) p_.invalidator.attributes(*id);
+  }
 }
 
 void FileOps::finish_setattr(Request& request, InodeId node, const AttrChange& change) {

@@ -44,6 +44,7 @@ class FileOps {
   void read_virtual(Request request, const NodeView& node, HandleId handle, std::size_t size,
                     std::uint64_t offset);
   int apply_attr(InodeId id, const AttrChange& change);
+  void update_side_files(const std::string& database, uid_t former_owner);
   void finish_setattr(Request& request, InodeId node, const AttrChange& change);
   void drop_cached_wal(std::string_view database);
 

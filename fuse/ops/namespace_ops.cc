@@ -185,6 +185,7 @@ void NamespaceOps::unlink(Request request, InodeId parent, const char* name) {
       } else if (err == 0) {
         removal.ino = st.st_ino;
         removal.kind = names_.kind_of_child(parent, name, path, st);
+        if (S_ISLNK(st.st_mode) && !ObserverSwitch::Use(p_.observers)->may_remove(path)) err = EROFS;
       } else if (err == ENOENT && names_.is_virtual(parent, name, path)) {
         err = EACCES;
       }
@@ -227,12 +228,15 @@ void NamespaceOps::rmdir(Request request, InodeId parent, const char* name) {
       struct stat st {};
       if (names_.removed_before(flight, *path)) {
         err = flight.result();
+      } else if (!ObserverSwitch::Use(p_.observers)->may_remove(*path)) {
+        err = EROFS;
       } else if (err = p_.tree.stat(*path, st); err == 0) {
         flight.begin(st.st_ino);
         err = p_.tree.remove_directory(*path);
       }
       if (err == 0 && !flight.done_before()) p_.nodes.removed(parent, name);
       flight.done(err);
+      if (err == 0) ObserverSwitch::Use(p_.observers)->entry_changed(*path);
     }
   }
   request.error(err);
@@ -347,6 +351,7 @@ void NamespaceOps::make_entry(Request& request, const Creation& creation,
       if (made_before) err = 0;
       if (err == 0) err = p_.tree.stat(*path, st);
       if (err == 0) err = names_.take_ownership(creation, *path, st);
+      if (err == 0) ObserverSwitch::Use(p_.observers)->entry_changed(*path);
       if (err == 0) err = names_.enter(creation.parent, creation.name, *path, st, !made_before, reply);
     }
   }
@@ -374,6 +379,8 @@ int NamespaceOps::unlink_now(InodeId parent, const std::string& name, const Remo
   if (hide && rc == 0) p_.nodes.set_hidden(node->id);
   if (rc == 0 || rc == ENOENT) p_.nodes.removed(parent, name);
   removal.flight.done(rc);
+  if (rc == 0 && (removal.kind == FileKind::plain || removal.kind == FileKind::database))
+    ObserverSwitch::Use(p_.observers)->entry_changed(*path);
   return rc;
 }
 
@@ -397,6 +404,9 @@ int NamespaceOps::describe_rename(Renaming& r, Op& op, std::string& path, std::s
   struct stat st {};
   const int err = p_.tree.stat(path, st);
   if (err != 0) return err == ENOENT && names_.is_virtual(r.parent, r.name, path) ? EACCES : err;
+  if (const ObserverSwitch::Use observer(p_.observers);
+      !observer->may_remove(path) || !observer->may_remove(new_path))
+    return EROFS;
   r.ino = st.st_ino;
   op.file = names_.kind_of_child(r.parent, r.name, path, st);
   if (op.file == FileKind::plain && st.st_nlink > 1 && !hard_links::allows_name(p_.tree, new_path))
@@ -445,6 +455,12 @@ int NamespaceOps::rename_now(const Renaming& r) {
   r.flight.done(err);
   forget_rename(source);
   if (err == 0 && !r.directory) reclassify(r, *to);
+  if (r.directory) exclusive.unlock();  // the observer reads the whole subtree
+  if (err == 0) {
+    const ObserverSwitch::Use observer(p_.observers);
+    observer->entry_changed(*to);
+    observer->entry_changed(*from);
+  }
   return err;
 }
 

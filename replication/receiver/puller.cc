@@ -90,6 +90,7 @@ class Puller final : public UpstreamSession::Owner {
     if (!feed) feed = std::make_shared<DatabaseFeed>(context_, name, nullptr);
     return feed;
   }
+  ManifestFeed& manifest_feed() override { return manifest_feed_; }
   void session_welcomed(const Welcome& welcome) override {
     LOG_INFO("fetching {} databases from {} ({})", feeds_.size(), welcome.hostname, source_.primary_url);
   }
@@ -112,6 +113,7 @@ class Puller final : public UpstreamSession::Owner {
   EventLoop loop_;
   TaskGate gate_;
   FeedContext context_;
+  ManifestFeed manifest_feed_{context_, loop_, ManifestFeed::Accept::newer};
   // Loop thread only, once run() has posted connect().
   Feeds feeds_;
   std::shared_ptr<net::Dialer> dialer_;
@@ -127,7 +129,6 @@ class Puller final : public UpstreamSession::Owner {
 Result<void> pull_databases(storage::Replica& replica, Clock& clock, ThreadPool& pool,
                             const SubscriberOptions& source, const std::vector<std::string>& databases,
                             MonotonicTime deadline) {
-  if (databases.empty()) return {};
   return Puller(replica, clock, pool, source).run(databases, deadline);
 }
 

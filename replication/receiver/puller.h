@@ -15,6 +15,7 @@ namespace sluice::replication {
 /// Blocks until each of `databases` has durably reached the position that the member had at the request.
 /// Diverged local transactions are saved first (storage/divergence/diverged.h). `source.primary_url` is the
 /// member's URL, `source.pull_for` the new epoch. No subscriber may use `replica` concurrently.
+/// Also takes the member's manifest if it is newer, even if `databases` is empty.
 /// Errors: Errc::deadline; Errc::unavailable if the connection fails (a retry resumes); Errc::not_found if
 /// the member lacks a database; Errc::stale_epoch if this node has promised a later epoch.
 Result<void> pull_databases(storage::Replica& replica, Clock& clock, ThreadPool& pool,

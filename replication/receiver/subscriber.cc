@@ -76,6 +76,7 @@ class SubscriberImpl final : public Subscriber, public UpstreamSession::Owner {
   }  // loop thread, the only writer
   std::shared_ptr<DatabaseFeed> feed(const std::string& name) override EXCLUDES(mutex_);
   void session_greeting(Hello& hello) override;
+  ManifestFeed& manifest_feed() override { return manifest_feed_; }
   void session_welcomed(const Welcome& welcome) override EXCLUDES(mutex_);
   void session_synced() override EXCLUDES(mutex_);
   storage::EpochStore* epochs() override { return context_.replica.epochs(); }
@@ -98,6 +99,7 @@ class SubscriberImpl final : public Subscriber, public UpstreamSession::Owner {
   EventLoop loop_;
   TaskGate gate_;
   FeedContext context_;
+  ManifestFeed manifest_feed_{context_, loop_, ManifestFeed::Accept::all};
 
   // Loop thread.
   Timer reconnect_timer_;

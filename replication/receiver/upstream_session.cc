@@ -6,6 +6,7 @@
 #include <utility>
 
 #include "base/log.h"
+#include "storage/manifest/manifest_format.h"
 #include "storage/store.h"
 
 namespace sluice::replication {
@@ -172,6 +173,7 @@ void UpstreamSession::refuse_cycle() {
 void UpstreamSession::handle_streaming(Frame& frame) {
   Message& message = frame.message;
   if (auto* heartbeat = std::get_if<Heartbeat>(&message)) return handle_heartbeat(*heartbeat);
+  if (auto* part = std::get_if<ManifestPart>(&message)) return handle_manifest(*part, frame.payload);
   if (auto* start = std::get_if<DatabaseStart>(&message)) {
     start->origin = origin_;
     return handle_start(*start);
@@ -189,6 +191,26 @@ void UpstreamSession::handle_streaming(Frame& frame) {
   refuse(
       WireError::protocol,
       make_error(Errc::protocol, fmt::format("the primary sent an unexpected {} frame", kind_name(message))));
+}
+
+// I13: the connection pauses, so that later content meets the new directories and permissions.
+void UpstreamSession::handle_manifest(const ManifestPart& part, ByteView payload) {
+  if (manifest_parts_.size() + payload.size() > storage::kMaxManifestBytes)
+    return refuse(WireError::too_large, make_error(Errc::too_large, "the primary's manifest is too large"));
+  manifest_parts_.insert(manifest_parts_.end(), payload.begin(), payload.end());
+  if (!part.last) return;
+  connection_->pause();
+  const auto done = [weak = std::weak_ptr<UpstreamSession*>(self_)](const Result<void>& applied) {
+    const auto self = weak.lock();
+    if (!self) return;
+    const auto connection = (*self)->connection_;
+    if (applied.has_error()) {
+      const bool stale = applied.error().code == Errc::stale_epoch;
+      (*self)->refuse(stale ? WireError::stale_epoch : WireError::protocol, applied.error());
+    }
+    connection->resume();
+  };
+  owner_.manifest_feed().push(std::exchange(manifest_parts_, {}), origin_.primary_epoch, done);
 }
 
 void UpstreamSession::handle_start(const DatabaseStart& start) {

@@ -11,6 +11,7 @@
 
 #include "net/stream.h"
 #include "replication/receiver/database_feed.h"
+#include "replication/receiver/manifest_feed.h"
 #include "replication/receiver/subscriber.h"
 #include "replication/wire/connection.h"
 
@@ -28,6 +29,7 @@ class UpstreamSession : public Connection::Handler {
     virtual std::shared_ptr<DatabaseFeed> feed(const std::string& name) = 0;
     /// Lets the owner complete the first frame.
     virtual void session_greeting(Hello& /*hello*/) {}
+    virtual ManifestFeed& manifest_feed() = 0;
     /// The handshake is done.
     virtual void session_welcomed(const Welcome& welcome) = 0;
     /// Connected and caught up with every database since connecting.
@@ -95,6 +97,7 @@ class UpstreamSession : public Connection::Handler {
   void handle_start(const DatabaseStart& start);
   void handle_unknown(const DatabaseUnknown& unknown);
   void handle_content(Frame& frame);
+  void handle_manifest(const ManifestPart& part, ByteView payload);
   Link& link(const std::string& name);
   void acknowledge(Link& link, const DatabaseFeed::Status& status);
   void handle_failure(Link& link, const DatabaseFeed::Failure& failure);
@@ -138,6 +141,9 @@ class UpstreamSession : public Connection::Handler {
   std::unordered_set<std::uint32_t> retired_ids_;
   std::size_t unsynced_ = 0;  // links with `target` set
   std::unordered_set<DatabaseFeed*> sync_due_;
+  Bytes manifest_parts_;  // of the update that is arriving
+  /// Callbacks hold it weakly, because they can outlive the session.
+  const std::shared_ptr<UpstreamSession*> self_ = std::make_shared<UpstreamSession*>(this);
   Timer sync_timer_;
   Timer heartbeat_timer_;
 };

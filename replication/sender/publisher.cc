@@ -51,6 +51,7 @@ class PublisherImpl final : public Publisher, public ReplicaSession::Owner {
   void accept(std::unique_ptr<net::Stream> stream, std::string peer) override;
   std::vector<ReplicaStatus> replicas() const override EXCLUDES(mutex_);
   void database_added(const std::string& name) override EXCLUDES(mutex_);
+  void manifest_changed() override EXCLUDES(mutex_);
   void stop() override EXCLUDES(mutex_);
   void on_appended(storage::Database&) override {}  // I2: wait for on_durable()
   void on_durable(storage::Database& database) override EXCLUDES(mutex_);
@@ -82,6 +83,7 @@ class PublisherImpl final : public Publisher, public ReplicaSession::Owner {
   std::unordered_map<std::string, Entry> databases_ GUARDED_BY(mutex_);
   std::uint32_t last_number_ GUARDED_BY(mutex_) = 0;
   std::unordered_set<std::string> woken_ GUARDED_BY(mutex_);
+  bool manifest_posted_ GUARDED_BY(mutex_) = false;
   bool draining_ GUARDED_BY(mutex_) = false;
   bool drained_ GUARDED_BY(mutex_) = false;
   CondVar drained_changed_;
@@ -242,6 +244,22 @@ void PublisherImpl::database_added(const std::string& name) {
     if (it != databases_.end()) it->second.tail = std::make_shared<Tail>();
   }
   wake_later(name);
+}
+
+void PublisherImpl::manifest_changed() {
+  {
+    MutexLock lock(mutex_);
+    if (stopped_ || std::exchange(manifest_posted_, true)) return;
+  }
+  loop_.post([this] {
+    Sessions sessions;
+    {
+      MutexLock lock(mutex_);
+      manifest_posted_ = false;
+      sessions = sessions_;
+    }
+    for (const auto& session : sessions) session->manifest_changed();
+  });
 }
 
 // Called only on a replica whose primary lacks the database. Forwards the removal downstream.

@@ -44,6 +44,10 @@ void ReplicaSession::send_tail(const TailBatch& batch) {
   if (phase_ == Phase::streaming) sender_->send_tail(batch);
 }
 
+void ReplicaSession::manifest_changed() {
+  if (phase_ == Phase::streaming) sender_->manifest_changed();
+}
+
 void ReplicaSession::on_written() {
   if (phase_ == Phase::streaming) sender_->on_written();
 }

@@ -35,6 +35,7 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
   void start(std::unique_ptr<net::Stream> stream);
   void wake(const std::shared_ptr<Tracked>& tracked);
   void send_tail(const TailBatch& batch);
+  void manifest_changed();
   void database_removed(const std::string& name);
   /// Starts reporting progress to the owner. drained() becomes true once the replica has acknowledged all
   /// change sets or has disconnected.

@@ -55,8 +55,32 @@ void StreamSender::add(std::shared_ptr<Tracked> tracked, const Pos& pos, bool bu
 
 void StreamSender::all_added() {
   all_added_ = true;
+  send_manifest();
   mark();
   send_ready_if_due();
+}
+
+void StreamSender::manifest_changed() {
+  if (connection_.queued_bytes() < kMaxQueued) send_manifest();
+}
+
+void StreamSender::send_manifest() {
+  const auto update = context_.store.manifest().read(manifest_sent_);
+  if (!update) return;
+  const Bytes encoded = storage::encode_manifest_update(*update);
+  auto frames = std::make_shared<Bytes>();
+  for (ByteView rest = encoded; !rest.empty();) {
+    const ByteView part = rest.first(std::min(rest.size(), kMaxPayload));
+    rest = rest.subspan(part.size());
+    append_frame(*frames, ManifestPart{rest.empty()}, part);
+  }
+  connection_.send(std::move(frames));
+}
+
+// I13: content never overtakes a change of its permissions.
+void StreamSender::send_content(Buffer frames) {
+  send_manifest();
+  connection_.send(std::move(frames));
 }
 
 void StreamSender::send_ready_if_due() {
@@ -155,7 +179,7 @@ void StreamSender::send_tail(const TailBatch& batch) {
   stream->cursor = batch.to;
   stream->sent += batch.cost;
   outstanding_ += batch.cost;
-  connection_.send(batch.frames);
+  send_content(batch.frames);
 }
 
 std::map<std::string, ResyncProgress> StreamSender::resyncing() const {
@@ -301,7 +325,7 @@ void StreamSender::read_done(std::uint32_t id, std::uint32_t attempt, ReadResult
   stream.sent += result.piece.cost;
   outstanding_ += result.piece.cost;
   if (!result.piece.frames.empty())
-    connection_.send(std::make_shared<const Bytes>(std::move(result.piece.frames)));
+    send_content(std::make_shared<const Bytes>(std::move(result.piece.frames)));
   if (!result.error || result.started) stream.cursor = result.piece.cursor;
   if (result.error) {
     delay(stream, *result.error);
@@ -454,7 +478,7 @@ void StreamSender::snapshot_frame(std::uint32_t id, std::uint32_t attempt, Buffe
   Stream& stream = it->second;
   stream.sent += cost;
   outstanding_ += cost;
-  connection_.send(std::move(frames));
+  send_content(std::move(frames));
   report_snapshot_progress(stream);
 }
 
@@ -524,6 +548,7 @@ bool StreamSender::drained() {
 }
 
 void StreamSender::on_written() {
+  manifest_changed();
   for (const std::uint32_t id : snapshots_) report_snapshot_progress(streams_.at(id));
   pump();
 }

@@ -17,6 +17,7 @@
 #include "replication/sender/snapshot_sender.h"
 #include "replication/task_gate.h"
 #include "replication/wire/connection.h"
+#include "storage/manifest/manifest.h"
 #include "storage/store.h"
 
 namespace sluice::replication {
@@ -61,6 +62,8 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
   /// Call when the database has new durable change sets, or was created or replaced.
   void wake(const std::shared_ptr<Tracked>& tracked);
   void send_tail(const TailBatch& batch);
+  /// Sends the changes of the manifest, now or when the socket has room.
+  void manifest_changed();
   /// Ends the stream of a removed database and notifies the replica.
   void remove(const std::string& name);
   /// The highest TXID of this node's history that the replica has synced.
@@ -126,6 +129,8 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
     std::optional<Error> error;
   };
 
+  void send_manifest();
+  void send_content(Buffer frames);
   void drop(std::uint32_t id);
   Stream* find(const std::shared_ptr<Tracked>& tracked);
   void set_state(Stream& stream, State state);
@@ -155,6 +160,7 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
   const std::string replica_;
   std::uint32_t version_ = kMinVersion;
   bool cancelled_ = false;
+  storage::Manifest::Cursor manifest_sent_ = 0;
   std::unordered_map<std::uint32_t, Stream> streams_;       // by number
   std::unordered_map<std::string, std::uint32_t> numbers_;  // by name
   std::unordered_map<std::string, std::uint32_t> removed_;  // name to attempt

@@ -30,6 +30,7 @@ struct Connection::Impl {
   std::size_t queued = 0;
   std::size_t writing = 0;  // buffers of the write in flight
   bool flushing = false;
+  bool paused = false;
   MonotonicTime heard = monotonic_now();
   MonotonicTime taken = heard;  // when the peer last took something, or the queue began
   std::uint64_t received = 0;
@@ -59,9 +60,24 @@ void Connection::read() {
     impl.reader.commit(*bytes);
     impl.received += *bytes;
     impl.heard = monotonic_now();
-    if (self->deliver()) return self->read();
-    self->drain();
+    self->deliver_and_read();
   });
+}
+
+void Connection::deliver_and_read() {
+  if (deliver()) return read();
+  drain();
+}
+
+void Connection::pause() {
+  impl_->paused = true;
+}
+
+void Connection::resume() {
+  impl_->paused = false;
+  impl_->heard = monotonic_now();
+  if (impl_->handler == nullptr) return drain();
+  deliver_and_read();
 }
 
 // Discards input while the last frames go out. Closing a socket with unread input makes the kernel send a
@@ -85,7 +101,7 @@ bool Connection::deliver() {
     }
     if (!*more) return true;
     impl_->handler->on_frame(frame);
-    if (impl_->handler == nullptr) return false;
+    if (impl_->handler == nullptr || impl_->paused) return false;
   }
 }
 
@@ -151,7 +167,7 @@ void Connection::fail(const Error& error) {
 }
 
 MonotonicTime Connection::last_heard() const {
-  return impl_->heard;
+  return impl_->paused ? monotonic_now() : impl_->heard;
 }
 Duration Connection::write_stalled() const {
   return impl_->queue.empty() ? Duration::zero() : Duration(monotonic_now() - impl_->taken);

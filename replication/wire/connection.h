@@ -41,6 +41,9 @@ class Connection : public std::enable_shared_from_this<Connection> {
 
   /// Starts reading.
   void start();
+  /// Delivers no further frame until resume(). Call it from on_frame(). The pause does not count as silence.
+  void pause();
+  void resume();
   /// Queues; written in order. Dropped after close().
   void send(Buffer buffer);
   void send(const Message& message) { send(make_buffer(message)); }
@@ -62,6 +65,7 @@ class Connection : public std::enable_shared_from_this<Connection> {
   void read();
   void drain();
   bool deliver();
+  void deliver_and_read();
   void write();
   void finish_if_flushed();
   void fail(const Error& error);

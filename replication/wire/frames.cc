@@ -136,6 +136,9 @@ void put(const SnapshotAbort& m, stream::Frame& f) {
   f.mutable_snapshot_abort()->set_id(m.id);
   f.mutable_snapshot_abort()->set_reason(m.reason);
 }
+void put(const ManifestPart& m, stream::Frame& f) {
+  f.mutable_manifest_part()->set_last(m.last);
+}
 void put(const Ready&, stream::Frame& f) {
   f.mutable_ready();
 }
@@ -378,6 +381,8 @@ Result<Message> decode_general(const stream::Frame& f) {
                              m.window_bytes(), m.primary_hostname(), std::move(path), std::move(unserved),
                              Epoch(m.adopted())});
     }
+    case stream::Frame::kManifestPart:
+      return Message(ManifestPart{f.manifest_part().last()});
     case stream::Frame::kReady:
       return Message(Ready{});
     case stream::Frame::kAck: {
@@ -475,7 +480,7 @@ std::string kind_name(const Message& message) {
       "Unknown",       "Hello",         "Positions",    "Welcome",       "DatabaseStart",  "DatabaseUnknown",
       "ChangeSet",     "ChangeSetData", "ChangeSetEnd", "SnapshotBegin", "SnapshotPages",  "SnapshotEnd",
       "SnapshotAbort", "Ready",         "Ack",          "ResyncRequest", "SummaryRequest", "PageSumsRequest",
-      "Summary",       "PageSums",      "Heartbeat",    "Error",         "Goodbye"};
+      "Summary",       "PageSums",      "Heartbeat",    "Error",         "Goodbye",        "ManifestPart"};
   static_assert(std::size(kNames) == std::variant_size_v<Message>);
   return kNames[message.index()];
 }

@@ -133,6 +133,10 @@ struct SnapshotAbort {
   std::uint32_t id = 0;
   std::string reason;
 };
+/// Payload: the next piece of an encoded storage::ManifestUpdate.
+struct ManifestPart {
+  bool last = false;
+};
 struct Ready {};
 struct Ack {
   std::uint32_t id = 0;
@@ -205,7 +209,7 @@ struct Unknown {};
 using Message = std::variant<Unknown, Hello, Positions, Welcome, DatabaseStart, DatabaseUnknown, ChangeSet,
                              ChangeSetData, ChangeSetEnd, SnapshotBegin, SnapshotPages, SnapshotDone,
                              SnapshotAbort, Ready, Ack, ResyncRequest, SummaryRequest, PageSumsRequest,
-                             Summary, PageSums, Heartbeat, ErrorFrame, Goodbye>;
+                             Summary, PageSums, Heartbeat, ErrorFrame, Goodbye, ManifestPart>;
 
 struct Frame {
   Message message;

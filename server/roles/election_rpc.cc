@@ -7,6 +7,7 @@
 #include "net/url.h"
 #include "replication/receiver/puller.h"
 #include "server/api/api_client.h"
+#include "storage/manifest/manifest_file.h"
 
 namespace sluice::server {
 namespace {
@@ -54,6 +55,8 @@ Result<cluster::Promise> promise_locally(storage::Store& store, storage::Replica
   cluster::Promise promise;
   promise.id = store.node_id();
   promise.adopted = store.epochs().adopted();
+  store.manifest_file().sync();
+  promise.manifest = store.manifest().version();
   for (const auto& database : all) {
     const cluster::Holding holding = holding_of(*database);
     if (holding.pos.txid != Txid(0)) promise.databases[database->name()] = holding;
@@ -68,10 +71,12 @@ std::string promise_json(const cluster::Promise& promise) {
     databases.push_back(json::array{net::percent_encode(name), to_hex(holding.pos.txid.value()),
                                     to_hex(holding.pos.checksum.value()), holding.epoch.value()});
   }
-  return json::serialize(json::object{{"node_id", to_hex(promise.id.value())},
-                                      {"adopted", promise.adopted.value()},
-                                      {"url", promise.url},
-                                      {"databases", std::move(databases)}}) +
+  return json::serialize(json::object{
+             {"node_id", to_hex(promise.id.value())},
+             {"adopted", promise.adopted.value()},
+             {"url", promise.url},
+             {"manifest", json::array{promise.manifest.epoch.value(), promise.manifest.sequence}},
+             {"databases", std::move(databases)}}) +
          "\n";
 }
 
@@ -84,6 +89,10 @@ Result<cluster::Promise> parse_promise(std::string_view text) {
     promise.id = NodeId(hex(o.at("node_id")));
     if (const json::value* url = o.if_contains("url")) promise.url = std::string(url->as_string());
     promise.adopted = Epoch(o.at("adopted").to_number<std::uint64_t>());
+    if (const json::value* version = o.if_contains("manifest")) {  // older nodes have none
+      promise.manifest = {Epoch(version->as_array().at(0).to_number<std::uint64_t>()),
+                          version->as_array().at(1).to_number<std::uint64_t>()};
+    }
     for (const json::value& v : o.at("databases").as_array()) {
       const json::array& entry = v.as_array();
       auto decoded = net::percent_decode(std::string_view(entry.at(0).as_string()));

@@ -5,6 +5,7 @@
 #include "fuse/capture/counters.h"
 #include "server/maintenance/database_files.h"
 #include "server/maintenance/maintenance.h"
+#include "storage/manifest/manifest_file.h"
 
 namespace sluice::server {
 namespace {
@@ -42,6 +43,7 @@ PrimaryRole::PrimaryRole(const NodeParts& parts, Epoch epoch, bool connected) : 
   publisher_ = replication::Publisher::create(parts_.store, system_clock(), parts_.pool, publisher_options);
   fuse::CaptureOptions capture_options;
   capture_options.epoch = epoch_;
+  capture_options.recorder = recorder_.get();
   capture_options.gate = quorum_.get();
   capture_options.recover_client = [this](const std::string& database) {
     return open_in_child(parts_.config.mountpoint + "/" + database,
@@ -63,9 +65,18 @@ Result<void> PrimaryRole::recover() {
   return life->write_at(0, as_bytes(storage::kAlive));
 }
 
+Result<void> PrimaryRole::serve(storage::MountAccess& access) {
+  parts_.store_observer.set_recorder(recorder_);
+  recorder_->record_subtree("");
+  halts_->serve(access);
+  return capture_->start(access);
+}
+
 std::set<std::string> PrimaryRole::hand_over(const std::set<std::string>& in_use) {
   leaving_ = true;
   std::set<std::string> unclean = capture_->hand_over(in_use);
+  parts_.store_observer.set_recorder(nullptr);
+  parts_.store.manifest_file().sync();
   publisher_->stop();
   return unclean;
 }

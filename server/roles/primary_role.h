@@ -18,10 +18,7 @@ class PrimaryRole final : public ServingRole {
   /// Captures commits made while capture was not running. Call before the mount uses observer().
   Result<void> recover();
   /// Starts capture and halt grants. Call when the mount is serving or about to serve.
-  Result<void> serve(storage::MountAccess& access) {
-    halts_->serve(access);
-    return capture_->start(access);
-  }
+  Result<void> serve(storage::MountAccess& access);
 
   fuse::Capture& capture() { return *capture_; }
   const replication::Publisher& publisher() const { return *publisher_; }
@@ -54,6 +51,8 @@ class PrimaryRole final : public ServingRole {
  private:
   const NodeParts parts_;
   const Epoch epoch_;
+  const std::shared_ptr<const storage::ManifestRecorder> recorder_ =
+      std::make_shared<storage::ManifestRecorder>(parts_.store, epoch_);
   std::atomic<bool> leaving_{false};
   std::unique_ptr<replication::Quorum> quorum_;  ///< nullptr if all commits are asynchronous
   std::shared_ptr<replication::Publisher> publisher_;

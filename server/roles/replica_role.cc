@@ -6,6 +6,7 @@
 #include "base/log.h"
 #include "server/process/index_process.h"
 #include "server/roles/election_rpc.h"
+#include "storage/manifest/manifest.h"
 
 namespace sluice::server {
 namespace {
@@ -32,6 +33,10 @@ ReplicaRole::ReplicaRole(const NodeParts& parts) : parts_(parts) {
     for (const auto& database : parts_.store.list())
       if (!database->deleted() && database->name().starts_with(prefix)) return true;
     return false;
+  };
+  options.is_replicated_entry = [this](const std::string& path) {
+    const storage::EntryType type = parts_.store.manifest().find(path).type;
+    return type == storage::EntryType::directory || type == storage::EntryType::symlink;
   };
   halts_ = std::make_unique<LocalHalts>(parts_, [this] { return primary_url(); });
   options.forwarding = halts_.get();

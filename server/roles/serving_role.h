@@ -15,6 +15,7 @@
 #include "server/config/config.h"
 #include "server/roles/shared_lease_state.h"
 #include "server/status/status.h"
+#include "storage/manifest/manifest_recorder.h"
 #include "storage/store.h"
 
 namespace sluice::server {
@@ -30,7 +31,16 @@ class StoreObserver final : public storage::DatabaseObserver {
     MutexLock lock(mutex_);
     return publisher_;
   }
+  /// nullptr unless this node captures changes.
+  void set_recorder(std::shared_ptr<const storage::ManifestRecorder> recorder) EXCLUDES(mutex_) {
+    MutexLock lock(mutex_);
+    recorder_.swap(recorder);
+  }
+  void on_manifest_changed() const {
+    if (const auto to = publisher()) to->manifest_changed();
+  }
   void on_appended(storage::Database& database) override {
+    if (const auto to = recorder()) to->record_database(database);
     if (const auto to = publisher()) to->on_appended(database);
   }
   /// Call before the store is used.
@@ -44,9 +54,15 @@ class StoreObserver final : public storage::DatabaseObserver {
   }
 
  private:
+  std::shared_ptr<const storage::ManifestRecorder> recorder() const EXCLUDES(mutex_) {
+    MutexLock lock(mutex_);
+    return recorder_;
+  }
+
   EventHub* events_ = nullptr;
   mutable Mutex mutex_;
   std::shared_ptr<replication::Publisher> publisher_ GUARDED_BY(mutex_);
+  std::shared_ptr<const storage::ManifestRecorder> recorder_ GUARDED_BY(mutex_);
 };
 
 struct NodeParts {

@@ -83,10 +83,16 @@ class Recovery {
     return {};
   }
 
+  Result<std::unique_ptr<File>> open_or_create() {
+    auto existing = fs_.open(path_, {.write = true});
+    if (existing.has_value() || existing.error().code != Errc::not_found) return existing;
+    TRY(placement_.put_empty(database_.name()));
+    return fs_.open(path_, {.write = true});
+  }
+
   Result<void> copy_image() {
     TRY(quarantine_local_file());
-    TRY(fs_.make_directories(parent_directory(path_)));
-    TRY_ASSIGN(const auto file, fs_.open(path_, {.write = true, .create = true}));
+    TRY_ASSIGN(const auto file, open_or_create());
     File& image = snapshot_->image().file();
     TRY_ASSIGN(const std::uint64_t size, image.size());
     if (size != std::uint64_t{snapshot_->end().commit} * snapshot_->end().page_size) {
@@ -240,8 +246,7 @@ class Recovery {
   }
 
   Result<void> replay() {
-    TRY(fs_.make_directories(parent_directory(path_)));
-    TRY_ASSIGN(const auto file, fs_.open(path_, {.write = true, .create = true}));
+    TRY_ASSIGN(const auto file, open_or_create());
     Result<void> status;
     Txid at = from_->checkpoint.txid;
     TRY(database_.log().for_each(at.next(), [&](const ChangeLog::Handle& record) {

@@ -6,6 +6,7 @@
 
 #include "base/log.h"
 #include "base/os.h"
+#include "storage/manifest/manifest_applier.h"
 #include "storage/wal/fresh_wal.h"
 
 namespace sluice::storage::apply {
@@ -58,20 +59,41 @@ Result<void> Placement::rename_to(const std::string& name, const std::string& fr
 
 Result<void> Placement::put(const std::string& name, const std::string& image,
                             std::uint32_t page_size) const {
-  FileSystem& fs = store.fs();
-  TRY(clear_way(name));
-  const std::string path = store.backing_path(name);
-  const std::string parent = parent_directory(path);
   {
-    TRY_ASSIGN(const auto file, fs.open(image, {.write = true}));
-    inherit_owner(file->fd(), parent, 0666);
+    ManifestApplier metadata(*this);  // its lock keeps the directories and permissions as they are
+    TRY(clear_way(name));
+    TRY(metadata.prepare_database(name, image));
+    const std::string wal = store.tmp_dir() + "/" + escape_name(name) + ".wal";
+    TRY(write_fresh_wal(store.fs(), wal, image, page_size));
+    TRY(put_wal_index(name, image));
+    TRY(rename_to(name + "-wal", wal));
+    TRY(rename_to(name, image));
   }
-  const std::string wal = store.tmp_dir() + "/" + escape_name(name) + ".wal";
-  TRY(write_fresh_wal(fs, wal, image, page_size));
-  TRY(unlink_if_there(name + "-shm"));
-  TRY(rename_to(name + "-wal", wal));
-  TRY(rename_to(name, image));
-  return fs.sync_directory(parent);
+  return sync_parent(name);
+}
+
+Result<void> Placement::put_empty(const std::string& name) const {
+  ManifestApplier metadata(*this);
+  TRY(clear_way(name));
+  const std::string staged = store.tmp_dir() + "/" + escape_name(name) + ".new";
+  TRY(store.fs().open(staged, {.write = true, .create = true}));
+  TRY(metadata.prepare_database(name, staged));
+  return rename_to(name, staged);
+}
+
+Result<void> Placement::put_wal_index(const std::string& name, const std::string& model) const {
+  const std::string staged = store.tmp_dir() + "/" + escape_name(name) + ".shm";
+  TRY_ASSIGN(const auto shm, store.fs().open(staged, {.write = true, .create = true}));
+  inherit_owner(shm->fd(), model, 0666);
+  return rename_to(name + "-shm", staged);
+}
+
+// Another thread may have removed a directory that became empty. Its parent then has the change.
+Result<void> Placement::sync_parent(const std::string& name) const {
+  const std::string parent = parent_directory(store.backing_path(name));
+  Result<void> synced = store.fs().sync_directory(parent);
+  if (!synced.has_error() || is_directory(parent) || manifest_parent(name).empty()) return synced;
+  return sync_parent(manifest_parent(name));
 }
 
 /// Creates the parent directories of `name`, and quarantines local files that are in the way.
@@ -99,10 +121,10 @@ Result<void> Placement::clear_way(const std::string& name) const {
 }
 
 Result<void> Placement::remove(const std::string& name) const {
-  const std::string path = store.backing_path(name);
   for (const char* suffix : {"", "-wal", "-shm"}) TRY(unlink_if_there(name + suffix));
-  TRY_ASSIGN(const bool parent, store.fs().exists(parent_directory(path)));
-  return parent ? store.fs().sync_directory(parent_directory(path)) : Result<void>();
+  TRY(sync_parent(name));
+  ManifestApplier(*this).database_removed(name);
+  return {};
 }
 
 Result<std::string> Placement::make_directory(const std::string& name, const std::string& tag) const {
@@ -131,16 +153,12 @@ Result<std::string> Placement::quarantine(const std::string& name, const std::st
     TRY(displace(file, [&] { return fs.rename(from, directory + "/" + from.substr(from.rfind('/') + 1)); }));
   }
   TRY(fs.sync_directory(directory));
-  TRY(fs.sync_directory(parent_directory(store.backing_path(name))));
+  TRY(sync_parent(name));
   return directory;
 }
 
-Result<void> Placement::drop_wal_index(const std::string& name) const {
-  return unlink_if_there(name + "-shm");
-}
-
 Result<void> Placement::reset_wal(const std::string& name, std::uint32_t page_size) const {
-  TRY(drop_wal_index(name));
+  TRY(put_wal_index(name, store.backing_path(name)));
   return reset_wal_only(name, page_size);
 }
 
@@ -152,13 +170,11 @@ Result<void> Placement::empty_wal_index(const std::string& name) const {
     return size == 0 ? Result<void>() : (*shm)->truncate(0);
   }
   if (shm.error().code != Errc::not_found) return std::move(shm).error();
-  TRY_ASSIGN(const auto made, store.fs().open(path, {.write = true, .create = true}));
-  inherit_owner(made->fd(), store.backing_path(name), 0666);
-  forget(name + "-shm");
-  return {};
+  return put_wal_index(name, store.backing_path(name));
 }
 
 Result<void> Placement::reset_wal_only(const std::string& name, std::uint32_t page_size) const {
+  MutexLock lock(store.manifest().tree_mutex());  // the new WAL must not miss a change of permissions
   const std::string path = store.backing_path(name);
   const std::string wal = store.tmp_dir() + "/" + escape_name(name) + ".wal";
   const Result<void> written = write_fresh_wal(store.fs(), wal, path, page_size);

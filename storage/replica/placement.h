@@ -17,6 +17,8 @@ struct Placement {
   /// Durably renames the synced `image` to the database `name`, quarantining any local file in the way.
   /// Creates the WAL first: without one, SQLite would read in rollback mode and race with backfills.
   Result<void> put(const std::string& name, const std::string& image, std::uint32_t page_size) const;
+  /// Creates an empty file with the permissions of the database `name`, for recovery to fill. Not durable.
+  Result<void> put_empty(const std::string& name) const;
   /// Unlinks the database, then -wal and -shm (in this order: never a database without its WAL). Durable.
   Result<void> remove(const std::string& name) const;
   /// Moves the database and its auxiliary files to DATA/lost+found/<escaped>-<tag>-<n>/. Returns that
@@ -29,8 +31,7 @@ struct Placement {
   Result<void> empty_wal_index(const std::string& name) const;
   /// The journal must not be hot.
   Result<void> drop_journal(const std::string& name) const { return unlink_if_there(name + "-journal"); }
-  Result<void> drop_wal_index(const std::string& name) const;
-  /// drop_wal_index() and reset_wal_only().
+  /// Like reset_wal_only(), and replaces -shm with an empty file.
   Result<void> reset_wal(const std::string& name, std::uint32_t page_size) const;
 
   /// Invalidates the kernel's entries for the database, including negative ones. Before a hot restart, the
@@ -38,6 +39,9 @@ struct Placement {
   void forget_all(const std::string& name) const;
 
  private:
+  /// Creates an empty -shm with the permissions of the file `model`.
+  Result<void> put_wal_index(const std::string& name, const std::string& model) const;
+  Result<void> sync_parent(const std::string& name) const;
   Result<void> clear_way(const std::string& name) const;
   Result<std::string> make_directory(const std::string& name, const std::string& tag) const;
   /// See MountAccess::displace(); the mount is told afterwards.

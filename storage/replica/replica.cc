@@ -6,6 +6,7 @@
 #include "base/log.h"
 #include "base/name_locks.h"
 #include "base/parallel.h"
+#include "storage/manifest/manifest_applier.h"
 #include "storage/recovery/replica_recovery.h"
 #include "storage/recovery/unlogged_commits.h"
 #include "storage/replica/idle_timer.h"
@@ -119,6 +120,13 @@ class StoreReplica final : public Replica {
   }
 
   EpochStore* epochs() override { return &store_.epochs(); }
+  ManifestFile* manifest_file() override { return &store_.manifest_file(); }
+
+  Result<void> apply_manifest(const ManifestUpdate& update, Epoch epoch) override {
+    TRY_ASSIGN(const auto pass, store_.epochs().enter(epoch));  // I4
+    apply::ManifestApplier(context_.placement()).apply(update);
+    return {};
+  }
 
   Result<void> discard(const std::string& name, const History& history) override {
     MutexLock opening(opening_.of(name));
@@ -131,7 +139,9 @@ class StoreReplica final : public Replica {
       MutexLock lock(mutex_);
       databases_.erase(name);
     }
-    return store_.remove_database(name);
+    TRY(store_.remove_database(name));
+    apply::ManifestApplier(context_.placement()).database_removed(name);
+    return {};
   }
 
   Result<void> hand_over(RoleChangeLocks& held) {

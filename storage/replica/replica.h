@@ -17,6 +17,8 @@
 
 namespace sluice::storage {
 
+struct ManifestUpdate;
+
 /// The process that maps wal-indexes (storage/wal/wal_index_process.h): our end of a SOCK_SEQPACKET pair
 /// whose other end it has, and its id.
 struct HelperProcess {
@@ -124,6 +126,12 @@ class Replica {
   virtual std::vector<std::shared_ptr<ReplicaDatabase>> list() const = 0;
   /// Moves a database that the primary lacks to DATA/lost+found. Errc::stale_epoch if that primary is stale.
   virtual Result<void> discard(const std::string& name, const History& history) = 0;
+  /// Applies metadata from the primary of an epoch, without saving the manifest. Errc::stale_epoch.
+  virtual Result<void> apply_manifest(const ManifestUpdate&, Epoch) {
+    return make_error(Errc::unsupported, "this replica keeps no manifest");
+  }
+  /// nullptr if this replica keeps no manifest.
+  virtual ManifestFile* manifest_file() { return nullptr; }
   /// nullptr if this replica does not track epochs.
   virtual EpochStore* epochs() { return nullptr; }
   /// Runs a last checkpoint, releases the locks and stops the timers. With hold_write_locks, connected

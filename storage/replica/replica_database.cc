@@ -3,6 +3,7 @@
 #include <thread>
 
 #include "base/log.h"
+#include "storage/manifest/manifest_file.h"
 #include "storage/replica/replica_opener.h"
 
 namespace sluice::storage::apply {
@@ -186,6 +187,7 @@ Result<void> LiveReplicaDatabase::apply_incoming() {
 
 Result<Txid> LiveReplicaDatabase::sync() {
   TRY(database_->sync());
+  context_.store.manifest_file().sync();  // an acknowledged database must keep its owner and mode
   return health_.failed() ? Txid(0) : database_->log().durable();
 }
 

@@ -126,6 +126,7 @@ TEST(Frames, EveryKindRoundTrips) {
       Heartbeat{123, 456},
       ErrorFrame{WireError::stale_epoch, "text"},
       Goodbye{"bye"},
+      ManifestPart{true},
   };
   for (const Message& message : all) {
     FrameReader reader;

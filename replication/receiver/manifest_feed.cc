@@ -1,0 +1,37 @@
+#include "replication/receiver/manifest_feed.h"
+
+#include "storage/manifest/manifest_file.h"
+
+namespace sluice::replication {
+
+void ManifestFeed::push(Bytes encoded, Epoch epoch, Done done) {
+  if (!context_.gate.enter()) return;
+  const bool posted = queue_->post([this, encoded = std::move(encoded), epoch, done = std::move(done)] {
+    loop_.post([done, applied = apply(encoded, epoch)] { done(applied); });
+    context_.gate.leave();
+  });
+  if (!posted) context_.gate.leave();
+}
+
+Result<void> ManifestFeed::apply(ByteView encoded, Epoch epoch) {
+  TRY_ASSIGN(const storage::ManifestUpdate update, storage::decode_manifest_update(encoded));
+  storage::ManifestFile* const file = context_.replica.manifest_file();
+  if (file == nullptr) return {};
+  if (!update.complete && file->manifest().empty())
+    return make_error(Errc::corrupt, "the first manifest update is not complete");
+  if (accept_ == Accept::newer && update.version <= file->manifest().version()) return {};
+  TRY(context_.replica.apply_manifest(update, epoch));
+  sync_later(*file);
+  return {};
+}
+
+void ManifestFeed::sync_later(storage::ManifestFile& file) {
+  if (unsynced_++ != 0 || !context_.gate.enter()) return;
+  const bool posted = context_.pool.post([this, &file] {
+    for (unsigned covered = unsynced_; covered != 0; covered = (unsynced_ -= covered)) file.sync();
+    context_.gate.leave();
+  });
+  if (!posted) context_.gate.leave();
+}
+
+}  // namespace sluice::replication

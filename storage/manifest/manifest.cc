@@ -1,0 +1,82 @@
+#include "storage/manifest/manifest.h"
+
+namespace sluice::storage {
+namespace {
+
+constexpr std::size_t kMinRecentChanges = 1024;
+
+ManifestEntry entry_or_absent(const ManifestEntries& entries, const std::string& path) {
+  const auto it = entries.find(path);
+  return it == entries.end() ? ManifestEntry{} : it->second;
+}
+
+}  // namespace
+
+ManifestVersion Manifest::version() const {
+  MutexLock lock(mutex_);
+  return version_;
+}
+
+ManifestEntry Manifest::find(const std::string& path) const {
+  MutexLock lock(mutex_);
+  return entry_or_absent(entries_, path);
+}
+
+ManifestEntries Manifest::subtree(const std::string& path) const {
+  MutexLock lock(mutex_);
+  if (path.empty()) return entries_;
+  ManifestEntries found(entries_.lower_bound(path + '/'), entries_.lower_bound(path + '0'));  // '/' + 1
+  if (const auto it = entries_.find(path); it != entries_.end()) found.insert(*it);
+  return found;
+}
+
+ManifestEntries Manifest::difference(const ManifestUpdate& update) const {
+  MutexLock lock(mutex_);
+  ManifestEntries changes;
+  for (const auto& [path, entry] : update.entries)
+    if (entry_or_absent(entries_, path) != entry) changes.emplace(path, entry);
+  if (!update.complete) return changes;
+  for (const auto& [path, entry] : entries_)
+    if (!update.entries.contains(path)) changes.emplace(path, ManifestEntry{});
+  return changes;
+}
+
+std::optional<ManifestUpdate> Manifest::read(Cursor& cursor) const {
+  if (cursor == end_.load()) return std::nullopt;
+  MutexLock lock(mutex_);
+  const std::uint64_t behind = end_.load() - cursor;
+  ManifestUpdate update{version_, cursor == 0 || behind > recent_.size(), {}};
+  if (update.complete) {
+    update.entries = entries_;
+  } else {
+    for (std::size_t i = recent_.size() - behind; i < recent_.size(); ++i)
+      update.entries.emplace(recent_[i], entry_or_absent(entries_, recent_[i]));
+  }
+  cursor = end_.load();
+  return update;
+}
+
+void Manifest::apply(const ManifestUpdate& update) {
+  ManifestEntries changes = difference(update);
+  if (changes.empty()) {
+    if (update.version == version()) return;
+    changes.emplace("", find(""));  // readers need a change to learn the new version
+  }
+  {
+    MutexLock lock(mutex_);
+    version_ = update.version;
+    for (auto& [path, entry] : changes) {
+      if (entry.type == EntryType::absent) {
+        entries_.erase(path);
+      } else {
+        entries_.insert_or_assign(path, std::move(entry));
+      }
+      recent_.push_back(path);
+    }
+    while (recent_.size() > entries_.size() + kMinRecentChanges) recent_.pop_front();
+    end_ += changes.size();
+  }
+  if (listener_) listener_();
+}
+
+}  // namespace sluice::storage

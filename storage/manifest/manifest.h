@@ -1,0 +1,51 @@
+// The manifest lists the primary's databases, directories and symbolic links with their owners and modes
+// (I13, decision 0015).
+#pragma once
+
+#include <atomic>
+#include <deque>
+#include <functional>
+#include <optional>
+
+#include "base/mutex.h"
+#include "storage/manifest/manifest_format.h"
+
+namespace sluice::storage {
+
+/// Thread-safe. Does no I/O.
+class Manifest {
+ public:
+  /// A reader's place in the sequence of changes. Starts at 0 and is valid only in this process.
+  using Cursor = std::uint64_t;
+
+  /// True until a primary that keeps a manifest has been followed or run.
+  bool empty() const { return end_.load() == 0; }
+  ManifestVersion version() const EXCLUDES(mutex_);
+  /// EntryType::absent for an unlisted path.
+  ManifestEntry find(const std::string& path) const EXCLUDES(mutex_);
+  /// The entries of `path` and of everything below it.
+  ManifestEntries subtree(const std::string& path) const EXCLUDES(mutex_);
+  /// The entries that `update` would change, including its implied removals.
+  ManifestEntries difference(const ManifestUpdate& update) const EXCLUDES(mutex_);
+  /// Returns the changes after `cursor`, if any, and advances it. A new reader, or one that is far behind,
+  /// gets a complete update.
+  std::optional<ManifestUpdate> read(Cursor& cursor) const EXCLUDES(mutex_);
+
+  /// Held by the one thread that is bringing the backing tree and the manifest into agreement.
+  Mutex& tree_mutex() LOCK_RETURNED(tree_mutex_) { return tree_mutex_; }
+  /// Calls must not overlap.
+  void apply(const ManifestUpdate& update) EXCLUDES(mutex_);
+  /// `listener` runs after each change and must not block. Set it before other threads use the manifest.
+  void set_listener(std::function<void()> listener) { listener_ = std::move(listener); }
+
+ private:
+  std::function<void()> listener_;
+  Mutex tree_mutex_ ACQUIRED_BEFORE(mutex_);
+  mutable Mutex mutex_;  ///< leaf
+  ManifestVersion version_ GUARDED_BY(mutex_);
+  ManifestEntries entries_ GUARDED_BY(mutex_);
+  std::deque<std::string> recent_ GUARDED_BY(mutex_);  ///< the paths of the last changes before end_
+  std::atomic<Cursor> end_{0};                         ///< changes under mutex_
+};
+
+}  // namespace sluice::storage

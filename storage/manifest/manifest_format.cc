@@ -1,0 +1,102 @@
+#include "storage/manifest/manifest_format.h"
+
+#include "storage/ltx/checksum.h"
+
+namespace sluice::storage {
+namespace {
+
+constexpr std::uint32_t kManifestMagic = 0x534c4d31;  // "SLM1"
+constexpr std::size_t kUpdateHeader = 28;
+constexpr std::size_t kEntryHeader = 16;
+constexpr std::size_t kUpdateTrailer = 8;
+
+template <class T>
+void append_number(Bytes& out, std::uint64_t value) {
+  out.resize(out.size() + sizeof(T));
+  store_be<T>(out.data() + out.size() - sizeof(T), static_cast<T>(value));
+}
+
+Error bad_update(const std::string& what) {
+  return make_error(Errc::corrupt, "a manifest update " + what);
+}
+
+bool is_path_text(const std::string& text) {
+  return text.size() <= kMaxManifestPath && text.find('\0') == std::string::npos;
+}
+
+bool is_valid_entry(const std::string& path, const ManifestEntry& entry) {
+  if (!is_path_text(path) || !is_path_text(entry.target)) return false;
+  if ((entry.mode & ~replicated_mode_bits(entry.type)) != 0) return false;
+  if (entry.target.empty() == (entry.type == EntryType::symlink)) return false;
+  if (path.empty()) return entry.type == EntryType::directory;
+  const std::string delimited = "/" + path + "/";
+  for (const char* component : {"//", "/./", "/../"})
+    if (delimited.find(component) != std::string::npos) return false;
+  return true;
+}
+
+Result<void> decode_entry(ByteView& input, ManifestEntries& entries) {
+  if (input.size() < kEntryHeader) return bad_update("is truncated");
+  const std::byte* const head = input.data();
+  const auto type = load_be<std::uint16_t>(head);
+  const std::size_t path_size = load_be<std::uint16_t>(head + 12);
+  const std::size_t target_size = load_be<std::uint16_t>(head + 14);
+  if (input.size() < kEntryHeader + path_size + target_size) return bad_update("is truncated");
+  if (type > static_cast<std::uint16_t>(EntryType::symlink)) return bad_update("has an unknown entry type");
+  std::string path(as_text(input.subspan(kEntryHeader, path_size)));
+  ManifestEntry entry{static_cast<EntryType>(type), load_be<std::uint32_t>(head + 4),
+                      load_be<std::uint32_t>(head + 8), load_be<std::uint16_t>(head + 2),
+                      std::string(as_text(input.subspan(kEntryHeader + path_size, target_size)))};
+  if (!is_valid_entry(path, entry)) return bad_update("has an invalid path, mode or link target");
+  entries.insert_or_assign(entries.end(), std::move(path), std::move(entry));
+  input = input.subspan(kEntryHeader + path_size + target_size);
+  return {};
+}
+
+}  // namespace
+
+Bytes encode_manifest_update(const ManifestUpdate& update) {
+  Bytes out;
+  append_number<std::uint32_t>(out, kManifestMagic);
+  append_number<std::uint32_t>(out, update.complete ? 1u : 0u);
+  append_number<std::uint64_t>(out, update.version.epoch.value());
+  append_number<std::uint64_t>(out, update.version.sequence);
+  append_number<std::uint32_t>(out, update.entries.size());
+  for (const auto& [path, entry] : update.entries) {
+    append_number<std::uint16_t>(out, static_cast<std::uint64_t>(entry.type));
+    append_number<std::uint16_t>(out, entry.mode);
+    append_number<std::uint32_t>(out, entry.uid);
+    append_number<std::uint32_t>(out, entry.gid);
+    append_number<std::uint16_t>(out, path.size());
+    append_number<std::uint16_t>(out, entry.target.size());
+    for (const ByteView text : {as_bytes(path), as_bytes(entry.target)})
+      out.insert(out.end(), text.begin(), text.end());
+  }
+  append_number<std::uint64_t>(out, ltx::crc64(out));
+  return out;
+}
+
+Result<ManifestUpdate> decode_manifest_update(ByteView& input) {
+  if (input.size() < kUpdateHeader) return bad_update("is truncated");
+  const std::byte* const head = input.data();
+  if (load_be<std::uint32_t>(head) != kManifestMagic) return bad_update("has an unknown format");
+  ManifestUpdate update;
+  update.complete = load_be<std::uint32_t>(head + 4) != 0;
+  update.version = {Epoch(load_be<std::uint64_t>(head + 8)), load_be<std::uint64_t>(head + 16)};
+  ByteView rest = input.subspan(kUpdateHeader);
+  for (auto left = load_be<std::uint32_t>(head + 24); left != 0; --left)
+    TRY(decode_entry(rest, update.entries));
+  if (rest.size() < kUpdateTrailer) return bad_update("is truncated");
+  if (load_be<std::uint64_t>(rest.data()) != ltx::crc64(input.first(input.size() - rest.size())))
+    return bad_update("is damaged (CRC mismatch)");
+  if (update.complete && !update.entries.contains("")) return bad_update("lacks the root");
+  input = rest.subspan(kUpdateTrailer);
+  return update;
+}
+
+std::string manifest_parent(const std::string& path) {
+  const std::size_t slash = path.rfind('/');
+  return path.substr(0, slash == std::string::npos ? 0 : slash);
+}
+
+}  // namespace sluice::storage

@@ -1,0 +1,34 @@
+// Keeps the manifest in step with a primary's backing tree.
+#pragma once
+
+#include "storage/manifest/manifest.h"
+#include "storage/store.h"
+
+namespace sluice::storage {
+
+/// Each call reads the current state of the tree, so calls may be repeated or reordered. An unreadable path
+/// is logged and keeps its entries. Thread-safe; sends no request to the mount.
+class ManifestRecorder {
+ public:
+  ManifestRecorder(Store& store, Epoch epoch) : store_(store), epoch_(epoch) {}
+
+  /// Call after `path` was created, removed or replaced. Includes everything below it; "" is the whole tree.
+  void record_subtree(const std::string& path) const { record(path, Depth::subtree); }
+  /// Call after the owner or mode of `path` changed.
+  void record_attributes(const std::string& path) const { record(path, Depth::entry); }
+  /// Call before a change set can be sent. Does no I/O unless it created or deleted the database.
+  void record_database(const Database& database) const;
+
+ private:
+  enum class Depth { entry, subtree };
+
+  void record(std::string path, Depth depth) const;
+  void scan(const std::string& path, Depth depth, ManifestEntries& found) const;
+  Result<ManifestEntry> describe(const std::string& path) const;
+  std::string backing(const std::string& path) const;
+
+  Store& store_;
+  const Epoch epoch_;
+};
+
+}  // namespace sluice::storage
