@@ -23,7 +23,7 @@ Result<void> write_fresh_wal(FileSystem& fs, const std::string& path, const std:
                              std::uint32_t page_size) {
   TRY_ASSIGN(const auto wal, fs.open(path, {.write = true, .create = true}));
   TRY(wal->truncate(0));
-  TRY(wal->write_at(0, make_fresh_wal_header(page_size, 0).bytes));
+  TRY(wal->write_at(0, make_idle_wal_header(page_size).bytes));
   inherit_owner(wal->fd(), model, 0666);
   return {};
 }
@@ -180,11 +180,11 @@ Result<void> Placement::reset_wal_only(const std::string& name, std::uint32_t pa
   const Result<void> written = write_fresh_wal(store.fs(), wal, path, page_size);
   if (!written.has_error()) return rename_to(name + "-wal", wal);
   if (written.error().code != Errc::no_space) return written;
-  // The disk is full, so reuse the existing WAL. New salts invalidate its frames.
+  // The disk is full, so reuse the existing WAL. The new header invalidates its frames.
   TRY(unlink_if_exists(store.fs(), wal));
   const auto there = store.fs().open(path + "-wal", {.write = true});
   if (there.has_error()) return written;
-  TRY((*there)->write_at(0, make_fresh_wal_header(page_size, 0).bytes));
+  TRY((*there)->write_at(0, make_idle_wal_header(page_size).bytes));
   TRY((*there)->truncate(sqlite::kWalHeaderSize));
   if (access != nullptr) access->invalidate(name + "-wal", 0, 0);
   return {};

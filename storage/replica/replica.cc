@@ -1,5 +1,6 @@
 #include "storage/replica/replica.h"
 
+#include <algorithm>
 #include <map>
 
 #include "base/check.h"
@@ -11,6 +12,7 @@
 #include "storage/recovery/unlogged_commits.h"
 #include "storage/replica/idle_timer.h"
 #include "storage/replica/replica_database.h"
+#include "storage/wal/fresh_wal.h"
 
 namespace sluice::storage {
 namespace {
@@ -45,16 +47,20 @@ Result<void> replace_damaged(const Placement& placement) {
   return {};
 }
 
+bool has_idle_wal(const Store& store, const Database& database) {
+  const auto wal =
+      read_file(store.fs(), store.backing_path(database.name()) + "-wal", sqlite::kWalHeaderSize);
+  return wal.has_value() && std::ranges::equal(*wal, apply::make_idle_wal_header(database.page_size()).bytes);
+}
+
 /// Takes shortcuts, because there can be thousands of databases and most need no replay.
 Result<void> recover_one(const Placement& placement, Database& database, bool may_lack_space) {
   TRY_ASSIGN(const bool unlogged,
              placement.store.markers().exists(Marker::unlogged_commits, database.name()));
-  TRY_ASSIGN(bool done, unlogged ? Result<bool>(false) : apply::is_recovered(placement.store, database));
-  if (!done && !unlogged) {
-    TRY_ASSIGN(done, apply::is_recorded(placement.store, database));
-    if (done) TRY(placement.reset_wal_only(database.name(), database.page_size()));
-  }
+  TRY_ASSIGN(const bool done, unlogged ? Result<bool>(false) : apply::is_recorded(placement.store, database));
   if (done) {
+    if (!has_idle_wal(placement.store, database))
+      TRY(placement.reset_wal_only(database.name(), database.page_size()));
     TRY(placement.empty_wal_index(database.name()));
   } else {
     TRY_ASSIGN(const auto recovered, apply::recover_database(placement, database));

@@ -33,8 +33,9 @@ Result<void> ReplicaFiles::open() {
 
 Result<void> ReplicaFiles::attach(std::unique_ptr<LiveFiles> files) {
   auto opened = std::make_unique<OpenFiles>(std::move(files));
-  TRY(opened->files->open_wal(database_.page_size(), kReplicaLockWaitMs));
-  opened->files->unlock_rest(context_.options.hold_write_locks);
+  TRY(opened->files->open_wal_as_writer(database_.page_size(), kReplicaLockWaitMs));
+  opened->files->unlock_rest(true);
+  if (!context_.options.hold_write_locks) opened->files->unlock(sqlite::ShmLock::checkpoint, 1);
   TRY_ASSIGN(opened->index, LiveIndex::create(*opened->files, context_.wal_index_process));
   TRY_ASSIGN(opened->writer,
              WalWriter::attach(*opened->files, *opened->index, database_.page_size(), database_.page_count(),

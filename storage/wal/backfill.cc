@@ -53,20 +53,21 @@ class Run {
   Run(LiveFiles& files, LiveIndex& index, const WalWriter::View& view, BackfillBuffers& buffers)
       : files_(files), index_(index), view_(view), buffers_(buffers) {}
 
-  /// Returns the last frame that all readers allow to be backfilled. Advances or clears unused read marks.
+  /// Returns the last frame that all readers allow to be backfilled. Advances the unused read marks
+  /// for clients with a read-only -shm, except the last one, which rests at 0 (see wal_writer.cc).
   Result<std::uint32_t> safe_frame() {
     std::uint32_t safe = view_.header.mx_frame;
     TRY_ASSIGN(const sqlite::CheckpointInfo info, index_.checkpoint_info());
     for (std::uint32_t mark = 1; mark < 5; ++mark) {
       const std::uint32_t frame = info.read_marks[mark];
-      if (safe <= frame) continue;
+      if (frame == view_.header.mx_frame) continue;
       if (files_.try_lock(read_lock(mark), 1)) {
-        const IndexStore moved{static_cast<IndexWord>(mark), mark == 1 ? safe : sqlite::kReadMarkNotUsed};
+        const IndexStore moved{static_cast<IndexWord>(mark), mark == 4 ? 0 : view_.header.mx_frame};
         const Result<void> stored = index_.store({&moved, 1});
         files_.unlock(read_lock(mark), 1);
         TRY(stored);
       } else {
-        safe = frame;
+        safe = std::min(safe, frame);
       }
     }
     return safe;

@@ -24,6 +24,10 @@ FreshWalHeader make_fresh_wal_header(std::uint32_t page_size, std::uint32_t chec
   return make_wal_header(page_size, checkpoint_sequence, random_salts());
 }
 
+FreshWalHeader make_idle_wal_header(std::uint32_t page_size) {
+  return make_wal_header(page_size, 0, sqlite::Salts{});
+}
+
 FreshWalHeader make_wal_header(std::uint32_t page_size, std::uint32_t checkpoint_sequence,
                                sqlite::Salts salts) {
   FreshWalHeader fresh{};

@@ -18,6 +18,9 @@ sqlite::Salts random_salts();
 sqlite::Salts next_salts(sqlite::Salts salts);
 /// The header of a new generation with random salts.
 FreshWalHeader make_fresh_wal_header(std::uint32_t page_size, std::uint32_t checkpoint_sequence);
+/// For a WAL that clients open without the node. Its salts are zero, because SQLite assumes that for a WAL
+/// without frames, and a client with a read-only -shm fails with SQLITE_PROTOCOL if the file differs.
+FreshWalHeader make_idle_wal_header(std::uint32_t page_size);
 FreshWalHeader make_wal_header(std::uint32_t page_size, std::uint32_t checkpoint_sequence,
                                sqlite::Salts salts);
 

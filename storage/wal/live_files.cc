@@ -219,7 +219,13 @@ Result<void> LiveFiles::write_wal_through_mount() {
   return wal_ && !mount_wal_ ? join_wal() : Result<void>();
 }
 
-Result<void> LiveFiles::open_index(int wait_ms) {
+Result<void> LiveFiles::open_wal_as_writer(std::uint32_t page_size, int wait_ms) {
+  if (!mount_shm_) TRY(open_shm());
+  TRY(lock(ShmLock::write, 1, wait_ms));
+  return open_wal(page_size, wait_ms);
+}
+
+Result<void> LiveFiles::open_shm() {
   mount_shm_ = take_inherited_shm();
   inherited_shm_ = static_cast<bool>(mount_shm_);
   if (inherited_shm_) {
@@ -227,6 +233,11 @@ Result<void> LiveFiles::open_index(int wait_ms) {
   } else {
     TRY_ASSIGN(shm_, open_beside(shm_name(), &mount_shm_));
   }
+  return {};
+}
+
+Result<void> LiveFiles::open_index(int wait_ms) {
+  if (!mount_shm_) TRY(open_shm());
   // The first client truncates and recovers -shm under a write lock on this byte. Sluice never needs to
   // truncate it, because it validates and repairs the index under the WRITE lock.
   return ofd_lock_wait(mount_shm_.get(), F_RDLCK, static_cast<std::uint64_t>(ShmLock::dms), 1, wait_ms);

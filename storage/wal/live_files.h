@@ -43,6 +43,9 @@ class LiveFiles {
   /// Opens or creates -wal (writing a header for `page_size` if it is empty) and -shm. Takes SQLite's DMS
   /// lock, which stops clients from truncating -shm. Requires SHARED.
   Result<void> open_wal(std::uint32_t page_size, int wait_ms);
+  /// Like open_wal(), but takes WRITE before DMS. A client with a read-only -shm then waits for the wal-index
+  /// to be initialized, instead of failing with SQLITE_READONLY_RECOVERY.
+  Result<void> open_wal_as_writer(std::uint32_t page_size, int wait_ms);
   /// open_wal() in two steps, for a primary whose clients may be writing. join_index() opens -shm, so that
   /// its write locks can be taken. join_wal() opens -wal without changing it.
   Result<void> join_index(int wait_ms) { return open_index(wait_ms); }
@@ -101,6 +104,7 @@ class LiveFiles {
   Result<UniqueFd> open_beside(const std::string& path, UniqueFd* through_mount);
   UniqueFd take_inherited(const std::string& label, int backing) const;
   UniqueFd take_inherited_shm();
+  Result<void> open_shm();
   Result<void> open_index(int wait_ms);
   void keep(const std::string& label, int fd) const;
 

@@ -25,7 +25,11 @@ constexpr std::array<IndexStore, 7> kNoFrames{{{IndexWord::backfilled, 0},
                                                {IndexWord::read_mark1, 0},
                                                {IndexWord::read_mark2, sqlite::kReadMarkNotUsed},
                                                {IndexWord::read_mark3, sqlite::kReadMarkNotUsed},
-                                               {IndexWord::read_mark4, sqlite::kReadMarkNotUsed}}};
+                                               {IndexWord::read_mark4, 0}}};
+
+/// A client with a read-only -shm cannot set a read mark, and fails unless it finds one that is not above its
+/// snapshot. The last mark therefore rests at 0. Lowering a mark needs no lock: it only holds back backfills.
+constexpr std::array<IndexStore, 1> kFallbackMark{{{IndexWord::read_mark4, 0}}};
 
 /// Equal but for the change counter, which SQLite's recovery starts over.
 bool same_content(const WalIndexHeader& a, const WalIndexHeader& b) {
@@ -72,8 +76,8 @@ Result<void> WalWriter::init_index(std::uint32_t page_size, std::uint32_t page_c
   published_.big_endian_checksums = 0;
   published_.salts = random_salts();
   ++published_.change;
-  TRY(index_.publish(1, {}, published_, {}));
   if (state != sqlite::HeaderState::valid) TRY(init_checkpoint_info());
+  TRY(index_.publish(1, {}, published_, kFallbackMark));
   MutexLock lock(mutex_);
   view_ = {published_, page_size};
   base_ = AppliedMark{0, pos, page_count};
@@ -152,7 +156,8 @@ Result<void> WalWriter::try_restart() {
   next.big_endian_checksums = 0;
   ++next.change;
   // The header first: a reader that still believes in the old frames then finds it changed (walRestartHdr).
-  const Result<void> restarted = index_.publish(1, {}, next, kNoFrames);
+  Result<void> restarted = index_.store(kFallbackMark);
+  if (!restarted.has_error()) restarted = index_.publish(1, {}, next, kNoFrames);
   files_.unlock(ShmLock::read1, 4);
   TRY(restarted);
   ++sequence_;
@@ -341,6 +346,7 @@ std::unique_ptr<WalWriter> WalWriter::block(LiveFiles& files, LiveIndex& index, 
 //   after a WAL restart's header    mxFrame 0, old nBackfill     set nBackfill to 0
 //   during a backfill               some pages copied            none: the next backfill repeats it
 Result<void> WalWriter::repair_index() {
+  TRY(index_.store(kFallbackMark));
   sqlite::WalIndexHeader found;
   TRY_ASSIGN(const sqlite::HeaderState state, index_.read_header(found));
   if (state == sqlite::HeaderState::invalid || found.version != sqlite::kWalIndexVersion)
