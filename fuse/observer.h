@@ -58,6 +58,8 @@ struct Op {
   bool write_only = false;       ///< open, create: O_WRONLY (cp, dd: never SQLite)
   bool unlinked = false;         ///< the file has no name any more; path is its last one
   bool own = false;              ///< issued by this process through its own mount (MountAccess)
+  bool parked = false;           ///< running on a pool thread, which may send requests to the mount
+  std::uint64_t handle = 0;      ///< identifies the open file in write, fsync, opened() and released()
 };
 
 /// Thread-safe; called on FUSE worker threads and on disk-pool threads, never with a lock of the core held.
@@ -71,8 +73,9 @@ class Observer {
 
   /// Runs the operation, calling `perform` (the system call on the backing file) at most once. Both return 0
   /// or an errno. Called for write, truncate and unlink of a database, journal, wal, shm or super_journal;
-  /// fsync of a database or wal; rename whose source or target is one of these or a directory; and create and
-  /// open of these and of plain files, where `perform` does nothing and the result allows or denies the open.
+  /// fsync of a database or wal; rename whose source or target is or becomes one of these or a directory; and
+  /// create and open of these and of plain files, where `perform` does nothing and the result allows or
+  /// denies the open.
   virtual int run(const Op& op, FunctionRef<int()> perform) = 0;
 
   /// Called after an open succeeds and after its last reference is dropped, possibly after close() returned.

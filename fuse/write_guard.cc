@@ -2,6 +2,8 @@
 
 #include <cerrno>
 
+#include "fuse/files/kind.h"
+
 namespace sluice::fuse {
 
 int WriteGuard::run(const Op& op, FunctionRef<int()> perform) {
@@ -76,6 +78,8 @@ int WriteGuard::refuse_rename(const Op& op) const {
   if (op.file == FileKind::directory) return options_.has_replicated_below(op.path) ? EROFS : 0;
   if (is_database_file(op.file) && options_.is_replicated(op.database)) return EROFS;
   if (op.replaces && is_database_file(op.replaced_kind) && options_.is_replicated(op.new_path)) return EROFS;
+  // I3: SQLite would play back a journal that is moved beside a database.
+  if (const auto side = side_file(op.new_path); side && options_.is_replicated(side->base)) return EROFS;
   // A rename must not replace a -wal, -shm or -journal file.
   if (op.replaces && op.replaced_kind != FileKind::database && is_database_file(op.replaced_kind))
     return EROFS;

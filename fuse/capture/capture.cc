@@ -14,20 +14,18 @@
 #include "fuse/capture/database_recovery.h"
 #include "fuse/capture/recovery.h"
 #include "fuse/capture/tailer.h"
+#include "fuse/files/kind.h"
 
 namespace sluice::fuse {
 namespace {
 
 constexpr auto kUnjournaledDelay = std::chrono::milliseconds(30);
-/// Lets the application roll back first. Concurrent rollbacks of databases that share a super-journal
-/// interfere: one removes it, and the other fails with IOERR_DELETE_NOENT or CANTOPEN.
-constexpr auto kAbandonedDelay = std::chrono::seconds(1);
+constexpr auto kAbandonedDelay = std::chrono::milliseconds(200);
 constexpr auto kUnpublishedDelay = std::chrono::seconds(1);
 /// Above this many databases, one sync of the file system is cheaper, although it waits for unrelated writes.
 constexpr std::size_t kSyncEverything = 256;
 /// The number of databases that can wait for a quorum at the same time.
 constexpr std::size_t kQuorumThreads = 256;
-constexpr auto kAbandonedRetryDelay = std::chrono::seconds(10);
 
 bool is_too_long(std::string_view name) {
   return storage::check_name_length(name).has_error();
@@ -90,14 +88,15 @@ class CaptureImpl final : public Capture {
   std::optional<int> limit_name_length(const Op& op, FunctionRef<int()> perform);
   std::vector<DatabasePtr> replaced_by(const Op& op, const std::vector<DatabasePtr>& moved,
                                        const DatabasePtr& source) EXCLUDES(mutex_);
+  DatabasePtr owner_of_side_file(std::string_view path) EXCLUDES(mutex_);
   int rename(const Op& op, FunctionRef<int()> perform);
   void disappeared(const DatabasePtr& database);
   void appeared(const std::string& path);
   int remove_super_journal(const Op& op, FunctionRef<int()> perform);
-  void count_writer(const Op& op, int change) EXCLUDES(mutex_);
-  bool being_written(const std::string& name) EXCLUDES(mutex_);
-  void roll_back_abandoned(const DatabasePtr& database);
-  void capture_unjournaled(const DatabasePtr& database);
+  void settle_later(const DatabasePtr& database) {
+    tailer_.schedule(database, Timer::unjournaled, kUnjournaledDelay);
+  }
+  void settle(const DatabasePtr& database, Timer timer, Duration retry);
   void timer_due(const DatabasePtr& database, Timer timer);
   void wake(const DatabasePtr& database) {
     tailer_.wake(database, context_.store.backing_path(database->name()) + "-wal");
@@ -109,13 +108,10 @@ class CaptureImpl final : public Capture {
   UniqueFd file_system_;
   Tailer tailer_;
   std::map<std::string, Error> damaged_;  ///< unreadable change logs; constant after recover()
-  // Separate from the disk pool, because it waits for clients whose requests may need that pool.
-  ThreadPool rollback_pool_{"rollback", 1};
   std::unique_ptr<ThreadPool> quorum_pool_;
   Mutex opening_mutex_;  ///< taken before the commit lock of a new database
   Mutex mutex_;
   std::map<std::string, DatabasePtr, std::less<>> databases_ GUARDED_BY(mutex_);
-  std::map<std::string, int, std::less<>> writers_ GUARDED_BY(mutex_);  ///< write-only handles by path
   bool stopped_ GUARDED_BY(mutex_) = false;
 };
 
@@ -219,25 +215,10 @@ Result<void> CaptureImpl::start(storage::MountAccess& access) {
   context_.access.store(&access);
   TRY(tailer_.start());
   for (const DatabasePtr& database : list()) {
-    if (options_.clients_connected) {
-      wake(database);
-      // The journal's client may still be running.
-      if (database->has_hot_journal()) tailer_.schedule(database, Timer::abandoned_journal, kAbandonedDelay);
-      if (database->needs_rescan(Rescan::unjournaled))
-        tailer_.schedule(database, Timer::unjournaled, kUnjournaledDelay);
-      continue;
-    }
-    if (!database->has_hot_journal()) {
-      if (database->has_wal()) wake(database);
-      continue;
-    }
-    if (!options_.recover_client) continue;
-    rollback_pool_.post([this, database] {
-      const Result<void> rolled_back = options_.recover_client(database->name());
-      if (rolled_back.has_error())
-        LOG_WARN("{}: hot journal: {}", database->name(), rolled_back.error().message);
-      wake(database);
-    });
+    if (options_.clients_connected || database->has_wal()) wake(database);
+    if (database->has_unsettled_journal())
+      tailer_.schedule(database, Timer::abandoned_journal, kAbandonedDelay);
+    if (database->needs_rescan(Rescan::unjournaled)) settle_later(database);
   }
   return {};
 }
@@ -248,7 +229,6 @@ void CaptureImpl::stop() {
     if (stopped_) return;
     stopped_ = true;
   }
-  rollback_pool_.stop();
   if (quorum_pool_) quorum_pool_->stop();
   tailer_.stop();
   const bool mounted = context_.access.exchange(nullptr) != nullptr;
@@ -266,7 +246,6 @@ std::set<std::string> CaptureImpl::hand_over(const std::set<std::string>& in_use
     MutexLock lock(mutex_);
     if (std::exchange(stopped_, true)) return {};
   }
-  rollback_pool_.stop();
   tailer_.stop();
   context_.stopping.store(true);  // nothing stays open through the mount
   std::vector<DatabasePtr> databases = list();
@@ -321,9 +300,7 @@ Result<void> CaptureImpl::capture_now(const std::string& name) {
       return make_error(Errc::unavailable, "this node is stepping down as the primary; try again");
     return make_error(Errc::not_found, "no database " + name);
   }
-  // A file that is still open write-only may be incomplete.
-  if (database->needs_rescan(Rescan::unjournaled) && !being_written(name))
-    (void)database->capture_unjournaled();
+  (void)database->settle(CapturedDatabase::Settle::position);
   return database->scheduler().capture_and_sync();
 }
 
@@ -375,11 +352,10 @@ int CaptureImpl::run(const Op& op, FunctionRef<int()> perform) {
   const DatabasePtr database = database_of(op);
   if (database == nullptr) return op.database.empty() || op.unlinked ? perform() : EIO;
   const int rc = database->run(op, perform);
-  const bool may_change_file =
-      op.file == FileKind::database || (op.file == FileKind::wal && op.database_in_use);
-  if (may_change_file && rc == 0 && database->needs_rescan(Rescan::unjournaled)) {
-    tailer_.schedule(database, Timer::unjournaled, kUnjournaledDelay);
-  }
+  if (op.kind == OpKind::unlink && rc == 0) context_.writers.unlinked(op.path);
+  const bool may_be_unjournaled = op.file == FileKind::database || op.database_in_use ||
+                                  (op.file != FileKind::shm && op.kind == OpKind::truncate);
+  if (may_be_unjournaled && database->needs_rescan(Rescan::unjournaled)) settle_later(database);
   if (op.kind == OpKind::unlink && database->needs_rescan(Rescan::replaced)) wake(database);
   return rc;
 }
@@ -406,9 +382,21 @@ bool CaptureImpl::is_damaged(std::string_view path) const {
 // Removing the super-journal commits a multi-database transaction, so its databases are captured first.
 int CaptureImpl::remove_super_journal(const Op& op, FunctionRef<int()> perform) {
   if (op.kind != OpKind::unlink) return perform();
-  for (const DatabasePtr& database : list())
-    if (const int rc = database->prepare_super_journal_commit(op.path); rc != 0) return rc;
+  for (const DatabasePtr& database : list()) {
+    if (!database->has_open_journal()) continue;
+    const bool abandoned = !database->has_unsettled_journal();  // no client will end the journal
+    const int rc = database->prepare_super_journal_commit(op.path);
+    if (abandoned) tailer_.schedule(database, Timer::abandoned_journal, kAbandonedDelay);
+    if (rc != 0) return rc;
+  }
   return perform();
+}
+
+// Returns the database that has `path` as its WAL, wal-index or journal, if the database's file exists.
+CaptureImpl::DatabasePtr CaptureImpl::owner_of_side_file(std::string_view path) {
+  const auto side = side_file(path);
+  const DatabasePtr owner = side && is_database_file(side->kind) ? find(side->base) : nullptr;
+  return owner != nullptr && owner->pipeline().files().is_tracked(FileKind::database) ? owner : nullptr;
 }
 
 // Returns the known databases whose content the rename replaces. New ones are always rescanned.
@@ -423,6 +411,7 @@ std::vector<CaptureImpl::DatabasePtr> CaptureImpl::replaced_by(const Op& op,
   for (const DatabasePtr& database : moved) add(find(to + database->name().substr(op.path.size())));
   if (op.file == FileKind::database || (op.replaces && op.replaced_kind == FileKind::database)) add(find(to));
   if (op.file != FileKind::database) add(source);  // loses its -wal or -journal
+  add(owner_of_side_file(to));
   return replaced;
 }
 
@@ -436,6 +425,7 @@ int CaptureImpl::rename(const Op& op, FunctionRef<int()> perform) {
   const DatabasePtr source = op.file == FileKind::directory ? nullptr : database_of(op);
   if (source == nullptr && op.file == FileKind::database) return EIO;  // as in run()
   if (source != nullptr) (void)source->scheduler().capture_and_sync(false);
+  const DatabasePtr receiver = owner_of_side_file(to);
   const std::vector<DatabasePtr> replaced = replaced_by(op, moved, source);
   for (const DatabasePtr& database : replaced) database->expect_replacement(true);
   const int rc = perform();
@@ -443,6 +433,7 @@ int CaptureImpl::rename(const Op& op, FunctionRef<int()> perform) {
     for (const DatabasePtr& database : replaced) database->expect_replacement(false);
     return rc;
   }
+  context_.writers.renamed(from, to);
   for (const DatabasePtr& database : moved) {
     const std::string name = database->name();
     disappeared(database);
@@ -456,6 +447,7 @@ int CaptureImpl::rename(const Op& op, FunctionRef<int()> perform) {
     if (source->needs_rescan(Rescan::replaced)) wake(source);
   }
   if (op.file != FileKind::database && op.replaces && op.replaced_kind == FileKind::database) appeared(to);
+  if (receiver != nullptr) appeared(receiver->name());
   return 0;
 }
 
@@ -465,7 +457,7 @@ void CaptureImpl::disappeared(const DatabasePtr& database) {
   if (database->needs_rescan(Rescan::replaced)) wake(database);
 }
 
-// A rename has moved a database to `path`.
+// A rename has moved the database `path`, or one of its side files, into place.
 void CaptureImpl::appeared(const std::string& path) {
   const auto database = open_database(path);
   if (database.has_error()) {
@@ -476,73 +468,56 @@ void CaptureImpl::appeared(const std::string& path) {
   wake(*database);
 }
 
-void CaptureImpl::count_writer(const Op& op, int change) {
-  if (!op.write_only) return;
-  MutexLock lock(mutex_);
-  const auto it = writers_.try_emplace(std::string(op.path), 0).first;
-  it->second += change;
-  if (it->second <= 0) writers_.erase(it);
-}
-
-bool CaptureImpl::being_written(const std::string& name) {
-  MutexLock lock(mutex_);
-  return writers_.contains(name);
-}
-
 void CaptureImpl::opened(const Op& op) {
-  if (op.file == FileKind::plain || op.file == FileKind::database) count_writer(op, 1);
+  // SQLite opens its files read-write, and the database first.
+  const bool side = op.file == FileKind::wal || op.file == FileKind::journal;
+  const bool external = op.write_access && !op.own && !op.unlinked &&
+                        (op.write_only || (side && context_.is_closed(std::string(op.database))));
+  if (external && (op.file != FileKind::plain || side_file(op.path)))
+    context_.writers.add(op.handle, op.path);
   const DatabasePtr database = database_of(op);
   if (database == nullptr || (op.own && database->reads_mount())) return;
-  database->opened(op);
-  if (!op.own && (op.file == FileKind::wal || op.file == FileKind::shm)) wake(database);
+  if (external && side) {
+    database->changed_externally();  // with passthrough, its writes to a WAL are not observed
+    settle_later(database);
+  } else if (!external || op.file == FileKind::database) {
+    database->opened(op);
+    if (!op.own && is_side_file(op.file)) wake(database);
+  }
 }
 
 void CaptureImpl::released(const Op& op) {
-  if (op.file == FileKind::plain || op.file == FileKind::database) count_writer(op, -1);
+  const bool external = op.write_access && context_.writers.remove(op.handle);
   const DatabasePtr database = database_of(op);
   if (database == nullptr) return;
   database->released(op);
-  if (op.file != FileKind::database) {
-    if (!op.own) wake(database);
-    return;
-  }
-  const bool may_be_abandoned = op.write_access && !op.own;
-  if (!op.write_only && !may_be_abandoned) return;
-  const auto check = [this, database, write_only = op.write_only, may_be_abandoned] {
-    if (write_only && database->needs_rescan(Rescan::unjournaled))
-      tailer_.schedule(database, Timer::unjournaled, Duration::zero());
-    if (may_be_abandoned && database->has_open_journal())
+  if (op.own) return;
+  if (op.file != FileKind::database && !external) return wake(database);
+  if (!op.write_access) return;
+  const auto check = [this, database, side = op.file == FileKind::wal || op.file == FileKind::journal] {
+    if (side) database->changed_externally();
+    if (database->needs_rescan(Rescan::unjournaled)) settle_later(database);
+    if (database->has_unsettled_journal())
       tailer_.schedule(database, Timer::abandoned_journal, kAbandonedDelay);
   };
   if (!database->reads_mount() || !context_.pool.post(check)) check();
 }
 
-// If a client dies in a journal transaction, no snapshot can read the pages that it overwrote. Opening the
-// database makes SQLite roll the transaction back.
-void CaptureImpl::roll_back_abandoned(const DatabasePtr& database) {
-  if (!options_.recover_client) return;
-  rollback_pool_.post([this, database] {
-    if (!database->has_abandoned_journal()) return;
-    const Result<void> rolled_back = options_.recover_client(database->name());
-    if (!rolled_back.has_error()) return;
-    LOG_WARN("{}: abandoned journal: {}", database->name(), rolled_back.error().message);
-    tailer_.schedule(database, Timer::abandoned_journal, kAbandonedRetryDelay);
-  });
-}
-
-void CaptureImpl::capture_unjournaled(const DatabasePtr& database) {
-  if (being_written(database->name())) return;  // its release schedules again
-  context_.pool.post([this, database] {
-    if (!database->capture_unjournaled()) tailer_.schedule(database, Timer::unjournaled, kUnjournaledDelay);
+void CaptureImpl::settle(const DatabasePtr& database, Timer timer, Duration retry) {
+  context_.pool.post([this, database, timer, retry] {
+    if (!database->settle(CapturedDatabase::Settle::timer))
+      tailer_.schedule(database, timer, retry);
+    else if (database->has_wal())
+      wake(database);
   });
 }
 
 void CaptureImpl::timer_due(const DatabasePtr& database, Timer timer) {
   switch (timer) {
     case Timer::unjournaled:
-      return capture_unjournaled(database);
+      return settle(database, timer, kUnjournaledDelay);
     case Timer::abandoned_journal:
-      return roll_back_abandoned(database);
+      return settle(database, timer, kAbandonedDelay);
     case Timer::unpublished:
       if (database->scheduler().poll()) return wake(database);
       if (database->scheduler().has_uncommitted_frames())

@@ -25,9 +25,6 @@ struct CaptureOptions {
   std::uint64_t base_bytes = 256u << 20;  ///< a larger new database starts with a base record
   /// True if clients are already connected, as in a hot restart. opened() reports their files first.
   bool clients_connected = false;
-  /// Rolls back a hot journal by opening the database through the mount in another process. If this is empty,
-  /// the journal stays until an application opens the database.
-  std::function<Result<void>(const std::string& database)> recover_client;
   /// Databases that are not served: their files cannot be opened (OrphanFence::refused()).
   std::map<std::string, Error> refused;
   /// Acknowledges quorum commits, and outlives capture. If it is nullptr, no commit waits.

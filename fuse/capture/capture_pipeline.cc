@@ -3,6 +3,7 @@
 #include <fcntl.h>
 
 #include "base/log.h"
+#include "storage/recovery/file_set.h"
 
 namespace sluice::fuse {
 
@@ -56,7 +57,9 @@ Result<void> CapturePipeline::open_files() {
   MutexLock lock(mutex_);
   files_.set_database(file);
   wal_.set_wal(wal);
-  files_.set_shm_state(shm != nullptr ? ShmState::present : ShmState::absent);
+  // In this order, a client that connects meanwhile is noticed either here or by CapturedDatabase::opened().
+  files_.set_shm_state(ShmState::absent);
+  if (shm != nullptr && !context_.is_closed(name() + "-shm")) files_.set_shm_state(ShmState::present);
   durability_.reset_wal();
   durability_.file_changed();
   durability_.names_changed();
@@ -86,7 +89,15 @@ void CapturePipeline::open_index() {
   if (generation == files_.shm_generation() && files_.needs_index()) files_.set_index(std::move(view));
 }
 
+// A client that writes the WAL has finished its writes to the file, and its frames build on them.
+bool CapturePipeline::has_commits_after_unjournaled() {
+  if (files_.wal() == nullptr || journal_.is_active() || !journal_.dirty().any()) return false;
+  const auto work = wal_.has_work();
+  return work.has_value() && *work && sqlite::read_wal_header(*files_.wal()).has_value();
+}
+
 Result<void> CapturePipeline::capture(Step step) {
+  if (has_commits_after_unjournaled()) rescans_.set(Rescan::replaced);
   Result<void> captured = capture_replacement();
   if (captured.has_value()) captured = step(wal_, journal_);
   if (captured.has_error()) persist_rescan();
@@ -97,16 +108,70 @@ Result<void> CapturePipeline::capture(Step step) {
 // that never existed.
 Result<void> CapturePipeline::capture_replacement() {
   if (!rescans_.has(Rescan::replaced)) return {};
-  if (files_.database() == nullptr) {
-    TRY(capture_deletion());
-  } else if (journal_.is_active()) {
-    journal_.mark_all_dirty();  // captured when the journal ends
-    rescans_.clear(Rescan::interrupted);
-  } else {
-    TRY(rescan("its file was replaced"));
-  }
+  TRY(files_.database() == nullptr ? capture_deletion() : rescan_file_set());
   rescans_.clear(Rescan::replaced);
   return {};
+}
+
+// I3: reads the files as a new connection would. SQLite keeps a journal complete at all times, so this is
+// also correct during a client's transaction.
+Result<void> CapturePipeline::rescan_file_set() {
+  TRY_ASSIGN(const auto wal, files_.open("-wal"));
+  TRY_ASSIGN(const auto view, storage::rolled_back_view(context_.store, files_.path()));
+  wal_.set_wal(wal);
+  wal_.forget();
+  durability_.reset_wal();
+  files_.set_rolled_back_view(view);
+  if (view != nullptr) journal_.adopt_hot_journal();
+  TRY(rescan("its files were replaced"));
+  if (view == nullptr) {
+    journal_.clear_dirty();
+    if (journal_.is_hot()) journal_.finish();
+  }
+  release_committed();
+  return {};
+}
+
+// The content can differ from the position: SQLite overwrites free pages without journaling them, and a
+// commit is logged before its journal ends.
+Result<void> CapturePipeline::capture_through_journal() {
+  TRY_ASSIGN(const auto view, storage::rolled_back_view(context_.store, files_.path()));
+  files_.set_rolled_back_view(view);
+  const bool beside_wal = files_.wal() != nullptr && journal_.dirty().any();
+  Result<void> captured = beside_wal ? rescan("it has both a journal and a WAL") : journal_.capture_view();
+  if (captured.has_error()) {
+    files_.set_rolled_back_view(nullptr);
+    return captured;
+  }
+  if (view == nullptr) {
+    journal_.finish();
+    acknowledged_.rolling_back = false;
+  }
+  release_committed();
+  return {};
+}
+
+// The position holds committed content only, and depends on every member of the file set (I2).
+void CapturePipeline::release_committed() {
+  durability_.file_changed();
+  durability_.journal_ended();
+  durability_.names_changed();
+  if (journal_.is_active()) acknowledged_.pos = database_->pos();  // the rollback needs no quorum
+  (void)database_->log().release_hold();
+}
+
+void CapturePipeline::mark_external_change() {
+  if (files_.database() == nullptr) return;  // the arrival of the file starts the comparison
+  rescans_.set(Rescan::replaced);
+  rescans_.set(Rescan::unjournaled);  // keeps the marker until the program has finished
+  persist_rescan();
+}
+
+bool CapturePipeline::waits_for_writers() {
+  if (!rescans_.has(Rescan::unjournaled) || !context_.writers.has_database(name())) return false;
+  if (files_.liveness() == Liveness::dead) return true;
+  const auto work = wal_.has_work();  // a connected client's commits do not wait
+  return work.has_value() && !*work;
 }
 
 Result<void> CapturePipeline::gate(Trigger trigger) {
@@ -117,7 +182,8 @@ Result<void> CapturePipeline::gate(Trigger trigger) {
 
 Result<void> CapturePipeline::prepare_journal_commit() {
   database_->log().hold(database_->pos().txid.next());
-  TRY(journal_.capture());
+  files_.set_rolled_back_view(nullptr);
+  TRY(wal_.has_logged_frames() ? rescan("it has both a journal and a WAL") : journal_.capture());
   return flush_log();
 }
 
@@ -139,9 +205,20 @@ Result<void> CapturePipeline::mark_unjournaled() {
 }
 
 Result<void> CapturePipeline::capture_unjournaled() {
-  // WAL frames can hide pages of the file, so the dirty pages are enough only without a WAL.
-  TRY(files_.wal() ? rescan("its file was written without a journal, beside a WAL") : journal_.capture());
-  journal_.finish();
+  if (!journal_.is_active() && journal_.dirty().any()) {
+    // A WAL or a hot journal hides pages of the file, so the dirty pages are enough only without them.
+    for (const char* suffix : {"-wal", "-journal"}) {
+      TRY_ASSIGN(const auto side, files_.open(suffix));
+      if (side == nullptr) continue;
+      TRY_ASSIGN(const bool content,
+                 sqlite::journal_has_content(*side));  // a WAL's first byte is not zero either
+      if (content) rescans_.set(Rescan::replaced);
+    }
+  }
+  TRY(capture_replacement());
+  if (journal_.is_active()) return {};
+  TRY(journal_.capture());
+  journal_.clear_dirty();
   return {};
 }
 
@@ -188,7 +265,7 @@ bool CapturePipeline::needs_sync() {
 
 bool CapturePipeline::is_durable() {
   MutexLock lock(mutex_);
-  return failed() || journal_.is_hot() || (durability_.is_durable(logged_frames()) && !needs_sync());
+  return failed() || has_unsettled_journal() || (durability_.is_durable(logged_frames()) && !needs_sync());
 }
 
 // SQLite syncs the directory after creating and syncing a journal or WAL, but after a removal only with
@@ -250,7 +327,9 @@ Result<void> CapturePipeline::mark_durable() {
 }
 
 Result<void> CapturePipeline::read_page(Pgno pgno, ByteSpan out) {
-  if (!journal_.dirty().contains(pgno)) return wal_.read_page(pgno, out);
+  if (rescans_.has(Rescan::replaced))
+    return make_error(Errc::busy, name() + ": its files are being replaced");
+  if (files_.has_rolled_back_view() || !journal_.dirty().contains(pgno)) return wal_.read_page(pgno, out);
   return make_error(Errc::busy,
                     fmt::format("{}: page {} belongs to an open transaction", name(), pgno.value()));
 }

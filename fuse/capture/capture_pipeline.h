@@ -61,8 +61,21 @@ class CapturePipeline final : public storage::PageSource {
   Result<void> prepare_journal_commit() REQUIRES(mutex_);
   /// Call before a write that no journal records. Creates the rescan marker.
   Result<void> mark_unjournaled() REQUIRES(mutex_);
-  /// Captures the writes that followed mark_unjournaled(). No journal may be active.
+  /// Captures the writes that followed mark_unjournaled(). Their writer must be between transactions.
   Result<void> capture_unjournaled() REQUIRES(mutex_);
+  /// Call before a program other than SQLite changes the journal or the WAL, or the file beside one of them.
+  /// The next capture compares the whole file set. Creates the rescan marker.
+  void mark_external_change() REQUIRES(mutex_);
+  /// True if background captures must wait, because such a program has not finished.
+  bool waits_for_writers() REQUIRES(mutex_);
+  /// True if a journal is active and the content that its rollback would leave has not been captured.
+  bool has_unsettled_journal() const REQUIRES(mutex_) {
+    return journal_.is_active() && !files_.has_rolled_back_view();
+  }
+  /// I10: captures the content that a rollback of the active journal would leave, and reads pages through the
+  /// journal from now on. Changes none of SQLite's files. Call when the journal's writer can no longer
+  /// commit.
+  Result<void> capture_through_journal() REQUIRES(mutex_);
   Result<void> capture_deletion() REQUIRES(mutex_);
   /// Like WalCapture::rescan(), but a file that is not a database is skipped until it becomes one again.
   Result<void> rescan(std::string_view why) REQUIRES(mutex_);
@@ -84,6 +97,9 @@ class CapturePipeline final : public storage::PageSource {
 
  private:
   Result<void> capture_replacement() REQUIRES(mutex_);
+  Result<void> rescan_file_set() REQUIRES(mutex_);
+  void release_committed() REQUIRES(mutex_);
+  bool has_commits_after_unjournaled() REQUIRES(mutex_);
   Result<void> flush_log() REQUIRES(mutex_);
   /// True if the rescan marker exists and all writes that it covers are captured.
   bool marker_is_obsolete() const REQUIRES(mutex_);

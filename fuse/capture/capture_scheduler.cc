@@ -10,7 +10,8 @@ bool CaptureScheduler::poll() {
   const DatabaseFiles& files = pipeline_->files();
   const auto work = pipeline_->wal().has_work();
   const bool unsynced = pipeline_->database().log().released() < pipeline_->database().pos().txid;
-  const bool found = pipeline_->rescans().has(Rescan::replaced) || unsynced || work.has_error() || *work;
+  const bool changed = pipeline_->rescans().has(Rescan::replaced) || work.has_error() || *work;
+  const bool found = unsynced || (changed && !pipeline_->waits_for_writers());
   const bool failed = pipeline_->failed();
   const bool ahead = !found && ++polls_ % kLookAheadEvery == 0 && files.wal() && files.index() &&
                      !compressing_.load(std::memory_order_relaxed) &&
@@ -68,7 +69,8 @@ Result<bool> CaptureScheduler::capture(bool may_open) {
   MutexLock lock(pipeline_->mutex());
   TRY(pipeline_->check_health());
   const Pos before = pipeline_->database().pos();
-  TRY(pipeline_->capture([](WalCapture& wal, JournalCapture&) { return wal.capture(Trigger::tail); }));
+  if (!pipeline_->waits_for_writers())
+    TRY(pipeline_->capture([](WalCapture& wal, JournalCapture&) { return wal.capture(Trigger::tail); }));
   if (context_.stopping.load(std::memory_order_relaxed)) pipeline_->files().set_index(nullptr);
   const Pos after = pipeline_->database().pos();
   const bool pending = pipeline_->wal().pending().state() != PendingCommit::State::none;

@@ -13,11 +13,10 @@
 namespace sluice::fuse {
 namespace {
 
-// Tells a checkpoint from cp, dd or truncate. SQLite opens files read-write, never empties them, and writes
+// Tells a checkpoint from cp, dd or truncate. SQLite never empties a file, and writes
 // whole pages, which the kernel may split at its own page boundaries.
 bool can_be_backfill(const Op& op) {
   constexpr std::size_t kSmallestPage = 512;
-  if (op.write_only) return false;
   if (op.kind == OpKind::truncate) return op.size != 0;
   return op.offset % kSmallestPage == 0 && op.data.size() % kSmallestPage == 0;
 }
@@ -37,6 +36,16 @@ bool ends_journal(const Op& op) {
          all_zero(op.data);
 }
 
+// Tests for a write lock without taking one. `probe` is a descriptor on the mount, or -1 to skip the test.
+bool is_write_locked(int probe, std::uint64_t start, std::uint64_t length) {
+  struct flock range {};
+  range.l_type = F_RDLCK;
+  range.l_whence = SEEK_SET;
+  range.l_start = static_cast<off_t>(start);
+  range.l_len = static_cast<off_t>(length);
+  return probe >= 0 && (::fcntl(probe, F_OFD_GETLK, &range) != 0 || range.l_type != F_UNLCK);
+}
+
 }  // namespace
 
 bool CapturedDatabase::reads_mount() const {
@@ -48,23 +57,14 @@ bool CapturedDatabase::has_wal() {
   return files_.wal() != nullptr;
 }
 
-bool CapturedDatabase::has_hot_journal() {
+bool CapturedDatabase::has_unsettled_journal() {
   MutexLock lock(pipeline_->mutex());
-  return pipeline_->journal().is_hot();
+  return pipeline_->has_unsettled_journal();
 }
 
 bool CapturedDatabase::has_open_journal() {
   MutexLock lock(pipeline_->mutex());
   return pipeline_->journal().has_uncommitted_pages();
-}
-
-bool CapturedDatabase::has_abandoned_journal() {
-  storage::MountAccess* access = context_.access.load();
-  if (access == nullptr || !has_open_journal()) return false;
-  const auto fd = access->open(name(), O_RDWR);
-  if (fd.has_error()) return false;
-  const auto reserved = storage::ofd_is_locked(fd->get(), sqlite::kReservedByte, 1);
-  return reserved.has_value() && !*reserved && has_open_journal();
 }
 
 bool CapturedDatabase::needs_rescan(Rescan reason) {
@@ -88,9 +88,9 @@ bool CapturedDatabase::can_run_inline(const Op& op) {
   if (op.kind == OpKind::open || op.kind == OpKind::create) return true;
   if (op.file == FileKind::database && op.kind == OpKind::unlink) return false;
   if (!pipeline_->mutex().try_lock()) return false;
-  const bool needs_index = files_.needs_index();
+  const bool opens_file = files_.needs_index() || is_unknown_writer(op);
   pipeline_->mutex().unlock();
-  return !needs_index;
+  return !opens_file;
 }
 
 int CapturedDatabase::to_errno(const Error& error) const {
@@ -114,12 +114,16 @@ Result<int> CapturedDatabase::dispatch(const Op& op, FunctionRef<int()> perform)
   switch (op.file) {
     case FileKind::database: {
       if (op.kind == OpKind::write || op.kind == OpKind::truncate) return write_database(op, perform);
-      if (op.kind == OpKind::fsync) return sync_database(perform);
+      if (op.kind == OpKind::fsync) return sync_database(op, perform);
       const int rc = perform();
       if (rc == 0 && op.kind == OpKind::unlink) file_removed();
       return rc;
     }
     case FileKind::journal:
+      if (op.kind != OpKind::unlink &&
+          (context_.writers.has_file(op.path) ||
+           (op.kind == OpKind::truncate && context_.is_closed(std::string(op.path)))))
+        return change_side_file(perform);
       if (ends_journal(op)) return end_journal(op, perform);
       if (op.kind == OpKind::write) {
         MutexLock lock(pipeline_->mutex());
@@ -129,9 +133,13 @@ Result<int> CapturedDatabase::dispatch(const Op& op, FunctionRef<int()> perform)
       return perform();
     case FileKind::wal:
       if (op.kind == OpKind::fsync) return sync_wal(perform);
+      if (op.kind == OpKind::truncate &&
+          (context_.writers.has_file(op.path) || context_.is_closed(std::string(op.path))))
+        return change_side_file(perform);
       if (op.kind == OpKind::truncate || op.kind == OpKind::unlink) return remove_wal(op, perform);
       if (!op.own && context_.refuse_commits) return EIO;
-      return pipeline_->uses_quorum() ? quorum_.write_wal(op, perform) : perform();
+      return pipeline_->uses_quorum() && !context_.writers.has_file(op.path) ? quorum_.write_wal(op, perform)
+                                                                             : perform();
     case FileKind::shm:
       return op.kind == OpKind::unlink ? remove_shm(perform) : perform();
     default:
@@ -139,7 +147,50 @@ Result<int> CapturedDatabase::dispatch(const Op& op, FunctionRef<int()> perform)
   }
 }
 
+// A write or truncation of the journal or WAL by a program other than SQLite.
+Result<int> CapturedDatabase::change_side_file(FunctionRef<int()> perform) {
+  MutexLock lock(pipeline_->mutex());
+  if (pipeline_->failed() || context_.refuse_commits) return EIO;
+  pipeline_->mark_external_change();
+  return perform();
+}
+
+// True if SQLite cannot be the source of this change to the database file. SQLite opens the file read-write,
+// and has the journal open during a rollback and the WAL during a checkpoint.
+bool CapturedDatabase::is_external(const Op& op) {
+  if (op.write_only) return true;
+  if (op.kind == OpKind::truncate && op.size == 0 && context_.writers.has_file(op.path)) return true;
+  if (pipeline_->journal().is_active()) {
+    const bool abandoned = files_.has_rolled_back_view() || pipeline_->rescans().has(Rescan::replaced);
+    return abandoned && context_.is_closed(name() + "-journal");
+  }
+  return pipeline_->wal().has_logged_frames() && context_.is_closed(name() + "-wal") &&
+         files_.liveness() != Liveness::live;
+}
+
+bool CapturedDatabase::is_unknown_writer(const Op& op) {
+  if (op.file != FileKind::database || op.kind != OpKind::write || op.write_only || op.own) return false;
+  if (pipeline_->journal().is_active() || pipeline_->wal().has_logged_frames()) return false;
+  if (writer_ && writer_->handle == op.handle) return false;
+  return files_.wal() == nullptr || context_.is_closed(name() + "-wal");
+}
+
+// A client that uses POSIX locks holds the EXCLUSIVE lock now, because its write is waiting for this request.
+void CapturedDatabase::identify_writer(const Op& op) {
+  storage::MountAccess* access = context_.access.load();
+  {
+    MutexLock lock(pipeline_->mutex());
+    if (access == nullptr || !is_unknown_writer(op)) return;
+  }
+  const auto probe = access->open(name(), O_RDONLY);
+  const bool locks =
+      probe.has_value() && is_write_locked(probe->get(), sqlite::kSharedFirst, sqlite::kSharedSize);
+  MutexLock lock(pipeline_->mutex());
+  writer_ = UnjournaledWriter{op.handle, locks};
+}
+
 Result<int> CapturedDatabase::write_database(const Op& op, FunctionRef<int()> perform) {
+  if (op.parked) identify_writer(op);
   const bool is_write = op.kind == OpKind::write;
   bool captured = false;
   int rc = 0;
@@ -154,22 +205,29 @@ Result<int> CapturedDatabase::write_database(const Op& op, FunctionRef<int()> pe
       durability_.ancestors_changed();
     }
     const Pos before = database_.pos();
-    TRY(pipeline_->gate(Trigger::backfill));
+    const bool external = is_external(op);
+    if (!external) {
+      if (pipeline_->rescans().has(Rescan::replaced))
+        TRY(pipeline_->capture([](WalCapture&, JournalCapture&) { return Result<void>(); }));
+      TRY(pipeline_->gate(Trigger::backfill));
+    }
     captured = database_.pos() != before;
     const bool wal_has_frames = files_.wal() && pipeline_->wal().cursor().position().frame != 0;
-    const bool backfill = wal_has_frames && !journal.is_active() && can_be_backfill(op);
+    const bool backfill = !external && wal_has_frames && !journal.is_active() && can_be_backfill(op);
     // If a commit shrinks the database, SQLite truncates the file after the journal has ended.
     const std::uint64_t size = std::uint64_t{database_.page_count()} * database_.page_size();
-    const bool trims =
-        !is_write && !op.write_only && op.size != 0 && op.size == size && !journal.dirty().any();
+    const bool trims = !is_write && !external && op.size != 0 && op.size == size && !journal.dirty().any();
     if (!backfill && !trims) {
-      if (!journal.is_active()) {
+      if (external || !journal.is_active()) {
         if (context_.refuse_commits) return EIO;
-        if (pipeline_->uses_quorum() && !op.write_only && database_.page_count() != 0)  // no commit point
+        if (pipeline_->uses_quorum() && !external && database_.page_count() != 0)  // no commit point
           return make_error(Errc::io,
                             "its commits have to be acknowledged by other nodes (sync), which needs a "
                             "journal on disk: use journal_mode WAL, DELETE, TRUNCATE or PERSIST");
         TRY(pipeline_->mark_unjournaled());
+        if (external && (journal.is_active() || wal_has_frames)) pipeline_->mark_external_change();
+        const bool lockless = writer_ && writer_->handle == op.handle && !writer_->locks;
+        if (is_write && (external || lockless)) context_.writers.add(op.handle, op.path);
       }
       TRY(is_write ? journal.before_write(op.offset, op.offset + op.data.size())
                    : journal.before_write(op.size, std::nullopt));
@@ -197,7 +255,7 @@ void CapturedDatabase::start_writeback(std::size_t bytes) {
   if (!posted) context_.writing_back->store(false);
 }
 
-Result<int> CapturedDatabase::sync_database(FunctionRef<int()> perform) {
+Result<int> CapturedDatabase::sync_database(const Op& op, FunctionRef<int()> perform) {
   {
     MutexLock syncing(database_sync_mutex_);
     std::uint64_t covered = 0;
@@ -213,6 +271,14 @@ Result<int> CapturedDatabase::sync_database(FunctionRef<int()> perform) {
       return rc;
     }
     durability_.file_synced(covered);
+    // Without a journal, SQLite syncs the file only at the end of a transaction.
+    if (writer_ && writer_->handle == op.handle && pipeline_->rescans().has(Rescan::unjournaled) &&
+        !pipeline_->journal().is_active()) {
+      context_.writers.remove(op.handle);
+      const Result<void> captured = pipeline_->capture_unjournaled();  // after an error, settle() tries again
+      if (captured.has_value()) clear_report();
+      scheduler_->schedule();
+    }
   }
   if (pipeline_->uses_quorum()) TRY(quorum_.commit_journal());
   return 0;
@@ -226,6 +292,11 @@ Result<int> CapturedDatabase::end_journal(const Op& op, FunctionRef<int()> perfo
     MutexLock lock(pipeline_->mutex());
     if (pipeline_->failed()) return EIO;
     const CapturePipeline::Acknowledged& acknowledged = pipeline_->acknowledged();
+    // settle() has reverted the commit since the quorum acknowledged it. That takes a client without POSIX
+    // locks.
+    if (pipeline_->uses_quorum() && files_.has_rolled_back_view() && pipeline_->journal().dirty().any() &&
+        !pipeline_->journal().is_hot() && !acknowledged.rolling_back)
+      return EIO;
     const bool logged = pipeline_->uses_quorum() && acknowledged.file_changes == durability_.file_changes();
     if (pipeline_->journal().dirty().any() && !logged) {
       // A transaction that the quorum refused is already in the log, so its rollback looks like a change.
@@ -366,6 +437,13 @@ void CapturedDatabase::opened(const Op& op) {
     if (const auto file = files_.open(""); file.has_value()) files_.set_database(*file);
     durability_.ancestors_changed();
   }
+  // The client may roll back a journal that was copied in before the file. A journal that is still active
+  // when the WAL is opened has ended unobserved.
+  const JournalCapture& journal = pipeline_->journal();
+  const bool may_roll_back = op.file == FileKind::journal && op.kind == OpKind::open && op.write_access;
+  if (journal.is_active() ? op.file == FileKind::wal && op.write_access
+                          : may_roll_back && journal.dirty().any())
+    pipeline_->rescans().set(Rescan::replaced);
   const bool connects = op.file == FileKind::shm && !op.own;
   if (op.file != FileKind::wal && !connects) return;
   files_.cancel_closing();
@@ -401,6 +479,7 @@ void CapturedDatabase::file_replaced() {
     finish_transaction();
     pipeline_->rescans().set(Rescan::replaced);
     pipeline_->rescans().clear(Rescan::replacing);
+    if (context_.writers.has_database(name())) pipeline_->mark_external_change();
     if (reopened.has_error()) LOG_WARN("{}: {}", name(), reopened.error().message);
   }
   const Result<void> captured = scheduler_->capture_and_sync(false);  // the RENAME has not been answered yet
@@ -426,25 +505,81 @@ void CapturedDatabase::file_removed() {
   (void)pipeline_->make_durable();
 }
 
-// journal_mode MEMORY and OFF have no commit point, so a SHARED lock keeps writers out during the capture.
-bool CapturedDatabase::capture_unjournaled() {
-  storage::MountAccess* access = context_.access.load();
-  if (access == nullptr) return false;
-  auto fd = access->open(name(), O_RDONLY);
-  if (fd.has_error()) return fd.error().code == Errc::not_found;
-  if (storage::ofd_lock(fd->get(), F_RDLCK, sqlite::kPendingByte, 1).has_error()) return false;
-  if (storage::ofd_lock(fd->get(), F_RDLCK, sqlite::kSharedFirst, sqlite::kSharedSize).has_error())
-    return false;
+void CapturedDatabase::changed_externally() {
+  MutexLock lock(pipeline_->mutex());
+  pipeline_->mark_external_change();
+}
+
+bool CapturedDatabase::settle(Settle caller) {
   {
     MutexLock lock(pipeline_->mutex());
-    if (!pipeline_->rescans().has(Rescan::unjournaled) || pipeline_->failed()) return true;
-    if (pipeline_->journal().is_active()) return false;
-    const Result<void> captured = pipeline_->capture_unjournaled();
-    scheduler_->note_outcome(captured);
-    if (captured.has_error()) return false;
+    if (pipeline_->failed()) return true;
+    if (!pipeline_->rescans().has(Rescan::unjournaled)) {
+      clear_report();
+      if (!pipeline_->has_unsettled_journal()) return true;
+      if (!context_.is_closed(name() + "-journal")) return false;
+    }
+  }
+  storage::MountAccess* access = context_.access.load();
+  if (access == nullptr) return false;
+  const auto probe = access->open(name(), O_RDONLY);
+  if (probe.has_error()) return probe.error().code == Errc::not_found;
+  pipeline_->open_index();
+  {
+    MutexLock lock(pipeline_->mutex());
+    if (pipeline_->failed()) return true;
+    const Result<bool> settled = capture_settled(caller == Settle::hand_over ? -1 : probe->get());
+    if (context_.stopping.load(std::memory_order_relaxed)) files_.set_index(nullptr);
+    if (settled.has_error()) {
+      scheduler_->note_outcome(settled.error());
+      return false;
+    }
+    if (!*settled) {
+      report_unsettled(caller);
+      return false;
+    }
+    clear_report();
+  }
+  scheduler_->request_sync();
+  return scheduler_->capture_and_sync().has_value();
+}
+
+// Returns false if a writer may be in the middle of a change. Every write to the file needs the commit lock,
+// so a client that takes its lock after the test waits for the capture instead of getting SQLITE_BUSY.
+Result<bool> CapturedDatabase::capture_settled(int probe) {
+  if (pipeline_->rescans().has(Rescan::unjournaled)) {
+    if (context_.writers.has_database(name())) return false;
+    const bool written = pipeline_->journal().dirty().any() && !pipeline_->journal().is_active();
+    if (written && is_write_locked(probe, sqlite::kSharedFirst, sqlite::kSharedSize)) return false;
+    TRY(pipeline_->capture_unjournaled());
+    pipeline_->rescans().clear(Rescan::unjournaled);
     context_.counters.unjournaled.fetch_add(1, std::memory_order_relaxed);
   }
-  return pipeline_->make_durable().has_value();
+  if (!pipeline_->has_unsettled_journal()) return true;
+  // SQLite keeps its journal open until it commits, whatever kind of locks it uses.
+  if (!context_.is_closed(name() + "-journal") || is_write_locked(probe, sqlite::kReservedByte, 1))
+    return false;
+  TRY(pipeline_->capture_through_journal());
+  return true;
+}
+
+void CapturedDatabase::report_unsettled(Settle caller) {
+  constexpr auto kReportAfter = std::chrono::seconds(2);
+  if (!pipeline_->rescans().has(Rescan::unjournaled)) return;  // an open journal holds no commit
+  if (!unsettled_since_) unsettled_since_ = monotonic_now();
+  // The release of a finished copy can arrive after the request for the position.
+  const bool at_once = caller == Settle::position && writer_;
+  if (!at_once && monotonic_now() - *unsettled_since_ < kReportAfter) return;
+  context_.store.unreplicated().report(name(), storage::Unreplicated::Cause::no_commit_point,
+                                       "a process has written it without a journal and has not synced, "
+                                       "unlocked or closed it since; let a copy "
+                                       "finish, or use a journal on disk or synchronous=NORMAL");
+}
+
+void CapturedDatabase::clear_report() {
+  if (!unsettled_since_) return;
+  unsettled_since_.reset();
+  context_.store.unreplicated().clear(name(), storage::Unreplicated::Cause::no_commit_point);
 }
 
 void CapturedDatabase::reject(const Error& error, bool rescan) {
@@ -467,8 +602,8 @@ Result<void> CapturedDatabase::capture_at_stop() {
     // Unlike a gate, Trigger::tail leaves unsalted frames for the next start to repair.
     return journal.is_active() ? Result<void>() : wal.capture(Trigger::tail);
   }));
-  if (pipeline_->rescans().has(Rescan::unjournaled) && !pipeline_->journal().is_active())
-    TRY(pipeline_->capture_unjournaled());
+  if (pipeline_->rescans().has(Rescan::unjournaled)) TRY(pipeline_->capture_unjournaled());
+  pipeline_->rescans().clear(Rescan::unjournaled);
   // The clean-stop record must stay true after a power loss, so both files have to be synced.
   durability_.file_changed();
   durability_.captured_from_file();
@@ -486,9 +621,11 @@ Result<void> CapturedDatabase::close() {
 }
 
 Result<void> CapturedDatabase::hand_over(bool in_use) {
-  if (needs_rescan(Rescan::unjournaled)) (void)capture_unjournaled();
+  (void)settle(in_use ? Settle::timer : Settle::hand_over);
   {
     MutexLock lock(pipeline_->mutex());
+    // The mount refuses writes by now, so an open journal transaction can only be rolled back.
+    if (pipeline_->has_unsettled_journal()) TRY(pipeline_->capture_through_journal());
     files_.cancel_closing();  // the conversion to a replica keeps every commit in the WAL
     if (!in_use) pipeline_->wal().exclude_writers();
   }
@@ -500,8 +637,6 @@ Result<void> CapturedDatabase::hand_over(bool in_use) {
       return make_error(Errc::busy, "a commit may still be published");
     files_.set_index(nullptr);
     (void)database_.log().release_hold();
-    if (pipeline_->journal().is_hot())
-      return make_error(Errc::busy, "a hot journal has not been rolled back");
     if (pipeline_->rescans().has_uncaptured_writes())
       return make_error(Errc::busy, "it is still being written");
   }

@@ -9,6 +9,13 @@ namespace sluice::fuse {
 /// Thread-safe: the public methods take the commit lock when they need it.
 class CapturedDatabase {
  public:
+  /// The caller of settle().
+  enum class Settle {
+    timer,      ///< reports writes that it has been unable to capture for a while
+    position,   ///< reports them at once, because the position does not describe the content
+    hand_over,  ///< holds SQLite's write lock itself
+  };
+
   CapturedDatabase(CaptureContext& context, std::shared_ptr<storage::Database> database)
       : context_(context), pipeline_(std::make_shared<CapturePipeline>(context, std::move(database))) {}
 
@@ -19,10 +26,8 @@ class CapturedDatabase {
   /// not wait for the lock then. Takes no lock.
   bool reads_mount() const;
   bool has_wal();
-  bool has_hot_journal();
   bool has_open_journal();
-  /// True if a journal is open but no process holds the RESERVED lock. Pool threads only.
-  bool has_abandoned_journal();
+  bool has_unsettled_journal();
   bool needs_rescan(Rescan reason);
 
   // See Observer.
@@ -36,8 +41,12 @@ class CapturedDatabase {
   void expect_replacement(bool expected);
   void file_replaced();
   void file_removed();
-  /// Captures writes made without a journal. Returns false if the caller must try again later.
-  bool capture_unjournaled();
+  /// A program other than SQLite has changed the file set in a way that run() may not have seen.
+  void changed_externally();
+  /// Captures the changes that no file operation commits: writes without a journal, copied files, and the
+  /// journal of a client that has gone. Takes no file lock and changes no file (I10). Returns false if the
+  /// caller must try again later. Pool threads only.
+  bool settle(Settle caller);
   /// Captures the open transaction if removing `super_journal` will commit it. Returns 0 or an errno.
   int prepare_super_journal_commit(std::string_view super_journal);
 
@@ -52,12 +61,25 @@ class CapturedDatabase {
   Result<void> hand_over(bool in_use);
 
  private:
+  /// The last handle that wrote the file without a journal.
+  struct UnjournaledWriter {
+    std::uint64_t handle = 0;
+    bool locks = false;  ///< it holds POSIX locks, whose release shows the end of its transactions
+  };
+
+  bool is_external(const Op& op) REQUIRES(pipeline_->mutex());
+  bool is_unknown_writer(const Op& op) REQUIRES(pipeline_->mutex());
+  void identify_writer(const Op& op);
+  Result<bool> capture_settled(int probe) REQUIRES(pipeline_->mutex());
+  void report_unsettled(Settle caller) REQUIRES(pipeline_->mutex());
+  void clear_report() REQUIRES(pipeline_->mutex());
   bool waits_for_quorum(const Op& op);
   int to_errno(const Error& error) const;
   // These return the errno of the operation or 0, or an error if capture refuses it.
   Result<int> dispatch(const Op& op, FunctionRef<int()> perform);
   Result<int> write_database(const Op& op, FunctionRef<int()> perform);
-  Result<int> sync_database(FunctionRef<int()> perform);
+  Result<int> sync_database(const Op& op, FunctionRef<int()> perform);
+  Result<int> change_side_file(FunctionRef<int()> perform);
   Result<int> end_journal(const Op& op, FunctionRef<int()> perform);
   Result<int> sync_wal(FunctionRef<int()> perform);
   Result<int> remove_wal(const Op& op, FunctionRef<int()> perform);
@@ -80,6 +102,8 @@ class CapturedDatabase {
   // therefore records its outcome before the next one starts. Taken before the commit lock.
   Mutex database_sync_mutex_;
   Mutex wal_sync_mutex_;
+  std::optional<UnjournaledWriter> writer_ GUARDED_BY(pipeline_->mutex());
+  std::optional<MonotonicTime> unsettled_since_ GUARDED_BY(pipeline_->mutex());
   std::uint64_t bytes_since_writeback_ GUARDED_BY(pipeline_->mutex()) = 0;
 };
 

@@ -5,6 +5,7 @@
 
 #include "fuse/capture/capture.h"
 #include "fuse/capture/counters.h"
+#include "fuse/capture/external_writers.h"
 
 namespace sluice::fuse {
 
@@ -36,6 +37,13 @@ struct CaptureContext {
   std::atomic<std::uint64_t> ahead_bytes{0};  ///< memory used by all PagesAhead objects
   /// True while a pool task starts a write-back. Shared, because that task can outlive the context.
   std::shared_ptr<std::atomic<bool>> writing_back = std::make_shared<std::atomic<bool>>(false);
+  ExternalWriters writers{};
+
+  /// True if it is known that no process has `path` open through the mount.
+  bool is_closed(const std::string& path) const {
+    const storage::MountAccess* mount = access.load();
+    return mount != nullptr && mount->file_use(path) == storage::FileUse::closed;
+  }
 };
 
 }  // namespace sluice::fuse

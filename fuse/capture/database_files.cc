@@ -71,8 +71,8 @@ Result<FileSummary> DatabaseFiles::summarize() const {
   FileSummary summary;
   if (database_ == nullptr) return summary;
   std::array<std::byte, sqlite::kDatabaseHeaderSize> bytes{};
-  TRY_ASSIGN(summary.size, database_->size());
-  TRY_ASSIGN(const std::size_t n, database_->read_at(0, bytes));
+  TRY_ASSIGN(summary.size, content().size());
+  TRY_ASSIGN(const std::size_t n, content().read_at(0, bytes));
   const auto header = sqlite::parse_database_header(ByteView(bytes).first(n));
   if (header.has_error()) return summary;
   summary.is_database = true;
@@ -85,7 +85,7 @@ Result<FileSummary> DatabaseFiles::summarize() const {
 
 Result<ByteView> DatabaseFiles::read_page(Pgno pgno, ByteSpan out) const {
   if (database_ == nullptr) return make_error(Errc::not_found, name_ + ": no database file");
-  TRY_ASSIGN(const std::size_t n, database_->read_at(std::uint64_t{pgno.value() - 1} * out.size(), out));
+  TRY_ASSIGN(const std::size_t n, content().read_at(std::uint64_t{pgno.value() - 1} * out.size(), out));
   std::fill(out.begin() + static_cast<std::ptrdiff_t>(n), out.end(), std::byte{0});
   return ByteView(out);
 }

@@ -52,6 +52,9 @@ class DatabaseFiles {
   const std::shared_ptr<File>& wal() const { return wal_; }
   const std::shared_ptr<const ShmView>& index() const { return index_; }
   void set_database(std::shared_ptr<File> file);
+  /// While a view through a hot journal is set, summarize() and read_page() read it instead of the file.
+  void set_rolled_back_view(std::shared_ptr<const File> view) { rolled_back_ = std::move(view); }
+  bool has_rolled_back_view() const { return rolled_back_ != nullptr; }
   void set_wal(std::shared_ptr<File> wal) EXCLUDES(mutex_);  ///< call through WalCapture::set_wal()
   void set_index(std::shared_ptr<const ShmView> index) EXCLUDES(mutex_);
   /// Drops the view of the previous -shm and increments shm_generation().
@@ -67,10 +70,13 @@ class DatabaseFiles {
   Result<ByteView> read_page(Pgno pgno, ByteSpan out) const;
 
  private:
+  const File& content() const { return rolled_back_ ? *rolled_back_ : *database_; }
+
   FileSystem& fs_;
   const std::string name_;
   const std::string path_;
   std::shared_ptr<File> database_;
+  std::shared_ptr<const File> rolled_back_;
   std::atomic<bool> has_database_{false};
   mutable Mutex mutex_;  ///< taken after the commit lock; changing wal_ or index_ needs both
   std::shared_ptr<File> wal_;

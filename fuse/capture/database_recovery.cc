@@ -25,12 +25,19 @@ Result<void> rewrite_files(FileSystem& fs, CapturePipeline& pipeline) {
   return pipeline.sync_directories(true);
 }
 
-Result<void> recover_hot_journal(CapturePipeline& pipeline, bool rescan) REQUIRES(pipeline.mutex()) {
+Result<void> recover_hot_journal(CapturePipeline& pipeline, bool rescan, bool connected)
+    REQUIRES(pipeline.mutex()) {
   // The last change set may belong to the transaction that SQLite is about to roll back.
   pipeline.database().log().hold(pipeline.database().pos().txid);
-  if (!rescan) return {};
-  pipeline.journal().mark_all_dirty();
-  return pipeline.mark_unjournaled();  // keeps the marker until the pages have been compared
+  if (rescan) {
+    pipeline.journal().mark_all_dirty();
+    TRY(pipeline.rescans().create_marker());  // stays while the journal is active
+  }
+  if (connected) return {};  // the journal's client may still commit
+  pipeline.files().set_shm_state(ShmState::absent);
+  Result<void> captured = pipeline.capture_through_journal();
+  const bool retried_later = captured.has_error() && captured.error().code == Errc::no_space;
+  return retried_later ? Result<void>() : captured;
 }
 
 // Captures nothing yet: only the live wal-index shows which frames are committed, and it can be read only
@@ -89,7 +96,7 @@ Result<void> recover_database(CaptureContext& context, CapturePipeline& pipeline
       if (journal != nullptr) TRY(pipeline.journal().load_hot_journal(*journal));
       pipeline.wal().resume(pipeline.database().wal_position());
       if (pipeline.journal().is_active())
-        return recover_hot_journal(pipeline, marked || !rescan_reason.empty());
+        return recover_hot_journal(pipeline, marked || !rescan_reason.empty(), connected);
       if (connected) return recover_connected(pipeline);
       const Result<void> recovered = recover_cold(pipeline, rescan_reason);
       if (recovered.has_error()) pipeline.persist_rescan();

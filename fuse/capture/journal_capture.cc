@@ -11,15 +11,22 @@
 namespace sluice::fuse {
 
 void JournalCapture::transition(State next) {
-  CHECK(state_ == State::idle || next == State::idle);
+  CHECK(state_ == State::idle || next != State::hot_journal);
   state_ = next;
 }
 
 void JournalCapture::begin() {
-  if (!is_active()) transition(State::in_transaction);
+  files_.set_rolled_back_view(nullptr);
+  transition(State::in_transaction);
+}
+
+void JournalCapture::adopt_hot_journal() {
+  if (!is_active()) transition(State::hot_journal);
+  dirty_.add_all();
 }
 
 void JournalCapture::finish() {
+  files_.set_rolled_back_view(nullptr);
   transition(State::idle);
   dirty_.clear();
   rescans_.clear(Rescan::unjournaled);
@@ -51,6 +58,7 @@ Result<void> JournalCapture::load_hot_journal(const File& journal) {
 }
 
 Result<void> JournalCapture::before_write(std::uint64_t begin, std::optional<std::uint64_t> end) {
+  files_.set_rolled_back_view(nullptr);
   if (rescans_.has(Rescan::replaced)) dirty_.add_all();  // the file does not hold the captured content
   const std::uint32_t page_size = database_.page_size();
   const std::uint32_t known_pages = database_.page_count();
@@ -76,6 +84,11 @@ Result<void> JournalCapture::before_write(std::uint64_t begin, std::optional<std
 }
 
 Result<void> JournalCapture::capture() {
+  files_.set_rolled_back_view(nullptr);
+  return capture_view();
+}
+
+Result<void> JournalCapture::capture_view() {
   if (!dirty_.any() || files_.database() == nullptr) return {};
   TRY_ASSIGN(const FileSummary file, files_.summarize());
   if (file.is_unreadable()) {
@@ -97,6 +110,7 @@ Result<void> JournalCapture::capture() {
 }
 
 Result<bool> JournalCapture::has_changes() {
+  files_.set_rolled_back_view(nullptr);
   if (files_.database() == nullptr) return false;
   TRY_ASSIGN(const FileSummary file, files_.summarize());
   if (file.pages != database_.page_count()) return true;

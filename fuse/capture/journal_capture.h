@@ -15,10 +15,10 @@ class JournalCapture {
   enum class State {
     idle,
     in_transaction,  ///< a client has written the journal
-    hot_journal,     ///< the journal existed when capture started
+    hot_journal,     ///< the journal existed when capture started, or was copied in
   };
 
-  JournalCapture(CaptureContext& context, storage::Database& database, const DatabaseFiles& files,
+  JournalCapture(CaptureContext& context, storage::Database& database, DatabaseFiles& files,
                  RescanTracker& rescans, DurabilityTracker& durability)
       : context_(context), database_(database), files_(files), rescans_(rescans), durability_(durability) {}
 
@@ -33,12 +33,18 @@ class JournalCapture {
   void finish();
   /// At start-up, marks every page as dirty that the journal's transaction can have written.
   Result<void> load_hot_journal(const File& journal);
+  /// Records a hot journal that arrived by a copy or a rename.
+  void adopt_hot_journal();
+  /// Call when the content of the file is captured, but a journal or more unjournaled writes may follow.
+  void clear_dirty() { dirty_.clear(); }
   void mark_all_dirty() { dirty_.add_all(); }
   /// Call before bytes [begin, end) change; without `end`, before a truncation to `begin`. Marks the pages as
   /// dirty, and computes their unknown checksums while the old content still exists.
   Result<void> before_write(std::uint64_t begin, std::optional<std::uint64_t> end);
   /// Makes a change set of the dirty pages. They stay dirty, because SQLite can still roll back.
   Result<void> capture();
+  /// Like capture(), but keeps DatabaseFiles' rolled-back view and reads through it.
+  Result<void> capture_view();
   /// True if the dirty pages differ from the captured ones. After a rollback they do not.
   Result<bool> has_changes();
 
@@ -47,7 +53,7 @@ class JournalCapture {
 
   CaptureContext& context_;
   storage::Database& database_;
-  const DatabaseFiles& files_;
+  DatabaseFiles& files_;
   RescanTracker& rescans_;
   DurabilityTracker& durability_;
   State state_ = State::idle;

@@ -12,7 +12,7 @@ namespace sluice::fuse {
 enum class Rescan {
   unjournaled,  ///< the file was written without a journal
   replacing,    ///< a rename that replaces the file is in progress
-  replaced,     ///< the file was replaced or removed, and that is not captured yet
+  replaced,     ///< a member of the file set was changed by a program other than SQLite
   interrupted,  ///< a rescan failed midway, so the WAL cursor is meaningless
   unreadable,   ///< writes were skipped while the file was not a database
 };

@@ -71,7 +71,7 @@ void Tailer::schedule(const std::shared_ptr<CapturedDatabase>& database, Timer t
   {
     MutexLock lock(mutex_);
     if (stopping_) return;
-    timers_[{database->name(), timer}] = {monotonic_now() + delay, database};
+    if (!timers_.try_emplace({database->name(), timer}, monotonic_now() + delay, database).second) return;
   }
   ::eventfd_write(wakeup_.get(), 1);
 }

@@ -32,7 +32,7 @@ class Tailer {
   void stop();
   /// Polls `database` until it becomes idle, then watches its backing WAL at `wal_path`.
   void wake(const std::shared_ptr<CapturedDatabase>& database, std::string wal_path) EXCLUDES(mutex_);
-  /// Calls `due` after `delay`. Another call for the same database and timer restarts the delay.
+  /// Calls `due` after `delay`. Another call for the same database and timer does not postpone it.
   void schedule(const std::shared_ptr<CapturedDatabase>& database, Timer timer, Duration delay)
       EXCLUDES(mutex_);
   void forget(const std::string& name) EXCLUDES(mutex_);

@@ -417,6 +417,10 @@ Result<FrameSet> WalCapture::seek_to_visible_end() {
 
 Result<void> WalCapture::compare_all() {
   TRY_ASSIGN(FrameSet visible, seek_to_visible_end());
+  if (files_.liveness() != Liveness::live) {  // SQLite deletes a WAL that it finds beside an empty file
+    TRY_ASSIGN(const FileSummary main_file, files_.summarize());
+    if (main_file.size == 0) visible.entries.clear();
+  }
   std::uint32_t page_size = cursor_.header().page_size;
   if (visible.entries.empty()) {
     TRY_ASSIGN(const FileSummary file, files_.summarize());

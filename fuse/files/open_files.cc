@@ -83,8 +83,11 @@ std::optional<HandleId> OpenFiles::restored(std::uint64_t unique) const {
 std::vector<OpenFile> OpenFiles::list() const {
   MutexLock lock(mutex_);
   std::vector<OpenFile> files;
-  for (const Slot& slot : slots_)
-    if (slot.used) files.push_back(slot.file);
+  for (std::uint32_t slot = 0; slot < slots_.size(); ++slot) {
+    if (!slots_[slot].used) continue;
+    files.push_back(slots_[slot].file);
+    files.back().id = id_of(slot, slots_[slot].generation);
+  }
   return files;
 }
 

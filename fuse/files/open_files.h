@@ -26,6 +26,7 @@ struct OpenFile {
   /// Virtual files: the content as of the last read at offset 0.
   std::shared_ptr<const std::string> content;
   unsigned told = 0;  ///< ObserverSwitch generation notified of this open; 0: none in this process
+  HandleId id{};      ///< set by OpenFiles::list()
 };
 
 /// Thread-safe; every call is short.

@@ -49,6 +49,7 @@ void Dispatcher::observe(Request request, const Op& op, Body body) {
       op.database = database;
       op.new_path = new_path;
       op.data = data;
+      op.parked = true;
     }
     ObserverSwitch::Use observer;  // destroyed last, after the request is answered
     Request request;

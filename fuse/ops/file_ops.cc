@@ -35,6 +35,11 @@ Op op_of_open(const NodeView& node, const OpenFile& file) {
   return op;
 }
 
+Op with_handle(Op op, HandleId handle) {
+  op.handle = handle.value();
+  return op;
+}
+
 /// Grows to the largest read this thread has served (the kernel asks for max_readahead or 1 MiB at most).
 ByteSpan read_buffer(std::size_t size) {
   thread_local Bytes buffer;
@@ -78,13 +83,13 @@ void FileOps::create(Request request, InodeId parent, const char* name, mode_t m
         p_.handles.remove(handle);
         open_nodes_.close_node(entry.node);
         p_.nodes.forget(entry.node, 1);
-        observer->released(o);
+        observer->released(with_handle(o, handle));
       });
 }
 
 void FileOps::open(Request request, InodeId id, int flags) {
   if (replay_.answer_open_again(request)) return;
-  const auto node = p_.nodes.find(id);
+  const auto node = names_.find_reclassified(id);
   if (!node) return request.error(ESTALE);
   if (node->kind == FileKind::virtual_file) {
     open_virtual(request, id, flags);
@@ -110,7 +115,7 @@ void FileOps::open(Request request, InodeId id, int flags) {
                         if (r.open(open_nodes_.make_open_reply(state, handle, o.file))) return;
                         p_.handles.remove(handle);
                         open_nodes_.close_node(id);
-                        observer->released(o);
+                        observer->released(with_handle(o, handle));
                       });
 }
 
@@ -118,7 +123,7 @@ void FileOps::release(Request request, InodeId id, HandleId handle) {
   const ObserverSwitch::Use observer(p_.observers);
   const std::shared_lock announcing(announce_mutex_);
   const auto file = p_.handles.remove(handle);
-  auto node = p_.nodes.find(id);
+  auto node = names_.find_reclassified(id);
   if (!file || !node || node->kind == FileKind::virtual_file) return request.error(0);
   if (node->kind == FileKind::plain && file->write_access) node = open_nodes_.find_node(id);
   // Small writes can create a database header without any single write containing it.
@@ -129,7 +134,7 @@ void FileOps::release(Request request, InodeId id, HandleId handle) {
   }
   node->file.reset();  // so that open_nodes_.close_node() closes it
   open_nodes_.close_node(id);
-  observer->released(op_of_open(*node, *file));
+  observer->released(with_handle(op_of_open(*node, *file), handle));
   request.error(0);
 }
 
@@ -171,6 +176,7 @@ void FileOps::write(Request request, InodeId id, HandleId handle, ByteView data,
   Op op = op_on(*node, OpKind::write);
   op.offset = offset;
   op.data = data;
+  op.handle = handle.value();
   op.write_access = true;
   op.write_only = file && file->write_only;
   op.own = (file && file->own) || p_.own_threads.contains(request.thread_id());
@@ -204,7 +210,7 @@ void FileOps::fsync(Request request, InodeId id, HandleId handle, bool data_only
   };
   if (node->kind != FileKind::database && node->kind != FileKind::wal) return request.error(perform());
   const auto file = p_.handles.find(handle);
-  Op op = op_on(*node, OpKind::fsync);
+  Op op = with_handle(op_on(*node, OpKind::fsync), handle);
   op.own = (file && file->own) || p_.own_threads.contains(request.thread_id());
   dispatcher_.observe(std::move(request), op,
                       [perform](const ObserverSwitch::Use& observer, Request& r, const Op& o) {
@@ -231,7 +237,7 @@ void FileOps::getattr(Request request, InodeId node) {
 }
 
 void FileOps::setattr(Request request, InodeId id, const AttrChange& change) {
-  const auto node = p_.nodes.find(id);
+  const auto node = names_.find_reclassified(id);
   if (!node) return request.error(ESTALE);
   // A virtual file accepts, and ignores, only the new modification time that ChangeNotifier sets.
   constexpr int kTouch = FUSE_SET_ATTR_MTIME | FUSE_SET_ATTR_MTIME_NOW;
@@ -267,7 +273,7 @@ void FileOps::announce_opens() {
   for (const OpenFile& file : p_.handles.list()) {
     const auto node = p_.nodes.find(file.node);
     const bool known = !node || node->kind == FileKind::virtual_file || file.told == observer.generation();
-    if (!known) observer->opened(op_of_open(*node, file));
+    if (!known) observer->opened(with_handle(op_of_open(*node, file), file.id));
   }
 }
 
@@ -296,7 +302,7 @@ HandleId FileOps::add_handle(const ObserverSwitch::Use& observer, const Request&
   const std::shared_lock announcing(announce_mutex_);
   const OpenFile file{node, op.write_access, op.write_only, op.own, nullptr, observer.generation()};
   const HandleId handle = p_.handles.add(file, request.flight().unique());
-  observer->opened(op);
+  observer->opened(with_handle(op, handle));
   return handle;
 }
 

@@ -102,8 +102,18 @@ FileKind NameResolver::kind_by_name(const std::string& path) const {
 FileKind NameResolver::kind_of_child(InodeId parent, std::string_view name, const std::string& path,
                                      const struct stat& st) const {
   const auto known = p_.nodes.child(parent, name);
-  if (known && known->backing_ino == st.st_ino) return known->kind;
+  if (known && known->backing_ino == st.st_ino)
+    return known->kind == FileKind::plain && S_ISREG(st.st_mode) ? kind_by_name(path) : known->kind;
   return classify(path, st);
+}
+
+std::optional<NodeView> NameResolver::find_reclassified(InodeId id) {
+  auto node = p_.nodes.find(id);
+  if (!node || node->kind != FileKind::plain || !node->linked || !side_file(node->names->path)) return node;
+  const std::shared_lock tree(tree_mutex_);
+  const FileKind kind = kind_by_name(node->names->path);
+  if (kind != FileKind::plain && is_regular(node->names->path)) p_.nodes.set_kind(id, kind);
+  return p_.nodes.find(id);
 }
 
 bool NameResolver::is_virtual(InodeId parent, std::string_view name, const std::string& path) const {

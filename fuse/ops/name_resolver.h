@@ -61,6 +61,9 @@ class NameResolver {
   bool existed_before(const restart::Flight& flight, const std::string& path) const;
   /// True if the request removed or renamed `path` before a hot restart. flight.before(0) is the inode.
   bool removed_before(const restart::Flight& flight, const std::string& path) const;
+  /// Like InodeTable::find(), but a plain X-wal, X-shm or X-journal becomes a side file if X has arrived
+  /// since it was classified. The caller must not hold the tree lock.
+  std::optional<NodeView> find_reclassified(InodeId id);
 
  private:
   bool is_regular(const std::string& path) const;

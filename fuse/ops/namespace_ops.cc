@@ -254,7 +254,7 @@ void NamespaceOps::rename(Request request, InodeId parent, const char* name, Ino
   if (const int err = describe_rename(renaming, op, path, new_path); err != 0) return request.error(err);
   renaming.directory = op.file == FileKind::directory;
   const bool observed =
-      renaming.directory || is_observed(op.file) ||
+      renaming.directory || is_observed(op.file) || side_file(new_name).has_value() ||
       (op.replaces && (is_observed(op.replaced_kind) || op.replaced_kind == FileKind::directory));
   auto perform = [this, renaming = std::move(renaming)] {
     const auto target =

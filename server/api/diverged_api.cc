@@ -2,8 +2,8 @@
 
 #include <algorithm>
 
-#include "server/roles/role_change.h"
 #include "storage/divergence/diverged.h"
+#include "storage/recovery/file_set.h"
 
 namespace sluice::server {
 namespace {
@@ -42,9 +42,7 @@ Result<net::ServerResponse> send_copy(storage::Store& store, const storage::Dive
             to_hex(lost.ancestor ? lost.ancestor->txid.value() : 0) + " (--base, from a backup)");
   }
   const std::string path = store.lost_found_dir() + "/" + lost.copy;
-  // A quarantined database may still have a WAL.
-  TRY_ASSIGN(const bool wal, store.fs().exists(path + "-wal"));
-  if (wal) TRY(checkpoint_wal(path));
+  TRY(storage::merge_file_set(store, path));  // a quarantined database may still have a WAL or a journal
   return send_file(store, path, "application/vnd.sqlite3");
 }
 

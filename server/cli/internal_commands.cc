@@ -23,15 +23,6 @@ void add_internal_commands(CLI::App& app, Command& selected) {
       return restored.has_error() ? kExitFailure : kExitOk;
     };
   });
-  auto* open = app.add_subcommand("internal-open", "Open PATH, which rolls a hot journal back")->group("");
-  open->add_option("PATH", paths->first)->required();
-  open->callback([paths, &selected] {
-    selected = [paths]() -> int {
-      const auto opened = open_database(paths->first);
-      if (opened.has_error()) print_error(opened.error().to_string());
-      return opened.has_error() ? kExitFailure : kExitOk;
-    };
-  });
   app.add_subcommand("internal-wal-index", "Update the wal-indexes of a mount on behalf of its node")
       ->group("")
       ->callback([&selected] { selected = [] { return run_index_process(); }; });

@@ -1,7 +1,6 @@
 #include "server/halt/halt_grants.h"
 
 #include "base/log.h"
-#include "server/maintenance/database_files.h"
 #include "server/process/index_process.h"
 
 namespace sluice::server {
@@ -65,12 +64,11 @@ Result<Halt> HaltGrants::halt(const std::string& database, const std::string& id
   return Halt{grant.id, epoch_, it->second.database->pos(), kHaltTtlMs};
 }
 
-/// Lets SQLite roll back any hot journal before taking the locks.
 Result<std::shared_ptr<storage::apply::HaltedDatabase>> HaltGrants::take(const std::string& database) {
   const auto known = parts_.store.find(database);
   if (known == nullptr || known->deleted())
     return make_error(Errc::not_found, "there is no database '" + database + "'");
-  TRY(open_in_child(parts_.config.mountpoint + "/" + database, [this] { return parts_.stopping.load(); }));
+  TRY(capture_.capture_now(database));  // capture would mistake the halt's locks for a writer's
   storage::MountAccess* access = nullptr;
   storage::apply::WalIndexProcess* helper = nullptr;
   {

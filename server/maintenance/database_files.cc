@@ -156,13 +156,6 @@ Result<void> check_importable(const std::string& path, const std::string& what) 
   return {};
 }
 
-Result<void> open_database(const std::string& path) {
-  TRY_ASSIGN(const Db db, open_db(path, SQLITE_OPEN_READWRITE, path));
-  sqlite3_busy_timeout(db.get(), kRestoreBusyMs);
-  TRY(query(db.get(), "PRAGMA schema_version", path));
-  return {};
-}
-
 Result<void> restore_database(const std::string& source, const std::string& destination) {
   TRY_ASSIGN(const Db from, open_db(immutable_uri(source), SQLITE_OPEN_READONLY | SQLITE_OPEN_URI, source));
   TRY(real_file_system().make_directories(parent_directory(destination)));

@@ -36,9 +36,4 @@ Result<void> restore_database(const std::string& source, const std::string& dest
 Result<void> restore_in_child(const std::string& source, const std::string& destination,
                               const std::function<bool()>& cancelled);
 
-/// Implements `sluice internal-open`: reads the database through SQLite, which rolls back any hot journal.
-Result<void> open_database(const std::string& path);
-/// Runs open_database() in a child process. Rolling back a large transaction can take a long time.
-Result<void> open_in_child(const std::string& path, const std::function<bool()>& cancelled);
-
 }  // namespace sluice::server

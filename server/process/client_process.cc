@@ -6,7 +6,6 @@ namespace sluice::server {
 namespace {
 
 constexpr auto kRestoreDeadline = std::chrono::hours(6);
-constexpr auto kOpenDeadline = std::chrono::minutes(10);
 
 // Runs `sluice ARGUMENTS...`. If it fails, its standard error becomes the error message.
 Result<void> run_sluice(std::vector<std::string> arguments, std::chrono::seconds limit,
@@ -33,10 +32,6 @@ Result<void> run_sluice(std::vector<std::string> arguments, std::chrono::seconds
 Result<void> restore_in_child(const std::string& source, const std::string& destination,
                               const std::function<bool()>& cancelled) {
   return run_sluice({"internal-restore", source, destination}, kRestoreDeadline, cancelled);
-}
-
-Result<void> open_in_child(const std::string& path, const std::function<bool()>& cancelled) {
-  return run_sluice({"internal-open", path}, kOpenDeadline, cancelled);
 }
 
 }  // namespace sluice::server

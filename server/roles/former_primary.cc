@@ -5,56 +5,18 @@
 #include "base/log.h"
 #include "base/parallel.h"
 #include "fuse/capture/capture.h"
-#include "fuse/capture/recovery.h"
 #include "server/roles/role_change.h"
 #include "storage/divergence/diverged.h"
+#include "storage/recovery/file_set.h"
 #include "storage/replica/placement.h"
 #include "storage/role/role_change_locks.h"
-#include "storage/sqlite/journal.h"
 
 namespace sluice::server {
 namespace {
 
 constexpr std::size_t kThreads = 4;
 
-/// A committed transaction may leave its journal behind, empty or with a zeroed header.
-Result<bool> is_hot(storage::Store& store, const std::string& journal) {
-  TRY_ASSIGN(const auto file, store.fs().open(journal, {}));
-  TRY_ASSIGN(const bool hot, sqlite::journal_has_content(*file));
-  if (!hot) return false;
-  // The super-journal's path is inside the mount. SQLite would not find it, and would treat the transaction
-  // as committed.
-  TRY_ASSIGN(const auto super, sqlite::read_super_journal_name(*file));
-  if (super)
-    return make_error(Errc::unsupported,
-                      journal + " belongs to an unfinished transaction over several databases");
-  return true;
-}
-
-/// The marker comes first: once the journal is gone, nothing else tells capture to compare the database.
-Result<void> roll_back_hot(storage::Store& store, const std::string& name) {
-  TRY(store.markers().create(storage::Marker::rescan, name));
-  return checkpoint_wal(store.backing_path(name));
-}
-
-Result<void> roll_back(storage::Store& store, const std::string& name) {
-  const std::string path = store.backing_path(name);
-  TRY_ASSIGN(const bool journal, store.fs().exists(path + "-journal"));
-  if (!journal) return {};
-  TRY_ASSIGN(const bool hot, is_hot(store, path + "-journal"));
-  if (hot) TRY(roll_back_hot(store, name));
-  TRY(unlink_if_exists(store.fs(), path + "-journal"));
-  return store.fs().sync_directory(parent_directory(path));
-}
-
 Result<void> capture_rest(storage::Store& store, Epoch epoch, const std::map<std::string, Error>& refused) {
-  TRY_ASSIGN(const auto names, fuse::find_database_files(store));
-  for (const std::string& name : names) {
-    if (store.is_damaged(name) || refused.contains(name)) continue;
-    const Result<void> rolled_back = roll_back(store, name);
-    if (rolled_back.has_error())
-      LOG_WARN("{}: {}", name, rolled_back.error().message);  // checkpoint_database() finds the journal
-  }
   ThreadPool pool("role", kThreads);
   fuse::CaptureOptions options;
   options.epoch = epoch;
@@ -69,10 +31,8 @@ Result<void> capture_rest(storage::Store& store, Epoch epoch, const std::map<std
 Result<void> checkpoint_database(storage::Store& store, storage::Database& database) {
   if (!database.fault().empty()) return make_error(Errc::corrupt, database.fault());
   const std::string path = store.backing_path(database.name());
-  TRY_ASSIGN(const bool journal, store.fs().exists(path + "-journal"));
-  if (journal) return make_error(Errc::busy, "its journal cannot be rolled back");
-  TRY_ASSIGN(const bool wal, store.fs().exists(path + "-wal"));
-  if (wal) TRY(checkpoint_wal(path));
+  TRY(storage::merge_file_set(store, path));
+  TRY(unlink_if_exists(store.fs(), path + "-journal"));
   {
     TRY_ASSIGN(const auto file, store.fs().open(path, {.write = true}));
     TRY(file->sync_data());

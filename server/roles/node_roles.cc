@@ -256,7 +256,7 @@ Result<void> NodeRoles::make_replicas(std::set<std::string> unclean) {
   const auto try_it = [&]() -> Result<void> {
     TRY(thaw());
     for (; !unclean.empty(); unclean.erase(unclean.begin())) TRY(held_->quarantine(*unclean.begin()));
-    TRY(held_->become_replicas(checkpoint_wal));
+    TRY(held_->become_replicas());
     TRY(prepare_role(parts_.store, storage::RecoveryTrigger::role_change, storage::Role::replica));
     return {};
   };

@@ -3,7 +3,6 @@
 #include "base/log.h"
 #include "base/os.h"
 #include "fuse/capture/counters.h"
-#include "server/maintenance/database_files.h"
 #include "server/maintenance/maintenance.h"
 #include "storage/manifest/manifest_file.h"
 
@@ -45,10 +44,6 @@ PrimaryRole::PrimaryRole(const NodeParts& parts, Epoch epoch, bool connected) : 
   capture_options.epoch = epoch_;
   capture_options.recorder = recorder_.get();
   capture_options.gate = quorum_.get();
-  capture_options.recover_client = [this](const std::string& database) {
-    return open_in_child(parts_.config.mountpoint + "/" + database,
-                         [this] { return parts_.stopping || leaving_; });
-  };
   capture_options.refused = parts_.fence.refused();
   capture_options.clients_connected = connected;
   capture_ = fuse::Capture::create(parts_.store, parts_.pool, capture_options);
@@ -73,7 +68,6 @@ Result<void> PrimaryRole::serve(storage::MountAccess& access) {
 }
 
 std::set<std::string> PrimaryRole::hand_over(const std::set<std::string>& in_use) {
-  leaving_ = true;
   std::set<std::string> unclean = capture_->hand_over(in_use);
   parts_.store_observer.set_recorder(nullptr);
   parts_.store.manifest_file().sync();

@@ -53,7 +53,6 @@ class PrimaryRole final : public ServingRole {
   const Epoch epoch_;
   const std::shared_ptr<const storage::ManifestRecorder> recorder_ =
       std::make_shared<storage::ManifestRecorder>(parts_.store, epoch_);
-  std::atomic<bool> leaving_{false};
   std::unique_ptr<replication::Quorum> quorum_;  ///< nullptr if all commits are asynchronous
   std::shared_ptr<replication::Publisher> publisher_;
   std::unique_ptr<fuse::Capture> capture_;

@@ -1,12 +1,10 @@
 #include "server/roles/role_change.h"
 
-#include <sqlite3.h>
 #include <sys/statvfs.h>
-
-#include <memory>
 
 #include "base/log.h"
 #include "server/roles/former_primary.h"
+#include "storage/recovery/file_set.h"
 #include "storage/recovery/unlogged_commits.h"
 #include "storage/replica/replica.h"
 #include "storage/role/role_change_locks.h"
@@ -14,29 +12,6 @@
 #include "storage/timeline_store.h"
 
 namespace sluice::server {
-
-Result<void> checkpoint_wal(const std::string& path) {
-  sqlite3* raw = nullptr;
-  int rc = sqlite3_open_v2(path.c_str(), &raw, SQLITE_OPEN_READWRITE, nullptr);
-  const std::unique_ptr<sqlite3, int (*)(sqlite3*)> db(raw, sqlite3_close);
-  if (rc == SQLITE_OK)
-    rc = sqlite3_exec(raw, "SELECT count(*) FROM sqlite_schema", nullptr, nullptr, nullptr);
-  if (rc == SQLITE_OK) {
-    int log = 0;
-    int done = 0;
-    rc = sqlite3_wal_checkpoint_v2(raw, nullptr, SQLITE_CHECKPOINT_TRUNCATE, &log, &done);
-  }
-  if (rc == SQLITE_OK) return {};
-  return make_error(rc == SQLITE_BUSY ? Errc::in_use : Errc::corrupt,
-                    "checkpoint " + path + ": " + sqlite3_errmsg(raw));
-}
-
-void begin_timeline(storage::Store& store) {
-  storage::TimelineEnd end;
-  for (const auto& database : store.list()) end.set(database->name(), database->pos().txid);
-  const Result<void> begun = store.timelines().begin(std::move(end));
-  if (begun.has_error()) LOG_WARN("cannot begin a new timeline: {}", begun.error().message);
-}
 
 bool has_space(const std::string& directory) {
   constexpr std::uint64_t kMinFreeBytes = 1u << 20;
@@ -47,14 +22,15 @@ bool has_space(const std::string& directory) {
 namespace {
 
 /// False if the journal's effect on the database cannot be determined.
-Result<bool> roll_back(FileSystem& fs, const std::string& path) {
+Result<bool> roll_back(storage::Store& store, const std::string& path) {
+  FileSystem& fs = store.fs();
   TRY_ASSIGN(const bool there, fs.exists(path));
   TRY_ASSIGN(const bool wal, fs.exists(path + "-wal"));
   TRY_ASSIGN(const auto journal, fs.open(path + "-journal", {}));
   TRY_ASSIGN(const bool content, sqlite::journal_has_content(*journal));
   if (!content) return true;
   if (!there || wal) return false;
-  TRY(checkpoint_wal(path));
+  TRY(storage::merge_file_set(store, path));
   return true;
 }
 
@@ -66,7 +42,7 @@ Result<void> roll_back_journals(storage::Store& store) {
     const std::string path = store.backing_path(database->name());
     TRY_ASSIGN(const bool journal, fs.exists(path + "-journal"));
     if (!journal || database->deleted()) continue;
-    const Result<bool> done = roll_back(fs, path);
+    const Result<bool> done = roll_back(store, path);
     if (done.has_error()) LOG_WARN("{}: {}", database->name(), done.error().message);
     if (done.has_error() || !*done) continue;  // the replay quarantines the database
     TRY(unlink_if_exists(fs, path + "-journal"));
@@ -85,7 +61,7 @@ Result<void> checkpoint_replica_wals(storage::Store& store) {
                                                database->name() +
                                                "' and cannot become the primary; let it catch up first");
     }
-    TRY(checkpoint_wal(path));
+    TRY(storage::merge_file_set(store, path));
   }
   return {};
 }
@@ -97,7 +73,7 @@ Result<void> run_step(storage::Store& store, storage::RecoveryStep step, storage
     case Step::save_unlogged_commits:
       return storage::keep_unlogged_commits(store);
     case Step::checkpoint_retained_wals:
-      return storage::checkpoint_retained_wals(store, checkpoint_wal);
+      return storage::checkpoint_retained_wals(store);
     case Step::drop_retained_wal_markers:
       return store.markers().remove_all(storage::Marker::retained_wal);
     case Step::roll_back_journals:

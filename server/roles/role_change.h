@@ -14,14 +14,6 @@ Result<storage::RecoveryPlan> prepare_role(storage::Store& store, storage::Recov
                                            std::optional<storage::Role> role,
                                            const std::map<std::string, Error>& refused = {});
 
-/// Has SQLite checkpoint and remove the WAL, or roll back a hot journal. No client may have the file open,
-/// and every frame must be in the change log (I1).
-Result<void> checkpoint_wal(const std::string& path);
-
-/// Begins a timeline at the logged positions, before the primary captures anything. After a failure, which is
-/// logged, the old timeline continues.
-void begin_timeline(storage::Store& store);
-
 /// True if the file system has enough free space for a role change.
 bool has_space(const std::string& directory);
 

@@ -2,8 +2,8 @@
 
 #include "base/os.h"
 #include "storage/ltx/checksum.h"
+#include "storage/recovery/file_set.h"
 #include "storage/replica/post_check.h"
-#include "storage/sqlite/journal.h"
 #include "storage/wal/fresh_wal.h"
 #include "storage/wal/live_files.h"
 #include "storage/wal/live_index.h"
@@ -77,14 +77,8 @@ Result<void> HaltedDatabase::attach(LockedFiles held, MonotonicTime deadline) {
     writer_->cancel();
     return {};
   }
-  const auto journal = parts_.store.fs().open(parts_.store.backing_path(name) + "-journal", {});
-  if (journal.has_value()) {
-    TRY_ASSIGN(const bool hot, sqlite::journal_has_content(**journal));
-    if (hot)
-      return make_error(
-          Errc::busy,
-          name + ": a process died in the middle of a transaction, which has not been rolled back yet");
-  }
+  TRY(merge_file_set_through_mount(parts_.store, parts_.access, name));
+  TRY(parts_.capture(name));
   TRY(files.open_wal(database_->page_size(), kLockWaitMs));
   TRY_ASSIGN(index_, LiveIndex::create(files, parts_.wal_index_process));
   TRY_ASSIGN(writer_, WalWriter::attach(files, *index_, database_->page_size(), database_->page_count(),

@@ -8,6 +8,7 @@
 
 #include "base/log.h"
 #include "base/os.h"
+#include "storage/recovery/file_set.h"
 #include "storage/replica/placement.h"
 #include "storage/sqlite/wal_copy.h"
 #include "storage/wal/fresh_wal.h"
@@ -93,6 +94,11 @@ Result<LockedFiles> RoleChangeLocks::hold_file(const std::string& name, Monotoni
   // No WAL can appear or disappear now. If a halt created one meanwhile, this lock does not stop writers.
   TRY_ASSIGN(const bool has_wal_now, store_.fs().exists(store_.backing_path(name) + "-wal"));
   if (has_wal_now != has_wal) return make_error(Errc::busy, name + ": its journal mode has just changed");
+  // I10: a client that takes no POSIX locks still keeps its journal or WAL open while it uses it.
+  for (const char* suffix : {"-journal", "-wal"}) {
+    if (access_.file_use(name + suffix) == FileUse::open)
+      return make_error(Errc::busy, name + suffix + " is open in a process that holds no POSIX lock");
+  }
   if (wal_mode && freed_) freed_(name);
   return held;
 }
@@ -140,8 +146,7 @@ void RoleChangeLocks::find_stuck() {
   }
 }
 
-Result<void> RoleChangeLocks::become_replicas(Checkpoint checkpoint) {
-  checkpoint_ = std::move(checkpoint);
+Result<void> RoleChangeLocks::become_replicas() {
   std::map<std::string, LockedFiles> held;
   {
     MutexLock lock(mutex_);
@@ -204,7 +209,7 @@ Result<void> RoleChangeLocks::convert_exclusive(Database& database, LockedFiles&
   }
   TRY_ASSIGN(const bool journal, store_.fs().exists(path + "-journal"));
   if (wal_size > sqlite::kWalHeaderSize || journal) {
-    TRY(checkpoint_(path));
+    TRY(merge_file_set(store_, path));
     TRY(placement.drop_journal(name));
     // The journal must not reappear beside a file that has changed since.
     TRY(store_.fs().sync_directory(parent_directory(path)));
@@ -289,14 +294,13 @@ void refresh_held(Store& store, MountAccess& access) {
 namespace {
 
 /// Drops the frames after the retained ones: they are in the log, and may be torn.
-Result<void> checkpoint_retained_wal(Store& store, const std::string& name, const RetainedWal& retained,
-                                     const RoleChangeLocks::Checkpoint& checkpoint) {
+Result<void> checkpoint_retained_wal(Store& store, const std::string& name, const RetainedWal& retained) {
   FileSystem& fs = store.fs();
   const std::string path = store.backing_path(name);
   const std::string cut = store.tmp_dir() + "/" + escape_name(name) + ".wal";
   {
     TRY_ASSIGN(const auto wal, fs.open(path + "-wal", {}));
-    if (retained.frames == 0) return checkpoint(path);
+    if (retained.frames == 0) return merge_file_set(store, path);
     TRY_ASSIGN(const sqlite::WalHeader header, sqlite::read_wal_header(*wal));
     if (header.salts != retained.salts) return make_error(Errc::corrupt, path + "-wal has started over");
     TRY_ASSIGN(const auto to, fs.open(cut, {.write = true, .create = true}));
@@ -306,7 +310,7 @@ Result<void> checkpoint_retained_wal(Store& store, const std::string& name, cons
   }
   TRY(fs.rename(cut, path + "-wal"));
   TRY(unlink_if_exists(fs, path + "-shm"));
-  return checkpoint(path);
+  return merge_file_set(store, path);
 }
 
 }  // namespace
@@ -347,12 +351,12 @@ Result<void> sync_names(Store& store) {
   return {};
 }
 
-Result<void> checkpoint_retained_wals(Store& store, const RoleChangeLocks::Checkpoint& checkpoint) {
+Result<void> checkpoint_retained_wals(Store& store) {
   for (const auto& database : store.list()) {
     const std::string& name = database->name();
     TRY_ASSIGN(const auto retained, retained_wal(store, name));
     if (!retained) continue;
-    const Result<void> done = checkpoint_retained_wal(store, name, *retained, checkpoint);
+    const Result<void> done = checkpoint_retained_wal(store, name, *retained);
     if (done.has_error()) {
       TRY_ASSIGN(const std::string moved, Placement{store}.quarantine(name, "unfit"));
       LOG_ERROR("{}: {}; moved to {}, a snapshot is needed", name, done.error().message, moved);

@@ -51,10 +51,8 @@ class RoleChangeLocks {
   /// After a replica's hot restart: finds the databases that were stuck in the previous process.
   void find_stuck() EXCLUDES(mutex_);
 
-  /// Has SQLite checkpoint and remove the WAL of the file at this backing path.
-  using Checkpoint = std::function<Result<void>(const std::string& path)>;
   /// Converts the files for a replica. Capture must have made all commits durable and closed the files.
-  Result<void> become_replicas(Checkpoint checkpoint) EXCLUDES(mutex_);
+  Result<void> become_replicas() EXCLUDES(mutex_);
 
   /// Moves a database with unknown content to DATA/lost+found, so that the new primary sends it again.
   Result<void> quarantine(const std::string& name) EXCLUDES(mutex_);
@@ -79,7 +77,6 @@ class RoleChangeLocks {
 
   Store& store_;
   MountAccess& access_;
-  Checkpoint checkpoint_;
   std::function<void(const std::string&)> freed_;
   mutable Mutex mutex_;
   std::map<std::string, LockedFiles> held_ GUARDED_BY(mutex_);
@@ -109,6 +106,6 @@ Result<std::optional<RetainedWal>> retained_wal(const Store& store, const std::s
 /// discarded WAL, which a primary would trust, or a finished journal, which a replica must not have.
 Result<void> sync_names(Store& store);
 /// Backfills all retained frames. Runs before the mount, when no client has the files open.
-Result<void> checkpoint_retained_wals(Store& store, const RoleChangeLocks::Checkpoint& checkpoint);
+Result<void> checkpoint_retained_wals(Store& store);
 
 }  // namespace sluice::storage

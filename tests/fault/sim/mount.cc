@@ -151,10 +151,6 @@ namespace sluice::server {
 /// There is no process that could outlive this one.
 void ConnectionWatch::keep_up(fuse::Mount&, DescriptorStore*, const Successor&, const std::string&) {}
 
-/// The next application rolls back any hot journal. A database has only one connection at a time.
-Result<void> open_in_child(const std::string&, const std::function<bool()>&) {
-  return {};
-}
 Result<void> restore_in_child(const std::string&, const std::string&, const std::function<bool()>&) {
   return make_error(Errc::unsupported, "importing is not simulated");
 }
