@@ -10,6 +10,7 @@
 
 #include "net/url.h"
 #include "server/cli/client_support.h"
+#include "server/cli/import_source.h"
 #include "server/cli/log_dump.h"
 #include "server/status/status.h"
 
@@ -52,7 +53,8 @@ Result<void> import_file(const ClientArguments& a) {
   if (named.name.empty()) named.name = a.path.substr(a.path.rfind('/') + 1);
   TRY_ASSIGN(ApiClient client, make_client(a));
   const std::string target = database_target(named, a.replace ? "import?replace=1" : "import");
-  TRY_ASSIGN(const net::HttpResponse reply, expect_ok(client.post_file(target, a.path)));
+  TRY_ASSIGN(const TempFile copy, copy_import_source(a.path));
+  TRY_ASSIGN(const net::HttpResponse reply, expect_ok(client.post_file(target, copy.path())));
   const json::value body = json::parse(reply.body);
   print_line(fmt::format("imported {}: TXID {}, {} pages of {} bytes", named.name,
                          body.at("txid").as_string().c_str(), body.at("pages").to_number<std::int64_t>(),
@@ -235,7 +237,7 @@ void add_client_commands(CLI::App& app, Command& selected) {
 
   auto* import = app.add_subcommand("import", "Import a SQLite file into the primary");
   arguments = add_common(import);
-  import->add_option("PATH", arguments->path, "SQLite database file; must not change during the import")
+  import->add_option("PATH", arguments->path, "SQLite database; its WAL or hot journal is included")
       ->required();
   import->add_option("--name", arguments->name, "path in the mount (default: the file's name)");
   import->add_flag("--replace", arguments->replace, "replace an existing database, in one transaction");

@@ -10,6 +10,9 @@
 namespace sluice::server {
 namespace {
 
+constexpr auto kCopyRemedy =
+    "; to add an encrypted or checksummed database, close it and copy it into the primary's mount together "
+    "with its -wal or -journal";
 constexpr int kRestoreBusyMs = 10'000;
 
 class CopySink final : public storage::SnapshotSink {
@@ -133,10 +136,16 @@ Result<void> check_importable(const std::string& path, const std::string& what) 
   std::array<std::byte, sqlite::kDatabaseHeaderSize> bytes{};
   TRY_ASSIGN(const std::size_t got, file->read_at(0, bytes));
   if (!sqlite::looks_like_database(ByteView(bytes).first(got))) {
-    return make_error(Errc::corrupt, what + " is not a SQLite database");
+    return make_error(Errc::corrupt, what + " is not a SQLite database, or is encrypted" + kCopyRemedy);
   }
   auto header = sqlite::parse_database_header(ByteView(bytes).first(got));
   if (header.has_error()) return with_context(what, header.error());
+  // SQLite's backup API rewrites page 1, but not the checksum or authentication code in its reserved bytes.
+  Bytes reserved(header->reserved_bytes);
+  TRY(file->read_at(header->page_size - reserved.size(), reserved));
+  if (!all_zero(reserved))
+    return make_error(Errc::invalid_argument,
+                      what + " has page checksums that an import would invalidate" + kCopyRemedy);
   if (size % header->page_size != 0) {
     return make_error(Errc::corrupt,
                       fmt::format("{} has {} bytes, not a whole number of pages of {} bytes: it is truncated",
