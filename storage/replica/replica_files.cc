@@ -143,7 +143,7 @@ Result<void> ReplicaFiles::read_page(Pgno pgno, ByteSpan out) {
                       fmt::format("{}: no page {} of {} bytes", name_, pgno, out.size()));
   }
   // A frame stays valid until the WAL restarts, which needs the commit lock.
-  if (const std::uint32_t frame = index().find(pgno, view.header.mx_frame); frame != 0) {
+  if (const std::uint32_t frame = open_->frames.find(index(), view.header, pgno); frame != 0) {
     const std::uint64_t at = sqlite::frame_offset(view.page_size, frame) + sqlite::kWalFrameHeaderSize;
     return read_full(live().wal(), at, out, live().wal_name());
   }

@@ -7,6 +7,7 @@
 #include "storage/replica/placement.h"
 #include "storage/replica/replica_health.h"
 #include "storage/role/role_change_locks.h"
+#include "storage/wal/frame_map.h"
 #include "storage/wal/wal_index_process.h"
 #include "storage/wal/wal_writer.h"
 
@@ -35,7 +36,9 @@ struct OpenFiles {
   explicit OpenFiles(std::unique_ptr<LiveFiles> opened) : files(std::move(opened)) {}
   std::unique_ptr<LiveFiles> files;
   std::unique_ptr<LiveIndex> index;
-  std::unique_ptr<WalWriter> writer;  ///< destroyed first, because it releases a lock on `files`
+  std::unique_ptr<WalWriter> writer;
+  FrameMap
+      frames;  ///< used under the commit lock  ///< destroyed first, because it releases a lock on `files`
 };
 
 /// Opens, closes and reads the SQLite files of one replica database. Opening and closing happen under the
