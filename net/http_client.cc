@@ -248,13 +248,22 @@ class CurlClient final : public HttpClient {
 
   /// Runs the transfer to its end. Returns kDeadlinePassed after a timeout or cancel().
   CURLcode drive(CURLM* multi, const Transfer& transfer, MonotonicTime deadline) {
+    constexpr auto kAskInterval = std::chrono::seconds(3);
+    MonotonicTime asked{};
     while (!cancelled_) {
       int running = 0;
       if (curl_multi_perform(multi, &running) != CURLM_OK) return CURLE_FAILED_INIT;
       int left = 0;
       if (const CURLMsg* message = curl_multi_info_read(multi, &left)) return message->data.result;
-      const long wait_ms = curl_wait_ms(phase_deadline(transfer, deadline));
+      long wait_ms = curl_wait_ms(phase_deadline(transfer, deadline));
       if (wait_ms == 0) break;
+      if (options_.keep_waiting && transfer.sent != 0) {
+        wait_ms = std::min(wait_ms, curl_wait_ms(std::max(asked, transfer.last_progress) + kAskInterval));
+        if (wait_ms == 0) {
+          if (!options_.keep_waiting()) break;
+          asked = monotonic_now();
+        }
+      }
       if (curl_multi_poll(multi, nullptr, 0, static_cast<int>(wait_ms), nullptr) != CURLM_OK)
         return CURLE_FAILED_INIT;
     }

@@ -26,6 +26,8 @@ struct HttpClientOptions {
   std::optional<Duration> connect_timeout;
   std::optional<Duration> response_timeout;  ///< from the end of the request to the start of the response
   std::optional<Duration> stall_timeout;     ///< without progress during an upload or a response
+  /// If set, called after every three seconds without progress. False ends the request like a timeout.
+  std::function<bool()> keep_waiting;
 };
 
 struct HttpRequest {

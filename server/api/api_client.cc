@@ -20,6 +20,14 @@ Result<net::HttpResponse> ApiClient::send(const char* method, const std::string&
   http.connect_timeout = milliseconds(options_.connect_timeout_ms);
   http.response_timeout = milliseconds(options_.answer_timeout_ms);
   http.stall_timeout = milliseconds(options_.transfer_timeout_ms);
+  if (options_.probe_timeout_ms != 0) {
+    http.keep_waiting = [this] {
+      ApiClientOptions probe = options_;
+      probe.answer_timeout_ms = options_.probe_timeout_ms;
+      probe.probe_timeout_ms = 0;
+      return ApiClient(std::move(probe)).get("/v1/health").has_value();
+    };
+  }
   TRY_ASSIGN(const auto client, net::HttpClient::create(std::move(http)));
 
   request.method = method;
@@ -29,7 +37,8 @@ Result<net::HttpResponse> ApiClient::send(const char* method, const std::string&
   if (!options_.token.empty()) request.headers.push_back("Authorization: Bearer " + options_.token);
   auto response = client->send(request, MonotonicTime::max());
   if (response.has_error() && response.error().code == Errc::deadline)
-    return make_error(Errc::unavailable, response.error().message);
+    return make_error(Errc::unavailable,
+                      response.error().message + "; the node may be frozen or still starting");
   return response;
 }
 

@@ -13,6 +13,8 @@ struct ApiClientOptions {
   int connect_timeout_ms = 5'000;
   int transfer_timeout_ms = 60'000;       ///< without progress
   int answer_timeout_ms = 6 * 3'600'000;  ///< until the response starts; a large export takes long
+  /// If not 0, a slow request fails once the node does not answer a health probe within this time.
+  int probe_timeout_ms = 0;
 };
 
 /// Thread-safe. Each call blocks and opens its own connection. `target` is a percent-encoded path with an

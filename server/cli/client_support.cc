@@ -25,6 +25,7 @@ void add_node_options(CLI::App* command, NodeArguments& arguments) {
 Result<ApiClient> make_client(const NodeArguments& arguments) {
   ApiClientOptions options;
   options.url = arguments.url;
+  options.probe_timeout_ms = 10'000;
   if (!arguments.token_file.empty()) {
     TRY_ASSIGN(const Bytes content, read_file(real_file_system(), arguments.token_file, 4096));
     options.token = as_text(content);
