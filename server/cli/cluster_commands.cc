@@ -44,33 +44,60 @@ Result<json::object> get_status(ApiClient& client) {
   return status.get_object();
 }
 
-// Polls the node's status until it reports `role`.
-Result<void> await_role(ApiClient& client, std::string_view role) {
-  const auto deadline = monotonic_now() + kPromoteLimit;
-  while (monotonic_now() < deadline) {
-    const auto status = get_status(client);
-    if (status && status->at("role").as_string() == role) return {};
-    std::this_thread::sleep_for(std::chrono::milliseconds(20));
-  }
-  return make_error(Errc::deadline, "the node did not become the " + std::string(role) +
-                                        "; see 'sluice status --json' for the cause");
+std::string election_field(const json::object& status, std::string_view key) {
+  const json::value* const election = status.if_contains("election");
+  return election != nullptr ? std::string(election->as_object().at(key).as_string()) : std::string();
 }
 
-Result<void> become_primary(ApiClient& client, bool force) {
-  TRY_ASSIGN(const json::object status, get_status(client));
-  if (status.at("role").as_string() == "primary") return {};
-  TRY(expect_ok(client.post(force ? "/v1/promote?force=1" : "/v1/promote")));
-  return await_role(client, "primary");
+enum class Promotion {
+  handoff,         ///< fails at once if there is no primary
+  await_election,  ///< waits for a primary
+  force,
+};
+
+// Repeats the request: a node that has just started is not a member yet, and another node may win the lease.
+Result<void> become_primary(ApiClient& client, Promotion kind) {
+  constexpr auto kRepeat = std::chrono::milliseconds(200);
+  const auto deadline = monotonic_now() + kPromoteLimit;
+  MonotonicTime request_at{};
+  std::string obstacle = "see `sluice status`";
+  TRY_ASSIGN(json::object status, get_status(client));
+  for (; monotonic_now() < deadline; std::this_thread::sleep_for(kStatusPoll)) {
+    if (auto fresh = get_status(client)) status = std::move(*fresh);  // fails during a hot restart
+    const std::string state = election_field(status, "state");
+    if (status.at("role").as_string() == "primary" && (state.empty() || state == "leading")) return {};
+    if (state == "foreign") return make_error(Errc::invalid_argument, election_field(status, "waits_for"));
+    if (!state.empty() && kind != Promotion::force && !status.at("candidate").as_bool())
+      return make_error(Errc::invalid_argument, "this node cannot be promoted: lease.candidate is false");
+    if (const std::string reason = election_field(status, "waits_for"); !reason.empty()) obstacle = reason;
+    if (monotonic_now() < request_at) continue;
+    const std::string query =
+        kind == Promotion::force ? "force=1" : "node=" + std::string(status.at("node_id").as_string());
+    const auto asked = expect_ok(client.post("/v1/promote?" + query));
+    request_at = monotonic_now() + kRepeat;
+    if (asked.has_value()) {
+      // Every handoff interrupts writes, so a node that cannot lead must not request them in a row.
+      request_at = kind == Promotion::force ? deadline : monotonic_now() + kPromoteLimit / 3;
+      continue;
+    }
+    const bool behind = asked.error().code == Errc::exists && kind != Promotion::force;  // status 409
+    const bool early =
+        asked.error().code == Errc::unavailable && (kind == Promotion::await_election || state == "starting");
+    if (!behind && !early) return asked.error();
+    obstacle = asked.error().message;
+  }
+  return make_error(Errc::deadline, "the node did not become the primary: " + obstacle);
 }
 
 Result<void> promote(const PromoteArguments& a) {
   TRY_ASSIGN(ApiClient client, make_client(a));
   if (!a.node.empty()) {
-    TRY(expect_ok(client.post("/v1/promote?node=" + net::percent_encode(a.node))));
+    TRY(expect_ok(
+        client.post("/v1/promote?node=" + net::percent_encode(a.node) + (a.force ? "&force=1" : ""))));
     std::printf("%s is becoming the primary\n", a.node.c_str());
     return {};
   }
-  TRY(become_primary(client, a.force));
+  TRY(become_primary(client, a.force ? Promotion::force : Promotion::handoff));
   std::printf("%s is the primary\n", client.url().c_str());
   return {};
 }
@@ -150,7 +177,7 @@ Result<int> run(const RunArguments& a, const std::vector<std::string>& applicati
     if (candidate == nullptr || !candidate->is_bool() || !candidate->get_bool())
       return kExitOk;  // a candidate node runs the program
   }
-  if (a.promote) TRY(become_primary(client, false));
+  if (a.promote) TRY(become_primary(client, Promotion::await_election));
   if (!a.halt.empty()) {
     TRY_ASSIGN(const json::object status, get_status(client));
     if (status.at("role").as_string() != "primary") return run_halted(client, a, application);
@@ -171,7 +198,7 @@ void add_cluster_commands(CLI::App& app, const std::vector<std::string>& applica
   command->add_option("NODE", promotion->node, "host name, URL or id of another node");
   command->add_flag(
       "--force", promotion->force,
-      "if there is no primary and this node is out of date, promote it with the data of the reachable nodes; "
+      "if there is no primary and the node is out of date, promote it with the data of the reachable nodes; "
       "other nodes move any newer transactions to lost+found when they return");
   on_selected(command, promotion, selected, promote);
 

@@ -97,7 +97,16 @@ Result<cluster::Promise> Elector::promise_to(Epoch epoch) {
 
 Result<void> Elector::promote(const std::string& node, bool force, bool passed_on) {
   const MonotonicTime deadline = system_clock().now() + kHandoverLimit;
-  if (force) return election_->force(deadline);
+  const cluster::Member self{parts_.store.node_id(), parts_.hostname, parts_.config.advertise_url, false};
+  const cluster::ElectionStatus known = election_->status();
+  if (force && (node.empty() || !known.primary)) {
+    if (node.empty() || cluster::has_name(self, node)) return election_->force(deadline);
+    for (const cluster::Member& member : known.members)
+      if (cluster::has_name(member, node)) return pass_on(member.url, "/v1/promote?force=1");
+    return make_error(Errc::not_found,
+                      "the cluster has no member " + node + "; run `sluice promote --force` on that node");
+  }
+  if (known.state == cluster::ElectionState::leading && node == to_hex(self.id.value())) return {};
   if (roles_.primary() != nullptr) return election_->hand_over(node, deadline);
   const std::string wanted = node.empty() ? to_hex(parts_.store.node_id().value()) : node;
   return ask_primary("/v1/promote?node=" + net::percent_encode(wanted), passed_on);
@@ -120,8 +129,12 @@ Result<void> Elector::ask_primary(const std::string& target, bool passed_on) con
   // The store may name this node until the previous process's lease expires.
   if (!primary || primary->url == parts_.config.advertise_url)
     return make_error(Errc::unavailable, "there is no primary now; try again after the election");
+  return pass_on(primary->url, target);
+}
+
+Result<void> Elector::pass_on(const std::string& url, const std::string& target) const {
   ApiClientOptions options;
-  options.url = primary->url;
+  options.url = url;
   options.token = parts_.token;
   options.answer_timeout_ms = static_cast<int>(std::chrono::milliseconds(kHandoverLimit).count());
   ApiClient client(std::move(options));

@@ -35,12 +35,13 @@ class Elector final : private ElectionRpc {
   /// Handles POST /v1/promise from another node.
   Result<cluster::Promise> promise_to(Epoch epoch);
   /// Makes `node` (id, host name or URL) the next primary. Empty means this node or, on the primary, the best
-  /// other member. `force` promotes this node with the data of the reachable members.
+  /// other member. Without a primary, `force` promotes the node with the data of the reachable members.
   Result<void> promote(const std::string& node, bool force, bool passed_on);
 
  private:
   Elector(const NodeParts& parts, NodeRoles& roles) : parts_(parts), roles_(roles) {}
 
+  Result<void> pass_on(const std::string& url, const std::string& target) const;
   Result<void> ask_primary(const std::string& target, bool passed_on) const;
 
   // ElectionRpc
