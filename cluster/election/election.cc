@@ -208,7 +208,11 @@ class Election::Machine {
                                       : ctx_.leaser.primary(ctx_.after(ctx_.options.store_timeout));
       if (primary.has_error()) {
         if (primary.error().code == Errc::cancelled) return;
-        ctx_.status.update([&](ElectionStatus& s) { s.store_error = primary.error().message; });
+        ctx_.status.update([&](ElectionStatus& s) {
+          if (s.store_error.empty())
+            LOG_WARN("cannot use the lease store: {}; trying again", primary.error().message);
+          s.store_error = primary.error().message;
+        });
         store_wakeup_->wait_until(ctx_.after(ctx_.options.retry));
         continue;
       }

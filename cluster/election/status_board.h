@@ -25,6 +25,7 @@ class StatusBoard {
     MutexLock lock(mutex_);
     primary_known_ = true;
     status_.primary = primary;
+    if (!status_.store_error.empty()) LOG_INFO("the lease store answers again");
     status_.store_error.clear();
   }
   void update(FunctionRef<void(ElectionStatus&)> change) EXCLUDES(mutex_) {

@@ -100,9 +100,20 @@ std::string diverged_lines(const json::object& status) {
   return lines;
 }
 
+std::string election_lines(const json::object& election) {
+  std::string lines = "election  " + text(election, "state");
+  if (const std::string reason = text(election, "waits_for"); !reason.empty()) lines += ": " + reason;
+  if (const std::string error = text(election, "store_error"); !error.empty())
+    lines += "\nlease     the lease store is NOT available: " + error;
+  return lines + "\n";
+}
+
 std::string primary_line(const json::object& primary) {
+  if (text(primary, "url").empty()) return "primary   none is known\n";
   std::string line = fmt::format("primary   {} ({})", text(primary, "hostname"), text(primary, "url"));
-  if (text(primary, "connected") == "true") {
+  if (primary.contains("refusal")) {
+    line += ", REFUSED: " + text(primary, "refusal");
+  } else if (text(primary, "connected") == "true") {
     line += text(primary, "synced") == "true" ? ", connected, in sync" : ", connected, catching up";
   } else {
     line += ", NOT connected";
@@ -119,6 +130,8 @@ std::string render(const json::object& status) {
       text(status, "hostname"), text(status, "node_id"), text(status, "mount"), text(status, "io"),
       text(status, "version"), status.at("uptime_ms").to_number<std::int64_t>() / 1000);
   if (const json::value* primary = status.if_contains("primary")) out += primary_line(primary->as_object());
+  if (const json::value* election = status.if_contains("election"))
+    out += election_lines(election->as_object());
   if (const json::value* sync = status.if_contains("sync")) {
     const json::object& o = sync->as_object();
     out += fmt::format("sync      {}, {} commits waiting, {} refused\n", text(o, "mode"), text(o, "waiting"),
