@@ -102,7 +102,8 @@ void finish_lease(Config& config, std::vector<ConfigError>& errors) {
     wrong("hot-restart", "systemd is supported only with a static lease; use true");
   const auto listen = net::parse_host_port(config.listen);
   if (!config.advertise_url.empty() || listen.has_error()) return;
-  if (listen->host.empty() || listen->port == 0) {
+  const bool wildcard = listen->host.find_first_not_of("0.:") == std::string::npos;  // empty, 0.0.0.0 or ::
+  if (wildcard || listen->port == 0) {
     wrong("lease.advertise-url",
           "is missing: other nodes must know where to reach this one (--advertise-url)");
   } else {
