@@ -11,10 +11,10 @@ namespace sluice::server {
 void Maintenance::start(storage::Store& store, fuse::OrphanFence& fence,
                         const storage::RetentionPolicy& policy, std::int64_t interval_ms,
                         std::function<storage::Database::Checkpoint()> checkpoint) {
-  if (interval_ms <= 0) return;
+  static constexpr std::int64_t kSweepOnlyMs = 5'000;
   thread_ = std::thread([this, &store, &fence, policy, interval_ms, checkpoint = std::move(checkpoint)] {
-    while (!wait(interval_ms)) {
-      run(store, policy, checkpoint());
+    while (!wait(interval_ms > 0 ? interval_ms : kSweepOnlyMs)) {
+      if (interval_ms > 0) run(store, policy, checkpoint());
       fence.sweep();
       ::malloc_trim(0);  // return memory freed by idle databases to the system
     }

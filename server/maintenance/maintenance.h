@@ -13,7 +13,7 @@ namespace sluice::server {
 /// Call start() and stop() from one thread, and stop() before destroying `store` or `fence`.
 class Maintenance {
  public:
-  /// Does nothing if `interval_ms` <= 0.
+  /// Only sweeps the fenced files if `interval_ms` <= 0.
   void start(storage::Store& store, fuse::OrphanFence& fence, const storage::RetentionPolicy& policy,
              std::int64_t interval_ms, std::function<storage::Database::Checkpoint()> checkpoint);
   void stop() EXCLUDES(mutex_);
