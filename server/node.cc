@@ -76,6 +76,7 @@ class NodeImpl final : public Node {
   void watch_connection(const Successor& successor) override {
     watch_.keep_up(*mount_, descriptors_, successor, store_->data_dir() + std::string(storage::kLifeFile));
   }
+  void note_refused_upgrade() override { ++refused_upgrades_; }
   cluster::NodeRole& role() override { return *roles_; }
   Result<void> stop() override;
 
@@ -101,6 +102,7 @@ class NodeImpl final : public Node {
   std::string hostname_;
   UniqueFd ended_;
   std::atomic<bool> stopping_{false};
+  std::atomic<std::uint64_t> refused_upgrades_{0};
 
   // In order of construction; stop() works in reverse.
   std::unique_ptr<FileSystem> data_files_;
@@ -407,6 +409,7 @@ NodeStatus NodeImpl::summary() const {
   s.hostname = hostname_;
   s.advertise_url = config_.advertise_url;
   s.process = ::getpid();
+  s.refused_upgrades = refused_upgrades_.load();
   s.uptime_ms =
       std::chrono::duration_cast<std::chrono::milliseconds>(system_clock().now() - started_).count();
   s.mountpoint = config_.mountpoint;

@@ -36,6 +36,8 @@ class Node {
   /// Ensures that a watcher process is running (ConnectionWatch::keep_up). start() calls this once; call it
   /// periodically from the main thread in case the watcher is killed.
   virtual void watch_connection(const Successor& successor) = 0;
+  /// Counts a refused upgrade in the status, where `sluice upgrade` looks for it.
+  virtual void note_refused_upgrade() = 0;
   /// The interface through which the election changes the role (decision 0009). Valid while the node runs.
   virtual cluster::NodeRole& role() = 0;
   /// Stops serving, unmounts, and captures or applies pending changes. Idempotent. Continues after an error

@@ -196,7 +196,13 @@ void add_log_commands(CLI::App& app, Command& selected) {
 
 constexpr auto kUpgradeLimit = std::chrono::seconds(30);
 
-Result<std::pair<std::int64_t, std::string>> running_program(ApiClient& client) {
+struct RunningProgram {
+  std::int64_t process = 0;
+  std::string version;
+  std::int64_t refused_upgrades = 0;
+};
+
+Result<RunningProgram> running_program(ApiClient& client) {
   TRY_ASSIGN(const net::HttpResponse reply, expect_ok(client.get("/v1/status")));
   boost::system::error_code ec;
   const json::value status = json::parse(reply.body, ec);
@@ -207,7 +213,9 @@ Result<std::pair<std::int64_t, std::string>> running_program(ApiClient& client) 
     return make_error(
         Errc::protocol,
         "the node's status lacks its process or version; the node may be older than this program");
-  return std::pair(process->get_int64(), std::string(version->get_string()));
+  const json::value* const refused = fields->if_contains("refused_upgrades");
+  return RunningProgram{process->get_int64(), std::string(version->get_string()),
+                        refused != nullptr ? refused->to_number<std::int64_t>() : 0};
 }
 
 Result<void> upgrade(const ClientArguments& a) {
@@ -218,10 +226,14 @@ Result<void> upgrade(const ClientArguments& a) {
   while (monotonic_now() < deadline) {
     std::this_thread::sleep_for(std::chrono::milliseconds(20));  // no notification to wait for
     const auto now = running_program(client);
-    if (now.has_error() || now->first == before.first) continue;
+    if (now.has_value() && now->refused_upgrades > before.refused_upgrades)
+      return make_error(
+          Errc::unsupported,
+          "the installed program cannot take over, so the node keeps the current one; see its log");
+    if (now.has_error() || now->process == before.process) continue;
     std::printf("process %lld (sluice %s) took over from %lld (sluice %s)\n",
-                static_cast<long long>(now->first), now->second.c_str(), static_cast<long long>(before.first),
-                before.second.c_str());
+                static_cast<long long>(now->process), now->version.c_str(),
+                static_cast<long long>(before.process), before.version.c_str());
     return {};
   }
   return make_error(Errc::deadline, "the node still runs the old process; see its log for the cause");

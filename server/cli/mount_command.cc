@@ -121,6 +121,7 @@ class WorkerRun {
       }
       if (*received && is_stop((*received)->number)) return kExitOk;
       if (*received && (*received)->number == SIGUSR2) upgrade();
+      if (*received && (*received)->number == SIGUSR1) node_.note_refused_upgrade();  // from the supervisor
       if (!synced && node_.summary().ready()) {
         synced = true;
         if (!link_.is_service_manager()) notify("SYNCED=1");
@@ -161,6 +162,7 @@ class WorkerRun {
     const UniqueFd program(::open(path.c_str(), O_RDONLY | O_CLOEXEC));
     if (!program || !accepts_state(program.get(), node_.hot_restart_state())) {
       LOG_ERROR("no upgrade: {} cannot take over from this node", path);
+      node_.note_refused_upgrade();
       return;
     }
     LOG_INFO("exiting so that systemd starts {}", path);

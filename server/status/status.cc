@@ -214,6 +214,7 @@ std::string status_json(const NodeStatus& s) {
                    {"ready", s.ready()},
                    {"databases", std::move(databases)}};
   out["candidate"] = s.candidate;
+  if (s.refused_upgrades != 0) out["refused_upgrades"] = s.refused_upgrades;
   if (s.election) out["election"] = election_json(*s.election);
   if (!s.sync.empty())
     out["sync"] =

@@ -49,7 +49,8 @@ struct NodeStatus {
   std::string advertise_url;
   Epoch epoch;
   storage::EpochNumbers epochs;
-  std::int64_t process = 0;  ///< process id
+  std::int64_t process = 0;            ///< process id
+  std::uint64_t refused_upgrades = 0;  ///< since this process started
   std::int64_t uptime_ms = 0;
   std::string mountpoint;
   std::string data_dir;

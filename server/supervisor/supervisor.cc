@@ -216,6 +216,7 @@ void Supervisor::handle(std::string_view message, UniqueFd fd) {
     manager_.notify("STOPPING=1");
   } else if (message == "UPGRADE=1") {
     upgrade();
+    if (!upgrading_ && worker_.pid >= 0) ::kill(worker_.pid, SIGUSR1);  // reports the refusal
   }
 }
 
