@@ -86,7 +86,7 @@ Result<pid_t> fork_exec(int executable, std::vector<std::string> argv, std::vect
 }
 
 Result<ProcessOutcome> run_process(SpawnOptions options, std::chrono::milliseconds timeout,
-                                   OnTimeout on_timeout, const std::function<bool()>& cancelled) {
+                                   const std::function<bool()>& cancelled) {
   std::array<int, 2> ends{};
   if (::pipe2(ends.data(), O_CLOEXEC) != 0) return errno_error("pipe", errno);
   const UniqueFd reader(ends[0]);
@@ -95,16 +95,27 @@ Result<ProcessOutcome> run_process(SpawnOptions options, std::chrono::millisecon
   TRY_ASSIGN(const pid_t pid, spawn_process(std::move(options)));
   writer.reset();
   ProcessOutcome outcome;
+  const UniqueFd exited = open_pidfd(pid);
+  bool reading = true;
   for (const auto deadline = std::chrono::steady_clock::now() + timeout;;) {
     outcome.timed_out = std::chrono::steady_clock::now() >= deadline || (cancelled && cancelled());
     if (outcome.timed_out) break;
-    if (!wait_readable(reader.get(), 250)) continue;
+    if (!reading && (!exited || wait_readable(exited.get(), 250))) break;
+    if (!reading || !wait_readable(reader.get(), 250)) continue;
     std::array<char, 1024> buffer{};
     const ssize_t n = ::read(reader.get(), buffer.data(), buffer.size());
-    if (n <= 0) break;
-    if (outcome.message.size() < 4096) outcome.message.append(buffer.data(), static_cast<std::size_t>(n));
+    reading = n > 0;
+    if (reading && outcome.message.size() < 4096)
+      outcome.message.append(buffer.data(), static_cast<std::size_t>(n));
   }
-  if (outcome.timed_out && on_timeout == OnTimeout::kill) ::kill(pid, SIGKILL);
+  if (outcome.timed_out) {
+    // A set-user-ID child may refuse the signal, and a child in uninterruptible sleep ignores it.
+    constexpr int kKillWaitMs = 10'000;
+    if (::kill(pid, SIGKILL) != 0 || (exited && !wait_readable(exited.get(), kKillWaitMs))) {
+      outcome.exit_code = 128 + SIGKILL;
+      return outcome;
+    }
+  }
   TRY_ASSIGN(outcome.exit_code, reap_process(pid));
   while (outcome.message.ends_with('\n')) outcome.message.pop_back();
   return outcome;

@@ -46,12 +46,11 @@ struct ProcessOutcome {
   bool timed_out = false;  ///< the timeout expired or the caller cancelled
   std::string message;     ///< about the first 4 KiB of standard error, without trailing newlines
 };
-enum class OnTimeout { kill, wait };
 
 /// Spawns a child and reads its standard error until end of file, `timeout`, or `cancelled` returns true
-/// (polled every 250 ms). Then reaps the child, without a deadline.
+/// (polled every 250 ms). Kills a child that has not exited by then, and abandons one that survives that.
 Result<ProcessOutcome> run_process(SpawnOptions options, std::chrono::milliseconds timeout,
-                                   OnTimeout on_timeout, const std::function<bool()>& cancelled = {});
+                                   const std::function<bool()>& cancelled = {});
 
 /// Converts a waitpid(2) status to the exit code, or to 128 + the number of the fatal signal.
 int shell_exit_code(int status);

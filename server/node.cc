@@ -196,7 +196,10 @@ Result<void> NodeImpl::start() {
   if (config_.lease.elects()) {
     TRY_ASSIGN(elector_, Elector::create(*parts_, *roles_));
   }
-  TRY(role == Role::primary ? start_primary(plan) : start_replica(plan));
+  const Result<void> serving = role == Role::primary ? start_primary(plan) : start_replica(plan);
+  // Log the cause now, because a failed unmount ends the process.
+  if (serving.has_error() && mount_) LOG_WARN("unmounting: {}", serving.error().message);
+  TRY(serving);
   maintenance_.start(*store_, *fence_, store_->options().retention, config_.retention_interval_ms, [this] {
     return is_primary() ? storage::Database::Checkpoint::if_due : storage::Database::Checkpoint::none;
   });

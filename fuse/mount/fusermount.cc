@@ -30,7 +30,9 @@ Result<ProcessOutcome> run_fusermount(std::vector<std::string> arguments, int so
   options.environment.emplace_back("LC_ALL=C");
   options.environment.push_back("_FUSE_COMMFD=" + std::to_string(kTheirSocket));
   if (socket >= 0) options.descriptors[kTheirSocket] = socket;
-  auto outcome = run_process(std::move(options), kDeadline, OnTimeout::wait);
+  auto outcome = run_process(std::move(options), kDeadline);
+  if (outcome.has_value() && outcome->timed_out)
+    return make_error(Errc::deadline, "fusermount3 did not finish in time; check for a hung file system");
   if (outcome.has_value()) {
     std::replace(outcome->message.begin(), outcome->message.end(), '\n', ' ');
   } else if (outcome.error().sys_errno == ENOENT || outcome.error().sys_errno == EACCES) {
@@ -94,6 +96,8 @@ Result<void> fuserunmount(const std::string& path, bool detach) {
   arguments.insert(arguments.end(), {"--", path});
   TRY_ASSIGN(const ProcessOutcome outcome, run_fusermount(std::move(arguments), -1));
   if (outcome.exit_code == 0) return {};
+  if (outcome.message.find("/etc/mtab") != std::string::npos && ::access("/etc/mtab", F_OK) != 0)
+    return make_error(Errc::io, "fusermount3 needs /etc/mtab; run `ln -s /proc/mounts /etc/mtab` as root");
   if (outcome.message.find("busy") != std::string::npos)
     return Error{Errc::busy, "mount point " + path + " is in use", EBUSY};
   return make_error(Errc::io,

@@ -7,6 +7,7 @@
 
 #include <atomic>
 #include <chrono>
+#include <cstdlib>
 #include <optional>
 #include <thread>
 #include <unordered_map>
@@ -300,6 +301,11 @@ Result<void> MountImpl::stop(int wait_ms) {
     if (session_ && !session_->wait_ended(0) && !abort_connection(device_))
       LOG_WARN("the FUSE connection could not be aborted");
   }
+  if (!unmounted && session_ && !session_->wait_ended(0) && !abort_connection(device_)) {
+    // Only the end of the process can stop the workers now. The next start recovers as after a crash.
+    LOG_ERROR("cannot unmount {}: {}; ending the process", mountpoint_, unmounted.error().message);
+    std::_Exit(EXIT_FAILURE);
+  }
   end_session();
   return unmounted;
 }
@@ -388,7 +394,10 @@ Result<std::unique_ptr<Mount>> Mount::start(const MountOptions& options, Observe
   if (const int err = tree.stat("", root); err != 0) return errno_error("stat " + tree.directory(), err);
   auto mount = std::make_unique<MountImpl>(std::move(tree), root.st_ino, std::move(hot_restart), observer,
                                            virtual_files, pool, options.direct_wal);
-  TRY(mount->serve(options, std::move(*mountpoint)));
+  if (const Result<void> served = mount->serve(options, std::move(*mountpoint)); served.has_error()) {
+    if (::geteuid() != 0) LOG_WARN("{}", served.error().message);  // stop() may have to end the process
+    return served.error();
+  }
   return std::unique_ptr<Mount>(std::move(mount));
 }
 

@@ -16,8 +16,7 @@ Result<void> run_sluice(std::vector<std::string> arguments, std::chrono::seconds
   options.subcommand = true;
   options.signals = ChildSignals::unblocked;
   // Killing the child is safe: SQLite rolls its transaction back.
-  TRY_ASSIGN(const ProcessOutcome outcome,
-             run_process(std::move(options), limit, OnTimeout::kill, cancelled));
+  TRY_ASSIGN(const ProcessOutcome outcome, run_process(std::move(options), limit, cancelled));
   if (outcome.timed_out)
     return make_error(Errc::cancelled, what + " was cancelled or timed out; the database is unchanged");
   if (outcome.exit_code == 0) return {};

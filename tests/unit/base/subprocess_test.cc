@@ -18,7 +18,7 @@ SpawnOptions shell_command(const std::string& script) {
 }
 
 ProcessOutcome outcome_of(const SpawnOptions& options) {
-  return run_process(options, kChildTimeout, OnTimeout::kill).value();
+  return run_process(options, kChildTimeout).value();
 }
 
 // True if signal `number` is in the set `field` ("SigBlk" or "SigIgn", see proc(5)) of a new child.
@@ -95,18 +95,16 @@ TEST(Subprocess, OnlyResetRestoresSigpipe) {
 
 TEST(Subprocess, CancellationKillsTheChild) {
   const ProcessOutcome outcome =
-      run_process(shell_command("exec sleep 600"), kChildTimeout, OnTimeout::kill, [] {
-        return true;
-      }).value();
+      run_process(shell_command("exec sleep 600"), kChildTimeout, [] { return true; }).value();
   EXPECT_TRUE(outcome.timed_out);
   EXPECT_EQ(outcome.exit_code, 128 + SIGKILL);
 }
 
-TEST(Subprocess, CanWaitBeyondTheTimeout) {
+TEST(Subprocess, TimeoutAppliesAfterTheChildClosesStandardError) {
   const ProcessOutcome outcome =
-      run_process(shell_command("sleep 0.05; exit 4"), std::chrono::milliseconds(0), OnTimeout::wait).value();
+      run_process(shell_command("exec sleep 600 2>&-"), std::chrono::milliseconds(100)).value();
   EXPECT_TRUE(outcome.timed_out);
-  EXPECT_EQ(outcome.exit_code, 4);
+  EXPECT_EQ(outcome.exit_code, 137);
 }
 
 TEST(Subprocess, ForkExecPreparesTheChildAndRunsAnOpenFile) {
