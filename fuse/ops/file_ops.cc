@@ -88,7 +88,7 @@ void FileOps::create(Request request, InodeId parent, const char* name, mode_t m
 }
 
 void FileOps::open(Request request, InodeId id, int flags) {
-  if (replay_.answer_open_again(request)) return;
+  if (replay_.answer_open_again(request, (flags & O_ACCMODE) != O_RDONLY)) return;
   const auto node = names_.find_reclassified(id);
   if (!node) return request.error(ESTALE);
   if (node->kind == FileKind::virtual_file) {
@@ -106,13 +106,21 @@ void FileOps::open(Request request, InodeId id, int flags) {
     return;
   }
   dispatcher_.observe(std::move(request), op,
-                      [this, id](const ObserverSwitch::Use& observer, Request& r, const Op& o) {
+                      [this, id](const ObserverSwitch::Use& observer, Request& r, Op o) {
                         int err = observer->run(o, [] { return 0; });
+                        const bool falls_back = err == EACCES && needs_fallback(o);
+                        if (falls_back) {
+                          o.write_access = false;
+                          err = observer->run(o, [] { return 0; });
+                        }
                         OpenState state;
                         if (err == 0) err = open_nodes_.open_node(id, o.write_access, state);
                         if (err != 0) return r.error(err);
                         const HandleId handle = add_handle(observer, r, id, o);
-                        if (r.open(open_nodes_.make_open_reply(state, handle, o.file))) return;
+                        OpenReply reply = open_nodes_.make_open_reply(state, handle, o.file);
+                        if (falls_back)
+                          reply.flags |= protocol::kOpenDirectIo;  // overrides passthrough for writes
+                        if (r.open(reply)) return;
                         p_.handles.remove(handle);
                         open_nodes_.close_node(id);
                         observer->released(with_handle(o, handle));
@@ -122,6 +130,7 @@ void FileOps::open(Request request, InodeId id, int flags) {
 void FileOps::release(Request request, InodeId id, HandleId handle) {
   const ObserverSwitch::Use observer(p_.observers);
   const std::shared_lock announcing(announce_mutex_);
+  fallback_.remove(id, handle);
   const auto file = p_.handles.remove(handle);
   auto node = names_.find_reclassified(id);
   if (!file || !node || node->kind == FileKind::virtual_file) return request.error(0);
@@ -224,6 +233,17 @@ void FileOps::fallocate(Request request, InodeId id, int mode, off_t offset, off
   if (!node || !node->file) return request.error(node ? EBADF : ESTALE);
   if (node->kind != FileKind::plain) return request.error(EOPNOTSUPP);
   request.error(::fallocate(node->file->fd.get(), mode, offset, length) == 0 ? 0 : errno);
+}
+
+void FileOps::ioctl(Request request, InodeId id, HandleId handle, unsigned command) {
+  if (command == WalOpenFallback::kIdentifyingIoctl) fallback_.add(id, handle);
+  request.error(ENOTTY);
+}
+
+bool FileOps::needs_fallback(const Op& op) const {
+  if (op.file != FileKind::wal || op.write_only) return false;
+  const auto database = p_.nodes.find_path(std::string(op.database));
+  return database && fallback_.is_needed(*database);
 }
 
 void FileOps::getattr(Request request, InodeId node) {

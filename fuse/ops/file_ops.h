@@ -4,6 +4,7 @@
 
 #include "fuse/ops/dispatcher.h"
 #include "fuse/ops/request_replay.h"
+#include "fuse/ops/wal_open_fallback.h"
 
 namespace sluice::fuse {
 
@@ -26,6 +27,8 @@ class FileOps {
   void write(Request request, InodeId id, HandleId handle, ByteView data, std::uint64_t offset);
   void fsync(Request request, InodeId id, HandleId handle, bool data_only);
   void fallocate(Request request, InodeId id, int mode, off_t offset, off_t length);
+  /// Supports no command.
+  void ioctl(Request request, InodeId id, HandleId handle, unsigned command);
   void getattr(Request request, InodeId node);
   void setattr(Request request, InodeId id, const AttrChange& change);
 
@@ -40,6 +43,7 @@ class FileOps {
   Op open_op(OpKind kind, const Request& request, int flags) const;
   HandleId add_handle(const ObserverSwitch::Use& observer, const Request& request, InodeId node,
                       const Op& op);
+  bool needs_fallback(const Op& op) const;
   void open_virtual(Request& request, InodeId id, int flags);
   void read_virtual(Request request, const NodeView& node, HandleId handle, std::size_t size,
                     std::uint64_t offset);
@@ -53,6 +57,7 @@ class FileOps {
   NameResolver& names_;
   OpenNodes& open_nodes_;
   RequestReplay replay_{p_, names_, open_nodes_};
+  WalOpenFallback fallback_;
   /// Shared from adding or removing a handle until the observer has been told; exclusive in announce_opens().
   std::shared_mutex announce_mutex_;
   std::atomic<bool> writers_wait_{false};

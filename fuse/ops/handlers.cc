@@ -124,6 +124,12 @@ struct Handlers {
       ops.files.fsync(std::move(r), InodeId(ino), HandleId(fi->fh), data_only != 0);
     });
   }
+  static void ioctl(fuse_req_t req, fuse_ino_t ino, unsigned command, void*, fuse_file_info* fi, unsigned,
+                    const void*, std::size_t, std::size_t) {
+    call(req, [&](Operations& ops, Request r) {
+      ops.files.ioctl(std::move(r), InodeId(ino), HandleId(fi->fh), command);
+    });
+  }
   static void opendir(fuse_req_t req, fuse_ino_t, fuse_file_info*) { fuse_reply_err(req, ENOSYS); }
   static void readdir(fuse_req_t req, fuse_ino_t ino, std::size_t size, off_t offset, fuse_file_info*) {
     call(req,
@@ -159,6 +165,7 @@ struct Handlers {
     t.read = read;
     t.write = write;
     t.fsync = fsync;
+    t.ioctl = ioctl;
     t.opendir = opendir;
     t.readdir = readdir;
     t.fsyncdir = fsyncdir;

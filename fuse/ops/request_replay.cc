@@ -19,13 +19,14 @@ bool RequestReplay::answer_entry_again(Request& request) {
   return true;
 }
 
-bool RequestReplay::answer_open_again(Request& request) {
+bool RequestReplay::answer_open_again(Request& request, bool for_writing) {
   const auto handle = p_.handles.restored(request.flight().unique());
   const auto file = handle ? p_.handles.find(*handle) : std::nullopt;
   const auto node = file ? p_.nodes.find(file->node) : std::nullopt;
   if (!node) return false;
   OpenReply reply = open_nodes_.make_open_reply(OpenState{nullptr, node->backing_id}, *handle, node->kind);
   if (node->kind == FileKind::virtual_file) reply.flags = protocol::kOpenDirectIo | protocol::kOpenNoFlush;
+  if (for_writing && !file->write_access) reply.flags |= protocol::kOpenDirectIo;  // see WalOpenFallback
   request.open(reply);
   return true;
 }

@@ -12,7 +12,7 @@ class RequestReplay {
       : p_(parts), names_(names), open_nodes_(open_nodes) {}
 
   bool answer_entry_again(Request& request);
-  bool answer_open_again(Request& request);
+  bool answer_open_again(Request& request, bool for_writing);
   bool answer_create_again(Request& request);
 
  private:
