@@ -34,6 +34,16 @@ TEST(CatchUpPlan, AnyTwoQuorumsIntersect) {
   }
 }
 
+TEST(CatchUpPlan, FetchesTheNewestManifest) {
+  std::vector<Answer> answers{answer(1, 4, {}), answer(2, 5, {}), answer(3, 5, {})};
+  answers[0].promise.manifest = {Epoch(4), 90};
+  answers[1].promise.manifest = {Epoch(5), 8};
+  answers[2].promise.manifest = {Epoch(5), 7};
+  const auto result = plan_catch_up(record_of({}), {3, 2}, answers, {});
+  ASSERT_EQ(result.lacking.size(), 1u);
+  EXPECT_EQ(result.lacking[0].member.id, NodeId(2));
+}
+
 TEST(CatchUpPlan, PrefersNewestEpochThenHighestTxid) {
   const auto result = plan_catch_up(
       record_of({member(1, true), member(2, true), member(3, true)}), {3, 2},

@@ -1,0 +1,292 @@
+"""Tests that owners, modes, directories and symbolic links are replicated (I13), and that every permitted user can read."""
+
+import contextlib
+import errno
+import fcntl
+import os
+import shutil
+import stat
+import subprocess
+import threading
+
+from cases import BINARY, OTHER_USER, USER, ClusterCase, as_root, as_user, connect, count, fill, wait_same_position, wait_until
+from nodes import SupervisedNode
+
+F2FS_IOC_GET_FEATURES = 0x8004F50C
+
+
+def attributes(path):
+    found = os.lstat(path)
+    return found.st_uid, found.st_gid, stat.filemode(found.st_mode)
+
+
+@as_root()
+def tree(node):
+    """Describes the mount without status files and side files. None if it changed meanwhile."""
+    found = {".": attributes(node.mount)}
+    try:
+        for directory, directories, files in os.walk(node.mount):
+            for name in directories + files:
+                path = os.path.join(directory, name)
+                if not name.startswith(".") and not name.endswith(("-wal", "-shm")):
+                    found[os.path.relpath(path, node.mount)] = (*attributes(path), os.path.islink(path) and os.readlink(path))
+    except OSError:
+        return None
+    return found
+
+
+def create(node, name, mode=0o644, rows=3):
+    os.makedirs(os.path.dirname(node.path(name)), exist_ok=True)
+    os.close(os.open(node.path(name), os.O_CREAT | os.O_RDWR, mode))
+    with contextlib.closing(connect(node.path(name))) as db:
+        fill(db, rows)
+
+
+def insert(node, name):
+    with contextlib.closing(connect(node.path(name))) as db:
+        db.execute("INSERT INTO t(text) VALUES('more')")
+
+
+def populate(node):
+    create(node, "tenants/a/app.db", 0o640)
+    os.chmod(node.path("tenants/a"), 0o2750)
+    os.mkdir(node.path("empty"), 0o700)
+    os.symlink("tenants/a/app.db", node.path("current.db"))
+
+
+def rearrange(node):
+    os.rename(node.path("tenants"), node.path("customers"))
+    os.rmdir(node.path("empty"))
+    os.symlink("customers/a/app.db", node.path("next"))
+    os.rename(node.path("next"), node.path("current.db"))
+    os.chmod(node.path("customers/a/app.db"), 0o600)
+
+
+class MetadataCase(ClusterCase):
+    user = USER
+
+    def wait_same_tree(self, primary, replica):
+        wanted = tree(primary)
+        self.assertIsNotNone(wanted)
+        wait_until(lambda: tree(replica) == wanted, 20, lambda: f"{tree(replica)} is not {wanted}\n{replica.log_tail()}")
+
+
+class Tree(MetadataCase):
+    def test_changes_pass_through_a_chain(self):
+        primary, middle = self.pair()
+        last = self.node("last", middle)
+        for change in (populate, rearrange):
+            change(primary)
+            self.wait_same_tree(primary, last)
+            self.assertEqual(count(last.path("current.db")), 3)
+
+    def test_offline_replica_catches_up_after_both_crashed(self):
+        primary, replica = self.pair()
+        populate(primary)
+        self.wait_same_tree(primary, replica)
+        replica.kill()
+        rearrange(primary)
+        primary.kill()
+        primary.start()
+        replica.start()
+        self.wait_same_tree(primary, replica)
+
+    def test_changes_continue_after_hot_restarts(self):
+        primary = SupervisedNode(BINARY, self.root, "primary")
+        replica = SupervisedNode(BINARY, self.root, "replica", primary.url)
+        for node in (primary, replica):
+            self.addCleanup(node.close)
+            node.start()
+        populate(primary)
+        self.wait_same_tree(primary, replica)
+        for node in (primary, replica):
+            node.wait_worker(node.kill_worker())
+        rearrange(primary)
+        self.wait_same_tree(primary, replica)
+
+    def test_name_changes_its_type(self):
+        def make(kind, name):
+            if kind == "link":
+                os.symlink("elsewhere", primary.path(name))
+            else:
+                create(primary, name if kind == "database" else name + "/inner.db")
+
+        primary, replica = self.pair()
+        kinds = ("link", "database", "directory")
+        changes = [(old, new) for old in kinds for new in kinds if old != new]
+        for state in ("online", "offline"):
+            for old, new in changes:
+                make(old, f"{state}_{old}_{new}")
+            self.wait_same_tree(primary, replica)
+            if state == "offline":
+                replica.stop()
+            for old, new in changes:
+                (shutil.rmtree if old == "directory" else os.unlink)(primary.path(f"{state}_{old}_{new}"))
+                make(new, f"{state}_{old}_{new}")
+            if state == "offline":
+                replica.start()
+            self.wait_same_tree(primary, replica)
+
+    def test_local_files_and_directories_stay(self):
+        primary, replica = self.pair()
+        create(primary, "tenant/app.db")
+        self.wait_same_tree(primary, replica)
+        os.mkdir(replica.path("cache"))
+        os.mknod(replica.path("tenant/notes"))
+        shutil.rmtree(primary.path("tenant"))
+        wait_until(lambda: os.listdir(replica.path("tenant")) == ["notes"], 20, "the database is removed")
+        replica.stop()
+        replica.start()
+        replica.wait_ready()
+        self.assertEqual(set(tree(replica)), {".", "cache", "tenant", "tenant/notes"})
+
+    def test_entry_point_works_on_a_replica_but_cannot_remove(self):
+        primary, replica = self.pair()
+        populate(primary)
+        self.wait_same_tree(primary, replica)
+        with as_root():
+            subprocess.run(f"mkdir -p tenants/a empty && chown -R {USER} . && chmod -R go-rwx .", shell=True,
+                           cwd=replica.mount, check=True, timeout=30)
+        for remove, name in ((os.rmdir, "empty"), (os.unlink, "current.db"), (lambda p: os.rename(p, p + "2"), "empty")):
+            with self.assertRaises(OSError) as raised:
+                remove(replica.path(name))
+            self.assertEqual(raised.exception.errno, errno.EROFS)
+        primary.stop()
+        primary.start()
+        self.wait_same_tree(primary, replica)
+
+    def test_own_owner_of_the_root_wins(self):
+        primary, replica = self.pair(["--owner", f"{OTHER_USER}:{OTHER_USER}"])
+        os.chmod(primary.mount, 0o711)
+        wait_until(lambda: attributes(replica.mount) == (OTHER_USER, OTHER_USER, "drwx--x--x"), 20, "the root's mode")
+
+
+class Permissions(MetadataCase):
+    def assert_files(self, node, name, wanted):
+        for suffix in ("", "-wal", "-shm"):
+            self.assertEqual(attributes(node.path(name + suffix)), wanted, suffix)
+
+    def test_permissions_arrive_before_content(self):
+        primary, replica = self.pair()
+        for number in range(10):
+            name = f"d{number}/app.db"
+            create(primary, name, 0o640)
+            wait_same_position(primary, replica, name)
+            self.assert_files(replica, name, (USER, USER, "-rw-r-----"))
+            with as_root():
+                os.chown(primary.path(name), USER, OTHER_USER)
+            os.chmod(primary.path(name), 0o600)
+            insert(primary, name)
+            wait_same_position(primary, replica, name)
+            self.assert_files(replica, name, (USER, OTHER_USER, "-rw-------"))
+
+    def test_rename_over_a_database_brings_its_mode(self):
+        primary, replica = self.pair()
+        create(primary, "app.db")
+        wait_same_position(primary, replica, "app.db")
+        create(primary, "secret.db", 0o600, rows=5)
+        os.rename(primary.path("secret.db"), primary.path("app.db"))
+        wait_same_position(primary, replica, "app.db")
+        self.assert_files(replica, "app.db", (USER, USER, "-rw-------"))
+
+    def test_import_keeps_or_inherits_the_owner(self):
+        primary, replica = self.pair()
+        create(primary, "old.db", 0o640)
+        source = self.database_file("source.db")
+        for name in ("old.db", "new.db", "new/nested.db"):
+            self.sluice("import", "--replace", "--name", name, source, environment={"SLUICE_URL": primary.url})
+            insert(primary, name)
+        self.wait_same_tree(primary, replica)
+        self.assertEqual(attributes(replica.path("old.db")), (USER, USER, "-rw-r-----"))
+
+    def test_user_writes_after_promotion(self):
+        first, second = self.elected_pair()
+        populate(first)
+        wanted = tree(first)
+        second.promote()
+        self.assertEqual(tree(second), wanted)
+        with as_root():
+            os.chown(second.path("tenants/a/app.db"), USER, OTHER_USER)
+        self.assert_files(second, "tenants/a/app.db", (USER, OTHER_USER, "-rw-r-----"))
+        insert(second, "current.db")
+        rearrange(second)
+        self.wait_same_tree(second, first)
+
+    def test_elected_node_fetches_newer_metadata(self):
+        first, second = self.elected_pair()
+        populate(first)
+        self.wait_same_tree(first, second)
+        second.stop()
+        os.chmod(first.path("tenants/a/app.db"), 0o600)
+        os.rename(first.path("empty"), first.path("renamed"))
+        wanted = tree(first)
+        first.stop()
+        first.extra += ["--candidate", "false"]
+        first.start()
+        second.start()
+        second.wait_primary()
+        self.assertEqual(tree(second), wanted)
+
+
+class ReadOnlyUser(MetadataCase):
+    def test_reads_new_idle_and_recovered_databases(self):
+        primary, replica = self.pair()
+        create(primary, "app.db")
+        for rows, end in enumerate((replica.stop, replica.kill, replica.stop), 3):
+            wait_same_position(primary, replica, "app.db")
+            reader = self.connection_process(replica.path("app.db"), OTHER_USER)
+            self.assertEqual(reader.value("SELECT count(*) FROM t"), rows)
+            insert(primary, "app.db")
+            wait_same_position(primary, replica, "app.db")
+            self.assertEqual(reader.value("SELECT count(*) FROM t"), rows + 1)
+            reader.close()
+            with as_user(OTHER_USER), self.assertRaises(PermissionError):
+                os.open(replica.path("app.db-shm"), os.O_RDWR | os.O_CREAT)
+            end()
+            replica.start()
+
+    def test_reads_on_a_former_primary(self):
+        first, second = self.elected_pair()
+        create(first, "app.db")
+        second.promote()
+        first.wait_ready()
+        for rows in (3, 4):
+            wait_same_position(second, first, "app.db")
+            with as_user(OTHER_USER):
+                self.assertEqual(count(first.path("app.db")), rows)
+            insert(second, "app.db")
+
+    def test_reads_while_change_sets_stream_in(self):
+        commits = 1500
+        primary, replica = self.pair()
+        writer = self.connection_process(primary.path("app.db"))
+        writer.execute("PRAGMA journal_mode=wal", "PRAGMA synchronous=off", "CREATE TABLE t(n, filler)", "INSERT INTO t VALUES(0, 0)")
+        wait_same_position(primary, replica, "app.db")
+
+        def write():
+            for _ in range(commits):
+                writer.execute("UPDATE t SET n = n + 1, filler = randomblob(9000)")
+                primary.position("app.db")  # one change set per commit
+
+        thread = threading.Thread(target=write)
+        thread.start()
+        self.addCleanup(thread.join)
+        with as_user(OTHER_USER), contextlib.closing(connect(replica.path("app.db"))) as reader:
+            def read():
+                reader.executescript("SELECT n FROM t;" * 1000)
+                return reader.execute("SELECT n FROM t").fetchall() == [(commits,)]
+            wait_until(read, 120, "the last commit", interval=0)
+
+    def test_client_without_a_read_only_fallback_opens_the_wal_but_cannot_write(self):
+        primary, replica = self.pair()
+        create(primary, "app.db")
+        wait_same_position(primary, replica, "app.db")
+        with open(replica.path("app.db"), "rb") as database:
+            self.assertRaises(PermissionError, os.open, replica.path("app.db-wal"), os.O_RDWR)
+            self.assertRaises(OSError, fcntl.ioctl, database, F2FS_IOC_GET_FEATURES, bytes(4))
+            with open(replica.path("app.db-wal"), "r+b", buffering=0) as wal:
+                self.assertRaises(OSError, wal.write, b"x")
+                self.assertRaises(OSError, wal.truncate, 0)
+                insert(primary, "app.db")
+                wait_same_position(primary, replica, "app.db")
+                self.assertIn(b"more", wal.read())
