@@ -11,7 +11,7 @@ Result<void> rewrite_files(FileSystem& fs, CapturePipeline& pipeline) {
   Bytes piece(std::size_t{1} << 20);
   for (const char* suffix : {"", "-wal", "-journal"}) {
     const std::string path = pipeline.files().path(suffix);
-    TRY_ASSIGN(const bool exists, fs.exists(path));
+    TRY_ASSIGN(const bool exists, file_exists(fs, path));
     if (!exists) continue;
     TRY_ASSIGN(const auto file, fs.open(path, {.write = true}));
     for (std::uint64_t at = 0;;) {

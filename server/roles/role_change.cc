@@ -24,8 +24,8 @@ namespace {
 /// False if the journal's effect on the database cannot be determined.
 Result<bool> roll_back(storage::Store& store, const std::string& path) {
   FileSystem& fs = store.fs();
-  TRY_ASSIGN(const bool there, fs.exists(path));
-  TRY_ASSIGN(const bool wal, fs.exists(path + "-wal"));
+  TRY_ASSIGN(const bool there, file_exists(fs, path));
+  TRY_ASSIGN(const bool wal, file_exists(fs, path + "-wal"));
   TRY_ASSIGN(const auto journal, fs.open(path + "-journal", {}));
   TRY_ASSIGN(const bool content, sqlite::journal_has_content(*journal));
   if (!content) return true;
@@ -40,7 +40,7 @@ Result<void> roll_back_journals(storage::Store& store) {
   FileSystem& fs = store.fs();
   for (const auto& database : store.list()) {
     const std::string path = store.backing_path(database->name());
-    TRY_ASSIGN(const bool journal, fs.exists(path + "-journal"));
+    TRY_ASSIGN(const bool journal, file_exists(fs, path + "-journal"));
     if (!journal || database->deleted()) continue;
     const Result<bool> done = roll_back(store, path);
     if (done.has_error()) LOG_WARN("{}: {}", database->name(), done.error().message);
@@ -55,7 +55,7 @@ Result<void> checkpoint_replica_wals(storage::Store& store) {
   for (const auto& database : store.list()) {
     if (database->deleted()) continue;
     const std::string path = store.backing_path(database->name());
-    TRY_ASSIGN(const bool exists, store.fs().exists(path));
+    TRY_ASSIGN(const bool exists, file_exists(store.fs(), path));
     if (!exists) {
       return make_error(Errc::unavailable, "this replica has no complete copy of the database '" +
                                                database->name() +

@@ -35,7 +35,8 @@ class Recovery {
     }
     if (!from_) TRY(find_start());
     if (database_.pos().txid == Txid(0)) return result_;  // nothing has been replicated yet
-    TRY_ASSIGN(const bool journal, fs_.exists(path_ + "-journal"));
+    if (!database_.deleted()) TRY(placement_.clear_side_names(database_.name()));
+    TRY_ASSIGN(const bool journal, file_exists(fs_, path_ + "-journal"));
     if (journal) return quarantine("there is a rollback journal beside it");
     TRY(check_checkpoint());
     if (!result_.needs_snapshot) TRY(check_size());

@@ -135,7 +135,7 @@ bool is_forwarded_commit(const Store& store, const std::string& name, const Chec
 
 Result<void> keep(Store& store, Database& database, const std::optional<sqlite::WalIndexHeader>& index) {
   const std::string& name = database.name();
-  TRY_ASSIGN(const bool there, store.fs().exists(store.backing_path(name)));
+  TRY_ASSIGN(const bool there, file_exists(store.fs(), store.backing_path(name)));
   if (!there) return {};  // recovery quarantined it and died before it removed the marker
   LastSeen seen(store, name);
   TRY(seen.open(index));

@@ -117,6 +117,17 @@ Result<void> Placement::clear_way(const std::string& name) const {
     TRY_ASSIGN(const std::string moved, quarantine(name, "local"));
     LOG_WARN("{} was a local file where the primary has a database: moved to {}", name, moved);
   }
+  return clear_side_names(name);
+}
+
+Result<void> Placement::clear_side_names(const std::string& name) const {
+  for (const char* suffix : kBeside) {
+    struct stat st {};
+    if (confined::stat(store.fs().locate(store.backing_path(name + suffix)), st) != 0 || S_ISREG(st.st_mode))
+      continue;
+    TRY_ASSIGN(const std::string moved, quarantine(name + suffix, "local"));
+    LOG_WARN("{}{} was not a regular file, and SQLite needs its name: moved to {}", name, suffix, moved);
+  }
   return {};
 }
 

@@ -21,6 +21,8 @@ struct Placement {
   Result<void> put_empty(const std::string& name) const;
   /// Unlinks the database, then -wal and -shm (in this order: never a database without its WAL). Durable.
   Result<void> remove(const std::string& name) const;
+  /// Quarantines any directory, link, FIFO or socket that has the name of a side file of the database.
+  Result<void> clear_side_names(const std::string& name) const;
   /// Moves the database and its auxiliary files to DATA/lost+found/<escaped>-<tag>-<n>/. Returns that
   /// directory, or an empty string if there were no files.
   Result<std::string> quarantine(const std::string& name, const std::string& tag) const;

@@ -55,6 +55,7 @@ bool has_idle_wal(const Store& store, const Database& database) {
 
 /// Takes shortcuts, because there can be thousands of databases and most need no replay.
 Result<void> recover_one(const Placement& placement, Database& database, bool may_lack_space) {
+  if (!database.deleted()) TRY(placement.clear_side_names(database.name()));
   TRY_ASSIGN(const bool unlogged,
              placement.store.markers().exists(Marker::unlogged_commits, database.name()));
   TRY_ASSIGN(const bool done, unlogged ? Result<bool>(false) : apply::is_recorded(placement.store, database));

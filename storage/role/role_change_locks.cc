@@ -87,12 +87,12 @@ Result<LockedFiles> RoleChangeLocks::hold_file(const std::string& name, Monotoni
   std::array<std::byte, kHeaderSize> header{};
   const auto read = read_full(held.files->database(), 0, header, name);
   // An existing WAL overrides the header (decision 0001), and a replica leaves one beside every database.
-  TRY_ASSIGN(const bool has_wal, store_.fs().exists(store_.backing_path(name) + "-wal"));
+  TRY_ASSIGN(const bool has_wal, file_exists(store_.fs(), store_.backing_path(name) + "-wal"));
   const bool wal_mode = has_wal || (!read.has_error() && header[kReadVersionAt] == std::byte{2});
   held.lock = wal_mode ? LockedFiles::Lock::exclusive : LockedFiles::Lock::reserved;
   TRY(wal_mode ? held.files->lock_exclusive(wait_ms) : held.files->lock_reserved(wait_ms));
   // No WAL can appear or disappear now. If a halt created one meanwhile, this lock does not stop writers.
-  TRY_ASSIGN(const bool has_wal_now, store_.fs().exists(store_.backing_path(name) + "-wal"));
+  TRY_ASSIGN(const bool has_wal_now, file_exists(store_.fs(), store_.backing_path(name) + "-wal"));
   if (has_wal_now != has_wal) return make_error(Errc::busy, name + ": its journal mode has just changed");
   // I10: a client that takes no POSIX locks still keeps its journal or WAL open while it uses it.
   for (const char* suffix : {"-journal", "-wal"}) {
@@ -139,7 +139,7 @@ void RoleChangeLocks::find_stuck() {
     const std::string& name = database->name();
     if (database->deleted() || LiveFiles::has_inherited_write_locks(access_, name)) continue;
     const auto retained = retained_wal(store_, name);
-    const auto journal = store_.fs().exists(store_.backing_path(name) + "-journal");
+    const auto journal = file_exists(store_.fs(), store_.backing_path(name) + "-journal");
     if ((retained.has_value() && !*retained) && (journal.has_value() && !*journal)) continue;
     MutexLock lock(mutex_);
     stuck_.insert(name);
@@ -202,12 +202,13 @@ Result<void> RoleChangeLocks::convert_exclusive(Database& database, LockedFiles&
   const std::string& name = database.name();
   const std::string path = store_.backing_path(name);
   const Placement placement{store_, &access_};
+  TRY(placement.clear_side_names(name));
   const auto wal = store_.fs().open(path + "-wal", {});
   std::uint64_t wal_size = 0;
   if (wal.has_value()) {
     TRY_ASSIGN(wal_size, (*wal)->size());
   }
-  TRY_ASSIGN(const bool journal, store_.fs().exists(path + "-journal"));
+  TRY_ASSIGN(const bool journal, file_exists(store_.fs(), path + "-journal"));
   if (wal_size > sqlite::kWalHeaderSize || journal) {
     TRY(merge_file_set(store_, path));
     TRY(placement.drop_journal(name));
