@@ -328,7 +328,7 @@ Result<net::ServerResponse> Api::export_copy(const net::ServerRequest& request,
 Result<net::ServerResponse> Api::import_upload(const net::ServerRequest& request, const std::string& name) {
   if (!import_mutex_.try_lock()) return make_error(Errc::busy, "another import is running");
   const MutexLock lock(import_mutex_, std::adopt_lock);
-  TRY(check_importable(request.upload_path, "the uploaded file"));
+  TRY(check_importable(context_.store->fs(), request.upload_path, "the uploaded file", request.cancelled));
   const auto existing = context_.store->find(name);
   const bool has_content = existing != nullptr && !existing->deleted();
   TRY_ASSIGN(const bool has_file, context_.store->fs().exists(context_.store->backing_path(name)));
@@ -340,7 +340,7 @@ Result<net::ServerResponse> Api::import_upload(const net::ServerRequest& request
     return make_error(Errc::exists,
                       "the database '" + name + "' exists already; replace it with --replace (?replace=1)");
   }
-  TRY(restore_in_child(request.upload_path, context_.mountpoint + "/" + name, request.cancelled));
+  TRY(restore_in_child(request.upload_path, context_.mountpoint, name, request.cancelled));
   TRY(context_.capture_now(name));
   TRY_ASSIGN(const auto database, find(name));
   const Pos pos = database->pos();
@@ -381,7 +381,8 @@ Result<net::ServerResponse> Api::verify(const net::ServerRequest& request,
   if (flag(request, "integrity")) {
     const auto copy = copy_to_temp(database, context_.store->tmp_dir(), request.cancelled);
     if (copy.has_error() && copy.error().code != Errc::corrupt) return copy.error();
-    const auto findings = copy ? integrity_check(copy->file.path()) : Result<std::string>(copy.error());
+    const auto findings = copy ? integrity_check_in_child(copy->file.path(), request.cancelled)
+                               : Result<std::string>(copy.error());
     report.integrity = findings ? *findings : findings.error().message;
   }
   net::ServerResponse response;

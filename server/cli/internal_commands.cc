@@ -1,4 +1,5 @@
 #include <CLI/CLI.hpp>
+#include <cstdlib>
 #include <memory>
 
 #include "fuse/mount/mount.h"
@@ -11,16 +12,26 @@ namespace sluice::server {
 
 void add_internal_commands(CLI::App& app, Command& selected) {
   auto* restore =
-      app.add_subcommand("internal-restore", "Make DESTINATION a copy of SOURCE (used by imports)")
+      app.add_subcommand("internal-restore", "Make DESTINATION a copy of standard input (used by imports)")
           ->group("");
   auto paths = std::make_shared<std::pair<std::string, std::string>>();
-  restore->add_option("SOURCE", paths->first)->required();
+  restore->add_option("MOUNTPOINT", paths->first)->required();
   restore->add_option("DESTINATION", paths->second)->required();
   restore->callback([paths, &selected] {
     selected = [paths]() -> int {
       const auto restored = restore_database(paths->first, paths->second);
       if (restored.has_error()) print_error(restored.error().to_string());
-      return restored.has_error() ? kExitFailure : kExitOk;
+      // No exit handlers: a leak checker cannot inspect a process that has changed its user.
+      std::_Exit(restored.has_error() ? kExitFailure : kExitOk);
+    };
+  });
+  auto* integrity =
+      app.add_subcommand("internal-integrity", "Check the database on standard input")->group("");
+  integrity->callback([&selected] {
+    selected = []() -> int {
+      const auto findings = integrity_check();
+      std::fputs(findings.has_error() ? findings.error().message.c_str() : findings->c_str(), stderr);
+      std::_Exit(kExitOk);
     };
   });
   app.add_subcommand("internal-wal-index", "Update the wal-indexes of a mount on behalf of its node")

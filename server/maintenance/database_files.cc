@@ -5,6 +5,7 @@
 #include <array>
 #include <memory>
 
+#include "server/process/sqlite_sandbox.h"
 #include "storage/sqlite/database_header.h"
 
 namespace sluice::server {
@@ -65,18 +66,6 @@ Result<Db> open_db(const std::string& name, int flags, const std::string& what) 
   return db;
 }
 
-// Returns a percent-encoded file: URI that opens `path` as immutable.
-std::string immutable_uri(const std::string& path) {
-  std::string uri = "file:";
-  for (const char c : path) {
-    if (std::isalnum(static_cast<unsigned char>(c)) != 0 || c == '/' || c == '.' || c == '-' || c == '_')
-      uri += c;
-    else
-      uri += fmt::format("%{:02X}", static_cast<unsigned>(static_cast<unsigned char>(c)));
-  }
-  return uri + "?immutable=1";
-}
-
 // First column of every row, joined by newlines.
 Result<std::string> query(sqlite3* db, const char* sql, const std::string& what) {
   sqlite3_stmt* raw = nullptr;
@@ -124,13 +113,16 @@ Result<DatabaseCopy> copy_to_temp(storage::Database& database, const std::string
   return DatabaseCopy{std::move(file), end};
 }
 
-Result<std::string> integrity_check(const std::string& path) {
-  TRY_ASSIGN(const Db db, open_db(immutable_uri(path), SQLITE_OPEN_READONLY | SQLITE_OPEN_URI, path));
+Result<std::string> integrity_check() {
+  sandbox::enter_for_reading();
+  TRY_ASSIGN(const Db db,
+             open_db(sandbox::kSourceUri, SQLITE_OPEN_READONLY | SQLITE_OPEN_URI, "the database"));
   return query(db.get(), "PRAGMA integrity_check(20)", "integrity_check");
 }
 
-Result<void> check_importable(const std::string& path, const std::string& what) {
-  TRY_ASSIGN(const auto file, real_file_system().open(path, {}));
+Result<void> check_importable(FileSystem& fs, const std::string& path, const std::string& what,
+                              const std::function<bool()>& cancelled) {
+  TRY_ASSIGN(const auto file, fs.open(path, {}));
   TRY_ASSIGN(const std::uint64_t size, file->size());
   if (size == 0) return make_error(Errc::corrupt, what + " is empty");
   std::array<std::byte, sqlite::kDatabaseHeaderSize> bytes{};
@@ -155,20 +147,16 @@ Result<void> check_importable(const std::string& path, const std::string& what) 
     return make_error(Errc::corrupt, fmt::format("{} has {} pages, its header says {}: it is truncated", what,
                                                  size / header->page_size, header->pages(size)));
   }
-  auto findings = integrity_check(path);
-  if (findings.has_error()) {
-    Error error = findings.error();
-    error.message = what + " is damaged: " + error.message;
-    return error;
-  }
-  if (*findings != "ok") return make_error(Errc::corrupt, what + " is damaged: " + findings->substr(0, 500));
+  TRY_ASSIGN(const std::string findings, integrity_check_in_child(path, cancelled));
+  if (findings != "ok") return make_error(Errc::corrupt, what + " is damaged: " + findings.substr(0, 500));
   return {};
 }
 
-Result<void> restore_database(const std::string& source, const std::string& destination) {
-  TRY_ASSIGN(const Db from, open_db(immutable_uri(source), SQLITE_OPEN_READONLY | SQLITE_OPEN_URI, source));
-  TRY(real_file_system().make_directories(parent_directory(destination)));
-  TRY_ASSIGN(const Db to, open_db(destination, SQLITE_OPEN_READWRITE | SQLITE_OPEN_CREATE, destination));
+Result<void> restore_database(const std::string& mountpoint, const std::string& destination) {
+  TRY(sandbox::enter_for_writing(mountpoint, destination));
+  TRY_ASSIGN(const Db from,
+             open_db(sandbox::kSourceUri, SQLITE_OPEN_READONLY | SQLITE_OPEN_URI, "the imported file"));
+  TRY_ASSIGN(const Db to, open_db(sandbox::kTarget, SQLITE_OPEN_READWRITE | SQLITE_OPEN_CREATE, destination));
   sqlite3_busy_timeout(to.get(), kRestoreBusyMs);
   TRY(match_page_size(from.get(), to.get(), destination));
   sqlite3_backup* backup = sqlite3_backup_init(to.get(), "main", from.get(), "main");

@@ -19,21 +19,24 @@ struct DatabaseCopy {
 Result<DatabaseCopy> copy_to_temp(storage::Database& database, const std::string& tmp_dir,
                                   std::function<bool()> cancelled);
 
-/// Runs PRAGMA integrity_check and returns "ok" or SQLite's findings. The file is opened as immutable (no
-/// locks or journals) and must not change. Returns Errc::corrupt if SQLite cannot read it at all.
-Result<std::string> integrity_check(const std::string& path);
+/// Implements `sluice internal-integrity`: enters the sandbox and runs PRAGMA integrity_check on standard
+/// input, which must not change. Returns "ok" or SQLite's findings.
+Result<std::string> integrity_check();
+/// Runs integrity_check() on `path` in a child process. An error of SQLite counts as a finding.
+Result<std::string> integrity_check_in_child(const std::string& path, const std::function<bool()>& cancelled);
 
 /// Returns Errc::corrupt if the file is not a SQLite database, is truncated or fails integrity_check. `what`
 /// names the file in messages.
-Result<void> check_importable(const std::string& path, const std::string& what);
+Result<void> check_importable(FileSystem& fs, const std::string& path, const std::string& what,
+                              const std::function<bool()>& cancelled);
 
-/// Implements `sluice internal-restore`: copies `source` to `destination`, a path in the mount, in one
-/// ordinary SQLite transaction. Creates the destination and its directories if necessary.
-Result<void> restore_database(const std::string& source, const std::string& destination);
+/// Implements `sluice internal-restore`: enters the sandbox and copies standard input to the database named
+/// `destination` in one ordinary SQLite transaction. Creates the database and its directories if necessary.
+Result<void> restore_database(const std::string& mountpoint, const std::string& destination);
 
 /// Runs restore_database() in a child process. The node must not use SQLite on its own mount: closing a file
 /// drops all of the process's POSIX locks on it, and capture identifies clients by process.
-Result<void> restore_in_child(const std::string& source, const std::string& destination,
-                              const std::function<bool()>& cancelled);
+Result<void> restore_in_child(const std::string& source, const std::string& mountpoint,
+                              const std::string& destination, const std::function<bool()>& cancelled);
 
 }  // namespace sluice::server

@@ -5,21 +5,25 @@
 namespace sluice::server {
 namespace {
 
-constexpr auto kRestoreDeadline = std::chrono::hours(6);
+constexpr auto kHelperDeadline = std::chrono::hours(6);
 
-// Runs `sluice ARGUMENTS...`. If it fails, its standard error becomes the error message.
-Result<void> run_sluice(std::vector<std::string> arguments, std::chrono::seconds limit,
-                        const std::function<bool()>& cancelled) {
+// Runs `sluice ARGUMENTS... <input`. Returns its standard error, as the error message if it fails.
+Result<std::string> run_sluice(std::vector<std::string> arguments, const std::string& input,
+                               const std::function<bool()>& cancelled) {
   const std::string what = "sluice " + arguments.front();
+  UniqueFd file;
+  if (const int err = confined::open_regular(confined::absolute(input), O_RDONLY, 0, file))
+    return errno_error("open " + input, err);
   SpawnOptions options;
+  options.descriptors[STDIN_FILENO] = file.get();
   options.argv = std::move(arguments);
   options.subcommand = true;
   options.signals = ChildSignals::unblocked;
   // Killing the child is safe: SQLite rolls its transaction back.
-  TRY_ASSIGN(const ProcessOutcome outcome, run_process(std::move(options), limit, cancelled));
+  TRY_ASSIGN(const ProcessOutcome outcome, run_process(std::move(options), kHelperDeadline, cancelled));
   if (outcome.timed_out)
     return make_error(Errc::cancelled, what + " was cancelled or timed out; the database is unchanged");
-  if (outcome.exit_code == 0) return {};
+  if (outcome.exit_code == 0) return outcome.message;
   std::string message = outcome.message;
   if (message.empty()) message = what + " exited with status " + std::to_string(outcome.exit_code);
   const bool busy = message.find("busy: ") != std::string::npos;
@@ -28,9 +32,15 @@ Result<void> run_sluice(std::vector<std::string> arguments, std::chrono::seconds
 
 }  // namespace
 
-Result<void> restore_in_child(const std::string& source, const std::string& destination,
-                              const std::function<bool()>& cancelled) {
-  return run_sluice({"internal-restore", source, destination}, kRestoreDeadline, cancelled);
+Result<void> restore_in_child(const std::string& source, const std::string& mountpoint,
+                              const std::string& destination, const std::function<bool()>& cancelled) {
+  TRY(run_sluice({"internal-restore", "--", mountpoint, destination}, source, cancelled));
+  return {};
+}
+
+Result<std::string> integrity_check_in_child(const std::string& path,
+                                             const std::function<bool()>& cancelled) {
+  return run_sluice({"internal-integrity"}, path, cancelled);
 }
 
 }  // namespace sluice::server

@@ -151,7 +151,11 @@ namespace sluice::server {
 /// There is no process that could outlive this one.
 void ConnectionWatch::keep_up(fuse::Mount&, DescriptorStore*, const Successor&, const std::string&) {}
 
-Result<void> restore_in_child(const std::string&, const std::string&, const std::function<bool()>&) {
+Result<std::string> integrity_check_in_child(const std::string&, const std::function<bool()>&) {
+  return make_error(Errc::unsupported, "helper processes are not simulated");
+}
+Result<void> restore_in_child(const std::string&, const std::string&, const std::string&,
+                              const std::function<bool()>&) {
   return make_error(Errc::unsupported, "importing is not simulated");
 }
 

@@ -1,0 +1,128 @@
+#include "server/process/sqlite_sandbox.h"
+
+#include <grp.h>
+#include <sqlite3.h>
+#include <unistd.h>
+
+#include <array>
+#include <cerrno>
+#include <optional>
+
+#include "base/check.h"
+#include "base/function_ref.h"
+#include "base/os.h"
+
+namespace sluice::server::sandbox {
+namespace {
+
+constexpr std::string_view kSource = "/sluice-source";
+constexpr std::array kSuffixes{"", "-journal", "-wal", "-shm"};
+constexpr uid_t kNobody = 65534;
+
+// Global, because SQLite's system call table passes no context.
+confined::Path target{-1, ""};
+
+std::optional<confined::Path> target_file(std::string_view path) {
+  if (path == "/") return confined::Path{target.root, ""};
+  for (const char* suffix : kSuffixes)
+    if (path == std::string(kTarget) + suffix) return confined::Path{target.root, target.relative + suffix};
+  return std::nullopt;
+}
+
+int as_system_call(int err) {
+  errno = err;
+  return err == 0 ? 0 : -1;
+}
+
+// A hot journal can name any file as its super-journal, which SQLite reads and deletes after the rollback.
+// Here that file reads as empty and stays. SQLite learns only whether it exists, which decides the rollback.
+int open_hook(const char* path, int flags, int mode) {
+  if (path == kSource) return ::fcntl(STDIN_FILENO, F_DUPFD_CLOEXEC, 3);
+  const auto file = target_file(path);
+  if (!file)
+    return (flags & O_ACCMODE) == O_RDONLY ? ::open("/dev/null", O_RDONLY | O_CLOEXEC)
+                                           : as_system_call(EACCES);
+  if (file->relative.empty()) flags |= O_DIRECTORY;
+  UniqueFd fd;
+  if (const int err = confined::open_regular(*file, flags, static_cast<mode_t>(mode), fd))
+    return as_system_call(err);
+  return fd.release();
+}
+
+int stat_hook(const char* path, struct stat* st) {
+  if (path == kSource) return ::fstat(STDIN_FILENO, st);
+  const auto file = target_file(path);
+  return as_system_call(confined::stat_regular(file ? *file : confined::Path{AT_FDCWD, path, true}, *st));
+}
+
+int unlink_hook(const char* path) {
+  const auto file = target_file(path);
+  // The target itself could be named as a super-journal.
+  return file && file->relative != target.relative ? as_system_call(confined::unlink(*file)) : 0;
+}
+
+void install_hooks() {
+  char seed = 0;
+  sqlite3_randomness(1, &seed);  // while SQLite can still open /dev/urandom
+  sqlite3_vfs* const vfs = sqlite3_vfs_find(nullptr);
+  const auto replace = [vfs](const char* call, auto* hook) {
+    CHECK(vfs->xSetSystemCall(vfs, call, reinterpret_cast<sqlite3_syscall_ptr>(hook)) == SQLITE_OK);
+  };
+  replace("open", &open_hook);
+  replace("stat", &stat_hook);
+  replace("unlink", &unlink_hook);
+}
+
+/// Changes the user for good if this process may do so and `suffices()` holds for that user.
+void become(uid_t uid, gid_t gid, FunctionRef<bool()> suffices) {
+  const gid_t own_gid = ::getegid();
+  if (::geteuid() != 0 || ::setgroups(0, nullptr) != 0 || ::setresgid(gid, gid, gid) != 0) return;
+  if (::setresuid(uid, uid, 0) == 0 && suffices()) {
+    CHECK(::setresuid(uid, uid, uid) == 0);
+  } else {
+    CHECK(::setresuid(0, 0, 0) == 0 && ::setresgid(own_gid, own_gid, own_gid) == 0);
+  }
+}
+
+/// Moves `directory` along the directories of `rest` that exist, or that it may `create`.
+Result<void> descend(UniqueFd& directory, std::string& rest, bool create) {
+  for (std::size_t slash = rest.find('/'); slash != std::string::npos; slash = rest.find('/')) {
+    const confined::Path next{directory.get(), rest.substr(0, slash)};
+    int err = create ? confined::make_directory(next, 0755) : 0;
+    if (err == 0 || err == EEXIST) err = confined::open(next, O_PATH | O_DIRECTORY, 0, directory);
+    if (err == ENOENT && !create) break;
+    if (err != 0) return errno_error("enter '" + next.relative + "', which must not be a symbolic link", err);
+    rest.erase(0, slash + 1);
+  }
+  return {};
+}
+
+}  // namespace
+
+void enter_for_reading() {
+  install_hooks();
+  become(kNobody, kNobody, [] { return true; });
+}
+
+Result<void> enter_for_writing(const std::string& mountpoint, const std::string& name) {
+  install_hooks();
+  UniqueFd directory;
+  if (const int err = confined::open({AT_FDCWD, mountpoint, true}, O_PATH | O_DIRECTORY, 0, directory))
+    return errno_error("open " + mountpoint, err);
+  std::string rest = name;
+  TRY(descend(directory, rest, false));
+  struct stat owner {};
+  if (confined::stat_regular({directory.get(), rest}, owner) != 0 && ::fstat(directory.get(), &owner) != 0)
+    return errno_error("stat the directory of " + name, errno);
+  become(owner.st_uid, owner.st_gid, [&] {
+    for (const char* suffix : kSuffixes)
+      if (::faccessat(directory.get(), (rest + suffix).c_str(), R_OK | W_OK, 0) != 0 && errno == EACCES)
+        return false;
+    return ::faccessat(directory.get(), ".", W_OK | X_OK, 0) == 0;
+  });
+  TRY(descend(directory, rest, true));
+  target = {directory.release(), rest};
+  return {};
+}
+
+}  // namespace sluice::server::sandbox
