@@ -1,5 +1,5 @@
 # Checks of the tree that are fast enough for the gate. tests/run --full also runs tidy.
-foreach(check format layering links)
+foreach(check format layering links path_calls)
   sluice_command_test(lint.${check} COMMAND "${CMAKE_CURRENT_SOURCE_DIR}/${check}")
 endforeach()
 sluice_command_test(lint.image_packages COMMAND "${CMAKE_CURRENT_SOURCE_DIR}/image_packages" $<TARGET_FILE:sluice>)
