@@ -1,0 +1,368 @@
+"""Tests that a database is its file together with its WAL or journal (I3), and that the node leaves an application's
+journal and locks alone (I10). Opening a database recovers it, so most tests read only the replica and an export."""
+
+import itertools
+import os
+import shutil
+import sqlite3
+import struct
+import subprocess
+import sys
+import threading
+
+from cases import ClusterCase, connect, fill, wait_same_position, wait_until
+
+CHANGED = "SELECT count(*), count(*) FILTER (WHERE text LIKE 'changed%') FROM t"
+# Spills to the file, and reuses free pages, which SQLite does not journal.
+SPILL = ("PRAGMA cache_size=2", "BEGIN", "UPDATE t SET text = 'changed' || text || text")
+LOCKLESS = ("vfs=unix-dotfile", "vfs=unix-none", "nolock=1")
+
+
+def read(path):
+    """Returns (rows, changed rows), or a description of the failure."""
+    try:
+        db = connect(f"file:{path}?mode=ro", uri=True)
+        try:
+            check = db.execute("PRAGMA integrity_check").fetchone()[0]
+            return db.execute(CHANGED).fetchone() if check == "ok" else check
+        finally:
+            db.close()
+    except sqlite3.Error as error:
+        return str(error)
+
+
+def content(path):
+    with open(path, "rb") as file:
+        return file.read()
+
+
+def copy_read_write(source, target):
+    """Copies as Go's os.Create() does, with the access mode that SQLite uses."""
+    with open(target, "w+b") as file:
+        file.write(content(source))
+
+
+def copy_by_rename(source, target):
+    """Copies as rsync does."""
+    copy_read_write(source, target + ".part")
+    os.rename(target + ".part", target)
+
+
+class FileSetCase(ClusterCase):
+    def setUp(self):
+        super().setUp()
+        self.primary, self.replica = self.start_nodes()
+        self.exports = itertools.count()
+
+    def start_nodes(self):
+        return self.pair()
+
+    def create(self, path, mode="delete"):
+        """Creates 300 rows and some free pages."""
+        db = connect(path)
+        db.execute(f"PRAGMA journal_mode={mode}")
+        fill(db, 600)
+        db.execute("DELETE FROM t WHERE id >= 300")
+        db.close()
+        return path
+
+    def die_after(self, path, *statements):
+        client = self.connection_process(path)
+        for statement in statements:
+            client.execute(statement)
+        client.kill()
+        return path
+
+    def with_wal(self, path, changed=50):
+        return self.die_after(self.create(path, "wal"), f"UPDATE t SET text = 'changed' WHERE id < {changed}")
+
+    def with_hot_journal(self, path):
+        return self.die_after(self.create(path), *SPILL)
+
+    def outside(self, name):
+        return os.path.join(self.root, name)
+
+    def expect(self, name, changed):
+        """The replica must get there without a position request, which would trigger a capture."""
+        path = self.replica.path(name)
+        wait_until(lambda: read(path) == (300, changed), 20,
+                   lambda: f"{name}: {changed} changed rows, not {read(path)}\n{self.primary.log_tail()}")
+        image = self.outside(f"export{next(self.exports)}")
+        self.primary.export(name, image)
+        self.assertEqual(read(image), (300, changed))
+        wait_same_position(self.primary, self.replica, name)
+        self.assertEqual(read(path), (300, changed))
+        self.primary.verify(name)
+        self.replica.verify(name)
+
+    def expect_writable(self, name):
+        db = connect(self.primary.path(name), timeout=0)
+        changed = db.execute(CHANGED).fetchone()[1]
+        self.assertEqual(read(self.replica.path(name)), (300, changed))
+        db.execute("UPDATE t SET text = 'changed' WHERE id = 299")
+        db.close()
+        self.expect(name, changed + 1)
+
+
+class Journals(FileSetCase):
+    def test_hot_journal_is_read_and_left_alone(self):
+        path = self.with_hot_journal(self.primary.path("a.db"))
+        before = content(path), content(path + "-journal")
+        self.expect("a.db", 0)
+        self.primary.kill()
+        self.primary.start()
+        self.replica = self.node("late", self.primary)
+        self.expect("a.db", 0)
+        self.assertTrue((content(path), content(path + "-journal")) == before)
+        self.expect_writable("a.db")
+
+    def test_transaction_without_posix_locks_stays_whole(self):
+        for number, option in enumerate(LOCKLESS):
+            name = f"{number}.db"
+            uri = f"file:{self.create(self.primary.path(name))}?{option}"
+            before = self.primary.position(name)
+            client = self.connection_process(uri)
+            client.execute(*SPILL)
+            connect(uri, uri=True).close()
+            self.assertEqual(self.primary.position(name), before)
+            client.execute("COMMIT")
+            self.expect(name, 300)
+
+    def test_halt_merges_the_files_of_a_dead_client(self):
+        program = "import sqlite3, sys; sqlite3.connect(sys.argv[1], isolation_level=None).execute(sys.argv[2])"
+        for name, make, changed in (("j.db", self.with_hot_journal, 0), ("w.db", self.with_wal, 50)):
+            make(self.primary.path(name))
+            self.expect(name, changed)
+            self.sluice("run", "--url", self.replica.url, "--halt", name, "--", sys.executable, "-c", program,
+                        self.replica.path(name), "UPDATE t SET text = 'changed' WHERE id = 200")
+            self.expect(name, changed + 1)
+            self.expect_writable(name)
+
+    def test_super_journal_decides_the_outcome(self):
+        path = self.create(self.outside("a.db"))
+        db = connect(path)
+        db.executescript("PRAGMA synchronous=OFF; BEGIN; UPDATE t SET text = upper(text); "
+                         "UPDATE t SET text = 'changed' WHERE id < 7; PRAGMA user_version=1")
+        journal = content(path + "-journal")
+        db.execute("COMMIT")
+        db.close()
+        target = self.primary.path("a.db")
+        for suffix, data in (("-journal", journal + super_journal_record(target + "-mj123456901")), ("", content(path))):
+            with open(target + "-mj123456901", "w", encoding="utf-8") as names, open(target + suffix, "wb") as file:
+                names.write(target + "-journal\0")
+                file.write(data)
+        self.expect("a.db", 0)
+        os.unlink(target + "-mj123456901")
+        self.expect("a.db", 7)
+        self.expect_writable("a.db")
+
+
+def super_journal_record(path):
+    name = path.encode()
+    lock_page = (1 << 30) // 4096 + 1
+    return struct.pack(f">I{len(name)}sIIQ", lock_page, name, len(name), sum(name), 0xd9d505f920a163d7)
+
+
+class Copies(FileSetCase):
+    def check_every_order(self, copy):
+        sets = ((self.with_wal(self.outside("w.db")), ("", "-wal", "-shm"), 50),
+                (self.with_hot_journal(self.outside("j.db")), ("", "-journal"), 0))
+        for source, suffixes, changed in sets:
+            for order in itertools.permutations(suffixes):
+                name = "_".join(order) + ".db"
+                for suffix in order:
+                    copy(source + suffix, self.primary.path(name) + suffix)
+                    self.primary.position(name)  # captures the incomplete set
+                self.expect(name, changed)
+                self.expect_writable(name)
+
+    def test_cp(self):
+        self.check_every_order(shutil.copyfile)
+
+    def test_read_write_copy(self):
+        self.check_every_order(copy_read_write)
+
+    def test_temporary_names(self):
+        self.check_every_order(copy_by_rename)
+
+    def test_copy_over_a_set(self):
+        path = self.with_wal(self.primary.path("a.db"))
+        ways = itertools.product((shutil.copyfile, copy_read_write, copy_by_rename), (("", "-wal"), ("-wal", "")))
+        for changed, (copy, order) in enumerate(ways, 60):
+            source = self.with_wal(self.outside(f"{changed}.db"), changed)
+            for suffix in order:
+                copy(source + suffix, path + suffix)
+            self.expect("a.db", changed)
+        self.expect_writable("a.db")
+
+    def test_move_of_files_and_directories(self):
+        for directory in ("one", "two"):
+            os.mkdir(self.primary.path(directory))
+        self.with_wal(self.primary.path("one/w.db"))
+        self.with_hot_journal(self.primary.path("one/j.db"))
+        for directory, command in (("two", "mv one/* two"), ("one", "mv $(ls -r two/*) one"), ("three", "mv one three"),
+                                   ("two", "tar -cC three . | tar -xC two")):
+            subprocess.run(command, shell=True, check=True, cwd=self.primary.mount, timeout=60)
+            self.expect(f"{directory}/w.db", 50)
+            self.expect(f"{directory}/j.db", 0)
+
+    def test_wal_is_lost(self):
+        source = self.with_wal(self.outside("a.db"))
+        ways = (os.unlink, lambda wal: os.truncate(wal, 0), lambda wal: os.truncate(wal, 100),
+                lambda wal: open(wal, "wb").close(), lambda wal: os.rename(wal, wal + ".old"))
+        for number, lose in enumerate(ways):
+            name = f"{number}.db"
+            for suffix in ("-wal", ""):
+                shutil.copyfile(source + suffix, self.primary.path(name) + suffix)
+            self.expect(name, 50)
+            lose(self.primary.path(name) + "-wal")
+            self.expect(name, 0)
+
+    def test_file_is_renamed_before_it_is_closed(self):
+        data = content(self.create(self.outside("source.db")))
+        for number in range(10):
+            with open(self.primary.path("new"), "wb", buffering=0) as file:
+                file.write(data[:8192])
+                os.rename(self.primary.path("new"), self.primary.path(f"{number}.db"))
+                file.write(data[8192:])
+            self.expect(f"{number}.db", 0)
+        shutil.copyfile(self.outside("source.db"), self.primary.path("new"))
+        self.expect("new", 0)
+
+    def test_every_new_database_can_be_verified(self):
+        source = self.create(self.outside("source.db"))
+        for number in range(30):
+            copy_by_rename(source, self.primary.path(f"{number}.db"))
+            self.primary.verify(f"{number}.db")
+
+    def test_replica_refuses_a_journal(self):
+        self.create(self.primary.path("a.db"))
+        self.expect("a.db", 0)
+        with self.assertRaises(OSError):
+            copy_by_rename(self.with_hot_journal(self.outside("a.db")) + "-journal", self.replica.path("a.db-journal"))
+
+
+class Quorum(FileSetCase):
+    def start_nodes(self):
+        primary = self.node("primary", extra=["--sync", "2"])
+        return primary, self.node("replica", primary)
+
+    test_cp = Copies.test_cp
+    check_every_order = Copies.check_every_order
+    test_halt_merges_the_files_of_a_dead_client = Journals.test_halt_merges_the_files_of_a_dead_client
+
+
+class Handoff(FileSetCase):
+    def start_nodes(self):
+        return self.elected_pair()
+
+    def hand_off(self):
+        self.replica.promote()
+        self.primary, self.replica = self.replica, self.primary
+
+    def test_files_of_dead_clients_are_merged(self):
+        victim = self.file("victim", "not a journal")
+        self.with_wal(self.primary.path("w.db"))
+        self.with_hot_journal(self.primary.path("j.db"))
+        with open(self.with_hot_journal(self.primary.path("s.db")) + "-journal", "ab") as journal:
+            journal.write(super_journal_record(victim))
+        names = {"w.db": 50, "j.db": 0, "s.db": 0}
+        for name, changed in names.items():
+            self.expect(name, changed)
+        self.hand_off()
+        self.replica.wait_ready()
+        for name, changed in names.items():
+            self.expect(name, changed)
+            self.expect_writable(name)
+            self.assertEqual(self.replica.diverged(name), [])
+        self.assertTrue(os.path.exists(victim))
+
+    def test_open_journal_without_posix_locks_is_not_rolled_back(self):
+        path = self.create(self.primary.path("a.db"))
+        client = self.connection_process(f"file:{path}?vfs=unix-dotfile")
+        client.execute(*SPILL)
+        self.hand_off()
+        with self.assertRaises(sqlite3.OperationalError):
+            client.execute("COMMIT")
+        client.kill()
+        self.replica.wait_ready()
+        self.expect("a.db", 0)
+        self.expect_writable("a.db")
+
+
+class WithoutJournal(FileSetCase):
+    def clients(self, synchronous):
+        """Yields connections whose locks do not show the end of a transaction."""
+        for number, (option, mode) in enumerate((("", "MEMORY"), ("", "OFF"), *((o, "MEMORY") for o in LOCKLESS))):
+            name = f"{number}.db"
+            client = self.connection_process(f"file:{self.create(self.primary.path(name))}?{option}")
+            client.execute(f"PRAGMA locking_mode={'NORMAL' if option else 'EXCLUSIVE'}", f"PRAGMA journal_mode={mode}",
+                           f"PRAGMA synchronous={synchronous}")
+            yield name, client
+
+    def test_synced_commits_are_replicated_whole(self):
+        for name, client in self.clients("NORMAL"):
+            client.execute("UPDATE t SET text = 'changed' WHERE id < 5")
+            self.expect(name, 5)
+            txid = self.primary.position(name).split("/")[0]
+            client.execute(*SPILL)
+            self.assertEqual(self.primary.position(name).split("/")[0], txid)
+            client.execute("COMMIT")
+            self.expect(name, 300)
+
+    def test_unsynced_commits_are_reported_until_the_close(self):
+        for name, client in self.clients("OFF"):
+            self.expect(name, 0)
+            client.execute("UPDATE t SET text = 'changed' WHERE id < 5")
+            self.assertNotEqual(self.primary.position(name), self.replica.position(name))
+            self.assertIn("has not synced", str(self.primary.status()))
+            client.close()
+            self.expect(name, 5)
+            self.assertNotIn("has not synced", str(self.primary.status()))
+
+    def test_switch_to_wal_captures_earlier_commits(self):
+        name, client = next(self.clients("OFF"))
+        client.execute("UPDATE t SET text = 'changed' WHERE id < 5", "PRAGMA journal_mode=WAL",
+                       "UPDATE t SET text = 'changed' WHERE id = 290")
+        self.expect(name, 6)
+
+    def test_only_client_is_never_locked_out(self):
+        client = self.connection_process(self.create(self.primary.path("a.db")), timeout=0)
+        client.execute("PRAGMA journal_mode=MEMORY", "PRAGMA synchronous=OFF")
+        for row in range(200):
+            capture = threading.Thread(target=content, args=[self.primary.path("a.db-pos")])
+            capture.start()
+            client.execute(f"UPDATE t SET text = 'changed' WHERE id = {row}")
+            capture.join()
+        self.expect("a.db", 200)
+
+
+class Import(FileSetCase):
+    def run_import(self, path, name, code=0):
+        return self.sluice("import", "--url", self.primary.url, "--name", name, path, code=code)[1]
+
+    def test_side_files_are_included_and_unchanged(self):
+        for name, make, suffix, changed in (("w.db", self.with_wal, "-wal", 50), ("j.db", self.with_hot_journal, "-journal", 0)):
+            source = make(self.outside(name))
+            before = content(source), content(source + suffix)
+            os.symlink(source, source + ".link")
+            self.run_import(source + ".link", name)
+            self.expect(name, changed)
+            self.assertTrue((content(source), content(source + suffix)) == before)
+
+    def test_source_in_use(self):
+        source = self.create(self.outside("a.db"), "wal")
+        client = self.connection_process(source)
+        client.execute("UPDATE t SET text = 'changed' WHERE id < 5", *SPILL)
+        self.run_import(source, "a.db")
+        client.execute("COMMIT")
+        self.expect("a.db", 5)
+
+    def test_encrypted_and_checksummed_files_are_refused(self):
+        path = self.outside("a.db")
+        subprocess.run(["sqlite3", path, ".filectrl reserve_bytes 8", "CREATE TABLE t(x); VACUUM"], check=True, capture_output=True)
+        for offset in (4088, 0):
+            with open(path, "r+b") as file:
+                file.seek(offset)
+                file.write(b"12345678")
+            self.assertIn("copy it into", self.run_import(path, "a.db", code=1))
