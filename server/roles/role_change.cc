@@ -13,6 +13,13 @@
 
 namespace sluice::server {
 
+void begin_timeline(storage::Store& store) {
+  storage::TimelineEnd end;
+  for (const auto& database : store.list()) end.set(database->name(), database->pos().txid);
+  const Result<void> begun = store.timelines().begin(std::move(end));
+  if (begun.has_error()) LOG_WARN("cannot begin a new timeline: {}", begun.error().message);
+}
+
 bool has_space(const std::string& directory) {
   constexpr std::uint64_t kMinFreeBytes = 1u << 20;
   struct statvfs disk {};

@@ -14,6 +14,10 @@ Result<storage::RecoveryPlan> prepare_role(storage::Store& store, storage::Recov
                                            std::optional<storage::Role> role,
                                            const std::map<std::string, Error>& refused = {});
 
+/// Begins a timeline at the logged positions, before the primary captures anything. After a failure, which is
+/// logged, the old timeline continues.
+void begin_timeline(storage::Store& store);
+
 /// True if the file system has enough free space for a role change.
 bool has_space(const std::string& directory);
 

@@ -36,9 +36,8 @@ struct OpenFiles {
   explicit OpenFiles(std::unique_ptr<LiveFiles> opened) : files(std::move(opened)) {}
   std::unique_ptr<LiveFiles> files;
   std::unique_ptr<LiveIndex> index;
-  std::unique_ptr<WalWriter> writer;
-  FrameMap
-      frames;  ///< used under the commit lock  ///< destroyed first, because it releases a lock on `files`
+  FrameMap frames;                    ///< used under the commit lock
+  std::unique_ptr<WalWriter> writer;  ///< destroyed first, because it releases a lock on `files`
 };
 
 /// Opens, closes and reads the SQLite files of one replica database. Opening and closing happen under the
