@@ -15,11 +15,11 @@ namespace sluice::fuse {
 /// The kind of a file, determined from its name and content.
 enum class FileKind {
   directory,
-  plain,     ///< kept locally, not replicated
-  database,  ///< begins with SQLite's magic, or is empty and SQLite has created X-journal / X-wal beside it
-  journal,   ///< X-journal beside a regular file X
-  wal,       ///< X-wal beside a regular file X: passthrough
-  shm,       ///< X-shm beside a regular file X: passthrough
+  plain,          ///< kept locally, not replicated
+  database,       ///< see DatabaseDetector; also an empty file once X-journal or X-wal appears beside it
+  journal,        ///< X-journal beside a database X
+  wal,            ///< X-wal beside a database X: passthrough
+  shm,            ///< X-shm beside a database X: passthrough
   super_journal,  ///< X-mjHHHHHHHHH (SQLite's name for the journal of a multi-database transaction)
   virtual_file,   ///< .primary, .lag, X-pos
 };
@@ -100,6 +100,18 @@ class Observer {
   virtual bool needs_wal_writes(std::string_view /*database*/) { return false; }
   /// The pool for a run() that is not inline. nullptr: the disk pool, which must not wait for other nodes.
   virtual ThreadPool* pool_for(const Op& /*op*/) { return nullptr; }
+
+  enum class History {
+    none,
+    former,  ///< a database had this name, but no content is replicated under it now
+    replicated,
+  };
+  /// What the node knows about a name. Does not block; the caller may hold the mount's locks.
+  virtual History history(const std::string& /*name*/) { return History::none; }
+  /// Offers an ordinary file that has turned out to be a database. Returns false to keep it an ordinary file.
+  virtual bool adopt(const std::string& /*name*/) { return false; }
+  /// True if a client's lookup must not find the database's -wal (see WalKeeper). Does not block.
+  virtual bool hides_wal(std::string_view /*database*/) { return false; }
 };
 
 /// Contents of the virtual files. Thread-safe; only position() may block.

@@ -65,6 +65,9 @@ class WriteGuard final : public Observer {
     return (options_.is_gated && options_.is_gated(database)) ||
            (options_.forwarding != nullptr && options_.forwarding->sees_writes(database));
   }
+  History history(const std::string& name) override {
+    return options_.is_replicated(name) ? History::replicated : History::none;
+  }
   ThreadPool* pool_for(const Op&) override {
     return options_.forwarding != nullptr ? &options_.forwarding->pool() : nullptr;
   }

@@ -29,6 +29,17 @@ void Unreplicated::forget(std::string_view name) {
   if (const auto it = reports_.find(name); it != reports_.end()) reports_.erase(it);
 }
 
+void Unreplicated::forget_all() {
+  MutexLock lock(mutex_);
+  reports_.clear();
+}
+
+bool Unreplicated::has(std::string_view name, Cause cause) const {
+  MutexLock lock(mutex_);
+  const auto it = reports_.find(name);
+  return it != reports_.end() && it->second.contains(cause);
+}
+
 std::string Unreplicated::reason(std::string_view name) const {
   MutexLock lock(mutex_);
   const auto it = reports_.find(name);

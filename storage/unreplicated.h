@@ -16,7 +16,8 @@ class Unreplicated {
   /// Each cause is reported and cleared independently. reason() returns the first one that applies.
   enum class Cause {
     no_log,           ///< the change log cannot be created
-    format,           ///< the file cannot be divided into pages, or its commits are stored elsewhere
+    format,           ///< the file cannot be divided into pages, so capture skips it
+    incomplete,       ///< the pages are replicated, but part of the database is not in them
     no_commit_point,  ///< the file has writes, and capture cannot tell whether they are committed
   };
 
@@ -25,7 +26,10 @@ class Unreplicated {
   void clear(std::string_view name, Cause cause) EXCLUDES(mutex_);
   /// Drops all reports of a database whose file is gone.
   void forget(std::string_view name) EXCLUDES(mutex_);
+  /// Call when the node stops being the primary.
+  void forget_all() EXCLUDES(mutex_);
 
+  bool has(std::string_view name, Cause cause) const EXCLUDES(mutex_);
   /// Returns an empty string if the database has no report.
   std::string reason(std::string_view name) const EXCLUDES(mutex_);
   /// Maps each reported database to its reason().

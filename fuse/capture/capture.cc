@@ -72,6 +72,12 @@ class CaptureImpl final : public Capture {
     return options_.gate != nullptr && options_.gate->gates(name);
   }
   ThreadPool* pool_for(const Op& op) override;
+  History history(const std::string& name) override;
+  bool adopt(const std::string& name) override;
+  bool hides_wal(std::string_view name) override {
+    const DatabasePtr database = find(name);
+    return database != nullptr && database->wal_keeper().is_hidden();
+  }
 
  private:
   using DatabasePtr = std::shared_ptr<CapturedDatabase>;
@@ -84,6 +90,7 @@ class CaptureImpl final : public Capture {
   std::vector<DatabasePtr> list() EXCLUDES(mutex_);
   std::vector<DatabasePtr> below(std::string_view directory) EXCLUDES(mutex_);
   int may_open(const Op& op);
+  bool bypasses_quorum(const Op& op);
   bool is_damaged(std::string_view path) const;
   std::optional<int> limit_name_length(const Op& op, FunctionRef<int()> perform);
   std::vector<DatabasePtr> replaced_by(const Op& op, const std::vector<DatabasePtr>& moved,
@@ -266,6 +273,7 @@ std::set<std::string> CaptureImpl::hand_over(const std::set<std::string>& in_use
     databases_.clear();
   }
   context_.pipelines->wait_for_zero();  // tasks on the pool
+  context_.store.unreplicated().forget_all();
   return unclean;
 }
 
@@ -353,17 +361,53 @@ int CaptureImpl::run(const Op& op, FunctionRef<int()> perform) {
   if (database == nullptr) return op.database.empty() || op.unlinked ? perform() : EIO;
   const int rc = database->run(op, perform);
   if (op.kind == OpKind::unlink && rc == 0) context_.writers.unlinked(op.path);
-  const bool may_be_unjournaled = op.file == FileKind::database || op.database_in_use ||
-                                  (op.file != FileKind::shm && op.kind == OpKind::truncate);
+  const bool may_be_unjournaled =
+      op.file == FileKind::database || (op.file != FileKind::shm && op.kind == OpKind::truncate);
   if (may_be_unjournaled && database->needs_rescan(Rescan::unjournaled)) settle_later(database);
   if (op.kind == OpKind::unlink && database->needs_rescan(Rescan::replaced)) wake(database);
   return rc;
+}
+
+Observer::History CaptureImpl::history(const std::string& name) {
+  if (damaged_.contains(name)) return History::former;
+  const auto database = context_.store.find(name);
+  if (database == nullptr) return History::none;
+  return database->deleted() ? History::former : History::replicated;
+}
+
+// If the change log cannot be opened, the file still becomes a database, whose writes then fail.
+bool CaptureImpl::adopt(const std::string& name) {
+  struct stat st {};
+  const int err = confined::stat_regular(context_.store.fs().locate(context_.store.backing_path(name)), st);
+  if (err != 0 || st.st_size == 0) return err == 0;
+  const auto database = open_database(name);
+  if (database.has_error() || (*database)->reads_mount()) return true;
+  (*database)->adopt();
+  wake(*database);
+  return true;
+}
+
+// I14: in MVCC mode, Turso commits by appending to the ordinary file X-log.
+bool CaptureImpl::bypasses_quorum(const Op& op) {
+  constexpr std::string_view kLog = "-log";
+  if (options_.gate == nullptr || !op.write_access || op.write_only || !op.path.ends_with(kLog)) return false;
+  const DatabasePtr database = find(op.path.substr(0, op.path.size() - kLog.size()));
+  if (database == nullptr || !database->pipeline().uses_quorum()) return false;
+  const auto file = database->pipeline().files().open("");
+  if (file.has_error() || *file == nullptr) return false;
+  const auto format = sqlite::describe_database(**file, 0);
+  return format.has_value() && format->journaling == sqlite::Journaling::foreign;
 }
 
 // I9: a client with an open -wal could write to the database unobserved.
 int CaptureImpl::may_open(const Op& op) {
   if (!op.database.empty() && is_damaged(op.database)) return EIO;
   const DatabasePtr database = op.database.empty() ? nullptr : find(op.database);
+  if (bypasses_quorum(op)) {
+    LOG_WARN("{}: refused, because commits in this file cannot be replicated (sync)", op.path);
+    return EIO;
+  }
+  if (database != nullptr && op.file == FileKind::wal) database->wal_keeper().reveal();
   return database != nullptr && database->pipeline().health() == CapturePipeline::Health::rejected ? EIO : 0;
 }
 

@@ -16,8 +16,9 @@ CapturePipeline::CapturePipeline(CaptureContext& context, std::shared_ptr<storag
       files_(context.store.fs(), name(), context.store.backing_path(name())),
       ahead_(context.ahead_bytes, context.options.ahead_bytes, context.counters.pages_ahead),
       rescans_(context.store.markers(), name()),
-      wal_(context, *database_, files_, rescans_, ahead_),
-      journal_(context, *database_, files_, rescans_, durability_) {
+      format_(context, *database_, files_, rescans_),
+      wal_(context, *database_, files_, rescans_, format_, ahead_),
+      journal_(context, *database_, files_, rescans_, format_, durability_) {
   MutexLock lock(mutex_);
   database_->set_page_source(this);
 }
@@ -223,6 +224,7 @@ Result<void> CapturePipeline::capture_unjournaled() {
 }
 
 Result<void> CapturePipeline::capture_deletion() NO_THREAD_SAFETY_ANALYSIS {  // mutex_ is the commit lock
+  format_.file_removed();
   if (database_->page_count() == 0) return {};
   const auto none = [](Pgno) -> Result<ByteView> {
     return make_error(Errc::internal, "a deletion has no pages");
@@ -234,11 +236,8 @@ Result<void> CapturePipeline::capture_deletion() NO_THREAD_SAFETY_ANALYSIS {  //
 
 Result<void> CapturePipeline::rescan(std::string_view why) {
   Result<void> compared = wal_.rescan(why);
-  rescans_.set(Rescan::unreadable, compared.has_error() && compared.error().code == Errc::unsupported);
-  if (rescans_.has(Rescan::unreadable)) {
-    LOG_WARN("{}; replicas stay at {}", compared.error().message, database_->pos());
-    return {};
-  }
+  if (compared.has_error() && compared.error().code == Errc::unsupported)
+    return {};  // format_ has reported it
   durability_.captured_from_file();
   return compared;
 }

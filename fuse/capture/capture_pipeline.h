@@ -35,6 +35,7 @@ class CapturePipeline final : public storage::PageSource {
   DurabilityTracker& durability() { return durability_; }
   PagesAhead& ahead() { return ahead_; }
   RescanTracker& rescans() REQUIRES(mutex_) { return rescans_; }
+  FormatTracker& format() REQUIRES(mutex_) { return format_; }
   WalCapture& wal() REQUIRES(mutex_) { return wal_; }
   JournalCapture& journal() REQUIRES(mutex_) { return journal_; }
   Acknowledged& acknowledged() REQUIRES(mutex_) { return acknowledged_; }
@@ -115,6 +116,7 @@ class CapturePipeline final : public storage::PageSource {
   DurabilityTracker durability_;
   PagesAhead ahead_;
   RescanTracker rescans_ GUARDED_BY(mutex_);
+  FormatTracker format_ GUARDED_BY(mutex_);
   WalCapture wal_ GUARDED_BY(mutex_);
   JournalCapture journal_ GUARDED_BY(mutex_);
   Acknowledged acknowledged_ GUARDED_BY(mutex_);

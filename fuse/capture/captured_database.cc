@@ -2,12 +2,9 @@
 
 #include <fcntl.h>
 
-#include <array>
 #include <cerrno>
-#include <random>
 
 #include "base/log.h"
-#include "storage/sqlite/database_header.h"
 #include "storage/sqlite/journal.h"
 
 namespace sluice::fuse {
@@ -82,7 +79,7 @@ bool CapturedDatabase::waits_for_quorum(const Op& op) {
 }
 
 bool CapturedDatabase::can_run_inline(const Op& op) {
-  if (op.kind == OpKind::rename || waits_for_quorum(op)) return false;
+  if (op.kind == OpKind::rename || op.database_in_use || waits_for_quorum(op)) return false;
   if (bypasses_commit_lock(op)) return true;
   if (reads_mount()) return false;
   if (op.kind == OpKind::open || op.kind == OpKind::create) return true;
@@ -211,9 +208,10 @@ Result<int> CapturedDatabase::write_database(const Op& op, FunctionRef<int()> pe
         TRY(pipeline_->capture([](WalCapture&, JournalCapture&) { return Result<void>(); }));
       TRY(pipeline_->gate(Trigger::backfill));
     }
-    captured = database_.pos() != before;
     const bool wal_has_frames = files_.wal() && pipeline_->wal().cursor().position().frame != 0;
     const bool backfill = !external && wal_has_frames && !journal.is_active() && can_be_backfill(op);
+    if (!is_write && !backfill && !external) TRY(journal.capture_shrink(op.size));
+    captured = database_.pos() != before;
     // If a commit shrinks the database, SQLite truncates the file after the journal has ended.
     const std::uint64_t size = std::uint64_t{database_.page_count()} * database_.page_size();
     const bool trims = !is_write && !external && op.size != 0 && op.size == size && !journal.dirty().any();
@@ -224,6 +222,8 @@ Result<int> CapturedDatabase::write_database(const Op& op, FunctionRef<int()> pe
           return make_error(Errc::io,
                             "its commits have to be acknowledged by other nodes (sync), which needs a "
                             "journal on disk: use journal_mode WAL, DELETE, TRUNCATE or PERSIST");
+        if (pipeline_->uses_quorum() && is_write && !external && !journal.dirty().any())
+          TRY(pipeline_->format().check_replicated());  // I14
         TRY(pipeline_->mark_unjournaled());
         if (external && (journal.is_active() || wal_has_frames)) pipeline_->mark_external_change();
         const bool lockless = writer_ && writer_->handle == op.handle && !writer_->locks;
@@ -232,9 +232,14 @@ Result<int> CapturedDatabase::write_database(const Op& op, FunctionRef<int()> pe
       TRY(is_write ? journal.before_write(op.offset, op.offset + op.data.size())
                    : journal.before_write(op.size, std::nullopt));
     }
+    TRY(pipeline_->format().before_change(op));
     rc = perform();
     durability_.file_changed();
-    if (backfill && is_write) start_writeback(op.data.size());
+    if (backfill && is_write) {
+      start_writeback(op.data.size());
+      TRY_ASSIGN(const bool differs, pipeline_->wal().check_backfill(op.offset, op.offset + op.data.size()));
+      captured |= differs;
+    }
   }
   if (captured) scheduler_->schedule();
   return rc;
@@ -364,6 +369,7 @@ Result<int> CapturedDatabase::sync_wal(FunctionRef<int()> perform) {
 // Handles both unlink and truncate.
 Result<int> CapturedDatabase::remove_wal(const Op& op, FunctionRef<int()> perform) {
   const bool unlinks = op.kind == OpKind::unlink;
+  UniqueFd locked = op.database_in_use ? wal_keeper_.open_if_exclusive() : UniqueFd();
   int rc = 0;
   {
     MutexLock lock(pipeline_->mutex());
@@ -373,15 +379,19 @@ Result<int> CapturedDatabase::remove_wal(const Op& op, FunctionRef<int()> perfor
     if (!unlinks && op.size == 0) pipeline_->wal().note_backfilled();
     const bool loses_frames = unlinks && !pipeline_->wal().is_backfilled();
     if (loses_frames) pipeline_->persist_rescan(true);  // in case this process dies before it logs the loss
-    rc = perform();
+    TRY_ASSIGN(const bool rollback, may_be_in_rollback_mode());
+    if (rollback && locked) {
+      TRY(wal_keeper_.replace(std::move(locked)));
+    } else if (rollback && !unlinks && op.size == 0 && files_.liveness() == Liveness::live) {
+      TRY(wal_keeper_.reset());
+    } else {
+      rc = perform();
+    }
     if (rc == 0 && unlinks) {
       if (const Result<void> logged = pipeline_->wal().wal_removed(); logged.has_error()) {
         defer_rescan();
         LOG_WARN("{}: {}", name(), logged.error().message);
       }
-      const Result<void> renewed = op.database_in_use ? renew_change_counter() : Result<void>();
-      if (renewed.has_error())
-        LOG_ERROR("{}: open connections may use stale cached pages: {}", name(), renewed.error().message);
     }
     if (database_.pos() == before && !pipeline_->rescans().has(Rescan::replaced) && !loses_frames) return rc;
     if (unlinks) durability_.captured_from_file();  // any change set after the gate came from the file
@@ -390,27 +400,11 @@ Result<int> CapturedDatabase::remove_wal(const Op& op, FunctionRef<int()> perfor
   return rc;
 }
 
-// Sluice can put a WAL beside a database in rollback mode (decisions 0001 and 0011), and commits in that WAL
-// may leave the change counter as it is. An idle connection needs a new counter to notice that its cache is
-// stale. SQLite holds an exclusive lock while it removes a WAL, so no client is reading the counter.
-Result<void> CapturedDatabase::renew_change_counter() {
-  JournalCapture& journal = pipeline_->journal();
-  RescanTracker& rescans = pipeline_->rescans();
-  if (files_.database() == nullptr || journal.is_active() || rescans.has(Rescan::replaced)) return {};
-  if (database_.page_count() == 0 || context_.refuse_commits) return {};
-  std::array<std::byte, sqlite::kDatabaseHeaderSize> bytes{};
-  TRY_ASSIGN(const std::size_t n, files_.database()->read_at(0, bytes));
-  const auto header = sqlite::parse_database_header(ByteView(bytes).first(n));
-  if (header.has_error() || header->is_wal()) return {};
-  TRY(rescans.create_marker());
-  rescans.set(Rescan::unjournaled);  // if the capture below fails, a later one picks up the write
-  TRY(journal.before_write(0, bytes.size()));
-  sqlite::renew_change_counter(bytes, std::random_device()());
-  TRY_ASSIGN(const auto file, context_.store.fs().open(files_.path(), {.write = true}));
-  durability_.file_changed();
-  TRY(file->write_at(0, bytes));
-  if (journal.capture().has_value()) journal.finish();
-  return {};
+Result<bool> CapturedDatabase::may_be_in_rollback_mode() {
+  if (database_.deleted() || pipeline_->rescans().has(Rescan::unreadable)) return false;
+  TRY_ASSIGN(const FormatTracker::Traits file, pipeline_->format().traits());
+  return file.journaling == sqlite::Journaling::rollback ||
+         (file.journaling == sqlite::Journaling::unknown && file.encrypted);
 }
 
 Result<int> CapturedDatabase::remove_shm(FunctionRef<int()> perform) {
@@ -457,6 +451,7 @@ void CapturedDatabase::opened(const Op& op) {
 void CapturedDatabase::released(const Op& op) {
   // A client that died can leave a synced but unpublished commit, which the next writer overwrites.
   if (op.file == FileKind::wal) durability_.set_client_synced({});
+  if (op.file == FileKind::database) (void)wal_keeper_.is_hidden();  // closes its descriptor if it can
 }
 
 void CapturedDatabase::defer_rescan() {
@@ -486,7 +481,15 @@ void CapturedDatabase::file_replaced() {
   if (captured.has_error()) LOG_WARN("{}: {}", name(), captured.error().message);
 }
 
+void CapturedDatabase::adopt() {
+  if (const Result<void> opened = pipeline_->open_files(); opened.has_error())
+    LOG_WARN("{}: {}", name(), opened.error().message);
+  MutexLock lock(pipeline_->mutex());
+  pipeline_->rescans().set(Rescan::replaced);
+}
+
 void CapturedDatabase::file_removed() {
+  wal_keeper_.reveal();
   {
     MutexLock lock(pipeline_->mutex());
     pipeline_->wal().set_wal(nullptr);
@@ -589,6 +592,7 @@ void CapturedDatabase::reject(const Error& error, bool rescan) {
 }
 
 void CapturedDatabase::release_mount_files() {
+  wal_keeper_.reveal();
   MutexLock lock(pipeline_->mutex());
   files_.set_index(nullptr);
 }
@@ -639,6 +643,8 @@ Result<void> CapturedDatabase::hand_over(bool in_use) {
     (void)database_.log().release_hold();
     if (pipeline_->rescans().has_uncaptured_writes())
       return make_error(Errc::busy, "it is still being written");
+    if (pipeline_->rescans().has(Rescan::unreadable) && !database_.deleted())
+      return make_error(Errc::unsupported, "its file is not replicated");
   }
   return close();
 }

@@ -2,6 +2,7 @@
 
 #include "fuse/capture/capture_scheduler.h"
 #include "fuse/capture/quorum_commit.h"
+#include "fuse/capture/wal_keeper.h"
 
 namespace sluice::fuse {
 
@@ -22,6 +23,7 @@ class CapturedDatabase {
   const std::string& name() const { return pipeline_->name(); }
   CapturePipeline& pipeline() { return *pipeline_; }
   CaptureScheduler& scheduler() { return *scheduler_; }
+  WalKeeper& wal_keeper() { return wal_keeper_; }
   /// True if the holder of the commit lock may send requests to this mount (plain path). A FUSE worker must
   /// not wait for the lock then. Takes no lock.
   bool reads_mount() const;
@@ -41,6 +43,8 @@ class CapturedDatabase {
   void expect_replacement(bool expected);
   void file_replaced();
   void file_removed();
+  /// Schedules the first capture of a file that was an ordinary file until now.
+  void adopt();
   /// A program other than SQLite has changed the file set in a way that run() may not have seen.
   void changed_externally();
   /// Captures the changes that no file operation commits: writes without a journal, copied files, and the
@@ -88,7 +92,7 @@ class CapturedDatabase {
   bool finish_transaction() REQUIRES(pipeline_->mutex());
   void defer_rescan() REQUIRES(pipeline_->mutex());
   void start_writeback(std::size_t bytes) REQUIRES(pipeline_->mutex());
-  Result<void> renew_change_counter() REQUIRES(pipeline_->mutex());
+  Result<bool> may_be_in_rollback_mode() REQUIRES(pipeline_->mutex());
 
   CaptureContext& context_;
   const std::shared_ptr<CapturePipeline> pipeline_;
@@ -98,6 +102,7 @@ class CapturedDatabase {
   const std::shared_ptr<CaptureScheduler> scheduler_ =
       std::make_shared<CaptureScheduler>(context_, pipeline_);
   QuorumCommit quorum_{context_, *pipeline_};
+  WalKeeper wal_keeper_{context_, database_};
   // I2: all clients sync a file through one backing descriptor, which reports an error only once. A sync
   // therefore records its outcome before the next one starts. Taken before the commit lock.
   Mutex database_sync_mutex_;

@@ -4,6 +4,7 @@
 #include <memory>
 
 #include "fuse/capture/capture.h"
+#include "fuse/capture/cipher_page_sizes.h"
 #include "fuse/capture/counters.h"
 #include "fuse/capture/external_writers.h"
 
@@ -38,6 +39,7 @@ struct CaptureContext {
   /// True while a pool task starts a write-back. Shared, because that task can outlive the context.
   std::shared_ptr<std::atomic<bool>> writing_back = std::make_shared<std::atomic<bool>>(false);
   ExternalWriters writers{};
+  CipherPageSizes cipher_page_sizes{};
 
   /// True if it is known that no process has `path` open through the mount.
   bool is_closed(const std::string& path) const {

@@ -1,10 +1,8 @@
 #include "fuse/capture/database_files.h"
 
 #include <algorithm>
-#include <array>
 
 #include "base/check.h"
-#include "storage/sqlite/database_header.h"
 
 namespace sluice::fuse {
 
@@ -67,20 +65,12 @@ Liveness DatabaseFiles::liveness() const {
   return index_ == nullptr ? Liveness::unknown : index_->liveness();
 }
 
-Result<FileSummary> DatabaseFiles::summarize() const {
-  FileSummary summary;
-  if (database_ == nullptr) return summary;
-  std::array<std::byte, sqlite::kDatabaseHeaderSize> bytes{};
-  TRY_ASSIGN(summary.size, content().size());
-  TRY_ASSIGN(const std::size_t n, content().read_at(0, bytes));
-  const auto header = sqlite::parse_database_header(ByteView(bytes).first(n));
-  if (header.has_error()) return summary;
-  summary.is_database = true;
-  summary.page_size = header->page_size;
-  summary.pages = header->pages(summary.size);
-  const auto by_size = static_cast<std::uint32_t>((summary.size + header->page_size - 1) / header->page_size);
-  summary.pages_without_wal = header->is_wal() ? by_size : summary.pages;
-  return summary;
+Result<FileHead> DatabaseFiles::read_head() const {
+  FileHead head;
+  if (database_ == nullptr) return head;
+  TRY_ASSIGN(head.file_size, content().size());
+  TRY_ASSIGN(head.length, content().read_at(0, head.buffer));
+  return head;
 }
 
 Result<ByteView> DatabaseFiles::read_page(Pgno pgno, ByteSpan out) const {

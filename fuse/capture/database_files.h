@@ -1,5 +1,6 @@
 #pragma once
 
+#include <array>
 #include <atomic>
 #include <memory>
 #include <string>
@@ -8,18 +9,16 @@
 #include "fuse/capture/shm_view.h"
 #include "fuse/observer.h"
 #include "storage/ids.h"
+#include "storage/sqlite/database_format.h"
 
 namespace sluice::fuse {
 
-/// The header and size of a database file. All zero if there is no file.
-struct FileSummary {
-  bool is_database = false;  ///< the header is valid
-  std::uint64_t size = 0;    ///< bytes
-  std::uint32_t page_size = 0;
-  std::uint32_t pages = 0;  ///< the header's page count if it is valid, otherwise from the file size
-  /// Like `pages`, except in WAL mode, where SQLite uses the file size if the WAL has no frames.
-  std::uint32_t pages_without_wal = 0;
-  bool is_unreadable() const { return !is_database && size != 0; }
+/// The first bytes and the size of a database file. Empty if there is no file.
+struct FileHead {
+  std::array<std::byte, sqlite::kHeadSize> buffer{};
+  std::size_t length = 0;
+  std::uint64_t file_size = 0;  ///< bytes
+  ByteView bytes() const { return ByteView(buffer).first(length); }
 };
 
 enum class ShmState {
@@ -65,7 +64,7 @@ class DatabaseFiles {
   bool needs_index() const { return wal_ && shm_state() == ShmState::present && !index_; }
   /// Unknown while an -shm exists and set_index() has not been called for it.
   Liveness liveness() const;
-  Result<FileSummary> summarize() const;
+  Result<FileHead> read_head() const;
   /// Reads one page of the database file into `out`. Bytes past the end of the file are zero.
   Result<ByteView> read_page(Pgno pgno, ByteSpan out) const;
 

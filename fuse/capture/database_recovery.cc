@@ -40,6 +40,20 @@ Result<void> recover_hot_journal(CapturePipeline& pipeline, bool rescan, bool co
   return retried_later ? Result<void>() : captured;
 }
 
+// Restores the report of a database that is not rescanned. With WAL frames, the file alone proves nothing.
+Result<void> check_format(CapturePipeline& pipeline) REQUIRES(pipeline.mutex()) {
+  std::uint64_t wal_size = 0;
+  if (pipeline.files().wal() != nullptr) {
+    TRY_ASSIGN(wal_size, pipeline.files().wal()->size());
+  }
+  if (wal_size > sqlite::kWalHeaderSize) {
+    TRY(pipeline.format().check_commit(pipeline.database().page_size(), pipeline.database().page_count(), 0));
+  } else {
+    TRY(pipeline.format().check_file());
+  }
+  return {};
+}
+
 // Captures nothing yet: only the live wal-index shows which frames are committed, and it can be read only
 // once the mount serves requests. The -shm counts as absent until a client is reported to have it open.
 Result<void> recover_connected(CapturePipeline& pipeline) REQUIRES(pipeline.mutex()) {
@@ -49,6 +63,8 @@ Result<void> recover_connected(CapturePipeline& pipeline) REQUIRES(pipeline.mute
     pipeline.journal().mark_all_dirty();
   } else if (pipeline.database().page_count() == 0) {
     pipeline.rescans().set(Rescan::replaced);
+  } else {
+    TRY(check_format(pipeline));
   }
   return {};
 }
@@ -60,13 +76,7 @@ Result<void> recover_cold(CapturePipeline& pipeline, std::string_view reason) RE
   TRY(reason.empty() ? pipeline.wal().capture(Trigger::tail) : pipeline.wal().find_unsalted());
   TRY_ASSIGN(const bool intact, pipeline.wal().repair());
   if (!intact && reason.empty()) reason = "its WAL has frames without checksums and differs from the log";
-  if (!reason.empty()) return pipeline.rescan(reason);
-  TRY_ASSIGN(const FileSummary file, pipeline.files().summarize());
-  if (!file.is_unreadable()) return {};
-  pipeline.rescans().set(Rescan::unreadable);
-  LOG_WARN("{}: the file is no longer an SQLite database; replicas stay at {}", pipeline.name(),
-           pipeline.database().pos());
-  return {};
+  return reason.empty() ? check_format(pipeline) : pipeline.rescan(reason);
 }
 
 }  // namespace
@@ -94,6 +104,7 @@ Result<void> recover_database(CaptureContext& context, CapturePipeline& pipeline
       TRY(pipeline.capture_deletion());
     } else {
       if (journal != nullptr) TRY(pipeline.journal().load_hot_journal(*journal));
+      TRY(pipeline.format().recover());
       pipeline.wal().resume(pipeline.database().wal_position());
       if (pipeline.journal().is_active())
         return recover_hot_journal(pipeline, marked || !rescan_reason.empty(), connected);

@@ -90,12 +90,8 @@ Result<void> JournalCapture::capture() {
 
 Result<void> JournalCapture::capture_view() {
   if (!dirty_.any() || files_.database() == nullptr) return {};
-  TRY_ASSIGN(const FileSummary file, files_.summarize());
-  if (file.is_unreadable()) {
-    LOG_WARN("{}: the file has no valid SQLite header; replicas stay at {}", files_.name(), database_.pos());
-    rescans_.set(Rescan::unreadable);
-    return {};
-  }
+  TRY_ASSIGN(const FileSummary file, format_.check_file());
+  if (file.is_unreadable()) return {};
   if (file.size == 0 && database_.page_count() == 0) return {};
   const bool new_page_size = database_.page_count() != 0 && database_.page_size() != file.page_size;
   if (new_page_size || rescans_.has(Rescan::unreadable)) dirty_.add_all();
@@ -109,10 +105,26 @@ Result<void> JournalCapture::capture_view() {
   return {};
 }
 
+Result<void> JournalCapture::capture_shrink(std::uint64_t size) {
+  const std::uint32_t page_size = database_.page_size();
+  if (is_active() || dirty_.any() || rescans_.has(Rescan::unreadable) || rescans_.needs_full_rescan())
+    return {};
+  if (size == 0 || size >= std::uint64_t{database_.page_count()} * page_size || size % page_size != 0)
+    return {};
+  TRY_ASSIGN(const FormatTracker::Traits file, format_.traits());
+  if (!file.encrypted) return {};
+  page_.resize(page_size);
+  const auto read = [this](Pgno pgno) { return files_.read_page(pgno, page_); };
+  const storage::CommitInput input{page_size, static_cast<std::uint32_t>(size / page_size), {}, read, read,
+                                   {}};
+  TRY(commit_or_rebase(context_, database_, input));
+  return {};
+}
+
 Result<bool> JournalCapture::has_changes() {
   files_.set_rolled_back_view(nullptr);
   if (files_.database() == nullptr) return false;
-  TRY_ASSIGN(const FileSummary file, files_.summarize());
+  TRY_ASSIGN(const FileSummary file, format_.summarize());
   if (file.pages != database_.page_count()) return true;
   if (file.pages == 0) return false;
   if (file.page_size != database_.page_size()) return true;

@@ -4,6 +4,7 @@
 #include "fuse/capture/database_files.h"
 #include "fuse/capture/dirty_pages.h"
 #include "fuse/capture/durability_tracker.h"
+#include "fuse/capture/format_tracker.h"
 #include "fuse/capture/rescan_tracker.h"
 
 namespace sluice::fuse {
@@ -19,8 +20,13 @@ class JournalCapture {
   };
 
   JournalCapture(CaptureContext& context, storage::Database& database, DatabaseFiles& files,
-                 RescanTracker& rescans, DurabilityTracker& durability)
-      : context_(context), database_(database), files_(files), rescans_(rescans), durability_(durability) {}
+                 RescanTracker& rescans, FormatTracker& format, DurabilityTracker& durability)
+      : context_(context),
+        database_(database),
+        files_(files),
+        rescans_(rescans),
+        format_(format),
+        durability_(durability) {}
 
   bool is_active() const { return state_ != State::idle; }
   bool is_hot() const { return state_ == State::hot_journal; }
@@ -45,6 +51,9 @@ class JournalCapture {
   Result<void> capture();
   /// Like capture(), but keeps DatabaseFiles' rolled-back view and reads through it.
   Result<void> capture_view();
+  /// Call before the file is truncated to `size` bytes outside a transaction. SQLite does that after a commit
+  /// has shrunk the database, which an encrypted header does not show. Logs the new size in that case.
+  Result<void> capture_shrink(std::uint64_t size);
   /// True if the dirty pages differ from the captured ones. After a rollback they do not.
   Result<bool> has_changes();
 
@@ -55,6 +64,7 @@ class JournalCapture {
   storage::Database& database_;
   DatabaseFiles& files_;
   RescanTracker& rescans_;
+  FormatTracker& format_;
   DurabilityTracker& durability_;
   State state_ = State::idle;
   DirtyPages dirty_;

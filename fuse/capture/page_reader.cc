@@ -6,12 +6,28 @@
 #include "base/log.h"
 #include "fuse/capture/commit.h"
 #include "storage/ltx/checksum.h"
+#include "storage/sqlite/checksum_vfs.h"
 
 namespace sluice::fuse {
 
 Result<void> PageReader::extend_overlay(bool use_index) {
   return cursor_.overlay().extend(*files_.wal(), cursor_.header().page_size, cursor_.position().frame,
                                   use_index ? files_.index().get() : nullptr);
+}
+
+Result<ByteView> PageReader::as_backfilled(ByteView page, ByteSpan buffer) {
+  TRY_ASSIGN(const FormatTracker::Traits file, format_.traits());
+  if (!file.has_checksum) return page;
+  if (page.data() != buffer.data()) std::ranges::copy(page, buffer.begin());
+  sqlite::set_vfs_checksum(buffer);
+  return ByteView(buffer);
+}
+
+// Gives a page from the WAL the form that it has in the log. Returns false if the log has other content.
+Result<bool> PageReader::as_logged(Pgno pgno, Checksum known, ByteSpan page) {
+  if (known != Checksum{}) return sqlite::match_logged_page(pgno, page, known);
+  TRY(as_backfilled(page, page));
+  return true;
 }
 
 Result<ByteView> PageReader::read(Pgno pgno, ByteSpan out) {
@@ -26,7 +42,7 @@ Result<ByteView> PageReader::read(Pgno pgno, ByteSpan out) {
   }
   if (const auto frame = cursor_.overlay().frame_of(pgno); frame && *frame > backfilled) {
     TRY_ASSIGN(const bool intact, frames_.try_read_page(*frame, out));
-    if (intact) return ByteView(out);
+    if (intact) return as_backfilled(out, out);
   }
   return files_.read_page(pgno, out);
 }
@@ -59,7 +75,7 @@ Result<void> PageReader::read_verified(Pgno pgno, const FrameSet* pending, ByteS
   const Checksum known = locked_checksums(database_).get(pgno);
   if (const auto* entry = pending != nullptr ? pending->find(pgno) : nullptr) {
     TRY_ASSIGN(const bool intact, frames_.try_read_page(entry->frame, out));
-    if (intact && ltx::page_checksum(pgno, out) == known) return {};
+    if (intact && sqlite::match_logged_page(pgno, out, known)) return {};
     return make_error(Errc::busy, fmt::format("{}: page {} belongs to a commit that is being reverted",
                                               files_.name(), pgno.value()));
   }
@@ -69,7 +85,8 @@ Result<void> PageReader::read_verified(Pgno pgno, const FrameSet* pending, ByteS
     if (extended.has_error() && known == Checksum{}) return extended;
     if (const auto frame = cursor_.overlay().frame_of(pgno)) {
       TRY_ASSIGN(const bool intact, frames_.try_read_page(*frame, out));
-      if (intact && (known == Checksum{} || ltx::page_checksum(pgno, out) == known)) return {};
+      TRY_ASSIGN(const bool logged, as_logged(pgno, known, out));
+      if (intact && logged) return {};
     }
   }
   if (read_sequential(pgno, known, out)) return {};
@@ -97,10 +114,10 @@ Result<bool> PageReader::wal_matches_log() {
     const std::uint64_t at = sqlite::frame_offset(page_size, frame) + sqlite::kWalFrameHeaderSize;
     TRY_ASSIGN(const std::size_t n, files_.wal()->read_at(at, page));
     if (n != page_size) return false;
-    const Checksum sum = ltx::page_checksum(pgno, page);
     const Checksum known = locked_checksums(database_).get(pgno);
-    if (known == Checksum{}) unknown.emplace(number, sum);
-    if (known != Checksum{} && known != sum) return false;
+    TRY_ASSIGN(const bool logged, as_logged(pgno, known, page));
+    if (!logged) return false;
+    if (known == Checksum{}) unknown.emplace(number, ltx::page_checksum(pgno, page));
   }
   if (unknown.empty()) return true;
   Checksum total = kEmptyChecksum;

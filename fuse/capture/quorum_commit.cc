@@ -28,6 +28,7 @@ Result<void> QuorumCommit::replicate(CapturePipeline::Step capture, MonotonicTim
       MutexLock lock(pipeline_.mutex());
       TRY(pipeline_.check_health());
       captured = pipeline_.capture(capture);
+      if (captured.has_value()) captured = pipeline_.format().check_replicated();  // I14
       pos = pipeline_.database().pos();
       changes = pipeline_.durability().file_changes();
       if (captured.has_value() && pos == pipeline_.acknowledged().pos) {  // no page has changed

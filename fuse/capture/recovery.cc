@@ -8,7 +8,8 @@
 
 #include "base/log.h"
 #include "base/utf8.h"
-#include "storage/sqlite/database_header.h"
+#include "storage/sqlite/database_format.h"
+#include "storage/sqlite/wal_reader.h"
 #include "storage/walk_tree.h"
 
 namespace sluice::fuse {
@@ -36,6 +37,19 @@ bool changed_after(FileSystem& fs, const std::string& path, const timespec& time
   return std::pair(st.st_ctim.tv_sec, st.st_ctim.tv_nsec) > std::pair(time.tv_sec, time.tv_nsec);
 }
 
+// DatabaseDetector finds other encrypted databases when SQLite opens them.
+Result<bool> is_database_at_start(storage::Store& store, const std::string& name, const File& file) {
+  std::array<std::byte, sqlite::kHeadSize> buffer{};
+  TRY_ASSIGN(const std::size_t n, file.read_at(0, buffer));
+  const ByteView head = ByteView(buffer).first(n);
+  if (sqlite::looks_like_database(head)) return true;
+  TRY_ASSIGN(const std::uint64_t size, file.size());
+  if (!sqlite::may_be_encrypted_database(head, size)) return false;
+  if (sqlite::has_database_extension(name) || store.find(name) != nullptr) return true;
+  const auto wal = store.fs().open(store.backing_path(name) + "-wal", {});
+  return wal.has_value() && sqlite::read_wal_header(**wal).has_value();
+}
+
 }  // namespace
 
 Result<void> walk_files(storage::Store& store, FunctionRef<Result<void>(const std::string& path)> visit) {
@@ -48,9 +62,8 @@ Result<std::vector<std::string>> find_database_files(storage::Store& store) {
     auto opened = store.fs().open(store.backing_path(path), {});
     if (opened.has_error() && storage::is_out_of_reach(opened.error())) return {};
     TRY_ASSIGN(const auto file, std::move(opened));
-    std::array<std::byte, sqlite::kMagic.size()> magic{};
-    TRY_ASSIGN(const std::size_t n, file->read_at(0, magic));
-    if (sqlite::looks_like_database(ByteView(magic).first(n))) names.push_back(path);
+    TRY_ASSIGN(const bool database, is_database_at_start(store, path, *file));
+    if (database) names.push_back(path);
     return {};
   }));
   return names;

@@ -3,6 +3,8 @@
 #include <algorithm>
 
 #include "base/log.h"
+#include "storage/ltx/checksum.h"
+#include "storage/sqlite/checksum_vfs.h"
 #include "storage/sqlite/wal_copy.h"
 
 namespace sluice::fuse {
@@ -17,6 +19,7 @@ namespace {
 constexpr auto kBehindLimit = std::chrono::seconds(2);
 constexpr auto kUnsaltedLost = "SQLite has recovered its WAL without the frames that had no checksums";
 constexpr auto kRescanInterrupted = "the last comparison was not finished";
+constexpr auto kWasUnreadable = "its file was skipped until now";
 constexpr auto kWalChanging = "its WAL is being recovered or restarted";
 constexpr auto kLivenessUnknown = "cannot tell whether its WAL is in use";
 
@@ -45,6 +48,7 @@ void WalCapture::resume(const WalPosition& position) {
   cursor_.reset(position);
   pending_.resolve();
   rescans_.clear(Rescan::interrupted);
+  mispredicted_.clear();
   chain_unverified_ = true;
 }
 
@@ -60,6 +64,7 @@ Result<void> WalCapture::capture(Trigger trigger) {
   if (liveness == Liveness::unknown)
     return trigger == Trigger::tail ? Result<void>() : busy(kLivenessUnknown);
   if (rescans_.has(Rescan::interrupted)) TRY(rescan(kRescanInterrupted));
+  if (trigger != Trigger::backfill) TRY(capture_mispredicted());
   if (liveness == Liveness::dead) {
     cursor_.clear_behind();
     if (files_.shm_state() != ShmState::closing) return capture_dead(trigger);
@@ -200,6 +205,7 @@ Result<void> WalCapture::verify_chain(const sqlite::WalHeader& header) {
 }
 
 Result<void> WalCapture::commit_batch(Trigger trigger) {
+  if (rescans_.has(Rescan::unreadable)) return rescan(kWasUnreadable);
   const FrameSet& batch = frames_.batch();
   const std::uint32_t page_size = cursor_.header().page_size;
   page_.resize(page_size);
@@ -214,14 +220,18 @@ Result<void> WalCapture::commit_batch(Trigger trigger) {
     pages.erase(std::unique(pages.begin(), pages.end()), pages.end());
   }
   std::size_t at = 0;
-  const auto read = [&](Pgno pgno) {
+  const auto read = [&](Pgno pgno) -> Result<ByteView> {
     if (at > 0 && batch.entries[at - 1].pgno >= pgno.value()) at = 0;
     while (at < batch.entries.size() && batch.entries[at].pgno < pgno.value()) ++at;
-    if (at < batch.entries.size() && batch.entries[at].pgno == pgno.value()) return frames_.batch_page(at);
+    if (at < batch.entries.size() && batch.entries[at].pgno == pgno.value()) {
+      TRY_ASSIGN(const ByteView page, frames_.batch_page(at));
+      return pages_.as_backfilled(page, page_);
+    }
     return pages_.read(pgno, page_);  // reverted, or the database grew past it without writing it
   };
   const auto read_old = [&](Pgno pgno) { return pages_.read(pgno, old_page); };
-  const storage::CommitInput input{page_size, batch.commit, pages, read, read_old, batch.end, &ahead_};
+  TRY_ASSIGN(const std::uint32_t commit, format_.check_commit(page_size, batch.commit, batch.end.frame));
+  const storage::CommitInput input{page_size, commit, pages, read, read_old, batch.end, &ahead_};
   const auto committed = commit_or_rebase(context_, database_, input);
   ahead_.clear();
   pages_.drop_read_ahead();
@@ -236,7 +246,7 @@ Result<void> WalCapture::commit_batch(Trigger trigger) {
 
 Result<bool> WalCapture::has_work() {
   if (files_.wal() == nullptr) return false;
-  if (rescans_.has(Rescan::interrupted)) return true;
+  if (rescans_.has(Rescan::interrupted) || !mispredicted_.empty()) return true;
   if (pending_.frames() != nullptr) return !pending_.blocks_writer();
   const Liveness liveness = files_.liveness();
   if (liveness == Liveness::unknown) return true;
@@ -289,6 +299,7 @@ Result<void> WalCapture::capture_unpublished(std::uint32_t last) {
   pending_.release_writer();  // until all earlier commits are captured
   const Liveness liveness = files_.liveness();
   if (liveness == Liveness::unknown) return busy(kLivenessUnknown);
+  if (rescans_.has(Rescan::unreadable)) TRY(rescan(kWasUnreadable));
   if (liveness == Liveness::dead && is_last(cursor_.position())) {  // captured before a hot restart
     pending_.block_writer();
     return {};
@@ -379,6 +390,7 @@ Result<void> WalCapture::rescan(std::string_view why) {
   rescans_.set(Rescan::interrupted);
   Result<void> compared = compare_all();
   rescans_.set(Rescan::interrupted, compared.has_error() && compared.error().code != Errc::unsupported);
+  if (compared.has_value()) rescans_.clear(Rescan::unreadable);
   return compared;
 }
 
@@ -418,29 +430,66 @@ Result<FrameSet> WalCapture::seek_to_visible_end() {
 Result<void> WalCapture::compare_all() {
   TRY_ASSIGN(FrameSet visible, seek_to_visible_end());
   if (files_.liveness() != Liveness::live) {  // SQLite deletes a WAL that it finds beside an empty file
-    TRY_ASSIGN(const FileSummary main_file, files_.summarize());
+    TRY_ASSIGN(const FileSummary main_file, format_.summarize());
     if (main_file.size == 0) visible.entries.clear();
   }
   std::uint32_t page_size = cursor_.header().page_size;
   if (visible.entries.empty()) {
-    TRY_ASSIGN(const FileSummary file, files_.summarize());
+    TRY_ASSIGN(const FileSummary file, format_.check_file());
     if (file.is_unreadable())
-      return make_error(Errc::unsupported, files_.name() + ": the file is no longer an SQLite database");
+      return make_error(Errc::unsupported, files_.name() + ": the file cannot be divided into pages");
     page_size = file.page_size;
     visible.commit = file.pages_without_wal;
+  } else {
+    TRY_ASSIGN(visible.commit, format_.check_commit(page_size, visible.commit, visible.end.frame));
   }
   if (visible.commit == 0 && database_.page_count() == 0) return {};
   std::vector<Pgno> pages;
   pages.reserve(visible.commit);
   for (std::uint64_t p = 1; p <= visible.commit; ++p) pages.emplace_back(static_cast<std::uint32_t>(p));
   page_.resize(page_size);
-  const auto read = [&](Pgno pgno) {
+  const auto read = [&](Pgno pgno) -> Result<ByteView> {
     const auto* entry = visible.find(pgno);
-    return entry != nullptr ? frames_.read_page(entry->frame, page_) : files_.read_page(pgno, page_);
+    if (entry == nullptr) return files_.read_page(pgno, page_);
+    TRY(frames_.read_page(entry->frame, page_));
+    return pages_.as_backfilled(page_, page_);
   };
   const storage::CommitInput input{page_size, visible.commit, pages, read, kNoOldContent, visible.end};
   TRY(commit_or_rebase(context_, database_, input));
   pending_.resolve();  // its pages were compared too
+  return {};
+}
+
+Result<bool> WalCapture::check_backfill(std::uint64_t begin, std::uint64_t end) {
+  TRY_ASSIGN(const FormatTracker::Traits file, format_.traits());
+  if (!file.reserves_checksum || database_.deleted()) return false;
+  const std::uint32_t page_size = database_.page_size();
+  page_.resize(page_size);
+  for (std::uint64_t number = begin / page_size + 1; number <= end / page_size; ++number) {
+    const Pgno pgno(static_cast<std::uint32_t>(number));
+    const Checksum logged = locked_checksums(database_).get(pgno);
+    TRY(files_.read_page(pgno, page_));
+    if (logged == Checksum{} || ltx::page_checksum(pgno, page_) == logged) continue;
+    Bytes newest(page_size);
+    if (read_page(pgno, newest).has_error()) continue;
+    const std::size_t content = page_size - sqlite::kVfsChecksumSize;
+    if (std::ranges::equal(ByteView(newest).first(content), ByteView(page_).first(content)))
+      mispredicted_[pgno] = logged;
+  }
+  return !mispredicted_.empty();
+}
+
+Result<void> WalCapture::capture_mispredicted() {
+  if (mispredicted_.empty()) return {};
+  std::vector<Pgno> pages;
+  for (const auto& [pgno, logged] : mispredicted_)
+    if (locked_checksums(database_).get(pgno) == logged) pages.push_back(pgno);
+  page_.resize(database_.page_size());
+  const auto read = [this](Pgno pgno) { return files_.read_page(pgno, page_); };
+  const storage::CommitInput input{database_.page_size(), database_.page_count(), pages, read,
+                                   kNoOldContent,         logged_position()};
+  TRY(commit_or_rebase(context_, database_, input));
+  mispredicted_.clear();
   return {};
 }
 
@@ -470,7 +519,9 @@ Result<void> WalCapture::wal_removed() {
   forget();
   if (clean || files_.database() == nullptr) return {};
   if (listed.has_error()) return rescan(listed.error().message);
-  TRY_ASSIGN(const FileSummary file, files_.summarize());
+  TRY_ASSIGN(const FileSummary file, format_.check_file());
+  if (file.is_unreadable()) return {};
+  if (file.page_size != page_size) return rescan("its WAL had another page size");
   page_.resize(page_size);
   const auto read = [&](Pgno pgno) { return files_.read_page(pgno, page_); };
   const storage::CommitInput input{page_size, file.pages_without_wal, pages, read, kNoOldContent, {}};

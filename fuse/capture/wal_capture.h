@@ -1,5 +1,7 @@
 #pragma once
 
+#include <map>
+
 #include "fuse/capture/commit.h"
 #include "fuse/capture/page_reader.h"
 #include "fuse/capture/pages_ahead.h"
@@ -21,8 +23,13 @@ enum class Trigger {
 class WalCapture {
  public:
   WalCapture(CaptureContext& context, storage::Database& database, DatabaseFiles& files,
-             RescanTracker& rescans, PagesAhead& ahead)
-      : context_(context), database_(database), files_(files), rescans_(rescans), ahead_(ahead) {}
+             RescanTracker& rescans, FormatTracker& format, PagesAhead& ahead)
+      : context_(context),
+        database_(database),
+        files_(files),
+        rescans_(rescans),
+        format_(format),
+        ahead_(ahead) {}
 
   const WalCursor& cursor() const { return cursor_; }
   PendingCommit& pending() { return pending_; }
@@ -57,6 +64,10 @@ class WalCapture {
     return pages_.read_verified(pgno, pending_.frames(), out);
   }
 
+  /// Call after a checkpoint has written bytes [begin, end) of the file. Whether it stores page checksums
+  /// depends on the client's VFS. Returns true if it did not do as predicted; the next capture then corrects
+  /// the log.
+  Result<bool> check_backfill(std::uint64_t begin, std::uint64_t end);
   /// Records whether all captured frames are backfilled. Call before the -shm or the frames disappear.
   void note_backfilled();
   bool is_backfilled() const { return all_backfilled_ || !cursor_.has_frames(); }
@@ -80,6 +91,7 @@ class WalCapture {
   Result<void> catch_up_live(const sqlite::WalHeader& header, std::uint32_t last);
   Result<void> catch_up_dead(const sqlite::WalHeader& header, std::uint32_t last);
   Result<bool> resolve_pending(const sqlite::WalIndexHeader& live);
+  Result<void> capture_mispredicted();
   Result<void> revert_pending();
   Result<FrameSet> seek_to_visible_end();
   Result<void> compare_all();
@@ -89,11 +101,14 @@ class WalCapture {
   storage::Database& database_;
   DatabaseFiles& files_;
   RescanTracker& rescans_;
+  FormatTracker& format_;
   PagesAhead& ahead_;
   WalCursor cursor_{context_.counters};
   FrameReader frames_{files_, cursor_, context_.counters, context_.options.stream_bytes};
-  PageReader pages_{database_, files_, cursor_, frames_};
+  PageReader pages_{database_, files_, cursor_, frames_, format_};
   PendingCommit pending_;
+  std::map<Pgno, Checksum>
+      mispredicted_;               ///< found by check_backfill(), with the logged checksum at that time
   bool chain_unverified_ = false;  ///< the cursor comes from a wal-index or the log, not from a scan
   bool all_backfilled_ = false;
   bool writers_excluded_ = false;

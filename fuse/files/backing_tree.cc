@@ -108,10 +108,4 @@ int BackingTree::list(const std::string& path, std::int64_t from, std::vector<Di
   return 0;
 }
 
-bool file_has_magic(int fd) {
-  std::array<std::byte, kMagicSize> head{};
-  std::size_t done = 0;
-  return read_all(fd, 0, head, done) == 0 && done == head.size() && begins_with_magic(head);
-}
-
 }  // namespace sluice::fuse

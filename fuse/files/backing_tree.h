@@ -58,7 +58,4 @@ class BackingTree {
   std::string directory_;
 };
 
-/// True if the file begins with SQLite's magic string.
-bool file_has_magic(int fd);
-
 }  // namespace sluice::fuse

@@ -6,7 +6,6 @@
 namespace sluice::fuse {
 namespace {
 
-constexpr std::string_view kMagic{"SQLite format 3\0", kMagicSize};
 constexpr std::string_view kJournal = "-journal";
 constexpr std::string_view kWal = "-wal";
 constexpr std::string_view kShm = "-shm";
@@ -40,10 +39,6 @@ std::optional<SideFile> side_file(std::string_view name) {
 
 std::optional<std::string_view> position_base(std::string_view name) {
   return without(name, kPosition);
-}
-
-bool begins_with_magic(ByteView bytes) {
-  return bytes.size() >= kMagic.size() && as_text(bytes.first(kMagic.size())) == kMagic;
 }
 
 std::string_view database_of(FileKind kind, std::string_view path) {

@@ -1,4 +1,4 @@
-// Classifies files by name and first bytes. Pure functions; the caller checks that the base file exists.
+// Classifies files by name. Pure functions; the caller checks that the base file exists.
 #pragma once
 
 #include <optional>
@@ -19,10 +19,6 @@ struct SideFile {
 std::optional<SideFile> side_file(std::string_view name);
 /// Returns the X of X-pos, or nullopt.
 std::optional<std::string_view> position_base(std::string_view name);
-/// True if a file with these first bytes is a database.
-bool begins_with_magic(ByteView bytes);
-/// Number of bytes that begins_with_magic() needs.
-inline constexpr std::size_t kMagicSize = 16;
 
 /// Path of the database that the file at `path` belongs to; empty for kinds that belong to none (observer.h).
 std::string_view database_of(FileKind kind, std::string_view path);

@@ -134,11 +134,9 @@ void FileOps::release(Request request, InodeId id, HandleId handle) {
   const auto file = p_.handles.remove(handle);
   auto node = names_.find_reclassified(id);
   if (!file || !node || node->kind == FileKind::virtual_file) return request.error(0);
-  if (node->kind == FileKind::plain && file->write_access) node = open_nodes_.find_node(id);
-  // Small writes can create a database header without any single write containing it.
-  if (node->kind == FileKind::plain && file->write_access && node->file &&
-      file_has_magic(node->file->fd.get())) {
-    names_.become_database(*node);
+  if (node->kind == FileKind::plain && file->write_access) {
+    open_nodes_.find_node(id);  // reopens the file after a hot restart
+    names_.detect_database(id);
     node = p_.nodes.find(id);
   }
   node->file.reset();  // so that open_nodes_.close_node() closes it
@@ -168,7 +166,8 @@ void FileOps::write(Request request, InodeId id, HandleId handle, ByteView data,
   auto node = open_nodes_.find_node(id);
   if (!node || !node->file || !node->file->writable) return request.error(node ? EBADF : ESTALE);
   if (!hard_links::allows_write(*node, offset, data)) return request.error(EPERM);
-  if (node->kind == FileKind::plain && offset == 0 && begins_with_magic(data)) {
+  if (node->kind == FileKind::plain && offset == 0 &&
+      names_.detector().begins_database(node->names->path, data)) {
     names_.become_database(*node);
     node = p_.nodes.find(id);
   }

@@ -5,6 +5,7 @@
 
 #include "base/os.h"
 #include "fuse/files/kind.h"
+#include "storage/sqlite/database_header.h"
 
 namespace sluice::fuse::hard_links {
 namespace {
@@ -32,18 +33,19 @@ bool is_beside_linked_file(const BackingTree& tree, const InodeTable& nodes, con
 }
 
 bool allows_write(const NodeView& node, std::uint64_t offset, ByteView data) {
-  if (!node.shared || (node.kind == FileKind::plain && offset >= kMagicSize)) return true;
+  if (!node.shared || (node.kind == FileKind::plain && offset >= sqlite::kMagic.size())) return true;
   const int fd = node.file->fd.get();
   struct stat st {};
   if (::fstat(fd, &st) == 0 && !has_other_name(node, st)) return true;
   if (node.kind != FileKind::plain) return false;
   // The magic string ends with a zero byte, which extending a short file would supply.
-  std::array<std::byte, kMagicSize> head{};
+  std::array<std::byte, sqlite::kMagic.size()> head{};
   std::size_t done = 0;
   if (read_all(fd, 0, head, done) != 0) return false;
-  std::copy_n(data.data(), std::min<std::size_t>(data.size(), kMagicSize - offset), head.data() + offset);
+  std::copy_n(data.data(), std::min<std::size_t>(data.size(), sqlite::kMagic.size() - offset),
+              head.data() + offset);
   head.back() = std::byte{0};
-  return !begins_with_magic(head);
+  return !sqlite::looks_like_database(head);
 }
 
 }  // namespace sluice::fuse::hard_links

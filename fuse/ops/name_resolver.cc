@@ -25,7 +25,7 @@ int NameResolver::find_entry(InodeId parent, std::string_view name, EntryReply& 
     return 0;
   }
   p_.nodes.removed(parent, name);  // any node there has lost its backing file
-  reply.entry_timeout_s = virtual_kind(*path) ? 0 : kLongTimeout_s;
+  reply.entry_timeout_s = virtual_kind(*path) || must_see_lookups(parent, name) ? 0 : kLongTimeout_s;
   return ENOENT;
 }
 
@@ -69,6 +69,38 @@ void NameResolver::become_database(const NodeView& node) {
     p_.invalidator.post(*parent);
 }
 
+void NameResolver::adopt(const NodeView& node) {
+  if (ObserverSwitch::Use(p_.observers)->adopt(node.names->path)) become_database(node);
+}
+
+bool NameResolver::before_lookup(InodeId parent, std::string_view name) {
+  const auto side = side_file(name);
+  const auto base = side ? p_.nodes.child(parent, side->base) : std::nullopt;
+  if (!base) return true;
+  if (base->kind == FileKind::plain && detector_.note_lookup(*base, side->kind)) adopt(*base);
+  return side->kind != FileKind::wal || !ObserverSwitch::Use(p_.observers)->hides_wal(base->names->path);
+}
+
+// The kernel must not answer the lookups that DatabaseDetector::note_lookup() relies on.
+bool NameResolver::must_see_lookups(InodeId parent, std::string_view name) const {
+  const auto side = side_file(name);
+  if (!side) return false;
+  const auto base = p_.nodes.child(parent, side->base);
+  return !base || base->kind != FileKind::database;
+}
+
+void NameResolver::detect_database(InodeId id) {
+  const auto node = p_.nodes.find(id);
+  if (!node || node->kind != FileKind::plain || !node->linked) return;
+  // Small writes can create a database header without any single write containing it.
+  if (node->file && detector_.is_database(node->names->path, node->file->fd.get())) {
+    become_database(*node);
+    adopt(*node);
+  } else if (!node->shared && detector_.is_named_like_database(node->names->path)) {
+    adopt(*node);
+  }
+}
+
 // Virtual files change constantly. The kernel sees clients' changes to -wal and -shm, even with passthrough.
 double NameResolver::attr_timeout_s(FileKind kind, const struct stat& st) const {
   const bool side_file = kind == FileKind::wal || kind == FileKind::shm;
@@ -85,18 +117,18 @@ FileKind NameResolver::classify(const std::string& path, const struct stat& st) 
   if (const FileKind kind = kind_by_name(path); kind != FileKind::plain) return kind;
   if (st.st_size == 0)
     return is_regular(path + "-journal") || is_regular(path + "-wal") ? FileKind::database : FileKind::plain;
-  if (st.st_size < static_cast<off_t>(kMagicSize)) return FileKind::plain;
   UniqueFd fd;
   if (p_.tree.open_file(path, O_RDONLY, 0, fd) != 0) return FileKind::plain;
-  return file_has_magic(fd.get()) ? FileKind::database : FileKind::plain;
+  return detector_.is_database(path, fd.get()) ? FileKind::database : FileKind::plain;
 }
 
 FileKind NameResolver::kind_by_name(const std::string& path) const {
   const std::size_t slash = path.rfind('/');
   const std::size_t name_at = slash == std::string::npos ? 0 : slash + 1;
   const auto side = side_file(std::string_view(path).substr(name_at));
-  if (side && is_regular(path.substr(0, name_at) + std::string(side->base))) return side->kind;
-  return FileKind::plain;
+  if (!side) return FileKind::plain;
+  const std::string base = path.substr(0, name_at) + std::string(side->base);
+  return is_regular(base) && detector_.can_have_side_files(base) ? side->kind : FileKind::plain;
 }
 
 FileKind NameResolver::kind_of_child(InodeId parent, std::string_view name, const std::string& path,
@@ -130,7 +162,8 @@ int NameResolver::enter(InodeId parent, std::string_view name, const std::string
   const bool shared = kind == FileKind::plain && st.st_nlink > 1;
   const auto node = p_.nodes.enter(parent, name, st.st_ino, kind, fresh, shared);
   if (!node) return ESTALE;
-  reply = EntryReply{*node, st, entry_timeout_s(kind), attr_timeout_s(kind, st)};
+  reply = EntryReply{*node, st, must_see_lookups(parent, name) ? 0 : entry_timeout_s(kind),
+                     attr_timeout_s(kind, st)};
   if (const auto view = shared ? p_.nodes.find(*node) : std::nullopt; view && view->hidden)
     --reply.attr.st_nlink;
   return 0;

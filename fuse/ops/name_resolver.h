@@ -2,6 +2,7 @@
 
 #include <shared_mutex>
 
+#include "fuse/ops/database_detector.h"
 #include "fuse/ops/parts.h"
 
 namespace sluice::fuse {
@@ -43,6 +44,12 @@ class NameResolver {
   int make_node(const Creation& creation, EntryReply& entry, UniqueFd& file);
   void answer_entry(Request& request, const EntryReply& reply);
   void become_database(const NodeView& node);
+  const DatabaseDetector& detector() const { return detector_; }
+  /// Call before a client's lookup, which can reveal that an ordinary file is a database. Returns false if
+  /// the lookup must fail.
+  bool before_lookup(InodeId parent, std::string_view name);
+  /// Call after an ordinary file was written or renamed, which can make it a database.
+  void detect_database(InodeId id);
   double attr_timeout_s(FileKind kind, const struct stat& st) const;
 
   // For these, the caller holds tree_mutex(). `path` is the path of `name` in `parent`.
@@ -66,10 +73,13 @@ class NameResolver {
   std::optional<NodeView> find_reclassified(InodeId id);
 
  private:
+  void adopt(const NodeView& node);
+  bool must_see_lookups(InodeId parent, std::string_view name) const;
   bool is_regular(const std::string& path) const;
   bool is_database(InodeId parent, std::string_view name, const std::string& path) const;
 
   const OperationParts& p_;
+  DatabaseDetector detector_{p_};
   std::shared_mutex tree_mutex_;
 };
 

@@ -9,7 +9,6 @@
 #include "fuse/files/kind.h"
 #include "fuse/ops/hard_links.h"
 #include "fuse/session/lowlevel.h"
-#include "storage/sqlite/database_header.h"
 
 namespace sluice::fuse {
 namespace {
@@ -63,6 +62,8 @@ struct NamespaceOps::Renaming {
 
 void NamespaceOps::lookup(Request request, InodeId parent, const char* name) {
   if (replay_.answer_entry_again(request)) return;
+  if (!p_.own_threads.contains(request.thread_id()) && !names_.before_lookup(parent, name))
+    return request.no_entry(0);
   EntryReply reply;
   const int err = names_.find_entry(parent, name, reply);
   if (err == ENOENT)
@@ -208,15 +209,22 @@ void NamespaceOps::unlink(Request request, InodeId parent, const char* name) {
   op.own = p_.own_threads.contains(request.thread_id());
   const auto side = kind == FileKind::wal ? side_file(name) : std::nullopt;
   const auto database = side ? p_.nodes.child(parent, side->base) : std::nullopt;
-  op.database_in_use = database && database->opens > 1;  // SQLite has it open while it removes the -wal
-  dispatcher_.observe(
-      std::move(request), op,
-      [this, parent, kind, perform, database](const ObserverSwitch::Use& observer, Request& r, const Op& o) {
-        const int rc = observer->run(o, perform);
-        if (rc == 0 && kind == FileKind::database) p_.invalidator.post(parent);  // X-pos goes with it
-        if (rc == 0 && o.database_in_use) p_.invalidator.drop(database->id, 0, sqlite::kDatabaseHeaderSize);
-        r.error(rc);
-      });
+  if (database && database->opens > 1) {  // SQLite has it open while it removes the -wal
+    const auto is_client = [&database](const OpenFile& file) {
+      return file.node == database->id && !file.own;
+    };
+    op.database_in_use = std::ranges::count_if(p_.handles.list(), is_client) > 1;
+  }
+  dispatcher_.observe(std::move(request), op,
+                      [this, parent, kind, perform, copy = std::string(name)](
+                          const ObserverSwitch::Use& observer, Request& r, const Op& o) {
+                        const int rc = observer->run(o, perform);
+                        if (rc == 0 && kind == FileKind::database)
+                          p_.invalidator.post(parent);  // X-pos goes with it
+                        if (rc == 0 && o.database_in_use)
+                          p_.nodes.removed(parent, copy);  // the observer may have replaced the file
+                        r.error(rc);
+                      });
 }
 
 void NamespaceOps::rmdir(Request request, InodeId parent, const char* name) {
@@ -263,7 +271,12 @@ void NamespaceOps::rename(Request request, InodeId parent, const char* name, Ino
     MutexLock lock(p_.nodes.open_mutex(target->id));  // see unlink()
     return rename_now(renaming);
   };
-  if (!observed) return request.error(perform());
+  if (!observed) {
+    const int rc = perform();
+    if (const auto moved = p_.nodes.child(new_parent, new_name); rc == 0 && moved)
+      names_.detect_database(moved->id);
+    return request.error(rc);
+  }
   op.path = path;
   op.database = database_of(op.file, path);
   op.new_path = new_path;

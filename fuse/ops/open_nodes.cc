@@ -177,7 +177,8 @@ int OpenNodes::open_backing(const NodeView& node, bool write, std::shared_ptr<co
   kind = names_.kind_by_name(path);
   if (kind == FileKind::plain) {
     const bool was_database = node.kind == FileKind::database;
-    kind = was_database || file_has_magic(fd.get()) ? FileKind::database : FileKind::plain;
+    kind =
+        was_database || names_.detector().is_database(path, fd.get()) ? FileKind::database : FileKind::plain;
   }
   file = std::make_shared<const BackingFile>(BackingFile{std::move(fd), writable});
   return 0;

@@ -381,8 +381,12 @@ Result<net::ServerResponse> Api::verify(const net::ServerRequest& request,
   if (flag(request, "integrity")) {
     const auto copy = copy_to_temp(database, context_.store->tmp_dir(), request.cancelled);
     if (copy.has_error() && copy.error().code != Errc::corrupt) return copy.error();
-    const auto findings = copy ? integrity_check_in_child(copy->file.path(), request.cancelled)
-                               : Result<std::string>(copy.error());
+    Result<std::string> findings = std::string(kIntegritySkipped);
+    if (copy.has_error()) {
+      findings = copy.error();
+    } else if (!is_encrypted(*copy)) {
+      findings = integrity_check_in_child(copy->file.path(), request.cancelled);
+    }
     report.integrity = findings ? *findings : findings.error().message;
   }
   net::ServerResponse response;

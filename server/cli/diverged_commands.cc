@@ -12,7 +12,7 @@
 #include "storage/divergence/diverged.h"
 #include "storage/ltx/checksum.h"
 #include "storage/ltx/decoder.h"
-#include "storage/sqlite/database_header.h"
+#include "storage/sqlite/database_format.h"
 
 namespace sluice::server {
 namespace {
@@ -88,20 +88,18 @@ Result<void> show(const DivergedArguments& a) {
 }
 
 /// Copies the database and returns the checksum over its pages.
-Result<Checksum> copy_base(const std::string& path, int fd) {
+Result<Checksum> copy_base(const std::string& path, std::uint32_t known_page_size, int fd) {
   TRY_ASSIGN(const auto base, real_file_system().open(path, {}));
-  Bytes header(sqlite::kDatabaseHeaderSize);
-  TRY_ASSIGN(const std::size_t got, base->read_at(0, header));
-  if (got != header.size()) return make_error(Errc::invalid_argument, path + " is not a database");
-  TRY_ASSIGN(const auto parsed, sqlite::parse_database_header(header));
+  const auto format = sqlite::describe_database(*base, known_page_size);
+  if (format.has_error()) return with_context(path + " is not a database", format.error());
   TRY_ASSIGN(const std::uint64_t size, base->size());
-  Bytes page(parsed.page_size);
+  Bytes page(format->page_size);
   Checksum sum = kEmptyChecksum;
   for (std::uint64_t at = 0; at + page.size() <= size; at += page.size()) {
     TRY(base->read_at(at, page));
     TRY(write_full(fd, at, page, "the database"));
     const Pgno pgno(static_cast<std::uint32_t>(at / page.size() + 1));
-    if (pgno != lock_page(parsed.page_size)) sum = ltx::toggle(sum, ltx::page_checksum(pgno, page));
+    if (pgno != lock_page(format->page_size)) sum = ltx::toggle(sum, ltx::page_checksum(pgno, page));
   }
   return sum;
 }
@@ -111,7 +109,14 @@ Result<void> rebuild(ApiClient& client, const DivergedArguments& a, const Diverg
   if (!lost.ancestor)
     return make_error(Errc::unsupported,
                       "--base cannot be used: the ancestor of these change sets is unknown");
-  TRY_ASSIGN(const Checksum sum, copy_base(a.base, fd));
+  std::uint32_t known_page_size = 0;  // for an encrypted base
+  if (!lost.files.empty()) {
+    TRY_ASSIGN(const net::HttpResponse first, expect_ok(client.get(target_of(a, "/" + lost.files.front()))));
+    TRY_ASSIGN(const ltx::Decoded image,
+               ltx::peek(ltx::memory_source(as_bytes(first.body)), first.body.size()));
+    known_page_size = image.header.page_size;
+  }
+  TRY_ASSIGN(const Checksum sum, copy_base(a.base, known_page_size, fd));
   if (sum != lost.ancestor->checksum) {
     return make_error(
         Errc::position,

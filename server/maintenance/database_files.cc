@@ -6,6 +6,7 @@
 #include <memory>
 
 #include "server/process/sqlite_sandbox.h"
+#include "storage/sqlite/database_format.h"
 #include "storage/sqlite/database_header.h"
 
 namespace sluice::server {
@@ -118,6 +119,11 @@ Result<std::string> integrity_check() {
   TRY_ASSIGN(const Db db,
              open_db(sandbox::kSourceUri, SQLITE_OPEN_READONLY | SQLITE_OPEN_URI, "the database"));
   return query(db.get(), "PRAGMA integrity_check(20)", "integrity_check");
+}
+
+bool is_encrypted(const DatabaseCopy& copy) {
+  std::array<std::byte, sqlite::kHeadSize> head{};
+  return copy.file.read_at(0, head).has_value() && sqlite::looks_encrypted(head);
 }
 
 Result<void> check_importable(FileSystem& fs, const std::string& path, const std::string& what,

@@ -39,4 +39,7 @@ Result<void> restore_database(const std::string& mountpoint, const std::string& 
 Result<void> restore_in_child(const std::string& source, const std::string& mountpoint,
                               const std::string& destination, const std::function<bool()>& cancelled);
 
+/// True if SQLite cannot read the copy without a key.
+bool is_encrypted(const DatabaseCopy& copy);
+
 }  // namespace sluice::server

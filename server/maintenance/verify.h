@@ -9,6 +9,8 @@
 
 namespace sluice::server {
 
+inline constexpr const char* kIntegritySkipped = "skipped (the database is encrypted)";
+
 struct VerifyReport {
   Pos pos;                      ///< position at which the database checksum was compared
   std::uint32_t pages = 0;      ///< number of pages read
@@ -18,7 +20,10 @@ struct VerifyReport {
   bool sum_matches = false;    ///< XOR of all page checksums equals pos.checksum
   std::uint64_t repaired = 0;  ///< number of damaged pages that were repaired
   std::string integrity;       ///< PRAGMA integrity_check: "ok", findings, or empty (not requested)
-  bool ok() const { return bad_count == 0 && sum_matches && (integrity.empty() || integrity == "ok"); }
+  bool ok() const {
+    return bad_count == 0 && sum_matches &&
+           (integrity.empty() || integrity == "ok" || integrity == kIntegritySkipped);
+  }
 };
 
 struct VerifyOptions {

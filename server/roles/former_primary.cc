@@ -30,6 +30,8 @@ Result<void> capture_rest(storage::Store& store, Epoch epoch, const std::map<std
 /// Brings the database file to the logged position, and records that.
 Result<void> checkpoint_database(storage::Store& store, storage::Database& database) {
   if (!database.fault().empty()) return make_error(Errc::corrupt, database.fault());
+  if (store.unreplicated().has(database.name(), storage::Unreplicated::Cause::format))
+    return make_error(Errc::unsupported, "its file is not replicated");
   const std::string path = store.backing_path(database.name());
   TRY(storage::merge_file_set(store, path));
   TRY(unlink_if_exists(store.fs(), path + "-journal"));
@@ -74,6 +76,7 @@ Result<void> leave_primary_role(storage::Store& store, const std::map<std::strin
     const Result<void> done = checkpoint_database(store, *all[i]);
     return done.has_error() ? quarantine(store, *all[i], done.error()) : done;
   }));
+  store.unreplicated().forget_all();
   TRY(storage::sync_names(store));
   return store.set_last_role(storage::Role::replica);
 }

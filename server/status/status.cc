@@ -7,7 +7,7 @@
 #include "base/log.h"
 #include "base/utf8.h"
 #include "net/url.h"
-#include "storage/sqlite/database_header.h"
+#include "storage/sqlite/database_format.h"
 
 namespace sluice::server {
 namespace {
@@ -17,12 +17,9 @@ namespace json = boost::json;
 std::string journal_mode(FileSystem& fs, const std::string& path) {
   const auto file = fs.open(path, {});
   if (file.has_error()) return "unknown";
-  std::array<std::byte, sqlite::kDatabaseHeaderSize> header{};
-  const auto n = (*file)->read_at(0, header);
-  if (n.has_error() || *n != header.size()) return "unknown";
-  const auto parsed = sqlite::parse_database_header(header);
-  if (parsed.has_error()) return "unknown";
-  return parsed->is_wal() ? "wal" : "rollback";
+  const auto format = sqlite::describe_database(**file, 0);
+  if (format.has_error() || format->journaling == sqlite::Journaling::foreign) return "unknown";
+  return format->journaling == sqlite::Journaling::wal ? "wal" : "rollback";
 }
 
 // A name that is not valid UTF-8 is sanitised, and also given exactly in percent-encoded form.

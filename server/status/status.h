@@ -24,7 +24,7 @@ struct DatabaseStatus {
   std::optional<Pos> applied;  ///< replica: the position visible to readers
   std::uint32_t page_size = 0;
   std::uint32_t pages = 0;
-  std::string journal_mode;  ///< "wal", "rollback"; "unknown" when the file cannot be read
+  std::string journal_mode;  ///< "wal", "rollback"; "unknown" if the header is encrypted or invalid
   Txid log_first;            ///< smallest TXID that can still be read
   Txid durable;
   std::uint64_t log_bytes = 0;

@@ -11,7 +11,7 @@
 #include "storage/ltx/decoder.h"
 #include "storage/snapshot/image_file.h"
 #include "storage/snapshot/snapshot_files.h"
-#include "storage/sqlite/database_header.h"
+#include "storage/sqlite/database_format.h"
 
 namespace sluice::storage::apply {
 namespace {
@@ -176,9 +176,9 @@ class Recovery {
     if (!exists) return {};
     {
       TRY_ASSIGN(const auto file, fs_.open(path_, {}));
-      std::array<std::byte, sqlite::kMagic.size()> magic{};
-      TRY_ASSIGN(const std::size_t n, file->read_at(0, magic));
-      if (n == magic.size() && sqlite::looks_like_database(magic)) return {};
+      // An encrypted file is this database's only if the log has content for it.
+      if (sqlite::describe_database(*file, database_.deleted() ? 0 : database_.page_size()).has_value())
+        return {};
     }
     TRY_ASSIGN(const std::string moved, placement_.quarantine(database_.name(), "local"));
     LOG_WARN("{}: a local file where the primary has a database was moved to {}", database_.name(), moved);

@@ -8,7 +8,7 @@
 #include "storage/ltx/checksum.h"
 #include "storage/ltx/decoder.h"
 #include "storage/role/role_change_locks.h"
-#include "storage/sqlite/database_header.h"
+#include "storage/sqlite/database_format.h"
 #include "storage/sqlite/wal_copy.h"
 
 namespace sluice::storage {
@@ -41,7 +41,7 @@ class LastSeen {
     (void)fs_.unlink(cut_);
   }
 
-  Result<void> open(const std::optional<sqlite::WalIndexHeader>& index) {
+  Result<void> open(const std::optional<sqlite::WalIndexHeader>& index, std::uint32_t logged_page_size) {
     TRY_ASSIGN(file_, fs_.open(path_, {}));
     const auto wal = fs_.open(path_ + "-wal", {});
     if (wal.has_error() && wal.error().code != Errc::not_found) return wal.error();
@@ -51,7 +51,10 @@ class LastSeen {
       if (found.has_error() && found.error().code == Errc::corrupt) found = find_frames(**wal, std::nullopt);
       TRY(found);
     }
-    if (frames_.empty()) TRY(measure_file());
+    if (frames_.empty()) return measure_file(logged_page_size);
+    TRY_ASSIGN(const std::uint64_t size, file_->size());
+    pages_ =
+        std::min(pages_, sqlite::max_pages(size, page_size_, static_cast<std::uint32_t>(frames_.size())));
     return {};
   }
 
@@ -101,15 +104,13 @@ class LastSeen {
     return {};
   }
 
-  Result<void> measure_file() {
-    std::array<std::byte, sqlite::kDatabaseHeaderSize> bytes{};
-    TRY_ASSIGN(const std::size_t n, file_->read_at(0, bytes));
-    if (n < bytes.size()) return {};
-    const auto header = sqlite::parse_database_header(bytes);
-    if (header.has_error()) return {};  // recovery will quarantine the file
-    TRY_ASSIGN(const std::uint64_t size, file_->size());
-    page_size_ = header->page_size;
-    pages_ = static_cast<std::uint32_t>(size / page_size_);
+  Result<void> measure_file(std::uint32_t logged_page_size) {
+    const auto format = sqlite::describe_database(*file_, logged_page_size);
+    if (format.has_error() && format.error().code == Errc::corrupt)
+      return {};  // recovery will quarantine the file
+    if (format.has_error()) return format.error();
+    page_size_ = format->page_size;
+    pages_ = format->file_pages;
     return {};
   }
 
@@ -138,7 +139,7 @@ Result<void> keep(Store& store, Database& database, const std::optional<sqlite::
   TRY_ASSIGN(const bool there, file_exists(store.fs(), store.backing_path(name)));
   if (!there) return {};  // recovery quarantined it and died before it removed the marker
   LastSeen seen(store, name);
-  TRY(seen.open(index));
+  TRY(seen.open(index, database.page_size()));
   if (seen.pages() == 0) return {};
   TRY_ASSIGN(const Checksum sum, seen.checksum());
   if (sum == database.pos().checksum || is_forwarded_commit(store, name, sum)) return {};

@@ -36,8 +36,13 @@ Result<BackfillResult> Checkpointer::run_locked(Record record) {
   BackfillResult nothing;
   nothing.complete = true;
   if (!files_.accepts_appends() || health_.failed()) return nothing;
-  TRY_ASSIGN(const BackfillResult result, backfill(files_.live(), files_.index(), files_.writer(), buffers_,
-                                                   [this] { return database_.sync(); }));
+  const auto logged = [this](Pgno pgno) {
+    MutexLock lock(database_.commit_mutex());
+    return database_.checksums().get(pgno);
+  };
+  TRY_ASSIGN(const BackfillResult result, backfill(
+                                              files_.live(), files_.index(), files_.writer(), buffers_,
+                                              [this] { return database_.sync(); }, logged));
   const auto mark = files_.writer().reached(result.backfilled);
   if (mark && (record == Record::now || recording_due(*mark))) TRY(record_backfilled(*mark));
   report_pinned(result);

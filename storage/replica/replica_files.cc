@@ -2,6 +2,7 @@
 
 #include "base/check.h"
 #include "base/log.h"
+#include "storage/sqlite/checksum_vfs.h"
 
 namespace sluice::storage::apply {
 
@@ -132,7 +133,7 @@ Result<void> ReplicaFiles::begin_append(bool adopt) {
 }
 
 // The caller holds the commit lock, so the published content is the content at the logged position.
-Result<void> ReplicaFiles::read_page(Pgno pgno, ByteSpan out) {
+Result<void> ReplicaFiles::read_page(Pgno pgno, ByteSpan out) NO_THREAD_SAFETY_ANALYSIS {
   if (idle() && !health_.failed()) return read_while_idle(pgno, out);
   if (!is_open() || replacing_ || health_.failed()) {
     return make_error(Errc::busy, name_ + ": the content is being replaced");
@@ -145,7 +146,10 @@ Result<void> ReplicaFiles::read_page(Pgno pgno, ByteSpan out) {
   // A frame stays valid until the WAL restarts, which needs the commit lock.
   if (const std::uint32_t frame = open_->frames.find(index(), view.header, pgno); frame != 0) {
     const std::uint64_t at = sqlite::frame_offset(view.page_size, frame) + sqlite::kWalFrameHeaderSize;
-    return read_full(live().wal(), at, out, live().wal_name());
+    TRY(read_full(live().wal(), at, out, live().wal_name()));
+    // A client wrote the frame if this node was the primary or had the halt lock.
+    (void)sqlite::match_logged_page(pgno, out, database_.checksums().get(pgno));
+    return {};
   }
   return read_full(live().database(), std::uint64_t{pgno.value() - 1} * view.page_size, out, name_);
 }

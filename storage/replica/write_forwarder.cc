@@ -7,6 +7,7 @@
 #include "base/check.h"
 #include "base/log.h"
 #include "storage/change_set_writer.h"
+#include "storage/sqlite/checksum_vfs.h"
 #include "storage/sqlite/wal_commit.h"
 #include "storage/sqlite/wal_reader.h"
 
@@ -253,6 +254,8 @@ Result<std::optional<LocalCommit>> WriteForwarder::make_change_set(OwnCommit nex
   TRY_ASSIGN(const sqlite::FrameHeader end, wal.frame(page_size, next.end.frame));
   Bytes page(page_size);
   Bytes old_page(page_size);
+  TRY(files_.read_page(Pgno(1), page));
+  const bool checksummed = sqlite::uses_checksum_vfs(page);
   const auto read_old = [&](Pgno pgno) -> Result<ByteView> {
     TRY(files_.read_page(pgno, old_page));
     return ByteView(old_page);
@@ -261,6 +264,7 @@ Result<std::optional<LocalCommit>> WriteForwarder::make_change_set(OwnCommit nex
     const std::uint32_t frame = written.frame_of(pgno);
     if (frame != 0) {
       TRY(wal.read(sqlite::frame_offset(page_size, frame) + sqlite::kWalFrameHeaderSize, page));
+      if (checksummed) sqlite::set_vfs_checksum(page);
       return ByteView(page);
     }
     if (pgno.value() <= database_.page_count()) return read_old(pgno);

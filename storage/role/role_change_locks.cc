@@ -10,6 +10,7 @@
 #include "base/os.h"
 #include "storage/recovery/file_set.h"
 #include "storage/replica/placement.h"
+#include "storage/sqlite/database_format.h"
 #include "storage/sqlite/wal_copy.h"
 #include "storage/wal/fresh_wal.h"
 #include "storage/wal/live_files.h"
@@ -27,9 +28,6 @@ constexpr auto kRetry = std::chrono::milliseconds(2);
 constexpr int kExclusiveWaitMs = 200;
 /// How long a demotion waits for readers in rollback mode.
 constexpr int kReadersWaitMs = 2000;
-/// The part of the database header that includes the WAL mode flag.
-constexpr std::size_t kHeaderSize = 20;
-constexpr std::size_t kReadVersionAt = 19;
 
 /// Reads the header through the mount, to see the same bytes as clients.
 sqlite::HeaderState read_index(int mount_shm, sqlite::WalIndexHeader& header) {
@@ -84,11 +82,13 @@ Result<LockedFiles> RoleChangeLocks::hold_file(const std::string& name, Monotoni
   LockedFiles held;
   TRY_ASSIGN(held.files, LiveFiles::open(access_, name));
   const int wait_ms = ms_until(deadline, kExclusiveWaitMs);
-  std::array<std::byte, kHeaderSize> header{};
-  const auto read = read_full(held.files->database(), 0, header, name);
+  std::array<std::byte, sqlite::kHeadSize> head{};
+  (void)read_full(held.files->database(), 0, head, name);  // a shorter file has no connection in WAL mode
+  const auto format = sqlite::describe_database(head, head.size(), sqlite::kHeadSize);
   // An existing WAL overrides the header (decision 0001), and a replica leaves one beside every database.
   TRY_ASSIGN(const bool has_wal, file_exists(store_.fs(), store_.backing_path(name) + "-wal"));
-  const bool wal_mode = has_wal || (!read.has_error() && header[kReadVersionAt] == std::byte{2});
+  // An encrypted header may say WAL too, and RESERVED would not stop its writers.
+  const bool wal_mode = has_wal || (format.has_value() && format->journaling != sqlite::Journaling::rollback);
   held.lock = wal_mode ? LockedFiles::Lock::exclusive : LockedFiles::Lock::reserved;
   TRY(wal_mode ? held.files->lock_exclusive(wait_ms) : held.files->lock_reserved(wait_ms));
   // No WAL can appear or disappear now. If a halt created one meanwhile, this lock does not stop writers.

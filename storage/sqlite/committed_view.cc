@@ -2,15 +2,16 @@
 
 #include <algorithm>
 
+#include "storage/sqlite/checksum_vfs.h"
+#include "storage/sqlite/database_format.h"
 #include "storage/sqlite/wal_reader.h"
 
 namespace sluice::sqlite {
 namespace {
 
-// walCheckpoint()'s bound on the size of a database. The constant allows for the lock page.
 std::uint64_t largest_possible_size(std::uint64_t file_bytes, std::uint32_t records,
                                     std::uint32_t page_size) {
-  return (file_bytes + 65536) / page_size * page_size + std::uint64_t{records} * page_size;
+  return std::uint64_t{max_pages(file_bytes, page_size, records)} * page_size;
 }
 
 }  // namespace
@@ -52,12 +53,24 @@ Result<CommittedView::Ptr> CommittedView::through_wal(FilePtr database, FilePtr 
   const WalPosition start{header->salts, 0, header->checksum};
   TRY_ASSIGN(const WalScan scan, scan_wal(*view->side_, *header, start, note));
   if (scan.commit == 0) return Ptr();
+  TRY_ASSIGN(view->sets_checksums_, uses_checksum_vfs(*view->database_, view->page_size_));
   view->records_ = scan.end.frame;
   view->size_ = std::uint64_t{scan.commit} * view->page_size_;
   if (view->size_ > largest_possible_size(file_bytes, view->records_, view->page_size_))
     return make_error(Errc::corrupt,
                       view->side_->path() + " belongs to a larger database than " + view->path());
   return Ptr(view);
+}
+
+Result<std::size_t> CommittedView::read_replacement(std::uint64_t page_at, std::size_t within,
+                                                    ByteSpan out) const {
+  if (!sets_checksums_) return side_->read_at(page_at + within, out);
+  Bytes page(page_size_);
+  TRY_ASSIGN(const std::size_t n, side_->read_at(page_at, page));
+  if (n != page.size()) return std::size_t{0};
+  set_vfs_checksum(page);
+  std::copy_n(page.data() + within, out.size(), out.data());
+  return out.size();
 }
 
 Result<std::size_t> CommittedView::read_at(std::uint64_t offset, ByteSpan out) const {
@@ -69,7 +82,7 @@ Result<std::size_t> CommittedView::read_at(std::uint64_t offset, ByteSpan out) c
     const auto found = offsets_.find(at / page_size_ + 1);
     const bool replaced = found != offsets_.end();
     TRY_ASSIGN(const std::size_t n,
-               replaced ? side_->read_at(found->second + within, piece) : database_->read_at(at, piece));
+               replaced ? read_replacement(found->second, within, piece) : database_->read_at(at, piece));
     if (replaced && n != piece.size())
       return make_error(Errc::busy, side_->path() + " was truncated while it was being read");
     std::fill(piece.begin() + static_cast<std::ptrdiff_t>(n), piece.end(), std::byte{0});

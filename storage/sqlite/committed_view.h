@@ -40,6 +40,7 @@ class CommittedView final : public File {
 
  private:
   CommittedView(FilePtr database, FilePtr side) : database_(std::move(database)), side_(std::move(side)) {}
+  Result<std::size_t> read_replacement(std::uint64_t page_at, std::size_t within, ByteSpan out) const;
   Error read_only() const { return make_error(Errc::read_only, path() + ": the view is read-only"); }
 
   const FilePtr database_;
@@ -47,7 +48,8 @@ class CommittedView final : public File {
   std::map<std::uint64_t, std::uint64_t> offsets_;  ///< page number -> offset of its content in side_
   std::uint32_t page_size_ = 0;
   std::uint32_t records_ = 0;
-  std::uint64_t size_ = 0;  ///< bytes
+  std::uint64_t size_ = 0;       ///< bytes
+  bool sets_checksums_ = false;  ///< see checksum_vfs.h
 };
 
 }  // namespace sluice::sqlite

@@ -29,10 +29,6 @@ Result<DatabaseHeader> parse_database_header(ByteView in) {
     return bad_header(fmt::format("page size {} is impossible", size_field));
   header.write_version = std::to_integer<std::uint8_t>(p[18]);
   header.read_version = std::to_integer<std::uint8_t>(p[19]);
-  if (header.write_version > 2 || header.read_version > 2) {
-    return bad_header(fmt::format("file format version {}/{} is newer than 2 (rollback journal and WAL)",
-                                  header.write_version, header.read_version));
-  }
   header.reserved_bytes = std::to_integer<std::uint8_t>(p[20]);
   if (header.page_size - header.reserved_bytes < kMinUsableSize) {
     return bad_header(fmt::format("{} reserved bytes leave too little of a page of {}", header.reserved_bytes,
@@ -47,17 +43,6 @@ Result<DatabaseHeader> parse_database_header(ByteView in) {
   header.version_valid_for = load_be<std::uint32_t>(p + 92);
   header.sqlite_version = load_be<std::uint32_t>(p + 96);
   return header;
-}
-
-void renew_change_counter(ByteSpan header, std::uint32_t value) {
-  constexpr std::size_t kChangeCounterAt = 24;
-  constexpr std::size_t kVersionValidForAt = 92;
-  std::byte* const p = header.data();
-  const std::uint32_t before = load_be<std::uint32_t>(p + kChangeCounterAt);
-  const std::uint32_t valid_for = load_be<std::uint32_t>(p + kVersionValidForAt);
-  while (value == before || value == valid_for) ++value;
-  store_be(p + kChangeCounterAt, value);
-  if (valid_for == before) store_be(p + kVersionValidForAt, value);
 }
 
 }  // namespace sluice::sqlite

@@ -15,8 +15,8 @@ inline constexpr std::string_view kMagic{"SQLite format 3\0", 16};
 
 struct DatabaseHeader {
   std::uint32_t page_size = 0;     ///< bytes
-  std::uint8_t write_version = 0;  ///< 1 rollback journal, 2 WAL
-  std::uint8_t read_version = 0;
+  std::uint8_t write_version = 0;  ///< 1 rollback journal, 2 WAL; over 2, SQLite only reads the file
+  std::uint8_t read_version = 0;   ///< over 2, SQLite rejects the file
   std::uint8_t reserved_bytes = 0;
   std::uint32_t change_counter = 0;
   std::uint32_t page_count = 0;         ///< the header's own count; trust it only when count_valid()
@@ -26,7 +26,7 @@ struct DatabaseHeader {
 
   bool is_wal() const { return read_version == 2; }
   bool count_valid() const { return page_count != 0 && change_counter == version_valid_for; }
-  /// Size in pages: the header's count when valid, else from the file's size.
+  /// The claimed size in pages, which can exceed the file. describe_database() gives the real one.
   std::uint32_t pages(std::uint64_t file_size) const {
     return count_valid() ? page_count : static_cast<std::uint32_t>(file_size / page_size);
   }
@@ -34,11 +34,8 @@ struct DatabaseHeader {
 
 /// True when `in` begins with SQLite's magic string.
 bool looks_like_database(ByteView in);
-/// Errc::corrupt: shorter than 100 bytes, wrong magic, impossible page size, versions over 2, payload
+/// Errc::corrupt: shorter than 100 bytes, wrong magic, impossible page size, payload
 /// fractions that are not 64/32/32, reserved bytes that leave less than 480 of a page.
 Result<DatabaseHeader> parse_database_header(ByteView in);
-/// Sets a valid header's change counter from the random `value`, so that connections drop their caches.
-/// Preserves count_valid(). `header` must hold at least 100 bytes.
-void renew_change_counter(ByteSpan header, std::uint32_t value);
 
 }  // namespace sluice::sqlite

@@ -5,6 +5,8 @@
 #include <unordered_map>
 #include <unordered_set>
 
+#include "storage/sqlite/database_format.h"
+
 namespace sluice::sqlite {
 namespace {
 
@@ -52,6 +54,8 @@ Result<void> visit_free_leaves_before(const File& database, const File& journal,
     return make_error(Errc::corrupt, fmt::format("{}: freelist page {} is invalid", database.path(), trunk));
   };
   TRY_ASSIGN(const ByteView first, pages.read(1));
+  if (looks_encrypted(first))
+    return make_error(Errc::corrupt, database.path() + ": the freelist is encrypted");
   auto trunk = load_be<std::uint32_t>(&first[kFirstTrunkAt]);
   std::unordered_set<std::uint32_t> seen;
   while (trunk != 0) {

@@ -11,7 +11,7 @@ namespace sluice::sqlite {
 
 /// Calls `visit` for each freelist leaf as of the start of `journal`'s transaction. `database` may be partly
 /// written, so journaled pages are read from the journal. Errc::not_found as for scan_journal();
-/// Errc::corrupt if the freelist is invalid (some leaves may have been visited).
+/// Errc::corrupt if the freelist is encrypted or invalid (some leaves may have been visited).
 Result<void> visit_free_leaves_before(const File& database, const File& journal,
                                       FunctionRef<void(Pgno)> visit);
 

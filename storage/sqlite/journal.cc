@@ -152,6 +152,14 @@ Result<bool> journal_has_content(const File& journal) {
   return n == 1 && first[0] != std::byte{0};
 }
 
+Result<std::uint32_t> journal_page_size(const File& journal) {
+  std::array<std::byte, kJournalHeaderSize> bytes{};
+  TRY(journal.read_at(0, bytes));
+  const auto page_size = load_be<std::uint32_t>(&bytes[24]);
+  const bool header = is_magic(bytes) || all_zero(ByteView(bytes).first(kJournalMagic.size()));
+  return header && valid_page_size(page_size) ? page_size : std::uint32_t{0};
+}
+
 Result<JournalSummary> scan_journal(const File& journal, FunctionRef<void(Pgno)> visit) {
   return scan_journal_content(journal, [&](Pgno pgno, std::uint64_t) { visit(pgno); });
 }

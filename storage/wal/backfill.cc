@@ -6,6 +6,8 @@
 #include <array>
 
 #include "base/os.h"
+#include "storage/ltx/checksum.h"
+#include "storage/sqlite/checksum_vfs.h"
 
 namespace sluice::storage::apply {
 
@@ -50,8 +52,9 @@ ShmLock read_lock(std::uint32_t mark) {
 
 class Run {
  public:
-  Run(LiveFiles& files, LiveIndex& index, const WalWriter::View& view, BackfillBuffers& buffers)
-      : files_(files), index_(index), view_(view), buffers_(buffers) {}
+  Run(LiveFiles& files, LiveIndex& index, const WalWriter::View& view, BackfillBuffers& buffers,
+      LoggedChecksum logged)
+      : files_(files), index_(index), view_(view), buffers_(buffers), logged_(logged) {}
 
   /// Returns the last frame that all readers allow to be backfilled. Advances the unused read marks
   /// for clients with a read-only -shm, except the last one, which rests at 0 (see wal_writer.cc).
@@ -121,6 +124,9 @@ class Run {
   Result<void> write_pages() {
     const std::size_t page_size = view_.page_size;
     const auto& pages = buffers_.pages;
+    Bytes first(page_size);
+    const bool checksummed =
+        read_full(files_.database(), 0, first, files_.name()).has_value() && sqlite::uses_checksum_vfs(first);
     for (std::size_t i = 0; i < pages.size();) {
       const std::size_t most = std::max<std::size_t>(kRunSize / page_size, 1);
       std::size_t n = 1;
@@ -136,11 +142,18 @@ class Run {
                                  page_size, files_.wal_name()));
         k += together;
       }
+      for (std::size_t k = 0; checksummed && k < n; ++k)
+        complete_page(Pgno(pages[i + k].first), ByteSpan(buffers_.run).subspan(k * page_size, page_size));
       const std::uint64_t offset = std::uint64_t{pages[i].first - 1} * page_size;
       TRY(write_full(files_.database(), offset, ByteView(buffers_.run).first(n * page_size), files_.name()));
       i += n;
     }
     return {};
+  }
+
+  /// A frame that a client of the checksum VFS wrote lacks the checksum that the logged page has.
+  void complete_page(Pgno pgno, ByteSpan page) const {
+    if (ltx::page_checksum(pgno, page) != logged_(pgno)) sqlite::set_vfs_checksum(page);
   }
 
   void drop_cached() {
@@ -163,6 +176,7 @@ class Run {
   LiveIndex& index_;
   const WalWriter::View& view_;
   BackfillBuffers& buffers_;
+  LoggedChecksum logged_;
 };
 
 Result<void> store(LiveIndex& index, IndexWord word, std::uint32_t value) {
@@ -172,8 +186,8 @@ Result<void> store(LiveIndex& index, IndexWord word, std::uint32_t value) {
 
 /// CKPT is held.
 Result<void> run_locked(LiveFiles& files, LiveIndex& index, const WalWriter::View& view,
-                        BackfillBuffers& buffers, BackfillResult& result) {
-  Run run(files, index, view, buffers);
+                        BackfillBuffers& buffers, LoggedChecksum logged, BackfillResult& result) {
+  Run run(files, index, view, buffers, logged);
   TRY_ASSIGN(const std::uint32_t safe, run.safe_frame());
   if (result.backfilled >= safe || !files.try_lock(ShmLock::read0, 1)) return {};
   Result<void> status = store(index, IndexWord::backfill_attempted, safe);
@@ -190,7 +204,8 @@ Result<void> run_locked(LiveFiles& files, LiveIndex& index, const WalWriter::Vie
 }  // namespace
 
 Result<BackfillResult> backfill(LiveFiles& files, LiveIndex& index, const WalWriter& writer,
-                                BackfillBuffers& buffers, const std::function<Result<void>()>& sync_log) {
+                                BackfillBuffers& buffers, const std::function<Result<void>()>& sync_log,
+                                LoggedChecksum logged) {
   // Take the view before the sync, so that the sync covers all of its frames.
   const WalWriter::View view = writer.view();
   BackfillResult result;
@@ -201,7 +216,7 @@ Result<BackfillResult> backfill(LiveFiles& files, LiveIndex& index, const WalWri
   if (result.complete) return result;
   TRY(sync_log());
   if (!writer.holds_write_locks() && !files.try_lock(ShmLock::checkpoint, 1)) return result;
-  const Result<void> status = run_locked(files, index, view, buffers, result);
+  const Result<void> status = run_locked(files, index, view, buffers, logged, result);
   if (!writer.holds_write_locks()) files.unlock(ShmLock::checkpoint, 1);
   if (buffers.run.size() > (std::size_t{64} << 10)) Bytes().swap(buffers.run);
   if (buffers.pages.capacity() > 65536)

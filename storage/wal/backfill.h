@@ -7,6 +7,7 @@
 #include <utility>
 #include <vector>
 
+#include "base/function_ref.h"
 #include "storage/wal/wal_writer.h"
 
 namespace sluice::storage::apply {
@@ -23,10 +24,14 @@ struct BackfillBuffers {
   Bytes run;
 };
 
+/// Returns the page checksum at the end of the change log, or zero if it is unknown.
+using LoggedChecksum = FunctionRef<Checksum(Pgno)>;
+
 /// One run at a time per database. May run concurrently with the applier, but not with try_restart() or a
 /// replacement. Calls `sync_log` first: a page must be durable in the log before it reaches the database file
 /// (decision 0001). Issues FUSE requests, so do not hold the commit lock. A blocking reader is not an error.
 Result<BackfillResult> backfill(LiveFiles& files, LiveIndex& index, const WalWriter& writer,
-                                BackfillBuffers& buffers, const std::function<Result<void>()>& sync_log);
+                                BackfillBuffers& buffers, const std::function<Result<void>()>& sync_log,
+                                LoggedChecksum logged);
 
 }  // namespace sluice::storage::apply

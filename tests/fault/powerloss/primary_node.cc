@@ -161,10 +161,12 @@ std::string PrimaryNode::check_content(const std::string& name) {
   capture(name);
   Bytes content = load(path);
   const auto header = sqlite::parse_database_header(content);
-  std::uint32_t pages = header.has_value() ? header->pages(content.size()) : 0;
-  // SQLite's next commit uses the file length, regardless of the size in page 1.
-  if (header.has_value() && header->is_wal())
+  std::uint32_t pages = 0;
+  if (header.has_value()) {
     pages = static_cast<std::uint32_t>((content.size() + header->page_size - 1) / header->page_size);
+    // In WAL mode, SQLite's next commit uses the file length, regardless of the size in page 1.
+    if (!header->is_wal() && header->count_valid()) pages = std::min(pages, header->page_count);
+  }
   if (pages != database->page_count())
     return fmt::format("{} pages, at {} there are {}", pages, database->pos(), database->page_count());
   if (pages == 0) return "";

@@ -115,9 +115,9 @@ TEST_F(CaptureClients, IdleRollbackClientSeesCommitsMadeThroughAWal) {
   }
   mount_->access().invalidate_entry("a.db-wal");
   sql("a.db", "update t set x='new';");
-  ASSERT_FALSE(std::filesystem::exists(backing("a.db-wal")));
+  ASSERT_EQ(std::filesystem::file_size(backing("a.db-wal")), sqlite::kWalHeaderSize);
   EXPECT_EQ(idle.run("select x from t;"), "new\n");
-  idle.run("insert into t values(2, 'more');");
+  idle.run("insert into t values(2, 'more'); pragma wal_checkpoint;");
   expect_same("a.db");
   EXPECT_EQ(sql("a.db", "select group_concat(x) from t; pragma integrity_check;"), "new,more\nok\n");
 }

@@ -165,7 +165,7 @@ class Resources(ClusterCase):
             count(primary.path("a.db"))
         self.assertEqual(count(replica.path("a.db")), 300)
         with open(primary.log_path, encoding="utf-8") as log:
-            self.assertIn("a.db: the file is no longer an SQLite database; replicas stay at", log.read())
+            self.assertIn("a.db: not replicated: the file has no valid SQLite header", log.read())
         source = self.database_file("good.db", rows=7)
         with open(source, "rb") as good, open(primary.path("a.db"), "wb") as file:
             file.write(good.read())

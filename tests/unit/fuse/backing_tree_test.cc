@@ -62,9 +62,6 @@ TEST(BackingTree, ReadsStopAtTheEnd) {
   Bytes buffer(100);
   ASSERT_EQ(read_all(fd.get(), 8, buffer, done), 0);
   EXPECT_EQ(done, 8u);
-  EXPECT_FALSE(file_has_magic(fd.get()));
-  ASSERT_EQ(write_all(fd.get(), 0, as_bytes(std::string_view("SQLite format 3\0", 16)), done), 0);
-  EXPECT_TRUE(file_has_magic(fd.get()));
 }
 
 }  // namespace

@@ -32,14 +32,6 @@ TEST(Kind, PositionFiles) {
   EXPECT_FALSE(position_base("app.db").has_value());
 }
 
-TEST(Kind, Magic) {
-  const std::string_view text("SQLite format 3\0more", 20);
-  EXPECT_TRUE(begins_with_magic(as_bytes(text)));
-  EXPECT_TRUE(begins_with_magic(as_bytes(text.substr(0, 16))));
-  EXPECT_FALSE(begins_with_magic(as_bytes(text.substr(0, 15))));
-  EXPECT_FALSE(begins_with_magic(as_bytes("SQLite format 3 and more")));
-}
-
 TEST(Kind, DatabaseOfAFile) {
   EXPECT_EQ(database_of(FileKind::database, "a/b.db"), "a/b.db");
   EXPECT_EQ(database_of(FileKind::wal, "a/b.db-wal"), "a/b.db");

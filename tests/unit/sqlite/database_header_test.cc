@@ -83,7 +83,7 @@ TEST(DatabaseHeader, RejectsSameHeadersAsSQLite) {
     EXPECT_EQ(code(h), "corrupt") << i;
     EXPECT_FALSE(looks_like_database(h));
   }
-  for (const std::size_t i : {18u, 19u, 21u, 22u, 23u}) {
+  for (const std::size_t i : {21u, 22u, 23u}) {
     Bytes h = valid_header();
     h[i] = std::byte{3};
     EXPECT_EQ(code(h), "corrupt") << i;
@@ -100,6 +100,7 @@ TEST(DatabaseHeader, LooksLikeDatabase) {
   EXPECT_TRUE(looks_like_database(as_bytes(kMagic)));
   EXPECT_TRUE(looks_like_database(valid_header()));
   EXPECT_FALSE(looks_like_database(as_bytes(kMagic.substr(0, 15))));
+  EXPECT_FALSE(looks_like_database(as_bytes("SQLite format 3 and more")));
   EXPECT_FALSE(looks_like_database({}));
 }
 
