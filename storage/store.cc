@@ -92,6 +92,15 @@ Error bad_identity(const std::string& path, const std::string& what) {
                         "it to let the node start as a new one");
 }
 
+/// In a log directory, so that moving the log away ends Store::withhold().
+constexpr const char* kWithheldFile = "/withheld";
+
+Error withheld_error() {
+  return make_error(Errc::unavailable,
+                    "this node became the primary without a complete copy (docs/guides/troubleshooting.md, "
+                    "\"An incomplete database\")");
+}
+
 /// Has a log with at least one segment.
 Result<bool> has_log(FileSystem& fs, const std::string& dir) {
   TRY_ASSIGN(const auto entries, fs.list(dir));
@@ -316,6 +325,12 @@ Result<void> Store::open_existing() {
     }
     TRY_ASSIGN(const bool has_segments, has_log(fs_, log_root() + "/" + entry.name));
     if (!has_segments) continue;
+    TRY_ASSIGN(const bool withheld, fs_.exists(log_root() + "/" + entry.name + kWithheldFile));
+    if (withheld) {
+      MutexLock lock(mutex_);
+      damaged_.emplace(*name, withheld_error());
+      continue;
+    }
     auto opened = open_database(*name);
     if (!opened.has_error()) continue;
     if (!is_damage(opened.error())) return std::move(opened).error();
@@ -335,6 +350,15 @@ std::map<std::string, Error> Store::damaged() const {
 bool Store::is_damaged(const std::string& name) const {
   MutexLock lock(mutex_);
   return damaged_.contains(name);
+}
+
+Result<void> Store::withhold(const std::string& name) {
+  MutexLock opening(opening_.of(name));
+  TRY(write_file_atomically(fs_, log_root() + "/" + escape_name(name) + kWithheldFile, ByteView()));
+  MutexLock lock(mutex_);
+  databases_.erase(name);
+  damaged_.emplace(name, withheld_error());
+  return {};
 }
 
 Result<std::string> Store::quarantine_log(const std::string& name) {

@@ -76,6 +76,9 @@ class Store {
   /// The databases that cannot be opened because their change log is unreadable, each with its error.
   std::map<std::string, Error> damaged() const EXCLUDES(mutex_);
   bool is_damaged(const std::string& name) const EXCLUDES(mutex_);
+  /// Durably adds a database without usable files to damaged(). A primary then neither serves it nor
+  /// replicates its absence as a deletion. No role may be using the database.
+  Result<void> withhold(const std::string& name) EXCLUDES(mutex_);
   /// Moves a damaged change log to DATA/lost+found, opens the database with an empty log, and returns the old
   /// log's new path. The caller must be able to fetch the database from another node.
   Result<std::string> quarantine_log(const std::string& name) EXCLUDES(mutex_);

@@ -28,6 +28,9 @@ Result<void> Candidate::campaign() {
   if (!plan.lacking.empty()) ctx_.publish(ElectionState::catching_up, epoch_);
   for (const Lacking& lacking : plan.lacking) TRY(fetch(lacking));
   TRY(ctx_.membership.begin_epoch(answers, plan.complete));
+  ctx_.status.update([this](ElectionStatus& s) {
+    s.last_resort = ctx_.forced() || ctx_.membership.record().members.size() == 1;
+  });
   TRY(check_lease());
   return ctx_.role.lead(epoch_);
 }

@@ -72,6 +72,7 @@ struct ElectionStatus {
   std::uint64_t elections_won = 0;     ///< since the process started
   std::uint64_t leases_lost = 0;       ///< epochs ended by an expired or revoked lease
   std::uint64_t handoffs = 0;
+  bool last_resort = false;  ///< the latest candidacy was forced, or this node was the only member
 };
 
 /// Thread-safe. `leaser` and `role` must outlive the election, which is the only caller of `role`.

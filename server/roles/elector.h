@@ -52,6 +52,7 @@ class Elector final : private ElectionRpc {
   Result<void> pull(const cluster::Member& member, const std::map<std::string, cluster::Holding>& databases,
                     MonotonicTime deadline) override;
   std::vector<cluster::Member> adopted_members() const override;
+  bool is_last_resort() const override { return election_->status().last_resort; }
   Result<void> adopted(Epoch epoch) override;
 
   const NodeParts& parts_;

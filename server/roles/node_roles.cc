@@ -43,11 +43,22 @@ void NodeRoles::begin(std::shared_ptr<ServingRole> role) {
 void NodeRoles::attach(fuse::Mount& mount) {
   if (held_) return;
   mount_ = &mount;
-  held_ = std::make_unique<storage::RoleChangeLocks>(parts_.store, mount.access());
-  held_->on_freed([this](const std::string& name) {
+  storage::RoleChangeLocks::Hooks hooks;
+  hooks.freed = [this](const std::string& name) {
     const Result<void> thawed = fuse::set_immutable(parts_.store.backing_path(name) + "-wal", false);
     if (thawed.has_error() && thawed.error().code != Errc::not_found) LOG_ERROR("{}", thawed.error().message);
-  });
+  };
+  if (mount.io_path() == fuse::IoPath::native) {
+    hooks.fence_wal = [this](const std::string& name, const std::string& to,
+                             FunctionRef<Result<void>()> move) {
+      return parts_.fence.fence_moved_wal(name, to, move);
+    };
+  }
+  hooks.has_primary = [this] {
+    const auto following = replica();
+    return following != nullptr && following->connected();
+  };
+  held_ = std::make_unique<storage::RoleChangeLocks>(parts_.store, mount.access(), std::move(hooks));
 }
 
 storage::RoleChangeLocks& NodeRoles::find_stuck(fuse::Mount& mount) {
@@ -158,7 +169,9 @@ void NodeRoles::freeze_stuck() {
     if (!native || !may_exist(parts_.store.fs(), wal))
       continue;  // its writes are FUSE requests, which the mount rejects
     const Result<void> frozen = fuse::set_immutable(wal, true);
-    if (frozen.has_error()) give_up("writes to " + name + " cannot be stopped", frozen.error());
+    if (frozen.has_error() && frozen.error().code != Errc::not_found)
+      give_up("writes to " + name + " cannot be stopped (grant CAP_LINUX_IMMUTABLE, or use --io plain)",
+              frozen.error());
   }
 }
 
@@ -279,7 +292,9 @@ Result<void> NodeRoles::step_up(Epoch epoch) {
   const auto before = replica();
   const unsigned stops = stops_.load();
   mount_->hold_back_writers(true);
-  const Result<void> handed = before->hand_over(*held_);
+  const bool last_resort = rpc_ != nullptr && rpc_->is_last_resort();
+  const Result<void> handed =
+      before->hand_over(*held_, last_resort ? storage::Incomplete::withhold : storage::Incomplete::refuse);
   if (handed.has_error()) {
     if (handed.error().code != Errc::unavailable)
       give_up("the node cannot become the primary", handed.error());

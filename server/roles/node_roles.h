@@ -25,6 +25,8 @@ class ElectionRpc {
                             const std::map<std::string, cluster::Holding>& databases,
                             MonotonicTime deadline) = 0;
   virtual std::vector<cluster::Member> adopted_members() const = 0;
+  /// True if no other node can lead instead: this is the only member, or its promotion is forced.
+  virtual bool is_last_resort() const = 0;
   /// Durably records that this node leads `epoch`. Called before clients can write.
   virtual Result<void> adopted(Epoch epoch) = 0;
 };

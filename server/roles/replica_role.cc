@@ -104,10 +104,15 @@ void ReplicaRole::follow(const std::optional<cluster::PrimaryInfo>& primary) {
   subscriber_ = std::move(next);
 }
 
-Result<void> ReplicaRole::hand_over(storage::RoleChangeLocks& held) {
+bool ReplicaRole::connected() const {
+  const auto known = subscriber();
+  return known != nullptr && known->status().connected;
+}
+
+Result<void> ReplicaRole::hand_over(storage::RoleChangeLocks& held, storage::Incomplete incomplete) {
   halts_->end_all(kEndHaltsMs);
   follow(std::nullopt);
-  return storage::hand_over(*replica_, held);
+  return storage::hand_over(*replica_, held, incomplete);
 }
 
 std::shared_ptr<replication::Subscriber> ReplicaRole::subscriber() const {

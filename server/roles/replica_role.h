@@ -23,7 +23,8 @@ class ReplicaRole final : public ServingRole {
   /// Connects to `primary`, or disconnects if it is nullopt. Calls must not overlap.
   void follow(const std::optional<cluster::PrimaryInfo>& primary) EXCLUDES(mutex_);
   /// Disconnects from the primary and releases the databases for a promotion; see storage::hand_over().
-  Result<void> hand_over(storage::RoleChangeLocks& held);
+  Result<void> hand_over(storage::RoleChangeLocks& held, storage::Incomplete incomplete);
+  bool connected() const;
   /// Returns nullptr before serve().
   storage::Replica* databases() const { return live_; }
   /// Stops local clients from writing. Call before a new epoch begins.

@@ -4,6 +4,7 @@
 
 #include "base/log.h"
 #include "server/roles/former_primary.h"
+#include "storage/recovery/containment.h"
 #include "storage/recovery/file_set.h"
 #include "storage/recovery/unlogged_commits.h"
 #include "storage/replica/replica.h"
@@ -63,12 +64,12 @@ Result<void> checkpoint_replica_wals(storage::Store& store) {
     if (database->deleted()) continue;
     const std::string path = store.backing_path(database->name());
     TRY_ASSIGN(const bool exists, file_exists(store.fs(), path));
-    if (!exists) {
-      return make_error(Errc::unavailable, "this replica has no complete copy of the database '" +
-                                               database->name() +
-                                               "' and cannot become the primary; let it catch up first");
-    }
-    TRY(storage::merge_file_set(store, path));
+    const Result<void> merged = exists ? storage::merge_file_set(store, path)
+                                       : Result<void>(make_error(Errc::not_found, "its file is missing"));
+    if (merged.has_value()) continue;
+    if (storage::affects_whole_node(merged.error())) return merged.error();
+    LOG_ERROR("{}: {}", database->name(), merged.error().message);
+    TRY(store.withhold(database->name()));
   }
   return {};
 }

@@ -7,6 +7,7 @@
 #include "storage/divergence/diverged.h"
 #include "storage/ltx/checksum.h"
 #include "storage/ltx/decoder.h"
+#include "storage/recovery/containment.h"
 #include "storage/role/role_change_locks.h"
 #include "storage/sqlite/database_format.h"
 #include "storage/sqlite/wal_copy.h"
@@ -181,26 +182,31 @@ Result<void> forget_unlogged_commits(const Store& store, const std::string& name
   return store.markers().remove_unsynced(Marker::unlogged_commits, name);
 }
 
+static Result<void> keep_if_unlogged(Store& store, Database& database) {
+  const std::string& name = database.name();
+  TRY_ASSIGN(const auto index, read_index(store, name));
+  TRY_ASSIGN(bool unlogged, store.markers().exists(Marker::unlogged_commits, name));
+  if (!unlogged && index) {
+    TRY_ASSIGN(unlogged, has_unlogged_commits(store, name, *index));
+    // Write the marker first, because later steps may change the files.
+    if (unlogged) TRY(note_unlogged_commits(store, name));
+  }
+  if (!unlogged) {
+    (void)store.markers().remove_unsynced(Marker::forwarded_commit, name);
+    return {};
+  }
+  const Result<void> kept = keep(store, database, index);
+  if (kept.has_error())
+    return with_context(
+        "clients of '" + name + "' committed after the node had died, and the commits cannot be kept",
+        kept.error());
+  return {};
+}
+
 Result<void> keep_unlogged_commits(Store& store) {
   for (const auto& database : store.list()) {
-    if (database->deleted()) continue;
-    const std::string& name = database->name();
-    TRY_ASSIGN(const auto index, read_index(store, name));
-    TRY_ASSIGN(bool unlogged, store.markers().exists(Marker::unlogged_commits, name));
-    if (!unlogged && index) {
-      TRY_ASSIGN(unlogged, has_unlogged_commits(store, name, *index));
-      // Write the marker first, because later steps may change the files.
-      if (unlogged) TRY(note_unlogged_commits(store, name));
-    }
-    if (!unlogged) {
-      (void)store.markers().remove_unsynced(Marker::forwarded_commit, name);
-      continue;
-    }
-    const Result<void> kept = keep(store, *database, index);
-    if (kept.has_error())
-      return with_context(
-          "clients of '" + name + "' committed after the node had died, and the commits cannot be kept",
-          kept.error());
+    if (!database->deleted())
+      TRY(quarantine_on_failure(store, database->name(), keep_if_unlogged(store, *database)));
   }
   return {};
 }

@@ -150,7 +150,8 @@ Result<std::string> Placement::make_directory(const std::string& name, const std
   }
 }
 
-Result<std::string> Placement::quarantine(const std::string& name, const std::string& tag) const {
+Result<std::string> Placement::quarantine(const std::string& name, const std::string& tag,
+                                          const WalMover& move_wal) const {
   FileSystem& fs = store.fs();
   std::vector<std::string> files;
   for (const std::string& file : {name, name + kBeside[0], name + kBeside[1], name + kBeside[2]}) {
@@ -161,7 +162,9 @@ Result<std::string> Placement::quarantine(const std::string& name, const std::st
   TRY_ASSIGN(const std::string directory, make_directory(name, tag));
   for (const std::string& file : files) {
     const std::string from = store.backing_path(file);
-    TRY(displace(file, [&] { return fs.rename(from, directory + "/" + from.substr(from.rfind('/') + 1)); }));
+    const std::string to = directory + "/" + from.substr(from.rfind('/') + 1);
+    const auto move = [&] { return displace(file, [&] { return fs.rename(from, to); }); };
+    TRY(move_wal && file == name + "-wal" ? move_wal(to, move) : move());
   }
   TRY(fs.sync_directory(directory));
   TRY(sync_parent(name));

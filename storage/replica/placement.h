@@ -1,6 +1,7 @@
 // Creates, removes and quarantines a replica's files in the backing tree, and tells the mount of each change.
 #pragma once
 
+#include <functional>
 #include <string>
 
 #include "storage/mount_access.h"
@@ -11,6 +12,8 @@ namespace sluice::storage::apply {
 /// `access` is nullptr before the mount exists. The methods that change a single auxiliary file require that
 /// no client has it open.
 struct Placement {
+  using WalMover = std::function<Result<void>(const std::string& to, FunctionRef<Result<void>()> move)>;
+
   Store& store;
   MountAccess* access = nullptr;
 
@@ -25,7 +28,9 @@ struct Placement {
   Result<void> clear_side_names(const std::string& name) const;
   /// Moves the database and its auxiliary files to DATA/lost+found/<escaped>-<tag>-<n>/. Returns that
   /// directory, or an empty string if there were no files.
-  Result<std::string> quarantine(const std::string& name, const std::string& tag) const;
+  /// If set, `move_wal` is called with the WAL's new path and must call `move` once.
+  Result<std::string> quarantine(const std::string& name, const std::string& tag,
+                                 const WalMover& move_wal = {}) const;
   /// Replaces the WAL with one that has only a header.
   Result<void> reset_wal_only(const std::string& name, std::uint32_t page_size) const;
   /// Empties -shm, which may be stale after a power loss. Keeps the file, because not every client may create

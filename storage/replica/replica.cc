@@ -8,6 +8,7 @@
 #include "base/name_locks.h"
 #include "base/parallel.h"
 #include "storage/manifest/manifest_applier.h"
+#include "storage/recovery/containment.h"
 #include "storage/recovery/replica_recovery.h"
 #include "storage/recovery/unlogged_commits.h"
 #include "storage/replica/idle_timer.h"
@@ -104,7 +105,11 @@ class StoreReplica final : public Replica {
       // retries.
       const bool stuck = context_.held != nullptr && context_.held->stuck().contains(database->name());
       const bool halted = options_.resume && opened.error().code == Errc::busy;
-      if (!stuck && !halted) return opened.error();
+      if (!stuck && !halted) {
+        if (affects_whole_node(opened.error())) return opened.error();
+        // The locks of a demoted primary's database are gone, and its clients could commit.
+        if (context_.held != nullptr) TRY(context_.held->quarantine(database->name()));
+      }
       LOG_WARN("{}: cannot be opened yet: {}", database->name(), opened.error().message);
     }
     return {};
@@ -151,17 +156,45 @@ class StoreReplica final : public Replica {
     return {};
   }
 
-  Result<void> hand_over(RoleChangeLocks& held) {
+  Result<void> withhold_failed() {
+    std::vector<std::shared_ptr<LiveReplicaDatabase>> failed;
+    {
+      MutexLock lock(mutex_);
+      for (const auto& entry : databases_)
+        if (entry.second->failed()) failed.push_back(entry.second);
+    }
+    for (const auto& one : failed) {
+      MutexLock opening(opening_.of(one->name()));
+      one->stop();
+      {
+        MutexLock lock(mutex_);
+        databases_.erase(one->name());
+      }
+      TRY(context_.placement().quarantine(one->name(), "unfit"));
+      TRY(store_.withhold(one->name()));
+    }
+    return {};
+  }
+
+  Result<void> hand_over(RoleChangeLocks& held, Incomplete incomplete) {
+    // Without a primary, nothing else retries a database that was stuck.
+    for (const auto& stored : store_.list()) {
+      const auto opened = this->database(stored->name());
+      if (opened.has_error())
+        return make_error(
+            Errc::unavailable,
+            stored->name() + " cannot be opened, so this node cannot lead: " + opened.error().message);
+    }
     std::vector<std::shared_ptr<LiveReplicaDatabase>> all;
     {
       MutexLock lock(mutex_);
       for (const auto& [name, database] : databases_) all.push_back(database);
-      for (const auto& database : store_.list())
-        if (!databases_.contains(database->name())) return unusable(database->name());
     }
     for (const auto& database : all)
-      if (!database->usable()) return unusable(database->name());
-    TRY(for_each_in_parallel(all.size(), [&](std::size_t i) { return all[i]->reserve_file_space(); }));
+      if (!database->usable() && (incomplete == Incomplete::refuse || !database->failed()))
+        return unusable(database->name());
+    TRY(for_each_in_parallel(all.size(), [&](std::size_t i) { return all[i]->prepare_hand_over(); }));
+    if (incomplete == Incomplete::withhold) TRY(withhold_failed());
     timer_->stop();
     {
       MutexLock lock(mutex_);
@@ -184,7 +217,10 @@ class StoreReplica final : public Replica {
 
  private:
   static Result<void> unusable(const std::string& name) {
-    return make_error(Errc::unavailable, name + ": this node has no complete copy and cannot lead");
+    return make_error(Errc::unavailable,
+                      name +
+                          ": this node has no complete copy and cannot lead; start another member, or lead "
+                          "without it by `sluice promote --force`");
   }
 
   Result<std::shared_ptr<LiveReplicaDatabase>> find(const std::string& name) {
@@ -245,8 +281,9 @@ Result<void> Replica::recover(Store& store, bool may_lack_space) {
   const auto all = store.list();
   // After a reboot, the WAL and the wal-index cannot be trusted.
   const bool as_left = may_lack_space && !store.machine_restarted();
-  TRY(for_each_in_parallel(all.size(),
-                           [&](std::size_t i) { return recover_one(placement, *all[i], as_left); }));
+  TRY(for_each_in_parallel(all.size(), [&](std::size_t i) {
+    return quarantine_on_failure(store, all[i]->name(), recover_one(placement, *all[i], as_left));
+  }));
   TRY(store.set_last_role(Role::replica));
   return store.note_recovered();
 }
@@ -282,10 +319,10 @@ Result<std::unique_ptr<Replica>> open_replica(Store& store, MountAccess& access,
   return open_with(store, access, pool, options, &held);
 }
 
-Result<void> hand_over(Replica& replica, RoleChangeLocks& held) {
+Result<void> hand_over(Replica& replica, RoleChangeLocks& held, Incomplete incomplete) {
   auto* const store_replica = dynamic_cast<StoreReplica*>(&replica);
   CHECK(store_replica != nullptr);
-  return store_replica->hand_over(held);
+  return store_replica->hand_over(held, incomplete);
 }
 
 }  // namespace sluice::storage

@@ -96,7 +96,18 @@ Result<void> LiveReplicaDatabase::quarantine() {
   return installer_.remove_snapshots();
 }
 
-Result<void> LiveReplicaDatabase::reserve_file_space() {
+Result<void> LiveReplicaDatabase::prepare_hand_over() {
+  {
+    // A client that keeps these locks would make hand_over() fail after the point of no return.
+    MutexLock lock(apply_mutex_);
+    MutexLock checkpoint_lock(checkpointer_.mutex());
+    if (files_.accepts_appends() && !files_.writer().holds_write_locks()) {
+      if (files_.live().lock(sqlite::ShmLock::write, 2, kReplicaLockWaitMs).has_error())
+        return make_error(Errc::unavailable,
+                          name_ + ": a process holds its write lock, so this node cannot lead");
+      files_.live().unlock(sqlite::ShmLock::write, 2);
+    }
+  }
   const auto done = checkpointer_.run(Checkpointer::Record::if_due);
   return done.has_error() ? make_error(Errc::unavailable, done.error().message) : Result<void>();
 }

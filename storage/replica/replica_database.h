@@ -66,8 +66,10 @@ class LiveReplicaDatabase final : public ReplicaDatabase,
   bool idle_checkpoint() { return checkpointer_.try_run(Checkpointer::Record::now); }
   /// True if this copy can serve on a primary.
   bool usable() const { return !health_.failed() && !forwarder_.active(); }
-  /// Precedes hand_over(), while the promotion can still be cancelled. Errc::unavailable on a full disk.
-  Result<void> reserve_file_space();
+  bool failed() const { return health_.failed(); }
+  /// Precedes hand_over(), while the promotion can still be cancelled. Errc::unavailable on a full disk,
+  /// or if a client keeps the write lock.
+  Result<void> prepare_hand_over() EXCLUDES(apply_mutex_);
   /// See storage::hand_over().
   Result<void> hand_over(RoleChangeLocks& held) EXCLUDES(apply_mutex_);
   /// Runs a last checkpoint and closes the files.

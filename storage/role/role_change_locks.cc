@@ -8,6 +8,7 @@
 
 #include "base/log.h"
 #include "base/os.h"
+#include "storage/recovery/containment.h"
 #include "storage/recovery/file_set.h"
 #include "storage/replica/placement.h"
 #include "storage/sqlite/database_format.h"
@@ -99,7 +100,7 @@ Result<LockedFiles> RoleChangeLocks::hold_file(const std::string& name, Monotoni
     if (access_.file_use(name + suffix) == FileUse::open)
       return make_error(Errc::busy, name + suffix + " is open in a process that holds no POSIX lock");
   }
-  if (wal_mode && freed_) freed_(name);
+  if (wal_mode && hooks_.freed) hooks_.freed(name);
   return held;
 }
 
@@ -122,7 +123,7 @@ Result<LockedFiles> RoleChangeLocks::hold_live(const std::string& name, Monotoni
   if (read_index(held.files->mount_shm(), header) == sqlite::HeaderState::invalid)
     return make_error(Errc::busy, name + ": its wal-index is being rebuilt");
   held.files->retain_locks(true);  // the locks survive a hot restart into either role
-  if (freed_) freed_(name);
+  if (hooks_.freed) hooks_.freed(name);
   TRY(held.files->join_wal());
   return held;
 }
@@ -151,17 +152,19 @@ Result<void> RoleChangeLocks::become_replicas() {
   {
     MutexLock lock(mutex_);
     held.swap(held_);
+    demoted_at_ = system_clock().now();
   }
   Result<void> first;
   for (const std::string& name : stuck()) {
     Result<void> noted = note_stuck(name);
+    if (noted.has_error()) noted = evict(name, noted.error());
     if (noted.has_error() && !first.has_error()) first = std::move(noted);
   }
   for (auto& [name, files] : held) {
     const Result<void> done = become_replica(name, files, kReadersWaitMs);
     const bool busy = done.has_error() && is_lock_timeout(done.error());
-    if (done.has_error() && !busy && !first.has_error()) first = done;
     put(name, std::move(files));
+    if (done.has_error() && !busy && !first.has_error()) first = evict(name, done.error());
     MutexLock lock(mutex_);
     if (busy) stuck_.insert(name);
   }
@@ -242,17 +245,42 @@ Result<std::unique_ptr<LockedFiles>> RoleChangeLocks::take(const std::string& na
     MutexLock lock(mutex_);
     stuck = stuck_.contains(name);
   }
-  if (stuck) TRY(hold(name, system_clock().now()));
+  const auto failed = [&](const Error& cause) -> Result<std::unique_ptr<LockedFiles>> {
+    if (!should_evict(name, cause)) return cause;
+    TRY(evict(name, cause));
+    return std::unique_ptr<LockedFiles>();
+  };
+  const Result<void> locked = stuck ? hold(name, system_clock().now()) : Result<void>();
+  if (locked.has_error()) return failed(locked.error());
   std::unique_ptr<LockedFiles> files = remove(name);
   if (!stuck || files == nullptr) return files;
   const Result<void> settled = become_replica(name, *files, kExclusiveWaitMs);
   if (settled.has_error()) {
     put(name, std::move(*files));
-    return settled.error();
+    return failed(settled.error());
   }
   MutexLock lock(mutex_);
   stuck_.erase(name);
   return files;
+}
+
+// A transaction usually ends soon. With locking_mode=EXCLUSIVE, the lock lasts as long as the connection.
+bool RoleChangeLocks::should_evict(const std::string& name, const Error& cause) {
+  constexpr auto kExclusiveLimit = std::chrono::seconds(5);
+  constexpr auto kTransactionLimit = std::chrono::seconds(45);
+  if (!hooks_.has_primary || !hooks_.has_primary()) return false;
+  if (!is_lock_timeout(cause)) return true;
+  const auto file = access_.open(name, O_RDONLY);
+  const bool exclusive =
+      file.has_value() && ofd_lock(file->get(), F_RDLCK, sqlite::kSharedFirst, 1).has_error();
+  MutexLock lock(mutex_);
+  return system_clock().now() - demoted_at_ >= (exclusive ? kExclusiveLimit : kTransactionLimit);
+}
+
+Result<void> RoleChangeLocks::evict(const std::string& name, const Error& cause) {
+  if (affects_whole_node(cause)) return cause;
+  LOG_ERROR("{}: cannot become a replica, and its connections must be reopened: {}", name, cause.message);
+  return quarantine(name);
 }
 
 void RoleChangeLocks::release() {
@@ -272,11 +300,15 @@ void RoleChangeLocks::release_unclaimed() {
 
 Result<void> RoleChangeLocks::quarantine(const std::string& name) {
   remove(name).reset();
+  const auto move_wal = [&](const std::string& to, FunctionRef<Result<void>()> move) {
+    return hooks_.fence_wal ? hooks_.fence_wal(name, to, move) : move();
+  };
+  TRY_ASSIGN(const std::string moved, Placement({store_, &access_}).quarantine(name, "primary", move_wal));
+  TRY(store_.markers().remove(Marker::retained_wal, name));
   {
     MutexLock lock(mutex_);
     stuck_.erase(name);
   }
-  TRY_ASSIGN(const std::string moved, Placement({store_, &access_}).quarantine(name, "primary"));
   LOG_ERROR("{}: its copy was moved to {}, a snapshot is needed", name, moved);
   return {};
 }
@@ -355,9 +387,11 @@ Result<void> sync_names(Store& store) {
 Result<void> checkpoint_retained_wals(Store& store) {
   for (const auto& database : store.list()) {
     const std::string& name = database->name();
-    TRY_ASSIGN(const auto retained, retained_wal(store, name));
-    if (!retained) continue;
-    const Result<void> done = checkpoint_retained_wal(store, name, *retained);
+    const auto retained = retained_wal(store, name);
+    if (retained.has_error() && affects_whole_node(retained.error())) return retained.error();
+    if (retained.has_value() && !*retained) continue;
+    const Result<void> done = retained.has_value() ? checkpoint_retained_wal(store, name, **retained)
+                                                   : Result<void>(retained.error());
     if (done.has_error()) {
       TRY_ASSIGN(const std::string moved, Placement{store}.quarantine(name, "unfit"));
       LOG_ERROR("{}: {}; moved to {}, a snapshot is needed", name, done.error().message, moved);

@@ -39,8 +39,20 @@ struct LockedFiles {
 /// Thread-safe. The destructor releases the remaining locks.
 class RoleChangeLocks {
  public:
-  /// Both outlive it.
-  RoleChangeLocks(Store& store, MountAccess& access) : store_(store), access_(access) {}
+  /// Each is optional.
+  struct Hooks {
+    /// Called when the write locks of a database that has a -wal are held, before that is opened or replaced.
+    std::function<void(const std::string& name)> freed;
+    /// Calls `move`, which renames the -wal to `to`, and keeps the database's clients from writing it there.
+    std::function<Result<void>(const std::string& name, const std::string& to,
+                               FunctionRef<Result<void>()> move)>
+        fence_wal;
+    /// True while a primary could send a database again.
+    std::function<bool()> has_primary;
+  };
+  /// `store` and `access` outlive it.
+  RoleChangeLocks(Store& store, MountAccess& access, Hooks hooks = Hooks())
+      : store_(store), access_(access), hooks_(std::move(hooks)) {}
 
   /// On a primary: takes the write locks, after which writers get BUSY. Ignores a missing database.
   /// Errc::busy if a transaction is still open at `deadline`; the database is then stuck.
@@ -59,36 +71,40 @@ class RoleChangeLocks {
 
   void put(const std::string& name, LockedFiles files) EXCLUDES(mutex_);
   /// Hands over the locked files; nullptr if there are none. Errc::busy or Errc::deadline while it is stuck.
+  /// Quarantines a database that stays stuck, because the node cannot catch up or join a quorum meanwhile.
   Result<std::unique_ptr<LockedFiles>> take(const std::string& name) EXCLUDES(mutex_);
   void release() EXCLUDES(mutex_);
   /// Releases the locks that the replica has not taken, except those of stuck databases.
   void release_unclaimed() EXCLUDES(mutex_);
-  /// Called when the write locks of a database that has a -wal are held, before that is opened or replaced.
-  void on_freed(std::function<void(const std::string& name)> freed) { freed_ = std::move(freed); }
 
  private:
   Result<LockedFiles> try_hold(const std::string& name, MonotonicTime deadline);
   Result<LockedFiles> hold_file(const std::string& name, MonotonicTime deadline);
   Result<LockedFiles> hold_live(const std::string& name, MonotonicTime deadline);
   Result<void> become_replica(const std::string& name, LockedFiles& held, int wait_ms);
+  bool should_evict(const std::string& name, const Error& cause) EXCLUDES(mutex_);
+  Result<void> evict(const std::string& name, const Error& cause) EXCLUDES(mutex_);
   Result<void> note_stuck(const std::string& name);
   Result<void> convert_exclusive(storage::Database& database, LockedFiles& held);
   std::unique_ptr<LockedFiles> remove(const std::string& name) EXCLUDES(mutex_);
 
   Store& store_;
   MountAccess& access_;
-  std::function<void(const std::string&)> freed_;
+  const Hooks hooks_;
   mutable Mutex mutex_;
   std::map<std::string, LockedFiles> held_ GUARDED_BY(mutex_);
   std::set<std::string> stuck_ GUARDED_BY(mutex_);
+  MonotonicTime demoted_at_ GUARDED_BY(mutex_) = system_clock().now();
 };
 
 /// Replica::open() after a demotion: adopts the files in `held`, which must outlive the replica.
 Result<std::unique_ptr<Replica>> open_replica(Store& store, MountAccess& access, ThreadPool& pool,
                                               const ReplicaOptions& options, RoleChangeLocks& held);
+/// What a promotion does about a database that needs a snapshot; see Store::withhold().
+enum class Incomplete { refuse, withhold };
 /// Stops `replica` for a promotion, with all received changes durable in SQLite's files. Databases that
 /// clients are using go to `held`. Errc::unavailable, with nothing changed, if a database is not usable.
-Result<void> hand_over(Replica& replica, RoleChangeLocks& held);
+Result<void> hand_over(Replica& replica, RoleChangeLocks& held, Incomplete incomplete = Incomplete::refuse);
 
 /// After a primary's hot restart: invalidates the kernel's caches for databases that an interrupted role
 /// change may have modified in the backing tree. Call it before the inherited locks are released.
