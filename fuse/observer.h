@@ -82,6 +82,9 @@ class Observer {
   /// `op.file` is the current kind; a plain file may have become a database while open.
   virtual void opened(const Op& op) = 0;
   virtual void released(const Op& op) = 0;
+  /// Called after the mount has fenced the connections to `database` (I11), before new ones can open it. Its
+  /// -shm is no longer in use, and its -wal and -journal may have been removed.
+  virtual void disconnected(std::string_view /*database*/) {}
 
   /// False if clients may not remove, rename or replace the directory or symbolic link `path`.
   virtual bool may_remove(const std::string& /*path*/) const { return true; }

@@ -319,6 +319,7 @@ Result<void> NodeImpl::mount(fuse::Observer& observer,
   options.io = io_path(config_.io);
   options.descriptors = descriptors_;
   options.hidden_dir = store_->data_dir() + "/unlinked";
+  options.lost_found_dir = store_->lost_found_dir();
   options.alone_since = alone_since_;
   options.direct_wal = config_.lease.elects() && config_.sync.waits();
   options.hold_back_writers =

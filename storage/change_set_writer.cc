@@ -46,6 +46,7 @@ Result<bool> ChangeSetWriter::write() {
   TRY(begin());
   if (input_.commit == 0) rolling_ = kEmptyChecksum;
   info_.post.checksum = rolling_;
+  info_.identity = database_.identity_for(info_);
   TRY(database_.encoder_->finish(rolling_));
   info_.length = database_.encoder_->bytes_written();
   return true;

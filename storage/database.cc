@@ -117,7 +117,9 @@ void Database::mark_after(std::uint64_t log_bytes) {
 
 void Database::publish(const RecordInfo& info) {
   MutexLock lock(state_mutex_);
-  state_ = State{info.post, info.page_size, info.commit, info.epoch, info.timestamp_ms, info.wal};
+  state_ =
+      State{info.post, info.page_size, info.commit, info.epoch, info.timestamp_ms, info.wal, info.identity};
+  renew_identity_ = false;
 }
 
 Database::State Database::state() const {
@@ -142,6 +144,20 @@ std::int64_t Database::timestamp_ms() const {
 }
 sqlite::WalPosition Database::wal_position() const {
   return state().wal;
+}
+
+DatabaseId Database::identity() const {
+  return state().identity;
+}
+
+// A hash serves as well as a random number, and keeps simulations repeatable.
+DatabaseId Database::identity_for(const RecordInfo& next) const {
+  const State now = state();
+  if (now.page_count != 0 && !renew_identity_) return now.identity;
+  const std::uint64_t seed[] = {next.epoch.value(), next.post.txid.value(), next.post.checksum.value(),
+                                static_cast<std::uint64_t>(next.timestamp_ms)};
+  const std::uint64_t hash = ltx::crc64(std::as_bytes(std::span<const std::uint64_t>(seed)));
+  return DatabaseId(static_cast<std::uint32_t>(hash % kMaxDatabaseId + 1));
 }
 
 std::string Database::fault() const {
@@ -207,7 +223,10 @@ Result<std::optional<Pos>> Database::commit(const CommitInput& input, Epoch epoc
     log_->abort_append();
     return with_context(name_ + ": making a change set", std::move(written).error());
   }
-  if (!*written) return std::optional<Pos>();
+  if (!*written) {
+    renew_identity_ = false;
+    return std::optional<Pos>();
+  }
   TRY(finish_received(writer.info(), writer.sums()));
   if (writer.info().min_txid == Txid(1)) encoder_.reset();  // many new databases are never written again
   return std::optional<Pos>(writer.info().post);

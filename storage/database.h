@@ -86,6 +86,7 @@ class Database {
   std::uint32_t page_count() const EXCLUDES(state_mutex_);
   Epoch epoch() const EXCLUDES(state_mutex_);  ///< of the last change set
   std::int64_t timestamp_ms() const EXCLUDES(state_mutex_);
+  DatabaseId identity() const EXCLUDES(state_mutex_);
   /// Capture's WAL position at the last change set.
   sqlite::WalPosition wal_position() const EXCLUDES(state_mutex_);
   bool deleted() const { return page_count() == 0; }
@@ -112,6 +113,12 @@ class Database {
   /// nullopt if nothing changed. On error the position and the log are unchanged.
   Result<std::optional<Pos>> commit(const CommitInput& input, Epoch epoch, NodeId node)
       REQUIRES(commit_mutex_);
+
+  /// Gives the next change set a new identity, because it is not the result of a SQLite transaction (I11). A
+  /// commit() that finds no change cancels this. Thread-safe.
+  void renew_identity() { renew_identity_ = true; }
+  /// The identity for `next`, a record that this node is about to append. Its other fields must be set.
+  DatabaseId identity_for(const RecordInfo& next) const EXCLUDES(state_mutex_);
 
   /// finish_received() completes a change set whose LTX image was written with log().begin_append() and
   /// append_bytes(). The caller must have verified the image. `pages` lists its pages and their checksums.
@@ -157,6 +164,7 @@ class Database {
     Epoch epoch;
     std::int64_t timestamp_ms = 0;
     sqlite::WalPosition wal;
+    DatabaseId identity{};
   };
   Database(std::string name, Clock& clock, const Options& options);
   friend class ChangeSetWriter;
@@ -185,6 +193,7 @@ class Database {
   std::string fault_ GUARDED_BY(state_mutex_);
   std::string waiting_ GUARDED_BY(state_mutex_);
   std::string warning_ GUARDED_BY(state_mutex_);
+  std::atomic<bool> renew_identity_{false};
   std::atomic<DatabaseObserver*> observer_{nullptr};
 };
 

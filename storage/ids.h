@@ -20,6 +20,10 @@ using Pgno = StrongInt<struct PgnoTag, std::uint32_t>;
 using Epoch = StrongInt<struct EpochTag, std::uint64_t>;
 /// Random identifier of a data directory, never 0.
 using NodeId = StrongInt<struct NodeIdTag, std::uint64_t>;
+/// Identifies a database apart from its name (I11); 31 bits, 0 = unknown. It changes whenever the content
+/// changes other than by a SQLite transaction.
+using DatabaseId = StrongInt<struct DatabaseIdTag, std::uint32_t>;
+inline constexpr std::uint32_t kMaxDatabaseId = 0x7fffffff;
 /// LTX checksum: bit 63 set, CRC-64/ISO below; 0 = unknown. Combined over pages by XOR (see
 /// storage/ltx/checksum.h).
 using Checksum = StrongInt<struct ChecksumTag, std::uint64_t>;

@@ -13,6 +13,7 @@ enum class Marker {
   unlogged_commits,  ///< clients committed on a replica after its node died (recovery/unlogged_commits.h)
   forwarded_commit,  ///< the LTX image of the last commit made under a halt lock, until it is logged
   retained_wal,      ///< a RetainedWal: the replica's WAL has frames that recovery must not discard
+  new_file,          ///< a replica is installing content that its connected clients must not see (I11)
 };
 
 /// One file per kind and database, named "<kind>-<escaped database name>". Thread-safe, but callers serialize

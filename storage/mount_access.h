@@ -37,6 +37,15 @@ class MountAccess {
     (void)path;  // in a plain directory, open files survive anyway
     return change();
   }
+  /// Runs `change`, which removes or replaces the database `name` in the backing tree, and makes the
+  /// connections to it fail (I11). New opens wait for `change`, so it must not call invalidate_entry() while
+  /// the old database file still has its name.
+  virtual Result<void> supersede(const std::string& /*name*/, FunctionRef<Result<void>()> change) {
+    return change();
+  }
+  /// Declares that the open file `name` is a database, although it may have been empty when clients opened
+  /// it.
+  virtual void mark_database(const std::string& /*name*/) {}
   /// Drops the cached directory entry (even a negative one) after a direct change to the backing tree.
   virtual void invalidate_entry(const std::string& path) = 0;
   /// Whether any process, including this one, has `path` open through the mount. A file can count as open
@@ -50,8 +59,8 @@ class MountAccess {
   /// Otherwise they map the mount's page cache, and only I/O on descriptors from open() is coherent with it.
   /// Never map those descriptors: a process that maps a mount that it serves cannot be killed.
   virtual bool passthrough() const = 0;
-  /// The inode number that a descriptor from open() shows for a file that has `inode` in the backing tree.
-  virtual std::uint64_t shown_inode(std::uint64_t inode) const { return inode; }
+  /// True if a descriptor from open() with the inode number `shown` refers to `inode` in the backing tree.
+  virtual bool is_same_file(std::uint64_t shown, std::uint64_t inode) const { return shown == inode; }
 };
 
 /// Takes an open file description lock (F_OFD_SETLK), which conflicts with SQLite's POSIX locks on the same

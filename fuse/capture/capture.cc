@@ -60,6 +60,9 @@ class CaptureImpl final : public Capture {
   int run(const Op& op, FunctionRef<int()> perform) override;
   void opened(const Op& op) override;
   void released(const Op& op) override;
+  void disconnected(std::string_view name) override {
+    if (const DatabasePtr database = find(name)) database->disconnected();
+  }
   void entry_changed(const std::string& path) override {
     if (options_.recorder != nullptr) options_.recorder->record_subtree(path);
   }

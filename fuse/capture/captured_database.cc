@@ -225,6 +225,8 @@ Result<int> CapturedDatabase::write_database(const Op& op, FunctionRef<int()> pe
         if (pipeline_->uses_quorum() && is_write && !external && !journal.dirty().any())
           TRY(pipeline_->format().check_replicated());  // I14
         TRY(pipeline_->mark_unjournaled());
+        const bool foreign = external || !can_be_backfill(op) || op.data.size() > database_.page_size();
+        if (foreign) database_.renew_identity();
         if (external && (journal.is_active() || wal_has_frames)) pipeline_->mark_external_change();
         const bool lockless = writer_ && writer_->handle == op.handle && !writer_->locks;
         if (is_write && (external || lockless)) context_.writers.add(op.handle, op.path);
@@ -486,6 +488,22 @@ void CapturedDatabase::adopt() {
     LOG_WARN("{}: {}", name(), opened.error().message);
   MutexLock lock(pipeline_->mutex());
   pipeline_->rescans().set(Rescan::replaced);
+}
+
+void CapturedDatabase::disconnected() {
+  MutexLock lock(pipeline_->mutex());
+  files_.set_shm_state(ShmState::absent);
+  if (files_.database() == nullptr || !pipeline_->rescans().has(Rescan::unjournaled)) return;
+  const auto size = files_.database()->size();
+  if (size.has_error() || *size != 0) return;
+  // cp has emptied the file and is about to open it again. A rescan in between would log a deletion.
+  pipeline_->wal().set_wal(nullptr);
+  pipeline_->wal().forget();
+  pipeline_->journal().finish();
+  pipeline_->journal().mark_all_dirty();
+  pipeline_->rescans().set(Rescan::unjournaled);
+  pipeline_->rescans().clear(Rescan::replaced);
+  durability_.names_changed();
 }
 
 void CapturedDatabase::file_removed() {

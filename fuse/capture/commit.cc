@@ -27,6 +27,7 @@ Result<std::optional<Pos>> rebase(storage::Database& database, const storage::Co
     sums[p] = ltx::page_checksum(pgno, page);
     base.post.checksum = ltx::toggle(base.post.checksum, sums[p]);
   }
+  base.identity = database.identity_for(base);
   LOG_INFO("{}: the change log starts at {}; replicas are sent a snapshot", database.name(), base.post);
   TRY(database.rebase(base, [&sums](Pgno pgno) { return sums[pgno.value()]; }));
   return std::optional<Pos>(base.post);

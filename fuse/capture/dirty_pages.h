@@ -16,6 +16,7 @@ class DirtyPages {
   void add_all() { all_ = true; }
   void clear();
   bool any() const { return all_ || count_ != 0; }
+  bool is_all() const { return all_; }
   bool contains(Pgno pgno) const;
   /// Ascending, up to `page_count`.
   std::vector<Pgno> list(std::uint32_t page_count) const;

@@ -95,6 +95,7 @@ Result<void> JournalCapture::capture_view() {
   if (file.size == 0 && database_.page_count() == 0) return {};
   const bool new_page_size = database_.page_count() != 0 && database_.page_size() != file.page_size;
   if (new_page_size || rescans_.has(Rescan::unreadable)) dirty_.add_all();
+  if (dirty_.is_all()) database_.renew_identity();  // the writes that led here were not observed
   const std::vector<Pgno> pages = dirty_.list(file.pages);
   page_.resize(file.page_size);
   const auto read = [this](Pgno pgno) { return files_.read_page(pgno, page_); };

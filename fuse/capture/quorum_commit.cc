@@ -119,6 +119,7 @@ Result<void> QuorumCommit::commit_journal() {
   context_.counters.refused_commits.fetch_add(1, std::memory_order_relaxed);
   MutexLock lock(pipeline_.mutex());
   pipeline_.acknowledged().rolling_back = true;
+  pipeline_.database().renew_identity();  // replicas may have seen a schema change that is now reverted
   return outcome;
 }
 

@@ -214,6 +214,7 @@ Result<void> WalCapture::commit_batch(Trigger trigger) {
   pages.reserve(batch.entries.size());
   for (const auto& entry : batch.entries) pages.emplace_back(entry.pgno);
   if (const FrameSet* pending = pending_.frames()) {
+    if (pending->find(Pgno(1)) != nullptr) database_.renew_identity();  // a schema change may be reverted
     // Whether or not that transaction was published, its pages get the content that is committed now.
     for (const auto& entry : pending->entries) pages.emplace_back(entry.pgno);
     std::sort(pages.begin(), pages.end());
@@ -388,6 +389,7 @@ Result<void> WalCapture::rescan(std::string_view why) {
     LOG_WARN("{}: {}; comparing the whole database with the captured state", files_.name(), why);
   context_.counters.reconciliations.fetch_add(1, std::memory_order_relaxed);
   rescans_.set(Rescan::interrupted);
+  database_.renew_identity();
   Result<void> compared = compare_all();
   rescans_.set(Rescan::interrupted, compared.has_error() && compared.error().code != Errc::unsupported);
   if (compared.has_value()) rescans_.clear(Rescan::unreadable);
@@ -525,6 +527,7 @@ Result<void> WalCapture::wal_removed() {
   page_.resize(page_size);
   const auto read = [&](Pgno pgno) { return files_.read_page(pgno, page_); };
   const storage::CommitInput input{page_size, file.pages_without_wal, pages, read, kNoOldContent, {}};
+  database_.renew_identity();
   const auto made = commit_or_rebase(context_, database_, input);
   if (made.has_error()) return rescan(made.error().message);
   if (!*made) return {};

@@ -6,6 +6,7 @@
 #include "base/check.h"
 #include "base/log.h"
 #include "fuse/files/kind.h"
+#include "fuse/files/shown_inode.h"
 
 namespace sluice::fuse {
 namespace {
@@ -90,6 +91,8 @@ NodeView InodeTable::view(InodeId id, const Node& node) const {
                   node.open.file,
                   node.open.backing_id,
                   node.open.hidden,
+                  node.stale,
+                  node.incarnation,
                   node.links == Links::shared};
 }
 
@@ -238,6 +241,7 @@ std::optional<InodeId> InodeTable::add_node(InodeId parent, std::string_view nam
   node.parent = parent;
   node.name = name;
   node.backing_ino = backing_ino;
+  node.incarnation = free_incarnation(backing_ino);
   node.links = links;
   node.lookups = links == Links::alias ? 0 : 1;
   ++get(parent)->children;
@@ -270,6 +274,7 @@ void InodeTable::unlink_node(InodeId id) {
   Node& node = *get(id);
   CHECK(node.linked);
   names_of(node);  // cache its last name
+  if (node.opens > 0) former_names_.try_emplace(slot_of(id), node.names);
   by_name_.erase(Key{node.parent.value(), node.name});
   node.linked = false;
   if (auto* stored = record(id)) stored->linked = 0;
@@ -317,6 +322,7 @@ void InodeTable::moved(InodeId parent, std::string_view name, InodeId new_parent
   Node* target = get(new_parent);
   if (!id) return;
   if (target == nullptr || !target->linked) return remove_name(*id);
+  if (const Node& node = *get(*id); node.opens > 0) former_names_.try_emplace(slot_of(*id), names_of(node));
   set_name(*id, new_parent, new_name);
 }
 
@@ -350,6 +356,7 @@ void InodeTable::first_open(InodeId id, OpenState state) {
   Node* node = get(id);
   CHECK(node != nullptr && node->opens == 0);
   node->opens = 1;
+  if (node->stale) stale_.insert(slot_of(id));
   node->open = std::move(state);
   if (auto* stored = record(id)) stored->backing_id = node->open.backing_id;
 }
@@ -366,15 +373,57 @@ void InodeTable::replace_file(InodeId id, std::shared_ptr<const BackingFile> fil
   std::swap(node->open.file, file);
 }
 
+void InodeTable::restore_file(InodeId id, std::shared_ptr<const BackingFile> file) {
+  MutexLock lock(mutex_);
+  Node* node = get(id);
+  if (node != nullptr && node->opens > 0 && !node->open.file) node->open.file = std::move(file);
+}
+
 OpenState InodeTable::drop_open(InodeId id) {
   MutexLock lock(mutex_);
   Node* node = get(id);
   if (node == nullptr || node->opens == 0) return {};
   if (--node->opens > 0) return {};
+  stale_.erase(slot_of(id));
+  former_names_.erase(slot_of(id));
   OpenState last = std::exchange(node->open, OpenState{});
   if (auto* stored = record(id)) stored->backing_id = 0;  // before the id is closed
   release_if_unused(id);
   return last;
+}
+
+void InodeTable::set_stale(InodeId id) {
+  MutexLock lock(mutex_);
+  Node* node = get(id);
+  if (node == nullptr) return;
+  node->stale = true;
+  if (auto* stored = record(id)) stored->stale = 1;
+  if (node->opens > 0) stale_.insert(slot_of(id));
+}
+
+std::vector<NodeView> InodeTable::stale_nodes() const {
+  MutexLock lock(mutex_);
+  std::vector<NodeView> found;
+  for (const std::uint32_t slot : stale_) found.push_back(view(id_of(slot), *nodes_[slot]));
+  return found;
+}
+
+std::vector<NodeView> InodeTable::formerly_at(std::string_view path) const {
+  MutexLock lock(mutex_);
+  std::vector<NodeView> found;
+  for (const auto& [slot, names] : former_names_)
+    if (names->path == path && nodes_[slot]->links == Links::single)
+      found.push_back(view(id_of(slot), *nodes_[slot]));
+  return found;
+}
+
+std::uint8_t InodeTable::free_incarnation(ino_t backing_ino) const {
+  std::set<std::uint8_t> taken;
+  for (const std::uint32_t slot : stale_)
+    if (nodes_[slot]->backing_ino == backing_ino) taken.insert(nodes_[slot]->incarnation);
+  std::uint8_t incarnation = 0;
+  while (incarnation < kMaxIncarnation && taken.contains(incarnation)) ++incarnation;
+  return incarnation;
 }
 
 std::vector<InodeId> InodeTable::side_files() const {
@@ -405,6 +454,8 @@ void InodeTable::store_new(std::uint32_t slot) {
   restart::NodeRecord& to = state_->node(slot);
   to.generation = node.generation;
   to.linked = 1;
+  to.stale = 0;
+  to.incarnation = node.incarnation;
   to.links = static_cast<std::uint8_t>(node.links);
   to.kind = static_cast<std::uint8_t>(node.kind);
   to.parent = node.parent.value();
@@ -451,7 +502,9 @@ void InodeTable::load(std::uint32_t slot) {
   node.generation = from.generation;
   if (from.used == 0) return;
   node.used = true;
-  node.linked = from.linked != 0;
+  node.stale = from.stale != 0;
+  node.incarnation = from.incarnation;
+  node.linked = from.linked != 0 && !node.stale;
   node.links = static_cast<Links>(from.links);
   node.kind = static_cast<FileKind>(from.kind);
   node.parent = InodeId(from.parent);
@@ -507,6 +560,7 @@ std::vector<int> InodeTable::restore(const std::unordered_map<std::uint64_t, uns
       unused_ids.push_back(std::exchange(node.open.backing_id, 0));
       state_->node(slot).backing_id = 0;
     }
+    if (node.stale && node.opens > 0) stale_.insert(slot);
     link_up(slot);
   }
   restore_aliases(slots);

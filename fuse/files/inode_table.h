@@ -9,6 +9,7 @@
 #include <cstdint>
 #include <memory>
 #include <optional>
+#include <set>
 #include <string>
 #include <string_view>
 #include <unordered_map>
@@ -48,7 +49,9 @@ struct NodeView {
   std::shared_ptr<const BackingFile> file;  ///< null while the node is closed; see also OpenState
   int backing_id = 0;
   bool hidden = false;
-  bool shared = false;  ///< has or had hard links; `names` is any one of its names
+  bool stale = false;            ///< fenced by ConnectionFence
+  std::uint8_t incarnation = 0;  ///< see incarnation_mask()
+  bool shared = false;           ///< has or had hard links; `names` is any one of its names
 };
 
 /// State shared by all opens of a node. `backing_id` is 0 without passthrough. After a hot restart, `file` is
@@ -111,9 +114,18 @@ class InodeTable {
   void first_open(InodeId id, OpenState state) EXCLUDES(mutex_);
   /// Replaces the shared descriptor, for example to upgrade it to read-write.
   void replace_file(InodeId id, std::shared_ptr<const BackingFile> file) EXCLUDES(mutex_);
+  /// Sets the shared descriptor if the node is open and has none. Needs no open_mutex().
+  void restore_file(InodeId id, std::shared_ptr<const BackingFile> file) EXCLUDES(mutex_);
   void set_hidden(InodeId id) EXCLUDES(mutex_);
   /// Counts a close. After the last one, returns the state that the caller must close.
   OpenState drop_open(InodeId id) EXCLUDES(mutex_);
+
+  /// Marks the node as fenced for the rest of its life. The caller must follow with lost_name().
+  void set_stale(InodeId id) EXCLUDES(mutex_);
+  /// The stale nodes that are open.
+  std::vector<NodeView> stale_nodes() const EXCLUDES(mutex_);
+  /// The nodes that were unlinked from `path` or renamed, and have been open ever since.
+  std::vector<NodeView> formerly_at(std::string_view path) const EXCLUDES(mutex_);
 
   /// All -wal and -shm files that the kernel knows.
   std::vector<InodeId> side_files() const EXCLUDES(mutex_);
@@ -136,6 +148,8 @@ class InodeTable {
     std::uint32_t generation = 0;
     bool used = false;
     bool linked = false;
+    bool stale = false;
+    std::uint8_t incarnation = 0;
     FileKind kind = FileKind::plain;
     InodeId parent;
     std::string name;
@@ -169,6 +183,7 @@ class InodeTable {
   void set_name(InodeId id, InodeId parent, std::string_view name) REQUIRES(mutex_);
   void remove_name(InodeId id) REQUIRES(mutex_);
   void restore_aliases(std::uint32_t slots) REQUIRES(mutex_);
+  std::uint8_t free_incarnation(ino_t backing_ino) const REQUIRES(mutex_);
   void unlink_node(InodeId id) REQUIRES(mutex_);
   std::optional<std::uint32_t> free_slot() REQUIRES(mutex_);
   restart::NodeRecord* record(InodeId id) const REQUIRES(mutex_);
@@ -186,6 +201,9 @@ class InodeTable {
   std::vector<std::uint32_t> free_slots_ GUARDED_BY(mutex_);
   std::unordered_map<Key, std::uint32_t, KeyHash> by_name_ GUARDED_BY(mutex_);
   std::unordered_map<ino_t, SharedFile> shared_ GUARDED_BY(mutex_);
+  // These two hold the slots of open nodes only.
+  std::set<std::uint32_t> stale_ GUARDED_BY(mutex_);
+  std::unordered_map<std::uint32_t, std::shared_ptr<const FileNames>> former_names_ GUARDED_BY(mutex_);
   std::uint64_t names_epoch_ GUARDED_BY(mutex_) = 1;  // grows when a directory moves
   std::array<Mutex, 64> open_mutexes_;
 };

@@ -19,6 +19,13 @@ inline std::uint64_t inode_mask_of(dev_t device) {
   return std::uint64_t{minor(device)} << kAboveInodes;
 }
 
+/// SQLite shares locks and the wal-index among a process's connections to one inode number. A file that is
+/// still open through a stale node therefore gets another number (I11), by an XOR with this mask.
+inline constexpr std::uint8_t kMaxIncarnation = 0xff;
+inline std::uint64_t incarnation_mask(std::uint8_t incarnation) {
+  return std::uint64_t{incarnation} << 55;
+}
+
 /// True if `shown` could be the backing file `inode`, seen directly or through any Sluice mount.
 inline bool shows_inode(ino_t shown, ino_t inode) {
   return ((shown ^ inode) & ((std::uint64_t{1} << kAboveInodes) - 1)) == 0;

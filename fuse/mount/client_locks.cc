@@ -16,8 +16,12 @@ void ClientLocks::set_mount(std::string mountpoint, dev_t device, IoPath path) {
   path_ = path;
 }
 
-std::uint64_t ClientLocks::shown_inode(std::uint64_t inode) const {
-  return inode ^ inode_mask_of(device_);
+bool ClientLocks::is_same_file(std::uint64_t shown, std::uint64_t inode) const {
+  return ((shown ^ inode ^ inode_mask_of(device_)) & ~incarnation_mask(kMaxIncarnation)) == 0;
+}
+
+void ClientLocks::mark_database(const std::string& name) {
+  if (const auto node = nodes_.find_path(name)) nodes_.set_kind(*node, FileKind::database);
 }
 
 Result<UniqueFd> ClientLocks::open(const std::string& path, int flags, unsigned mode) {

@@ -6,6 +6,7 @@
 #include "fuse/files/backing_tree.h"
 #include "fuse/files/inode_table.h"
 #include "fuse/io_path.h"
+#include "fuse/ops/connection_fence.h"
 #include "fuse/restart/hidden_files.h"
 #include "fuse/session/invalidator.h"
 #include "fuse/session/own_threads.h"
@@ -18,8 +19,13 @@ class ClientLocks : public storage::MountAccess {
  public:
   /// `hidden`: nullptr without hot restart.
   ClientLocks(const BackingTree& tree, InodeTable& nodes, Invalidator& invalidator, OwnThreads& own_threads,
-              const restart::HiddenFiles* hidden)
-      : tree_(tree), nodes_(nodes), invalidator_(invalidator), own_threads_(own_threads), hidden_(hidden) {}
+              ConnectionFence& fence, const restart::HiddenFiles* hidden)
+      : tree_(tree),
+        nodes_(nodes),
+        invalidator_(invalidator),
+        own_threads_(own_threads),
+        fence_(fence),
+        hidden_(hidden) {}
 
   /// Sets the mount's location and I/O path. Call before opening files through it.
   void set_mount(std::string mountpoint, dev_t device, IoPath path);
@@ -30,11 +36,15 @@ class ClientLocks : public storage::MountAccess {
   Result<void> truncate(int mount_fd, std::uint64_t size) override;
   void invalidate(const std::string& path, std::uint64_t offset, std::uint64_t length) override;
   Result<void> displace(const std::string& path, FunctionRef<Result<void>()> change) override;
+  Result<void> supersede(const std::string& name, FunctionRef<Result<void>()> change) override {
+    return fence_.supersede(name, change);
+  }
+  void mark_database(const std::string& name) override;
   void invalidate_entry(const std::string& path) override;
   storage::FileUse file_use(const std::string& path) const override;
   std::string backing_path(const std::string& path) const override;
   bool passthrough() const override { return path_ == IoPath::native; }
-  std::uint64_t shown_inode(std::uint64_t inode) const override;
+  bool is_same_file(std::uint64_t shown, std::uint64_t inode) const override;
   DescriptorStore* descriptors() override { return descriptors_; }
 
  private:
@@ -42,6 +52,7 @@ class ClientLocks : public storage::MountAccess {
   InodeTable& nodes_;
   Invalidator& invalidator_;
   OwnThreads& own_threads_;
+  ConnectionFence& fence_;
   const restart::HiddenFiles* const hidden_;
   std::string mountpoint_;
   dev_t device_ = 0;

@@ -76,7 +76,7 @@ class MountImpl final : public Mount {
         operations_({tree_, nodes_, handles_, observers_, virtual_files, pool, own_threads_, invalidator_,
                      hot_restart_.state.get(), hot_restart_.hidden ? &*hot_restart_.hidden : nullptr,
                      direct_wal}),
-        access_(tree_, nodes_, invalidator_, own_threads_,
+        access_(tree_, nodes_, invalidator_, own_threads_, operations_.fence,
                 hot_restart_.hidden ? &*hot_restart_.hidden : nullptr) {}
   ~MountImpl() override;
 
@@ -161,6 +161,7 @@ Result<IoPath> MountImpl::choose_path(IoPath wanted, int device_fd) {
 
 Result<void> MountImpl::serve(const MountOptions& options, std::string mountpoint) {
   mountpoint_ = std::move(mountpoint);
+  operations_.fence.set_directories(mountpoint_, options.lost_found_dir);
   operations_.files.hold_back_writers(options.hold_back_writers);
   TRY_ASSIGN(UniqueFd device, open_device(options));
   const int device_fd = device.get();

@@ -90,7 +90,7 @@ void FileOps::create(Request request, InodeId parent, const char* name, mode_t m
 void FileOps::open(Request request, InodeId id, int flags) {
   if (replay_.answer_open_again(request, (flags & O_ACCMODE) != O_RDONLY)) return;
   const auto node = names_.find_reclassified(id);
-  if (!node) return request.error(ESTALE);
+  if (!node || node->stale) return request.error(ESTALE);
   if (node->kind == FileKind::virtual_file) {
     open_virtual(request, id, flags);
     return;
@@ -142,6 +142,7 @@ void FileOps::release(Request request, InodeId id, HandleId handle) {
   node->file.reset();  // so that open_nodes_.close_node() closes it
   open_nodes_.close_node(id);
   observer->released(with_handle(op_of_open(*node, *file), handle));
+  if (file->write_only && fence_.take_overwrite(id)) dispatcher_.post([this, id] { fence_.disconnect(id); });
   request.error(0);
 }
 
@@ -156,6 +157,7 @@ void FileOps::read(Request request, InodeId id, HandleId handle, std::size_t siz
   const ByteSpan buffer = read_buffer(size);
   std::size_t done = 0;
   const int err = read_all(node->file->fd.get(), offset, buffer, done);
+  if (fence_.is_stale(id) && !fence_.is_intact(*node)) return request.error(ESTALE);
   if (err != 0)
     request.error(err);
   else
@@ -165,6 +167,7 @@ void FileOps::read(Request request, InodeId id, HandleId handle, std::size_t siz
 void FileOps::write(Request request, InodeId id, HandleId handle, ByteView data, std::uint64_t offset) {
   auto node = open_nodes_.find_node(id);
   if (!node || !node->file || !node->file->writable) return request.error(node ? EBADF : ESTALE);
+  if (node->stale && node->kind != FileKind::shm) return request.error(ESTALE);  // I11
   if (!hard_links::allows_write(*node, offset, data)) return request.error(EPERM);
   if (node->kind == FileKind::plain && offset == 0 &&
       names_.detector().begins_database(node->names->path, data)) {
@@ -187,13 +190,16 @@ void FileOps::write(Request request, InodeId id, HandleId handle, ByteView data,
   op.handle = handle.value();
   op.write_access = true;
   op.write_only = file && file->write_only;
+  if (op.write_only) fence_.note_overwrite(*node);
   op.own = (file && file->own) || p_.own_threads.contains(request.thread_id());
   dispatcher_.observe(
       std::move(request), op,
       [this, id, backing = node->file](const ObserverSwitch::Use& observer, Request& r, const Op& o) {
         std::size_t done = 0;
-        const int err =
-            observer->run(o, [&] { return write_all(backing->fd.get(), o.offset, o.data, done); });
+        const int err = observer->run(o, [&] {
+          if (o.file == FileKind::database && fence_.is_stale(id)) return ESTALE;  // fenced while it waited
+          return write_all(backing->fd.get(), o.offset, o.data, done);
+        });
         if (err == 0) {
           r.written(done);
           return;
@@ -245,10 +251,12 @@ bool FileOps::needs_fallback(const Op& op) const {
   return database && fallback_.is_needed(*database);
 }
 
-void FileOps::getattr(Request request, InodeId node) {
+void FileOps::getattr(Request request, InodeId node, bool by_handle) {
   struct stat st {};
   FileKind kind{};
   const int err = open_nodes_.stat_node(node, st, kind);
+  if (fence_.is_stale(node))
+    return fence_.answer_getattr(request, node, by_handle && err == 0 ? &st : nullptr);
   if (err != 0)
     request.error(err);
   else
@@ -257,7 +265,7 @@ void FileOps::getattr(Request request, InodeId node) {
 
 void FileOps::setattr(Request request, InodeId id, const AttrChange& change) {
   const auto node = names_.find_reclassified(id);
-  if (!node) return request.error(ESTALE);
+  if (!node || node->stale) return request.error(ESTALE);
   // A virtual file accepts, and ignores, only the new modification time that ChangeNotifier sets.
   constexpr int kTouch = FUSE_SET_ATTR_MTIME | FUSE_SET_ATTR_MTIME_NOW;
   if (node->kind == FileKind::virtual_file && change.what != kTouch) return request.error(EACCES);
@@ -278,8 +286,12 @@ void FileOps::setattr(Request request, InodeId id, const AttrChange& change) {
   op.own = p_.own_threads.contains(request.thread_id());
   dispatcher_.observe(std::move(request), op,
                       [this, id, change](const ObserverSwitch::Use& observer, Request& r, const Op& o) {
+                        const auto perform = [&] { return open_nodes_.truncate_node(id, o.size); };
+                        // SQLite truncates only by handle.
                         const int err =
-                            observer->run(o, [&] { return open_nodes_.truncate_node(id, o.size); });
+                            change.by_handle ? observer->run(o, perform) : fence_.run(observer, o, perform);
+                        // ESTALE makes the kernel repeat the call on the file's new node.
+                        if (err == 0 && fence_.is_stale(id)) return r.error(ESTALE);
                         if (err != 0) return r.error(err);
                         if (o.file == FileKind::shm && !o.own) drop_cached_wal(o.database);
                         finish_setattr(r, id, change);

@@ -12,6 +12,7 @@ namespace sluice::fuse {
 struct AttrChange {
   int what = 0;
   struct stat attr {};
+  bool by_handle = false;  ///< ftruncate(2), as opposed to truncate(2) or O_TRUNC
 };
 
 /// Handles the FUSE requests on file handles, content and attributes.
@@ -29,7 +30,8 @@ class FileOps {
   void fallocate(Request request, InodeId id, int mode, off_t offset, off_t length);
   /// Supports no command.
   void ioctl(Request request, InodeId id, HandleId handle, unsigned command);
-  void getattr(Request request, InodeId node);
+  /// `by_handle`: the kernel needs the size for a read or a seek. It is false for fstat(2).
+  void getattr(Request request, InodeId node, bool by_handle);
   void setattr(Request request, InodeId id, const AttrChange& change);
 
   /// Reports the open files to a new observer, after a hot restart or a role change.
@@ -55,6 +57,7 @@ class FileOps {
   const OperationParts& p_;
   Dispatcher& dispatcher_;
   NameResolver& names_;
+  ConnectionFence& fence_ = names_.fence();
   OpenNodes& open_nodes_;
   RequestReplay replay_{p_, names_, open_nodes_};
   WalOpenFallback fallback_;

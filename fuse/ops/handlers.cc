@@ -48,12 +48,13 @@ struct Handlers {
       r.none();
     });
   }
-  static void getattr(fuse_req_t req, fuse_ino_t ino, fuse_file_info*) {
-    call(req, [&](Operations& ops, Request r) { ops.files.getattr(std::move(r), InodeId(ino)); });
+  static void getattr(fuse_req_t req, fuse_ino_t ino, fuse_file_info* info) {
+    call(req,
+         [&](Operations& ops, Request r) { ops.files.getattr(std::move(r), InodeId(ino), info != nullptr); });
   }
-  static void setattr(fuse_req_t req, fuse_ino_t ino, struct stat* attr, int to_set, fuse_file_info*) {
+  static void setattr(fuse_req_t req, fuse_ino_t ino, struct stat* attr, int to_set, fuse_file_info* info) {
     call(req, [&](Operations& ops, Request r) {
-      ops.files.setattr(std::move(r), InodeId(ino), AttrChange{to_set, *attr});
+      ops.files.setattr(std::move(r), InodeId(ino), AttrChange{to_set, *attr, info != nullptr});
     });
   }
   static void readlink(fuse_req_t req, fuse_ino_t ino) {

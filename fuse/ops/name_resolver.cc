@@ -4,6 +4,7 @@
 #include <unistd.h>
 
 #include "fuse/files/kind.h"
+#include "fuse/files/shown_inode.h"
 #include "fuse/ops/hard_links.h"
 
 namespace sluice::fuse {
@@ -49,6 +50,7 @@ int NameResolver::make_node(const Creation& creation, EntryReply& entry, UniqueF
   if (err == 0 && ::fstat(file.get(), &st) != 0) err = errno;
   if (err == 0) err = take_ownership(creation, *path, st);
   if (err != 0) return err;
+  fence_.file_created(*path);
   promote_base(creation.parent, creation.name, *path);
   return enter(creation.parent, creation.name, *path, st, !made_before, entry);
 }
@@ -63,6 +65,7 @@ void NameResolver::become_database(const NodeView& node) {
   p_.nodes.set_kind(node.id, FileKind::database);
   if (!node.linked) return;
   const std::string& path = node.names->path;
+  fence_.fence_empty_predecessors(path);
   const std::size_t slash = path.rfind('/');
   // X-pos appears beside it.
   if (const auto parent = p_.nodes.find_path(slash == std::string::npos ? "" : path.substr(0, slash)))
@@ -164,6 +167,10 @@ int NameResolver::enter(InodeId parent, std::string_view name, const std::string
   if (!node) return ESTALE;
   reply = EntryReply{*node, st, must_see_lookups(parent, name) ? 0 : entry_timeout_s(kind),
                      attr_timeout_s(kind, st)};
+  if (const auto entered = fence_.was_used() ? p_.nodes.find(*node) : std::nullopt) {
+    reply.attr.st_ino ^= incarnation_mask(entered->incarnation);
+    if (entered->stale) reply.attr_timeout_s = 0;
+  }
   if (const auto view = shared ? p_.nodes.find(*node) : std::nullopt; view && view->hidden)
     --reply.attr.st_nlink;
   return 0;
@@ -172,6 +179,7 @@ int NameResolver::enter(InodeId parent, std::string_view name, const std::string
 void NameResolver::promote_base(InodeId parent, std::string_view name, const std::string& path) {
   const auto side = side_file(name);
   if (!side || (side->kind != FileKind::journal && side->kind != FileKind::wal)) return;
+  fence_.fence_empty_predecessors(database_of(side->kind, path));
   const auto base = p_.nodes.child(parent, side->base);
   if (!base || base->kind != FileKind::plain) return;
   struct stat st {};

@@ -2,6 +2,7 @@
 
 #include <shared_mutex>
 
+#include "fuse/ops/connection_fence.h"
 #include "fuse/ops/database_detector.h"
 #include "fuse/ops/parts.h"
 
@@ -32,8 +33,9 @@ struct Creation {
 /// Classifies backing files and enters their names in the inode table. An int result is 0 or an errno.
 class NameResolver {
  public:
-  explicit NameResolver(const OperationParts& parts) : p_(parts) {}
+  NameResolver(const OperationParts& parts, ConnectionFence& connections) : p_(parts), fence_(connections) {}
 
+  ConnectionFence& fence() { return fence_; }
   /// Keeps paths valid: shared from building a path until it has been used, exclusive while a directory
   /// moves.
   std::shared_mutex& tree_mutex() { return tree_mutex_; }
@@ -80,6 +82,7 @@ class NameResolver {
 
   const OperationParts& p_;
   DatabaseDetector detector_{p_};
+  ConnectionFence& fence_;
   std::shared_mutex tree_mutex_;
 };
 

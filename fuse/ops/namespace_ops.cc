@@ -64,6 +64,15 @@ void NamespaceOps::lookup(Request request, InodeId parent, const char* name) {
   if (replay_.answer_entry_again(request)) return;
   if (!p_.own_threads.contains(request.thread_id()) && !names_.before_lookup(parent, name))
     return request.no_entry(0);
+  if (!names_.fence().is_being_replaced(parent, name)) return answer_lookup(request, parent, name);
+  dispatcher_.post(
+      [this, parked = std::make_shared<Request>(std::move(request)), parent, copy = std::string(name)] {
+        names_.fence().await_replacement(parent, copy);
+        answer_lookup(*parked, parent, copy);
+      });
+}
+
+void NamespaceOps::answer_lookup(Request& request, InodeId parent, std::string_view name) {
   EntryReply reply;
   const int err = names_.find_entry(parent, name, reply);
   if (err == ENOENT)
@@ -218,7 +227,7 @@ void NamespaceOps::unlink(Request request, InodeId parent, const char* name) {
   dispatcher_.observe(std::move(request), op,
                       [this, parent, kind, perform, copy = std::string(name)](
                           const ObserverSwitch::Use& observer, Request& r, const Op& o) {
-                        const int rc = observer->run(o, perform);
+                        const int rc = names_.fence().run(observer, o, perform);
                         if (rc == 0 && kind == FileKind::database)
                           p_.invalidator.post(parent);  // X-pos goes with it
                         if (rc == 0 && o.database_in_use)
@@ -284,7 +293,7 @@ void NamespaceOps::rename(Request request, InodeId parent, const char* name, Ino
   dispatcher_.observe(
       std::move(request), op,
       [this, parent, new_parent, perform](const ObserverSwitch::Use& observer, Request& r, const Op& o) {
-        const int rc = observer->run(o, perform);
+        const int rc = names_.fence().run(observer, o, perform);
         if (rc == 0 && (o.file == FileKind::database || o.replaced_kind == FileKind::database)) {
           p_.invalidator.post(parent);
           p_.invalidator.post(new_parent);

@@ -31,6 +31,7 @@ class NamespaceOps {
   struct Removal;
   struct Renaming;
 
+  void answer_lookup(Request& request, InodeId parent, std::string_view name);
   void make_entry(Request& request, const Creation& creation, FunctionRef<int(const std::string&)> make);
   int unlink_now(InodeId parent, const std::string& name, const Removal& removal);
   int describe_rename(Renaming& r, Op& op, std::string& path, std::string& new_path);

@@ -5,6 +5,7 @@
 
 #include "base/log.h"
 #include "fuse/files/kind.h"
+#include "fuse/files/shown_inode.h"
 #include "fuse/session/passthrough.h"
 #include "fuse/session/protocol.h"
 
@@ -29,12 +30,15 @@ int OpenNodes::stat_node(InodeId id, struct stat& st, FileKind& kind) {
     // The hidden name does not count.
     if (node->hidden && node->shared && st.st_nlink > 0) --st.st_nlink;
     if (node->hidden && !node->shared && !node->linked) st.st_nlink = 0;
+    st.st_ino ^= incarnation_mask(node->incarnation);
     return 0;
   }
   if (!node->linked) return ESTALE;
   const int err = p_.tree.stat(path, st);
   if (err != 0) return err == ENOENT ? ESTALE : err;
-  return st.st_ino == node->backing_ino ? 0 : ESTALE;
+  if (st.st_ino != node->backing_ino) return ESTALE;
+  st.st_ino ^= incarnation_mask(node->incarnation);
+  return 0;
 }
 
 int OpenNodes::truncate_node(InodeId id, std::uint64_t size) {
@@ -243,7 +247,7 @@ void OpenNodes::reopen(NodeView& node) {
   const bool frozen = node.file && !node.file->writable && node.kind == FileKind::wal;
   if (node.file && !frozen)
     p_.nodes.replace_file(node.id, node.file);
-  else if (!node.file)
+  else if (!node.file && !node.stale)
     LOG_ERROR("{}: cannot reopen the file after the hot restart", node.names->path);
 }
 

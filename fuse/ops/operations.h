@@ -15,7 +15,8 @@ struct Operations {
 
   const OperationParts parts;
   Dispatcher dispatcher{parts.observers, parts.pool};
-  NameResolver resolver{parts};
+  ConnectionFence fence{parts};
+  NameResolver resolver{parts, fence};
   OpenNodes open_nodes{parts, resolver};
   NamespaceOps names{parts, dispatcher, resolver, open_nodes};
   FileOps files{parts, dispatcher, resolver, open_nodes};

@@ -39,7 +39,8 @@ struct NodeRecord {
   std::uint64_t lookups;    ///< incremented before the reply: may be too high, never too low
   std::int32_t backing_id;  ///< 0: none. Cleared before the id is closed
   NameRecord name;
-  std::uint16_t padding2;
+  std::uint8_t stale;
+  std::uint8_t incarnation;
 };
 static_assert(sizeof(NodeRecord) == 296);
 

@@ -81,6 +81,16 @@ void Invalidator::attributes(InodeId node) {
     report("invalidate attributes", fuse_lowlevel_notify_inval_inode(use.session, node.value(), -1, 0));
 }
 
+void Invalidator::store(InodeId node, ByteSpan bytes) {
+  const Use use(*this);
+  if (use.session == nullptr) return;
+  fuse_bufvec data{};
+  data.count = 1;
+  data.buf[0].size = bytes.size();
+  data.buf[0].mem = bytes.data();
+  report("store a page", fuse_lowlevel_notify_store(use.session, node.value(), 0, &data, FUSE_BUF_NO_SPLICE));
+}
+
 void Invalidator::entry(InodeId parent, std::string_view name) {
   const Use use(*this);
   if (use.session == nullptr) return;

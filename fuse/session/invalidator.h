@@ -28,8 +28,10 @@ class Invalidator {
   /// Synchronously drops the attributes and the pages in [offset, offset + length); length 0 means to the
   /// end.
   void inode(InodeId node, std::uint64_t offset, std::uint64_t length) EXCLUDES(mutex_);
-  /// Synchronously drops only the attributes.
+  /// Synchronously drops only the attributes. Waits for no request, so it is safe in a handler.
   void attributes(InodeId node) EXCLUDES(mutex_);
+  /// Synchronously overwrites the start of the cached file, which clients may have mapped.
+  void store(InodeId node, ByteSpan bytes) EXCLUDES(mutex_);
   /// Synchronously drops the directory entry and the parent's listing.
   void entry(InodeId parent, std::string_view name) EXCLUDES(mutex_);
   /// Asynchronously drops all cached data of `node`, including a directory's listing. Safe in a handler.

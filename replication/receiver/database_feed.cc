@@ -372,6 +372,7 @@ Result<void> DatabaseFeed::begin_change_set(const ChangeSet& head) {
   incoming.page_size = head.page_size;
   incoming.commit = head.commit;
   incoming.timestamp_ms = head.timestamp_ms;
+  incoming.identity = head.identity;
   incoming.length = head.length;
   TRY(database_->begin_change_set(incoming));
   open_ = Open::change_set;
@@ -458,8 +459,8 @@ Result<void> DatabaseFeed::snapshot_end(const SnapshotDone& end) {
   if (open_ != Open::snapshot) return broken("received SnapshotEnd outside a snapshot");
   if (end.commit != 0 && end.page_size != page_size_) return broken("page size changed during a snapshot");
   open_ = Open::nothing;
-  const Result<void> finished =
-      database_->finish_snapshot({end.pos, end.epoch, end.page_size, end.commit, end.timestamp_ms});
+  const Result<void> finished = database_->finish_snapshot(
+      {end.pos, end.epoch, end.page_size, end.commit, end.timestamp_ms, end.identity});
   set_phase(ResyncProgress::Phase::none, 0);
   return finished;
 }

@@ -16,8 +16,9 @@ using storage::ChangeLog;
 constexpr std::uint64_t kMaxPiece = 256 * 1024;
 
 ChangeSet head_of(const storage::RecordInfo& info, std::uint32_t id, bool whole) {
-  return {id,         whole, info.epoch, info.pre, info.post, info.page_size, info.commit, info.timestamp_ms,
-          info.length};
+  return {id,          whole,          info.epoch,  info.pre,
+          info.post,   info.page_size, info.commit, info.timestamp_ms,
+          info.length, info.identity};
 }
 
 class Reader {

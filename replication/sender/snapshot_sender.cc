@@ -134,7 +134,8 @@ Result<void> SnapshotSender::page(Pgno pgno, ByteView content) {
 Result<void> SnapshotSender::end(const storage::SnapshotEnd& end) {
   TRY(flush());
   TRY(wait_durable(end.pos.txid));
-  return deliver(SnapshotDone{id_, end.pos, end.epoch, end.page_size, end.commit, end.timestamp_ms}, {});
+  return deliver(
+      SnapshotDone{id_, end.pos, end.epoch, end.page_size, end.commit, end.timestamp_ms, end.identity}, {});
 }
 
 Result<void> SnapshotSender::flush() {

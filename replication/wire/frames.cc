@@ -98,6 +98,7 @@ void put(const ChangeSet& m, stream::Frame& f) {
   out->set_page_size(m.page_size);
   out->set_commit(m.commit);
   out->set_timestamp_ms(m.timestamp_ms);
+  out->set_identity(m.identity.value());
   out->set_length(m.length);
 }
 void put(const ChangeSetData& m, stream::Frame& f) {
@@ -131,6 +132,7 @@ void put(const SnapshotDone& m, stream::Frame& f) {
   out->set_page_size(m.page_size);
   out->set_commit(m.commit);
   out->set_timestamp_ms(m.timestamp_ms);
+  out->set_identity(m.identity.value());
 }
 void put(const SnapshotAbort& m, stream::Frame& f) {
   f.mutable_snapshot_abort()->set_id(m.id);
@@ -249,6 +251,8 @@ Result<Message> decode_change_set(const stream::ChangeSet& m, bool whole, std::s
   TRY(check_id(m.id()));
   ChangeSet out{m.id(),        whole,      Epoch(m.epoch()), from_wire(m.pre()), from_wire(m.post()),
                 m.page_size(), m.commit(), m.timestamp_ms(), m.length()};
+  if (m.identity() > kMaxDatabaseId) return bad("invalid database identity");
+  out.identity = DatabaseId(m.identity());
   if (!valid_page_size(out.page_size))
     return bad(fmt::format("a change set with page size {}", out.page_size));
   if (out.length == 0) return bad("a change set without an image");
@@ -313,8 +317,9 @@ Result<Message> decode_database(const stream::DatabaseStart& m) {
 Result<Message> decode_snapshot_end(const stream::SnapshotEnd& m) {
   TRY(check_id(m.id()));
   if (m.commit() != 0 && !valid_page_size(m.page_size())) return bad("invalid snapshot page size");
+  if (m.identity() > kMaxDatabaseId) return bad("invalid database identity");
   return Message(SnapshotDone{m.id(), from_wire(m.pos()), Epoch(m.epoch()), m.page_size(), m.commit(),
-                              m.timestamp_ms()});
+                              m.timestamp_ms(), DatabaseId(m.identity())});
 }
 
 Result<Message> decode_sums_request(const stream::PageSumsRequest& m) {

@@ -99,6 +99,7 @@ struct ChangeSet {
   std::uint32_t commit = 0;
   std::int64_t timestamp_ms = 0;
   std::uint64_t length = 0;
+  DatabaseId identity{};
 };
 struct ChangeSetData {
   std::uint32_t id = 0;
@@ -128,6 +129,7 @@ struct SnapshotDone {
   std::uint32_t page_size = 0;
   std::uint32_t commit = 0;
   std::int64_t timestamp_ms = 0;
+  DatabaseId identity{};
 };
 struct SnapshotAbort {
   std::uint32_t id = 0;

@@ -31,6 +31,7 @@ struct RecordInfo {
   std::uint64_t length = 0;  ///< of the LTX image, bytes; 0 for a base record
   bool base = false;         ///< no image: the database file holds the content at `post` (see append_base)
   sqlite::WalPosition wal;   ///< primary: position in the WAL after this change set (zero if not from a WAL)
+  DatabaseId identity{};
 };
 
 /// True if stored data is unreadable or corrupt, so that a retry cannot help.

@@ -14,6 +14,7 @@ constexpr std::uint32_t kRecordMagic = 0x44524353;  // "SCRD"
 constexpr std::uint32_t kSegmentStartsWithBase = 1;
 constexpr std::uint32_t kSegmentHasPrevious = 2;
 constexpr std::uint32_t kInfoBase = 1;
+constexpr int kInfoIdentityShift = 1;
 constexpr std::uint32_t kRecordJoined = 1;
 
 // Segment header.
@@ -48,7 +49,7 @@ void write_info(const RecordInfo& info, std::byte* p) {
   store_le<std::int64_t>(p + 56, info.timestamp_ms);
   store_le<std::uint32_t>(p + 64, info.page_size);
   store_le<std::uint32_t>(p + 68, info.commit);
-  store_le<std::uint32_t>(p + 72, info.base ? kInfoBase : 0);
+  store_le<std::uint32_t>(p + 72, info.identity.value() << kInfoIdentityShift | (info.base ? kInfoBase : 0));
   store_le<std::uint32_t>(p + 76, info.wal.frame);
   store_le<std::uint32_t>(p + 80, info.wal.salts.raw0);
   store_le<std::uint32_t>(p + 84, info.wal.salts.raw1);
@@ -67,6 +68,7 @@ RecordInfo parse_info(const std::byte* p) {
   info.page_size = load_le<std::uint32_t>(p + 64);
   info.commit = load_le<std::uint32_t>(p + 68);
   info.base = (load_le<std::uint32_t>(p + 72) & kInfoBase) != 0;
+  info.identity = DatabaseId(load_le<std::uint32_t>(p + 72) >> kInfoIdentityShift);
   info.wal.frame = load_le<std::uint32_t>(p + 76);
   info.wal.salts = {load_le<std::uint32_t>(p + 80), load_le<std::uint32_t>(p + 84)};
   info.wal.checksum = {load_le<std::uint32_t>(p + 88), load_le<std::uint32_t>(p + 92)};

@@ -76,6 +76,7 @@ class Recovery {
       base.page_size = end.page_size;
       base.commit = end.commit;
       base.timestamp_ms = end.timestamp_ms;
+      base.identity = end.identity;
       base.base = true;
       MutexLock lock(database_.commit_mutex());
       TRY(database_.rebase(base, [this](Pgno pgno) { return snapshot_->sum(pgno); }));

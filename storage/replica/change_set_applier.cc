@@ -95,6 +95,7 @@ Result<void> ChangeSetApplier::log_incoming() {
   info.page_size = head.page_size;
   info.commit = head.commit;
   info.timestamp_ms = head.timestamp_ms;
+  info.identity = head.identity;
   info.length = head.length;
   Result<void> logged = log.begin_append();
   if (!logged.has_error()) {

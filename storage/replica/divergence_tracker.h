@@ -21,6 +21,8 @@ class DivergenceTracker {
   Result<EpochStore::Pass> admit_discard();
   /// Copies transactions that only this node has to lost+found. After an error, nothing may be replaced.
   Result<void> save_diverged();
+  /// True if save_diverged() found such transactions at the current position.
+  bool has_diverged() const { return saved_ == database_.pos(); }
   void snapshot_installed() { in_history_ = true; }
   /// Writes the report for a database that the primary lacks entirely. `moved` is its quarantine directory.
   Result<void> report_discarded(const std::string& moved);

@@ -35,4 +35,11 @@ Checksum LocalChecksums::compute(Pgno pgno) {
   return found;
 }
 
+Result<void> LocalChecksums::read_verified(Pgno pgno, ByteSpan out) {
+  TRY(files_.lock_and_read_page(pgno, out));
+  const Checksum found = ltx::page_checksum(pgno, out);
+  if (found == stored(pgno) || found == compute(pgno)) return {};
+  return make_error(Errc::corrupt, fmt::format("local page {} is damaged", pgno));
+}
+
 }  // namespace sluice::storage::apply

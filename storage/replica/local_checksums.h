@@ -18,6 +18,8 @@ class LocalChecksums {
   Checksum stored(Pgno pgno);
   /// Reads the page. Marks it damaged if it is unreadable or does not match its stored checksum.
   Checksum compute(Pgno pgno);
+  /// Reads a local page. Errc::corrupt if it does not match its checksum; the page then counts as damaged.
+  Result<void> read_verified(Pgno pgno, ByteSpan out);
 
   void mark_damaged(Pgno pgno) { damaged_.insert(pgno.value()); }
   std::size_t damaged() const { return damaged_.size(); }

@@ -28,6 +28,18 @@ Result<void> write_fresh_wal(FileSystem& fs, const std::string& path, const std:
   return {};
 }
 
+Result<void> write_empty_index(FileSystem& fs, const std::string& path, const std::string& model) {
+  TRY_ASSIGN(const auto shm, fs.open(path, {.write = true, .create = true}));
+  inherit_owner(shm->fd(), model, 0666);
+  return {};
+}
+
+bool creator_may_read(const struct stat& created, const struct stat& database) {
+  if (created.st_uid == 0 || created.st_uid == database.st_uid) return true;
+  return (database.st_mode & S_IROTH) != 0 ||
+         (created.st_gid == database.st_gid && (database.st_mode & S_IRGRP) != 0);
+}
+
 }  // namespace
 
 void Placement::forget(const std::string& path) const {
@@ -67,9 +79,69 @@ Result<void> Placement::put(const std::string& name, const std::string& image,
     TRY(write_fresh_wal(store.fs(), wal, image, page_size));
     TRY(put_wal_index(name, image));
     TRY(rename_to(name + "-wal", wal));
-    TRY(rename_to(name, image));
+    TRY(supersede(name, [&] { return rename_to(name, image); }));  // a client may just have created it
   }
   return sync_parent(name);
+}
+
+Result<void> Placement::replace(const std::string& name, const std::string& image,
+                                std::uint32_t page_size) const {
+  {
+    ManifestApplier metadata(*this);
+    TRY(metadata.prepare_database(name, image));
+    TRY(rename_into_place(name, image, page_size));
+  }
+  return sync_parent(name);
+}
+
+Result<void> Placement::rename_into_place(const std::string& name, const std::string& image,
+                                          std::uint32_t page_size) const {
+  const std::string staged = store.tmp_dir() + "/" + escape_name(name);
+  TRY(write_fresh_wal(store.fs(), staged + ".wal", image, page_size));
+  TRY(write_empty_index(store.fs(), staged + ".shm", image));
+  const auto move_in = [&](const std::string& from, const std::string& to) {
+    const auto change = [&] { return store.fs().rename(from, store.backing_path(to)); };
+    return access != nullptr ? access->displace(to, change) : change();
+  };
+  Result<void> moved = supersede(name, [&]() -> Result<void> {
+    TRY(move_in(staged + ".shm", name + "-shm"));
+    TRY(move_in(staged + ".wal", name + "-wal"));
+    return move_in(image, name);
+  });
+  for (const char* suffix : {"-shm", "-wal", ""}) forget(name + suffix);
+  return moved;
+}
+
+Result<void> Placement::fill(const std::string& name, const std::string& image,
+                             std::uint32_t page_size) const {
+  FileSystem& fs = store.fs();
+  const std::string path = store.backing_path(name);
+  TRY_ASSIGN(const auto from, fs.open(image, {}));
+  TRY_ASSIGN(const auto to, fs.open(path, {.write = true}));
+  {
+    ManifestApplier metadata(*this);
+    struct stat before {};
+    struct stat after {};
+    (void)confined::stat(fs.locate(path), before);
+    TRY(metadata.prepare_database(name, path));
+    if (confined::stat(fs.locate(path), after) != 0 || !creator_may_read(before, after))
+      return make_error(Errc::in_use, "its creator is not allowed to read the database");
+  }
+  Bytes piece(std::size_t{1} << 20);
+  for (std::uint64_t at = 0;;) {
+    TRY_ASSIGN(const std::size_t n, from->read_at(at, piece));
+    if (n == 0) break;
+    TRY(to->write_at(at, ByteView(piece).first(n)));
+    at += n;
+  }
+  TRY(to->sync_data());
+  if (access != nullptr) access->invalidate(name, 0, 0);
+  TRY(reset_wal(name, page_size));
+  return sync_parent(name);
+}
+
+Result<void> Placement::supersede(const std::string& name, FunctionRef<Result<void>()> change) const {
+  return access != nullptr ? access->supersede(name, change) : change();
 }
 
 Result<void> Placement::put_empty(const std::string& name) const {
@@ -83,8 +155,7 @@ Result<void> Placement::put_empty(const std::string& name) const {
 
 Result<void> Placement::put_wal_index(const std::string& name, const std::string& model) const {
   const std::string staged = store.tmp_dir() + "/" + escape_name(name) + ".shm";
-  TRY_ASSIGN(const auto shm, store.fs().open(staged, {.write = true, .create = true}));
-  inherit_owner(shm->fd(), model, 0666);
+  TRY(write_empty_index(store.fs(), staged, model));
   return rename_to(name + "-shm", staged);
 }
 
@@ -132,7 +203,8 @@ Result<void> Placement::clear_side_names(const std::string& name) const {
 }
 
 Result<void> Placement::remove(const std::string& name) const {
-  for (const char* suffix : {"", "-wal", "-shm"}) TRY(unlink_if_there(name + suffix));
+  TRY(supersede(name, [&] { return unlink_if_there(name); }));
+  for (const char* suffix : {"-wal", "-shm"}) TRY(unlink_if_there(name + suffix));
   TRY(sync_parent(name));
   ManifestApplier(*this).database_removed(name);
   return {};
@@ -164,7 +236,9 @@ Result<std::string> Placement::quarantine(const std::string& name, const std::st
     const std::string from = store.backing_path(file);
     const std::string to = directory + "/" + from.substr(from.rfind('/') + 1);
     const auto move = [&] { return displace(file, [&] { return fs.rename(from, to); }); };
-    TRY(move_wal && file == name + "-wal" ? move_wal(to, move) : move());
+    TRY(file == name                        ? supersede(name, move)
+        : move_wal && file == name + "-wal" ? move_wal(to, move)
+                                            : move());
   }
   TRY(fs.sync_directory(directory));
   TRY(sync_parent(name));

@@ -22,6 +22,11 @@ struct Placement {
   Result<void> put(const std::string& name, const std::string& image, std::uint32_t page_size) const;
   /// Creates an empty file with the permissions of the database `name`, for recovery to fill. Not durable.
   Result<void> put_empty(const std::string& name) const;
+  /// Like put(), over the database's previous file. Its connections fail, and the name is never missing
+  /// (I11).
+  Result<void> replace(const std::string& name, const std::string& image, std::uint32_t page_size) const;
+  /// Like put(), but copies `image` into the existing file. The caller has resized it and holds EXCLUSIVE.
+  Result<void> fill(const std::string& name, const std::string& image, std::uint32_t page_size) const;
   /// Unlinks the database, then -wal and -shm (in this order: never a database without its WAL). Durable.
   Result<void> remove(const std::string& name) const;
   /// Quarantines any directory, link, FIFO or socket that has the name of a side file of the database.
@@ -49,6 +54,10 @@ struct Placement {
   /// Creates an empty -shm with the permissions of the file `model`.
   Result<void> put_wal_index(const std::string& name, const std::string& model) const;
   Result<void> sync_parent(const std::string& name) const;
+  Result<void> rename_into_place(const std::string& name, const std::string& image,
+                                 std::uint32_t page_size) const;
+  /// See MountAccess::supersede().
+  Result<void> supersede(const std::string& name, FunctionRef<Result<void>()> change) const;
   Result<void> clear_way(const std::string& name) const;
   Result<std::string> make_directory(const std::string& name, const std::string& tag) const;
   /// See MountAccess::displace(); the mount is told afterwards.

@@ -54,6 +54,7 @@ struct IncomingChangeSet {
   std::uint32_t commit = 0;
   std::int64_t timestamp_ms = 0;
   std::uint64_t length = 0;
+  DatabaseId identity{};
 };
 
 /// One database on a replica. Methods block on the disk. The caller serializes them, except for sync() and

@@ -192,7 +192,8 @@ Result<void> LiveReplicaDatabase::apply_incoming() {
   if (head.commit == 0) return installer_.delete_by_incoming();
   if (database_->page_count() == 0) return installer_.create_from_incoming();
   if (!files_.is_open()) return make_error(Errc::internal, "the database file is not open");
-  if (head.page_size != database_->page_size()) return installer_.replace_by_incoming();
+  if (head.page_size != database_->page_size() || head.identity != database_->identity())
+    return installer_.replace_by_incoming();
   return applier_.append_to_wal(WalRestart::allowed);
 }
 

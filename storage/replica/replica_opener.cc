@@ -16,6 +16,8 @@ Result<void> ReplicaOpener::open() {
     TRY_ASSIGN(const auto held, context_.held->take(name_));
     if (held) return adopt(std::move(*held));
   }
+  TRY_ASSIGN(const bool disconnected, installer_.resume_new_file());
+  if (disconnected) return recover_live();
   if (context_.options.resume) {
     TRY_ASSIGN(const bool sync_failed, context_.store.markers().exists(Marker::sync_failed, name_));
     if (sync_failed) health_.fail("a sync of its file failed in the previous process");

@@ -1,5 +1,7 @@
 #include "storage/replica/snapshot_installer.h"
 
+#include <algorithm>
+
 #include "base/log.h"
 #include "storage/ltx/checksum.h"
 #include "storage/recovery/replica_recovery.h"
@@ -42,12 +44,21 @@ Result<void> SnapshotInstaller::create_from_incoming() {
   const IncomingChangeSet head = applier_.incoming().head();
   TRY_ASSIGN(TemporaryImage image, TemporaryImage::create(context_.store, name_, head.page_size));
   TRY(applier_.decode([&image](Pgno pgno, ByteView page) { return image->write(pgno, page); }));
-  TRY(image->finish(head.commit));
-  TRY(applier_.verify_and_log([] {}));
+  return log_and_place(*image);
+}
+
+// `image` has every page of the database after the incoming change set.
+Result<void> SnapshotInstaller::log_and_place(ImageFile& image) {
+  const IncomingChangeSet head = applier_.incoming().head();
+  const bool replaces = files_.is_open();
+  TRY(image.finish(head.commit));
+  TRY(announce_new_file());
+  TRY(applier_.verify_and_log([this] { files_.set_replacing(true); }));
   // Point of no return: it is logged. If a later step fails, recovery or a snapshot repeats it.
   const auto place = [&]() -> Result<void> {
     TRY(database_.sync());
-    TRY(put_in_place(image->path(), head.page_size));
+    TRY(put_in_place(image.path(), head.page_size));
+    if (replaces) TRY(remove_snapshots());
     return checkpointer_.record_position();
   };
   TRY(health_.fail_on_error(place()));
@@ -72,8 +83,23 @@ Result<void> SnapshotInstaller::delete_by_incoming() {
 Result<void> SnapshotInstaller::replace_by_incoming() {
   const IncomingChangeSet head = applier_.incoming().head();
   TRY_ASSIGN(TemporaryImage image, TemporaryImage::create(context_.store, name_, head.page_size));
-  TRY(applier_.decode([&image](Pgno pgno, ByteView page) { return image->write(pgno, page); }));
+  std::vector<Pgno> received;  // ascending, as in every LTX image
+  TRY(applier_.decode([&](Pgno pgno, ByteView page) {
+    received.push_back(pgno);
+    return image->write(pgno, page);
+  }));
   TRY(image->flush());
+  const auto present = [&](Pgno pgno) { return std::binary_search(received.begin(), received.end(), pgno); };
+  const auto read = [&](Pgno pgno, ByteSpan out) {
+    return present(pgno) ? image->read(pgno, out) : local_.read_verified(pgno, out);
+  };
+  if (head.identity != database_.identity() &&
+      !readers_can_follow(head.page_size, head.commit, read).value_or(false)) {
+    TRY(copy_local_pages(head.page_size, head.commit, present,
+                         [&](Pgno pgno, ByteView page) { return image->write(pgno, page); }));
+    return log_and_place(*image);
+  }
+  if (head.page_size == database_.page_size()) return applier_.append_to_wal(WalRestart::allowed);
   TRY(replace_content(*image, head.commit, [&]() -> Result<void> {
     TRY(applier_.verify_and_log([this] { files_.set_replacing(true); }));
     // Decision 0001: durable in the log before the database file is touched.
@@ -94,6 +120,7 @@ Result<void> SnapshotInstaller::install_incoming() {
   end.page_size = head.page_size;
   end.commit = head.commit;
   end.timestamp_ms = head.timestamp_ms;
+  end.identity = head.identity;
   return install(snapshot, end);
 }
 
@@ -113,10 +140,11 @@ Result<void> SnapshotInstaller::install(std::unique_ptr<SnapshotFiles>& owned, c
       return make_error(Errc::corrupt, "page size changed at the end");
     TRY(complete_snapshot(snapshot, end));
     TRY(divergence_.save_diverged());  // I8
+    TRY_ASSIGN(const bool new_file, needs_new_file(snapshot, end));
     const bool append = files_.accepts_appends() && files_.writer().view().page_size == end.page_size;
-    installed = append             ? install_by_append(owned, end)
-                : files_.is_open() ? install_by_replacement(snapshot, end)
-                                   : install_as_new(snapshot, end);
+    installed = new_file ? install_as_new(snapshot, end)
+                : append ? install_by_append(owned, end)
+                         : install_by_replacement(snapshot, end);
   }
   if (installed.has_error()) return installed;
   LOG_INFO("{}: installed the snapshot at {}", name_, end.pos);
@@ -125,6 +153,17 @@ Result<void> SnapshotInstaller::install(std::unique_ptr<SnapshotFiles>& owned, c
   health_.clear_failure(failures_before);
   if (files_.is_open()) checkpointer_.after_append();
   return {};
+}
+
+Result<bool> SnapshotInstaller::needs_new_file(SnapshotFiles& snapshot, const SnapshotEnd& end) {
+  TRY_ASSIGN(const bool unfinished, context_.store.markers().exists(Marker::new_file, name_));
+  if (unfinished || !files_.is_open()) return true;
+  const auto read = [&](Pgno pgno, ByteSpan out) {
+    return snapshot.collected(pgno) != Checksum{} ? snapshot.image().read(pgno, out)
+                                                  : local_.read_verified(pgno, out);
+  };
+  const bool same_history = end.identity == database_.identity() && !divergence_.has_diverged();
+  return !readers_can_follow(end.page_size, end.commit, read).value_or(same_history);
 }
 
 // Verifies that the received pages, plus the local pages that the primary left out, are the content at
@@ -183,12 +222,20 @@ Result<void> SnapshotInstaller::rebase(SnapshotFiles& snapshot, const SnapshotEn
   base.page_size = valid_page_size(end.page_size) ? end.page_size : 4096;
   base.commit = end.commit;
   base.timestamp_ms = end.timestamp_ms;
+  base.identity = end.identity;
   base.base = true;
   // After an error, the log and the checksums may each be at the old or the new position.
   return health_.fail_on_error(database_.rebase(base, [&](Pgno pgno) { return snapshot.sum(pgno); }));
 }
 
 Result<void> SnapshotInstaller::install_as_new(SnapshotFiles& snapshot, const SnapshotEnd& end) {
+  if (snapshot.partial()) {
+    const auto present = [&](Pgno pgno) { return snapshot.collected(pgno) != Checksum{}; };
+    TRY(copy_local_pages(end.page_size, end.commit, present,
+                         [&](Pgno pgno, ByteView page) { return snapshot.add(pgno, page); }));
+    snapshot.make_whole();
+  }
+  TRY(announce_new_file());
   TRY_ASSIGN(auto admitted, divergence_.admit(end.epoch));  // I4: until the log has it
   std::optional<EpochStore::Pass> pass(std::move(admitted));
   const auto steps = [&]() -> Result<void> {
@@ -197,7 +244,9 @@ Result<void> SnapshotInstaller::install_as_new(SnapshotFiles& snapshot, const Sn
       // Point of no return. After a crash, recovery installs it again; after an error, the next snapshot
       // replaces the marker.
       TRY(mark_snapshot(snapshot, end));
+      if (files_.is_open()) files_.set_blocked(true);  // no checkpoint may record the old file's position
       MutexLock lock(database_.commit_mutex());
+      files_.set_replacing(true);
       TRY(rebase(snapshot, end));
     }
     pass.reset();
@@ -308,6 +357,20 @@ Result<std::unique_ptr<SnapshotFiles>> SnapshotInstaller::open_marked() {
                                     escape_name(name_));
 }
 
+Result<bool> SnapshotInstaller::resume_new_file() {
+  const MarkerStore& markers = context_.store.markers();
+  TRY_ASSIGN(const bool unfinished, markers.exists(Marker::new_file, name_));
+  if (!unfinished) return false;
+  if (context_.options.locked != nullptr) context_.options.locked->remove(name_);
+  TRY(context_.access.supersede(name_, [] { return Result<void>(); }));
+  TRY_ASSIGN(const bool retained, markers.exists(Marker::retained_wal, name_));
+  if (retained) TRY(context_.placement().quarantine(name_, "unfit"));  // the log cannot complete the file
+  TRY(markers.remove(Marker::retained_wal, name_));
+  context_.placement().forget_all(name_);
+  TRY(markers.remove_unsynced(Marker::new_file, name_));
+  return true;
+}
+
 Result<void> SnapshotInstaller::resume_replacement() {
   TRY_ASSIGN(auto owned, open_marked());
   if (!owned || owned->partial() || !owned->has_image()) return {};
@@ -390,10 +453,81 @@ Result<void> SnapshotInstaller::add_collected_pages(SnapshotFiles& snapshot) {
 
 // ---- shared steps ----
 
+// I11: tells whether cached schemas are safe with the content that `read` supplies. Returns nullopt if either
+// schema is encrypted or damaged.
+std::optional<bool> SnapshotInstaller::readers_can_follow(std::uint32_t page_size, std::uint32_t pages,
+                                                          sqlite::ReadPage read) {
+  const auto read_local = [this](Pgno pgno, ByteSpan out) { return local_.read_verified(pgno, out); };
+  const auto before = sqlite::read_schema_version(database_.page_size(), database_.page_count(), read_local);
+  const auto after = sqlite::read_schema_version(page_size, pages, read);
+  if (before.has_error() || after.has_error()) return std::nullopt;
+  return sqlite::can_follow(*before, *after);
+}
+
+Result<void> SnapshotInstaller::copy_local_pages(std::uint32_t page_size, std::uint32_t pages,
+                                                 FunctionRef<bool(Pgno)> present, ltx::PageVisitor add) {
+  Bytes page(page_size);
+  for (std::uint64_t p = 1; p <= pages; ++p) {
+    const Pgno pgno(static_cast<std::uint32_t>(p));
+    if (pgno == lock_page(page_size) || present(pgno)) continue;
+    if (const Result<void> read = local_.read_verified(pgno, page); read.has_error())
+      return make_error(Errc::corrupt, read.error().message);  // makes the replica resynchronise
+    TRY(add(pgno, page));
+  }
+  return {};
+}
+
+// Without the marker, a hot restart or the next snapshot would show the logged content to the old file's
+// clients. It needs no sync, because no client survives a reboot.
+Result<void> SnapshotInstaller::announce_new_file() {
+  if (!files_.is_open()) return {};
+  return context_.store.markers().create_unsynced(Marker::new_file, name_);
+}
+
 Result<void> SnapshotInstaller::put_in_place(const std::string& image, std::uint32_t page_size) {
-  files_.close();
-  TRY(context_.placement().put(name_, image, page_size));
-  return files_.open();
+  if (files_.is_open()) {
+    // The old locks stay until their clients are fenced, but they do not protect the new file.
+    if (context_.options.locked != nullptr) context_.options.locked->remove(name_);
+    const Result<void> replaced = context_.placement().replace(name_, image, page_size);
+    files_.close();
+    TRY(replaced);
+  } else {
+    files_.close();
+    TRY_ASSIGN(const bool filled, fill_empty_file(image));
+    if (!filled) TRY(context_.placement().put(name_, image, page_size));
+  }
+  const MarkerStore& markers = context_.store.markers();
+  checkpointer_.set_wal_retained(false);
+  TRY(markers.remove(Marker::retained_wal, name_));
+  TRY(markers.remove_unsynced(Marker::new_file, name_));
+  return files_.is_open() ? Result<void>() : files_.open();
+}
+
+// I11: SQLite creates an empty file for a missing database, and its connection sees only that file. Returns
+// false if there is none, or if a client keeps it locked.
+Result<bool> SnapshotInstaller::fill_empty_file(const std::string& image) {
+  constexpr int kEmptyFileWaitMs = 1000;
+  FileSystem& fs = context_.store.fs();
+  const std::string path = context_.store.backing_path(name_);
+  struct stat st {};
+  if (confined::stat_regular(fs.locate(path), st) != 0 || st.st_size != 0 || st.st_nlink != 1) return false;
+  TRY_ASSIGN(const bool journal, fs.exists(path + "-journal"));
+  if (journal) return false;
+  auto live = LiveFiles::open(context_.access, name_);
+  if (live.has_error() || (*live)->lock_exclusive(kEmptyFileWaitMs).has_error()) return false;
+  const auto fill = [&]() -> Result<void> {
+    TRY((*live)->resize_database(std::uint64_t{database_.page_count()} * database_.page_size()));
+    return context_.placement().fill(name_, image, database_.page_size());
+  };
+  if (const Result<void> filled = fill(); filled.has_error()) {
+    LOG_WARN("{}: cannot fill the empty file: {}; replacing it", name_, filled.error().message);
+    TRY(context_.placement().remove(name_));
+    return false;
+  }
+  // The clients have writable descriptors, so they stay locked out until the write locks are held.
+  TRY(files_.attach(std::move(*live)));
+  TRY(files_.live().downgrade());
+  return true;
 }
 
 Result<void> SnapshotInstaller::remove_files() {

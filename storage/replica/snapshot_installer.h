@@ -2,6 +2,7 @@
 
 #include "storage/replica/change_set_applier.h"
 #include "storage/replica/local_checksums.h"
+#include "storage/sqlite/schema_version.h"
 
 namespace sluice::storage::apply {
 
@@ -23,12 +24,14 @@ class SnapshotInstaller {
   // These apply the applier's incoming change set.
   Result<void> create_from_incoming();
   Result<void> delete_by_incoming();
-  /// Replaces the database when its page size changes.
+  /// For a change set with another page size or identity.
   Result<void> replace_by_incoming();
   /// For a failed database. The primary restarts at TXID 1, so the change set is equivalent to a snapshot.
   Result<void> install_incoming();
 
   // After a hot restart, these finish the installation that the install marker describes, if there is one.
+  /// True if a new file was being installed. Its clients are then disconnected, and recovery must follow.
+  Result<bool> resume_new_file();
   /// Readers have been locked out since the previous process began the replacement.
   Result<void> resume_replacement();
   /// True if there is a snapshot and no change set follows it, so that the logged position is now published.
@@ -38,6 +41,13 @@ class SnapshotInstaller {
   Result<void> remove_snapshots();
 
  private:
+  std::optional<bool> readers_can_follow(std::uint32_t page_size, std::uint32_t pages, sqlite::ReadPage read);
+  Result<bool> needs_new_file(SnapshotFiles& snapshot, const SnapshotEnd& end);
+  Result<void> copy_local_pages(std::uint32_t page_size, std::uint32_t pages, FunctionRef<bool(Pgno)> present,
+                                ltx::PageVisitor add);
+  Result<void> log_and_place(ImageFile& image);
+  Result<void> announce_new_file();
+  Result<bool> fill_empty_file(const std::string& image);
   Result<void> complete_snapshot(SnapshotFiles& snapshot, const SnapshotEnd& end);
   Result<void> install_as_new(SnapshotFiles& snapshot, const SnapshotEnd& end);
   Result<void> install_by_append(std::unique_ptr<SnapshotFiles>& owned, const SnapshotEnd& end);

@@ -290,7 +290,8 @@ Result<std::optional<LocalCommit>> WriteForwarder::make_change_set(OwnCommit nex
                                : std::optional<LocalCommit>();
   }
   const RecordInfo& info = writer.info();
-  next.made.head = {info.epoch, info.pre, info.post, info.page_size, info.commit, info.timestamp_ms, size};
+  next.made.head = {info.epoch,  info.pre,          info.post, info.page_size,
+                    info.commit, info.timestamp_ms, size,      info.identity};
   std::optional<LocalCommit> made = next.made;
   own_.set(std::move(next));
   return made;

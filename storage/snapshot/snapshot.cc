@@ -352,7 +352,8 @@ class Copier {
       if (!spill && batch.size() > kFinalPages) return FinalRead::too_many;
     }
     if (busy) return FinalRead::busy;
-    end_ = {database_.pos(), database_.epoch(), page_size_, count, database_.timestamp_ms()};
+    end_ = {database_.pos(), database_.epoch(),        page_size_,
+            count,           database_.timestamp_ms(), database_.identity()};
     if (database != end_.pos.checksum) {  // I3
       return make_error(Errc::corrupt,
                         fmt::format("{}: the pages add up to checksum {}, but the position is {}",

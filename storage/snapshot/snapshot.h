@@ -16,6 +16,7 @@ struct SnapshotEnd {
   std::uint32_t page_size = 0;
   std::uint32_t commit = 0;  ///< pages
   std::int64_t timestamp_ms = 0;
+  DatabaseId identity{};
 };
 
 /// Receives pages. If a page arrives more than once, the last version wins. The sink must drop pages above

@@ -38,7 +38,8 @@ InstallMarker encode(const Decoded& in) {
   store_be<std::uint64_t>(p + 32, end.pos.txid.value());
   store_be<std::uint64_t>(p + 40, end.pos.checksum.value());
   store_be<std::uint64_t>(p + 48, static_cast<std::uint64_t>(end.timestamp_ms));
-  store_be<std::uint64_t>(p + 56, in.number);
+  store_be<std::uint32_t>(p + 56, end.identity.value());
+  store_be<std::uint32_t>(p + 60, static_cast<std::uint32_t>(in.number));
   store_be<std::uint64_t>(p + 64, ltx::crc64(ByteView(marker).first(kSummed)));
   return marker;
 }
@@ -65,7 +66,8 @@ Result<Decoded> decode(ByteView in) {
   end.epoch = Epoch(load_be<std::uint64_t>(p + 24));
   end.pos = {Txid(load_be<std::uint64_t>(p + 32)), Checksum(load_be<std::uint64_t>(p + 40))};
   end.timestamp_ms = static_cast<std::int64_t>(load_be<std::uint64_t>(p + 48));
-  out.number = load_be<std::uint64_t>(p + 56);
+  end.identity = DatabaseId(load_be<std::uint32_t>(p + 56));
+  out.number = load_be<std::uint32_t>(p + 60);
   return out;
 }
 

@@ -18,7 +18,8 @@
 //    32     8   TXID
 //    40     8   checksum over all pages
 //    48     8   timestamp, ms since 1970
-//    56     8   n
+//    56     4   database identity
+//    60     4   n
 //    64     8   CRC-64/ISO of bytes 0…63
 //
 // While the marker exists, the database's content is this image plus the change log after its TXID. A partial
@@ -69,6 +70,8 @@ class SnapshotFiles {
 
   /// Makes the image partial. `sum_of` gives the checksums of pages 1…pages of the complete database.
   Result<void> make_partial(std::uint32_t pages, FunctionRef<Checksum(Pgno)> sum_of);
+  /// Undoes make_partial(), once every page has been added.
+  void make_whole() { all_.reset(); }
   bool partial() const { return all_ != nullptr; }
   /// Checksum of any page of the complete database. Valid once the caller has verified completeness.
   Checksum sum(Pgno pgno) const { return all_ ? all_->get(pgno) : sums_->get(pgno); }

@@ -68,7 +68,7 @@ UniqueFd LiveFiles::take_inherited(const std::string& label, int backing) const 
   struct stat there {};
   struct stat wanted {};
   const bool same = left && ::fstat(left.get(), &there) == 0 && ::fstat(backing, &wanted) == 0 &&
-                    there.st_ino == access_.shown_inode(wanted.st_ino);
+                    access_.is_same_file(there.st_ino, wanted.st_ino);
   if (left && !same) descriptors->drop(label);
   return same ? std::move(left) : UniqueFd();
 }
@@ -147,6 +147,7 @@ Result<std::unique_ptr<LiveFiles>> LiveFiles::open(MountAccess& access, std::str
     TRY_ASSIGN(files->mount_database_, open_through_mount(access, files->name_));
     files->keep(label, files->mount_database_.get());
   }
+  access.mark_database(files->name_);
   return files;
 }
 

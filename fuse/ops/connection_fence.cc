@@ -1,0 +1,373 @@
+#include "fuse/ops/connection_fence.h"
+
+#include <fcntl.h>
+#include <unistd.h>
+
+#include <algorithm>
+#include <thread>
+
+#include "base/clock.h"
+#include "base/log.h"
+#include "storage/store.h"
+
+namespace sluice::fuse {
+namespace {
+
+constexpr auto kReplacementWait = std::chrono::seconds(1);
+/// Obsolete entries are dropped whenever a map's size is a multiple of this.
+constexpr std::size_t kPruneStep = 64;
+
+}  // namespace
+
+ConnectionFence::ConnectionFence(const OperationParts& parts)
+    : p_(parts), used_(parts.state != nullptr && parts.state->is_inherited()) {}
+
+void ConnectionFence::set_directories(std::string mountpoint, std::string lost_found) {
+  revoker_.set_mountpoint(std::move(mountpoint));
+  lost_found_ = std::move(lost_found);
+}
+
+// ---- finding connections ----
+
+std::optional<NodeView> ConnectionFence::node_at(std::string_view path) const {
+  const auto id = p_.nodes.find_path(path);
+  return id ? p_.nodes.find(*id) : std::nullopt;
+}
+
+// Any client handle that can read may be SQLite's.
+bool ConnectionFence::has_connections(const std::optional<NodeView>& node, bool writers_only) const {
+  if (!node || node->opens == 0 || node->stale) return false;
+  const std::vector<OpenFile> files = p_.handles.list();
+  return std::any_of(files.begin(), files.end(), [&](const OpenFile& file) {
+    return file.node == node->id && !file.own && !file.write_only && (file.write_access || !writers_only);
+  });
+}
+
+// SQLite completes the journal's header before it writes to the database file.
+bool ConnectionFence::has_unfinished_commit(const std::string& database) const {
+  auto journal = node_at(database + "-journal");
+  if (!has_connections(journal, true)) return false;
+  reopen(*journal);
+  char first = 0;
+  return journal->file && ::pread(journal->file->fd.get(), &first, 1, 0) == 1 && first != 0;
+}
+
+std::set<std::string> ConnectionFence::connected_below(const std::string& directory) const {
+  std::set<std::string> found;
+  for (const OpenFile& file : p_.handles.list()) {
+    const auto node = file.own || file.write_only ? std::nullopt : p_.nodes.find(file.node);
+    if (node && node->linked && node->kind == FileKind::database &&
+        node->names->path.starts_with(directory + "/"))
+      found.insert(node->names->path);
+  }
+  return found;
+}
+
+// ---- operations that end connections ----
+
+int ConnectionFence::run(const ObserverSwitch::Use& observer, const Op& op, FunctionRef<int()> perform) {
+  if (op.own || op.unlinked) return observer->run(op, perform);
+  std::vector<Fenced> fenced;
+  const int rc = observer->run(op, [&] {
+    if (op.kind == OpKind::unlink) return unlink(op, perform, fenced);
+    if (op.kind == OpKind::truncate) return truncate(op, perform, fenced);
+    return op.file == FileKind::directory ? rename_directory(op, perform, fenced)
+                                          : rename(op, perform, fenced);
+  });
+  for (const Fenced& one : fenced) {
+    observer->disconnected(one.database);
+    finish(one);
+  }
+  return rc;
+}
+
+int ConnectionFence::unlink(const Op& op, FunctionRef<int()> perform, std::vector<Fenced>& fenced) {
+  if (op.file == FileKind::database) {
+    fenced.push_back(begin(std::string(op.path)));
+    const int rc = perform();
+    if (rc == 0) note_leftovers(fenced.back(), 0);
+    return rc;
+  }
+  auto wal = op.file == FileKind::wal ? node_at(op.path) : std::nullopt;
+  if (!has_connections(wal, true)) return perform();
+  // Commits to an unlinked WAL would be lost. The database's node stays valid, because this may be SQLite's
+  // own unlink, which can overtake the RELEASE of the WAL.
+  make_stale(*wal);
+  const int rc = perform();
+  p_.nodes.lost_name(wal->id);
+  return rc;
+}
+
+int ConnectionFence::rename(const Op& op, FunctionRef<int()> perform, std::vector<Fenced>& fenced) {
+  const std::string from(op.path);
+  const std::string to(op.new_path);
+  struct stat source {};
+  if (p_.tree.stat(from, source) != 0) return perform();  // it was renamed before a hot restart
+  const bool leaves = op.file == FileKind::database && has_connections(node_at(from));
+  const bool replaces =
+      op.replaces && (op.replaced_kind == FileKind::database || op.file == FileKind::database);
+  if (leaves && has_unfinished_commit(from)) return EBUSY;
+  // The source comes first, so that a WAL that was renamed ahead of it does not count as the target's.
+  if (leaves) fenced.push_back(begin(from));
+  if (replaces) fenced.push_back(begin(to));
+  if (const int rc = perform(); rc != 0) return rc;
+  if (leaves) note_leftovers(fenced.front(), source.st_ino);
+  if (replaces) note_leftovers(fenced.back(), 0);
+  remove_leftovers(to, source.st_ino);
+  if (op.file != FileKind::database) return 0;
+  fence_empty_predecessors(to);
+  if (!replaces) fenced.push_back({to});  // the observer must not take a leftover -shm for one in use
+  return 0;
+}
+
+int ConnectionFence::rename_directory(const Op& op, FunctionRef<int()> perform, std::vector<Fenced>& fenced) {
+  std::vector<DirectoryEntry> target;
+  if (op.replaces && p_.tree.list(std::string(op.new_path), 0, target) == 0 && target.size() > 2)
+    return perform();  // fails with ENOTEMPTY
+  const std::set<std::string> databases = connected_below(std::string(op.path));
+  for (const std::string& database : databases) fenced.push_back(begin(database));
+  if (const int rc = perform(); rc != 0) return rc;
+  for (const std::string& database : databases)
+    fenced.push_back({std::string(op.new_path) + database.substr(op.path.size())});
+  return 0;
+}
+
+// cp starts by emptying its target.
+int ConnectionFence::truncate(const Op& op, FunctionRef<int()> perform, std::vector<Fenced>& fenced) {
+  const std::string database(op.database);
+  struct stat st {};
+  const bool empties = op.size == 0 && p_.tree.stat(std::string(op.path), st) == 0 && st.st_size != 0;
+  if (!empties || database.empty() || op.file == FileKind::shm || !has_connections(node_at(op.path)))
+    return perform();
+  fenced.push_back(begin(database));
+  const int rc = perform();
+  if (rc != 0 || op.file != FileKind::database) return rc;
+  note_leftovers(fenced.back(), 0);
+  remove_leftovers(database, 0);
+  return 0;
+}
+
+Result<void> ConnectionFence::supersede(const std::string& database, FunctionRef<Result<void>()> change) {
+  const Fenced fenced = begin(database, Handles::all);
+  Result<void> changed = change();
+  finish(fenced);
+  // A client may have created the file just before `change` replaced it.
+  struct stat st {};
+  const auto late = node_at(database);
+  if (late && p_.tree.stat(database, st) == 0 && st.st_ino != late->backing_ino) p_.nodes.lost_name(late->id);
+  fence_empty_predecessors(database);
+  return changed;
+}
+
+void ConnectionFence::fence_empty_predecessors(std::string_view path) {
+  for (NodeView& node : p_.nodes.formerly_at(path)) {
+    if (node.stale || (node.linked && node.names->path == path)) continue;
+    reopen(node);
+    struct stat st {};
+    if (!node.file || ::fstat(node.file->fd.get(), &st) != 0 || st.st_size != 0) continue;
+    make_stale(node);
+    p_.nodes.lost_name(node.id);
+  }
+}
+
+void ConnectionFence::note_overwrite(const NodeView& node) {
+  if (node.kind != FileKind::database || node.opens < 2) return;
+  MutexLock lock(mutex_);
+  if (!overwritten_.contains(node.id) && has_connections(node)) overwritten_.insert(node.id);
+}
+
+bool ConnectionFence::take_overwrite(InodeId id) {
+  MutexLock lock(mutex_);
+  return overwritten_.erase(id) != 0;
+}
+
+void ConnectionFence::disconnect(InodeId id) {
+  const ObserverSwitch::Use observer(p_.observers);
+  const auto node = p_.nodes.find(id);
+  // A replica has refused the writes.
+  if (observer->changes_side_files() || !has_connections(node) || !node->linked) return;
+  const Fenced fenced = begin(node->names->path);
+  observer->disconnected(fenced.database);
+  finish(fenced);
+}
+
+// ---- the fence ----
+
+// Stops all writes. The database's node keeps its name until finish(), which holds back new connections.
+ConnectionFence::Fenced ConnectionFence::begin(const std::string& database, Handles handles) {
+  Fenced fenced{database};
+  auto file = node_at(database);
+  if (!file || file->stale || file->shared || file->kind == FileKind::directory) return fenced;
+  const bool connected = has_connections(file);
+  if (connected)
+    LOG_INFO("{}: deleted, renamed or replaced while open; its connections fail until they are reopened",
+             database);
+  make_stale(*file);
+  for (const auto& [suffix, kind] :
+       {std::pair("-wal", FileKind::wal), std::pair("-journal", FileKind::journal),
+        std::pair("-shm", FileKind::shm)}) {
+    std::vector<NodeView> sides = p_.nodes.formerly_at(database + suffix);
+    const auto named = node_at(database + suffix);
+    if (named) sides.push_back(*named);
+    for (const NodeView& found : sides) {
+      auto side = p_.nodes.find(found.id);
+      if (!side || side->stale || side->opens == 0) continue;
+      if (handles == Handles::clients && !(connected && has_connections(side))) continue;
+      side->kind = kind;  // a rename may have changed it
+      p_.nodes.set_kind(side->id, kind);
+      make_stale(*side);
+      if (kind == FileKind::shm && side->linked) replace_index(*side);
+      fenced.nodes.push_back(std::move(*side));
+    }
+  }
+  fenced.nodes.push_back(std::move(*file));
+  return fenced;
+}
+
+// Capture must have stopped reading the wal-index before it is poisoned.
+void ConnectionFence::finish(const Fenced& fenced) {
+  for (const NodeView& node : fenced.nodes) {
+    p_.nodes.lost_name(node.id);
+    if (node.kind == FileKind::shm) revoker_.poison(node);
+  }
+}
+
+void ConnectionFence::make_stale(NodeView& node) {
+  const bool bypasses = node.kind == FileKind::wal && node.backing_id != 0 && has_connections(node, true);
+  reopen(node);
+  struct stat st {};
+  if (node.file && ::fstat(node.file->fd.get(), &st) == 0) {
+    MutexLock lock(mutex_);
+    if (stamps_.size() % kPruneStep == 0)
+      std::erase_if(stamps_, [this](const auto& entry) { return !p_.nodes.find(entry.first); });
+    stamps_[node.id] = Stamp::of(st);
+  }
+  used_ = true;
+  p_.nodes.set_stale(node.id);
+  p_.invalidator.attributes(node.id);
+  if (bypasses && node.linked) revoker_.revoke(node.id, node.names->path);
+}
+
+// After a hot restart, an open node has no descriptor until its first request.
+void ConnectionFence::reopen(NodeView& node) const {
+  if (node.file || node.opens == 0 || p_.hidden == nullptr) return;
+  UniqueFd fd;
+  const int err = node.hidden ? p_.hidden->open_file(node.id, O_RDWR, fd)
+                              : p_.tree.open_file(node.names->path, O_RDWR, 0, fd);
+  struct stat st {};
+  if (err != 0 || ::fstat(fd.get(), &st) != 0 || st.st_ino != node.backing_ino) return;
+  node.file = std::make_shared<const BackingFile>(BackingFile{std::move(fd), true});
+  p_.nodes.restore_file(node.id, node.file);
+}
+
+// New connections must not share the poisoned file. An empty one takes its place, because `rm` or `mv` may
+// already have listed the name.
+void ConnectionFence::replace_index(const NodeView& index) {
+  const std::string& path = index.names->path;
+  struct stat st {};
+  if (p_.tree.stat(path, st) != 0 || st.st_ino != index.backing_ino) return;
+  const bool hidden = p_.hidden != nullptr && p_.hidden->hide(p_.tree, path, index.id) == 0;
+  if (hidden) p_.nodes.set_hidden(index.id);
+  if (const int err = hidden ? 0 : p_.tree.unlink(path); err != 0)
+    LOG_ERROR("{}", errno_error("remove " + path, err).to_string());
+  UniqueFd fd;
+  if (p_.tree.open_file(path, O_RDWR | O_CREAT | O_EXCL, 0600, fd) != 0) return;  // SQLite creates it
+  (void)p_.tree.chown(path, st.st_uid, st.st_gid);
+  (void)p_.tree.chmod(path, st.st_mode & 0777);
+}
+
+// ---- WALs and journals of fenced connections ----
+
+// They stay until another file takes the database's name, because they may yet be moved or copied after it.
+void ConnectionFence::note_leftovers(const Fenced& fenced, ino_t database) {
+  MutexLock lock(mutex_);
+  struct stat st {};
+  for (const NodeView& node : fenced.nodes) {
+    const std::string& path = node.names->path;
+    if (path != fenced.database + "-wal" && path != fenced.database + "-journal") continue;
+    if (leftovers_.size() % kPruneStep == 0)
+      std::erase_if(leftovers_, [&](const auto& entry) { return p_.tree.stat(entry.first, st) != 0; });
+    if (p_.tree.stat(path, st) == 0 && st.st_ino == node.backing_ino)
+      leftovers_[path] = {Stamp::of(st), database};
+  }
+}
+
+void ConnectionFence::file_created(const std::string& path) {
+  if (used_) remove_leftovers(path, 0);
+}
+
+// SQLite would apply them to the file that has arrived.
+void ConnectionFence::remove_leftovers(const std::string& database, ino_t arrived) {
+  for (const std::string& path : {database + "-wal", database + "-journal"}) {
+    Leftover left;
+    {
+      MutexLock lock(mutex_);
+      const auto entry = leftovers_.extract(path);
+      if (entry.empty()) continue;
+      left = entry.mapped();
+    }
+    const bool returned = arrived != 0 && arrived == left.database;
+    struct stat st {};
+    if (!returned && p_.tree.stat(path, st) == 0 && Stamp::of(st) == left.stamp)
+      set_aside(path, st.st_size == 0);
+  }
+}
+
+void ConnectionFence::set_aside(const std::string& path, bool empty) {
+  if (auto node = node_at(path)) {  // the kernel must look the name up again
+    if (!node->stale) make_stale(*node);
+    p_.nodes.lost_name(node->id);
+  }
+  const std::string kept =
+      fmt::format("{}/{}-replaced-{}", lost_found_, storage::escape_name(path), system_clock().wall_ms());
+  if (!empty && !lost_found_.empty() &&
+      confined::rename(p_.tree.locate(path), confined::absolute(kept)) == 0) {
+    LOG_WARN("{} belongs to a database that was replaced while open: moved to {}", path, kept);
+  } else if (const int err = p_.tree.unlink(path); err != 0) {
+    LOG_ERROR("{}",
+              errno_error("remove " + path + ", which belongs to a replaced database", err).to_string());
+  }
+  const std::size_t slash = path.rfind('/');
+  if (const auto parent = p_.nodes.find_path(slash == std::string::npos ? "" : path.substr(0, slash)))
+    p_.invalidator.post(*parent);
+}
+
+// ---- requests for stale nodes ----
+
+bool ConnectionFence::is_stale(InodeId id) const {
+  const auto node = used_ ? p_.nodes.find(id) : std::nullopt;
+  return node && node->stale;
+}
+
+bool ConnectionFence::is_intact(const NodeView& node) {
+  if (node.kind == FileKind::shm || node.hidden) return true;
+  struct stat st {};
+  if (::fstat(node.file->fd.get(), &st) != 0) return false;
+  MutexLock lock(mutex_);
+  const auto stamp = stamps_.find(node.id);
+  return st.st_nlink == 0 || (stamp != stamps_.end() && stamp->second == Stamp::of(st));
+}
+
+void ConnectionFence::answer_getattr(Request& request, InodeId id, const struct stat* st) {
+  if (revoker_.answer_getattr(request, id)) return;
+  if (st != nullptr)
+    request.attr(*st, 0);
+  else
+    request.error(ESTALE);
+}
+
+bool ConnectionFence::is_being_replaced(InodeId parent, std::string_view name) const {
+  const auto node = used_ ? p_.nodes.child(parent, name) : std::nullopt;
+  struct stat st {};
+  return node && node->stale && node->kind == FileKind::database &&
+         p_.tree.stat(node->names->path, st) == 0 && st.st_ino == node->backing_ino;
+}
+
+// Polls, because a replica changes the backing tree without telling the mount first.
+void ConnectionFence::await_replacement(InodeId parent, std::string_view name) const {
+  const auto deadline = monotonic_now() + kReplacementWait;
+  while (is_being_replaced(parent, name) && monotonic_now() < deadline)
+    std::this_thread::sleep_for(std::chrono::milliseconds(1));
+}
+
+}  // namespace sluice::fuse

@@ -1,0 +1,105 @@
+// I11: makes the connections to a database fail when it is deleted, renamed or replaced (decision 0014).
+//
+// Their nodes become stale: fstat and writes fail with ESTALE. SQLite calls fstat before it opens or deletes
+// a -wal, -shm or -journal by path, so it cannot reach those of the next database with that name. A stale
+// node loses its name; if the file still exists, the next lookup creates another node for it.
+#pragma once
+
+#include <atomic>
+#include <map>
+#include <set>
+
+#include "fuse/ops/node_revoker.h"
+
+namespace sluice::fuse {
+
+/// Thread-safe. Paths are relative to the mount.
+class ConnectionFence {
+ public:
+  explicit ConnectionFence(const OperationParts& parts);
+
+  /// Call before the first request. See MountOptions.
+  void set_directories(std::string mountpoint, std::string lost_found);
+
+  /// Observer::run() for an unlink, a rename or a truncation by path. If the observer allows the operation,
+  /// the affected connections are fenced. EBUSY: a rename would leave a database half written.
+  int run(const ObserverSwitch::Use& observer, const Op& op, FunctionRef<int()> perform);
+  /// See MountAccess::supersede().
+  Result<void> supersede(const std::string& database, FunctionRef<Result<void>()> change);
+  /// Removes the WAL or journal that fenced connections left beside `path`.
+  void file_created(const std::string& path);
+  /// Call when `path` turns out to name a database. An empty file that lost this name while it was open
+  /// belongs to a connection, which would delete the database's WAL.
+  void fence_empty_predecessors(std::string_view path);
+
+  /// A program that overwrites a database without O_TRUNC shares the connections' node, so the fence has to
+  /// wait until it closes the file. take_overwrite() then returns true if disconnect() is needed.
+  void note_overwrite(const NodeView& node) EXCLUDES(mutex_);
+  bool take_overwrite(InodeId id) EXCLUDES(mutex_);
+  void disconnect(InodeId id);
+
+  /// False if no node can be stale or have an incarnation.
+  bool was_used() const { return used_; }
+  bool is_stale(InodeId id) const;
+  /// True if a stale node's file has not changed since the fence, so that reads such as cp's may continue.
+  bool is_intact(const NodeView& node) EXCLUDES(mutex_);
+  /// Answers GETATTR for a stale node: with `st`, or with ESTALE if that is nullptr.
+  void answer_getattr(Request& request, InodeId id, const struct stat* st);
+  /// True if the name leads to a database that is fenced but not replaced yet.
+  bool is_being_replaced(InodeId parent, std::string_view name) const;
+  /// Waits briefly while is_being_replaced().
+  void await_replacement(InodeId parent, std::string_view name) const;
+
+ private:
+  /// Whose side files begin() fences. `all` includes the node's own, with their locks.
+  enum class Handles { clients, all };
+  /// Changes when a file is modified or replaced.
+  struct Stamp {
+    ino_t ino = 0;
+    off_t size = 0;
+    std::int64_t modified_s = 0;
+    std::int64_t modified_ns = 0;
+    static Stamp of(const struct stat& st) {
+      return {st.st_ino, st.st_size, st.st_mtim.tv_sec, st.st_mtim.tv_nsec};
+    }
+    bool operator==(const Stamp&) const = default;
+  };
+  /// A WAL or journal whose database has been removed or renamed.
+  struct Leftover {
+    Stamp stamp;
+    ino_t database = 0;  ///< 0 if it was removed
+  };
+  /// The nodes of one database between begin() and finish(), as they were before.
+  struct Fenced {
+    std::string database;
+    std::vector<NodeView> nodes{};
+  };
+
+  std::optional<NodeView> node_at(std::string_view path) const;
+  bool has_connections(const std::optional<NodeView>& node, bool writers_only = false) const;
+  bool has_unfinished_commit(const std::string& database) const;
+  std::set<std::string> connected_below(const std::string& directory) const;
+  int unlink(const Op& op, FunctionRef<int()> perform, std::vector<Fenced>& fenced);
+  int rename(const Op& op, FunctionRef<int()> perform, std::vector<Fenced>& fenced);
+  int rename_directory(const Op& op, FunctionRef<int()> perform, std::vector<Fenced>& fenced);
+  int truncate(const Op& op, FunctionRef<int()> perform, std::vector<Fenced>& fenced);
+  Fenced begin(const std::string& database, Handles handles = Handles::clients);
+  void finish(const Fenced& fenced);
+  void make_stale(NodeView& node) EXCLUDES(mutex_);
+  void reopen(NodeView& node) const;
+  void replace_index(const NodeView& index);
+  void note_leftovers(const Fenced& fenced, ino_t database) EXCLUDES(mutex_);
+  void remove_leftovers(const std::string& database, ino_t arrived) EXCLUDES(mutex_);
+  void set_aside(const std::string& path, bool empty);
+
+  const OperationParts& p_;
+  NodeRevoker revoker_{p_};
+  std::string lost_found_;
+  std::atomic<bool> used_;
+  Mutex mutex_;
+  std::map<InodeId, Stamp> stamps_ GUARDED_BY(mutex_);  ///< of open stale nodes
+  std::map<std::string, Leftover> leftovers_ GUARDED_BY(mutex_);
+  std::set<InodeId> overwritten_ GUARDED_BY(mutex_);
+};
+
+}  // namespace sluice::fuse

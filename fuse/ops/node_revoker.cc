@@ -1,0 +1,93 @@
+#include "fuse/ops/node_revoker.h"
+
+#include <fcntl.h>
+#include <sys/stat.h>
+
+#include <array>
+#include <future>
+
+#include "base/clock.h"
+#include "base/log.h"
+#include "base/os.h"
+#include "storage/sqlite/wal_index.h"
+
+namespace sluice::fuse {
+namespace {
+
+constexpr auto kRevokeWait = std::chrono::seconds(2);
+constexpr auto kPoisonInterval = std::chrono::seconds(1);
+
+}  // namespace
+
+NodeRevoker::~NodeRevoker() {
+  MutexLock lock(mutex_);
+  sweep_ = Sweep::stopped;
+  stopped_.notify_all();
+}
+
+void NodeRevoker::run_and_wait(const std::string& path, std::function<void()> task) {
+  const auto packaged = std::make_shared<std::packaged_task<void()>>(std::move(task));
+  const std::future<void> done = packaged->get_future();
+  tasks_.post([packaged] { (*packaged)(); });
+  if (done.wait_for(kRevokeWait) != std::future_status::ready)
+    LOG_WARN("{}: the connections to the old file were not stopped in time; restart their application", path);
+}
+
+void NodeRevoker::revoke(InodeId node, const std::string& path) {
+  run_and_wait(path, [this, node, mounted = mountpoint_ + "/" + path] {
+    revoking_ = node.value();
+    struct stat st {};
+    (void)confined::stat(confined::absolute(mounted), st);  // sends GETATTR, and fails
+    revoking_ = 0;
+  });
+}
+
+// If a file's type changes, the kernel marks its inode as bad for good (fuse_make_bad() in fs/fuse/dir.c).
+bool NodeRevoker::answer_getattr(Request& request, InodeId node) {
+  if (revoking_ != node.value()) return false;
+  struct stat st {};
+  st.st_mode = S_IFIFO;
+  request.attr(st, 0);
+  return true;
+}
+
+void NodeRevoker::poison(const NodeView& index) {
+  run_and_wait(index.names->path, [this, index] { write_poison(index); });
+  MutexLock lock(mutex_);
+  if (sweep_ != Sweep::idle) return;
+  sweep_ = Sweep::running;
+  sweeper_.post([this] { sweep(); });
+}
+
+void NodeRevoker::write_poison(const NodeView& index) {
+  alignas(8) std::array<std::byte, sqlite::kWalIndexHeaderSize> bytes{};
+  const std::string& path = index.names->path;
+  // No client has mapped a file that is too short for the header.
+  if (!index.file || read_full(index.file->fd.get(), 0, bytes, path).has_error()) return;
+  sqlite::poison_header(bytes.data());
+  const ByteSpan headers = ByteSpan(bytes).first(2 * sizeof(sqlite::WalIndexHeader));
+  const Result<void> written = write_full(index.file->fd.get(), 0, headers, path);
+  if (written.has_error()) LOG_WARN("{}", written.error().to_string());
+  if (index.backing_id == 0) p_.invalidator.store(index.id, headers);
+}
+
+// A writer that was in the middle of a commit can overwrite the header once.
+void NodeRevoker::sweep() {
+  for (;;) {
+    std::vector<NodeView> indexes;
+    {
+      MutexLock lock(mutex_);
+      if (sweep_ == Sweep::running) stopped_.wait_until(mutex_, monotonic_now() + kPoisonInterval);
+      if (sweep_ == Sweep::stopped) return;
+      indexes = p_.nodes.stale_nodes();
+      std::erase_if(indexes, [](const NodeView& node) { return node.kind != FileKind::shm || node.linked; });
+      if (indexes.empty()) {
+        sweep_ = Sweep::idle;
+        return;
+      }
+    }
+    for (const NodeView& index : indexes) write_poison(index);
+  }
+}
+
+}  // namespace sluice::fuse
