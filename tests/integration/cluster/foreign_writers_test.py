@@ -116,7 +116,7 @@ class Copies(ForeignCase):
                 run("cp", source, self.primary.path("a.db"))
                 self.equal("a.db", n)
                 if reader:
-                    self.assertEqual(reader.execute("SELECT count(*) FROM t").fetchone()[0], n)
+                    self.assertRaisesRegex(sqlite3.OperationalError, "disk I/O", reader.execute, "SELECT count(*) FROM t")
                     reader.close()
                 os.unlink(self.primary.path("a.db"))
                 wait_until(lambda: not os.path.exists(self.replica.path("a.db")), 30, "deleted")

@@ -26,6 +26,21 @@ TEST_F(InodeTableTest, RootAlwaysExists) {
   EXPECT_TRUE(table_.find(kRootNode));
 }
 
+TEST_F(InodeTableTest, FileGetsAnotherIncarnationWhileItsStaleNodeIsOpen) {
+  const InodeId old = enter(kRootNode, "a", 10);
+  table_.first_open(old, {});
+  table_.set_stale(old);
+  table_.moved(kRootNode, "a", kRootNode, "b");
+  table_.lost_name(old);
+  const InodeId next = enter(kRootNode, "b", 10);
+  EXPECT_FALSE(table_.find(next)->stale);
+  EXPECT_NE(table_.find(next)->incarnation, table_.find(old)->incarnation);
+  EXPECT_EQ(table_.formerly_at("a").at(0).id, old);
+  table_.drop_open(old);
+  EXPECT_TRUE(table_.formerly_at("a").empty());
+  EXPECT_TRUE(table_.stale_nodes().empty());
+}
+
 TEST_F(InodeTableTest, SameNameAndInodeIsTheSameNode) {
   const InodeId a = enter(kRootNode, "a", 10);
   EXPECT_EQ(enter(kRootNode, "a", 10), a);

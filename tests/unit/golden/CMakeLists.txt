@@ -3,7 +3,8 @@ add_executable(sqlite_actor sqlite_actor.cc)
 target_link_libraries(sqlite_actor PRIVATE PkgConfig::SQLITE3)
 
 sluice_test(sqlite_golden_test
-  SOURCES golden_data_test.cc journal_golden_test.cc sqlite_process.cc wal_golden_test.cc wal_index_golden_test.cc
+  SOURCES golden_data_test.cc journal_golden_test.cc schema_golden_test.cc sqlite_process.cc
+          wal_golden_test.cc wal_index_golden_test.cc
   LIBS sluice_storage)
 target_compile_definitions(sqlite_golden_test PRIVATE
   SLUICE_SQLITE_ACTOR="$<TARGET_FILE:sqlite_actor>"

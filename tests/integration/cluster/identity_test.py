@@ -1,0 +1,389 @@
+"""Tests I11: an open connection stays correct or gets an error when its database is created, replaced or deleted."""
+
+import errno
+import glob
+import os
+import shutil
+import sqlite3
+import subprocess
+import threading
+
+from cases import BINARY, ClusterCase, as_root, connect, wait_same_position, wait_until
+from nodes import SupervisedNode
+
+READ = "SELECT x FROM a"
+WRITE = "INSERT INTO a VALUES('added')"
+
+
+def build(path, label, tables="ab", mode="delete", page_size=4096):
+    """Each table gets one row with its name and `label`. The order of `tables` decides their root pages."""
+    db = connect(path)
+    db.executescript(f"PRAGMA page_size={page_size}; PRAGMA journal_mode={mode}; PRAGMA synchronous=OFF")
+    for table in tables:
+        db.executescript(f"CREATE TABLE {table}(x); INSERT INTO {table} VALUES('{table} {label}')")
+    db.close()
+    return path
+
+
+def values(db):
+    return [row[0] for row in db.execute(READ)]
+
+
+def read(path):
+    """The rows that a new connection sees, or its error."""
+    db = None
+    try:
+        db = connect(f"file:{path}?mode=rw", uri=True)
+        return values(db)
+    except sqlite3.Error as error:
+        return error
+    finally:
+        if db:
+            db.close()
+
+
+def rename_over(source, path):
+    shutil.copyfile(source, path + ".new")
+    os.rename(path + ".new", path)
+
+
+def copy_over(source, path):
+    subprocess.run(["cp", source, path], check=True, timeout=60)
+
+
+def remove_and_copy(source, path):
+    os.unlink(path)
+    copy_over(source, path)
+
+
+def remove_all_and_copy(source, path):
+    for file in sorted(glob.glob(path + "*"), reverse=True):
+        os.unlink(file)
+    copy_over(source, path)
+
+
+def move_away_and_copy(source, path):
+    os.rename(path, path + ".old")
+    copy_over(source, path)
+
+
+def move_directory_and_copy(source, path):
+    directory = os.path.dirname(path)
+    os.rename(directory, directory + ".old")
+    os.mkdir(directory)
+    copy_over(source, path)
+
+
+RESTORES = (rename_over, copy_over, remove_and_copy, remove_all_and_copy, move_away_and_copy, move_directory_and_copy)
+
+
+class IdentityCase(ClusterCase):
+    def open(self, path, *statements):
+        db = connect(path, timeout=0.2)
+        self.addCleanup(db.close)
+        for statement in statements:
+            db.execute(statement).fetchall()
+        return db
+
+    def backup(self, tables="ba", **options):
+        return build(os.path.join(self.root, f"backup-{len(os.listdir(self.root))}"), "new", tables, **options)
+
+    def wait_rows(self, node, name, rows):
+        wait_until(lambda: read(node.path(name)) == rows, 20,
+                   lambda: f"{rows} in {name}, not {read(node.path(name))!r}\n{node.log_tail()}")
+
+    def converged(self, primary, replica, name, rows):
+        self.assertEqual(read(primary.path(name)), rows)
+        self.wait_rows(replica, name, rows)
+        wait_same_position(primary, replica, name)
+        primary.verify(name)
+        replica.verify(name)
+
+    def assert_fenced(self, *connections):
+        for db in connections:
+            for statement in (READ, WRITE, READ):
+                with self.assertRaisesRegex(sqlite3.OperationalError, "disk I/O error|unable to open"):
+                    db.execute(statement)
+
+    def replicated(self, primary, replica, name="a.db", **options):
+        build(primary.path(name), "old", **options)
+        wait_same_position(primary, replica, name)
+
+
+class Restore(IdentityCase):
+    def restore_in_every_way(self, mode, replica_extra=()):
+        """Old and new connections share a process, as in a pool."""
+        primary, replica = self.pair(replica_extra)
+        backup = self.backup(mode=mode)
+        for restore in RESTORES:
+            with self.subTest(restore.__name__):
+                os.mkdir(primary.path(restore.__name__))
+                name = restore.__name__ + "/a.db"
+                self.replicated(primary, replica, name, mode=mode)
+                old = [self.open(primary.path(name), f"PRAGMA journal_mode={mode}", WRITE), self.open(primary.path(name)),
+                       self.open(replica.path(name), READ), self.open(replica.path(name))]
+                restore(backup, primary.path(name))
+                writer = self.open(primary.path(name), WRITE)
+                self.converged(primary, replica, name, ["a new", "added"])
+                writer.executescript(f"PRAGMA synchronous=OFF; BEGIN; {WRITE}")  # its journal looks hot to the old ones
+                self.assert_fenced(*old)
+                for db in old:
+                    db.close()
+                writer.execute("COMMIT")
+                self.converged(primary, replica, name, ["a new", "added", "added"])
+
+    def test_wal(self):
+        self.restore_in_every_way("wal")
+
+    def test_rollback_journal(self):
+        self.restore_in_every_way("delete")
+
+    def test_replica_with_writable_connections(self):
+        self.restore_in_every_way("wal", ["--replica-writes", "wait"])
+
+    def interrupt_transaction(self, mode, *settings):
+        primary, replica = self.pair()
+        backup = self.backup(mode=mode)
+        for restore in RESTORES[:4]:
+            with self.subTest(restore.__name__):
+                name = restore.__name__
+                self.replicated(primary, replica, name, mode=mode)
+                old = self.open(primary.path(name), *settings, "PRAGMA synchronous=OFF", WRITE, "BEGIN", WRITE)
+                restore(backup, primary.path(name))
+                self.assertRaises(sqlite3.OperationalError, old.execute, "COMMIT")
+                self.assertRaises(sqlite3.OperationalError, old.execute, WRITE)
+                self.open(primary.path(name), WRITE)
+                old.close()
+                self.converged(primary, replica, name, ["a new", "added"])
+
+    def test_open_wal_transaction_cannot_commit(self):
+        self.interrupt_transaction("wal")
+
+    def test_open_journal_transaction_cannot_commit(self):
+        self.interrupt_transaction("delete")
+
+    def test_connection_with_private_wal_index_cannot_commit(self):
+        self.interrupt_transaction("wal", "PRAGMA locking_mode=EXCLUSIVE")
+
+    def test_overwrite_without_truncation(self):
+        primary, replica = self.pair()
+        self.replicated(primary, replica)
+        old = [self.open(node.path("a.db"), READ) for node in (primary, replica)]
+        subprocess.run(["dd", f"if={self.backup()}", f"of={primary.path('a.db')}", "conv=notrunc", "status=none"], check=True)
+        self.wait_rows(replica, "a.db", ["a new"])
+        self.converged(primary, replica, "a.db", ["a new"])
+        self.assert_fenced(*old)
+
+    def test_fence_survives_hot_restart(self):
+        nodes = []
+        for name in ("primary", "replica"):
+            nodes.append(SupervisedNode(BINARY, self.root, name, nodes[0].url if nodes else None))
+            self.addCleanup(nodes[-1].close)
+            nodes[-1].start()
+        primary, replica = nodes
+
+        def restart():
+            for node in nodes:
+                worker = node.worker()
+                node.kill_worker()
+                node.wait_worker(worker)
+                node.wait_ready()
+
+        self.replicated(primary, replica, mode="wal")
+        old = [self.open(primary.path("a.db"), WRITE), self.open(replica.path("a.db"), READ), self.open(primary.path("a.db"))]
+        restart()
+        copy_over(self.backup(mode="wal"), primary.path("a.db"))
+        self.converged(primary, replica, "a.db", ["a new"])
+        writer, reader = (self.open(node.path("a.db"), READ) for node in nodes)
+        restart()
+        self.assert_fenced(*old)
+        writer.execute(WRITE)
+        self.converged(primary, replica, "a.db", ["a new", "added"])
+        self.assertEqual(values(reader), ["a new", "added"])
+
+
+class Move(IdentityCase):
+    def test_commits_move_with_the_wal_in_any_order(self):
+        primary, replica = self.pair()
+        for n, order in enumerate((("", "-shm", "-wal"), ("-wal", "-shm", ""), ("-shm", "", "-wal"))):
+            with self.subTest(order):
+                old = self.open(build(primary.path(f"{n}.db"), "old", mode="wal"), WRITE)
+                for suffix in order:
+                    os.rename(primary.path(f"{n}.db{suffix}"), primary.path(f"moved{n}.db{suffix}"))
+                self.assert_fenced(old)
+                self.open(primary.path(f"moved{n}.db"), WRITE)
+                old.close()
+                self.converged(primary, replica, f"moved{n}.db", ["a old", "added", "added"])
+
+    def test_database_that_returns_keeps_its_wal(self):
+        primary, replica = self.pair()
+        old = self.open(build(primary.path("a.db"), "old", mode="wal"), WRITE)
+        os.rename(primary.path("a.db"), primary.path("b.db"))
+        os.rename(primary.path("b.db"), primary.path("a.db"))
+        self.open(primary.path("a.db"), WRITE)
+        old.close()
+        self.converged(primary, replica, "a.db", ["a old", "added", "added"])
+
+    def test_wal_of_replaced_database_is_saved(self):
+        primary = self.node("primary")
+        self.open(build(primary.path("a.db"), "old", mode="wal"), WRITE)
+        move_away_and_copy(self.backup(), primary.path("a.db"))
+        saved = shutil.copyfile(primary.path("a.db.old"), os.path.join(self.root, "saved"))
+        with as_root():
+            wal, = glob.glob(os.path.join(primary.data, "lost+found", "a.db-wal-replaced-*"))
+            shutil.copyfile(wal, saved + "-wal")
+            self.assertEqual(read(saved), ["a old", "added"])
+        self.assertFalse(primary.status().get("diverged"))
+
+    def test_half_written_database_is_not_renamed(self):
+        primary = self.node("primary")
+        db = self.open(build(primary.path("a.db"), "old"), "PRAGMA cache_size=1", "BEGIN", "INSERT INTO b VALUES(zeroblob(200000))")
+        with self.assertRaises(OSError) as refused:
+            os.rename(primary.path("a.db"), primary.path("b.db"))
+        self.assertEqual(refused.exception.errno, errno.EBUSY)
+        db.execute("COMMIT")
+
+    def test_plain_reader_finishes(self):
+        primary = self.node("primary")
+        for change in (os.unlink, lambda path: os.rename(path, path + ".old")):
+            size = os.path.getsize(build(primary.path("a.db"), "old"))
+            with open(primary.path("a.db"), "rb", buffering=0) as file:
+                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+                change(primary.path("a.db"))
+                self.assertEqual(len(file.read()), size)
+
+
+class Schema(IdentityCase):
+    def test_replica_reader_follows_a_safe_schema(self):
+        primary, replica = self.pair()
+        for name, backup in (("equal", self.backup("ab")), ("newer", self.backup("cba")), ("resized", self.backup("ab", page_size=1024))):
+            self.replicated(primary, replica, name)
+            reader = self.open(replica.path(name), READ)
+            rename_over(backup, primary.path(name))
+            self.converged(primary, replica, name, ["a new"])
+            self.assertEqual(values(reader), ["a new"])
+
+    def test_lower_cookie_fences_readers_of_a_chained_replica(self):
+        primary, replica = self.pair()
+        chained = self.node("chained", replica)
+        self.replicated(primary, chained, tables="abc")
+        reader = self.open(chained.path("a.db"), READ)
+        rename_over(self.backup(page_size=1024), primary.path("a.db"))
+        self.open(primary.path("a.db"), "CREATE TABLE c(x)")
+        self.converged(primary, chained, "a.db", ["a new"])
+        self.assert_fenced(reader)
+
+    def test_replacement_while_the_primary_is_stopped(self):
+        primary, replica = self.pair()
+        self.replicated(primary, replica)
+        reader = self.open(replica.path("a.db"), READ)
+        primary.stop()
+        with as_root():
+            shutil.copyfile(self.backup(), os.path.join(primary.data, "fs", "a.db"))
+        primary.start()
+        self.converged(primary, replica, "a.db", ["a new"])
+        self.assert_fenced(reader)
+        reader.close()
+        replica.kill()
+        replica.start()
+        self.converged(primary, replica, "a.db", ["a new"])
+
+    def test_resynchronisation_fences_only_on_a_schema_conflict(self):
+        primary, replica = self.pair()
+        behind = self.node("behind", primary)
+        for name in ("rows.db", "schema.db"):
+            self.replicated(primary, behind, name, tables="ac" if name == "rows.db" else "c")
+        behind.stop()
+        self.open(primary.path("rows.db"), WRITE).close()
+        self.replicated(primary, replica, "schema.db")
+        wait_same_position(primary, replica, "rows.db")
+        kept, fenced = (self.open(replica.path(name), READ) for name in ("rows.db", "schema.db"))
+        primary.stop()
+        behind.primary_url = None
+        behind.start()
+        build(behind.path("schema.db"), "new", "ba")
+        behind.stop()
+        behind.port = primary.port
+        behind.start()
+        self.converged(behind, replica, "schema.db", ["a new"])
+        self.converged(behind, replica, "rows.db", ["a old"])
+        self.assertEqual(values(kept), ["a old"])
+        self.assert_fenced(fenced)
+
+    def test_new_connections_never_find_the_database_missing_or_mixed(self):
+        primary, replica = self.pair()
+        self.replicated(primary, replica)
+        seen, done = set(), threading.Event()
+
+        def poll():
+            while not done.is_set():
+                seen.add(str(read(replica.path("a.db"))))
+
+        thread = threading.Thread(target=poll)
+        thread.start()
+        try:
+            for backup in [self.backup("ba"), self.backup("ab")] * 10:
+                rename_over(backup, primary.path("a.db"))
+                wait_same_position(primary, replica, "a.db")
+        finally:
+            done.set()
+            thread.join()
+        self.assertIn("['a new']", seen)
+        self.assertLessEqual(seen, {"['a old']", "['a new']", "disk I/O error", "unable to open database file"})
+
+
+class EarlyConnection(IdentityCase):
+    def early_connections(self, path):
+        unused, used, configured = self.open(path), self.open(path, "SELECT * FROM sqlite_schema"), self.open(path)
+        self.assertRaises(sqlite3.OperationalError, configured.execute, "PRAGMA journal_mode=WAL")
+        return unused, used, configured
+
+    def see_database_arrive(self, replica_extra=()):
+        primary, replica = self.pair(replica_extra)
+        for mode, page_size in (("wal", 4096), ("delete", 1024)):  # the second round follows a deletion
+            early = self.early_connections(replica.path("a.db"))
+            self.replicated(primary, replica, mode=mode, page_size=page_size)
+            for db in early:
+                self.assertEqual(values(db), ["a old"])
+                self.assertRaisesRegex(sqlite3.OperationalError, "readonly|locked", db.execute, WRITE)
+                db.close()
+            self.open(primary.path("a.db"), WRITE).close()
+            self.converged(primary, replica, "a.db", ["a old", "added"])
+            os.unlink(primary.path("a.db"))
+            wait_until(lambda: not glob.glob(replica.path("a.db*")), 20, "the deletion")
+
+    def test_sees_the_database(self):
+        self.see_database_arrive()
+
+    def test_sees_the_database_if_writers_wait(self):
+        self.see_database_arrive(["--replica-writes", "wait"])
+
+    def test_open_transaction_does_not_block_the_arrival(self):
+        primary, replica = self.pair()
+        early = self.open(replica.path("a.db"), "BEGIN", "SELECT * FROM sqlite_schema")
+        self.replicated(primary, replica)
+        early.execute("COMMIT")
+        self.assertRaisesRegex(sqlite3.OperationalError, "disk I/O", early.execute, "SELECT * FROM sqlite_schema")
+        self.converged(primary, replica, "a.db", ["a old"])
+
+    def test_stays_correct_after_promotion(self):
+        primary, replica = self.elected_pair()
+        early = self.early_connections(replica.path("a.db"))
+        self.replicated(primary, replica, mode="wal")
+        replica.promote()
+        self.connection_process(replica.path("a.db")).execute(WRITE)
+        for db in early:
+            self.assertEqual(values(db), ["a old", "added"])
+            db.close()
+        self.converged(replica, primary, "a.db", ["a old", "added"])
+
+    def test_empty_file_is_replaced_on_the_primary(self):
+        primary, replica = self.pair()
+        backup = self.backup(mode="wal")
+        for restore in (rename_over, remove_and_copy, move_away_and_copy):
+            name = restore.__name__
+            early = self.open(primary.path(name))
+            restore(backup, primary.path(name))
+            self.open(primary.path(name), WRITE)
+            self.assert_fenced(early)
+            self.converged(primary, replica, name, ["a new", "added"])
