@@ -11,7 +11,7 @@ execute_process(COMMAND ${SLUICE_PYTHON} -B "${CMAKE_SOURCE_DIR}/tests/support/l
 
 # These cases handle a gigabyte, or wait ten seconds or more for a timer to expire.
 set(slow become_idle beyond_the_lock_page orphans_in_every_state lost_member_can_be_removed halt_expires halt_ends
-         holder_worker_is_killed holder_becomes_the_primary)
+         holder_worker_is_killed holder_becomes_the_primary frozen_node block_a_demoted_node)
 list(JOIN slow "|" slow)
 # --full repeats these cases on the plain I/O path.
 set(also_plain "^(replication|full_disk|halt|role)_test|^hot_restart_test[.](Primary|Replica|Ends)[.]|^quorum_test[.]Quorum")

@@ -111,6 +111,8 @@ class Chain(ClusterCase):
         os.makedirs(primary.data)
         primary.start()
         db = self.database(primary, "new.db")
+        wait_until(lambda: "refusal" in middle.status()["primary"], 20, "the middle node refuses the empty primary")
+        self.sluice("follow", "--force", "--url", middle.url)
         wait_same_position(primary, edge, "new.db")
         wait_until(lambda: not os.path.exists(edge.path("old.db")), 20, "the edge has quarantined old.db")
         self.assertTrue(os.listdir(os.path.join(edge.data, "lost+found")))

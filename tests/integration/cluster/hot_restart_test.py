@@ -472,6 +472,7 @@ class Upgrade(HotRestartCase):
         self.replace_program("/bin/false")
         node.process.send_signal(signal.SIGUSR2)
         wait_until(lambda: "no upgrade" in node.log_tail(), 30, node.log_tail)
+        self.assertIn("cannot take over", self.sluice("upgrade", "--url", node.url, code=1)[1])
         self.assertEqual(node.worker(), before)
         self.assertEqual(count(node.path("a.db")), 20)
         node.kill_worker()  # and is started again, although its path has another program now

@@ -44,6 +44,19 @@ TEST(CatchUpPlan, FetchesTheNewestManifest) {
   EXPECT_EQ(result.lacking[0].member.id, NodeId(2));
 }
 
+TEST(CatchUpPlan, NodeAtANewUrlCountsOnlyIfAllMembersAnswer) {
+  const Record record = record_of({member(1, true), member(2), member(3)});
+  for (const unsigned copies : {1U, 2U}) {
+    const QuorumRules rules{3, copies};
+    std::vector<Answer> answers{answer(1, 1, {}), answer(2, 1, {})};
+    EXPECT_TRUE(plan_catch_up(record, rules, answers, {}).enough);
+    answers[0].promise.url = "http://clone";
+    EXPECT_FALSE(plan_catch_up(record, rules, answers, {}).enough);
+    answers.push_back(answer(3, 1, {}));
+    EXPECT_TRUE(plan_catch_up(record, rules, answers, {}).enough);
+  }
+}
+
 TEST(CatchUpPlan, PrefersNewestEpochThenHighestTxid) {
   const auto result = plan_catch_up(
       record_of({member(1, true), member(2, true), member(3, true)}), {3, 2},

@@ -49,6 +49,18 @@ ChangeSet good_change_set(bool whole, std::uint64_t length) {
   return m;
 }
 
+TEST(Frames, TimelinesRoundTripAndAreBounded) {
+  Heartbeat sent;
+  sent.lineage.root = 7;
+  sent.lineage.timelines.assign(storage::kMaxTimelines, 9);
+  FrameReader reader;
+  const auto frame = read_one(reader, encode(sent));
+  ASSERT_TRUE(frame.has_value());
+  EXPECT_TRUE(std::get<Heartbeat>(frame->message).lineage == sent.lineage);
+  sent.lineage.timelines.push_back(11);
+  EXPECT_EQ(error_of(sent), Errc::protocol);
+}
+
 TEST(Frames, ChangeSetRoundTrip) {
   const Bytes payload(1000, std::byte{42});
   FrameReader reader;

@@ -1,0 +1,140 @@
+"""One database never ends a node or blocks the others, and no command hangs."""
+
+import glob
+import os
+import signal
+import sqlite3
+import unittest
+
+from cases import BINARY, ClusterCase, as_root, connect, count, fill, wait_same_position, wait_until
+from cluster_nodes import ClusterNode, Loopback
+
+
+def create(node, *names):
+    for name in names:
+        db = connect(node.path(name))
+        fill(db, 10)
+        db.close()
+
+
+def fault(node, name):
+    return next(d for d in node.status()["databases"] if d["name"] == name).get("fault", "")
+
+
+class RoleChanges(ClusterCase):
+    def test_exclusive_connections_do_not_block_a_demoted_node(self):
+        old, new = self.elected_pair(extra=["--retention-interval", "0"])
+        create(old, "other.db")
+        connections = {}
+        for first, then in (("wal", "wal"), ("off", "wal"), ("delete", "delete")):
+            name = first + ".db"
+            connections[name] = self.connection_process(old.path(name), timeout=0)
+            connections[name].execute("PRAGMA locking_mode=EXCLUSIVE", f"PRAGMA journal_mode={first}", "CREATE TABLE t(x)",
+                                      f"PRAGMA journal_mode={then}", "INSERT INTO t VALUES(1)")
+            wait_same_position(old, new, name)
+        new.promote()
+        wait_until(lambda: old.status().get("primary", {}).get("adopted"), 40, old.log_tail)
+        self.assertEqual(count(old.path("other.db")), 10)
+        for name, connection in connections.items():
+            with self.assertRaises(sqlite3.OperationalError, msg=name):
+                connection.execute("INSERT INTO t VALUES(2)")
+            connection.close()
+            self.assertEqual(count(old.path(name)), 1)
+        with as_root():
+            wait_until(lambda: not glob.glob(old.data + "/fenced/*"), 20, "the fenced WALs are released")
+
+    def test_promoted_replica_withholds_an_incomplete_database(self):
+        old, new = self.pair()
+        create(old, "a.db", "b.db")
+        for name in ("a.db", "b.db"):
+            wait_same_position(old, new, name)
+        old.stop()
+        new.stop()
+        with as_root():
+            os.unlink(os.path.join(new.data, "fs", "a.db"))
+        old.primary_url, new.primary_url = new.url, None
+        for name in ("c.db", "d.db"):
+            new.start()
+            old.start()
+            self.assertIn("without a complete copy", fault(new, "a.db"))
+            create(new, name)
+            wait_same_position(new, old, name)
+            old.wait_ready()
+            self.assertEqual(count(old.path("a.db")), 10)
+            self.assertEqual(count(new.path("b.db")), 10)
+            old.stop()
+            new.stop()
+
+    def test_forced_promotion_leads_without_an_incomplete_database(self):
+        old, new = self.elected_pair()
+        create(old, "a.db", "b.db")
+        wait_until(lambda: len(old.status()["election"]["members"]) == 2, 20, "both nodes are members")
+        for name in ("a.db", "b.db"):
+            wait_same_position(old, new, name)
+        new.stop()
+        old.stop()
+        with as_root():
+            os.unlink(os.path.join(new.data, "fs", "a.db"))
+        new.start()
+        wait_until(lambda: "promote --force" in new.status()["election"]["waits_for"], 30, new.log_tail)
+        self.sluice("promote", new.name, "--force", "--url", new.url)
+        new.wait_primary()
+        self.assertIn("without a complete copy", fault(new, "a.db"))
+        self.assertEqual(count(new.path("b.db")), 10)
+
+    def test_replica_starts_although_one_database_cannot_be_recovered(self):
+        primary, replica = self.pair()
+        create(primary, "a.db")
+        wait_same_position(primary, replica, "a.db")
+        replica.stop()
+        with as_root(), open(os.path.join(replica.data, "state", "retained-wal-a.db"), "w", encoding="ascii") as marker:
+            marker.write("damaged")
+        replica.start()
+        replica.wait_ready()
+        self.assertEqual(count(replica.path("a.db")), 10)
+
+
+class Commands(ClusterCase):
+    def test_run_promotes_a_node_that_has_just_started(self):
+        self.elected_pair()
+        node = ClusterNode(BINARY, self.root, Loopback(2), self.store, 3)
+        self.addCleanup(node.close)
+        node.start()
+        self.sluice("run", "--promote", "--url", node.url, "--", "sqlite3", node.path("a.db"), "CREATE TABLE t(x)")
+
+    def test_command_gives_up_on_a_frozen_node(self):
+        node = self.node("primary")
+        node.process.send_signal(signal.SIGSTOP)
+        self.assertIn("frozen", self.sluice("verify", "a.db", "--url", node.url, code=3)[1])
+
+    def test_unreachable_lease_store_is_reported(self):
+        node = self.node("node", extra=["--lease", "etcd", "--etcd", "http://127.0.0.1:1"])
+        wait_until(lambda: "cannot use the lease store" in node.log_tail(), 20, node.log_tail)
+        status = self.sluice("status", "--url", node.url)[0]
+        self.assertIn("primary   none is known", status)
+        self.assertIn("the lease store is NOT available", status)
+
+    def test_wildcard_address_is_not_advertised(self):
+        for host in ("0.0.0.0", "[::]"):
+            _, error = self.sluice("mount", "--data", self.root + "/data", "--listen", host + ":20202", "--insecure",
+                                   "--lease", "etcd", "--etcd", "http://127.0.0.1:1", self.root + "/mount", code=2)
+            self.assertIn("--advertise-url", error)
+
+    def test_replica_verifies_through_a_long_wal(self):
+        primary, replica = self.pair()
+        db = connect(primary.path("a.db"))
+        self.addCleanup(db.close)
+        db.execute("PRAGMA page_size=512")
+        fill(db, 10)
+        wait_same_position(primary, replica, "a.db")
+        reader = self.connection_process(replica.path("a.db"))
+        reader.execute("BEGIN", "SELECT count(*) FROM t")  # keeps every later frame in the WAL
+        for change in ("INSERT INTO t VALUES(100, zeroblob(18000000)); DELETE FROM t WHERE id = 100; VACUUM",
+                       "INSERT INTO t VALUES(100, randomblob(100000))", "UPDATE t SET text = 'new' WHERE id < 5"):
+            db.executescript(change)
+            wait_same_position(primary, replica, "a.db")
+            self.sluice("verify", "--url", replica.url)
+
+
+if __name__ == "__main__":
+    unittest.main()

@@ -1,0 +1,254 @@
+"""An empty, old or cloned disk never replaces newer data (I7, decision 0018)."""
+
+import os
+import shutil
+import subprocess
+import unittest
+
+from cases import BINARY, ClusterCase, as_root, connect, count, fill, wait_same_position, wait_until
+from cluster_nodes import ClusterNode, Loopback
+
+SHORT_LOG = ["--retention", "1ms", "--retention-interval", "20ms", "--log-segment", "64KiB"]
+
+
+def write(node, start, transactions=1, rows=10):
+    db = connect(node.path("a.db"))
+    try:
+        for n in range(transactions):
+            fill(db, rows, start + n * rows)
+    finally:
+        db.close()
+
+
+@as_root()
+def wipe(directory):
+    shutil.rmtree(directory, ignore_errors=True)
+    os.mkdir(directory)
+
+
+@as_root()
+def copy_files(source, target):
+    subprocess.run(["cp", "-a", source + "/.", target], check=True, timeout=60)
+
+
+@as_root()
+def copy_blocks(source, target):
+    """Stands for a block-level copy: without the stamp, the directory does not show that it is a copy."""
+    wipe(target)
+    copy_files(source, target)
+    os.unlink(os.path.join(target, "volume"))
+
+
+def node_id(node):
+    return node.status()["node_id"]
+
+
+def members(node):
+    return {member["url"]: member["node_id"] for member in node.status()["election"]["members"] if member["in_sync"]}
+
+
+class StaticLease(ClusterCase):
+    def setUp(self):
+        super().setUp()
+        self.primary = self.node("primary", extra=SHORT_LOG)
+        self.replica = self.node("replica", self.primary)
+        write(self.primary, 0)
+        wait_same_position(self.primary, self.replica, "a.db")
+
+    def assert_refuses(self, node, rows):
+        wait_until(lambda: "refusal" in node.status()["primary"], 20, node.log_tail)
+        self.assertEqual(count(node.path("a.db")), rows)
+        self.assertEqual(node.get("/v1/ready")[0], 200)
+        self.assertIn("sluice follow --force", self.sluice("status", "--url", node.url)[0])
+        self.assertIn("sluice follow --force", node.log_tail())
+        self.assertIn(b"sluice_primary_refused 1\n", node.get("/metrics")[1])
+
+    def assert_override_saves(self, rows):
+        self.sluice("follow", "--force", "--url", self.replica.url)
+        wait_same_position(self.primary, self.replica, "a.db")
+        (report,) = self.replica.status()["diverged"]
+        saved = os.path.join(self.root, "saved.db")
+        self.sluice("diverged", "export", "--url", self.replica.url, "a.db", report["id"], saved)
+        with as_root():
+            self.assertEqual(count(saved), rows)
+
+    def restore_older_primary(self):
+        """Leaves the replica stopped with 20 rows, and the primary running with 10 and its old id."""
+        backup = os.path.join(self.root, "backup")
+        copy_blocks(self.primary.data, backup)
+        write(self.primary, 10)
+        wait_same_position(self.primary, self.replica, "a.db")
+        self.replica.stop()
+        self.primary.stop()
+        wipe(self.primary.data)
+        copy_files(backup, self.primary.data)
+        self.primary.start()
+
+    def outgrow_log(self):
+        write(self.primary, 1000, transactions=8, rows=5000)
+        self.primary.stop()  # checkpoints the checksums, which releases the log
+        self.primary.start()
+        wait_until(lambda: int(self.primary.status()["databases"][0]["log"]["first"], 16) > 5, 20, "the log is cut")
+
+    def test_chain_keeps_serving_after_primary_restarts_empty(self):
+        edge = self.node("edge", self.replica)
+        wait_same_position(self.primary, edge, "a.db")
+        self.primary.stop()
+        wipe(self.primary.data)
+        self.primary.start()
+        self.assert_refuses(self.replica, 10)
+        for node in (self.replica, edge):
+            node.kill()
+            node.start()
+            node.wait_ready()
+        self.assert_refuses(self.replica, 10)
+        self.assertEqual(count(edge.path("a.db")), 10)
+
+    def test_primary_of_another_cluster_with_more_transactions_is_refused(self):
+        self.replica.stop()
+        self.primary = self.node("other", extra=SHORT_LOG)
+        self.outgrow_log()
+        self.replica.primary_url = self.primary.url
+        self.replica.start()
+        self.assert_refuses(self.replica, 10)
+        self.sluice("follow", "--url", self.replica.url, code=2)
+        self.assert_override_saves(10)
+        self.sluice("follow", "--force", "--url", self.replica.url, code=1)
+
+    def test_restored_primary_is_refused_however_much_it_writes(self):
+        self.restore_older_primary()
+        for advance in (lambda: None, lambda: write(self.primary, 100, transactions=2), self.outgrow_log):
+            self.replica.kill()
+            advance()
+            self.replica.start()
+            self.assert_refuses(self.replica, 20)
+        self.assert_override_saves(20)
+
+    def test_replica_that_missed_restarts_and_the_log_follows(self):
+        self.replica.stop()
+        self.primary.kill()
+        self.primary.start()
+        self.outgrow_log()
+        self.replica.start()
+        wait_same_position(self.primary, self.replica, "a.db")
+        self.assertNotIn("diverged", self.replica.status())
+
+    def test_refusal_ends_when_the_right_disk_returns(self):
+        self.primary.stop()
+        right, self.primary.data = self.primary.data, self.primary.data + "-empty"
+        self.primary.start()
+        self.assert_refuses(self.replica, 10)
+        self.primary.stop()
+        self.primary.data = right
+        self.primary.start()
+        write(self.primary, 10)
+        wait_same_position(self.primary, self.replica, "a.db")
+        self.assertNotIn("refusal", self.replica.status()["primary"])
+
+    def test_manual_failover_needs_no_override(self):
+        behind = self.node("behind", self.primary)
+        wait_same_position(self.primary, behind, "a.db")
+        behind.stop()
+        write(self.primary, 10)
+        wait_same_position(self.primary, self.replica, "a.db")
+        self.replica.stop()
+        self.primary.kill()
+        self.primary.start()  # begins a timeline that the replicas never see
+        write(self.primary, 20)
+        self.primary.kill()
+        self.replica.primary_url = None
+        self.replica.start()
+        write(self.replica, 100, rows=1)
+        for node in (behind, self.primary):
+            node.primary_url = self.replica.url
+            node.start()
+            wait_same_position(self.replica, node, "a.db")
+            self.assertEqual(count(node.path("a.db")), 21)
+
+    def test_clones_join_with_new_ids(self):
+        nodes = [self.primary, self.replica]
+        before = [node_id(node) for node in nodes]
+        for original, upstream in ((a, b) for a in nodes[:2] for b in nodes[:2]):
+            clone = self.node(f"clone{len(nodes)}", upstream, start=False)
+            copy_blocks(original.data, clone.data)
+            clone.start()
+            nodes.append(clone)
+        wait_until(lambda: len({node_id(node) for node in nodes}) == 6, 20, "every node has its own id")
+        self.assertEqual([node_id(node) for node in nodes[:2]], before)
+        write(self.primary, 10)
+        for node in nodes[1:]:
+            wait_same_position(self.primary, node, "a.db")
+
+    def test_restore_over_existing_files_changes_the_id_but_a_restart_does_not(self):
+        before = node_id(self.primary)
+        backup = os.path.join(self.root, "backup")
+        self.primary.stop()
+        copy_files(self.primary.data, backup)
+        self.primary.extra += ["--hostname", "renamed"]
+        self.primary.start()
+        self.assertEqual(node_id(self.primary), before)
+        self.primary.stop()
+        copy_files(backup, self.primary.data)
+        self.primary.start()
+        self.assertNotEqual(node_id(self.primary), before)
+
+
+class Elections(ClusterCase):
+    def setUp(self):
+        super().setUp()
+        self.primary, self.replica = self.elected_pair(ttl="3s")
+        write(self.primary, 0)
+        wait_same_position(self.primary, self.replica, "a.db")
+        wait_until(lambda: len(members(self.primary)) == 2, 20, "both nodes are members")
+
+    def clone(self, original, number=3):
+        node = ClusterNode(BINARY, self.root, Loopback(2), self.store, number, ["--lease-ttl", "3s"])
+        self.addCleanup(node.close)
+        copy_blocks(original.data, node.data)
+        return node
+
+    def test_clones_become_new_members(self):
+        before = members(self.primary)
+        for number, original in enumerate((self.primary, self.replica), 3):
+            self.clone(original, number).start()
+        wait_until(lambda: len(members(self.primary)) == 4, 30, lambda: members(self.primary))
+        self.assertLessEqual(before.items(), members(self.primary).items())
+
+    def test_old_clone_does_not_lead_for_its_dead_original(self):
+        clone = self.clone(self.primary)
+        write(self.primary, 10)
+        wait_same_position(self.primary, self.replica, "a.db")
+        self.replica.kill()
+        self.primary.kill()
+        clone.start()
+        wait_until(lambda: "may be a clone" in clone.status()["election"]["waits_for"], 30, clone.log_tail)
+        self.replica.start()
+        for node in (self.replica, clone):
+            node.wait_ready()
+            self.assertEqual(count(node.path("a.db")), 20)
+
+    def test_member_keeps_its_id_at_a_new_address(self):
+        before = node_id(self.replica)
+        self.replica.stop()
+        moved = self.clone(self.replica)
+        moved.data = self.replica.data
+        moved.start()
+        self.sluice("run", "--promote", "--url", moved.url, "--", "true")
+        self.assertEqual(members(moved)[moved.url], before)
+        self.assertEqual(len(moved.status()["election"]["members"]), 2)
+
+    def test_whole_cluster_moves_to_new_addresses(self):
+        before = {node_id(self.primary), node_id(self.replica)}
+        self.replica.stop()
+        self.primary.stop()
+        moved = [self.clone(self.primary, 3), self.clone(self.replica, 4)]
+        for node in moved:
+            node.extra += ["--members", ",".join(other.url for other in moved)]
+            node.start()
+        for node in moved:
+            node.wait_ready()
+        self.assertEqual({node_id(node) for node in moved}, before)
+
+
+if __name__ == "__main__":
+    unittest.main()
