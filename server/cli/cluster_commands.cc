@@ -205,9 +205,9 @@ void add_cluster_commands(CLI::App& app, const std::vector<std::string>& applica
   command = app.add_subcommand("follow", "Make this replica follow a primary that lacks its transactions");
   auto follower = std::make_shared<NodeArguments>();
   add_node_options(command, *follower);
-  command
-      ->add_flag("--force",
-                 "confirm that this replica and its connected replicas move those transactions to lost+found")
+  command->add_flag("--force")
+      ->description(
+          "confirm that this replica and its connected replicas move those transactions to lost+found")
       ->required();
   on_selected(command, follower, selected, follow);
 
