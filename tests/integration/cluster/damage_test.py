@@ -37,6 +37,10 @@ class DamagedLog(ClusterCase):
         edge = self.node("edge", middle)
         for name in ("a.db", "b.db"):
             database(primary, name)
+        primary.position("a.db")
+        db = connect(primary.path("a.db"))
+        db.execute("PRAGMA user_version=1")  # a second change set, so that a new log is behind
+        db.close()
         wait_same_position(primary, edge, "a.db")
         wait_same_position(primary, edge, "b.db")
         primary.stop()
@@ -66,6 +70,10 @@ class DamagedLog(ClusterCase):
         os.rename(os.path.join(primary.data, "log", "a.db"), os.path.join(primary.data, "lost+found", "a.db-log"))
         primary.start()
         self.assertNotIn("fault", status_of(primary))
+        middle.stop()
+        middle.start()  # makes the edge reconnect and compare histories
+        wait_until(lambda: "refusal" in edge.status()["primary"], 20, "the edge refuses the new log")
+        self.sluice("follow", "--force", "--url", edge.url)
         db = connect(primary.path("a.db"))
         db.execute("INSERT INTO t VALUES(1000, 'x')")
         db.close()
