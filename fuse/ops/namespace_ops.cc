@@ -62,8 +62,10 @@ struct NamespaceOps::Renaming {
 
 void NamespaceOps::lookup(Request request, InodeId parent, const char* name) {
   if (replay_.answer_entry_again(request)) return;
-  if (!p_.own_threads.contains(request.thread_id()) && !names_.before_lookup(parent, name))
-    return request.no_entry(0);
+  if (!p_.own_threads.contains(request.thread_id()) && !names_.before_lookup(parent, name)) {
+    request.no_entry(0);
+    return;
+  }
   if (!names_.fence().is_being_replaced(parent, name)) return answer_lookup(request, parent, name);
   dispatcher_.post(
       [this, parked = std::make_shared<Request>(std::move(request)), parent, copy = std::string(name)] {
