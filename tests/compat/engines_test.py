@@ -1,4 +1,4 @@
-"""Tests SQLite's checksum VFS and Turso's engine."""
+"""Tests SQLite's checksum VFS, SQLCipher's options and Turso's engine."""
 
 import os
 import sqlite3
@@ -36,6 +36,43 @@ class ChecksumVfs(CompatCase):
                 for node in (primary, replica):
                     checks = "SELECT count(*) FROM t; PRAGMA checksum_verification; PRAGMA integrity_check"
                     self.assertEqual(self.execute(node.path(f"{mode}.db"), checks), f"{rows} 1 ok", f"{mode} on {node.name}")
+
+    def test_commit_under_the_halt_lock(self):
+        primary, replica = self.pair()
+        self.execute(primary.path("a.db"), "CREATE TABLE t(x); VACUUM")
+        wait_same_position(primary, replica, "a.db")
+        self.sluice("run", "--url", replica.url, "--halt", "a.db", "--", PYTHON, "-I", "-c", WITH_CHECKSUMS,
+                    replica.path("a.db"), "INSERT INTO t VALUES(randomblob(20000)); INSERT INTO t VALUES(1)")
+        for node in (primary, replica):
+            node.verify("a.db")
+            wait_until(lambda: self.execute(node.path("a.db"), "SELECT count(*) FROM t") == "2"
+                       and os.path.getsize(node.path("a.db")) > 20000, 60, "a checkpoint", 0.5)
+            self.assertEqual(self.execute(node.path("a.db"), "PRAGMA integrity_check"), "ok")
+            node.verify("a.db")
+
+
+class SqlCipher(CompatCase):
+    def unlocked(self, path, header_bytes):
+        db = self.connection_process(path, module="sqlcipher3", python=PYTHON)
+        db.execute(f"PRAGMA key=\"x'{'5a' * 48}'\"", f"PRAGMA cipher_plaintext_header_size={header_bytes}")
+        return db
+
+    def test_plaintext_header_and_idle_connection(self):
+        first, second = self.elected_pair()
+        idle = {size: self.unlocked(first.path(f"{size}.db"), size) for size in (0, 16, 32)}
+        for db in idle.values():
+            db.execute("CREATE TABLE t(x)", "INSERT INTO t VALUES(zeroblob(99999))", "UPDATE t SET x = 'old'", "VACUUM",
+                       "SELECT x FROM t")
+        for node, statement in ((second, "UPDATE t SET x = 'new'"), (first, "SELECT x FROM t")):
+            node.promote()
+            for size in idle:
+                db = self.unlocked(node.path(f"{size}.db"), size)
+                db.execute(statement)
+                db.close()
+        for size, db in idle.items():
+            self.assertEqual(db.value("SELECT x FROM t"), "new")
+            self.assertEqual(db.execute("PRAGMA cipher_integrity_check"), [])
+            wait_same_position(first, second, f"{size}.db")
 
 
 class Turso(CompatCase):
