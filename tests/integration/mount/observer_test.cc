@@ -198,8 +198,9 @@ TEST_F(ObserverTest, OperationsOnUnlinkedFilesAreFlagged) {
   ASSERT_EQ(::pwrite(fd.get(), "x", 1, 5000), 1);
   ASSERT_EQ(::unlink(at("app.db").c_str()), 0);
   observer_.take();
-  ASSERT_EQ(::pwrite(fd.get(), "x", 1, 5000), 1);
-  ASSERT_EQ(::ftruncate(fd.get(), 4096), 0);
+  ASSERT_EQ(::pwrite(fd.get(), "x", 1, 5000), -1);  // I11
+  EXPECT_EQ(errno, ESTALE);
+  ASSERT_EQ(::ftruncate(fd.get(), 4096), -1);
   ASSERT_EQ(::fsync(fd.get()), 0);
   for (const SeenOp& op : observer_.take()) {
     EXPECT_TRUE(op.unlinked) << op.text();
