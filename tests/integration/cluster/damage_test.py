@@ -66,11 +66,11 @@ class DamagedLog(ClusterCase):
         edge.wait_ready()
         self.assertEqual(count(edge.path("a.db")), 50, "the edge has put its copy away")
         # As docs/guides/troubleshooting.md says.
+        middle.stop()
         primary.stop()
         os.rename(os.path.join(primary.data, "log", "a.db"), os.path.join(primary.data, "lost+found", "a.db-log"))
         primary.start()
         self.assertNotIn("fault", status_of(primary))
-        middle.stop()
         middle.start()  # makes the edge reconnect and compare histories
         wait_until(lambda: "refusal" in edge.status()["primary"], 20, "the edge refuses the new log")
         self.sluice("follow", "--force", "--url", edge.url)
