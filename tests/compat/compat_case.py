@@ -3,7 +3,7 @@
 import glob
 import os
 
-from cases import USER, ClusterCase, wait_same_position, wait_until
+from cases import ClusterCase, wait_same_position, wait_until
 from drivers import PREFIX
 from nodes import first_difference
 
@@ -13,8 +13,6 @@ def databases(node):
 
 
 class CompatCase(ClusterCase):
-    user = USER
-
     def setUp(self):
         self.assertTrue(os.path.isdir(PREFIX), "the drivers are not installed; run deploy/setup --full")
         super().setUp()

@@ -37,6 +37,11 @@ def end_on_signals():
 DIE_WITH_PARENT = ["setpriv", "--pdeathsig", "KILL"]
 
 
+def user_prefix(user):
+    """Like DIE_WITH_PARENT, but also changes from root to `user`."""
+    return [*DIE_WITH_PARENT, "--reuid", str(user), "--regid", str(user), "--clear-groups"]
+
+
 # The I/O path that every node takes: "native", "plain", "auto"; empty: the node's own default.
 IO_PATH = os.environ.get("SLUICE_TEST_IO", "")
 
@@ -169,7 +174,7 @@ class Node:
             if user is not None:
                 os.chown(directory, user, user)
         if user is not None:
-            self.prefix = ["setpriv", "--reuid", str(user), "--regid", str(user), "--clear-groups", *DIE_WITH_PARENT[1:]]
+            self.prefix = user_prefix(user)
 
     @property
     def url(self):
@@ -179,11 +184,10 @@ class Node:
         return os.path.join(self.mount, database)
 
     def owner_flags(self):
-        """Returns the flags that give the mount to `owner`, except for those that `extra` sets."""
-        if not self.owner or self.user is not None:
+        """Returns the flags that give the mount to `owner`, unless the test has chosen an owner."""
+        if not self.owner or self.user is not None or "--owner" in self.extra:
             return []
-        flags = (["--allow-other"], ["--owner", f"{self.owner}:{self.owner}"])
-        return [word for flag in flags if flag[0] not in self.extra for word in flag]
+        return ["--owner", f"{self.owner}:{self.owner}"]
 
     @as_root()
     def start(self, seconds=60):
@@ -203,6 +207,17 @@ class Node:
             return is_mounted(self.mount) and self.get("/v1/health")[0] == 200
 
         wait_until(serving, seconds, lambda: f"{self.name} serves\n{self.log_tail()}")
+
+    @as_root()
+    def erase_data(self):
+        """Gives a stopped node an empty disk."""
+        shutil.rmtree(self.data)
+        os.mkdir(self.data)
+
+    @as_root()
+    def list_data(self, directory):
+        """Lists a subdirectory of the data directory."""
+        return os.listdir(os.path.join(self.data, directory))
 
     def wait_ready(self, seconds=60):
         wait_until(lambda: self.get("/v1/ready")[0] == 200, seconds, f"{self.name} ready")

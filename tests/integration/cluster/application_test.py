@@ -3,19 +3,21 @@
 import os
 import signal
 import subprocess
+import sys
 import unittest
 
-from cases import BINARY, ClusterCase, Node, connect, fill, wait_until
-from nodes import free_port, is_mounted
+from cases import BINARY, ClusterCase, Node, as_root, connect, fill, wait_until
+from nodes import free_port, is_mounted, user_prefix
 
 
 class Application(ClusterCase):
+    @as_root()
     def run_with(self, *application, extra=()):
         """A primary with an application; (process, node)."""
         node = Node(BINARY, self.root, "app")
         self.addCleanup(node.close)
-        command = [BINARY, "mount", "--data", node.data, "--listen", f"127.0.0.1:{node.port}", *extra, node.mount,
-                   "--", *application]
+        command = [BINARY, "mount", "--data", node.data, "--listen", f"127.0.0.1:{node.port}", *node.owner_flags(), *extra,
+                   node.mount, "--", *application]
         with open(node.log_path, "wb") as log:
             node.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
         return node
@@ -37,9 +39,10 @@ class Application(ClusterCase):
     def test_application_finds_the_mount_ready(self):
         script = ("import sqlite3, sys; db = sqlite3.connect(sys.argv[1]); db.execute('CREATE TABLE t(x)');"
                   "db.execute('INSERT INTO t VALUES(1)'); db.commit(); db.close()")
-        node = self.run_with("python3", "-c", script, os.path.join(self.root, "app", "a.db"))
+        node = self.run_with(*user_prefix(self.user), sys.executable, "-c", script, os.path.join(self.root, "app", "a.db"))
         self.assertEqual(self.finish(node), 0, node.log_tail())
-        self.assertTrue(os.path.exists(os.path.join(node.data, "fs", "a.db")))
+        with as_root():
+            self.assertTrue(os.path.exists(os.path.join(node.data, "fs", "a.db")))
 
     def test_signals_reach_the_application(self):
         ready = os.path.join(self.root, "ready")
@@ -98,7 +101,8 @@ exec:
 
     def test_external_unmount_stops_the_node(self):
         node = self.node("primary")
-        subprocess.run(["umount", node.mount], check=True, timeout=30)
+        with as_root():
+            subprocess.run(["umount", node.mount], check=True, timeout=30)
         self.assertEqual(node.process.wait(30), 1)
         self.assertIn("unmounted or aborted externally", node.log_tail())
 

@@ -8,7 +8,7 @@ import subprocess
 import sys
 import unittest
 
-from cases import ClusterCase, connect, count, fill, integrity, wait_same_position, wait_until
+from cases import ClusterCase, as_root, connect, count, fill, integrity, wait_same_position, wait_until
 from nodes import free_port
 
 
@@ -146,7 +146,8 @@ class Resources(ClusterCase):
         primary.kill()
         holder.kill()
         holder.wait()
-        damage(os.path.join(primary.data, "fs", "a.db"))
+        with as_root():
+            damage(os.path.join(primary.data, "fs", "a.db"))
         primary.start()
         db = connect(primary.path("other.db"))
         self.addCleanup(db.close)

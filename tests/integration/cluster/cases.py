@@ -8,7 +8,8 @@ import sys
 import tempfile
 import unittest
 
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "..", "support"))
+SUPPORT = os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "..", "support")
+sys.path.insert(0, SUPPORT)
 
 from cluster_nodes import ClusterNode, Etcd, Loopback  # noqa: E402
 from connection_process import ConnectionProcess, python_client  # noqa: E402
@@ -27,7 +28,7 @@ class ClusterCase(unittest.TestCase):
     command line and cleanups run as root. Use as_root() for an administrator's actions, such as reading a data directory.
     """
 
-    user = ROOT
+    user = USER
 
     def setUp(self):
         self.assertTrue(os.path.exists(BINARY), "SLUICE_BINARY must name the sluice executable")
@@ -109,6 +110,13 @@ class ClusterCase(unittest.TestCase):
         return done.stdout, done.stderr
 
 
+@as_root()
+def script_command(name):
+    """Returns a command that runs a script of tests/support, even as a user that cannot read the source tree."""
+    with open(os.path.join(SUPPORT, name), encoding="utf-8") as script:
+        return [sys.executable, "-I", "-c", script.read()]
+
+
 def connect(path, **options):
     return sqlite3.connect(path, isolation_level=None, timeout=options.pop("timeout", 10), **options)
 
@@ -137,4 +145,4 @@ def integrity(path):
 
 
 __all__ = ["BINARY", "OTHER_USER", "ROOT", "USER", "ClusterCase", "Node", "as_root", "as_user",
-           "connect", "count", "detach", "fill", "integrity", "wait_same_position", "wait_until"]
+           "connect", "count", "detach", "fill", "integrity", "script_command", "wait_same_position", "wait_until"]

@@ -1,7 +1,6 @@
 """Tests cascading replication. Positions, lag and the primary's name propagate, and cycles are refused."""
 
 import os
-import shutil
 import signal
 import unittest
 
@@ -94,8 +93,7 @@ class Chain(ClusterCase):
         db = self.database(primary, "a.db")
         wait_same_position(primary, edge, "a.db")
         middle.stop()
-        shutil.rmtree(middle.data)
-        os.makedirs(middle.data)
+        middle.erase_data()
         db.execute("INSERT INTO t VALUES(1000, 'meanwhile')")
         middle.start()
         wait_same_position(primary, edge, "a.db")
@@ -107,15 +105,14 @@ class Chain(ClusterCase):
         self.database(primary, "old.db").close()
         wait_same_position(primary, edge, "old.db")
         primary.stop()
-        shutil.rmtree(primary.data)
-        os.makedirs(primary.data)
+        primary.erase_data()
         primary.start()
         db = self.database(primary, "new.db")
         wait_until(lambda: "refusal" in middle.status()["primary"], 20, "the middle node refuses the empty primary")
         self.sluice("follow", "--force", "--url", middle.url)
         wait_same_position(primary, edge, "new.db")
         wait_until(lambda: not os.path.exists(edge.path("old.db")), 20, "the edge has quarantined old.db")
-        self.assertTrue(os.listdir(os.path.join(edge.data, "lost+found")))
+        self.assertTrue(edge.list_data("lost+found"))
         db.execute("INSERT INTO t VALUES(1000, 'after')")
         self.database(primary, "old.db", rows=7)
         for name in ("new.db", "old.db"):

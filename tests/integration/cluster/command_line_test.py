@@ -5,7 +5,7 @@ import os
 import threading
 import unittest
 
-from cases import ClusterCase, connect, count, fill, integrity, wait_same_position
+from cases import ClusterCase, as_root, connect, count, fill, integrity, wait_same_position
 
 
 class Status(ClusterCase):
@@ -132,7 +132,7 @@ class VerifyAndLog(ClusterCase):
         for node in (primary, replica):
             out, _ = self.sluice("verify", "--integrity", "--url", node.url)
             self.assertRegex(out, r"a\.db: ok, \d+ pages at TXID [0-9a-f]{16}, integrity_check: ok")
-        with open(os.path.join(primary.data, "fs", "a.db"), "r+b") as file:
+        with as_root(), open(os.path.join(primary.data, "fs", "a.db"), "r+b") as file:
             file.seek(4096 * 7 + 100)
             byte = file.read(1)
             file.seek(4096 * 7 + 100)

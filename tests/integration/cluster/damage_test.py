@@ -2,17 +2,18 @@
 
 import glob
 import os
-import shutil
 import sqlite3
 import unittest
 
-from cases import ClusterCase, connect, count, fill, integrity, wait_same_position, wait_until
+from cases import ClusterCase, as_root, connect, count, fill, integrity, wait_same_position, wait_until
 
 
+@as_root()
 def log_files(node, name="a.db"):
     return sorted(glob.glob(os.path.join(node.data, "log", name, "*.seg")))
 
 
+@as_root()
 def damage(path, offset=0, size=64):
     with open(path, "r+b") as file:
         file.seek(offset)
@@ -47,8 +48,7 @@ class DamagedLog(ClusterCase):
         damage(log_files(primary)[-1])
         # The middle node restarts empty and must not conclude that the database is deleted.
         middle.stop()
-        shutil.rmtree(middle.data)
-        os.mkdir(middle.data)
+        middle.erase_data()
         primary.start()
         middle.start()
         fault = status_of(primary)["fault"]
@@ -68,7 +68,8 @@ class DamagedLog(ClusterCase):
         # As docs/guides/troubleshooting.md says.
         middle.stop()
         primary.stop()
-        os.rename(os.path.join(primary.data, "log", "a.db"), os.path.join(primary.data, "lost+found", "a.db-log"))
+        with as_root():
+            os.rename(os.path.join(primary.data, "log", "a.db"), os.path.join(primary.data, "lost+found", "a.db-log"))
         primary.start()
         self.assertNotIn("fault", status_of(primary))
         middle.start()  # makes the edge reconnect and compare histories
@@ -94,7 +95,8 @@ class DamagedLog(ClusterCase):
         for name in ("a.db", "b.db"):
             wait_same_position(primary, replica, name)
             self.assertEqual(integrity(replica.path(name)), "ok")
-        self.assertTrue(glob.glob(os.path.join(replica.data, "lost+found", "a.db-log-1", "*.seg")))
+        with as_root():
+            self.assertTrue(glob.glob(os.path.join(replica.data, "lost+found", "a.db-log-1", "*.seg")))
         db = connect(primary.path("a.db"))
         db.execute("INSERT INTO t VALUES(1000, 'x')")
         db.close()
@@ -122,15 +124,17 @@ class WhileNoNodeRan(ClusterCase):
         wait_same_position(primary, replica, "a.db")
         primary.kill()
 
+        @as_root()
         def noted():
             with open(os.path.join(primary.data, "life"), encoding="ascii") as life:
                 return life.read() == "ended\n"
 
         wait_until(noted, 30, "the end of the node is noted")
-        db = connect(os.path.join(primary.data, "fs", "a.db"))
-        db.execute("UPDATE t SET text='by hand' WHERE id=7")
-        db.close()
-        self.assertFalse(os.path.exists(os.path.join(primary.data, "fs", "a.db-wal")))
+        with as_root():
+            db = connect(os.path.join(primary.data, "fs", "a.db"))
+            db.execute("UPDATE t SET text='by hand' WHERE id=7")
+            db.close()
+            self.assertFalse(os.path.exists(os.path.join(primary.data, "fs", "a.db-wal")))
         primary.start()
         wait_same_position(primary, replica, "a.db")
         db = connect(f"file:{replica.path('a.db')}?mode=ro", uri=True)

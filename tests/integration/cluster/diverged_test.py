@@ -97,7 +97,7 @@ class Diverged(ClusterCase):
         wait_same_position(replica, primary, "a.db")
         self.assertEqual(primary.status()["primary"]["resyncs"], 0)
         self.assertNotIn("diverged", primary.status())
-        self.assertEqual(os.listdir(os.path.join(primary.data, "lost+found")), [])
+        self.assertEqual(primary.list_data("lost+found"), [])
 
     def test_commits_made_after_replica_crash_are_saved(self):
         """A waiting client gets the write lock when the node dies. On the native path, its COMMIT needs no

@@ -5,7 +5,7 @@ import os
 import sqlite3
 import unittest
 
-from cases import ClusterCase, connect, count, detach, fill, integrity, wait_same_position, wait_until
+from cases import ClusterCase, as_root, connect, count, detach, fill, integrity, wait_same_position, wait_until
 from nodes import TestFailure, fill_disk, small_disk
 
 MEGABYTE = 1 << 20
@@ -44,7 +44,8 @@ class FullDisk(ClusterCase):
         self.assertLess(count(replica.path("a.db")), 15100)
         stdout, _ = self.sluice("status", "--url", replica.url)
         self.assertIn("a.db is WAITING for space", stdout)
-        os.unlink(filler)
+        with as_root():
+            os.unlink(filler)
         wait_same_position(primary, replica, "a.db")
         self.assertEqual(count(replica.path("a.db")), 15100)
         wait_until(lambda: not self.waiting(replica, "a.db"), 10, "it no longer waits")
@@ -69,7 +70,8 @@ class FullDisk(ClusterCase):
         if db.in_transaction:
             db.execute("ROLLBACK")
         self.assertEqual(count(primary.path("a.db")), committed)
-        os.unlink(filler)
+        with as_root():
+            os.unlink(filler)
         fill(db, 500, start=2000000)
         wait_same_position(primary, replica, "a.db")
         self.assertEqual(count(replica.path("a.db")), committed + 500)
@@ -118,7 +120,8 @@ class FullDisk(ClusterCase):
                 wait_same_position(primary, replica, name + ".db")
             filler = fill_disk(full.data, leave)
             self.try_everything(primary, n)
-            os.unlink(filler)
+            with as_root():
+                os.unlink(filler)
             for name in ("a.db", "target.db"):
                 wait_until(lambda: os.path.exists(replica.path(name)), 30, f"{name} is on the replica after {leave} bytes")
                 wait_same_position(primary, replica, name)
@@ -154,13 +157,15 @@ class FullDisk(ClusterCase):
         fill(db, 100)
         wait_same_position(primary, replica, "a.db")
         files = [os.path.join(node.data, "fs", "a.db") for node in (primary, replica)]
-        wait_until(lambda: os.stat(files[1]).st_blocks * 512 >= os.path.getsize(files[0]), 30, "all of it is in the file")
+        with as_root():
+            wait_until(lambda: os.stat(files[1]).st_blocks * 512 >= os.path.getsize(files[0]), 30, "all of it is in the file")
         filler = fill_disk(replica.data)
         replica.stop()
         self.fill_rest(replica)
         replica.start()
         self.assertEqual(count(replica.path("a.db")), 100)
-        os.unlink(filler)
+        with as_root():
+            os.unlink(filler)
         fill(db, 100, start=1000)
         wait_same_position(primary, replica, "a.db")
         self.assertEqual(count(replica.path("a.db")), 200)
@@ -190,14 +195,16 @@ class FullDisk(ClusterCase):
         if os.environ.get("SLUICE_TEST_IO") == "plain":
             with self.assertRaisesRegex(TestFailure, "No space left on device"):
                 replica.start()
-            os.unlink(filler)
+            with as_root():
+                os.unlink(filler)
             replica.start()
             return self.caught_up(primary, replica)
         replica.start()
         self.assertEqual(count(replica.path("a.db")), 3100)
         self.assertEqual(integrity(replica.path("a.db")), "ok")
         wait_until(lambda: self.waiting(replica, "a.db"), 30, "the replica says that its disk is full")
-        os.unlink(filler)
+        with as_root():
+            os.unlink(filler)
         return self.caught_up(primary, replica)
 
     def caught_up(self, primary, replica):
@@ -206,6 +213,7 @@ class FullDisk(ClusterCase):
         self.assertEqual(integrity(replica.path("a.db")), "ok")
         replica.verify("a.db")
 
+    @as_root()
     def fill_rest(self, node):
         with contextlib.suppress(OSError), open(os.path.join(node.data, "rest"), "wb", buffering=0) as rest:
             while rest.write(b"x" * 4096):

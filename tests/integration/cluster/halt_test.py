@@ -11,8 +11,8 @@ import time
 import unittest
 import urllib.parse
 
-from cases import BINARY, ClusterCase, connect, count, fill, integrity, wait_same_position, wait_until
-from nodes import DIE_WITH_PARENT, SupervisedNode, TestFailure
+from cases import BINARY, ClusterCase, as_root, connect, count, fill, integrity, wait_same_position, wait_until
+from nodes import DIE_WITH_PARENT, SupervisedNode, TestFailure, user_prefix
 from proxy import Proxy
 from role_test import RoleCase
 
@@ -62,9 +62,9 @@ class Halted:
 
     def __init__(self, case, node, database, first=0, rows=0, pause=0.0, synchronous="NORMAL", program=WRITER):
         self.log = os.path.join(case.root, f"halted-{first}.log")
-        with open(self.log, "wb") as out:
+        with as_root(), open(self.log, "wb") as out:
             self.process = subprocess.Popen(
-                DIE_WITH_PARENT + [BINARY, "run", "--url", node.url, "--halt", database, "--", *DIE_WITH_PARENT,
+                DIE_WITH_PARENT + [BINARY, "run", "--url", node.url, "--halt", database, "--", *user_prefix(case.user),
                                    sys.executable, "-c", program, node.path(database), str(first), str(rows), str(pause), synchronous],
                 stdin=subprocess.DEVNULL, stdout=out, stderr=subprocess.STDOUT)
         case.addCleanup(self.kill)

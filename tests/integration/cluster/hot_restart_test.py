@@ -9,19 +9,19 @@ import signal
 import socket
 import sqlite3
 import subprocess
-import sys
 import threading
 import time
 import unittest
 
-from cases import BINARY, ClusterCase, connect, count, fill, integrity, wait_same_position, wait_until
+from cases import BINARY, ClusterCase, as_root, connect, count, fill, integrity, script_command, wait_same_position, wait_until
 from nodes import SupervisedNode, ServiceNode, child_of, detach, is_mounted
 
-CLIENT = os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "..", "support", "hot_restart_client.py")
+CLIENT = script_command("hot_restart_client.py")
 SECONDS = float(os.environ.get("SLUICE_HOT_RESTART_SECONDS", "6"))
 SEED = int(os.environ.get("SLUICE_HOT_RESTART_SEED", "1"))
 
 
+@as_root()
 def packet_sockets(process):
     """Duplicates of that process's SOCK_SEQPACKET sockets."""
     pidfd_getfd = 438
@@ -52,7 +52,7 @@ class HotRestartCase(ClusterCase):
         stop = os.path.join(self.root, "stop")
         running = {}
         for role in roles:
-            process = subprocess.Popen([sys.executable, "-B", CLIENT, role, directory, stop], stdout=subprocess.PIPE,
+            process = subprocess.Popen([*CLIENT, role, directory, stop], stdout=subprocess.PIPE,
                                        stderr=subprocess.PIPE, text=True)
             running[role] = process
             self.addCleanup(process.wait, 30)
@@ -104,9 +104,10 @@ class Primary(HotRestartCase):
             self.assertEqual(integrity(replica.path(database)), "ok")
             primary.verify(database)
         primary.stop()
-        self.assertEqual(os.listdir(os.path.join(primary.data, "unlinked")), [])
+        self.assertEqual(primary.list_data("unlinked"), [])
         for database in ("wal.db", "delete.db"):
-            self.assertEqual(integrity(os.path.join(primary.data, "fs", database)), "ok")
+            with as_root():
+                self.assertEqual(integrity(os.path.join(primary.data, "fs", database)), "ok")
 
 
 class ReplicaCase(HotRestartCase):
@@ -134,7 +135,7 @@ class ReplicaCase(HotRestartCase):
 
     def start_readers(self, replica):
         stop = os.path.join(self.root, "stop")
-        process = subprocess.Popen([sys.executable, "-B", CLIENT, "read", replica.mount, stop], stdout=subprocess.PIPE, text=True)
+        process = subprocess.Popen([*CLIENT, "read", replica.mount, stop], stdout=subprocess.PIPE, text=True)
         self.addCleanup(process.wait, 30)
         self.addCleanup(process.kill)
         return lambda: json.loads(process.communicate(timeout=60)[0])
@@ -176,7 +177,7 @@ class Replica(ReplicaCase):
                 self.assertEqual(reader.execute("SELECT count(*), max(text) FROM t").fetchone()[0], rows)
                 self.assertEqual(file.read(16), b"SQLite format 3\0")
             reader.close()
-        wait_until(lambda: os.listdir(os.path.join(replica.data, "unlinked")) == [], 30, "closed files are removed")
+        wait_until(lambda: replica.list_data("unlinked") == [], 30, "closed files are removed")
         replica.stop()
 
     def test_quarantined_file_remains_usable_while_open(self):
@@ -290,13 +291,14 @@ class Replica(ReplicaCase):
         connection = os.minor(os.stat(replica.mount).st_dev)
         control = os.path.join(self.root, "fusectl")
         os.mkdir(control)
-        subprocess.run(["mount", "-t", "fusectl", "none", control], check=True)
+        with as_root():
+            subprocess.run(["mount", "-t", "fusectl", "none", control], check=True)
         self.addCleanup(detach, control)
         writer.start()
         time.sleep(0.3)  # no observable event shows that the client is waiting for the lock
         replica.process.send_signal(signal.SIGSTOP)
         replica.kill_worker()
-        with open(f"{control}/{connection}/abort", "w", encoding="ascii") as abort:
+        with as_root(), open(f"{control}/{connection}/abort", "w", encoding="ascii") as abort:
             abort.write("1")
         self.assertEqual(outcomes, [])
         replica.process.send_signal(signal.SIGCONT)
@@ -346,7 +348,8 @@ class Ends(HotRestartCase):
         other.close()
         db.close()
         node.stop()
-        self.assertEqual(count(os.path.join(node.data, "fs", "a.db")), 11)
+        with as_root():
+            self.assertEqual(count(os.path.join(node.data, "fs", "a.db")), 11)
 
     def test_mount_path_may_contain_a_symlink(self):
         node = self.supervised_node("primary")
@@ -355,7 +358,7 @@ class Ends(HotRestartCase):
         os.symlink(self.root, os.path.join(self.root, "link"))
         node.mount = os.path.join(self.root, "link", "primary")
         command = [BINARY, "mount", "--hot-restart", "--data", node.data, "--listen", f"127.0.0.1:{node.port}", node.mount]
-        with open(node.log_path, "ab") as log:
+        with as_root(), open(node.log_path, "ab") as log:
             node.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
         wait_until(lambda: node.get("/v1/health")[0] == 200, 30, node.log_tail)
         db = self.write(node)
@@ -430,7 +433,7 @@ class Ends(HotRestartCase):
         script = f"echo $$ > {pid_file}.t; mv {pid_file}.t {pid_file}; trap 'exit 7' TERM; while :; do sleep 0.05; done"
         command = [BINARY, "mount", "--hot-restart", "--data", node.data, "--listen", f"127.0.0.1:{node.port}", node.mount,
                    "--", "sh", "-c", script]
-        with open(node.log_path, "wb") as log:
+        with as_root(), open(node.log_path, "wb") as log:
             node.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
         wait_until(lambda: os.path.exists(pid_file), 30, lambda: f"the application starts\n{node.log_tail()}")
         with open(pid_file, encoding="ascii") as file:
@@ -448,11 +451,13 @@ class Upgrade(HotRestartCase):
     def setUp(self):
         super().setUp()
         self.program = os.path.join(self.root, "sluice")
-        shutil.copy(BINARY, self.program)
+        with as_root():
+            shutil.copy(BINARY, self.program)
 
     def replace_program(self, by):
-        shutil.copy(by, self.program + ".new")
-        os.rename(self.program + ".new", self.program)
+        with as_root():
+            shutil.copy(by, self.program + ".new")
+            os.rename(self.program + ".new", self.program)
 
     def test_upgrade_switches_to_new_binary(self):
         node = SupervisedNode(self.program, self.root, "primary")
@@ -464,7 +469,8 @@ class Upgrade(HotRestartCase):
         self.replace_program(BINARY)
         out, _ = self.sluice("upgrade", "--url", node.url)
         self.assertIn(f"took over from {before}", out)
-        self.assertEqual(os.readlink(f"/proc/{node.worker()}/exe"), self.program)
+        with as_root():
+            self.assertEqual(os.readlink(f"/proc/{node.worker()}/exe"), self.program)
         fill(db, 10, start=10)
         db.close()
         # If the new binary cannot resume the mount after SIGUSR2, the previous binary continues.
@@ -514,20 +520,23 @@ class Systemd(HotRestartCase):
 
     def test_upgrade(self):
         program = os.path.join(self.root, "sluice")
-        shutil.copy(BINARY, program)
+        with as_root():
+            shutil.copy(BINARY, program)
         node = self.service(program)
         db = connect(node.path("a.db"))
         fill(db, 10)
         before = node.worker()
         for by in ("/bin/false", BINARY):
-            shutil.copy(by, program + ".new")
-            os.rename(program + ".new", program)
+            with as_root():
+                shutil.copy(by, program + ".new")
+                os.rename(program + ".new", program)
             os.kill(node.worker(), signal.SIGUSR2)
             if by != BINARY:
                 wait_until(lambda: "no upgrade" in node.log_tail(), 30, node.log_tail)
                 self.assertEqual(node.worker(), before)
         after = node.wait_worker(after=before)
-        self.assertEqual(os.readlink(f"/proc/{after}/exe"), program)
+        with as_root():
+            self.assertEqual(os.readlink(f"/proc/{after}/exe"), program)
         fill(db, 10, start=10)
         db.close()
         self.assertEqual(count(node.path("a.db")), 20)

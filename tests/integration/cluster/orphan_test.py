@@ -9,7 +9,7 @@ import subprocess
 import sys
 import time
 
-from cases import BINARY, ClusterCase, Node, connect, count, fill, integrity, wait_same_position, wait_until
+from cases import BINARY, ClusterCase, Node, as_root, connect, count, fill, integrity, wait_same_position, wait_until
 from nodes import DIE_WITH_PARENT, SupervisedNode
 
 # Commits continuously and flushes one line per acknowledged transaction before it begins the next. After an
@@ -133,7 +133,7 @@ class Orphans(ClusterCase):
             process.end()
         primary.stop()
         primary.start()
-        self.assertEqual(os.listdir(os.path.join(primary.data, "fenced")), [])
+        self.assertEqual(primary.list_data("fenced"), [])
         self.assertNotIn("orphans", json.dumps(primary.status()))
 
     def test_fencing_survives_repeated_kills(self):
@@ -167,9 +167,10 @@ class Orphans(ClusterCase):
             writer.end()
         primary.stop()
         primary.start()
-        self.assertEqual(os.listdir(os.path.join(primary.data, "fenced")), [])
+        self.assertEqual(primary.list_data("fenced"), [])
 
     @staticmethod
+    @as_root()
     def start_without_waiting(node):
         command = [node.binary, "mount", "--data", node.data, "--listen", f"127.0.0.1:{node.port}", node.mount]
         with open(node.log_path, "ab") as log:
@@ -192,6 +193,7 @@ class Orphans(ClusterCase):
         wait_same_position(primary, replica, "a.db")
         self.assertEqual(count(replica.path("a.db")), 21)
 
+    @as_root()
     def disk_without_fences(self):
         disk = os.path.join(self.root, "disk")
         os.mkdir(disk)

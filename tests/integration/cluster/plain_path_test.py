@@ -6,7 +6,7 @@ import shutil
 import signal
 import sqlite3
 
-from cases import ClusterCase, connect, fill, wait_same_position, wait_until
+from cases import ClusterCase, as_root, connect, fill, wait_same_position, wait_until
 
 PLAIN = ("--io", "plain")
 
@@ -64,7 +64,8 @@ class PlainPath(ClusterCase):
         reader.execute("SELECT count(*) FROM t").fetchone()
         helper = helpers_of(replica)[0]
         replica.kill()
-        wait_until(lambda: not os.path.exists(f"/proc/{helper}/exe"), 20, "the helper ends")
+        with as_root():
+            wait_until(lambda: not os.path.exists(f"/proc/{helper}/exe"), 20, "the helper ends")
         db.execute("INSERT INTO t(text) VALUES('meanwhile')")
         replica.start()
         wait_same_position(primary, replica, "app.db")
@@ -80,9 +81,10 @@ class PlainPath(ClusterCase):
         count, read = 300, range(0, 300, 25)
         primary = self.node("primary", extra=PLAIN, start=False)
         template = self.database_file("template.db", rows=10, journal_mode="wal")
-        os.makedirs(os.path.join(primary.data, "fs"))
-        for number in range(count):
-            shutil.copy(template, os.path.join(primary.data, "fs", f"{number}.db"))
+        with as_root():
+            os.makedirs(os.path.join(primary.data, "fs"))
+            for number in range(count):
+                os.chown(shutil.copy(template, os.path.join(primary.data, "fs", f"{number}.db")), self.user, self.user)
         primary.start()
         replica = self.node("replica", primary, PLAIN)
         replica.wait_ready()
@@ -90,7 +92,8 @@ class PlainPath(ClusterCase):
         replica.stop()
         replica.start()
         replica.wait_ready()
-        self.assertLess(len(os.listdir(f"/proc/{replica.process.pid}/fd")), 1500, "nothing is open but what the pool keeps")
+        with as_root():
+            self.assertLess(len(os.listdir(f"/proc/{replica.process.pid}/fd")), 1500, "nothing is open but what the pool keeps")
         readers = [sqlite3.connect(f"file:{replica.path(f'{number}.db')}?mode=ro", uri=True, isolation_level=None)
                    for number in read]
         for reader in readers:

@@ -1,7 +1,6 @@
 """Tests quorum commits (--sync), which succeed only after another node has stored them."""
 
 import os
-import shutil
 import signal
 import sqlite3
 import threading
@@ -114,7 +113,7 @@ class Quorum(ClusterCase):
             writer.ending.set()
             writer.join(60)
         primary.detach_dead()
-        shutil.rmtree(primary.data)
+        primary.erase_data()
         for writer in writers:
             copy = replica.path(os.path.basename(writer.path))
             lost = set(writer.acknowledged) - numbers(copy)

@@ -5,7 +5,7 @@ import sqlite3
 import threading
 import unittest
 
-from cases import ClusterCase, connect, count, fill, integrity, wait_same_position, wait_until
+from cases import ClusterCase, as_root, connect, count, fill, integrity, wait_same_position, wait_until
 
 
 class TwoNodes(ClusterCase):
@@ -193,7 +193,8 @@ class ReplicaWrites(ClusterCase):
         thread.join(90)
         self.assertIsInstance(outcome[0], sqlite3.OperationalError)
         writer.close()
-        self.assertEqual(count(os.path.join(replica.data, "fs", "a.db")), 10)
+        with as_root():
+            self.assertEqual(count(os.path.join(replica.data, "fs", "a.db")), 10)
 
     def try_to_write(self, db, outcome):
         try:
@@ -233,7 +234,8 @@ class Restarts(ClusterCase):
         before = {mode: wait_same_position(primary, replica, mode + ".db") for mode in ("wal", "delete")}
         primary.stop()
         # With the daemon stopped the backing tree is plain SQLite.
-        self.assertEqual(integrity(os.path.join(primary.data, "fs", "wal.db")), "ok")
+        with as_root():
+            self.assertEqual(integrity(os.path.join(primary.data, "fs", "wal.db")), "ok")
         self.assertEqual(replica.get("/v1/ready")[0], 503)
         primary.start()
         for mode, position in before.items():
@@ -281,7 +283,7 @@ class Restarts(ClusterCase):
         for mode in positions:
             wait_same_position(replica, primary, mode + ".db")
             self.assertEqual(count(primary.path(mode + ".db")), 100)
-        self.assertEqual(os.listdir(os.path.join(primary.data, "lost+found")), [])
+        self.assertEqual(primary.list_data("lost+found"), [])
 
 
 if __name__ == "__main__":

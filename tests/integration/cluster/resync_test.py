@@ -7,14 +7,14 @@ import sqlite3
 import threading
 import unittest
 
-from cases import ClusterCase, connect, count, fill, integrity, wait_same_position, wait_until
+from cases import ClusterCase, as_root, connect, count, fill, integrity, wait_same_position, wait_until
 
 SHORT_LOG = ("--log-segment", "64KiB", "--retention-bytes", "64KiB", "--retention-interval", "100ms")
 PAGE = 4096
 
 
 def flip(node, database, page):
-    with open(os.path.join(node.data, "fs", database), "r+b") as file:
+    with as_root(), open(os.path.join(node.data, "fs", database), "r+b") as file:
         file.seek(PAGE * (page - 1) + 100)
         byte = file.read(1)
         file.seek(PAGE * (page - 1) + 100)
@@ -43,7 +43,8 @@ class Resync(ClusterCase):
         fill(db, 60000)
         txid = wait_same_position(primary, replica, "a.db").split("/")[0]
         replica.stop()  # a clean stop checkpoints the WAL
-        size = os.path.getsize(os.path.join(replica.data, "fs", "a.db"))
+        with as_root():
+            size = os.path.getsize(os.path.join(replica.data, "fs", "a.db"))
         self.assertGreater(size, 5 << 20)
         db.execute("UPDATE t SET text = 'changed' WHERE id % 6000 = 7")
         self.off_the_log(primary, db, "a.db", txid)

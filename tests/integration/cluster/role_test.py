@@ -3,16 +3,15 @@
 import os
 import sqlite3
 import subprocess
-import sys
 import threading
 import time
 import unittest
 
-from cases import BINARY, ClusterCase, connect, fill, integrity, wait_until
+from cases import BINARY, ClusterCase, as_root, connect, fill, integrity, script_command, wait_until
 from nodes import DIE_WITH_PARENT, IO_PATH, Node, TestFailure, detach, fill_disk, is_mounted, small_disk
 
 ROLE_NODE = os.environ.get("SLUICE_ROLE_NODE", "")
-CLIENT = os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "..", "support", "role_client.py")
+CLIENT = script_command("role_client.py")
 
 
 class RoleNode(Node):
@@ -22,13 +21,15 @@ class RoleNode(Node):
         super().__init__(BINARY, root, name, primary_url)
         self.writes = writes
 
+    @as_root()
     def start(self, seconds=60):
         command = [ROLE_NODE, self.mount, self.data, f"127.0.0.1:{self.port}", IO_PATH or "auto", self.writes]
         if self.primary_url:
             command.append(self.primary_url)
+        environment = {**os.environ, "SLUICE_BINARY": BINARY, "SLUICE_TEST_OWNER": f"{self.owner}:{self.owner}"}
         with open(self.log_path, "ab") as log:
             self.process = subprocess.Popen(DIE_WITH_PARENT + command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log,
-                                            text=True, env={**os.environ, "SLUICE_BINARY": BINARY})
+                                            text=True, env=environment)
 
         def serving():
             if self.process.poll() is not None:
@@ -61,7 +62,7 @@ class Client:
         self.ledger = os.path.join(case.root, f"{name}.{database}.ledger")
         self.name = name
         self.process = subprocess.Popen(
-            DIE_WITH_PARENT + [sys.executable, "-B", CLIENT, role, node.path(database), self.ledger, name])
+            DIE_WITH_PARENT + [*CLIENT, role, node.path(database), self.ledger, name])
         case.addCleanup(self.end)
 
     def done(self):
@@ -167,7 +168,8 @@ class Roles(RoleCase):
             writer.execute("INSERT INTO t(text) VALUES('meanwhile')")
         writer.close()
         self.assertTrue(change.is_alive())
-        os.unlink(filler)
+        with as_root():
+            os.unlink(filler)
         change.join(30)
         self.assertFalse(change.is_alive())
         self.wait_same(two, one, "wal.db")
@@ -175,7 +177,8 @@ class Roles(RoleCase):
         filler = fill_disk(data)
         with self.assertRaisesRegex(TestFailure, "is full: this node cannot lead"):
             one.tell("lead 3")
-        os.unlink(filler)
+        with as_root():
+            os.unlink(filler)
         self.assertEqual(one.status()["role"], "replica")
 
     def test_roles_switch_back_and_forth_under_load(self):
@@ -273,7 +276,8 @@ class Roles(RoleCase):
         on_two.end()
         self.wait_same(one, two, "wal.db")
         # The reader prevents a full checkpoint, so the former primary's WAL is retained.
-        self.assertTrue(os.path.exists(os.path.join(one.data, "state", "retained-wal-wal.db")))
+        with as_root():
+            self.assertTrue(os.path.exists(os.path.join(one.data, "state", "retained-wal-wal.db")))
         one.kill()
         one.detach_dead()
         one.primary_url = two.url
@@ -308,7 +312,8 @@ class Roles(RoleCase):
         with self.assertRaisesRegex(TestFailure, "No space left"):
             two.tell("lead 9")
         self.assertEqual(reader.execute("SELECT count(*) FROM t").fetchone()[0], 50_010)
-        os.unlink(filler)
+        with as_root():
+            os.unlink(filler)
         two.tell("lead 9")
         reader.execute("INSERT INTO t(text) VALUES('here')")
         reader.close()

@@ -5,16 +5,17 @@ import shutil
 import stat
 import subprocess
 
-from cases import BINARY, ClusterCase, Node, wait_until
+from cases import BINARY, ROOT, ClusterCase, Node, wait_until
 
 USER = 65534
 EVERYBODY = stat.S_IROTH | stat.S_IWOTH
 
 
 class Rootless(ClusterCase):
+    user = ROOT  # prepares /dev/fuse, then starts the nodes and clients as USER
+
     def setUp(self):
         super().setUp()
-        os.chmod(self.root, 0o755)
         if os.stat("/dev/fuse").st_mode & EVERYBODY != EVERYBODY:
             self.open_device()
         # Other users may lack access to the build directory.
