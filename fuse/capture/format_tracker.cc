@@ -60,8 +60,10 @@ Result<FileSummary> FormatTracker::summarize(const FileHead& head) {
                                        found != 0 ? found : known.find(head.bytes()));
   }
   if (format.has_error()) return FileSummary{{}, head.file_size, 0};
-  const bool rollback = format->journaling == sqlite::Journaling::rollback;
-  return FileSummary{*format, head.file_size, rollback ? format->pages : format->file_pages};
+  constexpr std::uint32_t kMaxUnusedBytes = 1u << 20;
+  const bool by_header = format->journaling == sqlite::Journaling::rollback ||
+                         format->file_pages - format->pages > kMaxUnusedBytes / format->page_size;
+  return FileSummary{*format, head.file_size, by_header ? format->pages : format->file_pages};
 }
 
 Result<FileSummary> FormatTracker::summarize() {

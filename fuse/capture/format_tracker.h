@@ -12,7 +12,8 @@ namespace sluice::fuse {
 /// The format of a database file. All sizes are zero if the file is missing, empty or unreadable.
 struct FileSummary : sqlite::DatabaseFormat {
   std::uint64_t size = 0;  ///< bytes, also of an unreadable file
-  /// Like `pages`, except in WAL mode, where SQLite uses the file size if the WAL has no frames.
+  /// Like `pages`, except in WAL mode, where SQLite uses the file size if the WAL has no frames. No query
+  /// reads past the header's count, so a long unused tail is left out until a commit includes it.
   std::uint32_t pages_without_wal = 0;
   bool is_unreadable() const { return page_size == 0 && size != 0; }
 };
