@@ -6,6 +6,7 @@ import subprocess
 
 from cases import count, wait_same_position, wait_until
 from compat_case import CompatCase
+from connection_process import ConnectionProcess, python_client
 from drivers import PYTHON
 
 WITH_CHECKSUMS = """
@@ -53,7 +54,8 @@ class ChecksumVfs(CompatCase):
 
 class SqlCipher(CompatCase):
     def unlocked(self, path, header_bytes):
-        db = self.connection_process(path, module="sqlcipher3", python=PYTHON)
+        db = ConnectionProcess(python_client(path, "sqlcipher3", PYTHON))
+        self.addCleanup(db.kill)
         db.execute(f"PRAGMA key=\"x'{'5a' * 48}'\"", f"PRAGMA cipher_plaintext_header_size={header_bytes}")
         return db
 

@@ -8,7 +8,7 @@ import struct
 import subprocess
 from pathlib import Path
 
-from cases import ClusterCase, as_root, connect, count, fill, wait_same_position, wait_until
+from cases import ClusterCase, as_root, connect, count, fill, wait_until
 
 COUNT = "SELECT count(*) FROM t;"
 CREATE = "CREATE TABLE t(x);"
@@ -68,7 +68,8 @@ class FormatCase(ClusterCase):
         self.replica.wait_ready()
 
     def assert_replicated(self, name):
-        wait_same_position(self.primary, self.replica, name, 15)
+        wait_until(lambda: "" != self.primary.position(name) == self.replica.position(name), 15,
+                   lambda: f"{name} is replicated\n{self.primary.log_tail()}\n{self.replica.log_tail()}")
         self.assertEqual(reason(self.primary, name), "")
         self.primary.verify(name)
         self.replica.verify(name)
@@ -338,11 +339,12 @@ class UntrustedSizes(FormatCase):
 
     def test_longer_file_and_read_only_version(self):
         self.start()
-        for name, mode, offset in (("read-only", "delete", 18), ("longer", "delete", 50_000), ("longer-wal", "wal", 50_000)):
+        for name, mode, offset in (("read-only", "delete", 18), ("longer", "delete", 50_000), ("longer-wal", "wal", 2 << 20)):
             source = self.database_file(name, journal_mode=mode)
             patch(source, offset, b"\3")
             self.copy_in(source, name)
             self.assert_replicated(name)
+            self.assert_replica_has_at_most(name, 128 << 10)
             self.assertEqual(count(self.replica.path(name)), 100)
 
 
@@ -397,11 +399,16 @@ class Reports(FormatCase):
         self.assert_reported("a.db", "encrypted")
         self.assertEqual(cipher(self.primary.path("a.db"), COUNT), "20")
 
-    def test_only_member_leads_again_after_a_restart(self):
+    def test_cluster_restart_restores_a_damaged_file(self):
         self.primary, self.replica = self.elected_pair()
-        self.damage("a.db", 0, b"damage")
+        self.damage("a.db", 0, b"")
+        self.hand_off()  # the change log alone can no longer rebuild the file
+        patch(self.primary.path("a.db"), 0, b"damage")
         self.assert_reported("a.db", "header")
         self.replica.stop()
         self.primary.stop()
         self.primary.start()
-        self.primary.wait_primary(20)
+        self.replica.start()
+        for node in (self.primary, self.replica):
+            node.wait_ready()
+            self.assertEqual(count(node.path("a.db")), 100)
