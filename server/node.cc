@@ -331,6 +331,9 @@ Result<void> NodeImpl::mount(fuse::Observer& observer,
   // Start the watcher now. The next steps may use the mount, and if this process then dies together with its
   // supervisor, it cannot exit until the connection is aborted.
   watch_connection(descriptors_ != nullptr ? Successor{kind, ::getppid()} : Successor{});
+  // Until the first stat, the kernel assumes that the mount's root belongs to uid 0, and refuses its owner's
+  // chmod.
+  if (!is_hot_restart_) (void)::access(config_.mountpoint.c_str(), X_OK);
   mount_->on_session_end([fd = ended_.get()] {
     const std::uint64_t one = 1;
     if (::write(fd, &one, sizeof one) != static_cast<ssize_t>(sizeof one))

@@ -224,7 +224,7 @@ class Permissions(MetadataCase):
         first.extra += ["--candidate", "false"]
         first.start()
         second.start()
-        second.wait_primary()
+        second.promote()
         self.assertEqual(tree(second), wanted)
 
 
