@@ -32,6 +32,16 @@ Result<void> LiveReplicaDatabase::check_running() const {
   return stopped_ ? make_error(Errc::cancelled, name_ + ": stopped") : Result<void>();
 }
 
+bool LiveReplicaDatabase::idle_checkpoint() {
+  // Release first: a change set can arrive during the checkpoint.
+  const bool quiet = apply_mutex_.try_lock();
+  if (quiet) {
+    if (files_.accepts_appends()) files_.writer().release_deferred();
+    apply_mutex_.unlock();
+  }
+  return checkpointer_.try_run(Checkpointer::Record::now) && quiet;
+}
+
 bool LiveReplicaDatabase::try_become_idle() {
   if (!apply_mutex_.try_lock()) return false;
   const bool idle = become_idle();
@@ -194,6 +204,7 @@ Result<void> LiveReplicaDatabase::apply_incoming() {
   if (!files_.is_open()) return make_error(Errc::internal, "the database file is not open");
   if (head.page_size != database_->page_size() || head.identity != database_->identity())
     return installer_.replace_by_incoming();
+  if (!forwarder_.active()) files_.writer().defer_release();
   return applier_.append_to_wal(WalRestart::allowed);
 }
 
@@ -271,6 +282,7 @@ std::size_t LiveReplicaDatabase::damaged() {
 Result<void> LiveReplicaDatabase::begin_forwarding(const Pos& pos, Epoch epoch) {
   MutexLock lock(apply_mutex_);
   TRY(check_running());
+  if (files_.accepts_appends()) files_.writer().release_deferred();
   return forwarder_.begin(pos, epoch);
 }
 

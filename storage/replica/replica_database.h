@@ -63,7 +63,7 @@ class LiveReplicaDatabase final : public ReplicaDatabase,
 
   bool try_become_idle() override EXCLUDES(apply_mutex_);
   /// Backfills as far as readers allow and records the position. True if nothing is left to do.
-  bool idle_checkpoint() { return checkpointer_.try_run(Checkpointer::Record::now); }
+  bool idle_checkpoint() EXCLUDES(apply_mutex_);
   /// True if this copy can serve on a primary.
   bool usable() const { return !health_.failed() && !forwarder_.active(); }
   bool failed() const { return health_.failed(); }

@@ -282,7 +282,12 @@ void WalWriter::cancel() {
 void WalWriter::release() {
   if (!locked_) return;
   locked_ = false;
-  if (!options_.hold_write_locks) files_.unlock(ShmLock::write, 1);
+  if (!options_.hold_write_locks && !release_deferred_) files_.unlock(ShmLock::write, 1);
+}
+
+void WalWriter::release_deferred() {
+  if (release_deferred_ && !locked_ && !options_.hold_write_locks) files_.unlock(ShmLock::write, 1);
+  release_deferred_ = false;
 }
 
 WalWriter::View WalWriter::view() const {

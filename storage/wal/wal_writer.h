@@ -83,6 +83,11 @@ class WalWriter {
   /// Discards the added frames and releases WRITE.
   void cancel();
 
+  /// Makes publish() and cancel() keep WRITE until release_deferred(). A client with a read-only -shm that
+  /// saw a half-written header retries only if it then finds WRITE locked; otherwise its statement fails.
+  void defer_release() { release_deferred_ = true; }
+  void release_deferred();
+
   /// Invalidates unpublished frames before a promotion, so that SQLite's recovery cannot find them.
   Result<void> end_frames();
 
@@ -122,6 +127,7 @@ class WalWriter {
   std::uint32_t page_size_ = 0;
   std::uint32_t sequence_ = 0;  ///< of the WAL's header
   bool locked_ = false;
+  bool release_deferred_ = false;
   bool started_ = false;
   sqlite::WalHeader wal_;
   sqlite::WalChecksum checksum_;  ///< after the last finished frame

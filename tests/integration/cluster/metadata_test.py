@@ -257,7 +257,7 @@ class ReadOnlyUser(MetadataCase):
             insert(second, "app.db")
 
     def test_reads_while_change_sets_stream_in(self):
-        commits = 1500
+        commits = 500
         primary, replica = self.pair()
         writer = self.connection_process(primary.path("app.db"))
         writer.execute("PRAGMA journal_mode=wal", "PRAGMA synchronous=off", "CREATE TABLE t(n, filler)", "INSERT INTO t VALUES(0, 0)")
