@@ -107,7 +107,10 @@ Result<void> Elector::promote(const std::string& node, bool force, bool passed_o
                       "the cluster has no member " + node + "; run `sluice promote --force` on that node");
   }
   if (known.state == cluster::ElectionState::leading && node == to_hex(self.id.value())) return {};
-  if (roles_.primary() != nullptr) return election_->hand_over(node, deadline);
+  if (roles_.primary() != nullptr) {
+    TRY(roles_.check_writers_can_stop());
+    return election_->hand_over(node, deadline);
+  }
   const std::string wanted = node.empty() ? to_hex(parts_.store.node_id().value()) : node;
   return ask_primary("/v1/promote?node=" + net::percent_encode(wanted), passed_on);
 }

@@ -175,6 +175,28 @@ void NodeRoles::freeze_stuck() {
   }
 }
 
+Result<void> NodeRoles::check_writers_can_stop() {
+  constexpr auto kLockWait = std::chrono::seconds(2);
+  if (mount_->io_path() != fuse::IoPath::native || fuse::can_be_immutable(parts_.store.tmp_dir()).has_value())
+    return {};
+  const auto is_free = [this](const std::string& name) {
+    MutexLock lock(stop_mutex_);  // without waiting for the database, so that stop_writes() is not delayed
+    storage::RoleChangeLocks probe(parts_.store, mount_->access());
+    return !leading_ || probe.hold(name, system_clock().now()).has_value();
+  };
+  for (const std::string& name : mount_->databases_in_use()) {
+    const MonotonicTime deadline = system_clock().now() + kLockWait;
+    while (may_exist(parts_.store.fs(), parts_.store.backing_path(name) + "-wal") && !is_free(name)) {
+      if (system_clock().now() >= deadline)
+        return make_error(Errc::unsupported, "a connection keeps " + name +
+                                                 " locked, and the primary cannot stop its writes; close it, "
+                                                 "or give the primary CAP_LINUX_IMMUTABLE or --io plain");
+      std::this_thread::sleep_for(std::chrono::milliseconds(1));
+    }
+  }
+  return {};
+}
+
 // Unfreezes WALs that were frozen while no process served (SharedLeaseState). The write locks are held.
 Result<void> NodeRoles::thaw() {
   if (parts_.lease_state == nullptr || !parts_.lease_state->frozen()) return {};

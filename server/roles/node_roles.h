@@ -65,6 +65,10 @@ class NodeRoles final : public cluster::NodeRole {
   Result<void> lead(Epoch epoch) override EXCLUDES(change_mutex_);
   void stop_writes(MonotonicTime deadline) override EXCLUDES(stop_mutex_);
 
+  /// Call before a voluntary handoff. Errc::unsupported if a client keeps a WAL locked and this node cannot
+  /// make files immutable, so that stop_writes() would end the process. Waits up to two seconds per database.
+  Result<void> check_writers_can_stop() EXCLUDES(stop_mutex_);
+
   /// Rejects further role changes and releases the locks that a stopped primary holds. Called at shutdown.
   void end() EXCLUDES(change_mutex_);
 

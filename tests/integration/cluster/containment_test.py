@@ -43,6 +43,21 @@ class RoleChanges(ClusterCase):
         with as_root():
             wait_until(lambda: not glob.glob(old.data + "/fenced/*"), 20, "the fenced WALs are released")
 
+    def test_handoff_is_refused_if_a_writer_cannot_be_stopped(self):
+        class WithoutImmutableFiles(ClusterNode):
+            def __init__(self, *arguments):
+                super().__init__(*arguments)
+                self.prefix = [*self.prefix, "--bounding-set", "-linux_immutable", "--inh-caps", "-linux_immutable"]
+
+        old, new = self.elected_pair(extra=["--io", "native"], node_class=WithoutImmutableFiles)
+        writer = self.connection_process(old.path("a.db"))
+        writer.execute("PRAGMA journal_mode=WAL", "CREATE TABLE t(x)", "BEGIN", "INSERT INTO t VALUES(1)")
+        self.assertIn("keeps a.db locked", self.sluice("promote", "--url", new.url, code=1)[1])
+        writer.execute("COMMIT")
+        self.sluice("promote", "--url", new.url)
+        old.wait_ready()
+        self.assertEqual(count(new.path("a.db")), 1)
+
     def test_promoted_replica_withholds_an_incomplete_database(self):
         old, new = self.pair()
         create(old, "a.db", "b.db")

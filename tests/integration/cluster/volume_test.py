@@ -250,5 +250,19 @@ class Elections(ClusterCase):
         self.assertEqual({node_id(node) for node in moved}, before)
 
 
+class Quorum(ClusterCase):
+    def test_clone_acknowledges_commits_only_after_it_is_recorded(self):
+        options = ["--sync", "2", "--sync-timeout", "30s"]
+        primary, replica = self.elected_pair(extra=options)
+        write(primary, 0)
+        clone = ClusterNode(BINARY, self.root, Loopback(2), self.store, 3, options)
+        self.addCleanup(clone.close)
+        replica.stop()
+        copy_blocks(replica.data, clone.data)
+        clone.start()
+        write(primary, 10)
+        self.assertEqual(set(members(primary)), {primary.url, clone.url})
+
+
 if __name__ == "__main__":
     unittest.main()
