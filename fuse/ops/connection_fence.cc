@@ -14,6 +14,7 @@ namespace sluice::fuse {
 namespace {
 
 constexpr auto kReplacementWait = std::chrono::seconds(1);
+constexpr auto kLateJournalWindow = std::chrono::seconds(5);
 /// Obsolete entries are dropped whenever a map's size is a multiple of this.
 constexpr std::size_t kPruneStep = 64;
 
@@ -170,6 +171,25 @@ void ConnectionFence::fence_empty_predecessors(std::string_view path) {
   }
 }
 
+//   a connection                        mv
+//   finds that its file has not moved   locks the directory
+//   waits to create the journal         fences the connection and replaces the file
+//   fills the journal with old pages, which the new database's clients would roll back
+//
+// A writer of the new database holds its RESERVED lock. The check ends after a while, because it costs
+// requests and refuses clients that do not use POSIX locks.
+bool ConnectionFence::is_late_journal(const Op& op) {
+  constexpr std::string_view kSuffix = "-journal";
+  if (!used_ || !op.write_access || op.write_only || op.own || !op.path.ends_with(kSuffix)) return false;
+  if (monotonic_now() > check_journals_until_.load()) return false;
+  const std::string database(op.path.substr(0, op.path.size() - kSuffix.size()));
+  const auto current = node_at(database);
+  if (current && current->stale) return true;
+  const auto is_fenced = [](const NodeView& node) { return node.stale; };
+  if (std::ranges::none_of(p_.nodes.formerly_at(database), is_fenced)) return false;
+  return !has_connections(current, true) || !revoker_.has_writer(database);
+}
+
 void ConnectionFence::note_overwrite(const NodeView& node) {
   if (node.kind != FileKind::database || node.opens < 2) return;
   MutexLock lock(mutex_);
@@ -202,21 +222,26 @@ ConnectionFence::Fenced ConnectionFence::begin(const std::string& database, Hand
   if (connected)
     LOG_INFO("{}: deleted, renamed or replaced while open; its connections fail until they are reopened",
              database);
+  // A writer closes its journal just before it unlinks it.
+  const bool committing = connected && node_at(database + "-journal") && revoker_.has_writer(database);
+  if (connected) check_journals_until_ = monotonic_now() + kLateJournalWindow;
   make_stale(*file);
-  for (const auto& [suffix, kind] :
-       {std::pair("-wal", FileKind::wal), std::pair("-journal", FileKind::journal),
-        std::pair("-shm", FileKind::shm)}) {
+  for (const auto& [suffix, kind] : {std::pair("-shm", FileKind::shm), std::pair("-wal", FileKind::wal),
+                                     std::pair("-journal", FileKind::journal)}) {
     std::vector<NodeView> sides = p_.nodes.formerly_at(database + suffix);
     const auto named = node_at(database + suffix);
     if (named) sides.push_back(*named);
     for (const NodeView& found : sides) {
       auto side = p_.nodes.find(found.id);
-      if (!side || side->stale || side->opens == 0) continue;
-      if (handles == Handles::clients && !(connected && has_connections(side))) continue;
+      if (!side || side->stale) continue;
+      const bool in_use = handles == Handles::all ? side->opens != 0 : connected && has_connections(side);
+      if (!in_use && !(committing && kind == FileKind::journal)) continue;
       side->kind = kind;  // a rename may have changed it
       p_.nodes.set_kind(side->id, kind);
       make_stale(*side);
       if (kind == FileKind::shm && side->linked) replace_index(*side);
+      // SQLite reports a read from a revoked WAL as corruption, so new transactions have to fail earlier.
+      if (kind == FileKind::shm && side->backing_id != 0) revoker_.poison(*side);
       fenced.nodes.push_back(std::move(*side));
     }
   }
@@ -224,7 +249,7 @@ ConnectionFence::Fenced ConnectionFence::begin(const std::string& database, Hand
   return fenced;
 }
 
-// Capture must have stopped reading the wal-index before it is poisoned.
+// On the plain path, the poison contains an outdated header, so capture must have stopped reading it.
 void ConnectionFence::finish(const Fenced& fenced) {
   for (const NodeView& node : fenced.nodes) {
     p_.nodes.lost_name(node.id);

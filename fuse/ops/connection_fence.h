@@ -9,6 +9,7 @@
 #include <map>
 #include <set>
 
+#include "base/clock.h"
 #include "fuse/ops/node_revoker.h"
 
 namespace sluice::fuse {
@@ -26,6 +27,8 @@ class ConnectionFence {
   int run(const ObserverSwitch::Use& observer, const Op& op, FunctionRef<int()> perform);
   /// See MountAccess::supersede().
   Result<void> supersede(const std::string& database, FunctionRef<Result<void>()> change);
+  /// True if `op`, an open or a create, is a fenced connection's attempt to write its successor's journal.
+  bool is_late_journal(const Op& op);
   /// Removes the WAL or journal that fenced connections left beside `path`.
   void file_created(const std::string& path);
   /// Call when `path` turns out to name a database. An empty file that lost this name while it was open
@@ -96,6 +99,7 @@ class ConnectionFence {
   NodeRevoker revoker_{p_};
   std::string lost_found_;
   std::atomic<bool> used_;
+  std::atomic<MonotonicTime> check_journals_until_{};
   Mutex mutex_;
   std::map<InodeId, Stamp> stamps_ GUARDED_BY(mutex_);  ///< of open stale nodes
   std::map<std::string, Leftover> leftovers_ GUARDED_BY(mutex_);

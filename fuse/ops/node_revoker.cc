@@ -42,6 +42,19 @@ void NodeRevoker::revoke(InodeId node, const std::string& path) {
   });
 }
 
+bool NodeRevoker::has_writer(const std::string& path) {
+  const auto found = std::make_shared<std::atomic<bool>>(false);
+  run_and_wait(path, [this, found, mounted = mountpoint_ + "/" + path] {
+    const OwnThreads::Scope own(p_.own_threads);
+    UniqueFd fd;
+    if (confined::open(confined::absolute(mounted), O_RDONLY, 0, fd) != 0) return;
+    struct flock lock {};  // the whole file
+    lock.l_type = F_RDLCK;
+    *found = ::fcntl(fd.get(), F_OFD_GETLK, &lock) == 0 && lock.l_type != F_UNLCK;
+  });
+  return *found;
+}
+
 // If a file's type changes, the kernel marks its inode as bad for good (fuse_make_bad() in fs/fuse/dir.c).
 bool NodeRevoker::answer_getattr(Request& request, InodeId node) {
   if (revoking_ != node.value()) return false;

@@ -22,6 +22,9 @@ class NodeRevoker {
   /// Makes the kernel fail all I/O on the open descriptors of a stale node. `path` is the kernel's name for
   /// it.
   void revoke(InodeId node, const std::string& path);
+  /// True if a client holds RESERVED or a stronger lock on the database `path`, which a client must have
+  /// open.
+  bool has_writer(const std::string& path);
   /// Answers a GETATTR if revoke() is waiting for it. Returns false otherwise.
   bool answer_getattr(Request& request, InodeId node);
   /// Poisons a stale -shm, so that no transaction can begin, and keeps it poisoned until it is closed.

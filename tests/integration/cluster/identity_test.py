@@ -1,6 +1,7 @@
 """Tests I11: an open connection stays correct or gets an error when its database is created, replaced or deleted."""
 
 import errno
+import fcntl
 import glob
 import os
 import shutil
@@ -11,6 +12,7 @@ import threading
 from cases import BINARY, ClusterCase, as_root, connect, wait_same_position, wait_until
 from nodes import SupervisedNode
 
+RESERVED_BYTE = 0x40000001
 READ = "SELECT x FROM a"
 WRITE = "INSERT INTO a VALUES('added')"
 
@@ -102,7 +104,7 @@ class IdentityCase(ClusterCase):
     def assert_fenced(self, *connections):
         for db in connections:
             for statement in (READ, WRITE, READ):
-                with self.assertRaisesRegex(sqlite3.OperationalError, "disk I/O error|unable to open"):
+                with self.assertRaisesRegex(sqlite3.OperationalError, "disk I/O error|unable to open|readonly"):
                     db.execute(statement)
 
     def replicated(self, primary, replica, name="a.db", **options):
@@ -151,7 +153,7 @@ class Restore(IdentityCase):
                 old = self.open(primary.path(name), *settings, "PRAGMA synchronous=OFF", WRITE, "BEGIN", WRITE)
                 restore(backup, primary.path(name))
                 self.assertRaises(sqlite3.OperationalError, old.execute, "COMMIT")
-                self.assertRaises(sqlite3.OperationalError, old.execute, WRITE)
+                self.assertRaises(sqlite3.DatabaseError, old.execute, WRITE)
                 self.open(primary.path(name), WRITE)
                 old.close()
                 self.converged(primary, replica, name, ["a new", "added"])
@@ -164,6 +166,20 @@ class Restore(IdentityCase):
 
     def test_connection_with_private_wal_index_cannot_commit(self):
         self.interrupt_transaction("wal", "PRAGMA locking_mode=EXCLUSIVE")
+
+    def test_writer_that_has_passed_its_checks_leaves_no_journal(self):
+        """Performs SQLite's system calls by hand, to stop between them."""
+        primary = self.node("primary")
+        path = build(primary.path("a.db"), "old")
+        with open(path, "r+b") as old:
+            fcntl.lockf(old, fcntl.LOCK_EX, 1, RESERVED_BYTE)
+            open(path + "-journal", "w+b").close()
+            rename_over(self.backup(), path)
+            self.assertRaises(OSError, open, path + "-journal", "w+b")
+            new = self.open(path, READ)
+            self.assertRaises(OSError, open, path + "-journal", "w+b")
+            self.assertFalse(os.path.exists(path + "-journal"))
+            new.execute(WRITE)
 
     def test_overwrite_without_truncation(self):
         primary, replica = self.pair()
@@ -305,6 +321,8 @@ class Schema(IdentityCase):
         behind.stop()
         behind.port = primary.port
         behind.start()
+        wait_until(lambda: "sluice follow" in replica.log_tail(), 20, "the refusal of the older primary")
+        self.sluice("follow", "--force", "--url", replica.url)
         self.converged(behind, replica, "schema.db", ["a new"])
         self.converged(behind, replica, "rows.db", ["a old"])
         self.assertEqual(values(kept), ["a old"])
