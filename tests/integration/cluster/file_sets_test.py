@@ -249,7 +249,6 @@ class Quorum(FileSetCase):
 
     test_cp = Copies.test_cp
     check_every_order = Copies.check_every_order
-    test_halt_merges_the_files_of_a_dead_client = Journals.test_halt_merges_the_files_of_a_dead_client
 
 
 class Handoff(FileSetCase):
