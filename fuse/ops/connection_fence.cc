@@ -140,6 +140,7 @@ int ConnectionFence::truncate(const Op& op, FunctionRef<int()> perform, std::vec
   const bool empties = op.size == 0 && p_.tree.stat(std::string(op.path), st) == 0 && st.st_size != 0;
   if (!empties || database.empty() || op.file == FileKind::shm || !has_connections(node_at(op.path)))
     return perform();
+  if (!has_connections(node_at(database))) return perform();  // the side file is open only for a copy
   fenced.push_back(begin(database));
   const int rc = perform();
   if (rc != 0 || op.file != FileKind::database) return rc;
