@@ -186,6 +186,16 @@ void CapturedDatabase::identify_writer(const Op& op) {
   writer_ = UnjournaledWriter{op.handle, locks};
 }
 
+// With sync, only the first commit of a database may lack a journal, as in VACUUM INTO. It may be uncaptured
+// yet. That commit writes ascending pages from page 1, so a lower offset belongs to the next transaction.
+bool CapturedDatabase::follows_first_commit(const Op& op) {
+  if (database_.page_count() != 0) return true;
+  if (op.kind != OpKind::write || !writer_ || writer_->handle != op.handle || !writer_->locks) return false;
+  if (op.offset < writer_->commit_end) return true;
+  if (op.offset == 0 || writer_->commit_end != 0) writer_->commit_end = op.offset + op.data.size();
+  return false;
+}
+
 Result<int> CapturedDatabase::write_database(const Op& op, FunctionRef<int()> perform) {
   if (op.parked) identify_writer(op);
   const bool is_write = op.kind == OpKind::write;
@@ -218,7 +228,7 @@ Result<int> CapturedDatabase::write_database(const Op& op, FunctionRef<int()> pe
     if (!backfill && !trims) {
       if (external || !journal.is_active()) {
         if (context_.refuse_commits) return EIO;
-        if (pipeline_->uses_quorum() && !external && database_.page_count() != 0)  // no commit point
+        if (pipeline_->uses_quorum() && !external && follows_first_commit(op))  // no commit point
           return make_error(Errc::io,
                             "its commits have to be acknowledged by other nodes (sync), which needs a "
                             "journal on disk: use journal_mode WAL, DELETE, TRUNCATE or PERSIST");

@@ -70,11 +70,13 @@ class CapturedDatabase {
   /// The last handle that wrote the file without a journal.
   struct UnjournaledWriter {
     std::uint64_t handle = 0;
-    bool locks = false;  ///< it holds POSIX locks, whose release shows the end of its transactions
+    bool locks = false;            ///< it holds POSIX locks, whose release shows the end of its transactions
+    std::uint64_t commit_end = 0;  ///< the end of its last write since it wrote page 1, in bytes
   };
 
   bool is_external(const Op& op) REQUIRES(pipeline_->mutex());
   bool is_unknown_writer(const Op& op) REQUIRES(pipeline_->mutex());
+  bool follows_first_commit(const Op& op) REQUIRES(pipeline_->mutex());
   void identify_writer(const Op& op);
   Result<bool> capture_settled(int probe) REQUIRES(pipeline_->mutex());
   void report_unsettled(Settle caller) REQUIRES(pipeline_->mutex());

@@ -250,6 +250,17 @@ class Quorum(FileSetCase):
     test_cp = Copies.test_cp
     check_every_order = Copies.check_every_order
 
+    def test_only_the_first_commit_may_lack_a_journal(self):
+        source = self.connection_process(self.create(self.outside("source.db")))
+        source.execute("PRAGMA cache_size=2", f"VACUUM INTO '{self.primary.path('copy.db')}'")
+        self.expect("copy.db", 0)
+        for synchronous in ("OFF", "NORMAL"):
+            client = self.connection_process(self.primary.path(f"{synchronous}.db"))
+            client.execute("PRAGMA locking_mode=EXCLUSIVE", "PRAGMA journal_mode=MEMORY",
+                           f"PRAGMA synchronous={synchronous}", "CREATE TABLE t(x)")
+            with self.assertRaisesRegex(sqlite3.OperationalError, "I/O error"):
+                client.execute("INSERT INTO t VALUES(1)")
+
 
 class Handoff(FileSetCase):
     def start_nodes(self):
