@@ -9,7 +9,7 @@ import subprocess
 import tempfile
 import unittest
 
-from cases import BINARY, ClusterCase, connect, count, fill
+from cases import BINARY, ClusterCase, connect, count, fill, wait_until
 from nodes import SupervisedNode
 
 
@@ -108,7 +108,7 @@ class OrdinaryFiles(ClusterCase):
         a.unlink()
         b.write_bytes(content)
         self.assertEqual(count(b), 3)
-        self.assertTrue(self.primary.position("b"))
+        wait_until(lambda: self.primary.position("b"), 10, "capture after the asynchronous release of the file")
 
 
 if __name__ == "__main__":
