@@ -6,6 +6,7 @@
 #include <algorithm>
 
 #include "base/os.h"
+#include "fuse/ops/hard_links.h"
 #include "storage/sqlite/database_format.h"
 #include "storage/sqlite/wal_format.h"
 
@@ -19,9 +20,10 @@ Bytes head_of_file(int fd) {
   return head;
 }
 
+// A file with hard links stays ordinary; see hard_links.h.
 bool may_be_encrypted(int fd, ByteView head) {
   struct stat st {};
-  return ::fstat(fd, &st) == 0 &&
+  return ::fstat(fd, &st) == 0 && st.st_nlink <= 1 &&
          sqlite::may_be_encrypted_database(head, static_cast<std::uint64_t>(st.st_size));
 }
 
@@ -90,7 +92,7 @@ bool DatabaseDetector::note_lookup(const NodeView& base, FileKind side) {
   const auto handles = p_.handles.list();
   if (std::ranges::none_of(handles, reads_base)) return false;
   const UniqueFd file = open_if_regular(p_.tree, base.names->path);
-  if (!file) return false;
+  if (!file || hard_links::has_other_name(base, file.get())) return false;
   const Bytes head = head_of_file(file.get());
   return head.empty() || may_be_encrypted(file.get(), head);
 }

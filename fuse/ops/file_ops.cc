@@ -173,6 +173,7 @@ void FileOps::write(Request request, InodeId id, HandleId handle, ByteView data,
   if (!hard_links::allows_write(*node, offset, data)) return request.error(EPERM);
   if (node->kind == FileKind::plain && offset == 0 &&
       names_.detector().begins_database(node->names->path, data)) {
+    if (hard_links::has_other_name(*node, node->file->fd.get())) return request.error(EPERM);
     names_.become_database(*node);
     node = p_.nodes.find(id);
   }

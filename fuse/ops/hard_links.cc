@@ -16,6 +16,11 @@ bool has_other_name(const NodeView& node, const struct stat& st) {
 
 }  // namespace
 
+bool has_other_name(const NodeView& node, int fd) {
+  struct stat st {};
+  return node.shared && (::fstat(fd, &st) != 0 || has_other_name(node, st));
+}
+
 bool allows_name(const BackingTree& tree, const std::string& path) {
   struct stat st {};
   return !side_file(path) && tree.stat(path + "-journal", st) != 0 && tree.stat(path + "-wal", st) != 0;
@@ -35,8 +40,7 @@ bool is_beside_linked_file(const BackingTree& tree, const InodeTable& nodes, con
 bool allows_write(const NodeView& node, std::uint64_t offset, ByteView data) {
   if (!node.shared || (node.kind == FileKind::plain && offset >= sqlite::kMagic.size())) return true;
   const int fd = node.file->fd.get();
-  struct stat st {};
-  if (::fstat(fd, &st) == 0 && !has_other_name(node, st)) return true;
+  if (!has_other_name(node, fd)) return true;
   if (node.kind != FileKind::plain) return false;
   // The magic string ends with a zero byte, which extending a short file would supply.
   std::array<std::byte, sqlite::kMagic.size()> head{};

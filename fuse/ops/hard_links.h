@@ -8,6 +8,8 @@
 
 namespace sluice::fuse::hard_links {
 
+/// True if `node`, which is open as `fd`, can be reached by a name other than its own.
+bool has_other_name(const NodeView& node, int fd);
 /// True if a file with several names may have this one: it does not name a side file, and has none.
 bool allows_name(const BackingTree& tree, const std::string& path);
 /// True if a file at `path` would be a side file of an ordinary file with several names.

@@ -166,8 +166,9 @@ int NamespaceOps::link_now(const restart::Flight& flight, InodeId id, InodeId pa
   struct stat st {};
   if (p_.tree.stat(from, st) != 0 || st.st_ino != node->backing_ino) return ESTALE;
   // Symbolic links are replicated by name, so they cannot share an inode either.
-  if (S_ISLNK(st.st_mode) || names_.classify(from, st) != FileKind::plain ||
-      !hard_links::allows_name(p_.tree, from) || !hard_links::allows_name(p_.tree, *path))
+  if (S_ISLNK(st.st_mode) || names_.detector().is_named_like_database(from) ||
+      names_.classify(from, st) != FileKind::plain || !hard_links::allows_name(p_.tree, from) ||
+      !hard_links::allows_name(p_.tree, *path))
     return EPERM;
   const bool existed = names_.existed_before(flight, *path);
   flight.begin(existed ? 1 : 0);
@@ -433,14 +434,15 @@ int NamespaceOps::describe_rename(Renaming& r, Op& op, std::string& path, std::s
     return EROFS;
   r.ino = st.st_ino;
   op.file = names_.kind_of_child(r.parent, r.name, path, st);
-  if (op.file == FileKind::plain && st.st_nlink > 1 && !hard_links::allows_name(p_.tree, new_path))
-    return EPERM;
+  const bool has_links = op.file == FileKind::plain && st.st_nlink > 1;
+  if (has_links && !hard_links::allows_name(p_.tree, new_path)) return EPERM;
   if (hard_links::is_beside_linked_file(p_.tree, p_.nodes, new_path)) return EPERM;
   op.replaces = p_.tree.stat(new_path, st) == 0;
   if (op.replaces)
     op.replaced_kind = names_.kind_of_child(r.new_parent, r.new_name, new_path, st);
   else if (names_.is_virtual(r.new_parent, r.new_name, new_path))
     return EACCES;
+  if (has_links && op.replaced_kind == FileKind::database) return EPERM;
   r.kinds = static_cast<std::uint64_t>(op.file) | static_cast<std::uint64_t>(op.replaced_kind) << 8 |
             (op.replaces ? 1u << 16 : 0u);
   return 0;

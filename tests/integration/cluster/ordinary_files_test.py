@@ -5,6 +5,7 @@ import os
 import pathlib
 import random
 import socket
+import sqlite3
 import subprocess
 import tempfile
 import unittest
@@ -93,6 +94,13 @@ class OrdinaryFiles(ClusterCase):
                 fcntl.flock(a, fcntl.LOCK_EX)
                 self.assertRaises(BlockingIOError, fcntl.flock, b, fcntl.LOCK_EX | fcntl.LOCK_NB)
 
+    def test_sqlite_does_not_turn_a_linked_file_into_a_database(self):
+        (self.mount / "a").write_bytes(random.Random(1).randbytes(8192))
+        os.link(self.mount / "a", self.mount / "b")
+        self.assertRaises(sqlite3.DatabaseError, count, self.mount / "a")
+        self.assertEqual(self.primary.position("a"), "")
+        (self.mount / "b").write_text("still an ordinary file")
+
     def test_a_database_never_has_two_names(self):
         a, b, database = (self.mount / name for name in ("a", "b", "app.db"))
         a.touch()
@@ -101,6 +109,9 @@ class OrdinaryFiles(ClusterCase):
         self.assertRaises(PermissionError, os.link, a, self.mount / "app.db-wal")
         self.assertRaises(PermissionError, os.rename, a, self.mount / "later.db-wal")
         self.assertRaises(PermissionError, (self.mount / "b-journal").touch)
+        self.assertRaises(PermissionError, os.rename, a, database)
+        (self.mount / "encrypted.db").write_bytes(random.Random(1).randbytes(8192))
+        self.assertRaises(PermissionError, os.link, self.mount / "encrypted.db", self.mount / "c")
         content = database.read_bytes()
         with open(a, "wb", 0) as file:
             file.write(content[:8])
