@@ -7,6 +7,7 @@ it in any state.
 import array
 import fcntl
 import http.client
+import itertools
 import json
 import os
 import shutil
@@ -54,12 +55,12 @@ def use_io_path(path):
 
 # These ports are below the kernel's ephemeral range, so an outgoing connection never takes one. The start differs between
 # processes for the sake of suites that run outside tests/support/isolate.
-_PORTS = iter(range(21000 + os.getpid() % 100 * 100, 32768))
+_PORTS = itertools.cycle(range(21000 + os.getpid() % 100 * 100, 32768))
 
 
 def free_port():
-    """Returns an unused TCP port, and never the same one twice."""
-    for port in _PORTS:
+    """Returns an unused TCP port. A port repeats only after more than a thousand others."""
+    for port in itertools.islice(_PORTS, 1000):
         with socket.socket() as probe:
             try:
                 probe.bind(("127.0.0.1", port))

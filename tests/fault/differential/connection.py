@@ -1,0 +1,112 @@
+"""A long-lived connection, and the results that it may return."""
+
+import enum
+
+import sql
+from nodes import TestFailure
+from oracle import expect
+from process import Error, Process
+
+
+class State(enum.Enum):
+    EARLY = "opened before its database existed"  # empty or an error; sees the database when it arrives
+    CURRENT = "open on the current database"  # the same results as in the plain directory
+    STALE = "open on a replaced, moved or deleted database"  # the old content, a newer content or an error
+
+
+class Connection:
+    """A process with a connection on `node`.
+
+    Its writes are repeated by a twin in the plain directory. A stale connection has no twin, because there it could damage
+    the database that now has its name. On a node it must not, so Oracle.compare() makes no exception for it.
+    """
+
+    def __init__(self, oracle, node, user, name):
+        self.node = node
+        self.user = user
+        self.name = name
+        self.state = State.CURRENT if name in oracle.contents else State.EARLY
+        self.names = {name}  # includes the names to which the database was moved
+        self._oracle = oracle
+        self._history = [sql.EMPTY]  # the contents that a stale connection may return; EMPTY means "no such table"
+        self._was_on_replica = False
+        self._process = Process(user)
+        self._twin = None
+
+    def __str__(self):
+        return f"{self.user}'s connection to {self.name} on the {'primary' if self.on_primary else 'replica'}, {self.state.value}"
+
+    @property
+    def on_primary(self):
+        return self.node is self._oracle.pair.primary
+
+    def open(self):
+        self._process.call(sql.connect, self.node.path(self.name))
+        self._was_on_replica = not self.on_primary
+
+    def close(self):
+        for process in filter(None, (self._process, self._twin)):
+            process.call(sql.close)
+        self.kill()
+
+    def kill(self):
+        self._process.kill()
+        self._kill_twin()
+
+    def _kill_twin(self):
+        if self._twin is not None:
+            self._twin.kill()
+            self._twin = None
+
+    def replaced(self):
+        """Call before the database is replaced, moved or deleted."""
+        if self.state is State.EARLY and not self.on_primary:
+            return
+        self.state = State.STALE
+        self._kill_twin()
+        self.update()
+
+    def update(self):
+        """Call after every step."""
+        contents = self._oracle.contents
+        if not self.on_primary:
+            self._was_on_replica = True
+            self._kill_twin()
+        if self.state is State.EARLY and self.name in contents:
+            self.state = State.CURRENT
+        elif self.state is State.STALE:
+            self._history += [contents[name] for name in self.names if name in contents and contents[name] not in self._history]
+
+    def read(self):
+        actual = self._process.attempt(sql.read)
+        if self.state is State.CURRENT:
+            expect(self, actual, self._oracle.contents[self.name])
+        elif not isinstance(actual, Error):
+            expect(self, actual, *self._history)
+
+    def write(self, script):
+        """Runs the script on a current connection of the primary."""
+        if self._twin is None:
+            self._twin = Process(self.user)
+            self._twin.call(sql.connect, self._oracle.path(self.name))
+        self.read()  # SQLite reports some errors from its cached schema, so both connections must have the current one
+        self._twin.call(sql.read)
+        expected = self._twin.attempt(sql.execute, script)
+        actual = self._process.attempt(sql.execute, script)
+        if self._was_on_replica and actual == Error("SQLITE_READONLY"):
+            self.open()  # a replica opens databases read-only, so a pool reconnects after a promotion
+            actual = self._process.attempt(sql.execute, script)
+        expect(f"{script} on {self}", actual, expected)
+
+    def write_misdirected(self, script):
+        """Runs a script that changes the database on a replica, or on a stale connection."""
+        if isinstance(self._process.attempt(sql.execute_without_waiting, script), Error):
+            return
+        if not self.on_primary:
+            raise TestFailure(f"a commit succeeded on {self}")
+        # The commit went to a deleted file, as in a plain directory, or it is a correct commit to an existing database.
+        oracle = self._oracle
+        for name in sorted(self.names & set(oracle.contents)):
+            actual = oracle.root.call(sql.session, self.node.path(name))
+            if actual != oracle.contents[name]:
+                expect(f"{name} after a commit on {self}", actual, oracle.root.call(sql.session, oracle.path(name), script))

@@ -1,0 +1,117 @@
+"""The file operations that a Process runs. Relative paths start at the directory given to within()."""
+
+import contextlib
+import os
+import shutil
+import socket
+import stat
+import subprocess
+
+SIDE_FILES = ("-wal", "-journal", "-shm")
+SUFFIXES = ("", *SIDE_FILES)
+STATUS_FILES = (".primary", ".lag")
+
+
+def within(directory, function, *arguments):
+    with contextlib.chdir(directory):
+        return function(*arguments)
+
+
+def present(name, suffixes=SUFFIXES):
+    return [suffix for suffix in suffixes if os.path.lexists(name + suffix)]
+
+
+def remove(name, suffixes):
+    """rm -f"""
+    for suffix in suffixes:
+        with contextlib.suppress(FileNotFoundError):
+            os.unlink(name + suffix)
+
+
+def transfer(tool, source, target, suffixes):
+    """Copies or moves the files of a database in the order of `suffixes`.
+
+    The target's side files are removed first, because SQLite would apply them to the new database.
+    """
+    remove(target, [suffix for suffix in suffixes if suffix or tool == "rm+cp"])
+    for suffix in present(source, suffixes):
+        if tool == "mv":
+            os.rename(source + suffix, target + suffix)
+        elif tool == "rsync":
+            temporary = os.path.join(os.path.dirname(target), ".partial")
+            shutil.copyfile(source + suffix, temporary)
+            os.rename(temporary, target + suffix)
+        else:
+            shutil.copyfile(source + suffix, target + suffix)
+    if tool == "cp":
+        match_side_files(target)
+
+
+def copy_permissions(info, name):
+    os.chown(name, info.st_uid, info.st_gid)
+    os.chmod(name, stat.S_IMODE(info.st_mode))
+
+
+def match_side_files(name):
+    for suffix in present(name, SIDE_FILES):
+        copy_permissions(os.stat(name), name + suffix)
+
+
+def symlink(target, name):
+    """Replaces `name` with a symbolic link atomically."""
+    os.symlink(target, name + ".new")
+    os.rename(name + ".new", name)
+
+
+def may_write(name):
+    """True if SQLite can write or create the database and its side files."""
+    return os.access(os.path.dirname(name), os.W_OK) and (os.access(name, os.W_OK) or not os.path.exists(name))
+
+
+def may_need_writer(name):
+    """True if the database is in WAL mode or has a journal."""
+    with open(name, "rb") as file:
+        return file.read(20)[18:] == b"\2\2" or os.path.exists(name + "-journal")
+
+
+def command(*words):
+    done = subprocess.run(words, capture_output=True, text=True, check=False)
+    return done.returncode, done.stderr
+
+
+def use_ordinary_file(kind):
+    """Creates and removes a file that is not a database. Returns its attributes."""
+    try:
+        with open("note", "wb") as note, socket.socket(socket.AF_UNIX) as listener:
+            if kind == "hard link":
+                os.link("note", "note2")
+            elif kind == "fifo":
+                os.mkfifo("note2")
+            elif kind == "socket":
+                listener.bind("note2")
+            else:
+                os.posix_fallocate(note.fileno(), 0, 10000)
+                os.rename("note", "note2")
+        info = os.stat("note2")
+        return stat.filemode(info.st_mode), info.st_uid, info.st_nlink, info.st_size
+    finally:
+        remove("note", ["", "2"])
+
+
+def tree(directory, with_permissions):
+    """Describes every entry by its relative path. Omits side files and empty files, which are local to a node."""
+    entries = {}
+    for name in os.listdir(directory):
+        if name.endswith(SIDE_FILES) or name in STATUS_FILES:
+            continue
+        path = os.path.join(directory, name)
+        info = os.lstat(path)
+        if stat.S_ISREG(info.st_mode) and info.st_size == 0:
+            continue
+        mode = stat.filemode(info.st_mode)
+        entries[name] = f"{mode} {info.st_uid}:{info.st_gid}" if with_permissions else mode[0]
+        if stat.S_ISLNK(info.st_mode):
+            entries[name] += " -> " + os.readlink(path)
+        elif stat.S_ISDIR(info.st_mode):
+            entries.update({f"{name}/{child}": text for child, text in tree(path, with_permissions).items()})
+    return entries

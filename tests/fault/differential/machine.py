@@ -1,0 +1,344 @@
+"""The steps that Hypothesis combines. Their arguments are literals, so a printed list of steps can be replayed."""
+
+import functools
+import json
+import os
+import pathlib
+import shutil
+
+from hypothesis import strategies as st
+from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition, rule
+
+import files
+import sql
+from connection import State
+from oracle import NAMES, expect
+from process import GROUP, OTHER_GROUP, UIDS, Process
+from world import run_writer
+
+DIRECTORIES = ("d", "e")
+LINK = "current.db"
+RULES = []
+
+
+def one_of(*values):
+    return st.sampled_from(values)
+
+
+def from_state(choices):
+    """Draws one of choices(machine)."""
+    return st.runner().flatmap(lambda machine: st.sampled_from(choices(machine)))
+
+
+# Each of these functions lists the choices that the machine's state offers.
+
+def databases(machine):
+    return list(machine.oracle.contents)
+
+
+def directories(machine):
+    return [name for name in DIRECTORIES if os.path.isdir(machine.oracle.path(name))]
+
+
+def free_directories(machine):
+    return [name for name in DIRECTORIES if name not in directories(machine)]
+
+
+def names(machine):
+    return [name for name in NAMES if os.path.dirname(name) not in free_directories(machine)]
+
+
+def free_names(machine):
+    return [name for name in names(machine) if name not in databases(machine)]
+
+
+def free_top_names(machine):
+    return [name for name in free_names(machine) if "/" not in name]
+
+
+def name_pairs(machine):
+    return [(source, target) for source in databases(machine) for target in names(machine) if source != target]
+
+
+def entries(machine):
+    return databases(machine) + directories(machine)
+
+
+def connections(machine):
+    return list(machine.world.connections)
+
+
+def roles(machine):
+    return ["primary", "replica"] if replica_runs(machine) else ["primary"]
+
+
+def replica_runs(machine):
+    return machine.pair.replica in machine.pair.running
+
+
+USERS = from_state(lambda machine: machine.example.options.users)
+DISK_JOURNALS = ("wal", "delete", "truncate", "persist")
+JOURNALS = one_of(None, None, "wal", *DISK_JOURNALS, "memory", "off")  # None keeps the mode
+LAYOUTS = st.tuples(st.permutations(sql.TABLES), one_of(4096, 4096, 512, 16384), one_of("wal", *DISK_JOURNALS))
+CHANGES = st.tuples(one_of("insert", "insert", *sql.STATEMENTS), one_of(*sql.TABLES), one_of(1, 5, 60))
+KILLS = ("killed after a commit", "killed in a transaction")
+ORDERS = st.permutations(files.SUFFIXES)
+COPY_TOOLS = one_of("cp", "rm+cp", "rsync")
+
+# Hypothesis limits its first examples to ten times the size of the smallest one. That would start two nodes for two steps.
+PADDING = st.binary(min_size=800, max_size=800)
+
+
+def step(when=lambda machine: True, **arguments):
+    """Declares a rule that is recorded, and followed by a comparison.
+
+    An argument is a strategy or a function that lists choices. The rule is available if each such list has an entry.
+    """
+    lists = {name: value for name, value in arguments.items() if not isinstance(value, st.SearchStrategy)}
+
+    def declare(method):
+        def available(machine):
+            return method.__name__ in machine.example.options.rules and all(each(machine) for each in (when, *lists.values()))
+
+        @functools.wraps(method)
+        def run(machine, **values):
+            with machine.example.step(method.__name__, values):
+                machine.start_nodes()
+                method(machine, **values)
+                machine.world.settle()
+
+        RULES.append(method.__name__)
+        return precondition(available)(rule(**arguments | {name: from_state(each) for name, each in lists.items()})(run))
+    return declare
+
+
+class Machine(RuleBasedStateMachine):
+    def __init__(self, example):
+        super().__init__()
+        self.example = example
+        self.config = self.world = self.oracle = self.pair = None
+
+    @initialize(lease=one_of("static", "etcd", "etcd"), sync=one_of("async", "async", "2"), replica_writes=one_of("reject", "wait"),
+                hot_restart=one_of(False, False, True), _padding=PADDING)
+    def configure(self, _padding=None, **config):
+        with self.example.step("configure", config):
+            self.config = config
+            self.world = self.example.create_world(config["lease"], config["hot_restart"],
+                                                   ["--sync", config["sync"], "--replica-writes", config["replica_writes"]])
+            self.oracle, self.pair = self.world.oracle, self.world.pair
+
+    def start_nodes(self):
+        """Starts the nodes at the first step, because Hypothesis tries many examples that have none."""
+        if not self.pair.running:
+            self.world.start()
+
+    def teardown(self):
+        self.example.finish(self._check_everything)
+
+    def _check_everything(self):
+        self.pair.start()
+        self.world.settle()
+        for connection in self.world.connections.values():
+            connection.read()
+        self.world.disconnect(lambda _: True)
+        for name in databases(self):
+            self.oracle.on_both("root", sql.session, name)
+        self.world.settle()
+
+    def _statement(self, change):
+        return sql.statement(*change, self.example.step_number)
+
+    def _schema(self, layout):
+        return sql.schema(*layout, self.example.step_number)
+
+    # Short-lived connections
+
+    @step(user=USERS, name=free_names, layout=LAYOUTS)
+    def create(self, user, name, layout):
+        self.oracle.on_both(self.world.writer(user, name), sql.session, name, self._schema(layout), "rwc")
+
+    @step(user=USERS, name=databases, journal=JOURNALS, change=CHANGES)
+    def write(self, user, name, journal, change):
+        script = self.world.journal_pragma(name, journal) + self._statement(change)
+        self.oracle.on_both(self.world.writer(user, name), sql.session, name, script)
+
+    @step(user=USERS, name=databases)
+    def read(self, user, name):
+        # SQLite needs write permission to create a WAL or to recover.
+        if any(self.oracle.root.call(files.may_need_writer, place.path(name)) for place in (self.oracle, self.pair.primary)):
+            user = self.world.writer(user, name)
+        self.oracle.on_both(user, sql.session, name)
+
+    @step(user=USERS, name=databases, journal=one_of(None, *DISK_JOURNALS), change=CHANGES, ending=one_of(*KILLS))
+    def kill_writer(self, user, name, journal, change, ending):
+        script = self.world.journal_pragma(name, journal) + self._statement(change)
+        user = self.world.writer(user, name)
+        expect(script, run_writer(user, self.pair.primary.path(name), script, ending),
+               run_writer(user, self.oracle.path(name), script, ending))
+
+    @step(user=USERS, name=databases, journal=JOURNALS, change=CHANGES)
+    def write_exclusively(self, user, name, journal, change):
+        """The commit must reach the replica while the connection still holds its lock."""
+        self.world.disconnect(lambda each: each in self.world.open_on_primary(name))
+        script = "PRAGMA locking_mode = EXCLUSIVE;" + self.world.journal_pragma(name, journal) + self._statement(change)
+        with Process(self.world.writer(user, name)) as process:
+            process.call(sql.connect, self.pair.primary.path(name))
+            expect(script, process.attempt(sql.execute, script), run_writer(process.user, self.oracle.path(name), script, "closed"))
+            self.world.settle()
+            process.call(sql.close)
+
+    # Long-lived connections
+
+    @step(role=roles, user=USERS, name=databases, read=one_of(True, True, False))
+    def connect(self, role, user, name, read):
+        connection = self.world.connect(self.example.step_number, getattr(self.pair, role), user, name)
+        if read:
+            connection.read()
+
+    @step(when=replica_runs, user=USERS, name=free_top_names)
+    def connect_early(self, user, name):
+        self.world.connect(self.example.step_number, self.pair.replica, user, name).read()
+
+    @step(when=connections)
+    def read_connections(self):
+        for connection in self.world.connections.values():
+            connection.read()
+
+    @step(key=connections, change=CHANGES)
+    def write_connection(self, key, change):
+        connection = self.world.connections[key]
+        if connection.on_primary and connection.state is State.CURRENT:
+            connection.write(self._statement(change))
+        elif not connection.on_primary or connection.state is State.STALE:
+            connection.write_misdirected(self._statement(("insert", *change[1:])))
+            # The oracle does not follow the commits to a deleted file.
+            self.world.disconnect(lambda each: connection.on_primary and each.on_primary and each.state is State.STALE)
+
+    @step(key=connections, kill=st.booleans())
+    def disconnect(self, key, kill):
+        connection = self.world.connections[key]
+        self.world.disconnect(lambda each: each is connection, kill)
+
+    # Files
+
+    @step(user=USERS, tool=COPY_TOOLS, paths=name_pairs, order=ORDERS)
+    def cp(self, user, tool, paths, order):
+        self.world.transfer(user, tool, *paths, order)
+
+    @step(user=USERS, paths=name_pairs, order=ORDERS)
+    def mv(self, user, paths, order):
+        self.world.transfer(user, "mv", *paths, order)
+
+    @step(user=USERS, tool=COPY_TOOLS, name=names, layout=LAYOUTS, ending=one_of("closed", *KILLS), order=ORDERS)
+    def restore(self, user, tool, name, layout, ending, order):
+        self.world.transfer(user, tool, self.world.build_backup(self._schema(layout), ending), name, order)
+
+    @step(user=USERS, name=databases, order=ORDERS)
+    def rm(self, user, name, order):
+        self.world.replacing(name)
+        self.oracle.on_both(self.world.writer(user, name), files.remove, name, order)
+
+    @step(user=USERS, name=free_directories, mode=one_of("775", "755", "700"))
+    def mkdir(self, user, name, mode):
+        self.oracle.on_both(user, os.mkdir, name, int(mode, 8))
+
+    @step(user=USERS, source=directories, name=free_directories)
+    def mv_directory(self, user, source, name):
+        self.world.replacing(f"{source}/a.db", moved_to=f"{name}/a.db")
+        self.oracle.on_both(user, os.rename, source, name)
+
+    @step(user=USERS, name=directories)
+    def rm_directory(self, user, name):
+        self.world.replacing(f"{name}/a.db")
+        self.oracle.on_both(self.world.writer(user, f"{name}/a.db"), shutil.rmtree, name)
+
+    @step(user=USERS, name=entries, mode=one_of("664", "644", "660", "640", "600", "666"))
+    def chmod(self, user, name, mode):
+        bits = int(mode, 8)
+        if name in DIRECTORIES:
+            bits |= (bits & 0o444) >> 2  # readers may search
+        self.oracle.on_both(user, os.chmod, name, bits)
+        self.oracle.on_both("root", files.match_side_files, name)
+
+    @step(name=entries, owner=USERS, group=one_of(GROUP, OTHER_GROUP))
+    def chown(self, name, owner, group):
+        self.oracle.on_both("root", os.chown, name, UIDS[owner], group)
+        self.oracle.on_both("root", files.match_side_files, name)
+
+    @step(when=databases, owner=USERS)
+    def chown_recursively(self, owner):
+        self.oracle.on_both("root", files.command, "chown", "-R", f"{UIDS[owner]}:{GROUP}", ".")
+
+    @step(user=USERS, name=databases, change=CHANGES)
+    def symlink(self, user, name, change):
+        self.oracle.on_both(user, files.symlink, name, LINK)
+        self.oracle.on_both(self.world.writer(user, name), sql.session, LINK, self._statement(change))
+
+    @step(user=USERS, name=databases, layout=LAYOUTS)
+    def symlink_outside(self, user, name, layout):
+        """Replaces a database with a link to a private file of root, which the nodes must neither replicate nor change."""
+        secret = pathlib.Path(self.world.build_backup(self._schema(layout), "closed"))
+        secret.chmod(0o600)
+        before = secret.stat().st_ctime_ns
+        user = self.world.writer(user, name)
+        self.world.replacing(name)
+        self.oracle.on_both(user, files.remove, name, files.SIDE_FILES)
+        self.oracle.on_both(user, files.symlink, str(secret), name)
+        self.world.settle()
+        self.oracle.on_both(user, os.unlink, name)
+        self.world.settle()
+        expect("the change time of root's file", secret.stat().st_ctime_ns, before)
+
+    @step(when=databases, user=USERS, kind=one_of("hard link", "fifo", "socket", "fallocate"))
+    def ordinary_file(self, user, kind):
+        self.oracle.on_both(user, files.use_ordinary_file, kind)
+
+    # The operator's commands
+
+    @step(name=names, layout=LAYOUTS, ending=one_of("closed", *KILLS))
+    def import_database(self, name, layout, ending):
+        backup = self.world.build_backup(self._schema(layout), ending)
+        path = self.oracle.path(name)
+        existed = os.path.exists(path)
+        self.world.replacing(name)
+        files.transfer("cp", backup, path, files.SUFFIXES)
+        self.oracle.root.call(sql.session, path)
+        self.pair.command(self.pair.primary, "import", "--replace", "--name", name, backup)
+        if not existed:  # a plain directory does not define the owner of an imported database
+            files.copy_permissions(self.oracle.root.call(os.stat, self.pair.primary.path(name)), path)
+            files.match_side_files(path)
+
+    @step(role=roles, name=databases)
+    def export_and_verify(self, role, name):
+        node = getattr(self.pair, role)
+        path = os.path.join(self.world.root, "export.db")
+        node.export(name, path, seconds=20)
+        expect(f"the export of {name} from the {role}", self.oracle.root.attempt(sql.session, path), self.oracle.contents[name])
+        report = json.loads(node.verify(name))
+        expect(f"the verification of {name} on the {role}: {report}", report["ok"], True)
+
+    @step(when=lambda machine: databases(machine) and replica_runs(machine), role=roles, crash=st.booleans())
+    def restart(self, role, crash):
+        node = getattr(self.pair, role)
+        self.world.disconnect(lambda each: each.node is node, kill=crash)
+        # The crash of an elected primary would cost the lifetime of its lease. The cluster torture test covers it.
+        self.pair.stop(node, crash and (role == "replica" or self.config["lease"] == "static"))
+        self.pair.start()
+        self.oracle.adopt_empty_files()
+
+    @step(when=lambda machine: databases(machine) and machine.config["hot_restart"], role=roles)
+    def upgrade(self, role):
+        self.pair.upgrade(getattr(self.pair, role))
+
+    @step(when=lambda machine: databases(machine) and machine.config["sync"] == "async", crash=st.booleans())
+    def stop_or_start_replica(self, crash):
+        if replica_runs(self):
+            self.world.disconnect(lambda each: not each.on_primary, kill=crash)
+            self.pair.stop(self.pair.replica, crash)
+        else:
+            self.pair.start()
+
+    @step(when=lambda machine: databases(machine) and replica_runs(machine) and machine.config["lease"] == "etcd")
+    def promote(self):
+        self.pair.promote()
+        self.oracle.adopt_empty_files()
