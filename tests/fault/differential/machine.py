@@ -18,6 +18,7 @@ from world import run_writer
 
 DIRECTORIES = ("d", "e")
 LINK = "current.db"
+DISK_JOURNALS = ("wal", "delete", "truncate", "persist")
 RULES = []
 
 
@@ -68,6 +69,11 @@ def connections(machine):
     return list(machine.world.connections)
 
 
+def journals(machine):
+    """None keeps the mode. With `sync`, the primary refuses commits that have no journal on disk."""
+    return [None, None, "wal", *DISK_JOURNALS] + (["memory", "off"] if machine.config["sync"] == "async" else [])
+
+
 def roles(machine):
     return ["primary", "replica"] if replica_runs(machine) else ["primary"]
 
@@ -77,8 +83,6 @@ def replica_runs(machine):
 
 
 USERS = from_state(lambda machine: machine.example.options.users)
-DISK_JOURNALS = ("wal", "delete", "truncate", "persist")
-JOURNALS = one_of(None, None, "wal", *DISK_JOURNALS, "memory", "off")  # None keeps the mode
 LAYOUTS = st.tuples(st.permutations(sql.TABLES), one_of(4096, 4096, 512, 16384), one_of("wal", *DISK_JOURNALS))
 CHANGES = st.tuples(one_of("insert", "insert", *sql.STATEMENTS), one_of(*sql.TABLES), one_of(1, 5, 60))
 KILLS = ("killed after a commit", "killed in a transaction")
@@ -157,7 +161,7 @@ class Machine(RuleBasedStateMachine):
     def create(self, user, name, layout):
         self.oracle.on_both(self.world.writer(user, name), sql.session, name, self._schema(layout), "rwc")
 
-    @step(user=USERS, name=databases, journal=JOURNALS, change=CHANGES)
+    @step(user=USERS, name=databases, journal=journals, change=CHANGES)
     def write(self, user, name, journal, change):
         script = self.world.journal_pragma(name, journal) + self._statement(change)
         self.oracle.on_both(self.world.writer(user, name), sql.session, name, script)
@@ -176,7 +180,7 @@ class Machine(RuleBasedStateMachine):
         expect(script, run_writer(user, self.pair.primary.path(name), script, ending),
                run_writer(user, self.oracle.path(name), script, ending))
 
-    @step(user=USERS, name=databases, journal=JOURNALS, change=CHANGES)
+    @step(user=USERS, name=databases, journal=journals, change=CHANGES)
     def write_exclusively(self, user, name, journal, change):
         """The commit must reach the replica while the connection still holds its lock."""
         self.world.disconnect(lambda each: each in self.world.open_on_primary(name))
