@@ -30,7 +30,8 @@ class Recovery {
   Result<Recovered> run() {
     TRY(SnapshotFiles::clean(fs_, install_directory(store_), escape_name(database_.name()), false));
     if (const auto installed = install_snapshot(); installed.has_error()) {
-      if (installed.error().code != Errc::corrupt) return installed.error();
+      if (installed.error().code != Errc::corrupt && installed.error().code != Errc::position)
+        return installed.error();
       return quarantine(installed.error().message);
     }
     if (!from_) TRY(find_start());
@@ -49,7 +50,10 @@ class Recovery {
       result_.why = reserved.error().message;
       return result_;
     }
-    TRY(replay());
+    if (const auto replayed = replay(); replayed.has_error()) {
+      if (replayed.error().code != Errc::position) return replayed.error();
+      mismatch(replayed.error().message);
+    }
     if (result_.needs_snapshot) return quarantine(result_.why);
     TRY(finish());
     if (result_.needs_snapshot) return quarantine(result_.why);

@@ -34,6 +34,14 @@ Result<void> write_empty_index(FileSystem& fs, const std::string& path, const st
   return {};
 }
 
+/// The streams of different databases are not ordered, so the history of a deleted database can arrive after
+/// the databases that have taken its path. It must not displace them.
+bool is_path_reused(const Manifest& manifest, const std::string& name) {
+  for (std::string path = manifest_parent(name); !path.empty(); path = manifest_parent(path))
+    if (manifest.find(path).type == EntryType::database) return true;
+  return manifest.find(name).type == EntryType::directory;
+}
+
 bool creator_may_read(const struct stat& created, const struct stat& database) {
   if (created.st_uid == 0 || created.st_uid == database.st_uid) return true;
   return (database.st_mode & S_IROTH) != 0 ||
@@ -169,6 +177,8 @@ Result<void> Placement::sync_parent(const std::string& name) const {
 
 /// Creates the parent directories of `name`, and quarantines local files that are in the way.
 Result<void> Placement::clear_way(const std::string& name) const {
+  if (is_path_reused(store.manifest(), name))  // the resulting snapshot skips to the deletion
+    return make_error(Errc::position, "the primary has deleted this database and reused its path");
   FileSystem& fs = store.fs();
   for (std::size_t slash = name.find('/'); slash != std::string::npos; slash = name.find('/', slash + 1)) {
     const std::string directory = name.substr(0, slash);
@@ -203,8 +213,11 @@ Result<void> Placement::clear_side_names(const std::string& name) const {
 }
 
 Result<void> Placement::remove(const std::string& name) const {
-  TRY(supersede(name, [&] { return unlink_if_there(name); }));
-  for (const char* suffix : {"-wal", "-shm"}) TRY(unlink_if_there(name + suffix));
+  {
+    MutexLock lock(store.manifest().tree_mutex());  // put() may be clearing the same path
+    TRY(supersede(name, [&] { return unlink_if_there(name); }));
+    for (const char* suffix : {"-wal", "-shm"}) TRY(unlink_if_there(name + suffix));
+  }
   TRY(sync_parent(name));
   ManifestApplier(*this).database_removed(name);
   return {};
@@ -225,6 +238,8 @@ Result<std::string> Placement::make_directory(const std::string& name, const std
 Result<std::string> Placement::quarantine(const std::string& name, const std::string& tag,
                                           const WalMover& move_wal) const {
   FileSystem& fs = store.fs();
+  // A directory that has taken a database's name is not part of that database.
+  if (tag != "local" && is_directory(store.backing_path(name))) return std::string();
   std::vector<std::string> files;
   for (const std::string& file : {name, name + kBeside[0], name + kBeside[1], name + kBeside[2]}) {
     TRY_ASSIGN(const bool exists, fs.exists(store.backing_path(file)));

@@ -19,6 +19,7 @@ struct Placement {
 
   /// Durably renames the synced `image` to the database `name`, quarantining any local file in the way.
   /// Creates the WAL first: without one, SQLite would read in rollback mode and race with backfills.
+  /// Errc::position if the manifest gives the path to a directory or to another database.
   Result<void> put(const std::string& name, const std::string& image, std::uint32_t page_size) const;
   /// Creates an empty file with the permissions of the database `name`, for recovery to fill. Not durable.
   Result<void> put_empty(const std::string& name) const;

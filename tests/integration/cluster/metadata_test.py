@@ -127,6 +127,23 @@ class Tree(MetadataCase):
                 replica.start()
             self.wait_same_tree(primary, replica)
 
+    def test_history_of_a_deleted_database_does_not_displace_its_successor(self):
+        primary, replica = self.pair()
+        create(primary, "name")
+        self.wait_same_tree(primary, replica)
+        replica.stop()
+        for _ in range(8):
+            os.unlink(primary.path("name"))
+            create(primary, "name")
+        os.unlink(primary.path("name"))
+        create(primary, "name/app.db")
+        for end in (replica.kill, replica.stop):
+            replica.start()
+            replica.wait_ready()
+            self.wait_same_tree(primary, replica)
+            self.assertEqual(count(replica.path("name/app.db")), 3)
+            end()
+
     def test_local_files_and_directories_stay(self):
         primary, replica = self.pair()
         create(primary, "tenant/app.db")
@@ -213,7 +230,8 @@ class Permissions(MetadataCase):
         self.wait_same_tree(second, first)
 
     def test_elected_node_fetches_newer_metadata(self):
-        first, second = self.elected_pair()
+        second, first = self.elected_pair()
+        first.promote()  # now both are members
         populate(first)
         self.wait_same_tree(first, second)
         second.stop()

@@ -52,6 +52,23 @@ class Rootless(ClusterCase):
             return mine and theirs and mine[0]["checksum"] == theirs[0].get("applied_checksum")
         wait_until(same, 30, "the replica follows")
 
+    def test_replica_forwards_owners_that_it_cannot_set(self):
+        primary = self.node("primary")
+        middle = self.node_of(USER, "middle", primary)
+        middle.start()
+        last = self.node("last", middle)
+        os.mkdir(primary.path("tenant"), 0o550)
+        shutil.copy(self.database_file("source.db"), primary.path("tenant/app.db"))
+        os.chown(primary.path("tenant/app.db"), 12, 34)
+        os.chmod(primary.path("tenant/app.db"), 0o440)
+
+        def attributes(node):
+            found = os.stat(os.path.join(node.data, "fs/tenant/app.db"))
+            return found.st_uid, found.st_gid, stat.S_IMODE(found.st_mode)
+        wait_until(lambda: os.path.exists(last.path("tenant/app.db")) and attributes(last) == (12, 34, 0o440), 30, "the owner")
+        self.assertEqual(attributes(middle), (USER, USER, 0o600))
+        self.assertEqual(self.sqlite(middle.path("tenant/app.db"), "SELECT count(*) FROM t"), "100")
+
     def test_two_nodes(self):
         primary = self.node_of(USER, "primary")
         replica = self.node_of(USER, "replica", primary)
