@@ -245,7 +245,7 @@ NodeFiles::Sources NodeImpl::file_sources() {
     const auto database = store_->find(name);
     if (database == nullptr || database->deleted()) return std::nullopt;
     Pos pos = role()->position(*database);
-    if (!store_->unreplicated().reason(name).empty()) pos.checksum = Checksum{};  // I14
+    if (store_->unreplicated().differs_from_log(name)) pos.checksum = Checksum{};  // I14
     return pos;
   };
   return sources;
@@ -439,7 +439,7 @@ NodeStatus NodeImpl::status() const {
     s.databases.push_back(std::move(one));
   }
   add_unserved(s, store_->damaged());
-  add_unreplicated(s, store_->unreplicated().list());
+  add_unreplicated(s, store_->unreplicated());
   role->add_databases(s);
   for (const auto& [name, scrubbed] : scrubber_.status())
     if (DatabaseStatus* one = s.find(name)) one->scrub = scrubbed;

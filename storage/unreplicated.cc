@@ -40,6 +40,12 @@ bool Unreplicated::has(std::string_view name, Cause cause) const {
   return it != reports_.end() && it->second.contains(cause);
 }
 
+bool Unreplicated::differs_from_log(std::string_view name) const {
+  MutexLock lock(mutex_);
+  const auto it = reports_.find(name);
+  return it != reports_.end() && it->second.size() > it->second.count(Cause::truncated);
+}
+
 std::string Unreplicated::reason(std::string_view name) const {
   MutexLock lock(mutex_);
   const auto it = reports_.find(name);

@@ -19,6 +19,7 @@ class Unreplicated {
     format,           ///< the file cannot be divided into pages, so capture skips it
     incomplete,       ///< the pages are replicated, but part of the database is not in them
     no_commit_point,  ///< the file has writes, and capture cannot tell whether they are committed
+    truncated,        ///< the files lack pages that they claim; replicas have the same defect
   };
 
   /// `reason` gives the cause and the remedy, without the database's name. Logs it if it is new.
@@ -30,6 +31,8 @@ class Unreplicated {
   void forget_all() EXCLUDES(mutex_);
 
   bool has(std::string_view name, Cause cause) const EXCLUDES(mutex_);
+  /// True if the database has a report and its position does not describe its content.
+  bool differs_from_log(std::string_view name) const EXCLUDES(mutex_);
   /// Returns an empty string if the database has no report.
   std::string reason(std::string_view name) const EXCLUDES(mutex_);
   /// Maps each reported database to its reason().

@@ -86,7 +86,7 @@ Result<FileSummary> FormatTracker::check_file() {
   } else if (file.journaling == sqlite::Journaling::foreign) {
     report(Cause::incomplete, kForeignFormat);
   } else {
-    report(Cause::incomplete, file.claimed_pages > file.file_pages ? kMissingPages : std::string_view());
+    report(Cause::truncated, file.claimed_pages > file.file_pages ? kMissingPages : std::string_view());
   }
   return file;
 }
@@ -105,7 +105,7 @@ Result<std::uint32_t> FormatTracker::check_commit(std::uint32_t page_size, std::
   if (file.journaling == sqlite::Journaling::foreign) {
     report(Cause::incomplete, kForeignFormat);
   } else {
-    report(Cause::incomplete, pages < commit ? kMissingPages : std::string_view());
+    report(Cause::truncated, pages < commit ? kMissingPages : std::string_view());
   }
   return pages;
 }

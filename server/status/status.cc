@@ -155,11 +155,11 @@ void add_unserved(NodeStatus& status, const std::map<std::string, Error>& damage
   for (const auto& [name, error] : damaged) find_or_add(status, name).fault = error.message;
 }
 
-void add_unreplicated(NodeStatus& status, const std::map<std::string, std::string>& reasons) {
-  for (const auto& [name, reason] : reasons) {
+void add_unreplicated(NodeStatus& status, const storage::Unreplicated& reports) {
+  for (const auto& [name, reason] : reports.list()) {
     DatabaseStatus& one = find_or_add(status, name);
     one.not_replicated = reason;
-    one.pos.checksum = Checksum{};
+    if (reports.differs_from_log(name)) one.pos.checksum = Checksum{};
   }
 }
 

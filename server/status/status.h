@@ -85,9 +85,9 @@ DatabaseStatus database_status(storage::Database& database, const storage::Store
 /// Adds the databases of Store::damaged() as stopped.
 void add_unserved(NodeStatus& status, const std::map<std::string, Error>& damaged);
 
-/// I14: marks or adds the databases of Unreplicated::list(), and zeroes their checksums so that their
-/// positions equal no replica's.
-void add_unreplicated(NodeStatus& status, const std::map<std::string, std::string>& reasons);
+/// I14: marks or adds the reported databases. One that differs from its log gets a zero checksum, so that its
+/// position equals no replica's.
+void add_unreplicated(NodeStatus& status, const storage::Unreplicated& reports);
 
 /// Adds the reports in lost+found. Logs read errors.
 void add_diverged(NodeStatus& status, storage::Store& store);

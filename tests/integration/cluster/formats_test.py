@@ -339,7 +339,7 @@ class UntrustedSizes(FormatCase):
 
     def test_longer_file_and_read_only_version(self):
         self.start()
-        for name, mode, offset in (("read-only", "delete", 18), ("longer", "delete", 50_000), ("longer-wal", "wal", 2 << 20)):
+        for name, mode, offset in (("read-only", "delete", 18), ("longer", "delete", 50_000), ("much-longer", "wal", 2 << 20)):
             source = self.database_file(name, journal_mode=mode)
             patch(source, offset, b"\3")
             self.copy_in(source, name)
