@@ -192,6 +192,7 @@ Result<void> MountImpl::resume_serving(const MountOptions& options) {
   if (options.before_serving) TRY(options.before_serving(access_));
   invalidator_.start(session_->handle());
   TRY(session_->start(kInitDeadline_ms));
+  operations_.fence.resume();
   invalidator_.post(kRootNode);  // the listing may have changed during the restart
   serving_since_ = monotonic_now();
   MutexLock lock(stop_mutex_);

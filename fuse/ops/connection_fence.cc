@@ -28,6 +28,14 @@ void ConnectionFence::set_directories(std::string mountpoint, std::string lost_f
   lost_found_ = std::move(lost_found);
 }
 
+void ConnectionFence::resume() {
+  for (NodeView& node : p_.nodes.stale_nodes()) {
+    if (node.kind != FileKind::shm || !node.hidden) continue;
+    reopen(node);
+    revoker_.poison(node);
+  }
+}
+
 // ---- finding connections ----
 
 std::optional<NodeView> ConnectionFence::node_at(std::string_view path) const {
@@ -218,7 +226,8 @@ void ConnectionFence::disconnect(InodeId id) {
 ConnectionFence::Fenced ConnectionFence::begin(const std::string& database, Handles handles) {
   Fenced fenced{database};
   auto file = node_at(database);
-  if (!file || file->stale || file->shared || file->kind == FileKind::directory) return fenced;
+  // Without a node, the previous process may have died here after it fenced only the database file.
+  if (file && (file->stale || file->shared || file->kind == FileKind::directory)) return fenced;
   const bool connected = has_connections(file);
   if (connected)
     LOG_INFO("{}: deleted, renamed or replaced while open; its connections fail until they are reopened",
@@ -226,7 +235,7 @@ ConnectionFence::Fenced ConnectionFence::begin(const std::string& database, Hand
   // A writer closes its journal just before it unlinks it.
   const bool committing = connected && node_at(database + "-journal") && revoker_.has_writer(database);
   if (connected) check_journals_until_ = monotonic_now() + kLateJournalWindow;
-  make_stale(*file);
+  if (file) make_stale(*file);
   for (const auto& [suffix, kind] : {std::pair("-shm", FileKind::shm), std::pair("-wal", FileKind::wal),
                                      std::pair("-journal", FileKind::journal)}) {
     std::vector<NodeView> sides = p_.nodes.formerly_at(database + suffix);
@@ -235,7 +244,8 @@ ConnectionFence::Fenced ConnectionFence::begin(const std::string& database, Hand
     for (const NodeView& found : sides) {
       auto side = p_.nodes.find(found.id);
       if (!side || side->stale) continue;
-      const bool in_use = handles == Handles::all ? side->opens != 0 : connected && has_connections(side);
+      const bool in_use =
+          handles == Handles::all ? side->opens != 0 : (connected || !file) && has_connections(side);
       if (!in_use && !(committing && kind == FileKind::journal)) continue;
       side->kind = kind;  // a rename may have changed it
       p_.nodes.set_kind(side->id, kind);
@@ -246,7 +256,7 @@ ConnectionFence::Fenced ConnectionFence::begin(const std::string& database, Hand
       fenced.nodes.push_back(std::move(*side));
     }
   }
-  fenced.nodes.push_back(std::move(*file));
+  if (file) fenced.nodes.push_back(std::move(*file));
   return fenced;
 }
 

@@ -21,6 +21,9 @@ class ConnectionFence {
 
   /// Call before the first request. See MountOptions.
   void set_directories(std::string mountpoint, std::string lost_found);
+  /// After a hot restart, once requests are served: poisons the stale wal-indexes, in case that was left
+  /// undone.
+  void resume();
 
   /// Observer::run() for an unlink, a rename or a truncation by path. If the observer allows the operation,
   /// the affected connections are fenced. EBUSY: a rename would leave a database half written.
