@@ -68,6 +68,9 @@ class MetadataCase(ClusterCase):
     def wait_same_tree(self, primary, replica):
         wanted = tree(primary)
         self.assertIsNotNone(wanted)
+        for name in wanted:
+            if wanted[name][2].startswith("-"):
+                wait_same_position(primary, replica, name)
         wait_until(lambda: tree(replica) == wanted, 20, lambda: f"{tree(replica)} is not {wanted}\n{replica.log_tail()}")
 
 
