@@ -86,6 +86,7 @@ void ClientLocks::invalidate_entry(const std::string& path) {
   const std::string name = slash == std::string::npos ? path : path.substr(slash + 1);
   const auto parent = nodes_.find_path(slash == std::string::npos ? "" : path.substr(0, slash));
   if (!parent) return;
+  if (const auto node = nodes_.find(*parent); !node || node->kind != FileKind::directory) return;
   nodes_.detach_idle(*parent, name);
   invalidator_.entry(*parent, name);
 }

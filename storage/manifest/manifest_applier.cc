@@ -110,10 +110,14 @@ Result<void> ManifestApplier::place(const std::string& path, const ManifestEntry
   if (err != 0) return errno_error("stat", err);
   if (path.empty() && store_.options().keep_root_owner)
     return set_attributes(path, {entry.type, st.st_uid, st.st_gid, entry.mode, {}});
-  if (entry.type == EntryType::directory && S_ISDIR(st.st_mode)) return set_attributes(path, entry);
+  if (entry.type == EntryType::directory && S_ISDIR(st.st_mode)) {
+    if (!path.empty() && store_.manifest().find(path).type != entry.type) adopt_directory(path);
+    return set_attributes(path, entry);
+  }
   if (entry.type == EntryType::symlink && S_ISLNK(st.st_mode)) {
     std::string target;
-    if (confined::read_symlink(locate(path), target) != 0 || target != entry.target)
+    if (confined::read_symlink(locate(path), target) != 0 || target != entry.target ||
+        store_.manifest().find(path).target != target)
       return create(path, entry);
     return set_attributes(path, entry);
   }
@@ -151,6 +155,15 @@ Result<void> ManifestApplier::create(const std::string& path, const ManifestEntr
   const Result<void> set = set_attributes(path, entry);
   entry_changed(path);
   return set;
+}
+
+// A client created the directory, or a process that died before it could sync it and tell the kernel. A valid
+// entry must not be invalidated, because that breaks getcwd() inside the directory.
+void ManifestApplier::adopt_directory(const std::string& path) {
+  MountAccess* const access = placement_.access;
+  if (access != nullptr && access->open(path, O_PATH | O_DIRECTORY).has_error())
+    access->invalidate_entry(path);
+  unsynced_.insert(parent_directory(store_.backing_path(path)));
 }
 
 bool ManifestApplier::remove(const std::string& path) {

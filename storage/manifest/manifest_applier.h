@@ -33,6 +33,7 @@ class ManifestApplier {
   Result<void> place(const std::string& path, const ManifestEntry& entry);
   Result<void> place_database(const std::string& name, ManifestEntry entry);
   Result<void> create(const std::string& path, const ManifestEntry& entry);
+  void adopt_directory(const std::string& path);
   /// Removes `path` if it is a symbolic link or an empty directory. Returns true if it did.
   bool remove(const std::string& path);
   bool is_side_file(const std::string& path) const;

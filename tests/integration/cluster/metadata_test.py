@@ -175,6 +175,15 @@ class Tree(MetadataCase):
         primary.start()
         self.wait_same_tree(primary, replica)
 
+    def test_directory_that_both_nodes_created_stays_in_use(self):
+        primary, replica = self.pair()
+        os.mkdir(replica.path("data"))
+        directory = os.open(replica.path("data"), os.O_PATH)
+        self.addCleanup(os.close, directory)
+        create(primary, "data/app.db")
+        wait_same_position(primary, replica, "data/app.db")
+        self.assertEqual(os.readlink(f"/proc/self/fd/{directory}"), replica.path("data"))
+
     def test_own_owner_of_the_root_wins(self):
         primary, replica = self.pair(["--owner", f"{OTHER_USER}:{OTHER_USER}"])
         os.chmod(primary.mount, 0o711)
