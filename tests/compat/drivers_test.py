@@ -41,7 +41,10 @@ class Application:
         self.rows = []
 
     def open(self, node):
-        db = self.connections[node] = ConnectionProcess(DRIVERS[self.driver](node.path(self.database)))
+        path = node.path(self.database)
+        if self.driver == "ncruces" and "--replica-writes" not in node.extra and not node.is_primary():
+            path = f"file:{path}?mode=ro"  # its VFS, unlike SQLite's, does not retry a refused open as read-only
+        db = self.connections[node] = ConnectionProcess(DRIVERS[self.driver](path))
         self.case.addCleanup(db.kill)
         if self.driver == "sqlcipher":
             db.execute(KEY)
