@@ -16,6 +16,13 @@ Result<std::uint32_t> commit_ended_by(const File& wal, std::uint64_t offset, Byt
   const auto frame = static_cast<std::uint32_t>((offset - kWalHeaderSize) / frame_size + 1);
   const auto begin = static_cast<std::size_t>((offset - kWalHeaderSize) % frame_size);
   const std::size_t end = begin + data.size();
+  // Turso's engine writes several frames at once.
+  for (std::size_t count = end / frame_size; count > 1; --count) {
+    const FrameHeader later =
+        parse_frame_header(data.subspan((count - 1) * frame_size - begin, kWalFrameHeaderSize));
+    if (later.commit != 0 && later.salts == wal_header->salts)
+      return static_cast<std::uint32_t>(frame + count - 1);
+  }
   const bool header_alone = end == kWalFrameHeaderSize;
   if (!header_alone && end < frame_size) return 0;
   Bytes bytes(header_alone ? frame_size : kWalFrameHeaderSize);
