@@ -218,7 +218,13 @@ Result<int> CapturedDatabase::write_database(const Op& op, FunctionRef<int()> pe
         TRY(pipeline_->capture([](WalCapture&, JournalCapture&) { return Result<void>(); }));
       TRY(pipeline_->gate(Trigger::backfill));
     }
-    const bool wal_has_frames = files_.wal() && pipeline_->wal().cursor().position().frame != 0;
+    bool wal_has_frames = files_.wal() && pipeline_->wal().cursor().position().frame != 0;
+    if (wal_has_frames && is_write && op.offset == 0) {
+      // The cursor stays when a WAL is emptied. Turso's engine then changes its mode by writing page 1
+      // directly.
+      TRY_ASSIGN(const std::uint64_t wal_size, files_.wal()->size());
+      wal_has_frames = wal_size > sqlite::kWalHeaderSize;
+    }
     const bool backfill = !external && wal_has_frames && !journal.is_active() && can_be_backfill(op);
     if (!is_write && !backfill && !external) TRY(journal.capture_shrink(op.size));
     captured = database_.pos() != before;

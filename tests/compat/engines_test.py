@@ -30,7 +30,8 @@ class ChecksumVfs(CompatCase):
         for mode in modes:
             self.execute(first.path(f"{mode}.db"), f"CREATE TABLE t(x); VACUUM; PRAGMA journal_mode={mode}")
         for rows, primary, replica in ((1, first, second), (2, second, first)):
-            primary.promote()
+            if primary is second:
+                primary.promote()
             for mode in modes:
                 self.execute(primary.path(f"{mode}.db"), "INSERT INTO t VALUES(randomblob(20000))")
                 wait_same_position(primary, replica, f"{mode}.db")
@@ -99,3 +100,22 @@ class Turso(CompatCase):
         node = self.node("primary")
         self.turso(node.path("a.db")).execute("PRAGMA journal_mode=mvcc", "CREATE TABLE t(x)", "INSERT INTO t VALUES(1)")
         wait_until(lambda: "a.db is not replicated" in self.sluice("status", "--url", node.url)[0], 20, "the status reports it")
+
+    def test_leaving_mvcc_mode_resumes_replication(self):
+        primary, replica = self.pair()
+        db = self.turso(primary.path("a.db"))
+        db.execute("PRAGMA journal_mode=mvcc", "CREATE TABLE t(x)", "INSERT INTO t VALUES(1)", "PRAGMA journal_mode=wal",
+                   "INSERT INTO t VALUES(2)")
+        db.close()
+        wait_until(lambda: primary.position("a.db") == replica.position("a.db"), 20, "equal positions")
+        self.assertEqual(count(replica.path("a.db")), 2)
+
+    def test_commits_wait_for_the_quorum(self):
+        primary = self.node("primary", extra=["--sync", "2", "--sync-timeout", "3s"])
+        replica = self.node("replica", primary)
+        replica.wait_ready()
+        db = self.turso(primary.path("a.db"))
+        db.execute("CREATE TABLE t(x)", "INSERT INTO t VALUES(randomblob(20000))")
+        self.assertRaises(sqlite3.OperationalError, self.turso(primary.path("b.db")).execute, "PRAGMA journal_mode=mvcc")
+        replica.stop()
+        self.assertRaises(sqlite3.OperationalError, db.execute, "CREATE TABLE u(x)")
