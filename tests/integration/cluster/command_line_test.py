@@ -55,7 +55,7 @@ class ImportExport(ClusterCase):
         try:
             for n, node in enumerate((primary, replica, primary, replica)):
                 out = os.path.join(self.root, f"out{n}.db")
-                self.sluice("export", "--name", "a.db", "--url", node.url, out)
+                self.sluice("export", "--name", "a.db", "--url", node.url, out, user=self.user)
                 self.assertEqual(integrity(out), "ok")
                 copy = connect(out)
                 a, b = copy.execute("SELECT a, b FROM pair").fetchone()
@@ -78,7 +78,7 @@ class ImportExport(ClusterCase):
         os.mkfifo(out + ".fifo")
         _, err = self.sluice("export", "--force", "--name", "a.db", "--url", primary.url, out + ".fifo", code=1)
         self.assertIn("not a regular file", err)
-        self.sluice("export", "--force", "--name", "a.db", "--url", primary.url, out)
+        self.sluice("export", "--force", "--name", "a.db", "--url", primary.url, out, user=self.user)
         self.assertEqual(count(out), 10)
         _, err = self.sluice("export", "--name", "none.db", "--url", primary.url, out + "2", code=1)
         self.assertIn("none.db", err)

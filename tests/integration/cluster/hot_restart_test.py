@@ -357,7 +357,8 @@ class Ends(HotRestartCase):
         real = node.mount
         os.symlink(self.root, os.path.join(self.root, "link"))
         node.mount = os.path.join(self.root, "link", "primary")
-        command = [BINARY, "mount", "--hot-restart", "--data", node.data, "--listen", f"127.0.0.1:{node.port}", node.mount]
+        command = [BINARY, "mount", "--hot-restart", "--data", node.data, "--listen", f"127.0.0.1:{node.port}",
+                   *node.owner_flags(), node.mount]
         with as_root(), open(node.log_path, "ab") as log:
             node.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
         wait_until(lambda: node.get("/v1/health")[0] == 200, 30, node.log_tail)
