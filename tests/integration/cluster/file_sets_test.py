@@ -10,7 +10,8 @@ import subprocess
 import sys
 import threading
 
-from cases import ClusterCase, connect, fill, wait_same_position, wait_until
+from cases import BINARY, ClusterCase, connect, fill, wait_same_position, wait_until
+from nodes import SupervisedNode
 
 CHANGED = "SELECT count(*), count(*) FILTER (WHERE text LIKE 'changed%') FROM t"
 # Spills to the file, and reuses free pages, which SQLite does not journal.
@@ -260,6 +261,34 @@ class Quorum(FileSetCase):
                            f"PRAGMA synchronous={synchronous}", "CREATE TABLE t(x)")
             with self.assertRaisesRegex(sqlite3.OperationalError, "I/O error"):
                 client.execute("INSERT INTO t VALUES(1)")
+
+
+class HotRestart(FileSetCase):
+    def start_nodes(self):
+        primary = SupervisedNode(BINARY, self.root, "primary")
+        self.addCleanup(primary.close)
+        primary.start()
+        return primary, self.node("replica", primary)
+
+    def test_unfinished_changes_continue(self):
+        self.with_hot_journal(self.primary.path("dead.db"))
+        clients = {}
+        for mode, option in (("DELETE", "nolock=1"), ("MEMORY", "")):
+            client = self.connection_process(f"file:{self.create(self.primary.path(mode))}?{option}")
+            before = self.primary.position(mode).split("/")[0]
+            client.execute(f"PRAGMA journal_mode={mode}", *SPILL)
+            clients[mode] = client, before
+        source = self.with_wal(self.outside("w.db"))
+        shutil.copyfile(source, self.primary.path("w.db"))
+        with open(self.primary.path("w.db-wal"), "wb") as wal:
+            self.primary.wait_worker(self.primary.kill_worker())
+            self.expect("dead.db", 0)
+            wal.write(content(source + "-wal"))
+        self.expect("w.db", 50)
+        for name, (client, before) in clients.items():
+            self.assertEqual(self.primary.position(name).split("/")[0], before, name)
+            client.execute("COMMIT")
+            self.expect(name, 300)
 
 
 class Handoff(FileSetCase):
