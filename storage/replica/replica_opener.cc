@@ -17,7 +17,12 @@ Result<void> ReplicaOpener::open() {
     if (held) return adopt(std::move(*held));
   }
   TRY_ASSIGN(const bool disconnected, installer_.resume_new_file());
-  if (disconnected) return recover_live();
+  if (disconnected) {
+    TRY(recover_live());
+    // If clients have reconnected to the old content, the marker makes the snapshot fence them again.
+    if (health_.failed()) return {};
+    return context_.store.markers().remove_unsynced(Marker::new_file, name_);
+  }
   if (context_.options.resume) {
     TRY_ASSIGN(const bool sync_failed, context_.store.markers().exists(Marker::sync_failed, name_));
     if (sync_failed) health_.fail("a sync of its file failed in the previous process");

@@ -367,7 +367,6 @@ Result<bool> SnapshotInstaller::resume_new_file() {
   if (retained) TRY(context_.placement().quarantine(name_, "unfit"));  // the log cannot complete the file
   TRY(markers.remove(Marker::retained_wal, name_));
   context_.placement().forget_all(name_);
-  TRY(markers.remove_unsynced(Marker::new_file, name_));
   return true;
 }
 
