@@ -21,6 +21,7 @@ class Writer(threading.Thread):
         self.acknowledged = []
         self.refused = []
         self.ending = threading.Event()
+        self.between_commits = None  # called once by this thread
 
     def run(self):
         db = sqlite3.connect(self.path, timeout=20, isolation_level=None)
@@ -29,6 +30,9 @@ class Writer(threading.Thread):
             for statement in [*self.pragmas, TABLE]:
                 db.execute(statement)
             while not self.ending.is_set():
+                if self.between_commits:
+                    self.between_commits()
+                    self.between_commits = None
                 n += 1
                 try:
                     db.execute("INSERT INTO t VALUES(?, randomblob(600))", (n,))
@@ -128,6 +132,11 @@ class HotRestart(ClusterCase):
         primary.start()
         replica = self.node("replica", primary)
         replica.wait_ready()
+
+        def suspend_replica():
+            replica.process.send_signal(signal.SIGSTOP)
+            os.waitid(os.P_PID, replica.process.pid, os.WSTOPPED)
+
         for journal in ("wal", "delete"):
             name = f"{journal}.db"
             writer = Writer(primary.path(name), journal, "normal")
@@ -135,9 +144,9 @@ class HotRestart(ClusterCase):
             self.addCleanup(writer.join, 60)
             self.addCleanup(writer.ending.set)
             wait_until(lambda w=writer: len(w.acknowledged) >= 3, 60, "commits are acknowledged")
-            replica.process.send_signal(signal.SIGSTOP)
             self.addCleanup(replica.process.send_signal, signal.SIGCONT)
-            wait_until(lambda: primary.status()["sync"]["waiting"] == 1, 30, "a commit waits")
+            writer.between_commits = suspend_replica  # so that no acknowledgement is in flight
+            wait_until(lambda w=writer: not w.between_commits and primary.status()["sync"]["waiting"] == 1, 30, "a commit waits")
             before = len(writer.acknowledged)
             old = primary.kill_worker()
             primary.wait_worker(old)
