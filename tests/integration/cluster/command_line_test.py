@@ -162,7 +162,7 @@ class VerifyAndLog(ClusterCase):
         self.assertIn("(verified)", out)
         self.assertRegex(out, r"(?m)^page +\d+")
         target = os.path.join(self.root, "one.ltx")
-        self.sluice("log", "extract", "a.db", "1", target, "--url", primary.url)
+        self.sluice("log", "extract", "a.db", "1", target, "--url", primary.url, user=self.user)
         with open(target, "rb") as file:
             self.assertEqual(file.read(4), b"LTX1")
         self.sluice("log", "dump", "a.db", "99999", "--url", primary.url, code=1)
