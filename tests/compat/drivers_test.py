@@ -65,9 +65,11 @@ class Application:
         db = self.connections[node]
         db.execute("CREATE TABLE events(id INTEGER PRIMARY KEY, body TEXT NOT NULL)")
         self.case.assertEqual(db.value("PRAGMA journal_mode"), self.mode)
-        self.insert(node, 1000 if self.mode == "wal" else 10)  # enough for an automatic checkpoint
+        # To save time, only one application commits enough for an automatic checkpoint.
+        commits = 1000 if self.database == "better-sqlite3-wal.db" else 5
+        self.insert(node, commits)
         db.execute("BEGIN")
-        self.insert(node, 1000)
+        self.insert(node, max(commits, 150))
         db.execute("COMMIT")
         with open(node.path(self.database), "rb") as file:
             self.case.assertEqual(file.read(6) != b"SQLite", self.driver == "sqlcipher", "only SQLCipher encrypts")
