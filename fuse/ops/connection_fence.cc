@@ -228,6 +228,9 @@ ConnectionFence::Fenced ConnectionFence::begin(const std::string& database, Hand
   auto file = node_at(database);
   // Without a node, the previous process may have died here after it fenced only the database file.
   if (file && (file->stale || file->shared || file->kind == FileKind::directory)) return fenced;
+  struct stat st {};
+  if (file && file->kind == FileKind::plain && p_.tree.stat(database, st) == 0 && st.st_size != 0)
+    return fenced;  // an ordinary file
   const bool connected = has_connections(file);
   if (connected)
     LOG_INFO("{}: deleted, renamed or replaced while open; its connections fail until they are reopened",

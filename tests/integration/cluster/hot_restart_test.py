@@ -174,7 +174,7 @@ class Replica(ReplicaCase):
                 replica.kill_worker()
                 replica.wait_worker(after=before)
                 os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)  # bypass the page cache
-                self.assertEqual(reader.execute("SELECT count(*), max(text) FROM t").fetchone()[0], rows)
+                self.assertRaises(sqlite3.OperationalError, reader.execute, "SELECT count(*) FROM t")  # I11
                 self.assertEqual(file.read(16), b"SQLite format 3\0")
             reader.close()
         wait_until(lambda: replica.list_data("unlinked") == [], 30, "closed files are removed")
