@@ -29,6 +29,7 @@ class Connection:
         self.names = {name}  # includes the names to which the database was moved
         self._oracle = oracle
         self._history = [sql.EMPTY]  # the contents that a stale connection may return; EMPTY means "no such table"
+        self._snapshot = None  # the content that the open read transaction sees
         self._was_on_replica = False
         self._process = Process(user)
         self._twin = None
@@ -72,17 +73,25 @@ class Connection:
         if not self.on_primary:
             self._was_on_replica = True
             self._kill_twin()
+        elif self._snapshot is not None:
+            self.read()  # after a promotion, the transaction would delay writers
         if self.state is State.EARLY and self.name in contents:
             self.state = State.CURRENT
         elif self.state is State.STALE:
             self._history += [contents[name] for name in self.names if name in contents and contents[name] not in self._history]
 
+    def begin(self):
+        """Starts a read transaction on a replica. It lasts until the next use of the connection."""
+        self._process.call(sql.begin_reading)
+        self._snapshot = self._oracle.contents[self.name]
+
     def read(self):
+        snapshot, self._snapshot = self._snapshot, None
         actual = self._process.attempt(sql.read)
         if self.state is State.CURRENT:
-            expect(self, actual, self._oracle.contents[self.name])
+            expect(self, actual, snapshot or self._oracle.contents[self.name])
         elif not isinstance(actual, Error):
-            expect(self, actual, *self._history)
+            expect(self, actual, *([snapshot] if snapshot else self._history))
 
     def write(self, script):
         """Runs the script on a current connection of the primary."""
@@ -100,6 +109,8 @@ class Connection:
 
     def write_misdirected(self, script):
         """Runs a script that changes the database on a replica, or on a stale connection."""
+        if self._snapshot is not None:
+            self.read()
         if isinstance(self._process.attempt(sql.execute_without_waiting, script), Error):
             return
         if not self.on_primary:

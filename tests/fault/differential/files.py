@@ -74,6 +74,16 @@ def may_need_writer(name):
         return file.read(20)[18:] == b"\2\2" or os.path.exists(name + "-journal")
 
 
+def page_size(name):
+    with open(name, "rb") as file:
+        return int.from_bytes(file.read(18)[16:], "big")
+
+
+def same_position(one, other):
+    with open(one + "-pos", "rb") as first, open(other + "-pos", "rb") as second:
+        return first.read() == second.read()
+
+
 def command(*words):
     done = subprocess.run(words, capture_output=True, text=True, check=False)
     return done.returncode, done.stderr

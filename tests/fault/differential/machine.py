@@ -1,6 +1,5 @@
 """The steps that Hypothesis combines. Their arguments are literals, so a printed list of steps can be replayed."""
 
-import functools
 import json
 import os
 import pathlib
@@ -19,7 +18,7 @@ from world import run_writer
 DIRECTORIES = ("d", "e")
 LINK = "current.db"
 DISK_JOURNALS = ("wal", "delete", "truncate", "persist")
-RULES = []
+RULES = {}  # name -> one copy of the rule per unit of weight
 
 
 def one_of(*values):
@@ -93,29 +92,42 @@ COPY_TOOLS = one_of("cp", "rm+cp", "rsync")
 PADDING = st.binary(min_size=800, max_size=800)
 
 
-def step(when=lambda machine: True, **arguments):
+def step(when=lambda machine: True, weight=1, uses_replica=False, **arguments):
     """Declares a rule that is recorded, and followed by a comparison.
 
     An argument is a strategy or a function that lists choices. The rule is available if each such list has an entry.
+    `weight` is its relative frequency. With `uses_replica`, the replica catches up first.
     """
     lists = {name: value for name, value in arguments.items() if not isinstance(value, st.SearchStrategy)}
+    strategies = arguments | {name: from_state(choices) for name, choices in lists.items()}
 
     def declare(method):
         def available(machine):
             return method.__name__ in machine.example.options.rules and all(each(machine) for each in (when, *lists.values()))
 
-        @functools.wraps(method)
-        def run(machine, **values):
-            with machine.example.step(method.__name__, values):
-                machine.start_nodes()
-                method(machine, **values)
-                machine.world.settle()
+        def make_rule(number):
+            def run(machine, **values):
+                with machine.example.step(method.__name__, values):
+                    machine.prepare(uses_replica)
+                    method(machine, **values)
+                    machine.world.compare(machine.config["wait_for_replica"])
+            run.__name__ = f"{method.__name__}_{number}"
+            return precondition(available)(rule(**strategies)(run))
 
-        RULES.append(method.__name__)
-        return precondition(available)(rule(**arguments | {name: from_state(each) for name, each in lists.items()})(run))
+        RULES[method.__name__] = [make_rule(number) for number in range(weight)]
+        return RULES[method.__name__][0]
     return declare
 
 
+def weighted(machine_class):
+    """Adds the further copies of each rule, because Hypothesis has no weights."""
+    for copies in RULES.values():
+        for copy in copies[1:]:
+            setattr(machine_class, copy.__name__, copy)
+    return machine_class
+
+
+@weighted
 class Machine(RuleBasedStateMachine):
     def __init__(self, example):
         super().__init__()
@@ -123,7 +135,7 @@ class Machine(RuleBasedStateMachine):
         self.config = self.world = self.oracle = self.pair = None
 
     @initialize(lease=one_of("static", "etcd", "etcd"), sync=one_of("async", "async", "2"), replica_writes=one_of("reject", "wait"),
-                hot_restart=one_of(False, False, True), _padding=PADDING)
+                hot_restart=one_of(False, False, True), wait_for_replica=st.booleans(), _padding=PADDING)
     def configure(self, _padding=None, **config):
         with self.example.step("configure", config):
             self.config = config
@@ -131,23 +143,24 @@ class Machine(RuleBasedStateMachine):
                                                    ["--sync", config["sync"], "--replica-writes", config["replica_writes"]])
             self.oracle, self.pair = self.world.oracle, self.world.pair
 
-    def start_nodes(self):
-        """Starts the nodes at the first step, because Hypothesis tries many examples that have none."""
+    def prepare(self, uses_replica):
         if not self.pair.running:
-            self.world.start()
+            self.world.start()  # not in configure(), because Hypothesis tries many examples without a step
+        if uses_replica and not self.config["wait_for_replica"]:
+            self.world.compare()
 
     def teardown(self):
         self.example.finish(self._check_everything)
 
     def _check_everything(self):
         self.pair.start()
-        self.world.settle()
+        self.world.compare()
         for connection in self.world.connections.values():
             connection.read()
         self.world.disconnect(lambda _: True)
         for name in databases(self):
             self.oracle.on_both("root", sql.session, name)
-        self.world.settle()
+        self.world.compare()
 
     def _statement(self, change):
         return sql.statement(*change, self.example.step_number)
@@ -157,11 +170,11 @@ class Machine(RuleBasedStateMachine):
 
     # Short-lived connections
 
-    @step(user=USERS, name=free_names, layout=LAYOUTS)
+    @step(user=USERS, name=free_names, layout=LAYOUTS, weight=2)
     def create(self, user, name, layout):
         self.oracle.on_both(self.world.writer(user, name), sql.session, name, self._schema(layout), "rwc")
 
-    @step(user=USERS, name=databases, journal=journals, change=CHANGES)
+    @step(user=USERS, name=databases, journal=journals, change=CHANGES, weight=3)
     def write(self, user, name, journal, change):
         script = self.world.journal_pragma(name, journal) + self._statement(change)
         self.oracle.on_both(self.world.writer(user, name), sql.session, name, script)
@@ -173,7 +186,7 @@ class Machine(RuleBasedStateMachine):
             user = self.world.writer(user, name)
         self.oracle.on_both(user, sql.session, name)
 
-    @step(user=USERS, name=databases, journal=one_of(None, *DISK_JOURNALS), change=CHANGES, ending=one_of(*KILLS))
+    @step(user=USERS, name=databases, journal=one_of(None, *DISK_JOURNALS), change=CHANGES, ending=one_of(*KILLS), weight=3)
     def kill_writer(self, user, name, journal, change, ending):
         script = self.world.journal_pragma(name, journal) + self._statement(change)
         user = self.world.writer(user, name)
@@ -188,27 +201,29 @@ class Machine(RuleBasedStateMachine):
         with Process(self.world.writer(user, name)) as process:
             process.call(sql.connect, self.pair.primary.path(name))
             expect(script, process.attempt(sql.execute, script), run_writer(process.user, self.oracle.path(name), script, "closed"))
-            self.world.settle()
+            self.world.compare()
             process.call(sql.close)
 
     # Long-lived connections
 
-    @step(role=roles, user=USERS, name=databases, read=one_of(True, True, False))
-    def connect(self, role, user, name, read):
+    @step(role=roles, user=USERS, name=databases, then=one_of("read", "read", "begin", "idle"), weight=4, uses_replica=True)
+    def connect(self, role, user, name, then):
         connection = self.world.connect(self.example.step_number, getattr(self.pair, role), user, name)
-        if read:
+        if then != "idle":
             connection.read()
+        if then == "begin" and role == "replica":
+            connection.begin()
 
-    @step(when=replica_runs, user=USERS, name=free_top_names)
+    @step(when=replica_runs, user=USERS, name=free_top_names, uses_replica=True)
     def connect_early(self, user, name):
         self.world.connect(self.example.step_number, self.pair.replica, user, name).read()
 
-    @step(when=connections)
+    @step(when=connections, weight=2, uses_replica=True)
     def read_connections(self):
         for connection in self.world.connections.values():
             connection.read()
 
-    @step(key=connections, change=CHANGES)
+    @step(key=connections, change=CHANGES, weight=4, uses_replica=True)
     def write_connection(self, key, change):
         connection = self.world.connections[key]
         if connection.on_primary and connection.state is State.CURRENT:
@@ -225,17 +240,27 @@ class Machine(RuleBasedStateMachine):
 
     # Files
 
-    @step(user=USERS, tool=COPY_TOOLS, paths=name_pairs, order=ORDERS)
+    @step(user=USERS, tool=COPY_TOOLS, paths=name_pairs, order=ORDERS, weight=2)
     def cp(self, user, tool, paths, order):
         self.world.transfer(user, tool, *paths, order)
 
-    @step(user=USERS, paths=name_pairs, order=ORDERS)
+    @step(user=USERS, paths=name_pairs, order=ORDERS, weight=2)
     def mv(self, user, paths, order):
         self.world.transfer(user, "mv", *paths, order)
 
-    @step(user=USERS, tool=COPY_TOOLS, name=names, layout=LAYOUTS, ending=one_of("closed", *KILLS), order=ORDERS)
+    @step(user=USERS, tool=COPY_TOOLS, name=names, layout=LAYOUTS, ending=one_of("closed", *KILLS), order=ORDERS, weight=2)
     def restore(self, user, tool, name, layout, ending, order):
         self.world.transfer(user, tool, self.world.build_backup(self._schema(layout), ending), name, order)
+
+    @step(user=USERS, tool=COPY_TOOLS, name=databases, layout=LAYOUTS, order=ORDERS, end=one_of("COMMIT", "ROLLBACK"))
+    def restore_during_transaction(self, user, tool, name, layout, order, end):
+        """The transaction may fail or succeed, but must not change the restored database."""
+        with Process(self.world.writer(user, name)) as process:
+            process.call(sql.connect, self.pair.primary.path(name))
+            process.call(sql.leave_unfinished)
+            self.world.transfer(user, tool, self.world.build_backup(self._schema(layout), "killed after a commit"), name, order)
+            process.attempt(sql.end_transaction, end)
+            process.call(sql.close)
 
     @step(user=USERS, name=databases, order=ORDERS)
     def rm(self, user, name, order):
@@ -288,9 +313,9 @@ class Machine(RuleBasedStateMachine):
         self.world.replacing(name)
         self.oracle.on_both(user, files.remove, name, files.SIDE_FILES)
         self.oracle.on_both(user, files.symlink, str(secret), name)
-        self.world.settle()
+        self.world.compare()
         self.oracle.on_both(user, os.unlink, name)
-        self.world.settle()
+        self.world.compare()
         expect("the change time of root's file", secret.stat().st_ctime_ns, before)
 
     @step(when=databases, user=USERS, kind=one_of("hard link", "fifo", "socket", "fallocate"))
@@ -304,6 +329,8 @@ class Machine(RuleBasedStateMachine):
         backup = self.world.build_backup(self._schema(layout), ending)
         path = self.oracle.path(name)
         existed = os.path.exists(path)
+        if name in databases(self) and files.page_size(path) != files.page_size(backup):
+            self.world.disconnect(lambda each: each in self.world.open_on_primary(name))  # SQLite must leave WAL mode
         self.world.replacing(name)
         files.transfer("cp", backup, path, files.SUFFIXES)
         self.oracle.root.call(sql.session, path)
@@ -312,7 +339,7 @@ class Machine(RuleBasedStateMachine):
             files.copy_permissions(self.oracle.root.call(os.stat, self.pair.primary.path(name)), path)
             files.match_side_files(path)
 
-    @step(role=roles, name=databases)
+    @step(role=roles, name=databases, uses_replica=True)
     def export_and_verify(self, role, name):
         node = getattr(self.pair, role)
         path = os.path.join(self.world.root, "export.db")
@@ -342,7 +369,7 @@ class Machine(RuleBasedStateMachine):
         else:
             self.pair.start()
 
-    @step(when=lambda machine: databases(machine) and replica_runs(machine) and machine.config["lease"] == "etcd")
+    @step(when=lambda machine: databases(machine) and replica_runs(machine) and machine.config["lease"] == "etcd", weight=3)
     def promote(self):
         self.pair.promote()
         self.oracle.adopt_empty_files()

@@ -78,7 +78,7 @@ class Oracle:
                 os.mknod(self.path(name))
                 files.copy_permissions(info, self.path(name))
 
-    def compare(self):
+    def compare(self, with_replica):
         """Checks the names on both nodes, and the content on the replica.
 
         Opens no database on the primary or in the plain directory, since that would clean up after a killed writer.
@@ -88,9 +88,10 @@ class Oracle:
                 raise TestFailure(f"{node.name} ended with status {node.process.returncode}")
         entries = files.tree(self.plain, False)
         self.contents = {name: self._read_copy(name) for name in NAMES if entries.get(name) == "-"}
+        with_replica = with_replica and self.pair.replica in self.pair.running
         if "names" in self._checks:
-            self._compare_names()
-        if self.pair.replica in self.pair.running:
+            self._compare_names(with_replica)
+        if with_replica:
             for name in self.contents:
                 self._compare_replica(name)
             self._on_replica = dict(self.contents)
@@ -101,12 +102,12 @@ class Oracle:
         files.transfer("rm+cp", self.path(name), self._scratch, files.SUFFIXES)
         return self.root.call(sql.session, self._scratch, "PRAGMA synchronous = OFF")
 
-    def _compare_names(self):
+    def _compare_names(self, with_replica):
         def tree(directory):
             return self.root.attempt(files.tree, directory, "permissions" in self._checks)
         expected = tree(self.plain)
         expect("the files on the primary", tree(self.pair.primary.mount), expected)
-        if self.pair.replica in self.pair.running:
+        if with_replica:
             expect_soon("the files on the replica", lambda: tree(self.pair.replica.mount), expected)
 
     def _compare_replica(self, name):
@@ -114,8 +115,11 @@ class Oracle:
         readers = [user for user in self._users if self.may_read(user, name)] or ["root"]
         expect_soon(f"{name} for {readers[-1]} on the replica", lambda: self.shells[readers[-1]].attempt(sql.session, path),
                     self.contents[name], meanwhile=self._on_replica.get(name))
+        # Reading a position triggers a capture, so the content had to arrive without it.
+        expect_soon(f"whether the positions of {name} are equal",
+                    lambda: self.root.attempt(files.same_position, self.pair.primary.path(name), path), True)
         for user in self._users:
-            if user in readers[:-1]:
+            if user in readers:
                 expect(f"{name} for {user} on the replica", self.shells[user].attempt(sql.session, path), self.contents[name])
             elif user not in readers and "permissions" in self._checks:
                 leaked = [suffix for suffix in files.SUFFIXES if self.shells[user].call(os.access, path + suffix, os.R_OK)]

@@ -67,6 +67,15 @@ def leave_unfinished():
     execute(UNFINISHED.format(updates="".join(f"UPDATE {table} SET tag = 'uncommitted';" for table in TABLES if table in read())))
 
 
+def begin_reading():
+    """Starts a read transaction, which the next read() uses and ends."""
+    execute("PRAGMA shrink_memory; BEGIN; SELECT count(*) FROM sqlite_master")
+
+
+def end_transaction(command):
+    _connection.execute(command)  # executescript() would commit first
+
+
 def _summary(query):
     """Returns the number of rows, their checksum and the values of the second column."""
     rows = _connection.execute(query).fetchall()
@@ -77,7 +86,8 @@ def _summary(query):
 
 def read():
     """Returns a summary of the whole database, read in one transaction with the connection's cached schema."""
-    _connection.execute("BEGIN")
+    if not _connection.in_transaction:
+        _connection.execute("BEGIN")
     try:
         content = {"schema": _summary("SELECT sql, name FROM sqlite_master ORDER BY name")}
         for table in TABLES:

@@ -32,9 +32,9 @@ class World:
             connection.kill()
         self.oracle.close()
 
-    def settle(self):
-        """Waits for the replica, and compares the nodes with the plain directory."""
-        self.oracle.compare()
+    def compare(self, with_replica=True):
+        """Compares the nodes with the plain directory, and updates the connections."""
+        self.oracle.compare(with_replica)
         for connection in self.connections.values():
             connection.update()
         self.disconnect(lambda each: each.state is State.CURRENT and not self.may_connect(each.node, each.user, each.name))
@@ -84,10 +84,8 @@ class World:
     def transfer(self, user, tool, source, target, order):
         """Copies or moves a database on the primary. `source` is a name, or an absolute path outside the mount."""
         user = self.writer(user, target) if os.path.isabs(source) else self.writer(user, source, target)
-        if tool == "cp":
-            # Overwriting a file in place bypasses SQLite's locks and caches. Connections on the replica stay open.
-            self.disconnect(lambda each: each in self.open_on_primary(target))
-            user = "root" if os.path.exists(self.oracle.path(target)) else user
+        if tool == "cp" and os.path.exists(self.oracle.path(target)):
+            user = "root"  # the file keeps its owner, and only root can give that owner the side files
         self.replacing(target)
         if tool == "mv":
             self.replacing(source, moved_to=target)
