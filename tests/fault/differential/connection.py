@@ -73,8 +73,8 @@ class Connection:
         if not self.on_primary:
             self._was_on_replica = True
             self._kill_twin()
-        elif self._snapshot is not None:
-            self.read()  # after a promotion, the transaction would delay writers
+        else:
+            self.end_transaction()  # after a promotion, the transaction would delay writers
         if self.state is State.EARLY and self.name in contents:
             self.state = State.CURRENT
         elif self.state is State.STALE:
@@ -84,6 +84,10 @@ class Connection:
         """Starts a read transaction on a replica. It lasts until the next use of the connection."""
         self._process.call(sql.begin_reading)
         self._snapshot = self._oracle.contents[self.name]
+
+    def end_transaction(self):
+        if self._snapshot is not None:
+            self.read()
 
     def read(self):
         snapshot, self._snapshot = self._snapshot, None
@@ -109,8 +113,7 @@ class Connection:
 
     def write_misdirected(self, script):
         """Runs a script that changes the database on a replica, or on a stale connection."""
-        if self._snapshot is not None:
-            self.read()
+        self.end_transaction()
         if isinstance(self._process.attempt(sql.execute_without_waiting, script), Error):
             return
         if not self.on_primary:

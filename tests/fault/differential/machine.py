@@ -329,7 +329,7 @@ class Machine(RuleBasedStateMachine):
         backup = self.world.build_backup(self._schema(layout), ending)
         path = self.oracle.path(name)
         existed = os.path.exists(path)
-        if name in databases(self) and files.page_size(path) != files.page_size(backup):
+        if self.world.prepare_page_size(backup, name):
             self.world.disconnect(lambda each: each in self.world.open_on_primary(name))  # SQLite must leave WAL mode
         self.world.replacing(name)
         files.transfer("cp", backup, path, files.SUFFIXES)

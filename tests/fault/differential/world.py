@@ -81,11 +81,21 @@ class World:
                 if moved_to is not None and connection.state is State.STALE:
                     connection.names.add(moved_to)
 
+    def prepare_page_size(self, source, name):
+        """Returns True if a copy of `source` would change the page size. Ends the read transactions that would delay that."""
+        if name not in self.oracle.contents or files.page_size(self.oracle.path(source)) == files.page_size(self.oracle.path(name)):
+            return False
+        for connection in self.connections.values():
+            if connection.name == name:
+                connection.end_transaction()
+        return True
+
     def transfer(self, user, tool, source, target, order):
         """Copies or moves a database on the primary. `source` is a name, or an absolute path outside the mount."""
         user = self.writer(user, target) if os.path.isabs(source) else self.writer(user, source, target)
         if tool == "cp" and os.path.exists(self.oracle.path(target)):
             user = "root"  # the file keeps its owner, and only root can give that owner the side files
+        self.prepare_page_size(source, target)
         self.replacing(target)
         if tool == "mv":
             self.replacing(source, moved_to=target)
