@@ -4,6 +4,7 @@
 
 #include <boost/json.hpp>
 
+#include "base/confined.h"
 #include "base/utf8.h"
 #include "server/api/diverged_api.h"
 #include "server/maintenance/database_files.h"
@@ -332,7 +333,12 @@ Result<net::ServerResponse> Api::import_upload(const net::ServerRequest& request
   const auto existing = context_.store->find(name);
   const bool has_content = existing != nullptr && !existing->deleted();
   TRY_ASSIGN(const bool has_file, context_.store->fs().exists(context_.store->backing_path(name)));
-  if (has_file && !has_content) {
+  // An application that opened the missing database has left an empty file.
+  struct stat st {};
+  const bool is_empty =
+      confined::stat_regular(context_.store->fs().locate(context_.store->backing_path(name)), st) == 0 &&
+      st.st_size == 0;
+  if (has_file && !has_content && !is_empty) {
     return make_error(Errc::exists,
                       "'" + name + "' is a file that is not a replicated database; choose another name");
   }

@@ -100,6 +100,18 @@ class ImportExport(ClusterCase):
         self.assertEqual(count(replica.path("tenants/1.db")), 50)
         self.assertEqual(integrity(replica.path("tenants/1.db")), "ok")
 
+    def test_import_fills_an_empty_file_but_keeps_other_files(self):
+        node = self.node("primary")
+        source = self.database_file("source.db", rows=30)
+        early = self.connection_process(node.path("app.db"))
+        self.assertEqual(early.value("SELECT count(*) FROM sqlite_master"), 0)
+        self.sluice("import", "--url", node.url, "--name", "app.db", source)
+        self.assertEqual(early.value("SELECT count(*) FROM t"), 30)
+        with open(node.path("note"), "w", encoding="ascii") as note:
+            note.write("text")
+        _, err = self.sluice("import", "--url", node.url, "--name", "note", "--replace", source, code=1)
+        self.assertIn("choose another name", err)
+
     def test_import_refuses_invalid_or_incomplete_database(self):
         primary, replica = self.pair()
         good = self.database_file("good.db", rows=2000)
