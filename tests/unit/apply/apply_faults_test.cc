@@ -39,13 +39,13 @@ extern "C" int fdatasync(int fd) {
   return static_cast<int>(::syscall(SYS_fdatasync, fd));
 }
 
-extern "C" int unlink(const char* path) noexcept {
-  if (std::string_view(path).ends_with("/data/fs/app.db-wal") && wal_unlinks_to_fail > 0) {
+extern "C" int unlinkat(int directory, const char* path, int flags) noexcept {
+  if (std::string_view(path).ends_with("app.db-wal") && wal_unlinks_to_fail > 0) {
     --wal_unlinks_to_fail;
     errno = EIO;
     return -1;
   }
-  return static_cast<int>(::syscall(SYS_unlinkat, AT_FDCWD, path, 0));
+  return static_cast<int>(::syscall(SYS_unlinkat, directory, path, flags));
 }
 
 extern "C" int fallocate(int fd, int mode, off_t offset, off_t length) {
