@@ -41,7 +41,7 @@ Result<void> WalKeeper::replace(UniqueFd database) {
 Result<void> WalKeeper::reset() const {
   const std::string path = context_.store.backing_path(database_.name()) + "-wal";
   TRY_ASSIGN(const auto wal, context_.store.fs().open(path, {.write = true}));
-  TRY(wal->write_at(0, storage::apply::make_fresh_wal_header(database_.page_size(), 0).bytes));
+  TRY(wal->write_at(0, storage::apply::make_idle_wal_header(database_.page_size()).bytes));
   return wal->truncate(sqlite::kWalHeaderSize);
 }
 

@@ -63,7 +63,7 @@ Result<void> HaltedDatabase::attach(LockedFiles held, MonotonicTime deadline) {
   if (held_.lock == LockedFiles::Lock::live) {
     TRY_ASSIGN(const std::uint64_t size, file_size(files.wal(), files.wal_name()));
     if (size < sqlite::kWalHeaderSize)
-      TRY(files.write_wal(0, make_fresh_wal_header(database_->page_size(), 0).bytes));
+      TRY(files.write_wal(0, make_idle_wal_header(database_->page_size()).bytes));
     TRY_ASSIGN(index_, LiveIndex::create(files, parts_.wal_index_process));
     TRY(index_->reserve(1));
     sqlite::WalIndexHeader found;

@@ -204,7 +204,7 @@ Result<void> LiveFiles::open_wal(std::uint32_t page_size, int wait_ms) {
   TRY_ASSIGN(wal_, open_beside(wal_name(), wal_through_mount_ ? &mount_wal_ : nullptr));
   TRY_ASSIGN(const std::uint64_t wal_size, file_size(wal_.get(), wal_name()));
   if (wal_size == 0) {
-    const FreshWalHeader fresh = make_fresh_wal_header(page_size, 0);
+    const FreshWalHeader fresh = make_idle_wal_header(page_size);
     TRY(write_wal(0, fresh.bytes));
   }
   return open_index(wait_ms);

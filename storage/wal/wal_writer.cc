@@ -392,10 +392,14 @@ Result<void> WalWriter::catch_up(bool locked) {
 
 Result<void> WalWriter::end_frames() {
   CHECK(!started_);
-  if (published_.mx_frame == 0)
-    return files_.write_wal(0, make_wal_header(page_size_, sequence_, published_.salts).bytes);
-  const std::uint64_t end = sqlite::frame_offset(page_size_, published_.mx_frame + 1);
   TRY_ASSIGN(const std::uint64_t size, file_size(files_.wal(), files_.wal_name()));
+  if (published_.mx_frame == 0) {
+    const FreshWalHeader fresh = size <= sqlite::kWalHeaderSize
+                                     ? make_idle_wal_header(page_size_)
+                                     : make_wal_header(page_size_, sequence_, published_.salts);
+    return files_.write_wal(0, fresh.bytes);
+  }
+  const std::uint64_t end = sqlite::frame_offset(page_size_, published_.mx_frame + 1);
   constexpr std::array<std::byte, sqlite::kWalFrameHeaderSize> kNoFrame{};
   return size > end ? files_.write_wal(end, kNoFrame) : Result<void>();
 }

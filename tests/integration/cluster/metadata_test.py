@@ -286,6 +286,14 @@ class ReadOnlyUser(MetadataCase):
                 self.assertEqual(count(first.path("app.db")), rows)
             insert(second, "app.db")
 
+    def test_reads_on_a_new_primary_before_any_writer(self):
+        first, second = self.elected_pair(extra=["--replica-writes", "wait"])
+        shutil.copyfile(self.database_file("source.db", rows=3), first.path("app.db"))
+        wait_same_position(first, second, "app.db")
+        second.promote()
+        with as_user(OTHER_USER):
+            self.assertEqual(count(second.path("app.db")), 3)
+
     def test_reads_while_change_sets_stream_in(self):
         commits = 500
         primary, replica = self.pair()
