@@ -14,9 +14,10 @@ set(slow become_idle beyond_the_lock_page orphans_in_every_state lost_member_can
          holder_worker_is_killed holder_becomes_the_primary frozen_node block_a_demoted_node)
 list(JOIN slow "|" slow)
 # --full repeats these cases on the plain I/O path.
-set(also_plain "^(replication|full_disk|halt|role)_test|^hot_restart_test[.](Primary|Replica|Ends)[.]|^quorum_test[.]Quorum")
+set(everyday_use "confinement|containment|file_sets|formats|identity|metadata|names|ordinary_files|replica_clients|users|volume")
+set(also_plain "^(${everyday_use}|replication|full_disk|halt|role)_test|^hot_restart_test[.](Primary|Replica|Ends)[.]|^quorum_test[.]Quorum")
 # These cases also run with nodes that are built with a sanitizer.
-set(also_sanitized "^(replication|command_line|events|role)_test|^halt_test[.]Commits|^quorum_test[.]Quorum")
+set(also_sanitized "^(replication|command_line|events|role|file_sets|identity|metadata)_test|^halt_test[.]Commits|^quorum_test[.]Quorum")
 
 set(env SLUICE_BINARY=$<TARGET_FILE:sluice> SLUICE_ROLE_NODE=$<TARGET_FILE:role_node> "PYTHONPATH=${CMAKE_CURRENT_SOURCE_DIR}")
 if(SLUICE_SANITIZE)
