@@ -289,6 +289,7 @@ class ReadOnlyUser(MetadataCase):
     def test_reads_on_a_new_primary_before_any_writer(self):
         first, second = self.elected_pair(extra=["--replica-writes", "wait"])
         shutil.copyfile(self.database_file("source.db", rows=3), first.path("app.db"))
+        wait_until(lambda: first.position("app.db"), 30, "the primary captures the copy")
         wait_same_position(first, second, "app.db")
         second.promote()
         with as_user(OTHER_USER):
