@@ -520,8 +520,7 @@ void CaptureImpl::opened(const Op& op) {
   const bool side = op.file == FileKind::wal || op.file == FileKind::journal;
   const bool external = op.write_access && !op.own && !op.unlinked &&
                         (op.write_only || (side && context_.is_closed(std::string(op.database))));
-  if (external && (op.file != FileKind::plain || side_file(op.path)))
-    context_.writers.add(op.handle, op.path);
+  if (external) context_.writers.add(op.handle, op.path);  // a plain file may become a database
   const DatabasePtr database = database_of(op);
   if (database == nullptr || (op.own && database->reads_mount())) return;
   if (external && side) {
