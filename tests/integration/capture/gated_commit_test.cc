@@ -165,6 +165,8 @@ TEST_P(GatedCommitModes, RefusedCommitOfTheLastClientIsReverted) {
   EXPECT_NE(writer.run("insert into t values(zeroblob(100000));").find("disk I/O error"), std::string::npos);
   writer.quit();
   members_.say(Members::Answer::yes);
+  EXPECT_TRUE(test::eventually([this] { return store_->find("a.db")->page_count() == 2; }));
+  EXPECT_EQ(rows(), "old\n");  // rolls back a journal that the writer has left
   expect_same("a.db");
   EXPECT_EQ(capture_->counters().reconciliations.load(), 0u) << "the whole database was compared";
 }
