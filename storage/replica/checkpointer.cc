@@ -195,13 +195,21 @@ Result<LockedFiles> Checkpointer::release_for_promotion() {
   MutexLock checkpoint_lock(mutex_);
   LiveFiles& files = files_.live();
   TRY_ASSIGN(const BackfillResult done, run_locked(Record::now));
+  // Read-only clients never delete the WAL, and SQLite would apply its frames to a restored database file.
+  WalWriter& writer = files_.writer();
+  if (done.complete && !retained_ && !pending_snapshot_ && writer.begin(false).has_value()) {
+    MutexLock lock(database_.commit_mutex());
+    const Result<void> restarted = writer.try_restart();
+    writer.cancel();
+    if (restarted.has_error()) return restarted.error();
+  }
   TRY(files.lock(sqlite::ShmLock::write, 1, kReplicaLockWaitMs));
   TRY(files.lock(sqlite::ShmLock::checkpoint, 1, kReplicaLockWaitMs));
-  TRY(files_.writer().end_frames());
+  TRY(writer.end_frames());
   TRY(database_.sync());
   TRY(sync_data(files.wal(), files.wal_name()));
   TRY(sync_data(files.database(), name_));
-  const sqlite::WalIndexHeader header = files_.writer().view().header;
+  const sqlite::WalIndexHeader header = writer.view().header;
   if (!done.complete) {
     TRY(note_retained_wal(context_.store, name_, {header.salts, header.mx_frame}));
     if (pending_snapshot_) TRY(pending_snapshot_->remove());

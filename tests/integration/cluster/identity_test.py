@@ -405,3 +405,17 @@ class EarlyConnection(IdentityCase):
             self.open(primary.path(name), WRITE)
             self.assert_fenced(early)
             self.converged(primary, replica, name, ["a new", "added"])
+
+
+class RestoreAfterPromotion(IdentityCase):
+    def test_replicated_frames_are_not_applied_to_the_restored_file(self):
+        first, second = self.elected_pair()
+        self.replicated(first, second)
+        reader = self.open(second.path("a.db"), READ)
+        self.open(first.path("a.db"), WRITE).close()
+        self.converged(first, second, "a.db", ["a old", "added"])
+        second.promote()
+        reader.close()
+        copy_over(build(os.path.join(self.root, "backup.db"), "new"), second.path("a.db"))
+        self.assertEqual(read(second.path("a.db")), ["a new"])
+        self.converged(second, first, "a.db", ["a new"])
