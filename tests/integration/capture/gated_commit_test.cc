@@ -6,6 +6,7 @@
 
 #include "fuse/write_guard.h"
 #include "tests/integration/capture/capture_fixture.h"
+#include "tests/support/wait.h"
 
 namespace sluice::fuse {
 namespace {
