@@ -273,29 +273,6 @@ Result<void> OrphanFence::load_refused() {
   return boost::system::in_place_value;
 }
 
-Result<void> OrphanFence::fence_moved_wal(const std::string& name, const std::string& to,
-                                          FunctionRef<Result<void>()> move) {
-  FileSystem& fs = store_.fs();
-  const std::string wal = store_.backing_path(name) + "-wal";
-  if (set_immutable(wal, true).has_error()) return move();
-  // sweep() and resume() ignore the directory until it has a number.
-  const std::string prefix = directory(store_) + "/" + storage::escape_name(name) + ".";
-  const std::string staged = prefix + "new";
-  TRY(fs.make_directories(staged));
-  TRY(write_file_atomically(fs, staged + "/done", ByteView()));
-  // An immutable file can be neither renamed nor linked. Nothing slow may happen until it is immutable again.
-  TRY(set_immutable(wal, false));
-  const Result<void> moved = move();
-  if (moved.has_value() && confined::link(fs.locate(to), fs.locate(staged + "/wal")) != 0)
-    LOG_WARN("{} stays immutable; run `chattr -i` on it before deleting it", to);
-  TRY(set_immutable(moved.has_value() ? to : wal, true));
-  TRY(moved);
-  for (unsigned number = 1;; ++number) {
-    TRY_ASSIGN(const bool taken, fs.exists(prefix + std::to_string(number)));
-    if (!taken) return fs.rename(staged, prefix + std::to_string(number));
-  }
-}
-
 void OrphanFence::sweep() {
   const auto directories = list_fenced(store_);
   if (directories.has_error()) {

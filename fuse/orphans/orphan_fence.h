@@ -6,7 +6,6 @@
 #include <string>
 #include <vector>
 
-#include "base/function_ref.h"
 #include "base/mutex.h"
 #include "fuse/orphans/file_holders.h"
 #include "storage/store.h"
@@ -27,12 +26,6 @@ class OrphanFence {
   Result<void> resume() EXCLUDES(mutex_);
   /// Databases that could not be fenced: they must not be served. The errors name processes and remedy.
   const std::map<std::string, Error>& refused() const { return refused_; }
-
-  /// Calls `move`, which renames the database's possibly immutable -wal to `to`. The file is then immutable,
-  /// if
-  /// supported, until sweep() finds that no process has it open.
-  Result<void> fence_moved_wal(const std::string& name, const std::string& to,
-                               FunctionRef<Result<void>()> move);
 
   /// Removes the fenced files of orphans that have exited. run() calls this; also call it periodically.
   void sweep() EXCLUDES(mutex_);

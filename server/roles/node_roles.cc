@@ -48,12 +48,6 @@ void NodeRoles::attach(fuse::Mount& mount) {
     const Result<void> thawed = fuse::set_immutable(parts_.store.backing_path(name) + "-wal", false);
     if (thawed.has_error() && thawed.error().code != Errc::not_found) LOG_ERROR("{}", thawed.error().message);
   };
-  if (mount.io_path() == fuse::IoPath::native) {
-    hooks.fence_wal = [this](const std::string& name, const std::string& to,
-                             FunctionRef<Result<void>()> move) {
-      return parts_.fence.fence_moved_wal(name, to, move);
-    };
-  }
   hooks.has_primary = [this] {
     const auto following = replica();
     return following != nullptr && following->connected();

@@ -236,7 +236,7 @@ Result<std::string> Placement::make_directory(const std::string& name, const std
 }
 
 Result<std::string> Placement::quarantine(const std::string& name, const std::string& tag,
-                                          const WalMover& move_wal) const {
+                                          const std::function<void(const std::string&)>& before_wal) const {
   FileSystem& fs = store.fs();
   // A directory that has taken a database's name is not part of that database.
   if (tag != "local" && is_directory(store.backing_path(name))) return std::string();
@@ -251,9 +251,8 @@ Result<std::string> Placement::quarantine(const std::string& name, const std::st
     const std::string from = store.backing_path(file);
     const std::string to = directory + "/" + from.substr(from.rfind('/') + 1);
     const auto move = [&] { return displace(file, [&] { return fs.rename(from, to); }); };
-    TRY(file == name                        ? supersede(name, move)
-        : move_wal && file == name + "-wal" ? move_wal(to, move)
-                                            : move());
+    if (before_wal && file == name + "-wal") before_wal(name);
+    TRY(file == name ? supersede(name, move) : move());
   }
   TRY(fs.sync_directory(directory));
   TRY(sync_parent(name));

@@ -12,8 +12,6 @@ namespace sluice::storage::apply {
 /// `access` is nullptr before the mount exists. The methods that change a single auxiliary file require that
 /// no client has it open.
 struct Placement {
-  using WalMover = std::function<Result<void>(const std::string& to, FunctionRef<Result<void>()> move)>;
-
   Store& store;
   MountAccess* access = nullptr;
 
@@ -34,9 +32,9 @@ struct Placement {
   Result<void> clear_side_names(const std::string& name) const;
   /// Moves the database and its auxiliary files to DATA/lost+found/<escaped>-<tag>-<n>/. Returns that
   /// directory, or an empty string if there were no files.
-  /// If set, `move_wal` is called with the WAL's new path and must call `move` once.
+  /// If set, `before_wal` is called with `name` after the connections are fenced and before the WAL moves.
   Result<std::string> quarantine(const std::string& name, const std::string& tag,
-                                 const WalMover& move_wal = {}) const;
+                                 const std::function<void(const std::string&)>& before_wal = {}) const;
   /// Replaces the WAL with one that has only a header.
   Result<void> reset_wal_only(const std::string& name, std::uint32_t page_size) const;
   /// Empties -shm, which may be stale after a power loss. Keeps the file, because not every client may create

@@ -300,10 +300,8 @@ void RoleChangeLocks::release_unclaimed() {
 
 Result<void> RoleChangeLocks::quarantine(const std::string& name) {
   remove(name).reset();
-  const auto move_wal = [&](const std::string& to, FunctionRef<Result<void>()> move) {
-    return hooks_.fence_wal ? hooks_.fence_wal(name, to, move) : move();
-  };
-  TRY_ASSIGN(const std::string moved, Placement({store_, &access_}).quarantine(name, "primary", move_wal));
+  TRY_ASSIGN(const std::string moved,
+             Placement({store_, &access_}).quarantine(name, "primary", hooks_.freed));
   TRY(store_.markers().remove(Marker::retained_wal, name));
   {
     MutexLock lock(mutex_);

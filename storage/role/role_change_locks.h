@@ -41,12 +41,8 @@ class RoleChangeLocks {
  public:
   /// Each is optional.
   struct Hooks {
-    /// Called when the write locks of a database that has a -wal are held, before that is opened or replaced.
+    /// Called once clients are locked out or fenced, before the database's -wal is opened, replaced or moved.
     std::function<void(const std::string& name)> freed;
-    /// Calls `move`, which renames the -wal to `to`, and keeps the database's clients from writing it there.
-    std::function<Result<void>(const std::string& name, const std::string& to,
-                               FunctionRef<Result<void>()> move)>
-        fence_wal;
     /// True while a primary could send a database again.
     std::function<bool()> has_primary;
   };

@@ -23,7 +23,7 @@ def fault(node, name):
 
 class RoleChanges(ClusterCase):
     def test_exclusive_connections_do_not_block_a_demoted_node(self):
-        old, new = self.elected_pair(extra=["--retention-interval", "0"])
+        old, new = self.elected_pair()
         create(old, "other.db")
         connections = {}
         for first, then in (("wal", "wal"), ("off", "wal"), ("delete", "delete")):
@@ -40,8 +40,17 @@ class RoleChanges(ClusterCase):
                 connection.execute("INSERT INTO t VALUES(2)")
             connection.close()
             self.assertEqual(count(old.path(name)), 1)
+
+    def test_fenced_files_are_swept_without_retention(self):
+        node = self.node("primary", extra=["--retention-interval", "0", "--io", "native"])
+        orphan = self.connection_process(node.path("a.db"))
+        orphan.execute("PRAGMA journal_mode=WAL", "CREATE TABLE t(x)")
+        node.kill()
+        node.start()
         with as_root():
-            wait_until(lambda: not glob.glob(old.data + "/fenced/*"), 20, "the fenced WALs are released")
+            self.assertTrue(glob.glob(node.data + "/fenced/*"))
+            orphan.kill()
+            wait_until(lambda: not glob.glob(node.data + "/fenced/*"), 30, "the fenced files are removed")
 
     def test_handoff_is_refused_if_a_writer_cannot_be_stopped(self):
         class WithoutImmutableFiles(ClusterNode):
