@@ -71,7 +71,8 @@ void NamespaceOps::lookup(Request request, InodeId parent, const char* name) {
       [this, parked = std::make_shared<Request>(std::move(request)), parent, copy = std::string(name)] {
         names_.fence().await_replacement(parent, copy);
         answer_lookup(*parked, parent, copy);
-      });
+      },
+      &lookups_);
 }
 
 void NamespaceOps::answer_lookup(Request& request, InodeId parent, std::string_view name) {

@@ -47,6 +47,9 @@ class NamespaceOps {
   Dispatcher& dispatcher_;
   NameResolver& names_;
   RequestReplay replay_;
+  /// For lookups that wait for a replacement. They hold a directory lock, for which the disk pool may be
+  /// waiting.
+  ThreadPool lookups_{"lookup", 2};
 };
 
 }  // namespace sluice::fuse
