@@ -36,6 +36,7 @@ OpenFiles::OpenFiles(restart::State* state) : state_(state) {
     entry.file =
         OpenFile{InodeId(record.node), (record.flags & restart::kWriteAccess) != 0,
                  (record.flags & restart::kWriteOnly) != 0, (record.flags & restart::kOwn) != 0, nullptr};
+    by_node_.emplace(entry.file.node, slot);
     if (record.unique != 0) restored_[record.unique] = id_of(slot, entry.generation);
   }
 }
@@ -59,6 +60,7 @@ HandleId OpenFiles::add(OpenFile file, std::uint64_t unique) {
   ++entry.generation;
   entry.used = true;
   entry.file = std::move(file);
+  by_node_.emplace(entry.file.node, slot);
   if (state_ != nullptr) {
     CHECK(slot < restart::kMaxOpens);  // far above the limit of open files of any machine
     restart::OpenRecord& record = state_->open(slot);
@@ -91,6 +93,14 @@ std::vector<OpenFile> OpenFiles::list() const {
   return files;
 }
 
+std::vector<OpenFile> OpenFiles::of_node(InodeId node) const {
+  MutexLock lock(mutex_);
+  std::vector<OpenFile> files;
+  for (auto it = by_node_.lower_bound({node, 0u}); it != by_node_.end() && it->first == node; ++it)
+    files.push_back(slots_[it->second].file);
+  return files;
+}
+
 std::optional<OpenFile> OpenFiles::find(HandleId id) const {
   MutexLock lock(mutex_);
   const Slot* slot = get(id);
@@ -108,6 +118,7 @@ std::optional<OpenFile> OpenFiles::remove(HandleId id) {
   auto* slot = const_cast<Slot*>(get(id));
   if (slot == nullptr) return std::nullopt;
   slot->used = false;
+  by_node_.erase(std::pair(slot->file.node, static_cast<std::uint32_t>(id.value())));
   if (state_ != nullptr) state_->open(static_cast<std::uint32_t>(id.value())).used = 0;
   OpenFile file = std::exchange(slot->file, OpenFile{});
   free_.push_back(static_cast<std::uint32_t>(id.value()));

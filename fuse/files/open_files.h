@@ -5,6 +5,7 @@
 #include <cstdint>
 #include <memory>
 #include <optional>
+#include <set>
 #include <string>
 #include <unordered_map>
 #include <vector>
@@ -27,6 +28,9 @@ struct OpenFile {
   std::shared_ptr<const std::string> content;
   unsigned told = 0;  ///< ObserverSwitch generation notified of this open; 0: none in this process
   HandleId id{};      ///< set by OpenFiles::list()
+  /// The opener; -1 after a hot restart.
+  uid_t uid = static_cast<uid_t>(-1);
+  gid_t gid = static_cast<gid_t>(-1);
 };
 
 /// Thread-safe; every call is short.
@@ -40,6 +44,7 @@ class OpenFiles {
   /// Returns the handle that a previous process created for request `unique`.
   std::optional<HandleId> restored(std::uint64_t unique) const EXCLUDES(mutex_);
   std::vector<OpenFile> list() const EXCLUDES(mutex_);
+  std::vector<OpenFile> of_node(InodeId node) const EXCLUDES(mutex_);
   std::optional<OpenFile> find(HandleId id) const EXCLUDES(mutex_);
   void set_content(HandleId id, std::shared_ptr<const std::string> content) EXCLUDES(mutex_);
   /// Returns nullopt if the handle was already removed.
@@ -57,6 +62,7 @@ class OpenFiles {
   mutable Mutex mutex_;
   std::unordered_map<std::uint64_t, HandleId> restored_ GUARDED_BY(mutex_);
   std::vector<Slot> slots_ GUARDED_BY(mutex_);
+  std::set<std::pair<InodeId, std::uint32_t>> by_node_ GUARDED_BY(mutex_);  ///< node and slot
   std::vector<std::uint32_t> free_ GUARDED_BY(mutex_);
 };
 

@@ -46,9 +46,9 @@ std::optional<NodeView> ConnectionFence::node_at(std::string_view path) const {
 // Any client handle that can read may be SQLite's.
 bool ConnectionFence::has_connections(const std::optional<NodeView>& node, bool writers_only) const {
   if (!node || node->opens == 0 || node->stale) return false;
-  const std::vector<OpenFile> files = p_.handles.list();
+  const std::vector<OpenFile> files = p_.handles.of_node(node->id);
   return std::any_of(files.begin(), files.end(), [&](const OpenFile& file) {
-    return file.node == node->id && !file.own && !file.write_only && (file.write_access || !writers_only);
+    return !file.own && !file.write_only && (file.write_access || !writers_only);
   });
 }
 

@@ -88,8 +88,8 @@ bool DatabaseDetector::note_lookup(const NodeView& base, FileKind side) {
     }
     if (side != FileKind::wal || journal_looked_up_.erase(base.id.value()) == 0) return false;
   }
-  const auto reads_base = [&base](const OpenFile& one) { return one.node == base.id && !one.write_only; };
-  const auto handles = p_.handles.list();
+  const auto reads_base = [](const OpenFile& one) { return !one.write_only; };
+  const auto handles = p_.handles.of_node(base.id);
   if (std::ranges::none_of(handles, reads_base)) return false;
   const UniqueFd file = open_if_regular(p_.tree, base.names->path);
   if (!file || hard_links::has_other_name(base, file.get())) return false;

@@ -223,10 +223,8 @@ void NamespaceOps::unlink(Request request, InodeId parent, const char* name) {
   const auto side = kind == FileKind::wal ? side_file(name) : std::nullopt;
   const auto database = side ? p_.nodes.child(parent, side->base) : std::nullopt;
   if (database && database->opens > 1) {  // SQLite has it open while it removes the -wal
-    const auto is_client = [&database](const OpenFile& file) {
-      return file.node == database->id && !file.own;
-    };
-    op.database_in_use = std::ranges::count_if(p_.handles.list(), is_client) > 1;
+    const auto is_client = [](const OpenFile& file) { return !file.own; };
+    op.database_in_use = std::ranges::count_if(p_.handles.of_node(database->id), is_client) > 1;
   }
   dispatcher_.observe(std::move(request), op,
                       [this, parent, kind, perform, copy = std::string(name)](
