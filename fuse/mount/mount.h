@@ -39,7 +39,7 @@ struct MountOptions {
   bool hold_back_writers = false;  ///< initial state of Mount::hold_back_writers()
   /// With hot restart, holds files unlinked while open. Must be on the same file system as `backing_dir`.
   std::string hidden_dir;
-  /// Receives the WALs and journals of replaced databases. On the same file system; empty: they are deleted.
+  /// Receives the WALs and journals of replaced databases. Failing that, they are renamed in place.
   std::string lost_found_dir{};
 };
 

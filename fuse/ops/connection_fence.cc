@@ -357,14 +357,21 @@ void ConnectionFence::set_aside(const std::string& path, bool empty) {
     if (!node->stale) make_stale(*node);
     p_.nodes.lost_name(node->id);
   }
-  const std::string kept =
-      fmt::format("{}/{}-replaced-{}", lost_found_, storage::escape_name(path), system_clock().wall_ms());
-  if (!empty && !lost_found_.empty() &&
-      confined::rename(p_.tree.locate(path), confined::absolute(kept)) == 0) {
+  const std::string name =
+      fmt::format("{}-replaced-{}", storage::escape_name(path), system_clock().wall_ms());
+  std::string kept = lost_found_ + "/" + name;
+  int err = 0;
+  if (empty) {
+    err = p_.tree.unlink(path);
+  } else if (lost_found_.empty() || confined::rename(p_.tree.locate(path), confined::absolute(kept)) != 0) {
+    kept = path.substr(0, path.rfind('/') + 1) + name;  // it may have the old database's last commits
+    err = p_.tree.rename(path, kept, 0);
+  }
+  if (err != 0) {
+    LOG_ERROR("{}; move it away before opening the database",
+              errno_error("move " + path + ", which belongs to a replaced database", err).to_string());
+  } else if (!empty) {
     LOG_WARN("{} belongs to a database that was replaced while open: moved to {}", path, kept);
-  } else if (const int err = p_.tree.unlink(path); err != 0) {
-    LOG_ERROR("{}",
-              errno_error("remove " + path + ", which belongs to a replaced database", err).to_string());
   }
   const std::size_t slash = path.rfind('/');
   if (const auto parent = p_.nodes.find_path(slash == std::string::npos ? "" : path.substr(0, slash)))
