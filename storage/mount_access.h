@@ -43,6 +43,8 @@ class MountAccess {
   virtual Result<void> supersede(const std::string& /*name*/, FunctionRef<Result<void>()> change) {
     return change();
   }
+  /// True if every client that has `path` open may read it under its current owner and mode.
+  virtual bool clients_may_read(const std::string& /*path*/) { return true; }
   /// Declares that the open file `name` is a database, although it may have been empty when clients opened
   /// it.
   virtual void mark_database(const std::string& /*name*/) {}

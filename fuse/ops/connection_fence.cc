@@ -52,6 +52,18 @@ bool ConnectionFence::has_connections(const std::optional<NodeView>& node, bool 
   });
 }
 
+bool ConnectionFence::clients_may_read(const std::string& path) const {
+  struct stat st {};
+  if (p_.tree.stat(path, st) != 0) return false;
+  const auto id = p_.nodes.find_path(path);
+  if (!id || (st.st_mode & S_IROTH) != 0) return true;
+  p_.invalidator.attributes(*id);  // later opens are checked against this mode
+  return std::ranges::all_of(p_.handles.of_node(*id), [&st](const OpenFile& file) {
+    return file.own || file.uid == 0 || file.uid == st.st_uid ||
+           (file.gid == st.st_gid && (st.st_mode & S_IRGRP) != 0);
+  });
+}
+
 // SQLite completes the journal's header before it writes to the database file.
 bool ConnectionFence::has_unfinished_commit(const std::string& database) const {
   auto journal = node_at(database + "-journal");

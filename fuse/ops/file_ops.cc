@@ -334,7 +334,8 @@ Op FileOps::open_op(OpKind kind, const Request& request, int flags) const {
 HandleId FileOps::add_handle(const ObserverSwitch::Use& observer, const Request& request, InodeId node,
                              const Op& op) {
   const std::shared_lock announcing(announce_mutex_);
-  const OpenFile file{node, op.write_access, op.write_only, op.own, nullptr, observer.generation()};
+  const OpenFile file{node,       op.write_access, op.write_only, op.own, nullptr, observer.generation(),
+                      HandleId{}, request.uid(),   request.gid()};
   const HandleId handle = p_.handles.add(file, request.flight().unique());
   observer->opened(with_handle(op, handle));
   return handle;

@@ -42,12 +42,6 @@ bool is_path_reused(const Manifest& manifest, const std::string& name) {
   return manifest.find(name).type == EntryType::directory;
 }
 
-bool creator_may_read(const struct stat& created, const struct stat& database) {
-  if (created.st_uid == 0 || created.st_uid == database.st_uid) return true;
-  return (database.st_mode & S_IROTH) != 0 ||
-         (created.st_gid == database.st_gid && (database.st_mode & S_IRGRP) != 0);
-}
-
 }  // namespace
 
 void Placement::forget(const std::string& path) const {
@@ -128,12 +122,9 @@ Result<void> Placement::fill(const std::string& name, const std::string& image,
   TRY_ASSIGN(const auto to, fs.open(path, {.write = true}));
   {
     ManifestApplier metadata(*this);
-    struct stat before {};
-    struct stat after {};
-    (void)confined::stat(fs.locate(path), before);
     TRY(metadata.prepare_database(name, path));
-    if (confined::stat(fs.locate(path), after) != 0 || !creator_may_read(before, after))
-      return make_error(Errc::in_use, "its creator is not allowed to read the database");
+    if (access != nullptr && !access->clients_may_read(name))
+      return make_error(Errc::in_use, "a user who may not read the database has it open");
   }
   Bytes piece(std::size_t{1} << 20);
   for (std::uint64_t at = 0;;) {

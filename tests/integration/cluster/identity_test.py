@@ -9,7 +9,7 @@ import sqlite3
 import subprocess
 import threading
 
-from cases import BINARY, ClusterCase, as_root, connect, wait_same_position, wait_until
+from cases import BINARY, OTHER_USER, ClusterCase, as_root, as_user, connect, wait_same_position, wait_until
 from nodes import SupervisedNode
 
 RESERVED_BYTE = 0x40000001
@@ -383,6 +383,20 @@ class EarlyConnection(IdentityCase):
         early.execute("COMMIT")
         self.assertRaisesRegex(sqlite3.OperationalError, "disk I/O", early.execute, "SELECT * FROM sqlite_schema")
         self.converged(primary, replica, "a.db", ["a old"])
+
+    def test_private_database_reaches_only_its_owner(self):
+        primary, replica = self.pair()
+        early = self.open(replica.path("a.db"))
+        self.open(replica.path("watched.db"))
+        with as_user(OTHER_USER):
+            stranger = os.open(replica.path("watched.db"), os.O_RDONLY)
+        self.addCleanup(os.close, stranger)
+        for name in ("a.db", "watched.db"):
+            os.close(os.open(primary.path(name), os.O_CREAT, 0o600))
+            self.replicated(primary, replica, name)
+            self.assertEqual(read(replica.path(name)), ["a old"])
+        self.assertEqual(values(early), ["a old"])
+        self.assertFalse(any(os.pread(stranger, 4096, 0)))
 
     def test_stays_correct_after_promotion(self):
         primary, replica = self.elected_pair()
