@@ -118,7 +118,7 @@ Result<void> CapturePipeline::capture_replacement() {
 // also correct during a client's transaction.
 Result<void> CapturePipeline::rescan_file_set() {
   TRY_ASSIGN(const auto wal, files_.open("-wal"));
-  TRY_ASSIGN(const auto view, storage::rolled_back_view(context_.store, files_.path()));
+  TRY_ASSIGN(const auto view, storage::rolled_back_view(context_.store, files_.path(), database_.get()));
   wal_.set_wal(wal);
   wal_.forget();
   durability_.reset_wal();
@@ -136,7 +136,7 @@ Result<void> CapturePipeline::rescan_file_set() {
 // The content can differ from the position: SQLite overwrites free pages without journaling them, and a
 // commit is logged before its journal ends.
 Result<void> CapturePipeline::capture_through_journal() {
-  TRY_ASSIGN(const auto view, storage::rolled_back_view(context_.store, files_.path()));
+  TRY_ASSIGN(const auto view, storage::rolled_back_view(context_.store, files_.path(), database_.get()));
   files_.set_rolled_back_view(view);
   const bool beside_wal = files_.wal() != nullptr && journal_.dirty().any();
   Result<void> captured = beside_wal ? rescan("it has both a journal and a WAL") : journal_.capture_view();

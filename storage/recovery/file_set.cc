@@ -2,6 +2,8 @@
 
 #include <fcntl.h>
 
+#include "storage/ltx/checksum.h"
+
 namespace sluice::storage {
 namespace {
 
@@ -23,6 +25,30 @@ bool exists_in_mount(Store& store, const std::string& client_path) {
     if (exists.has_value() && *exists) return true;
   }
   return false;
+}
+
+// True if every page that `journal` would restore has the content in `file` that the change log records.
+Result<bool> file_matches_log(const File& file, const File& journal,
+                              Database& logged) NO_THREAD_SAFETY_ANALYSIS {
+  if (logged.deleted()) return false;
+  std::vector<Pgno> pages;
+  TRY(sqlite::scan_journal(journal, [&pages](Pgno pgno) { pages.push_back(pgno); }));
+  Bytes page(logged.page_size());
+  for (const Pgno pgno : pages) {
+    if (pgno.value() > logged.page_count()) continue;
+    TRY(file.read_at(std::uint64_t{pgno.value() - 1} * page.size(), page));
+    const Checksum known = logged.checksums().get(pgno);
+    if (known != Checksum{} && known != ltx::page_checksum(pgno, page)) return false;
+  }
+  return true;
+}
+
+Result<CommittedView::Ptr> locked_rolled_back_view(Store& store, const std::string& path) {
+  const std::string root = store.fs_dir() + "/";
+  const auto logged = path.starts_with(root) ? store.find(path.substr(root.size())) : nullptr;
+  if (logged == nullptr) return rolled_back_view(store, path, nullptr);
+  MutexLock lock(logged->commit_mutex());
+  return rolled_back_view(store, path, logged.get());
 }
 
 Result<CommittedView::Ptr> checkpointed_view(Store& store, const std::string& path) {
@@ -65,22 +91,26 @@ Result<void> merge_through_mount(MountAccess& access, const std::string& name, c
 
 }  // namespace
 
-Result<sqlite::CommittedView::Ptr> rolled_back_view(Store& store, const std::string& path) {
+Result<sqlite::CommittedView::Ptr> rolled_back_view(Store& store, const std::string& path, Database* logged) {
   TRY_ASSIGN(const auto journal, open_member(store, path + "-journal"));
   if (journal == nullptr) return CommittedView::Ptr();
   TRY_ASSIGN(const CommittedView::FilePtr database, store.fs().open(path, {}));
   // A super-journal is beside the transaction's main database, and its removal is the commit. If that
   // database is outside the mount, the outcome is unknown. COMMIT has not returned, so a rollback loses
   // nothing.
-  const auto is_uncommitted = [&store](const std::string& super) -> Result<bool> {
-    return exists_in_mount(store, super) || !exists_in_mount(store, super.substr(0, super.rfind("-mj")));
+  const auto is_uncommitted = [&](const std::string& super) -> Result<bool> {
+    if (logged == nullptr || exists_in_mount(store, super)) return true;
+    if (!exists_in_mount(store, super.substr(0, super.rfind("-mj")))) return true;
+    // An outside database can have the same name. Capture logs a commit before it allows the removal.
+    TRY_ASSIGN(const bool committed, file_matches_log(*database, *journal, *logged));
+    return !committed;
   };
   return CommittedView::through_journal(database, journal, is_uncommitted);
 }
 
 Result<void> merge_file_set(Store& store, const std::string& path) {
   FileSystem& fs = store.fs();
-  TRY_ASSIGN(const auto rolled_back, rolled_back_view(store, path));
+  TRY_ASSIGN(const auto rolled_back, locked_rolled_back_view(store, path));
   if (rolled_back != nullptr) TRY(write_view(fs, *rolled_back, "-journal"));
   TRY_ASSIGN(const auto checkpointed, checkpointed_view(store, path));
   if (checkpointed != nullptr) TRY(write_view(fs, *checkpointed, "-wal"));
@@ -90,7 +120,7 @@ Result<void> merge_file_set(Store& store, const std::string& path) {
 
 Result<void> merge_file_set_through_mount(Store& store, MountAccess& access, const std::string& name) {
   const std::string path = store.backing_path(name);
-  TRY_ASSIGN(const auto rolled_back, rolled_back_view(store, path));
+  TRY_ASSIGN(const auto rolled_back, locked_rolled_back_view(store, path));
   TRY(merge_through_mount(access, name, rolled_back, "-journal"));
   TRY_ASSIGN(const auto checkpointed, checkpointed_view(store, path));
   TRY(merge_through_mount(access, name, checkpointed, "-wal"));

@@ -11,12 +11,13 @@
 namespace sluice::storage {
 
 /// The database at the absolute `path` as a rollback would leave it; nullptr if it has no journal to play
-/// back. A super-journal is looked up in the backing tree only. Changes no file.
-Result<sqlite::CommittedView::Ptr> rolled_back_view(Store& store, const std::string& path);
+/// back. A super-journal is looked up in the backing tree only. Changes no file. `logged` is the database's
+/// state in the change log, or nullptr; the caller holds its commit lock.
+Result<sqlite::CommittedView::Ptr> rolled_back_view(Store& store, const std::string& path, Database* logged);
 
 /// Durably rolls back a hot journal and backfills the WAL of the database at the absolute `path`. Removes
 /// both, and the wal-index. No client may be using the files, and every commit must be in the change log
-/// (I1). Can be repeated after a crash.
+/// (I1). Can be repeated after a crash. Takes the commit lock briefly.
 Result<void> merge_file_set(Store& store, const std::string& path);
 
 /// The same on a serving primary: writes through the mount, so that capture observes it, and empties the side

@@ -139,6 +139,13 @@ class Journals(FileSetCase):
             self.expect(name, changed + 1)
             self.expect_writable(name)
 
+    def test_outside_main_database_with_the_same_name(self):
+        super_journal = self.file("a.db-mj123456901")
+        with open(self.with_hot_journal(self.primary.path("a.db")) + "-journal", "ab") as journal:
+            journal.write(super_journal_record(super_journal))
+        self.expect("a.db", 0)
+        self.expect_writable("a.db")
+
     def test_super_journal_decides_the_outcome(self):
         path = self.create(self.outside("a.db"))
         db = connect(path)
