@@ -23,6 +23,9 @@ constexpr int kSourceLockWaitMs = 5000;
 
 /// Returns nullptr if the file does not exist.
 Result<CommittedView::FilePtr> open_source_file(const std::string& path) {
+  std::error_code unknown;
+  if (std::filesystem::is_other(path, unknown))
+    return CommittedView::FilePtr();  // opening a FIFO would block
   auto file = real_file_system().open(path, {});
   if (file.has_value()) return CommittedView::FilePtr(std::move(*file));
   if (file.error().code == Errc::not_found) return CommittedView::FilePtr();
@@ -110,7 +113,9 @@ Result<TempFile> copy_import_source(const std::string& path) {
   const char* directory = std::getenv("TMPDIR");
   if (directory == nullptr || *directory == 0)
     directory = ::access("/var/tmp", W_OK) == 0 ? "/var/tmp" : "/tmp";
-  auto copy = TempFile::create(directory, "sluice-import-");
+  const auto resolved = canonical_path(directory);  // TempFile follows no links
+  if (resolved.has_error()) return with_space_remedy(resolved.error());
+  auto copy = TempFile::create(*resolved, "sluice-import-");
   if (copy.has_error()) return with_space_remedy(copy.error());
   for (int attempt = 0; attempt < kCopyAttempts; ++attempt) {
     const Result<bool> copied = try_copy_source(target, *copy);

@@ -396,6 +396,13 @@ class Import(FileSetCase):
             self.expect(name, changed)
             self.assertTrue((content(source), content(source + suffix)) == before)
 
+    def test_linked_temporary_directory_and_fifo(self):
+        source = self.create(self.outside("a.db"))
+        os.mkfifo(source + "-wal")
+        os.symlink(self.root, self.outside("link"))
+        self.sluice("import", "--url", self.primary.url, source, environment={"TMPDIR": self.outside("link")})
+        self.expect("a.db", 0)
+
     def test_source_in_use(self):
         source = self.create(self.outside("a.db"), "wal")
         client = self.connection_process(source)
