@@ -161,6 +161,7 @@ bool CapturedDatabase::is_external(const Op& op) {
     const bool abandoned = files_.has_rolled_back_view() || pipeline_->rescans().has(Rescan::replaced);
     return abandoned && context_.is_closed(name() + "-journal");
   }
+  if (op.kind == OpKind::write && op.handle == checkpointer_) return false;
   return pipeline_->wal().has_logged_frames() && context_.is_closed(name() + "-wal") &&
          files_.liveness() != Liveness::live;
 }
@@ -254,6 +255,7 @@ Result<int> CapturedDatabase::write_database(const Op& op, FunctionRef<int()> pe
     rc = perform();
     durability_.file_changed();
     if (backfill && is_write) {
+      checkpointer_ = op.handle;
       start_writeback(op.data.size());
       TRY_ASSIGN(const bool differs, pipeline_->wal().check_backfill(op.offset, op.offset + op.data.size()));
       captured |= differs;

@@ -113,6 +113,7 @@ class CapturedDatabase {
   Mutex wal_sync_mutex_;
   std::optional<UnjournaledWriter> writer_ GUARDED_BY(pipeline_->mutex());
   std::optional<MonotonicTime> unsettled_since_ GUARDED_BY(pipeline_->mutex());
+  std::uint64_t checkpointer_ GUARDED_BY(pipeline_->mutex()) = 0;  ///< the handle of the last backfill
   std::uint64_t bytes_since_writeback_ GUARDED_BY(pipeline_->mutex()) = 0;
 };
 
