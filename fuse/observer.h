@@ -86,6 +86,8 @@ class Observer {
   /// -shm is no longer in use, and its -wal and -journal may have been removed.
   virtual void disconnected(std::string_view /*database*/) {}
 
+  /// False if no further directory or symbolic link can be replicated.
+  virtual bool has_space_for_entry() const { return true; }
   /// False if clients may not remove, rename or replace the directory or symbolic link `path`.
   virtual bool may_remove(const std::string& /*path*/) const { return true; }
   /// Called after a directory, symbolic link or database at `path` may have appeared or disappeared, and

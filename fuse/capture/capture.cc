@@ -63,6 +63,9 @@ class CaptureImpl final : public Capture {
   void disconnected(std::string_view name) override {
     if (const DatabasePtr database = find(name)) database->disconnected();
   }
+  bool has_space_for_entry() const override {
+    return options_.recorder == nullptr || options_.recorder->has_space();
+  }
   void entry_changed(const std::string& path) override {
     if (options_.recorder != nullptr) options_.recorder->record_subtree(path);
   }

@@ -140,13 +140,18 @@ void NamespaceOps::mknod(Request request, InodeId parent, const char* name, mode
 
 void NamespaceOps::mkdir(Request request, InodeId parent, const char* name, mode_t mode) {
   const Creation creation{parent, name, mode, request.uid(), request.gid(), true, false, request.flight()};
-  make_entry(request, creation,
-             [&](const std::string& path) { return p_.tree.make_directory(path, mode & 07777); });
+  make_entry(request, creation, [&](const std::string& path) {
+    if (!ObserverSwitch::Use(p_.observers)->has_space_for_entry()) return ENOSPC;
+    return p_.tree.make_directory(path, mode & 07777);
+  });
 }
 
 void NamespaceOps::symlink(Request request, const char* target, InodeId parent, const char* name) {
   const Creation creation{parent, name, 0777, request.uid(), request.gid(), true, false, request.flight()};
-  make_entry(request, creation, [&](const std::string& path) { return p_.tree.make_symlink(target, path); });
+  make_entry(request, creation, [&](const std::string& path) {
+    if (!ObserverSwitch::Use(p_.observers)->has_space_for_entry()) return ENOSPC;
+    return p_.tree.make_symlink(target, path);
+  });
 }
 
 void NamespaceOps::link(Request request, InodeId id, InodeId parent, const char* name) {

@@ -66,9 +66,12 @@ void Manifest::apply(const ManifestUpdate& update) {
     MutexLock lock(mutex_);
     version_ = update.version;
     for (auto& [path, entry] : changes) {
+      if (const auto old = entries_.find(path); old != entries_.end())
+        size_bytes_ -= encoded_entry_bytes(path, old->second);
       if (entry.type == EntryType::absent) {
         entries_.erase(path);
       } else {
+        size_bytes_ += encoded_entry_bytes(path, entry);
         entries_.insert_or_assign(path, std::move(entry));
       }
       recent_.push_back(path);

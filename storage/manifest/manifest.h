@@ -20,6 +20,8 @@ class Manifest {
 
   /// True until a primary that keeps a manifest has been followed or run.
   bool empty() const { return end_.load() == 0; }
+  /// The encoded size of all entries.
+  std::size_t size_bytes() const { return size_bytes_.load(); }
   ManifestVersion version() const EXCLUDES(mutex_);
   /// EntryType::absent for an unlisted path.
   ManifestEntry find(const std::string& path) const EXCLUDES(mutex_);
@@ -45,6 +47,7 @@ class Manifest {
   ManifestVersion version_ GUARDED_BY(mutex_);
   ManifestEntries entries_ GUARDED_BY(mutex_);
   std::deque<std::string> recent_ GUARDED_BY(mutex_);  ///< the paths of the last changes before end_
+  std::atomic<std::size_t> size_bytes_{0};             ///< changes under mutex_
   std::atomic<Cursor> end_{0};                         ///< changes under mutex_
 };
 

@@ -55,6 +55,10 @@ Result<void> decode_entry(ByteView& input, ManifestEntries& entries) {
 
 }  // namespace
 
+std::size_t encoded_entry_bytes(const std::string& path, const ManifestEntry& entry) {
+  return kEntryHeader + path.size() + entry.target.size();
+}
+
 Bytes encode_manifest_update(const ManifestUpdate& update) {
   Bytes out;
   append_number<std::uint32_t>(out, kManifestMagic);

@@ -39,6 +39,7 @@ struct ManifestUpdate {
   bool operator==(const ManifestUpdate&) const = default;
 };
 
+std::size_t encoded_entry_bytes(const std::string& path, const ManifestEntry& entry);
 Bytes encode_manifest_update(const ManifestUpdate& update);
 /// Decodes the first update of the untrusted `input` and advances `input` past it. Errc::corrupt if it is
 /// truncated or damaged, or has an invalid entry, such as a path that leaves the mount.

@@ -7,6 +7,26 @@
 #include "storage/manifest/manifest_file.h"
 
 namespace sluice::storage {
+namespace {
+
+/// Renames can lengthen many paths at once, and replicas reject a manifest over the limit. Once one entry is
+/// dropped, so are all later additions, which include the content of a dropped directory.
+void drop_excess_entries(const Manifest& manifest, ManifestEntries& changes) {
+  std::size_t bytes = manifest.size_bytes();
+  const std::size_t dropped = std::erase_if(changes, [&](const auto& change) {
+    const ManifestEntry old = manifest.find(change.first);
+    if (old.type != EntryType::absent && change.second.target.size() <= old.target.size()) return false;
+    bytes += encoded_entry_bytes(change.first, change.second);
+    return bytes > kMaxManifestBytes / 4 * 3;
+  });
+  if (dropped != 0)
+    LOG_ERROR(
+        "the manifest is full, so the metadata of {} paths is not replicated; remove directories or links "
+        "and restart the node",
+        dropped);
+}
+
+}  // namespace
 
 void ManifestRecorder::record_database(const Database& database) const {
   const bool listed = store_.manifest().find(database.name()).type == EntryType::database;
@@ -28,6 +48,7 @@ void ManifestRecorder::record(std::string path, Depth depth) const {
       for (const auto& [listed, entry] : manifest.subtree(path)) update.entries.try_emplace(listed);
     }
     update.entries = manifest.difference(update);
+    drop_excess_entries(manifest, update.entries);
     const ManifestVersion before = manifest.version();
     if (update.entries.empty() && before.epoch >= epoch_) return;
     update.version = {std::max(before.epoch, epoch_), before.sequence + 1};

@@ -59,6 +59,16 @@ TEST(Manifest, SubtreeExcludesSimilarNames) {
   EXPECT_EQ(manifest.subtree("d").size(), 2u);
 }
 
+TEST(Manifest, TracksItsEncodedSize) {
+  Manifest manifest;
+  manifest.apply(sample_manifest());
+  manifest.apply(one_change("d.link", directory_entry()));
+  manifest.apply(one_change("d0", {}));
+  Manifest::Cursor cursor = 0;
+  EXPECT_EQ(manifest.size_bytes() + encode_manifest_update({}).size(),
+            encode_manifest_update(manifest.read(cursor).value()).size());
+}
+
 TEST(Manifest, ReaderGetsOnlyChangesUnlessFarBehind) {
   Manifest manifest;
   Manifest::Cursor cursor = 0;
