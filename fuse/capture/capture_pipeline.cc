@@ -57,7 +57,7 @@ Result<void> CapturePipeline::open_files() {
   TRY_ASSIGN(const auto shm, files_.open("-shm"));
   MutexLock lock(mutex_);
   files_.set_database(file);
-  wal_.set_wal(wal);
+  wal_.set_wal(file != nullptr ? wal : nullptr);  // I3: a WAL without its database file has no content
   // In this order, a client that connects meanwhile is noticed either here or by CapturedDatabase::opened().
   files_.set_shm_state(ShmState::absent);
   if (shm != nullptr && !context_.is_closed(name() + "-shm")) files_.set_shm_state(ShmState::present);

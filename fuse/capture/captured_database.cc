@@ -460,6 +460,9 @@ void CapturedDatabase::opened(const Op& op) {
     pipeline_->rescans().set(Rescan::replaced);
   const bool connects = op.file == FileKind::shm && !op.own;
   if (op.file != FileKind::wal && !connects) return;
+  if (files_.database() == nullptr) {  // I3: a WAL without its database file has no content
+    if (const auto file = files_.open(""); file.has_value() && *file == nullptr) return;
+  }
   files_.cancel_closing();
   if (files_.wal() == nullptr) {
     if (const auto wal = files_.open("-wal"); wal.has_value()) pipeline_->wal().set_wal(*wal);

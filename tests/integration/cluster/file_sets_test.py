@@ -105,6 +105,20 @@ class FileSetCase(ClusterCase):
         self.expect(name, changed + 1)
 
 
+class LeftoverWal(FileSetCase):
+    def test_wal_does_not_bring_back_a_removed_database(self):
+        uses = {"moved.db": lambda path: os.rename(path + "-shm", path + ".old"), "read.db": lambda path: content(path + "-wal")}
+        for name, use in uses.items():
+            with self.subTest(name):
+                path = self.die_after(self.create(self.primary.path(name), "wal"), "VACUUM")  # the WAL has every page
+                self.expect(name, 0)
+                os.unlink(path)
+                use(path)
+                self.create(self.primary.path("after-" + name))
+                self.expect("after-" + name, 0)
+                wait_until(lambda: not os.path.exists(self.replica.path(name)), 10, f"the replica removes {name}")
+
+
 class Journals(FileSetCase):
     def test_hot_journal_is_read_and_left_alone(self):
         path = self.with_hot_journal(self.primary.path("a.db"))
