@@ -97,6 +97,7 @@ class Search:
         """Keeps the files of the shortest failed example only."""
         if example.failure is not None and (self.failed is None or len(example.steps) <= len(self.failed.steps)):
             example, self.failed = self.failed, example
+            print(f"an example failed at step {len(self.failed.steps)}", flush=True)
         if example is not None:
             shutil.rmtree(example.world.root)
 
@@ -139,7 +140,8 @@ class Search:
 
 
 def parse_options():
-    parser = argparse.ArgumentParser(prog="run", description=__doc__, epilog=f"Rules: {' '.join(RULES)}. Checks: {' '.join(CHECKS)}.")
+    parser = argparse.ArgumentParser(prog="run", description=__doc__,
+                                     epilog=f"Rules: {' '.join(RULES)}. Checks: {' '.join(CHECKS)}.")
     parser.add_argument("--binary", default=os.path.join(os.path.dirname(__file__), "../../../build/release/sluice"))
     parser.add_argument("--io", choices=["native", "plain"], default=nodes.IO_PATH, help="the I/O path of both nodes")
     parser.add_argument("--seed", type=int, default=random.randrange(10**9), help="default: a fresh seed")
@@ -150,7 +152,7 @@ def parse_options():
     parser.add_argument("--rules", nargs="+", choices=RULES, default=RULES, metavar="RULE", help="use only these rules")
     parser.add_argument("--without", nargs="+", choices=[*RULES, *CHECKS], default=[], metavar="NAME", help="omit rules or checks")
     parser.add_argument("--users", nargs="+", choices=UIDS, default=["alice", "bob"], help="default: alice bob")
-    parser.add_argument("--shrink", action="store_true", help="search for a shorter failing example; takes minutes")
+    parser.add_argument("--shrink", action="store_true", help="spend up to five minutes on shortening a failure")
     parser.add_argument("--replay", type=argparse.FileType(), metavar="FILE", help="run the steps that a failure printed")
     parser.add_argument("--verbose", action="store_true", help="print every step, and the time that each rule took")
     options = parser.parse_args()
