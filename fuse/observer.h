@@ -111,7 +111,7 @@ class Observer {
     former,  ///< a database had this name, but no content is replicated under it now
     replicated,
   };
-  /// What the node knows about a name. Does not block; the caller may hold the mount's locks.
+  /// Whether `name` is or was a database. Does not block; the caller may hold the mount's locks.
   virtual History history(const std::string& /*name*/) { return History::none; }
   /// Offers an ordinary file that has turned out to be a database. Returns false to keep it an ordinary file.
   virtual bool adopt(const std::string& /*name*/) { return false; }

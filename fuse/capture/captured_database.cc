@@ -317,8 +317,8 @@ Result<int> CapturedDatabase::end_journal(const Op& op, FunctionRef<int()> perfo
     MutexLock lock(pipeline_->mutex());
     if (pipeline_->failed()) return EIO;
     const CapturePipeline::Acknowledged& acknowledged = pipeline_->acknowledged();
-    // settle() has reverted the commit since the quorum acknowledged it. That takes a client without POSIX
-    // locks.
+    // settle() has reverted the commit since the quorum acknowledged it. This can happen only to a client
+    // without POSIX locks.
     if (pipeline_->uses_quorum() && files_.has_rolled_back_view() && pipeline_->journal().dirty().any() &&
         !pipeline_->journal().is_hot() && !acknowledged.rolling_back)
       return EIO;

@@ -51,7 +51,7 @@ class DatabaseFiles {
   const std::shared_ptr<File>& wal() const { return wal_; }
   const std::shared_ptr<const ShmView>& index() const { return index_; }
   void set_database(std::shared_ptr<File> file);
-  /// While a view through a hot journal is set, summarize() and read_page() read it instead of the file.
+  /// While a view through a hot journal is set, read_head() and read_page() read it instead of the file.
   void set_rolled_back_view(std::shared_ptr<const File> view) { rolled_back_ = std::move(view); }
   bool has_rolled_back_view() const { return rolled_back_ != nullptr; }
   void set_wal(std::shared_ptr<File> wal) EXCLUDES(mutex_);  ///< call through WalCapture::set_wal()

@@ -20,8 +20,7 @@ constexpr std::string_view kForeignFormat =
     "Turso's MVCC log; use journal_mode=WAL";
 constexpr std::string_view kMissingPages =
     "its header or WAL claims pages that the files do not have, so it is truncated, forged or split over "
-    "several "
-    "files; replace it with a complete single file";
+    "several files; replace it with a complete single file";
 
 }  // namespace
 

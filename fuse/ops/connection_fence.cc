@@ -192,6 +192,8 @@ void ConnectionFence::fence_empty_predecessors(std::string_view path) {
   }
 }
 
+// Prevents this race:
+//
 //   a connection                        mv
 //   finds that its file has not moved   locks the directory
 //   waits to create the journal         fences the connection and replaces the file
@@ -329,7 +331,8 @@ void ConnectionFence::replace_index(const NodeView& index) {
 
 // ---- WALs and journals of fenced connections ----
 
-// They stay until another file takes the database's name, because they may yet be moved or copied after it.
+// A fenced WAL or journal keeps its name until another file takes the database's name, because the user may
+// still move or copy it to the database's new location.
 void ConnectionFence::note_leftovers(const Fenced& fenced, ino_t database) {
   MutexLock lock(mutex_);
   struct stat st {};
@@ -347,7 +350,7 @@ void ConnectionFence::file_created(const std::string& path) {
   if (used_) remove_leftovers(path, 0);
 }
 
-// SQLite would apply them to the file that has arrived.
+// SQLite would apply the old WAL or journal to the new file, whose inode is `arrived` (0 if just created).
 void ConnectionFence::remove_leftovers(const std::string& database, ino_t arrived) {
   for (const std::string& path : {database + "-wal", database + "-journal"}) {
     Leftover left;

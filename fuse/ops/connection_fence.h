@@ -21,8 +21,8 @@ class ConnectionFence {
 
   /// Call before the first request. See MountOptions.
   void set_directories(std::string mountpoint, std::string lost_found);
-  /// After a hot restart, once requests are served: poisons the stale wal-indexes, in case that was left
-  /// undone.
+  /// After a hot restart, once requests are served: poisons the stale wal-indexes, in case the previous
+  /// process died before it did so.
   void resume();
 
   /// Observer::run() for an unlink, a rename or a truncation by path. If the observer allows the operation,
@@ -59,7 +59,7 @@ class ConnectionFence {
   void await_replacement(InodeId parent, std::string_view name) const;
 
  private:
-  /// Whose side files begin() fences. `all` includes the node's own, with their locks.
+  /// The handles that make begin() fence a side file. `all` includes this process's handles.
   enum class Handles { clients, all };
   /// Changes when a file is modified or replaced.
   struct Stamp {

@@ -70,8 +70,8 @@ class Subscriber {
   /// that storage::ReplicaDatabase has marked as damaged.
   virtual void request_resync(const std::string& name, const std::string& reason) = 0;
   /// Reconnects once without the history check, so that the upstream data replaces this node's. Returns
-  /// before
-  /// the attempt; see status().refusal. Blocks on disk. Errc::invalid_argument: no upstream node is refused.
+  /// before the attempt; see status().refusal. Blocks on disk. Errc::invalid_argument if this node does not
+  /// refuse its upstream node.
   virtual Result<void> force_follow() = 0;
   /// Disconnects and stops. Idempotent.
   virtual void stop() = 0;

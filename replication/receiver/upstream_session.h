@@ -45,8 +45,7 @@ class UpstreamSession : public Connection::Handler {
     /// Removes and returns the reason for a pending resync request; nullopt if there is none.
     virtual std::optional<std::string> wanted_resync(const std::string& name) = 0;
     /// The final callback. It must not destroy the session. Errc::position: the upstream node failed the
-    /// history
-    /// check. Errc::exists: another node has this node's id.
+    /// history check. Errc::exists: another node has this node's id.
     virtual void session_ended(const Error& error) = 0;
   };
 

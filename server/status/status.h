@@ -32,7 +32,7 @@ struct DatabaseStatus {
   std::string fault;                     ///< storage::Database::fault
   std::string waiting;                   ///< storage::Database::waiting
   std::string warning;                   ///< storage::Database::warning
-  std::string not_replicated{};          ///< storage::Unreplicated::reason
+  std::string not_replicated{};          ///< the reason in storage::Unreplicated
   unsigned members_needed = 1;           ///< primary: copies required for a commit
   std::vector<fuse::Holder> orphans;     ///< fenced off since this node started (fuse/orphans/orphan_fence.h)
   replication::ResyncProgress resync{};  ///< replica
@@ -79,7 +79,7 @@ struct NodeStatus {
   std::string not_ready_reason() const;
 };
 
-/// Fills the fields that do not depend on the role. Reads the journal mode from the file at `backing_path`.
+/// Fills the fields that do not depend on the role. Reads the journal mode from the database file.
 DatabaseStatus database_status(storage::Database& database, const storage::Store& store);
 
 /// Adds the databases of Store::damaged() as stopped.

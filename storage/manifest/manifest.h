@@ -18,7 +18,7 @@ class Manifest {
   /// A reader's place in the sequence of changes. Starts at 0 and is valid only in this process.
   using Cursor = std::uint64_t;
 
-  /// True until a primary that keeps a manifest has been followed or run.
+  /// True until this node has recorded a manifest or received one.
   bool empty() const { return end_.load() == 0; }
   /// The encoded size of all entries.
   std::size_t size_bytes() const { return size_bytes_.load(); }
