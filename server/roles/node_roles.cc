@@ -33,6 +33,16 @@ Error no_rpc() {
   return make_error(Errc::unsupported, "this node does not take part in elections");
 }
 
+// Passthrough writes continue after the process has exited, and its write locks end with it. This fences the
+// connections of every open database, starting with the `stuck` ones. The WALs keep their commits.
+void disconnect_all_clients(fuse::Mount& mount, const std::set<std::string>& stuck) {
+  const auto disconnect = [&mount](const std::string& name) {
+    (void)mount.access().supersede(name, [] { return Result<void>(); });
+  };
+  for (const std::string& name : stuck) disconnect(name);
+  for (const std::string& name : mount.databases_in_use()) disconnect(name);
+}
+
 }  // namespace
 
 void NodeRoles::begin(std::shared_ptr<ServingRole> role) {
@@ -163,9 +173,12 @@ void NodeRoles::freeze_stuck() {
     if (!native || !may_exist(parts_.store.fs(), wal))
       continue;  // its writes are FUSE requests, which the mount rejects
     const Result<void> frozen = fuse::set_immutable(wal, true);
-    if (frozen.has_error() && frozen.error().code != Errc::not_found)
-      give_up("writes to " + name + " cannot be stopped (grant CAP_LINUX_IMMUTABLE, or use --io plain)",
-              frozen.error());
+    if (!frozen.has_error() || frozen.error().code == Errc::not_found) continue;
+    // A write that has already entered the kernel can still reach a revoked WAL, so capture cannot tell which
+    // commit is the last. The next process recovers the WAL.
+    disconnect_all_clients(*mount_, held_->stuck());
+    give_up(name + " cannot become a replica while it is locked (grant CAP_LINUX_IMMUTABLE, or use --io plain)",
+            frozen.error());
   }
 }
 

@@ -7,7 +7,7 @@ import sqlite3
 import unittest
 
 from cases import BINARY, ClusterCase, as_root, connect, count, fill, wait_same_position, wait_until
-from cluster_nodes import ClusterNode, Loopback
+from cluster_nodes import ClusterNode, Loopback, SupervisedClusterNode
 
 
 def create(node, *names):
@@ -19,6 +19,60 @@ def create(node, *names):
 
 def fault(node, name):
     return next(d for d in node.status()["databases"] if d["name"] == name).get("fault", "")
+
+
+class WithoutImmutableFiles(ClusterNode):
+    def __init__(self, *arguments):
+        super().__init__(*arguments)
+        self.prefix = [*self.prefix, "--bounding-set", "-linux_immutable", "--inh-caps", "-linux_immutable"]
+
+
+class SupervisedWithoutImmutableFiles(WithoutImmutableFiles, SupervisedClusterNode):
+    pass
+
+
+class LeaseLossWithoutImmutableFiles(ClusterCase):
+    NAMES = ("open.db", "exclusive.db", "idle.db")
+
+    def lose_lease(self, node_class):
+        """Returns the former primary and its connections. Each database has one committed row."""
+        old, _ = self.elected_pair(extra=["--io", "native"], ttl="5s", node_class=node_class)
+        writers = {name: self.connection_process(old.path(name), timeout=0) for name in self.NAMES}
+        writers["exclusive.db"].execute("PRAGMA locking_mode=EXCLUSIVE")
+        for writer in writers.values():
+            writer.execute("PRAGMA journal_mode=WAL", "PRAGMA synchronous=NORMAL", "CREATE TABLE t(x)",
+                           "INSERT INTO t VALUES(1)")
+        writers["open.db"].execute("BEGIN", "INSERT INTO t VALUES(2)")
+        self.store.kill()
+        wait_until(lambda: "ending the process" in old.log_tail(200), 30, old.log_tail)
+        return old, writers
+
+    def assert_cannot_commit(self, writers):
+        for name, writer in writers.items():
+            with self.assertRaises(sqlite3.OperationalError, msg=name):
+                writer.execute("COMMIT" if name == "open.db" else "INSERT INTO t VALUES(2)")
+            writer.close()
+
+    def assert_commits_are_kept(self, node):
+        node.wait_ready()
+        for name in self.NAMES:
+            self.assertEqual(count(node.path(name)), 1, name)
+
+    def test_writers_are_stopped_before_the_node_exits(self):
+        old, writers = self.lose_lease(WithoutImmutableFiles)
+        wait_until(lambda: not old.alive(), 30, old.log_tail)
+        self.assert_cannot_commit(writers)
+        old.kill()
+        self.store.start()
+        old.start()
+        self.assert_commits_are_kept(old)
+
+    def test_writers_stay_stopped_after_a_hot_restart(self):
+        old, writers = self.lose_lease(SupervisedWithoutImmutableFiles)
+        wait_until(lambda: "this node is a replica now" in old.log_tail(200), 30, old.log_tail)
+        self.store.start()
+        self.assert_commits_are_kept(old)
+        self.assert_cannot_commit(writers)
 
 
 class RoleChanges(ClusterCase):
@@ -53,11 +107,6 @@ class RoleChanges(ClusterCase):
             wait_until(lambda: not glob.glob(node.data + "/fenced/*"), 30, "the fenced files are removed")
 
     def test_handoff_is_refused_if_a_writer_cannot_be_stopped(self):
-        class WithoutImmutableFiles(ClusterNode):
-            def __init__(self, *arguments):
-                super().__init__(*arguments)
-                self.prefix = [*self.prefix, "--bounding-set", "-linux_immutable", "--inh-caps", "-linux_immutable"]
-
         old, new = self.elected_pair(extra=["--io", "native"], node_class=WithoutImmutableFiles)
         writer = self.connection_process(old.path("a.db"))
         writer.execute("PRAGMA journal_mode=WAL", "CREATE TABLE t(x)", "BEGIN", "INSERT INTO t VALUES(1)")
