@@ -154,7 +154,7 @@ class Journals(FileSetCase):
             self.expect_writable(name)
 
     def test_outside_main_database_with_the_same_name(self):
-        super_journal = self.file("a.db-mj123456901")
+        super_journal = self.file("a.db-mj123456901", self.primary.path("a.db-journal\0"))
         with open(self.with_hot_journal(self.primary.path("a.db")) + "-journal", "ab") as journal:
             journal.write(super_journal_record(super_journal))
         self.expect("a.db", 0)
