@@ -347,7 +347,9 @@ class Schema(IdentityCase):
             done.set()
             thread.join()
         self.assertIn("['a new']", seen)
-        self.assertLessEqual(seen, {"['a old']", "['a new']", "disk I/O error", "unable to open database file"})
+        # SQLite reports READONLY if the fence comes between its two attempts to open the -wal or the -shm.
+        fenced = {"disk I/O error", "unable to open database file", "attempt to write a readonly database"}
+        self.assertLessEqual(seen - fenced, {"['a old']", "['a new']"})
 
 
 class EarlyConnection(IdentityCase):
