@@ -5,6 +5,7 @@
 #include <cerrno>
 
 #include "base/log.h"
+#include "storage/sqlite/database_format.h"
 #include "storage/sqlite/journal.h"
 
 namespace sluice::fuse {
@@ -85,9 +86,9 @@ bool CapturedDatabase::can_run_inline(const Op& op) {
   if (op.kind == OpKind::open || op.kind == OpKind::create) return true;
   if (op.file == FileKind::database && op.kind == OpKind::unlink) return false;
   if (!pipeline_->mutex().try_lock()) return false;
-  const bool opens_file = files_.needs_index() || is_unknown_writer(op);
+  const bool blocks = files_.needs_index() || is_unknown_writer(op) || may_bound_first_commit(op);
   pipeline_->mutex().unlock();
-  return !opens_file;
+  return !blocks;
 }
 
 int CapturedDatabase::to_errno(const Error& error) const {
@@ -190,6 +191,11 @@ void CapturedDatabase::identify_writer(const Op& op) {
 // With sync, only the first commit of a database may lack a journal, as in VACUUM INTO. It may be uncaptured
 // yet. That commit writes ascending pages from page 1, so a lower offset belongs to the next transaction.
 bool CapturedDatabase::follows_first_commit(const Op& op) {
+  if (op.kind == OpKind::truncate && op.size == 0 && writer_ &&
+      writer_->first_commit == FirstCommit::refused) {
+    writer_.reset();  // SQLite is rolling that commit back
+    return false;
+  }
   if (database_.page_count() != 0) return true;
   if (op.kind != OpKind::write || !writer_ || writer_->handle != op.handle || !writer_->locks) return false;
   if (op.offset < writer_->commit_end) return true;
@@ -197,10 +203,42 @@ bool CapturedDatabase::follows_first_commit(const Op& op) {
   return false;
 }
 
+// True if this can be the first or the last write of a first commit that needs a quorum and has no journal.
+bool CapturedDatabase::may_bound_first_commit(const Op& op) {
+  if (!pipeline_->uses_quorum() || op.file != FileKind::database || op.kind != OpKind::write) return false;
+  if (!writer_ || writer_->handle != op.handle || pipeline_->journal().is_active()) return false;
+  return database_.page_count() == 0 && (op.offset == 0 || op.offset + op.data.size() == writer_->first_size);
+}
+
+// Returns true if the write completes the first commit, which no FSYNC follows with synchronous=OFF. Without
+// POSIX locks, SQLite differs from a program that copies a file only in writing one page at a time.
+bool CapturedDatabase::track_first_commit(const Op& op) {
+  if (!may_bound_first_commit(op)) return false;
+  if (op.offset == 0) {
+    const auto described = sqlite::describe_database(op.data, op.data.size(), 0);
+    const sqlite::DatabaseFormat format = described.has_value() ? *described : sqlite::DatabaseFormat();
+    if (!writer_->locks && op.data.size() != format.page_size) return false;
+    writer_->first_commit = FirstCommit::writing;
+    // A copied file can be longer than its header claims.
+    if (writer_->locks) writer_->first_size = std::uint64_t{format.claimed_pages} * format.page_size;
+  }
+  return op.offset + op.data.size() == writer_->first_size;
+}
+
+Result<void> CapturedDatabase::finish_first_commit(const Op& op) {
+  context_.writers.remove(op.handle);
+  Result<void> outcome = quorum_.commit_unjournaled();
+  MutexLock lock(pipeline_->mutex());
+  clear_report();
+  if (writer_) writer_->first_commit = outcome.has_error() ? FirstCommit::refused : FirstCommit::none;
+  return outcome;
+}
+
 Result<int> CapturedDatabase::write_database(const Op& op, FunctionRef<int()> perform) {
   if (op.parked) identify_writer(op);
   const bool is_write = op.kind == OpKind::write;
   bool captured = false;
+  bool commits = false;
   int rc = 0;
   {
     MutexLock lock(pipeline_->mutex());
@@ -247,6 +285,7 @@ Result<int> CapturedDatabase::write_database(const Op& op, FunctionRef<int()> pe
         if (external && (journal.is_active() || wal_has_frames)) pipeline_->mark_external_change();
         const bool lockless = writer_ && writer_->handle == op.handle && !writer_->locks;
         if (is_write && (external || lockless)) context_.writers.add(op.handle, op.path);
+        commits = !external && track_first_commit(op);
       }
       TRY(is_write ? journal.before_write(op.offset, op.offset + op.data.size())
                    : journal.before_write(op.size, std::nullopt));
@@ -262,6 +301,7 @@ Result<int> CapturedDatabase::write_database(const Op& op, FunctionRef<int()> pe
     }
   }
   if (captured) scheduler_->schedule();
+  if (commits && rc == 0) TRY(finish_first_commit(op));
   return rc;
 }
 
@@ -281,6 +321,7 @@ void CapturedDatabase::start_writeback(std::size_t bytes) {
 }
 
 Result<int> CapturedDatabase::sync_database(const Op& op, FunctionRef<int()> perform) {
+  bool commits = false;
   {
     MutexLock syncing(database_sync_mutex_);
     std::uint64_t covered = 0;
@@ -303,8 +344,10 @@ Result<int> CapturedDatabase::sync_database(const Op& op, FunctionRef<int()> per
       const Result<void> captured = pipeline_->capture_unjournaled();  // after an error, settle() tries again
       if (captured.has_value()) clear_report();
       scheduler_->schedule();
+      commits = writer_->first_commit == FirstCommit::writing;
     }
   }
+  if (commits) TRY(finish_first_commit(op));
   if (pipeline_->uses_quorum()) TRY(quorum_.commit_journal());
   return 0;
 }

@@ -67,16 +67,25 @@ class CapturedDatabase {
   Result<void> hand_over(bool in_use);
 
  private:
+  /// With sync, the progress of a new database's first commit if it has no journal.
+  enum class FirstCommit { none, writing, refused };
+
   /// The last handle that wrote the file without a journal.
   struct UnjournaledWriter {
     std::uint64_t handle = 0;
     bool locks = false;            ///< it holds POSIX locks, whose release shows the end of its transactions
     std::uint64_t commit_end = 0;  ///< the end of its last write since it wrote page 1, in bytes
+    FirstCommit first_commit = FirstCommit::none;
+    std::uint64_t first_size =
+        0;  ///< the file size that page 1 of that commit claims, in bytes; 0 if unknown
   };
 
   bool is_external(const Op& op) REQUIRES(pipeline_->mutex());
   bool is_unknown_writer(const Op& op) REQUIRES(pipeline_->mutex());
   bool follows_first_commit(const Op& op) REQUIRES(pipeline_->mutex());
+  bool may_bound_first_commit(const Op& op) REQUIRES(pipeline_->mutex());
+  bool track_first_commit(const Op& op) REQUIRES(pipeline_->mutex());
+  Result<void> finish_first_commit(const Op& op);
   void identify_writer(const Op& op);
   Result<bool> capture_settled(int probe) REQUIRES(pipeline_->mutex());
   void report_unsettled(Settle caller) REQUIRES(pipeline_->mutex());

@@ -102,6 +102,18 @@ Result<void> QuorumCommit::invalidate_frame(const Op& op) {
   return wal->sync_data();
 }
 
+Result<void> QuorumCommit::commit_unjournaled() {
+  {
+    MutexLock lock(pipeline_.mutex());
+    TRY(pipeline_.check_health());
+    TRY(pipeline_.capture_unjournaled());
+  }
+  const auto nothing = [](WalCapture&, JournalCapture&) { return Result<void>(); };
+  Result<void> outcome = replicate(nothing, system_clock().now() + context_.options.gate->timeout());
+  if (outcome.has_error()) context_.counters.refused_commits.fetch_add(1, std::memory_order_relaxed);
+  return outcome;
+}
+
 Result<void> QuorumCommit::commit_journal() {
   {
     MutexLock lock(pipeline_.mutex());

@@ -10,6 +10,7 @@ namespace sluice::fuse {
 ///   WAL      the WRITE that completes the commit frame
 ///   journal  the FSYNC of the database file or, if no FSYNC covers the writes, the end of the journal
 ///            (a last resort, because a waiting UNLINK holds the directory lock in the kernel)
+///   neither  the WRITE of a new database's last page, or else the FSYNC; later commits are refused
 ///
 /// If the request fails, SQLite rolls back and another change set reverts the first. Thread-safe.
 class QuorumCommit {
@@ -23,6 +24,8 @@ class QuorumCommit {
   Result<int> write_wal(const Op& op, FunctionRef<int()> perform);
   /// Waits for the open journal transaction, unless it is being rolled back or is already acknowledged.
   Result<void> commit_journal();
+  /// Captures a new database's first commit, which is complete and has no journal, and waits for it.
+  Result<void> commit_unjournaled();
 
  private:
   Result<void> replicate(CapturePipeline::Step capture, MonotonicTime deadline);

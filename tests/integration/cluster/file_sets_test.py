@@ -272,6 +272,19 @@ class Quorum(FileSetCase):
     test_cp = Copies.test_cp
     check_every_order = Copies.check_every_order
 
+    def test_backups_into_the_mount(self):
+        source = connect(self.create(self.outside("source.db")))
+        self.addCleanup(source.close)
+        for number, (mode, synchronous, cache) in enumerate(itertools.product(("MEMORY", "OFF"), ("OFF", "FULL"), (2, 999))):
+            target = connect(self.primary.path(f"backup{number}"))
+            for db in (source, target):
+                db.executescript(f"PRAGMA journal_mode={mode}; PRAGMA synchronous={synchronous}; PRAGMA cache_size={cache}")
+            source.backup(target)
+            target.close()
+            source.execute("VACUUM INTO ?", (self.primary.path(f"vacuum{number}"),))
+            self.expect(f"backup{number}", 0)
+            self.expect(f"vacuum{number}", 0)
+
     def test_only_the_first_commit_may_lack_a_journal(self):
         source = self.connection_process(self.create(self.outside("source.db")))
         source.execute("PRAGMA cache_size=2", f"VACUUM INTO '{self.primary.path('copy.db')}'")
@@ -282,6 +295,42 @@ class Quorum(FileSetCase):
                            f"PRAGMA synchronous={synchronous}", "CREATE TABLE t(x)")
             with self.assertRaisesRegex(sqlite3.OperationalError, "I/O error"):
                 client.execute("INSERT INTO t VALUES(1)")
+
+
+class FirstCommit(FileSetCase):
+    """A new database's first commit needs the quorum even if it has no journal."""
+
+    def start_nodes(self):
+        primary = self.node("primary", extra=["--sync", "2", "--sync-timeout", "200ms"])
+        return primary, self.node("replica", primary, start=False)
+
+    def test_fails_without_the_quorum(self):
+        small, spilled = "CREATE TABLE t(x)", "CREATE TABLE t AS SELECT randomblob(200000)"
+        cases = [*itertools.product(("MEMORY", "OFF"), ("OFF", "FULL"), [""], (small, spilled, "PRAGMA user_version=1")),
+                 ("MEMORY", "FULL", "nolock=1", small)]
+        for number, (mode, synchronous, option, statement) in enumerate(cases):
+            with self.subTest(cases[number]):
+                path = self.primary.path(f"{number}.db")
+                db = connect(f"file:{path}?{option}", uri=True)
+                self.addCleanup(db.close)
+                db.executescript(f"PRAGMA journal_mode={mode}; PRAGMA synchronous={synchronous}; PRAGMA cache_size=2")
+                self.assertRaisesRegex(sqlite3.OperationalError, "I/O error", db.execute, statement)
+                self.assertEqual(db.execute("PRAGMA integrity_check").fetchone(), ("ok",))
+                db.close()
+                if mode == "MEMORY":
+                    self.assertEqual(content(path), b"")
+        self.replica.start()
+        for number in range(len(cases)):
+            shutil.copyfile(self.create(self.outside(f"{number}.db")), self.primary.path(f"{number}.db"))
+            self.expect(f"{number}.db", 0)
+
+    def test_copies_do_not_wait(self):
+        source, copies = self.create(self.outside("source.db")), (shutil.copyfile, copy_read_write, copy_by_rename)
+        for copy in copies:
+            copy(source, self.primary.path(copy.__name__))
+        self.replica.start()
+        for copy in copies:
+            self.expect(copy.__name__, 0)
 
 
 class HotRestart(FileSetCase):
