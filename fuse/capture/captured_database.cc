@@ -34,16 +34,6 @@ bool ends_journal(const Op& op) {
          all_zero(op.data);
 }
 
-// Tests for a write lock without taking one. `probe` is a descriptor on the mount, or -1 to skip the test.
-bool is_write_locked(int probe, std::uint64_t start, std::uint64_t length) {
-  struct flock range {};
-  range.l_type = F_RDLCK;
-  range.l_whence = SEEK_SET;
-  range.l_start = static_cast<off_t>(start);
-  range.l_len = static_cast<off_t>(length);
-  return probe >= 0 && (::fcntl(probe, F_OFD_GETLK, &range) != 0 || range.l_type != F_UNLCK);
-}
-
 }  // namespace
 
 bool CapturedDatabase::reads_mount() const {

@@ -12,6 +12,15 @@ namespace sluice::fuse {
 
 using sqlite::HeaderState;
 
+bool is_write_locked(int probe, std::uint64_t start, std::uint64_t length) {
+  struct flock range {};
+  range.l_type = F_RDLCK;
+  range.l_whence = SEEK_SET;
+  range.l_start = static_cast<off_t>(start);
+  range.l_len = static_cast<off_t>(length);
+  return probe >= 0 && (::fcntl(probe, F_OFD_GETLK, &range) != 0 || range.l_type != F_UNLCK);
+}
+
 Result<std::size_t> ShmView::read_at(std::uint64_t offset, ByteSpan out) const {
   if (backing_ != nullptr) return backing_->read_at(offset, out);
   std::size_t done = 0;
@@ -48,12 +57,7 @@ bool ShmView::has_writer() const {
       storage::ofd_is_locked(probe_.get(), static_cast<std::uint64_t>(sqlite::ShmLock::write), 1);
   if (locked.has_error() || *locked || !database_) return true;
   // With locking_mode=EXCLUSIVE, SQLite locks the database file instead of the -shm.
-  struct flock exclusive {};
-  exclusive.l_type = F_RDLCK;
-  exclusive.l_whence = SEEK_SET;
-  exclusive.l_start = static_cast<off_t>(sqlite::kSharedFirst);
-  exclusive.l_len = static_cast<off_t>(sqlite::kSharedSize);
-  return ::fcntl(database_.get(), F_OFD_GETLK, &exclusive) != 0 || exclusive.l_type != F_UNLCK;
+  return is_write_locked(database_.get(), sqlite::kSharedFirst, sqlite::kSharedSize);
 }
 
 Result<void> ShmView::frame_pages(std::uint32_t first, std::uint32_t last, std::uint32_t* out) const {

@@ -14,6 +14,10 @@
 
 namespace sluice::fuse {
 
+/// Tests a byte range for a write lock without taking one. `probe` is a descriptor on the mount, or -1 to
+/// skip the test. A failed test counts as locked. Thread-safe.
+bool is_write_locked(int probe, std::uint64_t start, std::uint64_t length);
+
 struct IndexState {
   sqlite::HeaderState state = sqlite::HeaderState::invalid;
   sqlite::WalIndexHeader header;

@@ -4,29 +4,19 @@
 
 #include <utility>
 
+#include "fuse/capture/shm_view.h"
 #include "storage/replica/placement.h"
 #include "storage/sqlite/wal_index.h"
 #include "storage/wal/fresh_wal.h"
 
 namespace sluice::fuse {
-namespace {
-
-bool is_locked_exclusively(const UniqueFd& database) {
-  struct flock lock {};
-  lock.l_type = F_RDLCK;
-  lock.l_whence = SEEK_SET;
-  lock.l_start = static_cast<off_t>(sqlite::kSharedFirst);
-  lock.l_len = 1;
-  return ::fcntl(database.get(), F_OFD_GETLK, &lock) == 0 && lock.l_type != F_UNLCK;
-}
-
-}  // namespace
 
 UniqueFd WalKeeper::open_if_exclusive() const {
   storage::MountAccess* access = context_.access.load();
   if (access == nullptr) return UniqueFd();
   auto file = access->open(database_.name(), O_RDONLY);
-  return file.has_value() && is_locked_exclusively(*file) ? std::move(*file) : UniqueFd();
+  return file.has_value() && is_write_locked(file->get(), sqlite::kSharedFirst, 1) ? std::move(*file)
+                                                                                   : UniqueFd();
 }
 
 // The rename is atomic, so a WAL exists at every point at which this process can die.
@@ -49,7 +39,7 @@ Result<void> WalKeeper::reset() const {
 bool WalKeeper::is_hidden() {
   UniqueFd unused;  // closed after the unlock
   MutexLock lock(mutex_);
-  if (probe_ && !is_locked_exclusively(probe_)) std::swap(probe_, unused);
+  if (probe_ && !is_write_locked(probe_.get(), sqlite::kSharedFirst, 1)) std::swap(probe_, unused);
   return static_cast<bool>(probe_);
 }
 
