@@ -31,7 +31,7 @@ Result<void> capture_rest(storage::Store& store, Epoch epoch, const std::map<std
 Result<void> checkpoint_database(storage::Store& store, storage::Database& database) {
   if (!database.fault().empty()) return make_error(Errc::corrupt, database.fault());
   if (store.unreplicated().has(database.name(), storage::Unreplicated::Cause::format))
-    return make_error(Errc::unsupported, "its file is not replicated");
+    return make_error(Errc::unsupported, "not replicated: " + store.unreplicated().reason(database.name()));
   const std::string path = store.backing_path(database.name());
   TRY(storage::merge_file_set(store, path));
   TRY(unlink_if_exists(store.fs(), path + "-journal"));

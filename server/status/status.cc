@@ -1,9 +1,12 @@
 #include "server/status/status.h"
 
+#include <sys/stat.h>
+
 #include <algorithm>
 #include <array>
 #include <boost/json.hpp>
 
+#include "base/confined.h"
 #include "base/log.h"
 #include "base/utf8.h"
 #include "net/url.h"
@@ -13,6 +16,16 @@ namespace sluice::server {
 namespace {
 
 namespace json = boost::json;
+
+// Capture reports such a database only on the primary, but the log stays on the node after a demotion.
+bool has_mvcc_log(FileSystem& fs, const std::string& path) {
+  struct stat st {};
+  if (confined::stat_regular(fs.locate(path + "-log"), st) != 0 || st.st_size == 0) return false;
+  const auto file = fs.open(path, {});
+  if (file.has_error()) return false;
+  const auto format = sqlite::describe_database(**file, 0);
+  return format.has_value() && format->journaling == sqlite::Journaling::foreign;
+}
 
 std::string journal_mode(FileSystem& fs, const std::string& path) {
   const auto file = fs.open(path, {});
@@ -139,6 +152,10 @@ DatabaseStatus database_status(storage::Database& database, const storage::Store
   s.waiting = database.waiting();
   s.warning = database.warning();
   s.journal_mode = s.pages == 0 ? "deleted" : journal_mode(store.fs(), store.backing_path(s.name));
+  if (has_mvcc_log(store.fs(), store.backing_path(s.name)))
+    s.not_replicated =
+        "only this node has the commits in its -log file, Turso's MVCC log; copy both files out of the mount "
+        "to recover them, then delete the log";
   return s;
 }
 

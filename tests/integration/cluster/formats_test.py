@@ -8,7 +8,8 @@ import struct
 import subprocess
 from pathlib import Path
 
-from cases import ClusterCase, as_root, connect, count, fill, wait_until
+from cases import BINARY, ClusterCase, as_root, connect, count, fill, wait_until
+from cluster_nodes import ClusterNode, Etcd, Loopback
 
 COUNT = "SELECT count(*) FROM t;"
 CREATE = "CREATE TABLE t(x);"
@@ -398,6 +399,39 @@ class Reports(FormatCase):
         self.assert_reported("mvcc.db", "MVCC")
         self.assert_reported("a.db", "encrypted")
         self.assertEqual(cipher(self.primary.path("a.db"), COUNT), "20")
+
+    def test_demoted_node_reports_its_mvcc_log(self):
+        self.primary, self.replica = self.elected_pair()
+        self.damage("a.db", 18, b"\xff\xff")
+        self.assert_reported("a.db", "MVCC")
+        log = Path(self.primary.path("a.db-log"))
+        log.write_bytes(b"commits")
+        self.hand_off()
+        self.assertIn("only this node has", reason(self.replica, "a.db"))
+        self.assertEqual(log.read_bytes(), b"commits")
+        log.unlink()
+        self.assertEqual(reason(self.replica, "a.db"), "")
+
+    def test_only_member_leads_despite_a_damaged_file(self):
+        network = Loopback(1)
+        store = Etcd(network, self.root)
+        self.addCleanup(store.kill)
+        store.start()
+        self.primary = self.replica = node = ClusterNode(BINARY, self.root, network, store, 0)
+        self.addCleanup(node.close)
+        node.start()
+        node.wait_primary()
+        for name, damage in (("good.db", b""), ("a.db", b"damage")):
+            self.damage(name, 0, damage)
+        self.assert_reported("a.db", "header")
+        for _ in range(2):
+            node.stop()
+            node.start()
+            node.wait_primary()
+            self.assertEqual(count(node.path("good.db")), 100)
+        with as_root():
+            (saved,) = glob.glob(os.path.join(node.data, "lost+found", "*", "a.db"))
+            self.assertEqual(Path(saved).read_bytes()[:6], b"damage")
 
     def test_cluster_restart_restores_a_damaged_file(self):
         self.primary, self.replica = self.elected_pair()
