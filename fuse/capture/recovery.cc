@@ -46,6 +46,10 @@ Result<bool> is_database_at_start(storage::Store& store, const std::string& name
   TRY_ASSIGN(const std::uint64_t size, file.size());
   if (!sqlite::may_be_encrypted_database(head, size)) return false;
   if (sqlite::has_database_extension(name) || store.find(name) != nullptr) return true;
+  // An empty change log shows that the file was recognised before, while its page size was unknown.
+  TRY_ASSIGN(const bool recognised,
+             store.fs().exists(store.data_dir() + "/log/" + storage::escape_name(name)));
+  if (recognised) return true;
   const auto wal = store.fs().open(store.backing_path(name) + "-wal", {});
   return wal.has_value() && sqlite::read_wal_header(**wal).has_value();
 }

@@ -80,7 +80,13 @@ bool NameResolver::before_lookup(InodeId parent, std::string_view name) {
   const auto side = side_file(name);
   const auto base = side ? p_.nodes.child(parent, side->base) : std::nullopt;
   if (!base) return true;
-  if (base->kind == FileKind::plain && detector_.note_lookup(*base, side->kind)) adopt(*base);
+  if (base->kind == FileKind::plain && detector_.note_lookup(*base, side->kind)) {
+    adopt(*base);
+    // A replica adopts nothing, but it must refuse SQLite's commits to an encrypted file too.
+    struct stat st {};
+    if (p_.tree.stat(base->names->path, st) == 0 && st.st_size != 0)
+      p_.nodes.set_kind(base->id, FileKind::database);
+  }
   return side->kind != FileKind::wal || !ObserverSwitch::Use(p_.observers)->hides_wal(base->names->path);
 }
 

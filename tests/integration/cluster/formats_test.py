@@ -134,6 +134,27 @@ class Encrypted(FormatCase):
                 cipher(self.primary.path(mode), f"PRAGMA journal_mode={mode};" + rows(1))
                 self.assert_encrypted_rows(mode, 21)
 
+    def test_report_survives_a_restart(self):
+        self.primary = self.node("primary")
+        shutil.copy(self.encrypted_file("a"), self.primary.path("a"))
+        cipher(self.primary.path("a"), COUNT)
+        self.primary.stop()
+        self.primary.start()
+        self.assert_reported("a", "encrypted")
+
+    def test_replica_refuses_commits_to_a_local_copy(self):
+        self.primary, self.replica = self.elected_pair()
+        modes = ("delete", "memory", "wal")
+        for mode in modes:
+            source, path = self.encrypted_file(mode, mode), self.replica.path(mode)
+            shutil.copy(source, path)
+            self.assertRaises(sqlite3.OperationalError, cipher, path, f"PRAGMA journal_mode={mode};" + rows(1))
+            self.assertEqual(Path(path).read_bytes(), Path(source).read_bytes())
+        self.hand_off()
+        for mode in modes:
+            cipher(self.primary.path(mode), f"PRAGMA journal_mode={mode};" + rows(1))
+            self.assert_encrypted_rows(mode, 21)
+
     def test_rename_restore_and_recreation(self):
         self.start()
         path, backup = self.primary.path("b"), os.path.join(self.root, "backup")
