@@ -346,7 +346,8 @@ Result<net::ServerResponse> Api::import_upload(const net::ServerRequest& request
     return make_error(Errc::exists,
                       "the database '" + name + "' exists already; replace it with --replace (?replace=1)");
   }
-  TRY(restore_in_child(request.upload_path, context_.mountpoint, name, request.cancelled));
+  TRY(restore_in_child(request.upload_path, context_.mountpoint, name, flag(request, "private"),
+                       request.cancelled));
   TRY(context_.capture_now(name));
   TRY_ASSIGN(const auto database, find(name));
   const Pos pos = database->pos();

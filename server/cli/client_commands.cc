@@ -1,4 +1,6 @@
 // The subcommands that talk to a running node: status, import, export, verify, log, upgrade.
+#include <fcntl.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 #include <CLI/CLI.hpp>
@@ -8,6 +10,7 @@
 #include <memory>
 #include <thread>
 
+#include "base/confined.h"
 #include "net/url.h"
 #include "server/cli/client_support.h"
 #include "server/cli/import_source.h"
@@ -52,7 +55,10 @@ Result<void> import_file(const ClientArguments& a) {
   ClientArguments named = a;
   if (named.name.empty()) named.name = a.path.substr(a.path.rfind('/') + 1);
   TRY_ASSIGN(ApiClient client, make_client(a));
-  const std::string target = database_target(named, a.replace ? "import?replace=1" : "import");
+  std::string target = database_target(named, a.replace ? "import?replace=1" : "import");
+  struct stat st {};
+  if (confined::stat_regular({AT_FDCWD, a.path, true}, st) != 0 || (st.st_mode & S_IROTH) == 0)
+    target += a.replace ? "&private=1" : "?private=1";
   TRY_ASSIGN(const TempFile copy, copy_import_source(a.path));
   TRY_ASSIGN(const net::HttpResponse reply, expect_ok(client.post_file(target, copy.path())));
   const json::value body = json::parse(reply.body);

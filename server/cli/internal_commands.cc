@@ -17,9 +17,11 @@ void add_internal_commands(CLI::App& app, Command& selected) {
   auto paths = std::make_shared<std::pair<std::string, std::string>>();
   restore->add_option("MOUNTPOINT", paths->first)->required();
   restore->add_option("DESTINATION", paths->second)->required();
-  restore->callback([paths, &selected] {
-    selected = [paths]() -> int {
-      const auto restored = restore_database(paths->first, paths->second);
+  auto owner_only = std::make_shared<bool>(false);
+  restore->add_flag("--private", *owner_only);
+  restore->callback([paths, owner_only, &selected] {
+    selected = [paths, owner_only]() -> int {
+      const auto restored = restore_database(paths->first, paths->second, *owner_only);
       if (restored.has_error()) print_error(restored.error().to_string());
       // No exit handlers: a leak checker cannot inspect a process that has changed its user.
       std::_Exit(restored.has_error() ? kExitFailure : kExitOk);

@@ -1,6 +1,7 @@
 #include "server/maintenance/database_files.h"
 
 #include <sqlite3.h>
+#include <sys/stat.h>
 
 #include <array>
 #include <memory>
@@ -158,8 +159,10 @@ Result<void> check_importable(FileSystem& fs, const std::string& path, const std
   return {};
 }
 
-Result<void> restore_database(const std::string& mountpoint, const std::string& destination) {
+Result<void> restore_database(const std::string& mountpoint, const std::string& destination,
+                              bool owner_only) {
   TRY(sandbox::enter_for_writing(mountpoint, destination));
+  if (owner_only) ::umask(0077);
   TRY_ASSIGN(const Db from,
              open_db(sandbox::kSourceUri, SQLITE_OPEN_READONLY | SQLITE_OPEN_URI, "the imported file"));
   TRY_ASSIGN(const Db to, open_db(sandbox::kTarget, SQLITE_OPEN_READWRITE | SQLITE_OPEN_CREATE, destination));
@@ -169,6 +172,10 @@ Result<void> restore_database(const std::string& mountpoint, const std::string& 
   if (backup == nullptr) return sqlite_error(to.get(), sqlite3_errcode(to.get()), "restore " + destination);
   const int step = sqlite3_backup_step(backup, -1);
   const int finish = sqlite3_backup_finish(backup);
+  if (step == SQLITE_NOTADB || step == SQLITE_CORRUPT)  // the source has passed its integrity check
+    return make_error(Errc::corrupt,
+                      "the existing database " + destination +
+                          " is damaged or encrypted; move it away or delete it, then import again");
   if (step != SQLITE_DONE)
     return sqlite_error(finish == SQLITE_OK ? nullptr : to.get(), step, "restore " + destination);
   if (finish != SQLITE_OK) return sqlite_error(to.get(), finish, "restore " + destination);

@@ -32,12 +32,14 @@ Result<void> check_importable(FileSystem& fs, const std::string& path, const std
 
 /// Implements `sluice internal-restore`: enters the sandbox and copies standard input to the database named
 /// `destination` in one ordinary SQLite transaction. Creates the database and its directories if necessary.
-Result<void> restore_database(const std::string& mountpoint, const std::string& destination);
+/// With `owner_only`, a new database has mode 0600.
+Result<void> restore_database(const std::string& mountpoint, const std::string& destination, bool owner_only);
 
 /// Runs restore_database() in a child process. The node must not use SQLite on its own mount: closing a file
 /// drops all of the process's POSIX locks on it, and capture identifies clients by process.
 Result<void> restore_in_child(const std::string& source, const std::string& mountpoint,
-                              const std::string& destination, const std::function<bool()>& cancelled);
+                              const std::string& destination, bool owner_only,
+                              const std::function<bool()>& cancelled);
 
 /// True if SQLite cannot read the copy without a key.
 bool is_encrypted(const DatabaseCopy& copy);

@@ -33,8 +33,11 @@ Result<std::string> run_sluice(std::vector<std::string> arguments, const std::st
 }  // namespace
 
 Result<void> restore_in_child(const std::string& source, const std::string& mountpoint,
-                              const std::string& destination, const std::function<bool()>& cancelled) {
-  TRY(run_sluice({"internal-restore", "--", mountpoint, destination}, source, cancelled));
+                              const std::string& destination, bool owner_only,
+                              const std::function<bool()>& cancelled) {
+  TRY(run_sluice(
+      {"internal-restore", owner_only ? "--private=true" : "--private=false", "--", mountpoint, destination},
+      source, cancelled));
   return {};
 }
 

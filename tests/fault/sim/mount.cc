@@ -154,7 +154,7 @@ void ConnectionWatch::keep_up(fuse::Mount&, DescriptorStore*, const Successor&, 
 Result<std::string> integrity_check_in_child(const std::string&, const std::function<bool()>&) {
   return make_error(Errc::unsupported, "helper processes are not simulated");
 }
-Result<void> restore_in_child(const std::string&, const std::string&, const std::string&,
+Result<void> restore_in_child(const std::string&, const std::string&, const std::string&, bool,
                               const std::function<bool()>&) {
   return make_error(Errc::unsupported, "importing is not simulated");
 }

@@ -370,6 +370,28 @@ class UntrustedSizes(FormatCase):
             self.assertEqual(count(self.replica.path(name)), 100)
 
 
+class Imports(FormatCase):
+    def test_private_source_stays_private(self):
+        node = self.node("primary")
+        for name, mode, options in (("a", 0o600, ()), ("b", 0o600, ("--replace",)), ("c", 0o644, ())):
+            source = self.database_file(name)
+            os.chmod(source, mode)
+            self.sluice("import", "--url", node.url, *options, source)
+            self.assertEqual(os.stat(node.path(name)).st_mode & 0o777, mode)
+
+    def test_error_names_a_damaged_target(self):
+        node, source = self.node("primary"), self.database_file("a.db")
+        command = ("import", "--url", node.url, "--replace", source)
+        self.sluice(*command)
+        for content in (b"damage" * 100, Path(source).read_bytes()[:4096]):
+            patch(node.path("a.db"), 0, content)
+            os.truncate(node.path("a.db"), len(content))
+            self.assertIn("the existing database a.db is damaged", self.sluice(*command, code=1)[1])
+            os.unlink(node.path("a.db"))
+            self.sluice(*command)
+            self.assertEqual(count(node.path("a.db")), 100)
+
+
 class Reports(FormatCase):
     def damage(self, name, offset, data):
         db = connect(self.primary.path(name))
