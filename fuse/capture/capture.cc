@@ -231,7 +231,8 @@ Result<void> CaptureImpl::start(storage::MountAccess& access) {
     if (options_.clients_connected || database->has_wal()) wake(database);
     if (database->has_unsettled_journal())
       tailer_.schedule(database, Timer::abandoned_journal, kAbandonedDelay);
-    if (database->needs_rescan(Rescan::unjournaled)) settle_later(database);
+    if (database->needs_rescan(Rescan::unjournaled) || database->leftover_wal().exists())
+      settle_later(database);
   }
   return {};
 }
@@ -476,6 +477,14 @@ int CaptureImpl::rename(const Op& op, FunctionRef<int()> perform) {
   if (source == nullptr && op.file == FileKind::database) return EIO;  // as in run()
   if (source != nullptr) (void)source->scheduler().capture_and_sync(false);
   const DatabasePtr receiver = owner_of_side_file(to);
+  const DatabasePtr target = op.replaces ? find(to) : nullptr;
+  const bool discards_wal = target != nullptr && target->leftover_wal().exists();
+  const bool carries_wal = op.file == FileKind::database && source->leftover_wal().exists();
+  if (carries_wal) {  // before the rename if possible, so that neither a crash nor a full disk separates the
+                      // two
+    const Result<void> copied = source->leftover_wal().backfill();
+    if (copied.has_error() && copied.error().code == Errc::no_space) return ENOSPC;
+  }
   const std::vector<DatabasePtr> replaced = replaced_by(op, moved, source);
   for (const DatabasePtr& database : replaced) database->expect_replacement(true);
   const int rc = perform();
@@ -484,6 +493,13 @@ int CaptureImpl::rename(const Op& op, FunctionRef<int()> perform) {
     return rc;
   }
   context_.writers.renamed(from, to);
+  if (const auto done = discards_wal ? target->leftover_wal().discard() : Result<void>(); done.has_error())
+    LOG_ERROR("{0}: {1}; remove {0}-wal, which belongs to the replaced file", to, done.error().message);
+  if (const auto done = carries_wal ? source->leftover_wal().follow_rename(to) : Result<void>();
+      done.has_error())
+    LOG_ERROR("{0}: {1}; rename {2}-wal to {0}-wal, or its last commits are lost", to, done.error().message,
+              from);
+  if (receiver != nullptr) receiver->leftover_wal().set_origin(LeftoverWal::Origin::copied_in);
   for (const DatabasePtr& database : moved) {
     const std::string name = database->name();
     disappeared(database);
@@ -540,6 +556,7 @@ void CaptureImpl::released(const Op& op) {
   const DatabasePtr database = database_of(op);
   if (database == nullptr) return;
   database->released(op);
+  if (op.file == FileKind::wal) settle_later(database);  // the last client may have left the WAL behind
   if (op.own) return;
   if (op.file != FileKind::database && !external) return wake(database);
   if (!op.write_access) return;
@@ -554,6 +571,8 @@ void CaptureImpl::released(const Op& op) {
 
 void CaptureImpl::settle(const DatabasePtr& database, Timer timer, Duration retry) {
   context_.pool.post([this, database, timer, retry] {
+    if (const auto copied = database->leftover_wal().backfill(); copied.has_error())
+      database->scheduler().note_outcome(copied);
     if (!database->settle(CapturedDatabase::Settle::timer))
       tailer_.schedule(database, timer, retry);
     else if (database->has_wal())

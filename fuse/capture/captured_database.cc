@@ -34,6 +34,13 @@ bool ends_journal(const Op& op) {
          all_zero(op.data);
 }
 
+// rm, or cp and its like. SQLite does none of this to a database with a WAL.
+bool replaces_database(const Op& op) {
+  if (op.file != FileKind::database) return false;
+  return op.kind == OpKind::unlink || (op.kind == OpKind::truncate && op.size == 0) ||
+         (op.kind == OpKind::write && op.write_only);
+}
+
 }  // namespace
 
 bool CapturedDatabase::reads_mount() const {
@@ -75,6 +82,7 @@ bool CapturedDatabase::can_run_inline(const Op& op) {
   if (reads_mount()) return false;
   if (op.kind == OpKind::open || op.kind == OpKind::create) return true;
   if (op.file == FileKind::database && op.kind == OpKind::unlink) return false;
+  if (replaces_database(op) && files_.share_wal() != nullptr) return false;
   if (!pipeline_->mutex().try_lock()) return false;
   const bool blocks = files_.needs_index() || is_unknown_writer(op) || may_bound_first_commit(op);
   pipeline_->mutex().unlock();
@@ -93,9 +101,22 @@ int CapturedDatabase::run(const Op& op, FunctionRef<int()> perform) {
   const bool locks = !bypasses_commit_lock(op);
   // If the wal-index has to be opened, can_run_inline() has sent the operation to the pool.
   if (locks && op.kind != OpKind::fsync) pipeline_->open_index();
-  const Result<int> rc = dispatch(op, perform);
+  const Result<int> rc =
+      op.parked && replaces_database(op) ? replace_database(op, perform) : dispatch(op, perform);
   if (locks && context_.stopping.load(std::memory_order_relaxed)) release_mount_files();
   return rc.has_error() ? to_errno(rc.error()) : *rc;
+}
+
+// SQLite must not apply a leftover WAL to the file's successor.
+Result<int> CapturedDatabase::replace_database(const Op& op, FunctionRef<int()> perform) {
+  if (!leftover_wal_.exists()) return dispatch(op, perform);
+  if (op.kind == OpKind::write) {  // the rest of the file stays
+    if (leftover_wal_.is_backfilled()) TRY(leftover_wal_.discard());
+    return dispatch(op, perform);
+  }
+  TRY_ASSIGN(const int rc, dispatch(op, perform));
+  if (rc == 0) TRY(leftover_wal_.discard());
+  return rc;
 }
 
 Result<int> CapturedDatabase::dispatch(const Op& op, FunctionRef<int()> perform) {
@@ -441,6 +462,7 @@ Result<int> CapturedDatabase::remove_wal(const Op& op, FunctionRef<int()> perfor
       rc = perform();
     }
     if (rc == 0 && unlinks) {
+      leftover_wal_.set_origin(LeftoverWal::Origin::unknown);
       if (const Result<void> logged = pipeline_->wal().wal_removed(); logged.has_error()) {
         defer_rescan();
         LOG_WARN("{}: {}", name(), logged.error().message);
@@ -456,8 +478,7 @@ Result<int> CapturedDatabase::remove_wal(const Op& op, FunctionRef<int()> perfor
 Result<bool> CapturedDatabase::may_be_in_rollback_mode() {
   if (database_.deleted() || pipeline_->rescans().has(Rescan::unreadable)) return false;
   TRY_ASSIGN(const FormatTracker::Traits file, pipeline_->format().traits());
-  return file.journaling == sqlite::Journaling::rollback ||
-         (file.journaling == sqlite::Journaling::unknown && file.encrypted);
+  return file.may_use_journal();
 }
 
 Result<int> CapturedDatabase::remove_shm(FunctionRef<int()> perform) {
@@ -478,6 +499,10 @@ Result<int> CapturedDatabase::remove_shm(FunctionRef<int()> perform) {
 }
 
 void CapturedDatabase::opened(const Op& op) {
+  if (op.file == FileKind::database && !op.write_access && !op.own && context_.access.load() == nullptr &&
+      context_.options.clients_connected)
+    leftover_wal_.set_origin(LeftoverWal::Origin::replica_role);  // the connection is older than this role
+  if (op.file == FileKind::wal && op.write_access) leftover_wal_.opened_by_sqlite();
   if (files_.is_tracked(op.file)) return;  // open(2) should not wait for the capture of a large transaction
   MutexLock lock(pipeline_->mutex());
   if (op.file == FileKind::database && files_.database() == nullptr) {
@@ -581,6 +606,7 @@ void CapturedDatabase::file_removed() {
 }
 
 void CapturedDatabase::changed_externally() {
+  leftover_wal_.set_origin(LeftoverWal::Origin::copied_in);
   MutexLock lock(pipeline_->mutex());
   pipeline_->mark_external_change();
 }

@@ -1,6 +1,7 @@
 #pragma once
 
 #include "fuse/capture/capture_scheduler.h"
+#include "fuse/capture/leftover_wal.h"
 #include "fuse/capture/quorum_commit.h"
 #include "fuse/capture/wal_keeper.h"
 
@@ -22,6 +23,7 @@ class CapturedDatabase {
 
   const std::string& name() const { return pipeline_->name(); }
   CapturePipeline& pipeline() { return *pipeline_; }
+  LeftoverWal& leftover_wal() { return leftover_wal_; }
   CaptureScheduler& scheduler() { return *scheduler_; }
   WalKeeper& wal_keeper() { return wal_keeper_; }
   /// True if the holder of the commit lock may send requests to this mount (plain path). A FUSE worker must
@@ -94,6 +96,7 @@ class CapturedDatabase {
   int to_errno(const Error& error) const;
   // These return the errno of the operation or 0, or an error if capture refuses it.
   Result<int> dispatch(const Op& op, FunctionRef<int()> perform);
+  Result<int> replace_database(const Op& op, FunctionRef<int()> perform);
   Result<int> write_database(const Op& op, FunctionRef<int()> perform);
   Result<int> sync_database(const Op& op, FunctionRef<int()> perform);
   Result<int> change_side_file(FunctionRef<int()> perform);
@@ -114,6 +117,7 @@ class CapturedDatabase {
   DurabilityTracker& durability_ = pipeline_->durability();
   const std::shared_ptr<CaptureScheduler> scheduler_ =
       std::make_shared<CaptureScheduler>(context_, pipeline_);
+  LeftoverWal leftover_wal_{context_, *pipeline_};
   QuorumCommit quorum_{context_, *pipeline_};
   WalKeeper wal_keeper_{context_, database_};
   // I2: all clients sync a file through one backing descriptor, which reports an error only once. A sync

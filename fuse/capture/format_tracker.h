@@ -28,6 +28,11 @@ class FormatTracker {
     bool encrypted = false;
     bool reserves_checksum = false;  ///< the checksum VFS would write checksums
     bool has_checksum = false;       ///< it has done so (sqlite::uses_checksum_vfs())
+    /// True if the file is in a rollback mode, or encryption hides its mode.
+    bool may_use_journal() const {
+      return journaling == sqlite::Journaling::rollback ||
+             (journaling == sqlite::Journaling::unknown && encrypted);
+    }
   };
 
   FormatTracker(CaptureContext& context, storage::Database& database, const DatabaseFiles& files,

@@ -64,9 +64,7 @@ Result<void> write_view(FileSystem& fs, const CommittedView& view, const char* s
   TRY_ASSIGN(const auto side, fs.open(side_path, {}));
   TRY(side->sync_data());
   TRY_ASSIGN(const auto file, fs.open(view.path(), {.write = true}));
-  TRY(view.for_each_change([&](std::uint64_t at, ByteView page) { return file->write_at(at, page); }));
-  TRY(file->truncate(*view.size()));
-  TRY(file->sync_data());
+  TRY(view.write_to(*file));
   TRY(fs.unlink(side_path));
   return fs.sync_directory(parent_directory(side_path));
 }

@@ -91,6 +91,12 @@ Result<std::size_t> CommittedView::read_at(std::uint64_t offset, ByteSpan out) c
   return total;
 }
 
+Result<void> CommittedView::write_to(File& file) const {
+  TRY(for_each_change([&file](std::uint64_t at, ByteView page) { return file.write_at(at, page); }));
+  TRY(file.truncate(size_));
+  return file.sync_data();
+}
+
 Result<void> CommittedView::for_each_change(FunctionRef<Result<void>(std::uint64_t, ByteView)> visit) const {
   Bytes page(page_size_);
   for (const auto& entry : offsets_) {

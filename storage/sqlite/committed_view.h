@@ -26,6 +26,8 @@ class CommittedView final : public File {
   /// Visits the pages that replace those of the database file, in ascending order, with their byte offsets.
   /// Writing them to that file, and resizing it to size(), keeps the view valid.
   Result<void> for_each_change(FunctionRef<Result<void>(std::uint64_t offset, ByteView page)> visit) const;
+  /// Does that to `file`, a writable handle of the database file, and syncs it.
+  Result<void> write_to(File& file) const;
   /// The number of journal records or committed WAL frames.
   std::uint32_t records() const { return records_; }
 

@@ -386,6 +386,46 @@ class Handoff(FileSetCase):
             self.assertEqual(self.replica.diverged(name), [])
         self.assertTrue(os.path.exists(victim))
 
+    def test_leftover_wal_does_not_affect_the_single_file(self):
+        backup = self.create(self.outside("backup.db"))
+
+        def move(path):
+            os.rename(path, path + "2")
+            self.expect(os.path.basename(path) + "2", 40)
+            shutil.copyfile(backup, path)
+
+        def remove(path):
+            os.unlink(path)
+            shutil.copyfile(backup, path)
+
+        def copy_out_and_overwrite(path):
+            wait_until(lambda: read(shutil.copyfile(path, self.outside(f"copy{next(self.exports)}"))) == (300, 40), 20,
+                       "the file has every commit")
+            subprocess.run(["dd", f"if={backup}", f"of={path}", "bs=64k", "conv=notrunc", "status=none"], check=True)
+
+        ways = (move, remove, lambda path: shutil.copyfile(backup, path), lambda path: copy_by_rename(backup, path))
+        cases = [*itertools.product((*ways, copy_out_and_overwrite), ("delete", "wal"), [True]),
+                 *itertools.product(ways, ["delete"], [False])]
+        readers = []
+        for number, (_, mode, _) in enumerate(cases):
+            self.create(self.primary.path(f"{number}.db"), mode)
+            wait_same_position(self.primary, self.replica, f"{number}.db")
+            readers.append(self.connection_process(self.replica.path(f"{number}.db")))
+            readers[-1].execute(CHANGED)
+        self.hand_off()
+        self.replica.wait_ready()
+        for number, (restore, _, closed) in enumerate(cases):
+            path = self.primary.path(f"{number}.db")
+            db = connect(path)
+            db.execute("UPDATE t SET text = 'changed' WHERE id < 40")
+            db.close()
+            self.expect(f"{number}.db", 40)
+            if closed:
+                readers[number].close()
+            restore(path)
+            self.expect(f"{number}.db", 0)
+            self.expect_writable(f"{number}.db")
+
     def test_open_journal_without_posix_locks_is_not_rolled_back(self):
         path = self.create(self.primary.path("a.db"))
         client = self.connection_process(f"file:{path}?vfs=unix-dotfile")

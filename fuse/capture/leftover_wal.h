@@ -1,0 +1,47 @@
+#pragma once
+
+#include "fuse/capture/capture_pipeline.h"
+
+namespace sluice::fuse {
+
+/// Keeps a WAL that the user does not expect from affecting mv, rm and cp of the database file alone.
+///
+/// A halt or the replica role adds a WAL to a rollback-mode database. In any mode, a connection that was
+/// opened on a replica is read-only and leaves the WAL behind if it closes last (decision 0013). Thread-safe.
+/// The methods that change files invalidate the kernel's cache, so only pool threads may call them.
+class LeftoverWal {
+ public:
+  /// The reason for the WAL's existence, as far as the database's header does not tell.
+  enum class Origin { unknown, replica_role, copied_in };
+
+  LeftoverWal(CaptureContext& context, CapturePipeline& pipeline) : context_(context), pipeline_(pipeline) {}
+
+  void set_origin(Origin origin) { origin_.store(origin); }
+  /// A WAL that was copied in no longer waits for its database file.
+  void opened_by_sqlite() {
+    if (origin_ == Origin::copied_in) origin_ = Origin::unknown;
+  }
+  /// True if the database has such a WAL, with frames.
+  bool exists() EXCLUDES(pipeline_.mutex());
+  /// Copies its frames to the database file, unless a process has it open. The WAL stays valid, so this needs
+  /// no file lock.
+  Result<void> backfill() EXCLUDES(pipeline_.mutex());
+  /// True if backfill() has copied every frame, and the WAL is still closed.
+  bool is_backfilled() EXCLUDES(pipeline_.mutex());
+  /// After a rename of the database file to `new_name`: copies the frames to it, and discards them.
+  Result<void> follow_rename(const std::string& new_name) EXCLUDES(pipeline_.mutex());
+  /// Durably empties the WAL of a file that is gone or being replaced. Its name stays, for `rm X*`.
+  Result<void> discard() EXCLUDES(pipeline_.mutex());
+
+ private:
+  bool exists_locked() REQUIRES(pipeline_.mutex());
+  Result<bool> copy_frames(const std::string& name, std::optional<std::uint32_t> expected_frames);
+  void invalidate(const std::string& path) const;
+
+  CaptureContext& context_;
+  CapturePipeline& pipeline_;
+  std::atomic<Origin> origin_{Origin::unknown};
+  sqlite::WalPosition backfilled_ GUARDED_BY(pipeline_.mutex());
+};
+
+}  // namespace sluice::fuse
