@@ -10,6 +10,7 @@
 
 #include "base/log.h"
 #include "cluster/lease/lease.h"
+#include "fuse/capture/recovery.h"
 #include "fuse/mount/change_notifier.h"
 #include "fuse/mount/mount.h"
 #include "fuse/orphans/orphan_fence.h"
@@ -48,6 +49,26 @@ storage::RetentionPolicy retention(const Config& config) {
   policy.max_bytes =
       config.retention_bytes > 0 ? config.retention_bytes : std::numeric_limits<std::uint64_t>::max();
   return policy;
+}
+
+// I7. Capture would replicate a file that a stopped primary has lost as a deletion. A node that stays the
+// primary withholds such a database. Any other adds it to `refused`, and later fetches a snapshot.
+Result<void> contain_lost_files(storage::Store& store, bool stays_primary,
+                                std::map<std::string, Error>& refused) {
+  const fuse::CleanStop last_run = fuse::read_clean_stop(store);
+  for (const auto& database : store.list()) {
+    const std::string& name = database->name();
+    if (database->deleted() || database->page_count() == 0 || !last_run.was_removed_offline(store, name))
+      continue;
+    const Error lost = make_error(Errc::unavailable, "its file disappeared while the node was stopped");
+    LOG_ERROR("{}: {}; the other nodes keep their copies", name, lost.message);
+    if (stays_primary) {
+      TRY(store.withhold(name));
+    } else {
+      refused.emplace(name, lost);
+    }
+  }
+  return {};
 }
 
 fuse::IoPath io_path(IoChoice choice) {
@@ -172,7 +193,10 @@ Result<void> NodeImpl::start() {
   using Trigger = storage::RecoveryTrigger;
   const Trigger trigger = is_hot_restart_ ? Trigger::hot_restart : Trigger::cold_start;
   if (!is_hot_restart_) recover_manifest(static_role);
-  TRY_ASSIGN(const auto plan, prepare_role(*store_, trigger, static_role, fence_->refused()));
+  std::map<std::string, Error> refused = fence_->refused();
+  if (!is_hot_restart_ && store_->last_role() == Role::primary)
+    TRY(contain_lost_files(*store_, static_role == Role::primary, refused));
+  TRY_ASSIGN(const auto plan, prepare_role(*store_, trigger, static_role, refused));
   const Role role = plan.role;
   events_ = std::make_unique<EventHub>(*store_, [this] {
     return PrimaryEvent{is_primary(), roles_->now()->primary_host()};

@@ -4,6 +4,7 @@
 #include <sys/stat.h>
 
 #include <array>
+#include <cerrno>
 #include <utility>
 
 #include "base/log.h"
@@ -84,6 +85,24 @@ std::string_view CleanStop::rescan_reason(storage::Store& store, const std::stri
   const auto it = stamps_.find(printable(storage::escape_name(name)));
   const bool same = it != stamps_.end() && it->second == stamp(store.fs(), store.backing_path(name));
   return same ? std::string_view() : "its files were changed after the node stopped";
+}
+
+bool CleanStop::was_removed_offline(storage::Store& store, const std::string& name) const {
+  std::string path = store.backing_path(name);
+  struct stat st {};
+  if (confined::stat(store.fs().locate(path), st) != ENOENT) return false;
+  if (was_clean_) {
+    const auto it = stamps_.find(printable(storage::escape_name(name)));
+    return it != stamps_.end() && !it->second.starts_with('-');
+  }
+  if (!ended_ || store.machine_restarted()) return false;
+  // The nearest remaining directory has the time of the removal. Its ctime also changes with --owner.
+  while (path.size() > store.fs_dir().size()) {
+    path.resize(path.rfind('/'));
+    if (confined::stat(store.fs().locate(path), st) == 0)
+      return std::pair(st.st_mtim.tv_sec, st.st_mtim.tv_nsec) > std::pair(ended_->tv_sec, ended_->tv_nsec);
+  }
+  return false;
 }
 
 CleanStop read_clean_stop(storage::Store& store) {

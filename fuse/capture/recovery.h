@@ -27,6 +27,9 @@ class CleanStop {
   /// because every write has passed a gate or is in the WAL. Changed files are one, as is a reboot without a
   /// clean stop.
   std::string_view rescan_reason(storage::Store& store, const std::string& name) const;
+  /// True if the database's file is missing, and the record shows that it disappeared while no node ran.
+  /// Without that evidence, a client may have deleted it just before a crash.
+  bool was_removed_offline(storage::Store& store, const std::string& name) const;
 
  private:
   friend CleanStop read_clean_stop(storage::Store& store);

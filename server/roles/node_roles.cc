@@ -177,8 +177,9 @@ void NodeRoles::freeze_stuck() {
     // A write that has already entered the kernel can still reach a revoked WAL, so capture cannot tell which
     // commit is the last. The next process recovers the WAL.
     disconnect_all_clients(*mount_, held_->stuck());
-    give_up(name + " cannot become a replica while it is locked (grant CAP_LINUX_IMMUTABLE, or use --io plain)",
-            frozen.error());
+    give_up(
+        name + " cannot become a replica while it is locked (grant CAP_LINUX_IMMUTABLE, or use --io plain)",
+        frozen.error());
   }
 }
 

@@ -2,6 +2,8 @@
 
 import glob
 import os
+import pathlib
+import shutil
 import signal
 import sqlite3
 import unittest
@@ -73,6 +75,46 @@ class LeaseLossWithoutImmutableFiles(ClusterCase):
         self.store.start()
         self.assert_commits_are_kept(old)
         self.assert_cannot_commit(writers)
+
+
+class LostFiles(ClusterCase):
+    def test_static_primary_does_not_replicate_the_loss(self):
+        primary, replica = self.pair()
+        create(primary, "a.db")
+        os.chmod(primary.path("a.db"), 0o600)
+        wait_same_position(primary, replica, "a.db")
+        wait_until(lambda: os.stat(replica.path("a.db")).st_mode & 0o777 == 0o600, 20, "the mode is replicated")
+        primary.stop()
+        with as_root():
+            shutil.rmtree(os.path.join(primary.data, "fs"))
+        for name in ("b.db", "c.db"):
+            primary.start()
+            self.assertIn("without a complete copy", fault(primary, "a.db"))
+            create(primary, name)
+            wait_same_position(primary, replica, name)
+            self.assertEqual(count(replica.path("a.db")), 10)
+            self.assertEqual(os.stat(replica.path("a.db")).st_mode & 0o777, 0o600)
+            primary.stop()
+
+    def test_elected_primary_fetches_the_database_again(self):
+        old, new = self.elected_pair(ttl="5s")
+        create(old, "a.db")
+        wait_until(lambda: len(old.status()["election"]["members"]) == 2, 20, "both nodes are members")
+        wait_same_position(old, new, "a.db")
+        new.stop()
+        old.kill()
+        with as_root():
+            life = os.path.join(old.data, "life")
+            wait_until(lambda: pathlib.Path(life).read_bytes() == b"ended\n", 20, "the exit is recorded")
+            wait_until(lambda: os.stat(self.file("clock", "x")).st_mtime_ns > os.stat(life).st_ctime_ns, 20,
+                       "file times advance")
+            os.unlink(os.path.join(old.data, "fs", "a.db"))
+        old.start()
+        new.start()
+        for node in (old, new):
+            node.wait_ready()
+            self.assertEqual(count(node.path("a.db")), 10)
+        self.connection_process((old if old.is_primary() else new).path("a.db")).execute("CREATE TABLE later(x)")
 
 
 class RoleChanges(ClusterCase):
