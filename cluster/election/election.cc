@@ -180,22 +180,25 @@ class Election::Machine {
   }
 
   // Stops writes before it releases the lease (I6). The role changes last, so that other nodes lose no time.
+  // A stopping node changes it first, which sends its last commits, because its successor cannot fetch them.
   void step_down(ElectionState state) {
     ctx_.publish(ElectionState::stepping_down, current_epoch());
     const bool was_leader = is<Leader>();
     if (was_leader)
       ctx_.role.stop_writes(std::max(std::min(ctx_.keeper.ends(), ctx_.after(ctx_.options.handoff_timeout)),
                                      ctx_.after(ctx_.options.stop_time / 2)));
+    const auto become_replica = [this] {
+      const Result<void> followed = ctx_.role.follow(std::nullopt);
+      if (followed.has_error()) LOG_ERROR("the node could not step down: {}", followed.error().message);
+    };
+    if (was_leader && state == ElectionState::stopped) become_replica();
     if (const auto lease = ctx_.keeper.detach()) {
       const Result<void> released = lease->release(ctx_.after(ctx_.options.store_timeout));
       if (released.has_error())
         LOG_INFO("could not release the lease, so it will expire: {}", released.error().message);
     }
     transition<Follower>();
-    if (was_leader || state != ElectionState::stopped) {
-      const Result<void> followed = ctx_.role.follow(std::nullopt);
-      if (followed.has_error()) LOG_ERROR("the node could not step down: {}", followed.error().message);
-    }
+    if (state != ElectionState::stopped) become_replica();
     ctx_.publish(state, Epoch(0));
   }
 

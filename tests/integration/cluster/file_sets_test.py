@@ -369,6 +369,19 @@ class Handoff(FileSetCase):
         self.replica.promote()
         self.primary, self.replica = self.replica, self.primary
 
+    def test_stopping_primary_sends_its_last_copies(self):
+        self.hand_off()  # now both nodes are members
+        self.replica.wait_ready()
+        source = self.create(self.outside("source.db"))
+        names = [f"{number}.db" for number in range(10)]
+        for name in names:
+            shutil.copyfile(source, self.primary.path(name))
+        self.primary.stop()
+        self.primary.start()
+        self.primary.wait_ready()
+        self.replica.wait_ready()
+        self.assertEqual([read(self.replica.path(name)) for name in names], [(300, 0)] * len(names))
+
     def test_files_of_dead_clients_are_merged(self):
         victim = self.file("victim", "not a journal")
         self.with_wal(self.primary.path("w.db"))
