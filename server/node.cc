@@ -247,6 +247,7 @@ Result<void> NodeImpl::start() {
 
 // A crash can leave the tree and the manifest apart. The last role decides which of them is right.
 void NodeImpl::recover_manifest(std::optional<Role> static_role) {
+  if (store_->manifest().empty()) return;  // an older version's links and directories stay local
   if (store_->last_role() == Role::replica) {
     storage::apply::ManifestApplier(storage::apply::Placement{*store_, nullptr}).restore();
   } else if (store_->last_role() == Role::primary && static_role != Role::primary) {

@@ -109,7 +109,7 @@ Result<void> ManifestApplier::place(const std::string& path, const ManifestEntry
   if (err == ENOTDIR) return {};  // a database is still in the way of a directory above
   if (err != 0) return errno_error("stat", err);
   if (path.empty() && store_.options().keep_root_owner)
-    return set_attributes(path, {entry.type, st.st_uid, st.st_gid, entry.mode, {}});
+    return set_attributes(path, {entry.type, st.st_uid, st.st_gid, entry.mode, {}, entry.provisional});
   if (entry.type == EntryType::directory && S_ISDIR(st.st_mode)) {
     if (!path.empty() && store_.manifest().find(path).type != entry.type) adopt_directory(path);
     return set_attributes(path, entry);
@@ -152,7 +152,9 @@ Result<void> ManifestApplier::create(const std::string& path, const ManifestEntr
     if (err == 0) err = confined::rename(staged, locate(path));
   }
   if (err != 0) return errno_error("create", err);
-  const Result<void> set = set_attributes(path, entry);
+  ManifestEntry initial = entry;
+  initial.provisional = false;
+  const Result<void> set = set_attributes(path, initial);
   entry_changed(path);
   return set;
 }
@@ -200,6 +202,7 @@ bool ManifestApplier::holds_database(const std::string& path) const {
 
 // Invalidates even if nothing changes: before a hot restart, the process may have died between the two steps.
 Result<void> ManifestApplier::set_attributes(const std::string& path, const ManifestEntry& entry) {
+  if (entry.provisional) return {};
   const Result<void> set = set_owner_and_mode(locate(path), entry);
   if (placement_.access != nullptr) placement_.access->invalidate(path, kBeyondAnyFile, 1);
   return set;
