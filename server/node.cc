@@ -53,22 +53,24 @@ storage::RetentionPolicy retention(const Config& config) {
 
 // I7. Capture would replicate a file that a stopped primary has lost as a deletion. A node that stays the
 // primary withholds such a database. Any other adds it to `refused`, and later fetches a snapshot.
-Result<void> contain_lost_files(storage::Store& store, bool stays_primary,
+// Returns true if a file was lost.
+Result<bool> contain_lost_files(storage::Store& store, bool stays_primary,
                                 std::map<std::string, Error>& refused) {
   const fuse::CleanStop last_run = fuse::read_clean_stop(store);
+  bool any = false;
   for (const auto& database : store.list()) {
     const std::string& name = database->name();
-    if (database->deleted() || database->page_count() == 0 || !last_run.was_removed_offline(store, name))
-      continue;
+    if (database->deleted() || !last_run.was_removed_offline(store, name)) continue;
     const Error lost = make_error(Errc::unavailable, "its file disappeared while the node was stopped");
     LOG_ERROR("{}: {}; the other nodes keep their copies", name, lost.message);
+    any = true;
     if (stays_primary) {
       TRY(store.withhold(name));
     } else {
       refused.emplace(name, lost);
     }
   }
-  return {};
+  return any;
 }
 
 fuse::IoPath io_path(IoChoice choice) {
@@ -105,7 +107,7 @@ class NodeImpl final : public Node {
   Result<void> open_store();
   Result<void> resume_lease();
   Result<void> fence_orphans();
-  void recover_manifest(std::optional<Role> static_role);
+  void recover_manifest(std::optional<Role> static_role, bool lost_files);
   Result<std::optional<Role>> take_static_role();
   Result<void> start_primary(const storage::RecoveryPlan& plan);
   Result<void> start_replica(const storage::RecoveryPlan& plan);
@@ -192,10 +194,12 @@ Result<void> NodeImpl::start() {
   TRY_ASSIGN(const auto static_role, take_static_role());
   using Trigger = storage::RecoveryTrigger;
   const Trigger trigger = is_hot_restart_ ? Trigger::hot_restart : Trigger::cold_start;
-  if (!is_hot_restart_) recover_manifest(static_role);
   std::map<std::string, Error> refused = fence_->refused();
-  if (!is_hot_restart_ && store_->last_role() == Role::primary)
-    TRY(contain_lost_files(*store_, static_role == Role::primary, refused));
+  bool lost_files = false;
+  if (!is_hot_restart_ && store_->last_role() == Role::primary) {
+    TRY_ASSIGN(lost_files, contain_lost_files(*store_, static_role == Role::primary, refused));
+  }
+  if (!is_hot_restart_) recover_manifest(static_role, lost_files);
   TRY_ASSIGN(const auto plan, prepare_role(*store_, trigger, static_role, refused));
   const Role role = plan.role;
   events_ = std::make_unique<EventHub>(*store_, [this] {
@@ -245,9 +249,11 @@ Result<void> NodeImpl::start() {
   return {};
 }
 
-// A crash can leave the tree and the manifest apart. The last role decides which of them is right.
-void NodeImpl::recover_manifest(std::optional<Role> static_role) {
-  if (store_->manifest().empty()) return;  // an older version's links and directories stay local
+// A crash can leave the tree and the manifest apart. The last role decides which of them is right,
+// unless the tree has lost files.
+void NodeImpl::recover_manifest(std::optional<Role> static_role, bool lost_files) {
+  if (lost_files || store_->manifest().empty())
+    return;  // an older version's links and directories stay local
   if (store_->last_role() == Role::replica) {
     storage::apply::ManifestApplier(storage::apply::Placement{*store_, nullptr}).restore();
   } else if (store_->last_role() == Role::primary && static_role != Role::primary) {
