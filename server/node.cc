@@ -252,9 +252,8 @@ Result<void> NodeImpl::start() {
 // A crash can leave the tree and the manifest apart. The last role decides which of them is right,
 // unless the tree has lost files.
 void NodeImpl::recover_manifest(std::optional<Role> static_role, bool lost_files) {
-  if (lost_files || store_->manifest().empty())
-    return;  // an older version's links and directories stay local
-  if (store_->last_role() == Role::replica) {
+  if (store_->manifest().empty()) return;  // an older version's links and directories stay local
+  if (lost_files || store_->last_role() == Role::replica) {
     storage::apply::ManifestApplier(storage::apply::Placement{*store_, nullptr}).restore();
   } else if (store_->last_role() == Role::primary && static_role != Role::primary) {
     storage::ManifestRecorder(*store_, store_->epochs().adopted()).record_subtree("");

@@ -81,6 +81,7 @@ class LostFiles(ClusterCase):
     def test_static_primary_does_not_replicate_the_loss(self):
         primary, replica = self.pair()
         create(primary, "a.db")
+        os.symlink("a.db", primary.path("link"))
         os.chmod(primary.path("a.db"), 0o600)
         wait_same_position(primary, replica, "a.db")
         wait_until(lambda: os.stat(replica.path("a.db")).st_mode & 0o777 == 0o600, 20, "the mode is replicated")
@@ -94,6 +95,7 @@ class LostFiles(ClusterCase):
             wait_same_position(primary, replica, name)
             self.assertEqual(count(replica.path("a.db")), 10)
             self.assertEqual(os.stat(replica.path("a.db")).st_mode & 0o777, 0o600)
+            self.assertEqual(os.readlink(replica.path("link")), "a.db")
             primary.stop()
 
     def test_elected_primary_fetches_the_database_again(self):
