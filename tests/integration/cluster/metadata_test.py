@@ -247,6 +247,7 @@ class Permissions(MetadataCase):
         populate(first)
         self.wait_same_tree(first, second)
         wanted = tree(first)
+        wait_until(lambda: second.status()["adopted"] == first.status()["adopted"], 20, "the replica adopts the epoch")
         with as_root():  # the state that a version without manifests leaves
             for node in (second, first):
                 node.stop()
