@@ -1,6 +1,7 @@
 """Tests that a database is its file together with its WAL or journal (I3), and that the node leaves an application's
 journal and locks alone (I10). Opening a database recovers it, so most tests read only the replica and an export."""
 
+import contextlib
 import itertools
 import os
 import shutil
@@ -373,9 +374,10 @@ class Handoff(FileSetCase):
         self.hand_off()  # now both nodes are members
         self.replica.wait_ready()
         source = self.create(self.outside("source.db"))
-        names = [f"{number}.db" for number in range(10)]
-        for name in names:
-            shutil.copyfile(source, self.primary.path(name))
+        names = [f"{number}.db" for number in range(40)]
+        with contextlib.ExitStack() as copies:  # they all end just before the stop
+            for name in names:
+                copies.enter_context(open(self.primary.path(name), "wb", buffering=0)).write(content(source))
         self.primary.stop()
         self.primary.start()
         self.primary.wait_ready()
