@@ -178,10 +178,14 @@ bool CapturedDatabase::is_external(const Op& op) {
          files_.liveness() != Liveness::live;
 }
 
+bool CapturedDatabase::is_known_writer(const Op& op) {
+  return writer_ && writer_->handle() == op.handle;
+}
+
 bool CapturedDatabase::is_unknown_writer(const Op& op) {
   if (op.file != FileKind::database || op.kind != OpKind::write || op.write_only || op.own) return false;
   if (pipeline_->journal().is_active() || pipeline_->wal().has_logged_frames()) return false;
-  if (writer_ && writer_->handle == op.handle) return false;
+  if (is_known_writer(op)) return false;
   return files_.wal() == nullptr || context_.is_closed(name() + "-wal");
 }
 
@@ -199,41 +203,22 @@ void CapturedDatabase::identify_writer(const Op& op) {
   writer_ = UnjournaledWriter{op.handle, locks};
 }
 
-// With sync, only the first commit of a database may lack a journal, as in VACUUM INTO. It may be uncaptured
-// yet. That commit writes ascending pages from page 1, so a lower offset belongs to the next transaction.
+// True if the database already has a commit, even one that is not captured yet.
 bool CapturedDatabase::follows_first_commit(const Op& op) {
   if (op.kind == OpKind::truncate && op.size == 0 && writer_ &&
-      writer_->first_commit == FirstCommit::refused) {
+      writer_->first_commit() == UnjournaledWriter::FirstCommit::refused) {
     writer_.reset();  // SQLite is rolling that commit back
     return false;
   }
   if (database_.page_count() != 0) return true;
-  if (op.kind != OpKind::write || !writer_ || writer_->handle != op.handle || !writer_->locks) return false;
-  if (op.offset < writer_->commit_end) return true;
-  if (op.offset == 0 || writer_->commit_end != 0) writer_->commit_end = op.offset + op.data.size();
-  return false;
+  return op.kind == OpKind::write && is_known_writer(op) && writer_->starts_later_transaction(op);
 }
 
 // True if this can be the first or the last write of a first commit that needs a quorum and has no journal.
 bool CapturedDatabase::may_bound_first_commit(const Op& op) {
   if (!pipeline_->uses_quorum() || op.file != FileKind::database || op.kind != OpKind::write) return false;
-  if (!writer_ || writer_->handle != op.handle || pipeline_->journal().is_active()) return false;
-  return database_.page_count() == 0 && (op.offset == 0 || op.offset + op.data.size() == writer_->first_size);
-}
-
-// Returns true if the write completes the first commit, which no FSYNC follows with synchronous=OFF. Without
-// POSIX locks, SQLite differs from a program that copies a file only in writing one page at a time.
-bool CapturedDatabase::track_first_commit(const Op& op) {
-  if (!may_bound_first_commit(op)) return false;
-  if (op.offset == 0) {
-    const auto described = sqlite::describe_database(op.data, op.data.size(), 0);
-    const sqlite::DatabaseFormat format = described.has_value() ? *described : sqlite::DatabaseFormat();
-    if (!writer_->locks && op.data.size() != format.page_size) return false;
-    writer_->first_commit = FirstCommit::writing;
-    // A copied file can be longer than its header claims.
-    if (writer_->locks) writer_->first_size = std::uint64_t{format.claimed_pages} * format.page_size;
-  }
-  return op.offset + op.data.size() == writer_->first_size;
+  if (!is_known_writer(op) || pipeline_->journal().is_active()) return false;
+  return database_.page_count() == 0 && writer_->may_bound_first_commit(op);
 }
 
 Result<void> CapturedDatabase::finish_first_commit(const Op& op) {
@@ -241,7 +226,7 @@ Result<void> CapturedDatabase::finish_first_commit(const Op& op) {
   Result<void> outcome = quorum_.commit_unjournaled();
   MutexLock lock(pipeline_->mutex());
   clear_report();
-  if (writer_) writer_->first_commit = outcome.has_error() ? FirstCommit::refused : FirstCommit::none;
+  if (writer_) writer_->end_first_commit(outcome.has_value());
   return outcome;
 }
 
@@ -294,9 +279,9 @@ Result<int> CapturedDatabase::write_database(const Op& op, FunctionRef<int()> pe
         const bool foreign = external || !can_be_backfill(op) || op.data.size() > database_.page_size();
         if (foreign) database_.renew_identity();
         if (external && (journal.is_active() || wal_has_frames)) pipeline_->mark_external_change();
-        const bool lockless = writer_ && writer_->handle == op.handle && !writer_->locks;
+        const bool lockless = is_known_writer(op) && !writer_->uses_locks();
         if (is_write && (external || lockless)) context_.writers.add(op.handle, op.path);
-        commits = !external && track_first_commit(op);
+        commits = !external && may_bound_first_commit(op) && writer_->completes_first_commit(op);
       }
       TRY(is_write ? journal.before_write(op.offset, op.offset + op.data.size())
                    : journal.before_write(op.size, std::nullopt));
@@ -349,13 +334,13 @@ Result<int> CapturedDatabase::sync_database(const Op& op, FunctionRef<int()> per
     }
     durability_.file_synced(covered);
     // Without a journal, SQLite syncs the file only at the end of a transaction.
-    if (writer_ && writer_->handle == op.handle && pipeline_->rescans().has(Rescan::unjournaled) &&
+    if (is_known_writer(op) && pipeline_->rescans().has(Rescan::unjournaled) &&
         !pipeline_->journal().is_active()) {
       context_.writers.remove(op.handle);
       const Result<void> captured = pipeline_->capture_unjournaled();  // after an error, settle() tries again
       if (captured.has_value()) clear_report();
       scheduler_->schedule();
-      commits = writer_->first_commit == FirstCommit::writing;
+      commits = writer_->first_commit() == UnjournaledWriter::FirstCommit::writing;
     }
   }
   if (commits) TRY(finish_first_commit(op));

@@ -3,6 +3,7 @@
 #include "fuse/capture/capture_scheduler.h"
 #include "fuse/capture/leftover_wal.h"
 #include "fuse/capture/quorum_commit.h"
+#include "fuse/capture/unjournaled_writer.h"
 #include "fuse/capture/wal_keeper.h"
 
 namespace sluice::fuse {
@@ -69,24 +70,11 @@ class CapturedDatabase {
   Result<void> hand_over(bool in_use);
 
  private:
-  /// With sync, the progress of a new database's first commit if it has no journal.
-  enum class FirstCommit { none, writing, refused };
-
-  /// The last handle that wrote the file without a journal.
-  struct UnjournaledWriter {
-    std::uint64_t handle = 0;
-    bool locks = false;            ///< it holds POSIX locks, whose release shows the end of its transactions
-    std::uint64_t commit_end = 0;  ///< the end of its last write since it wrote page 1, in bytes
-    FirstCommit first_commit = FirstCommit::none;
-    std::uint64_t first_size =
-        0;  ///< the file size that page 1 of that commit claims, in bytes; 0 if unknown
-  };
-
+  bool is_known_writer(const Op& op) REQUIRES(pipeline_->mutex());
   bool is_external(const Op& op) REQUIRES(pipeline_->mutex());
   bool is_unknown_writer(const Op& op) REQUIRES(pipeline_->mutex());
   bool follows_first_commit(const Op& op) REQUIRES(pipeline_->mutex());
   bool may_bound_first_commit(const Op& op) REQUIRES(pipeline_->mutex());
-  bool track_first_commit(const Op& op) REQUIRES(pipeline_->mutex());
   Result<void> finish_first_commit(const Op& op);
   void identify_writer(const Op& op);
   Result<bool> capture_settled(int probe) REQUIRES(pipeline_->mutex());
@@ -124,7 +112,7 @@ class CapturedDatabase {
   // therefore records its outcome before the next one starts. Taken before the commit lock.
   Mutex database_sync_mutex_;
   Mutex wal_sync_mutex_;
-  std::optional<UnjournaledWriter> writer_ GUARDED_BY(pipeline_->mutex());
+  std::optional<UnjournaledWriter> writer_ GUARDED_BY(pipeline_->mutex());  ///< the most recent one
   std::optional<MonotonicTime> unsettled_since_ GUARDED_BY(pipeline_->mutex());
   std::uint64_t checkpointer_ GUARDED_BY(pipeline_->mutex()) = 0;  ///< the handle of the last backfill
   std::uint64_t bytes_since_writeback_ GUARDED_BY(pipeline_->mutex()) = 0;
