@@ -450,18 +450,18 @@ CaptureImpl::DatabasePtr CaptureImpl::owner_of_side_file(std::string_view path) 
   return owner != nullptr && owner->pipeline().files().is_tracked(FileKind::database) ? owner : nullptr;
 }
 
-// Returns the known databases whose content the rename replaces. New ones are always rescanned.
+// Returns the known databases that the rename replaces or removes. New ones are always rescanned.
 std::vector<CaptureImpl::DatabasePtr> CaptureImpl::replaced_by(const Op& op,
                                                                const std::vector<DatabasePtr>& moved,
                                                                const DatabasePtr& source) {
-  std::vector<DatabasePtr> replaced;
+  std::vector<DatabasePtr> replaced = moved;
   const auto add = [&](DatabasePtr database) {
     if (database != nullptr) replaced.push_back(std::move(database));
   };
   const std::string to(op.new_path);
   for (const DatabasePtr& database : moved) add(find(to + database->name().substr(op.path.size())));
   if (op.file == FileKind::database || (op.replaces && op.replaced_kind == FileKind::database)) add(find(to));
-  if (op.file != FileKind::database) add(source);  // loses its -wal or -journal
+  add(source);  // loses its name, -wal or -journal
   add(owner_of_side_file(to));
   return replaced;
 }

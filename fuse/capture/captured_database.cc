@@ -124,8 +124,10 @@ Result<int> CapturedDatabase::dispatch(const Op& op, FunctionRef<int()> perform)
     case FileKind::database: {
       if (op.kind == OpKind::write || op.kind == OpKind::truncate) return write_database(op, perform);
       if (op.kind == OpKind::fsync) return sync_database(op, perform);
+      if (op.kind != OpKind::unlink) return perform();
+      expect_replacement(true);
       const int rc = perform();
-      if (rc == 0 && op.kind == OpKind::unlink) file_removed();
+      rc == 0 ? file_removed() : expect_replacement(false);
       return rc;
     }
     case FileKind::journal:
@@ -579,6 +581,7 @@ void CapturedDatabase::file_removed() {
     pipeline_->wal().forget();
     files_.set_database(nullptr);
     durability_.names_changed();
+    pipeline_->rescans().clear(Rescan::replacing);
     const Result<void> logged = pipeline_->capture_deletion();
     finish_transaction();  // an uncommitted change set is released together with the deletion
     if (logged.has_error()) {

@@ -41,8 +41,8 @@ class CapturedDatabase {
   void opened(const Op& op);
   void released(const Op& op);
 
-  /// Call with true before a rename replaces the file, so that the next start rescans it after a crash.
-  /// Follow with file_replaced(), or with false if the rename fails.
+  /// Call with true before the file is replaced or loses its name, so that the next start expects that change
+  /// after a crash. Follow with file_replaced() or file_removed(), or with false if the operation fails.
   void expect_replacement(bool expected);
   void file_replaced();
   void file_removed();

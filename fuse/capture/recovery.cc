@@ -88,21 +88,17 @@ std::string_view CleanStop::rescan_reason(storage::Store& store, const std::stri
 }
 
 bool CleanStop::was_removed_offline(storage::Store& store, const std::string& name) const {
-  std::string path = store.backing_path(name);
+  const std::string path = store.backing_path(name);
   struct stat st {};
   if (confined::stat(store.fs().locate(path), st) != ENOENT) return false;
   if (was_clean_) {
     const auto it = stamps_.find(printable(storage::escape_name(name)));
     return it != stamps_.end() && !it->second.starts_with('-');
   }
-  if (!ended_ || store.machine_restarted()) return false;
-  // The nearest remaining directory has the time of the removal. Its ctime also changes with --owner.
-  while (path.size() > store.fs_dir().size()) {
-    path.resize(path.rfind('/'));
-    if (confined::stat(store.fs().locate(path), st) == 0)
-      return std::pair(st.st_mtim.tv_sec, st.st_mtim.tv_nsec) > std::pair(ended_->tv_sec, ended_->tv_nsec);
-  }
-  return false;
+  if (store.machine_restarted()) return false;  // the name of a new database may not have reached the disk
+  // Capture creates the marker before it lets a client remove or rename the file.
+  const Result<bool> expected = store.markers().exists(storage::Marker::rescan, name);
+  return expected.has_error() || !*expected;
 }
 
 CleanStop read_clean_stop(storage::Store& store) {

@@ -11,7 +11,7 @@ namespace sluice::fuse {
 /// reasons can apply at once.
 enum class Rescan {
   unjournaled,  ///< the file was written without a journal
-  replacing,    ///< a rename that replaces the file is in progress
+  replacing,    ///< an operation that replaces or removes the file is in progress
   replaced,     ///< a member of the file set was changed by a program other than SQLite
   interrupted,  ///< a rescan failed midway, so the WAL cursor is meaningless
   unreadable,   ///< writes were skipped while the file was not a database

@@ -106,10 +106,7 @@ class LostFiles(ClusterCase):
         new.stop()
         old.kill()
         with as_root():
-            life = os.path.join(old.data, "life")
-            wait_until(lambda: pathlib.Path(life).read_bytes() == b"ended\n", 20, "the exit is recorded")
-            wait_until(lambda: os.stat(self.file("clock", "x")).st_mtime_ns > os.stat(life).st_ctime_ns, 20,
-                       "file times advance")
+            pathlib.Path(old.data, "life").unlink()  # a killed container leaves no record of its exit
             os.unlink(os.path.join(old.data, "fs", "a.db"))
         old.start()
         new.start()
