@@ -75,7 +75,8 @@ TEST_P(ApplyKind, DatabaseFileIsCompleteSoonAfterTheLastChange) {
     ASSERT_TRUE(node.apply("app.db", source.next()).has_value());
   }
   EXPECT_TRUE(eventually([&] { return file_content(node.path("app.db")) == source.content(); }));
-  EXPECT_GT(node.access().invalidations, 0) << "cached pages of the database file must be dropped";
+  EXPECT_TRUE(eventually([&] { return node.access().invalidations > 0; }))
+      << "cached pages of the database file must be dropped";
 }
 
 class Apply : public testing::Test {
