@@ -155,7 +155,8 @@ Result<void> check_importable(FileSystem& fs, const std::string& path, const std
                                                  size / header->page_size, header->pages(size)));
   }
   TRY_ASSIGN(const std::string findings, integrity_check_in_child(path, cancelled));
-  if (std::string_view(findings) != "ok") return make_error(Errc::corrupt, what + " is damaged: " + findings.substr(0, 500));
+  if (std::string_view(findings) != "ok")
+    return make_error(Errc::corrupt, what + " is damaged: " + findings.substr(0, 500));
   return {};
 }
 
