@@ -441,6 +441,16 @@ class Handoff(FileSetCase):
             self.expect(f"{number}.db", 0)
             self.expect_writable(f"{number}.db")
 
+    def test_open_leftover_wal_moves_to_another_file_system(self):
+        self.create(self.primary.path("a.db"))
+        wait_same_position(self.primary, self.replica, "a.db")
+        self.connection_process(self.replica.path("a.db")).execute(CHANGED)
+        self.hand_off()
+        path, target = self.primary.path("a.db"), self.outside("a.db")
+        self.connection_process(path).execute("UPDATE t SET text = 'changed' WHERE id < 40")
+        subprocess.run(["mv", path, path + "-wal", os.path.dirname(target)], check=True)
+        self.assertEqual(read(target), (300, 40))
+
     def test_open_journal_without_posix_locks_is_not_rolled_back(self):
         path = self.create(self.primary.path("a.db"))
         client = self.connection_process(f"file:{path}?vfs=unix-dotfile")
