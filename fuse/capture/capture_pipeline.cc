@@ -313,7 +313,10 @@ Result<void> CapturePipeline::make_durable() {
   if (files.has_error()) return fail_sync(files.error());
   TRY(check_health());
   if (log.has_error()) return fail(log.error());
-  durability_.complete(plan, database_->pos().txid != captured);
+  const bool captured_more = database_->pos().txid != captured;
+  durability_.complete(plan, captured_more);
+  // A deletion that was logged during the syncs needs the marker until it is durable itself.
+  if (captured_more && database_->deleted()) remove_marker = false;
   return remove_marker && marker_is_obsolete() ? rescans_.remove_marker() : Result<void>();
 }
 
