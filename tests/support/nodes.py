@@ -4,6 +4,7 @@ Every wait has a deadline and raises TestFailure on a timeout. close() kills the
 it in any state.
 """
 
+import contextlib
 import array
 import fcntl
 import http.client
@@ -279,9 +280,10 @@ class Node:
             with open(f"{base}.{what}", "wb") as file:
                 file.write(body if code == 200 else b"no answer\n")
         if shutil.which("gdb"):
-            with open(f"{base}.stacks", "wb") as file:
+            # gdb cannot stop a thread that waits for the node's own mount after it has stopped the FUSE workers.
+            with open(f"{base}.stacks", "wb") as file, contextlib.suppress(subprocess.TimeoutExpired):
                 subprocess.run(["gdb", "-p", str(self.process.pid), "-batch", "-ex", "thread apply all backtrace"],
-                               stdin=subprocess.DEVNULL, stdout=file, stderr=subprocess.STDOUT, timeout=120, check=False)
+                               stdin=subprocess.DEVNULL, stdout=file, stderr=subprocess.STDOUT, timeout=30, check=False)
 
     def log_tail(self, lines=30):
         try:
