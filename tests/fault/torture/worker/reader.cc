@@ -154,11 +154,13 @@ void Reader::back_up(std::size_t index) {
 }
 
 // A database that is being created has no tables yet; one that was deleted cannot be opened, or is found to
-// be gone between two steps of opening it (IOERR_FSTAT: its name; READONLY_DIRECTORY: its WAL).
+// be gone between two steps of opening it (IOERR_FSTAT: its name; READONLY_DIRECTORY: its WAL;
+// IOERR_SHMSIZE: its wal-index, whose fstat fails once the mount has fenced it).
 bool came_or_went(const SqlError& error) {
   return error.primary() == SQLITE_ERROR || error.primary() == SQLITE_CANTOPEN ||
          error.primary() == SQLITE_NOTFOUND || error.extended() == SQLITE_IOERR_FSTAT ||
-         error.extended() == SQLITE_READONLY_DIRECTORY || error.extended() == SQLITE_READONLY_DBMOVED;
+         error.extended() == SQLITE_IOERR_SHMSIZE || error.extended() == SQLITE_READONLY_DIRECTORY ||
+         error.extended() == SQLITE_READONLY_DBMOVED;
 }
 
 void Reader::visit(std::size_t index) {
