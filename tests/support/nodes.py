@@ -4,8 +4,8 @@ Every wait has a deadline and raises TestFailure on a timeout. close() kills the
 it in any state.
 """
 
-import contextlib
 import array
+import contextlib
 import fcntl
 import http.client
 import itertools
