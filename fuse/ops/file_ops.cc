@@ -67,6 +67,14 @@ void FileOps::create(Request request, InodeId parent, const char* name, mode_t m
     if (!found) return request.error(ESTALE);
     path = *found;
     op.file = names_.kind_by_name(path);
+    // The node's side files have the database's attributes from the start, because the kernel caches them.
+    struct stat database {};
+    if (op.own && is_side_file(op.file) &&
+        p_.tree.stat(std::string(database_of(op.file, path)), database) == 0) {
+      creation.mode = database.st_mode & 0666;
+      creation.uid = database.st_uid;
+      creation.gid = database.st_gid;
+    }
   }
   op.path = path;
   op.database = database_of(op.file, path);

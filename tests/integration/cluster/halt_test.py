@@ -166,6 +166,15 @@ class Commits(HaltCase):
 
 
 class Writers(HaltCase):
+    def test_side_files_of_a_halt_have_the_attributes_of_the_database(self):
+        primary, holder, _ = self.trio()
+        os.chmod(primary.path("app.db"), 0o600)
+        Halted(self, holder, "app.db", program=IDLER).wait_rows(1)
+        # The kernel checks permissions against its cached attributes.
+        shown = subprocess.check_output(["stat", "--cached=always", "--format=%u:%g %a", "app.db", "app.db-wal",
+                                         "app.db-shm"], cwd=primary.path(""), text=True).splitlines()
+        self.assertEqual(shown, shown[:1] * 3)
+
     def test_halt_blocks_primary_writers_of_that_database_only(self):
         primary, holder, other = self.trio()
         self.make(primary, "free.db")
