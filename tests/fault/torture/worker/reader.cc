@@ -1,10 +1,13 @@
 // The reader role checks the invariants. The checkpointer role only competes with the other clients.
+#include <fcntl.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
 #include <algorithm>
+#include <cerrno>
 #include <map>
 #include <memory>
+#include <optional>
 
 #include "database.h"
 #include "ledger.h"
@@ -14,6 +17,26 @@
 namespace sluice::torture {
 
 namespace {
+
+/// Remembers the file that a path names, without opening it for I/O.
+class PinnedFile {
+ public:
+  explicit PinnedFile(const std::string& path) : fd_(::open(path.c_str(), O_PATH | O_CLOEXEC)) {}
+  PinnedFile(const PinnedFile&) = delete;
+  ~PinnedFile() {
+    if (exists()) ::close(fd_);
+  }
+
+  bool exists() const { return fd_ >= 0; }
+  /// True if the mount has fenced the file's connections, which must then fail (I11).
+  bool is_fenced() const {
+    struct statx st {};
+    return ::statx(fd_, "", AT_EMPTY_PATH | AT_STATX_FORCE_SYNC, STATX_SIZE, &st) != 0 && errno == ESTALE;
+  }
+
+ private:
+  const int fd_;
+};
 
 class Reader {
  public:
@@ -154,18 +177,15 @@ void Reader::back_up(std::size_t index) {
 }
 
 // A database that is being created has no tables yet; one that was deleted cannot be opened, or is found to
-// be gone between two steps of opening it (IOERR_FSTAT: its name; READONLY_DIRECTORY: its WAL;
-// IOERR_SHMSIZE: its wal-index, whose fstat fails once the mount has fenced it).
+// be gone between two steps of opening it (IOERR_FSTAT: its name; READONLY_DIRECTORY: its WAL).
 bool came_or_went(const SqlError& error) {
   return error.primary() == SQLITE_ERROR || error.primary() == SQLITE_CANTOPEN ||
          error.primary() == SQLITE_NOTFOUND || error.extended() == SQLITE_IOERR_FSTAT ||
-         error.extended() == SQLITE_IOERR_SHMSIZE || error.extended() == SQLITE_READONLY_DIRECTORY ||
-         error.extended() == SQLITE_READONLY_DBMOVED;
+         error.extended() == SQLITE_READONLY_DIRECTORY || error.extended() == SQLITE_READONLY_DBMOVED;
 }
 
 void Reader::visit(std::size_t index) {
   if (comes_and_goes(index)) connections_.erase(index);
-  if (comes_and_goes(index) && ::access(options_.targets[index].path.c_str(), F_OK) != 0) return;
   connect(index);
   read(index);
   if (options_.node == 1 && !comes_and_goes(index) && random_.chance(0.02)) try_to_write(index);
@@ -177,13 +197,16 @@ int Reader::run() {
   control_.say("ready");
   while (control_.proceed()) {
     const std::size_t index = random_.below(options_.targets.size());
+    std::optional<PinnedFile> file;
+    if (comes_and_goes(index)) file.emplace(options_.targets[index].path);
     try {
-      visit(index);
+      if (!file || file->exists()) visit(index);
       ++control_.done;
     } catch (const SqlError& error) {
       trail_.note("failed", index, static_cast<std::uint64_t>(error.extended()));
       // A connection opened read-only may not roll back the journal that a killed writer left on the primary.
-      const bool gone = came_or_went(error) || (error.primary() == SQLITE_CORRUPT && may_be_mixed(index));
+      const bool gone = came_or_went(error) || (file && file->is_fenced()) ||
+                        (error.primary() == SQLITE_CORRUPT && may_be_mixed(index));
       const bool expected =
           options_.node == 0 ? error.extended() == SQLITE_READONLY_ROLLBACK : comes_and_goes(index) && gone;
       connections_.erase(index);
