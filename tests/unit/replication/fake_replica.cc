@@ -136,8 +136,7 @@ Result<void> FakeDatabase::finish_change_set() {
     --fail_times_;
     return make_error(fail_code_, "made to fail by the test");
   }
-  Pages pages = pages_;
-  if (head_.page_size != page_size_) pages.clear();
+  Pages pages;
   auto decoded =
       ltx::decode(ltx::memory_source(image_), image_.size(), [&](Pgno pgno, ByteView page) -> Result<void> {
         pages[pgno.value()] = Bytes(page.begin(), page.end());
@@ -151,11 +150,18 @@ Result<void> FakeDatabase::finish_change_set() {
     return make_error(Errc::corrupt, "head and image differ");
   }
   pages.erase(pages.upper_bound(head_.commit), pages.end());
-  if (checksum_of(pages, head_.page_size) != head_.post.checksum) {
+  const std::uint32_t last_kept = head_.page_size == page_size_ ? head_.commit : 0;
+  Checksum sum = checksum_of(pages, head_.page_size);
+  for (const auto& [pgno, page] : pages_) {
+    if (pgno <= last_kept && !pages.contains(pgno) && Pgno(pgno) != lock_page(page_size_))
+      sum = ltx::toggle(sum, ltx::page_checksum(Pgno(pgno), page));
+  }
+  if (sum != head_.post.checksum) {
     return make_error(Errc::position, name_ + ": another content than announced");
   }
   if (head_.post.txid <= pos_.txid) order_error_ = "went backwards";
-  pages_ = std::move(pages);
+  pages_.erase(pages_.upper_bound(last_kept), pages_.end());
+  for (auto& [pgno, page] : pages) pages_[pgno] = std::move(page);
   page_size_ = head_.page_size;
   pos_ = head_.post;
   epoch_ = head_.epoch;
