@@ -36,6 +36,7 @@ struct AppFile {
   bool write_access = false;
   bool write_only = false;
   bool asked_wal = false;  ///< a -wal whose writes all go through the observer
+  bool fenced = false;     ///< see AppMount::fence()
 };
 
 std::map<std::string, Served> mounts;  ///< by prefix
@@ -88,6 +89,7 @@ FuseOp operation(OpKind kind, const AppFile& file) {
   op.database = file.database;
   op.write_access = file.write_access;
   op.write_only = file.write_only;
+  op.unlinked = file.fenced;
   return op;
 }
 
@@ -103,6 +105,14 @@ int ask(const AppFile& file, const FuseOp& op, FunctionRef<int()> perform) {
   if (rc == 0) return 0;
   errno = rc;
   return -1;
+}
+
+/// Sets errno if it returns true.
+bool is_fenced(int fd) {
+  const auto found = files.find(fd);
+  if (found == files.end() || !found->second.fenced) return false;
+  errno = ESTALE;
+  return true;
 }
 
 int app_open(const char* path, int flags, int mode) {
@@ -152,6 +162,7 @@ int app_close(int fd) {
 }
 
 ssize_t app_pwrite(int fd, const void* data, std::size_t n, off_t offset) {
+  if (is_fenced(fd)) return -1;
   const auto found = files.find(fd);
   const bool asked =
       found != files.end() && (found->second.kind == FileKind::database ||
@@ -166,6 +177,7 @@ ssize_t app_pwrite(int fd, const void* data, std::size_t n, off_t offset) {
 }
 
 int app_ftruncate(int fd, off_t size) {
+  if (is_fenced(fd)) return -1;
   const auto found = files.find(fd);
   if (found == files.end()) return ::ftruncate(fd, size);
   FuseOp op = operation(OpKind::truncate, found->second);
@@ -213,6 +225,7 @@ int app_stat(const char* path, struct stat* st) {
   return two_files(::stat(backing(path).c_str(), st), mount_of(path) != nullptr, st);
 }
 int app_fstat(int fd, struct stat* st) {
+  if (is_fenced(fd)) return -1;
   return two_files(::fstat(fd, st), files.contains(fd), st);
 }
 int app_lstat(const char* path, struct stat* st) {
@@ -289,6 +302,11 @@ void AppMount::serve(const std::string& prefix, const std::string& directory, fu
 
 void AppMount::before_open(const std::string& prefix, std::function<int(const FuseOp&)> new_hook) {
   mounts[prefix].before_open = std::move(new_hook);
+}
+
+void AppMount::fence(const std::string& prefix, const std::string& database) {
+  for (auto& [fd, file] : files)
+    if (file.mount->prefix == prefix && file.database == database) file.fenced = true;
 }
 
 void AppMount::for_each_open(const std::string& prefix, const std::function<void(const FuseOp&)>& visit) {

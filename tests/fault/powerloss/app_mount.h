@@ -25,6 +25,9 @@ class AppMount {
   void serve(const std::string& prefix, const std::string& directory, fuse::Observer* observer);
   /// Sets a hook that runs before a file below `prefix` is opened. A nonzero result fails the open.
   void before_open(const std::string& prefix, std::function<int(const fuse::Op&)> hook);
+  /// Makes fstat and writes fail on the open files of `database`, as the mount does when it is replaced
+  /// (I11).
+  void fence(const std::string& prefix, const std::string& database);
   /// Visits each open file below `prefix` with the Op that was reported to the observer.
   void for_each_open(const std::string& prefix, const std::function<void(const fuse::Op&)>& visit);
   /// Sets a hook that runs before each observed operation, except for nested ones.

@@ -27,8 +27,8 @@ Error not_simulated(const std::string& what) {
 /// The node's own access to the mount. Reports each open to the observer.
 class OwnAccess final : public storage::MountAccess {
  public:
-  OwnAccess(const std::string& backing, ObserverSwitch& observers)
-      : directory_(backing), observers_(observers) {}
+  OwnAccess(const MountOptions& options, ObserverSwitch& observers)
+      : mountpoint_(options.mountpoint), directory_(options.backing_dir), observers_(observers) {}
 
   Result<UniqueFd> open(const std::string& path, int flags, unsigned mode) override {
     TRY_ASSIGN(UniqueFd fd, directory_.open(path, flags, mode));
@@ -49,12 +49,17 @@ class OwnAccess final : public storage::MountAccess {
   Result<void> truncate(int mount_fd, std::uint64_t size) override {
     return directory_.truncate(mount_fd, size);
   }
+  Result<void> supersede(const std::string& name, FunctionRef<Result<void>()> change) override {
+    AppMount::instance().fence(mountpoint_, name);
+    return change();
+  }
   void invalidate(const std::string&, std::uint64_t, std::uint64_t) override {}
   void invalidate_entry(const std::string&) override {}
   std::string backing_path(const std::string& path) const override { return directory_.backing_path(path); }
   bool passthrough() const override { return true; }
 
  private:
+  const std::string mountpoint_;
   storage::apply_test::PlainDirAccess directory_;
   ObserverSwitch& observers_;
 };
@@ -66,7 +71,7 @@ class SimMount final : public Mount, private Observer {
       : mountpoint_(options.mountpoint),
         backing_(options.backing_dir),
         observers_(observer),
-        access_(options.backing_dir, observers_) {
+        access_(options, observers_) {
     AppMount::instance().serve(mountpoint_, backing_, this);
     AppMount::instance().before_open(mountpoint_, [this](const Op& op) { return before_open(op); });
   }
