@@ -8,8 +8,8 @@ namespace sluice::storage {
 namespace {
 
 const char* marker_prefix(Marker kind) {
-  constexpr std::array kPrefixes{"rescan-",           "sync-failed-",  "unlogged-commits-",
-                                 "forwarded-commit-", "retained-wal-", "new-file-"};
+  constexpr std::array kPrefixes{"rescan-",       "sync-failed-", "unlogged-commits-", "forwarded-commit-",
+                                 "retained-wal-", "new-file-",    "leftover-wal-"};
   return kPrefixes.at(static_cast<std::size_t>(kind));
 }
 

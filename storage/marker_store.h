@@ -14,6 +14,7 @@ enum class Marker {
   forwarded_commit,  ///< the LTX image of the last commit made under a halt lock, until it is logged
   retained_wal,      ///< a RetainedWal: the replica's WAL has frames that recovery must not discard
   new_file,          ///< a replica is installing content that its connected clients must not see (I11)
+  leftover_wal,      ///< a halt or the replica role may keep SQLite from removing the WAL (decision 0013)
 };
 
 /// One file per kind and database, named "<kind>-<escaped database name>". Thread-safe, but callers serialize

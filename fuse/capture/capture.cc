@@ -194,7 +194,10 @@ Result<void> CaptureImpl::recover() {
     const Result<void> recovered = refused != options_.refused.end()
                                        ? Result<void>(refused->second)
                                        : recover_database(context_, database->pipeline(), rescan_reason);
-    if (!recovered.has_error()) return {};
+    if (!recovered.has_error()) {
+      database->leftover_wal().recover();
+      return {};
+    }
     // An orphan that caused the refusal can still change the files. The other databases are served.
     database->reject(recovered.error(), refused != options_.refused.end() || !rescan_reason.empty());
     return {};
@@ -541,7 +544,11 @@ void CaptureImpl::opened(const Op& op) {
                         (op.write_only || (side && context_.is_closed(std::string(op.database))));
   if (external) context_.writers.add(op.handle, op.path);  // a plain file may become a database
   const DatabasePtr database = database_of(op);
-  if (database == nullptr || (op.own && database->reads_mount())) return;
+  if (database == nullptr) return;
+  // A halt writes the WAL, and does not remove it if it ends after the last connection.
+  if (op.own && op.file == FileKind::wal && op.write_access && context_.access.load() != nullptr)
+    database->leftover_wal().set_origin(LeftoverWal::Origin::node);
+  if (op.own && database->reads_mount()) return;
   if (external && side) {
     database->changed_externally();  // with passthrough, its writes to a WAL are not observed
     settle_later(database);

@@ -491,7 +491,7 @@ Result<int> CapturedDatabase::remove_shm(FunctionRef<int()> perform) {
 void CapturedDatabase::opened(const Op& op) {
   if (op.file == FileKind::database && !op.write_access && !op.own && context_.access.load() == nullptr &&
       context_.options.clients_connected)
-    leftover_wal_.set_origin(LeftoverWal::Origin::replica_role);  // the connection is older than this role
+    leftover_wal_.set_origin(LeftoverWal::Origin::node);  // the connection is older than this role
   if (op.file == FileKind::wal && op.write_access) leftover_wal_.opened_by_sqlite();
   if (files_.is_tracked(op.file)) return;  // open(2) should not wait for the capture of a large transaction
   MutexLock lock(pipeline_->mutex());
@@ -735,6 +735,7 @@ Result<void> CapturedDatabase::hand_over(bool in_use) {
     if (pipeline_->rescans().has(Rescan::unreadable) && !database_.deleted())
       return make_error(Errc::unsupported, "its file is not replicated");
   }
+  leftover_wal_.set_origin(LeftoverWal::Origin::unknown);  // the replica role takes the WAL over
   return close();
 }
 

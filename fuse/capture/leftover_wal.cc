@@ -1,8 +1,30 @@
 #include "fuse/capture/leftover_wal.h"
 
+#include "base/log.h"
 #include "storage/sqlite/committed_view.h"
 
 namespace sluice::fuse {
+
+void LeftoverWal::recover() {
+  const auto marked = context_.store.markers().exists(storage::Marker::leftover_wal, pipeline_.name());
+  if (marked.has_value() && *marked) origin_ = Origin::node;
+  const bool has_wal = pipeline_.files().share_wal() != nullptr;
+  if (!has_wal) set_origin(Origin::unknown);
+}
+
+// A role change must not wait for a sync per database, so backfill() syncs a new marker. A power loss before
+// that leaves the WAL of a crashed application, as it would in a plain directory.
+void LeftoverWal::set_origin(Origin origin) {
+  constexpr auto kMarker = storage::Marker::leftover_wal;
+  MutexLock lock(origin_mutex_);
+  if ((origin_.exchange(origin) == Origin::node) == (origin == Origin::node)) return;
+  const storage::MarkerStore& markers = context_.store.markers();
+  const std::string& name = pipeline_.name();
+  const Result<void> saved = origin == Origin::node        ? markers.create_unsynced(kMarker, name)
+                             : origin == Origin::copied_in ? markers.remove(kMarker, name)
+                                                           : markers.remove_unsynced(kMarker, name);
+  if (saved.has_error()) LOG_WARN("{}: cannot record the origin of its WAL: {}", name, saved.error().message);
+}
 
 bool LeftoverWal::exists() {
   MutexLock lock(pipeline_.mutex());
@@ -16,7 +38,7 @@ bool LeftoverWal::exists_locked() {
     return false;
   const auto size = files.wal()->size();
   if (size.has_error() || *size <= sqlite::kWalHeaderSize) return false;
-  if (origin_ == Origin::replica_role) return true;
+  if (origin_ == Origin::node) return true;
   const auto file = pipeline_.format().traits();
   return file.has_value() && file->may_use_journal();
 }
@@ -39,7 +61,8 @@ Result<void> LeftoverWal::backfill() {
     backfilled_ = end;
   }
   invalidate(pipeline_.name());
-  return {};
+  if (origin_ != Origin::node) return {};
+  return context_.store.fs().sync_directory(context_.store.markers().directory());
 }
 
 bool LeftoverWal::is_backfilled() {
@@ -74,7 +97,7 @@ Result<void> LeftoverWal::discard() {
     TRY(pipeline_.sync_directories(false));  // a power loss must not bring the old file back without its WAL
     TRY((*wal)->truncate(0));
     pipeline_.wal().forget();
-    origin_ = Origin::unknown;
+    set_origin(Origin::unknown);
     TRY((*wal)->sync_data());
   }
   invalidate(pipeline_.name() + "-wal");

@@ -12,14 +12,22 @@ namespace sluice::fuse {
 class LeftoverWal {
  public:
   /// The reason for the WAL's existence, as far as the database's header does not tell.
-  enum class Origin { unknown, replica_role, copied_in };
+  enum class Origin {
+    unknown,
+    node,  ///< a halt or the replica role; a marker preserves this across restarts
+    copied_in,
+  };
 
   LeftoverWal(CaptureContext& context, CapturePipeline& pipeline) : context_(context), pipeline_(pipeline) {}
 
-  void set_origin(Origin origin) { origin_.store(origin); }
+  /// Restores the origin. Call it once, after the database's recovery.
+  void recover();
+  /// The caller may hold the commit lock. Logs a failure to update the marker.
+  void set_origin(Origin origin) EXCLUDES(origin_mutex_);
   /// A WAL that was copied in no longer waits for its database file.
   void opened_by_sqlite() {
-    if (origin_ == Origin::copied_in) origin_ = Origin::unknown;
+    Origin expected = Origin::copied_in;
+    origin_.compare_exchange_strong(expected, Origin::unknown);
   }
   /// True if the database has such a WAL, with frames.
   bool exists() EXCLUDES(pipeline_.mutex());
@@ -40,6 +48,7 @@ class LeftoverWal {
 
   CaptureContext& context_;
   CapturePipeline& pipeline_;
+  Mutex origin_mutex_;  ///< serializes changes of the marker; a leaf in the lock order
   std::atomic<Origin> origin_{Origin::unknown};
   sqlite::WalPosition backfilled_ GUARDED_BY(pipeline_.mutex());
 };
