@@ -327,7 +327,7 @@ bool CaptureImpl::can_run_inline(const Op& op) {
   if (op.kind == OpKind::open || op.kind == OpKind::create) {
     if (op.own) return true;  // a pool thread may be waiting for it
     const DatabasePtr known = find(op.database);
-    return known == nullptr || !known->reads_mount();
+    return known == nullptr || !(known->reads_mount() || known->leftover_wal().affects_open(op));
   }
   const DatabasePtr database = database_of(op);
   return database == nullptr || database->can_run_inline(op);
@@ -418,6 +418,8 @@ int CaptureImpl::may_open(const Op& op) {
     return EIO;
   }
   if (database != nullptr && op.file == FileKind::wal) database->wal_keeper().reveal();
+  if (database != nullptr && op.parked && database->leftover_wal().affects_open(op))
+    database->leftover_wal().prepare_copy();
   return database != nullptr && database->pipeline().health() == CapturePipeline::Health::rejected ? EIO : 0;
 }
 

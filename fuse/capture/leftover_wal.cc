@@ -1,5 +1,7 @@
 #include "fuse/capture/leftover_wal.h"
 
+#include <fcntl.h>
+
 #include "base/log.h"
 #include "storage/sqlite/committed_view.h"
 
@@ -9,6 +11,7 @@ void LeftoverWal::recover() {
   const auto marked = context_.store.markers().exists(storage::Marker::leftover_wal, pipeline_.name());
   if (marked.has_value() && *marked) origin_ = Origin::node;
   const bool has_wal = pipeline_.files().share_wal() != nullptr;
+  checks_opens_ = has_wal;
   if (!has_wal) set_origin(Origin::unknown);
 }
 
@@ -16,6 +19,7 @@ void LeftoverWal::recover() {
 // that leaves the WAL of a crashed application, as it would in a plain directory.
 void LeftoverWal::set_origin(Origin origin) {
   constexpr auto kMarker = storage::Marker::leftover_wal;
+  if (origin == Origin::node) checks_opens_ = true;
   MutexLock lock(origin_mutex_);
   if ((origin_.exchange(origin) == Origin::node) == (origin == Origin::node)) return;
   const storage::MarkerStore& markers = context_.store.markers();
@@ -43,24 +47,93 @@ bool LeftoverWal::exists_locked() {
   return file.has_value() && file->may_use_journal();
 }
 
-// A client that connects meanwhile reads these pages from the WAL, and its checkpoint waits for the commit
-// lock.
-Result<void> LeftoverWal::backfill() {
+bool LeftoverWal::affects_open(const Op& op) const {
+  if (op.file != FileKind::database || op.write_access || op.own || op.unlinked) return false;
+  return checks_opens_ && pipeline_.files().share_wal() != nullptr;
+}
+
+void LeftoverWal::prepare_copy() {
+  storage::MountAccess* access = context_.access.load();
+  if (access == nullptr || context_.stopping) return;
+  bool rollback = false;
   {
     MutexLock lock(pipeline_.mutex());
-    if (!exists_locked() || !context_.is_closed(pipeline_.name() + "-wal") || context_.refuse_commits)
-      return {};
+    if (pipeline_.journal().is_active() || pipeline_.rescans().has_uncaptured_writes()) return;
+    const auto file = pipeline_.format().traits();
+    if (file.has_error()) return;
+    rollback = file->journaling == sqlite::Journaling::rollback ||
+               (file->may_use_journal() && origin_ == Origin::node);
+    if (!rollback) checks_opens_ = false;
+  }
+  pipeline_.open_index();
+  const auto probe = rollback ? access->open(pipeline_.name(), O_RDONLY) : Result<UniqueFd>(UniqueFd());
+  const Result<void> copied = probe.has_error() ? Result<void>(probe.error()) : run_backfill(probe->get());
+  MutexLock lock(pipeline_.mutex());
+  if (context_.stopping) pipeline_.files().set_index(nullptr);
+  if (copied.has_value() || monotonic_now() < next_warning_) return;
+  next_warning_ = monotonic_now() + std::chrono::minutes(10);
+  LOG_WARN("{}: a copy of this file without its -wal may lack recent commits ({}); use `sluice export`",
+           pipeline_.name(), copied.error().message);
+}
+
+// Returns false if SQLite has backfilled up to `end` itself, and Errc::busy if a backfill is unsafe.
+// Testing the locks is enough (I10). A later reader sees `end` or a newer commit. A later checkpoint waits
+// for the commit lock, and SQLite cannot restart the WAL before that checkpoint has finished.
+Result<bool> LeftoverWal::should_backfill_open_wal(const sqlite::WalPosition& end, int probe) {
+  using sqlite::ShmLock;
+  const DatabaseFiles& files = pipeline_.files();
+  if (files.liveness() != Liveness::live ||
+      is_write_locked(probe, sqlite::kSharedFirst, sqlite::kSharedSize) ||
+      files.index()->is_locked(ShmLock::checkpoint))
+    return make_error(Errc::busy, "a connection or a halt has locked the WAL");
+  TRY_ASSIGN(const IndexState index, files.index()->read());
+  if (index.state != sqlite::HeaderState::valid) return make_error(Errc::busy, "the wal-index is changing");
+  if (index.header.salts != end.salts || index.header.mx_frame < end.frame ||
+      index.checkpoint.backfilled >= end.frame)
+    return false;
+  for (std::uint32_t mark = 0; mark < index.checkpoint.read_marks.size(); ++mark) {
+    const auto byte = static_cast<ShmLock>(static_cast<std::uint32_t>(ShmLock::read0) + mark);
+    if (index.checkpoint.read_marks[mark] < end.frame && files.index()->is_locked(byte))
+      return make_error(Errc::busy, "a transaction is reading an older state");
+  }
+  // A restart of the WAL during the first read could have paired the old header with the new nBackfill.
+  TRY_ASSIGN(const IndexState again, files.index()->read());
+  return again.state != sqlite::HeaderState::invalid && again.header.salts == end.salts;
+}
+
+// A client that connects meanwhile reads these pages from the WAL, and its checkpoint waits for the commit
+// lock. `probe` is the database file in the mount, or -1 to leave an open WAL alone.
+Result<void> LeftoverWal::run_backfill(int probe) {
+  {
+    MutexLock lock(pipeline_.mutex());
+    // The wait is limited, because the invalidation may wait for a request that needs this pool thread.
+    const auto deadline = std::chrono::steady_clock::now() + std::chrono::seconds(1);
+    while (cache_is_stale_ && std::chrono::steady_clock::now() < deadline)
+      cache_dropped_.wait_until(pipeline_.mutex(), deadline);
+    if (cache_is_stale_) return make_error(Errc::busy, "an earlier backfill has not finished");
+    const bool closed = context_.is_closed(pipeline_.name() + "-wal");
+    if (!exists_locked() || (!closed && probe < 0) || context_.refuse_commits) return {};
     if (pipeline_.files().shm_state() == ShmState::closing) return {};  // SQLite is removing it
     TRY(pipeline_.gate(Trigger::gate));                                 // I1
     const sqlite::WalPosition end = pipeline_.wal().cursor().position();
     if (end == backfilled_) return {};
+    if (!closed) {
+      TRY_ASSIGN(const bool needed, should_backfill_open_wal(end, probe));
+      if (!needed) return {};
+    }
     const Result<bool> copied = copy_frames(pipeline_.name(), end.frame);
     if (copied.has_error() && copied.error().code == Errc::io) return pipeline_.fail_sync(copied.error());
     if (copied.has_error()) return copied.error();
     if (!*copied) return {};
     backfilled_ = end;
+    cache_is_stale_ = true;
   }
   invalidate(pipeline_.name());
+  {
+    MutexLock lock(pipeline_.mutex());
+    cache_is_stale_ = false;
+    cache_dropped_.notify_all();
+  }
   if (origin_ != Origin::node) return {};
   return context_.store.fs().sync_directory(context_.store.markers().directory());
 }
@@ -82,7 +155,8 @@ Result<bool> LeftoverWal::copy_frames(const std::string& name, std::optional<std
   if (wal == nullptr) return false;
   const std::string path = context_.store.backing_path(name);
   TRY_ASSIGN(const std::shared_ptr<File> file, context_.store.fs().open(path, {.write = true}));
-  TRY_ASSIGN(const auto view, sqlite::CommittedView::through_wal(file, wal));
+  TRY_ASSIGN(const auto view,
+             sqlite::CommittedView::through_wal(file, wal, expected_frames.value_or(UINT32_MAX)));
   if (view == nullptr || (expected_frames && view->records() != *expected_frames)) return false;
   TRY(wal->sync_data());
   TRY(view->write_to(*file));

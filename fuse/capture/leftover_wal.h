@@ -1,5 +1,6 @@
 #pragma once
 
+#include "base/clock.h"
 #include "fuse/capture/capture_pipeline.h"
 
 namespace sluice::fuse {
@@ -33,7 +34,12 @@ class LeftoverWal {
   bool exists() EXCLUDES(pipeline_.mutex());
   /// Copies its frames to the database file, unless a process has it open. The WAL stays valid, so this needs
   /// no file lock.
-  Result<void> backfill() EXCLUDES(pipeline_.mutex());
+  Result<void> backfill() EXCLUDES(pipeline_.mutex()) { return run_backfill(-1); }
+  /// True if the open `op` may begin a copy of a file that lacks commits. Does not take the commit lock.
+  bool affects_open(const Op& op) const;
+  /// Call before such an open. Backfills a rollback-mode database even while clients have the WAL open, if
+  /// their locks allow it. Otherwise logs a warning.
+  void prepare_copy() EXCLUDES(pipeline_.mutex());
   /// True if backfill() has copied every frame, and the WAL is still closed.
   bool is_backfilled() EXCLUDES(pipeline_.mutex());
   /// After a rename of the database file to `new_name`: copies the frames to it, and discards them.
@@ -42,6 +48,9 @@ class LeftoverWal {
   Result<void> discard() EXCLUDES(pipeline_.mutex());
 
  private:
+  Result<void> run_backfill(int probe) EXCLUDES(pipeline_.mutex());
+  Result<bool> should_backfill_open_wal(const sqlite::WalPosition& end, int probe)
+      REQUIRES(pipeline_.mutex());
   bool exists_locked() REQUIRES(pipeline_.mutex());
   Result<bool> copy_frames(const std::string& name, std::optional<std::uint32_t> expected_frames);
   void invalidate(const std::string& path) const;
@@ -50,6 +59,10 @@ class LeftoverWal {
   CapturePipeline& pipeline_;
   Mutex origin_mutex_;  ///< serializes changes of the marker; a leaf in the lock order
   std::atomic<Origin> origin_{Origin::unknown};
+  std::atomic<bool> checks_opens_{false};  ///< cleared once the database turns out to be in WAL mode
+  bool cache_is_stale_ GUARDED_BY(pipeline_.mutex()) = false;  ///< between a backfill and its invalidation
+  CondVar cache_dropped_;
+  MonotonicTime next_warning_ GUARDED_BY(pipeline_.mutex()){};
   sqlite::WalPosition backfilled_ GUARDED_BY(pipeline_.mutex());
 };
 

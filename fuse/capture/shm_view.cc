@@ -52,10 +52,13 @@ Liveness ShmView::liveness() const {
   return *locked ? Liveness::live : Liveness::dead;
 }
 
+bool ShmView::is_locked(sqlite::ShmLock lock) const {
+  const auto locked = storage::ofd_is_locked(probe_.get(), static_cast<std::uint64_t>(lock), 1);
+  return locked.has_error() || *locked;
+}
+
 bool ShmView::has_writer() const {
-  const auto locked =
-      storage::ofd_is_locked(probe_.get(), static_cast<std::uint64_t>(sqlite::ShmLock::write), 1);
-  if (locked.has_error() || *locked || !database_) return true;
+  if (is_locked(sqlite::ShmLock::write) || !database_) return true;
   // With locking_mode=EXCLUSIVE, SQLite locks the database file instead of the -shm.
   return is_write_locked(database_.get(), sqlite::kSharedFirst, sqlite::kSharedSize);
 }

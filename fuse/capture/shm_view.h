@@ -41,6 +41,8 @@ class ShmView {
   Liveness liveness() const;
   /// True if a write transaction may be open, including when the test fails. Sends no FUSE request.
   bool has_writer() const;
+  /// True if a process holds `lock` in any mode, or the test fails. Sends no FUSE request.
+  bool is_locked(sqlite::ShmLock lock) const;
   /// Page numbers of frames first…last.
   Result<void> frame_pages(std::uint32_t first, std::uint32_t last, std::uint32_t* out) const;
 

@@ -36,7 +36,8 @@ Result<CommittedView::Ptr> CommittedView::through_journal(FilePtr database, File
   return Ptr(view);
 }
 
-Result<CommittedView::Ptr> CommittedView::through_wal(FilePtr database, FilePtr wal) {
+Result<CommittedView::Ptr> CommittedView::through_wal(FilePtr database, FilePtr wal,
+                                                      std::uint32_t last_frame) {
   TRY_ASSIGN(const std::uint64_t file_bytes, database->size());
   if (file_bytes == 0) return Ptr();  // pagerOpenWalIfPresent() deletes the WAL of an empty file
   const auto header = read_wal_header(*wal);
@@ -46,16 +47,17 @@ Result<CommittedView::Ptr> CommittedView::through_wal(FilePtr database, FilePtr 
   }
   const std::shared_ptr<CommittedView> view(new CommittedView(std::move(database), std::move(wal)));
   view->page_size_ = header->page_size;
-  const auto note = [&view](const ScannedFrame& frame) -> Result<void> {
+  const auto note = [&view, last_frame](const ScannedFrame& frame) -> Result<void> {
+    if (frame.frame > last_frame) return {};
+    view->records_ = frame.frame;
+    view->size_ = std::uint64_t{frame.commit} * view->page_size_;
     view->offsets_[frame.pgno] = frame_offset(view->page_size_, frame.frame) + kWalFrameHeaderSize;
     return {};
   };
   const WalPosition start{header->salts, 0, header->checksum};
-  TRY_ASSIGN(const WalScan scan, scan_wal(*view->side_, *header, start, note));
-  if (scan.commit == 0) return Ptr();
+  TRY(scan_wal(*view->side_, *header, start, note));
+  if (view->size_ == 0) return Ptr();
   TRY_ASSIGN(view->sets_checksums_, uses_checksum_vfs(*view->database_, view->page_size_));
-  view->records_ = scan.end.frame;
-  view->size_ = std::uint64_t{scan.commit} * view->page_size_;
   if (view->size_ > largest_possible_size(file_bytes, view->records_, view->page_size_))
     return make_error(Errc::corrupt,
                       view->side_->path() + " belongs to a larger database than " + view->path());

@@ -2,6 +2,7 @@
 // file. Pages are not interpreted, so an encrypted database needs no key.
 #pragma once
 
+#include <cstdint>
 #include <map>
 #include <memory>
 
@@ -21,7 +22,8 @@ class CommittedView final : public File {
   static Result<Ptr> through_journal(FilePtr database, FilePtr journal, IsUncommitted is_uncommitted);
   /// The content after a full checkpoint of `wal`; nullptr if SQLite would find no commit in it.
   /// Errc::corrupt if the last commit claims a size that the two files cannot supply.
-  static Result<Ptr> through_wal(FilePtr database, FilePtr wal);
+  /// Ignores the frames after `last_frame`, which must be a commit frame if it exists.
+  static Result<Ptr> through_wal(FilePtr database, FilePtr wal, std::uint32_t last_frame = UINT32_MAX);
 
   /// Visits the pages that replace those of the database file, in ascending order, with their byte offsets.
   /// Writing them to that file, and resizing it to size(), keeps the view valid.
