@@ -338,11 +338,12 @@ Result<net::ServerResponse> Api::import_upload(const net::ServerRequest& request
   const bool is_empty =
       confined::stat_regular(context_.store->fs().locate(context_.store->backing_path(name)), st) == 0 &&
       st.st_size == 0;
-  if (has_file && !has_content && !is_empty) {
+  const bool occupied = has_file && !is_empty;
+  if (occupied && existing == nullptr) {
     return make_error(Errc::exists,
                       "'" + name + "' is a file that is not a replicated database; choose another name");
   }
-  if (has_content && !flag(request, "replace")) {
+  if ((has_content || occupied) && !flag(request, "replace")) {
     return make_error(Errc::exists,
                       "the database '" + name + "' exists already; replace it with --replace (?replace=1)");
   }

@@ -100,6 +100,22 @@ Result<void> match_page_size(sqlite3* source, sqlite3* destination, const std::s
   return {};
 }
 
+Result<void> restore_in_transaction(const std::string& destination) {
+  TRY_ASSIGN(const Db from,
+             open_db(sandbox::kSourceUri, SQLITE_OPEN_READONLY | SQLITE_OPEN_URI, "the imported file"));
+  TRY_ASSIGN(const Db to, open_db(sandbox::kTarget, SQLITE_OPEN_READWRITE | SQLITE_OPEN_CREATE, destination));
+  sqlite3_busy_timeout(to.get(), kRestoreBusyMs);
+  TRY(match_page_size(from.get(), to.get(), destination));
+  sqlite3_backup* backup = sqlite3_backup_init(to.get(), "main", from.get(), "main");
+  if (backup == nullptr) return sqlite_error(to.get(), sqlite3_errcode(to.get()), "restore " + destination);
+  const int step = sqlite3_backup_step(backup, -1);
+  const int finish = sqlite3_backup_finish(backup);
+  if (step != SQLITE_DONE)
+    return sqlite_error(finish == SQLITE_OK ? nullptr : to.get(), step, "restore " + destination);
+  if (finish != SQLITE_OK) return sqlite_error(to.get(), finish, "restore " + destination);
+  return {};
+}
+
 }  // namespace
 
 Result<DatabaseCopy> copy_to_temp(storage::Database& database, const std::string& tmp_dir,
@@ -164,23 +180,15 @@ Result<void> restore_database(const std::string& mountpoint, const std::string& 
                               bool owner_only) {
   TRY(sandbox::enter_for_writing(mountpoint, destination));
   if (owner_only) ::umask(0077);
-  TRY_ASSIGN(const Db from,
-             open_db(sandbox::kSourceUri, SQLITE_OPEN_READONLY | SQLITE_OPEN_URI, "the imported file"));
-  TRY_ASSIGN(const Db to, open_db(sandbox::kTarget, SQLITE_OPEN_READWRITE | SQLITE_OPEN_CREATE, destination));
-  sqlite3_busy_timeout(to.get(), kRestoreBusyMs);
-  TRY(match_page_size(from.get(), to.get(), destination));
-  sqlite3_backup* backup = sqlite3_backup_init(to.get(), "main", from.get(), "main");
-  if (backup == nullptr) return sqlite_error(to.get(), sqlite3_errcode(to.get()), "restore " + destination);
-  const int step = sqlite3_backup_step(backup, -1);
-  const int finish = sqlite3_backup_finish(backup);
-  if (step == SQLITE_NOTADB || step == SQLITE_CORRUPT)  // the source has passed its integrity check
-    return make_error(Errc::corrupt,
-                      "the existing database " + destination +
-                          " is damaged or encrypted; move it away or delete it, then import again");
-  if (step != SQLITE_DONE)
-    return sqlite_error(finish == SQLITE_OK ? nullptr : to.get(), step, "restore " + destination);
-  if (finish != SQLITE_OK) return sqlite_error(to.get(), finish, "restore " + destination);
-  return {};
+  Result<void> restored = restore_in_transaction(destination);
+  if (restored.has_value() || restored.error().code != Errc::corrupt) return restored;
+  // The source has passed its integrity check, so SQLite cannot read the destination.
+  TRY(sandbox::overwrite_target());
+  // Only a transaction waits for a quorum. If a client connected during the copy, the mount fences all
+  // connections once more shortly afterwards, which can include this one.
+  restored = restore_in_transaction(destination);
+  if (restored.has_value() || restored.error().code == Errc::busy) return restored;
+  return restore_in_transaction(destination);
 }
 
 }  // namespace sluice::server

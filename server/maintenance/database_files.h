@@ -32,7 +32,7 @@ Result<void> check_importable(FileSystem& fs, const std::string& path, const std
 
 /// Implements `sluice internal-restore`: enters the sandbox and copies standard input to the database named
 /// `destination` in one ordinary SQLite transaction. Creates the database and its directories if necessary.
-/// With `owner_only`, a new database has mode 0600.
+/// With `owner_only`, a new database has mode 0600. First overwrites a destination that SQLite cannot read.
 Result<void> restore_database(const std::string& mountpoint, const std::string& destination, bool owner_only);
 
 /// Runs restore_database() in a child process. The node must not use SQLite on its own mount: closing a file

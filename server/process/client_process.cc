@@ -22,7 +22,8 @@ Result<std::string> run_sluice(std::vector<std::string> arguments, const std::st
   // Killing the child is safe: SQLite rolls its transaction back.
   TRY_ASSIGN(const ProcessOutcome outcome, run_process(std::move(options), kHelperDeadline, cancelled));
   if (outcome.timed_out)
-    return make_error(Errc::cancelled, what + " was cancelled or timed out; the database is unchanged");
+    return make_error(Errc::cancelled,
+                      what + " was cancelled or timed out; a readable database is unchanged");
   if (outcome.exit_code == 0) return outcome.message;
   std::string message = outcome.message;
   if (message.empty()) message = what + " exited with status " + std::to_string(outcome.exit_code);

@@ -125,4 +125,23 @@ Result<void> enter_for_writing(const std::string& mountpoint, const std::string&
   return {};
 }
 
+Result<void> overwrite_target() {
+  for (const char* suffix : {"-journal", "-wal", "-shm"}) {
+    const int err = confined::unlink({target.root, target.relative + suffix});
+    if (err != 0 && err != ENOENT) return errno_error("remove " + target.relative + suffix, err);
+  }
+  UniqueFd file;
+  if (const int err = confined::open_regular(target, O_WRONLY | O_TRUNC, 0, file))
+    return errno_error("open " + target.relative, err);
+  Bytes piece(std::size_t{1} << 20);
+  for (std::uint64_t offset = 0;;) {
+    std::size_t length = 0;
+    if (const int err = read_all(STDIN_FILENO, offset, piece, length))
+      return errno_error("read the imported file", err);
+    if (length == 0) return sync_data(file.get(), target.relative);
+    TRY(write_full(file.get(), offset, ByteView(piece).first(length), target.relative));
+    offset += length;
+  }
+}
+
 }  // namespace sluice::server::sandbox
