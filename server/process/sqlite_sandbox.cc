@@ -1,7 +1,11 @@
 #include "server/process/sqlite_sandbox.h"
 
 #include <grp.h>
+#include <linux/capability.h>
+#include <linux/landlock.h>
 #include <sqlite3.h>
+#include <sys/prctl.h>
+#include <sys/syscall.h>
 #include <unistd.h>
 
 #include <array>
@@ -73,15 +77,46 @@ void install_hooks() {
   replace("unlink", &unlink_hook);
 }
 
-/// Changes the user for good if this process may do so and `suffices()` holds for that user.
-void become(uid_t uid, gid_t gid, FunctionRef<bool()> suffices) {
+enum class Access { granted, needs_override, root_only };
+
+/// Changes the user for good if this process may do so. `check` runs as that user.
+void become(uid_t uid, gid_t gid, FunctionRef<Access()> check) {
   const gid_t own_gid = ::getegid();
   if (::geteuid() != 0 || ::setgroups(0, nullptr) != 0 || ::setresgid(gid, gid, gid) != 0) return;
-  if (::setresuid(uid, uid, 0) == 0 && suffices()) {
-    CHECK(::setresuid(uid, uid, uid) == 0);
-  } else {
+  const Access found = ::setresuid(uid, uid, 0) == 0 ? check() : Access::root_only;
+  if (found == Access::root_only) {
     CHECK(::setresuid(0, 0, 0) == 0 && ::setresgid(own_gid, own_gid, own_gid) == 0);
+    return;
   }
+  const bool overrides = found == Access::needs_override && ::prctl(PR_SET_KEEPCAPS, 1L, 0L, 0L, 0L) == 0;
+  CHECK(::setresuid(uid, uid, uid) == 0);
+  if (!overrides) return;
+  __user_cap_header_struct header{_LINUX_CAPABILITY_VERSION_3, 0};
+  std::array<__user_cap_data_struct, 2> sets{};
+  CHECK(::syscall(SYS_capget, &header, sets.data()) == 0);
+  const std::uint32_t kept = sets[0].permitted & (1u << CAP_DAC_OVERRIDE);
+  sets = {};
+  sets[0].effective = sets[0].permitted = kept;
+  CHECK(::syscall(SYS_capset, &header, sets.data()) == 0);
+}
+
+/// Makes the kernel refuse to open, create or remove files outside `directory`, if it supports Landlock.
+void restrict_to(int directory) {
+  landlock_ruleset_attr handled{};
+  handled.handled_access_fs = (LANDLOCK_ACCESS_FS_MAKE_SYM << 1) - 1;  // all rights of the first version
+  if (::prctl(PR_SET_NO_NEW_PRIVS, 1L, 0L, 0L, 0L) != 0) return;
+  const UniqueFd rules(static_cast<int>(::syscall(SYS_landlock_create_ruleset, &handled, sizeof handled, 0)));
+  if (!rules) return;
+  const auto allow = [&rules](int fd, std::uint64_t rights) {
+    const landlock_path_beneath_attr rule{rights, fd};
+    return ::syscall(SYS_landlock_add_rule, rules.get(), LANDLOCK_RULE_PATH_BENEATH, &rule, 0) == 0;
+  };
+  const UniqueFd null_device(::open("/dev/null", O_PATH | O_CLOEXEC));
+  if (allow(null_device.get(), LANDLOCK_ACCESS_FS_READ_FILE) &&
+      allow(directory, LANDLOCK_ACCESS_FS_READ_FILE | LANDLOCK_ACCESS_FS_WRITE_FILE |
+                           LANDLOCK_ACCESS_FS_READ_DIR | LANDLOCK_ACCESS_FS_MAKE_REG |
+                           LANDLOCK_ACCESS_FS_REMOVE_FILE))
+    (void)::syscall(SYS_landlock_restrict_self, rules.get(), 0);
 }
 
 /// Moves `directory` along the directories of `rest` that exist, or that it may `create`.
@@ -101,7 +136,7 @@ Result<void> descend(UniqueFd& directory, std::string& rest, bool create) {
 
 void enter_for_reading() {
   install_hooks();
-  become(kNobody, kNobody, [] { return true; });
+  become(kNobody, kNobody, [] { return Access::granted; });
 }
 
 Result<void> enter_for_writing(const std::string& mountpoint, const std::string& name) {
@@ -115,12 +150,15 @@ Result<void> enter_for_writing(const std::string& mountpoint, const std::string&
   if (confined::stat_regular({directory.get(), rest}, owner) != 0 && ::fstat(directory.get(), &owner) != 0)
     return errno_error("stat the directory of " + name, errno);
   become(owner.st_uid, owner.st_gid, [&] {
+    struct stat st {};
+    if (::fstat(directory.get(), &st) != 0) return Access::root_only;  // mounted without allow_other
     for (const char* suffix : kSuffixes)
       if (::faccessat(directory.get(), (rest + suffix).c_str(), R_OK | W_OK, 0) != 0 && errno == EACCES)
-        return false;
-    return ::faccessat(directory.get(), ".", W_OK | X_OK, 0) == 0;
+        return Access::needs_override;
+    return ::faccessat(directory.get(), ".", W_OK | X_OK, 0) == 0 ? Access::granted : Access::needs_override;
   });
   TRY(descend(directory, rest, true));
+  restrict_to(directory.get());
   target = {directory.release(), rest};
   return {};
 }

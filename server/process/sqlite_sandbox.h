@@ -16,8 +16,9 @@ inline constexpr const char* kTarget = "/sluice-target";
 void enter_for_reading();
 
 /// Limits SQLite to the source and to the database `name` beneath `mountpoint`, whose directories it creates.
-/// Root becomes the owner of the database, or of the directory for a new database, unless that user cannot
-/// write there. Fails if the path contains a symbolic link.
+/// Root becomes the owner of the database, or of the directory for a new database, unless only root can
+/// use the mount. It keeps CAP_DAC_OVERRIDE if that user cannot write there. Fails if the path contains a
+/// symbolic link.
 Result<void> enter_for_writing(const std::string& mountpoint, const std::string& name);
 
 /// After enter_for_writing(): removes the target's side files and copies the source over it, as cp does. The
