@@ -347,6 +347,7 @@ Result<void> NodeImpl::mount(fuse::Observer& observer,
   options.backing_dir = store_->fs_dir();
   options.allow_other = config_.allow_other || (config_.owner && config_.owner->uid != ::geteuid());
   options.io = io_path(config_.io);
+  options.lease_can_end = config_.lease.elects();
   options.descriptors = descriptors_;
   options.hidden_dir = store_->data_dir() + "/unlinked";
   options.lost_found_dir = store_->lost_found_dir();

@@ -20,6 +20,7 @@
 #include "fuse/mount/client_locks.h"
 #include "fuse/mount/mount_point.h"
 #include "fuse/ops/operations.h"
+#include "fuse/orphans/file_holders.h"
 #include "fuse/restart/hidden_files.h"
 #include "fuse/restart/state.h"
 #include "fuse/session/invalidator.h"
@@ -64,6 +65,24 @@ Result<HotRestart> HotRestart::prepare(const MountOptions& options) {
 constexpr auto kOrphansForget =
     std::chrono::milliseconds(static_cast<int>(kDatabaseTimeout_s * 1000) + 10);  // plus one kernel tick
 
+/// Chooses the path for MountOptions::lease_can_end, given that passthrough works.
+IoPath path_under_lease(IoPath wanted, const std::string& backing_dir) {
+  const Result<void> immutable = can_be_immutable(backing_dir);
+  if (immutable.has_value()) return IoPath::native;
+  if (wanted == IoPath::native) {
+    LOG_WARN(
+        "--io native is unsafe here: {}. Clients may commit after the lease has ended, and an open "
+        "transaction can make the node exit; use --io auto",
+        immutable.error().message);
+    return IoPath::native;
+  }
+  LOG_WARN(
+      "using the plain I/O path, so that writers stop when the lease ends: {}. For faster WAL commits, grant "
+      "CAP_LINUX_IMMUTABLE and keep the data directory on ext4",
+      immutable.error().message);
+  return IoPath::plain;
+}
+
 class MountImpl final : public Mount {
  public:
   MountImpl(BackingTree tree, ino_t root_ino, HotRestart hot_restart, Observer& observer,
@@ -106,7 +125,7 @@ class MountImpl final : public Mount {
 
  private:
   Result<void> probe_passthrough(int device_fd);
-  Result<IoPath> choose_path(IoPath wanted, int device_fd);
+  Result<IoPath> choose_path(const MountOptions& options, int device_fd);
   Result<UniqueFd> open_device(const MountOptions& options);
   Result<void> restore(int device_fd);
   Result<void> resume_serving(const MountOptions& options);
@@ -150,10 +169,11 @@ Result<void> MountImpl::probe_passthrough(int device_fd) {
   return boost::system::in_place_value;
 }
 
-Result<IoPath> MountImpl::choose_path(IoPath wanted, int device_fd) {
+Result<IoPath> MountImpl::choose_path(const MountOptions& options, int device_fd) {
+  const IoPath wanted = options.io;
   if (wanted == IoPath::plain) return IoPath::plain;
   auto probed = probe_passthrough(device_fd);
-  if (probed) return IoPath::native;
+  if (probed) return options.lease_can_end ? path_under_lease(wanted, tree_.directory()) : IoPath::native;
   if (wanted == IoPath::native || probed.error().code != Errc::unsupported) return std::move(probed).error();
   LOG_INFO("-wal and -shm are served on the plain path, which is slower: {}", probed.error().message);
   return IoPath::plain;
@@ -174,7 +194,7 @@ Result<void> MountImpl::serve(const MountOptions& options, std::string mountpoin
   if (hot_restart_.is_inherited()) return resume_serving(options);
   invalidator_.start(session_->handle());  // the first request may need it
   TRY(session_->start(kInitDeadline_ms));
-  auto path = choose_path(options.io, device_fd);
+  auto path = choose_path(options, device_fd);
   io_ = path ? *path : IoPath::plain;
   operations_.open_nodes.set_io_path(io_);  // even on error, to unblock requests that wait for the path
   if (!path) return std::move(path).error();

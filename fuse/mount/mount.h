@@ -25,6 +25,9 @@ struct MountOptions {
   std::string backing_dir;
   bool allow_other = false;
   IoPath io = IoPath::native;
+  /// True if writers must stop when a lease ends (I6). Only an immutable WAL stops passthrough writes, so
+  /// IoPath::automatic then also needs immutable files to choose the native path.
+  bool lease_can_end = false;
   unsigned threads = 16;  ///< maximum number of FUSE workers
   /// Keeps the connection and its state across a hot restart; start() resumes any that it finds there. If
   /// nullptr, the mount ends with the process.

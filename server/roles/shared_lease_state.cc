@@ -103,7 +103,8 @@ bool SharedLeaseState::frozen() const {
 void SharedLeaseState::stop_writers(const std::string& tree) {
   set_frozen(true);
   const auto frozen = set_wals_immutable(tree, true);
-  if (frozen.has_error()) LOG_ERROR("writers could not be stopped: {}", frozen.error().message);
+  if (frozen.has_error())
+    LOG_WARN("writers on the native I/O path, if any, could not be stopped: {}", frozen.error().message);
   set_writable(false);
 }
 

@@ -44,6 +44,8 @@ class ClusterTorture:
         if not options.hot_restart:  # hot restart needs immutable files
             for node in self.nodes:  # a separate file system that the test can fill
                 small_disk(node.data, DISK_MEGABYTES)
+                if "--io" not in node.extra:  # on tmpfs, auto would choose the plain path
+                    node.extra += ["--io", "native"]
         self.saved_before = {}
         self.clients = {}
         self.generation = 0

@@ -36,15 +36,20 @@ class SupervisedWithoutImmutableFiles(WithoutImmutableFiles, SupervisedClusterNo
 class LeaseLossWithoutImmutableFiles(ClusterCase):
     NAMES = ("open.db", "exclusive.db", "idle.db")
 
-    def lose_lease(self, node_class):
-        """Returns the former primary and its connections. Each database has one committed row."""
-        old, _ = self.elected_pair(extra=["--io", "native"], ttl="5s", node_class=node_class)
+    def start_writers(self, io, node_class=WithoutImmutableFiles):
+        """Returns the primary, the replica and the primary's connections. Each database has one committed row."""
+        old, new = self.elected_pair(extra=["--io", io], ttl="5s", node_class=node_class)
         writers = {name: self.connection_process(old.path(name), timeout=0) for name in self.NAMES}
         writers["exclusive.db"].execute("PRAGMA locking_mode=EXCLUSIVE")
         for writer in writers.values():
             writer.execute("PRAGMA journal_mode=WAL", "PRAGMA synchronous=NORMAL", "CREATE TABLE t(x)",
                            "INSERT INTO t VALUES(1)")
         writers["open.db"].execute("BEGIN", "INSERT INTO t VALUES(2)")
+        return old, new, writers
+
+    def lose_lease(self, node_class):
+        old, _, writers = self.start_writers("native", node_class)
+        self.assertIn("--io native is unsafe", old.log_tail(200))
         self.store.kill()
         wait_until(lambda: "ending the process" in old.log_tail(200), 30, old.log_tail)
         return old, writers
@@ -59,6 +64,31 @@ class LeaseLossWithoutImmutableFiles(ClusterCase):
         node.wait_ready()
         for name in self.NAMES:
             self.assertEqual(count(node.path(name)), 1, name)
+
+    def test_node_survives_the_loss_by_default(self):
+        old, _, writers = self.start_writers("auto")
+        self.store.kill()
+        wait_until(lambda: "this node is a replica now" in old.log_tail(200), 30, old.log_tail)
+        writers["idle.db"].execute("SELECT * FROM t")
+        self.assert_cannot_commit(writers)
+        self.store.start()
+        self.assert_commits_are_kept(old)
+
+    def test_open_transaction_does_not_prevent_a_handoff_by_default(self):
+        old, new, writers = self.start_writers("auto")
+        self.sluice("promote", "--url", new.url)
+        self.assert_cannot_commit(writers)
+        self.assert_commits_are_kept(new)
+        self.assert_commits_are_kept(old)
+
+    def test_clients_of_a_dead_primary_cannot_commit_by_default(self):
+        old, _, writers = self.start_writers("auto")
+        old.kill()
+        self.assert_cannot_commit(writers)
+
+    def test_node_with_immutable_files_keeps_the_native_path(self):
+        old, _ = self.elected_pair(extra=["--io", "auto"])
+        self.assertEqual(old.status()["io"], "native")
 
     def test_writers_are_stopped_before_the_node_exits(self):
         old, writers = self.lose_lease(WithoutImmutableFiles)
