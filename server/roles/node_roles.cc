@@ -17,6 +17,8 @@ namespace {
 
 /// Time that clients get to finish their transactions during a voluntary demotion.
 constexpr auto kGrace = std::chrono::seconds(5);
+/// Replaces kGrace once a stopping node has stopped writes, because its successor is waiting for the lease.
+constexpr auto kStoppingGrace = std::chrono::milliseconds(500);
 /// Lock wait per database, so that one busy database does not delay locking the others.
 constexpr auto kSlice = std::chrono::milliseconds(50);
 /// Time reserved before the deadline to stop the remaining writers by force.
@@ -272,7 +274,8 @@ Result<void> NodeRoles::step_down(const std::optional<cluster::PrimaryInfo>& pri
   stop_writes(system_clock().now() + kGrace);
   {
     MutexLock lock(stop_mutex_);
-    stop_by_ = system_clock().now() + kGrace;
+    stop_by_ =
+        system_clock().now() + (parts_.stopping.load() ? kStoppingGrace : std::chrono::milliseconds(kGrace));
     (void)hold_all(true);
     stop_by_ = MonotonicTime::max();
   }
