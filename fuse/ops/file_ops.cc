@@ -268,6 +268,7 @@ void FileOps::getattr(Request request, InodeId node, bool by_handle) {
   const int err = open_nodes_.stat_node(node, st, kind);
   if (fence_.is_stale(node))
     return fence_.answer_getattr(request, node, by_handle && err == 0 ? &st : nullptr);
+  if (kind == FileKind::plain) hard_links::keep_kernel_link_count(p_.nodes, p_.invalidator, node);
   if (err != 0)
     request.error(err);
   else

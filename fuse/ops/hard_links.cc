@@ -52,4 +52,16 @@ bool allows_write(const NodeView& node, std::uint64_t offset, ByteView data) {
   return !sqlite::looks_like_database(head);
 }
 
+// Prevents this race, after which the kernel refuses link() with ENOENT:
+//
+//   UNLINK                                GETATTR or LOOKUP
+//   removes one of two names
+//                                         reports one link, which the kernel stores
+//   the kernel decrements its count to 0
+//
+// The kernel does not store the reply to a request that began before an invalidation.
+void keep_kernel_link_count(const InodeTable& nodes, Invalidator& invalidator, InodeId id) {
+  if (const auto node = nodes.find(id); node && node->shared) invalidator.attributes(id);
+}
+
 }  // namespace sluice::fuse::hard_links

@@ -5,6 +5,7 @@
 
 #include "fuse/files/backing_tree.h"
 #include "fuse/files/inode_table.h"
+#include "fuse/session/invalidator.h"
 
 namespace sluice::fuse::hard_links {
 
@@ -16,5 +17,8 @@ bool allows_name(const BackingTree& tree, const std::string& path);
 bool is_beside_linked_file(const BackingTree& tree, const InodeTable& nodes, const std::string& path);
 /// False if the open `node` has another name, and is a database or would begin like one after the write.
 bool allows_write(const NodeView& node, std::uint64_t offset, ByteView data);
+/// Call for an ordinary file between its stat and the reply to GETATTR or LOOKUP. If the file has or had hard
+/// links, the kernel then passes the attributes to the caller but keeps its own link count.
+void keep_kernel_link_count(const InodeTable& nodes, Invalidator& invalidator, InodeId id);
 
 }  // namespace sluice::fuse::hard_links

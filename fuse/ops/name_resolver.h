@@ -37,7 +37,7 @@ class NameResolver {
 
   ConnectionFence& fence() { return fence_; }
   /// Keeps paths valid: shared from building a path until it has been used, exclusive while a directory
-  /// moves.
+  /// moves or a file with hard links loses a name.
   std::shared_mutex& tree_mutex() { return tree_mutex_; }
   /// Looks up a name and counts the lookup.
   int find_entry(InodeId parent, std::string_view name, EntryReply& reply);

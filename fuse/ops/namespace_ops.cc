@@ -38,6 +38,11 @@ class Listing {
   std::size_t used_ = 0;
 };
 
+// Requests for a file with hard links reach it through any one of its names, not only the caller's.
+bool may_have_links(const std::optional<NodeView>& node) {
+  return node && node->shared && node->kind == FileKind::plain;
+}
+
 }  // namespace
 
 struct NamespaceOps::Removal {
@@ -392,7 +397,12 @@ void NamespaceOps::make_entry(Request& request, const Creation& creation,
 
 // With hot restart a file that is open keeps a hidden name.
 int NamespaceOps::unlink_now(InodeId parent, const std::string& name, const Removal& removal) {
-  const std::shared_lock tree(names_.tree_mutex());
+  std::unique_lock<std::shared_mutex> exclusive(names_.tree_mutex(), std::defer_lock);
+  std::shared_lock shared(names_.tree_mutex(), std::defer_lock);
+  if (removal.kind == FileKind::plain && may_have_links(p_.nodes.child(parent, name)))
+    exclusive.lock();
+  else
+    shared.lock();
   const auto path = p_.nodes.child_path(parent, name);
   if (!path) return ESTALE;
   const auto node = p_.nodes.child(parent, name);
@@ -408,6 +418,7 @@ int NamespaceOps::unlink_now(InodeId parent, const std::string& name, const Remo
   if (hide && rc == 0) p_.nodes.set_hidden(node->id);
   if (rc == 0 || rc == ENOENT) p_.nodes.removed(parent, name);
   removal.flight.done(rc);
+  if (exclusive.owns_lock()) exclusive.unlock();
   if (rc == 0 && (removal.kind == FileKind::plain || removal.kind == FileKind::database))
     ObserverSwitch::Use(p_.observers)->entry_changed(*path);
   return rc;
@@ -455,7 +466,8 @@ int NamespaceOps::describe_rename(Renaming& r, Op& op, std::string& path, std::s
 int NamespaceOps::rename_now(const Renaming& r) {
   std::unique_lock<std::shared_mutex> exclusive(names_.tree_mutex(), std::defer_lock);
   std::shared_lock shared(names_.tree_mutex(), std::defer_lock);
-  if (r.directory)
+  if (r.directory || may_have_links(p_.nodes.child(r.parent, r.name)) ||
+      may_have_links(p_.nodes.child(r.new_parent, r.new_name)))
     exclusive.lock();
   else
     shared.lock();
@@ -485,7 +497,7 @@ int NamespaceOps::rename_now(const Renaming& r) {
   r.flight.done(err);
   forget_rename(source);
   if (err == 0 && !r.directory) reclassify(r, *to);
-  if (r.directory) exclusive.unlock();  // the observer reads the whole subtree
+  if (exclusive.owns_lock()) exclusive.unlock();  // the observer reads the whole subtree
   if (err == 0) {
     const ObserverSwitch::Use observer(p_.observers);
     observer->entry_changed(*to);
