@@ -93,7 +93,8 @@ NodeView InodeTable::view(InodeId id, const Node& node) const {
                   node.open.hidden,
                   node.stale,
                   node.incarnation,
-                  node.links == Links::shared};
+                  node.links == Links::shared,
+                  node.accessed};
 }
 
 std::optional<NodeView> InodeTable::find(InodeId id) const {
@@ -392,6 +393,11 @@ OpenState InodeTable::drop_open(InodeId id) {
   return last;
 }
 
+void InodeTable::set_accessed(InodeId id) {
+  MutexLock lock(mutex_);
+  if (Node* node = get(id)) node->accessed = true;
+}
+
 void InodeTable::set_stale(InodeId id) {
   MutexLock lock(mutex_);
   Node* node = get(id);
@@ -502,6 +508,7 @@ void InodeTable::load(std::uint32_t slot) {
   node.generation = from.generation;
   if (from.used == 0) return;
   node.used = true;
+  node.accessed = true;  // not recorded
   node.stale = from.stale != 0;
   node.incarnation = from.incarnation;
   node.linked = from.linked != 0 && !node.stale;

@@ -52,6 +52,7 @@ struct NodeView {
   bool stale = false;            ///< fenced by ConnectionFence
   std::uint8_t incarnation = 0;  ///< see incarnation_mask()
   bool shared = false;           ///< has or had hard links; `names` is any one of its names
+  bool accessed = false;         ///< see InodeTable::set_accessed()
 };
 
 /// State shared by all opens of a node. `backing_id` is 0 without passthrough. After a hot restart, `file` is
@@ -120,6 +121,8 @@ class InodeTable {
   /// Counts a close. After the last one, returns the state that the caller must close.
   OpenState drop_open(InodeId id) EXCLUDES(mutex_);
 
+  /// Records the node's first READ or WRITE. Until then, neither the kernel nor a client has cached content.
+  void set_accessed(InodeId id) EXCLUDES(mutex_);
   /// Marks the node as fenced for the rest of its life. The caller must follow with lost_name().
   void set_stale(InodeId id) EXCLUDES(mutex_);
   /// The stale nodes that are open.
@@ -149,6 +152,7 @@ class InodeTable {
     bool used = false;
     bool linked = false;
     bool stale = false;
+    bool accessed = false;
     std::uint8_t incarnation = 0;
     FileKind kind = FileKind::plain;
     InodeId parent;

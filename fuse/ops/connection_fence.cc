@@ -160,7 +160,11 @@ int ConnectionFence::truncate(const Op& op, FunctionRef<int()> perform, std::vec
   const bool empties = op.size == 0 && p_.tree.stat(std::string(op.path), st) == 0 && st.st_size != 0;
   if (!empties || database.empty() || op.file == FileKind::shm || !has_connections(node_at(op.path)))
     return perform();
-  if (!has_connections(node_at(database))) return perform();  // the side file is open only for a copy
+  const auto file = node_at(database);
+  if (!file || !has_connections(file)) return perform();  // the side file is open only for a copy
+  // SQLite reads the header when it opens a database, so this handle is the caller's O_RDWR | O_TRUNC. The
+  // kernel repeats an open only once, and may already have done so to reach this node.
+  if (op.file == FileKind::database && file->opens == 1 && !file->accessed) return perform();
   fenced.push_back(begin(database));
   const int rc = perform();
   if (rc != 0 || op.file != FileKind::database) return rc;

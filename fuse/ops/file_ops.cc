@@ -164,6 +164,7 @@ void FileOps::read(Request request, InodeId id, HandleId handle, std::size_t siz
     return;
   }
   if (!node->file) return request.error(EBADF);
+  if (!node->accessed) p_.nodes.set_accessed(id);
   const ByteSpan buffer = read_buffer(size);
   std::size_t done = 0;
   const int err = read_all(node->file->fd.get(), offset, buffer, done);
@@ -178,6 +179,7 @@ void FileOps::write(Request request, InodeId id, HandleId handle, ByteView data,
   auto node = open_nodes_.find_node(id);
   if (!node || !node->file || !node->file->writable) return request.error(node ? EBADF : ESTALE);
   if (node->stale && node->kind != FileKind::shm) return request.error(ESTALE);  // I11
+  if (!node->accessed) p_.nodes.set_accessed(id);
   if (!hard_links::allows_write(*node, offset, data)) return request.error(EPERM);
   if (node->kind == FileKind::plain && offset == 0 &&
       names_.detector().begins_database(node->names->path, data)) {
