@@ -28,6 +28,7 @@ bool exists_in_mount(Store& store, const std::string& client_path) {
 }
 
 // True if every page that `journal` would restore has the content in `file` that the change log records.
+// The caller holds the commit lock. rolled_back_view() cannot declare that, because its database is optional.
 Result<bool> file_matches_log(const File& file, const File& journal,
                               Database& logged) NO_THREAD_SAFETY_ANALYSIS {
   if (logged.deleted()) return false;

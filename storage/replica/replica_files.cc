@@ -133,6 +133,7 @@ Result<void> ReplicaFiles::begin_append(bool adopt) {
 }
 
 // The caller holds the commit lock, so the published content is the content at the logged position.
+// PageSource cannot name that lock in an annotation.
 Result<void> ReplicaFiles::read_page(Pgno pgno, ByteSpan out) NO_THREAD_SAFETY_ANALYSIS {
   if (idle() && !health_.failed()) return read_while_idle(pgno, out);
   if (!is_open() || replacing_ || health_.failed()) {
