@@ -76,17 +76,24 @@ void find_lacking(const Record& record, const std::vector<Answer>& answers, Catc
   result.complete.insert(answers[0].promise.id);
 }
 
+/// True if the node's disk predates an epoch that the member has adopted.
+bool is_rolled_back(const Record& record, const Answer& answer) {
+  const Member* const member = record.find(answer.promise.id);
+  return member != nullptr && answer.promise.adopted < member->adopted;
+}
+
 /// The ids whose answers count. A node with a new disk has a new id. A node at a new URL may be an outdated
-/// clone of the member, so it counts only if no member is missing (decision 0018).
+/// clone of the member, so it counts only if no member is missing, as does a restored disk (decision 0018).
 std::set<NodeId> counted_answers(const Record& record, const std::vector<Answer>& answers) {
   std::set<NodeId> answered;
-  std::set<NodeId> unmoved;
+  std::set<NodeId> confirmed;
   for (const Answer& answer : answers) {
     if (record.members.empty() || record.find(answer.promise.id) != nullptr)
       answered.insert(answer.promise.id);
-    if (record.lists(answer.promise.id, answer.url())) unmoved.insert(answer.promise.id);
+    if (record.lists(answer.promise.id, answer.url()) && !is_rolled_back(record, answer))
+      confirmed.insert(answer.promise.id);
   }
-  return answered.size() >= record.members.size() ? answered : unmoved;
+  return answered.size() >= record.members.size() ? answered : confirmed;
 }
 
 /// With asynchronous replication, one in-sync member must respond, or else all members.
@@ -149,6 +156,9 @@ CatchUpPlan plan_catch_up(const Record& record, const QuorumRules& rules, const 
     if (!result.enough && member != nullptr && member->url != answer.url())
       result.waits_for += fmt::format("; {} may be a clone of {} and counts only if all members answer",
                                       answer.url(), member->url);
+    else if (!result.enough && is_rolled_back(record, answer))
+      result.waits_for += fmt::format(
+          "; {} runs on an old copy of its disk and counts only if all members answer", answer.url());
   }
   return result;
 }

@@ -119,6 +119,9 @@ void Leader::update_members(Record& record) {
   for (Member& member : record.members) {
     const auto until = in_sync_until_.find(member.id);
     member.in_sync = member.id == self || (until != in_sync_until_.end() && ctx_.now() < until->second);
+    const auto is_this_member = [&](const Member& m) { return m.id == member.id && m.url == member.url; };
+    if (member.id == self || std::any_of(connected.begin(), connected.end(), is_this_member))
+      member.adopted = epoch_;
   }
 }
 

@@ -64,7 +64,7 @@ Result<void> MembershipStore::begin_epoch(const std::vector<Answer>& answers,
     // A node at a new URL may be an outdated clone, so it takes the member's place only if it is complete.
     Member* const member = updated.find(id);
     if (member != nullptr && complete.contains(id))
-      *member = {id, answer.member.hostname, answer.url(), false};
+      *member = {id, answer.member.hostname, answer.url(), false, answer.promise.adopted};
   }
   for (Member& member : updated.members) member.in_sync = complete.contains(member.id);
   TRY(write(updated));

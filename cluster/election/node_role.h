@@ -17,6 +17,7 @@ struct Member {
   std::string hostname;
   std::string url;
   bool in_sync = false;
+  Epoch adopted{};  ///< in the cluster record: an epoch that the member has durably adopted; 0 if unknown
 };
 
 /// The state of one database on one node.

@@ -34,6 +34,20 @@ TEST(CatchUpPlan, AnyTwoQuorumsIntersect) {
   }
 }
 
+TEST(CatchUpPlan, RestoredDiskCountsOnlyIfAllMembersAnswer) {
+  Record record = record_of({member(1, true), member(2), member(3)});
+  record.members[0].adopted = Epoch(5);
+  for (const unsigned copies : {1u, 2u}) {
+    const QuorumRules rules{3, copies};
+    std::vector<Answer> answers{answer(1, 5, {}), answer(2, 4, {})};
+    EXPECT_TRUE(plan_catch_up(record, rules, answers, {member(3)}).enough);
+    answers[0].promise.adopted = Epoch(4);
+    EXPECT_FALSE(plan_catch_up(record, rules, answers, {member(3)}).enough);
+    answers.push_back(answer(3, 5, {}));
+    EXPECT_TRUE(plan_catch_up(record, rules, answers, {}).enough);
+  }
+}
+
 TEST(CatchUpPlan, FetchesTheNewestManifest) {
   std::vector<Answer> answers{answer(1, 4, {}), answer(2, 5, {}), answer(3, 5, {})};
   answers[0].promise.manifest = {Epoch(4), 90};

@@ -7,7 +7,7 @@ namespace {
 
 TEST(ClusterRecord, RoundTrip) {
   Record record{"00000000000000aa", Epoch(7), NodeId(2), {}};
-  record.members.push_back({NodeId(1), "a", "http://a:20202", true});
+  record.members.push_back({NodeId(1), "a", "http://a:20202", true, Epoch(6)});
   record.members.push_back({NodeId(2), "b \"\\ ü", "", false});
   const std::string text = encode_record(record);
   const auto parsed = parse_record(text);
@@ -15,6 +15,7 @@ TEST(ClusterRecord, RoundTrip) {
   EXPECT_EQ(encode_record(*parsed), text);
   EXPECT_EQ(parsed->epoch, Epoch(7));
   EXPECT_EQ(parsed->preferred, NodeId(2));
+  EXPECT_EQ(parsed->members.at(0).adopted, Epoch(6));
   ASSERT_NE(parsed->find(NodeId(2)), nullptr);
   EXPECT_EQ(parsed->find(NodeId(2))->hostname, "b \"\\ ü");
   EXPECT_FALSE(parsed->find(NodeId(2))->in_sync);
