@@ -30,6 +30,9 @@ struct TimelineEnd {
   void set(std::string_view database, Txid txid);
   /// Returns 0 if the node did not have the database.
   Txid get(std::string_view database) const;
+  /// The manifest's sequence number, stored under the empty name. 0 means unknown.
+  void set_manifest(std::uint64_t sequence) { set("", Txid(sequence)); }
+  std::uint64_t manifest() const { return get("").value(); }
 };
 
 /// Thread-safe. Only the constructor, begin() and save() do file I/O or wait for it.

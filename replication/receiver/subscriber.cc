@@ -8,6 +8,7 @@
 #include "net/dialer.h"
 #include "net/url.h"
 #include "replication/receiver/upstream_session.h"
+#include "storage/manifest/manifest.h"
 
 namespace sluice::replication {
 namespace {
@@ -202,6 +203,9 @@ void SubscriberImpl::session_greeting(Hello& hello) {
   if (!options_.check_history || trust_ == Trust::forced) return;
   const storage::Lineage lineage = context_.timelines->lineage();
   hello.history = HistoryCheck{lineage.root, lineage.current(), context_.timelines->may_rewind()};
+  hello.history->manifest = options_.store->manifest().version().sequence;
+  hello.history->primary = options_.store->epochs().numbers().adopted_from;
+  hello.history->timelines = lineage.timelines;
 }
 
 // This node has the better copy, so it serves its applications and its own replicas as if it had caught up.

@@ -5,6 +5,21 @@
 #include "storage/timeline_store.h"
 
 namespace sluice::replication {
+namespace {
+
+// True if the replica's manifest has changed since this node left their last common timeline.
+bool lacks_metadata(const storage::Store& store, const storage::Lineage& own, const HistoryCheck& replica) {
+  const auto common = std::find_first_of(replica.timelines.rbegin(), replica.timelines.rend(),
+                                         own.timelines.begin(), own.timelines.end());
+  if (common == replica.timelines.rend()) return false;
+  // A primary sends metadata before it is durable, so a crash may undo the last changes on the same disk.
+  const bool same_node = replica.primary == NodeId(0) || replica.primary == store.node_id();
+  if (same_node && *common == replica.timeline) return false;
+  const auto end = store.timelines().end_of(*common);
+  return end && end->manifest() != 0 && end->manifest() < replica.manifest;
+}
+
+}  // namespace
 
 Result<void> check_history(const storage::Store& store, const HistoryCheck& replica,
                            const std::vector<Positions::Entry>& positions, bool relays) {
@@ -31,7 +46,12 @@ Result<void> check_history(const storage::Store& store, const HistoryCheck& repl
     return shared && (!end || entry.pos.txid <= end->get(entry.name));
   };
   const auto lost = std::find_if_not(positions.begin(), positions.end(), contains);
-  if (lost == positions.end()) return {};
+  if (lost == positions.end()) {
+    if (!lacks_metadata(store, own, replica)) return {};
+    return make_error(Errc::position,
+                      "the upstream node lacks changes of owners, modes, directories or links, because its "
+                      "data is older or was restored from a copy");
+  }
   return make_error(
       Errc::position,
       fmt::format("the upstream node lacks TXID {} of {}, because {}", lost->pos.txid, lost->name,

@@ -1,4 +1,4 @@
-// Decides whether a replica would lose transactions by following this node (I7, decision 0018).
+// Decides whether a replica would lose transactions or metadata by following this node (I7, decision 0018).
 #pragma once
 
 #include <vector>

@@ -219,7 +219,7 @@ Result<void> ReplicaSession::check_cycle(const Upstream& upstream, NodeId replic
 // A cascading replica starts streaming only after it has caught up with the primary.
 void ReplicaSession::begin_if_caught_up() {
   if (!pull_ && context_.options.upstream && !context_.options.upstream().lag_ms) return;
-  if (hello_.history && !announced_.empty()) return begin_history_check();
+  if (hello_.history) return begin_history_check();
   begin_streams();
 }
 

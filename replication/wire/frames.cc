@@ -50,6 +50,9 @@ void put(const Hello& m, stream::Frame& f) {
     out->mutable_history()->set_root(m.history->root);
     out->mutable_history()->set_timeline(m.history->timeline);
     out->mutable_history()->set_may_rewind(m.history->may_rewind);
+    out->mutable_history()->set_manifest(m.history->manifest);
+    out->mutable_history()->set_primary(m.history->primary.value());
+    for (const std::uint64_t timeline : m.history->timelines) out->mutable_history()->add_timelines(timeline);
   }
 }
 void put(const Positions& m, stream::Frame& f) {
@@ -368,8 +371,12 @@ Result<Message> decode_general(const stream::Frame& f) {
       TRY(check_text(m.hostname(), "a host name"));
       TRY(check_text(m.url(), "a URL"));
       std::optional<HistoryCheck> history;
-      if (m.has_history())
-        history = HistoryCheck{m.history().root(), m.history().timeline(), m.history().may_rewind()};
+      if (m.has_history()) {
+        const auto& h = m.history();
+        history = HistoryCheck{h.root(), h.timeline(), h.may_rewind(), h.manifest(), NodeId(h.primary())};
+        history->timelines.assign(h.timelines().begin(), h.timelines().end());
+        if (history->timelines.size() > storage::kMaxTimelines) return bad("too many timelines");
+      }
       return Message(Hello{m.min_version(), m.max_version(), NodeId(m.node_id()), m.hostname(),
                            Epoch(m.promised()), Epoch(m.adopted()), m.url(), m.pull(), history,
                            m.can_renew_id()});

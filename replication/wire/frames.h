@@ -39,6 +39,9 @@ struct HistoryCheck {
   std::uint64_t root = 0;
   std::uint64_t timeline = 0;
   bool may_rewind = false;
+  std::uint64_t manifest = 0;
+  NodeId primary{};
+  std::vector<std::uint64_t> timelines{};
 };
 struct Hello {
   std::uint32_t min_version = kMinVersion;

@@ -4,6 +4,7 @@
 
 #include "base/log.h"
 #include "server/roles/former_primary.h"
+#include "storage/manifest/manifest.h"
 #include "storage/recovery/containment.h"
 #include "storage/recovery/file_set.h"
 #include "storage/recovery/unlogged_commits.h"
@@ -17,6 +18,7 @@ namespace sluice::server {
 void begin_timeline(storage::Store& store) {
   storage::TimelineEnd end;
   for (const auto& database : store.list()) end.set(database->name(), database->pos().txid);
+  end.set_manifest(store.manifest().version().sequence);
   const Result<void> begun = store.timelines().begin(std::move(end));
   if (begun.has_error()) LOG_WARN("cannot begin a new timeline: {}", begun.error().message);
 }
