@@ -10,7 +10,6 @@
 
 #include "base/log.h"
 #include "cluster/lease/lease.h"
-#include "fuse/capture/recovery.h"
 #include "fuse/mount/change_notifier.h"
 #include "fuse/mount/mount.h"
 #include "fuse/orphans/orphan_fence.h"
@@ -20,6 +19,7 @@
 #include "server/maintenance/scrub.h"
 #include "server/process/connection_watch.h"
 #include "server/roles/elector.h"
+#include "server/roles/lost_databases.h"
 #include "server/roles/node_roles.h"
 #include "server/roles/role_change.h"
 #include "server/status/virtual_files.h"
@@ -49,28 +49,6 @@ storage::RetentionPolicy retention(const Config& config) {
   policy.max_bytes =
       config.retention_bytes > 0 ? config.retention_bytes : std::numeric_limits<std::uint64_t>::max();
   return policy;
-}
-
-// I7. Capture would replicate a file that a stopped primary has lost as a deletion. A node that stays the
-// primary withholds such a database. Any other adds it to `refused`, and later fetches a snapshot.
-// Returns true if a file was lost.
-Result<bool> contain_lost_files(storage::Store& store, bool stays_primary,
-                                std::map<std::string, Error>& refused) {
-  const fuse::CleanStop last_run = fuse::read_clean_stop(store);
-  bool any = false;
-  for (const auto& database : store.list()) {
-    const std::string& name = database->name();
-    if (database->deleted() || !last_run.was_removed_offline(store, name)) continue;
-    const Error lost = make_error(Errc::unavailable, "its file disappeared while the node was stopped");
-    LOG_ERROR("{}: {}; the other nodes keep their copies", name, lost.message);
-    any = true;
-    if (stays_primary) {
-      TRY(store.withhold(name));
-    } else {
-      refused.emplace(name, lost);
-    }
-  }
-  return any;
 }
 
 fuse::IoPath io_path(IoChoice choice) {
@@ -107,6 +85,7 @@ class NodeImpl final : public Node {
   Result<void> open_store();
   Result<void> resume_lease();
   Result<void> fence_orphans();
+  Result<void> check_backing_tree(std::optional<Role> static_role, std::map<std::string, Error>& refused);
   void recover_manifest(std::optional<Role> static_role, bool lost_files);
   Result<std::optional<Role>> take_static_role();
   Result<void> start_primary(const storage::RecoveryPlan& plan);
@@ -195,11 +174,7 @@ Result<void> NodeImpl::start() {
   using Trigger = storage::RecoveryTrigger;
   const Trigger trigger = is_hot_restart_ ? Trigger::hot_restart : Trigger::cold_start;
   std::map<std::string, Error> refused = fence_->refused();
-  bool lost_files = false;
-  if (!is_hot_restart_ && store_->last_role() == Role::primary) {
-    TRY_ASSIGN(lost_files, contain_lost_files(*store_, static_role == Role::primary, refused));
-  }
-  if (!is_hot_restart_) recover_manifest(static_role, lost_files);
+  if (!is_hot_restart_) TRY(check_backing_tree(static_role, refused));
   TRY_ASSIGN(const auto plan, prepare_role(*store_, trigger, static_role, refused));
   const Role role = plan.role;
   events_ = std::make_unique<EventHub>(*store_, [this] {
@@ -246,6 +221,27 @@ Result<void> NodeImpl::start() {
   if (elector_) elector_->start();
   LOG_INFO("{} {} serves {} from {}, API on port {}", role == Role::primary ? "primary" : "replica",
            hostname_, config_.mountpoint, config_.data_dir, http_->port());
+  return {};
+}
+
+// I7. A node that stays the primary withholds a database whose files are missing or old. Any other adds it to
+// `refused`, and later fetches a snapshot.
+Result<void> NodeImpl::check_backing_tree(std::optional<Role> static_role,
+                                          std::map<std::string, Error>& refused) {
+  std::map<std::string, Error> lost;
+  if (store_->last_role() == Role::primary) {
+    TRY(release_restored_databases(*store_));
+    lost = find_lost_databases(*store_);
+  }
+  recover_manifest(static_role, !lost.empty());  // first, because it skips withheld databases
+  for (const auto& [name, error] : lost) {
+    LOG_ERROR("{}: {}; the other nodes keep their copies", name, error.message);
+    if (static_role == Role::primary) {
+      TRY(withhold_lost_database(*store_, name));
+    } else {
+      refused.emplace(name, error);
+    }
+  }
   return {};
 }
 

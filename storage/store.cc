@@ -361,6 +361,25 @@ Result<void> Store::withhold(const std::string& name) {
   return {};
 }
 
+Result<void> Store::release_withheld(FunctionRef<bool(Database&)> is_complete) {
+  for (const auto& entry : damaged()) {
+    const std::string& name = entry.first;
+    const std::string log_dir = log_root() + "/" + escape_name(name);
+    TRY_ASSIGN(const bool withheld, fs_.exists(log_dir + kWithheldFile));
+    if (!withheld) continue;
+    const auto database = Database::open(fs_, name, log_dir, checksums_root() + "/" + escape_name(name),
+                                         clock_, options_.database);
+    if (database.has_error() || !is_complete(**database)) continue;
+    TRY(fs_.unlink(log_dir + kWithheldFile));
+    TRY(fs_.sync_directory(log_dir));
+    LOG_INFO("{}: its files are complete again", name);
+    MutexLock lock(mutex_);
+    damaged_.erase(name);
+    databases_.emplace(name, *database);
+  }
+  return {};
+}
+
 Result<std::string> Store::quarantine_log(const std::string& name) {
   const std::string escaped = escape_name(name);
   std::string directory;

@@ -9,6 +9,7 @@
 
 #include "base/log.h"
 #include "base/utf8.h"
+#include "storage/manifest/manifest.h"
 #include "storage/sqlite/database_format.h"
 #include "storage/sqlite/wal_reader.h"
 #include "storage/walk_tree.h"
@@ -95,10 +96,16 @@ bool CleanStop::was_removed_offline(storage::Store& store, const std::string& na
     const auto it = stamps_.find(printable(storage::escape_name(name)));
     return it != stamps_.end() && !it->second.starts_with('-');
   }
-  if (store.machine_restarted()) return false;  // the name of a new database may not have reached the disk
+  // The name of a new database may not have reached the disk. Its manifest entry is written later.
+  if (store.machine_restarted() && store.manifest().find(name).type != storage::EntryType::database)
+    return false;
   // Capture creates the marker before it lets a client remove or rename the file.
   const Result<bool> expected = store.markers().exists(storage::Marker::rescan, name);
   return expected.has_error() || !*expected;
+}
+
+bool CleanStop::closed_cleanly(const std::string& name) const {
+  return stamps_.contains(printable(storage::escape_name(name)));
 }
 
 CleanStop read_clean_stop(storage::Store& store) {

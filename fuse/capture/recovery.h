@@ -30,6 +30,8 @@ class CleanStop {
   /// True if the database's file is missing, and the record shows that it disappeared while no node ran.
   /// Without that evidence, a client may have deleted it just before a crash.
   bool was_removed_offline(storage::Store& store, const std::string& name) const;
+  /// True if the node stopped cleanly, with every commit of the database in the change log.
+  bool closed_cleanly(const std::string& name) const;
 
  private:
   friend CleanStop read_clean_stop(storage::Store& store);

@@ -107,6 +107,15 @@ Result<sqlite::CommittedView::Ptr> rolled_back_view(Store& store, const std::str
   return CommittedView::through_journal(database, journal, is_uncommitted);
 }
 
+Result<sqlite::CommittedView::FilePtr> committed_content(Store& store, const std::string& path) {
+  TRY_ASSIGN(const auto rolled_back, locked_rolled_back_view(store, path));
+  if (rolled_back != nullptr) return CommittedView::FilePtr(rolled_back);
+  TRY_ASSIGN(const auto checkpointed, checkpointed_view(store, path));
+  if (checkpointed != nullptr) return CommittedView::FilePtr(checkpointed);
+  TRY_ASSIGN(auto file, store.fs().open(path, {}));
+  return CommittedView::FilePtr(std::move(file));
+}
+
 Result<void> merge_file_set(Store& store, const std::string& path) {
   FileSystem& fs = store.fs();
   TRY_ASSIGN(const auto rolled_back, locked_rolled_back_view(store, path));

@@ -15,6 +15,10 @@ namespace sluice::storage {
 /// state in the change log, or nullptr; the caller holds its commit lock.
 Result<sqlite::CommittedView::Ptr> rolled_back_view(Store& store, const std::string& path, Database* logged);
 
+/// The database at the absolute `path`, read through its hot journal or WAL. Changes no file. Takes the
+/// commit lock briefly. Errc::not_found if the database file is missing.
+Result<sqlite::CommittedView::FilePtr> committed_content(Store& store, const std::string& path);
+
 /// Durably rolls back a hot journal and backfills the WAL of the database at the absolute `path`. Removes
 /// both, and the wal-index. No client may be using the files, and every commit must be in the change log
 /// (I1). Can be repeated after a crash. Takes the commit lock briefly.
