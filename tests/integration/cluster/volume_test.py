@@ -39,6 +39,10 @@ def copy_blocks(source, target):
     os.unlink(os.path.join(target, "volume"))
 
 
+def mode(node):
+    return os.stat(node.path("a.db")).st_mode & 0o777
+
+
 def node_id(node):
     return node.status()["node_id"]
 
@@ -145,6 +149,29 @@ class StaticLease(ClusterCase):
         wait_same_position(self.primary, self.replica, "a.db")
         self.assertNotIn("refusal", self.replica.status()["primary"])
 
+    def lose_metadata(self, copy, restart):
+        backup = os.path.join(self.root, "backup")
+        wait_until(lambda: self.replica.status()["primary"].get("adopted"), 20, "the replica has caught up")
+        copy(self.primary.data, backup)
+        if restart:
+            self.primary.stop()
+            self.primary.start()
+        os.chmod(self.primary.path("a.db"), 0o600)
+        wait_until(lambda: mode(self.replica) == 0o600, 20, "the mode is replicated")
+        self.primary.stop()
+        self.primary.data = backup
+        self.primary.start()
+        self.assert_refuses(self.replica, 10)
+        self.assertEqual(mode(self.replica), 0o600)
+        self.sluice("follow", "--force", "--url", self.replica.url)
+        wait_until(lambda: mode(self.replica) != 0o600, 20, "the replica takes the old mode")
+
+    def test_copy_that_lacks_only_metadata_is_refused(self):
+        self.lose_metadata(copy_files, restart=False)
+
+    def test_snapshot_that_lacks_only_metadata_is_refused(self):
+        self.lose_metadata(copy_blocks, restart=True)
+
     def test_manual_failover_needs_no_override(self):
         behind = self.node("behind", self.primary)
         wait_same_position(self.primary, behind, "a.db")
@@ -193,6 +220,82 @@ class StaticLease(ClusterCase):
         self.assertNotEqual(node_id(self.primary), before)
 
 
+class BackingTree(ClusterCase):
+    """Only the primary's DATA/fs changes. The replica has 20 rows, and the tree `old` has 10."""
+
+    def setUp(self):
+        super().setUp()
+        self.primary, self.replica = self.pair()
+        self.tree = os.path.join(self.primary.data, "fs")
+        self.old, self.new = (os.path.join(self.root, name) for name in ("old", "new"))
+        for start, permissions, copy in ((0, 0o644, self.old), (10, 0o600, self.new)):
+            write(self.primary, start)
+            os.chmod(self.primary.path("a.db"), permissions)
+            wait_same_position(self.primary, self.replica, "a.db")
+            copy_files(self.tree, copy)
+
+    def start_with(self, tree):
+        wipe(self.tree)
+        copy_files(tree, self.tree)
+        self.primary.start()
+
+    def assert_withheld(self):
+        self.assertIn("without a complete copy", self.primary.status()["databases"][0].get("fault", ""))
+        os.mkdir(self.primary.path("later"))
+        wait_until(lambda: os.path.isdir(self.replica.path("later")), 20, "the replica follows")
+        self.assertEqual((count(self.replica.path("a.db")), mode(self.replica)), (20, 0o600))
+        self.primary.stop()
+
+    def assert_resumes(self):
+        self.start_with(self.new)
+        write(self.primary, 20)
+        wait_same_position(self.primary, self.replica, "a.db")
+        self.assertEqual(count(self.replica.path("a.db")), 30)
+
+    def test_older_files_are_withheld_until_an_export_replaces_them(self):
+        self.primary.stop()
+        with as_root():
+            os.utime(os.path.join(self.old, "a.db"))  # only the content shows its age
+        self.start_with(self.old)
+        self.assert_withheld()
+        export = os.path.join(self.root, "export.db")
+        self.sluice("export", "--url", self.replica.url, "a.db", export)
+        with as_root():
+            shutil.copyfile(export, os.path.join(self.new, "a.db"))
+        self.assert_resumes()
+
+    def test_older_files_that_the_log_does_not_contain_are_withheld(self):
+        self.primary.stop()
+        with as_root():
+            db = connect(os.path.join(self.old, "a.db"))
+            db.execute("PRAGMA user_version=1")
+            db.close()
+            os.utime(os.path.join(self.old, "a.db"), (1, 1))
+        self.start_with(self.old)
+        self.assert_withheld()
+
+    def test_operator_accepts_older_files_after_a_crash(self):
+        self.primary.kill()
+        with as_root():
+            os.unlink(os.path.join(self.primary.data, "life"))  # as after a killed container
+        self.start_with(self.old)
+        self.assert_withheld()
+        with as_root():
+            os.unlink(os.path.join(self.primary.data, "log", "a.db", "withheld"))
+        self.primary.start()
+        wait_same_position(self.primary, self.replica, "a.db")
+        self.assertEqual(count(self.replica.path("a.db")), 10)
+
+    def test_file_lost_in_a_power_failure_is_withheld_until_it_returns(self):
+        self.primary.kill()
+        with as_root():
+            os.unlink(os.path.join(self.primary.data, "lock"))  # names the boot
+            os.unlink(os.path.join(self.tree, "a.db"))
+        self.primary.start()
+        self.assert_withheld()
+        self.assert_resumes()
+
+
 class Elections(ClusterCase):
     def setUp(self):
         super().setUp()
@@ -226,6 +329,24 @@ class Elections(ClusterCase):
         for node in (self.replica, clone):
             node.wait_ready()
             self.assertEqual(count(node.path("a.db")), 20)
+
+    def test_snapshot_from_an_earlier_epoch_does_not_lead_alone(self):
+        restored, other = self.replica, self.primary
+        snapshot = os.path.join(self.root, "snapshot")
+        copy_blocks(restored.data, snapshot)
+        restored.promote()
+        write(restored, 10)
+        wait_same_position(restored, other, "a.db")
+        self.sluice("run", "--promote", "--url", other.url, "--", "true")
+        other.kill()
+        restored.kill()
+        restored.data = snapshot
+        restored.start()
+        wait_until(lambda: "old copy of its disk" in restored.status()["election"]["waits_for"], 30, restored.log_tail)
+        other.start()
+        for node in (other, restored):
+            node.wait_ready()
+            wait_until(lambda node=node: count(node.path("a.db")) == 20, 20, node.log_tail)
 
     def test_member_keeps_its_id_at_a_new_address(self):
         before = node_id(self.replica)
