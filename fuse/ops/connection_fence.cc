@@ -8,7 +8,6 @@
 
 #include "base/clock.h"
 #include "base/log.h"
-#include "storage/store.h"
 
 namespace sluice::fuse {
 namespace {
@@ -25,7 +24,7 @@ ConnectionFence::ConnectionFence(const OperationParts& parts)
 
 void ConnectionFence::set_directories(std::string mountpoint, std::string lost_found) {
   revoker_.set_mountpoint(std::move(mountpoint));
-  lost_found_ = std::move(lost_found);
+  side_files_.set_lost_found(std::move(lost_found));
 }
 
 void ConnectionFence::resume() {
@@ -106,7 +105,7 @@ int ConnectionFence::unlink(const Op& op, FunctionRef<int()> perform, std::vecto
   if (op.file == FileKind::database) {
     fenced.push_back(begin(std::string(op.path)));
     const int rc = perform();
-    if (rc == 0) note_leftovers(fenced.back(), 0);
+    if (rc == 0) side_files_.note(fenced.back().database, fenced.back().nodes, 0);
     return rc;
   }
   auto wal = op.file == FileKind::wal ? node_at(op.path) : std::nullopt;
@@ -132,8 +131,8 @@ int ConnectionFence::rename(const Op& op, FunctionRef<int()> perform, std::vecto
   if (leaves) fenced.push_back(begin(from));
   if (replaces) fenced.push_back(begin(to));
   if (const int rc = perform(); rc != 0) return rc;
-  if (leaves) note_leftovers(fenced.front(), source.st_ino);
-  if (replaces) note_leftovers(fenced.back(), 0);
+  if (leaves) side_files_.note(fenced.front().database, fenced.front().nodes, source.st_ino);
+  if (replaces) side_files_.note(fenced.back().database, fenced.back().nodes, 0);
   remove_leftovers(to, source.st_ino);
   if (op.file != FileKind::database) return 0;
   fence_empty_predecessors(to);
@@ -168,7 +167,7 @@ int ConnectionFence::truncate(const Op& op, FunctionRef<int()> perform, std::vec
   fenced.push_back(begin(database));
   const int rc = perform();
   if (rc != 0 || op.file != FileKind::database) return rc;
-  note_leftovers(fenced.back(), 0);
+  side_files_.note(fenced.back().database, fenced.back().nodes, 0);
   remove_leftovers(database, 0);
   return 0;
 }
@@ -297,7 +296,7 @@ void ConnectionFence::make_stale(NodeView& node) {
     MutexLock lock(mutex_);
     if (stamps_.size() % kPruneStep == 0)
       std::erase_if(stamps_, [this](const auto& entry) { return !p_.nodes.find(entry.first); });
-    stamps_[node.id] = Stamp::of(st);
+    stamps_[node.id] = FileStamp::of(st);
   }
   used_ = true;
   p_.nodes.set_stale(node.id);
@@ -335,66 +334,17 @@ void ConnectionFence::replace_index(const NodeView& index) {
 
 // ---- WALs and journals of fenced connections ----
 
-// A fenced WAL or journal keeps its name until another file takes the database's name, because the user may
-// still move or copy it to the database's new location.
-void ConnectionFence::note_leftovers(const Fenced& fenced, ino_t database) {
-  MutexLock lock(mutex_);
-  struct stat st {};
-  for (const NodeView& node : fenced.nodes) {
-    const std::string& path = node.names->path;
-    if (path != fenced.database + "-wal" && path != fenced.database + "-journal") continue;
-    if (leftovers_.size() % kPruneStep == 0)
-      std::erase_if(leftovers_, [&](const auto& entry) { return p_.tree.stat(entry.first, st) != 0; });
-    if (p_.tree.stat(path, st) == 0 && st.st_ino == node.backing_ino)
-      leftovers_[path] = {Stamp::of(st), database};
-  }
-}
-
 void ConnectionFence::file_created(const std::string& path) {
   if (used_) remove_leftovers(path, 0);
 }
 
-// SQLite would apply the old WAL or journal to the new file, whose inode is `arrived` (0 if just created).
 void ConnectionFence::remove_leftovers(const std::string& database, ino_t arrived) {
-  for (const std::string& path : {database + "-wal", database + "-journal"}) {
-    Leftover left;
-    {
-      MutexLock lock(mutex_);
-      const auto entry = leftovers_.extract(path);
-      if (entry.empty()) continue;
-      left = entry.mapped();
+  side_files_.remove(database, arrived, [this](const std::string& path) {
+    if (auto node = node_at(path)) {  // the kernel must look the name up again
+      if (!node->stale) make_stale(*node);
+      p_.nodes.lost_name(node->id);
     }
-    const bool returned = arrived != 0 && arrived == left.database;
-    struct stat st {};
-    if (!returned && p_.tree.stat(path, st) == 0 && Stamp::of(st) == left.stamp)
-      set_aside(path, st.st_size == 0);
-  }
-}
-
-void ConnectionFence::set_aside(const std::string& path, bool empty) {
-  if (auto node = node_at(path)) {  // the kernel must look the name up again
-    if (!node->stale) make_stale(*node);
-    p_.nodes.lost_name(node->id);
-  }
-  const std::string name =
-      fmt::format("{}-replaced-{}", storage::escape_name(path), system_clock().wall_ms());
-  std::string kept = lost_found_ + "/" + name;
-  int err = 0;
-  if (empty) {
-    err = p_.tree.unlink(path);
-  } else if (lost_found_.empty() || confined::rename(p_.tree.locate(path), confined::absolute(kept)) != 0) {
-    kept = path.substr(0, path.rfind('/') + 1) + name;  // it may have the old database's last commits
-    err = p_.tree.rename(path, kept, 0);
-  }
-  if (err != 0) {
-    LOG_ERROR("{}; move it away before opening the database",
-              errno_error("move " + path + ", which belongs to a replaced database", err).to_string());
-  } else if (!empty) {
-    LOG_WARN("{} belongs to a database that was replaced while open: moved to {}", path, kept);
-  }
-  const std::size_t slash = path.rfind('/');
-  if (const auto parent = p_.nodes.find_path(slash == std::string::npos ? "" : path.substr(0, slash)))
-    p_.invalidator.post(*parent);
+  });
 }
 
 // ---- requests for stale nodes ----
@@ -410,7 +360,7 @@ bool ConnectionFence::is_intact(const NodeView& node) {
   if (::fstat(node.file->fd.get(), &st) != 0) return false;
   MutexLock lock(mutex_);
   const auto stamp = stamps_.find(node.id);
-  return st.st_nlink == 0 || (stamp != stamps_.end() && stamp->second == Stamp::of(st));
+  return st.st_nlink == 0 || (stamp != stamps_.end() && stamp->second == FileStamp::of(st));
 }
 
 void ConnectionFence::answer_getattr(Request& request, InodeId id, const struct stat* st) {

@@ -10,6 +10,7 @@
 #include <set>
 
 #include "base/clock.h"
+#include "fuse/ops/fenced_side_files.h"
 #include "fuse/ops/node_revoker.h"
 
 namespace sluice::fuse {
@@ -61,22 +62,6 @@ class ConnectionFence {
  private:
   /// The handles that make begin() fence a side file. `all` includes this process's handles.
   enum class Handles { clients, all };
-  /// Changes when a file is modified or replaced.
-  struct Stamp {
-    ino_t ino = 0;
-    off_t size = 0;
-    std::int64_t modified_s = 0;
-    std::int64_t modified_ns = 0;
-    static Stamp of(const struct stat& st) {
-      return {st.st_ino, st.st_size, st.st_mtim.tv_sec, st.st_mtim.tv_nsec};
-    }
-    bool operator==(const Stamp&) const = default;
-  };
-  /// A WAL or journal whose database has been removed or renamed.
-  struct Leftover {
-    Stamp stamp;
-    ino_t database = 0;  ///< 0 if it was removed
-  };
   /// The nodes of one database between begin() and finish(), as they were before.
   struct Fenced {
     std::string database;
@@ -96,18 +81,15 @@ class ConnectionFence {
   void make_stale(NodeView& node) EXCLUDES(mutex_);
   void reopen(NodeView& node) const;
   void replace_index(const NodeView& index);
-  void note_leftovers(const Fenced& fenced, ino_t database) EXCLUDES(mutex_);
   void remove_leftovers(const std::string& database, ino_t arrived) EXCLUDES(mutex_);
-  void set_aside(const std::string& path, bool empty);
 
   const OperationParts& p_;
   NodeRevoker revoker_{p_};
-  std::string lost_found_;
+  FencedSideFiles side_files_{p_};
   std::atomic<bool> used_;
   std::atomic<MonotonicTime> check_journals_until_{};
   Mutex mutex_;
-  std::map<InodeId, Stamp> stamps_ GUARDED_BY(mutex_);  ///< of open stale nodes
-  std::map<std::string, Leftover> leftovers_ GUARDED_BY(mutex_);
+  std::map<InodeId, FileStamp> stamps_ GUARDED_BY(mutex_);  ///< of open stale nodes
   std::set<InodeId> overwritten_ GUARDED_BY(mutex_);
 };
 
