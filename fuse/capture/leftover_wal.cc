@@ -49,7 +49,8 @@ bool LeftoverWal::exists_locked() {
 
 bool LeftoverWal::affects_open(const Op& op) const {
   if (op.file != FileKind::database || op.write_access || op.own || op.unlinked) return false;
-  return checks_opens_ && pipeline_.files().share_wal() != nullptr;
+  const bool abandoned = origin_ == Origin::node && context_.is_closed(pipeline_.name() + "-wal");
+  return (checks_opens_ || abandoned) && pipeline_.files().share_wal() != nullptr;
 }
 
 void LeftoverWal::prepare_copy() {
