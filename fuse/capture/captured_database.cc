@@ -208,15 +208,22 @@ void CapturedDatabase::identify_writer(const Op& op) {
   writer_ = UnjournaledWriter{op.handle, locks};
 }
 
-// True if the database already has a commit, even one that is not captured yet.
-bool CapturedDatabase::follows_first_commit(const Op& op) {
+// Decides on a write or truncation without a journal, for a database whose commits need a quorum.
+Result<UnjournaledWriter::Verdict> CapturedDatabase::judge_unjournaled(const Op& op) {
+  using Verdict = UnjournaledWriter::Verdict;
   if (op.kind == OpKind::truncate && op.size == 0 && writer_ &&
       writer_->first_commit() == UnjournaledWriter::FirstCommit::refused) {
     writer_.reset();  // SQLite is rolling that commit back
-    return false;
+    return Verdict::proceed;
   }
-  if (database_.page_count() != 0) return true;
-  return op.kind == OpKind::write && is_known_writer(op) && writer_->starts_later_transaction(op);
+  const bool known = op.kind == OpKind::write && is_known_writer(op);
+  const std::uint64_t size = std::uint64_t{database_.page_count()} * database_.page_size();
+  if (size != 0) return known && writer_->extends_copy(op, size) ? Verdict::proceed : Verdict::refuse;
+  if (op.kind == OpKind::write && !pipeline_->journal().dirty().any())
+    TRY(pipeline_->format().check_replicated());  // I14
+  if (!known) return Verdict::proceed;
+  TRY_ASSIGN(const FileHead head, files_.read_head());
+  return writer_->judge(op, head, context_.cipher_page_sizes.find(op.data));
 }
 
 // True if this can be the first or the last write of a first commit that needs a quorum and has no journal.
@@ -274,19 +281,20 @@ Result<int> CapturedDatabase::write_database(const Op& op, FunctionRef<int()> pe
     if (!backfill && !trims) {
       if (external || !journal.is_active()) {
         if (context_.refuse_commits) return EIO;
-        if (pipeline_->uses_quorum() && !external && follows_first_commit(op))  // no commit point
-          return make_error(Errc::io,
-                            "its commits have to be acknowledged by other nodes (sync), which needs a "
-                            "journal on disk: use journal_mode WAL, DELETE, TRUNCATE or PERSIST");
-        if (pipeline_->uses_quorum() && is_write && !external && !journal.dirty().any())
-          TRY(pipeline_->format().check_replicated());  // I14
+        if (pipeline_->uses_quorum() && !external) {
+          TRY_ASSIGN(const UnjournaledWriter::Verdict verdict, judge_unjournaled(op));
+          if (verdict == UnjournaledWriter::Verdict::refuse)
+            return make_error(Errc::io,
+                              "its commits have to be acknowledged by other nodes (sync), which needs a "
+                              "journal on disk: use journal_mode WAL, DELETE, TRUNCATE or PERSIST");
+          commits = verdict == UnjournaledWriter::Verdict::commit;
+        }
         TRY(pipeline_->mark_unjournaled());
         const bool foreign = external || !can_be_backfill(op) || op.data.size() > database_.page_size();
         if (foreign) database_.renew_identity();
         if (external && (journal.is_active() || wal_has_frames)) pipeline_->mark_external_change();
         const bool lockless = is_known_writer(op) && !writer_->uses_locks();
         if (is_write && (external || lockless)) context_.writers.add(op.handle, op.path);
-        commits = !external && may_bound_first_commit(op) && writer_->completes_first_commit(op);
       }
       TRY(is_write ? journal.before_write(op.offset, op.offset + op.data.size())
                    : journal.before_write(op.size, std::nullopt));

@@ -73,7 +73,7 @@ class CapturedDatabase {
   bool is_known_writer(const Op& op) REQUIRES(pipeline_->mutex());
   bool is_external(const Op& op) REQUIRES(pipeline_->mutex());
   bool is_unknown_writer(const Op& op) REQUIRES(pipeline_->mutex());
-  bool follows_first_commit(const Op& op) REQUIRES(pipeline_->mutex());
+  Result<UnjournaledWriter::Verdict> judge_unjournaled(const Op& op) REQUIRES(pipeline_->mutex());
   bool may_bound_first_commit(const Op& op) REQUIRES(pipeline_->mutex());
   Result<void> finish_first_commit(const Op& op);
   void identify_writer(const Op& op);

@@ -13,6 +13,9 @@ namespace sluice::fuse {
 /// same when a database is written, rekeyed, copied or renamed. `head` is the start of the file. Thread-safe.
 class CipherPageSizes {
  public:
+  /// A first write of at least this length may come from a copying program, so it shows no page size.
+  static constexpr std::size_t kCopyBufferBytes = 32u << 10;
+
   /// Returns 0 for an unknown salt.
   std::uint32_t find(ByteView head) const EXCLUDES(mutex_) {
     MutexLock lock(mutex_);

@@ -137,13 +137,13 @@ Result<void> FormatTracker::recover() {
 // With journal_mode MEMORY or OFF, only the length of SQLite's write to page 1 shows the page size. That
 // write keeps the salt, unless the database is new. Programs that copy a file use larger buffers or O_WRONLY.
 Result<void> FormatTracker::before_change(const Op& op) {
-  constexpr std::size_t kCopyBufferBytes = 32u << 10;
   if (op.offset == 0 || op.offset < database_.page_size()) traits_file_.reset();
   if (op.offset != 0 || op.write_only || !sqlite::looks_encrypted(op.data)) return {};
   const auto size = static_cast<std::uint32_t>(op.data.size());
   if (!valid_page_size(size) || context_.cipher_page_sizes.find(op.data) != 0) return {};
   TRY_ASSIGN(const FileHead head, files_.read_head());
-  const bool is_new = database_.deleted() && all_zero(head.bytes()) && size < kCopyBufferBytes;
+  const bool is_new =
+      database_.deleted() && all_zero(head.bytes()) && size < CipherPageSizes::kCopyBufferBytes;
   if (is_new || CipherPageSizes::salt(head.bytes()) == CipherPageSizes::salt(op.data))
     context_.cipher_page_sizes.remember(op.data, size);
   return {};

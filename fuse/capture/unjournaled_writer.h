@@ -2,15 +2,22 @@
 
 #include <cstdint>
 
+#include "fuse/capture/database_files.h"
 #include "fuse/observer.h"
 
 namespace sluice::fuse {
 
 /// A handle that writes a database file without a journal. With sync, only a new database's first commit may
-/// do that, as in VACUUM INTO, so this class finds the end of that commit. Not thread-safe.
+/// do that, as in a backup, and only if page 1 shows which write ends that commit. No FSYNC follows with
+/// synchronous=OFF. Not thread-safe.
 class UnjournaledWriter {
  public:
   enum class FirstCommit { none, writing, refused };
+  enum class Verdict {
+    proceed,
+    commit,  ///< the write ends the first commit, and must wait for the quorum
+    refuse,  ///< the write belongs to a commit whose end cannot be recognised
+  };
 
   UnjournaledWriter(std::uint64_t handle, bool uses_locks) : handle_(handle), uses_locks_(uses_locks) {}
 
@@ -19,20 +26,22 @@ class UnjournaledWriter {
   bool uses_locks() const { return uses_locks_; }
   FirstCommit first_commit() const { return first_commit_; }
 
-  /// Records a write, and returns true if it belongs to a transaction after the first.
-  bool starts_later_transaction(const Op& write);
+  /// Call before each write to a database without captured pages. `file` is the file before the write.
+  /// `cipher_page_size` is the page size in bytes that is known for the written salt, or 0.
+  Verdict judge(const Op& write, const FileHead& file, std::uint32_t cipher_page_size);
   /// True if `write` can be the first or the last write of the first commit.
   bool may_bound_first_commit(const Op& write) const;
-  /// Records such a write, and returns true if it is the last. No FSYNC follows with synchronous=OFF.
-  bool completes_first_commit(const Op& write);
+  /// True if `write` can continue a page-by-page copy of a file that is longer than its header claims.
+  bool extends_copy(const Op& write, std::uint64_t database_bytes) const;
   /// Records the quorum's answer to the first commit.
   void end_first_commit(bool acknowledged);
 
  private:
+  Verdict judge_first_page(const Op& write, std::uint64_t file_bytes, std::uint32_t cipher_page_size);
+
   std::uint64_t handle_;
   bool uses_locks_;
   FirstCommit first_commit_ = FirstCommit::none;
-  std::uint64_t written_bytes_ = 0;  ///< the end of the last write since page 1 was written
   std::uint64_t claimed_bytes_ = 0;  ///< the file size according to page 1; 0 if unknown
 };
 
