@@ -59,7 +59,17 @@ bool DatabaseDetector::is_database(const std::string& path, int fd) const {
 // called.
 bool DatabaseDetector::begins_database(const std::string& path, ByteView data) const {
   if (sqlite::looks_like_database(data)) return true;
-  return sqlite::may_be_encrypted_database(data, data.size()) && history(path) != Observer::History::none;
+  if (!sqlite::may_be_encrypted_database(data, data.size())) return false;
+  if (history(path) != Observer::History::none) return true;
+  MutexLock lock(mutex_);
+  return sqlite_paths_.contains(std::hash<std::string>()(path));
+}
+
+void DatabaseDetector::remember_path(const std::string& path) {
+  constexpr std::size_t kMaxPaths = 100'000;
+  MutexLock lock(mutex_);
+  if (sqlite_paths_.size() >= kMaxPaths) sqlite_paths_.clear();
+  sqlite_paths_.insert(std::hash<std::string>()(path));
 }
 
 bool DatabaseDetector::is_named_like_database(const std::string& path) const {
@@ -80,6 +90,8 @@ bool DatabaseDetector::can_have_side_files(const std::string& path) const {
 // (sqlite3PagerSharedLock()). It has X open for reading at that time.
 bool DatabaseDetector::note_lookup(const NodeView& base, FileKind side) {
   constexpr std::size_t kMaxNodes = 4096;
+  if (base.kind == FileKind::database && side == FileKind::journal) remember_path(base.names->path);
+  if (base.kind != FileKind::plain) return false;
   {
     MutexLock lock(mutex_);
     if (side == FileKind::journal && base.opens != 0) {
@@ -94,7 +106,9 @@ bool DatabaseDetector::note_lookup(const NodeView& base, FileKind side) {
   const UniqueFd file = open_if_regular(p_.tree, base.names->path);
   if (!file || hard_links::has_other_name(base, file.get())) return false;
   const Bytes head = head_of_file(file.get());
-  return head.empty() || may_be_encrypted(file.get(), head);
+  if (!head.empty() && !may_be_encrypted(file.get(), head)) return false;
+  remember_path(base.names->path);
+  return true;
 }
 
 }  // namespace sluice::fuse

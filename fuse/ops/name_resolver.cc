@@ -80,7 +80,7 @@ bool NameResolver::before_lookup(InodeId parent, std::string_view name) {
   const auto side = side_file(name);
   const auto base = side ? p_.nodes.child(parent, side->base) : std::nullopt;
   if (!base) return true;
-  if (base->kind == FileKind::plain && detector_.note_lookup(*base, side->kind)) {
+  if (detector_.note_lookup(*base, side->kind)) {
     adopt(*base);
     // A replica adopts nothing, but it must refuse SQLite's commits to an encrypted file too.
     struct stat st {};
