@@ -115,6 +115,8 @@ class Observer {
   virtual History history(const std::string& /*name*/) { return History::none; }
   /// Offers an ordinary file that has turned out to be a database. Returns false to keep it an ordinary file.
   virtual bool adopt(const std::string& /*name*/) { return false; }
+  /// Called after an ordinary file was written and closed, or renamed. May not send a request to the mount.
+  virtual void ordinary_file_changed(const std::string& /*path*/) {}
   /// True if a client's lookup must not find the database's -wal (see WalKeeper). Does not block.
   virtual bool hides_wal(std::string_view /*database*/) { return false; }
 };

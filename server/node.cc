@@ -467,6 +467,7 @@ NodeStatus NodeImpl::status() const {
   }
   add_unserved(s, store_->damaged());
   add_unreplicated(s, store_->unreplicated());
+  if (s.role == storage::Role::primary) s.suspected_databases = store_->suspected_databases().list();
   role->add_databases(s);
   for (const auto& [name, scrubbed] : scrubber_.status())
     if (DatabaseStatus* one = s.find(name)) one->scrub = scrubbed;

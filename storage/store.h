@@ -14,6 +14,7 @@
 #include "storage/database_name.h"
 #include "storage/epoch_store.h"
 #include "storage/marker_store.h"
+#include "storage/suspected_databases.h"
 #include "storage/unreplicated.h"
 
 namespace sluice::storage {
@@ -61,6 +62,7 @@ class Store {
   NameIndex names() const { return {fs_, options_.data_dir + "/names"}; }
   const MarkerStore& markers() const { return markers_; }
   Unreplicated& unreplicated() { return unreplicated_; }
+  SuspectedDatabases& suspected_databases() { return suspected_databases_; }
 
   /// True if the machine has rebooted since recovery last completed, so unsynced writes may be lost.
   bool machine_restarted() const { return machine_restarted_; }
@@ -120,6 +122,7 @@ class Store {
   const StoreOptions options_;
   const MarkerStore markers_;
   Unreplicated unreplicated_;
+  SuspectedDatabases suspected_databases_{*this};
   std::atomic<NodeId> node_id_{NodeId(0)};
   std::unique_ptr<EpochStore> epochs_;
   std::unique_ptr<TimelineStore> timelines_;

@@ -80,6 +80,9 @@ class CaptureImpl final : public Capture {
   ThreadPool* pool_for(const Op& op) override;
   History history(const std::string& name) override;
   bool adopt(const std::string& name) override;
+  void ordinary_file_changed(const std::string& path) override {
+    context_.store.suspected_databases().examine(path);
+  }
   bool hides_wal(std::string_view name) override {
     const DatabasePtr database = find(name);
     return database != nullptr && database->wal_keeper().is_hidden();
@@ -498,6 +501,7 @@ int CaptureImpl::rename(const Op& op, FunctionRef<int()> perform) {
     return rc;
   }
   context_.writers.renamed(from, to);
+  if (op.file == FileKind::directory) context_.store.suspected_databases().directory_renamed(from, to);
   if (const auto done = discards_wal ? target->leftover_wal().discard() : Result<void>(); done.has_error())
     LOG_ERROR("{0}: {1}; remove {0}-wal, which belongs to the replaced file", to, done.error().message);
   if (const auto done = carries_wal ? source->leftover_wal().follow_rename(to) : Result<void>();

@@ -9,6 +9,7 @@
 
 #include "base/log.h"
 #include "base/utf8.h"
+#include "fuse/files/kind.h"
 #include "storage/manifest/manifest.h"
 #include "storage/sqlite/database_format.h"
 #include "storage/sqlite/wal_reader.h"
@@ -69,7 +70,11 @@ Result<std::vector<std::string>> find_database_files(storage::Store& store) {
     if (opened.has_error() && storage::is_out_of_reach(opened.error())) return {};
     TRY_ASSIGN(const auto file, std::move(opened));
     TRY_ASSIGN(const bool database, is_database_at_start(store, path, *file));
-    if (database) names.push_back(path);
+    if (database) {
+      names.push_back(path);
+    } else if (!side_file(path)) {
+      store.suspected_databases().examine(path);
+    }
     return {};
   }));
   return names;

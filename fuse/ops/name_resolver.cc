@@ -107,6 +107,8 @@ void NameResolver::detect_database(InodeId id) {
     adopt(*node);
   } else if (!node->shared && detector_.is_named_like_database(node->names->path)) {
     adopt(*node);
+  } else {
+    ObserverSwitch::Use(p_.observers)->ordinary_file_changed(node->names->path);
   }
 }
 

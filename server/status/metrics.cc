@@ -188,6 +188,8 @@ std::string metrics_text(const NodeStatus& s) {
           static_cast<double>(std::count_if(s.databases.begin(), s.databases.end(),
                                             [](const auto& d) { return d.pages != 0; })));
   for (const DatabaseStatus& d : s.databases) add_database(m, d);
+  m.gauge("sluice_suspected_databases", "Local files that the status lists as possibly encrypted databases.",
+          {}, static_cast<double>(s.suspected_databases.size()));
   m.gauge("sluice_diverged", "Reports of diverged transactions in lost+found.", {},
           static_cast<double>(s.diverged.size()));
   if (s.election) add_election(m, *s.election);

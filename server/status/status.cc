@@ -236,6 +236,10 @@ std::string status_json(const NodeStatus& s) {
   if (!s.advertise_url.empty()) out["advertise_url"] = s.advertise_url;
   json::array replicas;
   for (const auto& r : s.replicas) replicas.push_back(replica_json(r, s));
+  json::array suspected;
+  for (const std::string& name : s.suspected_databases)
+    suspected.push_back(json::object{{"name", clean_utf8(name)}});
+  if (!suspected.empty()) out["suspected_databases"] = std::move(suspected);
   json::array diverged;
   for (const auto& d : s.diverged) diverged.push_back(json::parse(storage::diverged_json(d)));
   if (!diverged.empty()) out["diverged"] = std::move(diverged);

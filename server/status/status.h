@@ -66,6 +66,7 @@ struct NodeStatus {
   std::map<std::string, std::uint64_t> fuse_requests;       ///< by opcode
   std::vector<storage::Diverged> diverged;                  ///< reports in lost+found
   std::map<std::string, std::uint64_t> capture;             ///< primary: fuse/capture/counters.h, by name
+  std::vector<std::string> suspected_databases{};           ///< primary: storage::SuspectedDatabases
 
   /// A replica that refuses its primary is ready: it has the best copy that it knows of.
   bool ready() const {

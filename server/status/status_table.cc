@@ -169,6 +169,13 @@ std::string render(const json::object& status) {
     }
     out += resync_line(d, "") + scrub_line(d);
   }
+  if (const json::value* suspected = status.if_contains("suspected_databases")) {
+    for (const json::value& v : suspected->as_array())
+      out += fmt::format(
+          "\n{} is not replicated: its content looks random; if it is an encrypted database, open it with "
+          "its key and commit any change\n",
+          text(v.as_object(), "name"));
+  }
   out += diverged_lines(status);
   const json::value* replicas = status.if_contains("replicas");
   if (replicas == nullptr) return out;
