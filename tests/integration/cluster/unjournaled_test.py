@@ -1,0 +1,131 @@
+"""Commits without a journal and encrypted copies are replicated, refused or reported (I14)."""
+
+import itertools
+import os
+import shutil
+import sqlite3
+from pathlib import Path
+
+from cases import as_root, connect, count, wait_until
+from formats_test import COUNT, CREATE, SYNC, FormatCase, cipher, rows
+
+SETTINGS = [f"PRAGMA journal_mode={mode}; PRAGMA synchronous={synchronous}; PRAGMA cache_size=2;"
+            for mode in ("MEMORY", "OFF") for synchronous in ("OFF", "FULL")]
+LOCKS = ("vfs=unix", "nolock=1", "vfs=unix-dotfile")
+# The update spills the last page, so the commit does not write it.
+SPILLS_LAST_PAGE = f"BEGIN; {CREATE} {rows(900)} UPDATE t SET x = randomblob(300) WHERE rowid < 600; COMMIT;"
+
+
+class FirstCommit(FormatCase):
+    def open(self, name, locks, settings):
+        db = connect(f"file:{self.primary.path(name)}?{locks}", uri=True)
+        self.addCleanup(db.close)
+        db.executescript(settings)
+        return db
+
+    def start_alone(self):
+        self.primary = self.node("primary", extra=(*SYNC, "--sync-timeout", "100ms"))
+
+    def test_fails_without_the_quorum(self):
+        self.start_alone()
+        for number, (settings, locks, sql) in enumerate(itertools.product(SETTINGS, LOCKS, (CREATE, SPILLS_LAST_PAGE))):
+            with self.subTest(settings=settings, locks=locks, sql=sql):
+                db = self.open(str(number), locks, settings)
+                self.assertRaisesRegex(sqlite3.OperationalError, "I/O error", db.executescript, sql)
+                if "MEMORY" in settings:
+                    self.assertEqual(os.path.getsize(self.primary.path(str(number))), 0)
+                self.assertRaises(sqlite3.DatabaseError, db.execute, "CREATE TABLE other(x)")
+
+    def test_encrypted_database_needs_a_journal(self):
+        self.start(SYNC)
+        for number, (settings, locks) in enumerate(itertools.product(SETTINGS, LOCKS)):
+            with self.subTest(settings=settings, locks=locks):
+                uri = f"file:{self.primary.path(str(number))}?{locks}"
+                self.assertRaisesRegex(sqlite3.OperationalError, "I/O error", cipher, uri, settings + CREATE)
+                cipher(uri, CREATE + rows(2))
+                self.assert_encrypted_rows(str(number), 2)
+
+    def test_only_the_first_commit_succeeds(self):
+        self.start(SYNC)
+        for number, (settings, locks) in enumerate(itertools.product(SETTINGS, LOCKS)):
+            with self.subTest(settings=settings, locks=locks):
+                db = self.open(str(number), locks, settings)
+                db.executescript(f"BEGIN; {CREATE} {rows(3)} COMMIT;")
+                self.assertRaisesRegex(sqlite3.OperationalError, "I/O error", db.executescript, rows(1))
+                self.assert_replicated(str(number))
+                self.assertEqual(count(self.replica.path(str(number))), 3)
+
+    def test_page_by_page_copy_of_a_longer_file(self):
+        self.start(SYNC)
+        content = Path(self.database_file("source.db")).read_bytes() + bytes(8192)
+        with open(self.primary.path("a.db"), "w+b", buffering=0) as file:
+            for at in range(0, len(content), 4096):
+                file.write(content[at:at + 4096])
+        self.assert_replicated("a.db")
+        self.assertEqual(count(self.replica.path("a.db")), 100)
+
+
+class LocalFiles(FormatCase):
+    def assert_suspected(self, *names):
+        wait_until(lambda: tuple(one["name"] for one in self.primary.status().get("suspected_databases", ())) == names,
+                   15, f"the status lists {names}")
+
+    def test_replica_refuses_a_new_encrypted_database(self):
+        self.start()
+        cipher(self.primary.path("former"), CREATE)
+        self.assert_encrypted_rows("former", 0)
+        os.unlink(self.primary.path("former"))
+        wait_until(lambda: not os.path.exists(self.replica.path("former")), 15, "the deletion")
+        for name, settings, locks in itertools.product(("new", "former"), SETTINGS, LOCKS):
+            with self.subTest(name=name, settings=settings, locks=locks):
+                path = self.replica.path(name)
+                for _ in range(2):
+                    self.assertRaises(sqlite3.OperationalError, cipher, f"file:{path}?{locks}", settings + CREATE)
+                self.assertEqual(Path(path).read_bytes(), b"")
+                os.unlink(path)
+        self.assertRaises(sqlite3.OperationalError, cipher, self.replica.path("new"), SETTINGS[0] + CREATE)
+        cipher(self.primary.path("new"), CREATE + rows(2))
+        self.assert_encrypted_rows("new", 2)
+
+    def test_encrypted_copy_is_listed_until_sqlite_opens_it(self):
+        self.primary = self.node("primary")
+        path, source = self.primary.path, self.encrypted_file("source")
+        os.mkdir(path("old"))
+        Path(path("text")).write_bytes(b"text" * 1024)
+        Path(path("photo")).write_bytes(os.urandom(5000))
+        for name in ("a", "old/b"):
+            shutil.copy(source, path(name))
+        self.assert_suspected("a", "old/b")
+        self.assertIn("old/b is not replicated", self.sluice("status", "--url", self.primary.url)[0])
+        self.assertIn(b"sluice_suspected_databases 2", self.primary.get("/metrics")[1])
+        os.rename(path("a"), path("c"))
+        os.rename(path("old"), path("new"))
+        self.assert_suspected("c", "new/b")
+        self.primary.stop()
+        self.primary.start()
+        self.assert_suspected("c", "new/b")
+        os.unlink(path("new/b"))
+        self.assertEqual(cipher(path("c"), COUNT), "20")
+        self.assert_reported("c", "encrypted")
+        self.assert_suspected()
+
+
+class FailedJournalSync(FormatCase):
+    def test_replica_follows_the_rollback(self):
+        """A failed sync of a finished journal can leave it hot on the disk, although its commit was replicated."""
+        self.start()
+        path = self.primary.path("a.db")
+        db = connect(path)
+        db.executescript(f"PRAGMA journal_mode=PERSIST; PRAGMA synchronous=OFF; {CREATE} {rows(3)} BEGIN; {rows(1)}")
+        header = Path(path + "-journal").read_bytes()[:28]
+        db.execute("COMMIT")
+        db.close()
+        self.assert_replicated("a.db")
+        self.assertEqual(count(self.replica.path("a.db")), 4)
+        self.primary.kill()
+        with as_root(), open(os.path.join(self.primary.data, "fs", "a.db-journal"), "r+b") as journal:
+            journal.write(header)
+        self.primary.start()
+        self.assert_replicated("a.db")
+        self.assertEqual([count(node.path("a.db")) for node in (self.replica, self.primary)], [3, 3])
+        self.assertNotIn("diverged", self.replica.status())
