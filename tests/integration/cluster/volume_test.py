@@ -259,7 +259,7 @@ class BackingTree(ClusterCase):
         self.start_with(self.old)
         self.assert_withheld()
         export = os.path.join(self.root, "export.db")
-        self.sluice("export", "--url", self.replica.url, "a.db", export)
+        self.sluice("export", "--url", self.replica.url, "--name", "a.db", export)
         with as_root():
             shutil.copyfile(export, os.path.join(self.new, "a.db"))
         self.assert_resumes()
