@@ -252,6 +252,7 @@ class LeaseEnds(ElectedCase):
             if name == "again.db":
                 self.assertEqual(db.execute("PRAGMA wal_checkpoint(RESTART)").fetchone()[0], 0)
         self.expect_equal(names)
+        epoch = self.epoch(primary)
 
         def commit(db):
             try:
@@ -273,6 +274,8 @@ class LeaseEnds(ElectedCase):
             node.continued()
         for thread in threads:
             thread.join(60)
+        wait_until(lambda: any(self.leads_after(node, epoch) for node in self.nodes), 60, "a primary of a later epoch")
+        wait_until(lambda: all(node.status()["adopted"] > epoch for node in self.nodes), 60, "all nodes adopt that epoch")
         self.expect_equal(names)
         for db in writers:
             db.close()
