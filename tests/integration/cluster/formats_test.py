@@ -379,15 +379,13 @@ class Imports(FormatCase):
             self.sluice("import", "--url", node.url, *options, source)
             self.assertEqual(os.stat(node.path(name)).st_mode & 0o777, mode)
 
-    def test_error_names_a_damaged_target(self):
+    def test_damaged_target_is_replaced(self):
         node, source = self.node("primary"), self.database_file("a.db")
         command = ("import", "--url", node.url, "--replace", source)
         self.sluice(*command)
         for content in (b"damage" * 100, Path(source).read_bytes()[:4096]):
             patch(node.path("a.db"), 0, content)
             os.truncate(node.path("a.db"), len(content))
-            self.assertIn("the existing database a.db is damaged", self.sluice(*command, code=1)[1])
-            os.unlink(node.path("a.db"))
             self.sluice(*command)
             self.assertEqual(count(node.path("a.db")), 100)
 

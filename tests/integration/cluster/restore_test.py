@@ -122,7 +122,8 @@ class UnreadableDestination(RestoreCase):
             self.assertEqual((path.stat().st_uid, path.stat().st_mode & 0o777), (os.geteuid(), 0o640))
 
     def test_import_discards_its_wal(self):
-        os.truncate(self.with_wal(self.primary.path("a.db"), 200), 5000)
+        with open(self.with_wal(self.primary.path("a.db"), 1), "r+b") as file:  # page 1 is not in the WAL
+            file.write(b"damage" * 20)
         self.restore("a.db", self.with_wal(self.outside("backup.db")))
 
 
