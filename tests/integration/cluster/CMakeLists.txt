@@ -11,10 +11,12 @@ execute_process(COMMAND ${SLUICE_PYTHON} -B "${CMAKE_SOURCE_DIR}/tests/support/l
 
 # These cases handle a gigabyte, or wait ten seconds or more for a timer to expire.
 set(slow become_idle beyond_the_lock_page orphans_in_every_state lost_member_can_be_removed halt_expires halt_ends
-         holder_worker_is_killed holder_becomes_the_primary frozen_node block_a_demoted_node)
+         holder_worker_is_killed holder_becomes_the_primary frozen_node block_a_demoted_node LeaseLoss.*by_default)
 list(JOIN slow "|" slow)
 # --full repeats these cases on the plain I/O path.
-set(everyday_use "confinement|containment|file_sets|formats|identity|metadata|names|ordinary_files|replica_clients|users|volume")
+set(everyday_use confinement containment file_sets formats identity metadata name_races names ordinary_files replica_clients
+                 restore unjournaled users volume)
+list(JOIN everyday_use "|" everyday_use)
 set(also_plain "^(${everyday_use}|replication|full_disk|halt|role)_test|^hot_restart_test[.](Primary|Replica|Ends)[.]|^quorum_test[.]Quorum")
 # These cases also run with nodes that are built with a sanitizer.
 set(also_sanitized "^(replication|command_line|events|role|file_sets|identity|metadata)_test|^halt_test[.]Commits|^quorum_test[.]Quorum")
