@@ -38,7 +38,7 @@ std::size_t InodeTable::KeyHash::operator()(const Key& key) const noexcept {
   return std::hash<std::string_view>{}(key.name) ^ (key.parent * 0x9e3779b97f4a7c15ULL);
 }
 
-InodeTable::InodeTable(ino_t root_ino, restart::State* state) : state_(state) {
+InodeTable::InodeTable(ino_t root_ino, restart::State* state) : records_(state) {
   MutexLock lock(mutex_);
   nodes_.push_back(std::make_unique<Node>());
   auto root = std::make_unique<Node>();
@@ -184,7 +184,7 @@ void InodeTable::mark_shared(InodeId id) {
   if (const auto it = shared_.find(node.backing_ino); it != shared_.end()) unshare(it->second.node);
   shared_[node.backing_ino].node = id;
   node.links = Links::shared;
-  if (auto* stored = record(id)) stored->links = static_cast<std::uint8_t>(node.links);
+  if (auto* stored = records_.find(slot_of(id))) stored->links = static_cast<std::uint8_t>(node.links);
 }
 
 void InodeTable::unshare(InodeId id) {
@@ -193,7 +193,7 @@ void InodeTable::unshare(InodeId id) {
   shared_.erase(node.backing_ino);
   for (const InodeId alias : aliases) unlink_node(alias);
   node.links = Links::single;
-  if (auto* stored = record(id)) stored->links = static_cast<std::uint8_t>(node.links);
+  if (auto* stored = records_.find(slot_of(id))) stored->links = static_cast<std::uint8_t>(node.links);
 }
 
 void InodeTable::set_name(InodeId id, InodeId parent, std::string_view name) {
@@ -204,8 +204,8 @@ void InodeTable::set_name(InodeId id, InodeId parent, std::string_view name) {
   ++get(parent)->children;
   node.parent = parent;
   node.name = name;
-  store_move(slot_of(id));
-  if (auto* stored = record(id)) stored->linked = 1;
+  records_.move(slot_of(id), parent.value(), node.name);
+  if (auto* stored = records_.find(slot_of(id))) stored->linked = 1;
   node.names.reset();
   if (node.kind == FileKind::directory) ++names_epoch_;
   by_name_.emplace(Key{parent.value(), node.name}, slot_of(id));
@@ -257,7 +257,7 @@ std::optional<std::uint32_t> InodeTable::free_slot() {
     free_slots_.pop_back();
     return slot;
   }
-  if (state_ != nullptr && nodes_.size() >= restart::kMaxNodes) return std::nullopt;
+  if (!records_.has_room_for(nodes_.size())) return std::nullopt;
   nodes_.push_back(std::make_unique<Node>());
   return static_cast<std::uint32_t>(nodes_.size() - 1);
 }
@@ -278,7 +278,7 @@ void InodeTable::unlink_node(InodeId id) {
   if (node.opens > 0) former_names_.try_emplace(slot_of(id), node.names);
   by_name_.erase(Key{node.parent.value(), node.name});
   node.linked = false;
-  if (auto* stored = record(id)) stored->linked = 0;
+  if (auto* stored = records_.find(slot_of(id))) stored->linked = 0;
   const InodeId parent = std::exchange(node.parent, InodeId{});
   Node* directory = get(parent);
   CHECK(directory != nullptr && directory->children > 0);
@@ -295,7 +295,7 @@ void InodeTable::release_if_unused(InodeId id) {
   node->lookups = 1;  // stops the recursion from unlink_node()
   if (node->links == Links::shared) unshare(id);
   if (node->linked) unlink_node(id);
-  if (auto* stored = record(id)) stored->used = 0;
+  if (auto* stored = records_.find(slot_of(id))) stored->used = 0;
   const std::uint32_t generation = node->generation;
   *node = Node{};
   node->generation = generation;
@@ -337,7 +337,7 @@ void InodeTable::set_kind(InodeId id, FileKind kind) {
   Node* node = get(id);
   if (node == nullptr || node->kind == kind) return;
   node->kind = kind;
-  if (auto* stored = record(id)) stored->kind = static_cast<std::uint8_t>(kind);
+  if (auto* stored = records_.find(slot_of(id))) stored->kind = static_cast<std::uint8_t>(kind);
   if (node->linked)
     node->names.reset();
   else
@@ -359,7 +359,7 @@ void InodeTable::first_open(InodeId id, OpenState state) {
   node->opens = 1;
   if (node->stale) stale_.insert(slot_of(id));
   node->open = std::move(state);
-  if (auto* stored = record(id)) stored->backing_id = node->open.backing_id;
+  if (auto* stored = records_.find(slot_of(id))) stored->backing_id = node->open.backing_id;
 }
 
 void InodeTable::set_hidden(InodeId id) {
@@ -388,7 +388,7 @@ OpenState InodeTable::drop_open(InodeId id) {
   stale_.erase(slot_of(id));
   former_names_.erase(slot_of(id));
   OpenState last = std::exchange(node->open, OpenState{});
-  if (auto* stored = record(id)) stored->backing_id = 0;  // before the id is closed
+  if (auto* stored = records_.find(slot_of(id))) stored->backing_id = 0;  // before the id is closed
   release_if_unused(id);
   return last;
 }
@@ -403,7 +403,7 @@ void InodeTable::set_stale(InodeId id) {
   Node* node = get(id);
   if (node == nullptr) return;
   node->stale = true;
-  if (auto* stored = record(id)) stored->stale = 1;
+  if (auto* stored = records_.find(slot_of(id))) stored->stale = 1;
   if (node->opens > 0) stale_.insert(slot_of(id));
 }
 
@@ -449,61 +449,27 @@ std::size_t InodeTable::size() const {
 
 // Saves and restores the InodeTable for a hot restart.
 
-restart::NodeRecord* InodeTable::record(InodeId id) const {
-  const auto slot = static_cast<std::uint32_t>(id.value());
-  return state_ == nullptr || id == kRootNode ? nullptr : &state_->node(slot);
-}
-
 void InodeTable::store_new(std::uint32_t slot) {
-  if (state_ == nullptr) return;
   const Node& node = *nodes_[slot];
-  restart::NodeRecord& to = state_->node(slot);
+  restart::NodeRecord to{};
   to.generation = node.generation;
   to.linked = 1;
-  to.stale = 0;
   to.incarnation = node.incarnation;
   to.links = static_cast<std::uint8_t>(node.links);
   to.kind = static_cast<std::uint8_t>(node.kind);
   to.parent = node.parent.value();
   to.backing_ino = node.backing_ino;
   to.lookups = node.lookups;
-  to.backing_id = 0;
   restart::store_name(to.name, node.name);
-  state_->header().node_slots = std::max(state_->header().node_slots, slot + 1);
-  restart::in_order();
-  to.used = 1;
-  restart::in_order();
+  records_.add(slot, to);
 }
 
 void InodeTable::store_lookups(InodeId id) {
-  if (auto* to = record(id)) to->lookups = get(id)->lookups;
-}
-
-// Name and parent must change atomically, so write an intent record first. Replaying it is idempotent.
-void InodeTable::store_move(std::uint32_t slot) {
-  if (state_ == nullptr) return;
-  restart::MoveRecord& move = state_->header().move;
-  move.slot = slot;
-  move.new_parent = nodes_[slot]->parent.value();
-  restart::store_name(move.new_name, nodes_[slot]->name);
-  restart::in_order();
-  move.active.store(1, std::memory_order_release);
-  restart::in_order();
-  finish_move();
-}
-
-void InodeTable::finish_move() {
-  restart::MoveRecord& move = state_->header().move;
-  restart::NodeRecord& to = state_->node(move.slot);
-  to.parent = move.new_parent;
-  restart::store_name(to.name, restart::load_name(move.new_name));
-  restart::in_order();
-  move.active.store(0, std::memory_order_release);
-  restart::in_order();
+  if (auto* to = records_.find(slot_of(id))) to->lookups = get(id)->lookups;
 }
 
 void InodeTable::load(std::uint32_t slot) {
-  const restart::NodeRecord& from = state_->node(slot);
+  const restart::NodeRecord& from = *records_.find(slot);
   Node& node = *nodes_[slot];
   node.generation = from.generation;
   if (from.used == 0) return;
@@ -534,7 +500,7 @@ void InodeTable::link_up(std::uint32_t slot) {
   node.linked = false;
   node.parent = InodeId{};
   node.names = std::make_shared<const FileNames>(FileNames{node.name, {}});
-  state_->node(slot).linked = 0;
+  records_.find(slot)->linked = 0;
 }
 
 // Runs after the other nodes have their names, so that an alias yields a name that its node has taken over.
@@ -550,10 +516,8 @@ void InodeTable::restore_aliases(std::uint32_t slots) {
 }
 
 std::vector<int> InodeTable::restore(const std::unordered_map<std::uint64_t, unsigned>& opens) {
-  CHECK(state_ != nullptr);
   MutexLock lock(mutex_);
-  if (state_->header().move.active.load(std::memory_order_acquire) != 0) finish_move();
-  const std::uint32_t slots = std::min(state_->header().node_slots, restart::kMaxNodes);
+  const std::uint32_t slots = records_.recover();
   while (nodes_.size() < slots) nodes_.push_back(std::make_unique<Node>());
   for (std::uint32_t slot = 2; slot < slots; ++slot) load(slot);
   std::vector<int> unused_ids;
@@ -565,7 +529,7 @@ std::vector<int> InodeTable::restore(const std::unordered_map<std::uint64_t, uns
     node.opens = open == opens.end() || node.kind == FileKind::virtual_file ? 0 : open->second;
     if (node.opens == 0 && node.open.backing_id != 0) {
       unused_ids.push_back(std::exchange(node.open.backing_id, 0));
-      state_->node(slot).backing_id = 0;
+      records_.find(slot)->backing_id = 0;
     }
     if (node.stale && node.opens > 0) stale_.insert(slot);
     link_up(slot);

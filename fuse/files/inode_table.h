@@ -19,7 +19,7 @@
 #include "base/mutex.h"
 #include "base/strong_int.h"
 #include "fuse/observer.h"
-#include "fuse/restart/state.h"
+#include "fuse/restart/node_records.h"
 
 namespace sluice::fuse {
 
@@ -190,17 +190,14 @@ class InodeTable {
   std::uint8_t free_incarnation(ino_t backing_ino) const REQUIRES(mutex_);
   void unlink_node(InodeId id) REQUIRES(mutex_);
   std::optional<std::uint32_t> free_slot() REQUIRES(mutex_);
-  restart::NodeRecord* record(InodeId id) const REQUIRES(mutex_);
   void store_new(std::uint32_t slot) REQUIRES(mutex_);
   void store_lookups(InodeId id) REQUIRES(mutex_);
-  void store_move(std::uint32_t slot) REQUIRES(mutex_);
-  void finish_move() REQUIRES(mutex_);
   void load(std::uint32_t slot) REQUIRES(mutex_);
   void link_up(std::uint32_t slot) REQUIRES(mutex_);
   void release_if_unused(InodeId id) REQUIRES(mutex_);
 
-  restart::State* const state_;
   mutable Mutex mutex_;
+  restart::NodeRecords records_ GUARDED_BY(mutex_);
   std::vector<std::unique_ptr<Node>> nodes_ GUARDED_BY(mutex_);  // slot -> node; slot 0 is never used
   std::vector<std::uint32_t> free_slots_ GUARDED_BY(mutex_);
   std::unordered_map<Key, std::uint32_t, KeyHash> by_name_ GUARDED_BY(mutex_);
