@@ -18,7 +18,8 @@ CapturePipeline::CapturePipeline(CaptureContext& context, std::shared_ptr<storag
       rescans_(context.store.markers(), name()),
       format_(context, *database_, files_, rescans_),
       wal_(context, *database_, files_, rescans_, format_, ahead_),
-      journal_(context, *database_, files_, rescans_, format_, durability_) {
+      journal_(context, *database_, files_, rescans_, format_, durability_),
+      classifier_(context, *database_, files_, rescans_, format_, wal_, journal_) {
   MutexLock lock(mutex_);
   database_->set_page_source(this);
 }

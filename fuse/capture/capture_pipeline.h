@@ -2,6 +2,7 @@
 
 #include "fuse/capture/journal_capture.h"
 #include "fuse/capture/wal_capture.h"
+#include "fuse/capture/writer_classifier.h"
 
 namespace sluice::fuse {
 
@@ -38,6 +39,7 @@ class CapturePipeline final : public storage::PageSource {
   FormatTracker& format() REQUIRES(mutex_) { return format_; }
   WalCapture& wal() REQUIRES(mutex_) { return wal_; }
   JournalCapture& journal() REQUIRES(mutex_) { return journal_; }
+  WriterClassifier& classifier() REQUIRES(mutex_) { return classifier_; }
   Acknowledged& acknowledged() REQUIRES(mutex_) { return acknowledged_; }
 
   Health health() const { return health_; }
@@ -119,6 +121,7 @@ class CapturePipeline final : public storage::PageSource {
   FormatTracker format_ GUARDED_BY(mutex_);
   WalCapture wal_ GUARDED_BY(mutex_);
   JournalCapture journal_ GUARDED_BY(mutex_);
+  WriterClassifier classifier_ GUARDED_BY(mutex_);
   Acknowledged acknowledged_ GUARDED_BY(mutex_);
   std::atomic<Health> health_{Health::ok};
   std::string failure_ GUARDED_BY(mutex_);

@@ -84,7 +84,9 @@ bool CapturedDatabase::can_run_inline(const Op& op) {
   if (op.file == FileKind::database && op.kind == OpKind::unlink) return false;
   if (replaces_database(op) && files_.share_wal() != nullptr) return false;
   if (!pipeline_->mutex().try_lock()) return false;
-  const bool blocks = files_.needs_index() || is_unknown_writer(op) || may_bound_first_commit(op);
+  WriterClassifier& classifier = pipeline_->classifier();
+  const bool blocks = files_.needs_index() || classifier.needs_identification(op) ||
+                      (pipeline_->uses_quorum() && classifier.may_bound_first_commit(op));
   pipeline_->mutex().unlock();
   return !blocks;
 }
@@ -169,68 +171,18 @@ Result<int> CapturedDatabase::change_side_file(FunctionRef<int()> perform) {
   return perform();
 }
 
-// True if SQLite cannot be the source of this change to the database file. SQLite opens the file read-write,
-// and has the journal open during a rollback and the WAL during a checkpoint.
-bool CapturedDatabase::is_external(const Op& op) {
-  if (op.write_only) return true;
-  if (op.kind == OpKind::truncate && op.size == 0 && context_.writers.has_file(op.path)) return true;
-  if (pipeline_->journal().is_active()) {
-    const bool abandoned = files_.has_rolled_back_view() || pipeline_->rescans().has(Rescan::replaced);
-    return abandoned && context_.is_closed(name() + "-journal");
-  }
-  if (op.kind == OpKind::write && op.handle == checkpointer_) return false;
-  return pipeline_->wal().has_logged_frames() && context_.is_closed(name() + "-wal") &&
-         files_.liveness() != Liveness::live;
-}
-
-bool CapturedDatabase::is_known_writer(const Op& op) {
-  return writer_ && writer_->handle() == op.handle;
-}
-
-bool CapturedDatabase::is_unknown_writer(const Op& op) {
-  if (op.file != FileKind::database || op.kind != OpKind::write || op.write_only || op.own) return false;
-  if (pipeline_->journal().is_active() || pipeline_->wal().has_logged_frames()) return false;
-  if (is_known_writer(op)) return false;
-  return files_.wal() == nullptr || context_.is_closed(name() + "-wal");
-}
-
 // A client that uses POSIX locks holds the EXCLUSIVE lock now, because its write is waiting for this request.
 void CapturedDatabase::identify_writer(const Op& op) {
   storage::MountAccess* access = context_.access.load();
   {
     MutexLock lock(pipeline_->mutex());
-    if (access == nullptr || !is_unknown_writer(op)) return;
+    if (access == nullptr || !pipeline_->classifier().needs_identification(op)) return;
   }
   const auto probe = access->open(name(), O_RDONLY);
   const bool locks =
       probe.has_value() && is_write_locked(probe->get(), sqlite::kSharedFirst, sqlite::kSharedSize);
   MutexLock lock(pipeline_->mutex());
-  writer_ = UnjournaledWriter{op.handle, locks};
-}
-
-// Decides on a write or truncation without a journal, for a database whose commits need a quorum.
-Result<UnjournaledWriter::Verdict> CapturedDatabase::judge_unjournaled(const Op& op) {
-  using Verdict = UnjournaledWriter::Verdict;
-  if (op.kind == OpKind::truncate && op.size == 0 && writer_ &&
-      writer_->first_commit() == UnjournaledWriter::FirstCommit::refused) {
-    writer_.reset();  // SQLite is rolling that commit back
-    return Verdict::proceed;
-  }
-  const bool known = op.kind == OpKind::write && is_known_writer(op);
-  const std::uint64_t size = std::uint64_t{database_.page_count()} * database_.page_size();
-  if (size != 0) return known && writer_->extends_copy(op, size) ? Verdict::proceed : Verdict::refuse;
-  if (op.kind == OpKind::write && !pipeline_->journal().dirty().any())
-    TRY(pipeline_->format().check_replicated());  // I14
-  if (!known) return Verdict::proceed;
-  TRY_ASSIGN(const FileHead head, files_.read_head());
-  return writer_->judge(op, head, context_.cipher_page_sizes.find(op.data));
-}
-
-// True if this can be the first or the last write of a first commit that needs a quorum and has no journal.
-bool CapturedDatabase::may_bound_first_commit(const Op& op) {
-  if (!pipeline_->uses_quorum() || op.file != FileKind::database || op.kind != OpKind::write) return false;
-  if (!is_known_writer(op) || pipeline_->journal().is_active()) return false;
-  return database_.page_count() == 0 && writer_->may_bound_first_commit(op);
+  pipeline_->classifier().identify(op, locks);
 }
 
 Result<void> CapturedDatabase::finish_first_commit(const Op& op) {
@@ -238,7 +190,8 @@ Result<void> CapturedDatabase::finish_first_commit(const Op& op) {
   Result<void> outcome = quorum_.commit_unjournaled();
   MutexLock lock(pipeline_->mutex());
   clear_report();
-  if (writer_) writer_->end_first_commit(outcome.has_value());
+  if (UnjournaledWriter* writer = pipeline_->classifier().last_unjournaled())
+    writer->end_first_commit(outcome.has_value());
   return outcome;
 }
 
@@ -252,6 +205,7 @@ Result<int> CapturedDatabase::write_database(const Op& op, FunctionRef<int()> pe
     MutexLock lock(pipeline_->mutex());
     if (pipeline_->failed()) return EIO;
     JournalCapture& journal = pipeline_->journal();
+    WriterClassifier& classifier = pipeline_->classifier();
     // An empty file is not yet a database, so capture is not told when another file replaces it.
     if (files_.database() == nullptr || (database_.page_count() == 0 && !journal.dirty().any())) {
       TRY_ASSIGN(auto file, files_.open(""));
@@ -259,7 +213,7 @@ Result<int> CapturedDatabase::write_database(const Op& op, FunctionRef<int()> pe
       durability_.ancestors_changed();
     }
     const Pos before = database_.pos();
-    const bool external = is_external(op);
+    const bool external = classifier.is_external(op);
     if (!external) {
       if (pipeline_->rescans().has(Rescan::replaced))
         TRY(pipeline_->capture([](WalCapture&, JournalCapture&) { return Result<void>(); }));
@@ -282,7 +236,7 @@ Result<int> CapturedDatabase::write_database(const Op& op, FunctionRef<int()> pe
       if (external || !journal.is_active()) {
         if (context_.refuse_commits) return EIO;
         if (pipeline_->uses_quorum() && !external) {
-          TRY_ASSIGN(const UnjournaledWriter::Verdict verdict, judge_unjournaled(op));
+          TRY_ASSIGN(const UnjournaledWriter::Verdict verdict, classifier.judge_unjournaled(op));
           if (verdict == UnjournaledWriter::Verdict::refuse)
             return make_error(Errc::io,
                               "its commits have to be acknowledged by other nodes (sync), which needs a "
@@ -293,7 +247,8 @@ Result<int> CapturedDatabase::write_database(const Op& op, FunctionRef<int()> pe
         const bool foreign = external || !can_be_backfill(op) || op.data.size() > database_.page_size();
         if (foreign) database_.renew_identity();
         if (external && (journal.is_active() || wal_has_frames)) pipeline_->mark_external_change();
-        const bool lockless = is_known_writer(op) && !writer_->uses_locks();
+        const UnjournaledWriter* writer = classifier.unjournaled(op);
+        const bool lockless = writer != nullptr && !writer->uses_locks();
         if (is_write && (external || lockless)) context_.writers.add(op.handle, op.path);
       }
       TRY(is_write ? journal.before_write(op.offset, op.offset + op.data.size())
@@ -303,7 +258,7 @@ Result<int> CapturedDatabase::write_database(const Op& op, FunctionRef<int()> pe
     rc = perform();
     durability_.file_changed();
     if (backfill && is_write) {
-      checkpointer_ = op.handle;
+      classifier.note_backfill(op);
       start_writeback(op.data.size());
       TRY_ASSIGN(const bool differs, pipeline_->wal().check_backfill(op.offset, op.offset + op.data.size()));
       captured |= differs;
@@ -347,13 +302,14 @@ Result<int> CapturedDatabase::sync_database(const Op& op, FunctionRef<int()> per
     }
     durability_.file_synced(covered);
     // Without a journal, SQLite syncs the file only at the end of a transaction.
-    if (is_known_writer(op) && pipeline_->rescans().has(Rescan::unjournaled) &&
+    const UnjournaledWriter* writer = pipeline_->classifier().unjournaled(op);
+    if (writer != nullptr && pipeline_->rescans().has(Rescan::unjournaled) &&
         !pipeline_->journal().is_active()) {
       context_.writers.remove(op.handle);
       const Result<void> captured = pipeline_->capture_unjournaled();  // after an error, settle() tries again
       if (captured.has_value()) clear_report();
       scheduler_->schedule();
-      commits = writer_->first_commit() == UnjournaledWriter::FirstCommit::writing;
+      commits = writer->first_commit() == UnjournaledWriter::FirstCommit::writing;
     }
   }
   if (commits) TRY(finish_first_commit(op));
@@ -668,7 +624,7 @@ void CapturedDatabase::report_unsettled(Settle caller) {
   if (!pipeline_->rescans().has(Rescan::unjournaled)) return;  // an open journal holds no commit
   if (!unsettled_since_) unsettled_since_ = monotonic_now();
   // The release of a finished copy can arrive after the request for the position.
-  const bool at_once = caller == Settle::position && writer_;
+  const bool at_once = caller == Settle::position && pipeline_->classifier().last_unjournaled() != nullptr;
   if (!at_once && monotonic_now() - *unsettled_since_ < kReportAfter) return;
   context_.store.unreplicated().report(name(), storage::Unreplicated::Cause::no_commit_point,
                                        "a process has written it without a journal and has not synced, "

@@ -3,7 +3,6 @@
 #include "fuse/capture/capture_scheduler.h"
 #include "fuse/capture/leftover_wal.h"
 #include "fuse/capture/quorum_commit.h"
-#include "fuse/capture/unjournaled_writer.h"
 #include "fuse/capture/wal_keeper.h"
 
 namespace sluice::fuse {
@@ -70,11 +69,6 @@ class CapturedDatabase {
   Result<void> hand_over(bool in_use);
 
  private:
-  bool is_known_writer(const Op& op) REQUIRES(pipeline_->mutex());
-  bool is_external(const Op& op) REQUIRES(pipeline_->mutex());
-  bool is_unknown_writer(const Op& op) REQUIRES(pipeline_->mutex());
-  Result<UnjournaledWriter::Verdict> judge_unjournaled(const Op& op) REQUIRES(pipeline_->mutex());
-  bool may_bound_first_commit(const Op& op) REQUIRES(pipeline_->mutex());
   Result<void> finish_first_commit(const Op& op);
   void identify_writer(const Op& op);
   Result<bool> capture_settled(int probe) REQUIRES(pipeline_->mutex());
@@ -112,9 +106,7 @@ class CapturedDatabase {
   // therefore records its outcome before the next one starts. Taken before the commit lock.
   Mutex database_sync_mutex_;
   Mutex wal_sync_mutex_;
-  std::optional<UnjournaledWriter> writer_ GUARDED_BY(pipeline_->mutex());  ///< the most recent one
   std::optional<MonotonicTime> unsettled_since_ GUARDED_BY(pipeline_->mutex());
-  std::uint64_t checkpointer_ GUARDED_BY(pipeline_->mutex()) = 0;  ///< the handle of the last backfill
   std::uint64_t bytes_since_writeback_ GUARDED_BY(pipeline_->mutex()) = 0;
 };
 
