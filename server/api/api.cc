@@ -333,19 +333,20 @@ Result<net::ServerResponse> Api::import_upload(const net::ServerRequest& request
   const auto existing = context_.store->find(name);
   const bool has_content = existing != nullptr && !existing->deleted();
   TRY_ASSIGN(const bool has_file, context_.store->fs().exists(context_.store->backing_path(name)));
-  // An application that opened the missing database has left an empty file.
   struct stat st {};
-  const bool is_empty =
-      confined::stat_regular(context_.store->fs().locate(context_.store->backing_path(name)), st) == 0 &&
-      st.st_size == 0;
-  const bool occupied = has_file && !is_empty;
-  if (occupied && existing == nullptr) {
+  const bool is_regular =
+      confined::stat_regular(context_.store->fs().locate(context_.store->backing_path(name)), st) == 0;
+  // An application that opened the missing database has left an empty file.
+  const bool occupied = has_file && !(is_regular && st.st_size == 0);
+  // A file with hard links cannot become a database, and its other names must keep their content.
+  if ((occupied && existing == nullptr) || (is_regular && st.st_nlink > 1)) {
     return make_error(Errc::exists,
                       "'" + name + "' is a file that is not a replicated database; choose another name");
   }
   if ((has_content || occupied) && !flag(request, "replace")) {
     return make_error(Errc::exists,
-                      "the database '" + name + "' exists already; replace it with --replace (?replace=1)");
+                      fmt::format("the {} '{}' exists already; replace it with --replace (?replace=1)",
+                                  has_content ? "database" : "file", name));
   }
   TRY(restore_in_child(request.upload_path, context_.mountpoint, name, flag(request, "private"),
                        request.cancelled));

@@ -19,11 +19,12 @@ Result<std::string> run_sluice(std::vector<std::string> arguments, const std::st
   options.argv = std::move(arguments);
   options.subcommand = true;
   options.signals = ChildSignals::unblocked;
-  // Killing the child is safe: SQLite rolls its transaction back.
+  // SQLite rolls back the transaction of a killed child. A kill in overwrite_target() leaves a partial file.
   TRY_ASSIGN(const ProcessOutcome outcome, run_process(std::move(options), kHelperDeadline, cancelled));
   if (outcome.timed_out)
-    return make_error(Errc::cancelled,
-                      what + " was cancelled or timed out; a readable database is unchanged");
+    return make_error(Errc::cancelled, what +
+                                           " was cancelled or timed out; the database is unchanged, unless "
+                                           "it was damaged or encrypted: then repeat the import");
   if (outcome.exit_code == 0) return outcome.message;
   std::string message = outcome.message;
   if (message.empty()) message = what + " exited with status " + std::to_string(outcome.exit_code);

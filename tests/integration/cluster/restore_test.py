@@ -121,6 +121,18 @@ class UnreadableDestination(RestoreCase):
             self.restore(name, backup)
             self.assertEqual((path.stat().st_uid, path.stat().st_mode & 0o777), (os.geteuid(), 0o640))
 
+    def test_import_keeps_a_linked_file_with_a_former_database_name(self):
+        self.replicated("former", "delete")
+        path = pathlib.Path(self.primary.path("former"))
+        path.unlink()
+        notes = pathlib.Path(self.primary.path("notes"))
+        notes.write_text("text", encoding="utf-8")
+        os.link(notes, path)
+        backup = self.with_wal(self.outside("backup.db"))
+        _, error = self.sluice("import", "--url", self.primary.url, "--replace", "--name", "former", backup, code=1)
+        self.assertIn("choose another name", error)
+        self.assertEqual(notes.read_text(encoding="utf-8"), "text")
+
     def test_import_discards_its_wal(self):
         with open(self.with_wal(self.primary.path("a.db"), 1), "r+b") as file:  # page 1 is not in the WAL
             file.write(b"damage" * 20)
