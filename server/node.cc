@@ -224,8 +224,8 @@ Result<void> NodeImpl::start() {
   return {};
 }
 
-// I7. A node that stays the primary withholds a database whose files are missing or old. Any other adds it to
-// `refused`, and later fetches a snapshot.
+// I7. A node that stays the primary withholds a database whose files are missing or old. Any other node adds
+// the database to `refused`, and later fetches a snapshot.
 Result<void> NodeImpl::check_backing_tree(std::optional<Role> static_role,
                                           std::map<std::string, Error>& refused) {
   std::map<std::string, Error> lost;

@@ -23,7 +23,8 @@ bool SuspectedDatabases::is_suspect(const std::string& name) const {
   return file.has_value() && (*file)->read_at(0, head).has_value() && sqlite::looks_encrypted(head);
 }
 
-// The set is full only if far more than kMaxListed of its files were suspect at the last pruning.
+// Drops the name if the set is full. Regular pruning ensures that a full set still has enough files for
+// list().
 void SuspectedDatabases::examine(const std::string& name) {
   constexpr std::size_t kMaxSuspects = 1024;
   constexpr std::size_t kAdditionsPerPruning = 256;

@@ -10,9 +10,9 @@ namespace sluice::storage {
 
 class Store;
 
-/// I14: ordinary files that may be encrypted databases. Until SQLite opens such a file, nothing tells it from
-/// random data, so the status lists it and it stays local. Names are relative to the mount. Thread-safe.
-/// Reads the backing files, and skips those that it cannot read.
+/// I14: ordinary files that may be encrypted databases. Until SQLite opens such a file, the node cannot
+/// distinguish it from random data, so the status lists it and it stays local. Names are relative to the
+/// mount. Thread-safe. Reads the backing files, and skips those that it cannot read.
 class SuspectedDatabases {
  public:
   static constexpr std::size_t kMaxListed = 20;

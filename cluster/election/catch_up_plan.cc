@@ -76,14 +76,15 @@ void find_lacking(const Record& record, const std::vector<Answer>& answers, Catc
   result.complete.insert(answers[0].promise.id);
 }
 
-/// True if the node's disk predates an epoch that the member has adopted.
+/// True if the answer's adopted epoch is older than the one in the cluster record, which indicates a restored
+/// disk.
 bool is_rolled_back(const Record& record, const Answer& answer) {
   const Member* const member = record.find(answer.promise.id);
   return member != nullptr && answer.promise.adopted < member->adopted;
 }
 
-/// The ids whose answers count. A node with a new disk has a new id. A node at a new URL may be an outdated
-/// clone of the member, so it counts only if no member is missing, as does a restored disk (decision 0018).
+/// The ids whose answers count. A node with a new disk has a new id. A node at a new URL or on a restored
+/// disk may be outdated, so its answer counts only if all members answer (decision 0018).
 std::set<NodeId> counted_answers(const Record& record, const std::vector<Answer>& answers) {
   std::set<NodeId> answered;
   std::set<NodeId> confirmed;

@@ -551,7 +551,8 @@ void CaptureImpl::opened(const Op& op) {
   if (external) context_.writers.add(op.handle, op.path);  // a plain file may become a database
   const DatabasePtr database = database_of(op);
   if (database == nullptr) return;
-  // A halt writes the WAL, and does not remove it if it ends after the last connection.
+  // The node writes the WAL during a halt. If the last connection closes before the halt ends, SQLite cannot
+  // remove the WAL.
   if (op.own && op.file == FileKind::wal && op.write_access && context_.access.load() != nullptr)
     database->leftover_wal().set_origin(LeftoverWal::Origin::node);
   if (op.own && database->reads_mount()) return;

@@ -11,15 +11,15 @@ void LeftoverWal::recover() {
   const auto marked = context_.store.markers().exists(storage::Marker::leftover_wal, pipeline_.name());
   if (marked.has_value() && *marked) origin_ = Origin::node;
   const bool has_wal = pipeline_.files().share_wal() != nullptr;
-  checks_opens_ = has_wal;
+  backfills_on_open_ = has_wal;
   if (!has_wal) set_origin(Origin::unknown);
 }
 
-// A role change must not wait for a sync per database, so backfill() syncs a new marker. A power loss before
-// that leaves the WAL of a crashed application, as it would in a plain directory.
+// Creates the marker without a sync, so that a role change does not wait; run_backfill() syncs it. If a power
+// loss removes the marker, the node treats the WAL like that of a crashed application.
 void LeftoverWal::set_origin(Origin origin) {
   constexpr auto kMarker = storage::Marker::leftover_wal;
-  if (origin == Origin::node) checks_opens_ = true;
+  if (origin == Origin::node) backfills_on_open_ = true;
   MutexLock lock(origin_mutex_);
   if ((origin_.exchange(origin) == Origin::node) == (origin == Origin::node)) return;
   const storage::MarkerStore& markers = context_.store.markers();
@@ -50,7 +50,7 @@ bool LeftoverWal::exists_locked() {
 bool LeftoverWal::affects_open(const Op& op) const {
   if (op.file != FileKind::database || op.write_access || op.own || op.unlinked) return false;
   const bool abandoned = origin_ == Origin::node && context_.is_closed(pipeline_.name() + "-wal");
-  return (checks_opens_ || abandoned) && pipeline_.files().share_wal() != nullptr;
+  return (backfills_on_open_ || abandoned) && pipeline_.files().share_wal() != nullptr;
 }
 
 void LeftoverWal::prepare_copy() {
@@ -64,7 +64,7 @@ void LeftoverWal::prepare_copy() {
     if (file.has_error()) return;
     rollback = file->journaling == sqlite::Journaling::rollback ||
                (file->may_use_journal() && origin_ == Origin::node);
-    if (!rollback) checks_opens_ = false;
+    if (!rollback) backfills_on_open_ = false;
   }
   pipeline_.open_index();
   const auto probe = rollback ? access->open(pipeline_.name(), O_RDONLY) : Result<UniqueFd>(UniqueFd());

@@ -38,7 +38,8 @@ class LeftoverWal {
   /// True if the open `op` may begin a copy of a file that lacks commits. Does not take the commit lock.
   bool affects_open(const Op& op) const;
   /// Call before such an open. Backfills a rollback-mode database even while clients have the WAL open, if
-  /// their locks allow it. Otherwise logs a warning.
+  /// their locks allow it. Logs a warning, at most every ten minutes, if the backfill fails or a lock
+  /// prevents it.
   void prepare_copy() EXCLUDES(pipeline_.mutex());
   /// True if backfill() has copied every frame, and the WAL is still closed.
   bool is_backfilled() EXCLUDES(pipeline_.mutex());
@@ -59,7 +60,7 @@ class LeftoverWal {
   CapturePipeline& pipeline_;
   Mutex origin_mutex_;  ///< serializes changes of the marker; a leaf in the lock order
   std::atomic<Origin> origin_{Origin::unknown};
-  std::atomic<bool> checks_opens_{false};  ///< cleared once the database turns out to be in WAL mode
+  std::atomic<bool> backfills_on_open_{false};  ///< cleared once the database turns out to be in WAL mode
   bool cache_is_stale_ GUARDED_BY(pipeline_.mutex()) = false;  ///< between a backfill and its invalidation
   CondVar cache_dropped_;
   MonotonicTime next_warning_ GUARDED_BY(pipeline_.mutex()){};

@@ -474,7 +474,7 @@ void InodeTable::load(std::uint32_t slot) {
   node.generation = from.generation;
   if (from.used == 0) return;
   node.used = true;
-  node.accessed = true;  // not recorded
+  node.accessed = true;  // the record lacks this flag, so assume an access
   node.stale = from.stale != 0;
   node.incarnation = from.incarnation;
   node.linked = from.linked != 0 && !node.stale;

@@ -161,8 +161,9 @@ int ConnectionFence::truncate(const Op& op, FunctionRef<int()> perform, std::vec
     return perform();
   const auto file = node_at(database);
   if (!file || !has_connections(file)) return perform();  // the side file is open only for a copy
-  // SQLite reads the header when it opens a database, so this handle is the caller's O_RDWR | O_TRUNC. The
-  // kernel repeats an open only once, and may already have done so to reach this node.
+  // SQLite reads the header when it opens a database, so a single handle without reads belongs to the
+  // caller's O_RDWR | O_TRUNC. Do not fence it: the kernel retries an open only once after ESTALE, and may
+  // have used that retry.
   if (op.file == FileKind::database && file->opens == 1 && !file->accessed) return perform();
   fenced.push_back(begin(database));
   const int rc = perform();

@@ -286,7 +286,7 @@ const std::vector<ConfigKey>& node_keys() {
        }},
       {"fuse.io", "--io", "native|plain|auto",
        "I/O path: native uses FUSE passthrough (Linux 6.9, CAP_SYS_ADMIN); plain works everywhere; auto "
-       "(default) prefers native, but with elections only if it has CAP_LINUX_IMMUTABLE",
+       "(default) prefers native, which with elections also needs immutable files (CAP_LINUX_IMMUTABLE)",
        set_io},
       {"data.dir", "--data", "DIR", "data directory (required)",
        [](Config& c, const std::string& v) -> Message {

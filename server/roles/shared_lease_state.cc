@@ -104,7 +104,10 @@ void SharedLeaseState::stop_writers(const std::string& tree) {
   set_frozen(true);
   const auto frozen = set_wals_immutable(tree, true);
   if (frozen.has_error())
-    LOG_WARN("writers on the native I/O path, if any, could not be stopped: {}", frozen.error().message);
+    LOG_WARN(
+        "cannot make the WALs immutable: {}. This is harmless on the plain I/O path; with --io native, stop "
+        "the application",
+        frozen.error().message);
   set_writable(false);
 }
 
