@@ -47,9 +47,15 @@ int NameResolver::make_node(const Creation& creation, EntryReply& entry, UniqueF
     if (err = p_.tree.stat(*path, st); err != 0) return err;
     return S_ISREG(st.st_mode) ? enter(creation.parent, creation.name, *path, st, false, entry) : EEXIST;
   }
-  if (err == 0 && ::fstat(file.get(), &st) != 0) err = errno;
-  if (err == 0) err = take_ownership(creation, *path, st);
   if (err != 0) return err;
+  err = ::fstat(file.get(), &st) != 0 ? errno : take_ownership(creation, *path, st);
+  if (err != 0) {
+    // The kernel keeps its negative entry after an error, so the file must not stay. Closing it first frees a
+    // descriptor, in case the error is EMFILE.
+    file.reset();
+    (void)p_.tree.unlink(*path);
+    return err;
+  }
   fence_.file_created(*path);
   promote_base(creation.parent, creation.name, *path);
   return enter(creation.parent, creation.name, *path, st, !made_before, entry);
