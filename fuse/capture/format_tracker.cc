@@ -18,6 +18,10 @@ constexpr std::string_view kNoPageSize =
 constexpr std::string_view kForeignFormat =
     "its file format is not SQLite's, and replicas lack the commits that are stored in other files, such as "
     "Turso's MVCC log; use journal_mode=WAL";
+constexpr std::string_view kForeignWal =
+    "its -wal has another page size, so it belongs to another database; close all connections, and remove "
+    "the "
+    "-wal and -shm";
 constexpr std::string_view kMissingPages =
     "its header or WAL claims pages that the files do not have, so it is truncated, forged or split over "
     "several files; replace it with a complete single file";
@@ -107,6 +111,14 @@ Result<std::uint32_t> FormatTracker::check_commit(std::uint32_t page_size, std::
     report(Cause::truncated, pages < commit ? kMissingPages : std::string_view());
   }
   return pages;
+}
+
+Result<void> FormatTracker::check_wal(std::uint32_t page_size) {
+  TRY_ASSIGN(const FileSummary file, summarize());
+  if (file.page_size == 0 || file.page_size == page_size) return {};
+  rescans_.set(Rescan::unreadable);
+  report(Cause::format, kForeignWal);
+  return check_replicated();
 }
 
 Result<void> FormatTracker::check_replicated() const {

@@ -48,6 +48,9 @@ class FormatTracker {
   /// For a capture of a WAL whose frame number `frames` claims a database of `commit` pages. Updates the
   /// report, and returns that size, limited to the pages that can exist.
   Result<std::uint32_t> check_commit(std::uint32_t page_size, std::uint32_t commit, std::uint32_t frames);
+  /// Call before a comparison through a WAL that has frames of `page_size` bytes. If the file has another
+  /// page size, reports the database, sets Rescan::unreadable and returns Errc::unsupported.
+  Result<void> check_wal(std::uint32_t page_size);
   /// Errc::unsupported with the reason while the database is reported.
   Result<void> check_replicated() const;
 

@@ -443,6 +443,7 @@ Result<void> WalCapture::compare_all() {
     page_size = file.page_size;
     visible.commit = file.pages_without_wal;
   } else {
+    TRY(format_.check_wal(page_size));
     TRY_ASSIGN(visible.commit, format_.check_commit(page_size, visible.commit, visible.end.frame));
   }
   if (visible.commit == 0 && database_.page_count() == 0) return {};
@@ -507,7 +508,8 @@ void WalCapture::note_backfilled() {
 
 // SQLite backfills a WAL completely before removing it, but `rm` does not.
 Result<void> WalCapture::wal_removed() {
-  const bool clean = is_backfilled();
+  const bool skipped = rescans_.has(Rescan::unreadable) && cursor_.position().frame != 0;
+  const bool clean = is_backfilled() && !skipped;
   const std::uint32_t page_size = cursor_.header().page_size;
   std::vector<Pgno> pages;
   Result<void> listed;
@@ -523,6 +525,7 @@ Result<void> WalCapture::wal_removed() {
   if (listed.has_error()) return rescan(listed.error().message);
   TRY_ASSIGN(const FileSummary file, format_.check_file());
   if (file.is_unreadable()) return {};
+  if (skipped) return rescan(kWasUnreadable);
   if (file.page_size != page_size) return rescan("its WAL had another page size");
   page_.resize(page_size);
   const auto read = [&](Pgno pgno) { return files_.read_page(pgno, page_); };
