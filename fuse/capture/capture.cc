@@ -61,7 +61,8 @@ class CaptureImpl final : public Capture {
   void opened(const Op& op) override;
   void released(const Op& op) override;
   void disconnected(std::string_view name) override {
-    if (const DatabasePtr database = find(name)) database->disconnected();
+    const DatabasePtr database = find(name);
+    if (database != nullptr && database->disconnected()) wake(database);
   }
   bool has_space_for_entry() const override {
     return options_.recorder == nullptr || options_.recorder->has_space();

@@ -523,20 +523,30 @@ void CapturedDatabase::adopt() {
   pipeline_->rescans().set(Rescan::replaced);
 }
 
-void CapturedDatabase::disconnected() {
+bool CapturedDatabase::disconnected() {
   MutexLock lock(pipeline_->mutex());
   files_.set_shm_state(ShmState::absent);
-  if (files_.database() == nullptr || !pipeline_->rescans().has(Rescan::unjournaled)) return;
+  if (files_.database() == nullptr) return false;
   const auto size = files_.database()->size();
-  if (size.has_error() || *size != 0) return;
-  // cp has emptied the file and is about to open it again. A rescan in between would log a deletion.
-  pipeline_->wal().set_wal(nullptr);
-  pipeline_->wal().forget();
-  pipeline_->journal().finish();
-  pipeline_->journal().mark_all_dirty();
-  pipeline_->rescans().set(Rescan::unjournaled);
-  pipeline_->rescans().clear(Rescan::replaced);
-  durability_.names_changed();
+  if (size.has_value() && *size == 0 && pipeline_->rescans().has(Rescan::unjournaled)) {
+    // cp has emptied the file and is about to open it again. A rescan in between would log a deletion.
+    pipeline_->wal().set_wal(nullptr);
+    pipeline_->wal().forget();
+    pipeline_->journal().finish();
+    pipeline_->journal().mark_all_dirty();
+    pipeline_->rescans().clear(Rescan::replaced);
+    durability_.names_changed();
+    return false;
+  }
+  if (files_.wal() == nullptr) return false;
+  if (const auto wal = files_.open("-wal");
+      wal.has_value() && *wal == nullptr) {  // the mount has set it aside
+    pipeline_->wal().set_wal(nullptr);
+    pipeline_->wal().forget();
+    durability_.names_changed();
+    defer_rescan();
+  }
+  return true;
 }
 
 void CapturedDatabase::file_removed() {

@@ -47,8 +47,8 @@ class CapturedDatabase {
   void file_removed();
   /// Schedules the first capture of a file that was an ordinary file until now.
   void adopt();
-  /// See Observer::disconnected().
-  void disconnected();
+  /// See Observer::disconnected(). Returns true if the database has a WAL or a rescan that needs the tailer.
+  bool disconnected();
   /// A program other than SQLite has changed the file set in a way that run() may not have seen.
   void changed_externally();
   /// Captures the changes that no file operation commits: writes without a journal, copied files, and the

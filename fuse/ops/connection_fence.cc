@@ -8,6 +8,10 @@
 
 #include "base/clock.h"
 #include "base/log.h"
+#include "base/os.h"
+#include "fuse/files/kind.h"
+#include "storage/sqlite/database_format.h"
+#include "storage/sqlite/wal_index.h"
 
 namespace sluice::fuse {
 namespace {
@@ -87,6 +91,13 @@ std::set<std::string> ConnectionFence::connected_below(const std::string& direct
 
 int ConnectionFence::run(const ObserverSwitch::Use& observer, const Op& op, FunctionRef<int()> perform) {
   if (op.own || op.unlinked) return observer->run(op, perform);
+  if (op.kind == OpKind::rename) {  // SQLite never renames or replaces these files
+    for (const auto& side : {side_file(op.path), side_file(op.new_path)}) {
+      if (side && (side->kind == FileKind::wal || side->kind == FileKind::shm) &&
+          has_open_index(std::string(side->base)))
+        disconnect_from_wal(observer, std::string(side->base));
+    }
+  }
   std::vector<Fenced> fenced;
   const int rc = observer->run(op, [&] {
     if (op.kind == OpKind::unlink) return unlink(op, perform, fenced);
@@ -234,8 +245,54 @@ void ConnectionFence::disconnect(InodeId id) {
   // A replica has refused the writes.
   if (observer->changes_side_files() || !has_connections(node) || !node->linked) return;
   const Fenced fenced = begin(node->names->path);
+  // The program may have changed only a few bytes, so the WAL stays unless it cannot belong to the file.
+  if (has_foreign_wal(fenced.database)) {
+    side_files_.note(fenced.database, fenced.nodes, 0);
+    remove_leftovers(fenced.database, 0);
+  }
   observer->disconnected(fenced.database);
   finish(fenced);
+}
+
+// True if the WAL has another page size than the database file.
+bool ConnectionFence::has_foreign_wal(const std::string& database) const {
+  std::array<std::byte, sqlite::kHeadSize> head{};
+  const auto read_head = [&](const std::string& path, std::size_t size) {
+    UniqueFd fd;
+    return p_.tree.open_file(path, O_RDONLY, 0, fd) == 0 &&
+           read_full(fd.get(), 0, ByteSpan(head).first(size), path).has_value();
+  };
+  if (!read_head(database + "-wal", sqlite::kWalHeaderSize)) return false;
+  const auto wal = sqlite::parse_wal_header(head);
+  if (wal.has_error() || !read_head(database, head.size())) return false;
+  const auto file = sqlite::describe_database(head, head.size(), 0);
+  return file.has_value() && file->page_size != wal->page_size;
+}
+
+bool ConnectionFence::has_open_index(const std::string& database) const {
+  return has_connections(node_at(database + "-shm")) && has_connections(node_at(database));
+}
+
+// SQLite holds the EXCLUSIVE lock when it removes the file. After any other removal, the connections would
+// publish their commits in a wal-index that neither capture nor new connections can find.
+void ConnectionFence::before_index_unlink(const std::string& database) {
+  if (revoker_.find_lock(database, F_RDLCK, sqlite::kSharedFirst, sqlite::kSharedSize) != F_UNLCK) return;
+  disconnect_from_wal(ObserverSwitch::Use(p_.observers), database);
+}
+
+// The WAL keeps its commits for the next connection, unless another file takes the database's name first.
+void ConnectionFence::disconnect_from_wal(const ObserverSwitch::Use& observer, const std::string& database) {
+  const auto file = node_at(database);
+  if (observer->changes_side_files() || !file) return;  // a replica refuses the operation
+  const Fenced fenced = begin(database);
+  side_files_.note(database, fenced.nodes, file->backing_ino);
+  observer->disconnected(database);
+  finish(fenced);
+}
+
+// Every user holds a shared lock on the DMS byte. SQLite shrinks the file only under an exclusive one.
+bool ConnectionFence::is_index_mapped(const std::string& path) {
+  return revoker_.find_lock(path, F_WRLCK, static_cast<off_t>(sqlite::ShmLock::dms), 1) == F_RDLCK;
 }
 
 // ---- the fence ----

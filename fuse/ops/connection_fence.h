@@ -47,6 +47,14 @@ class ConnectionFence {
   bool take_overwrite(InodeId id) EXCLUDES(mutex_);
   void disconnect(InodeId id);
 
+  /// True if clients have both the database and its -shm open. Tests no lock.
+  bool has_open_index(const std::string& database) const;
+  /// Call before an unlink of such an -shm. Fences the connections, unless SQLite is removing the file.
+  /// Waits for requests to the mount, so FUSE workers must not call it.
+  void before_index_unlink(const std::string& database);
+  /// True if the -shm at `path` has a user that may have mapped it. Waits like before_index_unlink().
+  bool is_index_mapped(const std::string& path);
+
   /// False if no node can be stale or have an incarnation.
   bool was_used() const { return used_; }
   bool is_stale(InodeId id) const;
@@ -78,8 +86,10 @@ class ConnectionFence {
   int truncate(const Op& op, FunctionRef<int()> perform, std::vector<Fenced>& fenced);
   Fenced begin(const std::string& database, Handles handles = Handles::clients);
   void finish(const Fenced& fenced);
+  void disconnect_from_wal(const ObserverSwitch::Use& observer, const std::string& database);
   void make_stale(NodeView& node) EXCLUDES(mutex_);
   void reopen(NodeView& node) const;
+  bool has_foreign_wal(const std::string& database) const;
   void replace_index(const NodeView& index);
   void remove_leftovers(const std::string& database, ino_t arrived) EXCLUDES(mutex_);
 

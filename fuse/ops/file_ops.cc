@@ -295,8 +295,25 @@ void FileOps::setattr(Request request, InodeId id, const AttrChange& change) {
       finish_setattr(request, id, change);
     return;
   }
-  Op op = op_on(*node, OpKind::truncate);
-  op.size = size;
+  // The node's own access to a mapped wal-index that has shrunk would end the process with SIGBUS.
+  struct stat st {};
+  const bool shrinks_index = node->kind == FileKind::shm && node->linked &&
+                             node->opens > (change.by_handle ? 1 : 0) &&
+                             !p_.own_threads.contains(request.thread_id()) &&
+                             p_.tree.stat(node->names->path, st) == 0 && change.attr.st_size < st.st_size;
+  if (!shrinks_index) return observe_truncate(std::move(request), *node, change);
+  dispatcher_.post(
+      [this, parked = std::make_shared<Request>(std::move(request)), index = *node, change] {
+        if (fence_.is_index_mapped(index.names->path)) return parked->error(EBUSY);
+        observe_truncate(std::move(*parked), index, change);
+      },
+      &index_checks_);
+}
+
+void FileOps::observe_truncate(Request request, const NodeView& node, const AttrChange& change) {
+  const InodeId id = node.id;
+  Op op = op_on(node, OpKind::truncate);
+  op.size = static_cast<std::uint64_t>(change.attr.st_size);
   op.own = p_.own_threads.contains(request.thread_id());
   dispatcher_.observe(std::move(request), op,
                       [this, id, change](const ObserverSwitch::Use& observer, Request& r, const Op& o) {

@@ -49,6 +49,7 @@ class FileOps {
   void open_virtual(Request& request, InodeId id, int flags);
   void read_virtual(Request request, const NodeView& node, HandleId handle, std::size_t size,
                     std::uint64_t offset);
+  void observe_truncate(Request request, const NodeView& node, const AttrChange& change);
   int apply_attr(InodeId id, const AttrChange& change);
   void update_side_files(const std::string& database, uid_t former_owner);
   void finish_setattr(Request& request, InodeId node, const AttrChange& change);
@@ -64,6 +65,8 @@ class FileOps {
   /// Shared from adding or removing a handle until the observer has been told; exclusive in announce_opens().
   std::shared_mutex announce_mutex_;
   std::atomic<bool> writers_wait_{false};
+  /// Not the disk pool, whose threads can wait for the client that is truncating the wal-index.
+  ThreadPool index_checks_{"index-check", 1};
 };
 
 }  // namespace sluice::fuse

@@ -224,6 +224,19 @@ void NamespaceOps::unlink(Request request, InodeId parent, const char* name) {
     return unlink_now(parent, copy, removal);
   };
   if (!is_observed(kind)) return request.error(perform());
+  if (kind != FileKind::shm || removal.happened || p_.own_threads.contains(request.thread_id()) ||
+      !names_.fence().has_open_index(std::string(database_of(kind, path))))
+    return observe_unlink(std::move(request), parent, name, path, kind, perform);
+  dispatcher_.post(
+      [=, this, parked = std::make_shared<Request>(std::move(request)), copy = std::string(name)] {
+        names_.fence().before_index_unlink(std::string(database_of(kind, path)));
+        observe_unlink(std::move(*parked), parent, copy, path, kind, perform);
+      });
+}
+
+void NamespaceOps::observe_unlink(Request request, InodeId parent, std::string_view name,
+                                  const std::string& path, FileKind kind,
+                                  const std::function<int()>& perform) {
   Op op;
   op.kind = OpKind::unlink;
   op.file = kind;
@@ -383,8 +396,11 @@ void NamespaceOps::make_entry(Request& request, const Creation& creation,
       err = make(*path);
       const bool made_before = err == EEXIST && flight.begun_before() && !existed;
       if (made_before) err = 0;
+      const bool made = err == 0;
       if (err == 0) err = p_.tree.stat(*path, st);
       if (err == 0) err = names_.take_ownership(creation, *path, st);
+      // As in NameResolver::make_node(), a failed request leaves no entry.
+      if (made && err != 0 && p_.tree.unlink(*path) != 0) (void)p_.tree.remove_directory(*path);
       if (err == 0) ObserverSwitch::Use(p_.observers)->entry_changed(*path);
       if (err == 0) err = names_.enter(creation.parent, creation.name, *path, st, !made_before, reply);
     }

@@ -33,6 +33,8 @@ class NamespaceOps {
 
   void answer_lookup(Request& request, InodeId parent, std::string_view name);
   void make_entry(Request& request, const Creation& creation, FunctionRef<int(const std::string&)> make);
+  void observe_unlink(Request request, InodeId parent, std::string_view name, const std::string& path,
+                      FileKind kind, const std::function<int()>& perform);
   int unlink_now(InodeId parent, const std::string& name, const Removal& removal);
   int describe_rename(Renaming& r, Op& op, std::string& path, std::string& new_path);
   int rename_now(const Renaming& r);

@@ -42,17 +42,21 @@ void NodeRevoker::revoke(InodeId node, const std::string& path) {
   });
 }
 
-bool NodeRevoker::has_writer(const std::string& path) {
-  const auto found = std::make_shared<std::atomic<bool>>(false);
-  run_and_wait(path, [this, found, mounted = mountpoint_ + "/" + path] {
+std::optional<int> NodeRevoker::find_lock(const std::string& path, short type, off_t offset, off_t length) {
+  constexpr int kUnknown = -1;
+  const auto found = std::make_shared<std::atomic<int>>(kUnknown);
+  run_and_wait(path, [=, this, mounted = mountpoint_ + "/" + path] {
     const OwnThreads::Scope own(p_.own_threads);
     UniqueFd fd;
     if (confined::open(confined::absolute(mounted), O_RDONLY, 0, fd) != 0) return;
-    struct flock lock {};  // the whole file
-    lock.l_type = F_RDLCK;
-    *found = ::fcntl(fd.get(), F_OFD_GETLK, &lock) == 0 && lock.l_type != F_UNLCK;
+    struct flock lock {};
+    lock.l_type = type;
+    lock.l_start = offset;
+    lock.l_len = length;
+    if (::fcntl(fd.get(), F_OFD_GETLK, &lock) == 0) *found = lock.l_type;
   });
-  return *found;
+  const int result = *found;
+  return result == kUnknown ? std::nullopt : std::optional(result);
 }
 
 // If a file's type changes, the kernel marks its inode as bad for good (fuse_make_bad() in fs/fuse/dir.c).

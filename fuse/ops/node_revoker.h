@@ -2,8 +2,11 @@
 // (decision 0014).
 #pragma once
 
+#include <fcntl.h>
+
 #include <atomic>
 #include <functional>
+#include <optional>
 #include <string>
 
 #include "fuse/ops/parts.h"
@@ -24,7 +27,10 @@ class NodeRevoker {
   void revoke(InodeId node, const std::string& path);
   /// True if a client holds RESERVED or a stronger lock on the database `path`, which a client must have
   /// open.
-  bool has_writer(const std::string& path);
+  bool has_writer(const std::string& path) { return find_lock(path, F_RDLCK, 0, 0) == F_WRLCK; }
+  /// Returns the type of a lock on `path` that conflicts with `type`, or F_UNLCK, as F_OFD_GETLK does.
+  /// `length` 0 reaches to the end of the file. Returns nullopt if the test fails or takes too long.
+  std::optional<int> find_lock(const std::string& path, short type, off_t offset, off_t length);
   /// Answers a GETATTR if revoke() is waiting for it. Returns false otherwise.
   bool answer_getattr(Request& request, InodeId node);
   /// Poisons a stale -shm, so that no transaction can begin, and keeps it poisoned until it is closed.

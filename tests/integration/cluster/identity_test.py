@@ -3,6 +3,7 @@
 import errno
 import fcntl
 import glob
+import itertools
 import os
 import shutil
 import sqlite3
@@ -190,6 +191,19 @@ class Restore(IdentityCase):
         self.converged(primary, replica, "a.db", ["a new"])
         self.assert_fenced(*old)
 
+    def test_overwrite_with_another_page_size_sets_the_wal_aside(self):
+        primary, replica = self.pair()
+        for page_size in (1024, 8192):
+            name = f"{page_size}.db"
+            self.replicated(primary, replica, name, mode="wal")
+            old = self.open(primary.path(name), WRITE)
+            backup = self.backup(mode="wal", page_size=page_size)
+            subprocess.run(["dd", f"if={backup}", f"of={primary.path(name)}", "conv=notrunc", "status=none"], check=True)
+            self.wait_rows(replica, name, ["a new"])
+            self.assert_fenced(old)
+            self.open(primary.path(name), WRITE)
+            self.converged(primary, replica, name, ["a new", "added"])
+
     def test_fence_survives_hot_restart(self):
         nodes = []
         for name in ("primary", "replica"):
@@ -267,6 +281,51 @@ class Move(IdentityCase):
                 os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
                 change(primary.path("a.db"))
                 self.assertEqual(len(file.read()), size)
+
+
+class WalIndex(IdentityCase):
+    def test_removal_fences_connections_and_keeps_their_commits(self):
+        for number, extra in enumerate(([], ["--sync", "2"])):
+            primary = self.node(f"primary{number}", extra=extra)
+            replica = self.node(f"replica{number}", primary)
+            replica.wait_ready()
+            self.replicated(primary, replica, mode="wal")
+            old = self.open(primary.path("a.db"), WRITE)
+            os.unlink(primary.path("a.db-shm"))
+            self.assert_fenced(old)
+            self.open(primary.path("a.db"), WRITE)
+            self.converged(primary, replica, "a.db", ["a old", "added", "added"])
+
+    def test_renaming_a_side_file_fences_connections(self):
+        primary, replica = self.pair()
+        for suffix in ("-wal", "-shm"):
+            name = f"a{suffix[1:]}.db"
+            self.replicated(primary, replica, name, mode="wal")
+            old = self.open(primary.path(name), WRITE)
+            os.rename(primary.path(name + suffix), primary.path("moved"))
+            self.assert_fenced(old)
+            os.rename(primary.path("moved"), primary.path(name + suffix))
+            self.open(primary.path(name), WRITE)
+            self.converged(primary, replica, name, ["a old", "added", "added"])
+
+    def test_replica_refuses_removal_and_keeps_its_readers(self):
+        primary, replica = self.pair()
+        self.replicated(primary, replica, mode="wal")
+        reader = self.open(replica.path("a.db"), READ)
+        with self.assertRaises(OSError):
+            os.unlink(replica.path("a.db-shm"))
+        self.assertEqual(values(reader), ["a old"])
+
+    def test_truncation_is_refused_while_it_is_mapped(self):
+        primary, replica = self.pair()
+        self.replicated(primary, replica, mode="wal")
+        writer, reader = (self.open(node.path("a.db"), READ) for node in (primary, replica))
+        for node, script in itertools.product((primary, replica), (': > "$0"', 'truncate -s 3 "$0"')):
+            done = subprocess.run(["sh", "-c", script, node.path("a.db-shm")], capture_output=True, text=True, check=False)
+            self.assertIn("busy", done.stderr)
+        writer.execute(WRITE)
+        self.converged(primary, replica, "a.db", ["a old", "added"])
+        self.assertEqual(values(reader), ["a old", "added"])
 
 
 class Schema(IdentityCase):
