@@ -387,6 +387,13 @@ Result<net::ServerResponse> Api::verify(const net::ServerRequest& request,
   if (database.deleted())
     return make_error(Errc::not_found, "the database '" + database.name() + "' has no content");
   TRY_ASSIGN(VerifyReport report, verify_and_repair(request, database));
+  // The checksums describe the last replicated content, so the difference does not indicate a bad disk.
+  if (const auto& reports = context_.store->unreplicated();
+      !report.ok() && reports.differs_from_log(database.name())) {
+    return make_error(Errc::unsupported, "'" + database.name() +
+                                             "' cannot be verified, because it is not replicated: " +
+                                             reports.reason(database.name()));
+  }
   if (flag(request, "integrity")) {
     const auto copy = copy_to_temp(database, context_.store->tmp_dir(), request.cancelled);
     if (copy.has_error() && copy.error().code != Errc::corrupt) return copy.error();

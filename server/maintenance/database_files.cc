@@ -92,12 +92,15 @@ Result<void> match_page_size(sqlite3* source, sqlite3* destination, const std::s
   if (from == to) return {};
   TRY_ASSIGN(const std::string mode, query(destination, "PRAGMA journal_mode", name));
   if (mode != "wal") return {};
-  TRY_ASSIGN(const std::string now,
-             query(destination, "PRAGMA journal_mode=DELETE", name + " (leaving WAL mode)"));
-  if (now == "wal")
-    return make_error(Errc::busy,
-                      name + ": other connections keep it in WAL mode; try again when they are closed");
-  return {};
+  const auto now = query(destination, "PRAGMA journal_mode=DELETE", name + " (leaving WAL mode)");
+  if (now.has_error() && now.error().code != Errc::busy) return now.error();
+  if (now.has_value() && *now != "wal") return {};
+  return make_error(
+      Errc::busy,
+      fmt::format("{0} has a page size of {1} and the imported file has {2}, and SQLite cannot change "
+                  "it while connections are open; close them, or convert the file first with "
+                  "'PRAGMA journal_mode=DELETE; PRAGMA page_size={1}; VACUUM'",
+                  name, to, from));
 }
 
 Result<void> restore_in_transaction(const std::string& destination) {

@@ -27,6 +27,8 @@ Result<std::string> run_sluice(std::vector<std::string> arguments, const std::st
                                            "it was damaged or encrypted: then repeat the import");
   if (outcome.exit_code == 0) return outcome.message;
   std::string message = outcome.message;
+  constexpr std::string_view kPrefix = "sluice: ";  // the command that prints this error adds its own
+  if (message.starts_with(kPrefix)) message.erase(0, kPrefix.size());
   if (message.empty()) message = what + " exited with status " + std::to_string(outcome.exit_code);
   const bool busy = message.find("busy: ") != std::string::npos;
   return make_error(busy ? Errc::busy : Errc::io, message);

@@ -139,6 +139,32 @@ class UnreadableDestination(RestoreCase):
         self.restore("a.db", self.with_wal(self.outside("backup.db")))
 
 
+class OtherPageSize(RestoreCase):
+    def test_import_names_the_page_size_while_connections_are_open(self):
+        self.replicated("a.db", "wal")
+        self.connection_process(self.primary.path("a.db")).execute(CHANGED)
+        backup = self.database_file("backup.db", page_size=8192)
+        _, error = self.sluice("import", "--url", self.primary.url, "--replace", "--name", "a.db", backup, code=1)
+        self.assertIn("PRAGMA page_size=4096", error)
+        self.assertEqual(error.count("sluice:"), 1)
+        self.expect("a.db", 0)
+
+    def test_wal_of_the_previous_file_is_reported_until_it_is_removed(self):
+        path = self.with_wal(self.primary.path("a.db"))
+        self.expect("a.db", 50)
+        shutil.copyfile(self.database_file("backup.db", rows=300, page_size=1024, journal_mode="wal"), path)
+
+        def status():
+            return self.sluice("status", "--url", self.primary.url)[0]
+
+        wait_until(lambda: "another page size" in status(), 20, status)
+        _, error = self.sluice("verify", "--url", self.primary.url, "a.db", code=1)
+        self.assertIn("not replicated", error)
+        os.unlink(path + "-wal")
+        self.expect("a.db", 0)
+        self.assertNotIn("another page size", status())
+
+
 class ImportHelper(ClusterCase):
     user = ROOT
 
