@@ -24,6 +24,7 @@
 #include "server/roles/role_change.h"
 #include "server/status/virtual_files.h"
 #include "storage/copy_detection.h"
+#include "storage/data_directory_check.h"
 #include "storage/manifest/manifest_applier.h"
 #include "storage/manifest/manifest_file.h"
 #include "storage/timeline_store.h"
@@ -119,6 +120,7 @@ class NodeImpl final : public Node {
   std::optional<SharedLeaseState::HeldLease> inherited_lease_;  // left by the previous process
   bool remains_primary_ = false;                                // still primary under inherited_lease_
   cluster::PrimaryInfo primary_;                                // replica
+  VolumeStamper stamper_;
   StoreObserver observer_;
   fuse::ChangeNotifier notifier_;
   std::unique_ptr<NodeFiles> files_;
@@ -131,6 +133,7 @@ class NodeImpl final : public Node {
   Maintenance maintenance_;
   Scrubber scrubber_;
   ConnectionWatch watch_;
+  bool is_copy_ = false;  // the data directory was copied or restored before this start
   bool stopped_ = false;
 };
 
@@ -139,6 +142,7 @@ Result<void> NodeImpl::open_store() {
   // The operator's path may contain symbolic links. Nothing beneath it is followed (I12).
   TRY(real_file_system().make_directories(config_.data_dir));
   TRY_ASSIGN(options.data_dir, canonical_path(config_.data_dir));
+  TRY(storage::check_data_directory(real_file_system(), options.data_dir));
   TRY_ASSIGN(data_files_, file_system_beneath(options.data_dir));
   options.retention = retention(config_);
   options.keep_root_owner = config_.owner.has_value();
@@ -160,7 +164,9 @@ Result<void> NodeImpl::start() {
   ended_ = UniqueFd(::eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK));
   if (!ended_) return errno_error("eventfd", errno);
   TRY(open_store());
-  if (!is_hot_restart_) TRY(storage::renew_id_if_copied(*store_));
+  if (!is_hot_restart_) {
+    TRY_ASSIGN(is_copy_, storage::renew_id_if_copied(*store_));
+  }
   net::HttpServerOptions http_options;
   TRY_ASSIGN(http_options.listen, net::parse_host_port(config_.listen));
   http_options.upload_dir = store_->tmp_dir();
@@ -180,7 +186,7 @@ Result<void> NodeImpl::start() {
   events_ = std::make_unique<EventHub>(*store_, [this] {
     return PrimaryEvent{is_primary(), roles_->now()->primary_host()};
   });
-  observer_.set_events(events_.get());
+  observer_.set_listeners(events_.get(), &stamper_);
   store_->set_observer(&observer_);
   store_->manifest().set_listener([this] { observer_.on_manifest_changed(); });
   files_ = std::make_unique<NodeFiles>(file_sources());
@@ -206,6 +212,7 @@ Result<void> NodeImpl::start() {
   maintenance_.start(*store_, *fence_, store_->options().retention, config_.retention_interval_ms, [this] {
     return is_primary() ? storage::Database::Checkpoint::if_due : storage::Database::Checkpoint::none;
   });
+  stamper_.start(*store_);
   roles_->on_change([this](const std::shared_ptr<ServingRole>& next) {
     serve_http(next);
     events_->primary_changed();
@@ -372,7 +379,7 @@ Result<void> NodeImpl::mount(fuse::Observer& observer,
 // Order matters: commits made while the node was down are captured before clients can commit again, and no
 // request is served before the WAL tailer runs.
 Result<void> NodeImpl::start_primary(const storage::RecoveryPlan& plan) {
-  if (!is_hot_restart_ || store_->timelines().lineage().root == 0) begin_timeline(*store_);
+  if (!is_hot_restart_ || store_->timelines().lineage().root == 0) begin_timeline(*store_, is_copy_);
   Epoch epoch = store_->epochs().adopted();
   if (lease_ || remains_primary_) {
     epoch = lease_ ? lease_->epoch() : inherited_lease_->epoch;
@@ -496,7 +503,7 @@ Result<void> NodeImpl::stop() {
   if (role) role->release_mount();
   if (mount_) keep(mount_->stop(static_cast<int>(config_.unmount_wait_ms)));
   if (role) role->stop();
-  if (role) storage::stamp_volume(*store_);
+  stamper_.stop();
   observer_.set_publisher(nullptr);
   if (store_) store_->manifest_file().sync();
   if (lease_) keep(lease_->release(system_clock().now() + kLeaseDeadline));

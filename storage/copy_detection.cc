@@ -39,13 +39,18 @@ Result<bool> is_copied_volume(Store& store) {
   std::array<std::byte, kVolumeStampSize> bytes{};
   TRY((*file)->read_at(0, bytes));
   const VolumeStamp stored{load_le<std::uint64_t>(bytes.data()), load_le<std::uint64_t>(bytes.data() + 8)};
+  if (stored.inode == 0) return false;  // a power failure has interrupted stamp_volume()
   TRY_ASSIGN(const VolumeStamp actual, volume_stamp_of(**file));
   // Prefer the birth time: inode numbers are reused, and some file systems change them at each mount.
   if (stored.birth_ns != 0 && actual.birth_ns != 0) return stored.birth_ns != actual.birth_ns;
   return stored.inode != actual.inode;
 }
 
-Result<void> write_volume_stamp(Store& store) {
+}  // namespace
+
+// Syncs after the rename, so that a program that copies the running node's directory rarely sees the
+// temporary file vanish.
+Result<void> stamp_volume(Store& store) {
   const std::string path = volume_stamp_path(store);
   const std::string temporary = path + ".tmp";
   TRY_ASSIGN(const auto file, store.fs().open(temporary, {.write = true, .create = true}));
@@ -54,23 +59,17 @@ Result<void> write_volume_stamp(Store& store) {
   store_le<std::uint64_t>(bytes.data(), stamp.inode);
   store_le<std::uint64_t>(bytes.data() + 8, stamp.birth_ns);
   TRY(file->write_at(0, bytes));
-  TRY(file->sync_data());
   TRY(store.fs().rename(temporary, path));
+  TRY(file->sync_data());
   return store.fs().sync_directory(store.data_dir());
 }
 
-}  // namespace
-
-Result<void> renew_id_if_copied(Store& store) {
+Result<bool> renew_id_if_copied(Store& store) {
   TRY_ASSIGN(const bool copied, is_copied_volume(store));
   if (copied) TRY(store.renew_node_id());
-  stamp_volume(store);
-  return {};
-}
-
-void stamp_volume(Store& store) {
-  const Result<void> written = write_volume_stamp(store);
-  if (written.has_error()) LOG_WARN("cannot stamp the data directory: {}", written.error().message);
+  if (const Result<void> stamped = stamp_volume(store); stamped.has_error())
+    LOG_WARN("cannot stamp the data directory: {}", stamped.error().message);
+  return copied;
 }
 
 }  // namespace sluice::storage

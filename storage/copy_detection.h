@@ -7,11 +7,11 @@
 
 namespace sluice::storage {
 
-/// Renews the node id if the directory is a copy, then calls stamp_volume(). A directory without a stamp
-/// counts as the original. Call it at a cold start, before the id is used.
-Result<void> renew_id_if_copied(Store& store);
+/// Renews the node id if the directory is a copy, then calls stamp_volume(). Returns true for a copy. A
+/// directory without a stamp counts as the original. Call it at a cold start, before the id is used.
+Result<bool> renew_id_if_copied(Store& store);
 /// Replaces the stamp, so that earlier copies are detected even if they are written over the existing files.
-/// Logs a failure, which leaves the old stamp.
-void stamp_volume(Store& store);
+/// A failure leaves the old stamp, or a new one that may not be durable.
+Result<void> stamp_volume(Store& store);
 
 }  // namespace sluice::storage

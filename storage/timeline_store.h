@@ -33,6 +33,9 @@ struct TimelineEnd {
   /// The manifest's sequence number, stored under the empty name. 0 means unknown.
   void set_manifest(std::uint64_t sequence) { set("", Txid(sequence)); }
   std::uint64_t manifest() const { return get("").value(); }
+  /// True if the node ended the timeline on a copied or restored disk. Stored under the name "/".
+  void set_on_copy() { set("/", Txid(1)); }
+  bool on_copy() const { return get("/") != Txid(0); }
 };
 
 /// Thread-safe. Only the constructor, begin() and save() do file I/O or wait for it.

@@ -7,11 +7,24 @@
 namespace sluice::replication {
 namespace {
 
-// True if the replica's manifest has changed since this node left their last common timeline.
-bool lacks_metadata(const storage::Store& store, const storage::Lineage& own, const HistoryCheck& replica) {
+std::optional<std::uint64_t> last_common_timeline(const storage::Lineage& own, const HistoryCheck& replica) {
   const auto common = std::find_first_of(replica.timelines.rbegin(), replica.timelines.rend(),
                                          own.timelines.begin(), own.timelines.end());
-  if (common == replica.timelines.rend()) return false;
+  return common == replica.timelines.rend() ? std::nullopt : std::optional(*common);
+}
+
+// True if this node left the replica's history on a restored disk, rather than as a replica in a failover.
+bool continues_from_copy(const storage::Store& store, const storage::Lineage& own,
+                         const HistoryCheck& replica) {
+  const auto common = last_common_timeline(own, replica);
+  const auto end = common ? store.timelines().end_of(*common) : std::nullopt;
+  return end && end->on_copy();
+}
+
+// True if the replica's manifest has changed since this node left their last common timeline.
+bool lacks_metadata(const storage::Store& store, const storage::Lineage& own, const HistoryCheck& replica) {
+  const auto common = last_common_timeline(own, replica);
+  if (!common) return false;
   // A primary sends metadata before it is durable, so a crash may undo the last changes on the same disk.
   const bool same_node = replica.primary == NodeId(0) || replica.primary == store.node_id();
   if (same_node && *common == replica.timeline) return false;
@@ -28,7 +41,7 @@ Result<void> check_history(const storage::Store& store, const HistoryCheck& repl
   const auto is_known = [&store](const Positions::Entry& entry) { return store.find(entry.name) != nullptr; };
   const bool same_cluster = replica.root != 0 ? replica.root == own.root
                                               : std::any_of(positions.begin(), positions.end(), is_known);
-  if (same_cluster && replica.may_rewind) return {};
+  if (same_cluster && replica.may_rewind && !continues_from_copy(store, own, replica)) return {};
   const bool shared = replica.timeline == 0 || std::find(own.timelines.begin(), own.timelines.end(),
                                                          replica.timeline) != own.timelines.end();
   const auto end = store.timelines().end_of(replica.timeline);

@@ -197,7 +197,7 @@ std::vector<cluster::Member> Elector::adopted_members() const {
 
 Result<void> Elector::adopted(Epoch epoch) {
   // Epochs order an elected cluster's history. One timeline identifies it to replicas with a fixed upstream.
-  if (parts_.store.timelines().lineage().root == 0) begin_timeline(parts_.store);
+  if (parts_.store.timelines().lineage().root == 0) begin_timeline(parts_.store, false);
   return parts_.store.epochs().adopt(epoch, parts_.store.node_id());
 }
 

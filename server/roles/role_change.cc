@@ -15,10 +15,11 @@
 
 namespace sluice::server {
 
-void begin_timeline(storage::Store& store) {
+void begin_timeline(storage::Store& store, bool is_copy) {
   storage::TimelineEnd end;
   for (const auto& database : store.list()) end.set(database->name(), database->pos().txid);
   end.set_manifest(store.manifest().version().sequence);
+  if (is_copy) end.set_on_copy();
   const Result<void> begun = store.timelines().begin(std::move(end));
   if (begun.has_error()) LOG_WARN("cannot begin a new timeline: {}", begun.error().message);
 }

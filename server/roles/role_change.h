@@ -15,8 +15,9 @@ Result<storage::RecoveryPlan> prepare_role(storage::Store& store, storage::Recov
                                            const std::map<std::string, Error>& refused = {});
 
 /// Begins a timeline at the logged positions, before the primary captures anything. After a failure, which is
-/// logged, the old timeline continues.
-void begin_timeline(storage::Store& store);
+/// logged, the old timeline continues. `is_copy`: the data directory was copied or restored before this
+/// start.
+void begin_timeline(storage::Store& store, bool is_copy);
 
 /// True if the file system has enough free space for a role change.
 bool has_space(const std::string& directory);

@@ -13,6 +13,7 @@
 #include "replication/sender/publisher.h"
 #include "server/api/api.h"
 #include "server/config/config.h"
+#include "server/maintenance/volume_stamper.h"
 #include "server/roles/shared_lease_state.h"
 #include "server/status/status.h"
 #include "storage/manifest/manifest_recorder.h"
@@ -44,10 +45,14 @@ class StoreObserver final : public storage::DatabaseObserver {
     if (const auto to = publisher()) to->on_appended(database);
   }
   /// Call before the store is used.
-  void set_events(EventHub* events) { events_ = events; }
+  void set_listeners(EventHub* events, VolumeStamper* stamper) {
+    events_ = events;
+    stamper_ = stamper;
+  }
   void on_durable(storage::Database& database) override {
     if (const auto to = publisher()) to->on_durable(database);
     if (events_ != nullptr) events_->changed(database.name());
+    if (stamper_ != nullptr) stamper_->changed();
   }
   void on_removed(const std::string& name) override {
     if (const auto to = publisher()) to->on_removed(name);
@@ -60,6 +65,7 @@ class StoreObserver final : public storage::DatabaseObserver {
   }
 
   EventHub* events_ = nullptr;
+  VolumeStamper* stamper_ = nullptr;
   mutable Mutex mutex_;
   std::shared_ptr<replication::Publisher> publisher_ GUARDED_BY(mutex_);
   std::shared_ptr<const storage::ManifestRecorder> recorder_ GUARDED_BY(mutex_);

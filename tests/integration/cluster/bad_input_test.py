@@ -2,6 +2,7 @@
 
 import json
 import os
+import resource
 import socket
 import sqlite3
 import subprocess
@@ -80,6 +81,47 @@ class Resources(ClusterCase):
         _, err = self.sluice("mount", "--data", first.data, "--listen", f"127.0.0.1:{free_port()}", other, code=1)
         self.assertIn("in use", err)
         self.assertIn(str(first.process.pid), err)
+
+    def test_directory_with_other_files_is_left_alone(self):
+        home, mount = (os.path.join(self.root, name) for name in ("home", "mount"))
+        os.makedirs(os.path.join(home, "tmp"))
+        os.mkdir(mount)
+        os.chmod(home, 0o755)
+        upload = self.file("home/tmp/upload")
+        _, err = self.sluice("mount", "--data", home, "--listen", f"127.0.0.1:{free_port()}", mount, code=2)
+        self.assertIn("not a Sluice data directory", err)
+        self.assertTrue(os.path.exists(upload))
+        self.assertEqual((os.listdir(home), os.stat(home).st_mode & 0o777), (["tmp"], 0o755))
+
+    def test_backing_tree_is_not_a_data_directory(self):
+        first = self.node("first")
+        mount = os.path.join(self.root, "other")
+        os.mkdir(mount)
+        _, err = self.sluice("mount", "--data", first.data + "/fs", "--listen", f"127.0.0.1:{free_port()}", mount, code=2)
+        self.assertIn("inside the data directory", err)
+        self.assertEqual(os.listdir(first.path("")), [])
+
+    def test_creation_without_descriptors_leaves_no_file(self):
+        node = self.node("primary")
+        os.mkdir(node.path("files"))
+
+        @as_root()
+        def descriptors():
+            return len(os.listdir(f"/proc/{node.process.pid}/fd"))
+
+        limit = descriptors() + 50
+        with as_root():
+            resource.prlimit(node.process.pid, resource.RLIMIT_NOFILE, (limit, limit))
+        for directory in (node.path(""), node.path("files")):
+            before = set(os.listdir(directory))
+            created = {}
+            with self.assertRaisesRegex(OSError, "Too many open files"):
+                for number in range(1000):
+                    created[f"f{number}"] = os.open(os.path.join(directory, f"f{number}"), os.O_CREAT | os.O_RDWR)
+            for descriptor in created.values():
+                os.close(descriptor)
+            wait_until(lambda: descriptors() < limit - 40, 20, "the node closes the files")
+            self.assertEqual(set(os.listdir(directory)) - before, set(created))
 
     def test_data_directory_of_another_format(self):
         data = os.path.join(self.root, "data")

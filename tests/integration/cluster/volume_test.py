@@ -1,6 +1,7 @@
 """An empty, old or cloned disk never replaces newer data (I7, decision 0018)."""
 
 import os
+import pathlib
 import shutil
 import subprocess
 import unittest
@@ -28,7 +29,9 @@ def wipe(directory):
 
 @as_root()
 def copy_files(source, target):
-    subprocess.run(["cp", "-a", source + "/.", target], check=True, timeout=60)
+    """Copies as `cp -a` does. A running node may rename a temporary file meanwhile."""
+    done = subprocess.run(["cp", "-a", source + "/.", target], capture_output=True, text=True, timeout=60, check=False)
+    assert all(".tmp'" in line for line in done.stderr.splitlines()), done.stderr
 
 
 @as_root()
@@ -191,6 +194,33 @@ class StaticLease(ClusterCase):
             node.start()
             wait_same_position(self.replica, node, "a.db")
             self.assertEqual(count(node.path("a.db")), 21)
+
+    def test_former_primary_refuses_a_restored_primary(self):
+        restored = self.node("restored", start=False)
+        self.replica.stop()
+        wipe(restored.data)
+        copy_files(self.replica.data, restored.data)
+        write(self.primary, 10)
+        self.primary.stop()
+        restored.start()
+        self.primary.primary_url = restored.url
+        self.primary.start()
+        self.assert_refuses(self.primary, 20)
+
+    def test_backup_of_a_running_node_is_detected_after_a_crash(self):
+        @as_root()
+        def stamp(directory):
+            return pathlib.Path(directory, "volume").read_bytes()
+
+        before = node_id(self.replica)
+        backup = os.path.join(self.root, "backup")
+        copy_files(self.replica.data, backup)
+        write(self.primary, 10)
+        wait_until(lambda: stamp(self.replica.data) != stamp(backup), 20, "the replica replaces its stamp")
+        self.replica.kill()
+        copy_files(backup, self.replica.data)
+        self.replica.start()
+        self.assertNotEqual(node_id(self.replica), before)
 
     def test_clones_join_with_new_ids(self):
         nodes = [self.primary, self.replica]

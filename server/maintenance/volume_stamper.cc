@@ -1,0 +1,47 @@
+#include "server/maintenance/volume_stamper.h"
+
+#include "base/log.h"
+#include "storage/copy_detection.h"
+
+namespace sluice::server {
+
+void VolumeStamper::start(storage::Store& store) {
+  thread_ = std::thread([this, &store] { run(store); });
+}
+
+void VolumeStamper::changed() {
+  if (changed_.exchange(true)) return;
+  MutexLock lock(mutex_);
+  wake_.notify_all();
+}
+
+void VolumeStamper::stop() {
+  {
+    MutexLock lock(mutex_);
+    stopping_ = true;
+  }
+  wake_.notify_all();
+  if (thread_.joinable()) thread_.join();
+}
+
+void VolumeStamper::run(storage::Store& store) {
+  constexpr auto kInterval = std::chrono::seconds(1);
+  MonotonicTime earliest = monotonic_now();
+  bool failed_before = false;
+  for (bool last = false; !last;) {
+    {
+      MutexLock lock(mutex_);
+      while (!stopping_ && !changed_) wake_.wait(mutex_);
+      while (!stopping_ && monotonic_now() < earliest) wake_.wait_until(mutex_, earliest);
+      last = stopping_;
+    }
+    changed_ = false;
+    const Result<void> stamped = storage::stamp_volume(store);
+    if (stamped.has_error() && !failed_before)
+      LOG_WARN("cannot stamp the data directory: {}", stamped.error().message);
+    failed_before = stamped.has_error();
+    earliest = monotonic_now() + kInterval;
+  }
+}
+
+}  // namespace sluice::server
