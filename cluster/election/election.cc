@@ -88,8 +88,12 @@ class Election::Machine {
   }
 
   Result<void> force() {
-    if (const auto primary = ctx_.status.observation().primary)
-      return make_error(Errc::busy, primary->hostname + " is the primary; it can hand over without force");
+    if (is<Leader>()) return make_error(Errc::busy, "this node is already the primary");
+    // The store also names this node during a campaign, and briefly after a failed one.
+    const auto holder = ctx_.status.observation().primary;
+    if (holder && holder->url != ctx_.options.self.url)
+      return make_error(Errc::busy,
+                        holder->hostname + " holds the lease; a primary can hand over without force");
     ctx_.forced_until = ctx_.after(std::chrono::minutes(1));  // it must not take effect days later
     ctx_.retry_at = {};
     ctx_.failures = 0;

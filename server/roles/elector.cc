@@ -99,7 +99,9 @@ Result<void> Elector::promote(const std::string& node, bool force, bool passed_o
   const MonotonicTime deadline = system_clock().now() + kHandoverLimit;
   const cluster::Member self{parts_.store.node_id(), parts_.hostname, parts_.config.advertise_url, false};
   const cluster::ElectionStatus known = election_->status();
-  if (force && (node.empty() || !known.primary)) {
+  // A candidate holds the lease without being the primary.
+  const bool has_primary = known.primary && (known.primary->url != self.url || roles_.primary() != nullptr);
+  if (force && (node.empty() || !has_primary)) {
     if (node.empty() || cluster::has_name(self, node)) return election_->force(deadline);
     for (const cluster::Member& member : known.members)
       if (cluster::has_name(member, node)) return pass_on(member.url, "/v1/promote?force=1");

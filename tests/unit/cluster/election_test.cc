@@ -186,6 +186,26 @@ TEST(Election, ForceProceedsWithoutOtherMembers) {
   EXPECT_TRUE(forced.has_error()) << "there is a primary";
 }
 
+TEST(Election, ForceIsAcceptedWhileTheCandidateHoldsTheLease) {
+  World world(8, {});
+  ASSERT_TRUE(world.wait(30s, [&] { return world.settled(); }));
+  world.simulation().sleep(2s);
+  const std::size_t node = (*world.primary() + 1) % 3;
+  for (const std::size_t other : {(node + 1) % 3, (node + 2) % 3}) world.cut_off(other, true, true);
+  ASSERT_TRUE(world.wait(60s, [&] {
+    const ElectionStatus status = world.status(node);
+    return status.state == ElectionState::candidate && status.primary &&
+           status.primary->hostname == "node" + std::to_string(node);
+  })) << world.describe();
+  Result<void> forced;
+  world.simulation()
+      .machine(node)
+      .start("api", [&] { forced = world.election(node).force(MonotonicTime::max()); })
+      .reset();
+  ASSERT_TRUE(forced) << forced.error().message;
+  EXPECT_TRUE(world.wait(60s, [&] { return world.primary() == node; })) << world.describe();
+}
+
 TEST(Election, PrimaryWithoutQuorumStepsDown) {
   World world(12, {});
   ASSERT_TRUE(world.wait(30s, [&] { return world.settled(); }));
