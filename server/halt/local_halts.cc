@@ -199,28 +199,32 @@ void LocalHalts::end_forwarding(const std::string& database, int wait_ms, bool n
   const Result<void> taken = held.forwarding->end_forwarding(wait_ms);
   if (first && notify_primary) release_on_primary(database, held);
   MutexLock lock(mutex_);
+  const auto it = held_.find(database);
+  if (it == held_.end() || it->second.id != held.id) return;
   if (!taken.has_error()) {
-    const auto it = held_.find(database);
-    if (it != held_.end() && it->second.id == held.id) held_.erase(it);
+    held_.erase(it);
     any_ = !held_.empty();
     return;
   }
-  if (first) LOG_WARN("{}: {}; replication of this database is paused", database, taken.error().message);
+  it->second.open = false;  // a promotion may replace the WAL, and clients must not write to the new one
+  if (first)
+    LOG_WARN("{}: the halt has ended, but replication waits for a client's transaction: {}", database,
+             taken.error().message);
   if (timer_) timer_->again(database, kAgainMs);
 }
 
-void LocalHalts::end_all(int wait_ms, bool notify_primary) {
+void LocalHalts::end_all(bool notify_primary) {
   if (!any_) return;
   std::vector<std::string> names;
   {
     MutexLock lock(mutex_);
     for (const auto& [name, held] : held_) names.push_back(name);
   }
-  for (const std::string& name : names) end_forwarding(name, wait_ms, notify_primary);
+  for (const std::string& name : names) end_forwarding(name, 0, notify_primary);
 }
 
 void LocalHalts::stop() {
-  end_all(0, true);
+  end_all(true);
   std::unique_ptr<storage::apply::IdleTimer> timer;
   {
     MutexLock lock(mutex_);

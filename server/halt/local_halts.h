@@ -28,8 +28,8 @@ class LocalHalts final : public HaltApi, public fuse::WriteForwarding {
       EXCLUDES(mutex_);
   Result<void> end_halt(const std::string& database, const std::string& id) override EXCLUDES(mutex_);
   /// Ends all halts before the primary changes. Further commits fail, and every commit that the primary
-  /// accepted is in the log. A client whose transaction outlasts `wait_ms` keeps SQLite's lock.
-  void end_all(int wait_ms = 0) EXCLUDES(mutex_) { end_all(wait_ms, false); }
+  /// accepted is in the log. A client with an open transaction keeps SQLite's lock.
+  void end_all() EXCLUDES(mutex_) { end_all(false); }
   /// Ends all halts, notifies the primary and rejects new halts.
   void stop() EXCLUDES(mutex_);
 
@@ -49,7 +49,7 @@ class LocalHalts final : public HaltApi, public fuse::WriteForwarding {
     bool open = false;                                  ///< clients may write
     bool ending = false;
   };
-  void end_all(int wait_ms, bool notify_primary) EXCLUDES(mutex_);
+  void end_all(bool notify_primary) EXCLUDES(mutex_);
   Result<Held> begin(const std::string& database);
   /// Allows client writes. Returns false if the primary changed or the node began to stop in the meantime.
   bool open(const std::string& database, const Held& begun) EXCLUDES(mutex_);

@@ -13,8 +13,6 @@ namespace {
 
 constexpr auto kRepairDeadline = std::chrono::minutes(10);
 constexpr auto kRepairPoll = std::chrono::milliseconds(20);
-/// Wait for an open transaction to end; its commit is rejected.
-constexpr int kEndHaltsMs = 2000;
 
 }  // namespace
 
@@ -110,8 +108,7 @@ bool ReplicaRole::connected() const {
 }
 
 Result<void> ReplicaRole::hand_over(storage::RoleChangeLocks& held, storage::Incomplete incomplete) {
-  halts_->end_all(kEndHaltsMs);
-  follow(std::nullopt);
+  follow(std::nullopt);  // also ends the halts
   return storage::hand_over(*replica_, held, incomplete);
 }
 

@@ -117,10 +117,7 @@ class StoreReplica final : public Replica {
 
   Result<std::shared_ptr<ReplicaDatabase>> database(const std::string& name) override {
     MutexLock opening(opening_.of(name));
-    TRY_ASSIGN(const auto known, find(name));
-    if (known) return std::shared_ptr<ReplicaDatabase>(known);
-    TRY_ASSIGN(const auto database, store_.open_database(name));
-    TRY_ASSIGN(auto opened, open_one(database));
+    TRY_ASSIGN(auto opened, find_or_open(name));
     return std::shared_ptr<ReplicaDatabase>(std::move(opened));
   }
 
@@ -176,23 +173,41 @@ class StoreReplica final : public Replica {
     return {};
   }
 
-  Result<void> hand_over(RoleChangeLocks& held, Incomplete incomplete) {
+  /// Opens the database and takes its write locks. Fences its connections if a client keeps one of the locks,
+  /// because one client must not prevent a promotion.
+  Result<void> lock_out_clients(const std::string& name) {
     // Without a primary, nothing else retries a database that was stuck.
-    for (const auto& stored : store_.list()) {
-      const auto opened = this->database(stored->name());
-      if (opened.has_error())
-        return make_error(
-            Errc::unavailable,
-            stored->name() + " cannot be opened, so this node cannot lead: " + opened.error().message);
+    MutexLock opening(opening_.of(name));
+    TRY_ASSIGN(const auto database, find_or_open(name));
+    const Result<void> locked = database->take_write_locks();
+    if (!locked.has_error() || locked.error().code != Errc::busy) return locked;
+    LOG_WARN("{}: a client holds a write lock that the promotion needs; fencing the connections", name);
+    const Result<void> recovered = database->fence_and_recover();
+    {
+      MutexLock lock(mutex_);
+      databases_.erase(name);
     }
+    TRY(recovered);
+    TRY_ASSIGN(const auto reopened, find_or_open(name));
+    return reopened->take_write_locks();
+  }
+
+  Result<void> hand_over(RoleChangeLocks& held, Incomplete incomplete) {
+    const auto stored = store_.list();
+    TRY(for_each_in_parallel(stored.size(), [&](std::size_t i) -> Result<void> {
+      const Result<void> locked = lock_out_clients(stored[i]->name());
+      if (!locked.has_error()) return {};
+      return make_error(
+          Errc::unavailable,
+          stored[i]->name() + " is not ready, so this node cannot lead yet: " + locked.error().message);
+    }));
     std::vector<std::shared_ptr<LiveReplicaDatabase>> all;
     {
       MutexLock lock(mutex_);
       for (const auto& [name, database] : databases_) all.push_back(database);
     }
     for (const auto& database : all)
-      if (!database->usable() && (incomplete == Incomplete::refuse || !database->failed()))
-        return unusable(database->name());
+      if (database->failed() && incomplete == Incomplete::refuse) return unusable(database->name());
     TRY(for_each_in_parallel(all.size(), [&](std::size_t i) { return all[i]->prepare_hand_over(); }));
     if (incomplete == Incomplete::withhold) TRY(withhold_failed());
     timer_->stop();
@@ -228,6 +243,14 @@ class StoreReplica final : public Replica {
     if (stopped_) return make_error(Errc::cancelled, "the replica is stopped");
     const auto it = databases_.find(name);
     return it == databases_.end() ? nullptr : it->second;
+  }
+
+  /// The caller holds opening_.of(name).
+  Result<std::shared_ptr<LiveReplicaDatabase>> find_or_open(const std::string& name) {
+    TRY_ASSIGN(auto known, find(name));
+    if (known) return known;
+    TRY_ASSIGN(const auto database, store_.open_database(name));
+    return open_one(database);
   }
 
   Result<std::shared_ptr<LiveReplicaDatabase>> open_one(const std::shared_ptr<Database>& database) {

@@ -4,6 +4,7 @@
 
 #include "base/log.h"
 #include "storage/manifest/manifest_file.h"
+#include "storage/recovery/replica_recovery.h"
 #include "storage/replica/replica_opener.h"
 
 namespace sluice::storage::apply {
@@ -106,18 +107,49 @@ Result<void> LiveReplicaDatabase::quarantine() {
   return installer_.remove_snapshots();
 }
 
-Result<void> LiveReplicaDatabase::prepare_hand_over() {
+Result<void> LiveReplicaDatabase::take_write_locks() {
+  constexpr int kClientWaitMs = 1000;  // no database is writable meanwhile
+  MutexLock lock(apply_mutex_);
+  const Result<void> ended = forwarder_.end(kClientWaitMs);
+  if (health_.failed()) return {};  // the promotion refuses or withholds this copy
+  if (ended.has_error() && forwarder_.commit_pending())
+    return make_error(Errc::unavailable, "a forwarded commit is still in progress");
+  TRY(ended);
+  if (!files_.accepts_appends()) return {};
+  return files_.hold_write_locks(kClientWaitMs);
+}
+
+// I11: the locks of fenced connections stay on the old inodes. The log has every commit, so crash recovery
+// completes the database file. It runs while new opens wait, because it needs the files to itself.
+Result<void> LiveReplicaDatabase::fence_and_recover() {
+  MutexLock lock(apply_mutex_);
+  Store& store = context_.store;
+  stop_receiving();
   {
-    // A client that keeps these locks would make hand_over() fail after the point of no return.
-    MutexLock lock(apply_mutex_);
     MutexLock checkpoint_lock(checkpointer_.mutex());
-    if (files_.accepts_appends() && !files_.writer().holds_write_locks()) {
-      if (files_.live().lock(sqlite::ShmLock::write, 2, kReplicaLockWaitMs).has_error())
-        return make_error(Errc::unavailable,
-                          name_ + ": a process holds its write lock, so this node cannot lead");
-      files_.live().unlock(sqlite::ShmLock::write, 2);
-    }
+    if (files_.is_open()) files_.set_blocked(true);
+    checkpointer_.set_pending_snapshot(nullptr);  // recovery deals with its marker
+    MutexLock commit_lock(database_->commit_mutex());
+    files_.set_replacing(true);
   }
+  if (context_.options.locked != nullptr) context_.options.locked->remove(name_);
+  const auto recover = [&]() -> Result<void> {
+    TRY(database_->sync());  // decision 0001: the log is durable before the database file changes
+    TRY(checkpoint_retained_wal(store, name_));
+    TRY_ASSIGN(const Recovered recovered, recover_database(Placement{store}, *database_));
+    return recovered.lacks_space ? make_error(Errc::no_space, recovered.why) : Result<void>();
+  };
+  // After an error or a hot restart, the marker makes ReplicaOpener repeat the fence and the recovery.
+  const Result<void> marked = store.markers().create_unsynced(Marker::new_file, name_);
+  if (marked.has_error()) LOG_WARN("{}: {}", name_, marked.error().message);
+  const Result<void> recovered = context_.access.supersede(name_, recover);
+  context_.placement().forget_all(name_);
+  close();
+  TRY(recovered);
+  return store.markers().remove_unsynced(Marker::new_file, name_);
+}
+
+Result<void> LiveReplicaDatabase::prepare_hand_over() {
   const auto done = checkpointer_.run(Checkpointer::Record::if_due);
   return done.has_error() ? make_error(Errc::unavailable, done.error().message) : Result<void>();
 }

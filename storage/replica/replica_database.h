@@ -64,11 +64,14 @@ class LiveReplicaDatabase final : public ReplicaDatabase,
   bool try_become_idle() override EXCLUDES(apply_mutex_);
   /// Backfills as far as readers allow and records the position. True if nothing is left to do.
   bool idle_checkpoint() EXCLUDES(apply_mutex_);
-  /// True if this copy can serve on a primary.
-  bool usable() const { return !health_.failed() && !forwarder_.active(); }
   bool failed() const { return health_.failed(); }
-  /// Precedes hand_over(), while the promotion can still be cancelled. Errc::unavailable on a full disk,
-  /// or if a client keeps the write lock.
+  /// Ends a halt, takes WRITE and CKPT if the files are open, and keeps both. Errc::busy if a client holds
+  /// one of them; Errc::unavailable if that client's commit may still succeed.
+  Result<void> take_write_locks() EXCLUDES(apply_mutex_);
+  /// Fences all connections and brings the database file to the logged position. Even after an error, this
+  /// object must not be used again.
+  Result<void> fence_and_recover() EXCLUDES(apply_mutex_);
+  /// Precedes hand_over(), while the promotion can still be cancelled. Errc::unavailable on a full disk.
   Result<void> prepare_hand_over() EXCLUDES(apply_mutex_);
   /// See storage::hand_over().
   Result<void> hand_over(RoleChangeLocks& held) EXCLUDES(apply_mutex_);

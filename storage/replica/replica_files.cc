@@ -111,10 +111,10 @@ void ReplicaFiles::persist_locks(LiveFiles& files, const WalWriter& wal_writer) 
   if (held && context_.options.locked != nullptr) context_.options.locked->add(name_);
 }
 
-Result<void> ReplicaFiles::hold_write_locks() {
+Result<void> ReplicaFiles::hold_write_locks(int wait_ms) {
   if (writer().holds_write_locks()) return {};
   MutexLock checkpoint_lock(checkpoint_mutex_);
-  auto holder = WalWriter::resume(live(), index(), {true, kReplicaLockWaitMs});
+  auto holder = WalWriter::resume(live(), index(), {true, wait_ms});
   if (holder.has_error()) {
     live().unlock(sqlite::ShmLock::write, 2);
     return std::move(holder).error();

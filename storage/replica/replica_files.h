@@ -85,8 +85,8 @@ class ReplicaFiles final : public PageSource {
   std::unique_ptr<LiveFiles> release(State next);
   /// Makes the locks on `files` survive a hot restart. Call it once every permanent lock is held.
   void persist_locks(LiveFiles& files, const WalWriter& wal_writer);
-  /// Takes WRITE and CKPT and keeps them until the files are closed.
-  Result<void> hold_write_locks();
+  /// Takes WRITE and CKPT and keeps them until the files are closed. Errc::busy after `wait_ms`.
+  Result<void> hold_write_locks(int wait_ms = kReplicaLockWaitMs);
 
   /// WalWriter::begin(). Fails the database if another process has written to the WAL.
   Result<void> begin_append(bool adopt);

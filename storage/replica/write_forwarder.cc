@@ -294,12 +294,20 @@ Result<std::optional<LocalCommit>> WriteForwarder::make_change_set(OwnCommit nex
                     info.commit, info.timestamp_ms, size,      info.identity};
   std::optional<LocalCommit> made = next.made;
   own_.set(std::move(next));
+  awaits_response_ = true;
   return made;
 }
 
 void WriteForwarder::commit_ended(CommitOutcome outcome) {
   if (outcome == CommitOutcome::accepted) own_.accept();
   if (outcome == CommitOutcome::refused) own_.clear();
+  awaits_response_ = false;
+}
+
+bool WriteForwarder::commit_pending() const {
+  if (awaits_response_) return true;
+  const auto own = own_.get();
+  return own && own->accepted;
 }
 
 // ---- the change set returns from the primary ----

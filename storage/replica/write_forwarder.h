@@ -33,6 +33,8 @@ class WriteForwarder {
   Result<bool> ends_commit(std::uint64_t offset, ByteView data) const;
   Result<std::optional<LocalCommit>> make_commit(std::uint64_t offset, ByteView data, MonotonicTime deadline);
   void commit_ended(CommitOutcome outcome);
+  /// True while a commit waits for the primary's response, or is accepted but not logged.
+  bool commit_pending() const;
   /// Waits until the last accepted commit is logged or the deadline passes.
   void await_logged(MonotonicTime deadline) { (void)own_.await_logged(deadline); }
 
@@ -71,6 +73,7 @@ class WriteForwarder {
   ReplicaHealth& health_ = files_.health();
   const std::string& name_ = database_.name();
   std::atomic<State> state_{State::off};
+  std::atomic<bool> awaits_response_{false};  ///< from make_commit() until commit_ended()
   Epoch epoch_ GUARDED_BY(database_.commit_mutex());
   std::uint32_t pinned_mark_ = 0;  ///< the read mark that pin_wal() locked
   OwnCommitSlot own_{context_.store.fs()};

@@ -325,7 +325,7 @@ void refresh_held(Store& store, MountAccess& access) {
 namespace {
 
 /// Drops the frames after the retained ones: they are in the log, and may be torn.
-Result<void> checkpoint_retained_wal(Store& store, const std::string& name, const RetainedWal& retained) {
+Result<void> merge_retained_frames(Store& store, const std::string& name, const RetainedWal& retained) {
   FileSystem& fs = store.fs();
   const std::string path = store.backing_path(name);
   const std::string cut = store.tmp_dir() + "/" + escape_name(name) + ".wal";
@@ -382,20 +382,21 @@ Result<void> sync_names(Store& store) {
   return {};
 }
 
-Result<void> checkpoint_retained_wals(Store& store) {
-  for (const auto& database : store.list()) {
-    const std::string& name = database->name();
-    const auto retained = retained_wal(store, name);
-    if (retained.has_error() && affects_whole_node(retained.error())) return retained.error();
-    if (retained.has_value() && !*retained) continue;
-    const Result<void> done = retained.has_value() ? checkpoint_retained_wal(store, name, **retained)
-                                                   : Result<void>(retained.error());
-    if (done.has_error()) {
-      TRY_ASSIGN(const std::string moved, Placement{store}.quarantine(name, "unfit"));
-      LOG_ERROR("{}: {}; moved to {}, a snapshot is needed", name, done.error().message, moved);
-    }
-    TRY(store.markers().remove(Marker::retained_wal, name));
+Result<void> checkpoint_retained_wal(Store& store, const std::string& name) {
+  const auto retained = retained_wal(store, name);
+  if (retained.has_error() && affects_whole_node(retained.error())) return retained.error();
+  if (retained.has_value() && !*retained) return {};
+  const Result<void> done =
+      retained.has_value() ? merge_retained_frames(store, name, **retained) : Result<void>(retained.error());
+  if (done.has_error()) {
+    TRY_ASSIGN(const std::string moved, Placement{store}.quarantine(name, "unfit"));
+    LOG_ERROR("{}: {}; moved to {}, a snapshot is needed", name, done.error().message, moved);
   }
+  return store.markers().remove(Marker::retained_wal, name);
+}
+
+Result<void> checkpoint_retained_wals(Store& store) {
+  for (const auto& database : store.list()) TRY(checkpoint_retained_wal(store, database->name()));
   return {};
 }
 

@@ -99,7 +99,8 @@ Result<std::unique_ptr<Replica>> open_replica(Store& store, MountAccess& access,
 /// What a promotion does about a database that needs a snapshot; see Store::withhold().
 enum class Incomplete { refuse, withhold };
 /// Stops `replica` for a promotion, with all received changes durable in SQLite's files. Databases that
-/// clients are using go to `held`. Errc::unavailable, with nothing changed, if a database is not usable.
+/// clients are using go to `held`. Fences the connections of a database whose write locks a client keeps.
+/// Errc::unavailable if a database is not usable; the replica then keeps running.
 Result<void> hand_over(Replica& replica, RoleChangeLocks& held, Incomplete incomplete = Incomplete::refuse);
 
 /// After a primary's hot restart: invalidates the kernel's caches for databases that an interrupted role
@@ -117,6 +118,8 @@ Result<std::optional<RetainedWal>> retained_wal(const Store& store, const std::s
 /// Syncs the databases' directories before a new role is recorded. Otherwise a power loss could bring back a
 /// discarded WAL, which a primary would trust, or a finished journal, which a replica must not have.
 Result<void> sync_names(Store& store);
+/// Backfills the retained frames of one database, if it has any. No client may be able to use its files.
+Result<void> checkpoint_retained_wal(Store& store, const std::string& name);
 /// Backfills all retained frames. Runs before the mount, when no client has the files open.
 Result<void> checkpoint_retained_wals(Store& store);
 

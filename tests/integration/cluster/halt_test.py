@@ -1,5 +1,6 @@
 """Tests the halt lock, which lets clients of a replica write to one database (decision 0011)."""
 
+import glob
 import json
 import os
 import random
@@ -11,7 +12,7 @@ import time
 import unittest
 import urllib.parse
 
-from cases import BINARY, ClusterCase, as_root, connect, count, fill, integrity, wait_same_position, wait_until
+from cases import BINARY, OTHER_USER, ClusterCase, as_root, connect, count, fill, integrity, wait_same_position, wait_until
 from nodes import DIE_WITH_PARENT, SupervisedNode, TestFailure, user_prefix
 from proxy import Proxy
 from role_test import RoleCase
@@ -457,6 +458,43 @@ class Failover(RoleCase):
         one.wait_ready()
         for database, program in halted.items():
             self.expect_rows((two, one), database, program)
+
+    def test_open_transaction_does_not_prevent_a_promotion(self):
+        one, two = self.pair()
+        halted = Halted(self, two, "wal.db", program=IDLER)
+        halted.wait_rows(1)
+        writer = self.connection_process(two.path("wal.db"))
+        writer.execute("INSERT INTO t VALUES(900, 'forwarded')", "BEGIN", "DELETE FROM t")
+        one.kill()
+        two.tell("lead 2")
+        with self.assertRaises(sqlite3.OperationalError):
+            writer.execute("COMMIT")
+        db = connect(two.path("wal.db"))
+        self.addCleanup(db.close)
+        db.execute("INSERT INTO t VALUES(901, 'promoted')")
+        writer.close()
+        self.assertEqual(count(two.path("wal.db")), 102)
+        self.assertEqual(integrity(two.path("wal.db")), "ok")
+        two.verify("wal.db")
+
+    def test_promotion_with_an_open_transaction_keeps_a_retained_wal(self):
+        one, two = self.pair()
+        writer = self.connection_process(one.path("wal.db"))
+        writer.execute("SELECT count(*) FROM t")
+        reader = self.connection_process(one.path("wal.db"), OTHER_USER)  # a WAL that is open for writing prevents a halt
+        reader.execute("BEGIN", "SELECT count(*) FROM t")
+        writer.execute("INSERT INTO t VALUES(900, 'retained')")
+        writer.close()
+        self.hand_over(one, two, 2)
+        halted = Halted(self, one, "wal.db", program=DAWDLER)
+        halted.wait_rows(1)
+        two.kill()
+        with as_root():
+            self.assertTrue(glob.glob(one.data + "/**/retained-wal-*", recursive=True))
+        one.tell("lead 3")
+        self.assertEqual(count(one.path("wal.db")), 101)
+        self.assertEqual(integrity(one.path("wal.db")), "ok")
+        one.verify("wal.db")
 
     def test_halt_ends_when_primary_starts_new_epoch(self):
         one, two = self.pair()

@@ -1,5 +1,7 @@
 """Tests role changes while clients stay connected."""
 
+import contextlib
+import fcntl
 import os
 import sqlite3
 import subprocess
@@ -12,6 +14,11 @@ from nodes import DIE_WITH_PARENT, IO_PATH, Node, TestFailure, detach, fill_disk
 
 ROLE_NODE = os.environ.get("SLUICE_ROLE_NODE", "")
 CLIENT = script_command("role_client.py")
+
+
+def close_fenced(file):
+    with contextlib.suppress(OSError):
+        file.close()
 
 
 class RoleNode(Node):
@@ -288,6 +295,34 @@ class Roles(RoleCase):
         self.expect_all((one, two), {"wal.db": [("before", before), ("after", on_two.done())]})
         with open(one.log_path, encoding="utf-8") as log:
             self.assertNotIn("a snapshot is needed", log.read())
+
+    def test_read_locks_on_the_wal_index_do_not_prevent_a_promotion(self):
+        one, two = self.role_pair("reject")
+        other = self.connection_process(two.path("delete.db"))
+        other.execute("SELECT count(*) FROM t")
+        locks = {"write.db": 120, "checkpoint.db": 121}
+        for database, byte in locks.items():
+            db = connect(one.path(database))
+            fill(db, 10)
+            db.close()
+            self.wait_same(one, two, database)
+            index = open(two.path(database + "-shm"), "rb")  # pylint: disable=consider-using-with
+            self.addCleanup(close_fenced, index)
+            fcntl.lockf(index, fcntl.LOCK_SH, 1, byte)
+        with connect(one.path("checkpoint.db")) as db:
+            fill(db, 10, start=10)  # the lock keeps these rows in the replica's WAL
+        db.close()
+        self.wait_same(one, two, "checkpoint.db")
+        one.kill()
+        two.tell("lead 2")
+        other.execute("SELECT count(*) FROM t")  # connections to other databases are not fenced
+        for database, rows in (("write.db", 10), ("checkpoint.db", 20)):
+            db = connect(two.path(database))
+            self.addCleanup(db.close)
+            fill(db, 1, start=rows)
+            self.assertEqual(db.execute("SELECT count(*) FROM t").fetchone()[0], rows + 1)
+            self.assertEqual(integrity(two.path(database)), "ok")
+            two.verify(database)
 
     def test_promotion_fails_without_space_to_checkpoint_the_wal(self):
         """The node stays a replica and can be promoted once space is freed."""
