@@ -322,7 +322,6 @@ Result<void> LiveReplicaDatabase::begin_forwarding(const Pos& pos, Epoch epoch) 
 Result<void> LiveReplicaDatabase::end_forwarding(int wait_ms) {
   const MonotonicTime deadline = system_clock().now() + std::chrono::milliseconds(wait_ms);
   for (;; std::this_thread::sleep_for(std::chrono::milliseconds(1))) {  // SQLite signals no unlock
-    forwarder_.await_logged(deadline);
     MutexLock lock(apply_mutex_);
     if (!forwarder_.active() || !files_.is_open()) return {};
     const bool late = system_clock().now() >= deadline;

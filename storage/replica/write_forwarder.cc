@@ -148,9 +148,7 @@ Result<void> WriteForwarder::pin_wal() {
 bool WriteForwarder::lock_between_clients() {
   if (!files_.live().try_lock(ShmLock::write, 1)) return false;
   const auto own = own_.get();
-  if (!own || !own->accepted) return true;
-  files_.live().unlock(ShmLock::write, 1);
-  return false;
+  return !own || !own->accepted;
 }
 
 Result<void> WriteForwarder::end(int wait_ms) {

@@ -35,8 +35,6 @@ class WriteForwarder {
   void commit_ended(CommitOutcome outcome);
   /// True while a commit waits for the primary's response, or is accepted but not logged.
   bool commit_pending() const;
-  /// Waits until the last accepted commit is logged or the deadline passes.
-  void await_logged(MonotonicTime deadline) { (void)own_.await_logged(deadline); }
 
   // The caller holds the apply mutex.
   Result<void> begin(const Pos& pos, Epoch epoch);
@@ -45,7 +43,8 @@ class WriteForwarder {
   /// Ends forwarding because the primary has let another writer in. Errc::position if an accepted local
   /// commit had to be logged first.
   Result<void> yield_to_primary();
-  /// Takes WRITE if no client holds it and every accepted commit is logged.
+  /// Takes and keeps WRITE if no client holds it, so that a busy client cannot begin another commit. Returns
+  /// true once every accepted commit is logged too.
   bool lock_between_clients();
   /// Refuses new commits, logs the last accepted one and takes WRITE. Errc::busy after `wait_ms`.
   Result<void> end(int wait_ms);

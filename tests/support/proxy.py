@@ -3,12 +3,14 @@
 import random
 import socket
 import threading
+import time
 
 
 class Proxy:
     """Forwards connections on `port` to `target_port`. Thread-safe; close() ends its threads."""
 
     def __init__(self, target_port, seed=1):
+        self.stream_delay_s = 0  # applies to the primary's data on replication connections, not to API responses
         self.target_port = target_port
         self.random = random.Random(seed)
         self.lock = threading.Lock()
@@ -85,9 +87,13 @@ class Proxy:
             threading.Thread(target=self._pump, args=(server, client, True), daemon=True).start()
 
     def _pump(self, source, sink, from_primary):
+        is_stream = False
         try:
             while data := source.recv(1 << 18):
                 self.open_gate.wait()
+                is_stream = is_stream or (from_primary and data.startswith(b"HTTP/1.1 101"))
+                if is_stream and self.stream_delay_s:
+                    time.sleep(self.stream_delay_s)
                 if from_primary:
                     data = self._maybe_corrupt(data)
                 sink.sendall(data)

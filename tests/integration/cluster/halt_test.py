@@ -310,6 +310,29 @@ class Ends(HaltCase):
         halted.process.send_signal(signal.SIGCONT)
         self.assertEqual(halted.wait(), 3)
 
+    def test_halt_ends_between_the_commits_of_a_busy_client(self):
+        primary = self.node("primary")
+        self.make(primary, "app.db")
+        proxy = Proxy(primary.port)
+        self.addCleanup(proxy.close)
+        holder = self.node("holder", start=False)
+        holder.primary_url = f"http://127.0.0.1:{proxy.port}"
+        holder.start()
+        wait_same_position(primary, holder, "app.db")
+        halted = Halted(self, holder, "app.db", program=IDLER)
+        halted.wait_rows(1)
+        proxy.stream_delay_s = 0.1  # each commit returns on the stream after the next one has begun
+        db = connect(holder.path("app.db"), timeout=0)
+        self.addCleanup(db.close)
+        with self.assertRaisesRegex(sqlite3.OperationalError, "locked"):
+            for rows in range(1000):
+                db.execute("INSERT INTO t VALUES(?, 'busy')", (1000 + rows,))
+                if rows == 1:
+                    os.kill(int(halted.lines()[0]), signal.SIGUSR1)
+                time.sleep(0.02)
+        self.assertEqual(halted.wait(), 0)
+        self.expect_equal((primary, holder), "app.db", 100 + rows)
+
     def test_halt_survives_broken_connections(self):
         primary = self.node("primary")
         self.make(primary, "app.db")
