@@ -212,7 +212,8 @@ Result<void> NodeImpl::start() {
   maintenance_.start(*store_, *fence_, store_->options().retention, config_.retention_interval_ms, [this] {
     return is_primary() ? storage::Database::Checkpoint::if_due : storage::Database::Checkpoint::none;
   });
-  stamper_.start(*store_);
+  stamper_.start(*store_,
+                 !is_hot_restart_);  // only now, so that a copy is still detected after a failed start
   roles_->on_change([this](const std::shared_ptr<ServingRole>& next) {
     serve_http(next);
     events_->primary_changed();

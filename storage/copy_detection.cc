@@ -67,8 +67,6 @@ Result<void> stamp_volume(Store& store) {
 Result<bool> renew_id_if_copied(Store& store) {
   TRY_ASSIGN(const bool copied, is_copied_volume(store));
   if (copied) TRY(store.renew_node_id());
-  if (const Result<void> stamped = stamp_volume(store); stamped.has_error())
-    LOG_WARN("cannot stamp the data directory: {}", stamped.error().message);
   return copied;
 }
 

@@ -7,8 +7,8 @@
 
 namespace sluice::storage {
 
-/// Renews the node id if the directory is a copy, then calls stamp_volume(). Returns true for a copy. A
-/// directory without a stamp counts as the original. Call it at a cold start, before the id is used.
+/// Renews the node id and returns true if the directory is a copy. A directory without a stamp counts as the
+/// original. Call it at a cold start, before the id is used. A copy stays one until stamp_volume().
 Result<bool> renew_id_if_copied(Store& store);
 /// Replaces the stamp, so that earlier copies are detected even if they are written over the existing files.
 /// A failure leaves the old stamp, or a new one that may not be durable.

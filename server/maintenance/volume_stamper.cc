@@ -5,7 +5,8 @@
 
 namespace sluice::server {
 
-void VolumeStamper::start(storage::Store& store) {
+void VolumeStamper::start(storage::Store& store, bool stamp_now) {
+  if (stamp_now) stamp(store);
   thread_ = std::thread([this, &store] { run(store); });
 }
 
@@ -24,10 +25,16 @@ void VolumeStamper::stop() {
   if (thread_.joinable()) thread_.join();
 }
 
+void VolumeStamper::stamp(storage::Store& store) {
+  const Result<void> stamped = storage::stamp_volume(store);
+  if (stamped.has_error() && !failed_before_)
+    LOG_WARN("cannot stamp the data directory: {}", stamped.error().message);
+  failed_before_ = stamped.has_error();
+}
+
 void VolumeStamper::run(storage::Store& store) {
   constexpr auto kInterval = std::chrono::seconds(1);
   MonotonicTime earliest = monotonic_now();
-  bool failed_before = false;
   for (bool last = false; !last;) {
     {
       MutexLock lock(mutex_);
@@ -36,10 +43,7 @@ void VolumeStamper::run(storage::Store& store) {
       last = stopping_;
     }
     changed_ = false;
-    const Result<void> stamped = storage::stamp_volume(store);
-    if (stamped.has_error() && !failed_before)
-      LOG_WARN("cannot stamp the data directory: {}", stamped.error().message);
-    failed_before = stamped.has_error();
+    stamp(store);
     earliest = monotonic_now() + kInterval;
   }
 }

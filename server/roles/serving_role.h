@@ -39,6 +39,7 @@ class StoreObserver final : public storage::DatabaseObserver {
   }
   void on_manifest_changed() const {
     if (const auto to = publisher()) to->manifest_changed();
+    if (stamper_ != nullptr) stamper_->changed();
   }
   void on_appended(storage::Database& database) override {
     if (const auto to = recorder()) to->record_database(database);

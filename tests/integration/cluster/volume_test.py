@@ -3,6 +3,7 @@
 import os
 import pathlib
 import shutil
+import socket
 import subprocess
 import unittest
 
@@ -202,6 +203,9 @@ class StaticLease(ClusterCase):
         copy_files(self.replica.data, restored.data)
         write(self.primary, 10)
         self.primary.stop()
+        os.makedirs(restored.path(""), exist_ok=True)
+        with socket.create_server(("127.0.0.1", 0)) as taken:  # a failed start must not hide the copy
+            self.sluice("mount", "--data", restored.data, "--listen", f"127.0.0.1:{taken.getsockname()[1]}", restored.path(""), code=1)
         restored.start()
         self.primary.primary_url = restored.url
         self.primary.start()
