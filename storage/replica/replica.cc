@@ -194,6 +194,10 @@ class StoreReplica final : public Replica {
 
   Result<void> hand_over(RoleChangeLocks& held, Incomplete incomplete) {
     const auto stored = store_.list();
+    for (const auto& one : stored) {  // a promotion that is certain to fail must not fence any connection
+      TRY_ASSIGN(const auto known, find(one->name()));
+      if (known && known->failed() && incomplete == Incomplete::refuse) return unusable(one->name());
+    }
     TRY(for_each_in_parallel(stored.size(), [&](std::size_t i) -> Result<void> {
       const Result<void> locked = lock_out_clients(stored[i]->name());
       if (!locked.has_error()) return {};

@@ -108,7 +108,7 @@ Result<void> LiveReplicaDatabase::quarantine() {
 }
 
 Result<void> LiveReplicaDatabase::take_write_locks() {
-  constexpr int kClientWaitMs = 1000;  // no database is writable meanwhile
+  constexpr int kClientWaitMs = 1000;  // short: the cluster accepts no writes during a promotion
   MutexLock lock(apply_mutex_);
   const Result<void> ended = forwarder_.end(kClientWaitMs);
   if (health_.failed()) return {};  // the promotion refuses or withholds this copy
@@ -120,7 +120,7 @@ Result<void> LiveReplicaDatabase::take_write_locks() {
 }
 
 // I11: the locks of fenced connections stay on the old inodes. The log has every commit, so crash recovery
-// completes the database file. It runs while new opens wait, because it needs the files to itself.
+// completes the database file. Recovery needs exclusive access, so new opens wait.
 Result<void> LiveReplicaDatabase::fence_and_recover() {
   MutexLock lock(apply_mutex_);
   Store& store = context_.store;
@@ -128,7 +128,7 @@ Result<void> LiveReplicaDatabase::fence_and_recover() {
   {
     MutexLock checkpoint_lock(checkpointer_.mutex());
     if (files_.is_open()) files_.set_blocked(true);
-    checkpointer_.set_pending_snapshot(nullptr);  // recovery deals with its marker
+    checkpointer_.set_pending_snapshot(nullptr);  // recover_database() handles the snapshot's marker
     MutexLock commit_lock(database_->commit_mutex());
     files_.set_replacing(true);
   }
