@@ -290,9 +290,11 @@ void ConnectionFence::disconnect_from_wal(const ObserverSwitch::Use& observer, c
   finish(fenced);
 }
 
-// Every user holds a shared lock on the DMS byte. SQLite shrinks the file only under an exclusive one.
-bool ConnectionFence::is_index_mapped(const std::string& path) {
-  return revoker_.find_lock(path, F_WRLCK, static_cast<off_t>(sqlite::ShmLock::dms), 1) == F_RDLCK;
+// Every process that has mapped the wal-index holds a shared lock on the DMS byte. SQLite shrinks the file
+// only under an exclusive one.
+std::optional<bool> ConnectionFence::is_index_mapped(const std::string& path) {
+  const auto lock = revoker_.find_lock(path, F_WRLCK, static_cast<off_t>(sqlite::ShmLock::dms), 1);
+  return lock ? std::optional(*lock == F_RDLCK) : std::nullopt;
 }
 
 // ---- the fence ----
@@ -308,8 +310,9 @@ ConnectionFence::Fenced ConnectionFence::begin(const std::string& database, Hand
     return fenced;  // an ordinary file
   const bool connected = has_connections(file);
   if (connected)
-    LOG_INFO("{}: deleted, renamed or replaced while open; its connections fail until they are reopened",
-             database);
+    LOG_INFO(
+        "{}: its files are being deleted, renamed or replaced; open connections fail until they are reopened",
+        database);
   // A writer closes its journal just before it unlinks it.
   const bool committing = connected && node_at(database + "-journal") && revoker_.has_writer(database);
   if (connected) check_journals_until_ = monotonic_now() + kLateJournalWindow;

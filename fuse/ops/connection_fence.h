@@ -52,8 +52,9 @@ class ConnectionFence {
   /// Call before an unlink of such an -shm. Fences the connections, unless SQLite is removing the file.
   /// Waits for requests to the mount, so FUSE workers must not call it.
   void before_index_unlink(const std::string& database);
-  /// True if the -shm at `path` has a user that may have mapped it. Waits like before_index_unlink().
-  bool is_index_mapped(const std::string& path);
+  /// True if a process may have mapped the -shm at `path`; nullopt if the test fails. Waits like
+  /// before_index_unlink().
+  std::optional<bool> is_index_mapped(const std::string& path);
 
   /// False if no node can be stale or have an incarnation.
   bool was_used() const { return used_; }

@@ -304,7 +304,9 @@ void FileOps::setattr(Request request, InodeId id, const AttrChange& change) {
   if (!shrinks_index) return observe_truncate(std::move(request), *node, change);
   dispatcher_.post(
       [this, parked = std::make_shared<Request>(std::move(request)), index = *node, change] {
-        if (fence_.is_index_mapped(index.names->path)) return parked->error(EBUSY);
+        // SQLite truncates only by handle.
+        if (fence_.is_index_mapped(index.names->path).value_or(!change.by_handle))
+          return parked->error(EBUSY);
         observe_truncate(std::move(*parked), index, change);
       },
       &index_checks_);

@@ -25,11 +25,15 @@ NodeRevoker::~NodeRevoker() {
   stopped_.notify_all();
 }
 
-void NodeRevoker::run_and_wait(const std::string& path, std::function<void()> task) {
+bool NodeRevoker::run_in_time(std::function<void()> task) {
   const auto packaged = std::make_shared<std::packaged_task<void()>>(std::move(task));
   const std::future<void> done = packaged->get_future();
   tasks_.post([packaged] { (*packaged)(); });
-  if (done.wait_for(kRevokeWait) != std::future_status::ready)
+  return done.wait_for(kRevokeWait) == std::future_status::ready;
+}
+
+void NodeRevoker::run_and_wait(const std::string& path, std::function<void()> task) {
+  if (!run_in_time(std::move(task)))
     LOG_WARN("{}: the connections to the old file were not stopped in time; restart their application", path);
 }
 
@@ -45,7 +49,7 @@ void NodeRevoker::revoke(InodeId node, const std::string& path) {
 std::optional<int> NodeRevoker::find_lock(const std::string& path, short type, off_t offset, off_t length) {
   constexpr int kUnknown = -1;
   const auto found = std::make_shared<std::atomic<int>>(kUnknown);
-  run_and_wait(path, [=, this, mounted = mountpoint_ + "/" + path] {
+  (void)run_in_time([=, this, mounted = mountpoint_ + "/" + path] {
     const OwnThreads::Scope own(p_.own_threads);
     UniqueFd fd;
     if (confined::open(confined::absolute(mounted), O_RDONLY, 0, fd) != 0) return;

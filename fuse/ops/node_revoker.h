@@ -37,6 +37,7 @@ class NodeRevoker {
   void poison(const NodeView& index) EXCLUDES(mutex_);
 
  private:
+  bool run_in_time(std::function<void()> task);
   void run_and_wait(const std::string& path, std::function<void()> task);
   void write_poison(const NodeView& index);
   void sweep() EXCLUDES(mutex_);
