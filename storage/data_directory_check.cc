@@ -15,8 +15,8 @@ bool is_data_directory(FileSystem& fs, const std::string& path) {
   return has("/node.json") || (has("/lock") && has("/checksums"));
 }
 
-// Volumes bring lost+found and hidden entries, an operator may prepare fs/, and an interrupted first start
-// leaves empty directories.
+// A new volume may contain lost+found and hidden entries, an operator may prepare fs/, and an interrupted
+// first start leaves empty directories.
 bool may_precede_first_start(FileSystem& fs, const std::string& path, const DirEntry& entry) {
   if (entry.name.starts_with('.') || entry.name == "lost+found" || entry.name == "fs") return true;
   constexpr std::array kCreatedEmpty{"log", "checksums", "tmp", "state", "install"};

@@ -23,7 +23,8 @@ class WriterClassifier {
 
   /// True if SQLite cannot be the source of this write or truncation.
   bool is_external(const Op& op);
-  /// Records that `op` is part of a checkpoint, so that the handle's later writes skip some tests.
+  /// Records that `op` is part of a checkpoint, so that is_external() attributes the handle's later writes to
+  /// SQLite.
   void note_backfill(const Op& op) { checkpointer_ = op.handle; }
 
   /// True if `op` is the first write of a handle that has no journal. It must then run on a pool thread.

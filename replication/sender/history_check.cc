@@ -13,7 +13,7 @@ std::optional<std::uint64_t> last_common_timeline(const storage::Lineage& own, c
   return common == replica.timelines.rend() ? std::nullopt : std::optional(*common);
 }
 
-// True if this node left the replica's history on a restored disk, rather than as a replica in a failover.
+// True if this node ended the last common timeline when it started on a copied or restored data directory.
 bool continues_from_copy(const storage::Store& store, const storage::Lineage& own,
                          const HistoryCheck& replica) {
   const auto common = last_common_timeline(own, replica);

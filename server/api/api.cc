@@ -339,7 +339,9 @@ Result<net::ServerResponse> Api::import_upload(const net::ServerRequest& request
   // An application that opened the missing database has left an empty file.
   const bool occupied = has_file && !(is_regular && st.st_size == 0);
   // A file with hard links cannot become a database, and its other names must keep their content.
-  if ((occupied && existing == nullptr) || (is_regular && st.st_nlink > 1)) {
+  if (is_regular && st.st_nlink > 1 && !has_content)
+    return make_error(Errc::exists, "'" + name + "' has hard links; remove it, or choose another name");
+  if (occupied && existing == nullptr) {
     return make_error(Errc::exists,
                       "'" + name + "' is a file that is not a replicated database; choose another name");
   }

@@ -21,10 +21,7 @@ Result<std::string> run_sluice(std::vector<std::string> arguments, const std::st
   options.signals = ChildSignals::unblocked;
   // SQLite rolls back the transaction of a killed child. A kill in overwrite_target() leaves a partial file.
   TRY_ASSIGN(const ProcessOutcome outcome, run_process(std::move(options), kHelperDeadline, cancelled));
-  if (outcome.timed_out)
-    return make_error(Errc::cancelled, what +
-                                           " was cancelled or timed out; the database is unchanged, unless "
-                                           "it was damaged or encrypted: then repeat the import");
+  if (outcome.timed_out) return make_error(Errc::cancelled, what + " was cancelled or timed out");
   if (outcome.exit_code == 0) return outcome.message;
   std::string message = outcome.message;
   constexpr std::string_view kPrefix = "sluice: ";  // the command that prints this error adds its own
@@ -39,10 +36,15 @@ Result<std::string> run_sluice(std::vector<std::string> arguments, const std::st
 Result<void> restore_in_child(const std::string& source, const std::string& mountpoint,
                               const std::string& destination, bool owner_only,
                               const std::function<bool()>& cancelled) {
-  TRY(run_sluice(
+  const auto restored = run_sluice(
       {"internal-restore", owner_only ? "--private=true" : "--private=false", "--", mountpoint, destination},
-      source, cancelled));
-  return {};
+      source, cancelled);
+  if (restored.has_value()) return {};
+  Error error = restored.error();
+  if (error.code == Errc::cancelled)
+    error.message +=
+        "; a readable database is unchanged, but repeat the import over a damaged or encrypted one";
+  return error;
 }
 
 Result<std::string> integrity_check_in_child(const std::string& path,

@@ -310,7 +310,7 @@ class Ends(HaltCase):
         halted.process.send_signal(signal.SIGCONT)
         self.assertEqual(halted.wait(), 3)
 
-    def test_halt_ends_between_the_commits_of_a_busy_client(self):
+    def pair_with_proxy(self):
         primary = self.node("primary")
         self.make(primary, "app.db")
         proxy = Proxy(primary.port)
@@ -318,7 +318,12 @@ class Ends(HaltCase):
         holder = self.node("holder", start=False)
         holder.primary_url = f"http://127.0.0.1:{proxy.port}"
         holder.start()
+        holder.wait_ready()
         wait_same_position(primary, holder, "app.db")
+        return primary, proxy, holder
+
+    def test_halt_ends_between_the_commits_of_a_busy_client(self):
+        primary, proxy, holder = self.pair_with_proxy()
         halted = Halted(self, holder, "app.db", program=IDLER)
         halted.wait_rows(1)
         proxy.stream_delay_s = 0.1  # each commit returns on the stream after the next one has begun
@@ -334,15 +339,7 @@ class Ends(HaltCase):
         self.expect_equal((primary, holder), "app.db", 100 + rows)
 
     def test_halt_survives_broken_connections(self):
-        primary = self.node("primary")
-        self.make(primary, "app.db")
-        proxy = Proxy(primary.port)
-        self.addCleanup(proxy.close)
-        holder = self.node("holder", start=False)
-        holder.primary_url = f"http://127.0.0.1:{proxy.port}"
-        holder.start()
-        holder.wait_ready()
-        wait_same_position(primary, holder, "app.db")
+        primary, proxy, holder = self.pair_with_proxy()
         halted = Halted(self, holder, "app.db", 1000, 400)
         halted.wait_rows(1)
         chance = random.Random(1)
