@@ -142,8 +142,8 @@ Result<void> NodeImpl::open_store() {
   // The operator's path may contain symbolic links. Nothing beneath it is followed (I12).
   TRY(real_file_system().make_directories(config_.data_dir));
   TRY_ASSIGN(options.data_dir, canonical_path(config_.data_dir));
-  TRY(storage::check_data_directory(real_file_system(), options.data_dir));
   TRY_ASSIGN(data_files_, file_system_beneath(options.data_dir));
+  TRY(storage::check_data_directory(*data_files_, options.data_dir));
   options.retention = retention(config_);
   options.keep_root_owner = config_.owner.has_value();
   options.database.helpers = &pool_;

@@ -3,14 +3,16 @@
 #include <algorithm>
 #include <array>
 
+#include "base/confined.h"
+
 namespace sluice::storage {
 namespace {
 
 // A node creates its lock file after its directories, and before any other file.
-bool is_data_directory(FileSystem& fs, const std::string& path) {
+bool is_data_directory(const std::string& path) {
   const auto has = [&](const char* name) {
-    const auto exists = fs.exists(path + name);
-    return exists.has_value() && *exists;
+    struct stat st {};
+    return confined::stat(confined::absolute(path + name), st) == 0;
   };
   return has("/node.json") || (has("/lock") && has("/checksums"));
 }
@@ -30,13 +32,13 @@ bool may_precede_first_start(FileSystem& fs, const std::string& path, const DirE
 
 Result<void> check_data_directory(FileSystem& fs, const std::string& path) {
   for (std::string inner = path; inner.size() > 1; inner = parent_directory(inner)) {
-    if (!inner.ends_with("/fs") || !is_data_directory(fs, parent_directory(inner))) continue;
+    if (!inner.ends_with("/fs") || !is_data_directory(parent_directory(inner))) continue;
     return make_error(
         Errc::invalid_argument,
         fmt::format("{} is inside the data directory {}; give --data that directory, or a new one", path,
                     parent_directory(inner)));
   }
-  if (is_data_directory(fs, path)) return {};
+  if (is_data_directory(path)) return {};
   TRY_ASSIGN(const auto entries, fs.list(path));
   for (const DirEntry& entry : entries) {
     if (may_precede_first_start(fs, path, entry)) continue;
