@@ -180,10 +180,12 @@ std::string Computer::content(const std::string& database) {
 
 std::vector<std::string> Computer::quarantine(const std::string& database) const {
   std::vector<std::string> all;
-  const std::string directory = data_ + "/lost+found/" + database;
-  if (!std::filesystem::exists(directory)) return all;
-  for (const auto& entry : std::filesystem::directory_iterator(directory))
-    if (entry.path().extension() == ".db") all.push_back(lines_of(entry.path()));
+  // A report's copy is DATABASE/ID.db. Recovery moves the files that it cannot use to DATABASE-TAG-N/.
+  for (const auto& entry : std::filesystem::recursive_directory_iterator(data_ + "/lost+found")) {
+    const std::filesystem::path& path = entry.path();
+    const bool reported = path.parent_path().filename() == database && path.extension() == ".db";
+    if (entry.is_regular_file() && (reported || path.filename() == database)) all.push_back(lines_of(path));
+  }
   return all;
 }
 
