@@ -98,6 +98,8 @@ def read():
                     raise
         content["user_version"] = _connection.execute("PRAGMA user_version").fetchone()[0]
         content["integrity"] = _connection.execute("PRAGMA integrity_check(1)").fetchone()[0]
+        if "to get page" in content["integrity"] or "to get the page" in content["integrity"]:
+            raise sqlite3.OperationalError(content["integrity"])  # the check returns a failed read as a row
         return content
     finally:
         _connection.rollback()
