@@ -382,7 +382,8 @@ class Handoff(FileSetCase):
         self.primary.start()
         self.primary.wait_ready()
         self.replica.wait_ready()
-        self.assertEqual([read(self.replica.path(name)) for name in names], [(300, 0)] * len(names))
+        self.assertEqual([read(self.replica.path(name)) for name in names], [(300, 0)] * len(names),
+                         self.primary.log_tail(200) + self.replica.log_tail(100))
 
     def test_files_of_dead_clients_are_merged(self):
         victim = self.file("victim", "not a journal")
