@@ -57,6 +57,8 @@ Result<void> HaltedDatabase::attach(LockedFiles held, MonotonicTime deadline) {
   LiveFiles& files = *held_.files;
   const std::string& name = database_->name();
   if (held_.lock == LockedFiles::Lock::reserved) TRY(files.lock_exclusive(ms_until(deadline, kLockWaitMs)));
+  if (held_.lock == LockedFiles::Lock::unindexed)  // its readers hold READ0 during a transaction
+    TRY(files.lock(sqlite::ShmLock::read0, 1, ms_until(deadline, kLockWaitMs)));
   TRY(parts_.capture(name));
   TRY(files.write_wal_through_mount());
   const WalWriterOptions options{true, kLockWaitMs};
@@ -85,6 +87,7 @@ Result<void> HaltedDatabase::attach(LockedFiles held, MonotonicTime deadline) {
                                         database_->pos(), options));
   if (writer_->adopted_frames())
     return make_error(Errc::busy, name + ": a process has just left its WAL behind");
+  files.unlock(sqlite::ShmLock::read0, 1);
   return files.downgrade();
 }
 

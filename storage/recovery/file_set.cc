@@ -61,11 +61,15 @@ Result<CommittedView::Ptr> checkpointed_view(Store& store, const std::string& pa
 
 // The side file is synced first, so that a power loss cannot leave the database partly written without it.
 Result<void> write_view(FileSystem& fs, const CommittedView& view, const char* suffix) {
-  const std::string side_path = view.path() + suffix;
-  TRY_ASSIGN(const auto side, fs.open(side_path, {}));
+  TRY_ASSIGN(const auto side, fs.open(view.path() + suffix, {}));
   TRY(side->sync_data());
   TRY_ASSIGN(const auto file, fs.open(view.path(), {.write = true}));
-  TRY(view.write_to(*file));
+  return view.write_to(*file);
+}
+
+Result<void> merge_view(FileSystem& fs, const CommittedView& view, const char* suffix) {
+  const std::string side_path = view.path() + suffix;
+  TRY(write_view(fs, view, suffix));
   TRY(fs.unlink(side_path));
   return fs.sync_directory(parent_directory(side_path));
 }
@@ -119,11 +123,16 @@ Result<sqlite::CommittedView::FilePtr> committed_content(Store& store, const std
 Result<void> merge_file_set(Store& store, const std::string& path) {
   FileSystem& fs = store.fs();
   TRY_ASSIGN(const auto rolled_back, locked_rolled_back_view(store, path));
-  if (rolled_back != nullptr) TRY(write_view(fs, *rolled_back, "-journal"));
+  if (rolled_back != nullptr) TRY(merge_view(fs, *rolled_back, "-journal"));
   TRY_ASSIGN(const auto checkpointed, checkpointed_view(store, path));
-  if (checkpointed != nullptr) TRY(write_view(fs, *checkpointed, "-wal"));
+  if (checkpointed != nullptr) TRY(merge_view(fs, *checkpointed, "-wal"));
   TRY(unlink_if_exists(fs, path + "-shm"));
   return unlink_if_exists(fs, path + "-wal");
+}
+
+Result<void> backfill_wal(Store& store, const std::string& path) {
+  TRY_ASSIGN(const auto checkpointed, checkpointed_view(store, path));
+  return checkpointed != nullptr ? write_view(store.fs(), *checkpointed, "-wal") : Result<void>();
 }
 
 Result<void> merge_file_set_through_mount(Store& store, MountAccess& access, const std::string& name) {

@@ -24,8 +24,12 @@ Result<sqlite::CommittedView::FilePtr> committed_content(Store& store, const std
 /// (I1). Can be repeated after a crash. Takes the commit lock briefly.
 Result<void> merge_file_set(Store& store, const std::string& path);
 
-/// The same on a serving primary: writes through the mount, so that capture observes it, and empties the side
-/// files instead of removing them. The caller holds SQLite's EXCLUSIVE lock on the database `name`.
+/// Durably copies the WAL's commits to the database at the absolute `path`, and leaves the WAL as it is. No
+/// client may be in a transaction.
+Result<void> backfill_wal(Store& store, const std::string& path);
+
+/// merge_file_set() on a serving primary: writes through the mount, so that capture observes it, and empties
+/// the side files instead of removing them. The caller holds SQLite's EXCLUSIVE lock on the database `name`.
 Result<void> merge_file_set_through_mount(Store& store, MountAccess& access, const std::string& name);
 
 }  // namespace sluice::storage

@@ -91,7 +91,12 @@ Result<LockedFiles> RoleChangeLocks::hold_file(const std::string& name, Monotoni
   // An encrypted header may say WAL too, and RESERVED would not stop its writers.
   const bool wal_mode = has_wal || (format.has_value() && format->journaling != sqlite::Journaling::rollback);
   held.lock = wal_mode ? LockedFiles::Lock::exclusive : LockedFiles::Lock::reserved;
-  TRY(wal_mode ? held.files->lock_exclusive(wait_ms) : held.files->lock_reserved(wait_ms));
+  const Result<void> locked =
+      wal_mode ? held.files->lock_exclusive(wait_ms) : held.files->lock_reserved(wait_ms);
+  if (locked.has_error() && has_wal && access_.file_use(name + "-wal") == FileUse::open) {
+    if (auto unindexed = hold_unindexed(name, std::move(held.files))) return unindexed;
+  }
+  TRY(locked);
   // No WAL can appear or disappear now. If a halt created one meanwhile, this lock does not stop writers.
   TRY_ASSIGN(const bool has_wal_now, file_exists(store_.fs(), store_.backing_path(name) + "-wal"));
   if (has_wal_now != has_wal) return make_error(Errc::busy, name + ": its journal mode has just changed");
@@ -123,6 +128,20 @@ Result<LockedFiles> RoleChangeLocks::hold_live(const std::string& name, Monotoni
   if (read_index(held.files->mount_shm(), header) == sqlite::HeaderState::invalid)
     return make_error(Errc::busy, name + ": its wal-index is being rebuilt");
   held.files->retain_locks(true);  // the locks survive a hot restart into either role
+  if (hooks_.freed) hooks_.freed(name);
+  TRY(held.files->join_wal());
+  return held;
+}
+
+// A connection that cannot write -shm builds a private wal-index if it is the only one. It then holds SHARED
+// but not DMS, and switches to the shared wal-index in its first transaction after a writer has taken DMS.
+Result<LockedFiles> RoleChangeLocks::hold_unindexed(const std::string& name,
+                                                    std::unique_ptr<LiveFiles> files) {
+  LockedFiles held;
+  held.files = std::move(files);
+  held.lock = LockedFiles::Lock::unindexed;
+  TRY(held.files->lock_shared(0));
+  TRY(held.files->claim_index());
   if (hooks_.freed) hooks_.freed(name);
   TRY(held.files->join_wal());
   return held;
@@ -185,6 +204,7 @@ Result<void> RoleChangeLocks::note_stuck(const std::string& name) {
 Result<void> RoleChangeLocks::become_replica(const std::string& name, LockedFiles& held, int wait_ms) {
   const auto database = store_.find(name);
   if (held.converted || database == nullptr || database->deleted()) return {};
+  if (held.lock == LockedFiles::Lock::unindexed) return convert_unindexed(*database, held, wait_ms);
   if (held.lock != LockedFiles::Lock::live) {
     if (held.lock == LockedFiles::Lock::reserved) TRY(held.files->lock_exclusive(wait_ms));
     held.lock = LockedFiles::Lock::exclusive;
@@ -221,6 +241,24 @@ Result<void> RoleChangeLocks::convert_exclusive(Database& database, LockedFiles&
   }
   TRY(placement.reset_wal_only(name, database.page_size()));
   TRY(placement.empty_wal_index(name));
+  held.converted = true;
+  return {};
+}
+
+// The clients keep the WAL open, so it restarts in place. They hold READ0 during a transaction.
+Result<void> RoleChangeLocks::convert_unindexed(const Database& database, LockedFiles& held, int wait_ms) {
+  const std::string& name = database.name();
+  TRY_ASSIGN(const std::uint64_t size, file_size(held.files->wal(), held.files->wal_name()));
+  if (size > sqlite::kWalHeaderSize) {
+    TRY(note_retained_wal(store_, name, RetainedWal{}));
+    TRY(held.files->lock(ShmLock::read0, 1, wait_ms));
+    TRY(backfill_wal(store_, store_.backing_path(name)));
+    access_.invalidate(name, 0, 0);
+    TRY(store_.markers().remove(Marker::retained_wal, name));
+  }
+  if (size != sqlite::kWalHeaderSize)
+    TRY(held.files->write_wal(0, apply::make_fresh_wal_header(database.page_size(), 0).bytes));
+  held.files->unlock(ShmLock::read0, 1);
   held.converted = true;
   return {};
 }

@@ -24,6 +24,7 @@ class LiveFiles;
 struct LockedFiles {
   enum class Lock {
     live,       ///< clients are connected through a wal-index, whose write locks are held
+    unindexed,  ///< only read-only clients are connected, through private copies of the wal-index
     reserved,   ///< rollback mode: no client can begin to write
     exclusive,  ///< no client is using the database
   };
@@ -77,11 +78,13 @@ class RoleChangeLocks {
   Result<LockedFiles> try_hold(const std::string& name, MonotonicTime deadline);
   Result<LockedFiles> hold_file(const std::string& name, MonotonicTime deadline);
   Result<LockedFiles> hold_live(const std::string& name, MonotonicTime deadline);
+  Result<LockedFiles> hold_unindexed(const std::string& name, std::unique_ptr<apply::LiveFiles> files);
   Result<void> become_replica(const std::string& name, LockedFiles& held, int wait_ms);
   bool should_evict(const std::string& name, const Error& cause) EXCLUDES(mutex_);
   Result<void> evict(const std::string& name, const Error& cause) EXCLUDES(mutex_);
   Result<void> note_stuck(const std::string& name);
   Result<void> convert_exclusive(storage::Database& database, LockedFiles& held);
+  Result<void> convert_unindexed(const storage::Database& database, LockedFiles& held, int wait_ms);
   std::unique_ptr<LockedFiles> remove(const std::string& name) EXCLUDES(mutex_);
 
   Store& store_;

@@ -226,6 +226,15 @@ Result<void> LiveFiles::open_wal_as_writer(std::uint32_t page_size, int wait_ms)
   return open_wal(page_size, wait_ms);
 }
 
+Result<void> LiveFiles::claim_index() {
+  constexpr auto kDms = static_cast<std::uint64_t>(ShmLock::dms);
+  if (!mount_shm_) TRY(open_shm());
+  TRY(lock(ShmLock::write, 2, 0));
+  TRY(ofd_lock_wait(mount_shm_.get(), F_WRLCK, kDms, 1, 0));
+  TRY(resize_shm(0));
+  return ofd_lock(mount_shm_.get(), F_RDLCK, kDms, 1);
+}
+
 Result<void> LiveFiles::open_shm() {
   mount_shm_ = take_inherited_shm();
   inherited_shm_ = static_cast<bool>(mount_shm_);

@@ -50,6 +50,9 @@ class LiveFiles {
   /// its write locks can be taken. join_wal() opens -wal without changing it.
   Result<void> join_index(int wait_ms) { return open_index(wait_ms); }
   Result<void> join_wal();
+  /// Like join_index(), but acts as SQLite's first connection: takes WRITE and CKPT, and empties the
+  /// wal-index, which may be stale. Errc::busy if a client is using the wal-index.
+  Result<void> claim_index();
   /// Routes later WAL writes through the mount. On a primary, the kernel tracks the size of -wal from those
   /// writes.
   Result<void> write_wal_through_mount();

@@ -321,6 +321,32 @@ class ReadOnlyUser(MetadataCase):
         with as_user(OTHER_USER):
             self.assertEqual(count(second.path("app.db")), 3)
 
+    def test_idle_connection_does_not_delay_a_halt_or_a_demotion(self):
+        first, second = self.elected_pair()
+        names = {"untouched.db": 3, "written.db": 4, "halted.db": 4}
+        for name in names:
+            create(first, name)
+            wait_same_position(first, second, name)
+        second.stop()
+        second.start()  # its databases are idle now, so each reader builds a private wal-index
+        second.wait_ready()
+        readers = {name: self.connection_process(second.path(name), OTHER_USER) for name in names}
+        for reader in readers.values():
+            reader.execute("SELECT count(*) FROM t")
+        second.promote()
+        insert(second, "written.db")  # the reader's lock keeps the WAL from being removed
+        first.wait_ready()
+        self.sluice("run", "--url", first.url, "--halt", "halted.db", "--",
+                    "sqlite3", first.path("halted.db"), "INSERT INTO t DEFAULT VALUES")
+        first.promote()
+        second.wait_ready()
+        self.assertNotIn("open write transaction", second.log_tail(200))
+        for name, rows in names.items():
+            self.assertEqual(readers[name].value("SELECT count(*) FROM t"), rows)
+            insert(first, name)
+            wait_same_position(first, second, name)
+            self.assertEqual(readers[name].value("SELECT count(*) FROM t"), rows + 1)
+
     def test_reads_while_change_sets_stream_in(self):
         commits = 500
         primary, replica = self.pair()
