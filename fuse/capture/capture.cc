@@ -53,6 +53,7 @@ class CaptureImpl final : public Capture {
   }
   const CaptureCounters& counters() const override { return counters_; }
   void refuse_commits(bool refuse) override { context_.refuse_commits.store(refuse); }
+  bool has_open_copy() override;
   std::set<std::string> hand_over(const std::set<std::string>& in_use) override;
   void stop() override;
 
@@ -260,6 +261,14 @@ void CaptureImpl::stop() {
   }
   MutexLock lock(mutex_);
   databases_.clear();
+}
+
+bool CaptureImpl::has_open_copy() {
+  const std::vector<std::string> paths = context_.writers.paths();
+  return std::any_of(paths.begin(), paths.end(), [this](const std::string& path) {
+    const auto side = side_file(path);
+    return find(path) != nullptr || (side && find(side->base) != nullptr);
+  });
 }
 
 std::set<std::string> CaptureImpl::hand_over(const std::set<std::string>& in_use) {

@@ -55,6 +55,9 @@ class Capture : public Observer {
   /// I6. While true, commits that need a file operation fail with EIO: journal commits, unjournaled writes,
   /// removals and renames. Rollbacks succeed. To stop WAL commits, the caller holds SQLite's write locks.
   virtual void refuse_commits(bool refuse) = 0;
+  /// True while a program such as cp has a database's file open for writing. The kernel reports a close
+  /// asynchronously, so this can stay true for a moment after the program has exited. Takes no commit lock.
+  virtual bool has_open_copy() = 0;
   /// Replaces stop() when the node steps down and the mount already has another observer. Captures the
   /// remaining commits and makes them durable. Returns the databases for which that failed; their content is
   /// unknown. The caller holds SQLite's write locks on all databases except `in_use`, which have an open

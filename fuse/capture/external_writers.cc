@@ -29,6 +29,14 @@ void ExternalWriters::renamed(std::string_view from, std::string_view to) {
   }
 }
 
+std::vector<std::string> ExternalWriters::paths() const {
+  MutexLock lock(mutex_);
+  std::vector<std::string> all;
+  all.reserve(paths_.size());
+  for (const auto& [handle, path] : paths_) all.push_back(path);
+  return all;
+}
+
 bool ExternalWriters::has_file(std::string_view path) const {
   MutexLock lock(mutex_);
   return std::any_of(paths_.begin(), paths_.end(),

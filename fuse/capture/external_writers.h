@@ -4,6 +4,7 @@
 #include <map>
 #include <string>
 #include <string_view>
+#include <vector>
 
 #include "base/mutex.h"
 
@@ -23,6 +24,7 @@ class ExternalWriters {
   /// Follows the rename of a file or a directory.
   void renamed(std::string_view from, std::string_view to) EXCLUDES(mutex_);
 
+  std::vector<std::string> paths() const EXCLUDES(mutex_);
   bool has_file(std::string_view path) const EXCLUDES(mutex_);
   /// True if the database's file, WAL or journal has a writer.
   bool has_database(const std::string& name) const {

@@ -306,6 +306,9 @@ void PublisherImpl::drain() {
   MutexLock lock(mutex_);
   while (!drained_ && drained_changed_.wait_until(mutex_, deadline)) {
   }
+  if (!drained_)
+    LOG_WARN("a replica has not confirmed the last commits within {} ms; closing its stream",
+             options_.stop_wait_ms);
 }
 
 void PublisherImpl::check_drained() {

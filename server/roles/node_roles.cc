@@ -226,6 +226,9 @@ void NodeRoles::stop_writes(MonotonicTime deadline) {
     role->end_halts();
     mount_->hold_back_writers(true, stop_by_.load() - kForce);
     (void)hold_all(false);
+    // A copy gets the same time to end as a transaction.
+    while (role->capture().has_open_copy() && system_clock().now() + kSlice + kForce < stop_by_.load())
+      std::this_thread::sleep_for(kSlice);
     role->refuse_waiting();  // a commit waiting for a quorum holds SQLite's write lock
     role->capture().refuse_commits(true);
     const bool all = hold_all(false);  // a database may have been created in the meantime

@@ -10,6 +10,7 @@ import struct
 import subprocess
 import sys
 import threading
+import time
 
 from cases import BINARY, ClusterCase, connect, fill, wait_same_position, wait_until
 from nodes import SupervisedNode
@@ -384,6 +385,19 @@ class Handoff(FileSetCase):
         self.replica.wait_ready()
         self.assertEqual([read(self.replica.path(name)) for name in names], [(300, 0)] * len(names),
                          self.primary.log_tail(200) + self.replica.log_tail(100))
+
+    def test_handoff_waits_for_a_copy_to_be_closed(self):
+        self.hand_off()
+        self.replica.wait_ready()
+        with open(self.primary.path("copy.db"), "wb", buffering=0) as copy:
+            copy.write(content(self.create(self.outside("source.db"))))
+            stopping = threading.Thread(target=self.primary.stop)
+            stopping.start()
+            self.addCleanup(stopping.join)
+            wait_until(lambda: "handing over" in self.primary.log_tail(20), 30, "the handoff begins")
+            time.sleep(0.3)  # stands for the delay with which the kernel reports the close
+        self.replica.wait_primary()
+        self.assertEqual(read(self.replica.path("copy.db")), (300, 0))
 
     def test_files_of_dead_clients_are_merged(self):
         victim = self.file("victim", "not a journal")
