@@ -13,6 +13,9 @@ std::uint64_t crc64(ByteView data, std::uint64_t previous = 0);
 /// Running CRC-64/ISO. Value type; not thread-safe.
 class Crc64 {
  public:
+  /// Continues from the value() of the preceding bytes.
+  explicit Crc64(std::uint64_t previous) : crc_(previous) {}
+  Crc64() = default;
   void update(ByteView data) { crc_ = crc64(data, crc_); }
   std::uint64_t value() const { return crc_; }
 

@@ -1,10 +1,6 @@
 #include "storage/ltx/compactor.h"
 
-#include <lz4.h>
-
 #include <algorithm>
-
-#include "storage/ltx/page_rules.h"
 
 namespace sluice::ltx {
 namespace {
@@ -14,10 +10,8 @@ Error refused(std::size_t input, const std::string& what) {
 }
 
 /// Where the newest version of a page is.
-struct Location {
-  std::uint64_t offset;  ///< of the frame in its image
-  Pgno pgno;
-  std::uint32_t input;
+struct Location : IndexEntry {
+  std::uint32_t input = 0;
 };
 
 class Compactor {
@@ -42,7 +36,11 @@ class Compactor {
     }
     all_checksums_ = all_checksums_ && !image.header.no_checksum();
     last_ = image;
-    TRY(read_index(i, image.pages));
+    const auto index = read_page_index(inputs_[i].source, inputs_[i].size);
+    if (index.has_error() && index.error().code == Errc::corrupt)
+      return refused(i, "its page index changed while it was read");
+    TRY(index);
+    for (const IndexEntry& entry : *index) pages_.push_back({entry, static_cast<std::uint32_t>(i)});
     if (pages_.size() > merge_at_) drop_older_versions();
     return {};
   }
@@ -63,43 +61,6 @@ class Compactor {
       return refused(i, "its pre-apply checksum is not its predecessor's post-apply checksum");
     }
     return {};
-  }
-
-  /// verify() has shown that the index matches the frames.
-  Result<void> read_index(std::size_t i, std::uint32_t count) {
-    const CompactorInput& input = inputs_[i];
-    const std::uint64_t end = input.size - kTrailerSize - 8;
-    std::byte length_field[8];
-    TRY(input.source(end, length_field));
-    std::uint64_t at = end - load_be<std::uint64_t>(length_field);
-    Bytes piece;
-    for (std::uint32_t done = 0; done < count;) {
-      piece.resize(static_cast<std::size_t>(std::min<std::uint64_t>(kPieceSize, end - at)));
-      TRY(input.source(at, piece));
-      std::size_t used = 0;
-      // Parse only entries that are completely in the buffer.
-      while (done < count && (piece.size() - used >= kMaxIndexEntry || at + piece.size() == end)) {
-        const auto pgno = static_cast<std::uint32_t>(take_uvarint(piece, used));
-        const std::uint64_t offset = take_uvarint(piece, used);
-        take_uvarint(piece, used);
-        pages_.push_back({offset, Pgno(pgno), static_cast<std::uint32_t>(i)});
-        ++done;
-      }
-      if (used == 0) return refused(i, "its page index changed while it was read");
-      at += used;
-    }
-    return {};
-  }
-
-  /// 0 past the end, which verify() has excluded for an image that does not change.
-  static std::uint64_t take_uvarint(ByteView in, std::size_t& at) {
-    std::uint64_t value = 0;
-    for (unsigned shift = 0; at < in.size() && shift < 64; shift += 7) {
-      const auto byte = static_cast<std::uint64_t>(in[at++]);
-      value |= (byte & 0x7f) << shift;
-      if (byte < 0x80) break;
-    }
-    return value;
   }
 
   void drop_older_versions() {
@@ -156,20 +117,10 @@ class Compactor {
   }
 
   Result<void> read_page(const Location& location, Bytes& frame, ByteSpan page) const {
-    const Source& source = inputs_[location.input].source;
-    const int size = static_cast<int>(page.size());
-    std::byte head[kFrameHeadSize];
-    TRY(source(location.offset, head));
-    const auto packed = load_be<std::uint32_t>(head + kPageHeaderSize);
-    if (load_be<std::uint32_t>(head) != location.pgno.value() ||
-        packed > static_cast<std::uint32_t>(LZ4_compressBound(size))) {
+    frame.resize(location.length);
+    TRY(inputs_[location.input].source(location.offset, frame));
+    if (decode_page(frame, location.pgno, page).has_error())
       return refused(location.input, "the image changed while it was read");
-    }
-    frame.resize(packed);
-    TRY(source(location.offset + kFrameHeadSize, frame));
-    const int got = LZ4_decompress_safe(reinterpret_cast<const char*>(frame.data()),
-                                        reinterpret_cast<char*>(page.data()), static_cast<int>(packed), size);
-    if (got != size) return refused(location.input, "the image changed while it was read");
     return {};
   }
 

@@ -5,6 +5,7 @@
 #include <vector>
 
 #include "base/check.h"
+#include "storage/ltx/lz4_frame.h"
 #include "storage/ltx/page_packer.h"
 #include "storage/ltx/page_rules.h"
 
@@ -30,6 +31,7 @@ struct Encoder::State {
 
   bool open = false;
   Header header;
+  Dialect dialect = Dialect::change_set;
   Sink sink;
   std::optional<PageRules> rules;
   Crc64 crc;
@@ -73,16 +75,23 @@ struct Encoder::State {
   }
 
   Result<void> put_page(Pgno pgno, ByteView page, ByteView block) {
-    TRY(reserve_space(kFrameHeadSize + block.size()));
+    TRY(reserve_space(kFrameHeadSize + kLz4FrameOverhead + block.size()));
     const std::uint64_t offset = position();
     std::byte* const head = buffer.get() + used;
     store_be<std::uint32_t>(head, pgno.value());
-    store_be<std::uint16_t>(head + 4, kPageFlagSized);
-    store_be<std::uint32_t>(head + kPageHeaderSize, static_cast<std::uint32_t>(block.size()));
-    std::memcpy(head + kFrameHeadSize, block.data(), block.size());
-    crc.update(ByteView(head, kFrameHeadSize));
+    std::size_t length = 0;
+    if (dialect == Dialect::backup) {
+      store_be<std::uint16_t>(head + 4, 0);
+      length = kPageHeaderSize + write_lz4_frame(page, block, head + kPageHeaderSize);
+      crc.update(ByteView(head, kPageHeaderSize));
+    } else {
+      store_be<std::uint16_t>(head + 4, kPageFlagSized);
+      store_be<std::uint32_t>(head + kPageHeaderSize, static_cast<std::uint32_t>(block.size()));
+      std::memcpy(head + kFrameHeadSize, block.data(), block.size());
+      length = kFrameHeadSize + block.size();
+      crc.update(ByteView(head, kFrameHeadSize));
+    }
     crc.update(page);
-    const std::size_t length = kFrameHeadSize + block.size();
     used += length;
 
     std::byte entry[kMaxIndexEntry];
@@ -95,7 +104,7 @@ struct Encoder::State {
 Encoder::Encoder() : state_(std::make_unique<State>()) {}
 Encoder::~Encoder() = default;
 
-Result<void> Encoder::begin(const Header& header, Sink sink, ThreadPool* helpers) {
+Result<void> Encoder::begin(const Header& header, Sink sink, ThreadPool* helpers, Dialect dialect) {
   State& s = *state_;
   s.open = false;
   s.packer.reset();
@@ -104,6 +113,7 @@ Result<void> Encoder::begin(const Header& header, Sink sink, ThreadPool* helpers
   s.used = 0;
   s.index.clear();
   s.header = header;
+  s.dialect = dialect;
   s.sink = std::move(sink);
   s.rules.emplace(header);
   s.crc = {};

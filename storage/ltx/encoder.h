@@ -26,9 +26,11 @@ class Encoder {
 
   /// Errc::invalid_argument if the header violates the specification. If `helpers` is set, its threads help
   /// to compress large images.
-  Result<void> begin(const Header& header, Sink sink, ThreadPool* helpers = nullptr);
+  Result<void> begin(const Header& header, Sink sink, ThreadPool* helpers = nullptr,
+                     Dialect dialect = Dialect::change_set);
   /// Errc::invalid_argument if the page is out of order, above header.commit, the lock page or the wrong
-  /// size. Snapshots (min TXID 1) need every page 1…commit. `block` is optional output of pack_page().
+  /// size. Snapshots (min TXID 1) need every page 1…commit. `block` is optional output of pack_page(). In
+  /// Dialect::backup, a block that is as long as the page is ignored, and the page is stored uncompressed.
   Result<void> add_page(Pgno pgno, ByteView page, ByteView block = {});
   /// Writes terminator, page index and trailer. `post_apply` must be kEmptyChecksum when commit is 0, and
   /// Checksum{} when the header says no checksums.

@@ -72,17 +72,17 @@ void write_header(const Header& h, ByteSpan out) {
   store_be<std::uint32_t>(p + kWalSalt1At, h.wal_salt1);
   store_be<std::uint32_t>(p + kWalSalt2At, h.wal_salt2);
   store_be<std::uint64_t>(p + kNodeIdAt, h.node_id);
-  std::fill(out.begin() + kReservedAt, out.end(), std::byte{0});
+  std::copy(h.reserved.begin(), h.reserved.end(), p + kReservedAt);
 }
 
-Result<Header> parse_header(ByteView in) {
+Result<Header> parse_header(ByteView in, Dialect dialect) {
   if (in.size() < kHeaderSize) {
     return make_error(Errc::corrupt,
                       fmt::format("LTX header: {} bytes where {} are needed", in.size(), kHeaderSize));
   }
   const std::byte* p = in.data();
   if (as_text(in.first(kMagic.size())) != kMagic) return broken("the magic is not LTX1");
-  if (!all_zero(in.subspan(kReservedAt, kHeaderSize - kReservedAt)))
+  if (dialect == Dialect::change_set && !all_zero(in.subspan(kReservedAt, kHeaderSize - kReservedAt)))
     return broken("reserved bytes are not zero");
   Header h;
   h.flags = load_be<std::uint32_t>(p + kFlagsAt);
@@ -97,6 +97,7 @@ Result<Header> parse_header(ByteView in) {
   h.wal_salt1 = load_be<std::uint32_t>(p + kWalSalt1At);
   h.wal_salt2 = load_be<std::uint32_t>(p + kWalSalt2At);
   h.node_id = load_be<std::uint64_t>(p + kNodeIdAt);
+  std::copy_n(p + kReservedAt, h.reserved.size(), h.reserved.begin());
   TRY(validate(h));
   return h;
 }

@@ -1,7 +1,8 @@
-// LTX version 3 with block-compressed pages: header, trailer and limits. Integers are big-endian. See
+// LTX version 3: header, trailer and limits. Integers are big-endian. See
 // docs/internals/formats.md for the byte layout.
 #pragma once
 
+#include <array>
 #include <cstdint>
 #include <string>
 
@@ -17,6 +18,11 @@ inline constexpr std::size_t kPageHeaderSize = 6;  ///< u32 pgno, u16 flags
 inline constexpr std::uint32_t kFlagNoChecksum = 0x2;
 inline constexpr std::uint16_t kPageFlagSized = 0x1;  ///< u32 compressed size and an LZ4 block follow
 
+enum class Dialect {
+  change_set,  ///< each page is an LZ4 block, and the header's reserved bytes are zero
+  backup,      ///< pages are written as LZ4 frames, which every Litestream 0.5 reads; both forms are read
+};
+
 struct Header {
   std::uint32_t flags = 0;
   std::uint32_t page_size = 0;
@@ -30,6 +36,7 @@ struct Header {
   std::uint32_t wal_salt1 = 0;
   std::uint32_t wal_salt2 = 0;
   std::uint64_t node_id = 0;
+  std::array<std::byte, 20> reserved{};
 
   bool is_snapshot() const { return min_txid == Txid(1); }
   bool no_checksum() const { return (flags & kFlagNoChecksum) != 0; }
@@ -44,7 +51,8 @@ struct Trailer {
 /// The specification's Header.Validate; Errc::corrupt with the broken rule.
 Result<void> validate(const Header& header);
 void write_header(const Header& header, ByteSpan out);  ///< out.size() == kHeaderSize
-Result<Header> parse_header(ByteView in);               ///< at least kHeaderSize bytes; validates
+/// Validates the header. `in` has at least kHeaderSize bytes.
+Result<Header> parse_header(ByteView in, Dialect dialect = Dialect::change_set);
 void write_trailer(const Trailer& trailer, ByteSpan out);
 Trailer parse_trailer(ByteView in);
 

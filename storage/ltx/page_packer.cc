@@ -37,6 +37,13 @@ std::size_t pack_page(ByteView page, ByteSpan block) {
   return static_cast<std::size_t>(packed);
 }
 
+bool unpack_page(ByteView block, ByteSpan page) {
+  const int size = static_cast<int>(page.size());
+  return LZ4_decompress_safe(reinterpret_cast<const char*>(block.data()),
+                             reinterpret_cast<char*>(page.data()), static_cast<int>(block.size()),
+                             size) == size;
+}
+
 struct PagePacker::Batch {
   std::vector<Pgno> pages;
   Bytes content;

@@ -17,6 +17,8 @@ namespace sluice::ltx {
 std::size_t packed_bound(std::uint32_t page_size);
 /// Compresses `page` into `block` (at least packed_bound() bytes) and returns the size. Thread-safe.
 std::size_t pack_page(ByteView page, ByteSpan block);
+/// Reverses pack_page(). Returns false unless `block` holds exactly one page. Thread-safe.
+bool unpack_page(ByteView block, ByteSpan page);
 
 /// Each page becomes an LZ4 block of its own. Not thread-safe.
 class PagePacker {

@@ -14,7 +14,9 @@ inline constexpr std::size_t kPieceSize = std::size_t{1} << 20;     ///< maximum
 /// Validates the sequence of page numbers in one image. Value type.
 class PageRules {
  public:
-  explicit PageRules(const Header& header) : header_(header), lock_page_(lock_page(header.page_size)) {}
+  /// `last` is the page that precedes the next one.
+  explicit PageRules(const Header& header, Pgno last = Pgno(0))
+      : header_(header), lock_page_(lock_page(header.page_size)), last_(last) {}
 
   /// Returns an error message if `pgno` cannot be the next page, otherwise an empty string.
   std::string next(Pgno pgno) {
