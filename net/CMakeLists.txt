@@ -1,7 +1,7 @@
-# URLs, byte streams, and the HTTP client and server. No header exposes Beast or libcurl.
+# URLs, byte streams, the HTTP client and server, and S3. No header exposes Beast or libcurl.
 # The server is SEPARATE because Beast makes it the slowest file to compile.
 sluice_library(sluice_net SEPARATE http_server.cc)
-target_link_libraries(sluice_net PUBLIC sluice_base PRIVATE Boost::json Boost::url CURL::libcurl)
+target_link_libraries(sluice_net PUBLIC sluice_base PRIVATE Boost::json Boost::url CURL::libcurl OpenSSL::Crypto)
 if(SLUICE_FUZZ)
   # clang 14 cannot compile coroutines with this check.
   set_source_files_properties(http_server.cc PROPERTIES COMPILE_OPTIONS "-O0;-fno-sanitize=function" SKIP_PRECOMPILE_HEADERS ON)

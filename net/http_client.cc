@@ -20,8 +20,10 @@ namespace {
 
 using std::chrono::milliseconds;
 
-constexpr std::size_t kIdleChannels = 4;
-constexpr std::size_t kShownBody = 300;  ///< bytes of a response in an error message
+constexpr std::size_t kIdleChannels = 16;
+constexpr std::size_t kLargeBody = 4u << 20;
+constexpr long kLargeBuffer = 256 * 1024;  ///< bytes per read; the default is 16 KiB
+constexpr std::size_t kShownBody = 300;    ///< bytes of a response in an error message
 
 struct FreeEasy {
   void operator()(CURL* easy) const { curl_easy_cleanup(easy); }
@@ -247,14 +249,18 @@ class CurlClient final : public HttpClient {
   }
 
   /// Runs the transfer to its end. Returns kDeadlinePassed after a timeout or cancel().
-  CURLcode drive(CURLM* multi, const Transfer& transfer, MonotonicTime deadline) {
+  CURLcode drive(CURLM* multi, Transfer& transfer, MonotonicTime deadline) {
     constexpr auto kAskInterval = std::chrono::seconds(3);
     MonotonicTime asked{};
+    curl_off_t sent_bytes = 0;
     while (!cancelled_) {
       int running = 0;
       if (curl_multi_perform(multi, &running) != CURLM_OK) return CURLE_FAILED_INIT;
       int left = 0;
       if (const CURLMsg* message = curl_multi_info_read(multi, &left)) return message->data.result;
+      const curl_off_t sent_before = sent_bytes;  // libcurl sends a body in memory without a callback
+      curl_easy_getinfo(transfer.easy, CURLINFO_SIZE_UPLOAD_T, &sent_bytes);
+      if (sent_bytes != sent_before) transfer.last_progress = monotonic_now();
       long wait_ms = curl_wait_ms(phase_deadline(transfer, deadline));
       if (wait_ms == 0) break;
       if (options_.keep_waiting && transfer.sent != 0) {
@@ -282,6 +288,7 @@ class CurlClient final : public HttpClient {
     set(CURLOPT_PROTOCOLS_STR, "http,https");
     set(CURLOPT_HTTP_VERSION, static_cast<long>(CURL_HTTP_VERSION_1_1));
     set(CURLOPT_PATH_AS_IS, 1L);
+    if (options_.max_body > kLargeBody) set(CURLOPT_BUFFERSIZE, kLargeBuffer);
     if (!options_.use_proxy || url.address.loopback()) set(CURLOPT_PROXY, "");
     // libcurl divides this time among the host's addresses.
     set(CURLOPT_CONNECTTIMEOUT_MS, std::max(1L, curl_wait_ms(phase_deadline(transfer, deadline))));
@@ -293,9 +300,6 @@ class CurlClient final : public HttpClient {
     if (!options_.ca_file.empty()) set(CURLOPT_CAINFO, options_.ca_file.c_str());
     if (!options_.cert_file.empty()) set(CURLOPT_SSLCERT, options_.cert_file.c_str());
     if (!options_.key_file.empty()) set(CURLOPT_SSLKEY, options_.key_file.c_str());
-    if (!request.user.empty()) set(CURLOPT_USERNAME, request.user.c_str());
-    if (!request.password.empty()) set(CURLOPT_PASSWORD, request.password.c_str());
-    if (!request.aws_sigv4.empty()) set(CURLOPT_AWS_SIGV4, request.aws_sigv4.c_str());
 
     set(CURLOPT_OPENSOCKETFUNCTION, &open_socket);
     set(CURLOPT_ERRORBUFFER, transfer.detail.data());

@@ -1,5 +1,5 @@
-// The HTTP client for lease stores, other nodes and the command line. libcurl provides TLS, authentication
-// and connection reuse.
+// The HTTP client for lease and object stores, other nodes and the command line. libcurl provides TLS and
+// connection reuse.
 #pragma once
 
 #include <functional>
@@ -35,11 +35,8 @@ struct HttpRequest {
   std::string url;                   ///< http:// or https://
   std::vector<std::string> headers;  ///< "Name: value"; Content-Type defaults to application/json
   std::string body;
-  int upload_fd = -1;     ///< a regular file to send instead of `body`
-  int download_fd = -1;   ///< an empty regular file that receives the body of a 200 response
-  std::string aws_sigv4;  ///< libcurl's "aws:amz:REGION:SERVICE"; signs with user (key id) and password
-  std::string user;
-  std::string password;
+  int upload_fd = -1;    ///< a regular file to send instead of `body`
+  int download_fd = -1;  ///< an empty regular file that receives the body of a 200 response
 };
 
 struct HttpResponse {

@@ -1,52 +1,28 @@
 #include "cluster/lease/s3.h"
 
-#include <openssl/evp.h>
-
 #include <algorithm>
-#include <array>
-#include <cstdlib>
 #include <utility>
 
-#include "base/check.h"
-#include "base/utf8.h"
 #include "cluster/lease/document_leaser.h"
 #include "cluster/lease/lease_document.h"
-#include "net/http_client.h"
-#include "net/url.h"
+#include "net/s3/s3_client.h"
 
 namespace sluice::cluster {
 namespace {
 
-constexpr std::size_t kLongestS3Reason = 300;
 constexpr int kProbes = 20;
-constexpr const char* kIfNew = "If-None-Match: *";
 
-/// Extracts one element of an S3 error. Never quote the whole body: it can contain the session token.
-std::string element(const std::string& xml, const std::string& name) {
-  const std::size_t begin = xml.find("<" + name + ">");
-  if (begin == std::string::npos) return "";
-  const std::size_t from = begin + name.size() + 2;
-  const std::size_t end = xml.find("</" + name + ">", from);
-  if (end == std::string::npos) return "";
-  return clean_utf8(std::string_view(xml).substr(from, std::min(end - from, kLongestS3Reason)));
+using Condition = std::pair<const std::string, std::string>;
+
+/// The header that makes a PUT replace only the object with `etag`, or no object if it is empty.
+Condition if_version(const std::string& etag) {
+  return etag.empty() ? Condition("if-none-match", "*") : Condition("if-match", etag);
 }
 
 /// 412: the condition failed. 409: a concurrent operation conflicted. 404: no object exists to match.
 bool not_as_expected(const net::HttpResponse& response) {
   return response.status == 412 || response.status == 409 ||
-         (response.status == 404 && element(response.body, "Code") != "NoSuchBucket");
-}
-
-Error refusal(const net::HttpResponse& response) {
-  const int status = response.status;
-  const std::string code = element(response.body, "Code");
-  std::string message = "the S3 store answered " + std::to_string(status) + (code.empty() ? "" : " " + code);
-  if (const std::string reason = element(response.body, "Message"); !reason.empty()) message += ": " + reason;
-  if (status == 501) return make_error(Errc::unsupported, std::move(message));
-  if (status == 429 || status >= 500) return make_error(Errc::unavailable, std::move(message));
-  if (code == "AccessDenied") message += "; the key needs s3:GetObject, s3:PutObject and s3:ListBucket";
-  if (status >= 300 && status < 400) message += "; check region and endpoint";
-  return make_error(Errc::invalid_argument, std::move(message));
+         (response.status == 404 && net::s3_error_code(response) != "NoSuchBucket");
 }
 
 std::string etag_of(const net::HttpResponse& response) {
@@ -54,22 +30,10 @@ std::string etag_of(const net::HttpResponse& response) {
   return found == response.headers.end() ? "" : found->second;
 }
 
-std::string sha256(const std::string& text) {
-  std::array<unsigned char, EVP_MAX_MD_SIZE> digest{};
-  unsigned size = 0;
-  CHECK(EVP_Digest(text.data(), text.size(), digest.data(), &size, EVP_sha256(), nullptr) == 1);
-  std::string hex;
-  for (unsigned i = 0; i < size; ++i) {
-    hex += "0123456789abcdef"[digest[i] >> 4];
-    hex += "0123456789abcdef"[digest[i] & 15];
-  }
-  return hex;
-}
-
 class S3Store final : public DocumentStore {
  public:
-  S3Store(S3LeaseOptions options, std::string prefix, std::unique_ptr<net::HttpClient> http)
-      : options_(std::move(options)), prefix_(std::move(prefix)), http_(std::move(http)) {}
+  S3Store(std::string prefix, std::unique_ptr<net::S3Client> client)
+      : prefix_(std::move(prefix)), client_(std::move(client)) {}
 
   std::string type() const override { return "s3"; }
 
@@ -86,8 +50,8 @@ class S3Store final : public DocumentStore {
 
   Result<std::string> write(DocumentName name, const Document& document, const LeaseView*,
                             MonotonicTime deadline) override {
-    const std::string condition = document.version.empty() ? kIfNew : "If-Match: " + document.version;
-    TRY_ASSIGN(const net::HttpResponse response, put(object_name(name), document.text, condition, deadline));
+    TRY_ASSIGN(const net::HttpResponse response,
+               put(object_name(name), document.text, if_version(document.version), deadline));
     if (not_as_expected(response)) return make_error(Errc::busy, "the S3 object was changed by another node");
     if (response.status != 200) return refusal(response);
     std::string etag = etag_of(response);
@@ -99,7 +63,7 @@ class S3Store final : public DocumentStore {
     return make_error(Errc::unsupported, "S3 does not support watches");
   }
 
-  void cancel() override { http_->cancel(); }
+  void cancel() override { client_->cancel(); }
 
  private:
   static Error cannot(const std::string& what) {
@@ -113,7 +77,7 @@ class S3Store final : public DocumentStore {
   Result<void> check_new(MonotonicTime deadline) {
     bool is_there = false;
     for (int probe = 0; probe < kProbes; ++probe) {
-      TRY_ASSIGN(const net::HttpResponse response, put("probe", random_nonce(), kIfNew, deadline));
+      TRY_ASSIGN(const net::HttpResponse response, put("probe", random_nonce(), if_version(""), deadline));
       if (response.status == 412) return {};
       if (response.status == 501) return cannot("does not support If-None-Match");
       if (response.status != 200 && response.status != 409) return refusal(response);
@@ -127,7 +91,7 @@ class S3Store final : public DocumentStore {
   Result<void> check_other(MonotonicTime deadline) {
     for (int probe = 0; probe < kProbes; ++probe) {
       TRY_ASSIGN(const net::HttpResponse response,
-                 put("probe", random_nonce(), "If-Match: \"00000000000000000000000000000000\"", deadline));
+                 put("probe", random_nonce(), if_version("\"00000000000000000000000000000000\""), deadline));
       if (response.status == 412) return {};
       if (response.status == 200) return cannot("replaces an object in spite of If-Match");
       if (response.status == 501) return cannot("does not support If-Match");
@@ -144,7 +108,7 @@ class S3Store final : public DocumentStore {
       if (there.version.empty()) return too_busy();  // removed just now
       if (there.version == refused) return cannot("does not recognise its own ETag in If-Match");
       TRY_ASSIGN(const net::HttpResponse response,
-                 put("probe", random_nonce(), "If-Match: " + there.version, deadline));
+                 put("probe", random_nonce(), if_version(there.version), deadline));
       if (response.status == 200) return {};
       if (response.status == 412)
         refused = there.version;
@@ -163,33 +127,19 @@ class S3Store final : public DocumentStore {
     return name == DocumentName::lease ? "lease.json" : "record";
   }
 
-  net::HttpRequest make_request(const std::string& method, const std::string& object,
-                                const std::string& body) const {
-    net::HttpRequest request;
-    request.method = method;
-    request.url = prefix_ + object;
-    request.body = body;
-    request.aws_sigv4 = "aws:amz:" + options_.region + ":s3";
-    request.user = options_.access_key_id;
-    request.password = options_.secret_access_key;
-    // S3 requires this header, and libcurl adds it only from version 8.
-    request.headers.push_back("x-amz-content-sha256: " + sha256(body));
-    if (!options_.session_token.empty())
-      request.headers.push_back("x-amz-security-token: " + options_.session_token);
-    return request;
-  }
+  Error refusal(const net::HttpResponse& response) { return client_->refusal(response); }
 
   Result<net::HttpResponse> put(const std::string& object, const std::string& text,
-                                const std::string& condition, MonotonicTime deadline) {
-    net::HttpRequest request = make_request("PUT", object, text);
-    request.headers.push_back("Content-Type: application/json");
-    request.headers.push_back(condition);
-    return http_->send(request, deadline);
+                                const Condition& condition, MonotonicTime deadline) {
+    net::S3Request request{
+        "PUT", prefix_ + object, {}, {{"content-type", "application/json"}, condition}, text};
+    return client_->send(request, deadline);
   }
 
   Result<Document> get(const std::string& object, MonotonicTime deadline) {
-    TRY_ASSIGN(net::HttpResponse response, http_->send(make_request("GET", object, ""), deadline));
-    if (response.status == 404 && element(response.body, "Code") != "NoSuchBucket") return Document{};
+    net::S3Request request{"GET", prefix_ + object};
+    TRY_ASSIGN(net::HttpResponse response, client_->send(request, deadline));
+    if (response.status == 404 && net::s3_error_code(response) != "NoSuchBucket") return Document{};
     if (response.status != 200) return refusal(response);
     Document document{std::move(response.body), etag_of(response)};
     if (document.version.empty())
@@ -197,14 +147,9 @@ class S3Store final : public DocumentStore {
     return document;
   }
 
-  const S3LeaseOptions options_;
-  const std::string prefix_;  ///< URL of an object without its name
-  const std::unique_ptr<net::HttpClient> http_;
+  const std::string prefix_;  ///< of the objects' keys
+  const std::unique_ptr<net::S3Client> client_;
 };
-
-void take_from_environment(std::string& value, const char* name) {
-  if (const char* found = std::getenv(name)) value = found;
-}
 
 /// True if `text` needs no escaping in a URL or a signature.
 bool is_plain(const std::string& text, std::string_view others) {
@@ -214,50 +159,30 @@ bool is_plain(const std::string& text, std::string_view others) {
   });
 }
 
-Result<std::string> object_prefix(const S3LeaseOptions& options) {
-  std::string endpoint =
-      options.endpoint.empty() ? "https://s3." + options.region + ".amazonaws.com" : options.endpoint;
-  while (endpoint.ends_with('/')) endpoint.pop_back();
-  const auto url = net::parse_url(endpoint);
-  if (!url || !url->is_origin)
-    return make_error(Errc::invalid_argument,
-                      "the S3 endpoint must be http://HOST[:PORT] or https://HOST[:PORT]");
-  const std::string base = options.path_style.value_or(!options.endpoint.empty())
-                               ? endpoint + "/" + options.bucket
-                               : url->scheme + "://" + options.bucket + "." + url->authority;
-  std::string path = options.path;
+std::string object_prefix(std::string path) {
   while (path.ends_with('/')) path.pop_back();
   while (path.starts_with('/')) path.erase(0, 1);
-  return base + "/" + (path.empty() ? "" : path + "/");
+  return path.empty() ? "" : path + "/";
 }
 
 }  // namespace
 
 Result<std::unique_ptr<Leaser>> make_s3_leaser(S3LeaseOptions options) {
-  if (options.access_key_id.empty() && options.secret_access_key.empty() && options.session_token.empty()) {
-    take_from_environment(options.access_key_id, "AWS_ACCESS_KEY_ID");
-    take_from_environment(options.secret_access_key, "AWS_SECRET_ACCESS_KEY");
-    take_from_environment(options.session_token, "AWS_SESSION_TOKEN");
-  }
-  if (options.access_key_id.empty() || options.secret_access_key.empty())
-    return make_error(
-        Errc::invalid_argument,
-        "the lease in S3 needs a key: AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or their options");
-  if (!is_plain(options.bucket, "-.") || !is_plain(options.region, "-"))
-    return make_error(Errc::invalid_argument,
-                      "the lease in S3 needs the names of a bucket and of its region");
+  net::S3Options bucket{options.bucket,     options.region, options.endpoint,
+                        options.path_style, std::nullopt,   {}};
+  bucket.http.ca_file = options.ca_file;
+  if (!options.access_key_id.empty())
+    bucket.credentials = {options.access_key_id, options.secret_access_key, options.session_token};
   const std::string framed = "/" + options.path + "/";
   if (!is_plain(framed, "-_./") || framed.find("/./") != std::string::npos ||
       framed.find("/../") != std::string::npos)
     return make_error(Errc::invalid_argument,
                       "the lease's path in S3 may have letters, digits and \"-_./\" only");
-  TRY_ASSIGN(std::string prefix, object_prefix(options));
   const DocumentLeaserOptions timing{options.ttl, options.margin, options.poll_interval};
   const auto connect = [&]() -> Result<std::unique_ptr<DocumentStore>> {
-    net::HttpClientOptions connection;
-    connection.ca_file = options.ca_file;
-    TRY_ASSIGN(auto http, net::HttpClient::create(std::move(connection)));
-    return std::unique_ptr<DocumentStore>(std::make_unique<S3Store>(options, prefix, std::move(http)));
+    TRY_ASSIGN(auto client, net::S3Client::create(bucket));
+    return std::unique_ptr<DocumentStore>(
+        std::make_unique<S3Store>(object_prefix(options.path), std::move(client)));
   };
   TRY_ASSIGN(auto store, connect());
   TRY_ASSIGN(auto parting, connect());

@@ -30,8 +30,7 @@ struct S3LeaseOptions {
   /// True selects ENDPOINT/BUCKET/PATH, the default if `endpoint` is set. False selects BUCKET.ENDPOINT/PATH,
   /// which AWS requires for new buckets; with TLS the bucket name must then have no dots.
   std::optional<bool> path_style;
-  /// If all three are empty, they come from AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN.
-  /// They are read once, so the node loses its lease when they expire.
+  /// If `access_key_id` is empty, net::CredentialProvider finds and renews the credentials.
   std::string access_key_id;
   std::string secret_access_key;
   std::string session_token;

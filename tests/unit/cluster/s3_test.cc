@@ -102,6 +102,8 @@ TEST_F(S3Test, KeysFromTheEnvironment) {
   options_.access_key_id = options_.secret_access_key = "";
   for (const char* name : {"AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"})
     ::unsetenv(name);
+  ::setenv("AWS_SHARED_CREDENTIALS_FILE", "/nonexistent", 1);
+  ::setenv("AWS_EC2_METADATA_DISABLED", "true", 1);
   EXPECT_EQ(acquire().error().code, Errc::invalid_argument);
   ::setenv("AWS_ACCESS_KEY_ID", FakeS3::kKeyId, 1);
   ::setenv("AWS_SECRET_ACCESS_KEY", FakeS3::kSecret, 1);

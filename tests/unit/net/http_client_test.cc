@@ -88,22 +88,6 @@ TEST_F(HttpClientTest, EmptyBodiesAndEveryStatus) {
   EXPECT_EQ(response->headers.at("location"), "/y");
 }
 
-TEST_F(HttpClientTest, SignsForS3) {
-  HttpRequest request;
-  request.method = "PUT";
-  request.url = server_.url() + "/bucket/lock.json";
-  request.body = "{}";
-  request.aws_sigv4 = "aws:amz:eu-central-1:s3";
-  request.user = "key-id";
-  request.password = "hidden";
-  const auto response = client_->send(request, in(seconds(20)));
-  ASSERT_TRUE(response.has_value()) << response.error().message;
-  const std::string& signature = response->headers.at("echo-authorization");
-  EXPECT_THAT(signature, HasSubstr("AWS4-HMAC-SHA256 Credential=key-id/"));
-  EXPECT_THAT(signature, HasSubstr("/eu-central-1/s3/aws4_request"));
-  EXPECT_THAT(signature, Not(HasSubstr("hidden")));
-}
-
 TEST_F(HttpClientTest, ReusesConnections) {
   for (int i = 0; i < 20; ++i) ASSERT_TRUE(send("POST", "/").has_value());
   EXPECT_EQ(server_.connections(), 1);

@@ -1,0 +1,85 @@
+#include "net/s3/signature.h"
+
+#include <fmt/format.h>
+#include <openssl/evp.h>
+#include <openssl/hmac.h>
+
+#include <array>
+
+#include "base/check.h"
+
+namespace sluice::net {
+namespace {
+
+using Digest = std::array<unsigned char, EVP_MAX_MD_SIZE>;
+
+const unsigned char* unsigned_chars(std::string_view text) {
+  return reinterpret_cast<const unsigned char*>(text.data());
+}
+
+std::string digest(const EVP_MD* algorithm, std::string_view data) {
+  Digest out{};
+  unsigned size = 0;
+  CHECK(EVP_Digest(data.data(), data.size(), out.data(), &size, algorithm, nullptr) == 1);
+  return {out.begin(), out.begin() + size};
+}
+
+std::string hmac(std::string_view key, std::string_view data) {
+  Digest out{};
+  unsigned size = 0;
+  CHECK(HMAC(EVP_sha256(), key.data(), static_cast<int>(key.size()), unsigned_chars(data), data.size(),
+             out.data(), &size) != nullptr);
+  return {out.begin(), out.begin() + size};
+}
+
+std::string hex(std::string_view bytes) {
+  return fmt::format("{:02x}", fmt::join(unsigned_chars(bytes), unsigned_chars(bytes) + bytes.size(), ""));
+}
+
+}  // namespace
+
+std::string sha256_hex(std::string_view data) {
+  return hex(digest(EVP_sha256(), data));
+}
+
+std::string base64(std::string_view data) {
+  std::string out((data.size() + 2) / 3 * 4 + 1, '\0');
+  const int size = EVP_EncodeBlock(reinterpret_cast<unsigned char*>(out.data()), unsigned_chars(data),
+                                   static_cast<int>(data.size()));
+  out.resize(static_cast<std::size_t>(size));
+  return out;
+}
+
+std::string md5_base64(std::string_view data) {
+  return base64(digest(EVP_md5(), data));
+}
+
+void sign_request(RequestToSign& request, const AwsCredentials& credentials, const std::string& region,
+                  std::int64_t wall_ms) {
+  std::string time = format_utc(wall_ms);
+  time = time.substr(0, time.find('.')) + "Z";
+  std::erase_if(time, [](char c) { return c == '-' || c == ':'; });
+  const std::string date = time.substr(0, time.find('T'));
+  request.headers["x-amz-date"] = time;
+  if (!credentials.session_token.empty()) request.headers["x-amz-security-token"] = credentials.session_token;
+
+  std::string lines;
+  std::string names;
+  for (const auto& [name, value] : request.headers) {
+    lines += fmt::format("{}:{}\n", name, value);
+    names += (names.empty() ? "" : ";") + name;
+  }
+  const std::string canonical =
+      fmt::format("{}\n{}\n{}\n{}\n{}\n{}", request.method, request.path, request.query, lines, names,
+                  request.headers["x-amz-content-sha256"]);
+  const std::string scope = fmt::format("{}/{}/s3/aws4_request", date, region);
+  const std::string key =
+      hmac(hmac(hmac(hmac("AWS4" + credentials.secret_access_key, date), region), "s3"), "aws4_request");
+  const std::string signature =
+      hmac(key, fmt::format("AWS4-HMAC-SHA256\n{}\n{}\n{}", time, scope, sha256_hex(canonical)));
+  request.headers["authorization"] =
+      fmt::format("AWS4-HMAC-SHA256 Credential={}/{}, SignedHeaders={}, Signature={}",
+                  credentials.access_key_id, scope, names, hex(signature));
+}
+
+}  // namespace sluice::net
