@@ -277,12 +277,35 @@ Result<void> Database::rebase(const RecordInfo& base, FunctionRef<Checksum(Pgno)
   marked_ = true;
   TRY(checksums_->checkpoint({base.post, base.page_size, base.commit}));
   log_bytes_at_checkpoint_ = log_->size_bytes();
+  tentative_.clear();
   publish(base);
   if (DatabaseObserver* observer = observer_.load()) {
     observer->on_appended(*this);
     observer->on_durable(*this);
   }
   return {};
+}
+
+void Database::mark_tentative() {
+  constexpr std::size_t kMaxMarks = 4096;
+  tentative_.insert(pos().txid);
+  if (tentative_.size() > kMaxMarks) tentative_.erase(tentative_.begin());
+}
+
+void Database::confirm(Txid txid) {
+  tentative_.erase(txid);
+}
+
+Txid Database::committed() {
+  MutexLock lock(commit_mutex_);
+  Txid txid = log_->durable();
+  while (tentative_.contains(txid)) txid = Txid(txid.value() - 1);
+  return txid;
+}
+
+bool Database::is_tentative(Txid txid) {
+  MutexLock lock(commit_mutex_);
+  return tentative_.contains(txid);
 }
 
 Result<void> Database::sync(std::optional<Txid> content) {

@@ -5,6 +5,7 @@
 #include <atomic>
 #include <memory>
 #include <optional>
+#include <set>
 #include <span>
 #include <string>
 
@@ -114,6 +115,14 @@ class Database {
   Result<std::optional<Pos>> commit(const CommitInput& input, Epoch epoch, NodeId node)
       REQUIRES(commit_mutex_);
 
+  /// Marks the last change set as waiting for a quorum. The mark stays if the commit is refused.
+  void mark_tentative() REQUIRES(commit_mutex_);
+  /// Records that the quorum has the change set `txid`.
+  void confirm(Txid txid) REQUIRES(commit_mutex_);
+  /// The latest durable TXID that is not tentative. The application has been able to read its content.
+  Txid committed() EXCLUDES(commit_mutex_);
+  bool is_tentative(Txid txid) EXCLUDES(commit_mutex_);
+
   /// Gives the next change set a new identity, because it is not the result of a SQLite transaction (I11). A
   /// commit() that finds no change cancels this. Thread-safe.
   void renew_identity() { renew_identity_ = true; }
@@ -185,7 +194,8 @@ class Database {
   PageSource* page_source_ GUARDED_BY(commit_mutex_) = nullptr;
   std::unique_ptr<ltx::Encoder> encoder_ GUARDED_BY(commit_mutex_);  ///< freed while the database is idle
   std::uint64_t log_bytes_at_checkpoint_ GUARDED_BY(commit_mutex_) = 0;
-  Txid maintained_ GUARDED_BY(commit_mutex_);      ///< position at the last maintain()
+  Txid maintained_ GUARDED_BY(commit_mutex_);  ///< position at the last maintain()
+  std::set<Txid> tentative_ GUARDED_BY(commit_mutex_);
   bool marked_ GUARDED_BY(commit_mutex_) = false;  ///< the current log has a mark from this boot
 
   mutable Mutex state_mutex_;

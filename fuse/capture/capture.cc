@@ -55,6 +55,7 @@ class CaptureImpl final : public Capture {
   void refuse_commits(bool refuse) override { context_.refuse_commits.store(refuse); }
   bool has_open_copy() override;
   std::set<std::string> hand_over(const std::set<std::string>& in_use) override;
+  void finish() override;
   void stop() override;
 
   bool can_run_inline(const Op& op) override;
@@ -245,7 +246,7 @@ Result<void> CaptureImpl::start(storage::MountAccess& access) {
   return {};
 }
 
-void CaptureImpl::stop() {
+void CaptureImpl::finish() {
   {
     MutexLock lock(mutex_);
     if (stopped_) return;
@@ -259,6 +260,10 @@ void CaptureImpl::stop() {
     const Result<void> noted = note_clean_stop(context_.store, unclean);
     if (noted.has_error()) LOG_WARN("{}", noted.error().message);
   }
+}
+
+void CaptureImpl::stop() {
+  finish();
   MutexLock lock(mutex_);
   databases_.clear();
 }

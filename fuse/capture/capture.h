@@ -64,6 +64,8 @@ class Capture : public Observer {
   /// transaction.
   virtual std::set<std::string> hand_over(const std::set<std::string>& in_use) = 0;
   /// Captures the remaining commits and records a clean stop. Call after the mount has stopped.
+  virtual void finish() = 0;
+  /// Calls finish(), and releases the databases, whose pages can be read until then.
   virtual void stop() = 0;
 };
 
