@@ -10,7 +10,7 @@ include(Sanitizers)
 include(Dependencies)
 include(Library)
 
-foreach(folder base net proto storage fuse replication cluster server)
+foreach(folder base net proto storage fuse replication cluster backup server)
   add_subdirectory(${folder})
 endforeach()
 

@@ -1,0 +1,177 @@
+#include "backup/archive/archive.h"
+
+#include <algorithm>
+
+#include "backup/store/location.h"
+#include "base/parallel.h"
+#include "net/url.h"
+#include "storage/database_name.h"
+
+namespace sluice::backup {
+namespace {
+
+/// Parses "MIN-MAX.ltx".
+std::optional<Object> parse_object_name(std::string_view name) {
+  if (name.size() != ltx::file_name(Txid(), Txid()).size()) return std::nullopt;
+  Object object;
+  object.min = Txid(parse_hex(name.substr(0, 16)).value_or(0));
+  object.max = Txid(parse_hex(name.substr(17, 16)).value_or(0));
+  const bool valid =
+      object.min != Txid(0) && object.min <= object.max && name == ltx::file_name(object.min, object.max);
+  return valid ? std::optional(object) : std::nullopt;
+}
+
+/// True if `name` begins the directory of a level.
+bool is_level_directory(const ObjectStore& store, const std::string& name) {
+  for (int level = 0; level <= kSnapshotLevel; ++level)
+    if (store.level_directory(level).starts_with(name + "/")) return true;
+  return false;
+}
+
+std::string directory_of(const std::string& name) {
+  return name.empty() ? "" : key_of_name(name) + "/";
+}
+
+/// `children` are the subdirectories of `name`. A user's directory can also be called 0001 or ltx.
+Result<bool> has_objects(ObjectStore& store, const std::string& name,
+                         const std::vector<std::string>& children) {
+  if (std::ranges::none_of(children,
+                           [&store](const std::string& child) { return is_level_directory(store, child); }))
+    return false;
+  TRY_ASSIGN(const Catalog catalog, Archive(store, name).list());
+  return !catalog.empty();
+}
+
+/// Looks at the directory of `name`. Adds it to `found` if it is an archive, and its subdirectories to
+/// `below`.
+Result<void> examine(ObjectStore& store, const std::string& name, std::vector<std::string>& found,
+                     std::vector<std::string>& below) {
+  TRY_ASSIGN(auto children, store.list_directories(directory_of(name)));
+  TRY_ASSIGN(const bool has_own, name.empty() ? false : has_objects(store, name, children));
+  if (has_own) {
+    found.push_back(name);
+    std::erase_if(children, [&store](const std::string& child) { return is_level_directory(store, child); });
+  }
+  for (const std::string& child : children) {
+    const auto decoded = net::percent_decode(child);
+    if (decoded.has_error() || (name.empty() && child + "/" == kInternalDirectory)) continue;
+    std::string path = name.empty() ? *decoded : name + "/" + *decoded;
+    if (storage::check_database_name(path).has_value()) below.push_back(std::move(path));
+  }
+  return {};
+}
+
+}  // namespace
+
+Archive::Archive(ObjectStore& store, const std::string& name)
+    : store_(&store), directory_(directory_of(name)) {}
+
+std::string Archive::url() const {
+  return store_->url() + (directory_.empty() ? "" : "/" + directory_.substr(0, directory_.size() - 1));
+}
+
+std::string Archive::key(const Object& object) const {
+  return directory_ + store_->level_directory(object.level) + ltx::file_name(object.min, object.max);
+}
+
+Error Archive::blame(const Object& object, const Error& error) const {
+  if (error.code == Errc::not_found) return make_error(Errc::not_found, url(object) + " is missing");
+  if (error.code == Errc::corrupt) return with_context(url(object) + " is corrupt", error);
+  return error.code == Errc::unsupported ? with_context(url(object), error) : error;
+}
+
+Catalog Archive::to_catalog(const std::vector<ObjectInfo>& listed) const {
+  std::vector<std::string> levels;
+  for (int level = 0; level <= kSnapshotLevel; ++level)
+    levels.push_back(directory_ + store_->level_directory(level));
+  Catalog catalog;
+  for (const ObjectInfo& info : listed) {
+    const std::size_t name_at = info.key.rfind('/') + 1;
+    const auto level = std::ranges::find(levels, std::string_view(info.key).substr(0, name_at));
+    auto object = parse_object_name(std::string_view(info.key).substr(name_at));
+    if (level == levels.end() || !object) continue;
+    object->level = static_cast<int>(level - levels.begin());
+    object->size = info.size;
+    object->stored_ms = info.stored_ms;
+    catalog.add(*object);
+  }
+  return catalog;
+}
+
+Result<Catalog> Archive::list() const {
+  TRY_ASSIGN(const auto listed, store_->list(directory_, ""));
+  return to_catalog(listed);
+}
+
+Result<Catalog> Archive::list_uploads_after(Txid txid) const {
+  TRY_ASSIGN(const auto listed, store_->list(directory_ + store_->level_directory(0), key({0, txid, txid})));
+  return to_catalog(listed);
+}
+
+Result<RestorePoint> Archive::read_point(const Object& object) const {
+  std::byte bytes[ltx::kHeaderSize];
+  const Result<void> read = store_->read(key(object), 0, bytes);
+  const auto header = read.has_value() ? ltx::parse_header(bytes, ltx::Dialect::backup) : read.error();
+  if (header.has_error()) return blame(object, header.error());
+  return point_of(object, *header);
+}
+
+Result<RestorePoint> Archive::point_of(const Object& object, const ltx::Header& header) const {
+  if (header.min_txid != object.min || header.max_txid != object.max)
+    return blame(object, make_error(Errc::corrupt, "its header has other TXIDs than its name"));
+  auto point = RestorePoint::from_header(header);
+  if (point.has_error()) return blame(object, point.error());
+  return point;
+}
+
+ltx::Source Archive::source(const Object& object) const {
+  return [store = store_, name = key(object)](std::uint64_t offset, ByteSpan out) {
+    return store->read(name, offset, out);
+  };
+}
+
+Result<Object> Archive::write(int level, Txid min, const RestorePoint& point,
+                              FunctionRef<Result<void>(ltx::Encoder&)> add_pages) const {
+  Object object{level, min, point.txid};
+  TRY_ASSIGN(const auto writer, store_->create(key(object), point.timestamp_ms, IfExists::fail));
+  ltx::Encoder encoder;
+  TRY(encoder.begin(
+      point.to_header(min), [&writer](ByteView bytes) { return writer->write(bytes); }, nullptr,
+      ltx::Dialect::backup));
+  TRY(add_pages(encoder));
+  TRY(encoder.finish(Checksum{}));
+  TRY(writer->finish());
+  object.size = encoder.bytes_written();
+  return object;
+}
+
+Result<void> Archive::remove(const std::vector<Object>& objects) const {
+  std::vector<std::string> keys;
+  keys.reserve(objects.size());
+  for (const Object& object : objects) keys.push_back(key(object));
+  return store_->remove(keys);
+}
+
+Result<bool> is_archive(ObjectStore& store, const std::string& name) {
+  TRY_ASSIGN(const auto children, store.list_directories(directory_of(name)));
+  return has_objects(store, name, children);
+}
+
+Result<std::vector<std::string>> find_archives(ObjectStore& store,
+                                               const std::function<bool(const std::string&)>& is_known) {
+  std::vector<std::string> names;
+  for (std::vector<std::string> depth{""}; !depth.empty();) {
+    std::vector<std::vector<std::string>> found(depth.size());
+    std::vector<std::vector<std::string>> below(depth.size());
+    TRY(for_each_in_parallel(depth.size(),
+                             [&](std::size_t i) { return examine(store, depth[i], found[i], below[i]); }));
+    depth.clear();
+    for (const auto& some : found) names.insert(names.end(), some.begin(), some.end());
+    for (const auto& some : below) depth.insert(depth.end(), some.begin(), some.end());
+    if (is_known) std::erase_if(depth, is_known);
+  }
+  std::ranges::sort(names);
+  return names;
+}
+
+}  // namespace sluice::backup

@@ -1,0 +1,65 @@
+#pragma once
+
+#include <functional>
+#include <string>
+#include <vector>
+
+#include "backup/archive/catalog.h"
+#include "backup/archive/restore_point.h"
+#include "backup/store/object_store.h"
+#include "base/function_ref.h"
+#include "storage/ltx/decoder.h"
+#include "storage/ltx/encoder.h"
+
+namespace sluice::backup {
+
+/// True if `error` means that an object is missing or corrupt, so that a retry cannot help.
+inline bool is_object_damage(const Error& error) {
+  return error.code == Errc::not_found || error.code == Errc::corrupt;
+}
+
+/// Access to the objects of one database, in the layout of Litestream 0.5. Keeps no state. Thread-safe.
+class Archive {
+ public:
+  /// `store` outlives the archive and its copies. `name` is empty if the store's root is the database's.
+  Archive(ObjectStore& store, const std::string& name);
+
+  std::string url() const;
+  std::string url(const Object& object) const { return store_->url() + "/" + key(object); }
+  /// Adds the object's URL to an error of its decoder.
+  Error blame(const Object& object, const Error& error) const;
+
+  Result<Catalog> list() const;
+  /// The objects of level 0 above `txid`.
+  Result<Catalog> list_uploads_after(Txid txid) const;
+  /// Reads the object's header. The header is not verified against the file checksum.
+  Result<RestorePoint> read_point(const Object& object) const;
+  /// Parses a header, and checks that it belongs to `object`.
+  Result<RestorePoint> point_of(const Object& object, const ltx::Header& header) const;
+  /// Each read is one request.
+  ltx::Source source(const Object& object) const;
+
+  /// Creates the object that leads from before `min` to `point`. `add_pages` passes the pages to the encoder.
+  /// Errc::exists if the object exists. The result's stored_ms is not set.
+  Result<Object> write(int level, Txid min, const RestorePoint& point,
+                       FunctionRef<Result<void>(ltx::Encoder&)> add_pages) const;
+  Result<void> remove(const std::vector<Object>& objects) const;
+
+ private:
+  std::string key(const Object& object) const;
+  Catalog to_catalog(const std::vector<ObjectInfo>& listed) const;
+
+  ObjectStore* store_;
+  std::string directory_;
+};
+
+/// True if `store` has objects of the database `name`. Unlike Archive::list(), it is cheap for a large
+/// directory.
+Result<bool> is_archive(ObjectStore& store, const std::string& name);
+
+/// The names of the databases that have objects in `store`, sorted. Takes one request for each directory,
+/// except for the databases that `is_known` accepts, which it does not return.
+Result<std::vector<std::string>> find_archives(ObjectStore& store,
+                                               const std::function<bool(const std::string&)>& is_known = {});
+
+}  // namespace sluice::backup

@@ -1,0 +1,53 @@
+#pragma once
+
+#include <optional>
+#include <set>
+#include <tuple>
+#include <vector>
+
+#include "storage/ids.h"
+
+namespace sluice::backup {
+
+/// Level 0 has one object for each upload. Each of the levels 1 to 3 merges objects of the level below.
+inline constexpr int kSnapshotLevel = 9;
+
+/// An LTX file with the pages that changed in the TXIDs `min` to `max`. If `min` is 1, it has every page.
+struct Object {
+  int level = 0;
+  Txid min;
+  Txid max;
+  std::uint64_t size = 0;
+  std::int64_t stored_ms = 0;  ///< see ObjectInfo
+
+  /// Orders by `max`, and then puts the most detailed level first.
+  bool operator<(const Object& other) const {
+    return std::tie(max, level, min) < std::tie(other.max, other.level, other.min);
+  }
+};
+
+/// The objects of one database's backup. Does no I/O. Value type.
+class Catalog {
+ public:
+  void add(const Object& object) { objects_.insert(object); }
+  void remove(const Object& object) { objects_.erase(object); }
+  bool contains(const Object& object) const { return objects_.contains(object); }
+  bool empty() const { return objects_.empty(); }
+  const std::set<Object>& objects() const { return objects_; }
+
+  /// The highest TXID; 0 if there are no objects.
+  Txid head() const { return empty() ? Txid(0) : objects_.rbegin()->max; }
+  /// The objects of one level, oldest first.
+  std::vector<Object> level(int number) const;
+  /// For each TXID at which an object ends, the most detailed such object. Oldest first.
+  std::vector<Object> points() const;
+  /// The subset of points() that plan() can reach.
+  std::vector<Object> restorable_points() const;
+  /// The fewest objects that, applied in order, give the state at `txid`. Empty if an object is missing.
+  std::vector<Object> plan(Txid txid) const;
+
+ private:
+  std::set<Object> objects_;
+};
+
+}  // namespace sluice::backup

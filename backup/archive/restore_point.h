@@ -1,0 +1,51 @@
+// The description of a database's state that each object of a backup carries in its LTX header
+// (docs/internals/formats.md).
+#pragma once
+
+#include <optional>
+
+#include "storage/ltx/format.h"
+
+namespace sluice::backup {
+
+struct Attributes {
+  std::uint32_t uid = 0;
+  std::uint32_t gid = 0;
+  std::uint32_t mode = 0;  ///< permission bits
+  bool operator==(const Attributes&) const = default;
+};
+
+enum class PointKind : std::uint8_t {
+  change,
+  pinned,    ///< compaction keeps the point
+  deletion,  ///< the database was deleted; the point has its last content, and compaction keeps it
+};
+
+/// The fields that Sluice adds to Litestream's.
+struct Origin {
+  std::uint64_t timeline = 0;  ///< of the primary that uploaded the point (storage/timeline_store.h)
+  Epoch epoch;
+  Txid log_txid;      ///< the point's TXID in that primary's change log; at least 1
+  Checksum checksum;  ///< of the point's pages
+  Attributes attributes;
+  PointKind kind = PointKind::change;
+};
+
+struct RestorePoint {
+  Txid txid;  ///< in the backup's own sequence, which has one number for each upload
+  std::int64_t timestamp_ms = 0;
+  std::uint32_t page_size = 0;
+  std::uint32_t pages = 0;
+  std::optional<Origin> origin;  ///< nullopt if Litestream wrote the object
+
+  /// Errc::unsupported if a later version of Sluice wrote the header.
+  static Result<RestorePoint> from_header(const ltx::Header& header);
+  /// The header of an object that leads from before `min_txid` to this point.
+  ltx::Header to_header(Txid min_txid) const;
+
+  PointKind kind() const { return origin ? origin->kind : PointKind::change; }
+  bool is_deletion() const { return kind() == PointKind::deletion; }
+  std::uint64_t size_bytes() const { return std::uint64_t{page_size} * pages; }
+};
+
+}  // namespace sluice::backup

@@ -1,0 +1,262 @@
+#include "backup/destination.h"
+
+#include <algorithm>
+
+#include "backup/archive/tree.h"
+#include "base/log.h"
+#include "base/timestamp.h"
+
+namespace sluice::backup {
+namespace {
+
+using std::chrono::milliseconds;
+
+constexpr std::size_t kMaintenanceThreads = 2;
+constexpr std::size_t kChoreThreads = 2;  ///< a verification must not delay the other chores
+constexpr auto kPrepareRetry = milliseconds(500);
+constexpr auto kChoreRetry = std::chrono::seconds(5);
+/// Leaves time for the new snapshot before maintenance meets the same damage again.
+constexpr auto kRepairPause = std::chrono::minutes(1);
+/// The first verification of a new backup, and a repeated one after a failure.
+constexpr std::int64_t kEarlyVerifyMs = 60 * Policy::kMinute;
+
+std::string verified_key() {
+  return kInternalDirectory + "verified";
+}
+
+bool is_outage(const Error& error) {
+  return error.code == Errc::unavailable || error.code == Errc::deadline || error.code == Errc::cancelled;
+}
+
+}  // namespace
+
+Destination::Destination(storage::Store& local, std::unique_ptr<ObjectStore> remote, const Policy& policy,
+                         Epoch epoch, ThreadPool* helpers)
+    : local_(local),
+      remote_(std::move(remote)),
+      policy_(policy),
+      identity_(local.timelines(), epoch),
+      context_{policy_,
+               identity_,
+               local.clock(),
+               {local.tmp_dir(), helpers, [this] { return cancelled_.load(); },
+                policy.compaction_intervals_ms[0]}},
+      board_(remote_->url(), local.clock()),
+      uploads_(local, *remote_, context_, board_,
+               {[this] { return prepare(); },
+                [this](const std::string& name) {
+                  const std::int64_t interval_ms = policy_.compaction_intervals_ms[0];
+                  schedule_maintenance(name, (local_.clock().wall_ms() / interval_ms + 1) * interval_ms);
+                }}),
+      maintenance_("backup-merge", kMaintenanceThreads, [this](const std::string& name) { maintain(name); }),
+      chores_("backup-chores", kChoreThreads,
+              [this](const std::string& key) { run_chore(static_cast<Chore>(key.front())); }) {}
+
+// The jobs of each scheduler call the other schedulers.
+Destination::~Destination() {
+  cancel();
+  chores_.join();
+  maintenance_.join();
+  uploads_.scheduler().join();
+}
+
+void Destination::start() {
+  for (const std::string& name : names_of("")) uploads_.changed(name);
+  for (const Chore chore : {Chore::save_tree, Chore::find_deleted, Chore::verify})
+    schedule(chore, Duration::zero());
+}
+
+void Destination::cancel() {
+  cancelled_ = true;
+  chores_.stop();
+  maintenance_.stop();
+  uploads_.scheduler().stop();
+  remote_->cancel();
+}
+
+void Destination::manifest_changed() {
+  schedule(Chore::save_tree, milliseconds(policy_.upload_interval_ms));
+}
+
+BackupStatus Destination::status() const {
+  BackupStatus status = board_.status();
+  status.lag_ms = std::chrono::duration_cast<milliseconds>(uploads_.lag()).count();
+  status.requests = remote_->requests();
+  return status;
+}
+
+std::vector<std::string> Destination::names_of(const std::string& name) const {
+  if (!name.empty()) return {name};
+  std::vector<std::string> names;
+  for (const auto& database : local_.list()) names.push_back(database->name());
+  return names;
+}
+
+/// While the store fails, the uploads of many databases share one attempt.
+Result<void> Destination::prepare() {
+  MutexLock lock(prepare_mutex_);
+  if (prepared_.has_value() || monotonic_now() < prepare_again_) return prepared_;
+  prepared_ = remote_->prepare_for_writing();
+  prepare_again_ = deadline_in(kPrepareRetry);
+  return prepared_;
+}
+
+Destination::Outcomes Destination::sync(const std::string& name, const UploadRequest& request,
+                                        const Cancelled& cancelled) {
+  std::map<std::string, std::uint64_t> tickets;
+  for (const std::string& one : names_of(name)) tickets[one] = uploads_.request(one, request);
+  Outcomes outcomes;
+  std::optional<Error> outage;
+  for (const auto& [one, ticket] : tickets) {
+    const auto head = uploads_.await(one, ticket, [&] { return outage || cancelled_ || cancelled(); });
+    if (head.has_value() && *head) outcomes.emplace(one, **head);
+    if (head.has_value()) continue;
+    if (!outage && is_outage(head.error())) outage = head.error();
+    outcomes.emplace(one, head.error().code == Errc::cancelled ? *outage : head.error());
+  }
+  if (name.empty() && !outage) run_chore(Chore::save_tree);
+  return outcomes;
+}
+
+// ---- Maintenance ----
+
+Destination::Maintained& Destination::maintained(const std::string& name) {
+  MutexLock lock(maintained_mutex_);
+  return maintained_.try_emplace(name, Archive(*remote_, name), policy_, local_.clock()).first->second;
+}
+
+void Destination::schedule_maintenance(const std::string& name, std::int64_t wall_ms) {
+  constexpr std::int64_t kLongestWaitMs = 365 * Policy::kDay;
+  if (wall_ms != kNever)
+    maintenance_.schedule(
+        name, deadline_in(milliseconds(std::min(wall_ms - local_.clock().wall_ms() + 1, kLongestWaitMs))));
+}
+
+void Destination::maintain(const std::string& name) {
+  // The backup may be another node's now. The next successful upload schedules the maintenance again.
+  if (local_.find(name) != nullptr && !uploads_.has_succeeded(name)) return;
+  Maintained& entry = maintained(name);
+  MutexLock lock(entry.mutex);
+  const Result<std::int64_t> due_ms = entry.maintainer.run();
+  const bool is_damaged = due_ms.has_error() && due_ms.error().code == Errc::corrupt;
+  board_.report(StatusBoard::Work::maintenance, name,
+                due_ms.has_value() || is_damaged ? Result<void>() : due_ms.error());
+  entry.failures = due_ms.has_value() ? 0 : entry.failures + 1;
+  if (due_ms.has_value()) return schedule_maintenance(name, *due_ms);
+  if (is_damaged) repair(name, due_ms.error());
+  maintenance_.schedule(name, deadline_in(is_damaged ? kRepairPause * std::min(entry.failures, 60u)
+                                                     : retry_delay(due_ms.error(), entry.failures)));
+}
+
+void Destination::repair(const std::string& name, const Error& damage) {
+  board_.report_damage(name, damage);
+  uploads_.request(name, {.snapshot = true});
+}
+
+Destination::Outcomes Destination::verify(const std::string& name, const Cancelled& cancelled) {
+  Outcomes outcomes = sync(name, {}, cancelled);
+  for (auto& [one, outcome] : outcomes) {
+    if (outcome.has_error() || outcome->is_deletion()) continue;
+    if (cancelled()) {
+      outcome = make_error(Errc::cancelled, "the verification was cancelled");
+      continue;
+    }
+    Maintained& entry = maintained(one);
+    MutexLock lock(entry.mutex);
+    outcome = entry.maintainer.verify(cancelled);
+    if (outcome.has_error() && is_object_damage(outcome.error())) repair(one, outcome.error());
+  }
+  if (!name.empty() ||
+      !std::ranges::all_of(outcomes, [](const auto& outcome) { return outcome.second.has_value(); }))
+    return outcomes;
+  const std::int64_t now_ms = local_.clock().wall_ms();
+  board_.set_verified(now_ms);
+  // Without the record, the next primary only verifies earlier.
+  (void)remote_->put(verified_key(), as_bytes(format_utc(now_ms)), now_ms, IfExists::replace);
+  return outcomes;
+}
+
+// ---- Work on the store as a whole ----
+
+void Destination::schedule(Chore chore, Duration delay) {
+  chores_.schedule(std::string(1, static_cast<char>(chore)), deadline_in(delay));
+}
+
+void Destination::run_chore(Chore chore) {
+  Result<void> done = prepare();
+  if (done.has_value())
+    done = chore == Chore::save_tree      ? save_tree()
+           : chore == Chore::find_deleted ? find_deleted()
+                                          : verify_if_due();
+  board_.report(StatusBoard::Work::maintenance, "", done);
+  if (done.has_error()) schedule(chore, kChoreRetry);
+}
+
+/// Also schedules the databases whose owner or mode has changed.
+Result<void> Destination::save_tree() {
+  MutexLock lock(tree_mutex_);
+  const auto is_database = [](const auto& entry) {
+    return entry.second.type == storage::EntryType::database;
+  };
+  if (const auto update = local_.manifest().read(manifest_cursor_)) {
+    for (const auto& entry : update->entries)
+      if (is_database(entry)) uploads_.changed(entry.first);
+  }
+  storage::ManifestEntries tree = local_.manifest().subtree("");
+  std::erase_if(tree, is_database);
+  if (!saved_tree_) {
+    auto stored = read_tree(*remote_);
+    if (stored.has_error() && stored.error().code != Errc::corrupt) return stored.error();
+    saved_tree_ = stored.has_value() ? std::move(*stored) : storage::ManifestEntries();
+  }
+  if (tree == *saved_tree_) return {};
+  // A node whose databases are refused must not replace the tree of the node that owns them.
+  if (!uploads_.owns_backup()) {
+    manifest_changed();
+    return {};
+  }
+  TRY(write_tree(*remote_, tree, local_.clock().wall_ms()));
+  saved_tree_ = std::move(tree);
+  return {};
+}
+
+/// Lets the backups of deleted databases expire, even if this node has never had them. A backup that does not
+/// end in a deletion is kept for ever.
+Result<void> Destination::find_deleted() {
+  if (policy_.retention_ms == 0) return {};
+  TRY_ASSIGN(const auto names, find_archives(*remote_, [this](const std::string& name) {
+               return local_.find(name) != nullptr;
+             }));
+  for (const std::string& name : names) {
+    const Archive archive(*remote_, name);
+    TRY_ASSIGN(const Catalog catalog, archive.list());
+    if (catalog.empty()) continue;
+    const auto head = archive.read_point(*catalog.objects().rbegin());
+    if (head.has_error() && is_outage(head.error())) return head.error();
+    if (head.has_value() && head->is_deletion()) schedule_maintenance(name, local_.clock().wall_ms());
+  }
+  return {};
+}
+
+Result<void> Destination::verify_if_due() {
+  if (policy_.verify_interval_ms == 0) return {};
+  const auto record = remote_->get(verified_key());
+  if (record.has_error() && !is_object_damage(record.error())) return record.error();
+  const std::int64_t now_ms = local_.clock().wall_ms();
+  const std::int64_t early_ms = std::min(policy_.verify_interval_ms, kEarlyVerifyMs);
+  const auto recorded_ms = record.has_value() ? parse_timestamp_ms(as_text(*record)) : std::nullopt;
+  const std::int64_t verified_ms =
+      std::max(board_.status().verified_ms, std::min(recorded_ms.value_or(0), now_ms));
+  board_.set_verified(verified_ms);
+  const std::int64_t due_ms =
+      verified_ms != 0 ? verified_ms + policy_.verify_interval_ms : started_ms_ + early_ms;
+  if (due_ms <= now_ms) {
+    for (const auto& [name, outcome] : verify("", [this] { return cancelled_.load(); }))
+      if (outcome.has_error() && outcome.error().code != Errc::cancelled)
+        LOG_WARN("{}: its backup is not verified: {}", name, outcome.error().message);
+  }
+  schedule(Chore::verify, milliseconds(due_ms <= now_ms ? early_ms : due_ms - now_ms));
+  return {};
+}
+
+}  // namespace sluice::backup

@@ -1,0 +1,93 @@
+#pragma once
+
+#include <atomic>
+#include <functional>
+#include <map>
+#include <memory>
+#include <string>
+
+#include "backup/maintenance/maintainer.h"
+#include "backup/upload_queue.h"
+#include "storage/manifest/manifest.h"
+
+namespace sluice::backup {
+
+/// Backs up all databases of a primary to one store, for one term as the primary. No call from a commit waits
+/// for the store. Thread-safe.
+class Destination {
+ public:
+  using Cancelled = std::function<bool()>;
+  /// The latest restore point of each database that has one, or its error.
+  using Outcomes = std::map<std::string, Result<RestorePoint>>;
+
+  /// `local` and `helpers` outlive it. `helpers` may compress pages.
+  Destination(storage::Store& local, std::unique_ptr<ObjectStore> remote, const Policy& policy, Epoch epoch,
+              ThreadPool* helpers);
+  /// Cancels, and waits for the running requests.
+  ~Destination();
+
+  /// Compares every database with the store. Call it once changed() is being called.
+  void start();
+  /// These two do not block, and may be called with a commit lock held.
+  void changed(const std::string& name) { uploads_.changed(name); }
+  void manifest_changed();
+
+  /// Uploads the commits of `name` now, or of all databases if it is empty, and waits. Gives up at the first
+  /// error that shows the store to be unavailable.
+  Outcomes sync(const std::string& name, const UploadRequest& request, const Cancelled& cancelled);
+  /// Restores `name`, or all databases, in memory. Damage is reported, and followed by a new snapshot.
+  Outcomes verify(const std::string& name, const Cancelled& cancelled);
+
+  /// Ends all work without waiting for it.
+  void cancel();
+  BackupStatus status() const;
+
+ private:
+  struct Maintained {
+    Maintained(Archive archive, const Policy& policy, Clock& clock)
+        : maintainer(std::move(archive), policy, clock) {}
+    Mutex mutex;  ///< held during requests
+    Maintainer maintainer GUARDED_BY(mutex);
+    unsigned failures GUARDED_BY(mutex) = 0;
+  };
+  /// The work on the store as a whole.
+  enum class Chore { save_tree, find_deleted, verify };
+
+  std::vector<std::string> names_of(const std::string& name) const;
+  Result<void> prepare() EXCLUDES(prepare_mutex_);
+  Maintained& maintained(const std::string& name) EXCLUDES(maintained_mutex_);
+  void schedule_maintenance(const std::string& name, std::int64_t wall_ms);
+  void maintain(const std::string& name);
+  void repair(const std::string& name, const Error& damage);
+  void schedule(Chore chore, Duration delay);
+  void run_chore(Chore chore);
+  Result<void> save_tree() EXCLUDES(tree_mutex_);
+  Result<void> find_deleted();
+  Result<void> verify_if_due();
+
+  storage::Store& local_;
+  const std::unique_ptr<ObjectStore> remote_;
+  const Policy policy_;
+  const WriterIdentity identity_;
+  std::atomic<bool> cancelled_{false};
+  const UploadContext context_;
+  const std::int64_t started_ms_ = local_.clock().wall_ms();
+  StatusBoard board_;
+
+  Mutex prepare_mutex_;
+  Result<void> prepared_ GUARDED_BY(prepare_mutex_) = make_error(Errc::unavailable, "");
+  MonotonicTime prepare_again_ GUARDED_BY(prepare_mutex_){};
+
+  Mutex tree_mutex_;
+  storage::Manifest::Cursor manifest_cursor_ GUARDED_BY(tree_mutex_) = 0;
+  std::optional<storage::ManifestEntries> saved_tree_ GUARDED_BY(tree_mutex_);
+
+  Mutex maintained_mutex_;
+  std::map<std::string, Maintained> maintained_ GUARDED_BY(maintained_mutex_);  ///< never erased
+
+  UploadQueue uploads_;
+  Scheduler maintenance_;
+  Scheduler chores_;
+};
+
+}  // namespace sluice::backup

@@ -1,0 +1,218 @@
+#include "backup/maintenance/maintainer.h"
+
+#include <algorithm>
+
+#include "backup/maintenance/merge.h"
+#include "backup/restore/replay.h"
+
+namespace sluice::backup {
+namespace {
+
+constexpr int kLastLevel = 3;
+constexpr std::size_t kMaxMergedObjects = 64;
+constexpr std::size_t kNamedObjects = 3;  ///< in one error message
+constexpr std::size_t kVerifyParallelism = 2;
+
+}  // namespace
+
+/// The URLs of the known objects that `listed` lacks, although retention cannot have removed them.
+std::vector<std::string> Maintainer::find_missing(const Catalog& listed) const {
+  // Another node may have applied retention, by a clock that is slightly ahead.
+  const std::int64_t now_ms = clock_.wall_ms() + policy_.level0_retention_ms / 2;
+  // After that long, another node may have removed a deleted database altogether.
+  const std::int64_t unchanged_ms = catalog_.empty() ? 0 : catalog_.objects().rbegin()->stored_ms;
+  const bool may_be_deleted = !head_ || head_->is_deletion();
+  if (policy_.retention_ms != 0 &&
+      now_ms - (may_be_deleted ? unchanged_ms : listed_ms_) >= policy_.retention_ms)
+    return {};
+  Catalog all = listed;
+  for (const Object& known : catalog_.objects()) all.add(known);
+  std::vector<std::string> missing;
+  for (const Expiry& expiry : expiries(all, false, policy_))
+    if (!listed.contains(expiry.object) && expiry.at_ms > now_ms)
+      missing.push_back(archive_.url(expiry.object));
+  return missing;
+}
+
+Result<void> Maintainer::load_all() {
+  const std::int64_t began_ms = clock_.wall_ms();
+  TRY_ASSIGN(Catalog listed, archive_.list());
+  std::vector<std::string> missing = find_missing(listed);
+  catalog_ = std::move(listed);
+  listed_ms_ = began_ms;
+  head_.reset();
+  if (missing.empty()) return load_head();
+  const std::size_t count = missing.size();
+  missing.resize(std::min(count, kNamedObjects));
+  return make_error(
+      Errc::corrupt,
+      fmt::format("{} {} missing{}", fmt::join(missing, ", "), count == 1 ? "is" : "are",
+                  count > kNamedObjects ? fmt::format(", and {} more", count - kNamedObjects) : ""));
+}
+
+Result<void> Maintainer::load_uploads() {
+  if (!head_) return load_all();
+  TRY_ASSIGN(const Catalog uploads, archive_.list_uploads_after(head_->txid));
+  for (const Object& object : uploads.objects()) catalog_.add(object);
+  return catalog_.plan(catalog_.head()).empty() ? load_all() : load_head();
+}
+
+Result<void> Maintainer::load_head() {
+  if (catalog_.empty() || (head_ && head_->txid == catalog_.head())) return {};
+  head_.reset();
+  TRY_ASSIGN(head_, archive_.read_point(*catalog_.objects().rbegin()));
+  return {};
+}
+
+Result<std::int64_t> Maintainer::run() {
+  Result<void> done = load_uploads();
+  if (done.has_value()) done = do_due_work();
+  // The catalog is outdated if another node has compacted or expired objects.
+  if (done.has_error() && (done.error().code == Errc::not_found || done.error().code == Errc::exists)) {
+    done = load_all();
+    if (done.has_value()) done = do_due_work();
+  }
+  if (done.has_error()) {
+    head_.reset();  // a write may have succeeded without a response, and a repair adds a snapshot
+    return done.error();
+  }
+  std::int64_t due_ms = snapshot_due_ms();
+  for (int level = 1; level <= kLastLevel; ++level) due_ms = std::min(due_ms, compaction_due_ms(level));
+  for (const Expiry& expiry : current_expiries()) due_ms = std::min(due_ms, expiry.at_ms);
+  return due_ms;
+}
+
+Result<void> Maintainer::do_due_work() {
+  if (!head_) return {};
+  if (!head_->is_deletion() && catalog_.plan(head_->txid).empty())
+    TRY(RestorePlanner(archive_, Latest{}).plan());
+  const std::int64_t now_ms = clock_.wall_ms();
+  for (int level = 1; level <= kLastLevel; ++level)
+    while (compaction_due_ms(level) <= now_ms) TRY(compact(level));
+  if (snapshot_due_ms() <= now_ms) TRY(snapshot());
+  return expire();
+}
+
+// ---- Compaction ----
+
+/// The objects of the level below that `level` lacks.
+std::vector<Object> Maintainer::pending(int level) const {
+  const std::vector<Object> own = catalog_.level(level);
+  const std::vector<Object> snapshots = catalog_.level(kSnapshotLevel);
+  const Txid covered =
+      std::max({own.empty() ? Txid(0) : own.back().max, snapshots.empty() ? Txid(0) : snapshots.front().max,
+                skipped_.at(static_cast<std::size_t>(level))});
+  std::vector<Object> inputs = catalog_.level(level - 1);
+  std::erase_if(inputs, [covered](const Object& input) { return input.max <= covered; });
+  return inputs;
+}
+
+// Level 1 takes over even a single object, because level 0 is deleted early. The others would only copy it.
+std::int64_t Maintainer::compaction_due_ms(int level) const {
+  const std::vector<Object> inputs = pending(level);
+  if (inputs.size() < (level == 1 ? 1u : 2u)) return kNever;
+  const std::int64_t interval_ms = policy_.compaction_intervals_ms.at(static_cast<std::size_t>(level - 1));
+  return (inputs.front().stored_ms / interval_ms + 1) * interval_ms;
+}
+
+Result<void> Maintainer::compact(int level) {
+  std::vector<Object> run;
+  for (const Object& input : pending(level)) {
+    if (run.size() == kMaxMergedObjects || (!run.empty() && input.min > run.back().max.next())) break;
+    run.push_back(input);
+  }
+  Result<void> merged = merge_run(level, run);
+  if (merged.has_value() || merged.error().code != Errc::corrupt) return merged;
+  // If a later snapshot bypasses the damage, leave the objects up to it for retention to remove.
+  const std::vector<Object> snapshots = catalog_.level(kSnapshotLevel);
+  Txid& skipped = skipped_.at(static_cast<std::size_t>(level));
+  if (snapshots.empty() || snapshots.back().max < run.front().max) return merged;
+  skipped = std::ranges::lower_bound(snapshots, run.front().max, {}, &Object::max)->max;
+  return {};
+}
+
+/// Merges the first objects of `run` into one.
+Result<void> Maintainer::merge_run(int level, const std::vector<Object>& run) {
+  const auto window = [this](const RestorePoint& point) {
+    return point.timestamp_ms / policy_.compaction_intervals_ms[0];
+  };
+  Merge merge(archive_, run.size());
+  std::optional<RestorePoint> last;
+  for (const Object& input : run) {
+    TRY_ASSIGN(const RestorePoint point, merge.add(input));
+    // Level 1 keeps the restore points for the whole retention period, so it never merges across its
+    // interval.
+    if (last && (point.page_size != last->page_size || (level == 1 && window(point) != window(*last)))) {
+      merge.remove_last();
+      break;
+    }
+    last = point;
+    if (level == 1 && point.kind() != PointKind::change) break;
+  }
+  return add(merge.write(level));
+}
+
+Result<void> Maintainer::add(Result<Object> written) {
+  TRY(written);
+  written->stored_ms = clock_.wall_ms();
+  catalog_.add(*written);
+  return {};
+}
+
+// ---- Snapshots ----
+
+std::int64_t Maintainer::snapshot_due_ms() const {
+  const std::vector<Object> snapshots = catalog_.level(kSnapshotLevel);
+  if (!head_ || head_->is_deletion() || (!snapshots.empty() && snapshots.back().max == head_->txid))
+    return kNever;
+  if (snapshots.empty()) return 0;
+  // Only a later snapshot lets objects expire.
+  const std::int64_t retention_ms = policy_.retention_ms == 0 ? kNever : policy_.retention_ms;
+  return snapshots.back().stored_ms + std::min(policy_.snapshot_interval_ms, retention_ms);
+}
+
+Result<void> Maintainer::snapshot() {
+  const std::vector<Object> plan = catalog_.plan(catalog_.head());
+  if (plan.empty()) return make_error(Errc::not_found, archive_.url() + " has changed since it was listed");
+  Merge merge(archive_, plan.size());
+  for (const Object& input : plan) TRY(merge.add(input));
+  return add(merge.write(kSnapshotLevel));
+}
+
+// ---- Retention ----
+
+std::vector<Expiry> Maintainer::current_expiries() const {
+  return expiries(catalog_, head_ && head_->is_deletion(), policy_);
+}
+
+Result<void> Maintainer::expire() {
+  std::vector<Object> expired;
+  for (const Expiry& expiry : current_expiries())
+    if (expiry.at_ms <= clock_.wall_ms()) expired.push_back(expiry.object);
+  if (expired.empty()) return {};
+  // A deletion's object goes last, so that the remains of an interrupted removal still count as deleted.
+  std::vector<Object> last;
+  for (; !expired.empty() && expired.back().max == catalog_.head(); expired.pop_back())
+    last.push_back(expired.back());
+  for (const std::vector<Object>& batch : {expired, last}) {
+    for (const Object& object : batch) catalog_.remove(object);
+    if (!batch.empty()) TRY(archive_.remove(batch));
+  }
+  if (catalog_.empty()) head_.reset();
+  return {};
+}
+
+Result<RestorePoint> Maintainer::verify(const std::function<bool()>& cancelled) {
+  TRY(load_all());
+  ChecksumTable table;
+  const auto check_cancelled = [&cancelled](std::uint64_t, std::uint64_t) {
+    return cancelled() ? Result<void>(make_error(Errc::cancelled, "the verification was cancelled"))
+                       : Result<void>();
+  };
+  TRY_ASSIGN(const Replayed replayed,
+             replay(archive_, {Latest{}, kVerifyParallelism, check_cancelled}, table));
+  if (!replayed.damage.empty()) return replayed.damage.front();
+  return replayed.point;
+}
+
+}  // namespace sluice::backup

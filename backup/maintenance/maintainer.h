@@ -1,0 +1,54 @@
+#pragma once
+
+#include <array>
+#include <optional>
+#include <vector>
+
+#include "backup/archive/archive.h"
+#include "backup/maintenance/retention.h"
+#include "base/clock.h"
+
+namespace sluice::backup {
+
+/// Compacts, snapshots, expires and verifies the backup of one database. Every object that it writes follows
+/// from the uploads alone, so a former primary that still runs it does no harm (I15). Not thread-safe.
+class Maintainer {
+ public:
+  /// `clock` outlives it.
+  Maintainer(Archive archive, const Policy& policy, Clock& clock)
+      : archive_(std::move(archive)), policy_(policy), clock_(clock) {}
+
+  /// Does the work that is due. Returns the wall time at which more is due without a new upload, or kNever.
+  /// Errc::corrupt names damage that only a new snapshot from the database can bypass.
+  Result<std::int64_t> run();
+  /// Restores the latest state in memory and compares it with the recorded checksum. Errc::corrupt names
+  /// damaged objects, and those that have disappeared early. Errc::not_found if there is no backup and never
+  /// was.
+  Result<RestorePoint> verify(const std::function<bool()>& cancelled);
+
+ private:
+  std::vector<std::string> find_missing(const Catalog& listed) const;
+  Result<void> load_all();
+  Result<void> load_uploads();
+  Result<void> load_head();
+  Result<void> do_due_work();
+  std::vector<Object> pending(int level) const;
+  std::int64_t compaction_due_ms(int level) const;
+  Result<void> compact(int level);
+  Result<void> merge_run(int level, const std::vector<Object>& run);
+  std::int64_t snapshot_due_ms() const;
+  Result<void> snapshot();
+  Result<void> add(Result<Object> written);
+  std::vector<Expiry> current_expiries() const;
+  Result<void> expire();
+
+  const Archive archive_;
+  const Policy policy_;
+  Clock& clock_;
+  Catalog catalog_;
+  std::int64_t listed_ms_ = 0;        ///< when the whole catalog was last listed
+  std::optional<RestorePoint> head_;  ///< nullopt if the catalog is empty or must be listed again
+  std::array<Txid, 4> skipped_{};     ///< by level: damaged inputs end here, and a snapshot replaces them
+};
+
+}  // namespace sluice::backup

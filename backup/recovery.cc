@@ -1,0 +1,205 @@
+#include "backup/recovery.h"
+
+#include <algorithm>
+
+#include "backup/archive/tree.h"
+#include "backup/restore/partial_file.h"
+#include "base/log.h"
+#include "base/parallel.h"
+#include "storage/manifest/manifest_applier.h"
+
+namespace sluice::backup {
+namespace {
+
+constexpr auto kRecoveryRetry = std::chrono::seconds(2);
+/// Failing for the same reason is logged once in this many attempts.
+constexpr unsigned kAttemptsPerLogLine = 30;
+constexpr std::size_t kRequestsForOneDatabase = 8;
+constexpr std::size_t kRequestsForEachOfMany = 2;
+
+std::string staging_dir(const storage::Store& local) {
+  return local.data_dir() + "/restore";
+}
+
+}  // namespace
+
+void Recovery::remove_downloads(const storage::Store& local) {
+  const auto files = local.fs().list(staging_dir(local));
+  if (files.has_error()) return;
+  for (const DirEntry& file : *files) (void)local.fs().unlink(staging_dir(local) + "/" + file.name);
+  (void)local.fs().remove_directory(staging_dir(local));
+}
+
+bool Recovery::is_needed(const storage::Store& local) {
+  const auto databases = local.list();
+  return local.damaged().empty() &&
+         std::ranges::all_of(databases, [](const auto& database) { return database->pos().txid == Txid(0); });
+}
+
+Recovery::Recovery(storage::Store& local, std::vector<std::unique_ptr<ObjectStore>> remotes)
+    : local_(local), remotes_(std::move(remotes)), thread_([this] { run(); }) {}
+
+Recovery::~Recovery() {
+  {
+    MutexLock lock(mutex_);
+    state_ = State::cancelled;
+    changed_.notify_all();
+  }
+  for (const auto& remote : remotes_) remote->cancel();
+  thread_.join();
+}
+
+bool Recovery::await(MonotonicTime deadline) {
+  MutexLock lock(mutex_);
+  while (state_ == State::downloading && changed_.wait_until(mutex_, deadline)) {
+  }
+  return state_ == State::downloaded;
+}
+
+std::string Recovery::activity() const {
+  MutexLock lock(mutex_);
+  return activity_;
+}
+
+void Recovery::set_activity(std::string text) {
+  MutexLock lock(mutex_);
+  activity_ = std::move(text);
+}
+
+void Recovery::run() {
+  std::optional<Errc> last_code;
+  for (unsigned attempt = 0;; ++attempt) {
+    const Result<void> done = download();
+    MutexLock lock(mutex_);
+    if (state_ == State::cancelled) return;
+    if (done.has_value()) {
+      state_ = State::downloaded;
+      changed_.notify_all();
+      return;
+    }
+    activity_ = "this node has no data and waits for its backup: " + done.error().message;
+    if (std::exchange(last_code, done.error().code) != done.error().code ||
+        attempt % kAttemptsPerLogLine == 0)
+      LOG_ERROR("{}; to start empty instead, remove --backup", activity_);
+    const MonotonicTime until = deadline_in(
+        done.error().code == Errc::corrupt ? kRecoveryRetry * kAttemptsPerLogLine : kRecoveryRetry);
+    while (state_ != State::cancelled && changed_.wait_until(mutex_, until)) {
+    }
+  }
+}
+
+Result<std::map<std::string, Recovery::Source>> Recovery::find_sources() {
+  std::map<std::string, Source> sources;
+  for (const auto& remote : remotes_) {
+    const Result<void> prepared = remote->prepare_for_writing();
+    auto names = prepared.has_value() ? find_archives(*remote) : prepared.error();
+    if (names.has_error()) return with_context(remote->url(), names.error());
+    std::vector<RestorePoint> heads(names->size());
+    TRY(for_each_in_parallel(names->size(), [&](std::size_t i) -> Result<void> {
+      const Archive archive(*remote, (*names)[i]);
+      TRY_ASSIGN(const Catalog catalog, archive.list());
+      if (catalog.empty()) return make_error(Errc::unavailable, archive.url() + " has just been removed");
+      TRY_ASSIGN(heads[i], archive.read_point(*catalog.objects().rbegin()));
+      return {};
+    }));
+    for (std::size_t i = 0; i < heads.size(); ++i) {
+      Source& source = sources[(*names)[i]];
+      if (source.remote == nullptr || heads[i].timestamp_ms > source.point.timestamp_ms)
+        source = {remote.get(), heads[i]};
+    }
+    auto tree = read_tree(*remote);
+    if (tree.has_error() && tree.error().code != Errc::corrupt) return tree.error();
+    if (tree.has_error())
+      LOG_ERROR("{}; directories get the owners of their databases", tree.error().message);
+    if (tree.has_value()) tree_.merge(*tree);
+  }
+  return sources;
+}
+
+Result<void> Recovery::download() {
+  TRY_ASSIGN(const auto sources, find_sources());
+  std::vector<std::pair<std::string, Source>> missing;
+  for (const auto& [name, source] : sources)
+    if (!source.point.is_deletion() && !staged_.contains(name) && !is_present(name))
+      missing.emplace_back(name, source);
+  if (missing.empty()) return {};
+  LOG_INFO("this node has no data; restoring {} databases from the backup", missing.size());
+  TRY(local_.fs().make_directories(staging_dir(local_)));
+  Mutex staged_mutex;
+  return for_each_in_parallel(missing.size(), [&](std::size_t i) -> Result<void> {
+    const auto& [name, source] = missing[i];
+    const Archive archive(*source.remote, name);
+    PartialFile file(local_.fs(), staged_path(name), archive.url());
+    ReplayOptions options{Latest{}, missing.size() < kRequestsForOneDatabase ? kRequestsForOneDatabase
+                                                                             : kRequestsForEachOfMany};
+    options.progress = [this, &archive](std::uint64_t done, std::uint64_t total) {
+      set_activity(fmt::format("restoring {}: {} %", archive.url(), done * 100 / total));
+      return Result<void>();
+    };
+    TRY_ASSIGN(const Replayed replayed, replay(archive, options, file));
+    for (const Error& damage : replayed.damage)
+      LOG_ERROR("{}; other objects have replaced it", damage.message);
+    file.discard();
+    MutexLock lock(staged_mutex);
+    staged_[name] = replayed.point;
+    return {};
+  });
+}
+
+bool Recovery::is_present(const std::string& name) const {
+  struct stat st {};
+  return confined::stat_regular(local_.fs().locate(local_.backing_path(name)), st) == 0 && st.st_size != 0;
+}
+
+std::string Recovery::staged_path(const std::string& name) const {
+  return staging_dir(local_) + "/" + storage::escape_name(name) + ".partial";
+}
+
+/// The saved tree, the databases, and any directories that the tree lacks.
+storage::ManifestEntries Recovery::entries() const {
+  using storage::EntryType;
+  storage::ManifestEntries all = tree_;
+  struct stat root {};
+  (void)confined::stat(local_.fs().locate(local_.fs_dir()), root);
+  for (const auto& [name, point] : staged_) {
+    const Attributes attributes =
+        point.origin ? point.origin->attributes : Attributes{root.st_uid, root.st_gid, 0644};
+    all.erase(all.lower_bound(name + "/"), all.lower_bound(name + "0"));  // '0' follows '/'
+    all[name] = {EntryType::database, attributes.uid, attributes.gid, attributes.mode};
+  }
+  for (const auto& [name, point] : staged_) {
+    const storage::ManifestEntry database = all[name];
+    for (std::string path = storage::manifest_parent(name); !path.empty();
+         path = storage::manifest_parent(path))
+      if (all[path].type != EntryType::directory)
+        all[path] = {EntryType::directory, database.uid, database.gid, 0700};
+  }
+  return all;
+}
+
+Result<void> Recovery::install(const storage::apply::Placement& placement) {
+  FileSystem& fs = local_.fs();
+  const storage::ManifestEntries all = entries();
+  if (all.empty()) return {};
+  for (const auto& [name, point] : staged_)
+    if (!is_present(name)) TRY(placement.quarantine(name, "local"));  // an empty file, or leftover side files
+  storage::apply::ManifestApplier applier(placement);
+  applier.apply({local_.manifest().version(), false, all});
+  for (const auto& [name, point] : staged_) {
+    const std::string path = local_.backing_path(name);
+    if (all.at(name).type != storage::EntryType::database || is_present(name)) {
+      LOG_ERROR("{} was not restored, because its path is in use; fetch it with `sluice restore`", name);
+      continue;
+    }
+    TRY(applier.prepare_database(name, staged_path(name)));
+    TRY(fs.rename(staged_path(name), path));
+    TRY(fs.sync_directory(parent_directory(path)));
+    placement.forget_all(name);
+    LOG_INFO("{}: restored as of {}", name, format_utc(point.timestamp_ms));
+  }
+  staged_.clear();
+  remove_downloads(local_);
+  return {};
+}
+
+}  // namespace sluice::backup

@@ -1,0 +1,67 @@
+#pragma once
+
+#include <map>
+#include <memory>
+#include <optional>
+#include <string>
+#include <thread>
+#include <vector>
+
+#include "backup/archive/restore_point.h"
+#include "backup/store/object_store.h"
+#include "base/mutex.h"
+#include "storage/manifest/manifest_format.h"
+#include "storage/replica/placement.h"
+
+namespace sluice::backup {
+
+/// Restores all databases onto a node that has none. It downloads them to DATA/restore on its own thread, and
+/// retries until every store has answered. An interrupted recovery can be repeated. Thread-safe.
+class Recovery {
+ public:
+  /// True if no database has ever had content on this node.
+  static bool is_needed(const storage::Store& local);
+  /// Frees the space of an unfinished recovery. None may be running.
+  static void remove_downloads(const storage::Store& local);
+
+  /// Begins the download. With several stores, each database comes from the one with its latest state.
+  Recovery(storage::Store& local, std::vector<std::unique_ptr<ObjectStore>> remotes);
+  /// Cancels the download.
+  ~Recovery();
+
+  /// Waits until the download is complete, or until `deadline`. Returns true in the first case.
+  bool await(MonotonicTime deadline) EXCLUDES(mutex_);
+  /// The current step, or the error that is being retried.
+  std::string activity() const EXCLUDES(mutex_);
+  /// After await() has returned true: moves the databases into the backing tree, with their directories,
+  /// owners and modes. A primary captures them when it starts. Keeps any file with content that is already
+  /// there.
+  Result<void> install(const storage::apply::Placement& placement);
+
+ private:
+  struct Source {
+    ObjectStore* remote = nullptr;
+    RestorePoint point;
+  };
+  void run() EXCLUDES(mutex_);
+  Result<void> download();
+  Result<std::map<std::string, Source>> find_sources();
+  bool is_present(const std::string& name) const;
+  std::string staged_path(const std::string& name) const;
+  storage::ManifestEntries entries() const;
+  void set_activity(std::string text) EXCLUDES(mutex_);
+
+  storage::Store& local_;
+  const std::vector<std::unique_ptr<ObjectStore>> remotes_;
+  mutable Mutex mutex_;
+  CondVar changed_;
+  enum class State { downloading, downloaded, cancelled };
+  State state_ GUARDED_BY(mutex_) = State::downloading;
+  std::string activity_ GUARDED_BY(mutex_) = "looking for a backup to restore";
+  // The thread owns these two until the state is `downloaded`.
+  storage::ManifestEntries tree_;
+  std::map<std::string, RestorePoint> staged_;
+  std::thread thread_;
+};
+
+}  // namespace sluice::backup

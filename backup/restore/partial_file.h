@@ -1,0 +1,48 @@
+#pragma once
+
+#include <memory>
+#include <string>
+
+#include "backup/restore/replay.h"
+#include "base/os.h"
+#include "storage/snapshot/image_file.h"
+
+namespace sluice::backup {
+
+/// Assembles a database in a staging file. A second file, PATH.progress, lets a later process resume the
+/// download of the snapshot. The caller makes sure that only one process uses the path.
+class PartialFile final : public PageConsumer {
+ public:
+  /// `source_url` identifies the backup, so that the progress of another one is ignored.
+  PartialFile(FileSystem& fs, std::string path, std::string source_url)
+      : fs_(fs), path_(std::move(path)), source_url_(std::move(source_url)) {}
+
+  Result<std::optional<ltx::Decoder::Progress>> begin(const RestorePlan& plan) override;
+  Result<void> page(Pgno pgno, ByteView content) override { return image_->write(pgno, content); }
+  Result<void> reached(const ltx::Decoder::Progress& progress) override;
+  void discard() override { (void)fs_.unlink(progress_path()); }
+  /// Syncs the file, and computes the checksum by reading it back.
+  Result<Checksum> end() override;
+
+  const std::string& path() const { return path_; }
+  /// True if a later process can resume.
+  bool has_progress() const;
+  /// Removes both files, as far as they exist.
+  void remove();
+
+ private:
+  struct Saved;
+  std::string progress_path() const { return path_ + ".progress"; }
+  Result<void> save(const ltx::Decoder::Progress& progress);
+  std::optional<ltx::Decoder::Progress> load(const RestorePlan& plan) const;
+
+  FileSystem& fs_;
+  const std::string path_;
+  const std::string source_url_;
+  std::optional<storage::apply::ImageFile> image_;
+  RestorePoint point_;
+  std::uint64_t snapshot_id_ = 0;
+  std::uint64_t saved_offset_ = 0;
+};
+
+}  // namespace sluice::backup

@@ -1,0 +1,104 @@
+#include "backup/restore/restore_plan.h"
+
+#include <algorithm>
+
+#include "base/clock.h"
+
+namespace sluice::backup {
+namespace {
+
+constexpr int kMaxPlans = 20;
+
+}  // namespace
+
+std::uint64_t RestorePlan::download_bytes() const {
+  std::uint64_t bytes = 0;
+  for (const Object& object : objects) bytes += object.size;
+  return bytes;
+}
+
+Result<void> RestorePlanner::report(const Object& object, const Error& error) {
+  if (!is_object_damage(error)) return error;
+  if (error.code == Errc::corrupt) {
+    corrupt_.push_back(object);
+    damage_.push_back(error);
+  }
+  if (++failures_ < kMaxPlans) return {};
+  return make_error(Errc::corrupt, error.message);
+}
+
+Result<RestorePlan> RestorePlanner::plan() {
+  for (;;) {
+    const int failures = failures_;
+    auto planned = plan_once();
+    if (planned.has_value() || failures_ == failures || failures_ >= kMaxPlans) return planned;
+  }
+}
+
+Result<RestorePoint> RestorePlanner::read_point(const Object& object) {
+  auto point = archive_.read_point(object);
+  if (point.has_error()) TRY(report(object, point.error()));
+  return point;
+}
+
+Result<RestorePlan> RestorePlanner::plan_once() {
+  TRY_ASSIGN(Catalog catalog, archive_.list());
+  if (catalog.empty()) return make_error(Errc::not_found, "there is no backup at " + archive_.url());
+  Txid txid = catalog.head();
+  for (const Object& object : corrupt_) catalog.remove(object);
+  if (const auto* time = std::get_if<AtTime>(&target_)) {
+    TRY_ASSIGN(txid, find_time(catalog, time->timestamp_ms));
+  } else if (const auto* wanted = std::get_if<Txid>(&target_)) {
+    txid = *wanted;
+    if (const auto points = catalog.points();
+        damage_.empty() && std::ranges::count(points, txid, &Object::max) == 0)
+      return make_error(Errc::position,
+                        fmt::format("{} has no restore point with TXID {}; see `sluice backup list --points`",
+                                    archive_.url(), txid));
+  }
+  RestorePlan planned;
+  planned.objects = catalog.plan(txid);
+  if (planned.objects.empty()) return unreachable(catalog, txid);
+  TRY_ASSIGN(planned.point, read_point(planned.objects.back()));
+  return planned;
+}
+
+// Times increase with TXIDs, and only the headers have them.
+Result<Txid> RestorePlanner::find_time(const Catalog& catalog, std::int64_t timestamp_ms) {
+  std::vector<Object> points = catalog.points();
+  const std::vector<Object> restorable = catalog.restorable_points();
+  if (restorable.empty()) return unreachable(catalog, catalog.head());
+  std::erase_if(points, [first = restorable.front().max](const Object& point) { return point.max < first; });
+  std::size_t low = 0;
+  std::int64_t next_ms = 0;
+  for (std::size_t high = points.size(); low < high;) {
+    const std::size_t middle = low + (high - low) / 2;
+    TRY_ASSIGN(const RestorePoint point, read_point(points[middle]));
+    if (point.timestamp_ms <= timestamp_ms) {
+      low = middle + 1;
+    } else {
+      high = middle;
+      next_ms = point.timestamp_ms;
+    }
+  }
+  if (low != 0) return points[low - 1].max;
+  return make_error(Errc::position, fmt::format("the backup at {} begins at {}, after the requested time",
+                                                archive_.url(), format_utc(next_ms)));
+}
+
+Error RestorePlanner::unreachable(const Catalog& catalog, Txid txid) const {
+  Txid reached;
+  for (const Object& point : catalog.restorable_points())
+    if (point.max <= txid) reached = point.max;
+  std::string cause = damage_.empty() ? "" : damage_.back().message;
+  if (cause.empty()) {
+    cause = reached == Txid(0) ? archive_.url() + " lacks its snapshot"
+                               : archive_.url({0, reached.next(), reached.next()}) +
+                                     " is missing, and no compacted object replaces it";
+  }
+  if (reached != Txid(0))
+    cause += fmt::format("; the last state before the damage is restorable with --txid {}", reached);
+  return make_error(Errc::corrupt, cause);
+}
+
+}  // namespace sluice::backup

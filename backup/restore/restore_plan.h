@@ -1,0 +1,56 @@
+#pragma once
+
+#include <optional>
+#include <variant>
+#include <vector>
+
+#include "backup/archive/archive.h"
+
+namespace sluice::backup {
+
+struct Latest {};
+/// The last restore point that is not after this time.
+struct AtTime {
+  std::int64_t timestamp_ms = 0;
+};
+using Target = std::variant<Latest, AtTime, Txid>;
+
+struct RestorePlan {
+  RestorePoint point;
+  /// To apply in order. Objects with another page size than the point's are superseded by later ones.
+  std::vector<Object> objects;
+
+  std::uint64_t download_bytes() const;
+};
+
+/// Chooses the objects for a restore, and avoids those that turn out to be damaged. Not thread-safe.
+class RestorePlanner {
+ public:
+  RestorePlanner(Archive archive, Target target) : archive_(std::move(archive)), target_(target) {}
+
+  /// Lists the backup and plans. Never falls back to an earlier state than the latest.
+  ///   Errc::not_found  the backup has no objects
+  ///   Errc::position   the target is before the first restore point, or is not a restore point
+  ///   Errc::corrupt    a missing or corrupt object makes the target unreachable
+  Result<RestorePlan> plan();
+  /// Reports that reading `object` of the last plan failed. Returns `error` unless another plan may succeed.
+  /// Retention may have removed a missing object just now, so only a corrupt one counts as damage.
+  Result<void> report(const Object& object, const Error& error);
+
+  /// The errors of the corrupt objects so far.
+  const std::vector<Error>& damage() const { return damage_; }
+
+ private:
+  Result<RestorePlan> plan_once();
+  Result<Txid> find_time(const Catalog& catalog, std::int64_t timestamp_ms);
+  Result<RestorePoint> read_point(const Object& object);
+  Error unreachable(const Catalog& catalog, Txid txid) const;
+
+  const Archive archive_;
+  const Target target_;
+  std::vector<Object> corrupt_;
+  std::vector<Error> damage_;
+  int failures_ = 0;
+};
+
+}  // namespace sluice::backup

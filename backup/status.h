@@ -1,0 +1,23 @@
+#pragma once
+
+#include <cstdint>
+#include <map>
+#include <string>
+
+namespace sluice::backup {
+
+/// The state of a primary's backup to one store. Times are wall-clock milliseconds, and 0 means never.
+struct BackupStatus {
+  std::string url;
+  std::int64_t lag_ms = 0;  ///< age of the oldest change that the store lacks
+  std::int64_t uploaded_ms = 0;
+  std::int64_t verified_ms = 0;  ///< when every database last restored to its recorded checksum
+  std::string last_error;
+  std::int64_t last_error_ms = 0;
+  std::map<std::string, std::string> failing;  ///< the current error by database; "" is the store itself
+  std::uint64_t requests = 0;
+  std::uint64_t errors = 0;
+  std::uint64_t repairs = 0;  ///< snapshots requested because of damaged objects
+};
+
+}  // namespace sluice::backup

@@ -1,0 +1,12 @@
+#pragma once
+
+#include "backup/store/location.h"
+
+namespace sluice::backup {
+
+/// A store in a directory, which may be on a network file system. Its files are private to the user that runs
+/// Sluice. prepare_for_writing() creates the directory but not its parent, which may be a missing mount.
+/// Until then, listing it is Errc::not_found.
+std::unique_ptr<ObjectStore> open_file_store(const Location& location);
+
+}  // namespace sluice::backup

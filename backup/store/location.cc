@@ -1,0 +1,134 @@
+#include "backup/store/location.h"
+
+#include <fmt/format.h>
+
+#include <algorithm>
+#include <array>
+
+#include "backup/store/file_store.h"
+#include "backup/store/s3_store.h"
+#include "base/utf8.h"
+#include "net/url.h"
+
+namespace sluice::backup {
+namespace {
+
+struct OptionRule {
+  std::string_view name;
+  bool has_slashes;
+  bool is_switch;
+};
+constexpr std::array<OptionRule, 9> kOptions{{{"endpoint", false, false},
+                                              {"region", false, false},
+                                              {"force-path-style", false, true},
+                                              {"conditional-writes", false, true},
+                                              {"storage-class", false, false},
+                                              {"sse", false, false},
+                                              {"sse-kms-key-id", true, false},
+                                              {"sse-customer-key-file", true, false},
+                                              {"ca-file", true, false}}};
+
+Error bad_url(const std::string& what) {
+  return make_error(Errc::invalid_argument, what);
+}
+
+/// A '%' that begins no escape stands for itself.
+std::string decoded(std::string_view text) {
+  auto result = net::percent_decode(text);
+  return result.has_value() ? std::move(*result) : std::string(text);
+}
+
+/// Adds one NAME=VALUE pair. For the last pair, also moves a trailing "/NAME" to `path`.
+Result<void> add_option(Location& location, std::string_view pair, bool is_last, std::string& path) {
+  const std::size_t equals = pair.find('=');
+  const std::string_view name = pair.substr(0, equals);
+  const auto* const rule = std::ranges::find(kOptions, name, &OptionRule::name);
+  if (rule == kOptions.end() || equals == std::string_view::npos) {
+    std::string known;
+    for (const OptionRule& option : kOptions)
+      known += fmt::format("{}{}", known.empty() ? "" : ", ", option.name);
+    return bad_url(fmt::format("'{}' is not an option of a backup URL; use NAME=VALUE with {}", name, known));
+  }
+  std::string_view value = pair.substr(equals + 1);
+  const std::size_t scheme = value.find("://");
+  const std::size_t slash = value.find('/', scheme == std::string_view::npos ? 0 : scheme + 3);
+  if (is_last && !rule->has_slashes && slash != std::string_view::npos) {
+    path += value.substr(slash);
+    value = value.substr(0, slash);
+  }
+  if (rule->is_switch && value != "true" && value != "false")
+    return bad_url(fmt::format("{} must be true or false", name));
+  location.options[std::string(name)] = decoded(value);
+  return {};
+}
+
+/// Drops empty components.
+Result<std::string> normal_path(const std::string& path) {
+  std::string normal;
+  for (std::size_t at = 0; at < path.size();) {
+    const std::size_t end = std::min(path.find('/', at), path.size());
+    const std::string component = path.substr(at, end - at);
+    if (component == "." || component == "..")
+      return bad_url("the path of a backup URL must not contain . or ..");
+    if (!component.empty()) normal += "/" + component;
+    at = end + 1;
+  }
+  return normal;
+}
+
+}  // namespace
+
+Result<Location> Location::parse(std::string_view url) {
+  constexpr std::string_view kFile = "file:///";
+  constexpr std::string_view kS3 = "s3://";
+  Location location;
+  if (url.starts_with(kFile)) {
+    TRY_ASSIGN(location.path, normal_path(decoded(url.substr(kFile.size()))));
+    if (location.path.empty())
+      return bad_url("a backup needs its own directory, such as file:///var/backups/sluice");
+    return location;
+  }
+  if (!url.starts_with(kS3))
+    return bad_url("a backup URL is s3://BUCKET/PREFIX or file:///DIRECTORY, with three slashes");
+  url.remove_prefix(kS3.size());
+  const std::string_view address = url.substr(0, url.find('?'));
+  if (address.substr(0, address.find('/')).find_first_of("@:") != std::string_view::npos)
+    return bad_url(
+        "s3:// is followed by the bucket; pass the host as ?endpoint=URL, and credentials in the "
+        "environment");
+  location.bucket = address.substr(0, address.find('/'));
+  if (location.bucket.empty()) return bad_url("the backup URL has no bucket");
+  std::string path(address.substr(location.bucket.size()));
+  for (std::size_t at = address.size() + 1; at < url.size();) {
+    const std::size_t end = std::min(url.find('&', at), url.size());
+    TRY(add_option(location, url.substr(at, end - at), end == url.size(), path));
+    at = end + 1;
+  }
+  TRY_ASSIGN(location.path, normal_path(decoded(path)));
+  location.path.erase(0, 1);
+  return location;
+}
+
+std::string Location::option(const std::string& name) const {
+  const auto found = options.find(name);
+  return found == options.end() ? std::string() : found->second;
+}
+
+Result<std::unique_ptr<ObjectStore>> open_store(const Location& location, int attempts) {
+  if (location.bucket.empty()) return open_file_store(location);
+  return open_s3_store(location, attempts);
+}
+
+std::string key_of_name(std::string_view name) {
+  const bool utf8 = is_utf8(name);
+  std::string key;
+  for (const char c : name) {
+    const auto byte = static_cast<unsigned char>(c);
+    const bool plain = c != '%' && byte >= 0x20 && byte != 0x7f && (utf8 || byte < 0x80);
+    key += plain ? std::string(1, c) : fmt::format("%{:02X}", byte);
+  }
+  if ((key + "/").starts_with(kInternalDirectory)) key.replace(0, 1, "%2E");
+  return key;
+}
+
+}  // namespace sluice::backup

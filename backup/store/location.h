@@ -1,0 +1,37 @@
+#pragma once
+
+#include <map>
+#include <memory>
+#include <string>
+#include <string_view>
+
+#include "backup/store/object_store.h"
+
+namespace sluice::backup {
+
+/// A parsed backup URL (docs/guides/backup.md).
+struct Location {
+  std::string bucket;  ///< empty for a directory
+  /// The absolute directory, or the prefix in the bucket. It has no slash at its end.
+  std::string path;
+  std::map<std::string, std::string> options;
+
+  /// Parses s3://BUCKET/PREFIX?OPTIONS or file:///DIRECTORY. A path after the last option extends the prefix,
+  /// so that URL/NAME works for any URL. Errc::invalid_argument names the mistake.
+  static Result<Location> parse(std::string_view url);
+  /// The URL without its options.
+  std::string url() const {
+    return bucket.empty() ? "file://" + path : "s3://" + bucket + (path.empty() ? "" : "/") + path;
+  }
+  /// Returns an empty string for an option that is not set.
+  std::string option(const std::string& name) const;
+};
+
+/// Does not contact the store. Each request is tried `attempts` times after temporary errors.
+Result<std::unique_ptr<ObjectStore>> open_store(const Location& location, int attempts);
+
+/// Turns a database's name into a valid object key. Percent-encodes '%', control characters and, in a name
+/// that is not UTF-8, all bytes above 127. Names of Sluice's own objects are encoded too.
+std::string key_of_name(std::string_view name);
+
+}  // namespace sluice::backup

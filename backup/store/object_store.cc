@@ -1,0 +1,24 @@
+#include "backup/store/object_store.h"
+
+#include <algorithm>
+
+namespace sluice::backup {
+
+Result<void> ObjectStore::put(const std::string& key, ByteView content, std::int64_t timestamp_ms,
+                              IfExists if_exists) {
+  TRY_ASSIGN(const auto writer, create(key, timestamp_ms, if_exists));
+  TRY(writer->write(content));
+  return writer->finish();
+}
+
+Result<Bytes> ObjectStore::get(const std::string& key) {
+  TRY_ASSIGN(const auto objects, list(key.substr(0, key.rfind('/') + 1), ""));
+  const auto found = std::ranges::find(objects, key, &ObjectInfo::key);
+  if (found == objects.end()) return make_error(Errc::not_found, url() + "/" + key + " is missing");
+  if (found->size > kMaxReadBytes) return make_error(Errc::corrupt, url() + "/" + key + " is too large");
+  Bytes content(found->size);
+  if (!content.empty()) TRY(read(key, 0, content));
+  return content;
+}
+
+}  // namespace sluice::backup

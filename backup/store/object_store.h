@@ -1,0 +1,76 @@
+// The interface to the place that holds a backup: a prefix in an S3 bucket, or a directory.
+#pragma once
+
+#include <cstdint>
+#include <memory>
+#include <string>
+#include <vector>
+
+#include "base/bytes.h"
+#include "base/errors.h"
+
+namespace sluice::backup {
+
+struct ObjectInfo {
+  std::string key;
+  std::uint64_t size = 0;
+  std::int64_t stored_ms = 0;  ///< when the store received the object, by the store's clock
+};
+
+/// Writes one object, which appears only at finish(). The destructor abandons it otherwise. Not thread-safe.
+class ObjectWriter {
+ public:
+  virtual ~ObjectWriter() = default;
+  virtual Result<void> write(ByteView bytes) = 0;
+  /// Durable on return. Errc::exists if the key is taken and must not be replaced. After any other error, the
+  /// object may still appear.
+  virtual Result<void> finish() = 0;
+};
+
+enum class IfExists { fail, replace };
+
+/// Keys are relative to the store's root and use '/'. Errc::unavailable and Errc::deadline are temporary. All
+/// calls block. Thread-safe.
+class ObjectStore {
+ public:
+  virtual ~ObjectStore() = default;
+
+  /// The store's URL without its options.
+  virtual const std::string& url() const = 0;
+  /// The directory of a compaction level below a database, such as "0009/". Litestream names it differently
+  /// in each type of store.
+  virtual std::string level_directory(int level) const = 0;
+  /// Makes a writer's preparations, and tests that IfExists::fail works. Errc::unsupported if it does not.
+  virtual Result<void> prepare_for_writing() = 0;
+
+  /// The objects at any depth below `directory`, whose keys sort after `after`, in no order. A directory is
+  /// empty for the root, and otherwise ends in '/'.
+  virtual Result<std::vector<ObjectInfo>> list(const std::string& directory, const std::string& after) = 0;
+  /// The names of the subdirectories of `directory`.
+  virtual Result<std::vector<std::string>> list_directories(const std::string& directory) = 0;
+  /// Fills `out`, of at most kMaxReadBytes. Errc::not_found if the object is missing; Errc::corrupt if it is
+  /// too short.
+  virtual Result<void> read(const std::string& key, std::uint64_t offset, ByteSpan out) = 0;
+  /// `timestamp_ms` is recorded where Litestream looks for the time of an object's content.
+  virtual Result<std::unique_ptr<ObjectWriter>> create(const std::string& key, std::int64_t timestamp_ms,
+                                                       IfExists if_exists) = 0;
+  /// Ignores missing objects. After an error, any of the objects may be gone.
+  virtual Result<void> remove(const std::vector<std::string>& keys) = 0;
+  /// Fails pending and future calls with Errc::cancelled.
+  virtual void cancel() = 0;
+
+  /// The number of requests since the store was opened, including retries.
+  virtual std::uint64_t requests() const = 0;
+
+  /// Creates a small object in one call.
+  Result<void> put(const std::string& key, ByteView content, std::int64_t timestamp_ms, IfExists if_exists);
+  /// Reads a whole object of at most kMaxReadBytes. `key` must be in a small directory, which is listed.
+  Result<Bytes> get(const std::string& key);
+
+  static constexpr std::size_t kMaxReadBytes = 16u << 20;
+};
+
+/// Holds the objects that belong to no database.
+inline const std::string kInternalDirectory = ".sluice/";
+
+}  // namespace sluice::backup

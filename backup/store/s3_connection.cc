@@ -1,0 +1,67 @@
+#include "backup/store/s3_connection.h"
+
+#include <algorithm>
+
+#include "storage/ids.h"
+
+namespace sluice::backup {
+namespace {
+
+constexpr std::chrono::milliseconds kFirstBackoff{100};
+constexpr std::chrono::milliseconds kLongestBackoff{5000};
+/// Only a last resort: the client's timeouts end a request that makes no progress.
+constexpr auto kLongestRequest = std::chrono::minutes(30);
+
+}  // namespace
+
+Result<net::HttpResponse> S3Connection::attempt(net::S3Request& request) {
+  ++requests_;
+  TRY_ASSIGN(net::HttpResponse response, client_->send(request, deadline_in(kLongestRequest)));
+  // CompleteMultipartUpload can report an error after it has sent status 200.
+  const bool success = response.status / 100 == 2;
+  const std::string code = success && request.method != "POST" ? "" : net::s3_error_code(response);
+  if (success && code.empty()) return response;
+  if (code == "NoSuchKey") return make_error(Errc::not_found, request.key + " is missing");
+  if (response.status == 412 || code == "PreconditionFailed")
+    return make_error(Errc::exists, request.key + " exists");
+  if (response.status == 416) return make_error(Errc::corrupt, request.key + " is truncated");
+  return client_->refusal(response);
+}
+
+Result<net::HttpResponse> S3Connection::send(net::S3Request request) {
+  std::chrono::milliseconds backoff = kFirstBackoff;
+  for (int tried = 1;; ++tried) {
+    auto response = attempt(request);
+    const bool temporary = response.has_error() && (response.error().code == Errc::unavailable ||
+                                                    response.error().code == Errc::deadline);
+    if (!temporary || tried >= attempts_) return response;
+    const auto until = deadline_in(backoff / 2 + backoff * static_cast<int>(random_u64() % 100) / 100);
+    backoff = std::min(backoff * 2, kLongestBackoff);
+    MutexLock lock(mutex_);
+    while (!cancelled_ && changed_.wait_until(mutex_, until)) {
+    }
+  }
+}
+
+void S3Connection::post_part(std::function<void()> upload) {
+  {
+    MutexLock lock(mutex_);
+    while (parts_ == kConcurrentParts) changed_.wait(mutex_);  // cancel() ends the running uploads
+    ++parts_;
+  }
+  pool_.post([this, upload = std::move(upload)] {
+    upload();
+    MutexLock lock(mutex_);
+    --parts_;
+    changed_.notify_all();
+  });
+}
+
+void S3Connection::cancel() {
+  client_->cancel();
+  MutexLock lock(mutex_);
+  cancelled_ = true;
+  changed_.notify_all();
+}
+
+}  // namespace sluice::backup

@@ -1,0 +1,41 @@
+#pragma once
+
+#include <atomic>
+#include <functional>
+#include <memory>
+
+#include "base/mutex.h"
+#include "base/thread_pool.h"
+#include "net/s3/s3_client.h"
+
+namespace sluice::backup {
+
+/// Sends the requests of one S3 store, with retries and a limit on concurrent part uploads. Thread-safe.
+class S3Connection {
+ public:
+  S3Connection(std::unique_ptr<net::S3Client> client, int attempts)
+      : client_(std::move(client)), attempts_(attempts) {}
+
+  /// Returns a successful response. Retries temporary errors with exponential backoff. Errc::not_found: no
+  /// such key; Errc::exists: a precondition failed; Errc::corrupt: a range is beyond the object's end.
+  Result<net::HttpResponse> send(net::S3Request request) EXCLUDES(mutex_);
+  /// Runs `upload` on another thread. Blocks while too many are running, which bounds the memory for parts.
+  void post_part(std::function<void()> upload) EXCLUDES(mutex_);
+  void cancel() EXCLUDES(mutex_);
+  std::uint64_t requests() const { return requests_; }
+
+ private:
+  static constexpr std::size_t kConcurrentParts = 4;
+  Result<net::HttpResponse> attempt(net::S3Request& request);
+
+  const std::unique_ptr<net::S3Client> client_;
+  const int attempts_;
+  std::atomic<std::uint64_t> requests_{0};
+  Mutex mutex_;
+  CondVar changed_;
+  bool cancelled_ GUARDED_BY(mutex_) = false;
+  std::size_t parts_ GUARDED_BY(mutex_) = 0;
+  ThreadPool pool_{"s3-part", kConcurrentParts};
+};
+
+}  // namespace sluice::backup

@@ -1,0 +1,126 @@
+#include "backup/upload/page_collector.h"
+
+#include <algorithm>
+#include <thread>
+
+#include "storage/ltx/decoder.h"
+#include "storage/ltx/page_packer.h"
+#include "storage/snapshot/snapshot.h"
+
+namespace sluice::backup {
+namespace {
+
+constexpr std::uint64_t kMaxLogBytes = 64u << 20;
+/// A copy can end at a change set that is about to be synced or confirmed.
+constexpr auto kCommitWait = std::chrono::seconds(10);
+constexpr auto kCommitPoll = std::chrono::milliseconds(5);
+
+class SpoolSink final : public storage::SnapshotSink {
+ public:
+  SpoolSink(PageSpool& spool, ThreadPool* helpers) : spool_(spool), helpers_(helpers) {}
+
+  Result<void> begin(std::uint32_t page_size, std::uint32_t) override {
+    spool_.set_page_size(page_size);
+    packer_.begin(page_size, helpers_);
+    return {};
+  }
+  Result<void> page(Pgno pgno, ByteView content) override {
+    return packer_.add(pgno, content, {},
+                       [this](Pgno number, ByteView, ByteView block) { return spool_.add(number, block); });
+  }
+  Result<void> end(const storage::SnapshotEnd& end) override {
+    TRY(packer_.finish([this](Pgno number, ByteView, ByteView block) { return spool_.add(number, block); }));
+    spool_.truncate(end.commit);
+    return {};
+  }
+
+ private:
+  PageSpool& spool_;
+  ThreadPool* const helpers_;
+  ltx::PagePacker packer_;
+};
+
+/// Presents the backup's page checksums as a replica would. Its block sums are zero, so every page is
+/// compared.
+class KnownPages final : public storage::ReceiverPages {
+ public:
+  KnownPages(const std::vector<Checksum>& checksums, std::uint32_t page_size) : checksums_(checksums) {
+    summary_.page_size = page_size;
+    summary_.pages = static_cast<std::uint32_t>(checksums.size());
+    summary_.block_pages = storage::block_pages_for(summary_.pages);
+    summary_.blocks.resize(storage::ChecksumSummary::block_count(summary_.pages, summary_.block_pages));
+  }
+  const storage::ChecksumSummary& summary() const override { return summary_; }
+  Result<void> page_sums(Pgno first, std::span<std::uint64_t> out) override {
+    for (std::size_t i = 0, index = first.value() - 1; i < out.size(); ++i, ++index)
+      out[i] = index < checksums_.size() ? checksums_[index].value() : 0;
+    return {};
+  }
+
+ private:
+  const std::vector<Checksum>& checksums_;
+  storage::ChecksumSummary summary_;
+};
+
+Result<void> spool_change_set(const storage::ChangeLog::Handle& record, PageSpool& spool) {
+  spool.set_page_size(record.info.page_size);
+  ltx::Decoder decoder(ltx::file_source(record.file, record.offset), record.info.length);
+  TRY(decoder.begin());
+  for (;;) {
+    TRY_ASSIGN(const ltx::Decoder::Page* page, decoder.next());
+    if (page == nullptr) break;
+    TRY(spool.add(page->pgno, page->block));
+  }
+  spool.truncate(record.info.commit);
+  return {};
+}
+
+}  // namespace
+
+bool PageCollector::can_read_log(const Pos& pos) const {
+  return database_.log().position_at(pos.txid) == pos && database_.log().first_readable() <= pos.txid.next();
+}
+
+Result<LocalState> PageCollector::read_log(const LocalState& from, Txid last, bool whole,
+                                           PageSpool& spool) const {
+  LocalState state = from;
+  spool.set_page_size(from.page_size);
+  std::uint64_t bytes = 0;
+  for (std::int64_t first_ms = 0; state.pos.txid < last;) {
+    if (options_.cancelled()) return make_error(Errc::cancelled, "the upload was cancelled");
+    TRY_ASSIGN(const auto record, database_.log().find(state.pos.txid.next()));
+    const storage::RecordInfo& info = record.info;
+    if (info.pre != state.pos) return make_error(Errc::not_found, "the change log has been restarted");
+    const bool is_first = state.pos == from.pos;
+    if (is_first) first_ms = info.timestamp_ms;
+    const bool is_full = bytes > kMaxLogBytes || info.timestamp_ms - first_ms > options_.longest_span_ms;
+    const bool wants_end = !whole && !is_first && (is_full || info.commit == 0);
+    if (wants_end && !database_.is_tentative(state.pos.txid)) break;
+    TRY(spool_change_set(record, spool));
+    bytes += info.length;
+    state = {info.post, info.page_size, info.commit, info.timestamp_ms};
+    if (!whole && info.commit == 0) break;
+  }
+  return state;
+}
+
+Result<LocalState> PageCollector::read_files(const std::vector<Checksum>& known,
+                                             std::uint32_t known_page_size, PageSpool& spool) const {
+  KnownPages receiver(known, known_page_size);
+  SpoolSink sink(spool, options_.helpers);
+  storage::SnapshotOptions copy_options;
+  copy_options.tmp_dir = options_.tmp_dir;
+  copy_options.cancelled = options_.cancelled;
+  copy_options.receiver = &receiver;
+  TRY_ASSIGN(const storage::SnapshotEnd end, storage::copy_database(database_, copy_options, sink));
+  for (const auto deadline = deadline_in(kCommitWait); database_.committed() < end.pos.txid;) {
+    if (options_.cancelled()) return make_error(Errc::cancelled, "the upload was cancelled");
+    if (monotonic_now() > deadline)
+      return make_error(Errc::busy, "its last commit is not durable, or was refused");
+    std::this_thread::sleep_for(kCommitPoll);
+  }
+  const LocalState state{end.pos, end.page_size, end.commit, end.timestamp_ms};
+  return database_.is_tentative(end.pos.txid) ? read_log(state, database_.committed(), true, spool) : state;
+}
+
+}  // namespace sluice::backup

@@ -1,0 +1,51 @@
+#pragma once
+
+#include <functional>
+#include <optional>
+#include <string>
+#include <vector>
+
+#include "backup/upload/page_spool.h"
+#include "storage/database.h"
+
+namespace sluice::backup {
+
+/// A committed state of a local database.
+struct LocalState {
+  Pos pos;
+  std::uint32_t page_size = 0;
+  std::uint32_t pages = 0;  ///< 0: the database is deleted
+  std::int64_t timestamp_ms = 0;
+};
+
+/// Reads the pages for one upload from a database's change log or from its files. It never ends at a commit
+/// that is not durable or that waits for a quorum (Database::committed()). Not thread-safe.
+class PageCollector {
+ public:
+  struct Options {
+    std::string tmp_dir;
+    ThreadPool* helpers = nullptr;  ///< may compress pages
+    std::function<bool()> cancelled;
+    std::int64_t longest_span_ms = 0;  ///< between the first and the last change set of one read_log()
+  };
+  /// Both arguments outlive it.
+  PageCollector(storage::Database& database, const Options& options)
+      : database_(database), options_(options) {}
+
+  /// True if the change log has `pos` and everything after it.
+  bool can_read_log(const Pos& pos) const;
+  /// Spools the change sets after `from`, up to `last` at most, and returns the state that they lead to. A
+  /// deletion is never combined with other change sets. Stops early after 64 MiB or the longest span, unless
+  /// `whole` is true. Errc::not_found if the log lacks a change set.
+  Result<LocalState> read_log(const LocalState& from, Txid last, bool whole, PageSpool& spool) const;
+  /// Spools the current pages, except those with the checksum in `known`, which is by page number minus one
+  /// and for pages of `known_page_size` bytes. Errc::busy if the database has no committed state to read now.
+  Result<LocalState> read_files(const std::vector<Checksum>& known, std::uint32_t known_page_size,
+                                PageSpool& spool) const;
+
+ private:
+  storage::Database& database_;
+  const Options& options_;
+};
+
+}  // namespace sluice::backup

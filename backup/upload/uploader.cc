@@ -1,0 +1,258 @@
+#include "backup/upload/uploader.h"
+
+#include <algorithm>
+
+#include "backup/restore/replay.h"
+#include "base/log.h"
+
+namespace sluice::backup {
+namespace {
+
+constexpr int kMaxConflicts = 3;
+constexpr std::size_t kMaxUnreadableHeads = 16;
+constexpr std::size_t kDifferenceParallelism = 4;
+/// A restore point that is further ahead comes from a wrong clock, and later ones need not follow it.
+constexpr std::int64_t kMaxClockSkewMs = 60'000;
+
+/// True if the change log has a position with this checksum.
+bool has_had_content(const storage::Database& database, Checksum checksum) {
+  bool found = database.pos().checksum == checksum;
+  if (found) return true;
+  (void)database.log().for_each(Txid(0), [&](const storage::ChangeLog::Handle& record) {
+    found = record.info.post.checksum == checksum;
+    return !found;
+  });
+  return found;
+}
+
+}  // namespace
+
+Result<bool> Uploader::upload(const Attributes& attributes, UploadRequest request) {
+  if (request.snapshot) {
+    needs_snapshot_ = true;
+    head_.reset();  // the damage may have removed it
+  }
+  const Txid committed = database_->committed();
+  if (committed == Txid(0) || (head_ && is_current(committed, attributes, request))) return false;
+  for (int conflicts = 0;;) {
+    Result<void> done = head_ ? Result<void>() : load_head(request.take_over);
+    if (done.has_value() && is_current(committed, attributes, request)) return true;
+    if (done.has_value()) done = upload_next(committed, attributes, request);
+    if (done.has_value()) continue;
+    head_.reset();  // a failed write may have reached the store
+    if (done.error().code != Errc::exists || ++conflicts == kMaxConflicts) return done.error();
+  }
+}
+
+bool Uploader::is_current(Txid committed, const Attributes& attributes, const UploadRequest& request) const {
+  if (!head_->uploaded || *head_->uploaded < committed) return false;
+  if (!head_->point || head_->point->is_deletion()) return true;
+  if (needs_snapshot_ || (request.pin && head_->point->kind() != PointKind::pinned)) return false;
+  const auto& origin = head_->point->origin;
+  if (!origin) return false;
+  return origin->attributes == attributes &&
+         (!request.take_over || origin->timeline == context_.identity.timeline());
+}
+
+// ---- Finding the end of the backup ----
+
+// If another primary had continued the backup long ago, its next object could have expired already, and
+// writing that TXID again would succeed.
+Result<bool> Uploader::is_head_confirmed() {
+  const Policy& policy = context_.policy;
+  const std::int64_t shortest_life_ms =
+      std::min(policy.level0_retention_ms,
+               policy.retention_ms == 0 ? policy.level0_retention_ms : policy.retention_ms);
+  const MonotonicTime now = context_.clock.now();
+  if (now - head_->confirmed <= std::chrono::milliseconds(shortest_life_ms / 5)) return true;
+  // Level 0 has the head, unless that is the first snapshot or the backup is damaged.
+  TRY_ASSIGN(Catalog listed,
+             archive_.list_uploads_after(Txid(std::max<std::uint64_t>(head_->txid.value(), 1) - 1)));
+  if (listed.empty()) {
+    TRY_ASSIGN(listed, archive_.list());
+  }
+  return listed.head() == head_->txid;
+}
+
+Result<void> Uploader::load_head(bool take_over) {
+  head_.reset();
+  Head head;
+  head.confirmed = context_.clock.now();
+  TRY_ASSIGN(const Catalog catalog, archive_.list());
+  head.txid = catalog.head();
+  std::size_t tried = 0;
+  for (auto it = catalog.objects().rbegin(); it != catalog.objects().rend() && !head.point; ++it) {
+    auto point = archive_.read_point(*it);
+    if (point.has_value()) head.point = *point;
+    if (point.has_error() && (!is_object_damage(point.error()) || ++tried == kMaxUnreadableHeads))
+      return point.error();
+  }
+  if (head.point && head.point->origin) {
+    head.checksum = head.point->origin->checksum;
+  } else if (head.point && !take_over) {
+    ChecksumTable table;
+    TRY_ASSIGN(const Replayed replayed, replay(archive_, {head.point->txid, kDifferenceParallelism}, table));
+    head.checksum = replayed.checksum;
+  }
+  if (head.point && !take_over) TRY(check_may_continue(*head.point, head.checksum));
+  const bool is_restorable = head.point && head.point->txid == head.txid &&
+                             (head.point->is_deletion() || !catalog.plan(head.txid).empty());
+  if (!is_restorable && !catalog.empty()) {
+    LOG_ERROR("{}: the backup at {} lacks objects or has corrupt ones; writing a new snapshot",
+              database_->name(), archive_.url());
+    head.point.reset();
+  }
+  head_ = head;
+  const Pos pos = database_->pos();
+  if (const auto logged = logged_head()) {
+    head_->uploaded = logged->pos.txid;
+  } else if (pos.checksum == kEmptyChecksum && (!head.point || head.point->is_deletion())) {
+    head_->uploaded = pos.txid;
+  } else if (head.point && !head.point->is_deletion() && pos.checksum == head.checksum &&
+             context_.identity.relation(database_->name(), *head.point) ==
+                 WriterIdentity::Relation::foreign) {
+    head_->uploaded = pos.txid;  // a restored database takes over the backup only with its first change
+  }
+  return {};
+}
+
+Result<void> Uploader::check_may_continue(const RestorePoint& point, Checksum checksum) const {
+  using Relation = WriterIdentity::Relation;
+  const Relation relation = context_.identity.relation(database_->name(), point);
+  if (relation == Relation::successor)
+    return make_error(Errc::stale_epoch, fmt::format("the primary of epoch {} writes {} now",
+                                                     point.origin->epoch, archive_.url()));
+  // A database that was restored from the backup continues it.
+  if (relation == Relation::ancestor || point.is_deletion() || has_had_content(*database_, checksum))
+    return {};
+  const char* const cause = relation == Relation::ahead ? "has commits that this node lacks"
+                            : point.origin
+                                ? "was last written by another node or cluster, and has other content"
+                                : "was written by Litestream, and has other content";
+  return make_error(Errc::position,
+                    fmt::format("the backup at {} {} (as of {}); restore it, use another URL, or run `sluice "
+                                "backup take-over {}` to "
+                                "continue it with this node's content",
+                                archive_.url(), cause, format_utc(point.timestamp_ms), database_->name()));
+}
+
+std::optional<LocalState> Uploader::logged_head() const {
+  if (!head_->point || !head_->point->origin) return std::nullopt;
+  const RestorePoint& point = *head_->point;
+  const LocalState state{{point.origin->log_txid, point.is_deletion() ? kEmptyChecksum : head_->checksum},
+                         point.page_size,
+                         point.is_deletion() ? 0 : point.pages,
+                         point.timestamp_ms};
+  return collector_.can_read_log(state.pos) ? std::optional(state) : std::nullopt;
+}
+
+// ---- Writing ----
+
+Result<void> Uploader::upload_next(Txid committed, const Attributes& attributes,
+                                   const UploadRequest& request) {
+  const PointKind last_kind = request.pin ? PointKind::pinned : PointKind::change;
+  if (!head_->point || (needs_snapshot_ && !database_->deleted()))
+    return upload_snapshot(attributes, last_kind);
+  std::optional<PageSpool> spool(context_.collector.tmp_dir);
+  const auto logged = logged_head();
+  Result<LocalState> state =
+      logged ? collector_.read_log(*logged, committed, false, *spool) : make_error(Errc::not_found, "");
+  if (state.has_error() && (state.error().code == Errc::not_found || storage::is_damage(state.error()))) {
+    spool.emplace(context_.collector.tmp_dir);
+    state = read_difference(*spool);
+    if (state.has_error() && is_object_damage(state.error())) {
+      LOG_ERROR("{}: {}; writing a new snapshot", database_->name(), state.error().message);
+      return upload_snapshot(attributes, last_kind);
+    }
+  }
+  TRY(state);
+  if (state->pages == 0 && head_->point->is_deletion()) {
+    head_->uploaded = state->pos.txid;
+    return {};
+  }
+  // The spool then has every page. Litestream cannot restore across a change of the page size, and the
+  // objects of a deleted database may be expiring.
+  const bool starts_over =
+      state->pages != 0 && (head_->point->is_deletion() || state->page_size != head_->point->page_size);
+  const RestorePoint point =
+      next_point(*state, attributes, state->pos.txid >= committed ? last_kind : PointKind::change);
+  needs_snapshot_ = needs_snapshot_ || starts_over;
+  TRY(append(point, *spool));
+  if (starts_over) TRY(write(kSnapshotLevel, Txid(1), point, *spool));
+  if (starts_over) needs_snapshot_ = false;
+  return {};
+}
+
+/// Spools the pages that differ from the head's, which takes a download of the backup.
+Result<LocalState> Uploader::read_difference(PageSpool& spool) {
+  ChecksumTable table;
+  if (!database_->deleted() && !head_->point->is_deletion() &&
+      database_->page_size() == head_->point->page_size) {
+    LOG_INFO("{}: the change log does not lead on from the backup at {}; comparing their pages",
+             database_->name(), archive_.url());
+    TRY(replay(archive_, {head_->txid, kDifferenceParallelism}, table));
+  }
+  return collector_.read_files(table.checksums(), head_->point->page_size, spool);
+}
+
+// A snapshot needs a TXID, which only an object of level 0 can claim. The first snapshot is the exception:
+// every writer claims TXID 1 by creating it.
+Result<void> Uploader::upload_snapshot(const Attributes& attributes, PointKind kind) {
+  PageSpool all(context_.collector.tmp_dir);
+  TRY_ASSIGN(const LocalState state, collector_.read_files({}, 0, all));
+  if (state.pages == 0) {
+    if (!head_->point) head_->uploaded = state.pos.txid;
+    return {};
+  }
+  const RestorePoint point = next_point(state, attributes, kind);
+  PageSpool changes(context_.collector.tmp_dir);
+  const auto logged = logged_head();
+  const auto reached =
+      logged ? collector_.read_log(*logged, state.pos.txid, true, changes) : make_error(Errc::not_found, "");
+  needs_snapshot_ = point.txid != Txid(1);
+  TRY(append(point, reached.has_value() && reached->pos == state.pos ? changes : all));
+  if (needs_snapshot_) TRY(write(kSnapshotLevel, Txid(1), point, all));
+  needs_snapshot_ = false;
+  return {};
+}
+
+RestorePoint Uploader::next_point(const LocalState& state, const Attributes& attributes,
+                                  PointKind kind) const {
+  const std::int64_t now_ms = context_.clock.wall_ms();
+  const std::optional<RestorePoint>& previous = head_->point;
+  RestorePoint point{head_->txid.next(), state.timestamp_ms, state.page_size, state.pages,
+                     Origin{context_.identity.timeline(), context_.identity.epoch(), state.pos.txid,
+                            state.pos.checksum, attributes, kind}};
+  // A change that is not newer than the previous point took effect with a failover or a restore.
+  if (head_->txid != Txid(0) &&
+      (!previous || point.timestamp_ms <= previous->timestamp_ms || head_->uploaded == state.pos.txid))
+    point.timestamp_ms = now_ms;
+  if (previous && previous->timestamp_ms < now_ms + kMaxClockSkewMs)
+    point.timestamp_ms = std::max(point.timestamp_ms, previous->timestamp_ms + 1);
+  if (state.pages != 0 || !previous) return point;
+  point.page_size = previous->page_size;
+  point.pages = previous->pages;
+  point.origin->checksum = head_->checksum;
+  point.origin->kind = PointKind::deletion;
+  if (previous->origin) point.origin->attributes = previous->origin->attributes;
+  return point;
+}
+
+Result<void> Uploader::write(int level, Txid min, const RestorePoint& point, const PageSpool& spool) const {
+  const auto written =
+      archive_.write(level, min, point, [&spool](ltx::Encoder& encoder) { return spool.write_to(encoder); });
+  // The maintainer may have merged the same snapshot.
+  const bool is_duplicate = written.has_error() && written.error().code == Errc::exists && min != point.txid;
+  return written.has_value() || is_duplicate ? Result<void>() : written.error();
+}
+
+Result<void> Uploader::append(const RestorePoint& point, const PageSpool& spool) {
+  TRY_ASSIGN(const bool confirmed, is_head_confirmed());
+  if (!confirmed) return make_error(Errc::exists, "another node has continued " + archive_.url());
+  const MonotonicTime began = context_.clock.now();
+  TRY(write(point.txid == Txid(1) ? kSnapshotLevel : 0, point.txid, point, spool));
+  head_ = Head{point.txid, point, point.origin->checksum, point.origin->log_txid, began};
+  return {};
+}
+
+}  // namespace sluice::backup

@@ -1,0 +1,77 @@
+#pragma once
+
+#include <memory>
+#include <optional>
+
+#include "backup/archive/archive.h"
+#include "backup/policy.h"
+#include "backup/upload/page_collector.h"
+#include "backup/upload/writer_identity.h"
+
+namespace sluice::backup {
+
+/// The parts that the uploaders of one store share. They outlive the uploaders.
+struct UploadContext {
+  const Policy& policy;
+  const WriterIdentity& identity;
+  Clock& clock;
+  PageCollector::Options collector;
+};
+
+struct UploadRequest {
+  bool pin = false;        ///< compaction must keep the resulting restore point
+  bool snapshot = false;   ///< the backup is damaged, so write every page
+  bool take_over = false;  ///< continue the backup whichever node wrote it
+};
+
+/// Appends one database's commits to its backup. Each restore point takes the next TXID by creating one
+/// object that must not exist, so two writers cannot both continue the same point (I15). Not thread-safe.
+class Uploader {
+ public:
+  Uploader(const UploadContext& context, Archive archive, std::shared_ptr<storage::Database> database)
+      : context_(context), archive_(std::move(archive)), database_(std::move(database)) {}
+
+  /// Uploads the commits up to Database::committed(). Makes no request if the backup has them. Returns true
+  /// if it has written an object or looked at the backup, so that maintenance may be due.
+  ///   Errc::stale_epoch  a later primary writes the backup
+  ///   Errc::position     the backup has another history; the message gives the remedy
+  Result<bool> upload(const Attributes& attributes, UploadRequest request);
+
+  /// The latest restore point, as of the last upload().
+  std::optional<RestorePoint> head() const { return head_ ? head_->point : std::nullopt; }
+  /// The last TXID of the change log that is known to be in the backup.
+  Txid uploaded() const { return head_ && head_->uploaded ? *head_->uploaded : Txid(0); }
+
+ private:
+  /// The end of the backup, which this node is allowed to continue.
+  struct Head {
+    Txid txid;                          ///< 0 if the backup is empty
+    std::optional<RestorePoint> point;  ///< at `txid`; nullopt if there is none that can be restored
+    Checksum checksum;                  ///< of the point's pages
+    std::optional<Txid> uploaded;       ///< the local TXID that has the point's content, if one is known
+    MonotonicTime confirmed;            ///< when it was last seen to be the end
+  };
+
+  Result<void> load_head(bool take_over);
+  Result<void> check_may_continue(const RestorePoint& point, Checksum checksum) const;
+  /// True if no other writer has continued the backup. Makes a request only after a pause.
+  Result<bool> is_head_confirmed();
+  /// The head as a state in the change log, if the log has it.
+  std::optional<LocalState> logged_head() const;
+  bool is_current(Txid committed, const Attributes& attributes, const UploadRequest& request) const;
+  Result<void> upload_next(Txid committed, const Attributes& attributes, const UploadRequest& request);
+  Result<void> upload_snapshot(const Attributes& attributes, PointKind kind);
+  Result<LocalState> read_difference(PageSpool& spool);
+  RestorePoint next_point(const LocalState& state, const Attributes& attributes, PointKind kind) const;
+  Result<void> write(int level, Txid min, const RestorePoint& point, const PageSpool& spool) const;
+  Result<void> append(const RestorePoint& point, const PageSpool& spool);
+
+  const UploadContext& context_;
+  const Archive archive_;
+  const std::shared_ptr<storage::Database> database_;
+  const PageCollector collector_{*database_, context_.collector};
+  std::optional<Head> head_;  ///< nullopt until it has been read from the store, and after any error
+  bool needs_snapshot_ = false;
+};
+
+}  // namespace sluice::backup

@@ -1,0 +1,77 @@
+#pragma once
+
+#include <functional>
+#include <map>
+#include <memory>
+#include <optional>
+#include <string>
+
+#include "backup/scheduler.h"
+#include "backup/status_board.h"
+#include "backup/upload/uploader.h"
+#include "storage/store.h"
+
+namespace sluice::backup {
+
+/// Runs the uploaders of all databases for one store: at most once per interval, and with backoff after
+/// errors. Thread-safe.
+class UploadQueue {
+ public:
+  struct Hooks {
+    /// Runs before each upload, which fails with its error.
+    std::function<Result<void>()> prepare;
+    /// Runs after a database's backup has been continued or found to be this node's.
+    std::function<void(const std::string& name)> uploaded;
+  };
+  /// The references outlive it.
+  UploadQueue(storage::Store& local, ObjectStore& remote, const UploadContext& context, StatusBoard& board,
+              Hooks hooks);
+
+  /// Schedules an upload. Does not block, and may be called with a commit lock held.
+  void changed(const std::string& name) EXCLUDES(mutex_);
+  /// Schedules an upload at once. Returns a ticket for await().
+  std::uint64_t request(const std::string& name, const UploadRequest& request) EXCLUDES(mutex_);
+  /// Waits for the first upload that began after the request, and returns the latest restore point, if any.
+  /// Errc::cancelled once `cancelled` returns true; it is polled.
+  Result<std::optional<RestorePoint>> await(const std::string& name, std::uint64_t ticket,
+                                            const std::function<bool()>& cancelled) EXCLUDES(mutex_);
+
+  /// The age of the oldest change that is not uploaded.
+  Duration lag() const EXCLUDES(mutex_);
+  /// True if every database has been compared with its backup, and none was found to be another node's.
+  bool owns_backup() const EXCLUDES(mutex_);
+  bool has_succeeded(const std::string& name) const EXCLUDES(mutex_);
+
+  Scheduler& scheduler() { return scheduler_; }
+
+ private:
+  struct Entry {
+    std::unique_ptr<Uploader> uploader;  ///< only the running job uses it
+    UploadRequest request;
+    MonotonicTime not_before{};
+    std::optional<MonotonicTime> waiting_since;    ///< a change that no upload has begun to read
+    std::optional<MonotonicTime> uploading_since;  ///< a change that the running or failed upload has
+    unsigned failures = 0;
+    std::uint64_t begun = 0;  ///< uploads
+    std::uint64_t ended = 0;
+    Result<std::optional<RestorePoint>> outcome = make_error(Errc::busy, "it has not been uploaded yet");
+  };
+  void run(const std::string& name) EXCLUDES(mutex_);
+  Result<bool> upload(const std::string& name, Entry& entry, const UploadRequest& request);
+  Attributes attributes_of(const std::string& name, const Uploader& uploader) const;
+
+  storage::Store& local_;
+  ObjectStore& remote_;
+  const UploadContext& context_;
+  StatusBoard& board_;
+  const Hooks hooks_;
+  mutable Mutex mutex_;
+  CondVar ended_;
+  std::map<std::string, Entry> entries_ GUARDED_BY(mutex_);  ///< never erased
+  Scheduler scheduler_;
+};
+
+/// The pause before the next attempt after `failures` consecutive ones that ended with `error`.
+Duration retry_delay(const Error& error, unsigned failures);
+
+}  // namespace sluice::backup

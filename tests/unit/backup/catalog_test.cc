@@ -1,0 +1,246 @@
+// Plans, retention, and the rules by which a primary continues a backup.
+#include <gmock/gmock.h>
+
+#include "backup/restore/page_reader.h"
+#include "tests/unit/backup/fixtures.h"
+
+namespace sluice::backup::testing {
+namespace {
+
+using ::testing::ElementsAre;
+using ::testing::HasSubstr;
+
+Catalog catalog_of(std::initializer_list<std::array<int, 4>> objects) {
+  Catalog catalog;
+  for (const auto& [level, min, max, stored_ms] : objects)
+    catalog.add({level, Txid(static_cast<unsigned>(min)), Txid(static_cast<unsigned>(max)), 0, stored_ms});
+  return catalog;
+}
+
+std::vector<std::string> describe(const std::vector<Object>& objects) {
+  std::vector<std::string> names;
+  for (const Object& object : objects)
+    names.push_back(fmt::format("{}:{}-{}", object.level, object.min.value(), object.max.value()));
+  return names;
+}
+
+TEST(Catalog, PlansFromTheLatestSnapshotThroughOverlappingObjects) {
+  const Catalog catalog = catalog_of({{9, 1, 1}, {1, 2, 4}, {9, 1, 5}, {1, 5, 7}, {0, 7, 7}, {0, 8, 8}});
+  EXPECT_THAT(describe(catalog.plan(Txid(8))), ElementsAre("9:1-5", "1:5-7", "0:8-8"));
+  EXPECT_THAT(describe(catalog.plan(Txid(4))), ElementsAre("9:1-1", "1:2-4"));
+  EXPECT_TRUE(catalog.plan(Txid(3)).empty());
+}
+
+TEST(Catalog, PointsAfterAGapAreNotRestorableUntilASnapshot) {
+  const Catalog catalog = catalog_of({{9, 1, 1}, {0, 2, 2}, {0, 4, 4}, {0, 5, 5}, {9, 1, 5}, {0, 6, 6}});
+  EXPECT_THAT(describe(catalog.restorable_points()), ElementsAre("9:1-1", "0:2-2", "9:1-5", "0:6-6"));
+}
+
+TEST(Retention, KeepsTheSnapshotThatThePeriodBeginsWith) {
+  Policy policy;
+  policy.retention_ms = 1000;
+  policy.level0_retention_ms = 10;
+  const Catalog catalog =
+      catalog_of({{9, 1, 1, 0}, {0, 2, 2, 5}, {1, 2, 2, 30}, {9, 1, 2, 100}, {0, 3, 3, 200}, {1, 3, 3, 230}});
+  const auto times = [&](bool is_deleted) {
+    std::vector<std::int64_t> all;
+    for (const Expiry& expiry : expiries(catalog, is_deleted, policy)) all.push_back(expiry.at_ms);
+    return all;
+  };
+  EXPECT_THAT(times(false), ElementsAre(1100, 40, 1100, kNever, kNever, kNever));
+  EXPECT_THAT(times(true), ElementsAre(1100, 40, 1100, 1230, 1230, 1230));
+  policy.retention_ms = 0;
+  EXPECT_THAT(times(true), ::testing::Each(kNever));
+}
+
+class BackupTest : public ::testing::Test {
+ protected:
+  BackupTest() { node_.lead(Epoch(1)); }
+
+  void commit_and_upload(TestNode& node, std::uint32_t pages = 4) {
+    clock_.advance(1000);
+    node.commit(changed(node.image(), pages, ++seed_));
+    const auto uploaded = node.upload();
+    ASSERT_TRUE(uploaded.has_value()) << uploaded.error().message;
+  }
+  Image restored(Target target = Latest{}) {
+    ImageConsumer consumer;
+    const auto replayed = replay(archive_, {target}, consumer);
+    EXPECT_TRUE(replayed.has_value()) << replayed.error().message;
+    return consumer.image;
+  }
+  void maintain_after(std::int64_t ms) {
+    clock_.advance(ms);
+    const auto done = node_.maintainer().run();
+    ASSERT_TRUE(done.has_value()) << done.error().message;
+  }
+  static std::string key(int level, unsigned min, unsigned max) {
+    return fmt::format("app.db/{:04}/{}", level, ltx::file_name(Txid(min), Txid(max)));
+  }
+
+  ManualClock clock_;
+  MemoryStore store_{clock_};
+  const Archive archive_{store_, TestNode::kName};
+  TestNode node_{store_, clock_, Policy()};
+  TestNode other_{store_, clock_, Policy()};
+  std::uint64_t seed_ = 0;
+};
+
+TEST_F(BackupTest, IdleDatabaseEndsUpMakingNoRequests) {
+  for (int i = 0; i < 5; ++i) commit_and_upload(node_);
+  int runs = 0;
+  for (std::int64_t due_ms = clock_.wall_ms(); due_ms != kNever && runs < 20; ++runs) {
+    clock_.advance(due_ms - clock_.wall_ms());
+    due_ms = node_.maintainer().run().value();
+  }
+  EXPECT_LT(runs, 20);
+  EXPECT_THAT(describe(archive_.list()->level(kSnapshotLevel)), ElementsAre("9:1-5"));
+  const std::uint64_t requests = store_.requests();
+  EXPECT_FALSE(node_.upload().value());
+  EXPECT_EQ(store_.requests(), requests);
+  EXPECT_TRUE(restored() == node_.image());
+}
+
+TEST_F(BackupTest, PinnedPointSurvivesCompaction) {
+  commit_and_upload(node_);
+  commit_and_upload(node_);
+  const Image pinned = node_.image();
+  ASSERT_TRUE(node_.upload({.pin = true}).has_value());
+  const std::int64_t time_ms = clock_.wall_ms() + 1;
+  commit_and_upload(node_);
+  maintain_after(Policy::kMinute);
+  maintain_after(10 * Policy::kMinute);
+  EXPECT_THAT(describe(archive_.list()->level(0)), ElementsAre("0:4-4"));
+  EXPECT_TRUE(restored(AtTime{time_ms}) == pinned);
+}
+
+TEST_F(BackupTest, CatchingUpKeepsOnePointPerInterval) {
+  commit_and_upload(node_);
+  std::vector<std::pair<std::int64_t, Image>> states;
+  for (int i = 0; i < 3; ++i) {
+    clock_.advance(Policy::kMinute);
+    node_.commit(changed(node_.image(), 4, ++seed_));
+    states.emplace_back(clock_.wall_ms(), node_.image());
+  }
+  ASSERT_TRUE(node_.upload().has_value());
+  maintain_after(Policy::kMinute);
+  maintain_after(10 * Policy::kMinute);
+  for (const auto& [time_ms, image] : states) EXPECT_TRUE(restored(AtTime{time_ms}) == image);
+}
+
+TEST_F(BackupTest, LostChangeLogUploadsOnlyTheDifference) {
+  commit_and_upload(node_, 500);
+  node_.commit(changed(node_.image(), 500, ++seed_));
+  node_.restart_log();
+  ASSERT_TRUE(node_.upload().has_value());
+  EXPECT_LT(store_.content(key(0, 2, 2)).size(), 2000u);
+  EXPECT_TRUE(restored() == node_.image());
+}
+
+TEST_F(BackupTest, FormerPrimaryDoesNotReuseAnExpiredTxid) {
+  other_.timelines().follow(node_.timelines().lineage());
+  other_.lead(Epoch(0));
+  commit_and_upload(other_);
+  node_.commit(other_.image());
+  commit_and_upload(node_);
+  commit_and_upload(node_);
+  maintain_after(Policy::kMinute);
+  maintain_after(10 * Policy::kMinute);
+  other_.commit(changed(other_.image(), 4, ++seed_));
+  EXPECT_EQ(other_.upload().error().code, Errc::stale_epoch);
+  EXPECT_THAT(describe(archive_.list()->level(0)), ElementsAre("0:3-3"));
+}
+
+TEST_F(BackupTest, AnotherClusterIsRefusedUntilItTakesOver) {
+  commit_and_upload(node_);
+  other_.lead(Epoch(7));
+  other_.commit(changed({}, 3, ++seed_));
+  const auto refused = other_.upload();
+  ASSERT_TRUE(refused.has_error());
+  EXPECT_THAT(refused.error().message, HasSubstr("sluice backup take-over app.db"));
+  ASSERT_TRUE(other_.upload({.take_over = true}).has_value());
+  EXPECT_TRUE(restored() == other_.image());
+  EXPECT_TRUE(restored(Txid(1)) == node_.image());
+}
+
+TEST_F(BackupTest, RestoredCopyTakesOverOnlyIfTheOriginalHasStopped) {
+  commit_and_upload(node_);
+  other_.lead(Epoch(1));
+  other_.commit(node_.image());
+  ASSERT_TRUE(other_.upload().has_value());
+  EXPECT_EQ(archive_.list()->head(), Txid(1));
+  commit_and_upload(node_);
+  other_.commit(changed(other_.image(), 4, ++seed_));
+  EXPECT_EQ(other_.upload().error().code, Errc::position);
+  EXPECT_TRUE(restored() == node_.image());
+}
+
+TEST_F(BackupTest, OldDiskOfAStaticPrimaryIsRefused) {
+  commit_and_upload(node_);
+  other_.commit(node_.image());
+  other_.timelines().follow(node_.timelines().lineage());
+  commit_and_upload(node_);
+  storage::TimelineEnd end;
+  end.set(TestNode::kName, other_.database().pos().txid);
+  ASSERT_TRUE(other_.timelines().begin(end).has_value());
+  other_.lead(Epoch(0));
+  EXPECT_THAT(other_.upload().error().message, HasSubstr("has commits that this node lacks"));
+}
+
+TEST_F(BackupTest, RestoreNamesACorruptObjectAndNeverReturnsAnOlderState) {
+  for (int i = 0; i < 3; ++i) commit_and_upload(node_);
+  for (const std::string& name : {key(0, 2, 2), key(0, 3, 3)}) {
+    const Bytes intact = store_.content(name);
+    for (std::size_t at = 0; at < intact.size(); at += 7) {
+      store_.content(name)[at] ^= std::byte{0x10};
+      ChecksumTable table;
+      const auto replayed = replay(archive_, {Latest{}, 1}, table);
+      // The LZ4 frame's descriptor has bits without an effect on the content.
+      if (replayed.has_value()) {
+        EXPECT_EQ(replayed->checksum, node_.database().pos().checksum) << at;
+      } else {
+        EXPECT_THAT(replayed.error().message, HasSubstr(name)) << at;
+      }
+      store_.content(name) = intact;
+    }
+  }
+}
+
+TEST_F(BackupTest, RestoreBypassesACorruptObjectThatAnotherLevelReplaces) {
+  for (int i = 0; i < 3; ++i) commit_and_upload(node_);
+  maintain_after(Policy::kMinute);
+  store_.content(key(1, 2, 3)).back() ^= std::byte{1};
+  EXPECT_TRUE(restored() == node_.image());
+  EXPECT_THAT(node_.maintainer().verify([] { return false; }).error().message, HasSubstr(key(1, 2, 3)));
+}
+
+TEST_F(BackupTest, MaintenanceContinuesAfterARepair) {
+  for (int i = 0; i < 3; ++i) commit_and_upload(node_);
+  store_.content(key(0, 2, 2)).back() ^= std::byte{1};
+  clock_.advance(Policy::kMinute);
+  EXPECT_THAT(node_.maintainer().run().error().message, HasSubstr(key(0, 2, 2)));
+  ASSERT_TRUE(node_.upload({.snapshot = true}).has_value());
+  commit_and_upload(node_);
+  maintain_after(Policy::kMinute);
+  EXPECT_THAT(describe(archive_.list()->level(1)), ElementsAre("1:5-5"));
+  EXPECT_TRUE(node_.maintainer().verify([] { return false; }).has_value());
+}
+
+TEST_F(BackupTest, PageReaderFetchesLittleAndSurvivesCompaction) {
+  commit_and_upload(node_, 8000);
+  commit_and_upload(node_, 9000);
+  const Image wanted = node_.image();
+  PageReader reader(archive_, RestorePlanner(archive_, Latest{}).plan().value());
+  EXPECT_TRUE(
+      std::ranges::equal(reader.read(100'001, 700).value(), ByteView(wanted.bytes).subspan(100'001, 700)));
+  EXPECT_LT(store_.bytes_read(), wanted.bytes.size() / 50);
+  clock_.advance(Policy::kMinute);
+  commit_and_upload(node_, 9000);
+  maintain_after(Policy::kMinute);
+  maintain_after(10 * Policy::kMinute);
+  EXPECT_TRUE(std::ranges::equal(reader.read(wanted.bytes.size() - 512, 4096).value(),
+                                 ByteView(wanted.bytes).last(512)));
+}
+
+}  // namespace
+}  // namespace sluice::backup::testing

@@ -1,0 +1,185 @@
+// Credentials, signatures and the reaction to faults of an S3 store. The cluster tests use real stores.
+#include <gmock/gmock.h>
+
+#include <atomic>
+#include <cstdlib>
+#include <fstream>
+
+#include "backup/store/location.h"
+#include "net/s3/signature.h"
+#include "tests/support/fake_http_server.h"
+#include "tests/support/temp_dir.h"
+#include "tests/support/wait.h"
+
+namespace sluice::backup {
+namespace {
+
+using sluice::testing::FakeHttpServer;
+using sluice::testing::FakeRequest;
+using sluice::testing::FakeResponse;
+using ::testing::HasSubstr;
+
+FakeResponse respond(std::string body, int status = 200) {
+  return {status, std::move(body), {}, {}};
+}
+
+// The example "GET Object" of the Amazon S3 API reference, "Signature Calculations for the Authorization
+// Header".
+TEST(Signature, MatchesTheExampleOfAws) {
+  net::RequestToSign request{"GET",
+                             "/test.txt",
+                             "",
+                             {{"host", "examplebucket.s3.amazonaws.com"},
+                              {"range", "bytes=0-9"},
+                              {"x-amz-content-sha256", net::sha256_hex("")}}};
+  net::sign_request(request, {"AKIAIOSFODNN7EXAMPLE", "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY"},
+                    "us-east-1", 1'369'353'600'000);
+  EXPECT_THAT(request.headers["authorization"],
+              HasSubstr("Signature=f0e8bdb87c964420e857bd35b5d6ed310bd44f0170aba48dd91039c6036bdb41"));
+}
+
+class CredentialsTest : public ::testing::Test {
+ protected:
+  CredentialsTest() { clear(); }
+  ~CredentialsTest() override { clear(); }
+  static void clear() {
+    for (const char* name : {"AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_PROFILE",
+                             "AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_CONTAINER_CREDENTIALS_FULL_URI",
+                             "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", "AWS_EC2_METADATA_DISABLED"})
+      ::unsetenv(name);
+    set("AWS_SHARED_CREDENTIALS_FILE", "/nonexistent");
+  }
+  static void set(const char* name, const std::string& value) { ::setenv(name, value.c_str(), 1); }
+  std::string file(const std::string& content) {
+    std::ofstream(directory_.file("file")) << content;
+    return directory_.file("file");
+  }
+  static std::string role_json(const std::string& key, std::int64_t lifetime_ms) {
+    return fmt::format(R"({{"AccessKeyId":"{}","SecretAccessKey":"s","Token":"t","Expiration":"{}"}})", key,
+                       format_utc(system_clock().wall_ms() + lifetime_ms));
+  }
+  std::string key() {
+    if (!provider_) provider_ = net::CredentialProvider::create("eu-test-1").value();
+    const auto found = provider_->get(deadline_in(std::chrono::seconds(20)));
+    return found.has_value() ? found->access_key_id : found.error().message;
+  }
+
+  test::TempDir directory_;
+  std::unique_ptr<net::CredentialProvider> provider_;
+};
+
+TEST_F(CredentialsTest, SharedFileIsReadAgainAfterARejection) {
+  set("AWS_PROFILE", "b");
+  set("AWS_SHARED_CREDENTIALS_FILE",
+      file("[a]\naws_access_key_id=A\n[b]\r\naws_access_key_id = B\r\naws_secret_access_key = s=\n"));
+  EXPECT_EQ(key(), "B");
+  file("[b]\naws_access_key_id=C\naws_secret_access_key=s\n");
+  provider_->invalidate();
+  EXPECT_EQ(key(), "C");
+}
+
+TEST_F(CredentialsTest, WebIdentityIsExchangedAtSts) {
+  const FakeHttpServer sts([](const FakeRequest& request) {
+    if (request.body.find("RoleArn=arn%3Arole&RoleSessionName=sluice&WebIdentityToken=jwt") ==
+        std::string::npos)
+      return respond("", 400);
+    return respond(
+        "<R><Result><Credentials><AccessKeyId>W</AccessKeyId><SecretAccessKey>s</SecretAccessKey>"
+        "<Expiration>2999-01-01T00:00:00Z</Expiration></Credentials></Result></R>");
+  });
+  set("AWS_ENDPOINT_URL_STS", sts.url());
+  set("AWS_ROLE_ARN", "arn:role");
+  set("AWS_WEB_IDENTITY_TOKEN_FILE", file("jwt\n"));
+  EXPECT_EQ(key(), "W");
+  EXPECT_EQ(key(), "W");
+  EXPECT_EQ(sts.requests(), 1);
+}
+
+TEST_F(CredentialsTest, InstanceRoleIsRenewedAndOutlastsAnOutage) {
+  std::atomic<int> issued{0};
+  FakeHttpServer service([&issued](const FakeRequest& request) {
+    if (request.method == "PUT") return respond("token");
+    if (!request.headers.contains("x-aws-ec2-metadata-token")) return respond("", 401);
+    if (request.path.ends_with("/")) return respond("web\n");
+    return ++issued == 1 ? respond(role_json("first", 10'000)) : respond(role_json("second", 3'600'000));
+  });
+  set("AWS_EC2_METADATA_SERVICE_ENDPOINT", service.url());
+  EXPECT_EQ(key(), "first");
+  EXPECT_TRUE(test::eventually([this] { return key() == "second"; }));
+  service.set_fault(sluice::testing::HttpFault::refuse);
+  provider_->invalidate();
+  EXPECT_EQ(key(), "second");
+}
+
+TEST_F(CredentialsTest, ContainerEndpointGetsItsToken) {
+  const FakeHttpServer service([](const FakeRequest& request) {
+    return request.headers.at("authorization") == "secret" ? respond(role_json("pod", 3'600'000))
+                                                           : respond("", 403);
+  });
+  set("AWS_CONTAINER_CREDENTIALS_FULL_URI", service.url() + "/v1/credentials");
+  set("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", file("secret"));
+  EXPECT_EQ(key(), "pod");
+}
+
+TEST_F(CredentialsTest, MissingCredentialsNameTheVariables) {
+  set("AWS_EC2_METADATA_DISABLED", "true");
+  EXPECT_THAT(key(), HasSubstr("set AWS_ACCESS_KEY_ID"));
+}
+
+class S3StoreTest : public CredentialsTest {
+ protected:
+  std::unique_ptr<ObjectStore> open(FakeHttpServer::Handler handler, const std::string& options = "") {
+    set("AWS_ACCESS_KEY_ID", "key");
+    set("AWS_SECRET_ACCESS_KEY", "secret");
+    server_ = std::make_unique<FakeHttpServer>(std::move(handler));
+    return open_store(Location::parse("s3://bucket/p?endpoint=" + server_->url() + options).value(), 3)
+        .value();
+  }
+  std::unique_ptr<FakeHttpServer> server_;
+};
+
+TEST_F(S3StoreTest, StoreThatIgnoresConditionsNeedsAnOptOut) {
+  const auto accept = [](const FakeRequest&) { return respond(""); };
+  EXPECT_THAT(open(accept)->prepare_for_writing().error().message, HasSubstr("conditional-writes=false"));
+  EXPECT_TRUE(open(accept, "&conditional-writes=false")->prepare_for_writing().has_value());
+}
+
+TEST_F(S3StoreTest, ListingContinuesAndRetriesThrottling) {
+  std::atomic<int> throttled{0};
+  const auto store = open([&throttled](const FakeRequest& request) {
+    const bool is_first = !request.query.contains("continuation-token");
+    if (!is_first && ++throttled < 3) return respond("<Error><Code>SlowDown</Code></Error>", 503);
+    return respond(fmt::format(
+        "<ListBucketResult><Contents><Key>p/{}</Key><Size>3</Size></Contents><IsTruncated>{}</IsTruncated>"
+        "<NextContinuationToken>t</NextContinuationToken></ListBucketResult>",
+        is_first ? "a&amp;b" : "c", is_first));
+  });
+  const auto objects = store->list("", "").value();
+  ASSERT_EQ(objects.size(), 2u);
+  EXPECT_EQ(objects[0].key, "a&b");
+}
+
+TEST_F(S3StoreTest, WebServerIsNotTakenForAnEmptyStore) {
+  const auto store = open([](const FakeRequest&) { return respond("<html>It works</html>"); });
+  EXPECT_THAT(store->list("", "").error().message, HasSubstr("check the endpoint"));
+}
+
+TEST_F(S3StoreTest, MultipartUploadThatFailsAfterStatus200IsAborted) {
+  std::atomic<bool> aborted{false};
+  const auto store = open(
+      [&aborted](const FakeRequest& request) {
+        if (request.query.contains("uploads")) {
+          EXPECT_EQ(request.headers.at("x-amz-server-side-encryption"), "aws:kms");
+          return respond("<R><UploadId>u</UploadId></R>");
+        }
+        if (request.method == "DELETE") aborted = true;
+        return respond(request.method == "POST" ? "<Error><Code>InternalError</Code></Error>" : "");
+      },
+      "&sse-kms-key-id=alias/backup");
+  EXPECT_THAT(store->put("big", Bytes(9u << 20), 0, IfExists::fail).error().message,
+              HasSubstr("InternalError"));
+  EXPECT_TRUE(aborted);
+}
+
+}  // namespace
+}  // namespace sluice::backup
