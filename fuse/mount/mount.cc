@@ -86,7 +86,7 @@ IoPath path_under_lease(IoPath wanted, const std::string& backing_dir) {
 class MountImpl final : public Mount {
  public:
   MountImpl(BackingTree tree, ino_t root_ino, HotRestart hot_restart, Observer& observer,
-            VirtualFiles& virtual_files, ThreadPool& pool, bool direct_wal)
+            VirtualFiles& virtual_files, ThreadPool& pool, const MountOptions& options)
       : tree_(std::move(tree)),
         hot_restart_(std::move(hot_restart)),
         nodes_(root_ino, hot_restart_.state.get()),
@@ -94,7 +94,7 @@ class MountImpl final : public Mount {
         observers_(observer),
         operations_({tree_, nodes_, handles_, observers_, virtual_files, pool, own_threads_, invalidator_,
                      hot_restart_.state.get(), hot_restart_.hidden ? &*hot_restart_.hidden : nullptr,
-                     direct_wal}),
+                     options.direct_wal, options.history}),
         access_(tree_, nodes_, invalidator_, own_threads_, operations_.fence,
                 hot_restart_.hidden ? &*hot_restart_.hidden : nullptr) {}
   ~MountImpl() override;
@@ -415,7 +415,7 @@ Result<std::unique_ptr<Mount>> Mount::start(const MountOptions& options, Observe
   struct stat root {};
   if (const int err = tree.stat("", root); err != 0) return errno_error("stat " + tree.directory(), err);
   auto mount = std::make_unique<MountImpl>(std::move(tree), root.st_ino, std::move(hot_restart), observer,
-                                           virtual_files, pool, options.direct_wal);
+                                           virtual_files, pool, options);
   if (const Result<void> served = mount->serve(options, std::move(*mountpoint)); served.has_error()) {
     if (::geteuid() != 0) LOG_WARN("{}", served.error().message);  // stop() may have to end the process
     return served.error();

@@ -14,6 +14,7 @@
 #include "base/errors.h"
 #include "base/fd.h"
 #include "base/thread_pool.h"
+#include "fuse/history/history_source.h"
 #include "fuse/io_path.h"
 #include "fuse/observer.h"
 #include "storage/mount_access.h"
@@ -44,6 +45,8 @@ struct MountOptions {
   std::string hidden_dir;
   /// Receives the WALs and journals of replaced databases. Failing that, they are renamed in place.
   std::string lost_found_dir{};
+  /// Provides the directory kHistoryName, and outlives the mount. May be nullptr.
+  HistorySource* history = nullptr;
 };
 
 /// The supervisor's view of the hot restart state: the serving process's heartbeat and crash flag.

@@ -21,6 +21,11 @@ struct Handlers {
     }
   }
 
+  static void forget_node(Operations& ops, InodeId node, std::uint64_t lookups) {
+    if (HistoryOps::owns(node)) return ops.history.forget(node, lookups);
+    ops.names.forget(node, lookups);
+  }
+
   static void init(void*, fuse_conn_info* conn) {
     const unsigned off = FUSE_CAP_AUTO_INVAL_DATA | FUSE_CAP_ATOMIC_O_TRUNC | FUSE_CAP_SPLICE_READ |
                          FUSE_CAP_SPLICE_WRITE | FUSE_CAP_SPLICE_MOVE | FUSE_CAP_WRITEBACK_CACHE |
@@ -34,26 +39,34 @@ struct Handlers {
   }
 
   static void lookup(fuse_req_t req, fuse_ino_t parent, const char* name) {
-    call(req, [&](Operations& ops, Request r) { ops.names.lookup(std::move(r), InodeId(parent), name); });
+    call(req, [&](Operations& ops, Request r) {
+      if (ops.history.owns(InodeId(parent), name))
+        return ops.history.lookup(std::move(r), InodeId(parent), name);
+      ops.names.lookup(std::move(r), InodeId(parent), name);
+    });
   }
   static void forget(fuse_req_t req, fuse_ino_t ino, std::uint64_t lookups) {
     call(req, [&](Operations& ops, Request r) {
-      ops.names.forget(InodeId(ino), lookups);
+      forget_node(ops, InodeId(ino), lookups);
       r.none();
     });
   }
   static void forget_multi(fuse_req_t req, std::size_t count, fuse_forget_data* forgets) {
     call(req, [&](Operations& ops, Request r) {
-      for (std::size_t i = 0; i < count; ++i) ops.names.forget(InodeId(forgets[i].ino), forgets[i].nlookup);
+      for (std::size_t i = 0; i < count; ++i) forget_node(ops, InodeId(forgets[i].ino), forgets[i].nlookup);
       r.none();
     });
   }
   static void getattr(fuse_req_t req, fuse_ino_t ino, fuse_file_info* info) {
-    call(req,
-         [&](Operations& ops, Request r) { ops.files.getattr(std::move(r), InodeId(ino), info != nullptr); });
+    call(req, [&](Operations& ops, Request r) {
+      if (HistoryOps::owns(InodeId(ino))) return ops.history.getattr(std::move(r), InodeId(ino));
+      ops.files.getattr(std::move(r), InodeId(ino), info != nullptr);
+    });
   }
   static void setattr(fuse_req_t req, fuse_ino_t ino, struct stat* attr, int to_set, fuse_file_info* info) {
     call(req, [&](Operations& ops, Request r) {
+      if (HistoryOps::owns(InodeId(ino))) return r.error(EROFS);
+
       ops.files.setattr(std::move(r), InodeId(ino), AttrChange{to_set, *attr, info != nullptr});
     });
   }
@@ -61,31 +74,48 @@ struct Handlers {
     call(req, [&](Operations& ops, Request r) { ops.names.readlink(std::move(r), InodeId(ino)); });
   }
   static void mknod(fuse_req_t req, fuse_ino_t parent, const char* name, mode_t mode, dev_t) {
-    call(req,
-         [&](Operations& ops, Request r) { ops.names.mknod(std::move(r), InodeId(parent), name, mode); });
+    call(req, [&](Operations& ops, Request r) {
+      if (ops.history.owns(InodeId(parent), name)) return r.error(EROFS);
+      ops.names.mknod(std::move(r), InodeId(parent), name, mode);
+    });
   }
   static void mkdir(fuse_req_t req, fuse_ino_t parent, const char* name, mode_t mode) {
-    call(req,
-         [&](Operations& ops, Request r) { ops.names.mkdir(std::move(r), InodeId(parent), name, mode); });
+    call(req, [&](Operations& ops, Request r) {
+      if (ops.history.owns(InodeId(parent), name)) return r.error(EROFS);
+      ops.names.mkdir(std::move(r), InodeId(parent), name, mode);
+    });
   }
   static void symlink(fuse_req_t req, const char* target, fuse_ino_t parent, const char* name) {
-    call(req,
-         [&](Operations& ops, Request r) { ops.names.symlink(std::move(r), target, InodeId(parent), name); });
+    call(req, [&](Operations& ops, Request r) {
+      if (ops.history.owns(InodeId(parent), name)) return r.error(EROFS);
+      ops.names.symlink(std::move(r), target, InodeId(parent), name);
+    });
   }
   static void unlink(fuse_req_t req, fuse_ino_t parent, const char* name) {
-    call(req, [&](Operations& ops, Request r) { ops.names.unlink(std::move(r), InodeId(parent), name); });
+    call(req, [&](Operations& ops, Request r) {
+      if (ops.history.owns(InodeId(parent), name)) return r.error(EROFS);
+      ops.names.unlink(std::move(r), InodeId(parent), name);
+    });
   }
   static void rmdir(fuse_req_t req, fuse_ino_t parent, const char* name) {
-    call(req, [&](Operations& ops, Request r) { ops.names.rmdir(std::move(r), InodeId(parent), name); });
+    call(req, [&](Operations& ops, Request r) {
+      if (ops.history.owns(InodeId(parent), name)) return r.error(EROFS);
+      ops.names.rmdir(std::move(r), InodeId(parent), name);
+    });
   }
   static void rename(fuse_req_t req, fuse_ino_t parent, const char* name, fuse_ino_t new_parent,
                      const char* new_name, unsigned flags) {
     call(req, [&](Operations& ops, Request r) {
+      if (ops.history.owns(InodeId(parent), name) || ops.history.owns(InodeId(new_parent), new_name))
+        return r.error(EROFS);
+
       ops.names.rename(std::move(r), InodeId(parent), name, InodeId(new_parent), new_name, flags);
     });
   }
   static void link(fuse_req_t req, fuse_ino_t ino, fuse_ino_t parent, const char* name) {
     call(req, [&](Operations& ops, Request r) {
+      if (HistoryOps::owns(InodeId(ino)) || ops.history.owns(InodeId(parent), name)) return r.error(EROFS);
+
       ops.names.link(std::move(r), InodeId(ino), InodeId(parent), name);
     });
   }
@@ -97,19 +127,29 @@ struct Handlers {
   }
   static void create(fuse_req_t req, fuse_ino_t parent, const char* name, mode_t mode, fuse_file_info* fi) {
     call(req, [&](Operations& ops, Request r) {
+      if (ops.history.owns(InodeId(parent), name)) return r.error(EROFS);
+
       ops.files.create(std::move(r), InodeId(parent), name, mode, fi->flags);
     });
   }
   static void open(fuse_req_t req, fuse_ino_t ino, fuse_file_info* fi) {
-    call(req, [&](Operations& ops, Request r) { ops.files.open(std::move(r), InodeId(ino), fi->flags); });
+    call(req, [&](Operations& ops, Request r) {
+      if (HistoryOps::owns(InodeId(ino))) return ops.history.open(std::move(r), InodeId(ino), fi->flags);
+      ops.files.open(std::move(r), InodeId(ino), fi->flags);
+    });
   }
   static void release(fuse_req_t req, fuse_ino_t ino, fuse_file_info* fi) {
     call(req, [&](Operations& ops, Request r) {
+      if (HistoryOps::owns(InodeId(ino))) return r.error(0);
+
       ops.files.release(std::move(r), InodeId(ino), HandleId(fi->fh));
     });
   }
   static void read(fuse_req_t req, fuse_ino_t ino, std::size_t size, off_t offset, fuse_file_info* fi) {
     call(req, [&](Operations& ops, Request r) {
+      if (HistoryOps::owns(InodeId(ino)))
+        return ops.history.read(std::move(r), InodeId(ino), size, static_cast<std::uint64_t>(offset));
+
       ops.files.read(std::move(r), InodeId(ino), HandleId(fi->fh), size, static_cast<std::uint64_t>(offset));
     });
   }
@@ -122,22 +162,32 @@ struct Handlers {
   }
   static void fsync(fuse_req_t req, fuse_ino_t ino, int data_only, fuse_file_info* fi) {
     call(req, [&](Operations& ops, Request r) {
+      if (HistoryOps::owns(InodeId(ino))) return r.error(0);
+
       ops.files.fsync(std::move(r), InodeId(ino), HandleId(fi->fh), data_only != 0);
     });
   }
   static void ioctl(fuse_req_t req, fuse_ino_t ino, unsigned command, void*, fuse_file_info* fi, unsigned,
                     const void*, std::size_t, std::size_t) {
     call(req, [&](Operations& ops, Request r) {
+      if (HistoryOps::owns(InodeId(ino))) return r.error(ENOTTY);
+
       ops.files.ioctl(std::move(r), InodeId(ino), HandleId(fi->fh), command);
     });
   }
   static void opendir(fuse_req_t req, fuse_ino_t, fuse_file_info*) { fuse_reply_err(req, ENOSYS); }
   static void readdir(fuse_req_t req, fuse_ino_t ino, std::size_t size, off_t offset, fuse_file_info*) {
-    call(req,
-         [&](Operations& ops, Request r) { ops.names.readdir(std::move(r), InodeId(ino), size, offset); });
+    call(req, [&](Operations& ops, Request r) {
+      if (HistoryOps::owns(InodeId(ino)))
+        return ops.history.readdir(std::move(r), InodeId(ino), size, static_cast<std::uint64_t>(offset));
+      ops.names.readdir(std::move(r), InodeId(ino), size, offset);
+    });
   }
   static void fsyncdir(fuse_req_t req, fuse_ino_t ino, int, fuse_file_info*) {
-    call(req, [&](Operations& ops, Request r) { ops.names.fsyncdir(std::move(r), InodeId(ino)); });
+    call(req, [&](Operations& ops, Request r) {
+      if (HistoryOps::owns(InodeId(ino))) return r.error(0);
+      ops.names.fsyncdir(std::move(r), InodeId(ino));
+    });
   }
   static void statfs(fuse_req_t req, fuse_ino_t) {
     call(req, [&](Operations& ops, Request r) { ops.names.statfs(std::move(r)); });

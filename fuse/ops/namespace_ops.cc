@@ -8,35 +8,11 @@
 
 #include "fuse/files/kind.h"
 #include "fuse/ops/hard_links.h"
+#include "fuse/ops/listing.h"
 #include "fuse/session/lowlevel.h"
 
 namespace sluice::fuse {
 namespace {
-
-// OPENDIR is not implemented, which saves two requests per directory sync. Listings therefore have no handle
-// and use the backing file system's offsets, which stay valid while entries change.
-// Virtual files are not listed, so that recursive tools skip them (decision 0002).
-class Listing {
- public:
-  explicit Listing(std::size_t size) : buffer_(size) {}
-
-  bool add(const std::string& name, ino_t ino, mode_t mode, std::int64_t next) {
-    struct stat st {};
-    st.st_ino = ino;
-    st.st_mode = mode;
-    const std::size_t space = buffer_.size() - used_;
-    const std::size_t need =
-        fuse_add_direntry(nullptr, buffer_.data() + used_, space, name.c_str(), &st, next);
-    if (need > space) return false;
-    used_ += need;
-    return true;
-  }
-  ByteView bytes() const { return std::as_bytes(std::span(buffer_.data(), used_)); }
-
- private:
-  std::vector<char> buffer_;
-  std::size_t used_ = 0;
-};
 
 // Requests for a file with hard links reach it through any one of its names, not only the caller's.
 bool may_have_links(const std::optional<NodeView>& node) {
@@ -327,6 +303,9 @@ void NamespaceOps::rename(Request request, InodeId parent, const char* name, Ino
       });
 }
 
+// OPENDIR is not implemented, which saves two requests per directory sync. Listings therefore have no handle
+// and use the backing file system's offsets, which stay valid while entries change.
+// Virtual files are not listed, so that recursive tools skip them (decision 0002).
 void NamespaceOps::readdir(Request request, InodeId id, std::size_t size, std::int64_t offset) {
   Listing listing(size);
   int err = 0;

@@ -4,6 +4,7 @@
 // while Observer::run() is called, a file is read, written or synced, or a request is answered.
 #pragma once
 
+#include "fuse/history/history_ops.h"
 #include "fuse/ops/file_ops.h"
 #include "fuse/ops/namespace_ops.h"
 
@@ -20,6 +21,7 @@ struct Operations {
   OpenNodes open_nodes{parts, resolver};
   NamespaceOps names{parts, dispatcher, resolver, open_nodes};
   FileOps files{parts, dispatcher, resolver, open_nodes};
+  HistoryOps history{parts.history, parts.tree, dispatcher};
 };
 
 }  // namespace sluice::fuse

@@ -5,6 +5,7 @@
 #include "fuse/files/inode_table.h"
 #include "fuse/files/open_files.h"
 #include "fuse/files/virtual_file.h"
+#include "fuse/history/history_source.h"
 #include "fuse/io_path.h"
 #include "fuse/observer_switch.h"
 #include "fuse/restart/hidden_files.h"
@@ -27,7 +28,8 @@ struct OperationParts {
   /// These two are nullptr without hot restart.
   restart::State* state = nullptr;
   const restart::HiddenFiles* hidden = nullptr;
-  bool direct_wal = false;  ///< see MountOptions
+  bool direct_wal = false;           ///< see MountOptions
+  HistorySource* history = nullptr;  ///< see MountOptions
 };
 
 }  // namespace sluice::fuse
