@@ -18,7 +18,10 @@ Result<void> Candidate::campaign() {
   TRY(check_lease());
 
   const CatchUpPlan plan = plan_catch_up(ctx_.membership.record(), options.rules, answers, silent);
-  if (!plan.enough) {
+  const bool starts_over = plan.all_empty && ctx_.role.can_recover();
+  if (!starts_over && !ctx_.forced() && ctx_.membership.record().excludes(ctx_.node_id()))
+    return make_error(Errc::position, kNotAMember);
+  if (!starts_over && !plan.enough) {
     if (!ctx_.forced())
       return make_error(
           Errc::position,
@@ -27,7 +30,12 @@ Result<void> Candidate::campaign() {
   }
   if (!plan.lacking.empty()) ctx_.publish(ElectionState::catching_up, epoch_);
   for (const Lacking& lacking : plan.lacking) TRY(fetch(lacking));
-  TRY(ctx_.membership.begin_epoch(answers, plan.complete));
+  if (ctx_.role.can_recover()) {
+    TRY(recover_from_backup());
+    TRY(ctx_.membership.begin_alone(answers.front().member));
+  } else {
+    TRY(ctx_.membership.begin_epoch(answers, plan.complete));
+  }
   ctx_.status.update([this](ElectionStatus& s) {
     s.last_resort = ctx_.forced() || ctx_.membership.record().members.size() == 1;
   });
@@ -101,6 +109,18 @@ Result<void> Candidate::collect_promises(std::vector<Answer>& answers, std::vect
     }
   }
   return {};
+}
+
+// There is no deadline, because a node that has no data must not lead without its backup.
+Result<void> Candidate::recover_from_backup() {
+  constexpr Duration kRecoverySlice = std::chrono::milliseconds(250);  // queued jobs run between slices
+  for (;;) {
+    TRY(check_lease());
+    Result<void> recovered = ctx_.role.recover_from_backup(ctx_.after(kRecoverySlice));
+    if (recovered.has_value() || recovered.error().code != Errc::deadline) return recovered;
+    ctx_.publish(ElectionState::catching_up, epoch_, recovered.error().message);
+    ctx_.jobs.run_pending();
+  }
 }
 
 Result<void> Candidate::fetch(const Lacking& lacking) {

@@ -20,6 +20,7 @@ class Candidate {
   Result<void> check_lease() const;
   std::vector<Member> members_to_ask() const;
   Result<void> collect_promises(std::vector<Answer>& answers, std::vector<Member>& silent);
+  Result<void> recover_from_backup();
   Result<void> fetch(const Lacking& lacking);
 
   ElectionContext& ctx_;

@@ -25,8 +25,9 @@ struct Lacking {
 };
 
 struct CatchUpPlan {
-  bool enough = false;    ///< enough members responded to begin an epoch
-  std::string waits_for;  ///< otherwise, the human-readable reason
+  bool enough = false;     ///< enough members responded to begin an epoch
+  std::string waits_for;   ///< otherwise, the human-readable reason
+  bool all_empty = false;  ///< a node answered at every member's URL, and none has a database
   std::vector<Lacking> lacking;
   std::set<NodeId> complete;  ///< this node, and the nodes that have the epoch's initial data
 };

@@ -17,9 +17,15 @@ struct Record {
   std::vector<Member> members;  ///< unique by id; only these count in elections
   /// True if `id` is a member and recorded at `url`.
   bool lists(NodeId id, std::string_view url) const;
+  /// True if the cluster has members, and `id` is not one of them.
+  bool excludes(NodeId id) const { return !members.empty() && find(id) == nullptr; }
   const Member* find(NodeId id) const;
   Member* find(NodeId id) { return const_cast<Member*>(static_cast<const Record*>(this)->find(id)); }
 };
+
+inline constexpr const char* kNotAMember =
+    "this node's disk is new or a copy, and may lack the cluster's data; start a member, or accept data loss "
+    "with `sluice promote --force`";
 
 /// True if `name` is the member's id (16 hex digits), hostname or URL.
 bool has_name(const Member& member, std::string_view name);

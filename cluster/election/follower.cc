@@ -52,10 +52,8 @@ std::optional<MonotonicTime> Follower::schedule_candidacy() {
     const Record& record = ctx_.membership.record();
     const bool preferred = record.preferred == ctx_.node_id() && ctx_.failures == 0;
     const Duration delay = preferred || ctx_.forced() ? Duration::zero() : candidacy_delay(record);
-    if (!record.members.empty() && record.find(ctx_.node_id()) == nullptr && !ctx_.forced())
-      return blocked(ElectionState::stale,
-                     "this node's disk is new or a copy, and may lack the cluster's data; start a member, or "
-                     "accept data loss with `sluice promote --force`");
+    if (record.excludes(ctx_.node_id()) && !ctx_.forced() && !ctx_.role.can_recover())
+      return blocked(ElectionState::stale, kNotAMember);
     acquire_at_ = preferred ? ctx_.now() : std::max(ctx_.after(delay), ctx_.retry_at);
   }
   const MonotonicTime due = acquire_at_.value_or(ctx_.retry_at);

@@ -71,6 +71,15 @@ Result<void> MembershipStore::begin_epoch(const std::vector<Answer>& answers,
   return adopt_cluster_id();
 }
 
+Result<void> MembershipStore::begin_alone(Member self) {
+  Record updated = record_;
+  updated.preferred = NodeId(0);
+  self.in_sync = true;
+  updated.members = {std::move(self)};
+  TRY(write(updated));
+  return adopt_cluster_id();
+}
+
 Result<void> MembershipStore::check_cluster_id() const {
   std::string own = id_store_.load();
   if (own.ends_with('?')) own.pop_back();

@@ -36,6 +36,9 @@ class MembershipStore {
                      FunctionRef<std::uint64_t()> new_id);
   /// Marks exactly the `complete` members as in sync. Must precede the first commit of the epoch.
   Result<void> begin_epoch(const std::vector<Answer>& answers, const std::set<NodeId>& complete);
+  /// Replaces begin_epoch() after a restore from the backup. The other nodes join again once they have the
+  /// data.
+  Result<void> begin_alone(Member self);
 
  private:
   Result<void> check_cluster_id() const;

@@ -54,6 +54,12 @@ class NodeRole {
   virtual Result<void> pull(const Member& member, const std::map<std::string, Holding>& databases,
                             MonotonicTime deadline) = 0;
 
+  /// True if the node has a backup and no data. It may then lead a cluster that has lost all its disks.
+  virtual bool can_recover() const { return false; }
+  /// Restores the backup if the node has no data. Errc::deadline, whose message describes the progress, while
+  /// the restore continues.
+  virtual Result<void> recover_from_backup(MonotonicTime /*deadline*/) { return {}; }
+
   /// Makes the node a replica of `primary`; with nullopt it only serves reads. A primary first stops writes
   /// and captures the committed transactions. Clients keep their connections.
   virtual Result<void> follow(const std::optional<PrimaryInfo>& primary) = 0;
