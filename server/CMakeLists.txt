@@ -3,7 +3,7 @@
 sluice_library(sluice_server SEPARATE config/make_leaser.cc process/client_process.cc process/connection_watch.cc)
 target_compile_definitions(sluice_server PUBLIC SLUICE_VERSION="${PROJECT_VERSION}")
 target_link_libraries(sluice_server
-  PUBLIC sluice_base sluice_net sluice_storage sluice_fuse sluice_replication sluice_cluster
+  PUBLIC sluice_base sluice_net sluice_storage sluice_fuse sluice_replication sluice_cluster sluice_backup
   PRIVATE Boost::json PkgConfig::SQLITE3 prometheus-cpp::core yaml-cpp)
 
 add_executable(sluice main.cc)

@@ -34,6 +34,8 @@ int run(int argc, char** argv) {
   add_cluster_commands(app, application, selected);
   add_mount_command(app, std::move(application), selected);
   add_client_commands(app, selected);
+  add_restore_command(app, selected);
+  add_backup_commands(app, selected);
   add_internal_commands(app, selected);
   app.add_subcommand("version", "Print the version")->callback([&selected] {
     selected = [] {

@@ -15,8 +15,10 @@
 #include "fuse/orphans/orphan_fence.h"
 #include "net/url.h"
 #include "server/api/api_switch.h"
+#include "server/backup/node_backup.h"
 #include "server/maintenance/maintenance.h"
 #include "server/maintenance/scrub.h"
+#include "server/maintenance/volume_stamper.h"
 #include "server/process/connection_watch.h"
 #include "server/roles/elector.h"
 #include "server/roles/lost_databases.h"
@@ -69,7 +71,7 @@ class NodeImpl final : public Node {
     if (stopped.has_error()) LOG_ERROR("stopping the node: {}", stopped.error().to_string());
   }
 
-  Result<void> start();
+  Result<void> start(const std::function<bool()>& keep_waiting);
   NodeStatus status() const override;
   NodeStatus summary() const override;
   int ended_fd() const override { return ended_.get(); }
@@ -89,12 +91,16 @@ class NodeImpl final : public Node {
   Result<void> check_backing_tree(std::optional<Role> static_role, std::map<std::string, Error>& refused);
   void recover_manifest(std::optional<Role> static_role, bool lost_files);
   Result<std::optional<Role>> take_static_role();
+  Result<void> recover_from_backup(const std::function<bool()>& keep_waiting);
+  void observe_store();
+  void role_changed(const std::shared_ptr<ServingRole>& role);
   Result<void> start_primary(const storage::RecoveryPlan& plan);
   Result<void> start_replica(const storage::RecoveryPlan& plan);
   Result<void> mount(fuse::Observer& observer,
                      std::function<Result<void>(storage::MountAccess&)> before_serving);
   NodeFiles::Sources file_sources();
   void serve_http(const std::shared_ptr<ServingRole>& role);
+  NodeStatus basic_status() const;
   bool is_primary() const;
 
   const Config config_;
@@ -111,6 +117,7 @@ class NodeImpl final : public Node {
   std::unique_ptr<FileSystem> data_files_;
   ThreadPool pool_{"disk", kPoolThreads};
   std::unique_ptr<storage::Store> store_;
+  std::unique_ptr<NodeBackup> backup_;
   std::unique_ptr<fuse::OrphanFence> fence_;
   MonotonicTime alone_since_{};
   std::unique_ptr<net::HttpServer> http_;
@@ -134,6 +141,7 @@ class NodeImpl final : public Node {
   Scrubber scrubber_;
   ConnectionWatch watch_;
   bool is_copy_ = false;  // the data directory was copied or restored before this start
+  bool serves_http_ = false;
   bool stopped_ = false;
 };
 
@@ -159,11 +167,12 @@ Result<void> NodeImpl::open_store() {
   return {};
 }
 
-Result<void> NodeImpl::start() {
+Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
   hostname_ = config_.hostname.empty() ? machine_hostname() : config_.hostname;
   ended_ = UniqueFd(::eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK));
   if (!ended_) return errno_error("eventfd", errno);
   TRY(open_store());
+  TRY_ASSIGN(backup_, NodeBackup::create(config_.backup, *store_));
   if (!is_hot_restart_) {
     TRY_ASSIGN(is_copy_, storage::renew_id_if_copied(*store_));
   }
@@ -181,17 +190,14 @@ Result<void> NodeImpl::start() {
   const Trigger trigger = is_hot_restart_ ? Trigger::hot_restart : Trigger::cold_start;
   std::map<std::string, Error> refused = fence_->refused();
   if (!is_hot_restart_) TRY(check_backing_tree(static_role, refused));
+  if (!is_hot_restart_ && static_role == Role::primary) TRY(recover_from_backup(keep_waiting));
   TRY_ASSIGN(const auto plan, prepare_role(*store_, trigger, static_role, refused));
   const Role role = plan.role;
-  events_ = std::make_unique<EventHub>(*store_, [this] {
-    return PrimaryEvent{is_primary(), roles_->now()->primary_host()};
-  });
-  observer_.set_listeners(events_.get(), &stamper_);
-  store_->set_observer(&observer_);
-  store_->manifest().set_listener([this] { observer_.on_manifest_changed(); });
+  observe_store();
   files_ = std::make_unique<NodeFiles>(file_sources());
   parts_ = std::make_unique<NodeParts>(
       NodeParts{config_, hostname_, token_, descriptors_, *store_, pool_, *fence_, observer_, stopping_});
+  parts_->backup = backup_.get();
   parts_->lease_state = lease_state_.get();
   if (config_.lease.elects()) {
     parts_->is_member = [this](NodeId node) { return elector_->is_member(node); };
@@ -214,13 +220,11 @@ Result<void> NodeImpl::start() {
   });
   stamper_.start(*store_,
                  !is_hot_restart_);  // only now, so that a copy is still detected after a failed start
-  roles_->on_change([this](const std::shared_ptr<ServingRole>& next) {
-    serve_http(next);
-    events_->primary_changed();
-  });
+  roles_->on_change([this](const std::shared_ptr<ServingRole>& next) { role_changed(next); });
+  if (role == Role::replica) backup_->check_access();
   roles_->serve(*mount_);
   notifier_.start(mount_->access());
-  http_->serve(api_);
+  if (!std::exchange(serves_http_, true)) http_->serve(api_);
   scrubber_.start(*store_, {config_.scrub_interval_ms, config_.scrub_rate},
                   [this](const std::string& name, const VerifyReport& report) {
                     roles_->now()->scrub_found(name, report);
@@ -230,6 +234,47 @@ Result<void> NodeImpl::start() {
   LOG_INFO("{} {} serves {} from {}, API on port {}", role == Role::primary ? "primary" : "replica",
            hostname_, config_.mountpoint, config_.data_dir, http_->port());
   return {};
+}
+
+void NodeImpl::observe_store() {
+  events_ = std::make_unique<EventHub>(*store_, [this] {
+    return PrimaryEvent{is_primary(), roles_->now()->primary_host()};
+  });
+  observer_.subscribe({[this](const std::string& name) { events_->changed(name); }, {}});
+  observer_.subscribe({[this](const std::string&) { stamper_.changed(); }, [this] { stamper_.changed(); }});
+  observer_.subscribe(
+      {[this](const std::string& name) { backup_->changed(name); }, [this] { backup_->manifest_changed(); }});
+  store_->set_observer(&observer_);
+  store_->manifest().set_listener([this] { observer_.on_manifest_changed(); });
+}
+
+void NodeImpl::role_changed(const std::shared_ptr<ServingRole>& role) {
+  if (const auto primary = std::dynamic_pointer_cast<PrimaryRole>(role)) {
+    backup_->begin_term(primary->epoch());
+  } else if (!stopping_) {  // stop() still uploads the last commits
+    backup_->end_term();
+  }
+  serve_http(role);
+  events_->primary_changed();
+}
+
+// If this takes longer than a moment, the API reports why the node is not ready.
+Result<void> NodeImpl::recover_from_backup(const std::function<bool()>& keep_waiting) {
+  constexpr auto kSlice = std::chrono::milliseconds(500);
+  for (;;) {
+    Result<void> recovered = backup_->recover(nullptr, deadline_in(kSlice));
+    if (recovered.has_value() || recovered.error().code != Errc::deadline) return recovered;
+    if (keep_waiting && !keep_waiting())
+      return make_error(Errc::cancelled, "stopped before the backup was restored; the next start continues");
+    NodeStatus status = basic_status();
+    status.recovery = recovered.error().message;
+    ApiContext context;
+    context.token = token_;
+    context.is_starting = true;
+    context.status = [status] { return status; };
+    api_.set(std::make_shared<Api>(std::move(context)), nullptr);
+    if (!std::exchange(serves_http_, true)) http_->serve(api_);
+  }
 }
 
 // I7. A node that stays the primary withholds a database whose files are missing or old. Any other node adds
@@ -355,6 +400,7 @@ Result<void> NodeImpl::mount(fuse::Observer& observer,
   options.descriptors = descriptors_;
   options.hidden_dir = store_->data_dir() + "/unlinked";
   options.lost_found_dir = store_->lost_found_dir();
+  options.history = backup_->history();
   options.alone_since = alone_since_;
   options.direct_wal = config_.lease.elects() && config_.sync.waits();
   options.hold_back_writers =
@@ -428,6 +474,7 @@ void NodeImpl::serve_http(const std::shared_ptr<ServingRole>& role) {
       return ::kill(::getpid(), SIGUSR2) == 0 ? Result<void>() : errno_error("kill", errno);
     };
   context.events = events_.get();
+  context.backup = backup_.get();
   context.primary_hostname = role->role() == Role::primary ? hostname_ : role->primary_host();
   if (context.role == Role::primary) context.primary_url = config_.advertise_url;
   role->add_to(context);
@@ -443,10 +490,9 @@ void NodeImpl::serve_http(const std::shared_ptr<ServingRole>& role) {
   api_.set(std::make_shared<Api>(std::move(context)), role);
 }
 
-NodeStatus NodeImpl::summary() const {
-  const auto role = roles_->now();
+/// The fields that do not depend on the role.
+NodeStatus NodeImpl::basic_status() const {
   NodeStatus s;
-  s.role = role->role();
   s.node_id = store_->node_id();
   s.hostname = hostname_;
   s.advertise_url = config_.advertise_url;
@@ -458,6 +504,13 @@ NodeStatus NodeImpl::summary() const {
   s.data_dir = config_.data_dir;
   s.epochs = store_->epochs().numbers();
   s.candidate = config_.is_candidate();
+  return s;
+}
+
+NodeStatus NodeImpl::summary() const {
+  const auto role = roles_->now();
+  NodeStatus s = basic_status();
+  s.role = role->role();
   if (elector_) s.election = elector_->status();
   role->add_summary(s);
   return s;
@@ -480,6 +533,7 @@ NodeStatus NodeImpl::status() const {
   for (const auto& [name, scrubbed] : scrubber_.status())
     if (DatabaseStatus* one = s.find(name)) one->scrub = scrubbed;
   add_diverged(s, *store_);
+  for (const auto& destination : backup_->destinations()) s.backups.push_back(destination->status());
   s.fuse_requests = mount_->request_counts();
   s.io = mount_->io_path() == fuse::IoPath::native ? "native" : "plain";
   return s;
@@ -501,6 +555,9 @@ Result<void> NodeImpl::stop() {
   notifier_.stop();
   if (roles_) roles_->end();
   const auto role = roles_ ? roles_->now() : nullptr;
+  if (backup_) backup_->cancel_history();
+  // A primary that has handed off can read its pages only until here. A static one finishes in its stop().
+  if (role && role->role() == Role::replica) backup_->finish();
   if (role) role->release_mount();
   if (mount_) keep(mount_->stop(static_cast<int>(config_.unmount_wait_ms)));
   if (role) role->stop();
@@ -515,9 +572,10 @@ Result<void> NodeImpl::stop() {
 }  // namespace
 
 Result<std::unique_ptr<Node>> Node::start(const Config& config, std::string token,
-                                          DescriptorStore* descriptors) {
+                                          DescriptorStore* descriptors,
+                                          const std::function<bool()>& keep_waiting) {
   auto node = std::make_unique<NodeImpl>(config, std::move(token), descriptors);
-  TRY(node->start());
+  TRY(node->start(keep_waiting));
   return std::unique_ptr<Node>(std::move(node));
 }
 

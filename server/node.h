@@ -2,6 +2,7 @@
 // capture or apply, replication and HTTP in dependency order.
 #pragma once
 
+#include <functional>
 #include <memory>
 #include <string>
 
@@ -20,8 +21,12 @@ class Node {
   /// Returns once the node is mounted, recovered and listening; on error, stops whatever it started. `token`
   /// is the API token, or empty. If `descriptors` holds the previous process's mount, the node resumes it
   /// with its clients (hot restart). nullptr disables hot restart.
+  ///
+  /// A static primary with an empty disk first restores its backup, however long that takes. Meanwhile it
+  /// calls `keep_waiting` several times a second, and fails with Errc::cancelled if that returns false.
   static Result<std::unique_ptr<Node>> start(const Config& config, std::string token,
-                                             DescriptorStore* descriptors = nullptr);
+                                             DescriptorStore* descriptors = nullptr,
+                                             const std::function<bool()>& keep_waiting = {});
   virtual ~Node() = default;
 
   virtual NodeStatus status() const = 0;

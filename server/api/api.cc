@@ -7,6 +7,7 @@
 #include "base/confined.h"
 #include "base/utf8.h"
 #include "server/api/diverged_api.h"
+#include "server/backup/backup_api.h"
 #include "server/maintenance/database_files.h"
 #include "server/roles/election_rpc.h"
 #include "storage/ltx/decoder.h"
@@ -106,6 +107,13 @@ net::Route Api::route(const net::ServerRequest& request) {
   }
   if (path.size() == 1 && path[0] == "metrics") return require(request, "GET", net::RouteKind::quick);
   if (path.size() >= 2 && path[0] == "v1") {
+    if (context_.is_starting && !probe && path[1] != "status")
+      return reply(503, "unavailable", "the node is restoring its backup; see `sluice status`");
+    if (path.size() == 3 && path[1] == "backup" && context_.backup != nullptr &&
+        (path[2] == "sync" || path[2] == "verify" || path[2] == "take-over")) {
+      if (context_.role != storage::Role::primary) return {net::RouteKind::reply, not_primary()};
+      return require(request, "POST", net::RouteKind::slow);
+    }
     if (path[1] == "databases") return database_route(request);
     if (path.size() == 2 && (probe || path[1] == "status"))
       return require(request, "GET", net::RouteKind::quick);
@@ -264,6 +272,9 @@ net::ServerResponse Api::handle(const net::ServerRequest& request) {
     return answer(promise(request));
   } else if (request.path[1] == "halt") {
     return answer(halt_request(*context_.halts, request));
+  } else if (request.path[1] == "backup") {
+    return answer(backup_request(*context_.backup, request,
+                                 [this](const std::string& name) { return capture_for_backup(name); }));
   } else if (request.path[1] == "diverged") {
     return answer(diverged_request(*context_.store, request));
   } else if (request.path[1] == "ready") {
@@ -293,6 +304,16 @@ Result<std::shared_ptr<storage::Database>> Api::find(const std::string& name) co
   if (const auto damaged = context_.store->damaged(); damaged.contains(name)) return damaged.at(name);
   if (database == nullptr) return make_error(Errc::not_found, "there is no database '" + name + "'");
   return database;
+}
+
+Result<void> Api::capture_for_backup(const std::string& name) const {
+  if (!name.empty()) {
+    TRY(find(name));
+    return context_.capture_now(name);
+  }
+  // A database that cannot be captured must not keep the others from being uploaded. The status reports it.
+  for (const auto& database : context_.store->list()) (void)context_.capture_now(database->name());
+  return {};
 }
 
 net::ServerResponse Api::database_request(const net::ServerRequest& request) {

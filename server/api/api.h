@@ -15,6 +15,8 @@
 
 namespace sluice::server {
 
+class NodeBackup;
+
 struct ApiContext {
   storage::Store* store = nullptr;
   storage::Role role = storage::Role::primary;
@@ -44,6 +46,9 @@ struct ApiContext {
   std::function<Result<void>()> upgrade;
   EventHub* events = nullptr;
   HaltApi* halts = nullptr;
+  const NodeBackup* backup = nullptr;
+  /// True until the node has a role. It then answers only the probes, the status and the metrics.
+  bool is_starting = false;
 };
 
 /// Thread-safe.
@@ -68,6 +73,7 @@ class Api final : public net::HttpHandler {
   Result<net::ServerResponse> follow(const net::ServerRequest& request) const;
   Result<net::ServerResponse> forget(const net::ServerRequest& request) const;
   Result<net::ServerResponse> promise(const net::ServerRequest& request) const;
+  Result<void> capture_for_backup(const std::string& name) const;
   net::ServerResponse database_request(const net::ServerRequest& request);
   Result<net::ServerResponse> export_copy(const net::ServerRequest& request,
                                           storage::Database& database) const;

@@ -295,7 +295,21 @@ class MountRun {
   int stop_code_ = kExitOk;
 };
 
-int exit_code(const Error& error) {
+/// Asks the service manager or the supervisor for more time to start.
+constexpr const char* kExtendTimeout = "EXTEND_TIMEOUT_USEC=30000000";
+
+bool was_told_to_stop(Signals& signals) {
+  const auto received = signals.wait(0);
+  return received.has_value() && *received &&
+         ((*received)->number == SIGTERM || (*received)->number == SIGINT || (*received)->number == SIGHUP);
+}
+
+int report_failed_start(const Error& error) {
+  if (error.code == Errc::cancelled) {
+    LOG_INFO("{}", error.message);
+    return kExitOk;
+  }
+  LOG_ERROR("cannot start: {}", error.message);
   return error.code == Errc::invalid_argument ? kExitUsage : kExitFailure;
 }
 
@@ -349,18 +363,18 @@ class PriorityBoost {
   bool boosted_ = false;
 };
 
-Result<std::unique_ptr<Node>> start_worker_node(const Config& config, std::string token,
+Result<std::unique_ptr<Node>> start_worker_node(const Config& config, std::string token, Signals& signals,
                                                 DescriptorLink& link) {
   const PriorityBoost priority(fuse::Mount::is_hot_restart(&link));
-  return Node::start(config, std::move(token), &link);
+  return Node::start(config, std::move(token), &link, [&] {
+    (void)link.notify(kExtendTimeout);
+    return !was_told_to_stop(signals);
+  });
 }
 
 int run_worker(const Config& config, std::string token, Signals& signals, DescriptorLink& link) {
-  auto node = start_worker_node(config, std::move(token), link);
-  if (node.has_error()) {
-    LOG_ERROR("cannot start: {}", node.error().message);
-    return exit_code(node.error());
-  }
+  auto node = start_worker_node(config, std::move(token), signals, link);
+  if (node.has_error()) return report_failed_start(node.error());
   // Unclaimed descriptors belong to databases that were removed as the previous worker died. The abort file
   // must stay in the store.
   const UniqueFd abort_file = link.take(kAbortName);
@@ -431,11 +445,11 @@ int run_mount(const MountArguments& arguments) {
     discard_unusable_state(*link);
   }
   if (link) return run_worker(*config, std::move(*token), *signals, *link);
-  auto node = Node::start(*config, std::move(*token));
-  if (node.has_error()) {
-    LOG_ERROR("cannot start: {}", node.error().message);
-    return exit_code(node.error());
-  }
+  auto node = Node::start(*config, std::move(*token), nullptr, [&] {
+    service_manager.notify(kExtendTimeout);
+    return !was_told_to_stop(*signals);
+  });
+  if (node.has_error()) return report_failed_start(node.error());
   service_manager.notify("READY=1");
   const int code = MountRun(*config, *signals, **node).run();
   service_manager.notify("STOPPING=1");
@@ -463,7 +477,8 @@ void add_mount_command(CLI::App& app, std::vector<std::string> application, Comm
     if (key.metavar.empty()) {
       mount->add_flag(flag, target, help);
     } else {
-      mount->add_option(flag, target, help)->type_name(std::string(key.metavar));
+      CLI::Option* const option = mount->add_option(flag, target, help)->type_name(std::string(key.metavar));
+      if (key.is_list) option->multi_option_policy(CLI::MultiOptionPolicy::Join);
     }
   }
   mount->footer(

@@ -125,9 +125,8 @@ const std::vector<LitefsKey>& litefs_keys() {
       {"lease.promote", {"false"}, "use 'sluice promote' once the node is ready"},
       {"lease.reconnect-delay", {"1s"}, "replicas reconnect after 50 ms to 2 s; remove the key"},
       {"lease.demote-delay", {"10s"}, "'sluice promote' hands over to another node; remove the key"},
-      {"backup.type", {""}, "backups are not supported yet; remove the backup section"},
+      {"backup.type", {""}, "remove the key, and set backup.url to s3://BUCKET/PREFIX or file:///DIRECTORY"},
       {"backup.path", {}, ""},
-      {"backup.url", {}, ""},
       {"backup.cluster", {}, ""},
       {"backup.auth-token", {}, ""},
       {"tracing.enabled", {}, ""},
@@ -190,6 +189,10 @@ class Loader {
     const bool known = find(key) != nullptr || find_litefs_key(key) != nullptr;
     if (!known) {
       errors_.push_back({line, key, "is not a setting of Sluice"});
+    } else if (node.IsSequence() && find(key) != nullptr && find(key)->is_list) {
+      std::string lines;
+      for (const auto& item : node) lines += item.Scalar() + "\n";
+      scalar(key, lines, line);
     } else if (!node.IsScalar() && !node.IsNull()) {
       errors_.push_back({line, key, "must be a single value"});
     } else {
@@ -374,6 +377,7 @@ const std::vector<ConfigKey>& config_keys() {
   static const std::vector<ConfigKey> all = [] {
     std::vector<ConfigKey> keys = node_keys();
     keys.insert(keys.end(), lease_keys().begin(), lease_keys().end());
+    keys.insert(keys.end(), backup_keys().begin(), backup_keys().end());
     return keys;
   }();
   return all;
@@ -444,6 +448,7 @@ std::vector<ConfigError> finish_config(Config& config) {
     errors.push_back(
         {0, "hot-restart", "systemd may drop the locks that replica-writes: wait needs; use true"});
   }
+  finish_backup(config, errors);
   if (const auto mistake = config.sync.validate()) errors.push_back({0, "sync", *mistake});
   if (config.unmount_wait_ms < 0) errors.push_back({0, "unmount-wait", "must not be negative"});
   return errors;

@@ -9,6 +9,7 @@
 #include <string_view>
 #include <vector>
 
+#include "server/config/backup_config.h"
 #include "server/config/lease_config.h"
 #include "server/config/sync_policy.h"
 
@@ -42,6 +43,7 @@ struct Config {
   std::string token_file;
   bool insecure = false;  ///< listen beyond loopback without a token
   LeaseConfig lease;
+  BackupConfig backup;
   std::string hostname;  ///< empty: the system host name
   std::string advertise_url;
   std::string primary_url;
@@ -84,6 +86,8 @@ struct ConfigKey {
   std::string_view help;
   /// Parses and stores `value`. Returns an error message if it is invalid.
   std::optional<std::string> (*set)(Config&, const std::string& value);
+  /// The flag may be repeated, and the key may be a list. `set` receives one value per line.
+  bool is_list = false;
 };
 const std::vector<ConfigKey>& config_keys();
 
@@ -103,7 +107,7 @@ std::string format_errors(const std::string& file, const std::vector<ConfigError
 std::string expand_environment(std::string_view text,
                                const std::function<std::optional<std::string>(const std::string&)>& lookup);
 
-/// Parses a Go duration ("10m", "1h30m", "1.5s", "500ms", "0") into milliseconds.
+/// Parses a Go duration ("10m", "1h30m", "1.5s", "500ms", "0") into milliseconds. Also accepts days ("7d").
 std::optional<std::int64_t> parse_duration_ms(std::string_view text);
 /// "1073741824", "512MiB", "1GB" (KB, MB, GB, TB are powers of 1000; KiB… of 1024).
 std::optional<std::uint64_t> parse_size(std::string_view text);

@@ -9,6 +9,7 @@
 #include "base/log.h"
 #include "fuse/files/virtual_file.h"
 #include "fuse/orphans/file_holders.h"
+#include "server/backup/node_backup.h"
 #include "server/roles/role_change.h"
 #include "storage/sqlite/wal_format.h"
 
@@ -134,6 +135,14 @@ std::vector<cluster::Member> NodeRoles::adopted_members() const {
   return rpc_ != nullptr ? rpc_->adopted_members() : std::vector<cluster::Member>{};
 }
 
+bool NodeRoles::can_recover() const {
+  return parts_.backup->can_recover();
+}
+
+Result<void> NodeRoles::recover_from_backup(MonotonicTime deadline) {
+  return parts_.backup->recover(&mount_->access(), deadline);
+}
+
 // ---- Stopping writers (I6) ----
 
 // Returns the databases that have WAL frames or a journal, left by a crashed client or a persistent WAL. No
@@ -247,6 +256,7 @@ Result<void> NodeRoles::follow(const std::optional<cluster::PrimaryInfo>& primar
   if (ended_) return make_error(Errc::cancelled, "the node is stopping");
   // Until it leads its epoch, the lease holder may lack this node's data and must not be used as a source.
   if (primary_info) {
+    parts_.backup->cancel_recovery();
     // Log forwarded commits first; after the promise their epoch would be stale.
     const bool another = parts_.store.epochs().promised() < primary_info->epoch;
     if (const auto following = replica(); following && another) following->end_halts();

@@ -60,6 +60,8 @@ class NodeRoles final : public cluster::NodeRole {
   Result<void> pull(const cluster::Member& member, const std::map<std::string, cluster::Holding>& databases,
                     MonotonicTime deadline) override;
   std::vector<cluster::Member> adopted_members() const override;
+  bool can_recover() const override;
+  Result<void> recover_from_backup(MonotonicTime deadline) override;
 
   Result<void> follow(const std::optional<cluster::PrimaryInfo>& primary) override EXCLUDES(change_mutex_);
   Result<void> lead(Epoch epoch) override EXCLUDES(change_mutex_);

@@ -3,6 +3,7 @@
 #include "base/log.h"
 #include "base/os.h"
 #include "fuse/capture/counters.h"
+#include "server/backup/node_backup.h"
 #include "server/maintenance/maintenance.h"
 #include "storage/manifest/manifest_file.h"
 
@@ -106,6 +107,8 @@ void PrimaryRole::scrub_found(const std::string& name, const VerifyReport&) {
 }
 
 void PrimaryRole::stop() {
+  capture_->finish();
+  parts_.backup->finish();  // it may have to read pages through capture
   capture_->stop();
   // Checkpoint the page checksums so that the next start need not replay the log.
   Maintenance::run(parts_.store, parts_.store.options().retention, storage::Database::Checkpoint::now);

@@ -13,64 +13,15 @@
 #include "replication/sender/publisher.h"
 #include "server/api/api.h"
 #include "server/config/config.h"
-#include "server/maintenance/volume_stamper.h"
 #include "server/roles/shared_lease_state.h"
+#include "server/roles/store_observer.h"
 #include "server/status/status.h"
 #include "storage/manifest/manifest_recorder.h"
 #include "storage/store.h"
 
 namespace sluice::server {
 
-/// Forwards store notifications to the current role's publisher and to the event hub.
-class StoreObserver final : public storage::DatabaseObserver {
- public:
-  void set_publisher(std::shared_ptr<replication::Publisher> publisher) EXCLUDES(mutex_) {
-    MutexLock lock(mutex_);
-    publisher_.swap(publisher);
-  }
-  std::shared_ptr<replication::Publisher> publisher() const EXCLUDES(mutex_) {
-    MutexLock lock(mutex_);
-    return publisher_;
-  }
-  /// nullptr unless this node captures changes.
-  void set_recorder(std::shared_ptr<const storage::ManifestRecorder> recorder) EXCLUDES(mutex_) {
-    MutexLock lock(mutex_);
-    recorder_.swap(recorder);
-  }
-  void on_manifest_changed() const {
-    if (const auto to = publisher()) to->manifest_changed();
-    if (stamper_ != nullptr) stamper_->changed();
-  }
-  void on_appended(storage::Database& database) override {
-    if (const auto to = recorder()) to->record_database(database);
-    if (const auto to = publisher()) to->on_appended(database);
-  }
-  /// Call before the store is used.
-  void set_listeners(EventHub* events, VolumeStamper* stamper) {
-    events_ = events;
-    stamper_ = stamper;
-  }
-  void on_durable(storage::Database& database) override {
-    if (const auto to = publisher()) to->on_durable(database);
-    if (events_ != nullptr) events_->changed(database.name());
-    if (stamper_ != nullptr) stamper_->changed();
-  }
-  void on_removed(const std::string& name) override {
-    if (const auto to = publisher()) to->on_removed(name);
-  }
-
- private:
-  std::shared_ptr<const storage::ManifestRecorder> recorder() const EXCLUDES(mutex_) {
-    MutexLock lock(mutex_);
-    return recorder_;
-  }
-
-  EventHub* events_ = nullptr;
-  VolumeStamper* stamper_ = nullptr;
-  mutable Mutex mutex_;
-  std::shared_ptr<replication::Publisher> publisher_ GUARDED_BY(mutex_);
-  std::shared_ptr<const storage::ManifestRecorder> recorder_ GUARDED_BY(mutex_);
-};
+class NodeBackup;
 
 struct NodeParts {
   const Config& config;
@@ -86,6 +37,7 @@ struct NodeParts {
   std::function<bool(NodeId)> is_member{};
   /// See replication::PublisherOptions::has_moved. Set like `is_member`.
   std::function<bool(NodeId, const std::string&)> has_moved{};
+  NodeBackup* backup = nullptr;             ///< set before creating a role
   SharedLeaseState* lease_state = nullptr;  ///< only with elections and hot restart
   /// See fuse::Mount::see_wal_writes. Set before creating a role.
   std::function<Result<void>(const std::string& database)> see_wal_writes{};

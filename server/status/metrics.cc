@@ -175,6 +175,26 @@ void add_election(Families& m, const cluster::ElectionStatus& e) {
             static_cast<double>(e.handoffs));
 }
 
+void add_backup(Families& m, const backup::BackupStatus& b) {
+  const Labels url = {{"url", clean_utf8(b.url)}};
+  const auto seconds = [](std::int64_t ms) { return static_cast<double>(ms) / 1000; };
+  m.gauge("sluice_backup_lag_seconds", "Age of the oldest change that the backup lacks.", url,
+          seconds(b.lag_ms));
+  m.gauge("sluice_backup_failing",
+          "Databases whose last upload or maintenance failed; the store itself counts as one.", url,
+          static_cast<double>(b.failing.size()));
+  m.gauge("sluice_backup_verified_timestamp_seconds",
+          "When every database last restored to its checksum; 0 if never.", url, seconds(b.verified_ms));
+  m.gauge("sluice_backup_last_error_timestamp_seconds", "Time of the last error; 0 if none.", url,
+          seconds(b.last_error_ms));
+  m.counter("sluice_backup_errors_total", "Failed attempts since this node became the primary.", url,
+            static_cast<double>(b.errors));
+  m.counter("sluice_backup_repairs_total", "Snapshots requested because an object was missing or corrupt.",
+            url, static_cast<double>(b.repairs));
+  m.counter("sluice_backup_requests_total", "Requests to the store for uploads and maintenance.", url,
+            static_cast<double>(b.requests));
+}
+
 }  // namespace
 
 std::string metrics_text(const NodeStatus& s) {
@@ -193,6 +213,7 @@ std::string metrics_text(const NodeStatus& s) {
   m.gauge("sluice_diverged", "Reports of diverged transactions in lost+found.", {},
           static_cast<double>(s.diverged.size()));
   if (s.election) add_election(m, *s.election);
+  for (const backup::BackupStatus& b : s.backups) add_backup(m, b);
   if (!s.sync.empty()) {
     m.gauge("sluice_waiting_commits", "Commits that wait for other members.", {},
             static_cast<double>(s.waiting_commits));

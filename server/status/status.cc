@@ -130,6 +130,7 @@ const DatabaseStatus* NodeStatus::find(std::string_view name) const {
 
 std::string NodeStatus::not_ready_reason() const {
   if (ready()) return {};
+  if (!recovery.empty()) return recovery;
   if (!subscriber || !subscriber->connected) {
     const std::string why =
         subscriber && !subscriber->last_error.empty() ? ": " + subscriber->last_error : "";
@@ -210,6 +211,22 @@ static json::object election_json(const cluster::ElectionStatus& e) {
   return out;
 }
 
+static json::object backup_json(const backup::BackupStatus& b) {
+  const auto time = [](std::int64_t ms) { return ms == 0 ? json::value() : json::value(format_utc(ms)); };
+  json::array failing;
+  for (const auto& [name, error] : b.failing)
+    failing.push_back(json::object{{"name", clean_utf8(name)}, {"error", clean_utf8(error)}});
+  return {{"url", clean_utf8(b.url)},
+          {"lag_ms", b.lag_ms},
+          {"uploaded", time(b.uploaded_ms)},
+          {"verified", time(b.verified_ms)},
+          {"last_error", clean_utf8(b.last_error)},
+          {"last_error_at", time(b.last_error_ms)},
+          {"failing", std::move(failing)},
+          {"requests", b.requests},
+          {"repairs", b.repairs}};
+}
+
 std::string status_json(const NodeStatus& s) {
   json::array databases;
   for (const DatabaseStatus& d : s.databases) databases.push_back(database_json(d));
@@ -233,6 +250,10 @@ std::string status_json(const NodeStatus& s) {
   if (!s.sync.empty())
     out["sync"] =
         json::object{{"mode", s.sync}, {"waiting", s.waiting_commits}, {"refused", s.refused_commits}};
+  if (!s.recovery.empty()) out["recovery"] = clean_utf8(s.recovery);
+  json::array backups;
+  for (const backup::BackupStatus& b : s.backups) backups.push_back(backup_json(b));
+  if (!backups.empty()) out["backups"] = std::move(backups);
   if (!s.advertise_url.empty()) out["advertise_url"] = s.advertise_url;
   json::array replicas;
   for (const auto& r : s.replicas) replicas.push_back(replica_json(r, s));

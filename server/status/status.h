@@ -7,6 +7,7 @@
 #include <string>
 #include <vector>
 
+#include "backup/status.h"
 #include "cluster/election/election.h"
 #include "fuse/orphans/file_holders.h"
 #include "replication/receiver/subscriber.h"
@@ -67,9 +68,12 @@ struct NodeStatus {
   std::vector<storage::Diverged> diverged;                  ///< reports in lost+found
   std::map<std::string, std::uint64_t> capture;             ///< primary: fuse/capture/counters.h, by name
   std::vector<std::string> suspected_databases{};           ///< primary: storage::SuspectedDatabases
+  std::vector<backup::BackupStatus> backups{};              ///< primary
+  std::string recovery{};  ///< the activity of a static primary that is still restoring its backup
 
   /// A replica that refuses its primary is ready: it has the best copy that it knows of.
   bool ready() const {
+    if (!recovery.empty()) return false;
     if (subscriber && !subscriber->refusal.empty()) return true;
     return role == storage::Role::primary || (subscriber && subscriber->connected && subscriber->synced);
   }

@@ -6,6 +6,7 @@
 
 #include "base/utf8.h"
 #include "server/status/status.h"
+#include "server/status/table.h"
 
 namespace sluice::server {
 namespace {
@@ -23,39 +24,6 @@ std::string short_txid(const std::string& hex) {
   const std::size_t digit = hex.find_first_not_of('0');
   return digit == std::string::npos ? "0" : hex.substr(digit);
 }
-
-std::string human_bytes(double bytes) {
-  constexpr std::array<const char*, 5> kUnits = {"B", "KiB", "MiB", "GiB", "TiB"};
-  std::size_t unit = 0;
-  while (bytes >= 1024 && unit + 1 < kUnits.size()) {
-    bytes /= 1024;
-    ++unit;
-  }
-  return unit == 0 ? fmt::format("{:.0f} B", bytes) : fmt::format("{:.1f} {}", bytes, kUnits[unit]);
-}
-
-class Table {
- public:
-  explicit Table(std::vector<std::string> head) { rows_.push_back(std::move(head)); }
-  void row(std::vector<std::string> cells) { rows_.push_back(std::move(cells)); }
-  std::string render() const {
-    std::vector<std::size_t> widths(rows_[0].size());
-    for (const auto& row : rows_)
-      for (std::size_t i = 0; i < row.size(); ++i) widths[i] = std::max(widths[i], row[i].size());
-    std::string out;
-    for (const auto& row : rows_) {
-      std::string line;
-      for (std::size_t i = 0; i < row.size(); ++i) {
-        line += i + 1 == row.size() ? row[i] : fmt::format("{:<{}}  ", row[i], widths[i]);
-      }
-      out += line + "\n";
-    }
-    return out;
-  }
-
- private:
-  std::vector<std::vector<std::string>> rows_;
-};
 
 double number(const json::object& o, std::string_view key) {
   const json::value* v = o.if_contains(key);
@@ -124,6 +92,31 @@ std::string primary_line(const json::object& primary) {
                             text(primary, "lag_ms") == "-" ? "unknown" : text(primary, "lag_ms") + " ms");
 }
 
+std::string backup_lines(const json::object& status) {
+  constexpr std::size_t kShownErrors = 5;
+  std::string lines;
+  if (status.contains("recovery")) lines += "recovery  " + text(status, "recovery") + "\n";
+  const json::value* const backups = status.if_contains("backups");
+  for (const json::value& v : backups != nullptr ? backups->as_array() : json::array()) {
+    const json::object& b = v.as_object();
+    const json::array& failing = b.at("failing").as_array();
+    lines += fmt::format("backup    {}: {}lag {:.1f} s, {}\n", text(b, "url"),
+                         failing.empty() ? "" : "FAILING, ", number(b, "lag_ms") / 1000,
+                         b.at("verified").is_null() ? "not verified yet" : "verified " + text(b, "verified"));
+    for (std::size_t i = 0; i < std::min(failing.size(), kShownErrors); ++i) {
+      const std::string name = text(failing[i].as_object(), "name");
+      lines += fmt::format("          {}{}\n", name.empty() ? "" : name + ": ",
+                           text(failing[i].as_object(), "error"));
+    }
+    if (failing.size() > kShownErrors)
+      lines += fmt::format("          and {} more databases\n", failing.size() - kShownErrors);
+    if (failing.empty() && !b.at("last_error_at").is_null())
+      lines +=
+          fmt::format("          last error, at {}: {}\n", text(b, "last_error_at"), text(b, "last_error"));
+  }
+  return lines;
+}
+
 std::string render(const json::object& status) {
   std::string out = fmt::format(
       "role      {}\nnode      {} ({})\nmount     {} ({} I/O)\nversion   {}, up {} s\n", text(status, "role"),
@@ -137,6 +130,7 @@ std::string render(const json::object& status) {
     out += fmt::format("sync      {}, {} commits waiting, {} refused\n", text(o, "mode"), text(o, "waiting"),
                        text(o, "refused"));
   }
+  out += backup_lines(status);
   Table databases({"DATABASE", "TXID", "CHECKSUM", "SIZE", "PAGE", "JOURNAL", "LOG"});
   for (const json::value& v : status.at("databases").as_array()) {
     const json::object& d = v.as_object();

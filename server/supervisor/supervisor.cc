@@ -209,6 +209,9 @@ void Supervisor::handle(std::string_view message, UniqueFd fd) {
     }
   } else if (message == "READY=1") {
     worker_ready();
+  } else if (message.starts_with("EXTEND_TIMEOUT_USEC=")) {  // the worker is restoring a backup
+    worker_.started = Clock::now();
+    manager_.notify(std::string(message));
   } else if (message == "SYNCED=1") {
     synced_ = true;
   } else if (message == "STOPPING=1") {

@@ -1,0 +1,52 @@
+#include "server/backup/backup_api.h"
+
+#include <boost/json.hpp>
+
+#include "base/utf8.h"
+#include "server/backup/node_backup.h"
+
+namespace sluice::server {
+namespace {
+
+boost::json::object outcome_json(const std::string& url, const std::string& name,
+                                 const Result<backup::RestorePoint>& outcome) {
+  boost::json::object out{{"url", clean_utf8(url)}, {"name", clean_utf8(name)}};
+  if (outcome.has_error()) {
+    out["error"] = clean_utf8(outcome.error().message);
+    return out;
+  }
+  out["txid"] = to_hex(outcome->txid.value());
+  out["timestamp"] = format_utc(outcome->timestamp_ms);
+  out["deleted"] = outcome->is_deletion();
+  return out;
+}
+
+}  // namespace
+
+Result<net::ServerResponse> backup_request(const NodeBackup& backup, const net::ServerRequest& request,
+                                           const std::function<Result<void>(const std::string&)>& capture) {
+  if (!backup.is_configured())
+    return make_error(Errc::unsupported, "this node has no backup; start it with --backup URL");
+  const auto parameter = [&request](const char* key) {
+    const auto found = request.query.find(key);
+    return found == request.query.end() ? std::string() : found->second;
+  };
+  const std::string& action = request.path[2];
+  const std::string name = parameter("database");
+  TRY(capture(name));
+  const NodeBackup::Destinations destinations = backup.destinations();
+  if (destinations.empty()) return make_error(Errc::unavailable, "this node is changing its role; try again");
+  const backup::UploadRequest upload{.pin = parameter("pin") == "1", .take_over = action == "take-over"};
+  boost::json::array results;
+  for (const auto& destination : destinations) {
+    const std::string url = destination->status().url;
+    const auto outcomes = action == "verify" ? destination->verify(name, request.cancelled)
+                                             : destination->sync(name, upload, request.cancelled);
+    for (const auto& [database, outcome] : outcomes) results.push_back(outcome_json(url, database, outcome));
+  }
+  net::ServerResponse response;
+  response.body = boost::json::serialize(boost::json::object{{"results", std::move(results)}}) + "\n";
+  return response;
+}
+
+}  // namespace sluice::server

@@ -1,0 +1,129 @@
+#include "server/backup/history_view.h"
+
+#include <set>
+
+#include "backup/restore/page_reader.h"
+#include "backup/store/location.h"
+#include "base/log.h"
+#include "base/parallel.h"
+#include "net/url.h"
+
+namespace sluice::server {
+namespace {
+
+constexpr auto kHistoryCacheTime = std::chrono::seconds(2);
+
+std::string directory_key(const std::string& path) {
+  return path.empty() ? "" : backup::key_of_name(path) + "/";
+}
+
+}  // namespace
+
+void HistoryView::check_access() const {
+  for (const auto& store : stores_) {
+    const auto listed = store->list(backup::kInternalDirectory, "");
+    // The primary creates a missing directory.
+    if (listed.has_error() && listed.error().code != Errc::cancelled &&
+        listed.error().code != Errc::not_found)
+      LOG_ERROR("backup to {}: {}", store->url(), listed.error().message);
+  }
+}
+
+void HistoryView::cancel() {
+  for (const auto& store : stores_) store->cancel();
+}
+
+Result<fuse::HistoryEntry> HistoryView::find(std::int64_t time_ms, const std::string& path) {
+  if (time_ms > system_clock().wall_ms()) return make_error(Errc::not_found, "the time is in the future");
+  const storage::ManifestEntry current = manifest_.find(path);
+  if (path.empty() || current.type == storage::EntryType::directory) {
+    const bool is_known = current.type == storage::EntryType::directory;
+    return fuse::HistoryEntry{current.uid, current.gid, is_known ? current.mode : 0555, time_ms, 0, 0, {}};
+  }
+  TRY_ASSIGN(fuse::HistoryEntry entry, find_cached(time_ms, path));
+  if (entry.read) apply_current_permissions(path, entry);
+  return entry;
+}
+
+// A chmod also covers the past. A new owner gains no access, because the name may have been reused.
+void HistoryView::apply_current_permissions(const std::string& path, fuse::HistoryEntry& entry) const {
+  const storage::ManifestEntry current = manifest_.find(path);
+  if (current.type == storage::EntryType::database)
+    entry.mode =
+        current.uid == entry.uid && current.gid == entry.gid ? current.mode : entry.mode & current.mode;
+  // The permissions of a removed directory are unknown.
+  if (manifest_.find(storage::manifest_parent(path)).type != storage::EntryType::directory)
+    entry.mode &= 0700;
+}
+
+Result<fuse::HistoryEntry> HistoryView::find_cached(std::int64_t time_ms, const std::string& path) {
+  {
+    MutexLock lock(mutex_);
+    if (monotonic_now() > cache_expires_) cache_.clear();
+    if (const auto cached = cache_.find({time_ms, path}); cached != cache_.end()) return cached->second;
+  }
+  Result<fuse::HistoryEntry> entry = make_error(Errc::not_found, "no backup has " + path);
+  for (const auto& store : stores_) {
+    auto found = find_in(*store, time_ms, path);
+    if (found.has_value() || found.error().code != Errc::not_found) entry = std::move(found);
+    if (entry.has_value()) break;
+  }
+  if (entry.has_error()) return entry;
+  MutexLock lock(mutex_);
+  if (cache_.empty()) cache_expires_ = deadline_in(kHistoryCacheTime);
+  cache_.insert_or_assign({time_ms, path}, *entry);
+  return entry;
+}
+
+Result<fuse::HistoryEntry> HistoryView::find_in(backup::ObjectStore& store, std::int64_t time_ms,
+                                                const std::string& path) const {
+  const backup::Archive archive(store, path);
+  auto plan = backup::RestorePlanner(archive, backup::AtTime{time_ms}).plan();
+  if (plan.has_error() && plan.error().code == Errc::not_found) {
+    TRY_ASSIGN(const auto children, store.list_directories(directory_key(path)));
+    if (!children.empty()) return fuse::HistoryEntry{0, 0, 0511, time_ms, 0, 0, {}};
+  }
+  if (plan.has_error() && plan.error().code == Errc::position)
+    return make_error(Errc::not_found, plan.error().message);
+  TRY(plan);
+  const backup::RestorePoint point = plan->point;
+  if (point.is_deletion()) return make_error(Errc::not_found, path + " had been deleted");
+  const storage::ManifestEntry current = manifest_.find(path);
+  const backup::Attributes attributes =
+      point.origin ? point.origin->attributes : backup::Attributes{current.uid, current.gid, 0600};
+  const auto reader = std::make_shared<backup::PageReader>(archive, std::move(*plan));
+  return fuse::HistoryEntry{
+      attributes.uid,
+      attributes.gid,
+      attributes.mode,
+      point.timestamp_ms,
+      point.size_bytes(),
+      static_cast<std::uint64_t>(point.timestamp_ms) ^ point.txid.value() << 42,
+      [reader](std::uint64_t offset, std::size_t size) { return reader->read(offset, size); }};
+}
+
+Result<std::vector<std::string>> HistoryView::list(std::int64_t time_ms, const std::string& path) {
+  std::set<std::string> all;
+  Result<void> failure;
+  for (const auto& store : stores_) {
+    const auto keys = store->list_directories(directory_key(path));
+    if (keys.has_error()) failure = keys.error();
+    for (const std::string& key : keys.has_value() ? *keys : std::vector<std::string>()) {
+      const auto name = net::percent_decode(key);
+      if (name.has_value() && name->find('/') == std::string::npos &&
+          (!path.empty() || key + "/" != backup::kInternalDirectory))
+        all.insert(*name);
+    }
+  }
+  if (all.empty()) TRY(failure);
+  std::vector<std::string> names(all.begin(), all.end());
+  TRY(for_each_in_parallel(names.size(), [&](std::size_t i) {
+    const auto entry = find(time_ms, path.empty() ? names[i] : path + "/" + names[i]);
+    if (entry.has_error() && entry.error().code == Errc::not_found) names[i].clear();
+    return Result<void>();
+  }));
+  std::erase(names, "");
+  return names;
+}
+
+}  // namespace sluice::server

@@ -1,0 +1,43 @@
+#pragma once
+
+#include <map>
+#include <memory>
+#include <string>
+#include <vector>
+
+#include "backup/restore/restore_plan.h"
+#include "base/mutex.h"
+#include "fuse/history/history_source.h"
+#include "storage/manifest/manifest.h"
+
+namespace sluice::server {
+
+/// Shows the restore points of the node's backups in the mount. Asks the stores in their configured order.
+class HistoryView final : public fuse::HistorySource {
+ public:
+  /// `manifest` has the current owners and modes, and outlives the view.
+  HistoryView(const storage::Manifest& manifest, std::vector<std::unique_ptr<backup::ObjectStore>> stores)
+      : manifest_(manifest), stores_(std::move(stores)) {}
+
+  Result<fuse::HistoryEntry> find(std::int64_t time_ms, const std::string& path) override;
+  Result<std::vector<std::string>> list(std::int64_t time_ms, const std::string& path) override;
+  /// Logs the stores that cannot be read.
+  void check_access() const;
+  /// Fails pending and future reads, so that the mount can stop.
+  void cancel();
+
+ private:
+  Result<fuse::HistoryEntry> find_cached(std::int64_t time_ms, const std::string& path) EXCLUDES(mutex_);
+  Result<fuse::HistoryEntry> find_in(backup::ObjectStore& store, std::int64_t time_ms,
+                                     const std::string& path) const;
+  void apply_current_permissions(const std::string& path, fuse::HistoryEntry& entry) const;
+
+  const storage::Manifest& manifest_;
+  const std::vector<std::unique_ptr<backup::ObjectStore>> stores_;
+  Mutex mutex_;
+  /// Opening a database looks it up several times. The whole cache expires at once.
+  std::map<std::pair<std::int64_t, std::string>, fuse::HistoryEntry> cache_ GUARDED_BY(mutex_);
+  MonotonicTime cache_expires_ GUARDED_BY(mutex_){};
+};
+
+}  // namespace sluice::server

@@ -1,0 +1,129 @@
+#include "server/backup/node_backup.h"
+
+#include "base/log.h"
+
+namespace sluice::server {
+namespace {
+
+/// Uploads and the recovery retry on their own, and a reader of the history is waiting.
+constexpr int kAttemptsPerRequest = 3;
+constexpr std::size_t kBackupHelpers = 3;
+
+}  // namespace
+
+Result<std::unique_ptr<NodeBackup>> NodeBackup::create(const BackupConfig& config, storage::Store& store) {
+  std::unique_ptr<NodeBackup> created(new NodeBackup(config, store));
+  if (!backup::Recovery::is_needed(store)) backup::Recovery::remove_downloads(store);
+  if (!created->is_configured()) return created;
+  TRY_ASSIGN(auto stores, created->open_stores());
+  created->history_ = std::make_unique<HistoryView>(store.manifest(), std::move(stores));
+  created->pool_ = std::make_unique<ThreadPool>("backup", kBackupHelpers);
+  return created;
+}
+
+NodeBackup::~NodeBackup() {
+  cancel_history();
+  end_term();
+  if (pool_) pool_->stop();
+}
+
+Result<std::vector<std::unique_ptr<backup::ObjectStore>>> NodeBackup::open_stores() const {
+  std::vector<std::unique_ptr<backup::ObjectStore>> stores;
+  for (const backup::Location& location : config_.locations) {
+    auto store = backup::open_store(location, kAttemptsPerRequest);
+    if (store.has_error()) return with_context("--backup " + location.url(), store.error());
+    stores.push_back(std::move(*store));
+  }
+  return stores;
+}
+
+Result<void> NodeBackup::recover(storage::MountAccess* access, MonotonicTime deadline) {
+  MutexLock lock(recovery_mutex_);
+  if (!can_recover()) return {};
+  if (!recovery_) {
+    TRY_ASSIGN(auto stores, open_stores());
+    recovery_ = std::make_unique<backup::Recovery>(store_, std::move(stores));
+  }
+  if (!recovery_->await(deadline)) return make_error(Errc::deadline, recovery_->activity());
+  return std::exchange(recovery_, nullptr)->install({store_, access});
+}
+
+void NodeBackup::cancel_recovery() {
+  MutexLock lock(recovery_mutex_);
+  if (!recovery_) return;
+  recovery_.reset();
+  backup::Recovery::remove_downloads(store_);
+}
+
+void NodeBackup::begin_term(Epoch epoch) {
+  end_term();
+  auto stores = open_stores();
+  if (stores.has_error())
+    return LOG_ERROR("there is no backup until the node restarts: {}", stores.error().message);
+  Destinations begun;
+  for (auto& store : *stores)
+    begun.push_back(
+        std::make_shared<backup::Destination>(store_, std::move(store), config_.policy, epoch, pool_.get()));
+  {
+    MutexLock lock(mutex_);
+    destinations_ = begun;
+  }
+  for (const auto& destination : begun) destination->start();
+}
+
+void NodeBackup::end_term() {
+  Destinations ended;
+  {
+    MutexLock lock(mutex_);
+    ended.swap(destinations_);
+  }
+  if (ended.empty()) return;
+  for (const auto& destination : ended) destination->cancel();
+  // A destructor waits for its threads, which a hung network file system can block.
+  pool_->post([ended = std::move(ended)]() mutable { ended.clear(); });
+}
+
+void NodeBackup::check_access() {
+  if (!is_configured()) return;
+  pool_->post([this] { history_->check_access(); });
+}
+
+void NodeBackup::finish() {
+  const MonotonicTime deadline = deadline_in(std::chrono::milliseconds(config_.stop_timeout_ms));
+  for (const auto& destination : destinations()) {
+    std::size_t behind = 0;
+    std::string first;
+    for (const auto& [name, outcome] :
+         destination->sync("", {}, [deadline] { return monotonic_now() > deadline; })) {
+      if (outcome.has_value() || outcome.error().code == Errc::stale_epoch) continue;
+      if (behind++ == 0) first = name + ": " + outcome.error().message;
+    }
+    if (behind != 0)
+      LOG_ERROR(
+          "{} may lack the last commits of {} database(s); keep the data directory, so that the next start "
+          "uploads them ({})",
+          destination->status().url, behind, first);
+  }
+  end_term();
+}
+
+void NodeBackup::cancel_history() {
+  if (history_) history_->cancel();
+}
+
+void NodeBackup::changed(const std::string& name) {
+  MutexLock lock(mutex_);
+  for (const auto& destination : destinations_) destination->changed(name);
+}
+
+void NodeBackup::manifest_changed() {
+  MutexLock lock(mutex_);
+  for (const auto& destination : destinations_) destination->manifest_changed();
+}
+
+NodeBackup::Destinations NodeBackup::destinations() const {
+  MutexLock lock(mutex_);
+  return destinations_;
+}
+
+}  // namespace sluice::server

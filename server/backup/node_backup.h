@@ -1,0 +1,72 @@
+#pragma once
+
+#include <memory>
+#include <string>
+#include <vector>
+
+#include "backup/destination.h"
+#include "backup/recovery.h"
+#include "server/backup/history_view.h"
+#include "server/config/backup_config.h"
+
+namespace sluice::server {
+
+/// A node's backups: uploads while it is the primary, the recovery of an empty disk, and the history in the
+/// mount. Without a configured URL, every method does nothing. Thread-safe.
+class NodeBackup {
+ public:
+  using Destinations = std::vector<std::shared_ptr<backup::Destination>>;
+
+  /// Does not contact the stores. Errc::invalid_argument if the options of a URL are wrong. The references
+  /// outlive the result.
+  static Result<std::unique_ptr<NodeBackup>> create(const BackupConfig& config, storage::Store& store);
+  ~NodeBackup();
+
+  bool is_configured() const { return !config_.locations.empty(); }
+  /// nullptr without a configured URL.
+  fuse::HistorySource* history() const { return history_.get(); }
+
+  /// True if a URL is configured and the node has never had a database.
+  bool can_recover() const { return is_configured() && backup::Recovery::is_needed(store_); }
+  /// Restores all databases if can_recover(). Returns Errc::deadline, with the current activity
+  /// as its message, while the download continues in the background. `access` is nullptr before the mount
+  /// exists.
+  Result<void> recover(storage::MountAccess* access, MonotonicTime deadline) EXCLUDES(recovery_mutex_);
+  /// Ends an unfinished recovery, because another node has become the primary.
+  void cancel_recovery() EXCLUDES(recovery_mutex_);
+
+  /// Starts the uploads of a primary.
+  void begin_term(Epoch epoch) EXCLUDES(mutex_);
+  /// Stops the uploads without waiting. The next primary continues the backup.
+  void end_term() EXCLUDES(mutex_);
+  /// Logs it in the background if a store cannot be read, which a replica would otherwise learn too late.
+  void check_access();
+  /// Uploads the remaining commits, within the configured time, and ends the term. Logs a failure.
+  void finish();
+  /// Fails the reads of the history, which would delay the unmount.
+  void cancel_history();
+
+  /// These two do not block, and may be called with a commit lock held.
+  void changed(const std::string& name) EXCLUDES(mutex_);
+  void manifest_changed() EXCLUDES(mutex_);
+
+  /// Empty unless the node is the primary.
+  Destinations destinations() const EXCLUDES(mutex_);
+
+ private:
+  NodeBackup(const BackupConfig& config, storage::Store& store) : config_(config), store_(store) {}
+  Result<std::vector<std::unique_ptr<backup::ObjectStore>>> open_stores() const;
+
+  const BackupConfig& config_;
+  storage::Store& store_;
+  std::unique_ptr<HistoryView> history_;
+  /// Compresses snapshots, checks access and destroys old destinations. Unlike the disk pool, no commit waits
+  /// for it.
+  std::unique_ptr<ThreadPool> pool_;
+  Mutex recovery_mutex_;
+  std::unique_ptr<backup::Recovery> recovery_ GUARDED_BY(recovery_mutex_);
+  mutable Mutex mutex_;
+  Destinations destinations_ GUARDED_BY(mutex_);
+};
+
+}  // namespace sluice::server

@@ -1,0 +1,186 @@
+// `sluice backup`: list, verify, sync and take-over.
+#include <CLI/CLI.hpp>
+#include <algorithm>
+#include <boost/json.hpp>
+
+#include "base/parallel.h"
+#include "server/cli/backup_support.h"
+#include "server/status/table.h"
+
+namespace sluice::server {
+namespace {
+
+struct BackupArguments : NodeArguments {
+  std::string source;  ///< a backup URL, or a database of the node
+  bool points = false;
+  bool as_json = false;
+};
+
+/// Consecutive restore points with the same granularity.
+struct PointRange {
+  backup::Object first;
+  backup::Object last;
+  std::size_t points = 1;
+  backup::RestorePoint from{};
+  backup::RestorePoint to{};
+};
+
+std::vector<PointRange> point_ranges(const backup::Catalog& catalog, bool one_per_point) {
+  std::vector<PointRange> ranges;
+  for (const backup::Object& point : catalog.restorable_points()) {
+    // A snapshot that no other object ends with follows a gap.
+    const bool continues = !one_per_point && !ranges.empty() && point.level != backup::kSnapshotLevel &&
+                           (point.level == 0) == (ranges.back().last.level == 0);
+    if (!continues) ranges.push_back({point, point, 0});
+    ranges.back().last = point;
+    ++ranges.back().points;
+  }
+  return ranges;
+}
+
+Result<std::vector<PointRange>> read_ranges(const backup::Archive& archive, const backup::Catalog& catalog,
+                                            bool one_per_point) {
+  std::vector<PointRange> ranges = point_ranges(catalog, one_per_point);
+  TRY(for_each_in_parallel(ranges.size(), [&](std::size_t i) -> Result<void> {
+    PointRange& range = ranges[i];
+    TRY_ASSIGN(range.from, archive.read_point(range.first));
+    TRY_ASSIGN(range.to, range.points == 1 ? range.from : archive.read_point(range.last));
+    return {};
+  }));
+  return ranges;
+}
+
+std::string granularity(const PointRange& range) {
+  if (range.last.level == 0) return "every upload";
+  if (range.points == 1) return range.last.level == backup::kSnapshotLevel ? "snapshot" : "compacted";
+  const double seconds = static_cast<double>(range.to.timestamp_ms - range.from.timestamp_ms) / 1000;
+  return fmt::format("compacted, {:.0f} s on average", seconds / static_cast<double>(range.points - 1));
+}
+
+boost::json::object range_json(const std::string& name, const PointRange& range) {
+  return {{"name", clean_utf8(name)},
+          {"from", format_utc(range.from.timestamp_ms)},
+          {"to", format_utc(range.to.timestamp_ms)},
+          {"first_txid", to_hex(range.from.txid.value())},
+          {"last_txid", to_hex(range.to.txid.value())},
+          {"points", range.points},
+          {"granularity", granularity(range)},
+          {"bytes", range.to.size_bytes()},
+          {"deleted", range.to.is_deletion()}};
+}
+
+/// Errc::corrupt in `damage` if the latest state cannot be restored.
+Result<std::vector<PointRange>> list_archive(const backup::Archive& archive, bool one_per_point,
+                                             Result<void>& damage) {
+  constexpr int kListings = 5;  // retention may remove a listed object
+  for (int attempt = 1;; ++attempt) {
+    TRY_ASSIGN(const backup::Catalog catalog, archive.list());
+    auto ranges = read_ranges(archive, catalog, one_per_point);
+    if (ranges.has_error() && ranges.error().code == Errc::not_found && attempt < kListings) continue;
+    if (!catalog.empty() && catalog.plan(catalog.head()).empty()) {
+      if (const auto plan = backup::RestorePlanner(archive, backup::Latest{}).plan(); plan.has_error())
+        damage = plan.error();
+    }
+    return ranges;
+  }
+}
+
+Result<bool> list_backup(const BackupArguments& a) {
+  TRY_ASSIGN(const auto store, InterruptibleStore::open(a.source));
+  TRY_ASSIGN(const auto names, archives_in(**store));
+  Table table({"DATABASE", "FROM", "TO", "POINTS", "LAST TXID", "SIZE", "GRANULARITY"});
+  boost::json::array all;
+  bool intact = true;
+  for (const std::string& name : names) {
+    const backup::Archive archive(**store, name);
+    const std::string shown = name.empty() ? archive.url().substr(archive.url().rfind('/') + 1) : name;
+    Result<void> damage;
+    const auto ranges = list_archive(archive, a.points, damage);
+    if (ranges.has_error() && !backup::is_object_damage(ranges.error())) return ranges.error();
+    if (ranges.has_error()) damage = ranges.error();
+    if (damage.has_error()) print_error(damage.error().message);
+    intact = intact && damage.has_value();
+    for (const PointRange& range : ranges.has_value() ? *ranges : std::vector<PointRange>()) {
+      all.push_back(range_json(shown, range));
+      table.row({printable(shown), format_utc(range.from.timestamp_ms), format_utc(range.to.timestamp_ms),
+                 std::to_string(range.points), to_hex(range.to.txid.value()),
+                 human_bytes(static_cast<double>(range.to.size_bytes())),
+                 granularity(range) + (range.to.is_deletion() ? "; then deleted" : "")});
+    }
+  }
+  std::fputs((a.as_json ? boost::json::serialize(all) + "\n" : table.render()).c_str(), stdout);
+  return intact;
+}
+
+Result<bool> verify_store(const std::string& url) {
+  TRY_ASSIGN(const auto store, InterruptibleStore::open(url));
+  TRY_ASSIGN(const auto names, archives_in(**store));
+  bool intact = true;
+  for (const std::string& name : names) {
+    const backup::Archive archive(**store, name);
+    backup::ChecksumTable table;
+    const auto replayed = replay_with_progress(archive, {}, table);
+    if (replayed.has_error() && !backup::is_object_damage(replayed.error())) return replayed.error();
+    intact = intact && replayed.has_value() && replayed->damage.empty();
+    print_line(replayed.has_error() ? fmt::format("{}: FAILED: {}", archive.url(), replayed.error().message)
+                                    : fmt::format("{}: restores to {}, checksum {}", archive.url(),
+                                                  format_utc(replayed->point.timestamp_ms),
+                                                  to_hex(replayed->checksum.value())));
+  }
+  return intact;
+}
+
+Result<bool> run_on_primary(const BackupArguments& a, const std::string& action, const char* success) {
+  TRY_ASSIGN(const ApiClient client, primary_client(a));
+  TRY_ASSIGN(const auto outcomes, post_backup_action(client, action, a.source));
+  for (const BackupOutcome& outcome : outcomes) {
+    const std::string result =
+        !outcome.error.empty()
+            ? "FAILED: " + outcome.error
+            : fmt::format("{} {}", outcome.is_deleted ? "deleted at" : success, outcome.timestamp);
+    print_line(fmt::format("{}/{}: {}", outcome.url, outcome.name, result));
+  }
+  return std::ranges::all_of(outcomes, [](const BackupOutcome& outcome) { return outcome.error.empty(); });
+}
+
+std::shared_ptr<BackupArguments> add_node_command(CLI::App* command, const char* name, const char* help) {
+  auto arguments = std::make_shared<BackupArguments>();
+  add_node_options(command, *arguments);
+  command->add_option(name, arguments->source, help);
+  return arguments;
+}
+
+}  // namespace
+
+void add_backup_commands(CLI::App& app, Command& selected) {
+  auto* group = app.add_subcommand("backup", "Inspect and verify backups");
+  group->require_subcommand(1);
+
+  auto* list = group->add_subcommand("list", "Show the restorable time ranges; needs no node");
+  const auto arguments = std::make_shared<BackupArguments>();
+  list->add_option("URL", arguments->source, "backup URL, or URL/NAME for one database")->required();
+  list->add_flag("--points", arguments->points, "show every restore point");
+  list->add_flag("--json", arguments->as_json, "print JSON");
+  on_selected(list, arguments, selected, list_backup);
+
+  auto* verify = group->add_subcommand("verify", "Restore in memory and compare with the recorded checksum");
+  on_selected(verify,
+              add_node_command(verify, "SOURCE",
+                               "URL or URL/NAME, which needs no node; or NAME or nothing, for the primary to "
+                               "verify and repair its backup"),
+              selected, [](const BackupArguments& a) {
+                return a.source.find("://") != std::string::npos ? verify_store(a.source)
+                                                                 : run_on_primary(a, "verify", "restores to");
+              });
+
+  auto* sync = group->add_subcommand("sync", "Wait until the backup has every commit so far");
+  on_selected(sync, add_node_command(sync, "NAME", "database (default: all)"), selected,
+              [](const BackupArguments& a) { return run_on_primary(a, "sync", "backed up to"); });
+
+  auto* take_over = group->add_subcommand(
+      "take-over", "Continue a backup that another node or cluster wrote, with this node's content");
+  on_selected(take_over, add_node_command(take_over, "NAME", "database (default: all)"), selected,
+              [](const BackupArguments& a) { return run_on_primary(a, "take-over", "backed up to"); });
+}
+
+}  // namespace sluice::server

@@ -1,0 +1,113 @@
+#include "server/cli/backup_support.h"
+
+#include <unistd.h>
+
+#include <boost/json.hpp>
+#include <csignal>
+
+#include "backup/store/location.h"
+#include "net/url.h"
+#include "server/process/app_runner.h"
+#include "server/status/table.h"
+
+namespace sluice::server {
+namespace {
+
+constexpr int kCommandAttempts = 7;  ///< about six seconds of backoff
+constexpr int kSignalPollMs = 10;
+
+}  // namespace
+
+Result<std::unique_ptr<InterruptibleStore>> InterruptibleStore::open(const std::string& url) {
+  TRY_ASSIGN(const backup::Location location, backup::Location::parse(url));
+  TRY_ASSIGN(Signals signals, Signals::create());
+  std::unique_ptr<InterruptibleStore> opened(new InterruptibleStore);
+  TRY_ASSIGN(opened->store_, backup::open_store(location, kCommandAttempts));
+  opened->watcher_ = std::thread([self = opened.get(), signals = std::move(signals)]() mutable {
+    for (bool interrupted = false; !self->closing_;) {
+      const auto received = signals.wait(kSignalPollMs);
+      if (received.has_error()) return;
+      if (!*received || (*received)->number == SIGCHLD) continue;
+      if (std::exchange(interrupted, true))
+        std::_Exit(kExitFailure);  // the command is waiting for something else
+      self->store_->cancel();
+    }
+  });
+  return opened;
+}
+
+InterruptibleStore::~InterruptibleStore() {
+  closing_ = true;
+  if (watcher_.joinable()) watcher_.join();
+}
+
+Result<std::vector<std::string>> archives_in(backup::ObjectStore& store) {
+  const Error none = make_error(Errc::not_found, "there is no backup at " + store.url());
+  const auto is_single = backup::is_archive(store, "");
+  if (is_single.has_error()) return is_single.error().code == Errc::not_found ? none : is_single.error();
+  if (*is_single) return std::vector<std::string>{""};
+  TRY_ASSIGN(auto names, backup::find_archives(store));
+  if (names.empty()) return none;
+  return names;
+}
+
+ProgressBar::ProgressBar(std::string label)
+    : label_(std::move(label)), is_visible_(::isatty(STDERR_FILENO) == 1) {}
+
+ProgressBar::~ProgressBar() {
+  if (is_visible_) std::fputs("\r\x1b[K", stderr);
+}
+
+void ProgressBar::show(std::uint64_t done, std::uint64_t total) {
+  constexpr std::size_t kWidth = 24;
+  if (!is_visible_ || total == 0 || monotonic_now() < next_draw_) return;
+  next_draw_ = deadline_in(std::chrono::milliseconds(100));
+  const std::string line = fmt::format("\r\x1b[K{:.30} [{:<{}}] {:3} % of {}", printable(label_),
+                                       std::string(done * kWidth / total, '#'), kWidth, done * 100 / total,
+                                       human_bytes(static_cast<double>(total)));
+  std::fputs(line.c_str(), stderr);
+}
+
+Result<backup::Replayed> replay_with_progress(const backup::Archive& archive, backup::ReplayOptions options,
+                                              backup::PageConsumer& consumer) {
+  auto replayed = [&] {
+    ProgressBar bar(archive.url().substr(archive.url().rfind('/') + 1));
+    options.progress = [&bar](std::uint64_t done, std::uint64_t total) {
+      bar.show(done, total);
+      return Result<void>();
+    };
+    return backup::replay(archive, options, consumer);
+  }();
+  if (replayed.has_error()) return replayed;
+  for (const Error& damage : replayed->damage)
+    print_error(damage.message + "; other objects have replaced it");
+  return replayed;
+}
+
+Result<ApiClient> primary_client(const NodeArguments& arguments) {
+  TRY_ASSIGN(ApiClient client, make_client(arguments));
+  TRY_ASSIGN(const net::HttpResponse reply, expect_ok(client.get("/v1/primary")));
+  const boost::json::value primary = boost::json::parse(reply.body);
+  if (primary.at("is_primary").as_bool()) return client;
+  return make_client({std::string(primary.at("url").as_string()), arguments.token_file});
+}
+
+Result<std::vector<BackupOutcome>> post_backup_action(const ApiClient& client, const std::string& action,
+                                                      const std::string& name, bool pin) {
+  const std::string target =
+      fmt::format("/v1/backup/{}?database={}&pin={:d}", action, net::percent_encode(name), pin);
+  TRY_ASSIGN(const net::HttpResponse reply, expect_ok(client.post(target)));
+  const boost::json::value body = boost::json::parse(reply.body);
+  std::vector<BackupOutcome> outcomes;
+  for (const boost::json::value& result : body.at("results").as_array()) {
+    const auto field = [&result](std::string_view key) {
+      const auto* value = result.as_object().if_contains(key);
+      return value != nullptr ? std::string(value->as_string()) : std::string();
+    };
+    const bool is_deleted = field("error").empty() && result.at("deleted").as_bool();
+    outcomes.push_back({field("url"), field("name"), field("timestamp"), is_deleted, field("error")});
+  }
+  return outcomes;
+}
+
+}  // namespace sluice::server

@@ -1,0 +1,67 @@
+// Shared code of `sluice restore` and `sluice backup`.
+#pragma once
+
+#include <atomic>
+#include <chrono>
+#include <memory>
+#include <string>
+#include <thread>
+#include <vector>
+
+#include "backup/restore/replay.h"
+#include "server/cli/client_support.h"
+
+namespace sluice::server {
+
+/// A store that a command has opened. SIGINT, SIGTERM and SIGHUP cancel its requests, so that the command can
+/// clean up. Create it before any other thread.
+class InterruptibleStore {
+ public:
+  static Result<std::unique_ptr<InterruptibleStore>> open(const std::string& url);
+  ~InterruptibleStore();
+  backup::ObjectStore& operator*() const { return *store_; }
+
+ private:
+  InterruptibleStore() = default;
+  std::unique_ptr<backup::ObjectStore> store_;
+  std::atomic<bool> closing_{false};
+  std::thread watcher_;
+};
+
+/// The databases in `store`. If its root is one database's backup, the only name is empty. Errc::not_found if
+/// there are none.
+Result<std::vector<std::string>> archives_in(backup::ObjectStore& store);
+
+/// Draws the progress of a replay on standard error, if that is a terminal.
+class ProgressBar {
+ public:
+  explicit ProgressBar(std::string label);
+  /// Erases the bar.
+  ~ProgressBar();
+  void show(std::uint64_t done, std::uint64_t total);
+
+ private:
+  const std::string label_;
+  const bool is_visible_;
+  MonotonicTime next_draw_{};
+};
+
+/// Replays with a ProgressBar, and prints the damage that the replay has bypassed.
+Result<backup::Replayed> replay_with_progress(const backup::Archive& archive, backup::ReplayOptions options,
+                                              backup::PageConsumer& consumer);
+
+/// A client of the primary of the cluster that the node in `arguments` belongs to.
+Result<ApiClient> primary_client(const NodeArguments& arguments);
+
+struct BackupOutcome {
+  std::string url;
+  std::string name;
+  std::string timestamp;  ///< of the latest restore point
+  bool is_deleted = false;
+  std::string error;  ///< empty on success
+};
+/// Sends POST /v1/backup/`action`. `name` is empty for all databases.
+Result<std::vector<BackupOutcome>> post_backup_action(const ApiClient& client, const std::string& action,
+                                                      const std::string& name, bool pin = false);
+
+}  // namespace sluice::server

@@ -1,0 +1,260 @@
+// `sluice restore`: to files, or in place on a running cluster.
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include <CLI/CLI.hpp>
+#include <boost/json.hpp>
+#include <filesystem>
+
+#include "backup/archive/tree.h"
+#include "backup/store/location.h"
+#include "base/temp_file.h"
+#include "base/timestamp.h"
+#include "net/url.h"
+#include "server/cli/backup_support.h"
+#include "server/cli/restored_file.h"
+
+namespace sluice::server {
+namespace {
+
+struct RestoreArguments : NodeArguments {
+  std::string source;
+  std::string output;
+  std::string timestamp;
+  std::string txid;
+  std::string name;
+  std::size_t parallelism = 8;
+  bool force = false;
+  bool all = false;
+  bool in_place = false;
+  bool if_db_not_exists = false;
+  bool if_replica_exists = false;
+};
+
+class RestoreRun {
+ public:
+  RestoreRun(const RestoreArguments& arguments, backup::ObjectStore& store) : a_(arguments), store_(store) {
+    options_.parallelism = a_.parallelism;
+    if (!a_.timestamp.empty()) options_.target = backup::AtTime{parse_timestamp_ms(a_.timestamp).value_or(0)};
+    if (!a_.txid.empty()) options_.target = Txid(parse_hex(a_.txid).value_or(0));
+  }
+
+  /// Returns false if some databases have failed, which it has reported.
+  Result<bool> run() {
+    if (a_.in_place) {
+      TRY_ASSIGN(ApiClient client, primary_client(a_));
+      primary_.emplace(std::move(client));
+    }
+    const std::string base = store_.url().substr(store_.url().rfind('/') + 1);
+    const std::string output = a_.output.empty() ? (a_.all ? "." : base) : a_.output;
+    if (!a_.all && is_kept(output)) return true;
+    const auto names = archives_in(store_);
+    if (names.has_error() && names.error().code == Errc::not_found && a_.if_replica_exists) {
+      print_line("there is no backup at " + store_.url() + "; nothing was restored");
+      return true;
+    }
+    TRY(names);
+    if (a_.all == names->front().empty()) {
+      return make_error(
+          Errc::invalid_argument,
+          a_.all ? store_.url() + " is the backup of one database; omit --all, or the database's name"
+                 : fmt::format("{} holds {} database(s); append a name such as /{}, or add --all",
+                               store_.url(), names->size(), names->front()));
+    }
+    if (a_.all) return restore_all(*names, output);
+    TRY_ASSIGN(const std::string live_name, a_.in_place ? live_name_of(base) : std::string());
+    TRY(restore_one(backup::Archive(store_, ""), a_.in_place ? live_name : output));
+    return true;
+  }
+
+ private:
+  /// Implements --if-db-not-exists.
+  bool is_kept(const std::string& path) const {
+    struct stat st {};
+    if (!a_.if_db_not_exists || ::stat(path.c_str(), &st) != 0) return false;
+    print_line(path + " exists; it was not restored");
+    return true;
+  }
+
+  Result<bool> restore_all(const std::vector<std::string>& names, const std::string& directory) {
+    if (auto tree = backup::read_tree(store_); tree.has_value()) tree_ = std::move(*tree);
+    bool succeeded = true;
+    std::size_t found = 0;
+    for (const std::string& name : names) {
+      const std::string path = directory + "/" + name;
+      const bool kept = is_kept(path);
+      const Result<void> done =
+          kept ? Result<void>() : restore_one(backup::Archive(store_, name), a_.in_place ? name : path, name);
+      if (done.has_error() &&
+          (done.error().code == Errc::unavailable || done.error().code == Errc::cancelled))
+        return done.error();
+      // The database may have been created after the requested time.
+      const bool is_too_new = done.has_error() && done.error().code == Errc::position;
+      if (done.has_error()) print_error(fmt::format("{} was not restored: {}", name, done.error().message));
+      succeeded = succeeded && (done.has_value() || is_too_new);
+      found += is_too_new ? 0 : 1;
+    }
+    return succeeded && found != 0;
+  }
+
+  /// `destination` is a path, or the name of a live database. `tree_name` is set with --all.
+  Result<void> restore_one(const backup::Archive& archive, const std::string& destination,
+                           const std::string& tree_name = "") {
+    TRY_ASSIGN(const backup::RestorePlan plan, backup::RestorePlanner(archive, options_.target).plan());
+    if (plan.point.is_deletion()) {
+      const bool skips = a_.all || a_.if_replica_exists;
+      print_line(fmt::format("{} was deleted at {}; {}", archive.url(), format_utc(plan.point.timestamp_ms),
+                             skips ? "it was not restored" : "restoring its last content"));
+      if (skips) return {};
+    }
+    if (a_.in_place) return rewind(archive, destination);
+    if (!tree_name.empty()) TRY(make_directories(destination, tree_name));
+    TRY_ASSIGN(const auto file, RestoredFile::open(destination, archive.url(), a_.force));
+    TRY_ASSIGN(const backup::Replayed replayed, replay_with_progress(archive, options_, file->partial()));
+    const auto& origin = replayed.point.origin;
+    TRY(file->publish(origin ? std::optional(origin->attributes) : std::nullopt));
+    print_line(fmt::format("restored {} as of {}", destination, format_utc(replayed.point.timestamp_ms)));
+    return {};
+  }
+
+  /// Creates the directories above `path`, which ends in `name`, with their recorded owners and modes.
+  Result<void> make_directories(const std::string& path, const std::string& name) const {
+    const std::string root = path.substr(0, path.size() - name.size());
+    TRY(real_file_system().make_directories(root));
+    for (std::size_t slash = name.find('/'); slash != std::string::npos; slash = name.find('/', slash + 1)) {
+      const std::string directory = root + name.substr(0, slash);
+      const auto entry = tree_.find(name.substr(0, slash));
+      const bool is_recorded = entry != tree_.end() && entry->second.type == storage::EntryType::directory;
+      if (::mkdir(directory.c_str(), is_recorded ? 0700 : 0777) != 0) {
+        if (errno != EEXIST) return errno_error("create " + directory, errno);
+      } else if (is_recorded) {
+        const confined::Path created{AT_FDCWD, directory, true};
+        (void)confined::chmod(created, entry->second.mode | 0700);
+        if (::geteuid() == 0) (void)confined::chown(created, entry->second.uid, entry->second.gid);
+      }
+    }
+    return {};
+  }
+
+  /// The part of the URL after the primary's own backup URL, or else `fallback`.
+  Result<std::string> live_name_of(const std::string& fallback) const {
+    if (!a_.name.empty()) return a_.name;
+    TRY_ASSIGN(const net::HttpResponse reply, expect_ok(primary_->get("/v1/status")));
+    const boost::json::value status = boost::json::parse(reply.body);
+    const boost::json::value* const backups = status.as_object().if_contains("backups");
+    for (const boost::json::value& backup : backups != nullptr ? backups->as_array() : boost::json::array()) {
+      const std::string root = std::string(backup.at("url").as_string()) + "/";
+      if (store_.url().starts_with(root)) return store_.url().substr(root.size());
+    }
+    return make_error(
+        Errc::invalid_argument,
+        fmt::format("{} is not a backup of this cluster; name the database to replace, as in --name {}",
+                    store_.url(), fallback));
+  }
+
+  /// Makes the live database's current state a lasting restore point. Returns how to go back to it.
+  Result<std::string> pin_current_state(const std::string& name) const {
+    const auto outcomes = post_backup_action(*primary_, "sync", name, true);
+    if (outcomes.has_error() && outcomes.error().code == Errc::not_found) return std::string();
+    std::string failure = outcomes.has_error() ? outcomes.error().message : "";
+    for (const BackupOutcome& outcome : outcomes.has_value() ? *outcomes : std::vector<BackupOutcome>()) {
+      if (!outcome.error.empty()) failure = outcome.error;
+      if (outcome.error.empty())
+        return outcome.is_deleted ? ""
+                                  : fmt::format("to undo this, restore {}/{} in place with --timestamp {}",
+                                                outcome.url, name, outcome.timestamp);
+    }
+    if (failure.empty() || a_.force) return std::string();
+    return make_error(Errc::io,
+                      "the current content is not backed up, so the restore could not be undone; add --force "
+                      "to restore anyway: " +
+                          failure);
+  }
+
+  Result<void> rewind(const backup::Archive& archive, const std::string& name) const {
+    TRY_ASSIGN(const std::string tmp_dir, canonical_path(std::filesystem::temp_directory_path()));
+    TRY_ASSIGN(const TempFile temporary, TempFile::create(tmp_dir, "sluice-restore-"));
+    backup::PartialFile file(real_file_system(), temporary.path(), archive.url());
+    const auto replayed = replay_with_progress(archive, options_, file);
+    file.discard();
+    TRY(replayed);
+    TRY_ASSIGN(const std::string undo, pin_current_state(name));
+    const auto& origin = replayed->point.origin;
+    const bool is_private = !origin || (origin->attributes.mode & S_IROTH) == 0;
+    TRY(expect_ok(primary_->post_file(
+        fmt::format("/v1/databases/{}/import?replace=1&private={:d}", net::percent_encode(name), is_private),
+        temporary.path())));
+    print_line(fmt::format("restored {} in place as of {}", name, format_utc(replayed->point.timestamp_ms)));
+    if (!undo.empty()) print_line(undo);
+    return {};
+  }
+
+  const RestoreArguments& a_;
+  backup::ObjectStore& store_;
+  backup::ReplayOptions options_;
+  std::optional<ApiClient> primary_;
+  storage::ManifestEntries tree_;
+};
+
+Result<bool> run_restore(const RestoreArguments& a) {
+  TRY_ASSIGN(const auto store, InterruptibleStore::open(a.source));
+  return RestoreRun(a, **store).run();
+}
+
+std::string check_timestamp(const std::string& text) {
+  return parse_timestamp_ms(text) ? ""
+                                  : "'" + text + "' is not a time with a zone, such as 2026-12-24T10:00:00Z";
+}
+
+std::string check_backup_txid(const std::string& text) {
+  return parse_hex(text) ? "" : "'" + text + "' is not 16 hex digits; see `sluice backup list --points`";
+}
+
+}  // namespace
+
+void add_restore_command(CLI::App& app, Command& selected) {
+  auto* command =
+      app.add_subcommand("restore", "Restore a database from a backup; needs no node unless --in-place");
+  const auto a = std::make_shared<RestoreArguments>();
+  command->add_option("SOURCE", a->source, "URL/NAME of a database's backup; with --all, the backup URL")
+      ->required();
+  auto* output =
+      command
+          ->add_option("-o,--output", a->output,
+                       "file to write (default: the database's name); with --all, a directory (default: .)")
+          ->type_name("PATH");
+  auto* timestamp = command
+                        ->add_option("--timestamp", a->timestamp,
+                                     "restore the last state up to this RFC 3339 time (default: the latest)")
+                        ->type_name("TIME")
+                        ->check(check_timestamp);
+  auto* txid = command->add_option("--txid", a->txid, "restore this point of `sluice backup list --points`")
+                   ->type_name("TXID")
+                   ->check(check_backup_txid)
+                   ->excludes(timestamp);
+  auto* all =
+      command->add_flag("--all", a->all, "restore every database that is not deleted")->excludes(txid);
+  command->add_flag("--force", a->force,
+                    "overwrite the output; with --in-place, continue even if the restore cannot be undone");
+  auto* if_missing = command->add_flag("--if-db-not-exists", a->if_db_not_exists,
+                                       "succeed without restoring if the output exists");
+  command->add_flag("--if-replica-exists", a->if_replica_exists,
+                    "succeed without restoring if there is no backup");
+  command->add_option("--parallelism", a->parallelism, "concurrent requests (default 8)")
+      ->check(CLI::Range(1, 64));
+  auto* in_place = command
+                       ->add_flag("--in-place", a->in_place,
+                                  "replace the live database on the whole cluster, in one transaction")
+                       ->excludes(output)
+                       ->excludes(if_missing);
+  command
+      ->add_option("--name", a->name,
+                   "with --in-place, the database to replace (default: its name in the backup)")
+      ->type_name("NAME")
+      ->needs(in_place)
+      ->excludes(all);
+  add_node_options(command, *a);
+  on_selected(command, a, selected, run_restore);
+}
+
+}  // namespace sluice::server

@@ -1,0 +1,101 @@
+#include "server/config/backup_config.h"
+
+#include <algorithm>
+#include <sstream>
+
+#include "server/config/config.h"
+
+namespace sluice::server {
+namespace {
+
+using Message = std::optional<std::string>;
+
+Message set_backup_urls(Config& c, const std::string& v) {
+  c.backup.locations.clear();
+  std::istringstream lines(v);
+  for (std::string url; std::getline(lines, url);) {
+    auto location = backup::Location::parse(url);
+    if (location.has_error()) return location.error().message;
+    c.backup.locations.push_back(std::move(*location));
+  }
+  return std::nullopt;
+}
+
+Message set_period(std::int64_t& target, const std::string& v, bool may_be_zero) {
+  const auto parsed = parse_duration_ms(v);
+  if (!parsed || *parsed < (may_be_zero ? 0 : 1))
+    return "'" + v + "' is not a positive duration such as 30s, 12h or 7d";
+  target = *parsed;
+  return std::nullopt;
+}
+
+template <std::int64_t backup::Policy::*field, bool may_be_zero = false>
+Message set_policy(Config& c, const std::string& v) {
+  return set_period(c.backup.policy.*field, v, may_be_zero);
+}
+
+Message set_compaction_intervals(Config& c, const std::string& v) {
+  auto& intervals = c.backup.policy.compaction_intervals_ms;
+  std::istringstream parts(v);
+  std::string part;
+  for (std::int64_t& interval : intervals)
+    if (!std::getline(parts, part, ',') || set_period(interval, part, false)) interval = -1;
+  if (parts.eof() && intervals.front() > 0 && std::ranges::is_sorted(intervals)) return std::nullopt;
+  return "'" + v + "' is not three ascending durations such as 30s,5m,1h";
+}
+
+bool overlap(const std::string& a, const std::string& b) {
+  return (a + "/").starts_with(b + "/") || (b + "/").starts_with(a + "/");
+}
+
+}  // namespace
+
+const std::vector<ConfigKey>& backup_keys() {
+  using backup::Policy;
+  static const std::vector<ConfigKey> keys = {
+      {"backup.url", "--backup", "URL",
+       "back up every database to s3://BUCKET/PREFIX[?endpoint=URL] or file:///DIRECTORY, and restore from "
+       "there onto an empty disk; repeatable",
+       set_backup_urls, true},
+      {"backup.interval", "--backup-interval", "DURATION",
+       "shortest time between two uploads of a database (default 1s)",
+       set_policy<&Policy::upload_interval_ms>},
+      {"backup.retention", "--backup-retention", "DURATION",
+       "how far back a restore can go (default 7d; 0: never delete an object)",
+       set_policy<&Policy::retention_ms, true>},
+      {"backup.snapshot-interval", "--backup-snapshot-interval", "DURATION",
+       "time between full copies of a changing database (default 24h)",
+       set_policy<&Policy::snapshot_interval_ms>},
+      {"backup.compaction-intervals", "--backup-compaction-intervals", "D1,D2,D3",
+       "intervals of the three compaction levels; the first is the distance between older restore points "
+       "(default 30s,5m,1h)",
+       set_compaction_intervals},
+      {"backup.l0-retention", "--backup-l0-retention", "DURATION",
+       "how long every upload stays a restore point after its compaction (default 5m)",
+       set_policy<&Policy::level0_retention_ms>},
+      {"backup.verify-interval", "--backup-verify-interval", "DURATION",
+       "how often the primary test-restores the backup (default 24h; 0: never)",
+       set_policy<&Policy::verify_interval_ms, true>},
+      {"backup.stop-timeout", "--backup-stop-timeout", "DURATION",
+       "wait for the last uploads at shutdown (default 30s)",
+       [](Config& c, const std::string& v) { return set_period(c.backup.stop_timeout_ms, v, true); }},
+  };
+  return keys;
+}
+
+void finish_backup(const Config& config, std::vector<ConfigError>& errors) {
+  const auto& locations = config.backup.locations;
+  for (auto it = locations.begin(); it != locations.end(); ++it) {
+    const auto clashes = [it](const backup::Location& other) {
+      return overlap(it->url(), other.url()) && it->option("endpoint") == other.option("endpoint");
+    };
+    if (std::any_of(locations.begin(), it, clashes))
+      errors.push_back({0, "backup.url", it->url() + " overlaps another backup URL"});
+    for (const std::string& own : {config.data_dir, config.mountpoint})
+      if (it->bucket.empty() && !own.empty() && overlap(it->path, own))
+        errors.push_back({0, "backup.url",
+                          it->url() + " overlaps " + own + "; choose a separate directory, on another disk"});
+  }
+}
+
+}  // namespace sluice::server

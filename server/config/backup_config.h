@@ -1,0 +1,25 @@
+#pragma once
+
+#include <vector>
+
+#include "backup/policy.h"
+#include "backup/store/location.h"
+
+namespace sluice::server {
+
+struct Config;
+struct ConfigError;
+struct ConfigKey;
+
+struct BackupConfig {
+  std::vector<backup::Location> locations;
+  backup::Policy policy;
+  std::int64_t stop_timeout_ms = 30'000;
+};
+
+/// The settings of the section `backup`.
+const std::vector<ConfigKey>& backup_keys();
+/// Adds the errors of backup locations that conflict with each other or with the node's directories.
+void finish_backup(const Config& config, std::vector<ConfigError>& errors);
+
+}  // namespace sluice::server
