@@ -39,6 +39,11 @@ lease:
   # kubernetes: {namespace: default} # deploy/kubernetes
   # s3: {bucket: my-bucket, region: eu-central-1, endpoint: "https://s3.example.com"} # keys: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY
 
+backup:
+  # url: s3://my-bucket/prod         # or file:///mnt/backup/sluice, or a list; the same on all nodes
+  interval: 1s
+  retention: 7d              # how far back a restore can go; 0 never deletes an object
+
 replica:
   writes: reject             # a write on a replica gets SQLITE_READONLY (reject) or SQLITE_BUSY (wait)
 

@@ -11,15 +11,17 @@ execute_process(COMMAND ${SLUICE_PYTHON} -B "${CMAKE_SOURCE_DIR}/tests/support/l
 
 # These cases handle a gigabyte, or wait ten seconds or more for a timer to expire.
 set(slow become_idle beyond_the_lock_page orphans_in_every_state lost_member_can_be_removed halt_expires halt_ends
-         holder_worker_is_killed holder_becomes_the_primary frozen_node block_a_demoted_node LeaseLoss.*by_default)
+         holder_worker_is_killed holder_becomes_the_primary frozen_node block_a_demoted_node LeaseLoss.*by_default
+         # These need programs that only --full installs, or move a hundred megabytes.
+         NewestLitestream Seaweed restore_resumes snapshot_in_parts server_side_encryption)
 list(JOIN slow "|" slow)
 # --full repeats these cases on the plain I/O path.
-set(everyday_use confinement containment file_sets formats identity metadata name_races names ordinary_files replica_clients
+set(everyday_use backup confinement containment file_sets formats identity metadata name_races names ordinary_files replica_clients
                  restore unjournaled users volume)
 list(JOIN everyday_use "|" everyday_use)
 set(also_plain "^(${everyday_use}|replication|full_disk|halt|role)_test|^hot_restart_test[.](Primary|Replica|Ends)[.]|^quorum_test[.]Quorum")
 # These cases also run with nodes that are built with a sanitizer.
-set(also_sanitized "^(replication|command_line|events|role|file_sets|identity|metadata)_test|^halt_test[.]Commits|^quorum_test[.]Quorum")
+set(also_sanitized "^(backup|replication|command_line|events|role|file_sets|identity|metadata)_test|^halt_test[.]Commits|^quorum_test[.]Quorum")
 
 set(env SLUICE_BINARY=$<TARGET_FILE:sluice> SLUICE_ROLE_NODE=$<TARGET_FILE:role_node> "PYTHONPATH=${CMAKE_CURRENT_SOURCE_DIR}")
 if(SLUICE_SANITIZE)

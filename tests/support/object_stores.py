@@ -1,0 +1,93 @@
+"""Real S3 servers and Litestream, as tests/support/install_servers installs them."""
+
+import os
+import subprocess
+import unittest
+
+from nodes import DIE_WITH_PARENT, TestFailure, free_port, wait_until
+from users import as_root
+
+PREFIX = "/opt/sluice-tests"
+CREDENTIALS = {"AWS_ACCESS_KEY_ID": "testkey", "AWS_SECRET_ACCESS_KEY": "testsecret"}
+BUCKET = "backups"
+
+
+def program(package, name):
+    """Returns the program's path. Skips the test if it is not installed; deploy/setup decides whether it may be missing."""
+    path = f"{PREFIX}/{package}/bin/{name}"
+    if not os.path.exists(path):
+        raise unittest.SkipTest(f"{path} is missing; run deploy/setup --tests with micromamba installed")
+    return path
+
+
+def use_credentials():
+    """Gives the credentials to every process that is started afterwards, and removes other AWS settings."""
+    for name in [name for name in os.environ if name.startswith("AWS_")]:
+        del os.environ[name]
+    os.environ.update(CREDENTIALS)
+
+
+class S3Server:
+    """An S3 server on loopback with the bucket BUCKET. Subclasses provide command()."""
+
+    def __init__(self, root):
+        self.directory = os.path.join(root, type(self).__name__.lower())
+        self.port = free_port()
+        self.process = None
+        self.environment = {}
+        self.scheme = "http"
+
+    def command(self):
+        raise NotImplementedError
+
+    @property
+    def endpoint(self):
+        return f"{self.scheme}://127.0.0.1:{self.port}"
+
+    def url(self, path, port=None):
+        """The backup URL of `path` in the bucket. `port` is that of a proxy."""
+        return f"s3://{BUCKET}/{path}?endpoint={self.scheme}://127.0.0.1:{port or self.port}"
+
+    def request(self, method, path, *options):
+        """Returns the body, or None after an error."""
+        done = subprocess.run(["curl", "-fsk", "--max-time", "20", "--aws-sigv4", "aws:amz:us-east-1:s3", "-u", "testkey:testsecret",
+                               "-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD", "-X", method, *options,
+                               f"{self.endpoint}/{BUCKET}{path}"], capture_output=True, check=False)
+        return done.stdout if done.returncode == 0 else None
+
+    @as_root()
+    def start(self):
+        command = self.command()
+        os.makedirs(self.directory, exist_ok=True)
+        with open(self.directory + ".log", "ab") as log:
+            self.process = subprocess.Popen(DIE_WITH_PARENT + command, stdin=subprocess.DEVNULL, stdout=log, stderr=log,
+                                            env={**os.environ, **CREDENTIALS, **self.environment}, cwd=self.directory)
+
+        def stores_objects():
+            if self.process.poll() is not None:
+                raise TestFailure(f"{command[0]} ended; see {self.directory}.log")
+            self.request("PUT", "")
+            return self.request("PUT", "/ready", "--data", "x") is not None
+
+        wait_until(stores_objects, 120, "the S3 server stores an object", interval=0.1)
+
+    def kill(self):
+        if self.process is not None and self.process.poll() is None:
+            self.process.kill()
+            self.process.wait(30)
+
+
+class Minio(S3Server):
+    def command(self):
+        self.environment.update(MINIO_ROOT_USER="testkey", MINIO_ROOT_PASSWORD="testsecret", MINIO_UPDATE="off", MINIO_BROWSER="off")
+        return [program("minio-server", "minio"), "server", f"{self.directory}/data", "--address", f"127.0.0.1:{self.port}",
+                "--certs-dir", f"{self.directory}/certs"]
+
+
+class SeaweedFs(S3Server):
+    def command(self):
+        ports = [f"-{part}.port{kind}={free_port()}" for part in ("master", "volume", "filer") for kind in ("", ".grpc")]
+        return [program("seaweedfs", "weed"), "server", f"-dir={self.directory}", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-s3",
+                f"-s3.port={self.port}", f"-s3.port.grpc={free_port()}", "-s3.port.iceberg=0", *ports,
+                "-master.volumeSizeLimitMB=64", "-volume.max=30", f"-filer.localSocket={self.directory}/f.sock",
+                f"-s3.localSocket={self.directory}/s.sock"]
