@@ -17,7 +17,7 @@ constexpr auto kPrepareRetry = milliseconds(500);
 constexpr auto kChoreRetry = std::chrono::seconds(5);
 /// Leaves time for the new snapshot before maintenance meets the same damage again.
 constexpr auto kRepairPause = std::chrono::minutes(1);
-/// The first verification of a new backup, and a repeated one after a failure.
+/// From the start of a term until the first verification of a new backup.
 constexpr std::int64_t kEarlyVerifyMs = 60 * Policy::kMinute;
 
 std::string verified_key() {
@@ -30,17 +30,16 @@ bool is_outage(const Error& error) {
 
 }  // namespace
 
-Destination::Destination(storage::Store& local, std::unique_ptr<ObjectStore> remote, const Policy& policy,
-                         Epoch epoch, ThreadPool* helpers)
+Destination::Destination(storage::Store& local, std::unique_ptr<ObjectStore> remote, const Options& options)
     : local_(local),
       remote_(std::move(remote)),
-      policy_(policy),
-      identity_(local.timelines(), epoch),
+      policy_(options.policy),
+      identity_(local.timelines(), options.epoch),
       context_{policy_,
                identity_,
                local.clock(),
-               {local.tmp_dir(), helpers, [this] { return cancelled_.load(); },
-                policy.compaction_intervals_ms[0]}},
+               {local.tmp_dir(), options.helpers, [this] { return cancelled_.load(); },
+                policy_.compaction_intervals_ms[0], options.has_quorum_commits}},
       board_(remote_->url(), local.clock()),
       uploads_(local, *remote_, context_, board_,
                {[this] { return prepare(); },
@@ -255,7 +254,7 @@ Result<void> Destination::verify_if_due() {
       if (outcome.has_error() && outcome.error().code != Errc::cancelled)
         LOG_WARN("{}: its backup is not verified: {}", name, outcome.error().message);
   }
-  schedule(Chore::verify, milliseconds(due_ms <= now_ms ? early_ms : due_ms - now_ms));
+  schedule(Chore::verify, milliseconds(due_ms <= now_ms ? policy_.verify_interval_ms : due_ms - now_ms));
   return {};
 }
 

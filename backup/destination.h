@@ -20,9 +20,15 @@ class Destination {
   /// The latest restore point of each database that has one, or its error.
   using Outcomes = std::map<std::string, Result<RestorePoint>>;
 
-  /// `local` and `helpers` outlive it. `helpers` may compress pages.
-  Destination(storage::Store& local, std::unique_ptr<ObjectStore> remote, const Policy& policy, Epoch epoch,
-              ThreadPool* helpers);
+  struct Options {
+    Policy policy;
+    Epoch epoch;
+    bool has_quorum_commits = false;
+    ThreadPool* helpers = nullptr;  ///< may compress pages; outlives the destination
+  };
+
+  /// `local` outlives it.
+  Destination(storage::Store& local, std::unique_ptr<ObjectStore> remote, const Options& options);
   /// Cancels, and waits for the running requests.
   ~Destination();
 

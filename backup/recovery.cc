@@ -88,62 +88,79 @@ void Recovery::run() {
   }
 }
 
-Result<std::map<std::string, Recovery::Source>> Recovery::find_sources() {
-  std::map<std::string, Source> sources;
+Result<std::map<std::string, Recovery::Sources>> Recovery::find_sources() {
+  std::map<std::string, Sources> sources;
   for (const auto& remote : remotes_) {
     const Result<void> prepared = remote->prepare_for_writing();
     auto names = prepared.has_value() ? find_archives(*remote) : prepared.error();
     if (names.has_error()) return with_context(remote->url(), names.error());
-    std::vector<RestorePoint> heads(names->size());
+    std::vector<std::optional<RestorePoint>> heads(names->size());
     TRY(for_each_in_parallel(names->size(), [&](std::size_t i) -> Result<void> {
       const Archive archive(*remote, (*names)[i]);
       TRY_ASSIGN(const Catalog catalog, archive.list());
       if (catalog.empty()) return make_error(Errc::unavailable, archive.url() + " has just been removed");
-      TRY_ASSIGN(heads[i], archive.read_point(*catalog.objects().rbegin()));
-      return {};
+      const auto head = archive.read_point(*catalog.objects().rbegin());
+      if (head.has_value()) heads[i] = *head;
+      return head.has_value() || head.error().code == Errc::corrupt ? Result<void>() : head.error();
     }));
-    for (std::size_t i = 0; i < heads.size(); ++i) {
-      Source& source = sources[(*names)[i]];
-      if (source.remote == nullptr || heads[i].timestamp_ms > source.point.timestamp_ms)
-        source = {remote.get(), heads[i]};
-    }
+    for (std::size_t i = 0; i < heads.size(); ++i) sources[(*names)[i]].push_back({remote.get(), heads[i]});
     auto tree = read_tree(*remote);
     if (tree.has_error() && tree.error().code != Errc::corrupt) return tree.error();
     if (tree.has_error())
       LOG_ERROR("{}; directories get the owners of their databases", tree.error().message);
     if (tree.has_value()) tree_.merge(*tree);
   }
+  for (auto& [name, candidates] : sources)
+    std::ranges::stable_sort(candidates, std::greater(), [](const Source& source) {
+      return source.head ? source.head->timestamp_ms : 0;
+    });
   return sources;
 }
 
 Result<void> Recovery::download() {
-  TRY_ASSIGN(const auto sources, find_sources());
-  std::vector<std::pair<std::string, Source>> missing;
-  for (const auto& [name, source] : sources)
-    if (!source.point.is_deletion() && !staged_.contains(name) && !is_present(name))
-      missing.emplace_back(name, source);
+  TRY_ASSIGN(auto sources, find_sources());
+  std::vector<std::pair<std::string, Sources>> missing;
+  for (auto& [name, candidates] : sources) {
+    const bool is_deleted = candidates.front().head && candidates.front().head->is_deletion();
+    if (!is_deleted && !staged_.contains(name) && !is_present(name))
+      missing.emplace_back(name, std::move(candidates));
+  }
   if (missing.empty()) return {};
-  LOG_INFO("this node has no data; restoring {} databases from the backup", missing.size());
+  LOG_INFO("this node has no data; restoring {} database(s) from the backup", missing.size());
   TRY(local_.fs().make_directories(staging_dir(local_)));
+  const std::size_t parallelism =
+      missing.size() < kRequestsForOneDatabase ? kRequestsForOneDatabase : kRequestsForEachOfMany;
   Mutex staged_mutex;
   return for_each_in_parallel(missing.size(), [&](std::size_t i) -> Result<void> {
-    const auto& [name, source] = missing[i];
-    const Archive archive(*source.remote, name);
+    TRY_ASSIGN(const RestorePoint point, download_database(missing[i].first, missing[i].second, parallelism));
+    MutexLock lock(staged_mutex);
+    staged_[missing[i].first] = point;
+    return {};
+  });
+}
+
+Result<RestorePoint> Recovery::download_database(const std::string& name, const Sources& sources,
+                                                 std::size_t parallelism) {
+  for (auto source = sources.begin();; ++source) {
+    const Archive archive(*source->remote, name);
     PartialFile file(local_.fs(), staged_path(name), archive.url());
-    ReplayOptions options{Latest{}, missing.size() < kRequestsForOneDatabase ? kRequestsForOneDatabase
-                                                                             : kRequestsForEachOfMany};
-    options.progress = [this, &archive](std::uint64_t done, std::uint64_t total) {
+    const auto show_progress = [this, &archive](std::uint64_t done, std::uint64_t total) {
       set_activity(fmt::format("restoring {}: {} %", archive.url(), done * 100 / total));
       return Result<void>();
     };
-    TRY_ASSIGN(const Replayed replayed, replay(archive, options, file));
-    for (const Error& damage : replayed.damage)
-      LOG_ERROR("{}; other objects have replaced it", damage.message);
-    file.discard();
-    MutexLock lock(staged_mutex);
-    staged_[name] = replayed.point;
-    return {};
-  });
+    const auto replayed = replay(archive, {Latest{}, parallelism, show_progress}, file);
+    if (replayed.has_value()) {
+      for (const Error& damage : replayed->damage)
+        LOG_ERROR("{}; other objects have replaced it", damage.message);
+      file.discard();
+      return replayed->point;
+    }
+    if (replayed.error().code != Errc::corrupt) return replayed.error();
+    if (source + 1 == sources.end())
+      return make_error(Errc::corrupt, fmt::format("{}; put another copy at {} with `sluice restore -o`",
+                                                   replayed.error().message, local_.backing_path(name)));
+    LOG_ERROR("{}; trying the next store, which may be older", replayed.error().message);
+  }
 }
 
 bool Recovery::is_present(const std::string& name) const {

@@ -41,11 +41,15 @@ class Recovery {
  private:
   struct Source {
     ObjectStore* remote = nullptr;
-    RestorePoint point;
+    std::optional<RestorePoint> head;  ///< nullopt if its header is corrupt
   };
+  using Sources = std::vector<Source>;  ///< of one database, the latest first
+
   void run() EXCLUDES(mutex_);
   Result<void> download();
-  Result<std::map<std::string, Source>> find_sources();
+  Result<std::map<std::string, Sources>> find_sources();
+  Result<RestorePoint> download_database(const std::string& name, const Sources& sources,
+                                         std::size_t parallelism);
   bool is_present(const std::string& name) const;
   std::string staged_path(const std::string& name) const;
   storage::ManifestEntries entries() const;

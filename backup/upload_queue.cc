@@ -81,8 +81,8 @@ void UploadQueue::run(const std::string& name) {
   board_.report(StatusBoard::Work::upload, name, done.has_value() ? Result<void>() : done.error());
   // A commit that waits for its quorum is confirmed without a notification.
   const auto database = local_.find(name);
-  const bool is_behind =
-      done.has_value() && database != nullptr && entry->uploader->uploaded() < database->log().durable();
+  const bool is_behind = done.has_value() && entry->uploader && database != nullptr &&
+                         entry->uploader->uploaded() < database->log().durable();
   {
     MutexLock lock(mutex_);
     ++entry->ended;

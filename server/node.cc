@@ -250,7 +250,7 @@ void NodeImpl::observe_store() {
 
 void NodeImpl::role_changed(const std::shared_ptr<ServingRole>& role) {
   if (const auto primary = std::dynamic_pointer_cast<PrimaryRole>(role)) {
-    backup_->begin_term(primary->epoch());
+    backup_->begin_term(primary->epoch(), config_.sync.waits());
   } else if (!stopping_) {  // stop() still uploads the last commits
     backup_->end_term();
   }

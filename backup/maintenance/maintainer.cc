@@ -19,7 +19,7 @@ constexpr std::size_t kVerifyParallelism = 2;
 std::vector<std::string> Maintainer::find_missing(const Catalog& listed) const {
   // Another node may have applied retention, by a clock that is slightly ahead.
   const std::int64_t now_ms = clock_.wall_ms() + policy_.level0_retention_ms / 2;
-  // After that long, another node may have removed a deleted database altogether.
+  // After one retention period, another node may have removed a deleted database altogether.
   const std::int64_t unchanged_ms = catalog_.empty() ? 0 : catalog_.objects().rbegin()->stored_ms;
   const bool may_be_deleted = !head_ || head_->is_deletion();
   if (policy_.retention_ms != 0 &&
@@ -84,6 +84,7 @@ Result<std::int64_t> Maintainer::run() {
 
 Result<void> Maintainer::do_due_work() {
   if (!head_) return {};
+  // The planner only produces the error that names the missing object.
   if (!head_->is_deletion() && catalog_.plan(head_->txid).empty())
     TRY(RestorePlanner(archive_, Latest{}).plan());
   const std::int64_t now_ms = clock_.wall_ms();

@@ -8,6 +8,9 @@
 
 namespace sluice::backup {
 
+/// The error of a time that retention has passed.
+inline constexpr Errc kExpired = Errc::too_large;
+
 struct Latest {};
 /// The last restore point that is not after this time.
 struct AtTime {
@@ -29,9 +32,10 @@ class RestorePlanner {
   RestorePlanner(Archive archive, Target target) : archive_(std::move(archive)), target_(target) {}
 
   /// Lists the backup and plans. Never falls back to an earlier state than the latest.
-  ///   Errc::not_found  the backup has no objects
-  ///   Errc::position   the target is before the first restore point, or is not a restore point
-  ///   Errc::corrupt    a missing or corrupt object makes the target unreachable
+  ///   Errc::not_found         the backup has no objects
+  ///   Errc::position          the target is before the database's first upload, or is not a restore point
+  ///   kExpired                the target is older than the oldest remaining point
+  ///   Errc::corrupt           a missing or corrupt object makes the target unreachable
   Result<RestorePlan> plan();
   /// Reports that reading `object` of the last plan failed. Returns `error` unless another plan may succeed.
   /// Retention may have removed a missing object just now, so only a corrupt one counts as damage.

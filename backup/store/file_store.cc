@@ -34,6 +34,15 @@ Result<void> make_parents(const std::string& root, const std::string& key) {
   return {};
 }
 
+/// True if `directory` is missing, or is empty and has nothing mounted on it.
+bool may_be_missing_mount(const std::string& directory) {
+  struct stat own {};
+  struct stat parent {};
+  if (::stat(directory.c_str(), &own) != 0 || ::stat((directory + "/..").c_str(), &parent) != 0) return true;
+  const auto entries = real_file_system().list(directory);
+  return own.st_dev == parent.st_dev && entries.has_value() && entries->empty();
+}
+
 class FileWriter final : public ObjectWriter {
  public:
   FileWriter(TempFile file, std::string root, std::string key, std::int64_t timestamp_ms, IfExists if_exists,
@@ -88,7 +97,11 @@ class FileStore final : public ObjectStore {
 
   Result<void> prepare_for_writing() override {
     TRY(begin_request());
-    TRY(make_private_directory(root_.substr(0, root_.size() - 1)));
+    const std::string root = root_.substr(0, root_.size() - 1);
+    if (::access(root.c_str(), F_OK) != 0 && may_be_missing_mount(parent_directory(root)))
+      return make_error(Errc::not_found,
+                        root + " does not exist; mount its disk, or create the directory for a new backup");
+    TRY(make_private_directory(root));
     TRY(make_parents(root_, kStagingDirectory));
     TRY_ASSIGN(const auto staged, list(kStagingDirectory, ""));
     for (const ObjectInfo& file : staged)

@@ -77,6 +77,10 @@ Result<void> spool_change_set(const storage::ChangeLog::Handle& record, PageSpoo
 
 }  // namespace
 
+bool PageCollector::is_known_committed(Txid txid) const {
+  return (txid >= first_marked_ || !options_.has_quorum_commits) && !database_.is_tentative(txid);
+}
+
 bool PageCollector::can_read_log(const Pos& pos) const {
   return database_.log().position_at(pos.txid) == pos && database_.log().first_readable() <= pos.txid.next();
 }
@@ -95,7 +99,7 @@ Result<LocalState> PageCollector::read_log(const LocalState& from, Txid last, bo
     if (is_first) first_ms = info.timestamp_ms;
     const bool is_full = bytes > kMaxLogBytes || info.timestamp_ms - first_ms > options_.longest_span_ms;
     const bool wants_end = !whole && !is_first && (is_full || info.commit == 0);
-    if (wants_end && !database_.is_tentative(state.pos.txid)) break;
+    if (wants_end && is_known_committed(state.pos.txid)) break;
     TRY(spool_change_set(record, spool));
     bytes += info.length;
     state = {info.post, info.page_size, info.commit, info.timestamp_ms};

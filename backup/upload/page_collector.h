@@ -27,6 +27,7 @@ class PageCollector {
     ThreadPool* helpers = nullptr;  ///< may compress pages
     std::function<bool()> cancelled;
     std::int64_t longest_span_ms = 0;  ///< between the first and the last change set of one read_log()
+    bool has_quorum_commits = false;
   };
   /// Both arguments outlive it.
   PageCollector(storage::Database& database, const Options& options)
@@ -44,8 +45,12 @@ class PageCollector {
                                 PageSpool& spool) const;
 
  private:
+  bool is_known_committed(Txid txid) const;
+
   storage::Database& database_;
   const Options& options_;
+  /// Earlier change sets may have been refused in another process or on another node, which leaves no mark.
+  const Txid first_marked_ = database_.pos().txid.next();
 };
 
 }  // namespace sluice::backup

@@ -29,7 +29,7 @@ bool has_had_content(const storage::Database& database, Checksum checksum) {
 
 Result<bool> Uploader::upload(const Attributes& attributes, UploadRequest request) {
   if (request.snapshot) {
-    needs_snapshot_ = true;
+    owes_snapshot_ = true;
     head_.reset();  // the damage may have removed it
   }
   const Txid committed = database_->committed();
@@ -47,7 +47,7 @@ Result<bool> Uploader::upload(const Attributes& attributes, UploadRequest reques
 bool Uploader::is_current(Txid committed, const Attributes& attributes, const UploadRequest& request) const {
   if (!head_->uploaded || *head_->uploaded < committed) return false;
   if (!head_->point || head_->point->is_deletion()) return true;
-  if (needs_snapshot_ || (request.pin && head_->point->kind() != PointKind::pinned)) return false;
+  if (owes_snapshot_ || (request.pin && head_->point->kind() != PointKind::pinned)) return false;
   const auto& origin = head_->point->origin;
   if (!origin) return false;
   return origin->attributes == attributes &&
@@ -89,10 +89,13 @@ Result<void> Uploader::load_head(bool take_over) {
   }
   if (head.point && head.point->origin) {
     head.checksum = head.point->origin->checksum;
-  } else if (head.point && !take_over) {
+  } else if (head.point && downloaded_ && downloaded_->txid == head.point->txid) {
+    head.checksum = downloaded_->checksum;
+  } else if (head.point) {
     ChecksumTable table;
     TRY_ASSIGN(const Replayed replayed, replay(archive_, {head.point->txid, kDifferenceParallelism}, table));
     head.checksum = replayed.checksum;
+    downloaded_ = {head.point->txid, head.checksum, table.checksums()};
   }
   if (head.point && !take_over) TRY(check_may_continue(*head.point, head.checksum));
   const bool is_restorable = head.point && head.point->txid == head.txid &&
@@ -139,10 +142,10 @@ Result<void> Uploader::check_may_continue(const RestorePoint& point, Checksum ch
 std::optional<LocalState> Uploader::logged_head() const {
   if (!head_->point || !head_->point->origin) return std::nullopt;
   const RestorePoint& point = *head_->point;
-  const LocalState state{{point.origin->log_txid, point.is_deletion() ? kEmptyChecksum : head_->checksum},
-                         point.page_size,
-                         point.is_deletion() ? 0 : point.pages,
-                         point.timestamp_ms};
+  // Change sets that leave a deleted database empty get no restore point.
+  const Pos pos = point.is_deletion() ? Pos{head_->uploaded.value_or(point.origin->log_txid), kEmptyChecksum}
+                                      : Pos{point.origin->log_txid, head_->checksum};
+  const LocalState state{pos, point.page_size, point.is_deletion() ? 0 : point.pages, point.timestamp_ms};
   return collector_.can_read_log(state.pos) ? std::optional(state) : std::nullopt;
 }
 
@@ -151,7 +154,7 @@ std::optional<LocalState> Uploader::logged_head() const {
 Result<void> Uploader::upload_next(Txid committed, const Attributes& attributes,
                                    const UploadRequest& request) {
   const PointKind last_kind = request.pin ? PointKind::pinned : PointKind::change;
-  if (!head_->point || (needs_snapshot_ && !database_->deleted()))
+  if (!head_->point || (owes_snapshot_ && !database_->deleted()))
     return upload_snapshot(attributes, last_kind);
   std::optional<PageSpool> spool(context_.collector.tmp_dir);
   const auto logged = logged_head();
@@ -174,25 +177,30 @@ Result<void> Uploader::upload_next(Txid committed, const Attributes& attributes,
   // objects of a deleted database may be expiring.
   const bool starts_over =
       state->pages != 0 && (head_->point->is_deletion() || state->page_size != head_->point->page_size);
-  const RestorePoint point =
-      next_point(*state, attributes, state->pos.txid >= committed ? last_kind : PointKind::change);
-  needs_snapshot_ = needs_snapshot_ || starts_over;
+  const RestorePoint point = state->pages == 0 ? deletion_point(*state)
+                             : state->pos.txid >= committed
+                                 ? next_point(*state, attributes, last_kind)
+                                 : next_point(*state, earlier_attributes(), PointKind::change);
+  owes_snapshot_ = owes_snapshot_ || starts_over;
   TRY(append(point, *spool));
   if (starts_over) TRY(write(kSnapshotLevel, Txid(1), point, *spool));
-  if (starts_over) needs_snapshot_ = false;
+  if (starts_over) owes_snapshot_ = false;
   return {};
 }
 
 /// Spools the pages that differ from the head's, which takes a download of the backup.
 Result<LocalState> Uploader::read_difference(PageSpool& spool) {
-  ChecksumTable table;
-  if (!database_->deleted() && !head_->point->is_deletion() &&
-      database_->page_size() == head_->point->page_size) {
+  const RestorePoint& point = *head_->point;
+  if (database_->deleted() || point.is_deletion() || database_->page_size() != point.page_size)
+    return collector_.read_files({}, 0, spool);
+  if (!downloaded_ || downloaded_->txid != point.txid || downloaded_->checksum != head_->checksum) {
     LOG_INFO("{}: the change log does not lead on from the backup at {}; comparing their pages",
              database_->name(), archive_.url());
-    TRY(replay(archive_, {head_->txid, kDifferenceParallelism}, table));
+    ChecksumTable table;
+    TRY(replay(archive_, {point.txid, kDifferenceParallelism}, table));
+    downloaded_ = {point.txid, head_->checksum, table.checksums()};
   }
-  return collector_.read_files(table.checksums(), head_->point->page_size, spool);
+  return collector_.read_files(downloaded_->pages, point.page_size, spool);
 }
 
 // A snapshot needs a TXID, which only an object of level 0 can claim. The first snapshot is the exception:
@@ -209,33 +217,48 @@ Result<void> Uploader::upload_snapshot(const Attributes& attributes, PointKind k
   const auto logged = logged_head();
   const auto reached =
       logged ? collector_.read_log(*logged, state.pos.txid, true, changes) : make_error(Errc::not_found, "");
-  needs_snapshot_ = point.txid != Txid(1);
+  owes_snapshot_ = point.txid != Txid(1);
   TRY(append(point, reached.has_value() && reached->pos == state.pos ? changes : all));
-  if (needs_snapshot_) TRY(write(kSnapshotLevel, Txid(1), point, all));
-  needs_snapshot_ = false;
+  if (owes_snapshot_) TRY(write(kSnapshotLevel, Txid(1), point, all));
+  owes_snapshot_ = false;
   return {};
+}
+
+/// For a state before the current one, which may belong to an earlier database of this name and its owner.
+Attributes Uploader::earlier_attributes() const {
+  const RestorePoint& previous = *head_->point;
+  return previous.origin && !previous.is_deletion() ? previous.origin->attributes : Attributes{0, 0, 0600};
+}
+
+std::int64_t Uploader::point_time(const LocalState& state) const {
+  const std::int64_t now_ms = context_.clock.wall_ms();
+  if (head_->txid == Txid(0)) return state.timestamp_ms;
+  if (!head_->point) return now_ms;
+  const std::int64_t previous_ms = head_->point->timestamp_ms;
+  // A state that is not newer than the previous point took effect just now: by a failover, a chmod or a
+  // request.
+  const bool is_newer = state.timestamp_ms > previous_ms && head_->uploaded != state.pos.txid;
+  const std::int64_t time_ms = is_newer ? state.timestamp_ms : now_ms;
+  // Times must increase, because a restore searches them.
+  return previous_ms < now_ms + kMaxClockSkewMs ? std::max(time_ms, previous_ms + 1) : time_ms;
 }
 
 RestorePoint Uploader::next_point(const LocalState& state, const Attributes& attributes,
                                   PointKind kind) const {
-  const std::int64_t now_ms = context_.clock.wall_ms();
-  const std::optional<RestorePoint>& previous = head_->point;
-  RestorePoint point{head_->txid.next(), state.timestamp_ms, state.page_size, state.pages,
-                     Origin{context_.identity.timeline(), context_.identity.epoch(), state.pos.txid,
-                            state.pos.checksum, attributes, kind}};
-  // A change that is not newer than the previous point took effect with a failover or a restore.
-  if (head_->txid != Txid(0) &&
-      (!previous || point.timestamp_ms <= previous->timestamp_ms || head_->uploaded == state.pos.txid))
-    point.timestamp_ms = now_ms;
-  if (previous && previous->timestamp_ms < now_ms + kMaxClockSkewMs)
-    point.timestamp_ms = std::max(point.timestamp_ms, previous->timestamp_ms + 1);
-  if (state.pages != 0 || !previous) return point;
-  point.page_size = previous->page_size;
-  point.pages = previous->pages;
-  point.origin->checksum = head_->checksum;
-  point.origin->kind = PointKind::deletion;
-  if (previous->origin) point.origin->attributes = previous->origin->attributes;
-  return point;
+  const Origin origin{context_.identity.timeline(),
+                      context_.identity.epoch(),
+                      state.pos.txid,
+                      state.pos.checksum,
+                      attributes,
+                      kind};
+  return {head_->txid.next(), point_time(state), state.page_size, state.pages, origin};
+}
+
+/// A deletion repeats the previous point's content.
+RestorePoint Uploader::deletion_point(const LocalState& state) const {
+  const LocalState repeated{
+      {state.pos.txid, head_->checksum}, head_->point->page_size, head_->point->pages, state.timestamp_ms};
+  return next_point(repeated, earlier_attributes(), PointKind::deletion);
 }
 
 Result<void> Uploader::write(int level, Txid min, const RestorePoint& point, const PageSpool& spool) const {
@@ -252,6 +275,7 @@ Result<void> Uploader::append(const RestorePoint& point, const PageSpool& spool)
   const MonotonicTime began = context_.clock.now();
   TRY(write(point.txid == Txid(1) ? kSnapshotLevel : 0, point.txid, point, spool));
   head_ = Head{point.txid, point, point.origin->checksum, point.origin->log_txid, began};
+  downloaded_.reset();
   return {};
 }
 

@@ -52,6 +52,13 @@ class Uploader {
     MonotonicTime confirmed;            ///< when it was last seen to be the end
   };
 
+  /// The page checksums of a restore point.
+  struct Downloaded {
+    Txid txid;
+    Checksum checksum;
+    std::vector<Checksum> pages;
+  };
+
   Result<void> load_head(bool take_over);
   Result<void> check_may_continue(const RestorePoint& point, Checksum checksum) const;
   /// True if no other writer has continued the backup. Makes a request only after a pause.
@@ -62,6 +69,9 @@ class Uploader {
   Result<void> upload_next(Txid committed, const Attributes& attributes, const UploadRequest& request);
   Result<void> upload_snapshot(const Attributes& attributes, PointKind kind);
   Result<LocalState> read_difference(PageSpool& spool);
+  Attributes earlier_attributes() const;
+  std::int64_t point_time(const LocalState& state) const;
+  RestorePoint deletion_point(const LocalState& state) const;
   RestorePoint next_point(const LocalState& state, const Attributes& attributes, PointKind kind) const;
   Result<void> write(int level, Txid min, const RestorePoint& point, const PageSpool& spool) const;
   Result<void> append(const RestorePoint& point, const PageSpool& spool);
@@ -71,7 +81,10 @@ class Uploader {
   const std::shared_ptr<storage::Database> database_;
   const PageCollector collector_{*database_, context_.collector};
   std::optional<Head> head_;  ///< nullopt until it has been read from the store, and after any error
-  bool needs_snapshot_ = false;
+  /// Saves the download when an upload is repeated.
+  std::optional<Downloaded> downloaded_;
+  /// A snapshot was requested, or is needed after the last object, and has not been written yet.
+  bool owes_snapshot_ = false;
 };
 
 }  // namespace sluice::backup

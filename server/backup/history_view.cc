@@ -13,6 +13,14 @@ namespace {
 
 constexpr auto kHistoryCacheTime = std::chrono::seconds(2);
 
+/// Every user can pass through it to the databases, but only root can list it.
+constexpr std::uint32_t kRemovedDirectoryMode = 0511;
+
+fuse::HistoryEntry directory_entry(std::uint32_t uid, std::uint32_t gid, std::uint32_t mode,
+                                   std::int64_t time_ms) {
+  return {.uid = uid, .gid = gid, .mode = mode, .modified_ms = time_ms, .read = nullptr};
+}
+
 std::string directory_key(const std::string& path) {
   return path.empty() ? "" : backup::key_of_name(path) + "/";
 }
@@ -38,7 +46,8 @@ Result<fuse::HistoryEntry> HistoryView::find(std::int64_t time_ms, const std::st
   const storage::ManifestEntry current = manifest_.find(path);
   if (path.empty() || current.type == storage::EntryType::directory) {
     const bool is_known = current.type == storage::EntryType::directory;
-    return fuse::HistoryEntry{current.uid, current.gid, is_known ? current.mode : 0555, time_ms, 0, 0, {}};
+    return directory_entry(current.uid, current.gid, is_known ? current.mode : kRemovedDirectoryMode,
+                           time_ms);
   }
   TRY_ASSIGN(fuse::HistoryEntry entry, find_cached(time_ms, path));
   if (entry.read) apply_current_permissions(path, entry);
@@ -51,9 +60,8 @@ void HistoryView::apply_current_permissions(const std::string& path, fuse::Histo
   if (current.type == storage::EntryType::database)
     entry.mode =
         current.uid == entry.uid && current.gid == entry.gid ? current.mode : entry.mode & current.mode;
-  // The permissions of a removed directory are unknown.
-  if (manifest_.find(storage::manifest_parent(path)).type != storage::EntryType::directory)
-    entry.mode &= 0700;
+  // The last permissions of a removed database, and of its directories, may have been stricter.
+  if (current.type != storage::EntryType::database) entry.mode &= 0700;
 }
 
 Result<fuse::HistoryEntry> HistoryView::find_cached(std::int64_t time_ms, const std::string& path) {
@@ -81,9 +89,9 @@ Result<fuse::HistoryEntry> HistoryView::find_in(backup::ObjectStore& store, std:
   auto plan = backup::RestorePlanner(archive, backup::AtTime{time_ms}).plan();
   if (plan.has_error() && plan.error().code == Errc::not_found) {
     TRY_ASSIGN(const auto children, store.list_directories(directory_key(path)));
-    if (!children.empty()) return fuse::HistoryEntry{0, 0, 0511, time_ms, 0, 0, {}};
+    if (!children.empty()) return directory_entry(0, 0, kRemovedDirectoryMode, time_ms);
   }
-  if (plan.has_error() && plan.error().code == Errc::position)
+  if (plan.has_error() && (plan.error().code == Errc::position || plan.error().code == backup::kExpired))
     return make_error(Errc::not_found, plan.error().message);
   TRY(plan);
   const backup::RestorePoint point = plan->point;
@@ -92,14 +100,15 @@ Result<fuse::HistoryEntry> HistoryView::find_in(backup::ObjectStore& store, std:
   const backup::Attributes attributes =
       point.origin ? point.origin->attributes : backup::Attributes{current.uid, current.gid, 0600};
   const auto reader = std::make_shared<backup::PageReader>(archive, std::move(*plan));
+  // No two restore points have the same time.
   return fuse::HistoryEntry{
-      attributes.uid,
-      attributes.gid,
-      attributes.mode,
-      point.timestamp_ms,
-      point.size_bytes(),
-      static_cast<std::uint64_t>(point.timestamp_ms) ^ point.txid.value() << 42,
-      [reader](std::uint64_t offset, std::size_t size) { return reader->read(offset, size); }};
+      .uid = attributes.uid,
+      .gid = attributes.gid,
+      .mode = attributes.mode,
+      .modified_ms = point.timestamp_ms,
+      .size = point.size_bytes(),
+      .version = static_cast<std::uint64_t>(point.timestamp_ms),
+      .read = [reader](std::uint64_t offset, std::size_t size) { return reader->read(offset, size); }};
 }
 
 Result<std::vector<std::string>> HistoryView::list(std::int64_t time_ms, const std::string& path) {

@@ -55,15 +55,15 @@ void NodeBackup::cancel_recovery() {
   backup::Recovery::remove_downloads(store_);
 }
 
-void NodeBackup::begin_term(Epoch epoch) {
+void NodeBackup::begin_term(Epoch epoch, bool has_quorum_commits) {
   end_term();
   auto stores = open_stores();
   if (stores.has_error())
     return LOG_ERROR("there is no backup until the node restarts: {}", stores.error().message);
+  const backup::Destination::Options options{config_.policy, epoch, has_quorum_commits, pool_.get()};
   Destinations begun;
   for (auto& store : *stores)
-    begun.push_back(
-        std::make_shared<backup::Destination>(store_, std::move(store), config_.policy, epoch, pool_.get()));
+    begun.push_back(std::make_shared<backup::Destination>(store_, std::move(store), options));
   {
     MutexLock lock(mutex_);
     destinations_ = begun;

@@ -143,6 +143,7 @@ class Uploads(BackupCase):
             wait_until(lambda: not os.path.exists(f"{self.directory}/gone.db"), 30, "the deleted database expires")
         wait_until(lambda: self.ranges()[0]["from"] > first, 30, "the first snapshot expires")
         self.assertEqual(self.restored(), content)
+        self.assertIn("expired", self.sluice("restore", "--all", "-o", self.output(), "--timestamp", "2001-01-01T00:00:00Z", self.url(), code=1)[1])
 
     def test_full_store_and_full_disk_do_not_block_commits(self):
         small_disk(self.directory, 1)
@@ -272,12 +273,13 @@ class Recovery(BackupCase):
 
     def test_unreachable_store_keeps_the_node_from_starting_empty(self):
         disk = os.path.join(self.root, "disk")
-        os.mkdir(disk)
         self.directory = os.path.join(disk, "backup")
+        os.makedirs(self.directory)
         node = self.backed_up()
         content = self.write_history(node, 1)[0][1]
         self.wipe(node)
         os.rename(disk, disk + ".away")
+        os.mkdir(disk)  # as if it were not mounted
         for extra in ([], ["--hot-restart"]):
             with as_root():
                 waiting = subprocess.Popen([*node.prefix, BINARY, "mount", "--data", node.data, "--listen", f"127.0.0.1:{node.port}", *extra,
@@ -291,6 +293,16 @@ class Recovery(BackupCase):
         threading.Timer(0.7, os.rename, (disk + ".away", disk)).start()
         node.start()
         node.wait_ready()
+        self.assertEqual(dump(node.path("app.db")), content)
+
+    def test_second_store_replaces_a_corrupt_one(self):
+        second = os.path.join(self.root, "second")
+        node = self.backed_up(extra=[*FAST, "--backup", f"file://{second}"])
+        content = self.write_history(node, 1)[0][1]
+        self.wipe(node)
+        with as_root():
+            os.truncate(glob.glob(f"{self.directory}/app.db/ltx/9/*")[0], 300)
+        node.start()
         self.assertEqual(dump(node.path("app.db")), content)
 
     def test_elected_cluster_recovers_after_losing_every_disk(self):

@@ -128,6 +128,39 @@ TEST_F(BackupTest, CatchingUpKeepsOnePointPerInterval) {
   for (const auto& [time_ms, image] : states) EXPECT_TRUE(restored(AtTime{time_ms}) == image);
 }
 
+TEST_F(BackupTest, NewPrimaryDoesNotEndAnUploadAtARefusedCommit) {
+  commit_and_upload(node_);
+  const Image committed = node_.image();
+  node_.commit(changed(committed, 5, ++seed_));  // the mark of its refusal has ended with the process
+  clock_.advance(Policy::kMinute);
+  node_.commit(committed);
+  node_.lead(Epoch(2));
+  ASSERT_TRUE(node_.upload().has_value());
+  EXPECT_TRUE(restored(Txid(2)) == committed);
+}
+
+TEST_F(BackupTest, RefusedCreationDoesNotStallTheUploads) {
+  commit_and_upload(node_);
+  node_.commit({});
+  ASSERT_TRUE(node_.upload().has_value());
+  node_.commit(changed({}, 2, ++seed_), true);
+  node_.commit({});
+  commit_and_upload(node_);
+  EXPECT_TRUE(restored() == node_.image());
+}
+
+TEST_F(BackupTest, NewOwnerOfTheNameDoesNotGetTheOldContent) {
+  commit_and_upload(node_);
+  node_.commit(changed(node_.image(), 4, ++seed_));
+  node_.commit({});
+  node_.commit(changed({}, 2, ++seed_));
+  ASSERT_TRUE(node_.upload({}, 2000).has_value());
+  std::vector<std::uint32_t> owners;
+  for (const Object& point : archive_.list().value().points())
+    owners.push_back(archive_.read_point(point)->origin->attributes.uid);
+  EXPECT_THAT(owners, ElementsAre(1000, 1000, 1000, 2000));
+}
+
 TEST_F(BackupTest, LostChangeLogUploadsOnlyTheDifference) {
   commit_and_upload(node_, 500);
   node_.commit(changed(node_.image(), 500, ++seed_));

@@ -105,14 +105,14 @@ class TestNode final : public storage::PageSource {
   TestNode(ObjectStore& remote, Clock& clock, const Policy& policy);
   ~TestNode() override;
 
-  /// Makes the node a primary, or restarts its uploader and maintainer.
+  /// Makes the node a primary, or restarts its uploader and maintainer. Epochs above 1 have quorum commits.
   void lead(Epoch epoch);
   /// A tentative commit waits for a quorum.
   void commit(const Image& image, bool tentative = false);
   /// Empties the change log, as a large import does.
   void restart_log();
-  Result<bool> upload(const UploadRequest& request = {}) {
-    return uploader_->upload({1000, 1000, 0640}, request);
+  Result<bool> upload(const UploadRequest& request = {}, std::uint32_t owner = 1000) {
+    return uploader_->upload({owner, owner, 0640}, request);
   }
 
   const Image& image() const { return image_; }

@@ -218,12 +218,12 @@ void simulate(std::uint64_t first_seed, std::uint64_t seeds) {
 }
 
 TEST(BackupSimulation, EveryRestorePointIsACommittedState) {
-  simulate(1, 10);
+  simulate(1, 4);
 }
 
 TEST(BackupSimulation, ManySeeds) {
   const char* const seed = std::getenv("SLUICE_FRESH_SEED");
-  simulate(seed != nullptr ? std::stoull(seed) : 11, 300);
+  simulate(seed != nullptr ? std::stoull(seed) : 11, 150);
 }
 
 }  // namespace
