@@ -103,6 +103,20 @@ exec: "app --flag 'two words'"
 }
 
 // Every key of the table can be set from YAML under exactly its name.
+TEST(LoadYaml, AcceptsAListOfBackups) {
+  Config c = load_ok(
+      "backup:\n  url: [s3://bucket/prod, 'file:///data/backup']\n  retention: 30d\n  compaction-intervals: "
+      "1s,2s,1m\n");
+  ASSERT_EQ(c.backup.locations.size(), 2u);
+  EXPECT_EQ(c.backup.policy.retention_ms, 30 * backup::Policy::kDay);
+  EXPECT_THAT(c.backup.policy.compaction_intervals_ms, ElementsAre(1000, 2000, 60'000));
+  c.mountpoint = "/mnt";
+  c.data_dir = "/data";
+  EXPECT_THAT(format_errors("f", finish_config(c)), HasSubstr("file:///data/backup overlaps /data"));
+  EXPECT_THAT(lines(load_yaml("backup:\n  url: /x\n  interval: 0\n  compaction-intervals: 2s,1s,3s\n", c)),
+              ElementsAre("2 backup.url", "3 backup.interval", "4 backup.compaction-intervals"));
+}
+
 TEST(LoadYaml, KnowsEveryKeyOfTheTable) {
   for (const ConfigKey& key : config_keys()) {
     const std::string name(key.key);
