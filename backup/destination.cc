@@ -150,6 +150,8 @@ void Destination::maintain(const std::string& name) {
 void Destination::repair(const std::string& name, const Error& damage) {
   board_.report_damage(name, damage);
   uploads_.request(name, {.snapshot = true});
+  // The cause, such as an emptied bucket, may also have hit the idle databases.
+  for (const std::string& other : names_of("")) uploads_.request(other, {.check = true});
 }
 
 Destination::Outcomes Destination::verify(const std::string& name, const Cancelled& cancelled) {

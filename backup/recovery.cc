@@ -7,6 +7,7 @@
 #include "base/log.h"
 #include "base/parallel.h"
 #include "storage/manifest/manifest_applier.h"
+#include "storage/sqlite/database_header.h"
 
 namespace sluice::backup {
 namespace {
@@ -19,6 +20,27 @@ constexpr std::size_t kRequestsForEachOfMany = 2;
 
 std::string staging_dir(const storage::Store& local) {
   return local.data_dir() + "/restore";
+}
+
+Result<void> place_database(const storage::apply::Placement& placement, const std::string& name,
+                            const std::string& staged, std::uint32_t page_size) {
+  FileSystem& fs = placement.store.fs();
+  std::array<std::byte, sqlite::kDatabaseHeaderSize> header{};
+  TRY_ASSIGN(const auto file, fs.open(staged, {}));
+  TRY(file->read_at(0, header));
+  const std::string path = placement.store.backing_path(name);
+  if (!sqlite::looks_like_database(header)) {
+    // Capture learns an encrypted database's page size from a WAL that is longer than its header. SQLite
+    // ignores the incomplete frame.
+    TRY(placement.put(name, staged, page_size));
+    TRY_ASSIGN(const auto wal, fs.open(path + "-wal", {.write = true}));
+    TRY(wal->truncate(sqlite::kWalHeaderSize + 1));
+    return wal->sync_data();
+  }
+  TRY(storage::apply::ManifestApplier(placement).prepare_database(name, staged));
+  TRY(fs.rename(staged, path));
+  placement.forget_all(name);
+  return fs.sync_directory(parent_directory(path));
 }
 
 }  // namespace
@@ -157,8 +179,10 @@ Result<RestorePoint> Recovery::download_database(const std::string& name, const 
     }
     if (replayed.error().code != Errc::corrupt) return replayed.error();
     if (source + 1 == sources.end())
-      return make_error(Errc::corrupt, fmt::format("{}; put another copy at {} with `sluice restore -o`",
-                                                   replayed.error().message, local_.backing_path(name)));
+      return make_error(
+          Errc::corrupt,
+          fmt::format("{}; put another copy at {} with `sluice restore -o`, and restart the node",
+                      replayed.error().message, local_.backing_path(name)));
     LOG_ERROR("{}; trying the next store, which may be older", replayed.error().message);
   }
 }
@@ -195,23 +219,17 @@ storage::ManifestEntries Recovery::entries() const {
 }
 
 Result<void> Recovery::install(const storage::apply::Placement& placement) {
-  FileSystem& fs = local_.fs();
   const storage::ManifestEntries all = entries();
   if (all.empty()) return {};
   for (const auto& [name, point] : staged_)
     if (!is_present(name)) TRY(placement.quarantine(name, "local"));  // an empty file, or leftover side files
-  storage::apply::ManifestApplier applier(placement);
-  applier.apply({local_.manifest().version(), false, all});
+  storage::apply::ManifestApplier(placement).apply({local_.manifest().version(), false, all});
   for (const auto& [name, point] : staged_) {
-    const std::string path = local_.backing_path(name);
     if (all.at(name).type != storage::EntryType::database || is_present(name)) {
       LOG_ERROR("{} was not restored, because its path is in use; fetch it with `sluice restore`", name);
       continue;
     }
-    TRY(applier.prepare_database(name, staged_path(name)));
-    TRY(fs.rename(staged_path(name), path));
-    TRY(fs.sync_directory(parent_directory(path)));
-    placement.forget_all(name);
+    TRY(place_database(placement, name, staged_path(name), point.page_size));
     LOG_INFO("{}: restored as of {}", name, format_utc(point.timestamp_ms));
   }
   staged_.clear();

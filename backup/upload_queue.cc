@@ -16,6 +16,7 @@ bool is_refusal(const Error& error) {
 
 void add_request(UploadRequest& to, const UploadRequest& other) {
   to.pin = to.pin || other.pin;
+  to.check = to.check || other.check;
   to.snapshot = to.snapshot || other.snapshot;
   to.take_over = to.take_over || other.take_over;
 }

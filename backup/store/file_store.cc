@@ -184,6 +184,11 @@ class FileStore final : public ObjectStore {
     if (stream == nullptr) {
       const int err = errno;
       if (err == ENOENT && ::access(root_.c_str(), F_OK) == 0) return entries;
+      const std::string parent = parent_directory(root_.substr(0, root_.size() - 1));
+      if (err == ENOENT && ::access(parent.c_str(), F_OK) != 0)
+        return make_error(
+            Errc::unavailable,
+            parent + " does not exist; mount its disk, or create the directory for a new backup");
       return errno_error("open the directory " + root_ + (err == ENOENT ? "" : directory), err);
     }
     for (;;) {

@@ -9,6 +9,8 @@ namespace {
 
 constexpr std::chrono::milliseconds kFirstBackoff{100};
 constexpr std::chrono::milliseconds kLongestBackoff{5000};
+/// A request that timed out has already kept its caller waiting, so it counts as several attempts.
+constexpr int kAttemptsPerTimeout = 3;
 /// Only a last resort: the client's timeouts end a request that makes no progress.
 constexpr auto kLongestRequest = std::chrono::minutes(30);
 
@@ -34,6 +36,7 @@ Result<net::HttpResponse> S3Connection::send(net::S3Request request) {
     auto response = attempt(request);
     const bool temporary = response.has_error() && (response.error().code == Errc::unavailable ||
                                                     response.error().code == Errc::deadline);
+    if (temporary && response.error().code == Errc::deadline) tried += kAttemptsPerTimeout - 1;
     if (!temporary || tried >= attempts_) return response;
     const auto until = deadline_in(backoff / 2 + backoff * static_cast<int>(random_u64() % 100) / 100);
     backoff = std::min(backoff * 2, kLongestBackoff);

@@ -28,10 +28,8 @@ bool has_had_content(const storage::Database& database, Checksum checksum) {
 }  // namespace
 
 Result<bool> Uploader::upload(const Attributes& attributes, UploadRequest request) {
-  if (request.snapshot) {
-    owes_snapshot_ = true;
-    head_.reset();  // the damage may have removed it
-  }
+  if (request.snapshot) owes_snapshot_ = true;
+  if (request.snapshot || request.check) head_.reset();
   const Txid committed = database_->committed();
   if (committed == Txid(0) || (head_ && is_current(committed, attributes, request))) return false;
   for (int conflicts = 0;;) {

@@ -20,6 +20,7 @@ struct UploadContext {
 
 struct UploadRequest {
   bool pin = false;        ///< compaction must keep the resulting restore point
+  bool check = false;      ///< list the backup again, and upload whatever it lacks
   bool snapshot = false;   ///< the backup is damaged, so write every page
   bool take_over = false;  ///< continue the backup whichever node wrote it
 };

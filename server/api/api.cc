@@ -8,9 +8,11 @@
 #include "base/utf8.h"
 #include "server/api/diverged_api.h"
 #include "server/backup/backup_api.h"
+#include "server/config/config.h"
 #include "server/maintenance/database_files.h"
 #include "server/roles/election_rpc.h"
 #include "storage/ltx/decoder.h"
+#include "storage/manifest/manifest_format.h"
 
 namespace sluice::server {
 namespace {
@@ -51,6 +53,38 @@ json::object record_json(const storage::RecordInfo& r) {
                       {"timestamp_ms", r.timestamp_ms},
                       {"bytes", r.length},
                       {"base", r.base}};
+}
+
+/// `name` and its directories, as far as they do not exist; `name` comes first.
+std::vector<std::string> missing_paths(const storage::Store& store, const std::string& name) {
+  std::vector<std::string> missing;
+  struct stat st {};
+  for (std::string path = name;
+       !path.empty() && confined::stat(store.fs().locate(store.backing_path(path)), st) == ENOENT;
+       path = storage::manifest_parent(path))
+    missing.push_back(path);
+  return missing;
+}
+
+/// Applies the parameters `owner` and `mode` to a database that an import has created, and makes its new
+/// directories private to that owner. It goes through the mount, so that the change is replicated.
+Result<void> set_requested_attributes(const net::ServerRequest& request, const std::string& mountpoint,
+                                      const std::vector<std::string>& created) {
+  if (created.empty() || !request.query.contains("owner") || !request.query.contains("mode")) return {};
+  const auto owner = parse_owner(request.query.at("owner"));
+  const auto mode = parse_integer<unsigned>(request.query.at("mode"), 8);
+  if (!owner || !mode)
+    return make_error(Errc::invalid_argument, "expected parameters owner=UID:GID and mode=OCTAL");
+  TRY_ASSIGN(const std::string root, canonical_path(mountpoint));
+  for (const std::string& path : created) {
+    const confined::Path file = confined::absolute(root + "/" + path);
+    int err = confined::chown(file, owner->uid, owner->gid);
+    if (err == 0 || ::geteuid() != 0)
+      err = confined::chmod(file, path == created.front() ? *mode & 0777 : 0700);
+    if (err != 0)
+      return errno_error("the content is imported, but the permissions of " + path + " are not set", err);
+  }
+  return {};
 }
 
 }  // namespace
@@ -371,8 +405,10 @@ Result<net::ServerResponse> Api::import_upload(const net::ServerRequest& request
                       fmt::format("the {} '{}' exists already; replace it with --replace (?replace=1)",
                                   has_content ? "database" : "file", name));
   }
+  const std::vector<std::string> created = missing_paths(*context_.store, name);
   TRY(restore_in_child(request.upload_path, context_.mountpoint, name, flag(request, "private"),
                        request.cancelled));
+  TRY(set_requested_attributes(request, context_.mountpoint, created));
   TRY(context_.capture_now(name));
   TRY_ASSIGN(const auto database, find(name));
   const Pos pos = database->pos();

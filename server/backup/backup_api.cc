@@ -36,7 +36,8 @@ Result<net::ServerResponse> backup_request(const NodeBackup& backup, const net::
   TRY(capture(name));
   const NodeBackup::Destinations destinations = backup.destinations();
   if (destinations.empty()) return make_error(Errc::unavailable, "this node is changing its role; try again");
-  const backup::UploadRequest upload{.pin = parameter("pin") == "1", .take_over = action == "take-over"};
+  const backup::UploadRequest upload{
+      .pin = parameter("pin") == "1", .check = true, .take_over = action == "take-over"};
   boost::json::array results;
   for (const auto& destination : destinations) {
     const std::string url = destination->status().url;

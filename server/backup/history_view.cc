@@ -11,6 +11,7 @@
 namespace sluice::server {
 namespace {
 
+constexpr auto kDownTime = std::chrono::seconds(3);
 constexpr auto kHistoryCacheTime = std::chrono::seconds(2);
 
 /// Every user can pass through it to the databases, but only root can list it.
@@ -26,6 +27,22 @@ std::string directory_key(const std::string& path) {
 }
 
 }  // namespace
+
+template <class Request>
+auto HistoryView::unless_down(const backup::ObjectStore& store, Request request) -> decltype(request()) {
+  {
+    MutexLock lock(mutex_);
+    if (monotonic_now() < down_until_[&store])
+      return make_error(Errc::unavailable, store.url() + " has just failed to answer");
+  }
+  auto result = request();
+  if (result.has_error() &&
+      (result.error().code == Errc::unavailable || result.error().code == Errc::deadline)) {
+    MutexLock lock(mutex_);
+    down_until_[&store] = deadline_in(kDownTime);
+  }
+  return result;
+}
 
 void HistoryView::check_access() const {
   for (const auto& store : stores_) {
@@ -72,7 +89,7 @@ Result<fuse::HistoryEntry> HistoryView::find_cached(std::int64_t time_ms, const 
   }
   Result<fuse::HistoryEntry> entry = make_error(Errc::not_found, "no backup has " + path);
   for (const auto& store : stores_) {
-    auto found = find_in(*store, time_ms, path);
+    auto found = unless_down(*store, [&] { return find_in(*store, time_ms, path); });
     if (found.has_value() || found.error().code != Errc::not_found) entry = std::move(found);
     if (entry.has_value()) break;
   }
@@ -84,7 +101,7 @@ Result<fuse::HistoryEntry> HistoryView::find_cached(std::int64_t time_ms, const 
 }
 
 Result<fuse::HistoryEntry> HistoryView::find_in(backup::ObjectStore& store, std::int64_t time_ms,
-                                                const std::string& path) const {
+                                                const std::string& path) {
   const backup::Archive archive(store, path);
   auto plan = backup::RestorePlanner(archive, backup::AtTime{time_ms}).plan();
   if (plan.has_error() && plan.error().code == Errc::not_found) {
@@ -101,21 +118,22 @@ Result<fuse::HistoryEntry> HistoryView::find_in(backup::ObjectStore& store, std:
       point.origin ? point.origin->attributes : backup::Attributes{current.uid, current.gid, 0600};
   const auto reader = std::make_shared<backup::PageReader>(archive, std::move(*plan));
   // No two restore points have the same time.
-  return fuse::HistoryEntry{
-      .uid = attributes.uid,
-      .gid = attributes.gid,
-      .mode = attributes.mode,
-      .modified_ms = point.timestamp_ms,
-      .size = point.size_bytes(),
-      .version = static_cast<std::uint64_t>(point.timestamp_ms),
-      .read = [reader](std::uint64_t offset, std::size_t size) { return reader->read(offset, size); }};
+  return fuse::HistoryEntry{.uid = attributes.uid,
+                            .gid = attributes.gid,
+                            .mode = attributes.mode,
+                            .modified_ms = point.timestamp_ms,
+                            .size = point.size_bytes(),
+                            .version = static_cast<std::uint64_t>(point.timestamp_ms),
+                            .read = [this, &store, reader](std::uint64_t offset, std::size_t size) {
+                              return unless_down(store, [&] { return reader->read(offset, size); });
+                            }};
 }
 
 Result<std::vector<std::string>> HistoryView::list(std::int64_t time_ms, const std::string& path) {
   std::set<std::string> all;
   Result<void> failure;
   for (const auto& store : stores_) {
-    const auto keys = store->list_directories(directory_key(path));
+    const auto keys = unless_down(*store, [&] { return store->list_directories(directory_key(path)); });
     if (keys.has_error()) failure = keys.error();
     for (const std::string& key : keys.has_value() ? *keys : std::vector<std::string>()) {
       const auto name = net::percent_decode(key);

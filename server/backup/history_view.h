@@ -29,7 +29,11 @@ class HistoryView final : public fuse::HistorySource {
  private:
   Result<fuse::HistoryEntry> find_cached(std::int64_t time_ms, const std::string& path) EXCLUDES(mutex_);
   Result<fuse::HistoryEntry> find_in(backup::ObjectStore& store, std::int64_t time_ms,
-                                     const std::string& path) const;
+                                     const std::string& path);
+  /// Runs `request`, unless a request to `store` has just failed. Otherwise each of many waiting readers
+  /// would wait for a timeout of its own, and the kernel lets no signal end that wait.
+  template <class Request>
+  auto unless_down(const backup::ObjectStore& store, Request request) -> decltype(request()) EXCLUDES(mutex_);
   void apply_current_permissions(const std::string& path, fuse::HistoryEntry& entry) const;
 
   const storage::Manifest& manifest_;
@@ -38,6 +42,7 @@ class HistoryView final : public fuse::HistorySource {
   /// Opening a database looks it up several times. The whole cache expires at once.
   std::map<std::pair<std::int64_t, std::string>, fuse::HistoryEntry> cache_ GUARDED_BY(mutex_);
   MonotonicTime cache_expires_ GUARDED_BY(mutex_){};
+  std::map<const backup::ObjectStore*, MonotonicTime> down_until_ GUARDED_BY(mutex_);
 };
 
 }  // namespace sluice::server

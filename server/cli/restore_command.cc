@@ -31,12 +31,16 @@ struct RestoreArguments : NodeArguments {
   bool if_replica_exists = false;
 };
 
+std::optional<std::uint64_t> parse_backup_txid(const std::string& text) {
+  return text.size() < 16 ? parse_integer<std::uint64_t>(text) : parse_hex(text);
+}
+
 class RestoreRun {
  public:
   RestoreRun(const RestoreArguments& arguments, backup::ObjectStore& store) : a_(arguments), store_(store) {
     options_.parallelism = a_.parallelism;
     if (!a_.timestamp.empty()) options_.target = backup::AtTime{parse_timestamp_ms(a_.timestamp).value_or(0)};
-    if (!a_.txid.empty()) options_.target = Txid(parse_hex(a_.txid).value_or(0));
+    if (!a_.txid.empty()) options_.target = Txid(parse_backup_txid(a_.txid).value_or(0));
   }
 
   /// Returns false if some databases have failed, which it has reported.
@@ -62,8 +66,9 @@ class RestoreRun {
                                store_.url(), names->size(), names->front()));
     }
     if (a_.all) return restore_all(*names, output);
-    TRY_ASSIGN(const std::string live_name, a_.in_place ? live_name_of(base) : std::string());
-    TRY(restore_one(backup::Archive(store_, ""), a_.in_place ? live_name : output));
+    TRY_ASSIGN(const std::string name,
+               a_.in_place ? live_name_of(base) : output.substr(output.rfind('/') + 1));
+    TRY(restore_one(backup::Archive(store_, ""), parent_directory(output), name));
     return true;
   }
 
@@ -81,10 +86,9 @@ class RestoreRun {
     bool succeeded = true;
     std::size_t found = 0;
     for (const std::string& name : names) {
-      const std::string path = directory + "/" + name;
-      const bool kept = is_kept(path);
-      const Result<void> done =
-          kept ? Result<void>() : restore_one(backup::Archive(store_, name), a_.in_place ? name : path, name);
+      const Result<void> done = is_kept(directory + "/" + name)
+                                    ? Result<void>()
+                                    : restore_one(backup::Archive(store_, name), directory, name);
       if (done.has_error() &&
           (done.error().code == Errc::unavailable || done.error().code == Errc::cancelled))
         return done.error();
@@ -97,9 +101,9 @@ class RestoreRun {
     return succeeded && found != 0;
   }
 
-  /// `destination` is a path, or the name of a live database. `tree_name` is set with --all.
-  Result<void> restore_one(const backup::Archive& archive, const std::string& destination,
-                           const std::string& tree_name = "") {
+  /// Writes `name` below `directory`, or with --in-place replaces the live database `name`.
+  Result<void> restore_one(const backup::Archive& archive, const std::string& directory,
+                           const std::string& name) {
     TRY_ASSIGN(const backup::RestorePlan plan, backup::RestorePlanner(archive, options_.target).plan());
     if (plan.point.is_deletion()) {
       const bool skips = a_.all || a_.if_replica_exists;
@@ -107,32 +111,15 @@ class RestoreRun {
                              skips ? "it was not restored" : "restoring its last content"));
       if (skips) return {};
     }
-    if (a_.in_place) return rewind(archive, destination);
-    if (!tree_name.empty()) TRY(make_directories(destination, tree_name));
-    TRY_ASSIGN(const auto file, RestoredFile::open(destination, archive.url(), a_.force));
+    if (a_.in_place) return rewind(archive, name);
+    if (a_.all) TRY(real_file_system().make_directories(directory));
+    const RestoredFile::Options output{directory, name, archive.url(), a_.force};
+    TRY_ASSIGN(const auto file, RestoredFile::open(output, tree_));
     TRY_ASSIGN(const backup::Replayed replayed, replay_with_progress(archive, options_, file->partial()));
     const auto& origin = replayed.point.origin;
     TRY(file->publish(origin ? std::optional(origin->attributes) : std::nullopt));
-    print_line(fmt::format("restored {} as of {}", destination, format_utc(replayed.point.timestamp_ms)));
-    return {};
-  }
-
-  /// Creates the directories above `path`, which ends in `name`, with their recorded owners and modes.
-  Result<void> make_directories(const std::string& path, const std::string& name) const {
-    const std::string root = path.substr(0, path.size() - name.size());
-    TRY(real_file_system().make_directories(root));
-    for (std::size_t slash = name.find('/'); slash != std::string::npos; slash = name.find('/', slash + 1)) {
-      const std::string directory = root + name.substr(0, slash);
-      const auto entry = tree_.find(name.substr(0, slash));
-      const bool is_recorded = entry != tree_.end() && entry->second.type == storage::EntryType::directory;
-      if (::mkdir(directory.c_str(), is_recorded ? 0700 : 0777) != 0) {
-        if (errno != EEXIST) return errno_error("create " + directory, errno);
-      } else if (is_recorded) {
-        const confined::Path created{AT_FDCWD, directory, true};
-        (void)confined::chmod(created, entry->second.mode | 0700);
-        if (::geteuid() == 0) (void)confined::chown(created, entry->second.uid, entry->second.gid);
-      }
-    }
+    print_line(
+        fmt::format("restored {}/{} as of {}", directory, name, format_utc(replayed.point.timestamp_ms)));
     return {};
   }
 
@@ -180,10 +167,12 @@ class RestoreRun {
     TRY(replayed);
     TRY_ASSIGN(const std::string undo, pin_current_state(name));
     const auto& origin = replayed->point.origin;
-    const bool is_private = !origin || (origin->attributes.mode & S_IROTH) == 0;
-    TRY(expect_ok(primary_->post_file(
-        fmt::format("/v1/databases/{}/import?replace=1&private={:d}", net::percent_encode(name), is_private),
-        temporary.path())));
+    // These apply only if the database has been deleted.
+    std::string target = "/v1/databases/" + net::percent_encode(name) + "/import?replace=1&private=1";
+    if (origin)
+      target += fmt::format("&owner={}:{}&mode={:o}", origin->attributes.uid, origin->attributes.gid,
+                            origin->attributes.mode);
+    TRY(expect_ok(primary_->post_file(target, temporary.path())));
     print_line(fmt::format("restored {} in place as of {}", name, format_utc(replayed->point.timestamp_ms)));
     if (!undo.empty()) print_line(undo);
     return {};
@@ -207,7 +196,9 @@ std::string check_timestamp(const std::string& text) {
 }
 
 std::string check_backup_txid(const std::string& text) {
-  return parse_hex(text) ? "" : "'" + text + "' is not 16 hex digits; see `sluice backup list --points`";
+  return parse_backup_txid(text)
+             ? ""
+             : "'" + text + "' is neither decimal nor 16 hex digits; see `sluice backup list --points`";
 }
 
 }  // namespace

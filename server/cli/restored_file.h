@@ -5,6 +5,7 @@
 #include <string>
 
 #include "backup/restore/partial_file.h"
+#include "storage/manifest/manifest_format.h"
 
 namespace sluice::server {
 
@@ -12,10 +13,16 @@ namespace sluice::server {
 /// name only once it is verified.
 class RestoredFile {
  public:
-  /// Errc::exists if `path` or one of its side files exists and `force` is false. Errc::in_use if another
-  /// process is restoring to `path`.
-  static Result<std::unique_ptr<RestoredFile>> open(const std::string& path, const std::string& source_url,
-                                                    bool force);
+  struct Options {
+    std::string directory;  ///< chosen by the operator
+    std::string name;  ///< below `directory`. It may come from a user, so no link in it is followed (I12)
+    std::string source_url;
+    bool force = false;
+  };
+  /// Creates the missing directories of the name, with their attributes in `tree`. Errc::exists if the file
+  /// or one of its side files exists and `force` is false. Errc::in_use if another process is restoring it.
+  static Result<std::unique_ptr<RestoredFile>> open(const Options& options,
+                                                    const storage::ManifestEntries& tree);
   /// Removes the hidden file, unless a later run can resume from it.
   ~RestoredFile();
 
@@ -24,11 +31,15 @@ class RestoredFile {
   Result<void> publish(const std::optional<backup::Attributes>& attributes);
 
  private:
-  RestoredFile(std::string path, bool force) : path_(std::move(path)), force_(force) {}
+  RestoredFile() = default;
+  Result<void> make_directories(const std::string& root, const std::string& name,
+                                const storage::ManifestEntries& tree) const;
+  Result<void> check_output() const;
+  Result<void> lock(const std::string& hidden);
 
-  const std::string path_;
-  const bool force_;
-  std::unique_ptr<FileSystem> directory_;
+  std::unique_ptr<FileSystem> files_;
+  std::string path_;
+  bool force_ = false;
   UniqueFd locked_;
   std::optional<backup::PartialFile> partial_;
 };

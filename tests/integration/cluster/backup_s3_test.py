@@ -5,6 +5,7 @@ import filecmp
 import os
 import signal
 import subprocess
+import time
 
 from backup_case import COMPACTING, FAST, BackupCase, add_rows, dump, execute, now
 from cases import BINARY, as_root, connect, wait_same_position, wait_until
@@ -65,7 +66,8 @@ class LitestreamCase(S3Case):
         node = self.backed_up(extra=[*FAST, "--backup", f"file://{self.directory}"])
         execute(node.path("app.db"), LARGE.format(9))  # more than one part
         history = self.write_history(node, pause=0.35)
-        add_rows(node.path("app.db"))  # Litestream refuses a time after the last upload
+        time.sleep(0.7)  # Litestream refuses a time after the last upload, which SeaweedFS rounds down to a second
+        add_rows(node.path("app.db"))
 
         def check(states):
             latest = dump(node.path("app.db"))
@@ -172,6 +174,18 @@ class Store(S3Case):
         proxy.heal()
         wait_until(lambda: self.backup_status(node)["lag_ms"] == 0, 60, "the backup catches up")
         self.assertEqual(self.restored("a b/ü+&=%25%3F.db"), dump(node.path(name)))
+
+    def test_readers_of_the_history_share_one_timeout(self):
+        proxy = self.proxy()
+        node = self.backed_up()
+        (moment, content), = self.write_history(node, 1)
+        proxy.stall()
+        readers = [subprocess.Popen([*DIE_WITH_PARENT, "cat", node.path(f".history/{moment}/{number}.db")], stderr=subprocess.DEVNULL) for number in range(20)]
+        self.addCleanup(proxy.heal)
+        wait_until(lambda: all(reader.poll() == 1 for reader in readers), 100, "all readers fail", interval=0.1)
+        proxy.heal()
+        wait_until(lambda: os.path.exists(node.path(f".history/{moment}/app.db")), 30, "the history is back", interval=0.1)
+        self.assertEqual(dump(node.path(f".history/{moment}/app.db")), content)
 
     def test_interrupted_restore_resumes(self):
         node = self.node("primary")

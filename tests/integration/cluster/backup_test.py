@@ -15,7 +15,7 @@ import time
 
 from backup_case import COMPACTING, FAST, BackupCase, add_rows, dump, execute, now
 from cases import BINARY, OTHER_USER, USER, as_root, as_user, connect, count, wait_same_position, wait_until
-from nodes import detach, fill_disk, small_disk
+from nodes import SupervisedNode, detach, fill_disk, small_disk
 
 
 def attributes(path):
@@ -68,6 +68,7 @@ class Restore(BackupCase):
         self.assertIn("--force", self.sluice("restore", "-o", path, self.url("app.db"), code=1)[1])
         self.sluice("restore", "-o", path, "--if-db-not-exists", "file:///missing/app.db")
         self.sluice("restore", "-o", path + "2", "--if-replica-exists", self.url("other.db"))
+        self.sluice("restore", "-o", path + "2", "--if-replica-exists", "file:///not/mounted/app.db", code=3)
         self.assertIn("no backup", self.sluice("restore", "-o", path + "2", self.url("other.db"), code=1)[1])
         self.assertIn("--all", self.sluice("restore", "-o", path + "2", self.url(), code=1)[1])
         self.file("out/app.db-wal", "stale")
@@ -95,6 +96,33 @@ class Restore(BackupCase):
         self.assertEqual(reader.value("SELECT count(*) FROM t"), 50)
         self.sluice("restore", "--in-place", "--url", primary.url, "--timestamp", out.split()[-1], self.url("app.db"))
         self.assertEqual(count(primary.path("app.db")), 5)
+
+    def test_deleted_database_returns_in_place_with_its_owner(self):
+        node = self.backed_up()
+        os.mkdir(node.path("private"), 0o700)
+        path = node.path("private/app.db")
+        content = add_rows(path)
+        with as_root():
+            os.chown(path, OTHER_USER, OTHER_USER)
+            os.chmod(path, 0o664)
+            self.sync(node)
+            shutil.rmtree(node.path("private"))
+            self.assertIn("--in-place", self.sluice("restore", "-o", node.path("app.db"), self.url("private/app.db"), code=1)[1])
+            self.sluice("restore", "--in-place", "--url", node.url, self.url("private/app.db"))
+            self.assertEqual(attributes(path), (OTHER_USER, OTHER_USER, 0o664))
+            self.assertEqual(attributes(node.path("private")), (OTHER_USER, OTHER_USER, 0o700))
+        self.assertEqual(dump(path), content)
+
+    def test_all_follows_no_link_in_the_output(self):
+        node = self.backed_up()
+        os.mkdir(node.path("sub"))
+        self.write_history(node, 1, "sub/app.db")
+        output, victim = (os.path.join(self.root, name) for name in ("out", "victim"))
+        os.mkdir(output)
+        os.mkdir(victim)
+        os.symlink(victim, os.path.join(output, "sub"))
+        self.assertIn("is a link", self.sluice("restore", "--all", "--force", "-o", output, self.url(), code=1)[1])
+        self.assertEqual(os.listdir(victim), [])
 
     def test_terminal_shows_a_progress_bar(self):
         self.write_history(self.backed_up(), 1)
@@ -128,7 +156,6 @@ class Uploads(BackupCase):
         self.sync(node)
         requests = self.backup_status(node)["requests"]
         time.sleep(0.5)
-        self.sync(node)
         self.assertEqual(self.backup_status(node)["requests"], requests)
         self.assertEqual(self.backup_status(node)["lag_ms"], 0)
 
@@ -191,6 +218,14 @@ class Uploads(BackupCase):
             self.assertEqual(self.restored(), content)
             self.sluice("backup", "verify", self.url())
             self.sluice("backup", "verify", "--url", node.url)
+
+    def test_sync_notices_an_emptied_store(self):
+        node = self.backed_up()
+        content = self.write_history(node, 2)[-1][1]
+        with as_root():
+            shutil.rmtree(f"{self.directory}/app.db")
+        self.sync(node)
+        self.assertEqual(self.restored(), content)
 
     def test_refused_commit_is_never_a_restore_point(self):
         primary = self.backed_up(extra=["--backup-interval", "10ms", "--sync", "2", "--sync-timeout", "500ms"])
@@ -295,6 +330,30 @@ class Recovery(BackupCase):
         node.wait_ready()
         self.assertEqual(dump(node.path("app.db")), content)
 
+    def test_encrypted_databases_are_replicated_after_a_recovery(self):
+        def sqlcipher(path, script):
+            return subprocess.check_output(["sqlcipher", path, f"PRAGMA key='secret'; {script}"], text=True, timeout=60).split()[-1:]
+
+        nodes = self.elected_pair(extra=["--backup", self.url(), *FAST], ttl="2s")
+        modes = ("wal", "delete")
+        for mode in modes:
+            sqlcipher(nodes[0].path(mode), f"PRAGMA journal_mode={mode}; CREATE TABLE t(x); INSERT INTO t VALUES(7)")
+        self.sync(nodes[0])
+        for node in nodes:
+            self.wipe(node)
+        for node in nodes:
+            node.start()
+        primary = wait_until(lambda: next((node for node in nodes if node.is_primary()), None), 60, nodes[0].log_tail)
+        replica, = (node for node in nodes if node is not primary)
+        for mode in modes:
+            wait_same_position(primary, replica, mode)
+            self.assertEqual(sqlcipher(replica.path(mode), "SELECT x FROM t"), ["7"])
+            sqlcipher(primary.path(mode), "UPDATE t SET x = 8")
+            self.sync(primary)
+            output = self.output()
+            self.sluice("restore", "-o", output, self.url(mode))
+            self.assertEqual(sqlcipher(output, "SELECT x FROM t"), ["8"])
+
     def test_second_store_replaces_a_corrupt_one(self):
         second = os.path.join(self.root, "second")
         node = self.backed_up(extra=[*FAST, "--backup", f"file://{second}"])
@@ -370,7 +429,9 @@ class History(BackupCase):
                 self.assertEqual(raised.exception.errno, errno.EROFS)
 
     def test_hot_restart_keeps_backup_and_history(self):
-        node = self.backed_up(extra=[*FAST, "--hot-restart"])
+        node = SupervisedNode(BINARY, self.root, "primary", extra=["--backup", self.url(), *FAST])
+        self.addCleanup(node.close)
+        node.start()
         (moment, content), = self.write_history(node, 1)
         past = node.path(f".history/{moment}/app.db")
         self.assertEqual(dump(past), content)
