@@ -33,7 +33,7 @@ class HistoryView final : public fuse::HistorySource {
   /// Runs `request`, unless a request to `store` has just failed. Otherwise each of many waiting readers
   /// would wait for a timeout of its own, and the kernel lets no signal end that wait.
   template <class Request>
-  auto unless_down(const backup::ObjectStore& store, Request request) -> decltype(request()) EXCLUDES(mutex_);
+  auto unless_down(const backup::ObjectStore& store, Request request) -> decltype(request());
   void apply_current_permissions(const std::string& path, fuse::HistoryEntry& entry) const;
 
   const storage::Manifest& manifest_;
