@@ -148,9 +148,10 @@ CatchUpPlan plan_catch_up(const Record& record, const QuorumRules& rules, const 
                           const std::vector<Member>& silent) {
   CatchUpPlan result;
   find_lacking(record, answers, result);
-  result.all_empty = silent.empty() && std::ranges::all_of(answers, [](const Answer& a) {
-                       return a.promise.databases.empty();
-                     });
+  // Without a record, the members that have the data may be unknown to this node.
+  result.all_empty =
+      !record.members.empty() && silent.empty() &&
+      std::ranges::all_of(answers, [](const Answer& a) { return a.promise.databases.empty(); });
   if (rules.copies == 1)
     judge_in_sync(record, answers, silent, result);
   else

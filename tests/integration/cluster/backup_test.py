@@ -15,6 +15,7 @@ import time
 
 from backup_case import COMPACTING, FAST, BackupCase, add_rows, dump, execute, now
 from cases import BINARY, OTHER_USER, USER, as_root, as_user, connect, count, wait_same_position, wait_until
+from cluster_nodes import ClusterNode, Etcd, Loopback
 from nodes import SupervisedNode, detach, fill_disk, small_disk
 
 
@@ -64,7 +65,7 @@ class Restore(BackupCase):
         node.stop()
         folder = os.path.join(self.root, "out")
         os.mkdir(folder)
-        path = self.file("out/app.db", "precious")
+        path = self.file("out/app.db", "an existing file")
         self.assertIn("--force", self.sluice("restore", "-o", path, self.url("app.db"), code=1)[1])
         self.sluice("restore", "-o", path, "--if-db-not-exists", "file:///missing/app.db")
         self.sluice("restore", "-o", path + "2", "--if-replica-exists", self.url("other.db"))
@@ -329,6 +330,35 @@ class Recovery(BackupCase):
         node.start()
         node.wait_ready()
         self.assertEqual(dump(node.path("app.db")), content)
+
+    def test_quorum_cluster_recovers_only_once_the_members_have_answered(self):
+        network = Loopback(3)
+        store = Etcd(network, self.root)
+        self.addCleanup(store.kill)
+        store.start()
+        flags = ["--backup", self.url(), *FAST, "--lease-ttl", "2s", "--sync", "quorum", "--sync-members", "3"]
+        nodes = [ClusterNode(BINARY, self.root, network, store, number, flags) for number in range(3)]
+        for node in nodes:
+            self.addCleanup(node.close)
+
+        def start_first_alone():
+            nodes[0].start()
+            wait_until(lambda: nodes[0].status()["election"]["state"] == "stale", 60, nodes[0].log_tail)
+
+        start_first_alone()
+        nodes[0].stop()
+        nodes[0].extra += ["--members", ",".join(node.url for node in nodes)]
+        for recovering in (False, True):
+            start_first_alone()
+            for node in nodes[1:]:
+                node.start()
+            primary = wait_until(lambda: next((node for node in nodes if node.is_primary()), None), 60, nodes[0].log_tail)
+            wait_until(lambda: len(primary.status()["election"]["members"]) == 3, 60, "all nodes are members")
+            add_rows(primary.path("app.db"))
+            self.assertEqual(count(primary.path("app.db")), 100 if recovering else 50)
+            self.sync(primary)
+            for node in nodes:
+                self.wipe(node)
 
     def test_encrypted_databases_are_replicated_after_a_recovery(self):
         def sqlcipher(path, script):
