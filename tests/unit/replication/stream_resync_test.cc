@@ -207,10 +207,12 @@ TEST(StreamResync, ReplicaOfVersion1IsSentEverything) {
 
 class HostileSummary : public ::testing::Test {
  protected:
-  HostileSummary() : primary_(options()), db_(primary_.database("a.db")) {
-    db_.commit(3000, 0);
-    db_.rebase();
-    peer_.greet();
+  HostileSummary() : primary_(options()), db_(filled(primary_.database("a.db"))) { peer_.greet(); }
+  /// Runs before the peer connects, because the primary drops a peer that stays silent.
+  static TestDatabase& filled(TestDatabase& database) {
+    database.commit(3000, 0);
+    database.rebase();
+    return database;
   }
   static PublisherOptions options() {
     PublisherOptions options = quick();
