@@ -43,6 +43,11 @@ backup:
   # url: s3://my-bucket/prod         # or file:///mnt/backup/sluice, or a list; the same on all nodes
   interval: 1s
   retention: 7d              # how far back a restore can go; 0 never deletes an object
+  snapshot-interval: 24h     # time between full copies of a database that changes
+  compaction-intervals: 30s,5m,1h
+  l0-retention: 5m           # how far back every upload is a restore point
+  verify-interval: 24h       # time between trial restores
+  stop-timeout: 30s          # how long a stopping node tries to upload its last commits
 
 replica:
   writes: reject             # a write on a replica gets SQLITE_READONLY (reject) or SQLITE_BUSY (wait)
