@@ -6,6 +6,8 @@
 //   126  the application given in `mount … -- APP` cannot be executed
 //   127  the application was not found
 //   else the application's exit status, or 128 + n if signal n killed it
+#include <malloc.h>
+
 #include <CLI/CLI.hpp>
 #include <algorithm>
 #include <cstdio>
@@ -16,7 +18,16 @@
 namespace sluice::server {
 namespace {
 
+// The threads of a node or a restore free each other's buffers. With glibc's default of eight arenas per CPU,
+// every arena would stay at its peak size.
+void bound_heap() {
+  ::mallopt(M_ARENA_MAX, 2);
+  ::mallopt(M_MMAP_THRESHOLD, 1 << 20);  // large buffers go back to the system when they are freed
+  ::mallopt(M_TRIM_THRESHOLD, 8 << 20);  // keep small ones: reusing a trimmed page costs page faults
+}
+
 int run(int argc, char** argv) {
+  bound_heap();
   std::vector<std::string> arguments(argv + 1, argv + argc);
   std::vector<std::string> application;
   // For other commands, "--" ends the options, so that a name can begin with a dash.

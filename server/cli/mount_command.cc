@@ -1,6 +1,5 @@
 // `sluice mount`: loads the configuration, runs the node and the application, and handles signals.
 #include <fcntl.h>
-#include <malloc.h>
 #include <poll.h>
 #include <sched.h>
 #include <sys/resource.h>
@@ -313,14 +312,6 @@ int report_failed_start(const Error& error) {
   return error.code == Errc::invalid_argument ? kExitUsage : kExitFailure;
 }
 
-// A node has about thirty threads, which free each other's buffers. With glibc's default of eight arenas per
-// CPU, every arena would stay at its peak size.
-void bound_heap() {
-  ::mallopt(M_ARENA_MAX, 2);
-  ::mallopt(M_MMAP_THRESHOLD, 1 << 20);  // large buffers go back to the system when they are freed
-  ::mallopt(M_TRIM_THRESHOLD, 8 << 20);  // keep small ones: reusing a trimmed page costs page faults
-}
-
 // Open databases take a handful of descriptors each, and the usual soft limit is for programs that use
 // select(2).
 void raise_file_limit() {
@@ -429,7 +420,6 @@ int run_mount(const MountArguments& arguments) {
     }
     link = std::move(*store);
   }
-  bound_heap();
   const ServiceManager service_manager;
   auto signals = Signals::create();
   if (signals.has_error()) {
