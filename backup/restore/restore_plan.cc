@@ -46,7 +46,8 @@ Result<RestorePlan> RestorePlanner::plan_once() {
   if (catalog.empty()) return make_error(Errc::not_found, "there is no backup at " + archive_.url());
   Txid txid = catalog.head();
   for (const Object& object : corrupt_) catalog.remove(object);
-  if (const auto* time = std::get_if<AtTime>(&target_)) {
+  const auto* const time = std::get_if<AtTime>(&target_);
+  if (time != nullptr) {
     TRY_ASSIGN(txid, find_time(catalog, time->timestamp_ms));
   } else if (const auto* wanted = std::get_if<Txid>(&target_)) {
     txid = *wanted;
@@ -59,6 +60,15 @@ Result<RestorePlan> RestorePlanner::plan_once() {
   RestorePlan planned;
   planned.objects = catalog.plan(txid);
   if (planned.objects.empty()) return unreachable(catalog, txid);
+  // Litestream 0.5.10 reads a snapshot from the live WAL, so it can include commits after its TXID.
+  while (time != nullptr && planned.objects.front().level == kSnapshotLevel) {
+    TRY_ASSIGN(const RestorePoint snapshot, read_point(planned.objects.front()));
+    if (snapshot.timestamp_ms <= time->timestamp_ms) break;
+    catalog.remove(planned.objects.front());
+    std::vector<Object> without = catalog.plan(txid);
+    if (without.empty()) break;
+    planned.objects = std::move(without);
+  }
   TRY_ASSIGN(planned.point, read_point(planned.objects.back()));
   return planned;
 }

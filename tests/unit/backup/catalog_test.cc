@@ -114,6 +114,27 @@ TEST_F(BackupTest, PinnedPointSurvivesCompaction) {
   EXPECT_TRUE(restored(AtTime{time_ms}) == pinned);
 }
 
+TEST_F(BackupTest, RestoreAvoidsASnapshotThatLitestreamTookAfterTheRequestedTime) {
+  const Image first = changed({}, 4, 1);
+  const Image second = changed(first, 4, 2);
+  const auto write = [this](int level, unsigned min, unsigned max, std::int64_t time_ms, const Image& image) {
+    const RestorePoint point{Txid(max), time_ms, image.page_size, image.pages(), std::nullopt};
+    const auto add_pages = [&image](ltx::Encoder& encoder) -> Result<void> {
+      for (std::uint32_t i = 0; i < image.pages(); ++i)
+        TRY(encoder.add_page(Pgno(i + 1),
+                             ByteView(image.bytes).subspan(i * image.page_size, image.page_size)));
+      return {};
+    };
+    ASSERT_TRUE(archive_.write(level, Txid(min), point, add_pages).has_value());
+  };
+  write(0, 1, 1, 1000, first);
+  write(0, 2, 2, 1500, first);
+  write(kSnapshotLevel, 1, 2, 2900, second);
+  write(0, 3, 3, 3000, second);
+  EXPECT_TRUE(restored(AtTime{2000}) == first);
+  EXPECT_TRUE(restored(AtTime{3000}) == second);
+}
+
 TEST_F(BackupTest, CatchingUpKeepsOnePointPerInterval) {
   commit_and_upload(node_);
   std::vector<std::pair<std::int64_t, Image>> states;
