@@ -7,7 +7,6 @@
 #include <algorithm>
 #include <array>
 #include <boost/asio/buffer.hpp>
-#include <boost/asio/generic/stream_protocol.hpp>
 #include <boost/asio/io_context.hpp>
 #include <boost/asio/write.hpp>
 #include <boost/beast/http/empty_body.hpp>
@@ -18,12 +17,9 @@
 #include <vector>
 
 #include "base/mutex.h"
+#include "net/socket/socket.h"
 
 namespace sluice::net {
-
-namespace asio = boost::asio;
-using asio::generic::stream_protocol;
-
 namespace {
 
 constexpr std::size_t kMaxHead = 16 * 1024;
@@ -60,7 +56,7 @@ Result<Addresses> look_up(const HostPort& endpoint) {
 
 // Keeps a peer's control characters out of the log.
 std::string printable(std::string_view text) {
-  std::string out(text.substr(0, 200));
+  std::string out(text.substr(0, 400));
   std::replace_if(
       out.begin(), out.end(), [](char c) { return c < 0x20 || c > 0x7e; }, '?');
   return out;
@@ -79,39 +75,43 @@ Result<void> check_upgrade_answer(std::string_view head) {
     return make_error(Errc::protocol, fmt::format("the peer does not speak HTTP: '{}'",
                                                   printable(head.substr(0, head.find('\r')))));
   const auto& response = parser.get();
-  const std::string status = fmt::format("{} {}", response.result_int(), printable(response.reason()));
+  std::string status = fmt::format("{} {}", response.result_int(), printable(response.reason()));
+  if (const auto reason = response["Sluice-Error"]; !reason.empty()) status += ": " + printable(reason);
   if (response.result() == http::status::unauthorized || response.result() == http::status::forbidden)
-    return make_error(Errc::unavailable, "the primary refuses this node's token (" + status +
-                                             "); give all nodes the same token file");
+    return make_error(Errc::unavailable, "the node refuses this node's token or certificate: " + status);
   if (response.result() != http::status::switching_protocols)
-    return make_error(Errc::unavailable, "the primary refuses the stream: " + status);
+    return make_error(Errc::unavailable, "the node refuses the stream: " + status);
   if (!boost::beast::iequals(response[http::field::upgrade], "sluice"))
     return make_error(Errc::protocol, "the peer switched to a protocol other than sluice");
   return {};
 }
 
 struct Dialer::Impl {
-  Impl(EventLoop& event_loop, HostPort where, std::string secret, Resolve resolver)
+  Impl(EventLoop& event_loop, std::string node_url, std::string endpoint_path, Credentials secrets,
+       Resolve resolver)
       : loop(event_loop),
-        endpoint(std::move(where)),
-        token(std::move(secret)),
+        url(std::move(node_url)),
+        path(std::move(endpoint_path)),
+        credentials(std::move(secrets)),
         resolve(std::move(resolver)),
-        socket(event_loop.context()),
+        socket(tcp::socket(event_loop.context())),
         deadline(event_loop),
         share(event_loop) {}
 
   EventLoop& loop;
-  const HostPort endpoint;
-  const std::string token;
+  const std::string url;
+  const std::string path;
+  const Credentials credentials;
+  HostPort endpoint;
   const Resolve resolve;
-  stream_protocol::socket socket;
+  Socket socket;
   Timer deadline;
   Timer share;  ///< of the address that is being tried
   MonotonicTime until{};
   std::size_t trying = 0;  ///< which address
   Done done;               // empty: finished
   std::shared_ptr<Lookup> lookup;
-  std::vector<stream_protocol::endpoint> endpoints;
+  std::vector<tcp::endpoint> endpoints;
   std::string request;
   std::string answer;
   std::array<char, 4096> buffer{};
@@ -119,8 +119,8 @@ struct Dialer::Impl {
   std::string where() const { return endpoint.to_string(); }
 };
 
-Dialer::Dialer(EventLoop& loop, HostPort endpoint, std::string token, Resolve resolve)
-    : impl_(std::make_unique<Impl>(loop, std::move(endpoint), std::move(token),
+Dialer::Dialer(EventLoop& loop, std::string url, std::string path, Credentials credentials, Resolve resolve)
+    : impl_(std::make_unique<Impl>(loop, std::move(url), std::move(path), std::move(credentials),
                                    resolve ? std::move(resolve) : Resolve(look_up))) {}
 
 Dialer::~Dialer() {
@@ -129,6 +129,10 @@ Dialer::~Dialer() {
 
 void Dialer::start(Duration timeout, Done done) {
   impl_->done = std::move(done);
+  auto address = node_address(impl_->url, impl_->credentials);
+  if (address.has_error())
+    return impl_->deadline.start(Duration::zero(), [this, error = address.error()] { finish(error); });
+  impl_->endpoint = std::move(*address);
   impl_->until = monotonic_now() + timeout;
   impl_->deadline.start(timeout, [this] {
     finish(make_error(Errc::deadline, fmt::format("{} did not answer in time", impl_->where())));
@@ -144,11 +148,14 @@ void Dialer::cancel() {
     MutexLock lock(impl_->lookup->mutex);
     impl_->lookup->done = nullptr;
   }
-  boost::system::error_code ignored;
-  impl_->socket.close(ignored);
+  impl_->socket.close();
 }
 
-void Dialer::finish(Result<Upgraded> result) {
+void Dialer::fail(const std::string& cause) {
+  finish(make_error(Errc::unavailable, impl_->where() + ": " + cause));
+}
+
+void Dialer::finish(Result<Transport> result) {
   if (!impl_->done) return;
   const auto self = shared_from_this();
   const Done done = std::exchange(impl_->done, nullptr);
@@ -166,8 +173,11 @@ void Dialer::resolve() {
         const auto self = weak.lock();
         if (!self || !self->impl_->done) return;
         if (found.has_error()) return self->finish(found.error());
-        for (const Address& address : *found)
-          self->impl_->endpoints.emplace_back(&address.bytes, address.size);
+        for (const Address& address : *found) {
+          tcp::endpoint& endpoint = self->impl_->endpoints.emplace_back();
+          std::memcpy(endpoint.data(), &address.bytes,
+                      std::min<std::size_t>(address.size, endpoint.capacity()));
+        }
         self->connect(0);
       });
     };
@@ -183,8 +193,6 @@ void Dialer::connect(std::size_t index) {
   if (index >= impl_->endpoints.size()) {
     return finish(make_error(Errc::unavailable, fmt::format("host {} has no address", impl_->endpoint.host)));
   }
-  boost::system::error_code ignored;
-  impl_->socket.close(ignored);
   impl_->trying = index;
   const std::size_t left = impl_->endpoints.size() - index;
   if (left > 1) {
@@ -192,35 +200,42 @@ void Dialer::connect(std::size_t index) {
     impl_->share.start(std::max<Duration>(all / left, Duration::zero()),
                        [this, index] { connect(index + 1); });
   }
-  // Asio does not set SOCK_CLOEXEC, and the application must not inherit this socket.
-  const auto& endpoint = impl_->endpoints[index];
-  UniqueFd fd(::socket(endpoint.protocol().family(), SOCK_STREAM | SOCK_CLOEXEC, 0));
-  impl_->socket.assign(endpoint.protocol(), fd.get(), ignored);
-  if (!ignored) fd.release();
-  impl_->socket.async_connect(
+  impl_->socket.open(impl_->endpoints[index].protocol());
+  impl_->socket.tcp_socket().async_connect(
       impl_->endpoints[index], [self = shared_from_this(), index](const boost::system::error_code& error) {
         if (!self->impl_->done || self->impl_->trying != index) return;
         self->impl_->share.cancel();
-        if (!error) return self->send_request();
+        if (!error) return self->handshake();
         if (index + 1 < self->impl_->endpoints.size()) return self->connect(index + 1);
         self->finish(make_error(Errc::unavailable, fmt::format("cannot connect to {}: {}",
                                                                self->impl_->where(), error.message())));
       });
 }
 
+void Dialer::handshake() {
+  if (!impl_->credentials.tls) return send_request();
+  impl_->socket.async_handshake(
+      impl_->credentials.tls->connect(impl_->socket.tcp_socket().native_handle(), impl_->endpoint.host),
+      [self = shared_from_this()](const error_code& error, std::size_t) {
+        if (!self->impl_->done) return;
+        if (error) return self->fail(self->impl_->socket.describe(error));
+        self->send_request();
+      });
+}
+
 void Dialer::send_request() {
   impl_->request = fmt::format(
-      "GET /v1/stream HTTP/1.1\r\nHost: {}\r\nConnection: Upgrade\r\nUpgrade: sluice\r\nSluice-Protocol: "
+      "GET {} HTTP/1.1\r\nHost: {}\r\nConnection: Upgrade\r\nUpgrade: sluice\r\nSluice-Protocol: "
       "1\r\n",
-      impl_->where());
-  if (!impl_->token.empty()) impl_->request += "Authorization: Bearer " + impl_->token + "\r\n";
+      impl_->path, impl_->where());
+  if (const std::string& token = impl_->credentials.token; !token.empty())
+    impl_->request += "Authorization: Bearer " + token + "\r\n";
   impl_->request += "\r\n";
   asio::async_write(impl_->socket, asio::buffer(impl_->request),
                     [self = shared_from_this()](const boost::system::error_code& error, std::size_t) {
                       if (!self->impl_->done) return;
                       if (!error) return self->read_answer();
-                      self->finish(make_error(Errc::unavailable,
-                                              fmt::format("{}: {}", self->impl_->where(), error.message())));
+                      self->fail(self->impl_->socket.describe(error));
                     });
 }
 
@@ -247,11 +262,7 @@ void Dialer::read_answer() {
 void Dialer::handle_answer(std::size_t head_size) {
   const auto granted = check_upgrade_answer(std::string_view(impl_->answer).substr(0, head_size));
   if (granted.has_error()) return finish(with_context(impl_->where(), granted.error()));
-  boost::system::error_code error;
-  UniqueFd socket(impl_->socket.release(error));
-  if (error) return finish(make_error(Errc::internal, "taking over the socket: " + error.message()));
-  const ByteView early = as_bytes(std::string_view(impl_->answer).substr(head_size));
-  finish(make_tcp_stream(std::move(socket), Bytes(early.begin(), early.end())));
+  finish(impl_->socket.release(as_bytes(std::string_view(impl_->answer).substr(head_size))));
 }
 
 }  // namespace sluice::net

@@ -1,4 +1,5 @@
-// Opens a replication stream to a node: name lookup, TCP connection, HTTP upgrade. Loop thread only.
+// Opens an upgraded connection to a node: name lookup, TCP connection, TLS handshake, HTTP upgrade. Loop
+// thread only.
 #pragma once
 
 #include <sys/socket.h>
@@ -10,19 +11,18 @@
 
 #include "base/async.h"
 #include "base/errors.h"
-#include "net/stream.h"
-#include "net/url.h"
+#include "net/credentials.h"
+#include "net/transport.h"
 
 namespace sluice::net {
 
-/// Checks that an untrusted HTTP response header grants the upgrade. Errc::unavailable if the node refuses;
-/// Errc::protocol if the peer is not a Sluice node.
+/// Checks that an untrusted HTTP response header grants the upgrade. Errc::unavailable, with the node's
+/// reason, if it refuses; Errc::protocol if the peer is not a Sluice node.
 Result<void> check_upgrade_answer(std::string_view head);
 
 class Dialer : public std::enable_shared_from_this<Dialer> {
  public:
-  using Upgraded = std::unique_ptr<Stream>;
-  using Done = std::function<void(Result<Upgraded>)>;
+  using Done = std::function<void(Result<Transport>)>;
 
   struct Address {
     sockaddr_storage bytes;
@@ -32,8 +32,8 @@ class Dialer : public std::enable_shared_from_this<Dialer> {
   /// Blocks; called on a thread of its own.
   using Resolve = std::function<Result<Addresses>(const HostPort&)>;
 
-  /// `resolve` defaults to getaddrinfo.
-  Dialer(EventLoop& loop, HostPort endpoint, std::string token, Resolve resolve = {});
+  /// `url` is the node's, and `path` that of the endpoint to upgrade. `resolve` defaults to getaddrinfo.
+  Dialer(EventLoop& loop, std::string url, std::string path, Credentials credentials, Resolve resolve = {});
   ~Dialer();
 
   /// Calls `done` once within `timeout`, unless cancelled. Tries the host's addresses in order and gives each
@@ -45,10 +45,12 @@ class Dialer : public std::enable_shared_from_this<Dialer> {
   struct Impl;
   void resolve();
   void connect(std::size_t index);
+  void handshake();
   void send_request();
   void read_answer();
   void handle_answer(std::size_t head_size);
-  void finish(Result<Upgraded> result);
+  void fail(const std::string& cause);
+  void finish(Result<Transport> result);
 
   std::unique_ptr<Impl> impl_;
 };

@@ -205,6 +205,7 @@ class CurlClient final : public HttpClient {
     if (code == CURLE_PEER_FAILED_VERIFICATION || code == CURLE_SSL_CACERT_BADFILE ||
         code == CURLE_SSL_CERTPROBLEM)
       why += "; check the certificate and key files";
+    if (code == CURLE_SSL_CONNECT_ERROR) why += "; check that the server uses TLS";
     if (code == CURLE_COULDNT_CONNECT)
       why = "refused or unreachable; check the address and that the server runs";
     const char* const what = transfer.status() >= 200 ? "incomplete answer from " : "no answer from ";
@@ -300,6 +301,7 @@ class CurlClient final : public HttpClient {
     if (!options_.ca_file.empty()) set(CURLOPT_CAINFO, options_.ca_file.c_str());
     if (!options_.cert_file.empty()) set(CURLOPT_SSLCERT, options_.cert_file.c_str());
     if (!options_.key_file.empty()) set(CURLOPT_SSLKEY, options_.key_file.c_str());
+    if (options_.tls) set_tls(options_.tls->pem(), easy);
 
     set(CURLOPT_OPENSOCKETFUNCTION, &open_socket);
     set(CURLOPT_ERRORBUFFER, transfer.detail.data());
@@ -324,6 +326,19 @@ class CurlClient final : public HttpClient {
     }
     set(CURLOPT_CUSTOMREQUEST, request.method.c_str());
     return set_headers(request, has_body, easy);
+  }
+
+  static void set_tls(const TlsPem& pem, CURL* easy) {
+    const auto set = [easy](CURLoption option, const std::string& text) {
+      curl_blob blob{const_cast<char*>(text.data()), text.size(), CURL_BLOB_COPY};
+      if (!text.empty()) CHECK(curl_easy_setopt(easy, option, &blob) == CURLE_OK);
+    };
+    set(CURLOPT_CAINFO_BLOB, pem.authority);
+    set(CURLOPT_SSLCERT_BLOB, pem.certificate);
+    set(CURLOPT_SSLKEY_BLOB, pem.key);
+    // Otherwise libcurl also trusts the system's authorities.
+    curl_easy_setopt(easy, CURLOPT_CAINFO, nullptr);
+    curl_easy_setopt(easy, CURLOPT_CAPATH, nullptr);
   }
 
   static Headers set_headers(const HttpRequest& request, bool has_body, CURL* easy) {

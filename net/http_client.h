@@ -12,6 +12,7 @@
 
 #include "base/clock.h"
 #include "base/errors.h"
+#include "net/tls/tls_context.h"
 
 namespace sluice::net {
 
@@ -19,6 +20,7 @@ struct HttpClientOptions {
   std::string ca_file;    ///< PEM; empty selects the system's certificate authorities
   std::string cert_file;  ///< optional client certificate, PEM
   std::string key_file;
+  std::shared_ptr<const TlsContext> tls;        ///< instead of the three files
   std::size_t max_body = std::size_t{1} << 20;  ///< bytes; a longer response is Errc::too_large
   bool use_proxy = true;                        ///< honour http_proxy and https_proxy, except for loopback
 

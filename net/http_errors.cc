@@ -1,10 +1,13 @@
 // The table Errc -> HTTP status, and the JSON body of an error.
+#include <algorithm>
 #include <boost/json.hpp>
 
 #include "base/utf8.h"
 #include "net/http_server.h"
 
 namespace sluice::net {
+
+constexpr std::size_t kMaxErrorHeader = 400;
 
 unsigned http_status(Errc code) {
   switch (code) {
@@ -45,6 +48,9 @@ ServerResponse error_response(unsigned status, std::string_view code, std::strin
   response.status = status;
   const boost::json::object body{{"code", code}, {"message", clean_utf8(message)}};
   response.body = boost::json::serialize(body) + "\n";
+  std::string& header = response.headers["Sluice-Error"] = message.substr(0, kMaxErrorHeader);
+  std::replace_if(
+      header.begin(), header.end(), [](char c) { return c < ' ' || c > '~'; }, '?');
   return response;
 }
 

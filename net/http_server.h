@@ -13,16 +13,30 @@
 
 #include "base/bytes.h"
 #include "base/errors.h"
-#include "net/stream.h"
+#include "net/tls/tls_context.h"
+#include "net/transport.h"
 #include "net/url.h"
 
 namespace sluice::net {
 
+/// The client at the other end of a connection.
+struct Peer {
+  std::string address;  ///< host:port
+  /// The user of a client on loopback, if HttpServerOptions::identifies_local_users is set.
+  std::optional<std::uint32_t> local_user;
+  bool uses_tls = false;
+  /// See client_certificate().
+  Result<std::optional<Certificate>> certificate = std::optional<Certificate>();
+};
+
 struct ServerRequest {
+  Peer peer;
   std::string method;
   std::vector<std::string> path;  ///< percent-decoded segments: /v1/databases/a%2Fb -> v1, databases, a/b
   std::map<std::string, std::string> query;  ///< percent-decoded
   std::string authorization;                 ///< the header, as sent
+  std::string host;                          ///< the header, as sent
+  std::optional<std::string> origin;         ///< the header, as sent
   std::string upload_path;  ///< upload routes: the file with the body; the server removes it afterwards
   /// Becomes true when the server stops: long work should end.
   std::function<bool()> cancelled;
@@ -55,7 +69,8 @@ struct ServerResponse {
   std::map<std::string, std::string> headers;
 };
 
-/// {"code":…,"message":…}, with the status that belongs to the code.
+/// {"code":…,"message":…}, with the status that belongs to the code. The header Sluice-Error repeats the
+/// start of the message for clients that read no body.
 ServerResponse error_response(const Error& error);
 ServerResponse error_response(unsigned status, std::string_view code, std::string_view message);
 /// The table Errc -> HTTP status.
@@ -67,11 +82,15 @@ enum class RouteKind {
   slow,     ///< handle() on the pool for long work
   urgent,   ///< handle() on a pool that other requests cannot fill
   upload,   ///< body to a temporary file first, then handle() on the pool for long work
-  upgrade,  ///< 101, then upgraded()
+  upgrade,  ///< 101, then `accept`
 };
 struct Route {
   RouteKind kind = RouteKind::reply;
-  ServerResponse error;
+  ServerResponse error{};
+  /// Receives the connection after a 101 response, on the network thread.
+  std::function<void(Transport)> accept{};
+  /// If false, the server may close the connection during the request to make room for another.
+  bool is_trusted = true;
 };
 
 class HttpHandler {
@@ -81,12 +100,13 @@ class HttpHandler {
   virtual Route route(const ServerRequest& request) = 0;
   /// On a pool thread; may block.
   virtual ServerResponse handle(const ServerRequest& request) = 0;
-  /// Receives the connection after a 101 response. Runs on the network thread.
-  virtual void upgraded(std::unique_ptr<Stream> stream, std::string peer) = 0;
 };
 
 struct HttpServerOptions {
   HostPort listen;
+  /// If set, the port accepts TLS as well as plain HTTP. Called for each connection.
+  std::function<std::shared_ptr<const TlsContext>()> tls;
+  bool identifies_local_users = false;
   std::string upload_dir;
   std::string upgrade_protocol = "sluice";
   int header_timeout_ms = 10'000;
@@ -96,7 +116,7 @@ struct HttpServerOptions {
   std::size_t header_limit = 16 * 1024;
   std::size_t body_limit = 64 * 1024;
   std::uint64_t upload_limit = std::uint64_t{1} << 40;
-  std::size_t max_connections = 256;
+  std::size_t max_connections = 256;  ///< further ones replace idle and untrusted connections
 };
 
 /// Thread-safe.

@@ -1,48 +1,32 @@
 #include "net/stream.h"
 
 #include <array>
-#include <boost/asio/io_context.hpp>
-#include <boost/asio/ip/tcp.hpp>
-#include <boost/asio/post.hpp>
 #include <boost/asio/write.hpp>
-#include <optional>
 
 #include "base/check.h"
+#include "net/socket/socket.h"
 
 namespace sluice::net {
 namespace {
 
-namespace asio = boost::asio;
-using asio::ip::tcp;
-using boost::system::error_code;
-
-auto completion(Stream::Done done) {
-  return [done = std::move(done)](const error_code& error, std::size_t bytes) {
-    if (!error) return done(bytes);
-    if (error == asio::error::eof)
-      return done(make_error(Errc::unavailable, "the peer closed the connection"));
-    done(make_error(Errc::unavailable, "the connection failed: " + error.message()));
-  };
-}
-
-class TcpStream final : public Stream {
+class SocketStream final : public Stream {
  public:
-  TcpStream(UniqueFd fd, Bytes unread) : fd_(std::move(fd)), unread_(std::move(unread)) {}
+  explicit SocketStream(Transport transport) : transport_(std::move(transport)) {}
+  ~SocketStream() override {
+    if (socket_) socket_->close();
+  }
 
   void attach(EventLoop& loop) override {
-    error_code error;  // the first read reports a bad descriptor
-    // Asio does not use the address family of a socket that is already connected.
-    socket_.emplace(loop.context()).assign(tcp::v4(), fd_.get(), error);
-    if (!error) fd_.release();
-    socket_->set_option(tcp::no_delay(true), error);
-    socket_->non_blocking(true, error);
+    socket_ =
+        std::make_shared<Socket>(loop.context(), std::move(transport_.socket), std::move(transport_.tls));
   }
 
   void read_some(ByteSpan buffer, Done done) override {
+    Bytes& unread = transport_.unread;
     const auto target = asio::buffer(buffer.data(), buffer.size());
-    if (unread_.empty()) return socket_->async_read_some(target, completion(std::move(done)));
-    const std::size_t bytes = asio::buffer_copy(target, asio::buffer(unread_));
-    unread_.erase(unread_.begin(), unread_.begin() + static_cast<std::ptrdiff_t>(bytes));
+    if (unread.empty()) return socket_->async_read_some(target, completion(std::move(done)));
+    const std::size_t bytes = asio::buffer_copy(target, asio::buffer(unread));
+    unread.erase(unread.begin(), unread.begin() + static_cast<std::ptrdiff_t>(bytes));
     asio::post(socket_->get_executor(), [done = std::move(done), bytes] { done(bytes); });
   }
 
@@ -57,26 +41,26 @@ class TcpStream final : public Stream {
     asio::async_write(*socket_, all, std::move(until_done), completion(std::move(done)));
   }
 
-  void shutdown_send() override {
-    error_code ignored;
-    socket_->shutdown(tcp::socket::shutdown_send, ignored);
-  }
-
-  void close() override {
-    error_code ignored;
-    socket_->close(ignored);
-  }
+  void shutdown_send() override { socket_->shutdown_send(); }
+  void close() override { socket_->close(); }
 
  private:
-  UniqueFd fd_;                        ///< until attach()
-  std::optional<tcp::socket> socket_;  ///< after attach()
-  Bytes unread_;
+  /// Keeps the socket alive until the operation has ended.
+  std::function<void(const error_code&, std::size_t)> completion(Done done) const {
+    return [socket = socket_, done = std::move(done)](const error_code& error, std::size_t bytes) {
+      if (!error) return done(bytes);
+      done(make_error(Errc::unavailable, socket->describe(error)));
+    };
+  }
+
+  Transport transport_;             ///< attach() takes all but the unread bytes
+  std::shared_ptr<Socket> socket_;  ///< after attach()
 };
 
 }  // namespace
 
-std::unique_ptr<Stream> make_tcp_stream(UniqueFd socket, Bytes unread) {
-  return std::make_unique<TcpStream>(std::move(socket), std::move(unread));
+std::unique_ptr<Stream> make_stream(Transport transport) {
+  return std::make_unique<SocketStream>(std::move(transport));
 }
 
 }  // namespace sluice::net

@@ -1,5 +1,4 @@
-// A connected, asynchronous byte stream. Replication sees only this interface and never a socket, so TLS can
-// be added as a second implementation.
+// A connected, asynchronous byte stream. Replication sees only this interface, and never a socket or TLS.
 #pragma once
 
 #include <functional>
@@ -9,7 +8,7 @@
 #include "base/async.h"
 #include "base/bytes.h"
 #include "base/errors.h"
-#include "base/fd.h"
+#include "net/transport.h"
 
 namespace sluice::net {
 
@@ -35,7 +34,6 @@ class Stream {
   virtual void close() = 0;
 };
 
-/// Wraps a connected socket. Reads first return `unread`, the bytes that arrived with the HTTP upgrade.
-std::unique_ptr<Stream> make_tcp_stream(UniqueFd socket, Bytes unread);
+std::unique_ptr<Stream> make_stream(Transport transport);
 
 }  // namespace sluice::net

@@ -77,11 +77,13 @@ Result<HostPort> parse_node_url(std::string_view text) {
   if (!url->is_origin)
     return make_error(Errc::invalid_argument,
                       fmt::format("'{}' is not a URL of the form http://host:port", text));
-  if (url->scheme == "https")
-    return make_error(Errc::unsupported,
-                      fmt::format("'{}': TLS is not available yet; use http:// on a trusted network", text));
   if (url->address.port == 0) url->address.port = kDefaultNodePort;
   return url->address;
+}
+
+bool is_https(std::string_view url) {
+  const auto parsed = parse_url(url);
+  return parsed && parsed->scheme == "https";
 }
 
 std::string redact_url(std::string_view text) {

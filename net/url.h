@@ -36,8 +36,9 @@ struct Url {
 Result<Url> parse_url(std::string_view text);
 /// Parses "host:port", ":port" or "[v6]:port".
 Result<HostPort> parse_host_port(std::string_view text);
-/// Parses a node's URL, "http://host[:port][/]". Errc::unsupported for https.
+/// Parses a node's URL, "http[s]://host[:port][/]".
 Result<HostPort> parse_node_url(std::string_view text);
+bool is_https(std::string_view url);
 /// Returns the URL without its credentials and query, for use in messages.
 std::string redact_url(std::string_view text);
 

@@ -13,6 +13,7 @@
 #include <vector>
 
 #include "base/mutex.h"
+#include "net/stream.h"
 
 namespace sluice::net {
 namespace {
@@ -55,7 +56,9 @@ class FakeHandler final : public HttpHandler {
   Route route(const ServerRequest& request) override {
     if (request.path.size() != 1) return {RouteKind::reply, error_response(404, "not found", "nothing here")};
     if (request.path[0] == "upload") return {RouteKind::upload, {}};
-    if (request.path[0] == "up") return {RouteKind::upgrade, {}};
+    if (request.path[0] == "up")
+      return {
+          RouteKind::upgrade, {}, [this](Transport t) { handed_over.set_value(make_stream(std::move(t))); }};
     if (request.path[0] == "slow") return {RouteKind::slow, {}};
     if (request.path[0] == "urgent") return {RouteKind::urgent, {}};
     return {RouteKind::quick, {}};
@@ -71,6 +74,7 @@ class FakeHandler final : public HttpHandler {
       uploaded = request.upload_path;
     }
     if (request.path[0] == "slow") slow_may_end.wait();
+    if (request.peer.local_user) response.body += " user " + std::to_string(*request.peer.local_user);
     if (request.path[0] == "feed") response.feed = feed;
     if (request.path[0] == "stream") {
       response.stream = HttpStream{1 << 20, [](std::uint64_t offset, ByteSpan out) -> Result<void> {
@@ -80,9 +84,6 @@ class FakeHandler final : public HttpHandler {
                                    }};
     }
     return response;
-  }
-  void upgraded(std::unique_ptr<Stream> stream, std::string) override {
-    handed_over.set_value(std::move(stream));
   }
   std::string uploaded;
   std::shared_ptr<FakeFeed> feed = std::make_shared<FakeFeed>();
@@ -304,16 +305,28 @@ TEST_F(HttpServerTest, UpgradeAddressWithoutUpgradeGets426) {
   EXPECT_THAT(ask("GET /up HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n"), StartsWith("HTTP/1.1 426"));
 }
 
-TEST_F(HttpServerTest, TooManyConnectionsAreRefused) {
+TEST_F(HttpServerTest, NewConnectionReplacesAnIdleOneButNotABusyOne) {
   server_.reset();
   HttpServerOptions options;
   options.max_connections = 1;
   start(options);
-  const UniqueFd first = connect();
-  send_text(first.get(), "GET /one HTTP/1.1\r\nHost: h\r\n\r\n");
-  EXPECT_THAT(receive(first.get(), "GET one"), HasSubstr("200 OK"));
-  const UniqueFd second = connect();
-  EXPECT_EQ(receive(second.get()), "");
+  const UniqueFd idle = connect();
+  const UniqueFd busy = connect();
+  send_text(busy.get(), "GET /feed HTTP/1.1\r\nHost: h\r\n\r\n");
+  EXPECT_THAT(receive(busy.get(), "\r\n\r\n"), HasSubstr("200 OK"));
+  EXPECT_EQ(receive(idle.get()), "");
+  const UniqueFd refused = connect();
+  EXPECT_EQ(receive(refused.get()), "");
+  handler_.feed->say("still open");
+  EXPECT_THAT(receive(busy.get(), "open"), HasSubstr("still open"));
+}
+
+TEST_F(HttpServerTest, IdentifiesTheUserOfALoopbackClient) {
+  server_.reset();
+  HttpServerOptions options;
+  options.identifies_local_users = true;
+  start(options);
+  EXPECT_THAT(ask("GET /me HTTP/1.0\r\n\r\n"), HasSubstr("GET me user " + std::to_string(::geteuid())));
 }
 
 TEST_F(HttpServerTest, PortConflictErrorNamesThePort) {

@@ -31,7 +31,7 @@ TEST(ParseNodeUrl, AcceptsOnlyValidUrls) {
   EXPECT_EQ(parse_node_url("http://a/")->port, 20202);
   EXPECT_EQ(parse_node_url("http://[::1]:7")->host, "::1");
   EXPECT_EQ(parse_node_url("http://[::1]")->host, "::1");
-  EXPECT_EQ(parse_node_url("https://a").error().code, Errc::unsupported);
+  EXPECT_EQ(parse_node_url("https://a").value().port, kDefaultNodePort);
   for (const char* bad : {"", "a:1", "ftp://a", "http://", "http://:1", "http://a/b", "http://u@a:1"}) {
     EXPECT_TRUE(parse_node_url(bad).has_error()) << bad;
   }
@@ -57,7 +57,6 @@ TEST(PrimaryUrl, RejectsInvalidUrls) {
     ASSERT_TRUE(parsed.has_error()) << url;
     EXPECT_EQ(parsed.error().code, Errc::invalid_argument) << url;
   }
-  EXPECT_EQ(parse_node_url("https://x:1").error().code, Errc::unsupported);
 }
 
 TEST(PercentEncode, RoundTripsEveryByte) {

@@ -1,0 +1,92 @@
+// An HTTP/1.1 reverse proxy in front of the application (decision 0022). It sends reads to the local
+// application and writes to the primary's, and lets each client read its own writes. One thread serves all
+// connections.
+//
+//   Proxy -> ClientSession -> Router    waits until a destination can take the request, and connects
+//                          -> Exchange  relays one request and its response
+#pragma once
+
+#include <chrono>
+#include <map>
+#include <memory>
+#include <string>
+#include <vector>
+
+#include "base/clock.h"
+#include "base/watermark.h"
+#include "net/credentials.h"
+#include "net/transport.h"
+
+namespace sluice::net {
+
+/// A timeout of zero means no limit, except for `primary_timeout` and `position_timeout`.
+struct ProxyOptions {
+  HostPort listen;
+  HostPort target;                              ///< the local application
+  std::vector<std::string> passthrough;         ///< paths that always go to `target`; '*' matches any text
+  std::vector<std::string> always_forward;      ///< paths that are writes whatever their method
+  bool fly_replay = false;                      ///< ask Fly's proxy to send writes to the primary
+  Duration max_lag = std::chrono::seconds(10);  ///< a replica that lags more forwards reads
+  Duration primary_timeout = std::chrono::seconds(30);  ///< how long a request waits for a primary
+  Duration position_timeout = std::chrono::seconds(1);  ///< until a read that waits for a write is forwarded
+  Duration header_timeout = std::chrono::seconds(10);
+  Duration read_timeout = std::chrono::seconds(60);      ///< without progress in a body
+  Duration write_timeout = std::chrono::seconds(60);     ///< without progress
+  Duration response_timeout = std::chrono::seconds(60);  ///< from the end of a request to its response
+  Duration idle_timeout = std::chrono::seconds(75);      ///< between requests
+  std::uint64_t max_body_bytes = 0;                      ///< of a request; 0: no limit
+  std::size_t max_connections = 4096;
+};
+
+/// The proxy's view of the node. Called on the proxy's thread; no call may block.
+class ProxyNode {
+ public:
+  struct Upstream {
+    std::string url;          ///< of the primary, or of the next replica in a chain; empty if unknown
+    std::string hostname;     ///< of the primary
+    std::uint64_t epoch = 0;  ///< of the lease that names `url`; 0 if the URL is configured
+    bool is_connected = false;
+    std::optional<Duration> lag;  ///< nullopt until the replica first catches up
+  };
+
+  virtual ~ProxyNode() = default;
+  /// True while the local application can write.
+  virtual bool is_leading() const = 0;
+  virtual Upstream upstream() const = 0;
+  /// The latest watermark that this node has reached.
+  virtual Watermark watermark() const = 0;
+  /// Returns a watermark that covers every commit so far, and has it sent to the replicas.
+  virtual Watermark issue_watermark() = 0;
+  virtual Credentials credentials() const = 0;
+};
+
+struct ProxyStatus {
+  std::map<std::string, std::uint64_t> requests;  ///< since the start, by outcome
+  std::uint64_t waiting = 0;                      ///< requests that wait for a destination now
+};
+
+/// Thread-safe.
+class Proxy {
+ public:
+  /// Connections wait until serve(). Fails like HttpServer::bind().
+  static Result<std::unique_ptr<Proxy>> bind(ProxyOptions options);
+  virtual ~Proxy() = default;
+
+  /// `node` outlives stop().
+  virtual void serve(ProxyNode& node) = 0;
+  virtual std::uint16_t port() const = 0;
+  /// Serves the requests that another node's proxy sends through an authenticated connection. Members
+  /// have their own limit of connections.
+  virtual void accept_tunnel(Transport transport, bool is_member) = 0;
+  /// Call when a result of ProxyNode has changed.
+  virtual void node_changed() = 0;
+  /// Holds new writes until resume_writes(), and blocks until the application has answered the others or
+  /// `deadline` passes. Pauses nest.
+  virtual void pause_writes(MonotonicTime deadline) = 0;
+  virtual void resume_writes() = 0;
+  virtual ProxyStatus status() const = 0;
+  /// Closes the port, refuses waiting requests, and gives the others a few seconds to finish. Idempotent.
+  virtual void stop() = 0;
+};
+
+}  // namespace sluice::net

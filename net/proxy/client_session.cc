@@ -1,0 +1,143 @@
+#include "net/proxy/client_session.h"
+
+namespace sluice::net {
+namespace {
+
+/// A request up to this size is read completely before it is routed. A slow client then occupies neither the
+/// application nor the write gate, and the request can be routed again if it was not executed.
+constexpr std::size_t kBufferedBodyBytes = 64 * 1024;
+
+}  // namespace
+
+ClientSession::ClientSession(const Exchange::Context& context, RequestCounts& counts, ConnectionTable& table,
+                             Socket socket, ByteView unread, bool is_tunnel)
+    : context_(context),
+      counts_(counts),
+      client_(std::move(socket), unread),
+      address_(client_.socket().peer().address()),
+      source_{is_tunnel, address_.to_string()},
+      slot_(table, client_.socket(), address_) {}
+
+asio::awaitable<void> ClientSession::run() {
+  if (!slot_.admitted())
+    co_return context_.router.log_failure("too many connections (--proxy-max-connections)");
+  Next next = Next::request;
+  for (bool is_first = true; next == Next::request; is_first = false) {
+    // Closing an idle tunnel could fail a write that is on its way.
+    slot_.set_evictable(!source_.is_tunnel);
+    const Result<bool> has_request = co_await read_head(is_first);
+    if (has_request.has_error()) {
+      ProxyReply reply{has_request.error().code == Errc::too_large ? 431U : 400U,
+                       has_request.error().message};
+      counts_.add_reply(reply.status);
+      next = co_await send_reply(std::move(reply), false);
+    } else if (*has_request) {
+      ++counts_.active;
+      next = co_await serve_request();
+      --counts_.active;
+    } else {
+      co_return;
+    }
+  }
+  slot_.set_evictable(true);
+  co_await lingering_close();
+}
+
+/// Returns false if the connection has ended.
+asio::awaitable<Result<bool>> ClientSession::read_head(bool is_first) {
+  const ProxyOptions& options = context_.options;
+  const Duration idle = source_.is_tunnel ? 2 * kTunnelIdle
+                        : is_first        ? options.header_timeout
+                                          : options.idle_timeout;
+  for (std::optional<MonotonicTime> started;;) {
+    const Result<std::size_t> size =
+        request_parser_.parse_head(MessageParser::Kind::request, client_.input());
+    if (size.has_error()) co_return size.error();
+    client_.consume(*size);
+    if (*size != 0) co_return true;
+    Duration timeout = idle;
+    if (!client_.input().empty() && options.header_timeout != Duration::zero()) {
+      if (!started) started = monotonic_now();
+      timeout = std::max(*started + options.header_timeout - monotonic_now(), Duration(1));
+    }
+    const error_code error = co_await client_.read(timeout);
+    if (error) co_return false;
+  }
+}
+
+asio::awaitable<ClientSession::Next> ClientSession::serve_request() {
+  const ProxyRequest request(request_parser_.head(), source_, context_.options);
+  std::optional<ProxyReply> reply;
+  body_.clear();
+  if (request.is_looping(context_.proxy_id)) {
+    context_.router.log_failure("it runs in a loop; --proxy-target must be the application, not a proxy");
+    reply = ProxyReply{508, "the request has returned to the proxy"};
+  } else if (!request_parser_.is_done()) {
+    reply = co_await buffer_body();
+  }
+  slot_.set_evictable(false);
+  for (const MonotonicTime arrived = monotonic_now(); !reply;) {
+    ++counts_.waiting;
+    Router::Route route = co_await context_.router.route(request, client_.socket(), arrived);
+    --counts_.waiting;
+    Destination* const destination = std::get_if<Destination>(&route);
+    if (destination == nullptr) {
+      reply = std::get<ProxyReply>(std::move(route));
+      break;
+    }
+    output_.clear();
+    append_request_head(output_, request, context_.proxy_id, destination->tunnel_epoch);
+    output_ += body_;
+    Exchange exchange(context_, client_, request, request_parser_, response_parser_, *destination);
+    const Exchange::Outcome outcome = co_await exchange.run(output_);
+    if (outcome == Exchange::Outcome::failed) {
+      reply = exchange.failure();
+    } else if (outcome != Exchange::Outcome::not_executed) {
+      ++(destination->tunnel_epoch ? counts_.forwarded : counts_.local);
+      co_return outcome == Exchange::Outcome::reusable ? Next::request : Next::close;
+    }
+  }
+  if (request.kind != ProxyRequest::Kind::health) counts_.add_reply(reply->status);
+  co_return co_await send_reply(std::move(*reply), true);
+}
+
+/// Returns a reply if the body is unacceptable.
+asio::awaitable<std::optional<ProxyReply>> ClientSession::buffer_body() {
+  const MessageHead& head = request_parser_.head();
+  const auto encoding = head.chunked ? MessageParser::Encoding::chunked : MessageParser::Encoding::identity;
+  bool must_continue = head.is_http11 && equals_ignoring_case(head.find("Expect"), "100-continue");
+  for (;;) {
+    const Result<std::size_t> used = request_parser_.parse_body(client_.input(), encoding, body_);
+    if (auto reply = check_request_body(request_parser_, used, context_.options)) co_return reply;
+    client_.consume(*used);
+    if (request_parser_.is_done()) co_return std::nullopt;
+    if (std::exchange(must_continue, false))
+      co_await client_.write("HTTP/1.1 100 Continue\r\n\r\n", context_.options.write_timeout);
+    if (body_.size() >= kBufferedBodyBytes) co_return std::nullopt;
+    const error_code error = co_await client_.read(context_.options.read_timeout);
+    if (error) co_return ProxyReply{400, "the body is incomplete"};
+  }
+}
+
+/// `has_request` is false if the head could not be parsed.
+asio::awaitable<ClientSession::Next> ClientSession::send_reply(ProxyReply reply, bool has_request) {
+  const MessageHead& head = request_parser_.head();
+  const bool keep_alive = has_request && head.keep_alive && request_parser_.is_done() &&
+                          reply.status != 413 && !context_.router.is_stopping();
+  output_ = format_reply(reply, keep_alive, !has_request || head.method != "HEAD");
+  const error_code error = co_await client_.write(output_, context_.options.write_timeout);
+  co_return keep_alive && !error ? Next::request : Next::close;
+}
+
+// Closing a socket with unread input resets the connection, and the client may lose the response.
+asio::awaitable<void> ClientSession::lingering_close() {
+  constexpr auto kLinger = std::chrono::seconds(2);
+  client_.socket().shutdown_send();
+  const MonotonicTime end = deadline_in(kLinger);
+  for (error_code error; !error && monotonic_now() < end;) {
+    client_.consume(client_.input().size());
+    error = co_await client_.read(kLinger);
+  }
+}
+
+}  // namespace sluice::net

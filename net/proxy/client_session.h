@@ -1,0 +1,53 @@
+#pragma once
+
+#include <atomic>
+
+#include "net/proxy/exchange.h"
+#include "net/socket/connection_table.h"
+
+namespace sluice::net {
+
+/// The proxy's counters. Thread-safe.
+struct RequestCounts {
+  /// Counts a response that the proxy has made itself.
+  void add_reply(unsigned status) { ++(status == 409 ? replayed : status < 500 ? rejected : failed); }
+
+  std::atomic<std::uint64_t> local{0};      ///< answered by this node's application
+  std::atomic<std::uint64_t> forwarded{0};  ///< answered through the upstream node
+  std::atomic<std::uint64_t> replayed{0};   ///< handed to Fly's proxy
+  std::atomic<std::uint64_t> rejected{0};   ///< answered by the proxy with a status of 400 to 499
+  std::atomic<std::uint64_t> failed{0};     ///< answered by the proxy with a status of 500 or more
+  std::atomic<std::size_t> waiting{0};      ///< in progress, without a destination
+  std::atomic<std::size_t> active{0};       ///< in progress
+};
+
+/// Serves the requests of one accepted connection, one at a time. Loop thread only.
+class ClientSession {
+ public:
+  ClientSession(const Exchange::Context& context, RequestCounts& counts, ConnectionTable& table,
+                Socket socket, ByteView unread, bool is_tunnel);
+  /// Ends when the connection does.
+  asio::awaitable<void> run();
+
+ private:
+  enum class Next { request, close };
+
+  asio::awaitable<Result<bool>> read_head(bool is_first);
+  asio::awaitable<Next> serve_request();
+  asio::awaitable<std::optional<ProxyReply>> buffer_body();
+  asio::awaitable<Next> send_reply(ProxyReply reply, bool has_request);
+  asio::awaitable<void> lingering_close();
+
+  const Exchange::Context& context_;
+  RequestCounts& counts_;
+  HttpConnection client_;
+  const asio::ip::address address_;
+  const RequestSource source_;
+  ConnectionTable::Slot slot_;
+  MessageParser request_parser_;
+  MessageParser response_parser_;
+  std::string body_;    ///< the start of the request's body, encoded for the destination
+  std::string output_;  ///< keeps its allocation between requests
+};
+
+}  // namespace sluice::net

@@ -1,0 +1,173 @@
+#include "net/proxy/router.h"
+
+#include "base/log.h"
+
+namespace sluice::net {
+namespace {
+
+constexpr auto kRetryInterval = std::chrono::milliseconds(50);
+/// How long a request waits for an application that is starting.
+constexpr auto kApplicationTimeout = std::chrono::seconds(5);
+/// Fly's proxy does not replay a longer request.
+constexpr std::uint64_t kMaxReplayBytes = 1'000'000;
+
+bool can_replay(const ProxyRequest& request) {
+  const MessageHead& head = request.head;
+  return !request.source.is_tunnel && !head.chunked && head.content_length.value_or(0) <= kMaxReplayBytes &&
+         head.count("Fly-Replay-Src") == 0;
+}
+
+}  // namespace
+
+Router::Router(EventLoop& loop, const ProxyOptions& options, ProxyNode& node, Connector& connector,
+               WriteGate& gate)
+    : options_(options),
+      node_(node),
+      connector_(connector),
+      gate_(gate),
+      woken_(loop.context(), MonotonicTime::max()),
+      retry_timer_(loop) {}
+
+asio::awaitable<Router::Route> Router::route(const ProxyRequest& request, Socket& client,
+                                             MonotonicTime arrived) {
+  using Kind = ProxyRequest::Kind;
+  if (request.kind == Kind::health) co_return health();
+  std::string forward_error;
+  std::optional<MonotonicTime> application_failed;
+  for (;;) {
+    Destination destination;
+    Choice choice = Choice::local;
+    if (request.kind == Kind::write) choice = choose_for_write(request, destination.ticket);
+    if (request.kind == Kind::read)
+      choice = choose_for_read(request, monotonic_now() - arrived, !forward_error.empty());
+
+    if (choice == Choice::replay) {
+      // Not 200, which a client that bypasses Fly's proxy would take for success.
+      co_return ProxyReply{409, "only the primary accepts writes; send the request through Fly's proxy",
+                           "Fly-Replay: instance=" + upstream().hostname + "\r\n"};
+    }
+    if (choice == Choice::local) {
+      // A new position replaces a forged one, which would otherwise delay every read on a replica.
+      destination.issues_position =
+          request.kind == Kind::write || (request.kind == Kind::read && is_ahead(request));
+      auto connected = co_await connector_.to_application(!request.is_repeatable());
+      if (connected.has_value()) {
+        destination.backend = std::move(*connected);
+        co_return destination;
+      }
+      if (!application_failed) application_failed = monotonic_now();
+      if (monotonic_now() - *application_failed >= kApplicationTimeout) {
+        log_failure(connected.error().message);
+        co_return ProxyReply{502, "the application does not accept connections"};
+      }
+      destination.ticket.reset();
+    } else if (choice == Choice::forward) {
+      destination.tunnel_epoch = upstream().epoch;
+      const std::string url = upstream_.url;
+      const Credentials credentials = node_.credentials();
+      auto connected = co_await connector_.to_node(url, credentials, !request.is_repeatable());
+      if (connected.has_value()) {
+        destination.backend = std::move(*connected);
+        co_return destination;
+      }
+      forward_error = connected.error().message;
+    }
+
+    if (stopping_) co_return unavailable(request, "this node is stopping");
+    const bool needs_primary = choice != Choice::local && (request.kind == Kind::write || is_ahead(request));
+    if (needs_primary && monotonic_now() - arrived >= longest_wait(request))
+      co_return unavailable(request, forward_error.empty() ? "the cluster has no primary" : forward_error);
+    // Timeouts, and servers that start to listen, cause no wake().
+    if (!retry_timer_.armed()) retry_timer_.start(kRetryInterval, [this] { woken_.cancel(); });
+    co_await woken_.async_wait(kUseTuple);
+    // A client that has given up may repeat its write.
+    if (request.kind == Kind::write && client.has_peer_closed())
+      co_return ProxyReply{400, "the client closed the connection, and the request was not executed"};
+  }
+}
+
+// A read is forwarded only after the position timeout, so it must be able to wait for that long.
+Duration Router::longest_wait(const ProxyRequest& request) const {
+  return request.kind == ProxyRequest::Kind::write
+             ? options_.primary_timeout
+             : std::max(options_.primary_timeout, options_.position_timeout);
+}
+
+Router::Choice Router::choose_for_read(const ProxyRequest& request, Duration waited, bool forward_failed) {
+  if (node_.is_leading()) return Choice::local;
+  // Without a primary, old data is better than none, as long as it includes the client's own writes.
+  if (!is_ahead(request))
+    return lags() && !forward_failed && can_forward(request) ? Choice::forward : Choice::local;
+  const bool is_overdue = lags() || waited >= options_.position_timeout;
+  return is_overdue && can_forward(request) ? Choice::forward : Choice::wait;
+}
+
+Router::Choice Router::choose_for_write(const ProxyRequest& request, WriteGate::Ticket& ticket) {
+  // The ticket comes first, so that no handoff can complete between the test and the write.
+  ticket = gate_.enter();
+  if (node_.is_leading()) return ticket ? Choice::local : Choice::wait;
+  ticket.reset();
+  if (!can_forward(request)) return Choice::wait;
+  return options_.fly_replay && upstream().is_connected && can_replay(request) ? Choice::replay
+                                                                               : Choice::forward;
+}
+
+// During an election two nodes may each name the other. A request moves on only to a later epoch, so it
+// cannot circle between them.
+bool Router::can_forward(const ProxyRequest& request) {
+  const ProxyNode::Upstream& next = upstream();
+  return !next.url.empty() && (next.epoch == 0 || next.epoch > request.sender_epoch);
+}
+
+bool Router::is_ahead(const ProxyRequest& request) const {
+  return request.position && *request.position > node_.watermark();
+}
+
+bool Router::lags() {
+  const ProxyNode::Upstream& next = upstream();
+  return options_.max_lag != Duration::zero() && next.is_connected &&
+         (!next.lag || *next.lag > options_.max_lag);
+}
+
+const ProxyNode::Upstream& Router::upstream() {
+  if (const MonotonicTime now = monotonic_now(); now >= upstream_expires_) {
+    upstream_ = node_.upstream();
+    upstream_expires_ = now + kRetryInterval;
+  }
+  return upstream_;
+}
+
+ProxyReply Router::health() {
+  if (node_.is_leading()) return {200, "OK"};
+  const std::optional<Duration> lag = upstream().lag;
+  if (!lag) return {503, "the replica has not caught up with the primary"};
+  if (options_.max_lag != Duration::zero() && *lag > options_.max_lag)
+    return {503, "the replica lags behind the primary"};
+  return {200, "OK"};
+}
+
+// The cause names internal addresses, so only the log gets it.
+ProxyReply Router::unavailable(const ProxyRequest& request, const std::string& cause) {
+  ProxyReply reply{503, "the primary is unavailable, and the request was not executed; try again",
+                   "Retry-After: 1\r\n"};
+  if (stopping_ && request.source.is_tunnel)
+    reply.fields.append(kNotExecutedField).append(": 1\r\n");
+  else
+    log_failure(cause);
+  return reply;
+}
+
+void Router::wake() {
+  woken_.cancel();
+}
+
+void Router::stop() {
+  stopping_ = true;
+  wake();
+}
+
+void Router::log_failure(const std::string& cause) {
+  if (failures_.admits(cause)) LOG_WARN("proxy: a request failed: {}", cause);
+}
+
+}  // namespace sluice::net

@@ -1,0 +1,65 @@
+#pragma once
+
+#include <variant>
+
+#include "base/log_limiter.h"
+#include "net/proxy/connector.h"
+#include "net/proxy/proxy_request.h"
+#include "net/proxy/write_gate.h"
+
+namespace sluice::net {
+
+/// The destination of a request, with an open connection.
+struct Destination {
+  BackendConnection backend;
+  std::optional<std::uint64_t> tunnel_epoch{};  ///< set if the connection leads to another node
+  WriteGate::Ticket ticket{};                   ///< set for a write to the local application
+  bool issues_position = false;                 ///< the response carries a new position
+};
+
+/// Chooses between the local application and the upstream node, and holds a request while neither can take
+/// it. Loop thread only.
+class Router {
+ public:
+  using Route = std::variant<Destination, ProxyReply>;
+
+  Router(EventLoop& loop, const ProxyOptions& options, ProxyNode& node, Connector& connector,
+         WriteGate& gate);
+
+  /// A ProxyReply means that the request has not been sent anywhere. The timeouts count from `arrived`.
+  /// A held request is dropped if its `client` disconnects.
+  asio::awaitable<Route> route(const ProxyRequest& request, Socket& client, MonotonicTime arrived);
+  /// Makes the waiting requests look at the node again.
+  void wake();
+  /// From now on, requests are refused instead of held.
+  void stop();
+  bool is_stopping() const { return stopping_; }
+  /// Logs why a request failed, unless that would flood the log.
+  void log_failure(const std::string& cause);
+
+ private:
+  enum class Choice { local, forward, replay, wait };
+
+  Choice choose_for_read(const ProxyRequest& request, Duration waited, bool forward_failed);
+  Choice choose_for_write(const ProxyRequest& request, WriteGate::Ticket& ticket);
+  Duration longest_wait(const ProxyRequest& request) const;
+  bool can_forward(const ProxyRequest& request);
+  bool is_ahead(const ProxyRequest& request) const;
+  bool lags();
+  const ProxyNode::Upstream& upstream();
+  ProxyReply health();
+  ProxyReply unavailable(const ProxyRequest& request, const std::string& cause);
+
+  const ProxyOptions& options_;
+  ProxyNode& node_;
+  Connector& connector_;
+  WriteGate& gate_;
+  asio::steady_timer woken_;  ///< never expires; wake() cancels its waits
+  Timer retry_timer_;
+  ProxyNode::Upstream upstream_;  ///< cached, because its cost grows with the number of databases
+  MonotonicTime upstream_expires_ = kLongAgo;
+  bool stopping_ = false;
+  LogLimiter failures_;
+};
+
+}  // namespace sluice::net

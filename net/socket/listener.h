@@ -1,0 +1,38 @@
+#pragma once
+
+#include <functional>
+
+#include "base/errors.h"
+#include "net/socket/socket.h"
+#include "net/url.h"
+
+namespace sluice::net {
+
+/// A listening socket that runs a coroutine for each connection. For the io_context's thread, or while that
+/// does not run.
+class Listener {
+ public:
+  using Serve = std::function<asio::awaitable<void>(tcp::socket)>;
+
+  explicit Listener(asio::io_context& io) : io_(io), acceptor_(io) {}
+
+  /// `flag` names the setting in errors. Errc::in_use: another program has the port. Errc::unavailable: the
+  /// host is not an address of this machine, or not yet.
+  Result<void> bind(const HostPort& address, std::string_view flag);
+  /// Connections wait in the kernel until this call.
+  void start(Serve serve);
+  void close();
+  std::uint16_t port() const { return port_; }
+
+ private:
+  asio::awaitable<void> accept_all(Serve serve);
+
+  asio::io_context& io_;
+  tcp::acceptor acceptor_;
+  std::uint16_t port_ = 0;
+};
+
+/// Runs `task` on `io`, and logs an exception that ends it.
+void spawn(asio::io_context& io, asio::awaitable<void> task);
+
+}  // namespace sluice::net
