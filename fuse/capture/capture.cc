@@ -47,6 +47,7 @@ class CaptureImpl final : public Capture {
   Result<void> recover() override;
   Result<void> start(storage::MountAccess& access) override;
   Result<void> capture_now(const std::string& name) override;
+  Result<void> capture_all() override;
   void release_mount() override {
     context_.stopping.store(true);
     for (const DatabasePtr& database : list()) database->release_mount_files();
@@ -338,6 +339,19 @@ Result<void> CaptureImpl::capture_now(const std::string& name) {
   }
   (void)database->settle(CapturedDatabase::Settle::position);
   return database->scheduler().capture_and_sync();
+}
+
+Result<void> CaptureImpl::capture_all() {
+  for (const DatabasePtr& database : list()) {
+    // An open journal also prevents settling, but its transaction has not committed.
+    if (!database->settle(CapturedDatabase::Settle::timer) && database->needs_rescan(Rescan::unjournaled))
+      return make_error(Errc::unavailable, database->name() + " has writes that cannot be captured yet");
+    if (database->scheduler().poll()) TRY(database->scheduler().capture_and_sync());
+  }
+  // After the loop, because a demotion may have taken the databases away during it.
+  MutexLock lock(mutex_);
+  if (stopped_) return make_error(Errc::unavailable, "this node is stepping down as the primary");
+  return {};
 }
 
 bool CaptureImpl::can_run_inline(const Op& op) {

@@ -32,15 +32,13 @@ class Puller final : public UpstreamSession::Owner {
   }
 
   Result<void> run(const std::vector<std::string>& databases, MonotonicTime deadline) {
-    const auto endpoint = net::parse_node_url(source_.primary_url);
-    if (endpoint.has_error()) return endpoint.error();
     std::map<std::string, std::shared_ptr<storage::ReplicaDatabase>> known;
     for (const auto& database : context_.replica.list()) known[database->name()] = database;
     for (const std::string& name : databases) {
       const auto it = known.find(name);
       feeds_[name] = std::make_shared<DatabaseFeed>(context_, name, it == known.end() ? nullptr : it->second);
     }
-    loop_.post([this, endpoint = *endpoint] { connect(endpoint); });
+    loop_.post([this] { connect(); });
     {
       MutexLock lock(mutex_);
       while (!outcome_ && clock_.now() < deadline) changed_.wait_until(mutex_, deadline);
@@ -56,14 +54,14 @@ class Puller final : public UpstreamSession::Owner {
   }
 
  private:
-  void connect(const net::HostPort& endpoint) {
-    dialer_ = std::make_shared<net::Dialer>(loop_, endpoint, source_.token);
+  void connect() {
+    dialer_ = std::make_shared<net::Dialer>(loop_, source_.primary_url, "/v1/stream", source_.credentials());
     dialer_->start(std::chrono::milliseconds(source_.connect_timeout_ms),
-                   [this](Result<net::Dialer::Upgraded> result) {
+                   [this](Result<net::Transport> result) {
                      dialer_ = nullptr;
                      if (result.has_error()) return finish(result.error());
                      session_ = std::make_unique<UpstreamSession>(loop_, clock_, *this, source_);
-                     session_->start(std::move(*result));
+                     session_->start(net::make_stream(std::move(*result)));
                    });
   }
 

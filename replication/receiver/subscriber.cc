@@ -58,7 +58,7 @@ class SubscriberImpl final : public Subscriber, public UpstreamSession::Owner {
 
  private:
   void connect();
-  void connected(net::Dialer::Upgraded upgraded);
+  void connected(net::Transport transport);
   void failed(const Error& error) EXCLUDES(mutex_);
   void on_status_changed(std::shared_ptr<DatabaseFeed> feed);
   Duration lag(MonotonicTime now) const REQUIRES(mutex_);
@@ -125,11 +125,9 @@ class SubscriberImpl final : public Subscriber, public UpstreamSession::Owner {
 };
 
 void SubscriberImpl::connect() {
-  auto endpoint = net::parse_node_url(options_.primary_url);
-  if (endpoint.has_error()) return failed(endpoint.error());
-  dialer_ = std::make_shared<net::Dialer>(loop_, *endpoint, options_.token);
+  dialer_ = std::make_shared<net::Dialer>(loop_, options_.primary_url, "/v1/stream", options_.credentials());
   dialer_->start(std::chrono::milliseconds(options_.connect_timeout_ms),
-                 [this](Result<net::Dialer::Upgraded> result) {
+                 [this](Result<net::Transport> result) {
                    dialer_ = nullptr;
                    // The override must not apply to a node that appears at this URL later.
                    if (result.has_error() && trust_ == Trust::force_pending) trust_ = Trust::refused;
@@ -138,10 +136,10 @@ void SubscriberImpl::connect() {
                  });
 }
 
-void SubscriberImpl::connected(net::Dialer::Upgraded upgraded) {
+void SubscriberImpl::connected(net::Transport transport) {
   connected_at_ = clock_.now();
   session_ = std::make_unique<UpstreamSession>(loop_, clock_, *this, options_);
-  session_->start(std::move(upgraded));
+  session_->start(net::make_stream(std::move(transport)));
 }
 
 // Schedules a reconnect. Logs the error unless it repeats the previous one.

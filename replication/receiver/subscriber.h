@@ -10,7 +10,10 @@
 
 #include "base/clock.h"
 #include "base/thread_pool.h"
+#include "base/watermark.h"
+#include "net/credentials.h"
 #include "replication/chain.h"
+#include "replication/database_filter.h"
 #include "replication/resync_progress.h"
 #include "storage/replica/replica.h"
 #include "storage/store.h"
@@ -18,11 +21,14 @@
 namespace sluice::replication {
 
 struct SubscriberOptions {
-  std::string primary_url;  ///< http://host:port
+  std::string primary_url;  ///< http[s]://host:port
   std::string hostname;     ///< this node, for the primary's status
   NodeId node_id;
-  std::string url;    ///< this node's advertised API URL; may be empty
-  std::string token;  ///< sent as "Authorization: Bearer", if not empty
+  std::string url;  ///< this node's advertised API URL; may be empty
+  net::CredentialSource credentials = [] { return net::Credentials{}; };  ///< called for each connection
+  DatabaseFilter databases{};
+  /// Called on the subscriber's thread when this node reaches a watermark. Optional; must not block.
+  std::function<void(Watermark)> on_watermark{};
   /// Set only for pull_databases(): the epoch that this node is about to begin.
   std::optional<Epoch> pull_for{};
   int connect_timeout_ms = 3000;

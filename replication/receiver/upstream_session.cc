@@ -58,6 +58,7 @@ void UpstreamSession::greet() {
   hello.node_id = options_.node_id;
   hello.hostname = options_.hostname;
   hello.url = options_.url;
+  hello.databases = options_.databases;
   hello.pull = options_.pull_for.has_value();
   if (const auto* epochs = owner_.epochs()) {
     const storage::EpochNumbers numbers = epochs->numbers();
@@ -174,6 +175,13 @@ void UpstreamSession::handle_streaming(Frame& frame) {
   Message& message = frame.message;
   if (auto* heartbeat = std::get_if<Heartbeat>(&message)) return handle_heartbeat(*heartbeat);
   if (auto* part = std::get_if<ManifestPart>(&message)) return handle_manifest(*part, frame.payload);
+  if (auto* watermark = std::get_if<WatermarkFrame>(&message)) {
+    // After a failover, this connection's TXIDs may belong to a discarded history. A heartbeat will end it.
+    const bool knows_history = adoptable_ || owner_.epochs() == nullptr;
+    if (!knows_history || watermark->watermark.epoch > origin_.primary_epoch.value()) return;
+    watermarks_.announce(*watermark);
+    return report_watermark();
+  }
   if (auto* start = std::get_if<DatabaseStart>(&message)) {
     start->origin = origin_;
     return handle_start(*start);
@@ -219,6 +227,10 @@ void UpstreamSession::handle_start(const DatabaseStart& start) {
     return refuse(WireError::protocol,
                   with_context("the primary sent an invalid database name", clean.error()));
   }
+  if (!options_.databases.matches(start.name)) {
+    return refuse(WireError::version,
+                  make_error(Errc::unsupported, "the upstream node ignores --databases; upgrade it"));
+  }
   if (links_.size() >= kMaxDatabases || retired_ids_.size() >= kMaxRetired) {
     return refuse(WireError::too_large, make_error(Errc::too_large, "the primary has too many databases"));
   }
@@ -249,6 +261,7 @@ void UpstreamSession::handle_start(const DatabaseStart& start) {
   if (!entry.starting && !adopting_) ++pending_adoption_;
   if (!adopting_) entry.starting = start.newest.txid;
   entry.needs_snapshot = start.snapshot;
+  watermarks_.applied(start.name, Txid(0));
   entry.feed->push(start, {}, true);
   if (start.snapshot) {
     owner_.wanted_resync(start.name);  // this snapshot satisfies any pending request
@@ -258,6 +271,7 @@ void UpstreamSession::handle_start(const DatabaseStart& start) {
 }
 
 void UpstreamSession::handle_unknown(const DatabaseUnknown& unknown) {
+  watermarks_.removed(unknown.name);
   const auto it = links_.find(unknown.name);
   if (it == links_.end()) return;
   Link& entry = it->second;
@@ -314,6 +328,14 @@ void UpstreamSession::status_changed(DatabaseFeed& feed) {
   acknowledge(entry, status);
   check_synced(entry, status);
   check_held(entry, status);
+  if (may_be_diverged(entry, status)) return;
+  watermarks_.applied(feed.name(), status.applied);
+  report_watermark();
+}
+
+void UpstreamSession::report_watermark() {
+  const std::optional<Watermark> reached = watermarks_.take_reached();
+  if (reached && options_.on_watermark) options_.on_watermark(*reached);
 }
 
 void UpstreamSession::acknowledge(Link& entry, const DatabaseFeed::Status& status) {
@@ -365,6 +387,7 @@ void UpstreamSession::release_starting(Link& entry) {
 }
 
 void UpstreamSession::adopt_if_due() {
+  if (options_.databases.is_partial()) return;  // this node never has an epoch's whole content
   if (!ready_ || pending_adoption_ != 0 || !adoptable_ || adopted_ || std::exchange(adopting_, true)) return;
   owner_.session_ready_to_adopt(origin_);
 }

@@ -13,6 +13,7 @@
 #include "replication/receiver/database_feed.h"
 #include "replication/receiver/manifest_feed.h"
 #include "replication/receiver/subscriber.h"
+#include "replication/receiver/watermark_tracker.h"
 #include "replication/wire/connection.h"
 
 namespace sluice::replication {
@@ -104,6 +105,7 @@ class UpstreamSession : public Connection::Handler {
   void send_outgoing(Link& link);
   void check_synced(Link& link, const DatabaseFeed::Status& status);
   void check_held(Link& link, const DatabaseFeed::Status& status);
+  void report_watermark();
   void release_starting(Link& link);
   void adopt_if_due();
   Result<void> take_epoch(const Welcome& welcome);
@@ -140,6 +142,7 @@ class UpstreamSession : public Connection::Handler {
   std::unordered_set<std::uint32_t> retired_ids_;
   std::size_t unsynced_ = 0;  // links with `target` set
   std::unordered_set<DatabaseFeed*> sync_due_;
+  WatermarkTracker watermarks_;
   Bytes manifest_parts_;  // of the update that is arriving
   /// Callbacks hold it weakly, because they can outlive the session.
   const std::shared_ptr<UpstreamSession*> self_ = std::make_shared<UpstreamSession*>(this);

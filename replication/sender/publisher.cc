@@ -12,7 +12,7 @@
 namespace sluice::replication {
 namespace {
 
-constexpr std::size_t kMaxReplicas = 256;
+constexpr std::size_t kMaxReplicas = 256;  // for members, and separately for other replicas
 constexpr std::size_t kSnapshotThreads = 2;
 constexpr std::uint64_t kTailBudget = 64 * 1024;  // read in the committing thread, from the page cache
 constexpr std::uint64_t kMinWindow = 256 * 1024;
@@ -44,16 +44,18 @@ class PublisherImpl final : public Publisher, public ReplicaSession::Owner {
       : options_(checked(std::move(options))),
         loop_("publisher"),
         snapshots_("snapshot", kSnapshotThreads),
-        context_{loop_, pool, snapshots_, clock, store, options_, gate_} {}
+        context_{loop_, pool, snapshots_, clock, store, options_, gate_},
+        non_member_context_{loop_, pool, non_member_snapshots_, clock, store, options_, gate_} {}
 
   ~PublisherImpl() override { stop(); }
 
-  void accept(std::unique_ptr<net::Stream> stream, std::string peer) override;
+  void accept(std::unique_ptr<net::Stream> stream, std::string peer, ReplicaRights rights) override;
+  void publish_watermark(Watermark watermark) override EXCLUDES(mutex_);
   std::vector<ReplicaStatus> replicas() const override EXCLUDES(mutex_);
   void database_added(const std::string& name) override EXCLUDES(mutex_);
   void manifest_changed() override EXCLUDES(mutex_);
   void stop() override EXCLUDES(mutex_);
-  void on_appended(storage::Database&) override {}  // I2: wait for on_durable()
+  void on_appended(storage::Database& database) override EXCLUDES(mutex_);
   void on_durable(storage::Database& database) override EXCLUDES(mutex_);
   void on_removed(const std::string& name) override EXCLUDES(mutex_);
 
@@ -64,6 +66,8 @@ class PublisherImpl final : public Publisher, public ReplicaSession::Owner {
   void session_ended(ReplicaSession& session) override;
   void session_progressed() override { check_drained(); }
   bool is_clone(const ReplicaSession& session) override EXCLUDES(mutex_);
+  std::optional<Watermark> watermark() const override { return sent_watermark_; }
+  void send_watermark() EXCLUDES(mutex_);
   void drain() EXCLUDES(mutex_);
   void check_drained() EXCLUDES(mutex_);
   bool send_tail(const Entry& entry) EXCLUDES(mutex_);
@@ -74,15 +78,21 @@ class PublisherImpl final : public Publisher, public ReplicaSession::Owner {
   const PublisherOptions options_;
   EventLoop loop_;
   ThreadPool snapshots_;
+  ThreadPool non_member_snapshots_{"snapshot", kSnapshotThreads};  // so that they cannot delay a member
   TaskGate gate_;
   PublisherContext context_;
+  PublisherContext non_member_context_;
   std::atomic<std::size_t> connections_{0};
   std::atomic<std::size_t> posted_tails_{0};
+  std::atomic<bool> uses_watermarks_{false};
+  std::optional<Watermark> sent_watermark_;  // loop thread
 
   mutable Mutex mutex_;
   std::unordered_map<std::string, Entry> databases_ GUARDED_BY(mutex_);
   std::uint32_t last_number_ GUARDED_BY(mutex_) = 0;
   std::unordered_set<std::string> woken_ GUARDED_BY(mutex_);
+  std::optional<Watermark> unsent_watermark_ GUARDED_BY(mutex_);
+  std::unordered_set<std::string> changed_since_watermark_ GUARDED_BY(mutex_);
   bool manifest_posted_ GUARDED_BY(mutex_) = false;
   bool draining_ GUARDED_BY(mutex_) = false;
   bool drained_ GUARDED_BY(mutex_) = false;
@@ -91,7 +101,7 @@ class PublisherImpl final : public Publisher, public ReplicaSession::Owner {
   Sessions sessions_ GUARDED_BY(mutex_);  // changed on the loop thread only
 };
 
-void PublisherImpl::accept(std::unique_ptr<net::Stream> stream, std::string peer) {
+void PublisherImpl::accept(std::unique_ptr<net::Stream> stream, std::string peer, ReplicaRights rights) {
   {
     MutexLock lock(mutex_);
     if (draining_) return;
@@ -99,13 +109,16 @@ void PublisherImpl::accept(std::unique_ptr<net::Stream> stream, std::string peer
   // Count the connection now, so that on_durable() skips no later change set.
   ++connections_;
   auto shared = std::make_shared<std::unique_ptr<net::Stream>>(std::move(stream));
-  loop_.post([this, shared, peer = std::move(peer)]() mutable {
-    auto session = std::make_shared<ReplicaSession>(context_, *this, peer);
+  loop_.post([this, shared, peer = std::move(peer), rights = std::move(rights)]() mutable {
+    PublisherContext& context = rights.may_be_member ? context_ : non_member_context_;
+    auto session = std::make_shared<ReplicaSession>(context, *this, peer, rights);
     {
       MutexLock lock(mutex_);
-      if (draining_ || sessions_.size() >= kMaxReplicas) {
-        if (!draining_)
-          LOG_WARN("replica {} rejected: the limit of {} replicas is reached", peer, sessions_.size());
+      const auto alike = std::count_if(sessions_.begin(), sessions_.end(), [&rights](const auto& other) {
+        return other->rights().may_be_member == rights.may_be_member;
+      });
+      if (draining_ || static_cast<std::size_t>(alike) >= kMaxReplicas) {
+        if (!draining_) LOG_WARN("replica {} rejected: the limit of {} replicas is reached", peer, alike);
         --connections_;
         return;
       }
@@ -129,8 +142,10 @@ void PublisherImpl::session_ended(ReplicaSession& session) {
       MutexLock lock(mutex_);
       connections_ -= std::erase(sessions_, gone);
       // The replica may have reconnected already.
-      const auto same = [&](const auto& other) { return other->node_id() == gone->node_id(); };
-      left = std::none_of(sessions_.begin(), sessions_.end(), same);
+      const auto same = [&](const auto& other) {
+        return other->is_member() && other->node_id() == gone->node_id();
+      };
+      left = gone->is_member() && std::none_of(sessions_.begin(), sessions_.end(), same);
     }
     if (left && options_.quorum != nullptr) options_.quorum->forget(gone->node_id());
     check_drained();
@@ -153,6 +168,37 @@ std::vector<std::shared_ptr<Tracked>> PublisherImpl::all_databases() {
   MutexLock lock(mutex_);
   for (const auto& database : databases) all.push_back(track(database));
   return all;
+}
+
+// I2: nothing is sent before on_durable().
+void PublisherImpl::on_appended(storage::Database& database) {
+  if (!uses_watermarks_) return;  // a connection's first watermark lists all databases
+  MutexLock lock(mutex_);
+  changed_since_watermark_.insert(database.name());
+}
+
+void PublisherImpl::publish_watermark(Watermark watermark) {
+  uses_watermarks_ = true;
+  {
+    MutexLock lock(mutex_);
+    if (stopped_ || std::exchange(unsent_watermark_, watermark)) return;
+  }
+  loop_.post([this] { send_watermark(); });
+}
+
+void PublisherImpl::send_watermark() {
+  std::unordered_set<std::string> names;
+  Sessions sessions;
+  {
+    MutexLock lock(mutex_);
+    sent_watermark_ = std::exchange(unsent_watermark_, std::nullopt);
+    names.swap(changed_since_watermark_);
+    sessions = sessions_;
+  }
+  Databases changed;
+  for (const std::string& name : names)
+    if (auto database = context_.store.find(name)) changed.push_back(std::move(database));
+  for (const auto& session : sessions) session->send_watermark(changed);
 }
 
 // The caller may hold database locks (the commit lock, in a rebase), so this must not wait for them.
@@ -349,6 +395,7 @@ void PublisherImpl::stop() {
   // Snapshots were cancelled above; reads are short.
   gate_.wait();
   snapshots_.stop();
+  non_member_snapshots_.stop();
   loop_.stop();
 }
 

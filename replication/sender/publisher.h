@@ -11,8 +11,10 @@
 
 #include "base/clock.h"
 #include "base/thread_pool.h"
+#include "base/watermark.h"
 #include "net/stream.h"
 #include "replication/chain.h"
+#include "replication/database_filter.h"
 #include "replication/resync_progress.h"
 #include "replication/sender/quorum.h"
 #include "storage/store.h"
@@ -24,6 +26,12 @@ struct DurableAck {
   NodeId member;
   const std::string& database;
   Txid durable;
+};
+
+/// The rights that a connection's credential gives it.
+struct ReplicaRights {
+  bool may_be_member = true;   ///< may count towards quorums and take part in elections
+  DatabaseFilter databases{};  ///< the databases that it may subscribe to
 };
 
 struct PublisherOptions {
@@ -78,7 +86,10 @@ class Publisher : public storage::DatabaseObserver {
   static std::unique_ptr<Publisher> create(storage::Store& store, Clock& clock, ThreadPool& pool,
                                            PublisherOptions options);
   /// Serves a replica whose HTTP upgrade is complete. `peer` is its address, for messages.
-  virtual void accept(std::unique_ptr<net::Stream> stream, std::string peer) = 0;
+  virtual void accept(std::unique_ptr<net::Stream> stream, std::string peer, ReplicaRights rights) = 0;
+  /// Tells the replicas, including those that connect later, that the store's current positions include
+  /// `watermark`. Does not block.
+  virtual void publish_watermark(Watermark watermark) = 0;
   virtual std::vector<ReplicaStatus> replicas() const = 0;
   /// Notifies replicas that a database was created or rebased.
   virtual void database_added(const std::string& name) = 0;

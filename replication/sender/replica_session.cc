@@ -10,10 +10,12 @@
 #include "storage/store.h"
 
 namespace sluice::replication {
-ReplicaSession::ReplicaSession(PublisherContext& context, Owner& owner, std::string address)
+ReplicaSession::ReplicaSession(PublisherContext& context, Owner& owner, std::string address,
+                               ReplicaRights rights)
     : context_(context),
       owner_(owner),
       address_(std::move(address)),
+      rights_(std::move(rights)),
       name_(address_),
       heartbeat_timer_(context.loop),
       started_(context.clock.now()) {}
@@ -30,7 +32,7 @@ void ReplicaSession::start(std::unique_ptr<net::Stream> stream) {
 }
 
 void ReplicaSession::wake(const std::shared_ptr<Tracked>& tracked) {
-  if (phase_ == Phase::streaming) sender_->wake(tracked);
+  if (phase_ == Phase::streaming && is_subscribed(*tracked->database)) sender_->wake(tracked);
 }
 
 void ReplicaSession::database_removed(const std::string& name) {
@@ -41,7 +43,38 @@ void ReplicaSession::database_removed(const std::string& name) {
 }
 
 void ReplicaSession::send_tail(const TailBatch& batch) {
-  if (phase_ == Phase::streaming) sender_->send_tail(batch);
+  if (phase_ == Phase::streaming && is_subscribed(*batch.tracked->database)) sender_->send_tail(batch);
+}
+
+bool ReplicaSession::is_subscribed(const storage::Database& database) const {
+  return hello_.databases.matches(database.name());
+}
+
+static bool is_gone(const storage::Database& database) {
+  return database.deleted() && database.log().durable() == database.pos().txid;
+}
+
+void ReplicaSession::send_watermark(const Databases& changed) {
+  const std::optional<Watermark> watermark = owner_.watermark();
+  if (phase_ != Phase::streaming || pull_ || !watermark) return;
+  constexpr std::size_t kMaxQueuedBytes = 16u << 20;  // more than StreamSender ever queues
+  if (connection_->queued_bytes() > kMaxQueuedBytes) {
+    needs_full_watermark_ = true;
+    return;
+  }
+  const Databases listed = std::exchange(needs_full_watermark_, false) ? context_.store.list() : changed;
+  WatermarkFrame frame{*watermark};
+  for (const auto& database : listed) {
+    const Txid txid = database->pos().txid;
+    if (txid == Txid(0) || !is_subscribed(*database)) continue;
+    if (is_gone(*database) && !sender_->has_stream(database->name())) continue;
+    frame.databases.emplace_back(database->name(), txid);
+    if (frame.databases.size() < kPositionsPerFrame) continue;
+    connection_->send(frame);
+    frame.databases.clear();
+  }
+  frame.last = true;
+  connection_->send(frame);
 }
 
 void ReplicaSession::manifest_changed() {
@@ -99,6 +132,8 @@ void ReplicaSession::handle_hello(const Hello& hello) {
                               newer ? kMaxVersion : kMinVersion, newer ? "primary" : "replica"));
   }
   hello_ = hello;
+  if (const auto allowed = check_rights(hello); allowed.has_error())
+    return refuse(WireError::protocol, allowed.error().message);
   if (has_copied_id(hello)) return refuse_clone();
   Welcome welcome;
   welcome.epoch = context_.options.epoch;
@@ -122,6 +157,10 @@ void ReplicaSession::handle_hello(const Hello& hello) {
   }
   if (!pull_ && hello.promised > welcome.epoch) {
     note_promise(hello.promised);
+    if (context_.options.upstream)
+      return refuse(WireError::stale_epoch,
+                    fmt::format("replica {} follows epoch {}, which this node has not reached yet",
+                                hello.hostname, hello.promised));
     return refuse(
         WireError::stale_epoch,
         fmt::format("replica {} has promised to follow epoch {}, this primary's is {}: another node "
@@ -148,7 +187,20 @@ void ReplicaSession::handle_hello(const Hello& hello) {
   welcome.window_bytes = context_.options.window_bytes;
   welcome.adopted = adopted_here();
   sender_->set_version(welcome.version);
+  sender_->set_filter(hello.databases);
   connection_->send(welcome);
+}
+
+// A replica must ask for a subset itself, because only then does it know that its data is incomplete.
+Result<void> ReplicaSession::check_rights(const Hello& hello) const {
+  if (hello.pull && !is_member())
+    return make_error(Errc::invalid_argument,
+                      "only a member can become the primary; start this node with --candidate false");
+  if (rights_.databases.includes(hello.databases)) return {};
+  return make_error(
+      Errc::invalid_argument,
+      fmt::format("the credential of {} is limited to some databases; start it with --databases '{}'",
+                  hello.hostname, rights_.databases.to_string()));
 }
 
 // True if the replica has the id of this node or of an upstream node, and cannot be that node.
@@ -165,12 +217,15 @@ bool ReplicaSession::is_clone_of(const ReplicaSession& other) const {
   if (&other == this || !hello_.can_renew_id || other.node_id_ != node_id_ || other.pull_ ||
       other.phase_ == Phase::closed)
     return false;
+  // If only one of the two sessions is a member's, the other one gives up the id.
+  if (is_member() && !other.is_member()) return false;
   if (!hello_.url.empty() && hello_.url == other.hello_.url && context_.options.has_moved) return false;
   // The previous connection of a restarted node stays open for a while, but is silent.
   const MonotonicTime both_connected = std::max(started_, other.started_);
   const MonotonicTime both_heard = std::min(connection_->last_heard(), other.connection_->last_heard());
   if (both_heard - both_connected < std::chrono::milliseconds(context_.options.heartbeat_ms / 2))
     return false;
+  if (is_member() != other.is_member()) return true;
   return moved_ != other.moved_ ? moved_ : started_ > other.started_;
 }
 
@@ -191,6 +246,9 @@ void ReplicaSession::handle_positions(Positions& positions) {
                       "primary after this one",
                       name_, entry.epoch, entry.name, own));
     }
+    // Otherwise the history check would tell the replica about databases that it may not read.
+    if (!hello_.databases.matches(entry.name))
+      return refuse(WireError::protocol, "the replica announced a database that it has not subscribed to");
     if (announced_.size() >= kMaxDatabases) {
       return refuse(WireError::too_large, fmt::format("more than {} databases", kMaxDatabases));
     }
@@ -248,10 +306,6 @@ void ReplicaSession::begin_history_check() {
   if (!context_.pool.post(std::move(task))) context_.gate.leave();
 }
 
-static bool is_gone(const storage::Database& database) {
-  return database.deleted() && database.log().durable() == database.pos().txid;
-}
-
 void ReplicaSession::begin_streams() {
   phase_ = Phase::streaming;
   // The replica records the timeline before it applies the timeline's first change set.
@@ -261,6 +315,7 @@ void ReplicaSession::begin_streams() {
   const Unserved unserved = this->unserved();
   for (const auto& tracked : databases) {
     const std::string& name = tracked->database->name();
+    if (!is_subscribed(*tracked->database)) continue;
     if (tracked->database->pos().txid == Txid(0) && is_unserved(unserved, name)) continue;
     Pos pos;
     bool busy = false;
@@ -288,6 +343,7 @@ void ReplicaSession::begin_streams() {
   }
   announced_.clear();
   sender_->all_added();
+  send_watermark({});
   for (const ResyncRequest& request : std::exchange(early_requests_, {})) sender_->resync(request);
 }
 
@@ -297,6 +353,8 @@ Unserved ReplicaSession::unserved() const {
   for (const auto& [name, error] : context_.store.damaged()) {
     if (names.size() < kMaxUnserved) names.push_back(name);
   }
+  if (names.size() < kMaxUnserved)  // a full list means all databases
+    std::erase_if(names, [this](const std::string& name) { return !hello_.databases.matches(name); });
   return names;
 }
 
@@ -335,7 +393,7 @@ void ReplicaSession::handle_ack(const Ack& ack) {
 
 /// I4: a deposed primary learns of the later epoch from any replica that has promised it.
 void ReplicaSession::note_promise(Epoch promised) {
-  if (pull_ || promised <= epoch()) return;
+  if (pull_ || !is_member() || promised <= epoch()) return;
   if (context_.options.later_epoch) context_.options.later_epoch(promised);
 }
 
@@ -362,6 +420,7 @@ void ReplicaSession::handle_heartbeat(const Heartbeat& heartbeat) {
     MutexLock lock(status_mutex_);
     status_.promised = heartbeat.promised;
     status_.confirmed = confirmed;
+    if (!is_member()) return;
     if (phase_ != Phase::streaming || adopted_ || heartbeat.adopted != own || heartbeat.adopted == Epoch(0))
       return;
     status_.adopted = heartbeat.adopted;
@@ -429,6 +488,7 @@ void ReplicaSession::heartbeat() {
                                                             context_.options.stall_timeout_ms)));
   }
   if (!send_heartbeat()) return;
+  if (needs_full_watermark_) send_watermark({});
   heartbeat_timer_.start(std::chrono::milliseconds(context_.options.heartbeat_ms), [this] { heartbeat(); });
   const auto resyncing = sender_->resyncing();
   MutexLock lock(status_mutex_);

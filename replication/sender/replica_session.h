@@ -14,6 +14,8 @@
 
 namespace sluice::replication {
 
+using Databases = std::vector<std::shared_ptr<storage::Database>>;
+
 class ReplicaSession : public Connection::Handler, public std::enable_shared_from_this<ReplicaSession> {
  public:
   /// Callbacks to the publisher.
@@ -21,6 +23,8 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
    public:
     virtual ~Owner() = default;
     virtual std::vector<std::shared_ptr<Tracked>> all_databases() = 0;
+    /// The latest watermark that the publisher has sent.
+    virtual std::optional<Watermark> watermark() const = 0;
     /// Called for each acknowledgement while draining.
     virtual void session_progressed() = 0;
     /// True if is_clone_of() holds for any other session.
@@ -29,12 +33,14 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
     virtual void session_ended(ReplicaSession& session) = 0;
   };
 
-  ReplicaSession(PublisherContext& context, Owner& owner, std::string address);
+  ReplicaSession(PublisherContext& context, Owner& owner, std::string address, ReplicaRights rights);
   ~ReplicaSession() override;
 
   void start(std::unique_ptr<net::Stream> stream);
   void wake(const std::shared_ptr<Tracked>& tracked);
   void send_tail(const TailBatch& batch);
+  /// Sends the owner's watermark. `changed` lists the databases that changed since the previous one.
+  void send_watermark(const Databases& changed);
   void manifest_changed();
   void database_removed(const std::string& name);
   /// Starts reporting progress to the owner. drained() becomes true once the replica has acknowledged all
@@ -45,6 +51,9 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
   void close(const std::string& reason);
   /// 0 before the handshake.
   NodeId node_id() const { return node_id_; }
+  const ReplicaRights& rights() const { return rights_; }
+  /// False if the replica only receives data. It then has no effect on quorums, elections or members (I16).
+  bool is_member() const { return rights_.may_be_member && !hello_.databases.is_partial(); }
   /// True if two running replicas have one id, and this one must give it up.
   bool is_clone_of(const ReplicaSession& other) const;
   /// Thread-safe. nullopt before the handshake is done.
@@ -71,6 +80,8 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
   void begin_if_caught_up();
   void begin_history_check();
 
+  Result<void> check_rights(const Hello& hello) const;
+  bool is_subscribed(const storage::Database& database) const;
   bool has_copied_id(const Hello& hello) const;
   void refuse_clone();
   Epoch epoch() const;
@@ -88,6 +99,7 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
   PublisherContext& context_;
   Owner& owner_;
   const std::string address_;
+  const ReplicaRights rights_;
   std::string name_;  // for messages: host name and address
   NodeId node_id_;
   Phase phase_ = Phase::hello;
@@ -99,6 +111,7 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
   bool pull_ = false;     // the peer is not a replica; it fetches only the databases it announced
   bool adopted_ = false;  // the replica has adopted this primary's epoch, and its acknowledgements count
   bool moved_ = false;    // PublisherOptions::has_moved, as of the last heartbeat
+  bool needs_full_watermark_ = true;  // the next watermark must list all databases
   Hello hello_;
   std::uint64_t sent_timeline_ = 0;
   std::unordered_map<std::string, Positions::Entry> announced_;

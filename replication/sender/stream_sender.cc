@@ -65,8 +65,8 @@ void StreamSender::manifest_changed() {
 }
 
 void StreamSender::send_manifest() {
-  const auto update = context_.store.manifest().read(manifest_sent_);
-  if (!update) return;
+  auto update = context_.store.manifest().read(manifest_sent_);
+  if (!update || !manifest_filter_.apply(filter_, *update)) return;
   const Bytes encoded = storage::encode_manifest_update(*update);
   auto frames = std::make_shared<Bytes>();
   for (ByteView rest = encoded; !rest.empty();) {

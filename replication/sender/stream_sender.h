@@ -13,6 +13,7 @@
 
 #include "base/thread_pool.h"
 #include "replication/sender/log_reader.h"
+#include "replication/sender/manifest_filter.h"
 #include "replication/sender/publisher.h"
 #include "replication/sender/snapshot_sender.h"
 #include "replication/task_gate.h"
@@ -55,6 +56,9 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
 
   /// Sets the negotiated protocol version. Call it first.
   void set_version(std::uint32_t version) { version_ = version; }
+  /// Limits the manifest to a partial replica's databases. Call it before add().
+  void set_filter(DatabaseFilter filter) { filter_ = std::move(filter); }
+  bool has_stream(const std::string& name) const { return numbers_.contains(name); }
   /// Starts a database's stream from `pos`. If `busy`, waits for the replica to send its position.
   void add(std::shared_ptr<Tracked> tracked, const Pos& pos, bool busy, std::uint32_t attempt = 0);
   /// Marks the end of the initial add() calls. Ready follows once those databases have been sent.
@@ -161,6 +165,8 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
   std::uint32_t version_ = kMinVersion;
   bool cancelled_ = false;
   storage::Manifest::Cursor manifest_sent_ = 0;
+  DatabaseFilter filter_;
+  ManifestFilter manifest_filter_;
   std::unordered_map<std::uint32_t, Stream> streams_;       // by number
   std::unordered_map<std::string, std::uint32_t> numbers_;  // by name
   std::unordered_map<std::string, std::uint32_t> removed_;  // name to attempt

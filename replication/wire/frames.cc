@@ -46,6 +46,7 @@ void put(const Hello& m, stream::Frame& f) {
   out->set_url(m.url);
   out->set_pull(m.pull);
   out->set_can_renew_id(m.can_renew_id);
+  for (const std::string& pattern : m.databases.patterns) out->add_databases(pattern);
   if (m.history) {
     out->mutable_history()->set_root(m.history->root);
     out->mutable_history()->set_timeline(m.history->timeline);
@@ -64,6 +65,17 @@ void put(const Positions& m, stream::Frame& f) {
     to_wire(entry.pos, e->mutable_pos());
     e->set_epoch(entry.epoch.value());
     e->set_busy(entry.busy);
+  }
+}
+void put(const WatermarkFrame& m, stream::Frame& f) {
+  auto* out = f.mutable_watermark();
+  out->set_epoch(m.watermark.epoch);
+  out->set_time_us(m.watermark.time_us);
+  out->set_last(m.last);
+  for (const auto& [name, txid] : m.databases) {
+    auto* e = out->add_databases();
+    e->set_name(name);
+    e->set_txid(txid.value());
   }
 }
 void put(const Welcome& m, stream::Frame& f) {
@@ -250,6 +262,17 @@ Result<Message> decode_positions(const stream::Positions& m) {
   return Message(std::move(out));
 }
 
+Result<Message> decode_watermark(const stream::Watermark& m) {
+  if (static_cast<std::size_t>(m.databases_size()) > kMaxPositionsPerFrame)
+    return bad("too many positions in a frame");
+  WatermarkFrame out{{m.epoch(), m.time_us()}, {}, m.last()};
+  for (const auto& e : m.databases()) {
+    TRY(check_name(e.name()));
+    out.databases.emplace_back(e.name(), Txid(e.txid()));
+  }
+  return Message(std::move(out));
+}
+
 Result<Message> decode_change_set(const stream::ChangeSet& m, bool whole, std::size_t payload) {
   TRY(check_id(m.id()));
   ChangeSet out{m.id(),        whole,      Epoch(m.epoch()), from_wire(m.pre()), from_wire(m.post()),
@@ -377,10 +400,16 @@ Result<Message> decode_general(const stream::Frame& f) {
         history->timelines.assign(h.timelines().begin(), h.timelines().end());
         if (history->timelines.size() > storage::kMaxTimelines) return bad("too many timelines");
       }
+      if (static_cast<std::size_t>(m.databases_size()) > DatabaseFilter::kMaxPatterns)
+        return bad("too many database patterns");
+      for (const std::string& pattern : m.databases()) TRY(check_name(pattern));
+      const DatabaseFilter databases{{m.databases().begin(), m.databases().end()}};
       return Message(Hello{m.min_version(), m.max_version(), NodeId(m.node_id()), m.hostname(),
                            Epoch(m.promised()), Epoch(m.adopted()), m.url(), m.pull(), history,
-                           m.can_renew_id()});
+                           m.can_renew_id(), databases});
     }
+    case stream::Frame::kWatermark:
+      return decode_watermark(f.watermark());
     case stream::Frame::kPositions:
       return decode_positions(f.positions());
     case stream::Frame::kWelcome: {
@@ -489,10 +518,11 @@ Result<Message> decode(const stream::Frame& f) {
 
 std::string kind_name(const Message& message) {
   static constexpr const char* kNames[] = {
-      "Unknown",       "Hello",         "Positions",    "Welcome",       "DatabaseStart",  "DatabaseUnknown",
-      "ChangeSet",     "ChangeSetData", "ChangeSetEnd", "SnapshotBegin", "SnapshotPages",  "SnapshotEnd",
-      "SnapshotAbort", "Ready",         "Ack",          "ResyncRequest", "SummaryRequest", "PageSumsRequest",
-      "Summary",       "PageSums",      "Heartbeat",    "Error",         "Goodbye",        "ManifestPart"};
+      "Unknown",         "Hello",          "Positions",       "Welcome",      "DatabaseStart",
+      "DatabaseUnknown", "ChangeSet",      "ChangeSetData",   "ChangeSetEnd", "SnapshotBegin",
+      "SnapshotPages",   "SnapshotEnd",    "SnapshotAbort",   "Ready",        "Ack",
+      "ResyncRequest",   "SummaryRequest", "PageSumsRequest", "Summary",      "PageSums",
+      "Heartbeat",       "Error",          "Goodbye",         "ManifestPart", "Watermark"};
   static_assert(std::size(kNames) == std::variant_size_v<Message>);
   return kNames[message.index()];
 }

@@ -12,7 +12,9 @@
 
 #include "base/bytes.h"
 #include "base/errors.h"
+#include "base/watermark.h"
 #include "replication/chain.h"
+#include "replication/database_filter.h"
 #include "storage/ids.h"
 #include "storage/timeline_store.h"
 
@@ -54,6 +56,7 @@ struct Hello {
   bool pull = false;
   std::optional<HistoryCheck> history{};
   bool can_renew_id = false;
+  DatabaseFilter databases{};
 };
 struct Positions {
   struct Entry {
@@ -189,6 +192,11 @@ struct Heartbeat {
   Epoch promised{};            ///< from downstream only
   storage::Lineage lineage{};  ///< from upstream only; empty if unchanged
 };
+struct WatermarkFrame {
+  Watermark watermark;
+  std::vector<std::pair<std::string, Txid>> databases{};
+  bool last = false;
+};
 enum class WireError {
   internal,
   protocol,
@@ -214,7 +222,7 @@ struct Unknown {};
 using Message = std::variant<Unknown, Hello, Positions, Welcome, DatabaseStart, DatabaseUnknown, ChangeSet,
                              ChangeSetData, ChangeSetEnd, SnapshotBegin, SnapshotPages, SnapshotDone,
                              SnapshotAbort, Ready, Ack, ResyncRequest, SummaryRequest, PageSumsRequest,
-                             Summary, PageSums, Heartbeat, ErrorFrame, Goodbye, ManifestPart>;
+                             Summary, PageSums, Heartbeat, ErrorFrame, Goodbye, ManifestPart, WatermarkFrame>;
 
 struct Frame {
   Message message;

@@ -78,12 +78,13 @@ TEST(Dialer, UnresponsiveAddressLeavesTimeForTheNext) {
     return all;
   };
   EventLoop loop("dial");
-  std::promise<Result<net::Dialer::Upgraded>> answer;
+  std::promise<Result<net::Transport>> answer;
   std::shared_ptr<net::Dialer> dialer;
   loop.run([&] {
-    dialer = std::make_shared<net::Dialer>(loop, net::HostPort{"primary", 1}, std::string(), resolve);
+    dialer =
+        std::make_shared<net::Dialer>(loop, "http://primary:1", "/v1/stream", net::Credentials{}, resolve);
     dialer->start(std::chrono::seconds(3),
-                  [&](Result<net::Dialer::Upgraded> result) { answer.set_value(std::move(result)); });
+                  [&](Result<net::Transport> result) { answer.set_value(std::move(result)); });
   });
   auto future = answer.get_future();
   ASSERT_EQ(future.wait_for(std::chrono::seconds(10)), std::future_status::ready);
@@ -98,12 +99,13 @@ TEST(Dialer, TimesOutWhenAllAddressesAreUnresponsive) {
     return net::Dialer::Addresses(2, address_of(dead.port()));
   };
   EventLoop loop("dial");
-  std::promise<Result<net::Dialer::Upgraded>> answer;
+  std::promise<Result<net::Transport>> answer;
   std::shared_ptr<net::Dialer> dialer;
   loop.run([&] {
-    dialer = std::make_shared<net::Dialer>(loop, net::HostPort{"primary", 1}, std::string(), resolve);
+    dialer =
+        std::make_shared<net::Dialer>(loop, "http://primary:1", "/v1/stream", net::Credentials{}, resolve);
     dialer->start(std::chrono::milliseconds(300),
-                  [&](Result<net::Dialer::Upgraded> result) { answer.set_value(std::move(result)); });
+                  [&](Result<net::Transport> result) { answer.set_value(std::move(result)); });
   });
   auto future = answer.get_future();
   ASSERT_EQ(future.wait_for(std::chrono::seconds(10)), std::future_status::ready);

@@ -233,8 +233,8 @@ void TestPrimary::serve(UniqueFd socket) {
     return;
   MutexLock lock(mutex_);
   if (publisher_)
-    publisher_->accept(net::make_tcp_stream(std::move(socket), Bytes(early.begin(), early.end())),
-                       "127.0.0.1");
+    publisher_->accept(net::make_stream({std::move(socket), Bytes(early.begin(), early.end())}), "127.0.0.1",
+                       rights);
 }
 
 }  // namespace sluice::replication::testing

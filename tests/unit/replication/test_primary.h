@@ -83,6 +83,9 @@ class TestPrimary {
   /// Like restart(), but also reopens the store. Invalidates references returned by database().
   void reopen();
 
+  /// Given to each new connection. Change it only while no peer connects.
+  ReplicaRights rights;
+
  private:
   void serve(UniqueFd socket);
   void open_store();

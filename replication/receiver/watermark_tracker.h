@@ -1,0 +1,35 @@
+#pragma once
+
+#include <deque>
+#include <map>
+#include <optional>
+#include <string>
+#include <unordered_map>
+
+#include "replication/wire/frames.h"
+
+namespace sluice::replication {
+
+/// Determines when a replica has reached the watermarks that one connection announces. Memory is proportional
+/// to the number of databases. Not thread-safe.
+class WatermarkTracker {
+ public:
+  void announce(const WatermarkFrame& frame);
+  /// Readers see `database` at `txid` of the upstream node's history.
+  void applied(const std::string& database, Txid txid) { applied_[database] = txid; }
+  /// The upstream node no longer has `database`.
+  void removed(const std::string& database);
+  /// Returns the latest watermark that has been reached since the last call, if any.
+  std::optional<Watermark> take_reached();
+
+ private:
+  struct Pending {
+    std::optional<Watermark> watermark;  ///< nullopt until the last frame of the announcement
+    std::map<std::string, Txid> needed;  ///< in addition to the TXIDs of earlier entries
+  };
+
+  std::deque<Pending> pending_;
+  std::unordered_map<std::string, Txid> applied_;
+};
+
+}  // namespace sluice::replication
