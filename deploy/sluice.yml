@@ -17,23 +17,46 @@ data:
   scrub-rate: 16MiB          # per second
 
 http:
-  addr: 127.0.0.1:20202      # API and replication; beyond loopback, one of the next two keys is required
-  # token-file: /etc/sluice/token   # secret shared by all nodes and API clients
-  # insecure: true                  # listen beyond loopback without a token
+  addr: 127.0.0.1:20202      # API and replication; beyond loopback, TLS, a token or insecure is required
+  ## Mutual TLS; `sluice cert` creates the files. All node URLs then start with https://.
+  # tls-ca: /etc/sluice/ca.pem
+  # tls-cert: /etc/sluice/node.pem
+  # tls-key: /etc/sluice/node.key
+  # token-file: /etc/sluice/token    # this node sends it to others, and accepts it as an administrator's
+  # access-file: /etc/sluice/access  # further tokens to accept, one per line: ROLE TOKEN [PATTERN...]
+  # insecure: true                   # without TLS or tokens, every client has full access
+
+proxy:                       # sends HTTP writes to the primary; set addr and target on all nodes
+  # addr: ":8080"                    # for the application's clients
+  # target: 127.0.0.1:8000           # the application
+  # passthrough: ["/static/*"]       # paths that always go to the local application
+  # always-forward: ["/auth/*"]      # paths that write even with GET
+  max-lag: 10s               # a replica that lags more forwards reads
+  position-timeout: 1s       # a read waits this long for the client's last write, then is forwarded
+  primary-redirect-timeout: 30s   # a write waits this long for a primary, then gets status 503
+  response-timeout: 60s      # until the application begins its response
+  read-header-timeout: 10s
+  read-timeout: 60s          # longest pause while receiving a body
+  write-timeout: 60s         # longest pause while sending
+  idle-timeout: 75s          # between a client's requests
+  max-body: 0                # of a request; 0: no limit
+  max-connections: 4096
+  fly-replay: auto           # true, false; auto: only on Fly
 
 lease:
   type: static               # static: roles are configured; etcd, consul, kubernetes, s3: the primary is elected
   # hostname: node-1                 # default: the machine's
   # advertise-url: http://node-1:20202
   # primary-url: http://node-1:20202 # only on replicas, and only with type static
+  # databases: [catalog.db, "eu/*"]  # replicate only these; such a replica never becomes the primary
   ## The remaining lease keys apply to an elected primary.
   # candidate: true                  # false: this node never becomes the primary
   # key: sluice                      # unique for each cluster in the store
   # ttl: 10s                         # a failed primary is replaced after about this time
   # members: "http://node-1:20202,http://node-2:20202,http://node-3:20202"   # for a first start with sync: quorum
-  # ca-file: /etc/sluice/ca.pem      # certificate authority of the store
-  # cert-file: /etc/sluice/node.pem  # client certificate for the store
-  # key-file: /etc/sluice/node.key
+  # ca-file: /etc/sluice/store-ca.pem # certificate authority of the store
+  # cert-file: /etc/sluice/store.pem # client certificate for the store
+  # key-file: /etc/sluice/store.key
   # etcd: {endpoints: "http://etcd-1:2379,http://etcd-2:2379", user: sluice, password-file: /etc/sluice/etcd-password}
   # consul: {url: "http://127.0.0.1:8500", lock-delay: 1s}
   # kubernetes: {namespace: default} # deploy/kubernetes
@@ -50,7 +73,8 @@ backup:
   stop-timeout: 30s          # how long a stopping node tries to upload its last commits
 
 replica:
-  writes: reject             # a write on a replica gets SQLITE_READONLY (reject) or SQLITE_BUSY (wait)
+  ## The default is wait on a node that has the proxy and can be elected, and otherwise reject.
+  # writes: reject                   # a write on a replica gets SQLITE_READONLY (reject) or SQLITE_BUSY (wait)
 
 sync: async                  # a commit waits for no other node (async), a majority (quorum) or N nodes
 # sync-members: 3            # number of nodes, including the primary; required for quorum

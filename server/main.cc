@@ -47,6 +47,7 @@ int run(int argc, char** argv) {
   add_client_commands(app, selected);
   add_restore_command(app, selected);
   add_backup_commands(app, selected);
+  add_cert_command(app, selected);
   add_internal_commands(app, selected);
   app.add_subcommand("version", "Print the version")->callback([&selected] {
     selected = [] {

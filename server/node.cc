@@ -20,6 +20,7 @@
 #include "server/maintenance/scrub.h"
 #include "server/maintenance/volume_stamper.h"
 #include "server/process/connection_watch.h"
+#include "server/proxy/node_proxy.h"
 #include "server/roles/elector.h"
 #include "server/roles/lost_databases.h"
 #include "server/roles/node_roles.h"
@@ -59,11 +60,28 @@ fuse::IoPath io_path(IoChoice choice) {
   return choice == IoChoice::plain ? fuse::IoPath::plain : fuse::IoPath::automatic;
 }
 
+AccessOptions access_options(const Config& config) {
+  AccessOptions options{config.insecure, ::geteuid(), {machine_hostname(), config.hostname}};
+  if (const auto advertised = net::parse_node_url(config.advertise_url))
+    options.hosts.push_back(advertised->host);
+  return options;
+}
+
+void warn_about_plain_text(const Config& config) {
+  if (config.secrets.has_tls()) return;
+  const auto listen = net::parse_host_port(config.listen);
+  const auto primary = net::parse_node_url(config.primary_url);
+  if ((listen && !listen->loopback()) || (primary && !primary->loopback()))
+    LOG_WARN("without TLS, {} cross the network unencrypted; use a private network, or set --tls-cert",
+             config.secrets.has_tokens() ? "the token and the data" : "the data");
+}
+
 class NodeImpl final : public Node {
  public:
-  NodeImpl(Config config, std::string token, DescriptorStore* descriptors)
+  NodeImpl(Config config, std::unique_ptr<SecretStore> secrets, DescriptorStore* descriptors)
       : config_(std::move(config)),
-        token_(std::move(token)),
+        secrets_(std::move(secrets)),
+        access_(*secrets_, access_options(config_)),
         descriptors_(descriptors),
         is_hot_restart_(fuse::Mount::is_hot_restart(descriptors)) {}
   ~NodeImpl() override {
@@ -81,11 +99,14 @@ class NodeImpl final : public Node {
     watch_.keep_up(*mount_, descriptors_, successor, store_->data_dir() + std::string(storage::kLifeFile));
   }
   void note_refused_upgrade() override { ++refused_upgrades_; }
+  void reload_secrets() override { secrets_->reload(); }
   cluster::NodeRole& role() override { return *roles_; }
   Result<void> stop() override;
 
  private:
   Result<void> open_store();
+  Result<void> listen();
+  Result<void> check_subscription() const;
   Result<void> resume_lease();
   Result<void> fence_orphans();
   Result<void> check_backing_tree(std::optional<Role> static_role, std::map<std::string, Error>& refused);
@@ -104,7 +125,8 @@ class NodeImpl final : public Node {
   bool is_primary() const;
 
   const Config config_;
-  const std::string token_;
+  const std::unique_ptr<SecretStore> secrets_;
+  const AccessControl access_;
   DescriptorStore* const descriptors_;
   const bool is_hot_restart_;
   const MonotonicTime started_ = system_clock().now();
@@ -134,9 +156,10 @@ class NodeImpl final : public Node {
   std::unique_ptr<NodeParts> parts_;
   std::unique_ptr<NodeRoles> roles_;
   std::unique_ptr<EventHub> events_;
+  std::unique_ptr<NodeProxy> proxy_;  // if configured
   std::unique_ptr<Elector> elector_;  // unless the lease is static
   std::unique_ptr<fuse::Mount> mount_;
-  ApiSwitch api_;
+  ApiSwitch api_{access_};
   Maintenance maintenance_;
   Scrubber scrubber_;
   ConnectionWatch watch_;
@@ -176,10 +199,8 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
   if (!is_hot_restart_) {
     TRY_ASSIGN(is_copy_, storage::renew_id_if_copied(*store_));
   }
-  net::HttpServerOptions http_options;
-  TRY_ASSIGN(http_options.listen, net::parse_host_port(config_.listen));
-  http_options.upload_dir = store_->tmp_dir();
-  TRY_ASSIGN(http_, net::HttpServer::bind(std::move(http_options)));
+  TRY(check_subscription());
+  TRY(listen());
   if (config_.lease.elects() && descriptors_ != nullptr) {
     TRY_ASSIGN(lease_state_, SharedLeaseState::open(*descriptors_));
     TRY(resume_lease());
@@ -196,7 +217,7 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
   observe_store();
   files_ = std::make_unique<NodeFiles>(file_sources());
   parts_ = std::make_unique<NodeParts>(
-      NodeParts{config_, hostname_, token_, descriptors_, *store_, pool_, *fence_, observer_, stopping_});
+      NodeParts{config_, hostname_, *secrets_, descriptors_, *store_, pool_, *fence_, observer_, stopping_});
   parts_->backup = backup_.get();
   parts_->lease_state = lease_state_.get();
   if (config_.lease.elects()) {
@@ -207,6 +228,10 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
   }
   parts_->see_wal_writes = [this](const std::string& database) { return mount_->see_wal_writes(database); };
   parts_->on_applied = [this](const std::string& database) { notifier_.changed(database); };
+  if (proxy_) {
+    parts_->proxy = &proxy_->proxy();
+    parts_->on_watermark = [this](Watermark watermark) { proxy_->reached(watermark); };
+  }
   roles_ = std::make_unique<NodeRoles>(*parts_);
   if (config_.lease.elects()) {
     TRY_ASSIGN(elector_, Elector::create(*parts_, *roles_));
@@ -224,6 +249,7 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
   if (role == Role::replica) backup_->check_access();
   roles_->serve(*mount_);
   notifier_.start(mount_->access());
+  if (proxy_) proxy_->serve(*roles_);
   if (!std::exchange(serves_http_, true)) http_->serve(api_);
   scrubber_.start(*store_, {config_.scrub_interval_ms, config_.scrub_rate},
                   [this](const std::string& name, const VerifyReport& report) {
@@ -233,6 +259,33 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
   if (elector_) elector_->start();
   LOG_INFO("{} {} serves {} from {}, API on port {}", role == Role::primary ? "primary" : "replica",
            hostname_, config_.mountpoint, config_.data_dir, http_->port());
+  return {};
+}
+
+Result<void> NodeImpl::listen() {
+  warn_about_plain_text(config_);
+  net::HttpServerOptions options;
+  TRY_ASSIGN(options.listen, net::parse_host_port(config_.listen));
+  options.upload_dir = store_->tmp_dir();
+  options.identifies_local_users = access_.identifies_local_users();
+  if (config_.secrets.has_tls()) options.tls = [this] { return secrets_->credentials().tls; };
+  TRY_ASSIGN(http_, net::HttpServer::bind(std::move(options)));
+  if (config_.proxy.enabled()) {
+    TRY_ASSIGN(proxy_, NodeProxy::bind(config_.proxy.options, *secrets_));
+  }
+  return {};
+}
+
+// A database that --databases excludes would stay at its position for ever. Removing it could lose the
+// commits of a former member.
+Result<void> NodeImpl::check_subscription() const {
+  for (const auto& database : store_->list()) {
+    if (database->pos().txid == Txid(0) || config_.databases.matches(database->name())) continue;
+    return make_error(Errc::invalid_argument,
+                      fmt::format("{} holds {}, which --databases does not select; add it to --databases, or "
+                                  "start with an empty data directory",
+                                  config_.data_dir, database->name()));
+  }
   return {};
 }
 
@@ -255,6 +308,7 @@ void NodeImpl::role_changed(const std::shared_ptr<ServingRole>& role) {
     backup_->end_term();
   }
   serve_http(role);
+  if (proxy_) proxy_->set_role(role);
   events_->primary_changed();
 }
 
@@ -269,7 +323,6 @@ Result<void> NodeImpl::recover_from_backup(const std::function<bool()>& keep_wai
     NodeStatus status = basic_status();
     status.recovery = recovered.error().message;
     ApiContext context;
-    context.token = token_;
     context.is_starting = true;
     context.status = [status] { return status; };
     api_.set(std::make_shared<Api>(std::move(context)), nullptr);
@@ -463,7 +516,6 @@ void NodeImpl::serve_http(const std::shared_ptr<ServingRole>& role) {
   ApiContext context;
   context.store = store_.get();
   context.role = role->role();
-  context.token = token_;
   context.primary_url = role->primary_url();
   context.mountpoint = config_.mountpoint;
   context.status = [this] { return status(); };
@@ -478,8 +530,13 @@ void NodeImpl::serve_http(const std::shared_ptr<ServingRole>& role) {
   context.primary_hostname = role->role() == Role::primary ? hostname_ : role->primary_host();
   if (context.role == Role::primary) context.primary_url = config_.advertise_url;
   role->add_to(context);
+  if (proxy_)
+    context.accept_tunnel = [this](net::Transport tunnel, bool is_member) {
+      proxy_->proxy().accept_tunnel(std::move(tunnel), is_member);
+    };
   if (elector_) {
-    context.promise = [this](Epoch epoch) { return elector_->promise_to(epoch); };
+    if (!config_.databases.is_partial())
+      context.promise = [this](Epoch epoch) { return elector_->promise_to(epoch); };
     context.promote = [this](const std::string& node, bool force, bool passed_on) {
       return elector_->promote(node, force, passed_on);
     };
@@ -504,6 +561,9 @@ NodeStatus NodeImpl::basic_status() const {
   s.data_dir = config_.data_dir;
   s.epochs = store_->epochs().numbers();
   s.candidate = config_.is_candidate();
+  s.subscription = config_.databases.patterns;
+  if (const auto tls = secrets_->credentials().tls) s.certificate_expires_ms = tls->certificate().expires_ms;
+  if (proxy_) s.proxy = proxy_->proxy().status();
   return s;
 }
 
@@ -550,6 +610,7 @@ Result<void> NodeImpl::stop() {
   };
   if (elector_) elector_->stop();  // a primary hands off to another node
   if (http_) http_->stop();
+  if (proxy_) proxy_->stop();
   scrubber_.stop();
   maintenance_.stop();
   notifier_.stop();
@@ -571,10 +632,10 @@ Result<void> NodeImpl::stop() {
 
 }  // namespace
 
-Result<std::unique_ptr<Node>> Node::start(const Config& config, std::string token,
-                                          DescriptorStore* descriptors,
+Result<std::unique_ptr<Node>> Node::start(const Config& config, DescriptorStore* descriptors,
                                           const std::function<bool()>& keep_waiting) {
-  auto node = std::make_unique<NodeImpl>(config, std::move(token), descriptors);
+  TRY_ASSIGN(auto secrets, SecretStore::open(config.secrets));
+  auto node = std::make_unique<NodeImpl>(config, std::move(secrets), descriptors);
   TRY(node->start(keep_waiting));
   return std::unique_ptr<Node>(std::move(node));
 }

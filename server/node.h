@@ -18,14 +18,13 @@ namespace sluice::server {
 /// Thread-safe except for stop().
 class Node {
  public:
-  /// Returns once the node is mounted, recovered and listening; on error, stops whatever it started. `token`
-  /// is the API token, or empty. If `descriptors` holds the previous process's mount, the node resumes it
-  /// with its clients (hot restart). nullptr disables hot restart.
+  /// Returns once the node is mounted, recovered and listening; on error, stops whatever it started. If
+  /// `descriptors` holds the previous process's mount, the node resumes it with its clients (hot restart).
+  /// nullptr disables hot restart.
   ///
   /// A static primary with an empty disk first restores its backup, however long that takes. Meanwhile it
   /// calls `keep_waiting` several times a second, and fails with Errc::cancelled if that returns false.
-  static Result<std::unique_ptr<Node>> start(const Config& config, std::string token,
-                                             DescriptorStore* descriptors = nullptr,
+  static Result<std::unique_ptr<Node>> start(const Config& config, DescriptorStore* descriptors = nullptr,
                                              const std::function<bool()>& keep_waiting = {});
   virtual ~Node() = default;
 
@@ -43,6 +42,8 @@ class Node {
   virtual void watch_connection(const Successor& successor) = 0;
   /// Counts a refused upgrade in the status, where `sluice upgrade` looks for it.
   virtual void note_refused_upgrade() = 0;
+  /// Loads the certificates and tokens again, and logs the outcome.
+  virtual void reload_secrets() = 0;
   /// The interface through which the election changes the role (decision 0009). Valid while the node runs.
   virtual cluster::NodeRole& role() = 0;
   /// Stops serving, unmounts, and captures or applies pending changes. Idempotent. Continues after an error

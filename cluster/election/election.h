@@ -32,7 +32,7 @@ struct ElectionOptions {
   Duration handoff_timeout = std::chrono::seconds(2);    ///< for the successor to catch up; its head start
   Duration cut_off_timeout = std::chrono::seconds(5);    ///< a primary without a quorum then steps down
   Duration retry = std::chrono::milliseconds(500);       ///< backoff; doubles up to 16 times this value
-  std::function<void(const Lease* held)> note_lease{};   ///< for hot restart; see LeaseKeeperOptions::note
+  std::function<void(const Lease* held)> note_lease{};   ///< see LeaseKeeperOptions::note
   /// If set, overrides `node_id`: a clone takes a new id while it follows a primary.
   std::function<NodeId()> current_node_id{};
 };

@@ -102,22 +102,6 @@ Result<void> check_import_name(const std::string& name) {
   return {};
 }
 
-bool equal_constant_time(std::string_view a, std::string_view b) {
-  unsigned difference = a.size() == b.size() ? 0U : 1U;
-  for (std::size_t i = 0; i < a.size(); ++i) {
-    const char other = b.empty() ? '\0' : b[i % b.size()];
-    difference |= static_cast<unsigned>(static_cast<unsigned char>(a[i]) ^ static_cast<unsigned char>(other));
-  }
-  return difference == 0;
-}
-
-bool Api::authorized(const net::ServerRequest& request) const {
-  if (context_.token.empty()) return true;
-  constexpr std::string_view kScheme = "Bearer ";
-  const std::string_view given = request.authorization;
-  return given.starts_with(kScheme) && equal_constant_time(given.substr(kScheme.size()), context_.token);
-}
-
 net::ServerResponse Api::not_primary() const {
   net::ServerResponse response;
   response.status = 503;
@@ -129,16 +113,9 @@ net::ServerResponse Api::not_primary() const {
   return response;
 }
 
-net::Route Api::route(const net::ServerRequest& request) {
+net::Route Api::route(const net::ServerRequest& request, const Grant& grant) {
   const auto& path = request.path;
-  // Health probes need no token and reveal no secrets.
   const bool probe = path.size() == 2 && path[0] == "v1" && (path[1] == "health" || path[1] == "ready");
-  if (!probe && !authorized(request)) {
-    net::Route route = reply(401, "unauthorized",
-                             "wrong or missing token: send 'Authorization: Bearer TOKEN' (--token-file)");
-    route.error.headers["WWW-Authenticate"] = "Bearer";
-    return route;
-  }
   if (path.size() == 1 && path[0] == "metrics") return require(request, "GET", net::RouteKind::quick);
   if (path.size() >= 2 && path[0] == "v1") {
     if (context_.is_starting && !probe && path[1] != "status")
@@ -164,12 +141,33 @@ net::Route Api::route(const net::ServerRequest& request) {
     if (path.size() == 2 && (path[1] == "promote" || path[1] == "forget" || path[1] == "follow"))
       return require(request, "POST", net::RouteKind::slow);
     if (path.size() == 2 && path[1] == "promise") return require(request, "POST", net::RouteKind::urgent);
-    if (path.size() == 2 && path[1] == "stream") {
-      if (!context_.accept_stream) return {net::RouteKind::reply, not_primary()};
-      return require(request, "GET", net::RouteKind::upgrade);
-    }
+    if (path.size() == 2 && path[1] == "stream") return stream_route(request, grant);
+    if (path.size() == 2 && path[1] == "proxy") return tunnel_route(request, grant);
   }
   return reply(404, "not found", "no such endpoint");
+}
+
+net::Route Api::stream_route(const net::ServerRequest& request, const Grant& grant) const {
+  if (context_.publisher == nullptr)
+    return reply(501, "unsupported", "this replica has only some databases; replicate from another node");
+  net::Route route = require(request, "GET", net::RouteKind::upgrade);
+  const replication::ReplicaRights rights{grant.includes(AccessRole::member), grant.databases};
+  route.accept = [publisher = context_.publisher, peer = request.peer.address,
+                  rights](net::Transport transport) {
+    publisher->accept(net::make_stream(std::move(transport)), peer, rights);
+  };
+  return route;
+}
+
+net::Route Api::tunnel_route(const net::ServerRequest& request, const Grant& grant) const {
+  if (!context_.accept_tunnel)
+    return reply(501, "unsupported",
+                 "this node has no proxy; start it with --proxy-listen and --proxy-target");
+  net::Route route = require(request, "GET", net::RouteKind::upgrade);
+  route.accept = [accept = context_.accept_tunnel, grant](net::Transport tunnel) {
+    accept(std::move(tunnel), grant.includes(AccessRole::member));
+  };
+  return route;
 }
 
 net::Route Api::database_route(const net::ServerRequest& request) const {
@@ -327,10 +325,6 @@ net::ServerResponse Api::ready() const {
   net::ServerResponse response;
   response.body = "{\"status\":\"ready\"}\n";
   return response;
-}
-
-void Api::upgraded(std::unique_ptr<net::Stream> stream, std::string peer) {
-  context_.accept_stream(std::move(stream), std::move(peer));
 }
 
 Result<std::shared_ptr<storage::Database>> Api::find(const std::string& name) const {

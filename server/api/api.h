@@ -8,6 +8,7 @@
 #include "cluster/election/node_role.h"
 #include "net/http_server.h"
 #include "net/stream.h"
+#include "server/access/grant.h"
 #include "server/api/event_hub.h"
 #include "server/halt/halt_api.h"
 #include "server/maintenance/verify.h"
@@ -20,7 +21,6 @@ class NodeBackup;
 struct ApiContext {
   storage::Store* store = nullptr;
   storage::Role role = storage::Role::primary;
-  std::string token;        ///< empty: no authentication
   std::string primary_url;  ///< where to redirect writers and replicas; empty if unknown
   std::string primary_hostname;
   std::string mountpoint;
@@ -32,7 +32,7 @@ struct ApiContext {
   /// Fetches the given pages (if none, all that differ) from the primary. Blocks. Empty on the primary.
   std::function<Result<void>(const std::string&, const std::vector<Pgno>&, const std::function<bool()>&)>
       repair;
-  /// Promises an epoch to a candidate (server/roles/election_rpc.h). Empty if unsupported.
+  /// Promises an epoch to a candidate (server/roles/election_rpc.h). Empty if the node does not vote.
   std::function<Result<cluster::Promise>(Epoch)> promise;
   /// Makes a node the primary (server/roles/elector.h). Empty with a static lease. `passed_on` is true if
   /// another node forwarded the request.
@@ -40,8 +40,10 @@ struct ApiContext {
   std::function<Result<void>(const std::string& node, bool passed_on)> forget;
   /// See replication::Subscriber::force_follow. Empty on the primary.
   std::function<Result<void>()> force_follow;
-  /// Takes ownership of a replica's connection.
-  std::function<void(std::unique_ptr<net::Stream>, std::string)> accept_stream;
+  /// Serves replicas. nullptr on a partial replica.
+  std::shared_ptr<replication::Publisher> publisher;
+  /// See net::Proxy::accept_tunnel. Empty without a proxy.
+  std::function<void(net::Transport, bool is_member)> accept_tunnel;
   /// Requests a hot restart into the currently installed executable. Empty without hot restart.
   std::function<Result<void>()> upgrade;
   EventHub* events = nullptr;
@@ -52,17 +54,18 @@ struct ApiContext {
 };
 
 /// Thread-safe.
-class Api final : public net::HttpHandler {
+class Api {
  public:
   explicit Api(ApiContext context) : context_(std::move(context)) {}
 
-  net::Route route(const net::ServerRequest& request) override;
-  net::ServerResponse handle(const net::ServerRequest& request) override;
-  void upgraded(std::unique_ptr<net::Stream> stream, std::string peer) override;
+  /// See net::HttpHandler. AccessControl has admitted the request, with `grant`.
+  net::Route route(const net::ServerRequest& request, const Grant& grant);
+  net::ServerResponse handle(const net::ServerRequest& request);
 
  private:
   net::Route database_route(const net::ServerRequest& request) const;
-  bool authorized(const net::ServerRequest& request) const;
+  net::Route stream_route(const net::ServerRequest& request, const Grant& grant) const;
+  net::Route tunnel_route(const net::ServerRequest& request, const Grant& grant) const;
   net::ServerResponse not_primary() const;
 
   net::ServerResponse ready() const;
@@ -91,8 +94,5 @@ class Api final : public net::HttpHandler {
 
 /// Returns Errc::invalid_argument if `name` is invalid, or reserved for a SQLite side file or a virtual file.
 Result<void> check_import_name(const std::string& name);
-
-/// Compares in a time that does not depend on the position of the first difference.
-bool equal_constant_time(std::string_view a, std::string_view b);
 
 }  // namespace sluice::server

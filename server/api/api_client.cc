@@ -13,10 +13,11 @@ namespace sluice::server {
 Result<net::HttpResponse> ApiClient::send(const char* method, const std::string& target,
                                           net::HttpRequest request) const {
   using std::chrono::milliseconds;
-  TRY_ASSIGN(const net::HostPort node, net::parse_node_url(options_.url));
+  TRY_ASSIGN(const net::HostPort node, net::node_address(options_.url, options_.credentials));
   net::HttpClientOptions http;
   http.max_body = std::size_t{256} << 20;
   http.use_proxy = false;
+  http.tls = options_.credentials.tls;
   http.connect_timeout = milliseconds(options_.connect_timeout_ms);
   http.response_timeout = milliseconds(options_.answer_timeout_ms);
   http.stall_timeout = milliseconds(options_.transfer_timeout_ms);
@@ -31,10 +32,11 @@ Result<net::HttpResponse> ApiClient::send(const char* method, const std::string&
   TRY_ASSIGN(const auto client, net::HttpClient::create(std::move(http)));
 
   request.method = method;
-  request.url = "http://" + node.to_string() + target;
+  request.url = (options_.credentials.tls ? "https://" : "http://") + node.to_string() + target;
   request.headers.emplace_back("User-Agent: sluice/" SLUICE_VERSION);
   request.headers.emplace_back("Connection: close");
-  if (!options_.token.empty()) request.headers.push_back("Authorization: Bearer " + options_.token);
+  if (const std::string& token = options_.credentials.token; !token.empty())
+    request.headers.push_back("Authorization: Bearer " + token);
   auto response = client->send(request, MonotonicTime::max());
   if (response.has_error() && response.error().code == Errc::deadline)
     return make_error(Errc::unavailable,

@@ -3,13 +3,14 @@
 
 #include <string>
 
+#include "net/credentials.h"
 #include "net/http_client.h"
 
 namespace sluice::server {
 
 struct ApiClientOptions {
   std::string url = "http://127.0.0.1:20202";
-  std::string token;
+  net::Credentials credentials;
   int connect_timeout_ms = 5'000;
   int transfer_timeout_ms = 60'000;       ///< without progress
   int answer_timeout_ms = 6 * 3'600'000;  ///< until the response starts; a large export takes long

@@ -1,11 +1,11 @@
 #include "server/cli/client_support.h"
 
 #include <fcntl.h>
+#include <fmt/format.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
 #include <CLI/CLI.hpp>
-#include <cctype>
 #include <cstdlib>
 
 #include "base/fd.h"
@@ -14,24 +14,31 @@
 namespace sluice::server {
 
 void add_node_options(CLI::App* command, NodeArguments& arguments) {
-  command->add_option("--url", arguments.url, "the node's URL")
-      ->envname("SLUICE_URL")
-      ->default_str("http://127.0.0.1:20202")
-      ->default_val("http://127.0.0.1:20202");
-  command->add_option("--token-file", arguments.token_file, "file with the node's token")
-      ->envname("SLUICE_TOKEN_FILE");
+  const auto add = [command](const char* flag, std::string& value, const char* help, const char* variable) {
+    return command->add_option(flag, value, help)->envname(variable)->type_name("FILE");
+  };
+  SecretFiles& files = arguments.secrets;
+  add("--url", arguments.url, "the node's URL (default http://127.0.0.1:20202; https with --tls-ca)",
+      "SLUICE_URL")
+      ->type_name("URL");
+  add("--token-file", files.token, "file with a token that the node accepts", "SLUICE_TOKEN_FILE");
+  add("--tls-ca", files.tls_authority, "the authority of the node's certificate, PEM", "SLUICE_TLS_CA");
+  add("--tls-cert", files.tls_certificate, "client certificate, PEM", "SLUICE_TLS_CERT");
+  add("--tls-key", files.tls_key, "the client certificate's private key, PEM", "SLUICE_TLS_KEY");
 }
 
 Result<ApiClient> make_client(const NodeArguments& arguments) {
+  const SecretFiles& files = arguments.secrets;
+  if (files.tls_certificate.empty() != files.tls_key.empty() || (!files.tls_key.empty() && !files.has_tls()))
+    return make_error(Errc::invalid_argument,
+                      "a client certificate needs all of --tls-cert, --tls-key and --tls-ca");
+  TRY_ASSIGN(Secrets secrets, Secrets::load(files));
   ApiClientOptions options;
   options.url = arguments.url;
+  if (options.url.empty())
+    options.url = fmt::format("{}://127.0.0.1:{}", files.has_tls() ? "https" : "http", net::kDefaultNodePort);
+  options.credentials = std::move(secrets.own);
   options.probe_timeout_ms = 10'000;
-  if (!arguments.token_file.empty()) {
-    TRY_ASSIGN(const Bytes content, read_file(real_file_system(), arguments.token_file, 4096));
-    options.token = as_text(content);
-    while (!options.token.empty() && std::isspace(static_cast<unsigned char>(options.token.back())) != 0)
-      options.token.pop_back();
-  }
   return ApiClient(std::move(options));
 }
 

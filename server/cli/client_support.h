@@ -7,17 +7,18 @@
 #include <string>
 #include <type_traits>
 
+#include "server/access/secrets.h"
 #include "server/api/api_client.h"
 #include "server/cli/commands.h"
 
 namespace sluice::server {
 
 struct NodeArguments {
-  std::string url;
-  std::string token_file;
+  std::string url;  ///< empty: the default port on this machine
+  SecretFiles secrets;
 };
 
-/// Adds --url and --token-file.
+/// Adds --url, --token-file and the TLS options.
 void add_node_options(CLI::App* command, NodeArguments& arguments);
 Result<ApiClient> make_client(const NodeArguments& arguments);
 

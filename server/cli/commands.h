@@ -31,6 +31,7 @@ void add_client_commands(CLI::App& app, Command& selected);
 /// `application`: as above, for `sluice run`.
 void add_cluster_commands(CLI::App& app, const std::vector<std::string>& application, Command& selected);
 void add_diverged_commands(CLI::App& app, Command& selected);
+void add_cert_command(CLI::App& app, Command& selected);
 void add_restore_command(CLI::App& app, Command& selected);
 void add_backup_commands(CLI::App& app, Command& selected);
 /// Adds the hidden subcommands that the node runs as child processes.

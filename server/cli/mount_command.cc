@@ -31,7 +31,6 @@ namespace sluice::server {
 namespace {
 
 constexpr std::uint64_t kConfigLimit = 1u << 20;
-constexpr std::uint64_t kTokenLimit = 4096;
 constexpr int kSyncCheckMs = 20;  // the subscriber has no wakeup for "synced"
 
 struct MountArguments {
@@ -67,7 +66,9 @@ Result<Config> make_config(const MountArguments& arguments) {
   if (!arguments.mountpoint.empty()) config.mountpoint = arguments.mountpoint;
   if (!arguments.application.empty()) config.exec = {{arguments.application, false}};
   // Absolute paths survive a change of working directory and are unambiguous in messages.
-  for (std::string* path : {&config.mountpoint, &config.data_dir, &config.token_file}) {
+  SecretFiles& files = config.secrets;
+  for (std::string* path : {&config.mountpoint, &config.data_dir, &files.token, &files.access,
+                            &files.tls_certificate, &files.tls_key, &files.tls_authority}) {
     if (!path->empty()) *path = std::filesystem::absolute(*path).lexically_normal().string();
     if (path->size() > 1 && path->ends_with("/")) path->pop_back();
   }
@@ -75,16 +76,6 @@ Result<Config> make_config(const MountArguments& arguments) {
   if (!errors.empty())
     return make_error(Errc::invalid_argument, format_errors(arguments.config_file, errors));
   return config;
-}
-
-Result<std::string> read_token(const std::string& path) {
-  if (path.empty()) return std::string();
-  TRY_ASSIGN(const Bytes content, read_file(real_file_system(), path, kTokenLimit));
-  std::string token(as_text(content));
-  while (!token.empty() && (token.back() == '\n' || token.back() == '\r' || token.back() == ' '))
-    token.pop_back();
-  if (token.empty()) return make_error(Errc::invalid_argument, "the token file " + path + " is empty");
-  return token;
 }
 
 constexpr int kBeat_ms = 1000;
@@ -119,6 +110,7 @@ class WorkerRun {
         return kExitFailure;
       }
       if (*received && is_stop((*received)->number)) return kExitOk;
+      if (*received && (*received)->number == SIGHUP) node_.reload_secrets();
       if (*received && (*received)->number == SIGUSR2) upgrade();
       if (*received && (*received)->number == SIGUSR1) node_.note_refused_upgrade();  // from the supervisor
       if (!synced && node_.summary().ready()) {
@@ -136,8 +128,6 @@ class WorkerRun {
   }
 
  private:
-  static bool is_stop(int number) { return number == SIGTERM || number == SIGINT || number == SIGHUP; }
-
   void notify(const std::string& text) {
     const auto sent = link_.notify(text);
     if (sent.has_error()) LOG_WARN("{}", sent.error().message);
@@ -223,7 +213,7 @@ class MountRun {
         stop_code_ = kExitFailure;
       }
       if (received.has_error() || node_ended()) return false;
-      check_watcher(*received);
+      tell_node(*received);
       if (*received && is_stop((*received)->number)) return false;
     }
   }
@@ -236,7 +226,7 @@ class MountRun {
         return kExitFailure;
       }
       if (node_ended()) return kExitFailure;
-      check_watcher(*received);
+      tell_node(*received);
       if (*received && is_stop((*received)->number)) return kExitOk;
     }
   }
@@ -264,17 +254,17 @@ class MountRun {
         sent_sigterm = true;
         child->signal(SIGTERM);
       }
-      check_watcher(*received);
-      if (!*received || (*received)->number == SIGCHLD) continue;
+      tell_node(*received);
+      // SIGHUP would end most applications, and with them the node.
+      if (!*received || (*received)->number == SIGCHLD || (*received)->number == SIGHUP) continue;
       interrupted_ = interrupted_ || is_stop((*received)->number);
       if (!(*received)->from_terminal) child->signal((*received)->number);
     }
   }
 
-  static bool is_stop(int number) { return number == SIGTERM || number == SIGINT || number == SIGHUP; }
-
-  // Restarts the connection watcher if that is the child that exited.
-  void check_watcher(const std::optional<Signals::Received>& received) {
+  void tell_node(const std::optional<Signals::Received>& received) {
+    if (received && received->number == SIGHUP) node_.reload_secrets();
+    // Restarts the connection watcher if that is the child that exited.
     if (received && received->number == SIGCHLD) node_.watch_connection({});
   }
 
@@ -299,8 +289,7 @@ constexpr const char* kExtendTimeout = "EXTEND_TIMEOUT_USEC=30000000";
 
 bool was_told_to_stop(Signals& signals) {
   const auto received = signals.wait(0);
-  return received.has_value() && *received &&
-         ((*received)->number == SIGTERM || (*received)->number == SIGINT || (*received)->number == SIGHUP);
+  return received.has_value() && *received && is_stop((*received)->number);
 }
 
 int report_failed_start(const Error& error) {
@@ -354,17 +343,17 @@ class PriorityBoost {
   bool boosted_ = false;
 };
 
-Result<std::unique_ptr<Node>> start_worker_node(const Config& config, std::string token, Signals& signals,
+Result<std::unique_ptr<Node>> start_worker_node(const Config& config, Signals& signals,
                                                 DescriptorLink& link) {
   const PriorityBoost priority(fuse::Mount::is_hot_restart(&link));
-  return Node::start(config, std::move(token), &link, [&] {
+  return Node::start(config, &link, [&] {
     (void)link.notify(kExtendTimeout);
     return !was_told_to_stop(signals);
   });
 }
 
-int run_worker(const Config& config, std::string token, Signals& signals, DescriptorLink& link) {
-  auto node = start_worker_node(config, std::move(token), signals, link);
+int run_worker(const Config& config, Signals& signals, DescriptorLink& link) {
+  auto node = start_worker_node(config, signals, link);
   if (node.has_error()) return report_failed_start(node.error());
   // Unclaimed descriptors belong to databases that were removed as the previous worker died. The abort file
   // must stay in the store.
@@ -402,11 +391,6 @@ int run_mount(const MountArguments& arguments) {
     for (std::string line; std::getline(errors, line);) print_error(line);
     return kExitUsage;
   }
-  auto token = read_token(config->token_file);
-  if (token.has_error()) {
-    print_error(token.error().message);
-    return kExitUsage;
-  }
   std::unique_ptr<DescriptorLink> link = DescriptorLink::from_environment();
   if (config->hot_restart == HotRestartMode::process && !link) {
     init_logging({.json = config->log_json, .debug = config->debug});
@@ -434,8 +418,8 @@ int run_mount(const MountArguments& arguments) {
     }
     discard_unusable_state(*link);
   }
-  if (link) return run_worker(*config, std::move(*token), *signals, *link);
-  auto node = Node::start(*config, std::move(*token), nullptr, [&] {
+  if (link) return run_worker(*config, *signals, *link);
+  auto node = Node::start(*config, nullptr, [&] {
     service_manager.notify(kExtendTimeout);
     return !was_told_to_stop(*signals);
   });
@@ -473,7 +457,8 @@ void add_mount_command(CLI::App& app, std::vector<std::string> application, Comm
   }
   mount->footer(
       "To run an application once the node is ready: sluice mount ... -- APP ARG...\n"
-      "Sluice forwards signals to the application and exits with its status.");
+      "Sluice forwards signals to the application, except SIGHUP, and exits with its status.\n"
+      "SIGHUP reloads the certificates and tokens.");
   mount->callback([arguments, &selected] { selected = [arguments] { return run_mount(*arguments); }; });
 }
 

@@ -134,18 +134,8 @@ const std::vector<LitefsKey>& litefs_keys() {
       {"tracing.max-size", {}, ""},
       {"tracing.max-count", {}, ""},
       {"tracing.compress", {}, ""},
-      {"proxy.target",
-       {""},
-       "the HTTP proxy is not supported yet: let the application listen itself and remove the proxy section"},
-      {"proxy.addr", {}, ""},
-      {"proxy.db", {}, ""},
-      {"proxy.max-lag", {}, ""},
+      {"proxy.db", {}, ""},  // the proxy tracks every database
       {"proxy.debug", {}, ""},
-      {"proxy.primary-redirect-timeout", {}, ""},
-      {"proxy.read-timeout", {}, ""},
-      {"proxy.read-header-timeout", {}, ""},
-      {"proxy.write-timeout", {}, ""},
-      {"proxy.idle-timeout", {}, ""},
   };
   return keys;
 }
@@ -177,13 +167,6 @@ class Loader {
     if (is_section(key)) {
       if (node.IsMap()) return walk(node, key);
       if (!node.IsNull()) errors_.push_back({line, key, "must be a section with nested settings"});
-      return;
-    }
-    if (key == "proxy.passthrough" || key == "proxy.always-forward") return;
-    if (key == "lease.databases") {
-      if (node.size() != 0)
-        errors_.push_back(
-            {line, key, "replicating only some databases is not supported yet; remove the key"});
       return;
     }
     const bool known = find(key) != nullptr || find_litefs_key(key) != nullptr;
@@ -316,13 +299,8 @@ const std::vector<ConfigKey>& node_keys() {
        [](Config& c, const std::string& v) { return set_size(c.scrub_rate, v); }},
       {"http.addr", "--listen", "HOST:PORT", "API and replication address (default 127.0.0.1:20202)",
        [](Config& c, const std::string& v) { return set_address(c.listen, v); }},
-      {"http.token-file", "--token-file", "FILE",
-       "file with the secret that API clients and nodes must share; needed beyond loopback",
-       [](Config& c, const std::string& v) -> Message {
-         c.token_file = v;
-         return std::nullopt;
-       }},
-      {"http.insecure", "--insecure", "", "listen beyond loopback without a token",
+      {"http.insecure", "--insecure", "",
+       "without TLS or a token, give every client full access, also beyond loopback",
        [](Config& c, const std::string& v) { return set_bool(c.insecure, v); }},
       {"lease.hostname", "--hostname", "NAME", "this node's name (default: the host name)",
        [](Config& c, const std::string& v) -> Message {
@@ -343,7 +321,8 @@ const std::vector<ConfigKey>& node_keys() {
          return message;
        }},
       {"replica.writes", "--replica-writes", "reject|wait",
-       "writes on a replica fail immediately (reject, the default) or get SQLITE_BUSY (wait)",
+       "writes on a replica fail immediately (reject) or get SQLITE_BUSY (wait); the default is wait on a "
+       "candidate with the proxy, otherwise reject",
        set_replica_writes},
       {"sync", "--sync", "async|quorum|N",
        "number of nodes, including the primary, that must have a commit on disk before it succeeds: async "
@@ -376,8 +355,8 @@ const std::vector<ConfigKey>& node_keys() {
 const std::vector<ConfigKey>& config_keys() {
   static const std::vector<ConfigKey> all = [] {
     std::vector<ConfigKey> keys = node_keys();
-    keys.insert(keys.end(), lease_keys().begin(), lease_keys().end());
-    keys.insert(keys.end(), backup_keys().begin(), backup_keys().end());
+    for (const auto* more : {&access_keys(), &lease_keys(), &backup_keys(), &proxy_keys()})
+      keys.insert(keys.end(), more->begin(), more->end());
     return keys;
   }();
   return all;
@@ -430,14 +409,8 @@ std::vector<ConfigError> finish_config(Config& config) {
   if (inside(config.mountpoint, config.data_dir)) {
     errors.push_back({0, "fuse.dir", "must not be inside the data directory"});
   }
-  const auto address = net::parse_host_port(config.listen);
-  if (address && !address->loopback() && config.token_file.empty() && !config.insecure) {
-    errors.push_back(
-        {0, "http.addr",
-         "'" + config.listen +
-             "' can be reached from other machines: set http.token-file (--token-file), or http.insecure "
-             "(--insecure) on a network you trust"});
-  }
+  finish_access(config, errors);
+  finish_proxy(config, errors);
   if (config.hot_restart == HotRestartMode::systemd && !config.exec.empty()) {
     errors.push_back(
         {0, "hot-restart", "systemd stops the application with the node; run it as a separate service"});

@@ -9,13 +9,17 @@
 #include <string_view>
 #include <vector>
 
+#include "server/access/secrets.h"
+#include "server/config/access_config.h"
 #include "server/config/backup_config.h"
 #include "server/config/lease_config.h"
+#include "server/config/proxy_config.h"
 #include "server/config/sync_policy.h"
 
 namespace sluice::server {
 
-enum class ReplicaWrites { reject, wait };
+/// `automatic` means `reject`, unless finish_config() replaces it.
+enum class ReplicaWrites { reject, wait, automatic };
 enum class IoChoice { native, plain, automatic };
 /// Selects the process that holds the mount open while the node restarts.
 enum class HotRestartMode {
@@ -40,15 +44,17 @@ struct Config {
   std::string mountpoint;
   std::string data_dir;
   std::string listen = "127.0.0.1:20202";  ///< host:port; an empty host means every address
-  std::string token_file;
-  bool insecure = false;  ///< listen beyond loopback without a token
+  SecretFiles secrets;
+  bool insecure = false;  ///< without secrets, every client is an administrator
+  replication::DatabaseFilter databases;
+  ProxyConfig proxy;
   LeaseConfig lease;
   BackupConfig backup;
   std::string hostname;  ///< empty: the system host name
   std::string advertise_url;
   std::string primary_url;
   std::optional<bool> candidate;  ///< may become the primary; with a static lease, is the primary
-  ReplicaWrites replica_writes = ReplicaWrites::reject;
+  ReplicaWrites replica_writes = ReplicaWrites::automatic;
   SyncPolicy sync;
   bool allow_other = false;
   std::optional<Owner> owner;  ///< of the mount's root
@@ -114,6 +120,8 @@ std::optional<std::uint64_t> parse_size(std::string_view text);
 std::optional<bool> parse_bool(std::string_view text);
 /// Parses numeric "UID:GID".
 std::optional<Owner> parse_owner(std::string_view text);
+/// Splits `text` at any of the `separators`, trims spaces, and drops empty items.
+std::vector<std::string> split_list(std::string_view text, std::string_view separators);
 /// Splits words like a POSIX shell, without expansion. Returns nullopt for an unterminated quote.
 std::optional<std::vector<std::string>> split_command(std::string_view text);
 

@@ -140,6 +140,17 @@ std::optional<std::uint64_t> parse_size(std::string_view text) {
   return value * scale;
 }
 
+std::vector<std::string> split_list(std::string_view text, std::string_view separators) {
+  std::vector<std::string> items;
+  for (std::size_t at = 0; (at = text.find_first_not_of(' ', at)) != std::string_view::npos;) {
+    const std::size_t end = std::min(text.find_first_of(separators, at), text.size());
+    const std::string_view item = text.substr(at, end - at);
+    if (!item.empty()) items.emplace_back(item.substr(0, item.find_last_not_of(' ') + 1));
+    at = end + 1;
+  }
+  return items;
+}
+
 std::optional<Owner> parse_owner(std::string_view text) {
   const auto parse_id = [](std::string_view digits, std::uint32_t& id) {
     const char* const end = digits.data() + digits.size();

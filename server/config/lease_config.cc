@@ -106,7 +106,7 @@ void finish_lease(Config& config, std::vector<ConfigError>& errors) {
     wrong("lease.advertise-url",
           "is missing: other nodes must know where to reach this one (--advertise-url)");
   } else {
-    config.advertise_url = "http://" + config.listen;
+    config.advertise_url = (config.secrets.has_tls() ? "https://" : "http://") + config.listen;
   }
 }
 

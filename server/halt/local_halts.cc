@@ -56,7 +56,7 @@ void LocalHalts::serve(storage::Replica& replica) {
 ApiClient LocalHalts::client(const std::string& url, int answer_ms) const {
   ApiClientOptions options;
   options.url = url;
-  options.token = parts_.token;
+  options.credentials = parts_.secrets.credentials();
   options.answer_timeout_ms = answer_ms;
   options.transfer_timeout_ms = kTransferMs;
   return ApiClient(std::move(options));

@@ -14,6 +14,11 @@
 
 namespace sluice::server {
 
+/// True for the signals that ask a node to stop.
+inline bool is_stop(int number) {
+  return number == SIGTERM || number == SIGINT;
+}
+
 /// Blocks SIGTERM, SIGINT, SIGHUP, SIGUSR1, SIGUSR2 and SIGCHLD and delivers them through a signalfd. Ignores
 /// SIGPIPE. Create it before any other thread, so that all threads inherit the mask.
 class Signals {

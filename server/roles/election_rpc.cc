@@ -110,14 +110,14 @@ Result<cluster::Promise> parse_promise(std::string_view text) {
   }
 }
 
-Result<cluster::Promise> ask_promise(const cluster::Member& member, const std::string& token, Epoch epoch,
-                                     MonotonicTime deadline) {
+Result<cluster::Promise> ask_promise(const cluster::Member& member, const net::Credentials& credentials,
+                                     Epoch epoch, MonotonicTime deadline) {
   const auto left =
       std::chrono::duration_cast<std::chrono::milliseconds>(deadline - system_clock().now()).count();
   if (left <= 0) return make_error(Errc::deadline, member.url + ": deadline passed before the request");
   ApiClientOptions options;
   options.url = member.url;
-  options.token = token;
+  options.credentials = credentials;
   options.connect_timeout_ms = options.transfer_timeout_ms = options.answer_timeout_ms =
       static_cast<int>(std::min<std::int64_t>(left, 1 << 30));
   TRY_ASSIGN(const net::HttpResponse reply,
@@ -145,7 +145,7 @@ Result<void> pull(const PullContext& context, const cluster::Member& member,
   source.primary_url = member.url;
   source.hostname = context.hostname;
   source.node_id = context.store.node_id();
-  source.token = context.token;
+  source.credentials = [&context] { return context.credentials; };
   source.pull_for = primary_epoch;
   TRY(replication::pull_databases(context.replica, system_clock(), context.pool, source, lacking, deadline));
   for (const std::string& name : lacking) {

@@ -7,6 +7,7 @@
 
 #include "base/thread_pool.h"
 #include "cluster/election/node_role.h"
+#include "net/credentials.h"
 #include "replication/sender/publisher.h"
 #include "storage/replica/replica.h"
 
@@ -27,15 +28,15 @@ Result<cluster::Promise> parse_promise(std::string_view json);
 
 /// Requests a promise from `member`. Errc::stale_epoch: it has promised a later epoch. After
 /// Errc::unavailable or Errc::deadline the member may or may not have promised.
-Result<cluster::Promise> ask_promise(const cluster::Member& member, const std::string& token, Epoch epoch,
-                                     MonotonicTime deadline);
+Result<cluster::Promise> ask_promise(const cluster::Member& member, const net::Credentials& credentials,
+                                     Epoch epoch, MonotonicTime deadline);
 
 struct PullContext {
   storage::Store& store;
   storage::Replica& replica;  ///< must have no active subscriber
   ThreadPool& pool;
   std::string hostname;  ///< of this node
-  std::string token;
+  net::Credentials credentials;
 };
 /// Brings `databases` to the positions that `member` reported, under the last promised epoch. Diverged local
 /// change sets go to lost+found, as does a database listed with TXID 0, which the cluster does not have.

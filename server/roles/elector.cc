@@ -30,6 +30,23 @@ cluster::ClusterIdStore id_store(storage::Store& store) {
           }};
 }
 
+/// Holds the proxy's writes for its lifetime, so that none meets an application that can no longer commit.
+class WritePause {
+ public:
+  explicit WritePause(net::Proxy* proxy) : proxy_(proxy) {
+    constexpr auto kDrainLimit = seconds(5);
+    if (proxy_ != nullptr) proxy_->pause_writes(deadline_in(kDrainLimit));
+  }
+  ~WritePause() {
+    if (proxy_ != nullptr) proxy_->resume_writes();
+  }
+  WritePause(const WritePause&) = delete;
+  WritePause& operator=(const WritePause&) = delete;
+
+ private:
+  net::Proxy* const proxy_;
+};
+
 // Computes the minimum number of copies of an acknowledged commit. Asynchronous databases are ignored because
 // they allow any up-to-date node to lead.
 cluster::QuorumRules rules(const SyncPolicy& sync) {
@@ -62,10 +79,10 @@ Result<std::unique_ptr<Elector>> Elector::create(const NodeParts& parts, NodeRol
   if (parts.config.lease.ttl_ms > 0)
     options.stop_time =
         std::min<Duration>(options.stop_time, std::chrono::milliseconds(parts.config.lease.ttl_ms / 5));
-  if (parts.lease_state != nullptr)
-    options.note_lease = [lease_state = parts.lease_state](const cluster::Lease* held) {
-      lease_state->note(held);
-    };
+  options.note_lease = [&roles, lease_state = parts.lease_state](const cluster::Lease* held) {
+    roles.set_lease_expiry(held != nullptr ? held->expires() : kLongAgo);
+    if (lease_state != nullptr) lease_state->note(held);
+  };
   elector->election_ = std::make_unique<cluster::Election>(cluster::real_tasks(), *elector->leaser_, roles,
                                                            id_store(parts.store), std::move(options));
   roles.set_rpc(elector.get());
@@ -88,10 +105,27 @@ void Elector::start() {
   election_->start();
 }
 void Elector::stop() {
-  if (election_) election_->stop();  // there is none if the lease settings were invalid
+  if (!election_) return;  // the lease settings were invalid
+  const WritePause pause(parts_.proxy);
+  election_->stop();
+}
+
+// A promise cannot be undone, and no primary could ever follow a promise of the highest epoch.
+Result<void> Elector::check_issued(Epoch epoch) const {
+  constexpr auto kStoreLimit = std::chrono::milliseconds(300);  // the candidate waits for one second
+  constexpr std::uint64_t kMaxUnverifiedGap = 1000;
+  const Epoch known = std::max(parts_.store.epochs().promised(),
+                               election_->status().primary.value_or(cluster::PrimaryInfo{}).epoch);
+  if (epoch <= known) return {};
+  const auto holder = leaser_->primary(system_clock().now() + kStoreLimit);
+  if (holder.has_value() && *holder && epoch <= (*holder)->epoch) return {};
+  // A member that is cut off from the store must still hand its commits to the next primary.
+  if (holder.has_error() && epoch.value() - known.value() <= kMaxUnverifiedGap) return {};
+  return make_error(Errc::invalid_argument, fmt::format("no node holds a lease of epoch {}", epoch));
 }
 
 Result<cluster::Promise> Elector::promise_to(Epoch epoch) {
+  TRY(check_issued(epoch));
   return election_->promise(epoch, system_clock().now() + kPromiseLimit);
 }
 
@@ -101,8 +135,12 @@ Result<void> Elector::promote(const std::string& node, bool force, bool passed_o
   const cluster::ElectionStatus known = election_->status();
   // A candidate holds the lease without being the primary.
   const bool has_primary = known.primary && (known.primary->url != self.url || roles_.primary() != nullptr);
+  const bool names_self = node.empty() || cluster::has_name(self, node);
+  if (names_self && parts_.config.databases.is_partial())
+    return make_error(Errc::invalid_argument,
+                      "this node has only some databases (--databases), so it cannot become the primary");
   if (force && (node.empty() || !has_primary)) {
-    if (node.empty() || cluster::has_name(self, node)) return election_->force(deadline);
+    if (names_self) return election_->force(deadline);
     for (const cluster::Member& member : known.members)
       if (cluster::has_name(member, node)) return pass_on(member.url, "/v1/promote?force=1");
     return make_error(Errc::not_found,
@@ -111,6 +149,7 @@ Result<void> Elector::promote(const std::string& node, bool force, bool passed_o
   if (known.state == cluster::ElectionState::leading && node == to_hex(self.id.value())) return {};
   if (roles_.primary() != nullptr) {
     TRY(roles_.check_writers_can_stop());
+    const WritePause pause(parts_.proxy);
     return election_->hand_over(node, deadline);
   }
   const std::string wanted = node.empty() ? to_hex(parts_.store.node_id().value()) : node;
@@ -140,7 +179,7 @@ Result<void> Elector::ask_primary(const std::string& target, bool passed_on) con
 Result<void> Elector::pass_on(const std::string& url, const std::string& target) const {
   ApiClientOptions options;
   options.url = url;
-  options.token = parts_.token;
+  options.credentials = parts_.secrets.credentials();
   options.answer_timeout_ms = static_cast<int>(std::chrono::milliseconds(kHandoverLimit).count());
   ApiClient client(std::move(options));
   TRY(expect_ok(client.post(target + "&passed-on=1")));
@@ -180,14 +219,15 @@ Result<cluster::Promise> Elector::promise(Epoch epoch) {
 
 Result<cluster::Promise> Elector::ask_promise(const cluster::Member& member, Epoch epoch,
                                               MonotonicTime deadline) {
-  return server::ask_promise(member, parts_.token, epoch, deadline);
+  return server::ask_promise(member, parts_.secrets.credentials(), epoch, deadline);
 }
 
 Result<void> Elector::pull(const cluster::Member& member,
                            const std::map<std::string, cluster::Holding>& databases, MonotonicTime deadline) {
   const auto replica = roles_.replica();
   if (replica == nullptr) return make_error(Errc::internal, "a primary cannot pull from other nodes");
-  const PullContext context{parts_.store, *replica->databases(), parts_.pool, parts_.hostname, parts_.token};
+  const PullContext context{parts_.store, *replica->databases(), parts_.pool, parts_.hostname,
+                            parts_.secrets.credentials()};
   return server::pull(context, member, databases, deadline);
 }
 

@@ -32,7 +32,8 @@ class Elector final : private ElectionRpc {
   bool is_member(NodeId node) EXCLUDES(members_mutex_);
   /// True if the record lists `node` at a URL other than `url`.
   bool has_moved(NodeId node, const std::string& url) const;
-  /// Handles POST /v1/promise from another node.
+  /// Handles POST /v1/promise from another node. Errc::invalid_argument if the lease store has not issued
+  /// `epoch`.
   Result<cluster::Promise> promise_to(Epoch epoch);
   /// Makes `node` (id, host name or URL) the next primary. Empty means this node or, on the primary, the best
   /// other member. Without a primary, `force` promotes the node with the data of the reachable members.
@@ -41,6 +42,7 @@ class Elector final : private ElectionRpc {
  private:
   Elector(const NodeParts& parts, NodeRoles& roles) : parts_(parts), roles_(roles) {}
 
+  Result<void> check_issued(Epoch epoch) const;
   Result<void> pass_on(const std::string& url, const std::string& target) const;
   Result<void> ask_primary(const std::string& target, bool passed_on) const;
 

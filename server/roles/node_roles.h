@@ -49,6 +49,10 @@ class NodeRoles final : public cluster::NodeRole {
     changed_ = std::move(changed);
   }
   std::shared_ptr<ServingRole> now() const EXCLUDES(state_mutex_);
+  /// True while this node's clients may write, and no other node can be the primary.
+  bool is_leading() const { return leading_ && system_clock().now() < lease_expires_.load(); }
+  /// Call whenever an elected node's lease is acquired, renewed or given up.
+  void set_lease_expiry(MonotonicTime expires) { lease_expires_ = expires; }
   /// Return the current role if it has that type, otherwise nullptr.
   std::shared_ptr<PrimaryRole> primary() const;
   std::shared_ptr<ReplicaRole> replica() const;
@@ -93,7 +97,8 @@ class NodeRoles final : public cluster::NodeRole {
 
   Mutex change_mutex_ ACQUIRED_BEFORE(stop_mutex_);  ///< one change at a time
   bool ended_ GUARDED_BY(change_mutex_) = false;
-  std::atomic<bool> leading_{false};                          ///< clients may write
+  std::atomic<bool> leading_{false};  ///< clients may write
+  std::atomic<MonotonicTime> lease_expires_{MonotonicTime::max()};
   std::atomic<unsigned> stops_{0};                            ///< calls of stop_writes()
   std::atomic<MonotonicTime> stop_by_{MonotonicTime::max()};  ///< earliest deadline of those calls
   Mutex stop_mutex_ ACQUIRED_BEFORE(state_mutex_);  ///< held while taking or releasing the write locks

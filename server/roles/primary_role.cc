@@ -76,12 +76,16 @@ std::set<std::string> PrimaryRole::hand_over(const std::set<std::string>& in_use
   return unclean;
 }
 
+Result<void> PrimaryRole::publish_watermark(Watermark watermark) {
+  TRY(capture_->capture_all());
+  publisher_->publish_watermark(watermark);
+  return {};
+}
+
 void PrimaryRole::add_to(ApiContext& context) {
   context.capture_now = [this](const std::string& name) { return capture_->capture_now(name); };
   context.halts = halts_.get();
-  context.accept_stream = [publisher = publisher_](std::unique_ptr<net::Stream> stream, std::string peer) {
-    publisher->accept(std::move(stream), std::move(peer));
-  };
+  context.publisher = publisher_;
 }
 
 void PrimaryRole::add_databases(NodeStatus& status) const {

@@ -32,6 +32,9 @@ class PrimaryRole final : public ServingRole {
   /// Stops capture for a demotion (see Capture::hand_over) and sends the remaining changes to the replicas.
   std::set<std::string> hand_over(const std::set<std::string>& in_use);
 
+  /// Captures all commits so far, and tells the replicas that they make up `watermark`. Blocks on disk.
+  Result<void> publish_watermark(Watermark watermark);
+
   storage::Role role() const override { return storage::Role::primary; }
   fuse::Observer& observer() override { return *capture_; }
   void add_to(ApiContext& context) override;

@@ -5,7 +5,6 @@
 
 #include "base/log.h"
 #include "server/process/index_process.h"
-#include "server/roles/election_rpc.h"
 #include "storage/manifest/manifest.h"
 
 namespace sluice::server {
@@ -92,7 +91,12 @@ void ReplicaRole::follow(const std::optional<cluster::PrimaryInfo>& primary) {
   options.primary_url = primary->url;
   options.hostname = parts_.hostname;
   options.node_id = parts_.store.node_id();
-  options.token = parts_.token;
+  options.credentials = [&secrets = parts_.secrets] { return secrets.credentials(); };
+  options.databases = parts_.config.databases;
+  options.on_watermark = [this](Watermark watermark) {
+    publisher_->publish_watermark(watermark);
+    if (parts_.on_watermark) parts_.on_watermark(watermark);
+  };
   options.store = &parts_.store;
   options.check_history = !parts_.config.lease.elects();  // an election compares the members itself
   options.url = parts_.config.advertise_url;
@@ -100,6 +104,11 @@ void ReplicaRole::follow(const std::optional<cluster::PrimaryInfo>& primary) {
       replication::Subscriber::create(*replica_, system_clock(), parts_.pool, options);
   MutexLock lock(mutex_);
   subscriber_ = std::move(next);
+}
+
+std::optional<cluster::PrimaryInfo> ReplicaRole::followed() const {
+  MutexLock lock(mutex_);
+  return primary_;
 }
 
 bool ReplicaRole::connected() const {
@@ -120,19 +129,13 @@ std::shared_ptr<replication::Subscriber> ReplicaRole::subscriber() const {
 void ReplicaRole::add_to(ApiContext& context) {
   context.repair = [this](const std::string& name, const std::vector<Pgno>& pages,
                           const std::function<bool()>& cancelled) { return repair(name, pages, cancelled); };
-  context.promise = [this](Epoch epoch) {
-    end_halts();
-    return promise_locally(parts_.store, replica_.get(), epoch);
-  };
   context.force_follow = [this]() -> Result<void> {
     const auto known = subscriber();
     if (known == nullptr) return make_error(Errc::unavailable, "no primary is known; try again later");
     return known->force_follow();
   };
   context.halts = halts_.get();
-  context.accept_stream = [publisher = publisher_](std::unique_ptr<net::Stream> stream, std::string peer) {
-    publisher->accept(std::move(stream), std::move(peer));
-  };
+  if (!parts_.config.databases.is_partial()) context.publisher = publisher_;
 }
 
 void ReplicaRole::add_summary(NodeStatus& status) const {

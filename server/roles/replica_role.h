@@ -24,6 +24,8 @@ class ReplicaRole final : public ServingRole {
   void follow(const std::optional<cluster::PrimaryInfo>& primary) EXCLUDES(mutex_);
   /// Disconnects from the primary and releases the databases for a promotion; see storage::hand_over().
   Result<void> hand_over(storage::RoleChangeLocks& held, storage::Incomplete incomplete);
+  /// The argument of the last follow().
+  std::optional<cluster::PrimaryInfo> followed() const EXCLUDES(mutex_);
   bool connected() const;
   /// Returns nullptr before serve().
   storage::Replica* databases() const { return live_; }

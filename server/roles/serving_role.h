@@ -11,6 +11,7 @@
 #include "base/thread_pool.h"
 #include "fuse/orphans/orphan_fence.h"
 #include "replication/sender/publisher.h"
+#include "server/access/secret_store.h"
 #include "server/api/api.h"
 #include "server/config/config.h"
 #include "server/roles/shared_lease_state.h"
@@ -26,7 +27,7 @@ class NodeBackup;
 struct NodeParts {
   const Config& config;
   const std::string& hostname;
-  const std::string& token;
+  const SecretStore& secrets;
   DescriptorStore* descriptors;
   storage::Store& store;
   ThreadPool& pool;
@@ -43,6 +44,9 @@ struct NodeParts {
   std::function<Result<void>(const std::string& database)> see_wal_writes{};
   /// See storage::ReplicaOptions::on_applied. Set before creating a role.
   std::function<void(const std::string& database)> on_applied{};
+  /// See replication::SubscriberOptions::on_watermark. Optional; set before creating a role.
+  std::function<void(Watermark)> on_watermark{};
+  net::Proxy* proxy = nullptr;  ///< if the node has one
 };
 
 /// Thread-safe after serve(), except for the calls that start and stop the role. Callers share ownership, so

@@ -175,6 +175,15 @@ void add_election(Families& m, const cluster::ElectionStatus& e) {
             static_cast<double>(e.handoffs));
 }
 
+void add_proxy(Families& m, const net::ProxyStatus& proxy) {
+  for (const auto& [outcome, count] : proxy.requests)
+    m.counter("sluice_proxy_requests_total", "HTTP requests that the proxy has answered.",
+              {{"outcome", outcome}}, static_cast<double>(count));
+  m.gauge("sluice_proxy_waiting_requests",
+          "HTTP requests that wait for a primary, a position or a connection.", {},
+          static_cast<double>(proxy.waiting));
+}
+
 void add_backup(Families& m, const backup::BackupStatus& b) {
   const Labels url = {{"url", clean_utf8(b.url)}};
   const auto seconds = [](std::int64_t ms) { return static_cast<double>(ms) / 1000; };
@@ -214,6 +223,10 @@ std::string metrics_text(const NodeStatus& s) {
           static_cast<double>(s.diverged.size()));
   if (s.election) add_election(m, *s.election);
   for (const backup::BackupStatus& b : s.backups) add_backup(m, b);
+  if (s.proxy) add_proxy(m, *s.proxy);
+  if (s.certificate_expires_ms)
+    m.gauge("sluice_certificate_expiry_timestamp_seconds", "When this node's TLS certificate expires.", {},
+            static_cast<double>(*s.certificate_expires_ms) / 1000);
   if (!s.sync.empty()) {
     m.gauge("sluice_waiting_commits", "Commits that wait for other members.", {},
             static_cast<double>(s.waiting_commits));

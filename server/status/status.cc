@@ -251,6 +251,15 @@ std::string status_json(const NodeStatus& s) {
     out["sync"] =
         json::object{{"mode", s.sync}, {"waiting", s.waiting_commits}, {"refused", s.refused_commits}};
   if (!s.recovery.empty()) out["recovery"] = clean_utf8(s.recovery);
+  if (s.certificate_expires_ms) out["certificate_expires"] = format_utc(*s.certificate_expires_ms);
+  json::array subscription;
+  for (const std::string& pattern : s.subscription) subscription.emplace_back(clean_utf8(pattern));
+  if (!subscription.empty()) out["subscription"] = std::move(subscription);
+  if (s.proxy) {
+    json::object proxy{{"waiting", s.proxy->waiting}};
+    for (const auto& [outcome, count] : s.proxy->requests) proxy[outcome] = count;
+    out["proxy"] = std::move(proxy);
+  }
   json::array backups;
   for (const backup::BackupStatus& b : s.backups) backups.push_back(backup_json(b));
   if (!backups.empty()) out["backups"] = std::move(backups);

@@ -10,6 +10,7 @@
 #include "backup/status.h"
 #include "cluster/election/election.h"
 #include "fuse/orphans/file_holders.h"
+#include "net/proxy.h"
 #include "replication/receiver/subscriber.h"
 #include "replication/sender/publisher.h"
 #include "server/maintenance/scrub.h"
@@ -69,6 +70,9 @@ struct NodeStatus {
   std::map<std::string, std::uint64_t> capture;             ///< primary: fuse/capture/counters.h, by name
   std::vector<std::string> suspected_databases{};           ///< primary: storage::SuspectedDatabases
   std::vector<backup::BackupStatus> backups{};              ///< primary
+  std::vector<std::string> subscription{};                  ///< a partial replica's patterns
+  std::optional<std::int64_t> certificate_expires_ms{};     ///< with TLS; since 1970
+  std::optional<net::ProxyStatus> proxy{};
   std::string recovery{};  ///< the activity of a static primary that is still restoring its backup
 
   /// A replica that refuses its primary is ready: it has the best copy that it knows of.

@@ -92,6 +92,20 @@ std::string primary_line(const json::object& primary) {
                             text(primary, "lag_ms") == "-" ? "unknown" : text(primary, "lag_ms") + " ms");
 }
 
+std::string access_lines(const json::object& status) {
+  std::string lines;
+  if (status.contains("certificate_expires"))
+    lines += "tls       certificate expires " + text(status, "certificate_expires") + "\n";
+  if (const json::value* const patterns = status.if_contains("subscription"))
+    lines += "databases only " + json::serialize(*patterns) + "\n";
+  if (const json::value* const proxy = status.if_contains("proxy")) {
+    const json::object& p = proxy->as_object();
+    lines += fmt::format("proxy     {} local, {} forwarded, {} failed, {} waiting\n", text(p, "local"),
+                         text(p, "forwarded"), text(p, "failed"), text(p, "waiting"));
+  }
+  return lines;
+}
+
 std::string backup_lines(const json::object& status) {
   constexpr std::size_t kShownErrors = 5;
   std::string lines;
@@ -130,7 +144,7 @@ std::string render(const json::object& status) {
     out += fmt::format("sync      {}, {} commits waiting, {} refused\n", text(o, "mode"), text(o, "waiting"),
                        text(o, "refused"));
   }
-  out += backup_lines(status);
+  out += access_lines(status) + backup_lines(status);
   Table databases({"DATABASE", "TXID", "CHECKSUM", "SIZE", "PAGE", "JOURNAL", "LOG"});
   for (const json::value& v : status.at("databases").as_array()) {
     const json::object& d = v.as_object();

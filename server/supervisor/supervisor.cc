@@ -43,10 +43,6 @@ constexpr int kMaxFailures = 10;
 constexpr auto kFenceMargin =
     milliseconds(100);  // the supervisor stops writers this long before lease expiry
 
-bool is_stop(int number) {
-  return number == SIGTERM || number == SIGINT || number == SIGHUP;
-}
-
 class Supervisor {
  public:
   Supervisor(const Config& config, Signals signals, ServiceManager manager)
@@ -245,6 +241,11 @@ void Supervisor::handle_signals() {
     if (number == SIGCHLD) continue;
     if (number == SIGUSR2) {
       upgrade();
+      continue;
+    }
+    if (number == SIGHUP) {
+      // A worker that is starting may not have blocked the signal yet, and reads the files anyway.
+      if (worker_.ready) ::kill(worker_.pid, SIGHUP);
       continue;
     }
     interrupted_ = interrupted_ || is_stop(number);

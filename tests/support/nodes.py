@@ -14,6 +14,7 @@ import os
 import shutil
 import signal
 import socket
+import ssl
 import stat
 import subprocess
 import sys
@@ -147,12 +148,27 @@ def make_mutable(directory):
                 os.close(descriptor)
 
 
+def tls_flags(directory, name="node"):
+    return ["--tls-ca", f"{directory}/ca.pem", "--tls-cert", f"{directory}/{name}.pem", "--tls-key", f"{directory}/{name}.key"]
+
+
+@as_root()
+def tls_context(directory, name=None):
+    """Returns a client's ssl.SSLContext that trusts the directory's authority and presents the certificate `name`, if any."""
+    context = ssl.create_default_context(cafile=f"{directory}/ca.pem")
+    if name:
+        context.load_cert_chain(f"{directory}/{name}.pem", f"{directory}/{name}.key")
+    return context
+
+
 class Node:
     """One `sluice mount` process. `primary_url` makes it a replica, and `user` (a uid) makes it
     unprivileged."""
 
     # The uid that root's nodes give their mounts to, or None.
     owner = None
+    # The credentials of request(): an ssl.SSLContext and a token.
+    tls = token = None
 
     @as_root()
     def __init__(self, binary, root, name, primary_url=None, extra=(), user=None):
@@ -180,7 +196,14 @@ class Node:
 
     @property
     def url(self):
-        return f"http://{self.host}:{self.port}"
+        return f"{'https' if self.tls else 'http'}://{self.host}:{self.port}"
+
+    @as_root()
+    def use_tls(self, directory, name="node"):
+        """Makes the node and request() use a certificate that `sluice cert` has written. Call it before start()."""
+        plain = self.url
+        self.tls = tls_context(directory, name)
+        self.extra = [self.url if word == plain else word for word in self.extra] + tls_flags(directory, name)
 
     def path(self, database):
         return os.path.join(self.mount, database)
@@ -295,9 +318,13 @@ class Node:
     def request(self, method, path, sink=None, seconds=60):
         """Returns (status, body), with status 0 if there is no response. A 200 body goes to `sink`, if
         given."""
-        connection = http.client.HTTPConnection(self.host, self.port, timeout=seconds)
+        if self.tls:
+            connection = http.client.HTTPSConnection(self.host, self.port, timeout=seconds, context=self.tls)
+        else:
+            connection = http.client.HTTPConnection(self.host, self.port, timeout=seconds)
         try:
-            connection.request(method, path)
+            with as_root():  # a node without secrets serves only root and its own user
+                connection.request(method, path, headers={"Authorization": "Bearer " + self.token} if self.token else {})
             response = connection.getresponse()
             if sink is None or response.status != 200:
                 return response.status, response.read()

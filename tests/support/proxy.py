@@ -5,6 +5,8 @@ import socket
 import threading
 import time
 
+from users import as_root
+
 
 class Proxy:
     """Forwards connections on `port` to `target_port`. Thread-safe; close() ends its threads."""
@@ -21,6 +23,8 @@ class Proxy:
         self.closed = False
         self.sockets = set()
         self.forwarded = 0
+        self.streams = set()  # the clients' sockets of replication connections
+        self.recording = None  # a bytearray collects the data of both directions
         self.corrupted = 0
         self.listener = socket.create_server(("127.0.0.1", 0), backlog=64)
         self.port = self.listener.getsockname()[1]
@@ -74,7 +78,8 @@ class Proxy:
                 if refuse:
                     client.close()
                     continue
-                server = socket.create_connection(("127.0.0.1", self.target_port), timeout=5)
+                with as_root():  # a node without secrets serves only root and its own user
+                    server = socket.create_connection(("127.0.0.1", self.target_port), timeout=5)
                 server.settimeout(None)
             except OSError:
                 client.close()
@@ -87,15 +92,17 @@ class Proxy:
             threading.Thread(target=self._pump, args=(server, client, True), daemon=True).start()
 
     def _pump(self, source, sink, from_primary):
-        is_stream = False
         try:
             while data := source.recv(1 << 18):
                 self.open_gate.wait()
-                is_stream = is_stream or (from_primary and data.startswith(b"HTTP/1.1 101"))
-                if is_stream and self.stream_delay_s:
+                if not from_primary and data.startswith(b"GET /v1/stream"):
+                    self.streams.add(source)
+                if sink in self.streams and self.stream_delay_s:
                     time.sleep(self.stream_delay_s)
                 if from_primary:
                     data = self._maybe_corrupt(data)
+                if self.recording is not None:
+                    self.recording += data
                 sink.sendall(data)
                 self.forwarded += len(data)
         except OSError:

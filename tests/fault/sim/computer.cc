@@ -60,6 +60,7 @@ server::Config Computer::config() const {
   config.mountpoint = "/" + machine_->name;
   config.data_dir = data_;
   config.listen = url(number_).substr(7);
+  config.insecure = true;  // simulated sockets have no users
   config.hostname = fmt::format("node{}", number_);
   config.advertise_url = url(number_);
   config.lease.type = "simulated";
@@ -108,7 +109,7 @@ void Computer::start() {
 }
 
 void Computer::run() {
-  auto started = server::Node::start(config(), "");
+  auto started = server::Node::start(config());
   if (started.has_error())
     return ledger_.violate(fmt::format("node {} does not start: {}", number_, started.error().to_string()));
   node_ = started->get();

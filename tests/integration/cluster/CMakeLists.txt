@@ -23,7 +23,7 @@ set(everyday_use backup confinement containment file_sets formats identity metad
 list(JOIN everyday_use "|" everyday_use)
 set(also_plain "^(${everyday_use}|replication|full_disk|halt|role)_test|^hot_restart_test[.](Primary|Replica|Ends)[.]|^quorum_test[.]Quorum")
 # These cases also run with nodes that are built with a sanitizer.
-set(also_sanitized "^(backup|replication|command_line|events|role|file_sets|identity|metadata)_test|^halt_test[.]Commits|^quorum_test[.]Quorum")
+set(also_sanitized "^(access|proxy|tls|backup|replication|command_line|events|role|file_sets|identity|metadata)_test|^halt_test[.]Commits|^quorum_test[.]Quorum")
 
 set(env SLUICE_BINARY=$<TARGET_FILE:sluice> SLUICE_ROLE_NODE=$<TARGET_FILE:role_node> "PYTHONPATH=${CMAKE_CURRENT_SOURCE_DIR}")
 if(SLUICE_SANITIZE)

@@ -268,10 +268,10 @@ class Network(ClusterCase):
         db = connect(primary.path("a.db"))
         self.addCleanup(db.close)
         fill(db, 10)
-        upgrade = (b"GET /v1/stream HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: sluice\r\n\r\n")
+        upgrade = (b"GET /v1/stream HTTP/1.1\r\nHost: localhost\r\nConnection: Upgrade\r\nUpgrade: sluice\r\n\r\n")
         for garbage in (b"\x16\x03\x01\x02\x00" + os.urandom(500), b"\0" * 100_000, b"GET / HTTP/9.9\r\n\r\n",
                         upgrade + os.urandom(10_000), upgrade + b"\xff" * 10_000, upgrade):
-            with socket.create_connection(("127.0.0.1", primary.port), timeout=30) as s:
+            with as_root(), socket.create_connection(("127.0.0.1", primary.port), timeout=30) as s:
                 try:
                     s.sendall(garbage)
                     s.shutdown(socket.SHUT_WR)

@@ -1,7 +1,6 @@
 """Tests a former primary that rejoins with unreplicated commits, and the effect of promises on
 replication."""
 
-import json
 import os
 import subprocess
 import sys
@@ -171,32 +170,6 @@ class Waiting:
         if self.process.poll() is None:
             self.process.kill()
         self.process.communicate()
-
-
-class Promises(ClusterCase):
-    def test_replica_rejects_older_epoch_after_promise(self):
-        primary, replica = self.pair()
-        db = connect(primary.path("a.db"))
-        fill(db, 100)
-        position = wait_same_position(primary, replica, "a.db")
-        wait_until(lambda: replica.status()["adopted"] == 1, 60, "the replica has adopted the epoch")
-        wait_until(lambda: primary.status()["replicas"][0]["adopted"] == 1, 60, "the primary knows")
-        code, body = replica.request("POST", "/v1/promise?epoch=7")
-        self.assertEqual(code, 200, body)
-        promise = json.loads(body)
-        self.assertEqual(promise["adopted"], 1)
-        self.assertEqual(promise["databases"], [["a.db", *position.split("/"), 1]])
-        fill(db, 100, start=100)
-        db.close()
-        primary.position("a.db")
-        wait_until(lambda: "7" in replica.status()["primary"]["last_error"], 60, "the replica leaves the primary")
-        self.assertEqual(replica.position("a.db"), position)
-        replica.stop()
-        replica.start()
-        wait_until(lambda: "7" in replica.status()["primary"]["last_error"], 60, "it remembers")
-        self.assertEqual(replica.position("a.db"), position)
-        self.assertEqual(json.loads(replica.request("POST", "/v1/promise?epoch=6")[1])["code"], "stale epoch")
-        self.assertEqual(primary.request("POST", "/v1/promise?epoch=7")[0], 501)
 
 
 if __name__ == "__main__":

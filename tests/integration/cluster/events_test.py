@@ -4,12 +4,13 @@ import http.client
 import json
 import urllib.parse
 
-from cases import ClusterCase, connect, fill, wait_same_position
+from cases import ClusterCase, as_root, connect, fill, wait_same_position
 
 
 class Listener:
     """One client. A line that does not come within `seconds` is an error of the test."""
 
+    @as_root()
     def __init__(self, node, after=None, seconds=60):
         query = urllib.parse.urlencode({f"after.{name}": txid for name, txid in (after or {}).items()})
         self.connection = http.client.HTTPConnection("127.0.0.1", node.port, timeout=seconds)

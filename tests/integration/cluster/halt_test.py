@@ -358,7 +358,8 @@ class Ends(HaltCase):
         address = f"{primary.url}/v1/halt/commit?database=app.db&epoch={halt['epoch']:016x}&id="
         curl = ["curl", "-s", "-o", "/dev/null", "-w", "%{http_code}", "--data-binary", f"@{image}"]
         for identifier, wanted in (("0" * 32, "404"), (halt["id"], "422")):
-            answer = subprocess.run([*curl, address + identifier], capture_output=True, text=True, check=True, timeout=30)
+            with as_root():
+                answer = subprocess.run([*curl, address + identifier], capture_output=True, text=True, check=True, timeout=30)
             self.assertEqual(answer.stdout, wanted)
         self.assertEqual(self.halt(primary, database="app.db", id="0" * 32)[0], 404)
         self.assertEqual(self.halt(primary, "DELETE", database="app.db", id="0" * 32)[0], 404)

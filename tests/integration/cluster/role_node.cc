@@ -49,7 +49,7 @@ int run(char** argv, int argc) {
   if (const char* owner = std::getenv("SLUICE_TEST_OWNER")) config.owner = server::parse_owner(owner);
   config.hostname = argv[3];
   init_logging({});
-  auto node = server::Node::start(config, "");
+  auto node = server::Node::start(config);
   if (node.has_error()) {
     LOG_ERROR("cannot start: {}", node.error().to_string());
     return 1;

@@ -31,7 +31,6 @@ class Echo final : public net::HttpHandler {
     }
     return response;
   }
-  void upgraded(std::unique_ptr<net::Stream>, std::string) override { ADD_FAILURE(); }
 };
 
 class ApiClientTest : public ::testing::Test {
@@ -58,7 +57,7 @@ class ApiClientTest : public ::testing::Test {
 };
 
 TEST_F(ApiClientTest, GetsAndSendsTheToken) {
-  options_.token = "abc";
+  options_.credentials.token = "abc";
   const auto reply = ApiClient(options_).get("/x");
   ASSERT_TRUE(reply) << reply.error().message;
   EXPECT_EQ(reply->status, 200);

@@ -3,17 +3,17 @@
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 
+#include "server/access/access_control.h"
+
 namespace sluice::server {
 namespace {
 
 using ::testing::HasSubstr;
 
-net::ServerRequest request(const std::string& method, std::vector<std::string> path,
-                           const std::string& token = "") {
+net::ServerRequest request(const std::string& method, std::vector<std::string> path) {
   net::ServerRequest r;
   r.method = method;
   r.path = std::move(path);
-  if (!token.empty()) r.authorization = "Bearer " + token;
   return r;
 }
 
@@ -25,7 +25,7 @@ ApiContext primary() {
     s.role = storage::Role::primary;
     return s;
   };
-  c.accept_stream = [](std::unique_ptr<net::Stream>, std::string) {};
+  c.accept_tunnel = [](net::Transport) {};
   return c;
 }
 
@@ -47,22 +47,24 @@ ApiContext replica(bool connected, bool synced) {
 }
 
 unsigned status_of(Api& api, const net::ServerRequest& r) {
-  const net::Route route = api.route(r);
+  const net::Route route = api.route(r, {});
   return route.kind == net::RouteKind::reply ? route.error.status : 200;
 }
 
 TEST(ApiRoutes, ClassifiesRoutes) {
   Api api(primary());
-  EXPECT_EQ(api.route(request("GET", {"v1", "status"})).kind, net::RouteKind::quick);
-  EXPECT_EQ(api.route(request("GET", {"metrics"})).kind, net::RouteKind::quick);
-  EXPECT_EQ(api.route(request("GET", {"v1", "stream"})).kind, net::RouteKind::upgrade);
-  EXPECT_EQ(api.route(request("POST", {"v1", "promote"})).kind, net::RouteKind::slow);
-  EXPECT_EQ(api.route(request("POST", {"v1", "promise"})).kind, net::RouteKind::urgent);
-  EXPECT_EQ(api.route(request("GET", {"v1", "databases", "a/b.db", "export"})).kind, net::RouteKind::slow);
-  EXPECT_EQ(api.route(request("POST", {"v1", "databases", "a.db", "import"})).kind, net::RouteKind::upload);
-  EXPECT_EQ(api.route(request("POST", {"v1", "databases", "a.db", "verify"})).kind, net::RouteKind::slow);
-  EXPECT_EQ(api.route(request("GET", {"v1", "databases", "a.db", "log"})).kind, net::RouteKind::quick);
-  EXPECT_EQ(api.route(request("GET", {"v1", "databases", "a.db", "log", "1.ltx"})).kind,
+  EXPECT_EQ(api.route(request("GET", {"v1", "status"}), {}).kind, net::RouteKind::quick);
+  EXPECT_EQ(api.route(request("GET", {"metrics"}), {}).kind, net::RouteKind::quick);
+  EXPECT_EQ(api.route(request("GET", {"v1", "proxy"}), {}).kind, net::RouteKind::upgrade);
+  EXPECT_EQ(api.route(request("POST", {"v1", "promote"}), {}).kind, net::RouteKind::slow);
+  EXPECT_EQ(api.route(request("POST", {"v1", "promise"}), {}).kind, net::RouteKind::urgent);
+  EXPECT_EQ(api.route(request("GET", {"v1", "databases", "a/b.db", "export"}), {}).kind,
+            net::RouteKind::slow);
+  EXPECT_EQ(api.route(request("POST", {"v1", "databases", "a.db", "import"}), {}).kind,
+            net::RouteKind::upload);
+  EXPECT_EQ(api.route(request("POST", {"v1", "databases", "a.db", "verify"}), {}).kind, net::RouteKind::slow);
+  EXPECT_EQ(api.route(request("GET", {"v1", "databases", "a.db", "log"}), {}).kind, net::RouteKind::quick);
+  EXPECT_EQ(api.route(request("GET", {"v1", "databases", "a.db", "log", "1.ltx"}), {}).kind,
             net::RouteKind::slow);
 }
 
@@ -91,36 +93,15 @@ TEST(ApiRoutes, UnknownAddressesAndMethods) {
   EXPECT_EQ(status_of(api, request("GET", {"v1", "databases", "a.db", "export", "x"})), 404u);
   EXPECT_EQ(status_of(api, request("POST", {"v1", "status"})), 405u);
   EXPECT_EQ(status_of(api, request("GET", {"v1", "databases", "a.db", "import"})), 405u);
-  EXPECT_EQ(api.route(request("PUT", {"metrics"})).error.headers.at("Allow"), "GET");
+  EXPECT_EQ(api.route(request("PUT", {"metrics"}), {}).error.headers.at("Allow"), "GET");
 }
 
-TEST(ApiRoutes, ReplicaSendsWritersAndReplicasToThePrimary) {
+TEST(ApiRoutes, ReplicaSendsWritersToThePrimary) {
   Api api(replica(true, true));
-  for (const auto& r :
-       {request("POST", {"v1", "databases", "a.db", "import"}), request("GET", {"v1", "stream"})}) {
-    const net::Route route = api.route(r);
-    ASSERT_EQ(route.kind, net::RouteKind::reply);
-    EXPECT_EQ(route.error.status, 503u);
-    EXPECT_THAT(route.error.body, HasSubstr(R"("primary_url":"http://p:20202")"));
-  }
-}
-
-TEST(ApiRoutes, RequiresTokenExceptForProbes) {
-  ApiContext c = primary();
-  c.token = "secret";
-  Api api(std::move(c));
-  for (const auto& path : std::vector<std::vector<std::string>>{{"v1", "status"},
-                                                                {"metrics"},
-                                                                {"v1", "stream"},
-                                                                {"v1", "databases", "a.db", "export"},
-                                                                {"nothing"}}) {
-    EXPECT_EQ(status_of(api, request("GET", path)), 401u);
-    EXPECT_EQ(status_of(api, request("GET", path, "wrong")), 401u);
-  }
-  EXPECT_EQ(status_of(api, request("GET", {"v1", "status"}, "secret")), 200u);
-  EXPECT_EQ(status_of(api, request("GET", {"nothing"}, "secret")), 404u);
-  EXPECT_EQ(status_of(api, request("GET", {"v1", "health"})), 200u);
-  EXPECT_EQ(status_of(api, request("GET", {"v1", "ready"})), 200u);
+  const net::Route route = api.route(request("POST", {"v1", "databases", "a.db", "import"}), {});
+  ASSERT_EQ(route.kind, net::RouteKind::reply);
+  EXPECT_EQ(route.error.status, 503u);
+  EXPECT_THAT(route.error.body, HasSubstr(R"("primary_url":"http://p:20202")"));
 }
 
 TEST(ApiRoutes, ImportRejectsReservedAndInvalidNames) {

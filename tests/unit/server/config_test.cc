@@ -83,7 +83,7 @@ exec: "app --flag 'two words'"
   EXPECT_EQ(c.retention_bytes, 512u << 20);
   EXPECT_EQ(c.retention_interval_ms, 30'000);
   EXPECT_EQ(c.listen, ":20300");
-  EXPECT_EQ(c.token_file, "/etc/token");
+  EXPECT_EQ(c.secrets.token, "/etc/token");
   EXPECT_TRUE(c.insecure);
   EXPECT_EQ(c.hostname, "a");
   EXPECT_EQ(c.advertise_url, "http://a:20300");
@@ -194,6 +194,7 @@ lease:
   promote: false
 proxy:
   addr: ":8080"
+  target: "localhost:8081"
   db: "db"
 log:
   format: "text"
@@ -242,9 +243,8 @@ TEST(FinishConfig, LiteFsStaticReplicaNamesThePrimaryAsAdvertiseUrl) {
 
 TEST(LoadYaml, RejectsUnsupportedLiteFsKeys) {
   Config config;
-  const auto errors =
-      load_yaml("backup:\n  type: file\nproxy:\n  target: localhost:80\nstrict-verify: true\n", config);
-  EXPECT_THAT(lines(errors), ElementsAre("2 backup.type", "4 proxy.target", "5 strict-verify"));
+  const auto errors = load_yaml("backup:\n  type: file\nstrict-verify: true\n", config);
+  EXPECT_THAT(lines(errors), ElementsAre("2 backup.type", "3 strict-verify"));
   for (const ConfigError& e : errors) EXPECT_THAT(e.message, HasSubstr("not supported"));
 }
 
@@ -259,7 +259,7 @@ TEST(FinishConfig, ValidatesSettingCombinations) {
   open.insecure = true;
   EXPECT_THAT(finish_config(open), IsEmpty());
   open.insecure = false;
-  open.token_file = "/t";
+  open.secrets.token = "/t";
   EXPECT_THAT(finish_config(open), IsEmpty());
   Config service = open;
   service.hot_restart = HotRestartMode::systemd;
@@ -297,6 +297,28 @@ TEST(FinishConfig, ValidatesSettingCombinations) {
   Config beside = open;
   beside.mountpoint = "/d-mount";
   EXPECT_THAT(finish_config(beside), IsEmpty());
+}
+
+TEST(FinishConfig, ProxyOnAnElectedNodeKeepsConnectionsWritable) {
+  Config c = load_ok(
+      "fuse: {dir: /m}\ndata: {dir: /d}\nlease: {type: consul, consul: {url: 'http://c:8500', key: k}}\n"
+      "proxy: {addr: ':8080', target: 'localhost:8081', passthrough: ['*.png', '/static/*'], max-lag: 2s}\n");
+  EXPECT_THAT(finish_config(c), IsEmpty());
+  EXPECT_EQ(c.replica_writes, ReplicaWrites::wait);
+  EXPECT_THAT(c.proxy.options.passthrough, ElementsAre("*.png", "/static/*"));
+  EXPECT_EQ(c.proxy.options.max_lag, std::chrono::seconds(2));
+}
+
+TEST(FinishConfig, RejectsIncompleteProxyAndTlsSettings) {
+  const auto errors_of = [](const std::string& yaml) {
+    Config c = load_ok("fuse: {dir: /m}\ndata: {dir: /d}\n" + yaml);
+    return lines(finish_config(c));
+  };
+  EXPECT_THAT(errors_of("proxy: {addr: ':80'}"), ElementsAre("0 proxy.target"));
+  EXPECT_THAT(errors_of("proxy: {addr: ':80', target: 'localhost:80'}"), ElementsAre("0 proxy.target"));
+  EXPECT_THAT(errors_of("http: {tls-cert: /c, tls-key: /k}"), ElementsAre("0 http.tls-cert"));
+  EXPECT_THAT(errors_of("lease: {primary-url: 'https://p:1'}"), ElementsAre("0 lease.primary-url"));
+  EXPECT_THAT(errors_of("lease: {databases: [a.db]}"), ElementsAre("0 lease.databases"));
 }
 
 TEST(SyncPolicy, Modes) {
@@ -346,7 +368,7 @@ TEST(ExampleConfig, IsAcceptedAndComplete) {
     all += line + "\n";
   }
   Config full = load_ok(all);
-  EXPECT_EQ(full.token_file, "/etc/sluice/token");
+  EXPECT_EQ(full.secrets.token, "/etc/sluice/token");
   EXPECT_EQ(full.primary_url, "http://node-1:20202");
 }
 

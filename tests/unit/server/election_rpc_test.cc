@@ -61,7 +61,7 @@ class Member {
     publisher = replication::Publisher::create(node.store(), system_clock(), pool, options);
     listener = std::make_unique<replication::testing::Listener>([this](UniqueFd socket) {
       upgrade(socket.get());
-      publisher->accept(net::make_tcp_stream(std::move(socket), {}), "here");
+      publisher->accept(net::make_stream({std::move(socket)}), "here", {});
     });
   }
   ~Member() {
@@ -114,7 +114,7 @@ TEST(ElectionRpc, PullReplacesLocalContentWithMemberContent) {
   auto wanted = answer->databases;
   wanted["gone.db"] = {};
   ThreadPool pool("here", 2);
-  const PullContext context{here.store(), here.replica(), pool, "here", ""};
+  const PullContext context{here.store(), here.replica(), pool, "here", {}};
   const cluster::Member from{member.node.store().node_id(), "member", member.listener->url(), false};
   const auto deadline = system_clock().now() + std::chrono::seconds(60);
   const auto pulled = pull(context, from, wanted, deadline);

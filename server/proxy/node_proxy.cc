@@ -1,0 +1,115 @@
+#include "server/proxy/node_proxy.h"
+
+#include <limits>
+#include <thread>
+
+#include "base/log.h"
+#include "base/utf8.h"
+
+namespace sluice::server {
+namespace {
+
+/// Under load, the writes of this interval share one published watermark.
+constexpr auto kPublishInterval = std::chrono::milliseconds(2);
+
+}  // namespace
+
+Result<std::unique_ptr<NodeProxy>> NodeProxy::bind(const net::ProxyOptions& options,
+                                                   const SecretStore& secrets) {
+  std::unique_ptr<NodeProxy> node(new NodeProxy(secrets));
+  TRY_ASSIGN(node->proxy_, net::Proxy::bind(options));
+  return node;
+}
+
+void NodeProxy::serve(const NodeRoles& roles) {
+  roles_ = &roles;
+  proxy_->serve(*this);
+}
+
+void NodeProxy::set_role(const std::shared_ptr<ServingRole>& role) {
+  auto primary = std::dynamic_pointer_cast<PrimaryRole>(role);
+  auto replica = std::dynamic_pointer_cast<ReplicaRole>(role);
+  const bool is_primary = primary != nullptr;
+  {
+    MutexLock lock(mutex_);
+    if (is_primary) last_primary_epoch_ = primary->epoch();
+    primary_.swap(primary);  // the old role is destroyed after unlocking
+    replica_.swap(replica);
+  }
+  if (is_primary) issue_watermark();  // it covers those of all earlier primaries
+  proxy_->node_changed();
+}
+
+void NodeProxy::reached(Watermark watermark) {
+  {
+    MutexLock lock(mutex_);
+    watermark_ = watermark;
+  }
+  proxy_->node_changed();
+}
+
+void NodeProxy::stop() {
+  if (proxy_) proxy_->stop();
+  publisher_.stop();
+}
+
+net::ProxyNode::Upstream NodeProxy::upstream() const {
+  std::shared_ptr<ReplicaRole> replica;
+  {
+    MutexLock lock(mutex_);
+    replica = replica_;
+  }
+  Upstream upstream;
+  if (replica == nullptr) return upstream;
+  if (const auto primary = replica->followed()) {
+    upstream.url = primary->url;
+    upstream.epoch = primary->epoch.value();
+  }
+  upstream.hostname = printable(replica->primary_host());
+  upstream.is_connected = replica->connected();
+  if (const auto lag_ms = replica->lag_ms()) upstream.lag = std::chrono::milliseconds(*lag_ms);
+  return upstream;
+}
+
+Watermark NodeProxy::watermark() const {
+  MutexLock lock(mutex_);
+  return watermark_;
+}
+
+Watermark NodeProxy::issue_watermark() {
+  MutexLock lock(mutex_);
+  // The node was demoted during the write, so only a later primary can cover it.
+  if (primary_ == nullptr) return {last_primary_epoch_.value(), std::numeric_limits<std::uint64_t>::max()};
+  const auto now_us = static_cast<std::uint64_t>(system_clock().wall_ms()) * 1000;
+  watermark_ = {last_primary_epoch_.value(), std::max(now_us, watermark_.time_us + 1)};
+  if (!std::exchange(is_publish_queued_, true))
+    publisher_.post([this] {
+      publish();
+      std::this_thread::sleep_for(kPublishInterval);
+    });
+  return watermark_;
+}
+
+// The response does not wait for this. The watermark is read first, so the capture finds all of its commits.
+void NodeProxy::publish() {
+  std::shared_ptr<PrimaryRole> primary;
+  Watermark watermark;
+  {
+    MutexLock lock(mutex_);
+    is_publish_queued_ = false;
+    primary = primary_;
+    watermark = watermark_;
+  }
+  if (primary == nullptr) return;
+  // Until it succeeds, the replicas forward the reads that wait for this watermark.
+  constexpr int kAttempts = 20;
+  constexpr auto kPause = std::chrono::milliseconds(10);
+  for (int attempt = 1;; ++attempt) {
+    const Result<void> published = primary->publish_watermark(watermark);
+    if (published.has_value()) return;
+    if (attempt == kAttempts) return LOG_DEBUG("cannot publish a watermark: {}", published.error().message);
+    std::this_thread::sleep_for(kPause);
+  }
+}
+
+}  // namespace sluice::server

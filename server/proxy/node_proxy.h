@@ -1,0 +1,53 @@
+#pragma once
+
+#include <memory>
+
+#include "base/mutex.h"
+#include "base/thread_pool.h"
+#include "net/proxy.h"
+#include "server/roles/node_roles.h"
+
+namespace sluice::server {
+
+/// Connects the HTTP proxy to the node's current role, and issues watermarks on the primary (decision 0022).
+/// Thread-safe.
+class NodeProxy final : private net::ProxyNode {
+ public:
+  /// `secrets` must outlive it. Fails like net::Proxy::bind().
+  static Result<std::unique_ptr<NodeProxy>> bind(const net::ProxyOptions& options,
+                                                 const SecretStore& secrets);
+  ~NodeProxy() override { stop(); }
+
+  net::Proxy& proxy() { return *proxy_; }
+  /// Call after the first set_role(). `roles` must outlive stop().
+  void serve(const NodeRoles& roles);
+  /// Call whenever the role, or a replica's primary, changes.
+  void set_role(const std::shared_ptr<ServingRole>& role) EXCLUDES(mutex_);
+  /// This node, a replica, has reached `watermark`.
+  void reached(Watermark watermark) EXCLUDES(mutex_);
+  /// Call before the mount stops. Idempotent.
+  void stop() EXCLUDES(mutex_);
+
+ private:
+  explicit NodeProxy(const SecretStore& secrets) : secrets_(secrets) {}
+
+  bool is_leading() const override { return roles_->is_leading(); }
+  Upstream upstream() const override EXCLUDES(mutex_);
+  Watermark watermark() const override EXCLUDES(mutex_);
+  Watermark issue_watermark() override EXCLUDES(mutex_);
+  net::Credentials credentials() const override { return secrets_.credentials(); }
+  void publish() EXCLUDES(mutex_);
+
+  const SecretStore& secrets_;
+  const NodeRoles* roles_ = nullptr;
+  mutable Mutex mutex_;
+  std::shared_ptr<PrimaryRole> primary_ GUARDED_BY(mutex_);  ///< at most one of the two is set
+  std::shared_ptr<ReplicaRole> replica_ GUARDED_BY(mutex_);
+  Watermark watermark_ GUARDED_BY(mutex_);  ///< the last one issued or reached
+  Epoch last_primary_epoch_ GUARDED_BY(mutex_);
+  bool is_publish_queued_ GUARDED_BY(mutex_) = false;
+  ThreadPool publisher_{"watermark", 1};
+  std::unique_ptr<net::Proxy> proxy_;
+};
+
+}  // namespace sluice::server

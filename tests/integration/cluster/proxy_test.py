@@ -1,0 +1,324 @@
+"""The HTTP proxy in front of a small web application (tests/support/web_app.py)."""
+
+import concurrent.futures
+import hashlib
+import http.client
+import json
+import os
+import socket
+import subprocess
+import time
+
+from cases import ClusterCase, script_command, wait_until
+from cluster_nodes import ClusterNode
+from nodes import DIE_WITH_PARENT, free_port
+from proxy import Proxy
+
+
+def add_proxy(node):
+    node.proxy_port, node.app_port = free_port(), free_port()
+    node.extra += ["--proxy-listen", f"{node.host}:{node.proxy_port}", "--proxy-target", f"{node.host}:{node.app_port}"]
+
+
+class ProxiedNode(ClusterNode):
+    def __init__(self, *arguments):
+        super().__init__(*arguments)
+        add_proxy(self)
+
+
+def accepts_connections(host, port):
+    with socket.socket() as probe:
+        return probe.connect_ex((host, port)) == 0
+
+
+class ProxyCase(ClusterCase):
+    def start_app(self, node):
+        node.app_log = self.file(node.name + ".requests")
+        node.app = subprocess.Popen([*DIE_WITH_PARENT, *script_command("web_app.py"), node.host, str(node.app_port), node.mount, node.app_log],
+                                    stderr=subprocess.DEVNULL)
+        self.addCleanup(node.app.wait)
+        self.addCleanup(node.app.kill)
+        wait_until(lambda: accepts_connections(node.host, node.app_port), 30, "the application listens")
+
+    def proxied(self, name, upstream_url=None, extra=(), certificates=None):
+        node = self.node(name, extra=["--hostname", name, *extra], start=False)
+        node.primary_url = upstream_url
+        add_proxy(node)
+        if certificates:
+            node.use_tls(certificates)
+        node.start()
+        node.wait_ready()
+        self.start_app(node)
+        return node
+
+    def proxied_pair(self, *extra):
+        """The link between the nodes is `self.link`."""
+        primary = self.proxied("primary", extra=extra)
+        self.link = Proxy(primary.port)
+        self.addCleanup(self.link.close)
+        return primary, self.proxied("replica", f"http://127.0.0.1:{self.link.port}", extra)
+
+    def connection(self, node):
+        connection = http.client.HTTPConnection(node.host, node.proxy_port, timeout=60)
+        self.addCleanup(connection.close)
+        return connection
+
+    def send(self, node, method, path, headers=None, body=None, status=200):
+        """Returns the response. Its attribute `json` has the application's answer."""
+        connection = self.connection(node)
+        connection.request(method, path, body, headers or {})
+        response = connection.getresponse()
+        text = response.read()
+        connection.close()
+        self.assertEqual(response.status, status, f"{text}\n{node.log_tail()}")
+        response.json = json.loads(text) if text.startswith(b"{") else None
+        return response
+
+    def served_by(self, node, method, path, headers=None):
+        return self.send(node, method, path, headers).json["node"]
+
+    def raw(self, node, data):
+        client = socket.create_connection((node.host, node.proxy_port), timeout=30)
+        self.addCleanup(client.close)
+        client.sendall(data)
+        return client
+
+    def read_until(self, client, end):
+        data = b""
+        while not data.endswith(end):
+            byte = client.recv(1)
+            self.assertTrue(byte, data)
+            data += byte
+        return data
+
+    @staticmethod
+    def requests_of(node):
+        with open(node.app_log, encoding="utf-8") as log:
+            return log.read().splitlines()
+
+
+def cookie_of(response):
+    return {"Cookie": "theme=dark; " + response.getheader("Set-Cookie").split(";")[0]}
+
+
+class Routing(ProxyCase):
+    def test_writes_go_to_the_primary_and_reads_stay(self):
+        primary, replica = self.proxied_pair("--proxy-passthrough", "*.png", "--proxy-always-forward", "/auth/*")
+        for method, path, expected in (("GET", "/", "replica"), ("OPTIONS", "/", "replica"), ("POST", "/", "primary"),
+                                       ("PUT", "/", "primary"), ("DELETE", "/", "primary"), ("POST", "/a/b.png", "replica"),
+                                       ("GET", "/auth/callback?code=1", "primary")):
+            self.assertEqual(self.served_by(replica, method, path), expected, (method, path))
+            self.assertEqual(self.served_by(primary, method, path), "primary")
+        self.assertIsNone(self.send(replica, "HEAD", "/").json)
+        self.send(replica, "GET", "/litefs/health")
+        self.assertEqual(replica.status()["proxy"], {"local": 4, "forwarded": 4, "replayed": 0, "rejected": 0, "failed": 0, "waiting": 0})
+        self.assertIn(b'sluice_proxy_requests_total{outcome="forwarded"} 4', replica.get("/metrics")[1])
+
+    def test_chain_of_replicas_with_tls(self):
+        self.sluice("cert", self.root + "/tls", "127.0.0.1")
+        nodes = []
+        for name in ("primary", "middle", "edge"):
+            nodes.append(self.proxied(name, nodes[-1].url if nodes else None, ["--proxy-position-timeout", "60s"], self.root + "/tls"))
+        for rows in range(1, 6):
+            written = self.send(nodes[2], "POST", "/rows", body=os.urandom(200_000))
+            read = self.send(nodes[2], "GET", "/rows", cookie_of(written)).json
+            self.assertEqual((written.json["node"], read["node"], read["rows"]), ("primary", "edge", rows))
+
+    def test_fly_replays_writes(self):
+        primary, replica = self.proxied_pair("--proxy-fly-replay", "true")
+        self.assertEqual(self.send(replica, "POST", "/", status=409).getheader("Fly-Replay"), "instance=primary")
+        self.assertEqual(self.requests_of(primary) + self.requests_of(replica), [])
+        # Fly replays neither a long body nor a request that it has replayed before.
+        self.assertEqual(self.send(replica, "POST", "/", body=bytes(1_100_000)).json["node"], "primary")
+        self.assertEqual(self.served_by(replica, "POST", "/", {"Fly-Replay-Src": "instance=x"}), "primary")
+
+    def test_clients_cannot_forge_internal_fields(self):
+        _, replica = self.proxied_pair()
+        forged = {"Sluice-Forwarded": "ff-ffff", "Sluice-Not-Executed": "1", "X-Forwarded-For": "192.0.2.1", "Host": "app.example"}
+        headers = self.send(replica, "POST", "/", forged).json["headers"]
+        self.assertEqual([name for name in headers if name.startswith("Sluice")], [])
+        self.assertEqual([headers[name] for name in ("Host", "X-Forwarded-For", "X-Forwarded-Host", "X-Forwarded-Proto")],
+                         ["app.example", "192.0.2.1, 127.0.0.1", "app.example", "http"])
+
+    def test_loop_gets_508(self):
+        first, second = self.node("first", start=False), self.node("second", start=False)
+        first.proxy_port, second.proxy_port = free_port(), free_port()
+        for node, target in ((first, second), (second, first)):
+            node.extra += ["--proxy-listen", f"127.0.0.1:{node.proxy_port}", "--proxy-target", f"127.0.0.1:{target.proxy_port}"]
+            node.start()
+        self.send(first, "GET", "/", status=508)
+        self.assertIn("--proxy-target", first.log_tail())
+
+
+class ReadYourWrites(ProxyCase):
+    def test_read_waits_for_writes_to_any_number_of_databases(self):
+        primary, replica = self.proxied_pair("--proxy-position-timeout", "60s")
+        self.link.stream_delay_s = 0.05
+        for number in range(20):
+            written = self.send(primary, "POST", f"/rows?database={number}.db")
+        self.assertLess(len(written.getheader("Sluice-Position")), 34)
+        for number in reversed(range(20)):
+            read = self.send(replica, "GET", f"/rows?database={number}.db", cookie_of(written)).json
+            self.assertEqual((read["node"], read["rows"]), ("replica", 1))
+        position = {"Sluice-Position": self.send(replica, "POST", "/rows?database=0.db").getheader("Sluice-Position")}
+        self.assertEqual(self.send(replica, "GET", "/rows?database=0.db", position).json["rows"], 2)
+
+    def test_lagging_replica_forwards_the_read(self):
+        primary, replica = self.proxied_pair("--proxy-position-timeout", "50ms")
+        self.send(replica, "GET", "/rows", cookie_of(self.send(primary, "POST", "/rows")))
+        wait_until(lambda: replica.position("app.db") == primary.position("app.db"), 30, "the replica has the first row")
+        self.link.stream_delay_s = 3
+        written = self.send(primary, "POST", "/rows")
+        read = self.send(replica, "GET", "/rows", cookie_of(written)).json
+        self.assertEqual((read["node"], read["rows"]), ("primary", 2))
+        self.assertEqual(self.served_by(replica, "GET", "/rows"), "replica", "other clients need not wait")
+
+    def test_forged_position_costs_a_bounded_wait(self):
+        _, replica = self.proxied_pair("--proxy-position-timeout", "200ms")
+        for outdated in ("0-1", "1-1", "garbage", "f" * 4000):
+            self.assertEqual(self.served_by(replica, "GET", "/", {"Sluice-Position": outdated}), "replica")
+        forged = self.send(replica, "GET", "/", {"Cookie": "sluice_position=ffffffffffffffff-ffffffffffffffff"})
+        self.assertEqual(forged.json["node"], "primary")
+        wait_until(lambda: self.served_by(replica, "GET", "/", cookie_of(forged)) == "replica", 30, "the new cookie is valid")
+
+    def test_position_survives_a_restart_of_the_primary(self):
+        primary, replica = self.proxied_pair("--proxy-position-timeout", "60s")
+        self.link.cut()
+        written = self.send(primary, "POST", "/rows")
+        primary.stop()
+        primary.start()
+        self.link.heal()
+        read = self.send(replica, "GET", "/rows", cookie_of(written)).json
+        self.assertEqual((read["node"], read["rows"]), ("replica", 1))
+
+
+class Failures(ProxyCase):
+    def test_write_is_held_until_there_is_a_primary(self):
+        primary, replica = self.proxied_pair()
+        primary.stop()
+        with concurrent.futures.ThreadPoolExecutor() as pool:
+            held = pool.submit(self.send, replica, "POST", "/rows")
+            wait_until(lambda: replica.status()["proxy"]["waiting"] == 1, 30, "the proxy holds the write")
+            self.assertEqual(self.served_by(replica, "GET", "/"), "replica")
+            primary.start()
+            self.assertEqual(held.result().json["rows"], 1)
+
+    def test_held_write_is_dropped_when_its_client_gives_up(self):
+        primary, replica = self.proxied_pair()
+        primary.stop()
+        client = self.raw(replica, b"POST /abandoned HTTP/1.1\r\nHost: a\r\n\r\n")
+        wait_until(lambda: replica.status()["proxy"]["waiting"] == 1, 30, "the proxy holds the write")
+        client.close()
+        wait_until(lambda: replica.status()["proxy"]["waiting"] == 0, 20, "the proxy drops the write")
+        primary.start()
+        self.send(replica, "POST", "/")
+        self.assertEqual(self.requests_of(primary), ["POST /"])
+
+    def test_write_gets_503_without_a_primary(self):
+        primary, replica = self.proxied_pair("--proxy-primary-timeout", "200ms")
+        primary.stop()
+        self.assertEqual(self.send(replica, "POST", "/", status=503).getheader("Retry-After"), "1")
+        self.assertEqual(self.requests_of(primary) + self.requests_of(replica), [])
+
+    def test_write_is_never_sent_twice(self):
+        primary, replica = self.proxied_pair()
+        for node in (primary, replica):
+            self.send(node, "POST", "/")  # the next request reuses the connections
+            self.send(node, "POST", "/crash", status=502)
+        self.send(replica, "POST", "/")
+        with concurrent.futures.ThreadPoolExecutor() as pool:
+            cut_off = pool.submit(self.send, replica, "POST", "/silent", status=502)
+            wait_until(lambda: "POST /silent" in self.requests_of(primary), 30, "the write reaches the application")
+            self.link.cut()
+            self.link.heal()
+            cut_off.result()
+        self.assertEqual([line for line in self.requests_of(primary) if line != "POST /"], ["POST /crash", "POST /crash", "POST /silent"])
+
+    def test_request_waits_for_a_restarting_application(self):
+        primary = self.proxied("primary")
+        self.send(primary, "POST", "/")
+        primary.app.kill()
+        primary.app.wait()
+        with concurrent.futures.ThreadPoolExecutor() as pool:
+            held = pool.submit(self.send, primary, "POST", "/")
+            wait_until(lambda: primary.status()["proxy"]["waiting"] == 1, 30, "the proxy holds the write")
+            self.start_app(primary)
+            held.result()
+
+    def test_handoff_waits_for_a_running_write(self):
+        old, new = self.elected_pair(node_class=ProxiedNode)
+        for node in (old, new):
+            self.start_app(node)
+        with concurrent.futures.ThreadPoolExecutor() as pool:
+            running = pool.submit(self.send, new, "POST", "/rows?pause=1")
+            wait_until(lambda: self.requests_of(old), 30, "the write reaches the application")
+            handoff = pool.submit(new.promote)
+            rows = 1
+            while not handoff.done():
+                self.send((old, new)[rows % 2], "POST", "/rows")
+                rows += 1
+            handoff.result()
+        self.assertEqual(running.result().json["node"], old.name)
+        self.send(old, "GET", "/rows", cookie_of(running.result()))
+        self.assertEqual(self.send(old, "POST", "/rows").json["rows"], rows + 1)
+
+
+class Protocol(ProxyCase):
+    def test_long_bodies_and_connection_reuse(self):
+        _, replica = self.proxied_pair()
+        data = os.urandom(5_000_000)
+        connection = self.connection(replica)
+        for body in (data, iter([data[:1], data[1:70_000], data[70_000:]])):
+            connection.request("PUT", "/", body)
+            self.assertEqual(json.load(connection.getresponse())["sha256"], hashlib.sha256(data).hexdigest())
+        ports = {self.send(replica, "POST", "/").json["client_port"] for _ in range(20)}
+        self.assertLess(len(ports), 10)
+
+    def test_pipelining_expect_and_http_1_0(self):
+        _, replica = self.proxied_pair()
+        client = self.raw(replica, b"POST /a HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 2\r\n\r\n")
+        self.assertEqual(self.read_until(client, b"\r\n\r\n"), b"HTTP/1.1 100 Continue\r\n\r\n")
+        client.sendall(b"xyGET /b HTTP/1.1\r\nHost: a\r\n\r\nPOST /c HTTP/1.0\r\n\r\n")
+        with client.makefile("rb") as responses:
+            bodies = [json.loads(part.split(b"\r\n\r\n")[1]) for part in responses.read().split(b"HTTP/1.1 200 OK")[1:]]
+        self.assertEqual([body["node"] for body in bodies], ["primary", "replica", "primary"])
+
+    def test_event_streams_and_websockets(self):
+        primary, replica = self.proxied_pair("--proxy-always-forward", "*", "--proxy-read-timeout", "100ms")
+        events = self.raw(replica, b"GET /events HTTP/1.1\r\nHost: a\r\n\r\n")
+        self.read_until(events, b"data: first\n\n")
+        websocket = self.raw(replica, b"GET /websocket HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
+        self.assertIn(b" 101 ", self.read_until(websocket, b"hello"))
+        time.sleep(0.3)  # silence does not end either connection
+        websocket.sendall(b"\0ping")
+        self.read_until(websocket, b"\0ping")
+        self.assertNotIn("closed", self.requests_of(primary))
+        events.close()
+        wait_until(lambda: "closed" in self.requests_of(primary), 30, "the application sees the client leave")
+        replica.stop()
+        self.assertEqual(websocket.recv(1), b"")
+
+    def test_ambiguous_framing_gets_400(self):
+        primary = self.proxied("primary")
+        for fields in (b"Content-Length: 5\r\nTransfer-Encoding: chunked", b"Content-Length: 5\r\nContent-Length: 6", b"Content-Length: 5, 5",
+                       b"Content-Length: +5", b"Content-Length: 99999999999999999999", b"Transfer-Encoding: gzip, chunked",
+                       b"Transfer-Encoding: xchunked", b"Transfer-Encoding : chunked", b"A: b\r\n Content-Length: 5",
+                       b"A: b\nContent-Length: 5", b"A: b\rContent-Length: 5", b"Host: b", b"Transfer-Encoding: chunked\r\n\r\n0x0",
+                       b"Transfer-Encoding: chunked\r\n\r\n1\r\nab"):
+            client = self.raw(primary, b"POST / HTTP/1.1\r\nHost: a\r\n" + fields + b"\r\n\r\n0\r\n\r\nGET /smuggled HTTP/1.1\r\nHost: a\r\n\r\n")
+            with client.makefile("rb") as responses:
+                text = responses.read()
+            self.assertEqual((text[:12], text.count(b"HTTP/1.1 4")), (b"HTTP/1.1 400", 1), fields)
+        self.assertEqual(self.requests_of(primary), [])
+
+    def test_limits_and_timeouts(self):
+        primary = self.proxied("primary", extra=["--proxy-max-body", "100KiB", "--proxy-response-timeout", "1s",
+                                                 "--proxy-header-timeout", "1s", "--proxy-max-connections", "8"])
+        self.send(primary, "POST", "/", body=bytes(200_000), status=413)
+        self.send(primary, "POST", "/", body=iter([bytes(200_000)]), status=413)
+        self.send(primary, "GET", "/", {"Long": "x" * 70_000}, status=431)
+        with self.assertRaises(http.client.IncompleteRead):
+            self.send(primary, "GET", "/truncated")
+        slow = [self.raw(primary, b"GET / HT") for _ in range(30)]
+        self.send(primary, "GET", "/silent", status=504)
+        self.assertEqual(slow[-1].recv(1), b"")

@@ -1,0 +1,195 @@
+"""Mutual TLS between nodes, and the reloading of certificates and tokens."""
+
+import os
+import shutil
+import signal
+import socket
+import ssl
+import subprocess
+
+from cases import BINARY, ROOT, ClusterCase, connect, fill, wait_same_position, wait_until
+from nodes import SupervisedNode, tls_context, tls_flags
+from proxy import Proxy
+
+
+class TlsCase(ClusterCase):
+    user = ROOT  # an administrator handles the keys
+
+    def setUp(self):
+        super().setUp()
+        self.tls = self.root + "/tls"
+        self.sluice("cert", self.tls, "127.0.0.1")
+
+    def tls_node(self, name, primary=None, certificate="node", extra=()):
+        node = self.node(name, primary, extra, start=False)
+        node.use_tls(self.tls, certificate)
+        node.start()
+        return node
+
+    def expect_log(self, node, text):
+        wait_until(lambda: text in node.log_tail(1000), 30, lambda: f"{node.name} logs '{text}'\n{node.log_tail()}")
+
+    def write_and_replicate(self, primary, replica, name):
+        db = connect(primary.path(name))
+        fill(db, 500)
+        db.close()
+        wait_same_position(primary, replica, name)
+
+
+class Certificates(TlsCase):
+    def expect_refusal(self, certificate, cause):
+        """Checks the messages on both sides, with the bad certificate on a replica, a primary and the command line."""
+        good = self.tls_node("good")
+        bad_replica = self.tls_node_without_check("bad-replica", good, certificate)
+        self.expect_log(bad_replica, "the client's certificate " + cause)
+        self.expect_log(good, "the client's certificate " + cause)
+        self.assertIn(cause, self.sluice("status", "--url", good.url, *tls_flags(self.tls, certificate), code=1)[1])
+        self.assertEqual(good.status()["replicas"], [])
+
+        bad_primary = self.tls_node_without_check("bad-primary", None, certificate)
+        replica = self.node("replica", start=False)
+        replica.primary_url = f"https://127.0.0.1:{bad_primary.port}"
+        replica.use_tls(self.tls)
+        replica.start()
+        self.expect_log(replica, "the peer's certificate " + cause)
+        self.expect_log(bad_primary, "the peer rejected this node's certificate, which " + cause)
+        self.expect_log(bad_primary, "other nodes will reject")
+
+    def tls_node_without_check(self, name, primary, certificate):
+        """The test probes this node over plain HTTP."""
+        node = self.node(name, primary, tls_flags(self.tls, certificate), start=False)
+        node.start()
+        return node
+
+    def test_expired_certificate(self):
+        shutil.copy(self.tls + "/node.key", self.tls + "/expired.key")
+        for arguments in ("req -new -key node.key -subj /CN=expired -addext subjectAltName=IP:127.0.0.1 -out expired.csr",
+                          "x509 -req -in expired.csr -copy_extensions copy -CA ca.pem -CAkey ca.key -days -1 -out expired.pem"):
+            subprocess.run(["openssl", *arguments.split()], cwd=self.tls, check=True, capture_output=True, timeout=30)
+        self.expect_refusal("expired", "has expired")
+
+    def test_foreign_certificate(self):
+        self.sluice("cert", self.tls + "/other", "127.0.0.1")
+        self.expect_refusal("other/node", "is not signed by a trusted authority")
+
+    def test_missing_certificate(self):
+        primary = self.tls_node("primary")
+        error = self.sluice("status", "--url", primary.url, "--tls-ca", self.tls + "/ca.pem", code=1)[1]
+        self.assertIn("sent no certificate", error)
+        self.expect_log(primary, "sent no certificate")
+        plain = self.node("plain", start=False)
+        plain.primary_url = f"http://127.0.0.1:{primary.port}"
+        plain.start()
+        self.expect_log(plain, "requires TLS")
+        self.expect_log(primary, "requires TLS")
+
+        replica = self.node("replica", start=False)
+        replica.primary_url = f"https://127.0.0.1:{plain.port}"
+        replica.use_tls(self.tls)
+        replica.start()
+        self.expect_log(replica, "does not use TLS")
+        self.expect_log(plain, "this node has no certificate")
+
+    def test_wrong_host_name(self):
+        primary = self.node("primary", start=False)
+        primary.host = "127.0.0.9"
+        primary.extra += tls_flags(self.tls)
+        primary.start()
+        replica = self.node("replica", start=False)
+        replica.primary_url = f"https://127.0.0.9:{primary.port}"
+        replica.use_tls(self.tls)
+        replica.start()
+        self.expect_log(replica, "is not valid for this host name")
+        self.expect_log(primary, "may not list the host name")
+        self.assertIn("host name", self.sluice("status", "--url", replica.primary_url, *tls_flags(self.tls), code=3)[1])
+
+    def test_old_tls_versions_are_refused(self):
+        primary = self.tls_node("primary")
+        context = tls_context(self.tls, "node")
+        context.maximum_version = ssl.TLSVersion.TLSv1_2
+        with socket.create_connection((primary.host, primary.port), timeout=30) as plain, self.assertRaises(ssl.SSLError):
+            context.wrap_socket(plain, server_hostname="localhost").close()
+
+    def test_cert_command_protects_keys(self):
+        self.assertEqual({name: os.stat(f"{self.tls}/{name}").st_mode & 0o777 for name in os.listdir(self.tls)},
+                         {"ca.pem": 0o644, "ca.key": 0o600, "node.pem": 0o644, "node.key": 0o600})
+        self.assertIn("--force", self.sluice("cert", self.tls, "a", code=1)[1])
+        os.remove(self.tls + "/ca.key")
+        self.assertIn("ca.key is missing", self.sluice("cert", self.tls, "a", "--force", code=1)[1])
+
+
+class Traffic(TlsCase):
+    def test_traffic_is_encrypted(self):
+        for scheme, flags, is_readable in (("http", [], True), ("https", tls_flags(self.tls), False)):
+            primary = self.node(scheme + "-primary", extra=flags)
+            link = Proxy(primary.port)
+            self.addCleanup(link.close)
+            link.recording = bytearray()
+            replica = self.node(scheme + "-replica", extra=flags, start=False)
+            replica.primary_url = f"{scheme}://localhost:{link.port}"
+            replica.start()
+            self.write_and_replicate(primary, replica, "confidential.db")
+            self.assertEqual(b"confidential" in link.recording, is_readable)
+
+    def test_commands_use_tls(self):
+        primary = self.tls_node("primary")
+        replica = self.tls_node("replica", primary)
+        environment = {"SLUICE_TLS_CA": self.tls + "/ca.pem", "SLUICE_TLS_CERT": self.tls + "/node.pem", "SLUICE_TLS_KEY": self.tls + "/node.key"}
+        self.sluice("import", "--url", primary.url, self.database_file("app.db", rows=20_000), environment=environment)
+        wait_same_position(primary, replica, "app.db")
+        self.sluice("export", "--url", replica.url, "--name", "app.db", self.root + "/out.db", *tls_flags(self.tls))
+        self.assertEqual(os.path.getsize(self.root + "/out.db"), os.path.getsize(self.root + "/app.db"))
+
+    def test_token_without_tls_warns(self):
+        node = self.node("primary", extra=["--token-file", self.file("token", "secret")], start=False)
+        node.host = "0.0.0.0"
+        node.start()
+        self.expect_log(node, "the token and the data cross the network unencrypted")
+
+
+class Reloading(TlsCase):
+    def test_reload_keeps_streams(self):
+        primary = self.tls_node("primary")
+        replica = self.tls_node("replica", primary)
+        replica.wait_ready()
+        connection = primary.status()["replicas"][0]["address"]
+        old = primary.tls
+        self.sluice("cert", self.root + "/new", "127.0.0.1", "--days", "7")
+        for name in ("ca.pem", "node.key", "node.pem"):
+            os.rename(f"{self.root}/new/{name}", f"{self.tls}/{name}")
+        primary.tls = tls_context(self.tls, "node")
+        wait_until(lambda: primary.get("/v1/status")[0] == 200, 30, "the primary uses the new files")
+        self.write_and_replicate(primary, replica, "app.db")
+        self.assertEqual([one["address"] for one in primary.status()["replicas"]], [connection])
+        self.tls_node("newcomer", primary).wait_ready()
+        primary.tls = old
+        self.assertEqual(primary.get("/v1/status")[0], 0)
+
+    def test_broken_files_keep_the_previous_secrets(self):
+        access = self.file("access", "monitor first\n")
+        primary = self.tls_node("primary", extra=["--access-file", access])
+        primary.tls, primary.token = tls_context(self.tls), "first"
+        self.file("access", "monitr second\n")
+        self.expect_log(primary, "line 1")
+        self.file("access", "monitor second\n")
+        os.rename(self.tls + "/node.key", self.tls + "/moved.key")
+        self.expect_log(primary, "node.key: No such file")
+        self.assertEqual(primary.get("/v1/status")[0], 200)
+        os.rename(self.tls + "/moved.key", self.tls + "/node.key")
+        wait_until(lambda: primary.get("/v1/status")[0] == 401, 30, "the first token is revoked")
+        primary.token = "second"
+        self.assertEqual(primary.get("/v1/status")[0], 200)
+
+    def test_sighup_reloads_and_stops_neither_the_node_nor_its_application(self):
+        supervised = SupervisedNode(BINARY, self.root, "supervised")
+        self.addCleanup(supervised.close)
+        for node in (self.node("plain", start=False), supervised):
+            node.use_tls(self.tls)
+            started = f"{self.root}/{node.name}.started"
+            node.extra += ["--config", self.file("sluice.yml", f"exec: sh -c 'trap \"exit 0\" TERM; touch {started}; while sleep 0.1; do true; done'")]
+            node.start()
+            wait_until(lambda: os.path.exists(started), 30, "the application runs")
+            node.process.send_signal(signal.SIGHUP)
+            self.expect_log(node, "reloaded the certificates")
+            self.assertEqual(node.get("/v1/status")[0], 200)
+            node.stop()

@@ -1,0 +1,93 @@
+"""A web application for the proxy's tests: web_app.py HOST PORT MOUNT LOG. It appends each request line to LOG."""
+
+import contextlib
+import hashlib
+import http.server
+import json
+import os
+import socket
+import sqlite3
+import sys
+import time
+import urllib.parse
+
+HOST, PORT, MOUNT, LOG = sys.argv[1:]
+
+
+class Handler(http.server.BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+    disable_nagle_algorithm = True
+
+    def log_message(self, *_):
+        pass
+
+    def body(self):
+        if self.headers["Transfer-Encoding"] == "chunked":
+            while size := int(self.rfile.readline(), 16):
+                yield self.rfile.read(size)
+                self.rfile.readline()
+            self.rfile.readline()
+        left = int(self.headers["Content-Length"] or 0)
+        while left and (piece := self.rfile.read(min(left, 65536))):
+            left -= len(piece)
+            yield piece
+
+    def reply(self, **fields):
+        body = json.dumps({"node": os.path.basename(MOUNT), "headers": dict(self.headers), **fields}).encode()
+        self.send_response(200)
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        if self.command != "HEAD":
+            self.wfile.write(body)
+
+    def rows(self, database="app.db", pause="0"):
+        """POST adds a row. The response counts the rows."""
+        time.sleep(float(pause))
+        with contextlib.closing(sqlite3.connect(f"{MOUNT}/{database}", timeout=20, isolation_level=None)) as db:
+            if self.command == "POST":
+                db.executescript("PRAGMA journal_mode=wal; CREATE TABLE IF NOT EXISTS t(x); INSERT INTO t VALUES(1)")
+            self.reply(rows=db.execute("SELECT count(*) FROM t").fetchone()[0])
+
+    def events(self):
+        """Sends one event, and logs when the client leaves."""
+        self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n\r\ndata: first\n\n")
+        self.rfile.read()
+        self.note("closed")
+
+    def websocket(self):
+        """Echoes bytes."""
+        self.wfile.write(b"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\nhello")
+        while data := self.rfile.read1():
+            self.wfile.write(data)
+
+    def crash(self):
+        self.connection.shutdown(socket.SHUT_RDWR)
+
+    def truncated(self):
+        self.wfile.write(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n")
+        self.crash()
+
+    def silent(self):
+        self.rfile.read()
+
+    @staticmethod
+    def note(line):
+        with open(LOG, "a", encoding="utf-8") as log:
+            log.write(line + "\n")
+
+    def serve(self):
+        url = urllib.parse.urlsplit(self.path)
+        self.note(f"{self.command} {url.path}")
+        digest = hashlib.sha256()
+        for piece in self.body():
+            digest.update(piece)
+        if url.path[1:] in ("rows", "events", "websocket", "crash", "truncated", "silent"):
+            getattr(self, url.path[1:])(**dict(urllib.parse.parse_qsl(url.query)))
+        else:
+            self.reply(sha256=digest.hexdigest(), client_port=self.client_address[1])
+
+    do_GET = do_HEAD = do_OPTIONS = do_POST = do_PUT = do_DELETE = serve
+
+
+http.server.ThreadingHTTPServer.request_queue_size = 128
+http.server.ThreadingHTTPServer((HOST, int(PORT)), Handler).serve_forever()
