@@ -11,3 +11,5 @@ sluice_command_test(scale.smoke FULL CPU_BOUND
   COMMAND "${CMAKE_CURRENT_SOURCE_DIR}/scale/run" --databases 300 --dirs 10 --writers 40 --seconds 2 --binary $<TARGET_FILE:sluice>)
 sluice_command_test(bench.backup FULL CPU_BOUND
   COMMAND "${CMAKE_CURRENT_SOURCE_DIR}/backup" --size 16 --databases 20 --seconds 1 --rounds 1 --binary $<TARGET_FILE:sluice>)
+sluice_command_test(bench.proxy FULL CPU_BOUND
+  COMMAND "${CMAKE_CURRENT_SOURCE_DIR}/proxy" --seconds 1 --rounds 1 --size 16 --upload 32 --binary $<TARGET_FILE:sluice>)

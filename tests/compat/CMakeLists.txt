@@ -7,3 +7,8 @@ sluice_command_test(compat.plain.drivers FULL CPU_BOUND TIMEOUT 900 ENV ${env} S
   COMMAND ${SLUICE_PYTHON} -m unittest drivers_test)
 sluice_command_test(compat.sqlite_suite FULL SERIAL TIMEOUT 1500
   COMMAND "${CMAKE_CURRENT_SOURCE_DIR}/sqlite_suite/run" --binary $<TARGET_FILE:sluice> --small)
+foreach(application Django Express)
+  sluice_command_test(compat.web.${application} FULL CPU_BOUND TIMEOUT 900 ENV ${env}
+    COMMAND ${SLUICE_PYTHON} -m unittest web_test.${application})
+endforeach()
+sluice_command_test(compat.web.example FULL ENV ${env} COMMAND "${CMAKE_SOURCE_DIR}/deploy/examples/django/run")
