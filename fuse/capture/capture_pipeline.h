@@ -42,6 +42,10 @@ class CapturePipeline final : public storage::PageSource {
   WriterClassifier& classifier() REQUIRES(mutex_) { return classifier_; }
   Acknowledged& acknowledged() REQUIRES(mutex_) { return acknowledged_; }
 
+  /// See storage::Database. The analysis does not know that mutex_ is the database's commit lock.
+  void mark_tentative() REQUIRES(mutex_) NO_THREAD_SAFETY_ANALYSIS { database_->mark_tentative(); }
+  void confirm(Txid txid) REQUIRES(mutex_) NO_THREAD_SAFETY_ANALYSIS { database_->confirm(txid); }
+
   Health health() const { return health_; }
   bool failed() const { return health_ != Health::ok; }
   Result<void> check_health() const REQUIRES(mutex_);

@@ -29,7 +29,7 @@ Result<void> QuorumCommit::replicate(CapturePipeline::Step capture, MonotonicTim
       TRY(pipeline_.check_health());
       const Pos before = pipeline_.database().pos();
       captured = pipeline_.capture(capture);
-      if (pipeline_.database().pos() != before) pipeline_.database().mark_tentative();
+      if (pipeline_.database().pos() != before) pipeline_.mark_tentative();
       if (captured.has_value()) captured = pipeline_.format().check_replicated();  // I14
       pos = pipeline_.database().pos();
       changes = pipeline_.durability().file_changes();
@@ -47,7 +47,7 @@ Result<void> QuorumCommit::replicate(CapturePipeline::Step capture, MonotonicTim
     TRY(context_.options.gate->wait(pipeline_.name(), pos.txid, deadline));
     MutexLock lock(pipeline_.mutex());
     if (pipeline_.database().pos() != pos) continue;  // another change set has altered the transaction's base
-    pipeline_.database().confirm(pos.txid);
+    pipeline_.confirm(pos.txid);
     pipeline_.acknowledged().pos = pos;
     pipeline_.acknowledged().file_changes = changes;
     return {};
@@ -111,7 +111,7 @@ Result<void> QuorumCommit::commit_unjournaled() {
     TRY(pipeline_.check_health());
     const Pos before = pipeline_.database().pos();
     TRY(pipeline_.capture_unjournaled());
-    if (pipeline_.database().pos() != before) pipeline_.database().mark_tentative();
+    if (pipeline_.database().pos() != before) pipeline_.mark_tentative();
   }
   const auto nothing = [](WalCapture&, JournalCapture&) { return Result<void>(); };
   Result<void> outcome = replicate(nothing, system_clock().now() + context_.options.gate->timeout());
