@@ -13,6 +13,8 @@ namespace sluice::net {
 struct Credentials {
   std::string token{};  ///< sent as "Authorization: Bearer"
   std::shared_ptr<const TlsContext> tls{};
+  /// Optional. Dialer applies it to the other node's verified certificate.
+  Result<void> (*check_peer)(const Certificate&) = nullptr;
 };
 
 /// Returns the current credentials, which change when their files do. Thread-safe; does not block.

@@ -219,6 +219,10 @@ void Dialer::handshake() {
       [self = shared_from_this()](const error_code& error, std::size_t) {
         if (!self->impl_->done) return;
         if (error) return self->fail(self->impl_->socket.describe(error));
+        if (const auto check = self->impl_->credentials.check_peer) {
+          const Result<void> accepted = check(peer_certificate(*self->impl_->socket.tls())->value());
+          if (accepted.has_error()) return self->fail(accepted.error().message);
+        }
         self->send_request();
       });
 }

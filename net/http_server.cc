@@ -175,7 +175,7 @@ asio::awaitable<bool> HttpServer::Impl::accept_tls(Client& client) {
   if (ec == boost::system::errc::protocol_error) log_refusal(client, client.socket.describe(ec));
   if (ec) co_return false;
   client.peer.uses_tls = true;
-  client.peer.certificate = client_certificate(*client.socket.tls());
+  client.peer.certificate = peer_certificate(*client.socket.tls());
   co_return true;
 }
 

@@ -25,7 +25,7 @@ struct Peer {
   /// The user of a client on loopback, if HttpServerOptions::identifies_local_users is set.
   std::optional<std::uint32_t> local_user;
   bool uses_tls = false;
-  /// See client_certificate().
+  /// See peer_certificate().
   Result<std::optional<Certificate>> certificate = std::optional<Certificate>();
 };
 

@@ -27,7 +27,7 @@ struct ProxyOptions {
   std::vector<std::string> always_forward;      ///< paths that are writes whatever their method
   bool fly_replay = false;                      ///< ask Fly's proxy to send writes to the primary
   Duration max_lag = std::chrono::seconds(10);  ///< a replica that lags more forwards reads
-  Duration primary_timeout = std::chrono::seconds(30);  ///< how long a request waits for a primary
+  Duration primary_timeout = std::chrono::seconds(30);  ///< the wait for a primary or an application
   Duration position_timeout = std::chrono::seconds(1);  ///< until a read that waits for a write is forwarded
   Duration header_timeout = std::chrono::seconds(10);
   Duration read_timeout = std::chrono::seconds(60);      ///< without progress in a body
@@ -68,6 +68,9 @@ struct ProxyStatus {
 /// Thread-safe.
 class Proxy {
  public:
+  /// How long a handoff or a stop waits for running writes.
+  static constexpr auto kDrainLimit = std::chrono::seconds(5);
+
   /// Connections wait until serve(). Fails like HttpServer::bind().
   static Result<std::unique_ptr<Proxy>> bind(ProxyOptions options);
   virtual ~Proxy() = default;

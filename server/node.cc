@@ -76,6 +76,11 @@ void warn_about_plain_text(const Config& config) {
              config.secrets.has_tokens() ? "the token and the data" : "the data");
 }
 
+/// Also true without TLS.
+bool has_member_certificate(const net::Credentials& credentials) {
+  return !credentials.tls || may_be_member(credentials.tls->certificate());
+}
+
 class NodeImpl final : public Node {
  public:
   NodeImpl(Config config, std::unique_ptr<SecretStore> secrets, DescriptorStore* descriptors)
@@ -99,7 +104,8 @@ class NodeImpl final : public Node {
     watch_.keep_up(*mount_, descriptors_, successor, store_->data_dir() + std::string(storage::kLifeFile));
   }
   void note_refused_upgrade() override { ++refused_upgrades_; }
-  void reload_secrets() override { secrets_->reload(); }
+  Result<void> reload_secrets() override { return secrets_->reload(); }
+  void drain() override;
   cluster::NodeRole& role() override { return *roles_; }
   Result<void> stop() override;
 
@@ -601,6 +607,18 @@ NodeStatus NodeImpl::status() const {
 
 // Graceful stop, after the application has exited: stop API requests, close the role's files in the mount,
 // unmount (capture or apply finishes pending work), sync the log and checksums, then release the store.
+// Without the proxy, the application may still have writes to make while it stops.
+void NodeImpl::drain() {
+  if (!proxy_) return;
+  const MonotonicTime deadline = deadline_in(net::Proxy::kDrainLimit);
+  if (elector_ && roles_->is_leading()) {
+    const Result<void> handed = elector_->promote("", false, false);
+    if (handed.has_error())
+      LOG_INFO("stopping the application without a handoff: {}", handed.error().message);
+  }
+  proxy_->proxy().pause_writes(deadline);
+}
+
 Result<void> NodeImpl::stop() {
   if (std::exchange(stopped_, true)) return {};
   stopping_ = true;
@@ -635,6 +653,10 @@ Result<void> NodeImpl::stop() {
 Result<std::unique_ptr<Node>> Node::start(const Config& config, DescriptorStore* descriptors,
                                           const std::function<bool()>& keep_waiting) {
   TRY_ASSIGN(auto secrets, SecretStore::open(config.secrets));
+  if (config.is_candidate() && !has_member_certificate(secrets->credentials()))
+    return make_error(Errc::invalid_argument,
+                      "this node's certificate lacks the role member, so the node cannot be the primary; set "
+                      "--primary-url, or use another certificate");
   auto node = std::make_unique<NodeImpl>(config, std::move(secrets), descriptors);
   TRY(node->start(keep_waiting));
   return std::unique_ptr<Node>(std::move(node));

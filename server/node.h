@@ -43,7 +43,10 @@ class Node {
   /// Counts a refused upgrade in the status, where `sluice upgrade` looks for it.
   virtual void note_refused_upgrade() = 0;
   /// Loads the certificates and tokens again, and logs the outcome.
-  virtual void reload_secrets() = 0;
+  virtual Result<void> reload_secrets() = 0;
+  /// Call before the application is told to stop. With the proxy, lets its writes finish, sends it no more,
+  /// and hands the primary role over if possible. Blocks for several seconds at worst.
+  virtual void drain() = 0;
   /// The interface through which the election changes the role (decision 0009). Valid while the node runs.
   virtual cluster::NodeRole& role() = 0;
   /// Stops serving, unmounts, and captures or applies pending changes. Idempotent. Continues after an error

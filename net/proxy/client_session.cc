@@ -76,7 +76,8 @@ asio::awaitable<ClientSession::Next> ClientSession::serve_request() {
     reply = co_await buffer_body();
   }
   slot_.set_evictable(false);
-  for (const MonotonicTime arrived = monotonic_now(); !reply;) {
+  const MonotonicTime arrived = monotonic_now();
+  for (int attempt = 1; !reply; ++attempt) {
     ++counts_.waiting;
     Router::Route route = co_await context_.router.route(request, client_.socket(), arrived);
     --counts_.waiting;
@@ -89,7 +90,7 @@ asio::awaitable<ClientSession::Next> ClientSession::serve_request() {
     append_request_head(output_, request, context_.proxy_id, destination->tunnel_epoch);
     output_ += body_;
     Exchange exchange(context_, client_, request, request_parser_, response_parser_, *destination);
-    const Exchange::Outcome outcome = co_await exchange.run(output_);
+    const Exchange::Outcome outcome = co_await exchange.run(output_, request.is_repeatable() && attempt == 1);
     if (outcome == Exchange::Outcome::failed) {
       reply = exchange.failure();
     } else if (outcome != Exchange::Outcome::not_executed) {

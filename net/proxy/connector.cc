@@ -19,8 +19,7 @@ Connector::Connector(EventLoop& loop, HostPort target)
 asio::awaitable<Result<BackendConnection>> Connector::to_application(bool skip_closed) {
   BackendConnection backend;
   backend.connection = application_.take(skip_closed);
-  backend.is_reused = backend.connection != nullptr;
-  if (backend.is_reused) co_return backend;
+  if (backend.connection != nullptr) co_return backend;
   std::vector<tcp::endpoint> addresses = target_addresses_;
   error_code failure;
   if (addresses.empty()) {
@@ -56,8 +55,7 @@ asio::awaitable<Result<BackendConnection>> Connector::to_node(std::string url, C
   BackendConnection backend;
   backend.tunnel_url = url;
   backend.connection = tunnels_.take(skip_closed);
-  backend.is_reused = backend.connection != nullptr;
-  if (backend.is_reused) co_return backend;
+  if (backend.connection != nullptr) co_return backend;
   Result<Transport> dialed = co_await dial(url, credentials);
   if (dialed.has_error()) co_return dialed.error();
   backend.connection = std::make_unique<HttpConnection>(

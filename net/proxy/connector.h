@@ -9,7 +9,6 @@ namespace sluice::net {
 struct BackendConnection {
   std::unique_ptr<HttpConnection> connection;
   std::string tunnel_url;  ///< empty for the application
-  bool is_reused = false;
 };
 
 /// Opens and pools the connections to the application and the tunnels to the upstream node. A failure means

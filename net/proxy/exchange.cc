@@ -31,13 +31,13 @@ Exchange::Exchange(const Context& context, HttpConnection& client, const ProxyRe
       destination_(destination),
       is_buffered_(request_parser.is_done()) {}
 
-asio::awaitable<Exchange::Outcome> Exchange::run(std::string& output) {
+asio::awaitable<Exchange::Outcome> Exchange::run(std::string& output, bool may_repeat) {
   // After a failed write there may still be a response, which says why the server stopped reading.
   const error_code write_error = co_await backend_.write(output, options_.write_timeout);
   is_sent_ = !write_error && is_buffered_;
   if (!write_error && !is_buffered_) start_reader(relay_request_body());
 
-  std::optional<Outcome> outcome = co_await read_response_head(output);
+  std::optional<Outcome> outcome = co_await read_response_head(output, may_repeat);
   phase_ = Phase::relaying_response;
   if (!outcome && response_parser_.head().status == 101) outcome = co_await relay_websocket(output);
   if (!outcome)
@@ -58,7 +58,8 @@ asio::awaitable<Exchange::Outcome> Exchange::run(std::string& output) {
 }
 
 /// Returns nullopt once response_parser_ has the final head.
-asio::awaitable<std::optional<Exchange::Outcome>> Exchange::read_response_head(std::string& output) {
+asio::awaitable<std::optional<Exchange::Outcome>> Exchange::read_response_head(std::string& output,
+                                                                               bool may_repeat) {
   using Kind = MessageParser::Kind;
   const Kind kind = request_.head.method == "HEAD" ? Kind::response_to_head : Kind::response;
   for (bool has_answered = false;;) {
@@ -73,9 +74,8 @@ asio::awaitable<std::optional<Exchange::Outcome>> Exchange::read_response_head(s
       if (failure_.status != 0) co_return Outcome::failed;  // the client's fault
       if (backend_.timed_out()) co_return fail(504, "no response arrived in time (--proxy-response-timeout)");
       context_.connector.discard_idle(destination_.backend);
-      // The server may have closed the idle connection before it saw the request, or after it executed it.
-      if (destination_.backend.is_reused && !has_answered && is_buffered_ && request_.is_repeatable())
-        co_return Outcome::not_executed;
+      // The server may have closed the connection before it saw the request, or after it executed it.
+      if (may_repeat && !has_answered && is_buffered_) co_return Outcome::not_executed;
       co_return fail(502, backend_.socket().describe(error) + " before the response");
     }
     backend_.consume(*size);

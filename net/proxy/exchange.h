@@ -31,14 +31,15 @@ class Exchange {
   Exchange(const Context& context, HttpConnection& client, const ProxyRequest& request,
            MessageParser& request_parser, MessageParser& response_parser, Destination& destination);
 
-  /// `output` holds the head and the buffered body. It is reused for the response.
-  asio::awaitable<Outcome> run(std::string& output);
+  /// `output` holds the head and the buffered body. It is reused for the response. With `may_repeat`, a
+  /// connection that ends without any response gives Outcome::not_executed.
+  asio::awaitable<Outcome> run(std::string& output, bool may_repeat);
   const ProxyReply& failure() const { return failure_; }
 
  private:
   enum class Phase { awaiting_response, relaying_response, finished };
 
-  asio::awaitable<std::optional<Outcome>> read_response_head(std::string& output);
+  asio::awaitable<std::optional<Outcome>> read_response_head(std::string& output, bool may_repeat);
   asio::awaitable<Outcome> relay_response(std::string& output);
   asio::awaitable<Outcome> relay_websocket(std::string& output);
   asio::awaitable<void> copy_until_closed(HttpConnection& from, HttpConnection& to);

@@ -6,8 +6,7 @@ namespace sluice::net {
 namespace {
 
 constexpr auto kRetryInterval = std::chrono::milliseconds(50);
-/// How long a request waits for an application that is starting.
-constexpr auto kApplicationTimeout = std::chrono::seconds(5);
+constexpr const char* kNoApplication = "the application does not accept connections";
 /// Fly's proxy does not replay a longer request.
 constexpr std::uint64_t kMaxReplayBytes = 1'000'000;
 
@@ -31,15 +30,16 @@ Router::Router(EventLoop& loop, const ProxyOptions& options, ProxyNode& node, Co
 asio::awaitable<Router::Route> Router::route(const ProxyRequest& request, Socket& client,
                                              MonotonicTime arrived) {
   using Kind = ProxyRequest::Kind;
-  if (request.kind == Kind::health) co_return health();
+  if (request.kind == Kind::health) co_return co_await health();
   std::string forward_error;
-  std::optional<MonotonicTime> application_failed;
+  bool application_failed = false;
   for (;;) {
     Destination destination;
     Choice choice = Choice::local;
     if (request.kind == Kind::write) choice = choose_for_write(request, destination.ticket);
     if (request.kind == Kind::read)
-      choice = choose_for_read(request, monotonic_now() - arrived, !forward_error.empty());
+      choice =
+          choose_for_read(request, monotonic_now() - arrived, application_failed, !forward_error.empty());
 
     if (choice == Choice::replay) {
       // Not 200, which a client that bypasses Fly's proxy would take for success.
@@ -55,11 +55,10 @@ asio::awaitable<Router::Route> Router::route(const ProxyRequest& request, Socket
         destination.backend = std::move(*connected);
         co_return destination;
       }
-      if (!application_failed) application_failed = monotonic_now();
-      if (monotonic_now() - *application_failed >= kApplicationTimeout) {
-        log_failure(connected.error().message);
-        co_return ProxyReply{502, "the application does not accept connections"};
-      }
+      if (failures_.admits(connected.error().message)) LOG_WARN("proxy: {}", connected.error().message);
+      if (monotonic_now() - arrived >= options_.primary_timeout && application_failed)
+        co_return ProxyReply{502, kNoApplication};
+      if (!std::exchange(application_failed, true) && request.kind == Kind::read) continue;
       destination.ticket.reset();
     } else if (choice == Choice::forward) {
       destination.tunnel_epoch = upstream().epoch;
@@ -93,11 +92,13 @@ Duration Router::longest_wait(const ProxyRequest& request) const {
              : std::max(options_.primary_timeout, options_.position_timeout);
 }
 
-Router::Choice Router::choose_for_read(const ProxyRequest& request, Duration waited, bool forward_failed) {
+Router::Choice Router::choose_for_read(const ProxyRequest& request, Duration waited, bool application_failed,
+                                       bool forward_failed) {
   if (node_.is_leading()) return Choice::local;
   // Without a primary, old data is better than none, as long as it includes the client's own writes.
   if (!is_ahead(request))
-    return lags() && !forward_failed && can_forward(request) ? Choice::forward : Choice::local;
+    return (application_failed || lags()) && !forward_failed && can_forward(request) ? Choice::forward
+                                                                                     : Choice::local;
   const bool is_overdue = lags() || waited >= options_.position_timeout;
   return is_overdue && can_forward(request) ? Choice::forward : Choice::wait;
 }
@@ -137,7 +138,13 @@ const ProxyNode::Upstream& Router::upstream() {
   return upstream_;
 }
 
-ProxyReply Router::health() {
+asio::awaitable<ProxyReply> Router::health() {
+  Result<BackendConnection> connected = co_await connector_.to_application(true);
+  if (connected.has_error()) co_return ProxyReply{503, kNoApplication};
+  co_return replication_health();
+}
+
+ProxyReply Router::replication_health() {
   if (node_.is_leading()) return {200, "OK"};
   const std::optional<Duration> lag = upstream().lag;
   if (!lag) return {503, "the replica has not caught up with the primary"};

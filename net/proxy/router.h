@@ -40,14 +40,16 @@ class Router {
  private:
   enum class Choice { local, forward, replay, wait };
 
-  Choice choose_for_read(const ProxyRequest& request, Duration waited, bool forward_failed);
+  Choice choose_for_read(const ProxyRequest& request, Duration waited, bool application_failed,
+                         bool forward_failed);
   Choice choose_for_write(const ProxyRequest& request, WriteGate::Ticket& ticket);
   Duration longest_wait(const ProxyRequest& request) const;
   bool can_forward(const ProxyRequest& request);
   bool is_ahead(const ProxyRequest& request) const;
   bool lags();
   const ProxyNode::Upstream& upstream();
-  ProxyReply health();
+  asio::awaitable<ProxyReply> health();
+  ProxyReply replication_health();
   ProxyReply unavailable(const ProxyRequest& request, const std::string& cause);
 
   const ProxyOptions& options_;

@@ -154,7 +154,7 @@ TlsSession TlsContext::connect(int fd, const std::string& host) const {
   return session;
 }
 
-Result<std::optional<Certificate>> client_certificate(const ssl_st& session) {
+Result<std::optional<Certificate>> peer_certificate(const ssl_st& session) {
   const X509* const presented = SSL_get0_peer_certificate(&session);
   if (presented == nullptr) return std::optional<Certificate>();
   if (const long result = SSL_get_verify_result(&session); result != X509_V_OK)

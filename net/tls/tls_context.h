@@ -39,7 +39,7 @@ class TlsContext {
   Result<void> check_certificate() const;
 
   /// Starts the server's side on a socket. The handshake accepts any client, so that the server can explain a
-  /// refusal in HTTP. Only client_certificate() establishes the client's identity.
+  /// refusal in HTTP. Only peer_certificate() establishes the client's identity.
   TlsSession accept(int fd) const;
   /// Starts the client's side. The handshake fails unless the server's certificate is valid for `host`, a DNS
   /// name or an IP address.
@@ -58,7 +58,7 @@ class TlsContext {
 
 /// After the handshake: the client's verified certificate, or nullopt if it sent none. Errc::invalid_argument
 /// with the cause and the remedy if the certificate is not valid.
-Result<std::optional<Certificate>> client_certificate(const ssl_st& session);
+Result<std::optional<Certificate>> peer_certificate(const ssl_st& session);
 
 /// Explains the failure of the calling thread's last operation on `session`.
 std::string describe_tls_failure(const ssl_st& session);

@@ -63,6 +63,11 @@ Result<std::optional<Grant>> parse_grant_uris(const std::vector<std::string>& ur
   return std::optional(std::move(grant));
 }
 
+bool may_be_member(const net::Certificate& certificate) {
+  const auto grant = parse_grant_uris(certificate.uris);
+  return grant.has_value() && (!*grant || (*grant)->includes(AccessRole::member));
+}
+
 Result<std::vector<TokenGrant>> parse_access_file(const std::string& text) {
   std::vector<TokenGrant> grants;
   std::istringstream lines(text);

@@ -6,6 +6,7 @@
 #include <vector>
 
 #include "base/errors.h"
+#include "net/tls/tls_context.h"
 #include "replication/database_filter.h"
 
 namespace sluice::server {
@@ -34,6 +35,9 @@ struct Grant {
 std::vector<std::string> grant_uris(const Grant& grant);
 /// Returns nullopt if no URI has the scheme "sluice". Errc::invalid_argument if they are not a valid grant.
 Result<std::optional<Grant>> parse_grant_uris(const std::vector<std::string>& uris);
+
+/// False if the certificate names a lesser role than member, or an invalid one.
+bool may_be_member(const net::Certificate& certificate);
 
 struct TokenGrant {
   std::string token;

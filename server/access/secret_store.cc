@@ -4,6 +4,16 @@
 #include "base/log.h"
 
 namespace sluice::server {
+namespace {
+
+// A member's data can win an election, so it must not come from a node that is trusted less.
+Result<void> check_upstream(const net::Certificate& certificate) {
+  if (may_be_member(certificate)) return {};
+  return make_error(Errc::unavailable,
+                    "its certificate lacks the role member, so a member does not follow it");
+}
+
+}  // namespace
 
 Result<std::unique_ptr<SecretStore>> SecretStore::open(SecretFiles files) {
   std::unique_ptr<SecretStore> store(new SecretStore(std::move(files)));
@@ -28,24 +38,30 @@ std::shared_ptr<const Secrets> SecretStore::current() const {
   return current_;
 }
 
-// A certificate that peers will reject does not stop the node, whose application can still use its databases.
 Result<void> SecretStore::load() {
   TRY_ASSIGN(Secrets secrets, Secrets::load(files_));
-  if (secrets.own.tls) {
-    if (const auto valid = secrets.own.tls->check_certificate(); valid.has_error())
-      LOG_ERROR("other nodes will reject {}: {}", files_.tls_certificate, valid.error().message);
+  const Result<void> valid = secrets.own.tls ? secrets.own.tls->check_certificate() : Result<void>();
+  if (valid.has_error()) {
+    const Error rejected = with_context("other nodes will reject " + files_.tls_certificate, valid.error());
+    if (const auto previous = current(); previous && previous->own.tls->check_certificate()) return rejected;
+    LOG_ERROR("{}", rejected.message);  // the application can still use its databases
   }
+  if (secrets.own.tls && may_be_member(secrets.own.tls->certificate()))
+    secrets.own.check_peer = check_upstream;
   MutexLock lock(mutex_);
   current_ = std::make_shared<const Secrets>(std::move(secrets));
   return {};
 }
 
-void SecretStore::reload() {
-  if (files_.empty()) return LOG_INFO("there are no certificates or tokens to reload");
+Result<void> SecretStore::reload() {
   MutexLock lock(reload_mutex_);
-  if (const Result<void> loaded = load(); loaded.has_error())
-    return LOG_ERROR("keeping the previous certificates and tokens: {}", loaded.error().message);
-  LOG_INFO("reloaded the certificates and tokens");
+  Result<void> loaded = load();
+  if (loaded.has_error())
+    LOG_ERROR("keeping the previous certificates and tokens: {}", loaded.error().message);
+  else
+    LOG_INFO("{}", files_.empty() ? "there are no certificates or tokens to reload"
+                                  : "reloaded the certificates and tokens");
+  return loaded;
 }
 
 // A change must be seen twice, so that a certificate and its key can be replaced one after the other.
@@ -63,7 +79,7 @@ void SecretStore::watch(std::string loaded) {
     const std::string before = std::exchange(seen, read_for_comparison(files_));
     if (seen == loaded || seen != before) continue;
     loaded = seen;
-    reload();
+    (void)reload();
   }
 }
 

@@ -21,7 +21,7 @@ class SecretStore {
   std::shared_ptr<const Secrets> current() const EXCLUDES(mutex_);
   net::Credentials credentials() const { return current()->own; }
   /// Loads the files now, and logs the outcome.
-  void reload() EXCLUDES(reload_mutex_);
+  Result<void> reload() EXCLUDES(reload_mutex_);
 
  private:
   explicit SecretStore(SecretFiles files) : files_(std::move(files)) {}

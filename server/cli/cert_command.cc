@@ -17,7 +17,7 @@ constexpr int kAuthorityDays = 7305;
 struct CertArguments {
   std::string directory;
   std::vector<std::string> hosts;
-  std::string role = "member";
+  std::string role;  ///< empty: member
   std::vector<std::string> databases;
   std::string name;
   int days = 1826;
@@ -52,7 +52,11 @@ Result<std::optional<net::KeyPair>> read_authority(const std::string& base) {
   return std::optional(net::KeyPair{std::string(as_text(certificate)), std::string(as_text(key))});
 }
 
-Result<void> create_certificate(const CertArguments& a) {
+Result<void> create_certificate(CertArguments a) {
+  // Otherwise a renewal could make a member of an edge replica by mistake.
+  if (a.force && a.role.empty() && !a.name.empty())
+    return make_error(Errc::invalid_argument, "--force with --name also needs --role");
+  if (a.role.empty()) a.role = "member";
   TRY_ASSIGN(const Grant grant, Grant::create(a.role, a.databases));
   const bool is_node = grant.role == AccessRole::member || grant.role == AccessRole::replica;
   if (is_node && a.hosts.empty())

@@ -110,7 +110,11 @@ class WorkerRun {
         return kExitFailure;
       }
       if (*received && is_stop((*received)->number)) return kExitOk;
-      if (*received && (*received)->number == SIGHUP) node_.reload_secrets();
+      if (*received && (*received)->number == SIGHUP) (void)node_.reload_secrets();
+      if (*received && (*received)->number == kDrainSignal && !link_.is_service_manager()) {
+        node_.drain();
+        notify("DRAINED=1");
+      }
       if (*received && (*received)->number == SIGUSR2) upgrade();
       if (*received && (*received)->number == SIGUSR1) node_.note_refused_upgrade();  // from the supervisor
       if (!synced && node_.summary().ready()) {
@@ -149,7 +153,8 @@ class WorkerRun {
     constexpr std::string_view kReplaced = " (deleted)";
     if (path.ends_with(kReplaced)) path.resize(path.size() - kReplaced.size());
     const UniqueFd program(::open(path.c_str(), O_RDONLY | O_CLOEXEC));
-    if (!program || !accepts_state(program.get(), node_.hot_restart_state())) {
+    if (!program || !accepts_state(program.get(), node_.hot_restart_state()) ||
+        node_.reload_secrets().has_error()) {
       LOG_ERROR("no upgrade: {} cannot take over from this node", path);
       node_.note_refused_upgrade();
       return;
@@ -257,13 +262,13 @@ class MountRun {
       tell_node(*received);
       // SIGHUP would end most applications, and with them the node.
       if (!*received || (*received)->number == SIGCHLD || (*received)->number == SIGHUP) continue;
-      interrupted_ = interrupted_ || is_stop((*received)->number);
+      if (is_stop((*received)->number) && !std::exchange(interrupted_, true)) node_.drain();
       if (!(*received)->from_terminal) child->signal((*received)->number);
     }
   }
 
   void tell_node(const std::optional<Signals::Received>& received) {
-    if (received && received->number == SIGHUP) node_.reload_secrets();
+    if (received && received->number == SIGHUP) (void)node_.reload_secrets();
     // Restarts the connection watcher if that is the child that exited.
     if (received && received->number == SIGCHLD) node_.watch_connection({});
   }

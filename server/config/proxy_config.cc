@@ -53,6 +53,16 @@ Message set_fly_replay(Config& c, const std::string& v) {
   return c.proxy.fly_replay || v == "auto" ? Message() : "'" + v + "' is not true, false or auto";
 }
 
+bool leads_to(const net::HostPort& target, const net::HostPort& listen) {
+  const auto is_wildcard = [](const std::string& host) {
+    return host.find_first_not_of("0.:") == std::string::npos;
+  };
+  const bool is_local = is_wildcard(target.host) || target.host == "localhost";
+  return target.port == listen.port &&
+         (target.host == listen.host || (is_wildcard(listen.host) && (is_local || target.loopback())) ||
+          (is_local && listen.loopback()) || (listen.host == "localhost" && target.loopback()));
+}
+
 }  // namespace
 
 const std::vector<ConfigKey>& proxy_keys() {
@@ -75,7 +85,7 @@ const std::vector<ConfigKey>& proxy_keys() {
        "how long a read waits for the client's last write before it is forwarded (default 1s)",
        set_proxy_time<&ProxyOptions::position_timeout>},
       {"proxy.primary-redirect-timeout", "--proxy-primary-timeout", "DURATION",
-       "how long a write waits for a primary before it gets status 503 (default 30s)",
+       "how long a request waits for a primary or a starting application (default 30s)",
        set_proxy_time<&ProxyOptions::primary_timeout>},
       {"proxy.response-timeout", "--proxy-response-timeout", "DURATION",
        "how long the application may take to begin a response (default 60s; 0: no limit)",
@@ -108,11 +118,10 @@ void finish_proxy(Config& config, std::vector<ConfigError>& errors) {
   if ((options.listen.port != 0) != config.proxy.enabled())
     errors.push_back({0, "proxy.target", "the proxy needs both --proxy-listen and --proxy-target"});
   if (!config.proxy.enabled()) return;
-  const bool is_wildcard = options.listen.host.find_first_not_of("0.:") == std::string::npos;
-  const bool is_local = options.target.host.empty() || options.target.loopback();
-  if (options.listen.port == options.target.port &&
-      (options.listen.host == options.target.host || (is_wildcard && is_local)))
-    errors.push_back({0, "proxy.target", "is the proxy's own address; give the application another port"});
+  const auto api = net::parse_host_port(config.listen);
+  if (leads_to(options.target, options.listen) || (api && leads_to(options.target, *api)))
+    errors.push_back(
+        {0, "proxy.target", "is an address of Sluice itself; give the application another port"});
   options.fly_replay = config.proxy.fly_replay.value_or(std::getenv("FLY_APP_NAME") != nullptr);
   // The proxy sends writes to the application as soon as its node is promoted, so its open connections must
   // not be read-only.

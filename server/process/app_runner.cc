@@ -17,7 +17,7 @@
 namespace sluice::server {
 namespace {
 
-constexpr std::array kHandled = {SIGTERM, SIGINT, SIGHUP, SIGUSR1, SIGUSR2, SIGCHLD};
+constexpr std::array kHandled = {SIGTERM, SIGINT, SIGHUP, SIGUSR1, SIGUSR2, SIGCHLD, kDrainSignal};
 
 }  // namespace
 

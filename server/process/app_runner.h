@@ -19,8 +19,11 @@ inline bool is_stop(int number) {
   return number == SIGTERM || number == SIGINT;
 }
 
-/// Blocks SIGTERM, SIGINT, SIGHUP, SIGUSR1, SIGUSR2 and SIGCHLD and delivers them through a signalfd. Ignores
-/// SIGPIPE. Create it before any other thread, so that all threads inherit the mask.
+/// The supervisor sends it to ask its worker for Node::drain(). The worker answers "DRAINED=1".
+inline constexpr int kDrainSignal = SIGPWR;
+
+/// Blocks SIGTERM, SIGINT, SIGHUP, SIGUSR1, SIGUSR2, SIGCHLD and kDrainSignal, and delivers them through a
+/// signalfd. Ignores SIGPIPE. Create it before any other thread, so that all threads inherit the mask.
 class Signals {
  public:
   static Result<Signals> create();

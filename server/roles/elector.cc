@@ -34,8 +34,7 @@ cluster::ClusterIdStore id_store(storage::Store& store) {
 class WritePause {
  public:
   explicit WritePause(net::Proxy* proxy) : proxy_(proxy) {
-    constexpr auto kDrainLimit = seconds(5);
-    if (proxy_ != nullptr) proxy_->pause_writes(deadline_in(kDrainLimit));
+    if (proxy_ != nullptr) proxy_->pause_writes(deadline_in(net::Proxy::kDrainLimit));
   }
   ~WritePause() {
     if (proxy_ != nullptr) proxy_->resume_writes();

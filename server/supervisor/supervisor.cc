@@ -87,6 +87,7 @@ class Supervisor {
   void check_lease_deadline(Clock::time_point now);
   void abandon_mount();
   void stop_worker();
+  void end_drain();
   void finish(int code);
   void run_application();
   void check_application();
@@ -117,6 +118,7 @@ class Supervisor {
   std::vector<const ExecCommand*> commands_;
   std::size_t next_command_ = 0;
   std::optional<Child> application_;
+  std::optional<int> signal_after_drain_;  ///< for the application, once the worker has drained or died
   bool interrupted_ = false;
   bool sent_sigterm_ = false;
 };
@@ -210,6 +212,8 @@ void Supervisor::handle(std::string_view message, UniqueFd fd) {
     manager_.notify(std::string(message));
   } else if (message == "SYNCED=1") {
     synced_ = true;
+  } else if (message == "DRAINED=1") {
+    end_drain();
   } else if (message == "STOPPING=1") {
     worker_.stopping = true;
     manager_.notify("STOPPING=1");
@@ -248,13 +252,22 @@ void Supervisor::handle_signals() {
       if (worker_.ready) ::kill(worker_.pid, SIGHUP);
       continue;
     }
-    interrupted_ = interrupted_ || is_stop(number);
-    if (application_) {
+    const bool is_first_stop = is_stop(number) && !std::exchange(interrupted_, true);
+    if (application_ && is_first_stop && config_.proxy.enabled() && worker_.ready &&
+        !(*received)->from_terminal) {
+      signal_after_drain_ = number;
+      ::kill(worker_.pid, kDrainSignal);
+    } else if (application_) {
       if (!(*received)->from_terminal) application_->signal(number);
     } else if (is_stop(number)) {
       finish(kExitOk);
     }
   }
+}
+
+void Supervisor::end_drain() {
+  const std::optional<int> number = std::exchange(signal_after_drain_, std::nullopt);
+  if (number && application_) application_->signal(*number);
 }
 
 void Supervisor::finish(int code) {
@@ -278,6 +291,7 @@ void Supervisor::reap_worker() {
 void Supervisor::worker_ended(int status) {
   const Worker ended = std::exchange(worker_, Worker{});
   death_ = Clock::now();
+  end_drain();
   const int code = shell_exit_code(status);
   if (ended.stopping && WIFEXITED(status)) {
     code_ = code_.value_or(kExitOk) == kExitOk ? code : *code_;
@@ -473,6 +487,8 @@ void Supervisor::upgrade() {
     LOG_ERROR("no upgrade: {} cannot take over from this node; keeping the current program", path_);
     return;
   }
+  if (const auto secrets = Secrets::load(config_.secrets); secrets.has_error())
+    return LOG_ERROR("no upgrade: a new process could not start: {}", secrets.error().message);
   if (!can_hot_restart()) return;
   LOG_INFO("upgrading to {}", path_);
   upgrading_ = true;

@@ -5,13 +5,14 @@ import hashlib
 import http.client
 import json
 import os
+import shlex
 import socket
 import subprocess
 import time
 
 from cases import ClusterCase, script_command, wait_until
 from cluster_nodes import ClusterNode
-from nodes import DIE_WITH_PARENT, free_port
+from nodes import DIE_WITH_PARENT, Supervised, free_port
 from proxy import Proxy
 
 
@@ -20,7 +21,9 @@ def add_proxy(node):
     node.extra += ["--proxy-listen", f"{node.host}:{node.proxy_port}", "--proxy-target", f"{node.host}:{node.app_port}"]
 
 
-class ProxiedNode(ClusterNode):
+class ProxiedNode(Supervised, ClusterNode):
+    """kill() also ends the worker if a test turns hot restart on."""
+
     def __init__(self, *arguments):
         super().__init__(*arguments)
         add_proxy(self)
@@ -244,6 +247,37 @@ class Failures(ProxyCase):
             wait_until(lambda: primary.status()["proxy"]["waiting"] == 1, 30, "the proxy holds the write")
             self.start_app(primary)
             held.result()
+
+    def test_replica_without_its_application_forwards_reads_and_is_unhealthy(self):
+        _, replica = self.proxied_pair("--proxy-primary-timeout", "200ms", "--proxy-passthrough", "*.png")
+        self.send(replica, "GET", "/")
+        replica.app.kill()
+        replica.app.wait()
+        self.assertEqual(self.served_by(replica, "GET", "/"), "primary")
+        self.send(replica, "GET", "/litefs/health", status=503)
+        self.send(replica, "GET", "/a.png", status=502)
+        self.assertIn("--proxy-target", replica.log_tail())
+
+    def test_primary_hands_over_before_it_stops_its_application(self):
+        nodes = self.elected_pair(node_class=ProxiedNode)
+        for node, mode in zip(nodes, ("false", "true")):
+            node.stop()
+            node.app_log = self.file(node.name + ".requests")
+            command = shlex.join([*script_command("web_app.py"), node.host, str(node.app_port), node.mount, node.app_log])
+            node.extra += ["--config", self.file(node.name + ".yml", json.dumps({"exec": command, "hot-restart": mode}))]
+            node.start()
+            node.wait_ready()
+        for old, new in (nodes, reversed(nodes)):
+            old.promote()
+            with concurrent.futures.ThreadPoolExecutor() as pool:
+                running = pool.submit(self.send, new, "POST", "/rows?pause=1")
+                wait_until(lambda: "POST /rows" in self.requests_of(old), 30, "the write reaches the application")
+                old.process.terminate()
+                while old.alive():
+                    self.send(new, "POST", "/")
+                self.assertEqual(running.result().json["node"], old.name)
+            old.start()
+            old.wait_ready()
 
     def test_handoff_waits_for_a_running_write(self):
         old, new = self.elected_pair(node_class=ProxiedNode)

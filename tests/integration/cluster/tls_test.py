@@ -103,6 +103,15 @@ class Certificates(TlsCase):
         self.expect_log(primary, "may not list the host name")
         self.assertIn("host name", self.sluice("status", "--url", replica.primary_url, *tls_flags(self.tls), code=3)[1])
 
+    def test_replica_certificate_does_not_make_a_primary(self):
+        self.sluice("cert", self.tls, "127.0.0.1", "--role", "replica")
+        primary = self.tls_node("primary")
+        edge = self.tls_node("edge", primary, "replica")
+        self.expect_log(self.tls_node("member", edge), "a member does not follow it")
+        self.tls_node("other-edge", edge, "replica").wait_ready()
+        edge.stop()
+        self.assertIn("--primary-url", self.sluice("mount", "--data", edge.data, *tls_flags(self.tls, "replica"), edge.mount, code=2)[1])
+
     def test_old_tls_versions_are_refused(self):
         primary = self.tls_node("primary")
         context = tls_context(self.tls, "node")
@@ -167,10 +176,15 @@ class Reloading(TlsCase):
 
     def test_broken_files_keep_the_previous_secrets(self):
         access = self.file("access", "monitor first\n")
-        primary = self.tls_node("primary", extra=["--access-file", access])
+        primary = SupervisedNode(BINARY, self.root, "primary", extra=["--access-file", access])
+        self.addCleanup(primary.close)
+        primary.use_tls(self.tls)
+        primary.start()
         primary.tls, primary.token = tls_context(self.tls), "first"
         self.file("access", "monitr second\n")
         self.expect_log(primary, "line 1")
+        self.sluice("upgrade", "--url", primary.url, *tls_flags(self.tls), code=1)
+        self.expect_log(primary, "no upgrade")
         self.file("access", "monitor second\n")
         os.rename(self.tls + "/node.key", self.tls + "/moved.key")
         self.expect_log(primary, "node.key: No such file")
@@ -178,6 +192,10 @@ class Reloading(TlsCase):
         os.rename(self.tls + "/moved.key", self.tls + "/node.key")
         wait_until(lambda: primary.get("/v1/status")[0] == 401, 30, "the first token is revoked")
         primary.token = "second"
+        self.sluice("cert", self.root + "/foreign", "127.0.0.1")
+        for name in ("node.key", "node.pem"):
+            os.rename(f"{self.root}/foreign/{name}", f"{self.tls}/{name}")
+        self.expect_log(primary, "other nodes will reject")
         self.assertEqual(primary.get("/v1/status")[0], 200)
 
     def test_sighup_reloads_and_stops_neither_the_node_nor_its_application(self):

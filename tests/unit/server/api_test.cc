@@ -25,7 +25,7 @@ ApiContext primary() {
     s.role = storage::Role::primary;
     return s;
   };
-  c.accept_tunnel = [](net::Transport) {};
+  c.accept_tunnel = [](net::Transport, bool) {};
   return c;
 }
 

@@ -316,6 +316,7 @@ TEST(FinishConfig, RejectsIncompleteProxyAndTlsSettings) {
   };
   EXPECT_THAT(errors_of("proxy: {addr: ':80'}"), ElementsAre("0 proxy.target"));
   EXPECT_THAT(errors_of("proxy: {addr: ':80', target: 'localhost:80'}"), ElementsAre("0 proxy.target"));
+  EXPECT_THAT(errors_of("proxy: {addr: ':80', target: 'localhost:20202'}"), ElementsAre("0 proxy.target"));
   EXPECT_THAT(errors_of("http: {tls-cert: /c, tls-key: /k}"), ElementsAre("0 http.tls-cert"));
   EXPECT_THAT(errors_of("lease: {primary-url: 'https://p:1'}"), ElementsAre("0 lease.primary-url"));
   EXPECT_THAT(errors_of("lease: {databases: [a.db]}"), ElementsAre("0 lease.databases"));
