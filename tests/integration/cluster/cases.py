@@ -109,6 +109,12 @@ class ClusterCase(unittest.TestCase):
         self.assertEqual(done.returncode, code, f"{arguments}\n{done.stdout}\n{done.stderr}")
         return done.stdout, done.stderr
 
+    @as_root()
+    def sluice_to_file(self, path, *arguments):
+        """Runs a command that writes the private file `path`, and gives that file to the test's user."""
+        self.sluice(*arguments, path)
+        os.chown(path, self.user, self.user)
+
 
 @as_root()
 def script_command(name):

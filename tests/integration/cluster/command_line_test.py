@@ -55,7 +55,7 @@ class ImportExport(ClusterCase):
         try:
             for n, node in enumerate((primary, replica, primary, replica)):
                 out = os.path.join(self.root, f"out{n}.db")
-                self.sluice("export", "--name", "a.db", "--url", node.url, out, user=self.user)
+                self.sluice_to_file(out, "export", "--name", "a.db", "--url", node.url)
                 self.assertEqual(integrity(out), "ok")
                 copy = connect(out)
                 a, b = copy.execute("SELECT a, b FROM pair").fetchone()
@@ -78,7 +78,7 @@ class ImportExport(ClusterCase):
         os.mkfifo(out + ".fifo")
         _, err = self.sluice("export", "--force", "--name", "a.db", "--url", primary.url, out + ".fifo", code=1)
         self.assertIn("not a regular file", err)
-        self.sluice("export", "--force", "--name", "a.db", "--url", primary.url, out, user=self.user)
+        self.sluice_to_file(out, "export", "--force", "--name", "a.db", "--url", primary.url)
         self.assertEqual(count(out), 10)
         _, err = self.sluice("export", "--name", "none.db", "--url", primary.url, out + "2", code=1)
         self.assertIn("none.db", err)
@@ -174,7 +174,7 @@ class VerifyAndLog(ClusterCase):
         self.assertIn("(verified)", out)
         self.assertRegex(out, r"(?m)^page +\d+")
         target = os.path.join(self.root, "one.ltx")
-        self.sluice("log", "extract", "a.db", "1", target, "--url", primary.url, user=self.user)
+        self.sluice_to_file(target, "log", "extract", "a.db", "1", "--url", primary.url)
         with open(target, "rb") as file:
             self.assertEqual(file.read(4), b"LTX1")
         self.sluice("log", "dump", "a.db", "99999", "--url", primary.url, code=1)

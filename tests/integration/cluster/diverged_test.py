@@ -64,7 +64,7 @@ class Diverged(ClusterCase):
         for name, report in reports.items():
             self.assertIn(report["id"], listed)
             old = os.path.join(self.root, "old-" + name)
-            self.sluice("diverged", "export", *url, name, report["id"], old, user=self.user)
+            self.sluice_to_file(old, "diverged", "export", *url, name, report["id"])
             self.assertEqual(integrity(old), "ok")
             if name == "alone.db":
                 self.assertEqual(count(old), 10)
@@ -75,7 +75,7 @@ class Diverged(ClusterCase):
             # The same from the change sets alone.
             rebuilt = os.path.join(self.root, "rebuilt-" + name)
             common = os.path.join(self.root, name.replace(".db", "-common.db"))
-            self.sluice("diverged", "export", *url, "--base", common, name, report["id"], rebuilt, user=self.user)
+            self.sluice_to_file(rebuilt, "diverged", "export", *url, "--base", common, name, report["id"])
             self.assertEqual(count(rebuilt), 20_050)
             self.assertEqual(integrity(rebuilt), "ok")
             self.sluice("diverged", "export", *url, "--force", "--base", old, name, report["id"], rebuilt, code=1)
@@ -132,7 +132,7 @@ class Diverged(ClusterCase):
             if name not in reports:
                 continue
             old = os.path.join(self.root, "old-" + name)
-            self.sluice("diverged", "export", "--url", replica.url, name, reports[name]["id"], old, user=self.user)
+            self.sluice_to_file(old, "diverged", "export", "--url", replica.url, name, reports[name]["id"])
             self.assertEqual(integrity(old), "ok")
             self.assertEqual(count(old), 2001, name)
         for name in names:

@@ -53,10 +53,11 @@ class Rootless(ClusterCase):
         wait_until(same, 30, "the replica follows")
 
     def test_replica_forwards_owners_that_it_cannot_set(self):
-        primary = self.node("primary")
-        middle = self.node_of(USER, "middle", primary)
+        token = ["--token-file", self.file("token", "secret")]  # the nodes have different users
+        primary = self.node("primary", extra=token)
+        middle = self.node_of(USER, "middle", primary, token)
         middle.start()
-        last = self.node("last", middle)
+        last = self.node("last", middle, token)
         os.mkdir(primary.path("tenant"), 0o550)
         shutil.copy(self.database_file("source.db"), primary.path("tenant/app.db"))
         os.chown(primary.path("tenant/app.db"), 12, 34)
