@@ -1,217 +1,156 @@
 #include "cluster/lease/consul.h"
 
-#include <algorithm>
-#include <atomic>
-#include <charconv>
-#include <utility>
+#include <fmt/format.h>
 
-#include "cluster/lease/consul_client.h"
+#include <algorithm>
+#include <boost/json.hpp>
+
+#include "base/bytes.h"
+#include "cluster/lease/document_leaser.h"
 #include "cluster/lease/key_value_text.h"
+#include "net/http_client.h"
+#include "net/url.h"
 
 namespace sluice::cluster {
 namespace {
 
-using std::chrono::milliseconds;
-using std::chrono::seconds;
+namespace json = boost::json;
 
-constexpr int kAttempts = 5;
-/// Delay before the next read when Consul responds early without a change.
-constexpr Duration kPause = milliseconds(100);
-
-struct Clients {
-  std::shared_ptr<ConsulClient> working;
-  std::shared_ptr<ConsulClient> parting;  ///< releases leases, even after cancel()
+struct ConsulAddress {
+  std::string origin;
+  std::string token;
+  std::string key;  ///< with the URL's prefix
 };
 
-class ConsulLease final : public Lease {
+class ConsulStore final : public DocumentStore {
  public:
-  ConsulLease(Clients clients, std::string session, Epoch epoch, const ConsulLeaseOptions& options,
-              MonotonicTime expires)
-      : clients_(std::move(clients)),
-        session_(std::move(session)),
-        epoch_(epoch),
-        margin_(options.margin),
-        ttl_(options.ttl),
-        expires_(expires) {}
-
-  Epoch epoch() const override { return epoch_; }
-  MonotonicTime expires() const override { return expires_; }
-  Duration renew_interval() const override { return ttl_.load() / 3; }
-
-  Result<void> renew(MonotonicTime deadline) override {
-    const MonotonicTime begin = monotonic_now();
-    const Result<Duration> ttl = clients_.working->renew_session(session_, deadline);
-    if (ttl.has_error()) return ttl.error().code == Errc::not_found ? lost() : ttl.error();
-    // The session can outlive its lock if an operator deletes the key.
-    TRY_ASSIGN(const ConsulKey key, clients_.working->get(clients_.working->key(), 0, deadline));
-    if (key.session != session_) return lost();
-    ttl_ = *ttl;
-    MonotonicTime before = expires_;
-    const MonotonicTime expires = begin + *ttl - margin_;
-    while (before < expires && !expires_.compare_exchange_weak(before, expires)) continue;
-    return {};
-  }
-
-  /// Unlocks first, because destroying a session that holds a lock starts the lock delay.
-  Result<void> release(MonotonicTime deadline) override {
-    TRY(clients_.parting->unlock(clients_.parting->key(), session_, deadline));
-    return clients_.parting->destroy_session(session_, deadline);
-  }
-
-  std::string identity() const override { return session_; }
-
- private:
-  Error lost() const {
-    return make_error(Errc::stale_epoch,
-                      "the lease of epoch " + std::to_string(epoch_.value()) + " has ended in Consul");
-  }
-
-  const Clients clients_;
-  const std::string session_;
-  const Epoch epoch_;
-  const Duration margin_;
-  std::atomic<Duration> ttl_;  ///< Consul raises it under load
-  std::atomic<MonotonicTime> expires_;
-};
-
-class ConsulLeaser final : public Leaser {
- public:
-  ConsulLeaser(ConsulLeaseOptions options, Clients clients)
-      : options_(std::move(options)),
-        clients_(std::move(clients)),
-        key_(client().key()),
-        epoch_key_(key_ + "/epoch"),
-        record_key_(key_ + "/record") {}
+  ConsulStore(ConsulAddress address, std::unique_ptr<net::HttpClient> http)
+      : address_(std::move(address)), http_(std::move(http)) {}
 
   std::string type() const override { return "consul"; }
 
-  Result<std::unique_ptr<Lease>> acquire(const PrimaryInfo& self, Epoch above,
-                                         MonotonicTime deadline) override {
-    for (int attempt = 0; attempt < kAttempts; ++attempt) {
-      TRY_ASSIGN(const auto present, primary(deadline));
-      if (present.has_value())
-        return make_error(Errc::busy, present->hostname + " (" + present->url + ") holds the lease");
-      TRY_ASSIGN(const ConsulKey highest, client().get(epoch_key_, 0, deadline));
-      Epoch epoch{0};
-      if (highest.modified != 0) {
-        TRY_ASSIGN(epoch, parse_epoch(epoch_key_, highest.value));
-      }
-      PrimaryInfo info = self;
-      info.epoch = next_epoch(epoch, above);
-      const MonotonicTime begin = monotonic_now();
-      TRY_ASSIGN(const std::string session,
-                 client().create_session(options_.ttl, options_.lock_delay, deadline));
-      const Result<std::uint64_t> taken =
-          client().write({{key_, encode_primary(info), session, 0},
-                          {epoch_key_, encode_epoch(info.epoch), "", highest.modified}},
-                         deadline);
-      if (taken.has_value()) {
-        return std::unique_ptr<Lease>(std::make_unique<ConsulLease>(clients_, session, info.epoch, options_,
-                                                                    begin + options_.ttl - options_.margin));
-      }
-      // After a lost response the write may still take effect, but not once the session has ended.
-      static_cast<void>(client().destroy_session(session, deadline));
-      if (taken.error().code != Errc::busy) return taken.error();
-      // A stale index means that another node acquired and released the lease meanwhile: retry.
-      if (taken.error().message.find("index is stale") == std::string::npos)
-        return make_error(Errc::busy,
-                          "another node holds the lease, or has just lost it: " + taken.error().message);
-    }
-    return make_error(Errc::busy, "other nodes keep acquiring and releasing the lease");
+  Result<Document> read(DocumentName name, MonotonicTime deadline) override {
+    TRY_ASSIGN(const net::HttpResponse response, send("GET", read_path(name), "", deadline));
+    return parse_key(response);
   }
 
-  Result<std::unique_ptr<Lease>> resume(const std::string& identity, Epoch epoch,
-                                        MonotonicTime expires) override {
-    return std::unique_ptr<Lease>(
-        std::make_unique<ConsulLease>(clients_, identity, epoch, options_, expires));
+  // A transaction, because a plain PUT does not return the new index.
+  Result<std::string> write(DocumentName name, const Document& document, const LeaseView*,
+                            MonotonicTime deadline) override {
+    const json::object operation{{"Verb", "cas"},
+                                 {"Key", key_of(name)},
+                                 {"Value", to_base64(document.text)},
+                                 {"Index", parse_integer<std::uint64_t>(document.version).value_or(0)}};
+    const std::string body = json::serialize(json::array{json::object{{"KV", operation}}});
+    TRY_ASSIGN(const net::HttpResponse response, send("PUT", "txn", body, deadline));
+    if (response.status == 409 && response.body.find("Permission denied") != std::string::npos)
+      return denied("Consul refuses the write");
+    if (response.status == 409) return make_error(Errc::busy, "the Consul key was changed by another node");
+    return field(response, "/Results/0/KV/ModifyIndex");
   }
 
-  Result<std::optional<PrimaryInfo>> primary(MonotonicTime deadline) override {
-    TRY_ASSIGN(const ConsulKey key, client().get(key_, 0, deadline));
-    return holder(key);
-  }
-
-  Result<std::optional<PrimaryInfo>> await_change(const std::optional<PrimaryInfo>& known,
-                                                  MonotonicTime deadline) override {
-    TRY_ASSIGN(ConsulKey key, client().get(key_, 0, deadline));
-    for (;;) {
-      TRY_ASSIGN(auto present, holder(key));
-      if (present != known || monotonic_now() >= deadline) return present;
-      const MonotonicTime begin = monotonic_now();
-      Result<ConsulKey> next = client().get(key_, key.index, deadline);
-      if (next.has_error() && next.error().code == Errc::cancelled) return next.error();
-      if (monotonic_now() >= deadline && next.has_error()) return present;
-      // A lower index comes from a different or restored store: restart the watch.
-      const bool anew = next.has_error() || next->index < key.index;
-      if (anew || next->modified == key.modified) TRY(client().pause(std::min(deadline, begin + kPause)));
-      if (anew) {
-        next = client().get(key_, 0, deadline);
-        if (next.has_error()) return next.error();
-      }
-      key = std::move(*next);
+  Result<void> watch(const std::function<bool(const Document&)>& seen, MonotonicTime deadline) override {
+    for (std::uint64_t index = 0;;) {
+      const auto wait = std::chrono::ceil<std::chrono::milliseconds>(deadline - monotonic_now());
+      if (wait.count() <= 0) return {};
+      const std::string path =
+          fmt::format("{}&index={}&wait={}ms", read_path(DocumentName::lease), index, wait.count());
+      TRY_ASSIGN(net::HttpResponse response, send("GET", path, "", deadline));
+      TRY_ASSIGN(const Document document, parse_key(response));
+      const auto next = parse_integer<std::uint64_t>(response.headers["x-consul-index"]).value_or(0);
+      if (!seen(document) || next <= index) return {};
+      index = next;
     }
   }
 
-  Result<ClusterRecord> read_record(MonotonicTime deadline) override {
-    TRY_ASSIGN(const ConsulKey record, client().get(record_key_, 0, deadline));
-    if (record.modified == 0) return ClusterRecord{};
-    return ClusterRecord{record.value, std::to_string(record.modified)};
-  }
-
-  Result<std::string> write_record(const ClusterRecord& record, MonotonicTime deadline) override {
-    TRY(check_record(record.text));
-    std::uint64_t modified = 0;
-    const char* end = record.version.data() + record.version.size();
-    if (!record.version.empty() && std::from_chars(record.version.data(), end, modified).ptr != end)
-      return make_error(Errc::invalid_argument, "invalid Consul record version: " + record.version);
-    const Result<std::uint64_t> written =
-        client().write({{record_key_, record.text, "", modified}}, deadline);
-    if (written.has_value()) return std::to_string(*written);
-    if (written.error().code != Errc::busy) return written.error();
-    return make_error(Errc::busy, "another node has changed the cluster record");
-  }
-
-  void cancel() override { client().cancel(); }
+  void cancel() override { http_->cancel(); }
 
  private:
-  ConsulClient& client() const { return *clients_.working; }
-
-  Result<std::optional<PrimaryInfo>> holder(const ConsulKey& key) const {
-    if (key.session.empty()) return std::optional<PrimaryInfo>();
-    TRY_ASSIGN(PrimaryInfo info, parse_primary(key_, key.value));
-    return std::optional<PrimaryInfo>(std::move(info));
+  std::string key_of(DocumentName name) const {
+    return address_.key + (name == DocumentName::lease ? "" : "/record");
+  }
+  std::string read_path(DocumentName name) const {
+    return "kv/" + net::percent_encode(key_of(name), "/") + "?consistent";
   }
 
-  const ConsulLeaseOptions options_;
-  const Clients clients_;
-  const std::string key_;
-  const std::string epoch_key_;
-  const std::string record_key_;
+  /// The response has the status 200, 404 or 409.
+  Result<net::HttpResponse> send(const char* method, const std::string& path, const std::string& body,
+                                 MonotonicTime deadline) {
+    net::HttpRequest request{method, address_.origin + "/v1/" + path, {}, body};
+    if (!address_.token.empty()) request.headers.push_back("X-Consul-Token: " + address_.token);
+    TRY_ASSIGN(net::HttpResponse response, http_->send(request, deadline));
+    if (response.status == 404 && !response.headers.contains("x-consul-index")) return not_consul();
+    if (response.status == 200 || response.status == 404 || response.status == 409) return response;
+    const std::string what = fmt::format("Consul at {} answers {}: {}", address_.origin, response.status,
+                                         response.body.substr(0, 300));
+    if (response.status == 403) return denied(what);
+    return make_error(response.status == 400 ? Errc::invalid_argument : Errc::unavailable, what);
+  }
+
+  Result<Document> parse_key(const net::HttpResponse& response) const {
+    if (response.status == 404) return Document{};
+    TRY_ASSIGN(std::string version, field(response, "/0/ModifyIndex"));
+    TRY_ASSIGN(const std::string value, field(response, "/0/Value"));
+    std::optional<std::string> text = from_base64(value);
+    if (!text) return not_consul();
+    return Document{std::move(*text), std::move(version)};
+  }
+
+  /// The string or number at a JSON pointer into the body; empty for null.
+  Result<std::string> field(const net::HttpResponse& response, std::string_view pointer) const {
+    boost::system::error_code error;
+    const json::value root = json::parse(response.body, error);
+    const json::value* const value = error ? nullptr : root.find_pointer(pointer, error);
+    if (value == nullptr) return not_consul();
+    if (value->is_null()) return std::string();
+    return value->is_string() ? std::string(value->get_string()) : json::serialize(*value);
+  }
+
+  Error not_consul() const {
+    return make_error(Errc::protocol, address_.origin + " does not answer like Consul; check --consul");
+  }
+  Error denied(const std::string& what) const {
+    return make_error(
+        Errc::invalid_argument,
+        what + "; give CONSUL_HTTP_TOKEN or the URL a token with key:write on the prefix " + address_.key);
+  }
+
+  const ConsulAddress address_;
+  const std::unique_ptr<net::HttpClient> http_;
 };
 
-Result<void> check(const ConsulLeaseOptions& options) {
-  const auto wrong = [](const std::string& what) {
-    return make_error(Errc::invalid_argument, "Consul lease: " + what);
-  };
+Result<ConsulAddress> consul_address(const ConsulLeaseOptions& options) {
+  const auto url = net::parse_url(options.url);
+  if (!url) return with_context("the Consul URL", url.error());
+  if (options.url.find_first_of("?#") != std::string::npos)
+    return make_error(Errc::invalid_argument, "the Consul URL has a query or fragment; remove it");
   if (options.key.empty() || options.key.starts_with('/') || options.key.ends_with('/'))
-    return wrong("the key must not be empty, nor begin or end with '/'");
-  if (options.ttl < milliseconds(100) || options.ttl > std::chrono::hours(24))
-    return wrong("the TTL must be at most a day, and Consul requires at least ten seconds");
-  if (options.lock_delay < milliseconds(1) || options.lock_delay > seconds(60))
-    return wrong("the lock delay must be positive and at most a minute");
-  if (options.margin < Duration::zero() || options.margin > options.ttl / 3)
-    return wrong("the margin must be at most a third of the TTL");
-  return {};
+    return make_error(Errc::invalid_argument, "the Consul key must not be empty, nor begin or end with '/'");
+  ConsulAddress address{url->origin(), options.token, options.key};
+  if (const std::size_t last = url->path.find_last_not_of('/'); last != std::string::npos)
+    address.key = url->path.substr(1, last) + '/' + options.key;
+  if (!url->password.empty()) {
+    TRY_ASSIGN(address.token, net::percent_decode(url->password));
+  }
+  return address;
 }
 
 }  // namespace
 
 Result<std::unique_ptr<Leaser>> make_consul_leaser(ConsulLeaseOptions options) {
-  TRY(check(options));
-  Clients clients;
-  TRY_ASSIGN(clients.working, ConsulClient::create(options));
-  TRY_ASSIGN(clients.parting, ConsulClient::create(options));
-  return std::unique_ptr<Leaser>(std::make_unique<ConsulLeaser>(std::move(options), std::move(clients)));
+  TRY_ASSIGN(const ConsulAddress address, consul_address(options));
+  const auto connect = [&]() -> Result<std::unique_ptr<DocumentStore>> {
+    net::HttpClientOptions connection;
+    connection.ca_file = options.ca_file;
+    connection.cert_file = options.cert_file;
+    connection.key_file = options.key_file;
+    TRY_ASSIGN(auto http, net::HttpClient::create(std::move(connection)));
+    return std::unique_ptr<DocumentStore>(std::make_unique<ConsulStore>(address, std::move(http)));
+  };
+  TRY_ASSIGN(auto store, connect());
+  TRY_ASSIGN(auto parting, connect());
+  return make_document_leaser(std::move(store), std::move(parting),
+                              {options.ttl, options.margin, options.poll_interval});
 }
 
 }  // namespace sluice::cluster

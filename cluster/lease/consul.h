@@ -1,14 +1,10 @@
-// Consul lease store: a session with a TTL locks a key.
+// Consul lease store: two keys that change by check-and-set (cluster/lease/document_leaser.h).
 //
-//   KEY          the primary, while the key is locked
-//   KEY/epoch    the highest epoch ever issued; persistent
-//   KEY/record   the cluster record; persistent
+//   KEY          the primary and the epoch
+//   KEY/record   the cluster record
 //
-// The options match those of LiteFS, but LiteFS and Sluice nodes cannot share a key. The token needs
-// key:write on the prefix KEY, session:write and, if the URL has a path, node:write.
-//
-// A failed primary is replaced one to two TTLs after its last renewal, plus the lock delay. Consul guarantees
-// only the lower bound.
+// It uses no session. Consul ends a session at once when its agent leaves, which would break I6, and
+// otherwise only after twice its TTL. The token needs key:write on the prefix KEY.
 #pragma once
 
 #include <memory>
@@ -20,23 +16,20 @@
 namespace sluice::cluster {
 
 struct ConsulLeaseOptions {
-  /// http[s]://[:TOKEN@]HOST:PORT[/PREFIX] of an agent. PREFIX is prepended to the key, and sessions then
-  /// belong to a registered node PREFIX/sluice instead of the agent, as shared Consul clusters require.
+  /// http[s]://[:TOKEN@]HOST:PORT[/PREFIX] of an agent. PREFIX is prepended to the key.
   std::string url = "http://127.0.0.1:8500";
   /// Unique per Sluice cluster.
   std::string key = "sluice/primary";
-  std::string token;      ///< optional; overrides the token in the URL
+  std::string token;      ///< used if the URL has none
   std::string ca_file;    ///< PEM; empty: the machine's certificate authorities
   std::string cert_file;  ///< client certificate, PEM; empty: none
   std::string key_file;
-  /// The primary renews every TTL / 3. By default Consul accepts ten seconds to one day.
+  /// Time from the last renewal until a failed primary is replaced. The primary renews every TTL / 3.
   Duration ttl = std::chrono::seconds(10);
-  /// How long the lease stays unavailable after its session ends without a release; at most a minute. Gives
-  /// the primary time to notice that an operator or a Consul node failure destroyed its session.
-  Duration lock_delay = std::chrono::seconds(1);
-  /// A primary that cannot renew stops this long before the TTL, to allow for clock drift and stopping
-  /// writes.
+  /// A primary that cannot renew stops this long before the TTL.
   Duration margin = std::chrono::seconds(1);
+  /// Delay before the next read after a blocking query fails.
+  Duration poll_interval = std::chrono::seconds(1);
 };
 
 /// Does not contact Consul. Errc::invalid_argument: an option is invalid.

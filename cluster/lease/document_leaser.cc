@@ -14,6 +14,8 @@ using std::chrono::milliseconds;
 
 constexpr Duration kFirstPause = milliseconds(20);
 constexpr Duration kLongestPause = std::chrono::seconds(1);
+/// await_change() reports a store that fails for this long, instead of retrying until its deadline.
+constexpr Duration kOutage = std::chrono::seconds(2);
 constexpr std::size_t kLongestRecord = std::size_t{64} << 10;
 // The record document is this prefix, a nonce, a line feed and the record. The nonce makes each text unique.
 constexpr std::string_view kRecordMark = "sluice-record 1 ";
@@ -303,6 +305,7 @@ class DocumentLeaser final : public Leaser {
   Result<std::optional<PrimaryInfo>> await_change(const std::optional<PrimaryInfo>& known,
                                                   MonotonicTime deadline) override {
     std::optional<MonotonicTime> unchanged_until;  // assumed while the store does not respond
+    MonotonicTime report_at = access_->now() + kOutage;
     for (Duration rest = kFirstPause;; rest = std::min(2 * rest, kLongestPause)) {
       TRY(access_->check_cancelled());
       auto there = access_->store().read(DocumentName::lease, access_->attempt(deadline));
@@ -313,8 +316,9 @@ class DocumentLeaser final : public Leaser {
                    watch(known, std::min(deadline, seen.look_again)));
         if (present != known || access_->now() >= deadline) return present;
         unchanged_until = access_->now() + access_->options().ttl;
+        report_at = access_->now() + kOutage;
         rest = kFirstPause;
-      } else if (!is_transient(there.error())) {
+      } else if (!is_transient(there.error()) || (access_->now() >= report_at && access_->now() < deadline)) {
         return std::move(there).error();
       } else if (!access_->pause(rest, deadline)) {
         TRY(access_->check_cancelled());

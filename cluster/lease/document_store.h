@@ -1,4 +1,5 @@
-// A store of documents with compare-and-swap, such as Kubernetes or S3. DocumentLeaser builds a lease on it.
+// A store of documents with compare-and-swap, such as Consul, Kubernetes or S3. DocumentLeaser builds a lease
+// on it.
 #pragma once
 
 #include <functional>

@@ -1,4 +1,4 @@
-// Encodings of the values that Sluice keeps in key-value stores (etcd, Consul).
+// Encodings of the values that Sluice keeps in etcd.
 #pragma once
 
 #include <cstddef>

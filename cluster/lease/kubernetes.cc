@@ -1,11 +1,13 @@
 #include "cluster/lease/kubernetes.h"
 
 #include <algorithm>
+#include <atomic>
 #include <boost/json.hpp>
 #include <cstdlib>
 #include <limits>
 #include <utility>
 
+#include "base/log.h"
 #include "base/os.h"
 #include "cluster/lease/document_leaser.h"
 #include "net/http_client.h"
@@ -112,6 +114,13 @@ class KubernetesStore final : public DocumentStore {
     if (response.status != 200 && response.status != 201)
       return refusal(response, creates ? "create" : "patch");
     TRY_ASSIGN(Document written, document_of(response.body));
+    if (view != nullptr && !view->holder.empty() && !options_.primary_service.empty()) {
+      const Result<void> pointed = point_service(std::min(deadline, deadline_in(seconds(1))));
+      if (pointed.has_value()) service_failed_ = false;
+      if (pointed.has_error() && !service_failed_.exchange(true))
+        LOG_WARN("cannot point the Service {} at this node: {}", options_.primary_service,
+                 pointed.error().message);
+    }
     return std::move(written.version);
   }
 
@@ -138,6 +147,21 @@ class KubernetesStore final : public DocumentStore {
   void cancel() override { http_->cancel(); }
 
  private:
+  // Every renewal repeats this, which corrects a late request of the previous holder.
+  Result<void> point_service(MonotonicTime deadline) {
+    TRY_ASSIGN(
+        net::HttpRequest request,
+        make_request("PATCH", options_.url + "/apis/discovery.k8s.io/v1/namespaces/" +
+                                  options_.kube_namespace + "/endpointslices/" + options_.primary_service));
+    request.headers.emplace_back("Content-Type: application/merge-patch+json");
+    const json::object endpoint{{"addresses", json::array{options_.address}},
+                                {"conditions", json::object{{"ready", true}}}};
+    request.body = json::serialize(json::object{{"endpoints", json::array{endpoint}}});
+    TRY_ASSIGN(const net::HttpResponse response, http_->send(request, deadline));
+    if (response.status == 200) return {};
+    return make_error(Errc::unavailable, reason_of(response.body));
+  }
+
   std::string object_name(DocumentName name) const {
     return name == DocumentName::lease ? options_.name : options_.name + "-record";
   }
@@ -187,6 +211,7 @@ class KubernetesStore final : public DocumentStore {
   const KubernetesLeaseOptions options_;
   const std::unique_ptr<net::HttpClient> http_;
   std::string leases_;  ///< URL of the collection
+  std::atomic<bool> service_failed_{false};
 };
 
 bool is_object_name(const std::string& name, std::size_t longest) {
@@ -218,6 +243,10 @@ Result<void> complete(KubernetesLeaseOptions& options) {
     if (options.ca_file.empty()) options.ca_file = options.service_account_dir + "/ca.crt";
   }
   while (options.url.ends_with('/')) options.url.pop_back();
+  if (options.address.empty()) options.address = environment("POD_IP");
+  if (options.address.empty() && !options.primary_service.empty())
+    return make_error(Errc::invalid_argument,
+                      "--kubernetes-primary-service needs the environment variable POD_IP (status.podIP)");
   if (options.kube_namespace.empty()) {
     auto name = read_credential(options.service_account_dir + "/namespace");
     if (name.has_error())

@@ -21,6 +21,9 @@ struct KubernetesLeaseOptions {
   std::string name = "sluice";
   /// Defaults to the namespace of the pod's service account.
   std::string kube_namespace;
+  /// Optional. The name of an existing EndpointSlice, which the lease's holder points at `address`.
+  std::string primary_service;
+  std::string address;  ///< defaults to the environment variable POD_IP
   /// https://HOST:PORT of the API server. Defaults to KUBERNETES_SERVICE_HOST and KUBERNETES_SERVICE_PORT.
   std::string url;
   /// The bearer token, read for each request because Kubernetes rotates it. Defaults to the service account's

@@ -7,7 +7,7 @@
 // expire old versions, because each renewal creates one.
 //
 // S3 has no watch, so nodes poll. With the defaults, in 30 days the primary sends 259,200 PUTs (1.30 USD at
-// 0.005 per 1,000) and each other node 518,400 GETs (0.21 USD at 0.0004 per 1,000). A failed primary is
+// 0.005 per 1,000) and each other node 2,592,000 GETs (1.04 USD at 0.0004 per 1,000). A failed primary is
 // replaced at most TTL + `poll_interval` after its last renewal.
 #pragma once
 
@@ -40,7 +40,7 @@ struct S3LeaseOptions {
   /// A primary that cannot renew stops this long before the TTL.
   Duration margin = std::chrono::seconds(3);
   /// How often nodes check for a new primary; at most TTL / 2.
-  Duration poll_interval = std::chrono::seconds(5);
+  Duration poll_interval = std::chrono::seconds(1);
 };
 
 /// Errc::invalid_argument: an option is invalid or missing. Does not contact the store: the first acquire()

@@ -3,7 +3,7 @@ sluice_test(test_cluster
             LIBS sluice_cluster sluice_test_support)
 # Conformance tests and store-specific tests of the lease stores. Tests of lease expiry take seconds.
 sluice_test(test_lease_stores SOURCES lease_conformance.cc consul_test.cc etcd_cluster_test.cc etcd_conformance.cc etcd_process.cc
-            kubernetes_test.cc s3_test.cc LIBS sluice_cluster sluice_test_support Boost::json)
+            kubernetes_test.cc real_stores.cc relay.cc s3_test.cc LIBS sluice_cluster sluice_test_support Boost::json)
 # Whole elections in simulated time. SLUICE_SEEDS=N sets the number of seeds for the randomised tests.
 sluice_test(test_election SOURCES election_test.cc simulation.cc world.cc world_role.cc world_store.cc
             LIBS sluice_cluster TIMEOUT 300)

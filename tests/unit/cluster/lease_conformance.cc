@@ -109,9 +109,12 @@ TEST_P(LeaseConformance, EpochsOnlyGrow) {
   expect_more(*lease, "and another has not");
 
   store_->forget();
-  EXPECT_FALSE(renew_at_last(*lease)) << "the store does not know it any more";
-  lease = acquire_at_last(*other, node("b"), last);
-  expect_more(*lease, "the store has lost its memory");
+  if (!store_->renewal_recreates_the_lease()) {
+    EXPECT_FALSE(renew_at_last(*lease)) << "the store does not know it any more";
+  }
+  const auto next = acquire_at_last(*other, node("b"), last);
+  expect_more(*next, "the store has lost its memory");
+  EXPECT_FALSE(renew_at_last(*lease));
 }
 
 // I6: the holder starts counting the TTL before the store does.

@@ -32,6 +32,8 @@ class LeaseStore {
   virtual void restart() = 0;
   /// Restarts the store without its data.
   virtual void forget() = 0;
+  /// True if the holder can renew after forget(), provided that no other node has acquired the lease.
+  virtual bool renewal_recreates_the_lease() const { return false; }
 };
 
 struct LeaseStoreKind {
