@@ -2,7 +2,7 @@
 # $NAME and ${NAME} expand to environment variables.
 
 fuse:
-  dir: /srv/databases        # mount point; must exist and be empty
+  dir: /srv/databases        # mount point; must be empty
   allow-other: false         # true: users other than the one that runs Sluice can use the mount
   # owner: "1000:1000"       # gives the mount's root to the application's user; implies allow-other
   io: auto                   # auto, native, plain
@@ -44,6 +44,7 @@ proxy:                       # sends HTTP writes to the primary; set addr and ta
   fly-replay: auto           # true, false; auto: only on Fly
 
 lease:
+  promote: false             # true: at its start, a candidate takes the primary role over before it runs exec
   type: static               # static: roles are configured; etcd, consul, kubernetes, s3: the primary is elected
   # hostname: node-1                 # default: the machine's
   # advertise-url: http://node-1:20202
@@ -58,8 +59,8 @@ lease:
   # cert-file: /etc/sluice/store.pem # client certificate for the store
   # key-file: /etc/sluice/store.key
   # etcd: {endpoints: "http://etcd-1:2379,http://etcd-2:2379", user: sluice, password-file: /etc/sluice/etcd-password}
-  # consul: {url: "http://127.0.0.1:8500", lock-delay: 1s}
-  # kubernetes: {namespace: default} # deploy/kubernetes
+  # consul: {url: "http://127.0.0.1:8500"}
+  # kubernetes: {namespace: default, primary-service: sluice-primary} # deploy/kubernetes
   # s3: {bucket: my-bucket, region: eu-central-1, endpoint: "https://s3.example.com"} # keys: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY
 
 backup:
@@ -83,6 +84,7 @@ sync-databases: ""           # per-database overrides: "cache/*=async,payments.d
 
 skip-sync: false             # true: start the application before a replica has caught up
 unmount-wait: 5s
+exit-on-error: true           # false: after a failed start, wait for a stop signal
 hot-restart: false           # true: a supervisor keeps the mount across crashes and upgrades;
                              # systemd: systemd keeps it (deploy/systemd/descriptor-store.conf)
 

@@ -14,6 +14,7 @@
 #include <exception>
 
 #include "server/cli/commands.h"
+#include "server/config/litefs.h"
 
 namespace sluice::server {
 namespace {
@@ -29,6 +30,7 @@ void bound_heap() {
 int run(int argc, char** argv) {
   bound_heap();
   std::vector<std::string> arguments(argv + 1, argv + argc);
+  translate_litefs_flags(arguments);
   std::vector<std::string> application;
   // For other commands, "--" ends the options, so that a name can begin with a dash.
   const bool runs = !arguments.empty() && (arguments.front() == "mount" || arguments.front() == "run");

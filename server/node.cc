@@ -25,6 +25,7 @@
 #include "server/roles/lost_databases.h"
 #include "server/roles/node_roles.h"
 #include "server/roles/role_change.h"
+#include "server/roles/startup_promotion.h"
 #include "server/status/virtual_files.h"
 #include "storage/copy_detection.h"
 #include "storage/data_directory_check.h"
@@ -39,12 +40,6 @@ using storage::Role;
 constexpr std::size_t kPoolThreads = 8;
 constexpr std::uint64_t kSmallestSegment = 64 * 1024;
 constexpr auto kLeaseDeadline = std::chrono::seconds(10);
-
-std::string machine_hostname() {
-  std::array<char, 256> name{};
-  if (::gethostname(name.data(), name.size() - 1) != 0) return "localhost";
-  return name.data();
-}
 
 storage::RetentionPolicy retention(const Config& config) {
   storage::RetentionPolicy policy;
@@ -105,6 +100,7 @@ class NodeImpl final : public Node {
   }
   void note_refused_upgrade() override { ++refused_upgrades_; }
   Result<void> reload_secrets() override { return secrets_->reload(); }
+  bool prepare_for_application() override;
   void drain() override;
   cluster::NodeRole& role() override { return *roles_; }
   Result<void> stop() override;
@@ -169,6 +165,7 @@ class NodeImpl final : public Node {
   Maintenance maintenance_;
   Scrubber scrubber_;
   ConnectionWatch watch_;
+  StartupPromotion promotion_;
   bool is_copy_ = false;  // the data directory was copied or restored before this start
   bool serves_http_ = false;
   bool stopped_ = false;
@@ -377,7 +374,10 @@ NodeFiles::Sources NodeImpl::file_sources() {
   const auto role = [this] { return roles_->now(); };
   NodeFiles::Sources sources;
   sources.store = store_.get();
-  sources.primary_host = [role] { return role()->primary_host(); };
+  sources.primary_host = [role] {
+    const auto now = role();
+    return now->role() == Role::primary ? std::nullopt : std::optional(now->primary_host());
+  };
   sources.lag_ms = [role] { return role()->lag_ms(); };
   sources.position = [this, role](const std::string& name) -> std::optional<Pos> {
     const auto database = store_->find(name);
@@ -607,6 +607,12 @@ NodeStatus NodeImpl::status() const {
 
 // Graceful stop, after the application has exited: stop API requests, close the role's files in the mount,
 // unmount (capture or apply finishes pending work), sync the log and checksums, then release the store.
+bool NodeImpl::prepare_for_application() {
+  if (!summary().ready()) return false;
+  if (!config_.promote || !elector_ || !config_.is_candidate() || is_hot_restart_) return true;
+  return elector_->status().state == cluster::ElectionState::leading || promotion_.attempt(*elector_);
+}
+
 // Without the proxy, the application may still have writes to make while it stops.
 void NodeImpl::drain() {
   if (!proxy_) return;

@@ -44,6 +44,9 @@ class Node {
   virtual void note_refused_upgrade() = 0;
   /// Loads the certificates and tokens again, and logs the outcome.
   virtual Result<void> reload_secrets() = 0;
+  /// True once the node is ready and, with `lease.promote`, has become the primary or given that up. Call it
+  /// repeatedly from one thread; a call may block during the handoff.
+  virtual bool prepare_for_application() = 0;
   /// Call before the application is told to stop. With the proxy, lets its writes finish, sends it no more,
   /// and hands the primary role over if possible. Blocks for several seconds at worst.
   virtual void drain() = 0;

@@ -513,7 +513,11 @@ void ReplicaSession::on_closed(const Error& error) {
 
 void ReplicaSession::refuse(WireError code, const std::string& text) {
   if (phase_ == Phase::closed) return;
-  LOG_WARN("replica {} refused: {}", name_, text);
+  // During an election, replicas keep connecting to a node that is not the primary.
+  if (code == WireError::stale_epoch && context_.options.upstream)
+    LOG_DEBUG("replica {} refused: {}", name_, text);
+  else
+    LOG_WARN("replica {} refused: {}", name_, text);
   connection_->close_after(ErrorFrame{code, text.substr(0, kMaxText)});
   phase_ = Phase::closed;
   heartbeat_timer_.cancel();

@@ -23,6 +23,7 @@ Requirement requirement_of(const std::vector<std::string>& path) {
       {"/metrics", {monitor}},
       {"/v1/status", {monitor}},
       {"/v1/events", {monitor}},
+      {"/events", {monitor}},  // its path in LiteFS
       {"/v1/stream", {replica, true}},
       {"/v1/proxy", {replica, true}},
       {"/v1/promise", {member, true}},

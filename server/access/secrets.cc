@@ -25,17 +25,18 @@ Result<std::string> read_secret(const std::string& path) {
   return text;
 }
 
-Result<std::string> read_token(const std::string& path) {
+Result<std::string> read_token(const SecretFiles& files) {
   constexpr std::size_t kMaxTokenBytes = 4096;
-  TRY_ASSIGN(std::string token, read_secret(path));
+  const std::string& path = files.token;
+  TRY_ASSIGN(std::string token, path.empty() ? Result<std::string>(files.token_text) : read_secret(path));
   token.erase(token.find_last_not_of(" \t\r\n") + 1);
   if (token.empty() && !path.empty())
     return make_error(Errc::invalid_argument, "the token file " + path + " is empty");
   if (token.size() > kMaxTokenBytes ||
       std::any_of(token.begin(), token.end(), [](unsigned char c) { return c < ' '; }))
-    return make_error(
-        Errc::invalid_argument,
-        "the token file " + path + " must have one line of text; further tokens go in --access-file");
+    return make_error(Errc::invalid_argument,
+                      (path.empty() ? "SLUICE_TOKEN" : "the token file " + path) +
+                          " must have one line of text; further tokens go in --access-file");
   return token;
 }
 
@@ -43,7 +44,7 @@ Result<std::string> read_token(const std::string& path) {
 
 Result<Secrets> Secrets::load(const SecretFiles& files) {
   Secrets secrets;
-  TRY_ASSIGN(secrets.own.token, read_token(files.token));
+  TRY_ASSIGN(secrets.own.token, read_token(files));
   TRY_ASSIGN(const std::string access, read_secret(files.access));
   auto accepted = parse_access_file(access);
   if (accepted.has_error()) return with_context(files.access, accepted.error());

@@ -15,8 +15,10 @@ struct SecretFiles {
   std::string tls_certificate;
   std::string tls_key;
   std::string tls_authority;
+  /// The value of SLUICE_TOKEN, for platforms that pass secrets in the environment. `token` takes precedence.
+  std::string token_text;
 
-  bool has_tokens() const { return !token.empty() || !access.empty(); }
+  bool has_tokens() const { return !token.empty() || !token_text.empty() || !access.empty(); }
   bool has_tls() const { return !tls_authority.empty(); }
   bool empty() const { return !has_tokens() && !has_tls(); }
 };

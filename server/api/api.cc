@@ -117,6 +117,8 @@ net::Route Api::route(const net::ServerRequest& request, const Grant& grant) {
   const auto& path = request.path;
   const bool probe = path.size() == 2 && path[0] == "v1" && (path[1] == "health" || path[1] == "ready");
   if (path.size() == 1 && path[0] == "metrics") return require(request, "GET", net::RouteKind::quick);
+  if (path.size() == 1 && path[0] == "events" && !context_.is_starting)
+    return require(request, "GET", net::RouteKind::quick);
   if (path.size() >= 2 && path[0] == "v1") {
     if (context_.is_starting && !probe && path[1] != "status")
       return reply(503, "unavailable", "the node is restoring its backup; see `sluice status`");
@@ -286,10 +288,10 @@ net::ServerResponse Api::handle(const net::ServerRequest& request) {
   if (request.path[0] == "metrics") {
     response.content_type = "text/plain; version=0.0.4; charset=utf-8";
     response.body = metrics_text(context_.status());
+  } else if (request.path[0] == "events" || request.path[1] == "events") {
+    response = events(request);
   } else if (request.path[1] == "health") {
     response.body = "{\"status\":\"ok\"}\n";
-  } else if (request.path[1] == "events") {
-    response = events(request);
   } else if (request.path[1] == "upgrade") {
     response = upgrade();
   } else if (request.path[1] == "primary") {

@@ -14,6 +14,7 @@
 #include "net/url.h"
 #include "server/cli/client_support.h"
 #include "server/cli/import_source.h"
+#include "server/cli/litefs_directory.h"
 #include "server/cli/log_dump.h"
 #include "server/status/status.h"
 
@@ -66,6 +67,23 @@ Result<void> import_file(const ClientArguments& a) {
                          body.at("txid").as_string().c_str(), body.at("pages").to_number<std::int64_t>(),
                          body.at("page_size").to_number<std::int64_t>()));
   return {};
+}
+
+// Skipping the existing databases makes it safe to run at every start.
+Result<void> import_path(const ClientArguments& a) {
+  if (!is_litefs_directory(a.path)) return import_file(a);
+  return for_each_litefs_database(a.path,
+                                  [&a](const std::string& name, const std::string& file) -> Result<void> {
+                                    if (!a.name.empty() && a.name != name) return {};
+                                    ClientArguments one = a;
+                                    one.name = name;
+                                    one.path = file;
+                                    const Result<void> imported = import_file(one);
+                                    if (imported.has_value() || imported.error().code != Errc::exists)
+                                      return imported;
+                                    print_line("skipped " + name + ": it exists; --replace replaces it");
+                                    return {};
+                                  });
 }
 
 Result<net::HttpResponse> download_file(const ClientArguments& a, const std::string& target) {
@@ -255,11 +273,13 @@ void add_client_commands(CLI::App& app, Command& selected) {
 
   auto* import = app.add_subcommand("import", "Import a SQLite file into the primary");
   arguments = add_common(import);
-  import->add_option("PATH", arguments->path, "SQLite database; its WAL or hot journal is included")
+  import
+      ->add_option("PATH", arguments->path,
+                   "SQLite database, with its WAL or hot journal; or the data directory of a stopped LiteFS")
       ->required();
   import->add_option("--name", arguments->name, "path in the mount (default: the file's name)");
   import->add_flag("--replace", arguments->replace, "replace an existing database, in one transaction");
-  on_selected(import, arguments, selected, import_file);
+  on_selected(import, arguments, selected, import_path);
 
   auto* out = app.add_subcommand("export", "Write a consistent copy of a database to a file");
   arguments = add_common(out);

@@ -21,14 +21,16 @@ void add_node_options(CLI::App* command, NodeArguments& arguments) {
   add("--url", arguments.url, "the node's URL (default http://127.0.0.1:20202; https with --tls-ca)",
       "SLUICE_URL")
       ->type_name("URL");
-  add("--token-file", files.token, "file with a token that the node accepts", "SLUICE_TOKEN_FILE");
+  add("--token-file", files.token, "file with a token that the node accepts; or set SLUICE_TOKEN",
+      "SLUICE_TOKEN_FILE");
   add("--tls-ca", files.tls_authority, "the authority of the node's certificate, PEM", "SLUICE_TLS_CA");
   add("--tls-cert", files.tls_certificate, "client certificate, PEM", "SLUICE_TLS_CERT");
   add("--tls-key", files.tls_key, "the client certificate's private key, PEM", "SLUICE_TLS_KEY");
 }
 
 Result<ApiClient> make_client(const NodeArguments& arguments) {
-  const SecretFiles& files = arguments.secrets;
+  SecretFiles files = arguments.secrets;
+  if (const char* token = std::getenv("SLUICE_TOKEN")) files.token_text = token;
   if (files.tls_certificate.empty() != files.tls_key.empty() || (!files.tls_key.empty() && !files.has_tls()))
     return make_error(Errc::invalid_argument,
                       "a client certificate needs all of --tls-cert, --tls-key and --tls-ca");

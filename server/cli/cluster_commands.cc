@@ -167,7 +167,7 @@ Result<int> run_halted(ApiClient& client, const RunArguments& a,
 }
 
 // Unless a halt lock must be held, the program replaces this process.
-Result<int> run(const RunArguments& a, const std::vector<std::string>& application) {
+Result<int> run(RunArguments a, const std::vector<std::string>& application) {
   if (application.empty())
     return make_error(Errc::invalid_argument, "no program: sluice run [options] -- PROGRAM ARGUMENTS…");
   TRY_ASSIGN(ApiClient client, make_client(a));
@@ -180,6 +180,8 @@ Result<int> run(const RunArguments& a, const std::vector<std::string>& applicati
   if (a.promote) TRY(become_primary(client, Promotion::await_election));
   if (!a.halt.empty()) {
     TRY_ASSIGN(const json::object status, get_status(client));
+    const std::string mount = std::string(status.at("mount").as_string()) + "/";
+    if (a.halt.starts_with(mount)) a.halt.erase(0, mount.size());
     if (status.at("role").as_string() != "primary") return run_halted(client, a, application);
   }
   std::vector<char*> argv;

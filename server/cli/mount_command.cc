@@ -3,6 +3,7 @@
 #include <poll.h>
 #include <sched.h>
 #include <sys/resource.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 #include <CLI/CLI.hpp>
@@ -20,8 +21,10 @@
 #include "base/os.h"
 #include "fuse/mount/mount.h"
 #include "server/cli/commands.h"
+#include "server/config/litefs.h"
 #include "server/node.h"
 #include "server/process/app_runner.h"
+#include "server/process/init_process.h"
 #include "server/supervisor/crash_note.h"
 #include "server/supervisor/descriptor_link.h"
 #include "server/supervisor/supervisor.h"
@@ -43,12 +46,18 @@ struct MountArguments {
 
 std::optional<std::string> lookup_environment(const std::string& name) {
   const char* value = std::getenv(name.c_str());
-  return value != nullptr ? std::optional<std::string>(value) : std::nullopt;
+  if (value != nullptr) return value;
+  return name == "HOSTNAME" ? std::optional(machine_hostname()) : std::nullopt;  // shells do not export it
 }
 
-// Applies defaults, the file and the flags in that order, then validates. Reports all errors at once.
-Result<Config> make_config(const MountArguments& arguments) {
-  Config config;
+// Applies defaults, the environment, the file and the flags in that order, then validates. Reports all errors
+// at once.
+Result<Config> make_config(MountArguments arguments) {
+  if (arguments.config_file.empty() && arguments.mountpoint.empty())
+    arguments.config_file = find_litefs_config();
+  Config config = defaults_for(arguments.config_file);
+  config.secrets.token_text = lookup_environment("SLUICE_TOKEN").value_or("");
+  config.insecure = parse_bool(lookup_environment("SLUICE_INSECURE").value_or("")).value_or(false);
   std::vector<ConfigError> errors;
   if (!arguments.config_file.empty()) {
     auto text = read_file(real_file_system(), arguments.config_file, kConfigLimit);
@@ -117,7 +126,7 @@ class WorkerRun {
       }
       if (*received && (*received)->number == SIGUSR2) upgrade();
       if (*received && (*received)->number == SIGUSR1) node_.note_refused_upgrade();  // from the supervisor
-      if (!synced && node_.summary().ready()) {
+      if (!synced && node_.prepare_for_application()) {
         synced = true;
         if (!link_.is_service_manager()) notify("SYNCED=1");
       }
@@ -189,7 +198,7 @@ class MountRun {
 
   // Returns the exit code when the node must stop.
   int run() {
-    if (!config_.exec.empty() && !config_.skip_sync && !wait_ready()) return stop_code_;
+    if ((!config_.exec.empty() || config_.promote) && !config_.skip_sync && !wait_ready()) return stop_code_;
     const bool candidate = config_.is_candidate();
     std::vector<const ExecCommand*> commands;
     for (const ExecCommand& command : config_.exec)
@@ -206,9 +215,8 @@ class MountRun {
  private:
   bool wait_ready() {
     for (;;) {
-      const NodeStatus status = node_.summary();
-      if (status.ready()) return true;
-      if (!logged_wait_) {
+      if (node_.prepare_for_application()) return true;
+      if (const NodeStatus status = node_.summary(); !logged_wait_ && !status.ready()) {
         LOG_INFO("the application waits until this node is ready: {}", status.not_ready_reason());
         logged_wait_ = true;
       }
@@ -388,7 +396,16 @@ void discard_unusable_state(DescriptorLink& link) {
   link.drop_unclaimed();
 }
 
+// The node reports any problem with the path. Only mkdir(2) is safe here: a stat(2) of a mount that awaits a
+// hot restart would block.
+void create_mount_point(const std::filesystem::path& path) {
+  if (::mkdir(path.c_str(), 0755) == 0 || errno != ENOENT) return;
+  create_mount_point(path.parent_path());
+  ::mkdir(path.c_str(), 0755);
+}
+
 int run_mount(const MountArguments& arguments) {
+  if (const std::optional<int> code = run_as_init()) return *code;
   raise_file_limit();
   auto config = make_config(arguments);
   if (config.has_error()) {
@@ -397,6 +414,10 @@ int run_mount(const MountArguments& arguments) {
     return kExitUsage;
   }
   std::unique_ptr<DescriptorLink> link = DescriptorLink::from_environment();
+  if (!link) {
+    for (const std::string& warning : config->warnings) print_error("warning: " + warning);
+    create_mount_point(config->mountpoint);
+  }
   if (config->hot_restart == HotRestartMode::process && !link) {
     init_logging({.json = config->log_json, .debug = config->debug});
     return run_supervisor(*config);
@@ -428,7 +449,11 @@ int run_mount(const MountArguments& arguments) {
     service_manager.notify(kExtendTimeout);
     return !was_told_to_stop(*signals);
   });
-  if (node.has_error()) return report_failed_start(node.error());
+  if (node.has_error()) {
+    const int code = report_failed_start(node.error());
+    if (code != kExitOk && !config->exit_on_error) wait_after_failed_start(*signals);
+    return code;
+  }
   service_manager.notify("READY=1");
   const int code = MountRun(*config, *signals, **node).run();
   service_manager.notify("STOPPING=1");
@@ -442,10 +467,10 @@ void add_mount_command(CLI::App& app, std::vector<std::string> application, Comm
   auto arguments = std::make_shared<MountArguments>();
   arguments->application = std::move(application);
   mount->add_option("MOUNTPOINT", arguments->mountpoint,
-                    "directory to mount on; must exist and be empty (key fuse.dir)");
+                    "directory to mount on; must be empty (key fuse.dir)");
   mount
       ->add_option("--config", arguments->config_file,
-                   "YAML configuration file (a litefs.yml usually needs editing)")
+                   "YAML configuration file (without it and MOUNTPOINT: litefs.yml in ., ~ or /etc)")
       ->type_name("FILE");
   mount->add_flag("--no-expand-env", arguments->no_expand, "do not expand $NAME in the configuration file");
   for (const ConfigKey& key : config_keys()) {

@@ -72,7 +72,8 @@ void finish_access(Config& config, std::vector<ConfigError>& errors) {
         {0, "http.addr",
          "'" + config.listen +
              "' can be reached from other machines: set up TLS (--tls-cert), set http.token-file "
-             "(--token-file), or set http.insecure (--insecure) on a network you trust"});
+             "(--token-file) or SLUICE_TOKEN, or set http.insecure (--insecure, SLUICE_INSECURE=true) on a "
+             "network you trust"});
   }
   if (!config.databases.is_partial()) return;
   if (config.lease.elects() && !config.candidate) config.candidate = false;

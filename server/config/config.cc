@@ -1,8 +1,10 @@
 #include "server/config/config.h"
 
+#include <unistd.h>
 #include <yaml-cpp/yaml.h>
 
 #include <algorithm>
+#include <array>
 #include <set>
 
 #include "net/url.h"
@@ -112,20 +114,23 @@ struct LitefsKey {
   std::string_view key;
   std::set<std::string> harmless;  // values that match Sluice's behaviour; empty: any value
   std::string_view advice;
+  bool is_essential = false;  // another value is an error instead of a warning
 };
 
 const std::vector<LitefsKey>& litefs_keys() {
   static const std::vector<LitefsKey> keys = {
-      {"exit-on-error", {"true"}, "Sluice always exits when it cannot start; remove the key"},
       {"strict-verify", {"false"}, "use 'sluice verify' from a timer instead"},
       {"data.compress", {"true"}, "change sets are always compressed; remove the key"},
       {"fuse.debug", {"false"}, "use log.debug"},
       {"http.snapshot-timeout", {"0", "0s"}, "snapshots have no time limit; remove the key"},
       {"log.timestamp", {}, ""},
-      {"lease.promote", {"false"}, "use 'sluice promote' once the node is ready"},
       {"lease.reconnect-delay", {"1s"}, "replicas reconnect after 50 ms to 2 s; remove the key"},
       {"lease.demote-delay", {"10s"}, "'sluice promote' hands over to another node; remove the key"},
-      {"backup.type", {""}, "remove the key, and set backup.url to s3://BUCKET/PREFIX or file:///DIRECTORY"},
+      {"lease.consul.lock-delay", {}, ""},  // Sluice uses no Consul session
+      {"backup.type",
+       {""},
+       "remove the key, and set backup.url to s3://BUCKET/PREFIX or file:///DIRECTORY",
+       true},
       {"backup.path", {}, ""},
       {"backup.cluster", {}, ""},
       {"backup.auth-token", {}, ""},
@@ -190,7 +195,11 @@ class Loader {
     }
     const LitefsKey* litefs_key = find_litefs_key(key);
     if (!litefs_key->harmless.empty() && !litefs_key->harmless.contains(text)) {
-      errors_.push_back({line, key, "'" + text + "' is not supported: " + std::string(litefs_key->advice)});
+      const std::string message = "'" + text + "' is not supported: " + std::string(litefs_key->advice);
+      if (litefs_key->is_essential)
+        errors_.push_back({line, key, message});
+      else
+        config_.warnings.push_back(key + ": " + message);
     }
   }
 
@@ -256,7 +265,7 @@ class Loader {
 
 const std::vector<ConfigKey>& node_keys() {
   static const std::vector<ConfigKey> keys = {
-      {"fuse.dir", "", "MOUNTPOINT", "directory to mount on; must exist and be empty",
+      {"fuse.dir", "", "MOUNTPOINT", "directory to mount on; must be empty",
        [](Config& c, const std::string& v) -> Message {
          c.mountpoint = v;
          return std::nullopt;
@@ -320,6 +329,12 @@ const std::vector<ConfigKey>& node_keys() {
          if (!message) c.candidate = value;
          return message;
        }},
+      {"lease.promote", "--promote", "",
+       "at its start, a candidate takes the primary role over before it runs APP",
+       [](Config& c, const std::string& v) { return set_bool(c.promote, v); }},
+      {"exit-on-error", "--exit-on-error", "true|false",
+       "false: after a failed start, wait for a stop signal, so that the machine can be inspected",
+       [](Config& c, const std::string& v) { return set_bool(c.exit_on_error, v); }},
       {"replica.writes", "--replica-writes", "reject|wait",
        "writes on a replica fail immediately (reject) or get SQLITE_BUSY (wait); the default is wait on a "
        "candidate with the proxy, otherwise reject",
@@ -425,6 +440,12 @@ std::vector<ConfigError> finish_config(Config& config) {
   if (const auto mistake = config.sync.validate()) errors.push_back({0, "sync", *mistake});
   if (config.unmount_wait_ms < 0) errors.push_back({0, "unmount-wait", "must not be negative"});
   return errors;
+}
+
+std::string machine_hostname() {
+  std::array<char, 256> name{};
+  if (::gethostname(name.data(), name.size() - 1) != 0) return "localhost";
+  return name.data();
 }
 
 std::string format_errors(const std::string& file, const std::vector<ConfigError>& errors) {

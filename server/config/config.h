@@ -52,6 +52,9 @@ struct Config {
   BackupConfig backup;
   std::string hostname;  ///< empty: the system host name
   std::string advertise_url;
+  bool advertises_hostname = false;  ///< as in LiteFS, advertise_url defaults to the host name
+  bool promote = false;              ///< take the primary role over before the application starts
+  bool exit_on_error = true;         ///< otherwise a failed start waits for a stop signal
   std::string primary_url;
   std::optional<bool> candidate;  ///< may become the primary; with a static lease, is the primary
   ReplicaWrites replica_writes = ReplicaWrites::automatic;
@@ -71,6 +74,7 @@ struct Config {
   bool log_json = false;
   bool debug = false;
   std::vector<ExecCommand> exec;
+  std::vector<std::string> warnings;  ///< about LiteFS settings that have no effect
 
   /// Meaningful only with a static lease.
   bool is_replica() const { return !primary_url.empty(); }
@@ -107,6 +111,9 @@ std::vector<ConfigError> finish_config(Config& config);
 
 /// Formats each error as a line "FILE:LINE: KEY: MESSAGE".
 std::string format_errors(const std::string& file, const std::vector<ConfigError>& errors);
+
+/// The name from gethostname(2).
+std::string machine_hostname();
 
 /// LiteFS's expansion of environment variables: $V, ${V}, ${V == 'x'}, ${V != "x"}, ${V == OTHER} (true or
 /// false). A variable that is not set is empty. Text that does not match is kept.

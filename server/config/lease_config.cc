@@ -71,10 +71,12 @@ const std::vector<ConfigKey>& lease_keys() {
       {"lease.etcd.user", "--etcd-user", "NAME", "etcd user name", set_text<&LeaseConfig::etcd_user>},
       {"lease.etcd.password-file", "--etcd-password-file", "FILE", "file with the etcd password",
        set_text<&LeaseConfig::etcd_password_file>},
-      {"lease.consul.url", "--consul", "URL", "Consul agent; pass a token as http://:TOKEN@HOST:8500",
+      {"lease.consul.url", "--consul", "URL",
+       "Consul agent; pass a token in CONSUL_HTTP_TOKEN or as http://:TOKEN@HOST:8500",
        set_text<&LeaseConfig::consul_url>},
-      {"lease.consul.lock-delay", "--consul-lock-delay", "DURATION", "Consul lock delay (default 1s)",
-       set_time<&LeaseConfig::consul_lock_delay_ms>},
+      {"lease.kubernetes.primary-service", "--kubernetes-primary-service", "NAME",
+       "EndpointSlice that the primary points at its own address, POD_IP",
+       set_text<&LeaseConfig::kubernetes_primary_service>},
       {"lease.kubernetes.namespace", "--kubernetes-namespace", "NAME", "Lease namespace (default: the pod's)",
        set_text<&LeaseConfig::kubernetes_namespace>},
       {"lease.s3.bucket", "--s3-bucket", "NAME",
@@ -102,11 +104,15 @@ void finish_lease(Config& config, std::vector<ConfigError>& errors) {
   const auto listen = net::parse_host_port(config.listen);
   if (!config.advertise_url.empty() || listen.has_error()) return;
   const bool wildcard = listen->host.find_first_not_of("0.:") == std::string::npos;  // empty, 0.0.0.0 or ::
-  if (wildcard || listen->port == 0) {
+  const std::string scheme = config.secrets.has_tls() ? "https://" : "http://";
+  if (wildcard && listen->port != 0 && config.advertises_hostname) {
+    const net::HostPort own{config.hostname.empty() ? machine_hostname() : config.hostname, listen->port};
+    config.advertise_url = scheme + own.to_string();
+  } else if (wildcard || listen->port == 0) {
     wrong("lease.advertise-url",
           "is missing: other nodes must know where to reach this one (--advertise-url)");
   } else {
-    config.advertise_url = (config.secrets.has_tls() ? "https://" : "http://") + config.listen;
+    config.advertise_url = scheme + config.listen;
   }
 }
 

@@ -27,8 +27,8 @@ struct LeaseConfig {
   std::string etcd_user;
   std::string etcd_password_file;
   std::string consul_url;
-  std::int64_t consul_lock_delay_ms = 1000;
   std::string kubernetes_namespace;
+  std::string kubernetes_primary_service;
   std::string s3_bucket;
   std::string s3_region;
   std::string s3_endpoint;

@@ -1,5 +1,6 @@
 // Constructs the configured lease store.
 #include <algorithm>
+#include <cstdlib>
 
 #include "base/os.h"
 #include "cluster/lease/consul.h"
@@ -20,6 +21,8 @@ void set_common(const LeaseConfig& config, Options& options) {
     options.ttl = std::chrono::milliseconds(config.ttl_ms);
     options.margin = std::min<Duration>(options.margin, options.ttl / 10);
   }
+  if constexpr (requires { options.poll_interval; })
+    options.poll_interval = std::min<Duration>(options.poll_interval, options.ttl / 2);
   options.ca_file = config.ca_file;
 }
 
@@ -51,7 +54,7 @@ Store consul(const LeaseConfig& config) {
   set_certificate(config, options);
   if (!config.consul_url.empty()) options.url = config.consul_url;
   if (!config.key.empty()) options.key = config.key;
-  options.lock_delay = std::chrono::milliseconds(config.consul_lock_delay_ms);
+  if (const char* token = std::getenv("CONSUL_HTTP_TOKEN")) options.token = token;
   return cluster::make_consul_leaser(std::move(options));
 }
 
@@ -61,6 +64,7 @@ Store kubernetes(const LeaseConfig& config) {
   set_certificate(config, options);
   if (!config.key.empty()) options.name = config.key;
   options.kube_namespace = config.kubernetes_namespace;
+  options.primary_service = config.kubernetes_primary_service;
   return cluster::make_kubernetes_leaser(std::move(options));
 }
 
@@ -71,7 +75,6 @@ Store s3(const LeaseConfig& config) {
   if (!config.key.empty()) options.path = config.key;
   if (!config.s3_region.empty()) options.region = config.s3_region;
   options.endpoint = config.s3_endpoint;
-  options.poll_interval = std::min<Duration>(options.poll_interval, options.ttl / 2);
   return cluster::make_s3_leaser(std::move(options));
 }
 

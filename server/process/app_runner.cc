@@ -43,6 +43,14 @@ Result<std::optional<Signals::Received>> Signals::wait(int timeout_ms, int also_
   return std::optional<Received>(Received{static_cast<int>(info.ssi_signo), info.ssi_code == SI_KERNEL});
 }
 
+void wait_after_failed_start(Signals& signals) {
+  LOG_WARN("exit-on-error is false: waiting for a stop signal");
+  for (;;) {
+    const auto received = signals.wait(-1);
+    if (received.has_error() || (*received && is_stop((*received)->number))) return;
+  }
+}
+
 Result<Child> Child::start(const std::vector<std::string>& argv) {
   SpawnOptions options;
   options.argv = argv;

@@ -22,6 +22,10 @@ inline bool is_stop(int number) {
 /// The supervisor sends it to ask its worker for Node::drain(). The worker answers "DRAINED=1".
 inline constexpr int kDrainSignal = SIGPWR;
 
+class Signals;
+/// For `exit-on-error: false`. Returns when a stop signal arrives.
+void wait_after_failed_start(Signals& signals);
+
 /// Blocks SIGTERM, SIGINT, SIGHUP, SIGUSR1, SIGUSR2, SIGCHLD and kDrainSignal, and delivers them through a
 /// signalfd. Ignores SIGPIPE. Create it before any other thread, so that all threads inherit the mask.
 class Signals {

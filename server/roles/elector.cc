@@ -168,7 +168,9 @@ Result<void> Elector::forget(const std::string& node, bool passed_on) {
 // Forwards a request to the primary, at most once: during a change two nodes may each name the other.
 Result<void> Elector::ask_primary(const std::string& target, bool passed_on) const {
   if (passed_on) return make_error(Errc::unavailable, "this node is not the primary; try again later");
-  const auto primary = election_->status().primary;
+  // A node that polls its store may not have seen the latest change.
+  const auto stored = leaser_->primary(system_clock().now() + seconds(2));
+  const auto primary = stored.has_value() ? *stored : election_->status().primary;
   // The store may name this node until the previous process's lease expires.
   if (!primary || primary->url == parts_.config.advertise_url)
     return make_error(Errc::unavailable, "there is no primary now; try again after the election");

@@ -79,6 +79,8 @@ struct NodeStatus {
   bool ready() const {
     if (!recovery.empty()) return false;
     if (subscriber && !subscriber->refusal.empty()) return true;
+    // Without the lease store, no node has a primary. Reads still work on a node that has the cluster's data.
+    if (election && !election->store_error.empty() && epochs.adopted != Epoch(0)) return true;
     return role == storage::Role::primary || (subscriber && subscriber->connected && subscriber->synced);
   }
   /// Returns nullptr if there is no such database.

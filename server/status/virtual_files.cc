@@ -6,8 +6,8 @@
 namespace sluice::server {
 
 std::string NodeFiles::primary() {
-  const std::string host = sources_.primary_host();
-  return host.empty() ? std::string() : host + "\n";
+  const std::optional<std::string> host = sources_.primary_host();
+  return host ? *host + "\n" : std::string();
 }
 
 std::string NodeFiles::lag() {

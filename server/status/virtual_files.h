@@ -13,8 +13,8 @@ class NodeFiles final : public fuse::VirtualFiles {
  public:
   struct Sources {
     storage::Store* store = nullptr;
-    /// Host name of the primary; empty on the primary.
-    std::function<std::string()> primary_host;
+    /// Host name of the primary; empty if unknown, and nullopt on the primary.
+    std::function<std::optional<std::string>()> primary_host;
     /// Milliseconds; nullopt: never synchronised. 0 on the primary.
     std::function<std::optional<std::int64_t>()> lag_ms;
     /// Position of a database after capturing pending commits; nullopt if it has no content.

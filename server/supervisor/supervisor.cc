@@ -143,6 +143,7 @@ Result<void> Supervisor::prepare() {
 int Supervisor::run() {
   start();
   while (!(code_ && worker_.pid < 0 && !application_)) poll_once();
+  if (!served_ && !stop_ && *code_ != kExitOk && !config_.exit_on_error) wait_after_failed_start(signals_);
   return *code_;
 }
 
@@ -301,7 +302,9 @@ void Supervisor::worker_ended(int status) {
   } else if (!can_hot_restart()) {
     abandon_mount();
   } else {
-    if (WIFSIGNALED(status))
+    if (upgrading_ && ended.ready)
+      LOG_INFO("process {} has ended for the upgrade", ended.pid);
+    else if (WIFSIGNALED(status))
       LOG_ERROR("process {}, which served {}, was killed by signal {}", ended.pid, config_.mountpoint,
                 WTERMSIG(status));
     else

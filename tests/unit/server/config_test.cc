@@ -220,7 +220,6 @@ TEST(LoadYaml, AcceptsLiteFsConsulLease) {
   EXPECT_FALSE(c.is_candidate());
   EXPECT_EQ(c.lease.key, "app/primary");
   EXPECT_EQ(c.lease.ttl_ms, 15'000);
-  EXPECT_EQ(c.lease.consul_lock_delay_ms, 2'000);
   EXPECT_EQ(c.advertise_url, "http://10.0.0.1:20202");
 }
 
@@ -244,7 +243,8 @@ TEST(FinishConfig, LiteFsStaticReplicaNamesThePrimaryAsAdvertiseUrl) {
 TEST(LoadYaml, RejectsUnsupportedLiteFsKeys) {
   Config config;
   const auto errors = load_yaml("backup:\n  type: file\nstrict-verify: true\n", config);
-  EXPECT_THAT(lines(errors), ElementsAre("2 backup.type", "3 strict-verify"));
+  EXPECT_THAT(lines(errors), ElementsAre("2 backup.type"));
+  EXPECT_THAT(config.warnings, ElementsAre(HasSubstr("strict-verify")));
   for (const ConfigError& e : errors) EXPECT_THAT(e.message, HasSubstr("not supported"));
 }
 

@@ -1,0 +1,20 @@
+// Reads the data directory of LiteFS 0.5, which keeps a database in dbs/NAME/{database,wal,journal}.
+#pragma once
+
+#include <string>
+
+#include "base/errors.h"
+#include "base/function_ref.h"
+
+namespace sluice::server {
+
+bool is_litefs_directory(const std::string& path);
+
+/// Calls `use` for each database that has content, with a temporary path at which SQLite finds the database
+/// together with its WAL or journal. LiteFS must be stopped, and `directory` writable. Stops at the first
+/// error.
+Result<void> for_each_litefs_database(
+    const std::string& directory,
+    FunctionRef<Result<void>(const std::string& name, const std::string& file)> use);
+
+}  // namespace sluice::server
