@@ -15,7 +15,7 @@ set(slow become_idle beyond_the_lock_page orphans_in_every_state lost_member_can
          through_a_long_wal LeaseLossWithoutImmutableFiles.test_writers repeated_halts also_the_lease_store share_one_timeout
          quorum_cluster_recovers
          # These need programs that only --full installs, or move a hundred megabytes.
-         NewestLitestream Seaweed restore_resumes snapshot_in_parts server_side_encryption)
+         lease_stores_test litefs_test.Fly NewestLitestream Seaweed restore_resumes snapshot_in_parts server_side_encryption)
 list(JOIN slow "|" slow)
 # --full repeats these cases on the plain I/O path.
 set(everyday_use backup confinement containment file_sets formats identity metadata name_races names ordinary_files replica_clients
@@ -25,7 +25,8 @@ set(also_plain "^(${everyday_use}|replication|full_disk|halt|role)_test|^hot_res
 # These cases also run with nodes that are built with a sanitizer.
 set(also_sanitized "^(access|proxy|tls|backup|replication|command_line|events|role|file_sets|identity|metadata)_test|^halt_test[.]Commits|^quorum_test[.]Quorum")
 
-set(env SLUICE_BINARY=$<TARGET_FILE:sluice> SLUICE_ROLE_NODE=$<TARGET_FILE:role_node> "PYTHONPATH=${CMAKE_CURRENT_SOURCE_DIR}")
+set(env SLUICE_BINARY=$<TARGET_FILE:sluice> SLUICE_LEASE_TESTS=$<TARGET_FILE:test_lease_stores>
+        SLUICE_ROLE_NODE=$<TARGET_FILE:role_node> "PYTHONPATH=${CMAKE_CURRENT_SOURCE_DIR}")
 if(SLUICE_SANITIZE)
   list(FILTER cases INCLUDE REGEX "${also_sanitized}")
   list(FILTER cases EXCLUDE REGEX "${slow}")

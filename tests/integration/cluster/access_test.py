@@ -17,7 +17,7 @@ PUBLIC = (None, *ROLES)
 MONITOR, REPLICA, MEMBER, ADMIN = ("monitor", "member", "admin"), ("replica", "member", "admin"), ("member", "admin"), ("admin",)
 ENDPOINTS = {
     "GET /v1/health": PUBLIC, "GET /v1/ready": PUBLIC, "GET /v1/primary": PUBLIC,
-    "GET /metrics": MONITOR, "GET /v1/status": MONITOR, "GET /v1/events": MONITOR,
+    "GET /metrics": MONITOR, "GET /v1/status": MONITOR, "GET /v1/events": MONITOR, "GET /events": MONITOR,
     "GET /v1/stream": REPLICA, "GET /v1/proxy": REPLICA,
     "POST /v1/promise?epoch=1": MEMBER, "POST /v1/halt": MEMBER, "DELETE /v1/halt": MEMBER, "POST /v1/halt/commit": MEMBER,
     "POST /v1/promote": MEMBER, "POST /v1/forget": MEMBER,

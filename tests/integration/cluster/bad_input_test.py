@@ -148,7 +148,7 @@ class Resources(ClusterCase):
         os.makedirs(full)
         with open(os.path.join(full, "file"), "w", encoding="utf-8"):
             pass
-        for point, words in ((self.root + "/none", "no such directory"), (full, "not empty"),
+        for point, words in (("/proc/none", "no such directory"), (full, "not empty"),
                              (self.file("file"), "not a directory")):
             _, err = self.sluice("mount", "--data", data, "--listen", listen, point, code=2)
             self.assertIn(words, err)

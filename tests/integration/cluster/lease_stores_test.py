@@ -1,0 +1,170 @@
+"""Elections through real etcd, Consul, MinIO and Kubernetes API servers."""
+
+import contextlib
+import json
+import os
+import shutil
+import sqlite3
+import subprocess
+import time
+
+from cases import BINARY, ROOT, ClusterCase, connect, count, fill, wait_same_position, wait_until
+from cluster_nodes import ClusterNode, Etcd, Loopback
+from lease_stores import Consul, KubernetesApi
+from object_stores import BUCKET, Minio, use_credentials
+
+TTL_S = 4
+
+
+class StoreNode(ClusterNode):
+    def __init__(self, root, number, flags):
+        network = Loopback(3)
+        super().__init__(BINARY, root, network, Etcd(network, root), number)
+        self.extra[self.extra.index("--lease"):] = ["--lease-ttl", f"{TTL_S}s", *flags]
+        self.prefix = ["env", f"POD_IP=10.1.0.{number + 1}", *self.prefix]
+
+
+class StoreCase(ClusterCase):
+    """Subclasses start `self.store` and set `self.flags` for the nodes, and `self.settings` for the conformance suite."""
+
+    user = ROOT
+
+    def started(self, server):
+        self.addCleanup(server.kill)
+        server.start()
+        return server
+
+    def member(self, number, flags=None):
+        node = StoreNode(self.root, number, flags or self.flags)
+        self.addCleanup(node.close)
+        node.start()
+        return node
+
+    def cluster(self, first_flags=None):
+        nodes = [self.member(0, first_flags)]
+        nodes[0].wait_primary()
+        with contextlib.closing(connect(nodes[0].path("a.db"))) as db:
+            fill(db, 10)
+        nodes += [self.member(1), self.member(2)]
+        wait_until(lambda: [member["in_sync"] for member in nodes[0].status()["election"]["members"]] == [True] * 3, 60, "three members")
+        return nodes
+
+    def expect_complaint(self, number, flags, text):
+        began = time.monotonic()
+        node = self.member(number, flags)
+        wait_until(lambda: text in node.log_tail(), 30, node.log_tail)
+        self.assert_elapsed_below(time.monotonic() - began, 10)
+        self.assertEqual(node.get("/v1/ready")[0], 503)
+
+
+class Conformance:
+    def test_conformance(self):
+        settings = {f"SLUICE_STORE_{name}": value for name, value in self.settings.items()}
+        done = subprocess.run([os.environ["SLUICE_LEASE_TESTS"], "--gtest_filter=Real/*"], env={**os.environ, **settings},
+                              capture_output=True, text=True, timeout=240, check=False)
+        self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
+        self.assertRegex(done.stdout, r"PASSED  \] [1-9]\d tests")
+
+
+class EveryStore:
+    def test_handoffs_in_a_row_and_failover(self):
+        nodes = self.cluster()
+        for turn in range(1, 10):
+            self.sluice("promote", "--url", nodes[turn % 3].url)
+        for node in nodes[1:]:
+            wait_same_position(nodes[0], node, "a.db")
+        wait_until(lambda: all(member["in_sync"] for member in nodes[0].status()["election"]["members"]), 60, "all are in sync")
+        nodes[0].kill()
+        began = time.monotonic()
+        successor = wait_until(lambda: next((node for node in nodes[1:] if node.is_primary()), None), 60, "a failover")
+        elapsed = time.monotonic() - began
+        print(f"failover after {elapsed:.1f} s at a TTL of {TTL_S} s")
+        self.assert_elapsed_below(elapsed, TTL_S + 2)
+        self.assertEqual(count(successor.path("a.db")), 10)
+
+    def test_nodes_serve_reads_during_an_outage(self):
+        nodes = self.cluster()
+        self.store.kill()
+        wait_until(lambda: not nodes[0].is_primary(), 30, "the primary steps down")
+        for node in nodes:
+            wait_until(lambda: "cannot use the lease store" in node.log_tail(1000), 15, node.log_tail)
+            self.assertEqual(node.get("/v1/ready")[0], 200)
+            self.assertEqual(count(node.path("a.db")), 10)
+            self.assertTrue(os.path.exists(node.path(".primary")))
+            self.assertNotIn("became primary", node.log_tail(1000))
+        self.store.start()
+        wait_until(lambda: any(node.is_primary() for node in nodes), 60, "an election")
+
+
+class OnEtcd(EveryStore, StoreCase):
+    """The unit tests run the conformance suite against etcd."""
+
+    def setUp(self):
+        super().setUp()
+        self.store = self.started(Etcd(Loopback(3), self.root))
+        self.flags = ["--lease", "etcd", "--etcd", self.store.url]
+
+
+class OnConsul(Conformance, EveryStore, StoreCase):
+    def setUp(self):
+        super().setUp()
+        self.store = self.started(Consul(self.root))
+        self.flags = ["--lease", "consul", "--consul", self.store.url]
+        self.settings = {"TYPE": "consul", "URL": self.store.url}
+
+    def test_primary_stops_writes_before_a_successor_starts_when_its_agent_leaves(self):
+        agent = self.started(Consul(self.root, "agent", self.store))
+        nodes = self.cluster(["--lease", "consul", "--consul", agent.url])
+        with contextlib.closing(connect(nodes[0].path("a.db"), timeout=0)) as db:
+            agent.process.terminate()
+            wait_until(lambda: any(node.is_primary() for node in nodes[1:]), 60, "a failover")
+            with self.assertRaises(sqlite3.Error):
+                db.execute("INSERT INTO t VALUES(100, 'late')")
+
+    def test_token_from_the_environment(self):
+        flags = ["--lease", "consul", "--consul", self.started(Consul(self.root, "guarded", token="secret")).url]
+        self.expect_complaint(0, flags, "CONSUL_HTTP_TOKEN")
+        os.environ["CONSUL_HTTP_TOKEN"] = "secret"
+        self.addCleanup(os.environ.pop, "CONSUL_HTTP_TOKEN")
+        self.member(1, flags).wait_primary()
+
+
+class OnMinio(Conformance, EveryStore, StoreCase):
+    def setUp(self):
+        super().setUp()
+        use_credentials()
+        self.store = self.started(Minio(self.root))
+        self.flags = ["--lease", "s3", "--s3-endpoint", self.store.endpoint, "--s3-bucket", BUCKET]
+        self.settings = {"TYPE": "s3", "URL": self.store.endpoint, "BUCKET": BUCKET}
+
+    def test_wrong_settings_are_logged_at_once(self):
+        self.expect_complaint(0, [*self.flags[:-1], "missing"], "NoSuchBucket")
+        self.expect_complaint(1, ["--lease", "s3", "--s3-endpoint", "http://127.0.0.1:1", "--s3-bucket", BUCKET], "check the address")
+        os.environ["AWS_SECRET_ACCESS_KEY"] = "wrong"
+        self.expect_complaint(2, self.flags, "SignatureDoesNotMatch")
+
+
+class OnKubernetes(Conformance, EveryStore, StoreCase):
+    def setUp(self):
+        super().setUp()
+        self.store = self.started(KubernetesApi(self.root, self.started(Etcd(Loopback(3), self.root))))
+        self.flags = ["--lease", "kubernetes"]
+        self.settings = {"TYPE": "kubernetes", "URL": self.store.url, "TOKEN": self.store.token, "CA_FILE": self.store.ca_file}
+        # The nodes find the server as they do in a pod. The test has its own mount namespace.
+        subprocess.run(["mount", "-t", "tmpfs", "tmpfs", "/run"], check=True, timeout=30)
+        self.addCleanup(subprocess.run, ["umount", "-l", "/run"], check=True, timeout=30)
+        account = "/run/secrets/kubernetes.io/serviceaccount"
+        os.makedirs(account)
+        shutil.copy(self.store.ca_file, account + "/ca.crt")
+        self.file(account + "/token", self.store.token)
+        self.file(account + "/namespace", "default")
+        os.environ.update(KUBERNETES_SERVICE_HOST="127.0.0.1", KUBERNETES_SERVICE_PORT=str(self.store.port))
+
+    def test_primary_points_its_service_at_itself(self):
+        slices = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices"
+        self.assertTrue(self.store.request("POST", slices, {"metadata": {"name": "primary"}, "addressType": "IPv4", "endpoints": []}))
+        self.flags += ["--kubernetes-primary-service", "primary"]
+        for node in reversed(self.cluster()):
+            node.promote()
+            endpoints = json.loads(self.store.request("GET", slices + "/primary"))["endpoints"]
+            self.assertEqual([endpoint["addresses"] for endpoint in endpoints], [[f"10.1.0.{node.number + 1}"]])

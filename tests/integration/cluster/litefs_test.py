@@ -1,0 +1,129 @@
+"""Configuration files, command lines and data directories of LiteFS."""
+
+import contextlib
+import http.client
+import json
+import os
+import shutil
+import subprocess
+
+from cases import BINARY, ROOT, ClusterCase, connect, count, fill, wait_same_position, wait_until
+from lease_stores import Consul
+from nodes import DIE_WITH_PARENT, SupervisedNode, child_of
+
+FLY_EXAMPLE = os.path.join(os.path.dirname(os.path.abspath(__file__)), "../../../deploy/examples/fly")
+
+
+class LitefsCase(ClusterCase):
+    user = ROOT
+
+    def litefs(self, name, config, *flags, **environment):
+        """Runs `litefs mount` in a directory that has litefs.yml, with a link named litefs in PATH. DIR is its mount point."""
+        node = SupervisedNode(BINARY, self.root, name)
+        self.addCleanup(node.close)
+        node.mount += "/created"
+        node.token = environment.get("SLUICE_TOKEN")
+        directory = os.path.join(self.root, name + "-home")
+        os.makedirs(directory, exist_ok=True)
+        with contextlib.suppress(FileExistsError):
+            os.symlink(BINARY, directory + "/litefs")
+        self.file(directory + "/litefs.yml", config)
+        environment.update(DIR=node.mount, DATA=node.data, PORT=str(node.port), PATH=f"{directory}:{os.environ['PATH']}")
+        with open(node.log_path, "ab") as log:
+            node.process = subprocess.Popen([*DIE_WITH_PARENT, "litefs", "mount", *flags], cwd=directory, env=environment, stdout=log, stderr=log)
+        return node
+
+
+BASE = 'fuse: {dir: "${DIR}", debug: true}\ndata: {dir: "${DATA}"}\nhttp: {addr: ":${PORT}"}\nlease: {type: static, candidate: true}\n'
+
+
+class DropIn(LitefsCase):
+    def test_needs_one_credential_or_an_opt_out(self):
+        refused = self.litefs("refused", BASE)
+        self.assertEqual(refused.process.wait(30), 2)
+        self.assertIn("SLUICE_TOKEN", refused.log_tail())
+        node = self.litefs("token", BASE, "-config=litefs.yml", "-skip-unmount", "-fuse.debug", SLUICE_TOKEN="secret")
+        node.wait_ready()
+        self.assertIn("warning: fuse.debug", node.log_tail())
+        self.sluice("run", "-url", node.url, "-if-candidate", "--", "true", code=1)
+        self.sluice("run", "-url", node.url, "-if-candidate", "-promote", "-v", "--", "true", environment={"SLUICE_TOKEN": "secret"})
+
+        node = self.litefs("open", BASE, SLUICE_INSECURE="true")
+        node.wait_ready()
+        with contextlib.closing(http.client.HTTPConnection(node.host, node.port, timeout=30)) as events:
+            events.request("GET", "/events")
+            self.assertTrue(json.loads(events.getresponse().readline())["data"]["isPrimary"])
+
+    def test_halt_lock_by_path(self):
+        primary, replica = self.pair()
+        with contextlib.closing(connect(primary.path("a.db"))) as db:
+            fill(db, 10)
+        wait_same_position(primary, replica, "a.db")
+        path = replica.path("a.db")
+        self.sluice("run", "-url", replica.url, "-with-halt-lock-on", path, "--", "sqlite3", path, "DELETE FROM t")
+        self.assertEqual(count(primary.path("a.db")), 0)
+
+    def test_failed_start_waits_without_exit_on_error(self):
+        for hot_restart in ("false", "true"):
+            config = BASE.replace("${DATA}", "/proc/none") + f"exit-on-error: false\nhot-restart: {hot_restart}\n"
+            node = self.litefs("node-" + hot_restart, config, SLUICE_INSECURE="true")
+            wait_until(lambda: "waiting for a stop signal" in node.log_tail(), 30, node.log_tail)
+            self.assertIn("cannot start", node.log_tail())
+            self.assertTrue(node.alive())
+            node.process.terminate()
+            self.assertNotEqual(node.process.wait(30), 0)
+
+    def test_import_of_a_data_directory(self):
+        old = self.root + "/old"
+        for name in ("plain.db", "wal.db", "deleted.db"):
+            os.makedirs(f"{old}/dbs/{name}/ltx")
+        shutil.copy(self.database_file("plain.db", rows=7), old + "/dbs/plain.db/database")
+        with contextlib.closing(connect(self.database_file("wal.db", rows=5, journal_mode="wal"))) as db:
+            fill(db, 5, start=5)
+            for suffix, part in (("", "database"), ("-wal", "wal")):
+                shutil.copy(f"{self.root}/wal.db{suffix}", f"{old}/dbs/wal.db/{part}")
+        node = self.node("primary")
+        self.sluice("import", "-url", node.url, old)
+        self.assertEqual((count(node.path("plain.db")), count(node.path("wal.db"))), (7, 10))
+        with contextlib.closing(connect(node.path("wal.db"))) as db:
+            fill(db, 1, start=10)
+        self.assertIn("skipped wal.db", self.sluice("import", "-url", node.url, old)[0])
+        self.assertEqual(count(node.path("wal.db")), 11)
+        self.assertEqual((os.listdir(old), sorted(os.listdir(old + "/dbs/wal.db"))), (["dbs"], ["database", "ltx", "wal"]))
+
+    def test_process_1_reaps_orphans_and_passes_the_exit_status_on(self):
+        node = self.node("init", start=False)
+        script = ("(sleep 0.1 & echo $! > $0/orphan); while test -e /proc/$(cat $0/orphan); do sleep 0.05; done; "
+                  "trap 'exit 7' TERM; touch $0/reaped; while sleep 0.05; do true; done")
+        node.process = subprocess.Popen([*DIE_WITH_PARENT, "unshare", "--pid", "--kill-child", "--mount-proc", BINARY, "mount", "--data", node.data,
+                                         "--listen", f"127.0.0.1:{node.port}", node.mount, "--", "sh", "-c", script, self.root],
+                                        stderr=subprocess.DEVNULL)
+        wait_until(lambda: os.path.exists(self.root + "/reaped"), 30, "the orphan is reaped")
+        os.kill(child_of(node.process.pid, "mount"), 15)
+        self.assertEqual(node.process.wait(30), 7)
+
+
+class Fly(LitefsCase):
+    def test_example_promotes_each_candidate_before_its_migration(self):
+        consul = Consul(self.root)
+        self.addCleanup(consul.kill)
+        consul.start()
+        with open(FLY_EXAMPLE + "/litefs.yml", encoding="utf-8") as example:
+            config = example.read()
+        for before, after in (("/litefs", "${DIR}"), ("/var/lib/sluice", "${DATA}"), (":8080", ":1${PROXY}"),
+                              ("${HOSTNAME}.vm.${FLY_APP_NAME}.internal:20202", "127.0.0.1:${PORT}"), ("my-app serve", "sleep 600"),
+                              ("my-app migrate", "sqlite3 ${DIR}/a.db 'CREATE TABLE IF NOT EXISTS t(x); INSERT INTO t VALUES(1)'")):
+            self.assertIn(before, config)
+            config = config.replace(before, after)
+        config += 'http: {addr: ":${PORT}"}\n'
+        nodes = []
+        for number, region in enumerate(("ams", "ams", "syd")):
+            node = self.litefs(f"machine{number}", config, SLUICE_TOKEN="secret", FLY_APP_NAME="app", FLY_REGION=region,
+                               PRIMARY_REGION="ams", PROXY=f"000{number}", FLY_CONSUL_URL=consul.url.replace("//", "//:token@") + "/app-1/")
+            wait_until(lambda: "started sleep" in node.log_tail(), 60, node.log_tail)
+            nodes.append(node)
+        self.assertEqual([node.status()["role"] for node in nodes], ["replica", "primary", "replica"])
+        self.assertEqual(count(nodes[2].path("a.db")), 2)
+        for node in nodes:
+            node.process.terminate()
+            node.process.wait(60)
