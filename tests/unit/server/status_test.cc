@@ -179,7 +179,7 @@ TEST(Metrics, IncludeElectionState) {
 
 TEST(NodeFiles, MatchLiteFsFormat) {
   std::optional<std::int64_t> lag;
-  std::string host;
+  std::optional<std::string> host;
   std::optional<Pos> pos;
   NodeFiles::Sources sources;
   sources.primary_host = [&] { return host; };
@@ -187,6 +187,8 @@ TEST(NodeFiles, MatchLiteFsFormat) {
   sources.position = [&](const std::string& name) { return name == "a.db" ? pos : std::nullopt; };
   NodeFiles files(std::move(sources));
   EXPECT_EQ(files.primary(), "");
+  host = "";
+  EXPECT_EQ(files.primary(), "\n");
   host = "alpha";
   EXPECT_EQ(files.primary(), "alpha\n");
   EXPECT_EQ(files.lag(), "+2147483647\n");
