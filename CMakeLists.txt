@@ -13,6 +13,7 @@ include(Library)
 foreach(folder base net proto storage fuse replication cluster backup server)
   add_subdirectory(${folder})
 endforeach()
+include(Packaging)
 
 if(SLUICE_BUILD_TESTS)
   enable_testing()
