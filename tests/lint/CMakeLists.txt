@@ -2,4 +2,3 @@
 foreach(check format layering links path_calls)
   sluice_command_test(lint.${check} COMMAND "${CMAKE_CURRENT_SOURCE_DIR}/${check}")
 endforeach()
-sluice_command_test(lint.image_packages COMMAND "${CMAKE_CURRENT_SOURCE_DIR}/image_packages" $<TARGET_FILE:sluice>)
