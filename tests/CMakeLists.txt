@@ -12,7 +12,7 @@ else()
     list(APPEND groups unit/storage unit/database unit/sqlite fuzz)
   endif()
   if(NOT SLUICE_SANITIZE)
-    list(APPEND groups lint unit/golden integration/mount compat bench
+    list(APPEND groups lint unit/golden integration/mount compat deploy bench
          fault/cluster_torture fault/crash_points fault/differential fault/model fault/powerloss fault/sim fault/torture)
   endif()
 endif()

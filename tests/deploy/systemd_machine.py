@@ -1,0 +1,66 @@
+"""Boots a minimal Debian with systemd-nspawn."""
+
+import os
+import subprocess
+import tempfile
+from pathlib import Path
+
+from containers import MIRROR, package
+from nodes import wait_until
+from shell import SCRATCH, attempt, run
+
+BOOT = """
+echo $$ >{group}/cgroup.procs
+exec unshare --cgroup --mount --pid --mount-proc --kill-child sh -ec '
+  umount --recursive /sys/fs/cgroup
+  mount -t cgroup2 none /sys/fs/cgroup
+  mount -t tmpfs tmpfs /run
+  export LD_LIBRARY_PATH=$(echo {root}/usr/lib/*-linux-gnu*/systemd)
+  exec {root}/usr/bin/systemd-nspawn --directory {root} --machine node --boot --register=no --keep-unit --private-network \
+    --console=pipe --link-journal=no --bind /dev/fuse --bind {directory}/data:/var/lib/sluice \
+    --bind-ro {mirror}:/mirror --bind-ro {package}:/root/{package.name}'
+"""
+
+
+def children(pid):
+    return attempt(f"pgrep --parent {pid}")[1].split()
+
+
+class SystemdMachine:
+    """The package is in /root. The data directory is outside the overlay file system, for FUSE passthrough."""
+
+    def __init__(self):
+        self.directory = Path(tempfile.mkdtemp(dir=SCRATCH))
+        self.group = self.process = self.prefix = None
+
+    def boot(self):
+        root = run("podman mount $(podman create systemd true)")
+        run("mkdir data cgroups; mount -t cgroup2 none cgroups", cwd=self.directory)
+        own_group = Path("/proc/self/cgroup").read_text().split("0::/")[1].strip()
+        self.group = tempfile.mkdtemp(prefix="sluice-", dir=self.directory / "cgroups" / own_group)
+        os.chmod(self.group, 0o755)
+        script = BOOT.format(group=self.group, root=root, directory=self.directory, mirror=MIRROR, package=package())
+        log = self.directory / "console"
+        with open(log, "wb") as console:
+            self.process = subprocess.Popen(["sh", "-ec", script], stdin=subprocess.DEVNULL, stdout=console, stderr=console)
+
+        def booted():
+            for init in (pid for nspawn in children(self.process.pid) for pid in children(nspawn)):
+                self.prefix = ["nsenter", "--all", "--target", init, "env", "--ignore-environment", "--chdir=/root",
+                               "PATH=/usr/sbin:/usr/bin", "DEBIAN_FRONTEND=noninteractive"]
+                if attempt("systemctl is-system-running", prefix=self.prefix)[1] in ("running", "degraded"):
+                    return True
+            return False
+
+        wait_until(booted, 60, lambda: f"systemd boots:\n{log.read_text()}", interval=0.2)
+
+    def run(self, script):
+        return run(script, prefix=self.prefix)
+
+    def close(self):
+        if self.process:
+            self.process.kill()
+            self.process.wait(30)
+        if self.group:
+            wait_until(lambda: "populated 0" in Path(self.group, "cgroup.events").read_text(), 60, "the machine's processes end")
+            run(f"find {self.group} -depth -type d -delete")

@@ -1,0 +1,117 @@
+"""The package's unit under real systemd, as docs/guides/systemd.md sets it up."""
+
+import json
+import unittest
+
+from containers import use_podman
+from nodes import wait_until
+from shell import attempt, code_blocks
+from systemd_machine import SystemdMachine
+
+# The application commits on one connection, logs each commit, and fails at its first error.
+APPLICATION = """
+cat >/usr/local/bin/my-app <<'END'
+#!/bin/sh
+while sleep 0.05; do echo 'INSERT INTO posts VALUES(1); SELECT last_insert_rowid();' || exit; done |
+  stdbuf -oL sqlite3 -bail -cmd '.timeout 10000' /srv/databases/app.db
+END
+chmod 755 /usr/local/bin/my-app
+cat >/etc/systemd/system/my-app.service <<END
+[Service]
+User=www-data
+ExecStart=/usr/local/bin/my-app
+StandardOutput=append:/var/log/commits
+StandardError=journal
+END
+touch /var/log/commits
+"""
+
+
+def setUpModule():
+    use_podman()
+
+
+class Systemd(unittest.TestCase):
+    def setUp(self):
+        self.machine = SystemdMachine()
+        self.addCleanup(self.machine.close)
+        self.machine.boot()
+        self.sh = self.machine.run
+        self.follow("Install")
+        self.sh(APPLICATION)
+        self.follow("Start the application after the mount")
+        self.wait_for_commits()
+
+    def follow(self, heading):
+        for block in code_blocks("systemd.md", heading):
+            self.sh(block)
+
+    def journal(self):
+        return self.sh("journalctl --no-pager --lines 60 --unit sluice --unit my-app")
+
+    def wait_for_commits(self):
+        """Waits for three more commits, and checks that the database has every commit so far."""
+        def commits():
+            return self.sh("cat /var/log/commits").split()
+        before = len(commits())
+        wait_until(lambda: len(commits()) >= before + 3, 30, lambda: f"the application commits:\n{self.journal()}", interval=0.1)
+        acknowledged = commits()
+        self.assertEqual(len(set(acknowledged)), len(acknowledged), "a row ID was used twice")
+        stored = self.sh("sqlite3 -cmd '.timeout 10000' /srv/databases/app.db 'SELECT rowid FROM posts'").split()
+        self.assertLessEqual(set(acknowledged), set(stored))
+
+    def main_pid(self, unit):
+        return self.sh(f"systemctl show --property MainPID --value {unit}")
+
+    def worker(self):
+        def ask():
+            code, output = attempt("sluice status --json", prefix=self.machine.prefix)
+            return code == 0 and json.loads(output)["process"]
+        return wait_until(ask, 30, lambda: f"the node answers:\n{self.journal()}", interval=0.1)
+
+    def check_connection_survives_crash_and_upgrade(self):
+        application = self.main_pid("my-app")
+        self.sh(f"kill -KILL {self.worker()}")
+        self.wait_for_commits()
+
+        old_binary = self.sh("stat --format %i /usr/bin/sluice")
+        self.follow("Upgrade")
+        self.assertNotEqual(self.sh("stat --format %i /usr/bin/sluice"), old_binary)
+        self.assertEqual(self.sh(f"readlink /proc/{self.worker()}/exe"), "/usr/bin/sluice")  # without " (deleted)"
+        self.wait_for_commits()
+
+        self.sh("systemctl reload sluice")
+        self.wait_for_commits()
+        self.assertEqual(self.main_pid("my-app"), application)
+
+    def check_removal(self):
+        self.follow("Remove")
+        self.assertNotIn("/srv/databases", self.sh("cat /proc/mounts"))
+        self.assertNotIn("sluice", self.sh("cat /proc/[0-9]*/comm || true").split())
+        self.assertEqual(self.sh("sqlite3 /var/lib/sluice/fs/app.db 'PRAGMA integrity_check'"), "ok")
+
+    def test_with_the_supervisor(self):
+        self.check_connection_survives_crash_and_upgrade()
+
+        application = self.main_pid("my-app")
+        self.sh("systemctl restart sluice")
+        self.wait_for_commits()
+        self.assertNotEqual(self.main_pid("my-app"), application)
+
+        # systemd replaces a killed supervisor, which leaves a dead mount.
+        application = self.main_pid("my-app")
+        self.sh("systemctl kill --signal KILL sluice")
+        wait_until(lambda: self.main_pid("my-app") not in (application, "0"), 60, self.journal, interval=0.1)
+        self.wait_for_commits()
+        self.check_removal()
+
+    def test_with_the_descriptor_store(self):
+        self.follow("Let systemd keep the mount")
+        self.wait_for_commits()
+        self.assertEqual(str(self.worker()), self.main_pid("sluice"))
+        self.assertNotEqual(self.sh("systemctl show --property NFileDescriptorStore --value sluice"), "0")
+        self.check_connection_survives_crash_and_upgrade()
+
+        self.sh("systemctl restart sluice my-app")
+        self.wait_for_commits()
+        self.check_removal()
