@@ -60,7 +60,7 @@ lease:
   # key-file: /etc/sluice/store.key
   # etcd: {endpoints: "http://etcd-1:2379,http://etcd-2:2379", user: sluice, password-file: /etc/sluice/etcd-password}
   # consul: {url: "http://127.0.0.1:8500"}
-  # kubernetes: {namespace: default, primary-service: sluice-primary} # deploy/kubernetes
+  # kubernetes: {namespace: default, primary-service: sluice-primary} # deploy/helm/sluice
   # s3: {bucket: my-bucket, region: eu-central-1, endpoint: "https://s3.example.com"} # keys: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY
 
 backup:

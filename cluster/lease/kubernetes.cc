@@ -204,7 +204,7 @@ class KubernetesStore final : public DocumentStore {
       return make_error(Errc::unavailable, std::move(message));  // the token may be rotated soon
     }
     if (status == 403)
-      message += "; this node needs a role that may " + verb + " Leases (see deploy/kubernetes)";
+      message += "; this node needs a role that may " + verb + " Leases (see deploy/helm/sluice)";
     return make_error(Errc::invalid_argument, std::move(message));
   }
 

@@ -1,4 +1,4 @@
-// Kubernetes lease store: a coordination.k8s.io/v1 Lease. deploy/kubernetes defines the required role.
+// Kubernetes lease store: a coordination.k8s.io/v1 Lease. deploy/helm/sluice defines the required role.
 //
 //   kubectl get lease sluice            the primary
 //   kubectl get lease sluice -o yaml    acquisition time, last renewal, epoch (leaseTransitions)

@@ -1,0 +1,25 @@
+{{- define "sluice.labels" -}}
+app.kubernetes.io/name: sluice
+app.kubernetes.io/instance: {{ .Release.Name }}
+{{- end }}
+
+{{/* A node's DNS name is its pod's name in this domain. */}}
+{{- define "sluice.domain" -}}
+{{ .Release.Name }}-nodes.{{ .Release.Namespace }}.svc
+{{- end }}
+
+{{- define "sluice.scheme" -}}
+{{ if .Values.tls.secretName }}https{{ else }}http{{ end }}
+{{- end }}
+
+{{/* The nodes' URLs, separated by commas. */}}
+{{- define "sluice.members" -}}
+{{- range $i := until (int .Values.replicas) -}}
+{{ if $i }},{{ end }}{{ include "sluice.scheme" $ }}://{{ $.Release.Name }}-{{ $i }}.{{ include "sluice.domain" $ }}:20202
+{{- end }}
+{{- end }}
+
+{{/* The pod's port for the application's clients. */}}
+{{- define "sluice.clientPort" -}}
+{{ ternary .Values.proxy.port .Values.app.port .Values.proxy.enabled }}
+{{- end }}

@@ -1,0 +1,137 @@
+{{/*
+A killed node leaves a dead mount, and the kubelet cannot delete a pod whose volume contains one. This container starts
+before the node and stops after it, so it can always remove the mount.
+*/}}
+{{- define "sluice.unmounter" -}}
+name: unmounter
+image: {{ .Values.sluice.image | quote }}
+imagePullPolicy: {{ .Values.sluice.imagePullPolicy }}
+restartPolicy: Always
+command:
+  - sh
+  - -c
+  - |
+    trap 'umount --lazy --no-canonicalize /sluice/databases 2>/dev/null; exit 0' TERM
+    sleep infinity &
+    wait
+securityContext: {privileged: true}
+resources:
+  requests: {cpu: 1m, memory: 8Mi}
+volumeMounts:
+  - {name: mount, mountPath: /sluice, mountPropagation: Bidirectional}
+{{- end }}
+
+{{- define "sluice.node" -}}
+name: sluice
+image: {{ .Values.sluice.image | quote }}
+imagePullPolicy: {{ .Values.sluice.imagePullPolicy }}
+restartPolicy: Always
+command:
+  - sh
+  - -ec
+  # After a restart of this container, the application's open files belong to a dead mount. The delay lets the
+  # application's liveness probe fail, so that the kubelet restarts the application too.
+  - |
+    if ! mkdir /sluice/databases 2>/dev/null; then
+      echo "waiting 15 s for the kubelet to restart the application"
+      trap 'exit 0' TERM
+      sleep 15 &
+      wait
+    fi
+    exec sluice mount "$@" /sluice/databases
+  - sh
+args:
+  - --data=/var/lib/sluice/data
+  - --owner={{ int .Values.app.user }}:{{ int .Values.app.group }}
+  - --listen=:20202
+  - --hostname=$(POD_NAME).{{ include "sluice.domain" . }}
+  - --advertise-url=$(NODE_URL)
+  - --members={{ include "sluice.members" . }}
+  - --lease=kubernetes
+  - --lease-key={{ .Release.Name }}
+  - --lease-ttl={{ .Values.lease.ttl }}
+  - --sync={{ .Values.sync }}
+  - --sync-members={{ .Values.replicas }}
+  - --replica-writes=wait
+  - --hot-restart={{ .Values.hotRestart }}
+  - --token-file=$(SLUICE_TOKEN_FILE)
+  {{- if .Values.primaryService.enabled }}
+  - --kubernetes-primary-service={{ .Release.Name }}-primary
+  {{- end }}
+  {{- if .Values.tls.secretName }}
+  - --tls-ca=$(SLUICE_TLS_CA)
+  - --tls-cert=$(SLUICE_TLS_CERT)
+  - --tls-key=$(SLUICE_TLS_KEY)
+  {{- end }}
+  {{- with .Values.backup.url }}
+  - {{ print "--backup=" . | quote }}
+  {{- end }}
+  {{- if .Values.proxy.enabled }}
+  - --proxy-listen=:{{ .Values.proxy.port }}
+  - --proxy-target=127.0.0.1:{{ .Values.app.port }}
+  {{- range .Values.proxy.passthrough }}
+  - {{ print "--proxy-passthrough=" . | quote }}
+  {{- end }}
+  {{- range .Values.proxy.alwaysForward }}
+  - {{ print "--proxy-always-forward=" . | quote }}
+  {{- end }}
+  {{- end }}
+  {{- range .Values.sluice.extraArgs }}
+  - {{ quote . }}
+  {{- end }}
+env:
+  - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+  - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
+  - {name: NODE_URL, value: "{{ include "sluice.scheme" . }}://$(POD_NAME).{{ include "sluice.domain" . }}:20202"}
+  # The commands that `kubectl exec` runs read these too.
+  - {name: SLUICE_TOKEN_FILE, value: /run/secrets/token/token}
+  {{- if .Values.tls.secretName }}
+  - {name: SLUICE_URL, value: $(NODE_URL)}
+  - {name: SLUICE_TLS_CA, value: /run/secrets/tls/ca.crt}
+  - {name: SLUICE_TLS_CERT, value: /run/secrets/tls/tls.crt}
+  - {name: SLUICE_TLS_KEY, value: /run/secrets/tls/tls.key}
+  {{- end }}
+{{- with .Values.backup.secretName }}
+envFrom:
+  - secretRef: {name: {{ quote . }}}
+{{- end }}
+# Bidirectional mount propagation requires a privileged container.
+securityContext: {privileged: true}
+resources: {{ toJson .Values.sluice.resources }}
+ports:
+  - {name: sluice, containerPort: 20202}
+# The application starts once the node has caught up or restored its backup, which may take hours.
+startupProbe:
+  httpGet: {path: /v1/ready, port: 20202}
+  periodSeconds: 1
+  timeoutSeconds: 2
+  failureThreshold: 86400
+livenessProbe:
+  httpGet: {path: /v1/health, port: 20202}
+  timeoutSeconds: 5
+  failureThreshold: 6
+readinessProbe:
+  httpGet: {path: /v1/ready, port: 20202}
+  periodSeconds: 2
+  timeoutSeconds: 2
+lifecycle:
+  # The kubelet stops the application before this container, so a primary hands over here, while writes can still finish.
+  preStop:
+    exec:
+      command:
+        - sh
+        - -c
+        - |
+          for url in {{ include "sluice.members" . | replace "," " " }}; do
+            [ ! -e /sluice/databases/.primary ] || break
+            [ "$url" = "$NODE_URL" ] || ! timeout 10 sluice promote "$url" || break
+          done
+volumeMounts:
+  - {name: mount, mountPath: /sluice, mountPropagation: Bidirectional}
+  - {name: data, mountPath: /var/lib/sluice}
+  - {name: token, mountPath: /run/secrets/token, readOnly: true}
+  - {name: service-account, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
+  {{- if .Values.tls.secretName }}
+  - {name: tls, mountPath: /run/secrets/tls, readOnly: true}
+  {{- end }}
+{{- end }}

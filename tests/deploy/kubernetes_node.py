@@ -1,0 +1,116 @@
+"""Starts a Kubernetes cluster with one node in the sandbox: control plane, containerd, kubelet, kube-proxy and CoreDNS."""
+
+import json
+import os
+from pathlib import Path
+
+from nodes import wait_until
+from shell import PROGRAMS, attempt, run, start_daemon, succeeds
+
+ADDRESS = "10.99.0.1"
+STATE = Path("/var/lib/cluster")
+KUBECONFIG = STATE / "kubeconfig"
+CONTAINERD = "/run/containerd/containerd.sock"
+
+# The node creates no cgroups and must not change settings of the whole machine.
+PREPARE = f"""
+hostname node
+for group in $(findmnt --noheadings --list --output TARGET --types cgroup,cgroup2); do mount -o remount,bind,ro "$group"; done
+for name in vm/overcommit_memory vm/panic_on_oom kernel/panic kernel/panic_on_oops kernel/keys/root_maxkeys kernel/keys/root_maxbytes; do
+  cat /proc/sys/$name >${{name##*/}}
+  mount --bind ${{name##*/}} /proc/sys/$name
+done
+mount --make-rshared /
+ip link add pods address 02:00:00:00:00:01 type bridge
+ip address add {ADDRESS}/24 dev pods
+ip link set pods up
+ip route add default dev pods
+openssl genrsa -out accounts.key 2048
+echo admin-token,admin,1,system:masters >tokens.csv
+printf '#!/bin/sh\\nexec crun --cgroup-manager=disabled "$@"\\n' >runtime
+chmod +x runtime
+"""
+
+FILES = {
+    "kubeconfig": {
+        "apiVersion": "v1", "kind": "Config", "current-context": "test",
+        "clusters": [{"name": "test", "cluster": {"server": f"https://{ADDRESS}:6443",
+                                                  "certificate-authority": f"{STATE}/certs/apiserver.crt"}}],
+        "users": [{"name": "test", "user": {"token": "admin-token"}}],
+        "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}]},
+    "cni/pods.conflist": {
+        "cniVersion": "1.0.0", "name": "pods",
+        "plugins": [{"type": "bridge", "bridge": "pods", "isDefaultGateway": True, "hairpinMode": True,
+                     "ipam": {"type": "host-local", "subnet": "10.99.0.0/24"}}]},
+    "kubelet.json": {
+        "apiVersion": "kubelet.config.k8s.io/v1beta1", "kind": "KubeletConfiguration",
+        "containerRuntimeEndpoint": f"unix://{CONTAINERD}", "volumePluginDir": f"{STATE}/plugins",
+        "authentication": {"anonymous": {"enabled": True}, "webhook": {"enabled": False}}, "authorization": {"mode": "AlwaysAllow"},
+        "cgroupsPerQOS": False, "enforceNodeAllocatable": [], "failSwapOn": False, "oomScoreAdj": 0, "makeIPTablesUtilChains": False,
+        "imageGCHighThresholdPercent": 100, "localStorageCapacityIsolation": False,
+        "evictionHard": {"memory.available": "0%", "nodefs.available": "0%", "imagefs.available": "0%"},
+        "resolvConf": "", "clusterDNS": [ADDRESS], "clusterDomain": "cluster.local"},
+    "containerd.toml": f"""
+version = 2
+disabled_plugins = ["io.containerd.internal.v1.opt"]
+[plugins."io.containerd.grpc.v1.cri"]
+disable_cgroup = true
+disable_apparmor = true
+restrict_oom_score_adj = true
+sandbox_image = "docker.io/library/pause:latest"
+cni = {{bin_dir = "/usr/lib/cni", conf_dir = "{STATE}/cni"}}
+[plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc]
+runtime_type = "io.containerd.runc.v2"
+options = {{BinaryName = "{STATE}/runtime"}}
+""",
+    "Corefile": f"cluster.local {{\n bind {ADDRESS}\n kubernetes {{\n kubeconfig {KUBECONFIG} test\n }}\n}}\n",
+}
+
+
+def start_control_plane():
+    start_daemon("etcd", "etcd", "--data-dir", "/run/etcd")
+    start_daemon("kube-apiserver", "kube-apiserver", "--etcd-servers=http://127.0.0.1:2379", f"--cert-dir={STATE}/certs",
+                 f"--advertise-address={ADDRESS}", "--allow-privileged", "--authorization-mode=RBAC",
+                 f"--token-auth-file={STATE}/tokens.csv", f"--service-account-key-file={STATE}/accounts.key",
+                 f"--service-account-signing-key-file={STATE}/accounts.key", "--service-account-issuer=https://kubernetes.default.svc",
+                 "--service-cluster-ip-range=10.96.0.0/24", "--kubelet-preferred-address-types=InternalIP")
+    wait_for("kubectl get --raw /readyz", "kube-apiserver")
+    options = [f"--kubeconfig={KUBECONFIG}", "--leader-elect=false", "--secure-port=0"]
+    start_daemon("kube-scheduler", "kube-scheduler", *options)
+    start_daemon("kube-controller-manager", "kube-controller-manager", *options, f"--root-ca-file={STATE}/certs/apiserver.crt",
+                 f"--service-account-private-key-file={STATE}/accounts.key", f"--flex-volume-plugin-dir={STATE}/plugins")
+
+
+def wait_for(command, daemon):
+    wait_until(lambda: succeeds(command), 120, lambda: f"{command}\n{attempt(f'tail -n 20 /var/log/{daemon}.log')[1]}", interval=0.5)
+
+
+def start(images, volumes):
+    """Starts the cluster with Podman's `images` and a number of empty volumes. `kubectl` and `helm` then work."""
+    programs = [f"{PROGRAMS}/{name}/bin" for name in ("kubernetes-server", "kubernetes-client", "kubernetes-helm", "coredns")]
+    os.environ.update(PATH=":".join([*programs, os.environ["PATH"]]), KUBECONFIG=str(KUBECONFIG))
+    for name, content in FILES.items():
+        (STATE / name).parent.mkdir(parents=True, exist_ok=True)
+        (STATE / name).write_text(content if isinstance(content, str) else json.dumps(content))
+    run(PREPARE, cwd=STATE)
+
+    start_daemon("containerd", "containerd", "--config", STATE / "containerd.toml")
+    start_control_plane()
+    wait_for("ctr version", "containerd")
+    run("""tar --create --dereference --directory /usr/bin catatonit |
+           podman import --change 'ENTRYPOINT ["/catatonit", "-P"]' - pause""")
+    for image in "pause", *images:
+        run(f"podman push --quiet {image} docker-archive:/var/tmp/{image}.tar:docker.io/library/{image}:latest\n"
+            f"ctr --namespace k8s.io images import /var/tmp/{image}.tar; rm /var/tmp/{image}.tar")
+    start_daemon("kubelet", "kubelet", f"--config={STATE}/kubelet.json", f"--kubeconfig={KUBECONFIG}", f"--node-ip={ADDRESS}")
+    start_daemon("kube-proxy", "kube-proxy", f"--kubeconfig={KUBECONFIG}", "--oom-score-adj=0", "--conntrack-max-per-core=0",
+                 "--conntrack-tcp-timeout-established=0", "--conntrack-tcp-timeout-close-wait=0")
+    start_daemon("coredns", "coredns", "-conf", STATE / "Corefile")
+
+    items = [{"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": f"volume-{number}"},
+              "spec": {"capacity": {"storage": "10Gi"}, "accessModes": ["ReadWriteOnce"],
+                       "hostPath": {"path": f"{STATE}/volumes/{number}", "type": "DirectoryOrCreate"}}} for number in range(volumes)]
+    (STATE / "volumes.json").write_text(json.dumps({"apiVersion": "v1", "kind": "List", "items": items}))
+    run(f"kubectl create --filename {STATE}/volumes.json")
+    wait_for("kubectl wait --for=condition=Ready --timeout=5s node/node", "kubelet")
+    wait_for("curl --insecure --max-time 2 https://10.96.0.1/", "kube-proxy")
