@@ -187,6 +187,10 @@ const MessageHead& MessageParser::head() const {
 Result<std::size_t> MessageParser::parse_body(std::string_view input, Encoding encoding, std::string& out) {
   impl_->parsed.out = &out;
   impl_->parsed.encoding = encoding;
+  // Beast 1.81 fails an assertion if an empty chunked body arrives in very short pieces.
+  constexpr std::string_view kEmptyBody = "0\r\n\r\n";
+  if (head().chunked && body_bytes() == 0 && input.starts_with('0') && input.size() < kEmptyBody.size())
+    return std::size_t{0};
   return impl_->visit([input](auto& parser) -> Result<std::size_t> {
     std::size_t used = 0;
     beast::error_code error;
