@@ -77,7 +77,7 @@ class S3Store final : public DocumentStore {
   Result<void> check_new(MonotonicTime deadline) {
     bool is_there = false;
     for (int probe = 0; probe < kProbes; ++probe) {
-      TRY_ASSIGN(const net::HttpResponse response, put("probe", random_nonce(), if_version(""), deadline));
+      TRY_ASSIGN(const net::HttpResponse response, put_probe(if_version(""), deadline));
       if (response.status == 412) return {};
       if (response.status == 501) return cannot("does not support If-None-Match");
       if (response.status != 200 && response.status != 409) return refusal(response);
@@ -91,7 +91,7 @@ class S3Store final : public DocumentStore {
   Result<void> check_other(MonotonicTime deadline) {
     for (int probe = 0; probe < kProbes; ++probe) {
       TRY_ASSIGN(const net::HttpResponse response,
-                 put("probe", random_nonce(), if_version("\"00000000000000000000000000000000\""), deadline));
+                 put_probe(if_version("\"00000000000000000000000000000000\""), deadline));
       if (response.status == 412) return {};
       if (response.status == 200) return cannot("replaces an object in spite of If-Match");
       if (response.status == 501) return cannot("does not support If-Match");
@@ -107,8 +107,7 @@ class S3Store final : public DocumentStore {
       TRY_ASSIGN(const Document there, get("probe", deadline));
       if (there.version.empty()) return too_busy();  // removed just now
       if (there.version == refused) return cannot("does not recognise its own ETag in If-Match");
-      TRY_ASSIGN(const net::HttpResponse response,
-                 put("probe", random_nonce(), if_version(there.version), deadline));
+      TRY_ASSIGN(const net::HttpResponse response, put_probe(if_version(there.version), deadline));
       if (response.status == 200) return {};
       if (response.status == 412)
         refused = there.version;
@@ -134,6 +133,14 @@ class S3Store final : public DocumentStore {
     net::S3Request request{
         "PUT", prefix_ + object, {}, {{"content-type", "application/json"}, condition}, text};
     return client_->send(request, deadline);
+  }
+
+  /// MinIO closes the connection after a 412 without announcing it, which can fail the next request. A probe
+  /// may be executed twice, so it is sent again.
+  Result<net::HttpResponse> put_probe(const Condition& condition, MonotonicTime deadline) {
+    auto response = put("probe", random_nonce(), condition, deadline);
+    if (response.has_value() || response.error().code != Errc::unavailable) return response;
+    return put("probe", random_nonce(), condition, deadline);
   }
 
   Result<Document> get(const std::string& object, MonotonicTime deadline) {

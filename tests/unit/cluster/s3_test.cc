@@ -61,6 +61,15 @@ class S3Test : public ::testing::Test {
   S3LeaseOptions options_ = options_for(s3_, seconds(60));
 };
 
+TEST_F(S3Test, FirstAcquisitionSurvivesAClosedConnectionAtEveryRequest) {
+  for (int skipped = 0; skipped < 7; ++skipped) {
+    s3_.remove_all();
+    s3_.server().set_fault(testing::HttpFault::lose_answer, 1, skipped);
+    const auto lease = acquire();
+    EXPECT_TRUE(lease.has_value()) << skipped << ": " << lease.error().message;
+  }
+}
+
 TEST_F(S3Test, RefusesAStoreWithoutConditionalWrites) {
   for (const Conditions conditions :
        {Conditions::none, Conditions::only_new, Conditions::no_match, Conditions::refused}) {
