@@ -44,11 +44,19 @@ void Follower::follow(const PrimaryInfo& primary) {
 std::optional<MonotonicTime> Follower::schedule_candidacy() {
   if (!ctx_.options.candidate && !ctx_.forced())
     return blocked(ElectionState::waiting, "the cluster has no primary, and this node is not a candidate");
-  if (!ctx_.static_lease && !acquire_at_) {
+  if (!ctx_.static_lease && (!acquire_at_ || ctx_.now() >= *acquire_at_)) {
+    const NodeId preferred_before = ctx_.membership.record().preferred;
     if (const Result<void> loaded = ctx_.membership.read(); loaded.has_error()) {
       ctx_.back_off(loaded.error(), ElectionState::waiting, epoch());
+      reset_timer();
       return ctx_.retry_at;
     }
+    // Another node may have led and begun a handoff between two polls of the store. The delay then starts
+    // again, so that the target of that handoff acquires the lease first.
+    const NodeId preferred = ctx_.membership.record().preferred;
+    if (preferred != preferred_before && preferred != NodeId(0)) reset_timer();
+  }
+  if (!ctx_.static_lease && !acquire_at_) {
     const Record& record = ctx_.membership.record();
     const bool preferred = record.preferred == ctx_.node_id() && ctx_.failures == 0;
     const Duration delay = preferred || ctx_.forced() ? Duration::zero() : candidacy_delay(record);

@@ -73,9 +73,15 @@ void Leader::update_record() {
   record.preferred = NodeId(0);  // left by a failed handoff
   update_members(record);
   if (encode_record(record) == encode_record(ctx_.membership.record())) return;
-  if (ctx_.membership.write(record).has_value()) return ctx_.publish(ElectionState::leading, epoch_);
-  // The response was lost, or another node has changed the record.
-  if (ctx_.membership.read().has_value() && ctx_.membership.record().epoch > epoch_) supersede();
+  if (write_record(record).has_value()) ctx_.publish(ElectionState::leading, epoch_);
+}
+
+Result<void> Leader::write_record(const Record& record) {
+  Result<void> written = ctx_.membership.write(record);
+  // The response was lost, or another node has changed the record. Further writes need its new version.
+  if (written.has_error() && ctx_.membership.read().has_value() && ctx_.membership.record().epoch > epoch_)
+    supersede();
+  return written;
 }
 
 // A node with a member's id at a new URL has moved or is a clone. It may take the member's place if the
@@ -142,7 +148,7 @@ Result<void> Leader::prepare_handoff(const std::string& node) {
   TRY_ASSIGN(const Member next, find_successor(node));
   Record record = ctx_.membership.record();
   record.preferred = next.id;
-  TRY(ctx_.membership.write(record));
+  TRY(write_record(record));
 
   LOG_INFO("handing over to {}", next.hostname.empty() ? next.url : next.hostname);
   const MonotonicTime deadline = std::min(ctx_.keeper.ends(), ctx_.after(ctx_.options.handoff_timeout));
@@ -178,7 +184,7 @@ Result<void> Leader::forget(const std::string& node) {
   if (up_to_date < needed)
     return make_error(Errc::busy, fmt::format("{} members besides {} are up to date, but commits need {}",
                                               up_to_date, node, needed));
-  TRY(ctx_.membership.write(record));
+  TRY(write_record(record));
   in_sync_until_.erase(removed.id);
   LOG_INFO("removed member {} ({}) from the cluster", removed.hostname, removed.url);
   ctx_.publish(ElectionState::leading, epoch_);

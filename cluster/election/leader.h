@@ -30,6 +30,7 @@ class Leader {
   NextStep load_record();
   bool quorum_lost();
   void update_record();
+  Result<void> write_record(const Record& record);
   void update_members(Record& record);
   bool may_move(const Member& seen, const std::vector<Member>& connected) const;
   Result<Member> find_successor(const std::string& node) const;

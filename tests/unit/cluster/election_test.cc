@@ -280,6 +280,47 @@ TEST(Election, RemovedMemberNoLongerBlocksElections) {
   }
 }
 
+Result<void> hand_over(World& world, std::size_t from, std::size_t to) {
+  std::optional<Result<void>> handed;
+  const auto caller = world.simulation().machine(from).start("api", [&] {
+    handed = world.election(from).hand_over("node" + std::to_string(to), MonotonicTime::max());
+  });
+  EXPECT_TRUE(world.wait(20s, [&] { return handed.has_value(); }));
+  return *handed;
+}
+
+TEST(Election, HandoffWorksAgainAfterAFailedWriteOfTheRecord) {
+  World world(3, {});
+  ASSERT_TRUE(world.wait(30s, [&] { return world.settled(); }));
+  world.simulation().sleep(5s);
+  const std::size_t old = *world.primary();
+  world.touch_record();
+  EXPECT_FALSE(hand_over(world, old, (old + 1) % 3));
+  EXPECT_TRUE(hand_over(world, old, (old + 1) % 3));
+}
+
+TEST(Election, NodeThatMissedAPrimaryRespectsTheNextHandoff) {
+  World world(4, {});
+  ASSERT_TRUE(world.wait(30s, [&] { return world.settled(); }));
+  world.simulation().sleep(3s);
+  const std::size_t first = *world.primary();
+  const std::size_t second = (first + 1) % 3;
+  const std::size_t third = (first + 2) % 3;
+  world.freeze_watch(second, true);
+  ASSERT_TRUE(hand_over(world, first, second));
+  world.simulation().sleep(1s);  // the third node sees the free lease and starts its timer
+  world.freeze_watch(third, true);
+  world.freeze_watch(second, false);
+  ASSERT_TRUE(world.wait_for_primary(500ms)) << world.describe();
+  world.simulation().sleep(200ms);
+  world.freeze_watch(first, true);
+  ASSERT_TRUE(hand_over(world, second, first));
+  world.simulation().sleep(1500ms);  // that timer ends
+  world.freeze_watch(first, false);
+  ASSERT_TRUE(world.wait_for_primary(10s)) << world.describe();
+  EXPECT_EQ(*world.primary(), first);
+}
+
 TEST(Election, PrimaryHandsOffAtShutdown) {
   World world(9, {});
   ASSERT_TRUE(world.wait(30s, [&] { return world.settled(); }));

@@ -57,6 +57,10 @@ class World {
   /// Simulates a hot restart. The new process keeps the clients and the lease.
   void hot_restart(std::size_t node);
   void cut_off(std::size_t node, bool from_store, bool from_nodes);
+  /// Keeps the node from noticing changes of the lease, as between two polls.
+  void freeze_watch(std::size_t node, bool frozen) { nodes_[node]->watch_frozen = frozen; }
+  /// Changes the record's version, as a write does whose answer is lost.
+  void touch_record() { ++store_.version; }
   void store_hangs(bool hangs) { store_.hangs = hangs; }
   void lose_answers(unsigned percent) { store_.lost_percent = percent; }
   /// Runs one transaction on `node`. Returns false if it is refused.
@@ -98,6 +102,7 @@ class World {
     bool dead = true;
     bool without_store = false;
     bool without_nodes = false;
+    bool watch_frozen = false;
     int calls = 0;  ///< calls from other nodes in progress
   };
   struct Lease {

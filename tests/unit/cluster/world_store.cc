@@ -109,6 +109,10 @@ Result<std::optional<PrimaryInfo>> World::Store::await_change(const std::optiona
                                                               MonotonicTime deadline) {
   for (;;) {
     if (cancelled_) return make_error(Errc::cancelled, "cancelled");
+    if (world_.nodes_[node_]->watch_frozen) {
+      changed_->wait_until(now() + 10ms);
+      continue;
+    }
     if (connected() && (present() != known || now() >= deadline)) return present();
     if (now() >= deadline) return make_error(Errc::deadline, "no answer from the lease store");
     // The store sends no notification when the lease expires.
