@@ -206,13 +206,15 @@ class Election::Machine {
     ctx_.publish(state, Epoch(0));
   }
 
-  // The "lease-store" thread: wakes the election thread when the primary changes.
+  // The "lease-store" thread: wakes the election thread when the primary changes. A store that hangs looks
+  // like a quiet one to a watch, so every watch without a change is followed by a read.
   void watch_store() {
-    constexpr Duration kStoreWatchTimeout = std::chrono::seconds(30);
-    while (!ctx_.jobs.stopping()) {
+    constexpr Duration kStoreWatchTimeout = std::chrono::seconds(4);
+    for (bool watches = false; !ctx_.jobs.stopping();) {
       const StatusBoard::Observation last = ctx_.status.observation();
-      const auto primary = last.known ? ctx_.leaser.await_change(last.primary, ctx_.after(kStoreWatchTimeout))
-                                      : ctx_.leaser.primary(ctx_.after(ctx_.options.store_timeout));
+      const auto primary = watches ? ctx_.leaser.await_change(last.primary, ctx_.after(kStoreWatchTimeout))
+                                   : ctx_.leaser.primary(ctx_.after(ctx_.options.store_timeout));
+      watches = primary.has_value() && (!watches || *primary != last.primary);
       if (primary.has_error()) {
         if (primary.error().code == Errc::cancelled) return;
         ctx_.status.update([&](ElectionStatus& s) {

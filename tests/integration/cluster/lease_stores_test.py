@@ -4,6 +4,7 @@ import contextlib
 import json
 import os
 import shutil
+import signal
 import sqlite3
 import subprocess
 import time
@@ -70,7 +71,10 @@ class EveryStore:
     def test_handoffs_in_a_row_and_failover(self):
         nodes = self.cluster()
         for turn in range(1, 10):
-            self.sluice("promote", "--url", nodes[turn % 3].url)
+            try:
+                self.sluice("promote", "--url", nodes[turn % 3].url, seconds=90)
+            except AssertionError as error:
+                self.fail("\n".join([str(error), *(node.log_tail(40) for node in nodes)]))
         for node in nodes[1:]:
             wait_same_position(nodes[0], node, "a.db")
         wait_until(lambda: all(member["in_sync"] for member in nodes[0].status()["election"]["members"]), 60, "all are in sync")
@@ -103,6 +107,17 @@ class OnEtcd(EveryStore, StoreCase):
         super().setUp()
         self.store = self.started(Etcd(Loopback(3), self.root))
         self.flags = ["--lease", "etcd", "--etcd", self.store.url]
+
+    def test_store_that_hangs_is_reported_and_nodes_become_ready_again(self):
+        nodes = self.cluster()
+        self.store.process.send_signal(signal.SIGSTOP)
+        wait_until(lambda: not nodes[0].is_primary(), 30, "the primary steps down")
+        for node in nodes:
+            wait_until(lambda: node.status()["election"]["store_error"], 10, node.log_tail)
+            self.assertEqual(node.get("/v1/ready")[0], 200)
+        self.assertIn("the lease store is NOT available", self.sluice("status", "--url", nodes[1].url)[0])
+        self.store.process.send_signal(signal.SIGCONT)
+        wait_until(lambda: "No problems." in self.sluice("status", "--url", nodes[1].url)[0], 60, "an election", interval=0.2)
 
 
 class OnConsul(Conformance, EveryStore, StoreCase):
