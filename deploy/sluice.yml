@@ -5,6 +5,7 @@ fuse:
   dir: /srv/databases        # mount point; must be empty
   allow-other: false         # true: users other than the one that runs Sluice can use the mount
   # owner: "1000:1000"       # gives the mount's root to the application's user; implies allow-other
+  immutable-mount-point: false    # true: not even root can write there while Sluice is down; the systemd unit sets it
   io: auto                   # auto, native, plain
 
 data:
@@ -74,7 +75,7 @@ backup:
   stop-timeout: 30s          # how long a stopping node tries to upload its last commits
 
 replica:
-  ## The default is wait on a node that has the proxy and can be elected, and otherwise reject.
+  ## The default is wait on a node that can be elected, and otherwise reject.
   # writes: reject                   # a write on a replica gets SQLITE_READONLY (reject) or SQLITE_BUSY (wait)
 
 sync: async                  # a commit waits for no other node (async), a majority (quorum) or N nodes
@@ -85,7 +86,7 @@ sync-databases: ""           # per-database overrides: "cache/*=async,payments.d
 skip-sync: false             # true: start the application before a replica has caught up
 unmount-wait: 5s
 exit-on-error: true           # false: after a failed start, wait for a stop signal
-hot-restart: false           # true: a supervisor keeps the mount across crashes and upgrades;
+hot-restart: auto            # true: a supervisor keeps the mount across crashes and upgrades; auto: true on Linux 6.9 or later;
                              # systemd: systemd keeps it (deploy/systemd/descriptor-store.conf)
 
 log:

@@ -454,6 +454,7 @@ Result<void> NodeImpl::mount(fuse::Observer& observer,
   options.mountpoint = config_.mountpoint;
   options.backing_dir = store_->fs_dir();
   options.allow_other = config_.allow_other || (config_.owner && config_.owner->uid != ::geteuid());
+  options.immutable_mount_point = config_.immutable_mount_point;
   options.io = io_path(config_.io);
   options.lease_can_end = config_.lease.elects();
   options.descriptors = descriptors_;

@@ -18,6 +18,7 @@
 #include "fuse/files/backing_tree.h"
 #include "fuse/files/shown_inode.h"
 #include "fuse/mount/client_locks.h"
+#include "fuse/mount/covered_directory.h"
 #include "fuse/mount/mount_point.h"
 #include "fuse/ops/operations.h"
 #include "fuse/orphans/file_holders.h"
@@ -230,7 +231,11 @@ Result<UniqueFd> MountImpl::open_device(const MountOptions& options) {
   }
   // I9: wait until the kernel's cached data about the databases of an earlier mount has expired.
   std::this_thread::sleep_until(options.alone_since + kOrphansForget);
-  TRY_ASSIGN(UniqueFd device, mount_fuse(mountpoint_, options.allow_other));
+  TRY_ASSIGN(const CoveredDirectory covered, CoveredDirectory::open(mountpoint_));
+  TRY_ASSIGN(UniqueFd device, covered.mount(options.allow_other));
+  if (const Result<void> done = covered.protect(options.immutable_mount_point); done.has_error())
+    LOG_WARN("applications may create files in the mount point while Sluice is down: {}",
+             done.error().message);
   {
     MutexLock lock(stop_mutex_);
     mounted_ = true;

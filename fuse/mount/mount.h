@@ -25,6 +25,7 @@ struct MountOptions {
   std::string mountpoint;  ///< existing, empty directory
   std::string backing_dir;
   bool allow_other = false;
+  bool immutable_mount_point = false;  ///< see CoveredDirectory::protect()
   IoPath io = IoPath::native;
   /// True if writers must stop when a lease ends (I6). Only an immutable WAL stops passthrough writes, so
   /// IoPath::automatic then also needs immutable files to choose the native path.

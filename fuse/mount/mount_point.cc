@@ -96,7 +96,10 @@ Result<void> check_empty(const std::string& path) {
     const std::string_view name = entry->d_name;
     if (name == "." || name == "..") continue;
     if (!is_leftover_side_file(path, name))
-      return bad_mount_point(path, fmt::format("the directory is not empty (it has \"{}\")", name));
+      return bad_mount_point(
+          path, fmt::format("the directory is not empty (it has \"{}\"); move its files elsewhere, "
+                            "start Sluice, and add any database that you need with `sluice import`",
+                            name));
     LOG_WARN("{}/{} was left by a process that had lost its mount; it stays under the new one", path, name);
   }
   return boost::system::in_place_value;
@@ -168,7 +171,9 @@ Result<UniqueFd> mount_fuse(const std::string& path, bool allow_other) {
     if (err == ENOENT || err == ENODEV || err == ENXIO)
       return Error{Errc::unsupported,
                    "no /dev/fuse: load the fuse module, or give the container --device /dev/fuse", err};
-    return errno_error("open /dev/fuse", err);
+    Error error = errno_error("open /dev/fuse", err);
+    if (err == EACCES || err == EPERM) error.message += "; give the container --device /dev/fuse";
+    return error;
   }
   const std::string options =
       fmt::format("fd={},rootmode=40000,user_id={},group_id={},default_permissions{}", device.get(),

@@ -2,6 +2,7 @@
 #include <fcntl.h>
 #include <poll.h>
 #include <sched.h>
+#include <sys/prctl.h>
 #include <sys/resource.h>
 #include <sys/stat.h>
 #include <unistd.h>
@@ -13,7 +14,6 @@
 #include <cstdio>
 #include <cstdlib>
 #include <filesystem>
-#include <map>
 #include <memory>
 #include <sstream>
 
@@ -21,7 +21,7 @@
 #include "base/os.h"
 #include "fuse/mount/mount.h"
 #include "server/cli/commands.h"
-#include "server/config/litefs.h"
+#include "server/cli/mount_arguments.h"
 #include "server/node.h"
 #include "server/process/app_runner.h"
 #include "server/process/init_process.h"
@@ -33,71 +33,26 @@
 namespace sluice::server {
 namespace {
 
-constexpr std::uint64_t kConfigLimit = 1u << 20;
 constexpr int kSyncCheckMs = 20;  // the subscriber has no wakeup for "synced"
-
-struct MountArguments {
-  std::string config_file;
-  bool no_expand = false;
-  std::string mountpoint;
-  std::map<std::string, std::string> flags;  // flag -> text
-  std::vector<std::string> application;
-};
-
-std::optional<std::string> lookup_environment(const std::string& name) {
-  const char* value = std::getenv(name.c_str());
-  if (value != nullptr) return value;
-  return name == "HOSTNAME" ? std::optional(machine_hostname()) : std::nullopt;  // shells do not export it
-}
-
-// Applies defaults, the environment, the file and the flags in that order, then validates. Reports all errors
-// at once.
-Result<Config> make_config(MountArguments arguments) {
-  if (arguments.config_file.empty() && arguments.mountpoint.empty())
-    arguments.config_file = find_litefs_config();
-  Config config = defaults_for(arguments.config_file);
-  config.secrets.token_text = lookup_environment("SLUICE_TOKEN").value_or("");
-  config.insecure = parse_bool(lookup_environment("SLUICE_INSECURE").value_or("")).value_or(false);
-  std::vector<ConfigError> errors;
-  if (!arguments.config_file.empty()) {
-    auto text = read_file(real_file_system(), arguments.config_file, kConfigLimit);
-    if (text.has_error()) return make_error(Errc::invalid_argument, text.error().message);
-    std::string yaml(as_text(*text));
-    if (!arguments.no_expand) yaml = expand_environment(yaml, lookup_environment);
-    errors = load_yaml(yaml, config);
-  }
-  for (const ConfigKey& key : config_keys()) {
-    const auto given = arguments.flags.find(std::string(key.flag));
-    if (key.flag.empty() || given == arguments.flags.end() || given->second.empty()) continue;
-    if (const auto message = key.set(config, given->second))
-      errors.push_back({0, std::string(key.flag), *message});
-  }
-  if (!arguments.mountpoint.empty()) config.mountpoint = arguments.mountpoint;
-  if (!arguments.application.empty()) config.exec = {{arguments.application, false}};
-  // Absolute paths survive a change of working directory and are unambiguous in messages.
-  SecretFiles& files = config.secrets;
-  for (std::string* path : {&config.mountpoint, &config.data_dir, &files.token, &files.access,
-                            &files.tls_certificate, &files.tls_key, &files.tls_authority}) {
-    if (!path->empty()) *path = std::filesystem::absolute(*path).lexically_normal().string();
-    if (path->size() > 1 && path->ends_with("/")) path->pop_back();
-  }
-  for (ConfigError& e : finish_config(config)) errors.push_back(std::move(e));
-  if (!errors.empty())
-    return make_error(Errc::invalid_argument, format_errors(arguments.config_file, errors));
-  return config;
-}
 
 constexpr int kBeat_ms = 1000;
 constexpr unsigned kMaxFailedHotRestarts = 10;
 
+void log_wait_for_node(const Config& config, const Node& node) {
+  if (config.exec.empty() || config.skip_sync) return;
+  const NodeStatus status = node.summary();
+  if (!status.ready())
+    LOG_INFO("the application waits until this node is ready: {}", status.not_ready_reason());
+}
+
 // Runs the node as a worker, which the supervisor or systemd restarts with its stored descriptors.
 class WorkerRun {
  public:
-  WorkerRun(Signals& signals, Node& node, DescriptorLink& link)
-      : signals_(signals), node_(node), link_(link) {}
+  WorkerRun(const Config& config, Signals& signals, Node& node, DescriptorLink& link)
+      : config_(config), signals_(signals), node_(node), link_(link) {}
 
   // Returns the exit code when the node must stop.
-  int run() {
+  int run(bool is_hot_restart) {
     notify("READY=1");
     const Successor successor{link_.is_service_manager() ? Successor::service_manager : Successor::supervisor,
                               ::getppid()};
@@ -107,6 +62,7 @@ class WorkerRun {
         heartbeat_ = std::move(*heartbeat);
     }
     bool synced = false;
+    if (!is_hot_restart) log_wait_for_node(config_, node_);
     for (auto next_beat = monotonic_now();;) {
       const auto received = signals_.wait(synced ? kBeat_ms : kSyncCheckMs, node_.ended_fd());
       if (received.has_error()) {
@@ -118,13 +74,13 @@ class WorkerRun {
         LOG_ERROR("the file system was unmounted or aborted externally; stopping");
         return kExitFailure;
       }
-      if (*received && is_stop((*received)->number)) return kExitOk;
+      if (*received && must_stop(**received)) return kExitOk;
       if (*received && (*received)->number == SIGHUP) (void)node_.reload_secrets();
       if (*received && (*received)->number == kDrainSignal && !link_.is_service_manager()) {
         node_.drain();
         notify("DRAINED=1");
       }
-      if (*received && (*received)->number == SIGUSR2) upgrade();
+      if (*received && must_upgrade(**received)) upgrade();
       if (*received && (*received)->number == SIGUSR1) node_.note_refused_upgrade();  // from the supervisor
       if (!synced && node_.prepare_for_application()) {
         synced = true;
@@ -136,7 +92,6 @@ class WorkerRun {
       next_beat = now + std::chrono::milliseconds(kBeat_ms);
       node_.beat();
       feed_watchdog();
-      check_supervisor();
     }
   }
 
@@ -144,6 +99,17 @@ class WorkerRun {
   void notify(const std::string& text) {
     const auto sent = link_.notify(text);
     if (sent.has_error()) LOG_WARN("{}", sent.error().message);
+  }
+
+  // A signal to the process group, such as Ctrl-C, also reaches the supervisor. That process stops the
+  // application first, and then this one.
+  bool must_stop(const Signals::Received& signal) const {
+    return is_stop(signal.number) && (config_.exec.empty() || signal.sender == ::getppid());
+  }
+
+  // The API sends the signal from this process. One to the process group is meant for the application.
+  bool must_upgrade(const Signals::Received& signal) const {
+    return signal.number == SIGUSR2 && (config_.exec.empty() || signal.sender == ::getpid());
   }
 
   // For WatchdogSec=.
@@ -172,23 +138,12 @@ class WorkerRun {
     ::kill(::getpid(), SIGKILL);
   }
 
-  void check_supervisor() {
-    if (link_.is_service_manager()) return;
-    pollfd supervisor{link_.supervisor_fd(), 0, 0};
-    if (supervisor_died_ || ::poll(&supervisor, 1, 0) <= 0 || (supervisor.revents & (POLLHUP | POLLERR)) == 0)
-      return;
-    supervisor_died_ = true;
-    LOG_ERROR(
-        "the supervisor has died: the mount still works, but without hot restart; restart the node when you "
-        "can");
-  }
-
+  const Config& config_;
   Signals& signals_;
   Node& node_;
   DescriptorLink& link_;
   std::optional<fuse::MountHeartbeat> heartbeat_;  ///< systemd only
   std::uint64_t beats_ = 0;
-  bool supervisor_died_ = false;
 };
 
 class MountRun {
@@ -214,12 +169,9 @@ class MountRun {
 
  private:
   bool wait_ready() {
+    log_wait_for_node(config_, node_);
     for (;;) {
       if (node_.prepare_for_application()) return true;
-      if (const NodeStatus status = node_.summary(); !logged_wait_ && !status.ready()) {
-        LOG_INFO("the application waits until this node is ready: {}", status.not_ready_reason());
-        logged_wait_ = true;
-      }
       const auto received = signals_.wait(kSyncCheckMs, node_.ended_fd());
       if (received.has_error()) {
         LOG_ERROR("{}", received.error().to_string());
@@ -292,7 +244,6 @@ class MountRun {
   const Config& config_;
   Signals& signals_;
   Node& node_;
-  bool logged_wait_ = false;
   bool interrupted_ = false;
   int stop_code_ = kExitOk;
 };
@@ -365,14 +316,25 @@ Result<std::unique_ptr<Node>> start_worker_node(const Config& config, Signals& s
   });
 }
 
+// SIGKILL to `sluice mount` must end the node, with or without hot restart.
+void die_with_supervisor(const DescriptorLink& link) {
+  if (link.is_service_manager()) return;
+  ::prctl(PR_SET_PDEATHSIG, SIGKILL);
+  pollfd supervisor{link.supervisor_fd(), 0, 0};
+  if (::poll(&supervisor, 1, 0) > 0) ::raise(SIGKILL);  // it died before prctl()
+}
+
 int run_worker(const Config& config, Signals& signals, DescriptorLink& link) {
+  die_with_supervisor(link);
+  const bool is_hot_restart = fuse::Mount::is_hot_restart(&link);
   auto node = start_worker_node(config, signals, link);
   if (node.has_error()) return report_failed_start(node.error());
+  die_with_supervisor(link);  // the search for orphans has changed the fsuid, which clears the setting
   // Unclaimed descriptors belong to databases that were removed as the previous worker died. The abort file
   // must stay in the store.
   const UniqueFd abort_file = link.take(kAbortName);
   link.drop_unclaimed();
-  const int code = WorkerRun(signals, **node, link).run();
+  const int code = WorkerRun(config, signals, **node, link).run(is_hot_restart);
   const auto sent = link.notify("STOPPING=1");
   if (sent.has_error()) LOG_WARN("{}", sent.error().message);
   return stop_node(**node, code);
@@ -466,25 +428,7 @@ void add_mount_command(CLI::App& app, std::vector<std::string> application, Comm
   auto* mount = app.add_subcommand("mount", "Run a node: mount, replicate, serve the API");
   auto arguments = std::make_shared<MountArguments>();
   arguments->application = std::move(application);
-  mount->add_option("MOUNTPOINT", arguments->mountpoint,
-                    "directory to mount on; must be empty (key fuse.dir)");
-  mount
-      ->add_option("--config", arguments->config_file,
-                   "YAML configuration file (without it and MOUNTPOINT: litefs.yml in ., ~ or /etc)")
-      ->type_name("FILE");
-  mount->add_flag("--no-expand-env", arguments->no_expand, "do not expand $NAME in the configuration file");
-  for (const ConfigKey& key : config_keys()) {
-    if (key.flag.empty()) continue;
-    const std::string flag(key.flag);
-    const std::string help = std::string(key.help) + " (key " + std::string(key.key) + ")";
-    std::string& target = arguments->flags[flag];
-    if (key.metavar.empty()) {
-      mount->add_flag(flag, target, help);
-    } else {
-      CLI::Option* const option = mount->add_option(flag, target, help)->type_name(std::string(key.metavar));
-      if (key.is_list) option->multi_option_policy(CLI::MultiOptionPolicy::Join);
-    }
-  }
+  add_mount_options(mount, *arguments);
   mount->footer(
       "To run an application once the node is ready: sluice mount ... -- APP ARG...\n"
       "Sluice forwards signals to the application, except SIGHUP, and exits with its status.\n"

@@ -7,6 +7,7 @@
 #include <array>
 #include <set>
 
+#include "base/kernel.h"
 #include "net/url.h"
 
 namespace sluice::server {
@@ -58,10 +59,12 @@ Message set_hot_restart(Config& c, const std::string& v) {
   const auto on = parse_bool(v);
   if (v == "systemd")
     c.hot_restart = HotRestartMode::systemd;
+  else if (v == "auto")
+    c.hot_restart = HotRestartMode::automatic;
   else if (on)
     c.hot_restart = *on ? HotRestartMode::process : HotRestartMode::none;
   else
-    return "'" + v + "' is not true, false or systemd";
+    return "'" + v + "' is not auto, true, false or systemd";
   return std::nullopt;
 }
 
@@ -279,6 +282,9 @@ const std::vector<ConfigKey>& node_keys() {
          if (!c.owner) return "'" + v + "' is not a numeric UID:GID, such as 1000:1000";
          return std::nullopt;
        }},
+      {"fuse.immutable-mount-point", "--immutable-mount-point", "",
+       "keep even root from writing to the mount point while nothing is mounted; chattr -i undoes it",
+       [](Config& c, const std::string& v) { return set_bool(c.immutable_mount_point, v); }},
       {"fuse.io", "--io", "native|plain|auto",
        "I/O path: native uses FUSE passthrough (Linux 6.9, CAP_SYS_ADMIN); plain works everywhere; auto "
        "(default) prefers native, which with elections also needs immutable files (CAP_LINUX_IMMUTABLE)",
@@ -337,7 +343,7 @@ const std::vector<ConfigKey>& node_keys() {
        [](Config& c, const std::string& v) { return set_bool(c.exit_on_error, v); }},
       {"replica.writes", "--replica-writes", "reject|wait",
        "writes on a replica fail immediately (reject) or get SQLITE_BUSY (wait); the default is wait on a "
-       "candidate with the proxy, otherwise reject",
+       "node that can be elected, otherwise reject",
        set_replica_writes},
       {"sync", "--sync", "async|quorum|N",
        "number of nodes, including the primary, that must have a commit on disk before it succeeds: async "
@@ -351,8 +357,9 @@ const std::vector<ConfigKey>& node_keys() {
       {"sync-databases", "--sync-databases", "PATTERN=MODE,…",
        "sync mode by database name; the first matching pattern applies", set_sync_databases},
       {"hot-restart", "--hot-restart", "",
-       "keep the mount and open files across crashes and upgrades of the node; --hot-restart=systemd uses "
-       "systemd's file descriptor store",
+       "keep the mount and open files across crashes and upgrades of the node (default on Linux 6.9 and "
+       "later); "
+       "--hot-restart=false turns it off, and --hot-restart=systemd uses systemd's file descriptor store",
        set_hot_restart},
       {"skip-sync", "--no-wait-sync", "", "start APP before the replica has caught up",
        [](Config& c, const std::string& v) { return set_bool(c.skip_sync, v); }},
@@ -363,6 +370,15 @@ const std::vector<ConfigKey>& node_keys() {
        [](Config& c, const std::string& v) { return set_bool(c.debug, v); }},
   };
   return keys;
+}
+
+void choose_automatic_settings(Config& config) {
+  if (config.hot_restart == HotRestartMode::automatic)  // FUSE_NOTIFY_RESEND
+    config.hot_restart = kernel_is_at_least(6, 9) ? HotRestartMode::process : HotRestartMode::none;
+  // With `reject`, a connection pool would stay read-only after its node is promoted.
+  if (config.replica_writes == ReplicaWrites::automatic)
+    config.replica_writes =
+        config.lease.elects() && config.is_candidate() ? ReplicaWrites::wait : ReplicaWrites::reject;
 }
 
 }  // namespace
@@ -426,12 +442,13 @@ std::vector<ConfigError> finish_config(Config& config) {
   }
   finish_access(config, errors);
   finish_proxy(config, errors);
+  choose_automatic_settings(config);
   if (config.hot_restart == HotRestartMode::systemd && !config.exec.empty()) {
     errors.push_back(
         {0, "hot-restart", "systemd stops the application with the node; run it as a separate service"});
   }
   // systemd silently drops descriptors when its store is full, which would release the write locks.
-  if (config.hot_restart == HotRestartMode::systemd && config.is_replica() &&
+  if (config.hot_restart == HotRestartMode::systemd && !config.lease.elects() && config.is_replica() &&
       config.replica_writes == ReplicaWrites::wait) {
     errors.push_back(
         {0, "hot-restart", "systemd may drop the locks that replica-writes: wait needs; use true"});

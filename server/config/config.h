@@ -18,11 +18,12 @@
 
 namespace sluice::server {
 
-/// `automatic` means `reject`, unless finish_config() replaces it.
+/// finish_config() replaces `automatic`.
 enum class ReplicaWrites { reject, wait, automatic };
 enum class IoChoice { native, plain, automatic };
 /// Selects the process that holds the mount open while the node restarts.
 enum class HotRestartMode {
+  automatic,  ///< finish_config() chooses `process` if the kernel supports it, and otherwise `none`
   none,
   process,  ///< Sluice's own supervisor (server/supervisor/supervisor.h)
   systemd,  ///< systemd's file descriptor store
@@ -60,6 +61,7 @@ struct Config {
   ReplicaWrites replica_writes = ReplicaWrites::automatic;
   SyncPolicy sync;
   bool allow_other = false;
+  bool immutable_mount_point = false;
   std::optional<Owner> owner;  ///< of the mount's root
   IoChoice io = IoChoice::automatic;
   std::int64_t retention_ms = 10 * 60 * 1000;              ///< <= 0: no limit by age
@@ -70,7 +72,7 @@ struct Config {
   std::uint64_t scrub_rate = std::uint64_t{16} << 20;                  ///< bytes per second; 0: no limit
   std::int64_t unmount_wait_ms = 5000;
   bool skip_sync = false;  ///< start the application before a replica has caught up
-  HotRestartMode hot_restart = HotRestartMode::none;
+  HotRestartMode hot_restart = HotRestartMode::automatic;
   bool log_json = false;
   bool debug = false;
   std::vector<ExecCommand> exec;

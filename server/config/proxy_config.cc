@@ -123,10 +123,6 @@ void finish_proxy(Config& config, std::vector<ConfigError>& errors) {
     errors.push_back(
         {0, "proxy.target", "is an address of Sluice itself; give the application another port"});
   options.fly_replay = config.proxy.fly_replay.value_or(std::getenv("FLY_APP_NAME") != nullptr);
-  // The proxy sends writes to the application as soon as its node is promoted, so its open connections must
-  // not be read-only.
-  if (config.replica_writes == ReplicaWrites::automatic && config.lease.elects() && config.is_candidate())
-    config.replica_writes = ReplicaWrites::wait;
 }
 
 }  // namespace sluice::server

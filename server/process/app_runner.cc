@@ -40,7 +40,8 @@ Result<std::optional<Signals::Received>> Signals::wait(int timeout_ms, int also_
   signalfd_siginfo info{};
   if (::read(fd_.get(), &info, sizeof info) != static_cast<ssize_t>(sizeof info))
     return std::optional<Received>();
-  return std::optional<Received>(Received{static_cast<int>(info.ssi_signo), info.ssi_code == SI_KERNEL});
+  return std::optional<Received>(Received{static_cast<int>(info.ssi_signo), info.ssi_code == SI_KERNEL,
+                                          static_cast<pid_t>(info.ssi_pid)});
 }
 
 void wait_after_failed_start(Signals& signals) {

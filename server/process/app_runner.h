@@ -35,6 +35,7 @@ class Signals {
     int number = 0;
     /// Sent by the terminal, so children in the same process group have also received it.
     bool from_terminal = false;
+    pid_t sender = 0;
   };
   /// Waits for a signal. Returns nullopt after `timeout_ms` (-1: no limit), or when `also_fd` (if >= 0)
   /// becomes readable.

@@ -244,7 +244,7 @@ void Supervisor::handle_signals() {
     if (received.has_error() || !*received) return;
     const int number = (*received)->number;
     if (number == SIGCHLD) continue;
-    if (number == SIGUSR2) {
+    if (number == SIGUSR2 && commands_.empty()) {  // an application has its own use for the signal
       upgrade();
       continue;
     }
@@ -368,6 +368,9 @@ void Supervisor::check_worker(Clock::time_point now) {
     worker_.too_slow = true;
     ::kill(worker_.pid, SIGKILL);
   }
+  // The kernel can merge the first SIGTERM with one that was sent to the process group, which the worker
+  // ignores.
+  if (stop_ && worker_.ready && !worker_.stopping) stop_worker();
   if (worker_.ready && !worker_.stopping && heartbeat_) check_heartbeat(now);
 }
 

@@ -1,5 +1,6 @@
-// The supervisor (`sluice mount --hot-restart`) is the parent of the application and of the worker, the
+// With hot restart, `sluice mount` is a supervisor: the parent of the application and of the worker, the
 // process that runs the node. It never accesses the mount: blocked there, it could not restart the worker.
+// All three share a process group, and the worker dies with the supervisor.
 //
 // 1. The worker mounts, sends the descriptors that must outlive it (/dev/fuse, ...), and reports READY=1.
 // 2. The worker dies. Requests wait in the kernel while the supervisor reaps it.

@@ -126,7 +126,6 @@ Result<pid_t> start_worker(int executable, const KeptDescriptors& kept, int sock
   std::vector<std::string> environment = environment_without({"NOTIFY_SOCKET=", "LISTEN_", "WATCHDOG_"});
   environment.push_back(fmt::format("{}={}:{}", kSupervisorVariable, socket, list.get()));
   return fork_exec(executable, own_arguments(), std::move(environment), [&] {
-    ::setpgid(0, 0);  // only the supervisor receives signals from the terminal
     sigset_t none;
     sigemptyset(&none);
     ::sigprocmask(SIG_SETMASK, &none, nullptr);

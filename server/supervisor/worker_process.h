@@ -38,7 +38,7 @@ class KeptDescriptors {
   std::size_t used_ = 0;  ///< slots from here on were never used
 };
 
-/// Runs the open file `executable` as a worker, with this process's arguments, in a new process group.
+/// Runs the open file `executable` as a worker, with this process's arguments.
 Result<pid_t> start_worker(int executable, const KeptDescriptors& kept, int socket);
 
 /// Runs `executable` for up to 10 s to check that it can resume from `state` (Mount::hot_restart_state).

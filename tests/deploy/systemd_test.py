@@ -98,6 +98,9 @@ class Systemd(unittest.TestCase):
         self.wait_for_commits()
         self.assertNotEqual(self.main_pid("my-app"), application)
 
+        self.sh("systemctl stop sluice; ! sqlite3 /srv/databases/app.db 'CREATE TABLE lost(x)' && systemctl start my-app")
+        self.wait_for_commits()
+
         # systemd replaces a killed supervisor, which leaves a dead mount.
         application = self.main_pid("my-app")
         self.sh("systemctl kill --signal KILL sluice")

@@ -114,9 +114,6 @@ class ClusterNode(Node):
 class SupervisedClusterNode(Supervised, ClusterNode):
     """A ClusterNode with a supervisor."""
 
-    def __init__(self, binary, root, network, store, number, extra=()):
-        super().__init__(binary, root, network, store, number, ["--hot-restart", *extra])
-
     def stopped(self):
         """Suspends both processes. The supervisor goes first because it would replace a suspended worker."""
         super().stopped()

@@ -169,6 +169,8 @@ class Node:
     owner = None
     # The credentials of request(): an ssl.SSLContext and a token.
     tls = token = None
+    # Without a supervisor, a signal to `process` reaches the node itself. Supervised uses the default instead.
+    supervision = ["--hot-restart=false"]
 
     @as_root()
     def __init__(self, binary, root, name, primary_url=None, extra=(), user=None):
@@ -220,7 +222,7 @@ class Node:
         command = [self.binary, "mount", "--data", self.data, "--listen", f"{self.host}:{self.port}"]
         if self.primary_url:
             command += ["--primary-url", self.primary_url]
-        command += self.owner_flags() + self.extra + [self.mount]
+        command += self.supervision + self.owner_flags() + self.extra + [self.mount]
         with open(self.log_path, "ab") as log:
             log.write(f"==== {time.monotonic():.6f} {' '.join(command)}\n".encode())
             log.flush()
@@ -419,8 +421,10 @@ def child_of(parent, command):
 
 
 class Supervised:
-    """Node mixin for `sluice mount --hot-restart`. `process` is the supervisor, and its child is the
+    """Node mixin for `sluice mount` with hot restart. `process` is the supervisor, and its child is the
     worker."""
+
+    supervision = []
 
     def worker(self):
         """Returns the worker's pid, or None during a restart."""
@@ -468,16 +472,13 @@ class Supervised:
 
 
 class SupervisedNode(Supervised, Node):
-    """`sluice mount --hot-restart`."""
-
-    def __init__(self, binary, root, name, primary_url=None, extra=()):
-        super().__init__(binary, root, name, primary_url, ["--hot-restart", *extra])
+    """A Node with a supervisor, which is the default."""
 
 
 class ServiceNode(SupervisedNode):
     """`sluice mount --hot-restart=systemd` under a stand-in for systemd, which is `process`."""
 
     def __init__(self, binary, root, name, primary_url=None, extra=()):
-        Node.__init__(self, binary, root, name, primary_url, ["--hot-restart=systemd", *extra])
+        super().__init__(binary, root, name, primary_url, ["--hot-restart=systemd", *extra])
         manager = os.path.join(os.path.dirname(os.path.abspath(__file__)), "service_manager.py")
         self.prefix = DIE_WITH_PARENT + [sys.executable, "-B", manager]

@@ -21,5 +21,4 @@ backup:
   url: s3://sluice/backup?endpoint=http://bucket:9000
 sync: quorum
 sync-members: 3
-hot-restart: true
 exec: setpriv --reuid 65534 --regid 65534 --clear-groups gunicorn --threads 4 --bind 127.0.0.1:8000 notes.wsgi

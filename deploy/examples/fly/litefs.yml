@@ -4,7 +4,6 @@ fuse:
 data:
   dir: /var/lib/sluice
 exit-on-error: false
-hot-restart: true
 proxy:
   addr: ":8080"
   target: localhost:8081

@@ -20,7 +20,7 @@ sluice:
 
 replicas: 3
 sync: quorum                 # or async, or a number of nodes
-hotRestart: true             # needs Linux 6.9 or later
+hotRestart: auto             # on with Linux 6.9 or later; also true or false
 
 lease:
   ttl: 10s                   # a failed primary is replaced after about this time

@@ -6,20 +6,22 @@ import subprocess
 import sys
 import unittest
 
-from cases import BINARY, ClusterCase, Node, as_root, connect, fill, wait_until
-from nodes import free_port, is_mounted, user_prefix
+from cases import BINARY, ClusterCase, as_root, connect, fill, wait_until
+from nodes import SupervisedNode, free_port, is_mounted, user_prefix
 
 
 class Application(ClusterCase):
+    supervision = []
+
     @as_root()
     def run_with(self, *application, extra=()):
         """A primary with an application; (process, node)."""
-        node = Node(BINARY, self.root, "app")
+        node = SupervisedNode(BINARY, self.root, "app")
         self.addCleanup(node.close)
         command = [BINARY, "mount", "--data", node.data, "--listen", f"127.0.0.1:{node.port}", *node.owner_flags(), *extra,
-                   node.mount, "--", *application]
+                   *self.supervision, node.mount, "--", *application]
         with open(node.log_path, "wb") as log:
-            node.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+            node.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True)
         return node
 
     def finish(self, node, seconds=60):
@@ -53,6 +55,16 @@ class Application(ClusterCase):
             node.process.send_signal(number)
             self.assertEqual(self.finish(node), 7, f"{number}\n{node.log_tail()}")
             os.unlink(ready)
+
+    def test_mount_outlasts_the_application_when_the_process_group_is_stopped(self):
+        ready = os.path.join(self.root, "ready")
+        script = f"trap '' TERM; : > {ready}; while [ -e {ready} ]; do sleep 0.05; done; sleep 0.5; sqlite3 $0/a.db 'CREATE TABLE t(x)'"
+        node = self.run_with("sh", "-c", script, os.path.join(self.root, "app"))
+        wait_until(lambda: os.path.exists(ready), 30, node.log_tail)
+        with as_root():
+            os.killpg(node.process.pid, signal.SIGTERM)
+        os.unlink(ready)
+        self.assertEqual(self.finish(node), 0, node.log_tail())
 
     def test_application_of_a_replica_waits_until_it_has_caught_up(self):
         primary = self.node("primary")
@@ -105,6 +117,10 @@ exec:
             subprocess.run(["umount", node.mount], check=True, timeout=30)
         self.assertEqual(node.process.wait(30), 1)
         self.assertIn("unmounted or aborted externally", node.log_tail())
+
+
+class WithoutHotRestart(Application):
+    supervision = ["--hot-restart=false"]
 
 
 if __name__ == "__main__":

@@ -316,7 +316,7 @@ class Recovery(BackupCase):
         self.wipe(node)
         os.rename(disk, disk + ".away")
         os.mkdir(disk)  # as if it were not mounted
-        for extra in ([], ["--hot-restart"]):
+        for extra in (["--hot-restart=false"], []):
             with as_root():
                 waiting = subprocess.Popen([*node.prefix, BINARY, "mount", "--data", node.data, "--listen", f"127.0.0.1:{node.port}", *extra,
                                             *node.extra, node.mount], stderr=subprocess.DEVNULL)

@@ -403,19 +403,6 @@ class Ends(HotRestartCase):
                 wait_until(lambda of=pid, old=watch: child_of(of, "internal-watch") not in (None, old), 30, "another watch")
             node.stop()
 
-    def test_worker_survives_supervisor_death(self):
-        node = self.supervised_node("primary")
-        db = self.write(node)
-        worker = node.worker()
-        node.process.kill()
-        node.process.wait(30)
-        fill(db, 10, start=10)
-        wait_until(lambda: "the supervisor has died" in node.log_tail(60), 30, "the worker says so")
-        db.close()
-        os.kill(worker, signal.SIGTERM)
-        wait_until(lambda: not is_mounted(node.mount), 30, "the worker stops and unmounts")
-        wait_until(lambda: not node.orphans(), 30, "the worker ends")
-
     def test_node_starts_after_supervisor_and_worker_die(self):
         node = self.supervised_node("primary")
         db = self.write(node)

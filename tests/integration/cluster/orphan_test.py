@@ -172,7 +172,7 @@ class Orphans(ClusterCase):
     @staticmethod
     @as_root()
     def start_without_waiting(node):
-        command = [node.binary, "mount", "--data", node.data, "--listen", f"127.0.0.1:{node.port}", node.mount]
+        command = [node.binary, "mount", "--data", node.data, "--listen", f"127.0.0.1:{node.port}", *node.supervision, node.mount]
         with open(node.log_path, "ab") as log:
             return subprocess.Popen(DIE_WITH_PARENT + command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
 

@@ -24,6 +24,8 @@ def add_proxy(node):
 class ProxiedNode(Supervised, ClusterNode):
     """kill() also ends the worker if a test turns hot restart on."""
 
+    supervision = ClusterNode.supervision
+
     def __init__(self, *arguments):
         super().__init__(*arguments)
         add_proxy(self)
@@ -264,7 +266,8 @@ class Failures(ProxyCase):
             node.stop()
             node.app_log = self.file(node.name + ".requests")
             command = shlex.join([*script_command("web_app.py"), node.host, str(node.app_port), node.mount, node.app_log])
-            node.extra += ["--config", self.file(node.name + ".yml", json.dumps({"exec": command, "hot-restart": mode}))]
+            node.extra += ["--config", self.file(node.name + ".yml", json.dumps({"exec": command}))]
+            node.supervision = ["--hot-restart=" + mode]
             node.start()
             node.wait_ready()
         for old, new in (nodes, reversed(nodes)):

@@ -299,12 +299,21 @@ TEST(FinishConfig, ValidatesSettingCombinations) {
   EXPECT_THAT(finish_config(beside), IsEmpty());
 }
 
-TEST(FinishConfig, ProxyOnAnElectedNodeKeepsConnectionsWritable) {
+TEST(FinishConfig, OnlyANodeThatCanBeElectedKeepsConnectionsWritable) {
+  for (const auto& [lease, writes] : {std::pair{"{type: etcd}", ReplicaWrites::wait},
+                                      {"{type: etcd, candidate: false}", ReplicaWrites::reject},
+                                      {"{primary-url: 'http://p'}", ReplicaWrites::reject}}) {
+    Config c = load_ok(std::string("fuse: {dir: /m}\ndata: {dir: /d}\nlease: ") + lease);
+    EXPECT_THAT(finish_config(c), IsEmpty());
+    EXPECT_EQ(c.replica_writes, writes) << lease;
+  }
+}
+
+TEST(FinishConfig, AcceptsTheProxySection) {
   Config c = load_ok(
       "fuse: {dir: /m}\ndata: {dir: /d}\nlease: {type: consul, consul: {url: 'http://c:8500', key: k}}\n"
       "proxy: {addr: ':8080', target: 'localhost:8081', passthrough: ['*.png', '/static/*'], max-lag: 2s}\n");
   EXPECT_THAT(finish_config(c), IsEmpty());
-  EXPECT_EQ(c.replica_writes, ReplicaWrites::wait);
   EXPECT_THAT(c.proxy.options.passthrough, ElementsAre("*.png", "/static/*"));
   EXPECT_EQ(c.proxy.options.max_lag, std::chrono::seconds(2));
 }

@@ -52,7 +52,6 @@ args:
   - --lease-ttl={{ .Values.lease.ttl }}
   - --sync={{ .Values.sync }}
   - --sync-members={{ .Values.replicas }}
-  - --replica-writes=wait
   - --hot-restart={{ .Values.hotRestart }}
   - --token-file=$(SLUICE_TOKEN_FILE)
   {{- if .Values.primaryService.enabled }}

@@ -1,0 +1,81 @@
+#include "server/cli/mount_arguments.h"
+
+#include <CLI/CLI.hpp>
+#include <cstdlib>
+#include <filesystem>
+
+#include "base/os.h"
+#include "server/config/litefs.h"
+
+namespace sluice::server {
+namespace {
+
+constexpr std::uint64_t kConfigLimit = 1u << 20;
+
+std::optional<std::string> lookup_environment(const std::string& name) {
+  const char* value = std::getenv(name.c_str());
+  if (value != nullptr) return value;
+  return name == "HOSTNAME" ? std::optional(machine_hostname()) : std::nullopt;  // shells do not export it
+}
+
+}  // namespace
+
+void add_mount_options(CLI::App* command, MountArguments& arguments) {
+  command->add_option("MOUNTPOINT", arguments.mountpoint,
+                      "directory to mount on; must be empty (key fuse.dir)");
+  command
+      ->add_option("--config", arguments.config_file,
+                   "YAML configuration file (without it and MOUNTPOINT: litefs.yml in ., ~ or /etc)")
+      ->type_name("FILE");
+  command->add_flag("--no-expand-env", arguments.no_expand, "do not expand $NAME in the configuration file");
+  for (const ConfigKey& key : config_keys()) {
+    if (key.flag.empty()) continue;
+    const std::string flag(key.flag);
+    const std::string help = std::string(key.help) + " (key " + std::string(key.key) + ")";
+    std::string& target = arguments.flags[flag];
+    if (key.metavar.empty()) {
+      command->add_flag(flag, target, help);
+    } else {
+      CLI::Option* const option =
+          command->add_option(flag, target, help)->type_name(std::string(key.metavar));
+      if (key.is_list) option->multi_option_policy(CLI::MultiOptionPolicy::Join);
+    }
+  }
+}
+
+Result<Config> make_config(MountArguments arguments) {
+  if (arguments.config_file.empty() && arguments.mountpoint.empty())
+    arguments.config_file = find_litefs_config();
+  Config config = defaults_for(arguments.config_file);
+  config.secrets.token_text = lookup_environment("SLUICE_TOKEN").value_or("");
+  config.insecure = parse_bool(lookup_environment("SLUICE_INSECURE").value_or("")).value_or(false);
+  std::vector<ConfigError> errors;
+  if (!arguments.config_file.empty()) {
+    auto text = read_file(real_file_system(), arguments.config_file, kConfigLimit);
+    if (text.has_error()) return make_error(Errc::invalid_argument, text.error().message);
+    std::string yaml(as_text(*text));
+    if (!arguments.no_expand) yaml = expand_environment(yaml, lookup_environment);
+    errors = load_yaml(yaml, config);
+  }
+  for (const ConfigKey& key : config_keys()) {
+    const auto given = arguments.flags.find(std::string(key.flag));
+    if (key.flag.empty() || given == arguments.flags.end() || given->second.empty()) continue;
+    if (const auto message = key.set(config, given->second))
+      errors.push_back({0, std::string(key.flag), *message});
+  }
+  if (!arguments.mountpoint.empty()) config.mountpoint = arguments.mountpoint;
+  if (!arguments.application.empty()) config.exec = {{arguments.application, false}};
+  // Absolute paths survive a change of working directory and are unambiguous in messages.
+  SecretFiles& files = config.secrets;
+  for (std::string* path : {&config.mountpoint, &config.data_dir, &files.token, &files.access,
+                            &files.tls_certificate, &files.tls_key, &files.tls_authority}) {
+    if (!path->empty()) *path = std::filesystem::absolute(*path).lexically_normal().string();
+    if (path->size() > 1 && path->ends_with("/")) path->pop_back();
+  }
+  for (ConfigError& e : finish_config(config)) errors.push_back(std::move(e));
+  if (!errors.empty())
+    return make_error(Errc::invalid_argument, format_errors(arguments.config_file, errors));
+  return config;
+}
+
+}  // namespace sluice::server

@@ -1,0 +1,28 @@
+// The command line that describes a node, for `sluice mount` and `sluice doctor`.
+#pragma once
+
+#include <map>
+#include <string>
+#include <vector>
+
+#include "server/cli/commands.h"
+#include "server/config/config.h"
+
+namespace sluice::server {
+
+struct MountArguments {
+  std::string config_file;
+  bool no_expand = false;
+  std::string mountpoint;
+  std::map<std::string, std::string> flags;  ///< the text of each flag; empty if it was not given
+  std::vector<std::string> application;
+};
+
+/// Adds MOUNTPOINT, --config and a flag for each of config_keys().
+void add_mount_options(CLI::App* command, MountArguments& arguments);
+
+/// Applies the defaults, the environment, the file and the flags in that order, then validates.
+/// Errc::invalid_argument has one line for each mistake.
+Result<Config> make_config(MountArguments arguments);
+
+}  // namespace sluice::server
