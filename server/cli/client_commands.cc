@@ -71,7 +71,10 @@ Result<void> import_file(const ClientArguments& a) {
 
 // Skipping the existing databases makes it safe to run at every start.
 Result<void> import_path(const ClientArguments& a) {
-  if (!is_litefs_directory(a.path)) return import_file(a);
+  if (!is_litefs_directory(a.path)) {
+    TRY(check_not_part_of_litefs(a.path));
+    return import_file(a);
+  }
   return for_each_litefs_database(a.path,
                                   [&a](const std::string& name, const std::string& file) -> Result<void> {
                                     if (!a.name.empty() && a.name != name) return {};

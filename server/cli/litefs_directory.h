@@ -10,9 +10,13 @@ namespace sluice::server {
 
 bool is_litefs_directory(const std::string& path);
 
+/// Errc::invalid_argument if `path` is a part of such a directory. SQLite would read the file `database`
+/// without its WAL or journal, which LiteFS names differently.
+Result<void> check_not_part_of_litefs(const std::string& path);
+
 /// Calls `use` for each database that has content, with a temporary path at which SQLite finds the database
-/// together with its WAL or journal. LiteFS must be stopped, and `directory` writable. Stops at the first
-/// error.
+/// together with its WAL or journal. LiteFS must be stopped, and `directory` writable. Continues after an
+/// error of one database, and then returns all their messages.
 Result<void> for_each_litefs_database(
     const std::string& directory,
     FunctionRef<Result<void>(const std::string& name, const std::string& file)> use);

@@ -87,6 +87,8 @@ class DropIn(LitefsCase):
         self.assertEqual((count(node.path("plain.db")), count(node.path("wal.db"))), (7, 10))
         with contextlib.closing(connect(node.path("wal.db"))) as db:
             fill(db, 1, start=10)
+        for part in ("/dbs", "/dbs/wal.db", "/dbs/wal.db/database"):
+            self.assertIn("contains dbs/", self.sluice("import", "-url", node.url, old + part, code=1)[1])
         self.assertIn("skipped wal.db", self.sluice("import", "-url", node.url, old)[0])
         self.assertEqual(count(node.path("wal.db")), 11)
         self.assertEqual((os.listdir(old), sorted(os.listdir(old + "/dbs/wal.db"))), (["dbs"], ["database", "ltx", "wal"]))
