@@ -13,6 +13,7 @@
 #include <vector>
 
 #include "base/clock.h"
+#include "base/latency_histogram.h"
 #include "base/watermark.h"
 #include "net/credentials.h"
 #include "net/transport.h"
@@ -63,6 +64,7 @@ class ProxyNode {
 struct ProxyStatus {
   std::map<std::string, std::uint64_t> requests;  ///< since the start, by outcome
   std::uint64_t waiting = 0;                      ///< requests that wait for a destination now
+  LatencyCounts waits{};  ///< from a request's arrival until it has a connection or an error
 };
 
 /// Thread-safe.

@@ -137,6 +137,9 @@ class NodeImpl final : public Node {
   std::atomic<bool> stopping_{false};
   std::atomic<std::uint64_t> refused_upgrades_{0};
 
+  LatencyHistogram log_sync_latency_;
+  LatencyHistogram apply_latency_;
+
   // In order of construction; stop() works in reverse.
   std::unique_ptr<FileSystem> data_files_;
   ThreadPool pool_{"disk", kPoolThreads};
@@ -183,6 +186,7 @@ Result<void> NodeImpl::open_store() {
   options.database.helpers = &pool_;
   const std::uint64_t segment = std::max(config_.log_segment_bytes, kSmallestSegment);
   options.database.log.segment_size = segment;
+  options.database.log.sync_latency = &log_sync_latency_;
   // Retention keeps the log back to the last checksum checkpoint, so checkpoint at least once per segment.
   options.database.checkpoint_bytes = std::min(options.database.checkpoint_bytes, segment);
   TRY_ASSIGN(store_, storage::Store::open(*data_files_, system_clock(), options));
@@ -223,6 +227,7 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
       NodeParts{config_, hostname_, *secrets_, descriptors_, *store_, pool_, *fence_, observer_, stopping_});
   parts_->backup = backup_.get();
   parts_->lease_state = lease_state_.get();
+  parts_->apply_latency = &apply_latency_;
   if (config_.lease.elects()) {
     parts_->is_member = [this](NodeId node) { return elector_->is_member(node); };
     parts_->has_moved = [this](NodeId node, const std::string& url) {
@@ -602,6 +607,9 @@ NodeStatus NodeImpl::status() const {
   add_diverged(s, *store_);
   for (const auto& destination : backup_->destinations()) s.backups.push_back(destination->status());
   s.fuse_requests = mount_->request_counts();
+  s.fuse_latency = mount_->request_latency();
+  s.log_sync_latency = log_sync_latency_.counts();
+  s.apply_latency = apply_latency_.counts();
   s.io = mount_->io_path() == fuse::IoPath::native ? "native" : "plain";
   return s;
 }

@@ -9,6 +9,7 @@
 #include <string_view>
 #include <vector>
 
+#include "base/latency_histogram.h"
 #include "cluster/election/catch_up_plan.h"
 #include "cluster/election/node_role.h"
 #include "cluster/election/tasks.h"
@@ -72,6 +73,7 @@ struct ElectionStatus {
   std::uint64_t elections_won = 0;     ///< since the process started
   std::uint64_t leases_lost = 0;       ///< epochs ended by an expired or revoked lease
   std::uint64_t handoffs = 0;
+  LatencyCounts renewals{};
   bool last_resort = false;  ///< the latest candidacy was forced, or this node was the only member
 };
 

@@ -89,6 +89,7 @@ void LeaseKeeper::renew_until_stopped() {
       continue;
     }
     const Result<void> done = lease->renew(std::min(lease->expires(), now + interval));
+    renewals_.observe(tasks_.clock().now() - now);
     if (done.has_value()) {
       next = now + interval;
       MutexLock lock(mutex_);

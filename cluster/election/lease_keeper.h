@@ -5,6 +5,7 @@
 #include <functional>
 #include <memory>
 
+#include "base/latency_histogram.h"
 #include "base/mutex.h"
 #include "cluster/election/tasks.h"
 #include "cluster/lease/lease.h"
@@ -35,6 +36,8 @@ class LeaseKeeper {
   MonotonicTime ends() const EXCLUDES(mutex_);
   /// Stops renewing and watching, and returns the lease or nullptr. The caller must have stopped writes.
   std::shared_ptr<Lease> detach() EXCLUDES(mutex_);
+  /// The durations of all renewals, including failed ones.
+  LatencyCounts renewals() const { return renewals_.counts(); }
 
  private:
   void renew_until_stopped() EXCLUDES(mutex_);
@@ -48,6 +51,7 @@ class LeaseKeeper {
   const LeaseKeeperOptions options_;
   const std::unique_ptr<Wakeup> renew_wakeup_;
   const std::unique_ptr<Wakeup> watch_wakeup_;
+  LatencyHistogram renewals_;
   mutable Mutex mutex_;
   std::shared_ptr<Lease> lease_ GUARDED_BY(mutex_);
   bool ended_ GUARDED_BY(mutex_) = false;

@@ -37,6 +37,7 @@ class StatusBoard {
   ElectionStatus snapshot(const LeaseKeeper& keeper, const Clock& clock) const EXCLUDES(mutex_) {
     MutexLock lock(mutex_);
     ElectionStatus status = status_;
+    status.renewals = keeper.renewals();
     const MonotonicTime ends = keeper.ends();
     if (status.state == ElectionState::leading && ends != MonotonicTime::max())
       status.lease_left = std::max(ends - clock.now(), Duration::zero());

@@ -4,6 +4,8 @@
 #include <atomic>
 #include <cstdint>
 
+#include "base/latency_histogram.h"
+
 namespace sluice::fuse {
 
 struct CaptureCounters {
@@ -21,6 +23,7 @@ struct CaptureCounters {
   std::atomic<std::uint64_t> reconciliations{0};   ///< rescans of a whole database
   std::atomic<std::uint64_t> unjournaled{0};       ///< change sets from writes without a journal
   std::atomic<std::uint64_t> refused_commits{0};   ///< commits that reached no quorum in time
+  LatencyHistogram quorum_commits;  ///< capture, sync and the wait for the quorum, also of refused commits
 };
 
 }  // namespace sluice::fuse

@@ -91,6 +91,8 @@ Result<int> QuorumCommit::write_wal(const Op& op, FunctionRef<int()> perform) {
   if (context_.stopping.load(std::memory_order_relaxed)) pipeline_.files().set_index(nullptr);
   if (invalidated.has_error()) pipeline_.fail(invalidated.error());
   if (repeat) return EINTR;
+  const MonotonicTime first_attempt = deadline - context_.options.gate->timeout();
+  context_.counters.quorum_commits.observe(system_clock().now() - first_attempt);
   if (!outcome.has_error()) return 0;
   context_.counters.refused_commits.fetch_add(1, std::memory_order_relaxed);
   return outcome.error();
@@ -113,6 +115,7 @@ Result<void> QuorumCommit::commit_unjournaled() {
     TRY(pipeline_.capture_unjournaled());
     if (pipeline_.database().pos() != before) pipeline_.mark_tentative();
   }
+  const LatencyTimer timer(&context_.counters.quorum_commits);
   const auto nothing = [](WalCapture&, JournalCapture&) { return Result<void>(); };
   Result<void> outcome = replicate(nothing, system_clock().now() + context_.options.gate->timeout());
   if (outcome.has_error()) context_.counters.refused_commits.fetch_add(1, std::memory_order_relaxed);
@@ -130,6 +133,7 @@ Result<void> QuorumCommit::commit_journal() {
     if (pipeline_.acknowledged().file_changes == pipeline_.durability().file_changes()) return {};
     (void)pipeline_.database().log().release_hold();  // set for a journal that was open at a hot restart
   }
+  const LatencyTimer timer(&context_.counters.quorum_commits);
   const auto capture = [](WalCapture&, JournalCapture& journal) { return journal.capture(); };
   Result<void> outcome = replicate(capture, system_clock().now() + context_.options.gate->timeout());
   if (!outcome.has_error()) return outcome;

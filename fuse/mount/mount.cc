@@ -123,6 +123,7 @@ class MountImpl final : public Mount {
   }
   void invalidate_virtual(const std::string& path) override;
   std::map<std::string, std::uint64_t> request_counts() const override { return session_->request_counts(); }
+  LatencyCounts request_latency() const override { return session_->request_latency(); }
 
  private:
   Result<void> probe_passthrough(int device_fd);

@@ -13,6 +13,7 @@
 #include "base/descriptor_store.h"
 #include "base/errors.h"
 #include "base/fd.h"
+#include "base/latency_histogram.h"
 #include "base/thread_pool.h"
 #include "fuse/history/history_source.h"
 #include "fuse/io_path.h"
@@ -126,6 +127,8 @@ class Mount {
 
   /// FUSE requests served since start, by opcode name (for metrics, tests and the benchmark).
   virtual std::map<std::string, std::uint64_t> request_counts() const = 0;
+  /// See Session::request_latency().
+  virtual LatencyCounts request_latency() const = 0;
 };
 
 }  // namespace sluice::fuse

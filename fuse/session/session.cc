@@ -256,8 +256,10 @@ void Session::work() {
       run_.before_new_worker();
       add_worker();
     }
+    const MonotonicTime received = monotonic_now();
     fuse_session_process_buf(session_, &buffer);
     std::exchange(restart::current_flight(), {}).finish();  // in case libfuse replied itself
+    latency_.observe(monotonic_now() - received);
     run_.processed();
     idle_.fetch_add(1, std::memory_order_relaxed);
   }

@@ -15,6 +15,7 @@
 
 #include "base/errors.h"
 #include "base/fd.h"
+#include "base/latency_histogram.h"
 #include "base/mutex.h"
 #include "fuse/ops/operations.h"
 #include "fuse/restart/in_flight.h"
@@ -53,6 +54,8 @@ class Session {
   void on_end(std::function<void()> callback) EXCLUDES(mutex_);
 
   std::map<std::string, std::uint64_t> request_counts() const;
+  /// The time in request handlers. It excludes the wait of a request that a handler parks.
+  LatencyCounts request_latency() const { return latency_.counts(); }
 
  private:
   Session(Operations& operations, unsigned max_threads, unsigned stack_depth, std::uint64_t inode_mask,
@@ -81,6 +84,7 @@ class Session {
   bool init_differs_ = false;
   fuse_session* session_ = nullptr;
   std::array<std::atomic<std::uint64_t>, 64> counts_{};
+  LatencyHistogram latency_;
   std::atomic<int> idle_{0};  // workers waiting for a request
   RequestRun run_;
 

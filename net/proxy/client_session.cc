@@ -81,6 +81,7 @@ asio::awaitable<ClientSession::Next> ClientSession::serve_request() {
     ++counts_.waiting;
     Router::Route route = co_await context_.router.route(request, client_.socket(), arrived);
     --counts_.waiting;
+    counts_.waits.observe(monotonic_now() - arrived);
     Destination* const destination = std::get_if<Destination>(&route);
     if (destination == nullptr) {
       reply = std::get<ProxyReply>(std::move(route));

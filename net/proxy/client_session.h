@@ -19,6 +19,7 @@ struct RequestCounts {
   std::atomic<std::uint64_t> failed{0};     ///< answered by the proxy with a status of 500 or more
   std::atomic<std::size_t> waiting{0};      ///< in progress, without a destination
   std::atomic<std::size_t> active{0};       ///< in progress
+  LatencyHistogram waits;                   ///< see ProxyStatus
 };
 
 /// Serves the requests of one accepted connection, one at a time. Loop thread only.

@@ -63,7 +63,8 @@ class ProxyImpl final : public Proxy {
              {"replayed", counts_.replayed},
              {"rejected", counts_.rejected},
              {"failed", counts_.failed}},
-            counts_.waiting};
+            counts_.waiting,
+            counts_.waits.counts()};
   }
 
   void stop() override {

@@ -89,11 +89,12 @@ void PrimaryRole::add_to(ApiContext& context) {
 }
 
 void PrimaryRole::add_databases(NodeStatus& status) const {
-  status.replicas = publisher_->replicas();
+  status.replicas = replicas();
   status.capture = capture_numbers(capture_->counters());
   if (quorum_ == nullptr) return;
   for (DatabaseStatus& one : status.databases) one.members_needed = parts_.config.sync.needed(one.name);
   status.sync = to_string(parts_.config.sync.mode);
+  status.quorum_latency = capture_->counters().quorum_commits.counts();
   status.waiting_commits = quorum_->waiting();
   status.refused_commits = capture_->counters().refused_commits;
 }

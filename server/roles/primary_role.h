@@ -40,6 +40,7 @@ class PrimaryRole final : public ServingRole {
   void add_to(ApiContext& context) override;
   void add_summary(NodeStatus& status) const override { status.epoch = epoch_; }
   void add_databases(NodeStatus& status) const override;
+  std::vector<replication::ReplicaStatus> replicas() const override { return publisher_->replicas(); }
   std::string primary_host() const override { return {}; }
   std::string primary_url() const override { return {}; }
   std::optional<std::int64_t> lag_ms() const override { return 0; }

@@ -57,6 +57,7 @@ Result<void> ReplicaRole::serve(storage::MountAccess& access, bool resume, stora
   };
   options.start_idle = true;
   options.on_applied = parts_.on_applied;
+  options.apply_latency = parts_.apply_latency;
   TRY_ASSIGN(replica_, held != nullptr
                            ? storage::open_replica(parts_.store, access, parts_.pool, options, *held)
                            : storage::Replica::open(parts_.store, access, parts_.pool, options));
@@ -160,7 +161,11 @@ void ReplicaRole::add_databases(NodeStatus& status) const {
   if (status.subscriber)
     for (const auto& [name, progress] : status.subscriber->resyncing)
       if (DatabaseStatus* one = status.find(name)) one->resync = progress;
-  status.replicas = publisher_->replicas();
+  status.replicas = replicas();
+}
+
+std::vector<replication::ReplicaStatus> ReplicaRole::replicas() const {
+  return publisher_->replicas();
 }
 
 std::string ReplicaRole::primary_host() const {

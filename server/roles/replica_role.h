@@ -39,6 +39,7 @@ class ReplicaRole final : public ServingRole {
   void add_to(ApiContext& context) override;
   void add_summary(NodeStatus& status) const override;
   void add_databases(NodeStatus& status) const override;
+  std::vector<replication::ReplicaStatus> replicas() const override;
   std::string primary_host() const override;
   std::string primary_url() const override EXCLUDES(mutex_);
   std::optional<std::int64_t> lag_ms() const override;

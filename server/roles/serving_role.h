@@ -46,7 +46,8 @@ struct NodeParts {
   std::function<void(const std::string& database)> on_applied{};
   /// See replication::SubscriberOptions::on_watermark. Optional; set before creating a role.
   std::function<void(Watermark)> on_watermark{};
-  net::Proxy* proxy = nullptr;  ///< if the node has one
+  LatencyHistogram* apply_latency = nullptr;  ///< see storage::ReplicaOptions
+  net::Proxy* proxy = nullptr;                ///< if the node has one
 };
 
 /// Thread-safe after serve(), except for the calls that start and stop the role. Callers share ownership, so
@@ -62,6 +63,8 @@ class ServingRole {
   /// Adds the status fields that do not depend on the number of databases. Cheap.
   virtual void add_summary(NodeStatus& status) const = 0;
   virtual void add_databases(NodeStatus& status) const = 0;
+  /// The replicas that are connected to this node.
+  virtual std::vector<replication::ReplicaStatus> replicas() const = 0;
   /// Both are empty if this node is the primary or no primary is known.
   virtual std::string primary_host() const = 0;
   virtual std::string primary_url() const = 0;

@@ -5,6 +5,7 @@
 #include <unistd.h>
 
 #include <cstdio>
+#include <limits>
 
 #include "base/fd.h"
 #include "base/utf8.h"
@@ -36,6 +37,19 @@ class Families {
     metric.label = std::move(labels);
     metric.counter.value = value;
     family(name, help, MetricType::Counter).metric.push_back(std::move(metric));
+  }
+  void histogram(const std::string& name, const std::string& help, const LatencyCounts& counts) {
+    ClientMetric metric;
+    ClientMetric::Histogram& histogram = metric.histogram;
+    for (std::size_t i = 0; i < counts.buckets.size(); ++i) {
+      const bool is_last = i == LatencyCounts::kBounds_us.size();
+      histogram.sample_count += counts.buckets[i];
+      histogram.bucket.push_back(
+          {histogram.sample_count, is_last ? std::numeric_limits<double>::infinity()
+                                           : static_cast<double>(LatencyCounts::kBounds_us[i]) / 1e6});
+    }
+    histogram.sample_sum = std::chrono::duration<double>(counts.sum).count();
+    family(name, help, MetricType::Histogram).metric.push_back(std::move(metric));
   }
   std::string text() const { return prometheus::TextSerializer().Serialize(families_); }
 
@@ -184,6 +198,20 @@ void add_proxy(Families& m, const net::ProxyStatus& proxy) {
           static_cast<double>(proxy.waiting));
 }
 
+void add_latencies(Families& m, const NodeStatus& s) {
+  m.histogram("sluice_fuse_request_seconds", "Time in the handler of a FUSE request.", s.fuse_latency);
+  m.histogram("sluice_log_sync_seconds", "Time to sync a change log to disk.", s.log_sync_latency);
+  m.histogram("sluice_apply_seconds", "Time to apply a received change set.", s.apply_latency);
+  if (!s.sync.empty())
+    m.histogram("sluice_quorum_commit_seconds", "Time for which a commit waited for its quorum.",
+                s.quorum_latency);
+  if (s.election)
+    m.histogram("sluice_lease_renewal_seconds", "Time of an attempt to renew the lease.",
+                s.election->renewals);
+  if (s.proxy)
+    m.histogram("sluice_proxy_wait_seconds", "Time for which the proxy held a request.", s.proxy->waits);
+}
+
 void add_backup(Families& m, const backup::BackupStatus& b) {
   const Labels url = {{"url", clean_utf8(b.url)}};
   const auto seconds = [](std::int64_t ms) { return static_cast<double>(ms) / 1000; };
@@ -248,6 +276,7 @@ std::string metrics_text(const NodeStatus& s) {
     m.counter("sluice_capture_" + name + "_total", "Capture counter: " + name + ".", {},
               static_cast<double>(count));
   }
+  add_latencies(m, s);
   m.gauge("process_resident_memory_bytes", "Resident memory of the daemon.", {}, resident_bytes());
   m.gauge("process_open_fds", "Open file descriptors of the daemon.", {}, open_descriptors());
   return m.text();

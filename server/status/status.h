@@ -73,7 +73,11 @@ struct NodeStatus {
   std::vector<std::string> subscription{};                  ///< a partial replica's patterns
   std::optional<std::int64_t> certificate_expires_ms{};     ///< with TLS; since 1970
   std::optional<net::ProxyStatus> proxy{};
-  std::string recovery{};  ///< the activity of a static primary that is still restoring its backup
+  LatencyCounts fuse_latency{};
+  LatencyCounts log_sync_latency{};
+  LatencyCounts apply_latency{};
+  LatencyCounts quorum_latency{};  ///< primary, with `sync`
+  std::string recovery{};          ///< the activity of a static primary that is still restoring its backup
 
   /// A replica that refuses its primary is ready: it has the best copy that it knows of.
   bool ready() const {

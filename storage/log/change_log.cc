@@ -9,10 +9,10 @@
 namespace sluice::storage {
 
 struct ChangeLog::Impl {
-  Impl(std::unique_ptr<SegmentSet> recovered, std::uint64_t segment_size, std::uint64_t allocated_end)
+  Impl(std::unique_ptr<SegmentSet> recovered, const ChangeLogOptions& options, std::uint64_t allocated_end)
       : set(std::move(recovered)),
-        syncer(*set),
-        writer(*set, syncer, segment_size, allocated_end),
+        syncer(*set, options.sync_latency),
+        writer(*set, syncer, options.segment_size, allocated_end),
         reader(*set) {}
 
   const std::unique_ptr<SegmentSet> set;
@@ -28,7 +28,7 @@ Result<std::unique_ptr<ChangeLog>> ChangeLog::open(FileSystem& fs, std::string d
                                                    ChangeLogOptions options) {
   auto set = std::make_unique<SegmentSet>(fs, std::move(dir));
   TRY_ASSIGN(const std::uint64_t allocated_end, recover_log(*set, options));
-  auto impl = std::make_unique<Impl>(std::move(set), options.segment_size, allocated_end);
+  auto impl = std::make_unique<Impl>(std::move(set), options, allocated_end);
   return std::unique_ptr<ChangeLog>(new ChangeLog(std::move(impl)));
 }
 

@@ -12,6 +12,7 @@
 #include <string>
 
 #include "base/function_ref.h"
+#include "base/latency_histogram.h"
 #include "base/os.h"
 #include "storage/ids.h"
 #include "storage/log/log_mark.h"
@@ -45,6 +46,7 @@ struct ChangeLogOptions {
   Txid known_durable{};
   /// Left by the previous process in this boot. If the log has the marked record, open() reads from there.
   std::optional<LogMark> mark{};
+  LatencyHistogram* sync_latency = nullptr;  ///< optional; outlives the log
 };
 
 struct RetentionPolicy {

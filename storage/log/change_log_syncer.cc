@@ -23,7 +23,10 @@ Result<void> ChangeLogSyncer::flush() {
     const Txid upto = set_.last_txid();
     const std::uint64_t offset = segment->end;
     set_.mutex.unlock();
-    auto result = file->sync_data();
+    auto result = [&] {
+      const LatencyTimer timer(latency_);
+      return file->sync_data();
+    }();
     if (!result.has_error()) forget_cached(*file, offset);
     set_.mutex.lock();
     syncing_ = false;

@@ -7,7 +7,7 @@ namespace sluice::storage {
 /// Syncs a log with one fdatasync at a time. Thread-safe. ChangeLog documents the public methods.
 class ChangeLogSyncer {
  public:
-  explicit ChangeLogSyncer(SegmentSet& set) : set_(set) {}
+  ChangeLogSyncer(SegmentSet& set, LatencyHistogram* latency) : set_(set), latency_(latency) {}
 
   Result<void> flush();
   Result<Txid> sync(std::optional<Txid> content);
@@ -18,6 +18,7 @@ class ChangeLogSyncer {
   void note_failed_sync();
 
   SegmentSet& set_;
+  LatencyHistogram* const latency_;  ///< may be nullptr
   bool syncing_ GUARDED_BY(set_.mutex) = false;
   // The file prefix that was evicted from the page cache. Only the thread that set `syncing_` uses these.
   std::string evicted_path_;

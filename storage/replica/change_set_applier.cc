@@ -34,6 +34,7 @@ Result<void> ChangeSetApplier::check_head(const IncomingChangeSet& head) {
 
 // Nothing is logged or visible until the whole image is verified: the new frames lie beyond mxFrame.
 Result<void> ChangeSetApplier::append_to_wal(WalRestart restart) {
+  const LatencyTimer timer(context_.options.apply_latency);
   WalWriter& writer = files_.writer();
   const IncomingChangeSet& head = incoming_.head();
   TRY(files_.begin_append(false));

@@ -8,6 +8,7 @@
 #include <string>
 #include <vector>
 
+#include "base/latency_histogram.h"
 #include "base/thread_pool.h"
 #include "storage/divergence/history.h"
 #include "storage/mount_access.h"
@@ -43,6 +44,8 @@ struct ReplicaOptions {
   std::size_t max_open = 256;
   /// Called with a database's name after its readers can see a new position. Must not block.
   std::function<void(const std::string&)> on_applied{};
+  /// Optional. Observes each append of a received change set to a WAL. Outlives the replica.
+  LatencyHistogram* apply_latency = nullptr;
 };
 
 /// The header that announces a change set.

@@ -108,6 +108,7 @@ class SimMount final : public Mount, private Observer {
   }  // the only client is disconnected while it requests a halt
   void invalidate_virtual(const std::string&) override {}
   std::map<std::string, std::uint64_t> request_counts() const override { return {}; }
+  LatencyCounts request_latency() const override { return {}; }
 
  private:
   int before_open(const Op& op) {
