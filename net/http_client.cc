@@ -126,6 +126,11 @@ std::size_t on_body(char* data, std::size_t, std::size_t size, void* user) {
     transfer.file_io =
         write_full(fd, transfer.downloaded, std::as_bytes(std::span(data, size)), "the download");
     transfer.downloaded += size;
+    curl_off_t total = 0;
+    curl_easy_getinfo(transfer.easy, CURLINFO_CONTENT_LENGTH_DOWNLOAD_T, &total);
+    if (transfer.request.progress)
+      transfer.request.progress(transfer.downloaded,
+                                static_cast<std::uint64_t>(std::max<curl_off_t>(total, 0)));
     return transfer.file_io ? size : 0;
   }
   if (transfer.response.body.size() + size > transfer.max_body) {
@@ -144,6 +149,7 @@ std::size_t on_upload(char* data, std::size_t, std::size_t capacity, void* user)
   transfer.file_io =
       read_full(transfer.request.upload_fd, transfer.uploaded, std::as_writable_bytes(piece), "the upload");
   transfer.uploaded += piece.size();
+  if (transfer.request.progress) transfer.request.progress(transfer.uploaded, transfer.upload_size);
   transfer.last_progress = monotonic_now();
   return transfer.file_io ? piece.size() : CURL_READFUNC_ABORT;
 }

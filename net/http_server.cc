@@ -113,6 +113,7 @@ struct HttpServer::Impl : std::enable_shared_from_this<HttpServer::Impl> {
   asio::awaitable<void> send_and_close(Client& client, ServerResponse response, bool head);
 
   void log_refusal(const Client& client, const std::string& reason);
+  ThreadPool& pool_for(RouteKind kind);
 
   HttpServerOptions options;
   HttpHandler* handler = nullptr;
@@ -124,6 +125,7 @@ struct HttpServer::Impl : std::enable_shared_from_this<HttpServer::Impl> {
   ThreadPool quick{"http", 2};
   ThreadPool slow{"http-slow", 3};
   ThreadPool urgent{"http-urgent", 2};
+  ThreadPool remote{"http-remote", 2};
   std::thread thread;
   bool stopped = false;
 };
@@ -142,7 +144,14 @@ void HttpServer::Impl::stop() {
   quick.stop();
   slow.stop();
   urgent.stop();
+  remote.stop();
   listener.close();
+}
+
+ThreadPool& HttpServer::Impl::pool_for(RouteKind kind) {
+  if (kind == RouteKind::slow) return slow;
+  if (kind == RouteKind::urgent) return urgent;
+  return kind == RouteKind::remote ? remote : quick;
 }
 
 void HttpServer::Impl::log_refusal(const Client& client, const std::string& reason) {
@@ -248,7 +257,7 @@ asio::awaitable<bool> HttpServer::Impl::one_request(Client& client, bool first) 
   if (!co_await drain_body(client, parser)) co_return false;
   client.deadline.clear();
   std::function<ServerResponse()> work = [this, &request] { return handler->handle(request); };
-  ThreadPool& pool = route.kind == RouteKind::slow ? slow : route.kind == RouteKind::urgent ? urgent : quick;
+  ThreadPool& pool = pool_for(route.kind);
   response = co_await on_pool(pool, work);
   if (!response) co_return false;
   co_return co_await send(client, std::move(*response), keep_alive, head);

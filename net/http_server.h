@@ -81,6 +81,7 @@ enum class RouteKind {
   quick,    ///< handle() on the pool for short work
   slow,     ///< handle() on the pool for long work
   urgent,   ///< handle() on a pool that other requests cannot fill
+  remote,   ///< handle() on a pool for requests that wait for other nodes
   upload,   ///< body to a temporary file first, then handle() on the pool for long work
   upgrade,  ///< 101, then `accept`
 };

@@ -6,6 +6,14 @@ target_link_libraries(sluice_server
   PUBLIC sluice_base sluice_net sluice_storage sluice_fuse sluice_replication sluice_cluster sluice_backup
   PRIVATE Boost::json PkgConfig::SQLITE3 prometheus-cpp::core yaml-cpp)
 
+# Embeds the status page.
+foreach(type html css js)
+  file(READ page/status.${type} page_${type})
+  set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS page/status.${type})
+endforeach()
+configure_file(page/page_files.h.in generated/page_files.h @ONLY)
+target_include_directories(sluice_server PRIVATE "${CMAKE_CURRENT_BINARY_DIR}/generated")
+
 add_executable(sluice main.cc)
 target_link_libraries(sluice PRIVATE sluice_server)
 set_target_properties(sluice PROPERTIES RUNTIME_OUTPUT_DIRECTORY "${CMAKE_BINARY_DIR}")

@@ -33,7 +33,8 @@ int run(int argc, char** argv) {
   translate_litefs_flags(arguments);
   std::vector<std::string> application;
   // For other commands, "--" ends the options, so that a name can begin with a dash.
-  const bool runs = !arguments.empty() && (arguments.front() == "mount" || arguments.front() == "run");
+  const bool runs = !arguments.empty() && (arguments.front() == "mount" || arguments.front() == "run" ||
+                                           arguments.front() == "doctor");
   if (const auto dashes = std::find(arguments.begin(), arguments.end(), "--");
       runs && dashes != arguments.end()) {
     application.assign(dashes + 1, arguments.end());
@@ -45,7 +46,9 @@ int run(int argc, char** argv) {
   app.set_version_flag("--version", "sluice " SLUICE_VERSION);
   Command selected;
   add_cluster_commands(app, application, selected);
-  add_mount_command(app, std::move(application), selected);
+  add_mount_command(app, application, selected);
+  add_status_command(app, selected);
+  add_doctor_command(app, std::move(application), selected);
   add_client_commands(app, selected);
   add_restore_command(app, selected);
   add_backup_commands(app, selected);

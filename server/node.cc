@@ -19,6 +19,7 @@
 #include "server/maintenance/maintenance.h"
 #include "server/maintenance/scrub.h"
 #include "server/maintenance/volume_stamper.h"
+#include "server/overview/status_sampler.h"
 #include "server/process/connection_watch.h"
 #include "server/proxy/node_proxy.h"
 #include "server/roles/elector.h"
@@ -167,6 +168,7 @@ class NodeImpl final : public Node {
   ApiSwitch api_{access_};
   Maintenance maintenance_;
   Scrubber scrubber_;
+  StatusSampler sampler_;
   ConnectionWatch watch_;
   StartupPromotion promotion_;
   bool is_copy_ = false;  // the data directory was copied or restored before this start
@@ -253,6 +255,9 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
   });
   stamper_.start(*store_,
                  !is_hot_restart_);  // only now, so that a copy is still detected after a failed start
+  sampler_.start(
+      {[this] { return summary(); },
+       [this] { return measure_lag(roles_->now()->replicas(), *store_, system_clock().wall_ms()); }});
   roles_->on_change([this](const std::shared_ptr<ServingRole>& next) { role_changed(next); });
   if (role == Role::replica) backup_->check_access();
   roles_->serve(*mount_);
@@ -537,6 +542,8 @@ void NodeImpl::serve_http(const std::shared_ptr<ServingRole>& role) {
     context.upgrade = []() -> Result<void> {
       return ::kill(::getpid(), SIGUSR2) == 0 ? Result<void>() : errno_error("kill", errno);
     };
+  context.credentials = [this] { return secrets_->credentials(); };
+  context.sampler = &sampler_;
   context.events = events_.get();
   context.backup = backup_.get();
   context.primary_hostname = role->role() == Role::primary ? hostname_ : role->primary_host();
@@ -550,7 +557,9 @@ void NodeImpl::serve_http(const std::shared_ptr<ServingRole>& role) {
     if (!config_.databases.is_partial())
       context.promise = [this](Epoch epoch) { return elector_->promise_to(epoch); };
     context.promote = [this](const std::string& node, bool force, bool passed_on) {
-      return elector_->promote(node, force, passed_on);
+      // To a primary's Elector, an empty name means any other member.
+      return elector_->promote(node.empty() && !force ? to_hex(store_->node_id().value()) : node, force,
+                               passed_on);
     };
     context.forget = [this](const std::string& node, bool passed_on) {
       return elector_->forget(node, passed_on);
@@ -644,6 +653,7 @@ Result<void> NodeImpl::stop() {
   if (elector_) elector_->stop();  // a primary hands off to another node
   if (http_) http_->stop();
   if (proxy_) proxy_->stop();
+  sampler_.stop();
   scrubber_.stop();
   maintenance_.stop();
   notifier_.stop();

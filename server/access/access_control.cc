@@ -5,6 +5,8 @@
 
 #include <algorithm>
 
+#include "server/page/status_page.h"
+
 namespace sluice::server {
 namespace {
 
@@ -22,6 +24,7 @@ Requirement requirement_of(const std::vector<std::string>& path) {
       {"/v1/primary", {}},
       {"/metrics", {monitor}},
       {"/v1/status", {monitor}},
+      {"/v1/cluster", {monitor}},
       {"/v1/events", {monitor}},
       {"/events", {monitor}},  // its path in LiteFS
       {"/v1/stream", {replica, true}},
@@ -32,6 +35,7 @@ Requirement requirement_of(const std::vector<std::string>& path) {
       {"/v1/promote", {member}},  // a replica passes these two on to the primary
       {"/v1/forget", {member}},
   };
+  if (is_page_file(path)) return {};  // these files hold no data
   std::string joined;
   for (const std::string& segment : path) joined += "/" + net::percent_encode(segment);
   const auto found = kEndpoints.find(joined);
@@ -75,7 +79,7 @@ bool equal_constant_time(std::string_view a, std::string_view b) {
 }
 
 AccessControl::Decision AccessControl::decide(const net::ServerRequest& request) const {
-  // The API serves no pages, so every origin is foreign.
+  // The status page makes only same-origin GET requests, for which browsers send no Origin.
   if (request.origin) return forbidden("the API refuses requests from web pages; send no Origin header");
   // A web page could otherwise point its own name at 127.0.0.1 and use the browser's user.
   if (identifies_local_users() && !is_own_host(request.host))

@@ -10,6 +10,10 @@
 #include "server/backup/backup_api.h"
 #include "server/config/config.h"
 #include "server/maintenance/database_files.h"
+#include "server/overview/local_view.h"
+#include "server/overview/merge_views.h"
+#include "server/overview/status_sampler.h"
+#include "server/page/status_page.h"
 #include "server/roles/election_rpc.h"
 #include "storage/ltx/decoder.h"
 #include "storage/manifest/manifest_format.h"
@@ -53,6 +57,15 @@ json::object record_json(const storage::RecordInfo& r) {
                       {"timestamp_ms", r.timestamp_ms},
                       {"bytes", r.length},
                       {"base", r.base}};
+}
+
+Result<DatabaseCopy> copy_with_progress(storage::Database& database, const storage::Store& store,
+                                        const net::ServerRequest& request,
+                                        const ProgressBoard::Entry& progress) {
+  return copy_to_temp(database, store.tmp_dir(), request.cancelled,
+                      [&](std::uint64_t done, std::uint64_t total) {
+                        progress.set({"copying", done, total});
+                      });
 }
 
 /// `name` and its directories, as far as they do not exist; `name` comes first.
@@ -116,10 +129,13 @@ net::ServerResponse Api::not_primary() const {
 net::Route Api::route(const net::ServerRequest& request, const Grant& grant) {
   const auto& path = request.path;
   const bool probe = path.size() == 2 && path[0] == "v1" && (path[1] == "health" || path[1] == "ready");
+  if (is_page_file(path)) return require(request, "GET", net::RouteKind::quick);
   if (path.size() == 1 && path[0] == "metrics") return require(request, "GET", net::RouteKind::quick);
   if (path.size() == 1 && path[0] == "events" && !context_.is_starting)
     return require(request, "GET", net::RouteKind::quick);
   if (path.size() >= 2 && path[0] == "v1") {
+    if (path.size() == 2 && path[1] == "cluster")
+      return require(request, "GET", flag(request, "local") ? net::RouteKind::quick : net::RouteKind::remote);
     if (context_.is_starting && !probe && path[1] != "status")
       return reply(503, "unavailable", "the node is restoring its backup; see `sluice status`");
     if (path.size() == 3 && path[1] == "backup" && context_.backup != nullptr &&
@@ -127,6 +143,7 @@ net::Route Api::route(const net::ServerRequest& request, const Grant& grant) {
       if (context_.role != storage::Role::primary) return {net::RouteKind::reply, not_primary()};
       return require(request, "POST", net::RouteKind::slow);
     }
+    if (path.size() == 3 && path[1] == "progress") return require(request, "GET", net::RouteKind::quick);
     if (path[1] == "databases") return database_route(request);
     if (path.size() == 2 && (probe || path[1] == "status"))
       return require(request, "GET", net::RouteKind::quick);
@@ -284,6 +301,7 @@ net::ServerResponse Api::handle(const net::ServerRequest& request) {
   const auto answer = [](Result<net::ServerResponse> result) {
     return result.has_error() ? net::error_response(result.error()) : std::move(*result);
   };
+  if (is_page_file(request.path)) return page_file(request.path);
   net::ServerResponse response;
   if (request.path[0] == "metrics") {
     response.content_type = "text/plain; version=0.0.4; charset=utf-8";
@@ -313,6 +331,10 @@ net::ServerResponse Api::handle(const net::ServerRequest& request) {
     return answer(diverged_request(*context_.store, request));
   } else if (request.path[1] == "ready") {
     return ready();
+  } else if (request.path[1] == "cluster") {
+    return cluster(request);
+  } else if (request.path[1] == "progress") {
+    return progress(request.path[2]);
   } else if (request.path[1] == "status") {
     response.body = status_json(context_.status());
   } else {
@@ -326,6 +348,27 @@ net::ServerResponse Api::ready() const {
   if (!status.ready()) return net::error_response(503, "not ready", status.not_ready_reason());
   net::ServerResponse response;
   response.body = "{\"status\":\"ready\"}\n";
+  return response;
+}
+
+net::ServerResponse Api::cluster(const net::ServerRequest& request) const {
+  const NodeStatus status = context_.status();
+  const StatusHistory history = context_.sampler != nullptr ? context_.sampler->history() : StatusHistory();
+  ClusterStatus view = local_view(status, history, system_clock().wall_ms());
+  if (!flag(request, "local")) view = merge_views(std::move(view), ask_peers(status, context_.credentials()));
+  net::ServerResponse response;
+  response.body = cluster_json(view);
+  return response;
+}
+
+net::ServerResponse Api::progress(const std::string& id) const {
+  const std::optional<Progress> found = progress_.find(id);
+  if (!found) return net::error_response(404, "not found", "no running request has this progress id");
+  net::ServerResponse response;
+  response.body =
+      json::serialize(json::object{
+          {"step", found->step}, {"done_bytes", found->done_bytes}, {"total_bytes", found->total_bytes}}) +
+      "\n";
   return response;
 }
 
@@ -349,13 +392,15 @@ Result<void> Api::capture_for_backup(const std::string& name) const {
 net::ServerResponse Api::database_request(const net::ServerRequest& request) {
   const std::string& name = request.path[2];
   const std::string& action = request.path[3];
+  const ProgressBoard::Entry progress(progress_,
+                                      request.query.contains("progress") ? request.query.at("progress") : "");
   const auto run = [&]() -> Result<net::ServerResponse> {
     TRY(storage::check_database_name(name));
-    if (action == "import") return import_upload(request, name);
+    if (action == "import") return import_upload(request, name, progress);
     if (context_.capture_now && context_.store->find(name) != nullptr) TRY(context_.capture_now(name));
     TRY_ASSIGN(const auto database, find(name));
-    if (action == "export") return export_copy(request, *database);
-    if (action == "verify") return verify(request, *database);
+    if (action == "export") return export_copy(request, *database, progress);
+    if (action == "verify") return verify(request, *database, progress);
     return request.path.size() == 5 ? log_image(request, *database) : log_list(request, *database);
   };
   Result<net::ServerResponse> result = run();
@@ -363,9 +408,9 @@ net::ServerResponse Api::database_request(const net::ServerRequest& request) {
   return std::move(*result);
 }
 
-Result<net::ServerResponse> Api::export_copy(const net::ServerRequest& request,
-                                             storage::Database& database) const {
-  TRY_ASSIGN(DatabaseCopy copied, copy_to_temp(database, context_.store->tmp_dir(), request.cancelled));
+Result<net::ServerResponse> Api::export_copy(const net::ServerRequest& request, storage::Database& database,
+                                             const ProgressBoard::Entry& progress) const {
+  TRY_ASSIGN(DatabaseCopy copied, copy_with_progress(database, *context_.store, request, progress));
   const auto copy = std::make_shared<DatabaseCopy>(std::move(copied));
   net::ServerResponse response;
   response.content_type = "application/vnd.sqlite3";
@@ -377,9 +422,11 @@ Result<net::ServerResponse> Api::export_copy(const net::ServerRequest& request,
   return response;
 }
 
-Result<net::ServerResponse> Api::import_upload(const net::ServerRequest& request, const std::string& name) {
+Result<net::ServerResponse> Api::import_upload(const net::ServerRequest& request, const std::string& name,
+                                               const ProgressBoard::Entry& progress) {
   if (!import_mutex_.try_lock()) return make_error(Errc::busy, "another import is running");
   const MutexLock lock(import_mutex_, std::adopt_lock);
+  progress.set({"checking"});
   TRY(check_importable(context_.store->fs(), request.upload_path, "the uploaded file", request.cancelled));
   const auto existing = context_.store->find(name);
   const bool has_content = existing != nullptr && !existing->deleted();
@@ -402,6 +449,7 @@ Result<net::ServerResponse> Api::import_upload(const net::ServerRequest& request
                                   has_content ? "database" : "file", name));
   }
   const std::vector<std::string> created = missing_paths(*context_.store, name);
+  progress.set({"writing"});
   TRY(restore_in_child(request.upload_path, context_.mountpoint, name, flag(request, "private"),
                        request.cancelled));
   TRY(set_requested_attributes(request, context_.mountpoint, created));
@@ -418,9 +466,12 @@ Result<net::ServerResponse> Api::import_upload(const net::ServerRequest& request
   return response;
 }
 
-Result<VerifyReport> Api::verify_and_repair(const net::ServerRequest& request,
-                                            storage::Database& database) const {
+Result<VerifyReport> Api::verify_and_repair(const net::ServerRequest& request, storage::Database& database,
+                                            const ProgressBoard::Entry& progress) const {
   VerifyOptions options;
+  options.before_batch = [&](Pgno first, std::uint64_t page_size) {
+    progress.set({"verifying", (first.value() - 1) * page_size, database.page_count() * page_size});
+  };
   options.cancelled = request.cancelled;
   const bool repair = flag(request, "repair");
   if (repair && !context_.repair) {
@@ -431,17 +482,18 @@ Result<VerifyReport> Api::verify_and_repair(const net::ServerRequest& request,
   }
   TRY_ASSIGN(VerifyReport before, verify_database(database, options));
   if (!repair || before.ok()) return before;
+  progress.set({"repairing"});
   TRY(context_.repair(database.name(), before.bad_pages, request.cancelled));
   TRY_ASSIGN(VerifyReport after, verify_database(database, options));
   after.repaired = before.bad_count > after.bad_count ? before.bad_count - after.bad_count : 0;
   return after;
 }
 
-Result<net::ServerResponse> Api::verify(const net::ServerRequest& request,
-                                        storage::Database& database) const {
+Result<net::ServerResponse> Api::verify(const net::ServerRequest& request, storage::Database& database,
+                                        const ProgressBoard::Entry& progress) const {
   if (database.deleted())
     return make_error(Errc::not_found, "the database '" + database.name() + "' has no content");
-  TRY_ASSIGN(VerifyReport report, verify_and_repair(request, database));
+  TRY_ASSIGN(VerifyReport report, verify_and_repair(request, database, progress));
   // The checksums describe the last replicated content, so the difference does not indicate a bad disk.
   if (const auto& reports = context_.store->unreplicated();
       !report.ok() && reports.differs_from_log(database.name())) {
@@ -450,12 +502,13 @@ Result<net::ServerResponse> Api::verify(const net::ServerRequest& request,
                                              reports.reason(database.name()));
   }
   if (flag(request, "integrity")) {
-    const auto copy = copy_to_temp(database, context_.store->tmp_dir(), request.cancelled);
+    const auto copy = copy_with_progress(database, *context_.store, request, progress);
     if (copy.has_error() && copy.error().code != Errc::corrupt) return copy.error();
     Result<std::string> findings = std::string(kIntegritySkipped);
     if (copy.has_error()) {
       findings = copy.error();
     } else if (!is_encrypted(*copy)) {
+      progress.set({"checking"});
       findings = integrity_check_in_child(copy->file.path(), request.cancelled);
     }
     report.integrity = findings ? *findings : findings.error().message;

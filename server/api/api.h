@@ -10,6 +10,7 @@
 #include "net/stream.h"
 #include "server/access/grant.h"
 #include "server/api/event_hub.h"
+#include "server/api/progress_board.h"
 #include "server/halt/halt_api.h"
 #include "server/maintenance/verify.h"
 #include "server/status/status.h"
@@ -17,6 +18,7 @@
 namespace sluice::server {
 
 class NodeBackup;
+class StatusSampler;
 
 struct ApiContext {
   storage::Store* store = nullptr;
@@ -46,6 +48,9 @@ struct ApiContext {
   std::function<void(net::Transport, bool is_member)> accept_tunnel;
   /// Requests a hot restart into the currently installed executable. Empty without hot restart.
   std::function<Result<void>()> upgrade;
+  /// For the requests of /v1/cluster to other nodes.
+  net::CredentialSource credentials = [] { return net::Credentials{}; };
+  StatusSampler* sampler = nullptr;  ///< nullptr while the node is starting
   EventHub* events = nullptr;
   HaltApi* halts = nullptr;
   const NodeBackup* backup = nullptr;
@@ -69,6 +74,8 @@ class Api {
   net::ServerResponse not_primary() const;
 
   net::ServerResponse ready() const;
+  net::ServerResponse cluster(const net::ServerRequest& request) const;
+  net::ServerResponse progress(const std::string& id) const;
   net::ServerResponse upgrade() const;
   net::ServerResponse events(const net::ServerRequest& request) const;
   net::ServerResponse primary() const;
@@ -78,17 +85,20 @@ class Api {
   Result<net::ServerResponse> promise(const net::ServerRequest& request) const;
   Result<void> capture_for_backup(const std::string& name) const;
   net::ServerResponse database_request(const net::ServerRequest& request);
-  Result<net::ServerResponse> export_copy(const net::ServerRequest& request,
-                                          storage::Database& database) const;
-  Result<net::ServerResponse> import_upload(const net::ServerRequest& request, const std::string& name);
-  Result<VerifyReport> verify_and_repair(const net::ServerRequest& request,
-                                         storage::Database& database) const;
-  Result<net::ServerResponse> verify(const net::ServerRequest& request, storage::Database& database) const;
+  Result<net::ServerResponse> export_copy(const net::ServerRequest& request, storage::Database& database,
+                                          const ProgressBoard::Entry& progress) const;
+  Result<net::ServerResponse> import_upload(const net::ServerRequest& request, const std::string& name,
+                                            const ProgressBoard::Entry& progress);
+  Result<VerifyReport> verify_and_repair(const net::ServerRequest& request, storage::Database& database,
+                                         const ProgressBoard::Entry& progress) const;
+  Result<net::ServerResponse> verify(const net::ServerRequest& request, storage::Database& database,
+                                     const ProgressBoard::Entry& progress) const;
   Result<net::ServerResponse> log_list(const net::ServerRequest& request, storage::Database& database) const;
   Result<net::ServerResponse> log_image(const net::ServerRequest& request, storage::Database& database) const;
   Result<std::shared_ptr<storage::Database>> find(const std::string& name) const;
 
   const ApiContext context_;
+  ProgressBoard progress_;
   Mutex import_mutex_;  ///< one import at a time
 };
 

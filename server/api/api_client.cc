@@ -44,7 +44,8 @@ Result<net::HttpResponse> ApiClient::send(const char* method, const std::string&
   return response;
 }
 
-Result<net::HttpResponse> ApiClient::post_file(const std::string& target, const std::string& path) const {
+Result<net::HttpResponse> ApiClient::post_file(const std::string& target, const std::string& path,
+                                               TransferProgress progress) const {
   const UniqueFd file(::open(path.c_str(), O_RDONLY | O_CLOEXEC));
   if (!file) return errno_error("open " + path, errno);
   struct stat st {};
@@ -52,14 +53,17 @@ Result<net::HttpResponse> ApiClient::post_file(const std::string& target, const 
   if (!S_ISREG(st.st_mode)) return make_error(Errc::invalid_argument, path + " is not a file");
   net::HttpRequest request;
   request.upload_fd = file.get();
+  request.progress = std::move(progress);
   // Expect lets the node reject the request before the file is sent.
   request.headers = {"Content-Type: application/octet-stream", "Expect: 100-continue"};
   return send("POST", target, std::move(request));
 }
 
-Result<net::HttpResponse> ApiClient::download(const std::string& target, int fd) const {
+Result<net::HttpResponse> ApiClient::download(const std::string& target, int fd,
+                                              TransferProgress progress) const {
   net::HttpRequest request;
   request.download_fd = fd;
+  request.progress = std::move(progress);
   return send("GET", target, std::move(request));
 }
 

@@ -22,15 +22,18 @@ struct ApiClientOptions {
 /// optional query. Any HTTP status is a success; a network failure or timeout is Errc::unavailable.
 class ApiClient {
  public:
+  using TransferProgress = decltype(net::HttpRequest::progress);
+
   explicit ApiClient(ApiClientOptions options) : options_(std::move(options)) {}
 
   Result<net::HttpResponse> get(const std::string& target) const { return send("GET", target); }
   Result<net::HttpResponse> post(const std::string& target) const { return send("POST", target); }
   Result<net::HttpResponse> remove(const std::string& target) const { return send("DELETE", target); }
   /// Sends the file at `path` as the body.
-  Result<net::HttpResponse> post_file(const std::string& target, const std::string& path) const;
+  Result<net::HttpResponse> post_file(const std::string& target, const std::string& path,
+                                      TransferProgress progress = {}) const;
   /// Writes the body of a 200 response to the empty file `fd`.
-  Result<net::HttpResponse> download(const std::string& target, int fd) const;
+  Result<net::HttpResponse> download(const std::string& target, int fd, TransferProgress progress = {}) const;
 
   const std::string& url() const { return options_.url; }
 

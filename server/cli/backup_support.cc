@@ -7,8 +7,8 @@
 
 #include "backup/store/location.h"
 #include "net/url.h"
+#include "server/cli/progress_bar.h"
 #include "server/process/app_runner.h"
-#include "server/status/table.h"
 
 namespace sluice::server {
 namespace {
@@ -51,29 +51,12 @@ Result<std::vector<std::string>> archives_in(backup::ObjectStore& store) {
   return names;
 }
 
-ProgressBar::ProgressBar(std::string label)
-    : label_(std::move(label)), is_visible_(::isatty(STDERR_FILENO) == 1) {}
-
-ProgressBar::~ProgressBar() {
-  if (is_visible_) std::fputs("\r\x1b[K", stderr);
-}
-
-void ProgressBar::show(std::uint64_t done, std::uint64_t total) {
-  constexpr std::size_t kWidth = 24;
-  if (!is_visible_ || total == 0 || monotonic_now() < next_draw_) return;
-  next_draw_ = deadline_in(std::chrono::milliseconds(100));
-  const std::string line = fmt::format("\r\x1b[K{:.30} [{:<{}}] {:3} % of {}", printable(label_),
-                                       std::string(done * kWidth / total, '#'), kWidth, done * 100 / total,
-                                       human_bytes(static_cast<double>(total)));
-  std::fputs(line.c_str(), stderr);
-}
-
 Result<backup::Replayed> replay_with_progress(const backup::Archive& archive, backup::ReplayOptions options,
                                               backup::PageConsumer& consumer) {
   auto replayed = [&] {
     ProgressBar bar(archive.url().substr(archive.url().rfind('/') + 1));
     options.progress = [&bar](std::uint64_t done, std::uint64_t total) {
-      bar.show(done, total);
+      bar.show({"reading", done, total});
       return Result<void>();
     };
     return backup::replay(archive, options, consumer);

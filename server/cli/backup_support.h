@@ -32,20 +32,6 @@ class InterruptibleStore {
 /// there are none.
 Result<std::vector<std::string>> archives_in(backup::ObjectStore& store);
 
-/// Draws the progress of a replay on standard error, if that is a terminal.
-class ProgressBar {
- public:
-  explicit ProgressBar(std::string label);
-  /// Erases the bar.
-  ~ProgressBar();
-  void show(std::uint64_t done, std::uint64_t total);
-
- private:
-  const std::string label_;
-  const bool is_visible_;
-  MonotonicTime next_draw_{};
-};
-
 /// Replays with a ProgressBar, and prints the damage that the replay has bypassed.
 Result<backup::Replayed> replay_with_progress(const backup::Archive& archive, backup::ReplayOptions options,
                                               backup::PageConsumer& consumer);

@@ -1,4 +1,4 @@
-// The subcommands that talk to a running node: status, import, export, verify, log, upgrade.
+// The subcommands that talk to a running node: import, export, verify, log, upgrade.
 #include <fcntl.h>
 #include <sys/stat.h>
 #include <unistd.h>
@@ -16,7 +16,7 @@
 #include "server/cli/import_source.h"
 #include "server/cli/litefs_directory.h"
 #include "server/cli/log_dump.h"
-#include "server/status/status.h"
+#include "server/cli/request_progress.h"
 
 namespace sluice::server {
 namespace {
@@ -40,28 +40,24 @@ std::string database_target(const ClientArguments& a, const std::string& rest) {
   return "/v1/databases/" + net::percent_encode(a.name) + "/" + rest;
 }
 
-Result<void> print_status(const ClientArguments& a) {
-  TRY_ASSIGN(ApiClient client, make_client(a));
-  TRY_ASSIGN(const net::HttpResponse reply, expect_ok(client.get("/v1/status")));
-  if (a.as_json) {
-    std::fputs(reply.body.c_str(), stdout);
-    return {};
-  }
-  TRY_ASSIGN(const std::string table, status_table(reply.body));
-  std::fputs(table.c_str(), stdout);
-  return {};
+Result<net::HttpResponse> upload_database(const ApiClient& client, const std::string& target,
+                                          const ClientArguments& a) {
+  RequestProgress progress(client, a.name);
+  progress.show({"reading"});
+  TRY_ASSIGN(const TempFile copy, copy_import_source(a.path));
+  return expect_ok(
+      client.post_file(target + "&" + progress.parameter(), copy.path(), progress.transfer("uploading")));
 }
 
 Result<void> import_file(const ClientArguments& a) {
   ClientArguments named = a;
   if (named.name.empty()) named.name = a.path.substr(a.path.rfind('/') + 1);
   TRY_ASSIGN(ApiClient client, make_client(a));
-  std::string target = database_target(named, a.replace ? "import?replace=1" : "import");
+  std::string target = database_target(named, a.replace ? "import?replace=1" : "import?replace=0");
   struct stat st {};
   if (confined::stat_regular({AT_FDCWD, a.path, true}, st) != 0 || (st.st_mode & S_IROTH) == 0)
-    target += a.replace ? "&private=1" : "?private=1";
-  TRY_ASSIGN(const TempFile copy, copy_import_source(a.path));
-  TRY_ASSIGN(const net::HttpResponse reply, expect_ok(client.post_file(target, copy.path())));
+    target += "&private=1";
+  TRY_ASSIGN(const net::HttpResponse reply, upload_database(client, target, named));
   const json::value body = json::parse(reply.body);
   print_line(fmt::format("imported {}: TXID {}, {} pages of {} bytes", named.name,
                          body.at("txid").as_string().c_str(), body.at("pages").to_number<std::int64_t>(),
@@ -93,7 +89,9 @@ Result<net::HttpResponse> download_file(const ClientArguments& a, const std::str
   net::HttpResponse reply;
   TRY(write_new_file(a.path, a.force, [&](int fd) -> Result<void> {
     TRY_ASSIGN(ApiClient client, make_client(a));
-    TRY_ASSIGN(reply, expect_ok(client.download(target, fd)));
+    RequestProgress progress(client, a.name);
+    TRY_ASSIGN(reply, expect_ok(client.download(target + "?" + progress.parameter(), fd,
+                                                progress.transfer("downloading"))));
     return {};
   }));
   return reply;
@@ -148,14 +146,20 @@ void print_verified(const json::value& report) {
               report.at("checksum_matches").as_bool() ? "as recorded" : "differs from the position's");
 }
 
+Result<net::HttpResponse> request_verification(const ApiClient& client, const std::string& encoded_name,
+                                               const ClientArguments& a) {
+  TRY_ASSIGN(std::string name, net::percent_decode(encoded_name));
+  const RequestProgress progress(client, std::move(name));
+  return expect_ok(client.post(fmt::format("/v1/databases/{}/verify?integrity={:d}&repair={:d}&{}",
+                                           encoded_name, a.integrity, a.repair, progress.parameter())));
+}
+
 Result<bool> verify(const ClientArguments& a) {
   TRY_ASSIGN(ApiClient client, make_client(a));
   TRY_ASSIGN(const auto names, names_to_verify(client, a));
   bool ok = true;
   for (const std::string& name : names) {
-    const std::string target = "/v1/databases/" + name + "/verify?integrity=" + (a.integrity ? "1" : "0") +
-                               (a.repair ? "&repair=1" : "");
-    TRY_ASSIGN(const net::HttpResponse reply, expect_ok(client.post(target)));
+    TRY_ASSIGN(const net::HttpResponse reply, request_verification(client, name, a));
     const json::value report = json::parse(reply.body);
     ok = ok && report.at("ok").as_bool();
     if (a.as_json)
@@ -269,13 +273,8 @@ Result<void> upgrade(const ClientArguments& a) {
 }  // namespace
 
 void add_client_commands(CLI::App& app, Command& selected) {
-  auto* status = app.add_subcommand("status", "Show role, databases, positions, replicas and lag");
-  auto arguments = add_common(status);
-  status->add_flag("--json", arguments->as_json, "print the API's JSON");
-  on_selected(status, arguments, selected, print_status);
-
   auto* import = app.add_subcommand("import", "Import a SQLite file into the primary");
-  arguments = add_common(import);
+  auto arguments = add_common(import);
   import
       ->add_option("PATH", arguments->path,
                    "SQLite database, with its WAL or hot journal; or the data directory of a stopped LiteFS")

@@ -20,12 +20,16 @@ constexpr int kRestoreBusyMs = 10'000;
 
 class CopySink final : public storage::SnapshotSink {
  public:
-  explicit CopySink(TempFile& file) : file_(file) {}
-  Result<void> begin(std::uint32_t page_size, std::uint32_t) override {
+  CopySink(TempFile& file, const CopyProgress& progress) : file_(file), progress_(progress) {}
+  Result<void> begin(std::uint32_t page_size, std::uint32_t pages) override {
+    total_ = std::uint64_t{page_size} * pages;
+    done_ = 0;
     page_size_ = page_size;
     return file_.truncate(0);
   }
   Result<void> page(Pgno pgno, ByteView content) override {
+    done_ += content.size();
+    progress_(std::min(done_, total_), total_);  // a page that changes arrives again
     return file_.write_at(std::uint64_t{pgno.value() - 1} * page_size_, content);
   }
   Result<void> end(const storage::SnapshotEnd& end) override {
@@ -34,6 +38,9 @@ class CopySink final : public storage::SnapshotSink {
 
  private:
   TempFile& file_;
+  const CopyProgress& progress_;
+  std::uint64_t done_ = 0;
+  std::uint64_t total_ = 0;
   std::uint32_t page_size_ = 0;
 };
 
@@ -122,11 +129,11 @@ Result<void> restore_in_transaction(const std::string& destination) {
 }  // namespace
 
 Result<DatabaseCopy> copy_to_temp(storage::Database& database, const std::string& tmp_dir,
-                                  std::function<bool()> cancelled) {
+                                  std::function<bool()> cancelled, const CopyProgress& progress) {
   if (database.deleted())
     return make_error(Errc::not_found, "the database '" + database.name() + "' has no content");
   TRY_ASSIGN(TempFile file, TempFile::create(tmp_dir, "export-"));
-  CopySink sink(file);
+  CopySink sink(file, progress);
   storage::SnapshotOptions options;
   options.tmp_dir = tmp_dir;
   options.cancelled = std::move(cancelled);

@@ -131,6 +131,7 @@ const DatabaseStatus* NodeStatus::find(std::string_view name) const {
 std::string NodeStatus::not_ready_reason() const {
   if (ready()) return {};
   if (!recovery.empty()) return recovery;
+  if (primary_url.empty()) return "no primary is known";
   if (!subscriber || !subscriber->connected) {
     const std::string why =
         subscriber && !subscriber->last_error.empty() ? ": " + subscriber->last_error : "";

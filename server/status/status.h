@@ -110,7 +110,5 @@ void add_diverged(NodeStatus& status, storage::Store& store);
 std::string status_json(const NodeStatus& status);
 /// Renders the Prometheus text format.
 std::string metrics_text(const NodeStatus& status);
-/// Renders the JSON of /v1/status for `sluice status`. Returns Errc::protocol if it is malformed.
-Result<std::string> status_table(const std::string& json);
 
 }  // namespace sluice::server

@@ -1,11 +1,11 @@
-// The table of `sluice status`.
+#include "server/status/status_table.h"
+
 #include <fmt/format.h>
 
 #include <algorithm>
 #include <boost/json.hpp>
 
 #include "base/utf8.h"
-#include "server/status/status.h"
 #include "server/status/table.h"
 
 namespace sluice::server {
@@ -45,48 +45,15 @@ std::string resync_line(const json::object& database, const std::string& where) 
   return line + "\n";
 }
 
-std::string scrub_line(const json::object& database) {
-  const json::value* v = database.if_contains("scrub");
-  if (v == nullptr || number(v->as_object(), "bad_pages") == 0) return {};
-  return fmt::format("\n{}: the last scrub found {} damaged pages; see `sluice verify {}`\n",
-                     text(database, "name"), text(v->as_object(), "bad_pages"), text(database, "name"));
-}
-
-/// Returns an empty string if there are no diverged transactions.
-std::string diverged_lines(const json::object& status) {
-  const json::value* v = status.if_contains("diverged");
-  if (v == nullptr) return {};
-  std::string lines;
-  for (const json::value& entry : v->as_array()) {
-    const json::object& d = entry.as_object();
-    const std::string name = text(d, "database");
-    lines += fmt::format(
-        "\n{}: {} change sets that the cluster {} are in lost+found: `sluice diverged show {} {}`\n", name,
-        text(d, "change_sets"), d.at("ancestor").is_null() ? "may not have" : "does not have", name,
-        text(d, "id"));
-  }
-  return lines;
-}
-
-std::string election_lines(const json::object& election) {
-  std::string lines = "election  " + text(election, "state");
-  if (const std::string reason = text(election, "waits_for"); !reason.empty()) lines += ": " + reason;
-  if (const std::string error = text(election, "store_error"); !error.empty())
-    lines += "\nlease     the lease store is NOT available: " + error;
-  return lines + "\n";
-}
-
 std::string primary_line(const json::object& primary) {
   if (text(primary, "url").empty()) return "primary   none is known\n";
   std::string line = fmt::format("primary   {} ({})", text(primary, "hostname"), text(primary, "url"));
   if (primary.contains("refusal")) {
-    line += ", REFUSED: " + text(primary, "refusal");
+    line += ", REFUSED";
   } else if (text(primary, "connected") == "true") {
     line += text(primary, "synced") == "true" ? ", connected, in sync" : ", connected, catching up";
   } else {
     line += ", NOT connected";
-    if (const std::string error = text(primary, "last_error"); !error.empty() && error != "-")
-      line += ": " + error;
   }
   return line + fmt::format("\nlag       {}\n",
                             text(primary, "lag_ms") == "-" ? "unknown" : text(primary, "lag_ms") + " ms");
@@ -106,111 +73,105 @@ std::string access_lines(const json::object& status) {
   return lines;
 }
 
-std::string backup_lines(const json::object& status) {
-  constexpr std::size_t kShownErrors = 5;
+std::string backup_errors(const json::object& status) {
   std::string lines;
-  if (status.contains("recovery")) lines += "recovery  " + text(status, "recovery") + "\n";
   const json::value* const backups = status.if_contains("backups");
   for (const json::value& v : backups != nullptr ? backups->as_array() : json::array()) {
     const json::object& b = v.as_object();
-    const json::array& failing = b.at("failing").as_array();
-    lines += fmt::format("backup    {}: {}lag {:.1f} s, {}\n", text(b, "url"),
-                         failing.empty() ? "" : "FAILING, ", number(b, "lag_ms") / 1000,
-                         b.at("verified").is_null() ? "not verified yet" : "verified " + text(b, "verified"));
-    for (std::size_t i = 0; i < std::min(failing.size(), kShownErrors); ++i) {
-      const std::string name = text(failing[i].as_object(), "name");
-      lines += fmt::format("          {}{}\n", name.empty() ? "" : name + ": ",
-                           text(failing[i].as_object(), "error"));
-    }
-    if (failing.size() > kShownErrors)
-      lines += fmt::format("          and {} more databases\n", failing.size() - kShownErrors);
-    if (failing.empty() && !b.at("last_error_at").is_null())
+    if (b.at("failing").as_array().empty() && !b.at("last_error_at").is_null())
       lines +=
-          fmt::format("          last error, at {}: {}\n", text(b, "last_error_at"), text(b, "last_error"));
+          fmt::format("backup    last error, at {}: {}\n", text(b, "last_error_at"), text(b, "last_error"));
   }
   return lines;
 }
 
-std::string render(const json::object& status) {
+std::string node_settings(const json::object& status) {
   std::string out = fmt::format(
       "role      {}\nnode      {} ({})\nmount     {} ({} I/O)\nversion   {}, up {} s\n", text(status, "role"),
       text(status, "hostname"), text(status, "node_id"), text(status, "mount"), text(status, "io"),
       text(status, "version"), status.at("uptime_ms").to_number<std::int64_t>() / 1000);
   if (const json::value* primary = status.if_contains("primary")) out += primary_line(primary->as_object());
   if (const json::value* election = status.if_contains("election"))
-    out += election_lines(election->as_object());
+    out += "election  " + text(election->as_object(), "state") + "\n";
   if (const json::value* sync = status.if_contains("sync")) {
     const json::object& o = sync->as_object();
     out += fmt::format("sync      {}, {} commits waiting, {} refused\n", text(o, "mode"), text(o, "waiting"),
                        text(o, "refused"));
   }
-  out += access_lines(status) + backup_lines(status);
-  Table databases({"DATABASE", "TXID", "CHECKSUM", "SIZE", "PAGE", "JOURNAL", "LOG"});
-  for (const json::value& v : status.at("databases").as_array()) {
-    const json::object& d = v.as_object();
-    const json::object& log = d.at("log").as_object();
-    databases.row({text(d, "name"), short_txid(text(d, "txid")), text(d, "checksum"),
-                   human_bytes(d.at("bytes").to_number<double>()), text(d, "page_size"),
-                   text(d, "journal_mode"),
-                   fmt::format("from {}, {}", short_txid(text(log, "first")),
-                               human_bytes(log.at("bytes").to_number<double>()))});
+  return out + access_lines(status) + backup_errors(status);
+}
+
+/// Lists the `limit` databases that changed last, by name, and sums up all.
+std::string database_lines(const json::array& all, std::size_t limit) {
+  std::vector<const json::object*> shown;
+  double bytes = 0;
+  for (const json::value& v : all) {
+    shown.push_back(&v.as_object());
+    bytes += number(v.as_object(), "bytes");
   }
-  out += "\n" + databases.render();
-  for (const json::value& v : status.at("databases").as_array()) {
-    const json::object& d = v.as_object();
-    if (d.contains("fault"))
-      out += fmt::format("\n{} is STOPPED: {}; fix the cause, then restart the node\n", text(d, "name"),
-                         text(d, "fault"));
-    if (d.contains("not_replicated"))
-      out += fmt::format("\n{} is not replicated: {}\n", text(d, "name"), text(d, "not_replicated"));
-    if (d.contains("waiting"))
-      out += fmt::format("\n{} is WAITING for space on the disk: {}; it resumes when space is freed\n",
-                         text(d, "name"), text(d, "waiting"));
-    if (d.contains("warning")) out += fmt::format("\n{}: warning: {}\n", text(d, "name"), text(d, "warning"));
-    if (const json::value* orphans = d.if_contains("orphans")) {
-      std::string processes;
-      for (const json::value& o : orphans->as_array())
-        processes += fmt::format("{}{} ({})", processes.empty() ? "" : ", ", text(o.as_object(), "pid"),
-                                 text(o.as_object(), "command"));
-      out += fmt::format("\n{}: processes fenced off at startup must reconnect: {}\n", text(d, "name"),
-                         processes.empty() ? "an unidentified process" : processes);
-    }
-    out += resync_line(d, "") + scrub_line(d);
+  std::ranges::stable_sort(shown, std::greater(),
+                           [](const json::object* d) { return number(*d, "timestamp_ms"); });
+  shown.resize(std::min(shown.size(), limit));
+  std::ranges::sort(shown);  // the array is sorted by name
+  Table table({"DATABASE", "TXID", "CHECKSUM", "SIZE", "PAGE", "JOURNAL", "LOG"});
+  for (const json::object* d : shown) {
+    const json::object& log = d->at("log").as_object();
+    table.row(
+        {text(*d, "name"), short_txid(text(*d, "txid")), text(*d, "checksum"),
+         human_bytes(number(*d, "bytes")), text(*d, "page_size"), text(*d, "journal_mode"),
+         fmt::format("from {}, {}", short_txid(text(log, "first")), human_bytes(number(log, "bytes")))});
   }
-  if (const json::value* suspected = status.if_contains("suspected_databases")) {
-    for (const json::value& v : suspected->as_array())
-      out += fmt::format(
-          "\n{} is not replicated: its content looks random; if it is an encrypted database, open it with "
-          "its key and commit any change\n",
-          text(v.as_object(), "name"));
-  }
-  out += diverged_lines(status);
-  const json::value* replicas = status.if_contains("replicas");
-  if (replicas == nullptr) return out;
+  if (shown.size() == all.size()) return table.render();
+  return fmt::format("{} databases, {} in total. These {} changed last; --all lists every one.\n{}",
+                     all.size(), human_bytes(bytes), shown.size(), table.render());
+}
+
+/// A replica with more than `limit` databases gets one row for all of them.
+std::string replica_lines(const json::array& replicas, std::size_t limit) {
+  if (replicas.empty()) return "no replica is connected to this node\n";
   Table table({"REPLICA", "ADDRESS", "DATABASE", "DURABLE", "APPLIED", "BEHIND"});
-  for (const json::value& v : replicas->as_array()) {
+  for (const json::value& v : replicas) {
     const json::object& r = v.as_object();
     const json::array& list = r.at("databases").as_array();
-    if (list.empty()) table.row({text(r, "hostname"), text(r, "address"), "-", "-", "-", "-"});
+    const bool sums_up = list.empty() || list.size() > limit;
+    double behind = 0;
     for (const json::value& dv : list) {
       const json::object& d = dv.as_object();
-      table.row({text(r, "hostname"), text(r, "address"), text(d, "name"), short_txid(text(d, "durable")),
-                 short_txid(text(d, "applied")), text(d, "lag_txids")});
+      behind += number(d, "lag_txids");
+      if (!sums_up)
+        table.row({text(r, "hostname"), text(r, "address"), text(d, "name"), short_txid(text(d, "durable")),
+                   short_txid(text(d, "applied")), text(d, "lag_txids")});
     }
+    if (sums_up)
+      table.row({text(r, "hostname"), text(r, "address"), fmt::format("({} databases)", list.size()), "-",
+                 "-", fmt::format("{:.0f}", behind)});
   }
-  for (const json::value& v : replicas->as_array()) {
-    const json::object& r = v.as_object();
-    for (const json::value& dv : r.at("databases").as_array())
-      out += resync_line(dv.as_object(), " on " + text(r, "hostname"));
-  }
-  return out + "\n" + (replicas->as_array().empty() ? "no replica is connected\n" : table.render());
+  return table.render();
+}
+
+std::string resync_lines(const json::object& status, std::size_t limit) {
+  std::string lines;
+  std::size_t count = 0;
+  const auto add = [&](const json::value& owner, const std::string& where) {
+    for (const json::value& database : owner.at("databases").as_array())
+      if (const std::string line = resync_line(database.as_object(), where);
+          !line.empty() && ++count <= limit)
+        lines += line;
+  };
+  add(status, "");
+  for (const json::value& replica : status.at("replicas").as_array())
+    add(replica, " on " + text(replica.as_object(), "hostname"));
+  return count <= limit ? lines : lines + fmt::format("\nand {} more resynchronisations\n", count - limit);
 }
 
 }  // namespace
 
-Result<std::string> status_table(const std::string& text) {
+Result<std::string> status_table(const std::string& json_text, std::size_t limit) {
   try {
-    return render(json::parse(text).as_object());
+    const json::value parsed = json::parse(json_text);
+    const json::object& status = parsed.as_object();
+    return node_settings(status) + "\n" + database_lines(status.at("databases").as_array(), limit) + "\n" +
+           replica_lines(status.at("replicas").as_array(), limit) + resync_lines(status, limit);
   } catch (const std::exception& e) {
     return make_error(Errc::protocol, std::string("cannot parse the node's status: ") + e.what());
   }

@@ -17,6 +17,7 @@ PUBLIC = (None, *ROLES)
 MONITOR, REPLICA, MEMBER, ADMIN = ("monitor", "member", "admin"), ("replica", "member", "admin"), ("member", "admin"), ("admin",)
 ENDPOINTS = {
     "GET /v1/health": PUBLIC, "GET /v1/ready": PUBLIC, "GET /v1/primary": PUBLIC,
+    "GET /": PUBLIC, "GET /status.js": PUBLIC, "GET /status.css": PUBLIC, "GET /v1/cluster": MONITOR, "GET /v1/progress/1": ADMIN,
     "GET /metrics": MONITOR, "GET /v1/status": MONITOR, "GET /v1/events": MONITOR, "GET /events": MONITOR,
     "GET /v1/stream": REPLICA, "GET /v1/proxy": REPLICA,
     "POST /v1/promise?epoch=1": MEMBER, "POST /v1/halt": MEMBER, "DELETE /v1/halt": MEMBER, "POST /v1/halt/commit": MEMBER,
@@ -24,7 +25,7 @@ ENDPOINTS = {
     "POST /v1/follow": ADMIN, "POST /v1/upgrade": ADMIN, "GET /v1/diverged": ADMIN, "GET /v1/diverged/a.db/1/export": ADMIN,
     "POST /v1/backup/sync": ADMIN, "POST /v1/backup/verify": ADMIN, "POST /v1/backup/take-over": ADMIN,
     "GET /v1/databases/a.db/export": ADMIN, "POST /v1/databases/a.db/import": ADMIN, "POST /v1/databases/a.db/verify": ADMIN,
-    "GET /v1/databases/a.db/log": ADMIN, "GET /v1/databases/a.db/log/1": ADMIN,
+    "GET /v1/databases/a.db/log": ADMIN, "GET /v1/databases/a.db/log/1.ltx": ADMIN,
     "GET /v1/health/../databases/a.db/export": ADMIN, "GET /v1%2Fhealth": ADMIN, "GET /unknown": ADMIN,
 }
 

@@ -132,7 +132,7 @@ class Restore(BackupCase):
             self.addCleanup(os.close, ours)
             self.addCleanup(os.close, theirs)
             subprocess.run([BINARY, "restore", "-o", self.output(), self.url("app.db")], stderr=theirs, stdout=subprocess.DEVNULL, check=True, timeout=60)
-        self.assertRegex(os.read(ours, 4096).decode(), r"app\.db \[#+ *\] +\d+ %")
+        self.assertRegex(os.read(ours, 4096).decode(), r"app\.db: reading \[#+ *\] +\d+ %")
 
 
 class Uploads(BackupCase):

@@ -285,7 +285,7 @@ class Network(ClusterCase):
 
     def test_unknown_addresses(self):
         primary = self.node("primary")
-        for method, path, code in (("GET", "/", 404), ("GET", "/v1/databases/none.db/export", 404),
+        for method, path, code in (("GET", "/none", 404), ("GET", "/v1/databases/none.db/export", 404),
                                    ("POST", "/v1/status", 405), ("GET", "/v1/databases/a%2F..%2Fb/log", 400),
                                    ("POST", "/v1/databases/none.db/verify", 404), ("GET", "/v1/stream", 426)):
             got, body = primary.request(method, path)

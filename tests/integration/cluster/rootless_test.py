@@ -6,6 +6,7 @@ import stat
 import subprocess
 
 from cases import BINARY, ROOT, ClusterCase, Node, wait_until
+from nodes import SupervisedNode
 
 USER = 65534
 EVERYBODY = stat.S_IROTH | stat.S_IWOTH
@@ -93,6 +94,21 @@ class Rootless(ClusterCase):
         self.assertEqual(self.sqlite(replica.path("app.db"), "SELECT count(*) FROM t; PRAGMA integrity_check"), "4\nok")
         replica.stop()
         primary.stop()
+
+    def test_defaults_and_doctor(self):
+        node = SupervisedNode(self.binary, self.root, "primary", user=USER)
+        self.addCleanup(node.close)
+        doctor = subprocess.run([*node.prefix, self.binary, "doctor", "--data", node.data, node.mount], capture_output=True, text=True,
+                                timeout=60, check=True)
+        self.assertRegex(doctor.stdout, "ok +FUSE")
+        self.assertRegex(doctor.stdout, "WARNING +passthrough .*CAP_SYS_ADMIN")
+        for _ in range(2):  # the first run leaves the mount point read-only
+            node.start()
+            self.sqlite(node.path("a.db"), "CREATE TABLE IF NOT EXISTS t(x)")
+            node.wait_worker(after=node.kill_worker())
+            self.sqlite(node.path("a.db"), "INSERT INTO t VALUES(1)")
+            node.stop()
+            self.assertEqual(stat.S_IMODE(os.stat(node.mount).st_mode), 0o555)
 
     def test_native_and_allow_other_report_missing_privileges(self):
         node = self.node_of(USER, "primary")

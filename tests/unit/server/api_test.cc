@@ -85,7 +85,8 @@ TEST(ApiPromotion, RecognizesForwardedRequest) {
 
 TEST(ApiRoutes, UnknownAddressesAndMethods) {
   Api api(primary());
-  EXPECT_EQ(status_of(api, request("GET", {})), 404u);
+  EXPECT_EQ(status_of(api, request("GET", {})), 200u) << "the status page";
+  EXPECT_EQ(status_of(api, request("GET", {"index.html"})), 404u);
   EXPECT_EQ(status_of(api, request("GET", {"v1"})), 404u);
   EXPECT_EQ(status_of(api, request("GET", {"v2", "status"})), 404u);
   EXPECT_EQ(status_of(api, request("GET", {"v1", "databases"})), 404u);

@@ -1,0 +1,81 @@
+// `sluice doctor`.
+#include <fmt/format.h>
+#include <unistd.h>
+
+#include <CLI/CLI.hpp>
+
+#include "server/cli/mount_arguments.h"
+#include "server/config/litefs.h"
+#include "server/doctor/checks.h"
+
+namespace sluice::server {
+namespace {
+
+constexpr const char* kPackagedConfig = "/etc/sluice/sluice.yml";
+
+/// Returns false if a finding is an error.
+bool print_findings(const Findings& findings) {
+  using enum Finding::Level;
+  for (const Finding& finding : findings) {
+    const char* const level = finding.level == ok ? "ok" : finding.level == warning ? "WARNING" : "ERROR";
+    print_line(fmt::format("{:<8} {:<15} {}", level, finding.subject, finding.message));
+  }
+  std::fflush(stdout);  // the next checks may wait for the network
+  return std::ranges::count(findings, error, &Finding::level) == 0;
+}
+
+Findings check_configuration(const Result<Config>& config, const std::string& file) {
+  Findings findings;
+  if (config.has_error()) {
+    for (std::string& line : split_list(config.error().message, "\n"))
+      findings.push_back({Finding::Level::error, "configuration", std::move(line)});
+    return findings;
+  }
+  findings.push_back(
+      {Finding::Level::ok, "configuration", file.empty() ? "the flags are valid" : file + " is valid"});
+  for (const std::string& warning : config->warnings)
+    findings.push_back({Finding::Level::warning, "configuration", warning});
+  return findings;
+}
+
+bool run_doctor(MountArguments arguments) {
+  const bool has_flags =
+      std::ranges::any_of(arguments.flags, [](const auto& flag) { return !flag.second.empty(); });
+  if (arguments.config_file.empty() && arguments.mountpoint.empty())
+    arguments.config_file = find_litefs_config();
+  const bool describes_node = has_flags || !arguments.config_file.empty() || !arguments.mountpoint.empty();
+  if (!describes_node && ::access(kPackagedConfig, F_OK) == 0) {
+    arguments.config_file = kPackagedConfig;
+  } else if (!describes_node) {
+    const bool is_suitable = print_findings(check_machine({}));
+    print_line(
+        "To check a node's directories, lease store and backup too, add the arguments of `sluice mount`.");
+    return is_suitable;
+  }
+  const Result<Config> config = make_config(arguments);
+  bool is_suitable = print_findings(check_machine(config.has_value() ? *config : Config()));
+  is_suitable &= print_findings(check_configuration(config, arguments.config_file));
+  if (config.has_error()) return false;
+  is_suitable &= print_findings(check_directories(*config));
+  is_suitable &= print_findings(check_services(*config));
+  return is_suitable;
+}
+
+}  // namespace
+
+void add_doctor_command(CLI::App& app, std::vector<std::string> application, Command& selected) {
+  auto* doctor =
+      app.add_subcommand("doctor", "Check that a node with these settings can run on this machine");
+  auto arguments = std::make_shared<MountArguments>();
+  arguments->application = std::move(application);
+  add_mount_options(doctor, *arguments);
+  doctor->footer(
+      std::string("Takes the arguments of `sluice mount`. Without any, it reads litefs.yml or ") +
+      kPackagedConfig +
+      ".\nRun it as the node's user, with the node's environment. It is safe while the node runs.");
+  doctor->callback([arguments, &selected] {
+    selected = [arguments] { return static_cast<int>(run_doctor(*arguments) ? kExitOk : kExitFailure); };
+  });
+}
+
+}  // namespace sluice::server

@@ -1,0 +1,36 @@
+#pragma once
+
+#include <thread>
+
+#include "server/api/api_client.h"
+#include "server/cli/progress_bar.h"
+
+namespace sluice::server {
+
+/// Shows the progress of one import, export or verification on a ProgressBar. It polls the node for the steps
+/// that run there. Use it from one thread.
+class RequestProgress {
+ public:
+  /// `client` must outlive this object.
+  RequestProgress(const ApiClient& client, std::string label);
+  ~RequestProgress();
+
+  /// The query parameter that makes the node publish the request's progress.
+  std::string parameter() const { return "progress=" + id_; }
+  /// A callback that shows the transfer of the request's or the response's body.
+  ApiClient::TransferProgress transfer(std::string step);
+  void show(const Progress& progress) { bar_.show(progress); }
+
+ private:
+  void poll_until_stopped() EXCLUDES(mutex_);
+
+  const ApiClient& client_;
+  const std::string id_;
+  ProgressBar bar_;
+  Mutex mutex_;
+  CondVar stopped_;
+  bool stopping_ GUARDED_BY(mutex_) = false;
+  std::thread poller_;
+};
+
+}  // namespace sluice::server

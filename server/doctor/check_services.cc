@@ -1,0 +1,116 @@
+#include <unistd.h>
+
+#include <cstdlib>
+
+#include "backup/store/location.h"
+#include "net/http_server.h"
+#include "net/proxy.h"
+#include "server/access/secrets.h"
+#include "server/api/api_client.h"
+#include "server/doctor/checks.h"
+
+namespace sluice::server {
+namespace {
+
+using Level = Finding::Level;
+constexpr int kServiceLimit_ms = 5000;
+
+ApiClient node_client(const std::string& url, const net::Credentials& credentials) {
+  return ApiClient({url, credentials, kServiceLimit_ms, kServiceLimit_ms, kServiceLimit_ms});
+}
+
+Finding check_secrets(const Config& config, const Secrets& secrets) {
+  if (const auto& tls = secrets.own.tls) {
+    if (config.is_candidate() && !may_be_member(tls->certificate()))
+      return {
+          Level::error, "security",
+          "the certificate lacks the role member, so this node cannot be a primary; use another certificate"};
+    return finding_of("security", tls->check_certificate(),
+                      "the certificate is valid until " + format_utc(tls->certificate().expires_ms));
+  }
+  const auto listen = net::parse_host_port(config.listen);
+  if (listen && listen->loopback()) return {Level::ok, "security", "the node listens only on loopback"};
+  return {Level::warning, "security",
+          "without TLS, data crosses the network unencrypted; use a private network, or `sluice cert` and "
+          "--tls-cert"};
+}
+
+Result<void> check_ports(const Config& config) {
+  net::HttpServerOptions options;
+  TRY_ASSIGN(options.listen, net::parse_host_port(config.listen));
+  TRY_ASSIGN(const auto api,
+             net::HttpServer::bind(options));  // stays bound, in case the proxy has the same port
+  if (config.proxy.enabled()) TRY(net::Proxy::bind(config.proxy.options));
+  return {};
+}
+
+Result<void> check_program(const std::string& program) {
+  const char* const search = std::getenv("PATH");
+  std::vector<std::string> candidates = split_list(search != nullptr ? search : "/bin:/usr/bin", ":");
+  for (std::string& directory : candidates) directory += "/" + program;
+  if (program.find('/') != std::string::npos) candidates = {program};
+  for (const std::string& path : candidates)
+    if (::access(path.c_str(), X_OK) == 0) return {};
+  return make_error(Errc::not_found, program + " is missing or not executable; correct the command or PATH");
+}
+
+/// A request for the stream without an upgrade tests the credentials and starts nothing.
+Result<void> check_upstream(const std::string& url, const net::Credentials& credentials) {
+  constexpr int kUpgradeRequired = 426;
+  auto reply = node_client(url, credentials).get("/v1/stream");
+  if (reply.has_value() && reply->status == kUpgradeRequired) return {};
+  if (const auto refused = expect_ok(std::move(reply)); refused.has_error())
+    return with_context(url, refused.error());
+  return make_error(Errc::protocol, url + " is not a Sluice node; correct the URL");
+}
+
+Findings check_lease_store(const Config& config, const net::Credentials& credentials) {
+  const auto holder = [&]() -> Result<std::optional<cluster::PrimaryInfo>> {
+    TRY_ASSIGN(const auto leaser, make_leaser(config.lease));
+    return leaser->primary(deadline_in(std::chrono::milliseconds(kServiceLimit_ms)));
+  }();
+  Findings findings{
+      finding_of("lease store", holder, config.lease.type + " answers, and the lease can be read")};
+  if (holder.has_value() && *holder && (*holder)->url != config.advertise_url)
+    findings.push_back(finding_of("primary", check_upstream((*holder)->url, credentials),
+                                  (*holder)->url + " accepts this node"));
+  return findings;
+}
+
+Result<void> check_backup(const backup::Location& location) {
+  constexpr int kAttempts = 3;
+  TRY_ASSIGN(const auto store, backup::open_store(location, kAttempts));
+  TRY(store->prepare_for_writing());  // writes a probe to a bucket, but nothing to an existing directory
+  if (location.bucket.empty())
+    TRY(store->put(backup::kInternalDirectory + "probe", as_bytes("probe"), 0, backup::IfExists::replace));
+  TRY(store->list_directories(""));
+  return {};
+}
+
+}  // namespace
+
+Findings check_services(const Config& config) {
+  Findings findings;
+  if (!is_running(config))
+    findings.push_back(finding_of("port", check_ports(config), config.listen + " is free"));
+  for (const ExecCommand& command : config.exec)
+    findings.push_back(finding_of("application", check_program(command.argv.front()),
+                                  command.argv.front() + " is executable"));
+  const auto secrets = Secrets::load(config.secrets);
+  findings.push_back(secrets.has_value() ? check_secrets(config, *secrets)
+                                         : finding_of("security", secrets, ""));
+  if (secrets.has_value() && config.lease.elects())
+    std::ranges::move(check_lease_store(config, secrets->own), std::back_inserter(findings));
+  if (secrets.has_value() && config.is_replica())
+    findings.push_back(finding_of("primary", check_upstream(config.primary_url, secrets->own),
+                                  config.primary_url + " accepts this node"));
+  for (const backup::Location& location : config.backup.locations)
+    findings.push_back(
+        finding_of("backup", check_backup(location), location.url() + " can be listed and written"));
+  if (config.backup.locations.empty() && config.is_candidate())
+    findings.push_back({Level::warning, "backup",
+                        "none is configured, and replicas do not undo a mistaken DELETE; set --backup URL"});
+  return findings;
+}
+
+}  // namespace sluice::server

@@ -1,0 +1,40 @@
+// The checks of `sluice doctor`. They block, and are safe beside a running node: they take no lease and no
+// lock. They write temporary files, and prepare each backup store as a primary would.
+#pragma once
+
+#include <string>
+#include <vector>
+
+#include "server/config/config.h"
+
+namespace sluice::server {
+
+struct Finding {
+  enum class Level {
+    ok,
+    warning,  ///< the node runs, but is slower or less safe than it could be
+    error,    ///< the node cannot start or do its job
+  };
+  Level level = Level::ok;
+  std::string subject;
+  std::string message;  ///< includes the remedy
+};
+using Findings = std::vector<Finding>;
+
+/// The kernel, /dev/fuse and this process's privileges.
+Findings check_machine(const Config& config);
+/// True if a node holds the data directory and Sluice is mounted at the mount point.
+bool is_running(const Config& config);
+/// The data directory, its file system and the mount point.
+Findings check_directories(const Config& config);
+/// The application, the secrets, the ports, the primary, the lease store and the backups.
+Findings check_services(const Config& config);
+
+/// `success` as an ok finding, or the error.
+template <class T>
+Finding finding_of(std::string subject, const Result<T>& result, std::string success) {
+  if (result.has_error()) return {Finding::Level::error, std::move(subject), result.error().message};
+  return {Finding::Level::ok, std::move(subject), std::move(success)};
+}
+
+}  // namespace sluice::server

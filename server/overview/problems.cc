@@ -1,0 +1,154 @@
+#include "server/overview/problems.h"
+
+#include <fmt/format.h>
+
+#include <algorithm>
+
+namespace sluice::server {
+namespace {
+
+constexpr std::size_t kListedPerKind = 5;
+constexpr std::int64_t kLongBackupLag_ms = 60'000;
+constexpr std::int64_t kCertificateNotice_ms = std::int64_t{14} * 24 * 3'600'000;
+
+class ProblemList {
+ public:
+  void add(Severity severity, std::string message, std::string remedy) {
+    problems_.push_back({severity, std::move(message), std::move(remedy)});
+  }
+
+  /// `describe` returns an item's message, or an empty string if the item has no problem. `overflow_text`
+  /// continues the sentence "12 more ...".
+  template <class Items, class Describe>
+  void add_each(const Items& items, Severity severity, const char* overflow_text, const char* remedy,
+                Describe describe) {
+    std::size_t count = 0;
+    for (const auto& item : items) {
+      std::string message = describe(item);
+      if (!message.empty() && ++count <= kListedPerKind) add(severity, std::move(message), remedy);
+    }
+    if (count > kListedPerKind)
+      add(severity, fmt::format("{} more {}", count - kListedPerKind, overflow_text),
+          "`sluice status --json` on this node lists them");
+  }
+
+  std::vector<Problem> take() { return std::move(problems_); }
+
+ private:
+  std::vector<Problem> problems_;
+};
+
+std::string message_if_any(const DatabaseStatus& database, const char* verb, const std::string& reason) {
+  return reason.empty() ? "" : fmt::format("{} {}: {}", database.name, verb, reason);
+}
+
+std::string describe_orphans(const DatabaseStatus& database) {
+  std::string processes;
+  for (const fuse::Holder& holder : database.orphans)
+    processes += fmt::format("{}{} ({})", processes.empty() ? "" : ", ", holder.pid, holder.command);
+  return message_if_any(database, "is still open in processes of an earlier mount", processes);
+}
+
+void add_database_problems(ProblemList& list, const NodeStatus& status) {
+  using enum Severity;
+  using Database = const DatabaseStatus&;
+  const auto& all = status.databases;
+  list.add_each(all, error, "databases are stopped", "fix the cause, then restart the node",
+                [](Database d) { return message_if_any(d, "is STOPPED", d.fault); });
+  list.add_each(all, error, "databases are not replicated", "",
+                [](Database d) { return message_if_any(d, "is not replicated", d.not_replicated); });
+  list.add_each(all, error, "databases wait for space",
+                "free space or enlarge the volume; the node then resumes",
+                [](Database d) { return message_if_any(d, "is WAITING for space on the disk", d.waiting); });
+  list.add_each(all, error, "databases have damaged pages",
+                "run `sluice verify` on this node, with --repair on a replica", [](Database d) {
+                  if (!d.scrub || d.scrub->bad_pages == 0) return std::string();
+                  return fmt::format("{}: the last scrub found {} damaged pages", d.name, d.scrub->bad_pages);
+                });
+  list.add_each(all, warning, "databases have warnings", "",
+                [](Database d) { return message_if_any(d, "has a warning", d.warning); });
+  list.add_each(all, warning, "databases are open in processes of an earlier mount",
+                "restart those processes; they can no longer write", describe_orphans);
+  list.add_each(
+      status.suspected_databases, warning, "files look random",
+      "if it is an encrypted database, open it with its key and commit any change",
+      [](const std::string& name) { return name + " is not replicated: its content looks random"; });
+  list.add_each(status.diverged, warning, "divergences are in lost+found", "",
+                [](const storage::Diverged& d) {
+                  return fmt::format(
+                      "{0}: {1} change sets that the cluster {2} are in lost+found; on this node, run "
+                      "`sluice diverged show {0} {3}`",
+                      d.database, d.change_sets, d.ancestor ? "does not have" : "may not have", d.id);
+                });
+}
+
+void add_replication_problems(ProblemList& list, const NodeStatus& status) {
+  if (!status.recovery.empty())
+    list.add(Severity::error, "the node waits for its backup: " + status.recovery,
+             "it starts as soon as the backup is restored");
+  unsigned needed = 1;
+  for (const DatabaseStatus& database : status.databases) needed = std::max(needed, database.members_needed);
+  const auto counts = [&](const replication::ReplicaStatus& replica) {
+    return !status.election ||
+           std::ranges::count(status.election->members, replica.node_id, &cluster::Member::id) != 0;
+  };
+  if (const auto connected = std::ranges::count_if(status.replicas, counts); needed > connected + 1)
+    list.add(Severity::error,
+             fmt::format("commits fail, because they need {} replica(s) and {} are connected", needed - 1,
+                         connected),
+             "start the missing members");
+  if (!status.subscriber || status.primary_url.empty()) return;
+  if (!status.subscriber->refusal.empty())
+    list.add(Severity::error, "the replica refuses its primary: " + status.subscriber->refusal, "");
+  else if (!status.subscriber->connected)
+    list.add(Severity::error,
+             fmt::format("the replica is not connected to {}: {}", status.primary_url,
+                         status.subscriber->last_error),
+             "the replica keeps trying, and serves its old data");
+  else if (!status.subscriber->synced)
+    list.add(Severity::warning, "the replica is catching up with " + status.primary_url,
+             "wait; `sluice status` on this node shows the progress");
+}
+
+void add_election_problems(ProblemList& list, const cluster::ElectionStatus& election) {
+  if (!election.store_error.empty())
+    list.add(Severity::error, "the lease store is NOT available: " + election.store_error,
+             "without the store, writes stop when the lease expires; run `sluice doctor` with this node's "
+             "settings");
+  else if (!election.waits_for.empty())
+    list.add(Severity::warning,
+             fmt::format("the election is {}: {}", to_string(election.state), election.waits_for), "");
+}
+
+void add_backup_problems(ProblemList& list, const backup::BackupStatus& backup) {
+  list.add_each(backup.failing, Severity::error, "databases are not backed up",
+                "fix the cause; commits continue, and the backup then catches up", [&](const auto& failure) {
+                  return fmt::format("the backup {}to {} is FAILING: {}",
+                                     failure.first.empty() ? "" : "of " + failure.first + " ", backup.url,
+                                     failure.second);
+                });
+  if (backup.failing.empty() && backup.lag_ms > kLongBackupLag_ms)
+    list.add(Severity::warning,
+             fmt::format("the backup to {} is {} s behind", backup.url, backup.lag_ms / 1000),
+             "check the bandwidth to the store");
+}
+
+}  // namespace
+
+std::vector<Problem> find_problems(const NodeStatus& status, std::int64_t now_ms) {
+  ProblemList list;
+  if (status.election) add_election_problems(list, *status.election);
+  add_replication_problems(list, status);
+  add_database_problems(list, status);
+  for (const backup::BackupStatus& backup : status.backups) add_backup_problems(list, backup);
+  if (const auto expires = status.certificate_expires_ms;
+      expires && *expires - now_ms < kCertificateNotice_ms)
+    list.add(*expires < now_ms ? Severity::error : Severity::warning,
+             "the node's certificate is valid only until " + format_utc(*expires),
+             "replace its files, for example with `sluice cert --force`; the node reloads them");
+  std::vector<Problem> problems = list.take();
+  for (Problem& problem : problems) problem.node_id = to_hex(status.node_id.value());
+  return problems;
+}
+
+}  // namespace sluice::server

@@ -1,0 +1,178 @@
+// Shows the JSON of /v1/cluster. Strings from the cluster only ever become text nodes.
+"use strict";
+
+const byId = id => document.getElementById(id);
+const TONES = {ready: "ok", connected: "ok", not_ready: "warning", disconnected: "warning", unreachable: "error"};
+
+function element(tag, className, ...children) {
+  const created = document.createElement(tag);
+  created.className = className;
+  created.append(...children);
+  return created;
+}
+
+function svgElement(tag, attributes, ...children) {
+  const created = document.createElementNS("http://www.w3.org/2000/svg", tag);
+  for (const [name, value] of Object.entries(attributes)) created.setAttribute(name, value);
+  created.append(...children);
+  return created;
+}
+
+// Control characters and direction marks could make one name look like another.
+function untrusted(text) {
+  return element("bdi", "", text.replace(/[\p{Cc}\p{Bidi_Control}\p{Zl}\p{Zp}]/gu, c => `\\u{${c.codePointAt(0).toString(16)}}`));
+}
+
+const badge = (tone, text) => element("span", `badge ${tone}`, text);
+const note = text => element("p", "muted", text);
+const count = (number, noun) => `${number.toLocaleString("en")} ${noun}${number === 1 ? "" : "s"}`;
+
+function table(head, rows, whenEmpty) {
+  if (rows.length === 0) return note(whenEmpty);
+  const row = (tag, cells) => element("tr", "", ...cells.map(cell => element(tag, "", cell)));
+  return element("table", "", row("th", head), ...rows.map(cells => row("td", cells)));
+}
+
+function duration(ms) {
+  for (const [unit, size] of [["d", 86400000], ["h", 3600000], ["min", 60000], ["s", 1000]])
+    if (ms >= size) return `${Number((ms / size).toFixed(ms < 10 * size ? 1 : 0))} ${unit}`;
+  return `${Math.round(ms)} ms`;
+}
+
+function size(bytes) {
+  const power = Math.min(4, Math.floor(Math.log2(Math.max(bytes, 1)) / 10));
+  return `${Number((bytes / 1024 ** power).toFixed(1))} ${["B", "KiB", "MiB", "GiB", "TiB"][power]}`;
+}
+
+function age(status, timeMs) {
+  if (timeMs === 0) return "not yet";
+  const elapsed = status.time_ms - timeMs;
+  const text = element("span", "", elapsed < 1000 ? "just now" : `${duration(elapsed)} ago`);
+  text.title = new Date(timeMs).toString();
+  return text;
+}
+
+function problemCard(problem) {
+  const message = element("p", "", ...(problem.node ? [element("strong", "", untrusted(problem.node)), ": "] : []), untrusted(problem.message));
+  return element("div", `problem ${problem.severity}`, message, element("p", "muted", untrusted(problem.remedy)));
+}
+
+function nodeCard(node) {
+  const role = node.is_primary ? "primary" : ["ready", "not_ready", "connected"].includes(node.state) && "replica";
+  const details = [role, node.lag_ms !== null && `lag ${duration(node.lag_ms)}`, node.version && `version ${node.version}`, node.url];
+  return element("div", "node", element("strong", "", untrusted(node.name)), badge(TONES[node.state] ?? "", node.state.replace("_", " ")),
+                 element("span", "muted", untrusted(details.filter(Boolean).join(" · "))));
+}
+
+// Nests each replica below its upstream node. During a change of primary, two nodes can name each other.
+function topology(nodes) {
+  const remaining = new Set(nodes);
+  const branch = node => {
+    if (!remaining.delete(node)) return [];
+    const replicas = nodes.filter(other => node.id !== "" && other.upstream_id === node.id && !other.is_primary);
+    return [element("li", "", nodeCard(node), element("ul", "", ...replicas.flatMap(branch)))];
+  };
+  const roots = nodes.filter(node => node.is_primary || !nodes.some(other => other.id !== "" && other.id === node.upstream_id));
+  return element("ul", "", ...[...roots, ...nodes].flatMap(branch));
+}
+
+function lagChart(nodes, intervalMs) {
+  const series = nodes.map(node => ({name: node.name, lags: [...node.lag_history, node.lag_ms]}))
+                      .filter(one => one.lags.some(lag => lag !== null));
+  if (series.length === 0) return note("No replica has reported its lag.");
+  const [left, right, top, bottom] = [52, 530, 10, 130];
+  const steps = Math.max(60000 / intervalMs, ...series.map(one => one.lags.length - 1));
+  const highest = Math.max(10, ...series.map(one => Math.max(...one.lags)));
+  const magnitude = 10 ** Math.floor(Math.log10(highest));
+  const limit = [1, 2, 5, 10].map(factor => factor * magnitude).find(value => value >= highest);
+  const y = lag => bottom - (bottom - top) * lag / limit;
+  const label = (x, baseline, anchor, text) => svgElement("text", {x, y: baseline, "text-anchor": anchor}, text);
+
+  const chart = svgElement("svg", {viewBox: "0 0 536 150", role: "img", "aria-label": "Replication lag over time"},
+                           label(left, 146, "start", `${duration(steps * intervalMs)} ago`), label(right, 146, "end", "now"));
+  for (const lag of [0, limit / 2, limit])
+    chart.append(svgElement("line", {x1: left, x2: right, y1: y(lag), y2: y(lag)}), label(left - 8, y(lag) + 4, "end", duration(lag)));
+  const legend = element("p", "legend");
+  series.forEach(({name, lags}, index) => {
+    const point = i => `${right - (right - left) * (lags.length - 1 - i) / steps} ${y(lags[i])}`;
+    const d = lags.map((lag, i) => lag === null ? "" : (lags[i - 1] ?? null) === null ? `M${point(i)}h0` : `L${point(i)}`).join("");
+    chart.append(svgElement("path", {d, class: `series${index % 6}`}));
+    legend.append(element("span", "", element("span", `series${index % 6}`, "● "), untrusted(name)));
+  });
+  return element("div", "", chart, legend);
+}
+
+function loss(change) {
+  if (change.lost_change_sets === null) return element("span", "muted", "unknown until ", untrusted(change.from), " rejoins");
+  return change.lost_change_sets === 0 ? badge("ok", "nothing") : badge("warning", count(change.lost_change_sets, "change set"));
+}
+
+function showVerdict(tone, text) {
+  byId("verdict").className = `badge ${tone}`;
+  byId("verdict").textContent = text;
+  document.title = `${text} · Sluice`;
+}
+
+function show(status) {
+  const {problems, databases} = status;
+  const nodes = [...status.nodes].sort((a, b) => b.is_primary - a.is_primary || a.name.localeCompare(b.name));
+  showVerdict(problems[0]?.severity ?? "ok", problems.length === 0 ? "No problems" : count(problems.length, "problem"));
+  byId("source").replaceChildren("Seen from ", untrusted(status.nodes[0].name), ` at ${new Date(status.time_ms).toLocaleTimeString()}`);
+  byId("problems").replaceChildren(...problems.map(problemCard));
+  byId("nodes").replaceChildren(topology(nodes));
+  byId("lag").replaceChildren(lagChart(nodes, status.lag_interval_ms));
+  byId("backups").replaceChildren(table(["Store", "State", "Lag", "Verified"], status.backups.map(backup => [
+    untrusted(backup.url), backup.is_failing ? badge("error", "failing") : badge("ok", "ok"), duration(backup.lag_ms), age(status, backup.verified_ms),
+  ]), nodes[0].is_primary && nodes[0].version ? "The primary has no backup. Start it with --backup URL." : "Only the primary can report its backups."));
+  byId("changes").replaceChildren(table(["When", "From", "To", "Lost"], status.primary_changes.slice(0, 10).map(change => [
+    age(status, change.time_ms), untrusted(change.from), untrusted(change.to), loss(change),
+  ]), "None since the nodes started."));
+  byId("totals").textContent = `${status.database_count.toLocaleString("en")} in total · ${size(status.database_bytes)}` +
+      (databases.length < status.database_count ? ` · these ${databases.length} have problems or changed last` : "");
+  byId("databases").replaceChildren(table(["Name", "State", "Size", "Journal", "TXID", "Changed"], databases.map(database => [
+    untrusted(database.name), badge(database.condition ? "error" : "ok", database.condition || "ok"), size(database.bytes),
+    database.journal_mode, database.txid.replace(/^0+(?=.)/, ""), age(status, database.changed_ms),
+  ]), "There are no databases yet."));
+}
+
+// Returns false if the node needs another token.
+async function refresh() {
+  const token = sessionStorage.getItem("token");
+  const main = document.querySelector("main");
+  let failure = "";
+  let needsToken = false;
+  let body;
+  try {
+    const response = await fetch("v1/cluster", {headers: token ? {Authorization: `Bearer ${token}`} : {}, signal: AbortSignal.timeout(15000)});
+    body = await response.json();
+    needsToken = response.status === 401 || (response.status === 403 && token !== null);
+    if (response.ok) show(body);
+    else failure = body.message;
+  } catch (error) {
+    const unanswered = body === undefined;
+    failure = `${unanswered ? "The node does not answer with a status" : "The page cannot show the status"} (${error.message}). Any data below is out of date.`;
+  }
+  if (needsToken) sessionStorage.removeItem("token");
+  if (failure) showVerdict(needsToken ? "" : "error", needsToken ? "Token needed" : "No status");
+  byId("failure").textContent = failure;
+  byId("failure").hidden = !failure || (needsToken && !token);
+  byId("login").hidden = !needsToken;
+  main.hidden = needsToken || (main.hidden && failure !== "");
+  main.classList.toggle("stale", failure !== "");
+  return !needsToken;
+}
+
+// A report costs time in proportion to the number of databases, so slow nodes are asked less often.
+async function poll() {
+  const started = performance.now();
+  if (await refresh()) setTimeout(poll, Math.min(15000, Math.max(2000, 3 * (performance.now() - started))));
+}
+
+byId("login").addEventListener("submit", event => {
+  event.preventDefault();
+  sessionStorage.setItem("token", byId("token").value.trim().replace(/[^\x20-\x7e]/g, "?"));  // fetch() rejects other characters
+  event.target.reset();
+  event.target.hidden = true;
+  poll();
+});
+poll();
