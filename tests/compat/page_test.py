@@ -1,0 +1,123 @@
+"""The status page in headless Chromium. SLUICE_SCREENSHOTS=DIRECTORY keeps a picture of each state."""
+
+import os
+import shutil
+
+from backup_case import add_rows
+from cases import BINARY, ROOT, ClusterCase, connect, wait_same_position, wait_until
+from cluster_nodes import ClusterNode, Etcd, Loopback
+from selenium import webdriver
+from selenium.webdriver.chrome.service import Service
+from selenium.webdriver.common.by import By
+
+HOSTILE = {  # a name, and how the page must show it
+    "<img src=x onerror=alert(1)>.db": "<img src=x onerror=alert(1)>.db",
+    "\"'><script>document.title=1;<\\script>.db": "\"'><script>document.title=1;<\\script>.db",
+    "line\nbreak \u202ebd.exe": r"line\u{a}break \u{202e}bd.exe",
+    "caf\udce9.db": "caf\ufffd.db",
+    "w" * 200: "w" * 200,
+}
+
+
+class Page(ClusterCase):
+    user = ROOT
+
+    def setUp(self):
+        super().setUp()
+        options = webdriver.ChromeOptions()
+        options.binary_location = shutil.which("chromium")
+        for flag in ("headless", "no-sandbox", "disable-gpu", "disable-background-networking", "disable-component-update", "hide-scrollbars",
+                     "window-size=1200,1000", f"user-data-dir={self.root}/browser"):
+            options.add_argument("--" + flag)
+        options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
+        self.browser = webdriver.Chrome(service=Service(shutil.which("chromedriver")), options=options)
+        self.addCleanup(self.browser.quit)
+
+    def text(self, selector):
+        return self.browser.execute_script("return document.querySelector(arguments[0]).innerText", selector)
+
+    def wait_for(self, selector, text):
+        wait_until(lambda: text in self.text(selector), 60, lambda: f"{text!r} in {selector}:\n{self.text('body')}", interval=0.2)
+
+    def count(self, selector):
+        return len(self.browser.find_elements(By.CSS_SELECTOR, selector))
+
+    def screenshot(self, name):
+        if directory := os.environ.get("SLUICE_SCREENSHOTS"):
+            self.browser.find_element(By.TAG_NAME, "body").screenshot(f"{directory}/{name}.png")
+
+    def start_cluster(self):
+        network = Loopback(3)
+        store = Etcd(network, self.root)
+        self.addCleanup(store.kill)
+        store.start()
+        flags = ["--lease-ttl", "3s", "--backup", f"file://{self.root}/backup"]
+        nodes = [ClusterNode(BINARY, self.root, network, store, number, flags) for number in range(3)]
+        for node in nodes:
+            self.addCleanup(node.close)
+            node.start()
+            node.wait_ready()
+        return nodes
+
+    def test_healthy_and_degraded_cluster(self):
+        first, second, third = self.start_cluster()
+        add_rows(first.path("app.db"), rows=20000)
+        add_rows(first.path("sessions.db"))
+        self.browser.get(third.url)
+        self.wait_for("#databases", "sessions.db")
+        self.wait_for("#verdict", "No problems")
+        self.assertEqual(self.count("#nodes > ul > li > ul > li"), 2, "two replicas below the primary")
+        self.assertEqual(self.count("#lag path"), 2)
+        self.wait_for("#backups", self.root + "/backup")
+        second.promote()
+        self.wait_for("#changes", "nothing")
+        self.screenshot("healthy")
+
+        for name in HOSTILE:
+            add_rows(second.path(name), rows=1)
+        for shown in HOSTILE.values():
+            self.wait_for("#databases", shown)
+        for node in (first, third):
+            wait_same_position(second, node, "w" * 200)
+
+        # The primary commits while its replicas are suspended, and dies.
+        for node in (first, third):
+            node.stopped()
+        wait_until(lambda: sum(member["in_sync"] for member in second.status()["election"]["members"]) == 1, 30, "the replicas are out of sync")
+        wait_until(lambda: not second.status()["replicas"], 30, "their streams end")
+        with connect(second.path(next(iter(HOSTILE)))) as db:
+            db.execute("DELETE FROM t")
+        db.close()
+        second.kill()
+        for node in (first, third):
+            node.continued()
+        self.wait_for("#problems", "no primary")
+        wait_until(lambda: first.request("POST", "/v1/promote?force=1")[0] == 200 or first.is_primary(), 30, "the forced promotion")
+        self.wait_for("#changes", "unknown until node1 rejoins")
+        self.wait_for("#problems", "node1: the node is unreachable")
+        self.screenshot("unreachable")
+        second.start()
+        self.wait_for("#changes", "1 change set")
+        self.wait_for("#problems", "<img src=x onerror=alert(1)>.db: 1 change sets")
+        self.screenshot("diverged")
+
+        self.assertEqual(self.count("body img, body script"), 0)
+        self.assertTrue(self.browser.execute_script("return document.documentElement.scrollWidth <= innerWidth"))
+        self.assertEqual(self.browser.get_log("browser"), [])
+        fetched = self.browser.execute_script("return performance.getEntriesByType('resource').map(entry => entry.name)")
+        self.assertEqual(set(fetched), {third.url + path for path in ("/status.css", "/status.js", "/v1/cluster")})
+
+        third.kill()
+        self.wait_for("#failure", "does not answer")
+
+    def test_page_asks_for_a_token(self):
+        node = self.node("primary", extra=["--access-file", self.file("access", "monitor right")])
+        add_rows(node.path("secret.db"))
+        self.browser.get(node.url)
+        self.wait_for("#verdict", "Token needed")
+        self.browser.find_element(By.ID, "token").send_keys("wrong\n")
+        self.wait_for("#failure", "wrong or missing token")
+        wait_until(self.browser.find_element(By.ID, "failure").is_displayed, 30, "the error is shown")
+        self.assertNotIn("secret.db", self.browser.page_source)
+        self.browser.find_element(By.ID, "token").send_keys("right\n")
+        self.wait_for("#databases", "secret.db")
