@@ -29,7 +29,7 @@ class ProblemList {
     }
     if (count > kListedPerKind)
       add(severity, fmt::format("{} more {}", count - kListedPerKind, overflow_text),
-          "`sluice status --json` on this node lists them");
+          "`sluice status --json` on that node lists them");
   }
 
   std::vector<Problem> take() { return std::move(problems_); }
@@ -61,7 +61,7 @@ void add_database_problems(ProblemList& list, const NodeStatus& status) {
                 "free space or enlarge the volume; the node then resumes",
                 [](Database d) { return message_if_any(d, "is WAITING for space on the disk", d.waiting); });
   list.add_each(all, error, "databases have damaged pages",
-                "run `sluice verify` on this node, with --repair on a replica", [](Database d) {
+                "run `sluice verify` on that node, with --repair on a replica", [](Database d) {
                   if (!d.scrub || d.scrub->bad_pages == 0) return std::string();
                   return fmt::format("{}: the last scrub found {} damaged pages", d.name, d.scrub->bad_pages);
                 });
@@ -73,13 +73,13 @@ void add_database_problems(ProblemList& list, const NodeStatus& status) {
       status.suspected_databases, warning, "files look random",
       "if it is an encrypted database, open it with its key and commit any change",
       [](const std::string& name) { return name + " is not replicated: its content looks random"; });
-  list.add_each(status.diverged, warning, "divergences are in lost+found", "",
-                [](const storage::Diverged& d) {
-                  return fmt::format(
-                      "{0}: {1} change sets that the cluster {2} are in lost+found; on this node, run "
-                      "`sluice diverged show {0} {3}`",
-                      d.database, d.change_sets, d.ancestor ? "does not have" : "may not have", d.id);
-                });
+  // The remedy omits the name, which an application has chosen and an operator could paste into a shell.
+  list.add_each(
+      status.diverged, warning, "divergences are in lost+found",
+      "run `sluice diverged list` and `sluice diverged show` on that node", [](const storage::Diverged& d) {
+        return fmt::format("{}: lost+found has {} change set{} that the cluster {}", d.database,
+                           d.change_sets, d.change_sets == 1 ? "" : "s", d.ancestor ? "lacks" : "may lack");
+      });
 }
 
 void add_replication_problems(ProblemList& list, const NodeStatus& status) {
@@ -107,7 +107,7 @@ void add_replication_problems(ProblemList& list, const NodeStatus& status) {
              "the replica keeps trying, and serves its old data");
   else if (!status.subscriber->synced)
     list.add(Severity::warning, "the replica is catching up with " + status.primary_url,
-             "wait; `sluice status` on this node shows the progress");
+             "wait; `sluice status` on that node shows the progress");
 }
 
 void add_election_problems(ProblemList& list, const cluster::ElectionStatus& election) {

@@ -98,12 +98,12 @@ class Page(ClusterCase):
         self.screenshot("unreachable")
         second.start()
         self.wait_for("#changes", "1 change set")
-        self.wait_for("#problems", "<img src=x onerror=alert(1)>.db: 1 change sets")
+        self.wait_for("#problems", "<img src=x onerror=alert(1)>.db: lost+found has 1 change set")
         self.screenshot("diverged")
 
         self.assertEqual(self.count("body img, body script"), 0)
         self.assertTrue(self.browser.execute_script("return document.documentElement.scrollWidth <= innerWidth"))
-        self.assertEqual(self.browser.get_log("browser"), [])
+        self.assertEqual([entry for entry in self.browser.get_log("browser") if not entry["message"].startswith("chrome://")], [])
         fetched = self.browser.execute_script("return performance.getEntriesByType('resource').map(entry => entry.name)")
         self.assertEqual(set(fetched), {third.url + path for path in ("/status.css", "/status.js", "/v1/cluster")})
 

@@ -44,7 +44,7 @@ class Overview(ClusterCase):
         wait_until(lambda: first.request("POST", "/v1/promote?force=1")[0] == 200 or first.is_primary(), 30, "the forced promotion")
         first.wait_primary()
         second.start()
-        self.wait_for(first, "node1: a.db: 1 change sets")
+        self.wait_for(first, "node1: a.db: lost.found has 1 change set that")
 
     def test_primary_with_a_static_lease_reports_a_lost_replica(self):
         primary, replica = self.pair()
