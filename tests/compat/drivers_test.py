@@ -42,7 +42,7 @@ class Application:
 
     def open(self, node):
         path = node.path(self.database)
-        if self.driver == "ncruces" and "--replica-writes" not in node.extra and not node.is_primary():
+        if self.driver == "ncruces" and "reject" in node.extra and not node.is_primary():
             path = f"file:{path}?mode=ro"  # its VFS, unlike SQLite's, does not retry a refused open as read-only
         db = self.connections[node] = ConnectionProcess(DRIVERS[self.driver](path))
         self.case.addCleanup(db.kill)
@@ -147,8 +147,8 @@ class Drivers(CompatCase):
             self.each(Application.close, node)
             node.stop()
 
-    def test_default_settings(self):
-        first, second = self.start()
+    def test_replica_writes_reject(self):
+        first, second = self.start("--replica-writes", "reject")
         self.each(Application.expect_read_only, second)
         self.fail_over(first, second)
         self.each(Application.expect_read_only, second)
@@ -157,8 +157,8 @@ class Drivers(CompatCase):
         self.each(Application.write, second)
         self.rejoin_and_stop(second, first)
 
-    def test_replica_writes_wait(self):
-        first, second = self.start("--replica-writes", "wait")
+    def test_default_settings(self):
+        first, second = self.start()
         self.each(Application.expect_busy, second)
         second.promote()
         self.replicate(second, first)
