@@ -36,6 +36,9 @@ asio::awaitable<void> ClientSession::run() {
       next = co_await serve_request();
       --counts_.active;
     } else {
+      // A write may be on its way. Its sender takes this as the response, and then knows that it may repeat
+      // the write. An idle sender does not read, so it would not end a lingering close.
+      if (is_ending_tunnel()) co_await send_reply(Router::tunnel_refusal(), false);
       co_return;
     }
   }
@@ -43,7 +46,11 @@ asio::awaitable<void> ClientSession::run() {
   co_await lingering_close();
 }
 
-/// Returns false if the connection has ended.
+void ClientSession::notice_stop() {
+  if (awaits_head_ && is_ending_tunnel()) client_.socket().cancel();
+}
+
+/// Returns false if the connection has ended or must end.
 asio::awaitable<Result<bool>> ClientSession::read_head(bool is_first) {
   const ProxyOptions& options = context_.options;
   const Duration idle = source_.is_tunnel ? 2 * kTunnelIdle
@@ -55,12 +62,15 @@ asio::awaitable<Result<bool>> ClientSession::read_head(bool is_first) {
     if (size.has_error()) co_return size.error();
     client_.consume(*size);
     if (*size != 0) co_return true;
+    if (is_ending_tunnel()) co_return false;
     Duration timeout = idle;
     if (!client_.input().empty() && options.header_timeout != Duration::zero()) {
       if (!started) started = monotonic_now();
       timeout = std::max(*started + options.header_timeout - monotonic_now(), Duration(1));
     }
+    awaits_head_ = true;
     const error_code error = co_await client_.read(timeout);
+    awaits_head_ = false;
     if (error) co_return false;
   }
 }

@@ -29,10 +29,13 @@ class ClientSession {
                 Socket socket, ByteView unread, bool is_tunnel);
   /// Ends when the connection does.
   asio::awaitable<void> run();
+  /// Call after Router::stop(). Makes an idle tunnel send Router::tunnel_refusal() and end.
+  void notice_stop();
 
  private:
   enum class Next { request, close };
 
+  bool is_ending_tunnel() const { return source_.is_tunnel && context_.router.is_stopping(); }
   asio::awaitable<Result<bool>> read_head(bool is_first);
   asio::awaitable<Next> serve_request();
   asio::awaitable<std::optional<ProxyReply>> buffer_body();
@@ -45,6 +48,7 @@ class ClientSession {
   const asio::ip::address address_;
   const RequestSource source_;
   ConnectionTable::Slot slot_;
+  bool awaits_head_ = false;
   MessageParser request_parser_;
   MessageParser response_parser_;
   std::string body_;    ///< the start of the request's body, encoded for the destination

@@ -1,6 +1,7 @@
 #include "net/proxy.h"
 
 #include <random>
+#include <set>
 #include <thread>
 
 #include "base/log.h"
@@ -73,9 +74,10 @@ class ProxyImpl final : public Proxy {
     loop_.run([this] {
       listener_.close();
       if (router_) router_->stop();
+      for (ClientSession* tunnel : tunnels_) tunnel->notice_stop();
     });
     // Polling is acceptable once, at shutdown.
-    for (const MonotonicTime end = deadline_in(kGrace); counts_.active != 0 && monotonic_now() < end;)
+    for (const MonotonicTime end = deadline_in(kGrace); is_busy() && monotonic_now() < end;)
       std::this_thread::sleep_for(std::chrono::milliseconds(5));
     loop_.run([this] {
       for (ConnectionTable* table : {&clients_, &member_tunnels_, &other_tunnels_}) table->close_all();
@@ -85,8 +87,18 @@ class ProxyImpl final : public Proxy {
 
  private:
   asio::awaitable<void> serve_client(Socket socket, Bytes unread, ConnectionTable& table) {
-    ClientSession session(*context_, counts_, table, std::move(socket), unread, &table != &clients_);
+    const bool is_tunnel = &table != &clients_;
+    ClientSession session(*context_, counts_, table, std::move(socket), unread, is_tunnel);
+    const auto forget = [this](ClientSession* tunnel) { tunnels_.erase(tunnel); };
+    const std::unique_ptr<ClientSession, decltype(forget)> registration(&session, forget);
+    if (is_tunnel) tunnels_.insert(&session);
     co_await session.run();
+  }
+
+  bool is_busy() {
+    bool busy = false;
+    loop_.run([&] { busy = counts_.active != 0 || !tunnels_.empty(); });
+    return busy;
   }
 
   const ProxyOptions options_;
@@ -98,6 +110,7 @@ class ProxyImpl final : public Proxy {
   ConnectionTable clients_{options_.max_connections};
   ConnectionTable member_tunnels_{options_.max_connections};
   ConnectionTable other_tunnels_{options_.max_connections};
+  std::set<ClientSession*> tunnels_;  ///< loop thread only
 
   EventLoop loop_{"proxy"};
   Listener listener_{loop_.context()};

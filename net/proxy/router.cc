@@ -10,6 +10,11 @@ constexpr const char* kNoApplication = "the application does not accept connecti
 /// Fly's proxy does not replay a longer request.
 constexpr std::uint64_t kMaxReplayBytes = 1'000'000;
 
+ProxyReply try_again() {
+  return {503, "the primary is unavailable, and the request was not executed; try again",
+          "Retry-After: 1\r\n"};
+}
+
 bool can_replay(const ProxyRequest& request) {
   const MessageHead& head = request.head;
   return !request.source.is_tunnel && !head.chunked && head.content_length.value_or(0) <= kMaxReplayBytes &&
@@ -34,6 +39,8 @@ asio::awaitable<Router::Route> Router::route(const ProxyRequest& request, Socket
   std::string forward_error;
   bool application_failed = false;
   for (;;) {
+    // The other proxy can still use another node, whereas this one might not finish the request.
+    if (stopping_ && request.source.is_tunnel) co_return tunnel_refusal();
     Destination destination;
     Choice choice = Choice::local;
     if (request.kind == Kind::write) choice = choose_for_write(request, destination.ticket);
@@ -72,10 +79,11 @@ asio::awaitable<Router::Route> Router::route(const ProxyRequest& request, Socket
       forward_error = connected.error().message;
     }
 
-    if (stopping_) co_return unavailable(request, "this node is stopping");
+    if (stopping_)
+      co_return request.source.is_tunnel ? tunnel_refusal() : unavailable("this node is stopping");
     const bool needs_primary = choice != Choice::local && (request.kind == Kind::write || is_ahead(request));
     if (needs_primary && monotonic_now() - arrived >= longest_wait(request))
-      co_return unavailable(request, forward_error.empty() ? "the cluster has no primary" : forward_error);
+      co_return unavailable(forward_error.empty() ? "the cluster has no primary" : forward_error);
     // Timeouts, and servers that start to listen, cause no wake().
     if (!retry_timer_.armed()) retry_timer_.start(kRetryInterval, [this] { woken_.cancel(); });
     co_await woken_.async_wait(kUseTuple);
@@ -154,13 +162,14 @@ ProxyReply Router::replication_health() {
 }
 
 // The cause names internal addresses, so only the log gets it.
-ProxyReply Router::unavailable(const ProxyRequest& request, const std::string& cause) {
-  ProxyReply reply{503, "the primary is unavailable, and the request was not executed; try again",
-                   "Retry-After: 1\r\n"};
-  if (stopping_ && request.source.is_tunnel)
-    reply.fields.append(kNotExecutedField).append(": 1\r\n");
-  else
-    log_failure(cause);
+ProxyReply Router::unavailable(const std::string& cause) {
+  log_failure(cause);
+  return try_again();
+}
+
+ProxyReply Router::tunnel_refusal() {
+  ProxyReply reply = try_again();
+  reply.fields.append(kNotExecutedField).append(": 1\r\n");
   return reply;
 }
 

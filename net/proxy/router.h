@@ -34,6 +34,8 @@ class Router {
   /// From now on, requests are refused instead of held.
   void stop();
   bool is_stopping() const { return stopping_; }
+  /// A stopping proxy's last response in a tunnel. The other proxy routes the request again.
+  static ProxyReply tunnel_refusal();
   /// Logs why a request failed, unless that would flood the log.
   void log_failure(const std::string& cause);
 
@@ -50,7 +52,7 @@ class Router {
   const ProxyNode::Upstream& upstream();
   asio::awaitable<ProxyReply> health();
   ProxyReply replication_health();
-  ProxyReply unavailable(const ProxyRequest& request, const std::string& cause);
+  ProxyReply unavailable(const std::string& cause);
 
   const ProxyOptions& options_;
   ProxyNode& node_;

@@ -239,6 +239,19 @@ class Failures(ProxyCase):
             cut_off.result()
         self.assertEqual([line for line in self.requests_of(primary) if line != "POST /"], ["POST /crash", "POST /crash", "POST /silent"])
 
+    def test_write_that_crosses_the_stop_of_the_next_proxy_is_routed_again(self):
+        primary, replica = self.proxied_pair()
+        self.send(replica, "POST", "/")  # leaves an idle tunnel
+        self.link.stall()
+        primary.stop()
+        with concurrent.futures.ThreadPoolExecutor() as pool:
+            crossing = pool.submit(self.send, replica, "POST", "/rows")
+            wait_until(lambda: b"sluice_proxy_wait_seconds_count 2" in replica.get("/metrics")[1], 30, "the write enters the tunnel")
+            self.link.heal()
+            primary.start()
+            crossing.result()
+        self.assertEqual(self.requests_of(primary), ["POST /", "POST /rows"])
+
     def test_request_waits_for_a_restarting_application(self):
         primary = self.proxied("primary")
         self.send(primary, "POST", "/")
