@@ -16,3 +16,11 @@ model_test(finds_ack_before_adopted --finds -D BROKEN_ACK_BEFORE_ADOPTED -D BROK
 model_test(finds_too_few_answers --finds -D R=1)
 model_test(finds_only_adopted --finds -D ASYNC -D BROKEN_ONLY_ADOPTED)
 model_test(finds_record_not_claimed --finds -D ASYNC -D BROKEN_RECORD)
+
+# The write token (decision 0023).
+model_test(token --model token)
+foreach(rule SUCCESS_BY_POSITION LOCK_BEFORE_CATCH_UP RELEASE_BEFORE_RETRY RELEASE_IN_TRANSACTION LOG_AFTER_PUBLISH
+             HANDOFF_WITHOUT_RECALL)
+  string(TOLOWER ${rule} name)
+  model_test(token_finds_${name} --model token --finds -D BROKEN_${rule})
+endforeach()
