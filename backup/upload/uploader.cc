@@ -14,6 +14,10 @@ constexpr std::size_t kDifferenceParallelism = 4;
 /// A restore point that is further ahead comes from a wrong clock, and later ones need not follow it.
 constexpr std::int64_t kMaxClockSkewMs = 60'000;
 
+Error continued_elsewhere(const Archive& archive) {
+  return make_error(Errc::exists, "another node has continued " + archive.url());
+}
+
 /// True if the change log has a position with this checksum.
 bool has_had_content(const storage::Database& database, Checksum checksum) {
   bool found = database.pos().checksum == checksum;
@@ -23,6 +27,13 @@ bool has_had_content(const storage::Database& database, Checksum checksum) {
     return !found;
   });
   return found;
+}
+
+/// Downloads the backup's head. Errc::exists if compaction has merged it with another node's later uploads.
+Result<Replayed> replay_head(const Archive& archive, Txid head, ChecksumTable& table) {
+  auto replayed = replay(archive, {head, kDifferenceParallelism}, table);
+  if (replayed.has_error() && replayed.error().code == Errc::position) return continued_elsewhere(archive);
+  return replayed;
 }
 
 }  // namespace
@@ -91,7 +102,7 @@ Result<void> Uploader::load_head(bool take_over) {
     head.checksum = downloaded_->checksum;
   } else if (head.point) {
     ChecksumTable table;
-    TRY_ASSIGN(const Replayed replayed, replay(archive_, {head.point->txid, kDifferenceParallelism}, table));
+    TRY_ASSIGN(const Replayed replayed, replay_head(archive_, head.point->txid, table));
     head.checksum = replayed.checksum;
     downloaded_ = {head.point->txid, head.checksum, table.checksums()};
   }
@@ -195,7 +206,7 @@ Result<LocalState> Uploader::read_difference(PageSpool& spool) {
     LOG_INFO("{}: the change log does not lead on from the backup at {}; comparing their pages",
              database_->name(), archive_.url());
     ChecksumTable table;
-    TRY(replay(archive_, {point.txid, kDifferenceParallelism}, table));
+    TRY(replay_head(archive_, point.txid, table));
     downloaded_ = {point.txid, head_->checksum, table.checksums()};
   }
   return collector_.read_files(downloaded_->pages, point.page_size, spool);
@@ -269,7 +280,7 @@ Result<void> Uploader::write(int level, Txid min, const RestorePoint& point, con
 
 Result<void> Uploader::append(const RestorePoint& point, const PageSpool& spool) {
   TRY_ASSIGN(const bool confirmed, is_head_confirmed());
-  if (!confirmed) return make_error(Errc::exists, "another node has continued " + archive_.url());
+  if (!confirmed) return continued_elsewhere(archive_);
   const MonotonicTime began = context_.clock.now();
   TRY(write(point.txid == Txid(1) ? kSnapshotLevel : 0, point.txid, point, spool));
   head_ = Head{point.txid, point, point.origin->checksum, point.origin->log_txid, began};

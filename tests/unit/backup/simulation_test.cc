@@ -221,6 +221,10 @@ TEST(BackupSimulation, EveryRestorePointIsACommittedState) {
   simulate(1, 4);
 }
 
+TEST(BackupSimulation, UploaderReloadsAHeadThatAnotherNodeHasCompacted) {
+  simulate(195291086, 1);
+}
+
 TEST(BackupSimulation, ManySeeds) {
   const char* const seed = std::getenv("SLUICE_FRESH_SEED");
   simulate(seed != nullptr ? std::stoull(seed) : 11, 150);
