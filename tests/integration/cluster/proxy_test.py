@@ -278,7 +278,7 @@ class Failures(ProxyCase):
         for node, mode in zip(nodes, ("false", "true")):
             node.stop()
             node.app_log = self.file(node.name + ".requests")
-            command = shlex.join([*script_command("web_app.py"), node.host, str(node.app_port), node.mount, node.app_log])
+            command = shlex.join([*DIE_WITH_PARENT, *script_command("web_app.py"), node.host, str(node.app_port), node.mount, node.app_log])
             node.extra += ["--config", self.file(node.name + ".yml", json.dumps({"exec": command}))]
             node.supervision = ["--hot-restart=" + mode]
             node.start()
