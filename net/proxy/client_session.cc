@@ -36,8 +36,8 @@ asio::awaitable<void> ClientSession::run() {
       next = co_await serve_request();
       --counts_.active;
     } else {
-      // A write may be on its way. Its sender takes this as the response, and then knows that it may repeat
-      // the write. An idle sender does not read, so it would not end a lingering close.
+      // The forwarding proxy may already have sent a write, and reads this refusal as its response. That
+      // proxy does not read idle tunnels, so a lingering close would only delay the stop.
       if (is_ending_tunnel()) co_await send_reply(Router::tunnel_refusal(), false);
       co_return;
     }

@@ -39,7 +39,7 @@ asio::awaitable<Router::Route> Router::route(const ProxyRequest& request, Socket
   std::string forward_error;
   bool application_failed = false;
   for (;;) {
-    // The other proxy can still use another node, whereas this one might not finish the request.
+    // This proxy may exit before the request finishes, but the forwarding proxy can choose another node.
     if (stopping_ && request.source.is_tunnel) co_return tunnel_refusal();
     Destination destination;
     Choice choice = Choice::local;
