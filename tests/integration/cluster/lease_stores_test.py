@@ -131,7 +131,8 @@ class OnConsul(Conformance, EveryStore, StoreCase):
         agent = self.started(Consul(self.root, "agent", self.store))
         nodes = self.cluster(["--lease", "consul", "--consul", agent.url])
         with contextlib.closing(connect(nodes[0].path("a.db"), timeout=0)) as db:
-            agent.process.terminate()
+            agent.request("PUT", "/v1/agent/leave")  # a new agent sometimes logs SIGTERM and keeps running
+            wait_until(lambda: not agent.is_ready(), 30, "the agent leaves")
             wait_until(lambda: any(node.is_primary() for node in nodes[1:]), 60, "a failover")
             with self.assertRaises(sqlite3.Error):
                 db.execute("INSERT INTO t VALUES(100, 'late')")
