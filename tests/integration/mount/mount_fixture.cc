@@ -7,6 +7,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include <algorithm>
 #include <chrono>
 #include <csignal>
 #include <cstdlib>
@@ -103,6 +104,13 @@ void RecordingObserver::remember(const Op& op, bool opened, bool released) {
               released};
   const std::lock_guard lock(mutex_);
   seen_.push_back(std::move(seen));
+  if (opened) open_handles_.insert(op.handle);
+  if (released) open_handles_.erase(op.handle);
+}
+
+std::set<std::uint64_t> RecordingObserver::open_handles() const {
+  const std::lock_guard lock(mutex_);
+  return open_handles_;
 }
 
 void RecordingObserver::refuse(std::function<int(const Op&)> rule) {
@@ -250,7 +258,10 @@ RunResult MountFixture::run(const std::vector<std::string>& arguments, const std
 }
 
 std::string MountFixture::sqlite(const std::string& database, const std::string& sql, bool may_fail) {
+  const std::set<std::uint64_t> open_before = observer_.open_handles();
   const RunResult result = run({"sqlite3", "-batch", "-bail", at(database)}, sql);
+  // The kernel sends RELEASE in the background, so it can arrive after the shell has exited.
+  EXPECT_TRUE(eventually([&] { return std::ranges::includes(open_before, observer_.open_handles()); }));
   if (!may_fail) {
     EXPECT_EQ(result.status, 0) << sql << "\n" << result.output;
   }

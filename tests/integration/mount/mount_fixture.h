@@ -10,6 +10,7 @@
 #include <memory>
 #include <mutex>
 #include <optional>
+#include <set>
 #include <string>
 #include <vector>
 
@@ -56,12 +57,15 @@ class RecordingObserver : public Observer {
   std::vector<std::string> take_changes();
   bool saw(const std::function<bool(const SeenOp&)>& match) const;
   std::size_t parked() const { return parked_; }
+  /// The handles that are open, as far as opened() and released() have reported.
+  std::set<std::uint64_t> open_handles() const;
 
  private:
   void remember(const Op& op, bool opened, bool released);
 
   mutable std::mutex mutex_;
   std::vector<SeenOp> seen_;
+  std::set<std::uint64_t> open_handles_;
   std::function<int(const Op&)> rule_;
   std::atomic<bool> changes_side_files_{true};
   std::atomic<bool> park_{false};
@@ -102,7 +106,7 @@ class MountFixture : public ::testing::Test {
   std::string backing(const std::string& path) const { return backing_ + "/" + path; }
 
   /// Runs `sql` with the sqlite3 shell on a database of the mount; fails the test if it fails, unless
-  /// `may_fail`.
+  /// `may_fail`. Returns when the observer has seen the release of each file that the shell opened.
   std::string sqlite(const std::string& database, const std::string& sql, bool may_fail = false);
   static RunResult run(const std::vector<std::string>& arguments, const std::string& input = "");
   /// Requests of one kind since start.

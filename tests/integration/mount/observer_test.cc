@@ -26,9 +26,6 @@ class ObserverTest : public MountFixture {
   std::vector<std::string> changes_of(const std::string& database, const std::string& sql) {
     observer_.take();
     sqlite(database, sql);
-    // RELEASE comes after close() has returned.
-    EXPECT_TRUE(eventually(
-        [&] { return observer_.saw([&](const SeenOp& op) { return op.released && op.path == database; }); }));
     return observer_.take_changes();
   }
   static std::size_t count(const std::vector<std::string>& texts, const std::string& prefix) {
