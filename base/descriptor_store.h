@@ -2,6 +2,7 @@
 #pragma once
 
 #include <string>
+#include <vector>
 
 #include "base/errors.h"
 #include "base/fd.h"
@@ -14,6 +15,8 @@ class DescriptorStore {
   virtual ~DescriptorStore() = default;
   /// True if the previous process stored a descriptor under `name` that has not been taken yet.
   virtual bool has(const std::string& name) const = 0;
+  /// The names that start with `prefix` and for which has() is true.
+  virtual std::vector<std::string> list(const std::string& /*prefix*/) const { return {}; }
   /// Returns that descriptor (close-on-exec) once, else an invalid one. The store keeps its duplicate.
   virtual UniqueFd take(const std::string& name) = 0;
   /// Stores a duplicate for the next process, replacing any descriptor of the same name.

@@ -9,6 +9,7 @@
 #include "base/bytes.h"
 #include "base/function_ref.h"
 #include "base/thread_pool.h"
+#include "fuse/write_gate.h"
 
 namespace sluice::fuse {
 
@@ -62,6 +63,9 @@ struct Op {
   std::uint64_t handle = 0;      ///< identifies the open file in write, fsync, opened() and released()
 };
 
+/// True if this operation on a journal is the commit point of journal_mode DELETE, TRUNCATE or PERSIST.
+bool ends_journal(const Op& op);
+
 /// Thread-safe; called on FUSE worker threads and on disk-pool threads, never with a lock of the core held.
 class Observer {
  public:
@@ -105,6 +109,8 @@ class Observer {
   virtual bool needs_wal_writes(std::string_view /*database*/) { return false; }
   /// The pool for a run() that is not inline. nullptr: the disk pool, which must not wait for other nodes.
   virtual ThreadPool* pool_for(const Op& /*op*/) { return nullptr; }
+  /// Used only if the mount serves locks. nullptr: the gate is open.
+  virtual WriteGate* write_gate() { return nullptr; }
 
   enum class History {
     none,

@@ -7,15 +7,15 @@
 namespace sluice::fuse {
 
 int WriteGuard::run(const Op& op, FunctionRef<int()> perform) {
-  if (!op.own) {
-    const bool ends_commit =
-        ends_forwarded_commit(op);  // check first, so that a halt ending in between rejects the write
-    if (const int err = refuse(op)) return err;
-    if (ends_commit) {
-      if (const int err = options_.forwarding->before_commit(op)) return err;
-    }
-  }
-  return perform();
+  if (op.own) return perform();
+  // The order makes a loan that begins or ends in between reject the write.
+  const bool forwarded = is_creating(op) || (op.file == FileKind::wal && is_forwarding(op));
+  const bool ends_commit = ends_forwarded_commit(op);
+  if (const int err = is_creating(op) ? 0 : refuse(op)) return err;
+  if (op.kind == OpKind::write && op.file == FileKind::wal && !forwarded) return EROFS;
+  if (op.kind == OpKind::fsync && forwarded) return 0;  // the primary makes the commit durable
+  const int err = ends_commit ? options_.forwarding->before_commit(op) : 0;
+  return err != 0 ? err : perform();
 }
 
 int WriteGuard::refuse(const Op& op) const {

@@ -10,17 +10,20 @@
 
 namespace sluice::fuse {
 
-/// Lets a replica's clients write under the halt lock (storage/halt/forwarding_database.h). Thread-safe.
+/// Lets a replica's clients write while the node has the write token (decision 0023). Thread-safe.
 class WriteForwarding {
  public:
   virtual ~WriteForwarding() = default;
   /// True if clients may open the database for writing. Does not block.
   virtual bool may_write(std::string_view database) const = 0;
+  /// True if `op` belongs to the first transaction of a new database. Fast enough for a FUSE worker.
+  virtual bool may_create(const Op& /*op*/) const { return false; }
   /// True if forwarding is active or starting, so every WRITE to the -wal must be observed. Does not block.
   virtual bool sees_writes(std::string_view database) const = 0;
-  /// True if this WRITE to a -wal completes a transaction. Fast enough for a FUSE worker.
+  /// True if this operation on a -wal or journal completes a transaction. Fast enough for a FUSE worker.
   virtual bool ends_commit(const Op& op) const = 0;
-  /// Runs on pool() before such a write and waits for the primary. Returns 0, or an errno to fail the commit.
+  /// Runs on pool() before such an operation and waits for the primary. Returns 0, or an errno to fail the
+  /// commit.
   virtual int before_commit(const Op& op) = 0;
   virtual ThreadPool& pool() = 0;
 };
@@ -41,6 +44,7 @@ struct WriteGuardOptions {
   std::function<bool(std::string_view directory)> has_replicated_below;
   /// Must outlive the guard. nullptr disables write forwarding.
   WriteForwarding* forwarding = nullptr;
+  WriteGate* write_gate = nullptr;  ///< see Observer::write_gate()
   /// True for the primary's directories and symbolic links. Must be thread-safe and fast. Empty: false.
   std::function<bool(const std::string& path)> is_replicated_entry{};
 };
@@ -71,6 +75,7 @@ class WriteGuard final : public Observer {
   ThreadPool* pool_for(const Op&) override {
     return options_.forwarding != nullptr ? &options_.forwarding->pool() : nullptr;
   }
+  WriteGate* write_gate() override { return options_.write_gate; }
 
  private:
   /// 0, or the errno that refuses the operation.
@@ -80,9 +85,11 @@ class WriteGuard final : public Observer {
   bool is_forwarding(const Op& op) const {
     return options_.forwarding != nullptr && options_.forwarding->may_write(op.database);
   }
+  bool is_creating(const Op& op) const {
+    return options_.forwarding != nullptr && options_.forwarding->may_create(op);
+  }
   bool ends_forwarded_commit(const Op& op) const {
-    return op.kind == OpKind::write && op.file == FileKind::wal && !op.own && !op.unlinked &&
-           is_forwarding(op) && options_.forwarding->ends_commit(op);
+    return options_.forwarding != nullptr && !op.own && !op.unlinked && options_.forwarding->ends_commit(op);
   }
 
   const WriteGuardOptions options_;

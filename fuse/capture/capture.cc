@@ -82,6 +82,7 @@ class CaptureImpl final : public Capture {
     return options_.gate != nullptr && options_.gate->gates(name);
   }
   ThreadPool* pool_for(const Op& op) override;
+  WriteGate* write_gate() override { return options_.write_gate; }
   History history(const std::string& name) override;
   bool adopt(const std::string& name) override;
   void ordinary_file_changed(const std::string& path) override {
@@ -580,8 +581,8 @@ void CaptureImpl::opened(const Op& op) {
   if (external) context_.writers.add(op.handle, op.path);  // a plain file may become a database
   const DatabasePtr database = database_of(op);
   if (database == nullptr) return;
-  // The node writes the WAL during a halt. If the last connection closes before the halt ends, SQLite cannot
-  // remove the WAL.
+  // The node writes the WAL for its replicas. If the last connection closes meanwhile, SQLite cannot remove
+  // the WAL.
   if (op.own && op.file == FileKind::wal && op.write_access && context_.access.load() != nullptr)
     database->leftover_wal().set_origin(LeftoverWal::Origin::node);
   if (op.own && database->reads_mount()) return;

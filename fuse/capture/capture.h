@@ -29,6 +29,8 @@ struct CaptureOptions {
   std::map<std::string, Error> refused;
   /// Acknowledges quorum commits, and outlives capture. If it is nullptr, no commit waits.
   storage::CommitGate* gate = nullptr;
+  /// See Observer::write_gate(). Outlives the mount's use of capture.
+  WriteGate* write_gate = nullptr;
   /// Receives changes of metadata, and outlives capture. May be nullptr.
   const storage::ManifestRecorder* recorder = nullptr;
 };

@@ -83,9 +83,11 @@ void CapturePipeline::open_index() {
     LOG_WARN("{}: cannot open its -shm: {}", name(), probe.error().message);
   if (backing.has_error() || *backing == nullptr || probe.has_error()) return;
   if (!access->passthrough()) *backing = nullptr;
-  auto file = uses_quorum_ ? access->open(name(), O_RDONLY) : Result<UniqueFd>(UniqueFd());
-  if (file.has_error()) return;
-  auto view = std::make_shared<const ShmView>(*backing, std::move(*probe), std::move(*file));
+  auto file = uses_quorum_ ? access->open_for_locks(name(), O_RDONLY) : Result<UniqueFd>(UniqueFd());
+  auto locks = access->serves_locks() ? access->open_for_locks(name() + "-shm", O_RDONLY) : UniqueFd();
+  if (file.has_error() || locks.has_error()) return;
+  auto view =
+      std::make_shared<const ShmView>(*backing, std::move(*probe), std::move(*file), std::move(*locks));
   MutexLock lock(mutex_);
   // If the -shm was removed or replaced meanwhile, the view would probe the locks of the old inode.
   if (generation == files_.shm_generation() && files_.needs_index()) files_.set_index(std::move(view));

@@ -26,14 +26,6 @@ bool bypasses_commit_lock(const Op& op) {
   return op.file == FileKind::shm && (op.kind == OpKind::write || op.kind == OpKind::truncate);
 }
 
-// The commit point of journal_mode DELETE, TRUNCATE or PERSIST.
-bool ends_journal(const Op& op) {
-  if (op.kind == OpKind::unlink) return true;
-  if (op.kind == OpKind::truncate) return op.size == 0;
-  return op.kind == OpKind::write && op.offset == 0 && op.data.size() == sqlite::kJournalHeaderSize &&
-         all_zero(op.data);
-}
-
 // rm, or cp and its like. SQLite does none of this to a database with a WAL.
 bool replaces_database(const Op& op) {
   if (op.file != FileKind::database) return false;
@@ -178,7 +170,7 @@ void CapturedDatabase::identify_writer(const Op& op) {
     MutexLock lock(pipeline_->mutex());
     if (access == nullptr || !pipeline_->classifier().needs_identification(op)) return;
   }
-  const auto probe = access->open(name(), O_RDONLY);
+  const auto probe = access->open_for_locks(name(), O_RDONLY);
   const bool locks =
       probe.has_value() && is_write_locked(probe->get(), sqlite::kSharedFirst, sqlite::kSharedSize);
   MutexLock lock(pipeline_->mutex());
@@ -588,7 +580,7 @@ bool CapturedDatabase::settle(Settle caller) {
   }
   storage::MountAccess* access = context_.access.load();
   if (access == nullptr) return false;
-  const auto probe = access->open(name(), O_RDONLY);
+  const auto probe = access->open_for_locks(name(), O_RDONLY);
   if (probe.has_error()) return probe.error().code == Errc::not_found;
   pipeline_->open_index();
   {

@@ -67,7 +67,8 @@ void LeftoverWal::prepare_copy() {
     if (!rollback) backfills_on_open_ = false;
   }
   pipeline_.open_index();
-  const auto probe = rollback ? access->open(pipeline_.name(), O_RDONLY) : Result<UniqueFd>(UniqueFd());
+  const auto probe =
+      rollback ? access->open_for_locks(pipeline_.name(), O_RDONLY) : Result<UniqueFd>(UniqueFd());
   const Result<void> copied = probe.has_error() ? Result<void>(probe.error()) : run_backfill(probe->get());
   MutexLock lock(pipeline_.mutex());
   if (context_.stopping) pipeline_.files().set_index(nullptr);

@@ -46,14 +46,13 @@ Result<IndexState> ShmView::read() const {
 }
 
 Liveness ShmView::liveness() const {
-  const auto locked =
-      storage::ofd_is_locked(probe_.get(), static_cast<std::uint64_t>(sqlite::ShmLock::dms), 1);
+  const auto locked = storage::ofd_is_locked(locks(), static_cast<std::uint64_t>(sqlite::ShmLock::dms), 1);
   if (locked.has_error()) return Liveness::unknown;
   return *locked ? Liveness::live : Liveness::dead;
 }
 
 bool ShmView::is_locked(sqlite::ShmLock lock) const {
-  const auto locked = storage::ofd_is_locked(probe_.get(), static_cast<std::uint64_t>(lock), 1);
+  const auto locked = storage::ofd_is_locked(locks(), static_cast<std::uint64_t>(lock), 1);
   return locked.has_error() || *locked;
 }
 

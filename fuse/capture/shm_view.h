@@ -14,8 +14,8 @@
 
 namespace sluice::fuse {
 
-/// Tests a byte range for a write lock without taking one. `probe` is a descriptor on the mount, or -1 to
-/// skip the test. A failed test counts as locked. Thread-safe.
+/// Tests a byte range for a write lock without taking one. `probe` comes from MountAccess::open_for_locks(),
+/// or is -1 to skip the test. A failed test counts as locked. Thread-safe.
 bool is_write_locked(int probe, std::uint64_t start, std::uint64_t length);
 
 struct IndexState {
@@ -28,16 +28,20 @@ struct IndexState {
 /// Whether any client is connected in WAL mode, according to SQLite's DMS lock on the current -shm inode.
 enum class Liveness { dead, live, unknown };
 
-/// An -shm file and a descriptor for it on the mount, where the locks are. Immutable and thread-safe.
+/// An -shm file and a descriptor for it on the mount. Immutable and thread-safe.
 class ShmView {
  public:
-  /// `backing`: nullptr on the plain path. `database`: the database file through the mount, for has_writer().
-  ShmView(std::shared_ptr<const File> backing, UniqueFd probe, UniqueFd database = {})
-      : backing_(std::move(backing)), probe_(std::move(probe)), database_(std::move(database)) {}
+  /// `backing`: nullptr on the plain path. `database`: holds the database file's locks, for has_writer().
+  /// `locks`: holds the -shm's locks, if `probe` does not (MountAccess::serves_locks()).
+  ShmView(std::shared_ptr<const File> backing, UniqueFd probe, UniqueFd database = {}, UniqueFd locks = {})
+      : backing_(std::move(backing)),
+        probe_(std::move(probe)),
+        database_(std::move(database)),
+        locks_(std::move(locks)) {}
 
   /// Reads header and checkpoint info; a torn header is read again a few times.
   Result<IndexState> read() const;
-  /// Sends no FUSE request, because the kernel manages the mount's locks.
+  /// Sends no FUSE request.
   Liveness liveness() const;
   /// True if a write transaction may be open, including when the test fails. Sends no FUSE request.
   bool has_writer() const;
@@ -48,10 +52,12 @@ class ShmView {
 
  private:
   Result<std::size_t> read_at(std::uint64_t offset, ByteSpan out) const;
+  int locks() const { return locks_ ? locks_.get() : probe_.get(); }
 
   std::shared_ptr<const File> backing_;
   UniqueFd probe_;
   UniqueFd database_;
+  UniqueFd locks_;
 };
 
 }  // namespace sluice::fuse

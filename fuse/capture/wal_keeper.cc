@@ -14,7 +14,7 @@ namespace sluice::fuse {
 UniqueFd WalKeeper::open_if_exclusive() const {
   storage::MountAccess* access = context_.access.load();
   if (access == nullptr) return UniqueFd();
-  auto file = access->open(database_.name(), O_RDONLY);
+  auto file = access->open_for_locks(database_.name(), O_RDONLY);
   return file.has_value() && is_write_locked(file->get(), sqlite::kSharedFirst, 1) ? std::move(*file)
                                                                                    : UniqueFd();
 }

@@ -17,14 +17,16 @@ void ClientLocks::set_mount(std::string mountpoint, dev_t device, IoPath path) {
 }
 
 bool ClientLocks::is_same_file(std::uint64_t shown, std::uint64_t inode) const {
+  if (serves_locks()) return shown == inode;  // the descriptors that hold locks are backing files
   return ((shown ^ inode ^ inode_mask_of(device_)) & ~incarnation_mask(kMaxIncarnation)) == 0;
 }
 
 void ClientLocks::mark_database(const std::string& name) {
-  if (const auto node = nodes_.find_path(name)) nodes_.set_kind(*node, FileKind::database);
+  if (const auto node = p_.nodes.find_path(name)) p_.nodes.set_kind(*node, FileKind::database);
 }
 
-Result<UniqueFd> ClientLocks::open(const std::string& path, int flags, unsigned mode) {
+Result<UniqueFd> ClientLocks::open_root() {
+  p_.entries.await_earlier();
   // Open the root for each call, because a cached descriptor would keep the mount busy. Check the device so
   // that files are never created in the underlying directory after an external unmount.
   UniqueFd root(::open(mountpoint_.c_str(), O_PATH | O_DIRECTORY | O_CLOEXEC));
@@ -33,7 +35,12 @@ Result<UniqueFd> ClientLocks::open(const std::string& path, int flags, unsigned 
   if (::fstat(root.get(), &st) != 0) return errno_error("stat mount point " + mountpoint_, errno);
   if (st.st_dev != device_)
     return make_error(Errc::unavailable, "mount point " + mountpoint_ + " is not mounted any more");
-  const OwnThreads::Scope own(own_threads_);
+  return root;
+}
+
+Result<UniqueFd> ClientLocks::open(const std::string& path, int flags, unsigned mode) {
+  TRY_ASSIGN(const UniqueFd root, open_root());
+  const OwnThreads::Scope own(p_.own_threads);
   UniqueFd fd;
   if (const int err = confined::open_regular({root.get(), path}, flags, mode, fd))
     return errno_error("open " + path + " through the mount", err);
@@ -42,41 +49,41 @@ Result<UniqueFd> ClientLocks::open(const std::string& path, int flags, unsigned 
 
 Result<UniqueFd> ClientLocks::open_backing(const std::string& path, int flags, unsigned mode) {
   UniqueFd fd;
-  if (const int err = confined::open_regular(tree_.locate(path), flags, mode, fd))
+  if (const int err = confined::open_regular(p_.tree.locate(path), flags, mode, fd))
     return errno_error("open " + backing_path(path), err);
   return fd;
 }
 
 Result<void> ClientLocks::truncate(int mount_fd, std::uint64_t size) {
-  const OwnThreads::Scope own(own_threads_);
+  const OwnThreads::Scope own(p_.own_threads);
   if (::ftruncate(mount_fd, static_cast<off_t>(size)) != 0)
     return errno_error("ftruncate through the mount", errno);
   return boost::system::in_place_value;
 }
 
 void ClientLocks::invalidate(const std::string& path, std::uint64_t offset, std::uint64_t length) {
-  if (const auto node = nodes_.find_path(path)) invalidator_.inode(*node, offset, length);
+  if (const auto node = p_.nodes.find_path(path)) p_.invalidator.inode(*node, offset, length);
 }
 
 // Keeps an open file under a hidden name, as UNLINK and RENAME through the mount do. Otherwise the file would
 // vanish with this process, the next process could reuse its inode number, and the kernel would serve the old
 // pages to readers of the new file.
 Result<void> ClientLocks::displace(const std::string& path, FunctionRef<Result<void>()> change) {
-  const auto id = hidden_ != nullptr ? nodes_.find_path(path) : std::nullopt;
+  const auto id = p_.hidden != nullptr ? p_.nodes.find_path(path) : std::nullopt;
   if (!id) return change();
-  MutexLock lock(nodes_.open_mutex(*id));  // blocks opens between the check and the change
-  const auto node = nodes_.find(*id);
+  MutexLock lock(p_.nodes.open_mutex(*id));  // blocks opens between the check and the change
+  const auto node = p_.nodes.find(*id);
   struct stat st {};
-  const bool keep = node && node->opens > 0 && tree_.stat(path, st) == 0 && st.st_ino == node->backing_ino;
+  const bool keep = node && node->opens > 0 && p_.tree.stat(path, st) == 0 && st.st_ino == node->backing_ino;
   if (!keep) return change();
-  if (const int err = hidden_->link_hidden(tree_, path, *id); err != 0)
+  if (const int err = p_.hidden->link_hidden(p_.tree, path, *id); err != 0)
     return errno_error("preserve " + path + " for its open handles", err);
   Result<void> changed = change();
   if (changed.has_error()) {
-    hidden_->remove(*id);
+    p_.hidden->remove(*id);
   } else {
-    nodes_.set_hidden(*id);
-    nodes_.lost_name(*id);
+    p_.nodes.set_hidden(*id);
+    p_.nodes.lost_name(*id);
   }
   return changed;
 }
@@ -84,21 +91,21 @@ Result<void> ClientLocks::displace(const std::string& path, FunctionRef<Result<v
 void ClientLocks::invalidate_entry(const std::string& path) {
   const std::size_t slash = path.rfind('/');
   const std::string name = slash == std::string::npos ? path : path.substr(slash + 1);
-  const auto parent = nodes_.find_path(slash == std::string::npos ? "" : path.substr(0, slash));
+  const auto parent = p_.nodes.find_path(slash == std::string::npos ? "" : path.substr(0, slash));
   if (!parent) return;
-  if (const auto node = nodes_.find(*parent); !node || node->kind != FileKind::directory) return;
-  nodes_.detach_idle(*parent, name);
-  invalidator_.entry(*parent, name);
+  if (const auto node = p_.nodes.find(*parent); !node || node->kind != FileKind::directory) return;
+  p_.nodes.detach_idle(*parent, name);
+  p_.entries.invalidate(*parent, name);
 }
 
 storage::FileUse ClientLocks::file_use(const std::string& path) const {
-  const auto id = nodes_.find_path(path);
-  const auto node = id ? nodes_.find(*id) : std::nullopt;
+  const auto id = p_.nodes.find_path(path);
+  const auto node = id ? p_.nodes.find(*id) : std::nullopt;
   return node && node->opens > 0 ? storage::FileUse::open : storage::FileUse::closed;
 }
 
 std::string ClientLocks::backing_path(const std::string& path) const {
-  return path.empty() ? tree_.directory() : tree_.directory() + "/" + path;
+  return path.empty() ? p_.tree.directory() : p_.tree.directory() + "/" + path;
 }
 
 }  // namespace sluice::fuse

@@ -3,13 +3,8 @@
 
 #include <string>
 
-#include "fuse/files/backing_tree.h"
-#include "fuse/files/inode_table.h"
 #include "fuse/io_path.h"
 #include "fuse/ops/connection_fence.h"
-#include "fuse/restart/hidden_files.h"
-#include "fuse/session/invalidator.h"
-#include "fuse/session/own_threads.h"
 #include "storage/mount_access.h"
 
 namespace sluice::fuse {
@@ -17,20 +12,14 @@ namespace sluice::fuse {
 /// Thread-safe. See storage::MountAccess for the contract of each call.
 class ClientLocks : public storage::MountAccess {
  public:
-  /// `hidden`: nullptr without hot restart.
-  ClientLocks(const BackingTree& tree, InodeTable& nodes, Invalidator& invalidator, OwnThreads& own_threads,
-              ConnectionFence& fence, const restart::HiddenFiles* hidden)
-      : tree_(tree),
-        nodes_(nodes),
-        invalidator_(invalidator),
-        own_threads_(own_threads),
-        fence_(fence),
-        hidden_(hidden) {}
+  ClientLocks(const OperationParts& parts, ConnectionFence& fence) : p_(parts), fence_(fence) {}
 
   /// Sets the mount's location and I/O path. Call before opening files through it.
   void set_mount(std::string mountpoint, dev_t device, IoPath path);
   void set_descriptors(DescriptorStore* descriptors) { descriptors_ = descriptors; }
 
+  Result<UniqueFd> open_root() override;
+  bool serves_locks() const override { return p_.serves_locks; }
   Result<UniqueFd> open(const std::string& path, int flags, unsigned mode) override;
   Result<UniqueFd> open_backing(const std::string& path, int flags, unsigned mode) override;
   Result<void> truncate(int mount_fd, std::uint64_t size) override;
@@ -49,12 +38,8 @@ class ClientLocks : public storage::MountAccess {
   DescriptorStore* descriptors() override { return descriptors_; }
 
  private:
-  const BackingTree& tree_;
-  InodeTable& nodes_;
-  Invalidator& invalidator_;
-  OwnThreads& own_threads_;
+  const OperationParts& p_;
   ConnectionFence& fence_;
-  const restart::HiddenFiles* const hidden_;
   std::string mountpoint_;
   dev_t device_ = 0;
   IoPath path_ = IoPath::native;

@@ -92,12 +92,13 @@ class MountImpl final : public Mount {
         hot_restart_(std::move(hot_restart)),
         nodes_(root_ino, hot_restart_.state.get()),
         handles_(hot_restart_.state.get()),
+        entries_(invalidator_, options.serves_locks),
         observers_(observer),
         operations_({tree_, nodes_, handles_, observers_, virtual_files, pool, own_threads_, invalidator_,
-                     hot_restart_.state.get(), hot_restart_.hidden ? &*hot_restart_.hidden : nullptr,
-                     options.direct_wal, options.history}),
-        access_(tree_, nodes_, invalidator_, own_threads_, operations_.fence,
-                hot_restart_.hidden ? &*hot_restart_.hidden : nullptr) {}
+                     entries_, hot_restart_.state.get(),
+                     hot_restart_.hidden ? &*hot_restart_.hidden : nullptr, options.direct_wal,
+                     options.history, options.serves_locks}),
+        access_(operations_.parts, operations_.fence) {}
   ~MountImpl() override;
 
   Result<void> serve(const MountOptions& options, std::string mountpoint);
@@ -141,6 +142,7 @@ class MountImpl final : public Mount {
   OpenFiles handles_;
   OwnThreads own_threads_;
   Invalidator invalidator_;
+  EntryInvalidator entries_;
   ObserverSwitch observers_;
   Operations operations_;
   ClientLocks access_;
@@ -211,6 +213,7 @@ Result<void> MountImpl::resume_serving(const MountOptions& options) {
   access_.set_mount(mountpoint_, device_, io_);
   descriptors_ = options.descriptors;
   access_.set_descriptors(descriptors_);
+  operations_.locks.persist_in(*descriptors_);
   if (options.before_serving) TRY(options.before_serving(access_));
   invalidator_.start(session_->handle());
   TRY(session_->start(kInitDeadline_ms));
@@ -276,6 +279,7 @@ Result<void> MountImpl::keep(const MountOptions& options, int device_fd) {
   TRY(options.descriptors->keep(kHotRestartStateName, hot_restart_.state->fd()));
   descriptors_ = options.descriptors;
   access_.set_descriptors(descriptors_);
+  operations_.locks.persist_in(*descriptors_);
   return options.descriptors->keep(kConnectionName, device_fd);
 }
 
@@ -312,6 +316,7 @@ void MountImpl::end_session() {
     while (!session_->wait_ended(kBusyReport_ms)) LOG_WARN("waiting for the mount's worker threads to end");
   }
   invalidator_.stop();
+  operations_.locks.stop();
   operations_.dispatcher.drain();
 }
 

@@ -42,6 +42,9 @@ struct MountOptions {
   /// Disables the page cache for -wal files without passthrough. Needed if the node can alternate between
   /// writing WALs directly (as a replica) and through the mount (as a primary with quorum commits).
   bool direct_wal = false;
+  /// Makes the node serve POSIX locks instead of the kernel, so that Observer::write_gate() can delay them.
+  /// Together with `direct_wal`, it disables passthrough for -wal files.
+  bool serves_locks = false;
   bool hold_back_writers = false;  ///< initial state of Mount::hold_back_writers()
   /// With hot restart, holds files unlinked while open. Must be on the same file system as `backing_dir`.
   std::string hidden_dir;

@@ -50,9 +50,18 @@ std::optional<NodeView> ConnectionFence::node_at(std::string_view path) const {
 bool ConnectionFence::has_connections(const std::optional<NodeView>& node, bool writers_only) const {
   if (!node || node->opens == 0 || node->stale) return false;
   const std::vector<OpenFile> files = p_.handles.of_node(node->id);
-  return std::any_of(files.begin(), files.end(), [&](const OpenFile& file) {
+  const auto is_connection = [&](const OpenFile& file) {
     return !file.own && !file.write_only && (file.write_access || !writers_only);
-  });
+  };
+  return std::ranges::any_of(files, is_connection) || writes_for_replicas(node->names->database);
+}
+
+// A primary that commits for its replicas uses the WAL and the wal-index as a connection does.
+bool ConnectionFence::writes_for_replicas(const std::string& database) const {
+  if (database.empty() || ObserverSwitch::Use(p_.observers)->changes_side_files()) return false;
+  const auto wal = node_at(database + "-wal");
+  return wal && std::ranges::any_of(p_.handles.of_node(wal->id),
+                                    [](const OpenFile& file) { return file.own && file.write_access; });
 }
 
 bool ConnectionFence::clients_may_read(const std::string& path) const {
@@ -79,9 +88,10 @@ bool ConnectionFence::has_unfinished_commit(const std::string& database) const {
 std::set<std::string> ConnectionFence::connected_below(const std::string& directory) const {
   std::set<std::string> found;
   for (const OpenFile& file : p_.handles.list()) {
-    const auto node = file.own || file.write_only ? std::nullopt : p_.nodes.find(file.node);
+    const auto node = p_.nodes.find(file.node);
     if (node && node->linked && node->kind == FileKind::database &&
-        node->names->path.starts_with(directory + "/"))
+        node->names->path.starts_with(directory + "/") && !found.contains(node->names->path) &&
+        has_connections(node))
       found.insert(node->names->path);
   }
   return found;
@@ -361,6 +371,7 @@ void ConnectionFence::make_stale(NodeView& node) {
   }
   used_ = true;
   p_.nodes.set_stale(node.id);
+  if (on_stale_) on_stale_(node.id);
   p_.invalidator.attributes(node.id);
   if (bypasses && node.linked) revoker_.revoke(node.id, node.names->path);
 }

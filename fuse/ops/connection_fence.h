@@ -22,6 +22,8 @@ class ConnectionFence {
 
   /// Call before the first request. See MountOptions.
   void set_directories(std::string mountpoint, std::string lost_found);
+  /// `callback` runs after a node has become stale, and must not block. Call it before the first request.
+  void on_stale(std::function<void(InodeId)> callback) { on_stale_ = std::move(callback); }
   /// After a hot restart, once requests are served: poisons the stale wal-indexes, in case the previous
   /// process died before it did so.
   void resume();
@@ -79,6 +81,7 @@ class ConnectionFence {
 
   std::optional<NodeView> node_at(std::string_view path) const;
   bool has_connections(const std::optional<NodeView>& node, bool writers_only = false) const;
+  bool writes_for_replicas(const std::string& database) const;
   bool has_unfinished_commit(const std::string& database) const;
   std::set<std::string> connected_below(const std::string& directory) const;
   int unlink(const Op& op, FunctionRef<int()> perform, std::vector<Fenced>& fenced);
@@ -98,6 +101,7 @@ class ConnectionFence {
   NodeRevoker revoker_{p_};
   FencedSideFiles side_files_{p_};
   std::atomic<bool> used_;
+  std::function<void(InodeId)> on_stale_;
   std::atomic<MonotonicTime> check_journals_until_{};
   Mutex mutex_;
   std::map<InodeId, FileStamp> stamps_ GUARDED_BY(mutex_);  ///< of open stale nodes

@@ -26,7 +26,7 @@ struct Handlers {
     ops.names.forget(node, lookups);
   }
 
-  static void init(void*, fuse_conn_info* conn) {
+  static void init(void* session, fuse_conn_info* conn) {
     const unsigned off = FUSE_CAP_AUTO_INVAL_DATA | FUSE_CAP_ATOMIC_O_TRUNC | FUSE_CAP_SPLICE_READ |
                          FUSE_CAP_SPLICE_WRITE | FUSE_CAP_SPLICE_MOVE | FUSE_CAP_WRITEBACK_CACHE |
                          FUSE_CAP_POSIX_LOCKS | FUSE_CAP_FLOCK_LOCKS | FUSE_CAP_READDIRPLUS |
@@ -34,6 +34,7 @@ struct Handlers {
     const unsigned on = FUSE_CAP_EXPLICIT_INVAL_DATA | FUSE_CAP_PARALLEL_DIROPS | FUSE_CAP_ASYNC_READ |
                         FUSE_CAP_ASYNC_DIO | FUSE_CAP_CACHE_SYMLINKS;
     conn->want = (conn->want & ~off) | (conn->capable & on);
+    if (static_cast<Session*>(session)->operations_.parts.serves_locks) conn->want |= FUSE_CAP_POSIX_LOCKS;
     conn->max_write = 1u << 20;
     conn->time_gran = 1;
   }
@@ -82,6 +83,7 @@ struct Handlers {
   static void mkdir(fuse_req_t req, fuse_ino_t parent, const char* name, mode_t mode) {
     call(req, [&](Operations& ops, Request r) {
       if (ops.history.owns(InodeId(parent), name)) return r.error(EROFS);
+      if (ops.forwarded.mkdir(r, InodeId(parent), name, mode)) return;
       ops.names.mkdir(std::move(r), InodeId(parent), name, mode);
     });
   }
@@ -94,12 +96,14 @@ struct Handlers {
   static void unlink(fuse_req_t req, fuse_ino_t parent, const char* name) {
     call(req, [&](Operations& ops, Request r) {
       if (ops.history.owns(InodeId(parent), name)) return r.error(EROFS);
+      if (ops.forwarded.remove(r, NameChange::Kind::unlink, InodeId(parent), name)) return;
       ops.names.unlink(std::move(r), InodeId(parent), name);
     });
   }
   static void rmdir(fuse_req_t req, fuse_ino_t parent, const char* name) {
     call(req, [&](Operations& ops, Request r) {
       if (ops.history.owns(InodeId(parent), name)) return r.error(EROFS);
+      if (ops.forwarded.remove(r, NameChange::Kind::rmdir, InodeId(parent), name)) return;
       ops.names.rmdir(std::move(r), InodeId(parent), name);
     });
   }
@@ -108,7 +112,7 @@ struct Handlers {
     call(req, [&](Operations& ops, Request r) {
       if (ops.history.owns(InodeId(parent), name) || ops.history.owns(InodeId(new_parent), new_name))
         return r.error(EROFS);
-
+      if (ops.forwarded.rename(r, InodeId(parent), name, InodeId(new_parent), new_name, flags)) return;
       ops.names.rename(std::move(r), InodeId(parent), name, InodeId(new_parent), new_name, flags);
     });
   }
@@ -141,7 +145,7 @@ struct Handlers {
   static void release(fuse_req_t req, fuse_ino_t ino, fuse_file_info* fi) {
     call(req, [&](Operations& ops, Request r) {
       if (HistoryOps::owns(InodeId(ino))) return r.error(0);
-
+      if (ops.parts.serves_locks) ops.locks.handle_released(InodeId(ino), HandleId(fi->fh));
       ops.files.release(std::move(r), InodeId(ino), HandleId(fi->fh));
     });
   }
@@ -173,6 +177,22 @@ struct Handlers {
       if (HistoryOps::owns(InodeId(ino))) return r.error(ENOTTY);
 
       ops.files.ioctl(std::move(r), InodeId(ino), HandleId(fi->fh), command);
+    });
+  }
+  static void getlk(fuse_req_t req, fuse_ino_t ino, fuse_file_info* fi, struct flock* lock) {
+    call(req, [&](Operations& ops, Request r) {
+      ops.locks.test(std::move(r), {InodeId(ino), fi->lock_owner}, *lock);
+    });
+  }
+  static void setlk(fuse_req_t req, fuse_ino_t ino, fuse_file_info* fi, struct flock* lock, int blocks) {
+    call(req, [&](Operations& ops, Request r) {
+      ops.locks.set(std::move(r), {{InodeId(ino), fi->lock_owner}, HandleId(fi->fh), *lock, blocks != 0});
+    });
+  }
+  static void flush(fuse_req_t req, fuse_ino_t ino, fuse_file_info* fi) {
+    call(req, [&](Operations& ops, Request r) {
+      if (!ops.parts.serves_locks) return r.error(ENOSYS);  // the kernel then sends no further FLUSH
+      ops.locks.flush(std::move(r), {InodeId(ino), fi->lock_owner});
     });
   }
   static void opendir(fuse_req_t req, fuse_ino_t, fuse_file_info*) { fuse_reply_err(req, ENOSYS); }
@@ -217,6 +237,9 @@ struct Handlers {
     t.write = write;
     t.fsync = fsync;
     t.ioctl = ioctl;
+    t.getlk = getlk;
+    t.setlk = setlk;
+    t.flush = flush;
     t.opendir = opendir;
     t.readdir = readdir;
     t.fsyncdir = fsyncdir;

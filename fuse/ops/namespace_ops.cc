@@ -228,6 +228,9 @@ void NamespaceOps::observe_unlink(Request request, InodeId parent, std::string_v
   dispatcher_.observe(std::move(request), op,
                       [this, parent, kind, perform, copy = std::string(name)](
                           const ObserverSwitch::Use& observer, Request& r, const Op& o) {
+                        // On a replica, a parked UNLINK commits a new database and waits for the primary.
+                        std::optional<EntryInvalidator::Deferral> deferral;
+                        if (o.parked && observer->changes_side_files()) deferral.emplace(p_.entries);
                         const int rc = names_.fence().run(observer, o, perform);
                         if (rc == 0 && kind == FileKind::database)
                           p_.invalidator.post(parent);  // X-pos goes with it

@@ -52,7 +52,8 @@ std::optional<int> NodeRevoker::find_lock(const std::string& path, short type, o
   (void)run_in_time([=, this, mounted = mountpoint_ + "/" + path] {
     const OwnThreads::Scope own(p_.own_threads);
     UniqueFd fd;
-    if (confined::open(confined::absolute(mounted), O_RDONLY, 0, fd) != 0) return;
+    const confined::Path file = p_.serves_locks ? p_.tree.locate(path) : confined::absolute(mounted);
+    if (confined::open(file, O_RDONLY, 0, fd) != 0) return;
     struct flock lock {};
     lock.l_type = type;
     lock.l_start = offset;

@@ -124,7 +124,9 @@ void OpenNodes::close_node(InodeId id) {
 OpenReply OpenNodes::make_open_reply(const OpenState& state, HandleId handle, FileKind kind) const {
   OpenReply reply;
   reply.handle = handle.value();
-  reply.flags = protocol::kOpenNoFlush;
+  // FLUSH releases a client's locks. A killed node could not exit if it had to answer its own FLUSH.
+  const auto file = p_.serves_locks ? p_.handles.find(handle) : std::nullopt;
+  if (!file || file->own) reply.flags = protocol::kOpenNoFlush;
   if (state.backing_id != 0) {
     reply.flags |= protocol::kOpenPassthrough;
     reply.backing_id = state.backing_id;
@@ -197,7 +199,8 @@ int OpenNodes::register_open(InodeId id, FileKind kind, std::shared_ptr<const Ba
   if (passthrough && kind == FileKind::wal) {
     const auto node = p_.nodes.find(id);
     const ObserverSwitch::Use observer(p_.observers);
-    passthrough = !node || !observer->needs_wal_writes(node->names->database);
+    const bool may_forward = p_.serves_locks && p_.direct_wal;  // now, or after a demotion
+    passthrough = !may_forward && (!node || !observer->needs_wal_writes(node->names->database));
   }
   if (passthrough) {
     const auto backing_id = open_backing_id(device_fd_, state.file->fd.get());

@@ -6,6 +6,8 @@
 
 #include "fuse/history/history_ops.h"
 #include "fuse/ops/file_ops.h"
+#include "fuse/ops/forwarded_ops.h"
+#include "fuse/ops/lock_ops.h"
 #include "fuse/ops/namespace_ops.h"
 
 namespace sluice::fuse {
@@ -21,6 +23,8 @@ struct Operations {
   OpenNodes open_nodes{parts, resolver};
   NamespaceOps names{parts, dispatcher, resolver, open_nodes};
   FileOps files{parts, dispatcher, resolver, open_nodes};
+  LockOps locks{parts, dispatcher, fence, open_nodes};
+  ForwardedOps forwarded{parts, dispatcher, resolver};
   HistoryOps history{parts.history, parts.tree, dispatcher};
 };
 

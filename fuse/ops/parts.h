@@ -9,6 +9,7 @@
 #include "fuse/io_path.h"
 #include "fuse/observer_switch.h"
 #include "fuse/restart/hidden_files.h"
+#include "fuse/session/entry_invalidator.h"
 #include "fuse/session/invalidator.h"
 #include "fuse/session/own_threads.h"
 #include "fuse/session/request.h"
@@ -25,11 +26,13 @@ struct OperationParts {
   ThreadPool& pool;
   OwnThreads& own_threads;
   Invalidator& invalidator;
+  EntryInvalidator& entries;
   /// These two are nullptr without hot restart.
   restart::State* state = nullptr;
   const restart::HiddenFiles* hidden = nullptr;
   bool direct_wal = false;           ///< see MountOptions
   HistorySource* history = nullptr;  ///< see MountOptions
+  bool serves_locks = false;         ///< see MountOptions
 };
 
 }  // namespace sluice::fuse

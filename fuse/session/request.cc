@@ -42,6 +42,10 @@ gid_t Request::gid() const {
   return fuse_req_ctx(req_)->gid;
 }
 
+bool Request::is_interrupted() const {
+  return fuse_req_interrupted(req_) != 0;
+}
+
 void Request::error(int err) {
   answered(fuse_reply_err(take(), err));
 }
@@ -92,6 +96,9 @@ bool Request::link(const std::string& target) {
 }
 bool Request::statfs(const struct statvfs& st) {
   return answered(fuse_reply_statfs(take(), &st));
+}
+bool Request::lock(const struct flock& lock) {
+  return answered(fuse_reply_lock(take(), &lock));
 }
 void Request::none() {
   fuse_reply_none(take());

@@ -1,6 +1,7 @@
 // One FUSE request that must be answered exactly once, from whichever thread.
 #pragma once
 
+#include <fcntl.h>
 #include <sys/stat.h>
 #include <sys/statvfs.h>
 
@@ -50,6 +51,9 @@ class Request {
   uid_t uid() const;
   gid_t gid() const;
 
+  /// True if the caller has received a signal. Only a mount that serves locks learns of this.
+  bool is_interrupted() const;
+
   /// The request's hot restart record.
   const restart::Flight& flight() const { return flight_; }
 
@@ -68,6 +72,7 @@ class Request {
   bool written(std::size_t bytes);
   bool link(const std::string& target);
   bool statfs(const struct statvfs& st);
+  bool lock(const struct flock& lock);
   /// For FORGET, which has no answer.
   void none();
 

@@ -176,6 +176,7 @@ bool Session::admit(int fd, const protocol::InHeader& header) {
     case protocol::kOpcodeBatchForget:
       return true;  // no answer, and never sent again
     case protocol::kOpcodeInterrupt:
+      if (operations_.parts.serves_locks) return true;  // a signal must end F_SETLKW
       answer_error(fd, header.unique, ENOSYS);  // ENOSYS stops the kernel from sending further interrupts
       return false;
     default:

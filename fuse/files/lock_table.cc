@@ -1,0 +1,112 @@
+#include "fuse/files/lock_table.h"
+
+#include <cerrno>
+#include <cinttypes>
+#include <cstdio>
+
+#include "base/confined.h"
+#include "base/log.h"
+
+namespace sluice::fuse {
+namespace {
+
+constexpr const char* kLockLabelPrefix = "lock-";
+
+std::string lock_label(const LockTable::Owner& owner, HandleId handle) {
+  return fmt::format("{}{:x}-{:x}-{:x}", kLockLabelPrefix, owner.node.value(), owner.id, handle.value());
+}
+
+// Closing is not enough, because the supervisor closes its duplicate later.
+void unlock_whole_file(int file) {
+  struct flock all {};
+  all.l_type = F_UNLCK;
+  (void)::fcntl(file, F_OFD_SETLK, &all);
+}
+
+UniqueFd open_again(int file) {
+  const int access = ::fcntl(file, F_GETFL) & O_ACCMODE;
+  return UniqueFd(::open(confined::descriptor_path(file).c_str(), access | O_CLOEXEC));
+}
+
+}  // namespace
+
+void LockTable::persist_in(DescriptorStore& store, FunctionRef<bool(InodeId, HandleId)> is_open) {
+  MutexLock lock(mutex_);
+  store_ = &store;
+  for (const std::string& label : store.list(kLockLabelPrefix)) {
+    std::uint64_t node = 0;
+    std::uint64_t owner = 0;
+    std::uint64_t handle = 0;
+    const int fields =
+        std::sscanf(label.c_str(), "lock-%" SCNx64 "-%" SCNx64 "-%" SCNx64, &node, &owner, &handle);
+    UniqueFd file = store.take(label);
+    if (fields == 3 && is_open(InodeId(node), HandleId(handle))) {
+      entries_.emplace(Owner{InodeId(node), owner}, Entry{std::move(file), HandleId(handle)});
+    } else {
+      unlock_whole_file(file.get());
+      store.drop(label);
+    }
+  }
+}
+
+int LockTable::set(const Owner& owner, HandleId handle, int file, struct flock lock) {
+  MutexLock guard(mutex_);
+  auto it = entries_.find(owner);
+  if (it == entries_.end()) {
+    if (lock.l_type == F_UNLCK) return 0;
+    UniqueFd own = open_again(file);
+    if (!own) return ENOLCK;
+    // A lock that a hot restart would drop unnoticed must not be granted.
+    if (store_ != nullptr && store_->keep(lock_label(owner, handle), own.get()).has_error()) return ENOLCK;
+    it = entries_.emplace(owner, Entry{std::move(own), handle}).first;
+  }
+  lock.l_pid = 0;
+  return ::fcntl(it->second.file.get(), F_OFD_SETLK, &lock) == 0 ? 0 : errno;
+}
+
+int LockTable::test(const Owner& owner, int file, struct flock& lock) {
+  MutexLock guard(mutex_);
+  const auto it = entries_.find(owner);
+  lock.l_pid = 0;
+  if (::fcntl(it != entries_.end() ? it->second.file.get() : file, F_OFD_GETLK, &lock) != 0) return errno;
+  lock.l_pid = 0;
+  return 0;
+}
+
+bool LockTable::attach_turn(const Owner& owner, Turn turn) {
+  MutexLock lock(mutex_);
+  const auto it = entries_.find(owner);
+  if (it == entries_.end() || it->second.turn) return false;
+  it->second.turn = std::move(turn);
+  return true;
+}
+
+std::optional<LockTable::Turn> LockTable::detach_turn(const Owner& owner, const struct flock& unlocked) {
+  MutexLock lock(mutex_);
+  const auto it = entries_.find(owner);
+  if (it == entries_.end() || !it->second.turn) return std::nullopt;
+  const auto byte = static_cast<off_t>(it->second.turn->byte);
+  const bool covered =
+      unlocked.l_start <= byte && (unlocked.l_len == 0 || byte - unlocked.l_start < unlocked.l_len);
+  return covered ? std::exchange(it->second.turn, std::nullopt) : std::nullopt;
+}
+
+std::vector<LockTable::Turn> LockTable::release(InodeId node,
+                                                FunctionRef<bool(std::uint64_t, HandleId)> matches) {
+  std::vector<Turn> turns;
+  MutexLock lock(mutex_);
+  for (auto it = entries_.lower_bound({node, 0}); it != entries_.end() && it->first.node == node;) {
+    auto& [owner, entry] = *it;
+    if (!matches(owner.id, entry.handle)) {
+      ++it;
+      continue;
+    }
+    unlock_whole_file(entry.file.get());
+    if (store_ != nullptr) store_->drop(lock_label(owner, entry.handle));
+    if (entry.turn) turns.push_back(std::move(*entry.turn));
+    it = entries_.erase(it);
+  }
+  return turns;
+}
+
+}  // namespace sluice::fuse

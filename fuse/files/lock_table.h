@@ -1,0 +1,66 @@
+// The POSIX locks of a mount's clients, if the node serves them (decision 0023).
+//
+// Each lock owner gets its own open file description of the backing file. The kernel then decides conflicts,
+// including those with the node's own locks on that file.
+#pragma once
+
+#include <fcntl.h>
+
+#include <compare>
+#include <map>
+#include <optional>
+#include <string>
+#include <vector>
+
+#include "base/descriptor_store.h"
+#include "base/function_ref.h"
+#include "fuse/files/open_files.h"
+
+namespace sluice::fuse {
+
+/// Thread-safe. Calls never wait for a lock. An int result is 0 or an errno.
+class LockTable {
+ public:
+  struct Owner {
+    InodeId node;
+    std::uint64_t id = 0;  ///< the kernel's lock owner
+    auto operator<=>(const Owner&) const = default;
+  };
+  /// A turn (see WriteGate) that lasts until `owner` unlocks `byte`.
+  struct Turn {
+    std::string database;
+    std::uint64_t owner = 0;
+    std::uint64_t byte = 0;
+  };
+
+  /// Keeps the locks in `store` across a hot restart. Adopts those of the previous process for which
+  /// `is_open` holds. Call it before the first lock request.
+  void persist_in(DescriptorStore& store, FunctionRef<bool(InodeId, HandleId)> is_open) EXCLUDES(mutex_);
+
+  /// F_SETLK. `file` is a descriptor of the backing file. EAGAIN on a conflict.
+  int set(const Owner& owner, HandleId handle, int file, struct flock lock) EXCLUDES(mutex_);
+  /// F_GETLK. The process id of a conflicting lock is 0.
+  int test(const Owner& owner, int file, struct flock& lock) EXCLUDES(mutex_);
+
+  /// False if the owner has closed the file meanwhile, or already has a turn on it.
+  bool attach_turn(const Owner& owner, Turn turn) EXCLUDES(mutex_);
+  /// Removes and returns the owner's turn if the range of `unlocked` covers its byte.
+  std::optional<Turn> detach_turn(const Owner& owner, const struct flock& unlocked) EXCLUDES(mutex_);
+
+  /// Releases all locks of the matching owners of `node`, and returns their turns.
+  std::vector<Turn> release(InodeId node, FunctionRef<bool(std::uint64_t owner, HandleId handle)> matches)
+      EXCLUDES(mutex_);
+
+ private:
+  struct Entry {
+    UniqueFd file;
+    HandleId handle;  ///< through which the owner took its first lock
+    std::optional<Turn> turn{};
+  };
+
+  Mutex mutex_;
+  DescriptorStore* store_ GUARDED_BY(mutex_) = nullptr;
+  std::map<Owner, Entry> entries_ GUARDED_BY(mutex_);
+};
+
+}  // namespace sluice::fuse

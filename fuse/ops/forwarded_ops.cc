@@ -1,0 +1,46 @@
+#include "fuse/ops/forwarded_ops.h"
+
+namespace sluice::fuse {
+
+bool ForwardedOps::mkdir(Request& request, InodeId parent, const char* name, mode_t mode) {
+  return forward(request, {NameChange::Kind::mkdir, {}, {}, 0, request.uid(), request.gid(), mode & 07777},
+                 parent, name);
+}
+
+bool ForwardedOps::remove(Request& request, NameChange::Kind kind, InodeId parent, const char* name) {
+  return forward(request, {kind, {}}, parent, name);
+}
+
+bool ForwardedOps::rename(Request& request, InodeId parent, const char* name, InodeId new_parent,
+                          const char* new_name, unsigned flags) {
+  const auto new_path = p_.serves_locks ? p_.nodes.child_path(new_parent, new_name) : std::nullopt;
+  return new_path && forward(request, {NameChange::Kind::rename, {}, *new_path, flags}, parent, name);
+}
+
+bool ForwardedOps::forward(Request& request, NameChange change, InodeId parent, const char* name) {
+  const auto path = p_.serves_locks ? p_.nodes.child_path(parent, name) : std::nullopt;
+  if (!path) return false;
+  change.path = *path;
+  ObserverSwitch::Use observer(p_.observers);
+  WriteGate* const gate = observer->write_gate();
+  if (gate == nullptr || !gate->forwards(change)) return false;
+  const auto parked =
+      std::make_shared<std::pair<ObserverSwitch::Use, Request>>(std::move(observer), std::move(request));
+  dispatcher_.post(
+      [this, parked, gate, parent, wanted = std::move(change), entry = std::string(name)] {
+        const EntryInvalidator::Deferral deferral(p_.entries);
+        answer(parked->second, gate->forward(wanted), wanted.kind, parent, entry);
+      },
+      &gate->waiting_pool());
+  return true;
+}
+
+void ForwardedOps::answer(Request& request, int err, NameChange::Kind kind, InodeId parent,
+                          const std::string& name) {
+  if (err != 0 || kind != NameChange::Kind::mkdir) return request.error(err);
+  EntryReply reply;
+  err = names_.find_entry(parent, name, reply);
+  err != 0 ? request.error(err) : names_.answer_entry(request, reply);
+}
+
+}  // namespace sluice::fuse

@@ -1,0 +1,30 @@
+#pragma once
+
+#include "fuse/ops/dispatcher.h"
+#include "fuse/ops/name_resolver.h"
+
+namespace sluice::fuse {
+
+/// Handles MKDIR, RMDIR, UNLINK and RENAME if the observer's WriteGate forwards them to the primary.
+/// Replication then changes the backing tree. Each method returns false, and leaves `request` unanswered, if
+/// the change is local.
+class ForwardedOps {
+ public:
+  ForwardedOps(const OperationParts& parts, Dispatcher& dispatcher, NameResolver& names)
+      : p_(parts), dispatcher_(dispatcher), names_(names) {}
+
+  bool mkdir(Request& request, InodeId parent, const char* name, mode_t mode);
+  bool remove(Request& request, NameChange::Kind kind, InodeId parent, const char* name);
+  bool rename(Request& request, InodeId parent, const char* name, InodeId new_parent, const char* new_name,
+              unsigned flags);
+
+ private:
+  bool forward(Request& request, NameChange change, InodeId parent, const char* name);
+  void answer(Request& request, int err, NameChange::Kind kind, InodeId parent, const std::string& name);
+
+  const OperationParts& p_;
+  Dispatcher& dispatcher_;
+  NameResolver& names_;
+};
+
+}  // namespace sluice::fuse

@@ -1,0 +1,179 @@
+#include "fuse/ops/lock_ops.h"
+
+#include <cerrno>
+
+#include "storage/sqlite/wal_index.h"
+
+namespace sluice::fuse {
+namespace {
+
+constexpr auto kBlockedRetryPause = std::chrono::milliseconds(5);
+
+// Recognises the requests of unixLock() and unixShmLock() in SQLite's os_unix.c.
+std::optional<GatedLock> gated_lock_of(const NodeView& node, const LockRequest& wanted) {
+  using Kind = GatedLock::Kind;
+  if (!node.linked || node.stale || wanted.lock.l_len != 1) return std::nullopt;
+  const auto is = [&lock = wanted.lock](short type, auto byte) {
+    return lock.l_type == type && lock.l_start == static_cast<off_t>(byte);
+  };
+  const auto gated = [&](Kind kind, const std::string& database) {
+    return GatedLock{kind, database, wanted.owner.id};
+  };
+  if (node.kind == FileKind::shm) {
+    if (is(F_WRLCK, sqlite::ShmLock::write)) return gated(Kind::write, node.names->database);
+    if (is(F_WRLCK, sqlite::ShmLock::checkpoint)) return gated(Kind::checkpoint, node.names->database);
+  } else if (node.kind == FileKind::database || node.kind == FileKind::plain) {  // a new database is empty
+    if (is(F_RDLCK, sqlite::kPendingByte)) return gated(Kind::shared, node.names->path);
+    if (is(F_WRLCK, sqlite::kReservedByte)) return gated(Kind::reserved, node.names->path);
+  }
+  return std::nullopt;
+}
+
+}  // namespace
+
+LockOps::LockOps(const OperationParts& parts, Dispatcher& dispatcher, ConnectionFence& fence,
+                 OpenNodes& open_nodes)
+    : p_(parts), dispatcher_(dispatcher), open_nodes_(open_nodes) {
+  // I11: a fenced connection may share its backing file with new ones, and must not block them.
+  if (p_.serves_locks) fence.on_stale([this](InodeId node) { release_all(node); });
+}
+
+void LockOps::persist_in(DescriptorStore& store) {
+  table_.persist_in(store, [this](InodeId id, HandleId handle) {
+    const auto node = p_.nodes.find(id);
+    return node && !node->stale && p_.handles.find(handle);
+  });
+}
+
+void LockOps::test(Request request, const LockTable::Owner& owner, struct flock lock) {
+  const auto node = open_nodes_.find_node(owner.node);
+  if (!node || !node->file || node->stale) {
+    lock.l_type = F_UNLCK;
+  } else if (const int err = table_.test(owner, node->file->fd.get(), lock)) {
+    return request.error(err);
+  }
+  request.lock(lock);
+}
+
+void LockOps::set(Request request, const LockRequest& wanted) {
+  if (wanted.lock.l_type == F_UNLCK) {
+    const int err = table_.set(wanted.owner, wanted.handle, -1, wanted.lock);
+    auto turn = table_.detach_turn(wanted.owner, wanted.lock);
+    return turn ? end_turns({std::move(*turn)}, std::move(request), err) : request.error(err);
+  }
+  const auto node = p_.nodes.find(wanted.owner.node);
+  auto lock = node ? gated_lock_of(*node, wanted) : std::nullopt;
+  if (!lock) return set_ungated(request, wanted);
+  set_gated(ObserverSwitch::Use(p_.observers), std::move(request), wanted, std::move(*lock));
+}
+
+// A fenced or virtual file has no locks. Its readers go on, and fail where they would with the kernel's
+// locks.
+int LockOps::try_set(const LockRequest& wanted) {
+  const InodeId id = wanted.owner.node;
+  const auto node = open_nodes_.find_node(id);
+  if (!node || !node->file || node->stale) return wanted.lock.l_type == F_RDLCK ? 0 : ESTALE;
+  const int err = table_.set(wanted.owner, wanted.handle, node->file->fd.get(), wanted.lock);
+  if (const auto now = p_.nodes.find(id); now && now->stale) release_all(id);  // fenced meanwhile
+  return err;
+}
+
+void LockOps::set_ungated(Request& request, const LockRequest& wanted) {
+  const int err = try_set(wanted);
+  if (err != EAGAIN || !wanted.blocks) return request.error(err);
+  MutexLock lock(mutex_);
+  if (stopped_) return request.error(ENOLCK);
+  blocked_.push_back({std::move(request), wanted});
+  if (blocked_.size() > 1) return;
+  if (!retries_) retries_.emplace("lock-wait", 1);
+  retries_->post([this] { retry_blocked(); });
+}
+
+void LockOps::set_gated(ObserverSwitch::Use observer, Request request, const LockRequest& wanted,
+                        GatedLock lock) {
+  WriteGate* const gate = observer->write_gate();
+  const auto verdict = gate != nullptr ? gate->try_admit(lock) : WriteGate::Verdict::allow;
+  if (verdict) return carry_out(request, wanted, lock, *verdict);
+  const auto parked =
+      std::make_shared<std::pair<ObserverSwitch::Use, Request>>(std::move(observer), std::move(request));
+  dispatcher_.post(
+      [this, parked, gate, wanted, asked = std::move(lock)] {
+        carry_out(parked->second, wanted, asked, gate->admit(asked));
+      },
+      &gate->waiting_pool());
+}
+
+void LockOps::carry_out(Request& request, const LockRequest& wanted, const GatedLock& lock,
+                        WriteGate::Verdict verdict) {
+  if (verdict == WriteGate::Verdict::refuse) return request.error(EAGAIN);
+  if (verdict == WriteGate::Verdict::allow) return set_ungated(request, wanted);
+  // SQLite releases the PENDING byte as soon as it has SHARED.
+  const auto byte = lock.kind == GatedLock::Kind::shared ? sqlite::kSharedFirst
+                                                         : static_cast<std::uint64_t>(wanted.lock.l_start);
+  const LockTable::Turn turn{lock.database, lock.owner, byte};
+  const int err = try_set(wanted);
+  if (err == 0 && table_.attach_turn(wanted.owner, turn)) return request.error(0);
+  end_turns({turn}, std::move(request), err != 0 ? err : EAGAIN);
+}
+
+void LockOps::flush(Request request, const LockTable::Owner& owner) {
+  const auto is_owner = [&owner](std::uint64_t id, HandleId) { return id == owner.id; };
+  end_turns(table_.release(owner.node, is_owner), std::move(request));
+}
+
+void LockOps::handle_released(InodeId node, HandleId handle) {
+  const auto uses_handle = [handle](std::uint64_t, HandleId used) { return used == handle; };
+  end_turns(table_.release(node, uses_handle), std::nullopt);
+}
+
+void LockOps::release_all(InodeId node) {
+  end_turns(table_.release(node, [](std::uint64_t, HandleId) { return true; }), std::nullopt);
+}
+
+// The reply comes last, so that the client's next statement finds the turn ended and its commit applied.
+void LockOps::end_turns(std::vector<LockTable::Turn> turns, std::optional<Request> request, int result) {
+  struct Ending {
+    ObserverSwitch::Use observer;
+    std::vector<LockTable::Turn> turns;
+    std::optional<Request> request;
+  };
+  if (turns.empty()) {
+    if (request) request->error(result);
+    return;
+  }
+  const auto ending = std::make_shared<Ending>(
+      Ending{ObserverSwitch::Use(p_.observers), std::move(turns), std::move(request)});
+  WriteGate* const gate = ending->observer->write_gate();
+  const auto end = [ending, gate, result] {
+    for (const LockTable::Turn& turn : ending->turns)
+      if (gate != nullptr) gate->end_turn(turn.database, turn.owner);
+    if (ending->request) ending->request->error(result);
+  };
+  ThreadPool* const pool = gate != nullptr ? gate->finishing_pool() : nullptr;
+  pool != nullptr ? dispatcher_.post(end, pool) : end();
+}
+
+// Polls, because the kernel announces neither an unlock nor, to libfuse's callers, a signal. SQLite never
+// waits for a lock in this way.
+void LockOps::retry_blocked() {
+  MutexLock lock(mutex_);
+  while (!blocked_.empty()) {
+    if (!stopped_) stopping_.wait_until(mutex_, deadline_in(kBlockedRetryPause));
+    for (auto it = blocked_.begin(); it != blocked_.end();) {
+      const int err = stopped_ ? ENOLCK : it->request.is_interrupted() ? EINTR : try_set(it->wanted);
+      if (err != EAGAIN) it->request.error(err);
+      it = err != EAGAIN ? blocked_.erase(it) : std::next(it);
+    }
+  }
+}
+
+void LockOps::stop() {
+  {
+    MutexLock lock(mutex_);
+    stopped_ = true;
+  }
+  stopping_.notify_all();
+  retries_.reset();
+}
+
+}  // namespace sluice::fuse

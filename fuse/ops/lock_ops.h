@@ -1,0 +1,64 @@
+#pragma once
+
+#include <list>
+
+#include "fuse/files/lock_table.h"
+#include "fuse/ops/dispatcher.h"
+#include "fuse/ops/open_nodes.h"
+
+namespace sluice::fuse {
+
+/// The arguments of SETLK and SETLKW.
+struct LockRequest {
+  LockTable::Owner owner;
+  HandleId handle;
+  struct flock lock {};
+  bool blocks = false;  ///< F_SETLKW
+};
+
+/// Handles the FUSE requests for POSIX locks, if OperationParts::serves_locks. Asks the observer's WriteGate
+/// before it grants one of SQLite's locks.
+class LockOps {
+ public:
+  LockOps(const OperationParts& parts, Dispatcher& dispatcher, ConnectionFence& fence, OpenNodes& open_nodes);
+
+  /// See LockTable::persist_in().
+  void persist_in(DescriptorStore& store);
+  void test(Request request, const LockTable::Owner& owner, struct flock lock);
+  void set(Request request, const LockRequest& wanted);
+  /// A process has closed a descriptor of the file, or has exited. POSIX releases all its locks on the file.
+  void flush(Request request, const LockTable::Owner& owner);
+  /// Releases the locks that belong to an open file description (F_OFD_SETLK).
+  void handle_released(InodeId node, HandleId handle);
+  /// Fails the requests that still wait in F_SETLKW.
+  void stop() EXCLUDES(mutex_);
+
+ private:
+  struct Blocked {
+    Request request;
+    LockRequest wanted;
+  };
+
+  int try_set(const LockRequest& wanted);
+  void set_ungated(Request& request, const LockRequest& wanted) EXCLUDES(mutex_);
+  void set_gated(ObserverSwitch::Use observer, Request request, const LockRequest& wanted, GatedLock lock);
+  void carry_out(Request& request, const LockRequest& wanted, const GatedLock& lock,
+                 WriteGate::Verdict verdict);
+  void release_all(InodeId node);
+  /// Answers `request`, if there is one, with `result` after the turns have ended.
+  void end_turns(std::vector<LockTable::Turn> turns, std::optional<Request> request, int result = 0);
+  void retry_blocked() EXCLUDES(mutex_);
+
+  const OperationParts& p_;
+  Dispatcher& dispatcher_;
+  OpenNodes& open_nodes_;
+  LockTable table_;
+
+  Mutex mutex_;
+  CondVar stopping_;
+  bool stopped_ GUARDED_BY(mutex_) = false;
+  std::list<Blocked> blocked_ GUARDED_BY(mutex_);  ///< retry_blocked() runs while this is not empty
+  std::optional<ThreadPool> retries_;              ///< created by the first request that blocks
+};
+
+}  // namespace sluice::fuse
