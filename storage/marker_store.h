@@ -11,10 +11,10 @@ enum class Marker {
   rescan,            ///< the database has writes that capture can find only by comparing every page
   sync_failed,       ///< a sync of the database's files failed, and they have not been rewritten since
   unlogged_commits,  ///< clients committed on a replica after its node died (recovery/unlogged_commits.h)
-  forwarded_commit,  ///< the LTX image of the last commit made under a halt lock, until it is logged
+  forwarded_commit,  ///< clients published commits through a mount that served locks; all are logged
   retained_wal,      ///< a RetainedWal: the replica's WAL has frames that recovery must not discard
   new_file,          ///< a replica is installing content that its connected clients must not see (I11)
-  leftover_wal,      ///< a halt or the replica role may keep SQLite from removing the WAL (decision 0013)
+  leftover_wal,      ///< forwarding or the replica role may keep SQLite from removing the WAL (decision 0013)
 };
 
 /// One file per kind and database, named "<kind>-<escaped database name>". Thread-safe, but callers serialize

@@ -22,6 +22,15 @@ class MountAccess {
   /// open(2) through the mount, with rights that clients do not have (a replica's files are read-only for
   /// them). O_CLOEXEC is added.
   virtual Result<UniqueFd> open(const std::string& path, int flags, unsigned mode = 0644) = 0;
+  /// The mount's root, for the functions of base/confined.h. They then act as a client does.
+  virtual Result<UniqueFd> open_root() { return make_error(Errc::unsupported, "this mount has no root"); }
+  /// True if SQLite's locks are on the backing files (decision 0023). Otherwise they are on the mount's
+  /// files.
+  virtual bool serves_locks() const { return false; }
+  /// Opens `path` in the place where its locks are, only to take or test them.
+  Result<UniqueFd> open_for_locks(const std::string& path, int flags) {
+    return serves_locks() ? open_backing(path, flags) : open(path, flags);
+  }
   /// open(2) in the backing tree.
   virtual Result<UniqueFd> open_backing(const std::string& path, int flags, unsigned mode = 0644) = 0;
   /// ftruncate(2) of a descriptor from open(): the only way to change the size of a file that clients have
@@ -61,7 +70,8 @@ class MountAccess {
   /// Otherwise they map the mount's page cache, and only I/O on descriptors from open() is coherent with it.
   /// Never map those descriptors: a process that maps a mount that it serves cannot be killed.
   virtual bool passthrough() const = 0;
-  /// True if a descriptor from open() with the inode number `shown` refers to `inode` in the backing tree.
+  /// True if a descriptor from open_for_locks() with the inode number `shown` refers to `inode` in the
+  /// backing tree.
   virtual bool is_same_file(std::uint64_t shown, std::uint64_t inode) const { return shown == inode; }
 };
 

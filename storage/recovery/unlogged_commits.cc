@@ -6,7 +6,6 @@
 #include "base/log.h"
 #include "storage/divergence/diverged.h"
 #include "storage/ltx/checksum.h"
-#include "storage/ltx/decoder.h"
 #include "storage/recovery/containment.h"
 #include "storage/role/role_change_locks.h"
 #include "storage/sqlite/database_format.h"
@@ -125,14 +124,12 @@ class LastSeen {
   std::uint32_t pages_ = 0;
 };
 
-/// The primary has a forwarded commit before any client can see it, so that commit is not lost.
-bool is_forwarded_commit(const Store& store, const std::string& name, const Checksum& sum) {
-  const auto image = store.fs().open(store.markers().path(Marker::forwarded_commit, name), {});
-  const auto size = image.has_value() ? (*image)->size() : Result<std::uint64_t>(image.error());
-  if (size.has_error()) return false;
-  const ltx::Source source = ltx::file_source(image->get());
-  const auto commit = ltx::peek(source, *size);
-  return commit.has_value() && Checksum(commit->trailer.post_apply_checksum) == sum;
+/// A forwarded commit is logged before its client publishes it, so readers may be one commit behind the log.
+bool is_logged_state(Database& database, const Checksum& sum) {
+  const Pos pos = database.pos();
+  if (sum == pos.checksum) return true;
+  const auto previous = database.log().position_at(Txid(pos.txid.value() - 1));
+  return previous && previous->checksum == sum;
 }
 
 Result<void> keep(Store& store, Database& database, const std::optional<sqlite::WalIndexHeader>& index) {
@@ -143,7 +140,7 @@ Result<void> keep(Store& store, Database& database, const std::optional<sqlite::
   TRY(seen.open(index, database.page_size()));
   if (seen.pages() == 0) return {};
   TRY_ASSIGN(const Checksum sum, seen.checksum());
-  if (sum == database.pos().checksum || is_forwarded_commit(store, name, sum)) return {};
+  if (is_logged_state(database, sum)) return {};
   const EpochNumbers numbers = store.epochs().numbers();
   Diverged lost;
   lost.database = name;
@@ -167,6 +164,8 @@ Result<void> keep(Store& store, Database& database, const std::optional<sqlite::
 Result<bool> has_unlogged_commits(const Store& store, const std::string& name,
                                   const sqlite::WalIndexHeader& index) {
   if (!sqlite::published_by_others(index)) return false;
+  TRY_ASSIGN(const bool forwarded, store.markers().exists(Marker::forwarded_commit, name));
+  if (forwarded) return false;
   // Commits in a retained WAL date from this node's time as the primary, and are logged.
   TRY_ASSIGN(const auto retained, retained_wal(store, name));
   return !retained ||

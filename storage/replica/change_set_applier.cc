@@ -33,13 +33,13 @@ Result<void> ChangeSetApplier::check_head(const IncomingChangeSet& head) {
 }
 
 // Nothing is logged or visible until the whole image is verified: the new frames lie beyond mxFrame.
-Result<void> ChangeSetApplier::append_to_wal(WalRestart restart) {
+Result<void> ChangeSetApplier::append_to_wal() {
   const LatencyTimer timer(context_.options.apply_latency);
   WalWriter& writer = files_.writer();
   const IncomingChangeSet& head = incoming_.head();
   TRY(files_.begin_append(false));
   const auto append = [&]() -> Result<void> {
-    TRY(checkpointer_.restart_wal_if_due(restart));
+    TRY(checkpointer_.restart_wal_if_due());
     TRY(decode([&writer](Pgno pgno, ByteView page) { return writer.add(pgno, page); }));
     // Only a commit frame can change the database size.
     if (sums_.empty() && head.commit != database_.page_count()) TRY(add_page_one());

@@ -17,7 +17,7 @@ class ChangeSetApplier {
   /// Checks that a change set with this header may follow the logged position (I4).
   Result<void> check_head(const IncomingChangeSet& head);
   /// Decodes, verifies, logs and publishes the change set as one WAL transaction.
-  Result<void> append_to_wal(WalRestart restart);
+  Result<void> append_to_wal();
 
   /// For callers that place the pages themselves. `visit` sees each page before the image is verified.
   Result<void> decode(ltx::PageVisitor visit);

@@ -138,13 +138,13 @@ void Checkpointer::after_append() {
   try_run(Record::if_due);
 }
 
-Result<void> Checkpointer::restart_wal_if_due(WalRestart restart) {
+Result<void> Checkpointer::restart_wal_if_due() {
   WalWriter& writer = files_.writer();
   TRY_ASSIGN(const bool due, writer.restart_due());
   // If a backfill is running, the WAL is not ready for a restart.
   if (!due || !mutex_.try_lock()) return {};
   Result<void> restarted;
-  if (!retained_ && restart == WalRestart::allowed) {
+  if (!retained_) {
     MutexLock lock(database_.commit_mutex());
     restarted = writer.try_restart();
   }

@@ -8,8 +8,6 @@
 
 namespace sluice::storage::apply {
 
-enum class WalRestart { allowed, forbidden };
-
 /// Backfills a replica's WAL into the database file, records the position from which recovery must replay the
 /// log, and restarts the WAL. The run methods are thread-safe; the others need the apply mutex.
 class Checkpointer {
@@ -32,7 +30,7 @@ class Checkpointer {
   /// Runs or schedules a checkpoint if the WAL has grown enough.
   void after_append() EXCLUDES(mutex_);
   /// Call between WalWriter::begin() and the first frame.
-  Result<void> restart_wal_if_due(WalRestart restart) EXCLUDES(mutex_);
+  Result<void> restart_wal_if_due() EXCLUDES(mutex_);
   /// Records that the database file, or its absence, is durable at the logged position.
   Result<void> record_position() EXCLUDES(mutex_);
 

@@ -25,9 +25,8 @@ void IdleTimer::touch(const std::string& name) {
 void IdleTimer::again(const std::string& name, int delay_ms) {
   const Time due = std::chrono::steady_clock::now() + std::chrono::milliseconds(delay_ms);
   MutexLock lock(mutex_);
-  const bool was_empty = due_.empty();
   due_[name] = due;
-  if (was_empty) wake_.notify_one();
+  if (due < next_wakeup_) wake_.notify_one();
 }
 
 void IdleTimer::stop() {
@@ -46,7 +45,7 @@ void IdleTimer::run() {
       MutexLock lock(mutex_);
       if (stopping_) return;
       const Time now = std::chrono::steady_clock::now();
-      // Waiting at most idle_ means that an entry added meanwhile needs no wakeup.
+      // Waiting at most idle_ means that touch() needs no wakeup meanwhile.
       Time next = due_.empty() ? now + kLongestSleep : now + idle_;
       for (auto it = due_.begin(); it != due_.end();) {
         if (it->second <= now) {
@@ -57,6 +56,7 @@ void IdleTimer::run() {
           ++it;
         }
       }
+      next_wakeup_ = next;
       if (ready.empty()) wake_.wait_until(mutex_, next);
     }
     for (const std::string& name : ready) callback_(name);

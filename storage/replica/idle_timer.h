@@ -34,6 +34,7 @@ class IdleTimer {
   Mutex mutex_;
   CondVar wake_;
   std::map<std::string, Time> due_ GUARDED_BY(mutex_);
+  Time next_wakeup_ GUARDED_BY(mutex_) = Time::max();
   bool stopping_ GUARDED_BY(mutex_) = false;
   std::thread thread_;
 };

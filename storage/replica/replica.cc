@@ -101,11 +101,11 @@ class StoreReplica final : public Replica {
     for (const auto& database : store_.list()) {
       const auto opened = open_one(database);
       if (!opened.has_error()) continue;
-      // A transaction from before a demotion, or from a halt before a hot restart, is still open. database()
+      // A transaction from before a demotion, or from before a hot restart, is still open. database()
       // retries.
       const bool stuck = context_.held != nullptr && context_.held->stuck().contains(database->name());
-      const bool halted = options_.resume && opened.error().code == Errc::busy;
-      if (!stuck && !halted) {
+      const bool writing = options_.resume && opened.error().code == Errc::busy;
+      if (!stuck && !writing) {
         if (affects_whole_node(opened.error())) return opened.error();
         // The locks of a demoted primary's database are gone, and its clients could commit.
         if (context_.held != nullptr) TRY(context_.held->quarantine(database->name()));
@@ -126,6 +126,12 @@ class StoreReplica final : public Replica {
     std::vector<std::shared_ptr<ReplicaDatabase>> all;
     for (const auto& [name, database] : databases_) all.push_back(database);
     return all;
+  }
+
+  std::shared_ptr<ReplicaDatabase> find_open(const std::string& name) const override {
+    MutexLock lock(mutex_);
+    const auto it = databases_.find(name);
+    return stopped_ || it == databases_.end() ? nullptr : it->second;
   }
 
   EpochStore* epochs() override { return &store_.epochs(); }

@@ -44,6 +44,10 @@ struct ReplicaOptions {
   std::size_t max_open = 256;
   /// Called with a database's name after its readers can see a new position. Must not block.
   std::function<void(const std::string&)> on_applied{};
+  /// Called when the commit of a local client has been logged, settled or abandoned. Must not block.
+  std::function<void(const std::string&)> on_progress{};
+  /// Called after the first change set of a database is logged. Returns when its file may be created.
+  std::function<void(const std::string&)> before_creating{};
   /// Optional. Observes each append of a received change set to a WAL. Outlives the replica.
   LatencyHistogram* apply_latency = nullptr;
 };
@@ -128,6 +132,8 @@ class Replica {
   virtual ~Replica() = default;
   virtual Result<std::shared_ptr<ReplicaDatabase>> database(const std::string& name) = 0;
   virtual std::vector<std::shared_ptr<ReplicaDatabase>> list() const = 0;
+  /// Returns nullptr unless the database is open already. Does not block.
+  virtual std::shared_ptr<ReplicaDatabase> find_open(const std::string& /*name*/) const { return nullptr; }
   /// Moves a database that the primary lacks to DATA/lost+found. Errc::stale_epoch if that primary is stale.
   virtual Result<void> discard(const std::string& name, const History& history) = 0;
   /// Applies metadata from the primary of an epoch, without saving the manifest. Errc::stale_epoch.

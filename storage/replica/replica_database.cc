@@ -8,6 +8,12 @@
 #include "storage/replica/replica_opener.h"
 
 namespace sluice::storage::apply {
+namespace {
+
+/// How long another node's change waits for a local client's transaction. Other databases need the thread.
+constexpr int kOtherWriterWaitMs = 1000;
+
+}  // namespace
 
 LiveReplicaDatabase::LiveReplicaDatabase(ReplicaContext& context, std::shared_ptr<Database> database)
     : context_(context),
@@ -110,10 +116,8 @@ Result<void> LiveReplicaDatabase::quarantine() {
 Result<void> LiveReplicaDatabase::take_write_locks() {
   constexpr int kClientWaitMs = 1000;  // short: the cluster accepts no writes during a promotion
   MutexLock lock(apply_mutex_);
-  const Result<void> ended = forwarder_.end(kClientWaitMs);
+  const Result<void> ended = forwarder_.reclaim(kClientWaitMs);
   if (health_.failed()) return {};  // the promotion refuses or withholds this copy
-  if (ended.has_error() && forwarder_.commit_pending())
-    return make_error(Errc::unavailable, "a forwarded commit is still in progress");
   TRY(ended);
   if (!files_.accepts_appends()) return {};
   return files_.hold_write_locks(kClientWaitMs);
@@ -222,10 +226,16 @@ Result<void> LiveReplicaDatabase::apply_incoming() {
   const IncomingChangeSet& head = applier_.incoming().head();
   if (head.pre != files_.logged())
     return make_error(Errc::position, fmt::format("no longer at {}", head.pre));
+  if (forwarder_.active() && head.commit == 0 && !health_.failed()) {
+    forwarder_.refuse_commits();  // the deletion fences the client, so it need not wait for the transaction
+    const Result<void> deleted = installer_.delete_by_incoming();
+    if (!files_.is_open()) forwarder_.abandon();
+    return deleted;
+  }
   if (forwarder_.active()) {
-    TRY_ASSIGN(const bool own, forwarder_.apply_if_own());
-    if (own) return {};
-    TRY(forwarder_.yield_to_primary());
+    TRY_ASSIGN(const bool local, forwarder_.log_if_local());
+    if (local) return {};
+    TRY(forwarder_.reclaim(kOtherWriterWaitMs));
   }
   if (health_.failed()) {
     receiver_.reset();
@@ -236,8 +246,8 @@ Result<void> LiveReplicaDatabase::apply_incoming() {
   if (!files_.is_open()) return make_error(Errc::internal, "the database file is not open");
   if (head.page_size != database_->page_size() || head.identity != database_->identity())
     return installer_.replace_by_incoming();
-  if (!forwarder_.active()) files_.writer().defer_release();
-  return applier_.append_to_wal(WalRestart::allowed);
+  files_.writer().defer_release();
+  return applier_.append_to_wal();
 }
 
 Result<Txid> LiveReplicaDatabase::sync() {
@@ -287,7 +297,7 @@ Result<void> LiveReplicaDatabase::finish_snapshot(const SnapshotEnd& end) {
     applier_.incoming().reset();
     TRY(check_running());
     TRY(files_.reopen_if_idle());
-    if (forwarder_.active()) TRY(forwarder_.yield_to_primary());
+    TRY(forwarder_.reclaim(kOtherWriterWaitMs));
     return installer_.install(snapshot, end);
   }));
   context_.changed(name_);
@@ -311,22 +321,36 @@ std::size_t LiveReplicaDatabase::damaged() {
 
 // ---- write forwarding ----
 
-Result<void> LiveReplicaDatabase::begin_forwarding(const Pos& pos, Epoch epoch) {
+Result<void> LiveReplicaDatabase::lend_write_lock(Epoch epoch) {
   MutexLock lock(apply_mutex_);
   TRY(check_running());
-  if (files_.accepts_appends()) files_.writer().release_deferred();
-  return forwarder_.begin(pos, epoch);
+  return forwarder_.lend(epoch);
+}
+
+bool LiveReplicaDatabase::settle() {
+  if (forwarder_.local_commit() != LocalCommitState::logged) return true;
+  MutexLock lock(apply_mutex_);
+  return forwarder_.settle();
 }
 
 // Prefers a moment between two transactions, so that no client's COMMIT fails.
-Result<void> LiveReplicaDatabase::end_forwarding(int wait_ms) {
+Result<void> LiveReplicaDatabase::reclaim_write_lock(int wait_ms) {
   const MonotonicTime deadline = system_clock().now() + std::chrono::milliseconds(wait_ms);
   for (;; std::this_thread::sleep_for(std::chrono::milliseconds(1))) {  // SQLite signals no unlock
     MutexLock lock(apply_mutex_);
     if (!forwarder_.active() || !files_.is_open()) return {};
     const bool late = system_clock().now() >= deadline;
-    if (late || forwarder_.lock_between_clients()) return forwarder_.end(late ? wait_ms : 0);
+    if (late || forwarder_.lock_between_clients()) return forwarder_.reclaim(late ? wait_ms : 0);
   }
+}
+
+// A lone writer always holds a read mark when its frames are appended, so only this call can restart its WAL.
+void LiveReplicaDatabase::checkpoint() {
+  MutexLock lock(apply_mutex_);
+  if (stopped_ || forwarder_.active() || !files_.accepts_appends() || health_.failed()) return;
+  if (!checkpointer_.try_run(Checkpointer::Record::if_due) || files_.begin_append(false).has_error()) return;
+  (void)checkpointer_.restart_wal_if_due();  // an error fails the database
+  files_.writer().cancel();
 }
 
 }  // namespace sluice::storage::apply

@@ -50,23 +50,25 @@ class LiveReplicaDatabase final : public ReplicaDatabase,
   std::size_t damaged() override EXCLUDES(apply_mutex_);
   Result<Txid> sync() override;
 
-  Result<void> begin_forwarding(const Pos& pos, Epoch epoch) override EXCLUDES(apply_mutex_);
+  Result<void> lend_write_lock(Epoch epoch) override EXCLUDES(apply_mutex_);
   Result<bool> ends_commit(std::uint64_t offset, ByteView data) const override {
     return forwarder_.ends_commit(offset, data);
   }
-  Result<std::optional<LocalCommit>> make_commit(std::uint64_t offset, ByteView data,
-                                                 MonotonicTime deadline) override {
-    return forwarder_.make_commit(offset, data, deadline);
+  Result<std::shared_ptr<const CommitImage>> make_commit(std::uint64_t offset, ByteView data) override {
+    return forwarder_.make_commit(offset, data);
   }
-  void commit_ended(CommitOutcome outcome) override { forwarder_.commit_ended(outcome); }
-  Result<void> end_forwarding(int wait_ms) override EXCLUDES(apply_mutex_);
+  LocalCommitState local_commit() const override { return forwarder_.local_commit(); }
+  bool settle() override EXCLUDES(apply_mutex_);
+  void refuse_commits() override { forwarder_.refuse_commits(); }
+  Result<void> reclaim_write_lock(int wait_ms) override EXCLUDES(apply_mutex_);
+  void checkpoint() override EXCLUDES(apply_mutex_);
 
   bool try_become_idle() override EXCLUDES(apply_mutex_);
   /// Backfills as far as readers allow and records the position. True if nothing is left to do.
   bool idle_checkpoint() EXCLUDES(apply_mutex_);
   bool failed() const { return health_.failed(); }
-  /// Ends a halt, takes WRITE and CKPT if the files are open, and keeps both. Errc::busy if a client holds
-  /// one of them; Errc::unavailable if that client's commit may still succeed.
+  /// Ends a loan, takes WRITE and CKPT if the files are open, and keeps both. Errc::busy if a client holds
+  /// one of them.
   Result<void> take_write_locks() EXCLUDES(apply_mutex_);
   /// Fences all connections and brings the database file to the logged position. Even after an error, this
   /// object must not be used again.

@@ -99,7 +99,7 @@ Result<void> SnapshotInstaller::replace_by_incoming() {
                          [&](Pgno pgno, ByteView page) { return image->write(pgno, page); }));
     return log_and_place(*image);
   }
-  if (head.page_size == database_.page_size()) return applier_.append_to_wal(WalRestart::allowed);
+  if (head.page_size == database_.page_size()) return applier_.append_to_wal();
   TRY(replace_content(*image, head.commit, [&]() -> Result<void> {
     TRY(applier_.verify_and_log([this] { files_.set_replacing(true); }));
     // Decision 0001: durable in the log before the database file is touched.
@@ -279,7 +279,7 @@ Result<void> SnapshotInstaller::install_by_append(std::unique_ptr<SnapshotFiles>
   // Another process's frames can be adopted only if every page is rewritten.
   TRY(files_.begin_append(!snapshot.partial()));
   const auto append = [&]() -> Result<void> {
-    TRY(checkpointer_.restart_wal_if_due(WalRestart::allowed));
+    TRY(checkpointer_.restart_wal_if_due());
     TRY(add_differing_pages(snapshot, end));
     TRY(writer.reserve());
     TRY(writer.seal(end.commit));
@@ -492,6 +492,7 @@ Result<void> SnapshotInstaller::put_in_place(const std::string& image, std::uint
     TRY(replaced);
   } else {
     files_.close();
+    if (context_.options.before_creating) context_.options.before_creating(name_);
     TRY_ASSIGN(const bool filled, fill_empty_file(image));
     if (!filled) TRY(context_.placement().put(name_, image, page_size));
   }

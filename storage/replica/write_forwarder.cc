@@ -2,7 +2,6 @@
 
 #include <algorithm>
 #include <array>
-#include <thread>
 
 #include "base/check.h"
 #include "base/log.h"
@@ -16,16 +15,17 @@ namespace sluice::storage::apply {
 using sqlite::ShmLock;
 using sqlite::WalIndexHeader;
 
+/// The WAL as it will be after a write that has not been performed.
+struct WalAfterWrite {
+  const File& wal;
+  std::uint64_t offset;
+  ByteView data;
+
+  Result<void> read(std::uint64_t at, ByteSpan out) const;
+  Result<sqlite::FrameHeader> frame(std::uint32_t page_size, std::uint32_t number) const;
+};
+
 namespace {
-
-constexpr int kYieldWaitMs = 1000;  ///< other databases wait for the thread
-constexpr auto kOwnWait = std::chrono::seconds(5);
-constexpr auto kPublishPoll = std::chrono::milliseconds(1);
-constexpr std::uint32_t kLastMark = 4;
-
-ShmLock lock_of_mark(std::uint32_t mark) {
-  return static_cast<ShmLock>(static_cast<std::uint32_t>(ShmLock::read0) + mark);
-}
 
 /// A transaction's pages, each with its newest frame, ascending by page.
 struct Written {
@@ -95,10 +95,10 @@ Result<sqlite::FrameHeader> WalAfterWrite::frame(std::uint32_t page_size, std::u
   return sqlite::parse_frame_header(bytes);
 }
 
-// ---- beginning and ending ----
+// ---- lending and reclaiming ----
 
 bool WriteForwarder::can_transition(State from, State to) {
-  if (to == State::open) return from == State::off;
+  if (to == State::lent) return from == State::off;
   return to == State::off || from != State::off;
 }
 
@@ -107,13 +107,20 @@ void WriteForwarder::transition(State to) {
   state_ = to;
 }
 
-Result<void> WriteForwarder::begin(const Pos& pos, Epoch epoch) {
+// Between logging and publishing, the files lack the content at the logged position.
+void WriteForwarder::set_commit_state(LocalCommitState state) {
+  if (state == LocalCommitState::logged || commit_state_ == LocalCommitState::logged)
+    files_.set_replacing(state == LocalCommitState::logged);
+  if (state == LocalCommitState::none) commit_ = {};
+  commit_state_ = state;
+}
+
+Result<void> WriteForwarder::lend(Epoch epoch) {
+  constexpr int kReadMarkWaitMs = 100;
+  TRY(reclaim(0));
   TRY(files_.reopen_if_idle());
   if (health_.failed() || !files_.accepts_appends() || database_.page_count() == 0)
     return make_error(Errc::unavailable, name_ + ": its content is not usable here now");
-  if (database_.pos() != pos)
-    return make_error(Errc::position, fmt::format("{}: at {}, not at {}", name_, database_.pos(), pos));
-  if (active()) return make_error(Errc::busy, name_ + ": write forwarding is already active");
   if (const auto pass = divergence_.admit(epoch); pass.has_error()) return pass.error();
   TRY_ASSIGN(std::shared_ptr<const File> wal,
              context_.store.fs().open(context_.store.backing_path(name_) + "-wal", {}));
@@ -121,76 +128,55 @@ Result<void> WriteForwarder::begin(const Pos& pos, Epoch epoch) {
     MutexLock lock(wal_mutex_);
     wal_ = std::move(wal);
   }
+  files_.writer().release_deferred();
   TRY(files_.hold_write_locks());  // clients must not checkpoint: backfilled frames have to be in the log
-  TRY(pin_wal());
+  if (context_.access.serves_locks() && !has_marker_) {
+    TRY(context_.store.markers().create(Marker::forwarded_commit, name_));
+    has_marker_ = true;
+  }
+  TRY(files_.live().forbid_wal_restart(kReadMarkWaitMs));
   {
     MutexLock commit_lock(database_.commit_mutex());
     epoch_ = epoch;
-    transition(State::open);
+    transition(State::lent);
   }
-  files_.live().end_with_process();
+  // With the kernel's locks, nothing would stop a client from committing during a hot restart.
+  if (!context_.access.serves_locks()) files_.live().end_with_process();
   files_.live().unlock(ShmLock::write, 1);
   return {};
 }
 
-// SQLite restarts a WAL when it can lock every read mark. Holding one keeps the known frames valid.
-Result<void> WriteForwarder::pin_wal() {
-  for (std::uint32_t mark = kLastMark; mark > 0; --mark) {
-    if (!files_.live().try_lock(lock_of_mark(mark), 1)) continue;
-    const IndexStore unused{static_cast<IndexWord>(mark), sqlite::kReadMarkNotUsed};
-    TRY(files_.index().store({&unused, 1}));
-    pinned_mark_ = mark;
-    return {};
+void WriteForwarder::refuse_commits() {
+  {
+    MutexLock lock(database_.commit_mutex());
+    if (state_ != State::lent) return;
+    transition(State::refusing);
+    if (commit_state_ != LocalCommitState::sent) return;
+    set_commit_state(LocalCommitState::none);
   }
-  return make_error(Errc::busy, name_ + ": too many read transactions are open");
+  context_.report_progress(name_);
 }
 
-bool WriteForwarder::lock_between_clients() {
-  if (!files_.live().try_lock(ShmLock::write, 1)) return false;
-  const auto own = own_.get();
-  return !own || !own->accepted;
-}
-
-Result<void> WriteForwarder::end(int wait_ms) {
+Result<void> WriteForwarder::reclaim(int wait_ms) {
   if (!active() || !files_.is_open()) return {};
+  refuse_commits();
+  TRY(files_.live().lock(ShmLock::write, 1, wait_ms));
+  Result<void> settled = settle_locked();
+  if (settled.has_value() && !context_.access.serves_locks()) settled = files_.writer().mark_header();
   {
     MutexLock commit_lock(database_.commit_mutex());
-    transition(State::draining);
-  }
-  for (;;) {
-    TRY(log_own());
-    TRY(files_.live().lock(ShmLock::write, 1, wait_ms));
-    const auto own = own_.get();
-    if (!own || !own->accepted) break;
-    files_.live().unlock(ShmLock::write, 1);  // a commit was accepted meanwhile
-  }
-  WalIndexHeader now;
-  TRY(files_.index().read_header(now));
-  TRY(files_.index().reserve(now.mx_frame));
-  {
-    MutexLock commit_lock(database_.commit_mutex());
-    TRY(adopt_written(true));
+    set_commit_state(LocalCommitState::none);
     transition(State::off);
   }
-  files_.live().unlock(lock_of_mark(pinned_mark_), 1);
-  own_.clear();
+  files_.live().allow_wal_restart();
   files_.persist_locks(files_.live(), files_.writer());
-  LOG_INFO("{}: clients of this node can no longer write it", name_);
-  return {};
+  return health_.fail_on_error(settled);
 }
 
 void WriteForwarder::abandon() {
   MutexLock lock(database_.commit_mutex());
   transition(State::off);
-  own_.clear();
-}
-
-// Adopts the frames that clients have published as the content at the logged position. The caller holds the
-// commit lock and has reserved space in the wal-index.
-Result<void> WriteForwarder::adopt_written(bool locked) {
-  TRY(files_.writer().catch_up(locked));
-  if (!health_.failed()) files_.writer().note_position(database_.pos(), database_.page_count());
-  return {};
+  set_commit_state(LocalCommitState::none);
 }
 
 // ---- a client's commit ----
@@ -207,49 +193,45 @@ Result<bool> WriteForwarder::ends_commit(std::uint64_t offset, ByteView data) co
   return frame != 0;
 }
 
-Result<std::optional<LocalCommit>> WriteForwarder::make_commit(std::uint64_t offset, ByteView data,
-                                                               MonotonicTime deadline) {
+Result<std::shared_ptr<const CommitImage>> WriteForwarder::make_commit(std::uint64_t offset, ByteView data) {
   const auto file = wal_file();
-  if (file == nullptr) return std::optional<LocalCommit>();
+  MutexLock lock(database_.commit_mutex());
+  if (state_ != State::lent || !files_.is_open())
+    return make_error(Errc::read_only, name_ + ": this node no longer has the write token");
   TRY_ASSIGN(const std::uint32_t last, sqlite::commit_ended_by(*file, offset, data));
-  if (last == 0) return std::optional<LocalCommit>();
-  for (;;) {
-    {
-      MutexLock lock(database_.commit_mutex());
-      if (state_ != State::open || !files_.is_open())
-        return make_error(Errc::read_only,
-                          name_ + ": the halt is over, clients of this node cannot commit any more");
-      OwnCommit next;
-      TRY_ASSIGN(const sqlite::HeaderState state, files_.index().read_header(next.before));
-      if (state != sqlite::HeaderState::valid)
-        return make_error(Errc::busy, name_ + ": its wal-index is not valid");
-      const WalAfterWrite wal{*file, offset, data};
-      TRY_ASSIGN(const sqlite::FrameHeader end, wal.frame(files_.writer().view().page_size, last));
-      next.end = {end.salts, last, end.checksum};
-      const auto before = own_.get();
-      if (!before || !before->accepted) return make_change_set(std::move(next), wal);
-      if (before->end == next.end) return std::optional<LocalCommit>();  // the same write again
-      TRY_ASSIGN(const bool repeats, only_repeats(wal, files_.writer().view().page_size, before->end, last));
-      if (repeats) return std::optional<LocalCommit>();
-      if (!before->is_published(next.before))
-        return make_error(Errc::busy,
-                          name_ + ": the previous commit, whose client has died, is not applied yet");
+  if (last == 0) return nullptr;
+  const WalAfterWrite wal{*file, offset, data};
+  const std::uint32_t page_size = files_.writer().view().page_size;
+  TRY_ASSIGN(const sqlite::FrameHeader end, wal.frame(page_size, last));
+  LocalCommit commit;
+  commit.end = {end.salts, last, end.checksum};
+  if (commit_state_ != LocalCommitState::none) {
+    if (commit_state_ == LocalCommitState::logged) {
+      TRY_ASSIGN(const bool repeats, only_repeats(wal, page_size, commit_.end, last));
+      if (repeats || commit_.end == commit.end) return nullptr;
     }
-    if (!own_.await_logged(deadline))
-      return make_error(Errc::deadline, name_ + ": the previous commit has not come back from the primary");
+    return make_error(Errc::busy, name_ + ": the previous commit, whose client has died, is not applied yet");
   }
+  TRY_ASSIGN(const sqlite::HeaderState state, files_.index().read_header(commit.before));
+  if (state != sqlite::HeaderState::valid)
+    return make_error(Errc::busy, name_ + ": its wal-index is not valid");
+  TRY(make_change_set(commit, wal));
+  if (commit.image == nullptr) return nullptr;
+  commit_ = std::move(commit);
+  set_commit_state(LocalCommitState::sent);
+  return commit_.image;
 }
 
 // The client is the only writer, so the published content is the content at the logged position.
-Result<std::optional<LocalCommit>> WriteForwarder::make_change_set(OwnCommit next, const WalAfterWrite& wal) {
+Result<void> WriteForwarder::make_change_set(LocalCommit& commit, const WalAfterWrite& wal) {
   TRY_ASSIGN(const sqlite::WalHeader header, sqlite::read_wal_header(wal.wal));
   const std::uint32_t page_size = database_.page_size();
   if (header.page_size != page_size)
     return make_error(Errc::unsupported, name_ + ": its page size cannot be changed here");
-  const bool continues = next.before.mx_frame != 0 && next.before.salts == header.salts;
+  const bool continues = commit.before.mx_frame != 0 && commit.before.salts == header.salts;
   TRY_ASSIGN(const Written written,
-             written_in(wal, header, continues ? next.before.mx_frame + 1 : 1, next.end.frame));
-  TRY_ASSIGN(const sqlite::FrameHeader end, wal.frame(page_size, next.end.frame));
+             written_in(wal, header, continues ? commit.before.mx_frame + 1 : 1, commit.end.frame));
+  TRY_ASSIGN(const sqlite::FrameHeader end, wal.frame(page_size, commit.end.frame));
   Bytes page(page_size);
   Bytes old_page(page_size);
   TRY(files_.read_page(Pgno(1), page));
@@ -270,149 +252,105 @@ Result<std::optional<LocalCommit>> WriteForwarder::make_change_set(OwnCommit nex
     return ByteView(page);
   };
   CommitInput input{page_size, end.commit, written.pages, read, read_old, {}, nullptr};
-  next.made.image = context_.store.markers().path(Marker::forwarded_commit, name_);
-  own_.clear();
-  TRY_ASSIGN(const auto image, context_.store.fs().open(next.made.image, {.write = true, .create = true}));
-  TRY(image->truncate(0));
-  std::uint64_t size = 0;
+  auto image = std::make_shared<CommitImage>(context_.store, name_);
   ChangeSetWriter writer(database_, input, epoch_, context_.store.node_id(),
-                         [&](ByteView bytes) -> Result<void> {
-                           TRY(image->write_at(size, bytes));
-                           size += bytes.size();
-                           return {};
-                         });
-  const Result<bool> changes = writer.write();
-  if (changes.has_error() || !*changes) {
-    (void)context_.store.fs().unlink(next.made.image);
-    return changes.has_error() ? Result<std::optional<LocalCommit>>(changes.error())
-                               : std::optional<LocalCommit>();
-  }
-  const RecordInfo& info = writer.info();
-  next.made.head = {info.epoch,  info.pre,          info.post, info.page_size,
-                    info.commit, info.timestamp_ms, size,      info.identity};
-  std::optional<LocalCommit> made = next.made;
-  own_.set(std::move(next));
-  awaits_response_ = true;
-  return made;
-}
-
-void WriteForwarder::commit_ended(CommitOutcome outcome) {
-  if (outcome == CommitOutcome::accepted) own_.accept();
-  if (outcome == CommitOutcome::refused) own_.clear();
-  awaits_response_ = false;
-}
-
-bool WriteForwarder::commit_pending() const {
-  if (awaits_response_) return true;
-  const auto own = own_.get();
-  return own && own->accepted;
+                         [&image](ByteView bytes) { return image->append(bytes); });
+  TRY_ASSIGN(const bool changes, writer.write());
+  if (!changes) return {};
+  commit.image = std::move(image);
+  commit.post = writer.info().post;
+  commit.page_count = end.commit;
+  return {};
 }
 
 // ---- the change set returns from the primary ----
 
-Result<bool> WriteForwarder::apply_if_own() {
-  const Pos post = applier_.incoming().head().post;
-  LiveFiles& files = files_.live();
-  const MonotonicTime deadline = system_clock().now() + kOwnWait;
-  const auto log_if_published = [&]() -> Result<bool> {
-    const auto own = own_.get();
-    WalIndexHeader now;
-    TRY_ASSIGN(const sqlite::HeaderState state, files_.index().read_header(now));
-    if (!own || state != sqlite::HeaderState::valid || !own->is_published(now)) return false;
-    TRY(log_published(now.mx_frame));
-    return true;
-  };
-  for (;; std::this_thread::sleep_for(kPublishPoll)) {  // SQLite does not signal that it has published
-    const auto own = own_.get();
-    if (!own || own->made.head.post != post) return false;
-    TRY_ASSIGN(bool done, log_if_published());
-    if (!done && files.try_lock(ShmLock::write, 1)) {  // the client died or got an error
-      const Result<void> applied = [&]() -> Result<void> {
-        TRY_ASSIGN(done, log_if_published());
-        return done ? Result<void>() : apply_between_clients();
-      }();
-      files.unlock(ShmLock::write, 1);
-      TRY(applied);
-      done = true;
-    }
-    if (done) {
-      own_.logged(post);
-      return true;
-    }
-    if (system_clock().now() >= deadline)
-      return make_error(Errc::busy, "a client does not end its transaction");
+Result<bool> WriteForwarder::log_if_local() {
+  const IncomingChangeSet& head = applier_.incoming().head();
+  LocalCommit commit;
+  {
+    MutexLock lock(database_.commit_mutex());
+    if (commit_state_ != LocalCommitState::sent || commit_.post != head.post ||
+        head.identity != database_.identity())
+      return false;
+    commit = commit_;  // refuse_commits() may abandon it meanwhile
   }
+  TRY(applier_.decode([](Pgno, ByteView) -> Result<void> { return {}; }));
+  // The analysis cannot follow a held lock through FunctionRef.
+  TRY(applier_.verify_and_log([&]() NO_THREAD_SAFETY_ANALYSIS {
+    commit_ = std::move(commit);
+    set_commit_state(LocalCommitState::logged);
+  }));
+  context_.report_progress(name_);
+  return true;
 }
 
-// The caller holds WRITE.
-Result<void> WriteForwarder::apply_between_clients() {
+bool WriteForwarder::settle() {
+  if (commit_state_ != LocalCommitState::logged) return true;
+  if (const auto published = is_published(); published.has_value() && *published)
+    return adopt_published(false).has_value();
+  if (!lock_between_clients()) return false;
+  (void)health_.fail_on_error(settle_locked());
+  files_.live().unlock(ShmLock::write, 1);
+  return true;
+}
+
+// The caller holds WRITE. Without a logged commit, a client may still have published frames that change
+// nothing.
+Result<void> WriteForwarder::settle_locked() {
+  TRY_ASSIGN(const bool published, commit_state_ == LocalCommitState::logged ? is_published() : true);
+  return published ? adopt_published(true) : publish_for_client();
+}
+
+// A client that died between the two copies of the header has not published.
+Result<bool> WriteForwarder::is_published() {
+  WalIndexHeader now;
+  TRY(files_.index().read_header(now));
+  return now.mx_frame != commit_.before.mx_frame || now.salts != commit_.before.salts;
+}
+
+Result<void> WriteForwarder::adopt_published(bool locked) {
   WalIndexHeader now;
   TRY(files_.index().read_header(now));
   TRY(files_.index().reserve(now.mx_frame));
   {
     MutexLock lock(database_.commit_mutex());
-    TRY(adopt_written(true));
+    TRY(files_.writer().catch_up(locked));
+    if (!health_.failed()) files_.writer().note_position(database_.pos(), database_.page_count());
+    if (commit_state_ != LocalCommitState::logged) return {};
+    set_commit_state(LocalCommitState::none);
   }
-  return applier_.append_to_wal(WalRestart::forbidden);
-}
-
-// Logs the incoming change set, whose frames the client has already published.
-Result<void> WriteForwarder::log_published(std::uint32_t mx_frame) {
-  TRY(files_.index().reserve(mx_frame));
-  TRY(applier_.decode([](Pgno, ByteView) -> Result<void> { return {}; }));
-  Result<void> adopted;
-  TRY(applier_.verify_and_log([&] { adopted = health_.fail_on_error(adopt_written(false)); }));
-  TRY(adopted);
-  health_.set_applied(applier_.incoming().head().post);
-  checkpointer_.after_append();
+  report_settled();
   return {};
 }
 
-Result<void> WriteForwarder::yield_to_primary() {
-  const auto own = own_.get();
-  if (!own || !own->accepted) return end(kYieldWaitMs);
-  applier_.incoming().reset();
-  TRY(log_own());
-  return make_error(Errc::position, "a commit of this node's clients comes first");
-}
-
-// Logs an accepted commit without the primary, which may be gone. If the cluster has moved on without the
-// commit, local readers may still have seen it, so the database needs a snapshot.
-Result<void> WriteForwarder::log_own() {
-  const Result<void> logged = log_own_image();
-  if (!logged.has_error()) return logged;
-  const Errc code = logged.error().code;
-  if (code != Errc::position && code != Errc::stale_epoch && code != Errc::corrupt) return logged;
-  health_.fail("a commit of this node's clients is not in the cluster's history: " + logged.error().message);
-  own_.clear();
-  return {};
-}
-
-Result<void> WriteForwarder::log_own_image() {
-  const auto own = own_.get();
-  if (!own || !own->accepted) return {};
-  if (own->made.head.pre != files_.logged())
-    return make_error(Errc::position, name_ + ": the last commit of its clients does not fit");
-  TRY_ASSIGN(const auto image, context_.store.fs().open(own->made.image, {}));
-  applier_.incoming().begin(own->made.head);
-  Bytes piece(std::size_t{256} << 10);
-  Result<void> done;
-  for (std::uint64_t at = 0; at < own->made.head.length && !done.has_error();) {
-    const auto n = image->read_at(at, piece);
-    if (n.has_error() || *n == 0) {
-      done = n.has_error() ? Result<void>(n.error())
-                           : make_error(Errc::corrupt, own->made.image + " is too short");
-    } else {
-      done = applier_.incoming().add(ByteView(piece).first(*n));
-      at += *n;
+Result<void> WriteForwarder::publish_for_client() {
+  WalWriter& writer = files_.writer();
+  TRY(files_.index().reserve(commit_.before.mx_frame));
+  const auto publish = [&]() -> Result<void> {
+    {
+      MutexLock lock(database_.commit_mutex());
+      TRY(writer.catch_up(true));
     }
-  }
-  if (!done.has_error()) {
-    const Result<bool> applied = apply_if_own();
-    if (applied.has_error()) done = applied.error();
-  }
-  applier_.incoming().reset();
-  return done;
+    TRY(writer.begin(false));
+    TRY(ltx::decode(commit_.image->source(), commit_.image->size(),
+                    [&writer](Pgno pgno, ByteView page) { return writer.add(pgno, page); }));
+    TRY(writer.reserve());
+    MutexLock lock(database_.commit_mutex());
+    TRY(writer.seal(commit_.page_count));
+    TRY(writer.publish(commit_.post, commit_.page_count));
+    set_commit_state(LocalCommitState::none);
+    return {};
+  };
+  const Result<void> published = publish();
+  published.has_value() ? report_settled() : writer.cancel();
+  return published;
+}
+
+void WriteForwarder::report_settled() {
+  health_.set_applied(database_.pos());
+  checkpointer_.after_append();
+  context_.report_progress(name_);
 }
 
 }  // namespace sluice::storage::apply

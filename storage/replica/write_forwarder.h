@@ -1,26 +1,21 @@
-// Forwards the commits of a replica's clients to the primary while the node holds the halt lock.
-//
-//   1. The client takes SQLite's WRITE lock and writes frames to the WAL.
-//   2. This node delays the write of the last frame and sends a change set to the primary.
-//   3. The primary checks the change set, commits it and makes it durable.
-//   4. This node performs the delayed write. The client publishes the commit and releases the lock.
-//   5. The primary replicates the change set as usual. This node logs it and advances its position.
-//
-// If the client dies before it publishes, the commit still stands, and is applied like any other change set.
 #pragma once
 
-#include "storage/halt/own_commit.h"
+#include <optional>
+
+#include "storage/forwarding/forwarding_database.h"
 #include "storage/replica/change_set_applier.h"
 
 namespace sluice::storage::apply {
+
+struct WalAfterWrite;
 
 /// Implements ForwardingDatabase, which documents the methods of the same name.
 class WriteForwarder {
  public:
   enum class State {
     off,
-    open,      ///< clients may commit
-    draining,  ///< new commits are refused; the last accepted one may still have to be logged
+    lent,      ///< clients may commit
+    refusing,  ///< commits are refused, but a client may still hold the lock
   };
   static bool can_transition(State from, State to);
 
@@ -31,37 +26,41 @@ class WriteForwarder {
   // Thread-safe.
   bool active() const { return state_ != State::off; }
   Result<bool> ends_commit(std::uint64_t offset, ByteView data) const;
-  Result<std::optional<LocalCommit>> make_commit(std::uint64_t offset, ByteView data, MonotonicTime deadline);
-  void commit_ended(CommitOutcome outcome);
-  /// True while a commit waits for the primary's response, or is accepted but not logged.
-  bool commit_pending() const;
+  Result<std::shared_ptr<const CommitImage>> make_commit(std::uint64_t offset, ByteView data);
+  LocalCommitState local_commit() const { return commit_state_; }
+  void refuse_commits();
 
   // The caller holds the apply mutex.
-  Result<void> begin(const Pos& pos, Epoch epoch);
-  /// Applies the incoming change set if it is a local client's commit. False if it is not.
-  Result<bool> apply_if_own();
-  /// Ends forwarding because the primary has let another writer in. Errc::position if an accepted local
-  /// commit had to be logged first.
-  Result<void> yield_to_primary();
-  /// Takes and keeps WRITE if no client holds it, so that a busy client cannot begin another commit. Returns
-  /// true once every accepted commit is logged too.
-  bool lock_between_clients();
-  /// Refuses new commits, logs the last accepted one and takes WRITE. Errc::busy after `wait_ms`.
-  Result<void> end(int wait_ms);
-  /// Ends forwarding after the files have been closed.
+  Result<void> lend(Epoch epoch);
+  /// Logs the incoming change set if it is the commit that a client is waiting for. False if it is not.
+  Result<bool> log_if_local();
+  bool settle();
+  /// Takes and keeps WRITE if no client holds it, so that a busy client cannot begin another commit.
+  bool lock_between_clients() { return files_.live().try_lock(sqlite::ShmLock::write, 1); }
+  /// Refuses new commits, takes WRITE and settles. Errc::busy after `wait_ms`.
+  Result<void> reclaim(int wait_ms);
+  /// Ends the loan after the files have been closed.
   void abandon();
 
  private:
+  struct LocalCommit {
+    std::shared_ptr<const CommitImage> image;
+    Pos post;
+    std::uint32_t page_count = 0;
+    sqlite::WalIndexHeader before;  ///< the published state before the commit
+    sqlite::WalPosition end;        ///< its last frame
+  };
+
   void transition(State to) REQUIRES(database_.commit_mutex());
-  Result<void> pin_wal();
-  Result<void> adopt_written(bool locked);
+  void set_commit_state(LocalCommitState state) REQUIRES(database_.commit_mutex());
   std::shared_ptr<const File> wal_file() const EXCLUDES(wal_mutex_);
-  Result<std::optional<LocalCommit>> make_change_set(OwnCommit next, const WalAfterWrite& wal)
+  Result<void> make_change_set(LocalCommit& commit, const WalAfterWrite& wal)
       REQUIRES(database_.commit_mutex());
-  Result<void> apply_between_clients();
-  Result<void> log_published(std::uint32_t mx_frame);
-  Result<void> log_own();
-  Result<void> log_own_image();
+  Result<bool> is_published();
+  Result<void> adopt_published(bool locked);
+  Result<void> publish_for_client();
+  Result<void> settle_locked();
+  void report_settled();
 
   ReplicaFiles& files_;
   Checkpointer& checkpointer_;
@@ -71,11 +70,12 @@ class WriteForwarder {
   Database& database_ = files_.database();
   ReplicaHealth& health_ = files_.health();
   const std::string& name_ = database_.name();
+  // Both change under the commit lock.
   std::atomic<State> state_{State::off};
-  std::atomic<bool> awaits_response_{false};  ///< from make_commit() until commit_ended()
+  std::atomic<LocalCommitState> commit_state_{LocalCommitState::none};
+  LocalCommit commit_;  ///< constant unless commit_state_ is `none`
   Epoch epoch_ GUARDED_BY(database_.commit_mutex());
-  std::uint32_t pinned_mark_ = 0;  ///< the read mark that pin_wal() locked
-  OwnCommitSlot own_{context_.store.fs()};
+  bool has_marker_ = false;  ///< Marker::forwarded_commit
   mutable Mutex wal_mutex_;
   std::shared_ptr<const File> wal_ GUARDED_BY(wal_mutex_);
 };

@@ -97,7 +97,7 @@ Result<LockedFiles> RoleChangeLocks::hold_file(const std::string& name, Monotoni
     if (auto unindexed = hold_unindexed(name, std::move(held.files))) return unindexed;
   }
   TRY(locked);
-  // No WAL can appear or disappear now. If a halt created one meanwhile, this lock does not stop writers.
+  // No WAL can appear or disappear now. If forwarding created one meanwhile, this lock does not stop writers.
   TRY_ASSIGN(const bool has_wal_now, file_exists(store_.fs(), store_.backing_path(name) + "-wal"));
   if (has_wal_now != has_wal) return make_error(Errc::busy, name + ": its journal mode has just changed");
   // I10: a client that takes no POSIX locks still keeps its journal or WAL open while it uses it.
@@ -112,7 +112,7 @@ Result<LockedFiles> RoleChangeLocks::hold_file(const std::string& name, Monotoni
 /// Errc::not_found if no client is connected through a wal-index.
 Result<LockedFiles> RoleChangeLocks::hold_live(const std::string& name, MonotonicTime deadline) {
   {
-    TRY_ASSIGN(const UniqueFd shm, access_.open(name + "-shm", O_RDWR));
+    TRY_ASSIGN(const UniqueFd shm, access_.open_for_locks(name + "-shm", O_RDWR));
     TRY_ASSIGN(const bool connected, ofd_is_locked(shm.get(), static_cast<std::uint64_t>(ShmLock::dms), 1));
     if (!connected) return make_error(Errc::not_found, name + ": no client is connected");
   }
@@ -308,7 +308,7 @@ bool RoleChangeLocks::should_evict(const std::string& name, const Error& cause) 
   constexpr auto kTransactionLimit = std::chrono::seconds(45);
   if (!hooks_.has_primary || !hooks_.has_primary()) return false;
   if (!is_lock_timeout(cause)) return true;
-  const auto file = access_.open(name, O_RDONLY);
+  const auto file = access_.open_for_locks(name, O_RDONLY);
   const bool exclusive =
       file.has_value() && ofd_lock(file->get(), F_RDLCK, sqlite::kSharedFirst, 1).has_error();
   MutexLock lock(mutex_);

@@ -160,6 +160,14 @@ Result<std::uint32_t> journal_page_size(const File& journal) {
   return header && valid_page_size(page_size) ? page_size : std::uint32_t{0};
 }
 
+Bytes journal_of_empty_database(std::uint32_t page_size) {
+  Bytes journal(kAssumedSectorSize);
+  std::memcpy(journal.data(), kJournalMagic.data(), kJournalMagic.size());
+  store_be<std::uint32_t>(&journal[20], kAssumedSectorSize);
+  store_be<std::uint32_t>(&journal[24], page_size);
+  return journal;
+}
+
 Result<JournalSummary> scan_journal(const File& journal, FunctionRef<void(Pgno)> visit) {
   return scan_journal_content(journal, [&](Pgno pgno, std::uint64_t) { visit(pgno); });
 }

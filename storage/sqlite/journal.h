@@ -36,6 +36,9 @@ Result<bool> journal_has_content(const File& journal);
 /// The page size in the first header, even if that is not synced yet; 0 if the journal has ended.
 Result<std::uint32_t> journal_page_size(const File& journal);
 
+/// A journal whose rollback empties the database.
+Bytes journal_of_empty_database(std::uint32_t page_size);
+
 /// Reads the journal as a hot-journal rollback would, and calls `visit` once for each page it would restore.
 /// A wrong checksum, an impossible size, page 0 or the lock page ends the scan. Skips duplicate records,
 /// pages beyond the original size, and segments with count 0 (never synced, so their pages never reached the

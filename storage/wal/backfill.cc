@@ -92,6 +92,8 @@ class Run {
     if (newest && size > view_.header.page_count * page_size) {
       TRY(files_.resize_database(view_.header.page_count * page_size));
     }
+    // A primary has no log to recover from, and any writer may restart the WAL after this backfill.
+    if (files_.writes_as_client()) return files_.sync_database();
     drop_cached();
     return {};
   }
@@ -145,7 +147,7 @@ class Run {
       for (std::size_t k = 0; checksummed && k < n; ++k)
         complete_page(Pgno(pages[i + k].first), ByteSpan(buffers_.run).subspan(k * page_size, page_size));
       const std::uint64_t offset = std::uint64_t{pages[i].first - 1} * page_size;
-      TRY(write_full(files_.database(), offset, ByteView(buffers_.run).first(n * page_size), files_.name()));
+      TRY(files_.write_database(offset, ByteView(buffers_.run).first(n * page_size)));
       i += n;
     }
     return {};

@@ -17,6 +17,7 @@ using sqlite::ShmLock;
 
 namespace {
 
+constexpr std::uint64_t kLastReadLock = static_cast<std::uint64_t>(ShmLock::read0) + 4;
 constexpr const char* kDatabaseLabel = "db-";
 constexpr const char* kShmLabel = "shm-";
 constexpr const char* kLockedShmLabel = "shw-";  ///< WRITE and CKPT are held
@@ -51,12 +52,12 @@ bool LiveFiles::has_inherited_write_locks(MountAccess& access, const std::string
 LiveFiles::~LiveFiles() {
   DescriptorStore* const descriptors = access_.descriptors();
   if (descriptors == nullptr) return;
-  if (mount_shm_) {
+  if (shm_locks()) {
     unlock(ShmLock::write, 9);  // DMS, too
     if (shm_kept_as_ != nullptr) descriptors->drop(label_of(shm_kept_as_, name_));
   }
-  if (mount_database_) {
-    (void)ofd_lock(mount_database_.get(), F_UNLCK, sqlite::kPendingByte, 2 + sqlite::kSharedSize);
+  if (database_locks()) {
+    (void)ofd_lock(database_locks().get(), F_UNLCK, sqlite::kPendingByte, 2 + sqlite::kSharedSize);
     descriptors->drop(label_of(kDatabaseLabel, name_));
   }
 }
@@ -105,7 +106,7 @@ Result<void> LiveFiles::fence_clients() {
 void LiveFiles::retain_locks(bool write_locks_held) {
   const char* const kind = write_locks_held ? kLockedShmLabel : kShmLabel;
   if (access_.descriptors() == nullptr || shm_kept_as_ == kind) return;
-  keep(label_of(kind, name_), mount_shm_.get());
+  keep(label_of(kind, name_), shm_locks().get());
   if (shm_kept_as_ != nullptr) access_.descriptors()->drop(label_of(shm_kept_as_, name_));
   shm_kept_as_ = kind;
 }
@@ -141,18 +142,19 @@ Result<std::unique_ptr<LiveFiles>> LiveFiles::open(MountAccess& access, std::str
   files->wal_through_mount_ = !access.passthrough();
   TRY_ASSIGN(files->database_, access.open_backing(files->name_, O_RDWR));
   const std::string label = label_of(kDatabaseLabel, files->name_);
-  files->mount_database_ = files->take_inherited(label, files->database_.get());
-  files->inherited_database_ = static_cast<bool>(files->mount_database_);
+  UniqueFd inherited = files->take_inherited(label, files->database_.get());
+  files->inherited_database_ = static_cast<bool>(inherited);
+  if (inherited) files->database_locks() = std::move(inherited);
   if (!files->mount_database_) {
     TRY_ASSIGN(files->mount_database_, open_through_mount(access, files->name_));
-    files->keep(label, files->mount_database_.get());
   }
+  if (!files->inherited_database_) files->keep(label, files->database_locks().get());
   access.mark_database(files->name_);
   return files;
 }
 
 Result<void> LiveFiles::lock_shared(int wait_ms) {
-  const int fd = mount_database_.get();
+  const int fd = database_locks().get();
   TRY(ofd_lock_wait(fd, F_RDLCK, sqlite::kPendingByte, 1, wait_ms));
   const Result<void> shared = ofd_lock_wait(fd, F_RDLCK, sqlite::kSharedFirst, sqlite::kSharedSize, wait_ms);
   TRY(ofd_lock(fd, F_UNLCK, sqlite::kPendingByte, 1));
@@ -161,12 +163,12 @@ Result<void> LiveFiles::lock_shared(int wait_ms) {
 
 Result<void> LiveFiles::lock_reserved(int wait_ms) {
   TRY(lock_shared(wait_ms));
-  return ofd_lock_wait(mount_database_.get(), F_WRLCK, sqlite::kReservedByte, 1, wait_ms);
+  return ofd_lock_wait(database_locks().get(), F_WRLCK, sqlite::kReservedByte, 1, wait_ms);
 }
 
 Result<void> LiveFiles::lock_exclusive(int wait_ms) {
   // PENDING first, so that new readers wait; RESERVED and the shared bytes follow it in the file.
-  const int fd = mount_database_.get();
+  const int fd = database_locks().get();
   Result<void> locked = ofd_lock_wait(fd, F_WRLCK, sqlite::kPendingByte, 1, wait_ms);
   if (!locked.has_error()) {
     locked = ofd_lock_wait(fd, F_WRLCK, sqlite::kReservedByte, 1 + sqlite::kSharedSize, wait_ms);
@@ -180,7 +182,7 @@ Result<void> LiveFiles::lock_exclusive(int wait_ms) {
 }
 
 Result<void> LiveFiles::downgrade() {
-  const int fd = mount_database_.get();
+  const int fd = database_locks().get();
   TRY(ofd_lock(fd, F_RDLCK, sqlite::kSharedFirst, sqlite::kSharedSize));
   return ofd_lock(fd, F_UNLCK, sqlite::kPendingByte, 2);
 }
@@ -215,8 +217,8 @@ Result<void> LiveFiles::join_wal() {
   return {};
 }
 
-Result<void> LiveFiles::write_wal_through_mount() {
-  wal_through_mount_ = true;
+Result<void> LiveFiles::write_as_client() {
+  wal_through_mount_ = writes_as_client_ = true;
   return wal_ && !mount_wal_ ? join_wal() : Result<void>();
 }
 
@@ -230,19 +232,20 @@ Result<void> LiveFiles::claim_index() {
   constexpr auto kDms = static_cast<std::uint64_t>(ShmLock::dms);
   if (!mount_shm_) TRY(open_shm());
   TRY(lock(ShmLock::write, 2, 0));
-  TRY(ofd_lock_wait(mount_shm_.get(), F_WRLCK, kDms, 1, 0));
+  TRY(ofd_lock_wait(shm_locks().get(), F_WRLCK, kDms, 1, 0));
   TRY(resize_shm(0));
-  return ofd_lock(mount_shm_.get(), F_RDLCK, kDms, 1);
+  return ofd_lock(shm_locks().get(), F_RDLCK, kDms, 1);
 }
 
 Result<void> LiveFiles::open_shm() {
-  mount_shm_ = take_inherited_shm();
-  inherited_shm_ = static_cast<bool>(mount_shm_);
-  if (inherited_shm_) {
+  UniqueFd inherited = take_inherited_shm();
+  inherited_shm_ = static_cast<bool>(inherited);
+  if (inherited && !access_.serves_locks()) {
     TRY_ASSIGN(shm_, access_.open_backing(shm_name(), O_RDWR));
   } else {
     TRY_ASSIGN(shm_, open_beside(shm_name(), &mount_shm_));
   }
+  if (inherited) shm_locks() = std::move(inherited);
   return {};
 }
 
@@ -250,24 +253,57 @@ Result<void> LiveFiles::open_index(int wait_ms) {
   if (!mount_shm_) TRY(open_shm());
   // The first client truncates and recovers -shm under a write lock on this byte. Sluice never needs to
   // truncate it, because it validates and repairs the index under the WRITE lock.
-  return ofd_lock_wait(mount_shm_.get(), F_RDLCK, static_cast<std::uint64_t>(ShmLock::dms), 1, wait_ms);
+  return ofd_lock_wait(shm_locks().get(), F_RDLCK, static_cast<std::uint64_t>(ShmLock::dms), 1, wait_ms);
 }
 
 Result<void> LiveFiles::write_wal(std::uint64_t offset, ByteView data) {
   return write_full(mount_wal_ ? mount_wal_.get() : wal_.get(), offset, data, wal_name());
 }
 
+Result<void> LiveFiles::write_database(std::uint64_t offset, ByteView data) {
+  return write_full(writes_as_client_ ? mount_database_.get() : database_.get(), offset, data, name_);
+}
+
+Result<void> LiveFiles::sync_database() {
+  return sync_data(writes_as_client_ ? mount_database_.get() : database_.get(), name_);
+}
+
+Result<void> LiveFiles::sync_wal() {
+  return sync_data(mount_wal_ ? mount_wal_.get() : wal_.get(), wal_name());
+}
+
+bool LiveFiles::is_fenced() const {
+  const auto is_gone = [](const UniqueFd& file) {
+    struct stat st {};
+    return file && (::fstat(file.get(), &st) != 0 || st.st_nlink == 0);
+  };
+  return is_gone(mount_database_) || is_gone(mount_shm_) || is_gone(mount_wal_);
+}
+
+// SQLite restarts a WAL only if it can lock every read mark. The lock needs its own open file, because a
+// backfill locks and unlocks the marks through the usual one.
+Result<void> LiveFiles::forbid_wal_restart(int wait_ms) {
+  if (!restart_lock_) {
+    TRY_ASSIGN(restart_lock_, access_.open_for_locks(shm_name(), O_RDONLY));
+  }
+  return ofd_lock_wait(restart_lock_.get(), F_RDLCK, kLastReadLock, 1, wait_ms);
+}
+
+void LiveFiles::allow_wal_restart() {
+  if (restart_lock_) (void)ofd_lock(restart_lock_.get(), F_UNLCK, kLastReadLock, 1);
+}
+
 Result<void> LiveFiles::lock(ShmLock first, unsigned count, int wait_ms) {
-  return ofd_lock_wait(mount_shm_.get(), F_WRLCK, static_cast<std::uint64_t>(first), count, wait_ms);
+  return ofd_lock_wait(shm_locks().get(), F_WRLCK, static_cast<std::uint64_t>(first), count, wait_ms);
 }
 
 bool LiveFiles::try_lock(ShmLock first, unsigned count) {
-  return !ofd_lock(mount_shm_.get(), F_WRLCK, static_cast<std::uint64_t>(first), count).has_error();
+  return !ofd_lock(shm_locks().get(), F_WRLCK, static_cast<std::uint64_t>(first), count).has_error();
 }
 
 void LiveFiles::unlock(ShmLock first, unsigned count) {
   // Unlocking bytes of one's own open file cannot conflict; ENOLCK needs a lock table that is full.
-  (void)ofd_lock(mount_shm_.get(), F_UNLCK, static_cast<std::uint64_t>(first), count);
+  (void)ofd_lock(shm_locks().get(), F_UNLCK, static_cast<std::uint64_t>(first), count);
 }
 
 Result<void> LiveFiles::lock_each(ShmLock first, unsigned count, int wait_ms) {
@@ -288,7 +324,7 @@ Result<void> LiveFiles::lock_each(ShmLock first, unsigned count, int wait_ms) {
 }
 
 std::string LiveFiles::readers() const {
-  return lock_holders(mount_shm_.get(), static_cast<std::uint64_t>(ShmLock::read0), 5);
+  return lock_holders(shm_locks().get(), static_cast<std::uint64_t>(ShmLock::read0), 5);
 }
 
 Result<void> LiveFiles::resize_database(std::uint64_t size) {

@@ -1,5 +1,5 @@
-// The open files of one database that a replica maintains, and SQLite's locks on them. Locks and sizes go
-// through the mount, contents through the backing tree.
+// The open files of one database that a replica maintains, and SQLite's locks on them. Sizes go through
+// the mount, contents through the backing tree, and locks to where the clients' locks are.
 #pragma once
 
 #include <cstdint>
@@ -53,9 +53,11 @@ class LiveFiles {
   /// Like join_index(), but acts as SQLite's first connection: takes WRITE and CKPT, and empties the
   /// wal-index, which may be stale. Errc::busy if a client is using the wal-index.
   Result<void> claim_index();
-  /// Routes later WAL writes through the mount. On a primary, the kernel tracks the size of -wal from those
-  /// writes.
-  Result<void> write_wal_through_mount();
+  /// For a primary: routes later writes and syncs through the mount, so that capture and the kernel see them.
+  Result<void> write_as_client();
+  bool writes_as_client() const { return writes_as_client_; }
+  /// True if a client has removed or replaced one of the files (I11). May send FUSE requests.
+  bool is_fenced() const;
   /// True if the write locks were inherited from the previous process.
   bool inherited_write_locks() const;
   /// Keeps the -shm locks across a hot restart. Call it only when the wal-index is consistent and all
@@ -81,6 +83,9 @@ class LiveFiles {
   /// Write-locks `count` bytes one at a time, keeping each, so that new readers cannot starve the caller. On
   /// failure releases them all; Errc::busy names the holders' pids.
   Result<void> lock_each(sqlite::ShmLock first, unsigned count, int wait_ms);
+  /// Keeps clients from restarting the WAL, which would overwrite the frames that the node reads.
+  Result<void> forbid_wal_restart(int wait_ms);
+  void allow_wal_restart();
   /// The comma-separated pids of the processes that hold read marks.
   std::string readers() const;
 
@@ -101,9 +106,15 @@ class LiveFiles {
   /// Writes to the WAL so that readers see it: with passthrough in the backing file, else through the mount
   /// (a FUSE request that waits for nothing but the disk; a commit lock may be held).
   Result<void> write_wal(std::uint64_t offset, ByteView data);
+  Result<void> write_database(std::uint64_t offset, ByteView data);
+  Result<void> sync_wal();
+  Result<void> sync_database();
 
  private:
   LiveFiles(MountAccess& access, std::string name) : access_(access), name_(std::move(name)) {}
+  UniqueFd& database_locks() { return access_.serves_locks() ? database_ : mount_database_; }
+  UniqueFd& shm_locks() { return access_.serves_locks() ? shm_ : mount_shm_; }
+  const UniqueFd& shm_locks() const { return access_.serves_locks() ? shm_ : mount_shm_; }
   Result<UniqueFd> open_beside(const std::string& path, UniqueFd* through_mount);
   UniqueFd take_inherited(const std::string& label, int backing) const;
   UniqueFd take_inherited_shm();
@@ -119,7 +130,9 @@ class LiveFiles {
   UniqueFd database_;
   UniqueFd wal_;
   UniqueFd shm_;
+  UniqueFd restart_lock_;  ///< see forbid_wal_restart()
   bool wal_through_mount_ = false;
+  bool writes_as_client_ = false;
   bool inherited_database_ = false;
   bool inherited_shm_ = false;
   const char* shm_kept_as_ = nullptr;

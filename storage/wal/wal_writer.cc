@@ -179,6 +179,12 @@ Result<void> WalWriter::start_frames() {
     const FreshWalHeader fresh = make_wal_header(page_size_, sequence_, published_.salts);
     wal_ = fresh.header;
     checksum_ = wal_.checksum;
+    if (files_.writes_as_client()) {
+      // As in SQLite. Under the old header, recovery would accept the old frames up to the first new one.
+      write_at_ = fresh.bytes.size();
+      TRY(files_.write_wal(0, fresh.bytes));
+      return files_.sync_wal();
+    }
     write_at_ = 0;
     if (buffer_.size() < fresh.bytes.size()) buffer_.resize(4096);
     std::ranges::copy(fresh.bytes, buffer_.begin());
@@ -383,11 +389,14 @@ Result<void> WalWriter::catch_up(bool locked) {
   TRY_ASSIGN(const sqlite::HeaderState state, index_.read_header(now));
   if (state == sqlite::HeaderState::invalid || (state == sqlite::HeaderState::torn && !locked))
     return make_error(Errc::corrupt, files_.shm_name() + " has no valid header");
-  if (locked && (state == sqlite::HeaderState::torn || sqlite::published_by_others(now)))
-    TRY(index_.publish(now.mx_frame + 1, {}, now, {}));
+  if (state == sqlite::HeaderState::torn) TRY(index_.publish(now.mx_frame + 1, {}, now, {}));
   if (now.mx_frame != published_.mx_frame || now.salts != published_.salts) return adopt_header(now);
   published_.change = now.change;
   return {};
+}
+
+Result<void> WalWriter::mark_header() {
+  return index_.publish(published_.mx_frame + 1, {}, published_, {});
 }
 
 Result<void> WalWriter::end_frames() {

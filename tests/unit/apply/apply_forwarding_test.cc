@@ -1,11 +1,12 @@
-// Tests write forwarding on a replica (storage/halt/forwarding_database.h). The test acts as the primary and
-// delivers its responses in every order.
+// Tests write forwarding on a replica (storage/forwarding/forwarding_database.h). The test acts as the
+// primary and delivers its responses in every order.
 #include <fcntl.h>
 #include <gtest/gtest.h>
 #include <unistd.h>
 
-#include "storage/halt/forwarding_database.h"
+#include "storage/forwarding/forwarding_database.h"
 #include "storage/sqlite/wal_index.h"
+#include "tests/support/wait.h"
 #include "tests/unit/apply/gated_vfs.h"
 #include "tests/unit/apply/support.h"
 
@@ -30,26 +31,52 @@ class ApplyForwarding : public testing::Test {
     return options;
   }
 
-  void begin_forwarding() {
-    const auto forwarding = forwarding_->begin_forwarding(source_.pos(), Epoch(1));
-    ASSERT_TRUE(forwarding.has_value()) << forwarding.error().to_string();
+  void lend() {
+    const auto lent = forwarding_->lend_write_lock(Epoch(1));
+    ASSERT_TRUE(lent.has_value()) << lent.error().to_string();
   }
-  /// Handles the client's forwarded commit with the configured outcome.
+  /// Handles the client's last write as configured. Returns false to fail it.
   bool answer(std::uint64_t offset, ByteView data) {
-    const auto made = forwarding_->make_commit(offset, data, system_clock().now() + std::chrono::seconds(5));
-    if (made.has_error()) return false;
-    if (!*made) return true;
-    last_ = ChangeSet{(*made)->head, file_content((*made)->image)};
+    if (const auto ends = forwarding_->ends_commit(offset, data); ends.has_value() && !*ends) return true;
+    const auto image = forwarding_->make_commit(offset, data);
+    if (image.has_error() || *image == nullptr) return image.has_value();
+    last_ = change_set_of(**image);
     ++commits_;
-    forwarding_->commit_ended(outcome_);
-    return outcome_ == CommitOutcome::accepted && !dies_;
+    if (stream_is_prompt_) come_back();
+    if (!client_succeeds_) forwarding_->refuse_commits();
+    return client_succeeds_;
+  }
+  ChangeSet change_set_of(const CommitImage& image) {
+    ChangeSet change;
+    change.image.resize(image.size());
+    EXPECT_TRUE(image.source()(0, change.image).has_value());
+    const ltx::Decoded decoded = *ltx::peek(image.source(), image.size());
+    change.head = {Epoch(1),
+                   database_->logged(),
+                   {decoded.header.max_txid, Checksum(decoded.trailer.post_apply_checksum)},
+                   decoded.header.page_size,
+                   decoded.header.commit,
+                   decoded.header.timestamp_ms,
+                   image.size(),
+                   node_.store().find("a.db")->identity()};
+    return change;
   }
   /// The stream brings the last commit back.
   void come_back() {
     const auto applied = apply_to(*database_, last_);
     ASSERT_TRUE(applied.has_value()) << applied.error().to_string();
     EXPECT_EQ(database_->logged(), last_.head.post);
-    EXPECT_EQ(database_->applied(), last_.head.post);
+  }
+  void fail_transfer(Connection& client) {
+    client_succeeds_ = false;
+    EXPECT_THROW(transfer(client, 0), std::runtime_error);
+    client.try_exec("ROLLBACK");
+    client_succeeds_ = true;
+  }
+  Pos checkpointed() {
+    const auto database = node_.store().find("a.db");
+    MutexLock lock(database->commit_mutex());
+    return database->checksums().state().checkpoint;
   }
   std::string uri() const { return "file:" + node_.path("a.db") + "?vfs=" + kGatedVfs; }
   std::int64_t transfers() { return Connection(node_.path("a.db")).integer("SELECT count(*) FROM journal"); }
@@ -59,118 +86,113 @@ class ApplyForwarding : public testing::Test {
   Source source_;
   std::shared_ptr<ReplicaDatabase> database_;
   ForwardingDatabase* forwarding_ = nullptr;
-  CommitOutcome outcome_ = CommitOutcome::accepted;
-  bool dies_ = false;  ///< the client dies after the primary's response and before publishing
+  bool stream_is_prompt_ = true;  ///< the change set returns while the client waits
+  bool client_succeeds_ = true;
   int commits_ = 0;
   ChangeSet last_;
   GatedWal gate_{[this](std::uint64_t offset, ByteView data) { return answer(offset, data); }};
   static constexpr int kFlags = SQLITE_OPEN_READWRITE | SQLITE_OPEN_URI;
 };
 
-TEST_F(ApplyForwarding, ForwardedCommitsAreReplicatedBackAndLogged) {
-  begin_forwarding();
+TEST_F(ApplyForwarding, CommitIsLoggedBeforeItIsPublished) {
+  lend();
   Connection client(uri(), kFlags);
   for (int i = 0; i < 60; ++i) {
     transfer(client, i);
     ASSERT_EQ(commits_, i + 1);
-    EXPECT_EQ(last_.head.pre, database_->logged());
-    come_back();
+    EXPECT_EQ(forwarding_->local_commit(), LocalCommitState::logged);
+    EXPECT_EQ(database_->applied(), last_.head.pre);
+    ASSERT_TRUE(forwarding_->settle());
+    EXPECT_EQ(database_->applied(), last_.head.post);
   }
   client.exec("UPDATE account SET v = v");  // changes nothing: the primary is not asked
   EXPECT_EQ(commits_, 60);
   client.exec("VACUUM");
-  come_back();
   EXPECT_EQ(transfers(), 60);
-  ASSERT_TRUE(forwarding_->end_forwarding(1000).has_value());
+  ASSERT_TRUE(forwarding_->reclaim_write_lock(1000).has_value());
+  EXPECT_EQ(database_->applied(), last_.head.post);
   sqlite3_busy_timeout(client.handle(), 0);
   EXPECT_EQ(client.try_exec("DELETE FROM journal"), SQLITE_BUSY);
   EXPECT_EQ(client.integer("SELECT sum(v) FROM account"), 0);
 }
 
 TEST_F(ApplyForwarding, SectorPaddingFramesAreNotSeparateCommits) {
-  begin_forwarding();
   Connection client(uri() + "&psow=0", kFlags);
   client.exec("PRAGMA synchronous=FULL");
   for (int i = 0; i < 10; ++i) {
+    lend();
     transfer(client, i);
     EXPECT_EQ(commits_, i + 1);
-    come_back();
   }
   EXPECT_EQ(transfers(), 10);
 }
 
 TEST_F(ApplyForwarding, RefusedCommitHasNoEffect) {
-  begin_forwarding();
+  lend();
   Connection client(uri(), kFlags);
-  outcome_ = CommitOutcome::refused;
-  EXPECT_THROW(transfer(client, 0), std::runtime_error);
+  stream_is_prompt_ = false;
+  fail_transfer(client);
+  EXPECT_EQ(forwarding_->local_commit(), LocalCommitState::none);
+  stream_is_prompt_ = true;
+  EXPECT_THROW(transfer(client, 0), std::runtime_error);  // the same frames, but the loan has ended
   client.try_exec("ROLLBACK");
-  EXPECT_EQ(transfers(), 0);
-  outcome_ = CommitOutcome::accepted;
+  lend();
   transfer(client, 1);
-  come_back();
   EXPECT_EQ(transfers(), 1);
 }
 
-TEST_F(ApplyForwarding, AcceptedCommitSurvivesClientFailure) {
-  begin_forwarding();
+TEST_F(ApplyForwarding, CommitThatThePrimaryHasSurvivesItsClient) {
   Connection client(uri(), kFlags);
-  for (const CommitOutcome outcome : {CommitOutcome::accepted, CommitOutcome::unknown}) {
-    outcome_ = outcome;
-    dies_ = true;
-    EXPECT_THROW(transfer(client, 0), std::runtime_error);
-    client.try_exec("ROLLBACK");
+  for (const bool prompt : {true, false}) {
     const std::int64_t before = transfers();
-    come_back();
+    stream_is_prompt_ = prompt;
+    lend();
+    fail_transfer(client);
+    EXPECT_EQ(transfers(), before);
+    if (!prompt) come_back();
+    ASSERT_TRUE(forwarding_->reclaim_write_lock(1000).has_value());
     EXPECT_EQ(transfers(), before + 1);
+    EXPECT_EQ(database_->applied(), last_.head.post);
   }
-  outcome_ = CommitOutcome::accepted;
-  dies_ = false;
-  transfer(client, 1);
-  come_back();
-  EXPECT_EQ(transfers(), 3);
-}
-
-TEST_F(ApplyForwarding, AcceptedCommitIsLoggedWithoutThePrimary) {
-  begin_forwarding();
-  Connection client(uri(), kFlags);
-  transfer(client, 0);
-  ASSERT_TRUE(forwarding_->end_forwarding(0).has_value());
-  EXPECT_EQ(database_->logged(), last_.head.post);
-  EXPECT_EQ(transfers(), 1);
 }
 
 TEST_F(ApplyForwarding, ToleratesClientDeathDuringPublish) {
-  begin_forwarding();
+  lend();
   Connection client(uri(), kFlags);
-  dies_ = true;
-  EXPECT_THROW(transfer(client, 0), std::runtime_error);
-  client.try_exec("ROLLBACK");
+  fail_transfer(client);
   const UniqueFd shm(::open((node_.path("a.db") + "-shm").c_str(), O_RDWR | O_CLOEXEC));
   const std::uint32_t change = 12345;  // the second copy of the header has another one
   ASSERT_EQ(::pwrite(shm.get(), &change, sizeof change, sizeof(sqlite::WalIndexHeader) + 8),
             static_cast<ssize_t>(sizeof change));
-  come_back();
+  EXPECT_TRUE(forwarding_->settle());
   EXPECT_EQ(transfers(), 1);
 }
 
-TEST_F(ApplyForwarding, CommitMissingFromNewEpochIsReplacedBySnapshot) {
-  begin_forwarding();
+TEST_F(ApplyForwarding, OnlyTheNodeRestartsTheWal) {
   Connection client(uri(), kFlags);
+  const auto frames = [&] {
+    sqlite::WalIndexHeader header;
+    (void)sqlite::read_header(file_content(node_.store().backing_path("a.db-shm")).data(), header);
+    return header.mx_frame;
+  };
+  lend();
   transfer(client, 0);
-  ASSERT_TRUE(node_.store().epochs().promise(Epoch(2)).has_value());
-  ASSERT_TRUE(forwarding_->end_forwarding(0).has_value());
-  EXPECT_EQ(database_->logged(), Pos{});
-  transfer(source_.sql(), 5);
-  source_.epoch = Epoch(2);
-  source_.next();
-  const auto replaced = node_.snapshot("a.db", source_);
-  ASSERT_TRUE(replaced.has_value()) << replaced.error().to_string();
-  EXPECT_EQ(difference(node_.path("a.db"), source_.content()), "");
+  ASSERT_TRUE(forwarding_->reclaim_write_lock(1000).has_value());
+  ASSERT_TRUE(test::eventually([&] { return checkpointed() == last_.head.post; }));
+  const std::uint32_t before = frames();
+  lend();
+  transfer(client, 1);  // SQLite would restart a WAL that is completely backfilled
+  EXPECT_GT(frames(), before);
+  ASSERT_TRUE(forwarding_->reclaim_write_lock(1000).has_value());
+  EXPECT_TRUE(test::eventually([&] {
+    forwarding_->checkpoint();
+    return frames() == 0;
+  }));
+  EXPECT_EQ(transfers(), 2);
 }
 
 TEST_F(ApplyForwarding, ForeignChangeSetEndsForwarding) {
-  begin_forwarding();
+  lend();
   Connection client(uri(), kFlags);
   transfer(source_.sql(), 7);
   const auto applied = node_.apply("a.db", source_.next());
@@ -181,15 +203,15 @@ TEST_F(ApplyForwarding, ForeignChangeSetEndsForwarding) {
 }
 
 TEST_F(ApplyForwarding, OpenTransactionCannotCommitAfterForwardingEnds) {
-  begin_forwarding();
+  lend();
   Connection client(uri(), kFlags);
   client.exec("BEGIN IMMEDIATE; DELETE FROM journal; UPDATE account SET v = v + 1");
-  const auto taken = forwarding_->end_forwarding(20);
+  const auto taken = forwarding_->reclaim_write_lock(20);
   ASSERT_TRUE(taken.has_error());
   EXPECT_NE(client.try_exec("COMMIT"), SQLITE_OK);
   client.try_exec("ROLLBACK");
   EXPECT_EQ(commits_, 0);
-  EXPECT_TRUE(forwarding_->end_forwarding(1000).has_value());
+  EXPECT_TRUE(forwarding_->reclaim_write_lock(1000).has_value());
   EXPECT_EQ(difference(node_.path("a.db"), source_.content()), "");
 }
 

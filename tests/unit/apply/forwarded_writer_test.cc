@@ -1,11 +1,11 @@
-// Tests a halted database on the primary (storage/halt/halted_database.h). The test acts as both the halt
-// holder and capture.
+// Tests the primary's writer of forwarded commits. The test acts as both the replica and capture.
+#include "storage/forwarding/forwarded_writer.h"
+
 #include <gtest/gtest.h>
 #include <sqlite3.h>
 
 #include <filesystem>
 
-#include "storage/halt/halted_database.h"
 #include "storage/wal/wal_index_process.h"
 #include "tests/unit/apply/support.h"
 
@@ -14,9 +14,9 @@ namespace {
 
 constexpr std::uint32_t kPageSize = 1024;
 
-class ApplyHalted : public testing::Test {
+class ForwardedWriterTest : public testing::Test {
  protected:
-  ApplyHalted()
+  ForwardedWriterTest()
       : source_(dir_.path() + "/source", kPageSize, "DELETE"),
         fork_(dir_.path() + "/fork", kPageSize, "DELETE") {
     create_accounts(source_.sql(), 50);
@@ -49,7 +49,7 @@ class ApplyHalted : public testing::Test {
   }
   Result<void> capture() {
     if (full_) return make_error(Errc::no_space, "the disk is full");
-    if (halted_ == nullptr) return {};  // it is being locked
+    if (!locked_) return {};  // it is being locked
     Connection sql(path(), SQLITE_OPEN_READONLY);
     sqlite3_int64 size = 0;
     unsigned char* const data = sqlite3_serialize(sql.handle(), "main", &size, 0);
@@ -58,18 +58,22 @@ class ApplyHalted : public testing::Test {
     sqlite3_free(data);
     return commit_all(content);
   }
-  void halt() {
-    auto taken = apply::HaltedDatabase::take({*store_, *access_, access_->passthrough() ? nullptr : &helper_,
-                                              [this](const auto&) { return capture(); }},
-                                             "a.db", system_clock().now() + std::chrono::seconds(5));
-    ASSERT_TRUE(taken.has_value()) << taken.error().to_string();
-    halted_ = std::move(*taken);
+  void lock() {
+    if (writer_ == nullptr) {
+      writer_ = make_forwarded_writer({*store_, *access_, access_->passthrough() ? nullptr : &helper_,
+                                       [this](const auto&) { return capture(); }},
+                                      "a.db");
+    }
+    const auto pos = writer_->lock(deadline_in(std::chrono::seconds(5)));
+    ASSERT_TRUE(pos.has_value()) << pos.error().to_string();
+    EXPECT_EQ(*pos, database_->pos());
+    locked_ = true;
   }
   /// Returns the error code, or nullopt if the commit is accepted.
   std::optional<Errc> commit(const ChangeSet& change) {
-    const std::string image = dir_.path() + "/image";
-    EXPECT_TRUE(write_file_atomically(real_file_system(), image, change.image).has_value());
-    const auto done = halted_->commit(image);
+    CommitImage image(*store_, "a.db");
+    EXPECT_TRUE(image.append(change.image).has_value());
+    const auto done = writer_->commit(image, std::nullopt);
     return done.has_error() ? std::optional(done.error().code) : std::nullopt;
   }
 
@@ -80,57 +84,64 @@ class ApplyHalted : public testing::Test {
   std::unique_ptr<PlainDirAccess> access_;
   std::shared_ptr<Database> database_;
   apply::WalIndexProcess helper_{start_wal_index_process};
-  std::unique_ptr<apply::HaltedDatabase> halted_;
+  std::unique_ptr<ForwardedWriter> writer_;
+  bool locked_ = false;
   bool full_ = false;
 };
 
-TEST_F(ApplyHalted, CommitsChangeSetsOnceAndLocksOthersOut) {
-  halt();
+TEST_F(ForwardedWriterTest, CommitsChangeSetsAndLocksOthersOut) {
+  lock();
   for (int i = 0; i < 5; ++i) {
     transfer(source_.sql(), i);
-    const ChangeSet change = source_.next();
-    EXPECT_EQ(commit(change), std::nullopt);
-    EXPECT_EQ(commit(change), std::nullopt);  // its answer was lost
+    EXPECT_EQ(commit(source_.next()), std::nullopt);
     EXPECT_EQ(database_->pos(), source_.pos());
     EXPECT_EQ(difference(path(), source_.content()), "");
   }
   transfer(fork_.sql(), 1);
   EXPECT_EQ(commit(fork_.next()), Errc::position);
-  {
-    Connection client(path());
-    sqlite3_busy_timeout(client.handle(), 0);
-    EXPECT_EQ(client.try_exec("DELETE FROM journal"), SQLITE_BUSY);
+  Connection client(path());
+  sqlite3_busy_timeout(client.handle(), 0);
+  EXPECT_EQ(client.try_exec("DELETE FROM journal"), SQLITE_BUSY);
+  writer_->unlock();
+  client.exec("DELETE FROM journal");
+}
+
+TEST_F(ForwardedWriterTest, CheckpointCompletesTheFileAndRestartsTheWal) {
+  lock();
+  for (int round = 0; round < 3; ++round) {
+    const auto size = std::filesystem::file_size(path() + "-wal");
+    for (int i = 0; i < (round == 0 ? 10 : 2); ++i) {
+      transfer(source_.sql(), i);
+      ASSERT_EQ(commit(source_.next()), std::nullopt);
+    }
+    EXPECT_TRUE(round == 0 || std::filesystem::file_size(path() + "-wal") == size);
+    EXPECT_TRUE(writer_->checkpoint());
+    EXPECT_TRUE(file_content(path()) == source_.content());
   }
-  halted_.reset();
-  Connection(path()).exec("DELETE FROM journal");
 }
 
-// The holder timed out on the first commit, and its client continued from the older state.
-TEST_F(ApplyHalted, RejectsNextCommitWhilePreviousIsUncaptured) {
-  halt();
+TEST_F(ForwardedWriterTest, UncapturedCommitFailsAndPrecedesTheNextGrant) {
+  lock();
   transfer(source_.sql(), 1);
-  const ChangeSet first = source_.next();
-  fork_.sql().exec("UPDATE account SET v = 7 WHERE id > 40");
-  const ChangeSet second = fork_.next();
   full_ = true;
-  EXPECT_EQ(commit(first), Errc::unavailable);
-  EXPECT_EQ(commit(second), Errc::unavailable);
+  EXPECT_EQ(commit(source_.next()), Errc::no_space);
+  writer_.reset();
   full_ = false;
-  EXPECT_EQ(commit(second), Errc::position);
+  lock();
   EXPECT_EQ(database_->pos(), source_.pos());
-  EXPECT_EQ(difference(path(), source_.content()), "");
-  EXPECT_EQ(commit(first), std::nullopt);
 }
 
-TEST_F(ApplyHalted, RejectsCommitsAfterHaltEnds) {
-  halt();
+TEST_F(ForwardedWriterTest, RejectsDamagedCommitsAndCommitsAfterTheEnd) {
+  lock();
   transfer(source_.sql(), 1);
   const Bytes before = fork_.content();
   const ChangeSet change = source_.next();
   ChangeSet damaged = change;
   damaged.image[damaged.image.size() / 2] ^= std::byte{1};
   EXPECT_EQ(commit(damaged), Errc::corrupt);
-  halted_->end();
+  writer_.reset();
+  lock();
+  writer_->end();
   EXPECT_EQ(commit(change), Errc::stale_epoch);
   EXPECT_EQ(difference(path(), before), "");
 }

@@ -1,0 +1,69 @@
+#include "storage/forwarding/first_commit.h"
+
+#include <fcntl.h>
+
+#include "base/log.h"
+#include "storage/sqlite/journal.h"
+#include "storage/wal/live_files.h"
+
+namespace sluice::storage {
+namespace {
+
+Result<void> create_empty_file(MountAccess& access, const std::string& name, const NewDatabase& creation) {
+  const auto file = access.open(name, O_RDWR | O_CREAT | O_EXCL, 0600);
+  if (file.has_error()) return file.error().code == Errc::exists ? Result<void>() : file.error();
+  // An unprivileged node keeps the file, as it does for its own clients.
+  if (::fchown(file->get(), creation.uid, creation.gid) != 0 && ::geteuid() == 0)
+    return errno_error("set the owner of " + name, errno);
+  if (::fchmod(file->get(), creation.mode & 0777) != 0) return errno_error("set the mode of " + name, errno);
+  return {};
+}
+
+Result<void> write_image_pages(apply::LiveFiles& files, const CommitImage& image, std::uint32_t page_size) {
+  const ltx::Source source = image.source();
+  Bytes page(page_size);
+  for (std::uint64_t offset = 0; offset < image.size(); offset += page_size) {
+    TRY(source(offset, page));
+    TRY(files.write_database(offset, page));
+  }
+  return files.sync_database();
+}
+
+Result<void> unlink_as_client(MountAccess& access, const std::string& path) {
+  TRY_ASSIGN(const UniqueFd root, access.open_root());
+  const int err = confined::unlink({root.get(), path});
+  return err == 0 ? Result<void>() : errno_error("remove " + path, err);
+}
+
+}  // namespace
+
+Result<void> write_first_commit(MountAccess& access, const std::string& name, const CommitImage& image,
+                                const NewDatabase& creation) {
+  constexpr int kReadersWaitMs = 1000;
+  if (!valid_page_size(creation.page_size) || image.size() == 0 || image.size() % creation.page_size != 0)
+    return make_error(Errc::corrupt, name + ": the new database does not consist of whole pages");
+  TRY(check_name_length(name));
+  TRY(create_empty_file(access, name, creation));
+  TRY_ASSIGN(const auto files, apply::LiveFiles::open(access, name));
+  TRY(files->write_as_client());
+  TRY(files->lock_exclusive(kReadersWaitMs));
+  TRY_ASSIGN(const std::uint64_t size, file_size(files->database(), name));
+  if (size != 0) return make_error(Errc::exists, name + " exists on the primary and is not empty");
+
+  const std::string journal_name = name + "-journal";
+  TRY_ASSIGN(const UniqueFd journal, access.open(journal_name, O_RDWR | O_CREAT, 0600));
+  TRY(write_full(journal.get(), 0, sqlite::journal_of_empty_database(creation.page_size), journal_name));
+  TRY(sync_data(journal.get(), journal_name));
+  Result<void> committed = write_image_pages(*files, image, creation.page_size);
+  if (committed.has_value()) committed = unlink_as_client(access, journal_name);
+  if (committed.has_value()) return {};
+
+  // If this rollback fails too, the journal is hot, and the next connection completes it.
+  Result<void> undone = files->resize_database(0);
+  if (undone.has_value()) undone = files->sync_database();
+  if (undone.has_value()) undone = unlink_as_client(access, journal_name);
+  if (undone.has_error()) LOG_WARN("{}: cannot roll back its creation: {}", name, undone.error().message);
+  return committed;
+}
+
+}  // namespace sluice::storage

@@ -1,0 +1,247 @@
+#include "storage/forwarding/forwarded_writer.h"
+
+#include "base/log.h"
+#include "base/os.h"
+#include "storage/forwarding/first_commit.h"
+#include "storage/ltx/checksum.h"
+#include "storage/recovery/file_set.h"
+#include "storage/replica/post_check.h"
+#include "storage/wal/fresh_wal.h"
+#include "storage/wal/live_files.h"
+#include "storage/wal/live_index.h"
+#include "storage/wal/wal_writer.h"
+
+namespace sluice::storage {
+namespace {
+
+using apply::LiveFiles;
+using apply::LiveIndex;
+using apply::WalWriter;
+using sqlite::ShmLock;
+
+constexpr int kLockWaitMs = 5000;
+constexpr apply::WalWriterOptions kWriterOptions{true, kLockWaitMs};
+constexpr std::uint32_t kCheckpointFrames = 1000;  ///< SQLite's default for wal_autocheckpoint
+
+/// Reads the header and the trailer without verifying them.
+Result<IncomingChangeSet> head_of(const CommitImage& commit) {
+  TRY_ASSIGN(const ltx::Decoded image, ltx::peek(commit.source(), commit.size()));
+  const ltx::Header& header = image.header;
+  if (header.no_checksum() || header.is_snapshot() || header.min_txid != header.max_txid ||
+      header.commit == 0)
+    return make_error(Errc::corrupt, "this is not a commit's change set");
+  IncomingChangeSet head;
+  head.pre = {Txid(header.min_txid.value() - 1), Checksum(header.pre_apply_checksum)};
+  head.post = {header.max_txid, Checksum(image.trailer.post_apply_checksum)};
+  head.page_size = header.page_size;
+  head.commit = header.commit;
+  head.length = commit.size();
+  return head;
+}
+
+class MountWriter final : public ForwardedWriter {
+ public:
+  MountWriter(const ForwardedWriterParts& parts, std::string name) : parts_(parts), name_(std::move(name)) {}
+  ~MountWriter() override { close(); }
+
+  Result<Pos> lock(MonotonicTime deadline) override;
+  void unlock() override;
+  Result<Pos> commit(const CommitImage& image, const std::optional<NewDatabase>& creation) override;
+  bool checkpoint() override;
+  void checkpoint_if_due() override;
+  void end() override EXCLUDES(publish_mutex_);
+
+ private:
+  Result<void> open_locked(MonotonicTime deadline);
+  Result<void> add_wal();
+  Result<void> relock(MonotonicTime deadline);
+  Result<void> join_wal();
+  void close();
+  Result<Pos> create(const CommitImage& image, const NewDatabase& creation) EXCLUDES(publish_mutex_);
+  Result<void> publish(const CommitImage& image, const IncomingChangeSet& head) EXCLUDES(publish_mutex_);
+  Error ended() const { return make_error(Errc::stale_epoch, name_ + ": the primary has stopped writes"); }
+
+  const ForwardedWriterParts parts_;
+  const std::string name_;
+  std::shared_ptr<Database> database_;
+  std::unique_ptr<LiveFiles> files_;
+  std::unique_ptr<LiveIndex> index_;
+  std::unique_ptr<WalWriter> writer_;  ///< exists while the write locks are held
+  apply::BackfillBuffers buffers_;
+  Bytes scratch_;
+  Mutex publish_mutex_;
+  bool ended_ GUARDED_BY(publish_mutex_) = false;
+};
+
+Result<Pos> MountWriter::lock(MonotonicTime deadline) {
+  if (files_ != nullptr && files_->is_fenced()) close();
+  if (writer_ != nullptr) return database_->pos();
+  // Capture first: it reverts a refused commit only while no writer holds the lock.
+  const Result<void> captured = parts_.capture(name_);
+  if (captured.has_error() && captured.error().code != Errc::not_found) return captured.error();
+  database_ = parts_.store.find(name_);
+  if (database_ == nullptr || database_->deleted()) {
+    close();
+    return Pos{};
+  }
+  Result<void> locked = files_ != nullptr ? relock(deadline) : open_locked(deadline);
+  if (locked.has_value()) locked = parts_.capture(name_);
+  if (locked.has_value() && database_->is_tentative(database_->pos().txid))
+    locked = make_error(Errc::busy, name_ + ": a refused commit has not been reverted yet");
+  if (locked.has_value()) return database_->pos();
+  close();
+  return locked.error();
+}
+
+Result<void> MountWriter::open_locked(MonotonicTime deadline) {
+  RoleChangeLocks all(parts_.store, parts_.access);
+  TRY(all.hold(name_, deadline));
+  TRY_ASSIGN(const auto held, all.take(name_));
+  if (held == nullptr) return make_error(Errc::busy, name_ + " is being deleted");
+  files_ = std::move(held->files);
+  files_->end_with_process();
+  if (held->lock == LockedFiles::Lock::reserved) TRY(files_->lock_exclusive(ms_until(deadline, kLockWaitMs)));
+  if (held->lock == LockedFiles::Lock::unindexed)  // its readers hold READ0 during a transaction
+    TRY(files_->lock(ShmLock::read0, 1, ms_until(deadline, kLockWaitMs)));
+  TRY(parts_.capture(name_));
+  TRY(files_->write_as_client());
+  if (held->lock != LockedFiles::Lock::live) return add_wal();
+  TRY_ASSIGN(index_, LiveIndex::create(*files_, parts_.wal_index_process));
+  return join_wal();
+}
+
+// Gives the database a WAL (decision 0001), so that forwarded commits do not block readers.
+Result<void> MountWriter::add_wal() {
+  TRY(merge_file_set_through_mount(parts_.store, parts_.access, name_));
+  TRY(parts_.capture(name_));
+  TRY(files_->open_wal(database_->page_size(), kLockWaitMs));
+  TRY_ASSIGN(index_, LiveIndex::create(*files_, parts_.wal_index_process));
+  TRY_ASSIGN(writer_, WalWriter::attach(*files_, *index_, database_->page_size(), database_->page_count(),
+                                        database_->pos(), kWriterOptions));
+  if (writer_->adopted_frames())
+    return make_error(Errc::busy, name_ + ": a process has just left its WAL behind");
+  files_->unlock(ShmLock::read0, 1);
+  return files_->downgrade();
+}
+
+Result<void> MountWriter::relock(MonotonicTime deadline) {
+  TRY(files_->lock(ShmLock::write, 1, ms_until(deadline, kLockWaitMs)));
+  TRY(files_->lock(ShmLock::checkpoint, 1, ms_until(deadline, kLockWaitMs)));
+  return join_wal();
+}
+
+// Continues from the state that local clients have left. The write locks are held.
+Result<void> MountWriter::join_wal() {
+  TRY_ASSIGN(const std::uint64_t size, file_size(files_->wal(), files_->wal_name()));
+  if (size < sqlite::kWalHeaderSize)
+    TRY(files_->write_wal(0, apply::make_idle_wal_header(database_->page_size()).bytes));
+  TRY(index_->reserve(1));
+  sqlite::WalIndexHeader found;
+  TRY(index_->read_header(found));
+  if (found.mx_frame != 0) {
+    TRY_ASSIGN(writer_, WalWriter::resume(*files_, *index_, kWriterOptions));
+    writer_->cancel();
+    return {};
+  }
+  // Readers of an empty WAL do not store the page count in the wal-index.
+  TRY(parts_.capture(name_));
+  TRY_ASSIGN(writer_, WalWriter::attach(*files_, *index_, database_->page_size(), database_->page_count(),
+                                        database_->pos(), kWriterOptions));
+  return {};
+}
+
+void MountWriter::unlock() {
+  if (writer_ == nullptr) return;
+  writer_.reset();
+  files_->unlock(ShmLock::write, 2);
+}
+
+void MountWriter::close() {
+  writer_.reset();
+  index_.reset();
+  files_.reset();
+}
+
+void MountWriter::end() {
+  MutexLock lock(publish_mutex_);
+  ended_ = true;
+}
+
+Result<Pos> MountWriter::commit(const CommitImage& image, const std::optional<NewDatabase>& creation) {
+  // The locks are held already, unless a client has replaced the database.
+  TRY_ASSIGN(const Pos pos, lock(deadline_in(std::chrono::milliseconds(kLockWaitMs))));
+  const bool exists = writer_ != nullptr;
+  if (creation)
+    return exists ? make_error(Errc::exists, name_ + " exists already") : create(image, *creation);
+  if (!exists) return make_error(Errc::not_found, name_ + " has been deleted");
+  TRY_ASSIGN(const IncomingChangeSet head, head_of(image));
+  if (head.pre != pos) {
+    return make_error(Errc::position, fmt::format("{}: the change set follows {}, the database is at {}",
+                                                  name_, head.pre, pos));
+  }
+  if (head.page_size != database_->page_size())
+    return make_error(Errc::corrupt, name_ + ": the change set has another page size");
+  TRY(publish(image, head));
+  TRY(parts_.capture(name_));
+  if (database_->pos() == head.post) return head.post;
+  return make_error(Errc::position, name_ + " was replaced during the commit");
+}
+
+Result<Pos> MountWriter::create(const CommitImage& image, const NewDatabase& creation) {
+  {
+    MutexLock lock(publish_mutex_);
+    if (ended_) return ended();
+  }
+  TRY(write_first_commit(parts_.access, name_, image, creation));  // Capture::refuse_commits() can stop it
+  TRY(parts_.capture(name_));
+  const auto database = parts_.store.find(name_);
+  if (database == nullptr || database->deleted())
+    return make_error(Errc::unsupported, name_ + " is not replicated; see `sluice status` on the primary");
+  // The replica keeps the token. If the locks are busy, its next commit tries again.
+  const Result<Pos> locked = lock(deadline_in(std::chrono::seconds(1)));
+  return locked.has_value() ? *locked : database->pos();
+}
+
+Result<void> MountWriter::publish(const CommitImage& image, const IncomingChangeSet& head) {
+  TRY(writer_->begin(false));
+  TRY(writer_->try_restart());
+  std::vector<Database::PageSum> sums;
+  TRY(ltx::decode(image.source(), head.length, [&](Pgno pgno, ByteView page) -> Result<void> {
+    sums.push_back({pgno, ltx::page_checksum(pgno, page)});
+    return writer_->add(pgno, page);
+  }));
+  if (sums.empty()) return make_error(Errc::corrupt, "the change set has no pages");
+  TRY(writer_->reserve());
+  {
+    MutexLock lock(database_->commit_mutex());
+    TRY(apply::check_post(*database_, head, sums, scratch_));
+  }
+  MutexLock lock(publish_mutex_);
+  if (ended_) return ended();
+  TRY(writer_->seal(head.commit));  // the mount delays this write until the quorum has the commit
+  return writer_->publish(head.post, head.commit);
+}
+
+void MountWriter::checkpoint_if_due() {
+  if (writer_ != nullptr && writer_->view().header.mx_frame >= kCheckpointFrames) checkpoint();
+}
+
+bool MountWriter::checkpoint() {
+  if (writer_ == nullptr) return true;
+  const auto logged = [this](Pgno pgno) {
+    MutexLock lock(database_->commit_mutex());
+    return database_->checksums().get(pgno);
+  };
+  const auto captured = [this] { return parts_.capture(name_); };  // makes the WAL durable
+  const auto result = apply::backfill(*files_, *index_, *writer_, buffers_, captured, logged);
+  if (result.has_error()) LOG_WARN("{}: checkpoint: {}", name_, result.error().message);
+  return result.has_value() && result->complete;
+}
+
+}  // namespace
+
+std::unique_ptr<ForwardedWriter> make_forwarded_writer(const ForwardedWriterParts& parts, std::string name) {
+  return std::make_unique<MountWriter>(parts, std::move(name));
+}
+
+}  // namespace sluice::storage

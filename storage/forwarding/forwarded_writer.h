@@ -1,0 +1,56 @@
+// Commits the transactions of replicas' clients on the primary (decision 0023).
+//
+// It acts as an ordinary SQLite connection: it takes the write locks, appends to the WAL and runs
+// checkpoints, all through the mount. Capture, quorums and crash recovery therefore need no special case.
+#pragma once
+
+#include <functional>
+#include <memory>
+#include <optional>
+#include <string>
+
+#include "base/clock.h"
+#include "storage/forwarding/commit_image.h"
+#include "storage/role/role_change_locks.h"
+#include "storage/wal/backfill.h"
+
+namespace sluice::storage {
+
+/// The writer of one database. The caller serializes all calls except end(). The destructor releases the
+/// locks.
+class ForwardedWriter {
+ public:
+  virtual ~ForwardedWriter() = default;
+
+  /// Takes the write locks and returns the position, or Pos{} if the database does not exist. Waits for write
+  /// transactions to end and, in rollback mode, for readers too. Errc::busy or Errc::deadline on timeout.
+  virtual Result<Pos> lock(MonotonicTime deadline) = 0;
+  /// Releases the write locks, and keeps the files open.
+  virtual void unlock() = 0;
+  /// Commits a change set, or creates the database. Returns the new position once the commit is durable, on a
+  /// quorum if `sync` requires one. After an error the commit may or may not exist, and the writer must be
+  /// destroyed.
+  virtual Result<Pos> commit(const CommitImage& image, const std::optional<NewDatabase>& creation) = 0;
+  /// Backfills the WAL as far as readers allow. True if the database file is complete. Needs the locks.
+  virtual bool checkpoint() = 0;
+  /// The same, if the WAL has grown enough. The primary may have no local writer that would do it.
+  virtual void checkpoint_if_due() = 0;
+  /// Refuses further commits. Waits only for one that is past its point of no return.
+  virtual void end() = 0;
+};
+
+namespace apply {
+class WalIndexProcess;
+}
+
+struct ForwardedWriterParts {
+  Store& store;
+  MountAccess& access;
+  apply::WalIndexProcess* wal_index_process;  ///< nullptr with passthrough
+  /// Durably captures all commits. Errc::not_found if capture does not know the database.
+  std::function<Result<void>(const std::string& name)> capture;
+};
+
+std::unique_ptr<ForwardedWriter> make_forwarded_writer(const ForwardedWriterParts& parts, std::string name);
+
+}  // namespace sluice::storage
