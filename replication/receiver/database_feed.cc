@@ -94,6 +94,24 @@ void DatabaseFeed::request_sync() {
   context_.gate.leave();
 }
 
+void DatabaseFeed::refresh() {
+  bool awaited = false;
+  {
+    MutexLock lock(mutex_);
+    if (!shared_) return;
+    const Pos logged = shared_->logged();
+    if (logged.txid > status_.logged.txid) {
+      status_.unsynced = progressed_ = true;
+      failing_since_.reset();
+    }
+    status_.logged = logged;
+    status_.applied = shared_->applied().txid;
+    awaited = awaited_;
+  }
+  if (awaited) request_sync();
+  notify();
+}
+
 DatabaseFeed::Status DatabaseFeed::status() {
   MutexLock lock(mutex_);
   notified_ = false;

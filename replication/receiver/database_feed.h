@@ -65,6 +65,8 @@ class DatabaseFeed : public std::enable_shared_from_this<DatabaseFeed> {
   std::uint64_t push(Message message, ByteView payload, bool payload_intact) EXCLUDES(mutex_);
   /// Starts a sync of the applied changes. It runs concurrently with the queue.
   void request_sync() EXCLUDES(mutex_);
+  /// Reads the database's positions again. Write forwarding logs and applies a change set at different times.
+  void refresh() EXCLUDES(mutex_);
   /// Also re-arms FeedContext::status_changed.
   Status status() EXCLUDES(mutex_);
   /// Progress of the current resynchronisation; Phase::none if there is none.

@@ -53,6 +53,7 @@ class SubscriberImpl final : public Subscriber, public UpstreamSession::Owner {
   SubscriberStatus status() const override EXCLUDES(mutex_);
   Upstream upstream() const override EXCLUDES(mutex_);
   void request_resync(const std::string& name, const std::string& reason) override;
+  void refresh(const std::string& name) override EXCLUDES(mutex_);
   Result<void> force_follow() override EXCLUDES(mutex_);
   void stop() override EXCLUDES(mutex_);
 
@@ -363,6 +364,12 @@ void SubscriberImpl::request_resync(const std::string& name, const std::string& 
     wanted_[name] = reason;
     if (session_) session_->resync_if_wanted(name);
   });
+}
+
+void SubscriberImpl::refresh(const std::string& name) {
+  MutexLock lock(mutex_);
+  const auto it = feeds_.find(name);
+  if (!stopped_ && it != feeds_.end()) it->second->refresh();
 }
 
 std::optional<std::string> SubscriberImpl::wanted_resync(const std::string& name) {

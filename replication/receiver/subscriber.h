@@ -14,6 +14,7 @@
 #include "net/credentials.h"
 #include "replication/chain.h"
 #include "replication/database_filter.h"
+#include "replication/forwarding/forwarding_peer.h"
 #include "replication/resync_progress.h"
 #include "storage/replica/replica.h"
 #include "storage/store.h"
@@ -29,6 +30,8 @@ struct SubscriberOptions {
   DatabaseFilter databases{};
   /// Called on the subscriber's thread when this node reaches a watermark. Optional; must not block.
   std::function<void(Watermark)> on_watermark{};
+  /// Optional. Is connected while the upstream node streams, and outlives the subscriber.
+  ForwardingHandler* forwarding = nullptr;
   /// Set only for pull_databases(): the epoch that this node is about to begin.
   std::optional<Epoch> pull_for{};
   int connect_timeout_ms = 3000;
@@ -75,6 +78,8 @@ class Subscriber {
   /// Requests a page-by-page comparison with the primary, now or on the next connection. This repairs pages
   /// that storage::ReplicaDatabase has marked as damaged.
   virtual void request_resync(const std::string& name, const std::string& reason) = 0;
+  /// Acknowledges a position that the database has reached outside the stream's order. Does not block.
+  virtual void refresh(const std::string& name) = 0;
   /// Reconnects once without the history check, so that the upstream data replaces this node's. Returns
   /// before the attempt; see status().refusal. Blocks on disk. Errc::invalid_argument if this node does not
   /// refuse its upstream node.

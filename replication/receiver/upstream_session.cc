@@ -127,6 +127,7 @@ void UpstreamSession::handle_welcome(const Welcome& welcome) {
                   make_error(Errc::protocol, "the primary's window size is out of range"));
   }
   welcomed_ = true;
+  version_ = welcome.version;
   window_bytes_ = welcome.window_bytes;
   owner_.session_welcomed(welcome);
   if (adopted_) adopted(origin_, true);
@@ -190,15 +191,23 @@ void UpstreamSession::handle_streaming(Frame& frame) {
     unknown->origin = origin_;
     return options_.pull_for ? owner_.session_database_missing(unknown->name) : handle_unknown(*unknown);
   }
-  if (std::holds_alternative<Ready>(message)) {
-    ready_ = true;
-    if (unsynced_ == 0 && !std::exchange(synced_, true)) owner_.session_synced();
-    return adopt_if_due();
-  }
+  if (std::holds_alternative<Ready>(message)) return handle_ready();
+  if (peer_ != nullptr && is_forwarding_frame(message))
+    return options_.forwarding->received(peer_, message, frame.payload);
   if (content_cost(message, 0) != 0) return handle_content(frame);
   refuse(
       WireError::protocol,
       make_error(Errc::protocol, fmt::format("the primary sent an unexpected {} frame", kind_name(message))));
+}
+
+void UpstreamSession::handle_ready() {
+  ready_ = true;
+  if (options_.forwarding != nullptr && peer_ == nullptr && version_ >= kForwardingVersion) {
+    peer_ = std::make_shared<ConnectionPeer>(loop_, connection_, options_.primary_url, origin_.primary_epoch);
+    options_.forwarding->connected(peer_);
+  }
+  if (unsynced_ == 0 && !std::exchange(synced_, true)) owner_.session_synced();
+  adopt_if_due();
 }
 
 // I13: the connection pauses, so that later content meets the new directories and permissions.
@@ -540,6 +549,10 @@ void UpstreamSession::close(const std::string& reason) {
 // Drops queued frames and aborts partial transfers. The next connection resumes from the logged position.
 void UpstreamSession::finish() {
   ended_ = true;
+  if (peer_ != nullptr) {
+    peer_->close();
+    options_.forwarding->disconnected(std::exchange(peer_, nullptr));
+  }
   heartbeat_timer_.cancel();
   sync_timer_.cancel();
   for (DatabaseFeed* const feed : sync_due_) feed->request_sync();

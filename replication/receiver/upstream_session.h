@@ -10,6 +10,7 @@
 #include <unordered_set>
 
 #include "net/stream.h"
+#include "replication/forwarding/connection_peer.h"
 #include "replication/receiver/database_feed.h"
 #include "replication/receiver/manifest_feed.h"
 #include "replication/receiver/subscriber.h"
@@ -95,6 +96,7 @@ class UpstreamSession : public Connection::Handler {
   void handle_welcome(const Welcome& welcome);
   void handle_streaming(Frame& frame);
   void handle_start(const DatabaseStart& start);
+  void handle_ready();
   void handle_unknown(const DatabaseUnknown& unknown);
   void handle_content(Frame& frame);
   void handle_manifest(const ManifestPart& part, ByteView payload);
@@ -125,6 +127,8 @@ class UpstreamSession : public Connection::Handler {
   Owner& owner_;
   const SubscriberOptions& options_;
   std::shared_ptr<Connection> connection_;
+  std::shared_ptr<ConnectionPeer> peer_;  // while writes can be forwarded
+  std::uint32_t version_ = 0;
   bool ended_ = false;
   bool welcomed_ = false;
   bool ready_ = false;

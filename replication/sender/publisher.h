@@ -15,6 +15,7 @@
 #include "net/stream.h"
 #include "replication/chain.h"
 #include "replication/database_filter.h"
+#include "replication/forwarding/forwarding_peer.h"
 #include "replication/resync_progress.h"
 #include "replication/sender/quorum.h"
 #include "storage/store.h"
@@ -55,7 +56,8 @@ struct PublisherOptions {
   int peer_timeout_ms = 5000;     ///< disconnect a peer that is silent for this long
   int stall_timeout_ms = 30'000;  ///< limit for a blocked socket or an unacknowledged snapshot
   Quorum* quorum = nullptr;       ///< primary only: receives acknowledgements; must outlive the publisher
-  int stop_wait_ms = 3000;        ///< how long stop() waits for final acknowledgements
+  ForwardingHandler* forwarding = nullptr;  ///< primary only; must outlive the publisher
+  int stop_wait_ms = 3000;                  ///< how long stop() waits for final acknowledgements
 };
 
 struct ReplicaDatabaseStatus {

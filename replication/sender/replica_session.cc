@@ -111,6 +111,7 @@ void ReplicaSession::on_frame(Frame& frame) {
       return early_requests_.push_back(std::move(*request));
   } else if (phase_ == Phase::streaming) {
     if (auto* ack = std::get_if<Ack>(&message)) return handle_ack(*ack);
+    if (is_forwarding_frame(message)) return handle_forwarding(frame);
     if (auto* summary = std::get_if<Summary>(&message))
       return sender_->summary_arrived(*summary, frame.payload);
     if (auto* sums = std::get_if<PageSums>(&message)) return sender_->page_sums_arrived(*sums, frame.payload);
@@ -391,6 +392,42 @@ void ReplicaSession::handle_ack(const Ack& ack) {
     context_.options.quorum->record(node_id_, *name, sender_->held(*name));
 }
 
+void ReplicaSession::handle_forwarding(const Frame& frame) {
+  const auto* token = std::get_if<TokenFrame>(&frame.message);
+  if (token != nullptr && token->step == TokenFrame::Step::request) {
+    if (const auto reason = why_read_only(token->name))
+      return connection_->send(
+          TokenFrame{TokenFrame::Step::refused, token->name, token->serial, {}, *reason});
+  }
+  if (const auto* request = std::get_if<NameRequest>(&frame.message)) {
+    // A directory may contain databases that a partial replica does not see.
+    if (why_read_only(request->path) || !is_member())
+      return connection_->send(NameReply{request->serial, EROFS});
+  }
+  ForwardingHandler* const handler = context_.options.forwarding;
+  if (handler == nullptr) return;
+  if (peer_ == nullptr)
+    peer_ = std::make_shared<ConnectionPeer>(context_.loop, connection_, hello_.hostname, epoch());
+  handler->received(peer_, frame.message, frame.payload);
+}
+
+// I16
+std::optional<std::string> ReplicaSession::why_read_only(const std::string& name) const {
+  if (!rights_.may_be_member)
+    return "this node's credential has the role replica; writing needs the role member";
+  if (context_.options.forwarding == nullptr || pull_)
+    return context_.options.hostname + " is a replica; only nodes that connect to the primary can write";
+  if (const auto valid = storage::check_database_name(name); valid.has_error()) return valid.error().message;
+  if (!hello_.databases.matches(name)) return "this node's --databases does not select it";
+  return std::nullopt;
+}
+
+void ReplicaSession::end_forwarding() {
+  if (peer_ == nullptr) return;
+  peer_->close();
+  context_.options.forwarding->disconnected(std::exchange(peer_, nullptr));
+}
+
 /// I4: a deposed primary learns of the later epoch from any replica that has promised it.
 void ReplicaSession::note_promise(Epoch promised) {
   if (pull_ || !is_member() || promised <= epoch()) return;
@@ -522,6 +559,7 @@ void ReplicaSession::refuse(WireError code, const std::string& text) {
   phase_ = Phase::closed;
   heartbeat_timer_.cancel();
   sender_->cancel();
+  end_forwarding();
   owner_.session_ended(*this);
 }
 
@@ -530,6 +568,7 @@ void ReplicaSession::end() {
   phase_ = Phase::closed;
   heartbeat_timer_.cancel();
   sender_->cancel();
+  end_forwarding();
   connection_->close();
   owner_.session_ended(*this);
 }
@@ -541,6 +580,7 @@ void ReplicaSession::close(const std::string& reason) {
   phase_ = Phase::closed;
   heartbeat_timer_.cancel();
   sender_->cancel();
+  end_forwarding();
   connection_->send(Goodbye{reason});
   connection_->close();
 }

@@ -10,6 +10,7 @@
 
 #include "base/mutex.h"
 #include "net/stream.h"
+#include "replication/forwarding/connection_peer.h"
 #include "replication/sender/stream_sender.h"
 
 namespace sluice::replication {
@@ -87,6 +88,9 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
   Epoch epoch() const;
   Result<void> check_cycle(const Upstream& upstream, NodeId replica) const;
   void handle_ack(const Ack& ack);
+  void handle_forwarding(const Frame& frame);
+  std::optional<std::string> why_read_only(const std::string& name) const;
+  void end_forwarding();
   void handle_heartbeat(const Heartbeat& heartbeat);
   void note_promise(Epoch promised);
   Epoch adopted_here() const;
@@ -105,6 +109,7 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
   Phase phase_ = Phase::hello;
   std::shared_ptr<Connection> connection_;
   std::shared_ptr<StreamSender> sender_;
+  std::shared_ptr<ConnectionPeer> peer_;  // from the replica's first forwarded write
   Timer heartbeat_timer_;
   MonotonicTime started_;
   bool draining_ = false;

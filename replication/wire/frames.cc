@@ -78,6 +78,43 @@ void put(const WatermarkFrame& m, stream::Frame& f) {
     e->set_txid(txid.value());
   }
 }
+void put(const TokenFrame& m, stream::Frame& f) {
+  auto* out = f.mutable_token();
+  out->set_step(static_cast<stream::Token::Step>(m.step));
+  out->set_name(m.name);
+  out->set_serial(m.serial);
+  if (m.pos) to_wire(*m.pos, out->mutable_pos());
+  out->set_reason(m.reason.substr(0, kMaxText));
+}
+void put(const CommitFrame& m, stream::Frame& f) {
+  auto* out = f.mutable_commit();
+  out->set_name(m.name);
+  out->set_serial(m.serial);
+  out->set_last(m.last);
+  if (!m.creation) return;
+  out->mutable_creation()->set_page_size(m.creation->page_size);
+  out->mutable_creation()->set_uid(m.creation->uid);
+  out->mutable_creation()->set_gid(m.creation->gid);
+  out->mutable_creation()->set_mode(m.creation->mode);
+}
+void put(const NameRequest& m, stream::Frame& f) {
+  auto* out = f.mutable_name_request();
+  out->set_serial(m.serial);
+  out->set_operation(static_cast<stream::NameRequest::Operation>(m.operation));
+  out->set_path(m.path);
+  out->set_new_path(m.new_path);
+  out->set_no_replace(m.no_replace);
+  out->set_uid(m.uid);
+  out->set_gid(m.gid);
+  out->set_mode(m.mode);
+}
+void put(const NameReply& m, stream::Frame& f) {
+  auto* out = f.mutable_name_reply();
+  out->set_serial(m.serial);
+  out->set_error(static_cast<std::uint32_t>(m.error));
+  out->set_manifest(m.manifest);
+  out->set_txid(m.txid.value());
+}
 void put(const Welcome& m, stream::Frame& f) {
   auto* out = f.mutable_welcome();
   out->set_version(m.version);
@@ -273,6 +310,37 @@ Result<Message> decode_watermark(const stream::Watermark& m) {
   return Message(std::move(out));
 }
 
+Result<Message> decode_token(const stream::Token& m) {
+  if (!stream::Token::Step_IsValid(m.step())) return bad("an unknown step of the write token");
+  TRY(check_name(m.name()));
+  TRY(check_text(m.reason(), "a reason"));
+  return Message(TokenFrame{static_cast<TokenFrame::Step>(m.step()), m.name(), m.serial(), from_wire(m.pos()),
+                            m.reason()});
+}
+
+Result<Message> decode_commit(const stream::Commit& m) {
+  TRY(check_name(m.name()));
+  CommitFrame out{m.name(), m.serial(), m.last()};
+  const auto& creation = m.creation();
+  if (m.has_creation())
+    out.creation = {creation.page_size(), creation.uid(), creation.gid(), creation.mode()};
+  return Message(std::move(out));
+}
+
+Result<Message> decode_name_request(const stream::NameRequest& m) {
+  if (!stream::NameRequest::Operation_IsValid(m.operation())) return bad("an unknown change of a name");
+  TRY(check_text(m.path(), "a path"));
+  TRY(check_text(m.new_path(), "a path"));
+  return Message(NameRequest{m.serial(), static_cast<NameRequest::Operation>(m.operation()), m.path(),
+                             m.new_path(), m.no_replace(), m.uid(), m.gid(), m.mode()});
+}
+
+Result<Message> decode_name_reply(const stream::NameReply& m) {
+  constexpr std::uint32_t kMaxErrno = 511;  // FUSE rejects larger ones
+  if (m.error() > kMaxErrno) return bad("an invalid error number");
+  return Message(NameReply{m.serial(), static_cast<int>(m.error()), Txid(m.txid()), m.manifest()});
+}
+
 Result<Message> decode_change_set(const stream::ChangeSet& m, bool whole, std::size_t payload) {
   TRY(check_id(m.id()));
   ChangeSet out{m.id(),        whole,      Epoch(m.epoch()), from_wire(m.pre()), from_wire(m.post()),
@@ -408,6 +476,14 @@ Result<Message> decode_general(const stream::Frame& f) {
                            Epoch(m.promised()), Epoch(m.adopted()), m.url(), m.pull(), history,
                            m.can_renew_id(), databases});
     }
+    case stream::Frame::kToken:
+      return decode_token(f.token());
+    case stream::Frame::kCommit:
+      return decode_commit(f.commit());
+    case stream::Frame::kNameRequest:
+      return decode_name_request(f.name_request());
+    case stream::Frame::kNameReply:
+      return decode_name_reply(f.name_reply());
     case stream::Frame::kWatermark:
       return decode_watermark(f.watermark());
     case stream::Frame::kPositions:
@@ -518,11 +594,11 @@ Result<Message> decode(const stream::Frame& f) {
 
 std::string kind_name(const Message& message) {
   static constexpr const char* kNames[] = {
-      "Unknown",         "Hello",          "Positions",       "Welcome",      "DatabaseStart",
-      "DatabaseUnknown", "ChangeSet",      "ChangeSetData",   "ChangeSetEnd", "SnapshotBegin",
-      "SnapshotPages",   "SnapshotEnd",    "SnapshotAbort",   "Ready",        "Ack",
-      "ResyncRequest",   "SummaryRequest", "PageSumsRequest", "Summary",      "PageSums",
-      "Heartbeat",       "Error",          "Goodbye",         "ManifestPart", "Watermark"};
+      "Unknown",       "Hello",         "Positions",    "Welcome",       "DatabaseStart",  "DatabaseUnknown",
+      "ChangeSet",     "ChangeSetData", "ChangeSetEnd", "SnapshotBegin", "SnapshotPages",  "SnapshotEnd",
+      "SnapshotAbort", "Ready",         "Ack",          "ResyncRequest", "SummaryRequest", "PageSumsRequest",
+      "Summary",       "PageSums",      "Heartbeat",    "Error",         "Goodbye",        "ManifestPart",
+      "Watermark",     "Token",         "Commit",       "NameRequest",   "NameReply"};
   static_assert(std::size(kNames) == std::variant_size_v<Message>);
   return kNames[message.index()];
 }

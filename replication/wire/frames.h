@@ -15,16 +15,18 @@
 #include "base/watermark.h"
 #include "replication/chain.h"
 #include "replication/database_filter.h"
+#include "storage/forwarding/commit_image.h"
 #include "storage/ids.h"
 #include "storage/timeline_store.h"
 
 namespace sluice::replication {
 
 inline constexpr std::uint32_t kMinVersion = 1;
-inline constexpr std::uint32_t kMaxVersion = 3;
+inline constexpr std::uint32_t kMaxVersion = 4;
 inline constexpr std::uint32_t kSummaryVersion = 2;  ///< first version with SummaryRequest
 
-inline constexpr std::uint32_t kPullVersion = 3;  ///< first version with Hello::pull
+inline constexpr std::uint32_t kPullVersion = 3;        ///< first version with Hello::pull
+inline constexpr std::uint32_t kForwardingVersion = 4;  ///< first version with TokenFrame
 
 inline constexpr std::size_t kFrameHeader = 8;       ///< u32 message length, u32 CRC-32C of the message
 inline constexpr std::size_t kMaxMessage = 1 << 20;  ///< bytes of a frame's message
@@ -197,6 +199,38 @@ struct WatermarkFrame {
   std::vector<std::pair<std::string, Txid>> databases{};
   bool last = false;
 };
+struct TokenFrame {
+  enum class Step { request, grant, recall, revoke, release, received, committed, refused };
+  Step step{};
+  std::string name;
+  std::uint64_t serial = 0;
+  std::optional<Pos> pos{};  ///< absent in a grant to the primary's own clients, which never lag
+  std::string reason{};
+};
+/// Payload: the next piece of a storage::CommitImage.
+struct CommitFrame {
+  std::string name;
+  std::uint64_t serial = 0;
+  bool last = false;
+  std::optional<storage::NewDatabase> creation{};
+};
+struct NameRequest {
+  enum class Operation { mkdir, rmdir, unlink, rename };
+  std::uint64_t serial = 0;
+  Operation operation{};
+  std::string path;
+  std::string new_path{};
+  bool no_replace = false;
+  std::uint32_t uid = 0;
+  std::uint32_t gid = 0;
+  std::uint32_t mode = 0;
+};
+struct NameReply {
+  std::uint64_t serial = 0;
+  int error = 0;
+  Txid txid{};
+  std::uint64_t manifest = 0;
+};
 enum class WireError {
   internal,
   protocol,
@@ -219,10 +253,11 @@ struct Goodbye {
 /// A kind this version does not know: skipped (proto/README.md, rule 3).
 struct Unknown {};
 
-using Message = std::variant<Unknown, Hello, Positions, Welcome, DatabaseStart, DatabaseUnknown, ChangeSet,
-                             ChangeSetData, ChangeSetEnd, SnapshotBegin, SnapshotPages, SnapshotDone,
-                             SnapshotAbort, Ready, Ack, ResyncRequest, SummaryRequest, PageSumsRequest,
-                             Summary, PageSums, Heartbeat, ErrorFrame, Goodbye, ManifestPart, WatermarkFrame>;
+using Message =
+    std::variant<Unknown, Hello, Positions, Welcome, DatabaseStart, DatabaseUnknown, ChangeSet, ChangeSetData,
+                 ChangeSetEnd, SnapshotBegin, SnapshotPages, SnapshotDone, SnapshotAbort, Ready, Ack,
+                 ResyncRequest, SummaryRequest, PageSumsRequest, Summary, PageSums, Heartbeat, ErrorFrame,
+                 Goodbye, ManifestPart, WatermarkFrame, TokenFrame, CommitFrame, NameRequest, NameReply>;
 
 struct Frame {
   Message message;

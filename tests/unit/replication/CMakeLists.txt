@@ -6,3 +6,4 @@ sluice_test(test_replication
   LIBS sluice_replication FULL "StreamSpeed.*")
 sluice_test(test_epochs SOURCES epoch_test.cc fake_replica.cc test_primary.cc LIBS sluice_replication)
 sluice_test(quorum_test SOURCES quorum_test.cc LIBS sluice_replication)
+sluice_test(token_test SOURCES token_test.cc LIBS sluice_replication sluice_test_support)

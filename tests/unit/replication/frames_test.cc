@@ -139,6 +139,10 @@ TEST(Frames, EveryKindRoundTrips) {
       ErrorFrame{WireError::stale_epoch, "text"},
       Goodbye{"bye"},
       ManifestPart{true},
+      TokenFrame{TokenFrame::Step::refused, "a.db", 1, Pos{Txid(2), Checksum(3)}, "why"},
+      CommitFrame{"a.db", 1, true, storage::NewDatabase{512, 2, 3, 0640}},
+      NameRequest{1, NameRequest::Operation::rename, "a", "b", true, 2, 3, 0750},
+      NameReply{1, EEXIST, Txid(2), 3},
   };
   for (const Message& message : all) {
     FrameReader reader;

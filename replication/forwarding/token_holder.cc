@@ -1,0 +1,301 @@
+#include "replication/forwarding/token_holder.h"
+
+#include <algorithm>
+
+namespace sluice::replication {
+namespace {
+
+using Step = TokenFrame::Step;
+
+int ceil_ms(Duration duration) {
+  return static_cast<int>(std::chrono::ceil<std::chrono::milliseconds>(duration).count());
+}
+
+Error other_client_writes(const std::string& name) {
+  return make_error(Errc::busy, name + ": another client of this node is writing");
+}
+
+}  // namespace
+
+TokenHolder::TokenHolder(TokenHolderOptions options)
+    : options_(std::move(options)), timer_(ceil_ms(options_.idle), [this](const std::string& name) {
+        MutexLock lock(mutex_);
+        release_when_due(name);
+      }) {}
+
+// ---- turns ----
+
+Result<Epoch> TokenHolder::begin_turn(const std::string& name) {
+  MutexLock lock(mutex_);
+  if (turns_.contains(name)) return other_client_writes(name);
+  const Pos snapshot = options_.position(name);
+  TRY_ASSIGN(const TokenPtr token, fetch(name, std::nullopt));
+  if (turns_.contains(name)) return other_client_writes(name);
+  start_turn(token, options_.position(name) != snapshot);
+  return primary_->epoch();
+}
+
+bool TokenHolder::try_begin_turn(const std::string& name) {
+  MutexLock lock(mutex_);
+  const auto it = tokens_.find(name);
+  if (it == tokens_.end() || turns_.contains(name) || !is_usable(*it->second)) return false;
+  start_turn(it->second, false);
+  return true;
+}
+
+// The default deadline counts from the request, so that only one of SQLite's many attempts waits. Its busy
+// timeout counts only the time between them.
+Result<TokenHolder::TokenPtr> TokenHolder::fetch(const std::string& name,
+                                                 std::optional<MonotonicTime> deadline) {
+  if (primary_ == nullptr) return make_error(Errc::unavailable, "this node is not connected to a primary");
+  TokenPtr& entry = tokens_[name];
+  if (entry == nullptr) {
+    entry = std::make_shared<Token>();
+    entry->name = name;
+    entry->serial = ++last_serial_;
+    entry->requested_at = monotonic_now();
+    primary_->send(TokenFrame{Step::request, name, entry->serial});
+  }
+  TokenPtr token = entry;
+  while (!is_usable(*token)) {
+    if (token->state == State::ended) return token->why_ended;
+    const MonotonicTime until = deadline.value_or(token->requested_at + options_.max_wait);
+    if (monotonic_now() >= until) {
+      return make_error(Errc::busy, token->state == State::requested
+                                        ? name + ": another node is writing or has halted it"
+                                        : name + ": this node has not caught up with the primary");
+    }
+    token->changed.wait_until(mutex_, until);
+  }
+  return token;
+}
+
+bool TokenHolder::is_usable(Token& token) {
+  if (token.state == State::catching_up && options_.position(token.name) == token.start)
+    token.state = State::held;
+  return token.state == State::held;
+}
+
+void TokenHolder::start_turn(const TokenPtr& token, bool outdated) {
+  if (!token->slice_ends) token->slice_ends = deadline_in(options_.slice);
+  turns_.emplace(token->name, Turn{token, outdated});
+}
+
+void TokenHolder::end_turn(const std::string& name) {
+  MutexLock lock(mutex_);
+  const auto turn = turns_.extract(name);
+  if (turn.empty()) return;
+  Token& token = *turn.mapped().token;
+  const MonotonicTime now = monotonic_now();
+  token.idle_at = now + options_.idle;
+  token.keep_until = now;
+  if (now < token.slice_ends) token.keep_until += options_.next_turn_wait;
+  if (turn.mapped().outdated) token.keep_until = now + options_.retry_wait;
+  release_when_due(name);
+}
+
+void TokenHolder::notify(const std::string& name) {
+  MutexLock lock(mutex_);
+  if (const auto it = tokens_.find(name); it != tokens_.end()) it->second->changed.notify_all();
+}
+
+// ---- commits ----
+
+Result<TokenHolder::TokenPtr> TokenHolder::token_of_turn(const std::string& name) const {
+  const auto it = turns_.find(name);
+  if (it == turns_.end()) return make_error(Errc::read_only, "this node no longer has the write token");
+  return it->second.token;
+}
+
+Result<void> TokenHolder::commit(const std::string& name, const storage::CommitImage& image,
+                                 const std::optional<storage::NewDatabase>& creation) {
+  const LatencyTimer timer(&commit_latency_);
+  TokenPtr token;
+  {
+    MutexLock lock(mutex_);
+    TRY_ASSIGN(token, token_of_turn(name));
+  }
+  const Result<void> sent = send_pieces(*token, image, creation);
+  MutexLock lock(mutex_);
+  if (sent.has_error()) {
+    release(*token, sent.error());
+    return sent;
+  }
+  TRY(wait_for(*token, image.size(), [&token] { return token->unanswered == 0; }));
+  if (creation && token->state != State::ended) {  // the database arrives through replication
+    token->state = State::catching_up;
+    token->start = token->committed;
+    token->requested_at = monotonic_now();
+    if (const auto turn = turns_.find(name); turn != turns_.end()) turn->second.outdated = true;
+  }
+  return {};
+}
+
+Result<void> TokenHolder::send_pieces(Token& token, const storage::CommitImage& image,
+                                      const std::optional<storage::NewDatabase>& creation) {
+  constexpr std::uint64_t kPieceBytes = 256 << 10;
+  const ltx::Source source = image.source();
+  Bytes piece;
+  for (std::uint64_t offset = 0; offset < image.size(); offset += piece.size()) {
+    piece.resize(std::min(kPieceBytes, image.size() - offset));
+    TRY(source(offset, piece));
+    MutexLock lock(mutex_);
+    TRY(wait_for(token, 0, [&token] { return token.unanswered < kCommitWindow; }));
+    if (token.state == State::ended) return token.why_ended;
+    ++token.unanswered;
+    primary_->send(CommitFrame{token.name, token.serial, offset + piece.size() == image.size(), creation},
+                   piece);
+  }
+  return {};
+}
+
+Result<void> TokenHolder::await(const std::string& name, std::uint64_t bytes, FunctionRef<bool()> done) {
+  MutexLock lock(mutex_);
+  TRY_ASSIGN(const TokenPtr token, token_of_turn(name));
+  return wait_for(*token, bytes, done);
+}
+
+Result<void> TokenHolder::wait_for(Token& token, std::uint64_t bytes, FunctionRef<bool()> done) {
+  constexpr std::uint64_t kSlowestBytesPerMs = 5'000;
+  const MonotonicTime deadline =
+      deadline_in(options_.commit_timeout + std::chrono::milliseconds(bytes / kSlowestBytesPerMs));
+  while (!done()) {
+    if (monotonic_now() >= deadline) release(token, make_error(Errc::deadline, "the commit took too long"));
+    if (token.state == State::ended) return token.why_ended;
+    token.changed.wait_until(mutex_, deadline);
+  }
+  return {};
+}
+
+// ---- pins ----
+
+Result<Epoch> TokenHolder::pin(const std::string& name, MonotonicTime deadline) {
+  MutexLock lock(mutex_);
+  TRY_ASSIGN(const TokenPtr token, fetch(name, deadline));
+  token->pinned = true;
+  return primary_->epoch();
+}
+
+bool TokenHolder::is_pinned(const std::string& name) const {
+  MutexLock lock(mutex_);
+  const auto it = tokens_.find(name);
+  return it != tokens_.end() && it->second->pinned;
+}
+
+void TokenHolder::unpin(const std::string& name) {
+  MutexLock lock(mutex_);
+  const auto it = tokens_.find(name);
+  if (it == tokens_.end() || !it->second->pinned) return;
+  it->second->pinned = false;
+  it->second->keep_until = it->second->idle_at = monotonic_now();
+  release_when_due(name);
+}
+
+void TokenHolder::remove_pin(Token& token) {
+  if (std::exchange(token.pinned, false) && options_.on_unpinned) options_.on_unpinned(token.name);
+}
+
+// ---- returning tokens ----
+
+void TokenHolder::release_when_due(const std::string& name) {
+  const auto it = tokens_.find(name);
+  if (it == tokens_.end()) return;
+  const TokenPtr token = it->second;
+  const auto turn = turns_.find(name);
+  const bool in_use = turn != turns_.end() && turn->second.token == token;
+  if (token->state == State::requested || token->pinned || in_use) return;
+  const Duration left = (token->recalled ? token->keep_until : token->idle_at) - monotonic_now();
+  if (left > Duration::zero()) return timer_.again(name, ceil_ms(left));
+  release(*token, make_error(Errc::busy, name + ": this node has not caught up with the primary"));
+}
+
+void TokenHolder::release_all() {
+  MutexLock lock(mutex_);
+  for (const auto& [name, token] : std::map(tokens_))
+    release(*token, make_error(Errc::unavailable, "the primary is changing, or this node is stopping"));
+}
+
+void TokenHolder::release(Token& token, Error why) {
+  if (token.state == State::ended) return;
+  primary_->send(TokenFrame{Step::release, token.name, token.serial});
+  end(token, std::move(why));
+}
+
+// The caller keeps `token` alive.
+void TokenHolder::end(Token& token, Error why) {
+  token.state = State::ended;
+  token.why_ended = std::move(why);
+  token.changed.notify_all();
+  remove_pin(token);
+  tokens_.erase(token.name);
+}
+
+std::vector<std::string> TokenHolder::held() const {
+  MutexLock lock(mutex_);
+  std::vector<std::string> names;
+  for (const auto& [name, token] : tokens_)
+    if (token->state != State::requested) names.push_back(name);
+  return names;
+}
+
+// ---- the connection ----
+
+void TokenHolder::connected(const PeerPtr& peer) {
+  MutexLock lock(mutex_);
+  primary_ = peer;
+}
+
+void TokenHolder::disconnected(const PeerPtr& peer) {
+  MutexLock lock(mutex_);
+  if (peer != primary_) return;
+  primary_ = nullptr;
+  for (const auto& [name, token] : std::map(tokens_))
+    end(*token, make_error(Errc::unavailable, "the connection to the primary has ended"));
+}
+
+void TokenHolder::received(const PeerPtr& /*peer*/, const Message& message, ByteView /*payload*/) {
+  const auto* frame = std::get_if<TokenFrame>(&message);
+  if (frame == nullptr) return;
+  MutexLock lock(mutex_);
+  const auto it = tokens_.find(frame->name);
+  if (it == tokens_.end() || it->second->serial != frame->serial) return;
+  const TokenPtr token = it->second;
+  handle(*token, *frame);
+  token->changed.notify_all();
+  release_when_due(frame->name);
+}
+
+void TokenHolder::handle(Token& token, const TokenFrame& frame) {
+  const MonotonicTime now = monotonic_now();
+  switch (frame.step) {
+    case Step::grant:
+      if (token.state != State::requested) return;
+      wait_latency_.observe(now - token.requested_at);
+      token.state = frame.pos ? State::catching_up : State::held;
+      token.start = frame.pos.value_or(Pos{});
+      token.keep_until = now + options_.retry_wait;
+      token.idle_at = now + options_.idle;
+      return;
+    case Step::revoke:
+      remove_pin(token);
+      token.keep_until = now;
+      token.slice_ends = now;
+      [[fallthrough]];
+    case Step::recall:
+      token.recalled = true;
+      return;
+    case Step::committed:
+      token.committed = frame.pos.value_or(Pos{});
+      [[fallthrough]];
+    case Step::received:
+      if (token.unanswered > 0) --token.unanswered;
+      return;
+    case Step::refused:
+      return end(token, make_error(Errc::read_only, "the primary refused: " + frame.reason));
+    case Step::request:
+    case Step::release:
+      return;
+  }
+}
+
+}  // namespace sluice::replication

@@ -1,0 +1,129 @@
+// A node's side of the write tokens: fetches them for its clients, and decides when to return them (decision
+// 0023). The primary has a TokenHolder too, so that its clients wait in the same queue as the replicas.
+#pragma once
+
+#include <functional>
+#include <map>
+#include <optional>
+#include <set>
+
+#include "base/function_ref.h"
+#include "base/latency_histogram.h"
+#include "base/mutex.h"
+#include "replication/forwarding/forwarding_peer.h"
+#include "storage/replica/idle_timer.h"
+
+namespace sluice::replication {
+
+struct TokenHolderOptions {
+  /// The position that clients see; Pos{} if the database does not exist. Called with a lock held, so it must
+  /// not block.
+  std::function<Pos(const std::string& name)> position;
+  /// Called when a pinned token is lost or revoked. Optional; same rules.
+  std::function<void(const std::string& name)> on_unpinned{};
+  /// A lock request waits no longer, because it stalls the readers of the same process.
+  Duration max_wait = std::chrono::milliseconds(500);
+  /// How long a recalled token waits for SQLite's next attempt. Its busy handler sleeps up to 100 ms.
+  Duration retry_wait = std::chrono::milliseconds(120);
+  /// For this long after the first turn, a recalled token waits `next_turn_wait` for a further transaction.
+  /// Passing the token on costs more than a commit.
+  Duration slice = std::chrono::milliseconds(10);
+  Duration next_turn_wait = std::chrono::milliseconds(1);
+  Duration idle = std::chrono::seconds(1);             ///< an unused token is returned after this time
+  Duration commit_timeout = std::chrono::seconds(30);  ///< for each reply; extended for large commits
+};
+
+/// A *turn* is the use of a token by one client. A token is never returned during a turn. Thread-safe.
+class TokenHolder final : public ForwardingHandler {
+ public:
+  explicit TokenHolder(TokenHolderOptions options);
+
+  /// Fetches the token, waits until this node has caught up, and begins a turn. Returns the primary's epoch.
+  /// Errc::busy if another client has the turn, or if the token has not arrived within `max_wait` of its
+  /// request; the request then stays in the queue. Errc::unavailable without a primary; Errc::read_only if
+  /// the primary refuses.
+  Result<Epoch> begin_turn(const std::string& name) EXCLUDES(mutex_);
+  /// Like begin_turn(), but returns false instead of waiting.
+  bool try_begin_turn(const std::string& name) EXCLUDES(mutex_);
+  void end_turn(const std::string& name) EXCLUDES(mutex_);
+  /// During a turn: returns once the primary has committed `image`. Any error ends the token, and leaves the
+  /// outcome unknown.
+  Result<void> commit(const std::string& name, const storage::CommitImage& image,
+                      const std::optional<storage::NewDatabase>& creation) EXCLUDES(mutex_);
+  /// During a turn: waits until `done` holds. Errors as for commit(). `done` is called like
+  /// TokenHolderOptions::position, and again after each notify().
+  Result<void> await(const std::string& name, std::uint64_t bytes, FunctionRef<bool()> done) EXCLUDES(mutex_);
+  /// Announces that the database's position may have changed.
+  void notify(const std::string& name) EXCLUDES(mutex_);
+
+  /// Fetches the token and ignores recalls until unpin(). Errors as for begin_turn().
+  Result<Epoch> pin(const std::string& name, MonotonicTime deadline) EXCLUDES(mutex_);
+  bool is_pinned(const std::string& name) const EXCLUDES(mutex_);
+  void unpin(const std::string& name) EXCLUDES(mutex_);
+  /// Gives up all tokens and requests at once. Commits in progress fail.
+  void release_all() EXCLUDES(mutex_);
+
+  /// The databases whose tokens are here.
+  std::vector<std::string> held() const EXCLUDES(mutex_);
+  /// From a request to its grant.
+  LatencyCounts wait_latency() const { return wait_latency_.counts(); }
+  LatencyCounts commit_latency() const { return commit_latency_.counts(); }
+
+  void connected(const PeerPtr& peer) override EXCLUDES(mutex_);
+  void received(const PeerPtr& peer, const Message& message, ByteView payload) override EXCLUDES(mutex_);
+  void disconnected(const PeerPtr& peer) override EXCLUDES(mutex_);
+
+ private:
+  enum class State {
+    requested,
+    catching_up,  ///< granted, but this node is not at Token::start yet
+    held,
+    ended,
+  };
+  struct Token {
+    std::string name;
+    std::uint64_t serial = 0;
+    State state = State::requested;
+    MonotonicTime requested_at{};
+    Pos start{};
+    bool recalled = false;
+    bool pinned = false;
+    MonotonicTime keep_until{};  ///< despite a recall
+    MonotonicTime idle_at{};
+    std::optional<MonotonicTime> slice_ends{};
+    std::size_t unanswered = 0;  ///< CommitFrames
+    Pos committed{};
+    Error why_ended{};
+    CondVar changed{};
+  };
+  using TokenPtr = std::shared_ptr<Token>;
+  struct Turn {
+    TokenPtr token;
+    bool outdated = false;  ///< the client's snapshot is older than the lock, so SQLite will try again
+  };
+
+  Result<TokenPtr> fetch(const std::string& name, std::optional<MonotonicTime> deadline) REQUIRES(mutex_);
+  bool is_usable(Token& token) REQUIRES(mutex_);
+  void start_turn(const TokenPtr& token, bool outdated) REQUIRES(mutex_);
+  Result<TokenPtr> token_of_turn(const std::string& name) const REQUIRES(mutex_);
+  Result<void> wait_for(Token& token, std::uint64_t bytes, FunctionRef<bool()> done) REQUIRES(mutex_);
+  Result<void> send_pieces(Token& token, const storage::CommitImage& image,
+                           const std::optional<storage::NewDatabase>& creation) EXCLUDES(mutex_);
+  void handle(Token& token, const TokenFrame& frame) REQUIRES(mutex_);
+  void release_when_due(const std::string& name) REQUIRES(mutex_);
+  void release(Token& token, Error why) REQUIRES(mutex_);
+  void end(Token& token, Error why) REQUIRES(mutex_);
+  void remove_pin(Token& token) REQUIRES(mutex_);
+
+  const TokenHolderOptions options_;
+  LatencyHistogram wait_latency_;
+  LatencyHistogram commit_latency_;
+  mutable Mutex mutex_;
+  PeerPtr primary_ GUARDED_BY(mutex_);
+  std::uint64_t last_serial_ GUARDED_BY(mutex_) = 0;
+  std::map<std::string, TokenPtr> tokens_ GUARDED_BY(mutex_);  ///< none has ended
+  std::map<std::string, Turn> turns_ GUARDED_BY(mutex_);       ///< a turn can outlast its token
+  storage::apply::IdleTimer timer_;                            ///< last, because its thread uses the others
+};
+
+}  // namespace sluice::replication

@@ -1,0 +1,288 @@
+#include "replication/forwarding/token_queue.h"
+
+#include <algorithm>
+#include <thread>
+
+#include "base/log.h"
+
+namespace sluice::replication {
+namespace {
+
+constexpr std::size_t kTokenThreads = 32;  ///< databases that can commit at the same time
+constexpr std::size_t kMaxTokens = 100'000;
+/// One attempt to take SQLite's locks. In rollback mode, it blocks new readers.
+constexpr auto kLockAttempt = std::chrono::milliseconds(100);
+constexpr const char* kSteppingDown = "it is stepping down";
+
+}  // namespace
+
+TokenQueue::TokenQueue(storage::Store& store, TokenQueueOptions options)
+    : store_(store), options_(std::move(options)) {}
+
+TokenQueue::~TokenQueue() {
+  stop();
+}
+
+// ---- frames ----
+
+void TokenQueue::received(const PeerPtr& peer, const Message& message, ByteView payload) {
+  MutexLock lock(mutex_);
+  if (const auto* piece = std::get_if<CommitFrame>(&message))
+    return receive_piece({peer, piece->serial}, *piece, payload);
+  const auto* frame = std::get_if<TokenFrame>(&message);
+  if (frame == nullptr) return;
+  if (frame->step == TokenFrame::Step::request) return request({peer, frame->serial}, frame->name);
+  const auto it = tokens_.find(frame->name);
+  if (frame->step != TokenFrame::Step::release || it == tokens_.end()) return;
+  withdraw(it->second, peer);
+  advance(it->second);
+}
+
+void TokenQueue::disconnected(const PeerPtr& peer) {
+  MutexLock lock(mutex_);
+  for (auto it = tokens_.begin(); it != tokens_.end();) {
+    Token& token = (it++)->second;  // advance() may remove it
+    withdraw(token, peer);
+    advance(token);
+  }
+}
+
+void TokenQueue::request(const Claim& claim, const std::string& name) {
+  if (state_ >= State::draining || tokens_.size() >= kMaxTokens) {
+    const char* reason = state_ >= State::draining ? kSteppingDown : "too many databases are being written";
+    return claim.peer->send(TokenFrame{TokenFrame::Step::refused, name, claim.serial, {}, reason});
+  }
+  if (!pool_) {
+    pool_.emplace("token", kTokenThreads);
+    timer_.emplace(options_.keep_open_ms, [this](const std::string& due) {
+      MutexLock lock(mutex_);
+      if (const auto it = tokens_.find(due); it != tokens_.end()) advance(it->second);
+    });
+  }
+  Token& token = tokens_[name];
+  token.name = name;
+  withdraw(token, claim.peer);
+  token.waiting.push_back({claim});
+  advance(token);
+}
+
+void TokenQueue::receive_piece(const Claim& claim, const CommitFrame& frame, ByteView payload) {
+  const auto it = tokens_.find(frame.name);
+  if (it == tokens_.end() || it->second.holder != claim) return;  // its sender has been refused already
+  Token& token = it->second;
+  if (token.pieces.size() < kCommitWindow) {
+    token.pieces.push_back({frame, Bytes(payload.begin(), payload.end())});
+  } else {
+    refuse(token, claim, "the replica sent a commit faster than the protocol allows");
+  }
+  advance(token);
+}
+
+void TokenQueue::withdraw(Token& token, const PeerPtr& peer) {
+  std::erase_if(token.waiting, [&peer](const Waiter& waiter) { return waiter.claim.peer == peer; });
+  if (!token.holder || token.holder->peer != peer) return;
+  if (is_replica(token.holder) && options_.local != nullptr) {
+    token.close_at = deadline_in(std::chrono::milliseconds(options_.keep_open_ms));
+    timer_->touch(token.name);
+  }
+  token.holder.reset();
+  token.pieces.clear();
+  changed_.notify_all();
+}
+
+// Does nothing more than send the frame if the claim has been withdrawn.
+void TokenQueue::refuse(Token& token, Claim claim, const std::string& reason) {
+  claim.peer->send(TokenFrame{TokenFrame::Step::refused, token.name, claim.serial, {}, reason});
+  const auto is_claim = [&claim](const Waiter& waiter) { return waiter.claim == claim; };
+  if (token.holder == claim || std::ranges::any_of(token.waiting, is_claim)) withdraw(token, claim.peer);
+}
+
+// ---- the task of a token ----
+
+// Call after each change of a token. May remove it.
+void TokenQueue::advance(Token& token) {
+  if (token.holder && !token.recalled && (!token.waiting.empty() || options_.local == nullptr)) {
+    token.recalled = true;
+    token.holder->peer->send(TokenFrame{TokenFrame::Step::recall, token.name, token.holder->serial});
+  }
+  if (token.working) return;
+  if (next_work(token) != nullptr) {
+    token.working = true;
+    pool_->post([this, &token] { work(token); });
+  } else if (!token.holder && token.waiting.empty() && token.writer == nullptr) {
+    tokens_.erase(tokens_.find(token.name));
+  }
+  changed_.notify_all();
+}
+
+TokenQueue::Work TokenQueue::next_work(const Token& token) const {
+  if (is_replica(token.holder)) return token.pieces.empty() ? nullptr : &TokenQueue::commit_piece;
+  const bool can_grant = state_ == State::granting && !token.holder && !token.waiting.empty();
+  if (can_grant && is_replica(token.waiting.front().claim)) return &TokenQueue::grant_to_replica;
+  if (token.writer != nullptr && (state_ >= State::draining || monotonic_now() >= token.close_at))
+    return &TokenQueue::close_writer;
+  if (token.locked) return &TokenQueue::unlock_writer;
+  return can_grant ? &TokenQueue::grant_locally : nullptr;
+}
+
+void TokenQueue::work(Token& token) NO_THREAD_SAFETY_ANALYSIS {  // it cannot check calls through a pointer
+  MutexLock lock(mutex_);
+  while (const Work next = next_work(token)) {
+    (this->*next)(token);
+    advance(token);
+  }
+  token.working = false;
+  advance(token);
+}
+
+void TokenQueue::unlocked(FunctionRef<void()> blocking) {
+  mutex_.unlock();
+  blocking();
+  mutex_.lock();
+}
+
+void TokenQueue::grant_to_replica(Token& token) {
+  const Claim claim = token.waiting.front().claim;
+  if (token.writer == nullptr) token.writer = options_.make_writer(token.name);
+  Result<Pos> pos = Pos{};
+  bool busy = false;
+  unlocked([&, writer = token.writer] {
+    const MonotonicTime deadline = deadline_in(kLockAttempt);
+    pos = writer->lock(deadline);
+    busy = pos.has_error() && (pos.error().code == Errc::busy || pos.error().code == Errc::deadline);
+    if (busy) std::this_thread::sleep_until(std::min(deadline, deadline_in(kLockAttempt / 10)));
+  });
+  token.locked = pos.has_value();
+  if (token.waiting.empty() || token.waiting.front().claim != claim) return;
+  if (pos.has_value()) return grant(token, *pos);
+  Waiter waiter = token.waiting.front();
+  if (!waiter.blocked_since) waiter.blocked_since = monotonic_now();
+  if (!busy || monotonic_now() - *waiter.blocked_since >= options_.lock_timeout)
+    return refuse(token, claim, pos.error().message);
+  // The client that is in the way may need the token to finish.
+  token.waiting.pop_front();
+  token.waiting.push_back(std::move(waiter));
+}
+
+void TokenQueue::grant_locally(Token& token) {
+  grant(token, std::nullopt);
+}
+
+void TokenQueue::grant(Token& token, std::optional<Pos> pos) {
+  const Claim claim = token.waiting.front().claim;
+  token.waiting.pop_front();
+  token.holder = claim;
+  token.recalled = false;
+  token.image.reset();
+  claim.peer->send(TokenFrame{TokenFrame::Step::grant, token.name, claim.serial, pos});
+}
+
+void TokenQueue::commit_piece(Token& token) {
+  const Claim claim = token.holder.value_or(Claim{});
+  const Piece piece = std::move(token.pieces.front());
+  token.pieces.pop_front();
+  Result<Pos> pos = Pos{};
+  unlocked([&, writer = token.writer] {
+    if (!token.image) token.image.emplace(store_, token.name);
+    if (const Result<void> added = token.image->append(piece.payload); added.has_error()) pos = added.error();
+    if (pos.has_value() && piece.frame.last) pos = writer->commit(*token.image, piece.frame.creation);
+    if (pos.has_error()) return;
+    const auto step = piece.frame.last ? TokenFrame::Step::committed : TokenFrame::Step::received;
+    claim.peer->send(TokenFrame{step, token.name, claim.serial, *pos});
+    if (!piece.frame.last) return;
+    token.image.reset();
+    writer->checkpoint_if_due();
+  });
+  if (pos.has_value()) return;
+  LOG_WARN("{}: a commit from {} failed: {}", token.name, claim.peer->name(), pos.error().message);
+  refuse(token, claim, pos.error().message);
+  close_writer(token);
+}
+
+void TokenQueue::unlock_writer(Token& token) {
+  unlocked([writer = token.writer] { writer->unlock(); });
+  token.locked = false;
+}
+
+void TokenQueue::close_writer(Token& token) {
+  auto writer = std::exchange(token.writer, nullptr);
+  unlocked([&] {
+    writer.reset();
+    token.image.reset();
+  });
+  token.locked = false;
+}
+
+// ---- starting and stopping ----
+
+void TokenQueue::start() {
+  MutexLock lock(mutex_);
+  if (state_ != State::paused) return;
+  state_ = State::granting;
+  for (auto it = tokens_.begin(); it != tokens_.end();) advance((it++)->second);
+}
+
+bool TokenQueue::drain(FunctionRef<MonotonicTime()> deadline) {
+  constexpr auto kDeadlineCheck = std::chrono::milliseconds(20);  // another thread may shorten it
+  MutexLock lock(mutex_);
+  state_ = std::max(state_, State::draining);
+  for (auto it = tokens_.begin(); it != tokens_.end();) {
+    Token& token = (it++)->second;
+    while (!token.waiting.empty()) refuse(token, token.waiting.front().claim, kSteppingDown);
+    if (token.holder)
+      token.holder->peer->send(TokenFrame{TokenFrame::Step::revoke, token.name, token.holder->serial});
+    advance(token);
+  }
+  const auto is_open = [](const auto& entry) {
+    return entry.second.writer != nullptr || entry.second.working;
+  };
+  while (std::ranges::any_of(tokens_, is_open) && monotonic_now() < deadline())
+    changed_.wait_until(mutex_, std::min(deadline(), deadline_in(kDeadlineCheck)));
+  return std::ranges::none_of(tokens_, [](const auto& entry) { return entry.second.working; });
+}
+
+void TokenQueue::end() {
+  std::vector<std::shared_ptr<storage::ForwardedWriter>> writers;
+  {
+    MutexLock lock(mutex_);
+    state_ = State::ended;
+    for (auto it = tokens_.begin(); it != tokens_.end();) {
+      Token& token = (it++)->second;
+      if (token.writer != nullptr) writers.push_back(token.writer);
+      while (!token.waiting.empty()) refuse(token, token.waiting.front().claim, kSteppingDown);
+      if (token.holder) refuse(token, *token.holder, kSteppingDown);
+      advance(token);
+    }
+  }
+  for (const auto& writer : writers) writer->end();
+}
+
+// After end(), no request creates the pool or the timer.
+void TokenQueue::stop() {
+  end();
+  if (timer_) timer_->stop();
+  MutexLock lock(mutex_);
+  while (!tokens_.empty()) changed_.wait(mutex_);  // every task has a deadline, or waits only for the disk
+}
+
+bool TokenQueue::is_wanted_by_replica(const std::string& name) const {
+  MutexLock lock(mutex_);
+  const auto it = tokens_.find(name);
+  if (it == tokens_.end()) return false;
+  const auto waits = [this](const Waiter& waiter) { return is_replica(waiter.claim); };
+  return is_replica(it->second.holder) || std::ranges::any_of(it->second.waiting, waits);
+}
+
+std::vector<TokenStatus> TokenQueue::status() const {
+  MutexLock lock(mutex_);
+  std::vector<TokenStatus> all;
+  for (const auto& [name, token] : tokens_) {
+    if (!token.holder && token.waiting.empty()) continue;
+    TokenStatus& one =
+        all.emplace_back(TokenStatus{name, token.holder ? token.holder->peer->name() : "", {}});
+    for (const Waiter& waiter : token.waiting) one.waiting.push_back(waiter.claim.peer->name());
+  }
+  return all;
+}
+
+}  // namespace sluice::replication
