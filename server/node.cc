@@ -472,7 +472,9 @@ Result<void> NodeImpl::mount(fuse::Observer& observer,
   options.lost_found_dir = store_->lost_found_dir();
   options.history = backup_->history();
   options.alone_since = alone_since_;
-  options.direct_wal = config_.lease.elects() && config_.sync.waits();
+  options.serves_locks = config_.replica_writes == ReplicaWrites::forward;
+  options.direct_wal = config_.lease.elects() ? config_.sync.waits() || options.serves_locks
+                                              : config_.is_replica() && options.serves_locks;
   options.hold_back_writers =
       roles_->now()->role() == Role::primary && elector_ && !remains_primary_;  // until it is a replica
   options.before_serving = std::move(before_serving);
@@ -511,8 +513,12 @@ Result<void> NodeImpl::start_primary(const storage::RecoveryPlan& plan) {
   TRY(role->recover());
   // Clients that are already connected may commit and checkpoint immediately.
   TRY(mount(role->observer(), [&role](storage::MountAccess& access) { return role->serve(access); }));
-  if (!plan.clients_connected) return role->serve(mount_->access());
-  storage::refresh_held(*store_, mount_->access());
+  if (plan.clients_connected) {
+    storage::refresh_held(*store_, mount_->access());
+  } else {
+    TRY(role->serve(mount_->access()));
+  }
+  if (!elector_ || remains_primary_) role->start_forwarding(mount_->access());
   return {};
 }
 

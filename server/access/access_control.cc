@@ -30,7 +30,6 @@ Requirement requirement_of(const std::vector<std::string>& path) {
       {"/v1/stream", {replica, true}},
       {"/v1/proxy", {replica, true}},
       {"/v1/promise", {member, true}},
-      {"/v1/halt/commit", {member, true}},
       {"/v1/halt", {member}},
       {"/v1/promote", {member}},  // a replica passes these two on to the primary
       {"/v1/forget", {member}},

@@ -149,11 +149,8 @@ net::Route Api::route(const net::ServerRequest& request, const Grant& grant) {
       return require(request, "GET", net::RouteKind::quick);
     if (path.size() == 2 && path[1] == "events") return require(request, "GET", net::RouteKind::quick);
     if (path.size() == 2 && path[1] == "upgrade") return require(request, "POST", net::RouteKind::quick);
-    if (path[1] == "halt" && context_.halts != nullptr) {
-      if (path.size() == 3 && path[2] == "commit") return require(request, "POST", net::RouteKind::upload);
-      if (path.size() == 2)
-        return require(request, request.method == "DELETE" ? "DELETE" : "POST", net::RouteKind::slow);
-    }
+    if (path.size() == 2 && path[1] == "halt")
+      return require(request, request.method == "DELETE" ? "DELETE" : "POST", net::RouteKind::slow);
     if (path[1] == "diverged")
       return require(request, "GET", path.size() == 5 ? net::RouteKind::slow : net::RouteKind::quick);
     if (path.size() == 2 && path[1] == "primary") return require(request, "GET", net::RouteKind::quick);
@@ -323,7 +320,7 @@ net::ServerResponse Api::handle(const net::ServerRequest& request) {
   } else if (request.path[1] == "promise") {
     return answer(promise(request));
   } else if (request.path[1] == "halt") {
-    return answer(halt_request(*context_.halts, request));
+    return answer(halt_request(context_.halts, request));
   } else if (request.path[1] == "backup") {
     return answer(backup_request(*context_.backup, request,
                                  [this](const std::string& name) { return capture_for_backup(name); }));

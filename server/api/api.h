@@ -11,7 +11,7 @@
 #include "server/access/grant.h"
 #include "server/api/event_hub.h"
 #include "server/api/progress_board.h"
-#include "server/halt/halt_api.h"
+#include "server/forwarding/halt_api.h"
 #include "server/maintenance/verify.h"
 #include "server/status/status.h"
 

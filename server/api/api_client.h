@@ -1,4 +1,4 @@
-// Calls a node's HTTP API. The command line, elections and halt locks use it.
+// Calls a node's HTTP API. The command line and elections use it.
 #pragma once
 
 #include <string>

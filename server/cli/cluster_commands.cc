@@ -12,7 +12,7 @@
 
 #include "net/url.h"
 #include "server/cli/client_support.h"
-#include "server/halt/halt_api.h"
+#include "server/forwarding/halt_api.h"
 #include "server/process/app_runner.h"
 
 namespace sluice::server {
@@ -129,7 +129,7 @@ std::string halt_address(const RunArguments& a, const std::string& id) {
   return "/v1/halt?database=" + net::percent_encode(a.halt) + (id.empty() ? "" : "&id=" + id);
 }
 
-/// Renews the halt lock and reports its loss once. Earlier commits remain valid.
+/// Renews the halt and reports its loss once. Earlier commits remain valid.
 void renew(ApiClient& client, const RunArguments& a, const std::string& id, bool& lost) {
   const auto renewed = expect_ok(client.post(halt_address(a, id)));
   if (!renewed.has_error() || lost) return;
@@ -166,7 +166,7 @@ Result<int> run_halted(ApiClient& client, const RunArguments& a,
   return *code;
 }
 
-// Unless a halt lock must be held, the program replaces this process.
+// Unless a halt must be held, the program replaces this process.
 Result<int> run(RunArguments a, const std::vector<std::string>& application) {
   if (application.empty())
     return make_error(Errc::invalid_argument, "no program: sluice run [options] -- PROGRAM ARGUMENTS…");

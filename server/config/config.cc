@@ -73,8 +73,10 @@ Message set_replica_writes(Config& c, const std::string& v) {
     c.replica_writes = ReplicaWrites::reject;
   else if (v == "wait")
     c.replica_writes = ReplicaWrites::wait;
+  else if (v == "forward")
+    c.replica_writes = ReplicaWrites::forward;
   else
-    return "'" + v + "' is neither reject nor wait";
+    return "'" + v + "' is not reject, wait or forward";
   return std::nullopt;
 }
 
@@ -341,9 +343,10 @@ const std::vector<ConfigKey>& node_keys() {
       {"exit-on-error", "--exit-on-error", "true|false",
        "false: after a failed start, wait for a stop signal, so that the machine can be inspected",
        [](Config& c, const std::string& v) { return set_bool(c.exit_on_error, v); }},
-      {"replica.writes", "--replica-writes", "reject|wait",
-       "writes on a replica fail immediately (reject) or get SQLITE_BUSY (wait); the default is wait on a "
-       "node that can be elected, otherwise reject",
+      {"replica.writes", "--replica-writes", "reject|wait|forward",
+       "writes on a replica fail immediately (reject), get SQLITE_BUSY (wait) or commit through the primary "
+       "(forward; set it on the primary too); the default is wait on a node that can be elected, otherwise "
+       "reject",
        set_replica_writes},
       {"sync", "--sync", "async|quorum|N",
        "number of nodes, including the primary, that must have a commit on disk before it succeeds: async "
@@ -452,6 +455,10 @@ std::vector<ConfigError> finish_config(Config& config) {
       config.replica_writes == ReplicaWrites::wait) {
     errors.push_back(
         {0, "hot-restart", "systemd may drop the locks that replica-writes: wait needs; use true"});
+  }
+  if (config.hot_restart == HotRestartMode::systemd && config.replica_writes == ReplicaWrites::forward) {
+    errors.push_back(
+        {0, "hot-restart", "systemd may drop the locks that replica-writes: forward needs; use true"});
   }
   finish_backup(config, errors);
   if (const auto mistake = config.sync.validate()) errors.push_back({0, "sync", *mistake});

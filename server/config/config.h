@@ -19,7 +19,7 @@
 namespace sluice::server {
 
 /// finish_config() replaces `automatic`.
-enum class ReplicaWrites { reject, wait, automatic };
+enum class ReplicaWrites { reject, wait, forward, automatic };
 enum class IoChoice { native, plain, automatic };
 /// Selects the process that holds the mount open while the node restarts.
 enum class HotRestartMode {

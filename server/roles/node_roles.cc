@@ -116,7 +116,7 @@ Epoch NodeRoles::newest_epoch() const {
 Result<cluster::Promise> NodeRoles::promise(Epoch epoch) {
   if (rpc_ == nullptr) return no_rpc();
   if (leading_) stop_writes(system_clock().now() + kGrace);  // the promised positions must not advance
-  if (const auto following = replica()) following->end_halts();
+  if (const auto following = replica()) following->end_forwarding();
   return rpc_->promise(epoch);
 }
 
@@ -232,7 +232,9 @@ void NodeRoles::stop_writes(MonotonicTime deadline) {
   MutexLock lock(stop_mutex_);
   if (leading_) {
     const auto role = primary();
-    role->end_halts();
+    // The replicas' transactions get half of the time, so that the local ones can still finish.
+    const MonotonicTime began = system_clock().now();
+    role->end_forwarding([&] { return began + (stop_by_.load() - kForce - began) / 2; });
     mount_->hold_back_writers(true, stop_by_.load() - kForce);
     (void)hold_all(false);
     // A copy gets the same time to end as a transaction.
@@ -257,9 +259,8 @@ Result<void> NodeRoles::follow(const std::optional<cluster::PrimaryInfo>& primar
   // Until it leads its epoch, the lease holder may lack this node's data and must not be used as a source.
   if (primary_info) {
     parts_.backup->cancel_recovery();
-    // Log forwarded commits first; after the promise their epoch would be stale.
     const bool another = parts_.store.epochs().promised() < primary_info->epoch;
-    if (const auto following = replica(); following && another) following->end_halts();
+    if (const auto following = replica(); following && another) following->end_forwarding();
     TRY(parts_.store.epochs().promise(primary_info->epoch));
   }
   if (primary() != nullptr) return step_down(primary_info);
@@ -337,6 +338,7 @@ Result<void> NodeRoles::step_up(Epoch epoch) {
     return make_error(Errc::unavailable, parts_.store.data_dir() + " is full: this node cannot lead");
   const auto before = replica();
   const unsigned stops = stops_.load();
+  before->end_forwarding();  // the next call waits for requests that wait for the primary
   mount_->hold_back_writers(true);
   const bool last_resort = rpc_ != nullptr && rpc_->is_last_resort();
   const Result<void> handed =
@@ -366,6 +368,7 @@ Result<void> NodeRoles::step_up(Epoch epoch) {
   leading_ = true;
   if (parts_.lease_state != nullptr) parts_.lease_state->set_writable(true);
   held_->release();
+  next->start_forwarding(mount_->access());
   mount_->hold_back_writers(false);
   LOG_INFO("this node is the primary now, in epoch {}", epoch);
   return {};

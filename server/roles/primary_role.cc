@@ -40,15 +40,35 @@ PrimaryRole::PrimaryRole(const NodeParts& parts, Epoch epoch, bool connected) : 
     quorum_ = std::make_unique<replication::Quorum>(std::move(quorum_options));
   }
   publisher_options.quorum = quorum_.get();
+  forwarding_ = std::make_unique<PrimaryForwarding>(
+      parts_, epoch_, [this](const std::string& name) { return capture_->capture_now(name); });
+  publisher_options.forwarding = forwarding_.get();
   publisher_ = replication::Publisher::create(parts_.store, system_clock(), parts_.pool, publisher_options);
   fuse::CaptureOptions capture_options;
   capture_options.epoch = epoch_;
   capture_options.recorder = recorder_.get();
   capture_options.gate = quorum_.get();
+  capture_options.write_gate = forwarding_.get();
   capture_options.refused = parts_.fence.refused();
   capture_options.clients_connected = connected;
   capture_ = fuse::Capture::create(parts_.store, parts_.pool, capture_options);
-  halts_ = std::make_unique<HaltGrants>(parts_, epoch_, *capture_);
+}
+
+PrimaryRole::~PrimaryRole() {
+  forwarding_->stop();
+  publisher_->stop();  // others may still share it
+}
+
+void PrimaryRole::end_forwarding(FunctionRef<MonotonicTime()> deadline) {
+  if (!forwarding_->drain(deadline)) refuse_waiting();  // end() would wait for the commit's quorum
+  forwarding_->end();
+}
+
+void PrimaryRole::release_mount() {
+  const MonotonicTime deadline = deadline_in(std::chrono::seconds(1));
+  end_forwarding([deadline] { return deadline; });
+  forwarding_->stop();
+  capture_->release_mount();
 }
 
 Result<void> PrimaryRole::recover() {
@@ -64,11 +84,11 @@ Result<void> PrimaryRole::recover() {
 Result<void> PrimaryRole::serve(storage::MountAccess& access) {
   parts_.store_observer.set_recorder(recorder_);
   recorder_->record_subtree("");
-  halts_->serve(access);
   return capture_->start(access);
 }
 
 std::set<std::string> PrimaryRole::hand_over(const std::set<std::string>& in_use) {
+  forwarding_->stop();
   std::set<std::string> unclean = capture_->hand_over(in_use);
   parts_.store_observer.set_recorder(nullptr);
   parts_.store.manifest_file().sync();
@@ -84,12 +104,12 @@ Result<void> PrimaryRole::publish_watermark(Watermark watermark) {
 
 void PrimaryRole::add_to(ApiContext& context) {
   context.capture_now = [this](const std::string& name) { return capture_->capture_now(name); };
-  context.halts = halts_.get();
   context.publisher = publisher_;
 }
 
 void PrimaryRole::add_databases(NodeStatus& status) const {
   status.replicas = replicas();
+  status.forwarding = forwarding_->status();
   status.capture = capture_numbers(capture_->counters());
   if (quorum_ == nullptr) return;
   for (DatabaseStatus& one : status.databases) one.members_needed = parts_.config.sync.needed(one.name);

@@ -5,7 +5,7 @@
 
 #include "fuse/capture/capture.h"
 #include "replication/sender/quorum.h"
-#include "server/halt/halt_grants.h"
+#include "server/forwarding/primary_forwarding.h"
 #include "server/roles/serving_role.h"
 
 namespace sluice::server {
@@ -14,17 +14,20 @@ class PrimaryRole final : public ServingRole {
  public:
   /// `connected` is true if the mount already has clients (after a hot restart or a promotion).
   PrimaryRole(const NodeParts& parts, Epoch epoch, bool connected);
+  ~PrimaryRole() override;
 
   /// Captures commits made while capture was not running. Call before the mount uses observer().
   Result<void> recover();
-  /// Starts capture and halt grants. Call when the mount is serving or about to serve.
+  /// Starts capture. Call when the mount is serving or about to serve.
   Result<void> serve(storage::MountAccess& access);
 
   fuse::Capture& capture() { return *capture_; }
   const replication::Publisher& publisher() const { return *publisher_; }
   Epoch epoch() const { return epoch_; }
-  /// Ends all halt locks, so that no replica can forward writes.
-  void end_halts() { halts_->end_all(); }
+  /// Lets replicas and, with `replica.writes: forward`, local clients write. Call it once this node leads.
+  void start_forwarding(storage::MountAccess& access) { forwarding_->start(access); }
+  /// Takes the write tokens back. Their holders can finish their transactions until `deadline`.
+  void end_forwarding(FunctionRef<MonotonicTime()> deadline);
   /// Fails all current and future commits that wait for a quorum.
   void refuse_waiting() {
     if (quorum_) quorum_->stop();
@@ -46,10 +49,7 @@ class PrimaryRole final : public ServingRole {
   std::optional<std::int64_t> lag_ms() const override { return 0; }
   Pos position(storage::Database& database) override;
   void scrub_found(const std::string& name, const VerifyReport& report) override;
-  void release_mount() override {
-    halts_->end_all();
-    capture_->release_mount();
-  }
+  void release_mount() override;
   void stop() override;
 
  private:
@@ -58,9 +58,9 @@ class PrimaryRole final : public ServingRole {
   const std::shared_ptr<const storage::ManifestRecorder> recorder_ =
       std::make_shared<storage::ManifestRecorder>(parts_.store, epoch_);
   std::unique_ptr<replication::Quorum> quorum_;  ///< nullptr if all commits are asynchronous
+  std::unique_ptr<PrimaryForwarding> forwarding_;
   std::shared_ptr<replication::Publisher> publisher_;
   std::unique_ptr<fuse::Capture> capture_;
-  std::unique_ptr<HaltGrants> halts_;
 };
 
 }  // namespace sluice::server

@@ -17,14 +17,16 @@ constexpr auto kRepairPoll = std::chrono::milliseconds(20);
 
 ReplicaRole::ReplicaRole(const NodeParts& parts) : parts_(parts) {
   fuse::WriteGuardOptions options;
-  options.allow_write_opens = parts_.config.replica_writes == ReplicaWrites::wait;
+  options.allow_write_opens = parts_.config.replica_writes != ReplicaWrites::reject;
   options.is_replicated = [this](std::string_view name) {
     const auto database = parts_.store.find(std::string(name));
     return database != nullptr && !database->deleted();
   };
   if (parts_.config.lease.elects() && parts_.config.sync.waits())
     options.is_gated = [&sync = parts_.config.sync](std::string_view name) { return sync.needed(name) > 1; };
-  options.is_locked = [this](std::string_view name) { return locked_.contains(name); };
+  options.is_locked = [this](std::string_view name) {
+    return parts_.config.replica_writes == ReplicaWrites::forward || locked_.contains(name);  // by the gate
+  };
   options.has_replicated_below = [this](std::string_view directory) {
     const std::string prefix = std::string(directory) + "/";
     for (const auto& database : parts_.store.list())
@@ -35,8 +37,9 @@ ReplicaRole::ReplicaRole(const NodeParts& parts) : parts_(parts) {
     const storage::EntryType type = parts_.store.manifest().find(path).type;
     return type == storage::EntryType::directory || type == storage::EntryType::symlink;
   };
-  halts_ = std::make_unique<LocalHalts>(parts_, [this] { return primary_url(); });
-  options.forwarding = halts_.get();
+  forwarding_ = std::make_unique<ReplicaForwarding>(parts_);
+  options.forwarding = forwarding_.get();
+  options.write_gate = forwarding_.get();
   guard_ = std::make_unique<fuse::WriteGuard>(std::move(options));
 }
 
@@ -50,19 +53,27 @@ Result<void> ReplicaRole::serve(storage::MountAccess& access, bool resume, stora
   if (resume) TRY(await_end_of_index_process(*parts_.descriptors));
   storage::ReplicaOptions options;
   options.resume = resume;
-  options.hold_write_locks = parts_.config.replica_writes == ReplicaWrites::wait;
+  options.hold_write_locks = parts_.config.replica_writes != ReplicaWrites::reject;
   options.locked = &locked_;
   options.start_wal_index_process = [descriptors = parts_.descriptors] {
     return start_index_process(descriptors);
   };
   options.start_idle = true;
-  options.on_applied = parts_.on_applied;
+  options.on_applied = [this](const std::string& name) {
+    if (parts_.on_applied) parts_.on_applied(name);
+    forwarding_->position_changed(name);
+  };
+  options.on_progress = [this](const std::string& name) { report_progress(name); };
+  options.before_creating = [this](const std::string& name) {
+    report_progress(name);  // the creating client may be waiting for a quorum that includes this node
+    forwarding_->await_creation(name);
+  };
   options.apply_latency = parts_.apply_latency;
   TRY_ASSIGN(replica_, held != nullptr
                            ? storage::open_replica(parts_.store, access, parts_.pool, options, *held)
                            : storage::Replica::open(parts_.store, access, parts_.pool, options));
   live_ = replica_.get();
-  halts_->serve(*replica_);
+  forwarding_->serve(*replica_, access);
   guard_->start_serving();
   // Cascading replicas are served from this node's change log.
   replication::PublisherOptions publisher_options;
@@ -76,6 +87,11 @@ Result<void> ReplicaRole::serve(storage::MountAccess& access, bool resume, stora
   return {};
 }
 
+void ReplicaRole::report_progress(const std::string& name) {
+  forwarding_->position_changed(name);
+  if (const auto known = subscriber()) known->refresh(name);
+}
+
 void ReplicaRole::follow(const std::optional<cluster::PrimaryInfo>& primary) {
   std::shared_ptr<replication::Subscriber> before;
   {
@@ -85,7 +101,7 @@ void ReplicaRole::follow(const std::optional<cluster::PrimaryInfo>& primary) {
     if (same_url && subscriber_ != nullptr) return;
     before.swap(subscriber_);
   }
-  halts_->end_all();  // the previous primary granted these locks
+  if (before != nullptr) forwarding_->end_all();  // the previous primary granted these tokens
   if (before != nullptr) before->stop();
   if (!primary) return;
   replication::SubscriberOptions options;
@@ -98,6 +114,7 @@ void ReplicaRole::follow(const std::optional<cluster::PrimaryInfo>& primary) {
     publisher_->publish_watermark(watermark);
     if (parts_.on_watermark) parts_.on_watermark(watermark);
   };
+  options.forwarding = forwarding_.get();
   options.store = &parts_.store;
   options.check_history = !parts_.config.lease.elects();  // an election compares the members itself
   options.url = parts_.config.advertise_url;
@@ -118,7 +135,7 @@ bool ReplicaRole::connected() const {
 }
 
 Result<void> ReplicaRole::hand_over(storage::RoleChangeLocks& held, storage::Incomplete incomplete) {
-  follow(std::nullopt);  // also ends the halts
+  follow(std::nullopt);
   return storage::hand_over(*replica_, held, incomplete);
 }
 
@@ -135,7 +152,7 @@ void ReplicaRole::add_to(ApiContext& context) {
     if (known == nullptr) return make_error(Errc::unavailable, "no primary is known; try again later");
     return known->force_follow();
   };
-  context.halts = halts_.get();
+  context.halts = &forwarding_->halts();
   if (!parts_.config.databases.is_partial()) context.publisher = publisher_;
 }
 
@@ -162,6 +179,7 @@ void ReplicaRole::add_databases(NodeStatus& status) const {
     for (const auto& [name, progress] : status.subscriber->resyncing)
       if (DatabaseStatus* one = status.find(name)) one->resync = progress;
   status.replicas = replicas();
+  status.forwarding = forwarding_->status();
 }
 
 std::vector<replication::ReplicaStatus> ReplicaRole::replicas() const {
@@ -225,7 +243,7 @@ void ReplicaRole::scrub_found(const std::string& name, const VerifyReport& repor
 }
 
 void ReplicaRole::release_mount() {
-  halts_->stop();
+  forwarding_->stop();
   if (const auto known = subscriber()) known->stop();
   if (replica_) replica_->stop();
 }

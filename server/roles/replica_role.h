@@ -4,7 +4,7 @@
 #include "cluster/lease/lease.h"
 #include "fuse/write_guard.h"
 #include "replication/receiver/subscriber.h"
-#include "server/halt/local_halts.h"
+#include "server/forwarding/replica_forwarding.h"
 #include "server/roles/serving_role.h"
 #include "storage/role/role_change_locks.h"
 
@@ -13,6 +13,7 @@ namespace sluice::server {
 class ReplicaRole final : public ServingRole {
  public:
   explicit ReplicaRole(const NodeParts& parts);
+  ~ReplicaRole() override { forwarding_->stop(); }
 
   /// Allows opens immediately, because clients that are already connected must not get EAGAIN. If
   /// `inherited_locks` is not nullptr, it is used to find the locks that the previous process held.
@@ -30,7 +31,7 @@ class ReplicaRole final : public ServingRole {
   /// Returns nullptr before serve().
   storage::Replica* databases() const { return live_; }
   /// Stops local clients from writing. Call before a new epoch begins.
-  void end_halts() { halts_->end_all(); }
+  void end_forwarding() { forwarding_->end_all(); }
   /// Stops the publisher. Call after hand_over(), once the new role's publisher is running.
   void end() { publisher_->stop(); }
 
@@ -52,13 +53,14 @@ class ReplicaRole final : public ServingRole {
 
  private:
   std::shared_ptr<replication::Subscriber> subscriber() const EXCLUDES(mutex_);
+  void report_progress(const std::string& name);
   Result<void> ask_for_pages(const std::string& name, const std::vector<Pgno>& pages);
   Result<void> repair(const std::string& name, const std::vector<Pgno>& pages,
                       const std::function<bool()>& cancelled);
 
   const NodeParts parts_;
   storage::LockedDatabases locked_;
-  std::unique_ptr<LocalHalts> halts_;
+  std::unique_ptr<ReplicaForwarding> forwarding_;
   std::unique_ptr<fuse::WriteGuard> guard_;
   std::unique_ptr<storage::Replica> replica_;
   std::atomic<storage::Replica*> live_{nullptr};  ///< replica_, for virtual file reads that race serve()

@@ -202,6 +202,15 @@ void add_latencies(Families& m, const NodeStatus& s) {
   m.histogram("sluice_fuse_request_seconds", "Time in the handler of a FUSE request.", s.fuse_latency);
   m.histogram("sluice_log_sync_seconds", "Time to sync a change log to disk.", s.log_sync_latency);
   m.histogram("sluice_apply_seconds", "Time to apply a received change set.", s.apply_latency);
+  m.histogram("sluice_write_token_wait_seconds",
+              "Time from this node's request for a write token to the grant.", s.forwarding.wait_latency);
+  m.histogram("sluice_forwarded_commit_seconds", "Time for which a forwarded commit waited for the primary.",
+              s.forwarding.commit_latency);
+  for (const replication::TokenStatus& token : s.forwarding.tokens) {
+    m.gauge("sluice_write_token_waiting", "Nodes that wait for the write token; the label names its holder.",
+            {{"database", database_label(token.database)}, {"holder", clean_utf8(token.holder)}},
+            static_cast<double>(token.waiting.size()));
+  }
   if (!s.sync.empty())
     m.histogram("sluice_quorum_commit_seconds", "Time for which a commit waited for its quorum.",
                 s.quorum_latency);

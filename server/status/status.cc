@@ -228,6 +228,18 @@ static json::object backup_json(const backup::BackupStatus& b) {
           {"repairs", b.repairs}};
 }
 
+static json::array tokens_json(const std::vector<replication::TokenStatus>& tokens) {
+  json::array all;
+  for (const replication::TokenStatus& token : tokens) {
+    json::array waiting;
+    for (const std::string& node : token.waiting) waiting.emplace_back(clean_utf8(node));
+    all.push_back(json::object{{"database", clean_utf8(token.database)},
+                               {"holder", clean_utf8(token.holder)},
+                               {"waiting", std::move(waiting)}});
+  }
+  return all;
+}
+
 std::string status_json(const NodeStatus& s) {
   json::array databases;
   for (const DatabaseStatus& d : s.databases) databases.push_back(database_json(d));
@@ -251,6 +263,7 @@ std::string status_json(const NodeStatus& s) {
   if (!s.sync.empty())
     out["sync"] =
         json::object{{"mode", s.sync}, {"waiting", s.waiting_commits}, {"refused", s.refused_commits}};
+  if (!s.forwarding.tokens.empty()) out["write_tokens"] = tokens_json(s.forwarding.tokens);
   if (!s.recovery.empty()) out["recovery"] = clean_utf8(s.recovery);
   if (s.certificate_expires_ms) out["certificate_expires"] = format_utc(*s.certificate_expires_ms);
   json::array subscription;

@@ -13,6 +13,7 @@
 #include "net/proxy.h"
 #include "replication/receiver/subscriber.h"
 #include "replication/sender/publisher.h"
+#include "server/forwarding/forwarding_status.h"
 #include "server/maintenance/scrub.h"
 #include "storage/database.h"
 #include "storage/divergence/diverged.h"
@@ -73,6 +74,7 @@ struct NodeStatus {
   std::vector<std::string> subscription{};                  ///< a partial replica's patterns
   std::optional<std::int64_t> certificate_expires_ms{};     ///< with TLS; since 1970
   std::optional<net::ProxyStatus> proxy{};
+  ForwardingStatus forwarding{};
   LatencyCounts fuse_latency{};
   LatencyCounts log_sync_latency{};
   LatencyCounts apply_latency{};

@@ -118,6 +118,14 @@ bool DescriptorLink::has(const std::string& name) const {
   return unclaimed_.contains(name);
 }
 
+std::vector<std::string> DescriptorLink::list(const std::string& prefix) const {
+  MutexLock lock(mutex_);
+  std::vector<std::string> names;
+  for (const auto& [name, fd] : unclaimed_)
+    if (name.starts_with(prefix)) names.push_back(name);
+  return names;
+}
+
 int DescriptorLink::peek(const std::string& name) const {
   MutexLock lock(mutex_);
   const auto it = unclaimed_.find(name);

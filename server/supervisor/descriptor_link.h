@@ -30,6 +30,7 @@ class DescriptorLink : public DescriptorStore {
   void drop_unclaimed() EXCLUDES(mutex_);
 
   bool has(const std::string& name) const override EXCLUDES(mutex_);
+  std::vector<std::string> list(const std::string& prefix) const override EXCLUDES(mutex_);
   UniqueFd take(const std::string& name) override EXCLUDES(mutex_);
   Result<void> keep(const std::string& name, int fd) override EXCLUDES(mutex_);
   void drop(const std::string& name) override;

@@ -6,7 +6,7 @@
 #include <thread>
 
 #include "server/api/api_client.h"
-#include "server/halt/halt_api.h"
+#include "server/forwarding/halt_api.h"
 #include "server/node.h"
 
 namespace sluice::sim {

@@ -20,7 +20,7 @@ ENDPOINTS = {
     "GET /": PUBLIC, "GET /status.js": PUBLIC, "GET /status.css": PUBLIC, "GET /v1/cluster": MONITOR, "GET /v1/progress/1": ADMIN,
     "GET /metrics": MONITOR, "GET /v1/status": MONITOR, "GET /v1/events": MONITOR, "GET /events": MONITOR,
     "GET /v1/stream": REPLICA, "GET /v1/proxy": REPLICA,
-    "POST /v1/promise?epoch=1": MEMBER, "POST /v1/halt": MEMBER, "DELETE /v1/halt": MEMBER, "POST /v1/halt/commit": MEMBER,
+    "POST /v1/promise?epoch=1": MEMBER, "POST /v1/halt": MEMBER, "DELETE /v1/halt": MEMBER,
     "POST /v1/promote": MEMBER, "POST /v1/forget": MEMBER,
     "POST /v1/follow": ADMIN, "POST /v1/upgrade": ADMIN, "GET /v1/diverged": ADMIN, "GET /v1/diverged/a.db/1/export": ADMIN,
     "POST /v1/backup/sync": ADMIN, "POST /v1/backup/verify": ADMIN, "POST /v1/backup/take-over": ADMIN,

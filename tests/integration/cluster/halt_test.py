@@ -1,9 +1,8 @@
-"""Tests the halt lock, which lets clients of a replica write to one database (decision 0011)."""
+"""Tests `sluice run --halt` on mounts with the kernel's locks: a replica keeps one database's write token (decision 0023)."""
 
 import glob
 import json
 import os
-import random
 import signal
 import sqlite3
 import subprocess
@@ -193,7 +192,7 @@ class Writers(HaltCase):
         self.assertEqual(halted.done(), 40)
         self.expect_equal((primary, holder, other), "app.db", 141)
 
-    def test_other_programs_of_the_node_may_write_and_a_second_halt_is_refused(self):
+    def test_other_programs_of_the_node_may_write_and_a_second_halt_waits(self):
         primary, holder, other = self.trio()
         halted = Halted(self, holder, "app.db", 1000, 60, 0.05)
         halted.wait_rows(1)
@@ -203,8 +202,8 @@ class Writers(HaltCase):
         beside.close()
         _, error = self.sluice("run", "--url", holder.url, "--halt", "app.db", "--", "true", code=1)
         self.assertIn("another program", error)
-        _, error = self.sluice("run", "--url", other.url, "--halt", "app.db", "--", "true", code=1)
-        self.assertIn("halted by", error)
+        self.sluice("run", "--url", other.url, "--halt", "app.db", "--", "true")
+        self.assertEqual(halted.done(), 60)
         self.assertEqual(halted.wait(), 0)
         self.expect_equal((primary, holder, other), "app.db", 180)
 
@@ -326,7 +325,7 @@ class Ends(HaltCase):
         primary, proxy, holder = self.pair_with_proxy()
         halted = Halted(self, holder, "app.db", program=IDLER)
         halted.wait_rows(1)
-        proxy.stream_delay_s = 0.1  # each commit returns on the stream after the next one has begun
+        proxy.stream_delay_s = 0.1  # the client is almost always in a commit
         db = connect(holder.path("app.db"), timeout=0)
         self.addCleanup(db.close)
         with self.assertRaisesRegex(sqlite3.OperationalError, "locked"):
@@ -338,37 +337,31 @@ class Ends(HaltCase):
         self.assertEqual(halted.wait(), 0)
         self.expect_equal((primary, holder), "app.db", 100 + rows)
 
-    def test_halt_survives_broken_connections(self):
+    def test_broken_connection_ends_the_halt(self):
         primary, proxy, holder = self.pair_with_proxy()
-        halted = Halted(self, holder, "app.db", 1000, 400)
-        halted.wait_rows(1)
-        chance = random.Random(1)
-        for _ in range(15):
-            time.sleep(chance.uniform(0.01, 0.2))
-            proxy.cut()
-            proxy.heal()
-        self.assertEqual(halted.wait(), 0, halted.lines()[-3:])
-        self.expect_equal((primary, holder), "app.db", 500)
+        halted = Halted(self, holder, "app.db", 1000, 100000)
+        halted.wait_rows(20)
+        proxy.cut()
+        proxy.heal()
+        self.assertEqual(halted.wait(), 3)
+        with connect(primary.path("app.db"), timeout=60) as patient:
+            patient.execute("INSERT INTO t VALUES(900, 'after')")
+        rows = count(primary.path("app.db"))
+        self.assertIn(rows, (101 + halted.done(), 102 + halted.done()))  # one may have been under way
+        self.expect_equal((primary, holder), "app.db", rows)
 
     def test_requests_require_the_halt_id(self):
         primary, holder, _ = self.trio()
-        image = self.file("image", "x" * 200)
-        code, halt = self.halt(primary, database="app.db", node="somebody")
+        code, halt = self.halt(holder, database="app.db")
         self.assertEqual(code, 200)
-        address = f"{primary.url}/v1/halt/commit?database=app.db&epoch={halt['epoch']:016x}&id="
-        curl = ["curl", "-s", "-o", "/dev/null", "-w", "%{http_code}", "--data-binary", f"@{image}"]
-        for identifier, wanted in (("0" * 32, "404"), (halt["id"], "422")):
-            with as_root():
-                answer = subprocess.run([*curl, address + identifier], capture_output=True, text=True, check=True, timeout=30)
-            self.assertEqual(answer.stdout, wanted)
-        self.assertEqual(self.halt(primary, database="app.db", id="0" * 32)[0], 404)
-        self.assertEqual(self.halt(primary, "DELETE", database="app.db", id="0" * 32)[0], 404)
-        self.assertEqual(self.halt(primary, database="app.db", node="another")[0], 409)
+        self.assertEqual(self.halt(holder, database="app.db", id="0" * 32)[0], 404)
+        self.assertEqual(self.halt(holder, "DELETE", database="app.db", id="0" * 32)[0], 404)
+        self.assertEqual(self.halt(holder, "DELETE", database="app.db")[0], 404)
+        self.assertEqual(self.halt(holder, database="app.db")[0], 409)
+        self.assertEqual(self.halt(holder, database="none.db")[0], 404)
         self.assertEqual(self.halt(primary, database="app.db")[0], 400)
-        self.assertEqual(self.halt(primary, database="none.db", node="somebody")[0], 404)
-        self.assertEqual(self.halt(holder, database="app.db", node="somebody")[0], 503)
-        self.assertEqual(self.halt(primary, database="app.db", id=halt["id"])[0], 200)
-        self.assertEqual(self.halt(primary, "DELETE", database="app.db", id=halt["id"])[0], 200)
+        self.assertEqual(self.halt(holder, database="app.db", id=halt["id"])[0], 200)
+        self.assertEqual(self.halt(holder, "DELETE", database="app.db", id=halt["id"])[0], 200)
         connect(primary.path("app.db"), timeout=1).execute("DELETE FROM t WHERE id = 1")
 
     def test_command_runs_directly_on_primary(self):

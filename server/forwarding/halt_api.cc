@@ -1,4 +1,4 @@
-#include "server/halt/halt_api.h"
+#include "server/forwarding/halt_api.h"
 
 #include <boost/json.hpp>
 
@@ -16,28 +16,20 @@ std::string text_of(const net::ServerRequest& request, const std::string& key) {
 
 }  // namespace
 
-Result<void> HaltApi::commit_halted(const std::string&, const std::string&, Epoch, const std::string&) {
-  return make_error(Errc::read_only, "this node is not the primary");
-}
-
-Result<net::ServerResponse> halt_request(HaltApi& halts, const net::ServerRequest& request) {
+Result<net::ServerResponse> halt_request(HaltApi* halts, const net::ServerRequest& request) {
   const std::string database = text_of(request, "database");
   const std::string id = text_of(request, "id");
   TRY(storage::check_database_name(database));
+  if (halts == nullptr)
+    return make_error(Errc::invalid_argument,
+                      "this node is the primary; local programs can write without a halt");
   net::ServerResponse response;
   response.body = "{\"status\":\"ok\"}\n";
-  if (request.path.size() == 3) {
-    const auto epoch = parse_hex(text_of(request, "epoch"));
-    if (id.empty() || !epoch)
-      return make_error(Errc::invalid_argument, "expected parameters database=NAME, id=ID and epoch=NUMBER");
-    TRY(halts.commit_halted(database, id, Epoch(*epoch), request.upload_path));
-    return response;
-  }
   if (request.method == "DELETE") {
-    TRY(halts.end_halt(database, id));
+    TRY(halts->end_halt(database, id));
     return response;
   }
-  TRY_ASSIGN(const Halt halt, halts.halt(database, id, text_of(request, "node")));
+  TRY_ASSIGN(const Halt halt, halts->halt(database, id));
   response.body = json::serialize(json::object{{"id", halt.id},
                                                {"epoch", halt.epoch.value()},
                                                {"txid", to_hex(halt.pos.txid.value())},

@@ -1,0 +1,14 @@
+#pragma once
+
+#include "replication/wire/frames.h"
+#include "storage/forwarding/forwarded_writer.h"
+
+namespace sluice::server {
+
+/// Carries out a replica's NameRequest in the primary's mount, as a local client would. The replica's kernel
+/// has checked the client's permissions. Local files of the primary are out of reach. Blocks; calls must not
+/// overlap.
+replication::NameReply change_name(const storage::ForwardedWriterParts& parts,
+                                   const replication::NameRequest& request);
+
+}  // namespace sluice::server

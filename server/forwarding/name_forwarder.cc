@@ -1,0 +1,145 @@
+#include "server/forwarding/name_forwarder.h"
+
+#include <linux/fs.h>
+
+#include <algorithm>
+
+#include "base/log.h"
+#include "fuse/files/kind.h"
+#include "storage/manifest/manifest.h"
+
+namespace sluice::server {
+namespace {
+
+using ChangeKind = fuse::NameChange::Kind;
+
+constexpr auto kPrimaryWait = std::chrono::seconds(5);
+constexpr auto kReplyWait = std::chrono::seconds(30);
+constexpr auto kArrivalWait = std::chrono::seconds(10);
+
+replication::NameRequest request_for(const fuse::NameChange& change, std::uint64_t serial) {
+  using Operation = replication::NameRequest::Operation;
+  const Operation operation = change.kind == ChangeKind::mkdir    ? Operation::mkdir
+                              : change.kind == ChangeKind::rmdir  ? Operation::rmdir
+                              : change.kind == ChangeKind::unlink ? Operation::unlink
+                                                                  : Operation::rename;
+  const bool no_replace = (change.rename_flags & RENAME_NOREPLACE) != 0;
+  return {serial, operation, change.path, change.new_path, no_replace, change.uid, change.gid, change.mode};
+}
+
+}  // namespace
+
+bool NameForwarder::is_database(const std::string& path) const {
+  const auto database = store_.find(path);
+  return database != nullptr && !database->deleted();
+}
+
+bool NameForwarder::is_side_file(const std::string& path) const {
+  const auto side = fuse::side_file(path);
+  return side && fuse::is_side_file(side->kind) && is_database(std::string(side->base));
+}
+
+bool NameForwarder::exists(const std::string& path) const {
+  const auto found = store_.fs().exists(store_.backing_path(path));
+  return found.has_value() && *found;
+}
+
+bool NameForwarder::forwards(const fuse::NameChange& change) const {
+  if (change.kind == ChangeKind::mkdir || is_database(change.path)) return true;
+  if (change.kind == ChangeKind::unlink && is_side_file(change.path)) return true;
+  const storage::EntryType type = store_.manifest().find(change.path).type;
+  return type == storage::EntryType::directory || type == storage::EntryType::symlink;
+}
+
+// Replication would leave such files behind under the directory's old name.
+bool NameForwarder::has_local_files(const std::string& directory) const {
+  const auto entries = store_.fs().list(store_.backing_path(directory));
+  return entries.has_value() && std::ranges::any_of(*entries, [&](const DirEntry& entry) {
+           const std::string path = directory + "/" + entry.name;
+           if (entry.is_directory) return has_local_files(path);
+           return store_.manifest().find(path).type == storage::EntryType::absent && !is_side_file(path);
+         });
+}
+
+int NameForwarder::forward(const fuse::NameChange& change) {
+  // The node needs these files and removes them with their database. `rm -r` may reach them first.
+  if (change.kind == ChangeKind::unlink && is_side_file(change.path)) return 0;
+  if ((change.rename_flags & ~static_cast<unsigned>(RENAME_NOREPLACE)) != 0) return EINVAL;
+  if (change.kind == ChangeKind::rmdir && has_local_files(change.path)) return ENOTEMPTY;
+  if (change.kind == ChangeKind::rename && has_local_files(change.path)) {
+    LOG_WARN("{} has files that exist only on this node; move them out before renaming it", change.path);
+    return EROFS;
+  }
+  std::uint64_t generation = 0;
+  {
+    MutexLock lock(mutex_);
+    generation = generation_;
+  }
+  const replication::NameReply reply = ask(change);
+  // Polls, because the change arrives in several steps and is rare.
+  const MonotonicTime deadline = deadline_in(kArrivalWait);
+  while (!has_arrived(change, reply) && monotonic_now() < deadline && pause(generation)) {
+  }
+  return reply.error;
+}
+
+replication::NameReply NameForwarder::ask(const fuse::NameChange& change) {
+  MutexLock lock(mutex_);
+  const std::uint64_t generation = generation_;
+  const MonotonicTime connected_by = deadline_in(kPrimaryWait);
+  while (primary_ == nullptr && generation_ == generation && changed_.wait_until(mutex_, connected_by)) {
+  }
+  const replication::PeerPtr primary = primary_;
+  if (primary == nullptr) return {0, EROFS};
+  const std::uint64_t serial = ++last_serial_;
+  const std::optional<replication::NameReply>& reply = replies_[serial];
+  primary->send(request_for(change, serial));
+  const MonotonicTime deadline = deadline_in(kReplyWait);
+  while (!reply && primary_ == primary && generation_ == generation &&
+         changed_.wait_until(mutex_, deadline)) {
+  }
+  return replies_.extract(serial).mapped().value_or(replication::NameReply{serial, EIO});
+}
+
+// Also after an error: a client that gets EEXIST expects to find the directory.
+bool NameForwarder::has_arrived(const fuse::NameChange& change, const replication::NameReply& reply) const {
+  if (store_.manifest().version().sequence < reply.manifest) return false;
+  if (reply.error != 0 || change.kind == ChangeKind::mkdir) return true;
+  if (exists(change.path) || exists(change.path + "-shm")) return false;
+  if (reply.txid == Txid(0)) return true;
+  const auto target = store_.find(change.new_path);
+  return target != nullptr && target->pos().txid >= reply.txid && exists(change.new_path);
+}
+
+bool NameForwarder::pause(std::uint64_t generation) {
+  MutexLock lock(mutex_);
+  changed_.wait_until(mutex_, deadline_in(std::chrono::milliseconds(1)));
+  return generation_ == generation && primary_ != nullptr;
+}
+
+void NameForwarder::cancel_all() {
+  MutexLock lock(mutex_);
+  ++generation_;
+  changed_.notify_all();
+}
+
+void NameForwarder::connected(const replication::PeerPtr& peer) {
+  MutexLock lock(mutex_);
+  primary_ = peer;
+  changed_.notify_all();
+}
+
+void NameForwarder::disconnected(const replication::PeerPtr& /*peer*/) {
+  connected(nullptr);
+}
+
+void NameForwarder::received(const replication::PeerPtr& /*peer*/, const replication::Message& message,
+                             ByteView /*payload*/) {
+  const auto* reply = std::get_if<replication::NameReply>(&message);
+  if (reply == nullptr) return;
+  MutexLock lock(mutex_);
+  if (const auto it = replies_.find(reply->serial); it != replies_.end()) it->second = *reply;
+  changed_.notify_all();
+}
+
+}  // namespace sluice::server

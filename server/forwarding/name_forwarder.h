@@ -1,0 +1,49 @@
+#pragma once
+
+#include <map>
+#include <optional>
+
+#include "base/mutex.h"
+#include "fuse/write_gate.h"
+#include "replication/forwarding/forwarding_peer.h"
+#include "storage/store.h"
+
+namespace sluice::server {
+
+/// Sends a replica's changes of names to the primary, and waits until replication has made them here.
+/// Thread-safe.
+class NameForwarder final : public replication::ForwardingHandler {
+ public:
+  explicit NameForwarder(storage::Store& store) : store_(store) {}
+
+  /// See fuse::WriteGate.
+  bool forwards(const fuse::NameChange& change) const;
+  /// EROFS if there is no primary; EIO if the outcome is unknown.
+  int forward(const fuse::NameChange& change) EXCLUDES(mutex_);
+  /// Ends the calls that are waiting, so that the role can change.
+  void cancel_all() EXCLUDES(mutex_);
+
+  void connected(const replication::PeerPtr& peer) override EXCLUDES(mutex_);
+  void received(const replication::PeerPtr& peer, const replication::Message& message,
+                ByteView payload) override EXCLUDES(mutex_);
+  void disconnected(const replication::PeerPtr& peer) override EXCLUDES(mutex_);
+
+ private:
+  bool is_database(const std::string& path) const;
+  bool is_side_file(const std::string& path) const;
+  bool exists(const std::string& path) const;
+  bool has_local_files(const std::string& directory) const;
+  replication::NameReply ask(const fuse::NameChange& change) EXCLUDES(mutex_);
+  bool has_arrived(const fuse::NameChange& change, const replication::NameReply& reply) const;
+  bool pause(std::uint64_t generation) EXCLUDES(mutex_);
+
+  storage::Store& store_;
+  Mutex mutex_;
+  CondVar changed_;
+  replication::PeerPtr primary_ GUARDED_BY(mutex_);
+  std::uint64_t generation_ GUARDED_BY(mutex_) = 0;  ///< counts cancel_all()
+  std::uint64_t last_serial_ GUARDED_BY(mutex_) = 0;
+  std::map<std::uint64_t, std::optional<replication::NameReply>> replies_ GUARDED_BY(mutex_);
+};
+
+}  // namespace sluice::server

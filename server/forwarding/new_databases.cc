@@ -1,0 +1,139 @@
+#include "server/forwarding/new_databases.h"
+
+#include <fcntl.h>
+
+#include "base/log.h"
+#include "storage/replica/placement.h"
+#include "storage/sqlite/journal.h"
+
+namespace sluice::server {
+
+bool NewDatabases::has_journal(const std::string& name) const {
+  const auto found = file_exists(store_.fs(), store_.backing_path(name) + "-journal");
+  return found.has_value() && *found;
+}
+
+std::uint64_t NewDatabases::size_of(const std::string& name) const {
+  struct stat st {};
+  const int err = confined::stat_regular(store_.fs().locate(store_.backing_path(name)), st);
+  return err == 0 ? static_cast<std::uint64_t>(st.st_size) : 0;
+}
+
+bool NewDatabases::is_empty(const std::string& name) const {
+  {
+    MutexLock lock(mutex_);
+    if (creations_.contains(name)) return true;
+  }
+  if (size_of(name) == 0) return true;
+  // A creation that a crash has interrupted. Its journal would restore no page.
+  const auto journal = store_.fs().open(store_.backing_path(name) + "-journal", {});
+  if (journal.has_error()) return false;
+  const auto summary = sqlite::scan_journal(**journal, [](Pgno) {});
+  return summary.has_value() && summary->first.original_pages == 0;
+}
+
+bool NewDatabases::is_arriving(const std::string& name) const {
+  const auto database = store_.find(name);
+  return database != nullptr && !database->deleted();
+}
+
+Result<void> NewDatabases::begin(const std::string& name, std::uint64_t owner, storage::MountAccess& access) {
+  Result<void> begun;
+  {
+    MutexLock lock(mutex_);
+    // Replication logs a database before it calls await_end(), so one of the two notices the other.
+    if (is_arriving(name)) {
+      begun = make_error(Errc::busy, name + " is arriving from the primary");
+    } else {
+      creations_.insert_or_assign(name, Creation{owner, &access});
+    }
+  }
+  if (begun.has_value()) begun = empty_file(name, access);
+  if (begun.has_error() && !end(name, owner)) tokens_.end_turn(name);
+  return begun;
+}
+
+bool NewDatabases::end(const std::string& name, std::uint64_t owner) {
+  storage::MountAccess* access = nullptr;
+  {
+    MutexLock lock(mutex_);
+    const auto it = creations_.find(name);
+    if (it == creations_.end() || it->second.owner != owner) return false;
+    if (it->second.state == State::open) {
+      it->second.state = State::emptying;
+      access = it->second.access;
+    }
+  }
+  const Result<void> emptied = access != nullptr ? empty_file(name, *access) : Result<void>();
+  if (emptied.has_error())
+    LOG_WARN("{}: cannot discard the local first commit: {}", name, emptied.error().message);
+  {
+    MutexLock lock(mutex_);
+    creations_.erase(name);
+  }
+  ended_.notify_all();
+  tokens_.end_turn(name);
+  return true;
+}
+
+Result<void> NewDatabases::empty_file(const std::string& name, storage::MountAccess& access) const {
+  if (size_of(name) != 0) {
+    TRY_ASSIGN(const UniqueFd file, access.open(name, O_RDWR));
+    TRY(access.truncate(file.get(), 0));
+  }
+  return has_journal(name) ? storage::apply::Placement{store_, &access}.drop_journal(name) : Result<void>();
+}
+
+void NewDatabases::await_end(const std::string& name) {
+  const MonotonicTime deadline = deadline_in(std::chrono::seconds(10));
+  MutexLock lock(mutex_);
+  for (auto it = creations_.find(name); it != creations_.end(); it = creations_.find(name)) {
+    if (monotonic_now() >= deadline && it->second.state != State::emptying) {
+      it->second.state = State::overtaken;
+      return;
+    }
+    ended_.wait_until(mutex_, std::max(deadline, deadline_in(std::chrono::milliseconds(10))));
+  }
+}
+
+bool NewDatabases::is_creating(std::string_view name) const {
+  MutexLock lock(mutex_);
+  const auto it = creations_.find(name);
+  return it != creations_.end() && it->second.state == State::open;
+}
+
+bool NewDatabases::allows(const fuse::Op& op) const {
+  if (op.unlinked || op.write_only || op.kind == fuse::OpKind::rename || !is_creating(op.database))
+    return false;
+  if (op.file == fuse::FileKind::journal) return true;
+  if (op.file != fuse::FileKind::database || op.kind == fuse::OpKind::unlink) return false;
+  if (op.kind != fuse::OpKind::write || has_journal(std::string(op.database))) return true;
+  LOG_WARN(
+      "{}: a replica can create a database only with a journal on disk; set journal_mode MEMORY or OFF later",
+      op.database);
+  return false;
+}
+
+bool NewDatabases::ends_commit(const fuse::Op& op) const {
+  return op.file == fuse::FileKind::journal && fuse::ends_journal(op) && is_creating(op.database) &&
+         size_of(std::string(op.database)) != 0;
+}
+
+Result<void> NewDatabases::commit(const std::string& name) {
+  const std::string path = store_.backing_path(name);
+  TRY_ASSIGN(const auto journal, store_.fs().open(path + "-journal", {}));
+  TRY_ASSIGN(const std::uint32_t page_size, sqlite::journal_page_size(*journal));
+  TRY_ASSIGN(const auto file, store_.fs().open(path, {}));
+  struct stat st {};
+  if (::fstat(file->fd(), &st) != 0) return errno_error("stat " + name, errno);
+  storage::CommitImage image(store_, name);
+  Bytes piece(std::size_t{256} << 10);
+  for (std::size_t length = piece.size(); length == piece.size();) {
+    TRY_ASSIGN(length, file->read_at(image.size(), piece));
+    TRY(image.append(ByteView(piece).first(length)));
+  }
+  return tokens_.commit(name, image,
+                        storage::NewDatabase{page_size, st.st_uid, st.st_gid, st.st_mode & 0777});
+}
+
+}  // namespace sluice::server

@@ -1,0 +1,147 @@
+#include "server/forwarding/primary_forwarding.h"
+
+#include "server/forwarding/name_changer.h"
+#include "server/process/index_process.h"
+
+namespace sluice::server {
+namespace {
+
+/// A peer in this process.
+class CallbackPeer final : public replication::ForwardingPeer {
+ public:
+  CallbackPeer(std::string name, Epoch epoch, std::function<void(const replication::Message&)> deliver)
+      : ForwardingPeer(std::move(name), epoch), deliver_(std::move(deliver)) {}
+  void send(const replication::Message& message, ByteView /*payload*/) override { deliver_(message); }
+
+ private:
+  const std::function<void(const replication::Message&)> deliver_;
+};
+
+}  // namespace
+
+PrimaryForwarding::PrimaryForwarding(const NodeParts& parts, Epoch epoch,
+                                     std::function<Result<void>(const std::string&)> capture)
+    : parts_(parts), capture_(std::move(capture)), queue_(parts_.store, queue_options(epoch)) {
+  if (local_ == nullptr) return;
+  local_->holder.connected(std::make_shared<CallbackPeer>(
+      parts_.hostname, epoch,
+      [this](const replication::Message& frame) { queue_.received(local_peer_, frame, {}); }));
+}
+
+PrimaryForwarding::~PrimaryForwarding() {
+  stop();
+  if (local_ != nullptr) local_->delivery.stop();  // every token has ended, so the holder sends nothing more
+}
+
+std::unique_ptr<PrimaryForwarding::LocalClients> PrimaryForwarding::make_local_clients() const {
+  if (parts_.config.replica_writes != ReplicaWrites::forward) return nullptr;
+  return std::make_unique<LocalClients>(replication::TokenHolderOptions{[this](const std::string& name) {
+    const auto database = parts_.store.find(name);
+    return database != nullptr ? database->pos() : Pos{};
+  }});
+}
+
+replication::TokenQueueOptions PrimaryForwarding::queue_options(Epoch epoch) {
+  // The queue and the holder each send with their mutex held, so one direction needs a thread.
+  const auto deliver = [this](const replication::Message& frame) {
+    local_->delivery.post([this, frame] { local_->holder.received(nullptr, frame, {}); });
+  };
+  if (local_ != nullptr) local_peer_ = std::make_shared<CallbackPeer>(parts_.hostname, epoch, deliver);
+  return {[this](const std::string& name) { return storage::make_forwarded_writer(writer_parts(), name); },
+          local_peer_};
+}
+
+storage::ForwardedWriterParts PrimaryForwarding::writer_parts() const {
+  return {parts_.store, *access_, wal_index_process_.get(), capture_};
+}
+
+// ---- starting and stopping ----
+
+void PrimaryForwarding::start(storage::MountAccess& access) {
+  if (state_ != State::paused) return;
+  access_ = &access;
+  if (!access.passthrough()) {
+    wal_index_process_ = std::make_unique<storage::apply::WalIndexProcess>(
+        [descriptors = parts_.descriptors] { return start_index_process(descriptors); });
+  }
+  State expected = State::paused;
+  if (state_.compare_exchange_strong(expected, State::serving)) queue_.start();
+}
+
+bool PrimaryForwarding::drain(FunctionRef<MonotonicTime()> deadline) {
+  if (state_ != State::ended) state_ = State::draining;
+  return queue_.drain(deadline);
+}
+
+void PrimaryForwarding::end() {
+  queue_.end();
+  state_ = State::ended;
+}
+
+void PrimaryForwarding::stop() {
+  end();
+  name_changes_.stop();
+  queue_.stop();
+}
+
+ForwardingStatus PrimaryForwarding::status() const {
+  return {queue_.status(), local_ != nullptr ? local_->holder.wait_latency() : LatencyCounts{}};
+}
+
+// ---- replicas ----
+
+void PrimaryForwarding::received(const replication::PeerPtr& peer, const replication::Message& message,
+                                 ByteView payload) {
+  if (const auto* request = std::get_if<replication::NameRequest>(&message))
+    return change_name_later(peer, *request);
+  queue_.received(peer, message, payload);
+}
+
+void PrimaryForwarding::change_name_later(const replication::PeerPtr& peer,
+                                          const replication::NameRequest& request) {
+  constexpr unsigned kMaxQueued = 1024;
+  if (queued_name_changes_ >= kMaxQueued) return peer->send(replication::NameReply{request.serial, EBUSY});
+  ++queued_name_changes_;
+  const replication::NameReply read_only{request.serial, EROFS};
+  const bool posted = name_changes_.post([this, peer, request, read_only] {
+    peer->send(state_ == State::serving ? change_name(writer_parts(), request) : read_only);
+    --queued_name_changes_;
+  });
+  if (!posted) peer->send(read_only);
+}
+
+// ---- local clients ----
+
+bool PrimaryForwarding::is_empty_file(const std::string& name) const {
+  struct stat st {};
+  return confined::stat(parts_.store.fs().locate(parts_.store.backing_path(name)), st) == 0 &&
+         st.st_size == 0;
+}
+
+std::optional<fuse::WriteGate::Verdict> PrimaryForwarding::try_admit(const fuse::GatedLock& lock) {
+  using Kind = fuse::GatedLock::Kind;
+  if (state_ == State::ended || lock.kind == Kind::checkpoint) return Verdict::allow;
+  // This client has SHARED, which the replica's request is waiting for, so it must not wait itself.
+  if (lock.kind == Kind::reserved) {
+    const bool yields = queue_.is_wanted_by_replica(lock.database) && !is_empty_file(lock.database);
+    return yields ? Verdict::refuse : Verdict::allow;
+  }
+  // The turn that creates a database begins with its first read; see NewDatabases.
+  if (lock.kind == Kind::shared)
+    return is_empty_file(lock.database) ? std::nullopt : std::optional(Verdict::allow);
+  if (state_ == State::draining) return Verdict::refuse;
+  return local_->holder.try_begin_turn(lock.database) ? std::optional(Verdict::begin_turn) : std::nullopt;
+}
+
+fuse::WriteGate::Verdict PrimaryForwarding::admit(const fuse::GatedLock& lock) {
+  if (local_->holder.begin_turn(lock.database).has_error()) return Verdict::refuse;
+  if (lock.kind == fuse::GatedLock::Kind::write || is_empty_file(lock.database)) return Verdict::begin_turn;
+  local_->holder.end_turn(lock.database);  // a replica has created it meanwhile
+  return Verdict::allow;
+}
+
+void PrimaryForwarding::end_turn(const std::string& database, std::uint64_t /*owner*/) {
+  local_->holder.end_turn(database);
+}
+
+}  // namespace sluice::server

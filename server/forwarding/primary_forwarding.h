@@ -1,0 +1,68 @@
+// Write forwarding on the primary (decision 0023): serves the replicas' requests, and makes local clients
+// wait for the write token.
+#pragma once
+
+#include <atomic>
+
+#include "fuse/write_gate.h"
+#include "replication/forwarding/token_holder.h"
+#include "server/forwarding/forwarding_status.h"
+#include "server/roles/serving_role.h"
+#include "storage/wal/wal_index_process.h"
+
+namespace sluice::server {
+
+/// Thread-safe.
+class PrimaryForwarding final : public replication::ForwardingHandler, public fuse::WriteGate {
+ public:
+  /// `capture`: see storage::ForwardedWriterParts. It is not called after stop().
+  PrimaryForwarding(const NodeParts& parts, Epoch epoch,
+                    std::function<Result<void>(const std::string&)> capture);
+  ~PrimaryForwarding() override;
+
+  /// Starts granting tokens. `access` must stay valid until stop() returns.
+  void start(storage::MountAccess& access);
+  /// See replication::TokenQueue for these three. After end(), local clients need no token.
+  bool drain(FunctionRef<MonotonicTime()> deadline);
+  void end();
+  void stop();
+  ForwardingStatus status() const;
+
+  void received(const replication::PeerPtr& peer, const replication::Message& message,
+                ByteView payload) override;
+  void disconnected(const replication::PeerPtr& peer) override { queue_.disconnected(peer); }
+
+  std::optional<Verdict> try_admit(const fuse::GatedLock& lock) override;
+  Verdict admit(const fuse::GatedLock& lock) override;
+  void end_turn(const std::string& database, std::uint64_t owner) override;
+  ThreadPool& waiting_pool() override { return local_->waiting; }
+
+ private:
+  enum class State { paused, serving, draining, ended };
+  /// Exists only if the mount serves locks.
+  struct LocalClients {
+    explicit LocalClients(replication::TokenHolderOptions options) : holder(std::move(options)) {}
+    replication::TokenHolder holder;
+    ThreadPool waiting{"token-wait", 32};
+    ThreadPool delivery{"token-local", 1};
+  };
+  std::unique_ptr<LocalClients> make_local_clients() const;
+  replication::TokenQueueOptions queue_options(Epoch epoch);
+  storage::ForwardedWriterParts writer_parts() const;
+  bool is_empty_file(const std::string& name) const;
+  void change_name_later(const replication::PeerPtr& peer, const replication::NameRequest& request);
+
+  const NodeParts parts_;
+  const std::function<Result<void>(const std::string&)> capture_;
+  std::atomic<State> state_{State::paused};
+  // Set before state_ becomes `serving`.
+  storage::MountAccess* access_ = nullptr;
+  std::unique_ptr<storage::apply::WalIndexProcess> wal_index_process_;
+  const std::unique_ptr<LocalClients> local_ = make_local_clients();
+  replication::PeerPtr local_peer_;  ///< the local clients, as the queue sees them
+  replication::TokenQueue queue_;
+  std::atomic<unsigned> queued_name_changes_{0};
+  ThreadPool name_changes_{"name-change", 1};
+};
+
+}  // namespace sluice::server

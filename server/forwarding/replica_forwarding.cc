@@ -1,0 +1,180 @@
+#include "server/forwarding/replica_forwarding.h"
+
+#include "base/log.h"
+
+namespace sluice::server {
+
+ReplicaForwarding::ReplicaForwarding(const NodeParts& parts)
+    : parts_(parts),
+      tokens_({[this](const std::string& name) { return position(name); },
+               [this](const std::string& name) { halts_.end_soon(name); }}),
+      halts_({[this](const std::string& name) { return begin_halt(name); },
+              [this](const std::string& name) {
+                return tokens_.is_pinned(name) && (serves_locks_ || loans_.may_write(name));
+              },
+              [this](const std::string& name, int wait_ms) {
+                if (!serves_locks_) loans_.reclaim(name, kAllClients, wait_ms);
+                tokens_.unpin(name);
+              }}) {}
+
+void ReplicaForwarding::serve(storage::Replica& replica, storage::MountAccess& access) {
+  access_ = &access;
+  replica_ = &replica;
+}
+
+void ReplicaForwarding::end_all() {
+  loans_.refuse_all();
+  halts_.end_all();
+  tokens_.release_all();
+  names_.cancel_all();
+}
+
+void ReplicaForwarding::stop() {
+  end_all();
+  halts_.stop();
+  loans_.stop();
+  replica_ = nullptr;
+}
+
+ForwardingStatus ReplicaForwarding::status() const {
+  ForwardingStatus status{{}, tokens_.wait_latency(), tokens_.commit_latency()};
+  for (const std::string& name : tokens_.held()) status.tokens.push_back({name, parts_.hostname, {}});
+  return status;
+}
+
+ReplicaForwarding::Pools& ReplicaForwarding::pools() {
+  MutexLock lock(pools_mutex_);
+  if (pools_ == nullptr) pools_ = std::make_unique<Pools>();
+  return *pools_;
+}
+
+std::shared_ptr<storage::ReplicaDatabase> ReplicaForwarding::find(const std::string& name) const {
+  const storage::Replica* const replica = replica_;
+  return replica != nullptr ? replica->find_open(name) : nullptr;
+}
+
+Pos ReplicaForwarding::position(const std::string& name) const {
+  const auto database = find(name);
+  const Pos applied = database != nullptr ? database->applied() : Pos{};
+  return applied.checksum == kEmptyChecksum ? Pos{} : applied;  // deleted
+}
+
+// ---- the connection ----
+
+void ReplicaForwarding::connected(const replication::PeerPtr& peer) {
+  tokens_.connected(peer);
+  names_.connected(peer);
+}
+
+void ReplicaForwarding::received(const replication::PeerPtr& peer, const replication::Message& message,
+                                 ByteView payload) {
+  tokens_.received(peer, message, payload);
+  names_.received(peer, message, payload);
+}
+
+void ReplicaForwarding::disconnected(const replication::PeerPtr& peer) {
+  tokens_.disconnected(peer);
+  names_.disconnected(peer);
+}
+
+// ---- locks ----
+
+// True while a client would read an empty database, or a file that replication is still filling.
+bool ReplicaForwarding::is_absent(const std::string& name) const {
+  if (position(name) != Pos{}) return false;
+  if (new_databases_.is_empty(name)) return true;
+  // A copy that needs a snapshot has no position either, and stays readable.
+  const auto database = find(name);
+  return database != nullptr && database->logged() != Pos{} && new_databases_.is_arriving(name);
+}
+
+std::optional<fuse::WriteGate::Verdict> ReplicaForwarding::try_admit(const fuse::GatedLock& lock) {
+  using Kind = fuse::GatedLock::Kind;
+  if (lock.kind == Kind::shared && !is_absent(lock.database)) return Verdict::allow;
+  if (lock.kind != Kind::reserved) return std::nullopt;
+  // A replicated database has a WAL, which the client will find on its next attempt.
+  const bool replicated = !new_databases_.is_creating(lock.database) && position(lock.database) != Pos{};
+  return replicated ? Verdict::refuse : Verdict::allow;
+}
+
+fuse::WriteGate::Verdict ReplicaForwarding::admit(const fuse::GatedLock& lock) {
+  using Kind = fuse::GatedLock::Kind;
+  if (lock.kind == Kind::shared) {
+    const Result<Verdict> verdict = begin_reading(lock.database, lock.owner);
+    return verdict.has_value() ? *verdict : refuse(lock.database, verdict.error());
+  }
+  if (lock.kind == Kind::write) {
+    const Result<void> begun = begin_writing(lock.database, lock.owner);
+    return begun.has_value() ? Verdict::begin_turn : refuse(lock.database, begun.error());
+  }
+  // Only the node may backfill. The client holds no read mark now, so this is also the moment to restart the
+  // WAL.
+  if (const auto database = std::dynamic_pointer_cast<storage::ForwardingDatabase>(find(lock.database)))
+    database->checkpoint();
+  return Verdict::refuse;
+}
+
+Result<fuse::WriteGate::Verdict> ReplicaForwarding::begin_reading(const std::string& name,
+                                                                  std::uint64_t owner) {
+  const Result<Epoch> turn = tokens_.begin_turn(name);
+  if (position(name) != Pos{}) {  // it has arrived meanwhile
+    if (turn.has_value()) tokens_.end_turn(name);
+    return Verdict::allow;
+  }
+  if (turn.has_error()) return turn.error();
+  TRY(new_databases_.begin(name, owner, *access_));
+  return Verdict::begin_turn;
+}
+
+Result<void> ReplicaForwarding::begin_writing(const std::string& name, std::uint64_t owner) {
+  TRY_ASSIGN(const Epoch epoch, tokens_.begin_turn(name));
+  auto database = find(name);
+  if (database == nullptr || position(name) == Pos{}) {
+    tokens_.end_turn(name);
+    return make_error(Errc::not_found, "there is no database '" + name + "'");
+  }
+  return loans_.lend(std::move(database), owner, epoch,
+                     [&] { return serves_locks_ ? Result<void>() : parts_.see_wal_writes(name); });
+}
+
+// SQLite reports only "database is locked", so the log has to give any cause other than contention.
+fuse::WriteGate::Verdict ReplicaForwarding::refuse(const std::string& name, const Error& why) {
+  MutexLock lock(log_mutex_);
+  if (why.code != Errc::busy && refusals_.admits(name + why.message))
+    LOG_WARN("{}: a client has to wait: {}", name, why.message);
+  return Verdict::refuse;
+}
+
+void ReplicaForwarding::end_turn(const std::string& database, std::uint64_t owner) {
+  constexpr int kReaderWaitMs = 100;  // a client with a read-only -shm can hold WRITE for a moment
+  if (!new_databases_.end(database, owner)) loans_.reclaim(database, owner, kReaderWaitMs);
+}
+
+// With the kernel's locks the node cannot see transactions begin, so the whole halt is one turn.
+Result<Halt> ReplicaForwarding::begin_halt(const std::string& name) {
+  constexpr auto kTokenWait = std::chrono::seconds(10);
+  TRY_ASSIGN(const Epoch epoch, tokens_.pin(name, deadline_in(kTokenWait)));
+  const Result<void> lent = serves_locks_ ? Result<void>() : begin_writing(name, kAllClients);
+  if (lent.has_value()) return Halt{"", epoch, position(name)};
+  tokens_.unpin(name);
+  return lent.error();
+}
+
+// ---- commits ----
+
+bool ReplicaForwarding::ends_commit(const fuse::Op& op) const {
+  if (op.file != fuse::FileKind::wal) return new_databases_.ends_commit(op);
+  return op.kind == fuse::OpKind::write && loans_.ends_commit(op.database, op.offset, op.data);
+}
+
+int ReplicaForwarding::before_commit(const fuse::Op& op) {
+  const std::string name(op.database);
+  const Result<void> committed =
+      op.file == fuse::FileKind::wal ? loans_.commit(name, op.offset, op.data) : new_databases_.commit(name);
+  if (committed.has_value()) return 0;
+  LOG_WARN("{}: a forwarded commit failed, and may or may not take effect: {}", name,
+           committed.error().message);
+  return EIO;
+}
+
+}  // namespace sluice::server

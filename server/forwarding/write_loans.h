@@ -1,0 +1,65 @@
+#pragma once
+
+#include <atomic>
+#include <map>
+
+#include "replication/forwarding/token_holder.h"
+#include "storage/forwarding/forwarding_database.h"
+#include "storage/replica/replica.h"
+
+namespace sluice::server {
+
+/// Lends a replica's write locks to its clients during their turns, and forwards their commits
+/// (storage/forwarding/forwarding_database.h). Thread-safe.
+class WriteLoans {
+ public:
+  explicit WriteLoans(replication::TokenHolder& tokens);
+
+  /// The caller has begun a turn. After an error the turn has ended. `prepare` runs once exists() is true.
+  Result<void> lend(std::shared_ptr<storage::ReplicaDatabase> database, std::uint64_t owner, Epoch epoch,
+                    FunctionRef<Result<void>()> prepare) EXCLUDES(mutex_);
+  /// Ends the loan of `owner` and its turn. A transaction that is still open after `wait_ms` cannot commit,
+  /// and the lock is taken back when it ends.
+  void reclaim(const std::string& name, std::uint64_t owner, int wait_ms) EXCLUDES(mutex_);
+  /// Makes every client's further writes fail.
+  void refuse_all() EXCLUDES(mutex_);
+  /// Forgets the loans. No background work runs afterwards.
+  void stop() EXCLUDES(mutex_);
+
+  // These three are fast enough for a FUSE worker.
+  bool exists(std::string_view name) const EXCLUDES(mutex_);
+  bool may_write(std::string_view name) const EXCLUDES(mutex_);
+  bool ends_commit(std::string_view name, std::uint64_t offset, ByteView data) const EXCLUDES(mutex_);
+  /// Call before such a write to the WAL. Returns once the primary has committed and this node has logged the
+  /// transaction. After an error the outcome is unknown, and the loan allows no further write.
+  Result<void> commit(const std::string& name, std::uint64_t offset, ByteView data) EXCLUDES(mutex_);
+
+ private:
+  enum class State {
+    preparing,
+    open,
+    refusing,    ///< writes fail
+    reclaiming,  ///< the same, and the turn has ended; the timer waits for the lock
+  };
+  using DatabasePtr = std::shared_ptr<storage::ForwardingDatabase>;
+  struct Loan {
+    DatabasePtr database;
+    std::uint64_t owner = 0;
+    State state = State::preparing;
+  };
+
+  DatabasePtr find_open(std::string_view name) const EXCLUDES(mutex_);
+  Result<void> forward(const std::string& name, storage::ForwardingDatabase& database, std::uint64_t offset,
+                       ByteView data);
+  void follow_up(const std::string& name) EXCLUDES(mutex_);
+
+  replication::TokenHolder& tokens_;
+  mutable Mutex mutex_;
+  std::map<std::string, Loan, std::less<>> loans_ GUARDED_BY(mutex_);
+  storage::apply::IdleTimer timer_;  ///< last, because its thread uses the others
+};
+
+/// The owner of a halt's loan on a mount with the kernel's locks. It stands for every client of the node.
+inline constexpr std::uint64_t kAllClients = 0;
+
+}  // namespace sluice::server
