@@ -76,7 +76,8 @@ backup:
 
 replica:
   ## The default is wait on a node that can be elected, and otherwise reject.
-  # writes: reject                   # a write on a replica gets SQLITE_READONLY (reject) or SQLITE_BUSY (wait)
+  # writes: reject                   # a write on a replica gets SQLITE_READONLY (reject) or SQLITE_BUSY (wait),
+                                     # or commits through the primary (forward; set it on all nodes)
 
 sync: async                  # a commit waits for no other node (async), a majority (quorum) or N nodes
 # sync-members: 3            # number of nodes, including the primary; required for quorum

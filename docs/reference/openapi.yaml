@@ -108,17 +108,21 @@ paths:
   /v1/halt:
     post:
       operationId: halt
-      summary: Takes the halt lock or, with an id, renews it
+      summary: Makes this replica keep a database's write token or, with an id, renews that halt
       x-role: member
       parameters: [&halted {name: database, in: query, required: true, schema: *string}, {name: id, in: query, schema: *string}]
       responses:
         "200":
-          description: The lock
-          content: {application/json: {schema: {type: object, properties: {id: *string, ttl_ms: *integer}, additionalProperties: true}}}
+          description: The halt, with the database's position at its beginning
+          content:
+            application/json:
+              schema:
+                type: object
+                properties: {id: *string, ttl_ms: *integer, epoch: *integer, txid: &hex {$ref: "#/components/schemas/Hex"}, checksum: *hex}
         default: *error
     delete:
       operationId: releaseHalt
-      summary: Releases the halt lock
+      summary: Ends a halt
       x-role: member
       parameters: [*halted, {name: id, in: query, required: true, schema: *string}]
       responses: *ok
@@ -133,7 +137,7 @@ paths:
       responses:
         "200":
           description: The database file
-          headers: {Sluice-Txid: {schema: &hex {$ref: "#/components/schemas/Hex"}}, Sluice-Checksum: {schema: *hex}}
+          headers: {Sluice-Txid: {schema: *hex}, Sluice-Checksum: {schema: *hex}}
           content: {application/vnd.sqlite3: {}}
         default: *error
   /v1/databases/{name}/import:
@@ -360,6 +364,10 @@ components:
         suspected_databases: {type: array, items: {type: object, properties: {name: *string}}}
         diverged: *reports
         sync: {type: object, properties: {mode: *string, waiting: *integer, refused: *integer}}
+        write_tokens:
+          type: array
+          description: On the primary, the tokens in use. On a replica, those that it holds.
+          items: {type: object, properties: {database: *string, holder: *string, waiting: *strings}}
         proxy:
           type: object
           properties: {waiting: *integer, local: *integer, forwarded: *integer, replayed: *integer, rejected: *integer, failed: *integer}
