@@ -2,32 +2,12 @@
 
 #include <cerrno>
 
-#include "storage/sqlite/wal_index.h"
+#include "fuse/files/gated_lock.h"
 
 namespace sluice::fuse {
 namespace {
 
 constexpr auto kBlockedRetryPause = std::chrono::milliseconds(5);
-
-// Recognises the requests of unixLock() and unixShmLock() in SQLite's os_unix.c.
-std::optional<GatedLock> gated_lock_of(const NodeView& node, const LockRequest& wanted) {
-  using Kind = GatedLock::Kind;
-  if (!node.linked || node.stale || wanted.lock.l_len != 1) return std::nullopt;
-  const auto is = [&lock = wanted.lock](short type, auto byte) {
-    return lock.l_type == type && lock.l_start == static_cast<off_t>(byte);
-  };
-  const auto gated = [&](Kind kind, const std::string& database) {
-    return GatedLock{kind, database, wanted.owner.id};
-  };
-  if (node.kind == FileKind::shm) {
-    if (is(F_WRLCK, sqlite::ShmLock::write)) return gated(Kind::write, node.names->database);
-    if (is(F_WRLCK, sqlite::ShmLock::checkpoint)) return gated(Kind::checkpoint, node.names->database);
-  } else if (node.kind == FileKind::database || node.kind == FileKind::plain) {  // a new database is empty
-    if (is(F_RDLCK, sqlite::kPendingByte)) return gated(Kind::shared, node.names->path);
-    if (is(F_WRLCK, sqlite::kReservedByte)) return gated(Kind::reserved, node.names->path);
-  }
-  return std::nullopt;
-}
 
 }  // namespace
 
@@ -62,7 +42,8 @@ void LockOps::set(Request request, const LockRequest& wanted) {
     return turn ? end_turns({std::move(*turn)}, std::move(request), err) : request.error(err);
   }
   const auto node = p_.nodes.find(wanted.owner.node);
-  auto lock = node ? gated_lock_of(*node, wanted) : std::nullopt;
+  if (!node || !node->linked || node->stale) return set_ungated(request, wanted);
+  auto lock = gated_lock_of(node->kind, node->names->path, wanted.owner.id, wanted.lock);
   if (!lock) return set_ungated(request, wanted);
   set_gated(ObserverSwitch::Use(p_.observers), std::move(request), wanted, std::move(*lock));
 }
@@ -107,10 +88,7 @@ void LockOps::carry_out(Request& request, const LockRequest& wanted, const Gated
                         WriteGate::Verdict verdict) {
   if (verdict == WriteGate::Verdict::refuse) return request.error(EAGAIN);
   if (verdict == WriteGate::Verdict::allow) return set_ungated(request, wanted);
-  // SQLite releases the PENDING byte as soon as it has SHARED.
-  const auto byte = lock.kind == GatedLock::Kind::shared ? sqlite::kSharedFirst
-                                                         : static_cast<std::uint64_t>(wanted.lock.l_start);
-  const LockTable::Turn turn{lock.database, lock.owner, byte};
+  const LockTable::Turn turn = turn_of(lock, wanted.lock);
   const int err = try_set(wanted);
   if (err == 0 && table_.attach_turn(wanted.owner, turn)) return request.error(0);
   end_turns({turn}, std::move(request), err != 0 ? err : EAGAIN);

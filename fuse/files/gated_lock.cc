@@ -1,0 +1,35 @@
+#include "fuse/files/gated_lock.h"
+
+#include "fuse/files/kind.h"
+#include "storage/sqlite/wal_index.h"
+
+namespace sluice::fuse {
+
+// Follows unixLock() and unixShmLock() in SQLite's os_unix.c.
+std::optional<GatedLock> gated_lock_of(FileKind kind, std::string_view path, std::uint64_t owner,
+                                       const struct flock& wanted) {
+  using Kind = GatedLock::Kind;
+  const auto is = [&wanted](short type, auto byte) {
+    return wanted.l_type == type && wanted.l_start == static_cast<off_t>(byte) && wanted.l_len == 1;
+  };
+  const auto gated = [owner](Kind lock, std::string_view database) {
+    return GatedLock{lock, std::string(database), owner};
+  };
+  if (kind == FileKind::shm) {
+    if (is(F_WRLCK, sqlite::ShmLock::write)) return gated(Kind::write, database_of(kind, path));
+    if (is(F_WRLCK, sqlite::ShmLock::checkpoint)) return gated(Kind::checkpoint, database_of(kind, path));
+  } else if (kind == FileKind::database || kind == FileKind::plain) {  // a new database is empty
+    if (is(F_RDLCK, sqlite::kPendingByte)) return gated(Kind::shared, path);
+    if (is(F_WRLCK, sqlite::kReservedByte)) return gated(Kind::reserved, path);
+  }
+  return std::nullopt;
+}
+
+LockTable::Turn turn_of(const GatedLock& lock, const struct flock& wanted) {
+  // SQLite releases the PENDING byte as soon as it has SHARED.
+  const auto byte = lock.kind == GatedLock::Kind::shared ? sqlite::kSharedFirst
+                                                         : static_cast<std::uint64_t>(wanted.l_start);
+  return {lock.database, lock.owner, byte};
+}
+
+}  // namespace sluice::fuse
