@@ -43,17 +43,24 @@ void add_mount_options(CLI::App* command, MountArguments& arguments) {
   }
 }
 
-Result<Config> make_config(MountArguments arguments) {
+Result<void> read_config_file(MountArguments& arguments) {
   if (arguments.config_file.empty() && arguments.mountpoint.empty())
     arguments.config_file = find_litefs_config();
+  if (arguments.config_file.empty() || arguments.config_text) return {};
+  const auto text = read_file(real_file_system(), arguments.config_file, kConfigLimit);
+  if (text.has_error()) return make_error(Errc::invalid_argument, text.error().message);
+  arguments.config_text = as_text(*text);
+  return {};
+}
+
+Result<Config> make_config(MountArguments arguments) {
+  TRY(read_config_file(arguments));
   Config config = defaults_for(arguments.config_file);
   config.secrets.token_text = lookup_environment("SLUICE_TOKEN").value_or("");
   config.insecure = parse_bool(lookup_environment("SLUICE_INSECURE").value_or("")).value_or(false);
   std::vector<ConfigError> errors;
-  if (!arguments.config_file.empty()) {
-    auto text = read_file(real_file_system(), arguments.config_file, kConfigLimit);
-    if (text.has_error()) return make_error(Errc::invalid_argument, text.error().message);
-    std::string yaml(as_text(*text));
+  if (arguments.config_text) {
+    std::string yaml = *arguments.config_text;
     if (!arguments.no_expand) yaml = expand_environment(yaml, lookup_environment);
     errors = load_yaml(yaml, config);
   }

@@ -2,6 +2,7 @@
 #pragma once
 
 #include <map>
+#include <optional>
 #include <string>
 #include <vector>
 
@@ -12,6 +13,7 @@ namespace sluice::server {
 
 struct MountArguments {
   std::string config_file;
+  std::optional<std::string> config_text;  ///< if set, make_config() does not read the file
   bool no_expand = false;
   std::string mountpoint;
   std::map<std::string, std::string> flags;  ///< the text of each flag; empty if it was not given
@@ -20,6 +22,9 @@ struct MountArguments {
 
 /// Adds MOUNTPOINT, --config and a flag for each of config_keys().
 void add_mount_options(CLI::App* command, MountArguments& arguments);
+
+/// Finds the configuration file, if there is one, and reads it unless `config_text` is set.
+Result<void> read_config_file(MountArguments& arguments);
 
 /// Applies the defaults, the environment, the file and the flags in that order, then validates.
 /// Errc::invalid_argument has one line for each mistake.

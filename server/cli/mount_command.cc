@@ -366,23 +366,36 @@ void create_mount_point(const std::filesystem::path& path) {
   ::mkdir(path.c_str(), 0755);
 }
 
-int run_mount(const MountArguments& arguments) {
+// A worker uses the configuration file as its supervisor read it. An edited file could make every hot restart
+// fail, or contradict the options of the existing mount.
+Result<Config> load_config(MountArguments& arguments, DescriptorLink* link) {
+  if (const UniqueFd saved = link != nullptr ? link->take(kConfigName) : UniqueFd()) {
+    TRY_ASSIGN(const std::uint64_t size, file_size(saved.get(), kConfigName));
+    Bytes text(size);
+    TRY(read_full(saved.get(), 0, text, kConfigName));
+    arguments.config_text = as_text(text);
+  }
+  TRY(read_config_file(arguments));
+  return make_config(arguments);
+}
+
+int run_mount(MountArguments arguments) {
   if (const std::optional<int> code = run_as_init()) return *code;
   raise_file_limit();
-  auto config = make_config(arguments);
+  std::unique_ptr<DescriptorLink> link = DescriptorLink::from_environment();
+  auto config = load_config(arguments, link.get());
   if (config.has_error()) {
     std::istringstream errors(config.error().message);
     for (std::string line; std::getline(errors, line);) print_error(line);
     return kExitUsage;
   }
-  std::unique_ptr<DescriptorLink> link = DescriptorLink::from_environment();
   if (!link) {
     for (const std::string& warning : config->warnings) print_error("warning: " + warning);
     create_mount_point(config->mountpoint);
   }
   if (config->hot_restart == HotRestartMode::process && !link) {
     init_logging({.json = config->log_json, .debug = config->debug});
-    return run_supervisor(*config);
+    return run_supervisor(*config, arguments.config_text.value_or(""));
   }
   if (config->hot_restart == HotRestartMode::systemd) {
     auto store = DescriptorLink::to_service_manager();

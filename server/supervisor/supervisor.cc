@@ -2,6 +2,7 @@
 
 #include <fcntl.h>
 #include <poll.h>
+#include <sys/mman.h>
 #include <sys/resource.h>
 #include <sys/socket.h>
 #include <sys/wait.h>
@@ -17,6 +18,7 @@
 
 #include "base/descriptor_passing.h"
 #include "base/log.h"
+#include "base/os.h"
 #include "base/subprocess.h"
 #include "fuse/mount/mount.h"
 #include "server/cli/commands.h"
@@ -51,7 +53,7 @@ class Supervisor {
         signals_(std::move(signals)),
         manager_(std::move(manager)) {}
 
-  Result<void> prepare();
+  Result<void> prepare(std::string_view config_text);
   int run();
 
  private:
@@ -123,7 +125,11 @@ class Supervisor {
   bool sent_sigterm_ = false;
 };
 
-Result<void> Supervisor::prepare() {
+Result<void> Supervisor::prepare(std::string_view config_text) {
+  UniqueFd saved_config(::memfd_create("sluice-config", MFD_CLOEXEC));
+  if (!saved_config) return errno_error("memfd_create", errno);
+  TRY(write_full(saved_config.get(), 0, as_bytes(config_text), kConfigName));
+  if (!config_text.empty()) kept_.keep(kConfigName, std::move(saved_config));
   std::array<char, PATH_MAX> path{};
   if (::readlink("/proc/self/exe", path.data(), path.size() - 1) < 0)
     return errno_error("readlink /proc/self/exe", errno);
@@ -504,7 +510,7 @@ void Supervisor::upgrade() {
 
 }  // namespace
 
-int run_supervisor(const Config& config) {
+int run_supervisor(const Config& config, std::string_view config_text) {
   ServiceManager manager;
   auto signals = Signals::create();
   if (signals.has_error()) {
@@ -512,7 +518,7 @@ int run_supervisor(const Config& config) {
     return kExitFailure;
   }
   Supervisor supervisor(config, std::move(*signals), std::move(manager));
-  if (const auto prepared = supervisor.prepare(); prepared.has_error()) {
+  if (const auto prepared = supervisor.prepare(config_text); prepared.has_error()) {
     LOG_ERROR("cannot start: {}", prepared.error().message);
     return kExitFailure;
   }

@@ -12,7 +12,11 @@
 
 namespace sluice::server {
 
-/// Runs until the node stops and returns the exit code. The process must be single-threaded.
-int run_supervisor(const Config& config);
+/// The stored descriptor from which a worker reads the text of the configuration file.
+inline constexpr const char* kConfigName = "config";
+
+/// Runs until the node stops and returns the exit code. The process must be single-threaded. `config_text` is
+/// the content of the configuration file, if there is one.
+int run_supervisor(const Config& config, std::string_view config_text);
 
 }  // namespace sluice::server
