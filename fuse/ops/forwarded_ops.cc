@@ -2,6 +2,9 @@
 
 namespace sluice::fuse {
 
+/// For restart::Flight::begin(). A local change stores a flag or an inode number there.
+constexpr std::uint64_t kForwarded = ~std::uint64_t{0};
+
 bool ForwardedOps::mkdir(Request& request, InodeId parent, const char* name, mode_t mode) {
   return forward(request, {NameChange::Kind::mkdir, {}, {}, 0, request.uid(), request.gid(), mode & 07777},
                  parent, name);
@@ -20,10 +23,16 @@ bool ForwardedOps::rename(Request& request, InodeId parent, const char* name, In
 bool ForwardedOps::forward(Request& request, NameChange change, InodeId parent, const char* name) {
   const auto path = p_.serves_locks ? p_.nodes.child_path(parent, name) : std::nullopt;
   if (!path) return false;
+  // A repeated request could remove a database that another node has created since.
+  if (request.flight().begun_before() && request.flight().before(0) == kForwarded) {
+    request.error(EIO);
+    return true;
+  }
   change.path = *path;
   ObserverSwitch::Use observer(p_.observers);
   WriteGate* const gate = observer->write_gate();
   if (gate == nullptr || !gate->forwards(change)) return false;
+  request.flight().begin(kForwarded);
   const auto parked =
       std::make_shared<std::pair<ObserverSwitch::Use, Request>>(std::move(observer), std::move(request));
   dispatcher_.post(
