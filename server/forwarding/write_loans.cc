@@ -19,6 +19,7 @@ Result<void> WriteLoans::lend(std::shared_ptr<storage::ReplicaDatabase> database
   const auto forwarding = std::dynamic_pointer_cast<storage::ForwardingDatabase>(std::move(database));
   {
     MutexLock lock(mutex_);
+    while (is_retrying(name)) retried_.wait(mutex_);
     loans_.insert_or_assign(name, Loan{forwarding, owner});
   }
   Result<void> lent = prepare();
@@ -36,8 +37,7 @@ Result<void> WriteLoans::lend(std::shared_ptr<storage::ReplicaDatabase> database
 void WriteLoans::reclaim(const std::string& name, std::uint64_t owner, int wait_ms) {
   const auto find = [&]() REQUIRES(mutex_) {
     const auto it = loans_.find(name);
-    const bool lent =
-        it != loans_.end() && it->second.owner == owner && it->second.state != State::reclaiming;
+    const bool lent = it != loans_.end() && it->second.owner == owner && it->second.state < State::reclaiming;
     return lent ? it : loans_.end();
   };
   DatabasePtr database;
@@ -62,6 +62,12 @@ void WriteLoans::reclaim(const std::string& name, std::uint64_t owner, int wait_
   tokens_.end_turn(name);
 }
 
+bool WriteLoans::is_retrying(const std::string& name) const {
+  const auto it = loans_.find(name);
+  return it != loans_.end() && it->second.state == State::retrying;
+}
+
+// Calls the database without the mutex, because its apply thread may be waiting for a FUSE worker.
 void WriteLoans::follow_up(const std::string& name) {
   Loan loan;
   {
@@ -69,15 +75,21 @@ void WriteLoans::follow_up(const std::string& name) {
     const auto it = loans_.find(name);
     if (it == loans_.end()) return;
     loan = it->second;
-    if (loan.state == State::reclaiming) {
-      // The mutex keeps a new loan from beginning and being reclaimed here. The call does not wait for a
-      // client.
-      if (loan.database->reclaim_write_lock(0).has_error()) return timer_.touch(name);
-      loans_.erase(it);
-      return;
-    }
+    if (loan.state == State::reclaiming) it->second.state = State::retrying;
   }
-  if (!loan.database->settle()) timer_.again(name, kSettlePollMs);
+  if (loan.state != State::reclaiming) {
+    if (!loan.database->settle()) timer_.again(name, kSettlePollMs);
+    return;
+  }
+  const bool reclaimed = loan.database->reclaim_write_lock(0).has_value();
+  MutexLock lock(mutex_);
+  if (reclaimed) {
+    loans_.erase(name);
+  } else {
+    loans_.at(name).state = State::reclaiming;
+    timer_.touch(name);
+  }
+  retried_.notify_all();
 }
 
 void WriteLoans::refuse_all() {

@@ -40,6 +40,7 @@ class WriteLoans {
     open,
     refusing,    ///< writes fail
     reclaiming,  ///< the same, and the turn has ended; the timer waits for the lock
+    retrying,    ///< the timer is trying to take the lock; a new loan waits for the result
   };
   using DatabasePtr = std::shared_ptr<storage::ForwardingDatabase>;
   struct Loan {
@@ -51,10 +52,12 @@ class WriteLoans {
   DatabasePtr find_open(std::string_view name) const EXCLUDES(mutex_);
   Result<void> forward(const std::string& name, storage::ForwardingDatabase& database, std::uint64_t offset,
                        ByteView data);
+  bool is_retrying(const std::string& name) const REQUIRES(mutex_);
   void follow_up(const std::string& name) EXCLUDES(mutex_);
 
   replication::TokenHolder& tokens_;
   mutable Mutex mutex_;
+  CondVar retried_;
   std::map<std::string, Loan, std::less<>> loans_ GUARDED_BY(mutex_);
   storage::apply::IdleTimer timer_;  ///< last, because its thread uses the others
 };
