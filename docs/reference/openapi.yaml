@@ -108,7 +108,7 @@ paths:
   /v1/halt:
     post:
       operationId: halt
-      summary: Makes this replica keep a database's write token or, with an id, renews that halt
+      summary: Makes this node keep a database's write token or, with an id, renews that halt
       x-role: member
       parameters: [&halted {name: database, in: query, required: true, schema: *string}, {name: id, in: query, schema: *string}]
       responses:

@@ -134,14 +134,15 @@ void renew(ApiClient& client, const RunArguments& a, const std::string& id, bool
   const auto renewed = expect_ok(client.post(halt_address(a, id)));
   if (!renewed.has_error() || lost) return;
   lost = renewed.error().code != Errc::unavailable;  // if unreachable, the lock may still be held
-  if (lost) print_error(renewed.error().message + "; the program's further commits will fail");
+  if (lost)
+    print_error(renewed.error().message +
+                "; without write forwarding, the program's further commits will fail");
 }
 
-Result<int> run_halted(ApiClient& client, const RunArguments& a,
+Result<int> run_halted(ApiClient& client, const RunArguments& a, std::string_view halt_json,
                        const std::vector<std::string>& application) {
   TRY_ASSIGN(Signals signals, Signals::create());
-  TRY_ASSIGN(const net::HttpResponse given, expect_ok(client.post(halt_address(a, ""))));
-  TRY_ASSIGN(const Halt halt, parse_halt(given.body));
+  TRY_ASSIGN(const Halt halt, parse_halt(halt_json));
   const auto give_back = [&] { return expect_ok(client.remove(halt_address(a, halt.id))); };
   auto child = Child::start(application);
   if (child.has_error()) {
@@ -182,7 +183,11 @@ Result<int> run(RunArguments a, const std::vector<std::string>& application) {
     TRY_ASSIGN(const json::object status, get_status(client));
     const std::string mount = std::string(status.at("mount").as_string()) + "/";
     if (a.halt.starts_with(mount)) a.halt.erase(0, mount.size());
-    if (status.at("role").as_string() != "primary") return run_halted(client, a, application);
+    const auto given = expect_ok(client.post(halt_address(a, "")));
+    if (given.has_value()) return run_halted(client, a, given->body, application);
+    // A primary without write forwarding has no halts, and its clients need none.
+    if (status.at("role").as_string() != "primary" || given.error().code != Errc::invalid_argument)
+      return given.error();
   }
   std::vector<char*> argv;
   for (const std::string& word : application) argv.push_back(const_cast<char*>(word.c_str()));
@@ -229,7 +234,8 @@ void add_cluster_commands(CLI::App& app, const std::vector<std::string>& applica
   command
       ->add_option(
           "--halt", arguments->halt,
-          "give this replica exclusive write access to DATABASE while PROGRAM runs; no effect on the primary")
+          "give this node exclusive write access to DATABASE while PROGRAM runs; on the primary, only with "
+          "--replica-writes forward")
       ->type_name("DATABASE")
       ->excludes(promote_first);
   on_selected(command, arguments, selected,

@@ -1,9 +1,10 @@
-// The HTTP API through which `sluice run --halt` makes a replica keep a write token (decision 0023):
+// The HTTP API through which `sluice run --halt` makes a node keep a write token (decision 0023):
 //   POST   /v1/halt?database=NAME          begin
 //   POST   /v1/halt?database=NAME&id=ID    renew for another ttl_ms
 //   DELETE /v1/halt?database=NAME&id=ID    end
 #pragma once
 
+#include <chrono>
 #include <string>
 
 #include "net/http_server.h"
@@ -19,6 +20,7 @@ struct Halt {
 };
 
 inline constexpr int kHaltTtlMs = 10'000;
+inline constexpr auto kHaltTokenWait = std::chrono::seconds(10);
 
 /// Thread-safe; calls may block.
 class HaltApi {
@@ -30,7 +32,7 @@ class HaltApi {
   virtual Result<void> end_halt(const std::string& database, const std::string& id) = 0;
 };
 
-/// `halts` is nullptr on the primary.
+/// `halts` is nullptr on a primary without write forwarding.
 Result<net::ServerResponse> halt_request(HaltApi* halts, const net::ServerRequest& request);
 /// Parses the response of POST /v1/halt. Returns Errc::protocol if it is malformed.
 Result<Halt> parse_halt(std::string_view json);

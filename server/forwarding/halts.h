@@ -7,7 +7,7 @@
 
 namespace sluice::server {
 
-/// The halts of a replica: tokens that it keeps for `sluice run --halt`, as long as that command renews them.
+/// The halts of a node: tokens that it keeps for `sluice run --halt`, as long as that command renews them.
 /// Thread-safe.
 class Halts final : public HaltApi {
  public:

@@ -19,6 +19,15 @@ class CallbackPeer final : public replication::ForwardingPeer {
 
 }  // namespace
 
+PrimaryForwarding::LocalClients::LocalClients(const std::function<Pos(const std::string&)>& position)
+    : holder({position, [this](const std::string& name) { halts.end_soon(name); }}),
+      halts({[this, position](const std::string& name) -> Result<Halt> {
+               TRY_ASSIGN(const Epoch epoch, holder.pin(name, deadline_in(kHaltTokenWait)));
+               return Halt{"", epoch, position(name)};
+             },
+             [this](const std::string& name) { return holder.is_pinned(name); },
+             [this](const std::string& name, int /*wait_ms*/) { holder.unpin(name); }}) {}
+
 PrimaryForwarding::PrimaryForwarding(const NodeParts& parts, Epoch epoch,
                                      std::function<Result<void>(const std::string&)> capture)
     : parts_(parts), capture_(std::move(capture)), queue_(parts_.store, queue_options(epoch)) {
@@ -30,15 +39,17 @@ PrimaryForwarding::PrimaryForwarding(const NodeParts& parts, Epoch epoch,
 
 PrimaryForwarding::~PrimaryForwarding() {
   stop();
-  if (local_ != nullptr) local_->delivery.stop();  // every token has ended, so the holder sends nothing more
+  if (local_ == nullptr) return;
+  local_->delivery.stop();  // every token has ended, so the holder sends nothing more
+  local_->halts.stop();
 }
 
 std::unique_ptr<PrimaryForwarding::LocalClients> PrimaryForwarding::make_local_clients() const {
   if (parts_.config.replica_writes != ReplicaWrites::forward) return nullptr;
-  return std::make_unique<LocalClients>(replication::TokenHolderOptions{[this](const std::string& name) {
+  return std::make_unique<LocalClients>([this](const std::string& name) {
     const auto database = parts_.store.find(name);
     return database != nullptr ? database->pos() : Pos{};
-  }});
+  });
 }
 
 replication::TokenQueueOptions PrimaryForwarding::queue_options(Epoch epoch) {
@@ -123,7 +134,8 @@ std::optional<fuse::WriteGate::Verdict> PrimaryForwarding::try_admit(const fuse:
   if (state_ == State::ended || lock.kind == Kind::checkpoint) return Verdict::allow;
   // This client has SHARED, which the replica's request is waiting for, so it must not wait itself.
   if (lock.kind == Kind::reserved) {
-    const bool yields = queue_.is_wanted_by_replica(lock.database) && !is_empty_file(lock.database);
+    const bool yields = queue_.is_wanted_by_replica(lock.database) && !is_empty_file(lock.database) &&
+                        !local_->holder.is_pinned(lock.database);
     return yields ? Verdict::refuse : Verdict::allow;
   }
   // The turn that creates a database begins with its first read; see NewDatabases.

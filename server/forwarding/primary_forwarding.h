@@ -7,6 +7,7 @@
 #include "fuse/write_gate.h"
 #include "replication/forwarding/token_holder.h"
 #include "server/forwarding/forwarding_status.h"
+#include "server/forwarding/halts.h"
 #include "server/roles/serving_role.h"
 #include "storage/wal/wal_index_process.h"
 
@@ -27,6 +28,8 @@ class PrimaryForwarding final : public replication::ForwardingHandler, public fu
   void end();
   void stop();
   ForwardingStatus status() const;
+  /// nullptr unless the mount serves locks.
+  HaltApi* halts() { return local_ != nullptr ? &local_->halts : nullptr; }
 
   void received(const replication::PeerPtr& peer, const replication::Message& message,
                 ByteView payload) override;
@@ -41,8 +44,9 @@ class PrimaryForwarding final : public replication::ForwardingHandler, public fu
   enum class State { paused, serving, draining, ended };
   /// Exists only if the mount serves locks.
   struct LocalClients {
-    explicit LocalClients(replication::TokenHolderOptions options) : holder(std::move(options)) {}
+    explicit LocalClients(const std::function<Pos(const std::string&)>& position);
     replication::TokenHolder holder;
+    Halts halts;
     ThreadPool waiting{"token-wait", 32};
     ThreadPool delivery{"token-local", 1};
   };

@@ -152,8 +152,7 @@ void ReplicaForwarding::end_turn(const std::string& database, std::uint64_t owne
 
 // With the kernel's locks the node cannot see transactions begin, so the whole halt is one turn.
 Result<Halt> ReplicaForwarding::begin_halt(const std::string& name) {
-  constexpr auto kTokenWait = std::chrono::seconds(10);
-  TRY_ASSIGN(const Epoch epoch, tokens_.pin(name, deadline_in(kTokenWait)));
+  TRY_ASSIGN(const Epoch epoch, tokens_.pin(name, deadline_in(kHaltTokenWait)));
   const Result<void> lent = serves_locks_ ? Result<void>() : begin_writing(name, kAllClients);
   if (lent.has_value()) return Halt{"", epoch, position(name)};
   tokens_.unpin(name);

@@ -105,6 +105,7 @@ Result<void> PrimaryRole::publish_watermark(Watermark watermark) {
 void PrimaryRole::add_to(ApiContext& context) {
   context.capture_now = [this](const std::string& name) { return capture_->capture_now(name); };
   context.publisher = publisher_;
+  context.halts = forwarding_->halts();
 }
 
 void PrimaryRole::add_databases(NodeStatus& status) const {

@@ -208,7 +208,7 @@ void add_latencies(Families& m, const NodeStatus& s) {
               s.forwarding.commit_latency);
   for (const replication::TokenStatus& token : s.forwarding.tokens) {
     m.gauge("sluice_write_token_waiting", "Nodes that wait for the write token; the label names its holder.",
-            {{"database", database_label(token.database)}, {"holder", clean_utf8(token.holder)}},
+            {{"db", database_label(token.database)}, {"holder", clean_utf8(token.holder)}},
             static_cast<double>(token.waiting.size()));
   }
   if (!s.sync.empty())

@@ -149,6 +149,22 @@ std::string replica_lines(const json::array& replicas, std::size_t limit) {
   return table.render();
 }
 
+std::string write_token_lines(const json::object& status, std::size_t limit) {
+  const json::value* const found = status.if_contains("write_tokens");
+  if (found == nullptr) return {};
+  const json::array& tokens = found->as_array();
+  Table table({"WRITE TOKEN", "HOLDER", "WAITING"});
+  for (std::size_t i = 0; i < std::min(tokens.size(), limit); ++i) {
+    const json::object& token = tokens[i].as_object();
+    std::string waiting;
+    for (const json::value& node : token.at("waiting").as_array())
+      waiting += (waiting.empty() ? "" : ", ") + printable(std::string_view(node.as_string()));
+    table.row({text(token, "database"), text(token, "holder"), waiting.empty() ? "-" : waiting});
+  }
+  const std::string rest = tokens.size() > limit ? fmt::format("and {} more\n", tokens.size() - limit) : "";
+  return "\n" + table.render() + rest;
+}
+
 std::string resync_lines(const json::object& status, std::size_t limit) {
   std::string lines;
   std::size_t count = 0;
@@ -171,7 +187,8 @@ Result<std::string> status_table(const std::string& json_text, std::size_t limit
     const json::value parsed = json::parse(json_text);
     const json::object& status = parsed.as_object();
     return node_settings(status) + "\n" + database_lines(status.at("databases").as_array(), limit) + "\n" +
-           replica_lines(status.at("replicas").as_array(), limit) + resync_lines(status, limit);
+           replica_lines(status.at("replicas").as_array(), limit) + write_token_lines(status, limit) +
+           resync_lines(status, limit);
   } catch (const std::exception& e) {
     return make_error(Errc::protocol, std::string("cannot parse the node's status: ") + e.what());
   }

@@ -199,7 +199,8 @@ class Contention(ForwardingCase):
                 query(other.path("free.db"), "UPDATE t SET text = random()")
             token, = (token for token in nodes[0].status()["write_tokens"] if token["database"] == DATABASE)
             self.assertEqual(len(token["waiting"]), 2)
-            self.assertIn(b'sluice_write_token_waiting{database="app.db",holder=', nodes[0].get("/metrics")[1])
+            self.assertRegex(self.sluice("status", "--url", nodes[0].url)[0], rf"WRITE TOKEN.*\n{DATABASE} +{token['holder']} +\S+, \S+\n")
+            self.assertIn(b'sluice_write_token_waiting{db="app.db",holder=', nodes[0].get("/metrics")[1])
             db.execute("ROLLBACK")
         self.expect_rows(nodes, 100)
 
@@ -228,13 +229,22 @@ class Contention(ForwardingCase):
         self.expect_rows(nodes, 106)
 
     def test_halt_keeps_the_token_between_transactions(self):
-        nodes = self.trio()
-        halted = Halted(self, nodes[1], DATABASE, program=IDLER)
+        self.check_halt(1, "wal")
+
+    def test_halt_on_the_primary_keeps_replicas_from_writing(self):
+        self.check_halt(0, "wal")
+
+    def test_halt_on_the_primary_works_in_rollback_mode(self):
+        self.check_halt(0, "delete")
+
+    def check_halt(self, number, journal_mode):
+        nodes = self.trio(journal_mode)
+        halted = Halted(self, nodes[number], DATABASE, program=IDLER)
         halted.wait_rows(1)
         for _ in range(2):
-            query(nodes[1].path(DATABASE), "INSERT INTO t(text) VALUES('halted')")
+            query(nodes[number].path(DATABASE), "INSERT INTO t(text) VALUES('halted')")
             with self.assertRaisesRegex(sqlite3.OperationalError, "locked"):
-                query(nodes[0].path(DATABASE), "DELETE FROM t", timeout=0.2)
+                query(nodes[1 - number].path(DATABASE), "DELETE FROM t", timeout=0.2)
         os.kill(int(halted.lines()[0]), signal.SIGUSR1)
         self.assertEqual(halted.wait(), 0)
         query(nodes[2].path(DATABASE), "INSERT INTO t(text) VALUES('after')")
@@ -353,6 +363,17 @@ class HotRestart(ForwardingCase):
             for client in clients:
                 client.execute("INSERT INTO t(text) VALUES('x')")
         self.expect_rows(nodes, 110)
+
+    def test_new_worker_ignores_changes_to_the_configuration_file(self):
+        node = SupervisedNode(BINARY, self.root, "node", None, ["--config", self.file("sluice.yml", "replica: {writes: wait}")])
+        self.addCleanup(node.close)
+        node.start()
+        db = self.open(node)
+        for number, text in enumerate(("replica: {writes: forward}", "not: [valid")):
+            self.file("sluice.yml", text)
+            self.sluice("upgrade", "--url", node.url)
+            fill(db, 1, start=number)
+        self.assertEqual(count(node.path(DATABASE)), 2)
 
     def test_locks_survive(self):
         nodes = self.supervised_pair()
