@@ -8,6 +8,7 @@ another primary. The client appends these lines to the ledger:
 
     "maybe DATABASE NUMBER SEQ"   the commit may take effect from now on
     "ack DATABASE NUMBER SEQ"     COMMIT returned success
+    "forwarded DATABASE"          the acknowledged commit ran on a replica
     "wrong DATABASE TEXT"         the client found an inconsistency
 """
 
@@ -95,6 +96,8 @@ class Client:
         self.note("maybe", database, number, self.seq)
         db.execute("COMMIT")
         self.note("ack", database, number, self.seq)
+        if os.path.exists(os.path.join(self.mount, ".primary")):
+            self.note("forwarded", database)
 
     def visit(self, database):
         if database not in self.connections:

@@ -38,7 +38,8 @@ class ClusterTorture:
         self.network = Network(options.nodes)
         self.store = Etcd(self.network, directory)
         members = ",".join(f"http://{self.network.address(number)}:{PORT}" for number in range(options.nodes))
-        extra = ["--members", members, "--sync", options.sync, "--sync-members", str(options.nodes), "--lease-ttl", "2s", "--replica-writes", "wait"]
+        extra = ["--members", members, "--sync", options.sync, "--sync-members", str(options.nodes), "--lease-ttl", "2s",
+                 "--replica-writes", options.replica_writes]
         kind = SupervisedClusterNode if options.hot_restart else ClusterNode
         self.nodes = [kind(options.binary, directory, self.network, self.store, number, extra) for number in range(options.nodes)]
         if not options.hot_restart:  # hot restart needs immutable files
@@ -50,7 +51,7 @@ class ClusterTorture:
         self.clients = {}
         self.generation = 0
         self.counts = {}
-        self.checks = self.lost = 0
+        self.checks = self.lost = self.forwarded = 0
         self.ledgers = os.path.join(directory, "ledgers")
         os.makedirs(self.ledgers)
 
@@ -138,7 +139,7 @@ class ClusterTorture:
         for node in self.nodes:
             self.end_client(node)
         primary = wait_until(self.settled, SETTLE_SECONDS, lambda: "one primary and equal replicas: " + self.describe(), interval=0.2)
-        acked, indeterminate, wrong = read_ledgers(self.ledgers)
+        acked, indeterminate, wrong, self.forwarded = read_ledgers(self.ledgers)
         errors = list(wrong)
         total = 0
         for database in DATABASES:
@@ -163,7 +164,8 @@ class ClusterTorture:
         if errors:
             raise TestFailure("\n  ".join([f"check {self.checks + 1}:", *errors[:20]]))
         self.checks += 1
-        self.say(f"check {self.checks} passed in {time.monotonic() - began:.1f} s: {primary.name} is the primary, {total} commits")
+        self.say(f"check {self.checks} passed in {time.monotonic() - began:.1f} s: {primary.name} is the primary, {total} commits,"
+                 f" {self.forwarded} of them forwarded")
 
     # ---- the run ----
 
@@ -176,6 +178,12 @@ class ClusterTorture:
         wait_until(self.settled, SETTLE_SECONDS, lambda: "all nodes have the databases: " + self.describe(), interval=0.2)
         self.say(f"{primary.name} is the first primary")
 
+    def warm_up(self, faults):
+        """Starts the clients. With forwarding, waits for a commit on a replica, which an early fault could prevent."""
+        self.supervise(faults)
+        if self.options.replica_writes == "forward":
+            wait_until(lambda: read_ledgers(self.ledgers)[3] > 0, 60, "a client commits on a replica", interval=0.2)
+
     def supervise(self, faults):
         for node in self.nodes:
             if node.process is not None and not node.alive() and node not in faults.down:
@@ -187,6 +195,7 @@ class ClusterTorture:
     def run(self):
         self.start()
         faults = Faults(self)
+        self.warm_up(faults)
         end = time.monotonic() + self.options.seconds
         next_check = time.monotonic() + CHECK_EVERY_SECONDS
         deck = []
@@ -247,6 +256,7 @@ def parse_arguments():
     parser.add_argument("--seconds", type=float, default=120)
     parser.add_argument("--nodes", type=int, default=3)
     parser.add_argument("--sync", default="quorum", help="async, quorum, or a number of nodes")
+    parser.add_argument("--replica-writes", choices=("wait", "forward"), default="wait", help="forward: the clients of all nodes write")
     parser.add_argument("--binary", default=os.path.join(top, "build/release/sluice"))
     parser.add_argument("--io", choices=("native", "plain", "auto"), default="", help="the I/O path of all nodes")
     parser.add_argument("--hot-restart", action="store_true", help="run supervised nodes and also kill their workers")

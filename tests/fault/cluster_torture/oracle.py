@@ -9,19 +9,22 @@ from client import DATABASES, problem
 
 def read_ledgers(directory):
     """Returns the acknowledged and the attempted commits, each as {(client, seq): number} per database,
-    and the inconsistencies that clients reported."""
+    the inconsistencies that clients reported, and the number of commits on replicas."""
     acked = {name: {} for name in DATABASES}
     indeterminate = {name: {} for name in DATABASES}
     wrong = []
+    forwarded = 0
     for entry in sorted(os.listdir(directory)):
         with open(os.path.join(directory, entry), encoding="ascii") as file:
             for line in file:
                 kind, database, *rest = line.split()
                 if kind == "wrong":
                     wrong.append(f"{entry}: {database}: {' '.join(rest)}")
+                elif kind == "forwarded":
+                    forwarded += 1
                 else:
                     {"ack": acked, "maybe": indeterminate}[kind][database][entry, int(rest[1])] = int(rest[0])
-    return acked, indeterminate, wrong
+    return acked, indeterminate, wrong, forwarded
 
 
 def history(path):
