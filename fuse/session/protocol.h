@@ -12,6 +12,7 @@ namespace sluice::fuse::protocol {
 
 inline constexpr std::uint32_t kOpcodeInit = 26;
 inline constexpr std::uint32_t kOpcodeForget = 2;
+inline constexpr std::uint32_t kOpcodeSetLock = 32;
 inline constexpr std::uint32_t kOpcodeInterrupt = 36;
 inline constexpr std::uint32_t kOpcodeBatchForget = 42;
 inline constexpr std::uint64_t kResent = std::uint64_t{1}

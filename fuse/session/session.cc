@@ -1,5 +1,6 @@
 #include "fuse/session/session.h"
 
+#include <poll.h>
 #include <pthread.h>
 #include <sys/mman.h>
 #include <sys/uio.h>
@@ -263,11 +264,23 @@ void Session::work() {
     latency_.observe(monotonic_now() - received);
     run_.processed();
     idle_.fetch_add(1, std::memory_order_relaxed);
+    if (header->opcode == protocol::kOpcodeSetLock) poll_for_request();
   }
   run_.leave();
   std::free(buffer.mem);
   fuse_session_exit(session_);
   worker_ended();
+}
+
+// SQLite's lock requests follow each other within microseconds, and waking an idle CPU takes longer than
+// serving one (decision 0023).
+void Session::poll_for_request() {
+  constexpr auto kPollTime = std::chrono::microseconds(100);
+  if (polling_.exchange(true, std::memory_order_relaxed)) return;
+  const MonotonicTime until = deadline_in(kPollTime);
+  pollfd device{fuse_session_fd(session_), POLLIN, 0};
+  while (::poll(&device, 1, 0) == 0 && monotonic_now() < until) std::this_thread::yield();
+  polling_.store(false, std::memory_order_relaxed);
 }
 
 void Session::worker_ended() {

@@ -68,6 +68,7 @@ class Session {
   ssize_t save_init_reply(int fd, const iovec* parts, int count);
   bool admit(int fd, const protocol::InHeader& header);
   void work();
+  void poll_for_request();
   void add_worker() EXCLUDES(mutex_);
   void worker_ended() EXCLUDES(mutex_);
   void init_answered() EXCLUDES(mutex_);
@@ -85,7 +86,8 @@ class Session {
   fuse_session* session_ = nullptr;
   std::array<std::atomic<std::uint64_t>, 64> counts_{};
   LatencyHistogram latency_;
-  std::atomic<int> idle_{0};  // workers waiting for a request
+  std::atomic<int> idle_{0};          // workers waiting for a request
+  std::atomic<bool> polling_{false};  // a worker is in poll_for_request()
   RequestRun run_;
 
   mutable Mutex mutex_;
