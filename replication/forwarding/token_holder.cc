@@ -89,8 +89,11 @@ void TokenHolder::end_turn(const std::string& name) {
   const MonotonicTime now = monotonic_now();
   token.idle_at = now + options_.idle;
   token.keep_until = now;
-  if (now < token.slice_ends) token.keep_until += options_.next_turn_wait;
-  if (turn.mapped().outdated) token.keep_until = now + options_.retry_wait;
+  if (turn.mapped().outdated) {
+    token.keep_until += options_.retry_wait;
+  } else if (++token.turns < options_.slice_turns && now < token.slice_ends) {
+    token.keep_until += options_.next_turn_wait;
+  }
   release_when_due(name);
 }
 

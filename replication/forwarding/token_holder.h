@@ -25,9 +25,11 @@ struct TokenHolderOptions {
   Duration max_wait = std::chrono::milliseconds(500);
   /// How long a recalled token waits for SQLite's next attempt. Its busy handler sleeps up to 100 ms.
   Duration retry_wait = std::chrono::milliseconds(120);
-  /// For this long after the first turn, a recalled token waits `next_turn_wait` for a further transaction.
-  /// Passing the token on costs more than a commit.
+  /// Passing the token on costs more than a commit. A recalled token therefore waits `next_turn_wait` for a
+  /// further transaction, until `slice` after the first one or for `slice_turns` in all. The count keeps the
+  /// primary, whose commits are faster, from getting most of the turns.
   Duration slice = std::chrono::milliseconds(10);
+  unsigned slice_turns = 4;
   Duration next_turn_wait = std::chrono::milliseconds(1);
   Duration idle = std::chrono::seconds(1);             ///< an unused token is returned after this time
   Duration commit_timeout = std::chrono::seconds(30);  ///< for each reply; extended for large commits
@@ -91,6 +93,7 @@ class TokenHolder final : public ForwardingHandler {
     MonotonicTime keep_until{};  ///< despite a recall
     MonotonicTime idle_at{};
     std::optional<MonotonicTime> slice_ends{};
+    unsigned turns = 0;          ///< excludes those with an outdated snapshot
     std::size_t unanswered = 0;  ///< CommitFrames
     Pos committed{};
     Error why_ended{};

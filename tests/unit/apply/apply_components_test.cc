@@ -30,10 +30,10 @@ class ReplicaComponents : public testing::Test {
     applier_.incoming().begin(change.head);
     ASSERT_TRUE(applier_.incoming().add(change.image).has_value());
   }
-  void append(apply::WalRestart restart = apply::WalRestart::allowed) {
+  void append() {
     transfer(source_.sql(), ++transfers_);
     receive(source_.next());
-    ASSERT_TRUE(applier_.append_to_wal(restart).has_value());
+    ASSERT_TRUE(applier_.append_to_wal().has_value());
   }
   std::uint32_t frames() { return files_.writer().view().header.mx_frame; }
   void receive_page() {
@@ -117,8 +117,8 @@ TEST_F(ReplicaComponents, UnsafeTransitionsAreRejected) {
   EXPECT_FALSE(apply::ReplicaFiles::can_transition(FileState::idle, FileState::blocked));
   EXPECT_FALSE(apply::ReplicaFiles::can_transition(FileState::open, FileState::open));
   using Forwarder = apply::WriteForwarder;
-  EXPECT_FALSE(Forwarder::can_transition(Forwarder::State::draining, Forwarder::State::open));
-  EXPECT_FALSE(Forwarder::can_transition(Forwarder::State::off, Forwarder::State::draining));
+  EXPECT_FALSE(Forwarder::can_transition(Forwarder::State::refusing, Forwarder::State::lent));
+  EXPECT_FALSE(Forwarder::can_transition(Forwarder::State::off, Forwarder::State::refusing));
 }
 
 TEST_F(ReplicaComponents, CheckpointerQueuesOneTaskAndThenBackfillsInTheForeground) {
@@ -132,25 +132,26 @@ TEST_F(ReplicaComponents, CheckpointerQueuesOneTaskAndThenBackfillsInTheForegrou
     if (i == 6) {
       ASSERT_EQ(background_.size(), 1U);
       std::exchange(background_, {}).front()();
-      append(apply::WalRestart::forbidden);
+      checkpointer_.set_wal_retained(true);  // or the next append would restart the WAL
+      append();
+      checkpointer_.set_wal_retained(false);
     }
     if (frames() < longest) return;  // restarted, although no further task has run
   }
   FAIL() << "the WAL was never restarted";
 }
 
-TEST_F(ReplicaComponents, CheckpointerRestartsTheWalOnlyWhenAllowed) {
-  const auto restarts = [this](apply::WalRestart restart, bool retained) {
+TEST_F(ReplicaComponents, CheckpointerDoesNotRestartARetainedWal) {
+  const auto restarts = [this](bool retained) {
     EXPECT_TRUE(checkpointer_.try_run(apply::Checkpointer::Record::now));
     checkpointer_.set_wal_retained(retained);
     const sqlite::Salts before = files_.writer().view().header.salts;
-    append(restart);
+    append();
     return files_.writer().view().header.salts != before;
   };
   append();
-  EXPECT_FALSE(restarts(apply::WalRestart::forbidden, false));
-  EXPECT_FALSE(restarts(apply::WalRestart::allowed, true));
-  EXPECT_TRUE(restarts(apply::WalRestart::allowed, false));
+  EXPECT_FALSE(restarts(true));
+  EXPECT_TRUE(restarts(false));
 }
 
 TEST_F(ReplicaComponents, TrackerAdmitsOldContentOnlyFromACurrentPrimary) {

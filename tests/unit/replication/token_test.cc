@@ -242,6 +242,19 @@ TEST_F(TokenHolderTest, LoneWriterKeepsTheTokenAndARecallWaitsForItsTurn) {
   EXPECT_FALSE(holder_->try_begin_turn(kTokenDatabase));
 }
 
+TEST_F(TokenHolderTest, RecalledTokenServesALimitedNumberOfTurns) {
+  start([](TokenHolderOptions& options) {
+    options.slice = options.next_turn_wait = 1h;
+    options.slice_turns = 2;
+  });
+  begin();
+  reply(TokenStep::recall);
+  holder_->end_turn(kTokenDatabase);
+  EXPECT_TRUE(holder_->try_begin_turn(kTokenDatabase));
+  holder_->end_turn(kTokenDatabase);
+  EXPECT_EQ(primary_->next_step(), TokenStep::release);
+}
+
 TEST_F(TokenHolderTest, TurnWaitsForThePositionAndAnOutdatedClientGetsASecondOne) {
   start();
   caught_up_ = false;
