@@ -82,6 +82,7 @@ class Supervisor {
   void reap_worker();
   void worker_ended(int status);
   bool can_hot_restart();
+  void give_up_hot_restart();
   void count_failure(int status);
   void check_worker(Clock::time_point now);
   void check_dying_worker(Clock::time_point now);
@@ -210,7 +211,9 @@ void Supervisor::handle(std::string_view message, UniqueFd fd) {
         if (auto lease_state = SharedLeaseState::map(fd.get())) lease_state_ = std::move(*lease_state);
       if (name == fuse::kHotRestartStateName)
         if (auto heartbeat = fuse::MountHeartbeat::open(fd.get())) heartbeat_ = std::move(*heartbeat);
-      kept_.keep(name, std::move(fd));
+      if (!kept_.keep(name, std::move(fd))) give_up_hot_restart();
+    } else {
+      give_up_hot_restart();  // this process has reached its limit of open files
     }
   } else if (message == "READY=1") {
     worker_ready();
@@ -325,6 +328,13 @@ void Supervisor::worker_ended(int status) {
       count_failure(status);
     }
   }
+}
+
+// A descriptor may carry a client's lock, which must not end while the mount continues.
+void Supervisor::give_up_hot_restart() {
+  if (kept_.find(fuse::kHotRestartStateName) < 0) return;
+  LOG_ERROR("too many files are open or locked; hot restart is off until the node is started again");
+  kept_.drop(fuse::kHotRestartStateName);
 }
 
 bool Supervisor::can_hot_restart() {

@@ -80,15 +80,16 @@ std::vector<std::string> own_arguments() {
 
 }  // namespace
 
-void KeptDescriptors::keep(std::string_view name, UniqueFd fd) {
+bool KeptDescriptors::keep(std::string_view name, UniqueFd fd) {
   drop(name);
   std::size_t at = 0;
   while (at < used_ && slots_[at].fd) ++at;
-  if (at == slots_.size() || name.empty() || name.size() >= slots_[at].name.size()) return;
+  if (at == slots_.size() || name.empty() || name.size() >= slots_[at].name.size()) return false;
   slots_[at].fd = std::move(fd);
   slots_[at].name.fill('\0');
   name.copy(slots_[at].name.data(), name.size());
   used_ = std::max(used_, at + 1);
+  return true;
 }
 
 void KeptDescriptors::drop(std::string_view name) {

@@ -19,7 +19,8 @@ namespace sluice::server {
 class KeptDescriptors {
  public:
   KeptDescriptors() : slots_(kLimit) {}
-  void keep(std::string_view name, UniqueFd fd);
+  /// False if the store is full or the name is too long.
+  bool keep(std::string_view name, UniqueFd fd);
   void drop(std::string_view name);
   /// Returns -1 if the name is unknown.
   int find(std::string_view name) const;
