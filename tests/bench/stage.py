@@ -203,6 +203,7 @@ class Stage:
     def __init__(self, options):
         self.binary = options.binary
         self.worker = options.worker
+        self.flags = ["--allow-other"] + (["--replica-writes", "forward"] if options.forward else [])
         self.keep = options.keep
         self.parent = options.dir
         self.root = None
@@ -237,7 +238,7 @@ class Stage:
             print(problem, file=sys.stderr)
 
     def start_node(self, name, primary=None):
-        node = Node(self.binary, self.root, name, primary.url if primary else None, ["--allow-other"])
+        node = Node(self.binary, self.root, name, primary.url if primary else None, self.flags)
         self.nodes.append(node)
         node.start()
         node.wait_ready()

@@ -84,15 +84,20 @@ def native_workloads(options):
 
 # On the plain path, every WAL append is a FUSE request. Reads cost the same as on the native path.
 PLAIN_WRITE_TARGETS = {"ins_wal_normal": 0.10}
+# With write forwarding, every lock request reaches the node.
+FORWARD_TARGETS = {"point_wal": 0.20}
 
 
 def workloads(options):
-    """Returns all workloads, with the performance targets of the selected I/O path."""
+    """Returns all workloads, with the performance targets of the selected mount options."""
     found = native_workloads(options)
     if options.io == "plain":
         for workload in found:
             if not workload.no_requests:
                 workload.target_ratio = PLAIN_WRITE_TARGETS.get(workload.name)
+    if options.forward:
+        for workload in found:
+            workload.target_ratio, workload.no_requests = FORWARD_TARGETS.get(workload.name), False
     return found
 
 
