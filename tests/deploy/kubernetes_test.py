@@ -18,7 +18,7 @@ READ_NOTES = ("import json, sqlite3; "
 
 def setUpModule():
     use_podman()
-    kubernetes_node.start(["sluice", "notes"], volumes=12)
+    kubernetes_node.start(["sluice", "notes"], volumes=14)
     os.makedirs("/var/lib/minio/backups")
     start_daemon("minio", "env", "MINIO_ROOT_USER=testkey", "MINIO_ROOT_PASSWORD=testsecret", "MINIO_UPDATE=off", "MINIO_BROWSER=off",
                  PROGRAMS / "minio-server/bin/minio", "server", "/var/lib/minio")
@@ -164,14 +164,16 @@ class Chart(unittest.TestCase):
 
 
 class ChartWithoutOptions(unittest.TestCase):
-    """A release without the proxy, TLS, a backup and hot restart, in another namespace."""
+    """Releases without the proxy, TLS, a backup and hot restart, in other namespaces."""
+
+    ENVIRONMENT = {"DATABASE_PATH": "/sluice/databases/notes.db", "ALLOWED_HOSTS": "*", "SECRET_KEY": "test"}
+    VALUES = {"proxy": {"enabled": False}, "hotRestart": False, "replicas": 2, "sync": "async",
+              # Gunicorn's default worker has one connection to the database, and keeps it.
+              "app": {"image": "notes", "command": ["gunicorn"], "args": ["--bind", ":8000", "notes.wsgi"], "user": 1000, "group": 1000,
+                      "env": [{"name": name, "value": value} for name, value in ENVIRONMENT.items()]}}
 
     def test_open_connection_writes_through_the_primary_service_after_a_promotion(self):
-        environment = {"DATABASE_PATH": "/sluice/databases/notes.db", "ALLOWED_HOSTS": "*", "SECRET_KEY": "test"}
-        values = {"proxy": {"enabled": False}, "hotRestart": False, "replicas": 2, "sync": "async", "token": {"secretName": "own"},
-                  # Gunicorn's default worker has one connection to the database, and keeps it.
-                  "app": {"image": "notes", "command": ["gunicorn"], "args": ["--bind", ":8000", "notes.wsgi"], "user": 1000, "group": 1000,
-                          "env": [{"name": name, "value": value} for name, value in environment.items()]}}
+        values = {**self.VALUES, "token": {"secretName": "own"}}
         kubectl = "kubectl --namespace other"
         run(f"""kubectl create namespace other; {kubectl} create secret generic own --from-literal token=0123456789abcdef0123456789
                 helm install --namespace other plain {TOP}/deploy/helm/sluice --values - <<<'{json.dumps(values)}'
@@ -191,3 +193,19 @@ class ChartWithoutOptions(unittest.TestCase):
         self.assertEqual(get("--namespace other endpointslice/plain-primary")["endpoints"][0]["addresses"], [replica])
         self.assertNotIn("Worker exiting", run(f"{kubectl} logs plain-1"))
         run("helm uninstall --namespace other plain --cascade foreground --wait")
+
+    def test_every_pod_writes_with_forwarding(self):
+        values = {**self.VALUES, "replicaWrites": "forward"}
+        kubectl = "kubectl --namespace forward"
+        run(f"""kubectl create namespace forward
+                helm install --namespace forward any {TOP}/deploy/helm/sluice --values - <<<'{json.dumps(values)}'
+                {kubectl} rollout status statefulset/any
+                {kubectl} exec any-0 -c sluice -- sluice promote
+                {kubectl} exec any-1 -- python3 -m django migrate""", seconds=300)
+        urls = [f"http://{get(f'--namespace forward pod/any-{number}')['status']['podIP']}:8000/notes" for number in range(2)]
+        for url in urls:
+            eventually(lambda url=url: isinstance(request(url, b"text=first", seconds=5), dict), "the application has started", 30)
+        run(f"{kubectl} exec any-1 -c sluice -- sluice promote")
+        first, second = (request(url, b"text=hello")["id"] for url in urls)
+        self.assertEqual(second, first + 1)
+        run("helm uninstall --namespace forward any --cascade foreground --wait")

@@ -52,6 +52,7 @@ args:
   - --lease-ttl={{ .Values.lease.ttl }}
   - --sync={{ .Values.sync }}
   - --sync-members={{ .Values.replicas }}
+  - --replica-writes={{ .Values.replicaWrites }}
   - --hot-restart={{ .Values.hotRestart }}
   - --token-file=$(SLUICE_TOKEN_FILE)
   {{- if .Values.primaryService.enabled }}
