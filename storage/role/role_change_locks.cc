@@ -217,6 +217,14 @@ Result<void> RoleChangeLocks::become_replica(const std::string& name, LockedFile
   if (header.mx_frame != 0) TRY(note_retained_wal(store_, name, {header.salts, header.mx_frame}));
   if (header.mx_frame == 0 && size < sqlite::kWalHeaderSize)
     TRY(held.files->write_wal(0, apply::make_fresh_wal_header(database->page_size(), 0).bytes));
+  // journal_mode PERSIST or TRUNCATE has left this journal from before the WAL, so it is not hot. After a
+  // power failure, a replica would discard its copy because of it.
+  const std::string path = store_.backing_path(name);
+  TRY_ASSIGN(const bool journal, file_exists(store_.fs(), path + "-journal"));
+  if (journal) {
+    TRY((Placement{store_, &access_}.drop_journal(name)));
+    TRY(store_.fs().sync_directory(parent_directory(path)));
+  }
   held.converted = true;
   return {};
 }
