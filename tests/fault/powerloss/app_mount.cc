@@ -15,29 +15,21 @@
 #include "tests/fault/powerloss/trace.h"
 
 namespace sluice::powerloss {
-namespace {
-
-using fuse::FileKind;
-using FuseOp = fuse::Op;
-using fuse::OpKind;
 
 struct Served {
   std::string prefix;
   std::string directory;
   fuse::Observer* observer = nullptr;
-  std::function<int(const FuseOp&)> before_open;
+  LockServer* locks = nullptr;
+  std::function<int(const fuse::Op&)> before_open;
+  std::map<std::string, dev_t> killed_clients;  ///< by database
 };
 
-struct AppFile {
-  const Served* mount = nullptr;
-  FileKind kind{};
-  std::string path;
-  std::string database;
-  bool write_access = false;
-  bool write_only = false;
-  bool asked_wal = false;  ///< a -wal whose writes all go through the observer
-  bool fenced = false;     ///< see AppMount::fence()
-};
+namespace {
+
+using fuse::FileKind;
+using FuseOp = fuse::Op;
+using fuse::OpKind;
 
 std::map<std::string, Served> mounts;  ///< by prefix
 std::map<int, AppFile> files;
@@ -90,6 +82,7 @@ FuseOp operation(OpKind kind, const AppFile& file) {
   op.write_access = file.write_access;
   op.write_only = file.write_only;
   op.unlinked = file.fenced;
+  op.own = file.own;
   return op;
 }
 
@@ -115,6 +108,31 @@ bool is_fenced(int fd) {
   return true;
 }
 
+void add_directory(const Served& mount, int fd, bool own) {
+  AppFile& file = files[fd] = {};
+  file.mount = &mount;
+  file.kind = FileKind::directory;
+  file.own = own;
+}
+
+void add_file(AppFile file, int fd, OpKind how) {
+  file.fd = fd;
+  if (fuse::Observer* const observer = file.mount->observer) {
+    file.asked_wal = file.kind == FileKind::wal && observer->needs_wal_writes(file.database);
+    observer->opened(operation(how, file));
+  }
+  files[fd] = std::move(file);
+}
+
+void report_release(const AppFile& file) {
+  if (file.mount->observer != nullptr && file.kind != FileKind::directory)
+    file.mount->observer->released(operation(OpKind::open, file));
+}
+
+bool has_served_locks(const AppFile& file) {
+  return file.mount->locks != nullptr && file.kind != FileKind::directory;
+}
+
 int app_open(const char* path, int flags, int mode) {
   const std::string real = backing(path);
   const Served* const mount = mount_of(path);
@@ -126,7 +144,7 @@ int app_open(const char* path, int flags, int mode) {
   struct stat st {};
   if (::stat(real.c_str(), &st) == 0 && S_ISDIR(st.st_mode)) {
     const int fd = ::open(real.c_str(), flags, mode);
-    if (fd >= 0) files[fd] = {mount, FileKind::directory, real, "", false};
+    if (fd >= 0) add_directory(*mount, fd, false);
     return fd;
   }
   AppFile file = describe(path);
@@ -138,12 +156,7 @@ int app_open(const char* path, int flags, int mode) {
     if (errno != 0) return -1;
   }
   const int fd = ::open(real.c_str(), flags, mode);
-  if (fd < 0) return fd;
-  if (mount->observer != nullptr) {
-    file.asked_wal = file.kind == FileKind::wal && mount->observer->needs_wal_writes(file.database);
-    mount->observer->opened(op);
-  }
-  files[fd] = file;
+  if (fd >= 0) add_file(file, fd, op.kind);
   return fd;
 }
 
@@ -155,9 +168,9 @@ int app_close(int fd) {
   }
   const AppFile file = found->second;
   files.erase(found);
+  if (has_served_locks(file) && !file.fenced) file.mount->locks->release(file);
   const int rc = ::close(fd);
-  if (file.mount->observer != nullptr && file.kind != FileKind::directory)
-    file.mount->observer->released(operation(OpKind::open, file));
+  report_release(file);
   return rc;
 }
 
@@ -167,12 +180,12 @@ ssize_t app_pwrite(int fd, const void* data, std::size_t n, off_t offset) {
   const bool asked =
       found != files.end() && (found->second.kind == FileKind::database ||
                                found->second.kind == FileKind::journal || found->second.asked_wal);
-  if (!asked) return ::pwrite(fd, data, n, offset);
+  if (!asked) return real_pwrite(fd, data, n, offset);
   FuseOp op = operation(OpKind::write, found->second);
   op.offset = static_cast<std::uint64_t>(offset);
   op.data = ByteView(static_cast<const std::byte*>(data), n);
   const int rc = ask(found->second, op,
-                     [&] { return ::pwrite(fd, data, n, offset) == static_cast<ssize_t>(n) ? 0 : EIO; });
+                     [&] { return real_pwrite(fd, data, n, offset) == static_cast<ssize_t>(n) ? 0 : EIO; });
   return rc == 0 ? static_cast<ssize_t>(n) : -1;
 }
 
@@ -188,11 +201,10 @@ int app_ftruncate(int fd, off_t size) {
 bool app_sync(int fd, int& result) {
   const auto found = files.find(fd);
   if (found == files.end()) return false;
-  if (found->second.kind != FileKind::database && found->second.kind != FileKind::wal) {
-    result = real_sync(fd, true);
-    return true;
-  }
-  result = ask(found->second, operation(OpKind::fsync, found->second), [fd] { return real_sync(fd, true); });
+  const AppFile& file = found->second;
+  const auto sync = [&] { return real_sync(fd, !file.own); };
+  const bool asked = file.kind == FileKind::database || file.kind == FileKind::wal;
+  result = asked ? ask(file, operation(OpKind::fsync, file), sync) : sync();
   return true;
 }
 
@@ -205,28 +217,42 @@ int app_unlink(const char* path) {
   FuseOp op = operation(OpKind::unlink, file);
   const auto has_database_open = [&file](const auto& one) {
     return one.second.mount == file.mount && one.second.kind == FileKind::database &&
-           one.second.path == file.database;
+           one.second.path == file.database && !one.second.own;
   };
   op.database_in_use =
       file.kind == FileKind::wal && std::count_if(files.begin(), files.end(), has_database_open) > 1;
   return ask(file, op, [&] { return ::unlink(real.c_str()) == 0 ? 0 : errno; });
 }
 
-// Makes SQLite see a mounted file and its backing file as distinct files, as the kernel does.
-int two_files(int rc, bool in_mount, struct stat* st) {
-  if (rc == 0 && in_mount) ++st->st_dev;
-  return rc;
+std::optional<ssize_t> own_pwrite(int fd, const void* data, std::size_t n, off_t offset) {
+  return files.contains(fd) ? std::optional(app_pwrite(fd, data, n, offset)) : std::nullopt;
+}
+
+std::optional<int> own_unlink(int directory, const char* name) {
+  const auto root = files.find(directory);
+  if (root == files.end()) return std::nullopt;
+  return app_unlink((root->second.mount->prefix + "/" + name).c_str());
+}
+
+// Makes SQLite see a mounted file and its backing file as distinct files, as the kernel does. The file is
+// also distinct from the one that a killed client used.
+void change_device(const AppFile& file, struct stat& st) {
+  const auto killed = file.mount->killed_clients.find(file.database);
+  st.st_dev += 1 + (killed != file.mount->killed_clients.end() ? killed->second : 0);
 }
 
 int app_access(const char* path, int mode) {
   return ::access(backing(path).c_str(), mode);
 }
 int app_stat(const char* path, struct stat* st) {
-  return two_files(::stat(backing(path).c_str(), st), mount_of(path) != nullptr, st);
+  if (::stat(backing(path).c_str(), st) != 0) return -1;
+  if (mount_of(path) != nullptr) change_device(describe(path), *st);
+  return 0;
 }
 int app_fstat(int fd, struct stat* st) {
-  if (is_fenced(fd)) return -1;
-  return two_files(::fstat(fd, st), files.contains(fd), st);
+  if (is_fenced(fd) || ::fstat(fd, st) != 0) return -1;
+  if (const auto found = files.find(fd); found != files.end()) change_device(found->second, *st);
+  return 0;
 }
 int app_lstat(const char* path, struct stat* st) {
   return ::lstat(backing(path).c_str(), st);
@@ -259,7 +285,11 @@ int app_fcntl(int fd, int command, ...) {
     return 0;
   }
   lock->l_pid = 0;
-  return ::fcntl(fd, command, argument);
+  const auto found = files.find(fd);
+  if (found == files.end() || !has_served_locks(found->second)) return ::fcntl(fd, command, argument);
+  const AppFile& file = found->second;
+  errno = command == F_OFD_GETLK ? file.mount->locks->test(file, *lock) : file.mount->locks->set(file, *lock);
+  return errno == 0 ? 0 : -1;
 }
 
 template <class Function>
@@ -300,13 +330,47 @@ void AppMount::serve(const std::string& prefix, const std::string& directory, fu
   mount.observer = observer;
 }
 
+void AppMount::serve_locks(const std::string& prefix, LockServer* locks) {
+  mounts[prefix].locks = locks;
+}
+
+void AppMount::adopt(const std::string& prefix, const std::string& path, int flags, int fd) {
+  static std::once_flag hooked;
+  std::call_once(hooked, [] { set_app_changes(own_pwrite, own_unlink); });
+  if (path.empty()) return add_directory(mounts.at(prefix), fd, true);
+  AppFile file = describe((prefix + "/" + path).c_str());
+  file.write_access = (flags & O_ACCMODE) != O_RDONLY;
+  file.own = true;
+  add_file(std::move(file), fd, fuse::OpKind::open);
+}
+
+void AppMount::closing(int fd) {
+  if (const auto adopted = files.extract(fd)) report_release(adopted.mapped());
+}
+
+int AppMount::truncate(int fd, off_t size) {
+  return app_ftruncate(fd, size);
+}
+
 void AppMount::before_open(const std::string& prefix, std::function<int(const FuseOp&)> new_hook) {
   mounts[prefix].before_open = std::move(new_hook);
 }
 
 void AppMount::fence(const std::string& prefix, const std::string& database) {
-  for (auto& [fd, file] : files)
-    if (file.mount->prefix == prefix && file.database == database) file.fenced = true;
+  std::vector<AppFile> fenced;
+  for (auto& [fd, file] : files) {
+    if (file.mount->prefix != prefix || file.database != database || file.own || file.fenced) continue;
+    file.fenced = true;
+    if (has_served_locks(file)) fenced.push_back(file);
+  }
+  for (const AppFile& file : fenced) file.mount->locks->release(file);
+}
+
+void AppMount::kill_client(const std::string& path) {
+  const AppFile database = describe(path.c_str());
+  ++mounts.at(database.mount->prefix).killed_clients[database.path];
+  for (const auto& [fd, file] : std::map(files))
+    if (file.mount == database.mount && file.database == database.path && !file.own) (void)app_close(fd);
 }
 
 void AppMount::for_each_open(const std::string& prefix, const std::function<void(const FuseOp&)>& visit) {

@@ -4,9 +4,11 @@
 // (passthrough).
 //
 // SQLite's POSIX locks are converted to open file description locks because SQLite and the node share a
-// process. A database may therefore have at most one connection at a time.
+// process. A database may therefore have at most one connection at a time. A LockServer can take the requests
+// instead.
 #pragma once
 
+#include <fcntl.h>
 #include <sqlite3.h>
 
 #include <functional>
@@ -16,6 +18,33 @@
 
 namespace sluice::powerloss {
 
+struct Served;
+
+/// A descriptor of a file in a mount.
+struct AppFile {
+  const Served* mount = nullptr;
+  int fd = -1;
+  fuse::FileKind kind{};
+  std::string path;
+  std::string database;
+  bool write_access = false;
+  bool write_only = false;
+  bool own = false;        ///< see AppMount::adopt()
+  bool asked_wal = false;  ///< a -wal whose writes all go through the observer
+  bool fenced = false;     ///< see AppMount::fence()
+};
+
+/// Receives the applications' POSIX lock requests, as a mount that serves locks does.
+class LockServer {
+ public:
+  virtual ~LockServer() = default;
+  /// F_SETLK and F_GETLK. Both return 0 or an errno.
+  virtual int set(const AppFile& file, const struct flock& wanted) = 0;
+  virtual int test(const AppFile& file, struct flock& lock) = 0;
+  /// Releases the locks on a file that is being closed or has just been fenced.
+  virtual void release(const AppFile& file) = 0;
+};
+
 class AppMount {
  public:
   static AppMount& instance();
@@ -23,11 +52,23 @@ class AppMount {
   void install();
   /// Maps `prefix` to `directory`. `observer` may be null. Several prefixes can be served at once.
   void serve(const std::string& prefix, const std::string& directory, fuse::Observer* observer);
+  /// Sends the lock requests below `prefix` to `locks`, or to the kernel if it is null.
+  void serve_locks(const std::string& prefix, LockServer* locks);
+  /// Makes `fd` a descriptor that the node has opened through its own mount, so that the observer sees the
+  /// node's writes, syncs and removals. `path` is empty for the root. Only one thread may run at a time from
+  /// then on, and close(2) must call closing().
+  void adopt(const std::string& prefix, const std::string& path, int flags, int fd);
+  void closing(int fd);
+  /// Emulates ftruncate(2) of an adopted descriptor.
+  int truncate(int fd, off_t size);
   /// Sets a hook that runs before a file below `prefix` is opened. A nonzero result fails the open.
   void before_open(const std::string& prefix, std::function<int(const fuse::Op&)> hook);
   /// Makes fstat and writes fail on the open files of `database`, as the mount does when it is replaced
   /// (I11).
   void fence(const std::string& prefix, const std::string& database);
+  /// Emulates the death of the process that is connected to the database at `path`: closes its files, and
+  /// keeps later connections from sharing SQLite's state with it. The caller must leak the connection.
+  void kill_client(const std::string& path);
   /// Visits each open file below `prefix` with the Op that was reported to the observer.
   void for_each_open(const std::string& prefix, const std::function<void(const fuse::Op&)>& visit);
   /// Sets a hook that runs before each observed operation, except for nested ones.
@@ -50,6 +91,7 @@ class Connection {
   int run(const std::string& sql) { return sqlite3_exec(db_, sql.c_str(), nullptr, nullptr, nullptr); }
   /// Returns the first column of the first row, or "" if there is no row or the query fails (see `code`).
   std::string value(const std::string& sql, int* code = nullptr);
+  int error_code() const { return sqlite3_errcode(db_); }
   std::string message() const { return sqlite3_errmsg(db_); }
 
  private:

@@ -17,6 +17,8 @@ namespace sluice::powerloss {
 namespace {
 
 AppSync app_sync;
+AppWrite app_write;
+AppUnlink app_unlink_at;
 std::function<void()> sync_hook;
 std::string forgotten;
 
@@ -58,11 +60,8 @@ int recorded_open(const char* path, int flags, mode_t mode) {
 }
 
 ssize_t recorded_pwrite(int fd, const void* data, std::size_t n, off_t offset) {
-  const std::lock_guard lock(recorder().lock());
-  const ssize_t written = ::syscall(SYS_pwrite64, fd, data, n, offset);
-  if (written > 0)
-    recorder().written(fd, static_cast<std::uint64_t>(offset), data, static_cast<std::size_t>(written));
-  return written;
+  const auto handled = app_write ? app_write(fd, data, n, offset) : std::nullopt;
+  return handled ? *handled : real_pwrite(fd, data, n, offset);
 }
 
 int recorded_ftruncate(int fd, off_t size) {
@@ -102,12 +101,24 @@ void* recorded_mmap(void* address, std::size_t length, int protection, int flags
 void set_app_sync(AppSync hook) {
   app_sync = std::move(hook);
 }
+void set_app_changes(AppWrite write, AppUnlink unlink) {
+  app_write = std::move(write);
+  app_unlink_at = std::move(unlink);
+}
 void before_sync(std::function<void()> hook) {
   sync_hook = std::move(hook);
 }
 
 int real_open(const char* path, int flags, mode_t mode) {
   return static_cast<int>(::syscall(SYS_openat, AT_FDCWD, path, flags, mode));
+}
+
+ssize_t real_pwrite(int fd, const void* data, std::size_t n, off_t offset) {
+  const std::lock_guard lock(recorder().lock());
+  const ssize_t written = ::syscall(SYS_pwrite64, fd, data, n, offset);
+  if (written > 0)
+    recorder().written(fd, static_cast<std::uint64_t>(offset), data, static_cast<std::size_t>(written));
+  return written;
 }
 
 void forget_syncs(const std::string& suffix) {
@@ -196,6 +207,8 @@ int openat(int directory, const char* name, int flags, ...) {
   return pl::recorded_open(pl::full_path(directory, name).c_str(), flags, mode);
 }
 int unlinkat(int directory, const char* name, int flags) noexcept {
+  if (const auto handled = pl::app_unlink_at ? pl::app_unlink_at(directory, name) : std::nullopt)
+    return *handled;
   return pl::recorded_remove(pl::full_path(directory, name).c_str(), (flags & AT_REMOVEDIR) != 0);
 }
 int renameat2(int directory, const char* name, int new_directory, const char* new_name,

@@ -11,6 +11,7 @@
 #include <functional>
 #include <map>
 #include <mutex>
+#include <optional>
 #include <string>
 #include <vector>
 
@@ -106,10 +107,15 @@ class Recorder {
   std::map<int, bool> shared_memory_;  ///< -shm files, whose content is irrelevant after a power loss
 };
 
-/// Hook for syncs of the application's descriptors (app_mount.cc). Returns true if it handled the call.
+/// Hook for syncs of descriptors in the mount (app_mount.cc). Returns true if it handled the call.
 using AppSync = std::function<bool(int fd, int& result)>;
 void set_app_sync(AppSync hook);
+/// The same for pwrite and unlinkat. They return nullopt if they did not handle the call.
+using AppWrite = std::function<std::optional<ssize_t>(int fd, const void* data, std::size_t n, off_t offset)>;
+using AppUnlink = std::function<std::optional<int>(int directory, const char* name)>;
+void set_app_changes(AppWrite write, AppUnlink unlink);
 /// The underlying system calls.
+ssize_t real_pwrite(int fd, const void* data, std::size_t n, off_t offset);
 int real_open(const char* path, int flags, mode_t mode);
 int real_sync(int fd, bool by_application);
 /// Sets a hook that runs before each sync, to simulate disk latency.

@@ -1,7 +1,7 @@
 # The simulator (docs/internals/testing.md) runs a cluster in one process, in simulated time. It interposes libc's thread
 # functions, so it conflicts with sanitizers.
 add_executable(sim application.cc broken_lease.cc cluster.cc computer.cc interpose.cc lease_store.cc ledger.cc log.cc main.cc
-  mount.cc network.cc scheduler.cc)
+  mount.cc network.cc scheduler.cc served_locks.cc)
 target_link_libraries(sim PRIVATE simulated_disk sluice_server sluice_test_support apply_test_support PkgConfig::SQLITE3 Threads::Threads)
 target_include_directories(sim PRIVATE "${CMAKE_SOURCE_DIR}")
 target_compile_options(sim PRIVATE $<$<NOT:$<CONFIG:Debug>>:-O2>)
@@ -14,9 +14,17 @@ foreach(sync quorum async)
   sluice_command_test(sim.replays_${sync} CPU_BOUND COMMAND "${CMAKE_CURRENT_SOURCE_DIR}/replay_test" ${sim} ${sync})
   sluice_command_test(sim.${sync} FULL CPU_BOUND TIMEOUT 1500 COMMAND ${sim} --sync ${sync} --count 500)
   sluice_command_test(sim.fresh_seeds_${sync} FULL CPU_BOUND COMMAND ${SLUICE_WITH_FRESH_SEED} ${sim} --sync ${sync} --count 50)
+  sluice_command_test(sim.short_forward_${sync} CPU_BOUND COMMAND ${sim} --sync ${sync} --forward --count 4)
+  sluice_command_test(sim.forward_${sync} FULL CPU_BOUND TIMEOUT 1500 COMMAND ${sim} --sync ${sync} --forward --count 75)
+  sluice_command_test(sim.fresh_seeds_forward_${sync} FULL CPU_BOUND
+    COMMAND ${SLUICE_WITH_FRESH_SEED} ${sim} --sync ${sync} --forward --count 15)
 endforeach()
+sluice_command_test(sim.replays_forward FULL CPU_BOUND COMMAND "${CMAKE_CURRENT_SOURCE_DIR}/replay_test" ${sim} quorum --forward)
 
 # The simulator must detect two primaries if a lease never expires, and lost commits if the change log is never synced.
 sluice_command_test(sim.finds_an_endless_lease FULL CPU_BOUND TIMEOUT 1500 EXPECT "I6: "
   COMMAND ${sim} --sync async --count 400 --broken-lease)
 sluice_command_test(sim.finds_a_missing_sync FULL CPU_BOUND TIMEOUT 1500 EXPECT "FAILED: " COMMAND ${sim} --count 100 --forget .seg)
+# It must also detect a lost commit if a replica's COMMIT succeeds without the primary's confirmation.
+sluice_command_test(sim.finds_an_unconfirmed_commit FULL CPU_BOUND TIMEOUT 1500 EXPECT "I7: "
+  COMMAND ${sim} --forward --count 100 --broken-commit)

@@ -1,4 +1,5 @@
-// A client that writes to one database while its node runs. Each transaction appends the next numbered row.
+// A client that writes to one database while its node runs. Each transaction combines three workloads: it
+// appends the next numbered row to a list, increments a counter, and transfers money between two accounts.
 #pragma once
 
 #include <array>
@@ -22,6 +23,10 @@ struct Database {
 inline constexpr Database kDatabases[] = {{"wal.db", {"wal", "wal", "wal"}},
                                           {"journal.db", {"delete", "truncate", "persist"}}};
 
+/// Checks that the database at `path` is the result of running the listed transactions once each, in the
+/// order of the list. Returns a description of the difference, or "".
+std::string audit(const std::string& path);
+
 class Application {
  public:
   Application(Ledger& ledger, server::Node& node, std::size_t number, const std::string& mountpoint,
@@ -41,9 +46,11 @@ class Application {
   void read();
   void read_for_long();
   void write();
+  void write_and_die();
   void write_halted();
   Transaction next();
   bool commit(Transaction& transaction);
+  bool change(Transaction& transaction);
   bool ran(const std::string& sql);
 
   Ledger& ledger_;

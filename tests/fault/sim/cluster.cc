@@ -10,6 +10,7 @@
 #include "tests/fault/sim/application.h"
 #include "tests/fault/sim/lease_store.h"
 #include "tests/fault/sim/log.h"
+#include "tests/fault/sim/mount.h"
 #include "tests/fault/sim/network.h"
 
 namespace sluice::sim {
@@ -28,10 +29,12 @@ double seconds(Time time) {
 
 Cluster::Cluster(const Options& options) : options_(options) {
   Scheduler::instance().begin(options_.seed, world_);
-  ledger_.quorum = options_.quorum;
+  ledger_.forward = options_.forward;
+  ledger_.replicas_create = options_.forward && random(2) == 0;
   install_disks();
   Network::instance().begin(kNodes);
   LeaseStore::instance().broken = options_.broken_lease;
+  hide_forwarding_errors(options_.broken_commit);
   powerloss::forget_syncs(options_.forget);
   for (std::size_t i = 0; i < kNodes; ++i) {
     nodes_[i] = std::make_unique<Computer>(i, options_, ledger_);
@@ -191,6 +194,26 @@ std::optional<std::size_t> Cluster::primary() const {
   return std::nullopt;
 }
 
+/// Returns the commits that are missing among those begun after `since`, or "". Each database needs two. With
+/// forwarding, every node must commit, and two as replicas.
+std::string Cluster::stalled(Time since) const {
+  for (const Database& database : kDatabases) {
+    std::size_t commits = 0;
+    std::set<std::size_t> nodes;
+    std::set<std::size_t> replicas;
+    for (const auto& [tag, one] : ledger_.acknowledged()) {
+      if (one.began < since || one.database != database.name) continue;
+      ++commits;
+      nodes.insert(one.node);
+      if (one.on_replica) replicas.insert(one.node);
+    }
+    if (commits < 2 || (options_.forward && (nodes.size() < kNodes || replicas.size() < kNodes - 1)))
+      return fmt::format("{} has {} commits from {} nodes, of which {} are replicas", database.name, commits,
+                         nodes.size(), replicas.size());
+  }
+  return {};
+}
+
 /// Returns the reason why a node has not reached the primary's positions, or "" if all have.
 std::string Cluster::unsettled() const {
   const auto leader = primary();
@@ -218,18 +241,21 @@ std::string Cluster::await_rest() {
   const Time limit = scheduler.now() + kLongestRepair;
   ledger_.applications_write = true;
   // Liveness: the applications must be able to commit.
-  const std::size_t before = ledger_.acknowledged().size();
-  while (ledger_.acknowledged().size() < before + 4 && scheduler.now() < limit && ledger_.violation().empty())
+  const Time healed = scheduler.now();
+  std::string why;
+  while (!(why = stalled(healed)).empty() && scheduler.now() < limit && ledger_.violation().empty())
     scheduler.sleep(50ms);
+  if (!why.empty()) return "the applications cannot commit: " + why;
   ledger_.applications_write = false;
   while (std::any_of(nodes_.begin(), nodes_.end(), [](const auto& node) { return node->busy(); }))
     scheduler.sleep(10ms);
   scheduler.sleep(300ms);  // for the tail, which finds the last commits
-  std::string why;
   while (!(why = unsettled()).empty() && scheduler.now() < limit && ledger_.violation().empty())
     scheduler.sleep(50ms);
   if (!why.empty()) return "the cluster does not come to rest: " + why;
-  say(fmt::format("at rest, {} commits, {} turns", ledger_.acknowledged().size(), scheduler.turns()));
+  const auto on_replica = [](const auto& entry) { return entry.second.on_replica; };
+  say(fmt::format("at rest, {} commits, {} of them on replicas, {} turns", ledger_.acknowledged().size(),
+                  std::ranges::count_if(ledger_.acknowledged(), on_replica), scheduler.turns()));
   std::string wrong = compare();
   ledger_.applications_write = true;
   return wrong;
@@ -241,9 +267,14 @@ std::string Cluster::compare() {
     for (std::size_t i = 1; i < kNodes; ++i)
       if (nodes_[i]->content(database.name) != content)
         return fmt::format("I3: nodes 0 and {} differ in {}", i, database.name);
+    if (const std::string wrong = nodes_[0]->audit(database.name); !wrong.empty())
+      return fmt::format("{} is not serializable: {}", database.name, wrong);
   }
   for (std::size_t i = 0; i < kNodes; ++i) {
     for (const Database& database : kDatabases) {
+      // After a power failure, the replica would discard its copy.
+      if (i != primary() && nodes_[i]->has_journal(database.name))
+        return fmt::format("node {} is a replica, and has a journal beside {}", i, database.name);
       const std::string question = fmt::format("/v1/databases/{}/verify", database.name);
       std::string report = nodes_[i]->post(question);
       for (int tries = 0; tries < 20 && report.find("try again") != std::string::npos; ++tries) {
@@ -274,8 +305,16 @@ std::string Cluster::find_lost() {
     for (const auto& node : nodes_)
       for (const std::string& lines : node->quarantine(database.name)) add(database.name, lines);
   }
+  const auto exists = [&there](const Transaction& one) {
+    return there.contains(fmt::format("{}:{}:{}", one.database, one.number, one.tag));
+  };
+  for (const auto& [tag, one] : ledger_.aborted()) {
+    if (exists(one))
+      return fmt::format("line {} of {} (tag {}) exists, although its transaction on node {} was aborted",
+                         one.number, one.database, tag, one.node);
+  }
   for (const auto& [tag, one] : ledger_.acknowledged()) {
-    if (there.contains(fmt::format("{}:{}:{}", one.database, one.number, tag))) continue;
+    if (exists(one)) continue;
     return fmt::format("{}: line {} of {} (tag {}), which node {} committed in epoch {} at {:.3f} s, is lost",
                        options_.quorum ? "I7" : "I8", one.number, one.database, tag, one.node, one.epoch,
                        seconds(one.began));

@@ -24,6 +24,7 @@ class Cluster {
   void replace_disk(std::size_t node);
   void heal();
   std::optional<std::size_t> primary() const;
+  std::string stalled(Time since) const;
   std::string unsettled() const;
   std::string await_rest();
   std::string compare();

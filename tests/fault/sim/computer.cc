@@ -69,6 +69,7 @@ server::Config Computer::config() const {
   config.sync.members = kNodes;
   config.sync.mode.majority = options_.quorum;
   config.replica_writes = number_ % 2 == 0 ? server::ReplicaWrites::wait : server::ReplicaWrites::reject;
+  if (options_.forward) config.replica_writes = server::ReplicaWrites::forward;
   config.retention_ms = 2000;
   config.retention_interval_ms = 1000;
   config.log_segment_bytes = 64 * 1024;
@@ -177,6 +178,17 @@ std::string Computer::content(const std::string& database) {
   Scheduler::instance().on_machine(*machine_,
                                    [&] { lines = lines_of("/" + machine_->name + "/" + database); });
   return lines;
+}
+
+std::string Computer::audit(const std::string& database) {
+  std::string wrong;
+  Scheduler::instance().on_machine(*machine_,
+                                   [&] { wrong = sim::audit("/" + machine_->name + "/" + database); });
+  return wrong;
+}
+
+bool Computer::has_journal(const std::string& database) const {
+  return std::filesystem::exists(data_ + "/fs/" + database + "-journal");
 }
 
 std::vector<std::string> Computer::quarantine(const std::string& database) const {

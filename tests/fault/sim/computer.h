@@ -50,6 +50,9 @@ class Computer {
 
   /// Returns the rows of a database as this node's applications see them.
   std::string content(const std::string& database);
+  /// Runs sim::audit() on this node.
+  std::string audit(const std::string& database);
+  bool has_journal(const std::string& database) const;
   /// Returns the rows of each copy in lost+found.
   std::vector<std::string> quarantine(const std::string& database) const;
 

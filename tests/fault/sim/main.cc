@@ -63,8 +63,9 @@ bool run(Options options) {
   clear_away(options.scratch);
   if (waited && WIFEXITED(status) && WEXITSTATUS(status) == 0) return true;
   const char* const why = WIFSIGNALED(status) ? ::strsignal(WTERMSIG(status)) : "see above";
-  std::fprintf(stderr, "FAILED: --seed %llu --sync %s (%s)\n", static_cast<unsigned long long>(options.seed),
-               options.quorum ? "quorum" : "async", why);
+  std::fprintf(stderr, "FAILED: --seed %llu --sync %s%s (%s)\n",
+               static_cast<unsigned long long>(options.seed), options.quorum ? "quorum" : "async",
+               options.forward ? " --forward" : "", why);
   return false;
 }
 
@@ -83,10 +84,13 @@ int main(int argc, char** argv) {
   app.add_option("--sync", sync, "sync mode of all databases")
       ->check(CLI::IsMember({"quorum", "async"}))
       ->capture_default_str();
+  app.add_flag("--forward", options.forward, "write on every node, with replica.writes: forward");
   app.add_flag("--trace", options.trace, "print every event");
   app.add_flag("--go-on", keep_going, "continue after a failure");
   app.add_flag("--broken-lease", options.broken_lease,
                "hide lease expiry from the holder; the run must fail");
+  app.add_flag("--broken-commit", options.broken_commit,
+               "hide the errors of forwarded commits; the run must fail");
   app.add_option("--forget", options.forget, "skip syncs of paths with this suffix; the run must fail");
   CLI11_PARSE(app, argc, argv);
   options.quorum = sync == "quorum";

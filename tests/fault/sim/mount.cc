@@ -7,11 +7,12 @@
 #include <cerrno>
 #include <thread>
 
-#include "fuse/files/kind.h"
 #include "fuse/observer_switch.h"
 #include "server/maintenance/database_files.h"
 #include "server/process/connection_watch.h"
 #include "tests/fault/powerloss/app_mount.h"
+#include "tests/fault/sim/mount.h"
+#include "tests/fault/sim/served_locks.h"
 #include "tests/unit/apply/support.h"
 
 namespace sluice::fuse {
@@ -19,35 +20,34 @@ namespace {
 
 using powerloss::AppMount;
 constexpr auto kHoldBack = std::chrono::milliseconds(1);
+bool hides_forwarding_errors = false;
+thread_local unsigned operations_until_kill = 0;
 
 Error not_simulated(const std::string& what) {
   return make_error(Errc::unsupported, what + " is not simulated");
 }
 
-/// The node's own access to the mount. Reports each open to the observer.
+/// The node's own access to the mount.
 class OwnAccess final : public storage::MountAccess {
  public:
-  OwnAccess(const MountOptions& options, ObserverSwitch& observers)
-      : mountpoint_(options.mountpoint), directory_(options.backing_dir), observers_(observers) {}
+  explicit OwnAccess(const MountOptions& options)
+      : mountpoint_(options.mountpoint),
+        serves_locks_(options.serves_locks),
+        directory_(options.backing_dir) {}
 
   Result<UniqueFd> open(const std::string& path, int flags, unsigned mode) override {
     TRY_ASSIGN(UniqueFd fd, directory_.open(path, flags, mode));
-    const auto side = side_file(path);
-    Op op;
-    op.kind = OpKind::open;
-    op.file = side ? side->kind : FileKind::database;
-    op.path = path;
-    op.database = side ? side->base : std::string_view(path);
-    op.write_access = (flags & O_ACCMODE) != O_RDONLY;
-    op.own = true;
-    ObserverSwitch::Use(observers_)->opened(op);
+    AppMount::instance().adopt(mountpoint_, path, flags, fd.get());
     return fd;
   }
+  Result<UniqueFd> open_root() override { return open("", O_RDONLY | O_DIRECTORY, 0); }
+  bool serves_locks() const override { return serves_locks_; }
   Result<UniqueFd> open_backing(const std::string& path, int flags, unsigned mode) override {
     return directory_.open_backing(path, flags, mode);
   }
   Result<void> truncate(int mount_fd, std::uint64_t size) override {
-    return directory_.truncate(mount_fd, size);
+    if (AppMount::instance().truncate(mount_fd, static_cast<off_t>(size)) == 0) return {};
+    return errno_error("ftruncate through the mount", errno);
   }
   Result<void> supersede(const std::string& name, FunctionRef<Result<void>()> change) override {
     AppMount::instance().fence(mountpoint_, name);
@@ -60,8 +60,8 @@ class OwnAccess final : public storage::MountAccess {
 
  private:
   const std::string mountpoint_;
+  const bool serves_locks_;
   storage::apply_test::PlainDirAccess directory_;
-  ObserverSwitch& observers_;
 };
 
 /// Passes application operations to the observer of the node's current role.
@@ -71,8 +71,9 @@ class SimMount final : public Mount, private Observer {
       : mountpoint_(options.mountpoint),
         backing_(options.backing_dir),
         observers_(observer),
-        access_(options, observers_) {
+        access_(options) {
     AppMount::instance().serve(mountpoint_, backing_, this);
+    AppMount::instance().serve_locks(mountpoint_, options.serves_locks ? &locks_ : nullptr);
     AppMount::instance().before_open(mountpoint_, [this](const Op& op) { return before_open(op); });
   }
 
@@ -81,6 +82,8 @@ class SimMount final : public Mount, private Observer {
   int hot_restart_state() const override { return -1; }
   Result<void> stop(int) override {
     AppMount::instance().serve(mountpoint_, backing_, nullptr);
+    AppMount::instance().serve_locks(mountpoint_, nullptr);
+    releases_.stop();
     AppMount::instance().before_open(mountpoint_, [](const Op&) { return ENOTCONN; });
     return {};
   }
@@ -100,7 +103,9 @@ class SimMount final : public Mount, private Observer {
   }
   std::set<std::string> databases_in_use() const override {
     std::set<std::string> names;
-    AppMount::instance().for_each_open(mountpoint_, [&](const Op& op) { names.emplace(op.database); });
+    AppMount::instance().for_each_open(mountpoint_, [&](const Op& op) {
+      if (!op.own) names.emplace(op.database);
+    });
     return names;
   }
   Result<void> see_wal_writes(const std::string&) override {
@@ -119,20 +124,35 @@ class SimMount final : public Mount, private Observer {
   // Observer
   bool can_run_inline(const Op&) override { return true; }
   int run(const Op& op, FunctionRef<int()> perform) override {
-    return ObserverSwitch::Use(observers_)->run(op, perform);
+    if (!op.own && operations_until_kill != 0 && --operations_until_kill == 0) throw sim::ClientKilled();
+    const ObserverSwitch::Use observer(observers_);
+    const int err = observer->run(op, perform);
+    const bool forwarding_failed = err == EIO && op.file == FileKind::wal && observer->changes_side_files();
+    return forwarding_failed && hides_forwarding_errors ? perform() : err;
   }
   void opened(const Op& op) override { ObserverSwitch::Use(observers_)->opened(op); }
-  void released(const Op& op) override { ObserverSwitch::Use(observers_)->released(op); }
+  void released(const Op& op) override {
+    if (!op.own) return ObserverSwitch::Use(observers_)->released(op);
+    // The kernel sends RELEASE after close(2) has returned, so the node may close a file with a mutex held.
+    releases_.post(
+        [this, late = op, path = std::string(op.path), database = std::string(op.database)]() mutable {
+          late.path = path;
+          late.database = database;
+          ObserverSwitch::Use(observers_)->released(late);
+        });
+  }
   bool writable() const override { return true; }
   bool needs_wal_writes(std::string_view database) override {
-    return ObserverSwitch::Use(observers_)->needs_wal_writes(database);
+    return access_.serves_locks() || ObserverSwitch::Use(observers_)->needs_wal_writes(database);
   }
 
   const std::string mountpoint_;
   const std::string backing_;
   ObserverSwitch observers_;
   OwnAccess access_;
+  sim::ServedLocks locks_{observers_};
   bool hold_back_ = false;
+  ThreadPool releases_{"release", 1};
 };
 
 }  // namespace
@@ -151,6 +171,14 @@ Result<void> Mount::clear_mount_point(const std::string&) {
 }
 
 }  // namespace sluice::fuse
+
+void sluice::sim::kill_client_at(unsigned n) {
+  fuse::operations_until_kill = n;
+}
+
+void sluice::sim::hide_forwarding_errors(bool hide) {
+  fuse::hides_forwarding_errors = hide;
+}
 
 namespace sluice::server {
 

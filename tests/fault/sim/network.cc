@@ -10,6 +10,7 @@
 #include <thread>
 
 #include "base/check.h"
+#include "tests/fault/powerloss/app_mount.h"
 
 namespace sluice::sim {
 namespace {
@@ -282,7 +283,10 @@ int shutdown(int fd, int how) noexcept {
   return static_cast<int>(sim::system_call(SYS_shutdown, fd, how));
 }
 int close(int fd) {
-  if (Scheduler::active()) Network::instance().something_sent();
+  if (Scheduler::active()) {
+    sluice::powerloss::AppMount::instance().closing(fd);
+    Network::instance().something_sent();
+  }
   return static_cast<int>(sim::system_call(SYS_close, fd));
 }
 
