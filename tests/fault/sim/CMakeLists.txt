@@ -24,7 +24,7 @@ sluice_command_test(sim.replays_forward FULL CPU_BOUND COMMAND "${CMAKE_CURRENT_
 # The simulator must detect two primaries if a lease never expires, and lost commits if the change log is never synced.
 sluice_command_test(sim.finds_an_endless_lease FULL CPU_BOUND TIMEOUT 1500 EXPECT "I6: "
   COMMAND ${sim} --sync async --count 400 --broken-lease)
-sluice_command_test(sim.finds_a_missing_sync FULL CPU_BOUND TIMEOUT 1500 EXPECT "FAILED: " COMMAND ${sim} --count 100 --forget .seg)
-# It must also detect a lost commit if a replica's COMMIT succeeds without the primary's confirmation.
-sluice_command_test(sim.finds_an_unconfirmed_commit FULL CPU_BOUND TIMEOUT 1500 EXPECT "I7: "
+sluice_command_test(sim.finds_a_missing_sync FULL CPU_BOUND TIMEOUT 1500 EXPECT "FAILED: " COMMAND ${sim} --count 400 --forget .seg)
+# It must also detect a lost commit or a damaged copy if a replica's COMMIT succeeds without the primary's confirmation.
+sluice_command_test(sim.finds_an_unconfirmed_commit FULL CPU_BOUND TIMEOUT 1500 EXPECT "I[37]: "
   COMMAND ${sim} --forward --count 100 --broken-commit)
