@@ -42,9 +42,12 @@ struct NameChange {
 class WriteGate {
  public:
   enum class Verdict {
-    allow,       ///< the request proceeds as on any file system
-    begin_turn,  ///< the same, and the mount calls end_turn() when the client no longer has the lock
-    refuse,      ///< the request fails with EAGAIN, which SQLite reports as SQLITE_BUSY
+    allow,  ///< the request proceeds as on any file system
+    /// The same, and the mount calls end_turn() when the client no longer has the lock. For Kind::shared, the
+    /// end of a write transaction suffices, because a WAL connection keeps SHARED until it closes.
+    begin_turn,
+    begin_turn_until_unlocked,  ///< for Kind::shared: the turn lasts until the process releases SHARED
+    refuse,                     ///< the request fails with EAGAIN, which SQLite reports as SQLITE_BUSY
   };
   virtual ~WriteGate() = default;
 
@@ -52,7 +55,7 @@ class WriteGate {
   virtual std::optional<Verdict> try_admit(const GatedLock& lock) = 0;
   /// Runs on waiting_pool(), and waits for a bounded time.
   virtual Verdict admit(const GatedLock& lock) = 0;
-  /// Ignores a turn that this gate did not begin. Runs on finishing_pool(), if there is one.
+  /// Runs on finishing_pool(), if there is one. After a role change, another gate may have begun the turn.
   virtual void end_turn(const std::string& database, std::uint64_t owner) = 0;
 
   /// True if the primary must make this change. Runs on a FUSE worker.

@@ -8,7 +8,8 @@ namespace sluice::fuse {
 
 int WriteGuard::run(const Op& op, FunctionRef<int()> perform) {
   if (op.own) return perform();
-  // The order makes a loan that begins or ends in between reject the write.
+  // Tests the loan before and after ends_commit. If the loan begins or ends in between, one test fails, so
+  // the guard never writes a commit frame that it has not forwarded.
   const bool forwarded = is_creating(op) || (op.file == FileKind::wal && is_forwarding(op));
   const bool ends_commit = ends_forwarded_commit(op);
   if (const int err = is_creating(op) ? 0 : refuse(op)) return err;

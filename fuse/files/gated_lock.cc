@@ -7,7 +7,7 @@ namespace sluice::fuse {
 
 // Follows unixLock() and unixShmLock() in SQLite's os_unix.c.
 std::optional<GatedLock> gated_lock_of(FileKind kind, std::string_view path, std::uint64_t owner,
-                                       const struct flock& wanted) {
+                                       const struct flock& wanted, bool is_first) {
   using Kind = GatedLock::Kind;
   const auto is = [&wanted](short type, auto byte) {
     return wanted.l_type == type && wanted.l_start == static_cast<off_t>(byte) && wanted.l_len == 1;
@@ -20,16 +20,21 @@ std::optional<GatedLock> gated_lock_of(FileKind kind, std::string_view path, std
     if (is(F_WRLCK, sqlite::ShmLock::checkpoint)) return gated(Kind::checkpoint, database_of(kind, path));
   } else if (kind == FileKind::database || kind == FileKind::plain) {  // a new database is empty
     if (is(F_RDLCK, sqlite::kPendingByte)) return gated(Kind::shared, path);
+    // Some reimplementations, such as ncruces/go-sqlite3, only test the PENDING byte.
+    if (is_first && wanted.l_type == F_RDLCK && wanted.l_start == static_cast<off_t>(sqlite::kSharedFirst))
+      return gated(Kind::shared, path);
     if (is(F_WRLCK, sqlite::kReservedByte)) return gated(Kind::reserved, path);
   }
   return std::nullopt;
 }
 
-LockTable::Turn turn_of(const GatedLock& lock, const struct flock& wanted) {
-  // SQLite releases the PENDING byte as soon as it has SHARED.
-  const auto byte = lock.kind == GatedLock::Kind::shared ? sqlite::kSharedFirst
-                                                         : static_cast<std::uint64_t>(wanted.l_start);
-  return {lock.database, lock.owner, byte};
+LockTable::Turn turn_of(const GatedLock& lock, const struct flock& wanted, WriteGate::Verdict verdict) {
+  if (lock.kind != GatedLock::Kind::shared)
+    return {lock.database, lock.owner, static_cast<std::uint64_t>(wanted.l_start)};
+  // Not the requested PENDING byte, which SQLite releases as soon as it has SHARED. When it releases SHARED,
+  // it unlocks the whole file.
+  const bool until_unlocked = verdict == WriteGate::Verdict::begin_turn_until_unlocked;
+  return {lock.database, lock.owner, until_unlocked ? sqlite::kSharedFirst : sqlite::kReservedByte};
 }
 
 }  // namespace sluice::fuse

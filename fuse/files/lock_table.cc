@@ -58,10 +58,19 @@ int LockTable::set(const Owner& owner, HandleId handle, int file, struct flock l
     if (!own) return ENOLCK;
     // A lock that a hot restart would drop unnoticed must not be granted.
     if (store_ != nullptr && store_->keep(lock_label(owner, handle), own.get()).has_error()) return ENOLCK;
-    it = entries_.emplace(owner, Entry{std::move(own), handle}).first;
+    it = entries_.emplace(owner, Entry{std::move(own), handle, {}, false}).first;
   }
   lock.l_pid = 0;
-  return ::fcntl(it->second.file.get(), F_OFD_SETLK, &lock) == 0 ? 0 : errno;
+  if (::fcntl(it->second.file.get(), F_OFD_SETLK, &lock) != 0) return errno;
+  const bool is_whole_file = lock.l_start == 0 && lock.l_len == 0;
+  if (lock.l_type != F_UNLCK || is_whole_file) it->second.may_hold_locks = lock.l_type != F_UNLCK;
+  return 0;
+}
+
+bool LockTable::may_hold_locks(const Owner& owner) {
+  MutexLock lock(mutex_);
+  const auto it = entries_.find(owner);
+  return it != entries_.end() && it->second.may_hold_locks;
 }
 
 int LockTable::test(const Owner& owner, int file, struct flock& lock) {

@@ -42,6 +42,9 @@ class LockTable {
   /// F_GETLK. The process id of a conflicting lock is 0.
   int test(const Owner& owner, int file, struct flock& lock) EXCLUDES(mutex_);
 
+  /// True from the owner's first lock until it unlocks the whole file.
+  bool may_hold_locks(const Owner& owner) EXCLUDES(mutex_);
+
   /// False if the owner has closed the file meanwhile, or already has a turn on it.
   bool attach_turn(const Owner& owner, Turn turn) EXCLUDES(mutex_);
   /// Removes and returns the owner's turn if the range of `unlocked` covers its byte.
@@ -56,6 +59,7 @@ class LockTable {
     UniqueFd file;
     HandleId handle;  ///< through which the owner took its first lock
     std::optional<Turn> turn{};
+    bool may_hold_locks = true;
   };
 
   Mutex mutex_;

@@ -43,7 +43,8 @@ void LockOps::set(Request request, const LockRequest& wanted) {
   }
   const auto node = p_.nodes.find(wanted.owner.node);
   if (!node || !node->linked || node->stale) return set_ungated(request, wanted);
-  auto lock = gated_lock_of(node->kind, node->names->path, wanted.owner.id, wanted.lock);
+  auto lock = gated_lock_of(node->kind, node->names->path, wanted.owner.id, wanted.lock,
+                            !table_.may_hold_locks(wanted.owner));
   if (!lock) return set_ungated(request, wanted);
   set_gated(ObserverSwitch::Use(p_.observers), std::move(request), wanted, std::move(*lock));
 }
@@ -88,7 +89,7 @@ void LockOps::carry_out(Request& request, const LockRequest& wanted, const Gated
                         WriteGate::Verdict verdict) {
   if (verdict == WriteGate::Verdict::refuse) return request.error(EAGAIN);
   if (verdict == WriteGate::Verdict::allow) return set_ungated(request, wanted);
-  const LockTable::Turn turn = turn_of(lock, wanted.lock);
+  const LockTable::Turn turn = turn_of(lock, wanted.lock, verdict);
   const int err = try_set(wanted);
   if (err == 0 && table_.attach_turn(wanted.owner, turn)) return request.error(0);
   end_turns({turn}, std::move(request), err != 0 ? err : EAGAIN);

@@ -166,3 +166,16 @@ class Drivers(CompatCase):
         self.fail_over(second, first)
         self.each(Application.write, first)
         self.rejoin_and_stop(first, second)
+
+    def test_replica_writes_forward(self):
+        first, second = self.elected_pair(["--replica-writes", "forward"], ttl="5s")
+        self.applications = [Application(self, driver, "wal") for driver in SELECTED]
+        self.each(Application.open, second)
+        self.each(Application.create, second)
+        self.each(Application.open, first)
+        self.replicate(first, second)
+        self.each(Application.write, second)
+        second.promote()
+        self.each(Application.write, first)
+        self.each(Application.read, second)
+        self.assert_same_databases(second, first)

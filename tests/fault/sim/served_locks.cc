@@ -45,7 +45,7 @@ int ServedLocks::set(const AppFile& file, const struct flock& wanted) {
   if (verdict == Verdict::refuse) return EAGAIN;
   const int err = try_set(file, wanted);
   if (verdict == Verdict::allow) return err;
-  const LockTable::Turn turn = fuse::turn_of(*lock, wanted);
+  const LockTable::Turn turn = fuse::turn_of(*lock, wanted, verdict);
   if (err == 0 && table_.attach_turn(owner_of(file), turn)) return 0;
   end_turn(turn);
   return err != 0 ? err : EAGAIN;
