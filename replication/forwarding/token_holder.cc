@@ -38,13 +38,13 @@ Result<Epoch> TokenHolder::begin_turn(const std::string& name) {
 bool TokenHolder::try_begin_turn(const std::string& name) {
   MutexLock lock(mutex_);
   const auto it = tokens_.find(name);
-  if (it == tokens_.end() || turns_.contains(name) || !is_usable(*it->second)) return false;
+  if (it == tokens_.end() || turns_.contains(name) || !try_mark_held(*it->second)) return false;
   start_turn(it->second, false);
   return true;
 }
 
-// The default deadline counts from the request, so that only one of SQLite's many attempts waits. Its busy
-// timeout counts only the time between them.
+// Only pin() passes a deadline. The default counts from the token's request: SQLite's busy timeout counts
+// only its own sleeps, so a wait in every retry would multiply that timeout.
 Result<TokenHolder::TokenPtr> TokenHolder::fetch(const std::string& name,
                                                  std::optional<MonotonicTime> deadline) {
   if (primary_ == nullptr) return make_error(Errc::unavailable, "this node is not connected to a primary");
@@ -57,7 +57,8 @@ Result<TokenHolder::TokenPtr> TokenHolder::fetch(const std::string& name,
     primary_->send(TokenFrame{Step::request, name, entry->serial});
   }
   TokenPtr token = entry;
-  while (!is_usable(*token)) {
+  if (deadline) token->pin_waits_until = *deadline;
+  while (!try_mark_held(*token)) {
     if (token->state == State::ended) return token->why_ended;
     const MonotonicTime until = deadline.value_or(token->requested_at + options_.max_wait);
     if (monotonic_now() >= until) {
@@ -70,7 +71,7 @@ Result<TokenHolder::TokenPtr> TokenHolder::fetch(const std::string& name,
   return token;
 }
 
-bool TokenHolder::is_usable(Token& token) {
+bool TokenHolder::try_mark_held(Token& token) {
   if (token.state == State::catching_up && options_.position(token.name) == token.start)
     token.state = State::held;
   return token.state == State::held;
@@ -117,6 +118,7 @@ Result<void> TokenHolder::commit(const std::string& name, const storage::CommitI
   {
     MutexLock lock(mutex_);
     TRY_ASSIGN(token, token_of_turn(name));
+    token->committed.reset();
   }
   const Result<void> sent = send_pieces(*token, image, creation);
   MutexLock lock(mutex_);
@@ -124,10 +126,11 @@ Result<void> TokenHolder::commit(const std::string& name, const storage::CommitI
     release(*token, sent.error());
     return sent;
   }
-  TRY(wait_for(*token, image.size(), [&token] { return token->unanswered == 0; }));
-  if (creation && token->state != State::ended) {  // the database arrives through replication
+  TRY(wait_for(*token, image.size(), [&token] { return token->committed.has_value(); }));
+  // The local file is emptied after this turn, so the next one must wait until replication has delivered it.
+  if (creation && token->state != State::ended) {
     token->state = State::catching_up;
-    token->start = token->committed;
+    token->start = token->committed.value_or(Pos{});
     token->requested_at = monotonic_now();
     if (const auto turn = turns_.find(name); turn != turns_.end()) turn->second.outdated = true;
   }
@@ -176,6 +179,7 @@ Result<Epoch> TokenHolder::pin(const std::string& name, MonotonicTime deadline) 
   MutexLock lock(mutex_);
   TRY_ASSIGN(const TokenPtr token, fetch(name, deadline));
   token->pinned = true;
+  token->pin_waits_until = {};
   return primary_->epoch();
 }
 
@@ -207,9 +211,16 @@ void TokenHolder::release_when_due(const std::string& name) {
   const auto turn = turns_.find(name);
   const bool in_use = turn != turns_.end() && turn->second.token == token;
   if (token->state == State::requested || token->pinned || in_use) return;
-  const Duration left = (token->recalled ? token->keep_until : token->idle_at) - monotonic_now();
+  const MonotonicTime due = token->recalled ? token->keep_until : token->idle_at;
+  const Duration left = std::max(due, token->pin_waits_until) - monotonic_now();
   if (left > Duration::zero()) return timer_.again(name, ceil_ms(left));
   release(*token, make_error(Errc::busy, name + ": this node has not caught up with the primary"));
+}
+
+void TokenHolder::abandon(const std::string& name) {
+  MutexLock lock(mutex_);
+  if (const auto token = token_of_turn(name); token.has_value())
+    release(**token, make_error(Errc::busy, name + ": this node has returned the write token"));
 }
 
 void TokenHolder::release_all() {
@@ -283,6 +294,7 @@ void TokenHolder::handle(Token& token, const TokenFrame& frame) {
       remove_pin(token);
       token.keep_until = now;
       token.slice_ends = now;
+      token.pin_waits_until = {};
       [[fallthrough]];
     case Step::recall:
       token.recalled = true;

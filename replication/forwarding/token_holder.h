@@ -53,8 +53,11 @@ class TokenHolder final : public ForwardingHandler {
   Result<void> commit(const std::string& name, const storage::CommitImage& image,
                       const std::optional<storage::NewDatabase>& creation) EXCLUDES(mutex_);
   /// During a turn: waits until `done` holds. Errors as for commit(). `done` is called like
-  /// TokenHolderOptions::position, and again after each notify().
+  /// TokenHolderOptions::position, and again after each notify(). `bytes`, the commit's size, extends the
+  /// timeout.
   Result<void> await(const std::string& name, std::uint64_t bytes, FunctionRef<bool()> done) EXCLUDES(mutex_);
+  /// During a turn: gives up its token at once, so that the next turn has to catch up with the primary.
+  void abandon(const std::string& name) EXCLUDES(mutex_);
   /// Announces that the database's position may have changed.
   void notify(const std::string& name) EXCLUDES(mutex_);
 
@@ -92,10 +95,11 @@ class TokenHolder final : public ForwardingHandler {
     bool pinned = false;
     MonotonicTime keep_until{};  ///< despite a recall
     MonotonicTime idle_at{};
+    MonotonicTime pin_waits_until{};  ///< pin() is waiting for this node to catch up
     std::optional<MonotonicTime> slice_ends{};
-    unsigned turns = 0;          ///< excludes those with an outdated snapshot
-    std::size_t unanswered = 0;  ///< CommitFrames
-    Pos committed{};
+    unsigned turns = 0;              ///< excludes those with an outdated snapshot
+    std::size_t unanswered = 0;      ///< CommitFrames
+    std::optional<Pos> committed{};  ///< the reply to the current commit
     Error why_ended{};
     CondVar changed{};
   };
@@ -106,7 +110,7 @@ class TokenHolder final : public ForwardingHandler {
   };
 
   Result<TokenPtr> fetch(const std::string& name, std::optional<MonotonicTime> deadline) REQUIRES(mutex_);
-  bool is_usable(Token& token) REQUIRES(mutex_);
+  bool try_mark_held(Token& token) REQUIRES(mutex_);
   void start_turn(const TokenPtr& token, bool outdated) REQUIRES(mutex_);
   Result<TokenPtr> token_of_turn(const std::string& name) const REQUIRES(mutex_);
   Result<void> wait_for(Token& token, std::uint64_t bytes, FunctionRef<bool()> done) REQUIRES(mutex_);

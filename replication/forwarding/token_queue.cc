@@ -90,7 +90,7 @@ void TokenQueue::withdraw(Token& token, const PeerPtr& peer) {
   changed_.notify_all();
 }
 
-// Does nothing more than send the frame if the claim has been withdrawn.
+// Always sends the refusal. Withdraws the claim only if it still holds or awaits the token.
 void TokenQueue::refuse(Token& token, Claim claim, const std::string& reason) {
   claim.peer->send(TokenFrame{TokenFrame::Step::refused, token.name, claim.serial, {}, reason});
   const auto is_claim = [&claim](const Waiter& waiter) { return waiter.claim == claim; };
@@ -115,6 +115,8 @@ void TokenQueue::advance(Token& token) {
   changed_.notify_all();
 }
 
+// In order of priority: commit the holder's pieces; grant to a replica, keeping SQLite's locks; close an idle
+// writer; unlock; grant to the local clients, which need the locks free.
 TokenQueue::Work TokenQueue::next_work(const Token& token) const {
   if (is_replica(token.holder)) return token.pieces.empty() ? nullptr : &TokenQueue::commit_piece;
   const bool can_grant = state_ == State::granting && !token.holder && !token.waiting.empty();
@@ -159,7 +161,7 @@ void TokenQueue::grant_to_replica(Token& token) {
   if (!waiter.blocked_since) waiter.blocked_since = monotonic_now();
   if (!busy || monotonic_now() - *waiter.blocked_since >= options_.lock_timeout)
     return refuse(token, claim, pos.error().message);
-  // The client that is in the way may need the token to finish.
+  // A local client holds SQLite's lock and may be waiting for the token. Move the replica behind it.
   token.waiting.pop_front();
   token.waiting.push_back(std::move(waiter));
 }
@@ -241,7 +243,7 @@ bool TokenQueue::drain(FunctionRef<MonotonicTime()> deadline) {
   return std::ranges::none_of(tokens_, [](const auto& entry) { return entry.second.working; });
 }
 
-void TokenQueue::end() {
+void TokenQueue::refuse_all() {
   std::vector<std::shared_ptr<storage::ForwardedWriter>> writers;
   {
     MutexLock lock(mutex_);
@@ -254,12 +256,12 @@ void TokenQueue::end() {
       advance(token);
     }
   }
-  for (const auto& writer : writers) writer->end();
+  for (const auto& writer : writers) writer->refuse_commits();
 }
 
-// After end(), no request creates the pool or the timer.
+// After refuse_all(), no request creates the pool or the timer.
 void TokenQueue::stop() {
-  end();
+  refuse_all();
   if (timer_) timer_->stop();
   MutexLock lock(mutex_);
   while (!tokens_.empty()) changed_.wait(mutex_);  // every task has a deadline, or waits only for the disk

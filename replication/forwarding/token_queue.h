@@ -42,8 +42,8 @@ class TokenQueue final : public ForwardingHandler {
   /// returns a time that has passed. Returns false if a commit is still in progress then.
   bool drain(FunctionRef<MonotonicTime()> deadline) EXCLUDES(mutex_);
   /// I6: takes the tokens away, and refuses every commit that has not passed its point of no return.
-  void end() EXCLUDES(mutex_);
-  /// Calls end(), and waits until all files are closed.
+  void refuse_all() EXCLUDES(mutex_);
+  /// Calls refuse_all(), and waits until all files are closed.
   void stop() EXCLUDES(mutex_);
 
   /// True if a replica has or wants the token.

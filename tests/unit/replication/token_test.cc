@@ -69,7 +69,7 @@ class FakeWriter final : public storage::ForwardedWriter {
   }
   bool checkpoint() override { return true; }
   void checkpoint_if_due() override {}
-  void end() override {}
+  void refuse_commits() override {}
 
  private:
   WriterState& state_;
@@ -252,6 +252,20 @@ TEST_F(TokenHolderTest, RecalledTokenServesALimitedNumberOfTurns) {
   holder_->end_turn(kTokenDatabase);
   EXPECT_TRUE(holder_->try_begin_turn(kTokenDatabase));
   holder_->end_turn(kTokenDatabase);
+  EXPECT_EQ(primary_->next_step(), TokenStep::release);
+}
+
+TEST_F(TokenHolderTest, PinKeepsARecalledTokenWhileTheNodeCatchesUp) {
+  start([](TokenHolderOptions& options) { options.retry_wait = {}; });
+  caught_up_ = false;
+  auto pinned = std::async([this] { return holder_->pin(kTokenDatabase, deadline_in(30s)); });
+  grant();
+  reply(TokenStep::recall);
+  EXPECT_TRUE(primary_->empty());
+  caught_up_ = true;
+  holder_->notify(kTokenDatabase);
+  EXPECT_TRUE(pinned.get().has_value());
+  holder_->unpin(kTokenDatabase);
   EXPECT_EQ(primary_->next_step(), TokenStep::release);
 }
 
