@@ -37,8 +37,15 @@ Result<void> unlink_as_client(MountAccess& access, const std::string& path) {
 
 }  // namespace
 
-Result<void> write_first_commit(MountAccess& access, const std::string& name, const CommitImage& image,
-                                const NewDatabase& creation) {
+bool has_journal_of_creation(const Store& store, const std::string& name) {
+  const auto journal = store.fs().open(store.backing_path(name) + "-journal", {});
+  if (journal.has_error()) return false;
+  const auto summary = sqlite::scan_journal(**journal, [](Pgno) {});
+  return summary.has_value() && summary->first.original_pages == 0;
+}
+
+Result<void> write_first_commit(const Store& store, MountAccess& access, const std::string& name,
+                                const CommitImage& image, const NewDatabase& creation) {
   constexpr int kReadersWaitMs = 1000;
   if (!valid_page_size(creation.page_size) || image.size() == 0 || image.size() % creation.page_size != 0)
     return make_error(Errc::corrupt, name + ": the new database does not consist of whole pages");
@@ -48,7 +55,13 @@ Result<void> write_first_commit(MountAccess& access, const std::string& name, co
   TRY(files->write_as_client());
   TRY(files->lock_exclusive(kReadersWaitMs));
   TRY_ASSIGN(const std::uint64_t size, file_size(files->database(), name));
-  if (size != 0) return make_error(Errc::exists, name + " exists on the primary and is not empty");
+  if (size != 0) {
+    if (!has_journal_of_creation(store, name))
+      return make_error(Errc::exists, name + " exists on the primary and is not empty");
+    // No client holds a lock, so the journal is hot. This is its rollback.
+    TRY(files->resize_database(0));
+    TRY(files->sync_database());
+  }
 
   const std::string journal_name = name + "-journal";
   TRY_ASSIGN(const UniqueFd journal, access.open(journal_name, O_RDWR | O_CREAT, 0600));

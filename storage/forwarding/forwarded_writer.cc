@@ -49,7 +49,7 @@ class MountWriter final : public ForwardedWriter {
   Result<Pos> commit(const CommitImage& image, const std::optional<NewDatabase>& creation) override;
   bool checkpoint() override;
   void checkpoint_if_due() override;
-  void end() override EXCLUDES(publish_mutex_);
+  void refuse_commits() override EXCLUDES(publish_mutex_);
 
  private:
   Result<void> open_locked(MonotonicTime deadline);
@@ -162,7 +162,7 @@ void MountWriter::close() {
   files_.reset();
 }
 
-void MountWriter::end() {
+void MountWriter::refuse_commits() {
   MutexLock lock(publish_mutex_);
   ended_ = true;
 }
@@ -192,7 +192,8 @@ Result<Pos> MountWriter::create(const CommitImage& image, const NewDatabase& cre
     MutexLock lock(publish_mutex_);
     if (ended_) return ended();
   }
-  TRY(write_first_commit(parts_.access, name_, image, creation));  // Capture::refuse_commits() can stop it
+  TRY(write_first_commit(parts_.store, parts_.access, name_, image,
+                         creation));  // Capture::refuse_commits() can stop it
   TRY(parts_.capture(name_));
   const auto database = parts_.store.find(name_);
   if (database == nullptr || database->deleted())

@@ -16,8 +16,8 @@
 
 namespace sluice::storage {
 
-/// The writer of one database. The caller serializes all calls except end(). The destructor releases the
-/// locks.
+/// The writer of one database. The caller serializes all calls except refuse_commits(). The destructor
+/// releases the locks.
 class ForwardedWriter {
  public:
   virtual ~ForwardedWriter() = default;
@@ -36,7 +36,7 @@ class ForwardedWriter {
   /// The same, if the WAL has grown enough. The primary may have no local writer that would do it.
   virtual void checkpoint_if_due() = 0;
   /// Refuses further commits. Waits only for one that is past its point of no return.
-  virtual void end() = 0;
+  virtual void refuse_commits() = 0;
 };
 
 namespace apply {

@@ -1,4 +1,6 @@
 // Write forwarding on a replica: the node lends SQLite's write lock to its clients (decision 0023).
+// A node holds the *token*, and a client uses it for one *turn*. For that turn, the replica releases SQLite's
+// WRITE lock, which it holds at all other times. That is a *loan*:
 //
 //   1. A client takes the lock and writes frames to the WAL.
 //   2. The node delays the write of the last frame, and sends a change set to the primary.

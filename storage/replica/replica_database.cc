@@ -41,7 +41,7 @@ Result<void> LiveReplicaDatabase::check_running() const {
 
 bool LiveReplicaDatabase::idle_checkpoint() {
   // Release first: a change set can arrive during the checkpoint.
-  const bool quiet = apply_mutex_.try_lock();
+  const bool quiet = forwarder_.local_commit() == LocalCommitState::none && apply_mutex_.try_lock();
   if (quiet) {
     if (files_.accepts_appends()) files_.writer().release_deferred();
     apply_mutex_.unlock();
@@ -199,7 +199,10 @@ Result<void> LiveReplicaDatabase::change_set_bytes(ByteView bytes) {
   if (!applier_.incoming().active())
     return make_error(Errc::invalid_argument, name_ + ": no change set was begun");
   Result<void> added = applier_.incoming().add(bytes);
-  if (added.has_error()) database_->note_attempt(added);
+  if (added.has_error()) {
+    database_->note_attempt(added);
+    forwarder_.fail_sent_commit();
+  }
   return added;
 }
 
@@ -216,7 +219,10 @@ Result<void> LiveReplicaDatabase::finish_change_set() {
   if (!finished.has_error()) finished = apply_incoming();
   applier_.finish();
   database_->note_attempt(finished);
-  if (finished.has_error()) return with_context(name_, std::move(finished).error());
+  if (finished.has_error()) {
+    forwarder_.fail_sent_commit();
+    return with_context(name_, std::move(finished).error());
+  }
   if (files_.is_open()) context_.open_databases->used(&files_);
   context_.changed(name_);
   return {};

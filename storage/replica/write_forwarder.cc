@@ -130,6 +130,7 @@ Result<void> WriteForwarder::lend(Epoch epoch) {
   }
   files_.writer().release_deferred();
   TRY(files_.hold_write_locks());  // clients must not checkpoint: backfilled frames have to be in the log
+  // The marker tells recovery that the log has every commit that clients have published.
   if (context_.access.serves_locks() && !has_marker_) {
     TRY(context_.store.markers().create(Marker::forwarded_commit, name_));
     has_marker_ = true;

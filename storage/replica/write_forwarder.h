@@ -29,6 +29,10 @@ class WriteForwarder {
   Result<std::shared_ptr<const CommitImage>> make_commit(std::uint64_t offset, ByteView data);
   LocalCommitState local_commit() const { return commit_state_; }
   void refuse_commits();
+  /// Call when a change set cannot be logged. A client must not keep the token while it waits in vain.
+  void fail_sent_commit() {
+    if (commit_state_ == LocalCommitState::sent) refuse_commits();
+  }
 
   // The caller holds the apply mutex.
   Result<void> lend(Epoch epoch);
@@ -73,7 +77,8 @@ class WriteForwarder {
   // Both change under the commit lock.
   std::atomic<State> state_{State::off};
   std::atomic<LocalCommitState> commit_state_{LocalCommitState::none};
-  LocalCommit commit_;  ///< constant unless commit_state_ is `none`
+  /// Set while commit_state_ is `sent` or `logged`. In `logged`, the apply mutex suffices for reading it.
+  LocalCommit commit_;
   Epoch epoch_ GUARDED_BY(database_.commit_mutex());
   bool has_marker_ = false;  ///< Marker::forwarded_commit
   mutable Mutex wal_mutex_;

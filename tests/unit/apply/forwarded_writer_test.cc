@@ -49,8 +49,10 @@ class ForwardedWriterTest : public testing::Test {
   }
   Result<void> capture() {
     if (full_) return make_error(Errc::no_space, "the disk is full");
-    if (!locked_) return {};  // it is being locked
     Connection sql(path(), SQLITE_OPEN_READONLY);
+    sqlite3_busy_timeout(sql.handle(), 0);
+    if (sql.try_exec("PRAGMA schema_version") == SQLITE_BUSY)
+      return {};  // the writer is opening the database
     sqlite3_int64 size = 0;
     unsigned char* const data = sqlite3_serialize(sql.handle(), "main", &size, 0);
     const auto* const begin = reinterpret_cast<const std::byte*>(data);
@@ -67,7 +69,6 @@ class ForwardedWriterTest : public testing::Test {
     const auto pos = writer_->lock(deadline_in(std::chrono::seconds(5)));
     ASSERT_TRUE(pos.has_value()) << pos.error().to_string();
     EXPECT_EQ(*pos, database_->pos());
-    locked_ = true;
   }
   /// Returns the error code, or nullopt if the commit is accepted.
   std::optional<Errc> commit(const ChangeSet& change) {
@@ -85,7 +86,6 @@ class ForwardedWriterTest : public testing::Test {
   std::shared_ptr<Database> database_;
   apply::WalIndexProcess helper_{start_wal_index_process};
   std::unique_ptr<ForwardedWriter> writer_;
-  bool locked_ = false;
   bool full_ = false;
 };
 
@@ -141,7 +141,7 @@ TEST_F(ForwardedWriterTest, RejectsDamagedCommitsAndCommitsAfterTheEnd) {
   EXPECT_EQ(commit(damaged), Errc::corrupt);
   writer_.reset();
   lock();
-  writer_->end();
+  writer_->refuse_commits();
   EXPECT_EQ(commit(change), Errc::stale_epoch);
   EXPECT_EQ(difference(path(), before), "");
 }
