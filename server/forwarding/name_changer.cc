@@ -69,10 +69,11 @@ class NameChanger {
     return err;
   }
 
-  // The replica's client cannot see these files.
+  // A replica ignores its clients' unlink of these files, so the primary removes them, unless a new database
+  // has taken the name.
   void remove_side_files(const std::string& database) const {
     for (const char* suffix : {"-wal", "-shm", "-journal"})
-      if (!exists(database)) (void)confined::unlink(at(database + suffix));  // unless it is new again
+      if (!exists(database)) (void)confined::unlink(at(database + suffix));
   }
 
   int rename(const NameRequest& request) const {

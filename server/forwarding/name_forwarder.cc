@@ -78,7 +78,11 @@ int NameForwarder::forward(const fuse::NameChange& change) {
   const replication::NameReply reply = ask(change);
   // Polls, because the change arrives in several steps and is rare.
   const MonotonicTime deadline = deadline_in(kArrivalWait);
-  while (!has_arrived(change, reply) && monotonic_now() < deadline && pause(generation)) {
+  while (!has_arrived(change, reply)) {
+    if (monotonic_now() < deadline && pause(generation)) continue;
+    if (reply.error == 0)
+      LOG_WARN("{}: the primary has made the change, but this node does not show it yet", change.path);
+    return reply.error != 0 ? reply.error : EIO;
   }
   return reply.error;
 }
@@ -105,8 +109,13 @@ replication::NameReply NameForwarder::ask(const fuse::NameChange& change) {
 bool NameForwarder::has_arrived(const fuse::NameChange& change, const replication::NameReply& reply) const {
   if (store_.manifest().version().sequence < reply.manifest) return false;
   if (reply.error != 0 || change.kind == ChangeKind::mkdir) return true;
-  if (exists(change.path) || exists(change.path + "-shm")) return false;
-  if (reply.txid == Txid(0)) return true;
+  const auto is_listed = [this](const std::string& path) {
+    return store_.manifest().find(path).type != storage::EntryType::absent;
+  };
+  // Another node may have reused the old name, or removed the new one, since the change.
+  if (!is_listed(change.path) && (exists(change.path) || position_(change.path) != Pos{})) return false;
+  if (reply.txid == Txid(0) || !is_listed(change.new_path)) return true;
+  // Not position_(): replication opens the new file through the mount, which has to wait for this request.
   const auto target = store_.find(change.new_path);
   return target != nullptr && target->pos().txid >= reply.txid && exists(change.new_path);
 }

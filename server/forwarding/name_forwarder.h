@@ -1,5 +1,6 @@
 #pragma once
 
+#include <functional>
 #include <map>
 #include <optional>
 
@@ -14,11 +15,13 @@ namespace sluice::server {
 /// Thread-safe.
 class NameForwarder final : public replication::ForwardingHandler {
  public:
-  explicit NameForwarder(storage::Store& store) : store_(store) {}
+  /// `position` returns a database's position as clients see it, or Pos{} if it does not exist.
+  NameForwarder(storage::Store& store, std::function<Pos(const std::string&)> position)
+      : store_(store), position_(std::move(position)) {}
 
   /// See fuse::WriteGate.
   bool forwards(const fuse::NameChange& change) const;
-  /// EROFS if there is no primary; EIO if the outcome is unknown.
+  /// EROFS if there is no primary; EIO if the outcome is unknown, or if the change does not arrive here.
   int forward(const fuse::NameChange& change) EXCLUDES(mutex_);
   /// Ends the calls that are waiting, so that the role can change.
   void cancel_all() EXCLUDES(mutex_);
@@ -38,6 +41,7 @@ class NameForwarder final : public replication::ForwardingHandler {
   bool pause(std::uint64_t generation) EXCLUDES(mutex_);
 
   storage::Store& store_;
+  const std::function<Pos(const std::string&)> position_;
   Mutex mutex_;
   CondVar changed_;
   replication::PeerPtr primary_ GUARDED_BY(mutex_);

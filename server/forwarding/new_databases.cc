@@ -3,6 +3,8 @@
 #include <fcntl.h>
 
 #include "base/log.h"
+#include "storage/forwarding/first_commit.h"
+#include "storage/manifest/manifest.h"
 #include "storage/replica/placement.h"
 #include "storage/sqlite/journal.h"
 
@@ -24,12 +26,7 @@ bool NewDatabases::is_empty(const std::string& name) const {
     MutexLock lock(mutex_);
     if (creations_.contains(name)) return true;
   }
-  if (size_of(name) == 0) return true;
-  // A creation that a crash has interrupted. Its journal would restore no page.
-  const auto journal = store_.fs().open(store_.backing_path(name) + "-journal", {});
-  if (journal.has_error()) return false;
-  const auto summary = sqlite::scan_journal(**journal, [](Pgno) {});
-  return summary.has_value() && summary->first.original_pages == 0;
+  return size_of(name) == 0 || storage::has_journal_of_creation(store_, name);
 }
 
 bool NewDatabases::is_arriving(const std::string& name) const {
@@ -41,7 +38,8 @@ Result<void> NewDatabases::begin(const std::string& name, std::uint64_t owner, s
   Result<void> begun;
   {
     MutexLock lock(mutex_);
-    // Replication logs a database before it calls await_end(), so one of the two notices the other.
+    // Replication logs the database and then checks creations_. This code checks the log and inserts under
+    // the mutex. Either begin() fails or await_end() waits.
     if (is_arriving(name)) {
       begun = make_error(Errc::busy, name + " is arriving from the primary");
     } else {
@@ -71,7 +69,7 @@ bool NewDatabases::end(const std::string& name, std::uint64_t owner) {
     MutexLock lock(mutex_);
     creations_.erase(name);
   }
-  ended_.notify_all();
+  changed_.notify_all();
   tokens_.end_turn(name);
   return true;
 }
@@ -92,7 +90,7 @@ void NewDatabases::await_end(const std::string& name) {
       it->second.state = State::overtaken;
       return;
     }
-    ended_.wait_until(mutex_, std::max(deadline, deadline_in(std::chrono::milliseconds(10))));
+    changed_.wait_until(mutex_, std::max(deadline, deadline_in(std::chrono::milliseconds(10))));
   }
 }
 
@@ -102,9 +100,21 @@ bool NewDatabases::is_creating(std::string_view name) const {
   return it != creations_.end() && it->second.state == State::open;
 }
 
+bool NewDatabases::has_committed(std::string_view name) const {
+  MutexLock lock(mutex_);
+  const auto it = creations_.find(name);
+  return it != creations_.end() && it->second.committed;
+}
+
 bool NewDatabases::allows(const fuse::Op& op) const {
   if (op.unlinked || op.write_only || op.kind == fuse::OpKind::rename || !is_creating(op.database))
     return false;
+  if (const std::string directory = storage::manifest_parent(std::string(op.database));
+      !directory.empty() && store_.manifest().find(directory).type != storage::EntryType::directory) {
+    LOG_WARN("{}: its directory exists only on this node; create {} on the primary first", op.database,
+             directory);
+    return false;
+  }
   if (op.file == fuse::FileKind::journal) return true;
   if (op.file != fuse::FileKind::database || op.kind == fuse::OpKind::unlink) return false;
   if (op.kind != fuse::OpKind::write || has_journal(std::string(op.database))) return true;
@@ -132,8 +142,26 @@ Result<void> NewDatabases::commit(const std::string& name) {
     TRY_ASSIGN(length, file->read_at(image.size(), piece));
     TRY(image.append(ByteView(piece).first(length)));
   }
-  return tokens_.commit(name, image,
-                        storage::NewDatabase{page_size, st.st_uid, st.st_gid, st.st_mode & 0777});
+  return send(name, image, {page_size, st.st_uid, st.st_gid, st.st_mode & 0777});
+}
+
+// Each commit can keep one thread of the disk pool in await_end(), and needs another one for this node's
+// acknowledgement. The limit keeps threads free for that.
+Result<void> NewDatabases::send(const std::string& name, const storage::CommitImage& image,
+                                const storage::NewDatabase& creation) {
+  constexpr unsigned kMaxSending = 4;
+  {
+    MutexLock lock(mutex_);
+    while (sending_ == kMaxSending) changed_.wait(mutex_);  // every commit has a deadline
+    ++sending_;
+  }
+  Result<void> committed = tokens_.commit(name, image, creation);
+  MutexLock lock(mutex_);
+  --sending_;
+  changed_.notify_all();
+  if (const auto it = creations_.find(name); it != creations_.end())
+    it->second.committed = committed.has_value();
+  return committed;
 }
 
 }  // namespace sluice::server

@@ -33,14 +33,16 @@ class NewDatabases {
   /// further writes fail.
   void await_end(const std::string& name) EXCLUDES(mutex_);
 
-  // These three are fast enough for a FUSE worker.
+  // These four are fast enough for a FUSE worker.
   bool is_creating(std::string_view name) const EXCLUDES(mutex_);
+  /// True from a successful commit() until end().
+  bool has_committed(std::string_view name) const EXCLUDES(mutex_);
   /// True if the client that is creating op.database may perform `op`.
   bool allows(const fuse::Op& op) const;
   /// True if `op` ends the journal of a transaction that has written the file.
   bool ends_commit(const fuse::Op& op) const;
   /// Call before such an operation. Errors as for TokenHolder::commit().
-  Result<void> commit(const std::string& name);
+  Result<void> commit(const std::string& name) EXCLUDES(mutex_);
 
  private:
   enum class State {
@@ -52,8 +54,11 @@ class NewDatabases {
     std::uint64_t owner = 0;
     storage::MountAccess* access = nullptr;
     State state = State::open;
+    bool committed = false;
   };
 
+  Result<void> send(const std::string& name, const storage::CommitImage& image,
+                    const storage::NewDatabase& creation) EXCLUDES(mutex_);
   bool has_journal(const std::string& name) const;
   std::uint64_t size_of(const std::string& name) const;
   Result<void> empty_file(const std::string& name, storage::MountAccess& access) const;
@@ -61,7 +66,8 @@ class NewDatabases {
   storage::Store& store_;
   replication::TokenHolder& tokens_;
   mutable Mutex mutex_;
-  CondVar ended_;
+  CondVar changed_;
+  unsigned sending_ GUARDED_BY(mutex_) = 0;  ///< calls of TokenHolder::commit()
   std::map<std::string, Creation, std::less<>> creations_ GUARDED_BY(mutex_);
 };
 

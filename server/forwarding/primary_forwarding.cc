@@ -84,13 +84,13 @@ bool PrimaryForwarding::drain(FunctionRef<MonotonicTime()> deadline) {
   return queue_.drain(deadline);
 }
 
-void PrimaryForwarding::end() {
-  queue_.end();
+void PrimaryForwarding::refuse_all() {
+  queue_.refuse_all();
   state_ = State::ended;
 }
 
 void PrimaryForwarding::stop() {
-  end();
+  refuse_all();
   name_changes_.stop();
   queue_.stop();
 }
@@ -132,7 +132,8 @@ bool PrimaryForwarding::is_empty_file(const std::string& name) const {
 std::optional<fuse::WriteGate::Verdict> PrimaryForwarding::try_admit(const fuse::GatedLock& lock) {
   using Kind = fuse::GatedLock::Kind;
   if (state_ == State::ended || lock.kind == Kind::checkpoint) return Verdict::allow;
-  // This client has SHARED, which the replica's request is waiting for, so it must not wait itself.
+  // The client holds SHARED, which blocks the replica's grant. Waiting would deadlock, so refuse RESERVED;
+  // SQLite then releases SHARED and retries.
   if (lock.kind == Kind::reserved) {
     const bool yields = queue_.is_wanted_by_replica(lock.database) && !is_empty_file(lock.database) &&
                         !local_->holder.is_pinned(lock.database);
@@ -152,6 +153,7 @@ fuse::WriteGate::Verdict PrimaryForwarding::admit(const fuse::GatedLock& lock) {
   return Verdict::allow;
 }
 
+// Ending another client's turn is safe here, because SQLite's lock still excludes the forwarded writer.
 void PrimaryForwarding::end_turn(const std::string& database, std::uint64_t /*owner*/) {
   local_->holder.end_turn(database);
 }

@@ -23,9 +23,9 @@ class PrimaryForwarding final : public replication::ForwardingHandler, public fu
 
   /// Starts granting tokens. `access` must stay valid until stop() returns.
   void start(storage::MountAccess& access);
-  /// See replication::TokenQueue for these three. After end(), local clients need no token.
+  /// See replication::TokenQueue for these three. After refuse_all(), local clients need no token.
   bool drain(FunctionRef<MonotonicTime()> deadline);
-  void end();
+  void refuse_all();
   void stop();
   ForwardingStatus status() const;
   /// nullptr unless the mount serves locks.

@@ -22,7 +22,7 @@ void ReplicaForwarding::serve(storage::Replica& replica, storage::MountAccess& a
   replica_ = &replica;
 }
 
-void ReplicaForwarding::end_all() {
+void ReplicaForwarding::release_tokens() {
   loans_.refuse_all();
   halts_.end_all();
   tokens_.release_all();
@@ -30,7 +30,7 @@ void ReplicaForwarding::end_all() {
 }
 
 void ReplicaForwarding::stop() {
-  end_all();
+  release_tokens();
   halts_.stop();
   loans_.stop();
   replica_ = nullptr;
@@ -80,7 +80,7 @@ void ReplicaForwarding::disconnected(const replication::PeerPtr& peer) {
 // ---- locks ----
 
 // True while a client would read an empty database, or a file that replication is still filling.
-bool ReplicaForwarding::is_absent(const std::string& name) const {
+bool ReplicaForwarding::needs_token_to_read(const std::string& name) const {
   if (position(name) != Pos{}) return false;
   if (new_databases_.is_empty(name)) return true;
   // A copy that needs a snapshot has no position either, and stays readable.
@@ -90,8 +90,9 @@ bool ReplicaForwarding::is_absent(const std::string& name) const {
 
 std::optional<fuse::WriteGate::Verdict> ReplicaForwarding::try_admit(const fuse::GatedLock& lock) {
   using Kind = fuse::GatedLock::Kind;
-  if (lock.kind == Kind::shared && !is_absent(lock.database)) return Verdict::allow;
+  if (lock.kind == Kind::shared && !needs_token_to_read(lock.database)) return Verdict::allow;
   if (lock.kind != Kind::reserved) return std::nullopt;
+  if (new_databases_.has_committed(lock.database)) return Verdict::refuse;  // a turn creates it only once
   // A replicated database has a WAL, which the client will find on its next attempt.
   const bool replicated = !new_databases_.is_creating(lock.database) && position(lock.database) != Pos{};
   return replicated ? Verdict::refuse : Verdict::allow;
@@ -100,7 +101,7 @@ std::optional<fuse::WriteGate::Verdict> ReplicaForwarding::try_admit(const fuse:
 fuse::WriteGate::Verdict ReplicaForwarding::admit(const fuse::GatedLock& lock) {
   using Kind = fuse::GatedLock::Kind;
   if (lock.kind == Kind::shared) {
-    const Result<Verdict> verdict = begin_reading(lock.database, lock.owner);
+    const Result<Verdict> verdict = begin_creation_turn(lock.database, lock.owner);
     return verdict.has_value() ? *verdict : refuse(lock.database, verdict.error());
   }
   if (lock.kind == Kind::write) {
@@ -114,8 +115,8 @@ fuse::WriteGate::Verdict ReplicaForwarding::admit(const fuse::GatedLock& lock) {
   return Verdict::refuse;
 }
 
-Result<fuse::WriteGate::Verdict> ReplicaForwarding::begin_reading(const std::string& name,
-                                                                  std::uint64_t owner) {
+Result<fuse::WriteGate::Verdict> ReplicaForwarding::begin_creation_turn(const std::string& name,
+                                                                        std::uint64_t owner) {
   const Result<Epoch> turn = tokens_.begin_turn(name);
   if (position(name) != Pos{}) {  // it has arrived meanwhile
     if (turn.has_value()) tokens_.end_turn(name);
@@ -123,7 +124,7 @@ Result<fuse::WriteGate::Verdict> ReplicaForwarding::begin_reading(const std::str
   }
   if (turn.has_error()) return turn.error();
   TRY(new_databases_.begin(name, owner, *access_));
-  return Verdict::begin_turn;
+  return Verdict::begin_turn_until_unlocked;  // until then, the process must see its first commit
 }
 
 Result<void> ReplicaForwarding::begin_writing(const std::string& name, std::uint64_t owner) {

@@ -25,8 +25,8 @@ class ReplicaForwarding final : public replication::ForwardingHandler,
   /// Both must stay valid until stop() returns. Call it before the first connection.
   void serve(storage::Replica& replica, storage::MountAccess& access);
   /// Gives up all tokens and halts before the primary changes. Commits in progress fail, and a client with an
-  /// open transaction keeps SQLite's lock.
-  void end_all();
+  /// open transaction keeps SQLite's lock. Clients can request new tokens afterwards.
+  void release_tokens();
   void stop();
   HaltApi& halts() { return halts_; }
   ForwardingStatus status() const;
@@ -67,9 +67,9 @@ class ReplicaForwarding final : public replication::ForwardingHandler,
   Pools& pools();
   std::shared_ptr<storage::ReplicaDatabase> find(const std::string& name) const;
   Pos position(const std::string& name) const;
-  bool is_absent(const std::string& name) const;
+  bool needs_token_to_read(const std::string& name) const;
   Result<void> begin_writing(const std::string& name, std::uint64_t owner);
-  Result<Verdict> begin_reading(const std::string& name, std::uint64_t owner);
+  Result<Verdict> begin_creation_turn(const std::string& name, std::uint64_t owner);
   Result<Halt> begin_halt(const std::string& name);
   Verdict refuse(const std::string& name, const Error& why) EXCLUDES(log_mutex_);
 
@@ -82,7 +82,7 @@ class ReplicaForwarding final : public replication::ForwardingHandler,
   replication::TokenHolder tokens_;
   WriteLoans loans_{tokens_};
   NewDatabases new_databases_{parts_.store, tokens_};
-  NameForwarder names_{parts_.store};
+  NameForwarder names_{parts_.store, [this](const std::string& name) { return position(name); }};
   Halts halts_;
   Mutex pools_mutex_;
   std::unique_ptr<Pools> pools_ GUARDED_BY(pools_mutex_);  ///< created on demand; most replicas never write

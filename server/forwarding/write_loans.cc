@@ -11,7 +11,8 @@ constexpr int kSettlePollMs = 1;  ///< with the kernel's locks, nothing signals 
 }  // namespace
 
 WriteLoans::WriteLoans(replication::TokenHolder& tokens)
-    : tokens_(tokens), timer_(kReclaimRetryMs, [this](const std::string& name) { follow_up(name); }) {}
+    : tokens_(tokens),
+      timer_(kReclaimRetryMs, [this](const std::string& name) { reclaim_or_settle(name); }) {}
 
 Result<void> WriteLoans::lend(std::shared_ptr<storage::ReplicaDatabase> database, std::uint64_t owner,
                               Epoch epoch, FunctionRef<Result<void>()> prepare) {
@@ -68,7 +69,7 @@ bool WriteLoans::is_retrying(const std::string& name) const {
 }
 
 // Calls the database without the mutex, because its apply thread may be waiting for a FUSE worker.
-void WriteLoans::follow_up(const std::string& name) {
+void WriteLoans::reclaim_or_settle(const std::string& name) {
   Loan loan;
   {
     MutexLock lock(mutex_);
@@ -131,7 +132,10 @@ Result<void> WriteLoans::commit(const std::string& name, std::uint64_t offset, B
   const DatabasePtr database = find_open(name);
   if (database == nullptr) return make_error(Errc::read_only, "this node no longer has the write token");
   Result<void> committed = forward(name, *database, offset, data);
-  if (committed.has_error()) database->refuse_commits();
+  if (committed.has_error()) {
+    database->refuse_commits();
+    tokens_.abandon(name);  // this node may be behind the primary now
+  }
   MutexLock lock(mutex_);
   const auto it = loans_.find(name);
   if (it == loans_.end()) return committed;
@@ -149,7 +153,7 @@ Result<void> WriteLoans::forward(const std::string& name, storage::ForwardingDat
   TRY(tokens_.commit(name, *image, std::nullopt));
   TRY(tokens_.await(name, image->size(), [&] { return database.local_commit() != LocalCommitState::sent; }));
   if (database.local_commit() == LocalCommitState::logged) return {};
-  return make_error(Errc::position, "the primary has committed it, but this node has to resynchronise");
+  return make_error(Errc::position, "the primary has committed it, but this node could not log it");
 }
 
 }  // namespace sluice::server

@@ -53,7 +53,7 @@ class WriteLoans {
   Result<void> forward(const std::string& name, storage::ForwardingDatabase& database, std::uint64_t offset,
                        ByteView data);
   bool is_retrying(const std::string& name) const REQUIRES(mutex_);
-  void follow_up(const std::string& name) EXCLUDES(mutex_);
+  void reclaim_or_settle(const std::string& name) EXCLUDES(mutex_);
 
   replication::TokenHolder& tokens_;
   mutable Mutex mutex_;

@@ -60,8 +60,10 @@ PrimaryRole::~PrimaryRole() {
 }
 
 void PrimaryRole::end_forwarding(FunctionRef<MonotonicTime()> deadline) {
-  if (!forwarding_->drain(deadline)) refuse_waiting();  // end() would wait for the commit's quorum
-  forwarding_->end();
+  // A forwarded commit may still wait for its quorum, which would block refuse_all(). Stopping that wait
+  // fails local commits too.
+  if (!forwarding_->drain(deadline)) refuse_waiting();
+  forwarding_->refuse_all();
 }
 
 void PrimaryRole::release_mount() {

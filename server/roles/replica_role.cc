@@ -101,7 +101,7 @@ void ReplicaRole::follow(const std::optional<cluster::PrimaryInfo>& primary) {
     if (same_url && subscriber_ != nullptr) return;
     before.swap(subscriber_);
   }
-  if (before != nullptr) forwarding_->end_all();  // the previous primary granted these tokens
+  if (before != nullptr) forwarding_->release_tokens();  // the previous primary granted these tokens
   if (before != nullptr) before->stop();
   if (!primary) return;
   replication::SubscriberOptions options;

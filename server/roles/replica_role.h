@@ -31,7 +31,7 @@ class ReplicaRole final : public ServingRole {
   /// Returns nullptr before serve().
   storage::Replica* databases() const { return live_; }
   /// Stops local clients from writing. Call before a new epoch begins.
-  void end_forwarding() { forwarding_->end_all(); }
+  void end_forwarding() { forwarding_->release_tokens(); }
   /// Stops the publisher. Call after hand_over(), once the new role's publisher is running.
   void end() { publisher_->stop(); }
 

@@ -156,7 +156,7 @@ class EdgeReplicas(ClusterCase):
         edge = self.replica("edge", primary)
         position = wait_same_position(primary, edge, "a.db")
         own = ("--url", edge.url, "--token-file", self.root + "/edge.token")
-        error = self.sluice("run", *own, "--halt", "a.db", "--", "sqlite3", edge.path("a.db"), "DELETE FROM t", code=1)[1]
+        error = self.sluice("run", *own, "--halt", "a.db", "--", "sqlite3", edge.path("a.db"), "DELETE FROM t", code=3)[1]
         self.assertIn("needs the role member", error)
         primary.token = "edge-token"
         self.assertEqual(primary.request("POST", "/v1/promote?node=edge")[0], 403)

@@ -14,10 +14,10 @@ import threading
 import time
 import unittest
 
-from cases import BINARY, OTHER_USER, USER, ClusterCase, as_user, connect, count, fill, integrity, wait_same_position, wait_until
+from cases import BINARY, OTHER_USER, USER, ClusterCase, as_root, as_user, connect, count, fill, integrity, wait_same_position, wait_until
 from cluster_nodes import ClusterNode, Etcd, Loopback
 from halt_test import IDLER, Halted
-from nodes import DIE_WITH_PARENT, SupervisedNode
+from nodes import DIE_WITH_PARENT, SupervisedNode, detach, fill_disk, small_disk
 from proxy import Proxy
 
 FORWARD = ["--replica-writes", "forward"]
@@ -306,6 +306,25 @@ class Faults(ForwardingCase):
         query(nodes[1].path(DATABASE), "INSERT INTO t(text) VALUES('again')")
         self.expect_rows(nodes, 112)
 
+    def test_replica_with_a_full_disk_returns_the_token(self):
+        primary = self.node("primary", extra=FORWARD)
+        replica = self.node("replica", primary, FORWARD, start=False)
+        with as_root():
+            small_disk(replica.data, 20)
+        self.addCleanup(detach, replica.data)
+        self.addCleanup(replica.close)
+        replica.start()
+        self.create([primary, replica])
+        with as_root():
+            fill_disk(replica.data, leave=450_000)  # for the WAL, but not for the log too
+        with self.assertRaisesRegex(sqlite3.OperationalError, "disk I/O error"):
+            query(replica.path(DATABASE), "INSERT INTO t(text) VALUES(randomblob(300000))")
+        self.assertIn("the primary has committed it, but this node could not log it", replica.log_tail())
+        query(primary.path(DATABASE), "INSERT INTO t(text) VALUES('after')")
+        with as_root():
+            os.unlink(os.path.join(replica.data, "filler"))
+        self.expect_rows([primary, replica], 102)
+
     def test_chained_replica_cannot_write_and_logs_the_reason(self):
         primary = self.node("primary", extra=FORWARD)
         middle = self.node("middle", primary, FORWARD)
@@ -437,6 +456,15 @@ class Elected(ForwardingCase):
             fill(db, 100)
         self.expect_rows(nodes[:2], 100)
 
+    def test_replica_in_the_quorum_creates_many_databases_at_once(self):
+        nodes = self.elected_trio("--sync", "3")
+        names = [f"{number}/app.db" for number in range(20)]
+        for name in names:
+            os.mkdir(nodes[1].path(os.path.dirname(name)))
+        in_parallel(lambda name: query(nodes[1].path(name), "CREATE TABLE t(x)", timeout=60), names)
+        for name in names:
+            self.expect_rows(nodes, 0, name)
+
     def test_commit_without_a_quorum_is_reverted(self):
         nodes = self.elected_trio("--sync", "3", "--sync-timeout", "1s")
         self.create(nodes)
@@ -481,6 +509,27 @@ class Names(ForwardingCase):
             in_parallel(run, nodes)
             self.expect_rows(nodes, 3, f"tenants/{attempt}/app.db")
 
+    def test_process_that_keeps_its_read_lock_after_creating_a_database_does_not_keep_the_token(self):
+        """A process keeps SHARED if another of its connections begins to read during the first commit."""
+        primary, replica, _ = self.trio(None)
+        db = self.open(primary)
+        cursor = db.execute("SELECT 1 FROM sqlite_schema UNION ALL VALUES(1), (2), (3)")
+        db.execute("CREATE TABLE t(x)")
+        wait_until(lambda: "write_tokens" not in primary.status(), 30, "the primary returns the token")
+        cursor.close()
+        query(replica.path(DATABASE), "INSERT INTO t VALUES(1)")
+        self.expect_rows([primary, replica], 1)
+
+    def test_second_commit_is_busy_until_the_new_database_has_arrived(self):
+        primary, replica, _ = self.trio(None)
+        db = self.open(replica)
+        cursor = db.execute("SELECT 1 FROM sqlite_schema UNION ALL VALUES(1), (2), (3)")
+        db.execute("CREATE TABLE t(x)")
+        self.assertRaisesRegex(sqlite3.OperationalError, "locked", db.execute, "INSERT INTO t VALUES(1)")
+        cursor.close()
+        db.execute("INSERT INTO t VALUES(1)")
+        self.expect_rows([primary, replica], 1)
+
     def test_reading_or_rolling_back_creates_nothing(self):
         primary, replica, _ = self.trio(None)
         db = self.open(replica)
@@ -510,13 +559,39 @@ class Names(ForwardingCase):
 
     def test_replica_deletes_and_recreates_a_database(self):
         nodes = self.trio()
-        for rows in range(1, 6):
-            os.unlink(nodes[1].path(DATABASE))
-            self.assertEqual(os.listdir(nodes[1].mount), [])
-            self.assertEqual(os.listdir(nodes[0].mount), [])
+        os.unlink(nodes[1].path(DATABASE))
+        self.assertEqual(os.listdir(nodes[1].mount), [])
+        self.assertEqual(os.listdir(nodes[0].mount), [])
+        for rows in range(1, 31):
+            with contextlib.suppress(FileNotFoundError):
+                os.unlink(nodes[1].path(DATABASE))
             with contextlib.closing(connect(nodes[1].path(DATABASE))) as db:
+                db.execute("PRAGMA journal_mode=" + ("WAL" if rows % 2 else "DELETE"))
                 fill(db, rows)
-            self.expect_rows(nodes, rows)
+        self.expect_rows(nodes, 30)
+
+    def test_replica_creates_a_database_whose_creation_was_interrupted_on_the_primary(self):
+        nodes = self.trio(None)
+        client = self.connection_process(nodes[0].path(DATABASE))
+        client.execute("PRAGMA cache_size=1", "BEGIN", "CREATE TABLE t AS SELECT randomblob(500000)")
+        client.kill()
+        self.assertGreater(os.path.getsize(nodes[0].path(DATABASE)), 0)
+        fill(self.open(nodes[1]), 10)
+        self.expect_rows(nodes, 10)
+
+    def test_creation_in_a_local_directory_is_refused_with_the_remedy(self):
+        primary, replica, _ = self.trio(None)
+        os.mkdir(replica.path("d"))
+        open(replica.path("d/job.lock"), "wb").close()
+        os.rmdir(primary.path("d"))
+        os.mkdir(replica.path("later"))  # the removal has arrived when this returns
+        with self.assertRaisesRegex(sqlite3.OperationalError, "readonly"):
+            query(replica.path("d/app.db"), "CREATE TABLE t(x)")
+        self.assertIn("create d on the primary first", replica.log_tail())
+        os.mkdir(primary.path("d"))
+        os.rmdir(replica.path("later"))
+        query(replica.path("d/app.db"), "CREATE TABLE t(x)")
+        self.expect_rows([primary, replica], 0, "d/app.db")
 
     def test_replica_makes_renames_and_removes_directories(self):
         nodes = self.trio(None)
