@@ -214,6 +214,7 @@ Result<void> MountImpl::resume_serving(const MountOptions& options) {
   descriptors_ = options.descriptors;
   access_.set_descriptors(descriptors_);
   operations_.locks.persist_in(*descriptors_);
+  for (const OpenFile& file : handles_.list()) invalidator_.assume_invalidated(file.node);
   if (options.before_serving) TRY(options.before_serving(access_));
   invalidator_.start(session_->handle());
   TRY(session_->start(kInitDeadline_ms));

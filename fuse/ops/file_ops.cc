@@ -214,6 +214,7 @@ void FileOps::write(Request request, InodeId id, HandleId handle, ByteView data,
           return write_all(backing->fd.get(), o.offset, o.data, done);
         });
         if (err == 0) {
+          if (o.file == FileKind::database) p_.invalidator.after_write(id, o.offset, done);
           r.written(done);
           return;
         }

@@ -69,6 +69,7 @@ void NamespaceOps::answer_lookup(Request& request, InodeId parent, std::string_v
 
 void NamespaceOps::forget(InodeId node, std::uint64_t lookups) {
   p_.nodes.forget(node, lookups);
+  if (!p_.nodes.find(node)) p_.invalidator.forget(node);
 }
 
 void NamespaceOps::readlink(Request request, InodeId id) {

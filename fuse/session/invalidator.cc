@@ -1,6 +1,7 @@
 #include "fuse/session/invalidator.h"
 
 #include <pthread.h>
+#include <unistd.h>
 
 #include <algorithm>
 #include <cerrno>
@@ -68,6 +69,40 @@ void Invalidator::stop() {
 }
 
 void Invalidator::inode(InodeId node, std::uint64_t offset, std::uint64_t length) {
+  {
+    MutexLock lock(mutex_);
+    ++invalidated_[node];
+  }
+  notify_pages(node, offset, length);
+  MutexLock lock(mutex_);
+  --invalidated_[node];
+}
+
+void Invalidator::assume_invalidated(InodeId node) {
+  MutexLock lock(mutex_);
+  invalidated_.try_emplace(node);
+}
+
+void Invalidator::forget(InodeId node) {
+  MutexLock lock(mutex_);
+  if (const auto it = invalidated_.find(node); it != invalidated_.end() && it->second == 0)
+    invalidated_.erase(it);
+}
+
+void Invalidator::after_write(InodeId node, std::uint64_t offset, std::uint64_t length) {
+  {
+    MutexLock lock(mutex_);
+    const auto it = invalidated_.find(node);
+    if (it == invalidated_.end()) return;
+    if (it->second == 0) invalidated_.erase(it);
+  }
+  // A WRITE can keep a page locked only if it covers the page partly.
+  const auto page_size = static_cast<std::uint64_t>(::getpagesize());
+  const bool whole_pages = offset % page_size == 0 && length % page_size == 0;
+  drop_and_wait(node, offset, length, whole_pages ? Duration(kBegun) : Duration(kUnlocked));
+}
+
+void Invalidator::notify_pages(InodeId node, std::uint64_t offset, std::uint64_t length) {
   const Use use(*this);
   if (use.session == nullptr) return;
   report("invalidate pages",
@@ -108,6 +143,10 @@ void Invalidator::post(InodeId node) {
 }
 
 void Invalidator::drop(InodeId node, std::uint64_t offset, std::uint64_t length) {
+  drop_and_wait(node, offset, length, kUnlocked);
+}
+
+void Invalidator::drop_and_wait(InodeId node, std::uint64_t offset, std::uint64_t length, Duration wait) {
   Dropping dropping{node, offset, length, {}, {}};
   const std::future<void> begun = dropping.begun.get_future();
   const std::future<void> done = dropping.done.get_future();
@@ -117,7 +156,7 @@ void Invalidator::drop(InodeId node, std::uint64_t offset, std::uint64_t length)
     dropping_.push_back(std::move(dropping));
     changed_.notify_all();
   }
-  if (begun.wait_for(kBegun) == std::future_status::ready) done.wait_for(kUnlocked);
+  if (begun.wait_for(kBegun) == std::future_status::ready) done.wait_for(wait);
 }
 
 void Invalidator::run() {
@@ -133,10 +172,10 @@ void Invalidator::run() {
     }
     for (Dropping& one : dropping) {
       one.begun.set_value();
-      inode(one.node, one.offset, one.length);
+      notify_pages(one.node, one.offset, one.length);
       one.done.set_value();
     }
-    for (const InodeId node : nodes) inode(node, 0, 0);
+    for (const InodeId node : nodes) notify_pages(node, 0, 0);
   }
 }
 

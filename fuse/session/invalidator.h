@@ -4,10 +4,12 @@
 
 #include <cstdint>
 #include <future>
+#include <map>
 #include <string_view>
 #include <thread>
 #include <vector>
 
+#include "base/clock.h"
 #include "base/mutex.h"
 #include "fuse/files/inode_table.h"
 
@@ -41,6 +43,23 @@ class Invalidator {
   /// pages that the request itself has locked are dropped just after the reply.
   void drop(InodeId node, std::uint64_t offset, std::uint64_t length) EXCLUDES(mutex_);
 
+  /// Call after a WRITE has reached the backing file, and before its reply. The kernel caches a WRITE's pages
+  /// before it sends the request, so this can happen:
+  ///
+  ///   writer                   others
+  ///   fills the cached page
+  ///                            inode() drops the page
+  ///                            a READ caches the old content again
+  ///   the node writes the file
+  ///
+  /// A file has one WRITE at a time. This function therefore drops the pages of each WRITE that overlaps a
+  /// call of inode(), and of the first one after it.
+  void after_write(InodeId node, std::uint64_t offset, std::uint64_t length) EXCLUDES(mutex_);
+  /// After a hot restart: the previous process may have called inode() for `node`.
+  void assume_invalidated(InodeId node) EXCLUDES(mutex_);
+  /// Call when the kernel has forgotten `node`.
+  void forget(InodeId node) EXCLUDES(mutex_);
+
  private:
   class Use;
   struct Dropping {
@@ -50,6 +69,9 @@ class Invalidator {
     std::promise<void> begun;
     std::promise<void> done;
   };
+  void notify_pages(InodeId node, std::uint64_t offset, std::uint64_t length) EXCLUDES(mutex_);
+  void drop_and_wait(InodeId node, std::uint64_t offset, std::uint64_t length, Duration wait)
+      EXCLUDES(mutex_);
   void run();
 
   Mutex mutex_;
@@ -59,6 +81,8 @@ class Invalidator {
   bool stopping_ GUARDED_BY(mutex_) = false;
   std::vector<InodeId> posted_ GUARDED_BY(mutex_);
   std::vector<Dropping> dropping_ GUARDED_BY(mutex_);
+  /// The nodes whose next WRITE after_write() has to drop, with the number of inode() calls in progress.
+  std::map<InodeId, unsigned> invalidated_ GUARDED_BY(mutex_);
   std::thread thread_;
 };
 

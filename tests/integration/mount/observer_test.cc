@@ -320,6 +320,32 @@ TEST_F(ObserverTest, ReplacementObserverIsNotifiedOfOpenFiles) {
   EXPECT_EQ(mount_->databases_in_use(), std::set<std::string>{"app.db"});
 }
 
+// SQLite reads a database's header without a lock when it opens the file.
+TEST_F(ObserverTest, ReadAfterAnInvalidationDoesNotHideAPendingWrite) {
+  sqlite("app.db", "CREATE TABLE t(x);");
+  const UniqueFd file(::open(at("app.db").c_str(), O_RDWR | O_CLOEXEC));
+  std::string page(4096, 'n');
+  const auto first_byte = [&file] {
+    char byte = 0;
+    return ::pread(file.get(), &byte, 1, 4096) == 1 ? byte : '?';
+  };
+  std::atomic<bool> pending{false};
+  std::atomic<bool> was_read{false};
+  observer_.refuse([&](const Op&) {
+    pending = true;
+    eventually([&] { return was_read.load(); });
+    return 0;
+  });
+  std::thread writer([&] { EXPECT_EQ(::pwrite(file.get(), page.data(), page.size(), 4096), 4096); });
+  EXPECT_TRUE(eventually([&] { return pending.load(); }));
+  mount_->access().invalidate("app.db", 0, 0);
+  first_byte();
+  was_read = true;
+  writer.join();
+  observer_.refuse(nullptr);
+  EXPECT_EQ(first_byte(), 'n');
+}
+
 TEST_F(ObserverTest, OpenForWritingWaitsDuringRoleChange) {
   sqlite("app.db", "CREATE TABLE t(x);");
   mount_->hold_back_writers(true);
