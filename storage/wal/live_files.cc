@@ -22,6 +22,11 @@ constexpr const char* kDatabaseLabel = "db-";
 constexpr const char* kShmLabel = "shm-";
 constexpr const char* kLockedShmLabel = "shw-";  ///< WRITE and CKPT are held
 
+// A lock that the node serves has no process id.
+std::string describe_holders(const std::string& pids) {
+  return pids.empty() ? "a client" : pids;
+}
+
 /// Labels must be short, so the name is hashed. take_inherited() verifies the inode.
 std::string label_of(const char* kind, const std::string& name) {
   std::uint64_t hash = 0xcbf29ce484222325;  // FNV-1a
@@ -175,8 +180,9 @@ Result<void> LiveFiles::lock_exclusive(int wait_ms) {
     if (locked.has_error()) TRY(ofd_lock(fd, F_UNLCK, sqlite::kPendingByte, 1));
   }
   if (locked.has_error() && locked.error().code == Errc::busy) {
-    return make_error(Errc::busy, name_ + " is in use by " +
-                                      lock_holders(fd, sqlite::kPendingByte, 2 + sqlite::kSharedSize));
+    return make_error(Errc::busy,
+                      name_ + " is in use by " +
+                          describe_holders(lock_holders(fd, sqlite::kPendingByte, 2 + sqlite::kSharedSize)));
   }
   return locked;
 }
@@ -317,8 +323,8 @@ Result<void> LiveFiles::lock_each(ShmLock first, unsigned count, int wait_ms) {
     if (!locked.has_error()) continue;
     if (i > 0) unlock(first, i);
     if (locked.error().code != Errc::busy && locked.error().code != Errc::deadline) return locked;
-    return make_error(Errc::busy,
-                      name_ + ": still being read after " + std::to_string(wait_ms) + " ms by " + readers());
+    return make_error(Errc::busy, name_ + ": still being read after " + std::to_string(wait_ms) + " ms by " +
+                                      describe_holders(readers()));
   }
   return {};
 }
