@@ -61,15 +61,17 @@ class JournalScanner {
     if (size_ < kAssumedSectorSize) return false;
     JournalHeader& header = summary_.first;
     TRY_ASSIGN(const bool valid, read_header(header));
-    if (!valid) return false;
+    // The sector size comes first: a power failure can keep the magic, which SQLite writes last, and lose the
+    // rest of the header.
+    if (!valid || header.sector_size < kMinSectorSize || header.sector_size > kMaxSectorSize ||
+        !std::has_single_bit(header.sector_size)) {
+      return false;
+    }
     if (header.page_size == 0) {
       return make_error(Errc::unsupported,
                         journal_.path() + ": journal of a SQLite before 3.5.8 (no page size)");
     }
-    if (!valid_page_size(header.page_size) || header.sector_size < kMinSectorSize ||
-        header.sector_size > kMaxSectorSize || !std::has_single_bit(header.sector_size)) {
-      return false;
-    }
+    if (!valid_page_size(header.page_size)) return false;
     offset_ = header.sector_size;
     record_.resize(header.page_size + 8);
     return true;

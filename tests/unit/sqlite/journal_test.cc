@@ -190,6 +190,13 @@ TEST(Journal, ImpossibleSizes) {
   EXPECT_EQ(scan(old.bytes).error, "unsupported");
 }
 
+TEST(Journal, MagicWithoutTheRestOfTheHeaderIsNotHot) {
+  JournalBuilder journal(512, 512, 9);
+  journal.header(1, 1).record(1);
+  std::fill_n(&journal.bytes[12], 16, std::byte{0});
+  EXPECT_EQ(scan(journal.bytes).error, "not found");
+}
+
 TEST(Journal, ToleratesHugeCountsAndPageNumbers) {
   JournalBuilder journal(512, 512, 0xfffffffe);
   journal.header(0xfffffffe, 1).record(1).record(0xfffffff0).record(0x80000000);
