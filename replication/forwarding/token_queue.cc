@@ -59,8 +59,9 @@ void TokenQueue::request(const Claim& claim, const std::string& name) {
       if (const auto it = tokens_.find(due); it != tokens_.end()) advance(it->second);
     });
   }
-  Token& token = tokens_[name];
-  token.name = name;
+  const auto [entry, is_new] = tokens_.try_emplace(name);
+  Token& token = entry->second;
+  if (is_new) token.name = name;  // only once, because its task reads it without the mutex
   withdraw(token, claim.peer);
   token.waiting.push_back({claim});
   advance(token);
