@@ -360,6 +360,7 @@ Result<void> NodeRoles::step_up(Epoch epoch) {
     return next->serve(mount_->access());
   }();
   if (changed.has_error()) give_up("the node cannot become the primary", changed.error());
+  next->capture_new_databases();  // otherwise a replica could become ready without them
   become(next);
   before->end();
   MutexLock lock(stop_mutex_);

@@ -2,6 +2,7 @@
 
 #include "base/log.h"
 #include "base/os.h"
+#include "base/parallel.h"
 #include "fuse/capture/counters.h"
 #include "server/backup/node_backup.h"
 #include "server/maintenance/maintenance.h"
@@ -87,6 +88,15 @@ Result<void> PrimaryRole::serve(storage::MountAccess& access) {
   parts_.store_observer.set_recorder(recorder_);
   recorder_->record_subtree("");
   return capture_->start(access);
+}
+
+void PrimaryRole::capture_new_databases() {
+  auto databases = parts_.store.list();
+  std::erase_if(databases, [](const auto& database) { return database->pos().txid != Txid(0); });
+  (void)for_each_in_parallel(databases.size(), [&](std::size_t i) -> Result<void> {
+    (void)capture_->capture_now(databases[i]->name());  // logs its error
+    return {};
+  });
 }
 
 std::set<std::string> PrimaryRole::hand_over(const std::set<std::string>& in_use) {

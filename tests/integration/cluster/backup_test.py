@@ -411,6 +411,23 @@ class Recovery(BackupCase):
         self.sync(primary)
         self.assertEqual(self.restored(), content)
 
+    def test_elected_nodes_are_ready_only_with_the_restored_databases(self):
+        nodes = self.elected_pair(extra=["--backup", self.url(), *FAST], ttl="3s")
+        execute(nodes[0].path("large.db"), "CREATE TABLE t AS SELECT zeroblob(30000000)")  # slow to capture
+        self.sync(nodes[0])
+        for node in reversed(nodes):
+            self.wipe(node)
+        for node in nodes:
+            node.start()
+
+        def all_are_ready():
+            ready = [status for status in (node.status() for node in nodes) if status["ready"]]
+            for status in ready:
+                self.assertEqual([database["name"] for database in status["databases"]], ["large.db"], status["role"])
+            return len(ready) == len(nodes)
+
+        wait_until(all_are_ready, 60, nodes[0].log_tail)
+
 
 class History(BackupCase):
     def test_deleted_rows_are_copied_back(self):
