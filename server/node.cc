@@ -391,9 +391,8 @@ NodeFiles::Sources NodeImpl::file_sources() {
   sources.lag_ms = [role] { return role()->lag_ms(); };
   sources.position = [this, role](const std::string& name) -> std::optional<Pos> {
     const auto database = store_->find(name);
-    if (database == nullptr || database->deleted()) return std::nullopt;
-    Pos pos = role()->position(*database);
-    if (store_->unreplicated().differs_from_log(name)) pos.checksum = Checksum{};  // I14
+    std::optional<Pos> pos = database != nullptr ? role()->position(*database) : std::nullopt;
+    if (pos && store_->unreplicated().differs_from_log(name)) pos->checksum = Checksum{};  // I14
     return pos;
   };
   return sources;

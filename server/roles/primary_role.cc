@@ -132,11 +132,12 @@ void PrimaryRole::add_databases(NodeStatus& status) const {
   status.refused_commits = capture_->counters().refused_commits;
 }
 
-Pos PrimaryRole::position(storage::Database& database) {
+std::optional<Pos> PrimaryRole::position(storage::Database& database) {
   const auto captured = capture_->capture_now(database.name());
   if (captured.has_error())
     LOG_WARN("{}: cannot capture before reporting the position: {}", database.name(),
              captured.error().message);
+  if (database.deleted()) return std::nullopt;
   return database.pos();
 }
 

@@ -50,7 +50,7 @@ class PrimaryRole final : public ServingRole {
   std::string primary_host() const override { return {}; }
   std::string primary_url() const override { return {}; }
   std::optional<std::int64_t> lag_ms() const override { return 0; }
-  Pos position(storage::Database& database) override;
+  std::optional<Pos> position(storage::Database& database) override;
   void scrub_found(const std::string& name, const VerifyReport& report) override;
   void release_mount() override;
   void stop() override;

@@ -200,7 +200,8 @@ std::optional<std::int64_t> ReplicaRole::lag_ms() const {
   return known != nullptr ? known->status().lag_ms : std::nullopt;
 }
 
-Pos ReplicaRole::position(storage::Database& database) {
+std::optional<Pos> ReplicaRole::position(storage::Database& database) {
+  if (database.deleted()) return std::nullopt;
   if (auto* replica = live_.load()) {
     const auto applied = replica->database(database.name());
     if (applied) return (*applied)->applied();

@@ -44,7 +44,7 @@ class ReplicaRole final : public ServingRole {
   std::string primary_host() const override;
   std::string primary_url() const override EXCLUDES(mutex_);
   std::optional<std::int64_t> lag_ms() const override;
-  Pos position(storage::Database& database) override;
+  std::optional<Pos> position(storage::Database& database) override;
   void scrub_found(const std::string& name, const VerifyReport& report) override;
   void release_mount() override;
   void stop() override {

@@ -69,8 +69,8 @@ class ServingRole {
   virtual std::string primary_host() const = 0;
   virtual std::string primary_url() const = 0;
   virtual std::optional<std::int64_t> lag_ms() const = 0;
-  /// Returns the position of a non-empty database. A primary captures pending commits first.
-  virtual Pos position(storage::Database& database) = 0;
+  /// Returns nullopt if the database has no content. A primary captures pending commits first.
+  virtual std::optional<Pos> position(storage::Database& database) = 0;
   virtual void scrub_found(const std::string& name, const VerifyReport& report) = 0;
 
   /// Shutdown step before the unmount: closes every file opened through the mount.

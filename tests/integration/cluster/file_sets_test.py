@@ -253,6 +253,12 @@ class Copies(FileSetCase):
         shutil.copyfile(self.outside("source.db"), self.primary.path("new"))
         self.expect("new", 0)
 
+    def test_every_new_database_has_a_position_at_once(self):
+        source = self.create(self.outside("source.db"))
+        for number in range(10):
+            copy_read_write(source, self.primary.path(f"{number}.db"))
+            self.assertNotEqual(self.primary.position(f"{number}.db"), "")
+
     def test_every_new_database_can_be_verified(self):
         source = self.create(self.outside("source.db"))
         for number in range(30):
