@@ -25,6 +25,7 @@ from nodes import (DIE_WITH_PARENT, Node, TestFailure, end_on_signals, first_dif
                    wait_same_position, wait_until)
 
 MODES = ("wal", "delete")
+MPTESTER_TIMEOUT_MS = "120000"
 THREAD_TESTS_SMALL = ["walthread5", "cgt_pager_1", "vacuum1", "create_drop_index_1", "checkpoint_starvation_1"]
 THREAD_TESTS = THREAD_TESTS_SMALL + ["walthread1", "walthread2", "walthread3", "walthread4", "dynamic_triggers",
                                      "checkpoint_starvation_2", "lookaside1", "stress1", "stress2", "shared1"]
@@ -149,7 +150,7 @@ class Suite:
             for script in self.multi_process_scripts(mode):
                 name = os.path.basename(script).removesuffix(".test")
                 self.run(f"mptester {name} {mode}", [self.programs.mptester, "mptest.db", script, "--journalmode", mode,
-                                                     "--repeat", repeat, "--timeout", "120000"])
+                                                     "--repeat", repeat, "--timeout", MPTESTER_TIMEOUT_MS])
             size = "10" if small else "100"
             self.run(f"speedtest1 {mode}", [self.programs.speedtest1, "--journal", mode, "--size", size, "--verify",
                                             "--shrink-memory", "speed.db"])
@@ -162,15 +163,17 @@ class Suite:
         mode and VACUUM keeps the page size, on a plain directory too; without those lines they run in WAL."""
         folder = os.path.join(self.directory, "scripts-" + mode)
         shutil.copytree(os.path.join(self.programs.source, "mptest"), folder)
-        scripts = sorted(glob.glob(os.path.join(folder, "*.test")))
-        for script in scripts if mode == "wal" else []:
+        for script in glob.glob(os.path.join(folder, "*test")):
             with open(script, encoding="utf-8") as file:
                 text = file.read()
-            text = re.sub(r"^ *PRAGMA journal_mode=\w+;\n", "", text, flags=re.M)
-            text = re.sub(r"^--match( \d+)\1{4}\n", "", text, flags=re.M)
+            # --wait ignores the option --timeout, and by default fails after ten seconds.
+            text = re.sub(r"^--wait \w+$", r"\g<0> " + MPTESTER_TIMEOUT_MS, text, flags=re.M)
+            if mode == "wal" and script.endswith(".test"):
+                text = re.sub(r"^ *PRAGMA journal_mode=\w+;\n", "", text, flags=re.M)
+                text = re.sub(r"^--match( \d+)\1{4}\n", "", text, flags=re.M)
             with open(script, "w", encoding="utf-8") as file:
                 file.write(text)
-        return scripts
+        return sorted(glob.glob(os.path.join(folder, "*.test")))
 
     def key_value(self, mode):
         count, rounds = ("500", "2000") if self.options.small else ("5000", "20000")
