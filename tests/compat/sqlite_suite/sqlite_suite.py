@@ -1,4 +1,4 @@
-"""Runs SQLite's unmodified stress and speed programs on a primary, then compares it with its replica.
+"""Runs SQLite's own stress and speed programs on a primary, then compares it with its replica.
 
     tests/compat/sqlite_suite/run [--binary build/release/sluice] [--small] [--raw] [NAME-PREFIX...]
 
@@ -25,17 +25,34 @@ from nodes import (DIE_WITH_PARENT, Node, TestFailure, end_on_signals, first_dif
                    wait_same_position, wait_until)
 
 MODES = ("wal", "delete")
-MPTESTER_TIMEOUT_MS = "120000"
+MPTESTER_TIMEOUT_MS = 120000
 THREAD_TESTS_SMALL = ["walthread5", "cgt_pager_1", "vacuum1", "create_drop_index_1", "checkpoint_starvation_1"]
 THREAD_TESTS = THREAD_TESTS_SMALL + ["walthread1", "walthread2", "walthread3", "walthread4", "dynamic_triggers",
                                      "checkpoint_starvation_2", "lookaside1", "stress1", "stress2", "shared1"]
+
+
+def mptester_with_timeout(source, cache):
+    """Returns the path of a copy of mptest.c that waits MPTESTER_TIMEOUT_MS for locks and clients.
+
+    The original gives up after ten seconds, and its option --timeout applies only to the first statements.
+    """
+    with open(os.path.join(source, "mptest", "mptest.c"), encoding="utf-8") as file:
+        text = file.read()
+    for prefix in ("#define DEFAULT_TIMEOUT ", "int iTimeout = nArg>=2 ? atoi(azArg[1]) : "):
+        if prefix + "10000" not in text:
+            raise sqlite_source.SourceError(f"mptest.c no longer contains '{prefix}10000'")
+        text = text.replace(prefix + "10000", f"{prefix}{MPTESTER_TIMEOUT_MS}")
+    path = os.path.join(cache, "mptest.c")
+    with open(path, "w", encoding="utf-8") as file:
+        file.write(text)
+    return path
 
 
 class Programs:
     def __init__(self, cache):
         self.source = sqlite_source.prepare(cache)
         sources = os.path.join(self.source, "test")
-        self.mptester = sqlite_source.program(cache, "mptester", [os.path.join(self.source, "mptest", "mptest.c")])
+        self.mptester = sqlite_source.program(cache, "mptester", [mptester_with_timeout(self.source, cache)])
         self.threadtest3 = sqlite_source.program(
             cache, "threadtest3", [os.path.join(sources, "threadtest3.c"), os.path.join(self.source, "src", "test_multiplex.c")],
             ["-I", os.path.join(self.source, "src"), "-I", sources])
@@ -150,7 +167,7 @@ class Suite:
             for script in self.multi_process_scripts(mode):
                 name = os.path.basename(script).removesuffix(".test")
                 self.run(f"mptester {name} {mode}", [self.programs.mptester, "mptest.db", script, "--journalmode", mode,
-                                                     "--repeat", repeat, "--timeout", MPTESTER_TIMEOUT_MS])
+                                                     "--repeat", repeat, "--timeout", str(MPTESTER_TIMEOUT_MS)])
             size = "10" if small else "100"
             self.run(f"speedtest1 {mode}", [self.programs.speedtest1, "--journal", mode, "--size", size, "--verify",
                                             "--shrink-memory", "speed.db"])
@@ -163,17 +180,17 @@ class Suite:
         mode and VACUUM keeps the page size, on a plain directory too; without those lines they run in WAL."""
         folder = os.path.join(self.directory, "scripts-" + mode)
         shutil.copytree(os.path.join(self.programs.source, "mptest"), folder)
-        for script in glob.glob(os.path.join(folder, "*test")):
+        scripts = sorted(glob.glob(os.path.join(folder, "*.test")))
+        if mode != "wal":
+            return scripts
+        for script in scripts:
             with open(script, encoding="utf-8") as file:
                 text = file.read()
-            # --wait ignores the option --timeout, and by default fails after ten seconds.
-            text = re.sub(r"^--wait \w+$", r"\g<0> " + MPTESTER_TIMEOUT_MS, text, flags=re.M)
-            if mode == "wal" and script.endswith(".test"):
-                text = re.sub(r"^ *PRAGMA journal_mode=\w+;\n", "", text, flags=re.M)
-                text = re.sub(r"^--match( \d+)\1{4}\n", "", text, flags=re.M)
+            text = re.sub(r"^ *PRAGMA journal_mode=\w+;\n", "", text, flags=re.M)
+            text = re.sub(r"^--match( \d+)\1{4}\n", "", text, flags=re.M)
             with open(script, "w", encoding="utf-8") as file:
                 file.write(text)
-        return sorted(glob.glob(os.path.join(folder, "*.test")))
+        return scripts
 
     def key_value(self, mode):
         count, rounds = ("500", "2000") if self.options.small else ("5000", "20000")
