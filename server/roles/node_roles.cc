@@ -332,7 +332,8 @@ Result<void> NodeRoles::make_replicas(std::set<std::string> unclean) {
 //   1. The replica applies all received changes, syncs its files and write-locks the open databases.
 //   2. Record the role and the epoch.
 //   3. Recover capture and switch the mount to it.
-//   4. Release the write locks.
+//   4. Capture the restored databases, so that no node reports that it is ready without them.
+//   5. Release the write locks.
 Result<void> NodeRoles::step_up(Epoch epoch) {
   if (!has_space(parts_.store.data_dir()))
     return make_error(Errc::unavailable, parts_.store.data_dir() + " is full: this node cannot lead");
@@ -360,7 +361,7 @@ Result<void> NodeRoles::step_up(Epoch epoch) {
     return next->serve(mount_->access());
   }();
   if (changed.has_error()) give_up("the node cannot become the primary", changed.error());
-  next->capture_new_databases();  // otherwise a replica could become ready without them
+  next->capture_new_databases();
   become(next);
   before->end();
   MutexLock lock(stop_mutex_);

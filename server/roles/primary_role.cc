@@ -94,7 +94,7 @@ void PrimaryRole::capture_new_databases() {
   auto databases = parts_.store.list();
   std::erase_if(databases, [](const auto& database) { return database->pos().txid != Txid(0); });
   (void)for_each_in_parallel(databases.size(), [&](std::size_t i) -> Result<void> {
-    (void)capture_->capture_now(databases[i]->name());  // logs its error
+    (void)capture_->capture_now(databases[i]->name());
     return {};
   });
 }

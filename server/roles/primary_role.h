@@ -20,8 +20,9 @@ class PrimaryRole final : public ServingRole {
   Result<void> recover();
   /// Starts capture. Call when the mount is serving or about to serve.
   Result<void> serve(storage::MountAccess& access);
-  /// Captures the databases that have no change set yet, such as those restored from a backup. With clients
-  /// connected, recover() leaves them to the background. Call after serve(). Capture retries after an error.
+  /// Captures the databases that have no change set yet, such as those restored from a backup. If the role
+  /// was constructed with `connected`, recover() leaves them to the background. Call after serve().
+  /// Blocks on disk. Ignores errors, so that one database cannot prevent a promotion; the background retries.
   void capture_new_databases();
 
   fuse::Capture& capture() { return *capture_; }
