@@ -6,8 +6,8 @@
 #include "backup/restore/partial_file.h"
 #include "base/log.h"
 #include "base/parallel.h"
-#include "storage/manifest/manifest_applier.h"
 #include "storage/sqlite/database_header.h"
+#include "storage/tree/manifest_applier.h"
 
 namespace sluice::backup {
 namespace {
@@ -22,7 +22,7 @@ std::string staging_dir(const storage::Store& local) {
   return local.data_dir() + "/restore";
 }
 
-Result<void> place_database(const storage::apply::Placement& placement, const std::string& name,
+Result<void> place_database(const storage::Placement& placement, const std::string& name,
                             const std::string& staged, std::uint32_t page_size) {
   FileSystem& fs = placement.store.fs();
   std::array<std::byte, sqlite::kDatabaseHeaderSize> header{};
@@ -37,7 +37,7 @@ Result<void> place_database(const storage::apply::Placement& placement, const st
     TRY(wal->truncate(sqlite::kWalHeaderSize + 1));
     return wal->sync_data();
   }
-  TRY(storage::apply::ManifestApplier(placement).prepare_database(name, staged));
+  TRY(storage::ManifestApplier(placement).prepare_database(name, staged));
   TRY(fs.rename(staged, path));
   placement.forget_all(name);
   return fs.sync_directory(parent_directory(path));
@@ -218,12 +218,12 @@ storage::ManifestEntries Recovery::entries() const {
   return all;
 }
 
-Result<void> Recovery::install(const storage::apply::Placement& placement) {
+Result<void> Recovery::install(const storage::Placement& placement) {
   const storage::ManifestEntries all = entries();
   if (all.empty()) return {};
   for (const auto& [name, point] : staged_)
     if (!is_present(name)) TRY(placement.quarantine(name, "local"));  // an empty file, or leftover side files
-  storage::apply::ManifestApplier(placement).apply({local_.manifest().version(), false, all});
+  storage::ManifestApplier(placement).apply({local_.manifest().version(), false, all});
   for (const auto& [name, point] : staged_) {
     if (all.at(name).type != storage::EntryType::database || is_present(name)) {
       LOG_ERROR("{} was not restored, because its path is in use; fetch it with `sluice restore`", name);

@@ -11,7 +11,7 @@
 #include "backup/store/object_store.h"
 #include "base/mutex.h"
 #include "storage/manifest/manifest_format.h"
-#include "storage/replica/placement.h"
+#include "storage/tree/placement.h"
 
 namespace sluice::backup {
 
@@ -36,7 +36,7 @@ class Recovery {
   /// After await() has returned true: moves the databases into the backing tree, with their directories,
   /// owners and modes. A primary captures them when it starts. Keeps any file with content that is already
   /// there.
-  Result<void> install(const storage::apply::Placement& placement);
+  Result<void> install(const storage::Placement& placement);
 
  private:
   struct Source {

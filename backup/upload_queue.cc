@@ -83,7 +83,7 @@ void UploadQueue::run(const std::string& name) {
   // A commit that waits for its quorum is confirmed without a notification.
   const auto database = local_.find(name);
   const bool is_behind = done.has_value() && entry->uploader && database != nullptr &&
-                         entry->uploader->uploaded() < database->log().durable();
+                         entry->uploader->uploaded() < database->log().sendable();
   {
     MutexLock lock(mutex_);
     ++entry->ended;

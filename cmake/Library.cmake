@@ -13,7 +13,7 @@ target_precompile_headers(sluice_common_headers PRIVATE
 function(sluice_library name)
   cmake_parse_arguments(ARG "" "" "SEPARATE" ${ARGN})
   file(GLOB_RECURSE sources CONFIGURE_DEPENDS RELATIVE "${CMAKE_CURRENT_SOURCE_DIR}" *.cc)
-  list(REMOVE_ITEM sources main.cc)
+  list(REMOVE_ITEM sources cli/main.cc)
   add_library(${name} STATIC ${sources})
   target_include_directories(${name} PUBLIC "${CMAKE_SOURCE_DIR}")
   set_target_properties(${name} PROPERTIES UNITY_BUILD_MODE GROUP)

@@ -9,7 +9,7 @@
 #include "base/bytes.h"
 #include "base/function_ref.h"
 #include "base/thread_pool.h"
-#include "fuse/write_gate.h"
+#include "fuse/lock_arbiter.h"
 
 namespace sluice::fuse {
 
@@ -109,8 +109,8 @@ class Observer {
   virtual bool needs_wal_writes(std::string_view /*database*/) { return false; }
   /// The pool for a run() that is not inline. nullptr: the disk pool, which must not wait for other nodes.
   virtual ThreadPool* pool_for(const Op& /*op*/) { return nullptr; }
-  /// Used only if the mount serves locks. nullptr: the gate is open.
-  virtual WriteGate* write_gate() { return nullptr; }
+  /// Used only if the mount serves locks. nullptr: the arbiter is open.
+  virtual LockArbiter* lock_arbiter() { return nullptr; }
 
   enum class History {
     none,

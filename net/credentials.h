@@ -5,7 +5,7 @@
 #include <string>
 
 #include "net/tls/tls_context.h"
-#include "net/url.h"
+#include "net/url/url.h"
 
 namespace sluice::net {
 

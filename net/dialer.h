@@ -12,7 +12,7 @@
 #include "base/async.h"
 #include "base/errors.h"
 #include "net/credentials.h"
-#include "net/transport.h"
+#include "net/tls/transport.h"
 
 namespace sluice::net {
 

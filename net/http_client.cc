@@ -13,7 +13,7 @@
 #include "base/check.h"
 #include "base/mutex.h"
 #include "base/os.h"
-#include "net/url.h"
+#include "net/url/url.h"
 
 namespace sluice::net {
 namespace {

@@ -14,8 +14,8 @@
 #include "base/bytes.h"
 #include "base/errors.h"
 #include "net/tls/tls_context.h"
-#include "net/transport.h"
-#include "net/url.h"
+#include "net/tls/transport.h"
+#include "net/url/url.h"
 
 namespace sluice::net {
 

@@ -16,7 +16,7 @@
 #include "base/latency_histogram.h"
 #include "base/watermark.h"
 #include "net/credentials.h"
-#include "net/transport.h"
+#include "net/tls/transport.h"
 
 namespace sluice::net {
 

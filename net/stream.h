@@ -8,7 +8,7 @@
 #include "base/async.h"
 #include "base/bytes.h"
 #include "base/errors.h"
-#include "net/transport.h"
+#include "net/tls/transport.h"
 
 namespace sluice::net {
 

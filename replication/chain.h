@@ -7,7 +7,7 @@
 #include <string>
 #include <vector>
 
-#include "storage/ids.h"
+#include "storage/types/ids.h"
 
 namespace sluice::replication {
 

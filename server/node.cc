@@ -13,14 +13,13 @@
 #include "fuse/mount/change_notifier.h"
 #include "fuse/mount/mount.h"
 #include "fuse/orphans/orphan_fence.h"
-#include "net/url.h"
+#include "net/url/url.h"
 #include "server/api/api_switch.h"
 #include "server/backup/node_backup.h"
 #include "server/maintenance/maintenance.h"
 #include "server/maintenance/scrub.h"
 #include "server/maintenance/volume_stamper.h"
 #include "server/overview/status_sampler.h"
-#include "server/process/connection_watch.h"
 #include "server/proxy/node_proxy.h"
 #include "server/roles/elector.h"
 #include "server/roles/lost_databases.h"
@@ -28,11 +27,12 @@
 #include "server/roles/role_change.h"
 #include "server/roles/startup_promotion.h"
 #include "server/status/virtual_files.h"
+#include "server/supervisor/connection_watch.h"
 #include "storage/copy_detection.h"
 #include "storage/data_directory_check.h"
-#include "storage/manifest/manifest_applier.h"
 #include "storage/manifest/manifest_file.h"
 #include "storage/timeline_store.h"
+#include "storage/tree/manifest_applier.h"
 
 namespace sluice::server {
 namespace {
@@ -369,7 +369,7 @@ Result<void> NodeImpl::check_backing_tree(std::optional<Role> static_role,
 void NodeImpl::recover_manifest(std::optional<Role> static_role, bool lost_files) {
   if (store_->manifest().empty()) return;  // an older version's links and directories stay local
   if (lost_files || store_->last_role() == Role::replica) {
-    storage::apply::ManifestApplier(storage::apply::Placement{*store_, nullptr}).restore();
+    storage::ManifestApplier(storage::Placement{*store_, nullptr}).restore();
   } else if (store_->last_role() == Role::primary && static_role != Role::primary) {
     storage::ManifestRecorder(*store_, store_->epochs().adopted()).record_subtree("");
     store_->manifest_file().sync();

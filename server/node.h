@@ -10,8 +10,8 @@
 #include "base/errors.h"
 #include "cluster/election/node_role.h"
 #include "server/config/config.h"
-#include "server/process/connection_watch.h"
 #include "server/status/status.h"
+#include "server/supervisor/connection_watch.h"
 
 namespace sluice::server {
 

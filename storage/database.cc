@@ -298,7 +298,7 @@ void Database::confirm(Txid txid) {
 
 Txid Database::committed() {
   MutexLock lock(commit_mutex_);
-  Txid txid = log_->durable();
+  Txid txid = log_->sendable();
   while (tentative_.contains(txid)) txid = Txid(txid.value() - 1);
   return txid;
 }

@@ -13,11 +13,11 @@
 #include "base/function_ref.h"
 #include "base/mutex.h"
 #include "base/thread_pool.h"
-#include "storage/ids.h"
 #include "storage/log/change_log.h"
 #include "storage/ltx/encoder.h"
 #include "storage/packed_pages.h"
 #include "storage/page_checksums.h"
+#include "storage/types/ids.h"
 
 namespace sluice::storage {
 
@@ -29,7 +29,7 @@ class DatabaseObserver {
   virtual ~DatabaseObserver() = default;
   /// A change set was appended to the log; it may not be durable yet.
   virtual void on_appended(Database& database) = 0;
-  /// Change sets up to database.log().durable() may now be sent (I2).
+  /// Change sets up to database.log().sendable() may now be sent (I2).
   virtual void on_durable(Database& database) = 0;
   /// The database was removed from the store.
   virtual void on_removed(const std::string& /*name*/) {}

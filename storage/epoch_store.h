@@ -8,7 +8,7 @@
 
 #include "base/mutex.h"
 #include "base/os.h"
-#include "storage/ids.h"
+#include "storage/types/ids.h"
 
 namespace sluice::storage {
 

@@ -2,7 +2,7 @@
 #pragma once
 
 #include "base/bytes.h"
-#include "storage/ids.h"
+#include "storage/types/ids.h"
 
 namespace sluice::storage {
 

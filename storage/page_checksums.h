@@ -11,8 +11,8 @@
 #include "base/mutex.h"
 #include "base/os.h"
 #include "base/resource_pool.h"
-#include "storage/ids.h"
 #include "storage/log/log_mark.h"
+#include "storage/types/ids.h"
 
 namespace sluice::storage {
 

@@ -4,7 +4,7 @@
 
 #include "backup/store/location.h"
 #include "base/parallel.h"
-#include "net/url.h"
+#include "net/url/url.h"
 #include "storage/database_name.h"
 
 namespace sluice::backup {

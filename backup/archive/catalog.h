@@ -5,7 +5,7 @@
 #include <tuple>
 #include <vector>
 
-#include "storage/ids.h"
+#include "storage/types/ids.h"
 
 namespace sluice::backup {
 

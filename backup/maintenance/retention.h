@@ -5,7 +5,7 @@
 #include <vector>
 
 #include "backup/archive/catalog.h"
-#include "backup/policy.h"
+#include "backup/archive/policy.h"
 
 namespace sluice::backup {
 

@@ -54,7 +54,7 @@ Result<void> PartialFile::save(const ltx::Decoder::Progress& progress) {
 }
 
 Result<std::optional<ltx::Decoder::Progress>> PartialFile::begin(const RestorePlan& plan) {
-  using storage::apply::ImageFile;
+  using storage::ImageFile;
   const Object& snapshot = plan.objects.front();
   point_ = plan.point;
   snapshot_id_ = ltx::crc64(as_bytes(fmt::format("{} {} {} {} {}", source_url_, snapshot.level, snapshot.max,

@@ -39,7 +39,7 @@ class PartialFile final : public PageConsumer {
   FileSystem& fs_;
   const std::string path_;
   const std::string source_url_;
-  std::optional<storage::apply::ImageFile> image_;
+  std::optional<storage::ImageFile> image_;
   RestorePoint point_;
   std::uint64_t snapshot_id_ = 0;
   std::uint64_t saved_offset_ = 0;

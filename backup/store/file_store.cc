@@ -10,7 +10,7 @@
 #include "base/clock.h"
 #include "base/os.h"
 #include "base/temp_file.h"
-#include "storage/ids.h"
+#include "storage/types/ids.h"
 
 namespace sluice::backup {
 namespace {

@@ -8,7 +8,7 @@
 #include "backup/store/file_store.h"
 #include "backup/store/s3_store.h"
 #include "base/utf8.h"
-#include "net/url.h"
+#include "net/url/url.h"
 
 namespace sluice::backup {
 namespace {

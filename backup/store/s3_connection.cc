@@ -2,7 +2,7 @@
 
 #include <algorithm>
 
-#include "storage/ids.h"
+#include "storage/types/ids.h"
 
 namespace sluice::backup {
 namespace {

@@ -8,8 +8,8 @@
 #include "base/timestamp.h"
 #include "net/s3/signature.h"
 #include "net/s3/xml.h"
-#include "net/url.h"
-#include "storage/ids.h"
+#include "net/url/url.h"
+#include "storage/types/ids.h"
 
 namespace sluice::backup {
 namespace {

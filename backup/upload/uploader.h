@@ -4,7 +4,7 @@
 #include <optional>
 
 #include "backup/archive/archive.h"
-#include "backup/policy.h"
+#include "backup/archive/policy.h"
 #include "backup/upload/page_collector.h"
 #include "backup/upload/writer_identity.h"
 

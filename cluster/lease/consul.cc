@@ -9,7 +9,7 @@
 #include "cluster/lease/document_leaser.h"
 #include "cluster/lease/key_value_text.h"
 #include "net/http_client.h"
-#include "net/url.h"
+#include "net/url/url.h"
 
 namespace sluice::cluster {
 namespace {

@@ -5,7 +5,7 @@
 
 #include "cluster/lease/etcd_client.h"
 #include "cluster/lease/key_value_text.h"
-#include "net/url.h"
+#include "net/url/url.h"
 
 namespace sluice::cluster {
 namespace {

@@ -4,7 +4,7 @@
 #include <utility>
 
 #include "cluster/lease/key_value_text.h"
-#include "net/url.h"
+#include "net/url/url.h"
 
 namespace sluice::cluster {
 namespace {

@@ -7,7 +7,7 @@
 
 #include "base/clock.h"
 #include "base/errors.h"
-#include "storage/ids.h"
+#include "storage/types/ids.h"
 
 namespace sluice::cluster {
 

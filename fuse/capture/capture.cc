@@ -40,7 +40,7 @@ class CaptureImpl final : public Capture {
             options_, [](const auto& database) { database->scheduler().schedule(); },
             [this](const auto& database, Timer timer) { timer_due(database, timer); }) {
     (void)confined::open(store.fs().locate(store.data_dir()), O_RDONLY | O_DIRECTORY, 0, file_system_);
-    if (options_.gate != nullptr) quorum_pool_ = std::make_unique<ThreadPool>("commit", kQuorumThreads);
+    if (options_.quorum != nullptr) quorum_pool_ = std::make_unique<ThreadPool>("commit", kQuorumThreads);
   }
   ~CaptureImpl() override { stop(); }
 
@@ -79,10 +79,10 @@ class CaptureImpl final : public Capture {
   bool writable() const override { return true; }
   bool changes_side_files() const override { return false; }
   bool needs_wal_writes(std::string_view name) override {
-    return options_.gate != nullptr && options_.gate->gates(name);
+    return options_.quorum != nullptr && options_.quorum->needs_quorum(name);
   }
   ThreadPool* pool_for(const Op& op) override;
-  WriteGate* write_gate() override { return options_.write_gate; }
+  LockArbiter* lock_arbiter() override { return options_.lock_arbiter; }
   History history(const std::string& name) override;
   bool adopt(const std::string& name) override;
   void ordinary_file_changed(const std::string& path) override {
@@ -114,10 +114,10 @@ class CaptureImpl final : public Capture {
   void disappeared(const DatabasePtr& database);
   void appeared(const std::string& path);
   int remove_super_journal(const Op& op, FunctionRef<int()> perform);
-  void settle_later(const DatabasePtr& database) {
+  void capture_later(const DatabasePtr& database) {
     tailer_.schedule(database, Timer::unjournaled, kUnjournaledDelay);
   }
-  void settle(const DatabasePtr& database, Timer timer, Duration retry);
+  void capture_deferred(const DatabasePtr& database, Timer timer, Duration retry);
   void timer_due(const DatabasePtr& database, Timer timer);
   void wake(const DatabasePtr& database) {
     tailer_.wake(database, context_.store.backing_path(database->name()) + "-wal");
@@ -240,10 +240,10 @@ Result<void> CaptureImpl::start(storage::MountAccess& access) {
   TRY(tailer_.start());
   for (const DatabasePtr& database : list()) {
     if (options_.clients_connected || database->has_wal()) wake(database);
-    if (database->has_unsettled_journal())
+    if (database->has_uncaptured_journal())
       tailer_.schedule(database, Timer::abandoned_journal, kAbandonedDelay);
     if (database->needs_rescan(Rescan::unjournaled) || database->leftover_wal().exists())
-      settle_later(database);
+      capture_later(database);
   }
   return {};
 }
@@ -338,14 +338,15 @@ Result<void> CaptureImpl::capture_now(const std::string& name) {
       return make_error(Errc::unavailable, "this node is stepping down as the primary; try again");
     return make_error(Errc::not_found, "no database " + name);
   }
-  (void)database->settle(CapturedDatabase::Settle::position);
+  (void)database->capture_deferred(CapturedDatabase::Caller::position);
   return database->scheduler().capture_and_sync();
 }
 
 Result<void> CaptureImpl::capture_all() {
   for (const DatabasePtr& database : list()) {
-    // An open journal also prevents settling, but its transaction has not committed.
-    if (!database->settle(CapturedDatabase::Settle::timer) && database->needs_rescan(Rescan::unjournaled))
+    // An open journal also defers the capture, but its transaction has not committed.
+    if (!database->capture_deferred(CapturedDatabase::Caller::timer) &&
+        database->needs_rescan(Rescan::unjournaled))
       return make_error(Errc::unavailable, database->name() + " has writes that cannot be captured yet");
     if (database->scheduler().poll()) TRY(database->scheduler().capture_and_sync());
   }
@@ -406,7 +407,7 @@ int CaptureImpl::run(const Op& op, FunctionRef<int()> perform) {
   if (op.kind == OpKind::unlink && rc == 0) context_.writers.unlinked(op.path);
   const bool may_be_unjournaled =
       op.file == FileKind::database || (op.file != FileKind::shm && op.kind == OpKind::truncate);
-  if (may_be_unjournaled && database->needs_rescan(Rescan::unjournaled)) settle_later(database);
+  if (may_be_unjournaled && database->needs_rescan(Rescan::unjournaled)) capture_later(database);
   if (op.kind == OpKind::unlink && database->needs_rescan(Rescan::replaced)) wake(database);
   return rc;
 }
@@ -433,7 +434,8 @@ bool CaptureImpl::adopt(const std::string& name) {
 // I14: in MVCC mode, Turso commits by appending to the ordinary file X-log.
 bool CaptureImpl::bypasses_quorum(const Op& op) {
   constexpr std::string_view kLog = "-log";
-  if (options_.gate == nullptr || !op.write_access || op.write_only || !op.path.ends_with(kLog)) return false;
+  if (options_.quorum == nullptr || !op.write_access || op.write_only || !op.path.ends_with(kLog))
+    return false;
   const DatabasePtr database = find(op.path.substr(0, op.path.size() - kLog.size()));
   if (database == nullptr || !database->pipeline().uses_quorum()) return false;
   const auto file = database->pipeline().files().open("");
@@ -473,7 +475,7 @@ int CaptureImpl::remove_super_journal(const Op& op, FunctionRef<int()> perform) 
   if (op.kind != OpKind::unlink) return perform();
   for (const DatabasePtr& database : list()) {
     if (!database->has_open_journal()) continue;
-    const bool abandoned = !database->has_unsettled_journal();  // no client will end the journal
+    const bool abandoned = !database->has_uncaptured_journal();  // no client will end the journal
     const int rc = database->prepare_super_journal_commit(op.path);
     if (abandoned) tailer_.schedule(database, Timer::abandoned_journal, kAbandonedDelay);
     if (rc != 0) return rc;
@@ -588,7 +590,7 @@ void CaptureImpl::opened(const Op& op) {
   if (op.own && database->reads_mount()) return;
   if (external && side) {
     database->changed_externally();  // with passthrough, its writes to a WAL are not observed
-    settle_later(database);
+    capture_later(database);
   } else if (!external || op.file == FileKind::database) {
     database->opened(op);
     if (!op.own && is_side_file(op.file)) wake(database);
@@ -600,24 +602,24 @@ void CaptureImpl::released(const Op& op) {
   const DatabasePtr database = database_of(op);
   if (database == nullptr) return;
   database->released(op);
-  if (op.file == FileKind::wal) settle_later(database);  // the last client may have left the WAL behind
+  if (op.file == FileKind::wal) capture_later(database);  // the last client may have left the WAL behind
   if (op.own) return;
   if (op.file != FileKind::database && !external) return wake(database);
   if (!op.write_access) return;
   const auto check = [this, database, side = op.file == FileKind::wal || op.file == FileKind::journal] {
     if (side) database->changed_externally();
-    if (database->needs_rescan(Rescan::unjournaled)) settle_later(database);
-    if (database->has_unsettled_journal())
+    if (database->needs_rescan(Rescan::unjournaled)) capture_later(database);
+    if (database->has_uncaptured_journal())
       tailer_.schedule(database, Timer::abandoned_journal, kAbandonedDelay);
   };
   if (!database->reads_mount() || !context_.pool.post(check)) check();
 }
 
-void CaptureImpl::settle(const DatabasePtr& database, Timer timer, Duration retry) {
+void CaptureImpl::capture_deferred(const DatabasePtr& database, Timer timer, Duration retry) {
   context_.pool.post([this, database, timer, retry] {
     if (const auto copied = database->leftover_wal().backfill(); copied.has_error())
       database->scheduler().note_outcome(copied);
-    if (!database->settle(CapturedDatabase::Settle::timer))
+    if (!database->capture_deferred(CapturedDatabase::Caller::timer))
       tailer_.schedule(database, timer, retry);
     else if (database->has_wal())
       wake(database);
@@ -627,9 +629,9 @@ void CaptureImpl::settle(const DatabasePtr& database, Timer timer, Duration retr
 void CaptureImpl::timer_due(const DatabasePtr& database, Timer timer) {
   switch (timer) {
     case Timer::unjournaled:
-      return settle(database, timer, kUnjournaledDelay);
+      return capture_deferred(database, timer, kUnjournaledDelay);
     case Timer::abandoned_journal:
-      return settle(database, timer, kAbandonedDelay);
+      return capture_deferred(database, timer, kAbandonedDelay);
     case Timer::unpublished:
       if (database->scheduler().poll()) return wake(database);
       if (database->scheduler().has_uncommitted_frames())

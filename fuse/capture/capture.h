@@ -9,10 +9,10 @@
 
 #include "base/thread_pool.h"
 #include "fuse/observer.h"
-#include "storage/commit_gate.h"
-#include "storage/manifest/manifest_recorder.h"
 #include "storage/mount_access.h"
+#include "storage/quorum_waiter.h"
 #include "storage/store.h"
+#include "storage/tree/manifest_recorder.h"
 
 namespace sluice::fuse {
 
@@ -28,9 +28,9 @@ struct CaptureOptions {
   /// Databases that are not served: their files cannot be opened (OrphanFence::refused()).
   std::map<std::string, Error> refused;
   /// Acknowledges quorum commits, and outlives capture. If it is nullptr, no commit waits.
-  storage::CommitGate* gate = nullptr;
-  /// See Observer::write_gate(). Outlives the mount's use of capture.
-  WriteGate* write_gate = nullptr;
+  storage::QuorumWaiter* quorum = nullptr;
+  /// See Observer::lock_arbiter(). Outlives the mount's use of capture.
+  LockArbiter* lock_arbiter = nullptr;
   /// Receives changes of metadata, and outlives capture. May be nullptr.
   const storage::ManifestRecorder* recorder = nullptr;
 };

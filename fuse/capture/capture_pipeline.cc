@@ -12,7 +12,7 @@ CapturePipeline::CapturePipeline(CaptureContext& context, std::shared_ptr<storag
       context_(context),
       database_(std::move(database)),
       mutex_(database_->commit_mutex()),
-      uses_quorum_(context.options.gate != nullptr && context.options.gate->gates(name())),
+      uses_quorum_(context.options.quorum != nullptr && context.options.quorum->needs_quorum(name())),
       files_(context.store.fs(), name(), context.store.backing_path(name())),
       ahead_(context.ahead_bytes, context.options.ahead_bytes, context.counters.pages_ahead),
       rescans_(context.store.markers(), name()),
@@ -267,7 +267,7 @@ bool CapturePipeline::needs_sync() {
 
 bool CapturePipeline::is_durable() {
   MutexLock lock(mutex_);
-  return failed() || has_unsettled_journal() || (durability_.is_durable(logged_frames()) && !needs_sync());
+  return failed() || has_uncaptured_journal() || (durability_.is_durable(logged_frames()) && !needs_sync());
 }
 
 // SQLite syncs the directory after creating and syncing a journal or WAL, but after a removal only with

@@ -76,7 +76,7 @@ class CapturePipeline final : public storage::PageSource {
   /// True if background captures must wait, because such a program has not finished.
   bool waits_for_writers() REQUIRES(mutex_);
   /// True if a journal is active and the content that its rollback would leave has not been captured.
-  bool has_unsettled_journal() const REQUIRES(mutex_) {
+  bool has_uncaptured_journal() const REQUIRES(mutex_) {
     return journal_.is_active() && !files_.has_rolled_back_view();
   }
   /// I10: captures the content that a rollback of the active journal would leave, and reads pages through the

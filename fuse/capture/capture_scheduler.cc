@@ -36,32 +36,32 @@ Result<void> CaptureScheduler::capture_and_sync(bool may_open) {
 
 void CaptureScheduler::schedule() {
   if (monotonic_now() < retry_at_.load(std::memory_order_relaxed)) return;
-  if (capture_turn_.request()) post(capture_turn_, &CaptureScheduler::capture_round);
+  if (capture_requests_.request()) post(capture_requests_, &CaptureScheduler::capture_round);
 }
 
-void CaptureScheduler::post(Turn& turn, void (CaptureScheduler::*round)()) {
-  if (!context_.pool.post([self = shared_from_this(), round] { (self.get()->*round)(); })) turn.cancel();
+void CaptureScheduler::post(Coalescer& task, void (CaptureScheduler::*round)()) {
+  if (!context_.pool.post([self = shared_from_this(), round] { (self.get()->*round)(); })) task.cancel();
 }
 
 // While one thread waits for the disk, the next one captures. A third would only wait too.
 void CaptureScheduler::capture_round() {
-  capture_turn_.begin();
+  capture_requests_.begin();
   const Result<bool> unsynced = capture(true);
   if (unsynced.has_error()) note_outcome(unsynced.error());
-  if (capture_turn_.end()) post(capture_turn_, &CaptureScheduler::capture_round);
+  if (capture_requests_.end()) post(capture_requests_, &CaptureScheduler::capture_round);
   if (unsynced.has_error()) return;
   if (!*unsynced) {
     note_outcome({});
     compress_ahead();
-  } else if (sync_turn_.request()) {
+  } else if (sync_requests_.request()) {
     sync_round();
   }
 }
 
 void CaptureScheduler::sync_round() {
-  sync_turn_.begin();
+  sync_requests_.begin();
   note_outcome(sync());
-  if (sync_turn_.end()) post(sync_turn_, &CaptureScheduler::sync_round);
+  if (sync_requests_.end()) post(sync_requests_, &CaptureScheduler::sync_round);
 }
 
 Result<bool> CaptureScheduler::capture(bool may_open) {

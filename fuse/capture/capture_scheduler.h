@@ -1,7 +1,7 @@
 #pragma once
 
 #include "fuse/capture/capture_pipeline.h"
-#include "fuse/capture/turn.h"
+#include "fuse/capture/coalescer.h"
 
 namespace sluice::fuse {
 
@@ -31,13 +31,13 @@ class CaptureScheduler : public std::enable_shared_from_this<CaptureScheduler> {
   Result<void> sync();
   void capture_round();
   void sync_round();
-  void post(Turn& turn, void (CaptureScheduler::*round)());
+  void post(Coalescer& task, void (CaptureScheduler::*round)());
   void compress_ahead();
 
   CaptureContext& context_;
   const std::shared_ptr<CapturePipeline> pipeline_;
-  Turn capture_turn_;
-  Turn sync_turn_;
+  Coalescer capture_requests_;
+  Coalescer sync_requests_;
   std::atomic<bool> compressing_{false};
   std::atomic<bool> sync_requested_{false};
   std::atomic<MonotonicTime> retry_at_{};

@@ -44,9 +44,9 @@ bool CapturedDatabase::has_wal() {
   return files_.wal() != nullptr;
 }
 
-bool CapturedDatabase::has_unsettled_journal() {
+bool CapturedDatabase::has_uncaptured_journal() {
   MutexLock lock(pipeline_->mutex());
-  return pipeline_->has_unsettled_journal();
+  return pipeline_->has_uncaptured_journal();
 }
 
 bool CapturedDatabase::has_open_journal() {
@@ -298,7 +298,8 @@ Result<int> CapturedDatabase::sync_database(const Op& op, FunctionRef<int()> per
     if (writer != nullptr && pipeline_->rescans().has(Rescan::unjournaled) &&
         !pipeline_->journal().is_active()) {
       context_.writers.remove(op.handle);
-      const Result<void> captured = pipeline_->capture_unjournaled();  // after an error, settle() tries again
+      const Result<void> captured =
+          pipeline_->capture_unjournaled();  // after an error, capture_deferred() tries again
       if (captured.has_value()) clear_report();
       scheduler_->schedule();
       commits = writer->first_commit() == UnjournaledWriter::FirstCommit::writing;
@@ -317,8 +318,8 @@ Result<int> CapturedDatabase::end_journal(const Op& op, FunctionRef<int()> perfo
     MutexLock lock(pipeline_->mutex());
     if (pipeline_->failed()) return EIO;
     const CapturePipeline::Acknowledged& acknowledged = pipeline_->acknowledged();
-    // settle() has reverted the commit since the quorum acknowledged it. This can happen only to a client
-    // without POSIX locks.
+    // capture_deferred() has reverted the commit since the quorum acknowledged it. This can happen only to a
+    // client without POSIX locks.
     if (pipeline_->uses_quorum() && files_.has_rolled_back_view() && pipeline_->journal().dirty().any() &&
         !pipeline_->journal().is_hot() && !acknowledged.rolling_back)
       return EIO;
@@ -568,13 +569,13 @@ void CapturedDatabase::changed_externally() {
   pipeline_->mark_external_change();
 }
 
-bool CapturedDatabase::settle(Settle caller) {
+bool CapturedDatabase::capture_deferred(Caller caller) {
   {
     MutexLock lock(pipeline_->mutex());
     if (pipeline_->failed()) return true;
     if (!pipeline_->rescans().has(Rescan::unjournaled)) {
       clear_report();
-      if (!pipeline_->has_unsettled_journal()) return true;
+      if (!pipeline_->has_uncaptured_journal()) return true;
       if (!context_.is_closed(name() + "-journal")) return false;
     }
   }
@@ -586,14 +587,14 @@ bool CapturedDatabase::settle(Settle caller) {
   {
     MutexLock lock(pipeline_->mutex());
     if (pipeline_->failed()) return true;
-    const Result<bool> settled = capture_settled(caller == Settle::hand_over ? -1 : probe->get());
+    const Result<bool> captured = capture_if_unlocked(caller == Caller::hand_over ? -1 : probe->get());
     if (context_.stopping.load(std::memory_order_relaxed)) files_.set_index(nullptr);
-    if (settled.has_error()) {
-      scheduler_->note_outcome(settled.error());
+    if (captured.has_error()) {
+      scheduler_->note_outcome(captured.error());
       return false;
     }
-    if (!*settled) {
-      report_unsettled(caller);
+    if (!*captured) {
+      report_deferred(caller);
       return false;
     }
     clear_report();
@@ -604,7 +605,7 @@ bool CapturedDatabase::settle(Settle caller) {
 
 // Returns false if a writer may be in the middle of a change. Every write to the file needs the commit lock,
 // so a client that takes its lock after the test waits for the capture instead of getting SQLITE_BUSY.
-Result<bool> CapturedDatabase::capture_settled(int probe) {
+Result<bool> CapturedDatabase::capture_if_unlocked(int probe) {
   if (pipeline_->rescans().has(Rescan::unjournaled)) {
     if (context_.writers.has_database(name())) return false;
     const bool written = pipeline_->journal().dirty().any() && !pipeline_->journal().is_active();
@@ -613,7 +614,7 @@ Result<bool> CapturedDatabase::capture_settled(int probe) {
     pipeline_->rescans().clear(Rescan::unjournaled);
     context_.counters.unjournaled.fetch_add(1, std::memory_order_relaxed);
   }
-  if (!pipeline_->has_unsettled_journal()) return true;
+  if (!pipeline_->has_uncaptured_journal()) return true;
   // SQLite keeps its journal open until it commits, whatever kind of locks it uses.
   if (!context_.is_closed(name() + "-journal") || is_write_locked(probe, sqlite::kReservedByte, 1))
     return false;
@@ -621,13 +622,13 @@ Result<bool> CapturedDatabase::capture_settled(int probe) {
   return true;
 }
 
-void CapturedDatabase::report_unsettled(Settle caller) {
+void CapturedDatabase::report_deferred(Caller caller) {
   constexpr auto kReportAfter = std::chrono::seconds(2);
   if (!pipeline_->rescans().has(Rescan::unjournaled)) return;  // an open journal holds no commit
-  if (!unsettled_since_) unsettled_since_ = monotonic_now();
+  if (!deferred_since_) deferred_since_ = monotonic_now();
   // The release of a finished copy can arrive after the request for the position.
-  const bool at_once = caller == Settle::position && pipeline_->classifier().last_unjournaled() != nullptr;
-  if (!at_once && monotonic_now() - *unsettled_since_ < kReportAfter) return;
+  const bool at_once = caller == Caller::position && pipeline_->classifier().last_unjournaled() != nullptr;
+  if (!at_once && monotonic_now() - *deferred_since_ < kReportAfter) return;
   context_.store.unreplicated().report(name(), storage::Unreplicated::Cause::no_commit_point,
                                        "a process has written it without a journal and has not synced, "
                                        "unlocked or closed it since; let a copy "
@@ -635,8 +636,8 @@ void CapturedDatabase::report_unsettled(Settle caller) {
 }
 
 void CapturedDatabase::clear_report() {
-  if (!unsettled_since_) return;
-  unsettled_since_.reset();
+  if (!deferred_since_) return;
+  deferred_since_.reset();
   context_.store.unreplicated().clear(name(), storage::Unreplicated::Cause::no_commit_point);
 }
 
@@ -680,11 +681,11 @@ Result<void> CapturedDatabase::close() {
 }
 
 Result<void> CapturedDatabase::hand_over(bool in_use) {
-  (void)settle(in_use ? Settle::timer : Settle::hand_over);
+  (void)capture_deferred(in_use ? Caller::timer : Caller::hand_over);
   {
     MutexLock lock(pipeline_->mutex());
     // The mount refuses writes by now, so an open journal transaction can only be rolled back.
-    if (pipeline_->has_unsettled_journal()) TRY(pipeline_->capture_through_journal());
+    if (pipeline_->has_uncaptured_journal()) TRY(pipeline_->capture_through_journal());
     files_.cancel_closing();  // the conversion to a replica keeps every commit in the WAL
     if (!in_use) pipeline_->wal().exclude_writers();
   }

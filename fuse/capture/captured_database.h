@@ -11,8 +11,8 @@ namespace sluice::fuse {
 /// Thread-safe: the public methods take the commit lock when they need it.
 class CapturedDatabase {
  public:
-  /// The caller of settle().
-  enum class Settle {
+  /// The caller of capture_deferred().
+  enum class Caller {
     timer,      ///< reports writes that it has been unable to capture for a while
     position,   ///< reports them at once, because the position does not describe the content
     hand_over,  ///< holds SQLite's write lock itself
@@ -31,7 +31,7 @@ class CapturedDatabase {
   bool reads_mount() const;
   bool has_wal();
   bool has_open_journal();
-  bool has_unsettled_journal();
+  bool has_uncaptured_journal();
   bool needs_rescan(Rescan reason);
 
   // See Observer.
@@ -54,7 +54,7 @@ class CapturedDatabase {
   /// Captures the changes that no file operation commits: writes without a journal, copied files, and the
   /// journal of a client that has gone. Takes no file lock and changes no file (I10). Returns false if the
   /// caller must try again later. Pool threads only.
-  bool settle(Settle caller);
+  bool capture_deferred(Caller caller);
   /// Captures the open transaction if removing `super_journal` will commit it. Returns 0 or an errno.
   int prepare_super_journal_commit(std::string_view super_journal);
 
@@ -71,8 +71,8 @@ class CapturedDatabase {
  private:
   Result<void> finish_first_commit(const Op& op);
   void identify_writer(const Op& op);
-  Result<bool> capture_settled(int probe) REQUIRES(pipeline_->mutex());
-  void report_unsettled(Settle caller) REQUIRES(pipeline_->mutex());
+  Result<bool> capture_if_unlocked(int probe) REQUIRES(pipeline_->mutex());
+  void report_deferred(Caller caller) REQUIRES(pipeline_->mutex());
   void clear_report() REQUIRES(pipeline_->mutex());
   bool waits_for_quorum(const Op& op);
   int to_errno(const Error& error) const;
@@ -106,7 +106,7 @@ class CapturedDatabase {
   // therefore records its outcome before the next one starts. Taken before the commit lock.
   Mutex database_sync_mutex_;
   Mutex wal_sync_mutex_;
-  std::optional<MonotonicTime> unsettled_since_ GUARDED_BY(pipeline_->mutex());
+  std::optional<MonotonicTime> deferred_since_ GUARDED_BY(pipeline_->mutex());
   std::uint64_t bytes_since_writeback_ GUARDED_BY(pipeline_->mutex()) = 0;
 };
 

@@ -8,8 +8,8 @@
 #include "base/mutex.h"
 #include "fuse/capture/shm_view.h"
 #include "fuse/observer.h"
-#include "storage/ids.h"
 #include "storage/sqlite/database_format.h"
+#include "storage/types/ids.h"
 
 namespace sluice::fuse {
 

@@ -3,7 +3,7 @@
 #include <cstdint>
 #include <vector>
 
-#include "storage/ids.h"
+#include "storage/types/ids.h"
 
 namespace sluice::fuse {
 

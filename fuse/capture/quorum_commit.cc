@@ -44,7 +44,7 @@ Result<void> QuorumCommit::replicate(CapturePipeline::Step capture, MonotonicTim
       continue;
     }
     TRY(pipeline_.make_durable());
-    TRY(context_.options.gate->wait(pipeline_.name(), pos.txid, deadline));
+    TRY(context_.options.quorum->wait(pipeline_.name(), pos.txid, deadline));
     MutexLock lock(pipeline_.mutex());
     if (pipeline_.database().pos() != pos) continue;  // another change set has altered the transaction's base
     pipeline_.confirm(pos.txid);
@@ -79,7 +79,7 @@ Result<int> QuorumCommit::write_wal(const Op& op, FunctionRef<int()> perform) {
   const MonotonicTime now = system_clock().now();
   // A repeated write, including the rest of one that the kernel has split, keeps its deadline.
   if (commit_offset_.exchange(op.offset, std::memory_order_relaxed) != op.offset)
-    commit_deadline_.store(now + context_.options.gate->timeout());
+    commit_deadline_.store(now + context_.options.quorum->timeout());
   const MonotonicTime deadline = commit_deadline_.load();
   const auto capture = [frame](WalCapture& wal, JournalCapture&) { return wal.capture_unpublished(frame); };
   const auto outcome = replicate(capture, may_repeat ? std::min(deadline, now + kLongestWrite) : deadline);
@@ -91,7 +91,7 @@ Result<int> QuorumCommit::write_wal(const Op& op, FunctionRef<int()> perform) {
   if (context_.stopping.load(std::memory_order_relaxed)) pipeline_.files().set_index(nullptr);
   if (invalidated.has_error()) pipeline_.fail(invalidated.error());
   if (repeat) return EINTR;
-  const MonotonicTime first_attempt = deadline - context_.options.gate->timeout();
+  const MonotonicTime first_attempt = deadline - context_.options.quorum->timeout();
   context_.counters.quorum_commits.observe(system_clock().now() - first_attempt);
   if (!outcome.has_error()) return 0;
   context_.counters.refused_commits.fetch_add(1, std::memory_order_relaxed);
@@ -117,7 +117,7 @@ Result<void> QuorumCommit::commit_unjournaled() {
   }
   const LatencyTimer timer(&context_.counters.quorum_commits);
   const auto nothing = [](WalCapture&, JournalCapture&) { return Result<void>(); };
-  Result<void> outcome = replicate(nothing, system_clock().now() + context_.options.gate->timeout());
+  Result<void> outcome = replicate(nothing, system_clock().now() + context_.options.quorum->timeout());
   if (outcome.has_error()) context_.counters.refused_commits.fetch_add(1, std::memory_order_relaxed);
   return outcome;
 }
@@ -135,7 +135,7 @@ Result<void> QuorumCommit::commit_journal() {
   }
   const LatencyTimer timer(&context_.counters.quorum_commits);
   const auto capture = [](WalCapture&, JournalCapture& journal) { return journal.capture(); };
-  Result<void> outcome = replicate(capture, system_clock().now() + context_.options.gate->timeout());
+  Result<void> outcome = replicate(capture, system_clock().now() + context_.options.quorum->timeout());
   if (!outcome.has_error()) return outcome;
   context_.counters.refused_commits.fetch_add(1, std::memory_order_relaxed);
   MutexLock lock(pipeline_.mutex());

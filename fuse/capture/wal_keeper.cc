@@ -5,8 +5,8 @@
 #include <utility>
 
 #include "fuse/capture/shm_view.h"
-#include "storage/replica/placement.h"
 #include "storage/sqlite/wal_index.h"
+#include "storage/tree/placement.h"
 #include "storage/wal/fresh_wal.h"
 
 namespace sluice::fuse {
@@ -21,7 +21,7 @@ UniqueFd WalKeeper::open_if_exclusive() const {
 
 // The rename is atomic, so a WAL exists at every point at which this process can die.
 Result<void> WalKeeper::replace(UniqueFd database) {
-  const storage::apply::Placement placement{context_.store, nullptr};
+  const storage::Placement placement{context_.store, nullptr};
   TRY(placement.reset_wal_only(database_.name(), database_.page_size()));
   MutexLock lock(mutex_);
   std::swap(probe_, database);
@@ -31,7 +31,7 @@ Result<void> WalKeeper::replace(UniqueFd database) {
 Result<void> WalKeeper::reset() const {
   const std::string path = context_.store.backing_path(database_.name()) + "-wal";
   TRY_ASSIGN(const auto wal, context_.store.fs().open(path, {.write = true}));
-  TRY(wal->write_at(0, storage::apply::make_idle_wal_header(database_.page_size()).bytes));
+  TRY(wal->write_at(0, storage::make_idle_wal_header(database_.page_size()).bytes));
   return wal->truncate(sqlite::kWalHeaderSize);
 }
 

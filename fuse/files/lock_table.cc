@@ -82,27 +82,28 @@ int LockTable::test(const Owner& owner, int file, struct flock& lock) {
   return 0;
 }
 
-bool LockTable::attach_turn(const Owner& owner, Turn turn) {
+bool LockTable::attach_transaction(const Owner& owner, Transaction transaction) {
   MutexLock lock(mutex_);
   const auto it = entries_.find(owner);
-  if (it == entries_.end() || it->second.turn) return false;
-  it->second.turn = std::move(turn);
+  if (it == entries_.end() || it->second.transaction) return false;
+  it->second.transaction = std::move(transaction);
   return true;
 }
 
-std::optional<LockTable::Turn> LockTable::detach_turn(const Owner& owner, const struct flock& unlocked) {
+std::optional<LockTable::Transaction> LockTable::detach_transaction(const Owner& owner,
+                                                                    const struct flock& unlocked) {
   MutexLock lock(mutex_);
   const auto it = entries_.find(owner);
-  if (it == entries_.end() || !it->second.turn) return std::nullopt;
-  const auto byte = static_cast<off_t>(it->second.turn->byte);
+  if (it == entries_.end() || !it->second.transaction) return std::nullopt;
+  const auto byte = static_cast<off_t>(it->second.transaction->byte);
   const bool covered =
       unlocked.l_start <= byte && (unlocked.l_len == 0 || byte - unlocked.l_start < unlocked.l_len);
-  return covered ? std::exchange(it->second.turn, std::nullopt) : std::nullopt;
+  return covered ? std::exchange(it->second.transaction, std::nullopt) : std::nullopt;
 }
 
-std::vector<LockTable::Turn> LockTable::release(InodeId node,
-                                                FunctionRef<bool(std::uint64_t, HandleId)> matches) {
-  std::vector<Turn> turns;
+std::vector<LockTable::Transaction> LockTable::release(InodeId node,
+                                                       FunctionRef<bool(std::uint64_t, HandleId)> matches) {
+  std::vector<Transaction> transactions;
   MutexLock lock(mutex_);
   for (auto it = entries_.lower_bound({node, 0}); it != entries_.end() && it->first.node == node;) {
     auto& [owner, entry] = *it;
@@ -112,10 +113,10 @@ std::vector<LockTable::Turn> LockTable::release(InodeId node,
     }
     unlock_whole_file(entry.file.get());
     if (store_ != nullptr) store_->drop(lock_label(owner, entry.handle));
-    if (entry.turn) turns.push_back(std::move(*entry.turn));
+    if (entry.transaction) transactions.push_back(std::move(*entry.transaction));
     it = entries_.erase(it);
   }
-  return turns;
+  return transactions;
 }
 
 }  // namespace sluice::fuse

@@ -26,8 +26,8 @@ class LockTable {
     std::uint64_t id = 0;  ///< the kernel's lock owner
     auto operator<=>(const Owner&) const = default;
   };
-  /// A turn (see WriteGate) that lasts until `owner` unlocks `byte`.
-  struct Turn {
+  /// A transaction (see LockArbiter) that lasts until `owner` unlocks `byte`.
+  struct Transaction {
     std::string database;
     std::uint64_t owner = 0;
     std::uint64_t byte = 0;
@@ -45,20 +45,22 @@ class LockTable {
   /// True from the owner's first lock until it unlocks the whole file.
   bool may_hold_locks(const Owner& owner) EXCLUDES(mutex_);
 
-  /// False if the owner has closed the file meanwhile, or already has a turn on it.
-  bool attach_turn(const Owner& owner, Turn turn) EXCLUDES(mutex_);
-  /// Removes and returns the owner's turn if the range of `unlocked` covers its byte.
-  std::optional<Turn> detach_turn(const Owner& owner, const struct flock& unlocked) EXCLUDES(mutex_);
+  /// False if the owner has closed the file meanwhile, or already has a transaction on it.
+  bool attach_transaction(const Owner& owner, Transaction transaction) EXCLUDES(mutex_);
+  /// Removes and returns the owner's transaction if the range of `unlocked` covers its byte.
+  std::optional<Transaction> detach_transaction(const Owner& owner, const struct flock& unlocked)
+      EXCLUDES(mutex_);
 
-  /// Releases all locks of the matching owners of `node`, and returns their turns.
-  std::vector<Turn> release(InodeId node, FunctionRef<bool(std::uint64_t owner, HandleId handle)> matches)
+  /// Releases all locks of the matching owners of `node`, and returns their transactions.
+  std::vector<Transaction> release(InodeId node,
+                                   FunctionRef<bool(std::uint64_t owner, HandleId handle)> matches)
       EXCLUDES(mutex_);
 
  private:
   struct Entry {
     UniqueFd file;
     HandleId handle;  ///< through which the owner took its first lock
-    std::optional<Turn> turn{};
+    std::optional<Transaction> transaction{};
     bool may_hold_locks = true;
   };
 

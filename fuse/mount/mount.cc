@@ -16,18 +16,18 @@
 #include "base/log.h"
 #include "base/mutex.h"
 #include "fuse/files/backing_tree.h"
+#include "fuse/files/hidden_files.h"
 #include "fuse/files/shown_inode.h"
 #include "fuse/mount/client_locks.h"
 #include "fuse/mount/covered_directory.h"
 #include "fuse/mount/mount_point.h"
+#include "fuse/mount/session.h"
 #include "fuse/ops/operations.h"
 #include "fuse/orphans/file_holders.h"
-#include "fuse/restart/hidden_files.h"
 #include "fuse/restart/state.h"
 #include "fuse/session/invalidator.h"
 #include "fuse/session/lowlevel.h"
 #include "fuse/session/passthrough.h"
-#include "fuse/session/session.h"
 
 namespace sluice::fuse {
 namespace {

@@ -15,7 +15,7 @@
 #include "base/fd.h"
 #include "base/latency_histogram.h"
 #include "base/thread_pool.h"
-#include "fuse/history/history_source.h"
+#include "fuse/history_source.h"
 #include "fuse/io_path.h"
 #include "fuse/observer.h"
 #include "storage/mount_access.h"
@@ -42,7 +42,7 @@ struct MountOptions {
   /// Disables the page cache for -wal files without passthrough. Needed if the node can alternate between
   /// writing WALs directly (as a replica) and through the mount (as a primary with quorum commits).
   bool direct_wal = false;
-  /// Makes the node serve POSIX locks instead of the kernel, so that Observer::write_gate() can delay them.
+  /// Makes the node serve POSIX locks instead of the kernel, so that Observer::lock_arbiter() can delay them.
   /// Together with `direct_wal`, it disables passthrough for -wal files.
   bool serves_locks = false;
   bool hold_back_writers = false;  ///< initial state of Mount::hold_back_writers()

@@ -9,8 +9,8 @@
 #include "base/os.h"
 #include "fuse/files/kind.h"
 #include "fuse/ops/hard_links.h"
+#include "fuse/protocol.h"
 #include "fuse/session/lowlevel.h"
-#include "fuse/session/protocol.h"
 
 namespace sluice::fuse {
 namespace {

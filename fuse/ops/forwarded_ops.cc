@@ -30,17 +30,17 @@ bool ForwardedOps::forward(Request& request, NameChange change, InodeId parent, 
   }
   change.path = *path;
   ObserverSwitch::Use observer(p_.observers);
-  WriteGate* const gate = observer->write_gate();
-  if (gate == nullptr || !gate->forwards(change)) return false;
+  LockArbiter* const arbiter = observer->lock_arbiter();
+  if (arbiter == nullptr || !arbiter->forwards(change)) return false;
   request.flight().begin(kForwarded);
   const auto parked =
       std::make_shared<std::pair<ObserverSwitch::Use, Request>>(std::move(observer), std::move(request));
   dispatcher_.post(
-      [this, parked, gate, parent, wanted = std::move(change), entry = std::string(name)] {
+      [this, parked, arbiter, parent, wanted = std::move(change), entry = std::string(name)] {
         const EntryInvalidator::Deferral deferral(p_.entries);
-        answer(parked->second, gate->forward(wanted), wanted.kind, parent, entry);
+        answer(parked->second, arbiter->forward(wanted), wanted.kind, parent, entry);
       },
-      &gate->waiting_pool());
+      &arbiter->waiting_pool());
   return true;
 }
 

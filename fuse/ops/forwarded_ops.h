@@ -5,7 +5,7 @@
 
 namespace sluice::fuse {
 
-/// Handles MKDIR, RMDIR, UNLINK and RENAME if the observer's WriteGate forwards them to the primary.
+/// Handles MKDIR, RMDIR, UNLINK and RENAME if the observer's LockArbiter forwards them to the primary.
 /// Replication then changes the backing tree. Each method returns false, and leaves `request` unanswered, if
 /// the change is local.
 class ForwardedOps {

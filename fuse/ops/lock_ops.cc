@@ -2,7 +2,7 @@
 
 #include <cerrno>
 
-#include "fuse/files/gated_lock.h"
+#include "fuse/files/sqlite_lock.h"
 
 namespace sluice::fuse {
 namespace {
@@ -38,15 +38,16 @@ void LockOps::test(Request request, const LockTable::Owner& owner, struct flock 
 void LockOps::set(Request request, const LockRequest& wanted) {
   if (wanted.lock.l_type == F_UNLCK) {
     const int err = table_.set(wanted.owner, wanted.handle, -1, wanted.lock);
-    auto turn = table_.detach_turn(wanted.owner, wanted.lock);
-    return turn ? end_turns({std::move(*turn)}, std::move(request), err) : request.error(err);
+    auto transaction = table_.detach_transaction(wanted.owner, wanted.lock);
+    return transaction ? end_transactions({std::move(*transaction)}, std::move(request), err)
+                       : request.error(err);
   }
   const auto node = p_.nodes.find(wanted.owner.node);
-  if (!node || !node->linked || node->stale) return set_ungated(request, wanted);
-  auto lock = gated_lock_of(node->kind, node->names->path, wanted.owner.id, wanted.lock,
-                            !table_.may_hold_locks(wanted.owner));
-  if (!lock) return set_ungated(request, wanted);
-  set_gated(ObserverSwitch::Use(p_.observers), std::move(request), wanted, std::move(*lock));
+  if (!node || !node->linked || node->stale) return set_directly(request, wanted);
+  auto lock = sqlite_lock_of(node->kind, node->names->path, wanted.owner.id, wanted.lock,
+                             !table_.may_hold_locks(wanted.owner));
+  if (!lock) return set_directly(request, wanted);
+  set_through_arbiter(ObserverSwitch::Use(p_.observers), std::move(request), wanted, std::move(*lock));
 }
 
 // A fenced or virtual file has no locks. Its readers go on, and fail where they would with the kernel's
@@ -60,7 +61,7 @@ int LockOps::try_set(const LockRequest& wanted) {
   return err;
 }
 
-void LockOps::set_ungated(Request& request, const LockRequest& wanted) {
+void LockOps::set_directly(Request& request, const LockRequest& wanted) {
   const int err = try_set(wanted);
   if (err != EAGAIN || !wanted.blocks) return request.error(err);
   MutexLock lock(mutex_);
@@ -71,64 +72,66 @@ void LockOps::set_ungated(Request& request, const LockRequest& wanted) {
   retries_->post([this] { retry_blocked(); });
 }
 
-void LockOps::set_gated(ObserverSwitch::Use observer, Request request, const LockRequest& wanted,
-                        GatedLock lock) {
-  WriteGate* const gate = observer->write_gate();
-  const auto verdict = gate != nullptr ? gate->try_admit(lock) : WriteGate::Verdict::allow;
+void LockOps::set_through_arbiter(ObserverSwitch::Use observer, Request request, const LockRequest& wanted,
+                                  SqliteLock lock) {
+  LockArbiter* const arbiter = observer->lock_arbiter();
+  const auto verdict = arbiter != nullptr ? arbiter->try_admit(lock) : LockArbiter::Verdict::allow;
   if (verdict) return carry_out(request, wanted, lock, *verdict);
   const auto parked =
       std::make_shared<std::pair<ObserverSwitch::Use, Request>>(std::move(observer), std::move(request));
   dispatcher_.post(
-      [this, parked, gate, wanted, asked = std::move(lock)] {
-        carry_out(parked->second, wanted, asked, gate->admit(asked));
+      [this, parked, arbiter, wanted, asked = std::move(lock)] {
+        carry_out(parked->second, wanted, asked, arbiter->admit(asked));
       },
-      &gate->waiting_pool());
+      &arbiter->waiting_pool());
 }
 
-void LockOps::carry_out(Request& request, const LockRequest& wanted, const GatedLock& lock,
-                        WriteGate::Verdict verdict) {
-  if (verdict == WriteGate::Verdict::refuse) return request.error(EAGAIN);
-  if (verdict == WriteGate::Verdict::allow) return set_ungated(request, wanted);
-  const LockTable::Turn turn = turn_of(lock, wanted.lock, verdict);
+void LockOps::carry_out(Request& request, const LockRequest& wanted, const SqliteLock& lock,
+                        LockArbiter::Verdict verdict) {
+  if (verdict == LockArbiter::Verdict::refuse) return request.error(EAGAIN);
+  if (verdict == LockArbiter::Verdict::allow) return set_directly(request, wanted);
+  const LockTable::Transaction transaction = transaction_of(lock, wanted.lock, verdict);
   const int err = try_set(wanted);
-  if (err == 0 && table_.attach_turn(wanted.owner, turn)) return request.error(0);
-  end_turns({turn}, std::move(request), err != 0 ? err : EAGAIN);
+  if (err == 0 && table_.attach_transaction(wanted.owner, transaction)) return request.error(0);
+  end_transactions({transaction}, std::move(request), err != 0 ? err : EAGAIN);
 }
 
 void LockOps::flush(Request request, const LockTable::Owner& owner) {
   const auto is_owner = [&owner](std::uint64_t id, HandleId) { return id == owner.id; };
-  end_turns(table_.release(owner.node, is_owner), std::move(request));
+  end_transactions(table_.release(owner.node, is_owner), std::move(request));
 }
 
 void LockOps::handle_released(InodeId node, HandleId handle) {
   const auto uses_handle = [handle](std::uint64_t, HandleId used) { return used == handle; };
-  end_turns(table_.release(node, uses_handle), std::nullopt);
+  end_transactions(table_.release(node, uses_handle), std::nullopt);
 }
 
 void LockOps::release_all(InodeId node) {
-  end_turns(table_.release(node, [](std::uint64_t, HandleId) { return true; }), std::nullopt);
+  end_transactions(table_.release(node, [](std::uint64_t, HandleId) { return true; }), std::nullopt);
 }
 
-// The reply comes last, so that the client's next statement finds the turn ended and its commit applied.
-void LockOps::end_turns(std::vector<LockTable::Turn> turns, std::optional<Request> request, int result) {
+// The reply comes last, so that the client's next statement finds the transaction ended and its commit
+// applied.
+void LockOps::end_transactions(std::vector<LockTable::Transaction> transactions,
+                               std::optional<Request> request, int result) {
   struct Ending {
     ObserverSwitch::Use observer;
-    std::vector<LockTable::Turn> turns;
+    std::vector<LockTable::Transaction> transactions;
     std::optional<Request> request;
   };
-  if (turns.empty()) {
+  if (transactions.empty()) {
     if (request) request->error(result);
     return;
   }
   const auto ending = std::make_shared<Ending>(
-      Ending{ObserverSwitch::Use(p_.observers), std::move(turns), std::move(request)});
-  WriteGate* const gate = ending->observer->write_gate();
-  const auto end = [ending, gate, result] {
-    for (const LockTable::Turn& turn : ending->turns)
-      if (gate != nullptr) gate->end_turn(turn.database, turn.owner);
+      Ending{ObserverSwitch::Use(p_.observers), std::move(transactions), std::move(request)});
+  LockArbiter* const arbiter = ending->observer->lock_arbiter();
+  const auto end = [ending, arbiter, result] {
+    for (const LockTable::Transaction& transaction : ending->transactions)
+      if (arbiter != nullptr) arbiter->end_transaction(transaction.database, transaction.owner);
     if (ending->request) ending->request->error(result);
   };
-  ThreadPool* const pool = gate != nullptr ? gate->finishing_pool() : nullptr;
+  ThreadPool* const pool = arbiter != nullptr ? arbiter->finishing_pool() : nullptr;
   pool != nullptr ? dispatcher_.post(end, pool) : end();
 }
 

@@ -16,8 +16,8 @@ struct LockRequest {
   bool blocks = false;  ///< F_SETLKW
 };
 
-/// Handles the FUSE requests for POSIX locks, if OperationParts::serves_locks. Asks the observer's WriteGate
-/// before it grants one of SQLite's locks.
+/// Handles the FUSE requests for POSIX locks, if OperationParts::serves_locks. Asks the observer's
+/// LockArbiter before it grants one of SQLite's locks.
 class LockOps {
  public:
   LockOps(const OperationParts& parts, Dispatcher& dispatcher, ConnectionFence& fence, OpenNodes& open_nodes);
@@ -40,13 +40,15 @@ class LockOps {
   };
 
   int try_set(const LockRequest& wanted);
-  void set_ungated(Request& request, const LockRequest& wanted) EXCLUDES(mutex_);
-  void set_gated(ObserverSwitch::Use observer, Request request, const LockRequest& wanted, GatedLock lock);
-  void carry_out(Request& request, const LockRequest& wanted, const GatedLock& lock,
-                 WriteGate::Verdict verdict);
+  void set_directly(Request& request, const LockRequest& wanted) EXCLUDES(mutex_);
+  void set_through_arbiter(ObserverSwitch::Use observer, Request request, const LockRequest& wanted,
+                           SqliteLock lock);
+  void carry_out(Request& request, const LockRequest& wanted, const SqliteLock& lock,
+                 LockArbiter::Verdict verdict);
   void release_all(InodeId node);
-  /// Answers `request`, if there is one, with `result` after the turns have ended.
-  void end_turns(std::vector<LockTable::Turn> turns, std::optional<Request> request, int result = 0);
+  /// Answers `request`, if there is one, with `result` after the transactions have ended.
+  void end_transactions(std::vector<LockTable::Transaction> transactions, std::optional<Request> request,
+                        int result = 0);
   void retry_blocked() EXCLUDES(mutex_);
 
   const OperationParts& p_;

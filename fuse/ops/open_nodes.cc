@@ -6,8 +6,8 @@
 #include "base/log.h"
 #include "fuse/files/kind.h"
 #include "fuse/files/shown_inode.h"
+#include "fuse/protocol.h"
 #include "fuse/session/passthrough.h"
-#include "fuse/session/protocol.h"
 
 namespace sluice::fuse {
 

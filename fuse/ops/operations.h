@@ -4,9 +4,9 @@
 // while Observer::run() is called, a file is read, written or synced, or a request is answered.
 #pragma once
 
-#include "fuse/history/history_ops.h"
 #include "fuse/ops/file_ops.h"
 #include "fuse/ops/forwarded_ops.h"
+#include "fuse/ops/history_ops.h"
 #include "fuse/ops/lock_ops.h"
 #include "fuse/ops/namespace_ops.h"
 

@@ -1,6 +1,6 @@
 #include "fuse/ops/request_replay.h"
 
-#include "fuse/session/protocol.h"
+#include "fuse/protocol.h"
 
 namespace sluice::fuse {
 

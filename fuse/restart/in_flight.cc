@@ -1,7 +1,7 @@
 #include "fuse/restart/in_flight.h"
 
 #include "base/log.h"
-#include "fuse/session/protocol.h"
+#include "fuse/protocol.h"
 
 namespace sluice::fuse::restart {
 namespace {

@@ -7,7 +7,7 @@
 #include <cerrno>
 
 #include "base/log.h"
-#include "fuse/session/protocol.h"
+#include "fuse/protocol.h"
 
 namespace sluice::fuse {
 

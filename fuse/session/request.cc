@@ -2,8 +2,8 @@
 
 #include <cerrno>
 
+#include "fuse/protocol.h"
 #include "fuse/session/lowlevel.h"
-#include "fuse/session/protocol.h"
 
 namespace sluice::fuse {
 namespace {

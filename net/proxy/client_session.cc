@@ -4,7 +4,7 @@ namespace sluice::net {
 namespace {
 
 /// A request up to this size is read completely before it is routed. A slow client then occupies neither the
-/// application nor the write gate, and the request can be routed again if it was not executed.
+/// application nor the write barrier, and the request can be routed again if it was not executed.
 constexpr std::size_t kBufferedBodyBytes = 64 * 1024;
 
 }  // namespace

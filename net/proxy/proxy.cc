@@ -24,7 +24,7 @@ class ProxyImpl final : public Proxy {
 
   void serve(ProxyNode& node) override {
     loop_.run([&] {
-      router_.emplace(loop_, options_, node, connector_, gate_);
+      router_.emplace(loop_, options_, node, connector_, barrier_);
       context_.emplace(Exchange::Context{loop_, options_, node, connector_, *router_, id_});
       listener_.start(
           [this](tcp::socket socket) { return serve_client(Socket(std::move(socket)), {}, clients_); });
@@ -49,12 +49,12 @@ class ProxyImpl final : public Proxy {
   }
 
   void pause_writes(MonotonicTime deadline) override {
-    if (const std::size_t running = gate_.close(deadline); running != 0)
+    if (const std::size_t running = barrier_.close(deadline); running != 0)
       LOG_WARN("proxy: the application is still executing {} writes, which may fail", running);
   }
 
   void resume_writes() override {
-    gate_.open();
+    barrier_.open();
     node_changed();
   }
 
@@ -106,7 +106,7 @@ class ProxyImpl final : public Proxy {
   std::atomic<bool> stopped_{false};
   // The loop destroys the unfinished sessions, whose destructors use these.
   RequestCounts counts_;
-  WriteGate gate_;
+  WriteBarrier barrier_;
   ConnectionTable clients_{options_.max_connections};
   ConnectionTable member_tunnels_{options_.max_connections};
   ConnectionTable other_tunnels_{options_.max_connections};

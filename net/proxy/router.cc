@@ -24,11 +24,11 @@ bool can_replay(const ProxyRequest& request) {
 }  // namespace
 
 Router::Router(EventLoop& loop, const ProxyOptions& options, ProxyNode& node, Connector& connector,
-               WriteGate& gate)
+               WriteBarrier& barrier)
     : options_(options),
       node_(node),
       connector_(connector),
-      gate_(gate),
+      barrier_(barrier),
       woken_(loop.context(), MonotonicTime::max()),
       retry_timer_(loop) {}
 
@@ -111,9 +111,9 @@ Router::Choice Router::choose_for_read(const ProxyRequest& request, Duration wai
   return is_overdue && can_forward(request) ? Choice::forward : Choice::wait;
 }
 
-Router::Choice Router::choose_for_write(const ProxyRequest& request, WriteGate::Ticket& ticket) {
+Router::Choice Router::choose_for_write(const ProxyRequest& request, WriteBarrier::Ticket& ticket) {
   // The ticket comes first, so that no handoff can complete between the test and the write.
-  ticket = gate_.enter();
+  ticket = barrier_.enter();
   if (node_.is_leading()) return ticket ? Choice::local : Choice::wait;
   ticket.reset();
   if (!can_forward(request)) return Choice::wait;

@@ -5,7 +5,7 @@
 #include "base/log_limiter.h"
 #include "net/proxy/connector.h"
 #include "net/proxy/proxy_request.h"
-#include "net/proxy/write_gate.h"
+#include "net/proxy/write_barrier.h"
 
 namespace sluice::net {
 
@@ -13,7 +13,7 @@ namespace sluice::net {
 struct Destination {
   BackendConnection backend;
   std::optional<std::uint64_t> tunnel_epoch{};  ///< set if the connection leads to another node
-  WriteGate::Ticket ticket{};                   ///< set for a write to the local application
+  WriteBarrier::Ticket ticket{};                ///< set for a write to the local application
   bool issues_position = false;                 ///< the response carries a new position
 };
 
@@ -24,7 +24,7 @@ class Router {
   using Route = std::variant<Destination, ProxyReply>;
 
   Router(EventLoop& loop, const ProxyOptions& options, ProxyNode& node, Connector& connector,
-         WriteGate& gate);
+         WriteBarrier& barrier);
 
   /// A ProxyReply means that the request has not been sent anywhere. The timeouts count from `arrived`.
   /// A held request is dropped if its `client` disconnects.
@@ -45,7 +45,7 @@ class Router {
 
   Choice choose_for_read(const ProxyRequest& request, Duration waited, bool application_failed,
                          bool forward_failed);
-  Choice choose_for_write(const ProxyRequest& request, WriteGate::Ticket& ticket);
+  Choice choose_for_write(const ProxyRequest& request, WriteBarrier::Ticket& ticket);
   Duration longest_wait(const ProxyRequest& request) const;
   bool can_forward(const ProxyRequest& request);
   bool is_ahead(const ProxyRequest& request) const;
@@ -58,7 +58,7 @@ class Router {
   const ProxyOptions& options_;
   ProxyNode& node_;
   Connector& connector_;
-  WriteGate& gate_;
+  WriteBarrier& barrier_;
   asio::steady_timer woken_;  ///< never expires; wake() cancels its waits
   Timer retry_timer_;
   ProxyNode::Upstream upstream_;  ///< cached, because its cost grows with the number of databases

@@ -12,7 +12,7 @@
 #include "base/os.h"
 #include "base/timestamp.h"
 #include "net/s3/xml.h"
-#include "net/url.h"
+#include "net/url/url.h"
 
 namespace sluice::net {
 namespace {

@@ -7,7 +7,7 @@
 #include "base/utf8.h"
 #include "net/s3/signature.h"
 #include "net/s3/xml.h"
-#include "net/url.h"
+#include "net/url/url.h"
 
 namespace sluice::net {
 namespace {

@@ -4,7 +4,7 @@
 
 #include "base/errors.h"
 #include "net/socket/socket.h"
-#include "net/url.h"
+#include "net/url/url.h"
 
 namespace sluice::net {
 

@@ -11,7 +11,7 @@
 #include <boost/asio/use_awaitable.hpp>
 #include <optional>
 
-#include "net/transport.h"
+#include "net/tls/transport.h"
 
 namespace sluice::net {
 

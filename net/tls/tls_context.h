@@ -8,7 +8,7 @@
 #include <vector>
 
 #include "base/errors.h"
-#include "net/transport.h"
+#include "net/tls/transport.h"
 
 struct ssl_ctx_st;
 

@@ -23,23 +23,23 @@ TokenHolder::TokenHolder(TokenHolderOptions options)
         release_when_due(name);
       }) {}
 
-// ---- turns ----
+// ---- transactions ----
 
-Result<Epoch> TokenHolder::begin_turn(const std::string& name) {
+Result<Epoch> TokenHolder::begin_transaction(const std::string& name) {
   MutexLock lock(mutex_);
-  if (turns_.contains(name)) return other_client_writes(name);
+  if (transactions_.contains(name)) return other_client_writes(name);
   const Pos snapshot = options_.position(name);
   TRY_ASSIGN(const TokenPtr token, fetch(name, std::nullopt));
-  if (turns_.contains(name)) return other_client_writes(name);
-  start_turn(token, options_.position(name) != snapshot);
+  if (transactions_.contains(name)) return other_client_writes(name);
+  start_transaction(token, options_.position(name) != snapshot);
   return primary_->epoch();
 }
 
-bool TokenHolder::try_begin_turn(const std::string& name) {
+bool TokenHolder::try_begin_transaction(const std::string& name) {
   MutexLock lock(mutex_);
   const auto it = tokens_.find(name);
-  if (it == tokens_.end() || turns_.contains(name) || !try_mark_held(*it->second)) return false;
-  start_turn(it->second, false);
+  if (it == tokens_.end() || transactions_.contains(name) || !try_mark_held(*it->second)) return false;
+  start_transaction(it->second, false);
   return true;
 }
 
@@ -77,22 +77,22 @@ bool TokenHolder::try_mark_held(Token& token) {
   return token.state == State::held;
 }
 
-void TokenHolder::start_turn(const TokenPtr& token, bool outdated) {
+void TokenHolder::start_transaction(const TokenPtr& token, bool outdated) {
   if (!token->slice_ends) token->slice_ends = deadline_in(options_.slice);
-  turns_.emplace(token->name, Turn{token, outdated});
+  transactions_.emplace(token->name, Transaction{token, outdated});
 }
 
-void TokenHolder::end_turn(const std::string& name) {
+void TokenHolder::end_transaction(const std::string& name) {
   MutexLock lock(mutex_);
-  const auto turn = turns_.extract(name);
-  if (turn.empty()) return;
-  Token& token = *turn.mapped().token;
+  const auto transaction = transactions_.extract(name);
+  if (transaction.empty()) return;
+  Token& token = *transaction.mapped().token;
   const MonotonicTime now = monotonic_now();
   token.idle_at = now + options_.idle;
   token.keep_until = now;
-  if (turn.mapped().outdated) {
+  if (transaction.mapped().outdated) {
     token.keep_until += options_.retry_wait;
-  } else if (++token.turns < options_.slice_turns && now < token.slice_ends) {
+  } else if (++token.transactions < options_.slice_transactions && now < token.slice_ends) {
     token.keep_until += options_.next_turn_wait;
   }
   release_when_due(name);
@@ -105,9 +105,10 @@ void TokenHolder::notify(const std::string& name) {
 
 // ---- commits ----
 
-Result<TokenHolder::TokenPtr> TokenHolder::token_of_turn(const std::string& name) const {
-  const auto it = turns_.find(name);
-  if (it == turns_.end()) return make_error(Errc::read_only, "this node no longer has the write token");
+Result<TokenHolder::TokenPtr> TokenHolder::token_of_transaction(const std::string& name) const {
+  const auto it = transactions_.find(name);
+  if (it == transactions_.end())
+    return make_error(Errc::read_only, "this node no longer has the write token");
   return it->second.token;
 }
 
@@ -117,7 +118,7 @@ Result<void> TokenHolder::commit(const std::string& name, const storage::CommitI
   TokenPtr token;
   {
     MutexLock lock(mutex_);
-    TRY_ASSIGN(token, token_of_turn(name));
+    TRY_ASSIGN(token, token_of_transaction(name));
     token->committed.reset();
   }
   const Result<void> sent = send_pieces(*token, image, creation);
@@ -127,12 +128,14 @@ Result<void> TokenHolder::commit(const std::string& name, const storage::CommitI
     return sent;
   }
   TRY(wait_for(*token, image.size(), [&token] { return token->committed.has_value(); }));
-  // The local file is emptied after this turn, so the next one must wait until replication has delivered it.
+  // The local file is emptied after this transaction, so the next one must wait until replication has
+  // delivered it.
   if (creation && token->state != State::ended) {
     token->state = State::catching_up;
     token->start = token->committed.value_or(Pos{});
     token->requested_at = monotonic_now();
-    if (const auto turn = turns_.find(name); turn != turns_.end()) turn->second.outdated = true;
+    if (const auto transaction = transactions_.find(name); transaction != transactions_.end())
+      transaction->second.outdated = true;
   }
   return {};
 }
@@ -157,7 +160,7 @@ Result<void> TokenHolder::send_pieces(Token& token, const storage::CommitImage& 
 
 Result<void> TokenHolder::await(const std::string& name, std::uint64_t bytes, FunctionRef<bool()> done) {
   MutexLock lock(mutex_);
-  TRY_ASSIGN(const TokenPtr token, token_of_turn(name));
+  TRY_ASSIGN(const TokenPtr token, token_of_transaction(name));
   return wait_for(*token, bytes, done);
 }
 
@@ -208,8 +211,8 @@ void TokenHolder::release_when_due(const std::string& name) {
   const auto it = tokens_.find(name);
   if (it == tokens_.end()) return;
   const TokenPtr token = it->second;
-  const auto turn = turns_.find(name);
-  const bool in_use = turn != turns_.end() && turn->second.token == token;
+  const auto transaction = transactions_.find(name);
+  const bool in_use = transaction != transactions_.end() && transaction->second.token == token;
   if (token->state == State::requested || token->pinned || in_use) return;
   const MonotonicTime due = token->recalled ? token->keep_until : token->idle_at;
   const Duration left = std::max(due, token->pin_waits_until) - monotonic_now();
@@ -219,7 +222,7 @@ void TokenHolder::release_when_due(const std::string& name) {
 
 void TokenHolder::abandon(const std::string& name) {
   MutexLock lock(mutex_);
-  if (const auto token = token_of_turn(name); token.has_value())
+  if (const auto token = token_of_transaction(name); token.has_value())
     release(**token, make_error(Errc::busy, name + ": this node has returned the write token"));
 }
 

@@ -26,42 +26,44 @@ struct TokenHolderOptions {
   /// How long a recalled token waits for SQLite's next attempt. Its busy handler sleeps up to 100 ms.
   Duration retry_wait = std::chrono::milliseconds(120);
   /// Passing the token on costs more than a commit. A recalled token therefore waits `next_turn_wait` for a
-  /// further transaction, until `slice` after the first one or for `slice_turns` in all. The count keeps the
-  /// primary, whose commits are faster, from getting most of the turns.
+  /// further transaction, until `slice` after the first one or for `slice_transactions` in all. The count
+  /// keeps the primary, whose commits are faster, from getting most of the transactions.
   Duration slice = std::chrono::milliseconds(10);
-  unsigned slice_turns = 4;
+  unsigned slice_transactions = 4;
   Duration next_turn_wait = std::chrono::milliseconds(1);
   Duration idle = std::chrono::seconds(1);             ///< an unused token is returned after this time
   Duration commit_timeout = std::chrono::seconds(30);  ///< for each reply; extended for large commits
 };
 
-/// A *turn* is the use of a token by one client. A token is never returned during a turn. Thread-safe.
+/// One client at a time uses a token, for one transaction. A token is never returned during a transaction.
+/// Thread-safe.
 class TokenHolder final : public ForwardingHandler {
  public:
   explicit TokenHolder(TokenHolderOptions options);
 
-  /// Fetches the token, waits until this node has caught up, and begins a turn. Returns the primary's epoch.
-  /// Errc::busy if another client has the turn, or if the token has not arrived within `max_wait` of its
-  /// request; the request then stays in the queue. Errc::unavailable without a primary; Errc::read_only if
-  /// the primary refuses.
-  Result<Epoch> begin_turn(const std::string& name) EXCLUDES(mutex_);
-  /// Like begin_turn(), but returns false instead of waiting.
-  bool try_begin_turn(const std::string& name) EXCLUDES(mutex_);
-  void end_turn(const std::string& name) EXCLUDES(mutex_);
-  /// During a turn: returns once the primary has committed `image`. Any error ends the token, and leaves the
-  /// outcome unknown.
+  /// Fetches the token, waits until this node has caught up, and begins a transaction. Returns the primary's
+  /// epoch. Errc::busy if another client has the transaction, or if the token has not arrived within
+  /// `max_wait` of its request; the request then stays in the queue. Errc::unavailable without a primary;
+  /// Errc::read_only if the primary refuses.
+  Result<Epoch> begin_transaction(const std::string& name) EXCLUDES(mutex_);
+  /// Like begin_transaction(), but returns false instead of waiting.
+  bool try_begin_transaction(const std::string& name) EXCLUDES(mutex_);
+  void end_transaction(const std::string& name) EXCLUDES(mutex_);
+  /// During a transaction: returns once the primary has committed `image`. Any error ends the token, and
+  /// leaves the outcome unknown.
   Result<void> commit(const std::string& name, const storage::CommitImage& image,
                       const std::optional<storage::NewDatabase>& creation) EXCLUDES(mutex_);
-  /// During a turn: waits until `done` holds. Errors as for commit(). `done` is called like
+  /// During a transaction: waits until `done` holds. Errors as for commit(). `done` is called like
   /// TokenHolderOptions::position, and again after each notify(). `bytes`, the commit's size, extends the
   /// timeout.
   Result<void> await(const std::string& name, std::uint64_t bytes, FunctionRef<bool()> done) EXCLUDES(mutex_);
-  /// During a turn: gives up its token at once, so that the next turn has to catch up with the primary.
+  /// During a transaction: gives up its token at once, so that the next transaction has to catch up with the
+  /// primary.
   void abandon(const std::string& name) EXCLUDES(mutex_);
   /// Announces that the database's position may have changed.
   void notify(const std::string& name) EXCLUDES(mutex_);
 
-  /// Fetches the token and ignores recalls until unpin(). Errors as for begin_turn().
+  /// Fetches the token and ignores recalls until unpin(). Errors as for begin_transaction().
   Result<Epoch> pin(const std::string& name, MonotonicTime deadline) EXCLUDES(mutex_);
   bool is_pinned(const std::string& name) const EXCLUDES(mutex_);
   void unpin(const std::string& name) EXCLUDES(mutex_);
@@ -97,22 +99,22 @@ class TokenHolder final : public ForwardingHandler {
     MonotonicTime idle_at{};
     MonotonicTime pin_waits_until{};  ///< pin() is waiting for this node to catch up
     std::optional<MonotonicTime> slice_ends{};
-    unsigned turns = 0;              ///< excludes those with an outdated snapshot
+    unsigned transactions = 0;       ///< excludes those with an outdated snapshot
     std::size_t unanswered = 0;      ///< CommitFrames
     std::optional<Pos> committed{};  ///< the reply to the current commit
     Error why_ended{};
     CondVar changed{};
   };
   using TokenPtr = std::shared_ptr<Token>;
-  struct Turn {
+  struct Transaction {
     TokenPtr token;
     bool outdated = false;  ///< the client's snapshot is older than the lock, so SQLite will try again
   };
 
   Result<TokenPtr> fetch(const std::string& name, std::optional<MonotonicTime> deadline) REQUIRES(mutex_);
   bool try_mark_held(Token& token) REQUIRES(mutex_);
-  void start_turn(const TokenPtr& token, bool outdated) REQUIRES(mutex_);
-  Result<TokenPtr> token_of_turn(const std::string& name) const REQUIRES(mutex_);
+  void start_transaction(const TokenPtr& token, bool outdated) REQUIRES(mutex_);
+  Result<TokenPtr> token_of_transaction(const std::string& name) const REQUIRES(mutex_);
   Result<void> wait_for(Token& token, std::uint64_t bytes, FunctionRef<bool()> done) REQUIRES(mutex_);
   Result<void> send_pieces(Token& token, const storage::CommitImage& image,
                            const std::optional<storage::NewDatabase>& creation) EXCLUDES(mutex_);
@@ -129,8 +131,9 @@ class TokenHolder final : public ForwardingHandler {
   PeerPtr primary_ GUARDED_BY(mutex_);
   std::uint64_t last_serial_ GUARDED_BY(mutex_) = 0;
   std::map<std::string, TokenPtr> tokens_ GUARDED_BY(mutex_);  ///< none has ended
-  std::map<std::string, Turn> turns_ GUARDED_BY(mutex_);       ///< a turn can outlast its token
-  storage::apply::IdleTimer timer_;                            ///< last, because its thread uses the others
+  std::map<std::string, Transaction> transactions_
+      GUARDED_BY(mutex_);     ///< a transaction can outlast its token
+  storage::IdleTimer timer_;  ///< last, because its thread uses the others
 };
 
 }  // namespace sluice::replication

@@ -110,7 +110,7 @@ class TokenQueue final : public ForwardingHandler {
   std::map<std::string, Token> tokens_ GUARDED_BY(mutex_);
   // Both are created by the first request, because most primaries get none.
   std::optional<ThreadPool> pool_;
-  std::optional<storage::apply::IdleTimer> timer_;
+  std::optional<storage::IdleTimer> timer_;
 };
 
 }  // namespace sluice::replication

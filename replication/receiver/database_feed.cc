@@ -82,16 +82,16 @@ std::uint64_t DatabaseFeed::push(Message message, ByteView payload, bool payload
 
 void DatabaseFeed::request_sync() {
   MutexLock lock(mutex_);
-  if (!status_.unsynced || syncing_ || !shared_ || !context_.gate.enter()) return;
+  if (!status_.unsynced || syncing_ || !shared_ || !context_.tasks.enter()) return;
   syncing_ = true;
   status_.unsynced = false;
   auto task = [self = shared_from_this(), database = shared_, lineage = lineage_] {
     self->sync(*database, lineage);
-    self->context_.gate.leave();
+    self->context_.tasks.leave();
   };
   if (context_.pool.post(std::move(task))) return;
   syncing_ = false;
-  context_.gate.leave();
+  context_.tasks.leave();
 }
 
 void DatabaseFeed::refresh() {
@@ -129,11 +129,11 @@ std::optional<MonotonicTime> DatabaseFeed::pending_since() const {
 }
 
 void DatabaseFeed::schedule() {
-  if (running_ || !context_.gate.enter()) return;
+  if (running_ || !context_.tasks.enter()) return;
   running_ = true;
   if (context_.pool.post([self = shared_from_this()] { self->drain(); })) return;
   running_ = false;
-  context_.gate.leave();
+  context_.tasks.leave();
 }
 
 void DatabaseFeed::drain() {
@@ -143,18 +143,18 @@ void DatabaseFeed::drain() {
     if (context_.pool.post([self = shared_from_this()] { self->drain(); })) return;
     break;
   }
-  context_.gate.leave();
+  context_.tasks.leave();
 }
 
 DatabaseFeed::Step DatabaseFeed::next(Item& item) {
   MutexLock lock(mutex_);
   working_on_.reset();
   if (std::exchange(abort_, false)) return Step::abort;
-  if (!context_.gate.closed() && open_ == Open::summary) {
+  if (!context_.tasks.closed() && open_ == Open::summary) {
     working_on_ = summary_arrived_;
     return Step::summary;
   }
-  if (!context_.gate.closed() && !queue_.empty()) {
+  if (!context_.tasks.closed() && !queue_.empty()) {
     item = std::move(queue_.front());
     queue_.pop_front();
     working_on_ = item.arrived;

@@ -14,7 +14,7 @@
 #include "base/mutex.h"
 #include "base/thread_pool.h"
 #include "replication/resync_progress.h"
-#include "replication/task_gate.h"
+#include "replication/task_group.h"
 #include "replication/wire/frames.h"
 #include "storage/replica/replica.h"
 
@@ -27,7 +27,7 @@ struct FeedContext {
   storage::Replica& replica;
   ThreadPool& pool;
   Clock& clock;
-  TaskGate& gate;
+  TaskGroup& tasks;
   /// Called on a pool thread when status() has changed, at most once between calls to status().
   std::function<void(std::shared_ptr<DatabaseFeed>)> status_changed;
   storage::TimelineStore* timelines = nullptr;  ///< if set, saved before a database's stream starts

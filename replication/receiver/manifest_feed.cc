@@ -5,12 +5,12 @@
 namespace sluice::replication {
 
 void ManifestFeed::push(Bytes encoded, Epoch epoch, Done done) {
-  if (!context_.gate.enter()) return;
+  if (!context_.tasks.enter()) return;
   const bool posted = queue_->post([this, encoded = std::move(encoded), epoch, done = std::move(done)] {
     loop_.post([done, applied = apply(encoded, epoch)] { done(applied); });
-    context_.gate.leave();
+    context_.tasks.leave();
   });
-  if (!posted) context_.gate.leave();
+  if (!posted) context_.tasks.leave();
 }
 
 Result<void> ManifestFeed::apply(ByteView encoded, Epoch epoch) {
@@ -28,12 +28,12 @@ Result<void> ManifestFeed::apply(ByteView encoded, Epoch epoch) {
 }
 
 void ManifestFeed::sync_later(storage::ManifestFile& file) {
-  if (unsynced_++ != 0 || !context_.gate.enter()) return;
+  if (unsynced_++ != 0 || !context_.tasks.enter()) return;
   const bool posted = context_.pool.post([this, &file] {
     for (unsigned covered = unsynced_; covered != 0; covered = (unsynced_ -= covered)) file.sync();
-    context_.gate.leave();
+    context_.tasks.leave();
   });
-  if (!posted) context_.gate.leave();
+  if (!posted) context_.tasks.leave();
 }
 
 }  // namespace sluice::replication

@@ -8,7 +8,7 @@
 
 namespace sluice::replication {
 
-/// Thread-safe. Must outlive the tasks that FeedContext::gate counts.
+/// Thread-safe. Must outlive the tasks that FeedContext::tasks counts.
 class ManifestFeed {
  public:
   enum class Accept {
@@ -20,8 +20,8 @@ class ManifestFeed {
   ManifestFeed(FeedContext& context, EventLoop& loop, Accept accept)
       : context_(context), loop_(loop), accept_(accept), queue_(SerialQueue::create(context.pool)) {}
 
-  /// Calls `done` on the loop once the update is visible, unless the gate is closed. A sync follows in the
-  /// background. Errc::corrupt, Errc::stale_epoch.
+  /// Calls `done` on the loop once the update is visible, unless the task group is closed. A sync follows in
+  /// the background. Errc::corrupt, Errc::stale_epoch.
   void push(Bytes encoded, Epoch epoch, Done done);
 
  private:

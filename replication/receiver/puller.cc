@@ -4,7 +4,7 @@
 
 #include "base/log.h"
 #include "net/dialer.h"
-#include "net/url.h"
+#include "net/url/url.h"
 #include "replication/receiver/upstream_session.h"
 
 namespace sluice::replication {
@@ -16,7 +16,7 @@ class Puller final : public UpstreamSession::Owner {
       : source_(source),
         clock_(clock),
         loop_("pull"),
-        context_{replica, pool, clock, gate_,
+        context_{replica, pool, clock, tasks_,
                  [this](std::shared_ptr<DatabaseFeed> feed) { on_status_changed(std::move(feed)); }} {}
 
   ~Puller() override {
@@ -26,8 +26,8 @@ class Puller final : public UpstreamSession::Owner {
       if (session_) session_->close("the fetch has ended");
       session_ = nullptr;
     });
-    gate_.close();
-    gate_.wait();
+    tasks_.close();
+    tasks_.wait();
     loop_.stop();
   }
 
@@ -109,7 +109,7 @@ class Puller final : public UpstreamSession::Owner {
   const SubscriberOptions source_;
   Clock& clock_;
   EventLoop loop_;
-  TaskGate gate_;
+  TaskGroup tasks_;
   FeedContext context_;
   ManifestFeed manifest_feed_{context_, loop_, ManifestFeed::Accept::newer};
   // Loop thread only, once run() has posted connect().

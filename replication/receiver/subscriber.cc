@@ -6,7 +6,7 @@
 
 #include "base/log.h"
 #include "net/dialer.h"
-#include "net/url.h"
+#include "net/url/url.h"
 #include "replication/receiver/upstream_session.h"
 #include "storage/manifest/manifest.h"
 
@@ -35,7 +35,7 @@ class SubscriberImpl final : public Subscriber, public UpstreamSession::Owner {
       : options_(checked(std::move(options))),
         clock_(clock),
         loop_("subscriber"),
-        context_{replica, pool, clock, gate_,
+        context_{replica, pool, clock, tasks_,
                  [this](std::shared_ptr<DatabaseFeed> feed) { on_status_changed(std::move(feed)); }},
         reconnect_timer_(loop_) {
     {
@@ -99,7 +99,7 @@ class SubscriberImpl final : public Subscriber, public UpstreamSession::Owner {
   SubscriberOptions options_;  // the loop thread may change node_id between sessions
   Clock& clock_;
   EventLoop loop_;
-  TaskGate gate_;
+  TaskGroup tasks_;
   FeedContext context_;
   ManifestFeed manifest_feed_{context_, loop_, ManifestFeed::Accept::all};
 
@@ -183,12 +183,12 @@ void SubscriberImpl::on_status_changed(std::shared_ptr<DatabaseFeed> feed) {
 }
 
 void SubscriberImpl::on_pool(std::function<void()> work) {
-  if (!gate_.enter()) return;
+  if (!tasks_.enter()) return;
   const bool posted = context_.pool.post([this, task = std::move(work)] {
     task();
-    gate_.leave();
+    tasks_.leave();
   });
-  if (!posted) gate_.leave();
+  if (!posted) tasks_.leave();
 }
 
 void SubscriberImpl::save_timelines() {
@@ -433,11 +433,11 @@ void SubscriberImpl::stop() {
     if (dialer_) dialer_->cancel();
     dialer_ = nullptr;
     if (session_) session_->close("the replica is shutting down");
-    // close() dropped the queued frames and scheduled the aborts; this must precede closing the gate.
+    // close() dropped the queued frames and scheduled the aborts; this must precede closing the task group.
     session_ = nullptr;
   });
-  gate_.close();
-  gate_.wait();
+  tasks_.close();
+  tasks_.wait();
   loop_.stop();
 }
 

@@ -64,7 +64,7 @@ class Reader {
   Result<bool> next_change_set() {
     Cursor& cursor = piece_.cursor;
     // I2: only durable change sets leave the node.
-    if (cursor.sent.txid >= log_.durable()) {
+    if (cursor.sent.txid >= log_.sendable()) {
       piece_.needs_snapshot = log_.position_at(cursor.sent.txid) != cursor.sent && cursor.sent != Pos{};
       return false;
     }
@@ -77,7 +77,7 @@ class Reader {
       piece_.needs_snapshot = true;
       return false;
     }
-    if (handle->info.post.txid > log_.durable()) return false;
+    if (handle->info.post.txid > log_.sendable()) return false;
     const std::uint64_t length = handle->info.length;
     if (length <= kMaxPiece && length + kFrameCost <= left_) {
       TRY(read(*handle, 0, length));

@@ -44,8 +44,8 @@ class PublisherImpl final : public Publisher, public ReplicaSession::Owner {
       : options_(checked(std::move(options))),
         loop_("publisher"),
         snapshots_("snapshot", kSnapshotThreads),
-        context_{loop_, pool, snapshots_, clock, store, options_, gate_},
-        non_member_context_{loop_, pool, non_member_snapshots_, clock, store, options_, gate_} {}
+        context_{loop_, pool, snapshots_, clock, store, options_, tasks_},
+        non_member_context_{loop_, pool, non_member_snapshots_, clock, store, options_, tasks_} {}
 
   ~PublisherImpl() override { stop(); }
 
@@ -79,7 +79,7 @@ class PublisherImpl final : public Publisher, public ReplicaSession::Owner {
   EventLoop loop_;
   ThreadPool snapshots_;
   ThreadPool non_member_snapshots_{"snapshot", kSnapshotThreads};  // so that they cannot delay a member
-  TaskGate gate_;
+  TaskGroup tasks_;
   PublisherContext context_;
   PublisherContext non_member_context_;
   std::atomic<std::size_t> connections_{0};
@@ -246,7 +246,7 @@ bool PublisherImpl::send_tail(const Entry& entry) {
       sent = true;
     }
   }
-  if (!sent) tail.sent = database.log().position_at(database.log().durable());
+  if (!sent) tail.sent = database.log().position_at(database.log().sendable());
   tail.mutex.unlock();
   return sent;
 }
@@ -382,7 +382,7 @@ void PublisherImpl::stop() {
     MutexLock lock(mutex_);
     stopped_ = true;
   }
-  gate_.close();
+  tasks_.close();
   loop_.run([this] {
     Sessions sessions;
     {
@@ -393,7 +393,7 @@ void PublisherImpl::stop() {
   });
   connections_ = 0;
   // Snapshots were cancelled above; reads are short.
-  gate_.wait();
+  tasks_.wait();
   snapshots_.stop();
   non_member_snapshots_.stop();
   loop_.stop();

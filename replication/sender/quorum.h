@@ -9,7 +9,7 @@
 #include <vector>
 
 #include "base/mutex.h"
-#include "storage/commit_gate.h"
+#include "storage/quorum_waiter.h"
 
 namespace sluice::replication {
 
@@ -25,7 +25,7 @@ struct QuorumOptions {
 };
 
 /// Counts the other members' acknowledgements. The caller syncs the primary's own copy. Thread-safe.
-class Quorum final : public storage::CommitGate {
+class Quorum final : public storage::QuorumWaiter {
  public:
   explicit Quorum(QuorumOptions options) : options_(std::move(options)) {}
 
@@ -34,7 +34,7 @@ class Quorum final : public storage::CommitGate {
   /// Drops a disconnected member's acknowledgements. Commits that already reached a quorum are unaffected.
   void forget(NodeId member) EXCLUDES(mutex_);
 
-  bool gates(std::string_view database) const override { return options_.needed(database) > 1; }
+  bool needs_quorum(std::string_view database) const override { return options_.needed(database) > 1; }
   Duration timeout() const override { return options_.timeout; }
   Result<void> wait(const std::string& database, Txid txid, MonotonicTime deadline) override EXCLUDES(mutex_);
 

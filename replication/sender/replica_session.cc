@@ -51,7 +51,7 @@ bool ReplicaSession::is_subscribed(const storage::Database& database) const {
 }
 
 static bool is_gone(const storage::Database& database) {
-  return database.deleted() && database.log().durable() == database.pos().txid;
+  return database.deleted() && database.log().sendable() == database.pos().txid;
 }
 
 void ReplicaSession::send_watermark(const Databases& changed) {
@@ -284,7 +284,7 @@ void ReplicaSession::begin_if_caught_up() {
 
 // I7. No data is sent until the check has passed.
 void ReplicaSession::begin_history_check() {
-  if (!context_.gate.enter()) return;
+  if (!context_.tasks.enter()) return;
   phase_ = Phase::checking;
   HistoryCheck replica = hello_.history.value_or(HistoryCheck{});
   // An election has already decided which transactions survive.
@@ -302,9 +302,9 @@ void ReplicaSession::begin_history_check() {
       if (outcome.has_error()) return self->refuse(WireError::history, outcome.error().message);
       self->begin_streams();
     });
-    context.gate.leave();
+    context.tasks.leave();
   };
-  if (!context_.pool.post(std::move(task))) context_.gate.leave();
+  if (!context_.pool.post(std::move(task))) context_.tasks.leave();
 }
 
 void ReplicaSession::begin_streams() {

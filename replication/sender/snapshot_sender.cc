@@ -205,7 +205,7 @@ Result<void> SnapshotSender::wait_durable(Txid txid) {
   for (;;) {
     if (cancelled_) return cancelled_error();
     const std::uint64_t seen = durable_events_;
-    if (database_->log().durable() >= txid) return {};
+    if (database_->log().sendable() >= txid) return {};
     while (seen == durable_events_ && !cancelled_) {
       if (!changed_.wait_until(mutex_, deadline)) {
         return make_error(

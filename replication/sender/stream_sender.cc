@@ -41,7 +41,7 @@ void StreamSender::add(std::shared_ptr<Tracked> tracked, const Pos& pos, bool bu
   stream.tracked = std::move(tracked);
   stream.cursor.sent = pos;
   stream.attempt = attempt;
-  stream.target = stream.tracked->database->log().durable();
+  stream.target = stream.tracked->database->log().sendable();
   if (!all_added_) {
     stream.counted = true;
     ++unready_;
@@ -235,7 +235,7 @@ void StreamSender::pump() {
 }
 
 void StreamSender::begin_read(Stream& stream) {
-  if (!context_.gate.enter()) return;
+  if (!context_.tasks.enter()) return;
   set_state(stream, State::reading);
   stream.again = false;
   ++reads_;
@@ -247,9 +247,9 @@ void StreamSender::begin_read(Stream& stream) {
     context.loop.post([weak, result, id = copy.tracked->id, attempt = copy.attempt] {
       if (const auto self = weak.lock()) self->read_done(id, attempt, std::move(*result));
     });
-    context.gate.leave();
+    context.tasks.leave();
   };
-  if (!context_.pool.post(std::move(task))) context_.gate.leave();
+  if (!context_.pool.post(std::move(task))) context_.tasks.leave();
 }
 
 StreamSender::ReadResult StreamSender::read(const Stream& stream, std::uint64_t budget) {
@@ -283,7 +283,7 @@ StreamSender::ReadResult StreamSender::read_start(const PublisherContext& contex
   }
   const bool snapshot = stream.want_snapshot || stream.log_damaged || !can_continue(database, from) ||
                         snapshot_is_cheaper(database, from);
-  const Pos newest = database.log().position_at(database.log().durable()).value_or(database.pos());
+  const Pos newest = database.log().position_at(database.log().sendable()).value_or(database.pos());
   DatabaseStart start{stream.tracked->id, database.name(), stream.attempt, from, snapshot, newest};
   // History samples let the replica find where it diverged. A replica with unusable content announces no
   // position but requests a snapshot.
@@ -291,7 +291,7 @@ StreamSender::ReadResult StreamSender::read_start(const PublisherContext& contex
   if (snapshot && from == Pos{} && stream.want_snapshot)
     start.history_samples = storage::history_samples(database, newest.txid);
   const Quorum* const quorum = context.options.quorum;
-  start.awaited = quorum != nullptr && quorum->gates(database.name());
+  start.awaited = quorum != nullptr && quorum->needs_quorum(database.name());
   append_frame(frames, start);
 
   ReadResult result;
@@ -447,7 +447,7 @@ void StreamSender::page_sums_arrived(const PageSums& sums, ByteView payload) {
 
 void StreamSender::run_snapshot(Stream& stream, std::optional<storage::ChecksumSummary> summary) {
   const std::uint32_t id = stream.tracked->id;
-  if (!context_.gate.enter()) return;
+  if (!context_.tasks.enter()) return;
   set_state(stream, State::snapshot);
   snapshots_.insert(id);
   auto deliver = [weak = weak_from_this(), &loop = context_.loop, id, attempt = stream.attempt](
@@ -466,9 +466,9 @@ void StreamSender::run_snapshot(Stream& stream, std::optional<storage::ChecksumS
     context.loop.post([weak, id, attempt, result] {
       if (const auto self = weak.lock()) self->snapshot_done(id, attempt, *result);
     });
-    context.gate.leave();
+    context.tasks.leave();
   };
-  if (!context_.snapshots.post(std::move(task))) context_.gate.leave();
+  if (!context_.snapshots.post(std::move(task))) context_.tasks.leave();
 }
 
 void StreamSender::snapshot_frame(std::uint32_t id, std::uint32_t attempt, Buffer frames,
@@ -560,7 +560,7 @@ std::optional<MonotonicTime> StreamSender::confirmed() {
     const auto it = streams_.find(id);
     // The primary may have retracted a commit.
     if (it != streams_.end() &&
-        it->second.held < std::min(txid, it->second.tracked->database->log().durable()))
+        it->second.held < std::min(txid, it->second.tracked->database->log().sendable()))
       return confirmed_;
     awaited_.pop_back();
   }
@@ -573,7 +573,7 @@ void StreamSender::mark() {
   marked_ = context_.clock.now();
   for (const auto& [id, stream] : streams_) {
     const Txid durable =
-        stream.state == State::idle ? stream.cursor.sent.txid : stream.tracked->database->log().durable();
+        stream.state == State::idle ? stream.cursor.sent.txid : stream.tracked->database->log().sendable();
     if (stream.held < durable) awaited_.emplace_back(id, durable);
   }
 }

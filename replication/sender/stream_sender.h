@@ -16,7 +16,7 @@
 #include "replication/sender/manifest_filter.h"
 #include "replication/sender/publisher.h"
 #include "replication/sender/snapshot_sender.h"
-#include "replication/task_gate.h"
+#include "replication/task_group.h"
 #include "replication/wire/connection.h"
 #include "storage/manifest/manifest.h"
 #include "storage/store.h"
@@ -46,7 +46,7 @@ struct PublisherContext {
   Clock& clock;
   storage::Store& store;
   const PublisherOptions& options;
-  TaskGate& gate;
+  TaskGroup& tasks;
 };
 
 class StreamSender : public std::enable_shared_from_this<StreamSender> {

@@ -15,9 +15,9 @@
 #include "base/watermark.h"
 #include "replication/chain.h"
 #include "replication/database_filter.h"
-#include "storage/forwarding/commit_image.h"
-#include "storage/ids.h"
+#include "storage/replica/commit_image.h"
 #include "storage/timeline_store.h"
+#include "storage/types/ids.h"
 
 namespace sluice::replication {
 

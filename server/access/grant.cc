@@ -7,7 +7,7 @@
 #include <iterator>
 #include <sstream>
 
-#include "net/url.h"
+#include "net/url/url.h"
 
 namespace sluice::server {
 namespace {

@@ -7,6 +7,7 @@
 #include "base/confined.h"
 #include "base/utf8.h"
 #include "server/api/diverged_api.h"
+#include "server/api/election_rpc.h"
 #include "server/backup/backup_api.h"
 #include "server/config/config.h"
 #include "server/maintenance/database_files.h"
@@ -14,7 +15,6 @@
 #include "server/overview/merge_views.h"
 #include "server/overview/status_sampler.h"
 #include "server/page/status_page.h"
-#include "server/roles/election_rpc.h"
 #include "storage/ltx/decoder.h"
 #include "storage/manifest/manifest_format.h"
 
@@ -537,7 +537,7 @@ Result<net::ServerResponse> Api::log_list(const net::ServerRequest& request,
   net::ServerResponse response;
   response.body = json::serialize(json::object{{"name", clean_utf8(database.name())},
                                                {"first", to_hex(database.log().first_readable().value())},
-                                               {"durable", to_hex(database.log().durable().value())},
+                                               {"durable", to_hex(database.log().sendable().value())},
                                                {"records", std::move(records)},
                                                {"more", more}}) +
                   "\n";

@@ -34,7 +34,7 @@ struct ApiContext {
   /// Fetches the given pages (if none, all that differ) from the primary. Blocks. Empty on the primary.
   std::function<Result<void>(const std::string&, const std::vector<Pgno>&, const std::function<bool()>&)>
       repair;
-  /// Promises an epoch to a candidate (server/roles/election_rpc.h). Empty if the node does not vote.
+  /// Promises an epoch to a candidate (server/api/election_rpc.h). Empty if the node does not vote.
   std::function<Result<cluster::Promise>(Epoch)> promise;
   /// Makes a node the primary (server/roles/elector.h). Empty with a static lease. `passed_on` is true if
   /// another node forwarded the request.

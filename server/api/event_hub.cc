@@ -87,7 +87,7 @@ class EventHub::Feed final : public net::HttpFeed {
     json::object data = primary_json(hub_.primary_());
     json::object positions;
     for (const auto& database : hub_.store_.list()) {
-      const Txid upto = database->log().durable();
+      const Txid upto = database->log().sendable();
       if (upto == Txid(0)) continue;
       const auto [entry, fresh] = seen_.emplace(database->name(), upto);
       if (!fresh && entry->second != upto) {
@@ -106,7 +106,7 @@ class EventHub::Feed final : public net::HttpFeed {
     const auto database = hub_.store_.find(name);
     if (database == nullptr) return true;
     const storage::ChangeLog& log = database->log();
-    const Txid upto = log.durable();
+    const Txid upto = log.sendable();
     Txid& seen = seen_[name];
     while (seen < upto) {
       if (text.size() >= kPiece) return false;

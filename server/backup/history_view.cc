@@ -6,7 +6,7 @@
 #include "backup/store/location.h"
 #include "base/log.h"
 #include "base/parallel.h"
-#include "net/url.h"
+#include "net/url/url.h"
 
 namespace sluice::server {
 namespace {

@@ -7,7 +7,7 @@
 
 #include "backup/restore/restore_plan.h"
 #include "base/mutex.h"
-#include "fuse/history/history_source.h"
+#include "fuse/history_source.h"
 #include "storage/manifest/manifest.h"
 
 namespace sluice::server {

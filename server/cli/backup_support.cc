@@ -6,7 +6,7 @@
 #include <csignal>
 
 #include "backup/store/location.h"
-#include "net/url.h"
+#include "net/url/url.h"
 #include "server/cli/progress_bar.h"
 #include "server/process/app_runner.h"
 

@@ -11,7 +11,7 @@
 #include <thread>
 
 #include "base/confined.h"
-#include "net/url.h"
+#include "net/url/url.h"
 #include "server/cli/client_support.h"
 #include "server/cli/import_source.h"
 #include "server/cli/litefs_directory.h"

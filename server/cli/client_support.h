@@ -8,8 +8,8 @@
 #include <type_traits>
 
 #include "server/access/secrets.h"
-#include "server/api/api_client.h"
 #include "server/cli/commands.h"
+#include "server/client/api_client.h"
 
 namespace sluice::server {
 

@@ -10,7 +10,7 @@
 #include <optional>
 #include <thread>
 
-#include "net/url.h"
+#include "net/url/url.h"
 #include "server/cli/client_support.h"
 #include "server/forwarding/halt_api.h"
 #include "server/process/app_runner.h"

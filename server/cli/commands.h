@@ -8,20 +8,13 @@
 #include <vector>
 
 #include "base/utf8.h"
+#include "server/process/exit_code.h"
 
 namespace CLI {
 class App;
 }
 
 namespace sluice::server {
-
-/// See docs/reference/cli.md.
-enum ExitCode : int {
-  kExitOk = 0,
-  kExitFailure = 1,      ///< the operation failed; `verify` found a mismatch
-  kExitUsage = 2,        ///< wrong flags or configuration
-  kExitUnreachable = 3,  ///< a client command cannot reach the node
-};
 
 using Command = std::function<int()>;
 
@@ -38,11 +31,6 @@ void add_restore_command(CLI::App& app, Command& selected);
 void add_backup_commands(CLI::App& app, Command& selected);
 /// Adds the hidden subcommands that the node runs as child processes.
 void add_internal_commands(CLI::App& app, Command& selected);
-
-/// Prints "sluice: MESSAGE" to standard error.
-inline void print_error(const std::string& message) {
-  std::fprintf(stderr, "sluice: %s\n", printable(message).c_str());
-}
 
 /// Prints one line of output. It may contain names that users chose.
 inline void print_line(const std::string& line) {

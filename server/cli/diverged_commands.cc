@@ -7,7 +7,7 @@
 #include <ctime>
 
 #include "base/os.h"
-#include "net/url.h"
+#include "net/url/url.h"
 #include "server/cli/client_support.h"
 #include "storage/divergence/diverged.h"
 #include "storage/ltx/checksum.h"

@@ -5,8 +5,8 @@
 #include "fuse/mount/mount.h"
 #include "server/cli/commands.h"
 #include "server/maintenance/database_files.h"
-#include "server/process/connection_watch.h"
 #include "server/process/index_process.h"
+#include "server/supervisor/connection_watch.h"
 
 namespace sluice::server {
 

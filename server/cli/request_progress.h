@@ -2,8 +2,8 @@
 
 #include <thread>
 
-#include "server/api/api_client.h"
 #include "server/cli/progress_bar.h"
+#include "server/client/api_client.h"
 
 namespace sluice::server {
 

@@ -10,7 +10,7 @@
 #include "backup/store/location.h"
 #include "base/temp_file.h"
 #include "base/timestamp.h"
-#include "net/url.h"
+#include "net/url/url.h"
 #include "server/cli/backup_support.h"
 #include "server/cli/restored_file.h"
 

@@ -2,7 +2,7 @@
 
 #include <vector>
 
-#include "backup/policy.h"
+#include "backup/archive/policy.h"
 #include "backup/store/location.h"
 
 namespace sluice::server {

@@ -8,7 +8,7 @@
 #include <set>
 
 #include "base/kernel.h"
-#include "net/url.h"
+#include "net/url/url.h"
 
 namespace sluice::server {
 namespace {

@@ -2,7 +2,7 @@
 
 #include <algorithm>
 
-#include "net/url.h"
+#include "net/url/url.h"
 #include "server/config/config.h"
 
 namespace sluice::server {

@@ -6,7 +6,7 @@
 #include "net/http_server.h"
 #include "net/proxy.h"
 #include "server/access/secrets.h"
-#include "server/api/api_client.h"
+#include "server/client/api_client.h"
 #include "server/doctor/checks.h"
 
 namespace sluice::server {

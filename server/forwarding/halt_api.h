@@ -8,7 +8,7 @@
 #include <string>
 
 #include "net/http_server.h"
-#include "storage/ids.h"
+#include "storage/types/ids.h"
 
 namespace sluice::server {
 

@@ -36,7 +36,7 @@ class Halts final : public HaltApi {
   const Hooks hooks_;
   Mutex mutex_;
   std::map<std::string, Halt> halts_ GUARDED_BY(mutex_);  ///< the id is empty while a halt begins or ends
-  storage::apply::IdleTimer expiry_;                      ///< last, because its thread uses the others
+  storage::IdleTimer expiry_;                             ///< last, because its thread uses the others
 };
 
 }  // namespace sluice::server

@@ -5,7 +5,7 @@
 #include <optional>
 
 #include "base/mutex.h"
-#include "fuse/write_gate.h"
+#include "fuse/lock_arbiter.h"
 #include "replication/forwarding/forwarding_peer.h"
 #include "storage/store.h"
 
@@ -19,7 +19,7 @@ class NameForwarder final : public replication::ForwardingHandler {
   NameForwarder(storage::Store& store, std::function<Pos(const std::string&)> position)
       : store_(store), position_(std::move(position)) {}
 
-  /// See fuse::WriteGate.
+  /// See fuse::LockArbiter.
   bool forwards(const fuse::NameChange& change) const;
   /// EROFS if there is no primary; EIO if the outcome is unknown, or if the change does not arrive here.
   int forward(const fuse::NameChange& change) EXCLUDES(mutex_);

@@ -5,8 +5,8 @@
 #include "base/log.h"
 #include "storage/forwarding/first_commit.h"
 #include "storage/manifest/manifest.h"
-#include "storage/replica/placement.h"
 #include "storage/sqlite/journal.h"
+#include "storage/tree/placement.h"
 
 namespace sluice::server {
 
@@ -47,7 +47,7 @@ Result<void> NewDatabases::begin(const std::string& name, std::uint64_t owner, s
     }
   }
   if (begun.has_value()) begun = empty_file(name, access);
-  if (begun.has_error() && !end(name, owner)) tokens_.end_turn(name);
+  if (begun.has_error() && !end(name, owner)) tokens_.end_transaction(name);
   return begun;
 }
 
@@ -70,7 +70,7 @@ bool NewDatabases::end(const std::string& name, std::uint64_t owner) {
     creations_.erase(name);
   }
   changed_.notify_all();
-  tokens_.end_turn(name);
+  tokens_.end_transaction(name);
   return true;
 }
 
@@ -79,7 +79,7 @@ Result<void> NewDatabases::empty_file(const std::string& name, storage::MountAcc
     TRY_ASSIGN(const UniqueFd file, access.open(name, O_RDWR));
     TRY(access.truncate(file.get(), 0));
   }
-  return has_journal(name) ? storage::apply::Placement{store_, &access}.drop_journal(name) : Result<void>();
+  return has_journal(name) ? storage::Placement{store_, &access}.drop_journal(name) : Result<void>();
 }
 
 void NewDatabases::await_end(const std::string& name) {

@@ -1,9 +1,10 @@
 // Lets a replica's clients create databases (decision 0023).
 //
-// An empty database has no WAL, so its first transaction uses a rollback journal. The client's turn begins
-// with its first read, because SQLite decides from that read whether the schema exists. The client writes the
-// local file, and the node sends the whole file to the primary when the journal ends. After the turn the node
-// empties the file again, and replication fills it as it does for any connection that was opened early.
+// An empty database has no WAL, so its first transaction uses a rollback journal. The client's transaction
+// begins with its first read, because SQLite decides from that read whether the schema exists. The client
+// writes the local file, and the node sends the whole file to the primary when the journal ends. After the
+// transaction the node empties the file again, and replication fills it as it does for any connection that
+// was opened early.
 #pragma once
 
 #include <map>
@@ -23,11 +24,11 @@ class NewDatabases {
   bool is_empty(const std::string& name) const EXCLUDES(mutex_);
   /// True if replication has logged the database. Ask only while its applied position is still zero.
   bool is_arriving(const std::string& name) const;
-  /// The caller has begun a turn, and the database does not exist on the primary. After an error the turn has
-  /// ended. `access` must stay valid until end().
+  /// The caller has begun a transaction, and the database does not exist on the primary. After an error the
+  /// transaction has ended. `access` must stay valid until end().
   Result<void> begin(const std::string& name, std::uint64_t owner, storage::MountAccess& access)
       EXCLUDES(mutex_);
-  /// Empties the file and ends the turn. False if `owner` is not creating the database.
+  /// Empties the file and ends the transaction. False if `owner` is not creating the database.
   bool end(const std::string& name, std::uint64_t owner) EXCLUDES(mutex_);
   /// Returns when replication may create the file: after end(), or after a timeout that makes the client's
   /// further writes fail.

@@ -28,7 +28,7 @@ PrimaryForwarding::LocalClients::LocalClients(const std::function<Pos(const std:
              [this](const std::string& name) { return holder.is_pinned(name); },
              [this](const std::string& name, int /*wait_ms*/) { holder.unpin(name); }}) {}
 
-PrimaryForwarding::PrimaryForwarding(const NodeParts& parts, Epoch epoch,
+PrimaryForwarding::PrimaryForwarding(const ForwardingParts& parts, Epoch epoch,
                                      std::function<Result<void>(const std::string&)> capture)
     : parts_(parts), capture_(std::move(capture)), queue_(parts_.store, queue_options(epoch)) {
   if (local_ == nullptr) return;
@@ -72,7 +72,7 @@ void PrimaryForwarding::start(storage::MountAccess& access) {
   if (state_ != State::paused) return;
   access_ = &access;
   if (!access.passthrough()) {
-    wal_index_process_ = std::make_unique<storage::apply::WalIndexProcess>(
+    wal_index_process_ = std::make_unique<storage::WalIndexProcess>(
         [descriptors = parts_.descriptors] { return start_index_process(descriptors); });
   }
   State expected = State::paused;
@@ -129,8 +129,8 @@ bool PrimaryForwarding::is_empty_file(const std::string& name) const {
          st.st_size == 0;
 }
 
-std::optional<fuse::WriteGate::Verdict> PrimaryForwarding::try_admit(const fuse::GatedLock& lock) {
-  using Kind = fuse::GatedLock::Kind;
+std::optional<fuse::LockArbiter::Verdict> PrimaryForwarding::try_admit(const fuse::SqliteLock& lock) {
+  using Kind = fuse::SqliteLock::Kind;
   if (state_ == State::ended || lock.kind == Kind::checkpoint) return Verdict::allow;
   // The client holds SHARED, which blocks the replica's grant. Waiting would deadlock, so refuse RESERVED;
   // SQLite then releases SHARED and retries.
@@ -139,23 +139,26 @@ std::optional<fuse::WriteGate::Verdict> PrimaryForwarding::try_admit(const fuse:
                         !local_->holder.is_pinned(lock.database);
     return yields ? Verdict::refuse : Verdict::allow;
   }
-  // The turn that creates a database begins with its first read; see NewDatabases.
+  // The transaction that creates a database begins with its first read; see NewDatabases.
   if (lock.kind == Kind::shared)
     return is_empty_file(lock.database) ? std::nullopt : std::optional(Verdict::allow);
   if (state_ == State::draining) return Verdict::refuse;
-  return local_->holder.try_begin_turn(lock.database) ? std::optional(Verdict::begin_turn) : std::nullopt;
+  return local_->holder.try_begin_transaction(lock.database) ? std::optional(Verdict::begin_transaction)
+                                                             : std::nullopt;
 }
 
-fuse::WriteGate::Verdict PrimaryForwarding::admit(const fuse::GatedLock& lock) {
-  if (local_->holder.begin_turn(lock.database).has_error()) return Verdict::refuse;
-  if (lock.kind == fuse::GatedLock::Kind::write || is_empty_file(lock.database)) return Verdict::begin_turn;
-  local_->holder.end_turn(lock.database);  // a replica has created it meanwhile
+fuse::LockArbiter::Verdict PrimaryForwarding::admit(const fuse::SqliteLock& lock) {
+  if (local_->holder.begin_transaction(lock.database).has_error()) return Verdict::refuse;
+  if (lock.kind == fuse::SqliteLock::Kind::write || is_empty_file(lock.database))
+    return Verdict::begin_transaction;
+  local_->holder.end_transaction(lock.database);  // a replica has created it meanwhile
   return Verdict::allow;
 }
 
-// Ending another client's turn is safe here, because SQLite's lock still excludes the forwarded writer.
-void PrimaryForwarding::end_turn(const std::string& database, std::uint64_t /*owner*/) {
-  local_->holder.end_turn(database);
+// Ending another client's transaction is safe here, because SQLite's lock still excludes the forwarded
+// writer.
+void PrimaryForwarding::end_transaction(const std::string& database, std::uint64_t /*owner*/) {
+  local_->holder.end_transaction(database);
 }
 
 }  // namespace sluice::server

@@ -4,20 +4,20 @@
 
 #include <atomic>
 
-#include "fuse/write_gate.h"
+#include "fuse/lock_arbiter.h"
 #include "replication/forwarding/token_holder.h"
-#include "server/forwarding/forwarding_status.h"
+#include "server/forwarding/forwarding_parts.h"
 #include "server/forwarding/halts.h"
-#include "server/roles/serving_role.h"
+#include "server/status/forwarding_status.h"
 #include "storage/wal/wal_index_process.h"
 
 namespace sluice::server {
 
 /// Thread-safe.
-class PrimaryForwarding final : public replication::ForwardingHandler, public fuse::WriteGate {
+class PrimaryForwarding final : public replication::ForwardingHandler, public fuse::LockArbiter {
  public:
   /// `capture`: see storage::ForwardedWriterParts. It is not called after stop().
-  PrimaryForwarding(const NodeParts& parts, Epoch epoch,
+  PrimaryForwarding(const ForwardingParts& parts, Epoch epoch,
                     std::function<Result<void>(const std::string&)> capture);
   ~PrimaryForwarding() override;
 
@@ -35,9 +35,9 @@ class PrimaryForwarding final : public replication::ForwardingHandler, public fu
                 ByteView payload) override;
   void disconnected(const replication::PeerPtr& peer) override { queue_.disconnected(peer); }
 
-  std::optional<Verdict> try_admit(const fuse::GatedLock& lock) override;
-  Verdict admit(const fuse::GatedLock& lock) override;
-  void end_turn(const std::string& database, std::uint64_t owner) override;
+  std::optional<Verdict> try_admit(const fuse::SqliteLock& lock) override;
+  Verdict admit(const fuse::SqliteLock& lock) override;
+  void end_transaction(const std::string& database, std::uint64_t owner) override;
   ThreadPool& waiting_pool() override { return local_->waiting; }
 
  private:
@@ -56,12 +56,12 @@ class PrimaryForwarding final : public replication::ForwardingHandler, public fu
   bool is_empty_file(const std::string& name) const;
   void change_name_later(const replication::PeerPtr& peer, const replication::NameRequest& request);
 
-  const NodeParts parts_;
+  const ForwardingParts parts_;
   const std::function<Result<void>(const std::string&)> capture_;
   std::atomic<State> state_{State::paused};
   // Set before state_ becomes `serving`.
   storage::MountAccess* access_ = nullptr;
-  std::unique_ptr<storage::apply::WalIndexProcess> wal_index_process_;
+  std::unique_ptr<storage::WalIndexProcess> wal_index_process_;
   const std::unique_ptr<LocalClients> local_ = make_local_clients();
   replication::PeerPtr local_peer_;  ///< the local clients, as the queue sees them
   replication::TokenQueue queue_;

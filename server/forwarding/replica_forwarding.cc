@@ -4,16 +4,16 @@
 
 namespace sluice::server {
 
-ReplicaForwarding::ReplicaForwarding(const NodeParts& parts)
+ReplicaForwarding::ReplicaForwarding(const ForwardingParts& parts)
     : parts_(parts),
       tokens_({[this](const std::string& name) { return position(name); },
                [this](const std::string& name) { halts_.end_soon(name); }}),
       halts_({[this](const std::string& name) { return begin_halt(name); },
               [this](const std::string& name) {
-                return tokens_.is_pinned(name) && (serves_locks_ || loans_.may_write(name));
+                return tokens_.is_pinned(name) && (serves_locks_ || delegations_.may_write(name));
               },
               [this](const std::string& name, int wait_ms) {
-                if (!serves_locks_) loans_.reclaim(name, kAllClients, wait_ms);
+                if (!serves_locks_) delegations_.reclaim(name, kAllClients, wait_ms);
                 tokens_.unpin(name);
               }}) {}
 
@@ -23,7 +23,7 @@ void ReplicaForwarding::serve(storage::Replica& replica, storage::MountAccess& a
 }
 
 void ReplicaForwarding::release_tokens() {
-  loans_.refuse_all();
+  delegations_.refuse_all();
   halts_.end_all();
   tokens_.release_all();
   names_.cancel_all();
@@ -32,7 +32,7 @@ void ReplicaForwarding::release_tokens() {
 void ReplicaForwarding::stop() {
   release_tokens();
   halts_.stop();
-  loans_.stop();
+  delegations_.stop();
   replica_ = nullptr;
 }
 
@@ -88,25 +88,26 @@ bool ReplicaForwarding::needs_token_to_read(const std::string& name) const {
   return database != nullptr && database->logged() != Pos{} && new_databases_.is_arriving(name);
 }
 
-std::optional<fuse::WriteGate::Verdict> ReplicaForwarding::try_admit(const fuse::GatedLock& lock) {
-  using Kind = fuse::GatedLock::Kind;
+std::optional<fuse::LockArbiter::Verdict> ReplicaForwarding::try_admit(const fuse::SqliteLock& lock) {
+  using Kind = fuse::SqliteLock::Kind;
   if (lock.kind == Kind::shared && !needs_token_to_read(lock.database)) return Verdict::allow;
   if (lock.kind != Kind::reserved) return std::nullopt;
-  if (new_databases_.has_committed(lock.database)) return Verdict::refuse;  // a turn creates it only once
+  if (new_databases_.has_committed(lock.database))
+    return Verdict::refuse;  // a transaction creates it only once
   // A replicated database has a WAL, which the client will find on its next attempt.
   const bool replicated = !new_databases_.is_creating(lock.database) && position(lock.database) != Pos{};
   return replicated ? Verdict::refuse : Verdict::allow;
 }
 
-fuse::WriteGate::Verdict ReplicaForwarding::admit(const fuse::GatedLock& lock) {
-  using Kind = fuse::GatedLock::Kind;
+fuse::LockArbiter::Verdict ReplicaForwarding::admit(const fuse::SqliteLock& lock) {
+  using Kind = fuse::SqliteLock::Kind;
   if (lock.kind == Kind::shared) {
-    const Result<Verdict> verdict = begin_creation_turn(lock.database, lock.owner);
+    const Result<Verdict> verdict = begin_creation_transaction(lock.database, lock.owner);
     return verdict.has_value() ? *verdict : refuse(lock.database, verdict.error());
   }
   if (lock.kind == Kind::write) {
     const Result<void> begun = begin_writing(lock.database, lock.owner);
-    return begun.has_value() ? Verdict::begin_turn : refuse(lock.database, begun.error());
+    return begun.has_value() ? Verdict::begin_transaction : refuse(lock.database, begun.error());
   }
   // Only the node may backfill. The client holds no read mark now, so this is also the moment to restart the
   // WAL.
@@ -115,62 +116,63 @@ fuse::WriteGate::Verdict ReplicaForwarding::admit(const fuse::GatedLock& lock) {
   return Verdict::refuse;
 }
 
-Result<fuse::WriteGate::Verdict> ReplicaForwarding::begin_creation_turn(const std::string& name,
-                                                                        std::uint64_t owner) {
-  const Result<Epoch> turn = tokens_.begin_turn(name);
+Result<fuse::LockArbiter::Verdict> ReplicaForwarding::begin_creation_transaction(const std::string& name,
+                                                                                 std::uint64_t owner) {
+  const Result<Epoch> transaction = tokens_.begin_transaction(name);
   if (position(name) != Pos{}) {  // it has arrived meanwhile
-    if (turn.has_value()) tokens_.end_turn(name);
+    if (transaction.has_value()) tokens_.end_transaction(name);
     return Verdict::allow;
   }
-  if (turn.has_error()) return turn.error();
+  if (transaction.has_error()) return transaction.error();
   TRY(new_databases_.begin(name, owner, *access_));
-  return Verdict::begin_turn_until_unlocked;  // until then, the process must see its first commit
+  return Verdict::begin_transaction_until_unlocked;  // until then, the process must see its first commit
 }
 
 Result<void> ReplicaForwarding::begin_writing(const std::string& name, std::uint64_t owner) {
-  TRY_ASSIGN(const Epoch epoch, tokens_.begin_turn(name));
+  TRY_ASSIGN(const Epoch epoch, tokens_.begin_transaction(name));
   auto database = find(name);
   if (database == nullptr || position(name) == Pos{}) {
-    tokens_.end_turn(name);
+    tokens_.end_transaction(name);
     return make_error(Errc::not_found, "there is no database '" + name + "'");
   }
-  return loans_.lend(std::move(database), owner, epoch,
-                     [&] { return serves_locks_ ? Result<void>() : parts_.see_wal_writes(name); });
+  return delegations_.delegate(std::move(database), owner, epoch,
+                               [&] { return serves_locks_ ? Result<void>() : parts_.see_wal_writes(name); });
 }
 
 // SQLite reports only "database is locked", so the log has to give any cause other than contention.
-fuse::WriteGate::Verdict ReplicaForwarding::refuse(const std::string& name, const Error& why) {
+fuse::LockArbiter::Verdict ReplicaForwarding::refuse(const std::string& name, const Error& why) {
   MutexLock lock(log_mutex_);
   if (why.code != Errc::busy && refusals_.admits(name + why.message))
     LOG_WARN("{}: a client has to wait: {}", name, why.message);
   return Verdict::refuse;
 }
 
-void ReplicaForwarding::end_turn(const std::string& database, std::uint64_t owner) {
+void ReplicaForwarding::end_transaction(const std::string& database, std::uint64_t owner) {
   constexpr int kReaderWaitMs = 100;  // a client with a read-only -shm can hold WRITE for a moment
-  if (!new_databases_.end(database, owner)) loans_.reclaim(database, owner, kReaderWaitMs);
+  if (!new_databases_.end(database, owner)) delegations_.reclaim(database, owner, kReaderWaitMs);
 }
 
-// With the kernel's locks the node cannot see transactions begin, so the whole halt is one turn.
+// With the kernel's locks the node cannot see transactions begin, so the whole halt is one transaction.
 Result<Halt> ReplicaForwarding::begin_halt(const std::string& name) {
   TRY_ASSIGN(const Epoch epoch, tokens_.pin(name, deadline_in(kHaltTokenWait)));
-  const Result<void> lent = serves_locks_ ? Result<void>() : begin_writing(name, kAllClients);
-  if (lent.has_value()) return Halt{"", epoch, position(name)};
+  const Result<void> delegated = serves_locks_ ? Result<void>() : begin_writing(name, kAllClients);
+  if (delegated.has_value()) return Halt{"", epoch, position(name)};
   tokens_.unpin(name);
-  return lent.error();
+  return delegated.error();
 }
 
 // ---- commits ----
 
 bool ReplicaForwarding::ends_commit(const fuse::Op& op) const {
   if (op.file != fuse::FileKind::wal) return new_databases_.ends_commit(op);
-  return op.kind == fuse::OpKind::write && loans_.ends_commit(op.database, op.offset, op.data);
+  return op.kind == fuse::OpKind::write && delegations_.ends_commit(op.database, op.offset, op.data);
 }
 
 int ReplicaForwarding::before_commit(const fuse::Op& op) {
   const std::string name(op.database);
-  const Result<void> committed =
-      op.file == fuse::FileKind::wal ? loans_.commit(name, op.offset, op.data) : new_databases_.commit(name);
+  const Result<void> committed = op.file == fuse::FileKind::wal
+                                     ? delegations_.commit(name, op.offset, op.data)
+                                     : new_databases_.commit(name);
   if (committed.has_value()) return 0;
   LOG_WARN("{}: a forwarded commit failed, and may or may not take effect: {}", name,
            committed.error().message);

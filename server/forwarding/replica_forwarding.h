@@ -4,22 +4,22 @@
 #include <atomic>
 
 #include "base/log_limiter.h"
-#include "fuse/write_guard.h"
-#include "server/forwarding/forwarding_status.h"
+#include "fuse/ops/write_guard.h"
+#include "server/forwarding/forwarding_parts.h"
 #include "server/forwarding/halts.h"
+#include "server/forwarding/lock_delegations.h"
 #include "server/forwarding/name_forwarder.h"
 #include "server/forwarding/new_databases.h"
-#include "server/forwarding/write_loans.h"
-#include "server/roles/serving_role.h"
+#include "server/status/forwarding_status.h"
 
 namespace sluice::server {
 
 /// Thread-safe.
 class ReplicaForwarding final : public replication::ForwardingHandler,
-                                public fuse::WriteGate,
+                                public fuse::LockArbiter,
                                 public fuse::WriteForwarding {
  public:
-  explicit ReplicaForwarding(const NodeParts& parts);
+  explicit ReplicaForwarding(const ForwardingParts& parts);
   ~ReplicaForwarding() override { stop(); }
 
   /// Both must stay valid until stop() returns. Call it before the first connection.
@@ -40,19 +40,19 @@ class ReplicaForwarding final : public replication::ForwardingHandler,
                 ByteView payload) override;
   void disconnected(const replication::PeerPtr& peer) override;
 
-  // fuse::WriteGate
-  std::optional<Verdict> try_admit(const fuse::GatedLock& lock) override;
-  Verdict admit(const fuse::GatedLock& lock) override;
-  void end_turn(const std::string& database, std::uint64_t owner) override;
+  // fuse::LockArbiter
+  std::optional<Verdict> try_admit(const fuse::SqliteLock& lock) override;
+  Verdict admit(const fuse::SqliteLock& lock) override;
+  void end_transaction(const std::string& database, std::uint64_t owner) override;
   bool forwards(const fuse::NameChange& change) override { return names_.forwards(change); }
   int forward(const fuse::NameChange& change) override { return names_.forward(change); }
   ThreadPool& waiting_pool() override { return pools().waiting; }
   ThreadPool* finishing_pool() override { return &pools().finishing; }
 
   // fuse::WriteForwarding
-  bool may_write(std::string_view database) const override { return loans_.may_write(database); }
+  bool may_write(std::string_view database) const override { return delegations_.may_write(database); }
   bool may_create(const fuse::Op& op) const override { return new_databases_.allows(op); }
-  bool sees_writes(std::string_view database) const override { return loans_.exists(database); }
+  bool sees_writes(std::string_view database) const override { return delegations_.exists(database); }
   bool ends_commit(const fuse::Op& op) const override;
   int before_commit(const fuse::Op& op) override;
   ThreadPool& pool() override { return pools().committing; }
@@ -69,18 +69,18 @@ class ReplicaForwarding final : public replication::ForwardingHandler,
   Pos position(const std::string& name) const;
   bool needs_token_to_read(const std::string& name) const;
   Result<void> begin_writing(const std::string& name, std::uint64_t owner);
-  Result<Verdict> begin_creation_turn(const std::string& name, std::uint64_t owner);
+  Result<Verdict> begin_creation_transaction(const std::string& name, std::uint64_t owner);
   Result<Halt> begin_halt(const std::string& name);
   Verdict refuse(const std::string& name, const Error& why) EXCLUDES(log_mutex_);
 
-  const NodeParts parts_;
+  const ForwardingParts parts_;
   const bool serves_locks_ = parts_.config.replica_writes == ReplicaWrites::forward;
   std::atomic<storage::MountAccess*> access_{nullptr};
   std::atomic<storage::Replica*> replica_{nullptr};
   Mutex log_mutex_;
   LogLimiter refusals_ GUARDED_BY(log_mutex_);
   replication::TokenHolder tokens_;
-  WriteLoans loans_{tokens_};
+  LockDelegations delegations_{tokens_};
   NewDatabases new_databases_{parts_.store, tokens_};
   NameForwarder names_{parts_.store, [this](const std::string& name) { return position(name); }};
   Halts halts_;

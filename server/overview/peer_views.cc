@@ -3,7 +3,7 @@
 #include <future>
 #include <set>
 
-#include "server/api/api_client.h"
+#include "server/client/api_client.h"
 
 namespace sluice::server {
 namespace {

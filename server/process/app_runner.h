@@ -11,6 +11,7 @@
 
 #include "base/errors.h"
 #include "base/fd.h"
+#include "server/process/exit_code.h"
 
 namespace sluice::server {
 
@@ -83,9 +84,5 @@ class ServiceManager {
  private:
   std::string socket_;
 };
-
-/// The shell's exit codes for an application that could not be started.
-inline constexpr int kExitNotExecutable = 126;
-inline constexpr int kExitNotFound = 127;
 
 }  // namespace sluice::server

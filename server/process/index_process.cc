@@ -55,7 +55,7 @@ Result<void> await_end_of_index_process(DescriptorStore& descriptors) {
 }
 
 int run_index_process() {
-  return storage::apply::serve_wal_index_process(kSocket);
+  return storage::serve_wal_index_process(kSocket);
 }
 
 }  // namespace sluice::server

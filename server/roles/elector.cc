@@ -5,9 +5,9 @@
 
 #include "base/log.h"
 #include "base/os.h"
-#include "net/url.h"
-#include "server/api/api_client.h"
-#include "server/roles/election_rpc.h"
+#include "net/url/url.h"
+#include "server/api/election_rpc.h"
+#include "server/client/api_client.h"
 #include "server/roles/role_change.h"
 #include "storage/timeline_store.h"
 

@@ -8,8 +8,8 @@
 #include "server/roles/role_change.h"
 #include "storage/divergence/diverged.h"
 #include "storage/recovery/file_set.h"
-#include "storage/replica/placement.h"
-#include "storage/role/role_change_locks.h"
+#include "storage/recovery/role_change_locks.h"
+#include "storage/tree/placement.h"
 
 namespace sluice::server {
 namespace {
@@ -44,7 +44,7 @@ Result<void> checkpoint_database(storage::Store& store, storage::Database& datab
 
 Result<void> quarantine(storage::Store& store, storage::Database& database, const Error& why) {
   TRY_ASSIGN(const std::string moved,
-             (storage::apply::Placement{store, nullptr}.quarantine(database.name(), "primary")));
+             (storage::Placement{store, nullptr}.quarantine(database.name(), "primary")));
   LOG_ERROR("{}: {}; this node was the primary, and its copy was moved to {}. A snapshot is needed",
             database.name(), why.message, moved);
   database.set_fault("");

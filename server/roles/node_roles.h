@@ -9,7 +9,7 @@
 #include "fuse/mount/mount.h"
 #include "server/roles/primary_role.h"
 #include "server/roles/replica_role.h"
-#include "storage/role/role_change_locks.h"
+#include "storage/recovery/role_change_locks.h"
 
 namespace sluice::server {
 

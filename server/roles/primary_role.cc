@@ -42,14 +42,15 @@ PrimaryRole::PrimaryRole(const NodeParts& parts, Epoch epoch, bool connected) : 
   }
   publisher_options.quorum = quorum_.get();
   forwarding_ = std::make_unique<PrimaryForwarding>(
-      parts_, epoch_, [this](const std::string& name) { return capture_->capture_now(name); });
+      parts_.for_forwarding(), epoch_,
+      [this](const std::string& name) { return capture_->capture_now(name); });
   publisher_options.forwarding = forwarding_.get();
   publisher_ = replication::Publisher::create(parts_.store, system_clock(), parts_.pool, publisher_options);
   fuse::CaptureOptions capture_options;
   capture_options.epoch = epoch_;
   capture_options.recorder = recorder_.get();
-  capture_options.gate = quorum_.get();
-  capture_options.write_gate = forwarding_.get();
+  capture_options.quorum = quorum_.get();
+  capture_options.lock_arbiter = forwarding_.get();
   capture_options.refused = parts_.fence.refused();
   capture_options.clients_connected = connected;
   capture_ = fuse::Capture::create(parts_.store, parts_.pool, capture_options);

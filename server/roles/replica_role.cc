@@ -23,9 +23,12 @@ ReplicaRole::ReplicaRole(const NodeParts& parts) : parts_(parts) {
     return database != nullptr && !database->deleted();
   };
   if (parts_.config.lease.elects() && parts_.config.sync.waits())
-    options.is_gated = [&sync = parts_.config.sync](std::string_view name) { return sync.needed(name) > 1; };
+    options.is_arbitrated = [&sync = parts_.config.sync](std::string_view name) {
+      return sync.needed(name) > 1;
+    };
   options.is_locked = [this](std::string_view name) {
-    return parts_.config.replica_writes == ReplicaWrites::forward || locked_.contains(name);  // by the gate
+    return parts_.config.replica_writes == ReplicaWrites::forward ||
+           locked_.contains(name);  // by the arbiter
   };
   options.has_replicated_below = [this](std::string_view directory) {
     const std::string prefix = std::string(directory) + "/";
@@ -37,9 +40,9 @@ ReplicaRole::ReplicaRole(const NodeParts& parts) : parts_(parts) {
     const storage::EntryType type = parts_.store.manifest().find(path).type;
     return type == storage::EntryType::directory || type == storage::EntryType::symlink;
   };
-  forwarding_ = std::make_unique<ReplicaForwarding>(parts_);
+  forwarding_ = std::make_unique<ReplicaForwarding>(parts_.for_forwarding());
   options.forwarding = forwarding_.get();
-  options.write_gate = forwarding_.get();
+  options.lock_arbiter = forwarding_.get();
   guard_ = std::make_unique<fuse::WriteGuard>(std::move(options));
 }
 

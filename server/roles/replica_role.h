@@ -2,11 +2,11 @@
 #pragma once
 
 #include "cluster/lease/lease.h"
-#include "fuse/write_guard.h"
+#include "fuse/ops/write_guard.h"
 #include "replication/receiver/subscriber.h"
 #include "server/forwarding/replica_forwarding.h"
 #include "server/roles/serving_role.h"
-#include "storage/role/role_change_locks.h"
+#include "storage/recovery/role_change_locks.h"
 
 namespace sluice::server {
 

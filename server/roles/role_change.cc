@@ -7,9 +7,9 @@
 #include "storage/manifest/manifest.h"
 #include "storage/recovery/containment.h"
 #include "storage/recovery/file_set.h"
+#include "storage/recovery/role_change_locks.h"
 #include "storage/recovery/unlogged_commits.h"
 #include "storage/replica/replica.h"
-#include "storage/role/role_change_locks.h"
 #include "storage/sqlite/journal.h"
 #include "storage/timeline_store.h"
 

@@ -14,11 +14,12 @@
 #include "server/access/secret_store.h"
 #include "server/api/api.h"
 #include "server/config/config.h"
-#include "server/roles/shared_lease_state.h"
+#include "server/forwarding/forwarding_parts.h"
 #include "server/roles/store_observer.h"
 #include "server/status/status.h"
-#include "storage/manifest/manifest_recorder.h"
+#include "server/supervisor/shared_lease_state.h"
 #include "storage/store.h"
+#include "storage/tree/manifest_recorder.h"
 
 namespace sluice::server {
 
@@ -48,6 +49,8 @@ struct NodeParts {
   std::function<void(Watermark)> on_watermark{};
   LatencyHistogram* apply_latency = nullptr;  ///< see storage::ReplicaOptions
   net::Proxy* proxy = nullptr;                ///< if the node has one
+
+  ForwardingParts for_forwarding() const { return {config, hostname, descriptors, store, see_wal_writes}; }
 };
 
 /// Thread-safe after serve(), except for the calls that start and stop the role. Callers share ownership, so

@@ -6,7 +6,7 @@
 #include <vector>
 
 #include "replication/sender/publisher.h"
-#include "storage/manifest/manifest_recorder.h"
+#include "storage/tree/manifest_recorder.h"
 
 namespace sluice::server {
 

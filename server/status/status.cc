@@ -9,7 +9,7 @@
 #include "base/confined.h"
 #include "base/log.h"
 #include "base/utf8.h"
-#include "net/url.h"
+#include "net/url/url.h"
 #include "storage/sqlite/database_format.h"
 
 namespace sluice::server {
@@ -148,7 +148,7 @@ DatabaseStatus database_status(storage::Database& database, const storage::Store
   s.pages = database.page_count();
   s.timestamp_ms = database.timestamp_ms();
   s.log_first = database.log().first_readable();
-  s.durable = database.log().durable();
+  s.durable = database.log().sendable();
   s.log_bytes = database.log().size_bytes();
   s.fault = database.fault();
   s.waiting = database.waiting();

@@ -21,9 +21,8 @@
 #include "base/os.h"
 #include "base/subprocess.h"
 #include "fuse/mount/mount.h"
-#include "server/cli/commands.h"
 #include "server/process/app_runner.h"
-#include "server/roles/shared_lease_state.h"
+#include "server/supervisor/shared_lease_state.h"
 #include "server/supervisor/worker_process.h"
 
 namespace sluice::server {

@@ -34,7 +34,7 @@ std::optional<Pos> before_epoch(const ChangeLog& log, Txid first, Txid txid) {
 std::vector<Pos> history_samples(const Database& database, Txid upto) {
   const ChangeLog& log = database.log();
   const Txid first = log.first_readable();
-  const Txid last = std::min(upto, log.durable());
+  const Txid last = std::min(upto, log.sendable());
   std::vector<Pos> found;
   const auto add = [&](std::uint64_t txid) {
     if (const auto pos = log.position_at(Txid(txid)); pos && txid != 0) found.push_back(*pos);
@@ -46,7 +46,7 @@ std::vector<Pos> history_samples(const Database& database, Txid upto) {
   for (std::uint64_t back = 2 * kDense; last.value() > oldest + back; back *= 2) add(last.value() - back);
   if (dense > oldest) add(oldest);
   // Start at the end of the log: the newest epoch may have written all change sets above `upto`.
-  Txid at = log.durable();
+  Txid at = log.sendable();
   for (std::size_t epochs = 0; epochs < kMaxEpochs && at >= first; ++epochs) {
     const auto before = before_epoch(log, first, at);
     if (!before || before->txid == Txid(0)) break;

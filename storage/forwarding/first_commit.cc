@@ -19,7 +19,7 @@ Result<void> create_empty_file(MountAccess& access, const std::string& name, con
   return {};
 }
 
-Result<void> write_image_pages(apply::LiveFiles& files, const CommitImage& image, std::uint32_t page_size) {
+Result<void> write_image_pages(LiveFiles& files, const CommitImage& image, std::uint32_t page_size) {
   const ltx::Source source = image.source();
   Bytes page(page_size);
   for (std::uint64_t offset = 0; offset < image.size(); offset += page_size) {
@@ -51,7 +51,7 @@ Result<void> write_first_commit(const Store& store, MountAccess& access, const s
     return make_error(Errc::corrupt, name + ": the new database does not consist of whole pages");
   TRY(check_name_length(name));
   TRY(create_empty_file(access, name, creation));
-  TRY_ASSIGN(const auto files, apply::LiveFiles::open(access, name));
+  TRY_ASSIGN(const auto files, LiveFiles::open(access, name));
   TRY(files->write_as_client());
   TRY(files->lock_exclusive(kReadersWaitMs));
   TRY_ASSIGN(const std::uint64_t size, file_size(files->database(), name));

@@ -1,7 +1,7 @@
 #pragma once
 
-#include "storage/forwarding/commit_image.h"
 #include "storage/mount_access.h"
+#include "storage/replica/commit_image.h"
 
 namespace sluice::storage {
 

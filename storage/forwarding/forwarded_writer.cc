@@ -14,13 +14,10 @@
 namespace sluice::storage {
 namespace {
 
-using apply::LiveFiles;
-using apply::LiveIndex;
-using apply::WalWriter;
 using sqlite::ShmLock;
 
 constexpr int kLockWaitMs = 5000;
-constexpr apply::WalWriterOptions kWriterOptions{true, kLockWaitMs};
+constexpr WalWriterOptions kWriterOptions{true, kLockWaitMs};
 constexpr std::uint32_t kCheckpointFrames = 1000;  ///< SQLite's default for wal_autocheckpoint
 
 /// Reads the header and the trailer without verifying them.
@@ -67,7 +64,7 @@ class MountWriter final : public ForwardedWriter {
   std::unique_ptr<LiveFiles> files_;
   std::unique_ptr<LiveIndex> index_;
   std::unique_ptr<WalWriter> writer_;  ///< exists while the write locks are held
-  apply::BackfillBuffers buffers_;
+  BackfillBuffers buffers_;
   Bytes scratch_;
   Mutex publish_mutex_;
   bool ended_ GUARDED_BY(publish_mutex_) = false;
@@ -134,7 +131,7 @@ Result<void> MountWriter::relock(MonotonicTime deadline) {
 Result<void> MountWriter::join_wal() {
   TRY_ASSIGN(const std::uint64_t size, file_size(files_->wal(), files_->wal_name()));
   if (size < sqlite::kWalHeaderSize)
-    TRY(files_->write_wal(0, apply::make_idle_wal_header(database_->page_size()).bytes));
+    TRY(files_->write_wal(0, make_idle_wal_header(database_->page_size()).bytes));
   TRY(index_->reserve(1));
   sqlite::WalIndexHeader found;
   TRY(index_->read_header(found));
@@ -215,7 +212,7 @@ Result<void> MountWriter::publish(const CommitImage& image, const IncomingChange
   TRY(writer_->reserve());
   {
     MutexLock lock(database_->commit_mutex());
-    TRY(apply::check_post(*database_, head, sums, scratch_));
+    TRY(check_post(*database_, head, sums, scratch_));
   }
   MutexLock lock(publish_mutex_);
   if (ended_) return ended();
@@ -234,7 +231,7 @@ bool MountWriter::checkpoint() {
     return database_->checksums().get(pgno);
   };
   const auto captured = [this] { return parts_.capture(name_); };  // makes the WAL durable
-  const auto result = apply::backfill(*files_, *index_, *writer_, buffers_, captured, logged);
+  const auto result = backfill(*files_, *index_, *writer_, buffers_, captured, logged);
   if (result.has_error()) LOG_WARN("{}: checkpoint: {}", name_, result.error().message);
   return result.has_value() && result->complete;
 }

@@ -10,8 +10,8 @@
 #include <string>
 
 #include "base/clock.h"
-#include "storage/forwarding/commit_image.h"
-#include "storage/role/role_change_locks.h"
+#include "storage/recovery/role_change_locks.h"
+#include "storage/replica/commit_image.h"
 #include "storage/wal/backfill.h"
 
 namespace sluice::storage {
@@ -39,14 +39,12 @@ class ForwardedWriter {
   virtual void refuse_commits() = 0;
 };
 
-namespace apply {
 class WalIndexProcess;
-}
 
 struct ForwardedWriterParts {
   Store& store;
   MountAccess& access;
-  apply::WalIndexProcess* wal_index_process;  ///< nullptr with passthrough
+  WalIndexProcess* wal_index_process;  ///< nullptr with passthrough
   /// Durably captures all commits. Errc::not_found if capture does not know the database.
   std::function<Result<void>(const std::string& name)> capture;
 };

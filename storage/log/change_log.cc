@@ -49,7 +49,7 @@ Txid ChangeLog::first_readable() const {
   return header.starts_with_base ? header.first.next() : header.first;
 }
 
-Txid ChangeLog::durable() const {
+Txid ChangeLog::sendable() const {
   MutexLock lock(impl_->set->mutex);
   return impl_->set->sendable();
 }

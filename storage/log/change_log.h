@@ -14,9 +14,9 @@
 #include "base/function_ref.h"
 #include "base/latency_histogram.h"
 #include "base/os.h"
-#include "storage/ids.h"
 #include "storage/log/log_mark.h"
 #include "storage/sqlite/wal_format.h"
+#include "storage/types/ids.h"
 
 namespace sluice::storage {
 
@@ -72,10 +72,10 @@ class ChangeLog {
   /// The smallest readable TXID: t + 1 after a base record at t, and last + 1 if the log has no change sets.
   Txid first_readable() const;
   /// The highest TXID that may leave the node (I2): released(), excluding held records.
-  Txid durable() const;
+  Txid sendable() const;
   /// The highest TXID that sync() has released: both the record and its source data are durable.
   Txid released() const;
-  /// Excludes records from `first` on from durable() while their commit is uncertain. An earlier hold
+  /// Excludes records from `first` on from sendable() while their commit is uncertain. An earlier hold
   /// remains.
   void hold(Txid first);
   /// True if there was a hold.

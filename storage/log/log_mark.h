@@ -7,7 +7,7 @@
 #include <optional>
 
 #include "base/bytes.h"
-#include "storage/ids.h"
+#include "storage/types/ids.h"
 
 namespace sluice::storage {
 
@@ -17,7 +17,7 @@ struct LogMark {
   std::uint64_t salt = 0;    ///< of that segment; identifies the file
   std::uint64_t offset = 0;  ///< of the record header in that segment
   Txid durable;              ///< highest TXID synced in the log at the time
-  Txid released;             ///< highest TXID that could leave the node (ChangeLog::durable())
+  Txid released;             ///< highest TXID that could leave the node (ChangeLog::sendable())
   bool operator==(const LogMark&) const = default;
 };
 

@@ -26,7 +26,7 @@ struct SegmentSet {
   bool continues_held() const REQUIRES(mutex) { return held && last && last->post.txid >= *held; }
   /// True if the record that begins with `txid` leaves the node only together with its predecessor.
   bool is_joined(Txid txid) const REQUIRES(mutex);
-  /// See ChangeLog::durable().
+  /// See ChangeLog::sendable().
   Txid sendable() const REQUIRES(mutex);
   Error removed() const { return make_error(Errc::not_found, "change log " + dir + " was removed"); }
 

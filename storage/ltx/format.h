@@ -8,7 +8,7 @@
 
 #include "base/bytes.h"
 #include "base/errors.h"
-#include "storage/ids.h"
+#include "storage/types/ids.h"
 
 namespace sluice::ltx {
 

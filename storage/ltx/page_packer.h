@@ -9,7 +9,7 @@
 #include "base/errors.h"
 #include "base/function_ref.h"
 #include "base/thread_pool.h"
-#include "storage/ids.h"
+#include "storage/types/ids.h"
 
 namespace sluice::ltx {
 

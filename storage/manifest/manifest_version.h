@@ -3,7 +3,7 @@
 #include <compare>
 #include <cstdint>
 
-#include "storage/ids.h"
+#include "storage/types/ids.h"
 
 namespace sluice::storage {
 

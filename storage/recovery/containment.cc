@@ -3,7 +3,7 @@
 #include <cerrno>
 
 #include "base/log.h"
-#include "storage/replica/placement.h"
+#include "storage/tree/placement.h"
 
 namespace sluice::storage {
 
@@ -16,7 +16,7 @@ bool affects_whole_node(const Error& error) {
 
 Result<void> quarantine_on_failure(Store& store, const std::string& name, const Result<void>& outcome) {
   if (outcome.has_value() || affects_whole_node(outcome.error())) return outcome;
-  const auto moved = apply::Placement{store}.quarantine(name, "unfit");
+  const auto moved = Placement{store}.quarantine(name, "unfit");
   if (moved.has_error()) return with_context(outcome.error().message, moved.error());
   LOG_ERROR("{}: {}; {}a snapshot is needed", name, outcome.error().message,
             moved->empty() ? "" : "moved to " + *moved + ", ");

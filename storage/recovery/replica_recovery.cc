@@ -13,7 +13,7 @@
 #include "storage/snapshot/snapshot_files.h"
 #include "storage/sqlite/database_format.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 namespace {
 
 constexpr std::size_t kCopySize = std::size_t{1} << 20;
@@ -414,4 +414,4 @@ Result<Recovered> recover_database(const Placement& placement, Database& databas
   return Recovery(placement, database).run();
 }
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

@@ -6,9 +6,9 @@
 
 #include "storage/database.h"
 #include "storage/ltx/decoder.h"
-#include "storage/replica/placement.h"
+#include "storage/tree/placement.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 
 struct Recovered {
   bool present = false;         ///< there is a database file to serve
@@ -33,4 +33,4 @@ Result<bool> is_recorded(const Store& store, Database& database);
 /// error only if the disk fails. Call it before the mount or with EXCLUSIVE held.
 Result<Recovered> recover_database(const Placement& placement, Database& database);
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

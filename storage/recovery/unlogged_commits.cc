@@ -7,7 +7,7 @@
 #include "storage/divergence/diverged.h"
 #include "storage/ltx/checksum.h"
 #include "storage/recovery/containment.h"
-#include "storage/role/role_change_locks.h"
+#include "storage/recovery/role_change_locks.h"
 #include "storage/sqlite/database_format.h"
 #include "storage/sqlite/wal_copy.h"
 

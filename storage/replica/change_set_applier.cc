@@ -4,7 +4,7 @@
 #include "storage/ltx/checksum.h"
 #include "storage/replica/post_check.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 
 ChangeSetApplier::ChangeSetApplier(ReplicaFiles& files, Checkpointer& checkpointer,
                                    DivergenceTracker& divergence)
@@ -125,4 +125,4 @@ void ChangeSetApplier::free_buffers() {
   incoming_.free_buffer();
 }
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

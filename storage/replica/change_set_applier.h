@@ -6,7 +6,7 @@
 #include "storage/replica/divergence_tracker.h"
 #include "storage/replica/incoming.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 
 /// Buffers, verifies and logs one incoming change set at a time, and appends it to the WAL. Not thread-safe.
 class ChangeSetApplier {
@@ -44,4 +44,4 @@ class ChangeSetApplier {
   Bytes scratch_;
 };
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

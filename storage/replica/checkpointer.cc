@@ -4,7 +4,7 @@
 
 #include "base/log.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 namespace {
 
 constexpr auto kPinReportInterval = std::chrono::seconds(60);
@@ -220,4 +220,4 @@ Result<LockedFiles> Checkpointer::release_for_promotion() {
   return locked;
 }
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

@@ -6,7 +6,7 @@
 #include "storage/snapshot/snapshot_files.h"
 #include "storage/wal/backfill.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 
 /// Backfills a replica's WAL into the database file, records the position from which recovery must replay the
 /// log, and restarts the WAL. The run methods are thread-safe; the others need the apply mutex.
@@ -75,4 +75,4 @@ class Checkpointer {
   MonotonicTime pin_reported_ GUARDED_BY(mutex_){};
 };
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

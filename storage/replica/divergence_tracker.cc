@@ -2,7 +2,7 @@
 
 #include "base/log.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 
 void DivergenceTracker::follow(const History& history) {
   history_ = history;
@@ -83,4 +83,4 @@ Result<void> DivergenceTracker::report_discarded(const std::string& moved) {
   return {};
 }
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

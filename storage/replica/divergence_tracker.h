@@ -6,7 +6,7 @@
 #include "storage/divergence/history.h"
 #include "storage/replica/replica_files.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 
 /// Tracks which primary's history a database follows. Rejects older epochs (I4) and saves transactions that
 /// the primary lacks before they are overwritten (I8). Not thread-safe.
@@ -40,4 +40,4 @@ class DivergenceTracker {
   std::optional<Pos> saved_;  ///< diverged change sets up to this position are in lost+found
 };
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

@@ -3,7 +3,7 @@
 #include <algorithm>
 #include <vector>
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 namespace {
 
 // Woken at least this often, to keep every wait bounded.
@@ -64,4 +64,4 @@ void IdleTimer::run() {
   }
 }
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

@@ -9,7 +9,7 @@
 
 #include "base/mutex.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 
 /// Thread-safe. Runs one thread.
 class IdleTimer {
@@ -39,4 +39,4 @@ class IdleTimer {
   std::thread thread_;
 };
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

@@ -4,7 +4,7 @@
 #include <atomic>
 #include <utility>
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 namespace {
 
 constexpr std::uint64_t kAlwaysInMemory = std::uint64_t{1} << 20;
@@ -112,4 +112,4 @@ Result<void> Incoming::copy_to(FunctionRef<Result<void>(ByteView)> sink) {
   return {};
 }
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

@@ -10,7 +10,7 @@
 #include "storage/ltx/decoder.h"
 #include "storage/replica/replica.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 
 /// Not thread-safe. Reusable: begin() starts over and keeps the buffer.
 class Incoming {
@@ -51,4 +51,4 @@ class Incoming {
   std::unique_ptr<File> spool_;
 };
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

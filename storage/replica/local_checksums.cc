@@ -3,7 +3,7 @@
 #include "base/log.h"
 #include "storage/ltx/checksum.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 
 bool LocalChecksums::usable(std::uint32_t page_size) {
   constexpr std::size_t kMaxDamaged = 65536;  // beyond this, comparing is not worthwhile
@@ -42,4 +42,4 @@ Result<void> LocalChecksums::read_verified(Pgno pgno, ByteSpan out) {
   return make_error(Errc::corrupt, fmt::format("local page {} is damaged", pgno));
 }
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

@@ -4,7 +4,7 @@
 
 #include "storage/replica/replica_files.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 
 /// The checksums of the local pages that a snapshot can reuse (decision 0005). Damaged pages have Checksum{},
 /// so the primary sends them. Not thread-safe.
@@ -33,4 +33,4 @@ class LocalChecksums {
   std::unordered_set<std::uint32_t> damaged_;
 };
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

@@ -3,7 +3,7 @@
 #include <utility>
 #include <vector>
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 
 void OpenDatabases::add(Key key, std::weak_ptr<Evictable> database) {
   MutexLock lock(mutex_);
@@ -47,4 +47,4 @@ void OpenDatabases::evict_one(Key except) {
   }
 }
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

@@ -6,7 +6,7 @@
 
 #include "base/mutex.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 
 /// Limits how many databases of a replica have their files open, by making the least recently used ones idle.
 /// Thread-safe.
@@ -44,4 +44,4 @@ class OpenDatabases {
   std::unordered_map<Key, Entry> entries_ GUARDED_BY(mutex_);
 };
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

@@ -2,7 +2,7 @@
 
 #include "storage/ltx/checksum.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 
 Result<void> check_post(Database& database, const IncomingChangeSet& head,
                         std::span<const Database::PageSum> sums, Bytes& scratch) {
@@ -42,4 +42,4 @@ Result<void> check_post(Database& database, const IncomingChangeSet& head,
   return {};
 }
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

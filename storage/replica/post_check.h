@@ -6,7 +6,7 @@
 #include "storage/database.h"
 #include "storage/replica/replica.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 
 /// I4: applying the pages with the checksums `sums` must lead to the checksum in `head`. Errc::position,
 /// Errc::corrupt.
@@ -14,4 +14,4 @@ Result<void> check_post(Database& database, const IncomingChangeSet& head,
                         std::span<const Database::PageSum> sums, Bytes& scratch)
     REQUIRES(database.commit_mutex());
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

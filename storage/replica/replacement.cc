@@ -5,7 +5,7 @@
 #include "base/os.h"
 #include "storage/wal/fresh_wal.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 
 using sqlite::ShmLock;
 
@@ -69,4 +69,4 @@ void Replacement::unlock() {
   locked_ = false;
 }
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

@@ -14,7 +14,7 @@
 #include "storage/snapshot/image_file.h"
 #include "storage/wal/wal_writer.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 
 /// The caller excludes backfills and appends. Steps in the order of declaration.
 class Replacement {
@@ -43,4 +43,4 @@ class Replacement {
   std::uint32_t sequence_ = 0;
 };
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

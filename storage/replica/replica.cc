@@ -7,19 +7,16 @@
 #include "base/log.h"
 #include "base/name_locks.h"
 #include "base/parallel.h"
-#include "storage/manifest/manifest_applier.h"
 #include "storage/recovery/containment.h"
 #include "storage/recovery/replica_recovery.h"
 #include "storage/recovery/unlogged_commits.h"
 #include "storage/replica/idle_timer.h"
 #include "storage/replica/replica_database.h"
+#include "storage/tree/manifest_applier.h"
 #include "storage/wal/fresh_wal.h"
 
 namespace sluice::storage {
 namespace {
-
-using apply::LiveReplicaDatabase;
-using apply::Placement;
 
 /// A backfill that readers hold back is tried again after this many idle times.
 constexpr int kRetryFactor = 5;
@@ -51,7 +48,7 @@ Result<void> replace_damaged(const Placement& placement) {
 bool has_idle_wal(const Store& store, const Database& database) {
   const auto wal =
       read_file(store.fs(), store.backing_path(database.name()) + "-wal", sqlite::kWalHeaderSize);
-  return wal.has_value() && std::ranges::equal(*wal, apply::make_idle_wal_header(database.page_size()).bytes);
+  return wal.has_value() && std::ranges::equal(*wal, make_idle_wal_header(database.page_size()).bytes);
 }
 
 /// Takes shortcuts, because there can be thousands of databases and most need no replay.
@@ -59,13 +56,13 @@ Result<void> recover_one(const Placement& placement, Database& database, bool ma
   if (!database.deleted()) TRY(placement.clear_side_names(database.name()));
   TRY_ASSIGN(const bool unlogged,
              placement.store.markers().exists(Marker::unlogged_commits, database.name()));
-  TRY_ASSIGN(const bool done, unlogged ? Result<bool>(false) : apply::is_recorded(placement.store, database));
+  TRY_ASSIGN(const bool done, unlogged ? Result<bool>(false) : is_recorded(placement.store, database));
   if (done) {
     if (!has_idle_wal(placement.store, database))
       TRY(placement.reset_wal_only(database.name(), database.page_size()));
     TRY(placement.empty_wal_index(database.name()));
   } else {
-    TRY_ASSIGN(const auto recovered, apply::recover_database(placement, database));
+    TRY_ASSIGN(const auto recovered, recover_database(placement, database));
     if (recovered.lacks_space)
       return may_lack_space && !unlogged ? Result<void>() : make_error(Errc::no_space, recovered.why);
   }
@@ -81,9 +78,9 @@ class StoreReplica final : public Replica {
         pool_(pool),
         options_(options),
         wal_index_process_(options.start_wal_index_process && !access.passthrough()
-                               ? std::make_unique<apply::WalIndexProcess>(options.start_wal_index_process)
+                               ? std::make_unique<WalIndexProcess>(options.start_wal_index_process)
                                : nullptr),
-        open_databases_(std::make_shared<apply::OpenDatabases>(options.max_open)),
+        open_databases_(std::make_shared<OpenDatabases>(options.max_open)),
         context_{store,
                  access,
                  pool,
@@ -92,7 +89,7 @@ class StoreReplica final : public Replica {
                  held,
                  open_databases_,
                  [this](const std::string& name) { timer_->touch(name); }},
-        timer_(std::make_shared<apply::IdleTimer>(
+        timer_(std::make_shared<IdleTimer>(
             options.idle_checkpoint_ms, [this](const std::string& name) { post_idle_checkpoint(name); })) {}
 
   ~StoreReplica() override { stop(); }
@@ -139,7 +136,7 @@ class StoreReplica final : public Replica {
 
   Result<void> apply_manifest(const ManifestUpdate& update, Epoch epoch) override {
     TRY_ASSIGN(const auto pass, store_.epochs().enter(epoch));  // I4
-    apply::ManifestApplier(context_.placement()).apply(update);
+    ManifestApplier(context_.placement()).apply(update);
     return {};
   }
 
@@ -155,7 +152,7 @@ class StoreReplica final : public Replica {
       databases_.erase(name);
     }
     TRY(store_.remove_database(name));
-    apply::ManifestApplier(context_.placement()).database_removed(name);
+    ManifestApplier(context_.placement()).database_removed(name);
     return {};
   }
 
@@ -295,15 +292,15 @@ class StoreReplica final : public Replica {
   Store& store_;
   ThreadPool& pool_;
   const ReplicaOptions options_;
-  const std::unique_ptr<apply::WalIndexProcess> wal_index_process_;
-  const std::shared_ptr<apply::OpenDatabases> open_databases_;
-  apply::ReplicaContext context_;
+  const std::unique_ptr<WalIndexProcess> wal_index_process_;
+  const std::shared_ptr<OpenDatabases> open_databases_;
+  ReplicaContext context_;
   NameLocks opening_;  ///< taken before mutex_; held during disk I/O, unlike mutex_
   mutable Mutex mutex_;
   std::map<std::string, std::shared_ptr<LiveReplicaDatabase>> databases_ GUARDED_BY(mutex_);
   bool stopped_ GUARDED_BY(mutex_) = false;
   /// Declared last, because its thread uses the other members. Pool tasks may keep it alive longer.
-  std::shared_ptr<apply::IdleTimer> timer_;
+  std::shared_ptr<IdleTimer> timer_;
 };
 
 }  // namespace
@@ -323,7 +320,7 @@ Result<void> Replica::recover(Store& store, bool may_lack_space) {
 
 void Replica::find_inherited_locks(const Store& store, MountAccess& access, LockedDatabases& locked) {
   for (const auto& database : store.list())
-    if (apply::LiveFiles::has_inherited_write_locks(access, database->name())) locked.add(database->name());
+    if (LiveFiles::has_inherited_write_locks(access, database->name())) locked.add(database->name());
 }
 
 namespace {

@@ -15,17 +15,12 @@
 #include "storage/replica/locked_databases.h"
 #include "storage/snapshot/snapshot.h"
 #include "storage/store.h"
+#include "storage/wal/wal_index_process.h"
 
 namespace sluice::storage {
 
 struct ManifestUpdate;
-
-/// The process that maps wal-indexes (storage/wal/wal_index_process.h): our end of a SOCK_SEQPACKET pair
-/// whose other end it has, and its id.
-struct HelperProcess {
-  UniqueFd socket;
-  int pid = -1;
-};
+class RoleChangeLocks;
 
 struct ReplicaOptions {
   std::uint32_t checkpoint_frames = 1000;  ///< backfill after this many new WAL frames
@@ -44,7 +39,7 @@ struct ReplicaOptions {
   std::size_t max_open = 256;
   /// Called with a database's name after its readers can see a new position. Must not block.
   std::function<void(const std::string&)> on_applied{};
-  /// Called when the commit of a local client has been logged, settled or abandoned. Must not block.
+  /// Called when the commit of a local client has been logged, applied or abandoned. Must not block.
   std::function<void(const std::string&)> on_progress{};
   /// Called after the first change set of a database is logged. Returns when its file may be created.
   std::function<void(const std::string&)> before_creating{};
@@ -148,5 +143,15 @@ class Replica {
   /// clients can no longer begin transactions; the caller must keep new clients out.
   virtual void stop() = 0;
 };
+
+/// Replica::open() after a demotion: adopts the files in `held`, which must outlive the replica.
+Result<std::unique_ptr<Replica>> open_replica(Store& store, MountAccess& access, ThreadPool& pool,
+                                              const ReplicaOptions& options, RoleChangeLocks& held);
+/// What a promotion does about a database that needs a snapshot; see Store::withhold().
+enum class Incomplete { refuse, withhold };
+/// Stops `replica` for a promotion, with all received changes durable in SQLite's files. Databases that
+/// clients are using go to `held`. Fences the connections of a database whose write locks a client keeps.
+/// Errc::unavailable if a database is not usable; the replica then keeps running.
+Result<void> hand_over(Replica& replica, RoleChangeLocks& held, Incomplete incomplete = Incomplete::refuse);
 
 }  // namespace sluice::storage

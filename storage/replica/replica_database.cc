@@ -7,7 +7,7 @@
 #include "storage/recovery/replica_recovery.h"
 #include "storage/replica/replica_opener.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 namespace {
 
 /// How long another node's change waits for a local client's transaction. Other databases need the thread.
@@ -259,7 +259,7 @@ Result<void> LiveReplicaDatabase::apply_incoming() {
 Result<Txid> LiveReplicaDatabase::sync() {
   TRY(database_->sync());
   context_.store.manifest_file().sync();  // an acknowledged database must keep its owner and mode
-  return health_.failed() ? Txid(0) : database_->log().durable();
+  return health_.failed() ? Txid(0) : database_->log().sendable();
 }
 
 // ---- snapshots ----
@@ -327,16 +327,16 @@ std::size_t LiveReplicaDatabase::damaged() {
 
 // ---- write forwarding ----
 
-Result<void> LiveReplicaDatabase::lend_write_lock(Epoch epoch) {
+Result<void> LiveReplicaDatabase::delegate_write_lock(Epoch epoch) {
   MutexLock lock(apply_mutex_);
   TRY(check_running());
-  return forwarder_.lend(epoch);
+  return forwarder_.delegate(epoch);
 }
 
-bool LiveReplicaDatabase::settle() {
+bool LiveReplicaDatabase::apply_local_commit() {
   if (forwarder_.local_commit() != LocalCommitState::logged) return true;
   MutexLock lock(apply_mutex_);
-  return forwarder_.settle();
+  return forwarder_.apply_local_commit();
 }
 
 // Prefers a moment between two transactions, so that no client's COMMIT fails.
@@ -359,4 +359,4 @@ void LiveReplicaDatabase::checkpoint() {
   files_.writer().cancel();
 }
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

@@ -14,7 +14,7 @@
 #include "storage/replica/snapshot_receiver.h"
 #include "storage/replica/write_forwarder.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 
 /// Thread-safe.
 class LiveReplicaDatabase final : public ReplicaDatabase,
@@ -50,7 +50,7 @@ class LiveReplicaDatabase final : public ReplicaDatabase,
   std::size_t damaged() override EXCLUDES(apply_mutex_);
   Result<Txid> sync() override;
 
-  Result<void> lend_write_lock(Epoch epoch) override EXCLUDES(apply_mutex_);
+  Result<void> delegate_write_lock(Epoch epoch) override EXCLUDES(apply_mutex_);
   Result<bool> ends_commit(std::uint64_t offset, ByteView data) const override {
     return forwarder_.ends_commit(offset, data);
   }
@@ -58,7 +58,7 @@ class LiveReplicaDatabase final : public ReplicaDatabase,
     return forwarder_.make_commit(offset, data);
   }
   LocalCommitState local_commit() const override { return forwarder_.local_commit(); }
-  bool settle() override EXCLUDES(apply_mutex_);
+  bool apply_local_commit() override EXCLUDES(apply_mutex_);
   void refuse_commits() override { forwarder_.refuse_commits(); }
   Result<void> reclaim_write_lock(int wait_ms) override EXCLUDES(apply_mutex_);
   void checkpoint() override EXCLUDES(apply_mutex_);
@@ -67,8 +67,8 @@ class LiveReplicaDatabase final : public ReplicaDatabase,
   /// Backfills as far as readers allow and records the position. True if nothing is left to do.
   bool idle_checkpoint() EXCLUDES(apply_mutex_);
   bool failed() const { return health_.failed(); }
-  /// Ends a loan, takes WRITE and CKPT if the files are open, and keeps both. Errc::busy if a client holds
-  /// one of them.
+  /// Ends a delegation, takes WRITE and CKPT if the files are open, and keeps both. Errc::busy if a client
+  /// holds one of them.
   Result<void> take_write_locks() EXCLUDES(apply_mutex_);
   /// Fences all connections and brings the database file to the logged position. Even after an error, this
   /// object must not be used again.
@@ -109,4 +109,4 @@ class LiveReplicaDatabase final : public ReplicaDatabase,
   WriteForwarder forwarder_{files_, checkpointer_, divergence_, applier_};
 };
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

@@ -4,7 +4,7 @@
 #include "base/log.h"
 #include "storage/sqlite/checksum_vfs.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 
 bool ReplicaFiles::can_transition(State from, State to) {
   switch (to) {
@@ -174,4 +174,4 @@ Result<void> ReplicaFiles::read_while_idle(Pgno pgno, ByteSpan out) {
   return {};
 }
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

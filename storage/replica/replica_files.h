@@ -3,15 +3,16 @@
 #include <atomic>
 #include <memory>
 
+#include "storage/recovery/role_change_locks.h"
 #include "storage/replica/open_databases.h"
-#include "storage/replica/placement.h"
+#include "storage/replica/replica.h"
 #include "storage/replica/replica_health.h"
-#include "storage/role/role_change_locks.h"
+#include "storage/tree/placement.h"
 #include "storage/wal/frame_map.h"
 #include "storage/wal/wal_index_process.h"
 #include "storage/wal/wal_writer.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 
 /// How long a replica waits for one of SQLite's locks.
 inline constexpr int kReplicaLockWaitMs = 5000;
@@ -118,4 +119,4 @@ class ReplicaFiles final : public PageSource {
   bool replacing_ = false;
 };
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

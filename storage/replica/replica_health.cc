@@ -2,7 +2,7 @@
 
 #include "base/log.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 
 bool ReplicaHealth::failed() const {
   MutexLock lock(mutex_);
@@ -54,4 +54,4 @@ void ReplicaHealth::set_applied(const Pos& pos) {
   if (on_applied_) on_applied_(name_);
 }
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

@@ -4,10 +4,10 @@
 #include <string>
 
 #include "base/mutex.h"
-#include "storage/ids.h"
 #include "storage/marker_store.h"
+#include "storage/types/ids.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 
 /// Whether a replica database's content can be trusted, and the position that readers see. Thread-safe.
 class ReplicaHealth {
@@ -43,4 +43,4 @@ class ReplicaHealth {
   Pos applied_ GUARDED_BY(mutex_);
 };
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

@@ -4,7 +4,7 @@
 #include "storage/ltx/checksum.h"
 #include "storage/recovery/replica_recovery.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 namespace {
 
 constexpr int kHotRestartWaitMs = 100;  ///< short, because connected clients wait for all databases in turn
@@ -268,4 +268,4 @@ Result<bool> ReplicaOpener::is_published(const ChangeLog::Handle& record) {
   return same;
 }
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

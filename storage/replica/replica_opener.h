@@ -2,7 +2,7 @@
 
 #include "storage/replica/snapshot_installer.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 
 /// Opens a replica database from the files that a shutdown, a crash, a hot restart or a demotion has left.
 /// Used once, under the apply mutex.
@@ -33,4 +33,4 @@ class ReplicaOpener {
   const std::string& name_ = database_.name();
 };
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

@@ -7,7 +7,7 @@
 #include "storage/recovery/replica_recovery.h"
 #include "storage/replica/replacement.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 namespace {
 
 /// An image under DATA/tmp; deleted unless it was renamed into place.
@@ -569,4 +569,4 @@ Result<void> SnapshotInstaller::replace_content(ImageFile& image, std::uint32_t 
   return {};
 }
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

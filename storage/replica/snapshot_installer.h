@@ -4,7 +4,7 @@
 #include "storage/replica/local_checksums.h"
 #include "storage/sqlite/schema_version.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 
 /// Creates, replaces or deletes a replica database as a whole, from a snapshot or from a change set that
 /// cannot be appended to the WAL. An error after the point of no return fails the database. Not thread-safe.
@@ -75,4 +75,4 @@ class SnapshotInstaller {
   const std::string& name_ = database_.name();
 };
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

@@ -5,7 +5,7 @@
 #include "base/check.h"
 #include "storage/recovery/replica_recovery.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 namespace {
 
 constexpr auto kSummarySlice = std::chrono::milliseconds(10);
@@ -143,4 +143,4 @@ std::size_t SnapshotReceiver::damaged() {
   return std::max<std::size_t>(local_.damaged(), mismatches_ > 0 ? 1 : 0);
 }
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

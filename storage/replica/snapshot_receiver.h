@@ -6,7 +6,7 @@
 #include "storage/replica/local_checksums.h"
 #include "storage/snapshot/snapshot_files.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 
 /// Not nested in SnapshotReceiver, because clang 14 cannot default-construct a nested type in std::optional.
 struct SummaryProgress {
@@ -68,4 +68,4 @@ class SnapshotReceiver {
   int mismatches_ = 0;
 };
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

@@ -10,7 +10,7 @@
 #include "storage/sqlite/wal_commit.h"
 #include "storage/sqlite/wal_reader.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 
 using sqlite::ShmLock;
 using sqlite::WalIndexHeader;
@@ -95,10 +95,10 @@ Result<sqlite::FrameHeader> WalAfterWrite::frame(std::uint32_t page_size, std::u
   return sqlite::parse_frame_header(bytes);
 }
 
-// ---- lending and reclaiming ----
+// ---- delegating and reclaiming ----
 
 bool WriteForwarder::can_transition(State from, State to) {
-  if (to == State::lent) return from == State::off;
+  if (to == State::delegated) return from == State::off;
   return to == State::off || from != State::off;
 }
 
@@ -115,7 +115,7 @@ void WriteForwarder::set_commit_state(LocalCommitState state) {
   commit_state_ = state;
 }
 
-Result<void> WriteForwarder::lend(Epoch epoch) {
+Result<void> WriteForwarder::delegate(Epoch epoch) {
   constexpr int kReadMarkWaitMs = 100;
   TRY(reclaim(0));
   TRY(files_.reopen_if_idle());
@@ -139,7 +139,7 @@ Result<void> WriteForwarder::lend(Epoch epoch) {
   {
     MutexLock commit_lock(database_.commit_mutex());
     epoch_ = epoch;
-    transition(State::lent);
+    transition(State::delegated);
   }
   // With the kernel's locks, nothing would stop a client from committing during a hot restart.
   if (!context_.access.serves_locks()) files_.live().end_with_process();
@@ -150,7 +150,7 @@ Result<void> WriteForwarder::lend(Epoch epoch) {
 void WriteForwarder::refuse_commits() {
   {
     MutexLock lock(database_.commit_mutex());
-    if (state_ != State::lent) return;
+    if (state_ != State::delegated) return;
     transition(State::refusing);
     if (commit_state_ != LocalCommitState::sent) return;
     set_commit_state(LocalCommitState::none);
@@ -162,8 +162,8 @@ Result<void> WriteForwarder::reclaim(int wait_ms) {
   if (!active() || !files_.is_open()) return {};
   refuse_commits();
   TRY(files_.live().lock(ShmLock::write, 1, wait_ms));
-  Result<void> settled = settle_locked();
-  if (settled.has_value() && !context_.access.serves_locks()) settled = files_.writer().mark_header();
+  Result<void> applied = apply_locked();
+  if (applied.has_value() && !context_.access.serves_locks()) applied = files_.writer().mark_header();
   {
     MutexLock commit_lock(database_.commit_mutex());
     set_commit_state(LocalCommitState::none);
@@ -171,7 +171,7 @@ Result<void> WriteForwarder::reclaim(int wait_ms) {
   }
   files_.live().allow_wal_restart();
   files_.persist_locks(files_.live(), files_.writer());
-  return health_.fail_on_error(settled);
+  return health_.fail_on_error(applied);
 }
 
 void WriteForwarder::abandon() {
@@ -197,7 +197,7 @@ Result<bool> WriteForwarder::ends_commit(std::uint64_t offset, ByteView data) co
 Result<std::shared_ptr<const CommitImage>> WriteForwarder::make_commit(std::uint64_t offset, ByteView data) {
   const auto file = wal_file();
   MutexLock lock(database_.commit_mutex());
-  if (state_ != State::lent || !files_.is_open())
+  if (state_ != State::delegated || !files_.is_open())
     return make_error(Errc::read_only, name_ + ": this node no longer has the write token");
   TRY_ASSIGN(const std::uint32_t last, sqlite::commit_ended_by(*file, offset, data));
   if (last == 0) return nullptr;
@@ -286,19 +286,19 @@ Result<bool> WriteForwarder::log_if_local() {
   return true;
 }
 
-bool WriteForwarder::settle() {
+bool WriteForwarder::apply_local_commit() {
   if (commit_state_ != LocalCommitState::logged) return true;
   if (const auto published = is_published(); published.has_value() && *published)
     return adopt_published(false).has_value();
   if (!lock_between_clients()) return false;
-  (void)health_.fail_on_error(settle_locked());
+  (void)health_.fail_on_error(apply_locked());
   files_.live().unlock(ShmLock::write, 1);
   return true;
 }
 
 // The caller holds WRITE. Without a logged commit, a client may still have published frames that change
 // nothing.
-Result<void> WriteForwarder::settle_locked() {
+Result<void> WriteForwarder::apply_locked() {
   TRY_ASSIGN(const bool published, commit_state_ == LocalCommitState::logged ? is_published() : true);
   return published ? adopt_published(true) : publish_for_client();
 }
@@ -321,7 +321,7 @@ Result<void> WriteForwarder::adopt_published(bool locked) {
     if (commit_state_ != LocalCommitState::logged) return {};
     set_commit_state(LocalCommitState::none);
   }
-  report_settled();
+  report_applied();
   return {};
 }
 
@@ -344,14 +344,14 @@ Result<void> WriteForwarder::publish_for_client() {
     return {};
   };
   const Result<void> published = publish();
-  published.has_value() ? report_settled() : writer.cancel();
+  published.has_value() ? report_applied() : writer.cancel();
   return published;
 }
 
-void WriteForwarder::report_settled() {
+void WriteForwarder::report_applied() {
   health_.set_applied(database_.pos());
   checkpointer_.after_append();
   context_.report_progress(name_);
 }
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

@@ -2,10 +2,10 @@
 
 #include <optional>
 
-#include "storage/forwarding/forwarding_database.h"
 #include "storage/replica/change_set_applier.h"
+#include "storage/replica/forwarding_database.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 
 struct WalAfterWrite;
 
@@ -14,8 +14,8 @@ class WriteForwarder {
  public:
   enum class State {
     off,
-    lent,      ///< clients may commit
-    refusing,  ///< commits are refused, but a client may still hold the lock
+    delegated,  ///< clients may commit
+    refusing,   ///< commits are refused, but a client may still hold the lock
   };
   static bool can_transition(State from, State to);
 
@@ -35,15 +35,15 @@ class WriteForwarder {
   }
 
   // The caller holds the apply mutex.
-  Result<void> lend(Epoch epoch);
+  Result<void> delegate(Epoch epoch);
   /// Logs the incoming change set if it is the commit that a client is waiting for. False if it is not.
   Result<bool> log_if_local();
-  bool settle();
+  bool apply_local_commit();
   /// Takes and keeps WRITE if no client holds it, so that a busy client cannot begin another commit.
   bool lock_between_clients() { return files_.live().try_lock(sqlite::ShmLock::write, 1); }
-  /// Refuses new commits, takes WRITE and settles. Errc::busy after `wait_ms`.
+  /// Refuses new commits, takes WRITE and applies the last commit. Errc::busy after `wait_ms`.
   Result<void> reclaim(int wait_ms);
-  /// Ends the loan after the files have been closed.
+  /// Ends the delegation after the files have been closed.
   void abandon();
 
  private:
@@ -63,8 +63,8 @@ class WriteForwarder {
   Result<bool> is_published();
   Result<void> adopt_published(bool locked);
   Result<void> publish_for_client();
-  Result<void> settle_locked();
-  void report_settled();
+  Result<void> apply_locked();
+  void report_applied();
 
   ReplicaFiles& files_;
   Checkpointer& checkpointer_;
@@ -85,4 +85,4 @@ class WriteForwarder {
   std::shared_ptr<const File> wal_ GUARDED_BY(wal_mutex_);
 };
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

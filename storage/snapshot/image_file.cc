@@ -2,7 +2,7 @@
 
 #include "base/check.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 namespace {
 
 constexpr std::size_t kRunSize = std::size_t{1} << 20;
@@ -54,4 +54,4 @@ Result<void> ImageFile::finish(std::uint32_t pages) {
   return file_->sync_data();
 }
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

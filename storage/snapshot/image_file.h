@@ -5,9 +5,9 @@
 #include <string>
 
 #include "base/os.h"
-#include "storage/ids.h"
+#include "storage/types/ids.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 
 /// Not thread-safe.
 class ImageFile {
@@ -38,4 +38,4 @@ class ImageFile {
   std::uint64_t run_at_ = 0;
 };
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

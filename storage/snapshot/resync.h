@@ -9,7 +9,7 @@
 #include <vector>
 
 #include "base/errors.h"
-#include "storage/ids.h"
+#include "storage/types/ids.h"
 
 namespace sluice::storage {
 

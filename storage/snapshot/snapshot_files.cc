@@ -7,7 +7,7 @@
 #include "base/log.h"
 #include "storage/ltx/checksum.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 namespace {
 
 constexpr std::string_view kMagic = "SLUICESN";
@@ -283,4 +283,4 @@ Result<void> SnapshotFiles::remove_files() {
   return {};
 }
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

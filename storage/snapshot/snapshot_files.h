@@ -37,7 +37,7 @@
 #include "storage/snapshot/image_file.h"
 #include "storage/snapshot/snapshot.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 
 inline constexpr std::size_t kInstallMarkerSize = 72;
 
@@ -114,4 +114,4 @@ class SnapshotFiles {
   bool removed_ = false;  ///< by remove(): the destructor has nothing to do
 };
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

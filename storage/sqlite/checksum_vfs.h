@@ -5,7 +5,7 @@
 
 #include "base/bytes.h"
 #include "base/os.h"
-#include "storage/ids.h"
+#include "storage/types/ids.h"
 
 namespace sluice::sqlite {
 

@@ -7,7 +7,7 @@
 
 #include "base/function_ref.h"
 #include "base/os.h"
-#include "storage/ids.h"
+#include "storage/types/ids.h"
 
 namespace sluice::sqlite {
 

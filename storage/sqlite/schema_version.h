@@ -7,7 +7,7 @@
 #include "base/bytes.h"
 #include "base/errors.h"
 #include "base/function_ref.h"
-#include "storage/ids.h"
+#include "storage/types/ids.h"
 
 namespace sluice::sqlite {
 

@@ -9,7 +9,7 @@
 #include "storage/ltx/checksum.h"
 #include "storage/sqlite/checksum_vfs.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 
 using sqlite::ShmLock;
 
@@ -227,4 +227,4 @@ Result<BackfillResult> backfill(LiveFiles& files, LiveIndex& index, const WalWri
   return result;
 }
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

@@ -10,7 +10,7 @@
 #include "base/function_ref.h"
 #include "storage/wal/wal_writer.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 
 struct BackfillResult {
   std::uint32_t backfilled = 0;  ///< nBackfill afterwards
@@ -34,4 +34,4 @@ Result<BackfillResult> backfill(LiveFiles& files, LiveIndex& index, const WalWri
                                 BackfillBuffers& buffers, const std::function<Result<void>()>& sync_log,
                                 LoggedChecksum logged);
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

@@ -2,7 +2,7 @@
 
 #include <algorithm>
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 
 std::uint32_t FrameMap::find(const LiveIndex& index, const sqlite::WalIndexHeader& header, Pgno pgno) {
   constexpr std::uint32_t kShortWalFrames = 32 * 1024;
@@ -22,4 +22,4 @@ std::uint32_t FrameMap::find(const LiveIndex& index, const sqlite::WalIndexHeade
   return frames_[pgno.value()];
 }
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

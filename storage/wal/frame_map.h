@@ -5,7 +5,7 @@
 
 #include "storage/wal/live_index.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 
 /// Finds a page's last frame in constant time. The wal-index has one hash table per 4096 frames, so reading
 /// every page through it takes quadratic time. Uses 4 bytes per page for a long WAL. Not thread-safe.
@@ -21,4 +21,4 @@ class FrameMap {
   std::vector<std::uint32_t> frames_;         ///< by page number
 };
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

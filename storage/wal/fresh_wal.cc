@@ -2,7 +2,7 @@
 
 #include <random>
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 namespace {
 
 std::uint32_t random_word() {
@@ -40,4 +40,4 @@ FreshWalHeader make_wal_header(std::uint32_t page_size, std::uint32_t checkpoint
   return fresh;
 }
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

@@ -6,7 +6,7 @@
 
 #include "storage/sqlite/wal_format.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 
 struct FreshWalHeader {
   sqlite::WalHeader header;
@@ -24,4 +24,4 @@ FreshWalHeader make_idle_wal_header(std::uint32_t page_size);
 FreshWalHeader make_wal_header(std::uint32_t page_size, std::uint32_t checkpoint_sequence,
                                sqlite::Salts salts);
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

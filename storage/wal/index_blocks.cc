@@ -6,7 +6,7 @@
 
 #include "storage/sqlite/wal_index.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 namespace {
 
 using sqlite::kBlockFrames;
@@ -107,4 +107,4 @@ std::uint32_t IndexBlocks::find(Pgno pgno, std::uint32_t mx_frame) const {
   return 0;
 }
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

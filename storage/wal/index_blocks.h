@@ -8,9 +8,9 @@
 #include "base/errors.h"
 #include "base/fd.h"
 #include "base/mutex.h"
-#include "storage/ids.h"
+#include "storage/types/ids.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 
 /// Only one thread may append. Other calls may run concurrently with it.
 class IndexBlocks {
@@ -35,4 +35,4 @@ class IndexBlocks {
   std::vector<Mapping> blocks_ GUARDED_BY(mutex_);
 };
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

@@ -7,7 +7,7 @@
 
 #include "storage/sqlite/wal_index.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 
 enum class IndexOp : std::uint32_t {
   map,      ///< map `count` blocks; the first request for a file carries its descriptor
@@ -39,4 +39,4 @@ struct IndexReply {
 /// Maximum page numbers per packet. Keeps a packet well below the default socket buffer size.
 inline constexpr std::uint32_t kIndexPagesAtOnce = 8192;
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

@@ -8,7 +8,7 @@
 #include "base/descriptor_passing.h"
 #include "storage/wal/wal_index_process.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 namespace {
 
 class Server {
@@ -114,4 +114,4 @@ int serve_wal_index_process(int socket) {
   return Server(socket).run();
 }
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

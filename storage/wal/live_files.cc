@@ -8,10 +8,10 @@
 
 #include "base/log.h"
 #include "base/os.h"
-#include "storage/ids.h"
+#include "storage/types/ids.h"
 #include "storage/wal/fresh_wal.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 
 using sqlite::ShmLock;
 
@@ -346,4 +346,4 @@ Result<void> LiveFiles::resize_wal(std::uint64_t size) {
   return access_.truncate(mounted.get(), size);
 }
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

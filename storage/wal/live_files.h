@@ -9,7 +9,7 @@
 #include "storage/mount_access.h"
 #include "storage/sqlite/wal_index.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 
 /// Not thread-safe, except that different threads may lock and unlock different bytes. The locks belong to
 /// this object's open files, so they do not exclude other threads that use it.
@@ -138,4 +138,4 @@ class LiveFiles {
   const char* shm_kept_as_ = nullptr;
 };
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

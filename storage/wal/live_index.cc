@@ -5,7 +5,7 @@
 #include "storage/wal/remote_wal_index.h"
 #include "storage/wal/wal_index_map.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 
 Result<std::unique_ptr<LiveIndex>> LiveIndex::create(LiveFiles& files, WalIndexProcess* helper) {
   if (files.access().passthrough()) return std::unique_ptr<LiveIndex>(std::make_unique<WalIndexMap>(files));
@@ -61,4 +61,4 @@ void erase_header_in(IndexBlocks& blocks) {
   }
 }
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

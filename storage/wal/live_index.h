@@ -11,7 +11,7 @@
 #include "storage/wal/index_blocks.h"
 #include "storage/wal/live_files.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 
 class WalIndexProcess;
 
@@ -76,4 +76,4 @@ Result<void> publish_in(IndexBlocks& blocks, std::uint32_t first, std::span<cons
 void store_in(IndexBlocks& blocks, std::span<const IndexStore> stores);
 void erase_header_in(IndexBlocks& blocks);
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

@@ -4,7 +4,7 @@
 
 #include "base/os.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 namespace {
 
 struct alignas(8) Head {  // accessed as words
@@ -64,4 +64,4 @@ Result<void> RemoteWalIndex::publish(std::uint32_t first, std::span<const std::u
   return helper_.publish(id_, first, pages, header, stores);
 }
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

@@ -6,7 +6,7 @@
 #include "storage/wal/live_index.h"
 #include "storage/wal/wal_index_process.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 
 class RemoteWalIndex final : public LiveIndex {
  public:
@@ -30,4 +30,4 @@ class RemoteWalIndex final : public LiveIndex {
   const std::uint32_t id_;
 };
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

@@ -1,6 +1,6 @@
 #include "storage/wal/wal_index_map.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 
 Result<void> WalIndexMap::reserve(std::uint32_t last_frame) {
   const std::size_t wanted = blocks_for(last_frame);
@@ -10,4 +10,4 @@ Result<void> WalIndexMap::reserve(std::uint32_t last_frame) {
   return blocks_.map(files_.shm(), wanted);
 }
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

@@ -3,7 +3,7 @@
 
 #include "storage/wal/live_index.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 
 class WalIndexMap final : public LiveIndex {
  public:
@@ -35,4 +35,4 @@ class WalIndexMap final : public LiveIndex {
   }
 };
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

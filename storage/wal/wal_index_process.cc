@@ -13,7 +13,7 @@
 #include "base/log.h"
 #include "base/subprocess.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 namespace {
 
 // A page fault in the child waits for one of this node's FUSE workers.
@@ -171,4 +171,4 @@ void WalIndexProcess::stop(bool kill) {
   LOG_WARN("the wal-index process ({}) did not exit; abandoning it", pid);
 }
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

@@ -21,12 +21,18 @@
 #include <span>
 
 #include "base/errors.h"
+#include "base/fd.h"
 #include "base/mutex.h"
-#include "storage/replica/replica.h"
 #include "storage/wal/index_messages.h"
 #include "storage/wal/live_index.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
+
+/// The child: the node's end of a SOCK_SEQPACKET pair whose other end the child has, and its process id.
+struct HelperProcess {
+  UniqueFd socket;
+  int pid = -1;
+};
 
 /// Thread-safe. Never call from a FUSE worker: calls wait for the child, which may wait for the mount.
 class WalIndexProcess {
@@ -75,4 +81,4 @@ class WalIndexProcess {
 /// The child's main loop: serves requests until the peer closes `socket`. Returns the exit code.
 int serve_wal_index_process(int socket);
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

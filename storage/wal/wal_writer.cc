@@ -7,7 +7,7 @@
 #include "base/os.h"
 #include "storage/wal/fresh_wal.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 
 using sqlite::ShmLock;
 using sqlite::WalIndexHeader;
@@ -418,4 +418,4 @@ void WalWriter::note_position(const Pos& pos, std::uint32_t page_count) {
   add_mark({published_.mx_frame, pos, page_count});
 }
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

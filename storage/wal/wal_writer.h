@@ -21,11 +21,11 @@
 #include <vector>
 
 #include "base/mutex.h"
-#include "storage/ids.h"
+#include "storage/types/ids.h"
 #include "storage/wal/live_files.h"
 #include "storage/wal/live_index.h"
 
-namespace sluice::storage::apply {
+namespace sluice::storage {
 
 struct WalWriterOptions {
   bool hold_write_locks = false;  ///< keep WRITE and CKPT between change sets
@@ -147,4 +147,4 @@ class WalWriter {
   std::deque<AppliedMark> marks_ GUARDED_BY(mutex_);    ///< ascending
 };
 
-}  // namespace sluice::storage::apply
+}  // namespace sluice::storage

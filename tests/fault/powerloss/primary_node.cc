@@ -127,8 +127,9 @@ bool PrimaryNode::started_over_after(const std::string& name, Txid txid) {
 
 void PrimaryNode::on_durable(Database& database) {
   if (observer_ == nullptr) return;
-  auto& [last, count] = shipped_[database.name()];
-  const Txid durable = database.log().durable();
+  Txid& last = shipped_[database.name()].first;
+  std::int64_t& count = shipped_[database.name()].second;
+  const Txid durable = database.log().sendable();
   if (durable <= last) return;
   const auto seen = database.log().for_each(last.next(), [&](const storage::ChangeLog::Handle& handle) {
     if (handle.info.base || handle.info.post.txid > durable) return true;
@@ -137,7 +138,7 @@ void PrimaryNode::on_durable(Database& database) {
       return n == out.size() ? Result<void>() : Result<void>(make_error(Errc::corrupt, "short"));
     };
     const auto decoded =
-        ltx::decode(source, handle.info.length, [&count = count](Pgno pgno, ByteView page) -> Result<void> {
+        ltx::decode(source, handle.info.length, [&](Pgno pgno, ByteView page) -> Result<void> {
           if (pgno == Pgno(1)) count = load_be<std::uint32_t>(page.data() + 60);
           return {};
         });

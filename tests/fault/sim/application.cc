@@ -4,7 +4,7 @@
 
 #include <thread>
 
-#include "server/api/api_client.h"
+#include "server/client/api_client.h"
 #include "server/forwarding/halt_api.h"
 #include "server/node.h"
 #include "tests/fault/sim/log.h"

@@ -5,7 +5,7 @@
 #include <filesystem>
 #include <thread>
 
-#include "server/api/api_client.h"
+#include "server/client/api_client.h"
 #include "storage/boot.h"
 #include "tests/fault/powerloss/app_mount.h"
 #include "tests/fault/powerloss/disk.h"

@@ -6,7 +6,7 @@
 #include <set>
 #include <string>
 
-#include "storage/ids.h"
+#include "storage/types/ids.h"
 #include "tests/fault/sim/scheduler.h"
 
 namespace sluice::sim {

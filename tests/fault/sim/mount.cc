@@ -9,7 +9,7 @@
 
 #include "fuse/observer_switch.h"
 #include "server/maintenance/database_files.h"
-#include "server/process/connection_watch.h"
+#include "server/supervisor/connection_watch.h"
 #include "tests/fault/powerloss/app_mount.h"
 #include "tests/fault/sim/mount.h"
 #include "tests/fault/sim/served_locks.h"

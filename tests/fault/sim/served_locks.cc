@@ -5,7 +5,7 @@
 #include <cerrno>
 
 #include "base/check.h"
-#include "fuse/files/gated_lock.h"
+#include "fuse/files/sqlite_lock.h"
 
 namespace sluice::sim {
 namespace {
@@ -13,7 +13,7 @@ namespace {
 using fuse::LockTable;
 using fuse::ObserverSwitch;
 using powerloss::AppFile;
-using Verdict = fuse::WriteGate::Verdict;
+using Verdict = fuse::LockArbiter::Verdict;
 
 constexpr std::uint64_t kProcess = 1;  ///< SQLite treats all connections as those of one process
 
@@ -31,23 +31,24 @@ int ServedLocks::try_set(const AppFile& file, const struct flock& wanted) {
 }
 
 int ServedLocks::set(const AppFile& file, const struct flock& wanted) {
-  const auto lock = fuse::gated_lock_of(file.kind, file.path, kProcess, wanted);
+  const auto lock = fuse::sqlite_lock_of(file.kind, file.path, kProcess, wanted);
   if (!lock || file.fenced) {
     const int err = try_set(file, wanted);
     if (wanted.l_type != F_UNLCK || file.fenced) return err;
-    if (const auto turn = table_.detach_turn(owner_of(file), wanted)) end_turn(*turn);
+    if (const auto transaction = table_.detach_transaction(owner_of(file), wanted))
+      end_transaction(*transaction);
     return err;
   }
   const ObserverSwitch::Use observer(observers_);
-  fuse::WriteGate* const gate = observer->write_gate();
+  fuse::LockArbiter* const gate = observer->lock_arbiter();
   const auto at_once = gate != nullptr ? gate->try_admit(*lock) : Verdict::allow;
   const Verdict verdict = at_once ? *at_once : gate->admit(*lock);
   if (verdict == Verdict::refuse) return EAGAIN;
   const int err = try_set(file, wanted);
   if (verdict == Verdict::allow) return err;
-  const LockTable::Turn turn = fuse::turn_of(*lock, wanted, verdict);
-  if (err == 0 && table_.attach_turn(owner_of(file), turn)) return 0;
-  end_turn(turn);
+  const LockTable::Transaction transaction = fuse::transaction_of(*lock, wanted, verdict);
+  if (err == 0 && table_.attach_transaction(owner_of(file), transaction)) return 0;
+  end_transaction(transaction);
   return err != 0 ? err : EAGAIN;
 }
 
@@ -59,21 +60,23 @@ int ServedLocks::test(const AppFile& file, struct flock& lock) {
 
 void ServedLocks::release(const AppFile& file) {
   const auto all = [](std::uint64_t, fuse::HandleId) { return true; };
-  for (const LockTable::Turn& turn : table_.release(owner_of(file).node, all))
-    file.fenced ? end_turn_later(turn) : end_turn(turn);
+  for (const LockTable::Transaction& transaction : table_.release(owner_of(file).node, all))
+    file.fenced ? end_transaction_later(transaction) : end_transaction(transaction);
 }
 
-void ServedLocks::end_turn(const LockTable::Turn& turn) {
+void ServedLocks::end_transaction(const LockTable::Transaction& transaction) {
   const ObserverSwitch::Use observer(observers_);
-  if (fuse::WriteGate* const gate = observer->write_gate()) gate->end_turn(turn.database, turn.owner);
+  if (fuse::LockArbiter* const gate = observer->lock_arbiter())
+    gate->end_transaction(transaction.database, transaction.owner);
 }
 
 // The thread that fences a database holds mutexes that the gate needs.
-void ServedLocks::end_turn_later(const LockTable::Turn& turn) {
+void ServedLocks::end_transaction_later(const LockTable::Transaction& transaction) {
   const auto observer = std::make_shared<ObserverSwitch::Use>(observers_);
-  fuse::WriteGate* const gate = (*observer)->write_gate();
-  if (gate == nullptr || gate->finishing_pool() == nullptr) return end_turn(turn);
-  gate->finishing_pool()->post([observer, gate, turn] { gate->end_turn(turn.database, turn.owner); });
+  fuse::LockArbiter* const gate = (*observer)->lock_arbiter();
+  if (gate == nullptr || gate->finishing_pool() == nullptr) return end_transaction(transaction);
+  gate->finishing_pool()->post(
+      [observer, gate, transaction] { gate->end_transaction(transaction.database, transaction.owner); });
 }
 
 }  // namespace sluice::sim

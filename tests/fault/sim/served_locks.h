@@ -18,8 +18,8 @@ class ServedLocks final : public powerloss::LockServer {
 
  private:
   int try_set(const powerloss::AppFile& file, const struct flock& wanted);
-  void end_turn(const fuse::LockTable::Turn& turn);
-  void end_turn_later(const fuse::LockTable::Turn& turn);
+  void end_transaction(const fuse::LockTable::Transaction& transaction);
+  void end_transaction_later(const fuse::LockTable::Transaction& transaction);
 
   fuse::ObserverSwitch& observers_;
   fuse::LockTable table_;

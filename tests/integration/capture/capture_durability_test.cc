@@ -39,9 +39,9 @@ TEST_F(CaptureDurability, WalSyncDoesNotCoverLaterFrames) {
     const int syncs = wal_syncs;
     session.run("insert into t values(2);");
     const auto deadline = std::chrono::steady_clock::now() + std::chrono::seconds(5);
-    while (database->log().durable() <= before && std::chrono::steady_clock::now() < deadline)
+    while (database->log().sendable() <= before && std::chrono::steady_clock::now() < deadline)
       std::this_thread::yield();
-    ASSERT_GT(database->log().durable(), before);
+    ASSERT_GT(database->log().sendable(), before);
     ASSERT_GT(wal_syncs, syncs) << "shipped before its WAL was synced";
   }
 }
@@ -70,7 +70,7 @@ TEST_F(CaptureDurability, NewDatabasesAreSyncedConcurrently) {
   for (int i = 0; i < kDatabases; ++i) {
     const auto database = store_->find(name(i));
     ASSERT_NE(database, nullptr);
-    EXPECT_EQ(database->log().durable(), Txid(1));
+    EXPECT_EQ(database->log().sendable(), Txid(1));
   }
   EXPECT_TRUE(syncs_meet([&] { stop_node(); }));
   start_node();
@@ -88,7 +88,7 @@ TEST_F(CaptureDurability, RollbackTransactionShipsAfterJournalRemoval) {
   before_operation([&](const Op& op) {
     if (op.kind != OpKind::unlink || op.file != FileKind::journal) return 0;
     EXPECT_EQ(database->log().last()->post.txid, before.next()) << "in the log before the commit";
-    EXPECT_EQ(database->log().durable(), before) << "and not to be had";
+    EXPECT_EQ(database->log().sendable(), before) << "and not to be had";
     ++removals;
     return 0;
   });
@@ -96,9 +96,9 @@ TEST_F(CaptureDurability, RollbackTransactionShipsAfterJournalRemoval) {
   before_operation(nullptr);
   EXPECT_EQ(removals, 1);
   const auto deadline = std::chrono::steady_clock::now() + std::chrono::seconds(5);
-  while (database->log().durable() == before && std::chrono::steady_clock::now() < deadline)
+  while (database->log().sendable() == before && std::chrono::steady_clock::now() < deadline)
     std::this_thread::yield();
-  EXPECT_EQ(database->log().durable(), before.next());
+  EXPECT_EQ(database->log().sendable(), before.next());
 }
 
 TEST_F(CaptureDurability, FailedCommitIsRevertedAndNeverShips) {
@@ -118,9 +118,9 @@ TEST_F(CaptureDurability, FailedCommitIsRevertedAndNeverShips) {
   session.run("insert into t values('next');");
   before_operation(nullptr);
   const auto deadline = std::chrono::steady_clock::now() + std::chrono::seconds(5);
-  while (database->log().durable() < database->pos().txid && std::chrono::steady_clock::now() < deadline)
+  while (database->log().sendable() < database->pos().txid && std::chrono::steady_clock::now() < deadline)
     std::this_thread::yield();
-  EXPECT_EQ(database->log().durable(), database->pos().txid);
+  EXPECT_EQ(database->log().sendable(), database->pos().txid);
   EXPECT_GT(database->pos().txid, before);
   // The failed transaction and its reversal ship as one change set, so replica readers never see the row.
   const auto sent = database->log().find(before.next());

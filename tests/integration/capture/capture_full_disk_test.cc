@@ -57,7 +57,7 @@ TEST_P(FullDiskModes, ApplicationGetsAnErrorAndContinuesWhenSpaceIsFreed) {
   EXPECT_EQ(session.run("insert into t values('last');"), "");
   const auto database = store_->find("a.db");
   EXPECT_TRUE(eventually(
-      [&] { return database->log().durable() == database->pos().txid && database->waiting().empty(); }));
+      [&] { return database->log().sendable() == database->pos().txid && database->waiting().empty(); }));
   EXPECT_EQ(database->fault(), "");
   EXPECT_EQ(session.run("select count(*) from t where x='last';"), "1\n");
   session.run("pragma wal_checkpoint(truncate);");
@@ -85,7 +85,7 @@ TEST_F(FullDisk, CommitsAreCapturedOnceTheLogHasSpace) {
   EXPECT_EQ(session.run("pragma integrity_check;"), "ok\n");
   std::filesystem::remove(filler());
   EXPECT_TRUE(eventually(
-      [&] { return database->waiting().empty() && database->log().durable() == database->pos().txid; }));
+      [&] { return database->waiting().empty() && database->log().sendable() == database->pos().txid; }));
   EXPECT_EQ(session.run("pragma wal_checkpoint(truncate);").substr(0, 2), "0|");
   expect_same("a.db");
 }
@@ -120,7 +120,7 @@ TEST_F(NoSpace, RemovalIsRecordedWhenThereIsSpace) {
   EXPECT_FALSE(database->deleted());
   disk_.heal();
   EXPECT_TRUE(
-      eventually([&] { return database->deleted() && database->log().durable() == database->pos().txid; }));
+      eventually([&] { return database->deleted() && database->log().sendable() == database->pos().txid; }));
 }
 
 class NoSpaceModes : public NoSpace, public ::testing::WithParamInterface<const char*> {};

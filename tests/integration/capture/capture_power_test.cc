@@ -55,7 +55,7 @@ TEST_P(JournalEnd, IsOnDiskBeforeItsTransactionShips) {
   const std::string settings = std::string("pragma synchronous=off; pragma journal_mode=") + mode + ";";
   sql("a.db", settings + "create table t(x); insert into t values(1);");
   const auto database = store_->find("a.db");
-  ASSERT_TRUE(eventually([&] { return database->log().durable() == database->pos().txid; }));
+  ASSERT_TRUE(eventually([&] { return database->log().sendable() == database->pos().txid; }));
   const Txid before = database->pos().txid;
   // Syncs for the first transactions may still be on their way: they succeed.
   test::before_sync([suffix = std::string(synced), database, before](std::string_view file) {
@@ -64,7 +64,7 @@ TEST_P(JournalEnd, IsOnDiskBeforeItsTransactionShips) {
   sql("a.db", settings + "insert into t values(2);");
   EXPECT_TRUE(stopped());
   EXPECT_EQ(database->pos().txid, before.next());
-  EXPECT_EQ(database->log().durable(), before) << "shipped before its journal's end was on disk";
+  EXPECT_EQ(database->log().sendable(), before) << "shipped before its journal's end was on disk";
 }
 INSTANTIATE_TEST_SUITE_P(All, JournalEnd,
                          ::testing::Values(std::tuple{"delete", "/data/fs"},
@@ -77,7 +77,7 @@ TEST_F(CapturePower, DirectoryIsSyncedBeforeNewFilesShip) {
   Session session(path("a.db"));
   session.run("pragma synchronous=off; pragma journal_mode=wal; create table t(x); insert into t values(1);");
   EXPECT_TRUE(stopped());
-  EXPECT_EQ(store_->find("a.db")->log().durable(), Txid(0));
+  EXPECT_EQ(store_->find("a.db")->log().sendable(), Txid(0));
 }
 
 // The kernel reports a failed write-back to only one of two concurrent syncs of a descriptor.
@@ -97,7 +97,7 @@ TEST_F(CapturePower, ConcurrentSyncDoesNotHideAFailedOne) {
   EXPECT_TRUE(capture_->capture_now("a.db").has_error());
   second_done.set_value();
   EXPECT_TRUE(stopped());
-  EXPECT_EQ(store_->find("a.db")->log().durable(), before);
+  EXPECT_EQ(store_->find("a.db")->log().sendable(), before);
   test::before_sync(nullptr);
 }
 

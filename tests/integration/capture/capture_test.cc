@@ -36,10 +36,10 @@ TEST_F(CaptureTest, TailCapturesWithoutAnyGate) {
   session.run("insert into t values(2);");
   // No gate or position request triggers a capture, so the poller must find the commit.
   const auto deadline = std::chrono::steady_clock::now() + std::chrono::seconds(5);
-  while (database->log().durable() <= before && std::chrono::steady_clock::now() < deadline) {
+  while (database->log().sendable() <= before && std::chrono::steady_clock::now() < deadline) {
     std::this_thread::yield();
   }
-  EXPECT_GT(database->log().durable(), before);
+  EXPECT_GT(database->log().sendable(), before);
 }
 
 TEST_F(CaptureTest, IdleDatabaseResumesCaptureAtNextCommit) {
@@ -51,9 +51,9 @@ TEST_F(CaptureTest, IdleDatabaseResumesCaptureAtNextCommit) {
   session.run(".shell sleep 0.6");
   session.run("insert into t values(2);");
   const auto deadline = std::chrono::steady_clock::now() + std::chrono::seconds(5);
-  while (database->log().durable() <= before && std::chrono::steady_clock::now() < deadline)
+  while (database->log().sendable() <= before && std::chrono::steady_clock::now() < deadline)
     std::this_thread::yield();
-  EXPECT_GT(database->log().durable(), before);
+  EXPECT_GT(database->log().sendable(), before);
 }
 
 // SQLite publishes a commit through a mapping after its sync. This causes no event and can be long after the
@@ -71,8 +71,8 @@ TEST_F(CaptureTest, CommitWithSlowSyncIsCaptured) {
   session.run("insert into t values(1);");
   before_operation(nullptr);
   const auto deadline = std::chrono::steady_clock::now() + std::chrono::seconds(10);
-  while (database->log().durable() <= before && std::chrono::steady_clock::now() < deadline) ::usleep(1000);
-  EXPECT_GT(database->log().durable(), before);
+  while (database->log().sendable() <= before && std::chrono::steady_clock::now() < deadline) ::usleep(1000);
+  EXPECT_GT(database->log().sendable(), before);
 }
 
 // The poller runs every millisecond and finds one database locked, as during a long capture.
@@ -89,9 +89,9 @@ TEST_F(CaptureTest, BlockedDatabaseDoesNotStallOthers) {
     const Txid before = database->pos().txid;
     session.run("insert into t values(1);");
     const auto deadline = std::chrono::steady_clock::now() + std::chrono::seconds(20);
-    while (database->log().durable() <= before && std::chrono::steady_clock::now() < deadline)
+    while (database->log().sendable() <= before && std::chrono::steady_clock::now() < deadline)
       std::this_thread::yield();
-    ASSERT_GT(database->log().durable(), before) << "commit " << i;
+    ASSERT_GT(database->log().sendable(), before) << "commit " << i;
   }
 }
 

@@ -20,7 +20,7 @@
 #include <thread>
 #include <vector>
 
-#include "server/process/connection_watch.h"
+#include "server/supervisor/connection_watch.h"
 #include "server/supervisor/worker_process.h"
 #include "tests/support/temp_dir.h"
 #include "tests/support/unmount_on_signals.h"

@@ -11,8 +11,8 @@ namespace {
 
 class ReplicaComponents : public testing::Test {
  protected:
-  using FileState = apply::ReplicaFiles::State;
-  using ReceiverState = apply::SnapshotReceiver::State;
+  using FileState = ReplicaFiles::State;
+  using ReceiverState = SnapshotReceiver::State;
 
   void SetUp() override {
     create_accounts(source_.sql(), 100);
@@ -61,26 +61,26 @@ class ReplicaComponents : public testing::Test {
   const std::shared_ptr<Database> database_ = store_->open_database("a.db").value();
   PlainDirAccess access_{store_->fs_dir()};
   ThreadPool pool_{"unused", 1};
-  apply::WalIndexProcess process_{start_wal_index_process};
-  apply::ReplicaContext context_{*store_,
-                                 access_,
-                                 pool_,
-                                 options(),
-                                 access_.passthrough() ? nullptr : &process_,
-                                 nullptr,
-                                 std::make_shared<apply::OpenDatabases>(1),
-                                 nullptr};
-  apply::ReplicaHealth health_{store_->markers(), "a.db"};
-  apply::ReplicaFiles files_{context_, *database_, health_};
-  apply::Checkpointer checkpointer_{files_, [this](std::function<void()> task) {
-                                      background_.push_back(std::move(task));
-                                      return true;
-                                    }};
-  apply::DivergenceTracker divergence_{files_};
-  apply::ChangeSetApplier applier_{files_, checkpointer_, divergence_};
-  apply::LocalChecksums local_{files_};
-  apply::SnapshotReceiver receiver_{files_, local_};
-  apply::SnapshotInstaller installer_{files_, checkpointer_, divergence_, applier_, local_};
+  WalIndexProcess process_{start_wal_index_process};
+  ReplicaContext context_{*store_,
+                          access_,
+                          pool_,
+                          options(),
+                          access_.passthrough() ? nullptr : &process_,
+                          nullptr,
+                          std::make_shared<OpenDatabases>(1),
+                          nullptr};
+  ReplicaHealth health_{store_->markers(), "a.db"};
+  ReplicaFiles files_{context_, *database_, health_};
+  Checkpointer checkpointer_{files_, [this](std::function<void()> task) {
+                               background_.push_back(std::move(task));
+                               return true;
+                             }};
+  DivergenceTracker divergence_{files_};
+  ChangeSetApplier applier_{files_, checkpointer_, divergence_};
+  LocalChecksums local_{files_};
+  SnapshotReceiver receiver_{files_, local_};
+  SnapshotInstaller installer_{files_, checkpointer_, divergence_, applier_, local_};
 };
 
 TEST_F(ReplicaComponents, HealthKeepsAFailureThatHappensDuringARepair) {
@@ -113,11 +113,11 @@ TEST_F(ReplicaComponents, FilesServePagesWhileOpenOrIdle) {
 }
 
 TEST_F(ReplicaComponents, UnsafeTransitionsAreRejected) {
-  EXPECT_FALSE(apply::ReplicaFiles::can_transition(FileState::blocked, FileState::idle));
-  EXPECT_FALSE(apply::ReplicaFiles::can_transition(FileState::idle, FileState::blocked));
-  EXPECT_FALSE(apply::ReplicaFiles::can_transition(FileState::open, FileState::open));
-  using Forwarder = apply::WriteForwarder;
-  EXPECT_FALSE(Forwarder::can_transition(Forwarder::State::refusing, Forwarder::State::lent));
+  EXPECT_FALSE(ReplicaFiles::can_transition(FileState::blocked, FileState::idle));
+  EXPECT_FALSE(ReplicaFiles::can_transition(FileState::idle, FileState::blocked));
+  EXPECT_FALSE(ReplicaFiles::can_transition(FileState::open, FileState::open));
+  using Forwarder = WriteForwarder;
+  EXPECT_FALSE(Forwarder::can_transition(Forwarder::State::refusing, Forwarder::State::delegated));
   EXPECT_FALSE(Forwarder::can_transition(Forwarder::State::off, Forwarder::State::refusing));
 }
 
@@ -143,7 +143,7 @@ TEST_F(ReplicaComponents, CheckpointerQueuesOneTaskAndThenBackfillsInTheForegrou
 
 TEST_F(ReplicaComponents, CheckpointerDoesNotRestartARetainedWal) {
   const auto restarts = [this](bool retained) {
-    EXPECT_TRUE(checkpointer_.try_run(apply::Checkpointer::Record::now));
+    EXPECT_TRUE(checkpointer_.try_run(Checkpointer::Record::now));
     checkpointer_.set_wal_retained(retained);
     const sqlite::Salts before = files_.writer().view().header.salts;
     append();
@@ -196,12 +196,12 @@ TEST_F(ReplicaComponents, ReceiverRequestsEverythingAfterTwoMismatches) {
 }
 
 TEST(OpenDatabases, EvictsTheLeastRecentlyUsedDatabaseThatIsNotBusy) {
-  struct Fake final : apply::OpenDatabases::Evictable {
+  struct Fake final : OpenDatabases::Evictable {
     bool try_become_idle() override { return idle = !busy; }
     bool busy = false;
     bool idle = false;
   };
-  apply::OpenDatabases open(4);
+  OpenDatabases open(4);
   std::vector<std::shared_ptr<Fake>> all;
   for (int i = 0; i < 5; ++i) {
     all.push_back(std::make_shared<Fake>());

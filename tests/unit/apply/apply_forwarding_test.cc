@@ -1,10 +1,10 @@
-// Tests write forwarding on a replica (storage/forwarding/forwarding_database.h). The test acts as the
+// Tests write forwarding on a replica (storage/replica/forwarding_database.h). The test acts as the
 // primary and delivers its responses in every order.
 #include <fcntl.h>
 #include <gtest/gtest.h>
 #include <unistd.h>
 
-#include "storage/forwarding/forwarding_database.h"
+#include "storage/replica/forwarding_database.h"
 #include "storage/sqlite/wal_index.h"
 #include "tests/support/wait.h"
 #include "tests/unit/apply/gated_vfs.h"
@@ -31,9 +31,9 @@ class ApplyForwarding : public testing::Test {
     return options;
   }
 
-  void lend() {
-    const auto lent = forwarding_->lend_write_lock(Epoch(1));
-    ASSERT_TRUE(lent.has_value()) << lent.error().to_string();
+  void delegate() {
+    const auto delegated = forwarding_->delegate_write_lock(Epoch(1));
+    ASSERT_TRUE(delegated.has_value()) << delegated.error().to_string();
   }
   /// Handles the client's last write as configured. Returns false to fail it.
   bool answer(std::uint64_t offset, ByteView data) {
@@ -90,19 +90,19 @@ class ApplyForwarding : public testing::Test {
   bool client_succeeds_ = true;
   int commits_ = 0;
   ChangeSet last_;
-  GatedWal gate_{[this](std::uint64_t offset, ByteView data) { return answer(offset, data); }};
+  QuorumWal gate_{[this](std::uint64_t offset, ByteView data) { return answer(offset, data); }};
   static constexpr int kFlags = SQLITE_OPEN_READWRITE | SQLITE_OPEN_URI;
 };
 
 TEST_F(ApplyForwarding, CommitIsLoggedBeforeItIsPublished) {
-  lend();
+  delegate();
   Connection client(uri(), kFlags);
   for (int i = 0; i < 60; ++i) {
     transfer(client, i);
     ASSERT_EQ(commits_, i + 1);
     EXPECT_EQ(forwarding_->local_commit(), LocalCommitState::logged);
     EXPECT_EQ(database_->applied(), last_.head.pre);
-    ASSERT_TRUE(forwarding_->settle());
+    ASSERT_TRUE(forwarding_->apply_local_commit());
     EXPECT_EQ(database_->applied(), last_.head.post);
   }
   client.exec("UPDATE account SET v = v");  // changes nothing: the primary is not asked
@@ -120,7 +120,7 @@ TEST_F(ApplyForwarding, SectorPaddingFramesAreNotSeparateCommits) {
   Connection client(uri() + "&psow=0", kFlags);
   client.exec("PRAGMA synchronous=FULL");
   for (int i = 0; i < 10; ++i) {
-    lend();
+    delegate();
     transfer(client, i);
     EXPECT_EQ(commits_, i + 1);
   }
@@ -128,15 +128,15 @@ TEST_F(ApplyForwarding, SectorPaddingFramesAreNotSeparateCommits) {
 }
 
 TEST_F(ApplyForwarding, RefusedCommitHasNoEffect) {
-  lend();
+  delegate();
   Connection client(uri(), kFlags);
   stream_is_prompt_ = false;
   fail_transfer(client);
   EXPECT_EQ(forwarding_->local_commit(), LocalCommitState::none);
   stream_is_prompt_ = true;
-  EXPECT_THROW(transfer(client, 0), std::runtime_error);  // the same frames, but the loan has ended
+  EXPECT_THROW(transfer(client, 0), std::runtime_error);  // the same frames, but the delegation has ended
   client.try_exec("ROLLBACK");
-  lend();
+  delegate();
   transfer(client, 1);
   EXPECT_EQ(transfers(), 1);
 }
@@ -146,7 +146,7 @@ TEST_F(ApplyForwarding, CommitThatThePrimaryHasSurvivesItsClient) {
   for (const bool prompt : {true, false}) {
     const std::int64_t before = transfers();
     stream_is_prompt_ = prompt;
-    lend();
+    delegate();
     fail_transfer(client);
     EXPECT_EQ(transfers(), before);
     if (!prompt) come_back();
@@ -157,14 +157,14 @@ TEST_F(ApplyForwarding, CommitThatThePrimaryHasSurvivesItsClient) {
 }
 
 TEST_F(ApplyForwarding, ToleratesClientDeathDuringPublish) {
-  lend();
+  delegate();
   Connection client(uri(), kFlags);
   fail_transfer(client);
   const UniqueFd shm(::open((node_.path("a.db") + "-shm").c_str(), O_RDWR | O_CLOEXEC));
   const std::uint32_t change = 12345;  // the second copy of the header has another one
   ASSERT_EQ(::pwrite(shm.get(), &change, sizeof change, sizeof(sqlite::WalIndexHeader) + 8),
             static_cast<ssize_t>(sizeof change));
-  EXPECT_TRUE(forwarding_->settle());
+  EXPECT_TRUE(forwarding_->apply_local_commit());
   EXPECT_EQ(transfers(), 1);
 }
 
@@ -175,12 +175,12 @@ TEST_F(ApplyForwarding, OnlyTheNodeRestartsTheWal) {
     (void)sqlite::read_header(file_content(node_.store().backing_path("a.db-shm")).data(), header);
     return header.mx_frame;
   };
-  lend();
+  delegate();
   transfer(client, 0);
   ASSERT_TRUE(forwarding_->reclaim_write_lock(1000).has_value());
   ASSERT_TRUE(test::eventually([&] { return checkpointed() == last_.head.post; }));
   const std::uint32_t before = frames();
-  lend();
+  delegate();
   transfer(client, 1);  // SQLite would restart a WAL that is completely backfilled
   EXPECT_GT(frames(), before);
   ASSERT_TRUE(forwarding_->reclaim_write_lock(1000).has_value());
@@ -192,7 +192,7 @@ TEST_F(ApplyForwarding, OnlyTheNodeRestartsTheWal) {
 }
 
 TEST_F(ApplyForwarding, ForeignChangeSetEndsForwarding) {
-  lend();
+  delegate();
   Connection client(uri(), kFlags);
   transfer(source_.sql(), 7);
   const auto applied = node_.apply("a.db", source_.next());
@@ -203,7 +203,7 @@ TEST_F(ApplyForwarding, ForeignChangeSetEndsForwarding) {
 }
 
 TEST_F(ApplyForwarding, OpenTransactionCannotCommitAfterForwardingEnds) {
-  lend();
+  delegate();
   Connection client(uri(), kFlags);
   client.exec("BEGIN IMMEDIATE; DELETE FROM journal; UPDATE account SET v = v + 1");
   const auto taken = forwarding_->reclaim_write_lock(20);

@@ -128,8 +128,8 @@ class ApplyHotRestart : public testing::Test {
     transfer(source.sql(), 1);
     source.next();
     ASSERT_LT(source.content().size(), before_.size());
-    auto files = apply::SnapshotFiles::create(real_file_system(), install(), escape_name("app.db"),
-                                              source.page_size());
+    auto files =
+        SnapshotFiles::create(real_file_system(), install(), escape_name("app.db"), source.page_size());
     ASSERT_TRUE(files.has_value());
     for (std::uint32_t p = 1; p <= source.pages(); ++p) {
       const std::size_t size = source.page_size();

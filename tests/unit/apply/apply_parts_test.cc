@@ -42,7 +42,7 @@ TEST(LiveFiles, ReleasesLocksDespiteDuplicatedDescriptors) {
   Connection client(dir.path() + "/app.db");
   client.exec("PRAGMA busy_timeout=0");
   {
-    auto files = apply::LiveFiles::open(access, "app.db");
+    auto files = LiveFiles::open(access, "app.db");
     ASSERT_TRUE(files.has_value());
     ASSERT_TRUE((*files)->lock_shared(1000).has_value());
     ASSERT_TRUE((*files)->open_wal(4096, 1000).has_value());
@@ -59,11 +59,11 @@ TEST(WalIndexMap, FindsTheLastFrameOfEveryPageUpToMxFrame) {
   TempDir dir;
   Connection(dir.path() + "/app.db").exec("CREATE TABLE t(a)");
   PlainDirAccess access(dir.path());
-  auto files = apply::LiveFiles::open(access, "app.db");
+  auto files = LiveFiles::open(access, "app.db");
   ASSERT_TRUE(files.has_value());
   ASSERT_TRUE((*files)->lock_shared(1000).has_value());
   ASSERT_TRUE((*files)->open_wal(4096, 1000).has_value());
-  apply::WalIndexMap index(**files);
+  WalIndexMap index(**files);
   constexpr std::uint32_t kFrames = 20'000;  // several blocks
   ASSERT_TRUE(index.reserve(kFrames).has_value());
   std::mt19937 generator(1);
@@ -97,14 +97,14 @@ class WalIndexProcessTest : public ::testing::Test {
  protected:
   void SetUp() override {
     Connection(dir_.path() + "/app.db").exec("CREATE TABLE t(a)");
-    auto opened = apply::LiveFiles::open(access_, "app.db");
+    auto opened = LiveFiles::open(access_, "app.db");
     ASSERT_TRUE(opened.has_value());
     files_ = std::move(*opened);
     ASSERT_TRUE(files_->lock_shared(1000).has_value());
     ASSERT_TRUE(files_->open_wal(4096, 1000).has_value());
-    index_ = std::make_unique<apply::RemoteWalIndex>(*files_, helper_);
+    index_ = std::make_unique<RemoteWalIndex>(*files_, helper_);
     ASSERT_TRUE(index_->reserve(kFrames).has_value());
-    mapped_ = std::make_unique<apply::WalIndexMap>(*files_);
+    mapped_ = std::make_unique<WalIndexMap>(*files_);
     ASSERT_TRUE(mapped_->reserve(kFrames).has_value());
   }
   sqlite::WalIndexHeader header(std::uint32_t frames) const {
@@ -115,8 +115,7 @@ class WalIndexProcessTest : public ::testing::Test {
   }
   void expect_header(std::uint32_t frames) {
     sqlite::WalIndexHeader seen;
-    for (apply::LiveIndex* index :
-         {static_cast<apply::LiveIndex*>(index_.get()), static_cast<apply::LiveIndex*>(mapped_.get())}) {
+    for (LiveIndex* index : {static_cast<LiveIndex*>(index_.get()), static_cast<LiveIndex*>(mapped_.get())}) {
       const auto state = index->read_header(seen);
       ASSERT_TRUE(state.has_value()) << state.error().message;
       EXPECT_EQ(*state, sqlite::HeaderState::valid);
@@ -127,18 +126,17 @@ class WalIndexProcessTest : public ::testing::Test {
   static constexpr std::uint32_t kFrames = 20'000;  // several blocks, and several messages
   TempDir dir_;
   PlainDirAccess access_{dir_.path()};
-  std::unique_ptr<apply::LiveFiles> files_;
-  apply::WalIndexProcess helper_{start_wal_index_process};
-  std::unique_ptr<apply::RemoteWalIndex> index_;
-  std::unique_ptr<apply::WalIndexMap> mapped_;
+  std::unique_ptr<LiveFiles> files_;
+  WalIndexProcess helper_{start_wal_index_process};
+  std::unique_ptr<RemoteWalIndex> index_;
+  std::unique_ptr<WalIndexMap> mapped_;
 };
 
 TEST_F(WalIndexProcessTest, WritesAreVisibleThroughAMapping) {
   std::vector<std::uint32_t> pages(kFrames);
   for (std::uint32_t i = 0; i < kFrames; ++i) pages[i] = 1 + i % 3000;
-  const apply::IndexStore stores[] = {{apply::IndexWord::backfilled, 5},
-                                      {apply::IndexWord::read_mark3, 77},
-                                      {apply::IndexWord::backfill_attempted, 6}};
+  const IndexStore stores[] = {
+      {IndexWord::backfilled, 5}, {IndexWord::read_mark3, 77}, {IndexWord::backfill_attempted, 6}};
   const auto published = index_->publish(1, pages, header(kFrames), stores);
   ASSERT_FALSE(published.has_error()) << published.error().message;
   expect_header(kFrames);
@@ -148,8 +146,8 @@ TEST_F(WalIndexProcessTest, WritesAreVisibleThroughAMapping) {
   }
   for (std::uint32_t page = 1; page <= 3000; ++page)
     ASSERT_EQ(index_->find(Pgno(page), kFrames), mapped_->find(Pgno(page), kFrames));
-  for (const apply::LiveIndex* index :
-       {static_cast<apply::LiveIndex*>(index_.get()), static_cast<apply::LiveIndex*>(mapped_.get())}) {
+  for (const LiveIndex* index :
+       {static_cast<LiveIndex*>(index_.get()), static_cast<LiveIndex*>(mapped_.get())}) {
     const auto info = index->checkpoint_info();
     ASSERT_TRUE(info.has_value());
     EXPECT_EQ(info->backfilled, 5u);
@@ -177,7 +175,7 @@ TEST_F(WalIndexProcessTest, ExitsWithTheNode) {
   ASSERT_GT(pid, 0);
   index_.reset();
   files_.reset();
-  { apply::WalIndexProcess gone(start_wal_index_process); }  // never needed, never started
+  { WalIndexProcess gone(start_wal_index_process); }  // never needed, never started
   EXPECT_EQ(helper_.pid(), pid);
   auto process = start_wal_index_process();
   ASSERT_TRUE(process.has_value());
@@ -192,7 +190,7 @@ TEST_F(WalIndexProcessTest, ExitsWithTheNode) {
 TEST(SnapshotFiles, RemovalDoesNotDeleteTheNextSnapshot) {
   const sluice::test::TempDir dir;
   const std::string install = dir.path() + "/install";
-  const auto begin = [&] { return apply::SnapshotFiles::create(real_file_system(), install, "app.db", 512); };
+  const auto begin = [&] { return SnapshotFiles::create(real_file_system(), install, "app.db", 512); };
   auto first = begin();
   ASSERT_FALSE(first.has_error());
   ASSERT_FALSE((*first)->add(Pgno(1), Bytes(512)).has_error());
@@ -212,7 +210,7 @@ TEST(SnapshotFiles, RemovalDoesNotDeleteTheNextSnapshot) {
 
 TEST(ImageFile, GathersRunsAndKeepsTheLastVersion) {
   TempDir dir;
-  auto image = apply::ImageFile::create(real_file_system(), dir.path() + "/image", 512);
+  auto image = ImageFile::create(real_file_system(), dir.path() + "/image", 512);
   ASSERT_TRUE(image.has_value());
   std::mt19937 generator(2);
   const auto random = [&generator] { return static_cast<std::uint32_t>(generator()); };
@@ -232,7 +230,7 @@ TEST(ImageFile, GathersRunsAndKeepsTheLastVersion) {
 
 TEST(IdleTimer, CallsOnceAfterTheLastTouch) {
   std::atomic<int> calls{0};
-  apply::IdleTimer timer(30, [&](const std::string& name) {
+  IdleTimer timer(30, [&](const std::string& name) {
     EXPECT_EQ(name, "app.db");
     ++calls;
   });

@@ -207,7 +207,7 @@ TEST_F(ApplyRecovery, MarkedSnapshotIsInstalledAgain) {
   source.next();
   const std::string install = node.data_dir() + "/install";
   {
-    auto files = apply::SnapshotFiles::create(real_file_system(), install, escape_name("app.db"), 4096);
+    auto files = SnapshotFiles::create(real_file_system(), install, escape_name("app.db"), 4096);
     ASSERT_TRUE(files.has_value());
     for (std::uint32_t p = 1; p <= source.pages(); ++p) {
       ASSERT_TRUE(

@@ -2,5 +2,5 @@
 #include "storage/wal/wal_index_process.h"
 
 int main() {
-  return sluice::storage::apply::serve_wal_index_process(3);
+  return sluice::storage::serve_wal_index_process(3);
 }

@@ -84,7 +84,7 @@ class ForwardedWriterTest : public testing::Test {
   std::unique_ptr<Store> store_;
   std::unique_ptr<PlainDirAccess> access_;
   std::shared_ptr<Database> database_;
-  apply::WalIndexProcess helper_{start_wal_index_process};
+  WalIndexProcess helper_{start_wal_index_process};
   std::unique_ptr<ForwardedWriter> writer_;
   bool full_ = false;
 };

@@ -78,12 +78,12 @@ void register_vfs() {
 
 }  // namespace
 
-GatedWal::GatedWal(std::function<bool(std::uint64_t, ByteView)> before) {
+QuorumWal::QuorumWal(std::function<bool(std::uint64_t, ByteView)> before) {
   register_vfs();
   before_write = std::move(before);
 }
 
-GatedWal::~GatedWal() {
+QuorumWal::~QuorumWal() {
   before_write = nullptr;
 }
 

@@ -6,7 +6,7 @@
 #include <mutex>
 #include <thread>
 
-#include "net/url.h"
+#include "net/url/url.h"
 
 namespace sluice::cluster {
 namespace {

@@ -297,13 +297,13 @@ TEST_F(DatabaseTest, MaintenanceReleasesNothing) {
   ASSERT_TRUE(commit({3}, 6)->has_value());
   for (const auto checkpoint : {Database::Checkpoint::none, Database::Checkpoint::now}) {
     ASSERT_FALSE(database_->maintain({}, checkpoint).has_error());
-    EXPECT_EQ(database_->log().durable(), Txid(1));
+    EXPECT_EQ(database_->log().sendable(), Txid(1));
     EXPECT_EQ(database_->log().released(), Txid(1)) << "the WAL is not synced yet";
   }
   ASSERT_FALSE(database_->sync(Txid(2)).has_error());
-  EXPECT_EQ(database_->log().durable(), Txid(2));
+  EXPECT_EQ(database_->log().sendable(), Txid(2));
   ASSERT_FALSE(database_->sync().has_error());
-  EXPECT_EQ(database_->log().durable(), Txid(3));
+  EXPECT_EQ(database_->log().sendable(), Txid(3));
 }
 
 // A rollback-mode transaction is reverted because its journal could not be removed.
@@ -319,7 +319,7 @@ TEST_F(DatabaseTest, RevertedTransactionShipsWithItsReversal) {
   fill(6, 66);
   ASSERT_TRUE(commit({2, 6}, 6)->has_value());
   ASSERT_FALSE(database_->sync().has_error());
-  EXPECT_EQ(database_->log().durable(), Txid(1));
+  EXPECT_EQ(database_->log().sendable(), Txid(1));
   EXPECT_EQ(database_->log().find(Txid(2))->info.post.txid, Txid(2));
   pages_ = old_pages;
   ASSERT_TRUE(commit({2}, 5)->has_value());

@@ -10,9 +10,9 @@
 #include "base/function_ref.h"
 #include "fuse/files/inode_table.h"
 #include "fuse/files/open_files.h"
+#include "fuse/protocol.h"
 #include "fuse/restart/in_flight.h"
 #include "fuse/restart/state.h"
-#include "fuse/session/protocol.h"
 
 namespace sluice::fuse {
 namespace {

@@ -5,7 +5,7 @@
 #include <cstddef>
 #include <cstring>
 
-#include "fuse/session/protocol.h"
+#include "fuse/protocol.h"
 
 namespace sluice::fuse {
 namespace {

@@ -8,7 +8,7 @@
 #include <cstring>
 #include <future>
 
-#include "net/url.h"
+#include "net/url/url.h"
 #include "tests/unit/replication/stream_fixture.h"
 
 namespace sluice::replication {

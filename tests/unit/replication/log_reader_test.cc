@@ -106,7 +106,7 @@ TEST_F(LogReader, MergesTransactionWithItsReversal) {
   db_.commit(4, 2, false);
   EXPECT_TRUE(log.release_hold());
   EXPECT_EQ(log.released(), Txid(2)) << "the first of the two alone is on disk";
-  EXPECT_EQ(log.durable(), Txid(1));
+  EXPECT_EQ(log.sendable(), Txid(1));
   const LogPiece none = read(cursor, 1 << 20);
   EXPECT_TRUE(none.frames.empty());
   EXPECT_FALSE(none.needs_snapshot);

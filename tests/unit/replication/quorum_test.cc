@@ -28,7 +28,7 @@ const NodeId kThird(13);
 
 TEST(Quorum, QuorumOfOneDoesNotWait) {
   Quorum quorum(needing(1));
-  EXPECT_FALSE(quorum.gates("a.db"));
+  EXPECT_FALSE(quorum.needs_quorum("a.db"));
   EXPECT_TRUE(quorum.wait("a.db", Txid(7), in(0ms)).has_value());
 }
 

@@ -54,7 +54,7 @@ TEST(Stream, OnlyDurableChangeSetsAreShipped) {
   ASSERT_TRUE(replica.reaches("a.db", durable));
   auto& other = primary.database("b.db");
   db.commit(5, 1, false);
-  ASSERT_EQ(db.database().log().durable(), durable.txid);
+  ASSERT_EQ(db.database().log().sendable(), durable.txid);
   // The other database's change set was made later and arrives: this one had every chance.
   ASSERT_TRUE(replica.reaches("b.db", other.commit(3, 1)));
   EXPECT_EQ(replica.pos("a.db"), durable);

@@ -209,7 +209,7 @@ class TokenHolderTest : public TokenTest {
     reply(TokenStep::grant);
   }
   std::future<Result<Epoch>> begin_later() {
-    return std::async([this] { return holder_->begin_turn(kTokenDatabase); });
+    return std::async([this] { return holder_->begin_transaction(kTokenDatabase); });
   }
   void begin() {
     auto begun = begin_later();
@@ -229,29 +229,29 @@ class TokenHolderTest : public TokenTest {
   std::optional<TokenHolder> holder_;
 };
 
-TEST_F(TokenHolderTest, LoneWriterKeepsTheTokenAndARecallWaitsForItsTurn) {
+TEST_F(TokenHolderTest, LoneWriterKeepsTheTokenAndARecallWaitsForItsTransaction) {
   start();
   begin();
-  EXPECT_EQ(holder_->begin_turn(kTokenDatabase).error().code, Errc::busy);
-  holder_->end_turn(kTokenDatabase);
-  EXPECT_TRUE(holder_->try_begin_turn(kTokenDatabase));
+  EXPECT_EQ(holder_->begin_transaction(kTokenDatabase).error().code, Errc::busy);
+  holder_->end_transaction(kTokenDatabase);
+  EXPECT_TRUE(holder_->try_begin_transaction(kTokenDatabase));
   reply(TokenStep::recall);
   EXPECT_TRUE(primary_->empty());
-  holder_->end_turn(kTokenDatabase);
+  holder_->end_transaction(kTokenDatabase);
   EXPECT_EQ(primary_->next_step(), TokenStep::release);
-  EXPECT_FALSE(holder_->try_begin_turn(kTokenDatabase));
+  EXPECT_FALSE(holder_->try_begin_transaction(kTokenDatabase));
 }
 
-TEST_F(TokenHolderTest, RecalledTokenServesALimitedNumberOfTurns) {
+TEST_F(TokenHolderTest, RecalledTokenServesALimitedNumberOfTransactions) {
   start([](TokenHolderOptions& options) {
     options.slice = options.next_turn_wait = 1h;
-    options.slice_turns = 2;
+    options.slice_transactions = 2;
   });
   begin();
   reply(TokenStep::recall);
-  holder_->end_turn(kTokenDatabase);
-  EXPECT_TRUE(holder_->try_begin_turn(kTokenDatabase));
-  holder_->end_turn(kTokenDatabase);
+  holder_->end_transaction(kTokenDatabase);
+  EXPECT_TRUE(holder_->try_begin_transaction(kTokenDatabase));
+  holder_->end_transaction(kTokenDatabase);
   EXPECT_EQ(primary_->next_step(), TokenStep::release);
 }
 
@@ -269,7 +269,7 @@ TEST_F(TokenHolderTest, PinKeepsARecalledTokenWhileTheNodeCatchesUp) {
   EXPECT_EQ(primary_->next_step(), TokenStep::release);
 }
 
-TEST_F(TokenHolderTest, TurnWaitsForThePositionAndAnOutdatedClientGetsASecondOne) {
+TEST_F(TokenHolderTest, TransactionWaitsForThePositionAndAnOutdatedClientGetsASecondOne) {
   start();
   caught_up_ = false;
   auto begun = begin_later();
@@ -279,18 +279,18 @@ TEST_F(TokenHolderTest, TurnWaitsForThePositionAndAnOutdatedClientGetsASecondOne
   caught_up_ = true;
   holder_->notify(kTokenDatabase);
   EXPECT_TRUE(begun.get().has_value());
-  holder_->end_turn(kTokenDatabase);
-  EXPECT_TRUE(holder_->try_begin_turn(kTokenDatabase));
-  holder_->end_turn(kTokenDatabase);
+  holder_->end_transaction(kTokenDatabase);
+  EXPECT_TRUE(holder_->try_begin_transaction(kTokenDatabase));
+  holder_->end_transaction(kTokenDatabase);
   EXPECT_EQ(primary_->next_step(), TokenStep::release);
 }
 
 TEST_F(TokenHolderTest, RequestKeepsItsPlaceAfterATimeout) {
   start([](TokenHolderOptions& options) { options.max_wait = 1ms; });
   for (int attempt = 0; attempt < 3; ++attempt)
-    EXPECT_EQ(holder_->begin_turn(kTokenDatabase).error().code, Errc::busy);
+    EXPECT_EQ(holder_->begin_transaction(kTokenDatabase).error().code, Errc::busy);
   grant();
-  EXPECT_TRUE(holder_->begin_turn(kTokenDatabase).has_value());
+  EXPECT_TRUE(holder_->begin_transaction(kTokenDatabase).has_value());
   EXPECT_TRUE(primary_->empty());
 }
 
@@ -299,7 +299,7 @@ TEST_F(TokenHolderTest, IdleTokenIsReturned) {
     options.max_wait = {};
     options.idle = 1ms;
   });
-  EXPECT_TRUE(holder_->begin_turn(kTokenDatabase).has_error());
+  EXPECT_TRUE(holder_->begin_transaction(kTokenDatabase).has_error());
   grant();
   EXPECT_EQ(primary_->next_step(), TokenStep::release);
 }
@@ -319,7 +319,7 @@ TEST_F(TokenHolderTest, LargeCommitStaysWithinTheWindow) {
   EXPECT_TRUE(committed.get().has_value());
 }
 
-TEST_F(TokenHolderTest, CommitFailsWithItsConnectionAndALaterTokenDoesNotReviveTheTurn) {
+TEST_F(TokenHolderTest, CommitFailsWithItsConnectionAndALaterTokenDoesNotReviveTheTransaction) {
   start();
   begin();
   auto committed = commit_later(10);
@@ -339,8 +339,8 @@ TEST_F(TokenHolderTest, PinIgnoresARecallButNotARevocation) {
   grant();
   ASSERT_TRUE(pinned.get().has_value());
   reply(TokenStep::recall);
-  EXPECT_TRUE(holder_->try_begin_turn(kTokenDatabase));
-  holder_->end_turn(kTokenDatabase);
+  EXPECT_TRUE(holder_->try_begin_transaction(kTokenDatabase));
+  holder_->end_transaction(kTokenDatabase);
   EXPECT_TRUE(primary_->empty());
   reply(TokenStep::revoke);
   EXPECT_EQ(unpinned_, 1);

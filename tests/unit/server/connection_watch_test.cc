@@ -1,4 +1,4 @@
-#include "server/process/connection_watch.h"
+#include "server/supervisor/connection_watch.h"
 
 #include <fcntl.h>
 #include <gtest/gtest.h>

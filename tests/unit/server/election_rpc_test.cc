@@ -1,5 +1,5 @@
 // Tests the calls by which a candidate obtains a member's promise and fetches missing data.
-#include "server/roles/election_rpc.h"
+#include "server/api/election_rpc.h"
 
 #include <gtest/gtest.h>
 #include <unistd.h>

@@ -1,4 +1,4 @@
-#include "server/roles/shared_lease_state.h"
+#include "server/supervisor/shared_lease_state.h"
 
 #include <fcntl.h>
 #include <gtest/gtest.h>

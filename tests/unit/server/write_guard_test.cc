@@ -1,4 +1,4 @@
-#include "fuse/write_guard.h"
+#include "fuse/ops/write_guard.h"
 
 #include <gtest/gtest.h>
 

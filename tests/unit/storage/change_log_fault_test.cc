@@ -66,12 +66,12 @@ TEST_F(ChangeLogFault, SyncFailureIsPermanent) {
   ASSERT_OK(append(*log, 2));
   fs_.fail(FileOp::sync, 1, EIO);
   EXPECT_EQ(log->sync().error().code, Errc::io);
-  EXPECT_EQ(log->durable(), Txid(1));
+  EXPECT_EQ(log->sendable(), Txid(1));
   // The device is fine again, but the failed sync has lost data permanently.
   EXPECT_EQ(log->sync().error().code, Errc::io);
   EXPECT_EQ(append(*log, 3).error().code, Errc::io);
   EXPECT_EQ(log->append_base(info_of(9)).error().code, Errc::io);
-  EXPECT_EQ(log->durable(), Txid(1));
+  EXPECT_EQ(log->sendable(), Txid(1));
   EXPECT_EQ(log->find(Txid(2))->info.post, pos_at(2));  // reading goes on
 }
 
@@ -210,7 +210,7 @@ Reached run_history(FileSystem& fs, const std::string& dir) {
       reached.durable = synced->value();
     }
     // Records that append made durable by sealing a segment also count.
-    reached.durable = std::max(reached.durable, (*log)->durable().value());
+    reached.durable = std::max(reached.durable, (*log)->sendable().value());
   }
   reached.complete = true;
   return reached;
@@ -251,7 +251,7 @@ TEST_P(ChangeLogPowerLoss, RecoversAPrefixWithAllDurableRecords) {
     for (std::uint64_t n = random() % 40; n > 0; --n) {
       ASSERT_OK(append(*log, ++txid));
       if (random() % 5 == 0) ASSERT_OK(log->sync());
-      durable = log->durable().value();
+      durable = log->sendable().value();
     }
     fs.power_loss(random);
     FaultFileSystem restarted;

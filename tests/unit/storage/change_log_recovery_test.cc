@@ -62,10 +62,10 @@ TEST_F(ChangeLogRecovery, OpenNeitherSyncsNorAssumesDurability) {
   EXPECT_EQ(fs_.count(FileOp::sync), syncs);
   EXPECT_EQ((*log)->last()->post.txid, Txid(5));
   EXPECT_EQ((*log)->released(), Txid(3)) << "record 4 says so";
-  EXPECT_EQ((*log)->durable(), Txid(3));
+  EXPECT_EQ((*log)->sendable(), Txid(3));
   ASSERT_OK((*log)->sync());
   EXPECT_EQ(fs_.count(FileOp::sync), syncs + 1);
-  EXPECT_EQ((*log)->durable(), Txid(5));
+  EXPECT_EQ((*log)->sendable(), Txid(5));
   expect_holds(**log, 1, 5);
 }
 

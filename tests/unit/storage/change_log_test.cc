@@ -32,7 +32,7 @@ TEST_F(ChangeLogTest, NewLogIsEmpty) {
   const auto log = open();
   EXPECT_FALSE(log->last().has_value());
   EXPECT_EQ(log->first_readable(), Txid(1));
-  EXPECT_EQ(log->durable(), Txid(0));
+  EXPECT_EQ(log->sendable(), Txid(0));
   EXPECT_EQ(log->size_bytes(), 0u);
   EXPECT_EQ(log->find(Txid(1)).error().code, Errc::not_found);
   EXPECT_FALSE(log->position_at(Txid(0)).has_value());
@@ -48,9 +48,9 @@ TEST_F(ChangeLogTest, RecordsRoundTrip) {
   log = nullptr;
   log = open();
   expect_holds(*log, 1, 1000);
-  EXPECT_EQ(log->durable(), Txid(0)) << "the log was not synced";
+  EXPECT_EQ(log->sendable(), Txid(0)) << "the log was not synced";
   ASSERT_OK(log->sync());
-  EXPECT_EQ(log->durable(), Txid(1000));
+  EXPECT_EQ(log->sendable(), Txid(1000));
   ASSERT_OK(append(*log, 1001));
   expect_holds(*log, 1, 1001);
 }
@@ -323,12 +323,12 @@ TEST_F(ChangeLogTest, RemoveAllLeavesNothing) {
 TEST_F(ChangeLogTest, SyncMakesAppendedRecordsDurable) {
   const auto log = open();
   for (std::uint64_t txid = 1; txid <= 5; ++txid) ASSERT_OK(append(*log, txid));
-  EXPECT_EQ(log->durable(), Txid(0));
+  EXPECT_EQ(log->sendable(), Txid(0));
   const int syncs = fs_.count(FileOp::sync);
   const auto synced = log->sync();
   ASSERT_OK(synced);
   EXPECT_EQ(*synced, Txid(5));
-  EXPECT_EQ(log->durable(), Txid(5));
+  EXPECT_EQ(log->sendable(), Txid(5));
   ASSERT_OK(log->sync());
   EXPECT_EQ(fs_.count(FileOp::sync), syncs + 1);  // the second one had nothing to do
 }
@@ -338,20 +338,20 @@ TEST_F(ChangeLogTest, OnlySyncReleases) {
   auto log = open(500);
   std::uint64_t txid = 0;
   while (files() < 2) ASSERT_OK(append(*log, ++txid));  // sealing the first segment synced it
-  EXPECT_EQ(log->durable(), Txid(0));
+  EXPECT_EQ(log->sendable(), Txid(0));
   EXPECT_EQ(log->released(), Txid(0));
   ASSERT_OK(log->flush());
-  EXPECT_EQ(log->durable(), Txid(0));
+  EXPECT_EQ(log->sendable(), Txid(0));
   const int syncs = fs_.count(FileOp::sync);
   EXPECT_EQ(*log->sync(Txid(2)), Txid(2));
-  EXPECT_EQ(log->durable(), Txid(2));
+  EXPECT_EQ(log->sendable(), Txid(2));
   EXPECT_EQ(*log->sync(Txid(1)), Txid(2));
   log->hold(Txid(3));
   EXPECT_EQ(*log->sync(), Txid(txid));
   EXPECT_EQ(log->released(), Txid(txid));
-  EXPECT_EQ(log->durable(), Txid(2));
+  EXPECT_EQ(log->sendable(), Txid(2));
   EXPECT_TRUE(log->release_hold());
-  EXPECT_EQ(log->durable(), Txid(txid));
+  EXPECT_EQ(log->sendable(), Txid(txid));
   EXPECT_EQ(fs_.count(FileOp::sync), syncs) << "it was on disk already";
 }
 
@@ -359,12 +359,12 @@ TEST_F(ChangeLogTest, BaseReadFromAWalIsReleasedBySync) {
   const auto log = open();
   for (std::uint64_t txid = 1; txid <= 9; ++txid) ASSERT_OK(append(*log, txid));
   ASSERT_OK(log->append_base(info_of(7)));
-  EXPECT_EQ(log->durable(), Txid(6));
+  EXPECT_EQ(log->sendable(), Txid(6));
   EXPECT_EQ(*log->sync(), Txid(7));
   RecordInfo file_only = info_of(8);
   file_only.wal = {};
   ASSERT_OK(log->append_base(file_only));
-  EXPECT_EQ(log->durable(), Txid(8));
+  EXPECT_EQ(log->sendable(), Txid(8));
 }
 
 TEST_F(ChangeLogTest, OneSyncServesAllWaiters) {
@@ -398,7 +398,7 @@ TEST_F(ChangeLogTest, OneSyncServesAllWaiters) {
   proceed.count_down();
   first.join();
   for (std::thread& waiter : waiters) waiter.join();
-  EXPECT_EQ(log->durable(), Txid(2));
+  EXPECT_EQ(log->sendable(), Txid(2));
   // One for TXID 1, and one for all the others (those that came late found it done).
   EXPECT_EQ(fs_.count(FileOp::sync), syncs + 2);
 }
@@ -433,7 +433,7 @@ TEST_F(ChangeLogTest, ConcurrentAppendSyncAndRead) {
   }
   threads.emplace_back([&] {
     while (!stop)
-      ASSERT_TRUE(log->retain({.max_age_ms = 300'000, .max_bytes = 1u << 30}, log->durable(),
+      ASSERT_TRUE(log->retain({.max_age_ms = 300'000, .max_bytes = 1u << 30}, log->sendable(),
                               static_cast<std::int64_t>(appended.load()) * 1000)
                       .has_value());
   });

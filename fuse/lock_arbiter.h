@@ -1,0 +1,75 @@
+// The interface between a mount that serves POSIX locks and write forwarding (decision 0023).
+#pragma once
+
+#include <sys/types.h>
+
+#include <cstdint>
+#include <optional>
+#include <string>
+
+#include "base/thread_pool.h"
+
+namespace sluice::fuse {
+
+/// A client's request for one of SQLite's locks.
+struct SqliteLock {
+  enum class Kind {
+    shared,      ///< the first step towards SHARED on the database file
+    reserved,    ///< begins a write transaction in rollback mode
+    write,       ///< begins a write transaction in WAL mode
+    checkpoint,  ///< begins a checkpoint
+  };
+  Kind kind{};
+  std::string database;
+  std::uint64_t owner = 0;  ///< the kernel's lock owner: a process, or an open file
+};
+
+/// A change of names. Paths are relative to the mount.
+struct NameChange {
+  enum class Kind { mkdir, rmdir, unlink, rename };
+  Kind kind{};
+  std::string path;
+  std::string new_path{};
+  unsigned rename_flags = 0;
+  // For mkdir.
+  uid_t uid = 0;
+  gid_t gid = 0;
+  mode_t mode = 0;
+};
+
+/// Decides when a client may take a lock. During its transaction, one client may write one database.
+/// Thread-safe.
+class LockArbiter {
+ public:
+  enum class Verdict {
+    allow,  ///< the request proceeds as on any file system
+    /// The same, and the mount calls end_transaction() when the client no longer has the lock. For
+    /// Kind::shared, the end of a write transaction suffices, because a WAL connection keeps SHARED until it
+    /// closes.
+    begin_transaction,
+    begin_transaction_until_unlocked,  ///< for Kind::shared: the transaction lasts until the process releases
+                                       ///< SHARED
+    refuse,                            ///< the request fails with EAGAIN, which SQLite reports as SQLITE_BUSY
+  };
+  virtual ~LockArbiter() = default;
+
+  /// Runs on a FUSE worker. Returns nullopt if the decision needs admit().
+  virtual std::optional<Verdict> try_admit(const SqliteLock& lock) = 0;
+  /// Runs on waiting_pool(), and waits for a bounded time.
+  virtual Verdict admit(const SqliteLock& lock) = 0;
+  /// Runs on finishing_pool(), if there is one. After a role change, another arbiter may have begun the
+  /// transaction.
+  virtual void end_transaction(const std::string& database, std::uint64_t owner) = 0;
+
+  /// True if the primary must make this change. Runs on a FUSE worker.
+  virtual bool forwards(const NameChange& /*change*/) { return false; }
+  /// Runs on waiting_pool(). Returns 0 once the backing tree shows the change, or an errno.
+  virtual int forward(const NameChange& /*change*/) { return 0; }
+
+  virtual ThreadPool& waiting_pool() = 0;
+  /// Separate from waiting_pool(), whose tasks wait for transactions to end. nullptr if end_transaction()
+  /// never blocks.
+  virtual ThreadPool* finishing_pool() { return nullptr; }
+};
+
+}  // namespace sluice::fuse

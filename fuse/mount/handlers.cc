@@ -1,0 +1,256 @@
+#include "fuse/mount/handlers.h"
+
+#include <cerrno>
+#include <exception>
+
+#include "base/log.h"
+#include "fuse/mount/session.h"
+#include "fuse/session/lowlevel.h"
+
+namespace sluice::fuse {
+
+/// No exception may reach libfuse. Unwinding destroys the Request, which answers EIO.
+struct Handlers {
+  template <class Call>
+  static void call(fuse_req_t req, Call body) {
+    auto* session = static_cast<Session*>(fuse_req_userdata(req));
+    try {
+      body(session->operations_, Request(req, session->inode_mask_));
+    } catch (const std::exception& e) {
+      LOG_ERROR("file operation failed: {}", e.what());
+    }
+  }
+
+  static void forget_node(Operations& ops, InodeId node, std::uint64_t lookups) {
+    if (HistoryOps::owns(node)) return ops.history.forget(node, lookups);
+    ops.names.forget(node, lookups);
+  }
+
+  static void init(void* session, fuse_conn_info* conn) {
+    const unsigned off = FUSE_CAP_AUTO_INVAL_DATA | FUSE_CAP_ATOMIC_O_TRUNC | FUSE_CAP_SPLICE_READ |
+                         FUSE_CAP_SPLICE_WRITE | FUSE_CAP_SPLICE_MOVE | FUSE_CAP_WRITEBACK_CACHE |
+                         FUSE_CAP_POSIX_LOCKS | FUSE_CAP_FLOCK_LOCKS | FUSE_CAP_READDIRPLUS |
+                         FUSE_CAP_READDIRPLUS_AUTO | FUSE_CAP_HANDLE_KILLPRIV | FUSE_CAP_IOCTL_DIR;
+    const unsigned on = FUSE_CAP_EXPLICIT_INVAL_DATA | FUSE_CAP_PARALLEL_DIROPS | FUSE_CAP_ASYNC_READ |
+                        FUSE_CAP_ASYNC_DIO | FUSE_CAP_CACHE_SYMLINKS;
+    conn->want = (conn->want & ~off) | (conn->capable & on);
+    if (static_cast<Session*>(session)->operations_.parts.serves_locks) conn->want |= FUSE_CAP_POSIX_LOCKS;
+    conn->max_write = 1u << 20;
+    conn->time_gran = 1;
+  }
+
+  static void lookup(fuse_req_t req, fuse_ino_t parent, const char* name) {
+    call(req, [&](Operations& ops, Request r) {
+      if (ops.history.owns(InodeId(parent), name))
+        return ops.history.lookup(std::move(r), InodeId(parent), name);
+      ops.names.lookup(std::move(r), InodeId(parent), name);
+    });
+  }
+  static void forget(fuse_req_t req, fuse_ino_t ino, std::uint64_t lookups) {
+    call(req, [&](Operations& ops, Request r) {
+      forget_node(ops, InodeId(ino), lookups);
+      r.none();
+    });
+  }
+  static void forget_multi(fuse_req_t req, std::size_t count, fuse_forget_data* forgets) {
+    call(req, [&](Operations& ops, Request r) {
+      for (std::size_t i = 0; i < count; ++i) forget_node(ops, InodeId(forgets[i].ino), forgets[i].nlookup);
+      r.none();
+    });
+  }
+  static void getattr(fuse_req_t req, fuse_ino_t ino, fuse_file_info* info) {
+    call(req, [&](Operations& ops, Request r) {
+      if (HistoryOps::owns(InodeId(ino))) return ops.history.getattr(std::move(r), InodeId(ino));
+      ops.files.getattr(std::move(r), InodeId(ino), info != nullptr);
+    });
+  }
+  static void setattr(fuse_req_t req, fuse_ino_t ino, struct stat* attr, int to_set, fuse_file_info* info) {
+    call(req, [&](Operations& ops, Request r) {
+      if (HistoryOps::owns(InodeId(ino))) return r.error(EROFS);
+
+      ops.files.setattr(std::move(r), InodeId(ino), AttrChange{to_set, *attr, info != nullptr});
+    });
+  }
+  static void readlink(fuse_req_t req, fuse_ino_t ino) {
+    call(req, [&](Operations& ops, Request r) { ops.names.readlink(std::move(r), InodeId(ino)); });
+  }
+  static void mknod(fuse_req_t req, fuse_ino_t parent, const char* name, mode_t mode, dev_t) {
+    call(req, [&](Operations& ops, Request r) {
+      if (ops.history.owns(InodeId(parent), name)) return r.error(EROFS);
+      ops.names.mknod(std::move(r), InodeId(parent), name, mode);
+    });
+  }
+  static void mkdir(fuse_req_t req, fuse_ino_t parent, const char* name, mode_t mode) {
+    call(req, [&](Operations& ops, Request r) {
+      if (ops.history.owns(InodeId(parent), name)) return r.error(EROFS);
+      if (ops.forwarded.mkdir(r, InodeId(parent), name, mode)) return;
+      ops.names.mkdir(std::move(r), InodeId(parent), name, mode);
+    });
+  }
+  static void symlink(fuse_req_t req, const char* target, fuse_ino_t parent, const char* name) {
+    call(req, [&](Operations& ops, Request r) {
+      if (ops.history.owns(InodeId(parent), name)) return r.error(EROFS);
+      ops.names.symlink(std::move(r), target, InodeId(parent), name);
+    });
+  }
+  static void unlink(fuse_req_t req, fuse_ino_t parent, const char* name) {
+    call(req, [&](Operations& ops, Request r) {
+      if (ops.history.owns(InodeId(parent), name)) return r.error(EROFS);
+      if (ops.forwarded.remove(r, NameChange::Kind::unlink, InodeId(parent), name)) return;
+      ops.names.unlink(std::move(r), InodeId(parent), name);
+    });
+  }
+  static void rmdir(fuse_req_t req, fuse_ino_t parent, const char* name) {
+    call(req, [&](Operations& ops, Request r) {
+      if (ops.history.owns(InodeId(parent), name)) return r.error(EROFS);
+      if (ops.forwarded.remove(r, NameChange::Kind::rmdir, InodeId(parent), name)) return;
+      ops.names.rmdir(std::move(r), InodeId(parent), name);
+    });
+  }
+  static void rename(fuse_req_t req, fuse_ino_t parent, const char* name, fuse_ino_t new_parent,
+                     const char* new_name, unsigned flags) {
+    call(req, [&](Operations& ops, Request r) {
+      if (ops.history.owns(InodeId(parent), name) || ops.history.owns(InodeId(new_parent), new_name))
+        return r.error(EROFS);
+      if (ops.forwarded.rename(r, InodeId(parent), name, InodeId(new_parent), new_name, flags)) return;
+      ops.names.rename(std::move(r), InodeId(parent), name, InodeId(new_parent), new_name, flags);
+    });
+  }
+  static void link(fuse_req_t req, fuse_ino_t ino, fuse_ino_t parent, const char* name) {
+    call(req, [&](Operations& ops, Request r) {
+      if (HistoryOps::owns(InodeId(ino)) || ops.history.owns(InodeId(parent), name)) return r.error(EROFS);
+
+      ops.names.link(std::move(r), InodeId(ino), InodeId(parent), name);
+    });
+  }
+  static void fallocate(fuse_req_t req, fuse_ino_t ino, int mode, off_t offset, off_t length,
+                        fuse_file_info*) {
+    call(req, [&](Operations& ops, Request r) {
+      ops.files.fallocate(std::move(r), InodeId(ino), mode, offset, length);
+    });
+  }
+  static void create(fuse_req_t req, fuse_ino_t parent, const char* name, mode_t mode, fuse_file_info* fi) {
+    call(req, [&](Operations& ops, Request r) {
+      if (ops.history.owns(InodeId(parent), name)) return r.error(EROFS);
+
+      ops.files.create(std::move(r), InodeId(parent), name, mode, fi->flags);
+    });
+  }
+  static void open(fuse_req_t req, fuse_ino_t ino, fuse_file_info* fi) {
+    call(req, [&](Operations& ops, Request r) {
+      if (HistoryOps::owns(InodeId(ino))) return ops.history.open(std::move(r), InodeId(ino), fi->flags);
+      ops.files.open(std::move(r), InodeId(ino), fi->flags);
+    });
+  }
+  static void release(fuse_req_t req, fuse_ino_t ino, fuse_file_info* fi) {
+    call(req, [&](Operations& ops, Request r) {
+      if (HistoryOps::owns(InodeId(ino))) return r.error(0);
+      if (ops.parts.serves_locks) ops.locks.handle_released(InodeId(ino), HandleId(fi->fh));
+      ops.files.release(std::move(r), InodeId(ino), HandleId(fi->fh));
+    });
+  }
+  static void read(fuse_req_t req, fuse_ino_t ino, std::size_t size, off_t offset, fuse_file_info* fi) {
+    call(req, [&](Operations& ops, Request r) {
+      if (HistoryOps::owns(InodeId(ino)))
+        return ops.history.read(std::move(r), InodeId(ino), size, static_cast<std::uint64_t>(offset));
+
+      ops.files.read(std::move(r), InodeId(ino), HandleId(fi->fh), size, static_cast<std::uint64_t>(offset));
+    });
+  }
+  static void write(fuse_req_t req, fuse_ino_t ino, const char* data, std::size_t size, off_t offset,
+                    fuse_file_info* fi) {
+    call(req, [&](Operations& ops, Request r) {
+      ops.files.write(std::move(r), InodeId(ino), HandleId(fi->fh), std::as_bytes(std::span(data, size)),
+                      static_cast<std::uint64_t>(offset));
+    });
+  }
+  static void fsync(fuse_req_t req, fuse_ino_t ino, int data_only, fuse_file_info* fi) {
+    call(req, [&](Operations& ops, Request r) {
+      if (HistoryOps::owns(InodeId(ino))) return r.error(0);
+
+      ops.files.fsync(std::move(r), InodeId(ino), HandleId(fi->fh), data_only != 0);
+    });
+  }
+  static void ioctl(fuse_req_t req, fuse_ino_t ino, unsigned command, void*, fuse_file_info* fi, unsigned,
+                    const void*, std::size_t, std::size_t) {
+    call(req, [&](Operations& ops, Request r) {
+      if (HistoryOps::owns(InodeId(ino))) return r.error(ENOTTY);
+
+      ops.files.ioctl(std::move(r), InodeId(ino), HandleId(fi->fh), command);
+    });
+  }
+  static void getlk(fuse_req_t req, fuse_ino_t ino, fuse_file_info* fi, struct flock* lock) {
+    call(req, [&](Operations& ops, Request r) {
+      ops.locks.test(std::move(r), {InodeId(ino), fi->lock_owner}, *lock);
+    });
+  }
+  static void setlk(fuse_req_t req, fuse_ino_t ino, fuse_file_info* fi, struct flock* lock, int blocks) {
+    call(req, [&](Operations& ops, Request r) {
+      ops.locks.set(std::move(r), {{InodeId(ino), fi->lock_owner}, HandleId(fi->fh), *lock, blocks != 0});
+    });
+  }
+  static void flush(fuse_req_t req, fuse_ino_t ino, fuse_file_info* fi) {
+    call(req, [&](Operations& ops, Request r) {
+      if (!ops.parts.serves_locks) return r.error(ENOSYS);  // the kernel then sends no further FLUSH
+      ops.locks.flush(std::move(r), {InodeId(ino), fi->lock_owner});
+    });
+  }
+  static void opendir(fuse_req_t req, fuse_ino_t, fuse_file_info*) { fuse_reply_err(req, ENOSYS); }
+  static void readdir(fuse_req_t req, fuse_ino_t ino, std::size_t size, off_t offset, fuse_file_info*) {
+    call(req, [&](Operations& ops, Request r) {
+      if (HistoryOps::owns(InodeId(ino)))
+        return ops.history.readdir(std::move(r), InodeId(ino), size, static_cast<std::uint64_t>(offset));
+      ops.names.readdir(std::move(r), InodeId(ino), size, offset);
+    });
+  }
+  static void fsyncdir(fuse_req_t req, fuse_ino_t ino, int, fuse_file_info*) {
+    call(req, [&](Operations& ops, Request r) {
+      if (HistoryOps::owns(InodeId(ino))) return r.error(0);
+      ops.names.fsyncdir(std::move(r), InodeId(ino));
+    });
+  }
+  static void statfs(fuse_req_t req, fuse_ino_t) {
+    call(req, [&](Operations& ops, Request r) { ops.names.statfs(std::move(r)); });
+  }
+
+  static fuse_lowlevel_ops table() {
+    fuse_lowlevel_ops t{};
+    t.init = init;
+    t.lookup = lookup;
+    t.forget = forget;
+    t.forget_multi = forget_multi;
+    t.getattr = getattr;
+    t.setattr = setattr;
+    t.readlink = readlink;
+    t.mknod = mknod;
+    t.mkdir = mkdir;
+    t.symlink = symlink;
+    t.unlink = unlink;
+    t.rmdir = rmdir;
+    t.rename = rename;
+    t.link = link;
+    t.fallocate = fallocate;
+    t.create = create;
+    t.open = open;
+    t.release = release;
+    t.read = read;
+    t.write = write;
+    t.fsync = fsync;
+    t.ioctl = ioctl;
+    t.getlk = getlk;
+    t.setlk = setlk;
+    t.flush = flush;
+    t.opendir = opendir;
+    t.readdir = readdir;
+    t.fsyncdir = fsyncdir;
+    t.statfs = statfs;
+    return t;
+  }
+};
+
+const fuse_lowlevel_ops& lowlevel_operations() {
+  static const fuse_lowlevel_ops table = Handlers::table();
+  return table;
+}
+
+}  // namespace sluice::fuse

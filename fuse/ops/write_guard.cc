@@ -1,0 +1,90 @@
+#include "fuse/ops/write_guard.h"
+
+#include <cerrno>
+
+#include "fuse/files/kind.h"
+
+namespace sluice::fuse {
+
+int WriteGuard::run(const Op& op, FunctionRef<int()> perform) {
+  if (op.own) return perform();
+  // Tests the delegation before and after ends_commit. If the delegation begins or ends in between, one test
+  // fails, so the guard never writes a commit frame that it has not forwarded.
+  const bool forwarded = is_creating(op) || (op.file == FileKind::wal && is_forwarding(op));
+  const bool ends_commit = ends_forwarded_commit(op);
+  if (const int err = is_creating(op) ? 0 : refuse(op)) return err;
+  if (op.kind == OpKind::write && op.file == FileKind::wal && !forwarded) return EROFS;
+  if (op.kind == OpKind::fsync && forwarded) return 0;  // the primary makes the commit durable
+  const int err = ends_commit ? options_.forwarding->before_commit(op) : 0;
+  return err != 0 ? err : perform();
+}
+
+int WriteGuard::refuse(const Op& op) const {
+  switch (op.kind) {
+    case OpKind::open:
+    case OpKind::create:
+      return refuse_open(op);
+    case OpKind::rename:
+      return refuse_rename(op);
+    case OpKind::fsync:
+      return 0;
+    case OpKind::unlink:
+      if (op.file == FileKind::database && !options_.is_replicated(op.path)) return 0;
+      return is_database_file(op.file) && options_.is_replicated(op.database) ? EROFS : 0;
+    case OpKind::write:
+      // Journals and WALs could only have been opened before this node became a replica.
+      if (op.file == FileKind::shm) return 0;
+      if (op.file == FileKind::wal && !op.unlinked && is_forwarding(op)) return 0;
+      return is_database_file(op.file) || op.file == FileKind::super_journal ? EROFS : 0;
+    case OpKind::truncate:
+      // SQLite sizes the wal-index with ftruncate, and readers need to do so too.
+      if (op.file == FileKind::shm) return 0;
+      return is_database_file(op.file) || op.file == FileKind::super_journal ? EROFS : 0;
+  }
+  return EROFS;
+}
+
+int WriteGuard::refuse_open(const Op& op) const {
+  if (is_database_file(op.file) && !serving_) return EAGAIN;
+  if (op.write_access && !op.write_only && is_forwarding(op)) {
+    if (op.file == FileKind::database) return 0;
+    // ESTALE makes the kernel look the name up again instead of using the readers' passthrough inode.
+    if (op.file == FileKind::wal && op.kind == OpKind::open) return op.unlinked ? ESTALE : 0;
+  }
+  switch (op.file) {
+    case FileKind::database:
+      // On EROFS SQLite reopens read-only and reports "attempt to write a readonly database" on a write.
+      if (!op.write_access) return 0;
+      if (!options_.allow_write_opens) return EROFS;
+      return options_.is_replicated(op.path) && !options_.is_locked(op.path) ? EROFS : 0;
+    case FileKind::wal:
+      // Passthrough writes to a WAL cannot be observed, so deny write access. On EACCES (not EROFS) SQLite's
+      // unixOpen opens an existing WAL read-only. With allow_write_opens, the node's WRITE lock blocks
+      // SQLite.
+      if (!op.write_access) return 0;
+      return op.kind == OpKind::open && options_.allow_write_opens && !op.write_only ? 0 : EACCES;
+    case FileKind::journal:
+    case FileKind::super_journal:
+      return op.write_access || op.kind == OpKind::create ? EACCES : 0;
+    case FileKind::shm:
+    case FileKind::plain:
+    case FileKind::directory:
+    case FileKind::virtual_file:
+      return 0;
+  }
+  return 0;
+}
+
+int WriteGuard::refuse_rename(const Op& op) const {
+  if (op.file == FileKind::directory) return options_.has_replicated_below(op.path) ? EROFS : 0;
+  if (is_database_file(op.file) && options_.is_replicated(op.database)) return EROFS;
+  if (op.replaces && is_database_file(op.replaced_kind) && options_.is_replicated(op.new_path)) return EROFS;
+  // I3: SQLite would play back a journal that is moved beside a database.
+  if (const auto side = side_file(op.new_path); side && options_.is_replicated(side->base)) return EROFS;
+  // A rename must not replace a -wal, -shm or -journal file.
+  if (op.replaces && op.replaced_kind != FileKind::database && is_database_file(op.replaced_kind))
+    return EROFS;
+  return 0;
+}
+
+}  // namespace sluice::fuse

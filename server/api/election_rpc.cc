@@ -1,0 +1,172 @@
+#include "server/api/election_rpc.h"
+
+#include <algorithm>
+#include <boost/json.hpp>
+
+#include "base/parallel.h"
+#include "net/url/url.h"
+#include "replication/receiver/puller.h"
+#include "server/client/api_client.h"
+#include "storage/manifest/manifest_file.h"
+
+namespace sluice::server {
+namespace {
+
+namespace json = boost::json;
+
+// The last confirmation of a replica that keeps up is at most two heartbeats old.
+constexpr Duration kInSync = std::chrono::seconds(3);
+
+bool is_at(storage::Replica& replica, const storage::Database* database, const Pos& wanted) {
+  if (database == nullptr || database->pos() != wanted) return database == nullptr && wanted.txid == Txid(0);
+  const auto opened = replica.database(database->name());
+  return opened.has_value() && (*opened)->logged() == wanted;  // otherwise its content is unusable
+}
+
+/// Returns the durable position and the epoch of its change set. Reporting a later epoch would wrongly rank
+/// this copy above those of other nodes.
+cluster::Holding holding_of(const storage::Database& database) {
+  const Txid durable = database.log().sendable();
+  const auto pos = database.log().position_at(durable);
+  if (!pos) return {};
+  if (*pos == database.pos()) return {*pos, database.epoch()};
+  const auto last = database.log().find(durable);
+  return {*pos, last.has_value() ? last->info.epoch : Epoch(0)};
+}
+
+}  // namespace
+
+Epoch newest_epoch(const storage::Store& store) {
+  Epoch newest = store.epochs().promised();
+  for (const auto& database : store.list()) newest = std::max(newest, database->epoch());
+  return newest;
+}
+
+Result<cluster::Promise> promise_locally(storage::Store& store, storage::Replica* replica, Epoch epoch) {
+  TRY(store.epochs().promise(epoch));
+  const auto all = store.list();
+  if (replica != nullptr) {
+    // Change sets received before the promise may still be acknowledged, so the response must include them.
+    TRY(for_each_in_parallel(all.size(), [&](std::size_t i) -> Result<void> {
+      storage::Database& database = *all[i];
+      return database.log().released() < database.pos().txid ? database.sync() : Result<void>();
+    }));
+  }
+  cluster::Promise promise;
+  promise.id = store.node_id();
+  promise.adopted = store.epochs().adopted();
+  store.manifest_file().sync();
+  promise.manifest = store.manifest().version();
+  for (const auto& database : all) {
+    const cluster::Holding holding = holding_of(*database);
+    if (holding.pos.txid != Txid(0)) promise.databases[database->name()] = holding;
+  }
+  return promise;
+}
+
+std::string promise_json(const cluster::Promise& promise) {
+  json::array databases;
+  databases.reserve(promise.databases.size());
+  for (const auto& [name, holding] : promise.databases) {
+    databases.push_back(json::array{net::percent_encode(name), to_hex(holding.pos.txid.value()),
+                                    to_hex(holding.pos.checksum.value()), holding.epoch.value()});
+  }
+  return json::serialize(json::object{
+             {"node_id", to_hex(promise.id.value())},
+             {"adopted", promise.adopted.value()},
+             {"url", promise.url},
+             {"manifest", json::array{promise.manifest.epoch.value(), promise.manifest.sequence}},
+             {"databases", std::move(databases)}}) +
+         "\n";
+}
+
+Result<cluster::Promise> parse_promise(std::string_view text) {
+  try {
+    const json::value value = json::parse(json::string_view(text.data(), text.size()));
+    const json::object& o = value.as_object();
+    const auto hex = [](const json::value& v) { return parse_hex(std::string_view(v.as_string())).value(); };
+    cluster::Promise promise;
+    promise.id = NodeId(hex(o.at("node_id")));
+    if (const json::value* url = o.if_contains("url")) promise.url = std::string(url->as_string());
+    promise.adopted = Epoch(o.at("adopted").to_number<std::uint64_t>());
+    if (const json::value* version = o.if_contains("manifest")) {  // older nodes have none
+      promise.manifest = {Epoch(version->as_array().at(0).to_number<std::uint64_t>()),
+                          version->as_array().at(1).to_number<std::uint64_t>()};
+    }
+    for (const json::value& v : o.at("databases").as_array()) {
+      const json::array& entry = v.as_array();
+      auto decoded = net::percent_decode(std::string_view(entry.at(0).as_string()));
+      if (!decoded) return make_error(Errc::protocol, "invalid promise response: " + decoded.error().message);
+      std::string name = std::move(*decoded);
+      if (const auto clean = storage::check_database_name(name); clean.has_error()) {
+        return make_error(Errc::protocol, "invalid promise response: " + clean.error().message);
+      }
+      const Pos pos{Txid(hex(entry.at(1))), Checksum(hex(entry.at(2)))};
+      promise.databases[std::move(name)] = {pos, Epoch(entry.at(3).to_number<std::uint64_t>())};
+    }
+    return promise;
+  } catch (const std::exception& e) {
+    return make_error(Errc::protocol, std::string("invalid promise response: ") + e.what());
+  }
+}
+
+Result<cluster::Promise> ask_promise(const cluster::Member& member, const net::Credentials& credentials,
+                                     Epoch epoch, MonotonicTime deadline) {
+  const auto left =
+      std::chrono::duration_cast<std::chrono::milliseconds>(deadline - system_clock().now()).count();
+  if (left <= 0) return make_error(Errc::deadline, member.url + ": deadline passed before the request");
+  ApiClientOptions options;
+  options.url = member.url;
+  options.credentials = credentials;
+  options.connect_timeout_ms = options.transfer_timeout_ms = options.answer_timeout_ms =
+      static_cast<int>(std::min<std::int64_t>(left, 1 << 30));
+  TRY_ASSIGN(const net::HttpResponse reply,
+             ApiClient(std::move(options)).post("/v1/promise?epoch=" + to_hex(epoch.value())));
+  if (reply.status == 200) return parse_promise(reply.body);
+  const Error refused = expect_ok(reply).error();
+  const bool stale =
+      reply.body.find("\"" + std::string(errc_name(Errc::stale_epoch)) + "\"") != std::string::npos;
+  return with_context(member.url, make_error(stale ? Errc::stale_epoch : Errc::unavailable, refused.message));
+}
+
+Result<void> pull(const PullContext& context, const cluster::Member& member,
+                  const std::map<std::string, cluster::Holding>& databases, MonotonicTime deadline) {
+  const Epoch primary_epoch = context.store.epochs().promised();
+  std::vector<std::string> lacking;
+  for (const auto& [name, wanted] : databases) {
+    if (is_at(context.replica, context.store.find(name).get(), wanted.pos)) continue;
+    if (wanted.pos.txid == Txid(0)) {
+      TRY(context.replica.discard(name, {primary_epoch, context.store.node_id(), {}, {}, {}, true}));
+    } else {
+      lacking.push_back(name);
+    }
+  }
+  replication::SubscriberOptions source;
+  source.primary_url = member.url;
+  source.hostname = context.hostname;
+  source.node_id = context.store.node_id();
+  source.credentials = [&context] { return context.credentials; };
+  source.pull_for = primary_epoch;
+  TRY(replication::pull_databases(context.replica, system_clock(), context.pool, source, lacking, deadline));
+  for (const std::string& name : lacking) {
+    // The member may have rolled back a transaction since it reported its position.
+    const auto database = context.store.find(name);
+    if (database != nullptr && database->pos().txid >= databases.at(name).pos.txid) continue;
+    return make_error(Errc::unavailable,
+                      fmt::format("{} no longer has {} at the promised position", member.url, name));
+  }
+  return {};
+}
+
+std::vector<cluster::Member> adopted_members(const replication::Publisher& publisher, Epoch epoch) {
+  const MonotonicTime since = system_clock().now() - kInSync;
+  std::vector<cluster::Member> members;
+  for (const replication::ReplicaStatus& replica : publisher.replicas()) {
+    if (replica.adopted != epoch) continue;
+    members.push_back(
+        {replica.node_id, replica.hostname, replica.url, replica.confirmed && *replica.confirmed >= since});
+  }
+  return members;
+}
+
+}  // namespace sluice::server

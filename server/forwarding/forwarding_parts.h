@@ -1,0 +1,21 @@
+#pragma once
+
+#include <functional>
+#include <string>
+
+#include "base/descriptor_store.h"
+#include "server/config/config.h"
+#include "storage/store.h"
+
+namespace sluice::server {
+
+/// The parts of the node that write forwarding uses in either role. They outlive the role.
+struct ForwardingParts {
+  const Config& config;
+  const std::string& hostname;
+  DescriptorStore* descriptors;  ///< nullptr without hot restart
+  storage::Store& store;
+  std::function<Result<void>(const std::string& database)> see_wal_writes;
+};
+
+}  // namespace sluice::server

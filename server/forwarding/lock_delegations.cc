@@ -1,0 +1,161 @@
+#include "server/forwarding/lock_delegations.h"
+
+#include "base/log.h"
+
+namespace sluice::server {
+namespace {
+
+constexpr int kReclaimRetryMs = 200;
+constexpr int kApplyPollMs = 1;  ///< with the kernel's locks, nothing signals that a client has published
+
+}  // namespace
+
+LockDelegations::LockDelegations(replication::TokenHolder& tokens)
+    : tokens_(tokens), timer_(kReclaimRetryMs, [this](const std::string& name) { reclaim_or_apply(name); }) {}
+
+Result<void> LockDelegations::delegate(std::shared_ptr<storage::ReplicaDatabase> database,
+                                       std::uint64_t owner, Epoch epoch,
+                                       FunctionRef<Result<void>()> prepare) {
+  const std::string name = database->name();
+  const auto forwarding = std::dynamic_pointer_cast<storage::ForwardingDatabase>(std::move(database));
+  {
+    MutexLock lock(mutex_);
+    while (is_retrying(name)) retried_.wait(mutex_);
+    delegations_.insert_or_assign(name, Delegation{forwarding, owner});
+  }
+  Result<void> delegated = prepare();
+  if (delegated.has_value()) delegated = forwarding->delegate_write_lock(epoch);
+  if (delegated.has_error()) {
+    reclaim(name, owner, 0);
+    return delegated;
+  }
+  MutexLock lock(mutex_);
+  const auto it = delegations_.find(name);
+  if (it != delegations_.end() && it->second.state == State::preparing) it->second.state = State::open;
+  return {};
+}
+
+void LockDelegations::reclaim(const std::string& name, std::uint64_t owner, int wait_ms) {
+  const auto find = [&]() REQUIRES(mutex_) {
+    const auto it = delegations_.find(name);
+    const bool delegated =
+        it != delegations_.end() && it->second.owner == owner && it->second.state < State::reclaiming;
+    return delegated ? it : delegations_.end();
+  };
+  DatabasePtr database;
+  {
+    MutexLock lock(mutex_);
+    if (const auto it = find(); it != delegations_.end()) database = it->second.database;
+  }
+  if (database == nullptr) return;
+  const Result<void> reclaimed = database->reclaim_write_lock(wait_ms);
+  {
+    MutexLock lock(mutex_);
+    const auto it = find();
+    if (it == delegations_.end()) return;
+    if (reclaimed.has_value()) {
+      delegations_.erase(it);
+    } else {
+      LOG_WARN("{}: replication waits for a client's transaction: {}", name, reclaimed.error().message);
+      it->second.state = State::reclaiming;
+      timer_.touch(name);
+    }
+  }
+  tokens_.end_transaction(name);
+}
+
+bool LockDelegations::is_retrying(const std::string& name) const {
+  const auto it = delegations_.find(name);
+  return it != delegations_.end() && it->second.state == State::retrying;
+}
+
+// Calls the database without the mutex, because its apply thread may be waiting for a FUSE worker.
+void LockDelegations::reclaim_or_apply(const std::string& name) {
+  Delegation delegation;
+  {
+    MutexLock lock(mutex_);
+    const auto it = delegations_.find(name);
+    if (it == delegations_.end()) return;
+    delegation = it->second;
+    if (delegation.state == State::reclaiming) it->second.state = State::retrying;
+  }
+  if (delegation.state != State::reclaiming) {
+    if (!delegation.database->apply_local_commit()) timer_.again(name, kApplyPollMs);
+    return;
+  }
+  const bool reclaimed = delegation.database->reclaim_write_lock(0).has_value();
+  MutexLock lock(mutex_);
+  if (reclaimed) {
+    delegations_.erase(name);
+  } else {
+    delegations_.at(name).state = State::reclaiming;
+    timer_.touch(name);
+  }
+  retried_.notify_all();
+}
+
+void LockDelegations::refuse_all() {
+  MutexLock lock(mutex_);
+  for (auto& [name, delegation] : delegations_)
+    delegation.state = std::max(delegation.state, State::refusing);
+}
+
+void LockDelegations::stop() {
+  timer_.stop();
+  MutexLock lock(mutex_);
+  delegations_.clear();
+}
+
+bool LockDelegations::exists(std::string_view name) const {
+  MutexLock lock(mutex_);
+  return delegations_.contains(name);
+}
+
+LockDelegations::DatabasePtr LockDelegations::find_open(std::string_view name) const {
+  MutexLock lock(mutex_);
+  const auto it = delegations_.find(name);
+  // With the kernel's locks, a client can get the lock just before delegate() returns.
+  const bool open = it != delegations_.end() && it->second.state <= State::open;
+  return open ? it->second.database : nullptr;
+}
+
+bool LockDelegations::may_write(std::string_view name) const {
+  return find_open(name) != nullptr;
+}
+
+bool LockDelegations::ends_commit(std::string_view name, std::uint64_t offset, ByteView data) const {
+  const DatabasePtr database = find_open(name);
+  if (database == nullptr) return false;
+  const Result<bool> ends = database->ends_commit(offset, data);
+  return ends.has_error() || *ends;
+}
+
+Result<void> LockDelegations::commit(const std::string& name, std::uint64_t offset, ByteView data) {
+  const DatabasePtr database = find_open(name);
+  if (database == nullptr) return make_error(Errc::read_only, "this node no longer has the write token");
+  Result<void> committed = forward(name, *database, offset, data);
+  if (committed.has_error()) {
+    database->refuse_commits();
+    tokens_.abandon(name);  // this node may be behind the primary now
+  }
+  MutexLock lock(mutex_);
+  const auto it = delegations_.find(name);
+  if (it == delegations_.end()) return committed;
+  if (committed.has_error()) it->second.state = std::max(it->second.state, State::refusing);
+  if (it->second.owner == kAllClients) timer_.again(name, kApplyPollMs);
+  return committed;
+}
+
+Result<void> LockDelegations::forward(const std::string& name, storage::ForwardingDatabase& database,
+                                      std::uint64_t offset, ByteView data) {
+  using storage::LocalCommitState;
+  database.apply_local_commit();  // a halt's delegation spans many commits
+  TRY_ASSIGN(const auto image, database.make_commit(offset, data));
+  if (image == nullptr) return {};
+  TRY(tokens_.commit(name, *image, std::nullopt));
+  TRY(tokens_.await(name, image->size(), [&] { return database.local_commit() != LocalCommitState::sent; }));
+  if (database.local_commit() == LocalCommitState::logged) return {};
+  return make_error(Errc::position, "the primary has committed it, but this node could not log it");
+}
+
+}  // namespace sluice::server

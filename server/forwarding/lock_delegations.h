@@ -1,0 +1,70 @@
+#pragma once
+
+#include <atomic>
+#include <map>
+
+#include "replication/forwarding/token_holder.h"
+#include "storage/replica/forwarding_database.h"
+#include "storage/replica/replica.h"
+
+namespace sluice::server {
+
+/// Delegates a replica's write locks to its clients during their transactions, and forwards their commits
+/// (storage/replica/forwarding_database.h). Thread-safe.
+class LockDelegations {
+ public:
+  explicit LockDelegations(replication::TokenHolder& tokens);
+
+  /// The caller has begun a transaction. After an error the transaction has ended. `prepare` runs once
+  /// exists() is true.
+  Result<void> delegate(std::shared_ptr<storage::ReplicaDatabase> database, std::uint64_t owner, Epoch epoch,
+                        FunctionRef<Result<void>()> prepare) EXCLUDES(mutex_);
+  /// Ends the delegation of `owner` and its transaction. A transaction that is still open after `wait_ms`
+  /// cannot commit, and the lock is taken back when it ends.
+  void reclaim(const std::string& name, std::uint64_t owner, int wait_ms) EXCLUDES(mutex_);
+  /// Makes every client's further writes fail.
+  void refuse_all() EXCLUDES(mutex_);
+  /// Forgets the delegations. No background work runs afterwards.
+  void stop() EXCLUDES(mutex_);
+
+  // These three are fast enough for a FUSE worker.
+  bool exists(std::string_view name) const EXCLUDES(mutex_);
+  bool may_write(std::string_view name) const EXCLUDES(mutex_);
+  bool ends_commit(std::string_view name, std::uint64_t offset, ByteView data) const EXCLUDES(mutex_);
+  /// Call before such a write to the WAL. Returns once the primary has committed and this node has logged the
+  /// transaction. After an error the outcome is unknown, and the delegation allows no further write.
+  Result<void> commit(const std::string& name, std::uint64_t offset, ByteView data) EXCLUDES(mutex_);
+
+ private:
+  enum class State {
+    preparing,
+    open,
+    refusing,    ///< writes fail
+    reclaiming,  ///< the same, and the transaction has ended; the timer waits for the lock
+    retrying,    ///< the timer is trying to take the lock; a new delegation waits for the result
+  };
+  using DatabasePtr = std::shared_ptr<storage::ForwardingDatabase>;
+  struct Delegation {
+    DatabasePtr database;
+    std::uint64_t owner = 0;
+    State state = State::preparing;
+  };
+
+  DatabasePtr find_open(std::string_view name) const EXCLUDES(mutex_);
+  Result<void> forward(const std::string& name, storage::ForwardingDatabase& database, std::uint64_t offset,
+                       ByteView data);
+  bool is_retrying(const std::string& name) const REQUIRES(mutex_);
+  void reclaim_or_apply(const std::string& name) EXCLUDES(mutex_);
+
+  replication::TokenHolder& tokens_;
+  mutable Mutex mutex_;
+  CondVar retried_;
+  std::map<std::string, Delegation, std::less<>> delegations_ GUARDED_BY(mutex_);
+  storage::IdleTimer timer_;  ///< last, because its thread uses the others
+};
+
+/// The owner of a halt's delegation on a mount with the kernel's locks. It stands for every client of the
+/// node.
+inline constexpr std::uint64_t kAllClients = 0;
+
+}  // namespace sluice::server

@@ -1,0 +1,57 @@
+// Write forwarding on a replica: the node delegates SQLite's write lock to its clients (decision 0023).
+// A node holds the *token*, and a client uses it for one transaction. Meanwhile the replica releases SQLite's
+// WRITE lock, which it holds at all other times. That is a *delegation*:
+//
+//   1. A client takes the lock and writes frames to the WAL.
+//   2. The node delays the write of the last frame, and sends a change set to the primary.
+//   3. The primary commits it and replicates it as usual. This node logs it, but leaves the WAL alone.
+//   4. The node performs the delayed write. The client publishes the commit and releases the lock.
+//
+// Readers therefore never see a commit that is not in the log. If the client does not publish a logged
+// commit, the node does.
+#pragma once
+
+#include <memory>
+
+#include "storage/replica/commit_image.h"
+
+namespace sluice::storage {
+
+/// The progress of the last commit that ForwardingDatabase::make_commit() returned.
+enum class LocalCommitState {
+  none,  ///< it is applied or abandoned
+  sent,
+  logged,
+};
+
+/// Implemented by a Replica's databases. Thread-safe. Only ends_commit() and local_commit() may be called on
+/// a FUSE worker.
+class ForwardingDatabase {
+ public:
+  virtual ~ForwardingDatabase() = default;
+
+  /// Lets clients commit, provided that the mount allows their writes. Errc::unavailable if the database has
+  /// no usable content; Errc::stale_epoch; Errc::busy if a client still has the lock from an earlier
+  /// delegation.
+  virtual Result<void> delegate_write_lock(Epoch epoch) = 0;
+  /// True if this write to the WAL completes a commit frame.
+  virtual Result<bool> ends_commit(std::uint64_t offset, ByteView data) const = 0;
+  /// Builds the change set before such a write. Returns nullptr if nothing changes, or if the write repeats
+  /// the previous commit's. Errc::read_only if the delegation has ended. If the caller fails the write, it
+  /// must call refuse_commits().
+  virtual Result<std::shared_ptr<const CommitImage>> make_commit(std::uint64_t offset, ByteView data) = 0;
+  /// ReplicaOptions::on_progress announces changes.
+  virtual LocalCommitState local_commit() const = 0;
+  /// Advances the applied position to a logged commit, if its client has published it or is gone. Returns
+  /// false if neither has happened yet.
+  virtual bool apply_local_commit() = 0;
+  /// Makes the further commits of this delegation fail.
+  virtual void refuse_commits() = 0;
+  /// Ends the delegation. Waits `wait_ms` for a gap between transactions, then refuses commits and waits as
+  /// long again. Errc::busy if a transaction is still open; the caller should retry.
+  virtual Result<void> reclaim_write_lock(int wait_ms) = 0;
+  /// Backfills the WAL and restarts it, as far as readers allow. Does nothing during a delegation.
+  virtual void checkpoint() = 0;
+};
+
+}  // namespace sluice::storage

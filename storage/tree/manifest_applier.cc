@@ -1,0 +1,220 @@
+#include "storage/tree/manifest_applier.h"
+
+#include <unistd.h>
+
+#include <algorithm>
+#include <cerrno>
+#include <utility>
+
+#include "base/log.h"
+
+namespace sluice::storage {
+namespace {
+
+/// An invalidation at this offset drops a file's cached attributes and none of its pages.
+constexpr std::uint64_t kBeyondAnyFile = std::uint64_t{1} << 62;
+
+/// Does nothing if `file` is missing. No intermediate state grants more than the old or the new one.
+Result<void> set_owner_and_mode(const confined::Path& file, const ManifestEntry& entry) {
+  struct stat st {};
+  if (confined::stat(file, st) != 0) return {};
+  mode_t current = st.st_mode & 07777;
+  const auto set_mode = [&](mode_t mode) -> Result<void> {
+    // An unprivileged node must keep its own access.
+    if (::geteuid() != 0) mode |= S_ISDIR(st.st_mode) ? 0700u : 0600u;
+    if (S_ISLNK(st.st_mode) || std::exchange(current, mode) == mode) return {};
+    const int err = confined::chmod(file, mode);
+    return err == 0 ? Result<void>() : errno_error("chmod " + file.relative, err);
+  };
+  if (st.st_uid == entry.uid && st.st_gid == entry.gid) return set_mode(entry.mode);
+  TRY(set_mode(current & entry.mode));
+  if (confined::chown(file, entry.uid, entry.gid) == 0 || confined::chown(file, st.st_uid, entry.gid) == 0)
+    return set_mode(entry.mode);
+  // The file stays in another group. That group and all other users get only the rights that both had.
+  const mode_t shared = entry.mode & (entry.mode >> 3) & 07;
+  return set_mode((entry.mode & ~077u) | (shared << 3) | shared);
+}
+
+}  // namespace
+
+void ManifestApplier::apply(const ManifestUpdate& update) {
+  Manifest& manifest = store_.manifest();
+  const ManifestEntries changes = manifest.difference(update);
+  for (auto it = changes.rbegin(); it != changes.rend(); ++it) {
+    const EntryType before = manifest.find(it->first).type;
+    if (before != EntryType::absent && before != it->second.type) remove(it->first);
+  }
+  place_all(update.entries);
+  manifest.apply(update);
+}
+
+void ManifestApplier::restore() {
+  place_all(store_.manifest().subtree(""));
+}
+
+void ManifestApplier::database_removed(const std::string& name) {
+  const Manifest& manifest = store_.manifest();
+  if (manifest.empty()) return;
+  ManifestEntries waiting = manifest.subtree(name);
+  for (std::string path = manifest_parent(name); !path.empty(); path = manifest_parent(path)) {
+    const ManifestEntry entry = manifest.find(path);
+    if (entry.type == EntryType::directory) break;
+    if (entry.type == EntryType::symlink) {
+      waiting.emplace(path, entry);
+    } else {
+      remove(path);
+    }
+  }
+  place_all(waiting);
+}
+
+Result<void> ManifestApplier::prepare_database(const std::string& name, const std::string& file) {
+  const Manifest& manifest = store_.manifest();
+  for (const char* suffix : {"-wal", "-shm"}) remove(name + suffix);
+  for (std::string path = manifest_parent(name); !path.empty(); path = manifest_parent(path)) {
+    const ManifestEntry directory = manifest.find(path);
+    if (directory.type == EntryType::directory) TRY(set_attributes(path, directory));
+  }
+  ManifestEntry entry = manifest.find(name);
+  if (entry.type != EntryType::database) {
+    // The primary has deleted the database since, and its former permissions are unknown.
+    entry = {EntryType::database, ::geteuid(), ::getegid(), 0600, {}};
+    // A primary of an older version sends no manifest. Its databases follow their directory.
+    struct stat st {};
+    if (manifest.empty() && confined::stat(locate(manifest_parent(name)), st) == 0)
+      entry = {EntryType::database, st.st_uid, st.st_gid, st.st_mode & 0666, {}};
+  }
+  return set_owner_and_mode(store_.fs().locate(file), entry);
+}
+
+void ManifestApplier::place_all(const ManifestEntries& entries) {
+  for (const auto& [path, entry] : entries) {
+    if (const Result<void> placed = place(path, entry); placed.has_error())
+      LOG_ERROR("cannot apply the primary's metadata to '{}': {}", path, placed.error().message);
+  }
+  // I5: a database is durable only if the directories above it are.
+  for (const std::string& directory : std::exchange(unsynced_, {})) {
+    const Result<void> synced = store_.fs().sync_directory(directory);
+    if (synced.has_error() && synced.error().code != Errc::not_found) LOG_ERROR("{}", synced.error().message);
+  }
+}
+
+Result<void> ManifestApplier::place(const std::string& path, const ManifestEntry& entry) {
+  if (entry.type == EntryType::absent) return {};
+  if (entry.type == EntryType::database) return place_database(path, entry);
+  if (is_side_file(path)) return make_error(Errc::exists, "a database needs this name on a replica");
+  struct stat st {};
+  const int err = confined::stat(locate(path), st);
+  if (err == ENOENT) return create(path, entry);
+  if (err == ENOTDIR) return {};  // a database is still in the way of a directory above
+  if (err != 0) return errno_error("stat", err);
+  if (path.empty() && store_.options().keep_root_owner)
+    return set_attributes(path, {entry.type, st.st_uid, st.st_gid, entry.mode, {}, entry.provisional});
+  if (entry.type == EntryType::directory && S_ISDIR(st.st_mode)) {
+    if (!path.empty() && store_.manifest().find(path).type != entry.type) adopt_directory(path);
+    return set_attributes(path, entry);
+  }
+  if (entry.type == EntryType::symlink && S_ISLNK(st.st_mode)) {
+    std::string target;
+    if (confined::read_symlink(locate(path), target) != 0 || target != entry.target ||
+        store_.manifest().find(path).target != target)
+      return create(path, entry);
+    return set_attributes(path, entry);
+  }
+  if (holds_database(path)) return {};  // database_removed() continues
+  if (!remove(path)) {
+    TRY_ASSIGN(const std::string moved, placement_.quarantine(path, "local"));
+    LOG_WARN("{} held local data where the primary has a directory or link: moved to {}", path, moved);
+  }
+  return create(path, entry);
+}
+
+Result<void> ManifestApplier::place_database(const std::string& name, ManifestEntry entry) {
+  const auto database = store_.find(name);
+  if (database == nullptr || database->deleted()) return {};  // a file of this name is a local file
+  for (const char* suffix : {"", "-wal", "-shm"}) {
+    struct stat st {};
+    if (confined::stat_regular(locate(name + suffix), st) == 0) TRY(set_attributes(name + suffix, entry));
+    entry.mode &= 0666;
+  }
+  return {};
+}
+
+Result<void> ManifestApplier::create(const std::string& path, const ManifestEntry& entry) {
+  int err = 0;
+  if (entry.type == EntryType::directory) {
+    err = confined::make_directory(locate(path), 0700);
+  } else {
+    // The rename changes an existing link's target without a moment in which the link is missing.
+    const confined::Path staged = store_.fs().locate(store_.tmp_dir() + "/symlink");
+    (void)confined::unlink(staged);
+    err = confined::make_symlink(entry.target, staged);
+    if (err == 0) err = confined::rename(staged, locate(path));
+  }
+  if (err != 0) return errno_error("create", err);
+  ManifestEntry initial = entry;
+  initial.provisional = false;
+  const Result<void> set = set_attributes(path, initial);
+  entry_changed(path);
+  return set;
+}
+
+// A client created the directory, or a process that died before it could sync it and tell the kernel. A valid
+// entry must not be invalidated, because that breaks getcwd() inside the directory.
+void ManifestApplier::adopt_directory(const std::string& path) {
+  MountAccess* const access = placement_.access;
+  if (access != nullptr && access->open(path, O_PATH | O_DIRECTORY).has_error())
+    access->invalidate_entry(path);
+  unsynced_.insert(parent_directory(store_.backing_path(path)));
+}
+
+bool ManifestApplier::remove(const std::string& path) {
+  const confined::Path file = locate(path);
+  struct stat st {};
+  if (confined::stat(file, st) != 0) return false;
+  if ((S_ISLNK(st.st_mode) ? confined::unlink(file) : confined::remove_directory(file)) != 0) return false;
+  unsynced_.erase(store_.backing_path(path));
+  entry_changed(path);
+  return true;
+}
+
+bool ManifestApplier::is_side_file(const std::string& path) const {
+  if (!path.ends_with("-wal") && !path.ends_with("-shm") && !path.ends_with("-journal")) return false;
+  const auto database = store_.find(path.substr(0, path.rfind('-')));
+  return database != nullptr && !database->deleted();
+}
+
+// True if `path` is a replicated database, or a directory with one below it.
+bool ManifestApplier::holds_database(const std::string& path) const {
+  struct stat st {};
+  if (confined::stat(locate(path), st) != 0) return false;
+  if (S_ISREG(st.st_mode)) {
+    // A deletion is logged before the files are removed. A local file has no WAL.
+    const auto database = store_.find(path);
+    return database != nullptr && (!database->deleted() || confined::stat(locate(path + "-wal"), st) == 0);
+  }
+  if (!S_ISDIR(st.st_mode)) return false;
+  const auto children = store_.fs().list(store_.backing_path(path));
+  return children.has_error() || std::any_of(children->begin(), children->end(), [&](const DirEntry& child) {
+           return holds_database(path + "/" + child.name);
+         });
+}
+
+// Invalidates even if nothing changes: before a hot restart, the process may have died between the two steps.
+Result<void> ManifestApplier::set_attributes(const std::string& path, const ManifestEntry& entry) {
+  if (entry.provisional) return {};
+  const Result<void> set = set_owner_and_mode(locate(path), entry);
+  if (placement_.access != nullptr) placement_.access->invalidate(path, kBeyondAnyFile, 1);
+  return set;
+}
+
+void ManifestApplier::entry_changed(const std::string& path) {
+  if (placement_.access != nullptr) placement_.access->invalidate_entry(path);
+  unsynced_.insert(parent_directory(store_.backing_path(path)));
+}
+
+confined::Path ManifestApplier::locate(const std::string& path) const {
+  return store_.fs().locate(path.empty() ? store_.fs_dir() : store_.backing_path(path));
+}
+
+}  // namespace sluice::storage

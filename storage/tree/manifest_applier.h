@@ -1,0 +1,51 @@
+// Makes a replica's backing tree match the manifest (I13).
+#pragma once
+
+#include <set>
+
+#include "storage/manifest/manifest.h"
+#include "storage/tree/placement.h"
+
+namespace sluice::storage {
+
+/// Holds the manifest's tree mutex for its lifetime. It invalidates kernel caches, so it must not be used in
+/// a FUSE handler or under a commit lock.
+///
+/// It never creates or removes a database, and never deletes a local file. A path that cannot be changed is
+/// logged and tried again with the next complete update.
+class ManifestApplier {
+ public:
+  explicit ManifestApplier(const Placement& placement)
+      : placement_(placement), store_(placement.store), lock_(store_.manifest().tree_mutex()) {}
+
+  /// Changes the tree, then the manifest in memory.
+  void apply(const ManifestUpdate& update);
+  /// Applies the stored manifest again, after a restart.
+  void restore();
+  /// Makes the changes that had to wait until the files of the database `name` were gone.
+  void database_removed(const std::string& name);
+  /// Sets the owner and mode of the listed directories above `name`, and of `file`, an absolute path that
+  /// holds the content of the database `name`.
+  Result<void> prepare_database(const std::string& name, const std::string& file);
+
+ private:
+  void place_all(const ManifestEntries& entries);
+  Result<void> place(const std::string& path, const ManifestEntry& entry);
+  Result<void> place_database(const std::string& name, ManifestEntry entry);
+  Result<void> create(const std::string& path, const ManifestEntry& entry);
+  void adopt_directory(const std::string& path);
+  /// Removes `path` if it is a symbolic link or an empty directory. Returns true if it did.
+  bool remove(const std::string& path);
+  bool is_side_file(const std::string& path) const;
+  bool holds_database(const std::string& path) const;
+  Result<void> set_attributes(const std::string& path, const ManifestEntry& entry);
+  void entry_changed(const std::string& path);
+  confined::Path locate(const std::string& path) const;
+
+  const Placement placement_;
+  Store& store_;
+  MutexLock lock_;
+  std::set<std::string> unsynced_;  ///< directories, as absolute paths
+};
+
+}  // namespace sluice::storage

@@ -1,0 +1,122 @@
+#include "storage/tree/manifest_recorder.h"
+
+#include <algorithm>
+#include <cerrno>
+
+#include "base/log.h"
+#include "storage/manifest/manifest_file.h"
+
+namespace sluice::storage {
+namespace {
+
+/// Renames can lengthen many paths at once, and replicas reject a manifest over the limit. Once one entry is
+/// dropped, so are all later additions, which include the content of a dropped directory.
+void drop_excess_entries(const Manifest& manifest, ManifestEntries& changes) {
+  std::size_t bytes = manifest.size_bytes();
+  const std::size_t dropped = std::erase_if(changes, [&](const auto& change) {
+    const ManifestEntry old = manifest.find(change.first);
+    if (old.type != EntryType::absent && change.second.target.size() <= old.target.size()) return false;
+    bytes += encoded_entry_bytes(change.first, change.second);
+    return bytes > kMaxManifestBytes / 4 * 3;
+  });
+  if (dropped != 0)
+    LOG_ERROR(
+        "the manifest is full, so the metadata of {} paths is not replicated; remove directories or links "
+        "and restart the node",
+        dropped);
+}
+
+}  // namespace
+
+ManifestRecorder::ManifestRecorder(Store& store, Epoch epoch)
+    : store_(store),
+      epoch_(epoch),
+      from_older_primary_(store.manifest().empty() && !store.list().empty() &&
+                          store.epochs().numbers().adopted_from != store.node_id()) {
+  if (from_older_primary_)
+    LOG_WARN(
+        "the previous primary did not replicate owners and modes, so existing files keep theirs on each "
+        "node; upgrade and promote that node, or run chown and chmod here");
+}
+
+void ManifestRecorder::record_database(const Database& database) const {
+  const bool listed = store_.manifest().find(database.name()).type == EntryType::database;
+  if (listed == database.deleted()) record_subtree(database.name());
+}
+
+void ManifestRecorder::record(std::string path, Depth depth) const {
+  Manifest& manifest = store_.manifest();
+  {
+    MutexLock lock(manifest.tree_mutex());
+    // The call for a renamed directory may be still to come. No entry may precede its directory's entry.
+    while (!path.empty() && manifest.find(manifest_parent(path)).type != EntryType::directory) {
+      path = manifest_parent(path);
+      depth = Depth::subtree;
+    }
+    ManifestUpdate update;
+    scan(path, depth, update.entries);
+    if (depth == Depth::subtree) {
+      // An entry stays provisional until it differs, or a client sets its attributes.
+      for (auto& [found, entry] : update.entries) {
+        ManifestEntry provisional = entry;
+        provisional.provisional = true;
+        entry.provisional = manifest.empty() ? from_older_primary_ : manifest.find(found) == provisional;
+      }
+      for (const auto& [listed, entry] : manifest.subtree(path)) update.entries.try_emplace(listed);
+    }
+    update.entries = manifest.difference(update);
+    drop_excess_entries(manifest, update.entries);
+    const ManifestVersion before = manifest.version();
+    if (update.entries.empty() && before.epoch >= epoch_) return;
+    update.version = {std::max(before.epoch, epoch_), before.sequence + 1};
+    manifest.apply(update);
+  }
+  store_.manifest_file().save();
+}
+
+void ManifestRecorder::scan(const std::string& path, Depth depth, ManifestEntries& found) const {
+  const auto keep_listed = [&](const Error& error) {
+    LOG_WARN("cannot replicate the metadata of '{}': {}", path, error.message);
+    found.merge(store_.manifest().subtree(path));
+  };
+  const auto entry = describe(path);
+  if (entry.has_error()) return keep_listed(entry.error());
+  if (entry->type == EntryType::absent) return;
+  found.emplace(path, *entry);
+  if (entry->type != EntryType::directory || depth == Depth::entry) return;
+  const auto children = store_.fs().list(backing(path));
+  if (children.has_error()) return keep_listed(children.error());
+  for (const DirEntry& child : *children)
+    scan(path.empty() ? child.name : path + "/" + child.name, depth, found);
+}
+
+Result<ManifestEntry> ManifestRecorder::describe(const std::string& path) const {
+  if (path.size() > kMaxManifestPath) return make_error(Errc::too_large, "the path is too long");
+  const confined::Path file = store_.fs().locate(backing(path));
+  ManifestEntry entry;
+  struct stat st {};
+  int err = confined::stat(file, st);
+  if (err == 0 && S_ISLNK(st.st_mode)) err = confined::read_symlink(file, entry.target);
+  if (err == ENOENT || err == ENOTDIR) return ManifestEntry{};
+  if (err != 0) return errno_error("stat " + backing(path), err);
+  if (S_ISDIR(st.st_mode)) {
+    entry.type = EntryType::directory;
+  } else if (S_ISLNK(st.st_mode)) {
+    entry.type = EntryType::symlink;
+  } else {
+    const auto database = store_.find(path);
+    const bool replicated = database != nullptr ? !database->deleted() : store_.is_damaged(path);
+    if (!replicated || !S_ISREG(st.st_mode)) return ManifestEntry{};
+    entry.type = EntryType::database;
+  }
+  entry.uid = st.st_uid;
+  entry.gid = st.st_gid;
+  entry.mode = st.st_mode & replicated_mode_bits(entry.type);
+  return entry;
+}
+
+std::string ManifestRecorder::backing(const std::string& path) const {
+  return path.empty() ? store_.fs_dir() : store_.backing_path(path);
+}
+
+}  // namespace sluice::storage

@@ -1,0 +1,286 @@
+#include "storage/tree/placement.h"
+
+#include <sys/stat.h>
+
+#include <vector>
+
+#include "base/log.h"
+#include "base/os.h"
+#include "storage/tree/manifest_applier.h"
+#include "storage/wal/fresh_wal.h"
+
+namespace sluice::storage {
+namespace {
+
+constexpr const char* kBeside[] = {"-wal", "-shm", "-journal"};
+
+bool is_directory(const std::string& path) {
+  struct stat st {};
+  return confined::stat(confined::absolute(path), st) == 0 && S_ISDIR(st.st_mode);
+}
+
+Result<void> write_fresh_wal(FileSystem& fs, const std::string& path, const std::string& model,
+                             std::uint32_t page_size) {
+  TRY_ASSIGN(const auto wal, fs.open(path, {.write = true, .create = true}));
+  TRY(wal->truncate(0));
+  TRY(wal->write_at(0, make_idle_wal_header(page_size).bytes));
+  inherit_owner(wal->fd(), model, 0666);
+  return {};
+}
+
+Result<void> write_empty_index(FileSystem& fs, const std::string& path, const std::string& model) {
+  TRY_ASSIGN(const auto shm, fs.open(path, {.write = true, .create = true}));
+  inherit_owner(shm->fd(), model, 0666);
+  return {};
+}
+
+/// The streams of different databases are not ordered, so the history of a deleted database can arrive after
+/// the databases that have taken its path. It must not displace them.
+bool is_path_reused(const Manifest& manifest, const std::string& name) {
+  for (std::string path = manifest_parent(name); !path.empty(); path = manifest_parent(path))
+    if (manifest.find(path).type == EntryType::database) return true;
+  return manifest.find(name).type == EntryType::directory;
+}
+
+}  // namespace
+
+void Placement::forget(const std::string& path) const {
+  if (access != nullptr) access->invalidate_entry(path);
+}
+
+void Placement::forget_all(const std::string& name) const {
+  for (std::size_t slash = name.find('/'); slash != std::string::npos; slash = name.find('/', slash + 1))
+    forget(name.substr(0, slash));
+  for (const char* suffix : {"", "-wal", "-shm"}) forget(name + suffix);
+}
+
+Result<void> Placement::displace(const std::string& name, FunctionRef<Result<void>()> change) const {
+  TRY(access != nullptr ? access->displace(name, change) : change());
+  forget(name);
+  return {};
+}
+
+Result<void> Placement::unlink_if_there(const std::string& name) const {
+  return displace(name, [&]() -> Result<void> {
+    TRY(unlink_if_exists(store.fs(), store.backing_path(name)));
+    return {};
+  });
+}
+
+Result<void> Placement::rename_to(const std::string& name, const std::string& from) const {
+  return displace(name, [&] { return store.fs().rename(from, store.backing_path(name)); });
+}
+
+Result<void> Placement::put(const std::string& name, const std::string& image,
+                            std::uint32_t page_size) const {
+  {
+    ManifestApplier metadata(*this);  // its lock keeps the directories and permissions as they are
+    TRY(clear_way(name));
+    TRY(metadata.prepare_database(name, image));
+    const std::string wal = store.tmp_dir() + "/" + escape_name(name) + ".wal";
+    TRY(write_fresh_wal(store.fs(), wal, image, page_size));
+    TRY(put_wal_index(name, image));
+    TRY(rename_to(name + "-wal", wal));
+    TRY(supersede(name, [&] { return rename_to(name, image); }));  // a client may just have created it
+  }
+  return sync_parent(name);
+}
+
+Result<void> Placement::replace(const std::string& name, const std::string& image,
+                                std::uint32_t page_size) const {
+  {
+    ManifestApplier metadata(*this);
+    TRY(metadata.prepare_database(name, image));
+    TRY(rename_into_place(name, image, page_size));
+  }
+  return sync_parent(name);
+}
+
+Result<void> Placement::rename_into_place(const std::string& name, const std::string& image,
+                                          std::uint32_t page_size) const {
+  const std::string staged = store.tmp_dir() + "/" + escape_name(name);
+  TRY(write_fresh_wal(store.fs(), staged + ".wal", image, page_size));
+  TRY(write_empty_index(store.fs(), staged + ".shm", image));
+  const auto move_in = [&](const std::string& from, const std::string& to) {
+    const auto change = [&] { return store.fs().rename(from, store.backing_path(to)); };
+    return access != nullptr ? access->displace(to, change) : change();
+  };
+  Result<void> moved = supersede(name, [&]() -> Result<void> {
+    TRY(move_in(staged + ".shm", name + "-shm"));
+    TRY(move_in(staged + ".wal", name + "-wal"));
+    return move_in(image, name);
+  });
+  for (const char* suffix : {"-shm", "-wal", ""}) forget(name + suffix);
+  return moved;
+}
+
+Result<void> Placement::fill(const std::string& name, const std::string& image,
+                             std::uint32_t page_size) const {
+  FileSystem& fs = store.fs();
+  const std::string path = store.backing_path(name);
+  TRY_ASSIGN(const auto from, fs.open(image, {}));
+  TRY_ASSIGN(const auto to, fs.open(path, {.write = true}));
+  {
+    ManifestApplier metadata(*this);
+    TRY(metadata.prepare_database(name, path));
+    if (access != nullptr && !access->clients_may_read(name))
+      return make_error(Errc::in_use, "a user who may not read the database has it open");
+  }
+  Bytes piece(std::size_t{1} << 20);
+  for (std::uint64_t at = 0;;) {
+    TRY_ASSIGN(const std::size_t n, from->read_at(at, piece));
+    if (n == 0) break;
+    TRY(to->write_at(at, ByteView(piece).first(n)));
+    at += n;
+  }
+  TRY(to->sync_data());
+  if (access != nullptr) access->invalidate(name, 0, 0);
+  TRY(reset_wal(name, page_size));
+  return sync_parent(name);
+}
+
+Result<void> Placement::supersede(const std::string& name, FunctionRef<Result<void>()> change) const {
+  return access != nullptr ? access->supersede(name, change) : change();
+}
+
+Result<void> Placement::put_empty(const std::string& name) const {
+  ManifestApplier metadata(*this);
+  TRY(clear_way(name));
+  const std::string staged = store.tmp_dir() + "/" + escape_name(name) + ".new";
+  TRY(store.fs().open(staged, {.write = true, .create = true}));
+  TRY(metadata.prepare_database(name, staged));
+  return rename_to(name, staged);
+}
+
+Result<void> Placement::put_wal_index(const std::string& name, const std::string& model) const {
+  const std::string staged = store.tmp_dir() + "/" + escape_name(name) + ".shm";
+  TRY(write_empty_index(store.fs(), staged, model));
+  return rename_to(name + "-shm", staged);
+}
+
+// Another thread may have removed a directory that became empty. Its parent then has the change.
+Result<void> Placement::sync_parent(const std::string& name) const {
+  const std::string parent = parent_directory(store.backing_path(name));
+  Result<void> synced = store.fs().sync_directory(parent);
+  if (!synced.has_error() || is_directory(parent) || manifest_parent(name).empty()) return synced;
+  return sync_parent(manifest_parent(name));
+}
+
+/// Creates the parent directories of `name`, and quarantines local files that are in the way.
+Result<void> Placement::clear_way(const std::string& name) const {
+  if (is_path_reused(store.manifest(), name))  // the resulting snapshot skips to the deletion
+    return make_error(Errc::position, "the primary has deleted this database and reused its path");
+  FileSystem& fs = store.fs();
+  for (std::size_t slash = name.find('/'); slash != std::string::npos; slash = name.find('/', slash + 1)) {
+    const std::string directory = name.substr(0, slash);
+    TRY_ASSIGN(const bool exists, fs.exists(store.backing_path(directory)));
+    if (exists && is_directory(store.backing_path(directory))) continue;
+    if (exists) {
+      TRY_ASSIGN(const std::string moved, quarantine(directory, "local"));
+      LOG_WARN("{} was a local file where the primary has a directory: moved to {}", directory, moved);
+    }
+    TRY(fs.make_directories(store.backing_path(directory)));
+    TRY(fs.sync_directory(parent_directory(store.backing_path(directory))));
+    forget(directory);
+  }
+  TRY_ASSIGN(const bool exists, fs.exists(store.backing_path(name)));
+  TRY_ASSIGN(const bool journal, fs.exists(store.backing_path(name) + "-journal"));
+  if (exists || journal) {
+    TRY_ASSIGN(const std::string moved, quarantine(name, "local"));
+    LOG_WARN("{} was a local file where the primary has a database: moved to {}", name, moved);
+  }
+  return clear_side_names(name);
+}
+
+Result<void> Placement::clear_side_names(const std::string& name) const {
+  for (const char* suffix : kBeside) {
+    struct stat st {};
+    if (confined::stat(store.fs().locate(store.backing_path(name + suffix)), st) != 0 || S_ISREG(st.st_mode))
+      continue;
+    TRY_ASSIGN(const std::string moved, quarantine(name + suffix, "local"));
+    LOG_WARN("{}{} was not a regular file, and SQLite needs its name: moved to {}", name, suffix, moved);
+  }
+  return {};
+}
+
+Result<void> Placement::remove(const std::string& name) const {
+  {
+    MutexLock lock(store.manifest().tree_mutex());  // put() may be clearing the same path
+    TRY(supersede(name, [&] { return unlink_if_there(name); }));
+    for (const char* suffix : {"-wal", "-shm"}) TRY(unlink_if_there(name + suffix));
+  }
+  TRY(sync_parent(name));
+  ManifestApplier(*this).database_removed(name);
+  return {};
+}
+
+Result<std::string> Placement::make_directory(const std::string& name, const std::string& tag) const {
+  const std::string prefix = store.lost_found_dir() + "/" + escape_name(name) + "-" + tag + "-";
+  for (unsigned n = 1;; ++n) {
+    const std::string directory = prefix + std::to_string(n);
+    TRY_ASSIGN(const bool taken, store.fs().exists(directory));
+    if (taken) continue;
+    TRY(store.fs().make_directories(directory));
+    TRY(store.fs().sync_directory(store.lost_found_dir()));
+    return directory;
+  }
+}
+
+Result<std::string> Placement::quarantine(const std::string& name, const std::string& tag,
+                                          const std::function<void(const std::string&)>& before_wal) const {
+  FileSystem& fs = store.fs();
+  // A directory that has taken a database's name is not part of that database.
+  if (tag != "local" && is_directory(store.backing_path(name))) return std::string();
+  std::vector<std::string> files;
+  for (const std::string& file : {name, name + kBeside[0], name + kBeside[1], name + kBeside[2]}) {
+    TRY_ASSIGN(const bool exists, fs.exists(store.backing_path(file)));
+    if (exists) files.push_back(file);
+  }
+  if (files.empty()) return std::string();
+  TRY_ASSIGN(const std::string directory, make_directory(name, tag));
+  for (const std::string& file : files) {
+    const std::string from = store.backing_path(file);
+    const std::string to = directory + "/" + from.substr(from.rfind('/') + 1);
+    const auto move = [&] { return displace(file, [&] { return fs.rename(from, to); }); };
+    if (before_wal && file == name + "-wal") before_wal(name);
+    TRY(file == name ? supersede(name, move) : move());
+  }
+  TRY(fs.sync_directory(directory));
+  TRY(sync_parent(name));
+  return directory;
+}
+
+Result<void> Placement::reset_wal(const std::string& name, std::uint32_t page_size) const {
+  TRY(put_wal_index(name, store.backing_path(name)));
+  return reset_wal_only(name, page_size);
+}
+
+Result<void> Placement::empty_wal_index(const std::string& name) const {
+  const std::string path = store.backing_path(name) + "-shm";
+  auto shm = store.fs().open(path, {.write = true});
+  if (shm.has_value()) {
+    TRY_ASSIGN(const std::uint64_t size, (*shm)->size());
+    return size == 0 ? Result<void>() : (*shm)->truncate(0);
+  }
+  if (shm.error().code != Errc::not_found) return std::move(shm).error();
+  return put_wal_index(name, store.backing_path(name));
+}
+
+Result<void> Placement::reset_wal_only(const std::string& name, std::uint32_t page_size) const {
+  MutexLock lock(store.manifest().tree_mutex());  // the new WAL must not miss a change of permissions
+  const std::string path = store.backing_path(name);
+  const std::string wal = store.tmp_dir() + "/" + escape_name(name) + ".wal";
+  const Result<void> written = write_fresh_wal(store.fs(), wal, path, page_size);
+  if (!written.has_error()) return rename_to(name + "-wal", wal);
+  if (written.error().code != Errc::no_space) return written;
+  // The disk is full, so reuse the existing WAL. The new header invalidates its frames.
+  TRY(unlink_if_exists(store.fs(), wal));
+  const auto there = store.fs().open(path + "-wal", {.write = true});
+  if (there.has_error()) return written;
+  TRY((*there)->write_at(0, make_idle_wal_header(page_size).bytes));
+  TRY((*there)->truncate(sqlite::kWalHeaderSize));
+  if (access != nullptr) access->invalidate(name + "-wal", 0, 0);
+  return {};
+}
+
+}  // namespace sluice::storage
