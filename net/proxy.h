@@ -65,6 +65,8 @@ struct ProxyStatus {
   std::map<std::string, std::uint64_t> requests;  ///< since the start, by outcome
   std::uint64_t waiting = 0;                      ///< requests that wait for a destination now
   LatencyCounts waits{};  ///< from a request's arrival until it has a connection or an error
+  /// Why the local application did not answer the last request or accepts no connection; otherwise empty.
+  std::string application_failure{};
 };
 
 /// Thread-safe.
@@ -73,8 +75,9 @@ class Proxy {
   /// How long a handoff or a stop waits for running writes.
   static constexpr auto kDrainLimit = std::chrono::seconds(5);
 
-  /// Connections wait until serve(). Fails like HttpServer::bind().
-  static Result<std::unique_ptr<Proxy>> bind(ProxyOptions options);
+  /// Connections wait until serve(). Long request bodies go to temporary files in `spool_dir`. Fails like
+  /// HttpServer::bind().
+  static Result<std::unique_ptr<Proxy>> bind(ProxyOptions options, std::string spool_dir);
   virtual ~Proxy() = default;
 
   /// `node` outlives stop().

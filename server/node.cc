@@ -284,7 +284,7 @@ Result<void> NodeImpl::listen() {
   if (config_.secrets.has_tls()) options.tls = [this] { return secrets_->credentials().tls; };
   TRY_ASSIGN(http_, net::HttpServer::bind(std::move(options)));
   if (config_.proxy.enabled()) {
-    TRY_ASSIGN(proxy_, NodeProxy::bind(config_.proxy.options, *secrets_));
+    TRY_ASSIGN(proxy_, NodeProxy::bind(config_.proxy.options, store_->tmp_dir(), *secrets_));
   }
   return {};
 }

@@ -370,7 +370,8 @@ components:
           items: {type: object, properties: {database: *string, holder: *string, waiting: *strings}}
         proxy:
           type: object
-          properties: {waiting: *integer, local: *integer, forwarded: *integer, replayed: *integer, rejected: *integer, failed: *integer}
+          properties: {waiting: *integer, local: *integer, forwarded: *integer, replayed: *integer, rejected: *integer, failed: *integer,
+                       application_failure: *string}
         primary:
           type: object
           properties:

@@ -1,13 +1,10 @@
 #include "net/proxy/client_session.h"
 
+#include <fmt/format.h>
+
+#include "base/check.h"
+
 namespace sluice::net {
-namespace {
-
-/// A request up to this size is read completely before it is routed. A slow client then occupies neither the
-/// application nor the write barrier, and the request can be routed again if it was not executed.
-constexpr std::size_t kBufferedBodyBytes = 64 * 1024;
-
-}  // namespace
 
 ClientSession::ClientSession(const Exchange::Context& context, RequestCounts& counts, ConnectionTable& table,
                              Socket socket, ByteView unread, bool is_tunnel)
@@ -78,12 +75,12 @@ asio::awaitable<Result<bool>> ClientSession::read_head(bool is_first) {
 asio::awaitable<ClientSession::Next> ClientSession::serve_request() {
   const ProxyRequest request(request_parser_.head(), source_, context_.options);
   std::optional<ProxyReply> reply;
-  body_.clear();
+  RequestBody body(context_.spool);
   if (request.is_looping(context_.proxy_id)) {
     context_.router.log_failure("it runs in a loop; --proxy-target must be the application, not a proxy");
     reply = ProxyReply{508, "the request has returned to the proxy"};
   } else if (!request_parser_.is_done()) {
-    reply = co_await buffer_body();
+    reply = co_await receive_body(body);
   }
   slot_.set_evictable(false);
   const MonotonicTime arrived = monotonic_now();
@@ -97,11 +94,9 @@ asio::awaitable<ClientSession::Next> ClientSession::serve_request() {
       reply = std::get<ProxyReply>(std::move(route));
       break;
     }
-    output_.clear();
-    append_request_head(output_, request, context_.proxy_id, destination->tunnel_epoch);
-    output_ += body_;
-    Exchange exchange(context_, client_, request, request_parser_, response_parser_, *destination);
-    const Exchange::Outcome outcome = co_await exchange.run(output_, request.is_repeatable() && attempt == 1);
+    CHECK(request_parser_.is_done());
+    Exchange exchange(context_, client_, request, body, *destination);
+    const Exchange::Outcome outcome = co_await exchange.run(request.is_repeatable() && attempt == 1);
     if (outcome == Exchange::Outcome::failed) {
       reply = exchange.failure();
     } else if (outcome != Exchange::Outcome::not_executed) {
@@ -113,19 +108,28 @@ asio::awaitable<ClientSession::Next> ClientSession::serve_request() {
   co_return co_await send_reply(std::move(*reply), true);
 }
 
-/// Returns a reply if the body is unacceptable.
-asio::awaitable<std::optional<ProxyReply>> ClientSession::buffer_body() {
+/// Returns a reply if the body is unacceptable. The proxy routes a request only when it has the whole body.
+/// Until then the connection is evictable, so a slow client occupies no worker of the application, delays no
+/// handoff and locks no other client out.
+asio::awaitable<std::optional<ProxyReply>> ClientSession::receive_body(RequestBody& body) {
   const MessageHead& head = request_parser_.head();
-  const auto encoding = head.chunked ? MessageParser::Encoding::chunked : MessageParser::Encoding::identity;
+  const std::uint64_t limit = context_.options.max_body_bytes;
   bool must_continue = head.is_http11 && equals_ignoring_case(head.find("Expect"), "100-continue");
   for (;;) {
-    const Result<std::size_t> used = request_parser_.parse_body(client_.input(), encoding, body_);
-    if (auto reply = check_request_body(request_parser_, used, context_.options)) co_return reply;
+    const Result<std::size_t> used =
+        request_parser_.parse_body(client_.input(), MessageParser::Encoding::identity, body.tail());
+    if (used.has_error()) co_return ProxyReply{400, used.error().message};
+    if (limit != 0 && head.content_length.value_or(request_parser_.body_bytes()) > limit)
+      co_return ProxyReply{413, fmt::format("the body is longer than {} bytes", limit)};
     client_.consume(*used);
+    const Result<void> stored = co_await body.spill();
+    if (stored.has_error()) {
+      context_.router.log_failure(stored.error().message);
+      co_return ProxyReply{507, "the proxy cannot store the body, and the request was not executed"};
+    }
     if (request_parser_.is_done()) co_return std::nullopt;
     if (std::exchange(must_continue, false))
       co_await client_.write("HTTP/1.1 100 Continue\r\n\r\n", context_.options.write_timeout);
-    if (body_.size() >= kBufferedBodyBytes) co_return std::nullopt;
     const error_code error = co_await client_.read(context_.options.read_timeout);
     if (error) co_return ProxyReply{400, "the body is incomplete"};
   }
@@ -136,8 +140,8 @@ asio::awaitable<ClientSession::Next> ClientSession::send_reply(ProxyReply reply,
   const MessageHead& head = request_parser_.head();
   const bool keep_alive = has_request && head.keep_alive && request_parser_.is_done() &&
                           reply.status != 413 && !context_.router.is_stopping();
-  output_ = format_reply(reply, keep_alive, !has_request || head.method != "HEAD");
-  const error_code error = co_await client_.write(output_, context_.options.write_timeout);
+  const std::string text = format_reply(reply, keep_alive, !has_request || head.method != "HEAD");
+  const error_code error = co_await client_.write(text, context_.options.write_timeout);
   co_return keep_alive && !error ? Next::request : Next::close;
 }
 

@@ -38,7 +38,7 @@ class ClientSession {
   bool is_ending_tunnel() const { return source_.is_tunnel && context_.router.is_stopping(); }
   asio::awaitable<Result<bool>> read_head(bool is_first);
   asio::awaitable<Next> serve_request();
-  asio::awaitable<std::optional<ProxyReply>> buffer_body();
+  asio::awaitable<std::optional<ProxyReply>> receive_body(RequestBody& body);
   asio::awaitable<Next> send_reply(ProxyReply reply, bool has_request);
   asio::awaitable<void> lingering_close();
 
@@ -50,9 +50,6 @@ class ClientSession {
   ConnectionTable::Slot slot_;
   bool awaits_head_ = false;
   MessageParser request_parser_;
-  MessageParser response_parser_;
-  std::string body_;    ///< the start of the request's body, encoded for the destination
-  std::string output_;  ///< keeps its allocation between requests
 };
 
 }  // namespace sluice::net

@@ -1,25 +1,18 @@
 #include "net/proxy/connector.h"
 
+#include "base/check.h"
 #include "net/dialer.h"
+#include "net/socket/listener.h"
 
 namespace sluice::net {
 namespace {
 
-constexpr auto kApplicationIdle = std::chrono::seconds(1);  // Gunicorn closes a connection after two
 constexpr auto kConnectTimeout = std::chrono::seconds(3);
 
 }  // namespace
 
-Connector::Connector(EventLoop& loop, HostPort target)
-    : loop_(loop),
-      target_(std::move(target)),
-      application_(loop, kApplicationIdle),
-      tunnels_(loop, kTunnelIdle) {}
-
-asio::awaitable<Result<BackendConnection>> Connector::to_application(bool skip_closed) {
+asio::awaitable<Result<BackendConnection>> Connector::to_application() {
   BackendConnection backend;
-  backend.connection = application_.take(skip_closed);
-  if (backend.connection != nullptr) co_return backend;
   std::vector<tcp::endpoint> addresses = target_addresses_;
   error_code failure;
   if (addresses.empty()) {
@@ -41,21 +34,43 @@ asio::awaitable<Result<BackendConnection>> Connector::to_application(bool skip_c
     if (backend.connection->timed_out()) failure = asio::error::timed_out;
     if (failure) continue;
     target_addresses_.assign(1, address);
+    if (std::exchange(is_refusing_, false)) set_application_failure({});
     co_return backend;
   }
   target_addresses_.clear();
-  co_return make_error(Errc::unavailable, "cannot connect to the application at " + target_.to_string() +
-                                              ": " + failure.message() +
-                                              "; start it, or correct --proxy-target");
+  is_refusing_ = true;
+  const std::string cause =
+      "cannot connect to the application at " + target_.to_string() + ": " + failure.message();
+  set_application_failure(cause);
+  probe_timer_.start(std::chrono::seconds(1), [this] { spawn(loop_.context(), probe_application()); });
+  co_return make_error(Errc::unavailable, cause + "; start it, or correct --proxy-target");
 }
 
-asio::awaitable<Result<BackendConnection>> Connector::to_node(std::string url, Credentials credentials,
-                                                              bool skip_closed) {
-  if (std::exchange(tunnel_url_, url) != url) tunnels_.clear();
+// A load balancer sends no requests to a node whose application is down. The status would report the failure
+// after the application's return, so the proxy tries to connect until it succeeds.
+asio::awaitable<void> Connector::probe_application() {
+  if (is_refusing_) (void)co_await to_application();
+}
+
+void Connector::set_application_failure(std::string cause) {
+  MutexLock lock(mutex_);
+  application_failure_ = std::move(cause);
+}
+
+std::string Connector::application_failure() const {
+  MutexLock lock(mutex_);
+  return application_failure_;
+}
+
+asio::awaitable<Result<BackendConnection>> Connector::to_node(std::string url, Credentials credentials) {
+  if (std::exchange(tunnel_url_, url) != url) idle_.clear();
   BackendConnection backend;
   backend.tunnel_url = url;
-  backend.connection = tunnels_.take(skip_closed);
-  if (backend.connection != nullptr) co_return backend;
+  while (!idle_.empty()) {
+    backend.connection = std::move(idle_.back().connection);
+    idle_.pop_back();
+    if (backend.connection->socket().is_quiet()) co_return backend;
+  }
   Result<Transport> dialed = co_await dial(url, credentials);
   if (dialed.has_error()) co_return dialed.error();
   backend.connection = std::make_unique<HttpConnection>(
@@ -76,13 +91,19 @@ asio::awaitable<Result<Transport>> Connector::dial(const std::string& url, const
   co_return std::move(outcome).value();
 }
 
-void Connector::give_back(BackendConnection backend) {
-  if (backend.tunnel_url.empty()) return application_.put(std::move(backend.connection));
-  if (backend.tunnel_url == tunnel_url_) tunnels_.put(std::move(backend.connection));
+void Connector::give_back(BackendConnection tunnel) {
+  constexpr std::size_t kMaxIdle = 256;
+  CHECK(!tunnel.tunnel_url.empty() && tunnel.connection->input().empty());
+  if (tunnel.tunnel_url != tunnel_url_) return;
+  if (idle_.size() == kMaxIdle) idle_.pop_front();
+  idle_.push_back({std::move(tunnel.connection), deadline_in(kTunnelIdle)});
+  if (!idle_timer_.armed()) close_expired_tunnels();
 }
 
-void Connector::discard_idle(const BackendConnection& backend) {
-  (backend.tunnel_url.empty() ? application_ : tunnels_).clear();
+void Connector::close_expired_tunnels() {
+  const MonotonicTime now = monotonic_now();
+  while (!idle_.empty() && idle_.front().expires <= now) idle_.pop_front();
+  if (!idle_.empty()) idle_timer_.start(idle_.front().expires - now, [this] { close_expired_tunnels(); });
 }
 
 }  // namespace sluice::net

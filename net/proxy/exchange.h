@@ -1,13 +1,15 @@
 #pragma once
 
+#include "net/proxy/request_body.h"
 #include "net/proxy/router.h"
 
 namespace sluice::net {
 
 /// Relays one request to its destination and the response back, in constant memory. Loop thread only.
 ///
-/// run() handles the response. A second coroutine reads from the client meanwhile: the rest of a long body,
-/// WebSocket frames, or the end of the connection during an open-ended response.
+/// run() handles the response. Helper coroutines run meanwhile: one sends a long body, because the response
+/// may begin first, and one reads the client's WebSocket frames, or notices that it leaves an open-ended
+/// response.
 class Exchange {
  public:
   enum class Outcome {
@@ -23,32 +25,32 @@ class Exchange {
     ProxyNode& node;
     Connector& connector;
     Router& router;
+    Spool& spool;
     const std::string& proxy_id;
   };
 
-  /// `request_parser` has parsed the head of `request`, and as much of its body as the caller has buffered.
-  /// All references must outlive run().
-  Exchange(const Context& context, HttpConnection& client, const ProxyRequest& request,
-           MessageParser& request_parser, MessageParser& response_parser, Destination& destination);
+  /// `body` is complete. All references must outlive run().
+  Exchange(const Context& context, HttpConnection& client, const ProxyRequest& request, RequestBody& body,
+           Destination& destination);
 
-  /// `output` holds the head and the buffered body. It is reused for the response. With `may_repeat`, a
-  /// connection that ends without any response gives Outcome::not_executed.
-  asio::awaitable<Outcome> run(std::string& output, bool may_repeat);
+  /// With `may_repeat`, a connection that ends without any response gives Outcome::not_executed.
+  asio::awaitable<Outcome> run(bool may_repeat);
   const ProxyReply& failure() const { return failure_; }
 
  private:
   enum class Phase { awaiting_response, relaying_response, finished };
 
-  asio::awaitable<std::optional<Outcome>> read_response_head(std::string& output, bool may_repeat);
-  asio::awaitable<Outcome> relay_response(std::string& output);
-  asio::awaitable<Outcome> relay_websocket(std::string& output);
+  asio::awaitable<std::optional<Outcome>> read_response_head(bool may_repeat);
+  asio::awaitable<Outcome> relay_response();
+  asio::awaitable<Outcome> relay_websocket();
   asio::awaitable<void> copy_until_closed(HttpConnection& from, HttpConnection& to);
+  bool is_tunnel_reusable();
   std::optional<Watermark> end_write();
   Outcome fail(unsigned status, const std::string& cause);
 
-  void start_reader(asio::awaitable<void> reader);
-  asio::awaitable<void> run_reader(asio::awaitable<void> reader);
-  asio::awaitable<void> relay_request_body();
+  void start_helper(asio::awaitable<void> helper);
+  asio::awaitable<void> run_helper(asio::awaitable<void> helper);
+  asio::awaitable<void> send_spooled_body();
   asio::awaitable<void> watch_client();
 
   const Context& context_;
@@ -56,18 +58,16 @@ class Exchange {
   HttpConnection& client_;
   HttpConnection& backend_;
   const ProxyRequest& request_;
-  MessageParser& request_parser_;
-  MessageParser& response_parser_;
+  RequestBody& body_;
   Destination& destination_;
-  const bool is_buffered_;  ///< `output` holds the whole request, so it can be sent again
-  bool is_sent_ = false;    ///< the destination has accepted the whole request
+  MessageParser response_parser_;
+  std::string output_;
+  bool is_sending_ = false;  ///< send_spooled_body() is running
+  bool is_sent_ = false;     ///< the destination has accepted the whole request
   Phase phase_ = Phase::awaiting_response;
   ProxyReply failure_;
-  std::optional<asio::steady_timer> reader_finished_;  ///< exists until the second coroutine ends
+  int helpers_ = 0;
+  std::optional<asio::steady_timer> helper_ended_;  ///< never expires; each helper cancels its wait
 };
-
-/// The reply to a request whose body is malformed or too long, or nullopt.
-std::optional<ProxyReply> check_request_body(const MessageParser& parser, const Result<std::size_t>& parsed,
-                                             const ProxyOptions& options);
 
 }  // namespace sluice::net

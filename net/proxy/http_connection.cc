@@ -14,7 +14,7 @@ HttpConnection::HttpConnection(Socket socket, ByteView unread)
 }
 
 asio::awaitable<error_code> HttpConnection::read(Duration timeout) {
-  if (end_ == buffer_.size() && buffer_.size() <= kMaxHeadBytes) buffer_.resize(2 * buffer_.size());
+  if (end_ == buffer_.size() && buffer_.size() < kMaxHeadBytes) buffer_.resize(2 * buffer_.size());
   std::memmove(buffer_.data(), buffer_.data() + begin_, end_ - begin_);
   end_ -= std::exchange(begin_, 0);
   limit_read(timeout);

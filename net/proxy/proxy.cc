@@ -13,7 +13,8 @@ namespace {
 
 class ProxyImpl final : public Proxy {
  public:
-  explicit ProxyImpl(ProxyOptions options) : options_(std::move(options)) {}
+  ProxyImpl(ProxyOptions options, std::string spool_dir)
+      : options_(std::move(options)), spool_{std::move(spool_dir)} {}
   ~ProxyImpl() override { stop(); }
 
   Result<void> listen() {
@@ -25,7 +26,7 @@ class ProxyImpl final : public Proxy {
   void serve(ProxyNode& node) override {
     loop_.run([&] {
       router_.emplace(loop_, options_, node, connector_, barrier_);
-      context_.emplace(Exchange::Context{loop_, options_, node, connector_, *router_, id_});
+      context_.emplace(Exchange::Context{loop_, options_, node, connector_, *router_, spool_, id_});
       listener_.start(
           [this](tcp::socket socket) { return serve_client(Socket(std::move(socket)), {}, clients_); });
     });
@@ -65,7 +66,8 @@ class ProxyImpl final : public Proxy {
              {"rejected", counts_.rejected},
              {"failed", counts_.failed}},
             counts_.waiting,
-            counts_.waits.counts()};
+            counts_.waits.counts(),
+            connector_.application_failure()};
   }
 
   void stop() override {
@@ -83,6 +85,7 @@ class ProxyImpl final : public Proxy {
       for (ConnectionTable* table : {&clients_, &member_tunnels_, &other_tunnels_}) table->close_all();
     });
     loop_.stop();
+    spool_.pool.stop();
   }
 
  private:
@@ -106,6 +109,7 @@ class ProxyImpl final : public Proxy {
   std::atomic<bool> stopped_{false};
   // The loop destroys the unfinished sessions, whose destructors use these.
   RequestCounts counts_;
+  Spool spool_;
   WriteBarrier barrier_;
   ConnectionTable clients_{options_.max_connections};
   ConnectionTable member_tunnels_{options_.max_connections};
@@ -121,8 +125,8 @@ class ProxyImpl final : public Proxy {
 
 }  // namespace
 
-Result<std::unique_ptr<Proxy>> Proxy::bind(ProxyOptions options) {
-  auto proxy = std::make_unique<ProxyImpl>(std::move(options));
+Result<std::unique_ptr<Proxy>> Proxy::bind(ProxyOptions options, std::string spool_dir) {
+  auto proxy = std::make_unique<ProxyImpl>(std::move(options), std::move(spool_dir));
   TRY(proxy->listen());
   return std::unique_ptr<Proxy>(std::move(proxy));
 }

@@ -135,8 +135,8 @@ bool ProxyRequest::is_looping(std::string_view proxy_id) const {
   });
 }
 
-void append_request_head(std::string& out, const ProxyRequest& request, std::string_view proxy_id,
-                         std::optional<std::uint64_t> tunnel_epoch) {
+void append_request_head(std::string& out, const ProxyRequest& request, std::uint64_t body_bytes,
+                         std::string_view proxy_id, std::optional<std::uint64_t> tunnel_epoch) {
   const MessageHead& head = request.head;
   const bool is_first_hop = !request.source.is_tunnel;
   out.append(head.method).append(" ").append(head.target).append(" HTTP/1.1\r\n");
@@ -147,16 +147,24 @@ void append_request_head(std::string& out, const ProxyRequest& request, std::str
   }
   if (is_first_hop) append_client_fields(out, request, proxy_id);
   if (tunnel_epoch) append_field(out, kForwardedField, format_pair(request.hops + 1, *tunnel_epoch));
-  if (head.chunked) out += "Transfer-Encoding: chunked\r\n";
-  if (request.wants_websocket) out += "Connection: Upgrade\r\nUpgrade: websocket\r\n";
+  if (head.chunked) append_field(out, "Content-Length", std::to_string(body_bytes));
+  if (request.wants_websocket)
+    out += "Connection: Upgrade\r\nUpgrade: websocket\r\n";
+  else if (!tunnel_epoch)
+    out += "Connection: close\r\n";
   out += "\r\n";
 }
 
 void append_response_head(std::string& out, const MessageHead& response, const ResponseChanges& changes) {
   out.append("HTTP/1.1 ").append(fmt::format_int(response.status).c_str()).append(" ");
   out.append(response.reason).append("\r\n");
-  for (const auto& [name, value] : response.fields)
+  // These responses have no body. A load balancer that believed their length would take the start of the next
+  // response for it (RFC 9110, section 8.6).
+  const bool forbids_length = response.status < 200 || response.status == 204;
+  for (const auto& [name, value] : response.fields) {
+    if (forbids_length && equals_ignoring_case(name, "Content-Length")) continue;
     if (!is_hop_by_hop(response, name)) append_field(out, name, value);
+  }
   if (changes.position) {
     fmt::format_to(std::back_inserter(out),
                    "{0}: {1}\r\nSet-Cookie: {2}{1}; Path=/; Max-Age={3}; HttpOnly; SameSite=Lax\r\n",

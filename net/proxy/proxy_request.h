@@ -36,9 +36,10 @@ struct ProxyRequest {
   std::uint64_t sender_epoch = 0;     ///< ProxyNode::Upstream::epoch of the last proxy
 };
 
-/// Appends the head for the application or, with `tunnel_epoch`, for the upstream node's proxy.
-void append_request_head(std::string& out, const ProxyRequest& request, std::string_view proxy_id,
-                         std::optional<std::uint64_t> tunnel_epoch);
+/// Appends the head for the application or, with `tunnel_epoch`, for the upstream node's proxy. A chunked
+/// request gets the Content-Length `body_bytes`, and its body must follow decoded.
+void append_request_head(std::string& out, const ProxyRequest& request, std::uint64_t body_bytes,
+                         std::string_view proxy_id, std::optional<std::uint64_t> tunnel_epoch);
 
 struct ResponseChanges {
   bool keep_alive = false;

@@ -57,7 +57,7 @@ asio::awaitable<Router::Route> Router::route(const ProxyRequest& request, Socket
       // A new position replaces a forged one, which would otherwise delay every read on a replica.
       destination.issues_position =
           request.kind == Kind::write || (request.kind == Kind::read && is_ahead(request));
-      auto connected = co_await connector_.to_application(!request.is_repeatable());
+      auto connected = co_await connector_.to_application();
       if (connected.has_value()) {
         destination.backend = std::move(*connected);
         co_return destination;
@@ -71,7 +71,7 @@ asio::awaitable<Router::Route> Router::route(const ProxyRequest& request, Socket
       destination.tunnel_epoch = upstream().epoch;
       const std::string url = upstream_.url;
       const Credentials credentials = node_.credentials();
-      auto connected = co_await connector_.to_node(url, credentials, !request.is_repeatable());
+      auto connected = co_await connector_.to_node(url, credentials);
       if (connected.has_value()) {
         destination.backend = std::move(*connected);
         co_return destination;
@@ -147,7 +147,7 @@ const ProxyNode::Upstream& Router::upstream() {
 }
 
 asio::awaitable<ProxyReply> Router::health() {
-  Result<BackendConnection> connected = co_await connector_.to_application(true);
+  Result<BackendConnection> connected = co_await connector_.to_application();
   if (connected.has_error()) co_return ProxyReply{503, kNoApplication};
   co_return replication_health();
 }

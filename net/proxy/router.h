@@ -34,8 +34,7 @@ class Router {
   /// From now on, requests are refused instead of held.
   void stop();
   bool is_stopping() const { return stopping_; }
-  /// A stopping proxy's last response in a tunnel. The forwarding proxy routes a buffered request again, and
-  /// passes this 503 on for a streamed one.
+  /// A stopping proxy's last response in a tunnel. The forwarding proxy routes the request again.
   static ProxyReply tunnel_refusal();
   /// Logs why a request failed, unless that would flood the log.
   void log_failure(const std::string& cause);

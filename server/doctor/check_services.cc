@@ -40,7 +40,7 @@ Result<void> check_ports(const Config& config) {
   TRY_ASSIGN(options.listen, net::parse_host_port(config.listen));
   TRY_ASSIGN(const auto api,
              net::HttpServer::bind(options));  // stays bound, in case the proxy has the same port
-  if (config.proxy.enabled()) TRY(net::Proxy::bind(config.proxy.options));
+  if (config.proxy.enabled()) TRY(net::Proxy::bind(config.proxy.options, {}));
   return {};
 }
 

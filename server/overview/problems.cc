@@ -139,6 +139,10 @@ std::vector<Problem> find_problems(const NodeStatus& status, std::int64_t now_ms
   ProblemList list;
   if (status.election) add_election_problems(list, *status.election);
   add_replication_problems(list, status);
+  if (status.proxy && !status.proxy->application_failure.empty())
+    list.add(Severity::error,
+             "the application does not answer the proxy: " + status.proxy->application_failure,
+             "start the application or check its log, and check --proxy-target");
   add_database_problems(list, status);
   for (const backup::BackupStatus& backup : status.backups) add_backup_problems(list, backup);
   if (const auto expires = status.certificate_expires_ms;

@@ -15,7 +15,7 @@ class NodeProxy final : private net::ProxyNode {
  public:
   /// `secrets` must outlive it. Fails like net::Proxy::bind().
   static Result<std::unique_ptr<NodeProxy>> bind(const net::ProxyOptions& options,
-                                                 const SecretStore& secrets);
+                                                 const std::string& spool_dir, const SecretStore& secrets);
   ~NodeProxy() override { stop(); }
 
   net::Proxy& proxy() { return *proxy_; }

@@ -272,6 +272,8 @@ std::string status_json(const NodeStatus& s) {
   if (s.proxy) {
     json::object proxy{{"waiting", s.proxy->waiting}};
     for (const auto& [outcome, count] : s.proxy->requests) proxy[outcome] = count;
+    if (const std::string& cause = s.proxy->application_failure; !cause.empty())
+      proxy["application_failure"] = clean_utf8(cause);
     out["proxy"] = std::move(proxy);
   }
   json::array backups;

@@ -11,7 +11,7 @@ foreach(application Django Express)
   sluice_command_test(compat.web.${application} FULL CPU_BOUND TIMEOUT 900 ENV ${env}
     COMMAND ${SLUICE_PYTHON} -m unittest web_test.${application})
 endforeach()
-foreach(suite forwarded_django monitoring openapi page)
+foreach(suite forwarded_django monitoring openapi page web_servers)
   sluice_command_test(compat.${suite} FULL CPU_BOUND ENV ${env} COMMAND ${SLUICE_PYTHON} -m unittest ${suite}_test)
 endforeach()
 sluice_command_test(compat.web.example FULL ENV ${env} COMMAND "${CMAKE_SOURCE_DIR}/deploy/examples/django/run")

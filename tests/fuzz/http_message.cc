@@ -47,7 +47,7 @@ extern "C" int LLVMFuzzerTestOneInput(const std::uint8_t* data, std::size_t size
   const std::string_view original = as_text(in.rest());
   std::string_view input = original;
   MessageParser parser;
-  const auto body = read_message(parser, kind, input, step, true);
+  const auto body = read_message(parser, kind, input, step, kind == Kind::response);
   // The fields that the proxy adds could exceed a limit.
   if (!body || parser.head().fields.size() > 150 || original.size() > kMaxHeadBytes / 4) return 0;
 
@@ -59,7 +59,7 @@ extern "C" int LLVMFuzzerTestOneInput(const std::uint8_t* data, std::size_t size
     const ProxyRequest request(parser.head(), source, options);
     if (source.is_tunnel && parser.head().count("Host") == 0) return 0;  // the first proxy adds it
     request.is_looping("sluice-1");
-    append_request_head(output, request, "sluice-1", 7);
+    append_request_head(output, request, body->size(), "sluice-1", 7);
   } else {
     if (parser.head().status < 100) return 0;
     append_response_head(output, parser.head(),

@@ -22,11 +22,6 @@ class Handler(http.server.BaseHTTPRequestHandler):
         pass
 
     def body(self):
-        if self.headers["Transfer-Encoding"] == "chunked":
-            while size := int(self.rfile.readline(), 16):
-                yield self.rfile.read(size)
-                self.rfile.readline()
-            self.rfile.readline()
         left = int(self.headers["Content-Length"] or 0)
         while left and (piece := self.rfile.read(min(left, 65536))):
             left -= len(piece)
@@ -70,6 +65,15 @@ class Handler(http.server.BaseHTTPRequestHandler):
     def silent(self):
         self.rfile.read()
 
+    def misbehave(self, text):
+        """Sends `text` without reading the body, and keeps the connection. A further request on it gets a forged response."""
+        self.wfile.write(text.encode())
+        with contextlib.suppress(OSError):
+            if self.rfile.read1():
+                self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\nforged")
+                self.rfile.read()
+        self.close_connection = True
+
     @staticmethod
     def note(line):
         with open(LOG, "a", encoding="utf-8") as log:
@@ -78,13 +82,16 @@ class Handler(http.server.BaseHTTPRequestHandler):
     def serve(self):
         url = urllib.parse.urlsplit(self.path)
         self.note(f"{self.command} {url.path}")
+        if url.path == "/misbehave":
+            self.misbehave(urllib.parse.unquote(url.query))
+            return
         digest = hashlib.sha256()
         for piece in self.body():
             digest.update(piece)
         if url.path[1:] in ("rows", "events", "websocket", "crash", "truncated", "silent"):
             getattr(self, url.path[1:])(**dict(urllib.parse.parse_qsl(url.query)))
         else:
-            self.reply(sha256=digest.hexdigest(), client_port=self.client_address[1])
+            self.reply(sha256=digest.hexdigest())
 
     do_GET = do_HEAD = do_OPTIONS = do_POST = do_PUT = do_DELETE = serve
 

@@ -9,15 +9,16 @@ import shlex
 import socket
 import subprocess
 import time
+import urllib.parse
 
-from cases import ClusterCase, script_command, wait_until
+from cases import ClusterCase, as_root, script_command, wait_until
 from cluster_nodes import ClusterNode
 from nodes import DIE_WITH_PARENT, Supervised, free_port
 from proxy import Proxy
 
 
-def add_proxy(node):
-    node.proxy_port, node.app_port = free_port(), free_port()
+def add_proxy(node, app_port=None):
+    node.proxy_port, node.app_port = free_port(), app_port or free_port()
     node.extra += ["--proxy-listen", f"{node.host}:{node.proxy_port}", "--proxy-target", f"{node.host}:{node.app_port}"]
 
 
@@ -228,7 +229,7 @@ class Failures(ProxyCase):
     def test_write_is_never_sent_twice(self):
         primary, replica = self.proxied_pair()
         for node in (primary, replica):
-            self.send(node, "POST", "/")  # the next request reuses the connections
+            self.send(node, "POST", "/")  # the next request reuses the tunnel
             self.send(node, "POST", "/crash", status=502)
         self.send(replica, "POST", "/")
         with concurrent.futures.ThreadPoolExecutor() as pool:
@@ -273,6 +274,23 @@ class Failures(ProxyCase):
         self.send(replica, "GET", "/a.png", status=502)
         self.assertIn("--proxy-target", replica.log_tail())
 
+    def test_status_reports_an_application_that_does_not_answer(self):
+        primary = self.proxied("primary", extra=["--proxy-primary-timeout", "100ms"])
+
+        def is_reported():
+            return b"the application does not answer the proxy" in primary.get("/v1/cluster")[1]
+
+        self.send(primary, "POST", "/crash", status=502)
+        self.assertTrue(is_reported())
+        self.send(primary, "GET", "/")
+        self.assertFalse(is_reported())
+        primary.app.kill()
+        primary.app.wait()
+        self.send(primary, "GET", "/", status=502)
+        self.assertTrue(is_reported())
+        self.start_app(primary)
+        wait_until(lambda: not is_reported(), 30, "the report ends without a request")
+
     def test_primary_hands_over_before_it_stops_its_application(self):
         nodes = self.elected_pair(node_class=ProxiedNode)
         for node, mode in zip(nodes, ("false", "true")):
@@ -314,15 +332,59 @@ class Failures(ProxyCase):
 
 
 class Protocol(ProxyCase):
-    def test_long_bodies_and_connection_reuse(self):
-        _, replica = self.proxied_pair()
+    def test_long_bodies(self):
+        primary, replica = self.proxied_pair()
         data = os.urandom(5_000_000)
         connection = self.connection(replica)
         for body in (data, iter([data[:1], data[1:70_000], data[70_000:]])):
             connection.request("PUT", "/", body)
             self.assertEqual(json.load(connection.getresponse())["sha256"], hashlib.sha256(data).hexdigest())
-        ports = {self.send(replica, "POST", "/").json["client_port"] for _ in range(20)}
-        self.assertLess(len(ports), 10)
+        with as_root():
+            wait_until(lambda: not any(os.listdir(node.data + "/tmp") for node in (primary, replica)), 30, "the stored bodies are deleted")
+
+    def test_response_reaches_only_its_own_client(self):
+        forged = "HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\nforged"
+        smuggled = b"GET /smuggled HTTP/1.1\r\nHost: a\r\n\r\n"
+        cases = (("HEAD", None, "200 OK\r\nContent-Length: 44\r\n\r\n", 200, b""),
+                 ("GET", None, "204 No Content\r\nContent-Length: 44\r\n\r\n", 204, b""),
+                 ("GET", None, "304 Not Modified\r\nContent-Length: 44\r\n\r\n", 304, b""),
+                 ("GET", None, "200 OK\r\nContent-Length: 2\r\n\r\nok", 200, b"ok"),
+                 ("GET", None, "200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n", 200, b"ok"),
+                 ("GET", None, "100 Continue\r\n\r\nHTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok", 200, b"ok"),
+                 ("POST", smuggled, "403 Forbidden\r\nContent-Length: 2\r\n\r\nno", 403, b"no"),
+                 ("POST", smuggled * 50_000, "403 Forbidden\r\nContent-Length: 2\r\n\r\nno", 403, b"no"))
+        primary, replica = self.proxied_pair("--proxy-always-forward", "*")
+        for node in (primary, replica):
+            connection = self.connection(node)  # a load balancer sends the requests of all clients through one
+            for method, body, text, status, expected in cases:
+                for stray in ("", forged):  # without it, the application forges the response to the next request
+                    connection.request(method, "/misbehave?" + urllib.parse.quote("HTTP/1.1 " + text + stray), body)
+                    response = connection.getresponse()
+                    self.assertEqual((response.status, response.read()), (status, expected), text)
+                    self.assertEqual(response.getheader("Content-Length") is None, status == 204 or "chunked" in text, text)
+                    connection.request("GET", "/")
+                    self.assertIn(b'"node": "primary"', connection.getresponse().read(), text)
+        self.assertNotIn("GET /smuggled", self.requests_of(primary))
+
+    def test_stalled_uploads_reach_no_application_and_lock_no_client_out(self):
+        primary = self.proxied("primary", extra=["--proxy-max-connections", "4"])
+        for _ in range(4):
+            stalled = self.raw(primary, b"POST /stalled HTTP/1.1\r\nHost: a\r\nContent-Length: 200001\r\n\r\n" + bytes(200_000))
+        with as_root():
+            wait_until(lambda: len(os.listdir(primary.data + "/tmp")) == 4, 30, "the uploads take all connections")
+        self.send(primary, "POST", "/", body=bytes(200_000))
+        self.assertEqual(self.requests_of(primary), ["POST /"])
+        stalled.sendall(b"x")
+        self.assertIn(b" 200 ", self.read_until(stalled, b"\r\n"))
+
+    def test_uploads_cannot_fill_the_data_disk(self):
+        primary = self.proxied("primary")
+        with as_root():
+            subprocess.run(["mount", "-t", "tmpfs", "-o", "size=2m", "spool", primary.data + "/tmp"], check=True)
+        self.addCleanup(subprocess.run, ["umount", "--lazy", primary.data + "/tmp"], check=True)
+        self.send(primary, "POST", "/", body=bytes(800_000))
+        self.send(primary, "POST", "/", body=bytes(1_500_000), status=507)
+        self.assertEqual(self.requests_of(primary), ["POST /"])
 
     def test_pipelining_expect_and_http_1_0(self):
         _, replica = self.proxied_pair()

@@ -20,7 +20,7 @@ class ProxyMessages : public ::testing::Test {
   }
   std::string forwarded(const std::string& fields) {
     std::string out;
-    append_request_head(out, request("POST /", fields), "sluice-1", std::nullopt);
+    append_request_head(out, request("POST /", fields), 0, "sluice-1", std::nullopt);
     return out;
   }
 
