@@ -3,6 +3,8 @@
 // on the line above.
 #include "net/http_server.h"
 
+#include <fcntl.h>
+
 #include <atomic>
 #include <boost/asio.hpp>
 #include <boost/beast/core.hpp>
@@ -13,11 +15,11 @@
 #include "base/log.h"
 #include "base/log_limiter.h"
 #include "base/temp_file.h"
-#include "base/thread_pool.h"
 #include "net/socket/connection_table.h"
 #include "net/socket/deadline.h"
 #include "net/socket/listener.h"
 #include "net/socket/local_user.h"
+#include "net/socket/on_pool.h"
 
 namespace sluice::net {
 namespace {
@@ -28,49 +30,96 @@ namespace http = beast::http;
 constexpr char kTlsHandshake = 0x16;  // the first byte that a TLS client sends
 constexpr std::size_t kPieceBytes = 256 * 1024;
 constexpr int kLingerMs = 2'000;
+/// The limit of a connection's input buffer. Beast's parser has none for a chunk header or a trailer.
+constexpr std::size_t kMaxInputBytes = 64 * 1024;
 
-// Runs `work` on `pool` and resumes on the caller's executor. Nothing if the pool has stopped.
-template <class T>
-asio::awaitable<std::optional<T>> on_pool(ThreadPool& pool, std::function<T()> work) {
-  const auto executor = co_await asio::this_coro::executor;
-  const auto slot = std::make_shared<std::optional<T>>();
-  auto initiate = [&pool, executor, slot, work](auto handler) {
-    auto shared = std::make_shared<decltype(handler)>(std::move(handler));
-    // Without the guard the io_context could run out of work while the pool is busy.
-    auto guard = asio::make_work_guard(executor);
-    const auto finish = [executor, shared] { asio::post(executor, [shared] { std::move (*shared)(); }); };
-    if (!pool.post([slot, work, finish, guard] {
-          slot->emplace(work());
-          finish();
-        })) {
-      finish();
-    }
-  };
-  co_await asio::async_initiate<decltype(asio::use_awaitable), void()>(initiate, asio::use_awaitable);
-  co_return std::move(*slot);
-}
-
-// Tells a feed's coroutine that there is more, from any thread.
-struct FeedSignal {
-  explicit FeedSignal(asio::io_context& io) : timer(io) {}
-  asio::steady_timer timer;  // network thread
-  bool has_events = false;   // network thread
-};
-
-struct Client {
+/// Network thread only, except `has_left`.
+struct Client : std::enable_shared_from_this<Client> {
   Client(tcp::socket accepted, ConnectionTable& table)
       : socket(std::move(accepted)), slot(table, socket, address.address()) {
     peer.address = HostPort{address.address().to_string(), address.port()}.to_string();
   }
   void expire_after(int ms) { deadline.set(std::chrono::milliseconds(ms)); }
 
+  /// Returns after `wakeup.cancel()`, or at `until`.
+  asio::awaitable<void> wait(MonotonicTime until) {
+    wakeup.expires_at(until);
+    co_await wakeup.async_wait(kUseTuple);
+  }
+
+  // Only a read shows that the client has closed the connection. The server therefore keeps reading while a
+  // handler runs. A client that fills the buffer meanwhile would hide its departure, so it counts as gone.
+  void watch() {
+    is_watched = true;
+    if (buffer.size() == buffer.max_size()) has_left = true;
+    if (has_left || std::exchange(is_reading, true)) return;
+    socket.async_read_some(buffer.prepare(beast::read_size(buffer, kMaxInputBytes)),
+                           [this, self = shared_from_this()](const error_code& error, std::size_t bytes) {
+                             is_reading = false;
+                             buffer.commit(bytes);
+                             if (!socket.is_open() || (error && error != asio::error::operation_aborted))
+                               has_left = true;
+                             if (is_watched) watch();
+                             wakeup.cancel();
+                           });
+  }
+  asio::awaitable<void> stop_watching() {
+    for (is_watched = false; is_reading;) {
+      socket.cancel();
+      co_await wait(MonotonicTime::max());
+    }
+  }
+
   Socket socket;
   const tcp::endpoint address = socket.peer();
   ConnectionTable::Slot slot;
   Deadline deadline{socket};
-  beast::flat_buffer buffer;
+  asio::steady_timer wakeup{socket.get_executor()};
+  beast::flat_buffer buffer{kMaxInputBytes};
   Peer peer;
+  bool is_watched = false;
+  bool is_reading = false;
+  bool has_events = false;  ///< its feed has called since the last read
+  std::atomic<bool> has_left{false};
 };
+
+/// The threads for one kind of request. Requests wait here instead of in the pool's queue, from which one
+/// could not be removed when its client leaves. Network thread only.
+struct Workers {
+  Workers(const char* name, std::size_t threads) : pool(name, threads), idle(threads) {}
+
+  /// Returns nullopt if the client leaves before a thread is free. `work` must not throw.
+  template <class T>
+  asio::awaitable<std::optional<T>> run(Client& client, std::function<T()> work) {
+    client.deadline.clear();
+    client.watch();
+    const bool must_wait = idle == 0;
+    const auto place = waiting.insert(waiting.end(), &client);
+    while (idle == 0 && !client.has_left) co_await client.wait(MonotonicTime::max());
+    waiting.erase(place);
+    if (must_wait && client.has_left) co_return std::nullopt;
+    --idle;
+    std::optional<T> result = co_await on_pool(pool, std::move(work));
+    ++idle;
+    for (Client* const next : waiting) next->wakeup.cancel();
+    co_return result;
+  }
+
+  ThreadPool pool;
+  std::size_t idle;
+  std::list<Client*> waiting;  ///< oldest first
+};
+
+/// Exists while a request that needed a credential runs, or its upgraded connection is open.
+struct Admission {
+  UniqueFd socket;  ///< a duplicate, which stays valid whichever thread owns the connection
+  std::function<bool()> is_still_allowed;
+};
+
+ServerResponse internal_error(const std::exception& failure) {
+  LOG_ERROR("an API request failed: {}", failure.what());
+  return error_response(make_error(Errc::internal, "the request failed unexpectedly; see the node's log"));
+}
 
 bool wants_upgrade(const http::fields& header, std::string_view protocol) {
   http::token_list connection{header[http::field::connection]};
@@ -89,11 +138,12 @@ Result<ServerRequest> parse_target(std::string_view method, std::string_view tar
 
 }  // namespace
 
-struct HttpServer::Impl : std::enable_shared_from_this<HttpServer::Impl> {
+struct HttpServer::Impl {
   explicit Impl(HttpServerOptions o) : options(std::move(o)) {}
 
   void serve(HttpHandler& h);
   void stop();
+  void recheck_access();
 
   asio::awaitable<void> connection(tcp::socket socket);
   // Performs the handshake if the client begins with one. False: the connection has failed.
@@ -101,31 +151,46 @@ struct HttpServer::Impl : std::enable_shared_from_this<HttpServer::Impl> {
   using HeaderParser = http::request_parser<http::empty_body>;
   // True: the connection can take another request.
   asio::awaitable<bool> one_request(Client& client, bool first);
-  asio::awaitable<std::optional<ServerResponse>> upload(Client& client, HeaderParser& parser,
-                                                        ServerRequest& request);
+  Route route(Client& client, const ServerRequest& request);
+  // Both return nullopt if the client has left.
+  asio::awaitable<std::optional<ServerResponse>> handle(Client& client, Route& route,
+                                                        const ServerRequest& request);
+  asio::awaitable<std::optional<ServerResponse>> upload(Client& client, HeaderParser& parser, Route& route,
+                                                        ServerRequest& request,
+                                                        std::optional<TempFile>& file);
+  // Closing a long temporary file can block, so a pool thread does it.
+  template <class T>
+  asio::awaitable<void> close_file(std::optional<T>& owner) {
+    std::function<void()> close = [&owner] { owner.reset(); };
+    if (owner) co_await on_pool(transfer.pool, close);
+  }
   asio::awaitable<bool> drain_body(Client& client, HeaderParser& parser);
   asio::awaitable<bool> send(Client& client, ServerResponse response, bool keep_alive, bool head);
   asio::awaitable<bool> send_stream(Client& client, const HttpStream& body);
   asio::awaitable<void> send_feed(Client& client, std::shared_ptr<HttpFeed> feed);
-  asio::awaitable<void> upgrade(Client& client, const std::function<void(Transport)>& accept);
+  asio::awaitable<void> upgrade(Client& client, const ServerResponse& response,
+                                std::shared_ptr<Admission> admission);
   // Sends the last answer on this connection while the peer may still be sending: closing at once would reset
   // the connection and the answer could be lost on the way.
   asio::awaitable<void> send_and_close(Client& client, ServerResponse response, bool head);
 
   void log_refusal(const Client& client, const std::string& reason);
-  ThreadPool& pool_for(RouteKind kind);
+  Workers& workers_for(RouteKind kind);
 
   HttpServerOptions options;
   HttpHandler* handler = nullptr;
-  std::atomic<bool> stopping{false};
+  bool stopping = false;                                 // network thread
+  std::list<std::weak_ptr<Admission>> admissions;        // network thread
   ConnectionTable connections{options.max_connections};  // network thread; outlives the coroutines
   LogLimiter refusals;                                   // network thread
   asio::io_context io{1};
   Listener listener{io};
-  ThreadPool quick{"http", 2};
-  ThreadPool slow{"http-slow", 3};
-  ThreadPool urgent{"http-urgent", 2};
-  ThreadPool remote{"http-remote", 2};
+  Workers probe{"http-probe", 2};
+  Workers control{"http-control", 64};
+  Workers quick{"http", 2};
+  Workers remote{"http-remote", 2};
+  Workers slow{"http-slow", 3};
+  Workers transfer{"http-transfer", 2};  // reads and writes the pieces of long bodies and feeds
   std::thread thread;
   bool stopped = false;
 };
@@ -136,22 +201,34 @@ void HttpServer::Impl::serve(HttpHandler& h) {
   thread = std::thread([this] { io.run(); });
 }
 
+// The thread ends when every coroutine has, so no feed or handler outlives this call.
 void HttpServer::Impl::stop() {
   if (std::exchange(stopped, true)) return;
-  stopping = true;
-  io.stop();
-  if (thread.joinable()) thread.join();
-  quick.stop();
-  slow.stop();
-  urgent.stop();
-  remote.stop();
-  listener.close();
+  if (!thread.joinable()) return listener.close();
+  asio::post(io, [this] {
+    stopping = true;
+    listener.close();
+    connections.close_all();
+  });
+  thread.join();
 }
 
-ThreadPool& HttpServer::Impl::pool_for(RouteKind kind) {
-  if (kind == RouteKind::slow) return slow;
-  if (kind == RouteKind::urgent) return urgent;
-  return kind == RouteKind::remote ? remote : quick;
+// I16
+void HttpServer::Impl::recheck_access() {
+  for (const auto& entry : admissions) {
+    const auto admission = entry.lock();
+    if (admission == nullptr || admission->is_still_allowed()) continue;
+    LOG_WARN("closing a connection whose credential has been removed or has other rights now");
+    ::shutdown(admission->socket.get(), SHUT_RDWR);
+  }
+}
+
+Workers& HttpServer::Impl::workers_for(RouteKind kind) {
+  CHECK(kind != RouteKind::reply);
+  if (kind == RouteKind::probe) return probe;
+  if (kind == RouteKind::control) return control;
+  if (kind == RouteKind::quick) return quick;
+  return kind == RouteKind::remote ? remote : slow;
 }
 
 void HttpServer::Impl::log_refusal(const Client& client, const std::string& reason) {
@@ -160,7 +237,9 @@ void HttpServer::Impl::log_refusal(const Client& client, const std::string& reas
 }
 
 asio::awaitable<void> HttpServer::Impl::connection(tcp::socket socket) {
-  Client client(std::move(socket), connections);
+  if (stopping) co_return;
+  const auto owner = std::make_shared<Client>(std::move(socket), connections);
+  Client& client = *owner;
   if (!client.slot.admitted()) {
     log_refusal(client, fmt::format("{} other clients have requests in progress", options.max_connections));
     co_return;
@@ -168,11 +247,12 @@ asio::awaitable<void> HttpServer::Impl::connection(tcp::socket socket) {
   if (options.identifies_local_users) client.peer.local_user = local_user(client.socket);
   bool again = true;
   if (options.tls) again = co_await accept_tls(client);
-  for (bool first = true; again; first = false) {
+  for (bool first = true; again && !client.has_left; first = false) {
     again = co_await one_request(client, first);
     client.slot.set_evictable(true);
   }
   client.socket.shutdown_send();
+  client.socket.close();  // ends the read of Client::watch()
 }
 
 asio::awaitable<bool> HttpServer::Impl::accept_tls(Client& client) {
@@ -219,48 +299,73 @@ asio::awaitable<bool> HttpServer::Impl::one_request(Client& client, bool first) 
   request.authorization = header[http::field::authorization];
   request.host = header[http::field::host];
   if (header.count(http::field::origin) != 0) request.origin = header[http::field::origin];
-  request.cancelled = [this] { return stopping.load(); };
-  const bool keep_alive = header.keep_alive();
-  Route route = handler->route(request);
-  client.slot.set_evictable(!route.is_trusted);
-  if (route.error.status == 401 || route.error.status == 403)
-    log_refusal(client, route.error.headers["Sluice-Error"]);
-  if (route.kind == RouteKind::upgrade) {
+  request.cancelled = [&client] { return client.has_left.load(); };
+  Route route = this->route(client, request);
+  // Only a new connection can present another certificate.
+  const bool keep_alive = header.keep_alive() && route.response.status != 401;
+  std::shared_ptr<Admission> admission;
+  if (route.is_still_allowed) {
+    UniqueFd duplicate(::fcntl(client.socket.tcp_socket().native_handle(), F_DUPFD_CLOEXEC, 0));
+    if (!duplicate) co_return false;
+    admission = std::make_shared<Admission>(Admission{std::move(duplicate), route.is_still_allowed});
+    admissions.remove_if([](const auto& entry) { return entry.expired(); });
+    admissions.push_back(admission);
+  }
+  if (route.response.upgrade) {
     if (wants_upgrade(header, options.upgrade_protocol)) {
-      co_await upgrade(client, route.accept);
+      co_await upgrade(client, route.response, std::move(admission));
       co_return false;
     }
-    route.kind = RouteKind::reply;
-    route.error = error_response(426, "upgrade required",
-                                 "this address needs 'Upgrade: " + options.upgrade_protocol + "'");
-    route.error.headers["Upgrade"] = options.upgrade_protocol;
-  }
-  if (route.kind == RouteKind::reply) {
-    if (parser.is_done()) co_return co_await send(client, std::move(route.error), keep_alive, head);
-    co_await send_and_close(client, std::move(route.error), head);
-    co_return false;
+    route.response = error_response(426, "upgrade required",
+                                    "this address needs 'Upgrade: " + options.upgrade_protocol + "'");
+    route.response.headers["Upgrade"] = options.upgrade_protocol;
   }
   const bool uploads = route.kind == RouteKind::upload;
-  if (parser.content_length().value_or(0) > (uploads ? options.upload_limit : options.body_limit)) {
-    ServerResponse bad = error_response(413, "too large", "this request takes no body of that size");
-    co_await send_and_close(client, std::move(bad), head);
-    co_return false;
-  }
+  bool is_body_read = parser.is_done();
   std::optional<ServerResponse> response;
-  if (uploads) {
-    response = co_await upload(client, parser, request);
-    if (!response) co_return false;
-    if (response->status < 400) co_return co_await send(client, std::move(*response), keep_alive, head);
-    co_await send_and_close(client, std::move(*response), head);
-    co_return false;
+  if (route.kind == RouteKind::reply) {
+    response = std::move(route.response);
+  } else if (parser.content_length().value_or(0) > (uploads ? options.upload_limit : options.body_limit)) {
+    response = error_response(413, "too large", "this request takes no body of that size");
+  } else if (uploads) {
+    std::optional<TempFile> file;
+    response = co_await upload(client, parser, route, request, file);
+    co_await close_file(file);
+    is_body_read = !request.upload_path.empty();
+  } else {
+    is_body_read = co_await drain_body(client, parser);
+    if (is_body_read) response = co_await handle(client, route, request);
   }
-  if (!co_await drain_body(client, parser)) co_return false;
-  client.deadline.clear();
-  std::function<ServerResponse()> work = [this, &request] { return handler->handle(request); };
-  ThreadPool& pool = pool_for(route.kind);
-  response = co_await on_pool(pool, work);
   if (!response) co_return false;
-  co_return co_await send(client, std::move(*response), keep_alive, head);
+  if (is_body_read) co_return co_await send(client, std::move(*response), keep_alive, head);
+  co_await send_and_close(client, std::move(*response), head);
+  co_return false;
+}
+
+Route HttpServer::Impl::route(Client& client, const ServerRequest& request) {
+  try {
+    Route route = handler->route(request);
+    client.slot.set_evictable(!route.is_trusted);
+    if (route.response.status == 401 || route.response.status == 403)
+      log_refusal(client, route.response.headers["Sluice-Error"]);
+    return route;
+  } catch (const std::exception& failure) {
+    return {RouteKind::reply, internal_error(failure)};
+  }
+}
+
+asio::awaitable<std::optional<ServerResponse>> HttpServer::Impl::handle(Client& client, Route& route,
+                                                                        const ServerRequest& request) {
+  std::function<ServerResponse()> work = [&route, &request] {
+    try {
+      return std::exchange(route.handle, nullptr)(request);  // its captures may be slow to destroy
+    } catch (const std::exception& failure) {
+      return internal_error(failure);
+    }
+  };
+  std::optional<ServerResponse> response = co_await workers_for(route.kind).run(client, work);
+  co_await client.stop_watching();
+  co_return response;
 }
 
 asio::awaitable<bool> HttpServer::Impl::drain_body(Client& client, HeaderParser& parser) {
@@ -278,42 +383,46 @@ asio::awaitable<bool> HttpServer::Impl::drain_body(Client& client, HeaderParser&
 }
 
 asio::awaitable<std::optional<ServerResponse>> HttpServer::Impl::upload(Client& client, HeaderParser& parser,
-                                                                        ServerRequest& request) {
+                                                                        Route& route, ServerRequest& request,
+                                                                        std::optional<TempFile>& file) {
   if (beast::iequals(parser.get()[http::field::expect], "100-continue")) {
     http::response<http::empty_body> continue_response(http::status::continue_, 11);
     client.expire_after(options.io_timeout_ms);
     const auto [ec, n] = co_await http::async_write(client.socket, continue_response, kUseTuple);
     if (ec) co_return std::nullopt;
   }
-  auto opened = TempFile::create(options.upload_dir, "upload-");
-  if (opened.has_error()) co_return error_response(opened.error());
-  TempFile& file = *opened;
+  client.buffer.reserve(kMaxInputBytes);
   http::request_parser<http::buffer_body> body(std::move(parser));
   body.body_limit(options.upload_limit);
   std::vector<char> piece(kPieceBytes);
   std::uint64_t offset = 0;
-  while (!body.is_done()) {
+  do {
     body.get().body().data = piece.data();
     body.get().body().size = piece.size();
     client.expire_after(options.io_timeout_ms);
     const auto [ec, n] = co_await http::async_read(client.socket, client.buffer, body, kUseTuple);
     if (ec && ec != http::error::need_buffer) {
       if (ec == http::error::body_limit) co_return error_response(413, "too large", "the body is too large");
+      if (ec == http::error::buffer_overflow) co_return error_response(400, "bad request", ec.message());
       LOG_WARN("an upload broke off after {} bytes: {}", offset, ec.message());
       co_return std::nullopt;
     }
     const std::size_t got = piece.size() - body.get().body().size;
     const auto view = std::as_bytes(std::span(piece.data(), got));
-    std::function<Result<void>()> write = [&file, view, offset] { return file.write_at(offset, view); };
-    const auto written = co_await on_pool(quick, write);
-    if (!written) co_return std::nullopt;
-    if (written->has_error()) co_return error_response(written->error());
+    std::function<Result<void>()> write = [this, &file, view, offset]() -> Result<void> {
+      if (!file) {
+        TRY_ASSIGN(TempFile created, TempFile::create(options.upload_dir, "upload-"));
+        file.emplace(std::move(created));
+      }
+      return file->write_at(offset, view);
+    };
+    client.deadline.clear();
+    const Result<void> written = co_await on_pool(transfer.pool, write);
+    if (written.has_error()) co_return error_response(written.error());
     offset += got;
-  }
-  request.upload_path = file.path();
-  client.deadline.clear();
-  std::function<ServerResponse()> work = [this, &request] { return handler->handle(request); };
-  co_return co_await on_pool(slow, work);
+  } while (!body.is_done());
+  request.upload_path = file->path();
+  co_return co_await handle(client, route, request);
 }
 
 asio::awaitable<bool> HttpServer::Impl::send(Client& client, ServerResponse response, bool keep_alive,
@@ -331,29 +440,31 @@ asio::awaitable<bool> HttpServer::Impl::send(Client& client, ServerResponse resp
   http::response_serializer<http::empty_body> serializer(out);
   client.expire_after(options.io_timeout_ms);
   const auto [ec, n] = co_await http::async_write_header(client.socket, serializer, kUseTuple);
-  if (ec) co_return false;
-  if (head) co_return keep_alive;
-  if (response.feed) {
-    co_await send_feed(client, response.feed);
-    co_return false;
+  bool sent = !ec;
+  if (sent && !head) {
+    if (response.feed) {
+      co_await send_feed(client, response.feed);
+    } else if (response.stream) {
+      sent = co_await send_stream(client, *response.stream);
+    } else {
+      const auto text = asio::buffer(response.body);
+      const auto [write_error, bytes] = co_await asio::async_write(client.socket, text, kUseTuple);
+      sent = !write_error;
+    }
   }
-  if (response.stream) {
-    const bool sent = co_await send_stream(client, *response.stream);
-    co_return sent&& keep_alive;
-  }
-  const auto text = asio::buffer(response.body);
-  const auto [ec2, n2] = co_await asio::async_write(client.socket, text, kUseTuple);
-  co_return !ec2 && keep_alive;
+  co_await close_file(response.stream);
+  keep_alive = keep_alive && sent;
+  co_return keep_alive;
 }
 
 asio::awaitable<void> HttpServer::Impl::send_and_close(Client& client, ServerResponse response, bool head) {
   co_await send(client, std::move(response), false, head);
   error_code ec;
   client.socket.shutdown_send();
-  std::vector<char> piece(64 * 1024);
+  std::vector<char> piece(4096);
   const auto buffer = asio::buffer(piece);
   client.expire_after(kLingerMs);
-  while (!ec) {
+  while (!ec && !client.has_left) {
     const auto [read_ec, n] = co_await client.socket.async_read_some(buffer, kUseTuple);
     ec = read_ec;
   }
@@ -365,11 +476,11 @@ asio::awaitable<bool> HttpServer::Impl::send_stream(Client& client, const HttpSt
     const auto want = static_cast<std::size_t>(std::min<std::uint64_t>(piece.size(), body.size - offset));
     const ByteSpan span(piece.data(), want);
     std::function<Result<void>()> read = [&body, offset, span] { return body.read(offset, span); };
-    const auto filled = co_await on_pool(quick, read);
-    if (!filled) co_return false;
-    if (filled->has_error()) {
+    client.deadline.clear();
+    const Result<void> filled = co_await on_pool(transfer.pool, read);
+    if (filled.has_error()) {
       // The header promised more: the client sees the connection break, never a short file as whole.
-      LOG_ERROR("sending a file broke off at byte {}: {}", offset, filled->error().to_string());
+      LOG_ERROR("sending a file broke off at byte {}: {}", offset, filled.error().to_string());
       co_return false;
     }
     client.expire_after(options.io_timeout_ms);
@@ -382,29 +493,34 @@ asio::awaitable<bool> HttpServer::Impl::send_stream(Client& client, const HttpSt
 }
 
 asio::awaitable<void> HttpServer::Impl::send_feed(Client& client, std::shared_ptr<HttpFeed> feed) {
-  const auto signal = std::make_shared<FeedSignal>(io);
-  // The feed can outlive the io_context, so its callback must not own the timer.
-  feed->start([this, weak = std::weak_ptr(signal), posted = std::make_shared<std::atomic<bool>>()] {
+  // Another thread may call this after the connection has ended, so it must not own the client.
+  feed->start([this, weak = client.weak_from_this(), posted = std::make_shared<std::atomic<bool>>()] {
     if (weak.expired() || posted->exchange(true)) return;
     asio::post(io, [weak, posted] {
       *posted = false;
       if (const auto waiting = weak.lock()) {
         waiting->has_events = true;
-        waiting->timer.cancel();
+        waiting->wakeup.cancel();
       }
     });
   });
-  const std::function<std::optional<std::string>()> read = [feed] { return feed->read(); };
-  for (;;) {
-    signal->has_events = false;
-    const auto piece = co_await on_pool(quick, read);
+  const std::function<std::optional<std::string>()> read = [feed]() -> std::optional<std::string> {
+    try {
+      return feed->read();
+    } catch (const std::exception& failure) {
+      internal_error(failure);
+      return std::nullopt;
+    }
+  };
+  while (!client.has_left) {
+    client.has_events = false;
+    const auto piece = co_await transfer.run(client, read);
     if (!piece || !*piece) break;
     std::string text = **piece;
-    if (text.empty() && !signal->has_events) {
-      signal->timer.expires_after(std::chrono::milliseconds(options.feed_beat_ms));
-      client.deadline.clear();
-      co_await signal->timer.async_wait(kUseTuple);
-      if (!signal->has_events) text = "\n";
+    if (text.empty() && !client.has_events && !client.has_left) {
+      const MonotonicTime beat = deadline_in(std::chrono::milliseconds(options.feed_beat_ms));
+      co_await client.wait(beat);
+      if (!client.has_events) text = "\n";
     }
     if (text.empty()) continue;
     client.expire_after(options.io_timeout_ms);
@@ -413,11 +529,12 @@ asio::awaitable<void> HttpServer::Impl::send_feed(Client& client, std::shared_pt
     if (ec) co_return;
   }
   const auto end = http::make_chunk_last();
+  client.expire_after(options.io_timeout_ms);
   co_await asio::async_write(client.socket, end, kUseTuple);
 }
 
-asio::awaitable<void> HttpServer::Impl::upgrade(Client& client,
-                                                const std::function<void(Transport)>& accept) {
+asio::awaitable<void> HttpServer::Impl::upgrade(Client& client, const ServerResponse& response,
+                                                std::shared_ptr<Admission> admission) {
   http::response<http::empty_body> out(http::status::switching_protocols, 11);
   out.set(http::field::connection, "Upgrade");
   out.set(http::field::upgrade, options.upgrade_protocol);
@@ -425,7 +542,9 @@ asio::awaitable<void> HttpServer::Impl::upgrade(Client& client,
   const auto [ec, n] = co_await http::async_write(client.socket, out, kUseTuple);
   if (ec) co_return;
   const auto early = client.buffer.data();
-  accept(client.socket.release({static_cast<const std::byte*>(early.data()), early.size()}));
+  Transport transport = client.socket.release({static_cast<const std::byte*>(early.data()), early.size()});
+  transport.admission = std::move(admission);
+  response.upgrade(std::move(transport));
 }
 
 HttpServer::HttpServer(std::unique_ptr<Impl> impl) : impl_(std::move(impl)) {}
@@ -437,6 +556,9 @@ void HttpServer::serve(HttpHandler& handler) {
 }
 void HttpServer::stop() {
   impl_->stop();
+}
+void HttpServer::recheck_access() {
+  asio::post(impl_->io, [impl = impl_.get()] { impl->recheck_access(); });
 }
 std::uint16_t HttpServer::port() const {
   return impl_->listener.port();

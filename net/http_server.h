@@ -38,8 +38,11 @@ struct ServerRequest {
   std::string host;                          ///< the header, as sent
   std::optional<std::string> origin;         ///< the header, as sent
   std::string upload_path;  ///< upload routes: the file with the body; the server removes it afterwards
-  /// Becomes true when the server stops: long work should end.
+  /// Becomes true when the client leaves or the server stops: long work should end. Thread-safe.
   std::function<bool()> cancelled;
+
+  /// The value of a query parameter, or empty.
+  std::string parameter(const std::string& name) const { return query.contains(name) ? query.at(name) : ""; }
 };
 
 /// A body that is read in pieces on a pool thread, e.g. from a file.
@@ -67,6 +70,8 @@ struct ServerResponse {
   std::optional<HttpStream> stream;  ///< instead of body
   std::shared_ptr<HttpFeed> feed;    ///< instead of either
   std::map<std::string, std::string> headers;
+  /// If set, the server answers 101 instead, and passes the connection to this on the network thread.
+  std::function<void(Transport)> upgrade;
 };
 
 /// {"code":…,"message":…}, with the status that belongs to the code. The header Sluice-Error repeats the
@@ -76,31 +81,34 @@ ServerResponse error_response(unsigned status, std::string_view code, std::strin
 /// The table Errc -> HTTP status.
 unsigned http_status(Errc code);
 
+/// The threads that run a request. Requests of one kind never wait for those of another, except that an
+/// upload counts as slow.
 enum class RouteKind {
-  reply,    ///< answer with `error` at once
-  quick,    ///< handle() on the pool for short work
-  slow,     ///< handle() on the pool for long work
-  urgent,   ///< handle() on a pool that other requests cannot fill
-  remote,   ///< handle() on a pool for requests that wait for other nodes
-  upload,   ///< body to a temporary file first, then handle() on the pool for long work
-  upgrade,  ///< 101, then `accept`
+  reply,    ///< none: send Route::response at once
+  probe,    ///< takes short locks, and does no I/O
+  control,  ///< changes the cluster, and may wait for it; there are enough threads for all such requests
+  quick,    ///< short file I/O
+  remote,   ///< waits for quick requests on other nodes
+  slow,     ///< long work
+  upload,   ///< long work, after the body has gone to a temporary file
 };
 struct Route {
   RouteKind kind = RouteKind::reply;
-  ServerResponse error{};
-  /// Receives the connection after a 101 response, on the network thread.
-  std::function<void(Transport)> accept{};
+  ServerResponse response{};
+  /// For the other kinds. May block. An exception becomes status 500. It does not run if the client leaves
+  /// while the request waits for a thread.
+  std::function<ServerResponse(const ServerRequest&)> handle{};
   /// If false, the server may close the connection during the request to make room for another.
   bool is_trusted = true;
+  /// Set if the request needed a credential; see HttpServer::recheck_access(). Must not block.
+  std::function<bool()> is_still_allowed{};
 };
 
 class HttpHandler {
  public:
   virtual ~HttpHandler() = default;
-  /// Decides by the header alone; on the network thread: must not block.
+  /// Decides by the header alone; on the network thread: must not block. An exception becomes status 500.
   virtual Route route(const ServerRequest& request) = 0;
-  /// On a pool thread; may block.
-  virtual ServerResponse handle(const ServerRequest& request) = 0;
 };
 
 struct HttpServerOptions {
@@ -132,7 +140,10 @@ class HttpServer {
   void serve(HttpHandler& handler);
   /// The bound port, which the kernel chose if the options said 0.
   std::uint16_t port() const;
-  /// Closes the port and all connections, cancels and waits for handlers. Idempotent.
+  /// Soon ends each running request and each upgraded connection whose Route::is_still_allowed returns false.
+  void recheck_access();
+  /// Closes the port and all connections, cancels and waits for handlers, and destroys their responses.
+  /// Idempotent.
   void stop();
 
  private:

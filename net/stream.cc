@@ -16,10 +16,7 @@ class SocketStream final : public Stream {
     if (socket_) socket_->close();
   }
 
-  void attach(EventLoop& loop) override {
-    socket_ =
-        std::make_shared<Socket>(loop.context(), std::move(transport_.socket), std::move(transport_.tls));
-  }
+  void attach(EventLoop& loop) override { socket_ = std::make_shared<Socket>(loop.context(), transport_); }
 
   void read_some(ByteSpan buffer, Done done) override {
     Bytes& unread = transport_.unread;

@@ -14,7 +14,7 @@
 #include "fuse/mount/mount.h"
 #include "fuse/orphans/orphan_fence.h"
 #include "net/url/url.h"
-#include "server/api/api_switch.h"
+#include "server/api/api.h"
 #include "server/backup/node_backup.h"
 #include "server/maintenance/maintenance.h"
 #include "server/maintenance/scrub.h"
@@ -77,7 +77,7 @@ bool has_member_certificate(const net::Credentials& credentials) {
   return !credentials.tls || may_be_member(credentials.tls->certificate());
 }
 
-class NodeImpl final : public Node {
+class NodeImpl final : public Node, private ApiNode {
  public:
   NodeImpl(Config config, std::unique_ptr<SecretStore> secrets, DescriptorStore* descriptors)
       : config_(std::move(config)),
@@ -107,6 +107,17 @@ class NodeImpl final : public Node {
   Result<void> stop() override;
 
  private:
+  // ApiNode
+  StatusHistory history() override { return sampler_.history(); }
+  net::Credentials credentials() const override { return secrets_->credentials(); }
+  Result<void> upgrade() override;
+  const std::string& mountpoint() const override { return config_.mountpoint; }
+  storage::Store& store() override { return *store_; }
+  EventHub& events() override { return *events_; }
+  const NodeBackup& backup() override { return *backup_; }
+  ApiElection* election() override { return elector_.get(); }
+  net::Proxy* proxy() override { return proxy_ ? &proxy_->proxy() : nullptr; }
+
   Result<void> open_store();
   Result<void> listen();
   Result<void> check_subscription() const;
@@ -123,7 +134,6 @@ class NodeImpl final : public Node {
   Result<void> mount(fuse::Observer& observer,
                      std::function<Result<void>(storage::MountAccess&)> before_serving);
   NodeFiles::Sources file_sources();
-  void serve_http(const std::shared_ptr<ServingRole>& role);
   NodeStatus basic_status() const;
   bool is_primary() const;
 
@@ -165,7 +175,7 @@ class NodeImpl final : public Node {
   std::unique_ptr<NodeProxy> proxy_;  // if configured
   std::unique_ptr<Elector> elector_;  // unless the lease is static
   std::unique_ptr<fuse::Mount> mount_;
-  ApiSwitch api_{access_};
+  Api api_{*this, access_};
   Maintenance maintenance_;
   Scrubber scrubber_;
   StatusSampler sampler_;
@@ -283,6 +293,7 @@ Result<void> NodeImpl::listen() {
   options.identifies_local_users = access_.identifies_local_users();
   if (config_.secrets.has_tls()) options.tls = [this] { return secrets_->credentials().tls; };
   TRY_ASSIGN(http_, net::HttpServer::bind(std::move(options)));
+  secrets_->on_reload([this] { http_->recheck_access(); });
   if (config_.proxy.enabled()) {
     TRY_ASSIGN(proxy_, NodeProxy::bind(config_.proxy.options, store_->tmp_dir(), *secrets_));
   }
@@ -320,7 +331,7 @@ void NodeImpl::role_changed(const std::shared_ptr<ServingRole>& role) {
   } else if (!stopping_) {  // stop() still uploads the last commits
     backup_->end_term();
   }
-  serve_http(role);
+  api_.set_role(role);
   if (proxy_) proxy_->set_role(role);
   events_->primary_changed();
 }
@@ -335,10 +346,7 @@ Result<void> NodeImpl::recover_from_backup(const std::function<bool()>& keep_wai
       return make_error(Errc::cancelled, "stopped before the backup was restored; the next start continues");
     NodeStatus status = basic_status();
     status.recovery = recovered.error().message;
-    ApiContext context;
-    context.is_starting = true;
-    context.status = [status] { return status; };
-    api_.set(std::make_shared<Api>(std::move(context)), nullptr);
+    api_.set_starting(std::move(status));
     if (!std::exchange(serves_http_, true)) http_->serve(api_);
   }
 }
@@ -534,43 +542,13 @@ Result<void> NodeImpl::start_replica(const storage::RecoveryPlan& plan) {
   return {};
 }
 
-void NodeImpl::serve_http(const std::shared_ptr<ServingRole>& role) {
-  ApiContext context;
-  context.store = store_.get();
-  context.role = role->role();
-  context.primary_url = role->primary_url();
-  context.mountpoint = config_.mountpoint;
-  context.status = [this] { return status(); };
-  context.summary = [this] { return summary(); };
-  // The main thread handles SIGUSR2.
-  if (descriptors_ != nullptr)
-    context.upgrade = []() -> Result<void> {
-      return ::kill(::getpid(), SIGUSR2) == 0 ? Result<void>() : errno_error("kill", errno);
-    };
-  context.credentials = [this] { return secrets_->credentials(); };
-  context.sampler = &sampler_;
-  context.events = events_.get();
-  context.backup = backup_.get();
-  context.primary_hostname = role->role() == Role::primary ? hostname_ : role->primary_host();
-  if (context.role == Role::primary) context.primary_url = config_.advertise_url;
-  role->add_to(context);
-  if (proxy_)
-    context.accept_tunnel = [this](net::Transport tunnel, bool is_member) {
-      proxy_->proxy().accept_tunnel(std::move(tunnel), is_member);
-    };
-  if (elector_) {
-    if (!config_.databases.is_partial())
-      context.promise = [this](Epoch epoch) { return elector_->promise_to(epoch); };
-    context.promote = [this](const std::string& node, bool force, bool passed_on) {
-      // To a primary's Elector, an empty name means any other member.
-      return elector_->promote(node.empty() && !force ? to_hex(store_->node_id().value()) : node, force,
-                               passed_on);
-    };
-    context.forget = [this](const std::string& node, bool passed_on) {
-      return elector_->forget(node, passed_on);
-    };
-  }
-  api_.set(std::make_shared<Api>(std::move(context)), role);
+// The main thread handles SIGUSR2.
+Result<void> NodeImpl::upgrade() {
+  if (descriptors_ == nullptr)
+    return make_error(
+        Errc::unsupported,
+        "this node runs without a supervisor (--hot-restart); stop it and start the new version");
+  return ::kill(::getpid(), SIGUSR2) == 0 ? Result<void>() : errno_error("kill", errno);
 }
 
 /// The fields that do not depend on the role.
@@ -656,6 +634,7 @@ Result<void> NodeImpl::stop() {
     if (result.has_error() && !first.has_error()) first = std::move(result);
   };
   if (elector_) elector_->stop();  // a primary hands off to another node
+  secrets_->on_reload([] {});
   if (http_) http_->stop();
   if (proxy_) proxy_->stop();
   sampler_.stop();

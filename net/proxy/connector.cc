@@ -69,12 +69,13 @@ asio::awaitable<Result<BackendConnection>> Connector::to_node(std::string url, C
   while (!idle_.empty()) {
     backend.connection = std::move(idle_.back().connection);
     idle_.pop_back();
-    if (backend.connection->socket().is_quiet()) co_return backend;
+    Socket& socket = backend.connection->socket();
+    const bool is_trusted = !credentials.tls || credentials.tls->trusts(trust_anchor(*socket.tls()));
+    if (is_trusted && socket.is_quiet()) co_return backend;
   }
   Result<Transport> dialed = co_await dial(url, credentials);
   if (dialed.has_error()) co_return dialed.error();
-  backend.connection = std::make_unique<HttpConnection>(
-      Socket(loop_.context(), std::move(dialed->socket), std::move(dialed->tls)), dialed->unread);
+  backend.connection = std::make_unique<HttpConnection>(Socket(loop_.context(), *dialed), dialed->unread);
   backend.connection->detect_lost_peer();
   co_return backend;
 }

@@ -37,7 +37,7 @@ class ProxyImpl final : public Proxy {
   void accept_tunnel(Transport transport, bool is_member) override {
     loop_.post([this, is_member, tunnel = std::make_shared<Transport>(std::move(transport))] {
       if (!router_) return;
-      Socket socket(loop_.context(), std::move(tunnel->socket), std::move(tunnel->tls));
+      Socket socket(loop_.context(), *tunnel);
       ConnectionTable& table = is_member ? member_tunnels_ : other_tunnels_;
       spawn(loop_.context(), serve_client(std::move(socket), std::move(tunnel->unread), table));
     });

@@ -14,7 +14,9 @@ Socket::Socket(tcp::socket socket, TlsSession tls) : tcp_(std::move(socket)), tl
   set_options();
 }
 
-Socket::Socket(asio::io_context& io, UniqueFd fd, TlsSession tls) : tcp_(io), tls_(std::move(tls)) {
+Socket::Socket(asio::io_context& io, Transport& transport)
+    : tcp_(io), tls_(std::move(transport.tls)), admission_(std::move(transport.admission)) {
+  UniqueFd fd = std::move(transport.socket);
   error_code error;
   // Asio does not use the address family of a socket that is already connected.
   tcp_.assign(tcp::v4(), fd.get(), error);
@@ -122,6 +124,7 @@ void Socket::cancel() {
 void Socket::close() {
   error_code ignored;
   tcp_.close(ignored);
+  admission_.reset();
 }
 
 Transport Socket::release(ByteView unread) {

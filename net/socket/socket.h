@@ -29,8 +29,8 @@ class Socket {
   using executor_type = tcp::socket::executor_type;
 
   explicit Socket(tcp::socket socket, TlsSession tls = nullptr);
-  /// The first operation reports a bad descriptor.
-  Socket(asio::io_context& io, UniqueFd fd, TlsSession tls);
+  /// Takes all of `transport` but its unread bytes. The first operation reports a bad descriptor.
+  Socket(asio::io_context& io, Transport& transport);
 
   executor_type get_executor() { return tcp_.get_executor(); }
   tcp::socket& tcp_socket() { return tcp_; }
@@ -145,6 +145,7 @@ class Socket {
   tcp::socket tcp_;
   TlsSession tls_;
   std::string tls_failure_;
+  std::shared_ptr<void> admission_;  ///< see Transport
 };
 
 }  // namespace sluice::net

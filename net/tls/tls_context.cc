@@ -13,13 +13,21 @@ namespace {
 
 constexpr std::size_t kReadAheadBytes = 64 * 1024;
 
+template <class T>
+std::string to_der(int (*encode)(const T*, unsigned char**), const T* object) {
+  std::string der(static_cast<std::size_t>(object != nullptr ? encode(object, nullptr) : 0), '\0');
+  auto* out = reinterpret_cast<unsigned char*>(der.data());
+  if (object != nullptr) encode(object, &out);
+  return der;
+}
+
 Certificate describe(const X509& x509) {
   Certificate certificate;
-  certificate.der.resize(static_cast<std::size_t>(i2d_X509(&x509, nullptr)));
-  auto* out = reinterpret_cast<unsigned char*>(certificate.der.data());
-  i2d_X509(&x509, &out);
+  certificate.der = to_der(i2d_X509, &x509);
   const openssl::Handle<GENERAL_NAMES, GENERAL_NAMES_free> names(
       static_cast<GENERAL_NAMES*>(X509_get_ext_d2i(&x509, NID_subject_alt_name, nullptr, nullptr)));
+  certificate.names =
+      to_der(i2d_X509_NAME, X509_get_subject_name(&x509)) + to_der(i2d_GENERAL_NAMES, names.get());
   for (int i = 0; i < sk_GENERAL_NAME_num(names.get()); ++i) {
     const GENERAL_NAME* const name = sk_GENERAL_NAME_value(names.get(), i);
     if (name->type != GEN_URI) continue;
@@ -95,7 +103,10 @@ Result<void> TlsContext::load_authority() {
   if (authorities.empty()) return invalid_pem("the file given as --tls-ca has no PEM certificate");
   X509_STORE* const store = SSL_CTX_get_cert_store(context_.get());
   X509_STORE_set_flags(store, X509_V_FLAG_PARTIAL_CHAIN);  // an intermediate may be the trust anchor
-  for (const auto& authority : authorities) CHECK(X509_STORE_add_cert(store, authority.get()) == 1);
+  for (const auto& authority : authorities) {
+    CHECK(X509_STORE_add_cert(store, authority.get()) == 1);
+    authorities_.insert(to_der(i2d_X509, authority.get()));
+  }
   return {};
 }
 
@@ -159,7 +170,14 @@ Result<std::optional<Certificate>> peer_certificate(const ssl_st& session) {
   if (presented == nullptr) return std::optional<Certificate>();
   if (const long result = SSL_get_verify_result(&session); result != X509_V_OK)
     return make_error(Errc::invalid_argument, "the client's certificate " + explain_verification(result));
-  return std::optional(describe(*presented));
+  Certificate certificate = describe(*presented);
+  certificate.anchor = trust_anchor(session);
+  return std::optional(std::move(certificate));
+}
+
+std::string trust_anchor(const ssl_st& session) {
+  const STACK_OF(X509)* const chain = SSL_get0_verified_chain(&session);
+  return to_der(i2d_X509, sk_X509_value(chain, sk_X509_num(chain) - 1));
 }
 
 std::string describe_tls_failure(const ssl_st& session) {

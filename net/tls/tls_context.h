@@ -4,6 +4,7 @@
 #include <cstdint>
 #include <memory>
 #include <optional>
+#include <set>
 #include <string>
 #include <vector>
 
@@ -25,6 +26,8 @@ struct Certificate {
   std::string der;                ///< the whole certificate, for comparisons
   std::vector<std::string> uris;  ///< subject alternative names of type URI
   std::int64_t expires_ms = 0;    ///< since 1970-01-01 UTC
+  std::string names{};            ///< the subject and the alternative names, encoded; a renewal keeps them
+  std::string anchor{};           ///< of a peer's certificate; see trust_anchor()
 };
 
 /// Immutable and thread-safe. A session keeps working after its context is destroyed.
@@ -37,6 +40,8 @@ class TlsContext {
   const Certificate& certificate() const { return certificate_; }
   /// Returns the error that a peer with the same authority would report for this context's certificate.
   Result<void> check_certificate() const;
+  /// True if `anchor`, from trust_anchor(), is one of this context's authorities.
+  bool trusts(const std::string& anchor) const { return authorities_.contains(anchor); }
 
   /// Starts the server's side on a socket. The handshake accepts any client, so that the server can explain a
   /// refusal in HTTP. Only peer_certificate() establishes the client's identity.
@@ -53,12 +58,16 @@ class TlsContext {
 
   TlsPem pem_;
   Certificate certificate_;
+  std::set<std::string> authorities_;  ///< as DER
   std::shared_ptr<ssl_ctx_st> context_;
 };
 
 /// After the handshake: the client's verified certificate, or nullopt if it sent none. Errc::invalid_argument
 /// with the cause and the remedy if the certificate is not valid.
 Result<std::optional<Certificate>> peer_certificate(const ssl_st& session);
+
+/// The authority, as DER, against which the peer's certificate was verified. Requires a valid certificate.
+std::string trust_anchor(const ssl_st& session);
 
 /// Explains the failure of the calling thread's last operation on `session`.
 std::string describe_tls_failure(const ssl_st& session);

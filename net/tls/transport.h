@@ -20,6 +20,8 @@ struct Transport {
   UniqueFd socket;
   Bytes unread{};    ///< received, and to be read first
   TlsSession tls{};  ///< nullptr without TLS
+  /// Lets the accepting server revoke the connection, and keeps it open. Release it when closing the socket.
+  std::shared_ptr<void> admission{};
 };
 
 }  // namespace sluice::net

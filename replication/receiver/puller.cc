@@ -61,7 +61,7 @@ class Puller final : public UpstreamSession::Owner {
                      dialer_ = nullptr;
                      if (result.has_error()) return finish(result.error());
                      session_ = std::make_unique<UpstreamSession>(loop_, clock_, *this, source_);
-                     session_->start(net::make_stream(std::move(*result)));
+                     session_->start(std::move(*result));
                    });
   }
 

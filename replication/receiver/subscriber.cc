@@ -140,7 +140,7 @@ void SubscriberImpl::connect() {
 void SubscriberImpl::connected(net::Transport transport) {
   connected_at_ = clock_.now();
   session_ = std::make_unique<UpstreamSession>(loop_, clock_, *this, options_);
-  session_->start(net::make_stream(std::move(transport)));
+  session_->start(std::move(transport));
 }
 
 // Schedules a reconnect. Logs the error unless it repeats the previous one.

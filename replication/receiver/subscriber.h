@@ -26,7 +26,7 @@ struct SubscriberOptions {
   std::string hostname;     ///< this node, for the primary's status
   NodeId node_id;
   std::string url;  ///< this node's advertised API URL; may be empty
-  net::CredentialSource credentials = [] { return net::Credentials{}; };  ///< called for each connection
+  net::CredentialSource credentials = [] { return net::Credentials{}; };
   DatabaseFilter databases{};
   /// Called on the subscriber's thread when this node reaches a watermark. Optional; must not block.
   std::function<void(Watermark)> on_watermark{};

@@ -46,11 +46,12 @@ UpstreamSession::~UpstreamSession() {
   if (connection_ && !ended_) connection_->close();
 }
 
-void UpstreamSession::start(std::unique_ptr<net::Stream> stream) {
-  connection_ = Connection::create(loop_, std::move(stream), *this);
+void UpstreamSession::start(net::Transport transport) {
+  if (transport.tls) trust_anchor_ = net::trust_anchor(*transport.tls);
+  connection_ = Connection::create(loop_, net::make_stream(std::move(transport)), *this);
   greet();
-  heartbeat();
   connection_->start();
+  heartbeat();
 }
 
 void UpstreamSession::greet() {
@@ -495,6 +496,9 @@ void UpstreamSession::heartbeat() {
     return end(make_error(Errc::deadline,
                           fmt::format("the primary has read nothing for {} ms", options_.stall_timeout_ms)));
   }
+  if (const auto tls = options_.credentials().tls; tls && !tls->trusts(trust_anchor_))
+    return end(
+        make_error(Errc::unavailable, "the authority of the upstream node's certificate has been removed"));
   if (const auto* epochs = owner_.epochs(); epochs != nullptr && welcomed_) {
     // Checked here so that even an idle primary learns that its epoch has ended.
     if (const auto valid = epochs->check(origin_.primary_epoch); valid.has_error())

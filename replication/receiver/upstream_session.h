@@ -54,7 +54,7 @@ class UpstreamSession : public Connection::Handler {
   UpstreamSession(EventLoop& loop, Clock& clock, Owner& owner, const SubscriberOptions& options);
   ~UpstreamSession() override;
 
-  void start(std::unique_ptr<net::Stream> stream);
+  void start(net::Transport transport);
   /// The status of `feed` changed.
   void status_changed(DatabaseFeed& feed);
   /// Sends a pending resync request, now if the database's stream is running, otherwise when it starts.
@@ -129,6 +129,7 @@ class UpstreamSession : public Connection::Handler {
   std::shared_ptr<Connection> connection_;
   std::shared_ptr<ConnectionPeer> peer_;  // while writes can be forwarded
   std::uint32_t version_ = 0;
+  std::string trust_anchor_;  // with TLS
   bool ended_ = false;
   bool welcomed_ = false;
   bool ready_ = false;

@@ -33,6 +33,7 @@ struct DurableAck {
 struct ReplicaRights {
   bool may_be_member = true;   ///< may count towards quorums and take part in elections
   DatabaseFilter databases{};  ///< the databases that it may subscribe to
+  std::string holder{};        ///< identifies the credential
 };
 
 struct PublisherOptions {
@@ -68,7 +69,7 @@ struct ReplicaDatabaseStatus {
 };
 
 struct ReplicaStatus {
-  NodeId node_id;
+  NodeId node_id;  ///< derived from the credential, unless that has the role member
   std::string hostname;
   std::string url;  ///< advertised API URL; may be empty
   std::string address;
@@ -80,6 +81,8 @@ struct ReplicaStatus {
   std::uint64_t bytes_received = 0;
   /// The replica has synced every commit that was durable here at this time. Advances with its heartbeats.
   std::optional<MonotonicTime> confirmed{};
+  bool is_member = true;  ///< see ReplicaSession::is_member()
+  std::string holder{};   ///< ReplicaRights::holder; empty if the credential has the role member
 };
 
 /// Register it as the store's observer. Runs sockets on its own thread and file I/O on `pool`. Thread-safe.

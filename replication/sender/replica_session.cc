@@ -6,6 +6,7 @@
 #include <utility>
 
 #include "base/log.h"
+#include "net/s3/signature.h"
 #include "replication/sender/history_check.h"
 #include "storage/store.h"
 
@@ -173,7 +174,9 @@ void ReplicaSession::handle_hello(const Hello& hello) {
   {
     MutexLock lock(status_mutex_);
     greeted_ = true;
-    status_.node_id = hello.node_id;
+    status_.node_id = listed_id();
+    status_.is_member = is_member();
+    if (!rights_.may_be_member) status_.holder = rights_.holder;
     status_.hostname = hello.hostname;
     status_.url = hello.url;
     status_.promised = hello.promised;
@@ -190,6 +193,15 @@ void ReplicaSession::handle_hello(const Hello& hello) {
   sender_->set_version(welcome.version);
   sender_->set_filter(hello.databases);
   connection_->send(welcome);
+}
+
+// I16. Every replica learns the ids of its upstream nodes. One without the role member could claim such an
+// id, and hide that node's failure from the status and the metrics. It is therefore listed under a hash of
+// its credential and its id, which it cannot choose.
+NodeId ReplicaSession::listed_id() const {
+  if (rights_.may_be_member) return hello_.node_id;
+  const std::string hash = net::sha256_hex(rights_.holder + to_hex(hello_.node_id.value()));
+  return NodeId(parse_hex(std::string_view(hash).substr(0, 16)).value());
 }
 
 // A replica must ask for a subset itself, because only then does it know that its data is incomplete.
@@ -483,13 +495,8 @@ bool ReplicaSession::send_heartbeat() {
   heartbeat.behind_ms = sender_->behind_ms();
   if (context_.options.upstream) {
     Upstream upstream = context_.options.upstream();
-    NodeId replica;
-    {
-      MutexLock lock(status_mutex_);
-      replica = status_.node_id;
-    }
     // The upstream path may have changed since the replica connected.
-    if (const auto cycle = check_cycle(upstream, replica); cycle.has_error()) {
+    if (const auto cycle = check_cycle(upstream, node_id_); cycle.has_error()) {
       refuse(WireError::self, cycle.error().message);
       return false;
     }

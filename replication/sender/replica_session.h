@@ -82,6 +82,7 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
   void begin_history_check();
 
   Result<void> check_rights(const Hello& hello) const;
+  NodeId listed_id() const;
   bool is_subscribed(const storage::Database& database) const;
   bool has_copied_id(const Hello& hello) const;
   void refuse_clone();

@@ -5,41 +5,10 @@
 
 #include <algorithm>
 
-#include "server/page/status_page.h"
+#include "net/s3/signature.h"
 
 namespace sluice::server {
 namespace {
-
-struct Requirement {
-  std::optional<AccessRole> role;  ///< nullopt: none
-  bool is_between_nodes = false;   ///< with TLS, a token is not enough
-};
-
-/// An endpoint that is not listed needs an administrator.
-Requirement requirement_of(const std::vector<std::string>& path) {
-  using enum AccessRole;
-  static const std::map<std::string, Requirement> kEndpoints = {
-      {"/v1/health", {}},
-      {"/v1/ready", {}},
-      {"/v1/primary", {}},
-      {"/metrics", {monitor}},
-      {"/v1/status", {monitor}},
-      {"/v1/cluster", {monitor}},
-      {"/v1/events", {monitor}},
-      {"/events", {monitor}},  // its path in LiteFS
-      {"/v1/stream", {replica, true}},
-      {"/v1/proxy", {replica, true}},
-      {"/v1/promise", {member, true}},
-      {"/v1/halt", {member}},
-      {"/v1/promote", {member}},  // a replica passes these two on to the primary
-      {"/v1/forget", {member}},
-  };
-  if (is_page_file(path)) return {};  // these files hold no data
-  std::string joined;
-  for (const std::string& segment : path) joined += "/" + net::percent_encode(segment);
-  const auto found = kEndpoints.find(joined);
-  return found != kEndpoints.end() ? found->second : Requirement{admin};
-}
 
 net::ServerResponse unauthorized(const std::string& message) {
   net::ServerResponse response = net::error_response(401, "unauthorized", message);
@@ -51,13 +20,18 @@ net::ServerResponse forbidden(const std::string& message) {
   return net::error_response(403, "forbidden", message);
 }
 
+Grant held_by(Grant grant, std::string_view identity) {
+  grant.holder = net::sha256_hex(identity);
+  return grant;
+}
+
 AccessControl::Decision identify_by_token(std::string_view authorization, const Secrets& secrets) {
   constexpr std::string_view kScheme = "Bearer ";
   if (authorization.starts_with(kScheme)) {
     const std::string_view given = authorization.substr(kScheme.size());
     // The access file comes first, so that it can limit the node's own token.
     for (const auto& [token, grant] : secrets.accepted)
-      if (equal_constant_time(given, token)) return grant;
+      if (equal_constant_time(given, token)) return held_by(grant, token);
     if (!secrets.own.token.empty() && equal_constant_time(given, secrets.own.token))
       return Grant{AccessRole::admin};
   }
@@ -77,14 +51,14 @@ bool equal_constant_time(std::string_view a, std::string_view b) {
   return difference == 0;
 }
 
-AccessControl::Decision AccessControl::decide(const net::ServerRequest& request) const {
+AccessControl::Decision AccessControl::decide(const net::ServerRequest& request,
+                                              const Requirement& needed) const {
   // The status page makes only same-origin GET requests, for which browsers send no Origin.
   if (request.origin) return forbidden("the API refuses requests from web pages; send no Origin header");
   // A web page could otherwise point its own name at 127.0.0.1 and use the browser's user.
   if (identifies_local_users() && !is_own_host(request.host))
     return forbidden("the Host header does not name this node; use its address, or give it a --token-file");
-  const Requirement needed = requirement_of(request.path);
-  if (!needed.role) return Public{};
+  if (!needed.role) return Grant{};
   Decision decision = Grant{AccessRole::admin};
   if (identifies_local_users()) decision = identify_local_user(request);
   if (!secrets_.files().empty()) decision = identify_by_secret(request, needed.is_between_nodes);
@@ -111,6 +85,9 @@ AccessControl::Decision AccessControl::identify_by_secret(const net::ServerReque
     return forbidden("this node requires TLS; use https:// with --tls-ca, --tls-cert and --tls-key");
   if (peer.certificate.has_error()) return unauthorized(peer.certificate.error().message);
   const std::optional<net::Certificate>& certificate = *peer.certificate;
+  if (certificate && !secrets->own.tls->trusts(certificate->anchor))
+    return unauthorized(
+        "the authority of the client's certificate has been removed; issue a new certificate");
   const bool has_tokens = secrets_.files().has_tokens();
   if (!certificate && (is_between_nodes || !has_tokens))
     return unauthorized("the client sent no certificate; set --tls-cert and --tls-key");
@@ -125,7 +102,7 @@ AccessControl::Decision AccessControl::identify_by_certificate(const net::Certif
   if (certificate.der == secrets.own.tls->certificate().der) return Grant{AccessRole::admin};
   const auto named = parse_grant_uris(certificate.uris);
   if (named.has_error()) return forbidden("the client's certificate is not valid: " + named.error().message);
-  if (*named) return **named;
+  if (*named) return held_by(**named, certificate.names);
   // An authority may also sign for other services. A node that has tokens therefore trusts no bare
   // certificate.
   if (secrets_.files().has_tokens())

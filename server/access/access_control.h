@@ -13,20 +13,25 @@ struct AccessOptions {
   std::vector<std::string> hosts{};  ///< this node's names, for the Host header; loopback is implied
 };
 
+/// The credential that an endpoint needs.
+struct Requirement {
+  std::optional<AccessRole> role;  ///< nullopt: none
+  bool is_between_nodes = false;   ///< with TLS, a token is not enough
+};
+
 /// Decides whether a client may make an API request. It is the only place that does (I16). Thread-safe; does
 /// not block.
 class AccessControl {
  public:
-  /// The request needs no credentials.
-  struct Public {};
-  using Decision = std::variant<Public, Grant, net::ServerResponse>;
+  using Decision = std::variant<Grant, net::ServerResponse>;
 
   /// `secrets` must outlive it.
   AccessControl(const SecretStore& secrets, AccessOptions options)
       : secrets_(secrets), options_(std::move(options)) {}
 
-  /// Returns the client's grant, or a 401 or 403 response with the cause and the remedy.
-  Decision decide(const net::ServerRequest& request) const;
+  /// Returns the client's grant, or a 401 or 403 response with the cause and the remedy. If `needed` names no
+  /// role, the grant is the default one.
+  Decision decide(const net::ServerRequest& request, const Requirement& needed) const;
   /// True if decide() needs net::Peer::local_user.
   bool identifies_local_users() const { return secrets_.files().empty() && !options_.insecure; }
 

@@ -23,6 +23,7 @@ std::string_view to_string(AccessRole role);
 struct Grant {
   AccessRole role = AccessRole::monitor;
   replication::DatabaseFilter databases{};  ///< partial only for AccessRole::replica
+  std::string holder{};  ///< a hash of the token or of the certificate's names, which tells replicas apart
 
   /// Errc::invalid_argument for an unknown role, or patterns with a role other than replica.
   static Result<Grant> create(std::string_view role, std::vector<std::string> patterns);

@@ -61,7 +61,13 @@ Result<void> SecretStore::reload() {
   else
     LOG_INFO("{}", files_.empty() ? "there are no certificates or tokens to reload"
                                   : "reloaded the certificates and tokens");
+  listener_();
   return loaded;
+}
+
+void SecretStore::on_reload(std::function<void()> listener) {
+  MutexLock lock(reload_mutex_);
+  listener_ = std::move(listener);
 }
 
 // A change must be seen twice, so that a certificate and its key can be replaced one after the other.

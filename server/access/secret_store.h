@@ -22,6 +22,8 @@ class SecretStore {
   net::Credentials credentials() const { return current()->own; }
   /// Loads the files now, and logs the outcome.
   Result<void> reload() EXCLUDES(reload_mutex_);
+  /// Replaces the function that runs after each reload. It must not block.
+  void on_reload(std::function<void()> listener) EXCLUDES(reload_mutex_);
 
  private:
   explicit SecretStore(SecretFiles files) : files_(std::move(files)) {}
@@ -30,6 +32,7 @@ class SecretStore {
 
   const SecretFiles files_;
   Mutex reload_mutex_ ACQUIRED_BEFORE(mutex_);
+  std::function<void()> listener_ GUARDED_BY(reload_mutex_) = [] {};
   mutable Mutex mutex_;
   std::shared_ptr<const Secrets> current_ GUARDED_BY(mutex_);
   bool stopping_ GUARDED_BY(mutex_) = false;

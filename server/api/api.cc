@@ -4,8 +4,10 @@
 
 #include <boost/json.hpp>
 
+#include "base/check.h"
 #include "base/confined.h"
 #include "base/utf8.h"
+#include "net/stream.h"
 #include "server/api/diverged_api.h"
 #include "server/api/election_rpc.h"
 #include "server/backup/backup_api.h"
@@ -13,7 +15,6 @@
 #include "server/maintenance/database_files.h"
 #include "server/overview/local_view.h"
 #include "server/overview/merge_views.h"
-#include "server/overview/status_sampler.h"
 #include "server/page/status_page.h"
 #include "storage/ltx/decoder.h"
 #include "storage/manifest/manifest_format.h"
@@ -29,16 +30,43 @@ net::Route reply(unsigned status, std::string_view code, std::string_view messag
   return {net::RouteKind::reply, net::error_response(status, code, message)};
 }
 
-net::Route require(const net::ServerRequest& request, std::string_view method, net::RouteKind kind) {
-  if (request.method == method) return {kind, {}};
-  net::Route route = reply(405, "method not allowed", "this endpoint requires " + std::string(method));
-  route.error.headers["Allow"] = std::string(method);
-  return route;
+net::ServerResponse text_response(std::string body) {
+  net::ServerResponse response;
+  response.body = std::move(body);
+  return response;
+}
+
+net::ServerResponse json_response(const json::object& body) {
+  return text_response(json::serialize(body) + "\n");
+}
+
+net::ServerResponse ok_response() {
+  return json_response({{"status", "ok"}});
+}
+
+net::ServerResponse not_primary(const std::string& primary_url) {
+  net::ServerResponse response =
+      json_response({{"code", "read only"},
+                     {"message", "this node is a replica; the primary is " + primary_url},
+                     {"primary_url", primary_url}});
+  response.status = 503;
+  return response;
 }
 
 bool flag(const net::ServerRequest& request, const std::string& name) {
-  const auto it = request.query.find(name);
-  return it != request.query.end() && (it->second == "1" || it->second == "true");
+  return request.parameter(name) == "1" || request.parameter(name) == "true";
+}
+
+/// In `pattern`, * stands for one segment.
+bool matches_path(std::string_view pattern, const std::vector<std::string>& path) {
+  if (path.empty()) return pattern == "/";
+  for (const std::string& segment : path) {
+    if (pattern.size() < 2) return false;
+    const std::string_view expected = pattern.substr(1, pattern.find('/', 1) - 1);
+    if (expected != "*" && expected != segment) return false;
+    pattern.remove_prefix(expected.size() + 1);
+  }
+  return pattern.empty();
 }
 
 // A decimal or 16-hex-digit TXID.
@@ -115,299 +143,330 @@ Result<void> check_import_name(const std::string& name) {
   return {};
 }
 
-net::ServerResponse Api::not_primary() const {
-  net::ServerResponse response;
-  response.status = 503;
-  response.body = json::serialize(json::object{
-                      {"code", "read only"},
-                      {"message", "this node is a replica; the primary is " + context_.primary_url},
-                      {"primary_url", context_.primary_url}}) +
-                  "\n";
-  return response;
-}
+// ---- routing ----
 
-net::Route Api::route(const net::ServerRequest& request, const Grant& grant) {
-  const auto& path = request.path;
-  const bool probe = path.size() == 2 && path[0] == "v1" && (path[1] == "health" || path[1] == "ready");
-  if (is_page_file(path)) return require(request, "GET", net::RouteKind::quick);
-  if (path.size() == 1 && path[0] == "metrics") return require(request, "GET", net::RouteKind::quick);
-  if (path.size() == 1 && path[0] == "events" && !context_.is_starting)
-    return require(request, "GET", net::RouteKind::quick);
-  if (path.size() >= 2 && path[0] == "v1") {
-    if (path.size() == 2 && path[1] == "cluster")
-      return require(request, "GET", flag(request, "local") ? net::RouteKind::quick : net::RouteKind::remote);
-    if (context_.is_starting && !probe && path[1] != "status")
-      return reply(503, "unavailable", "the node is restoring its backup; see `sluice status`");
-    if (path.size() == 3 && path[1] == "backup" && context_.backup != nullptr &&
-        (path[2] == "sync" || path[2] == "verify" || path[2] == "take-over")) {
-      if (context_.role != storage::Role::primary) return {net::RouteKind::reply, not_primary()};
-      return require(request, "POST", net::RouteKind::slow);
-    }
-    if (path.size() == 3 && path[1] == "progress") return require(request, "GET", net::RouteKind::quick);
-    if (path[1] == "databases") return database_route(request);
-    if (path.size() == 2 && (probe || path[1] == "status"))
-      return require(request, "GET", net::RouteKind::quick);
-    if (path.size() == 2 && path[1] == "events") return require(request, "GET", net::RouteKind::quick);
-    if (path.size() == 2 && path[1] == "upgrade") return require(request, "POST", net::RouteKind::quick);
-    if (path.size() == 2 && path[1] == "halt")
-      return require(request, request.method == "DELETE" ? "DELETE" : "POST", net::RouteKind::slow);
-    if (path[1] == "diverged")
-      return require(request, "GET", path.size() == 5 ? net::RouteKind::slow : net::RouteKind::quick);
-    if (path.size() == 2 && path[1] == "primary") return require(request, "GET", net::RouteKind::quick);
-    if (path.size() == 2 && (path[1] == "promote" || path[1] == "forget" || path[1] == "follow"))
-      return require(request, "POST", net::RouteKind::slow);
-    if (path.size() == 2 && path[1] == "promise") return require(request, "POST", net::RouteKind::urgent);
-    if (path.size() == 2 && path[1] == "stream") return stream_route(request, grant);
-    if (path.size() == 2 && path[1] == "proxy") return tunnel_route(request, grant);
+struct Api::Endpoint {
+  enum class Served {
+    always,     ///< even before the node has a role
+    with_role,  ///< by a primary or a replica
+    by_primary,
+  };
+
+  std::string_view method;
+  std::string_view path;
+  Requirement needs;
+  Served served;
+  net::RouteKind kind;  ///< the handler of a `reply` runs on the network thread, and must not block
+  Response (Api::*handler)(const Call&);
+};
+
+/// Prefers an endpoint with the request's method. Returns nullptr if none has its path.
+const Api::Endpoint* Api::find_endpoint(const net::ServerRequest& request) {
+  using enum AccessRole;
+  using enum Endpoint::Served;
+  using enum net::RouteKind;
+  static const Endpoint kEndpoints[] = {
+      {"GET", "/", {}, always, reply, &Api::page},  // the page's files hold no data
+      {"GET", "/status.css", {}, always, reply, &Api::page},
+      {"GET", "/status.js", {}, always, reply, &Api::page},
+      {"GET", "/v1/health", {}, always, reply, &Api::health},
+      {"GET", "/v1/ready", {}, always, probe, &Api::ready},
+      {"GET", "/v1/primary", {}, with_role, probe, &Api::primary},
+      {"GET", "/v1/status", {monitor}, always, quick, &Api::status},
+      {"GET", "/metrics", {monitor}, always, quick, &Api::metrics},
+      {"GET", "/v1/cluster", {monitor}, always, remote, &Api::cluster},
+      {"GET", "/v1/events", {monitor}, with_role, reply, &Api::events},
+      {"GET", "/events", {monitor}, with_role, reply, &Api::events},  // its path in LiteFS
+      {"GET", "/v1/stream", {replica, true}, with_role, reply, &Api::stream},
+      {"GET", "/v1/proxy", {replica, true}, with_role, reply, &Api::tunnel},
+      {"POST", "/v1/promise", {member, true}, with_role, control, &Api::promise},
+      {"POST", "/v1/promote", {member}, with_role, control, &Api::promote},  // replicas pass it on
+      {"POST", "/v1/forget", {member}, with_role, control, &Api::forget},    // likewise
+      {"POST", "/v1/halt", {member}, with_role, control, &Api::halt},
+      {"DELETE", "/v1/halt", {member}, with_role, control, &Api::halt},
+      {"POST", "/v1/follow", {admin}, with_role, control, &Api::follow},
+      {"POST", "/v1/upgrade", {admin}, with_role, reply, &Api::upgrade},
+      {"GET", "/v1/progress/*", {admin}, with_role, reply, &Api::progress},
+      {"POST", "/v1/backup/sync", {admin}, by_primary, slow, &Api::backup},
+      {"POST", "/v1/backup/verify", {admin}, by_primary, slow, &Api::backup},
+      {"POST", "/v1/backup/take-over", {admin}, by_primary, slow, &Api::backup},
+      {"GET", "/v1/diverged", {admin}, with_role, quick, &Api::diverged},
+      {"GET", "/v1/diverged/*/*", {admin}, with_role, quick, &Api::diverged},
+      {"GET", "/v1/diverged/*/*/*", {admin}, with_role, slow, &Api::diverged},
+      {"GET", "/v1/databases/*/export", {admin}, with_role, slow, &Api::export_copy},
+      {"POST", "/v1/databases/*/import", {admin}, by_primary, upload, &Api::import_upload},
+      {"POST", "/v1/databases/*/verify", {admin}, with_role, slow, &Api::verify},
+      {"GET", "/v1/databases/*/log", {admin}, with_role, quick, &Api::log_list},
+      {"GET", "/v1/databases/*/log/*", {admin}, with_role, slow, &Api::log_image},
+  };
+  const Endpoint* found = nullptr;
+  for (const Endpoint& endpoint : kEndpoints) {
+    if (!matches_path(endpoint.path, request.path)) continue;
+    if (found == nullptr || endpoint.method == request.method) found = &endpoint;
   }
-  return reply(404, "not found", "no such endpoint");
+  return found;
 }
 
-net::Route Api::stream_route(const net::ServerRequest& request, const Grant& grant) const {
-  if (context_.publisher == nullptr)
-    return reply(501, "unsupported", "this replica has only some databases; replicate from another node");
-  net::Route route = require(request, "GET", net::RouteKind::upgrade);
-  const replication::ReplicaRights rights{grant.includes(AccessRole::member), grant.databases};
-  route.accept = [publisher = context_.publisher, peer = request.peer.address,
-                  rights](net::Transport transport) {
-    publisher->accept(net::make_stream(std::move(transport)), peer, rights);
+// I16. Only an administrator learns that a path is unknown.
+net::Route Api::route(const net::ServerRequest& request) {
+  const Endpoint* const endpoint = find_endpoint(request);
+  const Requirement needed = endpoint != nullptr ? endpoint->needs : Requirement{AccessRole::admin};
+  AccessControl::Decision decision = access_.decide(request, needed);
+  if (auto* const refusal = std::get_if<net::ServerResponse>(&decision))
+    return {.response = std::move(*refusal), .is_trusted = false};
+  const Grant& grant = std::get<Grant>(decision);
+  net::Route route = endpoint != nullptr ? route_admitted(*endpoint, request, grant)
+                                         : reply(404, "not found", "no such endpoint");
+  route.is_trusted = grant.includes(AccessRole::member);
+  if (!needed.role) return route;
+  // A stream keeps the rights with which it began, so it must end if they change.
+  route.is_still_allowed = [this, request, needed, grant] {
+    const AccessControl::Decision again = access_.decide(request, needed);
+    const Grant* const now = std::get_if<Grant>(&again);
+    return now != nullptr && now->databases == grant.databases &&
+           now->includes(AccessRole::member) == grant.includes(AccessRole::member);
   };
   return route;
 }
 
-net::Route Api::tunnel_route(const net::ServerRequest& request, const Grant& grant) const {
-  if (!context_.accept_tunnel)
-    return reply(501, "unsupported",
-                 "this node has no proxy; start it with --proxy-listen and --proxy-target");
-  net::Route route = require(request, "GET", net::RouteKind::upgrade);
-  route.accept = [accept = context_.accept_tunnel, grant](net::Transport tunnel) {
-    accept(std::move(tunnel), grant.includes(AccessRole::member));
-  };
-  return route;
-}
-
-net::Route Api::database_route(const net::ServerRequest& request) const {
-  const auto& path = request.path;
-  if (path.size() == 4) {
-    const std::string& action = path[3];
-    if (action == "export") return require(request, "GET", net::RouteKind::slow);
-    if (action == "verify") return require(request, "POST", net::RouteKind::slow);
-    if (action == "log") return require(request, "GET", net::RouteKind::quick);
-    if (action == "import") {
-      if (context_.role != storage::Role::primary) return {net::RouteKind::reply, not_primary()};
-      const auto good = check_import_name(path[2]);
-      if (good.has_error()) return {net::RouteKind::reply, net::error_response(good.error())};
-      return require(request, "POST", net::RouteKind::upload);
-    }
+net::Route Api::route_admitted(const Endpoint& endpoint, const net::ServerRequest& request,
+                               const Grant& grant) {
+  using Served = Endpoint::Served;
+  using net::RouteKind;
+  const std::shared_ptr<ApiRole> role = current_role();
+  if (role == nullptr && endpoint.served != Served::always)
+    return reply(503, "unavailable", "the node is restoring its backup; see `sluice status`");
+  if (endpoint.served == Served::by_primary && role->role() != storage::Role::primary)
+    return {RouteKind::reply, not_primary(role->primary_url())};
+  if (request.method != endpoint.method) {
+    net::Route route =
+        reply(405, "method not allowed", fmt::format("this endpoint requires {}", endpoint.method));
+    route.response.headers["Allow"] = endpoint.method;
+    return route;
   }
-  if (path.size() == 5 && path[3] == "log") return require(request, "GET", net::RouteKind::slow);
-  return reply(404, "not found", "no such endpoint");
+  if (endpoint.kind == RouteKind::upload) {  // before the client sends the file
+    if (const Result<void> valid = check_import_name(request.path[2]); valid.has_error())
+      return {RouteKind::reply, net::error_response(valid.error())};
+  }
+  const auto handle = [this, &endpoint, grant, role](const net::ServerRequest& complete) {
+    // The request may have waited for its body or for a thread. It must not write under a later role.
+    if (endpoint.served == Served::by_primary && current_role() != role)
+      return net::error_response(503, "unavailable",
+                                 "this node has changed its role; send the request to the primary");
+    Response response = (this->*endpoint.handler)({complete, grant, role.get()});
+    return response.has_error() ? net::error_response(response.error()) : std::move(*response);
+  };
+  if (endpoint.kind == RouteKind::reply) return {RouteKind::reply, handle(request)};
+  // Two nodes that ask each other for their views would otherwise wait for each other's threads.
+  const bool is_asked_by_peer = endpoint.kind == RouteKind::remote && flag(request, "local");
+  return {is_asked_by_peer ? RouteKind::quick : endpoint.kind, {}, handle};
 }
 
-net::ServerResponse Api::upgrade() const {
-  if (!context_.upgrade)
-    return net::error_response(
-        409, "unsupported",
-        "this node runs without a supervisor (--hot-restart); stop it and start the new version");
-  const Result<void> asked = context_.upgrade();
-  if (asked.has_error()) return net::error_response(asked.error());
-  net::ServerResponse response;
-  response.body = json::serialize(json::object{{"process", ::getpid()}}) + "\n";
+void Api::set_starting(NodeStatus status) {
+  MutexLock lock(mutex_);
+  CHECK(role_ == nullptr);
+  starting_status_ = std::move(status);
+}
+
+void Api::set_role(std::shared_ptr<ApiRole> role) {
+  CHECK(role != nullptr);
+  MutexLock lock(mutex_);
+  role_.swap(role);  // the old role is destroyed after unlocking
+}
+
+std::shared_ptr<ApiRole> Api::current_role() const {
+  MutexLock lock(mutex_);
+  return role_;
+}
+
+// ---- the node and the cluster ----
+
+NodeStatus Api::node_status(const Call& call, NodeStatus (ApiNode::*get)() const) const {
+  if (call.role != nullptr) return (node_.*get)();
+  MutexLock lock(mutex_);
+  return starting_status_;
+}
+
+Api::Response Api::page(const Call& call) {
+  return page_file(call.request.path);
+}
+
+Api::Response Api::health(const Call&) {
+  return ok_response();
+}
+
+Api::Response Api::ready(const Call& call) {
+  const NodeStatus summary = node_status(call, &ApiNode::summary);
+  if (!summary.ready()) return net::error_response(503, "not ready", summary.not_ready_reason());
+  return json_response({{"status", "ready"}});
+}
+
+// Lets a proxy or an application route writes to the primary.
+Api::Response Api::primary(const Call&) {
+  const NodeStatus summary = node_.summary();
+  const bool here = summary.role == storage::Role::primary;
+  if (!here && summary.primary_url.empty())
+    return make_error(Errc::unavailable, "no primary is known; try again later");
+  return json_response({{"is_primary", here},
+                        {"hostname", clean_utf8(here ? summary.hostname : summary.primary_hostname)},
+                        {"url", clean_utf8(here ? summary.advertise_url : summary.primary_url)}});
+}
+
+Api::Response Api::status(const Call& call) {
+  return text_response(status_json(node_status(call, &ApiNode::status)));
+}
+
+Api::Response Api::metrics(const Call& call) {
+  net::ServerResponse response = text_response(metrics_text(node_status(call, &ApiNode::status)));
+  response.content_type = "text/plain; version=0.0.4; charset=utf-8";
   return response;
+}
+
+Api::Response Api::cluster(const Call& call) {
+  const NodeStatus own = node_status(call, &ApiNode::status);
+  ClusterStatus view =
+      local_view(own, call.role != nullptr ? node_.history() : StatusHistory(), system_clock().wall_ms());
+  if (!flag(call.request, "local")) view = merge_views(std::move(view), ask_peers(own, node_.credentials()));
+  return text_response(cluster_json(view));
 }
 
 // ?after.app.db=TXID resumes after that change set of app.db.
-net::ServerResponse Api::events(const net::ServerRequest& request) const {
+Api::Response Api::events(const Call& call) {
   constexpr std::string_view kAfter = "after.";
   std::map<std::string, Txid> seen;
-  for (const auto& [key, value] : request.query) {
+  for (const auto& [key, value] : call.request.query) {
     if (key.empty() && value.empty()) continue;  // "events?"
     const auto txid = parse_txid(value);
     if (!key.starts_with(kAfter) || !txid)
-      return net::error_response(
-          make_error(Errc::invalid_argument, "'" + key + "=" + value + "' is not after.DATABASE=TXID"));
+      return make_error(Errc::invalid_argument, "'" + key + "=" + value + "' is not after.DATABASE=TXID");
     seen.emplace(key.substr(kAfter.size()), Txid(*txid));
   }
   net::ServerResponse response;
   response.content_type = "application/x-ndjson";
-  response.feed = context_.events->subscribe(seen);
+  response.feed = node_.events().subscribe(seen);
   return response;
 }
 
-// Lets a proxy or an application route writes to the primary.
-net::ServerResponse Api::primary() const {
-  const bool here = context_.role == storage::Role::primary;
-  if (!here && context_.primary_url.empty())
-    return net::error_response(503, "unavailable", "no primary is known; try again later");
+Api::Response Api::stream(const Call& call) {
+  const auto publisher = call.role->stream_source();
+  if (publisher == nullptr)
+    return make_error(Errc::unsupported, "this replica has only some databases; replicate from another node");
+  const replication::ReplicaRights rights{call.grant.includes(AccessRole::member), call.grant.databases,
+                                          call.grant.holder};
   net::ServerResponse response;
-  response.body = json::serialize(json::object{{"is_primary", here},
-                                               {"hostname", clean_utf8(context_.primary_hostname)},
-                                               {"url", clean_utf8(context_.primary_url)}}) +
-                  "\n";
+  response.upgrade = [publisher, peer = call.request.peer.address, rights](net::Transport transport) {
+    publisher->accept(net::make_stream(std::move(transport)), peer, rights);
+  };
   return response;
 }
 
-Result<net::ServerResponse> Api::promote(const net::ServerRequest& request) const {
-  if (!context_.promote) {
+Api::Response Api::tunnel(const Call& call) {
+  net::Proxy* const proxy = node_.proxy();
+  if (proxy == nullptr)
+    return make_error(Errc::unsupported,
+                      "this node has no proxy; start it with --proxy-listen and --proxy-target");
+  net::ServerResponse response;
+  response.upgrade = [proxy, is_member = call.grant.includes(AccessRole::member)](net::Transport transport) {
+    proxy->accept_tunnel(std::move(transport), is_member);
+  };
+  return response;
+}
+
+Api::Response Api::promise(const Call& call) {
+  const auto epoch = parse_txid(call.request.parameter("epoch"));
+  if (!epoch || *epoch == 0) return make_error(Errc::invalid_argument, "expected parameter epoch=NUMBER");
+  // I16: a partial replica has no effect on elections.
+  if (node_.election() == nullptr || call.role->stream_source() == nullptr)
+    return make_error(Errc::unsupported, "this node does not take part in elections");
+  TRY_ASSIGN(const cluster::Promise promised, node_.election()->promise_to(Epoch(*epoch)));
+  return text_response(promise_json(promised));
+}
+
+Api::Response Api::promote(const Call& call) {
+  if (node_.election() == nullptr) {
     return make_error(
         Errc::unsupported,
         "the primary is fixed (lease.type static); stop the nodes and start them in their new roles");
   }
-  const auto node = request.query.find("node");
-  TRY(context_.promote(node == request.query.end() ? std::string() : node->second, flag(request, "force"),
-                       flag(request, "passed-on")));
-  net::ServerResponse response;
-  response.body = "{\"status\":\"ok\"}\n";
-  return response;
+  std::string node = call.request.parameter("node");
+  const bool force = flag(call.request, "force");
+  // To a primary's election, an empty name means any other member.
+  if (node.empty() && !force) node = to_hex(node_.summary().node_id.value());
+  TRY(node_.election()->promote(node, force, flag(call.request, "passed-on")));
+  return ok_response();
 }
 
-Result<net::ServerResponse> Api::follow(const net::ServerRequest& request) const {
-  if (!context_.force_follow)
-    return make_error(Errc::invalid_argument, "this node is the primary; run the command on the replica");
-  if (!flag(request, "force")) return make_error(Errc::invalid_argument, "expected parameter force=1");
-  TRY(context_.force_follow());
-  net::ServerResponse response;
-  response.body = "{\"status\":\"ok\"}\n";
-  return response;
-}
-
-Result<net::ServerResponse> Api::forget(const net::ServerRequest& request) const {
-  if (!context_.forget)
+Api::Response Api::forget(const Call& call) {
+  if (node_.election() == nullptr)
     return make_error(Errc::unsupported, "the members are fixed (lease.type static); just stop the node");
-  const auto node = request.query.find("node");
-  if (node == request.query.end() || node->second.empty())
-    return make_error(Errc::invalid_argument, "expected parameter node=NODE");
-  TRY(context_.forget(node->second, flag(request, "passed-on")));
-  net::ServerResponse response;
-  response.body = "{\"status\":\"ok\"}\n";
-  return response;
+  const std::string node = call.request.parameter("node");
+  if (node.empty()) return make_error(Errc::invalid_argument, "expected parameter node=NODE");
+  TRY(node_.election()->forget(node, flag(call.request, "passed-on")));
+  return ok_response();
 }
 
-Result<net::ServerResponse> Api::promise(const net::ServerRequest& request) const {
-  const auto epoch = request.query.find("epoch");
-  const auto number = epoch == request.query.end() ? std::nullopt : parse_txid(epoch->second);
-  if (!number || *number == 0) return make_error(Errc::invalid_argument, "expected parameter epoch=NUMBER");
-  if (!context_.promise) return make_error(Errc::unsupported, "this node does not take part in elections");
-  TRY_ASSIGN(const cluster::Promise promise, context_.promise(Epoch(*number)));
-  net::ServerResponse response;
-  response.body = promise_json(promise);
-  return response;
+Api::Response Api::follow(const Call& call) {
+  if (!flag(call.request, "force")) return make_error(Errc::invalid_argument, "expected parameter force=1");
+  TRY(call.role->force_follow());
+  return ok_response();
 }
 
-net::ServerResponse Api::handle(const net::ServerRequest& request) {
-  const auto answer = [](Result<net::ServerResponse> result) {
-    return result.has_error() ? net::error_response(result.error()) : std::move(*result);
-  };
-  if (is_page_file(request.path)) return page_file(request.path);
-  net::ServerResponse response;
-  if (request.path[0] == "metrics") {
-    response.content_type = "text/plain; version=0.0.4; charset=utf-8";
-    response.body = metrics_text(context_.status());
-  } else if (request.path[0] == "events" || request.path[1] == "events") {
-    response = events(request);
-  } else if (request.path[1] == "health") {
-    response.body = "{\"status\":\"ok\"}\n";
-  } else if (request.path[1] == "upgrade") {
-    response = upgrade();
-  } else if (request.path[1] == "primary") {
-    return primary();
-  } else if (request.path[1] == "promote") {
-    return answer(promote(request));
-  } else if (request.path[1] == "forget") {
-    return answer(forget(request));
-  } else if (request.path[1] == "follow") {
-    return answer(follow(request));
-  } else if (request.path[1] == "promise") {
-    return answer(promise(request));
-  } else if (request.path[1] == "halt") {
-    return answer(halt_request(context_.halts, request));
-  } else if (request.path[1] == "backup") {
-    return answer(backup_request(*context_.backup, request,
-                                 [this](const std::string& name) { return capture_for_backup(name); }));
-  } else if (request.path[1] == "diverged") {
-    return answer(diverged_request(*context_.store, request));
-  } else if (request.path[1] == "ready") {
-    return ready();
-  } else if (request.path[1] == "cluster") {
-    return cluster(request);
-  } else if (request.path[1] == "progress") {
-    return progress(request.path[2]);
-  } else if (request.path[1] == "status") {
-    response.body = status_json(context_.status());
-  } else {
-    return database_request(request);
-  }
-  return response;
+Api::Response Api::halt(const Call& call) {
+  return halt_request(call.role->halts(), call.request);
 }
 
-net::ServerResponse Api::ready() const {
-  const NodeStatus status = context_.summary ? context_.summary() : context_.status();
-  if (!status.ready()) return net::error_response(503, "not ready", status.not_ready_reason());
-  net::ServerResponse response;
-  response.body = "{\"status\":\"ready\"}\n";
-  return response;
+Api::Response Api::upgrade(const Call&) {
+  const Result<void> asked = node_.upgrade();
+  if (asked.has_error() && asked.error().code == Errc::unsupported)
+    return net::error_response(409, "unsupported", asked.error().message);
+  TRY(asked);
+  return json_response({{"process", ::getpid()}});
 }
 
-net::ServerResponse Api::cluster(const net::ServerRequest& request) const {
-  const NodeStatus status = context_.status();
-  const StatusHistory history = context_.sampler != nullptr ? context_.sampler->history() : StatusHistory();
-  ClusterStatus view = local_view(status, history, system_clock().wall_ms());
-  if (!flag(request, "local")) view = merge_views(std::move(view), ask_peers(status, context_.credentials()));
-  net::ServerResponse response;
-  response.body = cluster_json(view);
-  return response;
+// ---- databases ----
+
+Api::Response Api::progress(const Call& call) {
+  const std::optional<Progress> found = progress_.find(call.request.path[2]);
+  if (!found) return make_error(Errc::not_found, "no running request has this progress id");
+  return json_response(
+      {{"step", found->step}, {"done_bytes", found->done_bytes}, {"total_bytes", found->total_bytes}});
 }
 
-net::ServerResponse Api::progress(const std::string& id) const {
-  const std::optional<Progress> found = progress_.find(id);
-  if (!found) return net::error_response(404, "not found", "no running request has this progress id");
-  net::ServerResponse response;
-  response.body =
-      json::serialize(json::object{
-          {"step", found->step}, {"done_bytes", found->done_bytes}, {"total_bytes", found->total_bytes}}) +
-      "\n";
-  return response;
-}
-
-Result<std::shared_ptr<storage::Database>> Api::find(const std::string& name) const {
-  auto database = context_.store->find(name);
-  if (const auto damaged = context_.store->damaged(); damaged.contains(name)) return damaged.at(name);
+Result<std::shared_ptr<storage::Database>> Api::find(const std::string& name) {
+  auto database = node_.store().find(name);
+  if (const auto damaged = node_.store().damaged(); damaged.contains(name)) return damaged.at(name);
   if (database == nullptr) return make_error(Errc::not_found, "there is no database '" + name + "'");
   return database;
 }
 
-Result<void> Api::capture_for_backup(const std::string& name) const {
-  if (!name.empty()) {
-    TRY(find(name));
-    return context_.capture_now(name);
-  }
-  // A database that cannot be captured must not keep the others from being uploaded. The status reports it.
-  for (const auto& database : context_.store->list()) (void)context_.capture_now(database->name());
-  return {};
+/// The database that the request's path names, with all commits so far in its log.
+Result<std::shared_ptr<storage::Database>> Api::captured_database(const Call& call) {
+  const std::string& name = call.request.path[2];
+  TRY(storage::check_database_name(name));
+  if (node_.store().find(name) != nullptr) TRY(call.role->capture_now(name));
+  return find(name);
 }
 
-net::ServerResponse Api::database_request(const net::ServerRequest& request) {
-  const std::string& name = request.path[2];
-  const std::string& action = request.path[3];
-  const ProgressBoard::Entry progress(progress_,
-                                      request.query.contains("progress") ? request.query.at("progress") : "");
-  const auto run = [&]() -> Result<net::ServerResponse> {
-    TRY(storage::check_database_name(name));
-    if (action == "import") return import_upload(request, name, progress);
-    if (context_.capture_now && context_.store->find(name) != nullptr) TRY(context_.capture_now(name));
-    TRY_ASSIGN(const auto database, find(name));
-    if (action == "export") return export_copy(request, *database, progress);
-    if (action == "verify") return verify(request, *database, progress);
-    return request.path.size() == 5 ? log_image(request, *database) : log_list(request, *database);
-  };
-  Result<net::ServerResponse> result = run();
-  if (result.has_error()) return net::error_response(result.error());
-  return std::move(*result);
+Api::Response Api::backup(const Call& call) {
+  return backup_request(node_.backup(), call.request, [&](const std::string& name) -> Result<void> {
+    if (!name.empty()) {
+      TRY(find(name));
+      return call.role->capture_now(name);
+    }
+    // A database that cannot be captured must not keep the others from being uploaded. The status reports it.
+    for (const auto& database : node_.store().list()) (void)call.role->capture_now(database->name());
+    return {};
+  });
 }
 
-Result<net::ServerResponse> Api::export_copy(const net::ServerRequest& request, storage::Database& database,
-                                             const ProgressBoard::Entry& progress) const {
-  TRY_ASSIGN(DatabaseCopy copied, copy_with_progress(database, *context_.store, request, progress));
+Api::Response Api::diverged(const Call& call) {
+  return diverged_request(node_.store(), call.request);
+}
+
+Api::Response Api::export_copy(const Call& call) {
+  const ProgressBoard::Entry progress(progress_, call.request.parameter("progress"));
+  TRY_ASSIGN(const auto database, captured_database(call));
+  TRY_ASSIGN(DatabaseCopy copied, copy_with_progress(*database, node_.store(), call.request, progress));
   const auto copy = std::make_shared<DatabaseCopy>(std::move(copied));
   net::ServerResponse response;
   response.content_type = "application/vnd.sqlite3";
@@ -419,18 +478,20 @@ Result<net::ServerResponse> Api::export_copy(const net::ServerRequest& request, 
   return response;
 }
 
-Result<net::ServerResponse> Api::import_upload(const net::ServerRequest& request, const std::string& name,
-                                               const ProgressBoard::Entry& progress) {
+Api::Response Api::import_upload(const Call& call) {
+  const net::ServerRequest& request = call.request;
+  const std::string& name = request.path[2];
+  storage::Store& store = node_.store();
+  const ProgressBoard::Entry progress(progress_, request.parameter("progress"));
   if (!import_mutex_.try_lock()) return make_error(Errc::busy, "another import is running");
   const MutexLock lock(import_mutex_, std::adopt_lock);
   progress.set({"checking"});
-  TRY(check_importable(context_.store->fs(), request.upload_path, "the uploaded file", request.cancelled));
-  const auto existing = context_.store->find(name);
+  TRY(check_importable(store.fs(), request.upload_path, "the uploaded file", request.cancelled));
+  const auto existing = store.find(name);
   const bool has_content = existing != nullptr && !existing->deleted();
-  TRY_ASSIGN(const bool has_file, context_.store->fs().exists(context_.store->backing_path(name)));
+  TRY_ASSIGN(const bool has_file, store.fs().exists(store.backing_path(name)));
   struct stat st {};
-  const bool is_regular =
-      confined::stat_regular(context_.store->fs().locate(context_.store->backing_path(name)), st) == 0;
+  const bool is_regular = confined::stat_regular(store.fs().locate(store.backing_path(name)), st) == 0;
   // An application that opened the missing database has left an empty file.
   const bool occupied = has_file && !(is_regular && st.st_size == 0);
   // A file with hard links cannot become a database, and its other names must keep their content.
@@ -445,61 +506,57 @@ Result<net::ServerResponse> Api::import_upload(const net::ServerRequest& request
                       fmt::format("the {} '{}' exists already; replace it with --replace (?replace=1)",
                                   has_content ? "database" : "file", name));
   }
-  const std::vector<std::string> created = missing_paths(*context_.store, name);
+  const std::vector<std::string> created = missing_paths(store, name);
   progress.set({"writing"});
-  TRY(restore_in_child(request.upload_path, context_.mountpoint, name, flag(request, "private"),
+  TRY(restore_in_child(request.upload_path, node_.mountpoint(), name, flag(request, "private"),
                        request.cancelled));
-  TRY(set_requested_attributes(request, context_.mountpoint, created));
-  TRY(context_.capture_now(name));
+  TRY(set_requested_attributes(request, node_.mountpoint(), created));
+  TRY(call.role->capture_now(name));
   TRY_ASSIGN(const auto database, find(name));
   const Pos pos = database->pos();
-  net::ServerResponse response;
-  response.body = json::serialize(json::object{{"name", clean_utf8(name)},
-                                               {"txid", to_hex(pos.txid.value())},
-                                               {"checksum", to_hex(pos.checksum.value())},
-                                               {"page_size", database->page_size()},
-                                               {"pages", database->page_count()}}) +
-                  "\n";
-  return response;
+  return json_response({{"name", clean_utf8(name)},
+                        {"txid", to_hex(pos.txid.value())},
+                        {"checksum", to_hex(pos.checksum.value())},
+                        {"page_size", database->page_size()},
+                        {"pages", database->page_count()}});
 }
 
-Result<VerifyReport> Api::verify_and_repair(const net::ServerRequest& request, storage::Database& database,
-                                            const ProgressBoard::Entry& progress) const {
+Result<VerifyReport> Api::verify_and_repair(const Call& call, storage::Database& database,
+                                            const ProgressBoard::Entry& progress) {
   VerifyOptions options;
   options.before_batch = [&](Pgno first, std::uint64_t page_size) {
     progress.set({"verifying", (first.value() - 1) * page_size, database.page_count() * page_size});
   };
-  options.cancelled = request.cancelled;
-  const bool repair = flag(request, "repair");
-  if (repair && !context_.repair) {
-    return make_error(
-        Errc::unsupported,
-        "this node is the primary, and only replicas can be repaired. Verify a replica, export the database "
-        "there and import it here with --replace (docs/guides/troubleshooting.md)");
-  }
+  options.cancelled = call.request.cancelled;
+  const bool repair = flag(call.request, "repair");
+  if (repair && call.role->role() == storage::Role::primary)
+    TRY(call.role->repair(database.name(), {}, {}));  // explains its refusal
   TRY_ASSIGN(VerifyReport before, verify_database(database, options));
   if (!repair || before.ok()) return before;
   progress.set({"repairing"});
-  TRY(context_.repair(database.name(), before.bad_pages, request.cancelled));
+  TRY(call.role->repair(database.name(), before.bad_pages, call.request.cancelled));
   TRY_ASSIGN(VerifyReport after, verify_database(database, options));
   after.repaired = before.bad_count > after.bad_count ? before.bad_count - after.bad_count : 0;
   return after;
 }
 
-Result<net::ServerResponse> Api::verify(const net::ServerRequest& request, storage::Database& database,
-                                        const ProgressBoard::Entry& progress) const {
+Api::Response Api::verify(const Call& call) {
+  const net::ServerRequest& request = call.request;
+  storage::Store& store = node_.store();
+  const ProgressBoard::Entry progress(progress_, request.parameter("progress"));
+  TRY_ASSIGN(const auto found, captured_database(call));
+  storage::Database& database = *found;
   if (database.deleted())
     return make_error(Errc::not_found, "the database '" + database.name() + "' has no content");
-  TRY_ASSIGN(VerifyReport report, verify_and_repair(request, database, progress));
+  TRY_ASSIGN(VerifyReport report, verify_and_repair(call, database, progress));
   // The checksums describe the last replicated content, so the difference does not indicate a bad disk.
-  if (const auto& reports = context_.store->unreplicated();
-      !report.ok() && reports.differs_from_log(database.name())) {
+  if (const auto& reports = store.unreplicated(); !report.ok() && reports.differs_from_log(database.name())) {
     return make_error(Errc::unsupported, "'" + database.name() +
                                              "' cannot be verified, because it is not replicated: " +
                                              reports.reason(database.name()));
   }
   if (flag(request, "integrity")) {
-    const auto copy = copy_with_progress(database, *context_.store, request, progress);
+    const auto copy = copy_with_progress(database, store, request, progress);
     if (copy.has_error() && copy.error().code != Errc::corrupt) return copy.error();
     Result<std::string> findings = std::string(kIntegritySkipped);
     if (copy.has_error()) {
@@ -510,16 +567,15 @@ Result<net::ServerResponse> Api::verify(const net::ServerRequest& request, stora
     }
     report.integrity = findings ? *findings : findings.error().message;
   }
-  net::ServerResponse response;
-  response.body = verify_json(database.name(), report);
-  return response;
+  return text_response(verify_json(database.name(), report));
 }
 
-Result<net::ServerResponse> Api::log_list(const net::ServerRequest& request,
-                                          storage::Database& database) const {
+Api::Response Api::log_list(const Call& call) {
+  TRY_ASSIGN(const auto found, captured_database(call));
+  storage::Database& database = *found;
   std::uint64_t from = database.log().first_readable().value();
   std::uint64_t limit = kDefaultRecords;
-  for (const auto& [key, value] : request.query) {
+  for (const auto& [key, value] : call.request.query) {
     const auto number = parse_txid(value);
     if ((key != "from" && key != "limit") || !number) {
       return make_error(Errc::invalid_argument, "expected parameters from=TXID and limit=NUMBER");
@@ -534,24 +590,21 @@ Result<net::ServerResponse> Api::log_list(const net::ServerRequest& request,
     if (!more) records.push_back(record_json(handle.info));
     return !more;
   }));
-  net::ServerResponse response;
-  response.body = json::serialize(json::object{{"name", clean_utf8(database.name())},
-                                               {"first", to_hex(database.log().first_readable().value())},
-                                               {"durable", to_hex(database.log().sendable().value())},
-                                               {"records", std::move(records)},
-                                               {"more", more}}) +
-                  "\n";
-  return response;
+  return json_response({{"name", clean_utf8(database.name())},
+                        {"first", to_hex(database.log().first_readable().value())},
+                        {"durable", to_hex(database.log().sendable().value())},
+                        {"records", std::move(records)},
+                        {"more", more}});
 }
 
-Result<net::ServerResponse> Api::log_image(const net::ServerRequest& request,
-                                           storage::Database& database) const {
-  std::string text = request.path[4];
+Api::Response Api::log_image(const Call& call) {
+  TRY_ASSIGN(const auto database, captured_database(call));
+  std::string text = call.request.path[4];
   if (!text.ends_with(".ltx")) return make_error(Errc::not_found, "change sets are named TXID.ltx");
   text.resize(text.size() - 4);
   const auto txid = parse_txid(text);
   if (!txid) return make_error(Errc::invalid_argument, "'" + text + "' is not a TXID");
-  TRY_ASSIGN(const storage::ChangeLog::Handle handle, database.log().find(Txid(*txid)));
+  TRY_ASSIGN(const storage::ChangeLog::Handle handle, database->log().find(Txid(*txid)));
   const auto read = ltx::file_source(handle.file, handle.offset);
   // Verify before sending, because the client may store the file without checking it.
   const auto whole = ltx::verify(read, handle.info.length);

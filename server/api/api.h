@@ -1,4 +1,4 @@
-// Routing and handlers of the node's HTTP API (docs/reference/api.md).
+// The node's HTTP API (docs/reference/api.md). One table in api.cc describes every endpoint.
 #pragma once
 
 #include <functional>
@@ -7,99 +7,136 @@
 #include "base/mutex.h"
 #include "cluster/election/node_role.h"
 #include "net/http_server.h"
-#include "net/stream.h"
-#include "server/access/grant.h"
+#include "server/access/access_control.h"
 #include "server/api/event_hub.h"
 #include "server/api/progress_board.h"
 #include "server/forwarding/halt_api.h"
 #include "server/maintenance/verify.h"
-#include "server/status/status.h"
+#include "server/overview/status_history.h"
 
 namespace sluice::server {
 
 class NodeBackup;
-class StatusSampler;
 
-struct ApiContext {
-  storage::Store* store = nullptr;
-  storage::Role role = storage::Role::primary;
-  std::string primary_url;  ///< where to redirect writers and replicas; empty if unknown
-  std::string primary_hostname;
-  std::string mountpoint;
-  std::function<NodeStatus()> status;
-  /// Like `status`, without per-database data. If empty, `status` is used.
-  std::function<NodeStatus()> summary;
-  /// Captures a database's pending commits before it is read. Empty on a replica.
-  std::function<Result<void>(const std::string&)> capture_now;
-  /// Fetches the given pages (if none, all that differ) from the primary. Blocks. Empty on the primary.
-  std::function<Result<void>(const std::string&, const std::vector<Pgno>&, const std::function<bool()>&)>
-      repair;
-  /// Promises an epoch to a candidate (server/api/election_rpc.h). Empty if the node does not vote.
-  std::function<Result<cluster::Promise>(Epoch)> promise;
-  /// Makes a node the primary (server/roles/elector.h). Empty with a static lease. `passed_on` is true if
-  /// another node forwarded the request.
-  std::function<Result<void>(const std::string& node, bool force, bool passed_on)> promote;
-  std::function<Result<void>(const std::string& node, bool passed_on)> forget;
-  /// See replication::Subscriber::force_follow. Empty on the primary.
-  std::function<Result<void>()> force_follow;
-  /// Serves replicas. nullptr on a partial replica.
-  std::shared_ptr<replication::Publisher> publisher;
-  /// See net::Proxy::accept_tunnel. Empty without a proxy.
-  std::function<void(net::Transport, bool is_member)> accept_tunnel;
-  /// Requests a hot restart into the currently installed executable. Empty without hot restart.
-  std::function<Result<void>()> upgrade;
-  /// For the requests of /v1/cluster to other nodes.
-  net::CredentialSource credentials = [] { return net::Credentials{}; };
-  StatusSampler* sampler = nullptr;  ///< nullptr while the node is starting
-  EventHub* events = nullptr;
-  HaltApi* halts = nullptr;
-  const NodeBackup* backup = nullptr;
-  /// True until the node has a role. It then answers only the probes, the status and the metrics.
-  bool is_starting = false;
+/// The API's view of the primary or replica role. Thread-safe. A role that has ended stays valid, and fails
+/// the calls that it can no longer serve.
+class ApiRole {
+ public:
+  virtual ~ApiRole() = default;
+  virtual storage::Role role() const = 0;
+  /// Empty if this node is the primary or no primary is known. Does not block.
+  virtual std::string primary_url() const = 0;
+  /// Brings a database's log up to date with its commits. Blocks on disk; does nothing on a replica.
+  virtual Result<void> capture_now(const std::string& name) = 0;
+  /// Fetches `pages` (if none, all that differ) from the primary. Blocks. Errc::unsupported on the primary.
+  virtual Result<void> repair(const std::string& name, const std::vector<Pgno>& pages,
+                              const std::function<bool()>& cancelled) = 0;
+  /// See replication::Subscriber::force_follow. Errc::invalid_argument on the primary.
+  virtual Result<void> force_follow() = 0;
+  /// nullptr on a partial replica, which serves no other replica.
+  virtual std::shared_ptr<replication::Publisher> stream_source() = 0;
+  /// nullptr on a primary without write forwarding.
+  virtual HaltApi* halts() = 0;
 };
 
-/// Thread-safe.
-class Api {
+/// The API's view of the election; see server/roles/elector.h. Thread-safe; the calls block. `passed_on` is
+/// true if another node has forwarded the request.
+class ApiElection {
  public:
-  explicit Api(ApiContext context) : context_(std::move(context)) {}
+  virtual ~ApiElection() = default;
+  virtual Result<cluster::Promise> promise_to(Epoch epoch) = 0;
+  virtual Result<void> promote(const std::string& node, bool force, bool passed_on) = 0;
+  virtual Result<void> forget(const std::string& node, bool passed_on) = 0;
+};
 
-  /// See net::HttpHandler. AccessControl has admitted the request, with `grant`.
-  net::Route route(const net::ServerRequest& request, const Grant& grant);
-  net::ServerResponse handle(const net::ServerRequest& request);
+/// The API's view of the parts that last as long as the node. Thread-safe. Until Api::set_role(), the API
+/// calls only credentials().
+class ApiNode {
+ public:
+  virtual ~ApiNode() = default;
+  virtual NodeStatus status() const = 0;
+  /// Like status(), without per-database data and without file I/O.
+  virtual NodeStatus summary() const = 0;
+  virtual StatusHistory history() = 0;
+  /// For requests to other nodes.
+  virtual net::Credentials credentials() const = 0;
+  /// Requests a hot restart into the installed executable, without blocking. Errc::unsupported without hot
+  /// restart.
+  virtual Result<void> upgrade() = 0;
+  virtual const std::string& mountpoint() const = 0;
+  virtual storage::Store& store() = 0;
+  virtual EventHub& events() = 0;
+  virtual const NodeBackup& backup() = 0;
+  /// nullptr with a static lease.
+  virtual ApiElection* election() = 0;
+  /// nullptr if none is configured.
+  virtual net::Proxy* proxy() = 0;
+};
+
+/// Checks access and handles requests. A request belongs to the role that the node had when it arrived.
+/// Thread-safe.
+class Api final : public net::HttpHandler {
+ public:
+  /// Both must outlive it.
+  Api(ApiNode& node, const AccessControl& access) : node_(node), access_(access) {}
+
+  /// Until the node has a role, the API answers only the probes and reports `status`.
+  void set_starting(NodeStatus status) EXCLUDES(mutex_);
+  void set_role(std::shared_ptr<ApiRole> role) EXCLUDES(mutex_);
+
+  net::Route route(const net::ServerRequest& request) override;
 
  private:
-  net::Route database_route(const net::ServerRequest& request) const;
-  net::Route stream_route(const net::ServerRequest& request, const Grant& grant) const;
-  net::Route tunnel_route(const net::ServerRequest& request, const Grant& grant) const;
-  net::ServerResponse not_primary() const;
+  struct Endpoint;
+  struct Call {
+    const net::ServerRequest& request;
+    const Grant& grant;
+    ApiRole* role;  ///< nullptr only for the endpoints that a starting node serves
+  };
+  using Response = Result<net::ServerResponse>;
 
-  net::ServerResponse ready() const;
-  net::ServerResponse cluster(const net::ServerRequest& request) const;
-  net::ServerResponse progress(const std::string& id) const;
-  net::ServerResponse upgrade() const;
-  net::ServerResponse events(const net::ServerRequest& request) const;
-  net::ServerResponse primary() const;
-  Result<net::ServerResponse> promote(const net::ServerRequest& request) const;
-  Result<net::ServerResponse> follow(const net::ServerRequest& request) const;
-  Result<net::ServerResponse> forget(const net::ServerRequest& request) const;
-  Result<net::ServerResponse> promise(const net::ServerRequest& request) const;
-  Result<void> capture_for_backup(const std::string& name) const;
-  net::ServerResponse database_request(const net::ServerRequest& request);
-  Result<net::ServerResponse> export_copy(const net::ServerRequest& request, storage::Database& database,
-                                          const ProgressBoard::Entry& progress) const;
-  Result<net::ServerResponse> import_upload(const net::ServerRequest& request, const std::string& name,
-                                            const ProgressBoard::Entry& progress);
-  Result<VerifyReport> verify_and_repair(const net::ServerRequest& request, storage::Database& database,
-                                         const ProgressBoard::Entry& progress) const;
-  Result<net::ServerResponse> verify(const net::ServerRequest& request, storage::Database& database,
-                                     const ProgressBoard::Entry& progress) const;
-  Result<net::ServerResponse> log_list(const net::ServerRequest& request, storage::Database& database) const;
-  Result<net::ServerResponse> log_image(const net::ServerRequest& request, storage::Database& database) const;
-  Result<std::shared_ptr<storage::Database>> find(const std::string& name) const;
+  static const Endpoint* find_endpoint(const net::ServerRequest& request);
+  net::Route route_admitted(const Endpoint& endpoint, const net::ServerRequest& request, const Grant& grant);
+  std::shared_ptr<ApiRole> current_role() const EXCLUDES(mutex_);
+  NodeStatus node_status(const Call& call, NodeStatus (ApiNode::*get)() const) const EXCLUDES(mutex_);
+  Result<std::shared_ptr<storage::Database>> find(const std::string& name);
+  Result<std::shared_ptr<storage::Database>> captured_database(const Call& call);
+  Result<VerifyReport> verify_and_repair(const Call& call, storage::Database& database,
+                                         const ProgressBoard::Entry& progress);
 
-  const ApiContext context_;
+  // The handlers.
+  Response page(const Call& call);
+  Response health(const Call& call);
+  Response ready(const Call& call);
+  Response primary(const Call& call);
+  Response status(const Call& call);
+  Response metrics(const Call& call);
+  Response cluster(const Call& call);
+  Response events(const Call& call);
+  Response stream(const Call& call);
+  Response tunnel(const Call& call);
+  Response promise(const Call& call);
+  Response promote(const Call& call);
+  Response forget(const Call& call);
+  Response follow(const Call& call);
+  Response halt(const Call& call);
+  Response upgrade(const Call& call);
+  Response progress(const Call& call);
+  Response backup(const Call& call);
+  Response diverged(const Call& call);
+  Response export_copy(const Call& call);
+  Response import_upload(const Call& call);
+  Response verify(const Call& call);
+  Response log_list(const Call& call);
+  Response log_image(const Call& call);
+
+  ApiNode& node_;
+  const AccessControl& access_;
   ProgressBoard progress_;
   Mutex import_mutex_;  ///< one import at a time
+  mutable Mutex mutex_;
+  std::shared_ptr<ApiRole> role_ GUARDED_BY(mutex_);
+  NodeStatus starting_status_ GUARDED_BY(mutex_);
 };
 
 /// Returns Errc::invalid_argument if `name` is invalid, or reserved for a SQLite side file or a virtual file.

@@ -51,7 +51,6 @@ Result<net::ServerResponse> send_copy(storage::Store& store, const storage::Dive
 Result<net::ServerResponse> diverged_request(storage::Store& store, const net::ServerRequest& request) {
   const auto& path = request.path;
   if (path.size() == 2) return list(store);
-  if (path.size() != 4 && path.size() != 5) return make_error(Errc::not_found, "no such endpoint");
   TRY(storage::check_database_name(path[2]));
   TRY_ASSIGN(const storage::Diverged lost, storage::LostAndFound(store).find(path[2], path[3]));
   if (path.size() == 4) {

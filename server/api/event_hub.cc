@@ -163,6 +163,7 @@ void EventHub::primary_changed() {
 std::shared_ptr<net::HttpFeed> EventHub::subscribe(const std::map<std::string, Txid>& seen) {
   auto feed = std::make_shared<Feed>(*this, seen);
   MutexLock lock(mutex_);
+  std::erase_if(feeds_, [](const std::weak_ptr<Feed>& one) { return one.expired(); });
   feeds_.push_back(feed);
   return feed;
 }

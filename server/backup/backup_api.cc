@@ -27,17 +27,13 @@ Result<net::ServerResponse> backup_request(const NodeBackup& backup, const net::
                                            const std::function<Result<void>(const std::string&)>& capture) {
   if (!backup.is_configured())
     return make_error(Errc::unsupported, "this node has no backup; start it with --backup URL");
-  const auto parameter = [&request](const char* key) {
-    const auto found = request.query.find(key);
-    return found == request.query.end() ? std::string() : found->second;
-  };
   const std::string& action = request.path[2];
-  const std::string name = parameter("database");
+  const std::string name = request.parameter("database");
   TRY(capture(name));
   const NodeBackup::Destinations destinations = backup.destinations();
   if (destinations.empty()) return make_error(Errc::unavailable, "this node is changing its role; try again");
   const backup::UploadRequest upload{
-      .pin = parameter("pin") == "1", .check = true, .take_over = action == "take-over"};
+      .pin = request.parameter("pin") == "1", .check = true, .take_over = action == "take-over"};
   boost::json::array results;
   for (const auto& destination : destinations) {
     const std::string url = destination->status().url;

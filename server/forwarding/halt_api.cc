@@ -9,16 +9,11 @@ namespace {
 
 namespace json = boost::json;
 
-std::string text_of(const net::ServerRequest& request, const std::string& key) {
-  const auto it = request.query.find(key);
-  return it == request.query.end() ? std::string() : it->second;
-}
-
 }  // namespace
 
 Result<net::ServerResponse> halt_request(HaltApi* halts, const net::ServerRequest& request) {
-  const std::string database = text_of(request, "database");
-  const std::string id = text_of(request, "id");
+  const std::string database = request.parameter("database");
+  const std::string id = request.parameter("id");
   TRY(storage::check_database_name(database));
   if (halts == nullptr)
     return make_error(Errc::invalid_argument,

@@ -89,6 +89,7 @@ void add_replication_problems(ProblemList& list, const NodeStatus& status) {
   unsigned needed = 1;
   for (const DatabaseStatus& database : status.databases) needed = std::max(needed, database.members_needed);
   const auto counts = [&](const replication::ReplicaStatus& replica) {
+    if (!replica.is_member) return false;
     return !status.election ||
            std::ranges::count(status.election->members, replica.node_id, &cluster::Member::id) != 0;
   };

@@ -32,7 +32,8 @@ std::vector<ReplicaLag> measure_lag(const std::vector<replication::ReplicaStatus
   std::vector<ReplicaLag> lags;
   lags.reserve(replicas.size());
   for (const replication::ReplicaStatus& replica : replicas)
-    lags.push_back({replica.node_id, replica.hostname, replica.url, lag_of(replica, store, now_ms)});
+    lags.push_back(
+        {replica.node_id, replica.hostname, replica.url, lag_of(replica, store, now_ms), replica.holder});
   return lags;
 }
 
@@ -56,21 +57,23 @@ void StatusHistory::note_replicas(const NodeStatus& summary, const std::vector<R
     replica.node.state = NodeState::disconnected;
     replica.node.lag_ms.reset();
   }
-  std::set<std::pair<std::string, std::string>> new_addresses;
+  std::set<Address> new_addresses;
   for (const ReplicaLag& one : connected) {
+    const Address address{one.holder, one.hostname, one.url};
     if (!replicas_.contains(one.id)) {
       if (replicas_.size() >= kKeptReplicas + connected.size()) continue;
-      new_addresses.emplace(one.hostname, one.url);
+      new_addresses.insert(address);
     }
     ClusterNode& node = replicas_[one.id].node;
-    node = {to_hex(one.id.value()), one.hostname, one.url, NodeState::connected};
+    replicas_[one.id].address = address;
+    // Views are also merged by URL, and only a member's URL can be believed.
+    node = {to_hex(one.id.value()), one.hostname, one.holder.empty() ? one.url : "", NodeState::connected};
     node.upstream_id = to_hex(summary.node_id.value());
     node.lag_ms = one.lag_ms;
   }
   // A replica that returns with an empty disk has a new id.
   std::erase_if(replicas_, [&](const auto& entry) {
-    return entry.second.node.state == NodeState::disconnected &&
-           new_addresses.contains({entry.second.node.name, entry.second.node.url});
+    return entry.second.node.state == NodeState::disconnected && new_addresses.contains(entry.second.address);
   });
 }
 

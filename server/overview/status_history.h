@@ -1,5 +1,6 @@
 #pragma once
 
+#include <array>
 #include <deque>
 #include <map>
 #include <vector>
@@ -15,6 +16,7 @@ struct ReplicaLag {
   std::string hostname;
   std::string url;
   std::int64_t lag_ms = 0;
+  std::string holder{};  ///< see replication::ReplicaStatus
 };
 
 /// The lag of each replica: the age of the oldest change set in `store` that it has not applied. Reads logs.
@@ -40,9 +42,11 @@ class StatusHistory {
 
  private:
   using Samples = std::deque<std::optional<std::int64_t>>;
+  using Address = std::array<std::string, 3>;  ///< credential, host name and URL
   struct Replica {
     ClusterNode node;
     Samples lag{};
+    Address address{};
   };
   struct Primary {
     Epoch epoch;

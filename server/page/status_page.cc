@@ -1,7 +1,9 @@
 #include "server/page/status_page.h"
 
+#include <algorithm>
 #include <array>
 
+#include "base/check.h"
 #include "page_files.h"
 
 namespace sluice::server {
@@ -17,21 +19,12 @@ constexpr std::array kPageFiles = {PageFile{"", "text/html", kPageHtml},
                                    PageFile{"status.css", "text/css", kPageStyle},
                                    PageFile{"status.js", "text/javascript", kPageScript}};
 
-const PageFile* find_page_file(const std::vector<std::string>& path) {
-  if (path.size() > 1) return nullptr;
-  for (const PageFile& file : kPageFiles)
-    if (path.empty() ? file.name.empty() : file.name == path.front()) return &file;
-  return nullptr;
-}
-
 }  // namespace
 
-bool is_page_file(const std::vector<std::string>& path) {
-  return find_page_file(path) != nullptr;
-}
-
 net::ServerResponse page_file(const std::vector<std::string>& path) {
-  const PageFile& file = *find_page_file(path);
+  const auto* const found = std::ranges::find(kPageFiles, path.empty() ? "" : path.front(), &PageFile::name);
+  CHECK(found != kPageFiles.end());
+  const PageFile& file = *found;
   net::ServerResponse response;
   response.content_type = std::string(file.type) + "; charset=utf-8";
   response.body = file.content;

@@ -9,9 +9,7 @@
 
 namespace sluice::server {
 
-/// `path` is as in net::ServerRequest.
-bool is_page_file(const std::vector<std::string>& path);
-/// Requires is_page_file().
+/// `path`, as in net::ServerRequest, must be that of /, /status.css or /status.js.
 net::ServerResponse page_file(const std::vector<std::string>& path);
 
 }  // namespace sluice::server

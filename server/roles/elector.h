@@ -12,7 +12,7 @@
 namespace sluice::server {
 
 /// Thread-safe between start() and stop().
-class Elector final : private ElectionRpc {
+class Elector final : public ApiElection, private ElectionRpc {
  public:
   /// `parts` and `roles` must outlive the elector. Errc::invalid_argument: invalid lease configuration.
   static Result<std::unique_ptr<Elector>> create(const NodeParts& parts, NodeRoles& roles);
@@ -27,17 +27,17 @@ class Elector final : private ElectionRpc {
 
   cluster::ElectionStatus status() const { return election_->status(); }
   /// Removes `node` from the cluster (cluster::Election::forget). A replica forwards this to the primary.
-  Result<void> forget(const std::string& node, bool passed_on) EXCLUDES(members_mutex_);
+  Result<void> forget(const std::string& node, bool passed_on) override EXCLUDES(members_mutex_);
   /// True if `node` is in the membership record. The result may be up to one second old.
   bool is_member(NodeId node) EXCLUDES(members_mutex_);
   /// True if the record lists `node` at a URL other than `url`.
   bool has_moved(NodeId node, const std::string& url) const;
   /// Handles POST /v1/promise from another node. Errc::invalid_argument if the lease store has not issued
   /// `epoch`.
-  Result<cluster::Promise> promise_to(Epoch epoch);
+  Result<cluster::Promise> promise_to(Epoch epoch) override;
   /// Makes `node` (id, host name or URL) the next primary. Empty means this node or, on the primary, the best
   /// other member. Without a primary, `force` promotes the node with the data of the reachable members.
-  Result<void> promote(const std::string& node, bool force, bool passed_on);
+  Result<void> promote(const std::string& node, bool force, bool passed_on) override;
 
  private:
   Elector(const NodeParts& parts, NodeRoles& roles) : parts_(parts), roles_(roles) {}

@@ -115,10 +115,15 @@ Result<void> PrimaryRole::publish_watermark(Watermark watermark) {
   return {};
 }
 
-void PrimaryRole::add_to(ApiContext& context) {
-  context.capture_now = [this](const std::string& name) { return capture_->capture_now(name); };
-  context.publisher = publisher_;
-  context.halts = forwarding_->halts();
+Result<void> PrimaryRole::repair(const std::string&, const std::vector<Pgno>&, const std::function<bool()>&) {
+  return make_error(
+      Errc::unsupported,
+      "this node is the primary, and only replicas can be repaired. Verify a replica, export the database "
+      "there and import it here with --replace (docs/guides/troubleshooting.md)");
+}
+
+Result<void> PrimaryRole::force_follow() {
+  return make_error(Errc::invalid_argument, "this node is the primary; run the command on the replica");
 }
 
 void PrimaryRole::add_databases(NodeStatus& status) const {

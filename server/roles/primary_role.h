@@ -44,7 +44,11 @@ class PrimaryRole final : public ServingRole {
 
   storage::Role role() const override { return storage::Role::primary; }
   fuse::Observer& observer() override { return *capture_; }
-  void add_to(ApiContext& context) override;
+  Result<void> capture_now(const std::string& name) override { return capture_->capture_now(name); }
+  Result<void> repair(const std::string&, const std::vector<Pgno>&, const std::function<bool()>&) override;
+  Result<void> force_follow() override;
+  std::shared_ptr<replication::Publisher> stream_source() override { return publisher_; }
+  HaltApi* halts() override { return forwarding_->halts(); }
   void add_summary(NodeStatus& status) const override { status.epoch = epoch_; }
   void add_databases(NodeStatus& status) const override;
   std::vector<replication::ReplicaStatus> replicas() const override { return publisher_->replicas(); }

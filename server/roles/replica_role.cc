@@ -147,16 +147,10 @@ std::shared_ptr<replication::Subscriber> ReplicaRole::subscriber() const {
   return subscriber_;
 }
 
-void ReplicaRole::add_to(ApiContext& context) {
-  context.repair = [this](const std::string& name, const std::vector<Pgno>& pages,
-                          const std::function<bool()>& cancelled) { return repair(name, pages, cancelled); };
-  context.force_follow = [this]() -> Result<void> {
-    const auto known = subscriber();
-    if (known == nullptr) return make_error(Errc::unavailable, "no primary is known; try again later");
-    return known->force_follow();
-  };
-  context.halts = &forwarding_->halts();
-  if (!parts_.config.databases.is_partial()) context.publisher = publisher_;
+Result<void> ReplicaRole::force_follow() {
+  const auto known = subscriber();
+  if (known == nullptr) return make_error(Errc::unavailable, "no primary is known; try again later");
+  return known->force_follow();
 }
 
 void ReplicaRole::add_summary(NodeStatus& status) const {

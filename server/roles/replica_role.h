@@ -37,7 +37,14 @@ class ReplicaRole final : public ServingRole {
 
   storage::Role role() const override { return storage::Role::replica; }
   fuse::Observer& observer() override { return *guard_; }
-  void add_to(ApiContext& context) override;
+  Result<void> capture_now(const std::string&) override { return {}; }
+  Result<void> repair(const std::string& name, const std::vector<Pgno>& pages,
+                      const std::function<bool()>& cancelled) override;
+  Result<void> force_follow() override;
+  std::shared_ptr<replication::Publisher> stream_source() override {
+    return parts_.config.databases.is_partial() ? nullptr : publisher_;
+  }
+  HaltApi* halts() override { return &forwarding_->halts(); }
   void add_summary(NodeStatus& status) const override;
   void add_databases(NodeStatus& status) const override;
   std::vector<replication::ReplicaStatus> replicas() const override;
@@ -55,8 +62,6 @@ class ReplicaRole final : public ServingRole {
   std::shared_ptr<replication::Subscriber> subscriber() const EXCLUDES(mutex_);
   void report_progress(const std::string& name);
   Result<void> ask_for_pages(const std::string& name, const std::vector<Pgno>& pages);
-  Result<void> repair(const std::string& name, const std::vector<Pgno>& pages,
-                      const std::function<bool()>& cancelled);
 
   const NodeParts parts_;
   storage::LockedDatabases locked_;

@@ -55,22 +55,17 @@ struct NodeParts {
 
 /// Thread-safe after serve(), except for the calls that start and stop the role. Callers share ownership, so
 /// a role may still be queried after it has been replaced.
-class ServingRole {
+class ServingRole : public ApiRole {
  public:
-  virtual ~ServingRole() = default;
-  virtual storage::Role role() const = 0;
   virtual fuse::Observer& observer() = 0;
 
-  /// Installs this role's API callbacks.
-  virtual void add_to(ApiContext& context) = 0;
   /// Adds the status fields that do not depend on the number of databases. Cheap.
   virtual void add_summary(NodeStatus& status) const = 0;
   virtual void add_databases(NodeStatus& status) const = 0;
   /// The replicas that are connected to this node.
   virtual std::vector<replication::ReplicaStatus> replicas() const = 0;
-  /// Both are empty if this node is the primary or no primary is known.
+  /// Empty if this node is the primary or no primary is known.
   virtual std::string primary_host() const = 0;
-  virtual std::string primary_url() const = 0;
   virtual std::optional<std::int64_t> lag_ms() const = 0;
   /// Returns nullopt if the database has no content. A primary captures pending commits first.
   virtual std::optional<Pos> position(storage::Database& database) = 0;

@@ -28,12 +28,13 @@ class Server final : public HttpHandler {
   std::uint16_t port() const { return server_->port(); }
 
   Route route(const ServerRequest& request) override {
-    if (request.method == "GET") return {RouteKind::upgrade, {}, [](Transport) {}};
-    if (request.method == "PUT") return {RouteKind::upload};
-    if (request.method == "POST") return {RouteKind::quick};
-    return {RouteKind::reply, handle(request)};
+    Route route{RouteKind::reply, handle(request), handle};
+    if (request.method == "GET") route.response.upgrade = [](Transport) {};
+    if (request.method == "PUT") route.kind = RouteKind::upload;
+    if (request.method == "POST") route.kind = RouteKind::quick;
+    return route;
   }
-  ServerResponse handle(const ServerRequest& request) override {
+  static ServerResponse handle(const ServerRequest& request) {
     return error_response(404, "not found", request.path.empty() ? request.host : request.path.back());
   }
 

@@ -10,7 +10,7 @@ import sqlite3
 
 from cases import OTHER_USER, ROOT, USER, ClusterCase, as_root, as_user, connect, count, fill, wait_same_position, wait_until
 from cluster_nodes import ClusterNode
-from nodes import tls_context
+from nodes import free_port, tls_context
 
 ROLES = ("monitor", "replica", "member", "admin")
 PUBLIC = (None, *ROLES)
@@ -161,6 +161,27 @@ class EdgeReplicas(ClusterCase):
         primary.token = "edge-token"
         self.assertEqual(primary.request("POST", "/v1/promote?node=edge")[0], 403)
         self.assertEqual(primary.position("a.db"), position)
+
+    def test_removing_a_token_closes_its_connections(self):
+        primary = self.primary("--proxy-listen", f"127.0.0.1:{free_port()}", "--proxy-target", f"127.0.0.1:{free_port()}")
+        self.replica("member", primary).wait_ready()
+        member = primary.status()["replicas"][0]["address"]
+        self.replica("edge", primary).wait_ready()
+        self.file("access", "replica edge-token\nreplica limited-token eu/*\nmember member-token\nmonitor monitor-token\n")
+        wait_until(lambda: status_of(primary, "GET /metrics", {"Authorization": "Bearer monitor-token"}) == 200, 30, "the node reloads")
+        clients = []
+        for path, token in (("/v1/proxy", "edge"), ("/v1/proxy", "limited"), ("/v1/events", "monitor")):
+            client = socket.create_connection((primary.host, primary.port), timeout=10)
+            self.addCleanup(client.close)
+            client.sendall(f"GET {path} HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer {token}-token\r\n"
+                           "Connection: Upgrade\r\nUpgrade: sluice\r\n\r\n".encode())
+            self.assertRegex(client.recv(65536), b"^HTTP/1.1 (101|200)")
+            clients.append(client)
+        self.file("access", "replica limited-token us/*\nmember member-token\n")
+        wait_until(lambda: [one["address"] for one in primary.status()["replicas"]] == [member], 30, "only the member's stream remains")
+        for client in clients:
+            while client.recv(65536):
+                pass
 
     def test_credential_limits_the_databases(self):
         primary = self.primary()

@@ -162,17 +162,27 @@ class Reloading(TlsCase):
         replica = self.tls_node("replica", primary)
         replica.wait_ready()
         connection = primary.status()["replicas"][0]["address"]
-        old = primary.tls
-        self.sluice("cert", self.root + "/new", "127.0.0.1", "--days", "7")
-        for name in ("ca.pem", "node.key", "node.pem"):
-            os.rename(f"{self.root}/new/{name}", f"{self.tls}/{name}")
-        primary.tls = tls_context(self.tls, "node")
-        wait_until(lambda: primary.get("/v1/status")[0] == 200, 30, "the primary uses the new files")
+        expires = primary.status()["certificate_expires"]
+        self.sluice("cert", self.tls, "127.0.0.1", "--days", "7", "--force")
+        for node in (primary, replica):
+            wait_until(lambda: node.status()["certificate_expires"] != expires, 30, "the node uses the new files")
         self.write_and_replicate(primary, replica, "app.db")
         self.assertEqual([one["address"] for one in primary.status()["replicas"]], [connection])
-        self.tls_node("newcomer", primary).wait_ready()
-        primary.tls = old
-        self.assertEqual(primary.get("/v1/status")[0], 0)
+
+    def test_removing_the_authority_closes_its_streams(self):
+        primary = self.tls_node("primary")
+        for name in ("first", "second"):
+            replica = self.node(name, primary, start=False)
+            replica.use_tls(shutil.copytree(self.tls, f"{self.root}/{name}.tls"))
+            replica.start()
+            replica.wait_ready()
+        for directory, remaining in ((self.root + "/first.tls", 1), (self.tls, 0)):  # either end closes a stream
+            new = f"new{remaining}"
+            self.sluice("cert", f"{self.root}/{new}", "127.0.0.1")
+            for name in ("ca.pem", "node.key", "node.pem"):
+                os.rename(f"{self.root}/{new}/{name}", f"{directory}/{name}")
+            primary.tls = tls_context(self.tls, "node")
+            wait_until(lambda: primary.get("/v1/status")[0] == 200 and len(primary.status()["replicas"]) == remaining, 30, "a stream closes")
 
     def test_broken_files_keep_the_previous_secrets(self):
         access = self.file("access", "monitor first\n")

@@ -14,6 +14,7 @@
 
 #include "base/mutex.h"
 #include "net/stream.h"
+#include "tests/support/wait.h"
 
 namespace sluice::net {
 namespace {
@@ -55,15 +56,31 @@ class FakeHandler final : public HttpHandler {
  public:
   Route route(const ServerRequest& request) override {
     if (request.path.size() != 1) return {RouteKind::reply, error_response(404, "not found", "nothing here")};
-    if (request.path[0] == "upload") return {RouteKind::upload, {}};
-    if (request.path[0] == "up")
-      return {
-          RouteKind::upgrade, {}, [this](Transport t) { handed_over.set_value(make_stream(std::move(t))); }};
-    if (request.path[0] == "slow") return {RouteKind::slow, {}};
-    if (request.path[0] == "urgent") return {RouteKind::urgent, {}};
-    return {RouteKind::quick, {}};
+    const std::string& name = request.path[0];
+    if (name == "throw-in-route") throw std::runtime_error("a bug");
+    Route route{RouteKind::quick, {}, [this](const ServerRequest& complete) { return handle(complete); }};
+    if (name == "upload") route.kind = RouteKind::upload;
+    if (name == "slow" || name == "endless") route.kind = RouteKind::slow;
+    if (name == "probe") route.kind = RouteKind::probe;
+    if (name == "control") route.kind = RouteKind::control;
+    if (name == "up") {
+      route.kind = RouteKind::reply;
+      route.response.upgrade = [this](Transport t) { handed_over.set_value(make_stream(std::move(t))); };
+    }
+    route.is_still_allowed = [this, is_revocable = request.query.contains("revocable")] {
+      return !is_revocable || !is_revoked;
+    };
+    if (request.query.contains("counted"))
+      route.handle = [counted = counted](const ServerRequest&) { return ServerResponse{}; };
+    return route;
   }
-  ServerResponse handle(const ServerRequest& request) override {
+  ServerResponse handle(const ServerRequest& request) {
+    if (request.path[0] == "throw") throw std::runtime_error("a bug");
+    if (request.path[0] == "endless") {
+      ++endless;
+      EXPECT_TRUE(test::eventually(request.cancelled));
+      --endless;
+    }
     ServerResponse response;
     response.body = request.method + " " + request.path[0];
     for (const auto& [key, value] : request.query) response.body += " " + key + "=" + value;
@@ -73,7 +90,7 @@ class FakeHandler final : public HttpHandler {
       response.body += " " + std::to_string(content.size()) + ":" + content.substr(0, 5);
       uploaded = request.upload_path;
     }
-    if (request.path[0] == "slow") slow_may_end.wait();
+    if (request.path[0] == "slow" || request.path[0] == "stalled") slow_may_end.wait();
     if (request.peer.local_user) response.body += " user " + std::to_string(*request.peer.local_user);
     if (request.path[0] == "feed") response.feed = feed;
     if (request.path[0] == "stream") {
@@ -86,6 +103,9 @@ class FakeHandler final : public HttpHandler {
     return response;
   }
   std::string uploaded;
+  std::atomic<int> endless{0};  ///< running handlers that end only when they are cancelled
+  std::atomic<bool> is_revoked{false};
+  const std::shared_ptr<int> counted = std::make_shared<int>();  ///< shared by the requests with ?counted
   std::shared_ptr<FakeFeed> feed = std::make_shared<FakeFeed>();
   std::promise<std::unique_ptr<Stream>> handed_over;
   std::promise<void> end_slow;
@@ -188,16 +208,94 @@ TEST_F(HttpServerTest, IdleFeedSendsKeepalives) {
   server_->stop();  // with a feed open
 }
 
-// Election requests must not wait for exports.
-TEST_F(HttpServerTest, UrgentRequestDoesNotWaitForSlowOnes) {
-  std::vector<UniqueFd> slow;
+TEST_F(HttpServerTest, ProbesAndControlRequestsDoNotWaitForFileIo) {
+  std::vector<UniqueFd> blocked;
   for (int i = 0; i < 20; ++i) {
-    slow.push_back(connect());
-    send_text(slow.back().get(), "GET /slow HTTP/1.1\r\nHost: x\r\n\r\n");
+    blocked.push_back(connect());
+    send_text(blocked.back().get(),
+              i % 2 == 0 ? "GET /slow HTTP/1.0\r\n\r\n" : "GET /stalled HTTP/1.0\r\n\r\n");
   }
-  EXPECT_THAT(ask("GET /urgent HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"), HasSubstr("GET urgent"));
+  EXPECT_THAT(ask("GET /probe HTTP/1.0\r\n\r\n"), HasSubstr("GET probe"));
+  EXPECT_THAT(ask("GET /control HTTP/1.0\r\n\r\n"), HasSubstr("GET control"));
   handler_.end_slow.set_value();
-  for (const UniqueFd& fd : slow) EXPECT_THAT(receive(fd.get(), "GET slow"), HasSubstr("GET slow"));
+  for (const UniqueFd& fd : blocked) EXPECT_THAT(receive(fd.get()), HasSubstr("200 OK"));
+}
+
+TEST_F(HttpServerTest, RunningRequestIsCancelledWhenItsClientLeaves) {
+  UniqueFd fd = connect();
+  send_text(fd.get(), "GET /endless HTTP/1.1\r\nHost: h\r\n\r\n");
+  ASSERT_TRUE(test::eventually([&] { return handler_.endless == 1; }));
+  send_text(fd.get(), "GET /pipelined HT");
+  fd.reset();
+  EXPECT_TRUE(test::eventually([&] { return handler_.endless == 0; }));
+}
+
+// Otherwise a stalled disk would let abandoned requests fill the memory.
+TEST_F(HttpServerTest, WaitingRequestIsForgottenWhenItsClientLeaves) {
+  std::vector<UniqueFd> running;
+  for (int i = 0; i < 3; ++i) {
+    running.push_back(connect());
+    send_text(running.back().get(), "GET /endless HTTP/1.0\r\n\r\n");
+  }
+  ASSERT_TRUE(test::eventually([&] { return handler_.endless == 3; }));
+  UniqueFd waiting = connect();
+  send_text(waiting.get(), "GET /slow?counted HTTP/1.0\r\n\r\n");
+  ASSERT_TRUE(test::eventually([&] { return handler_.counted.use_count() > 1; }));
+  waiting.reset();
+  EXPECT_TRUE(test::eventually([&] { return handler_.counted.use_count() == 1; }));
+  EXPECT_EQ(handler_.endless, 3);
+}
+
+TEST_F(HttpServerTest, FeedEndsWhenItsClientLeavesOrTheServerStops) {
+  server_.reset();
+  HttpServerOptions options;
+  options.feed_beat_ms = 3'600'000;
+  start(options);
+  for (const bool client_leaves : {true, false}) {
+    UniqueFd fd = connect();
+    send_text(fd.get(), "GET /feed HTTP/1.1\r\nHost: h\r\n\r\n");
+    EXPECT_THAT(receive(fd.get(), "\r\n\r\n"), HasSubstr("200 OK"));
+    if (client_leaves) {
+      fd.reset();
+      EXPECT_TRUE(test::eventually([&] { return handler_.feed.use_count() == 1; }));
+    } else {
+      server_->stop();
+      EXPECT_EQ(handler_.feed.use_count(), 1) << "the objects that a feed uses may be destroyed next";
+    }
+  }
+}
+
+TEST_F(HttpServerTest, ExceptionGets500) {
+  EXPECT_THAT(ask("GET /throw HTTP/1.0\r\n\r\n"), StartsWith("HTTP/1.1 500"));
+  EXPECT_THAT(ask("GET /throw-in-route HTTP/1.0\r\n\r\n"), StartsWith("HTTP/1.1 500"));
+}
+
+TEST_F(HttpServerTest, EndlessChunkHeaderOrTrailerGets400) {
+  for (const std::string start : {"1;", "1\r\na\r\n0\r\nTrailer: "}) {
+    const std::string head = " HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n" + start;
+    EXPECT_THAT(ask("GET /probe" + head + std::string(70'000, 'a')), StartsWith("HTTP/1.1 400"));
+    EXPECT_THAT(ask("POST /upload" + head + std::string(70'000, 'a')), StartsWith("HTTP/1.1 400"));
+  }
+}
+
+TEST_F(HttpServerTest, RecheckEndsOnlyTheConnectionsThatLostTheirRights) {
+  const UniqueFd upgraded = connect();
+  send_text(upgraded.get(),
+            "GET /up?revocable HTTP/1.1\r\nHost: h\r\nConnection: Upgrade\r\nUpgrade: sluice\r\n\r\n");
+  const auto stream = handler_.handed_over.get_future().get();
+  const UniqueFd running = connect();
+  send_text(running.get(), "GET /endless?revocable HTTP/1.0\r\n\r\n");
+  const UniqueFd other = connect();
+  send_text(other.get(), "GET /feed HTTP/1.1\r\nHost: h\r\n\r\n");
+  EXPECT_THAT(receive(other.get(), "\r\n\r\n"), HasSubstr("200 OK"));
+  ASSERT_TRUE(test::eventually([&] { return handler_.endless == 1; }));
+  handler_.is_revoked = true;
+  server_->recheck_access();
+  EXPECT_THAT(receive(upgraded.get()), ::testing::EndsWith("\r\n\r\n"));
+  EXPECT_EQ(receive(running.get()), "");
+  EXPECT_TRUE(test::eventually([&] { return handler_.endless == 0; }));
+  handler_.feed->say("still open");
+  EXPECT_THAT(receive(other.get(), "open"), HasSubstr("still open"));
 }
 
 TEST_F(HttpServerTest, HeadHasNoBody) {

@@ -37,6 +37,20 @@ class CompromisedReplica : public ::testing::Test {
   TestPrimary primary_{options()};
 };
 
+TEST_F(CompromisedReplica, IsListedUnderAnIdThatItCannotChoose) {
+  std::vector<RawPeer> peers;
+  for (const char* holder : {"one credential", "another"}) {
+    primary_.rights.holder = holder;
+    ASSERT_TRUE(peers.emplace_back(greet({})).read_until<Ready>());
+  }
+  std::set<NodeId> ids{NodeId(99)};
+  for (const ReplicaStatus& replica : primary_.publisher().replicas()) {
+    EXPECT_FALSE(replica.is_member);
+    EXPECT_TRUE(ids.insert(replica.node_id).second);
+  }
+  EXPECT_EQ(ids.size(), 3u);
+}
+
 TEST_F(CompromisedReplica, CannotDeposeThePrimaryOrCountTowardsAQuorum) {
   const Pos pos = primary_.database("a.db").commit(3, 0);
   Hello later;

@@ -20,9 +20,9 @@ class Echo final : public net::HttpHandler {
   net::Route route(const net::ServerRequest& request) override {
     if (request.path[0] == "refuse")
       return {net::RouteKind::reply, net::error_response(409, "exists", "it is there already")};
-    return {request.path[0] == "upload" ? net::RouteKind::upload : net::RouteKind::quick, {}};
+    return {request.path[0] == "upload" ? net::RouteKind::upload : net::RouteKind::quick, {}, handle};
   }
-  net::ServerResponse handle(const net::ServerRequest& request) override {
+  static net::ServerResponse handle(const net::ServerRequest& request) {
     net::ServerResponse response;
     response.headers["Sluice-Txid"] = "7";
     response.body = request.method + " " + request.authorization;

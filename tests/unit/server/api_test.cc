@@ -3,8 +3,6 @@
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 
-#include "server/access/access_control.h"
-
 namespace sluice::server {
 namespace {
 
@@ -17,116 +15,162 @@ net::ServerRequest request(const std::string& method, std::vector<std::string> p
   return r;
 }
 
-ApiContext primary() {
-  ApiContext c;
-  c.role = storage::Role::primary;
-  c.status = [] {
-    NodeStatus s;
-    s.role = storage::Role::primary;
-    return s;
-  };
-  c.accept_tunnel = [](net::Transport, bool) {};
-  return c;
-}
-
-ApiContext replica(bool connected, bool synced) {
-  ApiContext c;
-  c.role = storage::Role::replica;
-  c.primary_url = "http://p:20202";
-  c.status = [connected, synced] {
-    NodeStatus s;
-    s.role = storage::Role::replica;
-    s.primary_url = "http://p:20202";
-    s.subscriber.emplace();
-    s.subscriber->connected = connected;
-    s.subscriber->synced = synced;
-    s.subscriber->last_error = connected ? "" : "connection refused";
-    return s;
-  };
-  return c;
-}
-
-unsigned status_of(Api& api, const net::ServerRequest& r) {
-  const net::Route route = api.route(r, {});
-  return route.kind == net::RouteKind::reply ? route.error.status : 200;
-}
-
-TEST(ApiRoutes, ClassifiesRoutes) {
-  Api api(primary());
-  EXPECT_EQ(api.route(request("GET", {"v1", "status"}), {}).kind, net::RouteKind::quick);
-  EXPECT_EQ(api.route(request("GET", {"metrics"}), {}).kind, net::RouteKind::quick);
-  EXPECT_EQ(api.route(request("GET", {"v1", "proxy"}), {}).kind, net::RouteKind::upgrade);
-  EXPECT_EQ(api.route(request("POST", {"v1", "promote"}), {}).kind, net::RouteKind::slow);
-  EXPECT_EQ(api.route(request("POST", {"v1", "promise"}), {}).kind, net::RouteKind::urgent);
-  EXPECT_EQ(api.route(request("GET", {"v1", "databases", "a/b.db", "export"}), {}).kind,
-            net::RouteKind::slow);
-  EXPECT_EQ(api.route(request("POST", {"v1", "databases", "a.db", "import"}), {}).kind,
-            net::RouteKind::upload);
-  EXPECT_EQ(api.route(request("POST", {"v1", "databases", "a.db", "verify"}), {}).kind, net::RouteKind::slow);
-  EXPECT_EQ(api.route(request("GET", {"v1", "databases", "a.db", "log"}), {}).kind, net::RouteKind::quick);
-  EXPECT_EQ(api.route(request("GET", {"v1", "databases", "a.db", "log", "1.ltx"}), {}).kind,
-            net::RouteKind::slow);
-}
-
-TEST(ApiPromotion, RecognizesForwardedRequest) {
-  ApiContext context = replica(true, true);
-  std::vector<bool> seen;
-  context.promote = [&](const std::string&, bool, bool passed_on) -> Result<void> {
-    seen.push_back(passed_on);
+class FakeRole final : public ApiRole {
+ public:
+  explicit FakeRole(storage::Role role) : role_(role) {}
+  storage::Role role() const override { return role_; }
+  std::string primary_url() const override { return "http://p:20202"; }
+  Result<void> capture_now(const std::string&) override { return {}; }
+  Result<void> repair(const std::string&, const std::vector<Pgno>&, const std::function<bool()>&) override {
     return {};
+  }
+  Result<void> force_follow() override {
+    ++follows;
+    return {};
+  }
+  std::shared_ptr<replication::Publisher> stream_source() override { return nullptr; }
+  HaltApi* halts() override { return nullptr; }
+
+  int follows = 0;
+
+ private:
+  const storage::Role role_;
+};
+
+/// A node without files, which begins as the primary.
+class ApiTest : public ::testing::Test, public ApiNode, public ApiElection {
+ protected:
+  ApiTest() { become(storage::Role::primary); }
+  std::shared_ptr<FakeRole> become(storage::Role role) {
+    status_.role = role;
+    auto next = std::make_shared<FakeRole>(role);
+    api_.set_role(next);
+    return next;
+  }
+  net::ServerResponse answer(const net::ServerRequest& r) {
+    const net::Route route = api_.route(r);
+    return route.kind == net::RouteKind::reply ? route.response : route.handle(r);
+  }
+  unsigned status_of(const net::ServerRequest& r) { return api_.route(r).response.status; }
+
+  NodeStatus status_;
+  std::vector<bool> promotions_passed_on_;
+  const std::unique_ptr<SecretStore> secrets_ = std::move(SecretStore::open({}).value());
+  const AccessControl access_{*secrets_, {.insecure = true}};
+  Api api_{*this, access_};
+
+ private:
+  NodeStatus status() const override { return status_; }
+  NodeStatus summary() const override { return status_; }
+  StatusHistory history() override { return {}; }
+  net::Credentials credentials() const override { return {}; }
+  Result<void> upgrade() override { return {}; }
+  const std::string& mountpoint() const override { throw std::logic_error("no mount"); }
+  storage::Store& store() override { throw std::logic_error("no store"); }
+  EventHub& events() override { throw std::logic_error("no events"); }
+  const NodeBackup& backup() override { throw std::logic_error("no backup"); }
+  ApiElection* election() override { return this; }
+  net::Proxy* proxy() override { return nullptr; }
+  Result<cluster::Promise> promise_to(Epoch) override { return cluster::Promise{}; }
+  Result<void> forget(const std::string&, bool) override { return {}; }
+  Result<void> promote(const std::string&, bool, bool passed_on) override {
+    promotions_passed_on_.push_back(passed_on);
+    return {};
+  }
+};
+
+TEST_F(ApiTest, ProbesAndControlRequestsShareNoThreadsWithFileIo) {
+  using enum net::RouteKind;
+  const auto kind = [this](const char* method, std::vector<std::string> path) {
+    return api_.route(request(method, std::move(path))).kind;
   };
-  Api api(std::move(context));
-  net::ServerRequest promote = request("POST", {"v1", "promote"});
-  EXPECT_EQ(api.handle(promote).status, 200u);
-  promote.query["passed-on"] = "1";
-  EXPECT_EQ(api.handle(promote).status, 200u);
-  EXPECT_EQ(seen, (std::vector<bool>{false, true}));
+  EXPECT_EQ(kind("GET", {"v1", "health"}), reply);
+  for (const char* name : {"ready", "primary"}) EXPECT_EQ(kind("GET", {"v1", name}), probe) << name;
+  for (const char* name : {"promote", "promise", "forget", "halt", "follow"})
+    EXPECT_EQ(kind("POST", {"v1", name}), control) << name;
+  EXPECT_EQ(kind("GET", {"metrics"}), quick);
+  EXPECT_EQ(kind("POST", {"v1", "backup", "sync"}), slow);
+  EXPECT_EQ(kind("GET", {"v1", "databases", "a/b.db", "export"}), slow);
+  EXPECT_EQ(kind("POST", {"v1", "databases", "a.db", "import"}), upload);
 }
 
-TEST(ApiRoutes, UnknownAddressesAndMethods) {
-  Api api(primary());
-  EXPECT_EQ(status_of(api, request("GET", {})), 200u) << "the status page";
-  EXPECT_EQ(status_of(api, request("GET", {"index.html"})), 404u);
-  EXPECT_EQ(status_of(api, request("GET", {"v1"})), 404u);
-  EXPECT_EQ(status_of(api, request("GET", {"v2", "status"})), 404u);
-  EXPECT_EQ(status_of(api, request("GET", {"v1", "databases"})), 404u);
-  EXPECT_EQ(status_of(api, request("GET", {"v1", "databases", "a.db", "explode"})), 404u);
-  EXPECT_EQ(status_of(api, request("GET", {"v1", "databases", "a.db", "export", "x"})), 404u);
-  EXPECT_EQ(status_of(api, request("POST", {"v1", "status"})), 405u);
-  EXPECT_EQ(status_of(api, request("GET", {"v1", "databases", "a.db", "import"})), 405u);
-  EXPECT_EQ(api.route(request("PUT", {"metrics"}), {}).error.headers.at("Allow"), "GET");
+TEST_F(ApiTest, RequestStaysWithTheRoleThatReceivedIt) {
+  net::ServerRequest follow = request("POST", {"v1", "follow"});
+  follow.query["force"] = "1";
+  const auto first = become(storage::Role::replica);
+  const net::Route route = api_.route(follow);
+  const auto second = become(storage::Role::primary);
+  route.handle(follow);
+  EXPECT_EQ(std::pair(first->follows, second->follows), std::pair(1, 0));
 }
 
-TEST(ApiRoutes, ReplicaSendsWritersToThePrimary) {
-  Api api(replica(true, true));
-  const net::Route route = api.route(request("POST", {"v1", "databases", "a.db", "import"}), {});
+TEST_F(ApiTest, WriteDoesNotBeginAfterItsRoleHasEnded) {
+  for (const auto& write :
+       {request("POST", {"v1", "databases", "a.db", "import"}), request("POST", {"v1", "backup", "sync"})}) {
+    const net::Route route = api_.route(write);
+    become(storage::Role::replica);
+    EXPECT_EQ(route.handle(write).status, 503u);
+    become(storage::Role::primary);
+    EXPECT_EQ(route.handle(write).status, 503u);
+  }
+}
+
+TEST_F(ApiTest, RecognizesForwardedPromotion) {
+  net::ServerRequest promotion = request("POST", {"v1", "promote"});
+  EXPECT_EQ(answer(promotion).status, 200u);
+  promotion.query["passed-on"] = "1";
+  EXPECT_EQ(answer(promotion).status, 200u);
+  EXPECT_EQ(promotions_passed_on_, (std::vector<bool>{false, true}));
+}
+
+TEST_F(ApiTest, UnknownAddressesAndMethods) {
+  EXPECT_EQ(status_of(request("GET", {})), 200u) << "the status page";
+  for (const std::vector<std::string>& path :
+       std::vector<std::vector<std::string>>{{"index.html"},
+                                             {""},
+                                             {"v1"},
+                                             {"v1/status"},
+                                             {"v1", "status", ""},
+                                             {"v2", "status"},
+                                             {"v1", "databases"},
+                                             {"v1", "databases", "a.db", "explode"},
+                                             {"v1", "databases", "a.db", "export", "x"}})
+    EXPECT_EQ(status_of(request("GET", path)), 404u) << ::testing::PrintToString(path);
+  EXPECT_EQ(status_of(request("POST", {"v1", "status"})), 405u);
+  EXPECT_EQ(status_of(request("GET", {"v1", "databases", "a.db", "import"})), 405u);
+  EXPECT_EQ(answer(request("PUT", {"metrics"})).headers.at("Allow"), "GET");
+}
+
+TEST_F(ApiTest, ReplicaSendsWritersToThePrimary) {
+  become(storage::Role::replica);
+  const net::Route route = api_.route(request("POST", {"v1", "databases", "a.db", "import"}));
   ASSERT_EQ(route.kind, net::RouteKind::reply);
-  EXPECT_EQ(route.error.status, 503u);
-  EXPECT_THAT(route.error.body, HasSubstr(R"("primary_url":"http://p:20202")"));
+  EXPECT_EQ(route.response.status, 503u);
+  EXPECT_THAT(route.response.body, HasSubstr(R"("primary_url":"http://p:20202")"));
 }
 
-TEST(ApiRoutes, ImportRejectsReservedAndInvalidNames) {
-  Api api(primary());
+TEST_F(ApiTest, ImportRejectsReservedAndInvalidNames) {
   for (const std::string name : {"a.db-wal", "a.db-shm", "a.db-journal", ".primary", ".lag", "../a.db",
                                  "/etc/passwd", "a//b", "", "."}) {
-    EXPECT_EQ(status_of(api, request("POST", {"v1", "databases", name, "import"})), 400u) << name;
+    EXPECT_EQ(status_of(request("POST", {"v1", "databases", name, "import"})), 400u) << name;
   }
-  EXPECT_EQ(status_of(api, request("POST", {"v1", "databases", std::string("a\0b", 3), "import"})), 400u);
-  EXPECT_EQ(status_of(api, request("POST", {"v1", "databases", "tenants/wal", "import"})), 200u);
+  EXPECT_EQ(status_of(request("POST", {"v1", "databases", std::string("a\0b", 3), "import"})), 400u);
+  EXPECT_EQ(status_of(request("POST", {"v1", "databases", "tenants/wal", "import"})), 200u);
 }
 
-TEST(ApiReady, RequiresSyncedNode) {
-  Api p(primary());
-  EXPECT_EQ(p.handle(request("GET", {"v1", "ready"})).status, 200u);
-  Api synced(replica(true, true));
-  EXPECT_EQ(synced.handle(request("GET", {"v1", "ready"})).status, 200u);
-  Api behind(replica(true, false));
-  EXPECT_EQ(behind.handle(request("GET", {"v1", "ready"})).status, 503u);
-  Api away(replica(false, true));
-  const net::ServerResponse response = away.handle(request("GET", {"v1", "ready"}));
-  EXPECT_EQ(response.status, 503u);
-  EXPECT_THAT(response.body, HasSubstr("connection refused"));
-  EXPECT_EQ(away.handle(request("GET", {"v1", "health"})).status, 200u);
+TEST_F(ApiTest, ReadinessRequiresASyncedNode) {
+  const net::ServerRequest ready = request("GET", {"v1", "ready"});
+  EXPECT_EQ(answer(ready).status, 200u);
+  become(storage::Role::replica);
+  status_.primary_url = "http://p:20202";
+  status_.subscriber.emplace().last_error = "connection refused";
+  EXPECT_EQ(answer(ready).status, 503u);
+  EXPECT_THAT(answer(ready).body, HasSubstr("connection refused"));
+  EXPECT_EQ(answer(request("GET", {"v1", "health"})).status, 200u);
+  status_.subscriber->connected = true;
+  EXPECT_EQ(answer(ready).status, 503u);
+  status_.subscriber->synced = true;
+  EXPECT_EQ(answer(ready).status, 200u);
 }
 
 TEST(ApiErrors, EveryCodeHasAStatus) {

@@ -198,6 +198,17 @@ TEST(Overview, ReplicaWithANewDiskReplacesItsOldEntry) {
   EXPECT_EQ(history.replicas()[0].state, NodeState::connected);
 }
 
+TEST(Overview, EdgeReplicaCannotReplaceTheEntryOfAnotherCredential) {
+  for (const std::string holder : {"", "another edge"}) {
+    StatusHistory history;
+    history.note_replicas(member(1), {{NodeId(2), "dead", "http://dead", 0, holder}});
+    history.note_replicas(member(1), {{NodeId(9), "dead", "http://dead", 0, "edge"}});
+    ASSERT_EQ(history.replicas().size(), 2u);
+    EXPECT_EQ(history.replicas()[0].state, NodeState::disconnected);
+    EXPECT_EQ(history.replicas()[1].url, "");
+  }
+}
+
 TEST(Overview, NamesCannotBreakTheJsonOrTheTerminal) {
   NodeStatus status = member(1);
   status.hostname = "a\x1b[2J";
