@@ -1,23 +1,30 @@
 // Counts tasks in flight, so that an object can wait for its posted tasks before it is destroyed.
 #pragma once
 
+#include "base/check.h"
 #include "base/mutex.h"
+#include "base/thread_pool.h"
 
 namespace sluice::replication {
 
 /// Thread-safe.
 class TaskGroup {
  public:
-  /// Returns false after close(); the caller must not start the task.
-  bool enter() EXCLUDES(mutex_) {
-    MutexLock lock(mutex_);
-    if (closed_) return false;
-    ++running_;
-    return true;
-  }
-  void leave() EXCLUDES(mutex_) {
-    MutexLock lock(mutex_);
-    if (--running_ == 0) idle_.notify_all();
+  /// Posts `task` to a ThreadPool or a SerialQueue. Returns false, and drops the task, after close() or if
+  /// the pool has stopped.
+  template <class Pool>
+  bool post(Pool& pool, std::function<void()> task) EXCLUDES(mutex_) {
+    {
+      MutexLock lock(mutex_);
+      if (closed_) return false;
+      ++running_;
+    }
+    const bool posted = pool.post([this, task = std::move(task)] {
+      task();
+      leave();
+    });
+    if (!posted) leave();
+    return posted;
   }
   void close() EXCLUDES(mutex_) {
     MutexLock lock(mutex_);
@@ -27,13 +34,20 @@ class TaskGroup {
     MutexLock lock(mutex_);
     return closed_;
   }
-  /// Blocks until every task that entered has left. Call close() first. Does not cancel tasks.
+  /// Blocks until every task has ended. Call close() first. Does not cancel tasks.
   void wait() EXCLUDES(mutex_) {
     MutexLock lock(mutex_);
+    CHECK(closed_);
     while (running_ != 0) idle_.wait(mutex_);
   }
 
  private:
+  void leave() EXCLUDES(mutex_) {
+    MutexLock lock(mutex_);
+    CHECK(running_ != 0);
+    if (--running_ == 0) idle_.notify_all();
+  }
+
   mutable Mutex mutex_;
   CondVar idle_;
   bool closed_ GUARDED_BY(mutex_) = false;

@@ -77,7 +77,7 @@ bool has_member_certificate(const net::Credentials& credentials) {
   return !credentials.tls || may_be_member(credentials.tls->certificate());
 }
 
-class NodeImpl final : public Node, private ApiNode {
+class NodeImpl final : public Node, private ApiNode, private replication::Membership {
  public:
   NodeImpl(Config config, std::unique_ptr<SecretStore> secrets, DescriptorStore* descriptors)
       : config_(std::move(config)),
@@ -107,6 +107,12 @@ class NodeImpl final : public Node, private ApiNode {
   Result<void> stop() override;
 
  private:
+  // Membership. The roles need it before elector_ exists.
+  bool is_member(NodeId node) override { return elector_->is_member(node); }
+  bool has_moved(NodeId node, const std::string& url) const override {
+    return elector_->has_moved(node, url);
+  }
+
   // ApiNode
   StatusHistory history() override { return sampler_.history(); }
   net::Credentials credentials() const override { return secrets_->credentials(); }
@@ -240,12 +246,7 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
   parts_->backup = backup_.get();
   parts_->lease_state = lease_state_.get();
   parts_->apply_latency = &apply_latency_;
-  if (config_.lease.elects()) {
-    parts_->is_member = [this](NodeId node) { return elector_->is_member(node); };
-    parts_->has_moved = [this](NodeId node, const std::string& url) {
-      return elector_->has_moved(node, url);
-    };
-  }
+  if (config_.lease.elects()) parts_->membership = this;
   parts_->see_wal_writes = [this](const std::string& database) { return mount_->see_wal_writes(database); };
   parts_->on_applied = [this](const std::string& database) { notifier_.changed(database); };
   if (proxy_) {

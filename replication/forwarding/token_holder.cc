@@ -2,6 +2,8 @@
 
 #include <algorithm>
 
+#include "base/check.h"
+
 namespace sluice::replication {
 namespace {
 
@@ -79,7 +81,8 @@ bool TokenHolder::try_mark_held(Token& token) {
 
 void TokenHolder::start_transaction(const TokenPtr& token, bool outdated) {
   if (!token->slice_ends) token->slice_ends = deadline_in(options_.slice);
-  transactions_.emplace(token->name, Transaction{token, outdated});
+  CHECK(token->state == State::held);
+  CHECK(transactions_.emplace(token->name, Transaction{token, outdated}).second);
 }
 
 void TokenHolder::end_transaction(const std::string& name) {
@@ -151,6 +154,7 @@ Result<void> TokenHolder::send_pieces(Token& token, const storage::CommitImage& 
     MutexLock lock(mutex_);
     TRY(wait_for(token, 0, [&token] { return token.unanswered < kCommitWindow; }));
     if (token.state == State::ended) return token.why_ended;
+    CHECK(primary_ != nullptr && token.unanswered < kCommitWindow);
     ++token.unanswered;
     primary_->send(CommitFrame{token.name, token.serial, offset + piece.size() == image.size(), creation},
                    piece);
@@ -202,7 +206,7 @@ void TokenHolder::unpin(const std::string& name) {
 }
 
 void TokenHolder::remove_pin(Token& token) {
-  if (std::exchange(token.pinned, false) && options_.on_unpinned) options_.on_unpinned(token.name);
+  if (std::exchange(token.pinned, false)) options_.on_unpinned(token.name);
 }
 
 // ---- returning tokens ----
@@ -234,12 +238,14 @@ void TokenHolder::release_all() {
 
 void TokenHolder::release(Token& token, Error why) {
   if (token.state == State::ended) return;
+  CHECK(primary_ != nullptr);  // a disconnection ends every token
   primary_->send(TokenFrame{Step::release, token.name, token.serial});
   end(token, std::move(why));
 }
 
 // The caller keeps `token` alive.
 void TokenHolder::end(Token& token, Error why) {
+  CHECK(token.state != State::ended && tokens_.at(token.name).get() == &token);
   token.state = State::ended;
   token.why_ended = std::move(why);
   token.changed.notify_all();

@@ -19,8 +19,8 @@ struct TokenHolderOptions {
   /// The position that clients see; Pos{} if the database does not exist. Called with a lock held, so it must
   /// not block.
   std::function<Pos(const std::string& name)> position;
-  /// Called when a pinned token is lost or revoked. Optional; same rules.
-  std::function<void(const std::string& name)> on_unpinned{};
+  /// Called when a pinned token is lost or revoked. Same rules.
+  std::function<void(const std::string& name)> on_unpinned = [](const std::string&) {};
   /// A lock request waits no longer, because it stalls the readers of the same process.
   Duration max_wait = std::chrono::milliseconds(500);
   /// How long a recalled token waits for SQLite's next attempt. Its busy handler sleeps up to 100 ms.

@@ -3,16 +3,17 @@
 #include <algorithm>
 #include <thread>
 
+#include "base/check.h"
 #include "base/log.h"
 
 namespace sluice::replication {
 namespace {
 
 constexpr std::size_t kTokenThreads = 32;  ///< databases that can commit at the same time
-constexpr std::size_t kMaxTokens = 100'000;
 /// One attempt to take SQLite's locks. In rollback mode, it blocks new readers.
 constexpr auto kLockAttempt = std::chrono::milliseconds(100);
 constexpr const char* kSteppingDown = "it is stepping down";
+constexpr const char* kOverloaded = "too many databases are being written; try again";
 
 }  // namespace
 
@@ -48,8 +49,8 @@ void TokenQueue::disconnected(const PeerPtr& peer) {
 }
 
 void TokenQueue::request(const Claim& claim, const std::string& name) {
-  if (state_ >= State::draining || tokens_.size() >= kMaxTokens) {
-    const char* reason = state_ >= State::draining ? kSteppingDown : "too many databases are being written";
+  if (state_ >= State::draining || memory_.is_exhausted()) {
+    const char* reason = state_ >= State::draining ? kSteppingDown : kOverloaded;
     return claim.peer->send(TokenFrame{TokenFrame::Step::refused, name, claim.serial, {}, reason});
   }
   if (!pool_) {
@@ -61,7 +62,10 @@ void TokenQueue::request(const Claim& claim, const std::string& name) {
   }
   const auto [entry, is_new] = tokens_.try_emplace(name);
   Token& token = entry->second;
-  if (is_new) token.name = name;  // only once, because its task reads it without the mutex
+  if (is_new) {
+    token.name = name;  // only once, because its task reads it without the mutex
+    token.memory = memory_.charge(4096 + 2 * name.size());
+  }
   withdraw(token, claim.peer);
   token.waiting.push_back({claim});
   advance(token);
@@ -71,10 +75,13 @@ void TokenQueue::receive_piece(const Claim& claim, const CommitFrame& frame, Byt
   const auto it = tokens_.find(frame.name);
   if (it == tokens_.end() || it->second.holder != claim) return;  // its sender has been refused already
   Token& token = it->second;
-  if (token.pieces.size() < kCommitWindow) {
-    token.pieces.push_back({frame, Bytes(payload.begin(), payload.end())});
-  } else {
+  if (token.pieces.size() >= kCommitWindow) {
     refuse(token, claim, "the replica sent a commit faster than the protocol allows");
+  } else if (memory_.is_exhausted()) {
+    refuse(token, claim, kOverloaded);
+  } else {
+    token.pieces.push_back(
+        {frame, Bytes(payload.begin(), payload.end()), memory_.charge(2048 + payload.size())});
   }
   advance(token);
 }
@@ -130,6 +137,7 @@ TokenQueue::Work TokenQueue::next_work(const Token& token) const {
 
 void TokenQueue::work(Token& token) NO_THREAD_SAFETY_ANALYSIS {  // it cannot check calls through a pointer
   MutexLock lock(mutex_);
+  CHECK(token.working);
   while (const Work next = next_work(token)) {
     (this->*next)(token);
     advance(token);
@@ -172,28 +180,35 @@ void TokenQueue::grant_locally(Token& token) {
 }
 
 void TokenQueue::grant(Token& token, std::optional<Pos> pos) {
+  CHECK(state_ == State::granting);  // I6
+  CHECK(!token.holder && token.pieces.empty());
   const Claim claim = token.waiting.front().claim;
+  CHECK(token.locked == is_replica(claim));  // local clients take SQLite's locks themselves
   token.waiting.pop_front();
   token.holder = claim;
   token.recalled = false;
-  token.image.reset();
+  token.commit.reset();
   claim.peer->send(TokenFrame{TokenFrame::Step::grant, token.name, claim.serial, pos});
 }
 
 void TokenQueue::commit_piece(Token& token) {
+  CHECK(is_replica(token.holder) && token.locked);
   const Claim claim = token.holder.value_or(Claim{});
   const Piece piece = std::move(token.pieces.front());
   token.pieces.pop_front();
   Result<Pos> pos = Pos{};
   unlocked([&, writer = token.writer] {
-    if (!token.image) token.image.emplace(store_, token.name);
-    if (const Result<void> added = token.image->append(piece.payload); added.has_error()) pos = added.error();
-    if (pos.has_value() && piece.frame.last) pos = writer->commit(*token.image, piece.frame.creation);
+    if (!token.commit) token.commit.emplace(Commit{{store_, token.name}});
+    storage::CommitImage& image = token.commit->image;
+    if (const Result<void> added = image.append(piece.payload); added.has_error()) pos = added.error();
+    token.commit->memory =
+        memory_.charge(std::min<std::size_t>(image.size(), kMaxPayload));  // the rest is in a file
+    if (pos.has_value() && piece.frame.last) pos = writer->commit(image, piece.frame.creation);
     if (pos.has_error()) return;
     const auto step = piece.frame.last ? TokenFrame::Step::committed : TokenFrame::Step::received;
     claim.peer->send(TokenFrame{step, token.name, claim.serial, *pos});
     if (!piece.frame.last) return;
-    token.image.reset();
+    token.commit.reset();
     writer->checkpoint_if_due();
   });
   if (pos.has_value()) return;
@@ -203,6 +218,7 @@ void TokenQueue::commit_piece(Token& token) {
 }
 
 void TokenQueue::unlock_writer(Token& token) {
+  CHECK(!is_replica(token.holder));
   unlocked([writer = token.writer] { writer->unlock(); });
   token.locked = false;
 }
@@ -211,7 +227,7 @@ void TokenQueue::close_writer(Token& token) {
   auto writer = std::exchange(token.writer, nullptr);
   unlocked([&] {
     writer.reset();
-    token.image.reset();
+    token.commit.reset();
   });
   token.locked = false;
 }

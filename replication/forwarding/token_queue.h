@@ -10,6 +10,7 @@
 #include "base/mutex.h"
 #include "base/thread_pool.h"
 #include "replication/forwarding/forwarding_peer.h"
+#include "replication/memory_budget.h"
 #include "storage/forwarding/forwarded_writer.h"
 #include "storage/replica/idle_timer.h"
 
@@ -67,10 +68,17 @@ class TokenQueue final : public ForwardingHandler {
   struct Piece {
     CommitFrame frame;
     Bytes payload;
+    MemoryBudget::Charge memory;
+  };
+  /// The pieces that have arrived of one commit.
+  struct Commit {
+    storage::CommitImage image;
+    MemoryBudget::Charge memory{};
   };
   /// One database's token. At most one task works on it at a time, and only that task blocks.
   struct Token {
     std::string name;
+    MemoryBudget::Charge memory{};
     std::optional<Claim> holder{};
     bool recalled = false;
     std::deque<Waiter> waiting{};
@@ -80,7 +88,7 @@ class TokenQueue final : public ForwardingHandler {
     std::shared_ptr<storage::ForwardedWriter> writer{};
     // Only for the task.
     bool locked = false;
-    std::optional<storage::CommitImage> image{};
+    std::optional<Commit> commit{};
   };
 
   void request(const Claim& claim, const std::string& name) REQUIRES(mutex_);
@@ -104,6 +112,7 @@ class TokenQueue final : public ForwardingHandler {
 
   storage::Store& store_;
   const TokenQueueOptions options_;
+  MemoryBudget memory_{256u << 20};  ///< for the tokens and the commits in progress
   mutable Mutex mutex_;
   CondVar changed_;
   State state_ GUARDED_BY(mutex_) = State::paused;

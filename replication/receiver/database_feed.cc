@@ -6,6 +6,7 @@
 #include <algorithm>
 #include <utility>
 
+#include "base/check.h"
 #include "base/log.h"
 
 namespace sluice::replication {
@@ -73,6 +74,8 @@ std::uint64_t DatabaseFeed::push(Message message, ByteView payload, bool payload
   item.arrived = context_.clock.now();
   // After a failure, ignore frames until the session has requested a resync.
   if (status_.failure && !std::holds_alternative<DatabaseUnknown>(item.message)) return 0;
+  constexpr std::size_t kMessageBytes = 4096;  // an estimate
+  item.memory = context_.memory.charge(kMessageBytes + payload.size());
   touched_ = true;
   queued_cost_ += item.cost;
   queue_.push_back(std::move(item));
@@ -82,16 +85,10 @@ std::uint64_t DatabaseFeed::push(Message message, ByteView payload, bool payload
 
 void DatabaseFeed::request_sync() {
   MutexLock lock(mutex_);
-  if (!status_.unsynced || syncing_ || !shared_ || !context_.tasks.enter()) return;
-  syncing_ = true;
-  status_.unsynced = false;
-  auto task = [self = shared_from_this(), database = shared_, lineage = lineage_] {
-    self->sync(*database, lineage);
-    self->context_.tasks.leave();
-  };
-  if (context_.pool.post(std::move(task))) return;
-  syncing_ = false;
-  context_.tasks.leave();
+  if (!status_.unsynced || syncing_ || !shared_) return;
+  syncing_ = context_.tasks.post(context_.pool, [self = shared_from_this(), database = shared_,
+                                                 lineage = lineage_] { self->sync(*database, lineage); });
+  status_.unsynced = !syncing_;
 }
 
 void DatabaseFeed::refresh() {
@@ -129,25 +126,23 @@ std::optional<MonotonicTime> DatabaseFeed::pending_since() const {
 }
 
 void DatabaseFeed::schedule() {
-  if (running_ || !context_.tasks.enter()) return;
-  running_ = true;
-  if (context_.pool.post([self = shared_from_this()] { self->drain(); })) return;
-  running_ = false;
-  context_.tasks.leave();
+  if (!running_)
+    running_ = context_.tasks.post(context_.pool, [self = shared_from_this()] { self->drain(); });
 }
 
+// After its time slice, the task makes room for other databases. Once the group is closed, it finishes
+// instead, which aborts any partial transfer.
 void DatabaseFeed::drain() {
   const MonotonicTime until = context_.clock.now() + kTurn;
   while (drain_one()) {
     if (context_.clock.now() < until) continue;
-    if (context_.pool.post([self = shared_from_this()] { self->drain(); })) return;
-    break;
+    if (context_.tasks.post(context_.pool, [self = shared_from_this()] { self->drain(); })) return;
   }
-  context_.tasks.leave();
 }
 
 DatabaseFeed::Step DatabaseFeed::next(Item& item) {
   MutexLock lock(mutex_);
+  CHECK(running_);
   working_on_.reset();
   if (std::exchange(abort_, false)) return Step::abort;
   if (!context_.tasks.closed() && open_ == Open::summary) {
@@ -188,6 +183,7 @@ void DatabaseFeed::process_item(Item item) {
   const Txid before = database_ ? database_->applied().txid : Txid(0);
   const bool snapshot = std::holds_alternative<SnapshotDone>(item.message);
   Result<void> result = handle(item);
+  item.memory.reset();  // before notify(), on which the session may read again
   if (result.has_error()) abort_open();
   bool awaited = false;
   {
@@ -215,6 +211,7 @@ void DatabaseFeed::process_item(Item item) {
     }
     // After a concurrent restart(), the item belongs to an abandoned stream and is not counted.
     if (item.generation == status_.generation) {
+      CHECK(item.cost <= queued_cost_);
       queued_cost_ -= item.cost;
       status_.consumed += item.cost;
       status_.installed += installed ? 1 : 0;
@@ -242,6 +239,7 @@ void DatabaseFeed::fail(const Error& error, std::uint64_t generation, MonotonicT
 
 // Computes one part of the summary. Between parts, other databases can run and restart() can abort.
 void DatabaseFeed::continue_summary() {
+  CHECK(open_ == Open::summary);
   const Result<bool> done = database_->prepare_summary(summary_);
   if (done.has_value() && !*done) return;
   open_ = Open::nothing;
@@ -300,12 +298,13 @@ void DatabaseFeed::sync(storage::ReplicaDatabase& database, std::uint64_t lineag
   bool again = false;
   {
     MutexLock lock(mutex_);
+    CHECK(syncing_ && lineage <= lineage_);
     syncing_ = false;
     if (shared_.get() != &database) return;  // discarded meanwhile
     if (lineage != lineage_) {
       status_.unsynced = true;  // the sync predates a snapshot: repeat it
     } else if (durable.has_value()) {
-      status_.durable = *durable;
+      status_.durable = *durable;  // I5: the only place where it rises
     } else {
       status_.failure = Failure{durable.error(), false};
     }
@@ -368,6 +367,7 @@ Result<void> DatabaseFeed::discard(const DatabaseUnknown& unknown) {
 }
 
 void DatabaseFeed::abort_open() {
+  CHECK(open_ == Open::nothing || database_ != nullptr);
   if (open_ == Open::change_set) database_->abort_change_set();
   if (open_ == Open::snapshot) database_->abort_snapshot();
   set_phase(ResyncProgress::Phase::none, 0);
@@ -403,6 +403,7 @@ Result<void> DatabaseFeed::change_set_data(std::uint64_t offset, ByteView bytes)
   if (open_ != Open::change_set) return broken("received data for a change set that did not begin");
   if (offset != received_)
     return broken(fmt::format("received change set data at offset {}, expected {}", offset, received_));
+  CHECK(received_ <= head_.length);
   if (bytes.size() > head_.length - received_) return broken("change set exceeds its announced length");
   TRY(database_->change_set_bytes(bytes));
   received_ += bytes.size();

@@ -13,6 +13,7 @@
 #include "base/clock.h"
 #include "base/mutex.h"
 #include "base/thread_pool.h"
+#include "replication/memory_budget.h"
 #include "replication/resync_progress.h"
 #include "replication/task_group.h"
 #include "replication/wire/frames.h"
@@ -31,6 +32,7 @@ struct FeedContext {
   /// Called on a pool thread when status() has changed, at most once between calls to status().
   std::function<void(std::shared_ptr<DatabaseFeed>)> status_changed;
   storage::TimelineStore* timelines = nullptr;  ///< if set, saved before a database's stream starts
+  MemoryBudget memory{128u << 20};              ///< for the queued frames
 };
 
 /// Thread-safe.
@@ -90,6 +92,7 @@ class DatabaseFeed : public std::enable_shared_from_this<DatabaseFeed> {
     std::uint64_t cost = 0;
     std::uint64_t generation = 0;
     MonotonicTime arrived;
+    MemoryBudget::Charge memory;
   };
   enum class Open { nothing, change_set, summary, snapshot };
 

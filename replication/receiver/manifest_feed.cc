@@ -5,12 +5,9 @@
 namespace sluice::replication {
 
 void ManifestFeed::push(Bytes encoded, Epoch epoch, Done done) {
-  if (!context_.tasks.enter()) return;
-  const bool posted = queue_->post([this, encoded = std::move(encoded), epoch, done = std::move(done)] {
+  context_.tasks.post(*queue_, [this, encoded = std::move(encoded), epoch, done = std::move(done)] {
     loop_.post([done, applied = apply(encoded, epoch)] { done(applied); });
-    context_.tasks.leave();
   });
-  if (!posted) context_.tasks.leave();
 }
 
 Result<void> ManifestFeed::apply(ByteView encoded, Epoch epoch) {
@@ -28,12 +25,10 @@ Result<void> ManifestFeed::apply(ByteView encoded, Epoch epoch) {
 }
 
 void ManifestFeed::sync_later(storage::ManifestFile& file) {
-  if (unsynced_++ != 0 || !context_.tasks.enter()) return;
-  const bool posted = context_.pool.post([this, &file] {
+  if (unsynced_++ != 0) return;
+  context_.tasks.post(context_.pool, [this, &file] {
     for (unsigned covered = unsynced_; covered != 0; covered = (unsynced_ -= covered)) file.sync();
-    context_.tasks.leave();
   });
-  if (!posted) context_.tasks.leave();
 }
 
 }  // namespace sluice::replication

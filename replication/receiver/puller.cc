@@ -56,13 +56,13 @@ class Puller final : public UpstreamSession::Owner {
  private:
   void connect() {
     dialer_ = std::make_shared<net::Dialer>(loop_, source_.primary_url, "/v1/stream", source_.credentials());
-    dialer_->start(std::chrono::milliseconds(source_.connect_timeout_ms),
-                   [this](Result<net::Transport> result) {
-                     dialer_ = nullptr;
-                     if (result.has_error()) return finish(result.error());
-                     session_ = std::make_unique<UpstreamSession>(loop_, clock_, *this, source_);
-                     session_->start(std::move(*result));
-                   });
+    dialer_->start(
+        std::chrono::milliseconds(source_.connect_timeout_ms), [this](Result<net::Transport> result) {
+          dialer_ = nullptr;
+          if (result.has_error()) return finish(result.error());
+          session_ = std::make_unique<UpstreamSession>(loop_, clock_, context_.memory, *this, source_);
+          session_->start(std::move(*result));
+        });
   }
 
   void on_status_changed(std::shared_ptr<DatabaseFeed> feed) {

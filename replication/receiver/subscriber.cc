@@ -4,6 +4,7 @@
 #include <random>
 #include <utility>
 
+#include "base/check.h"
 #include "base/log.h"
 #include "net/dialer.h"
 #include "net/url/url.h"
@@ -71,7 +72,6 @@ class SubscriberImpl final : public Subscriber, public UpstreamSession::Owner {
   void accept_upstream() EXCLUDES(mutex_);
   void renew_node_id(const Error& error);
   void save_timelines();
-  void on_pool(std::function<void()> work);
 
   const Feeds& feeds() const override NO_THREAD_SAFETY_ANALYSIS {
     return feeds_;
@@ -102,6 +102,7 @@ class SubscriberImpl final : public Subscriber, public UpstreamSession::Owner {
   TaskGroup tasks_;
   FeedContext context_;
   ManifestFeed manifest_feed_{context_, loop_, ManifestFeed::Accept::all};
+  std::atomic<bool> is_save_queued_{false};
 
   // Loop thread.
   Timer reconnect_timer_;
@@ -138,8 +139,9 @@ void SubscriberImpl::connect() {
 }
 
 void SubscriberImpl::connected(net::Transport transport) {
+  CHECK(session_ == nullptr);
   connected_at_ = clock_.now();
-  session_ = std::make_unique<UpstreamSession>(loop_, clock_, *this, options_);
+  session_ = std::make_unique<UpstreamSession>(loop_, clock_, context_.memory, *this, options_);
   session_->start(std::move(transport));
 }
 
@@ -182,17 +184,13 @@ void SubscriberImpl::on_status_changed(std::shared_ptr<DatabaseFeed> feed) {
   });
 }
 
-void SubscriberImpl::on_pool(std::function<void()> work) {
-  if (!tasks_.enter()) return;
-  const bool posted = context_.pool.post([this, task = std::move(work)] {
-    task();
-    tasks_.leave();
-  });
-  if (!posted) tasks_.leave();
-}
-
+// Any heartbeat can cause a save, so at most one may wait for the disk.
 void SubscriberImpl::save_timelines() {
-  on_pool([this] { context_.timelines->save(); });
+  if (is_save_queued_.exchange(true)) return;
+  tasks_.post(context_.pool, [this] {
+    is_save_queued_ = false;
+    context_.timelines->save();
+  });
 }
 
 void SubscriberImpl::session_greeting(Hello& hello) {
@@ -252,7 +250,7 @@ Result<void> SubscriberImpl::force_follow() {
 }
 
 void SubscriberImpl::renew_node_id(const Error& error) {
-  on_pool([this, error] {
+  tasks_.post(context_.pool, [this, error] {
     const Result<void> renewed = options_.store->renew_node_id();
     loop_.post([this, cause = renewed.has_error() ? renewed.error() : error] {
       options_.node_id = options_.store->node_id();
@@ -317,7 +315,7 @@ void SubscriberImpl::session_synced() {
 }
 
 void SubscriberImpl::session_ready_to_adopt(const StreamOrigin& origin) {
-  on_pool([this, origin] {
+  tasks_.post(context_.pool, [this, origin] {
     auto noted = std::make_shared<Result<void>>(epochs()->adopt(origin.primary_epoch, origin.primary));
     loop_.post([this, origin, noted] { session_adopted(origin, *noted); });
   });

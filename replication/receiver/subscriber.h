@@ -28,8 +28,8 @@ struct SubscriberOptions {
   std::string url;  ///< this node's advertised API URL; may be empty
   net::CredentialSource credentials = [] { return net::Credentials{}; };
   DatabaseFilter databases{};
-  /// Called on the subscriber's thread when this node reaches a watermark. Optional; must not block.
-  std::function<void(Watermark)> on_watermark{};
+  /// Called on the subscriber's thread when this node reaches a watermark. Must not block.
+  std::function<void(Watermark)> on_watermark = [](Watermark) {};
   /// Optional. Is connected while the upstream node streams, and outlives the subscriber.
   ForwardingHandler* forwarding = nullptr;
   /// Set only for pull_databases(): the epoch that this node is about to begin.

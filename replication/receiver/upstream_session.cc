@@ -5,6 +5,7 @@
 #include <algorithm>
 #include <utility>
 
+#include "base/check.h"
 #include "base/log.h"
 #include "storage/manifest/manifest_format.h"
 #include "storage/store.h"
@@ -33,10 +34,11 @@ Error from_wire(const ErrorFrame& frame) {
 
 }  // namespace
 
-UpstreamSession::UpstreamSession(EventLoop& loop, Clock& clock, Owner& owner,
+UpstreamSession::UpstreamSession(EventLoop& loop, Clock& clock, const MemoryBudget& memory, Owner& owner,
                                  const SubscriberOptions& options)
     : loop_(loop),
       clock_(clock),
+      memory_(memory),
       owner_(owner),
       options_(options),
       sync_timer_(loop),
@@ -92,7 +94,14 @@ UpstreamSession::Link& UpstreamSession::link(const std::string& name) {
 }
 
 void UpstreamSession::on_frame(Frame& frame) {
+  CHECK(!ended_);
+  if (connection_->queued_bytes() > kMaxQueued)
+    return refuse(WireError::protocol,
+                  make_error(Errc::protocol, "the primary is not reading this node's replies"));
   Message& message = frame.message;
+  // The window limits each database, but not their number. A manifest pauses the connection by itself.
+  is_throttled_ = welcomed_ && memory_.is_exhausted() && !std::holds_alternative<ManifestPart>(message);
+  if (is_throttled_) connection_->pause();
   if (std::holds_alternative<Unknown>(message)) return;
   if (auto* error = std::get_if<ErrorFrame>(&message)) return end(from_wire(*error));
   if (auto* goodbye = std::get_if<Goodbye>(&message)) {
@@ -104,7 +113,13 @@ void UpstreamSession::on_frame(Frame& frame) {
          make_error(Errc::protocol, fmt::format("the primary sent {} before Welcome", kind_name(message))));
 }
 
+// May end the session.
+void UpstreamSession::resume_if_due() {
+  if (!ended_ && !memory_.is_exhausted() && std::exchange(is_throttled_, false)) connection_->resume();
+}
+
 void UpstreamSession::handle_welcome(const Welcome& welcome) {
+  CHECK(!welcomed_);
   if (welcome.version < kMinVersion || welcome.version > kMaxVersion) {
     return refuse(WireError::version,
                   make_error(Errc::unsupported,
@@ -181,7 +196,9 @@ void UpstreamSession::handle_streaming(Frame& frame) {
     // After a failover, this connection's TXIDs may belong to a discarded history. A heartbeat will end it.
     const bool knows_history = adoptable_ || owner_.epochs() == nullptr;
     if (!knows_history || watermark->watermark.epoch > origin_.primary_epoch.value()) return;
-    watermarks_.announce(*watermark);
+    if (!watermarks_.announce(*watermark))
+      return refuse(WireError::too_large,
+                    make_error(Errc::too_large, "the primary's watermarks name too many databases"));
     return report_watermark();
   }
   if (auto* start = std::get_if<DatabaseStart>(&message)) {
@@ -241,7 +258,7 @@ void UpstreamSession::handle_start(const DatabaseStart& start) {
     return refuse(WireError::version,
                   make_error(Errc::unsupported, "the upstream node ignores --databases; upgrade it"));
   }
-  if (links_.size() >= kMaxDatabases || retired_ids_.size() >= kMaxRetired) {
+  if (owner_.feeds().size() >= kMaxDatabases || retired_ids_.size() >= kMaxRetired) {
     return refuse(WireError::too_large, make_error(Errc::too_large, "the primary has too many databases"));
   }
   Link& entry = link(start.name);
@@ -272,6 +289,7 @@ void UpstreamSession::handle_start(const DatabaseStart& start) {
   if (!adopting_) entry.starting = start.newest.txid;
   entry.needs_snapshot = start.snapshot;
   watermarks_.applied(start.name, Txid(0));
+  CHECK(options_.pull_for || start.origin.primary_epoch >= newest_epoch_);  // I4
   entry.feed->push(start, {}, true);
   if (start.snapshot) {
     owner_.wanted_resync(start.name);  // this snapshot satisfies any pending request
@@ -288,8 +306,11 @@ void UpstreamSession::handle_unknown(const DatabaseUnknown& unknown) {
   entry.was_busy = false;
   entry.feed->push(unknown, {}, true);
   release_starting(entry);
-  if (!entry.target) return;
-  // The database was removed upstream while this node was catching up.
+  if (entry.target) clear_target(entry);  // it was removed upstream while this node was catching up
+}
+
+void UpstreamSession::clear_target(Link& entry) {
+  CHECK(entry.target && unsynced_ != 0);
   entry.target.reset();
   --unsynced_;
   if (ready_ && unsynced_ == 0 && !std::exchange(synced_, true)) owner_.session_synced();
@@ -317,6 +338,7 @@ void UpstreamSession::handle_content(Frame& frame) {
 }
 
 void UpstreamSession::status_changed(DatabaseFeed& feed) {
+  resume_if_due();
   const DatabaseFeed::Status status = feed.status();
   const auto it = links_.find(feed.name());
   if (ended_ || !welcomed_ || it == links_.end()) return;
@@ -345,7 +367,7 @@ void UpstreamSession::status_changed(DatabaseFeed& feed) {
 
 void UpstreamSession::report_watermark() {
   const std::optional<Watermark> reached = watermarks_.take_reached();
-  if (reached && options_.on_watermark) options_.on_watermark(*reached);
+  if (reached) options_.on_watermark(*reached);
 }
 
 void UpstreamSession::acknowledge(Link& entry, const DatabaseFeed::Status& status) {
@@ -353,6 +375,8 @@ void UpstreamSession::acknowledge(Link& entry, const DatabaseFeed::Status& statu
   const Txid durable = may_be_diverged(entry, status) ? Txid(0) : status.durable;
   const Ack ack{entry.id, entry.attempt, durable, status.applied, status.consumed};
   const Ack& last = entry.acknowledged;
+  CHECK(entry.listening && status.generation == entry.generation);  // I5: it concerns this attempt's history
+  CHECK(!status.failure && ack.consumed >= last.consumed);
   if (ack.durable == last.durable && ack.applied == last.applied && ack.consumed == last.consumed) return;
   entry.acknowledged = ack;
   connection_->send(ack);
@@ -377,11 +401,7 @@ void UpstreamSession::send_outgoing(Link& entry) {
 }
 
 void UpstreamSession::check_synced(Link& entry, const DatabaseFeed::Status& status) {
-  if (!entry.target || status.applied < *entry.target) return;
-  if (may_be_diverged(entry, status)) return;
-  entry.target.reset();
-  --unsynced_;
-  if (ready_ && unsynced_ == 0 && !std::exchange(synced_, true)) owner_.session_synced();
+  if (entry.target && status.applied >= *entry.target && !may_be_diverged(entry, status)) clear_target(entry);
 }
 
 void UpstreamSession::check_held(Link& entry, const DatabaseFeed::Status& status) {
@@ -391,6 +411,7 @@ void UpstreamSession::check_held(Link& entry, const DatabaseFeed::Status& status
 
 void UpstreamSession::release_starting(Link& entry) {
   if (!entry.starting) return;
+  CHECK(pending_adoption_ != 0);
   entry.starting.reset();
   --pending_adoption_;
   adopt_if_due();
@@ -399,6 +420,8 @@ void UpstreamSession::release_starting(Link& entry) {
 void UpstreamSession::adopt_if_due() {
   if (options_.databases.is_partial()) return;  // this node never has an epoch's whole content
   if (!ready_ || pending_adoption_ != 0 || !adoptable_ || adopted_ || std::exchange(adopting_, true)) return;
+  // I5, I7: the primary counts this node's acknowledgements from now on.
+  CHECK(std::ranges::none_of(links_, [](const auto& entry) { return entry.second.starting.has_value(); }));
   owner_.session_ready_to_adopt(origin_);
 }
 
@@ -415,6 +438,7 @@ void UpstreamSession::handle_heartbeat(const Heartbeat& heartbeat) {
   if (!begun && owner_.epochs() != nullptr && heartbeat.adopted >= origin_.primary_epoch &&
       heartbeat.adopted != Epoch(0) && !heartbeat.path.empty()) {
     // The upstream replica delayed streaming until it had caught up.
+    if (heartbeat.adopted != origin_.primary_epoch) adopted_ = false;
     origin_ = {heartbeat.adopted, heartbeat.path.front(), origin_.sends_history_samples};
     adoptable_ = true;
   }
@@ -507,6 +531,7 @@ void UpstreamSession::heartbeat() {
   if (welcomed_) send_heartbeat();
   adopt_if_due();
   heartbeat_timer_.start(std::chrono::milliseconds(options_.heartbeat_ms), [this] { heartbeat(); });
+  resume_if_due();  // a restart of a feed frees memory without a notification
 }
 
 void UpstreamSession::send_heartbeat() {
@@ -552,6 +577,7 @@ void UpstreamSession::close(const std::string& reason) {
 
 // Drops queued frames and aborts partial transfers. The next connection resumes from the logged position.
 void UpstreamSession::finish() {
+  CHECK(!ended_);
   ended_ = true;
   if (peer_ != nullptr) {
     peer_->close();

@@ -51,7 +51,9 @@ class UpstreamSession : public Connection::Handler {
     virtual void session_ended(const Error& error) = 0;
   };
 
-  UpstreamSession(EventLoop& loop, Clock& clock, Owner& owner, const SubscriberOptions& options);
+  /// `memory` counts the frames that wait in the feeds.
+  UpstreamSession(EventLoop& loop, Clock& clock, const MemoryBudget& memory, Owner& owner,
+                  const SubscriberOptions& options);
   ~UpstreamSession() override;
 
   void start(net::Transport transport);
@@ -101,6 +103,8 @@ class UpstreamSession : public Connection::Handler {
   void handle_content(Frame& frame);
   void handle_manifest(const ManifestPart& part, ByteView payload);
   Link& link(const std::string& name);
+  void resume_if_due();
+  void clear_target(Link& link);
   void acknowledge(Link& link, const DatabaseFeed::Status& status);
   void handle_failure(Link& link, const DatabaseFeed::Failure& failure);
   void request_resync(const std::string& name, bool snapshot, const std::string& reason);
@@ -124,12 +128,14 @@ class UpstreamSession : public Connection::Handler {
 
   EventLoop& loop_;
   Clock& clock_;
+  const MemoryBudget& memory_;
   Owner& owner_;
   const SubscriberOptions& options_;
   std::shared_ptr<Connection> connection_;
   std::shared_ptr<ConnectionPeer> peer_;  // while writes can be forwarded
   std::uint32_t version_ = 0;
-  std::string trust_anchor_;  // with TLS
+  std::string trust_anchor_;   // with TLS
+  bool is_throttled_ = false;  // the connection is paused until the feeds have caught up
   bool ended_ = false;
   bool welcomed_ = false;
   bool ready_ = false;

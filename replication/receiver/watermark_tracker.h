@@ -10,11 +10,11 @@
 
 namespace sluice::replication {
 
-/// Determines when a replica has reached the watermarks that one connection announces. Memory is proportional
-/// to the number of databases. Not thread-safe.
+/// Determines when a replica has reached the watermarks that one connection announces. Not thread-safe.
 class WatermarkTracker {
  public:
-  void announce(const WatermarkFrame& frame);
+  /// Returns false if the pending watermarks take too much memory. The tracker is then unusable.
+  bool announce(const WatermarkFrame& frame);
   /// Readers see `database` at `txid` of the upstream node's history.
   void applied(const std::string& database, Txid txid) { applied_[database] = txid; }
   /// The upstream node no longer has `database`.
@@ -28,7 +28,10 @@ class WatermarkTracker {
     std::map<std::string, Txid> needed;  ///< in addition to the TXIDs of earlier entries
   };
 
+  void forget(Pending& pending, std::string database);
+
   std::deque<Pending> pending_;
+  std::size_t pending_bytes_ = 0;
   std::unordered_map<std::string, Txid> applied_;
 };
 

@@ -5,6 +5,7 @@
 #include <algorithm>
 #include <utility>
 
+#include "base/check.h"
 #include "replication/wire/frames.h"
 
 namespace sluice::replication {
@@ -63,8 +64,8 @@ class Reader {
   // Returns false if no durable change set remains, the budget is exhausted, or a snapshot is needed.
   Result<bool> next_change_set() {
     Cursor& cursor = piece_.cursor;
-    // I2: only durable change sets leave the node.
-    if (cursor.sent.txid >= log_.sendable()) {
+    const Txid sendable = log_.sendable();
+    if (cursor.sent.txid >= sendable) {
       piece_.needs_snapshot = log_.position_at(cursor.sent.txid) != cursor.sent && cursor.sent != Pos{};
       return false;
     }
@@ -77,20 +78,26 @@ class Reader {
       piece_.needs_snapshot = true;
       return false;
     }
-    if (handle->info.post.txid > log_.sendable()) return false;
+    if (handle->info.post.txid > sendable) return false;
     const std::uint64_t length = handle->info.length;
     if (length <= kMaxPiece && length + kFrameCost <= left_) {
       TRY(read(*handle, 0, length));
-      append(head_of(handle->info, id_, true), scratch_);
+      begin(handle->info, sendable, true, scratch_);
       finish(handle->info);
       return true;
     }
     // The batch is not empty, so defer this change set: the next batch may fit it in one frame.
     if (length <= kMaxPiece && !piece_.frames.empty()) return budget_used();
-    append(head_of(handle->info, id_, false), {});
+    begin(handle->info, sendable, false, {});
     cursor.current = std::move(*handle);
     cursor.offset = 0;
     return true;
+  }
+
+  void begin(const storage::RecordInfo& info, Txid sendable, bool whole, ByteView payload) {
+    CHECK(info.post.txid <= sendable);  // I2: only durable change sets leave the node
+    CHECK(!piece_.cursor.current);
+    append(head_of(info, id_, whole), payload);
   }
 
   bool budget_used() {
@@ -99,6 +106,7 @@ class Reader {
   }
 
   void finish(const storage::RecordInfo& info) {
+    CHECK(info.pre == piece_.cursor.sent);  // I3: the stream has no gaps
     piece_.cursor.sent = info.post;
     piece_.cursor.sent_timestamp_ms = info.timestamp_ms;
     piece_.cursor.current.reset();
@@ -114,6 +122,7 @@ class Reader {
   }
 
   void append(const Message& message, ByteView payload) {
+    CHECK(frame_cost(payload.size()) <= left_);
     append_frame(piece_.frames, message, payload);
     piece_.cost += frame_cost(payload.size());
     left_ -= frame_cost(payload.size());

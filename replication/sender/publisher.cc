@@ -6,6 +6,7 @@
 #include <unordered_set>
 #include <utility>
 
+#include "base/check.h"
 #include "base/log.h"
 #include "replication/sender/replica_session.h"
 
@@ -67,6 +68,10 @@ class PublisherImpl final : public Publisher, public ReplicaSession::Owner {
   void session_progressed() override { check_drained(); }
   bool is_clone(const ReplicaSession& session) override EXCLUDES(mutex_);
   std::optional<Watermark> watermark() const override { return sent_watermark_; }
+  Sessions current_sessions() const EXCLUDES(mutex_) {
+    MutexLock lock(mutex_);
+    return sessions_;
+  }
   void send_watermark() EXCLUDES(mutex_);
   void drain() EXCLUDES(mutex_);
   void check_drained() EXCLUDES(mutex_);
@@ -195,6 +200,7 @@ void PublisherImpl::send_watermark() {
     names.swap(changed_since_watermark_);
     sessions = sessions_;
   }
+  CHECK(sent_watermark_.has_value());
   Databases changed;
   for (const std::string& name : names)
     if (auto database = context_.store.find(name)) changed.push_back(std::move(database));
@@ -235,12 +241,7 @@ bool PublisherImpl::send_tail(const Entry& entry) {
         ++posted_tails_;
         loop_.post([this, batch = std::move(batch)] {
           --posted_tails_;
-          Sessions sessions;
-          {
-            MutexLock lock(mutex_);
-            sessions = sessions_;
-          }
-          for (const auto& session : sessions) session->send_tail(batch);
+          for (const auto& session : current_sessions()) session->send_tail(batch);
         });
       }
       sent = true;
@@ -316,23 +317,13 @@ void PublisherImpl::on_removed(const std::string& name) {
     databases_.erase(name);
   }
   loop_.post([this, name] {
-    Sessions sessions;
-    {
-      MutexLock lock(mutex_);
-      sessions = sessions_;
-    }
-    for (const auto& session : sessions) session->database_removed(name);
+    for (const auto& session : current_sessions()) session->database_removed(name);
   });
 }
 
 std::vector<ReplicaStatus> PublisherImpl::replicas() const {
-  Sessions sessions;
-  {
-    MutexLock lock(mutex_);
-    sessions = sessions_;
-  }
   std::vector<ReplicaStatus> all;
-  for (const auto& session : sessions)
+  for (const auto& session : current_sessions())
     if (auto status = session->status()) all.push_back(std::move(*status));
   return all;
 }
@@ -340,12 +331,7 @@ std::vector<ReplicaStatus> PublisherImpl::replicas() const {
 // Waits for connected replicas to receive the last commits, so that none exists only on this node.
 void PublisherImpl::drain() {
   loop_.post([this] {
-    Sessions sessions;
-    {
-      MutexLock lock(mutex_);
-      sessions = sessions_;
-    }
-    for (const auto& session : sessions) session->begin_drain();
+    for (const auto& session : current_sessions()) session->begin_drain();
     check_drained();
   });
   const auto deadline = monotonic_now() + std::chrono::milliseconds(options_.stop_wait_ms);

@@ -22,11 +22,11 @@
 
 namespace sluice::replication {
 
-/// A member that has adopted this primary's epoch has a database on disk up to `durable`.
-struct DurableAck {
-  NodeId member;
-  const std::string& database;
-  Txid durable;
+/// The node through which a chained replica gets its data. Thread-safe; does not block.
+class UpstreamSource {
+ public:
+  virtual ~UpstreamSource() = default;
+  virtual Upstream upstream() const = 0;
 };
 
 /// The rights that a connection's credential gives it.
@@ -39,18 +39,8 @@ struct ReplicaRights {
 struct PublisherOptions {
   std::string hostname;
   Epoch epoch{1};
-  /// Called when a replica has promised or seen a later epoch, which ends this primary's epoch. May be called
-  /// repeatedly, on the publisher's thread, until stop() returns. Must not block.
-  std::function<void(Epoch)> later_epoch{};
-  /// Reports members' durable positions, under the same rules as `later_epoch`. A member's `durable`
-  /// decreases only if it loses its disk.
-  std::function<void(const DurableAck&)> on_durable_ack{};
-  /// Set on a cascading replica, where it overrides `epoch`. Returns the upstream state. Called on the
-  /// publisher's thread until stop() returns.
-  std::function<Upstream()> upstream;
-  /// True if the cluster record lists `node` at another URL. The replica may then be a clone, and its
-  /// acknowledgements do not count. Optional; same rules as `later_epoch`.
-  std::function<bool(NodeId node, const std::string& url)> has_moved{};
+  const UpstreamSource* relay = nullptr;   ///< replica only: overrides `epoch`; used until stop() returns
+  Membership* membership = nullptr;        ///< elected primary only; likewise
   std::uint32_t chunk_bytes = 256 * 1024;  ///< most bytes that one database sends per turn
   std::uint64_t window_bytes = 8u << 20;   ///< unacknowledged bytes a database may have in flight
   int heartbeat_ms = 1000;

@@ -4,6 +4,8 @@
 
 #include <algorithm>
 
+#include "base/check.h"
+
 namespace sluice::replication {
 
 namespace {
@@ -23,10 +25,11 @@ void Quorum::record(NodeId member, const std::string& database, Txid txid) {
 
 void Quorum::count(const std::string& database, Holdings& holdings) {
   const unsigned others = options_.needed(database) - 1;
+  CHECK(others >= 1);
   std::vector<Txid> sorted;
   sorted.reserve(holdings.members.size());
   for (const auto& [node, held] : holdings.members)
-    if (!options_.is_member || options_.is_member(node)) sorted.push_back(held);
+    if (options_.membership == nullptr || options_.membership->is_member(node)) sorted.push_back(held);
   if (sorted.size() < others) return;
   std::nth_element(sorted.begin(), sorted.begin() + (others - 1), sorted.end(), std::greater<>());
   holdings.held = std::max(holdings.held, sorted[others - 1]);
@@ -51,8 +54,9 @@ Result<void> Quorum::wait(const std::string& database, Txid txid, MonotonicTime 
     const MonotonicTime now = monotonic_now();
     if (now >= deadline) break;
     const MonotonicTime next_poll =
-        options_.is_member ? std::min(deadline, now + kMembershipPollInterval) : deadline;
-    if (!waiter.woken.wait_until(mutex_, next_poll) && options_.is_member) count(database, holdings);
+        options_.membership != nullptr ? std::min(deadline, now + kMembershipPollInterval) : deadline;
+    if (!waiter.woken.wait_until(mutex_, next_poll) && options_.membership != nullptr)
+      count(database, holdings);
   }
   --waiting_;
   std::erase(holdings.waiters, &waiter);

@@ -13,15 +13,24 @@
 
 namespace sluice::replication {
 
+/// The members that the cluster record lists. Thread-safe; called with locks held, so it must not block.
+class Membership {
+ public:
+  virtual ~Membership() = default;
+  /// Only the nodes that the next primary consults may count towards a quorum (decision 0009). Once true for
+  /// a node, it must stay true.
+  virtual bool is_member(NodeId node) = 0;
+  /// True if the record lists `node` at another URL. It may then be a clone, whose acknowledgements do not
+  /// count.
+  virtual bool has_moved(NodeId node, const std::string& url) const = 0;
+};
+
 struct QuorumOptions {
   /// The number of members, including the primary, that must store a commit to this database. With 0 or 1,
   /// commits do not wait. The result for a database must never change.
   std::function<unsigned(std::string_view database)> needed;
   Duration timeout = std::chrono::seconds(5);
-  /// True if the node counts towards the quorum. Only nodes that the next primary consults may count
-  /// (decision 0009). Called with a lock held. Once true for a node, it must stay true. If unset, all nodes
-  /// count.
-  std::function<bool(NodeId)> is_member{};
+  Membership* membership = nullptr;  ///< nullptr with a static lease, where all nodes count
 };
 
 /// Counts the other members' acknowledgements. The caller syncs the primary's own copy. Thread-safe.

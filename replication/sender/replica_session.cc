@@ -5,12 +5,19 @@
 #include <algorithm>
 #include <utility>
 
+#include "base/check.h"
 #include "base/log.h"
 #include "net/s3/signature.h"
 #include "replication/sender/history_check.h"
 #include "storage/store.h"
 
 namespace sluice::replication {
+namespace {
+
+constexpr std::size_t kMaxBacklogBytes = 8u << 20;  // more content than StreamSender ever queues
+
+}  // namespace
+
 ReplicaSession::ReplicaSession(PublisherContext& context, Owner& owner, std::string address,
                                ReplicaRights rights)
     : context_(context),
@@ -58,8 +65,7 @@ static bool is_gone(const storage::Database& database) {
 void ReplicaSession::send_watermark(const Databases& changed) {
   const std::optional<Watermark> watermark = owner_.watermark();
   if (phase_ != Phase::streaming || pull_ || !watermark) return;
-  constexpr std::size_t kMaxQueuedBytes = 16u << 20;  // more than StreamSender ever queues
-  if (connection_->queued_bytes() > kMaxQueuedBytes) {
+  if (connection_->queued_bytes() > kMaxBacklogBytes) {
     needs_full_watermark_ = true;
     return;
   }
@@ -83,17 +89,26 @@ void ReplicaSession::manifest_changed() {
 }
 
 void ReplicaSession::on_written() {
-  if (phase_ == Phase::streaming) sender_->on_written();
+  if (phase_ == Phase::streaming) {
+    if (connection_->queued_bytes() == 0) announced_memory_.clear();
+    sender_->on_written();
+  }
+  if (connection_->queued_bytes() <= kMaxBacklogBytes && std::exchange(is_throttled_, false))
+    connection_->resume();
 }
 
 void ReplicaSession::on_frame(Frame& frame) {
+  CHECK(phase_ != Phase::closed);
+  // Many frames get a reply. A replica that sends them without reading would fill the queue, so this node
+  // stops reading too. A correct replica pauses only for its disk, so the two cannot wait for each other.
+  is_throttled_ = connection_->queued_bytes() > kMaxBacklogBytes;
+  if (is_throttled_) connection_->pause();
   if (!frame.payload_intact)
     return refuse(WireError::protocol, "a frame payload arrived damaged (CRC mismatch)");
   Message& message = frame.message;
   if (std::holds_alternative<Unknown>(message)) return;
   if (auto* heartbeat = std::get_if<Heartbeat>(&message)) return handle_heartbeat(*heartbeat);
   if (auto* error = std::get_if<ErrorFrame>(&message)) {
-    note_promise(error->epoch);
     LOG_WARN("replica {} closed the stream: {}", name_, error->text);
     return end();
   }
@@ -108,8 +123,10 @@ void ReplicaSession::on_frame(Frame& frame) {
   } else if (phase_ == Phase::waiting || phase_ == Phase::checking) {
     // A database that was busy at the handshake reports its position.
     auto* request = std::get_if<ResyncRequest>(&message);
-    if (request != nullptr && early_requests_.size() < announced_.size())
-      return early_requests_.push_back(std::move(*request));
+    if (request != nullptr && announced_.contains(request->name)) {
+      early_requests_[request->name] = {request->name, request->attempt, request->pos, request->snapshot, {}};
+      return;
+    }
   } else if (phase_ == Phase::streaming) {
     if (auto* ack = std::get_if<Ack>(&message)) return handle_ack(*ack);
     if (is_forwarding_frame(message)) return handle_forwarding(frame);
@@ -140,14 +157,14 @@ void ReplicaSession::handle_hello(const Hello& hello) {
   Welcome welcome;
   welcome.epoch = context_.options.epoch;
   pull_ = hello.pull;
-  if (context_.options.upstream) {
-    Upstream upstream = context_.options.upstream();
-    if (const auto cycle = check_cycle(upstream, hello.node_id); cycle.has_error() && !pull_) {
+  std::optional<Upstream> relayed = upstream();
+  if (relayed) {
+    if (const auto cycle = check_cycle(*relayed, hello.node_id); cycle.has_error() && !pull_) {
       return refuse(WireError::self, cycle.error().message);
     }
-    welcome.epoch = upstream.epoch;
-    welcome.primary_hostname = std::move(upstream.primary_hostname);
-    welcome.path = std::move(upstream.path);
+    welcome.epoch = relayed->epoch;
+    welcome.primary_hostname = std::move(relayed->primary_hostname);
+    welcome.path = std::move(relayed->path);
   }
   welcome.unserved = unserved();
   if (hello.node_id == context_.store.node_id()) {
@@ -158,8 +175,7 @@ void ReplicaSession::handle_hello(const Hello& hello) {
                     to_hex(hello.node_id.value())));
   }
   if (!pull_ && hello.promised > welcome.epoch) {
-    note_promise(hello.promised);
-    if (context_.options.upstream)
+    if (relayed)
       return refuse(WireError::stale_epoch,
                     fmt::format("replica {} follows epoch {}, which this node has not reached yet",
                                 hello.hostname, hello.promised));
@@ -183,7 +199,7 @@ void ReplicaSession::handle_hello(const Hello& hello) {
     status_.address = address_;
     status_.connected_ms = context_.clock.wall_ms();
   }
-  phase_ = Phase::positions;
+  advance_to(Phase::positions);
   welcome.path.push_back(context_.store.node_id());
   welcome.version = std::min(hello.max_version, kMaxVersion);
   welcome.node_id = context_.store.node_id();
@@ -220,10 +236,11 @@ Result<void> ReplicaSession::check_rights(const Hello& hello) const {
 bool ReplicaSession::has_copied_id(const Hello& hello) const {
   if (!hello.can_renew_id) return false;
   const bool own = hello.node_id == context_.store.node_id();
-  if (!context_.options.upstream) return own;  // a primary follows no node
-  if (!hello.history) return false;            // during an election, two members may follow each other
-  const Upstream upstream = context_.options.upstream();  // nodes in a circle never catch up
-  return upstream.synced && (own || leads_through(upstream.path, hello.node_id));
+  const std::optional<Upstream> relayed = upstream();
+  if (!relayed) return own;          // a primary follows no node
+  if (!hello.history) return false;  // during an election, two members may follow each other
+  // Nodes in a circle never catch up.
+  return relayed->synced && (own || leads_through(relayed->path, hello.node_id));
 }
 
 bool ReplicaSession::is_clone_of(const ReplicaSession& other) const {
@@ -232,7 +249,8 @@ bool ReplicaSession::is_clone_of(const ReplicaSession& other) const {
     return false;
   // If only one of the two sessions is a member's, the other one gives up the id.
   if (is_member() && !other.is_member()) return false;
-  if (!hello_.url.empty() && hello_.url == other.hello_.url && context_.options.has_moved) return false;
+  if (!hello_.url.empty() && hello_.url == other.hello_.url && context_.options.membership != nullptr)
+    return false;
   // The previous connection of a restarted node stays open for a while, but is silent.
   const MonotonicTime both_connected = std::max(started_, other.started_);
   const MonotonicTime both_heard = std::min(connection_->last_heard(), other.connection_->last_heard());
@@ -252,7 +270,6 @@ void ReplicaSession::handle_positions(Positions& positions) {
   const Epoch own = epoch();
   for (auto& entry : positions.databases) {
     if (entry.epoch > own && !pull_) {
-      note_promise(entry.epoch);
       return refuse(
           WireError::stale_epoch,
           fmt::format("replica {} has seen epoch {} of {}, this primary's is {}: another node became "
@@ -262,8 +279,13 @@ void ReplicaSession::handle_positions(Positions& positions) {
     // Otherwise the history check would tell the replica about databases that it may not read.
     if (!hello_.databases.matches(entry.name))
       return refuse(WireError::protocol, "the replica announced a database that it has not subscribed to");
-    if (announced_.size() >= kMaxDatabases) {
-      return refuse(WireError::too_large, fmt::format("more than {} databases", kMaxDatabases));
+    // The known databases are bounded by this node's own, but a replica can invent any number of others.
+    if (context_.store.find(entry.name) == nullptr) {
+      if (context_.memory.is_exhausted())
+        return refuse(WireError::too_large,
+                      "replicas announce too many databases that this node lacks; if this persists, start "
+                      "the replica with an empty data directory");
+      announced_memory_.push_back(context_.memory.charge(256 + 2 * entry.name.size()));
     }
     std::string name = entry.name;
     if (!announced_.emplace(std::move(name), std::move(entry)).second) {
@@ -271,12 +293,18 @@ void ReplicaSession::handle_positions(Positions& positions) {
     }
   }
   if (!positions.last) return;
-  phase_ = Phase::waiting;
+  advance_to(Phase::waiting);
   begin_if_caught_up();
 }
 
+std::optional<Upstream> ReplicaSession::upstream() const {
+  const UpstreamSource* const relay = context_.options.relay;
+  return relay != nullptr ? std::optional(relay->upstream()) : std::nullopt;
+}
+
 Epoch ReplicaSession::epoch() const {
-  return context_.options.upstream ? context_.options.upstream().epoch : context_.options.epoch;
+  const std::optional<Upstream> relayed = upstream();
+  return relayed ? relayed->epoch : context_.options.epoch;
 }
 
 Result<void> ReplicaSession::check_cycle(const Upstream& upstream, NodeId replica) const {
@@ -289,15 +317,14 @@ Result<void> ReplicaSession::check_cycle(const Upstream& upstream, NodeId replic
 
 // A cascading replica starts streaming only after it has caught up with the primary.
 void ReplicaSession::begin_if_caught_up() {
-  if (!pull_ && context_.options.upstream && !context_.options.upstream().lag_ms) return;
+  if (const auto relayed = upstream(); !pull_ && relayed && !relayed->lag_ms) return;
   if (hello_.history) return begin_history_check();
   begin_streams();
 }
 
 // I7. No data is sent until the check has passed.
 void ReplicaSession::begin_history_check() {
-  if (!context_.tasks.enter()) return;
-  phase_ = Phase::checking;
+  advance_to(Phase::checking);
   HistoryCheck replica = hello_.history.value_or(HistoryCheck{});
   // An election has already decided which transactions survive.
   if (epoch() > std::max(hello_.adopted, Epoch(1))) replica.may_rewind = true;
@@ -305,8 +332,9 @@ void ReplicaSession::begin_history_check() {
   std::vector<Positions::Entry> positions;
   for (const auto& [name, entry] : announced_)
     if (entry.pos.txid != Txid(0) && !is_unserved(skipped, name)) positions.push_back(entry);
-  const bool relays = context_.options.upstream && context_.options.upstream().synced;
-  auto task = [weak = weak_from_this(), &context = context_, replica, relays, held = std::move(positions)] {
+  const bool relays = upstream().value_or(Upstream{}).synced;
+  auto task = [weak = weak_from_this(), &context = context_, replica, relays, held = std::move(positions),
+               charge = announced_memory_] {
     const Result<void> outcome = check_history(context.store, replica, held, relays);
     context.loop.post([weak, outcome] {
       const auto self = weak.lock();
@@ -314,13 +342,13 @@ void ReplicaSession::begin_history_check() {
       if (outcome.has_error()) return self->refuse(WireError::history, outcome.error().message);
       self->begin_streams();
     });
-    context.tasks.leave();
   };
-  if (!context_.pool.post(std::move(task))) context_.tasks.leave();
+  context_.tasks.post(context_.pool, std::move(task));
 }
 
 void ReplicaSession::begin_streams() {
-  phase_ = Phase::streaming;
+  CHECK(rights_.databases.includes(hello_.databases) && (is_member() || !pull_));  // I16
+  advance_to(Phase::streaming);
   // The replica records the timeline before it applies the timeline's first change set.
   if (!pull_ && context_.store.timelines().lineage().current() != 0 && !send_heartbeat()) return;
   std::size_t known = 0;
@@ -357,12 +385,12 @@ void ReplicaSession::begin_streams() {
   announced_.clear();
   sender_->all_added();
   send_watermark({});
-  for (const ResyncRequest& request : std::exchange(early_requests_, {})) sender_->resync(request);
+  for (const auto& [name, request] : std::exchange(early_requests_, {})) sender_->resync(request);
 }
 
 // Databases that this node or an upstream node cannot serve still exist, so replicas must keep their copies.
 Unserved ReplicaSession::unserved() const {
-  Unserved names = context_.options.upstream ? context_.options.upstream().unserved : Unserved{};
+  Unserved names = upstream().value_or(Upstream{}).unserved;
   for (const auto& [name, error] : context_.store.damaged()) {
     if (names.size() < kMaxUnserved) names.push_back(name);
   }
@@ -387,21 +415,21 @@ void ReplicaSession::handle_ack(const Ack& ack) {
   if (draining_) owner_.session_progressed();
   const std::string* const name = sender_->name_of(ack.id);
   if (name == nullptr) return;
-  NodeId node;
-  bool changed = false;
   {
     MutexLock lock(status_mutex_);
     ReplicaDatabaseStatus& database = databases_[*name];
     if (database.name.empty()) database.name = *name;
-    changed = database.durable != ack.durable;
     database.durable = ack.durable;
     database.applied = ack.applied;
-    node = status_.node_id;
   }
-  if (!adopted_) return;
-  if (changed && context_.options.on_durable_ack) context_.options.on_durable_ack({node, *name, ack.durable});
+  if (adopted_) count_towards_quorum(*name);
+}
+
+void ReplicaSession::count_towards_quorum(const std::string& name) {
+  CHECK(is_member());          // I16
+  CHECK(adopted_ && !moved_);  // I7: it has the epoch's starting content, and is no clone
   if (context_.options.quorum != nullptr)
-    context_.options.quorum->record(node_id_, *name, sender_->held(*name));
+    context_.options.quorum->record(node_id_, name, sender_->held(name));
 }
 
 void ReplicaSession::handle_forwarding(const Frame& frame) {
@@ -417,7 +445,7 @@ void ReplicaSession::handle_forwarding(const Frame& frame) {
       return connection_->send(NameReply{request->serial, EROFS});
   }
   ForwardingHandler* const handler = context_.options.forwarding;
-  if (handler == nullptr) return;
+  if (handler == nullptr || !rights_.may_be_member) return;  // I16
   if (peer_ == nullptr)
     peer_ = std::make_shared<ConnectionPeer>(context_.loop, connection_, hello_.hostname, epoch());
   handler->received(peer_, frame.message, frame.payload);
@@ -434,37 +462,38 @@ std::optional<std::string> ReplicaSession::why_read_only(const std::string& name
   return std::nullopt;
 }
 
-void ReplicaSession::end_forwarding() {
+void ReplicaSession::advance_to(Phase phase) {
+  CHECK(phase > phase_);
+  phase_ = phase;
+}
+
+void ReplicaSession::stop_work() {
+  advance_to(Phase::closed);
+  heartbeat_timer_.cancel();
+  sender_->cancel();
   if (peer_ == nullptr) return;
   peer_->close();
   context_.options.forwarding->disconnected(std::exchange(peer_, nullptr));
 }
 
-/// I4: a deposed primary learns of the later epoch from any replica that has promised it.
-void ReplicaSession::note_promise(Epoch promised) {
-  if (pull_ || !is_member() || promised <= epoch()) return;
-  if (context_.options.later_epoch) context_.options.later_epoch(promised);
-}
-
 /// Returns the stream's epoch if this node has adopted it, otherwise 0.
 Epoch ReplicaSession::adopted_here() const {
-  if (!context_.options.upstream) return context_.options.epoch;
-  const Upstream upstream = context_.options.upstream();
+  const std::optional<Upstream> relayed = upstream();
+  if (!relayed) return context_.options.epoch;
   const storage::EpochNumbers numbers = context_.store.epochs().numbers();
-  const bool adopted = !upstream.path.empty() && numbers.adopted == upstream.epoch &&
-                       numbers.adopted_from == upstream.path.front();
-  return adopted ? upstream.epoch : Epoch(0);
+  const bool adopted = !relayed->path.empty() && numbers.adopted == relayed->epoch &&
+                       numbers.adopted_from == relayed->path.front();
+  return adopted ? relayed->epoch : Epoch(0);
 }
 
 void ReplicaSession::handle_heartbeat(const Heartbeat& heartbeat) {
-  note_promise(heartbeat.promised);
-  moved_ = context_.options.has_moved && context_.options.has_moved(node_id_, hello_.url);
+  const Membership* const membership = context_.options.membership;
+  moved_ = membership != nullptr && membership->has_moved(node_id_, hello_.url);
   if (owner_.is_clone(*this)) return refuse_clone();
   if (moved_) adopted_ = false;
   const Epoch own = epoch();
   const auto confirmed = sender_->confirmed();
-  std::vector<ReplicaDatabaseStatus> databases;
-  NodeId node;
+  std::vector<std::string> names;
   {
     MutexLock lock(status_mutex_);
     status_.promised = heartbeat.promised;
@@ -474,17 +503,11 @@ void ReplicaSession::handle_heartbeat(const Heartbeat& heartbeat) {
       return;
     status_.adopted = heartbeat.adopted;
     if (moved_) return;  // I7: a clone must not acknowledge commits for its original
-    node = status_.node_id;
-    for (const auto& [name, database] : databases_) databases.push_back(database);
+    for (const auto& [name, database] : databases_) names.push_back(name);
   }
   adopted_ = true;
   LOG_INFO("replica {} caught up to the start of epoch {}", name_, heartbeat.adopted);
-  for (const auto& database : databases) {
-    if (context_.options.quorum != nullptr)
-      context_.options.quorum->record(node_id_, database.name, sender_->held(database.name));
-    if (context_.options.on_durable_ack && database.durable != Txid(0))
-      context_.options.on_durable_ack({node, database.name, database.durable});
-  }
+  for (const std::string& name : names) count_towards_quorum(name);
 }
 
 // Returns false if it refused the replica and ended the session.
@@ -493,16 +516,15 @@ bool ReplicaSession::send_heartbeat() {
   Heartbeat heartbeat;
   heartbeat.wall_ms = context_.clock.wall_ms();
   heartbeat.behind_ms = sender_->behind_ms();
-  if (context_.options.upstream) {
-    Upstream upstream = context_.options.upstream();
+  if (std::optional<Upstream> relayed = upstream()) {
     // The upstream path may have changed since the replica connected.
-    if (const auto cycle = check_cycle(upstream, node_id_); cycle.has_error()) {
+    if (const auto cycle = check_cycle(*relayed, node_id_); cycle.has_error()) {
       refuse(WireError::self, cycle.error().message);
       return false;
     }
-    heartbeat.behind_ms += static_cast<std::uint64_t>(std::max<std::int64_t>(upstream.lag_ms.value_or(0), 0));
-    heartbeat.primary_hostname = std::move(upstream.primary_hostname);
-    heartbeat.path = std::move(upstream.path);
+    heartbeat.behind_ms += static_cast<std::uint64_t>(std::max<std::int64_t>(relayed->lag_ms.value_or(0), 0));
+    heartbeat.primary_hostname = std::move(relayed->primary_hostname);
+    heartbeat.path = std::move(relayed->path);
   }
   heartbeat.unserved = unserved();
   heartbeat.adopted = adopted_here();
@@ -558,24 +580,18 @@ void ReplicaSession::on_closed(const Error& error) {
 void ReplicaSession::refuse(WireError code, const std::string& text) {
   if (phase_ == Phase::closed) return;
   // During an election, replicas keep connecting to a node that is not the primary.
-  if (code == WireError::stale_epoch && context_.options.upstream)
+  if (code == WireError::stale_epoch && context_.options.relay != nullptr)
     LOG_DEBUG("replica {} refused: {}", name_, text);
   else
     LOG_WARN("replica {} refused: {}", name_, text);
   connection_->close_after(ErrorFrame{code, text.substr(0, kMaxText)});
-  phase_ = Phase::closed;
-  heartbeat_timer_.cancel();
-  sender_->cancel();
-  end_forwarding();
+  stop_work();
   owner_.session_ended(*this);
 }
 
 void ReplicaSession::end() {
   if (phase_ == Phase::closed) return;
-  phase_ = Phase::closed;
-  heartbeat_timer_.cancel();
-  sender_->cancel();
-  end_forwarding();
+  stop_work();
   connection_->close();
   owner_.session_ended(*this);
 }
@@ -584,10 +600,7 @@ void ReplicaSession::close(const std::string& reason) {
   if (phase_ == Phase::closed) return;
   if (!drained())
     LOG_WARN("replica {} has not confirmed all commits; it will catch up when this primary returns", name_);
-  phase_ = Phase::closed;
-  heartbeat_timer_.cancel();
-  sender_->cancel();
-  end_forwarding();
+  stop_work();
   connection_->send(Goodbye{reason});
   connection_->close();
 }

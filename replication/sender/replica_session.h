@@ -61,6 +61,7 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
   std::optional<ReplicaStatus> status() const EXCLUDES(status_mutex_);
 
  private:
+  /// A session passes through these in order, and may skip some.
   enum class Phase {
     hello,
     positions,
@@ -89,17 +90,20 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
   Epoch epoch() const;
   Result<void> check_cycle(const Upstream& upstream, NodeId replica) const;
   void handle_ack(const Ack& ack);
+  void count_towards_quorum(const std::string& name);
   void handle_forwarding(const Frame& frame);
   std::optional<std::string> why_read_only(const std::string& name) const;
-  void end_forwarding();
   void handle_heartbeat(const Heartbeat& heartbeat);
-  void note_promise(Epoch promised);
   Epoch adopted_here() const;
   void heartbeat();
   bool send_heartbeat();
   /// Logs `text`, sends it in an Error frame and ends the session.
   void refuse(WireError code, const std::string& text);
   void end();
+  void advance_to(Phase phase);
+  void stop_work();
+  /// Only on a chained replica.
+  std::optional<Upstream> upstream() const;
 
   PublisherContext& context_;
   Owner& owner_;
@@ -116,12 +120,14 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
   bool draining_ = false;
   bool pull_ = false;     // the peer is not a replica; it fetches only the databases it announced
   bool adopted_ = false;  // the replica has adopted this primary's epoch, and its acknowledgements count
-  bool moved_ = false;    // PublisherOptions::has_moved, as of the last heartbeat
+  bool moved_ = false;    // Membership::has_moved, as of the last heartbeat
   bool needs_full_watermark_ = true;  // the next watermark must list all databases
   Hello hello_;
   std::uint64_t sent_timeline_ = 0;
   std::unordered_map<std::string, Positions::Entry> announced_;
-  std::vector<ResyncRequest> early_requests_;  // received before streaming began
+  std::vector<MemoryBudget::Charge> announced_memory_;   // until the replies to announced_ have been sent
+  std::map<std::string, ResyncRequest> early_requests_;  // received before streaming began
+  bool is_throttled_ = false;                            // the connection is paused until its queue shrinks
 
   mutable Mutex status_mutex_;
   ReplicaStatus status_ GUARDED_BY(status_mutex_);

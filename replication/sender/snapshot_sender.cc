@@ -7,6 +7,8 @@
 #include <chrono>
 #include <utility>
 
+#include "base/check.h"
+
 namespace sluice::replication {
 namespace {
 
@@ -64,6 +66,7 @@ void SnapshotSender::cancel() {
 
 void SnapshotSender::set_progress(std::uint64_t written, std::uint64_t acknowledged) {
   MutexLock lock(mutex_);
+  CHECK(acknowledged <= written && written >= written_);
   written_ = written;
   acknowledged_ = acknowledged;
   changed_.notify_all();
@@ -98,6 +101,7 @@ Result<void> SnapshotSender::page_sums(Pgno first, std::span<std::uint64_t> out)
     }
   }
   if (cancelled_) return cancelled_error();
+  CHECK(sums_->size() == out.size());
   std::copy(sums_->begin(), sums_->end(), out.begin());
   sums_count_ = 0;
   sums_.reset();

@@ -4,6 +4,7 @@
 #include <utility>
 #include <vector>
 
+#include "base/check.h"
 #include "base/log.h"
 #include "storage/divergence/history.h"
 
@@ -35,6 +36,8 @@ void StreamSender::cancel() {
 
 void StreamSender::add(std::shared_ptr<Tracked> tracked, const Pos& pos, bool busy, std::uint32_t attempt) {
   const std::uint32_t id = tracked->id;
+  CHECK(filter_.matches(tracked->database->name()));  // I16
+  CHECK(!streams_.contains(id));
   numbers_[tracked->database->name()] = id;
   highest_number_ = std::max(highest_number_, id);
   Stream& stream = streams_[id];
@@ -54,6 +57,7 @@ void StreamSender::add(std::shared_ptr<Tracked> tracked, const Pos& pos, bool bu
 }
 
 void StreamSender::all_added() {
+  CHECK(!all_added_);
   all_added_ = true;
   send_manifest();
   mark();
@@ -91,6 +95,7 @@ void StreamSender::send_ready_if_due() {
 
 void StreamSender::check_target(Stream& stream) {
   if (!stream.counted || stream.start || stream.cursor.sent.txid < stream.target) return;
+  CHECK(unready_ != 0);
   stream.counted = false;
   --unready_;
   send_ready_if_due();
@@ -150,9 +155,9 @@ void StreamSender::wake(const std::shared_ptr<Tracked>& tracked) {
 }
 
 void StreamSender::drop(std::uint32_t id) {
-  const Stream& gone = streams_.at(id);
+  Stream& gone = streams_.at(id);
   if (gone.snapshot) gone.snapshot->cancel();
-  outstanding_ -= gone.sent - gone.acknowledged;
+  remove_in_flight(gone, gone.sent);
   busy_.erase(id);
   snapshots_.erase(id);
   streams_.erase(id);
@@ -177,8 +182,7 @@ void StreamSender::send_tail(const TailBatch& batch) {
     return wake(batch.tracked);
   }
   stream->cursor = batch.to;
-  stream->sent += batch.cost;
-  outstanding_ += batch.cost;
+  add_in_flight(*stream, batch.cost);
   send_content(batch.frames);
 }
 
@@ -194,7 +198,44 @@ std::map<std::string, ResyncProgress> StreamSender::resyncing() const {
   return all;
 }
 
+// These two keep outstanding_ the sum of sent - acknowledged over all streams.
+void StreamSender::add_in_flight(Stream& stream, std::uint64_t cost) {
+  CHECK(stream.sent - stream.acknowledged <= outstanding_);
+  stream.sent += cost;
+  outstanding_ += cost;
+}
+
+void StreamSender::remove_in_flight(Stream& stream, std::uint64_t up_to) {
+  CHECK(stream.acknowledged <= up_to && up_to <= stream.sent);
+  CHECK(up_to - stream.acknowledged <= outstanding_);
+  outstanding_ -= up_to - std::exchange(stream.acknowledged, up_to);
+}
+
+bool StreamSender::may_follow(State from, State to) {
+  const bool is_running = from == State::queued || from == State::reading;
+  switch (to) {
+    case State::waiting:
+      return from == State::idle;
+    case State::queued:
+      return from != State::queued;
+    case State::reading:
+      return from == State::queued;
+    case State::idle:
+      return from == State::reading;
+    case State::blocked:
+    case State::awaiting_summary:
+      return is_running;
+    case State::snapshot:
+      return from == State::awaiting_summary || is_running;
+    case State::delayed:
+      return from == State::awaiting_summary || from == State::snapshot || is_running;
+  }
+  return false;
+}
+
 void StreamSender::set_state(Stream& stream, State state) {
+  CHECK(may_follow(stream.state, state));
+  CHECK(stream.snapshot == nullptr);
   const std::uint32_t id = stream.tracked->id;
   if (state == State::idle) {
     busy_.erase(id);
@@ -235,7 +276,7 @@ void StreamSender::pump() {
 }
 
 void StreamSender::begin_read(Stream& stream) {
-  if (!context_.tasks.enter()) return;
+  CHECK(reads_ < kMaxReads);
   set_state(stream, State::reading);
   stream.again = false;
   ++reads_;
@@ -247,9 +288,8 @@ void StreamSender::begin_read(Stream& stream) {
     context.loop.post([weak, result, id = copy.tracked->id, attempt = copy.attempt] {
       if (const auto self = weak.lock()) self->read_done(id, attempt, std::move(*result));
     });
-    context.tasks.leave();
   };
-  if (!context_.pool.post(std::move(task))) context_.tasks.leave();
+  context_.tasks.post(context_.pool, std::move(task));
 }
 
 StreamSender::ReadResult StreamSender::read(const Stream& stream, std::uint64_t budget) {
@@ -311,9 +351,10 @@ StreamSender::ReadResult StreamSender::read_start(const PublisherContext& contex
 }
 
 void StreamSender::read_done(std::uint32_t id, std::uint32_t attempt, ReadResult result) {
+  CHECK(reads_ != 0);
   --reads_;
   const auto it = streams_.find(id);
-  if (cancelled_ || it == streams_.end()) return pump();
+  if (cancelled_ || it == streams_.end() || it->second.state != State::reading) return pump();
   Stream& stream = it->second;
   if (stream.attempt != attempt) {
     // The replica requested a resync during the read.
@@ -322,8 +363,7 @@ void StreamSender::read_done(std::uint32_t id, std::uint32_t attempt, ReadResult
   }
   if (result.started) stream.start = stream.want_snapshot = false;
   if (result.started && result.continues) stream.same_history_from = 0;
-  stream.sent += result.piece.cost;
-  outstanding_ += result.piece.cost;
+  add_in_flight(stream, result.piece.cost);
   if (!result.piece.frames.empty())
     send_content(std::make_shared<const Bytes>(std::move(result.piece.frames)));
   if (!result.error || result.started) stream.cursor = result.piece.cursor;
@@ -374,8 +414,7 @@ Result<bool> StreamSender::acknowledge(const Ack& ack) {
   if (ack.consumed > stream.sent || ack.consumed < stream.acknowledged) {
     return make_error(Errc::protocol, "an acknowledgement of bytes that were not sent");
   }
-  outstanding_ -= ack.consumed - stream.acknowledged;
-  stream.acknowledged = ack.consumed;
+  remove_in_flight(stream, ack.consumed);
   stream.durable = ack.durable;
   if (ack.consumed >= stream.same_history_from) stream.held = ack.durable;
   if (stream.state == State::snapshot) report_snapshot_progress(stream);
@@ -407,7 +446,7 @@ void StreamSender::resync(const ResyncRequest& request) {
 
 void StreamSender::restart(Stream& stream) {
   stream.start = true;
-  outstanding_ -= stream.sent - stream.acknowledged;
+  remove_in_flight(stream, stream.sent);
   stream.sent = stream.acknowledged = 0;
   stream.durable = stream.held = Txid(0);
   stream.same_history_from = UINT64_MAX;
@@ -426,8 +465,7 @@ void StreamSender::begin_snapshot(Stream& stream) {
   if (version_ < kSummaryVersion) return run_snapshot(stream, std::nullopt);
   set_state(stream, State::awaiting_summary);
   connection_.send(SummaryRequest{stream.tracked->id});
-  stream.sent += kFrameCost;
-  outstanding_ += kFrameCost;
+  add_in_flight(stream, kFrameCost);
 }
 
 void StreamSender::summary_arrived(const Summary& summary, ByteView payload) {
@@ -440,14 +478,20 @@ void StreamSender::summary_arrived(const Summary& summary, ByteView payload) {
 }
 
 void StreamSender::page_sums_arrived(const PageSums& sums, ByteView payload) {
-  const auto it = streams_.find(sums.id);
-  if (it == streams_.end() || it->second.attempt != sums.attempt || !it->second.snapshot) return;
-  it->second.snapshot->page_sums_arrived(sums.first, payload);
+  if (Stream* const stream = running_snapshot(sums.id, sums.attempt))
+    stream->snapshot->page_sums_arrived(sums.first, payload);
 }
 
 void StreamSender::run_snapshot(Stream& stream, std::optional<storage::ChecksumSummary> summary) {
   const std::uint32_t id = stream.tracked->id;
-  if (!context_.tasks.enter()) return;
+  // Snapshots wait for a few threads, and a cancelled one keeps its summary until its turn. A replica could
+  // queue any number of them by asking again and again.
+  if (context_.memory.is_exhausted()) {
+    stream.snapshot_again = true;
+    return retry_later(stream);
+  }
+  constexpr std::size_t kSenderBytes = 2048;
+  const auto charge = context_.memory.charge(kSenderBytes + (summary ? summary->blocks.size() * 8 : 0));
   set_state(stream, State::snapshot);
   snapshots_.insert(id);
   auto deliver = [weak = weak_from_this(), &loop = context_.loop, id, attempt = stream.attempt](
@@ -460,24 +504,28 @@ void StreamSender::run_snapshot(Stream& stream, std::optional<storage::ChecksumS
       stream.tracked->database, id, context_.store.tmp_dir(), context_.options.window_bytes,
       std::chrono::milliseconds(context_.options.stall_timeout_ms), stream.sent, stream.acknowledged,
       std::move(deliver), std::move(summary));
-  auto task = [weak = weak_from_this(), &context = context_, sender = stream.snapshot, id,
+  auto task = [weak = weak_from_this(), &context = context_, sender = stream.snapshot, charge, id,
                attempt = stream.attempt] {
     auto result = std::make_shared<Result<storage::SnapshotEnd>>(sender->run());
     context.loop.post([weak, id, attempt, result] {
       if (const auto self = weak.lock()) self->snapshot_done(id, attempt, *result);
     });
-    context.tasks.leave();
   };
-  if (!context_.snapshots.post(std::move(task))) context_.tasks.leave();
+  context_.tasks.post(context_.snapshots, std::move(task));
+}
+
+/// Returns nullptr if the snapshot of that attempt has been abandoned.
+StreamSender::Stream* StreamSender::running_snapshot(std::uint32_t id, std::uint32_t attempt) {
+  const auto it = streams_.find(id);
+  if (cancelled_ || it == streams_.end() || it->second.attempt != attempt) return nullptr;
+  return it->second.state == State::snapshot ? &it->second : nullptr;
 }
 
 void StreamSender::snapshot_frame(std::uint32_t id, std::uint32_t attempt, Buffer frames,
                                   std::uint64_t cost) {
-  const auto it = streams_.find(id);
-  if (cancelled_ || it == streams_.end() || it->second.attempt != attempt) return;
-  Stream& stream = it->second;
-  stream.sent += cost;
-  outstanding_ += cost;
+  if (running_snapshot(id, attempt) == nullptr) return;
+  Stream& stream = streams_.at(id);
+  add_in_flight(stream, cost);
   send_content(std::move(frames));
   report_snapshot_progress(stream);
 }
@@ -490,17 +538,15 @@ void StreamSender::report_snapshot_progress(Stream& stream) {
 
 void StreamSender::snapshot_done(std::uint32_t id, std::uint32_t attempt,
                                  const Result<storage::SnapshotEnd>& result) {
-  const auto it = streams_.find(id);
-  if (cancelled_ || it == streams_.end() || it->second.attempt != attempt) return;
-  Stream& stream = it->second;
+  if (running_snapshot(id, attempt) == nullptr) return;
+  Stream& stream = streams_.at(id);
   stream.snapshot.reset();
   snapshots_.erase(id);
   stream.snapshot_again = result.has_error();
   if (result.has_error()) {
     connection_.send(SnapshotAbort{id, result.error().message.substr(0, kMaxText)});
     // SnapshotAbort counts against the window like any content frame.
-    stream.sent += kFrameCost;
-    outstanding_ += kFrameCost;
+    add_in_flight(stream, kFrameCost);
     delay(stream, result.error());
     return;
   }
@@ -518,6 +564,10 @@ void StreamSender::delay(Stream& stream, const Error& error) {
   std::string text = name + ": " + error.to_string();
   if (text != last_error_) LOG_WARN("replica {}: {}; trying again", replica_, text);
   last_error_ = std::move(text);
+  retry_later(stream);
+}
+
+void StreamSender::retry_later(Stream& stream) {
   set_state(stream, State::delayed);
   if (retry_timer_.armed()) return;
   retry_timer_.start(kRetryDelay, [this] {

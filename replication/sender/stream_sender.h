@@ -12,6 +12,7 @@
 #include <vector>
 
 #include "base/thread_pool.h"
+#include "replication/memory_budget.h"
 #include "replication/sender/log_reader.h"
 #include "replication/sender/manifest_filter.h"
 #include "replication/sender/publisher.h"
@@ -38,7 +39,7 @@ struct TailBatch {
   std::uint64_t cost = 0;
 };
 
-/// State shared by all sessions of a publisher.
+/// State shared by a publisher's sessions with members, or by all others.
 struct PublisherContext {
   EventLoop& loop;
   ThreadPool& pool;
@@ -47,6 +48,7 @@ struct PublisherContext {
   storage::Store& store;
   const PublisherOptions& options;
   TaskGroup& tasks;
+  MemoryBudget memory{64u << 20};  ///< for unknown databases in handshakes, and for snapshots
 };
 
 class StreamSender : public std::enable_shared_from_this<StreamSender> {
@@ -137,7 +139,10 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
   void send_content(Buffer frames);
   void drop(std::uint32_t id);
   Stream* find(const std::shared_ptr<Tracked>& tracked);
+  static bool may_follow(State from, State to);
   void set_state(Stream& stream, State state);
+  void add_in_flight(Stream& stream, std::uint64_t cost);
+  void remove_in_flight(Stream& stream, std::uint64_t up_to);
   void enqueue(Stream& stream);
   void pump();
   std::uint64_t window_left(const Stream& stream) const;
@@ -153,6 +158,8 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
   void snapshot_done(std::uint32_t id, std::uint32_t attempt, const Result<storage::SnapshotEnd>& result);
   void restart(Stream& stream);
   void delay(Stream& stream, const Error& error);
+  void retry_later(Stream& stream);
+  Stream* running_snapshot(std::uint32_t id, std::uint32_t attempt);
   void report_snapshot_progress(Stream& stream);
   static bool confirmed(const Stream& stream);
   void mark();

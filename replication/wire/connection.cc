@@ -4,11 +4,14 @@
 #include <deque>
 #include <utility>
 
+#include "base/check.h"
+
 namespace sluice::replication {
 
 namespace {
 
 constexpr auto kFlushTime = std::chrono::seconds(1);
+constexpr std::size_t kBufferOverheadBytes = 128;  // most of the memory of a short frame
 
 }  // namespace
 
@@ -70,10 +73,12 @@ void Connection::deliver_and_read() {
 }
 
 void Connection::pause() {
+  CHECK(!impl_->paused);
   impl_->paused = true;
 }
 
 void Connection::resume() {
+  CHECK(impl_->paused);
   impl_->paused = false;
   impl_->heard = monotonic_now();
   if (impl_->handler == nullptr) return drain();
@@ -115,6 +120,7 @@ void Connection::send(Buffer buffer) {
 
 void Connection::write() {
   Impl& c = *impl_;
+  CHECK(c.writing == 0 && !c.queue.empty());
   std::array<ByteView, net::Stream::kMaxWriteBuffers> buffers;
   c.writing = std::min(c.queue.size(), net::Stream::kMaxWriteBuffers);
   for (std::size_t i = 0; i < c.writing; ++i) buffers[i] = *c.queue[i];
@@ -123,6 +129,7 @@ void Connection::write() {
     if (!bytes) return self->fail(bytes.error());
     impl.queue.erase(impl.queue.begin(), impl.queue.begin() + static_cast<std::ptrdiff_t>(impl.writing));
     impl.writing = 0;
+    CHECK(*bytes <= impl.queued);
     impl.queued -= *bytes;
     impl.sent += *bytes;
     if (!impl.queue.empty()) self->write();
@@ -135,7 +142,7 @@ void Connection::write() {
 }
 
 std::size_t Connection::queued_bytes() const {
-  return impl_->queued;
+  return impl_->queued + impl_->queue.size() * kBufferOverheadBytes;
 }
 
 void Connection::close() {

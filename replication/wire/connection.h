@@ -47,6 +47,7 @@ class Connection : public std::enable_shared_from_this<Connection> {
   /// Queues; written in order. Dropped after close().
   void send(Buffer buffer);
   void send(const Message& message) { send(make_buffer(message)); }
+  /// The memory of the queue. The handler must limit it.
   std::size_t queued_bytes() const;
   /// Closes at once. No more calls to the handler.
   void close();

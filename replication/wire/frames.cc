@@ -660,6 +660,7 @@ struct FrameReader::Impl {
   std::size_t parsed = 0;  // bytes of header and message of the frame in `frame`; 0: not parsed yet
   std::size_t needed = kFrameHeader;  // bytes from `begin` until the next step
   stream::Frame frame;
+  Message message;  // decoded from `frame`
 };
 
 FrameReader::FrameReader() : impl_(std::make_unique<Impl>()) {}
@@ -715,13 +716,21 @@ Result<bool> FrameReader::next(Frame& out) {
                         fmt::format("peer sent a payload of {} bytes, at most {} are allowed",
                                     r.frame.payload_length(), kMaxPayload));
     }
+    TRY_ASSIGN(r.message, decode(r.frame));
+    // A parsed message can take fifty times its length, which a peer must not be able to make this node keep.
+    if (length > kInitialBuffer) {
+      stream::Frame header;
+      header.set_payload_length(r.frame.payload_length());
+      header.set_payload_crc(r.frame.payload_crc());
+      r.frame.Swap(&header);
+    }
     r.parsed = r.needed;
     r.needed += r.frame.payload_length();
     if (available < r.needed) return false;
   }
   out.payload = ByteView(data + r.parsed, r.frame.payload_length());
   out.payload_intact = out.payload.empty() || crc32c(out.payload) == r.frame.payload_crc();
-  TRY_ASSIGN(out.message, decode(r.frame));
+  out.message = std::move(r.message);
   r.begin += r.needed;
   r.parsed = 0;
   r.needed = kFrameHeader;

@@ -27,17 +27,14 @@ PrimaryRole::PrimaryRole(const NodeParts& parts, Epoch epoch, bool connected) : 
   replication::PublisherOptions publisher_options;
   publisher_options.hostname = parts_.hostname;
   publisher_options.epoch = epoch_;
-  publisher_options.has_moved = parts_.has_moved;
-  publisher_options.later_epoch = [name = parts_.hostname](Epoch later) {
-    LOG_WARN("{}: another node became the primary after this one, in epoch {}", name, later);
-  };
+  publisher_options.membership = parts_.membership;
   if (parts_.config.sync.waits()) {
     replication::QuorumOptions quorum_options;
     quorum_options.needed = [&sync = parts_.config.sync](std::string_view database) {
       return sync.needed(database);
     };
     quorum_options.timeout = std::chrono::milliseconds(parts_.config.sync.timeout_ms);
-    quorum_options.is_member = parts_.is_member;
+    quorum_options.membership = parts_.membership;
     quorum_ = std::make_unique<replication::Quorum>(std::move(quorum_options));
   }
   publisher_options.quorum = quorum_.get();

@@ -81,13 +81,15 @@ Result<void> ReplicaRole::serve(storage::MountAccess& access, bool resume, stora
   // Cascading replicas are served from this node's change log.
   replication::PublisherOptions publisher_options;
   publisher_options.hostname = parts_.hostname;
-  publisher_options.upstream = [this] {
-    const auto known = subscriber();
-    return known != nullptr ? known->upstream() : replication::Upstream{};
-  };
+  publisher_options.relay = this;
   publisher_ = replication::Publisher::create(parts_.store, system_clock(), parts_.pool, publisher_options);
   parts_.store_observer.set_publisher(publisher_);
   return {};
+}
+
+replication::Upstream ReplicaRole::upstream() const {
+  const auto known = subscriber();
+  return known != nullptr ? known->upstream() : replication::Upstream{};
 }
 
 void ReplicaRole::report_progress(const std::string& name) {

@@ -10,7 +10,7 @@
 
 namespace sluice::server {
 
-class ReplicaRole final : public ServingRole {
+class ReplicaRole final : public ServingRole, private replication::UpstreamSource {
  public:
   explicit ReplicaRole(const NodeParts& parts);
   ~ReplicaRole() override { forwarding_->stop(); }
@@ -60,6 +60,7 @@ class ReplicaRole final : public ServingRole {
 
  private:
   std::shared_ptr<replication::Subscriber> subscriber() const EXCLUDES(mutex_);
+  replication::Upstream upstream() const override;
   void report_progress(const std::string& name);
   Result<void> ask_for_pages(const std::string& name, const std::vector<Pgno>& pages);
 

@@ -35,12 +35,9 @@ struct NodeParts {
   fuse::OrphanFence& fence;
   StoreObserver& store_observer;
   const std::atomic<bool>& stopping;
-  /// True for nodes that an election consults. Empty with a static lease. Set before creating a role.
-  std::function<bool(NodeId)> is_member{};
-  /// See replication::PublisherOptions::has_moved. Set like `is_member`.
-  std::function<bool(NodeId, const std::string&)> has_moved{};
-  NodeBackup* backup = nullptr;             ///< set before creating a role
-  SharedLeaseState* lease_state = nullptr;  ///< only with elections and hot restart
+  replication::Membership* membership = nullptr;  ///< only with elections; set before creating a role
+  NodeBackup* backup = nullptr;                   ///< set before creating a role
+  SharedLeaseState* lease_state = nullptr;        ///< only with elections and hot restart
   /// See fuse::Mount::see_wal_writes. Set before creating a role.
   std::function<Result<void>(const std::string& database)> see_wal_writes{};
   /// See storage::ReplicaOptions::on_applied. Set before creating a role.

@@ -8,44 +8,6 @@
 namespace sluice::replication::testing {
 namespace {
 
-/// Records the publisher's callbacks.
-class Heard {
- public:
-  PublisherOptions options(Epoch epoch) {
-    PublisherOptions options = quick();
-    options.epoch = epoch;
-    options.later_epoch = [this](Epoch later) {
-      MutexLock lock(mutex_);
-      later_ = std::max(later_, later);
-    };
-    options.on_durable_ack = [this](const DurableAck& ack) {
-      MutexLock lock(mutex_);
-      held_[ack.database] = ack.durable;
-      member_ = ack.member;
-    };
-    return options;
-  }
-  Epoch later() const {
-    MutexLock lock(mutex_);
-    return later_;
-  }
-  Txid held(const std::string& name) const {
-    MutexLock lock(mutex_);
-    const auto it = held_.find(name);
-    return it == held_.end() ? Txid(0) : it->second;
-  }
-  NodeId member() const {
-    MutexLock lock(mutex_);
-    return member_;
-  }
-
- private:
-  mutable Mutex mutex_;
-  Epoch later_ GUARDED_BY(mutex_);
-  std::map<std::string, Txid> held_ GUARDED_BY(mutex_);
-  NodeId member_ GUARDED_BY(mutex_);
-};
-
 class EpochStream : public ::testing::Test {
  protected:
   std::unique_ptr<storage::EpochStore> open_epochs(const std::string& name) {
@@ -54,13 +16,23 @@ class EpochStream : public ::testing::Test {
     return std::move(*opened);
   }
 
+  PublisherOptions in_epoch(Epoch epoch) {
+    PublisherOptions options = quick();
+    options.epoch = epoch;
+    options.quorum = &quorum;
+    return options;
+  }
+  bool has_quorum(const std::string& name, Txid txid) {
+    return quorum.wait(name, txid, monotonic_now()).has_value();
+  }
+
   TempDir dir{TempDir::memory_parent()};
   std::unique_ptr<storage::EpochStore> epochs = open_epochs("epochs");
-  Heard heard;
+  Quorum quorum{{[](std::string_view) { return 2u; }}};
 };
 
 TEST_F(EpochStream, CaughtUpReplicaAdoptsEpochAndCountsTowardQuorum) {
-  TestPrimary primary(heard.options(Epoch(4)));
+  TestPrimary primary(in_epoch(Epoch(4)));
   auto& a = primary.database("a.db");
   auto& b = primary.database("b.db");
   const Pos first = a.commit(20, 0);
@@ -73,27 +45,26 @@ TEST_F(EpochStream, CaughtUpReplicaAdoptsEpochAndCountsTowardQuorum) {
   ASSERT_TRUE(replica.reaches("a.db", first));
   ASSERT_TRUE(eventually([&] { return held_up->waiting(); }));
   // All of one database, and nothing of the other.
-  EXPECT_EQ(heard.held("a.db"), Txid(0));
+  EXPECT_FALSE(has_quorum("a.db", first.txid));
   EXPECT_EQ(epochs->adopted(), Epoch(0));
   held_up->release();
   ASSERT_TRUE(eventually(
-      [&] { return heard.held("a.db") == first.txid && heard.held("b.db") == b.database().pos().txid; }));
-  EXPECT_EQ(heard.member(), NodeId(99));
+      [&] { return has_quorum("a.db", first.txid) && has_quorum("b.db", b.database().pos().txid); }));
   EXPECT_EQ(epochs->numbers(), (storage::EpochNumbers{Epoch(4), Epoch(4), primary.store().node_id()}));
   EXPECT_EQ(primary.publisher().replicas().at(0).adopted, Epoch(4));
   EXPECT_TRUE(replica.status().adopted);
   const Pos next = a.commit(20, 3);
-  EXPECT_TRUE(eventually([&] { return heard.held("a.db") == next.txid; }));
+  EXPECT_TRUE(eventually([&] { return has_quorum("a.db", next.txid); }));
   // It counts at once when it comes again.
   replica.stop();
   const Pos last = a.commit(20, 3);
   replica.start();
-  EXPECT_TRUE(eventually([&] { return heard.held("a.db") == last.txid; }));
+  EXPECT_TRUE(eventually([&] { return has_quorum("a.db", last.txid); }));
 }
 
 // This time determines which replicas may succeed an asynchronous primary.
 TEST_F(EpochStream, ReportsWhenReplicaWasLastCaughtUp) {
-  TestPrimary primary(heard.options(Epoch(4)));
+  TestPrimary primary(in_epoch(Epoch(4)));
   auto& a = primary.database("a.db");
   primary.database("b.db").commit(20, 0);
   const auto confirmed = [&] {
@@ -123,18 +94,16 @@ TEST_F(EpochStream, ReportsWhenReplicaWasLastCaughtUp) {
   EXPECT_TRUE(confirms(system_clock().now())) << "what it had before it came again counts";
 }
 
-TEST_F(EpochStream, ReplicaDisconnectsFromStalePrimaryAndNotifiesIt) {
-  TestPrimary primary(heard.options(Epoch(4)));
+TEST_F(EpochStream, ReplicaDisconnectsFromStalePrimary) {
+  TestPrimary primary(in_epoch(Epoch(4)));
   auto& db = primary.database("a.db");
   TestReplica replica(primary.url());
   replica.fake().take_part(*epochs);
   replica.start();
   ASSERT_TRUE(replica.reaches("a.db", db.commit(20, 0)));
   ASSERT_TRUE(replica.synced());
-  EXPECT_EQ(heard.later(), Epoch(0));
   // While the stream runs, and with nothing to send.
   ASSERT_TRUE(epochs->promise(Epoch(6)).has_value());
-  EXPECT_TRUE(eventually([&] { return heard.later() == Epoch(6); }));
   EXPECT_TRUE(eventually([&] {
     return !replica.status().connected && replica.status().last_error.find("6") != std::string::npos;
   })) << replica.status().last_error;
@@ -142,7 +111,7 @@ TEST_F(EpochStream, ReplicaDisconnectsFromStalePrimaryAndNotifiesIt) {
 }
 
 TEST_F(EpochStream, SnapshotCarriesHistorySamples) {
-  TestPrimary primary(heard.options(Epoch(4)));
+  TestPrimary primary(in_epoch(Epoch(4)));
   auto& db = primary.database("a.db");
   TestReplica replica(primary.url());
   replica.fake().take_part(*epochs);
@@ -167,7 +136,7 @@ TEST_F(EpochStream, SnapshotCarriesHistorySamples) {
 // The member has no primary and has never been in sync.
 TEST_F(EpochStream, NewPrimaryPullsRequestedDatabasesFromMember) {
   PublisherOptions options = quick();
-  options.upstream = [] { return Upstream{}; };
+  options.relay = &kNoUpstream;
   TestPrimary member(options);
   const Pos a = member.database("a.db").commit(20, 0);
   member.database("b.db").commit(20, 0);

@@ -110,6 +110,24 @@ class HostilePrimary : public ::testing::Test {
   TestReplica replica_;
 };
 
+TEST_F(HostilePrimary, ReplicaStopsReadingWhileItsQueuesAreFull) {
+  const auto peer = welcome(kMaxWindow);
+  std::vector<std::shared_ptr<FakeDatabase>> held;
+  bool is_reading = true;
+  for (std::uint32_t id = 1; id <= 4 && is_reading; ++id) {  // each stays within its window
+    const std::string name = std::to_string(id) + ".db";
+    held.emplace_back(replica_.fake().fake(name))->hold();
+    peer->send(DatabaseStart{id, name, 0, {}, false, post(0)});
+    ChangeSet head = sets_[0].head;
+    head.id = id;
+    peer->send(head, sets_[0].image);
+    is_reading = peer->flood(ChangeSetData{id, 0}, Bytes(kMaxPayload), 60);
+  }
+  EXPECT_FALSE(is_reading);
+  for (const auto& database : held) database->release();
+  EXPECT_TRUE(eventually([&] { return peer->flood(Heartbeat{}, {}, 1); })) << "it reads again";
+}
+
 TEST_F(HostilePrimary, ValidStreamIsAccepted) {
   auto peer = welcome();
   start(*peer);

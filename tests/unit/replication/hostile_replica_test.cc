@@ -34,6 +34,60 @@ class HostileReplica : public ::testing::Test {
   TestPrimary primary_;
 };
 
+TEST_F(HostileReplica, PrimaryStopsReadingRequestsWhoseRepliesAreNotRead) {
+  RawPeer peer = RawPeer::to_primary(primary_.port());
+  peer.greet();
+  ASSERT_TRUE(peer.read_until<Ready>());
+  EXPECT_FALSE(peer.flood(TokenFrame{TokenFrame::Step::request, std::string(1000, 'a'), 1}, {}, 200'000));
+  expect_alive();
+}
+
+TEST_F(HostileReplica, InventedDatabasesShareOneLimitAcrossConnections) {
+  PublisherOptions patient = quick();
+  patient.peer_timeout_ms = 60'000;
+  TestPrimary primary(patient);
+  std::vector<RawPeer> peers;
+  for (int connection = 0; connection < 4; ++connection) {
+    RawPeer& peer = peers.emplace_back(RawPeer::to_primary(primary.port()));
+    peer.send(Hello{.node_id = NodeId(5), .hostname = "inventor"});
+    for (int frame = 0; frame < 16; ++frame) {
+      Positions positions;
+      for (int i = 0; i < 512; ++i)
+        positions.databases.push_back({std::string(1000, 'a') + std::to_string(frame * 512 + i), {}, {}});
+      peer.send(positions);
+    }
+  }
+  EXPECT_TRUE(eventually([&] {
+    return std::ranges::any_of(peers, [](RawPeer& peer) {
+      const auto error = peer.read_until<ErrorFrame>(std::chrono::milliseconds(10));
+      return error && error->code == WireError::too_large;
+    });
+  }));
+}
+
+TEST_F(HostileReplica, CancelledSnapshotsCannotPileUpBehindStalledOnes) {
+  PublisherOptions patient = quick();
+  patient.peer_timeout_ms = 60'000;
+  patient.stall_timeout_ms = 600'000;
+  TestPrimary primary(patient);
+  for (const char* name : {"a.db", "b.db", "c.db"}) primary.database(name).commit(20, 0);
+  RawPeer peer = RawPeer::to_primary(primary.port());
+  peer.greet();
+  ASSERT_TRUE(peer.read_until<Ready>());
+  const auto ask_for_snapshot = [&peer](const char* name, std::uint32_t attempt, std::uint32_t blocks) {
+    peer.send(ResyncRequest{name, attempt, {}, true, "test"});
+    const std::uint32_t id = peer.read_until<SummaryRequest>().value().id;
+    peer.send(Summary{id, attempt, 4096, blocks * 256, 256}, Bytes(blocks * 8));
+  };
+  for (const char* name : {"a.db", "b.db"}) {  // both threads wait for page checksums
+    ask_for_snapshot(name, 1, 1);
+    ASSERT_TRUE(peer.read_until<PageSumsRequest>());
+  }
+  for (std::uint32_t attempt = 1; attempt <= 140; ++attempt) ask_for_snapshot("c.db", attempt, 65536);
+  EXPECT_TRUE(peer.read_until<SummaryRequest>())
+      << "the primary has dropped the last summary, and asks again";
+}
+
 TEST_F(HostileReplica, VersionMismatchReportsWhichSideToUpgrade) {
   for (const bool newer : {true, false}) {
     RawPeer peer = RawPeer::to_primary(primary_.port());

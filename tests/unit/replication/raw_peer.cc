@@ -40,6 +40,20 @@ void RawPeer::send(const Message& message, ByteView payload) {
   send(ByteView(frame));
 }
 
+bool RawPeer::flood(const Message& message, ByteView payload, std::size_t times) {
+  Bytes frame;
+  append_frame(frame, message, payload);
+  for (std::size_t sent = 0; sent < times * frame.size();) {
+    pollfd ready{socket_.get(), POLLOUT, 0};
+    if (::poll(&ready, 1, 500) == 0) return false;
+    const ByteView rest = ByteView(frame).subspan(sent % frame.size());
+    const ssize_t n = ::send(socket_.get(), rest.data(), rest.size(), MSG_NOSIGNAL | MSG_DONTWAIT);
+    if (n < 0 && errno != EAGAIN) return false;
+    sent += static_cast<std::size_t>(std::max<ssize_t>(n, 0));
+  }
+  return true;
+}
+
 void RawPeer::greet(NodeId node_id) {
   Hello hello;
   hello.node_id = node_id;

@@ -18,6 +18,9 @@ class RawPeer {
   std::string read_head();
   void send(ByteView bytes);
   void send(const Message& message, ByteView payload = {});
+  /// Sends a frame up to `times` times. Returns false as soon as the other side has read nothing for half a
+  /// second, which may leave a part of a frame unsent.
+  bool flood(const Message& message, ByteView payload, std::size_t times);
   /// Sends Hello and an empty list of positions.
   void greet(NodeId node_id = NodeId(77));
   /// Returns the next frame other than a heartbeat, or nullopt on a close or timeout.

@@ -17,8 +17,7 @@ class CompromisedReplica : public ::testing::Test {
   CompromisedReplica() { primary_.rights.may_be_member = false; }
   PublisherOptions options() {
     PublisherOptions options = quick();
-    options.later_epoch = [this](Epoch) { deposed_ = true; };
-    options.on_durable_ack = [this](const DurableAck&) { counted_ = true; };
+    options.quorum = &quorum_;
     return options;
   }
   RawPeer greet(Hello hello, std::vector<Positions::Entry> positions = {}) {
@@ -32,8 +31,7 @@ class CompromisedReplica : public ::testing::Test {
     return peer.read_until<ErrorFrame>().value_or(ErrorFrame{}).text;
   }
 
-  std::atomic<bool> deposed_{false};
-  std::atomic<bool> counted_{false};
+  Quorum quorum_{{[](std::string_view) { return 2u; }}};
   TestPrimary primary_{options()};
 };
 
@@ -51,7 +49,7 @@ TEST_F(CompromisedReplica, IsListedUnderAnIdThatItCannotChoose) {
   EXPECT_EQ(ids.size(), 3u);
 }
 
-TEST_F(CompromisedReplica, CannotDeposeThePrimaryOrCountTowardsAQuorum) {
+TEST_F(CompromisedReplica, CannotCountTowardsAQuorum) {
   const Pos pos = primary_.database("a.db").commit(3, 0);
   Hello later;
   later.promised = Epoch(9);
@@ -67,19 +65,15 @@ TEST_F(CompromisedReplica, CannotDeposeThePrimaryOrCountTowardsAQuorum) {
     heartbeat.adopted = heartbeat.promised = Epoch(1);
     peer.send(heartbeat);
     peer.send(Ack{start.id, start.attempt, pos.txid, pos.txid, 0});
-    heartbeat.promised = Epoch(9);
-    peer.send(heartbeat);
     peer.send(Ready{});  // a protocol error, which the primary sees after the other frames
     EXPECT_TRUE(peer.closed());
   };
   claim_everything();
-  EXPECT_FALSE(deposed_);
-  EXPECT_FALSE(counted_);
+  EXPECT_FALSE(quorum_.wait("a.db", pos.txid, monotonic_now()));
 
   primary_.rights.may_be_member = true;  // shows that the frames are effective
   claim_everything();
-  EXPECT_TRUE(deposed_);
-  EXPECT_TRUE(counted_);
+  EXPECT_TRUE(quorum_.wait("a.db", pos.txid, monotonic_now()));
 }
 
 TEST_F(CompromisedReplica, CannotPull) {

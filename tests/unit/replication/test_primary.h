@@ -103,4 +103,10 @@ class TestPrimary {
   std::unique_ptr<Listener> listener_;
 };
 
+/// For PublisherOptions::relay: a replica that has never had a primary.
+struct NoUpstream final : UpstreamSource {
+  Upstream upstream() const override { return {}; }
+};
+inline const NoUpstream kNoUpstream{};
+
 }  // namespace sluice::replication::testing

@@ -124,6 +124,15 @@ TEST_F(TokenQueueTest, GrantsInTheOrderOfTheRequests) {
   }
 }
 
+TEST_F(TokenQueueTest, RefusesRequestsBeyondItsMemoryUntilOthersEnd) {
+  for (int i = 0; i < 50'000 && one_->empty(); ++i)
+    send(one_, TokenStep::request, std::to_string(i) + std::string(1000, 'a'));
+  ASSERT_FALSE(one_->empty());
+  EXPECT_EQ(one_->next_step(), TokenStep::refused);
+  queue_.disconnected(one_);
+  grant_to(two_);
+}
+
 TEST_F(TokenQueueTest, DatabasesAreIndependent) {
   grant_to(one_);
   send(two_, TokenStep::request, "b.db");

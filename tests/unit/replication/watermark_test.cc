@@ -37,6 +37,15 @@ TEST(WatermarkTracker, ReplicaThatIsFarBehindNeverReportsEarly) {
   EXPECT_EQ(reached.time_us, 1000U);
 }
 
+TEST(WatermarkTracker, RefusesEndlessNames) {
+  WatermarkTracker tracker;
+  int accepted = 0;
+  while (accepted < 200'000 &&
+         tracker.announce({{1, 1}, {{std::to_string(accepted) + std::string(1000, 'a'), Txid(1)}}, true}))
+    ++accepted;
+  EXPECT_LT(accepted, 200'000);
+}
+
 TEST(WatermarkStream, ReplicaReachesAWatermarkWhenItHasAppliedEveryDatabase) {
   TestPrimary primary(quick());
   auto& a = primary.database("a.db");

@@ -57,7 +57,7 @@ class Member {
   explicit Member(const std::string& data) : node(data) {
     replication::PublisherOptions options;
     options.hostname = "member";
-    options.upstream = [] { return replication::Upstream{}; };
+    options.relay = &replication::testing::kNoUpstream;
     publisher = replication::Publisher::create(node.store(), system_clock(), pool, options);
     listener = std::make_unique<replication::testing::Listener>([this](UniqueFd socket) {
       upgrade(socket.get());
