@@ -105,7 +105,14 @@ Result<void> CapturePipeline::capture(Step step) {
   Result<void> captured = capture_replacement();
   if (captured.has_value()) captured = step(wal_, journal_);
   if (captured.has_error()) persist_rescan();
+  track_publication();
   return captured;
+}
+
+// Neither the backup nor the holder of a write token may build on a position that readers may never see.
+void CapturePipeline::track_publication() {
+  const bool ahead = wal_.is_ahead_of_readers();
+  if (ahead != std::exchange(was_ahead_, ahead)) ahead ? mark_tentative() : confirm(database_->pos().txid);
 }
 
 // A replacement comes before any newer change. Applied to the old file, that change would produce a database

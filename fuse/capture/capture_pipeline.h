@@ -105,6 +105,7 @@ class CapturePipeline final : public storage::PageSource {
  private:
   Result<void> capture_replacement() REQUIRES(mutex_);
   Result<void> rescan_file_set() REQUIRES(mutex_);
+  void track_publication() REQUIRES(mutex_);
   void release_committed() REQUIRES(mutex_);
   bool has_commits_after_unjournaled() REQUIRES(mutex_);
   Result<void> flush_log() REQUIRES(mutex_);
@@ -127,6 +128,7 @@ class CapturePipeline final : public storage::PageSource {
   JournalCapture journal_ GUARDED_BY(mutex_);
   WriterClassifier classifier_ GUARDED_BY(mutex_);
   Acknowledged acknowledged_ GUARDED_BY(mutex_);
+  bool was_ahead_ GUARDED_BY(mutex_) = false;  ///< WalCapture::is_ahead_of_readers() after the last capture
   std::atomic<Health> health_{Health::ok};
   std::string failure_ GUARDED_BY(mutex_);
 };

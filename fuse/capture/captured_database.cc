@@ -692,8 +692,7 @@ Result<void> CapturedDatabase::hand_over(bool in_use) {
   TRY(scheduler_->capture_and_sync());
   {
     MutexLock lock(pipeline_->mutex());
-    const bool behind = pipeline_->wal().cursor().state() == WalCursor::State::behind;
-    if (pipeline_->wal().pending().state() != PendingCommit::State::none || (in_use && behind))
+    if (pipeline_->wal().is_ahead_of_readers() || pipeline_->wal().pending().blocks_writer())
       return make_error(Errc::busy, "a commit may still be published");
     files_.set_index(nullptr);
     (void)database_.log().release_hold();

@@ -51,6 +51,14 @@ Liveness ShmView::liveness() const {
   return *locked ? Liveness::live : Liveness::dead;
 }
 
+bool ShmView::is_initialized() const {
+  struct flock range {};
+  range.l_type = F_WRLCK;
+  range.l_start = static_cast<off_t>(sqlite::ShmLock::dms);
+  range.l_len = 1;
+  return ::fcntl(locks(), F_OFD_GETLK, &range) == 0 && range.l_type == F_RDLCK;
+}
+
 bool ShmView::is_locked(sqlite::ShmLock lock) const {
   const auto locked = storage::ofd_is_locked(locks(), static_cast<std::uint64_t>(lock), 1);
   return locked.has_error() || *locked;

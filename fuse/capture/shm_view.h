@@ -43,6 +43,8 @@ class ShmView {
   Result<IndexState> read() const;
   /// Sends no FUSE request.
   Liveness liveness() const;
+  /// True if clients share the DMS lock, so the first of them has reset the wal-index. Sends no FUSE request.
+  bool is_initialized() const;
   /// True if a write transaction may be open, including when the test fails. Sends no FUSE request.
   bool has_writer() const;
   /// True if a process holds `lock` in any mode, or the test fails. Sends no FUSE request.

@@ -4,6 +4,7 @@
 
 #include "base/log.h"
 #include "storage/ltx/checksum.h"
+#include "storage/ltx/decoder.h"
 #include "storage/sqlite/checksum_vfs.h"
 #include "storage/sqlite/wal_copy.h"
 
@@ -14,10 +15,8 @@ using sqlite::WalPosition;
 
 namespace {
 
-// A live wal-index may end before the cursor while a new client rebuilds it. If that lasts longer than this,
-// SQLite has lost frames.
-constexpr auto kBehindLimit = std::chrono::seconds(2);
 constexpr auto kUnsaltedLost = "SQLite has recovered its WAL without the frames that had no checksums";
+constexpr auto kUnpublishedLost = "the last commit before the hot restart is no longer in its WAL";
 constexpr auto kRescanInterrupted = "the last comparison was not finished";
 constexpr auto kWasUnreadable = "its file was skipped until now";
 constexpr auto kWalChanging = "its WAL is being recovered or restarted";
@@ -36,7 +35,7 @@ bool means_no_frames(const Error& error) {
 }  // namespace
 
 bool WalCapture::has_logged_frames() const {
-  return files_.wal() && cursor_.state() != WalCursor::State::unknown && logged_position().frame != 0;
+  return files_.wal() && cursor_.has_header() && logged_position().frame != 0;
 }
 
 void WalCapture::set_wal(std::shared_ptr<File> wal) {
@@ -50,6 +49,61 @@ void WalCapture::resume(const WalPosition& position) {
   rescans_.clear(Rescan::interrupted);
   mispredicted_.clear();
   chain_unverified_ = true;
+  may_be_unpublished_ = context_.options.clients_connected && position.frame != 0 && files_.wal() != nullptr;
+}
+
+// A quorum commit is logged before its writer publishes it, so the previous process can have died in between.
+// If capture continued after that commit, a writer could overwrite its frames while the log and the replicas
+// keep its pages, and the next change set would tear it. The commit therefore becomes pending again, and
+// resolve_pending() reverts it unless its writer is still there to publish it.
+Result<void> WalCapture::restore_pending() {
+  if (!may_be_unpublished_) return {};
+  const Liveness liveness = files_.liveness();
+  if (liveness == Liveness::unknown) return {};
+  TRY_ASSIGN(const IndexState index, liveness == Liveness::live ? files_.index()->read() : IndexState{});
+  const sqlite::WalIndexHeader& live = index.header;
+  const WalPosition end = cursor_.position();
+  if (index.state == HeaderState::invalid) {
+    // SQLite's recovery will publish every complete commit.
+  } else if (live.salts == end.salts && live.mx_frame < end.frame) {
+    const Result<void> restored = reread_unpublished(live);
+    if (restored.has_error()) TRY(rescan(kUnpublishedLost));
+  } else if (live.mx_frame == 0) {
+    // The WAL is about to restart. Only the file shows whether the commit was published and backfilled.
+    TRY_ASSIGN(const bool backfilled, file_has_last_change_set());
+    if (!backfilled) TRY(rescan(kUnpublishedLost));
+  }
+  may_be_unpublished_ = false;
+  return {};
+}
+
+// Makes the frames between the end of the wal-index and the cursor the pending commit.
+Result<void> WalCapture::reread_unpublished(const sqlite::WalIndexHeader& live) {
+  const WalPosition end = cursor_.position();
+  TRY_ASSIGN(const sqlite::WalHeader header, sqlite::read_wal_header(*files_.wal()));
+  if (header.salts != end.salts) return busy(kWalChanging);
+  TRY_ASSIGN(const FileSummary file, format_.summarize());
+  cursor_.follow(header);
+  cursor_.seek({end.salts, live.mx_frame, live.mx_frame != 0 ? live.frame_checksum : header.checksum});
+  TRY(frames_.read_batch(end.frame, end.checksum));
+  pending_.set_logged(frames_.batch(), live.mx_frame != 0 ? live.page_count : file.pages_without_wal);
+  pending_.release_writer();
+  return {};
+}
+
+Result<bool> WalCapture::file_has_last_change_set() {
+  TRY_ASSIGN(const FileSummary file, format_.summarize());
+  const auto record = database_.log().find(database_.pos().txid);
+  if (record.has_error() || file.pages_without_wal != database_.page_count()) return false;
+  bool same = true;
+  page_.resize(database_.page_size());
+  TRY(ltx::decode(ltx::file_source(record->file, record->offset), record->info.length,
+                  [&](Pgno pgno, ByteView logged) -> Result<void> {
+                    TRY_ASSIGN(const ByteView stored, files_.read_page(pgno, page_));
+                    same = same && std::ranges::equal(stored, logged);
+                    return {};
+                  }));
+  return same;
 }
 
 void WalCapture::forget() {
@@ -64,9 +118,9 @@ Result<void> WalCapture::capture(Trigger trigger) {
   if (liveness == Liveness::unknown)
     return trigger == Trigger::tail ? Result<void>() : busy(kLivenessUnknown);
   if (rescans_.has(Rescan::interrupted)) TRY(rescan(kRescanInterrupted));
+  TRY(restore_pending());
   if (trigger != Trigger::backfill) TRY(capture_mispredicted());
   if (liveness == Liveness::dead) {
-    cursor_.clear_behind();
     if (files_.shm_state() != ShmState::closing) return capture_dead(trigger);
     return pending_.blocks_writer() ? Result<void>() : revert_pending();
   }
@@ -99,23 +153,23 @@ Result<void> WalCapture::capture_live(const IndexState& index, Trigger trigger) 
     TRY_ASSIGN(const bool nothing_new, resolve_pending(live));
     if (nothing_new) return {};
   }
-  if (live.mx_frame == 0 && !has_lost_all(live, position)) {
-    cursor_.clear_behind();
-    return {};
-  }
+  if (live.mx_frame == 0 && !has_lost_all(live, position)) return {};
   if (!cursor_.tracks(live.salts)) {
     TRY_ASSIGN(const sqlite::WalHeader header, sqlite::read_wal_header(*files_.wal()));
     if (header.salts != live.salts) return busy("the WAL and its index belong to different generations");
     cursor_.follow(header);
   }
-  // A gate cannot wait, and no client rebuilds the wal-index at a gate. Once backfilled, the frames can be
-  // overwritten, and neither this process nor the next could detect that the database has diverged from the
-  // log.
-  const bool behind = live.mx_frame < position.frame;
-  const bool may_wait = trigger == Trigger::tail && !writers_excluded_;
-  if (behind && cursor_.mark_behind(system_clock().now()) < kBehindLimit && may_wait) return {};
-  cursor_.clear_behind();
-  if (behind) return rescan("its live WAL ends before the last captured frame");
+  if (live.mx_frame < position.frame) {
+    if (trigger == Trigger::tail && !writers_excluded_) {
+      // The first client to connect locks DMS exclusively, and then discards the wal-index that the last
+      // client left. Until it shares that lock, the old content says nothing about the WAL. A gate comes from
+      // a client that is past this point.
+      if (!files_.index()->is_initialized()) return {};
+      TRY_ASSIGN(const IndexState again, files_.index()->read());
+      if (again.state != HeaderState::valid || again.position() != index.position()) return {};
+    }
+    return rescan("its live WAL ends before the last captured frame");
+  }
   if (live.mx_frame == position.frame) {
     if (live.frame_checksum == position.checksum || !valid) return {};
     return rescan("the last captured WAL frame was replaced by another");
@@ -247,7 +301,7 @@ Result<void> WalCapture::commit_batch(Trigger trigger) {
 
 Result<bool> WalCapture::has_work() {
   if (files_.wal() == nullptr) return false;
-  if (rescans_.has(Rescan::interrupted) || !mispredicted_.empty()) return true;
+  if (rescans_.has(Rescan::interrupted) || may_be_unpublished_ || !mispredicted_.empty()) return true;
   if (pending_.frames() != nullptr) return !pending_.blocks_writer();
   const Liveness liveness = files_.liveness();
   if (liveness == Liveness::unknown) return true;
@@ -288,6 +342,7 @@ Result<sqlite::WalChecksum> WalCapture::checksum_at(std::uint32_t frame) const {
 Result<void> WalCapture::capture_unpublished(std::uint32_t last) {
   if (files_.wal() == nullptr) return busy(kWalChanging);
   if (rescans_.has(Rescan::interrupted)) TRY(rescan(kRescanInterrupted));
+  TRY(restore_pending());
   TRY_ASSIGN(const sqlite::WalHeader header, sqlite::read_wal_header(*files_.wal()));
   const auto is_last = [&](const WalPosition& at) { return at.salts == header.salts && at.frame == last; };
   if (const FrameSet* logged = pending_.frames(); logged != nullptr && is_last(logged->end)) {
@@ -305,7 +360,7 @@ Result<void> WalCapture::capture_unpublished(std::uint32_t last) {
     pending_.block_writer();
     return {};
   }
-  TRY(liveness == Liveness::live ? catch_up_live(header, last) : catch_up_dead(header, last));
+  TRY(liveness == Liveness::live ? catch_up_live(header) : catch_up_dead(header, last));
   const WalPosition begin = cursor_.position();
   if (begin.frame >= last) return busy(kWalChanging);
   const auto pages_before = pending_.frames() != nullptr ? pending_.pages_before() : database_.page_count();
@@ -318,24 +373,14 @@ Result<void> WalCapture::capture_unpublished(std::uint32_t last) {
   return {};
 }
 
-// Moves the cursor to the start of the transaction that ends with frame `last`.
-Result<void> WalCapture::catch_up_live(const sqlite::WalHeader& header, std::uint32_t last) {
+// Moves the cursor to the start of the transaction whose commit frame is being written.
+Result<void> WalCapture::catch_up_live(const sqlite::WalHeader& header) {
   TRY_ASSIGN(const IndexState index, files_.index()->read());
   if (index.state == HeaderState::invalid) return busy(kWalChanging);
   // When a WAL restarts, the file gets the new salts before the wal-index does.
   const bool published = index.header.salts == header.salts && index.header.mx_frame != 0;
   const WalPosition begin = published ? index.position() : WalPosition{header.salts, 0, header.checksum};
   const WalPosition& position = cursor_.position();
-  if (!pending_.frames() && position.salts == header.salts && position.frame == last && begin.frame < last) {
-    // The transaction was captured before a hot restart, and the kernel has resent the write.
-    cursor_.set_header(header);
-    TRY_ASSIGN(const auto checksum, checksum_at(last));
-    if (checksum == position.checksum) {
-      cursor_.overlay().clear();
-      cursor_.seek(begin);
-      return {};
-    }
-  }
   TRY(capture(Trigger::gate));
   if (!cursor_.tracks(header.salts)) cursor_.follow(header);
   return position == begin ? Result<void>() : busy(kWalChanging);
@@ -389,6 +434,7 @@ Result<void> WalCapture::rescan(std::string_view why) {
     LOG_WARN("{}: {}; comparing the whole database with the captured state", files_.name(), why);
   context_.counters.reconciliations.fetch_add(1, std::memory_order_relaxed);
   rescans_.set(Rescan::interrupted);
+  may_be_unpublished_ = false;
   database_.renew_identity();
   Result<void> compared = compare_all();
   rescans_.set(Rescan::interrupted, compared.has_error() && compared.error().code != Errc::unsupported);

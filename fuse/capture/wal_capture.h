@@ -39,6 +39,9 @@ class WalCapture {
   }
   bool has_logged_frames() const;
 
+  /// True if clients may not see the logged position yet, or may never see it.
+  bool is_ahead_of_readers() const { return pending_.frames() != nullptr || may_be_unpublished_; }
+
   void set_wal(std::shared_ptr<File> wal);  ///< nullptr: removed
   /// Continues at a recorded position, which the next capture verifies.
   void resume(const sqlite::WalPosition& position);
@@ -88,8 +91,11 @@ class WalCapture {
   Result<bool> note_unsalted(const sqlite::WalScan& scan);
   Result<void> commit_batch(Trigger trigger);
   Result<sqlite::WalChecksum> checksum_at(std::uint32_t frame) const;
-  Result<void> catch_up_live(const sqlite::WalHeader& header, std::uint32_t last);
+  Result<void> catch_up_live(const sqlite::WalHeader& header);
   Result<void> catch_up_dead(const sqlite::WalHeader& header, std::uint32_t last);
+  Result<void> restore_pending();
+  Result<void> reread_unpublished(const sqlite::WalIndexHeader& live);
+  Result<bool> file_has_last_change_set();
   Result<bool> resolve_pending(const sqlite::WalIndexHeader& live);
   Result<void> capture_mispredicted();
   Result<void> revert_pending();
@@ -108,8 +114,9 @@ class WalCapture {
   PageReader pages_{database_, files_, cursor_, frames_, format_};
   PendingCommit pending_;
   std::map<Pgno, Checksum>
-      mispredicted_;               ///< found by check_backfill(), with the logged checksum at that time
-  bool chain_unverified_ = false;  ///< the cursor comes from a wal-index or the log, not from a scan
+      mispredicted_;                 ///< found by check_backfill(), with the logged checksum at that time
+  bool chain_unverified_ = false;    ///< the cursor comes from a wal-index or the log, not from a scan
+  bool may_be_unpublished_ = false;  ///< after a hot restart, until restore_pending() has seen the wal-index
   bool all_backfilled_ = false;
   bool writers_excluded_ = false;
   Bytes page_;

@@ -1,16 +1,9 @@
 #include "fuse/capture/wal_cursor.h"
 
-#include "base/check.h"
-
 namespace sluice::fuse {
 
-void WalCursor::transition(State next) {
-  CHECK(next != State::behind || state_ != State::unknown);
-  state_ = next;
-}
-
 void WalCursor::reset(const sqlite::WalPosition& position) {
-  transition(State::unknown);
+  has_header_ = false;
   position_ = position;
   previous_.reset();
   first_unsalted_ = 0;
@@ -19,7 +12,7 @@ void WalCursor::reset(const sqlite::WalPosition& position) {
 
 void WalCursor::set_header(const sqlite::WalHeader& header) {
   header_ = header;
-  if (state_ == State::unknown) transition(State::tracking);
+  has_header_ = true;
 }
 
 // The old generation has nothing left to read: by I1, SQLite restarts a WAL only after all of it is captured.
@@ -37,16 +30,6 @@ void WalCursor::follow(const sqlite::WalHeader& header) {
     if (position_.frame != 0) previous_ = position_;
     position_ = {header.salts, 0, header.checksum};
   }
-}
-
-Duration WalCursor::mark_behind(MonotonicTime now) {
-  if (state_ != State::behind) behind_since_ = now;
-  transition(State::behind);
-  return now - behind_since_;
-}
-
-void WalCursor::clear_behind() {
-  if (state_ == State::behind) transition(State::tracking);
 }
 
 }  // namespace sluice::fuse

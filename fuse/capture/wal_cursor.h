@@ -2,7 +2,6 @@
 
 #include <optional>
 
-#include "base/clock.h"
 #include "fuse/capture/counters.h"
 #include "fuse/capture/wal_overlay.h"
 
@@ -12,32 +11,24 @@ namespace sluice::fuse {
 /// Does no I/O. Not thread-safe.
 class WalCursor {
  public:
-  enum class State {
-    unknown,   ///< the header of position()'s generation has not been read
-    tracking,  ///< header() belongs to position()
-    behind,    ///< like tracking, but the live wal-index ends before position()
-  };
-
   explicit WalCursor(CaptureCounters& counters) : counters_(counters) {}
 
-  State state() const { return state_; }
+  /// False from reset() until the header of the generation is known.
+  bool has_header() const { return has_header_; }
   const sqlite::WalHeader& header() const { return header_; }
   const sqlite::WalPosition& position() const { return position_; }
-  bool tracks(sqlite::Salts salts) const { return state_ != State::unknown && position_.salts == salts; }
-  bool has_frames() const { return state_ != State::unknown && position_.frame != 0; }
+  bool tracks(sqlite::Salts salts) const { return has_header_ && position_.salts == salts; }
+  bool has_frames() const { return has_header_ && position_.frame != 0; }
   /// The page map of this generation. Cleared whenever the generation may have changed.
   WalOverlay& overlay() { return overlay_; }
 
-  /// Enters State::unknown at `position` and forgets the previous generation.
+  /// Moves to `position`, and forgets the header and the previous generation.
   void reset(const sqlite::WalPosition& position);
   /// Sets the header of the current generation.
   void set_header(const sqlite::WalHeader& header);
   /// Switches to the generation of `header`. A new generation starts at frame 0.
   void follow(const sqlite::WalHeader& header);
   void seek(const sqlite::WalPosition& position) { position_ = position; }
-  /// Enters State::behind and returns the time spent in it.
-  Duration mark_behind(MonotonicTime now);
-  void clear_behind();
 
   /// True if this generation has a frame without salts and checksum, which breaks the checksum chain.
   bool has_checksum_gap() const { return checksum_gap_; }
@@ -47,14 +38,11 @@ class WalCursor {
   void set_first_unsalted(std::uint32_t frame) { first_unsalted_ = frame; }
 
  private:
-  void transition(State next);
-
   CaptureCounters& counters_;
-  State state_ = State::unknown;
+  bool has_header_ = false;
   sqlite::WalHeader header_;
   sqlite::WalPosition position_;
   std::optional<sqlite::WalPosition> previous_;  ///< SQLite's recovery can return to this generation
-  MonotonicTime behind_since_{};
   bool checksum_gap_ = false;
   std::uint32_t first_unsalted_ = 0;
   WalOverlay overlay_;

@@ -45,15 +45,6 @@ TEST_F(WalCursorTest, ResetForgetsThePreviousGeneration) {
   EXPECT_EQ(cursor.position().frame, 0u);
 }
 
-TEST_F(WalCursorTest, TimeBehindCountsFromTheFirstObservation) {
-  const std::chrono::seconds step(3);
-  cursor.follow(kFirstGeneration);
-  EXPECT_EQ(cursor.mark_behind(MonotonicTime(step)), Duration::zero());
-  EXPECT_EQ(cursor.mark_behind(MonotonicTime(2 * step)), step);
-  cursor.clear_behind();
-  EXPECT_EQ(cursor.mark_behind(MonotonicTime(3 * step)), Duration::zero());
-}
-
 TEST(PendingCommit, LoggedFramesSurviveARepeatedWrite) {
   PendingCommit commit;
   commit.set_logged({{{2, 5}}, 3, kFrameFive}, 2);
