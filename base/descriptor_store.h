@@ -1,4 +1,4 @@
-// Descriptors that the supervisor or systemd keeps open across a hot restart.
+// Descriptors that the supervisor keeps open across a hot restart.
 #pragma once
 
 #include <string>

@@ -1,7 +1,7 @@
 # Install rules and the Debian package. After a build, `cpack --preset release` writes build/release/package/sluice_*.deb.
 # The manual page and the completion are generated at install time, so an ordinary build does no extra work.
 install(TARGETS sluice DESTINATION bin)
-install(FILES deploy/systemd/descriptor-store.conf deploy/sluice.yml deploy/monitoring/alerts.yml deploy/monitoring/dashboard.json
+install(FILES deploy/sluice.yml deploy/monitoring/alerts.yml deploy/monitoring/dashboard.json
   docs/reference/openapi.yaml DESTINATION share/sluice)
 install(FILES LICENSE DESTINATION share/doc/sluice RENAME copyright)
 install(CODE "

@@ -87,8 +87,7 @@ sync-databases: ""           # per-database overrides: "cache/*=async,payments.d
 skip-sync: false             # true: start the application before a replica has caught up
 unmount-wait: 5s
 exit-on-error: true           # false: after a failed start, wait for a stop signal
-hot-restart: auto            # true: a supervisor keeps the mount across crashes and upgrades; auto: true on Linux 6.9 or later;
-                             # systemd: systemd keeps it (deploy/systemd/descriptor-store.conf)
+hot-restart: auto            # true: keep the mount across crashes and upgrades; auto: true on Linux 6.9 or later
 
 log:
   format: text               # text, json

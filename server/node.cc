@@ -94,10 +94,9 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   NodeStatus status() const override;
   NodeStatus summary() const override;
   int ended_fd() const override { return ended_.get(); }
-  void beat() override { mount_->beat(); }
-  int hot_restart_state() const override { return mount_->hot_restart_state(); }
-  void watch_connection(const Successor& successor) override {
-    watch_.keep_up(*mount_, descriptors_, successor, store_->data_dir() + std::string(storage::kLifeFile));
+  void beat() override {
+    watch_connection();
+    mount_->beat();
   }
   void note_refused_upgrade() override { ++refused_upgrades_; }
   Result<void> reload_secrets() override { return secrets_->reload(); }
@@ -124,6 +123,9 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   ApiElection* election() override { return elector_.get(); }
   net::Proxy* proxy() override { return proxy_ ? &proxy_->proxy() : nullptr; }
 
+  void watch_connection() {
+    watch_.keep_up(*mount_, descriptors_, store_->data_dir() + std::string(storage::kLifeFile));
+  }
   Result<void> open_store();
   Result<void> listen();
   Result<void> check_subscription() const;
@@ -487,11 +489,9 @@ Result<void> NodeImpl::mount(fuse::Observer& observer,
       roles_->now()->role() == Role::primary && elector_ && !remains_primary_;  // until it is a replica
   options.before_serving = std::move(before_serving);
   TRY_ASSIGN(mount_, fuse::Mount::start(options, observer, *files_, pool_));
-  const bool by_systemd = config_.hot_restart == HotRestartMode::systemd;
-  const auto kind = by_systemd ? Successor::service_manager : Successor::supervisor;
   // Start the watcher now. The next steps may use the mount, and if this process then dies together with its
   // supervisor, it cannot exit until the connection is aborted.
-  watch_connection(descriptors_ != nullptr ? Successor{kind, ::getppid()} : Successor{});
+  watch_connection();
   // Until the first stat, the kernel assumes that the mount's root belongs to uid 0, and refuses its owner's
   // chmod.
   if (!is_hot_restart_) (void)::access(config_.mountpoint.c_str(), X_OK);

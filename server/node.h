@@ -11,7 +11,6 @@
 #include "cluster/election/node_role.h"
 #include "server/config/config.h"
 #include "server/status/status.h"
-#include "server/supervisor/connection_watch.h"
 
 namespace sluice::server {
 
@@ -33,13 +32,8 @@ class Node {
   virtual NodeStatus summary() const = 0;
   /// Becomes readable after an external unmount. The caller must then stop the node.
   virtual int ended_fd() const = 0;
-  /// See fuse::Mount::beat.
+  /// Calls fuse::Mount::beat() and ConnectionWatch::keep_up(). Call it every second from the main thread.
   virtual void beat() = 0;
-  /// See fuse::Mount::hot_restart_state.
-  virtual int hot_restart_state() const = 0;
-  /// Ensures that a watcher process is running (ConnectionWatch::keep_up). start() calls this once; call it
-  /// periodically from the main thread in case the watcher is killed.
-  virtual void watch_connection(const Successor& successor) = 0;
   /// Counts a refused upgrade in the status, where `sluice upgrade` looks for it.
   virtual void note_refused_upgrade() = 0;
   /// Loads the certificates and tokens again, and logs the outcome.

@@ -36,7 +36,6 @@ constexpr int kInitDeadline_ms = 10'000;
 constexpr int kBusyRetry_ms = 50;  // there is no notification when the last client leaves
 constexpr int kBusyReport_ms = 2'000;
 constexpr int kEndDeadline_ms = 2'000;  // for the workers to finish their requests
-constexpr auto kStable = std::chrono::seconds(10);
 
 /// The resources that survive a hot restart.
 struct HotRestart {
@@ -106,10 +105,8 @@ class MountImpl final : public Mount {
   storage::MountAccess& access() override { return access_; }
   Result<void> stop(int wait_ms) override EXCLUDES(stop_mutex_);
   Result<UniqueFd> open_abort_file() const override { return fuse::open_abort_file(device_); }
-  Result<UniqueFd> duplicate_connection() const override;
   void on_session_end(std::function<void()> callback) override;
   IoPath io_path() const override { return io_; }
-  int hot_restart_state() const override { return hot_restart_.state ? hot_restart_.state->fd() : -1; }
   void beat() override;
   void exchange_observer(Observer& next) override;
   void hold_back_writers(bool hold, MonotonicTime deadline) override {
@@ -149,7 +146,6 @@ class MountImpl final : public Mount {
   std::unique_ptr<Session> session_;
   DescriptorStore* descriptors_ = nullptr;  ///< the store that holds the connection
   std::uint64_t taken_ = 0;                 ///< request count at the last beat()
-  MonotonicTime serving_since_{};
   std::string mountpoint_;
   dev_t device_ = 0;
   IoPath io_ = IoPath::native;
@@ -220,7 +216,6 @@ Result<void> MountImpl::resume_serving(const MountOptions& options) {
   TRY(session_->start(kInitDeadline_ms));
   operations_.fence.resume();
   invalidator_.post(kRootNode);  // the listing may have changed during the restart
-  serving_since_ = monotonic_now();
   MutexLock lock(stop_mutex_);
   mounted_ = true;  // an earlier failure leaves the mount to the next process
   return boost::system::in_place_value;
@@ -344,12 +339,6 @@ Result<void> MountImpl::stop(int wait_ms) {
   return unmounted;
 }
 
-Result<UniqueFd> MountImpl::duplicate_connection() const {
-  UniqueFd copy(::fcntl(fuse_session_fd(session_->handle()), F_DUPFD_CLOEXEC, 0));
-  if (!copy) return errno_error("duplicate /dev/fuse", errno);
-  return copy;
-}
-
 void MountImpl::beat() {
   if (!hot_restart_.state) return;
   std::uint64_t taken = 0;
@@ -357,9 +346,6 @@ void MountImpl::beat() {
   pollfd device{fuse_session_fd(session_->handle()), POLLIN, 0};
   const bool waiting = ::poll(&device, 1, 0) > 0 && (device.revents & POLLIN) != 0;
   if (!waiting || taken != taken_) hot_restart_.state->header().beats.fetch_add(1, std::memory_order_relaxed);
-  // After a crash, count the restart as successful only after kStable: the fatal request may recur.
-  if (!hot_restart_.state->after_crash() || monotonic_now() - serving_since_ > kStable)
-    hot_restart_.state->header().attempts = 0;
   taken_ = taken;
 }
 
@@ -404,12 +390,6 @@ bool Mount::is_hot_restart(const DescriptorStore* descriptors) {
 
 Result<void> Mount::check_hot_restart(int state_fd) {
   return restart::State::check(state_fd);
-}
-
-unsigned Mount::failed_hot_restarts(int state_fd) {
-  restart::StateHeader header{};
-  return ::pread(state_fd, &header, sizeof header, 0) == static_cast<ssize_t>(sizeof header) ? header.attempts
-                                                                                             : 0;
 }
 
 Result<void> Mount::clear_mount_point(const std::string& mountpoint) {

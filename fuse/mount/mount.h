@@ -88,8 +88,6 @@ class Mount {
   static bool is_hot_restart(const DescriptorStore* descriptors);
   /// Returns Errc::unsupported, with the reason, if this program cannot resume the state in `state_fd`.
   static Result<void> check_hot_restart(int state_fd);
-  /// Returns the number of consecutive hot restarts that failed before serving or crashed soon after.
-  static unsigned failed_hot_restarts(int state_fd);
   /// Detaches a dead node's mount, which holds backing files open. Call before searching for orphans; start()
   /// also calls it.
   static Result<void> clear_mount_point(const std::string& mountpoint);
@@ -97,16 +95,12 @@ class Mount {
   virtual storage::MountAccess& access() = 0;
   /// Never returns IoPath::automatic.
   virtual IoPath io_path() const = 0;
-  /// The state descriptor for check_hot_restart() and MountHeartbeat, or -1 without hot restart.
-  virtual int hot_restart_state() const = 0;
 
   /// Unmounts. If clients have files open, logs them and waits up to `wait_ms`, then detaches the mount
   /// (MNT_DETACH) and aborts the connection, which fails their further requests. Idempotent.
   virtual Result<void> stop(int wait_ms) = 0;
   /// Opens the file through which another process can abort the connection (see ConnectionWatch).
   virtual Result<UniqueFd> open_abort_file() const = 0;
-  /// Duplicates the /dev/fuse descriptor. The connection lives as long as any duplicate is open.
-  virtual Result<UniqueFd> duplicate_connection() const = 0;
   /// Advances the heartbeat (MountHeartbeat) unless requests are pending and none was read since the last
   /// call. Call about once a second, from one thread.
   virtual void beat() = 0;

@@ -108,7 +108,7 @@ struct StateHeader {
   std::atomic<std::uint64_t> beats;    ///< grows while requests are served
   std::atomic<std::uint32_t> crashed;  ///< the process crashed or hung, possibly because of a request
   std::uint32_t plain;                 ///< -wal and -shm are not passthrough
-  std::uint32_t attempts;              ///< consecutive hot restarts that failed or crashed soon after
+  std::uint32_t unused;
   std::uint32_t padding;
   MoveRecord move;
 };

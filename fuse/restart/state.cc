@@ -64,7 +64,6 @@ Result<std::unique_ptr<State>> State::adopt(UniqueFd file) {
   TRY(check(file.get()));
   TRY_ASSIGN(auto state, map(std::move(file)));
   ++state->header().generation;
-  ++state->header().attempts;
   state->after_crash_ = state->header().crashed.exchange(0) != 0;
   state->forget_rename(kBeingNoted);
   return state;

@@ -44,18 +44,13 @@ void add_internal_commands(CLI::App& app, Command& selected) {
           ->group("");
   auto process = std::make_shared<int>(0);
   watch->add_option("PROCESS", *process)->required();
-  auto successor = std::make_shared<Successor>();
-  watch->add_option("SUPERVISOR", successor->pid, "process that keeps the FUSE connection open");
-  auto answer = std::make_shared<bool>(false);
-  watch->add_flag("--answer", *answer, "fail the pending requests of PROCESS before resorting to an abort");
+  auto supervisor = std::make_shared<int>(0);
+  watch->add_option("SUPERVISOR", *supervisor, "process that keeps the FUSE connection open");
   auto life = std::make_shared<std::string>();
   watch->add_option("--life", *life, "record the exit of PROCESS in this file");
-  watch->callback([process, successor, answer, life, &selected] {
-    selected = [process, successor, answer, life]() -> int {
-      successor->kind = *answer              ? Successor::service_manager
-                        : successor->pid > 0 ? Successor::supervisor
-                                             : Successor::none;
-      Result<void> watched = watch_connection(*process, *successor);
+  watch->callback([process, supervisor, life, &selected] {
+    selected = [process, supervisor, life]() -> int {
+      Result<void> watched = watch_connection(*process, *supervisor);
       if (!watched.has_error() && !life->empty()) watched = record_exit(*life);
       if (watched.has_error()) print_error(watched.error().to_string());
       return watched.has_error() ? kExitFailure : kExitOk;

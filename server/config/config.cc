@@ -56,15 +56,8 @@ Message set_io(Config& c, const std::string& v) {
 }
 
 Message set_hot_restart(Config& c, const std::string& v) {
-  const auto on = parse_bool(v);
-  if (v == "systemd")
-    c.hot_restart = HotRestartMode::systemd;
-  else if (v == "auto")
-    c.hot_restart = HotRestartMode::automatic;
-  else if (on)
-    c.hot_restart = *on ? HotRestartMode::process : HotRestartMode::none;
-  else
-    return "'" + v + "' is not auto, true, false or systemd";
+  c.hot_restart = parse_bool(v);
+  if (!c.hot_restart && v != "auto") return "'" + v + "' is not auto, true or false";
   return std::nullopt;
 }
 
@@ -361,8 +354,7 @@ const std::vector<ConfigKey>& node_keys() {
        "sync mode by database name; the first matching pattern applies", set_sync_databases},
       {"hot-restart", "--hot-restart", "",
        "keep the mount and open files across crashes and upgrades of the node (default on Linux 6.9 and "
-       "later); "
-       "--hot-restart=false turns it off, and --hot-restart=systemd uses systemd's file descriptor store",
+       "later); --hot-restart=false turns it off",
        set_hot_restart},
       {"skip-sync", "--no-wait-sync", "", "start APP before the replica has caught up",
        [](Config& c, const std::string& v) { return set_bool(c.skip_sync, v); }},
@@ -376,8 +368,7 @@ const std::vector<ConfigKey>& node_keys() {
 }
 
 void choose_automatic_settings(Config& config) {
-  if (config.hot_restart == HotRestartMode::automatic)  // FUSE_NOTIFY_RESEND
-    config.hot_restart = kernel_is_at_least(6, 9) ? HotRestartMode::process : HotRestartMode::none;
+  if (!config.hot_restart) config.hot_restart = kernel_is_at_least(6, 9);  // FUSE_NOTIFY_RESEND
   // With `reject`, a connection pool would stay read-only after its node is promoted.
   if (config.replica_writes == ReplicaWrites::automatic)
     config.replica_writes =
@@ -446,20 +437,6 @@ std::vector<ConfigError> finish_config(Config& config) {
   finish_access(config, errors);
   finish_proxy(config, errors);
   choose_automatic_settings(config);
-  if (config.hot_restart == HotRestartMode::systemd && !config.exec.empty()) {
-    errors.push_back(
-        {0, "hot-restart", "systemd stops the application with the node; run it as a separate service"});
-  }
-  // systemd silently drops descriptors when its store is full, which would release the write locks.
-  if (config.hot_restart == HotRestartMode::systemd && !config.lease.elects() && config.is_replica() &&
-      config.replica_writes == ReplicaWrites::wait) {
-    errors.push_back(
-        {0, "hot-restart", "systemd may drop the locks that replica-writes: wait needs; use true"});
-  }
-  if (config.hot_restart == HotRestartMode::systemd && config.replica_writes == ReplicaWrites::forward) {
-    errors.push_back(
-        {0, "hot-restart", "systemd may drop the locks that replica-writes: forward needs; use true"});
-  }
   finish_backup(config, errors);
   if (const auto mistake = config.sync.validate()) errors.push_back({0, "sync", *mistake});
   if (config.unmount_wait_ms < 0) errors.push_back({0, "unmount-wait", "must not be negative"});

@@ -21,13 +21,6 @@ namespace sluice::server {
 /// finish_config() replaces `automatic`.
 enum class ReplicaWrites { reject, wait, forward, automatic };
 enum class IoChoice { native, plain, automatic };
-/// Selects the process that holds the mount open while the node restarts.
-enum class HotRestartMode {
-  automatic,  ///< finish_config() chooses `process` if the kernel supports it, and otherwise `none`
-  none,
-  process,  ///< Sluice's own supervisor (server/supervisor/supervisor.h)
-  systemd,  ///< systemd's file descriptor store
-};
 
 /// One program to run once the node is ready.
 struct ExecCommand {
@@ -71,8 +64,8 @@ struct Config {
   std::int64_t scrub_interval_ms = std::int64_t{24} * 60 * 60 * 1000;  ///< <= 0: never
   std::uint64_t scrub_rate = std::uint64_t{16} << 20;                  ///< bytes per second; 0: no limit
   std::int64_t unmount_wait_ms = 5000;
-  bool skip_sync = false;  ///< start the application before a replica has caught up
-  HotRestartMode hot_restart = HotRestartMode::automatic;
+  bool skip_sync = false;           ///< start the application before a replica has caught up
+  std::optional<bool> hot_restart;  ///< if empty, finish_config() sets it by the version of the kernel
   bool log_json = false;
   bool debug = false;
   std::vector<ExecCommand> exec;

@@ -98,9 +98,6 @@ void finish_lease(Config& config, std::vector<ConfigError>& errors) {
           "the primary is elected, through lease.type " + config.lease.type + ": remove it");
   if (config.lease.type == "s3" && config.lease.s3_bucket.empty())
     wrong("lease.s3.bucket", "is missing (--s3-bucket)");
-  // systemd's descriptor store may drop the locks that keep a former primary's clients from writing.
-  if (config.hot_restart == HotRestartMode::systemd)
-    wrong("hot-restart", "systemd is supported only with a static lease; use true");
   const auto listen = net::parse_host_port(config.listen);
   if (!config.advertise_url.empty() || listen.has_error()) return;
   const bool wildcard = listen->host.find_first_not_of("0.:") == std::string::npos;  // empty, 0.0.0.0 or ::

@@ -55,8 +55,7 @@ Finding check_passthrough(const Config& config, const fuse::KernelFeatures& kern
 }
 
 Finding check_hot_restart(const Config& config, const fuse::KernelFeatures& kernel) {
-  if (kernel.resend && config.hot_restart != HotRestartMode::none)
-    return {Level::ok, "hot restart", "available"};
+  if (kernel.resend && config.hot_restart.value_or(true)) return {Level::ok, "hot restart", "available"};
   return {Level::warning, "hot restart",
           std::string("off, so a crash of Sluice breaks open connections; ") +
               (kernel.resend ? "set --hot-restart" : "use Linux 6.9 or later")};

@@ -6,7 +6,6 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-#include <array>
 #include <cerrno>
 #include <fstream>
 #include <string>
@@ -23,11 +22,6 @@ namespace {
 // Time for the node to exit unaided. A large process needs a moment to release its memory.
 constexpr int kGrace_ms = 250;
 constexpr int kAttempts = 100;
-// Short, because clients wait until the next worker starts and a redundant pass is harmless.
-constexpr int kAnswerEvery_ms = 10;
-constexpr int kAnswers = 1000;
-constexpr const char* kAliveName = "watch";  // a pipe whose write end only the watcher holds
-constexpr int kEndDeadline_ms = 10'000;
 
 // True if the main thread has exited. It remains a zombie while other threads of the process live.
 bool is_dead(pid_t process) {
@@ -36,31 +30,6 @@ bool is_dead(pid_t process) {
   if (!std::getline(in, line)) return true;
   const std::size_t name_end = line.rfind(')');  // the name may contain anything
   return name_end != std::string::npos && name_end + 2 < line.size() && line[name_end + 2] == 'Z';
-}
-
-// Fails the dying node's requests to its own mount. Returns true once the node has exited.
-bool unblock_exit(pid_t parent, int process) {
-  std::vector<std::byte> buffer(kRequestSpace);
-  for (int i = 0; i < kAnswers; ++i) {
-    if (wait_readable(process, kAnswerEvery_ms)) return true;
-    const ExitBlocker blocker = exit_blocker(parent);
-    const bool locked_out =
-        blocker == ExitBlocker::page && i * std::chrono::milliseconds(kAnswerEvery_ms) > kPageWait;
-    if (blocker == ExitBlocker::mount || locked_out)
-      fail_pending_requests(kWatchedDevice, parent, buffer, locked_out);
-    if (blocker == ExitBlocker::dump) i = 0;  // writing a core dump has no deadline
-  }
-  return false;
-}
-
-// Called before the watcher starts, so that no watcher can exist unknown to the next worker.
-Result<UniqueFd> register_watcher(DescriptorStore& descriptors) {
-  std::array<int, 2> ends{};
-  if (::pipe2(ends.data(), O_CLOEXEC) != 0) return errno_error("pipe", errno);
-  const UniqueFd reader(ends[0]);
-  UniqueFd writer(ends[1]);
-  TRY(descriptors.keep(kAliveName, reader.get()));
-  return writer;
 }
 
 Result<void> overwrite_life_file(const std::string& path, std::string_view state) {
@@ -73,14 +42,8 @@ Result<void> overwrite_life_file(const std::string& path, std::string_view state
 
 }  // namespace
 
-Result<void> ConnectionWatch::await_end(DescriptorStore& descriptors) {
-  const UniqueFd alive = descriptors.take(kAliveName);
-  if (!alive || wait_readable(alive.get(), kEndDeadline_ms)) return {};
-  return make_error(Errc::deadline, "the previous worker's `sluice internal-watch` has not exited; kill it");
-}
-
 Result<pid_t> ConnectionWatch::start(fuse::Mount& mount, DescriptorStore* descriptors,
-                                     const Successor& successor, const std::string& life) const {
+                                     const std::string& life) const {
   TRY_ASSIGN(const UniqueFd abort_file, mount.open_abort_file());
   if (descriptors != nullptr && process_ == 0) {
     const auto kept = descriptors->keep(kAbortName, abort_file.get());
@@ -91,17 +54,7 @@ Result<pid_t> ConnectionWatch::start(fuse::Mount& mount, DescriptorStore* descri
   options.subcommand = true;
   options.signals = ChildSignals::blocked;  // it must outlive the node, and takes SIGUSR1 by sigtimedwait
   options.descriptors[kWatchedConnection] = abort_file.get();
-  UniqueFd device;
-  UniqueFd alive;
-  if (successor.kind == Successor::supervisor) {
-    options.argv.push_back(std::to_string(successor.pid));
-  } else if (successor.kind == Successor::service_manager) {
-    TRY_ASSIGN(device, mount.duplicate_connection());
-    TRY_ASSIGN(alive, register_watcher(*descriptors));
-    options.descriptors[kWatchedDevice] = device.get();
-    options.descriptors[kWatchedDevice + 1] = alive.get();
-    options.argv.emplace_back("--answer");
-  }
+  if (descriptors != nullptr) options.argv.push_back(std::to_string(::getppid()));
   if (!life.empty()) {
     TRY(overwrite_life_file(life, storage::kAlive));  // clear an earlier mark
     options.argv.insert(options.argv.end(), {"--life", life});
@@ -109,8 +62,7 @@ Result<pid_t> ConnectionWatch::start(fuse::Mount& mount, DescriptorStore* descri
   return spawn_process(std::move(options));
 }
 
-void ConnectionWatch::keep_up(fuse::Mount& mount, DescriptorStore* descriptors, const Successor& successor,
-                              const std::string& life) {
+void ConnectionWatch::keep_up(fuse::Mount& mount, DescriptorStore* descriptors, const std::string& life) {
   if (process_ < 0) return;
   if (process_ > 0) {
     int status = 0;
@@ -121,7 +73,7 @@ void ConnectionWatch::keep_up(fuse::Mount& mount, DescriptorStore* descriptors, 
     }
     LOG_WARN("the connection watcher was killed; starting another");
   }
-  const auto started = start(mount, descriptors, successor, life);
+  const auto started = start(mount, descriptors, life);
   if (started.has_error())
     LOG_WARN("cannot start the connection watcher, so killing this node may hang its mount: {}",
              started.error().to_string());
@@ -132,7 +84,7 @@ Result<void> record_exit(const std::string& life) {
   return overwrite_life_file(life, storage::kEnded);
 }
 
-Result<void> watch_connection(pid_t parent, const Successor& successor) {
+Result<void> watch_connection(pid_t parent, pid_t supervisor) {
   const UniqueFd process = open_pidfd(parent);
   if (!process) return errno == ESRCH ? Result<void>() : errno_error("pidfd_open", errno);
   sigset_t death_signal;
@@ -147,13 +99,12 @@ Result<void> watch_connection(pid_t parent, const Successor& successor) {
          ::sigtimedwait(&death_signal, nullptr, &kPollInterval) < 0) {
     if (errno != EINTR && errno != EAGAIN) return errno_error("sigtimedwait", errno);
   }
-  if (successor.kind == Successor::service_manager && unblock_exit(parent, process.get())) return {};
+  const auto is_supervised = [supervisor] { return supervisor > 0 && !is_dead(supervisor); };
   // The kernel notifies the supervisor only after all threads have exited. Wake it now.
-  if (successor.kind == Successor::supervisor && !is_dead(successor.pid)) ::kill(successor.pid, SIGCHLD);
+  if (is_supervised()) ::kill(supervisor, SIGCHLD);
   for (int attempt = 0; attempt < kAttempts; ++attempt) {
     if (wait_readable(process.get(), kGrace_ms)) return {};
-    const bool left_to_supervisor = successor.kind == Successor::supervisor && !is_dead(successor.pid);
-    if (left_to_supervisor || exit_blocker(parent) == ExitBlocker::dump) {
+    if (is_supervised() || exit_blocker(parent) == ExitBlocker::dump) {
       attempt = 0;
       continue;
     }

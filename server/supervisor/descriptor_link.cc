@@ -1,37 +1,19 @@
 #include "server/supervisor/descriptor_link.h"
 
 #include <fcntl.h>
-#include <sys/socket.h>
-#include <sys/un.h>
 #include <unistd.h>
 
 #include <array>
-#include <cerrno>
+#include <cstdio>
 #include <cstdlib>
-#include <optional>
 #include <sstream>
-#include <string_view>
 
 #include "base/bytes.h"
 #include "base/descriptor_passing.h"
 #include "base/log.h"
-#include "fuse/mount/mount.h"
 
 namespace sluice::server {
 namespace {
-
-std::optional<std::string> take_variable(const char* name) {
-  const char* value = std::getenv(name);
-  if (value == nullptr) return std::nullopt;
-  std::string text = value;
-  ::unsetenv(name);
-  return text;
-}
-
-std::optional<int> parse_number(std::string_view text) {
-  const auto number = parse_integer<int>(text);
-  return number && *number >= 0 ? number : std::nullopt;
-}
 
 UniqueFd own(int fd) {
   ::fcntl(fd, F_SETFD, FD_CLOEXEC);
@@ -41,54 +23,15 @@ UniqueFd own(int fd) {
 }  // namespace
 
 std::unique_ptr<DescriptorLink> DescriptorLink::from_environment() {
-  if (const auto text = take_variable(kSupervisorVariable)) {
-    const std::size_t colon = text->find(':');
-    const auto socket = parse_number(std::string_view(*text).substr(0, colon));
-    const auto list =
-        colon == std::string::npos ? std::nullopt : parse_number(std::string_view(*text).substr(colon + 1));
-    if (!socket || !list) return nullptr;
-    std::unique_ptr<DescriptorLink> link(new DescriptorLink);
-    link->socket_ = own(*socket);
-    link->take_list(own(*list).get());
-    return link;
-  }
-  return nullptr;
-}
-
-Result<std::unique_ptr<DescriptorLink>> DescriptorLink::to_service_manager() {
-  const auto path = take_variable("NOTIFY_SOCKET");
-  sockaddr_un address{};
-  address.sun_family = AF_UNIX;
-  if (!path || path->size() < 2 || path->size() >= sizeof address.sun_path)
-    return make_error(Errc::invalid_argument,
-                      "hot-restart: systemd requires a systemd service with Type=notify and "
-                      "FileDescriptorStoreMax= (see deploy/systemd)");
-  path->copy(address.sun_path, path->size());
-  if (address.sun_path[0] == '@') address.sun_path[0] = '\0';  // abstract socket address
+  const char* const text = std::getenv(kSupervisorVariable);
+  int socket = -1;
+  int list = -1;
+  if (text == nullptr || std::sscanf(text, "%d:%d", &socket, &list) != 2) return nullptr;
+  ::unsetenv(kSupervisorVariable);
   std::unique_ptr<DescriptorLink> link(new DescriptorLink);
-  link->service_manager_ = true;
-  link->socket_ = UniqueFd(::socket(AF_UNIX, SOCK_DGRAM | SOCK_CLOEXEC, 0));
-  const auto size = static_cast<socklen_t>(offsetof(sockaddr_un, sun_path) + path->size());
-  if (!link->socket_ ||
-      ::connect(link->socket_.get(), reinterpret_cast<const sockaddr*>(&address), size) != 0)
-    return errno_error("connect to the service manager at " + *path, errno);
-  link->take_passed();
+  link->socket_ = own(socket);
+  link->take_list(own(list).get());
   return link;
-}
-
-// See sd_listen_fds_with_names(3). Descriptors with unknown names are never used.
-void DescriptorLink::take_passed() {
-  constexpr int kFirst = 3;
-  const auto pid = take_variable("LISTEN_PID");
-  const auto count = take_variable("LISTEN_FDS");
-  std::istringstream names(take_variable("LISTEN_FDNAMES").value_or(""));
-  if (!pid || parse_number(*pid) != ::getpid() || !count) return;
-  std::string name;
-  MutexLock lock(mutex_);
-  for (int fd = kFirst; fd < kFirst + parse_number(*count).value_or(0); ++fd) {
-    if (!std::getline(names, name, ':')) name = "unknown";
-    unclaimed_[name] = own(fd);
-  }
 }
 
 void DescriptorLink::drop_unclaimed() {
@@ -126,12 +69,6 @@ std::vector<std::string> DescriptorLink::list(const std::string& prefix) const {
   return names;
 }
 
-int DescriptorLink::peek(const std::string& name) const {
-  MutexLock lock(mutex_);
-  const auto it = unclaimed_.find(name);
-  return it == unclaimed_.end() ? -1 : it->second.get();
-}
-
 UniqueFd DescriptorLink::take(const std::string& name) {
   MutexLock lock(mutex_);
   const auto it = unclaimed_.find(name);
@@ -144,26 +81,21 @@ UniqueFd DescriptorLink::take(const std::string& name) {
 Result<void> DescriptorLink::keep(const std::string& name, int fd) {
   MutexLock lock(mutex_);
   unclaimed_.erase(name);
-  TRY(send("FDSTOREREMOVE=1\nFDNAME=" + name, -1));
-  // The service manager must never poll a file on the mount: it would block on the node that it has to start.
-  // Polling the connection itself is safe.
-  const bool pollable = !service_manager_ || name == fuse::kConnectionName;
-  return send("FDSTORE=1\nFDNAME=" + name + (pollable ? "" : "\nFDPOLL=0"), fd);
+  return send("FDSTORE=1\nFDNAME=" + name, fd);
 }
 
 void DescriptorLink::drop(const std::string& name) {
-  const auto sent = send("FDSTOREREMOVE=1\nFDNAME=" + name, -1);
-  if (sent.has_error()) LOG_WARN("{}", sent.error().message);
+  notify("FDSTOREREMOVE=1\nFDNAME=" + name);
 }
 
-Result<void> DescriptorLink::notify(const std::string& text) const {
-  return send(text, -1);
+void DescriptorLink::notify(const std::string& text) const {
+  if (const auto sent = send(text, -1); sent.has_error()) LOG_WARN("{}", sent.error().message);
 }
 
 Result<void> DescriptorLink::send(const std::string& text, int fd) const {
   const auto sent = send_with_fd(socket_.get(), fd, as_bytes(text));
   if (!sent.has_error()) return {};
-  return errno_error("send '" + text.substr(0, text.find('\n')) + "' to the supervisor or systemd",
+  return errno_error("send '" + text.substr(0, text.find('\n')) + "' to the supervisor",
                      sent.error().sys_errno);
 }
 

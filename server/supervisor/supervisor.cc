@@ -33,10 +33,10 @@ using std::chrono::milliseconds;
 
 constexpr auto kTick = milliseconds(250);
 constexpr auto kDyingTick = milliseconds(10);
-constexpr auto kStuck = milliseconds(20);           // until a dying worker is inspected
-constexpr auto kAbortAfter = milliseconds(10'000);  // until its connection is aborted
-constexpr auto kHung = milliseconds(30'000);        // without a heartbeat, or writing a core dump
-constexpr auto kStartLimit = milliseconds(120'000);
+constexpr auto kStuck = milliseconds(20);            // until a dying worker is inspected
+constexpr auto kAbortAfter = milliseconds(10'000);   // until its connection is aborted
+constexpr auto kHung = milliseconds(30'000);         // without a heartbeat, or writing a core dump
+constexpr auto kStartLimit = milliseconds(120'000);  // of a hot restart, during which clients wait
 constexpr auto kStable = milliseconds(10'000);
 constexpr auto kFirstPause = milliseconds(100);
 constexpr auto kLongestPause = milliseconds(5'000);
@@ -82,7 +82,7 @@ class Supervisor {
   void worker_ended(int status);
   bool can_hot_restart();
   void give_up_hot_restart();
-  void count_failure(int status);
+  void count_failure();
   void check_worker(Clock::time_point now);
   void check_dying_worker(Clock::time_point now);
   void check_heartbeat(Clock::time_point now);
@@ -159,7 +159,7 @@ void Supervisor::start() {
   auto pid = start_worker(executable_.get(), kept_, worker_socket_.get());
   if (pid.has_error()) {
     LOG_ERROR("cannot start a worker: {}", pid.error().message);
-    count_failure(-1);
+    count_failure();
     return;
   }
   worker_ = Worker{};
@@ -217,7 +217,6 @@ void Supervisor::handle(std::string_view message, UniqueFd fd) {
   } else if (message == "READY=1") {
     worker_ready();
   } else if (message.starts_with("EXTEND_TIMEOUT_USEC=")) {  // the worker is restoring a backup
-    worker_.started = Clock::now();
     manager_.notify(std::string(message));
   } else if (message == "SYNCED=1") {
     synced_ = true;
@@ -304,8 +303,9 @@ void Supervisor::worker_ended(int status) {
   const int code = shell_exit_code(status);
   if (ended.stopping && WIFEXITED(status)) {
     code_ = code_.value_or(kExitOk) == kExitOk ? code : *code_;
-  } else if (!served_) {
-    if (WIFSIGNALED(status)) LOG_ERROR("the node was killed by signal {} during startup", WTERMSIG(status));
+  } else if (!served_ || !*config_.hot_restart) {
+    if (WIFSIGNALED(status)) LOG_ERROR("the node was killed by signal {}", WTERMSIG(status));
+    if (served_) abandon_mount();
     code_ = code;
   } else if (!can_hot_restart()) {
     abandon_mount();
@@ -324,7 +324,7 @@ void Supervisor::worker_ended(int status) {
       start();
     } else {
       if (ended.ready && Clock::now() - ended.started > kStable) failures_ = 0;
-      count_failure(status);
+      count_failure();
     }
   }
 }
@@ -351,7 +351,7 @@ bool Supervisor::can_hot_restart() {
 }
 
 // Restarts with exponential backoff. After kMaxFailures, closes the connection so that clients get errors.
-void Supervisor::count_failure(int) {
+void Supervisor::count_failure() {
   if (fallback_) {
     LOG_ERROR("the new program {} failed to start; reverting to the previous program", path_);
     executable_ = std::move(fallback_);
@@ -374,11 +374,11 @@ void Supervisor::count_failure(int) {
 }
 
 void Supervisor::check_worker(Clock::time_point now) {
-  if (worker_.dying || is_dying(worker_.pid)) {
+  if (*config_.hot_restart && (worker_.dying || is_dying(worker_.pid))) {
     check_dying_worker(now);
     return;
   }
-  if (!worker_.ready && now - worker_.started > kStartLimit) {
+  if (served_ && !worker_.ready && now - worker_.started > kStartLimit) {
     LOG_ERROR("process {} did not become ready in time; killing it", worker_.pid);
     worker_.too_slow = true;
     ::kill(worker_.pid, SIGKILL);
@@ -499,6 +499,7 @@ void Supervisor::check_application() {
 
 // Replaces the worker with the program now installed at path_, if that accepts the hot restart state.
 void Supervisor::upgrade() {
+  if (!*config_.hot_restart) return LOG_ERROR("no upgrade: hot restart is off; restart the node instead");
   if (!worker_.ready || worker_.stopping || upgrading_ || stop_) {
     LOG_WARN("no upgrade now: the node is starting or stopping");
     return;

@@ -103,7 +103,7 @@ def bulk_end_to_end(stage, options, note):
         size = options.load_mb * 1_000_000
         with Worker(stage, "load", path=target.path(database), **WAL, bytes=size, transaction=min(10_000_000, size // 4)) as worker:
             worker.ready()
-            pids = (worker.process.pid, target.primary.process.pid, target.replica.process.pid)
+            pids = (worker.process.pid, target.primary.worker(), target.replica.worker())
             before = [process_cpu_seconds(pid) for pid in pids]
             worker.go()
             result = worker.result()
@@ -121,11 +121,11 @@ def bulk_end_to_end(stage, options, note):
 
 @contextmanager
 def paused(node):
-    os.kill(node.process.pid, signal.SIGSTOP)
+    os.kill(node.worker(), signal.SIGSTOP)
     try:
         yield
     finally:
-        os.kill(node.process.pid, signal.SIGCONT)
+        os.kill(node.worker(), signal.SIGCONT)
 
 
 def apply_rate(stage, options, note):
@@ -175,7 +175,7 @@ def catch_up(stage, options, note):
         for name, position in want.items():
             wait_position(replica, name, position, 300)
         rates.append(sum(sizes.values()) / (time.monotonic() - begin) / 1e6)
-        peaks.append(memory_of(replica.process.pid)["VmHWM"])
+        peaks.append(memory_of(replica.worker())["VmHWM"])
         for name in ("wal.db", "delete.db"):
             stage.check(replica.path(name), stage.fixture_rows["catch_up", name], number == 0)
         stage.stop_node(replica)
@@ -195,7 +195,7 @@ def fresh_pair(stage, name):
 def memory_findings(target, name, what, limit):
     findings = []
     for node, role in ((target.primary, "primary"), (target.replica, "replica")):
-        memory = memory_of(node.process.pid)
+        memory = memory_of(node.worker())
         findings.append(Finding(f"{name}.{role}", f"{what}: peak memory of the {role}", "MB", [memory["VmHWM"]],
                                 at_most=limit, details=memory))
     return findings

@@ -132,7 +132,7 @@ class Observation:
     def read(self):
         own = os.times()
         return {"requests": fuse_requests(self.node) if self.node else {},
-                "cpu": {node.name: process_cpu_seconds(node.process.pid) for node in self.nodes},
+                "cpu": {node.name: process_cpu_seconds(node.worker()) for node in self.nodes},
                 "worker": self.worker.cpu_seconds(), "own": own.user + own.system, "busy": machine_busy_seconds(),
                 "at": time.monotonic()}
 

@@ -82,7 +82,7 @@ class Page(ClusterCase):
 
         # The primary commits while its replicas are suspended, and dies.
         for node in (first, third):
-            node.stopped()
+            node.suspend()
         wait_until(lambda: sum(member["in_sync"] for member in second.status()["election"]["members"]) == 1, 30, "the replicas are out of sync")
         wait_until(lambda: not second.status()["replicas"], 30, "their streams end")
         with connect(second.path(next(iter(HOSTILE)))) as db:
@@ -90,7 +90,7 @@ class Page(ClusterCase):
         db.close()
         second.kill()
         for node in (first, third):
-            node.continued()
+            node.resume()
         self.wait_for("#problems", "no primary")
         wait_until(lambda: first.request("POST", "/v1/promote?force=1")[0] == 200 or first.is_primary(), 30, "the forced promotion")
         self.wait_for("#changes", "unknown until node1 rejoins")

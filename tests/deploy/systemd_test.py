@@ -107,14 +107,3 @@ class Systemd(unittest.TestCase):
         wait_until(lambda: self.main_pid("my-app") not in (application, "0"), 60, self.journal, interval=0.1)
         self.wait_for_commits()
         self.check_removal()
-
-    def test_with_the_descriptor_store(self):
-        self.follow("Let systemd keep the mount")
-        self.wait_for_commits()
-        self.assertEqual(str(self.worker()), self.main_pid("sluice"))
-        self.assertNotEqual(self.sh("systemctl show --property NFileDescriptorStore --value sluice"), "0")
-        self.check_connection_survives_crash_and_upgrade()
-
-        self.sh("systemctl restart sluice my-app")
-        self.wait_for_commits()
-        self.check_removal()

@@ -78,13 +78,6 @@ class ClusterNode(Node):
         self.extra += ["--insecure", "--hostname", self.name, "--advertise-url", self.url,
                        "--lease", "etcd", "--etcd", store.url]
 
-    def stopped(self):
-        """Suspends the node with SIGSTOP."""
-        self.process.send_signal(signal.SIGSTOP)
-
-    def continued(self):
-        self.process.send_signal(signal.SIGCONT)
-
     def is_primary(self, seconds=5):
         code, body = self.get("/v1/status", seconds=seconds)
         return code == 200 and json.loads(body)["role"] == "primary"
@@ -116,9 +109,9 @@ class SupervisedClusterNode(Supervised, ClusterNode):
 
     def stopped(self):
         """Suspends both processes. The supervisor goes first because it would replace a suspended worker."""
-        super().stopped()
+        super().suspend()
         self.kill_worker(signal.SIGSTOP)
 
     def continued(self):
         self.kill_worker(signal.SIGCONT)
-        super().continued()
+        super().resume()

@@ -11,13 +11,13 @@ import http.client
 import itertools
 import json
 import os
+import select
 import shutil
 import signal
 import socket
 import ssl
 import stat
 import subprocess
-import sys
 import time
 import urllib.parse
 
@@ -162,14 +162,14 @@ def tls_context(directory, name=None):
 
 
 class Node:
-    """One `sluice mount` process. `primary_url` makes it a replica, and `user` (a uid) makes it
-    unprivileged."""
+    """One `sluice mount`. `process` is its supervisor, and worker() the process that runs the node. `primary_url` makes it a
+    replica, and `user` (a uid) makes it unprivileged."""
 
     # The uid that root's nodes give their mounts to, or None.
     owner = None
     # The credentials of request(): an ssl.SSLContext and a token.
     tls = token = None
-    # Without a supervisor, a signal to `process` reaches the node itself. Supervised uses the default instead.
+    # The mixin Supervised uses the default instead.
     supervision = ["--hot-restart=false"]
 
     @as_root()
@@ -253,7 +253,7 @@ class Node:
         if self.process is None or self.process.poll() is not None:
             return False
         try:
-            with open(f"/proc/{self.process.pid}/status", encoding="utf-8") as status:
+            with open(f"/proc/{self.worker()}/status", encoding="utf-8") as status:
                 for line in status:
                     if line.startswith("VmHWM:"):
                         self.peak_rss_kb = max(self.peak_rss_kb, int(line.split()[1]))
@@ -261,15 +261,68 @@ class Node:
             pass
         return True
 
+    def worker(self):
+        """Returns the worker's pid, or None during a restart."""
+        return child_of(self.process.pid, "mount")
+
+    def kill_worker(self, number=signal.SIGKILL):
+        """Signals the worker and returns its pid, or None if no worker is running."""
+        pid = self.worker()
+        if pid is not None:
+            try:
+                os.kill(pid, number)
+            except ProcessLookupError:
+                return None
+        return pid
+
+    def suspend(self):
+        """Sends SIGSTOP to the worker, and returns once it has stopped."""
+        pid = self.kill_worker(signal.SIGSTOP)
+
+        def stopped():
+            with open(f"/proc/{pid}/stat", encoding="utf-8") as file:
+                return file.read().rpartition(")")[2].split()[0] == "T"
+        wait_until(stopped, 30, f"{self.name} stops", interval=0.001)
+
+    def resume(self):
+        self.kill_worker(signal.SIGCONT)
+
+    def wait_worker(self, after=None, seconds=30):
+        """Waits for a worker other than `after` that answers."""
+        def there():
+            pid = self.worker()
+            return pid if pid not in (None, after) and self.get("/v1/health")[0] == 200 else None
+        return wait_until(there, seconds, lambda: f"{self.name}: no worker after {after}\n{self.log_tail()}")
+
+    def orphans(self):
+        """Workers of this node whose supervisor is gone."""
+        found = []
+        for entry in filter(str.isdigit, os.listdir("/proc")):
+            try:
+                with open(f"/proc/{entry}/cmdline", "rb") as file:
+                    words = file.read().split(b"\0")
+            except OSError:
+                continue
+            if len(words) > 2 and words[1] == b"mount" and os.fsencode(self.mount) in words:
+                found.append(int(entry))
+        return found
+
     def kill(self):
-        """SIGKILL. The mount stays behind, dead; see start() and detach_dead()."""
+        """Sends SIGKILL to the supervisor, and waits until the worker has ended too. The mount stays behind, dead; see start() and detach_dead()."""
         if self.process is not None and self.process.poll() is None:
             self.alive()
+            worker = self.worker()
             self.process.kill()
             try:
                 self.process.wait(30)
             except subprocess.TimeoutExpired as late:
                 raise TestFailure(f"{self.name} (pid {self.process.pid}) survives SIGKILL") from late
+            # Its command line goes before its locks and ports do.
+            wait_until(lambda: not worker or has_exited(worker), 30, f"{self.name}: the worker ends")
+        for pid in self.orphans():
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
+        wait_until(lambda: not self.orphans(), 30, f"{self.name}: the workers end")
 
     def detach_dead(self):
         detach(self.mount)
@@ -307,7 +360,7 @@ class Node:
         if shutil.which("gdb"):
             # gdb cannot stop a thread that waits for the node's own mount after it has stopped the FUSE workers.
             with open(f"{base}.stacks", "wb") as file, contextlib.suppress(subprocess.TimeoutExpired):
-                subprocess.run(["gdb", "-p", str(self.process.pid), "-batch", "-ex", "thread apply all backtrace"],
+                subprocess.run(["gdb", "-p", str(self.worker()), "-batch", "-ex", "thread apply all backtrace"],
                                stdin=subprocess.DEVNULL, stdout=file, stderr=subprocess.STDOUT, timeout=30, check=False)
 
     def log_tail(self, lines=30):
@@ -400,6 +453,18 @@ def first_difference(one, other):
     return f"sizes {len(left)} and {len(right)}, page size {page_size}, pages that differ: {len(pages)} {pages[:20]}"
 
 
+def has_exited(pid):
+    """True once all threads of the process have ended, even if no process has reaped it."""
+    try:
+        handle = os.pidfd_open(pid)
+    except ProcessLookupError:
+        return True
+    try:
+        return bool(select.select([handle], [], [], 0)[0])
+    finally:
+        os.close(handle)
+
+
 def child_of(parent, command):
     """Returns the pid of the `sluice COMMAND` child of `parent`, or None."""
     try:
@@ -421,64 +486,10 @@ def child_of(parent, command):
 
 
 class Supervised:
-    """Node mixin for `sluice mount` with hot restart. `process` is the supervisor, and its child is the
-    worker."""
+    """Node mixin that leaves hot restart on, which is the default."""
 
     supervision = []
 
-    def worker(self):
-        """Returns the worker's pid, or None during a restart."""
-        return child_of(self.process.pid, "mount")
-
-    def kill_worker(self, number=signal.SIGKILL):
-        """Signals the worker and returns its pid, or None if no worker is running."""
-        pid = self.worker()
-        if pid is not None:
-            try:
-                os.kill(pid, number)
-            except ProcessLookupError:
-                return None
-        return pid
-
-    def wait_worker(self, after=None, seconds=30):
-        """Waits for a worker other than `after` that answers."""
-        def there():
-            pid = self.worker()
-            return pid if pid not in (None, after) and self.get("/v1/health")[0] == 200 else None
-        return wait_until(there, seconds, lambda: f"{self.name}: no worker after {after}\n{self.log_tail()}")
-
-    def orphans(self):
-        """Workers of this node whose supervisor is gone."""
-        found = []
-        for entry in filter(str.isdigit, os.listdir("/proc")):
-            try:
-                with open(f"/proc/{entry}/cmdline", "rb") as file:
-                    words = file.read().split(b"\0")
-            except OSError:
-                continue
-            if len(words) > 2 and words[1] == b"mount" and os.fsencode(self.mount) in words:
-                found.append(int(entry))
-        return found
-
-    def kill(self):
-        """Kills the supervisor and the worker."""
-        super().kill()
-        for pid in self.orphans():
-            try:
-                os.kill(pid, signal.SIGKILL)
-            except ProcessLookupError:
-                pass
-        wait_until(lambda: not self.orphans(), 30, f"{self.name}: the workers end")
-
 
 class SupervisedNode(Supervised, Node):
-    """A Node with a supervisor, which is the default."""
-
-
-class ServiceNode(SupervisedNode):
-    """`sluice mount --hot-restart=systemd` under a stand-in for systemd, which is `process`."""
-
-    def __init__(self, binary, root, name, primary_url=None, extra=()):
-        super().__init__(binary, root, name, primary_url, ["--hot-restart=systemd", *extra])
-        manager = os.path.join(os.path.dirname(os.path.abspath(__file__)), "service_manager.py")
-        self.prefix = DIE_WITH_PARENT + [sys.executable, "-B", manager]
+    """A Node with hot restart."""

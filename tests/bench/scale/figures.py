@@ -50,7 +50,7 @@ class Figures:
 
 
 def memory_mb(node, key="VmRSS"):
-    with open(f"/proc/{node.process.pid}/status", encoding="ascii") as file:
+    with open(f"/proc/{node.worker()}/status", encoding="ascii") as file:
         for line in file:
             if line.startswith(key + ":"):
                 return int(line.split()[1]) / 1024
@@ -58,14 +58,14 @@ def memory_mb(node, key="VmRSS"):
 
 
 def descriptors(node):
-    return len(os.listdir(f"/proc/{node.process.pid}/fd"))
+    return len(os.listdir(f"/proc/{node.worker()}/fd"))
 
 
 def threads(node):
-    return len(os.listdir(f"/proc/{node.process.pid}/task"))
+    return len(os.listdir(f"/proc/{node.worker()}/task"))
 
 
 def cpu_seconds(node):
-    with open(f"/proc/{node.process.pid}/stat", encoding="ascii") as file:
+    with open(f"/proc/{node.worker()}/stat", encoding="ascii") as file:
         fields = file.read().rsplit(")", 1)[1].split()
     return (int(fields[11]) + int(fields[12])) / TICKS

@@ -36,7 +36,7 @@ class Faults:
         now = time.monotonic()
         for node in [node for node, until in self.frozen.items() if until <= now]:
             del self.frozen[node]
-            node.continued()
+            node.resume()
         for node in [node for node, until in self.full.items() if until <= now or self.down.get(node, now + 1) <= now]:
             self.free_disk(node)  # also before a start, which may fail on a full disk
         for node in [node for node, until in self.down.items() if until <= now]:
@@ -111,7 +111,7 @@ class Faults:
     def freeze(self, node):
         if node is None:
             return False
-        node.stopped()
+        node.suspend()
         self.frozen[node] = time.monotonic() + self.random.choice((0.5, 3, 6))
         return True
 

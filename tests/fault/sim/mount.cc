@@ -79,7 +79,6 @@ class SimMount final : public Mount, private Observer {
 
   storage::MountAccess& access() override { return access_; }
   IoPath io_path() const override { return IoPath::native; }
-  int hot_restart_state() const override { return -1; }
   Result<void> stop(int) override {
     AppMount::instance().serve(mountpoint_, backing_, nullptr);
     AppMount::instance().serve_locks(mountpoint_, nullptr);
@@ -88,7 +87,6 @@ class SimMount final : public Mount, private Observer {
     return {};
   }
   Result<UniqueFd> open_abort_file() const override { return not_simulated("aborting"); }
-  Result<UniqueFd> duplicate_connection() const override { return not_simulated("/dev/fuse"); }
   void beat() override {}
   void on_session_end(std::function<void()>) override {}
 
@@ -183,7 +181,7 @@ void sluice::sim::hide_forwarding_errors(bool hide) {
 namespace sluice::server {
 
 /// There is no process that could outlive this one.
-void ConnectionWatch::keep_up(fuse::Mount&, DescriptorStore*, const Successor&, const std::string&) {}
+void ConnectionWatch::keep_up(fuse::Mount&, DescriptorStore*, const std::string&) {}
 
 Result<std::string> integrity_check_in_child(const std::string&, const std::function<bool()>&) {
   return make_error(Errc::unsupported, "helper processes are not simulated");

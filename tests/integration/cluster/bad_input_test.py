@@ -80,7 +80,7 @@ class Resources(ClusterCase):
         os.makedirs(other)
         _, err = self.sluice("mount", "--data", first.data, "--listen", f"127.0.0.1:{free_port()}", other, code=1)
         self.assertIn("in use", err)
-        self.assertIn(str(first.process.pid), err)
+        self.assertIn(str(first.worker()), err)
 
     def test_directory_with_other_files_is_left_alone(self):
         home, mount = (os.path.join(self.root, name) for name in ("home", "mount"))
@@ -107,11 +107,11 @@ class Resources(ClusterCase):
 
         @as_root()
         def descriptors():
-            return len(os.listdir(f"/proc/{node.process.pid}/fd"))
+            return len(os.listdir(f"/proc/{node.worker()}/fd"))
 
         limit = descriptors() + 50
         with as_root():
-            resource.prlimit(node.process.pid, resource.RLIMIT_NOFILE, (limit, limit))
+            resource.prlimit(node.worker(), resource.RLIMIT_NOFILE, (limit, limit))
         for directory in (node.path(""), node.path("files")):
             before = set(os.listdir(directory))
             created = {}

@@ -1,7 +1,6 @@
 """Tests cascading replication. Positions, lag and the primary's name propagate, and cycles are refused."""
 
 import os
-import signal
 import unittest
 
 from cases import ClusterCase, connect, count, fill, integrity, wait_same_position, wait_until
@@ -67,13 +66,13 @@ class Chain(ClusterCase):
         self.database(primary, "a.db")
         wait_same_position(primary, edge, "a.db")
         wait_until(lambda: lag_ms(edge) < 3000, 20, lambda: f"the edge's lag is {lag_ms(edge)} ms")
-        primary.process.send_signal(signal.SIGSTOP)
+        primary.suspend()
         try:
             # Only the middle node can detect the silent primary. The edge node's connection is healthy.
             wait_until(lambda: lag_ms(edge) > 4000, 30, lambda: f"the edge's lag is {lag_ms(edge)} ms")
             self.assertTrue(edge.status()["primary"]["connected"])
         finally:
-            primary.process.send_signal(signal.SIGCONT)
+            primary.resume()
         wait_until(lambda: lag_ms(edge) < 3000, 30, lambda: f"the edge's lag is {lag_ms(edge)} ms")
 
     def test_recovers_after_intermediate_node_restarts(self):

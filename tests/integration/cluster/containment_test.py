@@ -4,7 +4,6 @@ import glob
 import os
 import pathlib
 import shutil
-import signal
 import sqlite3
 import unittest
 
@@ -248,7 +247,7 @@ class Commands(ClusterCase):
 
     def test_command_gives_up_on_a_frozen_node(self):
         node = self.node("primary")
-        node.process.send_signal(signal.SIGSTOP)
+        node.suspend()
         self.assertIn("frozen", self.sluice("verify", "a.db", "--url", node.url, code=3)[1])
 
     def test_unreachable_lease_store_is_reported(self):

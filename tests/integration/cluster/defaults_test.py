@@ -40,9 +40,10 @@ class Defaults(ClusterCase):
         self.assertEqual(primary.request("POST", "/v1/promote")[0], 200)
         self.assertEqual(primary.status()["election"]["handoffs"], 0)
 
-    def test_old_kernel_gets_no_supervisor(self):
+    def test_old_kernel_gets_no_hot_restart(self):
         node = self.default_node("setarch", "--uname-2.6")
-        self.assertEqual(node.status()["process"], node.process.pid)
+        node.kill_worker()
+        self.assertEqual(node.process.wait(30), 128 + 9)
 
     def test_sigkill_ends_the_whole_node(self):
         node = self.default_node()

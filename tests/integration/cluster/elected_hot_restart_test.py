@@ -261,7 +261,7 @@ class LeaseEnds(ElectedCase):
                 pass
 
         for node in others:
-            node.stopped()
+            node.suspend()
         threads = [threading.Thread(target=commit, args=(db,)) for db in writers]
         for thread in threads:
             thread.start()
@@ -271,7 +271,7 @@ class LeaseEnds(ElectedCase):
         time.sleep(2.5)
         primary.process.send_signal(signal.SIGCONT)
         for node in others:
-            node.continued()
+            node.resume()
         for thread in threads:
             thread.join(60)
         wait_until(lambda: any(self.leads_after(node, epoch) for node in self.nodes), 60, "a primary of a later epoch")

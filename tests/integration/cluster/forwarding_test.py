@@ -469,11 +469,11 @@ class Elected(ForwardingCase):
         nodes = self.elected_trio("--sync", "3", "--sync-timeout", "1s")
         self.create(nodes)
         db = self.open(nodes[1], timeout=60)
-        nodes[2].stopped()
+        nodes[2].suspend()
         with self.assertRaisesRegex(sqlite3.OperationalError, "disk I/O error"):
             db.execute("DELETE FROM t")
         self.assertEqual(count(nodes[0].path(DATABASE)), 100)
-        nodes[2].continued()
+        nodes[2].resume()
         wait_same_position(nodes[0], nodes[2], DATABASE)
         db.execute("INSERT INTO t(text) VALUES('after')")
         self.expect_rows(nodes, 101)

@@ -14,7 +14,7 @@ import time
 import unittest
 
 from cases import BINARY, ClusterCase, as_root, connect, count, fill, integrity, script_command, wait_same_position, wait_until
-from nodes import SupervisedNode, ServiceNode, child_of, detach, is_mounted
+from nodes import SupervisedNode, child_of, detach, is_mounted
 
 CLIENT = script_command("hot_restart_client.py")
 SECONDS = float(os.environ.get("SLUICE_HOT_RESTART_SECONDS", "6"))
@@ -393,10 +393,8 @@ class Ends(HotRestartCase):
 
     def test_connection_watch_is_restarted(self):
         """Without the watch, a killed node cannot exit while one of its threads waits for its own mount."""
-        nodes = [self.node("alone"), self.supervised_node("supervised"), ServiceNode(BINARY, self.root, "service")]
-        self.addCleanup(nodes[2].close)
-        nodes[2].start()
-        for node, pid in zip(nodes, (nodes[0].process.pid, nodes[1].worker(), nodes[2].worker())):
+        nodes = [self.node("alone"), self.supervised_node("supervised")]
+        for node, pid in [(node, node.worker()) for node in nodes]:
             for _ in range(2):
                 watch = wait_until(lambda of=pid: child_of(of, "internal-watch"), 30, "a watch")
                 os.kill(watch, signal.SIGKILL)
@@ -473,87 +471,6 @@ class Upgrade(HotRestartCase):
         self.assertEqual(count(node.path("a.db")), 20)
         node.wait_worker(after=before)
         node.stop()
-
-
-class Systemd(HotRestartCase):
-    """The descriptor store of a service manager in the supervisor's place (tests/support/service_manager.py)."""
-
-    def service(self, binary=BINARY):
-        node = ServiceNode(binary, self.root, "primary")
-        self.addCleanup(node.close)
-        node.start()
-        return node
-
-    def test_applications_survive_hot_restarts(self):
-        node = self.service()
-        finish = self.clients(node.mount, "wal", "delete", "files")
-        for database in ("wal.db", "delete.db"):
-            wait_until(lambda name=database: self.has_rows(node.path(name)), 60, "the clients have begun")
-        wait_until(lambda: os.path.exists(node.path("files")), 60, "the clients have begun")
-        kills = self.kill_for(node, SECONDS / 2, seed=SEED)
-        for number in (signal.SIGSEGV, signal.SIGABRT):
-            before = node.kill_worker(number)
-            node.wait_worker(after=before)
-        self.expect_clean(finish(), node)
-        self.assertGreater(kills, 2)
-        for database in ("wal.db", "delete.db"):
-            node.verify(database)
-        node.stop()
-
-    def has_rows(self, path):
-        try:
-            return os.path.exists(path) and count(path) > 0
-        except sqlite3.OperationalError:
-            return False  # no table yet
-
-    def test_upgrade(self):
-        program = os.path.join(self.root, "sluice")
-        with as_root():
-            shutil.copy(BINARY, program)
-        node = self.service(program)
-        db = connect(node.path("a.db"))
-        fill(db, 10)
-        before = node.worker()
-        for by in ("/bin/false", BINARY):
-            with as_root():
-                shutil.copy(by, program + ".new")
-                os.rename(program + ".new", program)
-            os.kill(node.worker(), signal.SIGUSR2)
-            if by != BINARY:
-                wait_until(lambda: "no upgrade" in node.log_tail(), 30, node.log_tail)
-                self.assertEqual(node.worker(), before)
-        after = node.wait_worker(after=before)
-        with as_root():
-            self.assertEqual(os.readlink(f"/proc/{after}/exe"), program)
-        fill(db, 10, start=10)
-        db.close()
-        self.assertEqual(count(node.path("a.db")), 20)
-        node.stop()
-
-    def test_unusable_restart_state_does_not_block_applications(self):
-        """Otherwise, systemd would restart the process indefinitely."""
-        node = self.service()
-        db = connect(node.path("a.db"))
-        fill(db, 10)
-        node.process.send_signal(signal.SIGUSR1)  # another layout of the state
-        wait_until(lambda: "damaged" in node.log_tail(), 30, node.log_tail)
-        before = node.kill_worker()
-        with self.assertRaises(sqlite3.OperationalError):
-            for _ in range(1000):
-                db.execute("UPDATE t SET text = 'x' WHERE id = 1")
-        db.close()
-        node.wait_worker(after=before)
-        self.assertIn("cannot be taken over", node.log_tail())
-        self.assertEqual(count(node.path("a.db")), 10)
-        node.stop()
-
-
-class SystemdReplica(ReplicaCase):
-    def supervised_node(self, name, primary=None, extra=()):
-        node = ServiceNode(BINARY, self.root, name, primary.url if primary else None, extra)
-        self.addCleanup(node.close)
-        node.start()
-        return node
 
 
 if __name__ == "__main__":

@@ -22,7 +22,7 @@ def helpers_of(node):
                 parent = next(line.split()[1] for line in file if line.startswith("PPid:"))
         except (OSError, StopIteration):
             continue
-        if b"internal-wal-index" in words and int(parent) == node.process.pid:
+        if b"internal-wal-index" in words and int(parent) == node.worker():
             found.append(int(path.split("/")[2]))
     return found
 
@@ -93,7 +93,7 @@ class PlainPath(ClusterCase):
         replica.start()
         replica.wait_ready()
         with as_root():
-            self.assertLess(len(os.listdir(f"/proc/{replica.process.pid}/fd")), 1500, "nothing is open but what the pool keeps")
+            self.assertLess(len(os.listdir(f"/proc/{replica.worker()}/fd")), 1500, "nothing is open but what the pool keeps")
         readers = [sqlite3.connect(f"file:{replica.path(f'{number}.db')}?mode=ro", uri=True, isolation_level=None)
                    for number in read]
         for reader in readers:

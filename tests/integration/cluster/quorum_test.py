@@ -1,7 +1,6 @@
 """Tests quorum commits (--sync), which succeed only after another node has stored them."""
 
 import os
-import signal
 import sqlite3
 import threading
 
@@ -70,7 +69,7 @@ class Quorum(ClusterCase):
         db.execute("INSERT INTO t VALUES(1, 'kept')")
         db.commit()
         self.assertEqual(numbers(replica.path("a.db")), {1}, "the replica has the acknowledged commit")
-        replica.process.send_signal(signal.SIGSTOP)
+        replica.suspend()
         with self.assertRaisesRegex(sqlite3.OperationalError, "disk I/O error"):
             db.execute("INSERT INTO t VALUES(2, 'refused')")
             db.commit()
@@ -82,7 +81,7 @@ class Quorum(ClusterCase):
         status = primary.status()
         self.assertEqual(status["sync"]["mode"], "2")
         self.assertGreaterEqual(status["sync"]["refused"], 1)
-        replica.process.send_signal(signal.SIGCONT)
+        replica.resume()
         replica.wait_ready()
 
         def commit():
@@ -107,9 +106,9 @@ class Quorum(ClusterCase):
             self.addCleanup(writer.join, 60)
             self.addCleanup(writer.ending.set)
         wait_until(lambda: all(len(w.acknowledged) >= 20 for w in writers), 60, "commits are acknowledged")
-        replica.process.send_signal(signal.SIGSTOP)
+        replica.suspend()
         wait_until(lambda: all(w.refused for w in writers), 60, "commits are refused while the replica is stopped")
-        replica.process.send_signal(signal.SIGCONT)
+        replica.resume()
         before = [len(w.acknowledged) for w in writers]
         wait_until(lambda: all(len(w.acknowledged) >= n + 20 for w, n in zip(writers, before)), 60, "and acknowledged again")
         primary.kill()
@@ -134,8 +133,7 @@ class HotRestart(ClusterCase):
         replica.wait_ready()
 
         def suspend_replica():
-            replica.process.send_signal(signal.SIGSTOP)
-            os.waitid(os.P_PID, replica.process.pid, os.WSTOPPED)
+            replica.suspend()
 
         for journal in ("wal", "delete"):
             name = f"{journal}.db"
@@ -144,7 +142,7 @@ class HotRestart(ClusterCase):
             self.addCleanup(writer.join, 60)
             self.addCleanup(writer.ending.set)
             wait_until(lambda w=writer: len(w.acknowledged) >= 3, 60, "commits are acknowledged")
-            self.addCleanup(replica.process.send_signal, signal.SIGCONT)
+            self.addCleanup(replica.resume)
             writer.between_commits = suspend_replica  # so that no acknowledgement is in flight
             wait_until(lambda w=writer: not w.between_commits and primary.status()["sync"]["waiting"] == 1, 30, "a commit waits")
             before = len(writer.acknowledged)
@@ -152,7 +150,7 @@ class HotRestart(ClusterCase):
             primary.wait_worker(old)
             wait_until(lambda: primary.status()["sync"]["waiting"] == 1, 30, "it waits again")
             self.assertEqual(len(writer.acknowledged), before)
-            replica.process.send_signal(signal.SIGCONT)
+            replica.resume()
             wait_until(lambda w=writer, n=before: len(w.acknowledged) > n + 3, 60, "it goes on")
             writer.ending.set()
             writer.join(60)

@@ -78,7 +78,7 @@ class Rootless(ClusterCase):
         replica.start()
         for node in (primary, replica):
             self.assertEqual(node.status()["io"], "plain")
-            with open(f"/proc/{node.process.pid}/status", encoding="ascii") as file:
+            with open(f"/proc/{node.worker()}/status", encoding="ascii") as file:
                 self.assertIn(f"Uid:\t{USER}", file.read())
         database = primary.path("app.db")
         for mode in ("WAL", "DELETE", "WAL"):

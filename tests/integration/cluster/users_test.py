@@ -11,7 +11,7 @@ from cases import OTHER_USER, ROOT, USER, ClusterCase, as_root, connect, count, 
 class DefaultUser(ClusterCase):
     def test_application_is_unprivileged_and_the_node_is_root(self):
         primary, replica = self.pair()
-        with open(f"/proc/{primary.process.pid}/status", encoding="ascii") as status:
+        with open(f"/proc/{primary.worker()}/status", encoding="ascii") as status:
             self.assertIn("Uid:\t0\t0\t0\t0", status.read())
         path = primary.path("a.db")
         db = connect(path)

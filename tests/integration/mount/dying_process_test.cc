@@ -32,7 +32,7 @@ using std::chrono::steady_clock;
 constexpr int kPatience_ms = 30'000;
 
 enum class Dies { killed, main_crashes, other_thread_crashes };
-enum class Watch { no, aborts, answers };
+enum class Watch { no, aborts };
 
 class DyingProcess : public testing::TestWithParam<Dies> {
  protected:
@@ -80,7 +80,7 @@ class DyingProcess : public testing::TestWithParam<Dies> {
     const rlimit no_core{1, 1};  // enough for the kernel to begin with it
     ::setrlimit(RLIMIT_CORE, &no_core);
     ::signal(SIGSEGV, SIG_DFL);
-    if (watch != Watch::no) start_watch(watch, write_end);
+    if (watch != Watch::no) start_watch(write_end);
     std::thread([this] { ::open(directory_.file("name").c_str(), O_RDONLY | O_CLOEXEC); }).detach();
     std::thread([] {
       for (;;) ::pause();
@@ -93,20 +93,16 @@ class DyingProcess : public testing::TestWithParam<Dies> {
   }
   static void crash() { ::syscall(SYS_tgkill, ::getpid(), ::syscall(SYS_gettid), SIGSEGV); }
 
-  void start_watch(Watch watch, int write_end) {
+  void start_watch(int write_end) {
     const pid_t daemon = ::getpid();
     sigset_t told;
     sigemptyset(&told);
     sigaddset(&told, SIGUSR1);
     ::sigprocmask(SIG_BLOCK, &told, nullptr);
     if (::fork() != 0) return;
-    const int device = ::fcntl(device_.get(), F_DUPFD, 10);
     const int aborted = ::fcntl(write_end, F_DUPFD, 10);
     ::dup2(aborted, kWatchedConnection);
-    ::dup2(device, kWatchedDevice);
-    Successor successor;
-    if (watch == Watch::answers) successor.kind = Successor::service_manager;
-    ::_exit(watch_connection(daemon, successor).has_error() ? 1 : 0);
+    ::_exit(watch_connection(daemon).has_error() ? 1 : 0);
   }
 
   void expect_end() {
@@ -235,11 +231,6 @@ TEST_P(DyingProcessThatWaitsForAPage, ExitsWhenTheClientRetries) {
   while (::waitpid(client, &status, WNOHANG) == 0 && steady_clock::now() < deadline && ::usleep(10'000) == 0);
   ASSERT_TRUE(WIFEXITED(status));
   EXPECT_TRUE(WEXITSTATUS(status) == EINTR || WEXITSTATUS(status) == EIO) << WEXITSTATUS(status);
-}
-
-TEST_P(DyingProcess, WatchAnswersPendingRequests) {
-  start(Watch::answers);
-  expect_end();
 }
 
 TEST_P(DyingProcess, WatchAbortsTheConnection) {

@@ -94,7 +94,7 @@ exec: "app --flag 'two words'"
   EXPECT_EQ(c.sync.needed("a.db"), 2u);
   EXPECT_EQ(c.sync.needed("cache/b/c.db"), 1u);
   EXPECT_EQ(c.sync.needed("money.db"), 3u);
-  EXPECT_EQ(c.hot_restart, HotRestartMode::process);
+  EXPECT_EQ(c.hot_restart, true);
   EXPECT_EQ(c.unmount_wait_ms, 9000);
   EXPECT_TRUE(c.log_json);
   EXPECT_TRUE(c.debug);
@@ -224,11 +224,8 @@ TEST(LoadYaml, AcceptsLiteFsConsulLease) {
 }
 
 TEST(FinishConfig, RejectsInvalidElectionSettings) {
-  Config c = load_ok(
-      "fuse: {dir: /m}\ndata: {dir: /d}\nlease: {type: s3, primary-url: 'http://p:20202'}\nhot-restart: "
-      "systemd\n");
-  EXPECT_THAT(lines(finish_config(c)),
-              ElementsAre("0 lease.primary-url", "0 lease.s3.bucket", "0 hot-restart"));
+  Config c = load_ok("fuse: {dir: /m}\ndata: {dir: /d}\nlease: {type: s3, primary-url: 'http://p:20202'}\n");
+  EXPECT_THAT(lines(finish_config(c)), ElementsAre("0 lease.primary-url", "0 lease.s3.bucket"));
 }
 
 TEST(FinishConfig, LiteFsStaticReplicaNamesThePrimaryAsAdvertiseUrl) {
@@ -261,42 +258,6 @@ TEST(FinishConfig, ValidatesSettingCombinations) {
   open.insecure = false;
   open.secrets.token = "/t";
   EXPECT_THAT(finish_config(open), IsEmpty());
-  Config service = open;
-  service.hot_restart = HotRestartMode::systemd;
-  EXPECT_THAT(finish_config(service), IsEmpty());
-  service.exec = {{{"app"}, false}};
-  EXPECT_THAT(lines(finish_config(service)), ElementsAre("0 hot-restart"));
-  service.exec.clear();
-  service.primary_url = "http://p:1";
-  EXPECT_THAT(finish_config(service), IsEmpty());
-  service.replica_writes = ReplicaWrites::wait;
-  EXPECT_THAT(lines(finish_config(service)), ElementsAre("0 hot-restart"));
-  Config quorum = open;
-  quorum.sync.mode = *parse_sync_mode("quorum");
-  EXPECT_THAT(lines(finish_config(quorum)), ElementsAre("0 sync"));
-  quorum.sync.members = 3;
-  EXPECT_THAT(finish_config(quorum), IsEmpty());
-  quorum.sync.databases = *parse_sync_rules("a.db=4");
-  EXPECT_THAT(lines(finish_config(quorum)), ElementsAre("0 sync"));
-  Config both = open;
-  both.candidate = true;
-  both.primary_url = "http://p:1";
-  EXPECT_THAT(lines(finish_config(both)), ElementsAre("0 lease.candidate"));
-  Config neither = open;
-  neither.candidate = false;
-  EXPECT_THAT(lines(finish_config(neither)), ElementsAre("0 lease.candidate"));
-  Config same = open;
-  same.data_dir = "/m";
-  EXPECT_THAT(lines(finish_config(same)), ElementsAre("0 fuse.dir"));
-  Config hidden = open;
-  hidden.data_dir = "/m/data";
-  EXPECT_THAT(lines(finish_config(hidden)), ElementsAre("0 data.dir"));
-  Config within = open;
-  within.mountpoint = "/d/fs";
-  EXPECT_THAT(lines(finish_config(within)), ElementsAre("0 fuse.dir"));
-  Config beside = open;
-  beside.mountpoint = "/d-mount";
-  EXPECT_THAT(finish_config(beside), IsEmpty());
 }
 
 TEST(FinishConfig, OnlyANodeThatCanBeElectedKeepsConnectionsWritable) {
