@@ -38,9 +38,9 @@ namespace sluice::server {
 namespace {
 
 using storage::Role;
+constexpr Epoch kStaticEpoch{1};  ///< a cluster without elections never leaves it
 constexpr std::size_t kPoolThreads = 8;
 constexpr std::uint64_t kSmallestSegment = 64 * 1024;
-constexpr auto kLeaseDeadline = std::chrono::seconds(10);
 
 storage::RetentionPolicy retention(const Config& config) {
   storage::RetentionPolicy policy;
@@ -167,8 +167,6 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   std::unique_ptr<fuse::OrphanFence> fence_;
   MonotonicTime alone_since_{};
   std::unique_ptr<net::HttpServer> http_;
-  std::unique_ptr<cluster::Leaser> leaser_;
-  std::unique_ptr<cluster::Lease> lease_;                       // primary
   std::unique_ptr<SharedLeaseState> lease_state_;               // only with elections and hot restart
   std::optional<SharedLeaseState::HeldLease> inherited_lease_;  // left by the previous process
   bool remains_primary_ = false;                                // still primary under inherited_lease_
@@ -441,31 +439,15 @@ Result<void> NodeImpl::resume_lease() {
 
 Result<std::optional<Role>> NodeImpl::take_static_role() {
   if (config_.lease.elects()) return std::optional<Role>();
-  cluster::StaticLeaseOptions options;
-  options.is_primary = !config_.is_replica();
-  cluster::PrimaryInfo self;
-  self.hostname = hostname_;
-  self.url = config_.advertise_url;
-  if (options.is_primary) {
-    options.primary = self;
-  } else {
-    TRY_ASSIGN(const net::HostPort host, net::parse_node_url(config_.primary_url));
-    options.primary.hostname = host.host;
-    options.primary.url = config_.primary_url;
-  }
-  leaser_ = cluster::make_static_leaser(options);
-  auto lease = leaser_->acquire(self, Epoch(0), system_clock().now() + kLeaseDeadline);
-  if (lease.has_error() && lease.error().code != Errc::busy)
-    return with_context("taking the lease", lease.error());
-  const Role role = lease ? Role::primary : Role::replica;
-  if (lease) lease_ = std::move(*lease);
-  primary_ = options.primary;
-  if (role == Role::replica && store_->last_role() == Role::primary && !is_hot_restart_) {
+  if (!config_.is_replica()) return std::optional(Role::primary);
+  TRY_ASSIGN(const net::HostPort host, net::parse_node_url(config_.primary_url));
+  primary_ = {host.host, config_.primary_url, Epoch(0)};
+  if (store_->last_role() == Role::primary && !is_hot_restart_) {
     // A manual failover: the operator has chosen another node's data.
     store_->timelines().set_may_rewind(true);
     store_->timelines().save();
   }
-  return std::optional(role);
+  return std::optional(Role::replica);
 }
 
 Result<void> NodeImpl::mount(fuse::Observer& observer,
@@ -508,8 +490,8 @@ Result<void> NodeImpl::mount(fuse::Observer& observer,
 Result<void> NodeImpl::start_primary(const storage::RecoveryPlan& plan) {
   if (!is_hot_restart_ || store_->timelines().lineage().root == 0) begin_timeline(*store_, is_copy_);
   Epoch epoch = store_->epochs().adopted();
-  if (lease_ || remains_primary_) {
-    epoch = lease_ ? lease_->epoch() : inherited_lease_->epoch;
+  if (!elector_ || remains_primary_) {
+    epoch = elector_ ? inherited_lease_->epoch : kStaticEpoch;
     TRY(store_->epochs().adopt(epoch, store_->node_id()));
   }
   const auto role = std::make_shared<PrimaryRole>(*parts_, epoch, plan.clients_connected);
@@ -653,7 +635,6 @@ Result<void> NodeImpl::stop() {
   stamper_.stop();
   observer_.set_publisher(nullptr);
   if (store_) store_->manifest_file().sync();
-  if (lease_) keep(lease_->release(system_clock().now() + kLeaseDeadline));
   pool_.stop();
   return first;
 }

@@ -5,7 +5,6 @@
 namespace sluice::cluster {
 
 Result<void> Candidate::campaign() {
-  if (ctx_.static_lease) return ctx_.role.lead(epoch_);
   const ElectionOptions& options = ctx_.options;
   TRY(ctx_.membership.claim(
       epoch_, [this] { return check_lease(); }, ctx_.rng));

@@ -138,7 +138,7 @@ class Election::Machine {
         step(std::get<Follower>(state_));
     }
     if (is<Leader>()) {
-      const Result<void> handed = ctx_.static_lease ? Result<void>() : hand_over("");
+      const Result<void> handed = hand_over("");
       if (handed.has_error()) LOG_WARN("stopping without a handoff: {}", handed.error().message);
       if (is<Leader>()) step_down(ElectionState::stopped);
     }

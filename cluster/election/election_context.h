@@ -18,7 +18,6 @@ struct ElectionContext {
         leaser(store),
         role(node),
         options(std::move(config)),
-        static_lease(store.type() == "static"),
         rng(options.node_id.value()),
         jobs(threads),
         membership(
@@ -60,7 +59,6 @@ struct ElectionContext {
   Leaser& leaser;
   NodeRole& role;
   const ElectionOptions options;
-  const bool static_lease;  ///< the configuration names the primary: no cluster record and no promises
 
   std::mt19937_64 rng;
   unsigned failures = 0;  ///< consecutive

@@ -6,11 +6,10 @@ constexpr Duration kFollowerInterval = std::chrono::seconds(5);  // between step
 
 std::optional<MonotonicTime> Follower::step() {
   const auto [known, primary] = ctx_.status.observation();
-  if (!known || (ctx_.static_lease && !ctx_.options.candidate && !primary))
-    return ctx_.after(kFollowerInterval);
+  if (!known) return ctx_.after(kFollowerInterval);
   const PrimaryInfo& self = ctx_.options.self;
   const bool own = primary && primary->url == self.url && primary->hostname == self.hostname;
-  if (!primary || (own && ctx_.static_lease)) return schedule_candidacy();
+  if (!primary) return schedule_candidacy();
   reset_timer();
   if (own) {  // this node held the lease before a restart, or has just released it
     if (ctx_.now() < ctx_.retry_at) return ctx_.after(kFollowerInterval);
@@ -18,7 +17,7 @@ std::optional<MonotonicTime> Follower::step() {
   }
   if (following_ != primary && ctx_.now() >= ctx_.retry_at) follow(*primary);
   if (following_ != primary) return std::max(ctx_.retry_at, ctx_.after(std::chrono::milliseconds(10)));
-  if (!ctx_.static_lease && ctx_.membership.joined_cluster().empty()) {
+  if (ctx_.membership.joined_cluster().empty()) {
     const Result<void> joined = ctx_.membership.join(ctx_.role);
     if (joined.has_error()) LOG_INFO("could not save the cluster id, will retry: {}", joined.error().message);
   }
@@ -26,7 +25,7 @@ std::optional<MonotonicTime> Follower::step() {
 }
 
 void Follower::follow(const PrimaryInfo& primary) {
-  const Result<void> joined = ctx_.static_lease ? Result<void>() : ctx_.membership.join(ctx_.role);
+  const Result<void> joined = ctx_.membership.join(ctx_.role);
   if (joined.has_error()) {
     const bool foreign = joined.error().code == Errc::invalid_argument;
     return ctx_.back_off(joined.error(), foreign ? ElectionState::foreign : ElectionState::waiting, epoch());
@@ -44,7 +43,7 @@ void Follower::follow(const PrimaryInfo& primary) {
 std::optional<MonotonicTime> Follower::schedule_candidacy() {
   if (!ctx_.options.candidate && !ctx_.forced())
     return blocked(ElectionState::waiting, "the cluster has no primary, and this node is not a candidate");
-  if (!ctx_.static_lease && (!acquire_at_ || ctx_.now() >= *acquire_at_)) {
+  if (!acquire_at_ || ctx_.now() >= *acquire_at_) {
     const NodeId preferred_before = ctx_.membership.record().preferred;
     if (const Result<void> loaded = ctx_.membership.read(); loaded.has_error()) {
       ctx_.back_off(loaded.error(), ElectionState::waiting, epoch());
@@ -56,7 +55,7 @@ std::optional<MonotonicTime> Follower::schedule_candidacy() {
     const NodeId preferred = ctx_.membership.record().preferred;
     if (preferred != preferred_before && preferred != NodeId(0)) reset_timer();
   }
-  if (!ctx_.static_lease && !acquire_at_) {
+  if (!acquire_at_) {
     const Record& record = ctx_.membership.record();
     const bool preferred = record.preferred == ctx_.node_id() && ctx_.failures == 0;
     const Duration delay = preferred || ctx_.forced() ? Duration::zero() : candidacy_delay(record);

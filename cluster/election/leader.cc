@@ -33,7 +33,6 @@ void Leader::report_lost_lease() {
 
 Result<Leader::NextStep> Leader::step() {
   if (!record_loaded_) return load_record();
-  if (ctx_.static_lease) return NextStep(ctx_.after(std::chrono::minutes(1)));
   if (ctx_.now() >= record_due_) {
     if (quorum_lost())
       return make_error(Errc::unavailable, "stepped down: too few members are connected for a commit");
@@ -143,8 +142,6 @@ Result<Member> Leader::find_successor(const std::string& node) const {
 }
 
 Result<void> Leader::prepare_handoff(const std::string& node) {
-  if (ctx_.static_lease)
-    return make_error(Errc::unsupported, "a static lease cannot be handed over; change the configuration");
   TRY_ASSIGN(const Member next, find_successor(node));
   Record record = ctx_.membership.record();
   record.preferred = next.id;
@@ -161,7 +158,6 @@ Result<void> Leader::prepare_handoff(const std::string& node) {
 // No acknowledged commit may depend on the removed member. Once it has been disconnected for kLagBound, every
 // in-sync member has all commits that it acknowledged, so any W in-sync members replace the original quorum.
 Result<void> Leader::forget(const std::string& node) {
-  if (ctx_.static_lease) return make_error(Errc::unsupported, "a static lease has no members to forget");
   update_record();
   if (superseded_) return make_error(Errc::read_only, "a later epoch has begun; retry on the new primary");
   Record record = ctx_.membership.record();

@@ -58,7 +58,7 @@ struct ClusterRecord {
 class Leaser {
  public:
   virtual ~Leaser() = default;
-  virtual std::string type() const = 0;  ///< "static", "etcd", …
+  virtual std::string type() const = 0;  ///< "etcd", "s3", …
   /// Acquires the lease with an epoch greater than `above`, even if the store has lost its data. Errc::busy:
   /// the lease is held. If the response is lost, the unused lease expires within its TTL.
   virtual Result<std::unique_ptr<Lease>> acquire(const PrimaryInfo& self, Epoch above,
@@ -84,12 +84,5 @@ class Leaser {
   /// Lease::release() still works, because a stopping node releases its lease last.
   virtual void cancel() = 0;
 };
-
-/// A fixed primary in epoch 1, without a cluster record.
-struct StaticLeaseOptions {
-  bool is_primary = false;
-  PrimaryInfo primary;  ///< describes this node if `is_primary`
-};
-std::unique_ptr<Leaser> make_static_leaser(StaticLeaseOptions options);
 
 }  // namespace sluice::cluster

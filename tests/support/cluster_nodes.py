@@ -107,11 +107,11 @@ class ClusterNode(Node):
 class SupervisedClusterNode(Supervised, ClusterNode):
     """A ClusterNode with a supervisor."""
 
-    def stopped(self):
+    def suspend(self):
         """Suspends both processes. The supervisor goes first because it would replace a suspended worker."""
         super().suspend()
         self.kill_worker(signal.SIGSTOP)
 
-    def continued(self):
+    def resume(self):
         self.kill_worker(signal.SIGCONT)
         super().resume()

@@ -363,40 +363,6 @@ TEST(Election, NodeOfAnotherClusterIsRejected) {
   EXPECT_EQ(world.disk(2).databases.at("app.db").size(), 1u);
 }
 
-TEST(Election, StaticLeaseFollowsConfiguration) {
-  Simulation simulation(1, 1);
-  struct Role : NodeRole {
-    Epoch newest_epoch() const override { return Epoch(1); }
-    Result<Promise> promise(Epoch) override { return Promise{}; }
-    Result<Promise> ask_promise(const Member&, Epoch, MonotonicTime) override { return Promise{}; }
-    Result<void> pull(const Member&, const std::map<std::string, Holding>&, MonotonicTime) override {
-      return {};
-    }
-    Result<void> follow(const std::optional<PrimaryInfo>&) override { return {}; }
-    Result<void> lead(Epoch epoch) override {
-      led = epoch;
-      return {};
-    }
-    void stop_writes(MonotonicTime) override {}
-    std::vector<Member> adopted_members() const override { return {}; }
-    Epoch led;
-  } role;
-  const auto leaser = make_static_leaser({true, {"a", "http://a", Epoch(0)}});
-  ElectionOptions options;
-  options.self = {"a", "http://a", Epoch(0)};
-  options.node_id = NodeId(1);
-  // The static lease waits by the machine's own clock, so this one test has real threads.
-  Election election(real_tasks(), *leaser, role,
-                    {[] { return std::string(); }, [](const std::string&) { return Result<void>(); }},
-                    options);
-  election.start();
-  const MonotonicTime limit = system_clock().now() + 30s;
-  while (election.status().state != ElectionState::leading && system_clock().now() < limit)
-    std::this_thread::yield();
-  election.stop();
-  EXPECT_EQ(role.led, Epoch(1));
-}
-
 // ---- everything at random ----
 
 void disturb(World& world, unsigned copies) {
