@@ -28,6 +28,7 @@
 #include "server/roles/startup_promotion.h"
 #include "server/status/virtual_files.h"
 #include "server/supervisor/connection_watch.h"
+#include "server/supervisor/worker_process.h"
 #include "storage/copy_detection.h"
 #include "storage/data_directory_check.h"
 #include "storage/manifest/manifest_file.h"
@@ -226,6 +227,7 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
   }
   TRY(check_subscription());
   TRY(listen());
+  if (descriptors_ != nullptr) TRY(keep_exclusive(*descriptors_, store_->lock_fd()));
   if (config_.lease.elects() && descriptors_ != nullptr) {
     TRY_ASSIGN(lease_state_, SharedLeaseState::open(*descriptors_));
     TRY(resume_lease());

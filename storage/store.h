@@ -102,6 +102,8 @@ class Store {
   const StoreOptions& options() const { return options_; }
   FileSystem& fs() const { return fs_; }
   Clock& clock() const { return clock_; }
+  /// The open file that carries the lock of the data directory.
+  int lock_fd() const { return lock_.get(); }
 
  private:
   Store(FileSystem& fs, Clock& clock, StoreOptions options);

@@ -1,5 +1,6 @@
 #include <CLI/CLI.hpp>
 #include <cstdlib>
+#include <filesystem>
 #include <memory>
 
 #include "fuse/mount/mount.h"
@@ -50,8 +51,13 @@ void add_internal_commands(CLI::App& app, Command& selected) {
   watch->add_option("--life", *life, "record the exit of PROCESS in this file");
   watch->callback([process, supervisor, life, &selected] {
     selected = [process, supervisor, life]() -> int {
+      std::error_code ignored;
+      const auto marked = std::filesystem::last_write_time(*life, ignored);
       Result<void> watched = watch_connection(*process, *supervisor);
-      if (!watched.has_error() && !life->empty()) watched = record_exit(*life);
+      // If the next worker started before this one could exit, the file describes that worker.
+      if (!watched.has_error() && !life->empty() &&
+          std::filesystem::last_write_time(*life, ignored) == marked)
+        watched = record_exit(*life);
       if (watched.has_error()) print_error(watched.error().to_string());
       return watched.has_error() ? kExitFailure : kExitOk;
     };

@@ -7,7 +7,6 @@
 #include <unistd.h>
 
 #include <cerrno>
-#include <fstream>
 #include <string>
 
 #include "base/log.h"
@@ -22,15 +21,6 @@ namespace {
 // Time for the node to exit unaided. A large process needs a moment to release its memory.
 constexpr int kGrace_ms = 250;
 constexpr int kAttempts = 100;
-
-// True if the main thread has exited. It remains a zombie while other threads of the process live.
-bool is_dead(pid_t process) {
-  std::ifstream in("/proc/" + std::to_string(process) + "/stat");
-  std::string line;
-  if (!std::getline(in, line)) return true;
-  const std::size_t name_end = line.rfind(')');  // the name may contain anything
-  return name_end != std::string::npos && name_end + 2 < line.size() && line[name_end + 2] == 'Z';
-}
 
 Result<void> overwrite_life_file(const std::string& path, std::string_view state) {
   UniqueFd file;
@@ -99,7 +89,7 @@ Result<void> watch_connection(pid_t parent, pid_t supervisor) {
          ::sigtimedwait(&death_signal, nullptr, &kPollInterval) < 0) {
     if (errno != EINTR && errno != EAGAIN) return errno_error("sigtimedwait", errno);
   }
-  const auto is_supervised = [supervisor] { return supervisor > 0 && !is_dead(supervisor); };
+  const auto is_supervised = [supervisor] { return supervisor > 0 && !is_dying(supervisor); };
   // The kernel notifies the supervisor only after all threads have exited. Wake it now.
   if (is_supervised()) ::kill(supervisor, SIGCHLD);
   for (int attempt = 0; attempt < kAttempts; ++attempt) {

@@ -66,7 +66,6 @@ class Supervisor {
     std::optional<Clock::time_point> dying;    ///< when it was seen killed or crashed, yet not exited
     std::optional<Clock::time_point> dumping;  ///< when its core dump was first seen
     bool late = false;                         ///< killed because it did not stop writers in time
-    bool helped = false;
     bool aborted = false;
     std::uint64_t beats = 0;
     Clock::time_point beat_at{};
@@ -106,6 +105,7 @@ class Supervisor {
   UniqueFd worker_socket_;
   KeptDescriptors kept_;
   Worker worker_;
+  std::vector<pid_t> unreaped_;  ///< dead workers that were replaced before they could exit
   std::optional<fuse::MountHeartbeat> heartbeat_;
   std::unique_ptr<SharedLeaseState> lease_state_;  ///< only with elections
   std::vector<std::byte> request_ = std::vector<std::byte>(kRequestSpace);
@@ -181,6 +181,7 @@ void Supervisor::poll_once() {
   read_messages();
   if ((fds[0].revents & POLLIN) != 0) handle_signals();
   if (worker_.pid >= 0 && (fds[2].revents & POLLIN) != 0) reap_worker();
+  std::erase_if(unreaped_, [](pid_t pid) { return ::waitpid(pid, nullptr, WNOHANG) == pid; });
   check_application();
   const auto now = Clock::now();
   if (worker_.pid >= 0) check_worker(now);
@@ -224,6 +225,7 @@ void Supervisor::handle(std::string_view message, UniqueFd fd) {
     end_drain();
   } else if (message == "STOPPING=1") {
     worker_.stopping = true;
+    kept_.drop_exclusive(false);  // the ports must close when the worker closes them
     manager_.notify("STOPPING=1");
   } else if (message == "UPGRADE=1") {
     upgrade();
@@ -299,6 +301,7 @@ void Supervisor::reap_worker() {
 void Supervisor::worker_ended(int status) {
   const Worker ended = std::exchange(worker_, Worker{});
   death_ = Clock::now();
+  kept_.drop_exclusive(true);
   end_drain();
   const int code = shell_exit_code(status);
   if (ended.stopping && WIFEXITED(status)) {
@@ -429,19 +432,24 @@ void Supervisor::check_lease_deadline(Clock::time_point now) {
   }
 }
 
-// The worker was killed or crashed, but a thread is still in the kernel. A thread blocked on the mount exits
-// only after a reply. Replying is safe: all other threads have exited or await the core dump, so none
-// executes a request. The worker's locks, port and files are released when the last thread exits.
+// The worker was killed or crashed, but a thread is still in the kernel and waits for the mount. All other
+// threads have exited or await the core dump, so none executes a request. If a reply in the worker's place
+// does not free the thread, it depends on a request that only a worker can serve, such as a client's that
+// holds a directory's lock. The next worker then starts beside it. That is safe, because the thread will
+// never return to user space, and the next worker serves its system call like that of any client.
 void Supervisor::check_dying_worker(Clock::time_point now) {
   if (!worker_.dying) worker_.dying = now;
   if (now - *worker_.dying < kStuck) return;
-  const ExitBlocker blocker = exit_blocker(worker_.pid);
-  const bool can_unblock = served_ && !worker_.stopping && kept_.find(fuse::kConnectionName) >= 0;
-  const bool locked_out = blocker == ExitBlocker::page && now - *worker_.dying > kPageWait;
-  if ((blocker == ExitBlocker::mount || locked_out) && can_unblock) {
-    if (!std::exchange(worker_.helped, true))
-      LOG_INFO("process {} died while it waited for its own mount; answering in its place", worker_.pid);
-    fail_pending_requests(kept_.find(fuse::kConnectionName), worker_.pid, request_, locked_out);
+  const pid_t pid = worker_.pid;
+  const ExitBlocker blocker = exit_blocker(pid, config_.mountpoint);
+  const int device = kept_.find(fuse::kConnectionName);
+  if (blocker == ExitBlocker::mount && served_ && !worker_.stopping && device >= 0) {
+    if (fail_pending_requests(device, pid, request_) != 0) return;
+    LOG_INFO("process {} died while it waited for its own mount; the next worker will release it", pid);
+    read_messages();
+    close_connections(pid);
+    unreaped_.push_back(pid);
+    return worker_ended(pending_exit_status(pid));
   }
   if (blocker == ExitBlocker::dump && !worker_.too_slow) {  // finishes unaided, but clients wait
     if (!worker_.dumping) worker_.dumping = now;

@@ -3,16 +3,22 @@
 #include <dirent.h>
 #include <fcntl.h>
 #include <fmt/format.h>
+#include <netinet/in.h>
 #include <sys/mman.h>
+#include <sys/socket.h>
+#include <sys/stat.h>
+#include <sys/syscall.h>
 #include <unistd.h>
 
 #include <algorithm>
 #include <cerrno>
-#include <charconv>
 #include <csignal>
 #include <cstdlib>
 #include <cstring>
+#include <filesystem>
+#include <sstream>
 
+#include "base/bytes.h"
 #include "base/log.h"
 #include "base/subprocess.h"
 #include "server/supervisor/descriptor_link.h"
@@ -20,47 +26,79 @@
 namespace sluice::server {
 namespace {
 
-/// Reads a small /proc file without allocating.
-struct ProcText {
+/// Returns the start of a /proc file, or nothing if it cannot be read.
+std::string read_proc(const std::string& path) {
   std::array<char, 4096> bytes{};
-  std::string_view text;
+  const UniqueFd fd(::open(path.c_str(), O_RDONLY | O_CLOEXEC));
+  const ssize_t n = fd ? ::read(fd.get(), bytes.data(), bytes.size()) : -1;
+  return {bytes.data(), static_cast<std::size_t>(std::max<ssize_t>(n, 0))};
+}
 
-  explicit ProcText(const char* path) {
-    const UniqueFd fd(::open(path, O_RDONLY | O_CLOEXEC));
-    const ssize_t n = fd ? ::read(fd.get(), bytes.data(), bytes.size()) : -1;
-    if (n > 0) text = std::string_view(bytes.data(), static_cast<std::size_t>(n));
-  }
-};
+/// The numbers of the threads or descriptors in a directory of /proc.
+std::vector<int> list_proc(const std::string& path) {
+  std::vector<int> numbers;
+  const DirPtr directory(::opendir(path.c_str()));
+  while (const dirent* entry = directory ? ::readdir(directory.get()) : nullptr)
+    if (const auto number = parse_integer<int>(entry->d_name)) numbers.push_back(*number);
+  return numbers;
+}
 
 // PF_DUMPCORE and PF_EXITING | PF_POSTCOREDUMP, from Linux include/linux/sched.h.
 constexpr unsigned kDumpsCore = 0x200;
 constexpr unsigned kExiting = 0x4 | 0x8;  // in exit(2), where it stays until the core is written
 
-/// Fields 3 and 9 of /proc/…/stat.
+/// Fields 3, 9 and 52 of /proc/…/stat.
 struct ThreadStat {
   char state = '\0';  ///< 0: there is no such thread
   unsigned flags = 0;
+  int exit_status = 0;
 
-  explicit ThreadStat(const char* path) {
-    const ProcText stat(path);
-    std::size_t at = stat.text.rfind(')');  // the name may contain anything
-    if (at == std::string_view::npos || at + 2 >= stat.text.size()) return;
-    state = stat.text[at + 2];
-    for (int field = 2; field < 9 && at != std::string_view::npos; ++field) at = stat.text.find(' ', at + 1);
-    if (at != std::string_view::npos)
-      std::from_chars(stat.text.data() + at + 1, stat.text.data() + stat.text.size(), flags);
+  explicit ThreadStat(const std::string& directory) {
+    const std::string stat = read_proc(directory + "/stat");
+    std::istringstream fields(stat.substr(stat.rfind(')') + 1));  // the name may contain anything
+    std::string field;
+    for (int number = 3; fields >> field; ++number) {
+      if (number == 3) state = field[0];
+      if (number == 9) flags = parse_integer<unsigned>(field).value_or(0);
+      if (number == 52) exit_status = parse_integer<int>(field).value_or(0);
+    }
   }
   bool has_ended() const { return state == 'Z' || state == 'X' || state == '\0'; }
 };
 
 /// A numeric field of /proc/PID/status, or 0 if it is missing.
-std::uint64_t status_field(const ProcText& status, std::string_view name, int base) {
-  const std::size_t at = status.text.find(name);
-  std::uint64_t value = 0;
-  if (at != std::string_view::npos)
-    std::from_chars(status.text.data() + at + name.size(), status.text.data() + status.text.size(), value,
-                    base);
-  return value;
+std::uint64_t status_field(pid_t process, std::string_view name, int base) {
+  const std::string status = read_proc(fmt::format("/proc/{}/status", process));
+  const std::size_t at = status.find(name);
+  return at == std::string::npos ? 0 : std::strtoull(status.c_str() + at + name.size(), nullptr, base);
+}
+
+// A thread that waits for a kernel lock may be using the mount or a backing file. In the second case it can
+// still change data, so only the descriptor in its system call is proof. AT_STATX_DONT_SYNC sends no request.
+bool waits_for_mount(const std::string& thread, const std::string& mountpoint) {
+  const std::string where = read_proc(thread + "/wchan");
+  if (where == "request_wait_answer" || where.starts_with("fuse_") || where.starts_with("__fuse_"))
+    return true;
+  long call = -1;
+  unsigned fd = 0;
+  if (std::sscanf(read_proc(thread + "/syscall").c_str(), "%ld %x", &call, &fd) != 2 || call < 0)
+    return false;
+  const auto stat = [](const std::string& path, struct statx& out) {
+    return ::statx(AT_FDCWD, path.c_str(), AT_STATX_DONT_SYNC, STATX_TYPE, &out) == 0;
+  };
+  struct statx file {};
+  struct statx root {};
+  if (!stat(fmt::format("{}/fd/{}", thread, fd), file) || !stat(mountpoint, root)) return false;
+  // An invalidation is a write to /dev/fuse. It waits for locked pages and directories.
+  if (S_ISCHR(file.stx_mode)) return file.stx_rdev_major == 10 && file.stx_rdev_minor == 229;
+  return (root.stx_attributes & STATX_ATTR_MOUNT_ROOT) != 0 && file.stx_dev_major == root.stx_dev_major &&
+         file.stx_dev_minor == root.stx_dev_minor;
+}
+
+int socket_option(int fd, int name) {
+  int value = 0;
+  socklen_t size = sizeof value;
+  return ::getsockopt(fd, SOL_SOCKET, name, &value, &size) == 0 ? value : 0;
 }
 
 std::vector<std::string> own_arguments() {
@@ -97,6 +135,17 @@ void KeptDescriptors::drop(std::string_view name) {
     if (slots_[at].fd && name == slots_[at].name.data()) slots_[at].fd.reset();
 }
 
+void KeptDescriptors::drop_exclusive(bool release) {
+  for (std::size_t at = 0; at < used_; ++at) {
+    UniqueFd& fd = slots_[at].fd;
+    if (!fd || !std::string_view(slots_[at].name.data()).starts_with(kExclusivePrefix)) continue;
+    struct flock everything {};
+    everything.l_type = F_UNLCK;
+    if (release && ::shutdown(fd.get(), SHUT_RDWR) != 0) ::fcntl(fd.get(), F_OFD_SETLK, &everything);
+    fd.reset();
+  }
+}
+
 int KeptDescriptors::find(std::string_view name) const {
   for (std::size_t at = 0; at < used_; ++at)
     if (slots_[at].fd && name == slots_[at].name.data()) return slots_[at].fd.get();
@@ -118,6 +167,14 @@ Result<void> KeptDescriptors::write_list(int fd) const {
 void KeptDescriptors::make_inheritable() const {
   for (std::size_t at = 0; at < used_; ++at)
     if (slots_[at].fd) ::fcntl(slots_[at].fd.get(), F_SETFD, 0);
+}
+
+Result<void> keep_exclusive(DescriptorStore& descriptors, int directory_lock) {
+  for (const int fd : list_proc("/proc/self/fd")) {
+    if (fd == directory_lock || socket_option(fd, SO_ACCEPTCONN) != 0)
+      TRY(descriptors.keep(fmt::format("{}{}", kExclusivePrefix, fd), fd));
+  }
+  return {};
 }
 
 Result<pid_t> start_worker(int executable, const KeptDescriptors& kept, int socket) {
@@ -147,48 +204,32 @@ bool accepts_state(int executable, int state) {
 }
 
 bool is_dying(pid_t process) {
-  std::array<char, 64> path{};
-  *fmt::format_to_n(path.data(), path.size() - 1, "/proc/{}/stat", process).out = '\0';
-  const ThreadStat stat(path.data());
+  const ThreadStat stat(fmt::format("/proc/{}", process));
   if (stat.has_ended()) return true;
   if (stat.state != 'D' && stat.state != 'I') return false;
-  *fmt::format_to_n(path.data(), path.size() - 1, "/proc/{}/status", process).out = '\0';
-  const ProcText status(path.data());
-  if ((status_field(status, "SigPnd:\t", 16) >> (SIGKILL - 1) & 1) != 0) return true;
-  return status_field(status, "CoreDumping:\t", 10) != 0 && exit_blocker(process) == ExitBlocker::mount;
+  if ((status_field(process, "SigPnd:", 16) >> (SIGKILL - 1) & 1) != 0) return true;
+  return status_field(process, "CoreDumping:", 10) != 0;
+}
+
+int pending_exit_status(pid_t process) {
+  if (status_field(process, "CoreDumping:", 10) != 0)
+    return SIGABRT;  // the kernel has not recorded the signal
+  const int status = ThreadStat(fmt::format("/proc/{}", process)).exit_status;
+  return status != 0 ? status : SIGKILL;
 }
 
 // A killed thread keeps waiting for its FUSE reply (Linux Documentation/filesystems/fuse.rst). After a crash
 // it also blocks the other threads: the core dump starts only when all others are in exit(2), where they stay
 // until it is written. Neither the dumping thread nor the exiting threads execute requests.
-ExitBlocker exit_blocker(pid_t process) {
-  std::array<char, 96> path{};
-  *fmt::format_to_n(path.data(), path.size() - 1, "/proc/{}/task", process).out = '\0';
-  const DirPtr tasks(::opendir(path.data()));
-  if (!tasks) return ExitBlocker::none;
+ExitBlocker exit_blocker(pid_t process, const std::string& mountpoint) {
   bool waits = false;
-  bool waits_for_page = false;
   bool dumps = false;
   bool leaves = false;
-  while (const dirent* entry = ::readdir(tasks.get())) {
-    if (entry->d_name[0] == '.') continue;
-    *fmt::format_to_n(path.data(), path.size() - 1, "/proc/{}/task/{}/stat", process, entry->d_name).out =
-        '\0';
-    const ThreadStat stat(path.data());
+  for (const int id : list_proc(fmt::format("/proc/{}/task", process))) {
+    const std::string thread = fmt::format("/proc/{}/task/{}", process, id);
+    const ThreadStat stat(thread);
     if (stat.has_ended()) continue;
-    *fmt::format_to_n(path.data(), path.size() - 1, "/proc/{}/task/{}/wchan", process, entry->d_name).out =
-        '\0';
-    const ProcText where(path.data());
-    // A thread in fuse_* is blocked on the connection without a request of its own.
-    const bool mount =
-        stat.state == 'D' && (where.text == "request_wait_answer" || where.text.starts_with("fuse_") ||
-                              where.text.starts_with("__fuse_"));
-    // A cache invalidation waits for locked pages.
-    const bool page = stat.state == 'D' && (where.text.find("folio_lock") != std::string_view::npos ||
-                                            where.text.starts_with("folio_wait_bit"));
-    if (page)
-      waits_for_page = true;
-    else if (mount)
+    if (stat.state == 'D' && waits_for_mount(thread, mountpoint))
       waits = true;
     else if ((stat.flags & kDumpsCore) != 0)
       dumps = true;
@@ -198,14 +239,32 @@ ExitBlocker exit_blocker(pid_t process) {
       return ExitBlocker::other;
   }
   if (leaves && !dumps) return ExitBlocker::other;
-  if (waits_for_page) return ExitBlocker::page;
   if (waits) return ExitBlocker::mount;
   return dumps ? ExitBlocker::dump : ExitBlocker::none;
 }
 
+void close_connections(pid_t process) {
+  constexpr unsigned kThread = O_EXCL;  // PIDFD_THREAD; the main thread has normally lost its descriptors
+  for (const int id : list_proc(fmt::format("/proc/{}/task", process))) {
+    const UniqueFd thread(static_cast<int>(::syscall(SYS_pidfd_open, id, kThread)));
+    const std::string directory = fmt::format("/proc/{}/task/{}/fd", process, id);
+    for (const int fd : list_proc(directory)) {
+      // Only sockets: closing a copy of a file in the mount would wait for a worker.
+      std::error_code ignored;
+      if (!std::filesystem::read_symlink(fmt::format("{}/{}", directory, fd), ignored)
+               .string()
+               .starts_with("socket:"))
+        continue;
+      const UniqueFd copy(static_cast<int>(::syscall(SYS_pidfd_getfd, thread.get(), fd, 0)));
+      if (fd > STDERR_FILENO && socket_option(copy.get(), SO_PROTOCOL) == IPPROTO_TCP)
+        ::shutdown(copy.get(), SHUT_RDWR);
+    }
+  }
+}
+
 // FUSE_NOTIFY_RESEND requeues the requests that the dead process had read. The next worker sends it again to
 // receive the requests that are skipped here.
-void fail_pending_requests(int device, pid_t process, std::vector<std::byte>& buffer, bool pages_too) {
+unsigned fail_pending_requests(int device, pid_t process, std::vector<std::byte>& buffer) {
   struct In {
     std::uint32_t length, opcode;
     std::uint64_t unique, node;
@@ -217,11 +276,13 @@ void fail_pending_requests(int device, pid_t process, std::vector<std::byte>& bu
     std::uint64_t unique;
   };
   constexpr std::int32_t kResend = 7;
-  constexpr std::uint32_t kRead = 15;
-  constexpr std::uint32_t kWrite = 16;
+  // The dead process may have executed these in part, or has to give something up. Only a worker can finish
+  // them: MKDIR, UNLINK, RMDIR, RENAME, OPEN, RELEASE, CREATE and RENAME2.
+  constexpr std::array<std::uint32_t, 8> kStateful{9, 10, 11, 12, 14, 18, 35, 45};
   constexpr int kLimit = 10'000;
   const Out resend{sizeof(Out), kResend, 0};
-  if (::write(device, &resend, sizeof resend) != static_cast<ssize_t>(sizeof resend)) return;
+  if (::write(device, &resend, sizeof resend) != static_cast<ssize_t>(sizeof resend)) return 0;
+  unsigned failed = 0;
   const int flags = ::fcntl(device, F_GETFL);
   ::fcntl(device, F_SETFL, flags | O_NONBLOCK);
   for (int i = 0; i < kLimit; ++i) {
@@ -229,16 +290,15 @@ void fail_pending_requests(int device, pid_t process, std::vector<std::byte>& bu
     if (n < static_cast<ssize_t>(sizeof(In))) break;
     In in{};
     std::memcpy(&in, buffer.data(), sizeof in);
-    std::array<char, 96> path{};
-    *fmt::format_to_n(path.data(), path.size() - 1, "/proc/{}/task/{}", process, in.thread).out = '\0';
-    const bool own = ::access(path.data(), F_OK) == 0;
-    const bool locks_page = pages_too && (in.opcode == kRead || in.opcode == kWrite);
-    if (!own && !locks_page) continue;
-    const Out out{sizeof(Out), own ? -EIO : -EINTR, in.unique};
+    const bool own = ::access(fmt::format("/proc/{}/task/{}", process, in.thread).c_str(), F_OK) == 0;
+    if (!own || std::ranges::count(kStateful, in.opcode) != 0) continue;
+    ++failed;
+    const Out out{sizeof(Out), -EIO, in.unique};
     if (::write(device, &out, sizeof out) < 0 && errno != ENOENT)
       LOG_WARN("cannot reply to a pending FUSE request (errno {})", errno);
   }
   ::fcntl(device, F_SETFL, flags);
+  return failed;
 }
 
 }  // namespace sluice::server

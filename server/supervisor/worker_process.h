@@ -4,12 +4,12 @@
 #include <sys/types.h>
 
 #include <array>
-#include <chrono>
 #include <cstdint>
 #include <string>
 #include <string_view>
 #include <vector>
 
+#include "base/descriptor_store.h"
 #include "base/errors.h"
 #include "base/fd.h"
 
@@ -22,6 +22,9 @@ class KeptDescriptors {
   /// False if the store is full or the name is too long.
   bool keep(std::string_view name, UniqueFd fd);
   void drop(std::string_view name);
+  /// Drops the descriptors that are named with kExclusivePrefix. With `release`, it first unlocks them and
+  /// makes them stop listening, which also affects the worker's copies.
+  void drop_exclusive(bool release);
   /// Returns -1 if the name is unknown.
   int find(std::string_view name) const;
   /// Writes the list that kSupervisorVariable describes.
@@ -47,23 +50,31 @@ bool accepts_state(int executable, int state);
 
 /// The reason why the remaining threads of a killed or crashed process have not exited.
 enum class ExitBlocker {
-  mount,  ///< they wait only for FUSE replies
-  page,   ///< one waits for a cached page, which an unanswered client request may have locked
+  mount,  ///< they wait only for FUSE replies, or for kernel locks that requests to the mount hold
   dump,   ///< the core dump is being written
   other,  ///< another or an unknown reason
   none,
 };
-ExitBlocker exit_blocker(pid_t process);
-/// Fails the dead process's own requests with EIO so that it can exit; other requests remain for the next
-/// worker. `device` is /dev/fuse and must have no other reader. `buffer` has kRequestSpace bytes. With
-/// `pages_too`, clients' READs and WRITEs fail with EINTR, which unlocks their pages; SQLite retries them.
-void fail_pending_requests(int device, pid_t process, std::vector<std::byte>& buffer, bool pages_too = false);
-/// How long a page may stay locked for other reasons, such as disk I/O.
-inline constexpr auto kPageWait = std::chrono::milliseconds(200);
+/// Without `mountpoint`, a wait for a kernel lock counts as ExitBlocker::other.
+ExitBlocker exit_blocker(pid_t process, const std::string& mountpoint = "");
+/// Fails those of the dead process's own requests with EIO that leave no state behind, and returns their
+/// number. All other requests remain for the next worker. `device` is /dev/fuse and must have no other
+/// reader. `buffer` has kRequestSpace bytes.
+unsigned fail_pending_requests(int device, pid_t process, std::vector<std::byte>& buffer);
+/// Shuts down the TCP connections of a process that cannot exit yet, so that its peers reconnect at once.
+/// Without CAP_SYS_PTRACE it may do nothing; the peers then miss the heartbeats and reconnect.
+void close_connections(pid_t process);
+/// The status that waitpid(2) will give for a process for which is_dying() holds.
+int pending_exit_status(pid_t process);
 inline constexpr std::size_t kRequestSpace = (1u << 20) + 4096;
-/// True if the main thread has exited or has SIGKILL pending, or if the process crashed and is blocked only
-/// on the mount.
+/// True if the main thread has exited or has SIGKILL pending, or if the process is about to dump core.
 bool is_dying(pid_t process);
+
+/// Names the descriptors of the resources that two workers cannot have at once: the lock of the data
+/// directory and the listening sockets. The supervisor can take these from a dead worker that cannot exit.
+inline constexpr std::string_view kExclusivePrefix = "exclusive-";
+/// Stores `directory_lock` and this process's listening sockets under such names.
+Result<void> keep_exclusive(DescriptorStore& descriptors, int directory_lock);
 
 /// The name of fuse::Mount::open_abort_file in the descriptor store.
 inline constexpr const char* kAbortName = "fuse-abort";

@@ -64,6 +64,7 @@ Result<void> write_first_commit(const Store& store, MountAccess& access, const s
   }
 
   const std::string journal_name = name + "-journal";
+  TRY(create_empty_file(access, journal_name, creation));  // after a crash, the owner's clients roll it back
   TRY_ASSIGN(const UniqueFd journal, access.open(journal_name, O_RDWR | O_CREAT, 0600));
   TRY(write_full(journal.get(), 0, sqlite::journal_of_empty_database(creation.page_size), journal_name));
   TRY(sync_data(journal.get(), journal_name));

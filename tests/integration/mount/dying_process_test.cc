@@ -132,7 +132,8 @@ TEST_P(DyingProcess, ExitsWhenItsRequestIsAnswered) {
     ASSERT_LT(steady_clock::now(), deadline) << "the process was not detected as stuck";
     std::this_thread::sleep_for(std::chrono::milliseconds(1));
   }
-  fail_pending_requests(device_.get(), pid_, buffer_);
+  EXPECT_EQ(pending_exit_status(pid_) == SIGKILL, GetParam() == Dies::killed);
+  EXPECT_EQ(fail_pending_requests(device_.get(), pid_, buffer_), 1u);
   expect_end();
 }
 
@@ -203,7 +204,7 @@ class DyingProcessThatWaitsForAPage : public DyingProcess {
   static constexpr std::uint64_t kFile = 2;
 };
 
-TEST_P(DyingProcessThatWaitsForAPage, ExitsWhenTheClientRetries) {
+TEST_P(DyingProcessThatWaitsForAPage, IsRecognisedAndCannotBeFreedByAnswers) {
   pid_ = ::fork();
   ASSERT_GE(pid_, 0);
   if (pid_ == 0) serve_until_read();
@@ -217,20 +218,16 @@ TEST_P(DyingProcessThatWaitsForAPage, ExitsWhenTheClientRetries) {
     ::_exit(fd >= 0 && ::pread(fd, &byte, 1, 0) < 0 ? errno : 0);
   }
   const auto deadline = steady_clock::now() + std::chrono::milliseconds(kPatience_ms);
-  while (!(is_dying(pid_) && exit_blocker(pid_) == ExitBlocker::page)) {
+  while (!(is_dying(pid_) && exit_blocker(pid_, directory_.path()) == ExitBlocker::mount)) {
     ASSERT_LT(steady_clock::now(), deadline) << "the process was not detected as stuck";
     std::this_thread::sleep_for(std::chrono::milliseconds(1));
   }
-  // The client's next READ may lock the page again before it is dropped.
-  pollfd ended{ended_.get(), POLLIN, 0};
-  do fail_pending_requests(device_.get(), pid_, buffer_, true);
-  while (::poll(&ended, 1, 10) == 0 && steady_clock::now() < deadline);
+  EXPECT_EQ(fail_pending_requests(device_.get(), pid_, buffer_), 0u) << "the READ is for the next worker";
+  EXPECT_EQ(pending_exit_status(pid_), SIGKILL);
+  ::umount2(directory_.path().c_str(), MNT_FORCE | MNT_DETACH);
+  mounted_ = false;
   expect_end();
-  int status = 0;
-  do fail_pending_requests(device_.get(), client, buffer_, true);  // no process serves its later requests
-  while (::waitpid(client, &status, WNOHANG) == 0 && steady_clock::now() < deadline && ::usleep(10'000) == 0);
-  ASSERT_TRUE(WIFEXITED(status));
-  EXPECT_TRUE(WEXITSTATUS(status) == EINTR || WEXITSTATUS(status) == EIO) << WEXITSTATUS(status);
+  ASSERT_EQ(::waitpid(client, nullptr, 0), client);
 }
 
 TEST_P(DyingProcess, WatchAbortsTheConnection) {
