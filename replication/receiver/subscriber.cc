@@ -309,6 +309,7 @@ void SubscriberImpl::session_synced() {
   }
   LOG_INFO("caught up with the primary");
   MutexLock lock(mutex_);
+  attempts_ = 0;  // a connection that has caught up did not fail, however soon a hot restart ends it
   status_.synced = true;
   ever_synced_ = true;
   known_synced_ = clock_.now();

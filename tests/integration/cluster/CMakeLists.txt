@@ -4,6 +4,8 @@
 add_executable(role_node role_node.cc)
 target_link_libraries(role_node PRIVATE sluice_server)
 
+add_library(kill_at_step MODULE kill_at_step.cc)
+
 file(GLOB modules CONFIGURE_DEPENDS *_test.py)
 set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS ${modules})
 execute_process(COMMAND ${SLUICE_PYTHON} -B "${CMAKE_SOURCE_DIR}/tests/support/list_tests.py" OUTPUT_VARIABLE cases
@@ -13,7 +15,7 @@ execute_process(COMMAND ${SLUICE_PYTHON} -B "${CMAKE_SOURCE_DIR}/tests/support/l
 set(slow become_idle beyond_the_lock_page orphans_in_every_state lost_member_can_be_removed halt_expires halt_ends
          holder_worker_is_killed holder_becomes_the_primary frozen_node block_a_demoted_node LeaseLoss.*by_default
          through_a_long_wal LeaseLossWithoutImmutableFiles.test_writers repeated_halts also_the_lease_store share_one_timeout
-         quorum_cluster_recovers
+         quorum_cluster_recovers AtEveryStep
          # These need programs that only --full installs, or move a hundred megabytes.
          lease_stores_test litefs_test.Fly NewestLitestream Seaweed restore_resumes snapshot_in_parts server_side_encryption)
 list(JOIN slow "|" slow)
@@ -26,7 +28,8 @@ set(also_plain "^(${everyday_use}|replication|full_disk|halt|role|forwarding)_te
 set(also_sanitized "^(access|proxy|tls|backup|replication|command_line|events|role|file_sets|identity|metadata|forwarding)_test|^halt_test[.]Commits|^quorum_test[.]Quorum")
 
 set(env SLUICE_BINARY=$<TARGET_FILE:sluice> SLUICE_LEASE_TESTS=$<TARGET_FILE:test_lease_stores>
-        SLUICE_ROLE_NODE=$<TARGET_FILE:role_node> "PYTHONPATH=${CMAKE_CURRENT_SOURCE_DIR}")
+        SLUICE_ROLE_NODE=$<TARGET_FILE:role_node> SLUICE_KILL_AT_STEP=$<TARGET_FILE:kill_at_step>
+        "PYTHONPATH=${CMAKE_CURRENT_SOURCE_DIR}")
 if(SLUICE_SANITIZE)
   list(FILTER cases INCLUDE REGEX "${also_sanitized}")
   list(FILTER cases EXCLUDE REGEX "${slow}")
@@ -35,7 +38,7 @@ endif()
 foreach(case ${cases})
   set(scope "")
   if(case MATCHES "${slow}")
-    set(scope FULL)
+    set(scope FULL TIMEOUT 900)
   endif()
   sluice_command_test(cluster.${case} ${scope} ENV ${env} COMMAND ${SLUICE_PYTHON} -m unittest ${case})
   if(case MATCHES "${also_plain}" AND NOT SLUICE_SANITIZE)

@@ -1,0 +1,262 @@
+"""Kills a worker before each step of forwarded and quorum operations (kill_at_step.cc).
+
+Each operation must take effect whole or not at all, on both nodes, and connections that were open must keep working.
+"""
+
+import contextlib
+import ctypes
+import itertools
+import mmap
+import os
+import sqlite3
+import subprocess
+import unittest
+
+from cases import BINARY, ClusterCase, as_root, connect, integrity, wait_same_position, wait_until
+from nodes import SupervisedNode
+
+FLAGS = ["--replica-writes", "forward", "--sync", "2", "--sync-timeout", "60s"]
+BANK = "bank.db"
+ACCOUNTS = "abc"
+BALANCES = "SELECT a.n, b.n, c.n FROM a, b, c"
+
+
+class StepCase(ClusterCase):
+    def setUp(self):
+        super().setUp()
+        self.counters = {}
+        self.primary = self.start("primary", None)
+        self.replica = self.start("replica", self.primary.url)
+        self.nodes = (self.primary, self.replica)
+        self.replica.wait_ready()
+
+    def start(self, name, primary_url):
+        path = self.file(name + ".steps", "\0" * 8)
+        with open(path, "r+b") as file:
+            self.counters[name] = ctypes.c_int64.from_buffer(mmap.mmap(file.fileno(), 8))
+        node = SupervisedNode(BINARY, self.root, name, primary_url, FLAGS)
+        node.prefix = [*node.prefix, "env", "LD_PRELOAD=" + os.environ["SLUICE_KILL_AT_STEP"], "SLUICE_STEP_COUNTER=" + path]
+        self.addCleanup(node.close)
+        node.start()
+        return node
+
+    def sweep(self, victim, operation, check, stride=1):
+        """Runs operation(step) with a kill before that step, and then check(step), until an operation has fewer steps."""
+        counter = self.counters[victim.name]
+        for step in itertools.count(1, stride):
+            self.assertLess(step, 2000, "the operation has no end")
+            worker = victim.worker()
+            counter.value = step
+            operation(step)
+            killed = counter.value <= 0
+            counter.value = 0
+            try:
+                if killed:
+                    victim.wait_worker(after=worker)
+                check(step)
+            except Exception as error:
+                logs = "\n".join(node.log_tail(15) for node in self.nodes)
+                raise AssertionError(f"after a kill of the {victim.name} before step {step}: {error}\n{logs}") from error
+            if not killed:
+                self.assertGreater(step, 4, "the library has not counted the steps")
+                return
+
+    def open_bank(self, journal_mode="wal"):
+        """Each account has its own page, so a torn transfer changes the total."""
+        with contextlib.closing(connect(self.primary.path(BANK), timeout=60)) as db:
+            db.execute(f"PRAGMA journal_mode={journal_mode}")
+            db.executescript("BEGIN;" + "".join(f"CREATE TABLE {name} AS SELECT 1000 AS n;" for name in ACCOUNTS) + "COMMIT")
+        wait_same_position(self.primary, self.replica, BANK)
+
+    def client(self, node):
+        return self.connection_process(node.path(BANK), timeout=60)
+
+    @staticmethod
+    def transfer(client, source, target):
+        """Returns the error, or None if the transfer has committed."""
+        try:
+            client.execute("BEGIN IMMEDIATE", f"UPDATE {source} SET n = n - 1", f"UPDATE {target} SET n = n + 1", "COMMIT")
+        except sqlite3.OperationalError as error:
+            with contextlib.suppress(sqlite3.OperationalError):
+                client.execute("ROLLBACK")
+            return error
+        return None
+
+    def sweep_transfers(self, victim, writer, readers, may_fail, stride=1):
+        """`writer` returns a connection. A second transfer follows the first at once, and shares one page with it."""
+        outcomes = []
+
+        def operation(_step):
+            with writer() as client:
+                outcomes.extend([self.transfer(client, "a", "b"), self.transfer(client, "b", "c")])
+
+        def check(_step):
+            if not may_fail:
+                self.assertEqual([error for error in outcomes if error], [])
+            with writer() as client:  # also shows that the nodes grant the write token again
+                self.assertIsNone(self.transfer(client, "c", "a"))
+                self.assertIsNone(self.transfer(client, "a", "c"))
+                [(a, b, c)] = client.execute(BALANCES)
+            self.assertEqual(a + b + c, 3000)
+            for moved, attempts in ((1000 - a, outcomes[0::2]), (c - 1000, outcomes[1::2])):
+                self.assertTrue(attempts.count(None) <= moved <= len(attempts), (a, b, c, outcomes))
+            wait_same_position(self.primary, self.replica, BANK)
+            for reader in readers:
+                self.assertEqual(reader.execute(BALANCES), [(a, b, c)])
+            for node in self.nodes:
+                node.verify(BANK)
+
+        self.sweep(victim, operation, check, stride)
+
+    def sweep_open_writer(self, victim, node, journal_mode="wal", stride=1):
+        self.open_bank(journal_mode)
+        client = self.client(node)
+        readers = [self.client(one) for one in self.nodes]
+        for reader in readers:
+            reader.execute(BALANCES)
+        self.sweep_transfers(victim, lambda: contextlib.nullcontext(client), readers, node is self.replica, stride)
+
+
+class AtSomeSteps(StepCase):
+    def test_forwarded_commit_on_the_primary(self):
+        self.sweep_open_writer(self.primary, self.replica, stride=3)
+
+
+class StuckWorker(ClusterCase):
+    def test_commit_survives_a_worker_that_waits_for_a_directory_lock(self):
+        """The journal's removal waits for the quorum and holds the directory's lock, which the forwarded mkdir needs."""
+        flags = ["--replica-writes", "forward", "--sync", "3", "--sync-timeout", "60s"]
+        primary = SupervisedNode(BINARY, self.root, "primary", None, flags)
+        self.addCleanup(primary.close)
+        primary.start()
+        replica, slow = (self.node(name, primary, flags) for name in ("replica", "slow"))
+        for node in (replica, slow):
+            node.wait_ready()
+        writer = self.connection_process(primary.path(BANK), timeout=60)
+        writer.execute("PRAGMA synchronous=OFF", "CREATE TABLE t(x)")
+        before = wait_same_position(primary, replica, BANK)
+        slow.stop()
+        writer.send("INSERT INTO t VALUES(1)")
+        wait_until(lambda: replica.position(BANK) != before, 30, "the commit waits for its quorum")
+        mkdir = subprocess.Popen(["mkdir", replica.path("new")], stderr=subprocess.DEVNULL)
+        self.addCleanup(mkdir.wait, 60)
+        worker = primary.worker()
+        wait_until(lambda: has_blocked_thread(worker, "name-change"), 30, "the mkdir waits")
+        primary.wait_worker(after=primary.kill_worker())
+        slow.start()
+        writer.receive()
+        self.assertEqual(writer.value("SELECT count(*) FROM t"), 1)
+        wait_until(lambda: not os.path.exists(f"/proc/{worker}"), 30, "the supervisor reaps the dead worker")
+        os.mkdir(replica.path("other"))
+        primary.stop()
+
+
+class AtEveryStep(StepCase):
+    def test_forwarded_commit_on_the_primary(self):
+        self.sweep_open_writer(self.primary, self.replica)
+
+    def test_forwarded_commit_to_a_rollback_database_on_the_primary(self):
+        self.sweep_open_writer(self.primary, self.replica, "delete")
+
+    def test_forwarded_commit_without_local_connections_on_the_primary(self):
+        self.open_bank()
+        client = self.client(self.replica)
+        self.sweep_transfers(self.primary, lambda: contextlib.nullcontext(client), [], may_fail=True)
+
+    def test_forwarded_commit_on_the_replica(self):
+        self.sweep_open_writer(self.replica, self.replica)
+
+    def test_quorum_commit(self):
+        self.sweep_open_writer(self.primary, self.primary)
+
+    def test_quorum_commit_with_a_journal(self):
+        self.sweep_open_writer(self.primary, self.primary, "delete")
+
+    def test_quorum_commit_on_the_acknowledging_replica(self):
+        self.sweep_open_writer(self.replica, self.primary)
+
+    def sweep_new_connections(self, pragma):
+        @contextlib.contextmanager
+        def writer():
+            client = self.client(self.primary)
+            client.execute(pragma)
+            yield client
+            client.close()
+        self.open_bank()
+        self.sweep_transfers(self.primary, writer, [self.client(self.replica)], may_fail=False)
+
+    def test_quorum_commit_in_a_new_wal(self):
+        self.sweep_new_connections("PRAGMA locking_mode=NORMAL")
+
+    def test_quorum_commit_with_a_private_wal_index(self):
+        self.sweep_new_connections("PRAGMA locking_mode=EXCLUSIVE")
+
+    def sweep_creations(self, victim):
+        def create(step):
+            with contextlib.closing(connect(self.replica.path(f"{step}.db"), timeout=60)) as db:
+                db.execute("CREATE TABLE IF NOT EXISTS t AS SELECT 1 AS x")
+
+        def operation(step):
+            with contextlib.suppress(sqlite3.OperationalError):
+                create(step)
+
+        def check(step):
+            create(step)
+            wait_same_position(self.primary, self.replica, f"{step}.db")
+            for node in self.nodes:
+                self.assertEqual(integrity(node.path(f"{step}.db")), "ok")
+                with contextlib.closing(connect(node.path(f"{step}.db"))) as db:
+                    self.assertEqual(db.execute("SELECT x FROM t").fetchall(), [(1,)])
+
+        self.sweep(victim, operation, check)
+
+    def test_forwarded_creation_on_the_primary(self):
+        self.sweep_creations(self.primary)
+
+    def test_forwarded_creation_on_the_replica(self):
+        self.sweep_creations(self.replica)
+
+    def sweep_renames(self, victim):
+        self.open_bank()
+        names = [BANK, "renamed.db"]
+
+        def listed(node):
+            return [name for name in names if os.path.exists(node.path(name))]
+
+        def operation(_step):
+            with contextlib.suppress(OSError):
+                os.rename(self.replica.path(names[0]), self.replica.path(names[1]))
+
+        def check(step):
+            os.mkdir(self.replica.path(str(step)))  # the primary performs it after the rename
+            [name] = listed(self.primary)
+            wait_until(lambda: listed(self.replica) == [name], 60, "the replica has the same name")
+            wait_same_position(self.primary, self.replica, name)
+            for node in self.nodes:
+                with contextlib.closing(connect(node.path(name))) as db:
+                    self.assertEqual(db.execute(BALANCES).fetchall(), [(1000, 1000, 1000)])
+            if name != names[0]:
+                names.reverse()
+
+        self.sweep(victim, operation, check)
+
+    def test_forwarded_rename_on_the_primary(self):
+        self.sweep_renames(self.primary)
+
+    def test_forwarded_rename_on_the_replica(self):
+        self.sweep_renames(self.replica)
+
+
+@as_root()
+def has_blocked_thread(process, name):
+    """True if a thread whose name begins with `name` is in an uninterruptible wait for a lock."""
+    for thread in os.listdir(f"/proc/{process}/task"):
+        with contextlib.suppress(OSError), open(f"/proc/{process}/task/{thread}/stat", encoding="utf-8") as file:
+            text = file.read()
+            if "(" + name in text and text.rpartition(")")[2].split()[0] == "D":
+                return True
+    return False
+
+
+if __name__ == "__main__":
+    unittest.main()
