@@ -249,7 +249,6 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
   parts_->lease_state = lease_state_.get();
   parts_->apply_latency = &apply_latency_;
   if (config_.lease.elects()) parts_->membership = this;
-  parts_->see_wal_writes = [this](const std::string& database) { return mount_->see_wal_writes(database); };
   parts_->on_applied = [this](const std::string& database) { notifier_.changed(database); };
   if (proxy_) {
     parts_->proxy = &proxy_->proxy();
@@ -466,9 +465,8 @@ Result<void> NodeImpl::mount(fuse::Observer& observer,
   options.lost_found_dir = store_->lost_found_dir();
   options.history = backup_->history();
   options.alone_since = alone_since_;
-  options.serves_locks = config_.replica_writes == ReplicaWrites::forward;
-  options.direct_wal = config_.lease.elects() ? config_.sync.waits() || options.serves_locks
-                                              : config_.is_replica() && options.serves_locks;
+  options.serves_locks = config_.write_modes().serves_locks;
+  options.direct_wal = config_.write_modes().direct_wal;
   options.hold_back_writers =
       roles_->now()->role() == Role::primary && elector_ && !remains_primary_;  // until it is a replica
   options.before_serving = std::move(before_serving);

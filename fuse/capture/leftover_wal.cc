@@ -87,7 +87,7 @@ Result<bool> LeftoverWal::should_backfill_open_wal(const sqlite::WalPosition& en
   if (files.liveness() != Liveness::live ||
       is_write_locked(probe, sqlite::kSharedFirst, sqlite::kSharedSize) ||
       files.index()->is_locked(ShmLock::checkpoint))
-    return make_error(Errc::busy, "a connection or a halt has locked the WAL");
+    return make_error(Errc::busy, "a connection or a replica has locked the WAL");
   TRY_ASSIGN(const IndexState index, files.index()->read());
   if (index.state != sqlite::HeaderState::valid) return make_error(Errc::busy, "the wal-index is changing");
   if (index.header.salts != end.salts || index.header.mx_frame < end.frame ||

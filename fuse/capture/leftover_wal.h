@@ -7,15 +7,16 @@ namespace sluice::fuse {
 
 /// Keeps a WAL that the user does not expect from affecting mv, rm and cp of the database file alone.
 ///
-/// A halt or the replica role adds a WAL to a rollback-mode database. In any mode, a connection that was
-/// opened on a replica is read-only and leaves the WAL behind if it closes last (decision 0013). Thread-safe.
-/// The methods that change files invalidate the kernel's cache, so only pool threads may call them.
+/// A forwarded write or the replica role adds a WAL to a rollback-mode database. In any mode, a connection
+/// that was opened on a replica is read-only and leaves the WAL behind if it closes last (decision 0013).
+/// Thread-safe. The methods that change files invalidate the kernel's cache, so only pool threads may call
+/// them.
 class LeftoverWal {
  public:
   /// The reason for the WAL's existence, as far as the database's header does not tell.
   enum class Origin {
     unknown,
-    node,  ///< a halt or the replica role; a marker preserves this across restarts
+    node,  ///< a forwarded write or the replica role; a marker preserves this across restarts
     copied_in,
   };
 

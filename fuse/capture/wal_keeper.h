@@ -8,10 +8,10 @@ namespace sluice::fuse {
 
 /// Keeps a WAL beside a rollback-mode database for as long as a connection may not have seen it.
 ///
-/// Sluice adds such a WAL for a halt or the replica role, and commits in it may leave the header's change
-/// counter as it is. An idle connection validates its cache with that counter, but it also drops the cache
-/// when it finds a WAL. So when SQLite removes or empties the WAL, a WAL with only a header takes its place
-/// (decision 0016). Thread-safe; the mutex is a leaf in the lock order.
+/// Sluice adds such a WAL for a forwarded write or the replica role, and commits in it may leave the header's
+/// change counter as it is. An idle connection validates its cache with that counter, but it also drops the
+/// cache when it finds a WAL. So when SQLite removes or empties the WAL, a WAL with only a header takes its
+/// place (decision 0016). Thread-safe; the mutex is a leaf in the lock order.
 class WalKeeper {
  public:
   WalKeeper(CaptureContext& context, const storage::Database& database)

@@ -114,11 +114,6 @@ class MountImpl final : public Mount {
     if (hold) observers_.drain(deadline);
   }
   std::set<std::string> databases_in_use() const override { return operations_.files.databases_in_use(); }
-  Result<void> see_wal_writes(const std::string& database) override {
-    TRY(operations_.open_nodes.separate_passthrough(database + "-wal"));
-    access_.invalidate_entry(database + "-wal");
-    return boost::system::in_place_value;
-  }
   void invalidate_virtual(const std::string& path) override;
   std::map<std::string, std::uint64_t> request_counts() const override { return session_->request_counts(); }
   LatencyCounts request_latency() const override { return session_->request_latency(); }

@@ -115,9 +115,6 @@ class Mount {
   virtual void hold_back_writers(bool hold, MonotonicTime deadline = MonotonicTime::max()) = 0;
   /// Returns the databases whose main file or side files clients have open.
   virtual std::set<std::string> databases_in_use() const = 0;
-  /// Turns every further write to the database's -wal into a FUSE request, if Observer::needs_wal_writes().
-  /// Existing passthrough readers keep a separate inode. Errc::in_use: a client has passthrough write access.
-  virtual Result<void> see_wal_writes(const std::string& database) = 0;
 
   /// Drops the kernel's cache of .primary, .lag or X-pos after its content changed.
   virtual void invalidate_virtual(const std::string& path) = 0;

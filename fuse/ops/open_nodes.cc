@@ -140,29 +140,6 @@ OpenReply OpenNodes::make_open_reply(const OpenState& state, HandleId handle, Fi
   return reply;
 }
 
-Result<void> OpenNodes::separate_passthrough(const std::string& path) {
-  const auto id = p_.nodes.find_path(path);
-  if (!id) return boost::system::in_place_value;
-  MutexLock lock(p_.nodes.open_mutex(*id));
-  const auto node = p_.nodes.find(*id);
-  if (!node || node->opens == 0 || node->backing_id == 0) return boost::system::in_place_value;
-  for (const OpenFile& file : p_.handles.list()) {
-    if (file.node == *id && file.write_access && !file.own)
-      return make_error(
-          Errc::in_use,
-          path +
-              " was opened for writing before this node became a replica, or with --replica-writes wait; "
-              "close that connection first");
-  }
-  if (p_.hidden != nullptr) {
-    if (const int err = p_.hidden->link_hidden(p_.tree, path, *id); err != 0)
-      return errno_error("keep " + path + " for its readers", err);
-    p_.nodes.set_hidden(*id);
-  }
-  p_.nodes.lost_name(*id);
-  return boost::system::in_place_value;
-}
-
 // Opens the file read-write, falling back to read-only unless `write` is set. The caller holds the tree lock.
 int OpenNodes::open_backing(const NodeView& node, bool write, std::shared_ptr<const BackingFile>& file,
                             FileKind& kind) {

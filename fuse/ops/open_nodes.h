@@ -29,8 +29,6 @@ class OpenNodes {
   int create_node(const Creation& creation, EntryReply& entry, OpenState& state);
   void close_node(InodeId id);
   OpenReply make_open_reply(const OpenState& state, HandleId handle, FileKind kind) const;
-  /// See Mount::see_wal_writes(). The caller must then invalidate the kernel's entry for the name.
-  Result<void> separate_passthrough(const std::string& path);
 
  private:
   int open_backing(const NodeView& node, bool write, std::shared_ptr<const BackingFile>& file,

@@ -46,11 +46,6 @@ int WriteGuard::refuse(const Op& op) const {
 
 int WriteGuard::refuse_open(const Op& op) const {
   if (is_database_file(op.file) && !serving_) return EAGAIN;
-  if (op.write_access && !op.write_only && is_forwarding(op)) {
-    if (op.file == FileKind::database) return 0;
-    // ESTALE makes the kernel look the name up again instead of using the readers' passthrough inode.
-    if (op.file == FileKind::wal && op.kind == OpKind::open) return op.unlinked ? ESTALE : 0;
-  }
   switch (op.file) {
     case FileKind::database:
       // On EROFS SQLite reopens read-only and reports "attempt to write a readonly database" on a write.

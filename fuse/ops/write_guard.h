@@ -18,8 +18,6 @@ class WriteForwarding {
   virtual bool may_write(std::string_view database) const = 0;
   /// True if `op` belongs to the first transaction of a new database. Fast enough for a FUSE worker.
   virtual bool may_create(const Op& /*op*/) const { return false; }
-  /// True if forwarding is active or starting, so every WRITE to the -wal must be observed. Does not block.
-  virtual bool sees_writes(std::string_view database) const = 0;
   /// True if this operation on a -wal or journal completes a transaction. Fast enough for a FUSE worker.
   virtual bool ends_commit(const Op& op) const = 0;
   /// Runs on pool() before such an operation and waits for the primary. Returns 0, or an errno to fail the
@@ -39,7 +37,7 @@ struct WriteGuardOptions {
   /// it only for reading. Must be thread-safe and fast.
   std::function<bool(std::string_view name)> is_locked;
   /// True if commits would wait for a quorum after a promotion (Observer::needs_wal_writes). Empty: false.
-  std::function<bool(std::string_view name)> is_arbitrated{};
+  std::function<bool(std::string_view name)> needs_quorum{};
   /// True if a replicated database exists below `directory`. Must be thread-safe and fast.
   std::function<bool(std::string_view directory)> has_replicated_below;
   /// Must outlive the guard. nullptr disables write forwarding.
@@ -66,8 +64,7 @@ class WriteGuard final : public Observer {
   }
   bool writable() const override { return options_.allow_write_opens; }
   bool needs_wal_writes(std::string_view database) override {
-    return (options_.is_arbitrated && options_.is_arbitrated(database)) ||
-           (options_.forwarding != nullptr && options_.forwarding->sees_writes(database));
+    return options_.needs_quorum && options_.needs_quorum(database);
   }
   History history(const std::string& name) override {
     return options_.is_replicated(name) ? History::replicated : History::none;

@@ -183,11 +183,8 @@ Result<int> run(RunArguments a, const std::vector<std::string>& application) {
     TRY_ASSIGN(const json::object status, get_status(client));
     const std::string mount = std::string(status.at("mount").as_string()) + "/";
     if (a.halt.starts_with(mount)) a.halt.erase(0, mount.size());
-    const auto given = expect_ok(client.post(halt_address(a, "")));
-    if (given.has_value()) return run_halted(client, a, given->body, application);
-    // A primary without write forwarding has no halts, and its clients need none.
-    if (status.at("role").as_string() != "primary" || given.error().code != Errc::invalid_argument)
-      return given.error();
+    TRY_ASSIGN(const auto given, expect_ok(client.post(halt_address(a, ""))));
+    return run_halted(client, a, given.body, application);
   }
   std::vector<char*> argv;
   for (const std::string& word : application) argv.push_back(const_cast<char*>(word.c_str()));
@@ -232,10 +229,9 @@ void add_cluster_commands(CLI::App& app, const std::vector<std::string>& applica
   auto* const promote_first =
       command->add_flag("--promote", arguments->promote, "make this node the primary first");
   command
-      ->add_option(
-          "--halt", arguments->halt,
-          "give this node exclusive write access to DATABASE while PROGRAM runs; on the primary, only with "
-          "--replica-writes forward")
+      ->add_option("--halt", arguments->halt,
+                   "give this node exclusive write access to DATABASE while PROGRAM runs; needs "
+                   "--replica-writes forward")
       ->type_name("DATABASE")
       ->excludes(promote_first);
   on_selected(command, arguments, selected,

@@ -7,6 +7,7 @@
 #include <array>
 #include <set>
 
+#include "base/check.h"
 #include "base/kernel.h"
 #include "net/url/url.h"
 
@@ -458,6 +459,15 @@ std::string format_errors(const std::string& file, const std::vector<ConfigError
     out += e.message;
   }
   return out;
+}
+
+WriteModes Config::write_modes() const {
+  CHECK(replica_writes != ReplicaWrites::automatic);
+  const bool forwards = replica_writes == ReplicaWrites::forward;
+  // A replica writes WALs behind the kernel's back. Their cache must be off if clients' writes to them reach
+  // the node, now or after a role change.
+  const bool direct_wal = lease.elects() ? forwards || sync.waits() : forwards && is_replica();
+  return {forwards, direct_wal, replica_writes != ReplicaWrites::reject};
 }
 
 }  // namespace sluice::server

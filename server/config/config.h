@@ -22,6 +22,15 @@ namespace sluice::server {
 enum class ReplicaWrites { reject, wait, forward, automatic };
 enum class IoChoice { native, plain, automatic };
 
+/// How the mount and the replica handle clients that want to write.
+struct WriteModes {
+  bool serves_locks = false;  ///< see fuse::MountOptions
+  bool direct_wal = false;    ///< see fuse::MountOptions
+  /// As a replica, the node lets clients open databases for writing, and stops them with SQLite's locks.
+  bool holds_write_locks = false;
+  bool operator==(const WriteModes&) const = default;
+};
+
 /// One program to run once the node is ready.
 struct ExecCommand {
   std::vector<std::string> argv;
@@ -73,6 +82,8 @@ struct Config {
 
   /// Meaningful only with a static lease.
   bool is_replica() const { return !primary_url.empty(); }
+  /// Valid after finish_config().
+  WriteModes write_modes() const;
   bool is_candidate() const { return lease.elects() ? candidate.value_or(true) : !is_replica(); }
 };
 

@@ -1,6 +1,5 @@
 #pragma once
 
-#include <functional>
 #include <string>
 
 #include "base/descriptor_store.h"
@@ -15,7 +14,6 @@ struct ForwardingParts {
   const std::string& hostname;
   DescriptorStore* descriptors;  ///< nullptr without hot restart
   storage::Store& store;
-  std::function<Result<void>(const std::string& database)> see_wal_writes;
 };
 
 }  // namespace sluice::server

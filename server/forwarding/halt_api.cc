@@ -17,7 +17,8 @@ Result<net::ServerResponse> halt_request(HaltApi* halts, const net::ServerReques
   TRY(storage::check_database_name(database));
   if (halts == nullptr)
     return make_error(Errc::invalid_argument,
-                      "this node is the primary; local programs can write without a halt");
+                      "a halt needs write forwarding; start the nodes with --replica-writes forward, or run "
+                      "the program on the primary (`sluice run --promote`)");
   net::ServerResponse response;
   response.body = "{\"status\":\"ok\"}\n";
   if (request.method == "DELETE") {

@@ -32,7 +32,7 @@ class HaltApi {
   virtual Result<void> end_halt(const std::string& database, const std::string& id) = 0;
 };
 
-/// `halts` is nullptr on a primary without write forwarding.
+/// `halts` is nullptr without write forwarding.
 Result<net::ServerResponse> halt_request(HaltApi* halts, const net::ServerRequest& request);
 /// Parses the response of POST /v1/halt. Returns Errc::protocol if it is malformed.
 Result<Halt> parse_halt(std::string_view json);

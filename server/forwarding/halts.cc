@@ -5,9 +5,6 @@
 namespace sluice::server {
 namespace {
 
-constexpr int kReleaseWaitMs = 2000;
-constexpr int kExpiryWaitMs = 500;
-
 Error halt_has_ended(const std::string& database) {
   return make_error(Errc::not_found,
                     "the halt of '" + database +
@@ -16,9 +13,10 @@ Error halt_has_ended(const std::string& database) {
 
 }  // namespace
 
-Halts::Halts(Hooks hooks)
-    : hooks_(std::move(hooks)),
-      expiry_(kHaltTtlMs, [this](const std::string& database) { end(database, "", kExpiryWaitMs); }) {}
+Halts::Halts(replication::TokenHolder& tokens, Position position)
+    : tokens_(tokens),
+      position_(std::move(position)),
+      expiry_(kHaltTtlMs, [this](const std::string& database) { end(database, ""); }) {}
 
 Result<Halt> Halts::halt(const std::string& database, const std::string& id) {
   {
@@ -27,40 +25,39 @@ Result<Halt> Halts::halt(const std::string& database, const std::string& id) {
       const auto it = halts_.find(database);
       if (it == halts_.end() || it->second.id != id) return halt_has_ended(database);
       expiry_.touch(database);
-      if (hooks_.holds(database)) return it->second;
+      if (tokens_.is_pinned(database)) return it->second;
       end_soon(database);
       return halt_has_ended(database);
     }
     if (!halts_.try_emplace(database).second)
       return make_error(Errc::busy, "'" + database + "' is halted by another program of this node");
   }
-  Result<Halt> begun = hooks_.begin(database);
+  const Result<Epoch> epoch = tokens_.pin(database, deadline_in(kHaltTokenWait));
+  const Pos pos = position_(database);
   MutexLock lock(mutex_);
-  if (begun.has_error()) {
+  if (epoch.has_error()) {
     halts_.erase(database);
-    return begun;
+    return epoch.error();
   }
-  begun->id = random_nonce();
-  begun->ttl_ms = kHaltTtlMs;
-  halts_[database] = *begun;
+  const Halt begun = halts_[database] = Halt{random_nonce(), *epoch, pos, kHaltTtlMs};
   expiry_.touch(database);
-  if (!hooks_.holds(database)) end_soon(database);  // the token was lost meanwhile
+  if (!tokens_.is_pinned(database)) end_soon(database);  // the token was lost meanwhile
   LOG_INFO("{}: halted; only the clients of this node can write", database);
   return begun;
 }
 
 Result<void> Halts::end_halt(const std::string& database, const std::string& id) {
-  return !id.empty() && end(database, id, kReleaseWaitMs) ? Result<void>() : halt_has_ended(database);
+  return !id.empty() && end(database, id) ? Result<void>() : halt_has_ended(database);
 }
 
-bool Halts::end(const std::string& database, const std::string& id, int wait_ms) {
+bool Halts::end(const std::string& database, const std::string& id) {
   {
     MutexLock lock(mutex_);
     const auto it = halts_.find(database);
     if (it == halts_.end() || it->second.id.empty() || (!id.empty() && it->second.id != id)) return false;
     it->second.id.clear();
   }
-  hooks_.end(database, wait_ms);
+  tokens_.unpin(database);
   LOG_INFO("{}: the halt has ended", database);
   MutexLock lock(mutex_);
   halts_.erase(database);
@@ -73,7 +70,7 @@ void Halts::end_all() {
     MutexLock lock(mutex_);
     all = halts_;
   }
-  for (const auto& [database, halt] : all) end(database, "", 0);
+  for (const auto& [database, halt] : all) end(database, "");
 }
 
 }  // namespace sluice::server

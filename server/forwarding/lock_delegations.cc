@@ -6,16 +6,14 @@ namespace sluice::server {
 namespace {
 
 constexpr int kReclaimRetryMs = 200;
-constexpr int kApplyPollMs = 1;  ///< with the kernel's locks, nothing signals that a client has published
 
 }  // namespace
 
 LockDelegations::LockDelegations(replication::TokenHolder& tokens)
-    : tokens_(tokens), timer_(kReclaimRetryMs, [this](const std::string& name) { reclaim_or_apply(name); }) {}
+    : tokens_(tokens), timer_(kReclaimRetryMs, [this](const std::string& name) { retry_reclaim(name); }) {}
 
 Result<void> LockDelegations::delegate(std::shared_ptr<storage::ReplicaDatabase> database,
-                                       std::uint64_t owner, Epoch epoch,
-                                       FunctionRef<Result<void>()> prepare) {
+                                       std::uint64_t owner, Epoch epoch) {
   const std::string name = database->name();
   const auto forwarding = std::dynamic_pointer_cast<storage::ForwardingDatabase>(std::move(database));
   {
@@ -23,16 +21,9 @@ Result<void> LockDelegations::delegate(std::shared_ptr<storage::ReplicaDatabase>
     while (is_retrying(name)) retried_.wait(mutex_);
     delegations_.insert_or_assign(name, Delegation{forwarding, owner});
   }
-  Result<void> delegated = prepare();
-  if (delegated.has_value()) delegated = forwarding->delegate_write_lock(epoch);
-  if (delegated.has_error()) {
-    reclaim(name, owner, 0);
-    return delegated;
-  }
-  MutexLock lock(mutex_);
-  const auto it = delegations_.find(name);
-  if (it != delegations_.end() && it->second.state == State::preparing) it->second.state = State::open;
-  return {};
+  Result<void> delegated = forwarding->delegate_write_lock(epoch);
+  if (delegated.has_error()) reclaim(name, owner, 0);
+  return delegated;
 }
 
 void LockDelegations::reclaim(const std::string& name, std::uint64_t owner, int wait_ms) {
@@ -70,20 +61,16 @@ bool LockDelegations::is_retrying(const std::string& name) const {
 }
 
 // Calls the database without the mutex, because its apply thread may be waiting for a FUSE worker.
-void LockDelegations::reclaim_or_apply(const std::string& name) {
-  Delegation delegation;
+void LockDelegations::retry_reclaim(const std::string& name) {
+  DatabasePtr database;
   {
     MutexLock lock(mutex_);
     const auto it = delegations_.find(name);
-    if (it == delegations_.end()) return;
-    delegation = it->second;
-    if (delegation.state == State::reclaiming) it->second.state = State::retrying;
+    if (it == delegations_.end() || it->second.state != State::reclaiming) return;
+    it->second.state = State::retrying;
+    database = it->second.database;
   }
-  if (delegation.state != State::reclaiming) {
-    if (!delegation.database->apply_local_commit()) timer_.again(name, kApplyPollMs);
-    return;
-  }
-  const bool reclaimed = delegation.database->reclaim_write_lock(0).has_value();
+  const bool reclaimed = database->reclaim_write_lock(0).has_value();
   MutexLock lock(mutex_);
   if (reclaimed) {
     delegations_.erase(name);
@@ -106,16 +93,10 @@ void LockDelegations::stop() {
   delegations_.clear();
 }
 
-bool LockDelegations::exists(std::string_view name) const {
-  MutexLock lock(mutex_);
-  return delegations_.contains(name);
-}
-
 LockDelegations::DatabasePtr LockDelegations::find_open(std::string_view name) const {
   MutexLock lock(mutex_);
   const auto it = delegations_.find(name);
-  // With the kernel's locks, a client can get the lock just before delegate() returns.
-  const bool open = it != delegations_.end() && it->second.state <= State::open;
+  const bool open = it != delegations_.end() && it->second.state == State::open;
   return open ? it->second.database : nullptr;
 }
 
@@ -134,22 +115,18 @@ Result<void> LockDelegations::commit(const std::string& name, std::uint64_t offs
   const DatabasePtr database = find_open(name);
   if (database == nullptr) return make_error(Errc::read_only, "this node no longer has the write token");
   Result<void> committed = forward(name, *database, offset, data);
-  if (committed.has_error()) {
-    database->refuse_commits();
-    tokens_.abandon(name);  // this node may be behind the primary now
-  }
+  if (committed.has_value()) return {};
+  database->refuse_commits();
+  tokens_.abandon(name);  // this node may be behind the primary now
   MutexLock lock(mutex_);
-  const auto it = delegations_.find(name);
-  if (it == delegations_.end()) return committed;
-  if (committed.has_error()) it->second.state = std::max(it->second.state, State::refusing);
-  if (it->second.owner == kAllClients) timer_.again(name, kApplyPollMs);
+  if (const auto it = delegations_.find(name); it != delegations_.end())
+    it->second.state = std::max(it->second.state, State::refusing);
   return committed;
 }
 
 Result<void> LockDelegations::forward(const std::string& name, storage::ForwardingDatabase& database,
                                       std::uint64_t offset, ByteView data) {
   using storage::LocalCommitState;
-  database.apply_local_commit();  // a halt's delegation spans many commits
   TRY_ASSIGN(const auto image, database.make_commit(offset, data));
   if (image == nullptr) return {};
   TRY(tokens_.commit(name, *image, std::nullopt));

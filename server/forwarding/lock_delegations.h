@@ -15,10 +15,9 @@ class LockDelegations {
  public:
   explicit LockDelegations(replication::TokenHolder& tokens);
 
-  /// The caller has begun a transaction. After an error the transaction has ended. `prepare` runs once
-  /// exists() is true.
-  Result<void> delegate(std::shared_ptr<storage::ReplicaDatabase> database, std::uint64_t owner, Epoch epoch,
-                        FunctionRef<Result<void>()> prepare) EXCLUDES(mutex_);
+  /// The caller has begun a transaction. After an error the transaction has ended.
+  Result<void> delegate(std::shared_ptr<storage::ReplicaDatabase> database, std::uint64_t owner, Epoch epoch)
+      EXCLUDES(mutex_);
   /// Ends the delegation of `owner` and its transaction. A transaction that is still open after `wait_ms`
   /// cannot commit, and the lock is taken back when it ends.
   void reclaim(const std::string& name, std::uint64_t owner, int wait_ms) EXCLUDES(mutex_);
@@ -27,8 +26,7 @@ class LockDelegations {
   /// Forgets the delegations. No background work runs afterwards.
   void stop() EXCLUDES(mutex_);
 
-  // These three are fast enough for a FUSE worker.
-  bool exists(std::string_view name) const EXCLUDES(mutex_);
+  // These two are fast enough for a FUSE worker.
   bool may_write(std::string_view name) const EXCLUDES(mutex_);
   bool ends_commit(std::string_view name, std::uint64_t offset, ByteView data) const EXCLUDES(mutex_);
   /// Call before such a write to the WAL. Returns once the primary has committed and this node has logged the
@@ -37,7 +35,6 @@ class LockDelegations {
 
  private:
   enum class State {
-    preparing,
     open,
     refusing,    ///< writes fail
     reclaiming,  ///< the same, and the transaction has ended; the timer waits for the lock
@@ -47,14 +44,14 @@ class LockDelegations {
   struct Delegation {
     DatabasePtr database;
     std::uint64_t owner = 0;
-    State state = State::preparing;
+    State state = State::open;
   };
 
   DatabasePtr find_open(std::string_view name) const EXCLUDES(mutex_);
   Result<void> forward(const std::string& name, storage::ForwardingDatabase& database, std::uint64_t offset,
                        ByteView data);
   bool is_retrying(const std::string& name) const REQUIRES(mutex_);
-  void reclaim_or_apply(const std::string& name) EXCLUDES(mutex_);
+  void retry_reclaim(const std::string& name) EXCLUDES(mutex_);
 
   replication::TokenHolder& tokens_;
   mutable Mutex mutex_;
@@ -62,9 +59,5 @@ class LockDelegations {
   std::map<std::string, Delegation, std::less<>> delegations_ GUARDED_BY(mutex_);
   storage::IdleTimer timer_;  ///< last, because its thread uses the others
 };
-
-/// The owner of a halt's delegation on a mount with the kernel's locks. It stands for every client of the
-/// node.
-inline constexpr std::uint64_t kAllClients = 0;
 
 }  // namespace sluice::server

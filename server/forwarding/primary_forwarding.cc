@@ -21,12 +21,7 @@ class CallbackPeer final : public replication::ForwardingPeer {
 
 PrimaryForwarding::LocalClients::LocalClients(const std::function<Pos(const std::string&)>& position)
     : holder({position, [this](const std::string& name) { halts.end_soon(name); }}),
-      halts({[this, position](const std::string& name) -> Result<Halt> {
-               TRY_ASSIGN(const Epoch epoch, holder.pin(name, deadline_in(kHaltTokenWait)));
-               return Halt{"", epoch, position(name)};
-             },
-             [this](const std::string& name) { return holder.is_pinned(name); },
-             [this](const std::string& name, int /*wait_ms*/) { holder.unpin(name); }}) {}
+      halts(holder, position) {}
 
 PrimaryForwarding::PrimaryForwarding(const ForwardingParts& parts, Epoch epoch,
                                      std::function<Result<void>(const std::string&)> capture)

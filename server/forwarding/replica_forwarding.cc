@@ -8,14 +8,7 @@ ReplicaForwarding::ReplicaForwarding(const ForwardingParts& parts)
     : parts_(parts),
       tokens_({[this](const std::string& name) { return position(name); },
                [this](const std::string& name) { halts_.end_soon(name); }}),
-      halts_({[this](const std::string& name) { return begin_halt(name); },
-              [this](const std::string& name) {
-                return tokens_.is_pinned(name) && (serves_locks_ || delegations_.may_write(name));
-              },
-              [this](const std::string& name, int wait_ms) {
-                if (!serves_locks_) delegations_.reclaim(name, kAllClients, wait_ms);
-                tokens_.unpin(name);
-              }}) {}
+      halts_(tokens_, [this](const std::string& name) { return position(name); }) {}
 
 void ReplicaForwarding::serve(storage::Replica& replica, storage::MountAccess& access) {
   access_ = &access;
@@ -135,8 +128,7 @@ Result<void> ReplicaForwarding::begin_writing(const std::string& name, std::uint
     tokens_.end_transaction(name);
     return make_error(Errc::not_found, "there is no database '" + name + "'");
   }
-  return delegations_.delegate(std::move(database), owner, epoch,
-                               [&] { return serves_locks_ ? Result<void>() : parts_.see_wal_writes(name); });
+  return delegations_.delegate(std::move(database), owner, epoch);
 }
 
 // SQLite reports only "database is locked", so the log has to give any cause other than contention.
@@ -150,15 +142,6 @@ fuse::LockArbiter::Verdict ReplicaForwarding::refuse(const std::string& name, co
 void ReplicaForwarding::end_transaction(const std::string& database, std::uint64_t owner) {
   constexpr int kReaderWaitMs = 100;  // a client with a read-only -shm can hold WRITE for a moment
   if (!new_databases_.end(database, owner)) delegations_.reclaim(database, owner, kReaderWaitMs);
-}
-
-// With the kernel's locks the node cannot see transactions begin, so the whole halt is one transaction.
-Result<Halt> ReplicaForwarding::begin_halt(const std::string& name) {
-  TRY_ASSIGN(const Epoch epoch, tokens_.pin(name, deadline_in(kHaltTokenWait)));
-  const Result<void> delegated = serves_locks_ ? Result<void>() : begin_writing(name, kAllClients);
-  if (delegated.has_value()) return Halt{"", epoch, position(name)};
-  tokens_.unpin(name);
-  return delegated.error();
 }
 
 // ---- commits ----

@@ -28,7 +28,8 @@ class ReplicaForwarding final : public replication::ForwardingHandler,
   /// open transaction keeps SQLite's lock. Clients can request new tokens afterwards.
   void release_tokens();
   void stop();
-  HaltApi& halts() { return halts_; }
+  /// nullptr unless the mount serves locks.
+  HaltApi* halts() { return parts_.config.write_modes().serves_locks ? &halts_ : nullptr; }
   ForwardingStatus status() const;
   /// For storage::ReplicaOptions.
   void position_changed(const std::string& name) { tokens_.notify(name); }
@@ -52,7 +53,6 @@ class ReplicaForwarding final : public replication::ForwardingHandler,
   // fuse::WriteForwarding
   bool may_write(std::string_view database) const override { return delegations_.may_write(database); }
   bool may_create(const fuse::Op& op) const override { return new_databases_.allows(op); }
-  bool sees_writes(std::string_view database) const override { return delegations_.exists(database); }
   bool ends_commit(const fuse::Op& op) const override;
   int before_commit(const fuse::Op& op) override;
   ThreadPool& pool() override { return pools().committing; }
@@ -70,11 +70,9 @@ class ReplicaForwarding final : public replication::ForwardingHandler,
   bool needs_token_to_read(const std::string& name) const;
   Result<void> begin_writing(const std::string& name, std::uint64_t owner);
   Result<Verdict> begin_creation_transaction(const std::string& name, std::uint64_t owner);
-  Result<Halt> begin_halt(const std::string& name);
   Verdict refuse(const std::string& name, const Error& why) EXCLUDES(log_mutex_);
 
   const ForwardingParts parts_;
-  const bool serves_locks_ = parts_.config.replica_writes == ReplicaWrites::forward;
   std::atomic<storage::MountAccess*> access_{nullptr};
   std::atomic<storage::Replica*> replica_{nullptr};
   Mutex log_mutex_;

@@ -17,18 +17,17 @@ constexpr auto kRepairPoll = std::chrono::milliseconds(20);
 
 ReplicaRole::ReplicaRole(const NodeParts& parts) : parts_(parts) {
   fuse::WriteGuardOptions options;
-  options.allow_write_opens = parts_.config.replica_writes != ReplicaWrites::reject;
+  options.allow_write_opens = parts_.config.write_modes().holds_write_locks;
   options.is_replicated = [this](std::string_view name) {
     const auto database = parts_.store.find(std::string(name));
     return database != nullptr && !database->deleted();
   };
   if (parts_.config.lease.elects() && parts_.config.sync.waits())
-    options.is_arbitrated = [&sync = parts_.config.sync](std::string_view name) {
+    options.needs_quorum = [&sync = parts_.config.sync](std::string_view name) {
       return sync.needed(name) > 1;
     };
   options.is_locked = [this](std::string_view name) {
-    return parts_.config.replica_writes == ReplicaWrites::forward ||
-           locked_.contains(name);  // by the arbiter
+    return parts_.config.write_modes().serves_locks || locked_.contains(name);
   };
   options.has_replicated_below = [this](std::string_view directory) {
     const std::string prefix = std::string(directory) + "/";
@@ -56,7 +55,7 @@ Result<void> ReplicaRole::serve(storage::MountAccess& access, bool resume, stora
   if (resume) TRY(await_end_of_index_process(*parts_.descriptors));
   storage::ReplicaOptions options;
   options.resume = resume;
-  options.hold_write_locks = parts_.config.replica_writes != ReplicaWrites::reject;
+  options.hold_write_locks = parts_.config.write_modes().holds_write_locks;
   options.locked = &locked_;
   options.start_wal_index_process = [descriptors = parts_.descriptors] {
     return start_index_process(descriptors);

@@ -44,7 +44,7 @@ class ReplicaRole final : public ServingRole, private replication::UpstreamSourc
   std::shared_ptr<replication::Publisher> stream_source() override {
     return parts_.config.databases.is_partial() ? nullptr : publisher_;
   }
-  HaltApi* halts() override { return &forwarding_->halts(); }
+  HaltApi* halts() override { return forwarding_->halts(); }
   void add_summary(NodeStatus& status) const override;
   void add_databases(NodeStatus& status) const override;
   std::vector<replication::ReplicaStatus> replicas() const override;

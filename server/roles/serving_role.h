@@ -38,8 +38,6 @@ struct NodeParts {
   replication::Membership* membership = nullptr;  ///< only with elections; set before creating a role
   NodeBackup* backup = nullptr;                   ///< set before creating a role
   SharedLeaseState* lease_state = nullptr;        ///< only with elections and hot restart
-  /// See fuse::Mount::see_wal_writes. Set before creating a role.
-  std::function<Result<void>(const std::string& database)> see_wal_writes{};
   /// See storage::ReplicaOptions::on_applied. Set before creating a role.
   std::function<void(const std::string& database)> on_applied{};
   /// See replication::SubscriberOptions::on_watermark. Optional; set before creating a role.
@@ -47,7 +45,7 @@ struct NodeParts {
   LatencyHistogram* apply_latency = nullptr;  ///< see storage::ReplicaOptions
   net::Proxy* proxy = nullptr;                ///< if the node has one
 
-  ForwardingParts for_forwarding() const { return {config, hostname, descriptors, store, see_wal_writes}; }
+  ForwardingParts for_forwarding() const { return {config, hostname, descriptors, store}; }
 };
 
 /// Thread-safe after serve(), except for the calls that start and stop the role. Callers share ownership, so

@@ -42,13 +42,10 @@ class ForwardingDatabase {
   virtual Result<std::shared_ptr<const CommitImage>> make_commit(std::uint64_t offset, ByteView data) = 0;
   /// ReplicaOptions::on_progress announces changes.
   virtual LocalCommitState local_commit() const = 0;
-  /// Advances the applied position to a logged commit, if its client has published it or is gone. Returns
-  /// false if neither has happened yet.
-  virtual bool apply_local_commit() = 0;
   /// Makes the further commits of this delegation fail.
   virtual void refuse_commits() = 0;
-  /// Ends the delegation. Waits `wait_ms` for a gap between transactions, then refuses commits and waits as
-  /// long again. Errc::busy if a transaction is still open; the caller should retry.
+  /// Ends the delegation and applies its commit. Errc::busy if a client still has the lock after `wait_ms`;
+  /// its commit will fail, and the caller should retry.
   virtual Result<void> reclaim_write_lock(int wait_ms) = 0;
   /// Backfills the WAL and restarts it, as far as readers allow. Does nothing during a delegation.
   virtual void checkpoint() = 0;

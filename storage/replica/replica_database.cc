@@ -333,21 +333,9 @@ Result<void> LiveReplicaDatabase::delegate_write_lock(Epoch epoch) {
   return forwarder_.delegate(epoch);
 }
 
-bool LiveReplicaDatabase::apply_local_commit() {
-  if (forwarder_.local_commit() != LocalCommitState::logged) return true;
-  MutexLock lock(apply_mutex_);
-  return forwarder_.apply_local_commit();
-}
-
-// Prefers a moment between two transactions, so that no client's COMMIT fails.
 Result<void> LiveReplicaDatabase::reclaim_write_lock(int wait_ms) {
-  const MonotonicTime deadline = system_clock().now() + std::chrono::milliseconds(wait_ms);
-  for (;; std::this_thread::sleep_for(std::chrono::milliseconds(1))) {  // SQLite signals no unlock
-    MutexLock lock(apply_mutex_);
-    if (!forwarder_.active() || !files_.is_open()) return {};
-    const bool late = system_clock().now() >= deadline;
-    if (late || forwarder_.lock_between_clients()) return forwarder_.reclaim(late ? wait_ms : 0);
-  }
+  MutexLock lock(apply_mutex_);
+  return forwarder_.reclaim(wait_ms);
 }
 
 // A lone writer always holds a read mark when its frames are appended, so only this call can restart its WAL.

@@ -58,7 +58,6 @@ class LiveReplicaDatabase final : public ReplicaDatabase,
     return forwarder_.make_commit(offset, data);
   }
   LocalCommitState local_commit() const override { return forwarder_.local_commit(); }
-  bool apply_local_commit() override EXCLUDES(apply_mutex_);
   void refuse_commits() override { forwarder_.refuse_commits(); }
   Result<void> reclaim_write_lock(int wait_ms) override EXCLUDES(apply_mutex_);
   void checkpoint() override EXCLUDES(apply_mutex_);

@@ -131,7 +131,7 @@ Result<void> WriteForwarder::delegate(Epoch epoch) {
   files_.writer().release_deferred();
   TRY(files_.hold_write_locks());  // clients must not checkpoint: backfilled frames have to be in the log
   // The marker tells recovery that the log has every commit that clients have published.
-  if (context_.access.serves_locks() && !has_marker_) {
+  if (!has_marker_) {
     TRY(context_.store.markers().create(Marker::forwarded_commit, name_));
     has_marker_ = true;
   }
@@ -141,8 +141,6 @@ Result<void> WriteForwarder::delegate(Epoch epoch) {
     epoch_ = epoch;
     transition(State::delegated);
   }
-  // With the kernel's locks, nothing would stop a client from committing during a hot restart.
-  if (!context_.access.serves_locks()) files_.live().end_with_process();
   files_.live().unlock(ShmLock::write, 1);
   return {};
 }
@@ -162,8 +160,7 @@ Result<void> WriteForwarder::reclaim(int wait_ms) {
   if (!active() || !files_.is_open()) return {};
   refuse_commits();
   TRY(files_.live().lock(ShmLock::write, 1, wait_ms));
-  Result<void> applied = apply_locked();
-  if (applied.has_value() && !context_.access.serves_locks()) applied = files_.writer().mark_header();
+  const Result<void> applied = apply_locked();
   {
     MutexLock commit_lock(database_.commit_mutex());
     set_commit_state(LocalCommitState::none);
@@ -286,21 +283,11 @@ Result<bool> WriteForwarder::log_if_local() {
   return true;
 }
 
-bool WriteForwarder::apply_local_commit() {
-  if (commit_state_ != LocalCommitState::logged) return true;
-  if (const auto published = is_published(); published.has_value() && *published)
-    return adopt_published(false).has_value();
-  if (!lock_between_clients()) return false;
-  (void)health_.fail_on_error(apply_locked());
-  files_.live().unlock(ShmLock::write, 1);
-  return true;
-}
-
 // The caller holds WRITE. Without a logged commit, a client may still have published frames that change
 // nothing.
 Result<void> WriteForwarder::apply_locked() {
   TRY_ASSIGN(const bool published, commit_state_ == LocalCommitState::logged ? is_published() : true);
-  return published ? adopt_published(true) : publish_for_client();
+  return published ? adopt_published() : publish_for_client();
 }
 
 // A client that died between the two copies of the header has not published.
@@ -310,13 +297,13 @@ Result<bool> WriteForwarder::is_published() {
   return now.mx_frame != commit_.before.mx_frame || now.salts != commit_.before.salts;
 }
 
-Result<void> WriteForwarder::adopt_published(bool locked) {
+Result<void> WriteForwarder::adopt_published() {
   WalIndexHeader now;
   TRY(files_.index().read_header(now));
   TRY(files_.index().reserve(now.mx_frame));
   {
     MutexLock lock(database_.commit_mutex());
-    TRY(files_.writer().catch_up(locked));
+    TRY(files_.writer().catch_up());
     if (!health_.failed()) files_.writer().note_position(database_.pos(), database_.page_count());
     if (commit_state_ != LocalCommitState::logged) return {};
     set_commit_state(LocalCommitState::none);
@@ -331,7 +318,7 @@ Result<void> WriteForwarder::publish_for_client() {
   const auto publish = [&]() -> Result<void> {
     {
       MutexLock lock(database_.commit_mutex());
-      TRY(writer.catch_up(true));
+      TRY(writer.catch_up());
     }
     TRY(writer.begin(false));
     TRY(ltx::decode(commit_.image->source(), commit_.image->size(),

@@ -38,9 +38,6 @@ class WriteForwarder {
   Result<void> delegate(Epoch epoch);
   /// Logs the incoming change set if it is the commit that a client is waiting for. False if it is not.
   Result<bool> log_if_local();
-  bool apply_local_commit();
-  /// Takes and keeps WRITE if no client holds it, so that a busy client cannot begin another commit.
-  bool lock_between_clients() { return files_.live().try_lock(sqlite::ShmLock::write, 1); }
   /// Refuses new commits, takes WRITE and applies the last commit. Errc::busy after `wait_ms`.
   Result<void> reclaim(int wait_ms);
   /// Ends the delegation after the files have been closed.
@@ -61,7 +58,7 @@ class WriteForwarder {
   Result<void> make_change_set(LocalCommit& commit, const WalAfterWrite& wal)
       REQUIRES(database_.commit_mutex());
   Result<bool> is_published();
-  Result<void> adopt_published(bool locked);
+  Result<void> adopt_published();
   Result<void> publish_for_client();
   Result<void> apply_locked();
   void report_applied();

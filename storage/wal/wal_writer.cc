@@ -383,20 +383,16 @@ Result<void> WalWriter::repair_index() {
   return {};
 }
 
-Result<void> WalWriter::catch_up(bool locked) {
+Result<void> WalWriter::catch_up() {
   CHECK(!started_);
   sqlite::WalIndexHeader now;
   TRY_ASSIGN(const sqlite::HeaderState state, index_.read_header(now));
-  if (state == sqlite::HeaderState::invalid || (state == sqlite::HeaderState::torn && !locked))
+  if (state == sqlite::HeaderState::invalid)
     return make_error(Errc::corrupt, files_.shm_name() + " has no valid header");
   if (state == sqlite::HeaderState::torn) TRY(index_.publish(now.mx_frame + 1, {}, now, {}));
   if (now.mx_frame != published_.mx_frame || now.salts != published_.salts) return adopt_header(now);
   published_.change = now.change;
   return {};
-}
-
-Result<void> WalWriter::mark_header() {
-  return index_.publish(published_.mx_frame + 1, {}, published_, {});
 }
 
 Result<void> WalWriter::end_frames() {

@@ -64,12 +64,9 @@ class WalWriter {
 
   /// Takes WRITE, or fails with Errc::busy. Errc::internal if another process wrote frames, unless `adopt`.
   Result<void> begin(bool adopt);
-  /// Adopts frames that clients have published. Call it between change sets. If WRITE is held (`locked`),
-  /// also repairs a torn header.
-  Result<void> catch_up(bool locked);
-  /// Marks the adopted header as the node's (storage/recovery/unlogged_commits.h). The caller holds WRITE. A
-  /// client's open read transaction can then no longer become a write transaction.
-  Result<void> mark_header();
+  /// Adopts frames that clients have published. Repairs a torn header. Call it between change sets, with
+  /// WRITE held.
+  Result<void> catch_up();
   /// Everything is backfilled, so that the WAL could start over.
   Result<bool> restart_due() const;
   /// Starts the WAL over if no reader uses it. Commit lock held, no backfill running.

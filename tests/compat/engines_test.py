@@ -40,7 +40,7 @@ class ChecksumVfs(CompatCase):
                     self.assertEqual(self.execute(node.path(f"{mode}.db"), checks), f"{rows} 1 ok", f"{mode} on {node.name}")
 
     def test_commit_under_the_halt_lock(self):
-        primary, replica = self.pair()
+        primary, replica = self.pair(["--replica-writes", "forward"])
         self.execute(primary.path("a.db"), "CREATE TABLE t(x); VACUUM")
         wait_same_position(primary, replica, "a.db")
         self.sluice("run", "--url", replica.url, "--halt", "a.db", "--", PYTHON, "-I", "-c", WITH_CHECKSUMS,

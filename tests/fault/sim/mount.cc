@@ -106,9 +106,6 @@ class SimMount final : public Mount, private Observer {
     });
     return names;
   }
-  Result<void> see_wal_writes(const std::string&) override {
-    return {};
-  }  // the only client is disconnected while it requests a halt
   void invalidate_virtual(const std::string&) override {}
   std::map<std::string, std::uint64_t> request_counts() const override { return {}; }
   LatencyCounts request_latency() const override { return {}; }

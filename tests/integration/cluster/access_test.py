@@ -154,6 +154,7 @@ class EdgeReplicas(ClusterCase):
         primary = self.primary()
         write(primary, "a.db")
         edge = self.replica("edge", primary)
+        self.restart_with_forwarding(edge)
         position = wait_same_position(primary, edge, "a.db")
         own = ("--url", edge.url, "--token-file", self.root + "/edge.token")
         error = self.sluice("run", *own, "--halt", "a.db", "--", "sqlite3", edge.path("a.db"), "DELETE FROM t", code=3)[1]

@@ -18,6 +18,8 @@ from users import OTHER_USER, ROOT, USER, as_root, as_user, become  # noqa: E402
 
 BINARY = os.environ.get("SLUICE_BINARY", "")
 
+FORWARD = ["--replica-writes", "forward"]
+
 end_on_signals()  # a time-out leaves no mount behind
 
 
@@ -61,6 +63,14 @@ class ClusterCase(unittest.TestCase):
         replica = self.node("replica", primary, replica_extra)
         replica.wait_ready()
         return primary, replica
+
+    @staticmethod
+    def restart_with_forwarding(node):
+        if FORWARD[0] not in node.extra:
+            node.stop()
+            node.extra += FORWARD
+            node.start()
+            node.wait_ready()
 
     def elected_pair(self, extra=(), ttl="10s", node_class=ClusterNode):
         """Returns (primary, replica), both ready, with a lease in the etcd `self.store`. `extra` applies to both."""
@@ -150,5 +160,5 @@ def integrity(path):
         db.close()
 
 
-__all__ = ["BINARY", "OTHER_USER", "ROOT", "USER", "ClusterCase", "Node", "as_root", "as_user",
+__all__ = ["BINARY", "FORWARD", "OTHER_USER", "ROOT", "USER", "ClusterCase", "Node", "as_root", "as_user",
            "connect", "count", "detach", "fill", "integrity", "script_command", "wait_same_position", "wait_until"]

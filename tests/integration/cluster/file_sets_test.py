@@ -146,6 +146,7 @@ class Journals(FileSetCase):
             self.expect(name, 300)
 
     def test_halt_merges_the_files_of_a_dead_client(self):
+        self.restart_with_forwarding(self.replica)
         program = "import sqlite3, sys; sqlite3.connect(sys.argv[1], isolation_level=None).execute(sys.argv[2])"
         for name, make, changed in (("j.db", self.with_hot_journal, 0), ("w.db", self.with_wal, 50)):
             make(self.primary.path(name))

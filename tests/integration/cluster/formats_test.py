@@ -279,6 +279,7 @@ class IdleConnections(FormatCase):
 
     def update_under_halt(self):
         self.start()
+        self.restart_with_forwarding(self.replica)
         self.connect_idle()
         self.sluice("run", "--url", self.replica.url, "--halt", "a.db", "--",
                     "sqlite3", self.replica.path("a.db"), "UPDATE t SET x = 'new'")

@@ -14,13 +14,12 @@ import threading
 import time
 import unittest
 
-from cases import BINARY, OTHER_USER, USER, ClusterCase, as_root, as_user, connect, count, fill, integrity, wait_same_position, wait_until
+from cases import BINARY, FORWARD, OTHER_USER, USER, ClusterCase, as_root, as_user, connect, count, fill, integrity, wait_same_position, wait_until
 from cluster_nodes import ClusterNode, Etcd, Loopback
 from halt_test import IDLER, Halted
 from nodes import DIE_WITH_PARENT, SupervisedNode, detach, fill_disk, small_disk
 from proxy import Proxy
 
-FORWARD = ["--replica-writes", "forward"]
 DATABASE = "app.db"
 
 

@@ -47,10 +47,10 @@ class StepCase(ClusterCase):
             self.assertLess(step, 2000, "the operation has no end")
             worker = victim.worker()
             counter.value = step
-            operation(step)
-            killed = counter.value <= 0
-            counter.value = 0
             try:
+                operation(step)
+                killed = counter.value <= 0
+                counter.value = 0
                 if killed:
                     victim.wait_worker(after=worker)
                 check(step)

@@ -55,7 +55,7 @@ class DropIn(LitefsCase):
             self.assertTrue(json.loads(events.getresponse().readline())["data"]["isPrimary"])
 
     def test_halt_lock_by_path(self):
-        primary, replica = self.pair()
+        primary, replica = self.pair(["--replica-writes", "forward"])
         with contextlib.closing(connect(primary.path("a.db"))) as db:
             fill(db, 10)
         wait_same_position(primary, replica, "a.db")

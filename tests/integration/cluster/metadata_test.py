@@ -322,7 +322,7 @@ class ReadOnlyUser(MetadataCase):
             self.assertEqual(count(second.path("app.db")), 3)
 
     def test_idle_connection_does_not_delay_a_halt_or_a_demotion(self):
-        first, second = self.elected_pair()
+        first, second = self.elected_pair(["--replica-writes", "forward"])
         names = {"untouched.db": 3, "written.db": 4, "halted.db": 4}
         for name in names:
             create(first, name)

@@ -74,6 +74,7 @@ class AfterPromotion(RestoreCase):
 
 class AfterHalt(RestoreCase):
     def change_under_halt(self, name):
+        self.restart_with_forwarding(self.replica)
         program = "import sqlite3, sys; sqlite3.connect(sys.argv[1], isolation_level=None).execute(sys.argv[2])"
         self.sluice("run", "--url", self.replica.url, "--halt", name, "--", sys.executable, "-c", program,
                     self.replica.path(name), change(40))

@@ -90,23 +90,25 @@ class ApplyForwarding : public testing::Test {
   bool client_succeeds_ = true;
   int commits_ = 0;
   ChangeSet last_;
-  QuorumWal gate_{[this](std::uint64_t offset, ByteView data) { return answer(offset, data); }};
+  GatedWal gate_{[this](std::uint64_t offset, ByteView data) { return answer(offset, data); }};
   static constexpr int kFlags = SQLITE_OPEN_READWRITE | SQLITE_OPEN_URI;
 };
 
 TEST_F(ApplyForwarding, CommitIsLoggedBeforeItIsPublished) {
-  delegate();
   Connection client(uri(), kFlags);
   for (int i = 0; i < 60; ++i) {
+    delegate();
     transfer(client, i);
     ASSERT_EQ(commits_, i + 1);
     EXPECT_EQ(forwarding_->local_commit(), LocalCommitState::logged);
     EXPECT_EQ(database_->applied(), last_.head.pre);
-    ASSERT_TRUE(forwarding_->apply_local_commit());
+    ASSERT_TRUE(forwarding_->reclaim_write_lock(1000).has_value());
     EXPECT_EQ(database_->applied(), last_.head.post);
   }
+  delegate();
   client.exec("UPDATE account SET v = v");  // changes nothing: the primary is not asked
   EXPECT_EQ(commits_, 60);
+  delegate();
   client.exec("VACUUM");
   EXPECT_EQ(transfers(), 60);
   ASSERT_TRUE(forwarding_->reclaim_write_lock(1000).has_value());
@@ -164,7 +166,7 @@ TEST_F(ApplyForwarding, ToleratesClientDeathDuringPublish) {
   const std::uint32_t change = 12345;  // the second copy of the header has another one
   ASSERT_EQ(::pwrite(shm.get(), &change, sizeof change, sizeof(sqlite::WalIndexHeader) + 8),
             static_cast<ssize_t>(sizeof change));
-  EXPECT_TRUE(forwarding_->apply_local_commit());
+  EXPECT_TRUE(forwarding_->reclaim_write_lock(1000).has_value());
   EXPECT_EQ(transfers(), 1);
 }
 

@@ -78,12 +78,12 @@ void register_vfs() {
 
 }  // namespace
 
-QuorumWal::QuorumWal(std::function<bool(std::uint64_t, ByteView)> before) {
+GatedWal::GatedWal(std::function<bool(std::uint64_t, ByteView)> before) {
   register_vfs();
   before_write = std::move(before);
 }
 
-QuorumWal::~QuorumWal() {
+GatedWal::~GatedWal() {
   before_write = nullptr;
 }
 

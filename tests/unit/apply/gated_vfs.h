@@ -7,16 +7,16 @@
 
 namespace sluice::storage::apply_test {
 
-/// Name of the VFS; registered by the first QuorumWal.
+/// Name of the VFS; registered by the first GatedWal.
 inline constexpr const char* kGatedVfs = "gated-wal";
 
 /// While this object exists, the VFS calls `before` ahead of each WAL write. A false result fails the write.
-class QuorumWal {
+class GatedWal {
  public:
-  explicit QuorumWal(std::function<bool(std::uint64_t offset, ByteView data)> before);
-  ~QuorumWal();
-  QuorumWal(const QuorumWal&) = delete;
-  QuorumWal& operator=(const QuorumWal&) = delete;
+  explicit GatedWal(std::function<bool(std::uint64_t offset, ByteView data)> before);
+  ~GatedWal();
+  GatedWal(const GatedWal&) = delete;
+  GatedWal& operator=(const GatedWal&) = delete;
 };
 
 }  // namespace sluice::storage::apply_test

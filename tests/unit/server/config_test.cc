@@ -223,6 +223,22 @@ TEST(LoadYaml, AcceptsLiteFsConsulLease) {
   EXPECT_EQ(c.advertise_url, "http://10.0.0.1:20202");
 }
 
+TEST(Config, WriteModesFollowTheLeaseAndReplicaWrites) {
+  const std::string replica = "lease: {primary-url: 'http://p:1'}\n";
+  const std::string elected = "lease: {type: etcd}\n";
+  const std::pair<std::string, WriteModes> table[] = {
+      {"replica: {writes: reject}", {false, false, false}},
+      {"replica: {writes: forward}", {true, false, true}},
+      {"replica: {writes: reject}\nsync: 2", {false, false, false}},
+      {replica + "replica: {writes: wait}", {false, false, true}},
+      {replica + "replica: {writes: forward}", {true, true, true}},
+      {elected + "replica: {writes: wait}", {false, false, true}},
+      {elected + "replica: {writes: reject}\nsync: 2", {false, true, false}},
+      {elected + "replica: {writes: forward}", {true, true, true}},
+  };
+  for (const auto& [text, modes] : table) EXPECT_EQ(load_ok(text).write_modes(), modes) << text;
+}
+
 TEST(FinishConfig, RejectsInvalidElectionSettings) {
   Config c = load_ok("fuse: {dir: /m}\ndata: {dir: /d}\nlease: {type: s3, primary-url: 'http://p:20202'}\n");
   EXPECT_THAT(lines(finish_config(c)), ElementsAre("0 lease.primary-url", "0 lease.s3.bucket"));

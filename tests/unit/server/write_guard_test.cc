@@ -145,7 +145,6 @@ TEST(WriteGuard, NothingIsOpenedBeforeRecovery) {
 class FakeForwarding final : public WriteForwarding {
  public:
   bool may_write(std::string_view database) const override { return database == "a.db"; }
-  bool sees_writes(std::string_view database) const override { return database == "a.db"; }
   bool ends_commit(const Op& op) const override { return op.offset == 100; }
   int before_commit(const Op&) override {
     ++asked;
@@ -161,14 +160,12 @@ class FakeForwarding final : public WriteForwarding {
 
 TEST(WriteGuard, AllowsWalWritesDuringWriteForwarding) {
   FakeForwarding forwarding;
-  WriteGuardOptions o = options(false);
+  WriteGuardOptions o = options(true);
   o.forwarding = &forwarding;
   WriteGuard guard(o);
   guard.start_serving();
   EXPECT_EQ(run(guard, open(FileKind::database, "a.db", true)).result, 0);
   EXPECT_EQ(run(guard, open(FileKind::wal, "a.db-wal", true)).result, 0);
-  EXPECT_TRUE(guard.needs_wal_writes("a.db"));
-  EXPECT_FALSE(guard.needs_wal_writes("dir/b.db"));
   Op write = make(OpKind::write, FileKind::wal, "a.db-wal", "a.db");
   EXPECT_TRUE(guard.can_run_inline(write));
   EXPECT_EQ(run(guard, write).result, 0);
