@@ -42,6 +42,13 @@ void LockOps::set(Request request, const LockRequest& wanted) {
     return transaction ? end_transactions({std::move(*transaction)}, std::move(request), err)
                        : request.error(err);
   }
+  if (request.flight().begun_before()) {
+    // The previous worker may have taken the lock without telling the client. If the arbiter now refused it,
+    // the client would never release it, and would block every writer and this node's replication.
+    struct flock undone = wanted.lock;
+    undone.l_type = F_UNLCK;
+    (void)table_.set(wanted.owner, wanted.handle, -1, undone);
+  }
   const auto node = p_.nodes.find(wanted.owner.node);
   if (!node || !node->linked || node->stale) return set_directly(request, wanted);
   auto lock = sqlite_lock_of(node->kind, node->names->path, wanted.owner.id, wanted.lock,
@@ -89,6 +96,7 @@ void LockOps::set_through_arbiter(ObserverSwitch::Use observer, Request request,
 void LockOps::carry_out(Request& request, const LockRequest& wanted, const SqliteLock& lock,
                         LockArbiter::Verdict verdict) {
   if (verdict == LockArbiter::Verdict::refuse) return request.error(EAGAIN);
+  request.flight().begin();
   if (verdict == LockArbiter::Verdict::allow) return set_directly(request, wanted);
   const LockTable::Transaction transaction = transaction_of(lock, wanted.lock, verdict);
   const int err = try_set(wanted);

@@ -124,9 +124,12 @@ bool NewDatabases::allows(const fuse::Op& op) const {
   return false;
 }
 
+// A hot restart forgets creations_, but not the client that is about to commit. The files therefore decide,
+// and such a commit fails for lack of the token instead of succeeding on this node alone.
 bool NewDatabases::ends_commit(const fuse::Op& op) const {
-  return op.file == fuse::FileKind::journal && fuse::ends_journal(op) && is_creating(op.database) &&
-         size_of(std::string(op.database)) != 0;
+  if (op.file != fuse::FileKind::journal || !fuse::ends_journal(op)) return false;
+  const std::string name(op.database);
+  return size_of(name) != 0 && (is_creating(name) || storage::has_journal_of_creation(store_, name));
 }
 
 Result<void> NewDatabases::commit(const std::string& name) {
