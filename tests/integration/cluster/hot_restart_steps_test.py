@@ -196,19 +196,22 @@ class AtEveryStep(StepCase):
             with contextlib.closing(connect(self.replica.path(f"{step}.db"), timeout=60)) as db:
                 db.execute("CREATE TABLE IF NOT EXISTS t AS SELECT 1 AS x")
 
-        def operation(step):
+        def try_create(step):
             with contextlib.suppress(sqlite3.OperationalError):
                 create(step)
+                return True
+            return False
 
         def check(step):
-            create(step)
+            # If the primary has committed it, replication replaces the interrupted local file and fences its connections.
+            wait_until(lambda: try_create(step), 30, "the creation succeeds")
             wait_same_position(self.primary, self.replica, f"{step}.db")
             for node in self.nodes:
                 self.assertEqual(integrity(node.path(f"{step}.db")), "ok")
                 with contextlib.closing(connect(node.path(f"{step}.db"))) as db:
                     self.assertEqual(db.execute("SELECT x FROM t").fetchall(), [(1,)])
 
-        self.sweep(victim, operation, check)
+        self.sweep(victim, try_create, check)
 
     def test_forwarded_creation_on_the_primary(self):
         self.sweep_creations(self.primary)
