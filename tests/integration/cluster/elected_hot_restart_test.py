@@ -1,14 +1,14 @@
 """Tests hot restart with an elected primary. Killing a worker must not affect clients or other nodes."""
 
 import json
+import pathlib
 import signal
-import socket
 import sqlite3
 import threading
 import time
 import unittest
 
-from cases import BINARY, connect, count, fill, integrity, wait_until
+from cases import BINARY, as_root, connect, count, fill, integrity, wait_until
 from cluster_nodes import PORT, Etcd, SupervisedClusterNode, Loopback
 from hot_restart_test import SECONDS, SEED, HotRestartCase
 
@@ -213,26 +213,16 @@ class LeaseEnds(ElectedCase):
     def test_fails_over_when_no_worker_can_restart(self):
         primary, writer = self.writing_primary()
         epoch = self.epoch(primary)
-        primary.process.send_signal(signal.SIGSTOP)  # until its port is taken, so that no worker can start
+        identity = pathlib.Path(primary.data, "node.json")
+        with as_root():
+            intact = identity.read_bytes()
+            identity.write_bytes(b"no worker can start with this")
         worker = primary.kill_worker()
-        taken = socket.socket()
-        self.addCleanup(taken.close)
-        taken.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-
-        def take():
-            try:
-                taken.bind((primary.host, primary.port))
-                taken.listen()
-                return True
-            except OSError:
-                return False
-
-        wait_until(take, 30, "the port is free")
         killed = time.monotonic()
-        primary.process.send_signal(signal.SIGCONT)
         self.expect_handed_over(primary, epoch, writer)
         self.assertGreater(writer.commits[-1], killed, "it went on as long as the lease was good")
-        taken.close()
+        with as_root():
+            identity.write_bytes(intact)
         primary.wait_worker(after=worker)
         writer.end()
         self.expect_equal(["wal.db"])

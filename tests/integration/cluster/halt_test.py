@@ -314,7 +314,7 @@ class Ends(HaltCase):
         nodes = self.pair()
         self.make(nodes[0], "app.db")
         for node in nodes:
-            out, error = self.sluice("run", "--url", node.url, "--halt", "app.db", "--", "echo", "there", code=2)
+            out, error = self.sluice("run", "--url", node.url, "--halt", "app.db", "--", "echo", "there", code=1)
             self.assertEqual(out, "")
             self.assertIn("--replica-writes forward", error)
 

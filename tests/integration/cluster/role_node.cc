@@ -43,8 +43,10 @@ int run(char** argv, int argc) {
   config.data_dir = argv[2];
   config.listen = argv[3];
   config.io = std::string(argv[4]) == "plain" ? server::IoChoice::plain : server::IoChoice::automatic;
-  config.replica_writes =
-      std::string(argv[5]) == "wait" ? server::ReplicaWrites::wait : server::ReplicaWrites::reject;
+  const std::string writes = argv[5];
+  config.replica_writes = writes == "wait"      ? server::ReplicaWrites::wait
+                          : writes == "forward" ? server::ReplicaWrites::forward
+                                                : server::ReplicaWrites::reject;
   if (argc > 6) config.primary_url = argv[6];
   if (const char* owner = std::getenv("SLUICE_TEST_OWNER")) config.owner = server::parse_owner(owner);
   config.hostname = argv[3];
