@@ -33,7 +33,6 @@ inline bool is_unserved(const Unserved& unserved, const std::string& name) {
 struct StreamOrigin {
   Epoch primary_epoch;
   NodeId primary;
-  bool sends_history_samples = false;  ///< the sender supports DatabaseStart::history_samples
 };
 
 /// A replica's view of its upstream nodes.

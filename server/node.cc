@@ -377,7 +377,7 @@ Result<void> NodeImpl::check_backing_tree(std::optional<Role> static_role,
 // A crash can leave the tree and the manifest apart. The last role decides which of them is right,
 // unless the tree has lost files.
 void NodeImpl::recover_manifest(std::optional<Role> static_role, bool lost_files) {
-  if (store_->manifest().empty()) return;  // an older version's links and directories stay local
+  if (store_->manifest().empty()) return;  // the node has never served
   if (lost_files || store_->last_role() == Role::replica) {
     storage::ManifestApplier(storage::Placement{*store_, nullptr}).restore();
   } else if (store_->last_role() == Role::primary && static_role != Role::primary) {

@@ -10,7 +10,6 @@
 
 #include "base/log.h"
 #include "storage/boot.h"
-#include "storage/format_upgrade.h"
 #include "storage/log/change_log_format.h"
 #include "storage/manifest/manifest_file.h"
 #include "storage/timeline_store.h"
@@ -18,7 +17,7 @@
 namespace sluice::storage {
 namespace {
 
-constexpr std::int64_t kFormat = 2;
+constexpr std::int64_t kFormat = 1;
 constexpr std::uint64_t kMaxNodeFile = 64 * 1024;
 
 std::string_view role_name(Role role) {
@@ -109,7 +108,6 @@ Result<bool> has_log(FileSystem& fs, const std::string& dir) {
 }
 
 struct Identity {
-  std::int64_t format = 0;
   NodeId node_id;
   std::optional<Role> last_role;
 };
@@ -121,7 +119,7 @@ Result<Identity> parse_identity(const std::string& path, ByteView bytes) {
   if (object == nullptr) return bad_identity(path, "not a JSON object");
   const auto* format = object->if_contains("format");
   if (format == nullptr || !format->is_int64()) return bad_identity(path, "no \"format\" number");
-  if (format->get_int64() < 1 || format->get_int64() > kFormat) {
+  if (format->get_int64() != kFormat) {
     return make_error(
         Errc::unsupported,
         fmt::format("{}: the data directory has format {}, this version of Sluice knows format {}; use the "
@@ -129,7 +127,6 @@ Result<Identity> parse_identity(const std::string& path, ByteView bytes) {
                     path, format->get_int64(), kFormat));
   }
   Identity identity;
-  identity.format = format->get_int64();
   const auto* id = object->if_contains("node_id");
   const auto number =
       id != nullptr && id->is_string() ? parse_hex(std::string_view(id->get_string())) : std::nullopt;
@@ -159,7 +156,6 @@ Result<std::unique_ptr<Store>> Store::open(FileSystem& fs, Clock& clock, StoreOp
   TRY(store->make_private());
   TRY(store->load_identity());
   TRY_ASSIGN(store->epochs_, EpochStore::open(fs, store->options_.data_dir + "/epochs"));
-  TRY(finish_upgrade(fs, store->options_.data_dir));
   store->timelines_ = std::make_unique<TimelineStore>(store->fs(), store->data_dir() + "/timelines");
   TRY(store->clear_tmp());
   store->manifest_file_ = std::make_unique<ManifestFile>(store->fs(), store->data_dir() + "/manifest");
@@ -257,11 +253,6 @@ Result<void> Store::load_identity() {
   if (bytes.has_value()) {
     TRY_ASSIGN(const Identity identity, parse_identity(path, *bytes));
     node_id_ = identity.node_id;
-    if (identity.format == 1) {
-      LOG_INFO("upgrading data directory {} to format {}", options_.data_dir, kFormat);
-      TRY(upgrade_from_format_1(fs_, options_.data_dir,
-                                [&] { return save_identity(node_id(), identity.last_role); }));
-    }
     MutexLock lock(mutex_);
     last_role_ = identity.last_role;
     return {};

@@ -332,8 +332,7 @@ Result<void> DatabaseFeed::handle(const Item& item) {
   if (const auto* m = std::get_if<DatabaseStart>(&message)) {
     if (context_.timelines != nullptr) context_.timelines->save();
     const auto from = m->snapshot ? std::nullopt : std::optional(m->from);
-    database_->follow({m->origin.primary_epoch, m->origin.primary, from, m->newest, m->history_samples,
-                       m->origin.sends_history_samples});
+    database_->follow({m->origin.primary_epoch, m->origin.primary, from, m->newest, m->history_samples});
     return {};
   }
   if (const auto* m = std::get_if<ChangeSet>(&message)) return change_set(*m, item.payload);
@@ -360,8 +359,7 @@ Result<void> DatabaseFeed::discard(const DatabaseUnknown& unknown) {
   abort_open();
   LOG_WARN("the primary has no database {}; moving this node's copy to lost+found", name_);
   // On failure the database remains, and the next connection announces it again.
-  TRY(context_.replica.discard(name_,
-                               {unknown.origin.primary_epoch, unknown.origin.primary, {}, {}, {}, false}));
+  TRY(context_.replica.discard(name_, {unknown.origin.primary_epoch, unknown.origin.primary, {}, {}, {}}));
   database_ = nullptr;
   return {};
 }

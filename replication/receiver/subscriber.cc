@@ -195,7 +195,6 @@ void SubscriberImpl::save_timelines() {
 
 void SubscriberImpl::session_greeting(Hello& hello) {
   if (options_.store == nullptr) return;
-  hello.can_renew_id = true;
   if (trust_ == Trust::force_pending) trust_ = Trust::forced;
   if (!options_.check_history || trust_ == Trust::forced) return;
   const storage::Lineage lineage = context_.timelines->lineage();
@@ -284,7 +283,6 @@ void SubscriberImpl::note_connected(const Welcome& welcome) {
 
 void SubscriberImpl::note_chain(std::string_view primary_hostname, const NodePath& path,
                                 const Unserved& unserved) {
-  // Nodes of older versions send no path and are always primaries.
   status_.primary_hostname = path.size() <= 1 ? status_.upstream_hostname : std::string(primary_hostname);
   status_.path = path;
   unserved_ = unserved;

@@ -143,7 +143,6 @@ void UpstreamSession::handle_welcome(const Welcome& welcome) {
                   make_error(Errc::protocol, "the primary's window size is out of range"));
   }
   welcomed_ = true;
-  version_ = welcome.version;
   window_bytes_ = welcome.window_bytes;
   owner_.session_welcomed(welcome);
   if (adopted_) adopted(origin_, true);
@@ -158,12 +157,7 @@ Result<void> UpstreamSession::take_epoch(const Welcome& welcome) {
   const storage::EpochNumbers numbers =
       owner_.epochs() != nullptr ? owner_.epochs()->numbers() : storage::EpochNumbers{};
   if (options_.pull_for) {
-    if (welcome.version < kPullVersion) {
-      return make_error(Errc::unsupported,
-                        fmt::format("{} speaks protocol {}, which cannot fetch single databases: upgrade it",
-                                    welcome.hostname, welcome.version));
-    }
-    origin_ = {*options_.pull_for, options_.node_id, true};
+    origin_ = {*options_.pull_for, options_.node_id};
     return owner_.epochs() != nullptr ? owner_.epochs()->check(origin_.primary_epoch) : Result<void>();
   }
   newest_epoch_ = std::max(newest_epoch_, numbers.promised);
@@ -172,10 +166,8 @@ Result<void> UpstreamSession::take_epoch(const Welcome& welcome) {
                       fmt::format("the primary {} is at epoch {}, but this node has seen {}",
                                   welcome.hostname, welcome.epoch, newest_epoch_));
   }
-  const bool has_history = welcome.version >= kPullVersion;
-  origin_ = {welcome.epoch, welcome.path.empty() ? welcome.node_id : welcome.path.front(), has_history};
-  adoptable_ = owner_.epochs() != nullptr &&
-               (has_history ? welcome.adopted == welcome.epoch : welcome.path.size() <= 1);
+  origin_ = {welcome.epoch, welcome.path.empty() ? welcome.node_id : welcome.path.front()};
+  adoptable_ = owner_.epochs() != nullptr && welcome.adopted == welcome.epoch;
   adopted_ =
       adoptable_ && numbers.adopted == origin_.primary_epoch && numbers.adopted_from == origin_.primary;
   return {};
@@ -220,7 +212,7 @@ void UpstreamSession::handle_streaming(Frame& frame) {
 
 void UpstreamSession::handle_ready() {
   ready_ = true;
-  if (options_.forwarding != nullptr && peer_ == nullptr && version_ >= kForwardingVersion) {
+  if (options_.forwarding != nullptr && peer_ == nullptr) {
     peer_ = std::make_shared<ConnectionPeer>(loop_, connection_, options_.primary_url, origin_.primary_epoch);
     options_.forwarding->connected(peer_);
   }
@@ -439,7 +431,7 @@ void UpstreamSession::handle_heartbeat(const Heartbeat& heartbeat) {
       heartbeat.adopted != Epoch(0) && !heartbeat.path.empty()) {
     // The upstream replica delayed streaming until it had caught up.
     if (heartbeat.adopted != origin_.primary_epoch) adopted_ = false;
-    origin_ = {heartbeat.adopted, heartbeat.path.front(), origin_.sends_history_samples};
+    origin_ = {heartbeat.adopted, heartbeat.path.front()};
     adoptable_ = true;
   }
   // The upstream replica has adopted this or a later epoch since streaming began. Reconnect, so that the

@@ -133,7 +133,6 @@ class UpstreamSession : public Connection::Handler {
   const SubscriberOptions& options_;
   std::shared_ptr<Connection> connection_;
   std::shared_ptr<ConnectionPeer> peer_;  // while writes can be forwarded
-  std::uint32_t version_ = 0;
   std::string trust_anchor_;   // with TLS
   bool is_throttled_ = false;  // the connection is paused until the feeds have caught up
   bool ended_ = false;

@@ -37,7 +37,7 @@ bool lacks_metadata(const storage::Store& store, const storage::Lineage& own, co
 Result<void> check_history(const storage::Store& store, const HistoryCheck& replica,
                            const std::vector<Positions::Entry>& positions, bool relays) {
   const storage::Lineage own = store.timelines().lineage();
-  // A directory of an earlier version has no timelines, so a common database has to identify the cluster.
+  // A member of an elected cluster may have no timelines, so a common database has to identify the cluster.
   const auto is_known = [&store](const Positions::Entry& entry) { return store.find(entry.name) != nullptr; };
   const bool same_cluster = replica.root != 0 ? replica.root == own.root
                                               : std::any_of(positions.begin(), positions.end(), is_known);

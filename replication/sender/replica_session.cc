@@ -206,7 +206,6 @@ void ReplicaSession::handle_hello(const Hello& hello) {
   welcome.hostname = context_.options.hostname;
   welcome.window_bytes = context_.options.window_bytes;
   welcome.adopted = adopted_here();
-  sender_->set_version(welcome.version);
   sender_->set_filter(hello.databases);
   connection_->send(welcome);
 }
@@ -234,7 +233,6 @@ Result<void> ReplicaSession::check_rights(const Hello& hello) const {
 
 // True if the replica has the id of this node or of an upstream node, and cannot be that node.
 bool ReplicaSession::has_copied_id(const Hello& hello) const {
-  if (!hello.can_renew_id) return false;
   const bool own = hello.node_id == context_.store.node_id();
   const std::optional<Upstream> relayed = upstream();
   if (!relayed) return own;          // a primary follows no node
@@ -244,8 +242,7 @@ bool ReplicaSession::has_copied_id(const Hello& hello) const {
 }
 
 bool ReplicaSession::is_clone_of(const ReplicaSession& other) const {
-  if (&other == this || !hello_.can_renew_id || other.node_id_ != node_id_ || other.pull_ ||
-      other.phase_ == Phase::closed)
+  if (&other == this || other.node_id_ != node_id_ || other.pull_ || other.phase_ == Phase::closed)
     return false;
   // If only one of the two sessions is a member's, the other one gives up the id.
   if (is_member() && !other.is_member()) return false;

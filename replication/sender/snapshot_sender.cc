@@ -27,7 +27,7 @@ Error cancelled_error() {
 SnapshotSender::SnapshotSender(std::shared_ptr<storage::Database> database, std::uint32_t id,
                                std::string tmp_dir, std::uint64_t window_bytes, Duration stall,
                                std::uint64_t sent, std::uint64_t acknowledged, Deliver deliver,
-                               std::optional<storage::ChecksumSummary> summary)
+                               storage::ChecksumSummary summary)
     : database_(std::move(database)),
       id_(id),
       tmp_dir_(std::move(tmp_dir)),
@@ -44,7 +44,7 @@ Result<storage::SnapshotEnd> SnapshotSender::run() {
   storage::SnapshotOptions options;
   if (cancelled()) return cancelled_error();
   options.tmp_dir = tmp_dir_;
-  if (summary_) options.receiver = this;
+  options.receiver = this;
   options.cancelled = [this] { return cancelled(); };
   return storage::copy_database(*database_, options, *this);
 }

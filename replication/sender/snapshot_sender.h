@@ -1,4 +1,4 @@
-// Sends one replica a snapshot of a database, or only the pages that differ from its checksum summary. Runs
+// Sends one replica the pages of a database that differ from its checksum summary. Runs
 // on a snapshot thread, compresses pages in batches, and blocks when the replica or the network falls behind.
 #pragma once
 
@@ -23,10 +23,10 @@ class SnapshotSender final : private storage::SnapshotSink, private storage::Rec
   using Deliver = std::function<void(Buffer frames, std::uint64_t cost)>;
 
   /// `sent` and `acknowledged` are the stream's current window counters, in bytes. run() fails, freeing its
-  /// thread, if the replica acknowledges nothing for `stall`. Without `summary`, all pages are sent.
+  /// thread, if the replica acknowledges nothing for `stall`.
   SnapshotSender(std::shared_ptr<storage::Database> database, std::uint32_t id, std::string tmp_dir,
                  std::uint64_t window_bytes, Duration stall, std::uint64_t sent, std::uint64_t acknowledged,
-                 Deliver deliver, std::optional<storage::ChecksumSummary> summary);
+                 Deliver deliver, storage::ChecksumSummary summary);
 
   /// Blocks until the copy completes or is cancelled; never call it on the event loop. On success, all frames
   /// including SnapshotEnd have been delivered and the snapshot's position is durable here (I2).
@@ -44,7 +44,7 @@ class SnapshotSender final : private storage::SnapshotSink, private storage::Rec
   void durable_changed() EXCLUDES(mutex_);
 
  private:
-  const storage::ChecksumSummary& summary() const override { return *summary_; }
+  const storage::ChecksumSummary& summary() const override { return summary_; }
   Result<void> page_sums(Pgno first, std::span<std::uint64_t> out) override EXCLUDES(mutex_);
   void differing(std::uint32_t pages) override { differing_ = pages; }
   Result<void> begin(std::uint32_t page_size, std::uint32_t pages) override;
@@ -63,7 +63,7 @@ class SnapshotSender final : private storage::SnapshotSink, private storage::Rec
   const std::size_t batch_bytes_;
   const Duration stall_;
   const Deliver deliver_;
-  const std::optional<storage::ChecksumSummary> summary_;
+  const storage::ChecksumSummary summary_;
 
   // Snapshot thread only.
   std::vector<Pgno> pgnos_;

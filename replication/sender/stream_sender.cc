@@ -460,9 +460,8 @@ void StreamSender::restart(Stream& stream) {
   if (stream.state != State::reading && stream.state != State::queued) enqueue(stream);
 }
 
-// Requests a checksum summary first, if the replica supports it, so that only differing pages are sent.
+// Requests a checksum summary first, so that only differing pages are sent.
 void StreamSender::begin_snapshot(Stream& stream) {
-  if (version_ < kSummaryVersion) return run_snapshot(stream, std::nullopt);
   set_state(stream, State::awaiting_summary);
   connection_.send(SummaryRequest{stream.tracked->id});
   add_in_flight(stream, kFrameCost);
@@ -482,7 +481,7 @@ void StreamSender::page_sums_arrived(const PageSums& sums, ByteView payload) {
     stream->snapshot->page_sums_arrived(sums.first, payload);
 }
 
-void StreamSender::run_snapshot(Stream& stream, std::optional<storage::ChecksumSummary> summary) {
+void StreamSender::run_snapshot(Stream& stream, storage::ChecksumSummary summary) {
   const std::uint32_t id = stream.tracked->id;
   // Snapshots wait for a few threads, and a cancelled one keeps its summary until its turn. A replica could
   // queue any number of them by asking again and again.
@@ -491,7 +490,7 @@ void StreamSender::run_snapshot(Stream& stream, std::optional<storage::ChecksumS
     return retry_later(stream);
   }
   constexpr std::size_t kSenderBytes = 2048;
-  const auto charge = context_.memory.charge(kSenderBytes + (summary ? summary->blocks.size() * 8 : 0));
+  const auto charge = context_.memory.charge(kSenderBytes + summary.blocks.size() * 8);
   set_state(stream, State::snapshot);
   snapshots_.insert(id);
   auto deliver = [weak = weak_from_this(), &loop = context_.loop, id, attempt = stream.attempt](

@@ -57,7 +57,6 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
   ~StreamSender();
 
   /// Sets the negotiated protocol version. Call it first.
-  void set_version(std::uint32_t version) { version_ = version; }
   /// Limits the manifest to a partial replica's databases. Call it before add().
   void set_filter(DatabaseFilter filter) { filter_ = std::move(filter); }
   bool has_stream(const std::string& name) const { return numbers_.contains(name); }
@@ -153,7 +152,7 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
   void continue_after(Stream& stream, const LogPiece& piece);
   void note_damage(Stream& stream, const Error& error);
   void begin_snapshot(Stream& stream);
-  void run_snapshot(Stream& stream, std::optional<storage::ChecksumSummary> summary);
+  void run_snapshot(Stream& stream, storage::ChecksumSummary summary);
   void snapshot_frame(std::uint32_t id, std::uint32_t attempt, Buffer frames, std::uint64_t cost);
   void snapshot_done(std::uint32_t id, std::uint32_t attempt, const Result<storage::SnapshotEnd>& result);
   void restart(Stream& stream);
@@ -169,7 +168,6 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
   PublisherContext& context_;
   Connection& connection_;
   const std::string replica_;
-  std::uint32_t version_ = kMinVersion;
   bool cancelled_ = false;
   storage::Manifest::Cursor manifest_sent_ = 0;
   DatabaseFilter filter_;

@@ -45,7 +45,6 @@ void put(const Hello& m, stream::Frame& f) {
   out->set_adopted(m.adopted.value());
   out->set_url(m.url);
   out->set_pull(m.pull);
-  out->set_can_renew_id(m.can_renew_id);
   for (const std::string& pattern : m.databases.patterns) out->add_databases(pattern);
   if (m.history) {
     out->mutable_history()->set_root(m.history->root);
@@ -473,8 +472,7 @@ Result<Message> decode_general(const stream::Frame& f) {
       for (const std::string& pattern : m.databases()) TRY(check_name(pattern));
       const DatabaseFilter databases{{m.databases().begin(), m.databases().end()}};
       return Message(Hello{m.min_version(), m.max_version(), NodeId(m.node_id()), m.hostname(),
-                           Epoch(m.promised()), Epoch(m.adopted()), m.url(), m.pull(), history,
-                           m.can_renew_id(), databases});
+                           Epoch(m.promised()), Epoch(m.adopted()), m.url(), m.pull(), history, databases});
     }
     case stream::Frame::kToken:
       return decode_token(f.token());

@@ -22,11 +22,7 @@
 namespace sluice::replication {
 
 inline constexpr std::uint32_t kMinVersion = 1;
-inline constexpr std::uint32_t kMaxVersion = 4;
-inline constexpr std::uint32_t kSummaryVersion = 2;  ///< first version with SummaryRequest
-
-inline constexpr std::uint32_t kPullVersion = 3;        ///< first version with Hello::pull
-inline constexpr std::uint32_t kForwardingVersion = 4;  ///< first version with TokenFrame
+inline constexpr std::uint32_t kMaxVersion = 1;
 
 inline constexpr std::size_t kFrameHeader = 8;       ///< u32 message length, u32 CRC-32C of the message
 inline constexpr std::size_t kMaxMessage = 1 << 20;  ///< bytes of a frame's message
@@ -57,7 +53,6 @@ struct Hello {
   std::string url{};
   bool pull = false;
   std::optional<HistoryCheck> history{};
-  bool can_renew_id = false;
   DatabaseFilter databases{};
 };
 struct Positions {

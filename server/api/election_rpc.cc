@@ -89,10 +89,9 @@ Result<cluster::Promise> parse_promise(std::string_view text) {
     promise.id = NodeId(hex(o.at("node_id")));
     if (const json::value* url = o.if_contains("url")) promise.url = std::string(url->as_string());
     promise.adopted = Epoch(o.at("adopted").to_number<std::uint64_t>());
-    if (const json::value* version = o.if_contains("manifest")) {  // older nodes have none
-      promise.manifest = {Epoch(version->as_array().at(0).to_number<std::uint64_t>()),
-                          version->as_array().at(1).to_number<std::uint64_t>()};
-    }
+    const json::array& manifest = o.at("manifest").as_array();
+    promise.manifest = {Epoch(manifest.at(0).to_number<std::uint64_t>()),
+                        manifest.at(1).to_number<std::uint64_t>()};
     for (const json::value& v : o.at("databases").as_array()) {
       const json::array& entry = v.as_array();
       auto decoded = net::percent_decode(std::string_view(entry.at(0).as_string()));
@@ -136,7 +135,7 @@ Result<void> pull(const PullContext& context, const cluster::Member& member,
   for (const auto& [name, wanted] : databases) {
     if (is_at(context.replica, context.store.find(name).get(), wanted.pos)) continue;
     if (wanted.pos.txid == Txid(0)) {
-      TRY(context.replica.discard(name, {primary_epoch, context.store.node_id(), {}, {}, {}, true}));
+      TRY(context.replica.discard(name, {primary_epoch, context.store.node_id(), {}, {}, {}}));
     } else {
       lacking.push_back(name);
     }

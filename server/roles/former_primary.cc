@@ -65,9 +65,6 @@ Result<void> leave_primary_role(storage::Store& store, const std::map<std::strin
   LOG_INFO("this data directory was last a primary's; preparing its databases for a replica");
   Epoch epoch = std::max(store.epochs().adopted(), Epoch(1));
   for (const auto& database : store.list()) epoch = std::max(epoch, database->epoch());
-  // Older versions did not record the epoch. Any extra transactions are this node's own.
-  if (store.epochs().adopted() == Epoch(0))
-    TRY(store.epochs().adopt(std::max(epoch, store.epochs().promised()), store.node_id()));
   TRY(capture_rest(store, epoch, refused));
   const auto all = store.list();
   TRY(for_each_in_parallel(all.size(), [&](std::size_t i) -> Result<void> {

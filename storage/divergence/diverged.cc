@@ -292,9 +292,7 @@ Result<Diverged> parse_diverged(std::string_view text) {
     lost.when_ms = o.at("when_ms").to_number<std::int64_t>();
     lost.node = NodeId(hex_field(o, "node"));
     lost.epoch = Epoch(o.at("epoch").to_number<std::uint64_t>());
-    // Reports written in data directory format 1 use the second key.
-    lost.primary_epoch =
-        Epoch(o.at(o.contains("primary_epoch") ? "primary_epoch" : "reign").to_number<std::uint64_t>());
+    lost.primary_epoch = Epoch(o.at("primary_epoch").to_number<std::uint64_t>());
     lost.primary = NodeId(hex_field(o, "primary"));
     lost.ancestor = position_field(o, "ancestor");
     lost.pos = position_field(o, "pos").value();

@@ -12,10 +12,9 @@ namespace sluice::storage {
 struct History {
   Epoch primary_epoch;  ///< 0 if unknown
   NodeId primary;
-  std::optional<Pos> from;             ///< where the stream resumes; nullopt if a snapshot comes first
-  Pos newest;                          ///< of the primary, when the stream began
-  std::vector<Pos> history_samples;    ///< ascending; see history_samples()
-  bool sends_history_samples = false;  ///< if true, an empty list is meaningful
+  std::optional<Pos> from;           ///< where the stream resumes; nullopt if a snapshot comes first
+  Pos newest;                        ///< of the primary, when the stream began
+  std::vector<Pos> history_samples;  ///< ascending; see history_samples()
 };
 
 /// Samples the positions of `database` up to `upto`, ascending: all recent ones, older ones at doubling

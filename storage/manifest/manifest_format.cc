@@ -38,7 +38,7 @@ bool is_valid_entry(const std::string& path, const ManifestEntry& entry) {
 Result<void> decode_entry(ByteView& input, ManifestEntries& entries) {
   if (input.size() < kEntryHeader) return bad_update("is truncated");
   const std::byte* const head = input.data();
-  const auto type = std::to_integer<std::uint16_t>(head[1]);
+  const auto type = load_be<std::uint16_t>(head);
   const std::size_t path_size = load_be<std::uint16_t>(head + 12);
   const std::size_t target_size = load_be<std::uint16_t>(head + 14);
   if (input.size() < kEntryHeader + path_size + target_size) return bad_update("is truncated");
@@ -47,7 +47,6 @@ Result<void> decode_entry(ByteView& input, ManifestEntries& entries) {
   ManifestEntry entry{static_cast<EntryType>(type), load_be<std::uint32_t>(head + 4),
                       load_be<std::uint32_t>(head + 8), load_be<std::uint16_t>(head + 2),
                       std::string(as_text(input.subspan(kEntryHeader + path_size, target_size)))};
-  entry.provisional = head[0] != std::byte{0};
   if (!is_valid_entry(path, entry)) return bad_update("has an invalid path, mode or link target");
   entries.insert_or_assign(entries.end(), std::move(path), std::move(entry));
   input = input.subspan(kEntryHeader + path_size + target_size);
@@ -68,8 +67,7 @@ Bytes encode_manifest_update(const ManifestUpdate& update) {
   append_number<std::uint64_t>(out, update.version.sequence);
   append_number<std::uint32_t>(out, update.entries.size());
   for (const auto& [path, entry] : update.entries) {
-    out.push_back(static_cast<std::byte>(entry.provisional));
-    out.push_back(static_cast<std::byte>(entry.type));
+    append_number<std::uint16_t>(out, static_cast<std::uint16_t>(entry.type));
     append_number<std::uint16_t>(out, entry.mode);
     append_number<std::uint32_t>(out, entry.uid);
     append_number<std::uint32_t>(out, entry.gid);

@@ -26,9 +26,6 @@ struct ManifestEntry {
   std::uint32_t gid = 0;
   std::uint32_t mode = 0;
   std::string target{};  ///< of a symbolic link
-  /// The primary chose the owner and mode itself, as a replica of an older version. Existing files keep
-  /// theirs.
-  bool provisional = false;
   bool operator==(const ManifestEntry&) const = default;
 };
 

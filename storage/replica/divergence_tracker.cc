@@ -32,11 +32,11 @@ Result<void> DivergenceTracker::save_diverged() {
   const EpochNumbers numbers = context_.store.epochs().numbers();
   if (!lost.ancestor) {
     // The replica is too far behind to compare. The primary certainly has everything that it sent in this
-    // epoch. A node that never adopted an epoch was a replica under a version without epochs.
+    // epoch. A partial replica never adopts an epoch.
     const bool same_epoch =
         numbers.adopted == history_.primary_epoch && numbers.adopted_from == history_.primary;
     const bool behind = mine.txid <= history_.newest.txid;
-    if (behind && (same_epoch || numbers.adopted == Epoch(0) || !history_.sends_history_samples)) return {};
+    if (behind && (same_epoch || numbers.adopted == Epoch(0))) return {};
   }
   lost.database = name_;
   lost.epoch = database_.epoch();

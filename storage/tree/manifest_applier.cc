@@ -79,10 +79,6 @@ Result<void> ManifestApplier::prepare_database(const std::string& name, const st
   if (entry.type != EntryType::database) {
     // The primary has deleted the database since, and its former permissions are unknown.
     entry = {EntryType::database, ::geteuid(), ::getegid(), 0600, {}};
-    // A primary of an older version sends no manifest. Its databases follow their directory.
-    struct stat st {};
-    if (manifest.empty() && confined::stat(locate(manifest_parent(name)), st) == 0)
-      entry = {EntryType::database, st.st_uid, st.st_gid, st.st_mode & 0666, {}};
   }
   return set_owner_and_mode(store_.fs().locate(file), entry);
 }
@@ -109,7 +105,7 @@ Result<void> ManifestApplier::place(const std::string& path, const ManifestEntry
   if (err == ENOTDIR) return {};  // a database is still in the way of a directory above
   if (err != 0) return errno_error("stat", err);
   if (path.empty() && store_.options().keep_root_owner)
-    return set_attributes(path, {entry.type, st.st_uid, st.st_gid, entry.mode, {}, entry.provisional});
+    return set_attributes(path, {entry.type, st.st_uid, st.st_gid, entry.mode, {}});
   if (entry.type == EntryType::directory && S_ISDIR(st.st_mode)) {
     if (!path.empty() && store_.manifest().find(path).type != entry.type) adopt_directory(path);
     return set_attributes(path, entry);
@@ -152,9 +148,7 @@ Result<void> ManifestApplier::create(const std::string& path, const ManifestEntr
     if (err == 0) err = confined::rename(staged, locate(path));
   }
   if (err != 0) return errno_error("create", err);
-  ManifestEntry initial = entry;
-  initial.provisional = false;
-  const Result<void> set = set_attributes(path, initial);
+  const Result<void> set = set_attributes(path, entry);
   entry_changed(path);
   return set;
 }
@@ -202,7 +196,6 @@ bool ManifestApplier::holds_database(const std::string& path) const {
 
 // Invalidates even if nothing changes: before a hot restart, the process may have died between the two steps.
 Result<void> ManifestApplier::set_attributes(const std::string& path, const ManifestEntry& entry) {
-  if (entry.provisional) return {};
   const Result<void> set = set_owner_and_mode(locate(path), entry);
   if (placement_.access != nullptr) placement_.access->invalidate(path, kBeyondAnyFile, 1);
   return set;

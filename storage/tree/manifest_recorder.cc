@@ -28,17 +28,6 @@ void drop_excess_entries(const Manifest& manifest, ManifestEntries& changes) {
 
 }  // namespace
 
-ManifestRecorder::ManifestRecorder(Store& store, Epoch epoch)
-    : store_(store),
-      epoch_(epoch),
-      from_older_primary_(store.manifest().empty() && !store.list().empty() &&
-                          store.epochs().numbers().adopted_from != store.node_id()) {
-  if (from_older_primary_)
-    LOG_WARN(
-        "the previous primary did not replicate owners and modes, so existing files keep theirs on each "
-        "node; upgrade and promote that node, or run chown and chmod here");
-}
-
 void ManifestRecorder::record_database(const Database& database) const {
   const bool listed = store_.manifest().find(database.name()).type == EntryType::database;
   if (listed == database.deleted()) record_subtree(database.name());
@@ -56,12 +45,6 @@ void ManifestRecorder::record(std::string path, Depth depth) const {
     ManifestUpdate update;
     scan(path, depth, update.entries);
     if (depth == Depth::subtree) {
-      // An entry stays provisional until it differs, or a client sets its attributes.
-      for (auto& [found, entry] : update.entries) {
-        ManifestEntry provisional = entry;
-        provisional.provisional = true;
-        entry.provisional = manifest.empty() ? from_older_primary_ : manifest.find(found) == provisional;
-      }
       for (const auto& [listed, entry] : manifest.subtree(path)) update.entries.try_emplace(listed);
     }
     update.entries = manifest.difference(update);

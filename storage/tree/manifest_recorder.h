@@ -10,8 +10,7 @@ namespace sluice::storage {
 /// is logged and keeps its entries. Thread-safe; sends no request to the mount.
 class ManifestRecorder {
  public:
-  /// In a promotion, construct it before the node adopts `epoch`.
-  ManifestRecorder(Store& store, Epoch epoch);
+  ManifestRecorder(Store& store, Epoch epoch) : store_(store), epoch_(epoch) {}
 
   /// False if clients must not create more directories or links. The remaining space is for databases.
   bool has_space() const { return store_.manifest().size_bytes() < kMaxManifestBytes / 4; }
@@ -32,7 +31,6 @@ class ManifestRecorder {
 
   Store& store_;
   const Epoch epoch_;
-  const bool from_older_primary_;  ///< the databases came from a primary that sent no manifest
 };
 
 }  // namespace sluice::storage

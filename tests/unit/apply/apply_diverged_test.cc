@@ -55,8 +55,7 @@ class ApplyDiverged : public testing::Test {
             kPrimary,
             {},
             theirs.pos(),
-            history_samples(*primary.store().find("app.db"), node.database("app.db")->logged().txid),
-            true};
+            history_samples(*primary.store().find("app.db"), node.database("app.db")->logged().txid)};
   }
   Result<std::size_t> resync() {
     return send_differences(*node.database("app.db"), theirs.content(), theirs.end());
@@ -188,7 +187,7 @@ TEST_F(ApplyDiverged, RejectsOlderEpochAfterPromise) {
   step(ours.sql(), 100);
   const ChangeSet change = ours.next();
   const Pos before = database->logged();
-  History of_the_past{Epoch(3), kPrimary, before, before, {}, true};
+  History of_the_past{Epoch(3), kPrimary, before, before, {}};
   database->follow(of_the_past);
   // The stream runs, all of the change set has come, and then the promise is given.
   ASSERT_TRUE(database->begin_change_set(change.head).has_value());

@@ -84,7 +84,6 @@ TEST_F(CompromisedReplica, CannotPull) {
 
 TEST_F(CompromisedReplica, LosesTheIdOfAMemberEvenIfItConnectsFirst) {
   Hello hello;
-  hello.can_renew_id = true;
   RawPeer impostor = greet(hello);
   ASSERT_TRUE(impostor.read_until<Ready>());
   primary_.rights.may_be_member = true;

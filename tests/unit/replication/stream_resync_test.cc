@@ -182,29 +182,6 @@ TEST(ResyncProgress, EtaAndRate) {
   EXPECT_FALSE(progress.eta_ms().has_value());
 }
 
-TEST(StreamResync, ReplicaOfVersion1IsSentEverything) {
-  TestPrimary primary(quick());
-  auto& db = primary.database("a.db");
-  db.commit(20, 0);
-  db.rebase();
-  RawPeer peer = RawPeer::to_primary(primary.port());
-  Hello hello;
-  hello.max_version = 1;
-  hello.node_id = NodeId(5);
-  peer.send(hello);
-  Positions none;
-  none.last = true;
-  peer.send(none);
-  const auto welcome = peer.read_until<Welcome>();
-  ASSERT_TRUE(welcome.has_value());
-  EXPECT_EQ(welcome->version, 1u);
-  ASSERT_TRUE(peer.read_until<DatabaseStart>().has_value());
-  const auto next = peer.read();
-  ASSERT_TRUE(next.has_value());
-  EXPECT_TRUE(std::holds_alternative<SnapshotBegin>(*next)) << kind_name(*next);
-  ASSERT_TRUE(peer.read_until<SnapshotDone>().has_value());
-}
-
 class HostileSummary : public ::testing::Test {
  protected:
   HostileSummary() : primary_(options()), db_(filled(primary_.database("a.db"))) { peer_.greet(); }
