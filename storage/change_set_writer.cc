@@ -20,7 +20,7 @@ ChangeSetWriter::ChangeSetWriter(Database& database, const CommitInput& input, E
   info_.epoch = epoch;
   info_.pre = database.pos();
   info_.min_txid = info_.pre.txid.next();
-  info_.post.txid = info_.min_txid;
+  info_.pos.txid = info_.min_txid;
   info_.page_size = input.commit == 0 && database.page_size() != 0 ? database.page_size() : input.page_size;
   info_.commit = input.commit;
   info_.timestamp_ms = database.clock_.wall_ms();
@@ -45,7 +45,7 @@ Result<bool> ChangeSetWriter::write() {
   if (!begun_ && !replaces_ && input_.commit == old_pages_) return false;
   TRY(begin());
   if (input_.commit == 0) rolling_ = kEmptyChecksum;
-  info_.post.checksum = rolling_;
+  info_.pos.checksum = rolling_;
   info_.identity = database_.identity_for(info_);
   TRY(database_.encoder_->finish(rolling_));
   info_.length = database_.encoder_->bytes_written();
@@ -59,7 +59,7 @@ Result<void> ChangeSetWriter::begin() {
   header.page_size = info_.page_size;
   header.commit = info_.commit;
   header.min_txid = info_.min_txid;
-  header.max_txid = info_.post.txid;
+  header.max_txid = info_.pos.txid;
   header.timestamp_ms = info_.timestamp_ms;
   header.pre_apply_checksum = header.is_snapshot() ? 0 : info_.pre.checksum.value();
   header.node_id = node_.value();

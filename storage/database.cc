@@ -53,7 +53,7 @@ Result<void> Database::replay_log() {
   const auto marked = log_->marked();
   marked_ = marked && checksums_->complete_at_mark();
   if (marked_) {
-    TRY(replay(marked->post.txid, marked->page_size));
+    TRY(replay(marked->pos.txid, marked->page_size));
     publish(*log_->last());
     mark_after(marked_ ? options_.mark_bytes : 0);
     return {};
@@ -66,7 +66,7 @@ Result<void> Database::replay_log() {
     return {};
   }
   const Txid checkpoint = from.checkpoint.txid;
-  const bool reachable = checkpoint <= last->post.txid && checkpoint.next() >= log_->first_readable();
+  const bool reachable = checkpoint <= last->pos.txid && checkpoint.next() >= log_->first_readable();
   if (!reachable || (checkpoint != Txid(0) && log_->position_at(checkpoint) != from.checkpoint)) {
     LOG_WARN("{}: the change log does not continue from the page checksums at {}; rebuilding them on demand",
              name_, from.checkpoint);
@@ -84,7 +84,7 @@ Result<void> Database::replay(Txid after, std::uint32_t page_size) {
   std::uint32_t page_count = UINT32_MAX;  // not known
   Result<void> status;
   TRY(log_->for_each(after.next(), [&](const ChangeLog::Handle& handle) {
-    if (handle.info.base || handle.info.post.txid <= after) return true;
+    if (handle.info.base || handle.info.pos.txid <= after) return true;
     status = [&]() NO_THREAD_SAFETY_ANALYSIS -> Result<void> {
       if (handle.info.page_size != page_size && page_size != 0) {
         TRY(checksums_->reset());
@@ -117,44 +117,25 @@ void Database::mark_after(std::uint64_t log_bytes) {
 
 void Database::publish(const RecordInfo& info) {
   MutexLock lock(state_mutex_);
-  state_ =
-      State{info.post, info.page_size, info.commit, info.epoch, info.timestamp_ms, info.wal, info.identity};
+  last_ = info;
   renew_identity_ = false;
 }
 
-Database::State Database::state() const {
+DatabaseState Database::state() const {
   MutexLock lock(state_mutex_);
-  return state_;
+  return last_;
 }
 
-Pos Database::pos() const {
-  return state().pos;
-}
-std::uint32_t Database::page_size() const {
-  return state().page_size;
-}
-std::uint32_t Database::page_count() const {
-  return state().page_count;
-}
-Epoch Database::epoch() const {
-  return state().epoch;
-}
-std::int64_t Database::timestamp_ms() const {
-  return state().timestamp_ms;
-}
 sqlite::WalPosition Database::wal_position() const {
-  return state().wal;
-}
-
-DatabaseId Database::identity() const {
-  return state().identity;
+  MutexLock lock(state_mutex_);
+  return last_.wal;
 }
 
 // A hash serves as well as a random number, and keeps simulations repeatable.
 DatabaseId Database::identity_for(const RecordInfo& next) const {
-  const State now = state();
-  if (now.page_count != 0 && !renew_identity_) return now.identity;
-  const std::uint64_t seed[] = {next.epoch.value(), next.post.txid.value(), next.post.checksum.value(),
+  const DatabaseState now = state();
+  if (now.commit != 0 && !renew_identity_) return now.identity;
+  const std::uint64_t seed[] = {next.epoch.value(), next.pos.txid.value(), next.pos.checksum.value(),
                                 static_cast<std::uint64_t>(next.timestamp_ms)};
   const std::uint64_t hash = ltx::crc64(std::as_bytes(std::span<const std::uint64_t>(seed)));
   return DatabaseId(static_cast<std::uint32_t>(hash % kMaxDatabaseId + 1));
@@ -213,7 +194,7 @@ ltx::Encoder& Database::encoder() {
 Result<std::optional<Pos>> Database::commit(const CommitInput& input, Epoch epoch, NodeId node) {
   CHECK(valid_page_size(input.page_size) || input.commit == 0);
   // An earlier commit failed after its log append. Only the replay at the next start can repair this.
-  if (const auto last = log_->last(); last && last->post != pos()) {
+  if (const auto last = log_->last(); last && last->pos != pos()) {
     set_fault("the page checksums are behind the change log; restart the node");
     return make_error(Errc::io, name_ + ": " + fault());
   }
@@ -229,7 +210,7 @@ Result<std::optional<Pos>> Database::commit(const CommitInput& input, Epoch epoc
   }
   TRY(finish_received(writer.info(), writer.sums()));
   if (writer.info().min_txid == Txid(1)) encoder_.reset();  // many new databases are never written again
-  return std::optional<Pos>(writer.info().post);
+  return std::optional<Pos>(writer.info().pos);
 }
 
 Result<void> Database::finish_received(const RecordInfo& info, std::span<const PageSum> pages) {
@@ -250,8 +231,8 @@ Result<void> Database::finish_received(const RecordInfo& info, std::span<const P
 }
 
 Result<void> Database::apply_sums(const RecordInfo& info, std::span<const PageSum> sums) {
-  const State before = state();
-  if (before.page_count != 0 && before.page_size != info.page_size) {
+  const DatabaseState before = state();
+  if (before.commit != 0 && before.page_size != info.page_size) {
     // reset() is durable immediately, so first sync the change set that holds every page. Recovery would
     // otherwise have no starting point.
     TRY(log_->flush());
@@ -259,7 +240,7 @@ Result<void> Database::apply_sums(const RecordInfo& info, std::span<const PageSu
     marked_ = false;
   }
   for (const PageSum& sum : sums) TRY(set_if_space(*checksums_, sum.pgno, sum.checksum));
-  if (info.commit < before.page_count) TRY(checksums_->truncate(info.commit));
+  if (info.commit < before.commit) TRY(checksums_->truncate(info.commit));
   return {};
 }
 
@@ -275,7 +256,7 @@ Result<void> Database::rebase(const RecordInfo& base, FunctionRef<Checksum(Pgno)
   }
   if (const auto mark = log_->mark(0)) checksums_->set_mark(*mark);
   marked_ = true;
-  TRY(checksums_->checkpoint({base.post, base.page_size, base.commit}));
+  TRY(checksums_->checkpoint({base.pos, base.page_size, base.commit}));
   log_bytes_at_checkpoint_ = log_->size_bytes();
   tentative_.clear();
   publish(base);
@@ -324,8 +305,8 @@ Result<void> Database::maintain(const RetentionPolicy& policy, Checkpoint checkp
         bytes < log_bytes_at_checkpoint_ || bytes - log_bytes_at_checkpoint_ >= options_.checkpoint_bytes;
     if (checkpoint == Checkpoint::now || (checkpoint == Checkpoint::if_due && due)) {
       TRY(log_->flush());
-      const State now = state();
-      const ChecksumsState wanted{now.pos, now.page_size, now.page_count};
+      const DatabaseState now = state();
+      const ChecksumsState wanted{now.pos, now.page_size, now.commit};
       if (now.pos.txid != Txid(0) && checksums_->state() != wanted) {
         mark();  // the checkpoint's sync also covers the mark
         TRY(checksums_->checkpoint(wanted));

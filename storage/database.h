@@ -81,13 +81,14 @@ class Database {
   ChangeLog& log() { return *log_; }
   const ChangeLog& log() const { return *log_; }
 
-  /// Position after the last change set in the log. Thread-safe without the commit lock.
-  Pos pos() const EXCLUDES(state_mutex_);
-  std::uint32_t page_size() const EXCLUDES(state_mutex_);
-  std::uint32_t page_count() const EXCLUDES(state_mutex_);
-  Epoch epoch() const EXCLUDES(state_mutex_);  ///< of the last change set
-  std::int64_t timestamp_ms() const EXCLUDES(state_mutex_);
-  DatabaseId identity() const EXCLUDES(state_mutex_);
+  /// The state after the last change set in the log. Thread-safe without the commit lock.
+  DatabaseState state() const EXCLUDES(state_mutex_);
+  Pos pos() const { return state().pos; }
+  std::uint32_t page_size() const { return state().page_size; }
+  std::uint32_t page_count() const { return state().commit; }
+  Epoch epoch() const { return state().epoch; }
+  std::int64_t timestamp_ms() const { return state().timestamp_ms; }
+  DatabaseId identity() const { return state().identity; }
   /// Capture's WAL position at the last change set.
   sqlite::WalPosition wal_position() const EXCLUDES(state_mutex_);
   bool deleted() const { return page_count() == 0; }
@@ -166,18 +167,8 @@ class Database {
   PageSource* page_source() const REQUIRES(commit_mutex_) { return page_source_; }
 
  private:
-  struct State {
-    Pos pos;
-    std::uint32_t page_size = 0;
-    std::uint32_t page_count = 0;
-    Epoch epoch;
-    std::int64_t timestamp_ms = 0;
-    sqlite::WalPosition wal;
-    DatabaseId identity{};
-  };
   Database(std::string name, Clock& clock, const Options& options);
   friend class ChangeSetWriter;
-  State state() const EXCLUDES(state_mutex_);
   ltx::Encoder& encoder() REQUIRES(commit_mutex_);
   Result<void> replay_log() REQUIRES(commit_mutex_);
   Result<void> replay(Txid after, std::uint32_t page_size) REQUIRES(commit_mutex_);
@@ -199,7 +190,7 @@ class Database {
   bool marked_ GUARDED_BY(commit_mutex_) = false;  ///< the current log has a mark from this boot
 
   mutable Mutex state_mutex_;
-  State state_ GUARDED_BY(state_mutex_);
+  RecordInfo last_ GUARDED_BY(state_mutex_);
   std::string fault_ GUARDED_BY(state_mutex_);
   std::string waiting_ GUARDED_BY(state_mutex_);
   std::string warning_ GUARDED_BY(state_mutex_);

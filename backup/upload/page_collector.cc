@@ -28,7 +28,7 @@ class SpoolSink final : public storage::SnapshotSink {
     return packer_.add(pgno, content, {},
                        [this](Pgno number, ByteView, ByteView block) { return spool_.add(number, block); });
   }
-  Result<void> end(const storage::SnapshotEnd& end) override {
+  Result<void> end(const DatabaseState& end) override {
     TRY(packer_.finish([this](Pgno number, ByteView, ByteView block) { return spool_.add(number, block); }));
     spool_.truncate(end.commit);
     return {};
@@ -85,9 +85,9 @@ bool PageCollector::can_read_log(const Pos& pos) const {
   return database_.log().position_at(pos.txid) == pos && database_.log().first_readable() <= pos.txid.next();
 }
 
-Result<LocalState> PageCollector::read_log(const LocalState& from, Txid last, bool whole,
-                                           PageSpool& spool) const {
-  LocalState state = from;
+Result<DatabaseState> PageCollector::read_log(const DatabaseState& from, Txid last, bool whole,
+                                              PageSpool& spool) const {
+  DatabaseState state = from;
   spool.set_page_size(from.page_size);
   std::uint64_t bytes = 0;
   for (std::int64_t first_ms = 0; state.pos.txid < last;) {
@@ -102,29 +102,28 @@ Result<LocalState> PageCollector::read_log(const LocalState& from, Txid last, bo
     if (wants_end && is_known_committed(state.pos.txid)) break;
     TRY(spool_change_set(record, spool));
     bytes += info.length;
-    state = {info.post, info.page_size, info.commit, info.timestamp_ms};
+    state = info;
     if (!whole && info.commit == 0) break;
   }
   return state;
 }
 
-Result<LocalState> PageCollector::read_files(const std::vector<Checksum>& known,
-                                             std::uint32_t known_page_size, PageSpool& spool) const {
+Result<DatabaseState> PageCollector::read_files(const std::vector<Checksum>& known,
+                                                std::uint32_t known_page_size, PageSpool& spool) const {
   KnownPages receiver(known, known_page_size);
   SpoolSink sink(spool, options_.helpers);
   storage::SnapshotOptions copy_options;
   copy_options.tmp_dir = options_.tmp_dir;
   copy_options.cancelled = options_.cancelled;
   copy_options.receiver = &receiver;
-  TRY_ASSIGN(const storage::SnapshotEnd end, storage::copy_database(database_, copy_options, sink));
+  TRY_ASSIGN(const DatabaseState end, storage::copy_database(database_, copy_options, sink));
   for (const auto deadline = deadline_in(kCommitWait); database_.committed() < end.pos.txid;) {
     if (options_.cancelled()) return make_error(Errc::cancelled, "the upload was cancelled");
     if (monotonic_now() > deadline)
       return make_error(Errc::busy, "its last commit is not durable, or was refused");
     std::this_thread::sleep_for(kCommitPoll);
   }
-  const LocalState state{end.pos, end.page_size, end.commit, end.timestamp_ms};
-  return database_.is_tentative(end.pos.txid) ? read_log(state, database_.committed(), true, spool) : state;
+  return database_.is_tentative(end.pos.txid) ? read_log(end, database_.committed(), true, spool) : end;
 }
 
 }  // namespace sluice::backup

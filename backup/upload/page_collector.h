@@ -10,14 +10,6 @@
 
 namespace sluice::backup {
 
-/// A committed state of a local database.
-struct LocalState {
-  Pos pos;
-  std::uint32_t page_size = 0;
-  std::uint32_t pages = 0;  ///< 0: the database is deleted
-  std::int64_t timestamp_ms = 0;
-};
-
 /// Reads the pages for one upload from a database's change log or from its files. It never ends at a commit
 /// that is not durable or that waits for a quorum (Database::committed()). Not thread-safe.
 class PageCollector {
@@ -38,11 +30,11 @@ class PageCollector {
   /// Spools the change sets after `from`, up to `last` at most, and returns the state that they lead to. A
   /// deletion is never combined with other change sets. Stops early after 64 MiB or the longest span, unless
   /// `whole` is true. Errc::not_found if the log lacks a change set.
-  Result<LocalState> read_log(const LocalState& from, Txid last, bool whole, PageSpool& spool) const;
+  Result<DatabaseState> read_log(const DatabaseState& from, Txid last, bool whole, PageSpool& spool) const;
   /// Spools the current pages, except those with the checksum in `known`, which is by page number minus one
   /// and for pages of `known_page_size` bytes. Errc::busy if the database has no committed state to read now.
-  Result<LocalState> read_files(const std::vector<Checksum>& known, std::uint32_t known_page_size,
-                                PageSpool& spool) const;
+  Result<DatabaseState> read_files(const std::vector<Checksum>& known, std::uint32_t known_page_size,
+                                   PageSpool& spool) const;
 
  private:
   bool is_known_committed(Txid txid) const;

@@ -23,7 +23,7 @@ bool has_had_content(const storage::Database& database, Checksum checksum) {
   bool found = database.pos().checksum == checksum;
   if (found) return true;
   (void)database.log().for_each(Txid(0), [&](const storage::ChangeLog::Handle& record) {
-    found = record.info.post.checksum == checksum;
+    found = record.info.pos.checksum == checksum;
     return !found;
   });
   return found;
@@ -148,13 +148,14 @@ Result<void> Uploader::check_may_continue(const RestorePoint& point, Checksum ch
                                 archive_.url(), cause, format_utc(point.timestamp_ms), database_->name()));
 }
 
-std::optional<LocalState> Uploader::logged_head() const {
+std::optional<DatabaseState> Uploader::logged_head() const {
   if (!head_->point || !head_->point->origin) return std::nullopt;
   const RestorePoint& point = *head_->point;
   // Change sets that leave a deleted database empty get no restore point.
   const Pos pos = point.is_deletion() ? Pos{head_->uploaded.value_or(point.origin->log_txid), kEmptyChecksum}
                                       : Pos{point.origin->log_txid, head_->checksum};
-  const LocalState state{pos, point.page_size, point.is_deletion() ? 0 : point.pages, point.timestamp_ms};
+  const DatabaseState state{pos, point.origin->epoch, point.page_size, point.is_deletion() ? 0 : point.pages,
+                            point.timestamp_ms};
   return collector_.can_read_log(state.pos) ? std::optional(state) : std::nullopt;
 }
 
@@ -167,7 +168,7 @@ Result<void> Uploader::upload_next(Txid committed, const Attributes& attributes,
     return upload_snapshot(attributes, last_kind);
   std::optional<PageSpool> spool(context_.collector.tmp_dir);
   const auto logged = logged_head();
-  Result<LocalState> state =
+  Result<DatabaseState> state =
       logged ? collector_.read_log(*logged, committed, false, *spool) : make_error(Errc::not_found, "");
   if (state.has_error() && (state.error().code == Errc::not_found || storage::is_damage(state.error()))) {
     spool.emplace(context_.collector.tmp_dir);
@@ -178,15 +179,15 @@ Result<void> Uploader::upload_next(Txid committed, const Attributes& attributes,
     }
   }
   TRY(state);
-  if (state->pages == 0 && head_->point->is_deletion()) {
+  if (state->commit == 0 && head_->point->is_deletion()) {
     head_->uploaded = state->pos.txid;
     return {};
   }
   // The spool then has every page. Litestream cannot restore across a change of the page size, and the
   // objects of a deleted database may be expiring.
   const bool starts_over =
-      state->pages != 0 && (head_->point->is_deletion() || state->page_size != head_->point->page_size);
-  const RestorePoint point = state->pages == 0 ? deletion_point(*state)
+      state->commit != 0 && (head_->point->is_deletion() || state->page_size != head_->point->page_size);
+  const RestorePoint point = state->commit == 0 ? deletion_point(*state)
                              : state->pos.txid >= committed
                                  ? next_point(*state, attributes, last_kind)
                                  : next_point(*state, earlier_attributes(), PointKind::change);
@@ -198,7 +199,7 @@ Result<void> Uploader::upload_next(Txid committed, const Attributes& attributes,
 }
 
 /// Spools the pages that differ from the head's, which takes a download of the backup.
-Result<LocalState> Uploader::read_difference(PageSpool& spool) {
+Result<DatabaseState> Uploader::read_difference(PageSpool& spool) {
   const RestorePoint& point = *head_->point;
   if (database_->deleted() || point.is_deletion() || database_->page_size() != point.page_size)
     return collector_.read_files({}, 0, spool);
@@ -216,8 +217,8 @@ Result<LocalState> Uploader::read_difference(PageSpool& spool) {
 // every writer claims TXID 1 by creating it.
 Result<void> Uploader::upload_snapshot(const Attributes& attributes, PointKind kind) {
   PageSpool all(context_.collector.tmp_dir);
-  TRY_ASSIGN(const LocalState state, collector_.read_files({}, 0, all));
-  if (state.pages == 0) {
+  TRY_ASSIGN(const DatabaseState state, collector_.read_files({}, 0, all));
+  if (state.commit == 0) {
     if (!head_->point) head_->uploaded = state.pos.txid;
     return {};
   }
@@ -239,7 +240,7 @@ Attributes Uploader::earlier_attributes() const {
   return previous.origin && !previous.is_deletion() ? previous.origin->attributes : Attributes{0, 0, 0600};
 }
 
-std::int64_t Uploader::point_time(const LocalState& state) const {
+std::int64_t Uploader::point_time(const DatabaseState& state) const {
   const std::int64_t now_ms = context_.clock.wall_ms();
   if (head_->txid == Txid(0)) return state.timestamp_ms;
   if (!head_->point) return now_ms;
@@ -252,7 +253,7 @@ std::int64_t Uploader::point_time(const LocalState& state) const {
   return previous_ms < now_ms + kMaxClockSkewMs ? std::max(time_ms, previous_ms + 1) : time_ms;
 }
 
-RestorePoint Uploader::next_point(const LocalState& state, const Attributes& attributes,
+RestorePoint Uploader::next_point(const DatabaseState& state, const Attributes& attributes,
                                   PointKind kind) const {
   const Origin origin{context_.identity.timeline(),
                       context_.identity.epoch(),
@@ -260,13 +261,16 @@ RestorePoint Uploader::next_point(const LocalState& state, const Attributes& att
                       state.pos.checksum,
                       attributes,
                       kind};
-  return {head_->txid.next(), point_time(state), state.page_size, state.pages, origin};
+  return {head_->txid.next(), point_time(state), state.page_size, state.commit, origin};
 }
 
 /// A deletion repeats the previous point's content.
-RestorePoint Uploader::deletion_point(const LocalState& state) const {
-  const LocalState repeated{
-      {state.pos.txid, head_->checksum}, head_->point->page_size, head_->point->pages, state.timestamp_ms};
+RestorePoint Uploader::deletion_point(const DatabaseState& state) const {
+  const DatabaseState repeated{{state.pos.txid, head_->checksum},
+                               state.epoch,
+                               head_->point->page_size,
+                               head_->point->pages,
+                               state.timestamp_ms};
   return next_point(repeated, earlier_attributes(), PointKind::deletion);
 }
 

@@ -65,15 +65,15 @@ class Uploader {
   /// True if no other writer has continued the backup. Makes a request only after a pause.
   Result<bool> is_head_confirmed();
   /// The head as a state in the change log, if the log has it.
-  std::optional<LocalState> logged_head() const;
+  std::optional<DatabaseState> logged_head() const;
   bool is_current(Txid committed, const Attributes& attributes, const UploadRequest& request) const;
   Result<void> upload_next(Txid committed, const Attributes& attributes, const UploadRequest& request);
   Result<void> upload_snapshot(const Attributes& attributes, PointKind kind);
-  Result<LocalState> read_difference(PageSpool& spool);
+  Result<DatabaseState> read_difference(PageSpool& spool);
   Attributes earlier_attributes() const;
-  std::int64_t point_time(const LocalState& state) const;
-  RestorePoint deletion_point(const LocalState& state) const;
-  RestorePoint next_point(const LocalState& state, const Attributes& attributes, PointKind kind) const;
+  std::int64_t point_time(const DatabaseState& state) const;
+  RestorePoint deletion_point(const DatabaseState& state) const;
+  RestorePoint next_point(const DatabaseState& state, const Attributes& attributes, PointKind kind) const;
   Result<void> write(int level, Txid min, const RestorePoint& point, const PageSpool& spool) const;
   Result<void> append(const RestorePoint& point, const PageSpool& spool);
 

@@ -12,7 +12,7 @@ Result<std::optional<Pos>> rebase(storage::Database& database, const storage::Co
   base.epoch = options.epoch;
   base.pre = database.pos();
   base.min_txid = base.pre.txid.next();
-  base.post = {base.min_txid, kEmptyChecksum};
+  base.pos = {base.min_txid, kEmptyChecksum};
   base.page_size = input.page_size;
   base.commit = input.commit;
   base.timestamp_ms = system_clock().wall_ms();
@@ -25,12 +25,12 @@ Result<std::optional<Pos>> rebase(storage::Database& database, const storage::Co
     if (pgno == lock) continue;
     TRY_ASSIGN(const ByteView page, input.read(pgno));
     sums[p] = ltx::page_checksum(pgno, page);
-    base.post.checksum = ltx::toggle(base.post.checksum, sums[p]);
+    base.pos.checksum = ltx::toggle(base.pos.checksum, sums[p]);
   }
   base.identity = database.identity_for(base);
-  LOG_INFO("{}: the change log starts at {}; replicas are sent a snapshot", database.name(), base.post);
+  LOG_INFO("{}: the change log starts at {}; replicas are sent a snapshot", database.name(), base.pos);
   TRY(database.rebase(base, [&sums](Pgno pgno) { return sums[pgno.value()]; }));
-  return std::optional<Pos>(base.post);
+  return std::optional<Pos>(base.pos);
 }
 
 // After a power loss, only the checksums that the log records may be known. If the database checksum proves

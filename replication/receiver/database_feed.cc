@@ -376,21 +376,12 @@ Result<void> DatabaseFeed::change_set(const ChangeSet& head, ByteView image) {
   TRY(begin_change_set(head));
   if (!head.whole) return {};
   TRY(change_set_data(0, image));
-  return end_change_set(head.post.txid);
+  return end_change_set(head.pos.txid);
 }
 
 Result<void> DatabaseFeed::begin_change_set(const ChangeSet& head) {
   if (open_ != Open::nothing) return broken("received a change set inside another change set or a snapshot");
-  storage::IncomingChangeSet incoming;
-  incoming.epoch = head.epoch;
-  incoming.pre = head.pre;
-  incoming.post = head.post;
-  incoming.page_size = head.page_size;
-  incoming.commit = head.commit;
-  incoming.timestamp_ms = head.timestamp_ms;
-  incoming.identity = head.identity;
-  incoming.length = head.length;
-  TRY(database_->begin_change_set(incoming));
+  TRY(database_->begin_change_set(head));
   open_ = Open::change_set;
   head_ = head;
   received_ = 0;
@@ -410,7 +401,7 @@ Result<void> DatabaseFeed::change_set_data(std::uint64_t offset, ByteView bytes)
 
 Result<void> DatabaseFeed::end_change_set(Txid txid) {
   if (open_ != Open::change_set) return broken("received the end of a change set that did not begin");
-  if (received_ != head_.length || txid != head_.post.txid)
+  if (received_ != head_.length || txid != head_.pos.txid)
     return broken("change set ended early or with the wrong TXID");
   // finish_change_set() cleans up on failure, so no abort is needed.
   open_ = Open::nothing;
@@ -476,8 +467,7 @@ Result<void> DatabaseFeed::snapshot_end(const SnapshotDone& end) {
   if (open_ != Open::snapshot) return broken("received SnapshotEnd outside a snapshot");
   if (end.commit != 0 && end.page_size != page_size_) return broken("page size changed during a snapshot");
   open_ = Open::nothing;
-  const Result<void> finished = database_->finish_snapshot(
-      {end.pos, end.epoch, end.page_size, end.commit, end.timestamp_ms, end.identity});
+  const Result<void> finished = database_->finish_snapshot(end);
   set_phase(ResyncProgress::Phase::none, 0);
   return finished;
 }

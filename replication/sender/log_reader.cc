@@ -16,12 +16,6 @@ using storage::ChangeLog;
 // Largest payload in one frame, in bytes.
 constexpr std::uint64_t kMaxPiece = 256 * 1024;
 
-ChangeSet head_of(const storage::RecordInfo& info, std::uint32_t id, bool whole) {
-  return {id,          whole,          info.epoch,  info.pre,
-          info.post,   info.page_size, info.commit, info.timestamp_ms,
-          info.length, info.identity};
-}
-
 class Reader {
  public:
   Reader(const storage::Database& database, std::uint32_t id, Cursor cursor, std::uint64_t budget)
@@ -49,7 +43,7 @@ class Reader {
     const storage::RecordInfo& info = cursor.current->info;
     if (cursor.offset == info.length) {
       if (left_ < kFrameCost) return budget_used();
-      append(ChangeSetEnd{id_, info.post.txid}, {});
+      append(ChangeSetEnd{id_, info.pos.txid}, {});
       finish(info);
       return true;
     }
@@ -78,7 +72,7 @@ class Reader {
       piece_.needs_snapshot = true;
       return false;
     }
-    if (handle->info.post.txid > sendable) return false;
+    if (handle->info.pos.txid > sendable) return false;
     const std::uint64_t length = handle->info.length;
     if (length <= kMaxPiece && length + kFrameCost <= left_) {
       TRY(read(*handle, 0, length));
@@ -95,9 +89,9 @@ class Reader {
   }
 
   void begin(const storage::RecordInfo& info, Txid sendable, bool whole, ByteView payload) {
-    CHECK(info.post.txid <= sendable);  // I2: only durable change sets leave the node
+    CHECK(info.pos.txid <= sendable);  // I2: only durable change sets leave the node
     CHECK(!piece_.cursor.current);
-    append(head_of(info, id_, whole), payload);
+    append(ChangeSet{info, id_, whole}, payload);
   }
 
   bool budget_used() {
@@ -107,7 +101,7 @@ class Reader {
 
   void finish(const storage::RecordInfo& info) {
     CHECK(info.pre == piece_.cursor.sent);  // I3: the stream has no gaps
-    piece_.cursor.sent = info.post;
+    piece_.cursor.sent = info.pos;
     piece_.cursor.sent_timestamp_ms = info.timestamp_ms;
     piece_.cursor.current.reset();
     piece_.cursor.offset = 0;
@@ -118,7 +112,7 @@ class Reader {
     TRY_ASSIGN(const std::size_t n, handle.file->read_at(handle.offset + offset, scratch_));
     if (n == size) return {};
     return make_error(Errc::corrupt, fmt::format("{} ends inside the change set {}", handle.file->path(),
-                                                 handle.info.post.txid));
+                                                 handle.info.pos.txid));
   }
 
   void append(const Message& message, ByteView payload) {

@@ -40,7 +40,7 @@ SnapshotSender::SnapshotSender(std::shared_ptr<storage::Database> database, std:
       written_(sent),
       acknowledged_(acknowledged) {}
 
-Result<storage::SnapshotEnd> SnapshotSender::run() {
+Result<DatabaseState> SnapshotSender::run() {
   storage::SnapshotOptions options;
   if (cancelled()) return cancelled_error();
   options.tmp_dir = tmp_dir_;
@@ -135,11 +135,10 @@ Result<void> SnapshotSender::page(Pgno pgno, ByteView content) {
   return {};
 }
 
-Result<void> SnapshotSender::end(const storage::SnapshotEnd& end) {
+Result<void> SnapshotSender::end(const DatabaseState& end) {
   TRY(flush());
   TRY(wait_durable(end.pos.txid));
-  return deliver(
-      SnapshotDone{id_, end.pos, end.epoch, end.page_size, end.commit, end.timestamp_ms, end.identity}, {});
+  return deliver(SnapshotDone{end, id_}, {});
 }
 
 Result<void> SnapshotSender::flush() {

@@ -29,8 +29,8 @@ class SnapshotSender final : private storage::SnapshotSink, private storage::Rec
                  Deliver deliver, storage::ChecksumSummary summary);
 
   /// Blocks until the copy completes or is cancelled; never call it on the event loop. On success, all frames
-  /// including SnapshotEnd have been delivered and the snapshot's position is durable here (I2).
-  Result<storage::SnapshotEnd> run();
+  /// including DatabaseState have been delivered and the snapshot's position is durable here (I2).
+  Result<DatabaseState> run();
 
   /// Thread-safe.
   ResyncProgress progress() const EXCLUDES(mutex_);
@@ -49,7 +49,7 @@ class SnapshotSender final : private storage::SnapshotSink, private storage::Rec
   void differing(std::uint32_t pages) override { differing_ = pages; }
   Result<void> begin(std::uint32_t page_size, std::uint32_t pages) override;
   Result<void> page(Pgno pgno, ByteView content) override;
-  Result<void> end(const storage::SnapshotEnd& end) override;
+  Result<void> end(const DatabaseState& end) override;
   Result<void> flush();
   Result<void> deliver(const Message& message, ByteView payload) EXCLUDES(mutex_);
   Result<void> wait_for_space(std::uint64_t cost) EXCLUDES(mutex_);

@@ -505,7 +505,7 @@ void StreamSender::run_snapshot(Stream& stream, storage::ChecksumSummary summary
       std::move(deliver), std::move(summary));
   auto task = [weak = weak_from_this(), &context = context_, sender = stream.snapshot, charge, id,
                attempt = stream.attempt] {
-    auto result = std::make_shared<Result<storage::SnapshotEnd>>(sender->run());
+    auto result = std::make_shared<Result<DatabaseState>>(sender->run());
     context.loop.post([weak, id, attempt, result] {
       if (const auto self = weak.lock()) self->snapshot_done(id, attempt, *result);
     });
@@ -536,7 +536,7 @@ void StreamSender::report_snapshot_progress(Stream& stream) {
 }
 
 void StreamSender::snapshot_done(std::uint32_t id, std::uint32_t attempt,
-                                 const Result<storage::SnapshotEnd>& result) {
+                                 const Result<DatabaseState>& result) {
   if (running_snapshot(id, attempt) == nullptr) return;
   Stream& stream = streams_.at(id);
   stream.snapshot.reset();

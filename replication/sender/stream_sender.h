@@ -154,7 +154,7 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
   void begin_snapshot(Stream& stream);
   void run_snapshot(Stream& stream, storage::ChecksumSummary summary);
   void snapshot_frame(std::uint32_t id, std::uint32_t attempt, Buffer frames, std::uint64_t cost);
-  void snapshot_done(std::uint32_t id, std::uint32_t attempt, const Result<storage::SnapshotEnd>& result);
+  void snapshot_done(std::uint32_t id, std::uint32_t attempt, const Result<DatabaseState>& result);
   void restart(Stream& stream);
   void delay(Stream& stream, const Error& error);
   void retry_later(Stream& stream);

@@ -140,16 +140,20 @@ void put(const DatabaseStart& m, stream::Frame& f) {
 void put(const DatabaseUnknown& m, stream::Frame& f) {
   f.mutable_database_unknown()->set_name(m.name);
 }
+/// Leaves out the position, whose field has different names.
+void state_to_wire(const DatabaseState& state, auto* out) {
+  out->set_epoch(state.epoch.value());
+  out->set_page_size(state.page_size);
+  out->set_commit(state.commit);
+  out->set_timestamp_ms(state.timestamp_ms);
+  out->set_identity(state.identity.value());
+}
 void put(const ChangeSet& m, stream::Frame& f) {
   auto* out = m.whole ? f.mutable_change_set() : f.mutable_change_set_begin();
   out->set_id(m.id);
-  out->set_epoch(m.epoch.value());
   to_wire(m.pre, out->mutable_pre());
-  to_wire(m.post, out->mutable_post());
-  out->set_page_size(m.page_size);
-  out->set_commit(m.commit);
-  out->set_timestamp_ms(m.timestamp_ms);
-  out->set_identity(m.identity.value());
+  to_wire(m.pos, out->mutable_post());
+  state_to_wire(m, out);
   out->set_length(m.length);
 }
 void put(const ChangeSetData& m, stream::Frame& f) {
@@ -179,11 +183,7 @@ void put(const SnapshotDone& m, stream::Frame& f) {
   auto* out = f.mutable_snapshot_end();
   out->set_id(m.id);
   to_wire(m.pos, out->mutable_pos());
-  out->set_epoch(m.epoch.value());
-  out->set_page_size(m.page_size);
-  out->set_commit(m.commit);
-  out->set_timestamp_ms(m.timestamp_ms);
-  out->set_identity(m.identity.value());
+  state_to_wire(m, out);
 }
 void put(const SnapshotAbort& m, stream::Frame& f) {
   f.mutable_snapshot_abort()->set_id(m.id);
@@ -340,16 +340,19 @@ Result<Message> decode_name_reply(const stream::NameReply& m) {
   return Message(NameReply{m.serial(), static_cast<int>(m.error()), Txid(m.txid()), m.manifest()});
 }
 
+DatabaseState state_from_wire(const auto& m, const Pos& pos) {
+  return {pos, Epoch(m.epoch()), m.page_size(), m.commit(), m.timestamp_ms(), DatabaseId(m.identity())};
+}
+
 Result<Message> decode_change_set(const stream::ChangeSet& m, bool whole, std::size_t payload) {
   TRY(check_id(m.id()));
-  ChangeSet out{m.id(),        whole,      Epoch(m.epoch()), from_wire(m.pre()), from_wire(m.post()),
-                m.page_size(), m.commit(), m.timestamp_ms(), m.length()};
   if (m.identity() > kMaxDatabaseId) return bad("invalid database identity");
-  out.identity = DatabaseId(m.identity());
+  const ChangeSet out{
+      {state_from_wire(m, from_wire(m.post())), from_wire(m.pre()), m.length()}, m.id(), whole};
   if (!valid_page_size(out.page_size))
     return bad(fmt::format("a change set with page size {}", out.page_size));
   if (out.length == 0) return bad("a change set without an image");
-  if (out.post.txid <= out.pre.txid) return bad("a change set does not advance the TXID");
+  if (out.pos.txid <= out.pre.txid) return bad("a change set does not advance the TXID");
   if (whole && out.length != payload) return bad("change set length differs from its payload length");
   if (!whole && payload != 0) return bad("unexpected payload at the start of a split change set");
   return Message(out);
@@ -411,8 +414,7 @@ Result<Message> decode_snapshot_end(const stream::SnapshotEnd& m) {
   TRY(check_id(m.id()));
   if (m.commit() != 0 && !valid_page_size(m.page_size())) return bad("invalid snapshot page size");
   if (m.identity() > kMaxDatabaseId) return bad("invalid database identity");
-  return Message(SnapshotDone{m.id(), from_wire(m.pos()), Epoch(m.epoch()), m.page_size(), m.commit(),
-                              m.timestamp_ms(), DatabaseId(m.identity())});
+  return Message(SnapshotDone{state_from_wire(m, from_wire(m.pos())), m.id()});
 }
 
 Result<Message> decode_sums_request(const stream::PageSumsRequest& m) {

@@ -17,7 +17,7 @@
 #include "replication/database_filter.h"
 #include "storage/replica/commit_image.h"
 #include "storage/timeline_store.h"
-#include "storage/types/ids.h"
+#include "storage/types/database_state.h"
 
 namespace sluice::replication {
 
@@ -92,17 +92,9 @@ struct DatabaseUnknown {
   StreamOrigin origin{};  ///< not on the wire; set by the receiver
 };
 /// If `whole`, the payload is the LTX image. Otherwise ChangeSetData and ChangeSetEnd follow.
-struct ChangeSet {
+struct ChangeSet : ChangeSetHeader {
   std::uint32_t id = 0;
   bool whole = false;
-  Epoch epoch;
-  Pos pre;
-  Pos post;
-  std::uint32_t page_size = 0;
-  std::uint32_t commit = 0;
-  std::int64_t timestamp_ms = 0;
-  std::uint64_t length = 0;
-  DatabaseId identity{};
 };
 struct ChangeSetData {
   std::uint32_t id = 0;
@@ -125,14 +117,8 @@ struct SnapshotPages {
   std::uint32_t raw_length = 0;
   std::vector<Pgno> pgnos;
 };
-struct SnapshotDone {
+struct SnapshotDone : DatabaseState {
   std::uint32_t id = 0;
-  Pos pos;
-  Epoch epoch;
-  std::uint32_t page_size = 0;
-  std::uint32_t commit = 0;
-  std::int64_t timestamp_ms = 0;
-  DatabaseId identity{};
 };
 struct SnapshotAbort {
   std::uint32_t id = 0;

@@ -76,10 +76,10 @@ std::optional<std::uint64_t> parse_txid(const std::string& text) {
 
 json::object record_json(const storage::RecordInfo& r) {
   return json::object{{"min_txid", to_hex(r.min_txid.value())},
-                      {"max_txid", to_hex(r.post.txid.value())},
+                      {"max_txid", to_hex(r.pos.txid.value())},
                       {"epoch", r.epoch.value()},
                       {"pre_checksum", to_hex(r.pre.checksum.value())},
-                      {"post_checksum", to_hex(r.post.checksum.value())},
+                      {"post_checksum", to_hex(r.pos.checksum.value())},
                       {"page_size", r.page_size},
                       {"commit", r.commit},
                       {"timestamp_ms", r.timestamp_ms},
@@ -614,7 +614,7 @@ Api::Response Api::log_image(const Call& call) {
   net::ServerResponse response;
   response.content_type = "application/octet-stream";
   response.headers["Sluice-Min-Txid"] = to_hex(handle.info.min_txid.value());
-  response.headers["Sluice-Max-Txid"] = to_hex(handle.info.post.txid.value());
+  response.headers["Sluice-Max-Txid"] = to_hex(handle.info.pos.txid.value());
   response.stream = net::HttpStream{handle.info.length, read};
   return response;
 }

@@ -113,13 +113,13 @@ class EventHub::Feed final : public net::HttpFeed {
       const auto record = log.find(seen.next());
       if (record.has_error()) break;  // removed by retention or replaced by a snapshot
       const storage::RecordInfo& info = record->info;
-      json::object data = position_json(info.post);
+      json::object data = position_json(info.pos);
       data["pageSize"] = info.page_size;
       data["commit"] = info.commit;
       data["timestamp"] = format_utc(info.timestamp_ms);
       data["epoch"] = info.epoch.value();
       text += line("tx", &name, std::move(data));
-      seen = info.post.txid;
+      seen = info.pos.txid;
     }
     if (seen == upto) return true;
     seen = upto;

@@ -32,7 +32,7 @@ class CopySink final : public storage::SnapshotSink {
     progress_(std::min(done_, total_), total_);  // a page that changes arrives again
     return file_.write_at(std::uint64_t{pgno.value() - 1} * page_size_, content);
   }
-  Result<void> end(const storage::SnapshotEnd& end) override {
+  Result<void> end(const DatabaseState& end) override {
     return file_.truncate(std::uint64_t{end.page_size} * end.commit);
   }
 
@@ -137,7 +137,7 @@ Result<DatabaseCopy> copy_to_temp(storage::Database& database, const std::string
   storage::SnapshotOptions options;
   options.tmp_dir = tmp_dir;
   options.cancelled = std::move(cancelled);
-  TRY_ASSIGN(const storage::SnapshotEnd end, storage::copy_database(database, options, sink));
+  TRY_ASSIGN(const DatabaseState end, storage::copy_database(database, options, sink));
   return DatabaseCopy{std::move(file), end};
 }
 

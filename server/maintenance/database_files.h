@@ -12,7 +12,7 @@ namespace sluice::server {
 
 struct DatabaseCopy {
   TempFile file;
-  storage::SnapshotEnd end;
+  DatabaseState end;
 };
 /// Receives the bytes copied so far, and the size of the database.
 using CopyProgress = std::function<void(std::uint64_t done, std::uint64_t total)>;

@@ -42,7 +42,7 @@ class ImageWriter {
 
  private:
   Result<void> write_group() {
-    std::string stem = ltx::file_name(group_.front().min_txid, group_.back().post.txid);
+    std::string stem = ltx::file_name(group_.front().min_txid, group_.back().pos.txid);
     stem.resize(stem.size() - kFileSuffix.size());
     const std::string temporary = directory_ + "/" + stem + ".tmp";
     Result<void> written = write_image(temporary);
@@ -183,7 +183,7 @@ Result<void> LostAndFound::keep_images(Database& database, Diverged& lost) {
   const auto each = [&](FunctionRef<Result<void>(const ChangeLog::Handle&)> visit) -> Result<void> {
     Result<void> status;
     TRY(database.log().for_each(after.next(), [&](const ChangeLog::Handle& record) {
-      if (!record.info.base && record.info.post.txid > after) status = visit(record);
+      if (!record.info.base && record.info.pos.txid > after) status = visit(record);
       return !status.has_error();
     }));
     return status;

@@ -20,7 +20,7 @@ std::optional<Pos> before_epoch(const ChangeLog& log, Txid first, Txid txid) {
     const auto record = log.find(Txid(middle));
     if (record.has_error()) return std::nullopt;
     if (record->info.epoch < newest->info.epoch) {
-      low = record->info.post.txid.value() + 1;
+      low = record->info.pos.txid.value() + 1;
     } else {
       high = record->info.min_txid.value();
       before = record->info.pre;

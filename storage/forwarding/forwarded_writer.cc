@@ -21,15 +21,15 @@ constexpr WalWriterOptions kWriterOptions{true, kLockWaitMs};
 constexpr std::uint32_t kCheckpointFrames = 1000;  ///< SQLite's default for wal_autocheckpoint
 
 /// Reads the header and the trailer without verifying them.
-Result<IncomingChangeSet> head_of(const CommitImage& commit) {
+Result<ChangeSetHeader> head_of(const CommitImage& commit) {
   TRY_ASSIGN(const ltx::Decoded image, ltx::peek(commit.source(), commit.size()));
   const ltx::Header& header = image.header;
   if (header.no_checksum() || header.is_snapshot() || header.min_txid != header.max_txid ||
       header.commit == 0)
     return make_error(Errc::corrupt, "this is not a commit's change set");
-  IncomingChangeSet head;
+  ChangeSetHeader head;
   head.pre = {Txid(header.min_txid.value() - 1), Checksum(header.pre_apply_checksum)};
-  head.post = {header.max_txid, Checksum(image.trailer.post_apply_checksum)};
+  head.pos = {header.max_txid, Checksum(image.trailer.post_apply_checksum)};
   head.page_size = header.page_size;
   head.commit = header.commit;
   head.length = commit.size();
@@ -55,7 +55,7 @@ class MountWriter final : public ForwardedWriter {
   Result<void> join_wal();
   void close();
   Result<Pos> create(const CommitImage& image, const NewDatabase& creation) EXCLUDES(publish_mutex_);
-  Result<void> publish(const CommitImage& image, const IncomingChangeSet& head) EXCLUDES(publish_mutex_);
+  Result<void> publish(const CommitImage& image, const ChangeSetHeader& head) EXCLUDES(publish_mutex_);
   Error ended() const { return make_error(Errc::stale_epoch, name_ + ": the primary has stopped writes"); }
 
   const ForwardedWriterParts parts_;
@@ -171,7 +171,7 @@ Result<Pos> MountWriter::commit(const CommitImage& image, const std::optional<Ne
   if (creation)
     return exists ? make_error(Errc::exists, name_ + " exists already") : create(image, *creation);
   if (!exists) return make_error(Errc::not_found, name_ + " has been deleted");
-  TRY_ASSIGN(const IncomingChangeSet head, head_of(image));
+  TRY_ASSIGN(const ChangeSetHeader head, head_of(image));
   if (head.pre != pos) {
     return make_error(Errc::position, fmt::format("{}: the change set follows {}, the database is at {}",
                                                   name_, head.pre, pos));
@@ -180,7 +180,7 @@ Result<Pos> MountWriter::commit(const CommitImage& image, const std::optional<Ne
     return make_error(Errc::corrupt, name_ + ": the change set has another page size");
   TRY(publish(image, head));
   TRY(parts_.capture(name_));
-  if (database_->pos() == head.post) return head.post;
+  if (database_->pos() == head.pos) return head.pos;
   return make_error(Errc::position, name_ + " was replaced during the commit");
 }
 
@@ -200,7 +200,7 @@ Result<Pos> MountWriter::create(const CommitImage& image, const NewDatabase& cre
   return locked.has_value() ? *locked : database->pos();
 }
 
-Result<void> MountWriter::publish(const CommitImage& image, const IncomingChangeSet& head) {
+Result<void> MountWriter::publish(const CommitImage& image, const ChangeSetHeader& head) {
   TRY(writer_->begin(false));
   TRY(writer_->try_restart());
   std::vector<Database::PageSum> sums;
@@ -217,7 +217,7 @@ Result<void> MountWriter::publish(const CommitImage& image, const IncomingChange
   MutexLock lock(publish_mutex_);
   if (ended_) return ended();
   TRY(writer_->seal(head.commit));  // the mount delays this write until the quorum has the commit
-  return writer_->publish(head.post, head.commit);
+  return writer_->publish(head.pos, head.commit);
 }
 
 void MountWriter::checkpoint_if_due() {

@@ -16,24 +16,21 @@
 #include "base/os.h"
 #include "storage/log/log_mark.h"
 #include "storage/sqlite/wal_format.h"
-#include "storage/types/ids.h"
+#include "storage/types/database_state.h"
 
 namespace sluice::storage {
 
-/// A record's metadata.
-struct RecordInfo {
-  Epoch epoch;
-  Pos pre;        ///< position before
-  Pos post;       ///< position after; post.txid is the record's max TXID
-  Txid min_txid;  ///< == pre.txid + 1
-  std::uint32_t page_size = 0;
-  std::uint32_t commit = 0;  ///< database size in pages after the change set
-  std::int64_t timestamp_ms = 0;
-  std::uint64_t length = 0;  ///< of the LTX image, bytes; 0 for a base record
-  bool base = false;         ///< no image: the database file holds the content at `post` (see append_base)
-  sqlite::WalPosition wal;   ///< primary: position in the WAL after this change set (zero if not from a WAL)
-  DatabaseId identity{};
+/// A record's metadata. `pos.txid` is its max TXID.
+struct RecordInfo : ChangeSetHeader {
+  Txid min_txid{};            ///< == pre.txid + 1
+  bool base = false;          ///< no image: the database file holds the content at `pos` (see append_base)
+  sqlite::WalPosition wal{};  ///< primary: position in the WAL after this change set (zero if not from a WAL)
 };
+
+/// The base record that restarts a log at `state`.
+inline RecordInfo base_record(const DatabaseState& state) {
+  return {{state}, Txid(0), true};
+}
 
 /// True if stored data is unreadable or corrupt, so that a retry cannot help.
 inline bool is_damage(const Error& error) {
@@ -89,7 +86,7 @@ class ChangeLog {
   Result<void> finish_append(const RecordInfo& info);
   void abort_append();
 
-  /// Removes all records and restarts the log at `info.post`, whose content is the database file. The base
+  /// Removes all records and restarts the log at `info.pos`, whose content is the database file. The base
   /// record is durable on return. It is also released, unless `info.wal` places part of the content in a WAL;
   /// then sync() releases it. An error after the point of no return fails the log until the next open().
   Result<void> append_base(RecordInfo info);

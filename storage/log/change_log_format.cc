@@ -44,8 +44,8 @@ void write_info(const RecordInfo& info, std::byte* p) {
   store_le<std::uint64_t>(p + 16, info.pre.txid.value());
   store_le<std::uint64_t>(p + 24, info.pre.checksum.value());
   store_le<std::uint64_t>(p + 32, info.min_txid.value());
-  store_le<std::uint64_t>(p + 40, info.post.txid.value());
-  store_le<std::uint64_t>(p + 48, info.post.checksum.value());
+  store_le<std::uint64_t>(p + 40, info.pos.txid.value());
+  store_le<std::uint64_t>(p + 48, info.pos.checksum.value());
   store_le<std::int64_t>(p + 56, info.timestamp_ms);
   store_le<std::uint32_t>(p + 64, info.page_size);
   store_le<std::uint32_t>(p + 68, info.commit);
@@ -63,7 +63,7 @@ RecordInfo parse_info(const std::byte* p) {
   info.epoch = Epoch(load_le<std::uint64_t>(p + 8));
   info.pre = {Txid(load_le<std::uint64_t>(p + 16)), Checksum(load_le<std::uint64_t>(p + 24))};
   info.min_txid = Txid(load_le<std::uint64_t>(p + 32));
-  info.post = {Txid(load_le<std::uint64_t>(p + 40)), Checksum(load_le<std::uint64_t>(p + 48))};
+  info.pos = {Txid(load_le<std::uint64_t>(p + 40)), Checksum(load_le<std::uint64_t>(p + 48))};
   info.timestamp_ms = load_le<std::int64_t>(p + 56);
   info.page_size = load_le<std::uint32_t>(p + 64);
   info.commit = load_le<std::uint32_t>(p + 68);

@@ -26,7 +26,7 @@ Result<ChangeLog::Handle> ChangeLogReader::find(Txid txid) {
   bool joined = false;
   {
     MutexLock lock(set_.mutex);
-    joined = set_.is_joined(found.info.post.txid.next());
+    joined = set_.is_joined(found.info.pos.txid.next());
   }
   if (joined) return join_records(found);
   return Handle{found.info, found.file, found.offset + kRecordHeaderSize};
@@ -36,16 +36,15 @@ std::optional<Pos> ChangeLogReader::position_at(Txid txid) {
   {
     // Avoids reading a segment, which may be damaged.
     MutexLock lock(set_.mutex);
-    if (set_.last && set_.last->post.txid == txid) return set_.last->post;
+    if (set_.last && set_.last->pos.txid == txid) return set_.last->pos;
   }
   const auto found = locate(txid);
-  if (found.has_value())
-    return found->info.post.txid == txid ? std::optional(found->info.post) : std::nullopt;
+  if (found.has_value()) return found->info.pos.txid == txid ? std::optional(found->info.pos) : std::nullopt;
   MutexLock lock(set_.mutex);
   if (set_.segments.empty()) return std::nullopt;
   // Retention keeps the position before the first record that is left.
   const auto& previous = set_.segments.front()->header.previous;
-  if (previous && previous->last.post.txid == txid) return previous->last.post;
+  if (previous && previous->last.pos.txid == txid) return previous->last.pos;
   return std::nullopt;
 }
 
@@ -73,7 +72,7 @@ Result<void> ChangeLogReader::for_each(Txid from, FunctionRef<bool(const Handle&
     for (;;) {
       TRY_ASSIGN(const auto item, walker.next());
       if (!item) break;
-      if (item->header.info.post.txid < from) continue;
+      if (item->header.info.pos.txid < from) continue;
       visited = true;
       if (!visit(Handle{item->header.info, *file, item->offset + kRecordHeaderSize})) return {};
     }
@@ -104,10 +103,10 @@ Result<RecordLocation> ChangeLogReader::locate(Txid txid) {
     TRY_ASSIGN(const auto item, walker.next());
     if (!item) break;
     const RecordInfo& info = item->header.info;
-    if (info.post.txid < txid) continue;
+    if (info.pos.txid < txid) continue;
     MutexLock lock(set_.mutex);
     set_.cache.remember(
-        {segment, file, info.post.txid.next(), log_format::record_end(item->offset, info.length)});
+        {segment, file, info.pos.txid.next(), log_format::record_end(item->offset, info.length)});
     return RecordLocation{info, file, item->offset};
   }
   return make_error(Errc::not_found, fmt::format("TXID {} is not in change log {}", txid, set_.dir));
@@ -158,9 +157,9 @@ Result<ChangeLog::Handle> ChangeLogReader::join_records(const RecordLocation& fi
     info = record.info;
     {
       MutexLock lock(set_.mutex);
-      if (!set_.is_joined(info.post.txid.next())) break;
+      if (!set_.is_joined(info.pos.txid.next())) break;
     }
-    TRY_ASSIGN(record, locate(info.post.txid.next()));
+    TRY_ASSIGN(record, locate(info.pos.txid.next()));
   }
   info.pre = first.info.pre;
   info.min_txid = first.info.min_txid;

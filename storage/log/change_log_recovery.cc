@@ -89,7 +89,7 @@ class LogRecovery {
               log_format::segment_name(before.header.first)));
     }
     before.end = previous->end;
-    before.last = previous->last.post.txid;
+    before.last = previous->last.pos.txid;
     before.last_timestamp_ms = previous->last.timestamp_ms;
     return {};
   }
@@ -136,7 +136,7 @@ class LogRecovery {
     set_.unmarked = tail.end - (start != nullptr ? start->end() : kSegmentHeaderSize);
     if (tail.cut_bytes > 0) {
       LOG_WARN("change log {}: cut {} bytes of unfinished records after TXID {}", segment.path,
-               tail.cut_bytes, tail.last ? tail.last->post.txid : Txid(0));
+               tail.cut_bytes, tail.last ? tail.last->pos.txid : Txid(0));
     }
     segment.end = tail.end;
     allocated_end_ = tail.end;
@@ -151,7 +151,7 @@ class LogRecovery {
     }
     set_.last = tail.last;
     if (set_.last) {
-      segment.last = set_.last->post.txid;
+      segment.last = set_.last->pos.txid;
       segment.last_timestamp_ms = set_.last->timestamp_ms;
     }
     if (tail.last_offset != 0) set_.cache.add({*set_.last, set_.current, tail.last_offset});
@@ -162,7 +162,7 @@ class LogRecovery {
     // A roll-over or maintenance may have synced only the log. The mark records the released TXID.
     set_.released = set_.marked ? std::min(set_.durable, options_.mark->released) : set_.durable;
     const bool partly_in_wal = set_.last && set_.last->base && set_.last->wal.frame != 0;  // see append_base
-    if (!set_.marked && partly_in_wal) set_.released = Txid(set_.last->post.txid.value() - 1);
+    if (!set_.marked && partly_in_wal) set_.released = Txid(set_.last->pos.txid.value() - 1);
     set_.durable_offset = distrusted ? tail.end : tail.durable_offset;
     return {};
   }

@@ -147,7 +147,7 @@ Result<std::optional<MarkedRecord>> find_marked(const File& file, const Segment&
   TRY_ASSIGN(const std::size_t n, file.read_at(mark.offset, head));
   const auto record =
       log_format::parse_record_header(ByteView(head).first(n), segment.header.salt, mark.offset);
-  const bool there = record && record->info.post == mark.pos && fits(*record, mark.offset, segment.end);
+  const bool there = record && record->info.pos == mark.pos && fits(*record, mark.offset, segment.end);
   if (!there) return std::optional<MarkedRecord>();
   return std::optional<MarkedRecord>(
       MarkedRecord{*record, mark.offset, std::min(mark.durable, mark.pos.txid)});
@@ -164,7 +164,7 @@ Result<RecoveredTail> recover_tail(const std::shared_ptr<File>& file, Segment& s
   tail.durable_offset = kSegmentHeaderSize;
   if (segment.header.previous) {
     tail.last = segment.header.previous->last;
-    tail.durable = tail.last->post.txid;  // sealed and synced
+    tail.durable = tail.last->pos.txid;  // sealed and synced
   }
   if (marked != nullptr) {
     const RecordInfo& info = marked->header.info;
@@ -173,7 +173,7 @@ Result<RecoveredTail> recover_tail(const std::shared_ptr<File>& file, Segment& s
     tail.durable_offset = std::min(marked->header.durable_offset, marked->offset);
     tail.durable = std::max(tail.durable, marked->durable);
     tail.end = marked->end();
-    ends.emplace_back(tail.end, info.post.txid);
+    ends.emplace_back(tail.end, info.pos.txid);
   }
   Bytes head(kRecordHeaderSize);
   Bytes scratch;
@@ -181,14 +181,14 @@ Result<RecoveredTail> recover_tail(const std::shared_ptr<File>& file, Segment& s
     TRY_ASSIGN(const std::size_t n, file->read_at(tail.end, head));
     const auto record = log_format::parse_record_header(ByteView(head).first(n), salt, tail.end);
     if (!record || !fits(*record, tail.end, size)) break;
-    if (record->info.post.txid > known_durable) {
+    if (record->info.pos.txid > known_durable) {
       TRY_ASSIGN(const bool whole, image_is_whole(*file, tail.end, *record, scratch));
       if (!whole) break;
     }
     const RecordInfo& info = record->info;
     const bool first = tail.end == kSegmentHeaderSize;
     // The header checksum covers these fields, so a mismatch is not a torn write.
-    if (info.base ? !(first && segment.header.starts_with_base && info.post.txid == segment.header.first)
+    if (info.base ? !(first && segment.header.starts_with_base && info.pos.txid == segment.header.first)
                   : check_follows(tail.last, info).has_error() ||
                         (first && info.min_txid != segment.header.first)) {
       return damaged(*file, tail.end,
@@ -199,13 +199,13 @@ Result<RecoveredTail> recover_tail(const std::shared_ptr<File>& file, Segment& s
     tail.last_offset = tail.end;
     tail.durable_offset = std::min(record->durable_offset, tail.end);
     tail.end = log_format::record_end(tail.end, info.length);
-    ends.emplace_back(tail.end, info.post.txid);
+    ends.emplace_back(tail.end, info.pos.txid);
     std::erase_if(ends, [&tail](const auto& end) {
       const bool durable = end.first <= tail.durable_offset;
       if (durable) tail.durable = end.second;
       return durable;
     });
-    if (info.base) tail.durable = info.post.txid;
+    if (info.base) tail.durable = info.pos.txid;
   }
   if (segment.header.starts_with_base && tail.last_offset == 0) {
     return damaged(*file, tail.end, "the base record is not valid");
@@ -218,16 +218,16 @@ Result<RecoveredTail> recover_tail(const std::shared_ptr<File>& file, Segment& s
 
 Result<void> check_follows(const std::optional<RecordInfo>& last, const RecordInfo& next) {
   const auto refuse = [&](const std::string& why) {
-    return make_error(Errc::position, fmt::format("change set {}-{} {}", next.min_txid, next.post.txid, why));
+    return make_error(Errc::position, fmt::format("change set {}-{} {}", next.min_txid, next.pos.txid, why));
   };
-  if (next.min_txid != next.pre.txid.next() || next.post.txid < next.min_txid)
+  if (next.min_txid != next.pre.txid.next() || next.pos.txid < next.min_txid)
     return refuse("has no valid TXID range");
   if (!last) {
     if (next.min_txid != Txid(1)) return refuse("cannot start a log; only TXID 1 or a base record can");
     return {};
   }
-  if (next.pre != last->post)
-    return refuse(fmt::format("follows {}, but the log ends at {}", next.pre, last->post));
+  if (next.pre != last->pos)
+    return refuse(fmt::format("follows {}, but the log ends at {}", next.pre, last->pos));
   return {};
 }
 

@@ -12,7 +12,7 @@ namespace sluice::storage {
 
 /// The TXID under which a segment or an index lists a record.
 inline Txid listed_txid(const RecordInfo& info) {
-  return info.base ? info.post.txid : info.min_txid;
+  return info.base ? info.pos.txid : info.min_txid;
 }
 
 /// A segment's in-memory state. The fields above the line are immutable; SegmentSet::mutex guards the rest.

@@ -80,7 +80,7 @@ Result<void> ChangeLogWriter::append_base(RecordInfo info) {
   info.base = true;
   info.length = 0;
   log_format::SegmentHeader header;
-  header.first = info.post.txid;
+  header.first = info.pos.txid;
   header.starts_with_base = true;
   header.salt = random_u64();
   {
@@ -107,7 +107,7 @@ Result<void> ChangeLogWriter::append_base(RecordInfo info) {
   segment->path = file->path();
   segment->file = file;
   segment->end = log_format::record_end(kSegmentHeaderSize, 0);
-  segment->last = info.post.txid;
+  segment->last = info.pos.txid;
   segment->last_timestamp_ms = info.timestamp_ms;
   segment->note_record(record, kSegmentHeaderSize);
   std::vector<std::shared_ptr<Segment>> old;
@@ -121,7 +121,7 @@ Result<void> ChangeLogWriter::append_base(RecordInfo info) {
     set_.last = info;
     set_.cache.clear();
     set_.cache.add({info, file, kSegmentHeaderSize});
-    set_.durable = info.post.txid;
+    set_.durable = info.pos.txid;
     set_.released = info.wal.frame == 0 ? set_.durable : Txid(set_.durable.value() - 1);
     set_.durable_offset = segment->end;
     set_.marked.reset();
@@ -138,7 +138,7 @@ std::optional<LogMark> ChangeLogWriter::mark(std::uint64_t step) {
     return std::nullopt;
   set_.unmarked = 0;
   const log_format::SegmentHeader& header = set_.segments.back()->header;
-  return LogMark{newest->info.post, header.first, header.salt, newest->offset, set_.durable, set_.sendable()};
+  return LogMark{newest->info.pos, header.first, header.salt, newest->offset, set_.durable, set_.sendable()};
 }
 
 // No append runs concurrently. Zeros that survive a crash are harmless.
@@ -280,7 +280,7 @@ void ChangeLogWriter::publish(const log_format::RecordHeader& header, std::uint6
   Segment& segment = *set_.segments.back();
   segment.end = log_format::record_end(at, info.length);
   allocated_end_ = std::max(allocated_end_, segment.end);
-  segment.last = info.post.txid;
+  segment.last = info.pos.txid;
   segment.last_timestamp_ms = info.timestamp_ms;
   segment.note_record(header, at);
   set_.unmarked += segment.end - at;

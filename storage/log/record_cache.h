@@ -35,7 +35,7 @@ class RecordCache {
     if (recent_.empty() || txid < listed_txid(recent_.front().info)) return nullptr;
     const auto it =
         std::lower_bound(recent_.begin(), recent_.end(), txid,
-                         [](const RecordLocation& r, Txid value) { return r.info.post.txid < value; });
+                         [](const RecordLocation& r, Txid value) { return r.info.pos.txid < value; });
     return it == recent_.end() ? nullptr : &*it;
   }
 

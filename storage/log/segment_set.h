@@ -20,10 +20,10 @@ struct SegmentSet {
 
   SegmentSet(FileSystem& file_system, std::string directory) : fs(file_system), dir(std::move(directory)) {}
 
-  Txid last_txid() const REQUIRES(mutex) { return last ? last->post.txid : Txid(0); }
+  Txid last_txid() const REQUIRES(mutex) { return last ? last->pos.txid : Txid(0); }
   std::shared_ptr<Segment> segment_of(Txid txid) const REQUIRES(mutex);
   /// True if the last record is held, so that the next record must be joined to it.
-  bool continues_held() const REQUIRES(mutex) { return held && last && last->post.txid >= *held; }
+  bool continues_held() const REQUIRES(mutex) { return held && last && last->pos.txid >= *held; }
   /// True if the record that begins with `txid` leaves the node only together with its predecessor.
   bool is_joined(Txid txid) const REQUIRES(mutex);
   /// See ChangeLog::sendable().

@@ -66,7 +66,7 @@ class Recovery {
     TRY_ASSIGN(snapshot_,
                SnapshotFiles::open_marked(fs_, install_directory(store_), escape_name(database_.name())));
     if (!snapshot_) return {};
-    const SnapshotEnd& end = snapshot_->end();
+    const DatabaseState& end = snapshot_->end();
     LOG_INFO("{}: finishing the installation of the snapshot at {}", database_.name(), end.pos);
     if (snapshot_->partial()) {
       TRY(patch_file());
@@ -74,16 +74,8 @@ class Recovery {
       TRY(copy_image());
     }
     if (database_.log().position_at(end.pos.txid) != end.pos) {
-      RecordInfo base;
-      base.epoch = end.epoch;
-      base.post = end.pos;
-      base.page_size = end.page_size;
-      base.commit = end.commit;
-      base.timestamp_ms = end.timestamp_ms;
-      base.identity = end.identity;
-      base.base = true;
       MutexLock lock(database_.commit_mutex());
-      TRY(database_.rebase(base, [this](Pgno pgno) { return snapshot_->sum(pgno); }));
+      TRY(database_.rebase(base_record(end), [this](Pgno pgno) { return snapshot_->sum(pgno); }));
     }
     from_ = ChecksumsState{end.pos, end.page_size, end.commit};
     return {};
@@ -117,7 +109,7 @@ class Recovery {
 
   /// The file has the pages that a partial image lacks, and the log has all later changes (decision 0005).
   Result<void> patch_file() {
-    const SnapshotEnd& end = snapshot_->end();
+    const DatabaseState& end = snapshot_->end();
     auto file = fs_.open(path_, {.write = true});
     if (file.has_error() && file.error().code == Errc::not_found) {
       TRY_ASSIGN(const bool deleted, deleted_after(end.pos.txid));
@@ -216,7 +208,7 @@ class Recovery {
     std::uint32_t page_size = from_->page_size;
     TRY(database_.log().for_each(from_->checkpoint.txid.next(), [&](const ChangeLog::Handle& record) {
       const RecordInfo& info = record.info;
-      if (info.base || info.post.txid <= from_->checkpoint.txid) return true;
+      if (info.base || info.pos.txid <= from_->checkpoint.txid) return true;
       const std::uint64_t size = std::uint64_t{info.commit} * info.page_size;
       needed = info.page_size != page_size ? 0 : std::min(needed, size);
       page_size = info.page_size;
@@ -256,13 +248,13 @@ class Recovery {
     Result<void> status;
     Txid at = from_->checkpoint.txid;
     TRY(database_.log().for_each(at.next(), [&](const ChangeLog::Handle& record) {
-      if (record.info.base || record.info.post.txid <= at) return true;
+      if (record.info.base || record.info.pos.txid <= at) return true;
       if (record.info.min_txid != at.next()) {
         mismatch(fmt::format("the change log has a gap after {}", at));
         return false;
       }
       status = replay_record(record, *file);
-      at = record.info.post.txid;
+      at = record.info.pos.txid;
       ++result_.change_sets;
       return !status.has_error();
     }));

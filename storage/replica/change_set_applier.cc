@@ -13,21 +13,21 @@ ChangeSetApplier::ChangeSetApplier(ReplicaFiles& files, Checkpointer& checkpoint
       divergence_(divergence),
       incoming_(context_.store.fs(), context_.store.tmp_dir() + "/" + escape_name(name_) + ".spool") {}
 
-Result<void> ChangeSetApplier::check_head(const IncomingChangeSet& head) {
+Result<void> ChangeSetApplier::check_head(const ChangeSetHeader& head) {
   if (const auto pass = divergence_.admit(head.epoch); pass.has_error())
     return with_context(name_ + ": change set", pass.error());
   if (head.pre != files_.logged()) {
     return make_error(Errc::position, fmt::format("{}: change set follows {}, the database is at {}", name_,
                                                   head.pre, files_.logged()));
   }
-  if (head.post.txid <= head.pre.txid || head.length == 0 || !valid_page_size(head.page_size)) {
+  if (head.pos.txid <= head.pre.txid || head.length == 0 || !valid_page_size(head.page_size)) {
     return make_error(Errc::corrupt, fmt::format("{}: impossible change set {} of {} bytes, page size {}",
-                                                 name_, head.post.txid, head.length, head.page_size));
+                                                 name_, head.pos.txid, head.length, head.page_size));
   }
-  if (health_.failed() && files_.is_open() && head.post.txid < database_.pos().txid) {
+  if (health_.failed() && files_.is_open() && head.pos.txid < database_.pos().txid) {
     // The primary is resending its history from the start, but readers have already seen a later state.
     return make_error(Errc::position,
-                      fmt::format("{}: its readers must not go back to {}", name_, head.post.txid));
+                      fmt::format("{}: its readers must not go back to {}", name_, head.pos.txid));
   }
   return {};
 }
@@ -36,7 +36,7 @@ Result<void> ChangeSetApplier::check_head(const IncomingChangeSet& head) {
 Result<void> ChangeSetApplier::append_to_wal() {
   const LatencyTimer timer(context_.options.apply_latency);
   WalWriter& writer = files_.writer();
-  const IncomingChangeSet& head = incoming_.head();
+  const ChangeSetHeader& head = incoming_.head();
   TRY(files_.begin_append(false));
   const auto append = [&]() -> Result<void> {
     TRY(checkpointer_.restart_wal_if_due());
@@ -49,14 +49,14 @@ Result<void> ChangeSetApplier::append_to_wal() {
     TRY(writer.seal(head.commit));
     TRY(log_incoming());
     // Point of no return: the change set is logged.
-    return health_.fail_on_error(writer.publish(head.post, head.commit));
+    return health_.fail_on_error(writer.publish(head.pos, head.commit));
   };
   const Result<void> appended = append();
   if (appended.has_error()) {
     writer.cancel();
     return appended;
   }
-  health_.set_applied(head.post);
+  health_.set_applied(head.pos);
   checkpointer_.after_append();
   return {};
 }
@@ -84,20 +84,11 @@ Result<void> ChangeSetApplier::verify_and_log(FunctionRef<void()> on_logged) {
 }
 
 Result<void> ChangeSetApplier::log_incoming() {
-  const IncomingChangeSet& head = incoming_.head();
+  const ChangeSetHeader& head = incoming_.head();
   // I4: a later epoch may have been promised while the change set was arriving.
   TRY_ASSIGN(const auto pass, divergence_.admit(head.epoch));
   ChangeLog& log = database_.log();
-  RecordInfo info;
-  info.epoch = head.epoch;
-  info.pre = head.pre;
-  info.post = head.post;
-  info.min_txid = head.pre.txid.next();
-  info.page_size = head.page_size;
-  info.commit = head.commit;
-  info.timestamp_ms = head.timestamp_ms;
-  info.identity = head.identity;
-  info.length = head.length;
+  const RecordInfo info{head, head.pre.txid.next()};
   Result<void> logged = log.begin_append();
   if (!logged.has_error()) {
     logged = incoming_.copy_to([&log](ByteView bytes) { return log.append_bytes(bytes); });
@@ -109,7 +100,7 @@ Result<void> ChangeSetApplier::log_incoming() {
   }
   if (!logged.has_error()) return {};
   const auto last = log.last();
-  if (last && last->post == head.post)
+  if (last && last->pos == head.pos)
     health_.fail("the change log has a change set that the page checksums lack");
   return logged;
 }

@@ -15,7 +15,7 @@ class ChangeSetApplier {
 
   Incoming& incoming() { return incoming_; }
   /// Checks that a change set with this header may follow the logged position (I4).
-  Result<void> check_head(const IncomingChangeSet& head);
+  Result<void> check_head(const ChangeSetHeader& head);
   /// Decodes, verifies, logs and publishes the change set as one WAL transaction.
   Result<void> append_to_wal();
 

@@ -16,7 +16,7 @@ std::atomic<std::uint64_t> budget_used{0};
 
 }  // namespace
 
-void Incoming::begin(const IncomingChangeSet& head) {
+void Incoming::begin(const ChangeSetHeader& head) {
   reset();
   head_ = head;
   active_ = true;
@@ -44,7 +44,7 @@ void Incoming::reset() {
 Result<void> Incoming::add(ByteView bytes) {
   if (bytes.size() > head_.length - received_) {
     return make_error(Errc::corrupt, fmt::format("change set {} is longer than the {} bytes announced",
-                                                 head_.post.txid, head_.length));
+                                                 head_.pos.txid, head_.length));
   }
   if (in_memory_) {
     if (reserved_ != 0) memory_.reserve(head_.length);
@@ -65,7 +65,7 @@ Result<void> Incoming::open_spool() {
 
 Result<void> Incoming::decode(ltx::PageVisitor visit) {
   if (received_ != head_.length) {
-    return make_error(Errc::corrupt, fmt::format("change set {} ends after {} of {} bytes", head_.post.txid,
+    return make_error(Errc::corrupt, fmt::format("change set {} ends after {} of {} bytes", head_.pos.txid,
                                                  received_, head_.length));
   }
   const ltx::Source source = ltx::file_source(spool_.get());
@@ -85,17 +85,17 @@ Result<void> Incoming::check_header(const ltx::Decoded& decoded) const {
   const ltx::Header& header = decoded.header;
   const auto wrong = [this](std::string_view what) {
     return make_error(Errc::corrupt, fmt::format("change set {}: its {} differs from the announced one",
-                                                 head_.post.txid, what));
+                                                 head_.pos.txid, what));
   };
   if (header.no_checksum())
     return make_error(Errc::corrupt, "a change set without checksums cannot be applied");
-  if (header.min_txid != head_.pre.txid.next() || header.max_txid != head_.post.txid)
+  if (header.min_txid != head_.pre.txid.next() || header.max_txid != head_.pos.txid)
     return wrong("TXID range");
   if (header.page_size != head_.page_size) return wrong("page size");
   if (header.commit != head_.commit) return wrong("commit size");
   const std::uint64_t pre = header.is_snapshot() ? 0 : head_.pre.checksum.value();
   if (header.pre_apply_checksum != pre) return wrong("pre-apply checksum");
-  if (decoded.trailer.post_apply_checksum != head_.post.checksum.value()) return wrong("post-apply checksum");
+  if (decoded.trailer.post_apply_checksum != head_.pos.checksum.value()) return wrong("post-apply checksum");
   return {};
 }
 

@@ -21,14 +21,14 @@ class Incoming {
   Incoming(const Incoming&) = delete;
   Incoming& operator=(const Incoming&) = delete;
 
-  void begin(const IncomingChangeSet& head);
+  void begin(const ChangeSetHeader& head);
   /// Errc::corrupt when more bytes come than were announced.
   Result<void> add(ByteView bytes);
   void reset();
   void free_buffer() { memory_ = Bytes(); }
 
   bool active() const { return active_; }
-  const IncomingChangeSet& head() const { return head_; }
+  const ChangeSetHeader& head() const { return head_; }
 
   /// Passes each page to `visit`, and only then verifies the image against head(). Errc::corrupt.
   Result<void> decode(ltx::PageVisitor visit);
@@ -43,7 +43,7 @@ class Incoming {
   FileSystem& fs_;
   const std::string spool_path_;
   bool active_ = false;
-  IncomingChangeSet head_;
+  ChangeSetHeader head_;
   std::uint64_t received_ = 0;
   bool in_memory_ = false;
   std::uint64_t reserved_ = 0;  ///< bytes of the shared budget

@@ -4,7 +4,7 @@
 
 namespace sluice::storage {
 
-Result<void> check_post(Database& database, const IncomingChangeSet& head,
+Result<void> check_post(Database& database, const ChangeSetHeader& head,
                         std::span<const Database::PageSum> sums, Bytes& scratch) {
   if (database.pos() != head.pre) return make_error(Errc::position, fmt::format("no longer at {}", head.pre));
   const bool whole = database.page_count() == 0 || head.page_size != database.page_size() || head.commit == 0;
@@ -32,12 +32,12 @@ Result<void> check_post(Database& database, const IncomingChangeSet& head,
   if (new_pages != grown - (has_lock_page ? 1 : 0)) {
     return make_error(Errc::corrupt,
                       fmt::format("change set {} grows the database from {} to {} pages but has {} of them",
-                                  head.post.txid, old_pages, head.commit, new_pages));
+                                  head.pos.txid, old_pages, head.commit, new_pages));
   }
-  if (rolling != head.post.checksum) {
+  if (rolling != head.pos.checksum) {
     return make_error(Errc::position,
-                      fmt::format("change set {} leads to checksum {}, not to {}", head.post.txid,
-                                  to_hex(rolling.value()), to_hex(head.post.checksum.value())));
+                      fmt::format("change set {} leads to checksum {}, not to {}", head.pos.txid,
+                                  to_hex(rolling.value()), to_hex(head.pos.checksum.value())));
   }
   return {};
 }

@@ -10,7 +10,7 @@ namespace sluice::storage {
 
 /// I4: applying the pages with the checksums `sums` must lead to the checksum in `head`. Errc::position,
 /// Errc::corrupt.
-Result<void> check_post(Database& database, const IncomingChangeSet& head,
+Result<void> check_post(Database& database, const ChangeSetHeader& head,
                         std::span<const Database::PageSum> sums, Bytes& scratch)
     REQUIRES(database.commit_mutex());
 

@@ -47,18 +47,6 @@ struct ReplicaOptions {
   LatencyHistogram* apply_latency = nullptr;
 };
 
-/// The header that announces a change set.
-struct IncomingChangeSet {
-  Epoch epoch;
-  Pos pre;
-  Pos post;
-  std::uint32_t page_size = 0;
-  std::uint32_t commit = 0;
-  std::int64_t timestamp_ms = 0;
-  std::uint64_t length = 0;
-  DatabaseId identity{};
-};
-
 /// One database on a replica. Methods block on the disk. The caller serializes them, except for sync() and
 /// the positions.
 class ReplicaDatabase {
@@ -76,7 +64,7 @@ class ReplicaDatabase {
 
   /// I4. Errc::position if `pre` is not logged() or readers would go back in time. Errc::stale_epoch if a
   /// later epoch has been seen or promised; this is checked again when the change set is logged.
-  virtual Result<void> begin_change_set(const IncomingChangeSet& head) = 0;
+  virtual Result<void> begin_change_set(const ChangeSetHeader& head) = 0;
   virtual Result<void> change_set_bytes(ByteView bytes) = 0;
   /// Verifies, logs and applies the change set. After Errc::corrupt or Errc::position, resynchronize. After
   /// any other error (Errc::busy if readers block a change of page size, a full disk), retry later. An error
@@ -97,7 +85,7 @@ class ReplicaDatabase {
   /// Errc::corrupt, Errc::stale_epoch and Errc::busy (readers block a change of page size) change nothing.
   virtual Result<void> begin_snapshot(std::uint32_t page_size, std::uint32_t pages) = 0;
   virtual Result<void> snapshot_page(Pgno pgno, ByteView content) = 0;
-  virtual Result<void> finish_snapshot(const SnapshotEnd& end) = 0;
+  virtual Result<void> finish_snapshot(const DatabaseState& end) = 0;
   /// Keeps the received pages for the next summary.
   virtual void abort_snapshot() = 0;
 

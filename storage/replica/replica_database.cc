@@ -184,7 +184,7 @@ void LiveReplicaDatabase::follow(const History& history) {
   divergence_.follow(history);
 }
 
-Result<void> LiveReplicaDatabase::begin_change_set(const IncomingChangeSet& head) {
+Result<void> LiveReplicaDatabase::begin_change_set(const ChangeSetHeader& head) {
   MutexLock lock(apply_mutex_);
   applier_.incoming().reset();
   TRY(check_running());
@@ -229,7 +229,7 @@ Result<void> LiveReplicaDatabase::finish_change_set() {
 }
 
 Result<void> LiveReplicaDatabase::apply_incoming() {
-  const IncomingChangeSet& head = applier_.incoming().head();
+  const ChangeSetHeader& head = applier_.incoming().head();
   if (head.pre != files_.logged())
     return make_error(Errc::position, fmt::format("no longer at {}", head.pre));
   if (forwarder_.active() && head.commit == 0 && !health_.failed()) {
@@ -296,7 +296,7 @@ Result<void> LiveReplicaDatabase::snapshot_page(Pgno pgno, ByteView content) {
   return receiver_.add_page(pgno, content);
 }
 
-Result<void> LiveReplicaDatabase::finish_snapshot(const SnapshotEnd& end) {
+Result<void> LiveReplicaDatabase::finish_snapshot(const DatabaseState& end) {
   MutexLock lock(apply_mutex_);
   // The analysis cannot follow a held lock through FunctionRef.
   TRY(receiver_.finish([&](auto& snapshot) NO_THREAD_SAFETY_ANALYSIS -> Result<void> {

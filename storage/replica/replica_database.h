@@ -34,7 +34,7 @@ class LiveReplicaDatabase final : public ReplicaDatabase,
   Epoch epoch() const override { return database_->epoch(); }
 
   void follow(const History& history) override EXCLUDES(apply_mutex_);
-  Result<void> begin_change_set(const IncomingChangeSet& head) override EXCLUDES(apply_mutex_);
+  Result<void> begin_change_set(const ChangeSetHeader& head) override EXCLUDES(apply_mutex_);
   Result<void> change_set_bytes(ByteView bytes) override EXCLUDES(apply_mutex_);
   Result<void> finish_change_set() override EXCLUDES(apply_mutex_);
   void abort_change_set() override EXCLUDES(apply_mutex_);
@@ -43,7 +43,7 @@ class LiveReplicaDatabase final : public ReplicaDatabase,
   Result<void> summary_page_sums(Pgno first, std::span<std::uint64_t> out) override EXCLUDES(apply_mutex_);
   Result<void> begin_snapshot(std::uint32_t page_size, std::uint32_t pages) override EXCLUDES(apply_mutex_);
   Result<void> snapshot_page(Pgno pgno, ByteView content) override EXCLUDES(apply_mutex_);
-  Result<void> finish_snapshot(const SnapshotEnd& end) override EXCLUDES(apply_mutex_);
+  Result<void> finish_snapshot(const DatabaseState& end) override EXCLUDES(apply_mutex_);
   void abort_snapshot() override EXCLUDES(apply_mutex_);
 
   void mark_damaged(std::span<const Pgno> pages) override EXCLUDES(apply_mutex_);

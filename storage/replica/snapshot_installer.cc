@@ -41,7 +41,7 @@ class TemporaryImage {
 // ---- change sets that are not a WAL append ----
 
 Result<void> SnapshotInstaller::create_from_incoming() {
-  const IncomingChangeSet head = applier_.incoming().head();
+  const ChangeSetHeader head = applier_.incoming().head();
   TRY_ASSIGN(TemporaryImage image, TemporaryImage::create(context_.store, name_, head.page_size));
   TRY(applier_.decode([&image](Pgno pgno, ByteView page) { return image->write(pgno, page); }));
   return log_and_place(*image);
@@ -49,7 +49,7 @@ Result<void> SnapshotInstaller::create_from_incoming() {
 
 // `image` has every page of the database after the incoming change set.
 Result<void> SnapshotInstaller::log_and_place(ImageFile& image) {
-  const IncomingChangeSet head = applier_.incoming().head();
+  const ChangeSetHeader head = applier_.incoming().head();
   const bool replaces = files_.is_open();
   TRY(image.finish(head.commit));
   TRY(announce_new_file());
@@ -62,12 +62,12 @@ Result<void> SnapshotInstaller::log_and_place(ImageFile& image) {
     return checkpointer_.record_position();
   };
   TRY(health_.fail_on_error(place()));
-  health_.set_applied(head.post);
+  health_.set_applied(head.pos);
   return {};
 }
 
 Result<void> SnapshotInstaller::delete_by_incoming() {
-  const IncomingChangeSet head = applier_.incoming().head();
+  const ChangeSetHeader head = applier_.incoming().head();
   TRY(applier_.decode([](Pgno, ByteView) -> Result<void> { return {}; }));
   TRY(applier_.verify_and_log([this] { files_.set_replacing(true); }));
   const auto remove = [&]() -> Result<void> {
@@ -76,12 +76,12 @@ Result<void> SnapshotInstaller::delete_by_incoming() {
     return checkpointer_.record_position();
   };
   TRY(health_.fail_on_error(remove()));
-  health_.set_applied(head.post);
+  health_.set_applied(head.pos);
   return {};
 }
 
 Result<void> SnapshotInstaller::replace_by_incoming() {
-  const IncomingChangeSet head = applier_.incoming().head();
+  const ChangeSetHeader head = applier_.incoming().head();
   TRY_ASSIGN(TemporaryImage image, TemporaryImage::create(context_.store, name_, head.page_size));
   std::vector<Pgno> received;  // ascending, as in every LTX image
   TRY(applier_.decode([&](Pgno pgno, ByteView page) {
@@ -105,28 +105,21 @@ Result<void> SnapshotInstaller::replace_by_incoming() {
     // Decision 0001: durable in the log before the database file is touched.
     return health_.fail_on_error(database_.sync());
   }));
-  health_.set_applied(head.post);
+  health_.set_applied(head.pos);
   return checkpointer_.record_position();
 }
 
 Result<void> SnapshotInstaller::install_incoming() {
-  const IncomingChangeSet head = applier_.incoming().head();
+  const ChangeSetHeader head = applier_.incoming().head();
   TRY_ASSIGN(auto snapshot, SnapshotFiles::create(context_.store.fs(), install_directory(context_.store),
                                                   escape_name(name_), head.page_size));
   TRY(applier_.decode([&](Pgno pgno, ByteView page) { return snapshot->add(pgno, page); }));
-  SnapshotEnd end;
-  end.pos = head.post;
-  end.epoch = head.epoch;
-  end.page_size = head.page_size;
-  end.commit = head.commit;
-  end.timestamp_ms = head.timestamp_ms;
-  end.identity = head.identity;
-  return install(snapshot, end);
+  return install(snapshot, head);
 }
 
 // ---- snapshots ----
 
-Result<void> SnapshotInstaller::install(std::unique_ptr<SnapshotFiles>& owned, const SnapshotEnd& end) {
+Result<void> SnapshotInstaller::install(std::unique_ptr<SnapshotFiles>& owned, const DatabaseState& end) {
   SnapshotFiles& snapshot = *owned;
   if (const auto pass = divergence_.admit(end.epoch); pass.has_error()) return pass.error();  // I4
   if (end.pos.txid == Txid(0)) return make_error(Errc::corrupt, "has no position");
@@ -155,7 +148,7 @@ Result<void> SnapshotInstaller::install(std::unique_ptr<SnapshotFiles>& owned, c
   return {};
 }
 
-Result<bool> SnapshotInstaller::needs_new_file(SnapshotFiles& snapshot, const SnapshotEnd& end) {
+Result<bool> SnapshotInstaller::needs_new_file(SnapshotFiles& snapshot, const DatabaseState& end) {
   TRY_ASSIGN(const bool unfinished, context_.store.markers().exists(Marker::new_file, name_));
   if (unfinished || !files_.is_open()) return true;
   const auto read = [&](Pgno pgno, ByteSpan out) {
@@ -168,7 +161,7 @@ Result<bool> SnapshotInstaller::needs_new_file(SnapshotFiles& snapshot, const Sn
 
 // Verifies that the received pages, plus the local pages that the primary left out, are the content at
 // end.pos. Copies nothing: an image that lacks pages is marked partial.
-Result<void> SnapshotInstaller::complete_snapshot(SnapshotFiles& snapshot, const SnapshotEnd& end) {
+Result<void> SnapshotInstaller::complete_snapshot(SnapshotFiles& snapshot, const DatabaseState& end) {
   const bool local = local_.usable(end.page_size);
   const std::uint32_t lock = lock_page(end.page_size).value();
   const auto sum_of = [&](Pgno pgno) -> Checksum {
@@ -196,7 +189,7 @@ Result<void> SnapshotInstaller::complete_snapshot(SnapshotFiles& snapshot, const
 
 // Adds the local pages that are so far only in the WAL to a partial image. Crash recovery can then rebuild
 // the snapshot from the database file and the image alone.
-Result<void> SnapshotInstaller::carry_over(SnapshotFiles& snapshot, const SnapshotEnd& end) {
+Result<void> SnapshotInstaller::carry_over(SnapshotFiles& snapshot, const DatabaseState& end) {
   const WalWriter::View view = files_.writer().view();
   TRY_ASSIGN(const sqlite::CheckpointInfo info, files_.index().checkpoint_info());
   Bytes page(end.page_size);
@@ -215,20 +208,14 @@ Result<void> SnapshotInstaller::carry_over(SnapshotFiles& snapshot, const Snapsh
   return synced;
 }
 
-Result<void> SnapshotInstaller::rebase(SnapshotFiles& snapshot, const SnapshotEnd& end) {
-  RecordInfo base;
-  base.epoch = end.epoch;
-  base.post = end.pos;
-  base.page_size = valid_page_size(end.page_size) ? end.page_size : 4096;
-  base.commit = end.commit;
-  base.timestamp_ms = end.timestamp_ms;
-  base.identity = end.identity;
-  base.base = true;
+Result<void> SnapshotInstaller::rebase(SnapshotFiles& snapshot, const DatabaseState& end) {
+  RecordInfo base = base_record(end);
+  if (!valid_page_size(base.page_size)) base.page_size = 4096;  // a deletion needs none
   // After an error, the log and the checksums may each be at the old or the new position.
   return health_.fail_on_error(database_.rebase(base, [&](Pgno pgno) { return snapshot.sum(pgno); }));
 }
 
-Result<void> SnapshotInstaller::install_as_new(SnapshotFiles& snapshot, const SnapshotEnd& end) {
+Result<void> SnapshotInstaller::install_as_new(SnapshotFiles& snapshot, const DatabaseState& end) {
   if (snapshot.partial()) {
     const auto present = [&](Pgno pgno) { return snapshot.collected(pgno) != Checksum{}; };
     TRY(copy_local_pages(end.page_size, end.commit, present,
@@ -258,7 +245,7 @@ Result<void> SnapshotInstaller::install_as_new(SnapshotFiles& snapshot, const Sn
 
 // Needs the checkpoint mutex: there is only one install marker, and a checkpoint that finishes backfilling
 // the previous snapshot removes it.
-Result<void> SnapshotInstaller::mark_snapshot(SnapshotFiles& snapshot, const SnapshotEnd& end) {
+Result<void> SnapshotInstaller::mark_snapshot(SnapshotFiles& snapshot, const DatabaseState& end) {
   TRY(health_.fail_on_error(snapshot.mark(end)));  // after an error the marker may or may not exist
   checkpointer_.set_pending_snapshot(nullptr);     // its marker has been replaced
   return {};
@@ -267,7 +254,7 @@ Result<void> SnapshotInstaller::mark_snapshot(SnapshotFiles& snapshot, const Sna
 // Readers see the snapshot as one more transaction. Until it is backfilled, the install marker makes crash
 // recovery install it again.
 Result<void> SnapshotInstaller::install_by_append(std::unique_ptr<SnapshotFiles>& owned,
-                                                  const SnapshotEnd& end) {
+                                                  const DatabaseState& end) {
   SnapshotFiles& snapshot = *owned;
   if (snapshot.partial()) {
     // The less is left in the WAL, the less has to be carried over.
@@ -299,7 +286,7 @@ Result<void> SnapshotInstaller::install_by_append(std::unique_ptr<SnapshotFiles>
   return appended;
 }
 
-Result<void> SnapshotInstaller::add_differing_pages(SnapshotFiles& snapshot, const SnapshotEnd& end) {
+Result<void> SnapshotInstaller::add_differing_pages(SnapshotFiles& snapshot, const DatabaseState& end) {
   WalWriter& writer = files_.writer();
   const bool all = health_.failed();
   Bytes page(end.page_size);
@@ -321,7 +308,7 @@ Result<void> SnapshotInstaller::add_differing_pages(SnapshotFiles& snapshot, con
   return {};
 }
 
-Result<void> SnapshotInstaller::install_by_replacement(SnapshotFiles& snapshot, const SnapshotEnd& end) {
+Result<void> SnapshotInstaller::install_by_replacement(SnapshotFiles& snapshot, const DatabaseState& end) {
   TRY(replace_content(snapshot.image(), end.commit, [&]() REQUIRES(checkpointer_.mutex()) -> Result<void> {
     TRY_ASSIGN(const auto pass, divergence_.admit(end.epoch));  // I4
     TRY(mark_snapshot(snapshot, end));
@@ -335,7 +322,7 @@ Result<void> SnapshotInstaller::install_by_replacement(SnapshotFiles& snapshot, 
 
 // Removes the files first. After a crash in between, recovery notices that they are missing and requests
 // another snapshot.
-Result<void> SnapshotInstaller::install_deletion(SnapshotFiles& snapshot, const SnapshotEnd& end) {
+Result<void> SnapshotInstaller::install_deletion(SnapshotFiles& snapshot, const DatabaseState& end) {
   TRY_ASSIGN(const auto pass, divergence_.admit(end.epoch));  // I4
   {
     MutexLock lock(database_.commit_mutex());
@@ -373,7 +360,7 @@ Result<bool> SnapshotInstaller::resume_new_file() {
 Result<void> SnapshotInstaller::resume_replacement() {
   TRY_ASSIGN(auto owned, open_marked());
   if (!owned || owned->partial() || !owned->has_image()) return {};
-  const SnapshotEnd end = owned->end();
+  const DatabaseState end = owned->end();
   if (database_.pos() != end.pos && database_.log().position_at(end.pos.txid) == end.pos)
     return {};  // the marker belongs to an earlier snapshot
   const std::uint64_t failures_before = health_.failures();
@@ -394,7 +381,7 @@ Result<void> SnapshotInstaller::resume_replacement() {
 Result<bool> SnapshotInstaller::resume_append() {
   TRY_ASSIGN(auto owned, open_marked());
   if (!owned) return false;
-  const SnapshotEnd end = owned->end();
+  const DatabaseState end = owned->end();
   SnapshotFiles& snapshot = *owned;
   const Pos pos = database_.pos();
   const bool superseded = pos != end.pos && database_.log().position_at(end.pos.txid) == end.pos;
@@ -419,7 +406,7 @@ Result<bool> SnapshotInstaller::resume_append() {
 }
 
 Result<bool> SnapshotInstaller::is_visible(SnapshotFiles& snapshot) {
-  const SnapshotEnd& end = snapshot.end();
+  const DatabaseState& end = snapshot.end();
   const WalWriter::View view = files_.writer().view();
   if (view.header.page_count != end.commit || view.page_size != end.page_size) return false;
   Bytes page(end.page_size);
@@ -433,7 +420,7 @@ Result<bool> SnapshotInstaller::is_visible(SnapshotFiles& snapshot) {
 }
 
 Result<void> SnapshotInstaller::add_collected_pages(SnapshotFiles& snapshot) {
-  const SnapshotEnd& end = snapshot.end();
+  const DatabaseState& end = snapshot.end();
   if (!snapshot.has_image()) return make_error(Errc::corrupt, "the pages of a snapshot are missing");
   if (files_.writer().view().page_size != end.page_size)
     return make_error(Errc::corrupt, "a snapshot changes the page size");

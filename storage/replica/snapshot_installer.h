@@ -19,7 +19,7 @@ class SnapshotInstaller {
         local_(local) {}
 
   /// Verifies and installs a snapshot. On success, takes ownership of it if it still has to be backfilled.
-  Result<void> install(std::unique_ptr<SnapshotFiles>& owned, const SnapshotEnd& end);
+  Result<void> install(std::unique_ptr<SnapshotFiles>& owned, const DatabaseState& end);
 
   // These apply the applier's incoming change set.
   Result<void> create_from_incoming();
@@ -42,21 +42,22 @@ class SnapshotInstaller {
 
  private:
   std::optional<bool> readers_can_follow(std::uint32_t page_size, std::uint32_t pages, sqlite::ReadPage read);
-  Result<bool> needs_new_file(SnapshotFiles& snapshot, const SnapshotEnd& end);
+  Result<bool> needs_new_file(SnapshotFiles& snapshot, const DatabaseState& end);
   Result<void> copy_local_pages(std::uint32_t page_size, std::uint32_t pages, FunctionRef<bool(Pgno)> present,
                                 ltx::PageVisitor add);
   Result<void> log_and_place(ImageFile& image);
   Result<void> announce_new_file();
   Result<bool> fill_empty_file(const std::string& image);
-  Result<void> complete_snapshot(SnapshotFiles& snapshot, const SnapshotEnd& end);
-  Result<void> install_as_new(SnapshotFiles& snapshot, const SnapshotEnd& end);
-  Result<void> install_by_append(std::unique_ptr<SnapshotFiles>& owned, const SnapshotEnd& end);
-  Result<void> install_by_replacement(SnapshotFiles& snapshot, const SnapshotEnd& end);
-  Result<void> install_deletion(SnapshotFiles& snapshot, const SnapshotEnd& end);
-  Result<void> add_differing_pages(SnapshotFiles& snapshot, const SnapshotEnd& end);
-  Result<void> carry_over(SnapshotFiles& snapshot, const SnapshotEnd& end) REQUIRES(checkpointer_.mutex());
-  Result<void> mark_snapshot(SnapshotFiles& snapshot, const SnapshotEnd& end) REQUIRES(checkpointer_.mutex());
-  Result<void> rebase(SnapshotFiles& snapshot, const SnapshotEnd& end) REQUIRES(database_.commit_mutex());
+  Result<void> complete_snapshot(SnapshotFiles& snapshot, const DatabaseState& end);
+  Result<void> install_as_new(SnapshotFiles& snapshot, const DatabaseState& end);
+  Result<void> install_by_append(std::unique_ptr<SnapshotFiles>& owned, const DatabaseState& end);
+  Result<void> install_by_replacement(SnapshotFiles& snapshot, const DatabaseState& end);
+  Result<void> install_deletion(SnapshotFiles& snapshot, const DatabaseState& end);
+  Result<void> add_differing_pages(SnapshotFiles& snapshot, const DatabaseState& end);
+  Result<void> carry_over(SnapshotFiles& snapshot, const DatabaseState& end) REQUIRES(checkpointer_.mutex());
+  Result<void> mark_snapshot(SnapshotFiles& snapshot, const DatabaseState& end)
+      REQUIRES(checkpointer_.mutex());
+  Result<void> rebase(SnapshotFiles& snapshot, const DatabaseState& end) REQUIRES(database_.commit_mutex());
   Result<std::unique_ptr<SnapshotFiles>> open_marked();
   Result<bool> is_visible(SnapshotFiles& snapshot);
   Result<void> add_collected_pages(SnapshotFiles& snapshot);

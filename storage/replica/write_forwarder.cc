@@ -256,7 +256,7 @@ Result<void> WriteForwarder::make_change_set(LocalCommit& commit, const WalAfter
   TRY_ASSIGN(const bool changes, writer.write());
   if (!changes) return {};
   commit.image = std::move(image);
-  commit.post = writer.info().post;
+  commit.pos = writer.info().pos;
   commit.page_count = end.commit;
   return {};
 }
@@ -264,11 +264,11 @@ Result<void> WriteForwarder::make_change_set(LocalCommit& commit, const WalAfter
 // ---- the change set returns from the primary ----
 
 Result<bool> WriteForwarder::log_if_local() {
-  const IncomingChangeSet& head = applier_.incoming().head();
+  const ChangeSetHeader& head = applier_.incoming().head();
   LocalCommit commit;
   {
     MutexLock lock(database_.commit_mutex());
-    if (commit_state_ != LocalCommitState::sent || commit_.post != head.post ||
+    if (commit_state_ != LocalCommitState::sent || commit_.pos != head.pos ||
         head.identity != database_.identity())
       return false;
     commit = commit_;  // refuse_commits() may abandon it meanwhile
@@ -326,7 +326,7 @@ Result<void> WriteForwarder::publish_for_client() {
     TRY(writer.reserve());
     MutexLock lock(database_.commit_mutex());
     TRY(writer.seal(commit_.page_count));
-    TRY(writer.publish(commit_.post, commit_.page_count));
+    TRY(writer.publish(commit_.pos, commit_.page_count));
     set_commit_state(LocalCommitState::none);
     return {};
   };

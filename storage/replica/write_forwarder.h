@@ -46,7 +46,7 @@ class WriteForwarder {
  private:
   struct LocalCommit {
     std::shared_ptr<const CommitImage> image;
-    Pos post;
+    Pos pos;
     std::uint32_t page_count = 0;
     sqlite::WalIndexHeader before;  ///< the published state before the commit
     sqlite::WalPosition end;        ///< its last frame

@@ -119,7 +119,7 @@ class Copier {
         receiver_(options.receiver),
         sent_(options.tmp_dir) {}
 
-  Result<SnapshotEnd> run() {
+  Result<DatabaseState> run() {
     for (;;) {
       TRY_ASSIGN(const Outcome outcome, attempt());
       if (outcome == Outcome::done) return end_;
@@ -352,8 +352,8 @@ class Copier {
       if (!spill && batch.size() > kFinalPages) return FinalRead::too_many;
     }
     if (busy) return FinalRead::busy;
-    end_ = {database_.pos(), database_.epoch(),        page_size_,
-            count,           database_.timestamp_ms(), database_.identity()};
+    end_ = database_.state();
+    end_.page_size = page_size_;
     if (database != end_.pos.checksum) {  // I3
       return make_error(Errc::corrupt,
                         fmt::format("{}: the pages add up to checksum {}, but the position is {}",
@@ -397,7 +397,7 @@ class Copier {
   std::uint32_t page_size_ = 0;
   bool changed_ = false;
   Bytes scratch_;
-  SnapshotEnd end_;
+  DatabaseState end_;
   std::optional<MonotonicTime> busy_since_;
   milliseconds retry_ = kFirstRetry;
   Mutex wait_mutex_;
@@ -406,7 +406,7 @@ class Copier {
 
 }  // namespace
 
-Result<SnapshotEnd> copy_database(Database& database, const SnapshotOptions& options, SnapshotSink& sink) {
+Result<DatabaseState> copy_database(Database& database, const SnapshotOptions& options, SnapshotSink& sink) {
   return Copier(database, options, sink).run();
 }
 

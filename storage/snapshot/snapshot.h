@@ -10,15 +10,6 @@
 
 namespace sluice::storage {
 
-struct SnapshotEnd {
-  Pos pos;
-  Epoch epoch;
-  std::uint32_t page_size = 0;
-  std::uint32_t commit = 0;  ///< pages
-  std::int64_t timestamp_ms = 0;
-  DatabaseId identity{};
-};
-
 /// Receives pages. If a page arrives more than once, the last version wins. The sink must drop pages above
 /// the final commit size.
 class SnapshotSink {
@@ -31,7 +22,7 @@ class SnapshotSink {
   virtual Result<void> begin(std::uint32_t page_size, std::uint32_t pages) = 0;
   /// May block for flow control (called without the commit lock).
   virtual Result<void> page(Pgno pgno, ByteView content) = 0;
-  virtual Result<void> end(const SnapshotEnd& end) = 0;
+  virtual Result<void> end(const DatabaseState& end) = 0;
 };
 
 struct SnapshotOptions {
@@ -44,6 +35,6 @@ struct SnapshotOptions {
 
 /// Runs on a disk-pool thread until done. Errc::cancelled, Errc::busy (a rollback transaction stayed open),
 /// the sink's error, or a read error.
-Result<SnapshotEnd> copy_database(Database& database, const SnapshotOptions& options, SnapshotSink& sink);
+Result<DatabaseState> copy_database(Database& database, const SnapshotOptions& options, SnapshotSink& sink);
 
 }  // namespace sluice::storage

@@ -19,14 +19,14 @@ constexpr std::size_t kListPiece = 64 * 1024;
 using InstallMarker = std::array<std::byte, kInstallMarkerSize>;
 
 struct Decoded {
-  SnapshotEnd end;
+  DatabaseState end;
   std::uint64_t number = 0;
   bool partial = false;
   std::uint32_t listed = 0;
 };
 
 InstallMarker encode(const Decoded& in) {
-  const SnapshotEnd& end = in.end;
+  const DatabaseState& end = in.end;
   InstallMarker marker{};
   std::byte* p = marker.data();
   std::ranges::copy(as_bytes(kMagic), p);
@@ -60,7 +60,7 @@ Result<Decoded> decode(ByteView in) {
   Decoded out;
   out.partial = version == kPartial;
   out.listed = load_be<std::uint32_t>(p + 20);
-  SnapshotEnd& end = out.end;
+  DatabaseState& end = out.end;
   end.page_size = load_be<std::uint32_t>(p + 12);
   end.commit = load_be<std::uint32_t>(p + 16);
   end.epoch = Epoch(load_be<std::uint64_t>(p + 24));
@@ -128,7 +128,7 @@ Result<std::unique_ptr<SnapshotFiles>> SnapshotFiles::open_marked(FileSystem& fs
   TRY_ASSIGN(const auto bytes, read_marker(fs, dir + "/" + escaped + ".install"));
   if (!bytes) return std::unique_ptr<SnapshotFiles>();
   TRY_ASSIGN(const Decoded decoded, decode(*bytes));
-  const SnapshotEnd& end = decoded.end;
+  const DatabaseState& end = decoded.end;
   std::unique_ptr<SnapshotFiles> files(new SnapshotFiles(fs, dir, escaped, decoded.number));
   files->marked_ = true;
   files->end_ = end;
@@ -245,7 +245,7 @@ Result<void> SnapshotFiles::for_each_page(FunctionRef<Result<void>(Pgno, ByteVie
   return {};
 }
 
-Result<void> SnapshotFiles::mark(const SnapshotEnd& end) {
+Result<void> SnapshotFiles::mark(const DatabaseState& end) {
   TRY(image_->finish(end.commit));
   TRY(sums_->truncate(end.commit));
   TRY(sums_->checkpoint({end.pos, end.page_size, end.commit}));

@@ -83,9 +83,9 @@ class SnapshotFiles {
   Result<void> for_each_page(FunctionRef<Result<void>(Pgno, ByteView)> visit);
 
   /// Syncs all files and writes the marker, replacing any older one. This commits the database to `end`.
-  Result<void> mark(const SnapshotEnd& end);
+  Result<void> mark(const DatabaseState& end);
   /// Valid after mark() and open_marked().
-  const SnapshotEnd& end() const { return end_; }
+  const DatabaseState& end() const { return end_; }
   /// Records that readers see the snapshot. Not synced; meaningful only until a reboot.
   void note_shown();
   Result<bool> is_shown() const { return fs_.exists(path(".shown")); }
@@ -109,7 +109,7 @@ class SnapshotFiles {
   std::uint32_t page_size_ = 0;
   std::uint32_t highest_ = 0;
   std::uint32_t listed_ = 0;  ///< pages in the list of a partial image
-  SnapshotEnd end_;
+  DatabaseState end_;
   bool marked_ = false;
   bool removed_ = false;  ///< by remove(): the destructor has nothing to do
 };

@@ -24,7 +24,7 @@ RecordInfo info_of(std::uint64_t txid) {
   RecordInfo info;
   info.pre = pos_at(txid - 1);
   info.min_txid = Txid(txid);
-  info.post = pos_at(txid);
+  info.pos = pos_at(txid);
   info.page_size = 512;
   return info;
 }
@@ -97,7 +97,7 @@ void use(FileSystem& fs, const std::string& dir, const std::optional<LogMark>& m
     return true;
   });
   if (visited.has_error()) CHECK(visited.error().code == Errc::corrupt);
-  const std::uint64_t last = l.last() ? l.last()->post.txid.value() : 0;
+  const std::uint64_t last = l.last() ? l.last()->pos.txid.value() : 0;
   for (std::uint64_t txid = 0; txid <= std::min<std::uint64_t>(last + 1, 64); ++txid) {
     const auto found = l.find(Txid(txid));
     if (found.has_error())
@@ -105,7 +105,7 @@ void use(FileSystem& fs, const std::string& dir, const std::optional<LogMark>& m
     (void)l.position_at(Txid(txid));
   }
   RecordInfo next = info_of(last + 1);
-  if (l.last()) next.pre = l.last()->post;
+  if (l.last()) next.pre = l.last()->pos;
   CHECK(l.begin_append().has_value());
   CHECK(l.finish_append(next).has_value());
   CHECK(l.sync().has_value());

@@ -132,7 +132,7 @@ void PrimaryNode::on_durable(Database& database) {
   const Txid durable = database.log().sendable();
   if (durable <= last) return;
   const auto seen = database.log().for_each(last.next(), [&](const storage::ChangeLog::Handle& handle) {
-    if (handle.info.base || handle.info.post.txid > durable) return true;
+    if (handle.info.base || handle.info.pos.txid > durable) return true;
     const auto source = [&](std::uint64_t offset, ByteSpan out) -> Result<void> {
       TRY_ASSIGN(const std::size_t n, handle.file->read_at(handle.offset + offset, out));
       return n == out.size() ? Result<void>() : Result<void>(make_error(Errc::corrupt, "short"));

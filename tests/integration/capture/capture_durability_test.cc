@@ -87,7 +87,7 @@ TEST_F(CaptureDurability, RollbackTransactionShipsAfterJournalRemoval) {
   std::atomic<int> removals{0};
   before_operation([&](const Op& op) {
     if (op.kind != OpKind::unlink || op.file != FileKind::journal) return 0;
-    EXPECT_EQ(database->log().last()->post.txid, before.next()) << "in the log before the commit";
+    EXPECT_EQ(database->log().last()->pos.txid, before.next()) << "in the log before the commit";
     EXPECT_EQ(database->log().sendable(), before) << "and not to be had";
     ++removals;
     return 0;
@@ -126,7 +126,7 @@ TEST_F(CaptureDurability, FailedCommitIsRevertedAndNeverShips) {
   const auto sent = database->log().find(before.next());
   ASSERT_TRUE(sent.has_value()) << sent.error().to_string();
   EXPECT_EQ(sent->info.pre.txid, before);
-  EXPECT_EQ(sent->info.post.txid, before.next().next());
+  EXPECT_EQ(sent->info.pos.txid, before.next().next());
   Bytes image(sent->info.length);
   ASSERT_EQ(sent->file->read_at(sent->offset, image).value(), image.size());
   std::string content;

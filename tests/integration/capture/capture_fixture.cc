@@ -206,7 +206,7 @@ Bytes CaptureFixture::replica_image(const std::string& name, Txid last) {
   Bytes image;
   Pos at;
   const auto visited = database->log().for_each(Txid(1), [&](const storage::ChangeLog::Handle& handle) {
-    if (handle.info.post.txid > last) return false;
+    if (handle.info.pos.txid > last) return false;
     EXPECT_FALSE(handle.info.base);
     EXPECT_EQ(handle.info.pre, at);
     const auto source = [&](std::uint64_t offset, ByteSpan out) -> Result<void> {
@@ -221,7 +221,7 @@ Bytes CaptureFixture::replica_image(const std::string& name, Txid last) {
           return {};
         });
     EXPECT_TRUE(decoded.has_value()) << decoded.error().to_string();
-    at = handle.info.post;
+    at = handle.info.pos;
     return true;
   });
   EXPECT_FALSE(visited.has_error());

@@ -51,21 +51,21 @@ class ApplyForwarding : public testing::Test {
     change.image.resize(image.size());
     EXPECT_TRUE(image.source()(0, change.image).has_value());
     const ltx::Decoded decoded = *ltx::peek(image.source(), image.size());
-    change.head = {Epoch(1),
+    change.head = {{{decoded.header.max_txid, Checksum(decoded.trailer.post_apply_checksum)},
+                    Epoch(1),
+                    decoded.header.page_size,
+                    decoded.header.commit,
+                    decoded.header.timestamp_ms,
+                    node_.store().find("a.db")->identity()},
                    database_->logged(),
-                   {decoded.header.max_txid, Checksum(decoded.trailer.post_apply_checksum)},
-                   decoded.header.page_size,
-                   decoded.header.commit,
-                   decoded.header.timestamp_ms,
-                   image.size(),
-                   node_.store().find("a.db")->identity()};
+                   image.size()};
     return change;
   }
   /// The stream brings the last commit back.
   void come_back() {
     const auto applied = apply_to(*database_, last_);
     ASSERT_TRUE(applied.has_value()) << applied.error().to_string();
-    EXPECT_EQ(database_->logged(), last_.head.post);
+    EXPECT_EQ(database_->logged(), last_.head.pos);
   }
   void fail_transfer(Connection& client) {
     client_succeeds_ = false;
@@ -103,7 +103,7 @@ TEST_F(ApplyForwarding, CommitIsLoggedBeforeItIsPublished) {
     EXPECT_EQ(forwarding_->local_commit(), LocalCommitState::logged);
     EXPECT_EQ(database_->applied(), last_.head.pre);
     ASSERT_TRUE(forwarding_->reclaim_write_lock(1000).has_value());
-    EXPECT_EQ(database_->applied(), last_.head.post);
+    EXPECT_EQ(database_->applied(), last_.head.pos);
   }
   delegate();
   client.exec("UPDATE account SET v = v");  // changes nothing: the primary is not asked
@@ -112,7 +112,7 @@ TEST_F(ApplyForwarding, CommitIsLoggedBeforeItIsPublished) {
   client.exec("VACUUM");
   EXPECT_EQ(transfers(), 60);
   ASSERT_TRUE(forwarding_->reclaim_write_lock(1000).has_value());
-  EXPECT_EQ(database_->applied(), last_.head.post);
+  EXPECT_EQ(database_->applied(), last_.head.pos);
   sqlite3_busy_timeout(client.handle(), 0);
   EXPECT_EQ(client.try_exec("DELETE FROM journal"), SQLITE_BUSY);
   EXPECT_EQ(client.integer("SELECT sum(v) FROM account"), 0);
@@ -154,7 +154,7 @@ TEST_F(ApplyForwarding, CommitThatThePrimaryHasSurvivesItsClient) {
     if (!prompt) come_back();
     ASSERT_TRUE(forwarding_->reclaim_write_lock(1000).has_value());
     EXPECT_EQ(transfers(), before + 1);
-    EXPECT_EQ(database_->applied(), last_.head.post);
+    EXPECT_EQ(database_->applied(), last_.head.pos);
   }
 }
 
@@ -180,7 +180,7 @@ TEST_F(ApplyForwarding, OnlyTheNodeRestartsTheWal) {
   delegate();
   transfer(client, 0);
   ASSERT_TRUE(forwarding_->reclaim_write_lock(1000).has_value());
-  ASSERT_TRUE(test::eventually([&] { return checkpointed() == last_.head.post; }));
+  ASSERT_TRUE(test::eventually([&] { return checkpointed() == last_.head.pos; }));
   const std::uint32_t before = frames();
   delegate();
   transfer(client, 1);  // SQLite would restart a WAL that is completely backfilled

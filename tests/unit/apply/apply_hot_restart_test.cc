@@ -140,10 +140,10 @@ class ApplyHotRestart : public testing::Test {
     if (!logged) return;
     std::filesystem::remove(data_ + "/lock");
     const auto store = Process::open_store(data_);
-    const SnapshotEnd end = source.end();
+    const DatabaseState end = source.end();
     RecordInfo base;
     base.epoch = end.epoch;
-    base.post = end.pos;
+    base.pos = end.pos;
     base.page_size = end.page_size;
     base.commit = end.commit;
     base.base = true;

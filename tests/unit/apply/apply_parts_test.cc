@@ -194,7 +194,7 @@ TEST(SnapshotFiles, RemovalDoesNotDeleteTheNextSnapshot) {
   auto first = begin();
   ASSERT_FALSE(first.has_error());
   ASSERT_FALSE((*first)->add(Pgno(1), Bytes(512)).has_error());
-  SnapshotEnd end;
+  DatabaseState end;
   end.page_size = 512;
   end.commit = 1;
   end.pos.txid = Txid(1);

@@ -188,7 +188,7 @@ TEST_F(ApplyResync, ChecksumMismatchRevealsDamagedPages) {
   flip(20);
   flip(21);
   commit_transfers(1);
-  SnapshotEnd lie = source.end();
+  DatabaseState lie = source.end();
   lie.pos.checksum = Checksum(lie.pos.checksum.value() ^ 1);
   const auto refused = send_differences(*node.database("app.db"), source.content(), lie);
   ASSERT_EQ(refused.error().code, Errc::corrupt);
@@ -238,7 +238,7 @@ TEST_F(ApplyResync, ReadsEveryPageWhenDamageLocationIsUnknown) {
 
 TEST_F(ApplyResync, SendsNoSummaryAfterTwoChecksumMismatches) {
   commit_transfers(1);
-  SnapshotEnd lie = source.end();
+  DatabaseState lie = source.end();
   lie.pos.checksum = Checksum(lie.pos.checksum.value() ^ 1);
   for (int i = 0; i < 2; ++i) {
     ASSERT_EQ(send_differences(*node.database("app.db"), source.content(), lie).error().code, Errc::corrupt);

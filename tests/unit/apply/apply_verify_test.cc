@@ -86,7 +86,7 @@ TEST_F(ApplyVerify, DuplicatesReorderingAndForeignPositions) {
   expect_refused(foreign, Errc::position, "foreign checksum");
   ChangeSet relabelled = third;
   relabelled.head.pre = second.head.pre;
-  relabelled.head.post.txid = second.head.post.txid;
+  relabelled.head.pos.txid = second.head.pos.txid;
   expect_refused(relabelled, Errc::corrupt, "another change set under this one's head");
   ASSERT_TRUE(node.apply("app.db", second).has_value());
   ASSERT_TRUE(node.apply("app.db", third).has_value());
@@ -98,10 +98,10 @@ TEST_F(ApplyVerify, RejectsHeadThatDoesNotMatchImage) {
   bad.head.commit += 1;
   expect_refused(bad, Errc::corrupt, "commit");
   bad = second;
-  bad.head.post.checksum = Checksum(bad.head.post.checksum.value() ^ 4);
+  bad.head.pos.checksum = Checksum(bad.head.pos.checksum.value() ^ 4);
   expect_refused(bad, Errc::corrupt, "post");
   bad = second;
-  bad.head.post.txid = bad.head.post.txid.next();
+  bad.head.pos.txid = bad.head.pos.txid.next();
   expect_refused(bad, Errc::corrupt, "TXID range");
   bad = second;
   bad.head.page_size = 8192;
@@ -172,7 +172,7 @@ TEST_F(ApplyVerify, RejectsInconsistentSnapshots) {
   before = content();
   transfer(source.sql(), 2);
   source.next();
-  const auto send = [&](std::uint32_t wrong_page, const SnapshotEnd& end) -> Result<void> {
+  const auto send = [&](std::uint32_t wrong_page, const DatabaseState& end) -> Result<void> {
     TRY(database().begin_snapshot(4096, source.pages()));
     for (std::uint32_t p = 1; p <= source.pages(); ++p) {
       Bytes page(source.content().begin() + (p - 1) * 4096, source.content().begin() + p * 4096);
@@ -181,7 +181,7 @@ TEST_F(ApplyVerify, RejectsInconsistentSnapshots) {
     }
     return database().finish_snapshot(end);
   };
-  SnapshotEnd end = source.end();
+  DatabaseState end = source.end();
   for (const std::uint32_t page : {1u, 2u, source.pages()}) {
     const auto installed = send(page, end);
     ASSERT_TRUE(installed.has_error());

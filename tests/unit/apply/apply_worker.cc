@@ -17,8 +17,8 @@ using namespace sluice::storage;
 using namespace sluice::storage::apply_test;
 
 Result<void> install(ReplicaDatabase& database, const ChangeSet& change, const Bytes& content) {
-  SnapshotEnd end;
-  end.pos = change.head.post;
+  DatabaseState end;
+  end.pos = change.head.pos;
   end.epoch = change.head.epoch;
   end.page_size = change.head.page_size;
   end.commit = change.head.commit;

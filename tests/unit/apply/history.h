@@ -11,7 +11,7 @@
 namespace sluice::storage::apply_test {
 
 inline void write_change(const std::string& dir, const ChangeSet& change) {
-  std::ofstream out(dir + "/" + std::to_string(change.head.post.txid.value()), std::ios::binary);
+  std::ofstream out(dir + "/" + std::to_string(change.head.pos.txid.value()), std::ios::binary);
   out.write(reinterpret_cast<const char*>(&change.head), sizeof change.head);
   out.write(reinterpret_cast<const char*>(change.image.data()),
             static_cast<std::streamsize>(change.image.size()));
@@ -19,7 +19,7 @@ inline void write_change(const std::string& dir, const ChangeSet& change) {
 
 /// The whole content after a change set, for a worker that installs it as a snapshot instead.
 inline void write_snapshot(const std::string& dir, const ChangeSet& change, const Bytes& content) {
-  std::ofstream out(dir + "/" + std::to_string(change.head.post.txid.value()) + ".db", std::ios::binary);
+  std::ofstream out(dir + "/" + std::to_string(change.head.pos.txid.value()) + ".db", std::ios::binary);
   out.write(reinterpret_cast<const char*>(content.data()), static_cast<std::streamsize>(content.size()));
 }
 

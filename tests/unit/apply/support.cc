@@ -143,13 +143,13 @@ ChangeSet Source::remove() {
 
 ChangeSet Source::encode(const Bytes& now, std::uint32_t page_size) {
   ChangeSet change;
-  IncomingChangeSet& head = change.head;
+  ChangeSetHeader& head = change.head;
   head.epoch = epoch;
   head.pre = pos_;
   head.page_size = page_size;
   head.commit = static_cast<std::uint32_t>(now.size() / page_size);
   head.timestamp_ms = 1'700'000'000'000 + static_cast<std::int64_t>(pos_.txid.value());
-  head.post.txid = pos_.txid.next();
+  head.pos.txid = pos_.txid.next();
   const bool whole = page_size != page_size_ || content_.empty();
   const auto page_of = [page_size](const Bytes& content, std::uint32_t p) {
     return ByteView(content).subspan(std::size_t{p - 1} * page_size, page_size);
@@ -157,7 +157,7 @@ ChangeSet Source::encode(const Bytes& now, std::uint32_t page_size) {
   ltx::Header header;
   header.page_size = page_size;
   header.commit = head.commit;
-  header.min_txid = header.max_txid = head.post.txid;
+  header.min_txid = header.max_txid = head.pos.txid;
   header.timestamp_ms = head.timestamp_ms;
   header.pre_apply_checksum = header.is_snapshot() ? 0 : pos_.checksum.value();
   ltx::Encoder encoder;
@@ -178,16 +178,16 @@ ChangeSet Source::encode(const Bytes& now, std::uint32_t page_size) {
     if (!same) check(encoder.add_page(Pgno(p), page));
   }
   check(encoder.finish(sum));
-  head.post.checksum = sum;
+  head.pos.checksum = sum;
   head.length = change.image.size();
   content_ = now;
   page_size_ = page_size;
-  pos_ = head.post;
+  pos_ = head.pos;
   return change;
 }
 
-SnapshotEnd Source::end() const {
-  SnapshotEnd end;
+DatabaseState Source::end() const {
+  DatabaseState end;
   end.pos = pos_;
   end.epoch = epoch;
   end.page_size = page_size_;
@@ -284,8 +284,8 @@ Result<void> ReplicaNode::snapshot(const std::string& name, const Source& source
   return to->finish_snapshot(source.end());
 }
 
-Result<std::size_t> send_differences(ReplicaDatabase& database, const Bytes& content, const SnapshotEnd& end,
-                                     std::size_t most) {
+Result<std::size_t> send_differences(ReplicaDatabase& database, const Bytes& content,
+                                     const DatabaseState& end, std::size_t most) {
   ChecksumSummary summary;
   for (bool done = false; !done;) {
     TRY_ASSIGN(done, database.prepare_summary(summary));

@@ -68,7 +68,7 @@ class Connection {
 };
 
 struct ChangeSet {
-  IncomingChangeSet head;
+  ChangeSetHeader head;
   Bytes image;
 };
 
@@ -90,7 +90,7 @@ class Source {
   std::uint32_t pages() const {
     return page_size_ == 0 ? 0 : static_cast<std::uint32_t>(content_.size() / page_size_);
   }
-  SnapshotEnd end() const;
+  DatabaseState end() const;
   Epoch epoch{1};
 
  private:
@@ -144,7 +144,8 @@ class ReplicaNode {
 
 /// Sends the pages of `content` that differ from the replica's checksum summary and returns their number. If
 /// more than `most` differ, aborts the snapshot with Errc::cancelled.
-Result<std::size_t> send_differences(ReplicaDatabase& database, const Bytes& content, const SnapshotEnd& end,
+Result<std::size_t> send_differences(ReplicaDatabase& database, const Bytes& content,
+                                     const DatabaseState& end,
                                      std::size_t most = static_cast<std::size_t>(-1));
 Result<void> apply_to(ReplicaDatabase& database, const ChangeSet& change);
 /// Compares the pages that a reader of `path` sees with `expected`. Describes the difference, or returns "".

@@ -320,7 +320,7 @@ TEST_F(DatabaseTest, RevertedTransactionShipsWithItsReversal) {
   ASSERT_TRUE(commit({2, 6}, 6)->has_value());
   ASSERT_FALSE(database_->sync().has_error());
   EXPECT_EQ(database_->log().sendable(), Txid(1));
-  EXPECT_EQ(database_->log().find(Txid(2))->info.post.txid, Txid(2));
+  EXPECT_EQ(database_->log().find(Txid(2))->info.pos.txid, Txid(2));
   pages_ = old_pages;
   ASSERT_TRUE(commit({2}, 5)->has_value());
   EXPECT_TRUE(database_->log().release_hold());
@@ -334,7 +334,7 @@ TEST_F(DatabaseTest, RevertedTransactionShipsWithItsReversal) {
     ASSERT_TRUE(both.has_value()) << both.error().to_string();
     EXPECT_EQ(both->info.min_txid, Txid(2));
     EXPECT_EQ(both->info.pre, before);
-    EXPECT_EQ(both->info.post, after);
+    EXPECT_EQ(both->info.pos, after);
     EXPECT_EQ(both->info.commit, 5u);
     EXPECT_EQ(pages_of(Txid(2)), std::vector<std::uint32_t>{2}) << "with its old content";
     EXPECT_EQ(database_->log().find(Txid(3))->info.min_txid, Txid(3))
@@ -355,7 +355,7 @@ TEST_F(DatabaseTest, RevertsFirstTransactionAndPageSizeChange) {
   EXPECT_TRUE(database_->log().release_hold());
   const auto nothing = database_->log().find(Txid(1));
   ASSERT_TRUE(nothing.has_value()) << nothing.error().to_string();
-  EXPECT_EQ(nothing->info.post, (Pos{Txid(2), kEmptyChecksum}));
+  EXPECT_EQ(nothing->info.pos, (Pos{Txid(2), kEmptyChecksum}));
   EXPECT_EQ(nothing->info.commit, 0u);
   EXPECT_TRUE(pages_of(Txid(1)).empty());
 
@@ -373,7 +373,7 @@ TEST_F(DatabaseTest, RevertsFirstTransactionAndPageSizeChange) {
   const auto both = database_->log().find(Txid(4));
   ASSERT_TRUE(both.has_value()) << both.error().to_string();
   EXPECT_EQ(both->info.pre, before);
-  EXPECT_EQ(both->info.post, (Pos{Txid(5), before.checksum}));
+  EXPECT_EQ(both->info.pos, (Pos{Txid(5), before.checksum}));
   EXPECT_EQ(both->info.page_size, kPageSize);
   EXPECT_EQ(pages_of(Txid(4)), (std::vector<std::uint32_t>{1, 2, 3, 4, 5}));
 }

@@ -85,10 +85,10 @@ class LogMarkTest : public testing::Test {
     base.epoch = Epoch(1);
     base.pre = database_->pos();
     base.min_txid = base.pre.txid.next();
-    base.post = Pos{base.min_txid, checksum_of(pages)};
+    base.pos = Pos{base.min_txid, checksum_of(pages)};
     base.page_size = 1024;
     base.commit = static_cast<std::uint32_t>(pages.size());
-    history_[base.post.txid.value()] = pages;
+    history_[base.pos.txid.value()] = pages;
     MutexLock lock(database_->commit_mutex());
     return database_->rebase(base,
                              [&](Pgno pgno) { return ltx::page_checksum(pgno, pages.at(pgno.value())); });
@@ -165,7 +165,7 @@ TEST_F(LogMarkTest, ReopenReadsLogFromTheMark) {
        txid -= std::min<std::uint64_t>(txid, 13)) {
     const auto found = database_->log().find(Txid(txid));
     ASSERT_TRUE(found.has_value()) << found.error().to_string();
-    EXPECT_EQ(found->info.post.txid, Txid(txid));
+    EXPECT_EQ(found->info.pos.txid, Txid(txid));
   }
 }
 
@@ -251,7 +251,7 @@ TEST_F(LogMarkTest, JoinedRecordsStayTogether) {
     open();
     const auto found = database_->log().find(Txid(last.value() - 1));
     ASSERT_TRUE(found.has_value()) << found.error().to_string();
-    EXPECT_EQ(found->info.post.txid, last) << more;
+    EXPECT_EQ(found->info.pos.txid, last) << more;
   }
 }
 

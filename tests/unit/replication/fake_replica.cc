@@ -109,7 +109,7 @@ storage::History FakeDatabase::history() const {
   return history_;
 }
 
-Result<void> FakeDatabase::begin_change_set(const storage::IncomingChangeSet& head) {
+Result<void> FakeDatabase::begin_change_set(const ChangeSetHeader& head) {
   enter();
   MutexLock lock(mutex_);
   leave();
@@ -144,7 +144,7 @@ Result<void> FakeDatabase::finish_change_set() {
       });
   if (decoded.has_error()) return decoded.error();
   const ltx::Header& header = decoded->header;
-  if (header.max_txid != head_.post.txid || header.min_txid != head_.pre.txid.next() ||
+  if (header.max_txid != head_.pos.txid || header.min_txid != head_.pre.txid.next() ||
       header.commit != head_.commit || header.page_size != head_.page_size ||
       header.timestamp_ms != head_.timestamp_ms) {
     return make_error(Errc::corrupt, "head and image differ");
@@ -156,14 +156,14 @@ Result<void> FakeDatabase::finish_change_set() {
     if (pgno <= last_kept && !pages.contains(pgno) && Pgno(pgno) != lock_page(page_size_))
       sum = ltx::toggle(sum, ltx::page_checksum(Pgno(pgno), page));
   }
-  if (sum != head_.post.checksum) {
+  if (sum != head_.pos.checksum) {
     return make_error(Errc::position, name_ + ": another content than announced");
   }
-  if (head_.post.txid <= pos_.txid) order_error_ = "went backwards";
+  if (head_.pos.txid <= pos_.txid) order_error_ = "went backwards";
   pages_.erase(pages_.upper_bound(last_kept), pages_.end());
   for (auto& [pgno, page] : pages) pages_[pgno] = std::move(page);
   page_size_ = head_.page_size;
-  pos_ = head_.post;
+  pos_ = head_.pos;
   epoch_ = head_.epoch;
   ++change_sets_;
   return {};
@@ -240,7 +240,7 @@ Result<void> FakeDatabase::snapshot_page(Pgno pgno, ByteView content) {
   return {};
 }
 
-Result<void> FakeDatabase::finish_snapshot(const storage::SnapshotEnd& end) {
+Result<void> FakeDatabase::finish_snapshot(const DatabaseState& end) {
   enter();
   MutexLock lock(mutex_);
   wait_while_held();

@@ -26,7 +26,7 @@ class FakeDatabase final : public storage::ReplicaDatabase {
 
   void follow(const storage::History& history) override EXCLUDES(mutex_);
   storage::History history() const EXCLUDES(mutex_);
-  Result<void> begin_change_set(const storage::IncomingChangeSet& head) override;
+  Result<void> begin_change_set(const ChangeSetHeader& head) override;
   Result<void> change_set_bytes(ByteView bytes) override;
   Result<void> finish_change_set() override;
   void abort_change_set() override;
@@ -34,7 +34,7 @@ class FakeDatabase final : public storage::ReplicaDatabase {
   Result<void> summary_page_sums(Pgno first, std::span<std::uint64_t> out) override;
   Result<void> begin_snapshot(std::uint32_t page_size, std::uint32_t pages) override;
   Result<void> snapshot_page(Pgno pgno, ByteView content) override;
-  Result<void> finish_snapshot(const storage::SnapshotEnd& end) override;
+  Result<void> finish_snapshot(const DatabaseState& end) override;
   void abort_snapshot() override;
   void mark_damaged(std::span<const Pgno> pages) override EXCLUDES(mutex_);
   std::size_t damaged() override EXCLUDES(mutex_);
@@ -70,7 +70,7 @@ class FakeDatabase final : public storage::ReplicaDatabase {
 
   const std::string name_;
   std::atomic<int> inside_{0};
-  storage::IncomingChangeSet head_;
+  ChangeSetHeader head_;
   Bytes image_;
   std::uint32_t staged_page_size_ = 0;
   Pages staged_;

@@ -41,7 +41,7 @@ ChangeSet good_change_set(bool whole, std::uint64_t length) {
   m.whole = whole;
   m.epoch = Epoch(9);
   m.pre = {Txid(4), Checksum(5)};
-  m.post = {Txid(6), Checksum(7)};
+  m.pos = {Txid(6), Checksum(7)};
   m.page_size = 4096;
   m.commit = 17;
   m.timestamp_ms = -5;
@@ -71,7 +71,7 @@ TEST(Frames, ChangeSetRoundTrip) {
   EXPECT_EQ(m.id, 3u);
   EXPECT_EQ(m.epoch, Epoch(9));
   EXPECT_EQ(m.pre, (Pos{Txid(4), Checksum(5)}));
-  EXPECT_EQ(m.post, (Pos{Txid(6), Checksum(7)}));
+  EXPECT_EQ(m.pos, (Pos{Txid(6), Checksum(7)}));
   EXPECT_EQ(m.page_size, 4096u);
   EXPECT_EQ(m.commit, 17u);
   EXPECT_EQ(m.timestamp_ms, -5);
@@ -130,7 +130,7 @@ TEST(Frames, EveryKindRoundTrips) {
       SummaryRequest{1},
       PageSumsRequest{1, Pgno(257), 65536},
       Summary{1, 2, 0, 0, 256},
-      SnapshotDone{1, {Txid(1), Checksum(2)}, Epoch(3), 512, 10, 77},
+      SnapshotDone{{{Txid(1), Checksum(2)}, Epoch(3), 512, 10, 77}, 1},
       SnapshotAbort{1, "why"},
       Ready{},
       Ack{1, 2, Txid(3), Txid(4), 5},
@@ -285,7 +285,7 @@ TEST(Frames, ImpossibleContentIsRefused) {
   change_set.page_size = 4095;
   EXPECT_EQ(error_of(change_set, payload), Errc::protocol);
   change_set = good_change_set(true, 100);
-  change_set.post.txid = change_set.pre.txid;
+  change_set.pos.txid = change_set.pre.txid;
   EXPECT_EQ(error_of(change_set, payload), Errc::protocol);
   EXPECT_EQ(error_of(good_change_set(false, 100), payload), Errc::protocol) << "Begin has no payload";
   EXPECT_EQ(error_of(ChangeSetData{1, 0}), Errc::protocol) << "no data";

@@ -33,9 +33,7 @@ class HostilePrimary : public ::testing::Test {
       const auto handle = db.database().log().find(db.database().pos().txid).value();
       Material material;
       const auto& info = handle.info;
-      material.head = {1,          true,           info.epoch,  info.pre,
-                       info.post,  info.page_size, info.commit, info.timestamp_ms,
-                       info.length};
+      material.head = {info, 1, true};
       material.image.resize(info.length);
       EXPECT_EQ(handle.file->read_at(handle.offset, material.image).value(), info.length);
       sets_.push_back(std::move(material));
@@ -68,7 +66,7 @@ class HostilePrimary : public ::testing::Test {
     return peer;
   }
   void start(RawPeer& peer, std::uint32_t attempt = 0) {
-    peer.send(DatabaseStart{1, "a.db", attempt, {}, false, sets_.back().head.post});
+    peer.send(DatabaseStart{1, "a.db", attempt, {}, false, sets_.back().head.pos});
   }
   void send(RawPeer& peer, std::size_t n) { peer.send(sets_[n].head, sets_[n].image); }
   void send_in_pieces(RawPeer& peer, std::size_t n, bool end = true) {
@@ -79,9 +77,9 @@ class HostilePrimary : public ::testing::Test {
     const std::size_t half = image.size() / 2;
     peer.send(ChangeSetData{1, 0}, image.first(half));
     peer.send(ChangeSetData{1, half}, image.subspan(half));
-    if (end) peer.send(ChangeSetEnd{1, head.post.txid});
+    if (end) peer.send(ChangeSetEnd{1, head.pos.txid});
   }
-  Pos post(std::size_t n) const { return sets_[n].head.post; }
+  Pos post(std::size_t n) const { return sets_[n].head.pos; }
   // Expects a resync request, after which the stream resumes at `pos` on the same connection.
   void expect_resync(RawPeer& peer, const Pos& pos) {
     const auto request = peer.read_until<ResyncRequest>();
@@ -93,7 +91,7 @@ class HostilePrimary : public ::testing::Test {
     start(peer, request->attempt);
     const std::size_t next = pos == Pos{} ? 0 : pos.txid.value();
     for (std::size_t n = next; n < sets_.size(); ++n) send(peer, n);
-    EXPECT_TRUE(replica_.reaches("a.db", sets_.back().head.post)) << replica_.status().last_error;
+    EXPECT_TRUE(replica_.reaches("a.db", sets_.back().head.pos)) << replica_.status().last_error;
   }
   void expect_refused(RawPeer& peer, const std::string& part) {
     const auto error = peer.read_until<ErrorFrame>();
@@ -171,7 +169,7 @@ TEST_F(HostilePrimary, IncompleteChangeSetTriggersResync) {
   head.whole = false;
   peer->send(head);
   peer->send(ChangeSetData{1, 0}, ByteView(sets_[1].image).first(10));
-  peer->send(ChangeSetEnd{1, head.post.txid});
+  peer->send(ChangeSetEnd{1, head.pos.txid});
   expect_resync(*peer, post(0));
 }
 
@@ -222,7 +220,7 @@ TEST_F(HostilePrimary, UnexpectedSnapshotFramesTriggerResync) {
   send(*peer, 0);
   peer->send(SnapshotPages{1, false, 4096, {Pgno(1)}}, Bytes(4096));
   expect_resync(*peer, post(0));
-  peer->send(SnapshotDone{1, post(0), Epoch(1), 4096, 1, 0});
+  peer->send(SnapshotDone{{post(0), Epoch(1), 4096, 1, 0}, 1});
   ASSERT_TRUE(peer->read_until<ResyncRequest>().has_value());
   EXPECT_EQ(replica_.pos("a.db"), post(2));
 }
@@ -233,7 +231,7 @@ TEST_F(HostilePrimary, WrongSnapshotChecksumTriggersResync) {
   send(*peer, 0);
   peer->send(SnapshotBegin{1, 4096, 2});
   peer->send(SnapshotPages{1, false, 8192, {Pgno(1), Pgno(2)}}, Bytes(8192));
-  peer->send(SnapshotDone{1, {Txid(9), Checksum(1)}, Epoch(1), 4096, 2, 0});
+  peer->send(SnapshotDone{{{Txid(9), Checksum(1)}, Epoch(1), 4096, 2, 0}, 1});
   expect_resync(*peer, post(0));
 }
 
@@ -385,7 +383,7 @@ TEST_F(HostilePrimary, DurablePositionOfPreviousHistoryIsNotAcknowledged) {
   }
   auto peer = welcome();
   const ChangeSet& first = sets_[0].head;
-  peer->send(DatabaseStart{1, "a.db", 0, {}, true, first.post});
+  peer->send(DatabaseStart{1, "a.db", 0, {}, true, first.pos});
   SnapshotPages pages{1, false, 0, {}};
   Bytes content;
   const auto take = [&](Pgno pgno, ByteView page) -> Result<void> {
@@ -397,7 +395,7 @@ TEST_F(HostilePrimary, DurablePositionOfPreviousHistoryIsNotAcknowledged) {
   pages.raw_length = static_cast<std::uint32_t>(content.size());
   peer->send(SnapshotBegin{1, first.page_size, first.commit});
   peer->send(pages, content);
-  peer->send(SnapshotDone{1, first.post, first.epoch, first.page_size, first.commit, first.timestamp_ms});
+  peer->send(SnapshotDone{{first.pos, first.epoch, first.page_size, first.commit, first.timestamp_ms}, 1});
   std::optional<Ack> ack;
   do {
     ack = peer->read_until<Ack>();

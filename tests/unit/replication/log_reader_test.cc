@@ -54,7 +54,7 @@ TEST_F(LogReader, BatchesSmallChangeSetsWithinTheBudget) {
     EXPECT_EQ(parsed.cost, piece.cost);
     EXPECT_LE(piece.cost, 10'000u);
     for (const Message& message : parsed.messages) {
-      EXPECT_EQ(std::get<ChangeSet>(message).post.txid, Txid(expected++));
+      EXPECT_EQ(std::get<ChangeSet>(message).pos.txid, Txid(expected++));
       EXPECT_EQ(std::get<ChangeSet>(message).id, 7u);
     }
     cursor = piece.cursor;
@@ -115,7 +115,7 @@ TEST_F(LogReader, MergesTransactionWithItsReversal) {
   const Parsed parsed = parse(piece.frames);
   ASSERT_EQ(parsed.messages.size(), 1u);
   EXPECT_EQ(std::get<ChangeSet>(parsed.messages[0]).pre, cursor.sent);
-  EXPECT_EQ(std::get<ChangeSet>(parsed.messages[0]).post, db_.database().pos());
+  EXPECT_EQ(std::get<ChangeSet>(parsed.messages[0]).pos, db_.database().pos());
   EXPECT_EQ(piece.cursor.sent, db_.database().pos());
 }
 

@@ -121,8 +121,8 @@ Pos TestDatabase::rebase() {
   Checksum sum = kEmptyChecksum;
   for (const auto& [pgno, page] : pages_) sum = ltx::toggle(sum, ltx::page_checksum(Pgno(pgno), page));
   base.epoch = Epoch(1);
-  base.post = {database_->pos().txid.next(), sum};
-  base.min_txid = base.post.txid;
+  base.pos = {database_->pos().txid.next(), sum};
+  base.min_txid = base.pos.txid;
   base.page_size = page_size_;
   base.commit = static_cast<std::uint32_t>(pages_.size());
   base.timestamp_ms = system_clock().wall_ms();

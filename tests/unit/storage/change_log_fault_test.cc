@@ -29,7 +29,7 @@ TEST_F(ChangeLogFault, FullDiskFailsAppendButKeepsLogUsable) {
     const auto failed = append(*log, info_of(2), image_of(2, size));
     ASSERT_TRUE(failed.has_error());
     EXPECT_EQ(failed.error().code, Errc::no_space);
-    EXPECT_EQ(log->last()->post, pos_at(1));
+    EXPECT_EQ(log->last()->pos, pos_at(1));
     fs_.heal();
   }
   ASSERT_OK(append(*log, 2));
@@ -72,7 +72,7 @@ TEST_F(ChangeLogFault, SyncFailureIsPermanent) {
   EXPECT_EQ(append(*log, 3).error().code, Errc::io);
   EXPECT_EQ(log->append_base(info_of(9)).error().code, Errc::io);
   EXPECT_EQ(log->sendable(), Txid(1));
-  EXPECT_EQ(log->find(Txid(2))->info.post, pos_at(2));  // reading goes on
+  EXPECT_EQ(log->find(Txid(2))->info.pos, pos_at(2));  // reading goes on
 }
 
 TEST_F(ChangeLogFault, SyncFailureWhileSealingIsPermanent) {
@@ -120,7 +120,7 @@ TEST_F(ChangeLogFault, BaseWithUnknownOutcomeStopsAppends) {
     EXPECT_EQ(append(*log, 2).error().code, Errc::io) << "the next open would lose it";
     EXPECT_TRUE(log->append_base(info_of(8)).has_error());
     log = open(fs);
-    EXPECT_EQ(log->last()->post, pos_at(7));
+    EXPECT_EQ(log->last()->pos, pos_at(7));
     ASSERT_OK(append(*log, 8));
     ASSERT_OK(log->append_base(info_of(20)));
     EXPECT_EQ(log->first_readable(), Txid(21));
@@ -226,7 +226,7 @@ TEST_F(ChangeLogFault, SyncedRecordsSurviveCrashAtAnyOperation) {
     auto log = ChangeLog::open(healthy, dir(), {1500});
     ASSERT_OK(log);
     const auto last = (*log)->last();
-    const std::uint64_t have = last ? last->post.txid.value() : 0;
+    const std::uint64_t have = last ? last->pos.txid.value() : 0;
     ASSERT_GE(have, reached.durable) << n;
     ASSERT_LE(have, reached.appended + 1) << n;
     if (have > 0) expect_holds(**log, 1, have);
@@ -244,7 +244,7 @@ TEST_P(ChangeLogPowerLoss, RecoversAPrefixWithAllDurableRecords) {
     FaultFileSystem fs;
     const auto log = open(fs, 3000 + random() % 3000);
     ASSERT_NE(log, nullptr);
-    ASSERT_EQ(log->last() ? log->last()->post.txid.value() : 0, have);
+    ASSERT_EQ(log->last() ? log->last()->pos.txid.value() : 0, have);
     if (have > 0) expect_holds(*log, 1, have);
     std::uint64_t durable = have;
     std::uint64_t txid = have;
@@ -257,7 +257,7 @@ TEST_P(ChangeLogPowerLoss, RecoversAPrefixWithAllDurableRecords) {
     FaultFileSystem restarted;
     auto after = ChangeLog::open(restarted, dir(), {4000});
     ASSERT_OK(after);
-    have = (*after)->last() ? (*after)->last()->post.txid.value() : 0;
+    have = (*after)->last() ? (*after)->last()->pos.txid.value() : 0;
     ASSERT_GE(have, durable);
     ASSERT_LE(have, txid);
   }

@@ -60,7 +60,7 @@ TEST_F(ChangeLogRecovery, OpenNeitherSyncsNorAssumesDurability) {
   auto log = open();
   ASSERT_OK(log);
   EXPECT_EQ(fs_.count(FileOp::sync), syncs);
-  EXPECT_EQ((*log)->last()->post.txid, Txid(5));
+  EXPECT_EQ((*log)->last()->pos.txid, Txid(5));
   EXPECT_EQ((*log)->released(), Txid(3)) << "record 4 says so";
   EXPECT_EQ((*log)->sendable(), Txid(3));
   ASSERT_OK((*log)->sync());
@@ -79,7 +79,7 @@ TEST_F(ChangeLogRecovery, SkipsRecordsKnownToBeDurable) {
   auto log = ChangeLog::open(fs_, dir(), options);
   ASSERT_OK(log);
   EXPECT_EQ((*log)->released(), Txid(5));
-  EXPECT_EQ((*log)->last()->post.txid, Txid(5));
+  EXPECT_EQ((*log)->last()->pos.txid, Txid(5));
 }
 
 TEST_F(ChangeLogRecovery, IdleLogReleasesPreallocatedSpace) {
@@ -126,7 +126,7 @@ TEST_F(ChangeLogRecovery, TailOfZerosOrGarbageIsTruncated) {
       store(first_segment(), torn);
       auto log = open();
       ASSERT_OK(log);
-      if ((*log)->last()->post == pos_at(3)) {  // only the last byte's padding was hit
+      if ((*log)->last()->pos == pos_at(3)) {  // only the last byte's padding was hit
         expect_holds(**log, 1, 3);
       } else {
         expect_holds(**log, 1, 2);
@@ -197,7 +197,7 @@ TEST_F(ChangeLogRecovery, IgnoresRecordFromAnotherOffsetOrFile) {
   store(first_segment(), moved);
   auto log = open();
   ASSERT_OK(log);
-  EXPECT_EQ((*log)->last()->post, pos_at(1));
+  EXPECT_EQ((*log)->last()->pos, pos_at(1));
 }
 
 TEST_F(ChangeLogRecovery, SegmentHeaderIsCheckedAtEveryByte) {
@@ -261,7 +261,7 @@ TEST_F(ChangeLogSegments, DamageInASealedSegmentIsFoundWhenItIsRead) {
   EXPECT_THAT(found.error().message, HasSubstr(paths_[1]));
   EXPECT_EQ((*log)->for_each(Txid(1), [](const ChangeLog::Handle&) { return true; }).error().code,
             Errc::corrupt);
-  EXPECT_EQ((*log)->last()->post, pos_at(40));
+  EXPECT_EQ((*log)->last()->pos, pos_at(40));
 }
 
 TEST_F(ChangeLogSegments, LeftoversOfAnInterruptedCreationAreRemoved) {

@@ -64,7 +64,7 @@ TEST_F(ChangeLogTest, RecordsMayHoldSeveralTransactions) {
     const auto found = log->find(Txid(txid));
     ASSERT_OK(found);
     EXPECT_EQ(found->info.min_txid, Txid(2));
-    EXPECT_EQ(found->info.post, pos_at(9));
+    EXPECT_EQ(found->info.pos, pos_at(9));
     EXPECT_EQ(log->position_at(Txid(txid)).has_value(), txid == 9);
   }
 }
@@ -174,7 +174,7 @@ TEST_F(ChangeLogTest, RefusesNoncontiguousRecords) {
   other_content.pre.checksum = Checksum(kEmptyChecksum.value() | 77);
   EXPECT_EQ(append(*log, other_content, image_of(2, 10)).error().code, Errc::position);
   RecordInfo backwards = info_of(2);
-  backwards.post.txid = Txid(1);
+  backwards.pos.txid = Txid(1);
   EXPECT_EQ(append(*log, backwards, image_of(2, 10)).error().code, Errc::position);
   ASSERT_OK(append(*log, 2));
   expect_holds(*log, 1, 2);
@@ -201,7 +201,7 @@ TEST_F(ChangeLogTest, VisitingStartsAndStopsWhereAsked) {
   for (std::uint64_t txid = 1; txid <= 500; ++txid) ASSERT_OK(append(*log, txid));
   std::vector<std::uint64_t> seen;
   ASSERT_OK(log->for_each(Txid(321), [&](const ChangeLog::Handle& handle) {
-    seen.push_back(handle.info.post.txid.value());
+    seen.push_back(handle.info.pos.txid.value());
     return seen.size() < 5;
   }));
   EXPECT_THAT(seen, testing::ElementsAre(321, 322, 323, 324, 325));
@@ -287,7 +287,7 @@ TEST_F(ChangeLogTest, RetentionBySize) {
   ASSERT_OK(log->retain({.max_age_ms = 1'000'000'000, .max_bytes = 7000}, Txid(1000), 0));
   EXPECT_LE(log->size_bytes(), 7000u);
   EXPECT_GT(log->size_bytes(), 4000u);
-  EXPECT_EQ(log->last()->post, pos_at(100));
+  EXPECT_EQ(log->last()->pos, pos_at(100));
 }
 
 TEST_F(ChangeLogTest, RetentionKeepsNeededRecordsAndLastSegment) {

@@ -23,7 +23,7 @@ inline RecordInfo info_of(std::uint64_t min, std::uint64_t max) {
   info.epoch = Epoch(1 + max / 10);
   info.pre = pos_at(min - 1);
   info.min_txid = Txid(min);
-  info.post = pos_at(max);
+  info.pos = pos_at(max);
   info.page_size = 4096;
   info.commit = static_cast<std::uint32_t>(max);
   info.timestamp_ms = static_cast<std::int64_t>(1000 * max);
@@ -66,7 +66,7 @@ inline void expect_same(const RecordInfo& actual, RecordInfo expected, std::uint
   EXPECT_EQ(actual.length, length);
   EXPECT_EQ(actual.epoch, expected.epoch);
   EXPECT_EQ(actual.pre, expected.pre);
-  EXPECT_EQ(actual.post, expected.post);
+  EXPECT_EQ(actual.pos, expected.pos);
   EXPECT_EQ(actual.min_txid, expected.min_txid);
   EXPECT_EQ(actual.page_size, expected.page_size);
   EXPECT_EQ(actual.commit, expected.commit);
@@ -79,7 +79,7 @@ inline void expect_same(const RecordInfo& actual, RecordInfo expected, std::uint
 inline void expect_holds(const ChangeLog& log, std::uint64_t first, std::uint64_t last) {
   EXPECT_EQ(log.first_readable(), Txid(first));
   ASSERT_TRUE(log.last().has_value());
-  EXPECT_EQ(log.last()->post, pos_at(last));
+  EXPECT_EQ(log.last()->pos, pos_at(last));
   std::uint64_t next = first;
   const auto visited = log.for_each(Txid(first), [&](const ChangeLog::Handle& handle) {
     expect_same(handle.info, info_of(next), image_size(next));
@@ -92,7 +92,7 @@ inline void expect_holds(const ChangeLog& log, std::uint64_t first, std::uint64_
   for (std::uint64_t txid = first; txid <= last; ++txid) {
     const auto found = log.find(Txid(txid));
     ASSERT_TRUE(found.has_value()) << txid << ": " << found.error().to_string();
-    ASSERT_EQ(found->info.post, pos_at(txid));
+    ASSERT_EQ(found->info.pos, pos_at(txid));
     ASSERT_EQ(read_image(*found), image_of(txid, image_size(txid))) << txid;
     ASSERT_EQ(log.position_at(Txid(txid)), pos_at(txid));
   }

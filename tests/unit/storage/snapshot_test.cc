@@ -107,14 +107,14 @@ class CollectingSink : public SnapshotSink {
     if (received == fail_at) return make_error(Errc::unavailable, "peer is gone");
     return {};
   }
-  Result<void> end(const SnapshotEnd& at) override {
+  Result<void> end(const DatabaseState& at) override {
     ended = at;
     pages.erase(pages.upper_bound(at.commit), pages.end());
     return {};
   }
   std::uint32_t page_size = 0;
   Pages pages;
-  std::optional<SnapshotEnd> ended;
+  std::optional<DatabaseState> ended;
   std::uint32_t expected = 0;
   int begins = 0;
   int received = 0;
@@ -126,7 +126,7 @@ class SnapshotTest : public testing::Test {
  protected:
   SnapshotTest() : source_(temp_) { options_.tmp_dir = temp_.file("tmp"); }
 
-  Result<SnapshotEnd> copy() { return copy_database(*source_.database, options_, sink_); }
+  Result<DatabaseState> copy() { return copy_database(*source_.database, options_, sink_); }
   void copy_and_compare() {
     const auto end = copy();
     ASSERT_TRUE(end.has_value()) << end.error().to_string();
