@@ -6,9 +6,9 @@
 #include <optional>
 #include <string>
 
-#include "backup/scheduler.h"
 #include "backup/status_board.h"
 #include "backup/upload/uploader.h"
+#include "base/scheduler.h"
 #include "storage/store.h"
 
 namespace sluice::backup {

@@ -1,9 +1,11 @@
-// The disk pool: threads for file work, and per-key serial queues on top of it.
+// Pools of threads for blocking work, and serial queues on top of them.
 #pragma once
 
+#include <csignal>
 #include <cstddef>
 #include <deque>
 #include <functional>
+#include <list>
 #include <memory>
 #include <string>
 #include <thread>
@@ -13,11 +15,12 @@
 
 namespace sluice {
 
-/// A fixed number of threads that run tasks in the order they were posted. Thread-safe. Tasks must not throw.
+/// Runs tasks in the order they were posted. Starts a thread for a task that finds none idle, up to a limit;
+/// a thread exits after two idle seconds. Thread-safe. Tasks must not throw.
 class ThreadPool {
  public:
-  /// `name` becomes the threads' name (15 characters at most).
-  ThreadPool(std::string name, std::size_t threads);
+  /// `name` becomes the threads' name (15 characters at most). They get the signal mask of the caller.
+  ThreadPool(std::string name, std::size_t max_threads);
   /// Calls stop().
   ~ThreadPool();
   ThreadPool(const ThreadPool&) = delete;
@@ -30,14 +33,20 @@ class ThreadPool {
   void stop() EXCLUDES(mutex_);
 
  private:
-  void run();
+  using Threads = std::list<std::thread>;
+  void start_thread() REQUIRES(mutex_);
+  void run(Threads::iterator self) EXCLUDES(mutex_);
 
   const std::string name_;
+  const std::size_t max_threads_;
+  sigset_t signal_mask_{};
   Mutex mutex_;
   CondVar wake_;
   std::deque<std::function<void()>> queue_ GUARDED_BY(mutex_);
   bool stopping_ GUARDED_BY(mutex_) = false;
-  std::vector<std::thread> threads_;
+  Threads threads_ GUARDED_BY(mutex_);
+  std::size_t busy_ GUARDED_BY(mutex_) = 0;  ///< threads that are running a task
+  Threads exited_ GUARDED_BY(mutex_);        ///< the last thread that exited; the next one joins it
 };
 
 /// Runs its tasks one at a time, in order, on any thread of a pool. Thread-safe. Tasks in flight keep the

@@ -1,7 +1,6 @@
 #include "fuse/mount/change_notifier.h"
 
 #include <fcntl.h>
-#include <pthread.h>
 #include <sys/stat.h>
 
 #include <array>
@@ -35,47 +34,37 @@ Result<void> touch_position_file(storage::MountAccess& mount, const std::string&
 }  // namespace
 
 void ChangeNotifier::start(storage::MountAccess& mount) {
-  thread_ = std::thread([this, &mount] {
-    for (auto databases = next_round(); !databases.empty(); databases = next_round()) {
-      for (const std::string& database : databases) {
-        const auto touched = touch_position_file(mount, database);  // fails for a deleted database
-        if (touched.has_error()) LOG_DEBUG("no inotify event: {}", touched.error().to_string());
-      }
-    }
-  });
-  pthread_setname_np(thread_.native_handle(), "sluice-notify");
-}
-
-void ChangeNotifier::stop() {
-  {
-    MutexLock lock(mutex_);
-    stopping_ = true;
-  }
-  wake_.notify_all();
-  if (thread_.joinable()) thread_.join();
+  MutexLock lock(mutex_);
+  mount_ = &mount;
+  if (!queue_.empty()) scheduler_.schedule("", next_round_);
 }
 
 void ChangeNotifier::changed(const std::string& database) {
   MutexLock lock(mutex_);
   if (!queued_.insert(database).second) return;
   queue_.push_back(database);
-  if (queue_.size() == 1) wake_.notify_all();
+  if (mount_ != nullptr && queue_.size() == 1) scheduler_.schedule("", next_round_);
 }
 
-std::vector<std::string> ChangeNotifier::next_round() {
-  const auto earliest = monotonic_now() + kPauseBetweenRounds;
-  MutexLock lock(mutex_);
-  while (!stopping_ && wake_.wait_until(mutex_, earliest)) {
-  }
-  while (!stopping_ && queue_.empty()) wake_.wait(mutex_);
-  // A name leaves the queue before its event is raised, so a later change always gets another event.
+void ChangeNotifier::run_round() {
   std::vector<std::string> databases;
-  while (!stopping_ && !queue_.empty() && databases.size() < kEventsPerRound) {
-    queued_.erase(queue_.front());
-    databases.push_back(std::move(queue_.front()));
-    queue_.pop_front();
+  storage::MountAccess* mount = nullptr;
+  {
+    MutexLock lock(mutex_);
+    mount = mount_;
+    // A name leaves the queue before its event is raised, so a later change always gets another event.
+    while (!queue_.empty() && databases.size() < kEventsPerRound) {
+      queued_.erase(queue_.front());
+      databases.push_back(std::move(queue_.front()));
+      queue_.pop_front();
+    }
+    next_round_ = deadline_in(kPauseBetweenRounds);
+    if (!queue_.empty()) scheduler_.reschedule("", next_round_);
   }
-  return databases;
+  for (const std::string& database : databases) {
+    const auto touched = touch_position_file(*mount, database);  // fails for a deleted database
+    if (touched.has_error()) LOG_DEBUG("no inotify event: {}", touched.error().to_string());
+  }
 }
 
 }  // namespace sluice::fuse

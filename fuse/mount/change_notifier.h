@@ -4,11 +4,10 @@
 
 #include <deque>
 #include <string>
-#include <thread>
 #include <unordered_set>
 #include <vector>
 
-#include "base/mutex.h"
+#include "base/scheduler.h"
 #include "storage/mount_access.h"
 
 namespace sluice::fuse {
@@ -17,24 +16,21 @@ namespace sluice::fuse {
 /// its directory get IN_MODIFY: at most 10 a second for one database, and 1,000 a second in total.
 class ChangeNotifier {
  public:
-  ~ChangeNotifier() { stop(); }
-
   /// Call start() and stop() from one thread, while the mount is serving.
   void start(storage::MountAccess& mount);
-  void stop() EXCLUDES(mutex_);
+  void stop() { scheduler_.join(); }
   /// Queues an event, unless one is already queued for the database. Thread-safe; does no I/O.
   void changed(const std::string& database) EXCLUDES(mutex_);
 
  private:
-  /// Waits for the next round and returns its databases, or none after stop().
-  std::vector<std::string> next_round() EXCLUDES(mutex_);
+  void run_round() EXCLUDES(mutex_);
 
   Mutex mutex_;
-  CondVar wake_;
-  bool stopping_ GUARDED_BY(mutex_) = false;
+  storage::MountAccess* mount_ GUARDED_BY(mutex_) = nullptr;
+  MonotonicTime next_round_ GUARDED_BY(mutex_){};
   std::deque<std::string> queue_ GUARDED_BY(mutex_);
   std::unordered_set<std::string> queued_ GUARDED_BY(mutex_);  ///< the names in queue_
-  std::thread thread_;
+  Scheduler scheduler_{"sluice-notify", 1, [this](const std::string&) { run_round(); }};
 };
 
 }  // namespace sluice::fuse

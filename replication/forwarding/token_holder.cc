@@ -9,10 +9,6 @@ namespace {
 
 using Step = TokenFrame::Step;
 
-int ceil_ms(Duration duration) {
-  return static_cast<int>(std::chrono::ceil<std::chrono::milliseconds>(duration).count());
-}
-
 Error other_client_writes(const std::string& name) {
   return make_error(Errc::busy, name + ": another client of this node is writing");
 }
@@ -20,7 +16,7 @@ Error other_client_writes(const std::string& name) {
 }  // namespace
 
 TokenHolder::TokenHolder(TokenHolderOptions options)
-    : options_(std::move(options)), timer_(ceil_ms(options_.idle), [this](const std::string& name) {
+    : options_(std::move(options)), timer_("token-idle", 1, [this](const std::string& name) {
         MutexLock lock(mutex_);
         release_when_due(name);
       }) {}
@@ -220,7 +216,7 @@ void TokenHolder::release_when_due(const std::string& name) {
   if (token->state == State::requested || token->pinned || in_use) return;
   const MonotonicTime due = token->recalled ? token->keep_until : token->idle_at;
   const Duration left = std::max(due, token->pin_waits_until) - monotonic_now();
-  if (left > Duration::zero()) return timer_.again(name, ceil_ms(left));
+  if (left > Duration::zero()) return timer_.reschedule(name, deadline_in(left));
   release(*token, make_error(Errc::busy, name + ": this node has not caught up with the primary"));
 }
 

@@ -10,8 +10,8 @@
 #include "base/function_ref.h"
 #include "base/latency_histogram.h"
 #include "base/mutex.h"
+#include "base/scheduler.h"
 #include "replication/forwarding/forwarding_peer.h"
-#include "storage/replica/idle_timer.h"
 
 namespace sluice::replication {
 
@@ -132,8 +132,8 @@ class TokenHolder final : public ForwardingHandler {
   std::uint64_t last_serial_ GUARDED_BY(mutex_) = 0;
   std::map<std::string, TokenPtr> tokens_ GUARDED_BY(mutex_);  ///< none has ended
   std::map<std::string, Transaction> transactions_
-      GUARDED_BY(mutex_);     ///< a transaction can outlast its token
-  storage::IdleTimer timer_;  ///< last, because its thread uses the others
+      GUARDED_BY(mutex_);  ///< a transaction can outlast its token
+  Scheduler timer_;        ///< last, because its thread uses the others
 };
 
 }  // namespace sluice::replication

@@ -55,7 +55,7 @@ void TokenQueue::request(const Claim& claim, const std::string& name) {
   }
   if (!pool_) {
     pool_.emplace("token", kTokenThreads);
-    timer_.emplace(options_.keep_open_ms, [this](const std::string& due) {
+    timer_.emplace("token-close", 1, [this](const std::string& due) {
       MutexLock lock(mutex_);
       if (const auto it = tokens_.find(due); it != tokens_.end()) advance(it->second);
     });
@@ -91,7 +91,7 @@ void TokenQueue::withdraw(Token& token, const PeerPtr& peer) {
   if (!token.holder || token.holder->peer != peer) return;
   if (is_replica(token.holder) && options_.local != nullptr) {
     token.close_at = deadline_in(std::chrono::milliseconds(options_.keep_open_ms));
-    timer_->touch(token.name);
+    timer_->reschedule(token.name, deadline_in(std::chrono::milliseconds(options_.keep_open_ms)));
   }
   token.holder.reset();
   token.pieces.clear();
@@ -279,7 +279,7 @@ void TokenQueue::refuse_all() {
 // After refuse_all(), no request creates the pool or the timer.
 void TokenQueue::stop() {
   refuse_all();
-  if (timer_) timer_->stop();
+  if (timer_) timer_->join();
   MutexLock lock(mutex_);
   while (!tokens_.empty()) changed_.wait(mutex_);  // every task has a deadline, or waits only for the disk
 }

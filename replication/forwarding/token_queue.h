@@ -8,11 +8,11 @@
 #include <optional>
 
 #include "base/mutex.h"
+#include "base/scheduler.h"
 #include "base/thread_pool.h"
 #include "replication/forwarding/forwarding_peer.h"
 #include "replication/memory_budget.h"
 #include "storage/forwarding/forwarded_writer.h"
-#include "storage/replica/idle_timer.h"
 
 namespace sluice::replication {
 
@@ -119,7 +119,7 @@ class TokenQueue final : public ForwardingHandler {
   std::map<std::string, Token> tokens_ GUARDED_BY(mutex_);
   // Both are created by the first request, because most primaries get none.
   std::optional<ThreadPool> pool_;
-  std::optional<storage::IdleTimer> timer_;
+  std::optional<Scheduler> timer_;
 };
 
 }  // namespace sluice::replication

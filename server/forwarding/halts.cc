@@ -16,7 +16,7 @@ Error halt_has_ended(const std::string& database) {
 Halts::Halts(replication::TokenHolder& tokens, Position position)
     : tokens_(tokens),
       position_(std::move(position)),
-      expiry_(kHaltTtlMs, [this](const std::string& database) { end(database, ""); }) {}
+      expiry_("halt-expiry", 1, [this](const std::string& database) { end(database, ""); }) {}
 
 Result<Halt> Halts::halt(const std::string& database, const std::string& id) {
   {
@@ -24,7 +24,7 @@ Result<Halt> Halts::halt(const std::string& database, const std::string& id) {
     if (!id.empty()) {
       const auto it = halts_.find(database);
       if (it == halts_.end() || it->second.id != id) return halt_has_ended(database);
-      expiry_.touch(database);
+      expiry_.reschedule(database, deadline_in(std::chrono::milliseconds(kHaltTtlMs)));
       if (tokens_.is_pinned(database)) return it->second;
       end_soon(database);
       return halt_has_ended(database);
@@ -40,7 +40,7 @@ Result<Halt> Halts::halt(const std::string& database, const std::string& id) {
     return epoch.error();
   }
   const Halt begun = halts_[database] = Halt{random_nonce(), *epoch, pos, kHaltTtlMs};
-  expiry_.touch(database);
+  expiry_.reschedule(database, deadline_in(std::chrono::milliseconds(kHaltTtlMs)));
   if (!tokens_.is_pinned(database)) end_soon(database);  // the token was lost meanwhile
   LOG_INFO("{}: halted; only the clients of this node can write", database);
   return begun;

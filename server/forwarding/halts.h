@@ -4,7 +4,6 @@
 
 #include "replication/forwarding/token_holder.h"
 #include "server/forwarding/halt_api.h"
-#include "storage/replica/idle_timer.h"
 
 namespace sluice::server {
 
@@ -19,10 +18,10 @@ class Halts final : public HaltApi {
   Result<Halt> halt(const std::string& database, const std::string& id) override EXCLUDES(mutex_);
   Result<void> end_halt(const std::string& database, const std::string& id) override EXCLUDES(mutex_);
   /// Ends the database's halt in the background. Does not block.
-  void end_soon(const std::string& database) { expiry_.again(database, 0); }
+  void end_soon(const std::string& database) { expiry_.reschedule(database, monotonic_now()); }
   void end_all() EXCLUDES(mutex_);
   /// Nothing runs in the background afterwards.
-  void stop() { expiry_.stop(); }
+  void stop() { expiry_.join(); }
 
  private:
   /// An empty `id` matches every halt. False if there is no such halt.
@@ -32,7 +31,7 @@ class Halts final : public HaltApi {
   const Position position_;
   Mutex mutex_;
   std::map<std::string, Halt> halts_ GUARDED_BY(mutex_);  ///< the id is empty while a halt begins or ends
-  storage::IdleTimer expiry_;                             ///< last, because its thread uses the others
+  Scheduler expiry_;                                      ///< last, because its thread uses the others
 };
 
 }  // namespace sluice::server

@@ -5,12 +5,12 @@
 namespace sluice::server {
 namespace {
 
-constexpr int kReclaimRetryMs = 200;
+constexpr auto kReclaimRetry = std::chrono::milliseconds(200);
 
 }  // namespace
 
 LockDelegations::LockDelegations(replication::TokenHolder& tokens)
-    : tokens_(tokens), timer_(kReclaimRetryMs, [this](const std::string& name) { retry_reclaim(name); }) {}
+    : tokens_(tokens), timer_("lock-reclaim", 1, [this](const std::string& name) { retry_reclaim(name); }) {}
 
 Result<void> LockDelegations::delegate(std::shared_ptr<storage::ReplicaDatabase> database,
                                        std::uint64_t owner, Epoch epoch) {
@@ -49,7 +49,7 @@ void LockDelegations::reclaim(const std::string& name, std::uint64_t owner, int 
     } else {
       LOG_WARN("{}: replication waits for a client's transaction: {}", name, reclaimed.error().message);
       it->second.state = State::reclaiming;
-      timer_.touch(name);
+      timer_.reschedule(name, deadline_in(kReclaimRetry));
     }
   }
   tokens_.end_transaction(name);
@@ -76,7 +76,7 @@ void LockDelegations::retry_reclaim(const std::string& name) {
     delegations_.erase(name);
   } else {
     delegations_.at(name).state = State::reclaiming;
-    timer_.touch(name);
+    timer_.reschedule(name, deadline_in(kReclaimRetry));
   }
   retried_.notify_all();
 }
@@ -88,7 +88,7 @@ void LockDelegations::refuse_all() {
 }
 
 void LockDelegations::stop() {
-  timer_.stop();
+  timer_.join();
   MutexLock lock(mutex_);
   delegations_.clear();
 }

@@ -57,7 +57,7 @@ class LockDelegations {
   mutable Mutex mutex_;
   CondVar retried_;
   std::map<std::string, Delegation, std::less<>> delegations_ GUARDED_BY(mutex_);
-  storage::IdleTimer timer_;  ///< last, because its thread uses the others
+  Scheduler timer_;  ///< last, because its thread uses the others
 };
 
 }  // namespace sluice::server

@@ -2,9 +2,9 @@
 #pragma once
 
 #include <functional>
-#include <thread>
+#include <optional>
 
-#include "base/mutex.h"
+#include "base/scheduler.h"
 #include "fuse/orphans/orphan_fence.h"
 #include "storage/store.h"
 
@@ -16,18 +16,15 @@ class Maintenance {
   /// Only sweeps the fenced files if `interval_ms` <= 0.
   void start(storage::Store& store, fuse::OrphanFence& fence, const storage::RetentionPolicy& policy,
              std::int64_t interval_ms, std::function<storage::Database::Checkpoint()> checkpoint);
-  void stop() EXCLUDES(mutex_);
+  void stop() {
+    if (scheduler_) scheduler_->join();
+  }
   /// Runs one pass. Logs a failure and continues with the next database.
   static void run(storage::Store& store, const storage::RetentionPolicy& policy,
                   storage::Database::Checkpoint checkpoint);
 
  private:
-  bool wait(std::int64_t interval_ms) EXCLUDES(mutex_);
-
-  Mutex mutex_;
-  CondVar wake_;
-  bool stopping_ GUARDED_BY(mutex_) = false;
-  std::thread thread_;
+  std::optional<Scheduler> scheduler_;
 };
 
 }  // namespace sluice::server

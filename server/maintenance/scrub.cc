@@ -18,16 +18,8 @@ void Scrubber::start(storage::Store& store, const ScrubOptions& options, Damaged
   store_ = &store;
   options_ = options;
   damaged_ = std::move(damaged);
-  thread_ = std::thread([this] { run(); });
-}
-
-void Scrubber::stop() {
-  {
-    MutexLock lock(mutex_);
-    stopping_ = true;
-  }
-  wake_.notify_all();
-  if (thread_.joinable()) thread_.join();
+  scheduler_.schedule("",
+                      deadline_in(std::chrono::milliseconds(std::min(options.interval_ms, kFirstAfterMs))));
 }
 
 std::map<std::string, ScrubStatus> Scrubber::status() const {
@@ -35,29 +27,12 @@ std::map<std::string, ScrubStatus> Scrubber::status() const {
   return status_;
 }
 
-bool Scrubber::stopping() const {
-  MutexLock lock(mutex_);
-  return stopping_;
-}
-
-// Returns true if stop() was called.
-bool Scrubber::wait(std::chrono::nanoseconds duration) {
-  const auto until = monotonic_now() + duration;
-  MutexLock lock(mutex_);
-  while (!stopping_ && wake_.wait_until(mutex_, until)) {
-  }
-  return stopping_;
-}
-
 void Scrubber::run() {
-  std::int64_t pause = std::min(options_.interval_ms, kFirstAfterMs);
-  while (!wait(std::chrono::milliseconds(pause))) {
-    for (const auto& database : store_->list()) {
-      if (stopping()) return;
-      if (!database->deleted()) scrub(*database);
-    }
-    pause = options_.interval_ms;
+  for (const auto& database : store_->list()) {
+    if (stopping()) return;
+    if (!database->deleted()) scrub(*database);
   }
+  scheduler_.schedule("", deadline_in(std::chrono::milliseconds(options_.interval_ms)));
 }
 
 void Scrubber::scrub(storage::Database& database) {
@@ -70,8 +45,8 @@ void Scrubber::scrub(storage::Database& database) {
   options.batch_pages = kBatchPages;
   options.before_batch = [&](Pgno first, std::uint32_t page_size) {
     const std::uint64_t bytes = std::uint64_t{kBatchPages} * page_size;
-    if (options_.bytes_per_second != 0 &&
-        wait(std::chrono::nanoseconds(bytes * 1'000'000'000 / options_.bytes_per_second))) {
+    if (options_.bytes_per_second != 0 && !scheduler_.sleep_until(deadline_in(std::chrono::nanoseconds(
+                                              bytes * 1'000'000'000 / options_.bytes_per_second)))) {
       return;
     }
     if (file.has_error()) return;

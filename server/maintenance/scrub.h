@@ -5,9 +5,8 @@
 #include <functional>
 #include <map>
 #include <string>
-#include <thread>
 
-#include "base/mutex.h"
+#include "base/scheduler.h"
 #include "server/maintenance/verify.h"
 #include "storage/store.h"
 
@@ -34,26 +33,22 @@ class Scrubber {
   /// Called for a database with damaged pages, on the scrubber's thread.
   using Damaged = std::function<void(const std::string& name, const VerifyReport& report)>;
 
-  ~Scrubber() { stop(); }
   /// `store` must stay valid until stop() returns.
   void start(storage::Store& store, const ScrubOptions& options, Damaged damaged);
-  void stop() EXCLUDES(mutex_);
+  void stop() { scheduler_.join(); }
   std::map<std::string, ScrubStatus> status() const EXCLUDES(mutex_);
 
  private:
   void run();
   void scrub(storage::Database& database);
-  bool wait(std::chrono::nanoseconds duration) EXCLUDES(mutex_);
-  bool stopping() const EXCLUDES(mutex_);
+  bool stopping() { return !scheduler_.sleep_until(kLongAgo); }
 
   storage::Store* store_ = nullptr;
   ScrubOptions options_;
   Damaged damaged_;
-  std::thread thread_;
   mutable Mutex mutex_;
-  CondVar wake_;
-  bool stopping_ GUARDED_BY(mutex_) = false;
   std::map<std::string, ScrubStatus> status_ GUARDED_BY(mutex_);
+  Scheduler scheduler_{"scrub", 1, [this](const std::string&) { run(); }};
 };
 
 }  // namespace sluice::server

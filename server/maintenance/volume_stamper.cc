@@ -6,46 +6,29 @@
 namespace sluice::server {
 
 void VolumeStamper::start(storage::Store& store, bool stamp_now) {
-  if (stamp_now) stamp(store);
-  thread_ = std::thread([this, &store] { run(store); });
+  store_ = &store;
+  if (stamp_now) stamp();
+  if (changed_) scheduler_.schedule("", earliest_);
 }
 
 void VolumeStamper::changed() {
-  if (changed_.exchange(true)) return;
-  MutexLock lock(mutex_);
-  wake_.notify_all();
+  if (!changed_.exchange(true) && store_ != nullptr) scheduler_.schedule("", earliest_);
 }
 
 void VolumeStamper::stop() {
-  {
-    MutexLock lock(mutex_);
-    stopping_ = true;
-  }
-  wake_.notify_all();
-  if (thread_.joinable()) thread_.join();
+  scheduler_.join();
+  if (store_ != nullptr) stamp();
+  store_ = nullptr;
 }
 
-void VolumeStamper::stamp(storage::Store& store) {
-  const Result<void> stamped = storage::stamp_volume(store);
+void VolumeStamper::stamp() {
+  MutexLock lock(mutex_);
+  earliest_ = deadline_in(std::chrono::seconds(1));
+  changed_ = false;
+  const Result<void> stamped = storage::stamp_volume(*store_);
   if (stamped.has_error() && !failed_before_)
     LOG_WARN("cannot stamp the data directory: {}", stamped.error().message);
   failed_before_ = stamped.has_error();
-}
-
-void VolumeStamper::run(storage::Store& store) {
-  constexpr auto kInterval = std::chrono::seconds(1);
-  MonotonicTime earliest = monotonic_now();
-  for (bool last = false; !last;) {
-    {
-      MutexLock lock(mutex_);
-      while (!stopping_ && !changed_) wake_.wait(mutex_);
-      while (!stopping_ && monotonic_now() < earliest) wake_.wait_until(mutex_, earliest);
-      last = stopping_;
-    }
-    changed_ = false;
-    stamp(store);
-    earliest = monotonic_now() + kInterval;
-  }
 }
 
 }  // namespace sluice::server

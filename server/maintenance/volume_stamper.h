@@ -1,9 +1,8 @@
 #pragma once
 
 #include <atomic>
-#include <thread>
 
-#include "base/mutex.h"
+#include "base/scheduler.h"
 #include "storage/store.h"
 
 namespace sluice::server {
@@ -16,20 +15,19 @@ class VolumeStamper {
   /// With `stamp_now`, writes a stamp before it returns. Logs all failures to write one.
   void start(storage::Store& store, bool stamp_now);
   /// Call after each change of a database or the manifest. Thread-safe, and does no I/O.
-  void changed() EXCLUDES(mutex_);
+  void changed();
   /// Writes a last stamp, if start() was called.
-  void stop() EXCLUDES(mutex_);
+  void stop();
 
  private:
-  void run(storage::Store& store) EXCLUDES(mutex_);
-  void stamp(storage::Store& store);
+  void stamp();
 
+  std::atomic<storage::Store*> store_{nullptr};  ///< set between start() and stop()
   std::atomic<bool> changed_{false};
-  Mutex mutex_;
-  CondVar wake_;
-  bool stopping_ GUARDED_BY(mutex_) = false;
-  bool failed_before_ = false;  ///< belongs to the thread, once it runs
-  std::thread thread_;
+  std::atomic<MonotonicTime> earliest_{};  ///< of the next stamp
+  Mutex mutex_;                            ///< held while writing a stamp
+  bool failed_before_ GUARDED_BY(mutex_) = false;
+  Scheduler scheduler_{"stamp", 1, [this](const std::string&) { stamp(); }};
 };
 
 }  // namespace sluice::server

@@ -4,16 +4,7 @@ namespace sluice::server {
 
 void StatusSampler::start(Sources sources) {
   sources_ = std::move(sources);
-  thread_ = std::thread([this] { run(); });
-}
-
-void StatusSampler::stop() {
-  {
-    MutexLock lock(mutex_);
-    stopping_ = true;
-  }
-  stopped_.notify_all();
-  if (thread_.joinable()) thread_.join();
+  scheduler_.schedule("", monotonic_now());
 }
 
 StatusHistory StatusSampler::history() {
@@ -24,19 +15,17 @@ StatusHistory StatusSampler::history() {
   return history_;
 }
 
-void StatusSampler::run() {
-  constexpr std::int64_t kTick_ms = 1000;
+void StatusSampler::sample() {
+  constexpr std::int64_t kTickMs = 1000;
+  scheduler_.schedule("", deadline_in(std::chrono::milliseconds(kTickMs)));
   MutexLock lock(mutex_);
-  for (std::int64_t elapsed_ms = 0; !stopping_; elapsed_ms += kTick_ms) {
-    const MonotonicTime next = deadline_in(std::chrono::milliseconds(kTick_ms));
-    const NodeStatus summary = sources_.summary();
-    history_.note_primary(summary, system_clock().wall_ms());
-    if (elapsed_ms % kLagInterval_ms == 0) {
-      history_.note_replicas(summary, sources_.replicas());
-      history_.sample_lag(summary);
-    }
-    while (!stopping_ && monotonic_now() < next) stopped_.wait_until(mutex_, next);
+  const NodeStatus summary = sources_.summary();
+  history_.note_primary(summary, system_clock().wall_ms());
+  if (elapsed_ms_ % kLagInterval_ms == 0) {
+    history_.note_replicas(summary, sources_.replicas());
+    history_.sample_lag(summary);
   }
+  elapsed_ms_ += kTickMs;
 }
 
 }  // namespace sluice::server

@@ -1,9 +1,8 @@
 #pragma once
 
 #include <functional>
-#include <thread>
 
-#include "base/mutex.h"
+#include "base/scheduler.h"
 #include "server/overview/status_history.h"
 
 namespace sluice::server {
@@ -18,21 +17,19 @@ class StatusSampler {
     std::function<std::vector<ReplicaLag>()> replicas;
   };
 
-  ~StatusSampler() { stop(); }
   void start(Sources sources);
-  void stop() EXCLUDES(mutex_);
+  void stop() { scheduler_.join(); }
   /// Returns a copy that includes the current primary and replicas. Requires start().
   StatusHistory history() EXCLUDES(mutex_);
 
  private:
-  void run() EXCLUDES(mutex_);
+  void sample() EXCLUDES(mutex_);
 
   Sources sources_;
   Mutex mutex_;  ///< held while calling `sources_`, so that observations are recorded in order
-  CondVar stopped_;
-  bool stopping_ GUARDED_BY(mutex_) = false;
+  std::int64_t elapsed_ms_ GUARDED_BY(mutex_) = 0;
   StatusHistory history_ GUARDED_BY(mutex_);
-  std::thread thread_;
+  Scheduler scheduler_{"status", 1, [this](const std::string&) { sample(); }};
 };
 
 }  // namespace sluice::server

@@ -7,10 +7,10 @@
 #include "base/log.h"
 #include "base/name_locks.h"
 #include "base/parallel.h"
+#include "base/scheduler.h"
 #include "storage/recovery/containment.h"
 #include "storage/recovery/replica_recovery.h"
 #include "storage/recovery/unlogged_commits.h"
-#include "storage/replica/idle_timer.h"
 #include "storage/replica/replica_database.h"
 #include "storage/tree/manifest_applier.h"
 #include "storage/wal/fresh_wal.h"
@@ -76,7 +76,7 @@ class StoreReplica final : public Replica {
                RoleChangeLocks* held)
       : store_(store),
         pool_(pool),
-        options_(options),
+        idle_time_(std::chrono::milliseconds(options.idle_checkpoint_ms)),
         wal_index_process_(options.start_wal_index_process && !access.passthrough()
                                ? std::make_unique<WalIndexProcess>(options.start_wal_index_process)
                                : nullptr),
@@ -88,9 +88,9 @@ class StoreReplica final : public Replica {
                  wal_index_process_.get(),
                  held,
                  open_databases_,
-                 [this](const std::string& name) { timer_->touch(name); }},
-        timer_(std::make_shared<IdleTimer>(
-            options.idle_checkpoint_ms, [this](const std::string& name) { post_idle_checkpoint(name); })) {}
+                 [this](const std::string& name) { timer_->reschedule(name, deadline_in(idle_time_)); }},
+        timer_(std::make_shared<Scheduler>(
+            "idle-checkpoint", 1, [this](const std::string& name) { post_idle_checkpoint(name); })) {}
 
   ~StoreReplica() override { stop(); }
 
@@ -101,7 +101,7 @@ class StoreReplica final : public Replica {
       // A transaction from before a demotion, or from before a hot restart, is still open. database()
       // retries.
       const bool stuck = context_.held != nullptr && context_.held->stuck().contains(database->name());
-      const bool writing = options_.resume && opened.error().code == Errc::busy;
+      const bool writing = context_.options.resume && opened.error().code == Errc::busy;
       if (!stuck && !writing) {
         if (affects_whole_node(opened.error())) return opened.error();
         // The locks of a demoted primary's database are gone, and its clients could commit.
@@ -217,7 +217,7 @@ class StoreReplica final : public Replica {
       if (database->failed() && incomplete == Incomplete::refuse) return unusable(database->name());
     TRY(for_each_in_parallel(all.size(), [&](std::size_t i) { return all[i]->prepare_hand_over(); }));
     if (incomplete == Incomplete::withhold) TRY(withhold_failed());
-    timer_->stop();
+    timer_->join();
     {
       MutexLock lock(mutex_);
       stopped_ = true;
@@ -226,7 +226,7 @@ class StoreReplica final : public Replica {
   }
 
   void stop() override {
-    timer_->stop();
+    timer_->join();
     std::vector<std::shared_ptr<LiveReplicaDatabase>> all;
     {
       MutexLock lock(mutex_);
@@ -282,16 +282,14 @@ class StoreReplica final : public Replica {
       if (it == databases_.end()) return;
       database = it->second;
     }
-    const bool posted =
-        pool_.post([database, timer = timer_, retry_ms = kRetryFactor * options_.idle_checkpoint_ms] {
-          if (!database->idle_checkpoint()) timer->again(database->name(), retry_ms);
-        });
-    if (!posted) LOG_DEBUG("{}: no idle checkpoint, the pool has stopped", name);
+    pool_.post([database, timer = timer_, pause = kRetryFactor * idle_time_] {
+      if (!database->idle_checkpoint()) timer->schedule(database->name(), deadline_in(pause));
+    });
   }
 
   Store& store_;
   ThreadPool& pool_;
-  const ReplicaOptions options_;
+  const Duration idle_time_;
   const std::unique_ptr<WalIndexProcess> wal_index_process_;
   const std::shared_ptr<OpenDatabases> open_databases_;
   ReplicaContext context_;
@@ -300,7 +298,7 @@ class StoreReplica final : public Replica {
   std::map<std::string, std::shared_ptr<LiveReplicaDatabase>> databases_ GUARDED_BY(mutex_);
   bool stopped_ GUARDED_BY(mutex_) = false;
   /// Declared last, because its thread uses the other members. Pool tasks may keep it alive longer.
-  std::shared_ptr<IdleTimer> timer_;
+  std::shared_ptr<Scheduler> timer_;
 };
 
 }  // namespace

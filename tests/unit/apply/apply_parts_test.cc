@@ -9,7 +9,6 @@
 #include <map>
 #include <random>
 
-#include "storage/replica/idle_timer.h"
 #include "storage/snapshot/image_file.h"
 #include "storage/snapshot/snapshot_files.h"
 #include "storage/wal/remote_wal_index.h"
@@ -226,21 +225,6 @@ TEST(ImageFile, GathersRunsAndKeepsTheLastVersion) {
   Bytes part(512 * 3);
   ASSERT_TRUE(image->read(Pgno(10), part).has_value());
   EXPECT_TRUE(std::ranges::equal(part, ByteView(expected).subspan(512 * 9, 512 * 3)));
-}
-
-TEST(IdleTimer, CallsOnceAfterTheLastTouch) {
-  std::atomic<int> calls{0};
-  IdleTimer timer(30, [&](const std::string& name) {
-    EXPECT_EQ(name, "app.db");
-    ++calls;
-  });
-  for (int i = 0; i < 100; ++i) timer.touch("app.db");
-  EXPECT_TRUE(eventually([&] { return calls == 1; }));
-  timer.touch("app.db");
-  EXPECT_TRUE(eventually([&] { return calls == 2; }));
-  timer.stop();
-  timer.touch("app.db");
-  EXPECT_EQ(calls, 2);
 }
 
 }  // namespace

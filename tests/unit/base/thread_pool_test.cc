@@ -6,7 +6,9 @@
 #include <algorithm>
 #include <atomic>
 #include <chrono>
+#include <filesystem>
 #include <future>
+#include <latch>
 #include <thread>
 
 namespace sluice {
@@ -27,6 +29,58 @@ class Countdown {
   std::atomic<int> left_;
   std::promise<void> promise_;
 };
+
+std::ptrdiff_t thread_count() {
+  return std::distance(std::filesystem::directory_iterator("/proc/self/task"), {});
+}
+
+TEST(ThreadPool, StartsThreadsUpToItsLimitAndLetsIdleOnesExit) {
+  std::thread([] {}).join();  // a sanitizer starts its own thread with the first one
+  ThreadPool pool("test", 8);
+  Countdown running(8);
+  std::latch released(1);
+  const std::ptrdiff_t before = thread_count();
+  for (int i = 0; i < 20; ++i) {
+    pool.post([&] {
+      running.hit();
+      released.wait();
+    });
+  }
+  EXPECT_TRUE(running.wait());
+  EXPECT_LE(thread_count(), before + 8);
+  released.count_down();
+  const auto deadline = std::chrono::steady_clock::now() + kDeadline;
+  while (thread_count() > before && std::chrono::steady_clock::now() < deadline)
+    std::this_thread::sleep_for(std::chrono::milliseconds(10));
+  EXPECT_LE(thread_count(), before);
+  Countdown again(1);
+  pool.post([&] { again.hit(); });
+  EXPECT_TRUE(again.wait());
+  pool.stop();
+}
+
+TEST(ThreadPool, ThreadsTakeNeitherTheSignalMaskNorTheAffinityOfThePoster) {
+  const auto settings = [] {
+    sigset_t mask;
+    pthread_sigmask(SIG_BLOCK, nullptr, &mask);
+    cpu_set_t cpus;
+    sched_getaffinity(0, sizeof cpus, &cpus);
+    return std::pair(sigismember(&mask, SIGUSR1), CPU_COUNT(&cpus));
+  };
+  std::promise<std::pair<int, int>> seen;
+  ThreadPool pool("test", 1);
+  std::thread([&] {
+    sigset_t all;
+    sigfillset(&all);
+    pthread_sigmask(SIG_BLOCK, &all, nullptr);
+    cpu_set_t one;
+    CPU_ZERO(&one);
+    CPU_SET(static_cast<std::size_t>(sched_getcpu()), &one);
+    sched_setaffinity(0, sizeof one, &one);
+    pool.post([&] { seen.set_value(settings()); });
+  }).join();
+  EXPECT_EQ(seen.get_future().get(), settings());
+}
 
 TEST(ThreadPool, RunsEverythingOnItsThreads) {
   ThreadPool pool("a-rather-long-thread-name", 3);

@@ -1,0 +1,47 @@
+"""A node starts threads for concurrent work, and lets them exit afterwards."""
+
+import concurrent.futures
+import contextlib
+import os
+
+from cases import ClusterCase, as_root, connect, count, fill, wait_same_position, wait_until
+from cluster_nodes import SupervisedClusterNode
+
+MAX_IDLE_THREADS = 32
+
+
+@as_root()
+def thread_names(node):
+    names = []
+    for thread in os.listdir(f"/proc/{node.worker()}/task"):
+        with contextlib.suppress(OSError), open(f"/proc/{node.worker()}/task/{thread}/comm", encoding="utf-8") as comm:
+            names.append(comm.read().strip())
+    return sorted(names)
+
+
+class Threads(ClusterCase):
+    def test_idle_node_has_few_threads_after_200_concurrent_quorum_commits(self):
+        primary, replica = self.elected_pair(["--sync", "2", "--sync-timeout", "120s", "--replica-writes", "forward",
+                                              "--backup", f"file://{self.root}/backup"], "60s", SupervisedClusterNode)
+        names = [f"{number}.db" for number in range(200)]
+
+        def commit(name):
+            with contextlib.closing(connect(primary.path(name), timeout=120)) as db:
+                db.execute("CREATE TABLE t(x)")
+
+        with contextlib.closing(connect(replica.path("forwarded.db"), timeout=120)) as db:
+            fill(db, 1)
+        with concurrent.futures.ThreadPoolExecutor(len(names)) as pool:
+            replica.stopped()
+            try:
+                commits = [pool.submit(commit, name) for name in names]
+                wait_until(lambda: primary.status()["sync"]["waiting"] == len(names), 100, "all commits wait", interval=0.2)
+            finally:
+                replica.continued()
+            for one in commits:
+                one.result()
+        for name in names:
+            wait_same_position(primary, replica, name)
+        self.assertEqual(count(primary.path("forwarded.db")), 1)
+        for node in (primary, replica):
+            wait_until(lambda: len(thread_names(node)) <= MAX_IDLE_THREADS, 60, lambda: thread_names(node), interval=0.2)
