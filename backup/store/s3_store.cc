@@ -141,26 +141,14 @@ class S3Store final : public ObjectStore {
   S3Connection connection_;
 };
 
-std::string first_set(std::initializer_list<std::string> values) {
-  const auto* const found =
-      std::ranges::find_if(values, [](const std::string& value) { return !value.empty(); });
-  return found == values.end() ? std::string() : *found;
-}
-
 net::S3Options client_options(const Location& location) {
   net::S3Options options;
   options.bucket = location.bucket;
-  options.region = first_set({location.option("region"), net::environment("AWS_REGION"),
-                              net::environment("AWS_DEFAULT_REGION"), options.region});
-  options.endpoint = first_set({location.option("endpoint"), net::environment("AWS_ENDPOINT_URL_S3"),
-                                net::environment("AWS_ENDPOINT_URL")});
-  if (!options.endpoint.empty() && options.endpoint.find("://") == std::string::npos) {
-    const auto address = net::parse_host_port(options.endpoint);
-    options.endpoint.insert(0, address.has_value() && address->loopback() ? "http://" : "https://");
-  }
+  options.region = location.option("region");
+  options.endpoint = location.option("endpoint");
   if (const std::string style = location.option("force-path-style"); !style.empty())
     options.path_style = style == "true";
-  options.http.ca_file = first_set({location.option("ca-file"), net::environment("AWS_CA_BUNDLE")});
+  options.http.ca_file = location.option("ca-file");
   options.http.max_body = ObjectStore::kMaxReadBytes;
   options.http.connect_timeout = std::chrono::seconds(5);
   options.http.response_timeout = options.http.stall_timeout = std::chrono::seconds(30);

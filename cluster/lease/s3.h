@@ -24,8 +24,7 @@ struct S3LeaseOptions {
   std::string bucket;
   /// Object name prefix (letters, digits and "-_./"); unique per cluster within the bucket.
   std::string path = "sluice";
-  std::string region = "us-east-1";  ///< for signatures; most stores other than AWS accept any value
-  /// http://HOST[:PORT] or https://…, without the bucket. Empty: AWS, https://s3.REGION.amazonaws.com.
+  std::string region;  ///< see net::S3Options for this default and the next
   std::string endpoint;
   /// True selects ENDPOINT/BUCKET/PATH, the default if `endpoint` is set. False selects BUCKET.ENDPOINT/PATH,
   /// which AWS requires for new buckets; with TLS the bucket name must then have no dots.
@@ -34,7 +33,7 @@ struct S3LeaseOptions {
   std::string access_key_id;
   std::string secret_access_key;
   std::string session_token;
-  std::string ca_file;  ///< PEM; empty: the machine's certificate authorities
+  std::string ca_file;  ///< PEM; empty: AWS_CA_BUNDLE, or the machine's certificate authorities
   /// Time from the last renewal until a failed primary is replaced. The primary renews every TTL / 3.
   Duration ttl = std::chrono::seconds(30);
   /// A primary that cannot renew stops this long before the TTL.

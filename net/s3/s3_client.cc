@@ -22,6 +22,21 @@ bool is_plain_name(const std::string& text) {
   });
 }
 
+/// Fills in the options that are not set, as the AWS tools do.
+void apply_s3_environment(S3Options& options) {
+  const auto fall_back = [](std::string& option, std::initializer_list<const char*> variables) {
+    for (const char* variable : variables)
+      if (option.empty()) option = environment(variable);
+  };
+  fall_back(options.region, {"AWS_REGION", "AWS_DEFAULT_REGION"});
+  fall_back(options.endpoint, {"AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"});
+  fall_back(options.http.ca_file, {"AWS_CA_BUNDLE"});
+  if (options.region.empty()) options.region = "us-east-1";
+  if (options.endpoint.empty() || options.endpoint.find("://") != std::string::npos) return;
+  const auto address = parse_host_port(options.endpoint);
+  options.endpoint.insert(0, address.has_value() && address->loopback() ? "http://" : "https://");
+}
+
 bool rejects_credentials(const std::string& code) {
   return code == "InvalidAccessKeyId" || code == "SignatureDoesNotMatch" || code == "ExpiredToken" ||
          code == "InvalidToken" || code == "InvalidTokenId";
@@ -35,6 +50,7 @@ std::string s3_error_code(const HttpResponse& response) {
 }
 
 Result<std::unique_ptr<S3Client>> S3Client::create(S3Options options) {
+  apply_s3_environment(options);
   if (!is_plain_name(options.bucket) || !is_plain_name(options.region))
     return make_error(Errc::invalid_argument,
                       "S3 needs the names of a bucket and of its region, in letters, digits and \"-._\"");

@@ -81,10 +81,10 @@ const std::vector<ConfigKey>& lease_keys() {
        set_text<&LeaseConfig::kubernetes_namespace>},
       {"lease.s3.bucket", "--s3-bucket", "NAME",
        "S3 bucket of the lease; credentials are found as for --backup", set_text<&LeaseConfig::s3_bucket>},
-      {"lease.s3.region", "--s3-region", "NAME", "S3 region (default us-east-1)",
+      {"lease.s3.region", "--s3-region", "NAME", "S3 region (default as for --backup: AWS_REGION)",
        set_text<&LeaseConfig::s3_region>},
-      {"lease.s3.endpoint", "--s3-endpoint", "URL", "endpoint of an S3-compatible store",
-       set_text<&LeaseConfig::s3_endpoint>},
+      {"lease.s3.endpoint", "--s3-endpoint", "URL",
+       "endpoint of an S3-compatible store (default as for --backup)", set_text<&LeaseConfig::s3_endpoint>},
   };
   return keys;
 }

@@ -73,7 +73,7 @@ Store s3(const LeaseConfig& config) {
   set_common(config, options);
   options.bucket = config.s3_bucket;
   if (!config.key.empty()) options.path = config.key;
-  if (!config.s3_region.empty()) options.region = config.s3_region;
+  options.region = config.s3_region;
   options.endpoint = config.s3_endpoint;
   return cluster::make_s3_leaser(std::move(options));
 }

@@ -70,6 +70,15 @@ TEST_F(S3Test, FirstAcquisitionSurvivesAClosedConnectionAtEveryRequest) {
   }
 }
 
+TEST_F(S3Test, FindsRegionAndEndpointInTheEnvironment) {
+  ::setenv("AWS_REGION", std::exchange(options_.region, "").c_str(), 1);
+  ::setenv("AWS_ENDPOINT_URL", std::exchange(options_.endpoint, "").c_str(), 1);
+  const auto lease = acquire();
+  ::unsetenv("AWS_REGION");
+  ::unsetenv("AWS_ENDPOINT_URL");
+  EXPECT_TRUE(lease.has_value()) << lease.error().message;
+}
+
 TEST_F(S3Test, RefusesAStoreWithoutConditionalWrites) {
   for (const Conditions conditions :
        {Conditions::none, Conditions::only_new, Conditions::no_match, Conditions::refused}) {
@@ -147,8 +156,7 @@ TEST_F(S3Test, ReportsInvalidOptions) {
     options_.path = path;
     EXPECT_EQ(acquire().error().code, Errc::invalid_argument) << path;
   }
-  for (const char* endpoint :
-       {"s3.example.com", "ftp://s3.example.com", "https://key:secret@s3.example.com", "https://a/b"}) {
+  for (const char* endpoint : {"ftp://s3.example.com", "https://key:secret@s3.example.com", "https://a/b"}) {
     options_ = right;
     options_.endpoint = endpoint;
     EXPECT_EQ(acquire().error().code, Errc::invalid_argument) << endpoint;
