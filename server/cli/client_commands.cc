@@ -8,9 +8,11 @@
 #include <chrono>
 #include <cstdio>
 #include <memory>
+#include <set>
 #include <thread>
 
 #include "base/confined.h"
+#include "base/function_ref.h"
 #include "net/url/url.h"
 #include "server/cli/client_support.h"
 #include "server/cli/import_source.h"
@@ -40,49 +42,70 @@ std::string database_target(const ClientArguments& a, const std::string& rest) {
   return "/v1/databases/" + net::percent_encode(a.name) + "/" + rest;
 }
 
+using CopySource = FunctionRef<Result<TempFile>()>;
+
 Result<net::HttpResponse> upload_database(const ApiClient& client, const std::string& target,
-                                          const ClientArguments& a) {
-  RequestProgress progress(client, a.name);
+                                          const std::string& name, CopySource copy_source) {
+  RequestProgress progress(client, name);
   progress.show({"reading"});
-  TRY_ASSIGN(const TempFile copy, copy_import_source(a.path));
+  TRY_ASSIGN(const TempFile copy, copy_source());
   return expect_ok(
       client.post_file(target + "&" + progress.parameter(), copy.path(), progress.transfer("uploading")));
 }
 
-Result<void> import_file(const ClientArguments& a) {
-  ClientArguments named = a;
-  if (named.name.empty()) named.name = a.path.substr(a.path.rfind('/') + 1);
-  TRY_ASSIGN(ApiClient client, make_client(a));
-  std::string target = database_target(named, a.replace ? "import?replace=1" : "import?replace=0");
+Result<void> import_file(const ApiClient& client, const ClientArguments& a, CopySource copy_source) {
+  std::string target = database_target(a, a.replace ? "import?replace=1" : "import?replace=0");
   struct stat st {};
   if (confined::stat_regular({AT_FDCWD, a.path, true}, st) != 0 || (st.st_mode & S_IROTH) == 0)
     target += "&private=1";
-  TRY_ASSIGN(const net::HttpResponse reply, upload_database(client, target, named));
+  TRY_ASSIGN(const net::HttpResponse reply, upload_database(client, target, a.name, copy_source));
   const json::value body = json::parse(reply.body);
-  print_line(fmt::format("imported {}: TXID {}, {} pages of {} bytes", named.name,
+  print_line(fmt::format("imported {}: TXID {}, {} pages of {} bytes", a.name,
                          body.at("txid").as_string().c_str(), body.at("pages").to_number<std::int64_t>(),
                          body.at("page_size").to_number<std::int64_t>()));
   return {};
 }
 
-// Skipping the existing databases makes it safe to run at every start.
-Result<void> import_path(const ClientArguments& a) {
-  if (!is_litefs_directory(a.path)) {
-    TRY(check_not_part_of_litefs(a.path));
-    return import_file(a);
+Result<std::set<std::string>> existing_databases(const ApiClient& client) {
+  TRY_ASSIGN(const net::HttpResponse reply, expect_ok(client.get("/v1/status")));
+  const json::value status = json::parse(reply.body);
+  std::set<std::string> names;
+  for (const json::value& database : status.at("databases").as_array())
+    if (database.at("pages").to_number<std::int64_t>() != 0) names.emplace(database.at("name").as_string());
+  return names;
+}
+
+// It skips the existing databases without reading them, so that it can run at every start.
+Result<void> import_litefs_directory(const ApiClient& client, const ClientArguments& a) {
+  TRY_ASSIGN(const auto names, list_litefs_databases(a.path));
+  TRY_ASSIGN(const auto existing, a.replace ? std::set<std::string>() : existing_databases(client));
+  std::optional<Error> failed;
+  for (const std::string& name : names) {
+    if (!a.name.empty() && a.name != name) continue;
+    ClientArguments one = a;
+    one.name = name;
+    one.path = a.path + "/dbs/" + name + "/database";
+    const Result<void> imported =
+        existing.contains(name)
+            ? make_error(Errc::exists, name)
+            : import_file(client, one, [&] { return copy_litefs_database(a.path, name); });
+    if (imported.has_value()) continue;
+    const Error error = with_context(name, imported.error());
+    if (error.code == Errc::unavailable) return error;  // the node, not this database
+    if (error.code == Errc::exists)
+      print_line("skipped " + name + ": it exists; --replace replaces it");
+    else
+      failed = make_error(error.code, failed ? failed->message + "; " + error.message : error.message);
   }
-  return for_each_litefs_database(a.path,
-                                  [&a](const std::string& name, const std::string& file) -> Result<void> {
-                                    if (!a.name.empty() && a.name != name) return {};
-                                    ClientArguments one = a;
-                                    one.name = name;
-                                    one.path = file;
-                                    const Result<void> imported = import_file(one);
-                                    if (imported.has_value() || imported.error().code != Errc::exists)
-                                      return imported;
-                                    print_line("skipped " + name + ": it exists; --replace replaces it");
-                                    return {};
-                                  });
+  return failed ? Result<void>(*failed) : Result<void>();
+}
+
+Result<void> import_path(ClientArguments a) {
+  TRY_ASSIGN(const ApiClient client, make_client(a));
+  if (is_litefs_directory(a.path)) return import_litefs_directory(client, a);
+  TRY(check_not_part_of_litefs(a.path));
+  if (a.name.empty()) a.name = a.path.substr(a.path.rfind('/') + 1);
+  return import_file(client, a, [&a] { return copy_import_source(a.path); });
 }
 
 Result<net::HttpResponse> download_file(const ClientArguments& a, const std::string& target) {

@@ -5,6 +5,11 @@
 #include <cstdlib>
 #include <filesystem>
 
+#include "base/os.h"
+#include "server/cli/import_source.h"
+#include "storage/ltx/checksum.h"
+#include "storage/ltx/format.h"
+
 namespace sluice::server {
 namespace {
 
@@ -17,6 +22,57 @@ Result<void> link_file_set(const std::filesystem::path& source, const std::strin
       return errno_error("link " + (source / part).string(), error.value());
   }
   return {};
+}
+
+/// The fields of an LTX file that have the same place in the version that LiteFS writes and in ours.
+struct LastLtxFile {
+  std::string path;
+  std::uint32_t page_size = 0;
+  Checksum checksum;  ///< of the database after the transaction; 0 if there is no file, or it has none
+};
+
+Result<LastLtxFile> read_last_ltx_file(const std::filesystem::path& source) {
+  constexpr std::size_t kMaxTxidAt = 17;  // in the name, MIN-MAX.ltx
+  constexpr std::size_t kPageSizeAt = 8;
+  std::string last;
+  std::error_code error;
+  for (const auto& entry : std::filesystem::directory_iterator(source / "ltx", error)) {
+    const std::string name = entry.path().filename();
+    if (name.size() != ltx::file_name({}, {}).size() || !name.ends_with(".ltx")) continue;
+    if (last.empty() || name.substr(kMaxTxidAt) > last.substr(kMaxTxidAt)) last = name;
+  }
+  if (error && error != std::errc::no_such_file_or_directory)
+    return errno_error("list " + (source / "ltx").string(), error.value());
+  if (last.empty()) return LastLtxFile{};
+  TRY_ASSIGN(const auto file, real_file_system().open(source / "ltx" / last, {}));
+  TRY_ASSIGN(const std::uint64_t size, file->size());
+  std::array<std::byte, ltx::kHeaderSize> header{};
+  std::array<std::byte, ltx::kTrailerSize> trailer{};
+  TRY(file->read_at(0, header));
+  const auto page_size = load_be<std::uint32_t>(header.data() + kPageSizeAt);
+  if (size < header.size() + trailer.size() || !valid_page_size(page_size))
+    return make_error(Errc::corrupt, file->path() + " is damaged; import from another LiteFS node");
+  TRY(file->read_at(size - trailer.size(), trailer));
+  return LastLtxFile{file->path(), page_size, Checksum(ltx::parse_trailer(trailer).post_apply_checksum)};
+}
+
+// A LiteFS replica writes a transaction's pages straight into the database file, without a journal. If it
+// dies meanwhile, the file has half of the transaction and may still pass an integrity check. Only the
+// checksum in the LTX file, which LiteFS stores first, reveals that.
+Result<void> check_against_ltx(const TempFile& copy, const LastLtxFile& last) {
+  if (last.checksum == Checksum{}) return {};
+  TRY_ASSIGN(const std::uint64_t size, copy.size());
+  Checksum checksum = kEmptyChecksum;
+  Bytes page(last.page_size);
+  for (std::uint32_t index = 0; index < size / page.size(); ++index) {
+    if (Pgno(index + 1) == lock_page(last.page_size)) continue;
+    TRY(copy.read_at(index * page.size(), page));
+    checksum = ltx::toggle(checksum, ltx::page_checksum(Pgno(index + 1), page));
+  }
+  if (checksum == last.checksum) return {};
+  return make_error(Errc::corrupt, "its content does not match " + last.path +
+                                       ", so LiteFS stopped in the middle of a transaction; start LiteFS on "
+                                       "this directory once and stop it again, or import from another node");
 }
 
 }  // namespace
@@ -44,27 +100,33 @@ Result<void> check_not_part_of_litefs(const std::string& path) {
                                                 "that contains dbs/, with --name to choose one database");
 }
 
-Result<void> for_each_litefs_database(const std::string& directory,
-                                      FunctionRef<Result<void>(const std::string&, const std::string&)> use) {
+Result<std::vector<std::string>> list_litefs_databases(const std::string& directory) {
   std::error_code error;
   const std::filesystem::directory_iterator databases(directory + "/dbs", error);
   if (error) return errno_error("list " + directory + "/dbs", error.value());
-  std::optional<Error> failed;
+  std::vector<std::string> names;
   for (const std::filesystem::directory_entry& entry : databases) {
     const std::uintmax_t size = std::filesystem::file_size(entry.path() / "database", error);
-    if (size == 0 || error == std::errc::no_such_file_or_directory) continue;  // LiteFS has deleted it
-    std::string scratch = directory + "/import-XXXXXX";
-    if (::mkdtemp(scratch.data()) == nullptr) return errno_error("create a directory in " + directory, errno);
-    const std::string name = entry.path().filename();
-    Result<void> used = link_file_set(entry.path(), scratch + "/database");
-    if (used.has_value()) used = use(name, scratch + "/database");
-    std::filesystem::remove_all(scratch, error);
-    if (used.has_value()) continue;
-    const Error one = with_context(name, used.error());
-    if (one.code == Errc::unavailable) return one;  // the node, not this database
-    failed = make_error(one.code, failed ? failed->message + "; " + one.message : one.message);
+    const bool empty = size == 0 || error == std::errc::no_such_file_or_directory;
+    const auto last = empty ? read_last_ltx_file(entry.path()) : LastLtxFile{};
+    if (!empty || last.has_error() || last->checksum > kEmptyChecksum)
+      names.push_back(entry.path().filename());
   }
-  return failed ? Result<void>(*failed) : Result<void>();
+  std::ranges::sort(names);
+  return names;
+}
+
+Result<TempFile> copy_litefs_database(const std::string& directory, const std::string& name) {
+  const std::string source = directory + "/dbs/" + name;
+  TRY_ASSIGN(const LastLtxFile last, read_last_ltx_file(source));
+  std::string scratch = directory + "/import-XXXXXX";
+  if (::mkdtemp(scratch.data()) == nullptr) return errno_error("create a directory in " + directory, errno);
+  const Result<void> linked = link_file_set(source, scratch + "/database");
+  Result<TempFile> copy = linked.has_value() ? copy_import_source(scratch + "/database") : linked.error();
+  std::error_code ignored;
+  std::filesystem::remove_all(scratch, ignored);
+  if (copy.has_value()) TRY(check_against_ltx(*copy, last));
+  return copy;
 }
 
 }  // namespace sluice::server

@@ -1,10 +1,10 @@
-// Reads the data directory of LiteFS 0.5, which keeps a database in dbs/NAME/{database,wal,journal}.
+// Reads the data directory of LiteFS 0.5, which keeps a database in dbs/NAME/{database,wal,journal,ltx/}.
 #pragma once
 
 #include <string>
+#include <vector>
 
-#include "base/errors.h"
-#include "base/function_ref.h"
+#include "base/temp_file.h"
 
 namespace sluice::server {
 
@@ -14,11 +14,11 @@ bool is_litefs_directory(const std::string& path);
 /// without its WAL or journal, which LiteFS names differently.
 Result<void> check_not_part_of_litefs(const std::string& path);
 
-/// Calls `use` for each database that has content, with a temporary path at which SQLite finds the database
-/// together with its WAL or journal. LiteFS must be stopped, and `directory` writable. Continues after an
-/// error of one database, and then returns all their messages.
-Result<void> for_each_litefs_database(
-    const std::string& directory,
-    FunctionRef<Result<void>(const std::string& name, const std::string& file)> use);
+/// The names of the databases that LiteFS has not deleted, sorted.
+Result<std::vector<std::string>> list_litefs_databases(const std::string& directory);
+
+/// Like copy_import_source(), for one of those databases. LiteFS must be stopped, and `directory` writable.
+/// Errc::corrupt if the content is not the one that the database's last LTX file announces.
+Result<TempFile> copy_litefs_database(const std::string& directory, const std::string& name);
 
 }  // namespace sluice::server

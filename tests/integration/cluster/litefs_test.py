@@ -4,7 +4,9 @@ import contextlib
 import http.client
 import json
 import os
+import pathlib
 import shutil
+import struct
 import subprocess
 
 from cases import BINARY, ROOT, ClusterCase, connect, count, fill, wait_same_position, wait_until
@@ -12,6 +14,20 @@ from lease_stores import Consul
 from nodes import DIE_WITH_PARENT, SupervisedNode, child_of
 
 FLY_EXAMPLE = os.path.join(os.path.dirname(os.path.abspath(__file__)), "../../../deploy/examples/fly")
+
+
+def write_ltx_file(directory, txid, content, page_size=4096):
+    """Writes the header and the trailer of the LTX file that leads to the database `content`."""
+    checksum = 0
+    for at in range(0, len(content), page_size):
+        crc = 2**64 - 1
+        for byte in struct.pack(">I", at // page_size + 1) + content[at:at + page_size]:
+            crc ^= byte
+            for _ in range(8):
+                crc = crc >> 1 ^ (0xD800000000000000 if crc & 1 else 0)
+        checksum ^= crc ^ (2**64 - 1)
+    header = struct.pack(">4sIIIQQ", b"LTX1", 0, page_size, len(content) // page_size, txid, txid).ljust(100, b"\0")
+    pathlib.Path(directory, f"{txid:016x}-{txid:016x}.ltx").write_bytes(header + struct.pack(">QQ", checksum | 1 << 63, 0))
 
 
 class LitefsCase(ClusterCase):
@@ -89,9 +105,28 @@ class DropIn(LitefsCase):
             fill(db, 1, start=10)
         for part in ("/dbs", "/dbs/wal.db", "/dbs/wal.db/database"):
             self.assertIn("contains dbs/", self.sluice("import", "-url", node.url, old + part, code=1)[1])
-        self.assertIn("skipped wal.db", self.sluice("import", "-url", node.url, old)[0])
+        no_room_for_a_copy = {"TMPDIR": self.root + "/missing"}
+        self.assertIn("skipped wal.db", self.sluice("import", "-url", node.url, old, environment=no_room_for_a_copy)[0])
         self.assertEqual(count(node.path("wal.db")), 11)
         self.assertEqual((os.listdir(old), sorted(os.listdir(old + "/dbs/wal.db"))), (["dbs"], ["database", "ltx", "wal"]))
+
+    def test_import_refuses_half_a_transaction(self):
+        source = pathlib.Path(self.database_file("source.db", rows=100))
+        before = source.read_bytes()
+        with contextlib.closing(connect(source)) as db:
+            db.execute("UPDATE t SET text = upper(text)")
+        after = source.read_bytes()
+        old = self.root + "/old"
+        for name, content in {"half.db": after[:3 * 4096] + before[3 * 4096:], "unwritten.db": b"", "whole.db": after}.items():
+            os.makedirs(f"{old}/dbs/{name}/ltx")
+            pathlib.Path(f"{old}/dbs/{name}/database").write_bytes(content)
+            write_ltx_file(f"{old}/dbs/{name}/ltx", 9, before)
+            write_ltx_file(f"{old}/dbs/{name}/ltx", 10, after)
+        node = self.node("primary")
+        errors = self.sluice("import", "-url", node.url, old, code=1)[1]
+        for name in ("half.db", "unwritten.db"):
+            self.assertIn(name + ": its content does not match", errors)
+        self.assertEqual(os.listdir(node.mount), ["whole.db"])
 
     def test_process_1_reaps_orphans_and_passes_the_exit_status_on(self):
         node = self.node("init", start=False)
