@@ -112,19 +112,21 @@ Result<bool> UploadQueue::upload(const std::string& name, Entry& entry, const Up
     entry.uploader = std::make_unique<Uploader>(context_, Archive(remote_, name), database);
   TRY(hooks_.prepare());
   const auto before = entry.uploader->head();
-  TRY_ASSIGN(const bool active, entry.uploader->upload(attributes_of(name, *entry.uploader), request));
+  TRY_ASSIGN(const bool active, entry.uploader->upload(attributes_of(*database, *entry.uploader), request));
   const auto after = entry.uploader->head();
   if (after && (!before || before->txid != after->txid)) board_.set_uploaded();
   return active;
 }
 
 /// The manifest lacks a database that has just been deleted, whose last commits may still be uploaded.
-Attributes UploadQueue::attributes_of(const std::string& name, const Uploader& uploader) const {
-  const storage::ManifestEntry entry = local_.manifest().find(name);
-  if (entry.type == storage::EntryType::database) return {entry.uid, entry.gid, entry.mode};
+Attributes UploadQueue::attributes_of(const storage::Database& database, const Uploader& uploader) const {
+  const DatabaseId identity = database.identity();
+  const storage::ManifestEntry entry = local_.manifest().find(database.name());
+  if (entry.type == storage::EntryType::database && identity == database.identity())
+    return {entry.uid, entry.gid, entry.mode, identity};
   const auto head = uploader.head();
   const storage::ManifestEntry root = local_.manifest().find("");
-  return head && head->origin ? head->origin->attributes : Attributes{root.uid, root.gid, 0600};
+  return head && head->origin ? head->origin->attributes : Attributes{root.uid, root.gid, 0600, identity};
 }
 
 Duration UploadQueue::lag() const {

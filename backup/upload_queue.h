@@ -58,7 +58,7 @@ class UploadQueue {
   };
   void run(const std::string& name) EXCLUDES(mutex_);
   Result<bool> upload(const std::string& name, Entry& entry, const UploadRequest& request);
-  Attributes attributes_of(const std::string& name, const Uploader& uploader) const;
+  Attributes attributes_of(const storage::Database& database, const Uploader& uploader) const;
 
   storage::Store& local_;
   ObjectStore& remote_;

@@ -18,7 +18,8 @@ inline constexpr std::string_view kHistoryName = ".history";
 struct HistoryEntry {
   std::uint32_t uid = 0;
   std::uint32_t gid = 0;
-  std::uint32_t mode = 0;  ///< permission bits
+  std::uint32_t mode = 0;      ///< permission bits
+  std::uint32_t identity = 0;  ///< the DatabaseId; 0 if unknown
   std::int64_t modified_ms = 0;
   std::uint64_t size = 0;
   std::uint64_t version = 0;  ///< entries with the same path and version have the same content

@@ -25,7 +25,8 @@ Result<RestorePoint> RestorePoint::from_header(const ltx::Header& header) {
              Epoch(load_be<std::uint64_t>(reserved + kEpochAt)),
              Txid(static_cast<std::uint64_t>(header.wal_offset)),
              Checksum(load_be<std::uint64_t>(reserved + kChecksumAt)),
-             {header.wal_salt1, header.wal_salt2, load_be<std::uint16_t>(reserved + kModeAt) & 0777u},
+             {header.wal_salt1, header.wal_salt2, load_be<std::uint16_t>(reserved + kModeAt) & 0777u,
+              DatabaseId(static_cast<std::uint32_t>(header.wal_size))},
              kind};
   return point;
 }
@@ -42,6 +43,7 @@ ltx::Header RestorePoint::to_header(Txid min_txid) const {
   if (!origin) return header;
   header.node_id = origin->timeline;
   header.wal_offset = static_cast<std::int64_t>(origin->log_txid.value());
+  header.wal_size = origin->attributes.identity.value();
   header.wal_salt1 = origin->attributes.uid;
   header.wal_salt2 = origin->attributes.gid;
   std::byte* const reserved = header.reserved.data();

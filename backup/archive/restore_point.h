@@ -8,10 +8,12 @@
 
 namespace sluice::backup {
 
+/// The permissions of one database. Other databases may have had its name before.
 struct Attributes {
   std::uint32_t uid = 0;
   std::uint32_t gid = 0;
   std::uint32_t mode = 0;  ///< permission bits
+  DatabaseId identity{};
   bool operator==(const Attributes&) const = default;
 };
 

@@ -59,8 +59,13 @@ bool Uploader::is_current(Txid committed, const Attributes& attributes, const Up
   if (owes_snapshot_ || (request.pin && head_->point->kind() != PointKind::pinned)) return false;
   const auto& origin = head_->point->origin;
   if (!origin) return false;
-  return origin->attributes == attributes &&
-         (!request.take_over || origin->timeline == context_.identity.timeline());
+  if (request.take_over && origin->timeline != context_.identity.timeline()) return false;
+  // If another database has taken the name meanwhile, its own upload brings its permissions.
+  const DatabaseState now = database_->state();
+  const Attributes& stored = origin->attributes;
+  const bool describes_head = attributes.identity == now.identity &&
+                              (stored.identity == now.identity || now.pos.txid == *head_->uploaded);
+  return !describes_head || Attributes{stored.uid, stored.gid, stored.mode, now.identity} == attributes;
 }
 
 // ---- Finding the end of the backup ----
@@ -154,8 +159,11 @@ std::optional<DatabaseState> Uploader::logged_head() const {
   // Change sets that leave a deleted database empty get no restore point.
   const Pos pos = point.is_deletion() ? Pos{head_->uploaded.value_or(point.origin->log_txid), kEmptyChecksum}
                                       : Pos{point.origin->log_txid, head_->checksum};
-  const DatabaseState state{pos, point.origin->epoch, point.page_size, point.is_deletion() ? 0 : point.pages,
-                            point.timestamp_ms};
+  const DatabaseState now = database_->state();
+  DatabaseState state{pos, point.origin->epoch, point.page_size, point.is_deletion() ? 0 : point.pages,
+                      point.timestamp_ms};
+  // Without later change sets, the head is the current state.
+  state.identity = pos == now.pos ? now.identity : point.origin->attributes.identity;
   return collector_.can_read_log(state.pos) ? std::optional(state) : std::nullopt;
 }
 
@@ -187,10 +195,10 @@ Result<void> Uploader::upload_next(Txid committed, const Attributes& attributes,
   // objects of a deleted database may be expiring.
   const bool starts_over =
       state->commit != 0 && (head_->point->is_deletion() || state->page_size != head_->point->page_size);
-  const RestorePoint point = state->commit == 0 ? deletion_point(*state)
-                             : state->pos.txid >= committed
-                                 ? next_point(*state, attributes, last_kind)
-                                 : next_point(*state, earlier_attributes(), PointKind::change);
+  const RestorePoint point =
+      state->commit == 0
+          ? deletion_point(*state)
+          : next_point(*state, attributes, state->pos.txid >= committed ? last_kind : PointKind::change);
   owes_snapshot_ = owes_snapshot_ || starts_over;
   TRY(append(point, *spool));
   if (starts_over) TRY(write(kSnapshotLevel, Txid(1), point, *spool));
@@ -234,10 +242,13 @@ Result<void> Uploader::upload_snapshot(const Attributes& attributes, PointKind k
   return {};
 }
 
-/// For a state before the current one, which may belong to an earlier database of this name and its owner.
-Attributes Uploader::earlier_attributes() const {
-  const RestorePoint& previous = *head_->point;
-  return previous.origin && !previous.is_deletion() ? previous.origin->attributes : Attributes{0, 0, 0600};
+// The state may belong to an earlier or a later database of this name than `current` does. Its content must
+// not get the permissions of another database, so it is root's if its own are unknown.
+Attributes Uploader::attributes_of(const DatabaseState& state, const Attributes& current) const {
+  if (state.identity == current.identity) return current;
+  const auto& previous = head_->point ? head_->point->origin : std::nullopt;
+  if (previous && previous->attributes.identity == state.identity) return previous->attributes;
+  return {0, 0, 0600, state.identity};
 }
 
 std::int64_t Uploader::point_time(const DatabaseState& state) const {
@@ -255,23 +266,22 @@ std::int64_t Uploader::point_time(const DatabaseState& state) const {
 
 RestorePoint Uploader::next_point(const DatabaseState& state, const Attributes& attributes,
                                   PointKind kind) const {
-  const Origin origin{context_.identity.timeline(),
-                      context_.identity.epoch(),
-                      state.pos.txid,
-                      state.pos.checksum,
-                      attributes,
-                      kind};
+  const Origin origin{context_.identity.timeline(), context_.identity.epoch(),        state.pos.txid,
+                      state.pos.checksum,           attributes_of(state, attributes), kind};
   return {head_->txid.next(), point_time(state), state.page_size, state.commit, origin};
 }
 
 /// A deletion repeats the previous point's content.
 RestorePoint Uploader::deletion_point(const DatabaseState& state) const {
+  const RestorePoint& previous = *head_->point;
+  const Attributes attributes = previous.origin ? previous.origin->attributes : Attributes{0, 0, 0600};
   const DatabaseState repeated{{state.pos.txid, head_->checksum},
                                state.epoch,
-                               head_->point->page_size,
-                               head_->point->pages,
-                               state.timestamp_ms};
-  return next_point(repeated, earlier_attributes(), PointKind::deletion);
+                               previous.page_size,
+                               previous.pages,
+                               state.timestamp_ms,
+                               attributes.identity};
+  return next_point(repeated, attributes, PointKind::deletion);
 }
 
 Result<void> Uploader::write(int level, Txid min, const RestorePoint& point, const PageSpool& spool) const {

@@ -70,7 +70,7 @@ class Uploader {
   Result<void> upload_next(Txid committed, const Attributes& attributes, const UploadRequest& request);
   Result<void> upload_snapshot(const Attributes& attributes, PointKind kind);
   Result<DatabaseState> read_difference(PageSpool& spool);
-  Attributes earlier_attributes() const;
+  Attributes attributes_of(const DatabaseState& state, const Attributes& current) const;
   std::int64_t point_time(const DatabaseState& state) const;
   RestorePoint deletion_point(const DatabaseState& state) const;
   RestorePoint next_point(const DatabaseState& state, const Attributes& attributes, PointKind kind) const;

@@ -1,5 +1,7 @@
 #include "server/backup/history_view.h"
 
+#include <unistd.h>
+
 #include <set>
 
 #include "backup/restore/page_reader.h"
@@ -7,6 +9,7 @@
 #include "base/log.h"
 #include "base/parallel.h"
 #include "net/url/url.h"
+#include "storage/manifest/manifest.h"
 
 namespace sluice::server {
 namespace {
@@ -60,25 +63,30 @@ void HistoryView::cancel() {
 
 Result<fuse::HistoryEntry> HistoryView::find(std::int64_t time_ms, const std::string& path) {
   if (time_ms > system_clock().wall_ms()) return make_error(Errc::not_found, "the time is in the future");
-  const storage::ManifestEntry current = manifest_.find(path);
+  const storage::ManifestEntry current = local_.manifest().find(path);
   if (path.empty() || current.type == storage::EntryType::directory) {
     const bool is_known = current.type == storage::EntryType::directory;
     return directory_entry(current.uid, current.gid, is_known ? current.mode : kRemovedDirectoryMode,
                            time_ms);
   }
   TRY_ASSIGN(fuse::HistoryEntry entry, find_cached(time_ms, path));
-  if (entry.read) apply_current_permissions(path, entry);
+  if (!entry.read) return entry;
+  // A chmod also covers the past. Of a database that is gone, the last permissions and those of its
+  // directories are unknown, so only its owner keeps access.
+  const auto now = current_permissions(path, entry);
+  entry.mode = !now ? entry.mode & 0700 : now->gid == entry.gid ? now->mode : entry.mode & now->mode;
   return entry;
 }
 
-// A chmod also covers the past. A new owner gains no access, because the name may have been reused.
-void HistoryView::apply_current_permissions(const std::string& path, fuse::HistoryEntry& entry) const {
-  const storage::ManifestEntry current = manifest_.find(path);
-  if (current.type == storage::EntryType::database)
-    entry.mode =
-        current.uid == entry.uid && current.gid == entry.gid ? current.mode : entry.mode & current.mode;
-  // The last permissions of a removed database, and of its directories, may have been stricter.
-  if (current.type != storage::EntryType::database) entry.mode &= 0700;
+// The owner is compared too, because a replica gets a new database's permissions before its identity (I13).
+std::optional<storage::ManifestEntry> HistoryView::current_permissions(
+    const std::string& path, const fuse::HistoryEntry& entry) const {
+  const auto database = local_.find(path);
+  const storage::ManifestEntry current = local_.manifest().find(path);
+  const bool same = database != nullptr && entry.identity != 0 &&
+                    database->identity() == DatabaseId(entry.identity) &&
+                    current.type == storage::EntryType::database && current.uid == entry.uid;
+  return same ? std::optional(current) : std::nullopt;
 }
 
 Result<fuse::HistoryEntry> HistoryView::find_cached(std::int64_t time_ms, const std::string& path) {
@@ -113,14 +121,15 @@ Result<fuse::HistoryEntry> HistoryView::find_in(backup::ObjectStore& store, std:
   TRY(plan);
   const backup::RestorePoint point = plan->point;
   if (point.is_deletion()) return make_error(Errc::not_found, path + " had been deleted");
-  const storage::ManifestEntry current = manifest_.find(path);
+  // Litestream records no owner, and the present owner of the name may be another one.
   const backup::Attributes attributes =
-      point.origin ? point.origin->attributes : backup::Attributes{current.uid, current.gid, 0600};
+      point.origin ? point.origin->attributes : backup::Attributes{::geteuid(), ::getegid(), 0600};
   const auto reader = std::make_shared<backup::PageReader>(archive, std::move(*plan));
   // No two restore points have the same time.
   return fuse::HistoryEntry{.uid = attributes.uid,
                             .gid = attributes.gid,
                             .mode = attributes.mode,
+                            .identity = attributes.identity.value(),
                             .modified_ms = point.timestamp_ms,
                             .size = point.size_bytes(),
                             .version = static_cast<std::uint64_t>(point.timestamp_ms),
@@ -144,9 +153,15 @@ Result<std::vector<std::string>> HistoryView::list(std::int64_t time_ms, const s
   }
   if (all.empty()) TRY(failure);
   std::vector<std::string> names(all.begin(), all.end());
+  const std::uint32_t owner = local_.manifest().find(path).uid;
   TRY(for_each_in_parallel(names.size(), [&](std::size_t i) {
-    const auto entry = find(time_ms, path.empty() ? names[i] : path + "/" + names[i]);
-    if (entry.has_error() && entry.error().code == Errc::not_found) names[i].clear();
+    const std::string child = path.empty() ? names[i] : path + "/" + names[i];
+    const auto entry = find(time_ms, child);
+    const bool missing = entry.has_error() && entry.error().code == Errc::not_found;
+    // A user who reuses the name of a private directory must not learn the names that it had.
+    const bool foreign = entry.has_value() && entry->read && !path.empty() && owner != 0 &&
+                         owner != entry->uid && !current_permissions(child, *entry);
+    if (missing || foreign) names[i].clear();
     return Result<void>();
   }));
   std::erase(names, "");

@@ -8,16 +8,16 @@
 #include "backup/restore/restore_plan.h"
 #include "base/mutex.h"
 #include "fuse/history_source.h"
-#include "storage/manifest/manifest.h"
+#include "storage/store.h"
 
 namespace sluice::server {
 
 /// Shows the restore points of the node's backups in the mount. Asks the stores in their configured order.
 class HistoryView final : public fuse::HistorySource {
  public:
-  /// `manifest` has the current owners and modes, and outlives the view.
-  HistoryView(const storage::Manifest& manifest, std::vector<std::unique_ptr<backup::ObjectStore>> stores)
-      : manifest_(manifest), stores_(std::move(stores)) {}
+  /// `local` has the current databases and their permissions, and outlives the view.
+  HistoryView(const storage::Store& local, std::vector<std::unique_ptr<backup::ObjectStore>> stores)
+      : local_(local), stores_(std::move(stores)) {}
 
   Result<fuse::HistoryEntry> find(std::int64_t time_ms, const std::string& path) override;
   Result<std::vector<std::string>> list(std::int64_t time_ms, const std::string& path) override;
@@ -34,9 +34,11 @@ class HistoryView final : public fuse::HistorySource {
   /// would wait for a timeout of its own, and the kernel lets no signal end that wait.
   template <class Request>
   auto unless_down(const backup::ObjectStore& store, Request request) -> decltype(request());
-  void apply_current_permissions(const std::string& path, fuse::HistoryEntry& entry) const;
+  /// The current permissions of the database that `entry` shows; nullopt if `path` no longer names it.
+  std::optional<storage::ManifestEntry> current_permissions(const std::string& path,
+                                                            const fuse::HistoryEntry& entry) const;
 
-  const storage::Manifest& manifest_;
+  const storage::Store& local_;
   const std::vector<std::unique_ptr<backup::ObjectStore>> stores_;
   Mutex mutex_;
   /// Opening a database looks it up several times. The whole cache expires at once.

@@ -16,7 +16,7 @@ Result<std::unique_ptr<NodeBackup>> NodeBackup::create(const BackupConfig& confi
   if (!backup::Recovery::is_needed(store)) backup::Recovery::remove_downloads(store);
   if (!created->is_configured()) return created;
   TRY_ASSIGN(auto stores, created->open_stores());
-  created->history_ = std::make_unique<HistoryView>(store.manifest(), std::move(stores));
+  created->history_ = std::make_unique<HistoryView>(store, std::move(stores));
   created->pool_ = std::make_unique<ThreadPool>("backup", kBackupHelpers);
   return created;
 }

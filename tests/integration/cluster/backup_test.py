@@ -475,6 +475,30 @@ class History(BackupCase):
                     change()
                 self.assertEqual(raised.exception.errno, errno.EROFS)
 
+    def test_new_database_of_the_same_name_does_not_open_the_past(self):
+        node = self.backed_up()
+        os.chmod(node.mount, 0o1777)
+        owners = {"mine": USER, "theirs": OTHER_USER}
+        for directory in owners:
+            os.mkdir(node.path(directory), 0o700)
+            add_rows(node.path(directory + "/app.db"))
+        add_rows(node.path("kept.db"))
+        self.sync(node)
+        past = node.path(".history/" + now())
+        for directory, owner in owners.items():
+            os.rename(node.path(directory), node.path(directory + ".old"))
+            with as_user(owner):
+                os.mkdir(node.path(directory), 0o755)
+                add_rows(node.path(directory + "/app.db"), 1)
+        self.sync(node)
+        for directory in owners:
+            self.assertEqual(count(f"{past}/{directory}/app.db"), 50)
+            with as_user(OTHER_USER):
+                self.assertRaises(PermissionError, open, f"{past}/{directory}/app.db", "rb")
+        with as_user(OTHER_USER):
+            self.assertEqual(os.listdir(past + "/theirs"), [])
+            self.assertEqual(count(past + "/kept.db"), 50)
+
     def test_hot_restart_keeps_backup_and_history(self):
         node = SupervisedNode(BINARY, self.root, "primary", extra=["--backup", self.url(), *FAST])
         self.addCleanup(node.close)

@@ -112,7 +112,7 @@ class TestNode final : public storage::PageSource {
   /// Empties the change log, as a large import does.
   void restart_log();
   Result<bool> upload(const UploadRequest& request = {}, std::uint32_t owner = 1000) {
-    return uploader_->upload({owner, owner, 0640}, request);
+    return uploader_->upload({owner, owner, 0640, database_->identity()}, request);
   }
 
   const Image& image() const { return image_; }
