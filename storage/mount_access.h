@@ -2,6 +2,8 @@
 // backing tree. fuse/ implements it; tests use one plain directory for both.
 #pragma once
 
+#include <sys/stat.h>
+
 #include <cstdint>
 #include <string>
 
@@ -52,8 +54,12 @@ class MountAccess {
   virtual Result<void> supersede(const std::string& /*name*/, FunctionRef<Result<void>()> change) {
     return change();
   }
-  /// True if every client that has `path` open may read it under its current owner and mode.
-  virtual bool clients_may_read(const std::string& /*path*/) { return true; }
+  /// True if every client that has the database `name` or a side file open could open it in the same way now.
+  /// The owner in `former`, if set, may have an O_PATH descriptor, and must be able to search its
+  /// directories.
+  virtual bool clients_have_rights(const std::string& /*name*/, const struct stat* /*former*/) {
+    return true;
+  }
   /// Declares that the open file `name` is a database, although it may have been empty when clients opened
   /// it.
   virtual void mark_database(const std::string& /*name*/) {}

@@ -28,7 +28,9 @@ class ClientLocks : public storage::MountAccess {
   Result<void> supersede(const std::string& name, FunctionRef<Result<void>()> change) override {
     return fence_.supersede(name, change);
   }
-  bool clients_may_read(const std::string& path) override { return fence_.clients_may_read(path); }
+  bool clients_have_rights(const std::string& name, const struct stat* former) override {
+    return fence_.clients_have_rights(name, former);
+  }
   void mark_database(const std::string& name) override;
   void invalidate_entry(const std::string& path) override;
   storage::FileUse file_use(const std::string& path) const override;

@@ -21,6 +21,12 @@ constexpr auto kLateJournalWindow = std::chrono::seconds(5);
 /// Obsolete entries are dropped whenever a map's size is a multiple of this.
 constexpr std::size_t kPruneStep = 64;
 
+/// `wanted` is a set of R_OK, W_OK and X_OK. An unknown user gets the rights of others.
+bool mode_permits(const struct stat& st, uid_t uid, gid_t gid, mode_t wanted) {
+  const unsigned shift = uid == st.st_uid ? 6 : gid == st.st_gid ? 3 : 0;
+  return uid == 0 || (st.st_mode >> shift & wanted) == wanted;
+}
+
 }  // namespace
 
 ConnectionFence::ConnectionFence(const OperationParts& parts)
@@ -64,15 +70,26 @@ bool ConnectionFence::writes_for_replicas(const std::string& database) const {
                                     [](const OpenFile& file) { return file.own && file.write_access; });
 }
 
-bool ConnectionFence::clients_may_read(const std::string& path) const {
+bool ConnectionFence::clients_have_rights(const std::string& name, const struct stat* former) const {
+  const auto may_reach = [&](uid_t uid, gid_t gid) {
+    struct stat directory {};
+    for (std::size_t slash = name.find('/'); slash != std::string::npos; slash = name.find('/', slash + 1))
+      if (p_.tree.stat(name.substr(0, slash), directory) != 0 || !mode_permits(directory, uid, gid, X_OK))
+        return false;
+    return true;
+  };
   struct stat st {};
-  if (p_.tree.stat(path, st) != 0) return false;
-  const auto id = p_.nodes.find_path(path);
-  if (!id || (st.st_mode & S_IROTH) != 0) return true;
-  p_.invalidator.attributes(*id);  // later opens are checked against this mode
-  return std::ranges::all_of(p_.handles.of_node(*id), [&st](const OpenFile& file) {
-    return file.own || file.uid == 0 || file.uid == st.st_uid ||
-           (file.gid == st.st_gid && (st.st_mode & S_IRGRP) != 0);
+  if (p_.tree.stat(name, st) != 0 || (former != nullptr && !may_reach(former->st_uid, former->st_gid)))
+    return false;
+  const auto has_rights = [&](const OpenFile& file) {
+    const mode_t wanted = file.write_access ? R_OK | W_OK : R_OK;
+    return file.own || (mode_permits(st, file.uid, file.gid, wanted) && may_reach(file.uid, file.gid));
+  };
+  return std::ranges::all_of(std::array{"", "-wal", "-shm"}, [&](const char* suffix) {
+    const auto id = p_.nodes.find_path(name + suffix);
+    if (!id) return true;
+    p_.invalidator.attributes(*id);  // later opens are checked against the new mode
+    return std::ranges::all_of(p_.handles.of_node(*id), has_rights);
   });
 }
 

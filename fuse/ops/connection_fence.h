@@ -31,8 +31,8 @@ class ConnectionFence {
   /// Observer::run() for an unlink, a rename or a truncation by path. If the observer allows the operation,
   /// the affected connections are fenced. EBUSY: a rename would leave a database half written.
   int run(const ObserverSwitch::Use& observer, const Op& op, FunctionRef<int()> perform);
-  /// See MountAccess::clients_may_read(). Supplementary groups are unknown and do not count.
-  bool clients_may_read(const std::string& path) const;
+  /// See MountAccess::clients_have_rights(). Supplementary groups are unknown and do not count.
+  bool clients_have_rights(const std::string& name, const struct stat* former) const;
   /// See MountAccess::supersede().
   Result<void> supersede(const std::string& database, FunctionRef<Result<void>()> change);
   /// True if `op`, an open or a create, is a fenced connection's attempt to write its successor's journal.

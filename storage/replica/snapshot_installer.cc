@@ -94,7 +94,8 @@ Result<void> SnapshotInstaller::replace_by_incoming() {
     return present(pgno) ? image->read(pgno, out) : local_.read_verified(pgno, out);
   };
   if (head.identity != database_.identity() &&
-      !readers_can_follow(head.page_size, head.commit, read).value_or(false)) {
+      !(may_keep_descriptors(head) &&
+        readers_can_follow(head.page_size, head.commit, read).value_or(false))) {
     TRY(copy_local_pages(head.page_size, head.commit, present,
                          [&](Pgno pgno, ByteView page) { return image->write(pgno, page); }));
     return log_and_place(*image);
@@ -150,7 +151,7 @@ Result<void> SnapshotInstaller::install(std::unique_ptr<SnapshotFiles>& owned, c
 
 Result<bool> SnapshotInstaller::needs_new_file(SnapshotFiles& snapshot, const DatabaseState& end) {
   TRY_ASSIGN(const bool unfinished, context_.store.markers().exists(Marker::new_file, name_));
-  if (unfinished || !files_.is_open()) return true;
+  if (unfinished || !files_.is_open() || !may_keep_descriptors(end)) return true;
   const auto read = [&](Pgno pgno, ByteSpan out) {
     return snapshot.collected(pgno) != Checksum{} ? snapshot.image().read(pgno, out)
                                                   : local_.read_verified(pgno, out);
@@ -438,6 +439,12 @@ Result<void> SnapshotInstaller::add_collected_pages(SnapshotFiles& snapshot) {
 }
 
 // ---- shared steps ----
+
+// A descriptor keeps the rights that it got from the database that had the name at that time. It must not
+// carry them over to another database, whose permissions the file already has (I13).
+bool SnapshotInstaller::may_keep_descriptors(const DatabaseState& next) const {
+  return next.identity == database_.identity() || context_.access.clients_have_rights(name_, nullptr);
+}
 
 // I11: tells whether cached schemas are safe with the content that `read` supplies. Returns nullopt if either
 // schema is encrypted or damaged.

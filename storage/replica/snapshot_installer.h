@@ -41,6 +41,7 @@ class SnapshotInstaller {
   Result<void> remove_snapshots();
 
  private:
+  bool may_keep_descriptors(const DatabaseState& next) const;
   std::optional<bool> readers_can_follow(std::uint32_t page_size, std::uint32_t pages, sqlite::ReadPage read);
   Result<bool> needs_new_file(SnapshotFiles& snapshot, const DatabaseState& end);
   Result<void> copy_local_pages(std::uint32_t page_size, std::uint32_t pages, FunctionRef<bool(Pgno)> present,

@@ -122,9 +122,11 @@ Result<void> Placement::fill(const std::string& name, const std::string& image,
   TRY_ASSIGN(const auto to, fs.open(path, {.write = true}));
   {
     ManifestApplier metadata(*this);
+    struct stat former {};
+    if (::fstat(to->fd(), &former) != 0) return errno_error("stat " + path, errno);
     TRY(metadata.prepare_database(name, path));
-    if (access != nullptr && !access->clients_may_read(name))
-      return make_error(Errc::in_use, "a user who may not read the database has it open");
+    if (access != nullptr && !access->clients_have_rights(name, &former))
+      return make_error(Errc::in_use, "a user has it open with rights that the database does not grant");
   }
   Bytes piece(std::size_t{1} << 20);
   for (std::uint64_t at = 0;;) {

@@ -1,5 +1,6 @@
 """Tests I11: an open connection stays correct or gets an error when its database is created, replaced or deleted."""
 
+import contextlib
 import errno
 import fcntl
 import glob
@@ -43,6 +44,16 @@ def read(path):
     finally:
         if db:
             db.close()
+
+
+def content_behind(descriptor):
+    """The bytes that the holder of a descriptor can read, directly or by opening it again."""
+    content = b""
+    with contextlib.suppress(OSError):
+        content += os.pread(descriptor, 1 << 20, 0)
+    with as_root(), contextlib.suppress(OSError), open(f"/proc/self/fd/{descriptor}", "rb") as file:
+        content += file.read()
+    return content
 
 
 def rename_over(source, path):
@@ -458,6 +469,37 @@ class EarlyConnection(IdentityCase):
             self.assertEqual(read(replica.path(name)), ["a old"])
         self.assertEqual(values(early), ["a old"])
         self.assertFalse(any(os.pread(stranger, 4096, 0)))
+
+    def test_early_descriptor_gets_no_rights_that_the_database_does_not_grant(self):
+        primary, replica = self.pair()
+        os.chmod(primary.mount, 0o777)
+        wait_until(lambda: os.stat(replica.mount).st_mode & 0o777 == 0o777, 20, "the mode arrives")
+        with as_user(OTHER_USER):
+            os.mkdir(replica.path("private"))
+            writer = os.open(replica.path("public.db"), os.O_RDWR | os.O_CREAT)
+            reader = os.open(replica.path("private/read.db"), os.O_RDONLY | os.O_CREAT)
+            os.close(os.open(replica.path("private/path.db"), os.O_RDONLY | os.O_CREAT))
+            path = os.open(replica.path("private/path.db"), os.O_PATH)
+        for descriptor in (writer, reader, path):
+            self.addCleanup(os.close, descriptor)
+        os.mkdir(primary.path("private"), 0o700)
+        for name in ("public.db", "private/read.db", "private/path.db"):
+            self.replicated(primary, replica, name)
+        for descriptor in (writer, reader, path):
+            self.assertNotIn(b"a old", content_behind(descriptor))
+
+    def test_old_descriptor_does_not_read_a_private_successor(self):
+        primary, replica = self.pair()
+        self.replicated(primary, replica)
+        with as_user(OTHER_USER):
+            descriptors = [os.open(replica.path("a.db" + suffix), os.O_RDONLY) for suffix in ("", "-wal")]
+        for descriptor in descriptors:
+            self.addCleanup(os.close, descriptor)
+        os.close(os.open(primary.path("next"), os.O_CREAT, 0o600))
+        os.rename(build(primary.path("next"), "secret"), primary.path("a.db"))
+        self.converged(primary, replica, "a.db", ["a secret"])
+        for descriptor in descriptors:
+            self.assertNotIn(b"secret", content_behind(descriptor))
 
     def test_stays_correct_after_promotion(self):
         primary, replica = self.elected_pair()
