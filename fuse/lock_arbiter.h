@@ -22,6 +22,7 @@ struct SqliteLock {
   Kind kind{};
   std::string database;
   std::uint64_t owner = 0;  ///< the kernel's lock owner: a process, or an open file
+  bool read_only = false;   ///< the client has the file open only for reading
 };
 
 /// A change of names. Paths are relative to the mount.
@@ -31,10 +32,9 @@ struct NameChange {
   std::string path;
   std::string new_path{};
   unsigned rename_flags = 0;
-  // For mkdir.
-  uid_t uid = 0;
+  uid_t uid = 0;  ///< of the client
   gid_t gid = 0;
-  mode_t mode = 0;
+  mode_t mode = 0;  ///< for mkdir
 };
 
 /// Decides when a client may take a lock. During its transaction, one client may write one database.

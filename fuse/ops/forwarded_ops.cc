@@ -6,8 +6,7 @@ namespace sluice::fuse {
 constexpr std::uint64_t kForwarded = ~std::uint64_t{0};
 
 bool ForwardedOps::mkdir(Request& request, InodeId parent, const char* name, mode_t mode) {
-  return forward(request, {NameChange::Kind::mkdir, {}, {}, 0, request.uid(), request.gid(), mode & 07777},
-                 parent, name);
+  return forward(request, {.kind = NameChange::Kind::mkdir, .path = {}, .mode = mode & 07777}, parent, name);
 }
 
 bool ForwardedOps::remove(Request& request, NameChange::Kind kind, InodeId parent, const char* name) {
@@ -29,6 +28,8 @@ bool ForwardedOps::forward(Request& request, NameChange change, InodeId parent, 
     return true;
   }
   change.path = *path;
+  change.uid = request.uid();
+  change.gid = request.gid();
   ObserverSwitch::Use observer(p_.observers);
   LockArbiter* const arbiter = observer->lock_arbiter();
   if (arbiter == nullptr || !arbiter->forwards(change)) return false;

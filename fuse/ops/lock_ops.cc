@@ -54,6 +54,8 @@ void LockOps::set(Request request, const LockRequest& wanted) {
   auto lock = sqlite_lock_of(node->kind, node->names->path, wanted.owner.id, wanted.lock,
                              !table_.may_hold_locks(wanted.owner));
   if (!lock) return set_directly(request, wanted);
+  const auto handle = p_.handles.find(wanted.handle);
+  lock->read_only = handle && !handle->write_access;
   set_through_arbiter(ObserverSwitch::Use(p_.observers), std::move(request), wanted, std::move(*lock));
 }
 

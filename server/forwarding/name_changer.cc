@@ -1,10 +1,10 @@
 #include "server/forwarding/name_changer.h"
 
 #include <linux/fs.h>
-#include <sys/fsuid.h>
 
 #include <thread>
 
+#include "storage/forwarding/acting_user.h"
 #include "storage/manifest/manifest.h"
 
 namespace sluice::server {
@@ -25,9 +25,9 @@ class NameChanger {
       case NameRequest::Operation::mkdir:
         return make_directory(request);
       case NameRequest::Operation::rmdir:
-        return confined::remove_directory(at(request.path));
+        return as_client(request, [&] { return confined::remove_directory(at(request.path)); });
       case NameRequest::Operation::unlink:
-        return unlink(request.path);
+        return unlink(request);
       case NameRequest::Operation::rename:
         return rename(request);
     }
@@ -42,30 +42,26 @@ class NameChanger {
     return confined::stat(at(path), st) == 0;
   }
 
+  int as_client(const NameRequest& request, FunctionRef<int()> change) const {
+    std::vector<std::string> paths{request.path};
+    if (request.operation == NameRequest::Operation::rename) paths.push_back(request.new_path);
+    const storage::ActingUser client(parts_.store, request.uid, request.gid, paths);
+    return change();
+  }
+
   int make_directory(const NameRequest& request) const {
-    // Under the client's identity, the directory never has another owner.
-    const int own_gid = ::setfsgid(request.gid);
-    const int own_uid = ::setfsuid(request.uid);
-    int err = confined::make_directory(at(request.path), request.mode);
-    ::setfsuid(static_cast<uid_t>(own_uid));
-    ::setfsgid(static_cast<gid_t>(own_gid));
-    const bool needs_groups = err == EACCES;  // the request lacks the client's supplementary groups
-    if (needs_groups) err = confined::make_directory(at(request.path), request.mode);
+    int err = as_client(request, [&] { return confined::make_directory(at(request.path), request.mode); });
     struct stat st {};
     if (err == 0) err = confined::stat(at(request.path), st);
     if (err != 0) return err;
-    const mode_t inherited = st.st_mode & S_ISGID;
-    if (needs_groups)
-      err = confined::chown(at(request.path), request.uid, inherited != 0 ? st.st_gid : request.gid);
-    return err != 0 ? err
-                    : confined::chmod(at(request.path), request.mode | inherited);  // overrides the umask
+    return confined::chmod(at(request.path), request.mode | (st.st_mode & S_ISGID));  // overrides the umask
   }
 
-  int unlink(const std::string& path) const {
-    const EntryType type = type_of(path);
+  int unlink(const NameRequest& request) const {
+    const EntryType type = type_of(request.path);
     if (type == EntryType::absent) return ENOENT;
-    const int err = confined::unlink(at(path));
-    if (err == 0 && type == EntryType::database) remove_side_files(path);
+    const int err = as_client(request, [&] { return confined::unlink(at(request.path)); });
+    if (err == 0 && type == EntryType::database) remove_side_files(request.path);
     return err;
   }
 
@@ -86,7 +82,8 @@ class NameChanger {
       if (!move_wal_into_file(*writer)) return EBUSY;
     }
     const unsigned flags = request.no_replace ? RENAME_NOREPLACE : 0;
-    const int err = confined::rename(at(request.path), at(request.new_path), flags);
+    const int err =
+        as_client(request, [&] { return confined::rename(at(request.path), at(request.new_path), flags); });
     writer.reset();
     if (err == 0 && type == EntryType::database) remove_side_files(request.path);
     return err;

@@ -95,7 +95,7 @@ std::optional<fuse::LockArbiter::Verdict> ReplicaForwarding::try_admit(const fus
 fuse::LockArbiter::Verdict ReplicaForwarding::admit(const fuse::SqliteLock& lock) {
   using Kind = fuse::SqliteLock::Kind;
   if (lock.kind == Kind::shared) {
-    const Result<Verdict> verdict = begin_creation_transaction(lock.database, lock.owner);
+    const Result<Verdict> verdict = begin_creation_transaction(lock);
     return verdict.has_value() ? *verdict : refuse(lock.database, verdict.error());
   }
   if (lock.kind == Kind::write) {
@@ -109,15 +109,20 @@ fuse::LockArbiter::Verdict ReplicaForwarding::admit(const fuse::SqliteLock& lock
   return Verdict::refuse;
 }
 
-Result<fuse::LockArbiter::Verdict> ReplicaForwarding::begin_creation_transaction(const std::string& name,
-                                                                                 std::uint64_t owner) {
+Result<fuse::LockArbiter::Verdict> ReplicaForwarding::begin_creation_transaction(
+    const fuse::SqliteLock& lock) {
+  const std::string& name = lock.database;
   const Result<Epoch> transaction = tokens_.begin_transaction(name);
   if (position(name) != Pos{}) {  // it has arrived meanwhile
     if (transaction.has_value()) tokens_.end_transaction(name);
     return Verdict::allow;
   }
   if (transaction.has_error()) return transaction.error();
-  TRY(new_databases_.begin(name, owner, *access_));
+  if (lock.read_only) {  // it cannot create the database, and must not keep other nodes from doing so
+    tokens_.end_transaction(name);
+    return Verdict::allow;
+  }
+  TRY(new_databases_.begin(name, lock.owner, *access_));
   return Verdict::begin_transaction_until_unlocked;  // until then, the process must see its first commit
 }
 

@@ -69,7 +69,7 @@ class ReplicaForwarding final : public replication::ForwardingHandler,
   Pos position(const std::string& name) const;
   bool needs_token_to_read(const std::string& name) const;
   Result<void> begin_writing(const std::string& name, std::uint64_t owner);
-  Result<Verdict> begin_creation_transaction(const std::string& name, std::uint64_t owner);
+  Result<Verdict> begin_creation_transaction(const fuse::SqliteLock& lock);
   Verdict refuse(const std::string& name, const Error& why) EXCLUDES(log_mutex_);
 
   const ForwardingParts parts_;

@@ -3,20 +3,35 @@
 #include <fcntl.h>
 
 #include "base/log.h"
+#include "storage/forwarding/acting_user.h"
 #include "storage/sqlite/journal.h"
 #include "storage/wal/live_files.h"
 
 namespace sluice::storage {
 namespace {
 
-Result<void> create_empty_file(MountAccess& access, const std::string& name, const NewDatabase& creation) {
-  const auto file = access.open(name, O_RDWR | O_CREAT | O_EXCL, 0600);
-  if (file.has_error()) return file.error().code == Errc::exists ? Result<void>() : file.error();
-  // An unprivileged node keeps the file, as it does for its own clients.
-  if (::fchown(file->get(), creation.uid, creation.gid) != 0 && ::geteuid() == 0)
-    return errno_error("set the owner of " + name, errno);
-  if (::fchmod(file->get(), creation.mode & 0777) != 0) return errno_error("set the mode of " + name, errno);
-  return {};
+// The replica has checked the client's rights only on its own empty file. The primary may have another one.
+Result<void> open_as_creator(const Store& store, MountAccess& access, const std::string& name,
+                             const NewDatabase& creation) {
+  TRY_ASSIGN(const UniqueFd root, access.open_root());
+  const confined::Path path{root.get(), name};
+  UniqueFd file;
+  const ActingUser creator(store, creation.uid, creation.gid, {name});
+  int err = confined::open_regular(path, O_RDWR | O_CREAT | O_EXCL, creation.mode & 0777, file);
+  if (err == 0 && ::fchmod(file.get(), creation.mode & 0777) != 0) err = errno;  // overrides the umask
+  if (err == EEXIST) err = confined::open_regular(path, O_RDWR, 0, file);
+  return err == 0 ? Result<void>() : errno_error("create " + name + " on the primary", err);
+}
+
+// SQLite deletes the journal of an empty database too, but the file may be another user's.
+Result<void> remove_stale_journal(const Store& store, MountAccess& access, const std::string& name,
+                                  const NewDatabase& creation) {
+  if (has_journal_of_creation(store, name)) return {};
+  TRY_ASSIGN(const UniqueFd root, access.open_root());
+  const ActingUser creator(store, creation.uid, creation.gid, {name});
+  const int err = confined::unlink({root.get(), name + "-journal"});
+  return err == 0 || err == ENOENT ? Result<void>()
+                                   : errno_error("remove " + name + "-journal on the primary", err);
 }
 
 Result<void> write_image_pages(LiveFiles& files, const CommitImage& image, std::uint32_t page_size) {
@@ -50,7 +65,7 @@ Result<void> write_first_commit(const Store& store, MountAccess& access, const s
   if (!valid_page_size(creation.page_size) || image.size() == 0 || image.size() % creation.page_size != 0)
     return make_error(Errc::corrupt, name + ": the new database does not consist of whole pages");
   TRY(check_name_length(name));
-  TRY(create_empty_file(access, name, creation));
+  TRY(open_as_creator(store, access, name, creation));
   TRY_ASSIGN(const auto files, LiveFiles::open(access, name));
   TRY(files->write_as_client());
   TRY(files->lock_exclusive(kReadersWaitMs));
@@ -63,9 +78,10 @@ Result<void> write_first_commit(const Store& store, MountAccess& access, const s
     TRY(files->sync_database());
   }
 
+  TRY(remove_stale_journal(store, access, name, creation));
   const std::string journal_name = name + "-journal";
-  TRY(create_empty_file(access, journal_name, creation));  // after a crash, the owner's clients roll it back
   TRY_ASSIGN(const UniqueFd journal, access.open(journal_name, O_RDWR | O_CREAT, 0600));
+  inherit_owner(journal.get(), store.backing_path(name), 0666);  // after a crash, its clients roll it back
   TRY(write_full(journal.get(), 0, sqlite::journal_of_empty_database(creation.page_size), journal_name));
   TRY(sync_data(journal.get(), journal_name));
   Result<void> committed = write_image_pages(*files, image, creation.page_size);

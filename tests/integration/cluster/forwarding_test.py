@@ -610,6 +610,44 @@ class Names(ForwardingCase):
         self.assertEqual(os.listdir(replica.mount), [])
         self.assertEqual(os.listdir(primary.mount), [])
 
+    def test_primary_checks_the_rights_of_a_replicas_client(self):
+        primary, replica, _ = self.trio(None)
+        os.chmod(primary.mount, 0o1777)
+        wait_until(lambda: os.stat(replica.mount).st_mode & stat.S_ISVTX, 20, "the mode arrives")
+        private = ("filled.db", "replaced.db", "other.db-journal")
+        for name in private:
+            os.close(os.open(primary.path(name), os.O_CREAT, 0o600))
+        with as_user(OTHER_USER):
+            for name in ("filled.db", "other.db"):
+                self.assertRaises(sqlite3.OperationalError, query, replica.path(name), "CREATE TABLE t(x)")
+            query(replica.path("own.db"), "CREATE TABLE t(x)")
+            self.assertRaises(PermissionError, os.rename, replica.path("own.db"), replica.path("replaced.db"))
+        for name in private:
+            st = os.stat(primary.path(name))
+            self.assertEqual((st.st_uid, st.st_size), (USER, 0), name)
+
+    def test_supplementary_group_gives_rights_to_a_directory(self):
+        primary, replica, _ = self.trio(None)
+        os.mkdir(primary.path("team"))
+        os.chmod(primary.path("team"), 0o770)
+        wait_until(lambda: os.path.exists(replica.path("team")) and os.stat(replica.path("team")).st_mode & stat.S_IWGRP, 20, "team arrives")
+
+        @as_root()
+        def as_member(script):
+            subprocess.run(["sh", "-ec", script], cwd=replica.path("team"), user=OTHER_USER, group=OTHER_USER, extra_groups=[USER],
+                           check=True, timeout=60)
+
+        as_member("mkdir a; sqlite3 -cmd '.timeout 30000' a/a.db 'CREATE TABLE t(x)'")
+        wait_same_position(primary, replica, "team/a/a.db")
+        as_member("mv a/a.db b.db; rmdir a")
+        self.assertEqual(os.stat(primary.path("team/b.db")).st_uid, OTHER_USER)
+
+    def test_reader_of_an_empty_file_does_not_keep_the_token(self):
+        primary, replica, _ = self.trio(None)
+        with open(replica.path(DATABASE), "wb"), open(replica.path(DATABASE), "rb") as reader:
+            fcntl.lockf(reader, fcntl.LOCK_SH, 1, 0x40000000)
+            query(primary.path(DATABASE), "CREATE TABLE t(x)")
+
     def test_local_files_stay_where_they_are(self):
         primary, replica, _ = self.trio()
         os.mkdir(replica.path("d"))

@@ -1,0 +1,27 @@
+#pragma once
+
+#include <sys/types.h>
+
+#include <string>
+#include <vector>
+
+#include "storage/store.h"
+
+namespace sluice::storage {
+
+/// Makes the calling thread access files as a replica's client until the end of the scope, so that the
+/// primary's kernel checks a forwarded operation against the primary's files. Has no effect on an
+/// unprivileged node. The thread must start no other thread meanwhile.
+class ActingUser {
+ public:
+  /// `paths` has the name that the operation creates or removes, or the two names of a rename.
+  ActingUser(const Store& store, uid_t uid, gid_t gid, const std::vector<std::string>& paths);
+  ~ActingUser();
+  ActingUser(const ActingUser&) = delete;
+  ActingUser& operator=(const ActingUser&) = delete;
+
+ private:
+  std::vector<gid_t> own_groups_;
+};
+
+}  // namespace sluice::storage
