@@ -119,8 +119,8 @@ Result<LockedFiles> RoleChangeLocks::hold_live(const std::string& name, Monotoni
   constexpr int kMaxMs = 60'000;
   TRY(held.files->lock_shared(ms_until(deadline, kExclusiveWaitMs)));
   TRY(held.files->join_index(ms_until(deadline, kExclusiveWaitMs)));
-  TRY(held.files->lock(ShmLock::write, 1, ms_until(deadline, kMaxMs)));
-  TRY(held.files->lock(ShmLock::checkpoint, 1, ms_until(deadline, kMaxMs)));
+  TRY(held.files->exclude_writers(ShmLock::write, ms_until(deadline, kMaxMs)));
+  TRY(held.files->exclude_writers(ShmLock::checkpoint, ms_until(deadline, kMaxMs)));
   sqlite::WalIndexHeader header;
   // The next client will rebuild the wal-index, and needs these locks to do so.
   if (read_index(held.files->mount_shm(), header) == sqlite::HeaderState::invalid)
@@ -257,7 +257,7 @@ Result<void> RoleChangeLocks::convert_unindexed(const Database& database, Locked
   TRY_ASSIGN(const std::uint64_t size, file_size(held.files->wal(), held.files->wal_name()));
   if (size > sqlite::kWalHeaderSize) {
     TRY(note_retained_wal(store_, name, RetainedWal{}));
-    TRY(held.files->lock(ShmLock::read0, 1, wait_ms));
+    TRY(held.files->exclude_writers(ShmLock::read0, wait_ms));
     TRY(backfill_wal(store_, store_.backing_path(name)));
     access_.invalidate(name, 0, 0);
     TRY(store_.markers().remove(Marker::retained_wal, name));

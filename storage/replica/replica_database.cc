@@ -1,6 +1,7 @@
 #include "storage/replica/replica_database.h"
 
 #include <thread>
+#include <utility>
 
 #include "base/log.h"
 #include "storage/manifest/manifest_file.h"
@@ -120,7 +121,9 @@ Result<void> LiveReplicaDatabase::take_write_locks() {
   if (health_.failed()) return {};  // the promotion refuses or withholds this copy
   TRY(ended);
   if (!files_.accepts_appends()) return {};
-  return files_.hold_write_locks(kClientWaitMs);
+  TRY(files_.hold_write_locks(kClientWaitMs));
+  return files_.live().lock(sqlite::ShmLock::write, 2,
+                            kClientWaitMs);  // a shared lock would block new writers
 }
 
 // I11: the locks of fenced connections stay on the old inodes. The log has every commit, so crash recovery
@@ -219,6 +222,7 @@ Result<void> LiveReplicaDatabase::finish_change_set() {
   if (!finished.has_error()) finished = apply_incoming();
   applier_.finish();
   database_->note_attempt(finished);
+  report_blocked(finished);
   if (finished.has_error()) {
     forwarder_.fail_sent_commit();
     return with_context(name_, std::move(finished).error());
@@ -226,6 +230,12 @@ Result<void> LiveReplicaDatabase::finish_change_set() {
   if (files_.is_open()) context_.open_databases->used(&files_);
   context_.changed(name_);
   return {};
+}
+
+void LiveReplicaDatabase::report_blocked(const Result<void>& outcome) {
+  const bool blocked = outcome.has_error() && outcome.error().code == Errc::busy;
+  if (std::exchange(reported_blocked_, blocked) || blocked)
+    (void)database_->set_warning(blocked ? "replication waits for a lock: " + outcome.error().message : "");
 }
 
 Result<void> LiveReplicaDatabase::apply_incoming() {
@@ -299,13 +309,16 @@ Result<void> LiveReplicaDatabase::snapshot_page(Pgno pgno, ByteView content) {
 Result<void> LiveReplicaDatabase::finish_snapshot(const DatabaseState& end) {
   MutexLock lock(apply_mutex_);
   // The analysis cannot follow a held lock through FunctionRef.
-  TRY(receiver_.finish([&](auto& snapshot) NO_THREAD_SAFETY_ANALYSIS -> Result<void> {
-    applier_.incoming().reset();
-    TRY(check_running());
-    TRY(files_.reopen_if_idle());
-    TRY(forwarder_.reclaim(kOtherWriterWaitMs));
-    return installer_.install(snapshot, end);
-  }));
+  const Result<void> finished =
+      receiver_.finish([&](auto& snapshot) NO_THREAD_SAFETY_ANALYSIS -> Result<void> {
+        applier_.incoming().reset();
+        TRY(check_running());
+        TRY(files_.reopen_if_idle());
+        TRY(forwarder_.reclaim(kOtherWriterWaitMs));
+        return installer_.install(snapshot, end);
+      });
+  report_blocked(finished);
+  TRY(finished);
   context_.changed(name_);
   return {};
 }

@@ -86,6 +86,8 @@ class LiveReplicaDatabase final : public ReplicaDatabase,
  private:
   Result<void> check_running() const REQUIRES(apply_mutex_);
   Result<void> apply_incoming() REQUIRES(apply_mutex_);
+  /// Shows in the status which client keeps a change from being applied.
+  void report_blocked(const Result<void>& outcome) REQUIRES(apply_mutex_);
   bool become_idle() REQUIRES(apply_mutex_);
   void stop_receiving() REQUIRES(apply_mutex_);
   void close() REQUIRES(apply_mutex_);
@@ -96,6 +98,7 @@ class LiveReplicaDatabase final : public ReplicaDatabase,
 
   Mutex apply_mutex_;
   bool stopped_ GUARDED_BY(apply_mutex_) = false;
+  bool reported_blocked_ GUARDED_BY(apply_mutex_) = false;
   // Each component uses only those above it.
   ReplicaHealth health_{context_.store.markers(), name_, context_.options.on_applied};
   ReplicaFiles files_{context_, *database_, health_};

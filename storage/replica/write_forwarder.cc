@@ -159,7 +159,7 @@ void WriteForwarder::refuse_commits() {
 Result<void> WriteForwarder::reclaim(int wait_ms) {
   if (!active() || !files_.is_open()) return {};
   refuse_commits();
-  TRY(files_.live().lock(ShmLock::write, 1, wait_ms));
+  TRY(files_.live().exclude_writers(ShmLock::write, wait_ms));
   const Result<void> applied = apply_locked();
   {
     MutexLock commit_lock(database_.commit_mutex());

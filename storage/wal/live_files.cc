@@ -24,7 +24,7 @@ constexpr const char* kLockedShmLabel = "shw-";  ///< WRITE and CKPT are held
 
 // A lock that the node serves has no process id.
 std::string describe_holders(const std::string& pids) {
-  return pids.empty() ? "a client" : pids;
+  return pids.empty() ? "a client" : "process " + pids;
 }
 
 /// Labels must be short, so the name is hashed. take_inherited() verifies the inode.
@@ -230,7 +230,7 @@ Result<void> LiveFiles::write_as_client() {
 
 Result<void> LiveFiles::open_wal_as_writer(std::uint32_t page_size, int wait_ms) {
   if (!mount_shm_) TRY(open_shm());
-  TRY(lock(ShmLock::write, 1, wait_ms));
+  TRY(exclude_writers(ShmLock::write, wait_ms));
   return open_wal(page_size, wait_ms);
 }
 
@@ -299,8 +299,27 @@ void LiveFiles::allow_wal_restart() {
   if (restart_lock_) (void)ofd_lock(restart_lock_.get(), F_UNLCK, kLastReadLock, 1);
 }
 
+Result<void> LiveFiles::lock_shm(short type, ShmLock first, unsigned count, int wait_ms) {
+  const auto start = static_cast<std::uint64_t>(first);
+  Result<void> locked = ofd_lock_wait(shm_locks().get(), type, start, count, wait_ms);
+  if (locked.has_value() || locked.error().code != Errc::busy || wait_ms == 0) return locked;
+  return make_error(Errc::busy, shm_name() + " is locked by " +
+                                    describe_holders(lock_holders(shm_locks().get(), start, count)));
+}
+
 Result<void> LiveFiles::lock(ShmLock first, unsigned count, int wait_ms) {
-  return ofd_lock_wait(shm_locks().get(), F_WRLCK, static_cast<std::uint64_t>(first), count, wait_ms);
+  return lock_shm(F_WRLCK, first, count, wait_ms);
+}
+
+// Any user who can read -shm can hold a shared lock on any of its bytes. If the node waited for that user, it
+// would stop acknowledging, and quorum commits would fail on the primary. SQLite writes only under an
+// exclusive lock, so a shared one keeps it out as well. The exclusive lock is still preferred: see
+// WalWriter::defer_release().
+Result<void> LiveFiles::exclude_writers(ShmLock byte, int wait_ms) {
+  if (try_lock(byte, 1)) return {};
+  TRY(lock_shm(F_RDLCK, byte, 1, wait_ms));
+  (void)try_lock(byte, 1);
+  return {};
 }
 
 bool LiveFiles::try_lock(ShmLock first, unsigned count) {

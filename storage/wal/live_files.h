@@ -72,7 +72,10 @@ class LiveFiles {
   /// Discards the -shm descriptor that the previous process left. Requires EXCLUSIVE.
   void discard_inherited_shm();
 
-  /// Write locks of `count` bytes of the -shm from `first`.
+  /// Keeps clients from taking WRITE or CKPT, even if a reader has a shared lock on that byte. It does not
+  /// exclude another LiveFiles that does the same. Errc::busy after `wait_ms` names the holder.
+  Result<void> exclude_writers(sqlite::ShmLock byte, int wait_ms);
+  /// Write locks of `count` bytes of the -shm from `first`. Errc::busy after `wait_ms` names the holders.
   Result<void> lock(sqlite::ShmLock first, unsigned count, int wait_ms);
   bool try_lock(sqlite::ShmLock first, unsigned count);
   void unlock(sqlite::ShmLock first, unsigned count);
@@ -118,6 +121,7 @@ class LiveFiles {
   Result<UniqueFd> open_beside(const std::string& path, UniqueFd* through_mount);
   UniqueFd take_inherited(const std::string& label, int backing) const;
   UniqueFd take_inherited_shm();
+  Result<void> lock_shm(short type, sqlite::ShmLock first, unsigned count, int wait_ms);
   Result<void> open_shm();
   Result<void> open_index(int wait_ms);
   void keep(const std::string& label, int fd) const;

@@ -51,9 +51,9 @@ Result<std::unique_ptr<WalWriter>> WalWriter::attach(LiveFiles& files, LiveIndex
                                                      const Pos& pos, const WalWriterOptions& options) {
   TRY(index.reserve(1));
   std::unique_ptr<WalWriter> writer(new WalWriter(files, index, options));
-  TRY(files.lock(ShmLock::write, 1, options.lock_wait_ms));
+  TRY(files.exclude_writers(ShmLock::write, options.lock_wait_ms));
   writer->locked_ = true;
-  if (options.hold_write_locks) TRY(files.lock(ShmLock::checkpoint, 1, options.lock_wait_ms));
+  if (options.hold_write_locks) TRY(files.exclude_writers(ShmLock::checkpoint, options.lock_wait_ms));
   TRY(writer->init_index(page_size, page_count, pos));
   writer->release();
   return writer;
@@ -122,7 +122,7 @@ Result<void> WalWriter::adopt_header(const WalIndexHeader& found) {
 Result<void> WalWriter::begin(bool adopt) {
   CHECK(!started_ && pages_.empty());
   if (!locked_) {
-    if (!options_.hold_write_locks) TRY(files_.lock(ShmLock::write, 1, options_.lock_wait_ms));
+    TRY(files_.exclude_writers(ShmLock::write, options_.lock_wait_ms));
     locked_ = true;
   }
   WalIndexHeader now;
@@ -333,9 +333,9 @@ Result<std::unique_ptr<WalWriter>> WalWriter::resume(LiveFiles& files, LiveIndex
                                                      const WalWriterOptions& options) {
   TRY(index.reserve(1));
   std::unique_ptr<WalWriter> writer(new WalWriter(files, index, options));
-  TRY(files.lock(ShmLock::write, 1, options.lock_wait_ms));
+  TRY(files.exclude_writers(ShmLock::write, options.lock_wait_ms));
   writer->locked_ = true;
-  if (options.hold_write_locks) TRY(files.lock(ShmLock::checkpoint, 1, options.lock_wait_ms));
+  if (options.hold_write_locks) TRY(files.exclude_writers(ShmLock::checkpoint, options.lock_wait_ms));
   TRY(writer->repair_index());
   return writer;
 }

@@ -1,5 +1,7 @@
 """Tests quorum commits (--sync), which succeed only after another node has stored them."""
 
+import contextlib
+import fcntl
 import os
 import sqlite3
 import threading
@@ -96,6 +98,48 @@ class Quorum(ClusterCase):
         wait_until(commit, 60, "a commit succeeds again")
         wait_same_position(primary, replica, "a.db")
         self.assertEqual(numbers(replica.path("a.db")), {1, 3})
+
+    def pair_with_a_database(self):
+        primary = self.node("primary", extra=["--sync", "2", "--sync-timeout", "60s"])
+        replica = self.node("replica", primary)
+        replica.wait_ready()
+        db = connect(primary.path("app.db"))
+        self.addCleanup(db.close)
+        db.execute(TABLE)
+        wait_same_position(primary, replica, "app.db")
+        return db, replica
+
+    @staticmethod
+    def lock_wal_index(file, kind, count):
+        """Locks `count` bytes from the WRITE lock on, once the node has released that."""
+        def locked():
+            with contextlib.suppress(OSError):
+                fcntl.lockf(file, kind | fcntl.LOCK_NB, count, 120)
+                return True
+            return False
+        wait_until(locked, 30, "the lock is granted")
+
+    def test_shared_locks_on_a_replica_do_not_stop_commits(self):
+        db, replica = self.pair_with_a_database()
+        with open(replica.path("app.db-shm"), "rb") as index:
+            self.lock_wal_index(index, fcntl.LOCK_SH, 9)
+            for n in range(3):
+                db.execute("INSERT INTO t VALUES(?, 0)", (n,))
+        self.assertEqual(numbers(replica.path("app.db")), {0, 1, 2})
+
+    def test_replica_names_the_process_whose_write_lock_stops_replication(self):
+        db, replica = self.pair_with_a_database()
+        writer = Writer(db.execute("PRAGMA database_list").fetchone()[2], "delete", "off")
+        holder = f"locked by process {os.getpid()}"
+        with open(replica.path("app.db-shm"), "r+b") as index:
+            self.lock_wal_index(index, fcntl.LOCK_EX, 1)
+            writer.start()
+            self.addCleanup(writer.ending.set)
+            wait_until(lambda: holder in replica.status()["databases"][0].get("warning", "") and holder in replica.log_tail(),
+                       30, replica.log_tail, interval=0.1)
+        writer.ending.set()
+        writer.join()
+        wait_until(lambda: "warning" not in replica.status()["databases"][0], 30, "the warning ends")
 
     def test_acknowledged_commits_survive_loss_of_primary(self):
         primary, replica = self.gated_pair()
