@@ -90,6 +90,9 @@ class Observer {
   /// -shm is no longer in use, and its -wal and -journal may have been removed.
   virtual void disconnected(std::string_view /*database*/) {}
 
+  /// Empties the WALs that the node added to databases whose deletion has expired. Blocks on the disk.
+  virtual void discard_expired_wals() {}
+
   /// False if no further directory or symbolic link can be replicated.
   virtual bool has_space_for_entry() const { return true; }
   /// False if clients may not remove, rename or replace the directory or symbolic link `path`.

@@ -262,8 +262,11 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
   // Log the cause now, because a failed unmount ends the process.
   if (serving.has_error() && mount_) LOG_WARN("unmounting: {}", serving.error().message);
   TRY(serving);
-  maintenance_.start(*store_, *fence_, store_->options().retention, config_.retention_interval_ms, [this] {
-    return is_primary() ? storage::Database::Checkpoint::if_due : storage::Database::Checkpoint::none;
+  maintenance_.start(*fence_, config_.retention_interval_ms, [this] {
+    using Checkpoint = storage::Database::Checkpoint;
+    Maintenance::run(*store_, store_->options().retention,
+                     is_primary() ? Checkpoint::if_due : Checkpoint::none);
+    roles_->now()->observer().discard_expired_wals();
   });
   stamper_.start(*store_,
                  !is_hot_restart_);  // only now, so that a copy is still detected after a failed start
@@ -568,7 +571,7 @@ NodeStatus NodeImpl::status() const {
   NodeStatus s = summary();
   const auto orphans = fence_->orphans();
   for (const auto& database : store_->list()) {
-    if (database->pos().txid == Txid(0) && database->fault().empty()) continue;
+    if ((database->pos().txid == Txid(0) || database->expired()) && database->fault().empty()) continue;
     DatabaseStatus one = database_status(*database, *store_);
     if (const auto it = orphans.find(database->name()); it != orphans.end()) one.orphans = it->second;
     s.databases.push_back(std::move(one));
@@ -577,6 +580,12 @@ NodeStatus NodeImpl::status() const {
   add_unreplicated(s, store_->unreplicated());
   if (s.role == storage::Role::primary) s.suspected_databases = store_->suspected_databases().list();
   role->add_databases(s);
+  for (replication::ReplicaStatus& replica : s.replicas) {
+    std::erase_if(replica.databases, [this](const auto& theirs) {
+      const auto database = store_->find(theirs.name);
+      return database != nullptr && database->expired();
+    });
+  }
   for (const auto& [name, scrubbed] : scrubber_.status())
     if (DatabaseStatus* one = s.find(name)) one->scrub = scrubbed;
   add_diverged(s, *store_);

@@ -22,13 +22,18 @@ Result<bool> set_if_space(PageChecksums& checksums, Pgno pgno, Checksum sum) {
 
 }  // namespace
 
-Database::Database(std::string name, Clock& clock, const Options& options)
-    : name_(std::move(name)), clock_(clock), options_(options) {}
+Database::Database(FileSystem& fs, std::string name, std::string checksums_path, Clock& clock,
+                   const Options& options)
+    : fs_(fs),
+      name_(std::move(name)),
+      checksums_path_(std::move(checksums_path)),
+      clock_(clock),
+      options_(options) {}
 
 Result<std::shared_ptr<Database>> Database::open(FileSystem& fs, std::string name, const std::string& log_dir,
                                                  const std::string& checksums_path, Clock& clock,
                                                  const Options& options) {
-  std::shared_ptr<Database> database(new Database(std::move(name), clock, options));
+  std::shared_ptr<Database> database(new Database(fs, std::move(name), checksums_path, clock, options));
   MutexLock lock(database->commit_mutex_);
   auto checksums = PageChecksums::open(fs, checksums_path);
   if (checksums.has_error() && checksums.error().code == Errc::corrupt) {
@@ -44,6 +49,16 @@ Result<std::shared_ptr<Database>> Database::open(FileSystem& fs, std::string nam
   log_options.mark = database->checksums_->mark();
   TRY_ASSIGN(database->log_, ChangeLog::open(fs, log_dir, log_options));
   TRY(database->replay_log());
+  return database;
+}
+
+std::shared_ptr<Database> Database::open_expired(FileSystem& fs, std::string name, const std::string& log_dir,
+                                                 const std::string& checksums_path, Clock& clock,
+                                                 const Options& options, const Tombstone& tombstone) {
+  std::shared_ptr<Database> database(new Database(fs, std::move(name), checksums_path, clock, options));
+  MutexLock lock(database->commit_mutex_);
+  database->log_ = ChangeLog::without_files(fs, log_dir, options.log, tombstone.state());
+  database->set_expired(tombstone);
   return database;
 }
 
@@ -110,7 +125,7 @@ Result<void> Database::replay(Txid after, std::uint32_t page_size) {
 // no mark is written.
 void Database::mark_after(std::uint64_t log_bytes) {
   const auto mark = log_->mark(log_bytes);
-  if (!mark || mark->pos != pos()) return;
+  if (!mark || mark->pos != pos() || expired_) return;
   checksums_->set_mark(*mark);
   marked_ = true;
 }
@@ -214,6 +229,10 @@ Result<std::optional<Pos>> Database::commit(const CommitInput& input, Epoch epoc
 }
 
 Result<void> Database::finish_received(const RecordInfo& info, std::span<const PageSum> pages) {
+  if (const Result<void> created = ensure_checksums_file(); created.has_error()) {
+    log_->abort_append();
+    return created;
+  }
   // Allocate checksum entries first: finish_append() is the point of no return.
   for (const PageSum& sum : pages) {
     Result<void> prepared = checksums_->prepare(sum.pgno);
@@ -246,6 +265,7 @@ Result<void> Database::apply_sums(const RecordInfo& info, std::span<const PageSu
 
 Result<void> Database::rebase(const RecordInfo& base, FunctionRef<Checksum(Pgno)> sum_of) {
   TRY(log_->append_base(base));
+  TRY(ensure_checksums_file());
   TRY(checksums_->reset());
   const Pgno lock = lock_page(base.page_size);
   for (std::uint64_t p = 1; p <= base.commit; ++p) {
@@ -301,8 +321,10 @@ Result<void> Database::maintain(const RetentionPolicy& policy, Checkpoint checkp
   {
     MutexLock lock(commit_mutex_);
     const std::uint64_t bytes = log_->size_bytes();
-    const bool due =
+    const bool has_grown =
         bytes < log_bytes_at_checkpoint_ || bytes - log_bytes_at_checkpoint_ >= options_.checkpoint_bytes;
+    // Retention removes nothing after the checkpoint, and a deletion can seal a segment of any size.
+    const bool due = has_grown || deleted() || checksums_->state().checkpoint.txid < log_->last_sealed();
     if (checkpoint == Checkpoint::now || (checkpoint == Checkpoint::if_due && due)) {
       TRY(log_->flush());
       const DatabaseState now = state();
@@ -321,6 +343,51 @@ Result<void> Database::maintain(const RetentionPolicy& policy, Checkpoint checkp
     keep_from = checksums_->state().checkpoint.txid.next();
   }
   TRY(log_->retain(policy, keep_from, clock_.wall_ms()));
+  return {};
+}
+
+std::optional<Tombstone> Database::expirable(const RetentionPolicy& policy) {
+  if (!deleted()) return std::nullopt;
+  MutexLock lock(commit_mutex_);
+  const DatabaseState now = state();
+  // A replica moves the checkpoint to a deletion once it has removed the files.
+  const bool is_complete = now.commit == 0 && checksums_->state().checkpoint.txid == now.pos.txid &&
+                           log_->sendable() == now.pos.txid;
+  const bool is_old = clock_.wall_ms() - now.timestamp_ms > policy.max_age_ms;
+  return expired_ || (is_complete && is_old) ? std::optional(Tombstone{now.pos.txid, now.epoch})
+                                             : std::nullopt;
+}
+
+// The checksums go first, because the next start finds an interrupted removal by the log's directory.
+Result<void> Database::expire(const Tombstone& tombstone) {
+  MutexLock lock(commit_mutex_);
+  if (!deleted() || (pos().txid != Txid(0) && pos().txid != tombstone.txid)) return {};
+  if (expired_) return log_->remove_files(tombstone.state());  // a failed append may have created them
+  TRY(unlink_if_exists(fs_, checksums_path_));
+  set_expired(tombstone);
+  const Result<void> synced = fs_.sync_directory(parent_directory(checksums_path_));
+  TRY(log_->remove_files(tombstone.state()));
+  return synced;
+}
+
+void Database::set_expired(const Tombstone& tombstone) {
+  const DatabaseState state = tombstone.state();
+  checksums_ = PageChecksums::without_file({state.pos, state.page_size, 0});
+  encoder_.reset();
+  tentative_.clear();
+  marked_ = false;
+  log_bytes_at_checkpoint_ = 0;
+  publish(base_record(state));
+  expired_ = true;
+}
+
+// A replica's recovery replays the log from the checkpoint, which therefore has to be at the deletion.
+Result<void> Database::ensure_checksums_file() {
+  if (!expired_) return {};
+  TRY_ASSIGN(auto created, PageChecksums::open(fs_, checksums_path_));
+  TRY(created->checkpoint(checksums_->state()));
+  checksums_ = std::move(created);
+  expired_ = false;
   return {};
 }
 

@@ -17,6 +17,7 @@
 #include "storage/ltx/encoder.h"
 #include "storage/packed_pages.h"
 #include "storage/page_checksums.h"
+#include "storage/tombstones.h"
 #include "storage/types/ids.h"
 
 namespace sluice::storage {
@@ -76,6 +77,10 @@ class Database {
   static Result<std::shared_ptr<Database>> open(FileSystem& fs, std::string name, const std::string& log_dir,
                                                 const std::string& checksums_path, Clock& clock,
                                                 const Options& options);
+  /// A database as expire() leaves it. Does no I/O.
+  static std::shared_ptr<Database> open_expired(FileSystem& fs, std::string name, const std::string& log_dir,
+                                                const std::string& checksums_path, Clock& clock,
+                                                const Options& options, const Tombstone& tombstone);
 
   const std::string& name() const { return name_; }
   ChangeLog& log() { return *log_; }
@@ -92,6 +97,8 @@ class Database {
   /// Capture's WAL position at the last change set.
   sqlite::WalPosition wal_position() const EXCLUDES(state_mutex_);
   bool deleted() const { return page_count() == 0; }
+  /// True from expire() until the next change set or snapshot.
+  bool expired() const { return expired_; }
   /// Why this node rejects changes to the database until it restarts; empty if healthy. For display only: the
   /// caller of set_fault() must reject the operations itself. Thread-safe.
   std::string fault() const EXCLUDES(state_mutex_);
@@ -155,6 +162,12 @@ class Database {
   Result<void> maintain(const RetentionPolicy& policy, Checkpoint checkpoint)
       EXCLUDES(commit_mutex_, state_mutex_);
 
+  /// The deletion, if it is complete on this node and older than `policy` allows, or has expired already.
+  std::optional<Tombstone> expirable(const RetentionPolicy& policy) EXCLUDES(commit_mutex_);
+  /// Removes the log and the page checksums, unless the database has changed since `tombstone`. The position
+  /// stays, and the next change creates the files again. `tombstone` must be durable, unless its TXID is 0.
+  Result<void> expire(const Tombstone& tombstone) EXCLUDES(commit_mutex_);
+
   /// Checksum of the page at the current position, computed and kept if it was not known.
   Result<Checksum> page_checksum(Pgno pgno, ByteSpan scratch) REQUIRES(commit_mutex_);
 
@@ -167,16 +180,21 @@ class Database {
   PageSource* page_source() const REQUIRES(commit_mutex_) { return page_source_; }
 
  private:
-  Database(std::string name, Clock& clock, const Options& options);
+  Database(FileSystem& fs, std::string name, std::string checksums_path, Clock& clock,
+           const Options& options);
   friend class ChangeSetWriter;
   ltx::Encoder& encoder() REQUIRES(commit_mutex_);
+  void set_expired(const Tombstone& tombstone) REQUIRES(commit_mutex_);
+  Result<void> ensure_checksums_file() REQUIRES(commit_mutex_);
   Result<void> replay_log() REQUIRES(commit_mutex_);
   Result<void> replay(Txid after, std::uint32_t page_size) REQUIRES(commit_mutex_);
   void mark_after(std::uint64_t log_bytes) REQUIRES(commit_mutex_);
   Result<void> apply_sums(const RecordInfo& info, std::span<const PageSum> sums) REQUIRES(commit_mutex_);
   void publish(const RecordInfo& info) EXCLUDES(state_mutex_);
 
+  FileSystem& fs_;
   const std::string name_;
+  const std::string checksums_path_;
   Clock& clock_;
   const Options options_;
   Mutex commit_mutex_;
@@ -194,6 +212,7 @@ class Database {
   std::string fault_ GUARDED_BY(state_mutex_);
   std::string waiting_ GUARDED_BY(state_mutex_);
   std::string warning_ GUARDED_BY(state_mutex_);
+  std::atomic<bool> expired_{false};  ///< changes under the commit lock
   std::atomic<bool> renew_identity_{false};
   std::atomic<DatabaseObserver*> observer_{nullptr};
 };

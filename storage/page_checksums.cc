@@ -121,6 +121,14 @@ Result<std::unique_ptr<PageChecksums>> PageChecksums::open(FileSystem& fs, const
   return checksums;
 }
 
+std::unique_ptr<PageChecksums> PageChecksums::without_file(const ChecksumsState& state) {
+  CHECK(state.page_count == 0);
+  std::unique_ptr<PageChecksums> checksums(new PageChecksums(nullptr));
+  MutexLock lock(checksums->state_mutex_);
+  checksums->state_ = state;
+  return checksums;
+}
+
 Result<void> PageChecksums::load() {
   TRY_ASSIGN(const std::uint64_t size, file_->size());
   if (size == 0) return write_state({});
@@ -310,6 +318,7 @@ Result<void> PageChecksums::checkpoint(const ChecksumsState& state) {
 /// A failure is permanent: the kernel marks lost pages clean, so a retry would falsely succeed. The
 /// checkpoint on disk does not cover the lost entries, so the next start replays them from the log.
 Result<void> PageChecksums::sync() {
+  CHECK(file_ != nullptr);
   {
     MutexLock lock(state_mutex_);
     if (sync_failed_) return *sync_failed_;

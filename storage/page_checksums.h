@@ -36,6 +36,8 @@ class PageChecksums : private PooledResource {
   /// Opens or creates. Errc::corrupt: header damaged (the caller removes the file and rebuilds);
   /// Errc::unsupported: made by a newer version.
   static Result<std::unique_ptr<PageChecksums>> open(FileSystem& fs, const std::string& path);
+  /// For a database without pages whose file was removed. Nothing may be changed in the result.
+  static std::unique_ptr<PageChecksums> without_file(const ChecksumsState& state);
 
   /// Thread-safe.
   ChecksumsState state() const EXCLUDES(state_mutex_);

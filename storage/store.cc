@@ -161,6 +161,9 @@ Result<std::unique_ptr<Store>> Store::open(FileSystem& fs, Clock& clock, StoreOp
   store->manifest_file_ = std::make_unique<ManifestFile>(store->fs(), store->data_dir() + "/manifest");
   TRY(store->manifest_file_->load());
   TRY(store->open_existing());
+  MutexLock lock(store->tombstones_mutex_);
+  TRY_ASSIGN(store->tombstones_, read_tombstones(store->fs(), store->tombstones_path()));
+  for (const auto& [name, tombstone] : store->tombstones_) TRY(store->open_tombstone(name, tombstone));
   return store;
 }
 
@@ -315,7 +318,11 @@ Result<void> Store::open_existing() {
       continue;
     }
     TRY_ASSIGN(const bool has_segments, has_log(fs_, log_root() + "/" + entry.name));
-    if (!has_segments) continue;
+    if (!has_segments) {  // it never had content, or its removal was interrupted
+      (void)unlink_if_exists(fs_, checksums_root() + "/" + entry.name);
+      (void)fs_.remove_directory(log_root() + "/" + entry.name);
+      continue;
+    }
     TRY_ASSIGN(const bool withheld, fs_.exists(log_root() + "/" + entry.name + kWithheldFile));
     if (withheld) {
       MutexLock lock(mutex_);
@@ -333,6 +340,65 @@ Result<void> Store::open_existing() {
   return {};
 }
 
+// A log of that name has been left by an interrupted expire(), or continues after the deletion.
+Result<void> Store::open_tombstone(const std::string& name, const Tombstone& tombstone) {
+  if (const auto database = find(name)) return database->expire(tombstone);
+  if (is_damaged(name)) return {};
+  const std::string escaped = escape_name(name);
+  auto database =
+      Database::open_expired(fs_, name, log_root() + "/" + escaped, checksums_root() + "/" + escaped, clock_,
+                             options_.database, tombstone);
+  MutexLock lock(mutex_);
+  database->set_observer(observer_);
+  databases_.emplace(name, std::move(database));
+  return {};
+}
+
+Result<void> Store::save_tombstones(Tombstones all) {
+  if (all != tombstones_) TRY(write_tombstones(fs_, tombstones_path(), all));
+  tombstones_ = std::move(all);
+  return {};
+}
+
+Result<void> Store::expire_deleted() {
+  MutexLock lock(tombstones_mutex_);
+  Tombstones all;
+  std::vector<std::pair<std::shared_ptr<Database>, Tombstone>> due;
+  for (const auto& database : list()) {
+    const auto tombstone = database->expirable(options_.retention);
+    if (!tombstone) continue;
+    if (tombstone->txid != Txid(0)) all.emplace(database->name(), *tombstone);
+    if (database->expired()) continue;
+    // A file without a position is about to get its first commit.
+    TRY_ASSIGN(const bool is_new,
+               tombstone->txid == Txid(0) ? file_exists(fs_, backing_path(database->name())) : false);
+    if (!is_new) due.emplace_back(database, *tombstone);
+  }
+  TRY(save_tombstones(std::move(all)));
+  Result<void> outcome;
+  for (const auto& [database, tombstone] : due) {
+    MutexLock opening(opening_.of(database->name()));
+    if (find(database->name()) != database) continue;
+    if (const Result<void> expired = database->expire(tombstone); expired.has_error()) outcome = expired;
+  }
+  return outcome;
+}
+
+Result<void> Store::add_tombstones(const Tombstones& tombstones) {
+  MutexLock lock(tombstones_mutex_);
+  Tombstones all = tombstones_;
+  for (const auto& [name, tombstone] : tombstones) {
+    TRY(names().record(name));
+    if (find(name) == nullptr) all[name] = tombstone;
+  }
+  TRY(save_tombstones(std::move(all)));
+  for (const auto& [name, tombstone] : tombstones) {
+    MutexLock opening(opening_.of(name));
+    if (find(name) == nullptr) TRY(open_tombstone(name, tombstone));
+  }
+  return {};
+}
+
 std::map<std::string, Error> Store::damaged() const {
   MutexLock lock(mutex_);
   return damaged_;
@@ -345,6 +411,7 @@ bool Store::is_damaged(const std::string& name) const {
 
 Result<void> Store::withhold(const std::string& name) {
   MutexLock opening(opening_.of(name));
+  TRY(fs_.make_directories(log_root() + "/" + escape_name(name)));  // an expired database has none
   TRY(write_file_atomically(fs_, log_root() + "/" + escape_name(name) + kWithheldFile, ByteView()));
   MutexLock lock(mutex_);
   databases_.erase(name);
@@ -444,7 +511,7 @@ Result<void> Store::remove_database(const std::string& name) {
     MutexLock commit(database->commit_mutex());
     TRY(database->log().remove_all());
   }
-  TRY(fs_.unlink(checksums_root() + "/" + escape_name(name)));
+  TRY(unlink_if_exists(fs_, checksums_root() + "/" + escape_name(name)));
   return fs_.sync_directory(checksums_root());
 }
 

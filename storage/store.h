@@ -90,6 +90,11 @@ class Store {
   std::vector<std::shared_ptr<Database>> list() const EXCLUDES(mutex_);
   /// Forgets a database and deletes its log and checksums (not its files under fs/).
   Result<void> remove_database(const std::string& name) EXCLUDES(mutex_);
+  /// Reduces the databases that were deleted longer ago than the retention time to tombstones, and removes
+  /// the logs of those that never had content. Continues after an error of one database.
+  Result<void> expire_deleted() EXCLUDES(mutex_);
+  /// Takes over another node's tombstones for the databases that this node does not know. Durable.
+  Result<void> add_tombstones(const Tombstones& tombstones) EXCLUDES(mutex_);
 
   /// Applies to every database. Call it before capture or replication starts.
   void set_observer(DatabaseObserver* observer) EXCLUDES(mutex_);
@@ -115,6 +120,9 @@ class Store {
   Result<void> save_identity(NodeId node, std::optional<Role> role);
   Result<void> clear_tmp();
   Result<void> open_existing();
+  Result<void> open_tombstone(const std::string& name, const Tombstone& tombstone) EXCLUDES(mutex_);
+  Result<void> save_tombstones(Tombstones all) REQUIRES(tombstones_mutex_);
+  std::string tombstones_path() const { return options_.data_dir + "/deleted"; }
   std::string identity_path() const { return options_.data_dir + "/node.json"; }
   std::string log_root() const { return options_.data_dir + "/log"; }
   std::string checksums_root() const { return options_.data_dir + "/checksums"; }
@@ -132,6 +140,8 @@ class Store {
   UniqueFd lock_;
   bool machine_restarted_ = false;
   std::atomic<bool> files_untrusted_{false};
+  Mutex tombstones_mutex_;                               ///< taken before all others
+  Tombstones tombstones_ GUARDED_BY(tombstones_mutex_);  ///< the content of the file
   // These two are taken before mutex_ and held during file I/O, so databases can be opened in parallel.
   Mutex identity_mutex_ ACQUIRED_BEFORE(mutex_);
   NameLocks opening_;  ///< log and checksums of one database

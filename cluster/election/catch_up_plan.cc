@@ -12,6 +12,11 @@ const Holding* find(const Answer& answer, const std::string& database) {
   return found == answer.promise.databases.end() ? nullptr : &found->second;
 }
 
+Pos position(const Answer& answer, const std::string& database) {
+  const Holding* holding = find(answer, database);
+  return holding != nullptr ? holding->pos : Pos{};
+}
+
 /// Orders the copies of a database by the newest epoch whose initial content they include, then by TXID. The
 /// absence of a database also ranks as a copy.
 std::pair<Epoch, Txid> rank(const Answer& answer, const std::string& database) {
@@ -58,13 +63,16 @@ void find_lacking(const Record& record, const std::vector<Answer>& answers, Catc
     for (std::size_t i = 1; i < answers.size(); ++i)
       if (order(answers[i]) > order(answers[best])) best = i;
     const Holding* wanted = find(answers[best], name);
-    const Pos pos = wanted != nullptr ? wanted->pos : Pos{};
+    const Pos pos = position(answers[best], name);
+    // A node that joins gets no deletions, and lacks no data because of that.
+    const bool is_gone = pos.checksum == kEmptyChecksum;
     for (const Answer& answer : answers) {
-      const Holding* has = find(answer, name);
-      if ((has != nullptr ? has->pos : Pos{}) != pos) result.complete.erase(answer.promise.id);
+      const Pos has = position(answer, name);
+      if (has != pos && !(is_gone && has.checksum == kEmptyChecksum))
+        result.complete.erase(answer.promise.id);
     }
-    const Holding* own = find(answers[0], name);
-    if ((own != nullptr ? own->pos : Pos{}) == pos) continue;
+    const Pos own = position(answers[0], name);
+    if (own == pos || (wanted == nullptr && own.checksum == kEmptyChecksum)) continue;
     from[best].member = answers[best].member;
     from[best].databases[name] = wanted != nullptr ? *wanted : Holding{};
   }

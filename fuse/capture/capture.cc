@@ -67,6 +67,9 @@ class CaptureImpl final : public Capture {
     const DatabasePtr database = find(name);
     if (database != nullptr && database->disconnected()) wake(database);
   }
+  void discard_expired_wals() override {
+    for (const DatabasePtr& database : list()) database->leftover_wal().discard_if_expired();
+  }
   bool has_space_for_entry() const override {
     return options_.recorder == nullptr || options_.recorder->has_space();
   }

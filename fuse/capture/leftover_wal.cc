@@ -165,19 +165,38 @@ Result<bool> LeftoverWal::copy_frames(const std::string& name, std::optional<std
   return true;
 }
 
+Result<void> LeftoverWal::empty_file() {
+  const auto wal = context_.store.fs().open(pipeline_.files().path("-wal"), {.write = true});
+  if (wal.has_error()) return wal.error().code == Errc::not_found ? Result<void>() : wal.error();
+  TRY(pipeline_.sync_directories(false));  // a power loss must not bring the old file back without its WAL
+  TRY((*wal)->truncate(0));
+  pipeline_.wal().forget();
+  set_origin(Origin::unknown);
+  return (*wal)->sync_data();
+}
+
 Result<void> LeftoverWal::discard() {
   {
     MutexLock lock(pipeline_.mutex());
-    const auto wal = context_.store.fs().open(pipeline_.files().path("-wal"), {.write = true});
-    if (wal.has_error()) return wal.error().code == Errc::not_found ? Result<void>() : wal.error();
-    TRY(pipeline_.sync_directories(false));  // a power loss must not bring the old file back without its WAL
-    TRY((*wal)->truncate(0));
-    pipeline_.wal().forget();
-    set_origin(Origin::unknown);
-    TRY((*wal)->sync_data());
+    TRY(empty_file());
   }
   invalidate(pipeline_.name() + "-wal");
   return {};
+}
+
+void LeftoverWal::discard_if_expired() {
+  if (origin_ != Origin::node || context_.refuse_commits) return;
+  {
+    MutexLock lock(pipeline_.mutex());
+    const auto has_successor = context_.store.fs().exists(pipeline_.files().path(""));
+    if (!pipeline_.database().expired() || origin_ != Origin::node || has_successor.has_error() ||
+        *has_successor)
+      return;
+    const Result<void> emptied = empty_file();
+    if (emptied.has_value()) set_origin(Origin::unknown);  // also if the file was missing
+    if (emptied.has_error()) LOG_WARN("{}: {}", pipeline_.name(), emptied.error().message);
+  }
+  invalidate(pipeline_.name() + "-wal");
 }
 
 void LeftoverWal::invalidate(const std::string& path) const {

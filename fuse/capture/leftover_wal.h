@@ -48,11 +48,14 @@ class LeftoverWal {
   Result<void> follow_rename(const std::string& new_name) EXCLUDES(pipeline_.mutex());
   /// Durably empties the WAL of a file that is gone or being replaced. Its name stays, for `rm X*`.
   Result<void> discard() EXCLUDES(pipeline_.mutex());
+  /// Empties the node's WAL that an unlink had to leave, once the retention time is over. Logs a failure.
+  void discard_if_expired() EXCLUDES(pipeline_.mutex());
 
  private:
   Result<void> run_backfill(int probe) EXCLUDES(pipeline_.mutex());
   Result<bool> should_backfill_open_wal(const sqlite::WalPosition& end, int probe)
       REQUIRES(pipeline_.mutex());
+  Result<void> empty_file() REQUIRES(pipeline_.mutex());
   bool exists_locked() REQUIRES(pipeline_.mutex());
   Result<bool> copy_frames(const std::string& name, std::optional<std::uint32_t> expected_frames);
   void invalidate(const std::string& path) const;

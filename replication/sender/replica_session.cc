@@ -40,7 +40,7 @@ void ReplicaSession::start(std::unique_ptr<net::Stream> stream) {
 }
 
 void ReplicaSession::wake(const std::shared_ptr<Tracked>& tracked) {
-  if (phase_ == Phase::streaming && is_subscribed(*tracked->database)) sender_->wake(tracked);
+  if (needs(*tracked->database)) sender_->wake(tracked);
 }
 
 void ReplicaSession::database_removed(const std::string& name) {
@@ -51,11 +51,18 @@ void ReplicaSession::database_removed(const std::string& name) {
 }
 
 void ReplicaSession::send_tail(const TailBatch& batch) {
-  if (phase_ == Phase::streaming && is_subscribed(*batch.tracked->database)) sender_->send_tail(batch);
+  if (needs(*batch.tracked->database)) sender_->send_tail(batch);
 }
 
 bool ReplicaSession::is_subscribed(const storage::Database& database) const {
   return hello_.databases.matches(database.name());
+}
+
+// A sync wakes a database even if nothing has changed, as at each demotion.
+bool ReplicaSession::needs(const storage::Database& database) const {
+  if (phase_ != Phase::streaming || !is_subscribed(database)) return false;
+  const auto skipped = skipped_.find(database.name());
+  return skipped == skipped_.end() || skipped->second != database.pos().txid;
 }
 
 static bool is_gone(const storage::Database& database) {
@@ -358,9 +365,12 @@ void ReplicaSession::begin_streams() {
     Pos pos;
     bool busy = false;
     const auto it = announced_.find(name);
-    if (pull_ && it == announced_.end()) continue;
-    // Sending a deletion to a replica without a copy only costs syncs. wake() handles a re-creation.
-    if (it == announced_.end() && is_gone(*tracked->database)) continue;
+    // A replica without a copy must not get the pages of a deleted database. wake() handles a re-creation.
+    const Txid txid = tracked->database->pos().txid;
+    if (it == announced_.end() && (pull_ || is_gone(*tracked->database))) {
+      skipped_[name] = txid;
+      continue;
+    }
     if (it != announced_.end()) {
       ++known;
       pos = it->second.pos;

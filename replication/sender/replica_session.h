@@ -85,6 +85,7 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
   Result<void> check_rights(const Hello& hello) const;
   NodeId listed_id() const;
   bool is_subscribed(const storage::Database& database) const;
+  bool needs(const storage::Database& database) const;
   bool has_copied_id(const Hello& hello) const;
   void refuse_clone();
   Epoch epoch() const;
@@ -128,6 +129,7 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
   std::vector<MemoryBudget::Charge> announced_memory_;   // until the replies to announced_ have been sent
   std::map<std::string, ResyncRequest> early_requests_;  // received before streaming began
   bool is_throttled_ = false;                            // the connection is paused until its queue shrinks
+  std::unordered_map<std::string, Txid> skipped_;        ///< databases that are not sent unless they change
 
   mutable Mutex status_mutex_;
   ReplicaStatus status_ GUARDED_BY(status_mutex_);

@@ -131,6 +131,12 @@ Result<cluster::Promise> ask_promise(const cluster::Member& member, const net::C
 Result<void> pull(const PullContext& context, const cluster::Member& member,
                   const std::map<std::string, cluster::Holding>& databases, MonotonicTime deadline) {
   const Epoch primary_epoch = context.store.epochs().promised();
+  // Of a deleted database, this node needs only the position: for members that have missed the deletion.
+  storage::Tombstones deleted;
+  for (const auto& [name, wanted] : databases)
+    if (wanted.pos.txid != Txid(0) && wanted.pos.checksum == kEmptyChecksum)
+      deleted[name] = {wanted.pos.txid, wanted.epoch};
+  TRY(context.store.add_tombstones(deleted));
   std::vector<std::string> lacking;
   for (const auto& [name, wanted] : databases) {
     if (is_at(context.replica, context.store.find(name).get(), wanted.pos)) continue;

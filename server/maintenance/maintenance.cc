@@ -8,13 +8,11 @@
 
 namespace sluice::server {
 
-void Maintenance::start(storage::Store& store, fuse::OrphanFence& fence,
-                        const storage::RetentionPolicy& policy, std::int64_t interval_ms,
-                        std::function<storage::Database::Checkpoint()> checkpoint) {
+void Maintenance::start(fuse::OrphanFence& fence, std::int64_t interval_ms, std::function<void()> pass) {
   constexpr std::int64_t kSweepOnlyMs = 5'000;
   const std::chrono::milliseconds pause(interval_ms > 0 ? interval_ms : kSweepOnlyMs);
-  scheduler_.emplace("maintenance", 1, [=, this, &store, &fence](const std::string& key) {
-    if (interval_ms > 0) run(store, policy, checkpoint());
+  scheduler_.emplace("maintenance", 1, [=, this, &fence](const std::string& key) {
+    if (interval_ms > 0) pass();
     fence.sweep();
     ::malloc_trim(0);  // return memory freed by idle databases to the system
     scheduler_->schedule(key, deadline_in(pause));
@@ -28,6 +26,8 @@ void Maintenance::run(storage::Store& store, const storage::RetentionPolicy& pol
     const auto done = database->maintain(policy, checkpoint);
     if (done.has_error()) LOG_ERROR("{}: maintenance failed: {}", database->name(), done.error().to_string());
   }
+  if (const Result<void> expired = store.expire_deleted(); expired.has_error())
+    LOG_ERROR("cannot remove the logs of deleted databases: {}", expired.error().to_string());
 }
 
 }  // namespace sluice::server

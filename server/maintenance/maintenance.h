@@ -10,12 +10,11 @@
 
 namespace sluice::server {
 
-/// Call start() and stop() from one thread, and stop() before destroying `store` or `fence`.
+/// Call start() and stop() from one thread, and stop() before destroying `fence`.
 class Maintenance {
  public:
-  /// Only sweeps the fenced files if `interval_ms` <= 0.
-  void start(storage::Store& store, fuse::OrphanFence& fence, const storage::RetentionPolicy& policy,
-             std::int64_t interval_ms, std::function<storage::Database::Checkpoint()> checkpoint);
+  /// Runs `pass` periodically. Only sweeps the fenced files if `interval_ms` <= 0.
+  void start(fuse::OrphanFence& fence, std::int64_t interval_ms, std::function<void()> pass);
   void stop() {
     if (scheduler_) scheduler_->join();
   }

@@ -32,6 +32,14 @@ Result<std::unique_ptr<ChangeLog>> ChangeLog::open(FileSystem& fs, std::string d
   return std::unique_ptr<ChangeLog>(new ChangeLog(std::move(impl)));
 }
 
+std::unique_ptr<ChangeLog> ChangeLog::without_files(FileSystem& fs, std::string dir,
+                                                    const ChangeLogOptions& options,
+                                                    const DatabaseState& state) {
+  auto set = std::make_unique<SegmentSet>(fs, std::move(dir));
+  set->forget_files(state);
+  return std::unique_ptr<ChangeLog>(new ChangeLog(std::make_unique<Impl>(std::move(set), options, 0)));
+}
+
 std::optional<RecordInfo> ChangeLog::last() const {
   MutexLock lock(impl_->set->mutex);
   return impl_->set->last;
@@ -44,7 +52,7 @@ std::optional<RecordInfo> ChangeLog::marked() const {
 
 Txid ChangeLog::first_readable() const {
   MutexLock lock(impl_->set->mutex);
-  if (impl_->set->segments.empty()) return Txid(1);
+  if (impl_->set->segments.empty()) return impl_->set->last_txid().next();
   const log_format::SegmentHeader& header = impl_->set->segments.front()->header;
   return header.starts_with_base ? header.first.next() : header.first;
 }
@@ -74,6 +82,12 @@ std::uint64_t ChangeLog::size_bytes() const {
   std::uint64_t total = 0;
   for (const auto& segment : impl_->set->segments) total += segment->end;
   return total;
+}
+
+Txid ChangeLog::last_sealed() const {
+  const SegmentSet& set = *impl_->set;
+  MutexLock lock(set.mutex);
+  return set.segments.size() < 2 ? Txid(0) : set.segments[set.segments.size() - 2]->last;
 }
 
 Result<void> ChangeLog::begin_append() {
@@ -121,8 +135,15 @@ Result<void> ChangeLog::for_each(Txid from, FunctionRef<bool(const Handle&)> vis
 Result<std::size_t> ChangeLog::retain(const RetentionPolicy& policy, Txid keep_from, std::int64_t now_ms) {
   return impl_->set->retain(policy, keep_from, now_ms);
 }
+Result<void> ChangeLog::remove_files(const DatabaseState& state) {
+  return impl_->set->remove_files(state);
+}
 Result<void> ChangeLog::remove_all() {
-  return impl_->set->remove_all();
+  {
+    MutexLock lock(impl_->set->mutex);
+    if (!impl_->set->failed) impl_->set->failed = impl_->set->removed();  // a new log may reuse the directory
+  }
+  return remove_files({});
 }
 
 }  // namespace sluice::storage

@@ -58,6 +58,10 @@ class ChangeLog {
   /// because a node can have thousands of logs: released() covers those known to be durable, and sync()
   /// covers the rest.
   static Result<std::unique_ptr<ChangeLog>> open(FileSystem& fs, std::string dir, ChangeLogOptions options);
+  /// A log as remove_files() leaves it. Does no I/O.
+  static std::unique_ptr<ChangeLog> without_files(FileSystem& fs, std::string dir,
+                                                  const ChangeLogOptions& options,
+                                                  const DatabaseState& state);
   ~ChangeLog();
 
   /// Last record, if any.
@@ -78,6 +82,8 @@ class ChangeLog {
   /// True if there was a hold.
   bool release_hold();
   std::uint64_t size_bytes() const;
+  /// The last TXID before the segment that takes the appends.
+  Txid last_sealed() const;
 
   /// To append a record, call begin_append, append_bytes repeatedly, then finish_append or abort_append.
   /// Readers and recovery see the record only after finish_append, which ignores `info.length`.
@@ -122,6 +128,9 @@ class ChangeLog {
   /// number. The last segment is never removed. The log stays contiguous after an error.
   Result<std::size_t> retain(const RetentionPolicy& policy, Txid keep_from, std::int64_t now_ms);
 
+  /// Appender only. Deletes the directory, and keeps only a base record at `state`, in memory; none for TXID
+  /// 0. The next append creates the files again. The caller must have stored `state` elsewhere.
+  Result<void> remove_files(const DatabaseState& state);
   /// Closes and deletes all files. Later appends and syncs fail.
   Result<void> remove_all();
 

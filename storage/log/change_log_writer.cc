@@ -91,6 +91,7 @@ Result<void> ChangeLogWriter::append_base(RecordInfo info) {
   log_format::RecordHeader record;
   record.info = info;
   record.durable_offset = kSegmentHeaderSize;
+  TRY(set_.ensure_directory());
   bool named = false;
   auto created = create_segment(set_.fs, set_.dir, header, &record, named);
   if (created.has_error()) {
@@ -159,17 +160,25 @@ Result<void> ChangeLogWriter::rest() {
 
 Result<void> ChangeLogWriter::roll_over() {
   log_format::SegmentHeader header;
+  std::optional<RecordInfo> unwritten;  // the base record that remove_files() left
   {
     MutexLock lock(set_.mutex);
     if (set_.failed) return *set_.failed;
-    if (!set_.segments.empty()) {
+    header.generation = set_.generation;
+    if (set_.segments.empty()) {
+      unwritten = set_.last;
+    } else {
       const Segment& sealed = *set_.segments.back();
-      if (sealed.end < segment_size_ || set_.continues_held()) return {};  // joined records share a segment
-      header.generation = sealed.header.generation;
+      // A deletion ends its segment, so that retention removes its pages even if the name is used again.
+      const bool has_deletion = sealed.end > kSegmentHeaderSize && set_.last->commit == 0 && !set_.last->base;
+      const bool is_full = sealed.end >= segment_size_ || has_deletion;
+      if (!is_full || set_.continues_held()) return {};  // joined records share a segment
       header.previous = log_format::SegmentHeader::Previous{sealed.header.first, sealed.end, *set_.last};
     }
     header.first = set_.last_txid().next();
   }
+  if (unwritten) return append_base(*unwritten);
+  TRY(set_.ensure_directory());
   header.salt = random_u64();
   if (header.previous) {
     // A segment is durable before the next one exists, so damage in it is never a torn write.
@@ -179,19 +188,18 @@ Result<void> ChangeLogWriter::roll_over() {
       LOG_WARN("change log: {}", cut.error().to_string());
     }
   }
-  return start_segment(header, nullptr);
+  return start_segment(header);
 }
 
-Result<void> ChangeLogWriter::start_segment(const log_format::SegmentHeader& header,
-                                            const log_format::RecordHeader* base) {
+Result<void> ChangeLogWriter::start_segment(const log_format::SegmentHeader& header) {
   bool named = false;  // unused: an empty last segment is harmless
-  TRY_ASSIGN(auto file, create_segment(set_.fs, set_.dir, header, base, named));
+  TRY_ASSIGN(auto file, create_segment(set_.fs, set_.dir, header, nullptr, named));
   auto segment = std::make_shared<Segment>();
   segment->header = header;
   segment->path = file->path();
   segment->file = file;
   segment->last = Txid(header.first.value() - 1);
-  segment->end = base != nullptr ? log_format::record_end(kSegmentHeaderSize, 0) : kSegmentHeaderSize;
+  segment->end = kSegmentHeaderSize;
   if (header.previous) segment->last_timestamp_ms = header.previous->last.timestamp_ms;
   MutexLock lock(set_.mutex);
   set_.current = std::move(file);

@@ -31,7 +31,7 @@ class ChangeLogWriter {
   };
 
   Result<void> roll_over();
-  Result<void> start_segment(const log_format::SegmentHeader& header, const log_format::RecordHeader* base);
+  Result<void> start_segment(const log_format::SegmentHeader& header);
   void write_zeros_ahead(std::uint64_t from, std::uint64_t to);
   Result<void> stream_pending();
   Result<void> write_pending(const log_format::RecordHeader& given, std::uint64_t at);

@@ -1,5 +1,7 @@
 #include "storage/log/segment_set.h"
 
+#include <utility>
+
 namespace sluice::storage {
 
 std::shared_ptr<Segment> SegmentSet::segment_of(Txid txid) const {
@@ -65,23 +67,31 @@ Result<void> SegmentSet::remove_segments(const std::vector<std::shared_ptr<Segme
   return {};
 }
 
-Result<void> SegmentSet::remove_all() {
+std::vector<std::shared_ptr<Segment>> SegmentSet::forget_files(const DatabaseState& state) {
+  MutexLock lock(mutex);
+  cache.clear();
+  marked.reset();
+  last = state.pos.txid == Txid(0) ? std::nullopt : std::optional(base_record(state));
+  durable = released = state.pos.txid;
+  ++generation;
+  current.reset();
+  has_directory = false;
+  synced.notify_all();
+  return std::exchange(segments, {});
+}
+
+Result<void> SegmentSet::ensure_directory() {
+  if (has_directory) return {};
+  TRY(fs.make_directories(dir));
+  TRY(fs.sync_directory(parent_directory(dir)));
+  has_directory = true;
+  return {};
+}
+
+Result<void> SegmentSet::remove_files(const DatabaseState& state) {
   MutexLock files(directory_mutex);
-  std::vector<std::shared_ptr<Segment>> old;
-  {
-    MutexLock lock(mutex);
-    old.swap(segments);
-    cache.clear();
-    last.reset();
-    durable = Txid(0);
-    released = Txid(0);
-    // A new log may reuse the directory.
-    if (!failed) failed = removed();
-    ++generation;
-    current.reset();
-    synced.notify_all();
-  }
-  TRY(remove_segments(old, ""));
+  if (!has_directory) return {};
+  TRY(remove_segments(forget_files(state), ""));
   for (const std::string& leftover :
        {std::string("segment.tmp"), std::string(kJoinedName), std::string(kSyncFailed)}) {
     TRY(unlink_if_exists(fs, dir + "/" + leftover));

@@ -1,5 +1,7 @@
 #pragma once
 
+#include <atomic>
+
 #include "base/mutex.h"
 #include "storage/log/record_cache.h"
 
@@ -32,13 +34,18 @@ struct SegmentSet {
 
   Result<std::size_t> retain(const RetentionPolicy& policy, Txid keep_from, std::int64_t now_ms)
       EXCLUDES(directory_mutex, mutex);
-  Result<void> remove_all() EXCLUDES(directory_mutex, mutex);
+  /// See ChangeLog::remove_files(). forget_files() changes only the memory, and returns the former segments.
+  Result<void> remove_files(const DatabaseState& state) EXCLUDES(directory_mutex, mutex);
+  std::vector<std::shared_ptr<Segment>> forget_files(const DatabaseState& state) EXCLUDES(mutex);
+  /// Reverses remove_files() for the directory. Durable.
+  Result<void> ensure_directory();
   /// Deletes the files of `old`, except the path `keep`.
   Result<void> remove_segments(const std::vector<std::shared_ptr<Segment>>& old, const std::string& keep)
       REQUIRES(directory_mutex);
 
   FileSystem& fs;
   const std::string dir;
+  std::atomic<bool> has_directory{true};
   std::shared_ptr<File> current;  ///< the last segment; set under `mutex`, read without it by the appender
 
   /// Serializes the removal of segments, whose names a new file may reuse. Held during file I/O.

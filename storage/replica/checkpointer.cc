@@ -95,12 +95,8 @@ Result<void> Checkpointer::record_backfilled(const AppliedMark& mark) {
 
 Result<void> Checkpointer::record_position() {
   MutexLock checkpoint_lock(mutex_);
-  PageChecksums* checksums = nullptr;
-  {
-    MutexLock lock(database_.commit_mutex());
-    checksums = &database_.checksums();
-  }
-  TRY(checksums->checkpoint({database_.pos(), database_.page_size(), database_.page_count()}));
+  MutexLock lock(database_.commit_mutex());
+  TRY(database_.checksums().checkpoint({database_.pos(), database_.page_size(), database_.page_count()}));
   log_bytes_recorded_ = database_.log().size_bytes();
   return {};
 }

@@ -131,10 +131,9 @@ Result<void> WriteForwarder::delegate(Epoch epoch) {
   files_.writer().release_deferred();
   TRY(files_.hold_write_locks());  // clients must not checkpoint: backfilled frames have to be in the log
   // The marker tells recovery that the log has every commit that clients have published.
-  if (!has_marker_) {
-    TRY(context_.store.markers().create(Marker::forwarded_commit, name_));
-    has_marker_ = true;
-  }
+  const MarkerStore& markers = context_.store.markers();
+  TRY_ASSIGN(const bool marked, markers.exists(Marker::forwarded_commit, name_));
+  if (!marked) TRY(markers.create(Marker::forwarded_commit, name_));
   TRY(files_.live().forbid_wal_restart(kReadMarkWaitMs));
   {
     MutexLock commit_lock(database_.commit_mutex());

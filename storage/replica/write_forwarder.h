@@ -77,7 +77,6 @@ class WriteForwarder {
   /// Set while commit_state_ is `sent` or `logged`. In `logged`, the apply mutex suffices for reading it.
   LocalCommit commit_;
   Epoch epoch_ GUARDED_BY(database_.commit_mutex());
-  bool has_marker_ = false;  ///< Marker::forwarded_commit
   mutable Mutex wal_mutex_;
   std::shared_ptr<const File> wal_ GUARDED_BY(wal_mutex_);
 };

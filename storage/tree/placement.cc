@@ -213,7 +213,7 @@ Result<void> Placement::remove(const std::string& name) const {
   }
   TRY(sync_parent(name));
   ManifestApplier(*this).database_removed(name);
-  return {};
+  return store.markers().remove_unsynced(Marker::forwarded_commit, name);
 }
 
 Result<std::string> Placement::make_directory(const std::string& name, const std::string& tag) const {
