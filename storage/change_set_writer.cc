@@ -2,6 +2,7 @@
 
 #include <utility>
 
+#include "base/check.h"
 #include "storage/ltx/checksum.h"
 
 namespace sluice::storage {
@@ -46,6 +47,7 @@ Result<bool> ChangeSetWriter::write() {
   TRY(begin());
   if (input_.commit == 0) rolling_ = kEmptyChecksum;
   info_.pos.checksum = rolling_;
+  CHECK(rolling_ >= kEmptyChecksum);  // I3: the checksum is known
   info_.identity = database_.identity_for(info_);
   TRY(database_.encoder_->finish(rolling_));
   info_.length = database_.encoder_->bytes_written();
@@ -73,6 +75,7 @@ Result<void> ChangeSetWriter::begin() {
 Result<void> ChangeSetWriter::add(Pgno pgno) {
   if (pgno == lock_page(info_.page_size)) return {};
   TRY_ASSIGN(const ByteView page, input_.read(pgno));
+  CHECK(page.size() == info_.page_size);
   const Checksum sum = ltx::page_checksum(pgno, page);
   if (pgno.value() <= old_pages_) {
     TRY_ASSIGN(const Checksum old, old_checksum(pgno));
@@ -83,6 +86,7 @@ Result<void> ChangeSetWriter::add(Pgno pgno) {
   TRY(begin());
   const ByteView block = input_.packed != nullptr ? input_.packed->find(pgno, sum) : ByteView{};
   TRY(database_.encoder_->add_page(pgno, page, block));
+  CHECK(sums_.empty() || sums_.back().pgno < pgno);  // a repeated page would be toggled twice
   sums_.push_back({pgno, sum});
   return {};
 }

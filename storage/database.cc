@@ -223,6 +223,7 @@ Result<std::optional<Pos>> Database::commit(const CommitInput& input, Epoch epoc
     renew_identity_ = false;
     return std::optional<Pos>();
   }
+  CHECK(writer.info().pre == pos() && writer.info().pos.txid == pos().txid.next());  // I3: no gap
   TRY(finish_received(writer.info(), writer.sums()));
   if (writer.info().min_txid == Txid(1)) encoder_.reset();  // many new databases are never written again
   return std::optional<Pos>(writer.info().pos);
@@ -242,6 +243,7 @@ Result<void> Database::finish_received(const RecordInfo& info, std::span<const P
     }
   }
   TRY(log_->finish_append(info));
+  CHECK(info.pos.txid > pos().txid);  // I3
   TRY(apply_sums(info, pages));
   publish(info);
   mark_after(marked_ ? options_.mark_bytes : 0);
@@ -264,6 +266,7 @@ Result<void> Database::apply_sums(const RecordInfo& info, std::span<const PageSu
 }
 
 Result<void> Database::rebase(const RecordInfo& base, FunctionRef<Checksum(Pgno)> sum_of) {
+  CHECK(base.pos.txid != Txid(0) && valid_page_size(base.page_size));
   TRY(log_->append_base(base));
   TRY(ensure_checksums_file());
   TRY(checksums_->reset());
@@ -371,6 +374,7 @@ Result<void> Database::expire(const Tombstone& tombstone) {
 }
 
 void Database::set_expired(const Tombstone& tombstone) {
+  CHECK(deleted());
   const DatabaseState state = tombstone.state();
   checksums_ = PageChecksums::without_file({state.pos, state.page_size, 0});
   encoder_.reset();
@@ -384,6 +388,7 @@ void Database::set_expired(const Tombstone& tombstone) {
 // A replica's recovery replays the log from the checkpoint, which therefore has to be at the deletion.
 Result<void> Database::ensure_checksums_file() {
   if (!expired_) return {};
+  CHECK(deleted() && checksums_->state().checkpoint == pos());
   TRY_ASSIGN(auto created, PageChecksums::open(fs_, checksums_path_));
   TRY(created->checkpoint(checksums_->state()));
   checksums_ = std::move(created);
@@ -392,6 +397,7 @@ Result<void> Database::ensure_checksums_file() {
 }
 
 Result<Checksum> Database::page_checksum(Pgno pgno, ByteSpan scratch) {
+  CHECK(pgno != Pgno(0) && pgno.value() <= page_count());
   const Checksum known = checksums_->get(pgno);
   if (known != Checksum{}) return known;
   if (page_source_ == nullptr) {

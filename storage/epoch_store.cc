@@ -4,6 +4,7 @@
 #include <string_view>
 #include <utility>
 
+#include "base/check.h"
 #include "storage/ltx/checksum.h"
 
 namespace sluice::storage {
@@ -99,6 +100,7 @@ Result<void> EpochStore::save(const EpochNumbers& numbers) {
     MutexLock lock(mutex_);
     if (saved_ == numbers) return {};
   }
+  CHECK(numbers.promised >= promised());  // I4: a promise is never taken back
   TRY(write_file_atomically(fs_, path_, encode_epochs(numbers)));
   MutexLock lock(mutex_);
   saved_ = numbers;
@@ -115,6 +117,7 @@ Result<void> EpochStore::adopt(Epoch epoch, NodeId primary) {
   MutexLock change(change_mutex_);
   TRY(raise(epoch));
   EpochNumbers adopted = numbers();
+  CHECK(adopted.promised == epoch);
   adopted.adopted = epoch;
   adopted.adopted_from = primary;
   TRY(save(adopted));
@@ -146,6 +149,7 @@ Result<EpochStore::Pass> EpochStore::enter(Epoch epoch) {
 void EpochStore::leave(Epoch epoch) {
   MutexLock lock(mutex_);
   const auto it = passes_.find(epoch);
+  CHECK(it != passes_.end() && it->second > 0);
   if (--it->second != 0) return;
   passes_.erase(it);
   pass_released_.notify_all();

@@ -8,6 +8,7 @@
 #include <chrono>
 #include <thread>
 
+#include "base/check.h"
 #include "base/log.h"
 #include "storage/boot.h"
 #include "storage/log/change_log_format.h"
@@ -480,6 +481,7 @@ Result<std::shared_ptr<Database>> Store::open_database(const std::string& name) 
                                            checksums_root() + "/" + escaped, clock_, options_.database));
   MutexLock lock(mutex_);
   if (observer_ != nullptr) database->set_observer(observer_);
+  CHECK(!databases_.contains(name));  // one log has one writer
   databases_.emplace(name, database);
   return database;
 }

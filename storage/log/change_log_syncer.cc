@@ -1,5 +1,6 @@
 #include "storage/log/change_log_syncer.h"
 
+#include "base/check.h"
 #include "base/log.h"
 
 namespace sluice::storage {
@@ -17,6 +18,7 @@ Result<void> ChangeLogSyncer::flush() {
       set_.synced.wait(set_.mutex);  // for another caller's fdatasync
       continue;
     }
+    CHECK(set_.current != nullptr && !set_.segments.empty());
     syncing_ = true;
     const std::shared_ptr<Segment> segment = set_.segments.back();
     const std::shared_ptr<File> file = set_.current;
@@ -59,6 +61,7 @@ Result<Txid> ChangeLogSyncer::sync(std::optional<Txid> content) {
   TRY(flush());
   MutexLock lock(set_.mutex);
   if (set_.generation == started_in) set_.released = std::max(set_.released, target);
+  CHECK(set_.released <= set_.durable && set_.durable <= set_.last_txid());  // I2
   return set_.released;
 }
 

@@ -202,6 +202,8 @@ Result<void> ChangeLogWriter::start_segment(const log_format::SegmentHeader& hea
   segment->end = kSegmentHeaderSize;
   if (header.previous) segment->last_timestamp_ms = header.previous->last.timestamp_ms;
   MutexLock lock(set_.mutex);
+  CHECK(header.first == set_.last_txid().next());
+  CHECK(set_.durable == set_.last_txid());  // a sealed segment is durable
   set_.current = std::move(file);
   allocated_end_ = segment->end;
   set_.durable_offset = segment->end;
@@ -228,6 +230,7 @@ Result<void> ChangeLogWriter::stream_pending() {
     if (set_.segments.empty()) return set_.removed();
     at = set_.segments.back()->end + kRecordHeaderSize + p.streamed;
   }
+  CHECK(p.open && p.buffer.size() >= kRecordHeaderSize);
   const ByteView image = ByteView(p.buffer).subspan(kRecordHeaderSize);
   const std::size_t n = image.size();
   p.streamed += n;
@@ -251,6 +254,7 @@ Result<void> ChangeLogWriter::write_pending(const log_format::RecordHeader& give
   std::byte head[kRecordHeaderSize];
   log_format::write_record_header(header, salt, at, head);
   const std::uint64_t length = header.info.length;
+  CHECK(length == p.streamed + p.buffer.size() - kRecordHeaderSize);
   const std::uint64_t end = log_format::record_end(at, length);
   if (p.streamed > 0) {
     // The header makes the record valid, so it is written last.
@@ -286,6 +290,8 @@ void ChangeLogWriter::publish(const log_format::RecordHeader& header, std::uint6
   const RecordInfo& info = header.info;
   MutexLock lock(set_.mutex);
   Segment& segment = *set_.segments.back();
+  CHECK(at == segment.end);
+  CHECK(info.min_txid == set_.last_txid().next());  // I3: no gap
   segment.end = log_format::record_end(at, info.length);
   allocated_end_ = std::max(allocated_end_, segment.end);
   segment.last = info.pos.txid;

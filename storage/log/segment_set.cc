@@ -2,6 +2,8 @@
 
 #include <utility>
 
+#include "base/check.h"
+
 namespace sluice::storage {
 
 std::shared_ptr<Segment> SegmentSet::segment_of(Txid txid) const {
@@ -33,6 +35,7 @@ std::shared_ptr<Segment> SegmentSet::take_expired(const RetentionPolicy& policy,
   const std::shared_ptr<Segment> oldest = segments.front();
   const bool too_old = now_ms - oldest->last_timestamp_ms > policy.max_age_ms;
   if (oldest->last >= keep_from || !(too_old || total > policy.max_bytes)) return nullptr;
+  CHECK(segments[1]->header.previous.has_value());  // position_at() needs it for the new first segment
   segments.erase(segments.begin());
   cache.evict(oldest, segments.front()->header.first);
   return oldest;
@@ -68,6 +71,7 @@ Result<void> SegmentSet::remove_segments(const std::vector<std::shared_ptr<Segme
 }
 
 std::vector<std::shared_ptr<Segment>> SegmentSet::forget_files(const DatabaseState& state) {
+  CHECK(state.commit == 0);
   MutexLock lock(mutex);
   cache.clear();
   marked.reset();

@@ -1,5 +1,6 @@
 #include "storage/replica/change_set_applier.h"
 
+#include "base/check.h"
 #include "base/log.h"
 #include "storage/ltx/checksum.h"
 #include "storage/replica/post_check.h"
@@ -35,6 +36,7 @@ Result<void> ChangeSetApplier::check_head(const ChangeSetHeader& head) {
 // Nothing is logged or visible until the whole image is verified: the new frames lie beyond mxFrame.
 Result<void> ChangeSetApplier::append_to_wal() {
   const LatencyTimer timer(context_.options.apply_latency);
+  CHECK(incoming_.head().page_size == database_.page_size() && incoming_.head().commit != 0);
   WalWriter& writer = files_.writer();
   const ChangeSetHeader& head = incoming_.head();
   TRY(files_.begin_append(false));
@@ -56,6 +58,7 @@ Result<void> ChangeSetApplier::append_to_wal() {
     writer.cancel();
     return appended;
   }
+  CHECK(database_.pos() == head.pos);  // I4: readers see only what the log has
   health_.set_applied(head.pos);
   checkpointer_.after_append();
   return {};
@@ -85,6 +88,7 @@ Result<void> ChangeSetApplier::verify_and_log(FunctionRef<void()> on_logged) {
 
 Result<void> ChangeSetApplier::log_incoming() {
   const ChangeSetHeader& head = incoming_.head();
+  CHECK(incoming_.active() && head.pre == database_.pos());  // I4
   // I4: a later epoch may have been promised while the change set was arriving.
   TRY_ASSIGN(const auto pass, divergence_.admit(head.epoch));
   ChangeLog& log = database_.log();

@@ -4,6 +4,8 @@
 #include <atomic>
 #include <utility>
 
+#include "base/check.h"
+
 namespace sluice::storage {
 namespace {
 
@@ -42,6 +44,7 @@ void Incoming::reset() {
 }
 
 Result<void> Incoming::add(ByteView bytes) {
+  CHECK(active_ && received_ <= head_.length);
   if (bytes.size() > head_.length - received_) {
     return make_error(Errc::corrupt, fmt::format("change set {} is longer than the {} bytes announced",
                                                  head_.pos.txid, head_.length));
@@ -64,6 +67,7 @@ Result<void> Incoming::open_spool() {
 }
 
 Result<void> Incoming::decode(ltx::PageVisitor visit) {
+  CHECK(active_);
   if (received_ != head_.length) {
     return make_error(Errc::corrupt, fmt::format("change set {} ends after {} of {} bytes", head_.pos.txid,
                                                  received_, head_.length));
@@ -100,6 +104,7 @@ Result<void> Incoming::check_header(const ltx::Decoded& decoded) const {
 }
 
 Result<void> Incoming::copy_to(FunctionRef<Result<void>(ByteView)> sink) {
+  CHECK(received_ == head_.length);  // I4: only a whole image is logged
   if (!spool_) return sink(memory_);
   Bytes piece(kPieceSize);
   for (std::uint64_t at = 0; at < received_;) {

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 
+#include "base/check.h"
 #include "base/os.h"
 #include "storage/wal/fresh_wal.h"
 
@@ -36,6 +37,7 @@ Result<void> Replacement::lock(int wait_ms) {
 }
 
 Result<void> Replacement::write(ImageFile& image, std::uint32_t commit) {
+  CHECK(locked_);  // no reader may see a mixture of both contents
   page_size_ = image.page_size();
   sequence_ = writer_.next_checkpoint_sequence();
   TRY(index_.erase_header());
@@ -59,6 +61,7 @@ Result<void> Replacement::write(ImageFile& image, std::uint32_t commit) {
 }
 
 Result<void> Replacement::publish(std::uint32_t commit, const Pos& pos) {
+  CHECK(locked_ && valid_page_size(page_size_));
   return writer_.start_over(page_size_, commit, pos, salts_, sequence_);
 }
 

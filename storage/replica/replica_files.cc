@@ -33,6 +33,7 @@ Result<void> ReplicaFiles::open() {
 }
 
 Result<void> ReplicaFiles::attach(std::unique_ptr<LiveFiles> files) {
+  CHECK(!is_open());
   auto opened = std::make_unique<OpenFiles>(std::move(files));
   TRY(opened->files->open_wal_as_writer(database_.page_size(), kReplicaLockWaitMs));
   opened->files->unlock_rest(true);
@@ -49,6 +50,7 @@ Result<void> ReplicaFiles::attach(std::unique_ptr<LiveFiles> files) {
 }
 
 void ReplicaFiles::activate(std::unique_ptr<OpenFiles> files, State state) {
+  CHECK(files->index != nullptr && files->writer != nullptr);
   {
     MutexLock checkpoint_lock(checkpoint_mutex_);
     MutexLock commit_lock(database_.commit_mutex());
@@ -63,6 +65,7 @@ void ReplicaFiles::activate(std::unique_ptr<OpenFiles> files, State state) {
 }
 
 void ReplicaFiles::start_idle() {
+  CHECK(context_.allows_idle());  // only the locks of open files stop writable connections
   MutexLock checkpoint_lock(checkpoint_mutex_);
   MutexLock commit_lock(database_.commit_mutex());
   transition(State::idle);
@@ -96,6 +99,7 @@ void ReplicaFiles::close() {
 }
 
 std::unique_ptr<LiveFiles> ReplicaFiles::release(State next) {
+  CHECK(is_open());
   std::unique_ptr<OpenFiles> released;
   {
     MutexLock lock(database_.commit_mutex());
@@ -127,6 +131,7 @@ Result<void> ReplicaFiles::hold_write_locks(int wait_ms) {
 }
 
 Result<void> ReplicaFiles::begin_append(bool adopt) {
+  CHECK(is_open());
   Result<void> begun = writer().begin(adopt);
   if (begun.has_error() && begun.error().code == Errc::internal) health_.fail(begun.error().message);
   return begun;

@@ -1,5 +1,6 @@
 #include "storage/replica/replica_health.h"
 
+#include "base/check.h"
 #include "base/log.h"
 
 namespace sluice::storage {
@@ -33,6 +34,7 @@ std::uint64_t ReplicaHealth::failures() const {
 
 void ReplicaHealth::clear_failure(std::uint64_t failures_before) {
   MutexLock lock(mutex_);
+  CHECK(cleared_ <= failures_ && failures_before <= failures_);
   if (failures_ != failures_before || failures_ == cleared_) return;
   const Result<void> forgotten = markers_.remove_unsynced(Marker::sync_failed, name_);
   if (forgotten.has_error())

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 
+#include "base/check.h"
 #include "base/log.h"
 #include "storage/ltx/checksum.h"
 #include "storage/recovery/replica_recovery.h"
@@ -41,6 +42,7 @@ class TemporaryImage {
 // ---- change sets that are not a WAL append ----
 
 Result<void> SnapshotInstaller::create_from_incoming() {
+  CHECK(database_.deleted() && applier_.incoming().head().commit != 0);
   const ChangeSetHeader head = applier_.incoming().head();
   TRY_ASSIGN(TemporaryImage image, TemporaryImage::create(context_.store, name_, head.page_size));
   TRY(applier_.decode([&image](Pgno pgno, ByteView page) { return image->write(pgno, page); }));
@@ -62,11 +64,13 @@ Result<void> SnapshotInstaller::log_and_place(ImageFile& image) {
     return checkpointer_.record_position();
   };
   TRY(health_.fail_on_error(place()));
+  CHECK(files_.is_open() && database_.pos() == head.pos);  // I4
   health_.set_applied(head.pos);
   return {};
 }
 
 Result<void> SnapshotInstaller::delete_by_incoming() {
+  CHECK(applier_.incoming().head().commit == 0);
   const ChangeSetHeader head = applier_.incoming().head();
   TRY(applier_.decode([](Pgno, ByteView) -> Result<void> { return {}; }));
   TRY(applier_.verify_and_log([this] { files_.set_replacing(true); }));
@@ -76,11 +80,13 @@ Result<void> SnapshotInstaller::delete_by_incoming() {
     return checkpointer_.record_position();
   };
   TRY(health_.fail_on_error(remove()));
+  CHECK(!files_.is_open() && database_.deleted());
   health_.set_applied(head.pos);
   return {};
 }
 
 Result<void> SnapshotInstaller::replace_by_incoming() {
+  CHECK(files_.is_open() && !database_.deleted());
   const ChangeSetHeader head = applier_.incoming().head();
   TRY_ASSIGN(TemporaryImage image, TemporaryImage::create(context_.store, name_, head.page_size));
   std::vector<Pgno> received;  // ascending, as in every LTX image
@@ -142,6 +148,7 @@ Result<void> SnapshotInstaller::install(std::unique_ptr<SnapshotFiles>& owned, c
   }
   if (installed.has_error()) return installed;
   LOG_INFO("{}: installed the snapshot at {}", name_, end.pos);
+  CHECK(database_.pos() == end.pos && database_.page_count() == end.commit);  // I3
   divergence_.snapshot_installed();
   health_.set_applied(end.pos);
   health_.clear_failure(failures_before);
@@ -191,6 +198,7 @@ Result<void> SnapshotInstaller::complete_snapshot(SnapshotFiles& snapshot, const
 // Adds the local pages that are so far only in the WAL to a partial image. Crash recovery can then rebuild
 // the snapshot from the database file and the image alone.
 Result<void> SnapshotInstaller::carry_over(SnapshotFiles& snapshot, const DatabaseState& end) {
+  CHECK(snapshot.partial());
   const WalWriter::View view = files_.writer().view();
   TRY_ASSIGN(const sqlite::CheckpointInfo info, files_.index().checkpoint_info());
   Bytes page(end.page_size);

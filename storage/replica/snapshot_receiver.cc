@@ -107,6 +107,7 @@ Result<void> SnapshotReceiver::add_page(Pgno pgno, ByteView content) {
 Result<void> SnapshotReceiver::finish(Install install) {
   if (state_ != State::receiving)
     return make_error(Errc::invalid_argument, name_ + ": no snapshot was begun");
+  CHECK(snapshot_ != nullptr);
   Result<void> installed = install(snapshot_);
   database_.note_attempt(installed);
   progress_.reset();

@@ -109,6 +109,8 @@ void WriteForwarder::transition(State to) {
 
 // Between logging and publishing, the files lack the content at the logged position.
 void WriteForwarder::set_commit_state(LocalCommitState state) {
+  CHECK(state != LocalCommitState::sent || commit_state_ == LocalCommitState::none);
+  CHECK(state == LocalCommitState::none || commit_.image != nullptr);
   if (state == LocalCommitState::logged || commit_state_ == LocalCommitState::logged)
     files_.set_replacing(state == LocalCommitState::logged);
   if (state == LocalCommitState::none) commit_ = {};
@@ -254,6 +256,7 @@ Result<void> WriteForwarder::make_change_set(LocalCommit& commit, const WalAfter
                          [&image](ByteView bytes) { return image->append(bytes); });
   TRY_ASSIGN(const bool changes, writer.write());
   if (!changes) return {};
+  CHECK(writer.info().pre == database_.pos());  // I3
   commit.image = std::move(image);
   commit.pos = writer.info().pos;
   commit.page_count = end.commit;
@@ -312,6 +315,7 @@ Result<void> WriteForwarder::adopt_published() {
 }
 
 Result<void> WriteForwarder::publish_for_client() {
+  CHECK(commit_state_ == LocalCommitState::logged && commit_.pos == database_.pos());  // I4
   WalWriter& writer = files_.writer();
   TRY(files_.index().reserve(commit_.before.mx_frame));
   const auto publish = [&]() -> Result<void> {

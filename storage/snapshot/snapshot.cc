@@ -8,6 +8,7 @@
 #include <utility>
 #include <vector>
 
+#include "base/check.h"
 #include "base/real_file.h"
 #include "storage/ltx/checksum.h"
 
@@ -353,6 +354,7 @@ class Copier {
     }
     if (busy) return FinalRead::busy;
     end_ = database_.state();
+    CHECK(end_.commit == count && (count == 0 || end_.page_size == page_size_));  // I3
     end_.page_size = page_size_;
     if (database != end_.pos.checksum) {  // I3
       return make_error(Errc::corrupt,

@@ -5,6 +5,7 @@
 #include <algorithm>
 #include <array>
 
+#include "base/check.h"
 #include "base/os.h"
 #include "storage/ltx/checksum.h"
 #include "storage/sqlite/checksum_vfs.h"
@@ -192,6 +193,7 @@ Result<void> run_locked(LiveFiles& files, LiveIndex& index, const WalWriter::Vie
   Run run(files, index, view, buffers, logged);
   TRY_ASSIGN(const std::uint32_t safe, run.safe_frame());
   if (result.backfilled >= safe || !files.try_lock(ShmLock::read0, 1)) return {};
+  CHECK(safe <= view.header.mx_frame);  // later frames may not be in the synced log
   Result<void> status = store(index, IndexWord::backfill_attempted, safe);
   if (!status.has_error()) status = run.copy(result.backfilled, safe);
   // New readers now take these pages from the database file, so it and the page cache must be current.

@@ -221,6 +221,7 @@ void WalWriter::finish_frame(std::uint32_t commit) {
 }
 
 Result<void> WalWriter::flush() {
+  CHECK(locked_ && !frame_open_);
   TRY(files_.write_wal(write_at_, ByteView(buffer_).first(used_)));
   write_at_ += used_;
   used_ = 0;
@@ -233,6 +234,7 @@ Result<void> WalWriter::reserve() {
 
 Result<void> WalWriter::seal(std::uint32_t commit) {
   if (pages_.empty()) return {};
+  CHECK(locked_ && frame_open_ && commit != 0);
   finish_frame(commit);
   return flush();
 }
@@ -240,6 +242,7 @@ Result<void> WalWriter::seal(std::uint32_t commit) {
 Result<void> WalWriter::publish(const Pos& pos, std::uint32_t commit) {
   CHECK(locked_);
   if (!pages_.empty()) {
+    CHECK(!frame_open_ && used_ == 0);  // the frames are sealed and in the file
     WalIndexHeader next = published_;
     next.mx_frame += frames_added();
     next.page_count = commit;
@@ -311,6 +314,7 @@ std::optional<AppliedMark> WalWriter::reached(std::uint32_t frame) const {
 
 Result<void> WalWriter::start_over(std::uint32_t page_size, std::uint32_t page_count, const Pos& pos,
                                    sqlite::Salts salts, std::uint32_t checkpoint_sequence) {
+  CHECK(!started_ && valid_page_size(page_size));
   page_size_ = page_size;
   sequence_ = checkpoint_sequence;
   published_.mx_frame = 0;
