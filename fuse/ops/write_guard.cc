@@ -29,8 +29,8 @@ int WriteGuard::refuse(const Op& op) const {
     case OpKind::fsync:
       return 0;
     case OpKind::unlink:
-      if (op.file == FileKind::database && !options_.is_replicated(op.path)) return 0;
-      return is_database_file(op.file) && options_.is_replicated(op.database) ? EROFS : 0;
+      if (op.file == FileKind::database && !names_.is_replicated(op.path)) return 0;
+      return is_database_file(op.file) && names_.is_replicated(op.database) ? EROFS : 0;
     case OpKind::write:
       // Journals and WALs could only have been opened before this node became a replica.
       if (op.file == FileKind::shm) return 0;
@@ -51,7 +51,7 @@ int WriteGuard::refuse_open(const Op& op) const {
       // On EROFS SQLite reopens read-only and reports "attempt to write a readonly database" on a write.
       if (!op.write_access) return 0;
       if (!options_.allow_write_opens) return EROFS;
-      return options_.is_replicated(op.path) && !options_.is_locked(op.path) ? EROFS : 0;
+      return names_.is_replicated(op.path) && !names_.is_locked(op.path) ? EROFS : 0;
     case FileKind::wal:
       // Passthrough writes to a WAL cannot be observed, so deny write access. On EACCES (not EROFS) SQLite's
       // unixOpen opens an existing WAL read-only. With allow_write_opens, the node's WRITE lock blocks
@@ -71,11 +71,11 @@ int WriteGuard::refuse_open(const Op& op) const {
 }
 
 int WriteGuard::refuse_rename(const Op& op) const {
-  if (op.file == FileKind::directory) return options_.has_replicated_below(op.path) ? EROFS : 0;
-  if (is_database_file(op.file) && options_.is_replicated(op.database)) return EROFS;
-  if (op.replaces && is_database_file(op.replaced_kind) && options_.is_replicated(op.new_path)) return EROFS;
+  if (op.file == FileKind::directory) return names_.has_replicated_below(op.path) ? EROFS : 0;
+  if (is_database_file(op.file) && names_.is_replicated(op.database)) return EROFS;
+  if (op.replaces && is_database_file(op.replaced_kind) && names_.is_replicated(op.new_path)) return EROFS;
   // I3: SQLite would play back a journal that is moved beside a database.
-  if (const auto side = side_file(op.new_path); side && options_.is_replicated(side->base)) return EROFS;
+  if (const auto side = side_file(op.new_path); side && names_.is_replicated(side->base)) return EROFS;
   // A rename must not replace a -wal, -shm or -journal file.
   if (op.replaces && op.replaced_kind != FileKind::database && is_database_file(op.replaced_kind))
     return EROFS;

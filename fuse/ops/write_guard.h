@@ -3,7 +3,6 @@
 #pragma once
 
 #include <atomic>
-#include <functional>
 #include <string>
 
 #include "fuse/observer.h"
@@ -26,31 +25,36 @@ class WriteForwarding {
   virtual ThreadPool& pool() = 0;
 };
 
+/// Tells the guard which names belong to the primary. Thread-safe, and fast enough for a FUSE worker.
+class ReplicatedNames {
+ public:
+  virtual ~ReplicatedNames() = default;
+  /// True for a replicated database with content. A local database is an ordinary file.
+  virtual bool is_replicated(std::string_view name) const = 0;
+  virtual bool has_replicated_below(std::string_view directory) const = 0;
+  /// True for the primary's directories and symbolic links.
+  virtual bool is_replicated_entry(const std::string& path) const = 0;
+  /// True once the node holds the database's write locks. Until then clients can open it only for reading.
+  virtual bool is_locked(std::string_view name) const = 0;
+  /// True if commits would wait for a quorum after a promotion (Observer::needs_wal_writes).
+  virtual bool uses_quorum(std::string_view name) const = 0;
+};
+
 struct WriteGuardOptions {
   /// replica-writes: wait. Databases may be opened read-write; the node holds SQLite's write locks, so
   /// writers get BUSY.
   bool allow_write_opens = false;
-  /// True if `name` is a replicated database with content. A local-only database is an ordinary file that may
-  /// be deleted or renamed. Must be thread-safe and fast.
-  std::function<bool(std::string_view name)> is_replicated;
-  /// With allow_write_opens: true once the node holds the database's write locks. Until then clients can open
-  /// it only for reading. Must be thread-safe and fast.
-  std::function<bool(std::string_view name)> is_locked;
-  /// True if commits would wait for a quorum after a promotion (Observer::needs_wal_writes). Empty: false.
-  std::function<bool(std::string_view name)> needs_quorum{};
-  /// True if a replicated database exists below `directory`. Must be thread-safe and fast.
-  std::function<bool(std::string_view directory)> has_replicated_below;
   /// Must outlive the guard. nullptr disables write forwarding.
   WriteForwarding* forwarding = nullptr;
   LockArbiter* lock_arbiter = nullptr;  ///< see Observer::lock_arbiter()
-  /// True for the primary's directories and symbolic links. Must be thread-safe and fast. Empty: false.
-  std::function<bool(const std::string& path)> is_replicated_entry{};
 };
 
 /// Thread-safe. All operations except forwarded commits run inline.
 class WriteGuard final : public Observer {
  public:
-  explicit WriteGuard(WriteGuardOptions options) : options_(std::move(options)) {}
+  /// `names` outlives the guard.
+  WriteGuard(const ReplicatedNames& names, const WriteGuardOptions& options)
+      : names_(names), options_(options) {}
 
   /// Allows clients to open databases. Until then recovery is incomplete and opens fail with EAGAIN.
   void start_serving() { serving_ = true; }
@@ -59,15 +63,11 @@ class WriteGuard final : public Observer {
   int run(const Op& op, FunctionRef<int()> perform) override;
   void opened(const Op&) override {}
   void released(const Op&) override {}
-  bool may_remove(const std::string& path) const override {
-    return !options_.is_replicated_entry || !options_.is_replicated_entry(path);
-  }
+  bool may_remove(const std::string& path) const override { return !names_.is_replicated_entry(path); }
   bool writable() const override { return options_.allow_write_opens; }
-  bool needs_wal_writes(std::string_view database) override {
-    return options_.needs_quorum && options_.needs_quorum(database);
-  }
+  bool needs_wal_writes(std::string_view database) override { return names_.uses_quorum(database); }
   History history(const std::string& name) override {
-    return options_.is_replicated(name) ? History::replicated : History::none;
+    return names_.is_replicated(name) ? History::replicated : History::none;
   }
   ThreadPool* pool_for(const Op&) override {
     return options_.forwarding != nullptr ? &options_.forwarding->pool() : nullptr;
@@ -89,6 +89,7 @@ class WriteGuard final : public Observer {
     return options_.forwarding != nullptr && !op.own && !op.unlinked && options_.forwarding->ends_commit(op);
   }
 
+  const ReplicatedNames& names_;
   const WriteGuardOptions options_;
   std::atomic<bool> serving_{false};
 };

@@ -18,31 +18,35 @@ constexpr auto kRepairPoll = std::chrono::milliseconds(20);
 ReplicaRole::ReplicaRole(const NodeParts& parts) : parts_(parts) {
   fuse::WriteGuardOptions options;
   options.allow_write_opens = parts_.config.write_modes().holds_write_locks;
-  options.is_replicated = [this](std::string_view name) {
-    const auto database = parts_.store.find(std::string(name));
-    return database != nullptr && !database->deleted();
-  };
-  if (parts_.config.lease.elects() && parts_.config.sync.waits())
-    options.needs_quorum = [&sync = parts_.config.sync](std::string_view name) {
-      return sync.needed(name) > 1;
-    };
-  options.is_locked = [this](std::string_view name) {
-    return parts_.config.write_modes().serves_locks || locked_.contains(name);
-  };
-  options.has_replicated_below = [this](std::string_view directory) {
-    const std::string prefix = std::string(directory) + "/";
-    for (const auto& database : parts_.store.list())
-      if (!database->deleted() && database->name().starts_with(prefix)) return true;
-    return false;
-  };
-  options.is_replicated_entry = [this](const std::string& path) {
-    const storage::EntryType type = parts_.store.manifest().find(path).type;
-    return type == storage::EntryType::directory || type == storage::EntryType::symlink;
-  };
   forwarding_ = std::make_unique<ReplicaForwarding>(parts_.for_forwarding());
   options.forwarding = forwarding_.get();
   options.lock_arbiter = forwarding_.get();
-  guard_ = std::make_unique<fuse::WriteGuard>(std::move(options));
+  guard_ = std::make_unique<fuse::WriteGuard>(*this, options);
+}
+
+bool ReplicaRole::is_replicated(std::string_view name) const {
+  const auto database = parts_.store.find(std::string(name));
+  return database != nullptr && !database->deleted();
+}
+
+bool ReplicaRole::has_replicated_below(std::string_view directory) const {
+  const std::string prefix = std::string(directory) + "/";
+  for (const auto& database : parts_.store.list())
+    if (!database->deleted() && database->name().starts_with(prefix)) return true;
+  return false;
+}
+
+bool ReplicaRole::is_replicated_entry(const std::string& path) const {
+  const storage::EntryType type = parts_.store.manifest().find(path).type;
+  return type == storage::EntryType::directory || type == storage::EntryType::symlink;
+}
+
+bool ReplicaRole::is_locked(std::string_view name) const {
+  return parts_.config.write_modes().serves_locks || locked_.contains(name);
+}
+
+bool ReplicaRole::uses_quorum(std::string_view name) const {
+  return parts_.config.lease.elects() && parts_.config.sync.waits() && parts_.config.sync.needed(name) > 1;
 }
 
 void ReplicaRole::serve_connected(storage::MountAccess* inherited_locks) {
@@ -61,15 +65,7 @@ Result<void> ReplicaRole::serve(storage::MountAccess& access, bool resume, stora
     return start_index_process(descriptors);
   };
   options.start_idle = true;
-  options.on_applied = [this](const std::string& name) {
-    if (parts_.on_applied) parts_.on_applied(name);
-    forwarding_->position_changed(name);
-  };
-  options.on_progress = [this](const std::string& name) { report_progress(name); };
-  options.before_creating = [this](const std::string& name) {
-    report_progress(name);  // the creating client may be waiting for a quorum that includes this node
-    forwarding_->await_creation(name);
-  };
+  options.listener = this;
   options.apply_latency = parts_.apply_latency;
   TRY_ASSIGN(replica_, held != nullptr
                            ? storage::open_replica(parts_.store, access, parts_.pool, options, *held)
@@ -91,7 +87,17 @@ replication::Upstream ReplicaRole::upstream() const {
   return known != nullptr ? known->upstream() : replication::Upstream{};
 }
 
-void ReplicaRole::report_progress(const std::string& name) {
+void ReplicaRole::on_applied(const std::string& name) {
+  if (parts_.on_applied) parts_.on_applied(name);
+  forwarding_->position_changed(name);
+}
+
+void ReplicaRole::before_creating(const std::string& name) {
+  on_progress(name);  // the creating client may be waiting for a quorum that includes this node
+  forwarding_->await_creation(name);
+}
+
+void ReplicaRole::on_progress(const std::string& name) {
   forwarding_->position_changed(name);
   if (const auto known = subscriber()) known->refresh(name);
 }

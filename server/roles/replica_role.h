@@ -10,7 +10,10 @@
 
 namespace sluice::server {
 
-class ReplicaRole final : public ServingRole, private replication::UpstreamSource {
+class ReplicaRole final : public ServingRole,
+                          public fuse::ReplicatedNames,
+                          public storage::ReplicaListener,
+                          private replication::UpstreamSource {
  public:
   explicit ReplicaRole(const NodeParts& parts);
   ~ReplicaRole() override { forwarding_->stop(); }
@@ -61,7 +64,14 @@ class ReplicaRole final : public ServingRole, private replication::UpstreamSourc
  private:
   std::shared_ptr<replication::Subscriber> subscriber() const EXCLUDES(mutex_);
   replication::Upstream upstream() const override;
-  void report_progress(const std::string& name);
+  bool is_replicated(std::string_view name) const override;
+  bool has_replicated_below(std::string_view directory) const override;
+  bool is_replicated_entry(const std::string& path) const override;
+  bool is_locked(std::string_view name) const override;
+  bool uses_quorum(std::string_view name) const override;
+  void on_applied(const std::string& name) override;
+  void on_progress(const std::string& name) override;
+  void before_creating(const std::string& name) override;
   Result<void> ask_for_pages(const std::string& name, const std::vector<Pgno>& pages);
 
   const NodeParts parts_;

@@ -38,7 +38,7 @@ struct NodeParts {
   replication::Membership* membership = nullptr;  ///< only with elections; set before creating a role
   NodeBackup* backup = nullptr;                   ///< set before creating a role
   SharedLeaseState* lease_state = nullptr;        ///< only with elections and hot restart
-  /// See storage::ReplicaOptions::on_applied. Set before creating a role.
+  /// See storage::ReplicaListener::on_applied(). Set before creating a role.
   std::function<void(const std::string& database)> on_applied{};
   /// See replication::SubscriberOptions::on_watermark. Optional; set before creating a role.
   std::function<void(Watermark)> on_watermark{};

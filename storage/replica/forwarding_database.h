@@ -40,7 +40,7 @@ class ForwardingDatabase {
   /// the previous commit's. Errc::read_only if the delegation has ended. If the caller fails the write, it
   /// must call refuse_commits().
   virtual Result<std::shared_ptr<const CommitImage>> make_commit(std::uint64_t offset, ByteView data) = 0;
-  /// ReplicaOptions::on_progress announces changes.
+  /// ReplicaListener::on_progress() announces changes.
   virtual LocalCommitState local_commit() const = 0;
   /// Makes the further commits of this delegation fail.
   virtual void refuse_commits() = 0;

@@ -303,6 +303,11 @@ class StoreReplica final : public Replica {
 
 }  // namespace
 
+ReplicaListener& ReplicaListener::none() {
+  static ReplicaListener listener;
+  return listener;
+}
+
 Result<void> Replica::recover(Store& store, bool may_lack_space) {
   const Placement placement{store, nullptr};
   if (store.last_role() == Role::primary) TRY(quarantine_primary_files(placement));

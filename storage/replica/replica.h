@@ -22,6 +22,20 @@ namespace sluice::storage {
 struct ManifestUpdate;
 class RoleChangeLocks;
 
+/// Learns of the progress of a replica's databases. Thread-safe.
+class ReplicaListener {
+ public:
+  /// A listener that ignores everything.
+  static ReplicaListener& none();
+  virtual ~ReplicaListener() = default;
+  /// Readers of `name` can see a new position. Must not block.
+  virtual void on_applied(const std::string& /*name*/) {}
+  /// The commit of a local client has been logged, applied or abandoned. Must not block.
+  virtual void on_progress(const std::string& /*name*/) {}
+  /// The first change set of `name` is logged. Returns when its file may be created.
+  virtual void before_creating(const std::string& /*name*/) {}
+};
+
 struct ReplicaOptions {
   std::uint32_t checkpoint_frames = 1000;  ///< backfill after this many new WAL frames
   std::uint32_t max_wal_frames = 100'000;  ///< over this, warn with the pid of the reader that pins the WAL
@@ -37,12 +51,7 @@ struct ReplicaOptions {
   bool start_idle = false;  ///< databases that need nothing stay closed until they change
   /// Databases beyond this number become idle. Ignored with hold_write_locks, which keeps all of them open.
   std::size_t max_open = 256;
-  /// Called with a database's name after its readers can see a new position. Must not block.
-  std::function<void(const std::string&)> on_applied{};
-  /// Called when the commit of a local client has been logged, applied or abandoned. Must not block.
-  std::function<void(const std::string&)> on_progress{};
-  /// Called after the first change set of a database is logged. Returns when its file may be created.
-  std::function<void(const std::string&)> before_creating{};
+  ReplicaListener* listener = &ReplicaListener::none();  ///< outlives the replica
   /// Optional. Observes each append of a received change set to a WAL. Outlives the replica.
   LatencyHistogram* apply_latency = nullptr;
 };

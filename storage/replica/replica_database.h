@@ -100,7 +100,7 @@ class LiveReplicaDatabase final : public ReplicaDatabase,
   bool stopped_ GUARDED_BY(apply_mutex_) = false;
   bool reported_blocked_ GUARDED_BY(apply_mutex_) = false;
   // Each component uses only those above it.
-  ReplicaHealth health_{context_.store.markers(), name_, context_.options.on_applied};
+  ReplicaHealth health_{context_.store.markers(), name_, *context_.options.listener};
   ReplicaFiles files_{context_, *database_, health_};
   Checkpointer checkpointer_;
   DivergenceTracker divergence_ GUARDED_BY(apply_mutex_){files_};

@@ -29,9 +29,6 @@ struct ReplicaContext {
   std::function<void(const std::string& name)> changed;  ///< schedules the idle checkpoint
 
   Placement placement() const { return {store, &access}; }
-  void report_progress(const std::string& name) const {
-    if (options.on_progress) options.on_progress(name);
-  }
   /// False if clients can open databases for writing: only the replica's locks stop their commits.
   bool allows_idle() const { return !options.hold_write_locks; }
 };

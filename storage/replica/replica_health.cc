@@ -53,7 +53,7 @@ void ReplicaHealth::set_applied(const Pos& pos) {
     if (applied_ == pos) return;
     applied_ = pos;
   }
-  if (on_applied_) on_applied_(name_);
+  listener_.on_applied(name_);
 }
 
 }  // namespace sluice::storage

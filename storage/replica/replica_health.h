@@ -1,21 +1,19 @@
 #pragma once
 
-#include <functional>
 #include <string>
 
 #include "base/mutex.h"
 #include "storage/marker_store.h"
-#include "storage/types/ids.h"
+#include "storage/replica/replica.h"
 
 namespace sluice::storage {
 
 /// Whether a replica database's content can be trusted, and the position that readers see. Thread-safe.
 class ReplicaHealth {
  public:
-  /// `on_applied`: see ReplicaOptions.
   ReplicaHealth(const MarkerStore& markers, std::string name,
-                std::function<void(const std::string&)> on_applied = {})
-      : markers_(markers), name_(std::move(name)), on_applied_(std::move(on_applied)) {}
+                ReplicaListener& listener = ReplicaListener::none())
+      : markers_(markers), name_(std::move(name)), listener_(listener) {}
 
   /// True if the database needs a snapshot.
   bool failed() const EXCLUDES(mutex_);
@@ -36,7 +34,7 @@ class ReplicaHealth {
  private:
   const MarkerStore& markers_;
   const std::string name_;
-  const std::function<void(const std::string&)> on_applied_;
+  ReplicaListener& listener_;
   mutable Mutex mutex_;
   std::uint64_t failures_ GUARDED_BY(mutex_) = 0;
   std::uint64_t cleared_ GUARDED_BY(mutex_) = 0;  ///< failures that a snapshot has repaired

@@ -494,7 +494,7 @@ Result<void> SnapshotInstaller::put_in_place(const std::string& image, std::uint
     TRY(replaced);
   } else {
     files_.close();
-    if (context_.options.before_creating) context_.options.before_creating(name_);
+    context_.options.listener->before_creating(name_);
     TRY_ASSIGN(const bool filled, fill_empty_file(image));
     if (!filled) TRY(context_.placement().put(name_, image, page_size));
   }

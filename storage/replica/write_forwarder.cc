@@ -154,7 +154,7 @@ void WriteForwarder::refuse_commits() {
     if (commit_state_ != LocalCommitState::sent) return;
     set_commit_state(LocalCommitState::none);
   }
-  context_.report_progress(name_);
+  context_.options.listener->on_progress(name_);
 }
 
 Result<void> WriteForwarder::reclaim(int wait_ms) {
@@ -281,7 +281,7 @@ Result<bool> WriteForwarder::log_if_local() {
     commit_ = std::move(commit);
     set_commit_state(LocalCommitState::logged);
   }));
-  context_.report_progress(name_);
+  context_.options.listener->on_progress(name_);
   return true;
 }
 
@@ -341,7 +341,7 @@ Result<void> WriteForwarder::publish_for_client() {
 void WriteForwarder::report_applied() {
   health_.set_applied(database_.pos());
   checkpointer_.after_append();
-  context_.report_progress(name_);
+  context_.options.listener->on_progress(name_);
 }
 
 }  // namespace sluice::storage

@@ -240,11 +240,14 @@ TEST_F(QuorumCommits, CommitRefusedAtEpochEndIsReverted) {
   ::kill(writer.pid(), SIGSTOP);
   members_.say(Members::Answer::no);
   while (capture_->counters().refused_commits.load() == 0) std::this_thread::sleep_for(1ms);
-  WriteGuardOptions guarded;
-  guarded.allow_write_opens = true;
-  guarded.is_replicated = guarded.is_locked = [](std::string_view) { return true; };
-  guarded.has_replicated_below = [](std::string_view) { return false; };
-  WriteGuard next(std::move(guarded));
+  class AllLocked final : public ReplicatedNames {
+    bool is_replicated(std::string_view) const override { return true; }
+    bool has_replicated_below(std::string_view) const override { return false; }
+    bool is_replicated_entry(const std::string&) const override { return false; }
+    bool is_locked(std::string_view) const override { return true; }
+    bool uses_quorum(std::string_view) const override { return false; }
+  } names;
+  WriteGuard next(names, {.allow_write_opens = true});
   next.start_serving();
   mount_->exchange_observer(next);
   EXPECT_EQ(capture_->hand_over({}), std::set<std::string>());

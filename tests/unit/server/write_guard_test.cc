@@ -16,13 +16,17 @@ Op make(OpKind kind, FileKind file, std::string_view path, std::string_view data
   return op;
 }
 
+class FakeNames final : public ReplicatedNames {
+  bool is_replicated(std::string_view name) const override { return name == "a.db" || name == "dir/b.db"; }
+  bool has_replicated_below(std::string_view directory) const override { return directory == "dir"; }
+  bool is_replicated_entry(const std::string&) const override { return false; }
+  bool is_locked(std::string_view name) const override { return name == "a.db"; }
+  bool uses_quorum(std::string_view) const override { return false; }
+};
+const FakeNames kNames{};
+
 WriteGuardOptions options(bool wait) {
-  WriteGuardOptions o;
-  o.allow_write_opens = wait;
-  o.is_replicated = [](std::string_view name) { return name == "a.db" || name == "dir/b.db"; };
-  o.is_locked = [](std::string_view name) { return name == "a.db"; };
-  o.has_replicated_below = [](std::string_view directory) { return directory == "dir"; };
-  return o;
+  return {.allow_write_opens = wait};
 }
 
 struct Ran {
@@ -46,7 +50,7 @@ Op open(FileKind file, std::string_view path, bool write) {
 }
 
 TEST(WriteGuard, RejectOpensDatabasesReadOnly) {
-  WriteGuard guard(options(false));
+  WriteGuard guard(kNames, options(false));
   guard.start_serving();
   EXPECT_EQ(run(guard, open(FileKind::database, "a.db", true)).result, EROFS);
   EXPECT_EQ(run(guard, open(FileKind::database, "a.db", false)).result, 0);
@@ -57,7 +61,7 @@ TEST(WriteGuard, RejectOpensDatabasesReadOnly) {
 }
 
 TEST(WriteGuard, WaitOpensDatabasesReadWriteButWritesStayRefused) {
-  WriteGuard guard(options(true));
+  WriteGuard guard(kNames, options(true));
   guard.start_serving();
   EXPECT_EQ(run(guard, open(FileKind::database, "a.db", true)).result, 0);
   EXPECT_EQ(run(guard, open(FileKind::wal, "a.db-wal", true)).result, 0);
@@ -71,7 +75,7 @@ TEST(WriteGuard, WaitOpensDatabasesReadWriteButWritesStayRefused) {
 }
 
 TEST(WriteGuard, JournalsAndWalsAreNotCreated) {
-  WriteGuard guard(options(false));
+  WriteGuard guard(kNames, options(false));
   guard.start_serving();
   for (const FileKind kind : {FileKind::journal, FileKind::wal, FileKind::super_journal}) {
     Op op = make(OpKind::create, kind, "a.db-x", "a.db");
@@ -81,7 +85,7 @@ TEST(WriteGuard, JournalsAndWalsAreNotCreated) {
 }
 
 TEST(WriteGuard, ReplicatedDatabasesAreNeitherRemovedNorChanged) {
-  WriteGuard guard(options(false));
+  WriteGuard guard(kNames, options(false));
   guard.start_serving();
   for (const OpKind kind : {OpKind::write, OpKind::truncate, OpKind::unlink, OpKind::rename}) {
     EXPECT_EQ(run(guard, make(kind, FileKind::database, "a.db", "a.db")).result, EROFS)
@@ -95,7 +99,7 @@ TEST(WriteGuard, ReplicatedDatabasesAreNeitherRemovedNorChanged) {
 }
 
 TEST(WriteGuard, RenameOntoAReplicatedDatabaseIsRefused) {
-  WriteGuard guard(options(false));
+  WriteGuard guard(kNames, options(false));
   guard.start_serving();
   Op op = make(OpKind::rename, FileKind::plain, "x");
   op.new_path = "a.db";
@@ -107,14 +111,14 @@ TEST(WriteGuard, RenameOntoAReplicatedDatabaseIsRefused) {
 }
 
 TEST(WriteGuard, DirectoriesWithReplicatedDatabasesCannotBeRenamed) {
-  WriteGuard guard(options(false));
+  WriteGuard guard(kNames, options(false));
   guard.start_serving();
   EXPECT_EQ(run(guard, make(OpKind::rename, FileKind::directory, "dir")).result, EROFS);
   EXPECT_EQ(run(guard, make(OpKind::rename, FileKind::directory, "other")).result, 0);
 }
 
 TEST(WriteGuard, LocalFilesAreWritable) {
-  WriteGuard guard(options(false));
+  WriteGuard guard(kNames, options(false));
   guard.start_serving();
   EXPECT_EQ(run(guard, make(OpKind::create, FileKind::plain, "notes.txt")).result, 0);
   EXPECT_EQ(run(guard, make(OpKind::unlink, FileKind::database, "local.db", "local.db")).result, 0);
@@ -123,7 +127,7 @@ TEST(WriteGuard, LocalFilesAreWritable) {
 }
 
 TEST(WriteGuard, AllowsOperationsOfTheNode) {
-  WriteGuard guard(options(false));
+  WriteGuard guard(kNames, options(false));
   for (const OpKind kind :
        {OpKind::write, OpKind::truncate, OpKind::unlink, OpKind::open, OpKind::create, OpKind::rename}) {
     Op op = make(kind, FileKind::database, "a.db", "a.db");
@@ -134,7 +138,7 @@ TEST(WriteGuard, AllowsOperationsOfTheNode) {
 }
 
 TEST(WriteGuard, NothingIsOpenedBeforeRecovery) {
-  WriteGuard guard(options(false));
+  WriteGuard guard(kNames, options(false));
   EXPECT_EQ(run(guard, open(FileKind::database, "a.db", false)).result, EAGAIN);
   EXPECT_EQ(run(guard, open(FileKind::plain, "x", true)).result, 0);
   guard.start_serving();
@@ -162,7 +166,7 @@ TEST(WriteGuard, AllowsWalWritesDuringWriteForwarding) {
   FakeForwarding forwarding;
   WriteGuardOptions o = options(true);
   o.forwarding = &forwarding;
-  WriteGuard guard(o);
+  WriteGuard guard(kNames, o);
   guard.start_serving();
   EXPECT_EQ(run(guard, open(FileKind::database, "a.db", true)).result, 0);
   EXPECT_EQ(run(guard, open(FileKind::wal, "a.db-wal", true)).result, 0);
