@@ -11,7 +11,6 @@
 #include "base/log.h"
 #include "base/parallel.h"
 #include "fuse/capture/captured_database.h"
-#include "fuse/capture/database_recovery.h"
 #include "fuse/capture/recovery.h"
 #include "fuse/capture/tailer.h"
 #include "fuse/files/kind.h"
@@ -29,6 +28,10 @@ constexpr std::size_t kQuorumThreads = 256;
 
 bool is_too_long(std::string_view name) {
   return storage::check_name_length(name).has_error();
+}
+
+bool may_begin_copy(const Op& open) {
+  return open.file == FileKind::database && !open.write_access && !open.own && !open.unlinked;
 }
 
 class CaptureImpl final : public Capture {
@@ -65,7 +68,7 @@ class CaptureImpl final : public Capture {
   void released(const Op& op) override;
   void disconnected(std::string_view name) override {
     const DatabasePtr database = find(name);
-    if (database != nullptr && database->disconnected()) wake(database);
+    if (database != nullptr && database->pipeline().disconnected()) wake(database);
   }
   void discard_expired_wals() override {
     for (const DatabasePtr& database : list()) database->leftover_wal().discard_if_expired();
@@ -204,13 +207,14 @@ Result<void> CaptureImpl::recover() {
     const std::string_view rescan_reason = clean.rescan_reason(context_.store, name);
     const Result<void> recovered = refused != options_.refused.end()
                                        ? Result<void>(refused->second)
-                                       : recover_database(context_, database->pipeline(), rescan_reason);
+                                       : database->pipeline().recover(rescan_reason);
     if (!recovered.has_error()) {
       database->leftover_wal().recover();
       return {};
     }
     // An orphan that caused the refusal can still change the files. The other databases are served.
-    database->reject(recovered.error(), refused != options_.refused.end() || !rescan_reason.empty());
+    database->pipeline().reject(recovered.error(),
+                                refused != options_.refused.end() || !rescan_reason.empty());
     return {};
   }));
   TRY(forget_clean_stop(context_.store));  // only now, so that an interrupted start repeats the rescans
@@ -232,7 +236,7 @@ void CaptureImpl::make_durable(const std::vector<DatabasePtr>& unsynced) {
   (void)for_each_in_parallel(unsynced.size(), [&](std::size_t i) -> Result<void> {
     CapturePipeline& pipeline = unsynced[i]->pipeline();
     const Result<void> durable = everything ? pipeline.mark_durable() : pipeline.make_durable();
-    if (durable.has_error()) unsynced[i]->reject(durable.error(), false);
+    if (durable.has_error()) unsynced[i]->pipeline().reject(durable.error(), false);
     return {};
   });
 }
@@ -364,7 +368,8 @@ bool CaptureImpl::can_run_inline(const Op& op) {
   if (op.kind == OpKind::open || op.kind == OpKind::create) {
     if (op.own) return true;  // a pool thread may be waiting for it
     const DatabasePtr known = find(op.database);
-    return known == nullptr || !(known->reads_mount() || known->leftover_wal().affects_open(op));
+    return known == nullptr ||
+           !(known->reads_mount() || (may_begin_copy(op) && known->leftover_wal().affects_copy()));
   }
   const DatabasePtr database = database_of(op);
   return database == nullptr || database->can_run_inline(op);
@@ -429,7 +434,7 @@ bool CaptureImpl::adopt(const std::string& name) {
   if (err != 0 || st.st_size == 0) return err == 0;
   const auto database = open_database(name);
   if (database.has_error() || (*database)->reads_mount()) return true;
-  (*database)->adopt();
+  (*database)->pipeline().adopt();
   wake(*database);
   return true;
 }
@@ -456,7 +461,7 @@ int CaptureImpl::may_open(const Op& op) {
     return EIO;
   }
   if (database != nullptr && op.file == FileKind::wal) database->wal_keeper().reveal();
-  if (database != nullptr && op.parked && database->leftover_wal().affects_open(op))
+  if (database != nullptr && op.parked && may_begin_copy(op) && database->leftover_wal().affects_copy())
     database->leftover_wal().prepare_copy();
   return database != nullptr && database->pipeline().health() == CapturePipeline::Health::rejected ? EIO : 0;
 }
@@ -490,7 +495,7 @@ int CaptureImpl::remove_super_journal(const Op& op, FunctionRef<int()> perform) 
 CaptureImpl::DatabasePtr CaptureImpl::owner_of_side_file(std::string_view path) {
   const auto side = side_file(path);
   const DatabasePtr owner = side && is_database_file(side->kind) ? find(side->base) : nullptr;
-  return owner != nullptr && owner->pipeline().files().is_tracked(FileKind::database) ? owner : nullptr;
+  return owner != nullptr && owner->pipeline().files().tracks_database() ? owner : nullptr;
 }
 
 // Returns the known databases that the rename replaces or removes. New ones are always rescanned.
@@ -529,10 +534,10 @@ int CaptureImpl::rename(const Op& op, FunctionRef<int()> perform) {
     if (copied.has_error() && copied.error().code == Errc::no_space) return ENOSPC;
   }
   const std::vector<DatabasePtr> replaced = replaced_by(op, moved, source);
-  for (const DatabasePtr& database : replaced) database->expect_replacement(true);
+  for (const DatabasePtr& database : replaced) database->pipeline().expect_replacement(true);
   const int rc = perform();
   if (rc != 0) {
-    for (const DatabasePtr& database : replaced) database->expect_replacement(false);
+    for (const DatabasePtr& database : replaced) database->pipeline().expect_replacement(false);
     return rc;
   }
   context_.writers.renamed(from, to);
@@ -579,7 +584,9 @@ void CaptureImpl::appeared(const std::string& path) {
 }
 
 void CaptureImpl::opened(const Op& op) {
-  // SQLite opens its files read-write, and the database first.
+  // cp or tar may be writing a member of the file set, and a capture in between would log half of a database.
+  // SQLite opens its files read-write, and the database first. Capture therefore waits until any other writer
+  // has closed its file, and then compares all pages.
   const bool side = op.file == FileKind::wal || op.file == FileKind::journal;
   const bool external = op.write_access && !op.own && !op.unlinked &&
                         (op.write_only || (side && context_.is_closed(std::string(op.database))));

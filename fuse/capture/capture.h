@@ -9,33 +9,25 @@
 
 #include "base/thread_pool.h"
 #include "fuse/observer.h"
+#include "storage/capture/context.h"
 #include "storage/mount_access.h"
-#include "storage/quorum_waiter.h"
 #include "storage/store.h"
 #include "storage/tree/manifest_recorder.h"
 
 namespace sluice::fuse {
 
-struct CaptureOptions {
-  Epoch epoch{1};
+struct CaptureOptions : storage::PipelineOptions {
   int poll_us = 1000;       ///< polling interval for busy databases; a quarter of it while commits are rare
   int idle_after_ms = 200;  ///< after this long without a change, inotify replaces polling
-  std::uint64_t stream_bytes = 1u << 20;  ///< larger transactions are read from the WAL twice
-  std::uint64_t ahead_bytes = 8u << 20;   ///< memory limit of all PagesAhead objects together
-  std::uint64_t base_bytes = 256u << 20;  ///< a larger new database starts with a base record
-  /// True if clients are already connected, as in a hot restart. opened() reports their files first.
-  bool clients_connected = false;
   /// Databases that are not served: their files cannot be opened (OrphanFence::refused()).
   std::map<std::string, Error> refused;
-  /// Acknowledges quorum commits, and outlives capture. If it is nullptr, no commit waits.
-  storage::QuorumWaiter* quorum = nullptr;
   /// See Observer::lock_arbiter(). Outlives the mount's use of capture.
   LockArbiter* lock_arbiter = nullptr;
   /// Receives changes of metadata, and outlives capture. May be nullptr.
   const storage::ManifestRecorder* recorder = nullptr;
 };
 
-struct CaptureCounters;
+using storage::CaptureCounters;
 
 /// The mount's observer on a primary. Thread-safe.
 class Capture : public Observer {

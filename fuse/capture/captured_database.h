@@ -1,11 +1,19 @@
 #pragma once
 
-#include "fuse/capture/capture_scheduler.h"
-#include "fuse/capture/leftover_wal.h"
-#include "fuse/capture/quorum_commit.h"
-#include "fuse/capture/wal_keeper.h"
+#include "fuse/capture/writer_classifier.h"
+#include "storage/capture/capture_scheduler.h"
+#include "storage/capture/leftover_wal.h"
+#include "storage/capture/quorum_commit.h"
+#include "storage/capture/wal_keeper.h"
 
 namespace sluice::fuse {
+
+using storage::CaptureContext;
+using storage::CapturePipeline;
+using storage::CaptureScheduler;
+using storage::LeftoverWal;
+using storage::Rescan;
+using storage::WalKeeper;
 
 /// One database on a primary. Maps each file operation to the capture steps that must precede and follow it.
 /// Thread-safe: the public methods take the commit lock when they need it.
@@ -40,15 +48,9 @@ class CapturedDatabase {
   void opened(const Op& op);
   void released(const Op& op);
 
-  /// Call with true before the file is replaced or loses its name, so that the next start expects that change
-  /// after a crash. Follow with file_replaced() or file_removed(), or with false if the operation fails.
-  void expect_replacement(bool expected);
+  // See CapturePipeline.
   void file_replaced();
   void file_removed();
-  /// Schedules the first capture of a file that was an ordinary file until now.
-  void adopt();
-  /// See Observer::disconnected(). Returns true if the database has a WAL or a rescan that needs the tailer.
-  bool disconnected();
   /// A program other than SQLite has changed the file set in a way that run() may not have seen.
   void changed_externally();
   /// Captures the changes that no file operation commits: writes without a journal, copied files, and the
@@ -58,11 +60,9 @@ class CapturedDatabase {
   /// Captures the open transaction if removing `super_journal` will commit it. Returns 0 or an errno.
   int prepare_super_journal_commit(std::string_view super_journal);
 
-  /// Fails all operations until the next start. With `rescan`, that start compares every page.
-  void reject(const Error& error, bool rescan);
   void release_mount_files();
   /// Captures the remaining commits after the unmount. The caller makes them durable.
-  Result<void> capture_at_stop();
+  Result<void> capture_at_stop() { return pipeline_->capture_at_stop(); }
   /// Notifies the replicas and checkpoints the page checksums, once all change sets are durable.
   Result<void> close();
   /// See Capture::hand_over().
@@ -71,7 +71,6 @@ class CapturedDatabase {
  private:
   Result<void> finish_first_commit(const Op& op);
   void identify_writer(const Op& op);
-  Result<bool> capture_if_unlocked(int probe) REQUIRES(pipeline_->mutex());
   void report_deferred(Caller caller) REQUIRES(pipeline_->mutex());
   void clear_report() REQUIRES(pipeline_->mutex());
   bool waits_for_quorum(const Op& op);
@@ -85,22 +84,21 @@ class CapturedDatabase {
   Result<int> end_journal(const Op& op, FunctionRef<int()> perform);
   Result<int> sync_wal(FunctionRef<int()> perform);
   Result<int> remove_wal(const Op& op, FunctionRef<int()> perform);
-  Result<int> remove_shm(FunctionRef<int()> perform);
+  Result<int> then_sync(Result<int> outcome);
+  Result<bool> before_unjournaled(const Op& op, const WriteFacts& facts) REQUIRES(pipeline_->mutex());
 
-  bool finish_transaction() REQUIRES(pipeline_->mutex());
-  void defer_rescan() REQUIRES(pipeline_->mutex());
   void start_writeback(std::size_t bytes) REQUIRES(pipeline_->mutex());
-  Result<bool> may_be_in_rollback_mode() REQUIRES(pipeline_->mutex());
 
   CaptureContext& context_;
   const std::shared_ptr<CapturePipeline> pipeline_;
   storage::Database& database_ = pipeline_->database();
-  DatabaseFiles& files_ = pipeline_->files();
-  DurabilityTracker& durability_ = pipeline_->durability();
+  storage::DatabaseFiles& files_ = pipeline_->files();
+  storage::DurabilityTracker& durability_ = pipeline_->durability();
   const std::shared_ptr<CaptureScheduler> scheduler_ =
       std::make_shared<CaptureScheduler>(context_, pipeline_);
   LeftoverWal leftover_wal_{context_, *pipeline_};
-  QuorumCommit quorum_{context_, *pipeline_};
+  storage::QuorumCommit quorum_{context_, *pipeline_};
+  WriterClassifier classifier_ GUARDED_BY(pipeline_->mutex()){context_, *pipeline_};
   WalKeeper wal_keeper_{context_, database_};
   // I2: all clients sync a file through one backing descriptor, which reports an error only once. A sync
   // therefore records its outcome before the next one starts. Taken before the commit lock.

@@ -2,12 +2,15 @@
 
 #include <algorithm>
 
-#include "fuse/capture/cipher_page_sizes.h"
+#include "storage/capture/cipher_page_sizes.h"
 
 namespace sluice::fuse {
 
-// A commit writes ascending pages from page 1. Only cache spills precede it, and they never include page 1.
-UnjournaledWriter::Verdict UnjournaledWriter::judge(const Op& write, const FileHead& file,
+// Without a journal, no file operation marks the end of a commit, so its last write could return before the
+// quorum has it. A commit writes ascending pages from page 1. Only cache spills precede it, and they never
+// include page 1. The write that reaches the size in page 1 is therefore the last, and waits. Later commits
+// are refused.
+UnjournaledWriter::Verdict UnjournaledWriter::judge(const Op& write, const storage::FileHead& file,
                                                     std::uint32_t cipher_page_size) {
   if (all_zero(file.bytes())) {
     first_commit_ = FirstCommit::none;
@@ -24,7 +27,7 @@ UnjournaledWriter::Verdict UnjournaledWriter::judge(const Op& write, const FileH
 UnjournaledWriter::Verdict UnjournaledWriter::judge_first_page(const Op& write, std::uint64_t file_bytes,
                                                                std::uint32_t cipher_page_size) {
   const auto size = static_cast<std::uint32_t>(write.data.size());
-  if (cipher_page_size == 0 && size < CipherPageSizes::kCopyBufferBytes) cipher_page_size = size;
+  if (cipher_page_size == 0 && size < storage::CipherPageSizes::kCopyBufferBytes) cipher_page_size = size;
   const auto described = sqlite::describe_database(write.data, size, cipher_page_size);
   const sqlite::DatabaseFormat format = described.has_value() ? *described : sqlite::DatabaseFormat();
   // Without POSIX locks, SQLite differs from a copying program only in writing one page at a time.

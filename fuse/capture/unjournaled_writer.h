@@ -2,8 +2,8 @@
 
 #include <cstdint>
 
-#include "fuse/capture/database_files.h"
 #include "fuse/observer.h"
+#include "storage/capture/database_files.h"
 
 namespace sluice::fuse {
 
@@ -28,7 +28,7 @@ class UnjournaledWriter {
 
   /// Call before each write to a database without captured pages. `file` is the file before the write.
   /// `cipher_page_size` is the page size in bytes that is known for the written salt, or 0.
-  Verdict judge(const Op& write, const FileHead& file, std::uint32_t cipher_page_size);
+  Verdict judge(const Op& write, const storage::FileHead& file, std::uint32_t cipher_page_size);
   /// True if `write` can be the first or the last write of the first commit.
   bool may_bound_first_commit(const Op& write) const;
   /// True if `write` can continue a page-by-page copy of a file that is longer than its header claims.

@@ -1,34 +1,50 @@
 #pragma once
 
-#include "fuse/capture/journal_capture.h"
 #include "fuse/capture/unjournaled_writer.h"
-#include "fuse/capture/wal_capture.h"
+#include "storage/capture/capture_pipeline.h"
 
 namespace sluice::fuse {
+
+/// The meaning of a write or truncation of a database file.
+enum class Change {
+  backfill,     ///< a checkpoint copies captured frames
+  trim,         ///< SQLite cuts off the pages that a captured commit has freed
+  journaled,    ///< part of a transaction, or of its rollback
+  unjournaled,  ///< SQLite without a journal on disk, or a program that looks like it
+  copy,         ///< certainly not SQLite
+};
+
+/// What is known about the database and the writer just before that operation.
+struct WriteFacts {
+  bool external = false;  ///< see WriterClassifier::is_external()
+  bool wal_has_frames = false;
+  bool has_journal = false;
+  bool has_dirty_pages = false;
+  std::uint64_t database_bytes = 0;  ///< at the captured position
+};
+
+Change classify(const Op& op, const WriteFacts& facts);
+/// False if the operation's shape rules out SQLite.
+bool can_be_backfill(const Op& op);
 
 /// Decides which kind of program changes one database file: SQLite with a journal or a WAL, SQLite without
 /// either, or another program such as cp. See docs/internals/capture.md, "Changes without a commit point".
 /// Not thread-safe: the caller holds the commit lock.
 class WriterClassifier {
  public:
-  WriterClassifier(CaptureContext& context, storage::Database& database, DatabaseFiles& files,
-                   RescanTracker& rescans, FormatTracker& format, WalCapture& wal, JournalCapture& journal)
-      : context_(context),
-        database_(database),
-        files_(files),
-        rescans_(rescans),
-        format_(format),
-        wal_(wal),
-        journal_(journal) {}
+  WriterClassifier(storage::CaptureContext& context, storage::CapturePipeline& pipeline)
+      : context_(context), database_(pipeline.database()), files_(pipeline.files()) {}
 
   /// True if SQLite cannot be the source of this write or truncation.
-  bool is_external(const Op& op);
+  bool is_external(storage::CapturePipeline& pipeline, const Op& op) REQUIRES(pipeline.mutex());
+  Result<WriteFacts> gather(storage::CapturePipeline& pipeline, const Op& op, bool external)
+      REQUIRES(pipeline.mutex());
   /// Records that `op` is part of a checkpoint, so that is_external() attributes the handle's later writes to
   /// SQLite.
   void note_backfill(const Op& op) { checkpointer_ = op.handle; }
 
   /// True if `op` is the first write of a handle that has no journal. It must then run on a pool thread.
-  bool needs_identification(const Op& op);
+  bool needs_identification(storage::CapturePipeline& pipeline, const Op& op) REQUIRES(pipeline.mutex());
   /// Records the handle of such a write, and whether its process holds SQLite's EXCLUSIVE lock.
   void identify(const Op& op, bool holds_lock) { writer_ = UnjournaledWriter{op.handle, holds_lock}; }
   /// The most recently identified writer, or nullptr.
@@ -38,18 +54,15 @@ class WriterClassifier {
 
   /// Decides on a write or truncation without a journal, for a database whose commits need a quorum.
   /// Fails if the file cannot be read or its format is not replicated.
-  Result<UnjournaledWriter::Verdict> judge_unjournaled(const Op& op);
+  Result<UnjournaledWriter::Verdict> judge_unjournaled(storage::CapturePipeline& pipeline, const Op& op)
+      REQUIRES(pipeline.mutex());
   /// True if `op` can be the first or the last write of a first commit without a journal.
-  bool may_bound_first_commit(const Op& op);
+  bool may_bound_first_commit(storage::CapturePipeline& pipeline, const Op& op) REQUIRES(pipeline.mutex());
 
  private:
-  CaptureContext& context_;
+  storage::CaptureContext& context_;
   storage::Database& database_;
-  DatabaseFiles& files_;
-  RescanTracker& rescans_;
-  FormatTracker& format_;
-  WalCapture& wal_;
-  JournalCapture& journal_;
+  storage::DatabaseFiles& files_;
   std::optional<UnjournaledWriter> writer_;
   std::uint64_t checkpointer_ = 0;  ///< the handle of the last backfill
 };

@@ -3,15 +3,15 @@
 #include "base/log.h"
 #include "base/os.h"
 #include "base/parallel.h"
-#include "fuse/capture/counters.h"
 #include "server/backup/node_backup.h"
 #include "server/maintenance/maintenance.h"
+#include "storage/capture/counters.h"
 #include "storage/manifest/manifest_file.h"
 
 namespace sluice::server {
 namespace {
 
-std::map<std::string, std::uint64_t> capture_numbers(const fuse::CaptureCounters& c) {
+std::map<std::string, std::uint64_t> capture_numbers(const storage::CaptureCounters& c) {
   return {{"change_sets", c.change_sets},         {"frames", c.frames},
           {"gate_captures", c.gate_captures},     {"chain_captures", c.chain_captures},
           {"generations", c.generations},         {"generations_back", c.generations_back},

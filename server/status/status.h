@@ -68,7 +68,7 @@ struct NodeStatus {
   std::uint64_t refused_commits = 0;                        ///< since the node started
   std::map<std::string, std::uint64_t> fuse_requests;       ///< by opcode
   std::vector<storage::Diverged> diverged;                  ///< reports in lost+found
-  std::map<std::string, std::uint64_t> capture;             ///< primary: fuse/capture/counters.h, by name
+  std::map<std::string, std::uint64_t> capture;             ///< primary: storage/capture/counters.h, by name
   std::vector<std::string> suspected_databases{};           ///< primary: storage::SuspectedDatabases
   std::vector<backup::BackupStatus> backups{};              ///< primary
   std::vector<std::string> subscription{};                  ///< a partial replica's patterns

@@ -13,8 +13,8 @@
 
 #include "base/mutex.h"
 #include "fuse/capture/capture.h"
-#include "fuse/capture/counters.h"
 #include "fuse/mount/mount.h"
+#include "storage/capture/counters.h"
 
 namespace sluice::fuse {
 

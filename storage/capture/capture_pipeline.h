@@ -1,0 +1,225 @@
+#pragma once
+
+#include "storage/capture/journal_capture.h"
+#include "storage/capture/wal_capture.h"
+
+namespace sluice::storage {
+
+/// Turns the files of one database into durable change sets. It owns the components that the commit lock
+/// protects and offers one operation for each event in the life of those files.
+class CapturePipeline final : public PageSource {
+ public:
+  /// Health only declines until the node restarts.
+  enum class Health {
+    ok,
+    failed,    ///< writes fail with EIO, and nothing more is captured
+    rejected,  ///< recovery failed, so opens fail too
+  };
+
+  CapturePipeline(CaptureContext& context, std::shared_ptr<Database> database);
+  ~CapturePipeline() override;
+
+  /// The database's commit lock.
+  Mutex& mutex() const LOCK_RETURNED(mutex_) { return mutex_; }
+  const std::string& name() const { return database_->name(); }
+  bool uses_quorum() const { return uses_quorum_; }
+  Database& database() { return *database_; }
+  DatabaseFiles& files() { return files_; }
+  DurabilityTracker& durability() { return durability_; }
+  PagesAhead& ahead() { return ahead_; }
+
+  Health health() const { return health_; }
+  bool failed() const { return health_ != Health::ok; }
+  Result<void> check_health() const REQUIRES(mutex_);
+  /// Stops the database after a permanent error, and returns the error.
+  Error fail(Error error, Health next = Health::failed) REQUIRES(mutex_);
+  /// Like fail(), and makes the next start rewrite the files.
+  Error fail_sync(Error error) REQUIRES(mutex_);
+
+  /// At start-up, captures the commits that the previous process missed. A non-empty `rescan_reason` says why
+  /// the recorded position cannot be trusted, and forces a rescan. The caller makes the result durable.
+  Result<void> recover(std::string_view rescan_reason) EXCLUDES(mutex_);
+  /// Makes every operation fail until the next start. With `rescan`, that start compares every page.
+  void reject(const Error& error, bool rescan) EXCLUDES(mutex_);
+  /// Opens the wal-index through the mount if DatabaseFiles::needs_index(). A FUSE worker must not
+  /// make that request, because it could deadlock.
+  void open_index() EXCLUDES(mutex_);
+
+  // ---- the state of the files ----
+
+  bool has_journal() const REQUIRES(mutex_) { return journal_.is_active(); }
+  /// True if the database file has been written since its last capture.
+  bool has_dirty_pages() const REQUIRES(mutex_) { return journal_.dirty().any(); }
+  /// True if a journal is active and the content that its rollback would leave has not been captured.
+  bool has_uncaptured_journal() const REQUIRES(mutex_) {
+    return has_journal() && !files_.has_rolled_back_view();
+  }
+  bool needs_rescan(Rescan reason) const REQUIRES(mutex_) { return rescans_.has(reason); }
+  bool has_uncaptured_writes() const REQUIRES(mutex_) { return rescans_.has_uncaptured_writes(); }
+  /// The end of the captured and published frames.
+  const sqlite::WalPosition& wal_position() const REQUIRES(mutex_) { return wal_.cursor().position(); }
+  bool has_logged_frames() const REQUIRES(mutex_) { return wal_.has_logged_frames(); }
+  bool has_uncommitted_frames() const REQUIRES(mutex_) { return wal_.has_uncommitted_frames(); }
+  Result<FormatTracker::Traits> traits() REQUIRES(mutex_) { return format_.traits(); }
+  Result<void> check_replicated() const REQUIRES(mutex_) { return format_.check_replicated(); }
+
+  // ---- captures ----
+
+  /// A cheap test of whether capture_committed() has work to do.
+  bool has_work() REQUIRES(mutex_);
+  /// Captures what readers can see. Returns true if make_durable() must follow.
+  Result<bool> capture_committed() REQUIRES(mutex_);
+  /// Makes the next capture_committed() return true, so that the sender is notified. Thread-safe.
+  void request_sync() { sync_requested_.store(true, std::memory_order_relaxed); }
+  bool is_sync_requested() const { return sync_requested_.load(std::memory_order_relaxed); }
+  /// I1: puts every committed WAL frame in the durable log.
+  Result<void> gate(Trigger trigger) REQUIRES(mutex_);
+  /// Captures the writes that followed mark_unjournaled(). Their writer must be between transactions.
+  Result<void> capture_unjournaled() REQUIRES(mutex_);
+  /// Captures writes without a journal, and the content under an abandoned journal. Returns false if a writer
+  /// may be in the middle of a change. `probe`: see is_write_locked().
+  Result<bool> capture_if_unlocked(int probe) REQUIRES(mutex_);
+  /// Captures the remaining commits after the unmount. The caller makes them durable.
+  Result<void> capture_at_stop() EXCLUDES(mutex_);
+  /// These two enclose the last capture of a demotion. `in_use`: the caller could not take SQLite's write
+  /// lock. The second one fails if the log may differ from the files.
+  Result<void> begin_hand_over(bool in_use) EXCLUDES(mutex_);
+  Result<void> end_hand_over() EXCLUDES(mutex_);
+
+  // ---- changes of the database file ----
+
+  /// Opens the file, unless the open one is known to be current.
+  Result<void> refresh_database_file() REQUIRES(mutex_);
+  /// I1. Call before SQLite writes or resizes the file.
+  Result<void> before_backfill() REQUIRES(mutex_);
+  /// See WalCapture::check_backfill().
+  Result<bool> after_backfill(std::uint64_t begin, std::uint64_t end) REQUIRES(mutex_) {
+    return wal_.check_backfill(begin, end);
+  }
+  // See JournalCapture and FormatTracker for these three.
+  Result<void> capture_shrink(std::uint64_t size) REQUIRES(mutex_) { return journal_.capture_shrink(size); }
+  Result<void> before_write(std::uint64_t begin, std::optional<std::uint64_t> end) REQUIRES(mutex_) {
+    return journal_.before_write(begin, end);
+  }
+  Result<void> before_change(std::uint64_t offset, ByteView data, bool write_only) REQUIRES(mutex_) {
+    return format_.before_change(offset, data, write_only);
+  }
+  /// Call before a write that no journal records. Creates the rescan marker.
+  Result<void> mark_unjournaled() REQUIRES(mutex_);
+  /// Call before a program other than SQLite changes the journal or the WAL, or the file beside one of them.
+  /// The next capture compares the whole file set. Creates the rescan marker.
+  void mark_external_change() REQUIRES(mutex_);
+  /// Call with true before the file is replaced or loses its name, so that the next start expects that change
+  /// after a crash. Follow with file_replaced() or file_removed(), or with false if the operation fails.
+  void expect_replacement(bool expected) EXCLUDES(mutex_);
+  void file_replaced() EXCLUDES(mutex_);
+  void file_removed() EXCLUDES(mutex_);
+  /// Requests the first capture of a file that was an ordinary file until now.
+  void adopt() EXCLUDES(mutex_);
+
+  // ---- changes of the side files; `perform` and the results are 0 or an errno ----
+
+  void begin_journal() REQUIRES(mutex_) { journal_.begin(); }
+  /// Puts the open journal transaction in the durable log, but holds it back from replicas.
+  Result<void> prepare_journal_commit() REQUIRES(mutex_);
+  /// Runs the operation that ends the journal, which `removes` or overwrites it.
+  Result<int> end_journal(bool removes, FunctionRef<int()> perform) EXCLUDES(mutex_);
+  /// Makes the next capture compare the whole file set, because a journal may end unobserved.
+  void distrust_journal() REQUIRES(mutex_) { rescans_.set(Rescan::replaced); }
+  /// Call when a client opens the WAL or, with `connects`, the -shm.
+  void wal_opened(bool connects) REQUIRES(mutex_);
+  /// Runs a removal or a truncation of the WAL; `size` is nullopt for a removal. `perform` runs under the
+  /// commit lock, and is told whether the database may be in a rollback mode.
+  Result<int> remove_wal(std::optional<std::uint64_t> size, FunctionRef<Result<int>(bool)> perform)
+      EXCLUDES(mutex_);
+  /// Call after the node itself has emptied the WAL.
+  void wal_emptied() REQUIRES(mutex_) { wal_.forget(); }
+  Result<int> remove_shm(FunctionRef<int()> perform) EXCLUDES(mutex_);
+  /// Call after the mount has fenced all connections (I11). Returns true if a WAL or a rescan needs a
+  /// capture.
+  bool disconnected() EXCLUDES(mutex_);
+
+  // ---- durability ----
+
+  /// True if recovery has left nothing to sync.
+  bool is_durable() EXCLUDES(mutex_);
+  /// I2: syncs the files that the change sets were read from, then the log, then notifies the sender.
+  Result<void> make_durable() EXCLUDES(mutex_);
+  /// Replaces make_durable() after the whole file system was synced with no client connected.
+  Result<void> mark_durable() EXCLUDES(mutex_);
+  /// Syncs the database's directory and, with `ancestors`, the directories above it.
+  Result<void> sync_directories(bool ancestors);
+
+  Result<void> read_page(Pgno pgno, ByteSpan out) REQUIRES(mutex_) override;
+
+ private:
+  friend class QuorumCommit;  // it runs one capture in several steps, and waits between them
+
+  /// The progress of quorum commits.
+  struct Acknowledged {
+    Pos pos{{}, Checksum{}};         ///< no commit has to wait for change sets up to here
+    std::uint64_t file_changes = 0;  ///< DurabilityTracker::file_changes() at the last acknowledgement
+    bool rolling_back = false;       ///< the open journal transaction was refused
+  };
+  using Step = FunctionRef<Result<void>(WalCapture&, JournalCapture&)>;
+
+  // See Database. The analysis does not know that mutex_ is the database's commit lock.
+  void mark_tentative() REQUIRES(mutex_) NO_THREAD_SAFETY_ANALYSIS { database_->mark_tentative(); }
+  void confirm(Txid txid) REQUIRES(mutex_) NO_THREAD_SAFETY_ANALYSIS { database_->confirm(txid); }
+
+  Result<void> rewrite_files();
+  Result<void> recover_hot_journal(bool rescan, bool connected) REQUIRES(mutex_);
+  Result<void> recover_connected() REQUIRES(mutex_);
+  Result<void> recover_cold(std::string_view reason) REQUIRES(mutex_);
+  Result<void> check_format() REQUIRES(mutex_);
+
+  /// Opens the current backing files and treats them as unsynced.
+  Result<void> open_files() EXCLUDES(mutex_);
+  /// Captures a pending replacement of the file, then runs `step`. Calls persist_rescan() after an error.
+  Result<void> capture(Step step) REQUIRES(mutex_);
+  /// I10: captures the content that a rollback of the active journal would leave, and reads pages through the
+  /// journal from now on. Changes none of SQLite's files. The journal's writer must be unable to commit.
+  Result<void> capture_through_journal() REQUIRES(mutex_);
+  Result<void> capture_deletion() REQUIRES(mutex_);
+  /// Like WalCapture::rescan(), but a file that is not a database is skipped until it becomes one again.
+  Result<void> rescan(std::string_view why) REQUIRES(mutex_);
+  /// Makes the next start rescan the database, if a rescan is pending or `always` is true.
+  void persist_rescan(bool always = false) REQUIRES(mutex_);
+  void defer_rescan() REQUIRES(mutex_);
+  void finish_transaction() REQUIRES(mutex_);
+  void drop_wal() REQUIRES(mutex_);
+  /// True if background captures must wait, because a program other than SQLite has not finished.
+  bool waits_for_writers() REQUIRES(mutex_);
+  /// True if the log is unsynced or the rescan marker can be removed.
+  bool needs_sync() REQUIRES(mutex_);
+  Result<void> capture_replacement() REQUIRES(mutex_);
+  Result<void> rescan_file_set() REQUIRES(mutex_);
+  void track_publication() REQUIRES(mutex_);
+  void release_committed() REQUIRES(mutex_);
+  bool has_commits_after_unjournaled() REQUIRES(mutex_);
+  Result<void> flush_log() REQUIRES(mutex_);
+  /// True if the rescan marker exists and all writes that it covers are captured.
+  bool marker_is_obsolete() const REQUIRES(mutex_);
+  std::optional<sqlite::WalPosition> logged_frames() const REQUIRES(mutex_);
+
+  const std::shared_ptr<void> counted_;  // destroyed last
+  CaptureContext& context_;
+  const std::shared_ptr<Database> database_;
+  Mutex sync_mutex_;  ///< serialises make_durable(); taken before the commit lock
+  Mutex& mutex_;
+  const bool uses_quorum_;
+  DatabaseFiles files_;
+  DurabilityTracker durability_;
+  PagesAhead ahead_;
+  RescanTracker rescans_ GUARDED_BY(mutex_);
+  FormatTracker format_ GUARDED_BY(mutex_);
+  WalCapture wal_ GUARDED_BY(mutex_);
+  JournalCapture journal_ GUARDED_BY(mutex_);
+  Acknowledged acknowledged_ GUARDED_BY(mutex_);
+  bool was_ahead_ GUARDED_BY(mutex_) = false;  ///< WalCapture::is_ahead_of_readers() after the last capture
+  std::atomic<bool> sync_requested_{false};
+  std::atomic<Health> health_{Health::ok};
+  std::string failure_ GUARDED_BY(mutex_);
+};
+
+}  // namespace sluice::storage

@@ -1,0 +1,86 @@
+#include "storage/capture/commit.h"
+
+#include "base/log.h"
+#include "storage/ltx/checksum.h"
+
+namespace sluice::storage {
+namespace {
+
+Result<std::optional<Pos>> rebase(Database& database, const CommitInput& input,
+                                  const PipelineOptions& options) REQUIRES(database.commit_mutex()) {
+  RecordInfo base;
+  base.epoch = options.epoch;
+  base.pre = database.pos();
+  base.min_txid = base.pre.txid.next();
+  base.pos = {base.min_txid, kEmptyChecksum};
+  base.page_size = input.page_size;
+  base.commit = input.commit;
+  base.timestamp_ms = system_clock().wall_ms();
+  base.base = true;
+  base.wal = input.wal;
+  std::vector<Checksum> sums(std::size_t{input.commit} + 1);
+  const Pgno lock = lock_page(input.page_size);
+  for (std::uint64_t p = 1; p <= input.commit; ++p) {
+    const Pgno pgno(static_cast<std::uint32_t>(p));
+    if (pgno == lock) continue;
+    TRY_ASSIGN(const ByteView page, input.read(pgno));
+    sums[p] = ltx::page_checksum(pgno, page);
+    base.pos.checksum = ltx::toggle(base.pos.checksum, sums[p]);
+  }
+  base.identity = database.identity_for(base);
+  LOG_INFO("{}: the change log starts at {}; replicas are sent a snapshot", database.name(), base.pos);
+  TRY(database.rebase(base, [&sums](Pgno pgno) { return sums[pgno.value()]; }));
+  return std::optional<Pos>(base.pos);
+}
+
+// After a power loss, only the checksums that the log records may be known. If the database checksum proves
+// that all other pages are unchanged, their checksums are restored and replicas need no snapshot.
+Result<bool> restore_checksums(Database& database, const CommitInput& input)
+    REQUIRES(database.commit_mutex()) {
+  if (input.page_size != database.page_size()) return false;
+  const Pgno lock = lock_page(input.page_size);
+  std::vector<Checksum> found(std::size_t{database.page_count()} + 1);
+  Checksum total = kEmptyChecksum;
+  for (std::uint32_t p = 1; p < found.size(); ++p) {
+    const Pgno pgno(p);
+    if (pgno == lock) continue;
+    Checksum sum = database.checksums().get(pgno);
+    if (sum == Checksum{}) {
+      if (p > input.commit) return false;
+      TRY_ASSIGN(const ByteView page, input.read(pgno));
+      sum = ltx::page_checksum(pgno, page);
+      found[p] = sum;
+    }
+    total = ltx::toggle(total, sum);
+  }
+  if (total != database.pos().checksum) return false;
+  for (std::uint32_t p = 1; p < found.size(); ++p) {
+    if (found[p] != Checksum{}) TRY(database.checksums().set(Pgno(p), found[p]));
+  }
+  return true;
+}
+
+Result<std::optional<Pos>> append_to_log(Database& database, const CommitInput& input,
+                                         const PipelineOptions& options, NodeId node)
+    REQUIRES(database.commit_mutex()) {
+  const bool is_new = database.pos().txid == Txid(0);
+  if (is_new && input.commit != 0 && std::uint64_t{input.commit} * input.page_size > options.base_bytes) {
+    return rebase(database, input, options);
+  }
+  auto made = database.commit(input, options.epoch, node);
+  if (made.has_value() || made.error().code != Errc::not_found || input.commit == 0) return made;
+  TRY_ASSIGN(const bool restored, restore_checksums(database, input));
+  if (restored) return database.commit(input, options.epoch, node);
+  return rebase(database, input, options);
+}
+
+}  // namespace
+
+Result<std::optional<Pos>> commit_or_rebase(CaptureContext& context, Database& database,
+                                            const CommitInput& input) NO_THREAD_SAFETY_ANALYSIS {
+  auto made = append_to_log(database, input, context.options, context.store.node_id());
+  if (made.has_value() && *made) context.counters.change_sets.fetch_add(1, std::memory_order_relaxed);
+  return made;
+}
+
+}  // namespace sluice::storage

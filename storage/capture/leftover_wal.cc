@@ -1,0 +1,204 @@
+#include "storage/capture/leftover_wal.h"
+
+#include <fcntl.h>
+
+#include "base/log.h"
+#include "storage/sqlite/committed_view.h"
+
+namespace sluice::storage {
+
+void LeftoverWal::recover() {
+  const auto marked = context_.store.markers().exists(Marker::leftover_wal, pipeline_.name());
+  if (marked.has_value() && *marked) origin_ = Origin::node;
+  const bool has_wal = pipeline_.files().share_wal() != nullptr;
+  backfills_on_open_ = has_wal;
+  if (!has_wal) set_origin(Origin::unknown);
+}
+
+// Creates the marker without a sync, so that a role change does not wait; run_backfill() syncs it. If a power
+// loss removes the marker, the node treats the WAL like that of a crashed application.
+void LeftoverWal::set_origin(Origin origin) {
+  constexpr auto kMarker = Marker::leftover_wal;
+  if (origin == Origin::node) backfills_on_open_ = true;
+  MutexLock lock(origin_mutex_);
+  if ((origin_.exchange(origin) == Origin::node) == (origin == Origin::node)) return;
+  const MarkerStore& markers = context_.store.markers();
+  const std::string& name = pipeline_.name();
+  const Result<void> saved = origin == Origin::node        ? markers.create_unsynced(kMarker, name)
+                             : origin == Origin::copied_in ? markers.remove(kMarker, name)
+                                                           : markers.remove_unsynced(kMarker, name);
+  if (saved.has_error()) LOG_WARN("{}: cannot record the origin of its WAL: {}", name, saved.error().message);
+}
+
+bool LeftoverWal::exists() {
+  MutexLock lock(pipeline_.mutex());
+  return exists_locked();
+}
+
+bool LeftoverWal::exists_locked() {
+  const DatabaseFiles& files = pipeline_.files();
+  if (files.wal() == nullptr || origin_ == Origin::copied_in || pipeline_.database().deleted()) return false;
+  if (pipeline_.failed() || pipeline_.has_journal() || pipeline_.has_uncaptured_writes()) return false;
+  const auto size = files.wal()->size();
+  if (size.has_error() || *size <= sqlite::kWalHeaderSize) return false;
+  if (origin_ == Origin::node) return true;
+  const auto file = pipeline_.traits();
+  return file.has_value() && file->may_use_journal();
+}
+
+bool LeftoverWal::affects_copy() const {
+  const bool abandoned = origin_ == Origin::node && context_.is_closed(pipeline_.name() + "-wal");
+  return (backfills_on_open_ || abandoned) && pipeline_.files().share_wal() != nullptr;
+}
+
+void LeftoverWal::prepare_copy() {
+  MountAccess* access = context_.access.load();
+  if (access == nullptr || context_.stopping) return;
+  bool rollback = false;
+  {
+    MutexLock lock(pipeline_.mutex());
+    if (pipeline_.has_journal() || pipeline_.has_uncaptured_writes()) return;
+    const auto file = pipeline_.traits();
+    if (file.has_error()) return;
+    rollback = file->journaling == sqlite::Journaling::rollback ||
+               (file->may_use_journal() && origin_ == Origin::node);
+    if (!rollback) backfills_on_open_ = false;
+  }
+  pipeline_.open_index();
+  const auto probe =
+      rollback ? access->open_for_locks(pipeline_.name(), O_RDONLY) : Result<UniqueFd>(UniqueFd());
+  const Result<void> copied = probe.has_error() ? Result<void>(probe.error()) : run_backfill(probe->get());
+  MutexLock lock(pipeline_.mutex());
+  if (context_.stopping) pipeline_.files().set_index(nullptr);
+  if (copied.has_value() || monotonic_now() < next_warning_) return;
+  next_warning_ = monotonic_now() + std::chrono::minutes(10);
+  LOG_WARN("{}: a copy of this file without its -wal may lack recent commits ({}); use `sluice export`",
+           pipeline_.name(), copied.error().message);
+}
+
+// Returns false if SQLite has backfilled up to `end` itself, and Errc::busy if a backfill is unsafe.
+// Testing the locks is enough (I10). A later reader sees `end` or a newer commit. A later checkpoint waits
+// for the commit lock, and SQLite cannot restart the WAL before that checkpoint has finished.
+Result<bool> LeftoverWal::should_backfill_open_wal(const sqlite::WalPosition& end, int probe) {
+  using sqlite::ShmLock;
+  const DatabaseFiles& files = pipeline_.files();
+  if (files.liveness() != Liveness::live ||
+      is_write_locked(probe, sqlite::kSharedFirst, sqlite::kSharedSize) ||
+      files.index()->is_locked(ShmLock::checkpoint))
+    return make_error(Errc::busy, "a connection or a replica has locked the WAL");
+  TRY_ASSIGN(const IndexState index, files.index()->read());
+  if (index.state != sqlite::HeaderState::valid) return make_error(Errc::busy, "the wal-index is changing");
+  if (index.header.salts != end.salts || index.header.mx_frame < end.frame ||
+      index.checkpoint.backfilled >= end.frame)
+    return false;
+  for (std::uint32_t mark = 0; mark < index.checkpoint.read_marks.size(); ++mark) {
+    const auto byte = static_cast<ShmLock>(static_cast<std::uint32_t>(ShmLock::read0) + mark);
+    if (index.checkpoint.read_marks[mark] < end.frame && files.index()->is_locked(byte))
+      return make_error(Errc::busy, "a transaction is reading an older state");
+  }
+  // A restart of the WAL during the first read could have paired the old header with the new nBackfill.
+  TRY_ASSIGN(const IndexState again, files.index()->read());
+  return again.state != sqlite::HeaderState::invalid && again.header.salts == end.salts;
+}
+
+// A client that connects meanwhile reads these pages from the WAL, and its checkpoint waits for the commit
+// lock. `probe` is the database file in the mount, or -1 to leave an open WAL alone.
+Result<void> LeftoverWal::run_backfill(int probe) {
+  {
+    MutexLock lock(pipeline_.mutex());
+    // The wait is limited, because the invalidation may wait for a request that needs this pool thread.
+    const auto deadline = std::chrono::steady_clock::now() + std::chrono::seconds(1);
+    while (cache_is_stale_ && std::chrono::steady_clock::now() < deadline)
+      cache_dropped_.wait_until(pipeline_.mutex(), deadline);
+    if (cache_is_stale_) return make_error(Errc::busy, "an earlier backfill has not finished");
+    const bool closed = context_.is_closed(pipeline_.name() + "-wal");
+    if (!exists_locked() || (!closed && probe < 0) || context_.refuse_commits) return {};
+    if (pipeline_.files().shm_state() == ShmState::closing) return {};  // SQLite is removing it
+    TRY(pipeline_.gate(Trigger::gate));                                 // I1
+    const sqlite::WalPosition end = pipeline_.wal_position();
+    if (end == backfilled_) return {};
+    if (!closed) {
+      TRY_ASSIGN(const bool needed, should_backfill_open_wal(end, probe));
+      if (!needed) return {};
+    }
+    const Result<bool> copied = copy_frames(pipeline_.name(), end.frame);
+    if (copied.has_error() && copied.error().code == Errc::io) return pipeline_.fail_sync(copied.error());
+    if (copied.has_error()) return copied.error();
+    if (!*copied) return {};
+    backfilled_ = end;
+    cache_is_stale_ = true;
+  }
+  invalidate(pipeline_.name());
+  {
+    MutexLock lock(pipeline_.mutex());
+    cache_is_stale_ = false;
+    cache_dropped_.notify_all();
+  }
+  if (origin_ != Origin::node) return {};
+  return context_.store.fs().sync_directory(context_.store.markers().directory());
+}
+
+bool LeftoverWal::is_backfilled() {
+  MutexLock lock(pipeline_.mutex());
+  return context_.is_closed(pipeline_.name() + "-wal") && pipeline_.gate(Trigger::gate).has_value() &&
+         pipeline_.wal_position() == backfilled_;
+}
+
+Result<void> LeftoverWal::follow_rename(const std::string& new_name) {
+  const Result<bool> copied = copy_frames(new_name, std::nullopt);
+  invalidate(new_name);
+  return copied.has_error() ? Result<void>(copied.error()) : discard();
+}
+
+Result<bool> LeftoverWal::copy_frames(const std::string& name, std::optional<std::uint32_t> expected_frames) {
+  TRY_ASSIGN(const auto wal, pipeline_.files().open("-wal"));
+  if (wal == nullptr) return false;
+  const std::string path = context_.store.backing_path(name);
+  TRY_ASSIGN(const std::shared_ptr<File> file, context_.store.fs().open(path, {.write = true}));
+  TRY_ASSIGN(const auto view,
+             sqlite::CommittedView::through_wal(file, wal, expected_frames.value_or(UINT32_MAX)));
+  if (view == nullptr || (expected_frames && view->records() != *expected_frames)) return false;
+  TRY(wal->sync_data());
+  TRY(view->write_to(*file));
+  return true;
+}
+
+Result<void> LeftoverWal::empty_file() {
+  const auto wal = context_.store.fs().open(pipeline_.files().path("-wal"), {.write = true});
+  if (wal.has_error()) return wal.error().code == Errc::not_found ? Result<void>() : wal.error();
+  TRY(pipeline_.sync_directories(false));  // a power loss must not bring the old file back without its WAL
+  TRY((*wal)->truncate(0));
+  pipeline_.wal_emptied();
+  set_origin(Origin::unknown);
+  return (*wal)->sync_data();
+}
+
+Result<void> LeftoverWal::discard() {
+  {
+    MutexLock lock(pipeline_.mutex());
+    TRY(empty_file());
+  }
+  invalidate(pipeline_.name() + "-wal");
+  return {};
+}
+
+void LeftoverWal::discard_if_expired() {
+  if (origin_ != Origin::node || context_.refuse_commits) return;
+  {
+    MutexLock lock(pipeline_.mutex());
+    const auto has_successor = context_.store.fs().exists(pipeline_.files().path(""));
+    if (!pipeline_.database().expired() || origin_ != Origin::node || has_successor.has_error() ||
+        *has_successor)
+      return;
+    const Result<void> emptied = empty_file();
+    if (emptied.has_value()) set_origin(Origin::unknown);  // also if the file was missing
+    if (emptied.has_error()) LOG_WARN("{}: {}", pipeline_.name(), emptied.error().message);
+  }
+  invalidate(pipeline_.name() + "-wal");
+}
+
+void LeftoverWal::invalidate(const std::string& path) const {
+  if (MountAccess* access = context_.access.load()) access->invalidate(path, 0, 0);
+}
+
+}  // namespace sluice::storage

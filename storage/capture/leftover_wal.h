@@ -1,0 +1,74 @@
+#pragma once
+
+#include "base/clock.h"
+#include "storage/capture/capture_pipeline.h"
+
+namespace sluice::storage {
+
+/// Keeps a WAL that the user does not expect from affecting mv, rm and cp of the database file alone.
+///
+/// A forwarded write or the replica role adds a WAL to a rollback-mode database. In any mode, a connection
+/// that was opened on a replica is read-only and leaves the WAL behind if it closes last (decision 0013).
+/// Thread-safe. The methods that change files invalidate the kernel's cache, so only pool threads may call
+/// them.
+class LeftoverWal {
+ public:
+  /// The reason for the WAL's existence, as far as the database's header does not tell.
+  enum class Origin {
+    unknown,
+    node,  ///< a forwarded write or the replica role; a marker preserves this across restarts
+    copied_in,
+  };
+
+  LeftoverWal(CaptureContext& context, CapturePipeline& pipeline) : context_(context), pipeline_(pipeline) {}
+
+  /// Restores the origin. Call it once, after the database's recovery.
+  void recover();
+  /// The caller may hold the commit lock. Logs a failure to update the marker.
+  void set_origin(Origin origin) EXCLUDES(origin_mutex_);
+  /// A WAL that was copied in no longer waits for its database file.
+  void opened_by_sqlite() {
+    Origin expected = Origin::copied_in;
+    origin_.compare_exchange_strong(expected, Origin::unknown);
+  }
+  /// True if the database has such a WAL, with frames.
+  bool exists() EXCLUDES(pipeline_.mutex());
+  /// Copies its frames to the database file, unless a process has it open. The WAL stays valid, so this needs
+  /// no file lock.
+  Result<void> backfill() EXCLUDES(pipeline_.mutex()) { return run_backfill(-1); }
+  /// True if a client that opens the file for reading may copy it without some commits. Takes no commit lock.
+  bool affects_copy() const;
+  /// Call before such an open. Backfills a rollback-mode database even while clients have the WAL open, if
+  /// their locks allow it. Logs a warning, at most every ten minutes, if the backfill fails or a lock
+  /// prevents it.
+  void prepare_copy() EXCLUDES(pipeline_.mutex());
+  /// True if backfill() has copied every frame, and the WAL is still closed.
+  bool is_backfilled() EXCLUDES(pipeline_.mutex());
+  /// After a rename of the database file to `new_name`: copies the frames to it, and discards them.
+  Result<void> follow_rename(const std::string& new_name) EXCLUDES(pipeline_.mutex());
+  /// Durably empties the WAL of a file that is gone or being replaced. Its name stays, for `rm X*`.
+  Result<void> discard() EXCLUDES(pipeline_.mutex());
+  /// Empties the node's WAL that an unlink had to leave, once the retention time is over. Logs a failure.
+  void discard_if_expired() EXCLUDES(pipeline_.mutex());
+
+ private:
+  Result<void> run_backfill(int probe) EXCLUDES(pipeline_.mutex());
+  Result<bool> should_backfill_open_wal(const sqlite::WalPosition& end, int probe)
+      REQUIRES(pipeline_.mutex());
+  Result<void> empty_file() REQUIRES(pipeline_.mutex());
+  bool exists_locked() REQUIRES(pipeline_.mutex());
+  Result<bool> copy_frames(const std::string& name, std::optional<std::uint32_t> expected_frames);
+  void invalidate(const std::string& path) const;
+
+  CaptureContext& context_;
+  CapturePipeline& pipeline_;
+  Mutex origin_mutex_;  ///< serializes changes of the marker; a leaf in the lock order
+  std::atomic<Origin> origin_{Origin::unknown};
+  std::atomic<bool> backfills_on_open_{false};  ///< cleared once the database turns out to be in WAL mode
+  bool cache_is_stale_ GUARDED_BY(pipeline_.mutex()) = false;  ///< between a backfill and its invalidation
+  CondVar cache_dropped_;
+  MonotonicTime next_warning_ GUARDED_BY(pipeline_.mutex()){};
+  sqlite::WalPosition backfilled_ GUARDED_BY(pipeline_.mutex());
+};
+
+}  // namespace sluice::storage

@@ -1,0 +1,147 @@
+#include "storage/capture/quorum_commit.h"
+
+#include <algorithm>
+#include <cerrno>
+#include <thread>
+
+#include "storage/sqlite/wal_commit.h"
+
+namespace sluice::storage {
+
+// A transaction is complete once its commit frame is; its writer, which holds the WRITE lock, only has to
+// publish it. A writer that has overwritten its own frames leaves their checksums zero and rewrites the
+// headers at the end. The kernel can split each write at a page cache boundary.
+Result<std::uint32_t> QuorumCommit::commit_frame(std::uint64_t offset, ByteView data) {
+  const std::shared_ptr<File> wal = pipeline_.files().share_wal();
+  if (wal == nullptr) return make_error(Errc::not_found, pipeline_.name() + ": cannot read its WAL");
+  return sqlite::commit_ended_by(*wal, offset, data);
+}
+
+// Captures, syncs and waits for the quorum. Holds no lock while it waits.
+Result<void> QuorumCommit::replicate(CapturePipeline::Step capture, MonotonicTime deadline) {
+  for (;;) {
+    pipeline_.open_index();
+    Pos pos;
+    std::uint64_t changes = 0;
+    Result<void> captured;
+    {
+      MutexLock lock(pipeline_.mutex());
+      TRY(pipeline_.check_health());
+      const Pos before = pipeline_.database().pos();
+      captured = pipeline_.capture(capture);
+      if (pipeline_.database().pos() != before) pipeline_.mark_tentative();
+      if (captured.has_value()) captured = pipeline_.format_.check_replicated();  // I14
+      pos = pipeline_.database().pos();
+      changes = pipeline_.durability().file_changes();
+      if (captured.has_value() && pos == pipeline_.acknowledged_.pos) {  // no page has changed
+        pipeline_.acknowledged_.file_changes = changes;
+        return {};
+      }
+    }
+    if (captured.has_error()) {
+      if (captured.error().code != Errc::busy || system_clock().now() >= deadline) return captured;
+      std::this_thread::sleep_for(std::chrono::milliseconds(1));  // a client is connecting
+      continue;
+    }
+    TRY(pipeline_.make_durable());
+    TRY(context_.options.quorum->wait(pipeline_.name(), pos.txid, deadline));
+    MutexLock lock(pipeline_.mutex());
+    if (pipeline_.database().pos() != pos) continue;  // another change set has altered the transaction's base
+    pipeline_.confirm(pos.txid);
+    pipeline_.acknowledged_.pos = pos;
+    pipeline_.acknowledged_.file_changes = changes;
+    return {};
+  }
+}
+
+// write(2) holds the inode lock in the kernel, and a client that connects as root needs that lock to chown
+// the WAL. A long wait is therefore interrupted with EINTR, and SQLite repeats the write at once.
+Result<int> QuorumCommit::write_wal(std::uint64_t offset, ByteView data, FunctionRef<int()> perform) {
+  constexpr auto kLongestWrite = std::chrono::milliseconds(100);
+  TRY_ASSIGN(const std::uint32_t frame, commit_frame(offset, data));
+  if (frame == 0) {
+    commit_offset_.store(0, std::memory_order_relaxed);
+    return perform();
+  }
+  pipeline_.open_index();
+  bool may_repeat = false;
+  {
+    MutexLock lock(pipeline_.mutex());
+    pipeline_.wal_.pending().block_writer();
+    // With a private wal-index there is no other client, and a released frame would count as committed.
+    may_repeat = pipeline_.files().liveness() == Liveness::live;
+  }
+  if (const int rc = perform(); rc != 0) {
+    MutexLock lock(pipeline_.mutex());
+    pipeline_.wal_.pending().release_writer();
+    return rc;
+  }
+  const MonotonicTime now = system_clock().now();
+  // A repeated write, including the rest of one that the kernel has split, keeps its deadline.
+  if (commit_offset_.exchange(offset, std::memory_order_relaxed) != offset)
+    commit_deadline_.store(now + context_.options.quorum->timeout());
+  const MonotonicTime deadline = commit_deadline_.load();
+  const auto capture = [frame](WalCapture& wal, JournalCapture&) { return wal.capture_unpublished(frame); };
+  const auto outcome = replicate(capture, may_repeat ? std::min(deadline, now + kLongestWrite) : deadline);
+  const bool timed_out = outcome.has_error() && outcome.error().code == Errc::deadline;
+  const bool repeat = may_repeat && timed_out && system_clock().now() < deadline;
+  const Result<void> invalidated =
+      outcome.has_error() && !repeat ? invalidate_frame(offset, data) : Result<void>();
+  MutexLock lock(pipeline_.mutex());
+  pipeline_.wal_.pending().release_writer();
+  if (context_.stopping.load(std::memory_order_relaxed)) pipeline_.files().set_index(nullptr);
+  if (invalidated.has_error()) pipeline_.fail(invalidated.error());
+  if (repeat) return EINTR;
+  const MonotonicTime first_attempt = deadline - context_.options.quorum->timeout();
+  context_.counters.quorum_commits.observe(system_clock().now() - first_attempt);
+  if (!outcome.has_error()) return 0;
+  context_.counters.refused_commits.fetch_add(1, std::memory_order_relaxed);
+  return outcome.error();
+}
+
+// The writer forgets a refused commit, but SQLite's recovery would find its frames.
+Result<void> QuorumCommit::invalidate_frame(std::uint64_t offset, ByteView data) {
+  Bytes inverted(data.begin(), data.end());
+  for (std::byte& byte : inverted) byte = ~byte;
+  TRY_ASSIGN(const auto wal, context_.store.fs().open(pipeline_.files().path("-wal"), {.write = true}));
+  TRY(wal->write_at(offset, inverted));
+  return wal->sync_data();
+}
+
+Result<void> QuorumCommit::commit_unjournaled() {
+  {
+    MutexLock lock(pipeline_.mutex());
+    TRY(pipeline_.check_health());
+    const Pos before = pipeline_.database().pos();
+    TRY(pipeline_.capture_unjournaled());
+    if (pipeline_.database().pos() != before) pipeline_.mark_tentative();
+  }
+  const LatencyTimer timer(&context_.counters.quorum_commits);
+  const auto nothing = [](WalCapture&, JournalCapture&) { return Result<void>(); };
+  Result<void> outcome = replicate(nothing, system_clock().now() + context_.options.quorum->timeout());
+  if (outcome.has_error()) context_.counters.refused_commits.fetch_add(1, std::memory_order_relaxed);
+  return outcome;
+}
+
+Result<void> QuorumCommit::commit_journal() {
+  {
+    MutexLock lock(pipeline_.mutex());
+    TRY(pipeline_.check_health());
+    // A rollback needs no quorum, because it restores acknowledged content.
+    const bool hot = pipeline_.journal_.is_hot() && !context_.options.clients_connected;
+    if (hot || pipeline_.acknowledged_.rolling_back || !pipeline_.journal_.has_uncommitted_pages()) return {};
+    if (pipeline_.acknowledged_.file_changes == pipeline_.durability().file_changes()) return {};
+    (void)pipeline_.database().log().release_hold();  // set for a journal that was open at a hot restart
+  }
+  const LatencyTimer timer(&context_.counters.quorum_commits);
+  const auto capture = [](WalCapture&, JournalCapture& journal) { return journal.capture(); };
+  Result<void> outcome = replicate(capture, system_clock().now() + context_.options.quorum->timeout());
+  if (!outcome.has_error()) return outcome;
+  context_.counters.refused_commits.fetch_add(1, std::memory_order_relaxed);
+  MutexLock lock(pipeline_.mutex());
+  pipeline_.acknowledged_.rolling_back = true;
+  pipeline_.database().renew_identity();  // replicas may have seen a schema change that is now reverted
+  return outcome;
+}
+
+}  // namespace sluice::storage

@@ -1,0 +1,40 @@
+#pragma once
+
+#include "storage/capture/capture_pipeline.h"
+
+namespace sluice::storage {
+
+/// Delays a commit until enough members hold its change set (decision 0010). The request that waits is
+/// SQLite's last one before readers can see the transaction:
+///
+///   WAL      the WRITE that completes the commit frame
+///   journal  the FSYNC of the database file or, if no FSYNC covers the writes, the end of the journal
+///            (a last resort, because a waiting UNLINK holds the directory lock in the kernel)
+///   neither  the WRITE of a new database's last page, or else the FSYNC; later commits are refused
+///
+/// If the request fails, SQLite rolls back and another change set reverts the first. Thread-safe.
+class QuorumCommit {
+ public:
+  QuorumCommit(CaptureContext& context, CapturePipeline& pipeline) : context_(context), pipeline_(pipeline) {}
+
+  /// Returns the number of the commit frame that this WAL write will complete, or 0.
+  Result<std::uint32_t> commit_frame(std::uint64_t offset, ByteView data);
+  /// Performs a WAL write, and waits if it ends a transaction. Returns 0 or an errno, or an error if the
+  /// commit is refused.
+  Result<int> write_wal(std::uint64_t offset, ByteView data, FunctionRef<int()> perform);
+  /// Waits for the open journal transaction, unless it is being rolled back or is already acknowledged.
+  Result<void> commit_journal();
+  /// Captures a new database's first commit, which is complete and has no journal, and waits for it.
+  Result<void> commit_unjournaled();
+
+ private:
+  Result<void> replicate(CapturePipeline::Step capture, MonotonicTime deadline);
+  Result<void> invalidate_frame(std::uint64_t offset, ByteView data);
+
+  CaptureContext& context_;
+  CapturePipeline& pipeline_;
+  std::atomic<std::uint64_t> commit_offset_{0};  ///< of the last committing write, while SQLite can repeat it
+  std::atomic<MonotonicTime> commit_deadline_{};
+};
+
+}  // namespace sluice::storage

@@ -1,0 +1,125 @@
+#pragma once
+
+#include <map>
+
+#include "storage/capture/commit.h"
+#include "storage/capture/page_reader.h"
+#include "storage/capture/pages_ahead.h"
+#include "storage/capture/pending_commit.h"
+#include "storage/capture/rescan_tracker.h"
+
+namespace sluice::storage {
+
+/// The event that starts a capture. At a gate, the file operation must not proceed unless every committed
+/// frame has been captured (I1).
+enum class Trigger {
+  tail,      ///< the tailer saw a new commit, or a caller asked for the position
+  backfill,  ///< gate: the database file is about to be written or resized
+  gate,      ///< gate: the WAL or -shm is about to be truncated or removed, or a quorum commit begins
+};
+
+/// Decides which WAL frames are committed and turns them into change sets. docs/internals/capture.md explains
+/// the rules. Needs the commit lock.
+class WalCapture {
+ public:
+  WalCapture(CaptureContext& context, Database& database, DatabaseFiles& files, RescanTracker& rescans,
+             FormatTracker& format, PagesAhead& ahead)
+      : context_(context),
+        database_(database),
+        files_(files),
+        rescans_(rescans),
+        format_(format),
+        ahead_(ahead) {}
+
+  const WalCursor& cursor() const { return cursor_; }
+  PendingCommit& pending() { return pending_; }
+  /// The WAL position of the last change set. It is ahead of the cursor while a commit is pending.
+  const sqlite::WalPosition& logged_position() const {
+    return pending_.frames() != nullptr ? pending_.frames()->end : cursor_.position();
+  }
+  bool has_logged_frames() const;
+
+  /// True if clients may not see the logged position yet, or may never see it.
+  bool is_ahead_of_readers() const { return pending_.frames() != nullptr || may_be_unpublished_; }
+
+  void set_wal(std::shared_ptr<File> wal);  ///< nullptr: removed
+  /// Continues at a recorded position, which the next capture verifies.
+  void resume(const sqlite::WalPosition& position);
+  /// Forgets the position, after the database was deleted or replaced.
+  void forget();
+  /// Declares that the caller holds SQLite's write lock from now on, so nothing more will be published.
+  void exclude_writers() { writers_excluded_ = true; }
+
+  /// Captures the committed frames. After an error at a gate, the caller must reject the file operation.
+  Result<void> capture(Trigger trigger);
+  /// Captures the unpublished transaction that ends with frame `last`, and leaves its writer marked as
+  /// blocked. If the writer does not publish it, a later change set reverts it.
+  Result<void> capture_unpublished(std::uint32_t last);
+  /// Compares every page that SQLite would read now with the log, and makes one change set of the
+  /// differences. Errc::unsupported: the file is not a database. After any other error, capture() retries the
+  /// rescan first.
+  Result<void> rescan(std::string_view why);
+  /// A cheap test of whether capture() has work to do.
+  Result<bool> has_work();
+  /// True if frames follow the cursor: those of an open transaction, or of one that spilled and rolled back.
+  bool has_uncommitted_frames() const;
+  Result<void> read_page(Pgno pgno, ByteSpan out) {
+    return pages_.read_verified(pgno, pending_.frames(), out);
+  }
+
+  /// Call after a checkpoint has written bytes [begin, end) of the file. Whether it stores page checksums
+  /// depends on the client's VFS. Returns true if it did not do as predicted; the next capture then corrects
+  /// the log.
+  Result<bool> check_backfill(std::uint64_t begin, std::uint64_t end);
+  /// Records whether all captured frames are backfilled. Call before the -shm or the frames disappear.
+  void note_backfilled();
+  bool is_backfilled() const { return all_backfilled_ || !cursor_.has_frames(); }
+  /// Makes a change set that reverts the captured frames that were lost with the WAL, if any.
+  Result<void> wal_removed();
+
+  /// Looks for captured frames without salts. Call after resume(), with no client connected.
+  Result<void> find_unsalted();
+  /// Rewrites a WAL in which find_unsalted() or capture() found such frames. Returns false if the captured
+  /// commits cannot be preserved. No client may be connected.
+  Result<bool> repair();
+
+ private:
+  Result<void> capture_live(const IndexState& index, Trigger trigger);
+  Result<void> capture_dead(Trigger trigger);
+  Result<void> verify_chain(const sqlite::WalHeader& header);
+  Result<bool> chain_continues();
+  Result<bool> note_unsalted(const sqlite::WalScan& scan);
+  Result<void> commit_batch(Trigger trigger);
+  Result<sqlite::WalChecksum> checksum_at(std::uint32_t frame) const;
+  Result<void> catch_up_live(const sqlite::WalHeader& header);
+  Result<void> catch_up_dead(const sqlite::WalHeader& header, std::uint32_t last);
+  Result<void> restore_pending();
+  Result<void> reread_unpublished(const sqlite::WalIndexHeader& live);
+  Result<bool> file_has_last_change_set();
+  Result<bool> resolve_pending(const sqlite::WalIndexHeader& live);
+  Result<void> capture_mispredicted();
+  Result<void> revert_pending();
+  Result<FrameSet> seek_to_visible_end();
+  Result<void> compare_all();
+  Error busy(const char* why) const { return make_error(Errc::busy, files_.name() + ": " + why); }
+
+  CaptureContext& context_;
+  Database& database_;
+  DatabaseFiles& files_;
+  RescanTracker& rescans_;
+  FormatTracker& format_;
+  PagesAhead& ahead_;
+  WalCursor cursor_{context_.counters};
+  FrameReader frames_{files_, cursor_, context_.counters, context_.options.stream_bytes};
+  PageReader pages_{database_, files_, cursor_, frames_, format_};
+  PendingCommit pending_;
+  std::map<Pgno, Checksum>
+      mispredicted_;                 ///< found by check_backfill(), with the logged checksum at that time
+  bool chain_unverified_ = false;    ///< the cursor comes from a wal-index or the log, not from a scan
+  bool may_be_unpublished_ = false;  ///< after a hot restart, until restore_pending() has seen the wal-index
+  bool all_backfilled_ = false;
+  bool writers_excluded_ = false;
+  Bytes page_;
+};
+
+}  // namespace sluice::storage
