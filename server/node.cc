@@ -34,6 +34,7 @@
 #include "storage/manifest/manifest_file.h"
 #include "storage/timeline_store.h"
 #include "storage/tree/manifest_applier.h"
+#include "storage/wal/write_stop.h"
 
 namespace sluice::server {
 namespace {
@@ -416,7 +417,7 @@ NodeFiles::Sources NodeImpl::file_sources() {
 Result<void> NodeImpl::fence_orphans() {
   fence_ = std::make_unique<fuse::OrphanFence>(*store_);
   if (is_hot_restart_) return fence_->resume();
-  TRY(set_wals_immutable(store_->fs_dir(), false));  // undo a forced write stop (I6)
+  TRY(storage::set_wals_immutable(store_->fs_dir(), false));  // undo a forced write stop (I6)
   alone_since_ = monotonic_now();
   TRY(fuse::Mount::clear_mount_point(config_.mountpoint));
   return fence_->run();
@@ -434,9 +435,8 @@ Result<void> NodeImpl::resume_lease() {
   if (!remains_primary_) {
     inherited_lease_.reset();  // the lease must not be renewed
     lease_state_->stop_writers(store_->fs_dir());
-  } else if (lease_state_->frozen()) {
-    TRY(set_wals_immutable(store_->fs_dir(), false));
-    lease_state_->set_frozen(false);
+  } else {
+    TRY(lease_state_->thaw(store_->fs_dir()));
   }
   return {};
 }

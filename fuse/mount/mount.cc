@@ -23,11 +23,11 @@
 #include "fuse/mount/mount_point.h"
 #include "fuse/mount/session.h"
 #include "fuse/ops/operations.h"
-#include "fuse/orphans/file_holders.h"
 #include "fuse/restart/state.h"
 #include "fuse/session/invalidator.h"
 #include "fuse/session/lowlevel.h"
 #include "fuse/session/passthrough.h"
+#include "storage/wal/write_stop.h"
 
 namespace sluice::fuse {
 namespace {
@@ -67,7 +67,7 @@ constexpr auto kOrphansForget =
 
 /// Chooses the path for MountOptions::lease_can_end, given that passthrough works.
 IoPath path_under_lease(IoPath wanted, const std::string& backing_dir) {
-  const Result<void> immutable = can_be_immutable(backing_dir);
+  const Result<void> immutable = storage::can_be_immutable(backing_dir);
   if (immutable.has_value()) return IoPath::native;
   if (wanted == IoPath::native) {
     LOG_WARN(

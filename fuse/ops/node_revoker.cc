@@ -10,6 +10,7 @@
 #include "base/log.h"
 #include "base/os.h"
 #include "storage/sqlite/wal_index.h"
+#include "storage/wal/write_stop.h"
 
 namespace sluice::fuse {
 namespace {
@@ -82,15 +83,10 @@ void NodeRevoker::poison(const NodeView& index) {
 }
 
 void NodeRevoker::write_poison(const NodeView& index) {
-  alignas(8) std::array<std::byte, sqlite::kWalIndexHeaderSize> bytes{};
-  const std::string& path = index.names->path;
-  // No client has mapped a file that is too short for the header.
-  if (!index.file || read_full(index.file->fd.get(), 0, bytes, path).has_error()) return;
-  sqlite::poison_header(bytes.data());
-  const ByteSpan headers = ByteSpan(bytes).first(2 * sizeof(sqlite::WalIndexHeader));
-  const Result<void> written = write_full(index.file->fd.get(), 0, headers, path);
-  if (written.has_error()) LOG_WARN("{}", written.error().to_string());
-  if (index.backing_id == 0) p_.invalidator.store(index.id, headers);
+  if (!index.file) return;
+  auto written = storage::poison_wal_index(index.file->fd.get(), index.names->path);
+  if (written.has_error()) return LOG_WARN("{}", written.error().to_string());
+  if (*written && index.backing_id == 0) p_.invalidator.store(index.id, **written);
 }
 
 // A writer that was in the middle of a commit can overwrite the header once.

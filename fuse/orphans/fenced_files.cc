@@ -8,6 +8,7 @@
 
 #include "base/log.h"
 #include "storage/recovery/unlogged_commits.h"
+#include "storage/wal/write_stop.h"
 
 namespace sluice::fuse {
 namespace {
@@ -56,24 +57,15 @@ Result<void> FencedFiles::stage_files() {
 }
 
 Result<void> FencedFiles::stop_orphans() {
-  if (inode_of(wal()) != 0 && can_stop_) TRY(set_immutable(wal(), true));
+  if (inode_of(wal()) != 0 && can_stop_) TRY(storage::set_immutable(wal(), true));
   return boost::system::in_place_value;
 }
 
 Result<void> FencedFiles::poison() {
   if (inode_of(shm()) == 0) return boost::system::in_place_value;
   TRY_ASSIGN(const auto index, fs_.open(shm(), {.write = true}));
-  std::array<std::byte, sqlite::kWalIndexHeaderSize> bytes{};
-  TRY_ASSIGN(const std::size_t n, index->read_at(0, bytes));
-  if (n < bytes.size())
-    return boost::system::in_place_value;  // unused; a first user would have to open files, which fails
-  sqlite::WalIndexHeader header;
-  const auto state = sqlite::read_header(bytes.data(), header);
-  if (state == sqlite::HeaderState::valid && header.version == sqlite::kPoisonedVersion)
-    return boost::system::in_place_value;
-  sqlite::poison_header(bytes.data());
-  // Use pwrite: with a mapping, a concurrent truncation would raise SIGBUS.
-  return index->write_at(0, ByteView(bytes).first(2 * sizeof(sqlite::WalIndexHeader)));
+  TRY(storage::poison_wal_index(index->fd(), shm()));
+  return {};
 }
 
 // Decides which frames are committed. A commit is acknowledged once it is published in the wal-index. An
@@ -137,7 +129,7 @@ Result<void> FencedFiles::put_copy(const Committed& committed, bool over_immutab
     TRY(to->sync_data());
   }
   if (over_immutable)
-    TRY(set_immutable(wal(), false));  // even if !can_stop_: an earlier start may have set the flag
+    TRY(storage::set_immutable(wal(), false));  // even if !can_stop_: an earlier start may have set the flag
   Result<void> renamed = fs_.rename(temporary, path_ + "-wal");
   TRY(stop_orphans());
   TRY(renamed);
@@ -187,7 +179,7 @@ Result<bool> FencedFiles::is_done() const {
 }
 
 Result<void> FencedFiles::remove() {
-  if (inode_of(wal()) != 0) TRY(set_immutable(wal(), false));
+  if (inode_of(wal()) != 0) TRY(storage::set_immutable(wal(), false));
   TRY_ASSIGN(const auto entries, fs_.list(directory_));
   // Remove the marker last; without it the next start would resume fencing.
   for (const DirEntry& entry : entries)

@@ -2,10 +2,8 @@
 
 #include <dirent.h>
 #include <fcntl.h>
-#include <linux/fs.h>
 #include <signal.h>
 #include <sys/fsuid.h>
-#include <sys/ioctl.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
@@ -157,53 +155,6 @@ ShmLocks shm_locks(ino_t ino) {
     locks.writing = locks.writing || (type == "WRITE" && covers(sqlite::ShmLock::write));
   }
   return locks;
-}
-
-Result<void> can_be_immutable(const std::string& directory) {
-  UniqueFd file;
-  if (const int err = confined::open(confined::absolute(directory), O_TMPFILE | O_RDWR, 0600, file))
-    return errno_error("create a temporary file in " + directory, err);
-  unsigned flags = 0;
-  if (::ioctl(file.get(), FS_IOC_GETFLAGS, &flags) != 0)
-    return Error{Errc::unsupported, "the file system of " + directory + " has no immutable files", errno};
-  flags |= FS_IMMUTABLE_FL;
-  if (::ioctl(file.get(), FS_IOC_SETFLAGS, &flags) != 0) {
-    const int err = errno;
-    if (err == EPERM)
-      return Error{Errc::unsupported, "making files immutable needs the capability CAP_LINUX_IMMUTABLE", err};
-    return Error{Errc::unsupported, "the file system of " + directory + " has no immutable files", err};
-  }
-  const char byte = 0;
-  const bool stopped = ::pwrite(file.get(), &byte, 1, 0) < 0 && errno == EPERM;
-  flags &= ~static_cast<unsigned>(FS_IMMUTABLE_FL);
-  (void)::ioctl(file.get(), FS_IOC_SETFLAGS, &flags);
-  if (!stopped)
-    return make_error(Errc::unsupported, "the file system of " + directory +
-                                             " lets open files be written although they are immutable");
-  return boost::system::in_place_value;
-}
-
-Result<void> set_immutable(const std::string& path, bool immutable) {
-  UniqueFd file;
-  if (const int err = confined::open_regular(confined::absolute(path), O_RDONLY, 0, file))
-    return errno_error("open " + path, err);
-  unsigned flags = 0;
-  if (::ioctl(file.get(), FS_IOC_GETFLAGS, &flags) != 0) {
-    if (!immutable) return boost::system::in_place_value;  // no flag support, so nothing to clear
-    return errno_error("read the attributes of " + path, errno);
-  }
-  const bool is = (flags & FS_IMMUTABLE_FL) != 0;
-  if (is == immutable) return boost::system::in_place_value;
-  flags ^= FS_IMMUTABLE_FL;
-  if (::ioctl(file.get(), FS_IOC_SETFLAGS, &flags) != 0) {
-    const int err = errno;
-    return errno_error(
-        (immutable ? "make "
-                   : "make mutable (an earlier start fenced it; needs CAP_LINUX_IMMUTABLE, or chattr -i) ") +
-            path + (immutable ? " immutable" : ""),
-        err);
-  }
-  return boost::system::in_place_value;
 }
 
 }  // namespace sluice::fuse

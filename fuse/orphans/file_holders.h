@@ -41,9 +41,4 @@ struct ShmLocks {
 /// Reads the locks on inode `ino` from /proc/locks, which omits processes in other PID namespaces.
 ShmLocks shm_locks(ino_t ino);
 
-/// Checks that files in `directory` can be made immutable and that this blocks writes on open descriptors.
-/// Otherwise returns Errc::unsupported with the reason.
-Result<void> can_be_immutable(const std::string& directory);
-Result<void> set_immutable(const std::string& path, bool immutable);
-
 }  // namespace sluice::fuse

@@ -13,6 +13,7 @@
 #include "base/log.h"
 #include "fuse/capture/recovery.h"
 #include "fuse/orphans/fenced_files.h"
+#include "storage/wal/write_stop.h"
 
 namespace sluice::fuse {
 namespace {
@@ -97,7 +98,10 @@ Result<std::vector<FencedDirectory>> list_fenced(storage::Store& store) {
 class Run {
  public:
   Run(storage::Store& store, std::chrono::milliseconds ending, std::map<std::string, Error>& refused)
-      : store_(store), ending_(ending), refused_(refused), immutable_(can_be_immutable(store.fs_dir())) {}
+      : store_(store),
+        ending_(ending),
+        refused_(refused),
+        immutable_(storage::can_be_immutable(store.fs_dir())) {}
 
   /// Completes fencing that an earlier start left unfinished.
   Result<void> resume() {

@@ -10,10 +10,10 @@
 #include "base/os.h"
 #include "base/temp_file.h"
 #include "fuse/mount/mount_point.h"
-#include "fuse/orphans/file_holders.h"
 #include "server/doctor/checks.h"
 #include "server/status/table.h"
 #include "storage/data_directory_check.h"
+#include "storage/wal/write_stop.h"
 
 namespace sluice::server {
 namespace {
@@ -103,7 +103,7 @@ Finding check_file_system(const std::string& directory) {
 }
 
 Finding check_fencing(const std::string& directory) {
-  const Result<void> immutable = fuse::can_be_immutable(directory);
+  const Result<void> immutable = storage::can_be_immutable(directory);
   if (immutable.has_value()) return {Level::ok, "fencing", "files can be made immutable"};
   return {
       Level::warning, "fencing",

@@ -8,10 +8,10 @@
 
 #include "base/log.h"
 #include "fuse/files/virtual_file.h"
-#include "fuse/orphans/file_holders.h"
 #include "server/backup/node_backup.h"
 #include "server/roles/role_change.h"
 #include "storage/sqlite/wal_format.h"
+#include "storage/wal/write_stop.h"
 
 namespace sluice::server {
 namespace {
@@ -58,7 +58,7 @@ void NodeRoles::attach(fuse::Mount& mount) {
   mount_ = &mount;
   storage::RoleChangeLocks::Hooks hooks;
   hooks.freed = [this](const std::string& name) {
-    const Result<void> thawed = fuse::set_immutable(parts_.store.backing_path(name) + "-wal", false);
+    const Result<void> thawed = storage::set_immutable(parts_.store.backing_path(name) + "-wal", false);
     if (thawed.has_error() && thawed.error().code != Errc::not_found) LOG_ERROR("{}", thawed.error().message);
   };
   hooks.has_primary = [this] {
@@ -183,7 +183,7 @@ void NodeRoles::freeze_stuck() {
     const std::string wal = parts_.store.backing_path(name) + "-wal";
     if (!native || !may_exist(parts_.store.fs(), wal))
       continue;  // its writes are FUSE requests, which the mount rejects
-    const Result<void> frozen = fuse::set_immutable(wal, true);
+    const Result<void> frozen = storage::set_immutable(wal, true);
     if (!frozen.has_error() || frozen.error().code == Errc::not_found) continue;
     // A write that has already entered the kernel can still reach a revoked WAL, so capture cannot tell which
     // commit is the last. The next process recovers the WAL.
@@ -196,7 +196,8 @@ void NodeRoles::freeze_stuck() {
 
 Result<void> NodeRoles::check_writers_can_stop() {
   constexpr auto kLockWait = std::chrono::seconds(2);
-  if (mount_->io_path() != fuse::IoPath::native || fuse::can_be_immutable(parts_.store.tmp_dir()).has_value())
+  if (mount_->io_path() != fuse::IoPath::native ||
+      storage::can_be_immutable(parts_.store.tmp_dir()).has_value())
     return {};
   const auto is_free = [this](const std::string& name) {
     MutexLock lock(stop_mutex_);  // without waiting for the database, so that stop_writes() is not delayed
@@ -218,11 +219,8 @@ Result<void> NodeRoles::check_writers_can_stop() {
 
 // Unfreezes WALs that were frozen while no process served (SharedLeaseState). The write locks are held.
 Result<void> NodeRoles::thaw() {
-  if (parts_.lease_state == nullptr || !parts_.lease_state->frozen()) return {};
-  const std::set<std::string> stuck = held_->stuck();
-  TRY(set_wals_immutable(parts_.store.fs_dir(), false, stuck));
-  parts_.lease_state->set_frozen(!stuck.empty());
-  return {};
+  return parts_.lease_state != nullptr ? parts_.lease_state->thaw(parts_.store.fs_dir(), held_->stuck())
+                                       : Result<void>();
 }
 
 void NodeRoles::stop_writes(MonotonicTime deadline) {

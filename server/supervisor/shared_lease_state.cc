@@ -9,14 +9,12 @@
 #include <cerrno>
 
 #include "base/log.h"
-#include "fuse/orphans/file_holders.h"
-#include "storage/walk_tree.h"
+#include "storage/wal/write_stop.h"
 
 namespace sluice::server {
 namespace {
 
 constexpr std::uint64_t kMagic = 0x314e47494552'4c53;  // identifies the layout and its version
-constexpr std::string_view kWal = "-wal";
 
 }  // namespace
 
@@ -102,7 +100,7 @@ bool SharedLeaseState::frozen() const {
 
 void SharedLeaseState::stop_writers(const std::string& tree) {
   set_frozen(true);
-  const auto frozen = set_wals_immutable(tree, true);
+  const auto frozen = storage::set_wals_immutable(tree, true);
   if (frozen.has_error())
     LOG_WARN(
         "cannot make the WALs immutable: {}. This is harmless on the plain I/O path; with --io native, stop "
@@ -111,20 +109,11 @@ void SharedLeaseState::stop_writers(const std::string& tree) {
   set_writable(false);
 }
 
-Result<void> set_wals_immutable(const std::string& tree, bool immutable, const std::set<std::string>& but) {
-  TRY_ASSIGN(const std::string data_dir, canonical_path(parent_directory(tree)));
-  TRY_ASSIGN(const auto fs, file_system_beneath(data_dir));
-  const std::string root = data_dir + tree.substr(tree.rfind('/'));
-  if (immutable) TRY(fuse::can_be_immutable(root));
-  Result<void> first;
-  TRY(storage::walk_tree(*fs, root, [&](const std::string& path) -> Result<void> {
-    if (!path.ends_with(kWal) || but.contains(path.substr(0, path.size() - kWal.size()))) return {};
-    Result<void> done = fuse::set_immutable(root + "/" + path, immutable);
-    if (done.has_error() && !storage::is_out_of_reach(done.error()) && !first.has_error())
-      first = std::move(done);
-    return {};
-  }));
-  return first;
+Result<void> SharedLeaseState::thaw(const std::string& tree, const std::set<std::string>& but) {
+  if (!frozen()) return {};
+  TRY(storage::set_wals_immutable(tree, false, but));
+  set_frozen(!but.empty());
+  return {};
 }
 
 }  // namespace sluice::server

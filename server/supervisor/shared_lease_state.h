@@ -42,6 +42,8 @@ class SharedLeaseState {
   bool frozen() const;
   /// Makes the WALs in `tree` immutable. Logs failures.
   void stop_writers(const std::string& tree);
+  /// Undoes that, except for the databases in `but`.
+  Result<void> thaw(const std::string& tree, const std::set<std::string>& but = {});
 
  private:
   struct Layout;
@@ -50,10 +52,5 @@ class SharedLeaseState {
 
   Mapping memory_;
 };
-
-/// Sets or clears the immutable flag of every WAL in `tree`, except for the databases in `but`. The flag also
-/// blocks writes through open descriptors (I6). Continues after an error and returns the first one.
-Result<void> set_wals_immutable(const std::string& tree, bool immutable,
-                                const std::set<std::string>& but = {});
 
 }  // namespace sluice::server

@@ -24,6 +24,7 @@
 #include "server/process/app_runner.h"
 #include "server/supervisor/shared_lease_state.h"
 #include "server/supervisor/worker_process.h"
+#include "storage/wal/write_stop.h"
 
 namespace sluice::server {
 namespace {
@@ -411,7 +412,7 @@ void Supervisor::abandon_mount() {
   code_ = kExitFailure;
   const bool locked =
       config_.lease.elects() || (config_.is_replica() && config_.replica_writes == ReplicaWrites::wait);
-  const auto frozen = locked ? set_wals_immutable(tree_, true) : Result<void>();
+  const auto frozen = locked ? storage::set_wals_immutable(tree_, true) : Result<void>();
   if (frozen.has_error())
     LOG_ERROR("cannot make the WALs immutable; stop all clients: {}", frozen.error().message);
 }

@@ -10,6 +10,7 @@
 #include "base/os.h"
 #include "storage/types/ids.h"
 #include "storage/wal/fresh_wal.h"
+#include "storage/wal/write_stop.h"
 
 namespace sluice::storage {
 
@@ -100,12 +101,9 @@ void LiveFiles::discard_inherited_shm() {
   }
 }
 
-// Uses pwrite rather than a mapping, like the orphan fence (fuse/orphans/fenced_files.cc).
 Result<void> LiveFiles::fence_clients() {
-  std::array<std::byte, sqlite::kWalIndexHeaderSize> bytes;
-  TRY(read_full(shm_.get(), 0, bytes, shm_name()));
-  sqlite::poison_header(bytes.data());
-  return write_full(shm_.get(), 0, ByteView(bytes).first(2 * sizeof(sqlite::WalIndexHeader)), shm_name());
+  TRY(poison_wal_index(shm_.get(), shm_name()));
+  return {};
 }
 
 void LiveFiles::retain_locks(bool write_locks_held) {

@@ -12,7 +12,7 @@
 #include <filesystem>
 #include <string>
 
-#include "fuse/orphans/file_holders.h"
+#include "storage/wal/write_stop.h"
 #include "tests/fault/sim/cluster.h"
 #include "tests/fault/sim/log.h"
 
@@ -49,7 +49,7 @@ std::string make_scratch() {
 /// A node may have had to stop writers by making their WAL immutable.
 void clear_away(const std::string& directory) {
   for (const auto& entry : std::filesystem::recursive_directory_iterator(directory))
-    if (entry.path().extension() == ".db-wal") (void)sluice::fuse::set_immutable(entry.path(), false);
+    if (entry.path().extension() == ".db-wal") (void)sluice::storage::set_immutable(entry.path(), false);
   std::filesystem::remove_all(directory);
 }
 

@@ -15,6 +15,7 @@
 
 #include "base/clock.h"
 #include "storage/sqlite/wal_copy.h"
+#include "storage/wal/write_stop.h"
 #include "tests/support/fault_fs.h"
 #include "tests/support/temp_dir.h"
 #include "tests/unit/sqlite/builders.h"
@@ -54,7 +55,7 @@ class WithoutCapability {
 class OrphanFenceTest : public ::testing::Test {
  protected:
   void SetUp() override {
-    if (can_be_immutable(dir_.path()).has_error())
+    if (storage::can_be_immutable(dir_.path()).has_error())
       GTEST_FAIL() << "these tests need a file system with immutable files";
     (void)open_store();
   }
@@ -65,7 +66,7 @@ class OrphanFenceTest : public ::testing::Test {
     // A failed test can leave immutable files, which would prevent the removal of the directory.
     const auto entries = real_file_system().list(OrphanFence::directory(*store_));
     for (const DirEntry& e : entries.has_value() ? *entries : std::vector<DirEntry>())
-      (void)set_immutable(OrphanFence::directory(*store_) + "/" + e.name + "/wal", false);
+      (void)storage::set_immutable(OrphanFence::directory(*store_) + "/" + e.name + "/wal", false);
   }
 
   storage::Store& open_store() {

@@ -10,7 +10,7 @@
 #include <filesystem>
 #include <thread>
 
-#include "fuse/orphans/file_holders.h"
+#include "storage/wal/write_stop.h"
 #include "tests/support/temp_dir.h"
 
 namespace sluice::server {
@@ -128,7 +128,7 @@ TEST(SharedLeaseState, LeaseUpdateIsAtomicUnderKill) {
 
 TEST(SharedLeaseState, ImmutableWalRejectsWrites) {
   const test::TempDir dir;
-  if (fuse::can_be_immutable(dir.path()).has_error())
+  if (storage::can_be_immutable(dir.path()).has_error())
     GTEST_FAIL() << "this test needs a file system with immutable files";
   std::filesystem::create_directory(dir.file("below"));
   const auto writer = [&dir](const std::string& name) {
@@ -149,10 +149,10 @@ TEST(SharedLeaseState, ImmutableWalRejectsWrites) {
   EXPECT_FALSE(writes(two));
   EXPECT_TRUE(writes(database));
 
-  EXPECT_TRUE(set_wals_immutable(dir.path(), false, {"below/two"}).has_value());
+  EXPECT_TRUE(storage::set_wals_immutable(dir.path(), false, {"below/two"}).has_value());
   EXPECT_TRUE(writes(one));
   EXPECT_FALSE(writes(two));
-  EXPECT_TRUE(set_wals_immutable(dir.path(), false).has_value());
+  EXPECT_TRUE(storage::set_wals_immutable(dir.path(), false).has_value());
   EXPECT_TRUE(writes(two));
 }
 
