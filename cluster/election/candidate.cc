@@ -1,13 +1,16 @@
 #include "cluster/election/candidate.h"
 
+#include "base/check.h"
 #include "cluster/election/members.h"
 
 namespace sluice::cluster {
 
 Result<void> Candidate::campaign() {
   const ElectionOptions& options = ctx_.options;
+  CHECK(epoch_ != Epoch(0));
   TRY(ctx_.membership.claim(
       epoch_, [this] { return check_lease(); }, ctx_.rng));
+  CHECK(ctx_.membership.record().epoch == epoch_);  // older primaries can no longer change the members
   TRY(ctx_.role.follow(std::nullopt));
   std::vector<Answer> answers;
   TRY_ASSIGN(Promise own, ctx_.role.promise(epoch_));
@@ -27,6 +30,7 @@ Result<void> Candidate::campaign() {
           plan.waits_for + "; start the missing nodes, or accept data loss with `sluice promote --force`");
     LOG_WARN("promoting by force, although {}", plan.waits_for);
   }
+  CHECK(plan.complete.contains(answers.front().promise.id));  // I7: once it has fetched what it lacks
   if (!plan.lacking.empty()) ctx_.publish(ElectionState::catching_up, epoch_);
   for (const Lacking& lacking : plan.lacking) TRY(fetch(lacking));
   if (ctx_.role.can_recover()) {
@@ -93,6 +97,7 @@ Result<void> Candidate::collect_promises(std::vector<Answer>& answers, std::vect
   }
   tasks.clear();  // joins the threads, which return by the deadline
 
+  CHECK(left == 0);
   std::set<NodeId> seen{ctx_.node_id()};
   for (std::size_t i = 0; i < members.size(); ++i) {
     if (!promises[i]) {

@@ -4,6 +4,8 @@
 
 #include <algorithm>
 
+#include "base/check.h"
+
 namespace sluice::cluster {
 namespace {
 
@@ -149,11 +151,15 @@ unsigned copies_needed(unsigned members, const QuorumRules& rules) {
 
 unsigned answers_needed(unsigned members, const QuorumRules& rules) {
   const unsigned copies = copies_needed(members, rules);
-  return std::max(members + 1 - std::min(copies, members), members / 2 + 1);
+  const unsigned answers = std::max(members + 1 - std::min(copies, members), members / 2 + 1);
+  CHECK(answers + copies > members);  // I7: the answers overlap every commit's quorum
+  CHECK(2 * answers > members);       // and those of every other election
+  return answers;
 }
 
 CatchUpPlan plan_catch_up(const Record& record, const QuorumRules& rules, const std::vector<Answer>& answers,
                           const std::vector<Member>& silent) {
+  CHECK(!answers.empty());  // the candidate's own comes first
   CatchUpPlan result;
   find_lacking(record, answers, result);
   // Without a record, the members that have the data may be unknown to this node.
@@ -173,6 +179,7 @@ CatchUpPlan plan_catch_up(const Record& record, const QuorumRules& rules, const 
       result.waits_for += fmt::format(
           "; {} runs on an old copy of its disk and counts only if all members answer", answer.url());
   }
+  CHECK(result.enough == result.waits_for.empty());
   return result;
 }
 

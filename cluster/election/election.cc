@@ -147,6 +147,7 @@ class Election::Machine {
   }
 
   void step(Follower& follower) {
+    CHECK(!ctx_.keeper.valid());  // I6: a follower holds no lease
     if (const auto next = follower.step()) return ctx_.jobs.wait_until(*next);
     if (auto lease = follower.acquire_lease()) campaign(std::move(lease));
   }
@@ -186,6 +187,7 @@ class Election::Machine {
   // Stops writes before it releases the lease (I6). The role changes last, so that other nodes lose no time.
   // A stopping node changes it first, which sends its last commits, because its successor cannot fetch them.
   void step_down(ElectionState state) {
+    CHECK(!is<Follower>());
     ctx_.publish(ElectionState::stepping_down, current_epoch());
     const bool was_leader = is<Leader>();
     if (was_leader)

@@ -1,5 +1,7 @@
 #include "cluster/election/leader.h"
 
+#include "base/check.h"
+
 namespace sluice::cluster {
 
 constexpr Duration kRecordInterval = std::chrono::seconds(1);
@@ -71,6 +73,7 @@ void Leader::update_record() {
   Record record = ctx_.membership.record();
   record.preferred = NodeId(0);  // left by a failed handoff
   update_members(record);
+  CHECK(record.members.size() >= ctx_.membership.record().members.size());  // I7: only forget() removes one
   if (encode_record(record) == encode_record(ctx_.membership.record())) return;
   if (write_record(record).has_value()) ctx_.publish(ElectionState::leading, epoch_);
 }
@@ -143,6 +146,7 @@ Result<Member> Leader::find_successor(const std::string& node) const {
 
 Result<void> Leader::prepare_handoff(const std::string& node) {
   TRY_ASSIGN(const Member next, find_successor(node));
+  CHECK(next.in_sync && next.id != ctx_.node_id());
   Record record = ctx_.membership.record();
   record.preferred = next.id;
   TRY(write_record(record));

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 
+#include "base/check.h"
 #include "base/log.h"
 
 namespace sluice::cluster {
@@ -35,6 +36,7 @@ LeaseKeeper::~LeaseKeeper() {
 void LeaseKeeper::hold(std::shared_ptr<Lease> lease) {
   {
     MutexLock lock(mutex_);
+    CHECK(lease != nullptr && lease_ == nullptr);  // I6: the previous epoch has ended
     lease_ = std::move(lease);
     ended_ = false;
     note(lease_.get());

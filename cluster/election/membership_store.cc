@@ -1,5 +1,7 @@
 #include "cluster/election/membership_store.h"
 
+#include "base/check.h"
+
 namespace sluice::cluster {
 
 std::string MembershipStore::joined_cluster() const {
@@ -15,6 +17,7 @@ Result<void> MembershipStore::read() {
 }
 
 Result<void> MembershipStore::write(const Record& updated) {
+  CHECK(updated.epoch >= record_.epoch);
   TRY_ASSIGN(version_, leaser_.write_record({encode_record(updated), version_}, clock_.now() + timeout_));
   record_ = updated;
   return {};
@@ -91,6 +94,7 @@ Result<void> MembershipStore::check_cluster_id() const {
 }
 
 Result<void> MembershipStore::adopt_cluster_id() {
+  CHECK(!record_.cluster_id.empty());
   if (joined_cluster() == record_.cluster_id) return {};
   TRY(id_store_.save(record_.cluster_id));
   on_joined_(record_.cluster_id);

@@ -1,5 +1,6 @@
 #include "server/forwarding/lock_delegations.h"
 
+#include "base/check.h"
 #include "base/log.h"
 
 namespace sluice::server {
@@ -16,6 +17,7 @@ Result<void> LockDelegations::delegate(std::shared_ptr<storage::ReplicaDatabase>
                                        std::uint64_t owner, Epoch epoch) {
   const std::string name = database->name();
   const auto forwarding = std::dynamic_pointer_cast<storage::ForwardingDatabase>(std::move(database));
+  CHECK(forwarding != nullptr);
   {
     MutexLock lock(mutex_);
     while (is_retrying(name)) retried_.wait(mutex_);

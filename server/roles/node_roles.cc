@@ -6,6 +6,7 @@
 #include <cstdlib>
 #include <thread>
 
+#include "base/check.h"
 #include "base/log.h"
 #include "fuse/files/virtual_file.h"
 #include "server/backup/node_backup.h"
@@ -50,6 +51,7 @@ void disconnect_all_clients(fuse::Mount& mount, const std::set<std::string>& stu
 
 void NodeRoles::begin(std::shared_ptr<ServingRole> role) {
   MutexLock lock(state_mutex_);
+  CHECK(role_ == nullptr && role != nullptr);
   role_ = std::move(role);
 }
 
@@ -116,6 +118,7 @@ Epoch NodeRoles::newest_epoch() const {
 Result<cluster::Promise> NodeRoles::promise(Epoch epoch) {
   if (rpc_ == nullptr) return no_rpc();
   if (leading_) stop_writes(system_clock().now() + kGrace);  // the promised positions must not advance
+  CHECK(!leading_);                                          // I7
   if (const auto following = replica()) following->end_forwarding();
   return rpc_->promise(epoch);
 }
@@ -230,6 +233,7 @@ void NodeRoles::stop_writes(MonotonicTime deadline) {
   MutexLock lock(stop_mutex_);
   if (leading_) {
     const auto role = primary();
+    CHECK(role != nullptr);
     // The replicas' transactions get half of the time, so that the local ones can still finish.
     const MonotonicTime began = system_clock().now();
     role->end_forwarding([&] { return began + (stop_by_.load() - kForce - began) / 2; });
@@ -263,6 +267,7 @@ Result<void> NodeRoles::follow(const std::optional<cluster::PrimaryInfo>& primar
   }
   if (primary() != nullptr) return step_down(primary_info);
   const auto role = replica();
+  CHECK(role != nullptr && !leading_);  // I6
   role->follow(primary_info);
   become(role);
   return {};
@@ -283,7 +288,9 @@ Result<void> NodeRoles::lead(Epoch epoch) {
 //   5. The replica adopts the files and locks, and follows the new primary.
 Result<void> NodeRoles::step_down(const std::optional<cluster::PrimaryInfo>& primary_info) {
   const auto before = primary();
+  CHECK(before != nullptr);
   stop_writes(system_clock().now() + kGrace);
+  CHECK(!leading_);  // I6: capture ends only after the writers have stopped
   {
     MutexLock lock(stop_mutex_);
     stop_by_ =
@@ -299,6 +306,7 @@ Result<void> NodeRoles::step_down(const std::optional<cluster::PrimaryInfo>& pri
   Result<void> changed = make_replicas(unclean);
   if (!changed.has_error()) changed = next->serve(mount_->access(), false, held_.get());
   if (changed.has_error()) give_up("the node cannot become a replica", changed.error());
+  CHECK(parts_.store.last_role() == storage::Role::replica);  // before the first change set arrives
   held_->release_unclaimed();
   next->follow(primary_info);
   become(next);
@@ -336,6 +344,7 @@ Result<void> NodeRoles::step_up(Epoch epoch) {
   if (!has_space(parts_.store.data_dir()))
     return make_error(Errc::unavailable, parts_.store.data_dir() + " is full: this node cannot lead");
   const auto before = replica();
+  CHECK(before != nullptr && !leading_);
   const unsigned stops = stops_.load();
   before->end_forwarding();  // the next call waits for requests that wait for the primary
   mount_->hold_back_writers(true);
@@ -365,6 +374,7 @@ Result<void> NodeRoles::step_up(Epoch epoch) {
   MutexLock lock(stop_mutex_);
   if (stops_.load() != stops)
     return make_error(Errc::cancelled, "promotion cancelled: writes were stopped during the role change");
+  CHECK(primary() == next && parts_.store.last_role() == storage::Role::primary);
   leading_ = true;
   if (parts_.lease_state != nullptr) parts_.lease_state->set_writable(true);
   held_->release();

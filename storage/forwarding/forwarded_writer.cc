@@ -1,5 +1,6 @@
 #include "storage/forwarding/forwarded_writer.h"
 
+#include "base/check.h"
 #include "base/log.h"
 #include "base/os.h"
 #include "storage/forwarding/first_commit.h"
@@ -85,6 +86,7 @@ Result<Pos> MountWriter::lock(MonotonicTime deadline) {
   if (locked.has_value()) locked = parts_.capture(name_);
   if (locked.has_value() && database_->is_tentative(database_->pos().txid))
     locked = make_error(Errc::busy, name_ + ": a refused commit has not been reverted yet");
+  CHECK(locked.has_error() || writer_ != nullptr);
   if (locked.has_value()) return database_->pos();
   close();
   return locked.error();
@@ -201,6 +203,7 @@ Result<Pos> MountWriter::create(const CommitImage& image, const NewDatabase& cre
 }
 
 Result<void> MountWriter::publish(const CommitImage& image, const ChangeSetHeader& head) {
+  CHECK(writer_ != nullptr);  // SQLite's write lock is held
   TRY(writer_->begin(false));
   TRY(writer_->try_restart());
   std::vector<Database::PageSum> sums;
