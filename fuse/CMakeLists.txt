@@ -1,4 +1,4 @@
-# The FUSE mount, and capture, which turns the primary's commits into change sets.
+# The FUSE mount, and the part of capture that interprets file operations.
 # No other library includes libfuse.
 # The simulator replaces the SEPARATE files at link time.
 sluice_library(sluice_fuse SEPARATE mount/mount.cc)

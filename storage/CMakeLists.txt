@@ -1,4 +1,4 @@
-# File formats (sqlite/, ltx/), change log, page checksums, positions, snapshots, recovery, and apply on a replica.
+# File formats (sqlite/, ltx/), change log, page checksums, positions, snapshots, recovery, capture and apply.
 # This library does not depend on FUSE, sockets or leases.
 sluice_library(sluice_storage SEPARATE sqlite/wal_format.cc)
 target_link_libraries(sluice_storage PUBLIC sluice_base PkgConfig::LZ4 PkgConfig::ISAL PRIVATE Boost::json OpenSSL::Crypto)

@@ -98,14 +98,17 @@ TEST_F(CapturePipelineTest, GateFailsWhileLivenessIsUnknown) {
 }
 
 TEST_F(CapturePipelineTest, JournalPagesStayUnreadableUntilTheTransactionEnds) {
-  MutexLock lock(pipeline.mutex());
-  pipeline.begin_journal();
-  ASSERT_TRUE(pipeline.before_write(0, 1024).has_value());
-  sql("INSERT INTO t VALUES(1)");
-  ASSERT_TRUE(pipeline.prepare_journal_commit().has_value());
   Bytes page(512);
-  EXPECT_TRUE(pipeline.read_page(Pgno(2), page).has_error());
+  {
+    MutexLock lock(pipeline.mutex());
+    pipeline.begin_journal();
+    ASSERT_TRUE(pipeline.before_write(0, 1024).has_value());
+    sql("INSERT INTO t VALUES(1)");
+    ASSERT_TRUE(pipeline.prepare_journal_commit().has_value());
+    EXPECT_TRUE(pipeline.read_page(Pgno(2), page).has_error());
+  }
   EXPECT_EQ(*pipeline.end_journal(true, [] { return 0; }), 0);
+  MutexLock lock(pipeline.mutex());
   EXPECT_TRUE(pipeline.read_page(Pgno(2), page).has_value());
 }
 
