@@ -133,8 +133,8 @@ class UpstreamSession : public Connection::Handler {
   const SubscriberOptions& options_;
   std::shared_ptr<Connection> connection_;
   std::shared_ptr<ConnectionPeer> peer_;  // while writes can be forwarded
-  std::string trust_anchor_;   // with TLS
-  bool is_throttled_ = false;  // the connection is paused until the feeds have caught up
+  std::string trust_anchor_;              // with TLS
+  bool is_throttled_ = false;             // the connection is paused until the feeds have caught up
   bool ended_ = false;
   bool welcomed_ = false;
   bool ready_ = false;

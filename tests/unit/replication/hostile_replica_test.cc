@@ -116,7 +116,7 @@ TEST_F(HostileReplica, AcceptsNewerCompatibleVersion) {
 TEST_F(HostileReplica, NodeDoesNotReplicateItself) {
   RawPeer peer = RawPeer::to_primary(primary_.port());
   peer.greet(primary_.store().node_id());
-  expect_refused(peer, WireError::self, "itself");
+  expect_refused(peer, WireError::duplicate_id, "another running node");
 }
 
 TEST_F(HostileReplica, ReplicaOfALaterEpochFencesThePrimary) {
