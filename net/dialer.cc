@@ -5,9 +5,7 @@
 #include <sys/socket.h>
 
 #include <algorithm>
-#include <array>
-#include <boost/asio/buffer.hpp>
-#include <boost/asio/io_context.hpp>
+#include <boost/asio/read_until.hpp>
 #include <boost/asio/write.hpp>
 #include <boost/beast/http/empty_body.hpp>
 #include <boost/beast/http/parser.hpp>
@@ -17,7 +15,8 @@
 #include <vector>
 
 #include "base/mutex.h"
-#include "net/socket/socket.h"
+#include "net/socket/deadline.h"
+#include "net/socket/listener.h"
 
 namespace sluice::net {
 namespace {
@@ -29,8 +28,19 @@ using Addresses = Dialer::Addresses;
 
 // getaddrinfo cannot be cancelled, so it runs on a detached thread that shares only this state.
 struct Lookup {
+  void notify() EXCLUDES(mutex) {
+    MutexLock lock(mutex);
+    if (wake) wake();
+  }
+  Result<Addresses> result() EXCLUDES(mutex) {
+    MutexLock lock(mutex);
+    return found;
+  }
+
   Mutex mutex;
-  std::function<void(Result<Addresses>)> done GUARDED_BY(mutex);
+  Result<Addresses> found GUARDED_BY(mutex) = make_error(Errc::deadline, "the lookup has not ended");
+  /// For the loop's thread. Empty once the Dialer is gone; the loop may then be gone too.
+  std::function<void()> wake GUARDED_BY(mutex);
 };
 
 Result<Addresses> look_up(const HostPort& endpoint) {
@@ -86,187 +96,128 @@ Result<void> check_upgrade_answer(std::string_view head) {
   return {};
 }
 
-struct Dialer::Impl {
-  Impl(EventLoop& event_loop, std::string node_url, std::string endpoint_path, Credentials secrets,
-       Resolve resolver)
-      : loop(event_loop),
-        url(std::move(node_url)),
-        path(std::move(endpoint_path)),
-        credentials(std::move(secrets)),
-        resolve(std::move(resolver)),
-        socket(tcp::socket(event_loop.context())),
-        deadline(event_loop),
-        share(event_loop) {}
+struct Dialer::Attempt {
+  static asio::awaitable<void> run(std::shared_ptr<Attempt> self);
+  asio::awaitable<Result<Transport>> dial();
+  asio::awaitable<Result<Addresses>> resolve_host();
+  asio::awaitable<error_code> connect(const Addresses& addresses);
+  asio::awaitable<Result<Transport>> upgrade();
+  Error failure(const std::string& cause) const {
+    return make_error(Errc::unavailable, node.to_string() + ": " + cause);
+  }
 
   EventLoop& loop;
   const std::string url;
   const std::string path;
   const Credentials credentials;
-  HostPort endpoint;
   const Resolve resolve;
-  Socket socket;
-  Timer deadline;
-  Timer share;  ///< of the address that is being tried
+  HostPort node{};
   MonotonicTime until{};
-  std::size_t trying = 0;  ///< which address
-  Done done;               // empty: finished
-  std::shared_ptr<Lookup> lookup;
-  std::vector<tcp::endpoint> endpoints;
-  std::string request;
-  std::string answer;
-  std::array<char, 4096> buffer{};
-
-  std::string where() const { return endpoint.to_string(); }
+  Done done{};  ///< empty once cancelled
+  Socket socket{tcp::socket(loop.context())};
+  asio::steady_timer lookup_timer{loop.context()};
+  const std::shared_ptr<Lookup> lookup = std::make_shared<Lookup>();
 };
 
 Dialer::Dialer(EventLoop& loop, std::string url, std::string path, Credentials credentials, Resolve resolve)
-    : impl_(std::make_unique<Impl>(loop, std::move(url), std::move(path), std::move(credentials),
-                                   resolve ? std::move(resolve) : Resolve(look_up))) {}
+    : attempt_(new Attempt{loop, std::move(url), std::move(path), std::move(credentials),
+                           resolve ? std::move(resolve) : Resolve(look_up)}) {}
 
 Dialer::~Dialer() {
-  cancel();
+  attempt_->done = nullptr;
+  attempt_->socket.close();
+  attempt_->lookup_timer.cancel();
+  MutexLock lock(attempt_->lookup->mutex);
+  attempt_->lookup->wake = nullptr;
 }
 
 void Dialer::start(Duration timeout, Done done) {
-  impl_->done = std::move(done);
-  auto address = node_address(impl_->url, impl_->credentials);
-  if (address.has_error())
-    return impl_->deadline.start(Duration::zero(), [this, error = address.error()] { finish(error); });
-  impl_->endpoint = std::move(*address);
-  impl_->until = monotonic_now() + timeout;
-  impl_->deadline.start(timeout, [this] {
-    finish(make_error(Errc::deadline, fmt::format("{} did not answer in time", impl_->where())));
-  });
-  resolve();
+  attempt_->done = std::move(done);
+  attempt_->until = deadline_in(timeout);
+  attempt_->loop.post([attempt = attempt_] { spawn(attempt->loop.context(), Attempt::run(attempt)); });
 }
 
-void Dialer::cancel() {
-  impl_->done = nullptr;
-  impl_->deadline.cancel();
-  impl_->share.cancel();
-  if (impl_->lookup) {
-    MutexLock lock(impl_->lookup->mutex);
-    impl_->lookup->done = nullptr;
-  }
-  impl_->socket.close();
+asio::awaitable<void> Dialer::Attempt::run(std::shared_ptr<Attempt> self) {
+  if (!self->done) co_return;
+  Result<Transport> result = co_await self->dial();
+  if (result.has_error() && monotonic_now() >= self->until)
+    result = make_error(Errc::deadline, self->node.to_string() + " did not answer in time");
+  if (const Done done = std::exchange(self->done, nullptr)) done(std::move(result));
 }
 
-void Dialer::fail(const std::string& cause) {
-  finish(make_error(Errc::unavailable, impl_->where() + ": " + cause));
+asio::awaitable<Result<Transport>> Dialer::Attempt::dial() {
+  const Result<HostPort> address = node_address(url, credentials);
+  if (address.has_error()) co_return address.error();
+  node = *address;
+  const Result<Addresses> addresses = co_await resolve_host();
+  if (addresses.has_error()) co_return addresses.error();
+  const error_code error = co_await connect(*addresses);
+  if (error)
+    co_return make_error(Errc::unavailable,
+                         fmt::format("cannot connect to {}: {}", node.to_string(), error.message()));
+  co_return co_await upgrade();
 }
 
-void Dialer::finish(Result<Transport> result) {
-  if (!impl_->done) return;
-  const auto self = shared_from_this();
-  const Done done = std::exchange(impl_->done, nullptr);
-  cancel();
-  done(std::move(result));
-}
-
-void Dialer::resolve() {
-  impl_->lookup = std::make_shared<Lookup>();
+asio::awaitable<Result<Addresses>> Dialer::Attempt::resolve_host() {
   {
-    MutexLock lock(impl_->lookup->mutex);
-    // Called under the lookup's mutex: cancel(), and with it the end of the loop, waits for that.
-    impl_->lookup->done = [weak = weak_from_this(), &loop = impl_->loop](Result<Addresses> found) {
-      loop.post([weak, found = std::move(found)] {
-        const auto self = weak.lock();
-        if (!self || !self->impl_->done) return;
-        if (found.has_error()) return self->finish(found.error());
-        for (const Address& address : *found) {
-          tcp::endpoint& endpoint = self->impl_->endpoints.emplace_back();
-          std::memcpy(endpoint.data(), &address.bytes,
-                      std::min<std::size_t>(address.size, endpoint.capacity()));
-        }
-        self->connect(0);
-      });
-    };
-  }
-  std::thread([lookup = impl_->lookup, endpoint = impl_->endpoint, resolve = impl_->resolve] {
-    auto found = resolve(endpoint);
     MutexLock lock(lookup->mutex);
-    if (lookup->done) lookup->done(std::move(found));
+    lookup->wake = [this] { lookup_timer.cancel(); };
+  }
+  std::thread([shared = lookup, host = node, find = resolve, &events = loop] {
+    Result<Addresses> found = find(host);
+    MutexLock lock(shared->mutex);
+    shared->found = std::move(found);
+    if (shared->wake) events.post([shared] { shared->notify(); });
   }).detach();
+  lookup_timer.expires_at(until);
+  co_await lookup_timer.async_wait(kUseTuple);
+  co_return lookup->result();
 }
 
-void Dialer::connect(std::size_t index) {
-  if (index >= impl_->endpoints.size()) {
-    return finish(make_error(Errc::unavailable, fmt::format("host {} has no address", impl_->endpoint.host)));
+asio::awaitable<error_code> Dialer::Attempt::connect(const Addresses& addresses) {
+  error_code error = asio::error::host_not_found;
+  for (std::size_t i = 0; i < addresses.size() && error && done; ++i) {
+    tcp::endpoint endpoint;
+    std::memcpy(endpoint.data(), &addresses[i].bytes,
+                std::min<std::size_t>(addresses[i].size, endpoint.capacity()));
+    socket.open(endpoint.protocol());
+    Deadline share(socket);
+    share.set((until - monotonic_now()) / static_cast<Duration::rep>(addresses.size() - i));
+    std::tie(error) = co_await socket.tcp_socket().async_connect(endpoint, kUseTuple);
+    if (!socket.is_open()) error = asio::error::timed_out;
   }
-  impl_->trying = index;
-  const std::size_t left = impl_->endpoints.size() - index;
-  if (left > 1) {
-    const Duration all = impl_->until - monotonic_now();
-    impl_->share.start(std::max<Duration>(all / left, Duration::zero()),
-                       [this, index] { connect(index + 1); });
+  co_return error;
+}
+
+asio::awaitable<Result<Transport>> Dialer::Attempt::upgrade() {
+  Deadline deadline(socket);
+  deadline.set(until - monotonic_now());
+  if (credentials.tls) {
+    TlsSession session = credentials.tls->connect(socket.tcp_socket().native_handle(), node.host);
+    const auto [error, none] = co_await socket.async_handshake(std::move(session), kUseTuple);
+    if (error) co_return failure(socket.describe(error));
+    if (credentials.check_peer != nullptr) {
+      const Result<void> accepted = credentials.check_peer(peer_certificate(*socket.tls())->value());
+      if (accepted.has_error()) co_return failure(accepted.error().message);
+    }
   }
-  impl_->socket.open(impl_->endpoints[index].protocol());
-  impl_->socket.tcp_socket().async_connect(
-      impl_->endpoints[index], [self = shared_from_this(), index](const boost::system::error_code& error) {
-        if (!self->impl_->done || self->impl_->trying != index) return;
-        self->impl_->share.cancel();
-        if (!error) return self->handshake();
-        if (index + 1 < self->impl_->endpoints.size()) return self->connect(index + 1);
-        self->finish(make_error(Errc::unavailable, fmt::format("cannot connect to {}: {}",
-                                                               self->impl_->where(), error.message())));
-      });
-}
-
-void Dialer::handshake() {
-  if (!impl_->credentials.tls) return send_request();
-  impl_->socket.async_handshake(
-      impl_->credentials.tls->connect(impl_->socket.tcp_socket().native_handle(), impl_->endpoint.host),
-      [self = shared_from_this()](const error_code& error, std::size_t) {
-        if (!self->impl_->done) return;
-        if (error) return self->fail(self->impl_->socket.describe(error));
-        if (const auto check = self->impl_->credentials.check_peer) {
-          const Result<void> accepted = check(peer_certificate(*self->impl_->socket.tls())->value());
-          if (accepted.has_error()) return self->fail(accepted.error().message);
-        }
-        self->send_request();
-      });
-}
-
-void Dialer::send_request() {
-  impl_->request = fmt::format(
-      "GET {} HTTP/1.1\r\nHost: {}\r\nConnection: Upgrade\r\nUpgrade: sluice\r\nSluice-Protocol: "
-      "1\r\n",
-      impl_->path, impl_->where());
-  if (const std::string& token = impl_->credentials.token; !token.empty())
-    impl_->request += "Authorization: Bearer " + token + "\r\n";
-  impl_->request += "\r\n";
-  asio::async_write(impl_->socket, asio::buffer(impl_->request),
-                    [self = shared_from_this()](const boost::system::error_code& error, std::size_t) {
-                      if (!self->impl_->done) return;
-                      if (!error) return self->read_answer();
-                      self->fail(self->impl_->socket.describe(error));
-                    });
-}
-
-void Dialer::read_answer() {
-  impl_->socket.async_read_some(
-      asio::buffer(impl_->buffer),
-      [self = shared_from_this()](const boost::system::error_code& error, std::size_t bytes) {
-        Impl& impl = *self->impl_;
-        if (!impl.done) return;
-        if (error) {
-          return self->finish(make_error(
-              Errc::unavailable, fmt::format("{} closed the connection before it answered", impl.where())));
-        }
-        impl.answer.append(impl.buffer.data(), bytes);
-        const std::size_t end = impl.answer.find(kHeadEnd);
-        if (end != std::string::npos) return self->handle_answer(end + kHeadEnd.size());
-        if (impl.answer.size() > kMaxHead) {
-          return self->finish(make_error(Errc::protocol, impl.where() + " sent an endless HTTP answer"));
-        }
-        self->read_answer();
-      });
-}
-
-void Dialer::handle_answer(std::size_t head_size) {
-  const auto granted = check_upgrade_answer(std::string_view(impl_->answer).substr(0, head_size));
-  if (granted.has_error()) return finish(with_context(impl_->where(), granted.error()));
-  finish(impl_->socket.release(as_bytes(std::string_view(impl_->answer).substr(head_size))));
+  const std::string request = fmt::format(
+      "GET {} HTTP/1.1\r\nHost: {}\r\nConnection: Upgrade\r\nUpgrade: sluice\r\nSluice-Protocol: 1\r\n{}\r\n",
+      path, node.to_string(),
+      credentials.token.empty() ? "" : "Authorization: Bearer " + credentials.token + "\r\n");
+  const auto output = asio::buffer(request);
+  const auto [write_error, written] = co_await asio::async_write(socket, output, kUseTuple);
+  if (write_error) co_return failure(socket.describe(write_error));
+  std::string answer;
+  auto input = asio::dynamic_buffer(answer, kMaxHead);
+  const auto [error, head_size] = co_await asio::async_read_until(socket, input, kHeadEnd, kUseTuple);
+  if (error == asio::error::not_found)
+    co_return make_error(Errc::protocol, node.to_string() + " sent an endless HTTP answer");
+  if (error || !socket.is_open())
+    co_return make_error(Errc::unavailable, node.to_string() + " closed the connection before it answered");
+  const Result<void> granted = check_upgrade_answer(std::string_view(answer).substr(0, head_size));
+  if (granted.has_error()) co_return with_context(node.to_string(), granted.error());
+  co_return socket.release(as_bytes(std::string_view(answer).substr(head_size)));
 }
 
 }  // namespace sluice::net

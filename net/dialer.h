@@ -20,7 +20,7 @@ namespace sluice::net {
 /// reason, if it refuses; Errc::protocol if the peer is not a Sluice node.
 Result<void> check_upgrade_answer(std::string_view head);
 
-class Dialer : public std::enable_shared_from_this<Dialer> {
+class Dialer {
  public:
   using Done = std::function<void(Result<Transport>)>;
 
@@ -34,25 +34,16 @@ class Dialer : public std::enable_shared_from_this<Dialer> {
 
   /// `url` is the node's, and `path` that of the endpoint to upgrade. `resolve` defaults to getaddrinfo.
   Dialer(EventLoop& loop, std::string url, std::string path, Credentials credentials, Resolve resolve = {});
+  /// Cancels the attempt. It must run before the loop is destroyed, and may run inside `done`.
   ~Dialer();
 
-  /// Calls `done` once within `timeout`, unless cancelled. Tries the host's addresses in order and gives each
-  /// an equal share of the remaining time.
+  /// Calls `done` once within `timeout`, and never inside this call. Tries the host's addresses in order and
+  /// gives each an equal share of the remaining time.
   void start(Duration timeout, Done done);
-  void cancel();
 
  private:
-  struct Impl;
-  void resolve();
-  void connect(std::size_t index);
-  void handshake();
-  void send_request();
-  void read_answer();
-  void handle_answer(std::size_t head_size);
-  void fail(const std::string& cause);
-  void finish(Result<Transport> result);
-
-  std::unique_ptr<Impl> impl_;
+  struct Attempt;
+  const std::shared_ptr<Attempt> attempt_;  ///< shared with its coroutine
 };
 
 }  // namespace sluice::net

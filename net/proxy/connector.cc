@@ -83,8 +83,8 @@ asio::awaitable<Result<BackendConnection>> Connector::to_node(std::string url, C
 asio::awaitable<Result<Transport>> Connector::dial(const std::string& url, const Credentials& credentials) {
   asio::steady_timer finished(loop_.context(), MonotonicTime::max());
   std::optional<Result<Transport>> outcome;
-  const auto dialer = std::make_shared<Dialer>(loop_, url, "/v1/proxy", credentials);
-  dialer->start(kConnectTimeout, [&](Result<Transport> result) {
+  Dialer dialer(loop_, url, "/v1/proxy", credentials);
+  dialer.start(kConnectTimeout, [&](Result<Transport> result) {
     outcome = std::move(result);
     finished.cancel();
   });

@@ -21,7 +21,6 @@ class Puller final : public UpstreamSession::Owner {
 
   ~Puller() override {
     loop_.run([this] {
-      if (dialer_) dialer_->cancel();
       dialer_ = nullptr;
       if (session_) session_->close("the fetch has ended");
       session_ = nullptr;
@@ -55,7 +54,7 @@ class Puller final : public UpstreamSession::Owner {
 
  private:
   void connect() {
-    dialer_ = std::make_shared<net::Dialer>(loop_, source_.primary_url, "/v1/stream", source_.credentials());
+    dialer_ = std::make_unique<net::Dialer>(loop_, source_.primary_url, "/v1/stream", source_.credentials());
     dialer_->start(
         std::chrono::milliseconds(source_.connect_timeout_ms), [this](Result<net::Transport> result) {
           dialer_ = nullptr;
@@ -114,7 +113,7 @@ class Puller final : public UpstreamSession::Owner {
   ManifestFeed manifest_feed_{context_, loop_, ManifestFeed::Accept::newer};
   // Loop thread only, once run() has posted connect().
   Feeds feeds_;
-  std::shared_ptr<net::Dialer> dialer_;
+  std::unique_ptr<net::Dialer> dialer_;
   std::unique_ptr<UpstreamSession> session_;
 
   Mutex mutex_;

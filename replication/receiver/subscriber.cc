@@ -106,7 +106,7 @@ class SubscriberImpl final : public Subscriber, public UpstreamSession::Owner {
 
   // Loop thread.
   Timer reconnect_timer_;
-  std::shared_ptr<net::Dialer> dialer_;
+  std::unique_ptr<net::Dialer> dialer_;
   std::unique_ptr<UpstreamSession> session_;
   MonotonicTime connected_at_;
   int attempts_ = 0;
@@ -127,7 +127,7 @@ class SubscriberImpl final : public Subscriber, public UpstreamSession::Owner {
 };
 
 void SubscriberImpl::connect() {
-  dialer_ = std::make_shared<net::Dialer>(loop_, options_.primary_url, "/v1/stream", options_.credentials());
+  dialer_ = std::make_unique<net::Dialer>(loop_, options_.primary_url, "/v1/stream", options_.credentials());
   dialer_->start(std::chrono::milliseconds(options_.connect_timeout_ms),
                  [this](Result<net::Transport> result) {
                    dialer_ = nullptr;
@@ -427,7 +427,6 @@ void SubscriberImpl::stop() {
   }
   loop_.run([this] {
     reconnect_timer_.cancel();
-    if (dialer_) dialer_->cancel();
     dialer_ = nullptr;
     if (session_) session_->close("the replica is shutting down");
     // close() dropped the queued frames and scheduled the aborts; this must precede closing the task group.

@@ -96,8 +96,7 @@ UpstreamSession::Link& UpstreamSession::link(const std::string& name) {
 void UpstreamSession::on_frame(Frame& frame) {
   CHECK(!ended_);
   if (connection_->queued_bytes() > kMaxQueued)
-    return refuse(WireError::protocol,
-                  make_error(Errc::protocol, "the primary is not reading this node's replies"));
+    return refuse_violation("the primary is not reading this node's replies");
   Message& message = frame.message;
   // The window limits each database, but not their number. A manifest pauses the connection by itself.
   is_throttled_ = welcomed_ && memory_.is_exhausted() && !std::holds_alternative<ManifestPart>(message);
@@ -109,8 +108,7 @@ void UpstreamSession::on_frame(Frame& frame) {
   }
   if (welcomed_) return handle_streaming(frame);
   if (auto* welcome = std::get_if<Welcome>(&message)) return handle_welcome(*welcome);
-  refuse(WireError::protocol,
-         make_error(Errc::protocol, fmt::format("the primary sent {} before Welcome", kind_name(message))));
+  refuse_violation(fmt::format("the primary sent {} before Welcome", kind_name(message)));
 }
 
 // May end the session.
@@ -139,8 +137,7 @@ void UpstreamSession::handle_welcome(const Welcome& welcome) {
                   taken.error());
   }
   if (welcome.window_bytes == 0 || welcome.window_bytes > kMaxWindow) {
-    return refuse(WireError::protocol,
-                  make_error(Errc::protocol, "the primary's window size is out of range"));
+    return refuse_violation("the primary's window size is out of range");
   }
   welcomed_ = true;
   window_bytes_ = welcome.window_bytes;
@@ -205,9 +202,7 @@ void UpstreamSession::handle_streaming(Frame& frame) {
   if (peer_ != nullptr && is_forwarding_frame(message))
     return options_.forwarding->received(peer_, message, frame.payload);
   if (content_cost(message, 0) != 0) return handle_content(frame);
-  refuse(
-      WireError::protocol,
-      make_error(Errc::protocol, fmt::format("the primary sent an unexpected {} frame", kind_name(message))));
+  refuse_violation(fmt::format("the primary sent an unexpected {} frame", kind_name(message)));
 }
 
 void UpstreamSession::handle_ready() {
@@ -258,8 +253,7 @@ void UpstreamSession::handle_start(const DatabaseStart& start) {
       retired_ids_.contains(start.id) || (by_id_.contains(start.id) && by_id_.at(start.id) != &entry);
   const bool again = entry.listening && entry.id == start.id;
   if (number_taken || again || start.attempt > entry.attempt) {
-    return refuse(WireError::protocol,
-                  make_error(Errc::protocol, "the primary sent a duplicate or invalid DatabaseStart"));
+    return refuse_violation("the primary sent a duplicate or invalid DatabaseStart");
   }
   if (start.attempt < entry.attempt) return;  // superseded by a later resync request
   if (entry.id != 0 && entry.id != start.id) {
@@ -313,20 +307,20 @@ void UpstreamSession::handle_content(Frame& frame) {
   const auto it = by_id_.find(id);
   if (it == by_id_.end()) {
     if (retired_ids_.contains(id)) return;
-    return refuse(WireError::protocol,
-                  make_error(Errc::protocol, fmt::format("the primary sent a {} frame for database "
-                                                         "number {}, which it never started",
-                                                         kind_name(frame.message), id)));
+    return refuse_violation(
+        fmt::format("the primary sent a {} frame for database "
+                    "number {}, which it never started",
+                    kind_name(frame.message), id));
   }
   Link& entry = *it->second;
   if (!entry.listening) return;  // sent before the primary received the resync request
   const std::uint64_t queued =
       entry.feed->push(std::move(frame.message), frame.payload, frame.payload_intact);
   if (queued <= window_bytes_ + kWindowSlack) return;
-  refuse(WireError::protocol,
-         make_error(Errc::protocol, fmt::format("the primary sent more of {} than its window of {} "
-                                                "bytes allows",
-                                                entry.feed->name(), window_bytes_)));
+  refuse_violation(
+      fmt::format("the primary sent more of {} than its window of {} "
+                  "bytes allows",
+                  entry.feed->name(), window_bytes_));
 }
 
 void UpstreamSession::status_changed(DatabaseFeed& feed) {
@@ -388,8 +382,7 @@ void UpstreamSession::send_outgoing(Link& entry) {
     connection_->send(std::move(frame));
   }
   if (connection_->queued_bytes() <= kMaxQueued) return;
-  refuse(WireError::protocol,
-         make_error(Errc::protocol, "the primary is not reading the checksums that it requested"));
+  refuse_violation("the primary is not reading the checksums that it requested");
 }
 
 void UpstreamSession::check_synced(Link& entry, const DatabaseFeed::Status& status) {
@@ -551,6 +544,10 @@ void UpstreamSession::refuse(WireError code, const Error& error) {
   connection_->close_after(frame);
   finish();
   owner_.session_ended(error);
+}
+
+void UpstreamSession::refuse_violation(const std::string& what) {
+  refuse(WireError::protocol, make_error(Errc::protocol, what));
 }
 
 void UpstreamSession::end(const Error& error) {

@@ -123,6 +123,7 @@ class UpstreamSession : public Connection::Handler {
   void sync_later(Link& link);
   void heartbeat();
   void refuse(WireError code, const Error& error);
+  void refuse_violation(const std::string& what);
   void end(const Error& error);
   void finish();
 
