@@ -15,7 +15,7 @@ Result<net::HttpResponse> ApiClient::send(const char* method, const std::string&
   using std::chrono::milliseconds;
   TRY_ASSIGN(const net::HostPort node, net::node_address(options_.url, options_.credentials));
   net::HttpClientOptions http;
-  http.max_body = std::size_t{256} << 20;
+  http.max_body = options_.max_response_bytes;
   http.use_proxy = false;
   http.tls = options_.credentials.tls;
   http.connect_timeout = milliseconds(options_.connect_timeout_ms);

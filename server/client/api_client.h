@@ -16,6 +16,7 @@ struct ApiClientOptions {
   int answer_timeout_ms = 6 * 3'600'000;  ///< until the response starts; a large export takes long
   /// If not 0, a slow request fails once the node does not answer a health probe within this time.
   int probe_timeout_ms = 0;
+  std::size_t max_response_bytes = 256u << 20;  ///< except for download()
 };
 
 /// Thread-safe. Each call blocks and opens its own connection. `target` is a percent-encoded path with an

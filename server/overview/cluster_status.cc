@@ -39,6 +39,8 @@ void read_json(const json::value& from, T& to) {
   } else if constexpr (std::is_enum_v<T>) {
     describe::enum_from_string(from.as_string().c_str(), to);
   } else if constexpr (requires { to.emplace_back(); }) {
+    // No node lists so many, and three bytes of JSON can stand for a struct of hundreds.
+    if (from.as_array().size() > 4096) throw std::length_error("a list is too long");
     for (const json::value& element : from.as_array()) read_json(element, to.emplace_back());
   } else if constexpr (requires { to.has_value(); }) {
     if (!from.is_null()) read_json(from, to.emplace());

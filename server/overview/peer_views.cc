@@ -13,7 +13,8 @@ PeerView ask_peer(const std::string& url, const net::Credentials& credentials) {
                           .credentials = credentials,
                           .connect_timeout_ms = 2000,
                           .transfer_timeout_ms = 2000,
-                          .answer_timeout_ms = 3000});
+                          .answer_timeout_ms = 3000,
+                          .max_response_bytes = 4u << 20});
   const auto reply = client.get("/v1/cluster?local=1");
   if (reply.has_error()) return {url, make_error(Errc::unavailable, reply.error().message)};
   if (reply->status == 403) return {url, make_error(Errc::unsupported, "forbidden")};

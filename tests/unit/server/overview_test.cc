@@ -209,6 +209,13 @@ TEST(Overview, EdgeReplicaCannotReplaceTheEntryOfAnotherCredential) {
   }
 }
 
+TEST(Overview, PeerCannotListEndlessNodes) {
+  std::string nodes = "{}";
+  EXPECT_TRUE(parse_cluster_status("{\"nodes\":[" + nodes + "]}").has_value());
+  while (nodes.size() < 100'000) nodes += ",{}";
+  EXPECT_TRUE(parse_cluster_status("{\"nodes\":[" + nodes + "]}").has_error());
+}
+
 TEST(Overview, NamesCannotBreakTheJsonOrTheTerminal) {
   NodeStatus status = member(1);
   status.hostname = "a\x1b[2J";
