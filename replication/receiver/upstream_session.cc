@@ -537,11 +537,7 @@ void UpstreamSession::on_closed(const Error& error) {
 
 void UpstreamSession::refuse(WireError code, const Error& error) {
   if (ended_) return;
-  ErrorFrame frame{code, error.message.substr(0, kMaxText)};
-  if (code == WireError::stale_epoch)
-    frame.epoch =
-        std::max(newest_epoch_, owner_.epochs() != nullptr ? owner_.epochs()->promised() : Epoch(0));
-  connection_->close_after(frame);
+  connection_->close_after(ErrorFrame{code, error.message.substr(0, kMaxText)});
   finish();
   owner_.session_ended(error);
 }

@@ -212,7 +212,6 @@ void StreamSender::remove_in_flight(Stream& stream, std::uint64_t up_to) {
 }
 
 bool StreamSender::may_follow(State from, State to) {
-  const bool is_running = from == State::queued || from == State::reading;
   switch (to) {
     case State::waiting:
       return from == State::idle;
@@ -224,11 +223,11 @@ bool StreamSender::may_follow(State from, State to) {
       return from == State::reading;
     case State::blocked:
     case State::awaiting_summary:
-      return is_running;
+      return from == State::queued || from == State::reading;
     case State::snapshot:
-      return from == State::awaiting_summary || is_running;
+      return from == State::awaiting_summary;
     case State::delayed:
-      return from == State::awaiting_summary || from == State::snapshot || is_running;
+      return from == State::awaiting_summary || from == State::snapshot || from == State::reading;
   }
   return false;
 }

@@ -248,7 +248,6 @@ void put(const Heartbeat& m, stream::Frame& f) {
 void put(const ErrorFrame& m, stream::Frame& f) {
   f.mutable_error()->set_code(static_cast<stream::ErrorCode>(m.code));
   f.mutable_error()->set_text(m.text);
-  f.mutable_error()->set_epoch(m.epoch.value());
 }
 void put(const Goodbye& m, stream::Frame& f) {
   f.mutable_goodbye()->set_reason(m.reason);
@@ -527,7 +526,7 @@ Result<Message> decode_general(const stream::Frame& f) {
     }
     case stream::Frame::kError: {
       TRY(check_text(f.error().text(), "an error text"));
-      return Message(ErrorFrame{wire_error(f.error().code()), f.error().text(), Epoch(f.error().epoch())});
+      return Message(ErrorFrame{wire_error(f.error().code()), f.error().text()});
     }
     case stream::Frame::kGoodbye: {
       TRY(check_text(f.goodbye().reason(), "a reason"));

@@ -226,7 +226,6 @@ enum class WireError {
 struct ErrorFrame {
   WireError code = WireError::internal;
   std::string text;
-  Epoch epoch{};  ///< stale_epoch: the later epoch
 };
 struct Goodbye {
   std::string reason;
