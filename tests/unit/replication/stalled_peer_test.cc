@@ -19,12 +19,16 @@ PublisherOptions impatient() {
 class Idler {
  public:
   Idler(const TestPrimary& primary, bool reads) : peer_(RawPeer::to_primary(primary.port())), reads_(reads) {
-    peer_.greet();
+    static std::uint64_t next_id = 1000;  // replicas with one id would count as clones
+    peer_.greet(NodeId(next_id++));
     thread_ = std::thread([this] {
       while (!stop_) {
         peer_.send(Heartbeat{0, 0});
         if (reads_) {
-          while (peer_.read(std::chrono::milliseconds(10))) ++frames_;
+          while (const auto frame = peer_.read(std::chrono::milliseconds(10))) {
+            if (const auto* request = std::get_if<SummaryRequest>(&*frame)) peer_.send(Summary{request->id});
+            if (std::holds_alternative<SnapshotBegin>(*frame)) has_snapshot_ = true;
+          }
         }
         eventually([this] { return stop_.load(); }, std::chrono::milliseconds(20));
       }
@@ -34,13 +38,13 @@ class Idler {
     stop_ = true;
     thread_.join();
   }
-  int frames() const { return frames_; }
+  bool has_snapshot() const { return has_snapshot_; }
 
  private:
   RawPeer peer_;
   const bool reads_;
   std::atomic<bool> stop_{false};
-  std::atomic<int> frames_{0};
+  std::atomic<bool> has_snapshot_{false};
   std::thread thread_;
 };
 
@@ -54,7 +58,7 @@ TEST(StalledPeer, UnacknowledgedSnapshotsDoNotBlockOtherReplicas) {
   std::vector<std::unique_ptr<Idler>> idlers;
   for (int i = 0; i < 4; ++i) {  // more than there are threads for snapshots
     idlers.push_back(std::make_unique<Idler>(primary, true));
-    ASSERT_TRUE(eventually([&] { return idlers.back()->frames() > 1 || i > 1; }))
+    ASSERT_TRUE(eventually([&] { return idlers.back()->has_snapshot() || i > 1; }))
         << "its snapshot has not begun";
   }
   TestReplica replica(primary.url());
