@@ -102,45 +102,4 @@ void ThreadPool::run(Threads::iterator self) {
   for (std::thread& thread : previous) thread.join();
 }
 
-std::shared_ptr<SerialQueue> SerialQueue::create(ThreadPool& pool) {
-  return std::shared_ptr<SerialQueue>(new SerialQueue(pool));
-}
-
-bool SerialQueue::post(std::function<void()> task) {
-  {
-    MutexLock lock(mutex_);
-    queue_.push_back(std::move(task));
-    if (running_) return true;
-    running_ = true;
-  }
-  if (pool_.post([self = shared_from_this()] { self->run_one(); })) return true;
-  MutexLock lock(mutex_);
-  running_ = false;
-  queue_.clear();
-  return false;
-}
-
-void SerialQueue::run_one() {
-  for (;;) {
-    std::function<void()> task;
-    {
-      MutexLock lock(mutex_);
-      task = std::move(queue_.front());
-      queue_.pop_front();
-    }
-    task();
-    task = nullptr;
-    {
-      MutexLock lock(mutex_);
-      if (queue_.empty()) {
-        running_ = false;
-        return;
-      }
-    }
-    // Requeue, so that one busy database does not starve the others. If the pool is stopping, run the
-    // accepted tasks on this thread.
-    if (pool_.post([self = shared_from_this()] { self->run_one(); })) return;
-  }
-}
-
 }  // namespace sluice

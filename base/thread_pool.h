@@ -1,4 +1,3 @@
-// Pools of threads for blocking work, and serial queues on top of them.
 #pragma once
 
 #include <csignal>
@@ -9,7 +8,6 @@
 #include <memory>
 #include <string>
 #include <thread>
-#include <vector>
 
 #include "base/mutex.h"
 
@@ -47,23 +45,6 @@ class ThreadPool {
   Threads threads_ GUARDED_BY(mutex_);
   std::size_t busy_ GUARDED_BY(mutex_) = 0;  ///< threads that are running a task
   Threads exited_ GUARDED_BY(mutex_);        ///< the last thread that exited; the next one joins it
-};
-
-/// Runs its tasks one at a time, in order, on any thread of a pool. Thread-safe. Tasks in flight keep the
-/// queue alive.
-class SerialQueue : public std::enable_shared_from_this<SerialQueue> {
- public:
-  static std::shared_ptr<SerialQueue> create(ThreadPool& pool);
-  bool post(std::function<void()> task) EXCLUDES(mutex_);
-
- private:
-  explicit SerialQueue(ThreadPool& pool) : pool_(pool) {}
-  void run_one();
-
-  ThreadPool& pool_;
-  Mutex mutex_;
-  std::deque<std::function<void()>> queue_ GUARDED_BY(mutex_);
-  bool running_ GUARDED_BY(mutex_) = false;
 };
 
 }  // namespace sluice

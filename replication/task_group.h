@@ -10,10 +10,8 @@ namespace sluice::replication {
 /// Thread-safe.
 class TaskGroup {
  public:
-  /// Posts `task` to a ThreadPool or a SerialQueue. Returns false, and drops the task, after close() or if
-  /// the pool has stopped.
-  template <class Pool>
-  bool post(Pool& pool, std::function<void()> task) EXCLUDES(mutex_) {
+  /// Returns false, and drops the task, after close() or if the pool has stopped.
+  bool post(ThreadPool& pool, std::function<void()> task) EXCLUDES(mutex_) {
     {
       MutexLock lock(mutex_);
       if (closed_) return false;

@@ -12,7 +12,6 @@
 namespace sluice::fuse {
 namespace {
 
-constexpr std::size_t kHistoryThreads = 4;
 constexpr double kHistoryTimeout_s = 1;
 
 struct stat history_attr(InodeId id, const HistoryEntry& entry) {
@@ -36,11 +35,7 @@ void answer_failure(Request& request, const std::string& path, const Error& erro
 
 // The random upper half makes the ids of the previous process unknown to this one.
 HistoryOps::HistoryOps(HistorySource* source, const BackingTree& tree, Dispatcher& dispatcher)
-    : source_(source),
-      tree_(tree),
-      dispatcher_(dispatcher),
-      next_id_(random_u64() << 32),
-      pool_(source != nullptr ? std::make_unique<ThreadPool>("history", kHistoryThreads) : nullptr) {}
+    : source_(source), tree_(tree), dispatcher_(dispatcher), next_id_(random_u64() << 32) {}
 
 bool HistoryOps::owns(InodeId parent, std::string_view name) const {
   if (owns(parent)) return true;
@@ -58,7 +53,7 @@ std::optional<HistoryOps::Node> HistoryOps::find(InodeId id) const {
 void HistoryOps::park(Request request, std::function<void(Request&)> task) {
   dispatcher_.post(
       [parked = std::make_shared<Request>(std::move(request)), task = std::move(task)] { task(*parked); },
-      pool_.get());
+      &pool_);
 }
 
 void HistoryOps::lookup(Request request, InodeId parent, const std::string& name) {

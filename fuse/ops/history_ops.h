@@ -61,7 +61,7 @@ class HistoryOps {
   std::uint64_t next_id_ GUARDED_BY(mutex_);
   std::map<InodeId, Node> nodes_ GUARDED_BY(mutex_);
   std::map<std::pair<InodeId, std::string>, InodeId> names_ GUARDED_BY(mutex_);
-  std::unique_ptr<ThreadPool> pool_;
+  ThreadPool pool_{"history", 4};
 };
 
 }  // namespace sluice::fuse

@@ -77,8 +77,7 @@ void LockOps::set_directly(Request& request, const LockRequest& wanted) {
   if (stopped_) return request.error(ENOLCK);
   blocked_.push_back({std::move(request), wanted});
   if (blocked_.size() > 1) return;
-  if (!retries_) retries_.emplace("lock-wait", 1);
-  retries_->post([this] { retry_blocked(); });
+  retries_.post([this] { retry_blocked(); });
 }
 
 void LockOps::set_through_arbiter(ObserverSwitch::Use observer, Request request, const LockRequest& wanted,
@@ -165,7 +164,7 @@ void LockOps::stop() {
     stopped_ = true;
   }
   stopping_.notify_all();
-  retries_.reset();
+  retries_.stop();
 }
 
 }  // namespace sluice::fuse

@@ -60,7 +60,7 @@ class LockOps {
   CondVar stopping_;
   bool stopped_ GUARDED_BY(mutex_) = false;
   std::list<Blocked> blocked_ GUARDED_BY(mutex_);  ///< retry_blocked() runs while this is not empty
-  std::optional<ThreadPool> retries_;              ///< created by the first request that blocks
+  ThreadPool retries_{"lock-wait", 1};
 };
 
 }  // namespace sluice::fuse

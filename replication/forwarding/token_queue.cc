@@ -9,7 +9,6 @@
 namespace sluice::replication {
 namespace {
 
-constexpr std::size_t kTokenThreads = 32;  ///< databases that can commit at the same time
 /// One attempt to take SQLite's locks. In rollback mode, it blocks new readers.
 constexpr auto kLockAttempt = std::chrono::milliseconds(100);
 constexpr const char* kSteppingDown = "it is stepping down";
@@ -48,17 +47,15 @@ void TokenQueue::disconnected(const PeerPtr& peer) {
   }
 }
 
+void TokenQueue::timer_due(const std::string& name) {
+  MutexLock lock(mutex_);
+  if (const auto it = tokens_.find(name); it != tokens_.end()) advance(it->second);
+}
+
 void TokenQueue::request(const Claim& claim, const std::string& name) {
   if (state_ >= State::draining || memory_.is_exhausted()) {
     const char* reason = state_ >= State::draining ? kSteppingDown : kOverloaded;
     return claim.peer->send(TokenFrame{TokenFrame::Step::refused, name, claim.serial, {}, reason});
-  }
-  if (!pool_) {
-    pool_.emplace("token", kTokenThreads);
-    timer_.emplace("token-close", 1, [this](const std::string& due) {
-      MutexLock lock(mutex_);
-      if (const auto it = tokens_.find(due); it != tokens_.end()) advance(it->second);
-    });
   }
   const auto [entry, is_new] = tokens_.try_emplace(name);
   Token& token = entry->second;
@@ -91,7 +88,7 @@ void TokenQueue::withdraw(Token& token, const PeerPtr& peer) {
   if (!token.holder || token.holder->peer != peer) return;
   if (is_replica(token.holder) && options_.local != nullptr) {
     token.close_at = deadline_in(std::chrono::milliseconds(options_.keep_open_ms));
-    timer_->reschedule(token.name, deadline_in(std::chrono::milliseconds(options_.keep_open_ms)));
+    timer_.reschedule(token.name, deadline_in(std::chrono::milliseconds(options_.keep_open_ms)));
   }
   token.holder.reset();
   token.pieces.clear();
@@ -116,7 +113,7 @@ void TokenQueue::advance(Token& token) {
   if (token.working) return;
   if (next_work(token) != nullptr) {
     token.working = true;
-    pool_->post([this, &token] { work(token); });
+    pool_.post([this, &token] { work(token); });
   } else if (!token.holder && token.waiting.empty() && token.writer == nullptr) {
     tokens_.erase(tokens_.find(token.name));
   }
@@ -276,10 +273,9 @@ void TokenQueue::refuse_all() {
   for (const auto& writer : writers) writer->refuse_commits();
 }
 
-// After refuse_all(), no request creates the pool or the timer.
 void TokenQueue::stop() {
   refuse_all();
-  if (timer_) timer_->join();
+  timer_.join();
   MutexLock lock(mutex_);
   while (!tokens_.empty()) changed_.wait(mutex_);  // every task has a deadline, or waits only for the disk
 }

@@ -91,6 +91,7 @@ class TokenQueue final : public ForwardingHandler {
     std::optional<Commit> commit{};
   };
 
+  void timer_due(const std::string& name) EXCLUDES(mutex_);
   void request(const Claim& claim, const std::string& name) REQUIRES(mutex_);
   void receive_piece(const Claim& claim, const CommitFrame& frame, ByteView payload) REQUIRES(mutex_);
   void withdraw(Token& token, const PeerPtr& peer) REQUIRES(mutex_);
@@ -117,9 +118,8 @@ class TokenQueue final : public ForwardingHandler {
   CondVar changed_;
   State state_ GUARDED_BY(mutex_) = State::paused;
   std::map<std::string, Token> tokens_ GUARDED_BY(mutex_);
-  // Both are created by the first request, because most primaries get none.
-  std::optional<ThreadPool> pool_;
-  std::optional<Scheduler> timer_;
+  ThreadPool pool_{"token", 32};  ///< one thread for each database that is committing
+  Scheduler timer_{"token-close", 1, [this](const std::string& name) { timer_due(name); }};
 };
 
 }  // namespace sluice::replication

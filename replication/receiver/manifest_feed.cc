@@ -5,7 +5,7 @@
 namespace sluice::replication {
 
 void ManifestFeed::push(Bytes encoded, Epoch epoch, Done done) {
-  context_.tasks.post(*queue_, [this, encoded = std::move(encoded), epoch, done = std::move(done)] {
+  context_.tasks.post(queue_, [this, encoded = std::move(encoded), epoch, done = std::move(done)] {
     loop_.post([done, applied = apply(encoded, epoch)] { done(applied); });
   });
 }

@@ -1,4 +1,4 @@
-// Decodes and applies manifest updates on the disk pool, in order, even across connections.
+// Decodes and applies manifest updates on one thread, in order, even across connections.
 #pragma once
 
 #include <atomic>
@@ -18,7 +18,7 @@ class ManifestFeed {
   using Done = std::function<void(const Result<void>&)>;
 
   ManifestFeed(FeedContext& context, EventLoop& loop, Accept accept)
-      : context_(context), loop_(loop), accept_(accept), queue_(SerialQueue::create(context.pool)) {}
+      : context_(context), loop_(loop), accept_(accept) {}
 
   /// Calls `done` on the loop once the update is visible, unless the task group is closed. A sync follows in
   /// the background. Errc::corrupt, Errc::stale_epoch.
@@ -31,8 +31,8 @@ class ManifestFeed {
   FeedContext& context_;
   EventLoop& loop_;
   const Accept accept_;
-  const std::shared_ptr<SerialQueue> queue_;
   std::atomic<unsigned> unsynced_{0};  ///< updates; a sync task runs while there are any
+  ThreadPool queue_{"manifest", 1};
 };
 
 }  // namespace sluice::replication

@@ -17,20 +17,10 @@ Result<void> check_upstream(const net::Certificate& certificate) {
 
 Result<std::unique_ptr<SecretStore>> SecretStore::open(SecretFiles files) {
   std::unique_ptr<SecretStore> store(new SecretStore(std::move(files)));
-  std::string loaded = read_for_comparison(store->files_);
+  store->seen_ = store->loaded_ = read_for_comparison(store->files_);
   TRY(store->load());
-  if (!store->files_.empty())
-    store->watcher_ = std::thread([self = store.get(), loaded = std::move(loaded)] { self->watch(loaded); });
+  if (!store->files_.empty()) store->watcher_.schedule("", monotonic_now());
   return store;
-}
-
-SecretStore::~SecretStore() {
-  {
-    MutexLock lock(mutex_);
-    stopping_ = true;
-  }
-  stopped_.notify_all();
-  if (watcher_.joinable()) watcher_.join();
 }
 
 std::shared_ptr<const Secrets> SecretStore::current() const {
@@ -71,22 +61,15 @@ void SecretStore::on_reload(std::function<void()> listener) {
 }
 
 // A change must be seen twice, so that a certificate and its key can be replaced one after the other.
-void SecretStore::watch(std::string loaded) {
-  constexpr auto kInterval = std::chrono::seconds(1);
-  constexpr auto kSettle = std::chrono::milliseconds(200);
-  for (std::string seen = loaded;;) {
-    {
-      const MonotonicTime next = deadline_in(seen == loaded ? Duration(kInterval) : Duration(kSettle));
-      MutexLock lock(mutex_);
-      while (!stopping_ && stopped_.wait_until(mutex_, next)) {
-      }
-      if (stopping_) return;
-    }
-    const std::string before = std::exchange(seen, read_for_comparison(files_));
-    if (seen == loaded || seen != before) continue;
-    loaded = seen;
+void SecretStore::compare_files() {
+  constexpr Duration kInterval = std::chrono::seconds(1);
+  constexpr Duration kSecondLook = std::chrono::milliseconds(200);
+  const std::string before = std::exchange(seen_, read_for_comparison(files_));
+  if (seen_ != loaded_ && seen_ == before) {
+    loaded_ = seen_;
     (void)reload();
   }
+  watcher_.schedule("", deadline_in(seen_ == loaded_ ? kInterval : kSecondLook));
 }
 
 }  // namespace sluice::server

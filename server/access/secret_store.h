@@ -1,9 +1,8 @@
 #pragma once
 
 #include <memory>
-#include <thread>
 
-#include "base/mutex.h"
+#include "base/scheduler.h"
 #include "server/access/secrets.h"
 
 namespace sluice::server {
@@ -15,7 +14,6 @@ class SecretStore {
  public:
   /// Fails like Secrets::load().
   static Result<std::unique_ptr<SecretStore>> open(SecretFiles files);
-  ~SecretStore();
 
   const SecretFiles& files() const { return files_; }
   std::shared_ptr<const Secrets> current() const EXCLUDES(mutex_);
@@ -28,16 +26,17 @@ class SecretStore {
  private:
   explicit SecretStore(SecretFiles files) : files_(std::move(files)) {}
   Result<void> load() EXCLUDES(mutex_);
-  void watch(std::string loaded) EXCLUDES(mutex_);
+  void compare_files() EXCLUDES(mutex_);
 
   const SecretFiles files_;
   Mutex reload_mutex_ ACQUIRED_BEFORE(mutex_);
   std::function<void()> listener_ GUARDED_BY(reload_mutex_) = [] {};
   mutable Mutex mutex_;
   std::shared_ptr<const Secrets> current_ GUARDED_BY(mutex_);
-  bool stopping_ GUARDED_BY(mutex_) = false;
-  CondVar stopped_;
-  std::thread watcher_;
+  // The files' content at the last load and at the last comparison. Only the watcher uses them.
+  std::string loaded_;
+  std::string seen_;
+  Scheduler watcher_{"secrets", 1, [this](const std::string&) { compare_files(); }};
 };
 
 }  // namespace sluice::server
