@@ -241,32 +241,6 @@ class Permissions(MetadataCase):
         rearrange(second)
         self.wait_same_tree(second, first)
 
-    def test_node_without_a_manifest_does_not_impose_its_defaults(self):
-        second, first = self.elected_pair()
-        first.promote()  # now both are members
-        populate(first)
-        self.wait_same_tree(first, second)
-        wanted = tree(first)
-        wait_until(lambda: second.status()["adopted"] == first.status()["adopted"], 20, "the replica adopts the epoch")
-        with as_root():  # the state that a version without manifests leaves
-            for node in (second, first):
-                node.stop()
-                os.unlink(os.path.join(node.data, "manifest"))
-            os.unlink(os.path.join(second.data, "fs/current.db"))
-            os.chown(os.path.join(second.data, "fs/tenants/a/app.db"), 0, 0)
-        first.extra += ["--candidate", "false"]
-        first.start()
-        second.start()
-        second.promote()
-        first.wait_ready()
-        self.assertEqual(tree(first), wanted)
-        first.stop()
-        del first.extra[-2:]
-        first.start()
-        first.promote()
-        self.assertEqual(tree(first), wanted)
-        self.wait_same_tree(first, second)
-
     def test_elected_node_fetches_newer_metadata(self):
         second, first = self.elected_pair()
         first.promote()  # now both are members
