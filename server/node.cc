@@ -104,7 +104,7 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   Result<void> reload_secrets() override { return secrets_->reload(); }
   bool prepare_for_application() override;
   void drain() override;
-  cluster::NodeRole& role() override { return *roles_; }
+  NodeRoles& role() override { return *roles_; }
   Result<void> stop() override;
 
  private:

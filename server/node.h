@@ -8,11 +8,12 @@
 
 #include "base/descriptor_store.h"
 #include "base/errors.h"
-#include "cluster/election/node_role.h"
 #include "server/config/config.h"
 #include "server/status/status.h"
 
 namespace sluice::server {
+
+class NodeRoles;
 
 /// Thread-safe except for stop().
 class Node {
@@ -44,8 +45,8 @@ class Node {
   /// Call before the application is told to stop. With the proxy, lets its writes finish, sends it no more,
   /// and hands the primary role over if possible. Blocks for several seconds at worst.
   virtual void drain() = 0;
-  /// The interface through which the election changes the role (decision 0009). Valid while the node runs.
-  virtual cluster::NodeRole& role() = 0;
+  /// Changes the role as an election would; for tests. Valid while the node runs.
+  virtual NodeRoles& role() = 0;
   /// Stops serving, unmounts, and captures or applies pending changes. Idempotent. Continues after an error
   /// and returns the first one.
   virtual Result<void> stop() = 0;

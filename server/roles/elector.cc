@@ -7,9 +7,9 @@
 #include "base/os.h"
 #include "net/url/url.h"
 #include "server/api/election_rpc.h"
+#include "server/backup/node_backup.h"
 #include "server/client/api_client.h"
 #include "server/roles/role_change.h"
-#include "storage/timeline_store.h"
 
 namespace sluice::server {
 namespace {
@@ -82,9 +82,9 @@ Result<std::unique_ptr<Elector>> Elector::create(const NodeParts& parts, NodeRol
     roles.set_lease_expiry(held != nullptr ? held->expires() : kLongAgo);
     if (lease_state != nullptr) lease_state->note(held);
   };
-  elector->election_ = std::make_unique<cluster::Election>(cluster::real_tasks(), *elector->leaser_, roles,
+  elector->election_ = std::make_unique<cluster::Election>(cluster::real_tasks(), *elector->leaser_,
+                                                           static_cast<cluster::NodeRole&>(*elector),
                                                            id_store(parts.store), std::move(options));
-  roles.set_rpc(elector.get());
   return elector;
 }
 
@@ -207,13 +207,14 @@ bool Elector::has_moved(NodeId node, const std::string& url) const {
                      [&](const cluster::Member& member) { return member.id == node && member.url != url; });
 }
 
-// ---- ElectionRpc ----
+// ---- cluster::NodeRole ----
 
 Epoch Elector::newest_epoch() const {
   return server::newest_epoch(parts_.store);
 }
 
 Result<cluster::Promise> Elector::promise(Epoch epoch) {
+  roles_.stop_commits();
   const auto replica = roles_.replica();
   return promise_locally(parts_.store, replica != nullptr ? replica->databases() : nullptr, epoch);
 }
@@ -238,10 +239,18 @@ std::vector<cluster::Member> Elector::adopted_members() const {
                             : std::vector<cluster::Member>{};
 }
 
-Result<void> Elector::adopted(Epoch epoch) {
-  // Epochs order an elected cluster's history. One timeline identifies it to replicas with a fixed upstream.
-  if (parts_.store.timelines().lineage().root == 0) begin_timeline(parts_.store, false);
-  return parts_.store.epochs().adopt(epoch, parts_.store.node_id());
+bool Elector::can_recover() const {
+  return parts_.backup->can_recover();
+}
+
+Result<void> Elector::recover_from_backup(MonotonicTime deadline) {
+  return parts_.backup->recover(&roles_.access(), deadline);
+}
+
+// If no other node can lead instead, one incomplete database must not keep the others from being served.
+Result<void> Elector::lead(Epoch epoch) {
+  return roles_.lead(epoch,
+                     status().last_resort ? storage::Incomplete::withhold : storage::Incomplete::refuse);
 }
 
 }  // namespace sluice::server

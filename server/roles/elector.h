@@ -12,7 +12,7 @@
 namespace sluice::server {
 
 /// Thread-safe between start() and stop().
-class Elector final : public ApiElection, private ElectionRpc {
+class Elector final : public ApiElection, private cluster::NodeRole {
  public:
   /// `parts` and `roles` must outlive the elector. Errc::invalid_argument: invalid lease configuration.
   static Result<std::unique_ptr<Elector>> create(const NodeParts& parts, NodeRoles& roles);
@@ -46,7 +46,7 @@ class Elector final : public ApiElection, private ElectionRpc {
   Result<void> pass_on(const std::string& url, const std::string& target) const;
   Result<void> ask_primary(const std::string& target, bool passed_on) const;
 
-  // ElectionRpc
+  // cluster::NodeRole
   Epoch newest_epoch() const override;
   Result<cluster::Promise> promise(Epoch epoch) override;
   Result<cluster::Promise> ask_promise(const cluster::Member& member, Epoch epoch,
@@ -54,8 +54,13 @@ class Elector final : public ApiElection, private ElectionRpc {
   Result<void> pull(const cluster::Member& member, const std::map<std::string, cluster::Holding>& databases,
                     MonotonicTime deadline) override;
   std::vector<cluster::Member> adopted_members() const override;
-  bool is_last_resort() const override { return election_->status().last_resort; }
-  Result<void> adopted(Epoch epoch) override;
+  bool can_recover() const override;
+  Result<void> recover_from_backup(MonotonicTime deadline) override;
+  Result<void> follow(const std::optional<cluster::PrimaryInfo>& primary) override {
+    return roles_.follow(primary);
+  }
+  Result<void> lead(Epoch epoch) override;
+  void stop_writes(MonotonicTime deadline) override { roles_.stop_writes(deadline); }
 
   const NodeParts& parts_;
   NodeRoles& roles_;

@@ -12,6 +12,7 @@
 #include "server/backup/node_backup.h"
 #include "server/roles/role_change.h"
 #include "storage/sqlite/wal_format.h"
+#include "storage/timeline_store.h"
 #include "storage/wal/write_stop.h"
 
 namespace sluice::server {
@@ -31,10 +32,6 @@ constexpr auto kSpaceRetry = std::chrono::milliseconds(200);
 bool may_exist(FileSystem& fs, const std::string& path) {
   const auto exists = file_exists(fs, path);
   return exists.has_error() || *exists;
-}
-
-Error no_rpc() {
-  return make_error(Errc::unsupported, "this node does not take part in elections");
 }
 
 // Passthrough writes continue after the process has exited, and its write locks end with it. This fences the
@@ -106,47 +103,13 @@ void NodeRoles::become(std::shared_ptr<ServingRole> role) {
     mount_->invalidate_virtual(std::string(name));
 }
 
-// ---- Delegated to ElectionRpc ----
-
-Epoch NodeRoles::newest_epoch() const {
-  if (rpc_ != nullptr) return rpc_->newest_epoch();
-  Epoch newest;
-  for (const auto& database : parts_.store.list()) newest = std::max(newest, database->epoch());
-  return newest;
-}
-
-Result<cluster::Promise> NodeRoles::promise(Epoch epoch) {
-  if (rpc_ == nullptr) return no_rpc();
-  if (leading_) stop_writes(system_clock().now() + kGrace);  // the promised positions must not advance
-  CHECK(!leading_);                                          // I7
-  if (const auto following = replica()) following->end_forwarding();
-  return rpc_->promise(epoch);
-}
-
-Result<cluster::Promise> NodeRoles::ask_promise(const cluster::Member& member, Epoch epoch,
-                                                MonotonicTime deadline) {
-  return rpc_ != nullptr ? rpc_->ask_promise(member, epoch, deadline) : no_rpc();
-}
-
-Result<void> NodeRoles::pull(const cluster::Member& member,
-                             const std::map<std::string, cluster::Holding>& databases,
-                             MonotonicTime deadline) {
-  return rpc_ != nullptr ? rpc_->pull(member, databases, deadline) : no_rpc();
-}
-
-std::vector<cluster::Member> NodeRoles::adopted_members() const {
-  return rpc_ != nullptr ? rpc_->adopted_members() : std::vector<cluster::Member>{};
-}
-
-bool NodeRoles::can_recover() const {
-  return parts_.backup->can_recover();
-}
-
-Result<void> NodeRoles::recover_from_backup(MonotonicTime deadline) {
-  return parts_.backup->recover(&mount_->access(), deadline);
-}
-
 // ---- Stopping writers (I6) ----
+
+void NodeRoles::stop_commits() {
+  if (leading_) stop_writes(system_clock().now() + kGrace);
+  CHECK(!leading_);  // I7
+  if (const auto following = replica()) following->end_forwarding();
+}
 
 // Returns the databases that have WAL frames or a journal, left by a crashed client or a persistent WAL. No
 // new client can write them, because opens are being held back.
@@ -273,11 +236,11 @@ Result<void> NodeRoles::follow(const std::optional<cluster::PrimaryInfo>& primar
   return {};
 }
 
-Result<void> NodeRoles::lead(Epoch epoch) {
+Result<void> NodeRoles::lead(Epoch epoch, storage::Incomplete incomplete) {
   MutexLock lock(change_mutex_);
   if (ended_) return make_error(Errc::cancelled, "the node is stopping");
   if (primary() != nullptr) TRY(step_down(std::nullopt));  // changes captured so far belong to the old epoch
-  return step_up(epoch);
+  return step_up(epoch, incomplete);
 }
 
 // Readers continue throughout; writers get SQLITE_BUSY.
@@ -340,7 +303,7 @@ Result<void> NodeRoles::make_replicas(std::set<std::string> unclean) {
 //   3. Recover capture and switch the mount to it.
 //   4. Capture the restored databases, so that no node reports that it is ready without them.
 //   5. Release the write locks.
-Result<void> NodeRoles::step_up(Epoch epoch) {
+Result<void> NodeRoles::step_up(Epoch epoch, storage::Incomplete incomplete) {
   if (!has_space(parts_.store.data_dir()))
     return make_error(Errc::unavailable, parts_.store.data_dir() + " is full: this node cannot lead");
   const auto before = replica();
@@ -348,9 +311,7 @@ Result<void> NodeRoles::step_up(Epoch epoch) {
   const unsigned stops = stops_.load();
   before->end_forwarding();  // the next call waits for requests that wait for the primary
   mount_->hold_back_writers(true);
-  const bool last_resort = rpc_ != nullptr && rpc_->is_last_resort();
-  const Result<void> handed =
-      before->hand_over(*held_, last_resort ? storage::Incomplete::withhold : storage::Incomplete::refuse);
+  const Result<void> handed = before->hand_over(*held_, incomplete);
   if (handed.has_error()) {
     if (handed.error().code != Errc::unavailable)
       give_up("the node cannot become the primary", handed.error());
@@ -361,7 +322,12 @@ Result<void> NodeRoles::step_up(Epoch epoch) {
   const auto next = std::make_shared<PrimaryRole>(parts_, epoch, true);
   const Result<void> changed = [&]() -> Result<void> {
     TRY(prepare_role(parts_.store, storage::RecoveryTrigger::role_change, storage::Role::primary));
-    if (rpc_ != nullptr) TRY(rpc_->adopted(epoch));
+    if (parts_.config.lease.elects()) {
+      // Epochs order an elected cluster's history. One timeline identifies it to replicas with a fixed
+      // upstream.
+      if (parts_.store.timelines().lineage().root == 0) begin_timeline(parts_.store, false);
+      TRY(parts_.store.epochs().adopt(epoch, parts_.store.node_id()));
+    }
     TRY(thaw());
     TRY(next->recover());
     mount_->exchange_observer(next->observer());

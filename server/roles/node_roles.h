@@ -13,26 +13,8 @@
 
 namespace sluice::server {
 
-/// The promise and network calls of cluster::NodeRole, which NodeRoles delegates.
-class ElectionRpc {
- public:
-  virtual ~ElectionRpc() = default;
-  virtual Epoch newest_epoch() const = 0;
-  virtual Result<cluster::Promise> promise(Epoch epoch) = 0;
-  virtual Result<cluster::Promise> ask_promise(const cluster::Member& member, Epoch epoch,
-                                               MonotonicTime deadline) = 0;
-  virtual Result<void> pull(const cluster::Member& member,
-                            const std::map<std::string, cluster::Holding>& databases,
-                            MonotonicTime deadline) = 0;
-  virtual std::vector<cluster::Member> adopted_members() const = 0;
-  /// True if no other node can lead instead: this is the only member, or its promotion is forced.
-  virtual bool is_last_resort() const = 0;
-  /// Durably records that this node leads `epoch`. Called before clients can write.
-  virtual Result<void> adopted(Epoch epoch) = 0;
-};
-
 /// Thread-safe. Role changes are serialised, but stop_writes() may run concurrently with one.
-class NodeRoles final : public cluster::NodeRole {
+class NodeRoles {
  public:
   explicit NodeRoles(const NodeParts& parts) : parts_(parts) {}
 
@@ -42,8 +24,6 @@ class NodeRoles final : public cluster::NodeRole {
   storage::RoleChangeLocks& find_stuck(fuse::Mount& mount);
   /// Enables role changes. Call once the mount serves the initial role.
   void serve(fuse::Mount& mount) EXCLUDES(state_mutex_);
-  /// Call before the election can use this object.
-  void set_rpc(ElectionRpc* rpc) { rpc_ = rpc; }
   /// Sets a callback that runs in serve() and after each role change. Call before serve().
   void on_change(std::function<void(const std::shared_ptr<ServingRole>&)> changed) {
     changed_ = std::move(changed);
@@ -57,19 +37,14 @@ class NodeRoles final : public cluster::NodeRole {
   std::shared_ptr<PrimaryRole> primary() const;
   std::shared_ptr<ReplicaRole> replica() const;
 
-  Epoch newest_epoch() const override;
-  Result<cluster::Promise> promise(Epoch epoch) override;
-  Result<cluster::Promise> ask_promise(const cluster::Member& member, Epoch epoch,
-                                       MonotonicTime deadline) override;
-  Result<void> pull(const cluster::Member& member, const std::map<std::string, cluster::Holding>& databases,
-                    MonotonicTime deadline) override;
-  std::vector<cluster::Member> adopted_members() const override;
-  bool can_recover() const override;
-  Result<void> recover_from_backup(MonotonicTime deadline) override;
+  storage::MountAccess& access() const { return mount_->access(); }
 
-  Result<void> follow(const std::optional<cluster::PrimaryInfo>& primary) override EXCLUDES(change_mutex_);
-  Result<void> lead(Epoch epoch) override EXCLUDES(change_mutex_);
-  void stop_writes(MonotonicTime deadline) override EXCLUDES(stop_mutex_);
+  /// Keeps all positions from advancing through this node's clients, so that the node can promise them.
+  void stop_commits();
+  Result<void> follow(const std::optional<cluster::PrimaryInfo>& primary) EXCLUDES(change_mutex_);
+  Result<void> lead(Epoch epoch, storage::Incomplete incomplete = storage::Incomplete::refuse)
+      EXCLUDES(change_mutex_);
+  void stop_writes(MonotonicTime deadline) EXCLUDES(stop_mutex_);
 
   /// Call before a voluntary handoff. Errc::unsupported if a client keeps a WAL locked and this node cannot
   /// make files immutable, so that stop_writes() would end the process. Waits up to two seconds per database.
@@ -87,11 +62,10 @@ class NodeRoles final : public cluster::NodeRole {
   Result<void> thaw();
   Result<void> step_down(const std::optional<cluster::PrimaryInfo>& primary) REQUIRES(change_mutex_);
   Result<void> make_replicas(std::set<std::string> unclean) REQUIRES(change_mutex_);
-  Result<void> step_up(Epoch epoch) REQUIRES(change_mutex_);
+  Result<void> step_up(Epoch epoch, storage::Incomplete incomplete) REQUIRES(change_mutex_);
   [[noreturn]] static void give_up(const std::string& what, const Error& error);
 
   const NodeParts parts_;
-  ElectionRpc* rpc_ = nullptr;
   std::function<void(const std::shared_ptr<ServingRole>&)> changed_;
   fuse::Mount* mount_ = nullptr;
 

@@ -15,12 +15,13 @@
 
 #include "base/log.h"
 #include "server/node.h"
+#include "server/roles/node_roles.h"
 
 namespace {
 
 using namespace sluice;
 
-Result<void> obey(cluster::NodeRole& role, const std::string& line) {
+Result<void> obey(server::NodeRoles& role, const std::string& line) {
   std::istringstream words(line);
   std::string word;
   words >> word;
