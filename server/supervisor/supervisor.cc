@@ -212,7 +212,7 @@ void Supervisor::handle(std::string_view message, UniqueFd fd) {
         if (auto lease_state = SharedLeaseState::map(fd.get())) lease_state_ = std::move(*lease_state);
       if (name == fuse::kHotRestartStateName)
         if (auto heartbeat = fuse::MountHeartbeat::open(fd.get())) heartbeat_ = std::move(*heartbeat);
-      if (!kept_.keep(name, std::move(fd))) give_up_hot_restart();
+      kept_.keep(name, std::move(fd));
     } else {
       give_up_hot_restart();  // this process has reached its limit of open files
     }

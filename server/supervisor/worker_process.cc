@@ -20,6 +20,7 @@
 
 #include "base/bytes.h"
 #include "base/log.h"
+#include "base/os.h"
 #include "base/subprocess.h"
 #include "server/supervisor/descriptor_link.h"
 
@@ -118,55 +119,30 @@ std::vector<std::string> own_arguments() {
 
 }  // namespace
 
-bool KeptDescriptors::keep(std::string_view name, UniqueFd fd) {
-  drop(name);
-  std::size_t at = 0;
-  while (at < used_ && slots_[at].fd) ++at;
-  if (at == slots_.size() || name.empty() || name.size() >= slots_[at].name.size()) return false;
-  slots_[at].fd = std::move(fd);
-  slots_[at].name.fill('\0');
-  name.copy(slots_[at].name.data(), name.size());
-  used_ = std::max(used_, at + 1);
-  return true;
-}
-
-void KeptDescriptors::drop(std::string_view name) {
-  for (std::size_t at = 0; at < used_; ++at)
-    if (slots_[at].fd && name == slots_[at].name.data()) slots_[at].fd.reset();
-}
-
 void KeptDescriptors::drop_exclusive(bool release) {
-  for (std::size_t at = 0; at < used_; ++at) {
-    UniqueFd& fd = slots_[at].fd;
-    if (!fd || !std::string_view(slots_[at].name.data()).starts_with(kExclusivePrefix)) continue;
+  for (auto it = kept_.lower_bound(kExclusivePrefix);
+       it != kept_.end() && it->first.starts_with(kExclusivePrefix);) {
     struct flock everything {};
     everything.l_type = F_UNLCK;
-    if (release && ::shutdown(fd.get(), SHUT_RDWR) != 0) ::fcntl(fd.get(), F_OFD_SETLK, &everything);
-    fd.reset();
+    const int fd = it->second.get();
+    if (release && ::shutdown(fd, SHUT_RDWR) != 0) ::fcntl(fd, F_OFD_SETLK, &everything);
+    it = kept_.erase(it);
   }
 }
 
 int KeptDescriptors::find(std::string_view name) const {
-  for (std::size_t at = 0; at < used_; ++at)
-    if (slots_[at].fd && name == slots_[at].name.data()) return slots_[at].fd.get();
-  return -1;
+  const auto it = kept_.find(name);
+  return it != kept_.end() ? it->second.get() : -1;
 }
 
 Result<void> KeptDescriptors::write_list(int fd) const {
-  std::array<char, 96> line{};
-  for (std::size_t at = 0; at < used_; ++at) {
-    if (!slots_[at].fd) continue;
-    const auto end =
-        fmt::format_to_n(line.data(), line.size(), "{} {}\n", slots_[at].fd.get(), slots_[at].name.data());
-    if (::write(fd, line.data(), end.size) != static_cast<ssize_t>(end.size))
-      return errno_error("list the descriptors", errno);
-  }
-  return {};
+  std::string list;
+  for (const auto& [name, kept] : kept_) list += fmt::format("{} {}\n", kept.get(), name);
+  return write_full(fd, 0, as_bytes(list), "the list of descriptors");
 }
 
 void KeptDescriptors::make_inheritable() const {
-  for (std::size_t at = 0; at < used_; ++at)
-    if (slots_[at].fd) ::fcntl(slots_[at].fd.get(), F_SETFD, 0);
+  for (const auto& [name, kept] : kept_) ::fcntl(kept.get(), F_SETFD, 0);
 }
 
 Result<void> keep_exclusive(DescriptorStore& descriptors, int directory_lock) {

@@ -3,8 +3,8 @@
 
 #include <sys/types.h>
 
-#include <array>
 #include <cstdint>
+#include <map>
 #include <string>
 #include <string_view>
 #include <vector>
@@ -15,13 +15,11 @@
 
 namespace sluice::server {
 
-/// The supervisor's descriptor store. Not thread-safe. Does not allocate after construction.
+/// The supervisor's descriptor store. Not thread-safe.
 class KeptDescriptors {
  public:
-  KeptDescriptors() : slots_(kLimit) {}
-  /// False if the store is full or the name is too long.
-  bool keep(std::string_view name, UniqueFd fd);
-  void drop(std::string_view name);
+  void keep(std::string_view name, UniqueFd fd) { kept_.insert_or_assign(std::string(name), std::move(fd)); }
+  void drop(std::string_view name) { kept_.erase(std::string(name)); }
   /// Drops the descriptors that are named with kExclusivePrefix. With `release`, it first unlocks them and
   /// makes them stop listening, which also affects the worker's copies.
   void drop_exclusive(bool release);
@@ -33,13 +31,7 @@ class KeptDescriptors {
   void make_inheritable() const;
 
  private:
-  static constexpr std::size_t kLimit = 32768;
-  struct Slot {
-    UniqueFd fd;
-    std::array<char, 64> name{};
-  };
-  std::vector<Slot> slots_;
-  std::size_t used_ = 0;  ///< slots from here on were never used
+  std::map<std::string, UniqueFd, std::less<>> kept_;
 };
 
 /// Runs the open file `executable` as a worker, with this process's arguments.
