@@ -1,9 +1,9 @@
 """After the retention time, a deleted database leaves only its name and position, on every node."""
 
+import concurrent.futures
 import contextlib
 import os
 import pathlib
-import sqlite3
 
 from cases import ClusterCase, as_root, connect, wait_same_position, wait_until
 
@@ -54,7 +54,7 @@ class Deletion(ClusterCase):
         return primary, replica
 
     def test_nothing_remains_and_a_new_database_still_waits_for_the_quorum(self):
-        primary, replica = self.retaining_pair("--sync", "2", "--sync-timeout", "3s")
+        primary, replica = self.retaining_pair("--sync", "2", "--sync-timeout", "60s")
         write(primary, OLD_ROW, 5)
         wait_same_position(primary, replica, NAME)
         write(replica, OLD_ROW)
@@ -63,7 +63,12 @@ class Deletion(ClusterCase):
             os.unlink(primary.path(name))
         self.wait_gone(primary, replica)
         replica.stop()
-        self.assertRaises(sqlite3.OperationalError, write, primary, "new")
+        with concurrent.futures.ThreadPoolExecutor(1) as pool:
+            commit = pool.submit(write, primary, "new")
+            wait_until(lambda: primary.status()["sync"]["waiting"] == 1, 30, "the first commit waits")
+            replica.start()
+            commit.result()
+        self.assertEqual(rows(replica), ["new"])
 
     def test_replica_that_was_away_deletes_its_copy(self):
         primary, replica = self.retaining_pair()

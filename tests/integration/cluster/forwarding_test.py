@@ -621,6 +621,7 @@ class Names(ForwardingCase):
             for name in ("filled.db", "other.db"):
                 self.assertRaises(sqlite3.OperationalError, query, replica.path(name), "CREATE TABLE t(x)")
             query(replica.path("own.db"), "CREATE TABLE t(x)")
+            wait_same_position(primary, replica, "own.db")
             self.assertRaises(PermissionError, os.rename, replica.path("own.db"), replica.path("replaced.db"))
         for name in private:
             st = os.stat(primary.path(name))
