@@ -48,6 +48,15 @@ TEST(CatchUpPlan, RestoredDiskCountsOnlyIfAllMembersAnswer) {
   }
 }
 
+TEST(CatchUpPlan, MemberWithoutADeletedDatabaseIsComplete) {
+  const Holding deleted{{Txid(9)}, Epoch(4)};
+  const auto result =
+      plan_catch_up(record_of({}), {3, 2},
+                    {answer(1, 4, {{"a", deleted}}), answer(2, 5, {}), answer(3, 4, {{"a", at(8, 4)}})}, {});
+  EXPECT_TRUE(result.lacking.empty());
+  EXPECT_EQ(result.complete, (std::set<NodeId>{NodeId(1), NodeId(2)}));
+}
+
 TEST(CatchUpPlan, FetchesTheNewestManifest) {
   std::vector<Answer> answers{answer(1, 4, {}), answer(2, 5, {}), answer(3, 5, {})};
   answers[0].promise.manifest = {Epoch(4), 90};

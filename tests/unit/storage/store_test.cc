@@ -348,6 +348,52 @@ TEST_F(StoreTest, DamagedLogExcludesOnlyItsDatabase) {
   EXPECT_EQ(store->find("a.db")->pos(), Pos{});
 }
 
+// Interrupts the expiry and the next use of the name at each change of a file.
+TEST_F(StoreTest, DeletedDatabaseKeepsItsPositionThroughAnyPowerLoss) {
+  const DatabaseState deleted{{Txid(6)}, Epoch(2), 4096};
+  const auto unknown = [](Pgno) { return Checksum{}; };
+  const Bytes page(512, std::byte{1});
+  const auto read = [&page](Pgno) -> Result<ByteView> { return ByteView(page); };
+  std::mt19937_64 random(1);
+  for (int step = 1, finished = 0; finished == 0; ++step) {
+    auto store = open();
+    auto database = store->open_database("a.db").value();
+    {
+      MutexLock lock(database->commit_mutex());
+      ASSERT_OK(database->rebase(base_record(deleted), unknown));
+    }
+    fs_.fail_changes_from(step);
+    const auto reuse = [&]() -> Result<void> {
+      TRY(store->expire_deleted());
+      EXPECT_FALSE(std::filesystem::exists(data() + "/log/a.db"));
+      {
+        MutexLock lock(database->commit_mutex());
+        TRY(database->commit({512, 1, {}, read, read, {}}, Epoch(2), NodeId(1)));
+      }
+      TRY(database->sync());
+      return store->expire_deleted();
+    };
+    finished = reuse().has_value() ? 1 : 0;
+    database.reset();
+    store.reset();
+    fs_.heal();
+    fs_.power_loss(random);
+    store = open();
+    database = store->find("a.db");
+    ASSERT_NE(database, nullptr) << step;
+    EXPECT_EQ(database->pos().txid, database->deleted() ? Txid(6) : Txid(7)) << step;
+    EXPECT_EQ(database->epoch(), Epoch(2)) << step;
+    EXPECT_FALSE(finished != 0 && database->deleted());
+  }
+}
+
+TEST_F(StoreTest, DamagedTombstonesStopTheStart) {
+  ASSERT_OK(open()->add_tombstones({{"a.db", {Txid(6), Epoch(2)}}}));
+  EXPECT_EQ(open()->find("a.db")->pos(), Pos{Txid(6)});
+  std::filesystem::resize_file(data() + "/deleted", 20);
+  EXPECT_EQ(try_open().error().code, Errc::corrupt);
+}
+
 // The error is not specific to one database, so the node must not start with some databases missing.
 TEST_F(StoreTest, OtherErrorsStopTheStart) {
   {
