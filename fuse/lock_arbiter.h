@@ -37,8 +37,8 @@ struct NameChange {
   mode_t mode = 0;  ///< for mkdir
 };
 
-/// Decides when a client may take a lock. During its transaction, one client may write one database.
-/// Thread-safe.
+/// Decides when a client may take one of SQLite's locks. A *transaction* here is the period in which one
+/// client uses the database's write token, normally for one SQLite transaction. Thread-safe.
 class LockArbiter {
  public:
   enum class Verdict {
@@ -47,9 +47,9 @@ class LockArbiter {
     /// Kind::shared, the end of a write transaction suffices, because a WAL connection keeps SHARED until it
     /// closes.
     begin_transaction,
-    begin_transaction_until_unlocked,  ///< for Kind::shared: the transaction lasts until the process releases
-                                       ///< SHARED
-    refuse,                            ///< the request fails with EAGAIN, which SQLite reports as SQLITE_BUSY
+    /// For Kind::shared: like begin_transaction, but only the release of SHARED ends the transaction.
+    begin_transaction_until_unlocked,
+    refuse,  ///< the request fails with EAGAIN, which SQLite reports as SQLITE_BUSY
   };
   virtual ~LockArbiter() = default;
 
@@ -57,8 +57,7 @@ class LockArbiter {
   virtual std::optional<Verdict> try_admit(const SqliteLock& lock) = 0;
   /// Runs on waiting_pool(), and waits for a bounded time.
   virtual Verdict admit(const SqliteLock& lock) = 0;
-  /// Runs on finishing_pool(), if there is one. After a role change, another arbiter may have begun the
-  /// transaction.
+  /// Runs on finishing_pool(), if there is one. The previous role's arbiter may have begun the transaction.
   virtual void end_transaction(const std::string& database, std::uint64_t owner) = 0;
 
   /// True if the primary must make this change. Runs on a FUSE worker.

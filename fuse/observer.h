@@ -112,7 +112,7 @@ class Observer {
   virtual bool needs_wal_writes(std::string_view /*database*/) { return false; }
   /// The pool for a run() that is not inline. nullptr: the disk pool, which must not wait for other nodes.
   virtual ThreadPool* pool_for(const Op& /*op*/) { return nullptr; }
-  /// Used only if the mount serves locks. nullptr: the arbiter is open.
+  /// Used only if the mount serves locks. With nullptr, the mount delays no lock request.
   virtual LockArbiter* lock_arbiter() { return nullptr; }
 
   enum class History {

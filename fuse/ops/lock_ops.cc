@@ -119,8 +119,7 @@ void LockOps::release_all(InodeId node) {
   end_transactions(table_.release(node, [](std::uint64_t, HandleId) { return true; }), std::nullopt);
 }
 
-// The reply comes last, so that the client's next statement finds the transaction ended and its commit
-// applied.
+// The reply comes last, so that the node has applied the commit before the client's next statement begins.
 void LockOps::end_transactions(std::vector<LockTable::Transaction> transactions,
                                std::optional<Request> request, int result) {
   struct Ending {

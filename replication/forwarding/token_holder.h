@@ -25,9 +25,9 @@ struct TokenHolderOptions {
   Duration max_wait = std::chrono::milliseconds(500);
   /// How long a recalled token waits for SQLite's next attempt. Its busy handler sleeps up to 100 ms.
   Duration retry_wait = std::chrono::milliseconds(120);
-  /// Passing the token on costs more than a commit. A recalled token therefore waits `next_turn_wait` for a
-  /// further transaction, until `slice` after the first one or for `slice_transactions` in all. The count
-  /// keeps the primary, whose commits are faster, from getting most of the transactions.
+  /// Passing the token on costs more than a commit. A recalled token therefore waits `next_turn_wait` for
+  /// another transaction, until `slice` has passed since the first or `slice_transactions` have run. The
+  /// count keeps the primary, whose commits are faster, from making most of the commits.
   Duration slice = std::chrono::milliseconds(10);
   unsigned slice_transactions = 4;
   Duration next_turn_wait = std::chrono::milliseconds(1);
@@ -35,14 +35,14 @@ struct TokenHolderOptions {
   Duration commit_timeout = std::chrono::seconds(30);  ///< for each reply; extended for large commits
 };
 
-/// One client at a time uses a token, for one transaction. A token is never returned during a transaction.
-/// Thread-safe.
+/// Lets one client at a time use a database's token, from begin_transaction() to end_transaction(). A recall
+/// takes effect only between two transactions. Thread-safe.
 class TokenHolder final : public ForwardingHandler {
  public:
   explicit TokenHolder(TokenHolderOptions options);
 
   /// Fetches the token, waits until this node has caught up, and begins a transaction. Returns the primary's
-  /// epoch. Errc::busy if another client has the transaction, or if the token has not arrived within
+  /// epoch. Errc::busy if another client is in a transaction, or if the token has not arrived within
   /// `max_wait` of its request; the request then stays in the queue. Errc::unavailable without a primary;
   /// Errc::read_only if the primary refuses.
   Result<Epoch> begin_transaction(const std::string& name) EXCLUDES(mutex_);
@@ -57,8 +57,7 @@ class TokenHolder final : public ForwardingHandler {
   /// TokenHolderOptions::position, and again after each notify(). `bytes`, the commit's size, extends the
   /// timeout.
   Result<void> await(const std::string& name, std::uint64_t bytes, FunctionRef<bool()> done) EXCLUDES(mutex_);
-  /// During a transaction: gives up its token at once, so that the next transaction has to catch up with the
-  /// primary.
+  /// During a transaction: returns the token at once, so that the node catches up before the next one.
   void abandon(const std::string& name) EXCLUDES(mutex_);
   /// Announces that the database's position may have changed.
   void notify(const std::string& name) EXCLUDES(mutex_);
@@ -131,9 +130,9 @@ class TokenHolder final : public ForwardingHandler {
   PeerPtr primary_ GUARDED_BY(mutex_);
   std::uint64_t last_serial_ GUARDED_BY(mutex_) = 0;
   std::map<std::string, TokenPtr> tokens_ GUARDED_BY(mutex_);  ///< none has ended
-  std::map<std::string, Transaction> transactions_
-      GUARDED_BY(mutex_);  ///< a transaction can outlast its token
-  Scheduler timer_;        ///< last, because its thread uses the others
+  /// A transaction can outlast its token.
+  std::map<std::string, Transaction> transactions_ GUARDED_BY(mutex_);
+  Scheduler timer_;  ///< last, because its thread uses the others
 };
 
 }  // namespace sluice::replication

@@ -15,11 +15,11 @@ class LockDelegations {
  public:
   explicit LockDelegations(replication::TokenHolder& tokens);
 
-  /// The caller has begun a transaction. After an error the transaction has ended.
+  /// Call after TokenHolder::begin_transaction(). On an error, it ends that transaction.
   Result<void> delegate(std::shared_ptr<storage::ReplicaDatabase> database, std::uint64_t owner, Epoch epoch)
       EXCLUDES(mutex_);
-  /// Ends the delegation of `owner` and its transaction. A transaction that is still open after `wait_ms`
-  /// cannot commit, and the lock is taken back when it ends.
+  /// Ends the delegation to `owner`, and calls TokenHolder::end_transaction(). A client that still has the
+  /// lock after `wait_ms` cannot commit, and the timer takes the lock back once the client releases it.
   void reclaim(const std::string& name, std::uint64_t owner, int wait_ms) EXCLUDES(mutex_);
   /// Makes every client's further writes fail.
   void refuse_all() EXCLUDES(mutex_);
@@ -37,7 +37,7 @@ class LockDelegations {
   enum class State {
     open,
     refusing,    ///< writes fail
-    reclaiming,  ///< the same, and the transaction has ended; the timer waits for the lock
+    reclaiming,  ///< the same, after reclaim(); the timer waits for the lock
     retrying,    ///< the timer is trying to take the lock; a new delegation waits for the result
   };
   using DatabasePtr = std::shared_ptr<storage::ForwardingDatabase>;

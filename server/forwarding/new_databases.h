@@ -1,7 +1,7 @@
 // Lets a replica's clients create databases (decision 0023).
 //
-// An empty database has no WAL, so its first transaction uses a rollback journal. The client's transaction
-// begins with its first read, because SQLite decides from that read whether the schema exists. The client
+// An empty database has no WAL, so its first transaction uses a rollback journal. The client needs the write
+// token from its first read, because SQLite decides from that read whether the schema exists. The client
 // writes the local file, and the node sends the whole file to the primary when the journal ends. After the
 // transaction the node empties the file again, and replication fills it as it does for any connection that
 // was opened early.
@@ -24,8 +24,8 @@ class NewDatabases {
   bool is_empty(const std::string& name) const EXCLUDES(mutex_);
   /// True if replication has logged the database. Ask only while its applied position is still zero.
   bool is_arriving(const std::string& name) const;
-  /// The caller has begun a transaction, and the database does not exist on the primary. After an error the
-  /// transaction has ended. `access` must stay valid until end().
+  /// Call after TokenHolder::begin_transaction(), if the primary lacks the database. On an error, it ends
+  /// that transaction. `access` must stay valid until end().
   Result<void> begin(const std::string& name, std::uint64_t owner, storage::MountAccess& access)
       EXCLUDES(mutex_);
   /// Empties the file and ends the transaction. False if `owner` is not creating the database.

@@ -150,8 +150,7 @@ fuse::LockArbiter::Verdict PrimaryForwarding::admit(const fuse::SqliteLock& lock
   return Verdict::allow;
 }
 
-// Ending another client's transaction is safe here, because SQLite's lock still excludes the forwarded
-// writer.
+// This may end another client's use of the token. That is safe: SQLite's lock excludes forwarded commits.
 void PrimaryForwarding::end_transaction(const std::string& database, std::uint64_t /*owner*/) {
   local_->holder.end_transaction(database);
 }

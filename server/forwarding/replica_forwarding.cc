@@ -86,7 +86,7 @@ std::optional<fuse::LockArbiter::Verdict> ReplicaForwarding::try_admit(const fus
   if (lock.kind == Kind::shared && !needs_token_to_read(lock.database)) return Verdict::allow;
   if (lock.kind != Kind::reserved) return std::nullopt;
   if (new_databases_.has_committed(lock.database))
-    return Verdict::refuse;  // a transaction creates it only once
+    return Verdict::refuse;  // the client has created it, and must wait for the replicated copy
   // A replicated database has a WAL, which the client will find on its next attempt.
   const bool replicated = !new_databases_.is_creating(lock.database) && position(lock.database) != Pos{};
   return replicated ? Verdict::refuse : Verdict::allow;

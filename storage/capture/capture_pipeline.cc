@@ -187,8 +187,8 @@ bool CapturePipeline::waits_for_writers() {
 Result<void> CapturePipeline::gate(Trigger trigger) {
   if (files_.wal() == nullptr) return {};
   TRY(capture([trigger](WalCapture& wal, JournalCapture&) { return wal.capture(trigger); }));
-  CHECK(!rescans_.has(Rescan::replaced) &&
-        !rescans_.has(Rescan::interrupted));  // I1: nothing is left for later
+  // I1: a gate leaves no rescan for later.
+  CHECK(!rescans_.has(Rescan::replaced) && !rescans_.has(Rescan::interrupted));
   return flush_log();
 }
 

@@ -1,6 +1,6 @@
 // Write forwarding on a replica: the node delegates SQLite's write lock to its clients (decision 0023).
-// A node holds the *token*, and a client uses it for one transaction. Meanwhile the replica releases SQLite's
-// WRITE lock, which it holds at all other times. That is a *delegation*:
+// While the node has the write token, it releases SQLite's WRITE lock for one client's transaction. It holds
+// that lock at all other times. Such a *delegation* has these steps:
 //
 //   1. A client takes the lock and writes frames to the WAL.
 //   2. The node delays the write of the last frame, and sends a change set to the primary.
@@ -31,8 +31,7 @@ class ForwardingDatabase {
   virtual ~ForwardingDatabase() = default;
 
   /// Lets clients commit, provided that the mount allows their writes. Errc::unavailable if the database has
-  /// no usable content; Errc::stale_epoch; Errc::busy if a client still has the lock from an earlier
-  /// delegation.
+  /// no usable content; Errc::stale_epoch; Errc::busy if an earlier delegation's client keeps the lock.
   virtual Result<void> delegate_write_lock(Epoch epoch) = 0;
   /// True if this write to the WAL completes a commit frame.
   virtual Result<bool> ends_commit(std::uint64_t offset, ByteView data) const = 0;
