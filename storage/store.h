@@ -41,9 +41,9 @@ struct StoreOptions {
 /// The directory's layout is described in docs/internals/formats.md. Thread-safe.
 class Store {
  public:
-  /// Creates the directory if it is missing, locks it, empties DATA/tmp and opens
-  /// every database that has a change log (see damaged()). Errc::in_use if another process holds the lock;
-  /// Errc::corrupt or Errc::unsupported if node.json cannot be used.
+  /// Creates the directory if it is missing, locks it, empties DATA/tmp and opens every database that has a
+  /// change log (see damaged()) or a tombstone. Errc::in_use if another process holds the lock; Errc::corrupt
+  /// or Errc::unsupported if node.json or the tombstones cannot be used.
   static Result<std::unique_ptr<Store>> open(FileSystem& fs, Clock& clock, StoreOptions options);
   ~Store();
 

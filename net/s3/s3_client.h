@@ -13,8 +13,8 @@ namespace sluice::net {
 struct S3Options {
   std::string bucket;
   std::string region;  ///< the default is AWS_REGION, AWS_DEFAULT_REGION or us-east-1
-  std::string
-      endpoint;  ///< [http[s]://]HOST[:PORT]; the default is AWS_ENDPOINT_URL_S3, AWS_ENDPOINT_URL or AWS
+  /// [http[s]://]HOST[:PORT]. The default is AWS_ENDPOINT_URL_S3, AWS_ENDPOINT_URL or AWS.
+  std::string endpoint;
   /// True selects ENDPOINT/BUCKET/KEY, and false BUCKET.ENDPOINT/KEY. The default is true if `endpoint` is
   /// set or the bucket's name has a dot.
   std::optional<bool> path_style;

@@ -198,8 +198,8 @@ void TokenQueue::commit_piece(Token& token) {
     if (!token.commit) token.commit.emplace(Commit{{store_, token.name}});
     storage::CommitImage& image = token.commit->image;
     if (const Result<void> added = image.append(piece.payload); added.has_error()) pos = added.error();
-    token.commit->memory =
-        memory_.charge(std::min<std::size_t>(image.size(), kMaxPayload));  // the rest is in a file
+    // An image that exceeds kMaxPayload is in a file.
+    token.commit->memory = memory_.charge(std::min<std::size_t>(image.size(), kMaxPayload));
     if (pos.has_value() && piece.frame.last) pos = writer->commit(image, piece.frame.creation);
     if (pos.has_error()) return;
     const auto step = piece.frame.last ? TokenFrame::Step::committed : TokenFrame::Step::received;

@@ -1,5 +1,5 @@
-// Sends one replica the pages of a database that differ from its checksum summary. Runs
-// on a snapshot thread, compresses pages in batches, and blocks when the replica or the network falls behind.
+// Sends one replica the pages of a database that differ from its checksum summary. Runs on a snapshot thread,
+// compresses pages in batches, and blocks when the replica or the network falls behind.
 #pragma once
 
 #include <functional>
@@ -29,7 +29,7 @@ class SnapshotSender final : private storage::SnapshotSink, private storage::Rec
                  Deliver deliver, storage::ChecksumSummary summary);
 
   /// Blocks until the copy completes or is cancelled; never call it on the event loop. On success, all frames
-  /// including DatabaseState have been delivered and the snapshot's position is durable here (I2).
+  /// including SnapshotDone have been delivered and the snapshot's position is durable here (I2).
   Result<DatabaseState> run();
 
   /// Thread-safe.

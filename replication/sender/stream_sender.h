@@ -56,7 +56,6 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
   StreamSender(PublisherContext& context, Connection& connection, std::string replica);
   ~StreamSender();
 
-  /// Sets the negotiated protocol version. Call it first.
   /// Limits the manifest to a partial replica's databases. Call it before add().
   void set_filter(DatabaseFilter filter) { filter_ = std::move(filter); }
   bool has_stream(const std::string& name) const { return numbers_.contains(name); }

@@ -131,7 +131,7 @@ Result<cluster::Promise> ask_promise(const cluster::Member& member, const net::C
 Result<void> pull(const PullContext& context, const cluster::Member& member,
                   const std::map<std::string, cluster::Holding>& databases, MonotonicTime deadline) {
   const Epoch primary_epoch = context.store.epochs().promised();
-  // Of a deleted database, this node needs only the position: for members that have missed the deletion.
+  // This node needs only a deleted database's position, to tell the members that have missed the deletion.
   storage::Tombstones deleted;
   for (const auto& [name, wanted] : databases)
     if (wanted.pos.txid != Txid(0) && wanted.pos.checksum == kEmptyChecksum)

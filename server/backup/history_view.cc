@@ -71,8 +71,8 @@ Result<fuse::HistoryEntry> HistoryView::find(std::int64_t time_ms, const std::st
   }
   TRY_ASSIGN(fuse::HistoryEntry entry, find_cached(time_ms, path));
   if (!entry.read) return entry;
-  // A chmod also covers the past. Of a database that is gone, the last permissions and those of its
-  // directories are unknown, so only its owner keeps access.
+  // A chmod also applies to earlier restore points. If the database is gone, its last permissions and those
+  // of its directories are unknown, so only its owner keeps access.
   const auto now = current_permissions(path, entry);
   entry.mode = !now ? entry.mode & 0700 : now->gid == entry.gid ? now->mode : entry.mode & now->mode;
   return entry;

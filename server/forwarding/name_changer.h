@@ -5,9 +5,8 @@
 
 namespace sluice::server {
 
-/// Carries out a replica's NameRequest in the primary's mount, with the rights of the replica's client.
-/// Local files of the primary are out of reach. Blocks; calls must not
-/// overlap.
+/// Carries out a replica's NameRequest in the primary's mount, with the rights of the replica's client. Local
+/// files of the primary are out of reach. Blocks; calls must not overlap.
 replication::NameReply change_name(const storage::ForwardedWriterParts& parts,
                                    const replication::NameRequest& request);
 

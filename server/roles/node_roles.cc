@@ -147,8 +147,8 @@ void NodeRoles::freeze_stuck() {
   for (const std::string& name : held_->stuck()) {
     LOG_WARN("{}: a process still has an open write transaction; its commit will fail", name);
     const std::string wal = parts_.store.backing_path(name) + "-wal";
-    if (!native || !may_exist(parts_.store.fs(), wal))
-      continue;  // its writes are FUSE requests, which the mount rejects
+    // Without a passthrough WAL, the client's writes are FUSE requests, which the mount rejects.
+    if (!native || !may_exist(parts_.store.fs(), wal)) continue;
     const Result<void> frozen = storage::set_immutable(wal, true);
     if (!frozen.has_error() || frozen.error().code == Errc::not_found) continue;
     // A write that has already entered the kernel can still reach a revoked WAL, so capture cannot tell which

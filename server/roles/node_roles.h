@@ -39,7 +39,7 @@ class NodeRoles {
 
   storage::MountAccess& access() const { return mount_->access(); }
 
-  /// Keeps all positions from advancing through this node's clients, so that the node can promise them.
+  /// Stops the commits of this node's clients, so that the positions in a promise are final.
   void stop_commits();
   Result<void> follow(const std::optional<cluster::PrimaryInfo>& primary) EXCLUDES(change_mutex_);
   Result<void> lead(Epoch epoch, storage::Incomplete incomplete = storage::Incomplete::refuse)

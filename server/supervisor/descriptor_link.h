@@ -17,7 +17,7 @@ inline constexpr const char* kSupervisorVariable = "SLUICE_SUPERVISOR";
 
 class DescriptorLink : public DescriptorStore {
  public:
-  /// Reads and unsets kSupervisorVariable; null without a supervisor. Call before other threads start.
+  /// Reads and unsets kSupervisorVariable; null in the supervisor itself. Call before other threads start.
   static std::unique_ptr<DescriptorLink> from_environment();
 
   /// Closes and drops every inherited descriptor that has not been taken.

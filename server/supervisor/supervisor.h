@@ -1,7 +1,7 @@
-// `sluice mount` is a supervisor: the parent of the application and of the worker, the
-// process that runs the node. It never accesses the mount: blocked there, it could not restart the worker.
-// All three share a process group, and the worker dies with the supervisor. Without hot restart, the
-// supervisor exits with the worker. With it:
+// `sluice mount` is a supervisor: the parent of the application and of the worker, which runs the node. It
+// never accesses the mount: blocked there, it could not restart the worker. All three share a process group,
+// and the worker dies with the supervisor. Without hot restart, the supervisor exits with the worker. A hot
+// restart has these steps:
 //
 // 1. The worker mounts, sends the descriptors that must outlive it (/dev/fuse, ...), and reports READY=1.
 // 2. The worker dies. Requests wait in the kernel while the supervisor reaps it.

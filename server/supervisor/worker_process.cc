@@ -188,8 +188,8 @@ bool is_dying(pid_t process) {
 }
 
 int pending_exit_status(pid_t process) {
-  if (status_field(process, "CoreDumping:", 10) != 0)
-    return SIGABRT;  // the kernel has not recorded the signal
+  // During a core dump, the kernel has not recorded the signal yet.
+  if (status_field(process, "CoreDumping:", 10) != 0) return SIGABRT;
   const int status = ThreadStat(fmt::format("/proc/{}", process)).exit_status;
   return status != 0 ? status : SIGKILL;
 }

@@ -37,7 +37,7 @@ class KeptDescriptors {
 /// Runs the open file `executable` as a worker, with this process's arguments.
 Result<pid_t> start_worker(int executable, const KeptDescriptors& kept, int socket);
 
-/// Runs `executable` for up to 10 s to check that it can resume from `state` (Mount::hot_restart_state).
+/// Runs `executable` for up to 10 s to check that it can resume from `state`, the hot restart state.
 bool accepts_state(int executable, int state);
 
 /// The reason why the remaining threads of a killed or crashed process have not exited.

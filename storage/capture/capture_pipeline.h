@@ -41,8 +41,7 @@ class CapturePipeline final : public PageSource {
   Result<void> recover(std::string_view rescan_reason) EXCLUDES(mutex_);
   /// Makes every operation fail until the next start. With `rescan`, that start compares every page.
   void reject(const Error& error, bool rescan) EXCLUDES(mutex_);
-  /// Opens the wal-index through the mount if DatabaseFiles::needs_index(). A FUSE worker must not
-  /// make that request, because it could deadlock.
+  /// Opens the wal-index through the mount if DatabaseFiles::needs_index(). It can deadlock a FUSE worker.
   void open_index() EXCLUDES(mutex_);
 
   // ---- the state of the files ----
@@ -135,8 +134,7 @@ class CapturePipeline final : public PageSource {
   /// Call after the node itself has emptied the WAL.
   void wal_emptied() REQUIRES(mutex_) { wal_.forget(); }
   Result<int> remove_shm(FunctionRef<int()> perform) EXCLUDES(mutex_);
-  /// Call after the mount has fenced all connections (I11). Returns true if a WAL or a rescan needs a
-  /// capture.
+  /// Call after the mount has fenced all connections (I11). Returns true if a capture must follow.
   bool disconnected() EXCLUDES(mutex_);
 
   // ---- durability ----

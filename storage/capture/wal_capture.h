@@ -113,8 +113,8 @@ class WalCapture {
   FrameReader frames_{files_, cursor_, context_.counters, context_.options.stream_bytes};
   PageReader pages_{database_, files_, cursor_, frames_, format_};
   PendingCommit pending_;
-  std::map<Pgno, Checksum>
-      mispredicted_;                 ///< found by check_backfill(), with the logged checksum at that time
+  /// The pages that check_backfill() found to differ, with their logged checksums at that time.
+  std::map<Pgno, Checksum> mispredicted_;
   bool chain_unverified_ = false;    ///< the cursor comes from a wal-index or the log, not from a scan
   bool may_be_unpublished_ = false;  ///< after a hot restart, until restore_pending() has seen the wal-index
   bool all_backfilled_ = false;

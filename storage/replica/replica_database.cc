@@ -122,8 +122,8 @@ Result<void> LiveReplicaDatabase::take_write_locks() {
   TRY(ended);
   if (!files_.accepts_appends()) return {};
   TRY(files_.hold_write_locks(kClientWaitMs));
-  return files_.live().lock(sqlite::ShmLock::write, 2,
-                            kClientWaitMs);  // a shared lock would block new writers
+  // These locks must be exclusive: a reader's shared lock would block the new primary's writers.
+  return files_.live().lock(sqlite::ShmLock::write, 2, kClientWaitMs);
 }
 
 // I11: the locks of fenced connections stay on the old inodes. The log has every commit, so crash recovery

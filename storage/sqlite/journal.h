@@ -12,8 +12,8 @@
 namespace sluice::sqlite {
 
 inline constexpr std::size_t kJournalHeaderSize = 28;
-inline constexpr std::uint32_t kJournalCountUnsynced =
-    0xffffffff;  ///< page count of a header that was never synced
+/// The page count in a header that was never synced.
+inline constexpr std::uint32_t kJournalCountUnsynced = 0xffffffff;
 
 struct JournalHeader {
   std::uint32_t record_count = 0;  ///< kJournalCountUnsynced: as many as the file holds
