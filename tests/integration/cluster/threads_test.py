@@ -32,12 +32,12 @@ class Threads(ClusterCase):
         with contextlib.closing(connect(replica.path("forwarded.db"), timeout=120)) as db:
             fill(db, 1)
         with concurrent.futures.ThreadPoolExecutor(len(names)) as pool:
-            replica.stopped()
+            replica.suspend()
             try:
                 commits = [pool.submit(commit, name) for name in names]
                 wait_until(lambda: primary.status()["sync"]["waiting"] == len(names), 100, "all commits wait", interval=0.2)
             finally:
-                replica.continued()
+                replica.resume()
             for one in commits:
                 one.result()
         for name in names:
