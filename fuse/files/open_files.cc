@@ -36,6 +36,8 @@ OpenFiles::OpenFiles(restart::State* state) : state_(state) {
     entry.file =
         OpenFile{InodeId(record.node), (record.flags & restart::kWriteAccess) != 0,
                  (record.flags & restart::kWriteOnly) != 0, (record.flags & restart::kOwn) != 0, nullptr};
+    entry.file.uid = record.uid;
+    entry.file.gid = record.gid;
     by_node_.emplace(entry.file.node, slot);
     if (record.unique != 0) restored_[record.unique] = id_of(slot, entry.generation);
   }
@@ -68,6 +70,8 @@ HandleId OpenFiles::add(OpenFile file, std::uint64_t unique) {
     record.flags = flags_of(entry.file);
     record.node = entry.file.node.value();
     record.unique = unique;
+    record.uid = entry.file.uid;
+    record.gid = entry.file.gid;
     if (state_->header().open_slots <= slot) state_->header().open_slots = slot + 1;
     restart::in_order();
     record.used = 1;

@@ -28,7 +28,7 @@ struct OpenFile {
   std::shared_ptr<const std::string> content;
   unsigned told = 0;  ///< ObserverSwitch generation notified of this open; 0: none in this process
   HandleId id{};      ///< set by OpenFiles::list()
-  /// The opener; -1 after a hot restart.
+  /// The opener, and the group through which it has access to the file.
   uid_t uid = static_cast<uid_t>(-1);
   gid_t gid = static_cast<gid_t>(-1);
 };

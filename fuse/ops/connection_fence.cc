@@ -21,7 +21,7 @@ constexpr auto kLateJournalWindow = std::chrono::seconds(5);
 /// Obsolete entries are dropped whenever a map's size is a multiple of this.
 constexpr std::size_t kPruneStep = 64;
 
-/// `wanted` is a set of R_OK, W_OK and X_OK. An unknown user gets the rights of others.
+/// `wanted` is a set of R_OK, W_OK and X_OK.
 bool mode_permits(const struct stat& st, uid_t uid, gid_t gid, mode_t wanted) {
   const unsigned shift = uid == st.st_uid ? 6 : gid == st.st_gid ? 3 : 0;
   return uid == 0 || (st.st_mode >> shift & wanted) == wanted;

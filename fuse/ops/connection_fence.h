@@ -31,7 +31,7 @@ class ConnectionFence {
   /// Observer::run() for an unlink, a rename or a truncation by path. If the observer allows the operation,
   /// the affected connections are fenced. EBUSY: a rename would leave a database half written.
   int run(const ObserverSwitch::Use& observer, const Op& op, FunctionRef<int()> perform);
-  /// See MountAccess::clients_have_rights(). Supplementary groups are unknown and do not count.
+  /// See MountAccess::clients_have_rights(). Each client counts as a member of one group (OpenFile::gid).
   bool clients_have_rights(const std::string& name, const struct stat* former) const;
   /// See MountAccess::supersede().
   Result<void> supersede(const std::string& database, FunctionRef<Result<void>()> change);

@@ -364,9 +364,18 @@ Op FileOps::open_op(OpKind kind, const Request& request, int flags) const {
 
 HandleId FileOps::add_handle(const ObserverSwitch::Use& observer, const Request& request, InodeId node,
                              const Op& op) {
+  // ConnectionFence::clients_have_rights() needs the supplementary group that gave access, if there is one.
+  gid_t gid = request.gid();
+  struct stat st {};
+  const auto view = request.uid() != 0 && is_database_file(op.file) ? p_.nodes.find(node) : std::nullopt;
+  if (view && view->file && ::fstat(view->file->fd.get(), &st) == 0 && st.st_uid != request.uid() &&
+      st.st_gid != gid && (st.st_mode & (op.write_access ? S_IWOTH : S_IROTH)) == 0 &&
+      request.is_in_group(st.st_gid))
+    gid = st.st_gid;
   const std::shared_lock announcing(announce_mutex_);
-  const OpenFile file{node,       op.write_access, op.write_only, op.own, nullptr, observer.generation(),
-                      HandleId{}, request.uid(),   request.gid()};
+  const OpenFile file{node,       op.write_access, op.write_only,
+                      op.own,     nullptr,         observer.generation(),
+                      HandleId{}, request.uid(),   gid};
   const HandleId handle = p_.handles.add(file, request.flight().unique());
   observer->opened(with_handle(op, handle));
   return handle;

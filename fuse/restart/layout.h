@@ -52,8 +52,10 @@ struct OpenRecord {
   std::uint16_t padding;
   std::uint64_t node;
   std::uint64_t unique;  ///< id of the OPEN or CREATE request
+  std::uint32_t uid;
+  std::uint32_t gid;
 };
-static_assert(sizeof(OpenRecord) == 24);
+static_assert(sizeof(OpenRecord) == 32);
 enum OpenFlag : std::uint8_t { kWriteAccess = 1, kWriteOnly = 2, kOwn = 4 };
 
 enum class Phase : std::uint32_t {
@@ -108,8 +110,6 @@ struct StateHeader {
   std::atomic<std::uint64_t> beats;    ///< grows while requests are served
   std::atomic<std::uint32_t> crashed;  ///< the process crashed or hung, possibly because of a request
   std::uint32_t plain;                 ///< -wal and -shm are not passthrough
-  std::uint32_t unused;
-  std::uint32_t padding;
   MoveRecord move;
 };
 

@@ -38,6 +38,13 @@ pid_t Request::thread_id() const {
 uid_t Request::uid() const {
   return fuse_req_ctx(req_)->uid;
 }
+bool Request::is_in_group(gid_t group) const {
+  std::vector<gid_t> groups(256);
+  const int count = fuse_req_getgroups(req_, static_cast<int>(groups.size()), groups.data());
+  groups.resize(std::min(groups.size(), static_cast<std::size_t>(std::max(count, 0))));
+  return std::ranges::count(groups, group) != 0;
+}
+
 gid_t Request::gid() const {
   return fuse_req_ctx(req_)->gid;
 }

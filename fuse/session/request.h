@@ -50,6 +50,8 @@ class Request {
   pid_t thread_id() const;
   uid_t uid() const;
   gid_t gid() const;
+  /// True if /proc shows that the caller has this supplementary group.
+  bool is_in_group(gid_t group) const;
 
   /// True if the caller has received a signal. Only a mount that serves locks learns of this.
   bool is_interrupted() const;

@@ -11,7 +11,8 @@ import sqlite3
 import subprocess
 import threading
 
-from cases import BINARY, OTHER_USER, ClusterCase, as_root, as_user, connect, wait_same_position, wait_until
+from cases import BINARY, OTHER_USER, ROOT, ClusterCase, as_root, as_user, connect, wait_same_position, wait_until
+from connection_process import ConnectionProcess, python_client
 from nodes import SupervisedNode
 
 RESERVED_BYTE = 0x40000001
@@ -500,6 +501,26 @@ class EarlyConnection(IdentityCase):
         self.converged(primary, replica, "a.db", ["a secret"])
         for descriptor in descriptors:
             self.assertNotIn(b"secret", content_behind(descriptor))
+
+    def test_owner_and_group_keep_their_connections_to_a_private_database(self):
+        primary = self.node("primary")
+        replica = SupervisedNode(BINARY, self.root, "replica", primary.url)
+        self.addCleanup(replica.close)
+        replica.start()
+        os.close(os.open(primary.path("a.db"), os.O_CREAT, 0o640))
+        self.replicated(primary, replica)
+        in_group = ["setpriv", f"--reuid={OTHER_USER}", f"--regid={OTHER_USER}", f"--groups={self.user}"]
+        member = ConnectionProcess(in_group + python_client(replica.path("a.db")), ROOT)
+        self.addCleanup(member.kill)
+        readers = [self.connection_process(replica.path("a.db")), member]
+        for reader in readers:
+            reader.execute("SELECT * FROM a")
+        replica.wait_worker(after=replica.kill_worker())
+        os.close(os.open(primary.path("next"), os.O_CREAT, 0o640))
+        os.rename(build(primary.path("next"), "new"), primary.path("a.db"))
+        self.converged(primary, replica, "a.db", ["a new"])
+        for reader in readers:
+            self.assertEqual(len(reader.execute("SELECT * FROM a")), 1)
 
     def test_stays_correct_after_promotion(self):
         primary, replica = self.elected_pair()
