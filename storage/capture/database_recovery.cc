@@ -57,6 +57,7 @@ Result<void> CapturePipeline::check_format() {
 // once the mount serves requests. The -shm counts as absent until a client is reported to have it open.
 Result<void> CapturePipeline::recover_connected() {
   files_.set_shm_state(ShmState::absent);
+  track_publication();  // I15: the backup must not take a last commit that may still be reverted
   if (rescans_.has_marker()) {
     rescans_.set(Rescan::unjournaled);
     journal_.mark_all_dirty();
