@@ -531,9 +531,8 @@ Result<void> NodeImpl::start_replica(const storage::RecoveryPlan& plan) {
 // The main thread handles SIGUSR2.
 Result<void> NodeImpl::upgrade() {
   if (descriptors_ == nullptr)
-    return make_error(
-        Errc::unsupported,
-        "this node runs without a supervisor (--hot-restart); stop it and start the new version");
+    return make_error(Errc::unsupported,
+                      "hot restart is off on this node (--hot-restart); stop it and start the new version");
   return ::kill(::getpid(), SIGUSR2) == 0 ? Result<void>() : errno_error("kill", errno);
 }
 

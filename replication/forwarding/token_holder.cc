@@ -92,7 +92,7 @@ void TokenHolder::end_transaction(const std::string& name) {
   if (transaction.mapped().outdated) {
     token.keep_until += options_.retry_wait;
   } else if (++token.transactions < options_.slice_transactions && now < token.slice_ends) {
-    token.keep_until += options_.next_turn_wait;
+    token.keep_until += options_.next_transaction_wait;
   }
   release_when_due(name);
 }

@@ -25,12 +25,12 @@ struct TokenHolderOptions {
   Duration max_wait = std::chrono::milliseconds(500);
   /// How long a recalled token waits for SQLite's next attempt. Its busy handler sleeps up to 100 ms.
   Duration retry_wait = std::chrono::milliseconds(120);
-  /// Passing the token on costs more than a commit. A recalled token therefore waits `next_turn_wait` for
-  /// another transaction, until `slice` has passed since the first or `slice_transactions` have run. The
+  /// Passing the token on costs more than a commit. A recalled token therefore waits `next_transaction_wait`
+  /// for another transaction, until `slice` has passed since the first or `slice_transactions` have run. The
   /// count keeps the primary, whose commits are faster, from making most of the commits.
   Duration slice = std::chrono::milliseconds(10);
   unsigned slice_transactions = 4;
-  Duration next_turn_wait = std::chrono::milliseconds(1);
+  Duration next_transaction_wait = std::chrono::milliseconds(1);
   Duration idle = std::chrono::seconds(1);             ///< an unused token is returned after this time
   Duration commit_timeout = std::chrono::seconds(30);  ///< for each reply; extended for large commits
 };

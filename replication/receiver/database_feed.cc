@@ -12,7 +12,7 @@
 namespace sluice::replication {
 namespace {
 
-constexpr auto kTurn = std::chrono::milliseconds(5);  // time slice per database
+constexpr auto kSlice = std::chrono::milliseconds(5);  // time slice per database
 
 // One content error may be transmission damage or a moved position, so the stream resumes from the log. Two
 // in a row require a snapshot. Other errors (busy readers, a full disk) either change nothing or reset
@@ -133,7 +133,7 @@ void DatabaseFeed::schedule() {
 // After its time slice, the task makes room for other databases. Once the group is closed, it finishes
 // instead, which aborts any partial transfer.
 void DatabaseFeed::drain() {
-  const MonotonicTime until = context_.clock.now() + kTurn;
+  const MonotonicTime until = context_.clock.now() + kSlice;
   while (drain_one()) {
     if (context_.clock.now() < until) continue;
     if (context_.tasks.post(context_.pool, [self = shared_from_this()] { self->drain(); })) return;

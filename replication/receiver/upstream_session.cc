@@ -241,10 +241,8 @@ void UpstreamSession::handle_start(const DatabaseStart& start) {
     return refuse(WireError::protocol,
                   with_context("the primary sent an invalid database name", clean.error()));
   }
-  if (!options_.databases.matches(start.name)) {
-    return refuse(WireError::version,
-                  make_error(Errc::unsupported, "the upstream node ignores --databases; upgrade it"));
-  }
+  if (!options_.databases.matches(start.name))
+    return refuse_violation("the upstream node ignores --databases");
   if (owner_.feeds().size() >= kMaxDatabases || retired_ids_.size() >= kMaxRetired) {
     return refuse(WireError::too_large, make_error(Errc::too_large, "the primary has too many databases"));
   }

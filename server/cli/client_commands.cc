@@ -78,6 +78,8 @@ Result<std::set<std::string>> existing_databases(const ApiClient& client) {
 // It skips the existing databases without reading them, so that it can run at every start.
 Result<void> import_litefs_directory(const ApiClient& client, const ClientArguments& a) {
   TRY_ASSIGN(const auto names, list_litefs_databases(a.path));
+  if (!a.name.empty() && std::ranges::count(names, a.name) == 0)
+    return make_error(Errc::not_found, a.path + " has no database " + a.name + "; see its directory dbs");
   TRY_ASSIGN(const auto existing, a.replace ? std::set<std::string>() : existing_databases(client));
   std::optional<Error> failed;
   for (const std::string& name : names) {

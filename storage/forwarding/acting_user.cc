@@ -25,7 +25,8 @@ std::vector<gid_t> needed_groups(const Store& store, uid_t uid, const std::vecto
     if (S_ISDIR(st.st_mode) && st.st_uid != uid && (st.st_mode & rights) != rights)
       groups.push_back(st.st_gid);
   };
-  if (paths.size() == 2) need(paths.front(), S_IWOTH);  // moving a directory rewrites its ".."
+  if (paths.size() == 2 && manifest_parent(paths[0]) != manifest_parent(paths[1]))
+    need(paths[0], S_IWOTH);  // moving a directory rewrites its ".."
   for (std::string path : paths) {
     for (mode_t rights = S_IWOTH | S_IXOTH; !path.empty(); rights = S_IXOTH) {
       path = manifest_parent(path);

@@ -20,7 +20,7 @@ constexpr std::size_t kBatchBytes = 64 * 1024;
 constexpr std::size_t kQueue = 8;    ///< batches that are full and not yet taken
 constexpr std::size_t kWaiting = 4;  ///< above this many unclaimed batches, the caller helps
 constexpr int kHelpers = 3;
-constexpr int kTurn = 32;  ///< batches per pool task: a few milliseconds
+constexpr int kSlice = 32;  ///< batches per pool task: a few milliseconds
 
 }  // namespace
 
@@ -95,9 +95,10 @@ struct PagePacker::Shared {
     MutexLock lock(mutex);
     --helpers;
   }
-  /// Compresses waiting batches. Yields the thread every kTurn batches, since a transaction can be gigabytes.
+  /// Compresses waiting batches. Yields the thread every kSlice batches, since a transaction can be
+  /// gigabytes.
   void help(ThreadPool& pool, const std::shared_ptr<Shared>& self) EXCLUDES(mutex) {
-    for (int i = 0; i < kTurn; ++i) {
+    for (int i = 0; i < kSlice; ++i) {
       const std::shared_ptr<Batch> batch = take();
       if (batch == nullptr) return;
       work(batch);

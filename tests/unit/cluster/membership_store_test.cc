@@ -59,7 +59,7 @@ TEST_F(MembershipStoreTest, ClaimFencesOlderEpochs) {
   MembershipStore newer = make_store();
   ASSERT_TRUE(claim(older, 1).has_value());
   ASSERT_TRUE(claim(newer, 2).has_value());
-  EXPECT_EQ(older.write(Record()).error().code, Errc::busy);
+  EXPECT_EQ(older.write(older.record()).error().code, Errc::busy);
   EXPECT_EQ(older.record().epoch, Epoch(1));
   EXPECT_EQ(claim(older, 1).error().code, Errc::stale_epoch);
 }

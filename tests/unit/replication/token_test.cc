@@ -253,7 +253,7 @@ TEST_F(TokenHolderTest, LoneWriterKeepsTheTokenAndARecallWaitsForItsTransaction)
 
 TEST_F(TokenHolderTest, RecalledTokenServesALimitedNumberOfTransactions) {
   start([](TokenHolderOptions& options) {
-    options.slice = options.next_turn_wait = 1h;
+    options.slice = options.next_transaction_wait = 1h;
     options.slice_transactions = 2;
   });
   begin();
