@@ -66,6 +66,7 @@ void FileOps::create(Request request, InodeId parent, const char* name, mode_t m
     const auto found = p_.nodes.child_path(parent, name);
     if (!found) return request.error(ESTALE);
     path = *found;
+    if (!names_.may_pair(request, path, nullptr)) return request.error(EACCES);
     op.file = names_.kind_by_name(path);
     // The node's side files have the database's attributes from the start, because the kernel caches them.
     struct stat database {};

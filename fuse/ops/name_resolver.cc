@@ -3,6 +3,7 @@
 #include <fcntl.h>
 #include <unistd.h>
 
+#include "base/log.h"
 #include "fuse/files/kind.h"
 #include "fuse/files/shown_inode.h"
 #include "fuse/ops/hard_links.h"
@@ -221,6 +222,28 @@ int NameResolver::take_ownership(const Creation& creation, const std::string& pa
     if (const int err = p_.tree.chmod(path, wanted); err != 0) return err;
   }
   return p_.tree.stat(path, st);
+}
+
+bool NameResolver::may_pair(const Request& caller, const std::string& path, const struct stat* moved) const {
+  const auto allows = [&](const struct stat* database, const struct stat& side) {
+    if (!S_ISREG(side.st_mode) || side.st_uid == caller.uid()) return true;
+    // A database that grants no more than the side file reveals nothing, so a whole file set can be moved.
+    if (database != nullptr && database->st_uid == side.st_uid && database->st_gid == side.st_gid &&
+        (database->st_mode & ~side.st_mode & (S_IRGRP | S_IROTH)) == 0)
+      return true;
+    const bool in_group = side.st_gid == caller.gid() || caller.is_in_group(side.st_gid);
+    if ((side.st_mode & (in_group ? S_IRGRP : S_IROTH)) != 0) return true;
+    LOG_WARN(
+        "{}: refused to user {}, who cannot read its WAL or journal; remove that file or use another name",
+        path, caller.uid());
+    return false;
+  };
+  if (caller.uid() == 0 || (moved != nullptr && !S_ISREG(moved->st_mode))) return true;
+  struct stat st {};
+  for (const char* suffix : {"-wal", "-journal"})
+    if (p_.tree.stat(path + suffix, st) == 0 && !allows(moved, st)) return false;
+  const auto side = moved != nullptr ? side_file(path) : std::nullopt;
+  return !side || p_.tree.stat(std::string(side->base), st) != 0 || allows(&st, *moved);
 }
 
 bool NameResolver::existed_before(const restart::Flight& flight, const std::string& path) const {

@@ -66,6 +66,10 @@ class NameResolver {
   /// An empty file becomes a database when its -journal or -wal appears.
   void promote_base(InodeId parent, std::string_view name, const std::string& path);
   int take_ownership(const Creation& creation, const std::string& path, struct stat& st) const;
+  /// False if a new file at `path` would join a database and a WAL or journal that the caller cannot read.
+  /// Capture reads such a pair with the node's rights, and publishes it with the database's owner and mode.
+  /// `moved` is the file that a rename brings, or nullptr for a creation.
+  bool may_pair(const Request& caller, const std::string& path, const struct stat* moved) const;
   /// True if `path` existed when the request first ran, which may have been before a hot restart.
   bool existed_before(const restart::Flight& flight, const std::string& path) const;
   /// True if the request removed or renamed `path` before a hot restart. flight.before(0) is the inode.

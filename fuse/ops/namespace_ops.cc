@@ -102,6 +102,7 @@ void NamespaceOps::mknod(Request request, InodeId parent, const char* name, mode
   {
     const std::shared_lock tree(names_.tree_mutex());
     path = p_.nodes.child_path(parent, name).value_or(std::string{});
+    if (!names_.may_pair(request, path, nullptr)) return request.error(EACCES);
     op.file = names_.kind_by_name(path);
   }
   op.path = path;
@@ -273,7 +274,8 @@ void NamespaceOps::rename(Request request, InodeId parent, const char* name, Ino
   op.kind = OpKind::rename;
   std::string path;
   std::string new_path;
-  if (const int err = describe_rename(renaming, op, path, new_path); err != 0) return request.error(err);
+  if (const int err = describe_rename(request, renaming, op, path, new_path); err != 0)
+    return request.error(err);
   renaming.directory = op.file == FileKind::directory;
   const bool observed =
       renaming.directory || is_observed(op.file) || side_file(new_name).has_value() ||
@@ -424,7 +426,8 @@ int NamespaceOps::unlink_now(InodeId parent, const std::string& name, const Remo
 }
 
 // Fills in `op`. If the rename happened before a hot restart, the file kinds come from the request's record.
-int NamespaceOps::describe_rename(Renaming& r, Op& op, std::string& path, std::string& new_path) {
+int NamespaceOps::describe_rename(const Request& caller, Renaming& r, Op& op, std::string& path,
+                                  std::string& new_path) {
   const std::shared_lock tree(names_.tree_mutex());
   const auto from = p_.nodes.child_path(r.parent, r.name);
   const auto to = p_.nodes.child_path(r.new_parent, r.new_name);
@@ -451,6 +454,7 @@ int NamespaceOps::describe_rename(Renaming& r, Op& op, std::string& path, std::s
   const bool has_links = op.file == FileKind::plain && st.st_nlink > 1;
   if (has_links && !hard_links::allows_name(p_.tree, new_path)) return EPERM;
   if (hard_links::is_beside_linked_file(p_.tree, p_.nodes, new_path)) return EPERM;
+  if (!names_.may_pair(caller, new_path, &st)) return EACCES;
   op.replaces = p_.tree.stat(new_path, st) == 0;
   if (op.replaces)
     op.replaced_kind = names_.kind_of_child(r.new_parent, r.new_name, new_path, st);

@@ -36,7 +36,7 @@ class NamespaceOps {
   void observe_unlink(Request request, InodeId parent, std::string_view name, const std::string& path,
                       FileKind kind, const std::function<int()>& perform);
   int unlink_now(InodeId parent, const std::string& name, const Removal& removal);
-  int describe_rename(Renaming& r, Op& op, std::string& path, std::string& new_path);
+  int describe_rename(const Request& caller, Renaming& r, Op& op, std::string& path, std::string& new_path);
   int rename_now(const Renaming& r);
   void reclassify(const Renaming& r, const std::string& to);
   void note_rename(const Renaming& renaming);

@@ -61,13 +61,15 @@ class NameChanger {
     const EntryType type = type_of(request.path);
     if (type == EntryType::absent) return ENOENT;
     const int err = as_client(request, [&] { return confined::unlink(at(request.path)); });
-    if (err == 0 && type == EntryType::database) remove_side_files(request.path);
+    if (err == 0 && type == EntryType::database) remove_side_files(request);
     return err;
   }
 
   // A replica ignores its clients' unlink of these files, so the primary removes them, unless a new database
-  // has taken the name.
-  void remove_side_files(const std::string& database) const {
+  // has taken the name. A file that the client may not remove stays.
+  void remove_side_files(const NameRequest& request) const {
+    const std::string& database = request.path;
+    const storage::ActingUser client(parts_.store, request.uid, request.gid, {database});
     for (const char* suffix : {"-wal", "-shm", "-journal"})
       if (!exists(database)) (void)confined::unlink(at(database + suffix));
   }
@@ -82,10 +84,13 @@ class NameChanger {
       if (!move_wal_into_file(*writer)) return EBUSY;
     }
     const unsigned flags = request.no_replace ? RENAME_NOREPLACE : 0;
-    const int err =
-        as_client(request, [&] { return confined::rename(at(request.path), at(request.new_path), flags); });
+    const bool takes_new_name = type == EntryType::database && type_of(request.new_path) != type;
+    const int err = as_client(request, [&] {
+      const int refused = takes_new_name ? storage::check_side_files(root_, request.new_path) : 0;
+      return refused != 0 ? refused : confined::rename(at(request.path), at(request.new_path), flags);
+    });
     writer.reset();
-    if (err == 0 && type == EntryType::database) remove_side_files(request.path);
+    if (err == 0 && type == EntryType::database) remove_side_files(request);
     return err;
   }
 

@@ -52,4 +52,13 @@ ActingUser::~ActingUser() {
   set_thread_groups(own_groups_);
 }
 
+int check_side_files(int root, const std::string& name) {
+  for (const char* suffix : {"-wal", "-shm", "-journal"}) {
+    UniqueFd file;
+    const int err = confined::open_regular({root, name + suffix}, O_RDWR, 0, file);
+    if (err != 0 && err != ENOENT && err != ENAMETOOLONG) return err;
+  }
+  return 0;
+}
+
 }  // namespace sluice::storage

@@ -24,4 +24,8 @@ class ActingUser {
   std::vector<gid_t> own_groups_;
 };
 
+/// Call as an ActingUser before a database gets the unused `name` in the mount `root`, because the node will
+/// write to its side files. Returns 0, or an errno (usually EACCES) if the user cannot write one that exists.
+int check_side_files(int root, const std::string& name);
+
 }  // namespace sluice::storage

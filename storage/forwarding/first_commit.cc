@@ -17,7 +17,8 @@ Result<void> open_as_creator(const Store& store, MountAccess& access, const std:
   const confined::Path path{root.get(), name};
   UniqueFd file;
   const ActingUser creator(store, creation.uid, creation.gid, {name});
-  int err = confined::open_regular(path, O_RDWR | O_CREAT | O_EXCL, creation.mode & 0777, file);
+  int err = check_side_files(root.get(), name);
+  if (err == 0) err = confined::open_regular(path, O_RDWR | O_CREAT | O_EXCL, creation.mode & 0777, file);
   if (err == 0 && ::fchmod(file.get(), creation.mode & 0777) != 0) err = errno;  // overrides the umask
   if (err == EEXIST) err = confined::open_regular(path, O_RDWR, 0, file);
   return err == 0 ? Result<void>() : errno_error("create " + name + " on the primary", err);

@@ -627,6 +627,27 @@ class Names(ForwardingCase):
             st = os.stat(primary.path(name))
             self.assertEqual((st.st_uid, st.st_size), (USER, 0), name)
 
+    def test_forwarded_operation_leaves_side_files_of_another_user_alone(self):
+        primary, replica, _ = self.trio(None)
+        os.chmod(primary.mount, 0o1777)
+        wait_until(lambda: os.stat(replica.mount).st_mode & stat.S_ISVTX, 20, "the mode arrives")
+        with as_user(OTHER_USER):
+            query(replica.path("own.db"), "CREATE TABLE t(x)")
+        wait_same_position(primary, replica, "own.db")
+        foreign = ("a.db-wal", "b.db-shm", "c.db-journal", "own.db-journal")
+        for name in foreign:
+            with open(primary.path(name), "wb") as file:
+                os.fchmod(file.fileno(), 0o644)
+                file.write(b"\0kept")
+        with as_user(OTHER_USER):
+            for name in ("a.db", "b.db", "c.db"):
+                self.assertRaises(PermissionError, os.rename, replica.path("own.db"), replica.path(name))
+                self.assertRaises(sqlite3.OperationalError, query, replica.path(name), "CREATE TABLE t(x)")
+            os.unlink(replica.path("own.db"))
+        for name in foreign:
+            with open(primary.path(name), "rb") as file:
+                self.assertEqual(file.read(), b"\0kept", name)
+
     def test_supplementary_group_gives_rights_to_a_directory(self):
         primary, replica, _ = self.trio(None)
         os.mkdir(primary.path("team"))

@@ -502,6 +502,24 @@ class EarlyConnection(IdentityCase):
         for descriptor in descriptors:
             self.assertNotIn(b"secret", content_behind(descriptor))
 
+    def test_private_side_file_does_not_join_a_database_of_another_user(self):
+        primary, replica = self.pair()
+        os.mkdir(primary.path("d"))
+        os.chmod(primary.path("d"), 0o777)
+        os.close(os.open(primary.path("d/a.db"), os.O_CREAT, 0o600))
+        self.open(primary.path("d/a.db"), "PRAGMA journal_mode=WAL", "CREATE TABLE a(x)", "INSERT INTO a VALUES('secret')")
+        os.close(os.open(primary.path("d/b.db-journal"), os.O_CREAT, 0o600))
+        with as_user(OTHER_USER):
+            own = build(primary.path("d/own.db"), "own", mode="wal")
+            for name in (primary.path("d/a.db"), primary.path("d/b.db")):
+                self.assertRaises(PermissionError, os.rename, own, name)
+            self.assertRaises(PermissionError, os.rename, primary.path("d/a.db-wal"), own + "-wal")
+            os.rename(primary.path("d/a.db"), primary.path("d/moved.db"))
+            self.assertRaises(PermissionError, shutil.copyfile, own, primary.path("d/a.db"))
+            self.assertRaises(PermissionError, os.mknod, primary.path("d/a.db"))
+            os.rename(primary.path("d/a.db-wal"), primary.path("d/moved.db-wal"))  # it may follow its own database
+        self.wait_rows(replica, "d/moved.db", ["secret"])
+
     def test_owner_and_group_keep_their_connections_to_a_private_database(self):
         primary = self.node("primary")
         replica = SupervisedNode(BINARY, self.root, "replica", primary.url)
