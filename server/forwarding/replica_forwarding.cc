@@ -1,5 +1,7 @@
 #include "server/forwarding/replica_forwarding.h"
 
+#include <thread>
+
 #include "base/log.h"
 
 namespace sluice::server {
@@ -146,7 +148,13 @@ fuse::LockArbiter::Verdict ReplicaForwarding::refuse(const std::string& name, co
 
 void ReplicaForwarding::end_transaction(const std::string& database, std::uint64_t owner) {
   constexpr int kReaderWaitMs = 100;  // a client with a read-only -shm can hold WRITE for a moment
-  if (!new_databases_.end(database, owner)) delegations_.reclaim(database, owner, kReaderWaitMs);
+  const bool created = new_databases_.has_committed(database);
+  if (!new_databases_.end(database, owner)) return delegations_.reclaim(database, owner, kReaderWaitMs);
+  // Until replication has filled the file, a rename or removal would change only this node's empty file. The
+  // client therefore waits. Polls, because creations are rare.
+  const MonotonicTime deadline = deadline_in(std::chrono::seconds(5));
+  while (created && replica_ != nullptr && position(database) == Pos{} && monotonic_now() < deadline)
+    std::this_thread::sleep_for(std::chrono::milliseconds(1));
 }
 
 // ---- commits ----

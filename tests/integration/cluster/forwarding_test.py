@@ -648,6 +648,13 @@ class Names(ForwardingCase):
             with open(primary.path(name), "rb") as file:
                 self.assertEqual(file.read(), b"\0kept", name)
 
+    def test_rename_straight_after_the_first_commit_is_forwarded(self):
+        primary, replica, _ = self.trio(None)
+        for name in ("a.db", "b.db", "c.db"):
+            query(replica.path("new-" + name), "CREATE TABLE t(x)")
+            os.rename(replica.path("new-" + name), replica.path(name))
+            self.assertEqual(query(primary.path(name), "SELECT name FROM sqlite_master"), [("t",)])
+
     def test_supplementary_group_gives_rights_to_a_directory(self):
         primary, replica, _ = self.trio(None)
         os.mkdir(primary.path("team"))
