@@ -328,8 +328,14 @@ Result<void> DatabaseFeed::handle(const Item& item) {
     return make_error(Errc::corrupt, "a frame payload arrived damaged (CRC mismatch)");
   const Message& message = item.message;
   if (const auto* m = std::get_if<DatabaseUnknown>(&message)) return discard(*m);
-  if (!database_) TRY(open_database());
+  const bool was_open = database_ != nullptr;
+  if (!was_open) {
+    TRY_ASSIGN(database_, context_.replica.database(name_));
+  }
   if (const auto* m = std::get_if<DatabaseStart>(&message)) {
+    // A locked database has announced no position. A snapshot could not tell whether it has diverged (I8).
+    if (!was_open && m->from == Pos{} && database_->logged() != Pos{})
+      return make_error(Errc::unavailable, "it was opened after the stream was requested");
     if (context_.timelines != nullptr) context_.timelines->save();
     const auto from = m->snapshot ? std::nullopt : std::optional(m->from);
     database_->follow({m->origin.primary_epoch, m->origin.primary, from, m->newest, m->history_samples});
@@ -348,11 +354,6 @@ Result<void> DatabaseFeed::handle(const Item& item) {
     return {};
   }
   return broken(fmt::format("unexpected {} frame in a database stream", kind_name(message)));
-}
-
-Result<void> DatabaseFeed::open_database() {
-  TRY_ASSIGN(database_, context_.replica.database(name_));
-  return {};
 }
 
 Result<void> DatabaseFeed::discard(const DatabaseUnknown& unknown) {

@@ -109,7 +109,6 @@ class DatabaseFeed : public std::enable_shared_from_this<DatabaseFeed> {
   void notify() EXCLUDES(mutex_);
 
   Result<void> handle(const Item& item);
-  Result<void> open_database();
   Result<void> discard(const DatabaseUnknown& unknown);
   Result<void> change_set(const ChangeSet& head, ByteView image);
   Result<void> begin_change_set(const ChangeSet& head);

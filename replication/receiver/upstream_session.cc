@@ -339,8 +339,8 @@ void UpstreamSession::status_changed(DatabaseFeed& feed) {
   if (!entry.listening || status.generation != entry.generation) return;
   send_outgoing(entry);
   if (ended_) return;
-  if (status.failure) return handle_failure(entry, *status.failure);
   if (entry.failures != 0 && status.applied > entry.applied_at_failure) entry.failures = 0;
+  if (status.failure) return handle_failure(entry, *status.failure);
   acknowledge(entry, status);
   check_synced(entry, status);
   check_held(entry, status);
