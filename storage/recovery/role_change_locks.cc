@@ -10,6 +10,7 @@
 #include "base/os.h"
 #include "storage/recovery/containment.h"
 #include "storage/recovery/file_set.h"
+#include "storage/recovery/replica_recovery.h"
 #include "storage/sqlite/database_format.h"
 #include "storage/sqlite/wal_copy.h"
 #include "storage/tree/placement.h"
@@ -25,8 +26,10 @@ namespace {
 constexpr auto kRetry = std::chrono::milliseconds(2);
 /// Short, because new readers are blocked during the wait.
 constexpr int kExclusiveWaitMs = 200;
-/// How long a demotion waits for readers in rollback mode.
+/// How long a demotion waits for readers in rollback mode, in all databases together.
 constexpr int kReadersWaitMs = 2000;
+/// How long after a demotion a client's lock may keep a database from being converted.
+constexpr auto kStuckLimit = std::chrono::seconds(5);
 
 /// Reads the header through the mount, to see the same bytes as clients.
 sqlite::HeaderState read_index(int mount_shm, sqlite::WalIndexHeader& header) {
@@ -177,8 +180,9 @@ Result<void> RoleChangeLocks::become_replicas() {
     if (noted.has_error()) noted = evict(name, noted.error());
     if (noted.has_error() && !first.has_error()) first = std::move(noted);
   }
+  const MonotonicTime deadline = deadline_in(std::chrono::milliseconds(kReadersWaitMs));
   for (auto& [name, files] : held) {
-    const Result<void> done = become_replica(name, files, kReadersWaitMs);
+    const Result<void> done = become_replica(name, files, ms_until(deadline, kReadersWaitMs));
     const bool busy = done.has_error() && is_lock_timeout(done.error());
     put(name, std::move(files));
     if (done.has_error() && !busy && !first.has_error()) first = evict(name, done.error());
@@ -289,36 +293,56 @@ Result<std::unique_ptr<LockedFiles>> RoleChangeLocks::take(const std::string& na
     MutexLock lock(mutex_);
     stuck = stuck_.contains(name);
   }
-  const auto failed = [&](const Error& cause) -> Result<std::unique_ptr<LockedFiles>> {
-    if (!should_evict(name, cause)) return cause;
-    TRY(evict(name, cause));
-    return std::unique_ptr<LockedFiles>();
-  };
-  const Result<void> locked = stuck ? hold(name, system_clock().now()) : Result<void>();
-  if (locked.has_error()) return failed(locked.error());
+  if (!stuck) return remove(name);
+  TRY(resolve_stuck(name));
   std::unique_ptr<LockedFiles> files = remove(name);
-  if (!stuck || files == nullptr) return files;
-  const Result<void> converted = become_replica(name, *files, kExclusiveWaitMs);
-  if (converted.has_error()) {
-    put(name, std::move(*files));
-    return failed(converted.error());
-  }
   MutexLock lock(mutex_);
   stuck_.erase(name);
   return files;
 }
 
-// A transaction usually ends soon. With locking_mode=EXCLUSIVE, the lock lasts as long as the connection.
-bool RoleChangeLocks::should_evict(const std::string& name, const Error& cause) {
-  constexpr auto kExclusiveLimit = std::chrono::seconds(5);
-  constexpr auto kTransactionLimit = std::chrono::seconds(45);
-  if (!hooks_.has_primary || !hooks_.has_primary()) return false;
-  if (!is_lock_timeout(cause)) return true;
+// A transaction usually ends soon, but any user who can read the database can keep a lock for ever. The node
+// cannot catch up or join a quorum meanwhile, so it fences the connections after a while.
+Result<void> RoleChangeLocks::resolve_stuck(const std::string& name) {
+  Result<void> done = hold(name, system_clock().now());
+  const std::unique_ptr<LockedFiles> files = remove(name);
+  if (files) done = become_replica(name, *files, kExclusiveWaitMs);
+  if (files) put(name, std::move(*files));
+  if (!done.has_error()) return {};
+  {
+    MutexLock lock(mutex_);
+    stuck_.insert(name);
+    if (is_lock_timeout(done.error()) && system_clock().now() < demoted_at_ + kStuckLimit) return done;
+  }
+  const auto database = store_.find(name);
+  if (is_lock_timeout(done.error()) && database != nullptr && (files || !may_have_writer(name))) {
+    LOG_WARN("{}: fencing the connections, which delay replication: {}", name, done.error().message);
+    return fence_and_convert(*database);
+  }
+  return hooks_.has_primary && hooks_.has_primary() ? evict(name, done.error()) : done;
+}
+
+bool RoleChangeLocks::may_have_writer(const std::string& name) {
   const auto file = access_.open_for_locks(name, O_RDONLY);
-  const bool exclusive =
-      file.has_value() && ofd_lock(file->get(), F_RDLCK, sqlite::kSharedFirst, 1).has_error();
-  MutexLock lock(mutex_);
-  return system_clock().now() - demoted_at_ >= (exclusive ? kExclusiveLimit : kTransactionLimit);
+  return file.has_error() || ofd_lock(file->get(), F_RDLCK, 0, 0).has_error() ||
+         access_.file_use(name + "-wal") == FileUse::open ||
+         access_.file_use(name + "-journal") == FileUse::open;
+}
+
+// I11: the locks of fenced connections stay on the old inodes. New opens wait until the files are converted.
+Result<void> RoleChangeLocks::fence_and_convert(Database& database) {
+  const std::string& name = database.name();
+  const Result<void> converted = access_.supersede(name, [&]() -> Result<void> {
+    if (hooks_.freed) hooks_.freed(name);
+    TRY(merge_file_set(store_, store_.backing_path(name)));
+    TRY(store_.markers().remove(Marker::retained_wal, name));
+    TRY(Placement{store_}.drop_journal(name));
+    TRY(recover_database(Placement{store_}, database));
+    return {};
+  });
+  remove(name).reset();
+  Placement{store_, &access_}.forget_all(name);
+  return converted;
 }
 
 Result<void> RoleChangeLocks::evict(const std::string& name, const Error& cause) {

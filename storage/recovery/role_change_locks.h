@@ -65,7 +65,7 @@ class RoleChangeLocks {
 
   void put(const std::string& name, LockedFiles files) EXCLUDES(mutex_);
   /// Hands over the locked files; nullptr if there are none. Errc::busy or Errc::deadline while it is stuck.
-  /// Quarantines a database that stays stuck, because the node cannot catch up or join a quorum meanwhile.
+  /// If it stays stuck, fences its connections, and quarantines it if one of them may be writing.
   Result<std::unique_ptr<LockedFiles>> take(const std::string& name) EXCLUDES(mutex_);
   void release() EXCLUDES(mutex_);
   /// Releases the locks that the replica has not taken, except those of stuck databases.
@@ -77,7 +77,9 @@ class RoleChangeLocks {
   Result<LockedFiles> hold_live(const std::string& name, MonotonicTime deadline);
   Result<LockedFiles> hold_unindexed(const std::string& name, std::unique_ptr<LiveFiles> files);
   Result<void> become_replica(const std::string& name, LockedFiles& held, int wait_ms);
-  bool should_evict(const std::string& name, const Error& cause) EXCLUDES(mutex_);
+  Result<void> resolve_stuck(const std::string& name) EXCLUDES(mutex_);
+  bool may_have_writer(const std::string& name);
+  Result<void> fence_and_convert(storage::Database& database) EXCLUDES(mutex_);
   Result<void> evict(const std::string& name, const Error& cause) EXCLUDES(mutex_);
   Result<void> note_stuck(const std::string& name);
   Result<void> convert_exclusive(storage::Database& database, LockedFiles& held);

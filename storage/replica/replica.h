@@ -40,7 +40,7 @@ struct ReplicaOptions {
   std::uint32_t checkpoint_frames = 1000;  ///< backfill after this many new WAL frames
   std::uint32_t max_wal_frames = 100'000;  ///< over this, warn with the pid of the reader that pins the WAL
   int idle_checkpoint_ms = 1000;           ///< backfill this long after the last change
-  int exclusive_wait_ms = 5000;            ///< how long a change of page size waits for readers
+  int exclusive_wait_ms = 5000;            ///< how long a change of page size waits to fence readers
   /// Set after a hot restart: clients of the previous process are still reading.
   bool resume = false;
   bool hold_write_locks = false;      ///< replica-writes: wait — clients may open read-write and get BUSY
@@ -76,7 +76,7 @@ class ReplicaDatabase {
   virtual Result<void> begin_change_set(const ChangeSetHeader& head) = 0;
   virtual Result<void> change_set_bytes(ByteView bytes) = 0;
   /// Verifies, logs and applies the change set. After Errc::corrupt or Errc::position, resynchronize. After
-  /// any other error (Errc::busy if readers block a change of page size, a full disk), retry later. An error
+  /// any other error (Errc::busy if a client keeps a write lock, a full disk), retry later. An error
   /// changes nothing unless logged() has become Pos{}.
   virtual Result<void> finish_change_set() = 0;
   virtual void abort_change_set() = 0;
@@ -91,7 +91,7 @@ class ReplicaDatabase {
   /// Pages may arrive in any order, and the last version wins. Missing pages come from an interrupted
   /// snapshot, or else from the database. finish_snapshot() verifies the checksum, saves diverged
   /// transactions (I8) and, if the page size is unchanged, applies the difference as one transaction.
-  /// Errc::corrupt, Errc::stale_epoch and Errc::busy (readers block a change of page size) change nothing.
+  /// Errc::corrupt, Errc::stale_epoch and Errc::busy (a client keeps a write lock) change nothing.
   virtual Result<void> begin_snapshot(std::uint32_t page_size, std::uint32_t pages) = 0;
   virtual Result<void> snapshot_page(Pgno pgno, ByteView content) = 0;
   virtual Result<void> finish_snapshot(const DatabaseState& end) = 0;

@@ -107,11 +107,13 @@ Result<void> SnapshotInstaller::replace_by_incoming() {
     return log_and_place(*image);
   }
   if (head.page_size == database_.page_size()) return applier_.append_to_wal();
-  TRY(replace_content(*image, head.commit, [&]() -> Result<void> {
+  const auto replaced = replace_content(*image, head.commit, [&]() -> Result<void> {
     TRY(applier_.verify_and_log([this] { files_.set_replacing(true); }));
     // Decision 0001: durable in the log before the database file is touched.
     return health_.fail_on_error(database_.sync());
-  }));
+  });
+  TRY(replaced);
+  if (!*replaced) return log_and_place(*image);
   health_.set_applied(head.pos);
   return checkpointer_.record_position();
 }
@@ -318,15 +320,16 @@ Result<void> SnapshotInstaller::add_differing_pages(SnapshotFiles& snapshot, con
 }
 
 Result<void> SnapshotInstaller::install_by_replacement(SnapshotFiles& snapshot, const DatabaseState& end) {
-  TRY(replace_content(snapshot.image(), end.commit, [&]() REQUIRES(checkpointer_.mutex()) -> Result<void> {
+  const auto prepare = [&]() REQUIRES(checkpointer_.mutex()) -> Result<void> {
     TRY_ASSIGN(const auto pass, divergence_.admit(end.epoch));  // I4
     TRY(mark_snapshot(snapshot, end));
     MutexLock lock(database_.commit_mutex());
     TRY(rebase(snapshot, end));
     files_.set_replacing(true);
     return {};
-  }));
-  return snapshot.remove();
+  };
+  TRY_ASSIGN(const bool replaced, replace_content(snapshot.image(), end.commit, prepare));
+  return replaced ? snapshot.remove() : install_as_new(snapshot, end);
 }
 
 // Removes the files first. After a crash in between, recovery notices that they are missing and requests
@@ -367,6 +370,7 @@ Result<bool> SnapshotInstaller::resume_new_file() {
 }
 
 Result<void> SnapshotInstaller::resume_replacement() {
+  CHECK(files_.blocked());  // so replace_content() has the locks already
   TRY_ASSIGN(auto owned, open_marked());
   if (!owned || owned->partial() || !owned->has_image()) return {};
   const DatabaseState end = owned->end();
@@ -547,15 +551,21 @@ Result<void> SnapshotInstaller::remove_snapshots() {
                               true);
 }
 
-// `prepare` logs the change. It runs under the checkpoint mutex, once readers are locked out.
-Result<void> SnapshotInstaller::replace_content(ImageFile& image, std::uint32_t commit, const auto& prepare) {
+// `prepare` logs the change. It runs under the checkpoint mutex, once readers are locked out. Returns false
+// if a client keeps its lock, as any reader can. Quorum commits would fail, so the caller installs a new
+// file.
+Result<bool> SnapshotInstaller::replace_content(ImageFile& image, std::uint32_t commit, const auto& prepare) {
   MutexLock checkpoint_lock(checkpointer_.mutex());
   Replacement replacement(files_.live(), files_.index(), files_.writer(), files_.blocked());
-  TRY(replacement.lock(context_.options.exclusive_wait_ms));
+  if (const Result<void> locked = replacement.lock(context_.options.exclusive_wait_ms); locked.has_error()) {
+    if (locked.error().code != Errc::busy) return locked.error();
+    LOG_WARN("{}: fencing the connections, which delay replication: {}", name_, locked.error().message);
+    return false;
+  }
   const Result<void> prepared = prepare();
   if (prepared.has_error()) {
     if (!files_.blocked()) replacement.unlock();
-    return prepared;
+    return prepared.error();
   }
   // Point of no return: the log or the marker has it. After an error, readers get BUSY until a snapshot
   // arrives.
@@ -568,7 +578,7 @@ Result<void> SnapshotInstaller::replace_content(ImageFile& image, std::uint32_t 
   }
   files_.set_blocked(false);
   replacement.unlock();
-  return {};
+  return true;
 }
 
 }  // namespace sluice::storage

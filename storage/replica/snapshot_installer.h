@@ -64,7 +64,7 @@ class SnapshotInstaller {
   Result<void> add_collected_pages(SnapshotFiles& snapshot);
   Result<void> put_in_place(const std::string& image, std::uint32_t page_size);
   Result<void> remove_files();
-  Result<void> replace_content(ImageFile& image, std::uint32_t commit, const auto& prepare);
+  Result<bool> replace_content(ImageFile& image, std::uint32_t commit, const auto& prepare);
 
   ReplicaFiles& files_;
   Checkpointer& checkpointer_;

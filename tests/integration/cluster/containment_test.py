@@ -1,5 +1,6 @@
 """One database never ends a node or blocks the others, and no command hangs."""
 
+import fcntl
 import glob
 import os
 import pathlib
@@ -164,6 +165,33 @@ class RoleChanges(ClusterCase):
                 connection.execute("INSERT INTO t VALUES(2)")
             connection.close()
             self.assertEqual(count(old.path(name)), 1)
+
+    def demote_under_lock(self, lock):
+        """Moves the primary while `lock(path)` keeps a.db locked on it. The old primary must catch up from its own copy."""
+        old, new = self.elected_pair(extra=["--retention", "1ms", "--retention-interval", "20ms", "--log-segment", "64KiB"])
+        writer = self.connection_process(old.path("a.db"))
+        writer.execute("PRAGMA journal_mode=PERSIST", "CREATE TABLE t(x)", *["INSERT INTO t VALUES(randomblob(70000))"] * 6)
+        writer.close()
+        wait_same_position(old, new, "a.db")
+        wait_until(lambda: int(new.status()["databases"][0]["log"]["first"], 16) > 1, 30, "the log loses its start")
+        lock(old.path("a.db"))
+        new.promote()
+        self.connection_process(new.path("a.db")).execute("INSERT INTO t VALUES(1)")
+        wait_until(lambda: old.status().get("primary", {}).get("adopted"), 40, old.log_tail)
+        wait_same_position(new, old, "a.db")
+        self.assertEqual(count(old.path("a.db")), 7)
+        with as_root():
+            self.assertEqual(glob.glob(old.data + "/lost+found/*"), [])
+
+    def test_demoted_node_fences_a_reader_that_stays(self):
+        self.demote_under_lock(lambda path: self.connection_process(path).execute("BEGIN", "SELECT count(*) FROM t"))
+
+    def test_shared_lock_on_the_whole_file_does_not_block_a_demoted_node(self):
+        def lock(path):
+            file = os.open(path, os.O_RDONLY)
+            self.addCleanup(os.closerange, file, file + 1)  # ignores the error of a fenced file
+            fcntl.lockf(file, fcntl.LOCK_SH)
+        self.demote_under_lock(lock)
 
     def test_fenced_files_are_swept_without_retention(self):
         node = self.node("primary", extra=["--retention-interval", "0", "--io", "native"])

@@ -127,6 +127,16 @@ class Quorum(ClusterCase):
                 db.execute("INSERT INTO t VALUES(?, 0)", (n,))
         self.assertEqual(numbers(replica.path("app.db")), {0, 1, 2})
 
+    def test_reader_on_a_replica_does_not_stop_a_change_of_page_size(self):
+        db, replica = self.pair_with_a_database()
+        reader = self.connection_process(replica.path("app.db"))
+        reader.execute("BEGIN", "SELECT * FROM t")
+        db.executescript("PRAGMA page_size=8192; VACUUM; INSERT INTO t VALUES(1, 0)")
+        self.assertEqual(numbers(replica.path("app.db")), {1})
+        self.assertRegex(replica.log_tail(), r"fencing the connections.* by process \d+")
+        with self.assertRaises(sqlite3.DatabaseError):
+            reader.execute("COMMIT", "SELECT * FROM t")
+
     def test_replica_names_the_process_whose_write_lock_stops_replication(self):
         db, replica = self.pair_with_a_database()
         writer = Writer(db.execute("PRAGMA database_list").fetchone()[2], "delete", "off")

@@ -133,48 +133,49 @@ TEST_F(ApplyInstall, PageSizeChangesUnderAnIdleConnection) {
   EXPECT_EQ(difference(node.path("app.db"), rollback.content()), "");
 }
 
-TEST_F(ApplyInstall, PageSizeChangeWaitsForReadersUntilDeadline) {
+TEST_F(ApplyInstall, PageSizeChangeInstallsANewFileIfAReaderStays) {
   ReplicaOptions options;
   options.exclusive_wait_ms = 200;
   node.restart(options);
   Source rollback(dir.path() + "/rollback.db", 4096, "DELETE");
   create_accounts(rollback.sql(), 300);
   ASSERT_TRUE(node.apply("app.db", rollback.next()).has_value());
-  const Pos before = rollback.pos();
+  for (const bool by_snapshot : {false, true}) {
+    rollback.sql().exec(by_snapshot ? "PRAGMA page_size=8192; VACUUM" : "PRAGMA page_size=1024; VACUUM");
+    const ChangeSet change = rollback.next();
+    Child reader({SLUICE_APPLY_READER, "hold", node.path("app.db")});
+    ASSERT_EQ(reader.read_line(), "ready 0");
+    const auto applied = by_snapshot ? node.snapshot("app.db", rollback) : node.apply("app.db", change);
+    ASSERT_TRUE(applied.has_value()) << applied.error().to_string();
+    EXPECT_EQ(node.database("app.db")->logged(), rollback.pos());
+    EXPECT_EQ(difference(node.path("app.db"), rollback.content()), "");
+  }
+  node.restart();
+  EXPECT_EQ(node.database("app.db")->logged(), rollback.pos());
+  EXPECT_EQ(difference(node.path("app.db"), rollback.content()), "");
+  EXPECT_TRUE(lost_and_found().empty());
+}
+
+TEST_F(ApplyInstall, PageSizeChangeWaitsForAReaderThatEndsInTime) {
+  Source rollback(dir.path() + "/rollback.db", 4096, "DELETE");
+  create_accounts(rollback.sql(), 300);
+  ASSERT_TRUE(node.apply("app.db", rollback.next()).has_value());
   rollback.sql().exec("PRAGMA page_size=1024; VACUUM");
   const ChangeSet change = rollback.next();
+  ReplicaOptions options;
+  options.exclusive_wait_ms = 20'000;
+  node.restart(options);
   Child reader({SLUICE_APPLY_READER, "hold", node.path("app.db")});
   ASSERT_EQ(reader.read_line(), "ready 0");
-  const auto refused = node.apply("app.db", change);
-  ASSERT_TRUE(refused.has_error());
-  EXPECT_EQ(refused.error().code, Errc::busy) << refused.error().to_string();
-  EXPECT_NE(refused.error().message.find(std::to_string(reader.pid())), std::string::npos)
-      << refused.error().message;
-  EXPECT_EQ(node.database("app.db")->logged(), before);
-  {
-    Connection another(node.path("app.db"), SQLITE_OPEN_READONLY);
-    EXPECT_EQ(another.integer("SELECT COUNT(*) FROM account"), 300) << "locks must be given back";
-  }
-  const auto snapshot_refused = node.snapshot("app.db", rollback);
-  ASSERT_TRUE(snapshot_refused.has_error());
-  EXPECT_EQ(snapshot_refused.error().code, Errc::busy);
-  EXPECT_EQ(node.database("app.db")->logged(), before);
-  // A reader that ends in time does not make it fail.
-  options.exclusive_wait_ms = 20'000;
-  Child second({SLUICE_APPLY_READER, "hold", node.path("app.db")});
-  ASSERT_EQ(second.read_line(), "ready 0");
-  reader.write_line();
-  EXPECT_EQ(reader.read_line(), "then 0");
-  node.restart(options);
   std::thread ends([&] {
     std::this_thread::sleep_for(std::chrono::milliseconds(100));
-    second.write_line();
+    reader.write_line();
   });
   const auto applied = node.apply("app.db", change);
   ends.join();
   ASSERT_TRUE(applied.has_value()) << applied.error().to_string();
-  EXPECT_EQ(second.read_line(), "then 0");
-  EXPECT_EQ(second.wait(), 0);
+  EXPECT_EQ(reader.read_line(), "then 0");
+  EXPECT_EQ(reader.wait(), 0);
   EXPECT_EQ(difference(node.path("app.db"), rollback.content()), "");
 }
 
