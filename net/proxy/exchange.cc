@@ -20,9 +20,11 @@ Exchange::Exchange(const Context& context, HttpConnection& client, const ProxyRe
       backend_(*destination.backend.connection),
       request_(request),
       body_(body),
-      destination_(destination) {}
+      destination_(destination),
+      watch_(context.loop) {}
 
 asio::awaitable<Exchange::Outcome> Exchange::run(bool may_repeat) {
+  watch_client();
   const bool is_spooled = body_.file_bytes() != 0;
   append_request_head(output_, request_, body_.file_bytes() + body_.tail().size(), context_.proxy_id,
                       destination_.tunnel_epoch);
@@ -45,6 +47,7 @@ asio::awaitable<Exchange::Outcome> Exchange::run(bool may_repeat) {
     is_reusable = is_tunnel_reusable();
   }
   phase_ = Phase::finished;
+  watch_.cancel();
 
   if (!is_reusable) backend_.socket().close();
   while (helpers_ != 0) {
@@ -75,7 +78,7 @@ asio::awaitable<std::optional<Exchange::Outcome>> Exchange::read_response_head(b
       const error_code error = co_await backend_.read(is_sending_ ? kNoTimeout : options_.response_timeout);
       has_answered = has_answered || !error;
       if (!error) continue;
-      if (failure_.status != 0) co_return Outcome::failed;  // set by send_spooled_body()
+      if (failure_.status != 0) co_return Outcome::failed;  // the proxy has closed the connection
       if (backend_.timed_out()) co_return fail(504, "no response arrived in time (--proxy-response-timeout)");
       if (destination_.tunnel_epoch) context_.connector.close_idle_tunnels();
       // The server may have closed the connection before it saw the request, or after it executed it.
@@ -126,7 +129,10 @@ asio::awaitable<Exchange::Outcome> Exchange::relay_response() {
       changes.chunked ? MessageParser::Encoding::chunked : MessageParser::Encoding::identity;
   output_.clear();
   append_response_head(output_, head, changes);
-  for (bool is_watching = false;;) {
+  // An event stream may be silent for any time, so it ends only when one side leaves. Other bodies have a
+  // timeout.
+  if (!is_open_ended) watch_.cancel();
+  for (;;) {
     const Result<std::size_t> used = response_parser_.parse_body(backend_.input(), encoding, output_);
     if (used.has_error()) co_return Outcome::close;
     backend_.consume(*used);
@@ -134,9 +140,6 @@ asio::awaitable<Exchange::Outcome> Exchange::relay_response() {
     if (write_error) co_return Outcome::close;
     if (response_parser_.is_done()) co_return changes.keep_alive ? Outcome::reusable : Outcome::close;
     output_.clear();
-    // An event stream may be silent for any time, so it ends only when one side leaves.
-    if (is_open_ended && client_.input().empty() && !std::exchange(is_watching, true))
-      start_helper(watch_client());
     const error_code error = co_await backend_.read(is_open_ended ? kNoTimeout : options_.read_timeout);
     // A truncated body gets no last chunk, so that the client notices.
     if (error && (error != asio::error::eof || response_parser_.parse_end(encoding, output_).has_error()))
@@ -145,6 +148,7 @@ asio::awaitable<Exchange::Outcome> Exchange::relay_response() {
 }
 
 asio::awaitable<Exchange::Outcome> Exchange::relay_websocket() {
+  watch_.cancel();  // the client's last frames must arrive
   ResponseChanges changes;
   changes.position = end_write();
   output_.clear();
@@ -197,10 +201,15 @@ asio::awaitable<void> Exchange::send_spooled_body() {
   if (phase_ == Phase::awaiting_response) backend_.limit_read(options_.response_timeout);
 }
 
-asio::awaitable<void> Exchange::watch_client() {
-  client_.detect_lost_peer();
-  const error_code error = co_await client_.read(kNoTimeout);
-  if (error && phase_ != Phase::finished) backend_.socket().close();
+// A request whose client has left would occupy a connection and a worker of the application until its
+// timeout. This polls, because a read could not see the end of the connection behind pipelined requests.
+void Exchange::watch_client() {
+  watch_.start(std::chrono::milliseconds(250), [this] {
+    client_.detect_lost_peer();
+    if (!client_.socket().has_peer_closed()) return watch_client();
+    failure_ = {400, "the client closed the connection; the application may have executed the request"};
+    backend_.socket().close();
+  });
 }
 
 }  // namespace sluice::net

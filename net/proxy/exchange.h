@@ -8,8 +8,7 @@ namespace sluice::net {
 /// Relays one request to its destination and the response back, in constant memory. Loop thread only.
 ///
 /// run() handles the response. Helper coroutines run meanwhile: one sends a long body, because the response
-/// may begin first, and one reads the client's WebSocket frames, or notices that it leaves an open-ended
-/// response.
+/// may begin first, and one reads the client's WebSocket frames.
 class Exchange {
  public:
   enum class Outcome {
@@ -51,7 +50,7 @@ class Exchange {
   void start_helper(asio::awaitable<void> helper);
   asio::awaitable<void> run_helper(asio::awaitable<void> helper);
   asio::awaitable<void> send_spooled_body();
-  asio::awaitable<void> watch_client();
+  void watch_client();
 
   const Context& context_;
   const ProxyOptions& options_;
@@ -60,6 +59,7 @@ class Exchange {
   const ProxyRequest& request_;
   RequestBody& body_;
   Destination& destination_;
+  Timer watch_;
   MessageParser response_parser_;
   std::string output_;
   bool is_sending_ = false;  ///< send_spooled_body() is running

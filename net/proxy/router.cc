@@ -88,7 +88,7 @@ asio::awaitable<Router::Route> Router::route(const ProxyRequest& request, Socket
     if (!retry_timer_.armed()) retry_timer_.start(kRetryInterval, [this] { woken_.cancel(); });
     co_await woken_.async_wait(kUseTuple);
     // A client that has given up may repeat its write.
-    if (request.kind == Kind::write && client.has_peer_closed())
+    if (client.has_peer_closed())
       co_return ProxyReply{400, "the client closed the connection, and the request was not executed"};
   }
 }
