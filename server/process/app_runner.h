@@ -17,7 +17,7 @@ namespace sluice::server {
 
 /// True for the signals that ask a node to stop.
 inline bool is_stop(int number) {
-  return number == SIGTERM || number == SIGINT;
+  return number == SIGTERM || number == SIGINT || number == SIGQUIT;
 }
 
 /// The supervisor sends it to ask its worker for Node::drain(). The worker answers "DRAINED=1".
@@ -27,7 +27,7 @@ class Signals;
 /// For `exit-on-error: false`. Returns when a stop signal arrives.
 void wait_after_failed_start(Signals& signals);
 
-/// Blocks SIGTERM, SIGINT, SIGHUP, SIGUSR1, SIGUSR2, SIGCHLD and kDrainSignal, and delivers them through a
+/// Blocks the signals that Sluice handles or forwards to an application, and delivers them through a
 /// signalfd. Ignores SIGPIPE. Create it before any other thread, so that all threads inherit the mask.
 class Signals {
  public:

@@ -48,8 +48,8 @@ class Application(ClusterCase):
 
     def test_signals_reach_the_application(self):
         ready = os.path.join(self.root, "ready")
-        for number in (signal.SIGTERM, signal.SIGINT, signal.SIGUSR1, signal.SIGUSR2):
-            script = f"trap 'exit 7' TERM INT HUP USR1 USR2; : > {ready}; while :; do sleep 0.05; done"
+        for number in (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2):
+            script = f"trap 'exit 7' TERM INT QUIT HUP USR1 USR2; : > {ready}; while :; do sleep 0.05; done"
             node = self.run_with("sh", "-c", script)
             wait_until(lambda: os.path.exists(ready), 30, f"the application runs\n{node.log_tail()}")
             node.process.send_signal(number)
