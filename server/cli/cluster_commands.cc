@@ -7,6 +7,7 @@
 #include <chrono>
 #include <csignal>
 #include <cstdio>
+#include <filesystem>
 #include <optional>
 #include <thread>
 
@@ -135,8 +136,7 @@ void renew(ApiClient& client, const RunArguments& a, const std::string& id, bool
   if (!renewed.has_error() || lost) return;
   lost = renewed.error().code != Errc::unavailable;  // if unreachable, the lock may still be held
   if (lost)
-    print_error(renewed.error().message +
-                "; without write forwarding, the program's further commits will fail");
+    print_error(renewed.error().message + "; other nodes can write between the program's transactions now");
 }
 
 Result<int> run_halted(ApiClient& client, const RunArguments& a, std::string_view halt_json,
@@ -181,7 +181,17 @@ Result<int> run(RunArguments a, const std::vector<std::string>& application) {
   if (a.promote) TRY(become_primary(client, Promotion::await_election));
   if (!a.halt.empty()) {
     TRY_ASSIGN(const json::object status, get_status(client));
-    const std::string mount = std::string(status.at("mount").as_string()) + "/";
+    // NAME may also be a path to the database, relative or through a symbolic link.
+    std::error_code ignored;
+    const std::string mount =
+        std::filesystem::canonical(std::string(status.at("mount").as_string()), ignored) / "";
+    for (const std::string& given : {mount + a.halt, a.halt}) {
+      const std::string path = std::filesystem::canonical(given, ignored);
+      if (path.starts_with(mount) && !ignored) {
+        a.halt = path;
+        break;
+      }
+    }
     if (a.halt.starts_with(mount)) a.halt.erase(0, mount.size());
     TRY_ASSIGN(const auto given, expect_ok(client.post(halt_address(a, ""))));
     return run_halted(client, a, given.body, application);

@@ -75,7 +75,8 @@ class DropIn(LitefsCase):
         with contextlib.closing(connect(primary.path("a.db"))) as db:
             fill(db, 10)
         wait_same_position(primary, replica, "a.db")
-        path = replica.path("a.db")
+        path = os.path.join(self.root, "link")
+        os.symlink(replica.path("a.db"), path)
         self.sluice("run", "-url", replica.url, "-with-halt-lock-on", path, "--", "sqlite3", path, "DELETE FROM t")
         self.assertEqual(count(primary.path("a.db")), 0)
 
