@@ -33,6 +33,7 @@ struct LastLtxFile {
 
 Result<LastLtxFile> read_last_ltx_file(const std::filesystem::path& source) {
   constexpr std::size_t kMaxTxidAt = 17;  // in the name, MIN-MAX.ltx
+  constexpr std::size_t kFlagsAt = 4;
   constexpr std::size_t kPageSizeAt = 8;
   std::string last;
   std::error_code error;
@@ -50,10 +51,12 @@ Result<LastLtxFile> read_last_ltx_file(const std::filesystem::path& source) {
   std::array<std::byte, ltx::kTrailerSize> trailer{};
   TRY(file->read_at(0, header));
   const auto page_size = load_be<std::uint32_t>(header.data() + kPageSizeAt);
-  if (size < header.size() + trailer.size() || !valid_page_size(page_size))
+  if (size >= header.size() + trailer.size()) TRY(file->read_at(size - trailer.size(), trailer));
+  const Checksum checksum(ltx::parse_trailer(trailer).post_apply_checksum);
+  const bool has_none = (load_be<std::uint32_t>(header.data() + kFlagsAt) & ltx::kFlagNoChecksum) != 0;
+  if (!valid_page_size(page_size) || (has_none ? checksum != Checksum{} : checksum < kEmptyChecksum))
     return make_error(Errc::corrupt, file->path() + " is damaged; import from another LiteFS node");
-  TRY(file->read_at(size - trailer.size(), trailer));
-  return LastLtxFile{file->path(), page_size, Checksum(ltx::parse_trailer(trailer).post_apply_checksum)};
+  return LastLtxFile{file->path(), page_size, checksum};
 }
 
 // A LiteFS replica writes a transaction's pages straight into the database file, without a journal. If it

@@ -118,15 +118,17 @@ class DropIn(LitefsCase):
             db.execute("UPDATE t SET text = upper(text)")
         after = source.read_bytes()
         old = self.root + "/old"
-        for name, content in {"half.db": after[:3 * 4096] + before[3 * 4096:], "unwritten.db": b"", "whole.db": after}.items():
+        for name, content in {"half.db": after[:3 * 4096] + before[3 * 4096:], "unwritten.db": b"", "cut.db": before, "whole.db": after}.items():
             os.makedirs(f"{old}/dbs/{name}/ltx")
             pathlib.Path(f"{old}/dbs/{name}/database").write_bytes(content)
             write_ltx_file(f"{old}/dbs/{name}/ltx", 9, before)
             write_ltx_file(f"{old}/dbs/{name}/ltx", 10, after)
+        os.truncate(max(pathlib.Path(old, "dbs/cut.db/ltx").iterdir()), 100)
         node = self.node("primary")
         errors = self.sluice("import", "-url", node.url, old, code=1)[1]
         for name in ("half.db", "unwritten.db"):
             self.assertIn(name + ": its content does not match", errors)
+        self.assertIn(".ltx is damaged", errors)
         self.assertEqual(os.listdir(node.mount), ["whole.db"])
 
     def test_process_1_reaps_orphans_and_passes_the_exit_status_on(self):
