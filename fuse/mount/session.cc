@@ -93,13 +93,8 @@ Result<std::unique_ptr<Session>> Session::create(UniqueFd device, Operations& op
 }
 
 Session::~Session() {
-  std::vector<std::thread> threads;
-  {
-    MutexLock lock(mutex_);
-    CHECK(running_ == 0);
-    threads.swap(threads_);
-  }
-  for (auto& thread : threads) thread.join();
+  CHECK(wait_ended(0));
+  workers_.stop();
   if (session_ != nullptr) fuse_session_destroy(session_);
 }
 
@@ -230,22 +225,23 @@ void Session::init_answered() {
 
 void Session::add_worker() {
   MutexLock lock(mutex_);
-  if (ended_ || threads_.size() >= max_threads_) return;
+  if (ended_ || running_ >= max_threads_) return;
   ++running_;
   idle_.fetch_add(1, std::memory_order_relaxed);
-  threads_.emplace_back([this] { work(); });
-  pthread_setname_np(threads_.back().native_handle(), "sluice-fuse");
+  workers_.post([this] { work(); });
 }
 
-/// A worker that takes a request while no other is idle starts another, up to the limit. Workers exit only
-/// with the session. Sequential requests need two.
+/// A worker that takes a request while no other is idle starts another, up to the limit. A worker that finds
+/// enough others idle ends. Sequential requests need two.
 void Session::work() {
+  constexpr int kMaxIdleWorkers = 6;
   sigset_t all;
   sigfillset(&all);
   for (const int crash : {SIGSEGV, SIGBUS, SIGFPE, SIGILL, SIGABRT})
     sigdelset(&all, crash);  // let the crash handler run
   pthread_sigmask(SIG_BLOCK, &all, nullptr);
   fuse_buf buffer{};  // allocated by libfuse, reused: 1 MiB of address space, resident as far as it was used
+  bool is_spare = false;
   for (;;) {
     run_.before_read();
     const int n = fuse_session_receive_buf(session_, &buffer);
@@ -263,13 +259,24 @@ void Session::work() {
     std::exchange(restart::current_flight(), {}).finish();  // in case libfuse replied itself
     latency_.observe(monotonic_now() - received);
     run_.processed();
+    is_spare = idle_.load(std::memory_order_relaxed) >= kMaxIdleWorkers && retire();
+    if (is_spare) break;
     idle_.fetch_add(1, std::memory_order_relaxed);
     if (header->opcode == protocol::kOpcodeSetLock) poll_for_request();
   }
   run_.leave();
   std::free(buffer.mem);
+  if (is_spare) return;
   fuse_session_exit(session_);
   worker_ended();
+}
+
+// The last worker stays, because it reports the end of the session.
+bool Session::retire() {
+  MutexLock lock(mutex_);
+  if (ended_ || running_ == 1) return false;
+  --running_;
+  return true;
 }
 
 // SQLite's lock requests follow each other within microseconds, and waking an idle CPU takes longer than

@@ -17,6 +17,7 @@
 #include "base/fd.h"
 #include "base/latency_histogram.h"
 #include "base/mutex.h"
+#include "base/thread_pool.h"
 #include "fuse/ops/operations.h"
 #include "fuse/protocol.h"
 #include "fuse/restart/in_flight.h"
@@ -70,6 +71,7 @@ class Session {
   void work();
   void poll_for_request();
   void add_worker() EXCLUDES(mutex_);
+  bool retire() EXCLUDES(mutex_);
   void worker_ended() EXCLUDES(mutex_);
   void init_answered() EXCLUDES(mutex_);
 
@@ -96,7 +98,7 @@ class Session {
   bool ended_ GUARDED_BY(mutex_) = false;
   unsigned running_ GUARDED_BY(mutex_) = 0;
   std::function<void()> on_end_ GUARDED_BY(mutex_);
-  std::vector<std::thread> threads_ GUARDED_BY(mutex_);
+  ThreadPool workers_{"sluice-fuse", max_threads_};
 };
 
 }  // namespace sluice::fuse
