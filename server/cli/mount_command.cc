@@ -213,7 +213,7 @@ void add_mount_command(CLI::App& app, std::vector<std::string> application, Comm
   add_mount_options(mount, *arguments);
   mount->footer(
       "To run an application once the node is ready: sluice mount ... -- APP ARG...\n"
-      "Sluice forwards signals to the application, except SIGHUP, and exits with its status.\n"
+      "Sluice forwards SIGTERM and other common signals to the application, and exits with its status.\n"
       "SIGHUP reloads the certificates and tokens.");
   mount->callback([arguments, &selected] { selected = [arguments] { return run_mount(*arguments); }; });
 }
