@@ -63,7 +63,9 @@ class Handler(http.server.BaseHTTPRequestHandler):
         self.crash()
 
     def silent(self):
+        """Never answers, and logs when the client leaves."""
         self.rfile.read()
+        self.note("closed")
 
     def misbehave(self, text):
         """Sends `text` without reading the body, and keeps the connection. A further request on it gets a forged response."""

@@ -222,14 +222,18 @@ class Failures(ProxyCase):
 
     def test_request_ends_when_its_client_leaves(self):
         nodes = self.proxied_pair("--proxy-response-timeout", "10m")
+
+        def count(line):
+            return sum(self.requests_of(node).count(line) for node in nodes)
+
         for method, pipelined in (("GET", ""), ("POST", ""), ("POST", "GET / HTTP/1.1\r\n")):
             for node in nodes:
-                before = sum(len(self.requests_of(one)) for one in nodes)
-                client = self.raw(node, f"{method} /rows?pause=600 HTTP/1.1\r\nHost: a\r\n\r\n{pipelined}".encode())
-                wait_until(lambda: sum(len(self.requests_of(one)) for one in nodes) > before, 30, "the application has it")
+                received, closed = count(f"{method} /silent"), count("closed")
+                client = self.raw(node, f"{method} /silent HTTP/1.1\r\nHost: a\r\n\r\n{pipelined}".encode())
+                wait_until(lambda: count(f"{method} /silent") > received, 30, "the application has the request")
                 client.close()
-                wait_until(lambda: all(one.status()["proxy"]["active"] == 0 for one in nodes), 30, "the proxies drop it")
-        self.sluice("status", "--url", nodes[0].url)
+                wait_until(lambda: count("closed") > closed, 30, "the proxy closes the application's connection")
+        self.assertNotIn("application_failure", nodes[0].status()["proxy"])
 
     def test_write_gets_503_without_a_primary(self):
         primary, replica = self.proxied_pair("--proxy-primary-timeout", "200ms")
