@@ -84,8 +84,7 @@ Result<void> ChangeSetWriter::add(Pgno pgno) {
   }
   rolling_ = ltx::toggle(rolling_, sum);
   TRY(begin());
-  const ByteView block = input_.packed != nullptr ? input_.packed->find(pgno, sum) : ByteView{};
-  TRY(database_.encoder_->add_page(pgno, page, block));
+  TRY(database_.encoder_->add_page(pgno, page));
   CHECK(sums_.empty() || sums_.back().pgno < pgno);  // a repeated page would be toggled twice
   sums_.push_back({pgno, sum});
   return {};

@@ -15,7 +15,6 @@
 #include "base/thread_pool.h"
 #include "storage/log/change_log.h"
 #include "storage/ltx/encoder.h"
-#include "storage/packed_pages.h"
 #include "storage/page_checksums.h"
 #include "storage/tombstones.h"
 #include "storage/types/ids.h"
@@ -60,7 +59,6 @@ struct CommitInput {
   /// Content before the commit, for a page with an unknown checksum. Errc::not_found if it is unavailable.
   FunctionRef<Result<ByteView>(Pgno)> read_old;
   sqlite::WalPosition wal;        ///< capture's WAL position after the commit
-  PackedPages* packed = nullptr;  ///< optional precompressed pages
 };
 
 class Database {

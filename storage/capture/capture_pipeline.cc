@@ -14,10 +14,9 @@ CapturePipeline::CapturePipeline(CaptureContext& context, std::shared_ptr<Databa
       mutex_(database_->commit_mutex()),
       uses_quorum_(context.options.quorum != nullptr && context.options.quorum->needs_quorum(name())),
       files_(context.store.fs(), name(), context.store.backing_path(name())),
-      ahead_(context.ahead_bytes, context.options.ahead_bytes, context.counters.pages_ahead),
       rescans_(context.store.markers(), name()),
       format_(context, *database_, files_, rescans_),
-      wal_(context, *database_, files_, rescans_, format_, ahead_),
+      wal_(context, *database_, files_, rescans_, format_),
       journal_(context, *database_, files_, rescans_, format_, durability_) {
   MutexLock lock(mutex_);
   database_->set_page_source(this);

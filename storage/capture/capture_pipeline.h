@@ -26,7 +26,6 @@ class CapturePipeline final : public PageSource {
   Database& database() { return *database_; }
   DatabaseFiles& files() { return files_; }
   DurabilityTracker& durability() { return durability_; }
-  PagesAhead& ahead() { return ahead_; }
 
   Health health() const { return health_; }
   bool failed() const { return health_ != Health::ok; }
@@ -208,7 +207,6 @@ class CapturePipeline final : public PageSource {
   const bool uses_quorum_;
   DatabaseFiles files_;
   DurabilityTracker durability_;
-  PagesAhead ahead_;
   RescanTracker rescans_ GUARDED_BY(mutex_);
   FormatTracker format_ GUARDED_BY(mutex_);
   WalCapture wal_ GUARDED_BY(mutex_);

@@ -5,16 +5,10 @@
 namespace sluice::storage {
 
 bool CaptureScheduler::poll() {
-  constexpr unsigned kLookAheadEvery = 4;  // polls; it costs two more reads
   if (!pipeline_->mutex().try_lock()) return true;
-  const DatabaseFiles& files = pipeline_->files();
-  const bool found = pipeline_->has_work();
-  const bool failed = pipeline_->failed();
-  const bool ahead = !found && ++polls_ % kLookAheadEvery == 0 && files.wal() && files.index() &&
-                     !compressing_.load(std::memory_order_relaxed) &&
-                     pipeline_->ahead().has_enough_frames(*files.wal(), pipeline_->wal_position());
+  const bool found = pipeline_->has_work() && !pipeline_->failed();
   pipeline_->mutex().unlock();
-  return (found || ahead) && !failed;
+  return found;
 }
 
 bool CaptureScheduler::has_uncommitted_frames() {
@@ -49,7 +43,6 @@ void CaptureScheduler::capture_round() {
   if (unsynced.has_error()) return;
   if (!*unsynced) {
     note_outcome({});
-    compress_ahead();
   } else if (sync_requests_.request()) {
     sync_round();
   }
@@ -94,33 +87,6 @@ void CaptureScheduler::note_outcome(const Result<void>& outcome) {
   if (message == last_error_) return;
   last_error_ = message;
   if (!message.empty()) LOG_WARN("{}: {}", pipeline_->name(), message);
-}
-
-// Compresses the frames of an open transaction until the wal-index changes.
-void CaptureScheduler::compress_ahead() {
-  if (compressing_.exchange(true)) return;
-  std::shared_ptr<File> wal;
-  std::shared_ptr<const ShmView> shm;
-  sqlite::WalPosition captured;
-  {
-    MutexLock lock(pipeline_->mutex());
-    wal = pipeline_->files().wal();
-    shm = pipeline_->files().index();
-    captured = pipeline_->wal_position();
-  }
-  const auto before = shm != nullptr ? shm->read() : Result<IndexState>(IndexState{});
-  if (wal != nullptr && before.has_value() && before->state == sqlite::HeaderState::valid) {
-    constexpr int kCheckEvery = 8;
-    int frames = 0;
-    pipeline_->ahead().prepare(*wal, captured, [&] {
-      if (++frames % kCheckEvery != 0) return true;
-      if (context_.stopping.load(std::memory_order_relaxed)) return false;
-      const auto now = shm->read();
-      return now.has_value() && now->header.mx_frame == before->header.mx_frame &&
-             now->header.salts == before->header.salts;
-    });
-  }
-  compressing_.store(false);
 }
 
 }  // namespace sluice::storage

@@ -30,15 +30,12 @@ class CaptureScheduler : public std::enable_shared_from_this<CaptureScheduler> {
   void capture_round();
   void sync_round();
   void post(Coalescer& task, void (CaptureScheduler::*round)());
-  void compress_ahead();
 
   CaptureContext& context_;
   const std::shared_ptr<CapturePipeline> pipeline_;
   Coalescer capture_requests_;
   Coalescer sync_requests_;
-  std::atomic<bool> compressing_{false};
   std::atomic<MonotonicTime> retry_at_{};
-  unsigned polls_ GUARDED_BY(pipeline_->mutex()) = 0;
   std::uint64_t syncs_ GUARDED_BY(pipeline_->mutex()) = 0;
   std::uint64_t maintained_log_bytes_ GUARDED_BY(pipeline_->mutex()) = 0;
   Mutex mutex_;  ///< taken after the commit lock

@@ -16,7 +16,6 @@ namespace sluice::storage {
 struct PipelineOptions {
   Epoch epoch{1};
   std::uint64_t stream_bytes = 1u << 20;  ///< larger transactions are read from the WAL twice
-  std::uint64_t ahead_bytes = 8u << 20;   ///< memory limit of all PagesAhead objects together
   std::uint64_t base_bytes = 256u << 20;  ///< a larger new database starts with a base record
   /// True if clients are already connected, as in a hot restart. The mount reports their files first.
   bool clients_connected = false;
@@ -49,7 +48,6 @@ struct CaptureContext {
   std::atomic<bool> stopping{false};
   std::atomic<bool> refuse_commits{false};  ///< see Capture::refuse_commits()
   const std::shared_ptr<PipelineCount> pipelines = std::make_shared<PipelineCount>();
-  std::atomic<std::uint64_t> ahead_bytes{0};  ///< memory used by all PagesAhead objects
   /// True while a pool task starts a write-back. Shared, because that task can outlive the context.
   std::shared_ptr<std::atomic<bool>> writing_back = std::make_shared<std::atomic<bool>>(false);
   ExternalWriters writers{};

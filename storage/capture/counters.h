@@ -11,7 +11,6 @@ namespace sluice::storage {
 struct CaptureCounters {
   std::atomic<std::uint64_t> change_sets{0};       ///< made from a WAL or a rollback journal
   std::atomic<std::uint64_t> frames{0};            ///< WAL frames captured
-  std::atomic<std::uint64_t> pages_ahead{0};       ///< pages compressed before their commit
   std::atomic<std::uint64_t> gate_captures{0};     ///< change sets made at a gate
   std::atomic<std::uint64_t> chain_captures{0};    ///< made by scanning the WAL without a live wal-index
   std::atomic<std::uint64_t> generations{0};       ///< WAL restarts followed

@@ -4,7 +4,6 @@
 
 #include "storage/capture/commit.h"
 #include "storage/capture/page_reader.h"
-#include "storage/capture/pages_ahead.h"
 #include "storage/capture/pending_commit.h"
 #include "storage/capture/rescan_tracker.h"
 
@@ -23,13 +22,12 @@ enum class Trigger {
 class WalCapture {
  public:
   WalCapture(CaptureContext& context, Database& database, DatabaseFiles& files, RescanTracker& rescans,
-             FormatTracker& format, PagesAhead& ahead)
+             FormatTracker& format)
       : context_(context),
         database_(database),
         files_(files),
         rescans_(rescans),
-        format_(format),
-        ahead_(ahead) {}
+        format_(format) {}
 
   const WalCursor& cursor() const { return cursor_; }
   PendingCommit& pending() { return pending_; }
@@ -108,7 +106,6 @@ class WalCapture {
   DatabaseFiles& files_;
   RescanTracker& rescans_;
   FormatTracker& format_;
-  PagesAhead& ahead_;
   WalCursor cursor_{context_.counters};
   FrameReader frames_{files_, cursor_, context_.counters, context_.options.stream_bytes};
   PageReader pages_{database_, files_, cursor_, frames_, format_};

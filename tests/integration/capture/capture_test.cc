@@ -220,7 +220,7 @@ TEST_F(CaptureTest, LargeTransactionIsStreamed) {
 }
 
 // SQLite spills pages to the WAL before the commit. They may later be overwritten or rolled back.
-TEST_F(CaptureTest, PrecompressedPagesMatchCommittedContent) {
+TEST_F(CaptureTest, SpilledPagesCountOnlyAsCommitted) {
   sql("a.db", "pragma journal_mode=wal; create table t(id integer primary key, x);");
   Session session(path("a.db"));
   session.run("pragma cache_size=100; pragma wal_autocheckpoint=0; begin;");
@@ -233,8 +233,6 @@ TEST_F(CaptureTest, PrecompressedPagesMatchCommittedContent) {
   insert(6000);
   session.run("update t set x = x || 'changed' where id % 50 = 0; commit; pragma wal_checkpoint(truncate);");
   expect_same("a.db");
-  EXPECT_GT(capture_->counters().pages_ahead.load(), 100u);
-  const auto before = capture_->counters().pages_ahead.load();
   session.run("begin;");
   insert(4000);
   session.run("rollback; begin;");
@@ -244,7 +242,6 @@ TEST_F(CaptureTest, PrecompressedPagesMatchCommittedContent) {
   insert(4000);
   session.run("commit; pragma wal_checkpoint(truncate);");
   expect_same("a.db");
-  EXPECT_GT(capture_->counters().pages_ahead.load(), before);
   EXPECT_EQ(capture_->counters().anomalies.load(), 0u);
   EXPECT_EQ(capture_->counters().reconciliations.load(), 0u);
 }
