@@ -5,7 +5,6 @@
 #include <deque>
 #include <functional>
 #include <list>
-#include <memory>
 #include <string>
 #include <thread>
 

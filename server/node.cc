@@ -4,7 +4,6 @@
 #include <sys/eventfd.h>
 #include <unistd.h>
 
-#include <array>
 #include <atomic>
 #include <limits>
 
@@ -32,7 +31,6 @@
 #include "storage/copy_detection.h"
 #include "storage/data_directory_check.h"
 #include "storage/manifest/manifest_file.h"
-#include "storage/timeline_store.h"
 #include "storage/tree/manifest_applier.h"
 #include "storage/wal/write_stop.h"
 

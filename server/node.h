@@ -4,7 +4,6 @@
 
 #include <functional>
 #include <memory>
-#include <string>
 
 #include "base/descriptor_store.h"
 #include "base/errors.h"

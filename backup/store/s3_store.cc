@@ -8,7 +8,6 @@
 #include "base/timestamp.h"
 #include "net/s3/signature.h"
 #include "net/s3/xml.h"
-#include "net/url/url.h"
 #include "storage/types/ids.h"
 
 namespace sluice::backup {

@@ -1,6 +1,5 @@
 #include "backup/upload/page_collector.h"
 
-#include <algorithm>
 #include <thread>
 
 #include "storage/ltx/decoder.h"

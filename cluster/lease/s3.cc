@@ -4,7 +4,6 @@
 #include <utility>
 
 #include "cluster/lease/document_leaser.h"
-#include "cluster/lease/lease_document.h"
 #include "net/s3/s3_client.h"
 
 namespace sluice::cluster {

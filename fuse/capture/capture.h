@@ -1,7 +1,6 @@
 // Turns the transactions committed on a primary into change sets (I1-I3; docs/internals/capture.md).
 #pragma once
 
-#include <functional>
 #include <map>
 #include <memory>
 #include <set>

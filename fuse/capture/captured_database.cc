@@ -5,7 +5,6 @@
 #include <cerrno>
 
 #include "base/log.h"
-#include "storage/sqlite/database_format.h"
 #include "storage/sqlite/journal.h"
 
 namespace sluice::fuse {

@@ -9,7 +9,6 @@
 #include <cerrno>
 #include <utility>
 
-#include "base/os.h"
 #include "fuse/files/kind.h"
 
 namespace sluice::fuse {
@@ -78,12 +77,6 @@ int BackingTree::chown(const std::string& path, uid_t uid, gid_t gid) const {
 
 int BackingTree::set_times(const std::string& path, const timespec times[2]) const {
   return confined::set_times(locate(path), times);
-}
-
-int BackingTree::sync_directory(const std::string& path) const {
-  UniqueFd directory;
-  if (const int err = open_file(path, O_RDONLY | O_DIRECTORY, 0, directory); err != 0) return err;
-  return result(::fsync(directory.get()));
 }
 
 int BackingTree::statfs(struct statvfs& st) const {

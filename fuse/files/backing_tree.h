@@ -45,7 +45,6 @@ class BackingTree {
   int chmod(const std::string& path, mode_t mode) const;
   int chown(const std::string& path, uid_t uid, gid_t gid) const;
   int set_times(const std::string& path, const timespec times[2]) const;
-  int sync_directory(const std::string& path) const;
   int statfs(struct statvfs& st) const;
   /// Reads one batch of entries from offset `from` (0 or an entry's `next`). `out` is empty at the end.
   int list(const std::string& path, std::int64_t from, std::vector<DirectoryEntry>& out) const;

@@ -1,7 +1,6 @@
 #include "fuse/files/kind.h"
 
 #include <algorithm>
-#include <array>
 
 namespace sluice::fuse {
 namespace {
@@ -62,13 +61,6 @@ bool is_observed(FileKind kind) {
 
 bool is_side_file(FileKind kind) {
   return kind == FileKind::wal || kind == FileKind::shm;
-}
-
-std::string_view kind_name(FileKind kind) {
-  static constexpr std::array kNames = {"directory", "plain", "database",      "journal",
-                                        "wal",       "shm",   "super-journal", "virtual"};
-  static_assert(kNames.size() == static_cast<std::size_t>(FileKind::virtual_file) + 1);
-  return kNames.at(static_cast<std::size_t>(kind));
 }
 
 }  // namespace sluice::fuse

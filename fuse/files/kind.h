@@ -26,6 +26,5 @@ std::string_view database_of(FileKind kind, std::string_view path);
 bool is_observed(FileKind kind);
 /// True for -wal and -shm, which use passthrough on the native path.
 bool is_side_file(FileKind kind);
-std::string_view kind_name(FileKind kind);
 
 }  // namespace sluice::fuse

@@ -5,7 +5,6 @@
 #include <deque>
 #include <string>
 #include <unordered_set>
-#include <vector>
 
 #include "base/scheduler.h"
 #include "storage/mount_access.h"

@@ -10,8 +10,6 @@
 #include <memory>
 #include <optional>
 #include <string>
-#include <thread>
-#include <vector>
 
 #include "base/errors.h"
 #include "base/fd.h"

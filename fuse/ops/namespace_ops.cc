@@ -9,7 +9,6 @@
 #include "fuse/files/kind.h"
 #include "fuse/ops/hard_links.h"
 #include "fuse/ops/listing.h"
-#include "fuse/session/lowlevel.h"
 
 namespace sluice::fuse {
 namespace {

@@ -3,13 +3,10 @@
 #include <fcntl.h>
 #include <sys/stat.h>
 
-#include <array>
 #include <future>
 
 #include "base/clock.h"
 #include "base/log.h"
-#include "base/os.h"
-#include "storage/sqlite/wal_index.h"
 #include "storage/wal/write_stop.h"
 
 namespace sluice::fuse {

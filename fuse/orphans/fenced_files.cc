@@ -4,7 +4,6 @@
 #include <unistd.h>
 
 #include <array>
-#include <cerrno>
 
 #include "base/log.h"
 #include "storage/recovery/unlogged_commits.h"

@@ -2,7 +2,6 @@
 
 #include <fmt/format.h>
 
-#include "base/check.h"
 #include "net/socket/listener.h"
 
 namespace sluice::net {

@@ -5,7 +5,6 @@
 #include <functional>
 #include <map>
 #include <optional>
-#include <set>
 
 #include "base/function_ref.h"
 #include "base/latency_histogram.h"

@@ -4,7 +4,6 @@
 
 #include "base/log.h"
 #include "net/dialer.h"
-#include "net/url/url.h"
 #include "replication/receiver/upstream_session.h"
 
 namespace sluice::replication {

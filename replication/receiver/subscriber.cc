@@ -7,7 +7,6 @@
 #include "base/check.h"
 #include "base/log.h"
 #include "net/dialer.h"
-#include "net/url/url.h"
 #include "replication/receiver/upstream_session.h"
 #include "storage/manifest/manifest.h"
 

@@ -8,7 +8,6 @@
 #include "base/check.h"
 #include "base/log.h"
 #include "storage/manifest/manifest_format.h"
-#include "storage/store.h"
 
 namespace sluice::replication {
 namespace {

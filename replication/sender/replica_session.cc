@@ -9,7 +9,6 @@
 #include "base/log.h"
 #include "net/s3/signature.h"
 #include "replication/sender/history_check.h"
-#include "storage/store.h"
 
 namespace sluice::replication {
 namespace {

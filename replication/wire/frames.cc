@@ -644,14 +644,6 @@ void append_frame(Bytes& out, const Message& message, ByteView payload) {
   out.insert(out.end(), payload.begin(), payload.end());
 }
 
-void append_raw_frame(Bytes& out, ByteView message) {
-  std::byte header[kFrameHeader];
-  store_be<std::uint32_t>(header, static_cast<std::uint32_t>(message.size()));
-  store_be<std::uint32_t>(header + 4, crc32c(message));
-  out.insert(out.end(), std::begin(header), std::end(header));
-  out.insert(out.end(), message.begin(), message.end());
-}
-
 struct FrameReader::Impl {
   Bytes buffer = Bytes(kInitialBuffer);
   std::size_t begin = 0;
@@ -681,14 +673,6 @@ ByteSpan FrameReader::prepare() {
 void FrameReader::commit(std::size_t bytes) {
   CHECK(bytes <= impl_->buffer.size() - impl_->end);
   impl_->end += bytes;
-}
-
-std::size_t FrameReader::feed(ByteView bytes) {
-  const ByteSpan space = prepare();
-  const std::size_t n = std::min(space.size(), bytes.size());
-  std::copy_n(bytes.begin(), n, space.begin());
-  commit(n);
-  return n;
 }
 
 Result<bool> FrameReader::next(Frame& out) {

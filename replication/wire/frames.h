@@ -260,9 +260,6 @@ inline std::uint64_t frame_cost(std::size_t payload) {
 /// Appends one frame. Aborts if it exceeds kMaxMessage or kMaxPayload.
 void append_frame(Bytes& out, const Message& message, ByteView payload = {});
 
-/// Frames an encoded message without validating it. For tests and fuzzing.
-void append_raw_frame(Bytes& out, ByteView message);
-
 /// Splits an untrusted byte stream into frames and validates each. Memory is bounded. Not thread-safe.
 class FrameReader {
  public:
@@ -274,8 +271,6 @@ class FrameReader {
   /// Returns a non-empty buffer to read into. Pass the number of bytes read to commit().
   ByteSpan prepare();
   void commit(std::size_t bytes);
-  /// Buffers as much of `bytes` as fits and returns the count. There is space whenever next() returned false.
-  std::size_t feed(ByteView bytes);
   /// Decodes the next frame into `out`, or returns false if more bytes are needed. After an error
   /// (Errc::protocol, Errc::too_large, Errc::corrupt) the stream is unusable.
   Result<bool> next(Frame& out);

@@ -12,7 +12,6 @@
 #include "storage/mount_access.h"
 #include "storage/sqlite/committed_view.h"
 #include "storage/sqlite/wal_index.h"
-#include "storage/sqlite/wal_reader.h"
 
 namespace sluice::server {
 namespace {

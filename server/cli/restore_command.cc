@@ -7,7 +7,6 @@
 #include <filesystem>
 
 #include "backup/archive/tree.h"
-#include "backup/store/location.h"
 #include "base/temp_file.h"
 #include "base/timestamp.h"
 #include "net/url/url.h"

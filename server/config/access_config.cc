@@ -1,8 +1,5 @@
 #include "server/config/access_config.h"
 
-#include <algorithm>
-#include <sstream>
-
 #include "server/config/config.h"
 
 namespace sluice::server {

@@ -1,6 +1,5 @@
 #pragma once
 
-#include <atomic>
 #include <map>
 
 #include "replication/forwarding/token_holder.h"

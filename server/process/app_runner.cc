@@ -105,13 +105,4 @@ std::optional<int> Child::try_wait() {
   return code_;
 }
 
-Result<int> Child::wait(Signals& signals) {
-  for (;;) {
-    if (const auto code = try_wait()) return *code;
-    TRY_ASSIGN(const auto received, signals.wait(-1));
-    if (!received || received->number == SIGCHLD || received->from_terminal) continue;
-    signal(received->number);
-  }
-}
-
 }  // namespace sluice::server

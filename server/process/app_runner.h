@@ -64,8 +64,6 @@ class Child {
   bool signal(int number) const;
   /// The shell_exit_code() of the child, or nullopt if it is still running.
   std::optional<int> try_wait();
-  /// Waits for the child to exit, forwarding signals to it.
-  Result<int> wait(Signals& signals);
 
  private:
   explicit Child(pid_t pid) : pid_(pid) {}

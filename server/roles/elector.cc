@@ -9,7 +9,6 @@
 #include "server/api/election_rpc.h"
 #include "server/backup/node_backup.h"
 #include "server/client/api_client.h"
-#include "server/roles/role_change.h"
 
 namespace sluice::server {
 namespace {

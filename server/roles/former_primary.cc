@@ -5,7 +5,6 @@
 #include "base/log.h"
 #include "base/parallel.h"
 #include "fuse/capture/capture.h"
-#include "server/roles/role_change.h"
 #include "storage/divergence/diverged.h"
 #include "storage/recovery/file_set.h"
 #include "storage/recovery/role_change_locks.h"

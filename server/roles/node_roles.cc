@@ -12,7 +12,6 @@
 #include "server/backup/node_backup.h"
 #include "server/roles/role_change.h"
 #include "storage/sqlite/wal_format.h"
-#include "storage/timeline_store.h"
 #include "storage/wal/write_stop.h"
 
 namespace sluice::server {

@@ -1,7 +1,6 @@
 #include "server/roles/primary_role.h"
 
 #include "base/log.h"
-#include "base/os.h"
 #include "base/parallel.h"
 #include "server/backup/node_backup.h"
 #include "server/maintenance/maintenance.h"

@@ -5,7 +5,6 @@
 
 #include "base/log.h"
 #include "server/process/index_process.h"
-#include "storage/manifest/manifest.h"
 
 namespace sluice::server {
 namespace {
@@ -88,7 +87,7 @@ replication::Upstream ReplicaRole::upstream() const {
 }
 
 void ReplicaRole::on_applied(const std::string& name) {
-  if (parts_.on_applied) parts_.on_applied(name);
+  parts_.on_applied(name);
   forwarding_->position_changed(name);
 }
 

@@ -1,7 +1,5 @@
 #pragma once
 
-#include <string>
-
 #include "storage/capture/context.h"
 
 namespace sluice::storage {

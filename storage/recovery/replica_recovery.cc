@@ -3,13 +3,11 @@
 #include <fcntl.h>
 
 #include <algorithm>
-#include <array>
 
 #include "base/log.h"
 #include "base/os.h"
 #include "storage/ltx/checksum.h"
 #include "storage/ltx/decoder.h"
-#include "storage/snapshot/image_file.h"
 #include "storage/snapshot/snapshot_files.h"
 #include "storage/sqlite/database_format.h"
 

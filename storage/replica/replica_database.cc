@@ -1,6 +1,5 @@
 #include "storage/replica/replica_database.h"
 
-#include <thread>
 #include <utility>
 
 #include "base/log.h"

@@ -1,7 +1,5 @@
 #pragma once
 
-#include <optional>
-
 #include "storage/replica/change_set_applier.h"
 #include "storage/replica/forwarding_database.h"
 

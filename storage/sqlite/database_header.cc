@@ -39,9 +39,7 @@ Result<DatabaseHeader> parse_database_header(ByteView in) {
   }
   header.change_counter = load_be<std::uint32_t>(p + 24);
   header.page_count = load_be<std::uint32_t>(p + 28);
-  header.auto_vacuum_root = load_be<std::uint32_t>(p + 52);
   header.version_valid_for = load_be<std::uint32_t>(p + 92);
-  header.sqlite_version = load_be<std::uint32_t>(p + 96);
   return header;
 }
 

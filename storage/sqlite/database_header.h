@@ -21,8 +21,6 @@ struct DatabaseHeader {
   std::uint32_t change_counter = 0;
   std::uint32_t page_count = 0;         ///< the header's own count; trust it only when count_valid()
   std::uint32_t version_valid_for = 0;  ///< change counter at which page_count was written
-  std::uint32_t auto_vacuum_root = 0;
-  std::uint32_t sqlite_version = 0;
 
   bool is_wal() const { return read_version == 2; }
   bool count_valid() const { return page_count != 0 && change_counter == version_valid_for; }

@@ -5,8 +5,6 @@
 #include <bitset>
 #include <unordered_map>
 
-#include "storage/sqlite/database_header.h"
-
 namespace sluice::sqlite {
 namespace {
 

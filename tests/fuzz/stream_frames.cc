@@ -1,15 +1,26 @@
 // Fuzzes the replication frame decoder. Any input, however it is split, must give frames or an error. An
 // accepted frame must be encodable.
+#include <isa-l/crc.h>
+
 #include <algorithm>
 #include <cstdint>
 #include <cstdlib>
 
-#include "replication/wire/frames.h"
+#include "tests/support/feed_frames.h"
 
 using namespace sluice;               // NOLINT: a fuzz target
 using namespace sluice::replication;  // NOLINT
 
 namespace {
+
+void append_raw_frame(Bytes& out, ByteView message) {
+  std::byte header[kFrameHeader];
+  store_be<std::uint32_t>(header, static_cast<std::uint32_t>(message.size()));
+  auto* bytes = reinterpret_cast<unsigned char*>(const_cast<std::byte*>(message.data()));
+  store_be<std::uint32_t>(header + 4, ~crc32_iscsi(bytes, static_cast<int>(message.size()), ~0u));
+  out.insert(out.end(), std::begin(header), std::end(header));
+  out.insert(out.end(), message.begin(), message.end());
+}
 
 // A fuzzer cannot guess CRCs, so treat the input as a list of messages and frame each with a valid CRC.
 void frame_up(ByteView input, Bytes& stream) {
@@ -23,7 +34,7 @@ void frame_up(ByteView input, Bytes& stream) {
 void read_all(ByteView stream, std::size_t step) {
   FrameReader reader;
   while (!stream.empty()) {
-    const std::size_t taken = reader.feed(stream.first(std::min(step, stream.size())));
+    const std::size_t taken = feed_some(reader, stream.first(std::min(step, stream.size())));
     if (taken == 0) std::abort();
     stream = stream.subspan(taken);
     Frame frame;

@@ -50,6 +50,12 @@ int wait_status(pid_t pid) {
   return WIFEXITED(status) ? WEXITSTATUS(status) : 128 + WTERMSIG(status);
 }
 
+std::string_view kind_name(FileKind kind) {
+  static constexpr std::array kNames = {"directory", "plain", "database",      "journal",
+                                        "wal",       "shm",   "super-journal", "virtual"};
+  return kNames.at(static_cast<std::size_t>(kind));
+}
+
 }  // namespace
 
 std::string SeenOp::text() const {

@@ -5,6 +5,8 @@
 
 #include <random>
 
+#include "tests/support/feed_frames.h"
+
 namespace sluice::replication {
 namespace {
 
@@ -15,14 +17,14 @@ Bytes encode(const Message& message, ByteView payload = {}) {
 }
 
 void feed(FrameReader& reader, ByteView bytes) {
-  while (!bytes.empty()) bytes = bytes.subspan(reader.feed(bytes));
+  while (!bytes.empty()) bytes = bytes.subspan(feed_some(reader, bytes));
 }
 
 // One frame, given whole.
 Result<Frame> read_one(FrameReader& reader, ByteView bytes) {
   Frame frame;
   for (;;) {
-    bytes = bytes.subspan(reader.feed(bytes));
+    bytes = bytes.subspan(feed_some(reader, bytes));
     TRY_ASSIGN(const bool there, reader.next(frame));
     if (there) return frame;
     if (bytes.empty()) return make_error(Errc::not_found, "incomplete");
@@ -208,7 +210,7 @@ TEST(Frames, ArriveInPiecesOfAnySize) {
     const std::size_t size = std::min<std::size_t>(rest.size(), random() % 9000 + 1);
     std::size_t taken = 0;
     while (taken < size) {
-      taken += reader.feed(rest.subspan(taken, size - taken));
+      taken += feed_some(reader, rest.subspan(taken, size - taken));
       Frame frame;
       for (;;) {
         const auto there = reader.next(frame);

@@ -2,7 +2,7 @@
 
 #include <gtest/gtest.h>
 
-#include "replication/wire/frames.h"
+#include "tests/support/feed_frames.h"
 #include "tests/unit/replication/test_primary.h"
 
 namespace sluice::replication::testing {
@@ -18,7 +18,7 @@ Parsed parse(ByteView bytes) {
   Parsed parsed;
   FrameReader reader;
   while (!bytes.empty()) {
-    bytes = bytes.subspan(reader.feed(bytes));
+    bytes = bytes.subspan(feed_some(reader, bytes));
     Frame frame;
     for (;;) {
       const auto there = reader.next(frame);

@@ -24,35 +24,36 @@ class AppRunnerTest : public ::testing::Test {
     ASSERT_TRUE(signals);
     signals_.emplace(std::move(*signals));
   }
+  /// Returns the exit code, or -1 if the child still runs after 30 s.
+  int wait(Child child) {
+    for (int i = 0; i < 300 && !child.try_wait(); ++i) EXPECT_TRUE(signals_->wait(100));
+    return child.try_wait().value_or(-1);
+  }
   std::optional<Signals> signals_;
 };
 
 TEST_F(AppRunnerTest, ExitCodePassesThrough) {
-  EXPECT_EQ(*start_shell("exit 0").wait(*signals_), 0);
-  EXPECT_EQ(*start_shell("exit 42").wait(*signals_), 42);
+  EXPECT_EQ(wait(start_shell("exit 0")), 0);
+  EXPECT_EQ(wait(start_shell("exit 42")), 42);
 }
 
 TEST_F(AppRunnerTest, KilledBySignalIs128PlusN) {
-  EXPECT_EQ(*start_shell("kill -9 $$").wait(*signals_), 128 + 9);
+  EXPECT_EQ(wait(start_shell("kill -9 $$")), 128 + 9);
 }
 
-TEST_F(AppRunnerTest, ForwardsSignals) {
-  for (const int number : {SIGTERM, SIGINT, SIGHUP, SIGUSR1, SIGUSR2}) {
-    // The child sends SIGCHLD once its trap is installed.
-    Child child = start_shell("trap 'exit 7' TERM INT HUP USR1 USR2; kill -CHLD " +
-                              std::to_string(::getpid()) + "; while :; do sleep 0.05; done");
-    const auto ready = signals_->wait(10'000);
-    ASSERT_TRUE(ready && *ready);
-    ASSERT_EQ((*ready)->number, SIGCHLD);
+TEST_F(AppRunnerTest, ReceivesSignalsForTheApplication) {
+  for (const int number : {SIGTERM, SIGINT, SIGQUIT, SIGHUP, SIGUSR1, SIGUSR2, SIGWINCH, SIGALRM}) {
     ASSERT_EQ(::kill(::getpid(), number), 0);
-    EXPECT_EQ(*child.wait(*signals_), 7) << number;
+    const auto received = signals_->wait(10'000);
+    ASSERT_TRUE(received && *received);
+    EXPECT_EQ((*received)->number, number);
   }
 }
 
 TEST_F(AppRunnerTest, ChildHasSignalsUnblockedAndSigpipeDefault) {
   // "yes" dies of SIGPIPE only if it is not ignored.
-  EXPECT_EQ(*start_shell("yes | head -1 >/dev/null; exit 3").wait(*signals_), 3);
-  EXPECT_EQ(*start_shell("kill -TERM $$; exit 5").wait(*signals_), 128 + SIGTERM);
+  EXPECT_EQ(wait(start_shell("yes | head -1 >/dev/null; exit 3")), 3);
+  EXPECT_EQ(wait(start_shell("kill -TERM $$; exit 5")), 128 + SIGTERM);
 }
 
 TEST_F(AppRunnerTest, MissingProgram) {

@@ -32,8 +32,6 @@ TEST(DatabaseHeader, ReadsEveryField) {
   EXPECT_EQ(header->change_counter, 77u);
   EXPECT_EQ(header->page_count, 12u);
   EXPECT_EQ(header->version_valid_for, 77u);
-  EXPECT_EQ(header->auto_vacuum_root, 5u);
-  EXPECT_EQ(header->sqlite_version, 3040001u);
   EXPECT_TRUE(header->count_valid());
   EXPECT_EQ(header->pages(4096 * 99), 12u);
 }
