@@ -184,8 +184,9 @@ class Election::Machine {
     if (next->has_value()) ctx_.jobs.wait_until(**next);
   }
 
-  // Stops writes before it releases the lease (I6). The role changes last, so that other nodes lose no time.
-  // A stopping node changes it first, which sends its last commits, because its successor cannot fetch them.
+  // A leader stops writes (I6) and becomes a replica before it releases the lease. While it changes its role
+  // it cannot answer a candidate, which would take it for dead and lead without its last commits. A demotion
+  // that hangs, for example on a full disk, lets the lease expire.
   void step_down(ElectionState state) {
     CHECK(!is<Follower>());
     ctx_.publish(ElectionState::stepping_down, current_epoch());
@@ -197,14 +198,17 @@ class Election::Machine {
       const Result<void> followed = ctx_.role.follow(std::nullopt);
       if (followed.has_error()) LOG_ERROR("the node could not step down: {}", followed.error().message);
     };
-    if (was_leader && state == ElectionState::stopped) become_replica();
-    if (const auto lease = ctx_.keeper.detach()) {
+    const bool stops = state == ElectionState::stopped;
+    if (was_leader && stops) become_replica();  // it cannot hang, and nobody can fetch from this node later
+    const auto lease = ctx_.keeper.detach();
+    if (was_leader && !stops) become_replica();
+    if (lease) {
       const Result<void> released = lease->release(ctx_.after(ctx_.options.store_timeout));
       if (released.has_error())
         LOG_INFO("could not release the lease, so it will expire: {}", released.error().message);
     }
     transition<Follower>();
-    if (state != ElectionState::stopped) become_replica();
+    if (!was_leader && !stops) become_replica();
     ctx_.publish(state, Epoch(0));
   }
 

@@ -154,8 +154,6 @@ Result<void> Leader::prepare_handoff(const std::string& node) {
   LOG_INFO("handing over to {}", next.hostname.empty() ? next.url : next.hostname);
   const MonotonicTime deadline = std::min(ctx_.keeper.ends(), ctx_.after(ctx_.options.handoff_timeout));
   ctx_.role.stop_writes(deadline);
-  if (const Result<void> caught_up = ctx_.role.await_caught_up(next, deadline); caught_up.has_error())
-    LOG_WARN("{} will fetch the remaining commits itself: {}", next.url, caught_up.error().message);
   return {};
 }
 

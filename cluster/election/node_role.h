@@ -73,9 +73,6 @@ class NodeRole {
   /// On a primary, returns the connected members that have adopted its epoch. A member is in sync if it lags
   /// by at most a few seconds.
   virtual std::vector<Member> adopted_members() const = 0;
-  /// On a primary with writes stopped, waits until `member` has every commit durably. This only saves time:
-  /// the next primary would otherwise fetch the missing commits.
-  virtual Result<void> await_caught_up(const Member& /*member*/, MonotonicTime /*deadline*/) { return {}; }
 };
 
 }  // namespace sluice::cluster

@@ -40,6 +40,7 @@ class FileOps {
   std::set<std::string> databases_in_use() const;
   /// While true, opening a database for writing fails with EINTR, which SQLite retries indefinitely.
   void hold_back_writers(bool hold) { writers_wait_.store(hold); }
+  bool holds_back_writers() const { return writers_wait_.load(); }
 
  private:
   Op open_op(OpKind kind, const Request& request, int flags) const;

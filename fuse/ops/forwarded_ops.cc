@@ -33,6 +33,11 @@ bool ForwardedOps::forward(Request& request, NameChange change, InodeId parent, 
   ObserverSwitch::Use observer(p_.observers);
   LockArbiter* const arbiter = observer->lock_arbiter();
   if (arbiter == nullptr || !arbiter->forwards(change)) return false;
+  // The kernel locks the directory until the answer, and a role change must open files there.
+  if (files_.holds_back_writers()) {
+    request.error(EROFS);
+    return true;
+  }
   request.flight().begin(kForwarded);
   const auto parked =
       std::make_shared<std::pair<ObserverSwitch::Use, Request>>(std::move(observer), std::move(request));

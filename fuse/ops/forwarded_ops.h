@@ -1,6 +1,6 @@
 #pragma once
 
-#include "fuse/ops/dispatcher.h"
+#include "fuse/ops/file_ops.h"
 #include "fuse/ops/name_resolver.h"
 
 namespace sluice::fuse {
@@ -10,8 +10,8 @@ namespace sluice::fuse {
 /// the change is local.
 class ForwardedOps {
  public:
-  ForwardedOps(const OperationParts& parts, Dispatcher& dispatcher, NameResolver& names)
-      : p_(parts), dispatcher_(dispatcher), names_(names) {}
+  ForwardedOps(const OperationParts& parts, Dispatcher& dispatcher, NameResolver& names, const FileOps& files)
+      : p_(parts), dispatcher_(dispatcher), names_(names), files_(files) {}
 
   bool mkdir(Request& request, InodeId parent, const char* name, mode_t mode);
   bool remove(Request& request, NameChange::Kind kind, InodeId parent, const char* name);
@@ -25,6 +25,7 @@ class ForwardedOps {
   const OperationParts& p_;
   Dispatcher& dispatcher_;
   NameResolver& names_;
+  const FileOps& files_;
 };
 
 }  // namespace sluice::fuse

@@ -24,7 +24,7 @@ struct Operations {
   NamespaceOps names{parts, dispatcher, resolver, open_nodes};
   FileOps files{parts, dispatcher, resolver, open_nodes};
   LockOps locks{parts, dispatcher, fence, open_nodes};
-  ForwardedOps forwarded{parts, dispatcher, resolver};
+  ForwardedOps forwarded{parts, dispatcher, resolver, files};
   HistoryOps history{parts.history, parts.tree, dispatcher};
 };
 

@@ -1,8 +1,12 @@
-"""API requests that last while the node changes its role."""
+"""API and file requests that last while the node changes its role."""
 
+import concurrent.futures
+import contextlib
 import http.client
+import os
+import threading
 
-from cases import ClusterCase, as_root, wait_until
+from cases import ClusterCase, as_root, connect, wait_until
 
 
 class Handoff(ClusterCase):
@@ -23,3 +27,26 @@ class Handoff(ClusterCase):
         with upload.getresponse() as response:
             self.assertEqual((response.status, b"changed its role" in response.read()), (503, True))
         self.assertEqual((old.status()["process"], new.status()["databases"]), (process, []))
+
+    def test_successor_gets_the_last_commits_while_clients_make_directories(self):
+        old, new = self.elected_pair(["--replica-writes", "forward"])
+        done = threading.Event()
+
+        def make_directories():
+            while not done.is_set():
+                for change in (os.mkdir, os.rmdir):
+                    with contextlib.suppress(OSError):
+                        change(old.path("directory"))
+
+        with concurrent.futures.ThreadPoolExecutor(1) as pool:
+            pool.submit(make_directories)
+            try:
+                with contextlib.closing(connect(old.path("app.db"))) as db:
+                    db.executescript("PRAGMA journal_mode=WAL; CREATE TABLE t(x); INSERT INTO t VALUES(randomblob(4000000))")
+                    new.promote()
+            finally:
+                done.set()
+        with contextlib.closing(connect(new.path("app.db"))) as db:
+            self.assertEqual(db.execute("SELECT length(x) FROM t").fetchall(), [(4000000,)])
+        # The lease is free only when the former primary can answer.
+        self.assertIn("this node is a replica now", old.log_tail(1000))

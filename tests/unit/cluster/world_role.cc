@@ -127,16 +127,6 @@ std::vector<Member> World::Role::adopted_members() const {
   return members;
 }
 
-Result<void> World::Role::await_caught_up(const Member& member, MonotonicTime deadline) {
-  const auto other = find(member.url);
-  while (!world_.nodes_[*other]->role || !world_.nodes_[*other]->role->has_all_of(*this)) {
-    if (world_.simulation_.machine(node_).clock().now() >= deadline)
-      return make_error(Errc::deadline, "not there yet");
-    simulation().sleep(1ms);
-  }
-  return {};
-}
-
 std::size_t World::Role::starting(const std::string& database) const {
   const auto found = starting_.find(database);
   return found == starting_.end() ? 0 : found->second;

@@ -18,7 +18,6 @@ class World::Role final : public NodeRole {
   Result<void> lead(Epoch epoch) override;
   void stop_writes(MonotonicTime deadline) override;
   std::vector<Member> adopted_members() const override;
-  Result<void> await_caught_up(const Member& member, MonotonicTime deadline) override;
 
   void leave(Left& left) const {
     left.leads = leads_;
@@ -37,7 +36,6 @@ class World::Role final : public NodeRole {
   void replicate();
   /// Returns the number of commits in the database when this node's epoch began.
   std::size_t starting(const std::string& database) const;
-  bool has_all_of(const Role& other) const { return disk().databases == other.disk().databases; }
   /// Members that hold this commit and have adopted the epoch.
   unsigned holders(const std::string& database, std::size_t length) const;
 
