@@ -16,6 +16,7 @@ using ChangeKind = fuse::NameChange::Kind;
 constexpr auto kPrimaryWait = std::chrono::seconds(5);
 constexpr auto kReplyWait = std::chrono::seconds(30);
 constexpr auto kArrivalWait = std::chrono::seconds(10);
+constexpr auto kDeletionWait = std::chrono::seconds(1);
 
 replication::NameRequest request_for(const fuse::NameChange& change, std::uint64_t serial) {
   using Operation = replication::NameRequest::Operation;
@@ -44,6 +45,10 @@ bool NameForwarder::exists(const std::string& path) const {
   return found.has_value() && *found;
 }
 
+bool NameForwarder::is_listed(const std::string& path) const {
+  return store_.manifest().find(path).type != storage::EntryType::absent;
+}
+
 bool NameForwarder::forwards(const fuse::NameChange& change) const {
   if (change.kind == ChangeKind::mkdir || is_database(change.path)) return true;
   if (change.kind == ChangeKind::unlink && is_side_file(change.path)) return true;
@@ -57,7 +62,7 @@ bool NameForwarder::has_local_files(const std::string& directory) const {
   return entries.has_value() && std::ranges::any_of(*entries, [&](const DirEntry& entry) {
            const std::string path = directory + "/" + entry.name;
            if (entry.is_directory) return has_local_files(path);
-           return store_.manifest().find(path).type == storage::EntryType::absent && !is_side_file(path);
+           return !is_listed(path) && !is_side_file(path);
          });
 }
 
@@ -84,6 +89,11 @@ int NameForwarder::forward(const fuse::NameChange& change) {
       LOG_WARN("{}: the primary has made the change, but this node does not show it yet", change.path);
     return reply.error != 0 ? reply.error : EIO;
   }
+  // The old name is free once replication has also logged the deletion. That waits for a running checkpoint,
+  // which may need the inode lock that this request holds, so this wait must not fail the change.
+  const MonotonicTime logged_by = deadline_in(kDeletionWait);
+  while (!is_listed(change.path) && position_(change.path) != Pos{} && monotonic_now() < logged_by)
+    if (!pause(generation)) break;
   return reply.error;
 }
 
@@ -109,11 +119,8 @@ replication::NameReply NameForwarder::ask(const fuse::NameChange& change) {
 bool NameForwarder::has_arrived(const fuse::NameChange& change, const replication::NameReply& reply) const {
   if (store_.manifest().version().sequence < reply.manifest) return false;
   if (reply.error != 0 || change.kind == ChangeKind::mkdir) return true;
-  const auto is_listed = [this](const std::string& path) {
-    return store_.manifest().find(path).type != storage::EntryType::absent;
-  };
   // Another node may have reused the old name, or removed the new one, since the change.
-  if (!is_listed(change.path) && (exists(change.path) || position_(change.path) != Pos{})) return false;
+  if (!is_listed(change.path) && exists(change.path)) return false;
   if (reply.txid == Txid(0) || !is_listed(change.new_path)) return true;
   // Not position_(): replication opens the new file through the mount, which has to wait for this request.
   const auto target = store_.find(change.new_path);

@@ -35,6 +35,7 @@ class NameForwarder final : public replication::ForwardingHandler {
   bool is_database(const std::string& path) const;
   bool is_side_file(const std::string& path) const;
   bool exists(const std::string& path) const;
+  bool is_listed(const std::string& path) const;
   bool has_local_files(const std::string& directory) const;
   replication::NameReply ask(const fuse::NameChange& change) EXCLUDES(mutex_);
   bool has_arrived(const fuse::NameChange& change, const replication::NameReply& reply) const;

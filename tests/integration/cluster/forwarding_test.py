@@ -556,6 +556,16 @@ class Names(ForwardingCase):
             self.assertTrue(os.path.exists(nodes[1].path(target)))
             self.expect_rows(nodes, 101, target)
 
+    def test_rename_succeeds_while_the_replica_checkpoints(self):
+        nodes = self.trio()
+        replica = nodes[1]
+        with contextlib.closing(connect(replica.path("made.db"))) as db:
+            db.executescript("PRAGMA journal_mode=WAL; CREATE TABLE t(x); INSERT INTO t VALUES(zeroblob(100000))")
+        os.rename(replica.path("made.db"), replica.path("moved.db"))  # the idle checkpoint must grow the file
+        self.assertFalse(os.path.exists(replica.path("made.db")))
+        with contextlib.closing(connect(replica.path("moved.db"))) as db:
+            self.assertEqual(db.execute("SELECT length(x) FROM t").fetchall(), [(100000,)])
+
     def test_replica_deletes_and_recreates_a_database(self):
         nodes = self.trio()
         os.unlink(nodes[1].path(DATABASE))
