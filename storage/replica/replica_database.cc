@@ -219,6 +219,7 @@ Result<void> LiveReplicaDatabase::finish_change_set() {
     return make_error(Errc::invalid_argument, name_ + ": no change set was begun");
   Result<void> finished = stopped_ ? make_error(Errc::cancelled, "stopped") : files_.reopen_if_idle();
   if (!finished.has_error()) finished = apply_incoming();
+  if (!files_.is_open()) forwarder_.abandon();
   applier_.finish();
   database_->note_attempt(finished);
   report_blocked(finished);
@@ -243,9 +244,7 @@ Result<void> LiveReplicaDatabase::apply_incoming() {
     return make_error(Errc::position, fmt::format("no longer at {}", head.pre));
   if (forwarder_.active() && head.commit == 0 && !health_.failed()) {
     forwarder_.refuse_commits();  // the deletion fences the client, so it need not wait for the transaction
-    const Result<void> deleted = installer_.delete_by_incoming();
-    if (!files_.is_open()) forwarder_.abandon();
-    return deleted;
+    return installer_.delete_by_incoming();
   }
   if (forwarder_.active()) {
     TRY_ASSIGN(const bool local, forwarder_.log_if_local());
@@ -316,6 +315,7 @@ Result<void> LiveReplicaDatabase::finish_snapshot(const DatabaseState& end) {
         TRY(forwarder_.reclaim(kOtherWriterWaitMs));
         return installer_.install(snapshot, end);
       });
+  if (!files_.is_open()) forwarder_.abandon();
   report_blocked(finished);
   TRY(finished);
   context_.changed(name_);

@@ -173,6 +173,10 @@ Result<void> WriteForwarder::reclaim(int wait_ms) {
 }
 
 void WriteForwarder::abandon() {
+  {
+    MutexLock lock(wal_mutex_);
+    wal_.reset();  // it would keep the pages of a deleted database
+  }
   MutexLock lock(database_.commit_mutex());
   transition(State::off);
   set_commit_state(LocalCommitState::none);
@@ -195,7 +199,7 @@ Result<bool> WriteForwarder::ends_commit(std::uint64_t offset, ByteView data) co
 Result<std::shared_ptr<const CommitImage>> WriteForwarder::make_commit(std::uint64_t offset, ByteView data) {
   const auto file = wal_file();
   MutexLock lock(database_.commit_mutex());
-  if (state_ != State::delegated || !files_.is_open())
+  if (state_ != State::delegated || !files_.is_open() || file == nullptr)
     return make_error(Errc::read_only, name_ + ": this node no longer has the write token");
   TRY_ASSIGN(const std::uint32_t last, sqlite::commit_ended_by(*file, offset, data));
   if (last == 0) return nullptr;

@@ -39,7 +39,12 @@ def traces(node):
     names = [os.path.join(directory, name) for directory, subdirectories, files in os.walk(node.data)
              for name in subdirectories + files if "tenant" in name and directory != node.data + "/fs"]
     metrics = [line for line in node.get("/metrics")[1].decode().splitlines() if "tenant" in line]
-    return [*files_with_the_old_row(node), *names, *metrics]
+    descriptors = []
+    for link in pathlib.Path(f"/proc/{node.worker()}/fd").iterdir():
+        with contextlib.suppress(OSError):
+            descriptors.append(os.readlink(link))
+    unlinked = [path for path in descriptors if "tenant" in path and path.endswith("(deleted)")]
+    return [*files_with_the_old_row(node), *names, *metrics, *unlinked]
 
 
 class Deletion(ClusterCase):
