@@ -42,8 +42,7 @@ class ForwardedWriterTest : public testing::Test {
     };
     const auto read_old = [](Pgno) -> Result<ByteView> { return make_error(Errc::not_found, "no old page"); };
     MutexLock lock(database_->commit_mutex());
-    const CommitInput input{kPageSize, static_cast<std::uint32_t>(pages.size()), pages, read, read_old, {},
-                            nullptr};
+    const CommitInput input{kPageSize, static_cast<std::uint32_t>(pages.size()), pages, read, read_old, {}};
     const auto committed = database_->commit(input, Epoch(1), store_->node_id());
     return committed.has_error() ? Result<void>(committed.error()) : Result<void>();
   }
