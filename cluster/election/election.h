@@ -30,11 +30,10 @@ struct ElectionOptions {
   Duration store_timeout = std::chrono::seconds(3);      ///< for one call to the lease store
   Duration catch_up_timeout = std::chrono::seconds(60);  ///< for fetching missing data
   Duration stop_time = std::chrono::milliseconds(500);   ///< writes stop this early; below TTL / 3
-  Duration handoff_timeout =
-      std::chrono::seconds(2);  ///< for the last transactions; the successor's head start
-  Duration cut_off_timeout = std::chrono::seconds(5);   ///< a primary without a quorum then steps down
-  Duration retry = std::chrono::milliseconds(500);      ///< backoff; doubles up to 16 times this value
-  std::function<void(const Lease* held)> note_lease{};  ///< see LeaseKeeperOptions::note
+  Duration handoff_timeout = std::chrono::seconds(2);    ///< for writers to end; the successor's head start
+  Duration cut_off_timeout = std::chrono::seconds(5);    ///< a primary without a quorum then steps down
+  Duration retry = std::chrono::milliseconds(500);       ///< backoff; doubles up to 16 times this value
+  std::function<void(const Lease* held)> note_lease{};   ///< see LeaseKeeperOptions::note
   /// If set, overrides `node_id`: a clone takes a new id while it follows a primary.
   std::function<NodeId()> current_node_id{};
 };
