@@ -24,7 +24,6 @@ class Destination {
     Policy policy;
     Epoch epoch;
     bool has_quorum_commits = false;
-    ThreadPool* helpers = nullptr;  ///< may compress pages; outlives the destination
   };
 
   /// `local` outlives it.

@@ -65,11 +65,10 @@ Result<void> ChangeSetWriter::begin() {
   header.timestamp_ms = info_.timestamp_ms;
   header.pre_apply_checksum = header.is_snapshot() ? 0 : info_.pre.checksum.value();
   header.node_id = node_.value();
-  if (sink_) return database_.encoder().begin(header, sink_, database_.options_.helpers);
+  if (sink_) return database_.encoder().begin(header, sink_);
   ChangeLog& log = *database_.log_;
   TRY(log.begin_append());
-  return database_.encoder().begin(
-      header, [&log](ByteView bytes) { return log.append_bytes(bytes); }, database_.options_.helpers);
+  return database_.encoder().begin(header, [&log](ByteView bytes) { return log.append_bytes(bytes); });
 }
 
 Result<void> ChangeSetWriter::add(Pgno pgno) {

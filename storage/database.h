@@ -12,7 +12,6 @@
 #include "base/clock.h"
 #include "base/function_ref.h"
 #include "base/mutex.h"
-#include "base/thread_pool.h"
 #include "storage/log/change_log.h"
 #include "storage/ltx/encoder.h"
 #include "storage/page_checksums.h"
@@ -58,7 +57,7 @@ struct CommitInput {
   FunctionRef<Result<ByteView>(Pgno)> read;
   /// Content before the commit, for a page with an unknown checksum. Errc::not_found if it is unavailable.
   FunctionRef<Result<ByteView>(Pgno)> read_old;
-  sqlite::WalPosition wal;        ///< capture's WAL position after the commit
+  sqlite::WalPosition wal;  ///< capture's WAL position after the commit
 };
 
 class Database {
@@ -67,7 +66,6 @@ class Database {
     ChangeLogOptions log;
     std::uint64_t checkpoint_bytes = 32u << 20;  ///< log bytes between syncs of the page checksums
     std::uint64_t mark_bytes = 64u << 10;        ///< most log bytes to replay if this process is killed
-    ThreadPool* helpers = nullptr;               ///< may compress pages; outlives the database
   };
 
   /// Opens or creates the log and the page checksums, and replays newer log records into the checksums. Reads

@@ -136,7 +136,7 @@ Result<Object> Archive::write(int level, Txid min, const RestorePoint& point,
   TRY_ASSIGN(const auto writer, store_->create(key(object), point.timestamp_ms, IfExists::fail));
   ltx::Encoder encoder;
   TRY(encoder.begin(
-      point.to_header(min), [&writer](ByteView bytes) { return writer->write(bytes); }, nullptr,
+      point.to_header(min), [&writer](ByteView bytes) { return writer->write(bytes); },
       ltx::Dialect::backup));
   TRY(add_pages(encoder));
   TRY(encoder.finish(Checksum{}));

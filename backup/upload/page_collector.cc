@@ -3,7 +3,7 @@
 #include <thread>
 
 #include "storage/ltx/decoder.h"
-#include "storage/ltx/page_packer.h"
+#include "storage/ltx/page_block.h"
 #include "storage/snapshot/snapshot.h"
 
 namespace sluice::backup {
@@ -16,27 +16,24 @@ constexpr auto kCommitPoll = std::chrono::milliseconds(5);
 
 class SpoolSink final : public storage::SnapshotSink {
  public:
-  SpoolSink(PageSpool& spool, ThreadPool* helpers) : spool_(spool), helpers_(helpers) {}
+  explicit SpoolSink(PageSpool& spool) : spool_(spool) {}
 
   Result<void> begin(std::uint32_t page_size, std::uint32_t) override {
     spool_.set_page_size(page_size);
-    packer_.begin(page_size, helpers_);
+    block_.resize(ltx::packed_bound(page_size));
     return {};
   }
   Result<void> page(Pgno pgno, ByteView content) override {
-    return packer_.add(pgno, content, {},
-                       [this](Pgno number, ByteView, ByteView block) { return spool_.add(number, block); });
+    return spool_.add(pgno, ByteView(block_).first(ltx::pack_page(content, block_)));
   }
   Result<void> end(const DatabaseState& end) override {
-    TRY(packer_.finish([this](Pgno number, ByteView, ByteView block) { return spool_.add(number, block); }));
     spool_.truncate(end.commit);
     return {};
   }
 
  private:
   PageSpool& spool_;
-  ThreadPool* const helpers_;
-  ltx::PagePacker packer_;
+  Bytes block_;
 };
 
 /// Presents the backup's page checksums as a replica would. Its block sums are zero, so every page is
@@ -110,7 +107,7 @@ Result<DatabaseState> PageCollector::read_log(const DatabaseState& from, Txid la
 Result<DatabaseState> PageCollector::read_files(const std::vector<Checksum>& known,
                                                 std::uint32_t known_page_size, PageSpool& spool) const {
   KnownPages receiver(known, known_page_size);
-  SpoolSink sink(spool, options_.helpers);
+  SpoolSink sink(spool);
   storage::SnapshotOptions copy_options;
   copy_options.tmp_dir = options_.tmp_dir;
   copy_options.cancelled = options_.cancelled;

@@ -15,7 +15,6 @@ class PageCollector {
  public:
   struct Options {
     std::string tmp_dir;
-    ThreadPool* helpers = nullptr;  ///< may compress pages
     std::function<bool()> cancelled;
     std::int64_t longest_span_ms = 0;  ///< between the first and the last change set of one read_log()
     bool has_quorum_commits = false;

@@ -4,7 +4,7 @@
 
 #include <algorithm>
 
-#include "storage/ltx/page_packer.h"
+#include "storage/ltx/page_block.h"
 
 namespace sluice::backup {
 namespace {

@@ -7,7 +7,7 @@ namespace {
 
 /// Uploads and the recovery retry on their own, and a reader of the history is waiting.
 constexpr int kAttemptsPerRequest = 3;
-constexpr std::size_t kBackupHelpers = 3;
+constexpr std::size_t kBackupThreads = 3;
 
 }  // namespace
 
@@ -17,7 +17,7 @@ Result<std::unique_ptr<NodeBackup>> NodeBackup::create(const BackupConfig& confi
   if (!created->is_configured()) return created;
   TRY_ASSIGN(auto stores, created->open_stores());
   created->history_ = std::make_unique<HistoryView>(store, std::move(stores));
-  created->pool_ = std::make_unique<ThreadPool>("backup", kBackupHelpers);
+  created->pool_ = std::make_unique<ThreadPool>("backup", kBackupThreads);
   return created;
 }
 
@@ -60,7 +60,7 @@ void NodeBackup::begin_term(Epoch epoch, bool has_quorum_commits) {
   auto stores = open_stores();
   if (stores.has_error())
     return LOG_ERROR("there is no backup until the node restarts: {}", stores.error().message);
-  const backup::Destination::Options options{config_.policy, epoch, has_quorum_commits, pool_.get()};
+  const backup::Destination::Options options{config_.policy, epoch, has_quorum_commits};
   Destinations begun;
   for (auto& store : *stores)
     begun.push_back(std::make_shared<backup::Destination>(store_, std::move(store), options));

@@ -5,7 +5,7 @@
 #include <optional>
 
 #include "storage/ltx/lz4_frame.h"
-#include "storage/ltx/page_packer.h"
+#include "storage/ltx/page_block.h"
 #include "storage/ltx/page_rules.h"
 
 namespace sluice::ltx {

@@ -6,7 +6,7 @@
 
 #include "base/check.h"
 #include "storage/ltx/lz4_frame.h"
-#include "storage/ltx/page_packer.h"
+#include "storage/ltx/page_block.h"
 #include "storage/ltx/page_rules.h"
 
 namespace sluice::ltx {
@@ -23,7 +23,7 @@ Error refused(const std::string& rule) {
 }  // namespace
 
 struct Encoder::State {
-  PagePacker packer;
+  Bytes packed;  ///< of the page that is being added
   std::unique_ptr<std::byte[]>
       buffer;  ///< kPieceSize bytes, left uninitialised so that small images touch little of it
   std::size_t used = 0;
@@ -67,7 +67,6 @@ struct Encoder::State {
   }
 
   void release_large_buffers() {
-    packer.reset();
     if (index.capacity() > kKeepIndexBytes) index = {};
     if (position() > kKeepBufferBytes) buffer.reset();
     sink = nullptr;
@@ -104,10 +103,9 @@ struct Encoder::State {
 Encoder::Encoder() : state_(std::make_unique<State>()) {}
 Encoder::~Encoder() = default;
 
-Result<void> Encoder::begin(const Header& header, Sink sink, ThreadPool* helpers, Dialect dialect) {
+Result<void> Encoder::begin(const Header& header, Sink sink, Dialect dialect) {
   State& s = *state_;
   s.open = false;
-  s.packer.reset();
   if (auto valid = validate(header); valid.has_error()) return refused(valid.error().message);
   if (!s.buffer) s.buffer = std::make_unique_for_overwrite<std::byte[]>(kPieceSize);
   s.used = 0;
@@ -122,7 +120,6 @@ Result<void> Encoder::begin(const Header& header, Sink sink, ThreadPool* helpers
   std::byte head[kHeaderSize];
   write_header(header, head);
   TRY(s.put(head));
-  s.packer.begin(header.page_size, helpers);
   s.open = true;
   return {};
 }
@@ -136,9 +133,9 @@ Result<void> Encoder::add_page(Pgno pgno, ByteView page, ByteView block) {
   if (const std::string wrong = s.rules->next(pgno); !wrong.empty()) return refused(wrong);
 
   ++s.pages;
-  return s.packer.add(pgno, page, block, [&s](Pgno number, ByteView content, ByteView packed) {
-    return s.put_page(number, content, packed);
-  });
+  if (!block.empty()) return s.put_page(pgno, page, block);
+  s.packed.resize(packed_bound(s.header.page_size));
+  return s.put_page(pgno, page, ByteView(s.packed).first(pack_page(page, s.packed)));
 }
 
 Result<Trailer> Encoder::finish(Checksum post_apply) {
@@ -148,8 +145,6 @@ Result<Trailer> Encoder::finish(Checksum post_apply) {
   if (const std::string wrong = check_post_apply(s.header, post_apply.value()); !wrong.empty())
     return refused(wrong);
 
-  TRY(s.packer.finish(
-      [&s](Pgno number, ByteView content, ByteView block) { return s.put_page(number, content, block); }));
   const std::byte terminator[kPageHeaderSize] = {};
   TRY(s.put(terminator));
   s.index.push_back(std::byte{0});

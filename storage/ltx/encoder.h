@@ -6,7 +6,6 @@
 #include <memory>
 
 #include "base/errors.h"
-#include "base/thread_pool.h"
 #include "storage/ltx/checksum.h"
 #include "storage/ltx/format.h"
 
@@ -24,10 +23,8 @@ class Encoder {
   Encoder(const Encoder&) = delete;
   Encoder& operator=(const Encoder&) = delete;
 
-  /// Errc::invalid_argument if the header violates the specification. If `helpers` is set, its threads help
-  /// to compress large images.
-  Result<void> begin(const Header& header, Sink sink, ThreadPool* helpers = nullptr,
-                     Dialect dialect = Dialect::change_set);
+  /// Errc::invalid_argument if the header violates the specification.
+  Result<void> begin(const Header& header, Sink sink, Dialect dialect = Dialect::change_set);
   /// Errc::invalid_argument if the page is out of order, above header.commit, the lock page or the wrong
   /// size. Snapshots (min TXID 1) need every page 1…commit. `block` is optional output of pack_page(). In
   /// Dialect::backup, a block that is as long as the page is ignored, and the page is stored uncompressed.

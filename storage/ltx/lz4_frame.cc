@@ -5,7 +5,7 @@
 
 #include <array>
 
-#include "storage/ltx/page_packer.h"
+#include "storage/ltx/page_block.h"
 
 namespace sluice::ltx {
 namespace {

@@ -140,11 +140,11 @@ TestNode::~TestNode() {
 void TestNode::lead(Epoch epoch) {
   if (timelines().lineage().root == 0) CHECK(timelines().begin({}).has_value());
   identity_.emplace(timelines(), epoch);
-  context_.emplace(UploadContext{policy_,
-                                 *identity_,
-                                 clock_,
-                                 {store_->tmp_dir(), nullptr, [] { return false; },
-                                  policy_.compaction_intervals_ms[0], epoch > Epoch(1)}});
+  context_.emplace(UploadContext{
+      policy_,
+      *identity_,
+      clock_,
+      {store_->tmp_dir(), [] { return false; }, policy_.compaction_intervals_ms[0], epoch > Epoch(1)}});
   uploader_.emplace(*context_, archive_, database_);
   maintainer_.emplace(archive_, policy_, clock_);
 }

@@ -25,7 +25,7 @@ Bytes encode(const RestorePoint& point, const std::vector<Bytes>& pages) {
     image.insert(image.end(), bytes.begin(), bytes.end());
     return Result<void>();
   };
-  EXPECT_TRUE(encoder.begin(point.to_header(Txid(1)), sink, nullptr, ltx::Dialect::backup).has_value());
+  EXPECT_TRUE(encoder.begin(point.to_header(Txid(1)), sink, ltx::Dialect::backup).has_value());
   for (std::uint32_t i = 0; i < pages.size(); ++i)
     EXPECT_TRUE(encoder.add_page(Pgno(i + 1), pages[i]).has_value());
   EXPECT_TRUE(encoder.finish(Checksum{}).has_value());

@@ -2,9 +2,7 @@
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 
-#include <future>
-
-#include "storage/ltx/page_packer.h"
+#include "storage/ltx/page_block.h"
 #include "tests/unit/ltx/ltx_support.h"
 
 namespace sluice::ltx::test {
@@ -234,46 +232,32 @@ TEST(LtxEncoder, ReusedObjectsWriteTheSameBytes) {
   }
 }
 
-// The output does not depend on which thread compresses a page, or when.
-TEST(LtxEncoder, ParallelAndEarlyCompressionProduceIdenticalBytes) {
-  ThreadPool helpers("help", 3);
-  ThreadPool stopped("stopped", 1);
-  stopped.stop();
-  ThreadPool busy("busy", 1);
-  std::promise<void> end;
-  ASSERT_TRUE(busy.post([wait = end.get_future().share()] { wait.wait(); }));
+TEST(LtxEncoder, PagesThatTheCallerCompressedProduceIdenticalBytes) {
   for (const std::uint32_t page_size : {512u, 4096u, 65536u}) {
     Pages pages;
-    for (std::uint32_t pgno = 1; pgno <= 700; ++pgno) pages[pgno] = make_page(page_size, pgno, 9);
-    const Header header = make_header(page_size, 700, 2, 2);
+    for (std::uint32_t pgno = 1; pgno <= 100; ++pgno) pages[pgno] = make_page(page_size, pgno, 9);
+    const Header header = make_header(page_size, 100, 2, 2);
     const Checksum post(0x8000000000000001u);
     const auto expected = encode(header, pages, post);
     ASSERT_TRUE(expected.has_value());
+    Bytes image;
+    const Sink sink = [&image](ByteView piece) -> Result<void> {
+      image.insert(image.end(), piece.begin(), piece.end());
+      return {};
+    };
     Encoder encoder;
-    for (ThreadPool* pool : {&helpers, &stopped, &busy}) {
-      for (const std::uint32_t packed_before : {0u, 3u, 100u}) {
-        Bytes image;
-        const Sink sink = [&image](ByteView piece) -> Result<void> {
-          image.insert(image.end(), piece.begin(), piece.end());
-          return {};
-        };
-        ASSERT_TRUE(encoder.begin(header, sink, pool).has_value());
-        Bytes block(packed_bound(page_size));
-        for (const auto& [pgno, page] : pages) {
-          const bool before = packed_before != 0 && pgno % packed_before == 0;
-          const std::size_t size = before ? pack_page(page, block) : 0;
-          ASSERT_TRUE(encoder.add_page(Pgno(pgno), page, ByteView(block).first(size)).has_value());
-        }
-        ASSERT_TRUE(encoder.finish(post).has_value());
-        EXPECT_TRUE(image == *expected) << page_size << " " << packed_before;
-      }
+    ASSERT_TRUE(encoder.begin(header, sink).has_value());
+    Bytes block(packed_bound(page_size));
+    for (const auto& [pgno, page] : pages) {
+      const std::size_t size = pgno % 3 == 0 ? pack_page(page, block) : 0;
+      ASSERT_TRUE(encoder.add_page(Pgno(pgno), page, ByteView(block).first(size)).has_value());
     }
+    ASSERT_TRUE(encoder.finish(post).has_value());
+    EXPECT_TRUE(image == *expected) << page_size;
   }
-  end.set_value();
 }
 
 TEST(LtxEncoder, AbortedImageDoesNotAffectTheNext) {
-  ThreadPool helpers("help", 3);
   Pages pages;
   for (std::uint32_t pgno = 1; pgno <= 2000; ++pgno) pages[pgno] = make_page(4096, pgno, 4);
   const Header header = make_header(4096, 2000, 2, 2);
@@ -282,10 +266,7 @@ TEST(LtxEncoder, AbortedImageDoesNotAffectTheNext) {
   ASSERT_TRUE(expected.has_value());
   Encoder encoder;
   for (int round = 0; round < 20; ++round) {
-    ASSERT_TRUE(encoder
-                    .begin(
-                        header, [](ByteView) -> Result<void> { return {}; }, &helpers)
-                    .has_value());
+    ASSERT_TRUE(encoder.begin(header, [](ByteView) -> Result<void> { return {}; }).has_value());
     for (std::uint32_t pgno = 1; pgno <= 100u * static_cast<std::uint32_t>(round) + 1; ++pgno)
       ASSERT_TRUE(encoder.add_page(Pgno(pgno), pages[pgno]).has_value());
   }
@@ -294,7 +275,7 @@ TEST(LtxEncoder, AbortedImageDoesNotAffectTheNext) {
     image.insert(image.end(), piece.begin(), piece.end());
     return {};
   };
-  ASSERT_TRUE(encoder.begin(header, sink, &helpers).has_value());
+  ASSERT_TRUE(encoder.begin(header, sink).has_value());
   for (const auto& [pgno, page] : pages) ASSERT_TRUE(encoder.add_page(Pgno(pgno), page).has_value());
   ASSERT_TRUE(encoder.finish(post).has_value());
   EXPECT_TRUE(image == *expected);
