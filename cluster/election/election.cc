@@ -198,17 +198,18 @@ class Election::Machine {
       const Result<void> followed = ctx_.role.follow(std::nullopt);
       if (followed.has_error()) LOG_ERROR("the node could not step down: {}", followed.error().message);
     };
-    const bool stops = state == ElectionState::stopped;
-    if (was_leader && stops) become_replica();  // it cannot hang, and nobody can fetch from this node later
-    const auto lease = ctx_.keeper.detach();
-    if (was_leader && !stops) become_replica();
-    if (lease) {
+    if (was_leader) {
+      constexpr Duration kHungDemotion = std::chrono::seconds(20);  // its waits for clients total 10 s
+      ctx_.keeper.stop_renewing_at(ctx_.after(kHungDemotion));
+      become_replica();
+    }
+    if (const auto lease = ctx_.keeper.detach()) {
       const Result<void> released = lease->release(ctx_.after(ctx_.options.store_timeout));
       if (released.has_error())
         LOG_INFO("could not release the lease, so it will expire: {}", released.error().message);
     }
     transition<Follower>();
-    if (!was_leader && !stops) become_replica();
+    if (!was_leader && state != ElectionState::stopped) become_replica();
     ctx_.publish(state, Epoch(0));
   }
 

@@ -39,6 +39,7 @@ void LeaseKeeper::hold(std::shared_ptr<Lease> lease) {
     CHECK(lease != nullptr && lease_ == nullptr);  // I6: the previous epoch has ended
     lease_ = std::move(lease);
     ended_ = false;
+    renew_until_ = MonotonicTime::max();
     note(lease_.get());
   }
   renew_wakeup_->notify();
@@ -53,6 +54,11 @@ bool LeaseKeeper::valid() const {
 MonotonicTime LeaseKeeper::ends() const {
   MutexLock lock(mutex_);
   return lease_ != nullptr && !ended_ ? lease_->expires() : kLongAgo;
+}
+
+void LeaseKeeper::stop_renewing_at(MonotonicTime time) {
+  MutexLock lock(mutex_);
+  renew_until_ = time;
 }
 
 std::shared_ptr<Lease> LeaseKeeper::detach() {
@@ -74,7 +80,7 @@ void LeaseKeeper::renew_until_stopped() {
     {
       MutexLock lock(mutex_);
       if (stopping_) return;
-      if (!ended_) lease = lease_;
+      if (!ended_ && tasks_.clock().now() < renew_until_) lease = lease_;
     }
     const MonotonicTime now = tasks_.clock().now();
     const Duration interval = lease != nullptr ? lease->renew_interval() : Duration::zero();

@@ -34,6 +34,8 @@ class LeaseKeeper {
   bool valid() const EXCLUDES(mutex_);
   /// The expiry time without further renewals; in the past if no lease is held.
   MonotonicTime ends() const EXCLUDES(mutex_);
+  /// Lets the current lease expire if it is still held at `time`.
+  void stop_renewing_at(MonotonicTime time) EXCLUDES(mutex_);
   /// Stops renewing and watching, and returns the lease or nullptr. The caller must have stopped writes.
   std::shared_ptr<Lease> detach() EXCLUDES(mutex_);
   /// The durations of all renewals, including failed ones.
@@ -54,6 +56,7 @@ class LeaseKeeper {
   LatencyHistogram renewals_;
   mutable Mutex mutex_;
   std::shared_ptr<Lease> lease_ GUARDED_BY(mutex_);
+  MonotonicTime renew_until_ GUARDED_BY(mutex_){};
   bool ended_ GUARDED_BY(mutex_) = false;
   bool stopping_ GUARDED_BY(mutex_) = false;
   std::unique_ptr<Tasks::Task> renewer_;

@@ -50,3 +50,11 @@ class Handoff(ClusterCase):
             self.assertEqual(db.execute("SELECT length(x) FROM t").fetchall(), [(4000000,)])
         # The lease is free only when the former primary can answer.
         self.assertIn("this node is a replica now", old.log_tail(1000))
+
+    def test_primary_keeps_its_lease_while_a_transaction_delays_its_demotion(self):
+        old, new = self.elected_pair(ttl="3s")
+        with contextlib.closing(connect(old.path("app.db"))) as db:
+            db.executescript("PRAGMA journal_mode=WAL; CREATE TABLE t(x)")
+            db.execute("BEGIN IMMEDIATE")
+            new.promote()
+            self.assertIn("this node is a replica now", old.log_tail(1000))
