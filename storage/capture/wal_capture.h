@@ -23,11 +23,7 @@ class WalCapture {
  public:
   WalCapture(CaptureContext& context, Database& database, DatabaseFiles& files, RescanTracker& rescans,
              FormatTracker& format)
-      : context_(context),
-        database_(database),
-        files_(files),
-        rescans_(rescans),
-        format_(format) {}
+      : context_(context), database_(database), files_(files), rescans_(rescans), format_(format) {}
 
   const WalCursor& cursor() const { return cursor_; }
   PendingCommit& pending() { return pending_; }
