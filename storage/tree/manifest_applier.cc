@@ -4,6 +4,7 @@
 
 #include <algorithm>
 #include <cerrno>
+#include <cstdio>
 #include <utility>
 
 #include "base/log.h"
@@ -136,19 +137,18 @@ Result<void> ManifestApplier::place_database(const std::string& name, ManifestEn
   return {};
 }
 
+// The rename makes the entry appear with its owner and mode, so that no client is refused in between. It also
+// changes an existing link's target without a moment in which the link is missing.
 Result<void> ManifestApplier::create(const std::string& path, const ManifestEntry& entry) {
-  int err = 0;
-  if (entry.type == EntryType::directory) {
-    err = confined::make_directory(locate(path), 0700);
-  } else {
-    // The rename changes an existing link's target without a moment in which the link is missing.
-    const confined::Path staged = store_.fs().locate(store_.tmp_dir() + "/symlink");
-    (void)confined::unlink(staged);
-    err = confined::make_symlink(entry.target, staged);
-    if (err == 0) err = confined::rename(staged, locate(path));
-  }
+  const bool is_directory = entry.type == EntryType::directory;
+  const confined::Path staged = store_.fs().locate(store_.tmp_dir() + "/new-entry");
+  if (confined::unlink(staged) != 0) (void)confined::remove_directory(staged);
+  int err =
+      is_directory ? confined::make_directory(staged, 0700) : confined::make_symlink(entry.target, staged);
   if (err != 0) return errno_error("create", err);
-  const Result<void> set = set_attributes(path, entry);
+  const Result<void> set = set_owner_and_mode(staged, entry);
+  err = confined::rename(staged, locate(path), is_directory ? RENAME_NOREPLACE : 0);
+  if (err != 0) return errno_error("create", err);
   entry_changed(path);
   return set;
 }
