@@ -5,6 +5,7 @@
 #include <unistd.h>
 
 #include <atomic>
+#include <future>
 #include <limits>
 
 #include "base/log.h"
@@ -126,6 +127,8 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   void watch_connection() {
     watch_.keep_up(*mount_, descriptors_, store_->data_dir() + std::string(storage::kLifeFile));
   }
+  template <class Work>
+  auto run_with_heartbeats(Work work);
   Result<void> open_store();
   Result<void> listen();
   Result<void> check_subscription() const;
@@ -594,12 +597,19 @@ NodeStatus NodeImpl::status() const {
   return s;
 }
 
-// Graceful stop, after the application has exited: stop API requests, close the role's files in the mount,
-// unmount (capture or apply finishes pending work), sync the log and checksums, then release the store.
+// A handoff lasts as long as its transfer, and the supervisor kills a worker whose main thread is silent.
+template <class Work>
+auto NodeImpl::run_with_heartbeats(Work work) {
+  auto result = std::async(std::launch::async, std::move(work));
+  while (result.wait_for(std::chrono::seconds(1)) != std::future_status::ready) beat();
+  return result.get();
+}
+
 bool NodeImpl::prepare_for_application() {
   if (!summary().ready()) return false;
   if (!config_.promote || !elector_ || !config_.is_candidate() || is_hot_restart_) return true;
-  return elector_->status().state == cluster::ElectionState::leading || promotion_.attempt(*elector_);
+  return elector_->status().state == cluster::ElectionState::leading ||
+         run_with_heartbeats([this] { return promotion_.attempt(*elector_); });
 }
 
 // Without the proxy, the application may still have writes to make while it stops.
@@ -607,13 +617,15 @@ void NodeImpl::drain() {
   if (!proxy_) return;
   const MonotonicTime deadline = deadline_in(net::Proxy::kDrainLimit);
   if (elector_ && roles_->is_leading()) {
-    const Result<void> handed = elector_->promote("", false, false);
+    const Result<void> handed = run_with_heartbeats([this] { return elector_->promote("", false, false); });
     if (handed.has_error())
       LOG_INFO("stopping the application without a handoff: {}", handed.error().message);
   }
   proxy_->proxy().pause_writes(deadline);
 }
 
+// Graceful stop, after the application has exited: stop API requests, close the role's files in the mount,
+// unmount (capture or apply finishes pending work), sync the log and checksums, then release the store.
 Result<void> NodeImpl::stop() {
   if (std::exchange(stopped_, true)) return {};
   stopping_ = true;
@@ -621,7 +633,7 @@ Result<void> NodeImpl::stop() {
   const auto keep = [&first](Result<void> result) {
     if (result.has_error() && !first.has_error()) first = std::move(result);
   };
-  if (elector_) elector_->stop();  // a primary hands off to another node
+  if (elector_) keep(elector_->stop());  // a primary hands off to another node
   secrets_->on_reload([] {});
   if (http_) http_->stop();
   if (proxy_) proxy_->stop();
@@ -636,7 +648,7 @@ Result<void> NodeImpl::stop() {
   if (role && role->role() == Role::replica) backup_->finish();
   if (role) role->release_mount();
   if (mount_) keep(mount_->stop(static_cast<int>(config_.unmount_wait_ms)));
-  if (role) role->stop();
+  if (role) keep(role->stop());
   stamper_.stop();
   observer_.set_publisher(nullptr);
   if (store_) store_->manifest_file().sync();

@@ -42,7 +42,7 @@ class Node {
   /// repeatedly from one thread; a call may block during the handoff.
   virtual bool prepare_for_application() = 0;
   /// Call before the application is told to stop. With the proxy, lets its writes finish, sends it no more,
-  /// and hands the primary role over if possible. Blocks for several seconds at worst.
+  /// and hands the primary role over if possible. Blocks while the last commits are transferred.
   virtual void drain() = 0;
   /// Changes the role as an election would; for tests. Valid while the node runs.
   virtual NodeRoles& role() = 0;

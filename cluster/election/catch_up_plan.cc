@@ -170,6 +170,11 @@ CatchUpPlan plan_catch_up(const Record& record, const QuorumRules& rules, const 
     judge_in_sync(record, answers, silent, result);
   else
     judge_quorum(record, rules, answers, silent, result);
+  // A quorum may lack asynchronous commits. A failure may lose them, but a handoff must not.
+  if (result.enough && rules.copies != 1 && rules.has_async && record.preferred != NodeId(0)) {
+    result.enough = false;
+    judge_in_sync(record, answers, silent, result);
+  }
   for (const Answer& answer : answers) {
     const Member* const member = record.find(answer.promise.id);
     if (!result.enough && member != nullptr && member->url != answer.url())

@@ -36,6 +36,7 @@ struct QuorumRules {
   unsigned members = 0;  ///< configured N; 0 means the number in the cluster record
   /// W: 1 if every database is `async`, else the minimum over the others. 0 means a majority of N.
   unsigned copies = 1;
+  bool has_async = false;  ///< if W > 1: the commits of some databases need no quorum
 };
 /// W: how many of `members` hold a commit before it is acknowledged.
 unsigned copies_needed(unsigned members, const QuorumRules& rules);

@@ -41,12 +41,13 @@ class Election::Machine {
     thread_ = ctx_.tasks.start("election", [this] { run(); });
   }
 
-  void stop() {
+  Result<void> stop() {
     ctx_.jobs.stop();
     store_wakeup_->notify();
     thread_.reset();
     ctx_.leaser.cancel();
     store_thread_.reset();
+    return last_handoff_;
   }
 
   ElectionStatus status() const { return ctx_.status.snapshot(ctx_.keeper, ctx_.tasks.clock()); }
@@ -76,10 +77,8 @@ class Election::Machine {
 
   Result<void> hand_over(const std::string& node) {
     TRY(check_primary());
-    TRY(std::get<Leader>(state_).prepare_handoff(node));
-    step_down(ctx_.jobs.stopping() ? ElectionState::stopped : ElectionState::waiting);
-    ctx_.status.update([](ElectionStatus& s) { ++s.handoffs; });
-    return {};
+    TRY_ASSIGN(const Member next, std::get<Leader>(state_).choose_successor(node));
+    return resign(node.empty() ? std::nullopt : std::optional(next), ElectionState::waiting);
   }
 
   Result<void> forget(const std::string& node) {
@@ -137,17 +136,29 @@ class Election::Machine {
       else
         step(std::get<Follower>(state_));
     }
-    if (is<Leader>()) {
-      const Result<void> handed = hand_over("");
-      if (handed.has_error()) LOG_WARN("stopping without a handoff: {}", handed.error().message);
-      if (is<Leader>()) step_down(ElectionState::stopped);
+    if (check_primary().has_value()) {
+      if (const auto next = std::get<Leader>(state_).choose_successor(""); next.has_error())
+        LOG_INFO("stopping without a successor: {}", next.error().message);
+      (void)resign(std::nullopt, ElectionState::stopped);
+    } else if (is<Leader>()) {
+      step_down(ElectionState::stopped);
     }
     ctx_.publish(ElectionState::stopped, current_epoch());
     ctx_.jobs.run_pending();
   }
 
+  // A planned end of this node's epoch.
+  Result<void> resign(const std::optional<Member>& successor, ElectionState state) {
+    last_handoff_ = std::get<Leader>(state_).send_last_commits(successor);
+    if (last_handoff_.has_error()) LOG_ERROR("{}", last_handoff_.error().message);
+    step_down(state);
+    ctx_.status.update([](ElectionStatus& s) { ++s.handoffs; });
+    return last_handoff_;
+  }
+
   void step(Follower& follower) {
     CHECK(!ctx_.keeper.valid());  // I6: a follower holds no lease
+    if (follower.epoch() != Epoch(0)) last_handoff_ = {};
     if (const auto next = follower.step()) return ctx_.jobs.wait_until(*next);
     if (auto lease = follower.acquire_lease()) campaign(std::move(lease));
   }
@@ -165,6 +176,7 @@ class Election::Machine {
       return ctx_.back_off(won.error(), state, Epoch(0));
     }
     transition<Leader>(epoch, Leader::Origin::elected);
+    last_handoff_ = {};
     ctx_.failures = 0;
     ctx_.forced_until = {};
     ctx_.status.update([](ElectionStatus& s) { ++s.elections_won; });
@@ -184,9 +196,9 @@ class Election::Machine {
     if (next->has_value()) ctx_.jobs.wait_until(**next);
   }
 
-  // A leader stops writes (I6) and becomes a replica before it releases the lease. While it changes its role
-  // it cannot answer a candidate, which would take it for dead and lead without its last commits. A demotion
-  // that hangs, for example on a full disk, lets the lease expire.
+  // A leader stops writes (I6) and becomes a replica before it releases the lease, so that it can answer its
+  // successor at once. A demotion that hangs, for example on a full disk, lets the lease expire. After
+  // send_last_commits() that is safe, because the record says which members have every commit.
   void step_down(ElectionState state) {
     CHECK(!is<Follower>());
     ctx_.publish(ElectionState::stepping_down, current_epoch());
@@ -239,6 +251,7 @@ class Election::Machine {
 
   ElectionContext ctx_;
   std::variant<Follower, Candidate, Leader> state_;  ///< election thread only
+  Result<void> last_handoff_;                        ///< likewise; an error lasts until the next epoch
   const std::unique_ptr<Wakeup> store_wakeup_;
   std::unique_ptr<Tasks::Task> thread_;
   std::unique_ptr<Tasks::Task> store_thread_;
@@ -248,7 +261,7 @@ Election::Election(Tasks& tasks, Leaser& leaser, NodeRole& role, ClusterIdStore 
                    ElectionOptions options)
     : machine_(std::make_unique<Machine>(tasks, leaser, role, std::move(id_store), std::move(options))) {}
 Election::~Election() {
-  stop();
+  (void)stop();
 }
 void Election::resume(std::shared_ptr<Lease> lease, bool leads) {
   machine_->resume(std::move(lease), leads);
@@ -256,8 +269,8 @@ void Election::resume(std::shared_ptr<Lease> lease, bool leads) {
 void Election::start() {
   machine_->start();
 }
-void Election::stop() {
-  machine_->stop();
+Result<void> Election::stop() {
+  return machine_->stop();
 }
 ElectionStatus Election::status() const {
   return machine_->status();

@@ -89,16 +89,18 @@ class Election {
   /// Without a valid lease, the primary stops writes at once and steps down.
   void resume(std::shared_ptr<Lease> lease, bool leads);
   void start();
-  /// A primary first hands over to an in-sync member, if any. Cancels `leaser`; no role change follows.
-  void stop();
+  /// A primary first hands over, like hand_over(""). Cancels `leaser`; no role change follows. Returns the
+  /// error of the last handoff, unless an epoch has begun since.
+  Result<void> stop();
 
   ElectionStatus status() const;
   /// Handles a candidate's request for a promise. A primary or candidate of an older epoch steps down. Fails
   /// like NodeRole::promise(), or with Errc::deadline.
   Result<Promise> promise(Epoch epoch, MonotonicTime deadline);
   /// Hands the lease to `node` (16 hex digit id, hostname or URL; empty for any in-sync member) and returns
-  /// when it may acquire the lease. Errc::read_only: this node is not the primary. Errc::not_found: no member
-  /// is in sync. Errc::busy: `node` is disconnected or behind.
+  /// when it has every commit and may acquire the lease. `deadline` limits only the wait for the start.
+  /// Errc::read_only: this node is not the primary. Errc::not_found: no member is in sync. Errc::busy: `node`
+  /// is disconnected or behind. After any other error of the transfer, the node has stepped down.
   Result<void> hand_over(const std::string& node, MonotonicTime deadline);
   /// On the primary, removes `node` from the cluster, so that elections no longer wait for it. Errc::busy: it
   /// is connected, or too few other members have its commits. Also Errc::read_only and Errc::not_found.

@@ -1,6 +1,7 @@
 #include "cluster/election/leader.h"
 
 #include "base/check.h"
+#include "cluster/election/final_transfer.h"
 
 namespace sluice::cluster {
 
@@ -144,16 +145,88 @@ Result<Member> Leader::find_successor(const std::string& node) const {
   return make_error(Errc::busy, reason);
 }
 
-Result<void> Leader::prepare_handoff(const std::string& node) {
-  TRY_ASSIGN(const Member next, find_successor(node));
+Result<Member> Leader::choose_successor(const std::string& node) {
+  if (!record_loaded_) load_record();
+  if (!record_loaded_) return make_error(Errc::unavailable, "cannot read the cluster record; try again");
+  if (!superseded_) update_record();  // a node may have caught up since the last step
+  if (superseded_) return make_error(Errc::read_only, "a later epoch has begun; retry on the new primary");
+  TRY_ASSIGN(Member next, find_successor(node));
   CHECK(next.in_sync && next.id != ctx_.node_id());
   Record record = ctx_.membership.record();
   record.preferred = next.id;
   TRY(write_record(record));
-
   LOG_INFO("handing over to {}", next.hostname.empty() ? next.url : next.hostname);
-  const MonotonicTime deadline = std::min(ctx_.keeper.ends(), ctx_.after(ctx_.options.handoff_timeout));
-  ctx_.role.stop_writes(deadline);
+  return next;
+}
+
+// A clone, or a node that has not joined yet, does not count in the next election.
+std::vector<Backlog> Leader::member_backlogs() const {
+  std::vector<Backlog> backlogs = ctx_.role.backlogs();
+  std::erase_if(backlogs, [this](const Backlog& backlog) {
+    return backlog.id == ctx_.node_id() || !ctx_.membership.record().lists(backlog.id, backlog.url);
+  });
+  return backlogs;
+}
+
+// I7. Until now, "in sync" has allowed a lag of some seconds, which only a failure may cost. From here on it
+// means that the member has every commit, and the next election needs the answer of such a member.
+Result<void> Leader::record_backlogs(const std::vector<Backlog>& backlogs, NodeId preferred) {
+  Record record = ctx_.membership.record();
+  if (record.epoch != epoch_) return make_error(Errc::stale_epoch, "a later epoch has begun");
+  record.preferred = preferred;
+  for (Member& member : record.members) {
+    const auto is_complete = [&](const Backlog& b) { return b.id == member.id && b.is_empty(); };
+    member.in_sync = member.id == ctx_.node_id() || std::ranges::any_of(backlogs, is_complete);
+  }
+  if (encode_record(record) == encode_record(ctx_.membership.record())) return {};
+  TRY(write_record(record));
+  ctx_.publish(ElectionState::stepping_down, epoch_);
+  return {};
+}
+
+Result<void> Leader::send_last_commits(const std::optional<Member>& successor) {
+  // Most transfers end sooner, and need no write to the store while the applications wait.
+  constexpr Duration kRecordAfter = std::chrono::milliseconds(100);
+  const auto is_up_to_date = [this](const Member& m) { return m.id != ctx_.node_id() && m.in_sync; };
+  const bool expects_successor =
+      !record_loaded_ || std::ranges::any_of(ctx_.membership.record().members, is_up_to_date);
+  ctx_.publish(ElectionState::stepping_down, epoch_);
+  ctx_.role.stop_writes(std::min(ctx_.keeper.ends(), ctx_.after(ctx_.options.handoff_timeout)));
+  FinalTransfer transfer(ctx_.tasks);
+  const Result<void> captured = ctx_.role.capture_last_commits();
+  std::vector<Backlog> backlogs = member_backlogs();
+  if (backlogs.empty() && !expects_successor)
+    return {};  // the record already says that elections need this node
+
+  const auto find_complete = [&](bool any) {
+    return std::ranges::find_if(
+        backlogs, [&](const Backlog& b) { return b.is_empty() && (any || b.id == successor->id); });
+  };
+  Result<void> sent;
+  while (sent.has_value() && find_complete(!successor) == backlogs.end()) {
+    // From now on the process may be killed, or lose the lease, without a lagging member taking over.
+    if (transfer.elapsed() >= kRecordAfter)
+      (void)record_backlogs(backlogs, ctx_.membership.record().preferred);
+    std::erase_if(backlogs, [&](const Backlog& b) { return successor && b.id != successor->id; });
+    sent = has_lease() ? transfer.wait(backlogs) : make_error(Errc::stale_epoch, "the lease ended first");
+    backlogs = member_backlogs();
+  }
+
+  auto complete = find_complete(!successor);
+  if (complete == backlogs.end()) complete = find_complete(true);
+  const bool is_handed_over = complete != backlogs.end();
+  const NodeId preferred = is_handed_over ? complete->id : ctx_.membership.record().preferred;
+  Result<void> recorded = record_backlogs(backlogs, preferred);
+  if (recorded.has_error() && has_lease())
+    recorded = record_backlogs(backlogs, preferred);  // with its new version
+  if (recorded.has_error())
+    LOG_WARN("cannot record which members have the last commits: {}", recorded.error().message);
+  if (!is_handed_over)
+    return make_error(Errc::unavailable,
+                      "the last commits were not handed over: " + sent.error().message +
+                          ". This node keeps them; it must take part in the next election");
+  if (captured.has_error()) return with_context("some commits were not handed over", captured.error());
+  if (successor && preferred != successor->id) return with_context("another member will lead", sent.error());
   return {};
 }
 

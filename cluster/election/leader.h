@@ -20,8 +20,12 @@ class Leader {
   using NextStep = std::optional<MonotonicTime>;
   /// Errc::unavailable: the quorum is lost, and the caller must step down.
   Result<NextStep> step();
-  /// Records the successor, stops writes and lets the successor catch up. The caller then steps down.
-  Result<void> prepare_handoff(const std::string& node);
+  /// Chooses the successor for Election::hand_over(), and records it. An error leaves the primary unchanged.
+  Result<Member> choose_successor(const std::string& node);
+  /// Stops writes, and waits while there is progress until `successor` has every commit; without one, any
+  /// member will do. The caller then steps down, also after an error, which names the data that no other
+  /// member has. In that case the record keeps the other members from leading without this node.
+  Result<void> send_last_commits(const std::optional<Member>& successor);
   /// See Election::forget().
   Result<void> forget(const std::string& node);
 
@@ -34,6 +38,8 @@ class Leader {
   void update_members(Record& record);
   bool may_move(const Member& seen, const std::vector<Member>& connected) const;
   Result<Member> find_successor(const std::string& node) const;
+  std::vector<Backlog> member_backlogs() const;
+  Result<void> record_backlogs(const std::vector<Backlog>& backlogs, NodeId preferred);
 
   ElectionContext& ctx_;
   Epoch epoch_;

@@ -8,6 +8,7 @@
 
 #include "cluster/lease/lease.h"
 #include "storage/manifest/manifest_version.h"
+#include "storage/types/backlog.h"
 
 namespace sluice::cluster {
 
@@ -73,6 +74,11 @@ class NodeRole {
   /// On a primary, returns the connected members that have adopted its epoch. A member is in sync if it lags
   /// by at most a few seconds.
   virtual std::vector<Member> adopted_members() const = 0;
+  /// On a primary that has stopped writes, makes every commit durable, so that backlogs() covers it. The
+  /// error names a database for which that failed; the other databases are captured all the same.
+  virtual Result<void> capture_last_commits() = 0;
+  /// On a primary, returns the backlogs of the connected members, and of those that left with all data.
+  virtual std::vector<Backlog> backlogs() = 0;
 };
 
 }  // namespace sluice::cluster

@@ -350,17 +350,22 @@ Result<void> CaptureImpl::capture_now(const std::string& name) {
 }
 
 Result<void> CaptureImpl::capture_all() {
-  for (const DatabasePtr& database : list()) {
+  const auto capture = [](CapturedDatabase& database) -> Result<void> {
     // An open journal also defers the capture, but its transaction has not committed.
-    if (!database->capture_deferred(CapturedDatabase::Caller::timer) &&
-        database->needs_rescan(Rescan::unjournaled))
-      return make_error(Errc::unavailable, database->name() + " has writes that cannot be captured yet");
-    if (database->scheduler().poll()) TRY(database->scheduler().capture_and_sync());
+    if (!database.capture_deferred(CapturedDatabase::Caller::timer) &&
+        database.needs_rescan(Rescan::unjournaled))
+      return make_error(Errc::unavailable, "it has writes that cannot be captured yet");
+    return database.scheduler().poll() ? database.scheduler().capture_and_sync() : Result<void>();
+  };
+  Result<void> first;
+  for (const DatabasePtr& database : list()) {
+    const Result<void> captured = capture(*database);
+    if (captured.has_error() && first.has_value()) first = with_context(database->name(), captured.error());
   }
   // After the loop, because a demotion may have taken the databases away during it.
   MutexLock lock(mutex_);
   if (stopped_) return make_error(Errc::unavailable, "this node is stepping down as the primary");
-  return {};
+  return first;
 }
 
 bool CaptureImpl::can_run_inline(const Op& op) {

@@ -42,7 +42,8 @@ class Capture : public Observer {
   /// Captures the committed transactions and makes them durable. Blocks, so a FUSE worker must not call it.
   /// Errc::not_found for an unknown database; Errc::unavailable after stop() or hand_over().
   virtual Result<void> capture_now(const std::string& database) = 0;
-  /// Like capture_now(), for every database that has uncaptured commits. Returns the first error.
+  /// Like capture_now(), for every database that has uncaptured commits. Continues after an error, and
+  /// returns the first one.
   virtual Result<void> capture_all() = 0;
   /// Closes the files that capture holds open through the mount, which would prevent the unmount.
   virtual void release_mount() = 0;

@@ -228,6 +228,8 @@ void UpstreamSession::handle_manifest(const ManifestPart& part, ByteView payload
     if (applied.has_error()) {
       const bool stale = applied.error().code == Errc::stale_epoch;
       (*self)->refuse(stale ? WireError::stale_epoch : WireError::protocol, applied.error());
+    } else if (!(*self)->ended_) {
+      connection->send(ManifestAck{});
     }
     connection->resume();
   };

@@ -2,6 +2,8 @@
 
 #include <algorithm>
 #include <atomic>
+#include <map>
+#include <thread>
 #include <unordered_map>
 #include <unordered_set>
 #include <utility>
@@ -53,6 +55,7 @@ class PublisherImpl final : public Publisher, public ReplicaSession::Owner {
   void accept(std::unique_ptr<net::Stream> stream, std::string peer, ReplicaRights rights) override;
   void publish_watermark(Watermark watermark) override EXCLUDES(mutex_);
   std::vector<ReplicaStatus> replicas() const override EXCLUDES(mutex_);
+  std::vector<Backlog> backlogs() override EXCLUDES(mutex_);
   void database_added(const std::string& name) override EXCLUDES(mutex_);
   void manifest_changed() override EXCLUDES(mutex_);
   void stop() override EXCLUDES(mutex_);
@@ -65,7 +68,6 @@ class PublisherImpl final : public Publisher, public ReplicaSession::Owner {
 
   std::vector<std::shared_ptr<Tracked>> all_databases() override EXCLUDES(mutex_);
   void session_ended(ReplicaSession& session) override;
-  void session_progressed() override { check_drained(); }
   bool is_clone(const ReplicaSession& session) override EXCLUDES(mutex_);
   std::optional<Watermark> watermark() const override { return sent_watermark_; }
   Sessions current_sessions() const EXCLUDES(mutex_) {
@@ -74,7 +76,8 @@ class PublisherImpl final : public Publisher, public ReplicaSession::Owner {
   }
   void send_watermark() EXCLUDES(mutex_);
   void drain() EXCLUDES(mutex_);
-  void check_drained() EXCLUDES(mutex_);
+  void note_departure(const ReplicaSession& session);
+  void forget_outdated_departures(const Databases& databases);
   bool send_tail(const Entry& entry) EXCLUDES(mutex_);
   void wake_later(const std::string& name) EXCLUDES(mutex_);
   void wake_all() EXCLUDES(mutex_);
@@ -90,7 +93,10 @@ class PublisherImpl final : public Publisher, public ReplicaSession::Owner {
   std::atomic<std::size_t> connections_{0};
   std::atomic<std::size_t> posted_tails_{0};
   std::atomic<bool> uses_watermarks_{false};
-  std::optional<Watermark> sent_watermark_;  // loop thread
+  // Loop thread only.
+  std::optional<Watermark> sent_watermark_;
+  std::map<NodeId, Backlog> departed_;  // the members that left with all data
+  std::uint64_t departed_at_ = 0;       // the sum of the TXIDs and the manifest's cursor at that time
 
   mutable Mutex mutex_;
   std::unordered_map<std::string, Entry> databases_ GUARDED_BY(mutex_);
@@ -100,8 +106,6 @@ class PublisherImpl final : public Publisher, public ReplicaSession::Owner {
   std::unordered_set<std::string> changed_since_watermark_ GUARDED_BY(mutex_);
   bool manifest_posted_ GUARDED_BY(mutex_) = false;
   bool draining_ GUARDED_BY(mutex_) = false;
-  bool drained_ GUARDED_BY(mutex_) = false;
-  CondVar drained_changed_;
   bool stopped_ GUARDED_BY(mutex_) = false;
   Sessions sessions_ GUARDED_BY(mutex_);  // changed on the loop thread only
 };
@@ -153,8 +157,40 @@ void PublisherImpl::session_ended(ReplicaSession& session) {
       left = gone->is_member() && std::none_of(sessions_.begin(), sessions_.end(), same);
     }
     if (left && options_.quorum != nullptr) options_.quorum->forget(gone->node_id());
-    check_drained();
+    if (left) note_departure(*gone);
   });
+}
+
+// When a whole cluster stops, the replicas often leave first. The primary then has nothing to hand over.
+void PublisherImpl::note_departure(const ReplicaSession& session) {
+  const Databases databases = context_.store.list();
+  forget_outdated_departures(databases);  // first, so that a concurrent commit outdates this one too
+  std::optional<Backlog> backlog = session.backlog(databases);
+  if (backlog && backlog->is_empty() && departed_.size() < kMaxReplicas)
+    departed_[session.node_id()] = std::move(*backlog);
+}
+
+// On a primary, TXIDs and the manifest's cursor only grow, so their sum changes whenever one of them does.
+void PublisherImpl::forget_outdated_departures(const Databases& databases) {
+  std::uint64_t sum = context_.store.manifest().end();
+  for (const auto& database : databases) sum += database->log().sendable().value();
+  if (std::exchange(departed_at_, sum) != sum) departed_.clear();
+}
+
+std::vector<Backlog> PublisherImpl::backlogs() {
+  std::vector<Backlog> all;
+  loop_.run([&] {
+    const Databases databases = context_.store.list();
+    forget_outdated_departures(databases);
+    for (const auto& session : current_sessions()) {
+      std::optional<Backlog> backlog = session->is_member() ? session->backlog(databases) : std::nullopt;
+      if (!backlog) continue;
+      departed_.erase(backlog->id);
+      all.push_back(std::move(*backlog));
+    }
+    for (const auto& [id, backlog] : departed_) all.push_back(backlog);
+  });
+  return all;
 }
 
 std::shared_ptr<Tracked> PublisherImpl::track(const std::shared_ptr<storage::Database>& database) {
@@ -328,33 +364,23 @@ std::vector<ReplicaStatus> PublisherImpl::replicas() const {
   return all;
 }
 
-// Waits for connected replicas to receive the last commits, so that none exists only on this node.
+// Gives every replica a moment to receive the last commits, so that it need not wait for its next primary.
+// Nothing is lost if that fails: a planned stop first waits for backlogs(), for as long as it takes.
 void PublisherImpl::drain() {
-  loop_.post([this] {
-    for (const auto& session : current_sessions()) session->begin_drain();
-    check_drained();
-  });
-  const auto deadline = monotonic_now() + std::chrono::milliseconds(options_.stop_wait_ms);
-  MutexLock lock(mutex_);
-  while (!drained_ && drained_changed_.wait_until(mutex_, deadline)) {
+  const MonotonicTime began = monotonic_now();
+  const auto limit = std::chrono::milliseconds(options_.stop_wait_ms);
+  for (;;) {
+    bool drained = false;
+    loop_.run([&] {
+      const Databases databases = context_.store.list();
+      drained = std::ranges::all_of(current_sessions(), [&](const auto& session) {
+        return session->backlog(databases).value_or(Backlog{}).is_empty();
+      });
+    });
+    const Duration waited = monotonic_now() - began;
+    if (drained || waited >= limit) return;
+    std::this_thread::sleep_for(backlog_poll_interval(waited));
   }
-  if (!drained_)
-    LOG_WARN("a replica has not confirmed the last commits within {} ms; closing its stream",
-             options_.stop_wait_ms);
-}
-
-void PublisherImpl::check_drained() {
-  Sessions sessions;
-  {
-    MutexLock lock(mutex_);
-    if (!draining_ || drained_) return;
-    sessions = sessions_;
-  }
-  if (!std::all_of(sessions.begin(), sessions.end(), [](const auto& session) { return session->drained(); }))
-    return;
-  MutexLock lock(mutex_);
-  drained_ = true;
-  drained_changed_.notify_all();
 }
 
 void PublisherImpl::stop() {

@@ -18,6 +18,7 @@
 #include "replication/resync_progress.h"
 #include "replication/sender/quorum.h"
 #include "storage/store.h"
+#include "storage/types/backlog.h"
 
 namespace sluice::replication {
 
@@ -85,6 +86,9 @@ class Publisher : public storage::DatabaseObserver {
   /// `watermark`. Does not block.
   virtual void publish_watermark(Watermark watermark) = 0;
   virtual std::vector<ReplicaStatus> replicas() const = 0;
+  /// The backlogs of the connected members, and an empty one for each member that has left with all the data
+  /// that is durable now. Visits every database. Not during or after stop().
+  virtual std::vector<Backlog> backlogs() = 0;
   /// Notifies replicas that a database was created or rebased.
   virtual void database_added(const std::string& name) = 0;
   /// Sends the changes of the store's manifest to the replicas. Does not block.

@@ -58,8 +58,8 @@ bool ReplicaSession::is_subscribed(const storage::Database& database) const {
 }
 
 // A sync wakes a database even if nothing has changed, as at each demotion.
-bool ReplicaSession::needs(const storage::Database& database) const {
-  if (phase_ != Phase::streaming || !is_subscribed(database)) return false;
+bool ReplicaSession::is_wanted(const storage::Database& database) const {
+  if (!is_subscribed(database)) return false;
   const auto skipped = skipped_.find(database.name());
   return skipped == skipped_.end() || skipped->second != database.pos().txid;
 }
@@ -135,6 +135,10 @@ void ReplicaSession::on_frame(Frame& frame) {
     }
   } else if (phase_ == Phase::streaming) {
     if (auto* ack = std::get_if<Ack>(&message)) return handle_ack(*ack);
+    if (std::holds_alternative<ManifestAck>(message)) {
+      const Result<void> accepted = sender_->acknowledge_manifest();
+      return accepted.has_error() ? refuse(WireError::protocol, accepted.error().message) : void();
+    }
     if (is_forwarding_frame(message)) return handle_forwarding(frame);
     if (auto* summary = std::get_if<Summary>(&message))
       return sender_->summary_arrived(*summary, frame.payload);
@@ -352,6 +356,7 @@ void ReplicaSession::begin_history_check() {
 void ReplicaSession::begin_streams() {
   CHECK(rights_.databases.includes(hello_.databases) && (is_member() || !pull_));  // I16
   advance_to(Phase::streaming);
+  has_streamed_ = true;
   // The replica records the timeline before it applies the timeline's first change set.
   if (!pull_ && context_.store.timelines().lineage().current() != 0 && !send_heartbeat()) return;
   std::size_t known = 0;
@@ -405,20 +410,25 @@ Unserved ReplicaSession::unserved() const {
   return names;
 }
 
-void ReplicaSession::begin_drain() {
-  draining_ = true;
-  if (phase_ == Phase::streaming) sender_->begin_drain();
-}
-
-bool ReplicaSession::drained() {
-  return phase_ != Phase::streaming || (draining_ && sender_->drained());
+std::optional<Backlog> ReplicaSession::backlog(const Databases& databases) const {
+  constexpr std::size_t kMaxNames = 5;
+  if (!has_streamed_ || pull_) return std::nullopt;
+  std::vector<std::string> names;
+  for (const auto& database : databases) {
+    if (database->log().sendable() == Txid(0) || !is_wanted(*database)) continue;
+    if (sender_->has_synced(*database)) continue;
+    names.push_back(names.size() < kMaxNames ? database->name() : "more databases");
+    if (names.size() > kMaxNames) break;
+  }
+  std::string missing = names.empty() ? "" : fmt::format("the last commits of {}", fmt::join(names, ", "));
+  if (missing.empty() && !sender_->has_manifest()) missing = "changes of owners, modes, directories or links";
+  return Backlog{node_id_, hello_.url, std::move(missing), sender_->progress()};
 }
 
 void ReplicaSession::handle_ack(const Ack& ack) {
   const auto accepted = sender_->acknowledge(ack);
   if (accepted.has_error()) return refuse(WireError::protocol, accepted.error().message);
   if (!*accepted) return;
-  if (draining_) owner_.session_progressed();
   const std::string* const name = sender_->name_of(ack.id);
   if (name == nullptr) return;
   {
@@ -604,8 +614,8 @@ void ReplicaSession::end() {
 
 void ReplicaSession::close(const std::string& reason) {
   if (phase_ == Phase::closed) return;
-  if (!drained())
-    LOG_WARN("replica {} has not confirmed all commits; it will catch up when this primary returns", name_);
+  if (const auto left = backlog(context_.store.list()); left && !left->is_empty())
+    LOG_WARN("replica {} has not confirmed {}; it will catch up with its next primary", name_, left->missing);
   stop_work();
   connection_->send(Goodbye{reason});
   connection_->close();

@@ -26,8 +26,6 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
     virtual std::vector<std::shared_ptr<Tracked>> all_databases() = 0;
     /// The latest watermark that the publisher has sent.
     virtual std::optional<Watermark> watermark() const = 0;
-    /// Called for each acknowledgement while draining.
-    virtual void session_progressed() = 0;
     /// True if is_clone_of() holds for any other session.
     virtual bool is_clone(const ReplicaSession& session) = 0;
     /// The final callback. It must not destroy the session.
@@ -44,10 +42,9 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
   void send_watermark(const Databases& changed);
   void manifest_changed();
   void database_removed(const std::string& name);
-  /// Starts reporting progress to the owner. drained() becomes true once the replica has acknowledged all
-  /// change sets or has disconnected.
-  void begin_drain();
-  bool drained();
+  /// What the replica lacks of `databases`, which are all of the store's, and of the manifest. nullopt unless
+  /// the session is streaming to a replica, or was when it ended.
+  std::optional<Backlog> backlog(const Databases& databases) const;
   /// Sends Goodbye and closes the connection without notifying the owner.
   void close(const std::string& reason);
   /// 0 before the handshake.
@@ -85,7 +82,10 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
   Result<void> check_rights(const Hello& hello) const;
   NodeId listed_id() const;
   bool is_subscribed(const storage::Database& database) const;
-  bool needs(const storage::Database& database) const;
+  bool is_wanted(const storage::Database& database) const;
+  bool needs(const storage::Database& database) const {
+    return phase_ == Phase::streaming && is_wanted(database);
+  }
   bool has_copied_id(const Hello& hello) const;
   void refuse_clone();
   Epoch epoch() const;
@@ -118,7 +118,7 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
   std::shared_ptr<ConnectionPeer> peer_;  // from the replica's first forwarded write
   Timer heartbeat_timer_;
   MonotonicTime started_;
-  bool draining_ = false;
+  bool has_streamed_ = false;
   bool pull_ = false;     // the peer is not a replica; it fetches only the databases it announced
   bool adopted_ = false;  // the replica has adopted this primary's epoch, and its acknowledgements count
   bool moved_ = false;    // Membership::has_moved, as of the last heartbeat

@@ -78,6 +78,7 @@ void StreamSender::send_manifest() {
     rest = rest.subspan(part.size());
     append_frame(*frames, ManifestPart{rest.empty()}, part);
   }
+  ++unacknowledged_manifests_;
   connection_.send(std::move(frames));
 }
 
@@ -413,6 +414,7 @@ Result<bool> StreamSender::acknowledge(const Ack& ack) {
   if (ack.consumed > stream.sent || ack.consumed < stream.acknowledged) {
     return make_error(Errc::protocol, "an acknowledgement of bytes that were not sent");
   }
+  if (ack.consumed > stream.acknowledged || ack.durable > stream.durable) ++progress_;
   remove_in_flight(stream, ack.consumed);
   stream.durable = ack.durable;
   if (ack.consumed >= stream.same_history_from) stream.held = ack.durable;
@@ -576,23 +578,25 @@ void StreamSender::retry_later(Stream& stream) {
   });
 }
 
-void StreamSender::begin_drain() {
-  unconfirmed_.clear();
-  for (const auto& [id, stream] : streams_) unconfirmed_.push_back(id);
+bool StreamSender::has_synced(const storage::Database& database) const {
+  const auto number = numbers_.find(database.name());
+  if (number == numbers_.end()) return false;
+  const Stream& stream = streams_.at(number->second);
+  // On a chained replica, a snapshot can change the content without raising the TXID.
+  return stream.tracked->database.get() == &database && stream.state == State::idle &&
+         stream.held >= database.log().sendable();
 }
 
-bool StreamSender::confirmed(const Stream& stream) {
-  return stream.state == State::idle && stream.durable >= stream.cursor.sent.txid;
+bool StreamSender::has_manifest() const {
+  return unacknowledged_manifests_ == 0 && manifest_sent_ == context_.store.manifest().end();
 }
 
-// Commits have stopped, so a confirmed stream stays confirmed and is checked only once.
-bool StreamSender::drained() {
-  while (!unconfirmed_.empty()) {
-    const auto it = streams_.find(unconfirmed_.back());
-    if (it != streams_.end() && !confirmed(it->second)) return false;
-    unconfirmed_.pop_back();
-  }
-  return true;
+Result<void> StreamSender::acknowledge_manifest() {
+  if (unacknowledged_manifests_ == 0)
+    return make_error(Errc::protocol, "an acknowledgement of a manifest update that was not sent");
+  --unacknowledged_manifests_;
+  ++progress_;
+  return {};
 }
 
 void StreamSender::on_written() {

@@ -84,9 +84,14 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
   std::optional<MonotonicTime> confirmed();
   /// The age of the oldest unsent change.
   std::uint64_t behind_ms() const;
-  /// After this call, drained() reports whether the replica has synced all durable change sets.
-  void begin_drain();
-  bool drained();
+  /// True if the replica has synced every durable change set of `database`.
+  bool has_synced(const storage::Database& database) const;
+  /// True if the replica has applied the current manifest.
+  bool has_manifest() const;
+  /// Errc::protocol if no update is unacknowledged.
+  Result<void> acknowledge_manifest();
+  /// See Backlog::progress.
+  std::uint64_t progress() const { return progress_; }
   /// Stops sending and cancels running snapshots.
   void cancel();
 
@@ -159,7 +164,6 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
   void retry_later(Stream& stream);
   Stream* running_snapshot(std::uint32_t id, std::uint32_t attempt);
   void report_snapshot_progress(Stream& stream);
-  static bool confirmed(const Stream& stream);
   void mark();
   void check_target(Stream& stream);
   void send_ready_if_due();
@@ -169,6 +173,8 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
   const std::string replica_;
   bool cancelled_ = false;
   storage::Manifest::Cursor manifest_sent_ = 0;
+  std::uint64_t unacknowledged_manifests_ = 0;
+  std::uint64_t progress_ = 0;
   DatabaseFilter filter_;
   ManifestFilter manifest_filter_;
   std::unordered_map<std::uint32_t, Stream> streams_;       // by number
@@ -178,7 +184,6 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
   std::deque<std::uint32_t> runnable_;
   std::unordered_set<std::uint32_t> busy_;
   std::unordered_set<std::uint32_t> snapshots_;
-  std::vector<std::uint32_t> unconfirmed_;               // while draining
   std::vector<std::pair<std::uint32_t, Txid>> awaited_;  // durable here at marked_, not yet on the replica
   MonotonicTime marked_;
   std::optional<MonotonicTime> confirmed_;

@@ -107,6 +107,9 @@ void put(const NameRequest& m, stream::Frame& f) {
   out->set_gid(m.gid);
   out->set_mode(m.mode);
 }
+void put(const ManifestAck&, stream::Frame& f) {
+  f.mutable_manifest_ack();
+}
 void put(const NameReply& m, stream::Frame& f) {
   auto* out = f.mutable_name_reply();
   out->set_serial(m.serial);
@@ -481,6 +484,8 @@ Result<Message> decode_general(const stream::Frame& f) {
       return decode_commit(f.commit());
     case stream::Frame::kNameRequest:
       return decode_name_request(f.name_request());
+    case stream::Frame::kManifestAck:
+      return Message(ManifestAck{});
     case stream::Frame::kNameReply:
       return decode_name_reply(f.name_reply());
     case stream::Frame::kWatermark:
@@ -597,7 +602,7 @@ std::string kind_name(const Message& message) {
       "ChangeSet",     "ChangeSetData", "ChangeSetEnd", "SnapshotBegin", "SnapshotPages",  "SnapshotEnd",
       "SnapshotAbort", "Ready",         "Ack",          "ResyncRequest", "SummaryRequest", "PageSumsRequest",
       "Summary",       "PageSums",      "Heartbeat",    "Error",         "Goodbye",        "ManifestPart",
-      "Watermark",     "Token",         "Commit",       "NameRequest",   "NameReply"};
+      "Watermark",     "Token",         "Commit",       "NameRequest",   "NameReply",      "ManifestAck"};
   static_assert(std::size(kNames) == std::variant_size_v<Message>);
   return kNames[message.index()];
 }

@@ -206,6 +206,7 @@ struct NameRequest {
   std::uint32_t gid = 0;
   std::uint32_t mode = 0;
 };
+struct ManifestAck {};
 struct NameReply {
   std::uint64_t serial = 0;
   int error = 0;
@@ -233,11 +234,11 @@ struct Goodbye {
 /// A kind this version does not know: skipped (proto/README.md, rule 3).
 struct Unknown {};
 
-using Message =
-    std::variant<Unknown, Hello, Positions, Welcome, DatabaseStart, DatabaseUnknown, ChangeSet, ChangeSetData,
-                 ChangeSetEnd, SnapshotBegin, SnapshotPages, SnapshotDone, SnapshotAbort, Ready, Ack,
-                 ResyncRequest, SummaryRequest, PageSumsRequest, Summary, PageSums, Heartbeat, ErrorFrame,
-                 Goodbye, ManifestPart, WatermarkFrame, TokenFrame, CommitFrame, NameRequest, NameReply>;
+using Message = std::variant<Unknown, Hello, Positions, Welcome, DatabaseStart, DatabaseUnknown, ChangeSet,
+                             ChangeSetData, ChangeSetEnd, SnapshotBegin, SnapshotPages, SnapshotDone,
+                             SnapshotAbort, Ready, Ack, ResyncRequest, SummaryRequest, PageSumsRequest,
+                             Summary, PageSums, Heartbeat, ErrorFrame, Goodbye, ManifestPart, WatermarkFrame,
+                             TokenFrame, CommitFrame, NameRequest, NameReply, ManifestAck>;
 
 struct Frame {
   Message message;

@@ -59,8 +59,9 @@ enum class Promotion {
 // Repeats the request: a node that has just started is not a member yet, and another node may win the lease.
 Result<void> become_primary(ApiClient& client, Promotion kind) {
   constexpr auto kRepeat = std::chrono::milliseconds(200);
-  const auto deadline = monotonic_now() + kPromoteLimit;
+  auto deadline = monotonic_now() + kPromoteLimit;
   MonotonicTime request_at{};
+  bool has_handed_over = false;
   std::string obstacle = "see `sluice status`";
   TRY_ASSIGN(json::object status, get_status(client));
   for (; monotonic_now() < deadline; std::this_thread::sleep_for(kStatusPoll)) {
@@ -77,6 +78,8 @@ Result<void> become_primary(ApiClient& client, Promotion kind) {
     const auto asked = expect_ok(client.post("/v1/promote?" + query));
     request_at = monotonic_now() + kRepeat;
     if (asked.has_value()) {
+      // The request has waited for the transfer of the last commits, however long that took.
+      if (!std::exchange(has_handed_over, true)) deadline = monotonic_now() + kPromoteLimit;
       // Every handoff interrupts writes, so a node that cannot lead must not request them in a row.
       request_at = kind == Promotion::force ? deadline : monotonic_now() + kPromoteLimit / 3;
       continue;

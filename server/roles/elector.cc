@@ -53,6 +53,7 @@ cluster::QuorumRules rules(const SyncPolicy& sync) {
   unsigned least = 0;
   const auto consider = [&](const SyncMode& mode) {
     const unsigned copies = mode.majority ? sync.members / 2 + 1 : mode.members;
+    if (copies <= 1) rules.has_async = true;
     if (copies > 1 && (least == 0 || copies < least)) least = copies;
   };
   consider(sync.mode);
@@ -102,10 +103,10 @@ void Elector::resume(const std::optional<SharedLeaseState::HeldLease>& left, boo
 void Elector::start() {
   election_->start();
 }
-void Elector::stop() {
-  if (!election_) return;  // the lease settings were invalid
+Result<void> Elector::stop() {
+  if (!election_) return {};  // the lease settings were invalid
   const WritePause pause(parts_.proxy);
-  election_->stop();
+  return election_->stop();
 }
 
 // A promise cannot be undone, and no primary could ever follow a promise of the highest epoch.
@@ -180,7 +181,7 @@ Result<void> Elector::pass_on(const std::string& url, const std::string& target)
   ApiClientOptions options;
   options.url = url;
   options.credentials = parts_.secrets.credentials();
-  options.answer_timeout_ms = static_cast<int>(std::chrono::milliseconds(kHandoverLimit).count());
+  options.probe_timeout_ms = 10'000;  // a handoff lasts as long as its transfer
   ApiClient client(std::move(options));
   TRY(expect_ok(client.post(target + "&passed-on=1")));
   return {};
@@ -236,6 +237,14 @@ std::vector<cluster::Member> Elector::adopted_members() const {
   const auto primary = roles_.primary();
   return primary != nullptr ? server::adopted_members(primary->publisher(), primary->epoch())
                             : std::vector<cluster::Member>{};
+}
+
+Result<void> Elector::capture_last_commits() {
+  return roles_.primary()->capture().capture_all();
+}
+
+std::vector<Backlog> Elector::backlogs() {
+  return roles_.primary()->stream_source()->backlogs();
 }
 
 bool Elector::can_recover() const {

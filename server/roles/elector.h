@@ -16,14 +16,14 @@ class Elector final : public ApiElection, private cluster::NodeRole {
  public:
   /// `parts` and `roles` must outlive the elector. Errc::invalid_argument: invalid lease configuration.
   static Result<std::unique_ptr<Elector>> create(const NodeParts& parts, NodeRoles& roles);
-  ~Elector() override { stop(); }
+  ~Elector() override { (void)stop(); }
 
   /// Resumes the previous process's lease (see cluster::Election::resume). Call before start().
   void resume(const std::optional<SharedLeaseState::HeldLease>& lease, bool leads);
   /// Joins the election. Call once the node is serving.
   void start();
-  /// Leaves the election; a primary hands off first. The role does not change afterwards.
-  void stop();
+  /// Leaves the election (see cluster::Election::stop). The role does not change afterwards.
+  Result<void> stop();
 
   cluster::ElectionStatus status() const { return election_->status(); }
   /// Removes `node` from the cluster (cluster::Election::forget). A replica forwards this to the primary.
@@ -54,6 +54,8 @@ class Elector final : public ApiElection, private cluster::NodeRole {
   Result<void> pull(const cluster::Member& member, const std::map<std::string, cluster::Holding>& databases,
                     MonotonicTime deadline) override;
   std::vector<cluster::Member> adopted_members() const override;
+  Result<void> capture_last_commits() override;
+  std::vector<Backlog> backlogs() override;
   bool can_recover() const override;
   Result<void> recover_from_backup(MonotonicTime deadline) override;
   Result<void> follow(const std::optional<cluster::PrimaryInfo>& primary) override {

@@ -2,6 +2,8 @@
 
 #include "base/log.h"
 #include "base/parallel.h"
+#include "cluster/election/final_transfer.h"
+#include "server/api/election_rpc.h"
 #include "server/backup/node_backup.h"
 #include "server/maintenance/maintenance.h"
 #include "storage/capture/counters.h"
@@ -147,14 +149,36 @@ void PrimaryRole::scrub_found(const std::string& name, const VerifyReport&) {
   LOG_ERROR("{}: the primary cannot repair its own pages; see docs/guides/troubleshooting.md", name);
 }
 
-void PrimaryRole::stop() {
+// After the stop of a static primary, the operator may promote any replica. The node does not wait for those
+// that have never caught up.
+Result<void> PrimaryRole::send_last_commits() {
+  std::set<NodeId> caught_up;
+  for (const cluster::Member& member : adopted_members(*publisher_, epoch_)) caught_up.insert(member.id);
+  if (caught_up.empty()) return {};
+  for (cluster::FinalTransfer transfer(cluster::real_tasks());;) {
+    std::vector<Backlog> backlogs = publisher_->backlogs();
+    const bool is_handed_over = std::erase_if(backlogs, [](const Backlog& b) { return b.is_empty(); }) != 0;
+    std::erase_if(backlogs, [&](const Backlog& b) { return !caught_up.contains(b.id); });
+    if (is_handed_over && backlogs.empty()) return {};
+    const Result<void> waited = transfer.wait(backlogs);
+    if (waited.has_value()) continue;
+    if (is_handed_over) return {};  // the publisher warns about the others
+    return make_error(Errc::unavailable,
+                      "the last commits were not handed over: " + waited.error().message +
+                          ". This node keeps them; start it again before you promote a replica");
+  }
+}
+
+Result<void> PrimaryRole::stop() {
   capture_->finish();
-  parts_.backup->finish();  // it may have to read pages through capture
+  // Both may have to read pages through capture.
+  parts_.backup->finish();
+  Result<void> sent = send_last_commits();
   capture_->stop();
   // Checkpoint the page checksums so that the next start need not replay the log.
   Maintenance::run(parts_.store, parts_.store.options().retention, storage::Database::Checkpoint::now);
-  // Stop last, so that replicas receive the changes captured during the unmount.
   publisher_->stop();
+  return sent;
 }
 
 }  // namespace sluice::server

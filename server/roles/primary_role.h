@@ -58,9 +58,11 @@ class PrimaryRole final : public ServingRole {
   std::optional<Pos> position(storage::Database& database) override;
   void scrub_found(const std::string& name, const VerifyReport& report) override;
   void release_mount() override;
-  void stop() override;
+  Result<void> stop() override;
 
  private:
+  Result<void> send_last_commits();
+
   const NodeParts parts_;
   const Epoch epoch_;
   const std::shared_ptr<const storage::ManifestRecorder> recorder_ =

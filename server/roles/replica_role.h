@@ -57,8 +57,9 @@ class ReplicaRole final : public ServingRole,
   std::optional<Pos> position(storage::Database& database) override;
   void scrub_found(const std::string& name, const VerifyReport& report) override;
   void release_mount() override;
-  void stop() override {
+  Result<void> stop() override {
     if (publisher_) publisher_->stop();
+    return {};
   }
 
  private:

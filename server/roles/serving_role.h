@@ -67,8 +67,8 @@ class ServingRole : public ApiRole {
 
   /// Shutdown step before the unmount: closes every file opened through the mount.
   virtual void release_mount() = 0;
-  /// Shutdown step after the unmount.
-  virtual void stop() = 0;
+  /// Shutdown step after the unmount. The error names commits that no connected replica has received.
+  virtual Result<void> stop() = 0;
 };
 
 }  // namespace sluice::server

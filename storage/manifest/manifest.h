@@ -32,6 +32,8 @@ class Manifest {
   /// Returns the changes after `cursor`, if any, and advances it. A new reader, or one that is far behind,
   /// gets a complete update.
   std::optional<ManifestUpdate> read(Cursor& cursor) const EXCLUDES(mutex_);
+  /// The cursor of a reader that has all changes.
+  Cursor end() const { return end_.load(); }
 
   /// Held by the one thread that is bringing the backing tree and the manifest into agreement.
   Mutex& tree_mutex() LOCK_RETURNED(tree_mutex_) { return tree_mutex_; }

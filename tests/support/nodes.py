@@ -327,15 +327,15 @@ class Node:
     def detach_dead(self):
         detach(self.mount)
 
-    def stop(self, seconds=60):
-        """Sends SIGTERM and checks that the node unmounts and exits with status 0."""
+    def stop(self, seconds=60, status=0):
+        """Sends SIGTERM and checks that the node unmounts and exits with `status`."""
         self.alive()
         self.process.send_signal(signal.SIGTERM)
         try:
             code = self.process.wait(seconds)
         except subprocess.TimeoutExpired as late:
             raise TestFailure(f"{self.name} did not end {seconds} s after SIGTERM\n{self.log_tail()}") from late
-        if code != 0:
+        if code != status:
             raise TestFailure(f"{self.name} ended with {code} after SIGTERM\n{self.log_tail()}")
         if is_mounted(self.mount):
             raise TestFailure(f"{self.name} left its mount behind")

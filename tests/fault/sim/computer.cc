@@ -122,7 +122,8 @@ void Computer::run() {
   }
   for (std::thread& application : applications) application.join();
   const auto stopped = node_->stop();
-  if (stopped.has_error())
+  // Errc::unavailable: a fault has kept the node from handing its last commits over.
+  if (stopped.has_error() && stopped.error().code != Errc::unavailable)
     ledger_.violate(fmt::format("node {} does not stop: {}", number_, stopped.error().to_string()));
   node_ = nullptr;
   started->reset();

@@ -15,7 +15,7 @@ execute_process(COMMAND ${SLUICE_PYTHON} -B "${CMAKE_SOURCE_DIR}/tests/support/l
 set(slow become_idle beyond_the_lock_page orphans_in_every_state lost_member_can_be_removed halt_expires halt_ends
          holder_worker_is_killed holder_becomes_the_primary frozen_node block_a_demoted_node LeaseLoss.*by_default
          through_a_long_wal LeaseLossWithoutImmutableFiles.test_writers repeated_halts also_the_lease_store share_one_timeout
-         quorum_cluster_recovers AtEveryStep
+         quorum_cluster_recovers AtEveryStep no_longer_in_sync handoff_test.Static
          # These need programs that only --full installs, or move a hundred megabytes.
          lease_stores_test litefs_test.Fly NewestLitestream Seaweed restore_resumes snapshot_in_parts server_side_encryption)
 list(JOIN slow "|" slow)
@@ -25,7 +25,7 @@ set(everyday_use backup confinement containment file_sets formats identity metad
 list(JOIN everyday_use "|" everyday_use)
 set(also_plain "^(${everyday_use}|replication|full_disk|halt|role|forwarding)_test|^hot_restart_test[.](Primary|Replica|Ends)[.]|^quorum_test[.]Quorum")
 # These cases also run with nodes that are built with a sanitizer.
-set(also_sanitized "^(access|proxy|tls|backup|replication|command_line|events|role|file_sets|identity|metadata|forwarding)_test|^halt_test[.]Commits|^quorum_test[.]Quorum")
+set(also_sanitized "^(access|proxy|tls|backup|replication|command_line|events|role|file_sets|identity|metadata|forwarding)_test|^halt_test[.]Commits|^quorum_test[.]Quorum|^handoff_test")
 
 set(env SLUICE_BINARY=$<TARGET_FILE:sluice> SLUICE_LEASE_TESTS=$<TARGET_FILE:test_lease_stores>
         SLUICE_ROLE_NODE=$<TARGET_FILE:role_node> SLUICE_KILL_AT_STEP=$<TARGET_FILE:kill_at_step>

@@ -34,6 +34,20 @@ TEST(CatchUpPlan, AnyTwoQuorumsIntersect) {
   }
 }
 
+TEST(CatchUpPlan, UnfinishedHandoffBlocksAQuorumOnlyIfItMayLackAsynchronousCommits) {
+  Record record = record_of({member(1, false), member(2, false), member(3, true)});
+  const std::vector<Answer> answers{answer(1, 5, {}), answer(2, 5, {})};
+  const auto may_lead = [&](bool has_async) {
+    return plan_catch_up(record, {3, 2, has_async}, answers, {member(3)}).enough;
+  };
+  EXPECT_TRUE(may_lead(true)) << "the primary has failed";
+  record.preferred = record.members[0].id;
+  EXPECT_TRUE(may_lead(false));
+  EXPECT_FALSE(may_lead(true));
+  record.members[1].in_sync = true;
+  EXPECT_TRUE(may_lead(true));
+}
+
 TEST(CatchUpPlan, RestoredDiskCountsOnlyIfAllMembersAnswer) {
   Record record = record_of({member(1, true), member(2), member(3)});
   record.members[0].adopted = Epoch(5);

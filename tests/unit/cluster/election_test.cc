@@ -327,9 +327,62 @@ TEST(Election, PrimaryHandsOffAtShutdown) {
   world.simulation().sleep(3s);
   const std::size_t old = *world.primary();
   const Duration began = world.simulation().now();
-  world.stop(old);
+  EXPECT_TRUE(world.stop(old));
   ASSERT_TRUE(world.wait_for_primary(10s)) << world.describe();
   EXPECT_LT(world.simulation().now() - began, 1500ms) << "less than the lease";
+}
+
+// An asynchronous cluster whose replicas count as in sync, although they lack the last commits.
+class LaggingReplicas : public ::testing::Test {
+ protected:
+  void lag(Duration per_commit) {
+    ASSERT_TRUE(world_.wait(30s, [&] { return world_.settled(); }));
+    world_.simulation().sleep(5s);
+    old_ = *world_.primary();
+    world_.slow_replicas(per_commit);
+    for (std::size_t i = 0; i < kCommits; ++i) ASSERT_TRUE(world_.commit(old_));
+  }
+  void expect_primary_with_all_commits() {
+    ASSERT_TRUE(world_.wait_for_primary()) << world_.describe();
+    EXPECT_EQ(world_.disk(*world_.primary()).databases["app.db"].size(), kCommits);
+  }
+  void expect_wait_for_former_primary() {
+    world_.slow_replicas(Duration(0));
+    EXPECT_FALSE(world_.wait_for_primary()) << world_.describe();
+    EXPECT_NE(world_.status((old_ + 1) % 3).waits_for.find("node" + std::to_string(old_)), std::string::npos);
+    world_.start(old_);
+    expect_primary_with_all_commits();
+  }
+
+  static constexpr std::size_t kCommits = 25;
+  World world_{12, {.copies = 1, .clients = false}};
+  std::size_t old_ = 0;
+};
+
+TEST_F(LaggingReplicas, StopWaitsWhileThereIsProgress) {
+  ASSERT_NO_FATAL_FAILURE(lag(2s));
+  EXPECT_TRUE(world_.stop(old_));
+  expect_primary_with_all_commits();
+}
+
+TEST_F(LaggingReplicas, StalledStopFailsAndNoLaggingMemberLeads) {
+  ASSERT_NO_FATAL_FAILURE(lag(1h));
+  const Result<void> stopped = world_.stop(old_);
+  ASSERT_TRUE(stopped.has_error());
+  EXPECT_NE(stopped.error().message.find("app.db"), std::string::npos) << stopped.error().message;
+  expect_wait_for_former_primary();
+}
+
+TEST_F(LaggingReplicas, NoLaggingMemberLeadsIfTheLeaseEndsDuringTheTransfer) {
+  ASSERT_NO_FATAL_FAILURE(lag(2s));
+  auto caller = world_.simulation().machine(old_).start(
+      "api", [&] { EXPECT_FALSE(world_.election(old_).hand_over("", MonotonicTime::max())); });
+  world_.simulation().sleep(1s);
+  world_.cut_off(old_, true, true);
+  caller.reset();
+  world_.kill(old_);
+  world_.cut_off(old_, false, false);
+  expect_wait_for_former_primary();
 }
 
 TEST(Election, NodeThatIsNotACandidateNeverLeads) {
@@ -395,7 +448,7 @@ void disturb(World& world, unsigned copies) {
       const auto primary = world.primary();
       if (!primary || simulation.stopped(*primary)) break;
       if (copies > 1 && simulation.random(2) == 0) {
-        world.stop(*primary);
+        (void)world.stop(*primary);
       } else {
         simulation.machine(*primary)
             .start("api", [&] { (void)world.election(*primary).hand_over("", MonotonicTime::max()); })

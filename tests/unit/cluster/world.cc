@@ -91,9 +91,10 @@ void World::start(std::size_t index, const Left* left) {
   }));
 }
 
-void World::stop(std::size_t index) {
-  nodes_[index]->election->stop();
+Result<void> World::stop(std::size_t index) {
+  Result<void> stopped = nodes_[index]->election->stop();
   kill(index);
+  return stopped;
 }
 
 void World::kill(std::size_t index) {

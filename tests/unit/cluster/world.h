@@ -52,13 +52,15 @@ class World {
   bool running(std::size_t node) const { return nodes_[node]->election != nullptr; }
 
   void start(std::size_t node);
-  void stop(std::size_t node);  ///< SIGTERM
-  void kill(std::size_t node);  ///< SIGKILL
+  Result<void> stop(std::size_t node);  ///< SIGTERM
+  void kill(std::size_t node);          ///< SIGKILL
   /// Simulates a hot restart. The new process keeps the clients and the lease.
   void hot_restart(std::size_t node);
   void cut_off(std::size_t node, bool from_store, bool from_nodes);
   /// Keeps the node from noticing changes of the lease, as between two polls.
   void freeze_watch(std::size_t node, bool frozen) { nodes_[node]->watch_frozen = frozen; }
+  /// Lets each replica copy one commit of each database per `interval`; zero removes the limit.
+  void slow_replicas(Duration interval) { replica_interval_ = interval; }
   /// Changes the record's version, as a write does whose answer is lost.
   void touch_record() { ++store_.version; }
   void store_hangs(bool hangs) { store_.hangs = hangs; }
@@ -128,6 +130,7 @@ class World {
   Simulation simulation_;
   StoreState store_;
   std::vector<std::unique_ptr<Node>> nodes_;
+  Duration replica_interval_{};
   std::uint64_t commits_ = 0;
   std::set<std::uint64_t> acknowledged_;
   std::string violation_;

@@ -127,6 +127,27 @@ std::vector<Member> World::Role::adopted_members() const {
   return members;
 }
 
+std::vector<Backlog> World::Role::backlogs() {
+  std::vector<Backlog> backlogs;
+  for (std::size_t i = 0; i < world_.nodes_.size(); ++i) {
+    Node& node = *world_.nodes_[i];
+    // World::kill() has to stop the election. It cannot reach the store any more, and must not wait.
+    if (world_.nodes_[node_]->dead) backlogs.push_back({node.disk.id, world_.url(i), "", 0});
+    if (i == node_ || !world_.reachable(node_, i) || !node.role->follows_ ||
+        node.role->follows_->epoch != leads_)
+      continue;
+    Backlog& backlog = backlogs.emplace_back(Backlog{node.disk.id, world_.url(i), "", 0});
+    for (const auto& [name, history] : disk().databases) {
+      const auto theirs = node.disk.databases.find(name);
+      const std::size_t common =
+          theirs == node.disk.databases.end() ? 0 : common_length(history, theirs->second);
+      backlog.progress += common;
+      if (common < history.size()) backlog.missing = name;
+    }
+  }
+  return backlogs;
+}
+
 std::size_t World::Role::starting(const std::string& database) const {
   const auto found = starting_.find(database);
   return found == starting_.end() ? 0 : found->second;
@@ -137,7 +158,8 @@ void World::Role::commit(const std::string& database, std::uint64_t id) {
 }
 
 void World::Role::replicate() {
-  if (!follows_) return;
+  if (!follows_ || simulation().now() < replicated_at_ + world_.replica_interval_) return;
+  replicated_at_ = simulation().now();
   const auto other = find(follows_->url);
   if (!other || !world_.reachable(node_, *other)) return;
   const Role& primary = *world_.nodes_[*other]->role;
@@ -154,7 +176,8 @@ void World::Role::replicate() {
       whole = whole && !behind;
       continue;
     }
-    replace(ours, history, std::min(history.size(), length + simulation().random(20)));
+    const std::size_t more = world_.replica_interval_ != Duration(0) ? 1 : simulation().random(20);
+    replace(ours, history, std::min(history.size(), length + more));
   }
   for (auto& [name, ours] : disk().databases)
     if (!theirs.contains(name)) replace(ours, {}, 0);

@@ -18,6 +18,8 @@ class World::Role final : public NodeRole {
   Result<void> lead(Epoch epoch) override;
   void stop_writes(MonotonicTime deadline) override;
   std::vector<Member> adopted_members() const override;
+  Result<void> capture_last_commits() override { return {}; }
+  std::vector<Backlog> backlogs() override;
 
   void leave(Left& left) const {
     left.leads = leads_;
@@ -51,6 +53,7 @@ class World::Role final : public NodeRole {
   Epoch leads_;
   std::optional<PrimaryInfo> follows_;
   unsigned stops_ = 0;
+  Duration replicated_at_{};
   std::map<std::string, std::size_t> starting_;
 };
 

@@ -145,6 +145,7 @@ TEST(Frames, EveryKindRoundTrips) {
       CommitFrame{"a.db", 1, true, storage::NewDatabase{512, 2, 3, 0640}},
       NameRequest{1, NameRequest::Operation::rename, "a", "b", true, 2, 3, 0750},
       NameReply{1, EEXIST, Txid(2), 3},
+      ManifestAck{},
   };
   for (const Message& message : all) {
     FrameReader reader;

@@ -39,6 +39,32 @@ TEST(StreamStop, ConnectedReplicasGetTheLastChangeSets) {
   expect_same(db, replica);
 }
 
+TEST(StreamStop, BacklogNamesTheMissingDatabaseAndOutlastsTheConnectionOnlyIfEmpty) {
+  TestPrimary primary(quick());
+  auto& db = primary.database("a.db");
+  TestReplica replica(primary.url());
+  replica.start();
+  const auto has_everything = [&] {
+    const std::vector<Backlog> backlogs = primary.publisher().backlogs();
+    return backlogs.size() == 1 && backlogs[0].is_empty();
+  };
+  ASSERT_TRUE(replica.reaches("a.db", db.commit(10, 0)));
+  replica.fake().fake("a.db")->hold();
+  db.commit(10, 2);
+  const std::vector<Backlog> held = primary.publisher().backlogs();
+  replica.fake().fake("a.db")->release();
+  ASSERT_EQ(held.size(), 1u);
+  EXPECT_EQ(held[0].missing, "the last commits of a.db");
+  ASSERT_TRUE(eventually(has_everything));
+  EXPECT_GT(primary.publisher().backlogs().at(0).progress, held[0].progress);
+
+  replica.stop();
+  ASSERT_TRUE(eventually([&] { return primary.publisher().replicas().empty(); }));
+  EXPECT_TRUE(has_everything());
+  db.commit(10, 2);
+  EXPECT_TRUE(primary.publisher().backlogs().empty());
+}
+
 TEST(StreamStop, StopTimesOutOnHungReplica) {
   TestPrimary primary(patient(300));
   auto& db = primary.database("a.db");

@@ -1,0 +1,37 @@
+#include "cluster/election/final_transfer.h"
+
+#include "base/check.h"
+#include "base/log.h"
+
+namespace sluice::cluster {
+
+Result<void> FinalTransfer::wait(const std::vector<Backlog>& awaited) {
+  // A new connection repeats the unfinished change set. On a link that always breaks before the end of it,
+  // that would look like progress for ever.
+  constexpr unsigned kMaxRestarts = 3;
+  constexpr auto kLogInterval = std::chrono::seconds(5);
+  const MonotonicTime now = tasks_.clock().now();
+  for (const Backlog& backlog : awaited) {
+    CHECK(!backlog.is_empty());
+    Seen& seen = seen_[backlog.id];
+    if (backlog.progress < seen.progress) ++seen.restarts;
+    if (backlog.progress > seen.progress && seen.restarts <= kMaxRestarts) progressed_ = now;
+    seen.progress = backlog.progress;
+  }
+  if (!awaited.empty()) {
+    const Backlog& first = awaited.front();
+    last_state_ = (first.url.empty() ? to_hex(first.id.value()) : first.url) + " lacks " + first.missing;
+  }
+  const std::chrono::seconds limit = awaited.empty() ? kReconnectLimit : kStallLimit;
+  if (now - progressed_ >= limit)
+    return make_error(Errc::deadline,
+                      fmt::format("{}, and nothing was transferred for {} s", last_state_, limit.count()));
+  if (now - logged_ >= kLogInterval) {
+    LOG_INFO("still sending the last commits: {}", last_state_);
+    logged_ = now;
+  }
+  pause_->wait_until(now + backlog_poll_interval(now - began_));
+  return {};
+}
+
+}  // namespace sluice::cluster

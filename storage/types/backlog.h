@@ -1,0 +1,29 @@
+#pragma once
+
+#include <algorithm>
+#include <cstdint>
+#include <string>
+
+#include "base/clock.h"
+#include "storage/types/ids.h"
+
+namespace sluice {
+
+/// What a replica lacks of the durable data of its upstream node.
+struct Backlog {
+  NodeId id;
+  std::string url;      ///< as the replica advertises it
+  std::string missing;  ///< names the data, for messages; empty if the replica has everything
+  /// Grows while the replica receives data, and restarts with each connection. The unit is arbitrary.
+  std::uint64_t progress = 0;
+
+  bool is_empty() const { return missing.empty(); }
+};
+
+/// The pause before the next look at the backlogs, after waiting for `waited`. Most transfers end within
+/// milliseconds, but each look visits every database.
+inline Duration backlog_poll_interval(Duration waited) {
+  return std::clamp<Duration>(waited / 4, std::chrono::milliseconds(1), std::chrono::milliseconds(100));
+}
+
+}  // namespace sluice

@@ -1,0 +1,110 @@
+"""A planned stop or handoff loses nothing, even if the last commit takes long to reach another node."""
+
+import contextlib
+import signal
+import subprocess
+
+from cases import ClusterCase, as_root, connect, count, fill, wait_same_position, wait_until
+
+# The last commit takes about eight seconds, which is longer than the lease.
+RATE = "4mbit"
+LAST_COMMIT_BYTES = 4_000_000
+TTL = "5s"
+
+
+@as_root()
+def tc(*words):
+    subprocess.run(["tc", *words], check=True, timeout=30)
+
+
+class HandoffCase(ClusterCase):
+    def lag(self, primary, replica):
+        """Commits the second row of app.db, on a link that is too slow to deliver it soon."""
+        with contextlib.closing(connect(primary.path("app.db"))) as db:
+            db.execute("PRAGMA journal_mode=wal")
+            fill(db, 1)
+            wait_same_position(primary, replica, "app.db")
+            wait_until(lambda: self.counts_on_replica(primary), 30, "the primary knows that the replica has caught up")
+            tc("qdisc", "add", "dev", "lo", "root", "handle", "1:", "htb")
+            self.addCleanup(self.free_link)
+            self.is_slow = True
+            tc("class", "add", "dev", "lo", "parent", "1:", "classid", "1:2", "htb", "rate", RATE, "burst", "128k", "quantum", "60000")
+            tc("filter", "add", "dev", "lo", "parent", "1:", "protocol", "ip", "u32", "match", "ip", "src", primary.host,
+               "match", "ip", "sport", str(primary.port), "0xffff", "flowid", "1:2")
+            db.execute("INSERT INTO t VALUES(1, randomblob(?))", (LAST_COMMIT_BYTES,))
+
+    def free_link(self):
+        if self.is_slow:
+            tc("qdisc", "del", "dev", "lo", "root")
+        self.is_slow = False
+
+    @staticmethod
+    def counts_on_replica(primary):
+        status = primary.status()
+        if "election" in status:
+            return [member["in_sync"] for member in status["election"]["members"]] == [True, True]
+        return "caught up to the start of epoch" in primary.log_tail(100)
+
+
+class Elected(HandoffCase):
+    def setUp(self):
+        super().setUp()
+        self.primary, self.replica = self.elected_pair(ttl=TTL)
+        self.lag(self.primary, self.replica)
+
+    def assert_replica_leads_with_the_last_commit(self):
+        self.replica.wait_primary()
+        self.assertEqual(count(self.replica.path("app.db")), 2)
+
+    def assert_replica_waits_for_the_former_primary(self):
+        self.free_link()
+        wait_until(lambda: self.replica.status()["election"]["state"] == "stale", 60, self.replica.log_tail)
+        self.assertIn(self.primary.name, self.replica.status()["election"]["waits_for"])
+        self.primary.start()
+        wait_until(lambda: self.primary.is_primary() or self.replica.is_primary(), 60, self.primary.log_tail)
+        wait_until(lambda: count(self.replica.path("app.db")) == 2, 30, "the replica shows the commit")
+
+    def test_stop_waits_for_the_last_commit(self):
+        self.primary.stop()
+        self.assert_replica_leads_with_the_last_commit()
+
+    def test_stop_waits_for_a_member_that_is_no_longer_in_sync(self):
+        wait_until(lambda: not self.counts_on_replica(self.primary) or count(self.replica.path("app.db")) == 2, 30, "the lag shows")
+        self.primary.stop()
+        self.assert_replica_leads_with_the_last_commit()
+
+    def test_promote_waits_for_the_last_commit(self):
+        self.sluice("promote", "--url", self.replica.url)
+        self.assert_replica_leads_with_the_last_commit()
+
+    def test_stop_that_cannot_hand_over_names_the_database_and_fails(self):
+        self.replica.suspend()
+        self.primary.stop(status=1)
+        self.assertIn("lacks the last commits of app.db", self.primary.log_tail())
+        self.replica.resume()
+        self.assert_replica_waits_for_the_former_primary()
+
+    def test_lagging_member_does_not_lead_if_the_stop_is_cut_short(self):
+        self.primary.process.send_signal(signal.SIGTERM)
+        wait_until(lambda: not self.counts_on_replica(self.primary), 30, "the record shows the lag")
+        self.assertEqual(self.primary.status()["election"]["state"], "stepping down")
+        self.primary.kill()
+        self.primary.detach_dead()
+        self.assert_replica_waits_for_the_former_primary()
+
+
+class Static(HandoffCase):
+    def setUp(self):
+        super().setUp()
+        self.primary, self.replica = self.pair()
+        self.lag(self.primary, self.replica)
+
+    def test_stop_waits_for_the_last_commit(self):
+        self.primary.stop()
+        wait_until(lambda: count(self.replica.path("app.db")) == 2, 30, "the replica shows the commit")
+
+    def test_stop_that_cannot_hand_over_names_the_database_and_fails(self):
+        self.replica.suspend()
+        self.primary.stop(status=1)
+        self.replica.resume()
+        self.assertIn("lacks the last commits of app.db", self.primary.log_tail())
