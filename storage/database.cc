@@ -293,11 +293,13 @@ Result<void> Database::rebase(const RecordInfo& base, FunctionRef<Checksum(Pgno)
 void Database::mark_tentative() {
   constexpr std::size_t kMaxMarks = 4096;
   tentative_.insert(pos().txid);
+  last_tentative_ = pos().txid;
   if (tentative_.size() > kMaxMarks) tentative_.erase(tentative_.begin());
 }
 
 void Database::confirm(Txid txid) {
   tentative_.erase(txid);
+  if (last_tentative_.load() == txid) last_tentative_ = Txid(0);
 }
 
 Txid Database::committed() {

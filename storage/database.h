@@ -126,6 +126,8 @@ class Database {
   /// The latest durable TXID that is not tentative. The application has been able to read its content.
   Txid committed() EXCLUDES(commit_mutex_);
   bool is_tentative(Txid txid) EXCLUDES(commit_mutex_);
+  /// The same for the last change set. Does not wait for the commit lock.
+  bool is_tentative() const { return pos().txid == last_tentative_.load() && pos().txid != Txid(0); }
 
   /// Gives the next change set a new identity, because it is not the result of a SQLite transaction (I11). A
   /// commit() that finds no change cancels this. Thread-safe.
@@ -201,6 +203,7 @@ class Database {
   std::uint64_t log_bytes_at_checkpoint_ GUARDED_BY(commit_mutex_) = 0;
   Txid maintained_ GUARDED_BY(commit_mutex_);  ///< position at the last maintain()
   std::set<Txid> tentative_ GUARDED_BY(commit_mutex_);
+  std::atomic<Txid> last_tentative_{};             ///< the latest mark, or 0 once that is confirmed
   bool marked_ GUARDED_BY(commit_mutex_) = false;  ///< the current log has a mark from this boot
 
   mutable Mutex state_mutex_;

@@ -23,9 +23,12 @@ PrimaryForwarding::LocalClients::LocalClients(const std::function<Pos(const std:
     : holder({position, [this](const std::string& name) { halts.end_soon(name); }}),
       halts(holder, position) {}
 
-PrimaryForwarding::PrimaryForwarding(const ForwardingParts& parts, Epoch epoch,
+PrimaryForwarding::PrimaryForwarding(const ForwardingParts& parts, Epoch epoch, storage::QuorumWaiter* quorum,
                                      std::function<Result<void>(const std::string&)> capture)
-    : parts_(parts), capture_(std::move(capture)), queue_(parts_.store, queue_options(epoch)) {
+    : parts_(parts),
+      quorum_(quorum),
+      capture_(std::move(capture)),
+      queue_(parts_.store, queue_options(epoch)) {
   if (local_ == nullptr) return;
   local_->holder.connected(std::make_shared<CallbackPeer>(
       parts_.hostname, epoch,
@@ -58,7 +61,7 @@ replication::TokenQueueOptions PrimaryForwarding::queue_options(Epoch epoch) {
 }
 
 storage::ForwardedWriterParts PrimaryForwarding::writer_parts() const {
-  return {parts_.store, *access_, wal_index_process_.get(), capture_};
+  return {parts_.store, *access_, wal_index_process_.get(), capture_, quorum_};
 }
 
 // ---- starting and stopping ----
@@ -124,6 +127,19 @@ bool PrimaryForwarding::is_empty_file(const std::string& name) const {
          st.st_size == 0;
 }
 
+// After a failed commit, an application reads inside a write transaction whether it took effect. The primary
+// has reverted that commit, but until a quorum has the reversal, a failover can bring it back. A write
+// transaction therefore begins only at a position that a quorum has. In rollback mode, SQLite itself
+// reverts the commit before it begins another one.
+bool PrimaryForwarding::is_on_quorum(const fuse::SqliteLock& lock, MonotonicTime deadline) const {
+  if (quorum_ == nullptr || !quorum_->needs_quorum(lock.database)) return true;
+  const auto database = parts_.store.find(lock.database);
+  if (database == nullptr || database->deleted()) return true;
+  const Txid txid = database->pos().txid;
+  if (lock.kind == fuse::SqliteLock::Kind::write && database->is_tentative()) return false;
+  return quorum_->wait(lock.database, txid, deadline).has_value() && database->pos().txid == txid;
+}
+
 std::optional<fuse::LockArbiter::Verdict> PrimaryForwarding::try_admit(const fuse::SqliteLock& lock) {
   using Kind = fuse::SqliteLock::Kind;
   if (state_ == State::ended || lock.kind == Kind::checkpoint) return Verdict::allow;
@@ -132,22 +148,34 @@ std::optional<fuse::LockArbiter::Verdict> PrimaryForwarding::try_admit(const fus
   if (lock.kind == Kind::reserved) {
     const bool yields = queue_.is_wanted_by_replica(lock.database) && !is_empty_file(lock.database) &&
                         !local_->holder.is_pinned(lock.database);
-    return yields ? Verdict::refuse : Verdict::allow;
+    if (yields) return Verdict::refuse;
+    return is_on_quorum(lock, kLongAgo) ? std::optional(Verdict::allow) : std::nullopt;
   }
   // The transaction that creates a database begins with its first read; see NewDatabases.
   if (lock.kind == Kind::shared)
     return is_empty_file(lock.database) ? std::nullopt : std::optional(Verdict::allow);
   if (state_ == State::draining) return Verdict::refuse;
-  return local_->holder.try_begin_transaction(lock.database) ? std::optional(Verdict::begin_transaction)
-                                                             : std::nullopt;
+  if (!local_->holder.try_begin_transaction(lock.database)) return std::nullopt;
+  if (is_on_quorum(lock, kLongAgo)) return Verdict::begin_transaction;
+  local_->holder.end_transaction(lock.database);
+  return std::nullopt;
 }
 
 fuse::LockArbiter::Verdict PrimaryForwarding::admit(const fuse::SqliteLock& lock) {
+  using Kind = fuse::SqliteLock::Kind;
+  const auto reaches_quorum = [&] {
+    constexpr auto kLongestWait =
+        std::chrono::milliseconds(500);  // it stalls the readers of the same process
+    if (is_on_quorum(lock, kLongAgo)) return true;
+    (void)capture_(lock.database);  // logs the reversal of a refused commit
+    return is_on_quorum(lock, deadline_in(kLongestWait));
+  };
+  if (lock.kind == Kind::reserved) return reaches_quorum() ? Verdict::allow : Verdict::refuse;
   if (local_->holder.begin_transaction(lock.database).has_error()) return Verdict::refuse;
-  if (lock.kind == fuse::SqliteLock::Kind::write || is_empty_file(lock.database))
+  if (lock.kind == Kind::write ? reaches_quorum() : is_empty_file(lock.database))
     return Verdict::begin_transaction;
-  local_->holder.end_transaction(lock.database);  // a replica has created it meanwhile
-  return Verdict::allow;
+  local_->holder.end_transaction(lock.database);
+  return lock.kind == Kind::write ? Verdict::refuse : Verdict::allow;  // a replica has created it meanwhile
 }
 
 // This may end another client's use of the token. That is safe: SQLite's lock excludes forwarded commits.

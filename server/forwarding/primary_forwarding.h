@@ -9,6 +9,7 @@
 #include "server/forwarding/forwarding_parts.h"
 #include "server/forwarding/halts.h"
 #include "server/status/forwarding_status.h"
+#include "storage/quorum_waiter.h"
 #include "storage/wal/wal_index_process.h"
 
 namespace sluice::server {
@@ -16,8 +17,8 @@ namespace sluice::server {
 /// Thread-safe.
 class PrimaryForwarding final : public replication::ForwardingHandler, public fuse::LockArbiter {
  public:
-  /// `capture`: see storage::ForwardedWriterParts. It is not called after stop().
-  PrimaryForwarding(const ForwardingParts& parts, Epoch epoch,
+  /// `quorum`, `capture`: see storage::ForwardedWriterParts. Neither is used after stop().
+  PrimaryForwarding(const ForwardingParts& parts, Epoch epoch, storage::QuorumWaiter* quorum,
                     std::function<Result<void>(const std::string&)> capture);
   ~PrimaryForwarding() override;
 
@@ -54,9 +55,11 @@ class PrimaryForwarding final : public replication::ForwardingHandler, public fu
   replication::TokenQueueOptions queue_options(Epoch epoch);
   storage::ForwardedWriterParts writer_parts() const;
   bool is_empty_file(const std::string& name) const;
+  bool is_on_quorum(const fuse::SqliteLock& lock, MonotonicTime deadline) const;
   void change_name_later(const replication::PeerPtr& peer, const replication::NameRequest& request);
 
   const ForwardingParts parts_;
+  storage::QuorumWaiter* const quorum_;
   const std::function<Result<void>(const std::string&)> capture_;
   std::atomic<State> state_{State::paused};
   // Set before state_ becomes `serving`.

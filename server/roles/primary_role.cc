@@ -40,7 +40,7 @@ PrimaryRole::PrimaryRole(const NodeParts& parts, Epoch epoch, bool connected) : 
   }
   publisher_options.quorum = quorum_.get();
   forwarding_ = std::make_unique<PrimaryForwarding>(
-      parts_.for_forwarding(), epoch_,
+      parts_.for_forwarding(), epoch_, quorum_.get(),
       [this](const std::string& name) { return capture_->capture_now(name); });
   publisher_options.forwarding = forwarding_.get();
   publisher_ = replication::Publisher::create(parts_.store, system_clock(), parts_.pool, publisher_options);

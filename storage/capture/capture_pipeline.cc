@@ -219,6 +219,8 @@ Result<bool> CapturePipeline::capture_if_unlocked(int probe) {
     if (written && is_write_locked(probe, sqlite::kSharedFirst, sqlite::kSharedSize)) return false;
     TRY(capture_unjournaled());
     rescans_.clear(Rescan::unjournaled);
+    // The writer has finished. If its commit was refused, nothing is going to roll that back.
+    if (!has_journal() && !wal_.is_ahead_of_readers()) confirm(database_->pos().txid);
     context_.counters.unjournaled.fetch_add(1, std::memory_order_relaxed);
   }
   if (!has_uncaptured_journal()) return true;

@@ -82,10 +82,18 @@ Result<Pos> MountWriter::lock(MonotonicTime deadline) {
     close();
     return Pos{};
   }
-  Result<void> locked = files_ != nullptr ? relock(deadline) : open_locked(deadline);
+  // A transaction must not read what a failover can still change (decision 0010). The first wait keeps the
+  // locks free while there is no quorum.
+  const auto await_quorum = [&] {
+    return parts_.quorum != nullptr ? parts_.quorum->wait(name_, database_->pos().txid, deadline)
+                                    : Result<void>();
+  };
+  Result<void> locked = await_quorum();
+  if (locked.has_value()) locked = files_ != nullptr ? relock(deadline) : open_locked(deadline);
   if (locked.has_value()) locked = parts_.capture(name_);
-  if (locked.has_value() && database_->is_tentative(database_->pos().txid))
+  if (locked.has_value() && database_->is_tentative())
     locked = make_error(Errc::busy, name_ + ": a refused commit has not been reverted yet");
+  if (locked.has_value()) locked = await_quorum();
   CHECK(locked.has_error() || writer_ != nullptr);
   if (locked.has_value()) return database_->pos();
   close();

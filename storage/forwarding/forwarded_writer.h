@@ -10,6 +10,7 @@
 #include <string>
 
 #include "base/clock.h"
+#include "storage/quorum_waiter.h"
 #include "storage/recovery/role_change_locks.h"
 #include "storage/replica/commit_image.h"
 #include "storage/wal/backfill.h"
@@ -23,7 +24,8 @@ class ForwardedWriter {
   virtual ~ForwardedWriter() = default;
 
   /// Takes the write locks and returns the position, or Pos{} if the database does not exist. Waits for write
-  /// transactions to end and, in rollback mode, for readers too. Errc::busy or Errc::deadline on timeout.
+  /// transactions to end, for a quorum to have the position and, in rollback mode, for readers too.
+  /// Errc::busy or Errc::deadline on timeout.
   virtual Result<Pos> lock(MonotonicTime deadline) = 0;
   /// Releases the write locks, and keeps the files open.
   virtual void unlock() = 0;
@@ -47,6 +49,7 @@ struct ForwardedWriterParts {
   WalIndexProcess* wal_index_process;  ///< nullptr with passthrough
   /// Durably captures all commits. Errc::not_found if capture does not know the database.
   std::function<Result<void>(const std::string& name)> capture;
+  QuorumWaiter* quorum = nullptr;  ///< nullptr if all commits are asynchronous
 };
 
 std::unique_ptr<ForwardedWriter> make_forwarded_writer(const ForwardedWriterParts& parts, std::string name);

@@ -477,6 +477,28 @@ class Elected(ForwardingCase):
         db.execute("INSERT INTO t(text) VALUES('after')")
         self.expect_rows(nodes, 101)
 
+    def check_answer_waits_for_the_quorum(self, journal_mode):
+        """The third member may get the refused commit, but not its reversal."""
+        nodes = self.elected_trio("--sync", "3", "--sync-timeout", "1s")
+        self.create(nodes, journal_mode)
+        check = "BEGIN IMMEDIATE; COMMIT"
+        db = self.open(nodes[0], timeout=60)
+        db.executescript(check)
+        nodes[2].suspend()
+        self.assertRaisesRegex(sqlite3.OperationalError, "disk I/O error", db.execute, "DELETE FROM t")
+        for node in nodes[:2]:
+            self.assertRaisesRegex(sqlite3.OperationalError, "locked", self.open(node, timeout=0).executescript, check)
+        nodes[2].resume()
+        for node in nodes:
+            self.open(node, timeout=60).executescript(check)
+        self.expect_rows(nodes, 100)
+
+    def test_no_write_transaction_begins_until_a_quorum_has_the_reversal_of_a_refused_commit(self):
+        self.check_answer_waits_for_the_quorum("wal")
+
+    def test_no_write_transaction_begins_until_a_quorum_has_the_rollback_of_a_refused_commit(self):
+        self.check_answer_waits_for_the_quorum("delete")
+
 
 class Names(ForwardingCase):
     def test_replica_creates_a_database_with_its_settings(self):
