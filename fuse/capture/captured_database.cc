@@ -71,7 +71,7 @@ bool CapturedDatabase::can_run_inline(const Op& op) {
   if (replaces_database(op) && files_.share_wal() != nullptr) return false;
   if (!pipeline_->mutex().try_lock()) return false;
   const bool blocks = files_.needs_index() || classifier_.needs_identification(*pipeline_, op) ||
-                      (pipeline_->uses_quorum() && classifier_.may_bound_first_commit(*pipeline_, op));
+                      (pipeline_->uses_quorum() && classifier_.may_end_first_commit(*pipeline_, op));
   pipeline_->mutex().unlock();
   return !blocks;
 }
@@ -177,8 +177,9 @@ Result<void> CapturedDatabase::finish_first_commit(const Op& op) {
   Result<void> outcome = quorum_.commit_unjournaled();
   MutexLock lock(pipeline_->mutex());
   clear_report();
+  using FirstCommit = UnjournaledWriter::FirstCommit;
   if (UnjournaledWriter* writer = classifier_.last_unjournaled())
-    writer->end_first_commit(outcome.has_value());
+    writer->first_commit = outcome.has_value() ? FirstCommit::acknowledged : FirstCommit::refused;
   return outcome;
 }
 
@@ -234,20 +235,21 @@ Result<int> CapturedDatabase::write_database(const Op& op, FunctionRef<int()> pe
 
 // Returns true if the write ends a first commit, which must wait for its quorum.
 Result<bool> CapturedDatabase::before_unjournaled(const Op& op, const WriteFacts& facts) {
-  using Verdict = UnjournaledWriter::Verdict;
+  using Verdict = FirstCommitWrite;
   const bool needs_quorum = pipeline_->uses_quorum() && !facts.external;
   TRY_ASSIGN(const Verdict verdict,
              needs_quorum ? classifier_.judge_unjournaled(*pipeline_, op) : Verdict::proceed);
   if (verdict == Verdict::refuse)
     return make_error(Errc::io,
                       "its commits have to be acknowledged by other nodes (sync), which needs a "
-                      "journal on disk: use journal_mode WAL, DELETE, TRUNCATE or PERSIST");
+                      "journal on disk: use journal_mode WAL, DELETE, TRUNCATE or PERSIST. To copy a "
+                      "database into the mount, use cp, mv or `sluice import`");
   TRY(pipeline_->mark_unjournaled());
   const bool foreign = facts.external || !can_be_backfill(op) || op.data.size() > database_.page_size();
   if (foreign) database_.renew_identity();
   if (facts.external && (facts.has_journal || facts.wal_has_frames)) pipeline_->mark_external_change();
   const UnjournaledWriter* writer = classifier_.unjournaled(op);
-  const bool lockless = writer != nullptr && !writer->uses_locks();
+  const bool lockless = writer != nullptr && !writer->uses_locks;
   if (op.kind == OpKind::write && (facts.external || lockless)) context_.writers.add(op.handle, op.path);
   return verdict == Verdict::commit;
 }
@@ -268,7 +270,6 @@ void CapturedDatabase::start_writeback(std::size_t bytes) {
 }
 
 Result<int> CapturedDatabase::sync_database(const Op& op, FunctionRef<int()> perform) {
-  bool commits = false;
   {
     MutexLock syncing(database_sync_mutex_);
     std::uint64_t covered = 0;
@@ -285,17 +286,16 @@ Result<int> CapturedDatabase::sync_database(const Op& op, FunctionRef<int()> per
     }
     durability_.file_synced(covered);
     // Without a journal, SQLite syncs the file only at the end of a transaction.
-    const UnjournaledWriter* writer = classifier_.unjournaled(op);
-    if (writer != nullptr && pipeline_->needs_rescan(Rescan::unjournaled) && !pipeline_->has_journal()) {
+    // With `sync`, a write has ended the commit already, and a sync before that is in the middle of a copy.
+    const bool ends_commit = classifier_.unjournaled(op) != nullptr && !pipeline_->uses_quorum();
+    if (ends_commit && pipeline_->needs_rescan(Rescan::unjournaled) && !pipeline_->has_journal()) {
       context_.writers.remove(op.handle);
       const Result<void> captured =
           pipeline_->capture_unjournaled();  // after an error, capture_deferred() tries again
       if (captured.has_value()) clear_report();
       scheduler_->schedule();
-      commits = writer->first_commit() == UnjournaledWriter::FirstCommit::writing;
     }
   }
-  if (commits) TRY(finish_first_commit(op));
   if (pipeline_->uses_quorum()) TRY(quorum_.commit_journal());
   return 0;
 }

@@ -48,7 +48,7 @@ bool WriterClassifier::is_external(storage::CapturePipeline& pipeline, const Op&
 }
 
 UnjournaledWriter* WriterClassifier::unjournaled(const Op& op) {
-  return writer_ && writer_->handle() == op.handle ? &*writer_ : nullptr;
+  return writer_ && writer_->handle == op.handle ? &*writer_ : nullptr;
 }
 
 bool WriterClassifier::needs_identification(storage::CapturePipeline& pipeline, const Op& op) {
@@ -58,28 +58,31 @@ bool WriterClassifier::needs_identification(storage::CapturePipeline& pipeline, 
   return files_.wal() == nullptr || context_.is_closed(database_.name() + "-wal");
 }
 
-Result<UnjournaledWriter::Verdict> WriterClassifier::judge_unjournaled(storage::CapturePipeline& pipeline,
-                                                                       const Op& op) {
-  using Verdict = UnjournaledWriter::Verdict;
-  if (op.kind == OpKind::truncate && op.size == 0 && writer_ &&
-      writer_->first_commit() == UnjournaledWriter::FirstCommit::refused) {
+Result<FirstCommitWrite> WriterClassifier::judge_unjournaled(storage::CapturePipeline& pipeline,
+                                                             const Op& op) {
+  using FirstCommit = UnjournaledWriter::FirstCommit;
+  const bool is_write = op.kind == OpKind::write;
+  if (!is_write && op.size == 0 && writer_ && writer_->first_commit == FirstCommit::refused) {
     writer_.reset();  // SQLite is rolling that commit back
-    return Verdict::proceed;
+    return FirstCommitWrite::proceed;
   }
-  UnjournaledWriter* writer = op.kind == OpKind::write ? unjournaled(op) : nullptr;
-  const std::uint64_t size = std::uint64_t{database_.page_count()} * database_.page_size();
-  if (size != 0)
-    return writer != nullptr && writer->extends_copy(op, size) ? Verdict::proceed : Verdict::refuse;
-  if (op.kind == OpKind::write && !pipeline.has_dirty_pages()) TRY(pipeline.check_replicated());  // I14
-  if (writer == nullptr) return Verdict::proceed;
+  if (const std::uint64_t bytes = std::uint64_t{database_.page_count()} * database_.page_size(); bytes != 0) {
+    // A copied file can be longer than its header claims. No transaction consists only of such pages.
+    const UnjournaledWriter* const writer = is_write ? unjournaled(op) : nullptr;
+    const bool extends_copy = writer != nullptr && !writer->uses_locks &&
+                              writer->first_commit == FirstCommit::acknowledged && op.offset >= bytes;
+    return extends_copy ? FirstCommitWrite::proceed : FirstCommitWrite::refuse;
+  }
+  if (!is_write) return FirstCommitWrite::proceed;
+  if (!pipeline.has_dirty_pages()) TRY(pipeline.check_replicated());  // I14
+  if (op.own) return FirstCommitWrite::proceed;
   TRY_ASSIGN(const storage::FileHead head, files_.read_head());
-  return writer->judge(op, head, context_.cipher_page_sizes.find(op.data));
+  return judge_first_commit_write(op.offset, op.data, head.bytes(), head.file_size);
 }
 
-bool WriterClassifier::may_bound_first_commit(storage::CapturePipeline& pipeline, const Op& op) {
-  if (op.file != FileKind::database || op.kind != OpKind::write) return false;
-  if (unjournaled(op) == nullptr || pipeline.has_journal()) return false;
-  return database_.page_count() == 0 && writer_->may_bound_first_commit(op);
+bool WriterClassifier::may_end_first_commit(storage::CapturePipeline& pipeline, const Op& op) {
+  if (op.file != FileKind::database || op.kind != OpKind::write || op.write_only || op.own) return false;
+  return database_.page_count() == 0 && !pipeline.has_journal();
 }
 
 }  // namespace sluice::fuse

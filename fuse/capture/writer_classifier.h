@@ -1,6 +1,6 @@
 #pragma once
 
-#include "fuse/capture/unjournaled_writer.h"
+#include "fuse/capture/first_commit_write.h"
 #include "storage/capture/capture_pipeline.h"
 
 namespace sluice::fuse {
@@ -26,6 +26,14 @@ struct WriteFacts {
 Change classify(const Op& op, const WriteFacts& facts);
 /// False if the operation's shape rules out SQLite.
 bool can_be_backfill(const Op& op);
+
+/// A read-write handle that writes a database file without a journal.
+struct UnjournaledWriter {
+  enum class FirstCommit { unfinished, acknowledged, refused };
+  std::uint64_t handle = 0;
+  bool uses_locks = false;  ///< it takes POSIX locks, whose release shows the end of its transactions
+  FirstCommit first_commit = FirstCommit::unfinished;
+};
 
 /// Decides which kind of program changes one database file: SQLite with a journal or a WAL, SQLite without
 /// either, or another program such as cp. See docs/internals/capture.md, "Changes without a commit point".
@@ -54,10 +62,10 @@ class WriterClassifier {
 
   /// Decides on a write or truncation without a journal, for a database whose commits need a quorum.
   /// Fails if the file cannot be read or its format is not replicated.
-  Result<UnjournaledWriter::Verdict> judge_unjournaled(storage::CapturePipeline& pipeline, const Op& op)
+  Result<FirstCommitWrite> judge_unjournaled(storage::CapturePipeline& pipeline, const Op& op)
       REQUIRES(pipeline.mutex());
-  /// True if `op` can be the first or the last write of a first commit without a journal.
-  bool may_bound_first_commit(storage::CapturePipeline& pipeline, const Op& op) REQUIRES(pipeline.mutex());
+  /// True if `op` can be the last write of a first commit without a journal.
+  bool may_end_first_commit(storage::CapturePipeline& pipeline, const Op& op) REQUIRES(pipeline.mutex());
 
  private:
   storage::CaptureContext& context_;

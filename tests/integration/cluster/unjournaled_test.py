@@ -6,8 +6,9 @@ import shutil
 import sqlite3
 from pathlib import Path
 
-from cases import as_root, connect, count, wait_until
+from cases import BINARY, as_root, connect, count, wait_until
 from formats_test import COUNT, CREATE, SYNC, FormatCase, cipher, rows
+from nodes import SupervisedNode
 
 SETTINGS = [f"PRAGMA journal_mode={mode}; PRAGMA synchronous={synchronous}; PRAGMA cache_size=2;"
             for mode in ("MEMORY", "OFF") for synchronous in ("OFF", "FULL")]
@@ -41,7 +42,9 @@ class FirstCommit(FormatCase):
         for number, (settings, locks) in enumerate(itertools.product(SETTINGS, LOCKS)):
             with self.subTest(settings=settings, locks=locks):
                 uri = f"file:{self.primary.path(str(number))}?{locks}"
-                self.assertRaisesRegex(sqlite3.OperationalError, "I/O error", cipher, uri, settings + CREATE)
+                for page_size in (4096, 65536):
+                    sql = f"PRAGMA cipher_page_size={page_size}; {settings} {CREATE}"
+                    self.assertRaisesRegex(sqlite3.OperationalError, "I/O error", cipher, uri, sql)
                 cipher(uri, CREATE + rows(2))
                 self.assert_encrypted_rows(str(number), 2)
 
@@ -54,6 +57,30 @@ class FirstCommit(FormatCase):
                 self.assertRaisesRegex(sqlite3.OperationalError, "I/O error", db.executescript, rows(1))
                 self.assert_replicated(str(number))
                 self.assertEqual(count(self.replica.path(str(number))), 3)
+
+    def test_read_write_copy_waits_for_the_quorum_whatever_the_size_of_its_writes(self):
+        self.start_alone()
+        content = Path(self.database_file("source.db", rows=2000)).read_bytes()
+        for size in (200, 4096, 5000, 32768, 1 << 20):
+            with self.subTest(size=size), open(self.primary.path(f"{size}.db"), "w+b", buffering=0) as file:
+                with self.assertRaises(OSError):
+                    while file.tell() < len(content):
+                        file.write(content[file.tell():file.tell() + size])
+                self.assertGreaterEqual(file.tell() + size, len(content))
+
+    def test_first_commit_waits_for_the_quorum_across_a_hot_restart(self):
+        self.primary = SupervisedNode(BINARY, self.root, "primary", extra=(*SYNC, "--sync-timeout", "100ms"))
+        self.addCleanup(self.primary.close)
+        self.primary.start()
+        content = Path(self.database_file("source.db")).read_bytes()
+        with open(self.primary.path("a.db"), "w+b", buffering=0) as file:
+            file.write(content[:4096])
+            worker = self.primary.worker()
+            self.primary.kill_worker()
+            self.primary.wait_worker(after=worker)
+            with self.assertRaises(OSError):
+                for at in range(4096, len(content), 4096):
+                    file.write(content[at:at + 4096])
 
     def test_page_by_page_copy_of_a_longer_file(self):
         self.start(SYNC)

@@ -1,0 +1,26 @@
+#include "fuse/capture/first_commit_write.h"
+
+#include "storage/sqlite/database_format.h"
+
+namespace sluice::fuse {
+
+// A commit writes ascending pages from page 1. Only cache spills precede it, and they never include page 1.
+// The write that first reaches the size in page 1 is therefore the last. If a spill has already reached that
+// size, the commit need not write the last page again, and nothing shows its end.
+FirstCommitWrite judge_first_commit_write(std::uint64_t offset, ByteView data, ByteView head,
+                                          std::uint64_t file_bytes) {
+  const ByteView header = offset == 0 ? data : head;
+  // No database is shorter than this, and a copy may write its header in pieces.
+  if (header.size() < sqlite::kHeadSize && offset + data.size() < sqlite::kHeadSize)
+    return FirstCommitWrite::proceed;
+  if (offset != 0 && all_zero(head)) return FirstCommitWrite::proceed;
+  const auto format = sqlite::describe_database(header, header.size(), 0);
+  // The count is 0 if the header is encrypted, or if SQLite before 3.7.0 has written it.
+  if (format.has_error() || format->claimed_pages == 0) return FirstCommitWrite::refuse;
+  const std::uint64_t claimed_bytes = std::uint64_t{format->claimed_pages} * format->page_size;
+  if (offset + data.size() >= claimed_bytes && (offset == 0 || file_bytes < claimed_bytes))
+    return FirstCommitWrite::commit;
+  return file_bytes < claimed_bytes ? FirstCommitWrite::proceed : FirstCommitWrite::refuse;
+}
+
+}  // namespace sluice::fuse
