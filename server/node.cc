@@ -10,6 +10,7 @@
 
 #include "base/log.h"
 #include "cluster/lease/lease.h"
+#include "fuse/capture/lost_databases.h"
 #include "fuse/mount/change_notifier.h"
 #include "fuse/mount/mount.h"
 #include "fuse/orphans/orphan_fence.h"
@@ -22,7 +23,6 @@
 #include "server/overview/status_sampler.h"
 #include "server/proxy/node_proxy.h"
 #include "server/roles/elector.h"
-#include "server/roles/lost_databases.h"
 #include "server/roles/node_roles.h"
 #include "server/roles/role_change.h"
 #include "server/roles/startup_promotion.h"
@@ -357,20 +357,20 @@ Result<void> NodeImpl::recover_from_backup(const std::function<bool()>& keep_wai
   }
 }
 
-// I7. A node that stays the primary withholds a database whose files are missing or old. Any other node adds
-// the database to `refused`, and later fetches a snapshot.
+// I7. A node that stays the primary withholds a database whose files do not continue its log. Any other node
+// adds the database to `refused`, and later fetches a snapshot.
 Result<void> NodeImpl::check_backing_tree(std::optional<Role> static_role,
                                           std::map<std::string, Error>& refused) {
   std::map<std::string, Error> lost;
   if (store_->last_role() == Role::primary) {
-    TRY(release_restored_databases(*store_));
-    lost = find_lost_databases(*store_);
+    TRY(fuse::release_restored_databases(*store_));
+    lost = fuse::find_lost_databases(*store_, refused);
   }
   recover_manifest(static_role, !lost.empty());  // first, because it skips withheld databases
   for (const auto& [name, error] : lost) {
     LOG_ERROR("{}: {}; the other nodes keep their copies", name, error.message);
     if (static_role == Role::primary) {
-      TRY(withhold_lost_database(*store_, name));
+      TRY(store_->withhold(name));
     } else {
       refused.emplace(name, error);
     }

@@ -345,7 +345,8 @@ Result<void> Database::maintain(const RetentionPolicy& policy, Checkpoint checkp
       TRY(log_->rest());
       encoder_.reset();
     }
-    keep_from = checksums_->state().checkpoint.txid.next();
+    // A power failure can still take unreleased change sets out of a primary's files.
+    keep_from = std::min(checksums_->state().checkpoint.txid, log_->released()).next();
   }
   TRY(log_->retain(policy, keep_from, clock_.wall_ms()));
   return {};

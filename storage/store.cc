@@ -97,7 +97,8 @@ constexpr const char* kWithheldFile = "/withheld";
 
 Error withheld_error() {
   return make_error(Errc::unavailable,
-                    "this node became the primary without a complete copy (docs/guides/troubleshooting.md, "
+                    "this node became the primary without a complete copy, or its files were changed while "
+                    "the node was stopped; see `sluice adopt` (docs/guides/troubleshooting.md, "
                     "\"An incomplete database\")");
 }
 
@@ -433,8 +434,9 @@ Result<void> Store::release_withheld(FunctionRef<bool(Database&)> is_complete) {
     if (database.has_error() || !is_complete(**database)) continue;
     TRY(fs_.unlink(log_dir + kWithheldFile));
     TRY(fs_.sync_directory(log_dir));
-    LOG_INFO("{}: its files are complete again", name);
+    LOG_INFO("{}: served again", name);
     MutexLock lock(mutex_);
+    (*database)->set_observer(observer_);
     damaged_.erase(name);
     databases_.emplace(name, *database);
   }

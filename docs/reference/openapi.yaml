@@ -160,6 +160,15 @@ paths:
             application/json:
               schema: {type: object, properties: {name: *string, txid: *hex, checksum: *hex, page_size: *integer, pages: *integer}}
         default: *error
+  /v1/databases/{name}/adopt:
+    post:
+      operationId: adopt
+      summary: Serves and replicates a withheld database with its files as they are
+      x-role: admin
+      parameters:
+        - *name
+        - {name: force, in: query, schema: *boolean, description: "If the file is missing, deletes the database"}
+      responses: *ok
   /v1/databases/{name}/verify:
     post:
       operationId: verify

@@ -51,6 +51,7 @@ class CaptureImpl final : public Capture {
   Result<void> start(storage::MountAccess& access) override;
   Result<void> capture_now(const std::string& name) override;
   Result<void> capture_all() override;
+  Result<void> adopt_withheld(const std::string& name) override;
   void release_mount() override {
     context_.stopping.store(true);
     for (const DatabasePtr& database : list()) database->release_mount_files();
@@ -111,7 +112,7 @@ class CaptureImpl final : public Capture {
   std::vector<DatabasePtr> below(std::string_view directory) EXCLUDES(mutex_);
   int may_open(const Op& op);
   bool bypasses_quorum(const Op& op);
-  bool is_damaged(std::string_view path) const;
+  bool is_damaged(std::string_view path) EXCLUDES(mutex_);
   std::optional<int> limit_name_length(const Op& op, FunctionRef<int()> perform);
   std::vector<DatabasePtr> replaced_by(const Op& op, const std::vector<DatabasePtr>& moved,
                                        const DatabasePtr& source) EXCLUDES(mutex_);
@@ -134,11 +135,12 @@ class CaptureImpl final : public Capture {
   CaptureContext context_;
   UniqueFd file_system_;
   Tailer tailer_;
-  std::map<std::string, Error> damaged_;  ///< unreadable change logs; constant after recover()
   std::unique_ptr<ThreadPool> quorum_pool_;
-  Mutex opening_mutex_;  ///< taken before the commit lock of a new database
+  Mutex adoption_mutex_;  ///< taken before all others; hand_over() and finish() wait for it
+  Mutex opening_mutex_;   ///< taken before the commit lock of a new database
   Mutex mutex_;
   std::map<std::string, DatabasePtr, std::less<>> databases_ GUARDED_BY(mutex_);
+  std::map<std::string, Error> damaged_ GUARDED_BY(mutex_);  ///< see Store::damaged()
   bool stopped_ GUARDED_BY(mutex_) = false;
 };
 
@@ -193,9 +195,13 @@ Result<void> CaptureImpl::recover() {
   std::sort(names.begin(), names.end());
   names.erase(std::unique(names.begin(), names.end()), names.end());
   // The files of these databases stay untouched until they have a usable change log.
-  damaged_ = context_.store.damaged();
-  for (const auto& [name, error] : damaged_) LOG_ERROR("{}: not served: {}", name, error.message);
-  std::erase_if(names, [this](const std::string& name) { return damaged_.contains(name); });
+  const std::map<std::string, Error> damaged = context_.store.damaged();
+  for (const auto& [name, error] : damaged) LOG_ERROR("{}: not served: {}", name, error.message);
+  std::erase_if(names, [&damaged](const std::string& name) { return damaged.contains(name); });
+  {
+    MutexLock lock(mutex_);
+    damaged_ = damaged;
+  }
   TRY(for_each_in_parallel(names.size(), [&](std::size_t i) -> Result<void> {
     const std::string& name = names[i];
     if (const Result<void> fits = storage::check_name_length(name); fits.has_error()) {
@@ -257,6 +263,7 @@ Result<void> CaptureImpl::start(storage::MountAccess& access) {
 
 void CaptureImpl::finish() {
   {
+    MutexLock adoption(adoption_mutex_);
     MutexLock lock(mutex_);
     if (stopped_) return;
     stopped_ = true;
@@ -287,6 +294,7 @@ bool CaptureImpl::has_open_copy() {
 
 std::set<std::string> CaptureImpl::hand_over(const std::set<std::string>& in_use) {
   {
+    MutexLock adoption(adoption_mutex_);
     MutexLock lock(mutex_);
     if (std::exchange(stopped_, true)) return {};
   }
@@ -368,6 +376,37 @@ Result<void> CaptureImpl::capture_all() {
   return first;
 }
 
+// The mount refuses the database's files until the last step, so they have no clients.
+Result<void> CaptureImpl::adopt_withheld(const std::string& name) {
+  MutexLock adoption(adoption_mutex_);
+  storage::Store& store = context_.store;
+  {
+    MutexLock lock(mutex_);
+    if (stopped_ || context_.refuse_commits)
+      return make_error(Errc::unavailable, "this node is stepping down as the primary");
+  }
+  Result<void> marked = make_error(Errc::not_found, name + " is not withheld; see `sluice status`");
+  TRY(store.release_withheld([&](storage::Database& database) {
+    if (database.name() != name) return false;
+    marked = store.markers().create(storage::Marker::rescan, name);
+    return marked.has_value();
+  }));
+  TRY(marked);
+  TRY_ASSIGN(const DatabasePtr database, open_database(name));
+  const Result<void> recovered = database->pipeline().recover("the operator has adopted its files");
+  if (recovered.has_error()) database->pipeline().reject(recovered.error(), true);
+  if (recovered.has_value()) database->leftover_wal().recover();
+  {
+    MutexLock lock(mutex_);
+    damaged_.erase(name);
+  }
+  TRY(recovered);
+  entry_changed(name);
+  wake(database);
+  capture_later(database);
+  return capture_now(name);
+}
+
 bool CaptureImpl::can_run_inline(const Op& op) {
   if (op.kind == OpKind::rename || op.file == FileKind::super_journal) return false;
   if (op.kind == OpKind::open || op.kind == OpKind::create) {
@@ -426,7 +465,10 @@ int CaptureImpl::run(const Op& op, FunctionRef<int()> perform) {
 }
 
 Observer::History CaptureImpl::history(const std::string& name) {
-  if (damaged_.contains(name)) return History::former;
+  {
+    MutexLock lock(mutex_);
+    if (damaged_.contains(name)) return History::former;
+  }
   const auto database = context_.store.find(name);
   if (database == nullptr) return History::none;
   return database->deleted() ? History::former : History::replicated;
@@ -472,7 +514,8 @@ int CaptureImpl::may_open(const Op& op) {
 }
 
 // Matches a damaged database, its side files and the directories above it.
-bool CaptureImpl::is_damaged(std::string_view path) const {
+bool CaptureImpl::is_damaged(std::string_view path) {
+  MutexLock lock(mutex_);
   return std::any_of(damaged_.begin(), damaged_.end(), [path](const auto& entry) {
     const std::string& name = entry.first;
     if (path.starts_with(name)) {

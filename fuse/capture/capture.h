@@ -45,6 +45,9 @@ class Capture : public Observer {
   /// Like capture_now(), for every database that has uncaptured commits. Continues after an error, and
   /// returns the first one.
   virtual Result<void> capture_all() = 0;
+  /// Serves a withheld database (Store::withhold()) with its files as they are, and replicates their
+  /// difference from the log. Blocks. Errc::not_found if it is not withheld.
+  virtual Result<void> adopt_withheld(const std::string& database) = 0;
   /// Closes the files that capture holds open through the mount, which would prevent the unmount.
   virtual void release_mount() = 0;
   virtual const CaptureCounters& counters() const = 0;

@@ -93,6 +93,11 @@ std::string_view CleanStop::rescan_reason(storage::Store& store, const std::stri
   return same ? std::string_view() : "its files were changed after the node stopped";
 }
 
+bool CleanStop::may_have_changed(storage::Store& store, const std::string& name) const {
+  if (!rescan_reason(store, name).empty()) return true;
+  return !was_clean_ && !ended_ && changed_after(store.fs(), store.backing_path(name), last_commit_);
+}
+
 bool CleanStop::was_removed_offline(storage::Store& store, const std::string& name) const {
   const std::string path = store.backing_path(name);
   struct stat st {};
@@ -121,6 +126,10 @@ CleanStop read_clean_stop(storage::Store& store) {
   if (life_state.has_value() && as_text(*life_state) == storage::kEnded &&
       confined::stat(store.fs().locate(life), st) == 0)
     clean.ended_ = st.st_ctim;
+  std::int64_t last_commit_ms = 0;
+  for (const auto& database : store.list())
+    last_commit_ms = std::max(last_commit_ms, database->timestamp_ms());
+  clean.last_commit_ = {last_commit_ms / 1000, last_commit_ms % 1000 * 1'000'000};
   const std::string path = store.data_dir() + std::string(kCleanStopFile);
   const auto content = read_file(store.fs(), path, 256u << 20);
   if (content.has_error()) return clean;

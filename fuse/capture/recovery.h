@@ -28,6 +28,9 @@ class CleanStop {
   /// because every write has passed a gate or is in the WAL. Changed files are one, as is a reboot without a
   /// clean stop.
   std::string_view rescan_reason(storage::Store& store, const std::string& name) const;
+  /// True if there is such a reason, or if the time of a crash is unknown and the file's times do not rule
+  /// out a later change.
+  bool may_have_changed(storage::Store& store, const std::string& name) const;
   /// True if the database's file is missing, and the record shows that it disappeared while no node ran.
   /// Without that evidence, a client may have deleted it just before a crash.
   bool was_removed_offline(storage::Store& store, const std::string& name) const;
@@ -39,6 +42,7 @@ class CleanStop {
   bool was_clean_ = false;
   std::map<std::string, std::string> stamps_;
   std::optional<timespec> ended_;  ///< when writes through the mount became impossible
+  timespec last_commit_{};         ///< the node was still running then
 };
 
 CleanStop read_clean_stop(storage::Store& store);

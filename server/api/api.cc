@@ -195,6 +195,7 @@ const Api::Endpoint* Api::find_endpoint(const net::ServerRequest& request) {
       {"GET", "/v1/diverged/*/*/*", {admin}, with_role, slow, &Api::diverged},
       {"GET", "/v1/databases/*/export", {admin}, with_role, slow, &Api::export_copy},
       {"POST", "/v1/databases/*/import", {admin}, by_primary, upload, &Api::import_upload},
+      {"POST", "/v1/databases/*/adopt", {admin}, by_primary, slow, &Api::adopt},
       {"POST", "/v1/databases/*/verify", {admin}, with_role, slow, &Api::verify},
       {"GET", "/v1/databases/*/log", {admin}, with_role, quick, &Api::log_list},
       {"GET", "/v1/databases/*/log/*", {admin}, with_role, slow, &Api::log_image},
@@ -445,6 +446,19 @@ Result<std::shared_ptr<storage::Database>> Api::captured_database(const Call& ca
   TRY(storage::check_database_name(name));
   if (node_.store().find(name) != nullptr) TRY(call.role->capture_now(name));
   return find(name);
+}
+
+Api::Response Api::adopt(const Call& call) {
+  const std::string& name = call.request.path[2];
+  storage::Store& store = node_.store();
+  TRY(storage::check_database_name(name));
+  TRY_ASSIGN(const bool exists, file_exists(store.fs(), store.backing_path(name)));
+  if (store.is_damaged(name) && !exists && !flag(call.request, "force"))
+    return make_error(
+        Errc::invalid_argument,
+        name + " has no file on this node; put it back, or use --force to delete the database on all nodes");
+  TRY(call.role->adopt(name));
+  return ok_response();
 }
 
 Api::Response Api::backup(const Call& call) {

@@ -31,6 +31,8 @@ class ApiRole {
   /// Fetches `pages` (if none, all that differ) from the primary. Blocks. Errc::unsupported on the primary.
   virtual Result<void> repair(const std::string& name, const std::vector<Pgno>& pages,
                               const std::function<bool()>& cancelled) = 0;
+  /// See fuse::Capture::adopt_withheld(). Errc::read_only on a replica.
+  virtual Result<void> adopt(const std::string& name) = 0;
   /// See replication::Subscriber::force_follow. Errc::invalid_argument on the primary.
   virtual Result<void> force_follow() = 0;
   /// nullptr on a partial replica, which serves no other replica.
@@ -119,6 +121,7 @@ class Api final : public net::HttpHandler {
   Response promote(const Call& call);
   Response forget(const Call& call);
   Response follow(const Call& call);
+  Response adopt(const Call& call);
   Response halt(const Call& call);
   Response upgrade(const Call& call);
   Response progress(const Call& call);

@@ -1,4 +1,4 @@
-// The subcommands promote, follow, forget and run.
+// The subcommands promote, follow, adopt, forget and run.
 #include <unistd.h>
 
 #include <CLI/CLI.hpp>
@@ -26,6 +26,10 @@ constexpr auto kStatusPoll = std::chrono::milliseconds(20);
 
 struct PromoteArguments : NodeArguments {
   std::string node;
+  bool force = false;
+};
+struct AdoptArguments : NodeArguments {
+  std::string name;
   bool force = false;
 };
 struct ForgetArguments : NodeArguments {
@@ -119,6 +123,14 @@ Result<void> follow(const NodeArguments& a) {
   }
   std::printf("%s follows its primary; `sluice diverged list` shows the data that it saves\n",
               client.url().c_str());
+  return {};
+}
+
+Result<void> adopt(const AdoptArguments& a) {
+  TRY_ASSIGN(ApiClient client, make_client(a));
+  TRY(expect_ok(
+      client.post("/v1/databases/" + net::percent_encode(a.name) + "/adopt" + (a.force ? "?force=1" : ""))));
+  std::printf("the primary serves %s as it is, and the replicas follow\n", a.name.c_str());
   return {};
 }
 
@@ -227,6 +239,15 @@ void add_cluster_commands(CLI::App& app, const std::vector<std::string>& applica
           "confirm that this replica and its connected replicas move those transactions to lost+found")
       ->required();
   on_selected(command, follower, selected, follow);
+
+  command =
+      app.add_subcommand("adopt", "Replicate a database that was changed while the primary was stopped");
+  auto adoption = std::make_shared<AdoptArguments>();
+  add_node_options(command, *adoption);
+  command->add_option("NAME", adoption->name, "the database; its files replace the copies on all replicas")
+      ->required();
+  command->add_flag("--force", adoption->force, "if the file is missing, delete the database on all nodes");
+  on_selected(command, adoption, selected, adopt);
 
   command = app.add_subcommand("forget", "Remove a permanently lost node from the cluster");
   auto forgotten = std::make_shared<ForgetArguments>();

@@ -46,6 +46,7 @@ class PrimaryRole final : public ServingRole {
   fuse::Observer& observer() override { return *capture_; }
   Result<void> capture_now(const std::string& name) override { return capture_->capture_now(name); }
   Result<void> repair(const std::string&, const std::vector<Pgno>&, const std::function<bool()>&) override;
+  Result<void> adopt(const std::string& name) override { return capture_->adopt_withheld(name); }
   Result<void> force_follow() override;
   std::shared_ptr<replication::Publisher> stream_source() override { return publisher_; }
   HaltApi* halts() override { return forwarding_->halts(); }

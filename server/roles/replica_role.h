@@ -43,6 +43,9 @@ class ReplicaRole final : public ServingRole,
   Result<void> capture_now(const std::string&) override { return {}; }
   Result<void> repair(const std::string& name, const std::vector<Pgno>& pages,
                       const std::function<bool()>& cancelled) override;
+  Result<void> adopt(const std::string&) override {
+    return make_error(Errc::read_only, "this node is not the primary");
+  }
   Result<void> force_follow() override;
   std::shared_ptr<replication::Publisher> stream_source() override {
     return parts_.config.databases.is_partial() ? nullptr : publisher_;

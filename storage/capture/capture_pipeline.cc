@@ -518,7 +518,10 @@ void CapturePipeline::persist_rescan(bool always) {
 }
 
 bool CapturePipeline::marker_is_obsolete() const {
-  return rescans_.has_marker() && !rescans_.has_uncaptured_writes() && !journal_.is_active();
+  // The marker also tells the next start that a client has written the content that is not replicated.
+  const bool is_unreplicated = rescans_.has(Rescan::unreadable) && !database_->deleted();
+  return rescans_.has_marker() && !rescans_.has_uncaptured_writes() && !journal_.is_active() &&
+         !is_unreplicated;
 }
 
 std::optional<sqlite::WalPosition> CapturePipeline::logged_frames() const {

@@ -387,6 +387,8 @@ std::string PrimaryWorld::check_database(PrimaryNode& node, const Use& use, cons
                                          const Promise& promise) {
   const std::string fault = node.fault(use.name);
   if (!fault.empty()) return describe(use.name, "refused: " + fault);
+  if (use.safe && !node.withheld(use.name).empty())
+    return describe(use.name, "withheld: " + node.withheld(use.name));
   const Pos kept = node.position_at(use.name, promise.shipped.txid);
   if (promise.shipped.txid != Txid(0) && kept != promise.shipped &&
       !node.started_over_after(use.name, promise.shipped.txid)) {
@@ -404,7 +406,9 @@ std::string PrimaryWorld::check_database(PrimaryNode& node, const Use& use, cons
   }
   if (!reference.trouble.empty()) return describe(use.name, "SQLITE: " + reference.trouble);
   if (!found.trouble.empty()) return describe(use.name, "SQLite says: " + found.trouble);
-  if (found.exists != reference.exists || found.count != reference.count) {
+  // The log can have commits that the files have lost. Without syncs, the files can show parts of later ones.
+  const std::int64_t expected = use.safe ? reference.count : std::min(reference.count, promise.count);
+  if (found.exists != reference.exists || found.count < expected) {
     return describe(use.name, fmt::format("transaction {} is there, SQLite alone finds {}", found.count,
                                           reference.count));
   }

@@ -7,6 +7,7 @@
 
 #include <algorithm>
 
+#include "fuse/capture/lost_databases.h"
 #include "storage/boot.h"
 #include "storage/ltx/checksum.h"
 #include "storage/ltx/decoder.h"
@@ -71,6 +72,12 @@ std::string PrimaryNode::start() {
   auto store = storage::Store::open(real_file_system(), stepped_clock(), options);
   if (store.has_error()) return store.error().to_string();
   store_ = std::move(*store);
+  for (const auto& [name, error] : fuse::find_lost_databases(*store_)) {
+    // The operator's `sluice adopt`.
+    withheld_[name] = error.message;
+    if (const auto marked = store_->markers().create(storage::Marker::rescan, name); marked.has_error())
+      return marked.error().to_string();
+  }
   store_->set_observer(this);
   access_ = std::make_unique<Access>(data_ + "/fs");
   capture_ = fuse::Capture::create(*store_, pool_->pool(), {});

@@ -31,6 +31,8 @@ class PrimaryNode final : public storage::DatabaseObserver {
   void capture(const std::string& database);
   void maintain(const std::string& database, bool checkpoint);
   std::string fault(const std::string& database);
+  /// Why start() would have withheld the database, or "". It has adopted the files instead.
+  std::string withheld(const std::string& database) { return withheld_[database]; }
   Pos position(const std::string& database);
   /// Returns Pos{} if the log has no position for `txid`.
   Pos position_at(const std::string& database, Txid txid);
@@ -53,6 +55,7 @@ class PrimaryNode final : public storage::DatabaseObserver {
   const std::string prefix_;
   ShipObserver* const observer_;
   std::map<std::string, std::pair<Txid, std::int64_t>> shipped_;  ///< TXID and last user_version
+  std::map<std::string, std::string> withheld_;
   std::unique_ptr<SteppedPool> pool_;
   std::unique_ptr<storage::Store> store_;
   std::unique_ptr<fuse::Capture> capture_;

@@ -25,7 +25,7 @@ ENDPOINTS = {
     "POST /v1/follow": ADMIN, "POST /v1/upgrade": ADMIN, "GET /v1/diverged": ADMIN, "GET /v1/diverged/a.db/1/export": ADMIN,
     "POST /v1/backup/sync": ADMIN, "POST /v1/backup/verify": ADMIN, "POST /v1/backup/take-over": ADMIN,
     "GET /v1/databases/a.db/export": ADMIN, "POST /v1/databases/a.db/import": ADMIN, "POST /v1/databases/a.db/verify": ADMIN,
-    "GET /v1/databases/a.db/log": ADMIN, "GET /v1/databases/a.db/log/1.ltx": ADMIN,
+    "POST /v1/databases/a.db/adopt": ADMIN, "GET /v1/databases/a.db/log": ADMIN, "GET /v1/databases/a.db/log/1.ltx": ADMIN,
     "GET /v1/health/../databases/a.db/export": ADMIN, "GET /v1%2Fhealth": ADMIN, "GET /unknown": ADMIN,
 }
 

@@ -204,6 +204,7 @@ class Resources(ClusterCase):
                 file.write(b"garbage!" * 16)
 
         primary, replica = self.damaged_restart(damage)
+        self.sluice("adopt", "--url", primary.url, "a.db")
         with self.assertRaisesRegex(sqlite3.DatabaseError, "not a database"):
             count(primary.path("a.db"))
         self.assertEqual(count(replica.path("a.db")), 300)
@@ -220,10 +221,9 @@ class Resources(ClusterCase):
             os.truncate(path + "-wal", os.path.getsize(path + "-wal") // 2)
 
         primary, replica = self.damaged_restart(damage)
-        rows = count(primary.path("a.db"))
-        self.assertLess(rows, 300)
+        self.assertEqual((count(primary.path("a.db")), integrity(primary.path("a.db"))), (300, "ok"))
         wait_same_position(primary, replica, "a.db")
-        self.assertEqual(count(replica.path("a.db")), rows)
+        self.assertEqual(count(replica.path("a.db")), 300)
         self.assertEqual(integrity(replica.path("a.db")), "ok")
 
 

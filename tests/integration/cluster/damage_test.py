@@ -136,15 +136,16 @@ class WhileNoNodeRan(ClusterCase):
             db.close()
             self.assertFalse(os.path.exists(os.path.join(primary.data, "fs", "a.db-wal")))
         primary.start()
+        self.sluice("adopt", "--url", primary.url, "a.db")
         wait_same_position(primary, replica, "a.db")
         db = connect(f"file:{replica.path('a.db')}?mode=ro", uri=True)
         self.assertEqual(db.execute("SELECT text FROM t WHERE id=7").fetchone()[0], "by hand")
         db.close()
 
-    def test_offline_change_to_wal_database_is_captured(self):
+    def test_offline_change_to_wal_database_can_be_adopted(self):
         self.changed_after_a_kill("wal")
 
-    def test_offline_change_to_rollback_database_is_captured(self):
+    def test_offline_change_to_rollback_database_can_be_adopted(self):
         self.changed_after_a_kill("delete")
 
     def test_kill_without_changes_causes_no_rescan(self):

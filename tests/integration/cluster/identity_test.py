@@ -368,6 +368,7 @@ class Schema(IdentityCase):
         with as_root():
             shutil.copyfile(self.backup(), os.path.join(primary.data, "fs", "a.db"))
         primary.start()
+        self.sluice("adopt", "--url", primary.url, "a.db")
         self.converged(primary, replica, "a.db", ["a new"])
         self.assert_fenced(reader)
         reader.close()

@@ -3,6 +3,7 @@
 import os
 import pathlib
 import shutil
+import sqlite3
 import socket
 import subprocess
 import unittest
@@ -286,10 +287,56 @@ class BackingTree(ClusterCase):
         wait_same_position(self.primary, self.replica, "a.db")
         self.assertEqual(count(self.replica.path("a.db")), 30)
 
-    def test_older_files_are_withheld_until_an_export_replaces_them(self):
+    def edit(self, tree):
+        """Gives the database a content that the log has never had."""
+        with as_root():
+            db = connect(os.path.join(tree, "a.db"))
+            db.execute("PRAGMA user_version=1")
+            db.close()
+
+    def assert_rolled_forward(self):
+        self.assertEqual(count(self.primary.path("a.db")), 20)
+        write(self.primary, 20)
+        wait_same_position(self.primary, self.replica, "a.db")
+        self.assertEqual(count(self.replica.path("a.db")), 30)
+        self.primary.verify("a.db")
+
+    def end_without_a_trace(self, *files):
+        self.primary.kill()
+        with as_root():
+            for name in files:
+                os.unlink(os.path.join(self.primary.data, name))
+
+    def test_older_files_are_rolled_forward(self):
         self.primary.stop()
+        self.start_with(self.old)
+        self.assert_rolled_forward()
+
+    def test_older_files_are_rolled_forward_after_the_container_was_killed(self):
+        self.end_without_a_trace("life")
         with as_root():
             os.utime(os.path.join(self.old, "a.db"))  # only the content shows its age
+        self.start_with(self.old)
+        self.assert_rolled_forward()
+
+    def test_older_files_are_rolled_forward_after_a_power_failure(self):
+        self.end_without_a_trace("life", "lock")  # `lock` names the boot
+        self.start_with(self.old)
+        self.assert_rolled_forward()
+
+    def test_commits_survive_the_removal_of_their_wal_after_a_crash(self):
+        writer = self.connection_process(self.primary.path("a.db"))
+        writer.execute("PRAGMA journal_mode=wal", "UPDATE t SET text = 'new'")
+        wait_same_position(self.primary, self.replica, "a.db")
+        writer.kill()
+        self.end_without_a_trace("fs/a.db-wal", "fs/a.db-shm")
+        self.primary.start()
+        self.assertEqual(self.connection_process(self.primary.path("a.db")).execute("SELECT DISTINCT text FROM t"), [("new",)])
+        self.assert_rolled_forward()
+
+    def test_edited_files_are_withheld_until_an_export_replaces_them(self):
+        self.primary.stop()
+        self.edit(self.old)
         self.start_with(self.old)
         self.assert_withheld()
         export = os.path.join(self.root, "export.db")
@@ -298,27 +345,27 @@ class BackingTree(ClusterCase):
             shutil.copyfile(export, os.path.join(self.new, "a.db"))
         self.assert_resumes()
 
-    def test_older_files_that_the_log_does_not_contain_are_withheld(self):
-        self.primary.stop()
-        with as_root():
-            db = connect(os.path.join(self.old, "a.db"))
-            db.execute("PRAGMA user_version=1")
-            db.close()
-            os.utime(os.path.join(self.old, "a.db"), (1, 1))
+    def test_operator_adopts_edited_files(self):
+        self.end_without_a_trace("life")
+        self.edit(self.old)
         self.start_with(self.old)
         self.assert_withheld()
-
-    def test_operator_accepts_older_files_after_a_crash(self):
-        self.primary.kill()
-        with as_root():
-            os.unlink(os.path.join(self.primary.data, "life"))  # as after a killed container
-        self.start_with(self.old)
-        self.assert_withheld()
-        with as_root():
-            os.unlink(os.path.join(self.primary.data, "log", "a.db", "withheld"))
         self.primary.start()
+        self.assertRaises(sqlite3.OperationalError, count, self.primary.path("a.db"))
+        self.assertIn("is not withheld", self.sluice("adopt", "--url", self.primary.url, "other.db", code=1)[1])
+        self.sluice("adopt", "--url", self.primary.url, "a.db")
         wait_same_position(self.primary, self.replica, "a.db")
         self.assertEqual(count(self.replica.path("a.db")), 10)
+        write(self.primary, 20)
+        wait_same_position(self.primary, self.replica, "a.db")
+        self.assertEqual((count(self.replica.path("a.db")), mode(self.replica)), (20, mode(self.primary)))
+
+    def test_adopting_a_missing_file_needs_force(self):
+        self.end_without_a_trace("fs/a.db")
+        self.primary.start()
+        self.assertIn("--force", self.sluice("adopt", "--url", self.primary.url, "a.db", code=1)[1])
+        self.sluice("adopt", "--force", "--url", self.primary.url, "a.db")
+        wait_until(lambda: not os.path.exists(self.replica.path("a.db")), 20, "the replica deletes the database")
 
     def test_file_lost_in_a_power_failure_is_withheld_until_it_returns(self):
         self.primary.kill()

@@ -24,6 +24,7 @@ class FakeRole final : public ApiRole {
   Result<void> repair(const std::string&, const std::vector<Pgno>&, const std::function<bool()>&) override {
     return {};
   }
+  Result<void> adopt(const std::string&) override { return {}; }
   Result<void> force_follow() override {
     ++follows;
     return {};
