@@ -46,12 +46,13 @@ const std::map<std::uint32_t, const char*>& opcode_names() {
 /// Request id of the replayed INIT; the kernel never uses it.
 constexpr std::uint64_t kRepeatedInit = 0x7fff'ffff'ffff'fff0;
 
+/// The buffer that keep_resident() has prepared on this thread.
+thread_local const void* resident_buffer = nullptr;
+
 /// Faults the buffer in. If the process were killed during a page fault in read(2), the kernel would fail the
 /// request being delivered with EIO.
 void keep_resident(void* buffer, std::size_t size) {
-  thread_local const void* known = nullptr;
-  if (known == buffer) return;
-  known = buffer;
+  if (std::exchange(resident_buffer, buffer) == buffer) return;
   if (::mlock(buffer, size) != 0) std::memset(buffer, 0, size);
 }
 
@@ -266,6 +267,7 @@ void Session::work() {
   }
   run_.leave();
   std::free(buffer.mem);
+  resident_buffer = nullptr;  // this thread's next worker may get fresh pages at the same address
   if (is_spare) return;
   fuse_session_exit(session_);
   worker_ended();
