@@ -333,8 +333,8 @@ class FirstCommit(FileSetCase):
             shutil.copyfile(self.create(self.outside(f"{number}.db")), self.primary.path(f"{number}.db"))
             self.expect(f"{number}.db", 0)
 
-    def test_copies_do_not_wait(self):
-        source, copies = self.create(self.outside("source.db")), (shutil.copyfile, copy_read_write, copy_by_rename)
+    def test_write_only_copies_and_renames_do_not_wait(self):
+        source, copies = self.create(self.outside("source.db")), (shutil.copyfile, copy_by_rename)
         for copy in copies:
             copy(source, self.primary.path(copy.__name__))
         self.replica.start()

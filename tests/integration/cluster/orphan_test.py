@@ -218,7 +218,8 @@ class Orphans(ClusterCase):
         node.start()
         for round_number in range(2):
             status = {d["name"]: d for d in node.status()["databases"]}
-            self.assertIn(f"process {orphan.process.pid} (python3", status["a.db"]["fault"])
+            # The list can also name a process of another test, whose tmpfs has the same name and inode number.
+            self.assertIn(f" {orphan.process.pid} (python3", status["a.db"]["fault"])
             with self.assertRaises(OSError):
                 open(node.path("a.db"), "rb").close()
             db = connect(node.path("b.db"))
@@ -241,7 +242,7 @@ class Orphans(ClusterCase):
         node.kill()
         node.start()
         status = {d["name"]: d for d in node.status()["databases"]}
-        self.assertIn(f"process {orphan.process.pid} (python3", status["a.db"]["fault"])
+        self.assertIn(f" {orphan.process.pid} (python3", status["a.db"]["fault"])
         self.assertIn("cannot be fenced off", status["a.db"]["fault"])
         self.assertNotIn("fault", status["b.db"])
         self.assertIn('sluice_db_stopped{db="a.db"} 1', node.get("/metrics")[1].decode())
