@@ -10,8 +10,8 @@ namespace {
 
 /// Errc::unavailable if the files do not continue the log.
 Result<void> require_logged_content(storage::Store& store, storage::Database& database,
-                                    bool after_power_failure) {
-  TRY_ASSIGN(const auto state, storage::reconcile_with_log(store, database, after_power_failure));
+                                    storage::LastStop stop) {
+  TRY_ASSIGN(const auto state, storage::reconcile_with_log(store, database, stop));
   if (state == storage::FileState::unrelated)
     return make_error(Errc::unavailable, "its files do not continue its change log");
   if (state == storage::FileState::rolled_forward)
@@ -38,7 +38,10 @@ Result<void> check_files(storage::Store& store, storage::Database& database, con
     const Result<bool> is_current = storage::has_last_change_set(store, database);
     if (is_current.has_value() && *is_current) return {};
   }
-  return require_logged_content(store, database, !closed_cleanly && store.machine_restarted());
+  using storage::LastStop;
+  LastStop stop = !closed_cleanly && store.machine_restarted() ? LastStop::power_failure : LastStop::other;
+  if (closed_cleanly && !last_run.left_wal(name)) stop = LastStop::clean_without_wal;
+  return require_logged_content(store, database, stop);
 }
 
 }  // namespace
@@ -62,7 +65,9 @@ std::map<std::string, Error> find_lost_databases(storage::Store& store,
 
 Result<void> release_restored_databases(storage::Store& store) {
   return store.release_withheld([&store](storage::Database& database) {
-    if (database.deleted() || require_logged_content(store, database, false).has_error()) return false;
+    if (database.deleted() ||
+        require_logged_content(store, database, storage::LastStop::clean_without_wal).has_error())
+      return false;
     // The logged WAL position may not describe these files.
     return store.markers().create(storage::Marker::rescan, database.name()).has_value();
   });

@@ -20,6 +20,8 @@ namespace {
 
 constexpr std::string_view kCleanStopFile = "/clean-stop";
 
+// One word each for the file, its WAL and its journal. Programs can set the mtime, but not the ctime. The
+// node itself changes the ctime of a WAL, when it makes it immutable.
 std::string stamp(FileSystem& fs, const std::string& path) {
   std::string text;
   for (const char* suffix : {"", "-wal", "-journal"}) {
@@ -28,7 +30,8 @@ std::string stamp(FileSystem& fs, const std::string& path) {
       text += "- ";
       continue;
     }
-    text += fmt::format("{}:{}:{}.{} ", st.st_ino, st.st_size, st.st_mtim.tv_sec, st.st_mtim.tv_nsec);
+    const timespec& time = *suffix == '\0' ? st.st_ctim : st.st_mtim;
+    text += fmt::format("{}:{}:{}.{} ", st.st_ino, st.st_size, time.tv_sec, time.tv_nsec);
   }
   return text;
 }
@@ -106,7 +109,7 @@ bool CleanStop::was_removed_offline(storage::Store& store, const std::string& na
     const auto it = stamps_.find(printable(storage::escape_name(name)));
     return it != stamps_.end() && !it->second.starts_with('-');
   }
-  // The name of a new database may not have reached the disk. Its manifest entry is written later.
+  // The name of a new database may not have reached the disk. Its manifest entry does before it is sent.
   if (store.machine_restarted() && store.manifest().find(name).type != storage::EntryType::database)
     return false;
   // Capture creates the marker before it lets a client remove or rename the file.
@@ -116,6 +119,11 @@ bool CleanStop::was_removed_offline(storage::Store& store, const std::string& na
 
 bool CleanStop::closed_cleanly(const std::string& name) const {
   return stamps_.contains(printable(storage::escape_name(name)));
+}
+
+bool CleanStop::left_wal(const std::string& name) const {
+  const auto it = stamps_.find(printable(storage::escape_name(name)));
+  return it != stamps_.end() && it->second.compare(it->second.find(' ') + 1, 1, "-") != 0;
 }
 
 CleanStop read_clean_stop(storage::Store& store) {

@@ -36,6 +36,8 @@ class CleanStop {
   bool was_removed_offline(storage::Store& store, const std::string& name) const;
   /// True if the node stopped cleanly, with every commit of the database in the change log.
   bool closed_cleanly(const std::string& name) const;
+  /// True if the database had a WAL at that clean stop.
+  bool left_wal(const std::string& name) const;
 
  private:
   friend CleanStop read_clean_stop(storage::Store& store);

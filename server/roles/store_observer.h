@@ -44,6 +44,7 @@ class StoreObserver final : public storage::DatabaseObserver {
   /// Call before the store is used.
   void subscribe(Subscriber subscriber) { subscribers_.push_back(std::move(subscriber)); }
   void on_durable(storage::Database& database) override {
+    if (const auto to = recorder()) to->sync();
     if (const auto to = publisher()) to->on_durable(database);
     for (const Subscriber& subscriber : subscribers_) subscriber.durable(database.name());
   }

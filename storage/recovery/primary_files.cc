@@ -59,18 +59,21 @@ class PrimaryFiles {
     return same;
   }
 
-  Result<FileState> reconcile(bool after_power_failure) {
-    TRY_ASSIGN(const bool continues, rolled_back_ != nullptr ? journal_continues_log() : wal_continues_log());
+  Result<FileState> reconcile(LastStop stop) {
+    TRY_ASSIGN(const bool continues,
+               rolled_back_ != nullptr ? journal_continues_log() : wal_continues_log(stop));
     if (continues) return FileState::current;
 
     TRY_ASSIGN(const CommittedView::FilePtr content, committed_content(store_, path_));
     TRY_ASSIGN(const std::optional<RecordInfo> next, find_next_change_set(*content));
-    // The journal was ending a logged commit, and SQLite has begun to roll that back.
-    if (rolled_back_ != nullptr && next && next->pos == last_.pos) return FileState::current;
+    TRY_ASSIGN(const bool must_roll_back, undoes_logged_part(next));
+    if (must_roll_back) return FileState::current;
     TRY_ASSIGN(const std::uint64_t bytes, content->size());
     TRY_ASSIGN(const bool has_lost_frames, wal_has_lost_frames());
+    const bool is_behind = next || bytes == 0 || has_lost_frames;
+    const bool was_interrupted = rolled_back_ != nullptr || stop == LastStop::power_failure;
     // Otherwise a program has written the files, and its changes are not this node's to undo.
-    if (!next && bytes != 0 && !has_lost_frames && !after_power_failure) return FileState::unrelated;
+    if (!is_behind && !was_interrupted) return FileState::unrelated;
 
     TRY_ASSIGN(const CommittedView::Ptr logged_part, logged_part_of_wal());
     for (const CommittedView::FilePtr& base : {content, CommittedView::FilePtr(logged_part), file_}) {
@@ -169,32 +172,52 @@ class PrimaryFiles {
     return frames < logged_.frame;
   }
 
-  // The free pages that a transaction has overwritten are not in its journal, so the rollback need not give
-  // any logged checksum. Page 1 counts the commits, and shows whether the transaction began at the last
-  // position or was logged as the last change set.
+  // True if the journal belongs to a transaction that began at the last position. The free pages that it has
+  // overwritten are not in the journal, so the rollback need not give the logged checksum of the database.
   Result<bool> journal_continues_log() {
-    Checksum logged;
-    {
-      MutexLock lock(database_.commit_mutex());
-      logged = database_.checksums().get(Pgno(1));
-    }
-    if (logged == Checksum{}) {  // a power failure can cost page checksums
-      TRY(for_each_logged_page([&logged](Pgno pgno, ByteView page) -> Result<void> {
-        if (pgno == Pgno(1)) logged = ltx::page_checksum(pgno, page);
-        return {};
-      }));
-    }
-    for (const File* const file : {static_cast<const File*>(rolled_back_.get()), file_.get()}) {
-      TRY_ASSIGN(const ByteView page, read_page(*file, Pgno(1)));
-      if (ltx::page_checksum(Pgno(1), page) == logged) return true;
-    }
-    TRY_ASSIGN(const Checksum sum, checksum(*rolled_back_, last_.commit));
-    return sum == last_.pos.checksum;
+    TRY_ASSIGN(const std::uint64_t bytes, rolled_back_->size());
+    if (bytes != std::uint64_t{last_.commit} * last_.page_size) return false;
+    TRY_ASSIGN(const ByteView first, read_page(*rolled_back_, Pgno(1)));
+    bool continues = may_be_logged(Pgno(1), first);
+    TRY(rolled_back_->for_each_change([&](std::uint64_t offset, ByteView page) -> Result<void> {
+      const Pgno pgno(static_cast<std::uint32_t>(offset / page.size() + 1));
+      continues = continues && page.size() == last_.page_size && may_be_logged(pgno, page);
+      return {};
+    }));
+    return continues;
+  }
+
+  /// A power failure or a full disk can cost page checksums.
+  bool may_be_logged(Pgno pgno, ByteView page) const {
+    MutexLock lock(database_.commit_mutex());
+    const Checksum logged = database_.checksums().get(pgno);
+    return logged == Checksum{} || logged == ltx::page_checksum(pgno, page);
+  }
+
+  // Capture logs a commit before its journal ends. Such a commit stays, because the journal could also be an
+  // old copy, and the commit acknowledged. A part of a transaction over several databases is the exception:
+  // its super-journal still exists, and the other parts may not be logged.
+  Result<bool> undoes_logged_part(const std::optional<RecordInfo>& next) {
+    if (rolled_back_ == nullptr) return false;
+    TRY_ASSIGN(const auto journal, store_.fs().open(path_ + "-journal", {}));
+    TRY_ASSIGN(const auto super_journal, sqlite::read_super_journal_name(*journal));
+    TRY_ASSIGN(const ByteView first, read_page(*file_, Pgno(1)));
+    return super_journal && (may_be_logged(Pgno(1), first) || (next && next->pos == last_.pos));
+  }
+
+  // Each restart of a WAL adds one to its first salt, and a new WAL begins with a random one.
+  bool precedes_logged_wal() const {
+    constexpr std::uint32_t kMaxRestarts = 1u << 20;
+    const auto first_salt = [](const sqlite::Salts& salts) {
+      return load_be<std::uint32_t>(reinterpret_cast<const std::byte*>(&salts.raw0));
+    };
+    const std::uint32_t restarts = first_salt(logged_.salts) - first_salt(header_.salts);
+    return logged_.frame != 0 && restarts != 0 && restarts <= kMaxRestarts;
   }
 
   // True if the file and the WAL's first commits, of which there may be none, give the last logged content,
   // and if the commits that follow are not older ones.
-  Result<bool> wal_continues_log() {
+  Result<bool> wal_continues_log(LastStop stop) {
     TRY_ASSIGN(Checksum sum, checksum(*file_, last_.commit));
     if (wal_ == nullptr) return sum == last_.pos.checksum;
     if (header_.page_size != last_.page_size) {  // SQLite would ignore or misread its frames
@@ -206,9 +229,10 @@ class PrimaryFiles {
       if (record.wal.salts == header_.salts) logged_frames = std::max(logged_frames, record.wal.frame);
     });
     if (logged_.salts == header_.salts) logged_frames = logged_.frame;
-    const bool is_earlier_wal = logged_frames != 0 && logged_.salts != header_.salts;
+    const bool is_earlier_wal =
+        (logged_frames != 0 && logged_.salts != header_.salts) || precedes_logged_wal();
     const auto leaves_only_new_commits = [&](std::uint32_t frame) {
-      return !is_earlier_wal && frame >= logged_frames;
+      return stop != LastStop::clean_without_wal && !is_earlier_wal && frame >= logged_frames;
     };
 
     bool continues = sum == last_.pos.checksum && leaves_only_new_commits(0);
@@ -303,11 +327,11 @@ Result<bool> has_last_change_set(Store& store, Database& database) {
   return files.has_last_change_set();
 }
 
-Result<FileState> reconcile_with_log(Store& store, Database& database, bool after_power_failure) {
+Result<FileState> reconcile_with_log(Store& store, Database& database, LastStop stop) {
   CHECK(!database.deleted());
   PrimaryFiles files(store, database);
   TRY(files.open());
-  return files.reconcile(after_power_failure);
+  return files.reconcile(stop);
 }
 
 }  // namespace sluice::storage

@@ -17,9 +17,16 @@ enum class FileState {
   unrelated,       ///< the log does not explain them; they are unchanged
 };
 
+/// What the end of the previous run allows.
+enum class LastStop {
+  clean_without_wal,  ///< no client can have committed since, because it cannot create a WAL in a dead mount
+  other,              ///< clients may have added commits to a WAL
+  power_failure,      ///< any unsynced write may be undone as well
+};
+
 /// Reads the whole database, and repairs it from the log if it has an earlier logged content. After a power
-/// failure, which can undo any unsynced write, it does so with any content that the log can complete.
-/// `database` must not be deleted. Errc::not_found if its file is missing.
-Result<FileState> reconcile_with_log(Store& store, Database& database, bool after_power_failure);
+/// failure, or beside a hot journal, it does so with any content that the log can complete. `database` must
+/// not be deleted. Errc::not_found if its file is missing.
+Result<FileState> reconcile_with_log(Store& store, Database& database, LastStop stop);
 
 }  // namespace sluice::storage

@@ -33,6 +33,10 @@ void ManifestRecorder::record_database(const Database& database) const {
   if (listed == database.deleted()) record_subtree(database.name());
 }
 
+void ManifestRecorder::sync() const {
+  store_.manifest_file().sync();
+}
+
 void ManifestRecorder::record(std::string path, Depth depth) const {
   Manifest& manifest = store_.manifest();
   {

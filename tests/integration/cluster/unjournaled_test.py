@@ -138,7 +138,7 @@ class LocalFiles(FormatCase):
 
 
 class FailedJournalSync(FormatCase):
-    def test_replica_follows_the_rollback(self):
+    def test_replicated_commit_is_not_rolled_back(self):
         """A failed sync of a finished journal can leave it hot on the disk, although its commit was replicated."""
         self.start()
         path = self.primary.path("a.db")
@@ -154,5 +154,5 @@ class FailedJournalSync(FormatCase):
             journal.write(header)
         self.primary.start()
         self.assert_replicated("a.db")
-        self.assertEqual([count(node.path("a.db")) for node in (self.replica, self.primary)], [3, 3])
+        self.assertEqual([count(node.path("a.db")) for node in (self.replica, self.primary)], [4, 4])
         self.assertNotIn("diverged", self.replica.status())

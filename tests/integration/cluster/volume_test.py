@@ -1,5 +1,6 @@
 """An empty, old or cloned disk never replaces newer data (I7, decision 0018)."""
 
+import contextlib
 import os
 import pathlib
 import shutil
@@ -8,7 +9,7 @@ import socket
 import subprocess
 import unittest
 
-from cases import BINARY, ClusterCase, as_root, connect, count, fill, wait_same_position, wait_until
+from cases import BINARY, ROOT, ClusterCase, as_root, connect, count, fill, wait_same_position, wait_until
 from cluster_nodes import ClusterNode, Loopback
 
 SHORT_LOG = ["--retention", "1ms", "--retention-interval", "20ms", "--log-segment", "64KiB"]
@@ -333,6 +334,31 @@ class BackingTree(ClusterCase):
         self.primary.start()
         self.assertEqual(self.connection_process(self.primary.path("a.db")).execute("SELECT DISTINCT text FROM t"), [("new",)])
         self.assert_rolled_forward()
+
+    def test_old_journal_does_not_undo_later_commits(self):
+        writer = self.connection_process(self.primary.path("a.db"))
+        writer.execute("PRAGMA synchronous=OFF", "BEGIN", "UPDATE t SET text = 'old'")
+        with open(self.primary.path("a.db-journal"), "rb") as file:
+            journal = file.read()
+        writer.execute("ROLLBACK", "UPDATE t SET text = 'new'")
+        wait_same_position(self.primary, self.replica, "a.db")
+        writer.close()
+        self.end_without_a_trace()
+        with as_root(), open(os.path.join(self.tree, "a.db-journal"), "wb") as file:
+            file.write(journal)
+        self.primary.start()
+        self.assertEqual(self.connection_process(self.primary.path("a.db")).execute("SELECT DISTINCT text FROM t"), [("new",)])
+        self.assert_rolled_forward()
+
+    def test_wal_that_appears_after_a_clean_stop_is_withheld(self):
+        with contextlib.closing(connect(self.primary.path("a.db"))) as db:
+            db.execute("PRAGMA journal_mode=wal")
+        self.primary.stop()
+        editor = self.connection_process(os.path.join(self.tree, "a.db"), user=ROOT)
+        editor.execute("DELETE FROM t")
+        editor.kill()
+        self.primary.start()
+        self.assert_withheld()
 
     def test_edited_files_are_withheld_until_an_export_replaces_them(self):
         self.primary.stop()
