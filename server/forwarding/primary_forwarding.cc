@@ -140,9 +140,32 @@ bool PrimaryForwarding::is_on_quorum(const fuse::SqliteLock& lock, MonotonicTime
   return quorum_->wait(lock.database, txid, deadline).has_value() && database->pos().txid == txid;
 }
 
+// SQLite repeats a refused request until its busy timeout, which counts only its own pauses. All requests for
+// one position therefore share one deadline.
+bool PrimaryForwarding::reaches_quorum(const fuse::SqliteLock& lock) {
+  constexpr auto kLongestWait = std::chrono::milliseconds(500);  // it stalls the readers of the same process
+  if (is_on_quorum(lock, kLongAgo)) return true;
+  (void)capture_(lock.database);  // logs the reversal of a refused commit
+  const auto database = parts_.store.find(lock.database);
+  const Txid txid = database != nullptr ? database->pos().txid : Txid(0);
+  MonotonicTime deadline;
+  {
+    MutexLock waits_lock(quorum_waits_mutex_);
+    QuorumWait& wait = quorum_waits_[lock.database];
+    if (wait.txid != txid) wait = {txid, deadline_in(kLongestWait)};
+    deadline = wait.deadline;
+  }
+  if (!is_on_quorum(lock, deadline)) return false;
+  MutexLock waits_lock(quorum_waits_mutex_);
+  quorum_waits_.erase(lock.database);
+  return true;
+}
+
 std::optional<fuse::LockArbiter::Verdict> PrimaryForwarding::try_admit(const fuse::SqliteLock& lock) {
   using Kind = fuse::SqliteLock::Kind;
-  if (state_ == State::ended || lock.kind == Kind::checkpoint) return Verdict::allow;
+  if (lock.kind == Kind::checkpoint) return Verdict::allow;
+  if (state_ == State::ended)
+    return lock.kind == Kind::shared || is_on_quorum(lock, kLongAgo) ? Verdict::allow : Verdict::refuse;
   // The client holds SHARED, which blocks the replica's grant. Waiting would deadlock, so refuse RESERVED;
   // SQLite then releases SHARED and retries.
   if (lock.kind == Kind::reserved) {
@@ -163,16 +186,9 @@ std::optional<fuse::LockArbiter::Verdict> PrimaryForwarding::try_admit(const fus
 
 fuse::LockArbiter::Verdict PrimaryForwarding::admit(const fuse::SqliteLock& lock) {
   using Kind = fuse::SqliteLock::Kind;
-  const auto reaches_quorum = [&] {
-    constexpr auto kLongestWait =
-        std::chrono::milliseconds(500);  // it stalls the readers of the same process
-    if (is_on_quorum(lock, kLongAgo)) return true;
-    (void)capture_(lock.database);  // logs the reversal of a refused commit
-    return is_on_quorum(lock, deadline_in(kLongestWait));
-  };
-  if (lock.kind == Kind::reserved) return reaches_quorum() ? Verdict::allow : Verdict::refuse;
+  if (lock.kind == Kind::reserved) return reaches_quorum(lock) ? Verdict::allow : Verdict::refuse;
   if (local_->holder.begin_transaction(lock.database).has_error()) return Verdict::refuse;
-  if (lock.kind == Kind::write ? reaches_quorum() : is_empty_file(lock.database))
+  if (lock.kind == Kind::write ? reaches_quorum(lock) : is_empty_file(lock.database))
     return Verdict::begin_transaction;
   local_->holder.end_transaction(lock.database);
   return lock.kind == Kind::write ? Verdict::refuse : Verdict::allow;  // a replica has created it meanwhile

@@ -3,6 +3,7 @@
 #pragma once
 
 #include <atomic>
+#include <map>
 
 #include "fuse/lock_arbiter.h"
 #include "replication/forwarding/token_holder.h"
@@ -51,17 +52,24 @@ class PrimaryForwarding final : public replication::ForwardingHandler, public fu
     ThreadPool waiting{"token-wait", 32};
     ThreadPool delivery{"token-local", 1};
   };
+  struct QuorumWait {
+    Txid txid;
+    MonotonicTime deadline;
+  };
   std::unique_ptr<LocalClients> make_local_clients() const;
   replication::TokenQueueOptions queue_options(Epoch epoch);
   storage::ForwardedWriterParts writer_parts() const;
   bool is_empty_file(const std::string& name) const;
   bool is_on_quorum(const fuse::SqliteLock& lock, MonotonicTime deadline) const;
+  bool reaches_quorum(const fuse::SqliteLock& lock) EXCLUDES(quorum_waits_mutex_);
   void change_name_later(const replication::PeerPtr& peer, const replication::NameRequest& request);
 
   const ForwardingParts parts_;
   storage::QuorumWaiter* const quorum_;
   const std::function<Result<void>(const std::string&)> capture_;
   std::atomic<State> state_{State::paused};
+  Mutex quorum_waits_mutex_;                                                        ///< leaf
+  std::map<std::string, QuorumWait> quorum_waits_ GUARDED_BY(quorum_waits_mutex_);  ///< by database
   // Set before state_ becomes `serving`.
   storage::MountAccess* access_ = nullptr;
   std::unique_ptr<storage::WalIndexProcess> wal_index_process_;

@@ -496,6 +496,22 @@ class Elected(ForwardingCase):
     def test_no_write_transaction_begins_until_a_quorum_has_the_reversal_of_a_refused_commit(self):
         self.check_answer_waits_for_the_quorum("wal")
 
+    def test_no_write_transaction_begins_while_a_primary_without_a_quorum_steps_down(self):
+        nodes = self.elected_trio("--sync", "3", "--sync-timeout", "1s")
+        self.create(nodes)
+        db = self.open(nodes[0], timeout=60)
+        db.execute("INSERT INTO t(text) VALUES('on the quorum')")
+        nodes[2].suspend()
+        self.assertRaisesRegex(sqlite3.OperationalError, "disk I/O error", db.execute, "DELETE FROM t")
+        db.execute("PRAGMA busy_timeout=0")
+
+        def is_refused_until_demoted():
+            self.assertRaisesRegex(sqlite3.OperationalError, "locked", db.execute, "BEGIN IMMEDIATE")
+            return os.path.exists(nodes[0].path(".primary"))
+
+        wait_until(is_refused_until_demoted, 60, "the primary steps down", interval=0.001)
+        nodes[2].resume()
+
     def test_no_write_transaction_begins_until_a_quorum_has_the_rollback_of_a_refused_commit(self):
         self.check_answer_waits_for_the_quorum("delete")
 
