@@ -152,7 +152,7 @@ class Election::Machine {
     last_handoff_ = std::get<Leader>(state_).send_last_commits(successor);
     if (last_handoff_.has_error()) LOG_ERROR("{}", last_handoff_.error().message);
     step_down(state);
-    ctx_.status.update([](ElectionStatus& s) { ++s.handoffs; });
+    if (last_handoff_.has_value()) ctx_.status.update([](ElectionStatus& s) { ++s.handoffs; });
     return last_handoff_;
   }
 

@@ -1,5 +1,7 @@
 #include "cluster/election/final_transfer.h"
 
+#include <algorithm>
+
 #include "base/check.h"
 #include "base/log.h"
 
@@ -18,11 +20,12 @@ Result<void> FinalTransfer::wait(const std::vector<Backlog>& awaited) {
     if (backlog.progress > seen.progress && seen.restarts <= kMaxRestarts) progressed_ = now;
     seen.progress = backlog.progress;
   }
+  const auto connected = std::ranges::find(awaited, true, &Backlog::is_connected);
   if (!awaited.empty()) {
-    const Backlog& first = awaited.front();
+    const Backlog& first = connected != awaited.end() ? *connected : awaited.front();
     last_state_ = (first.url.empty() ? to_hex(first.id.value()) : first.url) + " lacks " + first.missing;
   }
-  const std::chrono::seconds limit = awaited.empty() ? kReconnectLimit : kStallLimit;
+  const std::chrono::seconds limit = connected == awaited.end() ? kReconnectLimit : kStallLimit;
   if (now - progressed_ >= limit)
     return make_error(Errc::deadline,
                       fmt::format("{}, and nothing was transferred for {} s", last_state_, limit.count()));

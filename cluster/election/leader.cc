@@ -184,49 +184,53 @@ Result<void> Leader::record_backlogs(const std::vector<Backlog>& backlogs, NodeI
   return {};
 }
 
-Result<void> Leader::send_last_commits(const std::optional<Member>& successor) {
+// Returns `wanted`, or without it any member, once that has every commit.
+Result<NodeId> Leader::await_complete_member(std::optional<NodeId> wanted) {
   // Most transfers end sooner, and need no write to the store while the applications wait.
   constexpr Duration kRecordAfter = std::chrono::milliseconds(100);
-  const auto is_up_to_date = [this](const Member& m) { return m.id != ctx_.node_id() && m.in_sync; };
-  const bool expects_successor =
-      !record_loaded_ || std::ranges::any_of(ctx_.membership.record().members, is_up_to_date);
-  ctx_.publish(ElectionState::stepping_down, epoch_);
-  ctx_.role.stop_writes(std::min(ctx_.keeper.ends(), ctx_.after(ctx_.options.handoff_timeout)));
-  FinalTransfer transfer(ctx_.tasks);
-  const Result<void> captured = ctx_.role.capture_last_commits();
-  std::vector<Backlog> backlogs = member_backlogs();
-  if (backlogs.empty() && !expects_successor)
-    return {};  // the record already says that elections need this node
-
-  const auto find_complete = [&](bool any) {
-    return std::ranges::find_if(
-        backlogs, [&](const Backlog& b) { return b.is_empty() && (any || b.id == successor->id); });
-  };
-  Result<void> sent;
-  while (sent.has_value() && find_complete(!successor) == backlogs.end()) {
+  for (FinalTransfer transfer(ctx_.tasks);;) {
+    const std::vector<Backlog> backlogs = member_backlogs();
+    std::vector<Backlog> awaited;
+    std::optional<NodeId> complete;
+    for (const Backlog& backlog : backlogs) {
+      if (wanted && backlog.id != *wanted) continue;
+      if (!backlog.is_empty())
+        awaited.push_back(backlog);
+      else if (!complete || backlog.id == ctx_.membership.record().preferred)
+        complete = backlog.id;
+    }
+    if (complete) return *complete;
+    if (!has_lease()) return make_error(Errc::stale_epoch, "the lease ended first");
     // From now on the process may be killed, or lose the lease, without a lagging member taking over.
     if (transfer.elapsed() >= kRecordAfter)
       (void)record_backlogs(backlogs, ctx_.membership.record().preferred);
-    std::erase_if(backlogs, [&](const Backlog& b) { return successor && b.id != successor->id; });
-    sent = has_lease() ? transfer.wait(backlogs) : make_error(Errc::stale_epoch, "the lease ended first");
-    backlogs = member_backlogs();
+    TRY(transfer.wait(awaited));
   }
+}
 
-  auto complete = find_complete(!successor);
-  if (complete == backlogs.end()) complete = find_complete(true);
-  const bool is_handed_over = complete != backlogs.end();
-  const NodeId preferred = is_handed_over ? complete->id : ctx_.membership.record().preferred;
-  Result<void> recorded = record_backlogs(backlogs, preferred);
-  if (recorded.has_error() && has_lease())
-    recorded = record_backlogs(backlogs, preferred);  // with its new version
+Result<void> Leader::send_last_commits(const std::optional<Member>& successor) {
+  ctx_.publish(ElectionState::stepping_down, epoch_);
+  ctx_.role.stop_writes(std::min(ctx_.keeper.ends(), ctx_.after(ctx_.options.handoff_timeout)));
+  const Result<void> captured = ctx_.role.capture_last_commits();
+  const bool is_alone = record_loaded_ && ctx_.membership.record().members.size() == 1;
+  if (is_alone || (member_backlogs().empty() && !ctx_.role.has_changes())) return {};
+
+  const Result<NodeId> first = await_complete_member(successor ? std::optional(successor->id) : std::nullopt);
+  const Result<NodeId> next = first.has_error() && successor ? await_complete_member(std::nullopt) : first;
+  // If no other member has the commits, this node is the best next primary.
+  const NodeId preferred = next.has_value() ? *next : ctx_.node_id();
+  Result<void> recorded = record_backlogs(member_backlogs(), preferred);
+  // A failed write has read the record's present version.
+  if (recorded.has_error() && has_lease()) recorded = record_backlogs(member_backlogs(), preferred);
   if (recorded.has_error())
     LOG_WARN("cannot record which members have the last commits: {}", recorded.error().message);
-  if (!is_handed_over)
+
+  if (next.has_error())
     return make_error(Errc::unavailable,
-                      "the last commits were not handed over: " + sent.error().message +
+                      "the last commits were not handed over: " + first.error().message +
                           ". This node keeps them; it must take part in the next election");
   if (captured.has_error()) return with_context("some commits were not handed over", captured.error());
-  if (successor && preferred != successor->id) return with_context("another member will lead", sent.error());
+  if (first.has_error()) return with_context("another member will lead", first.error());
   return {};
 }
 

@@ -39,6 +39,7 @@ class Leader {
   bool may_move(const Member& seen, const std::vector<Member>& connected) const;
   Result<Member> find_successor(const std::string& node) const;
   std::vector<Backlog> member_backlogs() const;
+  Result<NodeId> await_complete_member(std::optional<NodeId> wanted);
   Result<void> record_backlogs(const std::vector<Backlog>& backlogs, NodeId preferred);
 
   ElectionContext& ctx_;

@@ -77,7 +77,9 @@ class NodeRole {
   /// On a primary that has stopped writes, makes every commit durable, so that backlogs() covers it. The
   /// error names a database for which that failed; the other databases are captured all the same.
   virtual Result<void> capture_last_commits() = 0;
-  /// On a primary, returns the backlogs of the connected members, and of those that left with all data.
+  /// On a primary, true if the data has changed in its epoch.
+  virtual bool has_changes() const = 0;
+  /// On a primary, returns the known backlogs of the members.
   virtual std::vector<Backlog> backlogs() = 0;
 };
 

@@ -41,6 +41,19 @@ struct Entry {
   std::shared_ptr<Tail> tail;
 };
 
+struct Departure {
+  Backlog backlog;
+  std::uint64_t data_version = 0;  // at that time
+  bool is_planned = false;
+};
+
+// On a primary, TXIDs and the manifest's cursor only grow, so their sum changes whenever one of them does.
+std::uint64_t data_version(const storage::Store& store, const Databases& databases) {
+  std::uint64_t sum = store.manifest().end();
+  for (const auto& database : databases) sum += database->log().sendable().value();
+  return sum;
+}
+
 class PublisherImpl final : public Publisher, public ReplicaSession::Owner {
  public:
   PublisherImpl(storage::Store& store, Clock& clock, ThreadPool& pool, PublisherOptions options)
@@ -77,7 +90,6 @@ class PublisherImpl final : public Publisher, public ReplicaSession::Owner {
   void send_watermark() EXCLUDES(mutex_);
   void drain() EXCLUDES(mutex_);
   void note_departure(const ReplicaSession& session);
-  void forget_outdated_departures(const Databases& databases);
   bool send_tail(const Entry& entry) EXCLUDES(mutex_);
   void wake_later(const std::string& name) EXCLUDES(mutex_);
   void wake_all() EXCLUDES(mutex_);
@@ -95,8 +107,7 @@ class PublisherImpl final : public Publisher, public ReplicaSession::Owner {
   std::atomic<bool> uses_watermarks_{false};
   // Loop thread only.
   std::optional<Watermark> sent_watermark_;
-  std::map<NodeId, Backlog> departed_;  // the members that left with all data
-  std::uint64_t departed_at_ = 0;       // the sum of the TXIDs and the manifest's cursor at that time
+  std::map<NodeId, Departure> departed_;  // of members
 
   mutable Mutex mutex_;
   std::unordered_map<std::string, Entry> databases_ GUARDED_BY(mutex_);
@@ -164,31 +175,32 @@ void PublisherImpl::session_ended(ReplicaSession& session) {
 // When a whole cluster stops, the replicas often leave first. The primary then has nothing to hand over.
 void PublisherImpl::note_departure(const ReplicaSession& session) {
   const Databases databases = context_.store.list();
-  forget_outdated_departures(databases);  // first, so that a concurrent commit outdates this one too
+  const std::uint64_t version =
+      data_version(context_.store, databases);  // first, in case of a concurrent commit
   std::optional<Backlog> backlog = session.backlog(databases);
-  if (backlog && backlog->is_empty() && departed_.size() < kMaxReplicas)
-    departed_[session.node_id()] = std::move(*backlog);
-}
-
-// On a primary, TXIDs and the manifest's cursor only grow, so their sum changes whenever one of them does.
-void PublisherImpl::forget_outdated_departures(const Databases& databases) {
-  std::uint64_t sum = context_.store.manifest().end();
-  for (const auto& database : databases) sum += database->log().sendable().value();
-  if (std::exchange(departed_at_, sum) != sum) departed_.clear();
+  if (!backlog) return;
+  backlog->is_connected = false;
+  if (departed_.size() >= kMaxReplicas) departed_.erase(departed_.begin());
+  departed_[session.node_id()] = {std::move(*backlog), version, session.has_said_goodbye()};
 }
 
 std::vector<Backlog> PublisherImpl::backlogs() {
   std::vector<Backlog> all;
   loop_.run([&] {
     const Databases databases = context_.store.list();
-    forget_outdated_departures(databases);
     for (const auto& session : current_sessions()) {
       std::optional<Backlog> backlog = session->is_member() ? session->backlog(databases) : std::nullopt;
       if (!backlog) continue;
       departed_.erase(backlog->id);
       all.push_back(std::move(*backlog));
     }
-    for (const auto& [id, backlog] : departed_) all.push_back(backlog);
+    const std::uint64_t version = data_version(context_.store, databases);
+    for (const auto& [id, departure] : departed_) {
+      Backlog backlog = departure.backlog;
+      if (backlog.is_empty() && departure.data_version != version)
+        backlog.missing = "the changes since it was disconnected";
+      if (backlog.is_empty() || !departure.is_planned) all.push_back(std::move(backlog));
+    }
   });
   return all;
 }

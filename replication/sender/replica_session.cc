@@ -120,6 +120,7 @@ void ReplicaSession::on_frame(Frame& frame) {
   }
   if (auto* goodbye = std::get_if<Goodbye>(&message)) {
     LOG_INFO("replica {} left: {}", name_, goodbye->reason);
+    has_said_goodbye_ = true;
     return end();
   }
   if (phase_ == Phase::hello) {

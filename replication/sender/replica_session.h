@@ -45,6 +45,8 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
   /// What the replica lacks of `databases`, which are all of the store's, and of the manifest. nullopt unless
   /// the session is streaming to a replica, or was when it ended.
   std::optional<Backlog> backlog(const Databases& databases) const;
+  /// True if the replica has ended the session on purpose.
+  bool has_said_goodbye() const { return has_said_goodbye_; }
   /// Sends Goodbye and closes the connection without notifying the owner.
   void close(const std::string& reason);
   /// 0 before the handshake.
@@ -119,6 +121,7 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
   Timer heartbeat_timer_;
   MonotonicTime started_;
   bool has_streamed_ = false;
+  bool has_said_goodbye_ = false;
   bool pull_ = false;     // the peer is not a replica; it fetches only the databases it announced
   bool adopted_ = false;  // the replica has adopted this primary's epoch, and its acknowledgements count
   bool moved_ = false;    // Membership::has_moved, as of the last heartbeat

@@ -414,7 +414,12 @@ Result<bool> StreamSender::acknowledge(const Ack& ack) {
   if (ack.consumed > stream.sent || ack.consumed < stream.acknowledged) {
     return make_error(Errc::protocol, "an acknowledgement of bytes that were not sent");
   }
-  if (ack.consumed > stream.acknowledged || ack.durable > stream.durable) ++progress_;
+  // A replica with a full disk receives the same bytes again and again.
+  const bool has_synced_more = stream.durable != Txid(0) && ack.durable > stream.durable;
+  if (ack.consumed > stream.furthest || has_synced_more) {
+    stream.furthest = ack.consumed;
+    ++progress_;
+  }
   remove_in_flight(stream, ack.consumed);
   stream.durable = ack.durable;
   if (ack.consumed >= stream.same_history_from) stream.held = ack.durable;

@@ -125,8 +125,9 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
     Cursor cursor;
     std::uint64_t sent = 0;  // window counters of this attempt
     std::uint64_t acknowledged = 0;
-    Txid durable;  // on the replica's disk
-    Txid held;     // `durable`, once it is known to refer to this node's history
+    std::uint64_t furthest = 0;  // of `acknowledged`, in all attempts since `durable` last grew
+    Txid durable;                // on the replica's disk
+    Txid held;                   // `durable`, once it is known to refer to this node's history
     std::uint64_t same_history_from = UINT64_MAX;  // Ack::consumed value from which that is known
     std::shared_ptr<SnapshotSender> snapshot;
     MonotonicTime busy_since;

@@ -243,6 +243,13 @@ Result<void> Elector::capture_last_commits() {
   return roles_.primary()->capture().capture_all();
 }
 
+bool Elector::has_changes() const {
+  const Epoch epoch = roles_.primary()->epoch();
+  const auto has_commit = [epoch](const auto& database) { return database->epoch() == epoch; };
+  return parts_.store.manifest().version().epoch == epoch ||
+         std::ranges::any_of(parts_.store.list(), has_commit);
+}
+
 std::vector<Backlog> Elector::backlogs() {
   return roles_.primary()->stream_source()->backlogs();
 }

@@ -55,6 +55,7 @@ class Elector final : public ApiElection, private cluster::NodeRole {
                     MonotonicTime deadline) override;
   std::vector<cluster::Member> adopted_members() const override;
   Result<void> capture_last_commits() override;
+  bool has_changes() const override;
   std::vector<Backlog> backlogs() override;
   bool can_recover() const override;
   Result<void> recover_from_backup(MonotonicTime deadline) override;

@@ -150,16 +150,19 @@ void PrimaryRole::scrub_found(const std::string& name, const VerifyReport&) {
 }
 
 // After the stop of a static primary, the operator may promote any replica. The node does not wait for those
-// that have never caught up.
+// that have never caught up or have been stopped, and for disconnected ones only if no other has the commits.
 Result<void> PrimaryRole::send_last_commits() {
   std::set<NodeId> caught_up;
   for (const cluster::Member& member : adopted_members(*publisher_, epoch_)) caught_up.insert(member.id);
-  if (caught_up.empty()) return {};
   for (cluster::FinalTransfer transfer(cluster::real_tasks());;) {
     std::vector<Backlog> backlogs = publisher_->backlogs();
     const bool is_handed_over = std::erase_if(backlogs, [](const Backlog& b) { return b.is_empty(); }) != 0;
-    std::erase_if(backlogs, [&](const Backlog& b) { return !caught_up.contains(b.id); });
-    if (is_handed_over && backlogs.empty()) return {};
+    for (const Backlog& backlog : backlogs)
+      if (!backlog.is_connected) caught_up.insert(backlog.id);
+    std::erase_if(backlogs, [&](const Backlog& b) {
+      return b.is_connected ? !caught_up.contains(b.id) : is_handed_over;
+    });
+    if (backlogs.empty()) return {};
     const Result<void> waited = transfer.wait(backlogs);
     if (waited.has_value()) continue;
     if (is_handed_over) return {};  // the publisher warns about the others

@@ -306,7 +306,10 @@ void Supervisor::worker_ended(int status) {
   end_drain();
   const int code = shell_exit_code(status);
   if (ended.stopping && WIFEXITED(status)) {
-    code_ = code_.value_or(kExitOk) == kExitOk ? code : *code_;
+    // An application that the stop signal has killed must not hide a failed stop.
+    constexpr int kBySignal = 128;
+    const int so_far = code_.value_or(kExitOk);
+    code_ = so_far == kExitOk || (code != kExitOk && so_far > kBySignal) ? code : so_far;
   } else if (!served_ || !*config_.hot_restart) {
     if (WIFSIGNALED(status)) LOG_ERROR("the node was killed by signal {}", WTERMSIG(status));
     if (served_) abandon_mount();

@@ -16,6 +16,7 @@ struct Backlog {
   std::string missing;  ///< names the data, for messages; empty if the replica has everything
   /// Grows while the replica receives data, and restarts with each connection. The unit is arbitrary.
   std::uint64_t progress = 0;
+  bool is_connected = true;
 
   bool is_empty() const { return missing.empty(); }
 };

@@ -84,6 +84,21 @@ class Elected(HandoffCase):
         self.replica.resume()
         self.assert_replica_waits_for_the_former_primary()
 
+    def test_stop_fails_if_the_only_other_member_has_been_down_for_a_while(self):
+        self.replica.kill()
+        self.replica.detach_dead()
+        wait_until(lambda: not self.counts_on_replica(self.primary), 30, "the record shows the absence")
+        self.primary.stop(status=1)
+        self.replica.start()
+        self.assert_replica_waits_for_the_former_primary()
+
+    def test_primary_leads_again_after_a_failed_promotion(self):
+        self.replica.suspend()
+        self.sluice("promote", "--url", self.primary.url, self.replica.name, code=3)
+        self.replica.resume()
+        self.primary.wait_primary()
+        self.assertEqual(count(self.primary.path("app.db")), 2)
+
     def test_lagging_member_does_not_lead_if_the_stop_is_cut_short(self):
         self.primary.process.send_signal(signal.SIGTERM)
         wait_until(lambda: not self.counts_on_replica(self.primary), 30, "the record shows the lag")

@@ -19,6 +19,7 @@ class World::Role final : public NodeRole {
   void stop_writes(MonotonicTime deadline) override;
   std::vector<Member> adopted_members() const override;
   Result<void> capture_last_commits() override { return {}; }
+  bool has_changes() const override { return true; }
   std::vector<Backlog> backlogs() override;
 
   void leave(Left& left) const {
