@@ -1,6 +1,7 @@
 """A private network in which each node has a namespace and links to the other nodes and to the test.
 
 A link can be cut in one or both directions. It then drops packets silently, as in a real partition.
+Its bandwidth can be limited, and a port can be closed to the other nodes.
 Requires root. own_network() gives each test its own namespace, so that addresses do not collide.
 """
 
@@ -40,6 +41,8 @@ class Network:
         self.nodes = nodes
         self.names = [f"sluice-{os.getpid()}-{number}" for number in range(nodes)]
         self.cuts = set()  # (from, to)
+        self.limits = set()  # (from, to)
+        self.closed_ports = set()  # (node, port)
         atexit.register(self.close)
         self._remove_stale()
         ip("link", "set", "lo", "up")
@@ -115,10 +118,38 @@ class Network:
             if other != node:
                 self.cut(node, other)
 
+    def close_port(self, node, port):
+        """Drops the packets that other nodes send to this port, also on open connections."""
+        if (node, port) not in self.closed_ports:
+            self._port_rule("add", node, port)
+            self.closed_ports.add((node, port))
+
+    def _port_rule(self, verb, node, port):
+        for namespace in self.names[:node] + self.names[node + 1:]:
+            ip("rule", verb, "to", self.address(node), "ipproto", "tcp", "dport", port, "blackhole", namespace=namespace)
+
     def heal(self):
+        """Ends all cuts and opens all ports."""
         for sender, receiver in self.cuts:
             self._believe(sender, receiver, mac(receiver, sender))
+        for node, port in self.closed_ports:
+            self._port_rule("del", node, port)
         self.cuts = set()
+        self.closed_ports = set()
+
+    def limit(self, sender, receiver, megabits):
+        """Limits what the node `sender` sends to `receiver` to this many megabits per second."""
+        self._qdisc("replace", sender, receiver, "tbf", "rate", f"{megabits}mbit", "burst", "16k", "latency", "100ms")
+        self.limits.add((sender, receiver))
+
+    def remove_limits(self):
+        for sender, receiver in self.limits:
+            self._qdisc("del", sender, receiver)
+        self.limits = set()
+
+    def _qdisc(self, verb, sender, receiver, *options):
+        subprocess.run(["tc", "-n", self.names[sender], "qdisc", verb, "dev", self._device(sender, receiver), "root", *options],
+                       check=True, capture_output=True, timeout=30)
 
     def close(self):
         names, self.names = self.names, []

@@ -28,10 +28,11 @@ def use_credentials():
 
 
 class S3Server:
-    """An S3 server on loopback with the bucket BUCKET. Subclasses provide command()."""
+    """An S3 server with the bucket BUCKET. Subclasses provide command()."""
 
-    def __init__(self, root):
+    def __init__(self, root, host="127.0.0.1"):
         self.directory = os.path.join(root, type(self).__name__.lower())
+        self.host = host
         self.port = free_port()
         self.process = None
         self.environment = {}
@@ -42,11 +43,11 @@ class S3Server:
 
     @property
     def endpoint(self):
-        return f"{self.scheme}://127.0.0.1:{self.port}"
+        return f"{self.scheme}://{self.host}:{self.port}"
 
     def url(self, path, port=None):
         """The backup URL of `path` in the bucket. `port` is that of a proxy."""
-        return f"s3://{BUCKET}/{path}?endpoint={self.scheme}://127.0.0.1:{port or self.port}"
+        return f"s3://{BUCKET}/{path}?endpoint={self.scheme}://{self.host}:{port or self.port}"
 
     def request(self, method, path, *options):
         """Returns the body, or None after an error."""
@@ -80,14 +81,14 @@ class S3Server:
 class Minio(S3Server):
     def command(self):
         self.environment.update(MINIO_ROOT_USER="testkey", MINIO_ROOT_PASSWORD="testsecret", MINIO_UPDATE="off", MINIO_BROWSER="off")
-        return [program("minio-server", "minio"), "server", f"{self.directory}/data", "--address", f"127.0.0.1:{self.port}",
+        return [program("minio-server", "minio"), "server", f"{self.directory}/data", "--address", f"{self.host}:{self.port}",
                 "--certs-dir", f"{self.directory}/certs"]
 
 
 class SeaweedFs(S3Server):
     def command(self):
         ports = [f"-{part}.port{kind}={free_port()}" for part in ("master", "volume", "filer") for kind in ("", ".grpc")]
-        return [program("seaweedfs", "weed"), "server", f"-dir={self.directory}", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-s3",
-                f"-s3.port={self.port}", f"-s3.port.grpc={free_port()}", "-s3.port.iceberg=0", *ports,
+        return [program("seaweedfs", "weed"), "server", f"-dir={self.directory}", f"-ip={self.host}", f"-ip.bind={self.host}",
+                "-s3", f"-s3.port={self.port}", f"-s3.port.grpc={free_port()}", "-s3.port.iceberg=0", *ports,
                 "-master.volumeSizeLimitMB=64", "-volume.max=30", f"-filer.localSocket={self.directory}/f.sock",
                 f"-s3.localSocket={self.directory}/s.sock"]
