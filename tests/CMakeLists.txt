@@ -13,7 +13,7 @@ else()
   endif()
   if(NOT SLUICE_SANITIZE)
     list(APPEND groups lint unit/golden integration/mount compat deploy bench
-         fault/cluster_torture fault/crash_points fault/differential fault/model fault/powerloss fault/sim fault/torture)
+         fault/crash_points fault/differential fault/model fault/powerloss fault/sim fault/system fault/torture)
   endif()
 endif()
 foreach(group support ${groups})

@@ -352,7 +352,7 @@ class Machine(RuleBasedStateMachine):
     def restart(self, role, crash):
         node = getattr(self.pair, role)
         self.world.disconnect(lambda each: each.node is node, kill=crash)
-        # The crash of an elected primary would cost the lifetime of its lease. The cluster torture test covers it.
+        # The crash of an elected primary would cost the lifetime of its lease. The whole-system test covers it.
         self.pair.stop(node, crash and (role == "replica" or self.config["lease"] == "static"))
         self.pair.start()
         self.oracle.adopt_empty_files()

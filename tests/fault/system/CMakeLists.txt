@@ -1,0 +1,9 @@
+# The whole-system test (docs/internals/testing.md).
+set(system "${CMAKE_CURRENT_SOURCE_DIR}/run" --binary $<TARGET_FILE:sluice>)
+sluice_command_test(system.short CPU_BOUND TIMEOUT 600 COMMAND ${system} --seed 16 --rounds 2)
+
+set(fresh FULL CPU_BOUND TIMEOUT 900 COMMAND ${SLUICE_WITH_FRESH_SEED} ${system} --seconds 120)
+sluice_command_test(system.fresh_seed.all ${fresh})
+sluice_command_test(system.fresh_seed.async ${fresh} --features all,no_quorum)
+sluice_command_test(system.fresh_seed.subset ${fresh} --features random)
+sluice_command_test(system.fresh_seed.subset_without_forwarding ${fresh} --features random,elections,no_forward)

@@ -1,0 +1,87 @@
+"""A client process on one machine. It starts as root, opens its files and then becomes an ordinary user.
+
+    client.py work SETTINGS        runs workloads, each in a thread, until stdin is closed; SETTINGS is a JSON object
+    client.py read USER DIRECTORY  checks every database in a mount or a restore, and writes a pickled Tree to stdout
+"""
+
+import json
+import os
+import pickle
+import random
+import sys
+import threading
+import time
+import traceback
+
+sys.path.append(os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "..", "support"))
+from nodes import tls_context  # noqa: E402
+from workloads import WORKLOADS, read_tree  # noqa: E402
+
+
+class Client:
+    """What a workload knows about its process. Thread-safe."""
+
+    def __init__(self, settings):
+        self.name = settings["name"]  # unique in the run
+        self.node = settings["node"]
+        self.mount = settings["mount"]
+        self.is_edge = settings["is_edge"]
+        self.forwards = "forward" in settings["features"]
+        self.api = settings["api"]  # (host, port)
+        self.hosts = settings["hosts"]  # of all machines
+        self.tls = tls_context(settings["certificates"], "node") if settings["certificates"] else None
+        self.ending = threading.Event()
+        self.ledger = os.open(settings["ledger"], os.O_WRONLY | os.O_APPEND)
+        with open(settings["ledger"], "rb") as ledger:  # a client that replaces a killed one continues its work
+            self.earlier_records = [json.loads(line) for line in ledger if line.endswith(b"\n")]
+        with open(settings["tree"], "rb") as file:
+            self.tree = pickle.load(file)  # the content at the start of the round
+
+    def is_primary(self):
+        return not os.path.exists(os.path.join(self.mount, ".primary"))
+
+    def note(self, **fields):
+        """Appends a record to the round's ledger, which all clients share and which survives their death."""
+        os.write(self.ledger, json.dumps({"at": time.monotonic(), "node": self.node, **fields}).encode() + b"\n")
+
+
+def become(user):
+    os.umask(0)
+    os.setgroups([])
+    os.setgid(user)
+    os.setuid(user)
+
+
+def exit_after_exception(failure):
+    traceback.print_exception(failure.exc_value)
+    os._exit(1)  # pylint: disable=protected-access
+
+
+def work(settings):
+    """With the setting `call`, a method's name and arguments, calls that method of each workload and exits."""
+    client = Client(settings)
+    workloads = [WORKLOADS[name](client, random.Random(f"{settings['seed']} {name}")) for name in settings["workloads"]]
+    become(settings["user"])
+    if "call" in settings:
+        method, *arguments = settings["call"]
+        for workload in workloads:
+            getattr(workload, method)(*arguments)
+        return
+    threading.excepthook = exit_after_exception
+    threads = [threading.Thread(target=workload.run) for workload in workloads]
+    for thread in threads:
+        thread.start()
+    sys.stdin.read()
+    client.ending.set()
+
+
+def main():
+    if sys.argv[1] == "work":
+        work(json.loads(sys.argv[2]))
+    else:
+        become(int(sys.argv[2]))
+        pickle.dump(read_tree(sys.argv[3]), sys.stdout.buffer)
+
+
+if __name__ == "__main__":
+    main()

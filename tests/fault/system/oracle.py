@@ -1,0 +1,263 @@
+"""Checks the guarantees (docs/reference/guarantees.md) that hold for every workload."""
+
+import contextlib
+import enum
+import filecmp
+import glob
+import json
+import os
+import pickle
+import shutil
+import subprocess
+import time
+
+from cluster import CLIENT
+from nodes import PATIENCE, TestFailure, wait_until
+from users import ROOT, USER
+from workloads import EDGE_FOLDERS, SIDE_FILES, WORKLOADS, Violation, read_database
+
+STALL_SECONDS = 60
+
+
+class WrongData(TestFailure):
+    """A failure that the nodes' stacks would not explain."""
+
+
+def fail_if_any(title, errors):
+    errors = list(errors)
+    if errors:
+        raise WrongData("\n  ".join([title + ":", *errors[:20]]))
+
+
+class Loss(enum.IntEnum):
+    """What may happen to an acknowledged commit."""
+
+    NONE = 0
+    SAVED = 1  # it may move to lost+found
+    GONE = 2
+
+
+class Round:
+    """The records of the clients between two checks, and the losses that the faults in that time excuse."""
+
+    def __init__(self, directory, number, workloads, before):
+        self.workloads = workloads  # those that have clients
+        self.before = before  # the Tree of the last check
+        self.began = time.time()
+        self.ledger = os.path.join(directory, f"round{number}.ledger")
+        self.tree_file = os.path.join(directory, "tree.pickle")
+        self.durable_restores = []  # Trees from the backup, which no failover may take back
+        self.may_have_failed_over = False
+        self.saved = {}  # path: the keys in the copies of that database in lost+found
+        self.lost = 0
+        self._excuses = []
+        self._records = []
+        self._read_bytes = 0
+        with open(self.ledger, "wb"), open(self.tree_file, "wb") as file:
+            pickle.dump(before, file)
+
+    def records(self, workload=None):
+        """Returns the records so far, in order."""
+        with open(self.ledger, "rb") as ledger:
+            ledger.seek(self._read_bytes)
+            lines = [line for line in ledger if line.endswith(b"\n")]
+        self._read_bytes += sum(map(len, lines))
+        self._records += map(json.loads, lines)
+        return [record for record in self._records if workload is None or record["workload"] == workload.name]
+
+    def acks(self, workload):
+        return [record for record in self.records(workload) if record["kind"] == "ack"]
+
+    def excuse(self, loss, since=0, until=float("inf")):
+        """Allows this loss for the commits that are acknowledged between two monotonic times."""
+        self._excuses.append((loss, since, until))
+
+    def may_lose_commits(self):
+        return bool(self._excuses)
+
+    def allowed_loss(self, ack):
+        return max((loss for loss, since, until in self._excuses if since <= ack["at"] <= until), default=Loss.NONE)
+
+    def must_survive(self, ack):
+        return self.allowed_loss(ack) == Loss.NONE
+
+    def judge_lost(self, path, acks):
+        """Yields the errors for acknowledged commits that the cluster lacks."""
+        self.lost += len(acks)
+        lost = [ack["key"] for ack in acks if self.must_survive(ack)]
+        if lost:
+            yield f"{len(lost)} acknowledged commits are lost: {lost[:5]}"
+        unsaved = [ack["key"] for ack in acks if self.allowed_loss(ack) == Loss.SAVED and ack["key"] not in self.saved.get(path, ())]
+        if unsaved:
+            yield f"{len(unsaved)} acknowledged commits are neither in the cluster nor in lost+found: {unsaved[:5]}"
+
+
+def differences(one, other, with_directories=True):
+    """Yields the ways in which two Trees differ."""
+    def brief(value):
+        return "nothing" if value is None else f"{len(value)} values up to {value[-2:]}"
+
+    for path in sorted(one.databases.keys() | other.databases.keys()):
+        if one.databases.get(path) != other.databases.get(path):
+            yield f"{path}: {brief(one.databases.get(path))} and {brief(other.databases.get(path))}"
+    if with_directories:
+        yield from (f"only one has the directory {path}" for path in sorted(one.directories ^ other.directories))
+    for path in sorted(one.permissions.keys() & other.permissions.keys()):
+        if one.permissions[path] != other.permissions[path] and (with_directories or path in one.databases):
+            yield f"{path}: the owners and modes are {one.permissions[path]} and {other.permissions[path]}"
+
+
+class Oracle:
+    def __init__(self, cluster, supervise):
+        """`supervise` is called during waits, and raises TestFailure if a node has crashed."""
+        self.cluster = cluster
+        self.supervise = supervise
+        self.scratch = os.path.join(cluster.directory, "scratch")
+        os.mkdir(self.scratch)
+
+    def positions(self, machine):
+        state = machine.status_or_none() or {"databases": []}
+        return {entry["name"]: (entry.get("applied_txid", entry["txid"]), entry.get("applied_checksum", entry["checksum"]))
+                for entry in state["databases"] if entry["pages"] > 0}
+
+    def converge(self, what, find_obstacles):
+        """Waits until find_obstacles() returns nothing, for as long as the position of some database keeps changing."""
+        progress = deadline = None
+        while obstacles := list(find_obstacles()):
+            self.supervise()
+            now = [self.positions(machine) for machine in self.cluster.machines]
+            if now != progress:
+                progress, deadline = now, time.monotonic() + STALL_SECONDS * PATIENCE
+            if time.monotonic() > deadline:
+                lines = [f"{what}, after {STALL_SECONDS * PATIENCE:.0f} s without progress:", *obstacles[:15]]
+                raise TestFailure("\n  ".join(lines) + self.cluster.describe())
+            time.sleep(0.3)
+
+    @staticmethod
+    def read_trees(roots, user):
+        """Reads in other processes, so that a mount that hangs fails the test."""
+        readers = [subprocess.Popen([*CLIENT, "read", str(user), root], stdout=subprocess.PIPE) for root in roots]
+        try:
+            outputs = [reader.communicate(timeout=120 * PATIENCE)[0] for reader in readers]
+        finally:
+            for reader in readers:
+                reader.kill()
+        if any(reader.returncode != 0 for reader in readers):
+            raise TestFailure(f"a reader of {roots} failed")
+        return [pickle.loads(output) for output in outputs]
+
+    def restore(self, *options):
+        """Restores all databases and checks each by itself. Returns (Tree, None), or (None, the error of the command)."""
+        target = os.path.join(self.scratch, "restore")
+        shutil.rmtree(target, ignore_errors=True)
+        if error := self.cluster.sluice("restore", "--all", "-o", target, *options, self.cluster.backup_url):
+            return None, error
+        (tree,) = self.read_trees([target], ROOT)
+        fail_if_any("a restored database is inconsistent", tree.errors)
+        return tree, None
+
+    def collect_saved(self, round_, machine):
+        """Reads the commits in the machine's lost+found, and empties it as an operator would."""
+        target = os.path.join(self.scratch, "diverged.db")
+        for entry in machine.status().get("diverged", []):
+            path = entry["database"]
+            workload = WORKLOADS[path.split("/")[0]]
+            if any("key" in ack and round_.allowed_loss(ack) == Loss.SAVED for ack in round_.acks(workload)):
+                machine.export_diverged(path, entry["id"], target)
+                try:
+                    round_.saved.setdefault(path, set()).update(read_database(target, workload))
+                except Violation as violation:
+                    raise TestFailure(f"the copy of {path} in lost+found of {machine.name} is inconsistent: {violation}") from violation
+        for path in glob.glob(os.path.join(machine.data, "lost+found", "*")):
+            (shutil.rmtree if os.path.isdir(path) else os.unlink)(path)
+
+    def lagging_nodes(self):
+        primary = self.cluster.primary_if_whole()
+        if primary is None:
+            yield "there is no primary with all nodes ready and in sync"
+            return
+        for path in self.positions(primary):
+            primary.position(path)  # captures the last commits
+        wanted = self.positions(primary)
+        for machine in self.cluster.machines:
+            own = self.positions(machine)
+            for path in sorted(own.keys() | wanted.keys()):
+                if own.get(path) != wanted.get(path) and (not machine.is_edge or path.split("/")[0] in EDGE_FOLDERS):
+                    yield f"{path}: {machine.name} is at {own.get(path)}, the primary {primary.name} at {wanted.get(path)}"
+
+    def remove_leftovers(self, round_):
+        """Removes them through the primary. The file of an interrupted creation can also be local to any other node."""
+        paths = [path for workload in round_.workloads for path in workload.leftovers(round_.records(workload))]
+        if not paths:
+            return
+        primary = wait_until(self.cluster.primary_if_whole, STALL_SECONDS, self.cluster.describe, interval=0.3)
+        for machine in sorted(self.cluster.members, key=lambda member: member is not primary):
+            for path in paths:
+                for suffix in ("", *SIDE_FILES):
+                    with contextlib.suppress(OSError):
+                        os.unlink(machine.path(path) + suffix)
+
+    def converged_tree(self):
+        """Returns the content that an ordinary user reads on every node. Changes of directories have no position to wait for."""
+        trees = []
+
+        def obstacles():
+            if lagging := list(self.lagging_nodes()):
+                return lagging
+            trees[:] = self.read_trees([machine.mount for machine in self.cluster.machines], USER)
+            fail_if_any("a database is inconsistent",
+                        (f"{machine.name}: {error}" for machine, tree in zip(self.cluster.machines, trees) for error in tree.errors))
+            return [f"node0 and {machine.name} differ: {difference}" for machine, tree in zip(self.cluster.machines[1:], trees[1:])
+                    for difference in differences(trees[0].folder(*(EDGE_FOLDERS if machine.is_edge else WORKLOADS)), tree)]
+        self.converge("the nodes do not converge", obstacles)
+        return trees[0]
+
+    def page_errors(self, tree):
+        """Compares every node's pages with their checksums, and with the pages of the first node."""
+        first, other = (os.path.join(self.scratch, name) for name in ("first.db", "other.db"))
+        for path in tree.databases:
+            for machine in self.cluster.machines:
+                if machine.is_edge and path.split("/")[0] not in EDGE_FOLDERS:
+                    continue
+                machine.export(path, other if machine.number else first)
+                if machine.number and not filecmp.cmp(first, other, shallow=False):
+                    yield f"{path}: the exports of node0 and {machine.name} differ"
+                filecmp.clear_cache()
+                if not (report := json.loads(machine.verify(path)))["ok"]:
+                    yield f"{path}: verify on {machine.name} reports {report}"
+
+    def backup_obstacles(self, tree):
+        primary = self.cluster.primary_if_whole()
+        if primary is None:
+            return ["there is no primary with all nodes ready and in sync"]
+        if error := self.cluster.sluice("backup", "sync", "--url", primary.url):
+            return [error]
+        restored, error = self.restore()
+        return [error] if error else differences(tree, restored, with_directories=False)  # a restore omits empty directories
+
+    def check_threads(self):
+        for machine in self.cluster.machines:
+            blocked = machine.blocked_threads()
+
+            def have_all_run(machine=machine, blocked=blocked):
+                blocked.intersection_update(machine.blocked_threads())
+                return not blocked
+            wait_until(have_all_run, STALL_SECONDS, f"these threads of {machine.name} leave state D: {blocked}", interval=0.1)
+
+    def check(self, round_):
+        """Checks a round after its faults and its clients have ended. Returns the content of the cluster."""
+        self.converge("the cluster does not heal", self.lagging_nodes)
+        self.remove_leftovers(round_)
+        tree = self.converged_tree()
+        for machine in self.cluster.members:
+            self.collect_saved(round_, machine)
+        if round_.before.databases:
+            fail_if_any("the databases contradict the clients' records",
+                        (error for workload in WORKLOADS.values() if workload.needs <= self.cluster.features
+                         for error in workload.judge(round_, round_.before.folder(workload.name), tree.folder(workload.name))))
+        fail_if_any("pages are damaged", self.page_errors(tree))
+        if self.cluster.backup_url:
+            self.converge("the cluster and its restored backup differ", lambda: self.backup_obstacles(tree))
+        self.check_threads()
+        self.supervise()
+        return tree
