@@ -278,7 +278,8 @@ asio::awaitable<bool> HttpServer::Impl::one_request(Client& client, bool first) 
   if (ec == http::error::end_of_stream || ec == asio::error::connection_reset || !client.socket.is_open())
     co_return false;
   if (ec) {
-    if (client.buffer.size() > 0 && *static_cast<const char*>(client.buffer.data().data()) == kTlsHandshake)
+    if (!options.tls && client.buffer.size() > 0 &&
+        *static_cast<const char*>(client.buffer.data().data()) == kTlsHandshake)
       log_refusal(client,
                   "it uses TLS, but this node has no certificate; set --tls-cert, --tls-key and --tls-ca");
     const unsigned status = ec == http::error::header_limit ? 431 : 400;

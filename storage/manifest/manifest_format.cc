@@ -83,7 +83,8 @@ Bytes encode_manifest_update(const ManifestUpdate& update) {
 Result<ManifestUpdate> decode_manifest_update(ByteView& input) {
   if (input.size() < kUpdateHeader) return bad_update("is truncated");
   const std::byte* const head = input.data();
-  if (load_be<std::uint32_t>(head) != kManifestMagic) return bad_update("has an unknown format");
+  if (load_be<std::uint32_t>(head) != kManifestMagic)
+    return bad_update("is damaged or has an unknown format");
   ManifestUpdate update;
   update.complete = load_be<std::uint32_t>(head + 4) != 0;
   update.version = {Epoch(load_be<std::uint64_t>(head + 8)), load_be<std::uint64_t>(head + 16)};
