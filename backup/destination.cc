@@ -3,6 +3,7 @@
 #include <algorithm>
 
 #include "backup/archive/tree.h"
+#include "base/check.h"
 #include "base/log.h"
 #include "base/timestamp.h"
 
@@ -34,9 +35,8 @@ Destination::Destination(storage::Store& local, std::unique_ptr<ObjectStore> rem
     : local_(local),
       remote_(std::move(remote)),
       policy_(options.policy),
-      identity_(local.timelines(), options.epoch),
       context_{policy_,
-               identity_,
+               *lineage_,
                local.clock(),
                {local.tmp_dir(), [this] { return cancelled_.load(); }, policy_.compaction_intervals_ms[0],
                 options.has_quorum_commits}},
@@ -60,6 +60,7 @@ Destination::~Destination() {
 }
 
 void Destination::start() {
+  CHECK(lineage_->current() != nullptr);
   for (const std::string& name : names_of("")) uploads_.changed(name);
   for (const Chore chore : {Chore::save_tree, Chore::find_deleted, Chore::verify})
     schedule(chore, Duration::zero());

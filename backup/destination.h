@@ -22,11 +22,10 @@ class Destination {
 
   struct Options {
     Policy policy;
-    Epoch epoch;
     bool has_quorum_commits = false;
   };
 
-  /// `local` outlives it.
+  /// `local` outlives it, and its node is the primary of the current epoch.
   Destination(storage::Store& local, std::unique_ptr<ObjectStore> remote, const Options& options);
   /// Cancels, and waits for the running requests.
   ~Destination();
@@ -73,7 +72,7 @@ class Destination {
   storage::Store& local_;
   const std::unique_ptr<ObjectStore> remote_;
   const Policy policy_;
-  const WriterIdentity identity_;
+  const std::shared_ptr<const storage::Lineage> lineage_ = local_.epochs().lineage();
   std::atomic<bool> cancelled_{false};
   const UploadContext context_;
   const std::int64_t started_ms_ = local_.clock().wall_ms();

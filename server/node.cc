@@ -16,6 +16,7 @@
 #include "fuse/orphans/orphan_fence.h"
 #include "net/url/url.h"
 #include "server/api/api.h"
+#include "server/api/election_rpc.h"
 #include "server/backup/node_backup.h"
 #include "server/maintenance/maintenance.h"
 #include "server/maintenance/scrub.h"
@@ -39,7 +40,6 @@ namespace sluice::server {
 namespace {
 
 using storage::Role;
-constexpr Epoch kStaticEpoch{1};  ///< a cluster without elections never leaves it
 constexpr std::size_t kPoolThreads = 8;
 constexpr std::uint64_t kSmallestSegment = 64 * 1024;
 
@@ -140,6 +140,7 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   Result<void> recover_from_backup(const std::function<bool()>& keep_waiting);
   void observe_store();
   void role_changed(const std::shared_ptr<ServingRole>& role);
+  Result<void> begin_static_epoch();
   Result<void> start_primary(const storage::RecoveryPlan& plan);
   Result<void> start_replica(const storage::RecoveryPlan& plan);
   Result<void> mount(fuse::Observer& observer,
@@ -332,8 +333,9 @@ void NodeImpl::observe_store() {
 }
 
 void NodeImpl::role_changed(const std::shared_ptr<ServingRole>& role) {
-  if (const auto primary = std::dynamic_pointer_cast<PrimaryRole>(role)) {
-    backup_->begin_term(primary->epoch(), config_.sync.waits());
+  if (role->role() == Role::primary) {
+    // After a hot restart without the lease, the node may be about to step down from an epoch it never began.
+    if (store_->epochs().lineage()->current() != nullptr) backup_->begin_term(config_.sync.waits());
   } else if (!stopping_) {  // stop() still uploads the last commits
     backup_->end_term();
   }
@@ -446,11 +448,6 @@ Result<std::optional<Role>> NodeImpl::take_static_role() {
   if (!config_.is_replica()) return std::optional(Role::primary);
   TRY_ASSIGN(const net::HostPort host, net::parse_node_url(config_.primary_url));
   primary_ = {host.host, config_.primary_url, Epoch(0)};
-  if (store_->last_role() == Role::primary && !is_hot_restart_) {
-    // A manual failover: the operator has chosen another node's data.
-    store_->timelines().set_may_rewind(true);
-    store_->timelines().save();
-  }
   return std::optional(Role::replica);
 }
 
@@ -488,15 +485,29 @@ Result<void> NodeImpl::mount(fuse::Observer& observer,
   return {};
 }
 
+// A static primary begins an epoch at each cold start, so that two copies of its disk never continue the
+// same.
+Result<void> NodeImpl::begin_static_epoch() {
+  using storage::EpochStart;
+  const auto lineage = store_->epochs().lineage();
+  const bool has_led = lineage->is_static() && lineage->current()->primary == store_->node_id() &&
+                       store_->epochs().promised() == lineage->number();
+  if (has_led && is_hot_restart_) return {};
+  if (lineage->current() != nullptr && !lineage->is_static())
+    LOG_WARN("this node's data is from an elected cluster; no other node may be its primary now");
+  Result<void> begun = begin_epoch(*store_, newest_epoch(*store_).next(),
+                                   is_copy_ ? EpochStart::static_lease_on_copy : EpochStart::static_lease);
+  if (begun.has_value() || !has_led || begun.error().code != Errc::no_space) return begun;
+  LOG_WARN("continuing epoch {}: {}", lineage->number(), begun.error().message);  // clients can still read
+  return {};
+}
+
 // Order matters: commits made while the node was down are captured before clients can commit again, and no
 // request is served before the WAL tailer runs.
 Result<void> NodeImpl::start_primary(const storage::RecoveryPlan& plan) {
-  if (!is_hot_restart_ || store_->timelines().lineage().root == 0) begin_timeline(*store_, is_copy_);
-  Epoch epoch = store_->epochs().adopted();
-  if (!elector_ || remains_primary_) {
-    epoch = elector_ ? inherited_lease_->epoch : kStaticEpoch;
-    TRY(store_->epochs().adopt(epoch, store_->node_id()));
-  }
+  if (!elector_) TRY(begin_static_epoch());
+  if (remains_primary_) TRY(begin_epoch(*store_, inherited_lease_->epoch, storage::EpochStart::election));
+  const Epoch epoch = store_->epochs().adopted();
   const auto role = std::make_shared<PrimaryRole>(*parts_, epoch, plan.clients_connected);
   roles_->begin(role);
   if (elector_) {

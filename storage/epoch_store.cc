@@ -1,5 +1,6 @@
 #include "storage/epoch_store.h"
 
+#include <algorithm>
 #include <cstring>
 #include <string_view>
 #include <utility>
@@ -12,7 +13,8 @@ namespace {
 
 constexpr std::string_view kMagic = "SLUICRGN";
 constexpr std::uint32_t kVersion = 1;
-constexpr std::size_t kCrcAt = kEpochFileSize - 8;
+constexpr std::size_t kLineageAt = 40;
+constexpr std::size_t kCrcBytes = 8;
 
 Error stale(Epoch epoch, Epoch promised) {
   return make_error(
@@ -22,18 +24,21 @@ Error stale(Epoch epoch, Epoch promised) {
 
 }  // namespace
 
-Bytes encode_epochs(const EpochNumbers& numbers) {
-  Bytes file(kEpochFileSize);
+Bytes encode_epochs(const EpochNumbers& numbers, const Lineage& lineage) {
+  const Bytes encoded = encode_lineage(lineage);
+  const std::size_t crc_at = kLineageAt + encoded.size();
+  Bytes file(crc_at + kCrcBytes);
   std::memcpy(file.data(), kMagic.data(), kMagic.size());
   store_le<std::uint32_t>(file.data() + 8, kVersion);
   store_le<std::uint64_t>(file.data() + 16, numbers.promised.value());
   store_le<std::uint64_t>(file.data() + 24, numbers.adopted.value());
   store_le<std::uint64_t>(file.data() + 32, numbers.adopted_from.value());
-  store_le<std::uint64_t>(file.data() + kCrcAt, ltx::crc64(ByteView(file).first(kCrcAt)));
+  std::memcpy(file.data() + kLineageAt, encoded.data(), encoded.size());
+  store_le<std::uint64_t>(file.data() + crc_at, ltx::crc64(ByteView(file).first(crc_at)));
   return file;
 }
 
-Result<EpochNumbers> parse_epochs(ByteView file) {
+Result<EpochFile> parse_epochs(ByteView file) {
   if (file.size() < 12 || as_text(file.first(kMagic.size())) != kMagic)
     return make_error(Errc::corrupt, "not an epoch file");
   const std::uint32_t version = load_le<std::uint32_t>(file.data() + 8);
@@ -42,22 +47,23 @@ Result<EpochNumbers> parse_epochs(ByteView file) {
         Errc::unsupported,
         fmt::format("has version {}, this Sluice knows {}; use the version that made it", version, kVersion));
   }
-  if (file.size() != kEpochFileSize ||
-      load_le<std::uint64_t>(file.data() + kCrcAt) != ltx::crc64(ByteView(file).first(kCrcAt))) {
+  const std::size_t crc_at = file.size() - kCrcBytes;
+  if (crc_at < kLineageAt || load_le<std::uint64_t>(file.data() + crc_at) != ltx::crc64(file.first(crc_at))) {
     return make_error(Errc::corrupt, "is damaged (its checksum does not match)");
   }
   EpochNumbers numbers;
   numbers.promised = Epoch(load_le<std::uint64_t>(file.data() + 16));
   numbers.adopted = Epoch(load_le<std::uint64_t>(file.data() + 24));
   numbers.adopted_from = NodeId(load_le<std::uint64_t>(file.data() + 32));
-  return numbers;
+  TRY_ASSIGN(Lineage lineage, decode_lineage(file.first(crc_at).subspan(kLineageAt)));
+  return EpochFile{numbers, std::move(lineage)};
 }
 
 Result<std::unique_ptr<EpochStore>> EpochStore::open(FileSystem& fs, std::string path) {
-  EpochNumbers numbers;
-  const auto file = read_file(fs, path, 4096);
+  EpochFile content;
+  const auto file = read_file(fs, path, kLineageAt + kMaxLineageBytes + kCrcBytes);
   if (file.has_value()) {
-    const auto parsed = parse_epochs(*file);
+    auto parsed = parse_epochs(*file);
     if (parsed.has_error()) {
       Error error = with_context(path, parsed.error());
       if (error.code == Errc::corrupt) {
@@ -67,16 +73,21 @@ Result<std::unique_ptr<EpochStore>> EpochStore::open(FileSystem& fs, std::string
       }
       return error;
     }
-    numbers = *parsed;
+    content = std::move(*parsed);
   } else if (file.error().code != Errc::not_found) {
     return file.error();
   }
-  return std::unique_ptr<EpochStore>(new EpochStore(fs, std::move(path), numbers));
+  return std::unique_ptr<EpochStore>(new EpochStore(fs, std::move(path), std::move(content)));
 }
 
 EpochNumbers EpochStore::numbers() const {
   MutexLock lock(mutex_);
   return numbers_;
+}
+
+std::shared_ptr<const Lineage> EpochStore::lineage() const {
+  MutexLock lock(mutex_);
+  return lineage_;
 }
 
 Epoch EpochStore::promised() const {
@@ -95,35 +106,59 @@ Result<void> EpochStore::raise(Epoch epoch) {
   return {};
 }
 
-Result<void> EpochStore::save(const EpochNumbers& numbers) {
+Result<void> EpochStore::save(const EpochNumbers& numbers, std::shared_ptr<const Lineage> lineage) {
   {
     MutexLock lock(mutex_);
-    if (saved_ == numbers) return {};
+    if (saved_ == numbers && numbers_ == numbers && lineage_ == lineage) return {};
   }
-  CHECK(numbers.promised >= promised());  // I4: a promise is never taken back
-  TRY(write_file_atomically(fs_, path_, encode_epochs(numbers)));
+  TRY(write_file_atomically(fs_, path_, encode_epochs(numbers, *lineage)));
   MutexLock lock(mutex_);
-  saved_ = numbers;
+  numbers_ = saved_ = numbers;
+  lineage_ = std::move(lineage);
   return {};
 }
 
 Result<void> EpochStore::promise(Epoch epoch) {
   MutexLock change(change_mutex_);
   TRY(raise(epoch));
-  return save(numbers());
+  return save(numbers(), lineage());
 }
 
 Result<void> EpochStore::adopt(Epoch epoch, NodeId primary) {
   MutexLock change(change_mutex_);
   TRY(raise(epoch));
-  EpochNumbers adopted = numbers();
-  CHECK(adopted.promised == epoch);
-  adopted.adopted = epoch;
-  adopted.adopted_from = primary;
-  TRY(save(adopted));
-  MutexLock lock(mutex_);
-  numbers_ = adopted;
-  return {};
+  return save({epoch, epoch, primary}, lineage());
+}
+
+Result<void> EpochStore::begin(LineageEpoch next, const LogEnds& ends) {
+  MutexLock change(change_mutex_);
+  Lineage continued = *lineage();
+  if (next.number < promised()) return stale(next.number, promised());
+  if (next.number <= continued.number())
+    return make_error(Errc::stale_epoch, fmt::format("epoch {} has begun already", continued.number()));
+  const EpochNumbers leading{next.number, next.number, next.primary};
+  if (continued.cluster == 0) continued.cluster = random_u64() | 1;
+  next.id = static_cast<std::uint32_t>(random_u64());
+  continued.begin(std::move(next), ends);
+  return save(leading, std::make_shared<const Lineage>(std::move(continued)));
+}
+
+Result<void> EpochStore::follow(Lineage next, Follower follower) {
+  MutexLock change(change_mutex_);
+  const std::shared_ptr<const Lineage> before = lineage();
+  EpochNumbers after = numbers();
+  const bool was_elected = before->current() != nullptr && before->current()->is_elected();
+  if (follower == Follower::member && was_elected && next.number() < before->number()) return {};
+  // I4: a promise that a candidate has received is never taken back.
+  const bool has_promised_candidate = !before->is_static() || after.promised > before->number();
+  after.promised = follower == Follower::member && has_promised_candidate
+                       ? std::max(after.promised, next.number())
+                       : next.number();
+  const LineageEpoch* const adopted_epoch = before->at_or_before(after.adopted);
+  if (adopted_epoch != nullptr && next.find(*adopted_epoch) == nullptr) after.adopted_from = NodeId(0);
+  after.adopted = std::min(after.adopted, next.number());
+  if (after.promised > promised()) TRY(raise(after.promised));
+  return save(after, next == *before ? before : std::make_shared<const Lineage>(std::move(next)));
 }
 
 Result<void> EpochStore::check(Epoch epoch) const {

@@ -1,5 +1,5 @@
-// The promised and adopted epochs of a node (decision 0009), stored in DATA/epochs. The file is replaced
-// atomically; its layout is in docs/internals/formats.md.
+// A node's lineage and its promised and adopted epochs (decision 0009), stored in DATA/epochs. The file is
+// replaced atomically; its layout is in docs/internals/formats.md.
 #pragma once
 
 #include <map>
@@ -8,22 +8,26 @@
 
 #include "base/mutex.h"
 #include "base/os.h"
-#include "storage/types/ids.h"
+#include "storage/lineage.h"
 
 namespace sluice::storage {
 
 struct EpochNumbers {
   Epoch promised;  ///< the node rejects changes from older epochs
   Epoch adopted;   ///< the last epoch whose starting content the node had in full
-  /// The primary of `adopted`, possibly this node. Under a static lease all primaries have the same epoch.
+  /// The primary of `adopted`, possibly this node. 0 if the node has since taken a lineage without that
+  /// epoch.
   NodeId adopted_from;
   bool operator==(const EpochNumbers&) const = default;
 };
 
-inline constexpr std::size_t kEpochFileSize = 48;
-Bytes encode_epochs(const EpochNumbers& numbers);
+struct EpochFile {
+  EpochNumbers numbers;
+  Lineage lineage;
+};
+Bytes encode_epochs(const EpochNumbers& numbers, const Lineage& lineage);
 /// Errc::corrupt, Errc::unsupported.
-Result<EpochNumbers> parse_epochs(ByteView file);
+Result<EpochFile> parse_epochs(ByteView file);
 
 /// Thread-safe.
 class EpochStore {
@@ -34,6 +38,8 @@ class EpochStore {
   Epoch promised() const EXCLUDES(mutex_);
   Epoch adopted() const EXCLUDES(mutex_);
   EpochNumbers numbers() const EXCLUDES(mutex_);
+  /// Never nullptr. Later changes replace the lineage and leave the result as it is.
+  std::shared_ptr<const Lineage> lineage() const EXCLUDES(mutex_);
 
   /// Durably fences off older epochs (I4) and waits until their Passes are released, which takes about one
   /// disk sync. Errc::stale_epoch if a later epoch was promised. After any other error the promise holds
@@ -41,6 +47,21 @@ class EpochStore {
   Result<void> promise(Epoch epoch) EXCLUDES(change_mutex_, mutex_);
   /// Records that the node durably has the starting content of `epoch`, led by `primary`. Implies promise().
   Result<void> adopt(Epoch epoch, NodeId primary) EXCLUDES(change_mutex_, mutex_);
+
+  /// Makes this node the primary of `next`, whose id it chooses: ends the current epoch at `ends`, appends
+  /// `next` and adopts it. Names a new cluster if the node has none. Errc::stale_epoch if a later epoch was
+  /// promised or the lineage has reached that number.
+  Result<void> begin(LineageEpoch next, const LogEnds& ends) EXCLUDES(change_mutex_, mutex_);
+
+  enum class Follower {
+    /// Keeps what it has promised in an election, and never returns to an earlier elected epoch.
+    member,
+    /// Has a fixed upstream node, which has passed the history check. Its promise moves to the current epoch
+    /// of the new lineage, even backwards, because static primaries do not agree on their numbers.
+    static_replica,
+  };
+  /// Durably replaces the lineage, before the node takes any data that belongs to the new one.
+  Result<void> follow(Lineage lineage, Follower follower) EXCLUDES(change_mutex_, mutex_);
 
   /// Permission to log changes from the primary of one epoch. A thread holds at most one, and only briefly.
   class Pass {
@@ -63,11 +84,16 @@ class EpochStore {
   Result<void> check(Epoch epoch) const EXCLUDES(mutex_);
 
  private:
-  EpochStore(FileSystem& fs, std::string path, EpochNumbers numbers)
-      : fs_(fs), path_(std::move(path)), numbers_(numbers), saved_(numbers) {}
+  EpochStore(FileSystem& fs, std::string path, EpochFile file)
+      : fs_(fs),
+        path_(std::move(path)),
+        numbers_(file.numbers),
+        saved_(file.numbers),
+        lineage_(std::make_shared<const Lineage>(std::move(file.lineage))) {}
   void leave(Epoch epoch) EXCLUDES(mutex_);
   Result<void> raise(Epoch epoch) EXCLUDES(mutex_);
-  Result<void> save(const EpochNumbers& numbers) REQUIRES(change_mutex_) EXCLUDES(mutex_);
+  Result<void> save(const EpochNumbers& numbers, std::shared_ptr<const Lineage> lineage)
+      REQUIRES(change_mutex_) EXCLUDES(mutex_);
 
   FileSystem& fs_;
   const std::string path_;
@@ -76,6 +102,7 @@ class EpochStore {
   CondVar pass_released_;
   EpochNumbers numbers_ GUARDED_BY(mutex_);  ///< in force
   EpochNumbers saved_ GUARDED_BY(mutex_);    ///< on disk
+  std::shared_ptr<const Lineage> lineage_ GUARDED_BY(mutex_);
   std::map<Epoch, int> passes_ GUARDED_BY(mutex_);
 };
 

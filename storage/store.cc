@@ -13,7 +13,6 @@
 #include "storage/boot.h"
 #include "storage/log/change_log_format.h"
 #include "storage/manifest/manifest_file.h"
-#include "storage/timeline_store.h"
 
 namespace sluice::storage {
 namespace {
@@ -158,7 +157,6 @@ Result<std::unique_ptr<Store>> Store::open(FileSystem& fs, Clock& clock, StoreOp
   TRY(store->make_private());
   TRY(store->load_identity());
   TRY_ASSIGN(store->epochs_, EpochStore::open(fs, store->options_.data_dir + "/epochs"));
-  store->timelines_ = std::make_unique<TimelineStore>(store->fs(), store->data_dir() + "/timelines");
   TRY(store->clear_tmp());
   store->manifest_file_ = std::make_unique<ManifestFile>(store->fs(), store->data_dir() + "/manifest");
   TRY(store->manifest_file_->load());
@@ -167,6 +165,12 @@ Result<std::unique_ptr<Store>> Store::open(FileSystem& fs, Clock& clock, StoreOp
   TRY_ASSIGN(store->tombstones_, read_tombstones(store->fs(), store->tombstones_path()));
   for (const auto& [name, tombstone] : store->tombstones_) TRY(store->open_tombstone(name, tombstone));
   return store;
+}
+
+LogEnds Store::log_ends() const {
+  LogEnds ends{{kManifestKey, Txid(manifest().version().sequence)}};
+  for (const auto& database : list()) ends[log_key(database->name())] = database->pos().txid;
+  return ends;
 }
 
 std::vector<std::string> Store::layout() const {

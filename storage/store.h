@@ -19,7 +19,6 @@
 
 namespace sluice::storage {
 
-class TimelineStore;
 class Manifest;
 class ManifestFile;
 
@@ -56,7 +55,6 @@ class Store {
   Result<void> set_last_role(Role role) EXCLUDES(mutex_);
 
   EpochStore& epochs() const { return *epochs_; }
-  TimelineStore& timelines() const { return *timelines_; }
   Manifest& manifest() const;
   ManifestFile& manifest_file() const { return *manifest_file_; }
   NameIndex names() const { return {fs_, options_.data_dir + "/names"}; }
@@ -88,6 +86,8 @@ class Store {
   Result<std::string> quarantine_log(const std::string& name) EXCLUDES(mutex_);
   /// Sorted by name.
   std::vector<std::shared_ptr<Database>> list() const EXCLUDES(mutex_);
+  /// The logged position of every database and of the manifest.
+  LogEnds log_ends() const EXCLUDES(mutex_);
   /// Forgets a database and deletes its log and checksums (not its files under fs/).
   Result<void> remove_database(const std::string& name) EXCLUDES(mutex_);
   /// Reduces the databases that were deleted longer ago than the retention time to tombstones, and removes
@@ -135,7 +135,6 @@ class Store {
   SuspectedDatabases suspected_databases_{*this};
   std::atomic<NodeId> node_id_{NodeId(0)};
   std::unique_ptr<EpochStore> epochs_;
-  std::unique_ptr<TimelineStore> timelines_;
   std::unique_ptr<ManifestFile> manifest_file_;
   UniqueFd lock_;
   bool machine_restarted_ = false;

@@ -10,6 +10,8 @@ constexpr std::size_t kModeAt = 2;
 constexpr std::size_t kEpochAt = 4;
 constexpr std::size_t kChecksumAt = 12;
 constexpr std::byte kVersion{1};
+/// The WAL size holds the identity, and above it the id of the epoch.
+constexpr int kIdentityBits = 31;
 
 }  // namespace
 
@@ -23,10 +25,11 @@ Result<RestorePoint> RestorePoint::from_header(const ltx::Header& header) {
   point.origin =
       Origin{header.node_id,
              Epoch(load_be<std::uint64_t>(reserved + kEpochAt)),
+             static_cast<std::uint32_t>(header.wal_size >> kIdentityBits),
              Txid(static_cast<std::uint64_t>(header.wal_offset)),
              Checksum(load_be<std::uint64_t>(reserved + kChecksumAt)),
              {header.wal_salt1, header.wal_salt2, load_be<std::uint16_t>(reserved + kModeAt) & 0777u,
-              DatabaseId(static_cast<std::uint32_t>(header.wal_size))},
+              DatabaseId(static_cast<std::uint32_t>(header.wal_size) & kMaxDatabaseId)},
              kind};
   return point;
 }
@@ -41,9 +44,9 @@ ltx::Header RestorePoint::to_header(Txid min_txid) const {
   header.max_txid = txid;
   header.timestamp_ms = timestamp_ms;
   if (!origin) return header;
-  header.node_id = origin->timeline;
+  header.node_id = origin->cluster;
   header.wal_offset = static_cast<std::int64_t>(origin->log_txid.value());
-  header.wal_size = origin->attributes.identity.value();
+  header.wal_size = (std::int64_t{origin->epoch_id} << kIdentityBits) | origin->attributes.identity.value();
   header.wal_salt1 = origin->attributes.uid;
   header.wal_salt2 = origin->attributes.gid;
   std::byte* const reserved = header.reserved.data();

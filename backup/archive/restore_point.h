@@ -4,6 +4,7 @@
 
 #include <optional>
 
+#include "storage/lineage.h"
 #include "storage/ltx/format.h"
 
 namespace sluice::backup {
@@ -25,12 +26,16 @@ enum class PointKind : std::uint8_t {
 
 /// The fields that Sluice adds to Litestream's.
 struct Origin {
-  std::uint64_t timeline = 0;  ///< of the primary that uploaded the point (storage/timeline_store.h)
-  Epoch epoch;
-  Txid log_txid;      ///< the point's TXID in that primary's change log; at least 1
-  Checksum checksum;  ///< of the point's pages
+  std::uint64_t cluster = 0;
+  Epoch epoch;                 ///< of the primary that uploaded the point
+  std::uint32_t epoch_id = 0;  ///< see storage::LineageEpoch
+  Txid log_txid;               ///< the point's TXID in that primary's change log; at least 1
+  Checksum checksum;           ///< of the point's pages
   Attributes attributes;
   PointKind kind = PointKind::change;
+
+  /// The part of its writer's lineage that the point records, for storage::compare().
+  storage::Lineage lineage() const { return {cluster, {{epoch, epoch_id}}}; }
 };
 
 struct RestorePoint {

@@ -59,7 +59,7 @@ bool Uploader::is_current(Txid committed, const Attributes& attributes, const Up
   if (owes_snapshot_ || (request.pin && head_->point->kind() != PointKind::pinned)) return false;
   const auto& origin = head_->point->origin;
   if (!origin) return false;
-  if (request.take_over && origin->timeline != context_.identity.timeline()) return false;
+  if (request.take_over && !origin->lineage().current()->is_same(*context_.lineage.current())) return false;
   // If another database has taken the name meanwhile, its own upload brings its permissions.
   const DatabaseState now = database_->state();
   const Attributes& stored = origin->attributes;
@@ -126,23 +126,33 @@ Result<void> Uploader::load_head(bool take_over) {
   } else if (pos.checksum == kEmptyChecksum && (!head.point || head.point->is_deletion())) {
     head_->uploaded = pos.txid;
   } else if (head.point && !head.point->is_deletion() && pos.checksum == head.checksum &&
-             context_.identity.relation(database_->name(), *head.point) ==
-                 WriterIdentity::Relation::foreign) {
+             relation_to(*head.point) == storage::Relation::foreign) {
     head_->uploaded = pos.txid;  // a restored database takes over the backup only with its first change
   }
   return {};
 }
 
+// A node that was restored from the backup knows none of the backup's epochs, and its TXIDs start again.
+storage::Relation Uploader::relation_to(const RestorePoint& point) const {
+  const storage::Lineage& own = context_.lineage;
+  if (!point.origin || point.origin->epoch < own.epochs.front().number) return storage::Relation::foreign;
+  const Origin& origin = *point.origin;
+  return storage::compare(storage::log_key(database_->name()), {own, own.number(), database_->pos().txid},
+                          {origin.lineage(), origin.epoch, origin.log_txid});
+}
+
 Result<void> Uploader::check_may_continue(const RestorePoint& point, Checksum checksum) const {
-  using Relation = WriterIdentity::Relation;
-  const Relation relation = context_.identity.relation(database_->name(), point);
-  if (relation == Relation::successor)
+  using storage::Relation;
+  const storage::Lineage& own = context_.lineage;
+  const Relation relation = relation_to(point);
+  if (relation == Relation::same || relation == Relation::ahead) return {};
+  const bool is_elected_in_cluster = relation != Relation::foreign && !own.is_static();
+  if (is_elected_in_cluster && point.origin->epoch > own.number())
     return make_error(Errc::stale_epoch, fmt::format("the primary of epoch {} writes {} now",
                                                      point.origin->epoch, archive_.url()));
-  // A database that was restored from the backup continues it.
-  if (relation == Relation::ancestor || point.is_deletion() || has_had_content(*database_, checksum))
-    return {};
-  const char* const cause = relation == Relation::ahead ? "has commits that this node lacks"
+  // An election has decided which commits survive. A database that was restored from the backup continues it.
+  if (is_elected_in_cluster || point.is_deletion() || has_had_content(*database_, checksum)) return {};
+  const char* const cause = relation != Relation::foreign ? "has commits that this node lacks"
                             : point.origin
                                 ? "was last written by another node or cluster, and has other content"
                                 : "was written by Litestream, and has other content";
@@ -266,8 +276,10 @@ std::int64_t Uploader::point_time(const DatabaseState& state) const {
 
 RestorePoint Uploader::next_point(const DatabaseState& state, const Attributes& attributes,
                                   PointKind kind) const {
-  const Origin origin{context_.identity.timeline(), context_.identity.epoch(),        state.pos.txid,
-                      state.pos.checksum,           attributes_of(state, attributes), kind};
+  const storage::LineageEpoch& epoch = *context_.lineage.current();
+  const Origin origin{
+      context_.lineage.cluster,         epoch.number, epoch.id, state.pos.txid, state.pos.checksum,
+      attributes_of(state, attributes), kind};
   return {head_->txid.next(), point_time(state), state.page_size, state.commit, origin};
 }
 

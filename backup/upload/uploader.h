@@ -6,14 +6,13 @@
 #include "backup/archive/archive.h"
 #include "backup/archive/policy.h"
 #include "backup/upload/page_collector.h"
-#include "backup/upload/writer_identity.h"
 
 namespace sluice::backup {
 
 /// The parts that the uploaders of one store share. They outlive the uploaders.
 struct UploadContext {
   const Policy& policy;
-  const WriterIdentity& identity;
+  const storage::Lineage& lineage;  ///< its current epoch is this primary's
   Clock& clock;
   PageCollector::Options collector;
 };
@@ -61,6 +60,7 @@ class Uploader {
   };
 
   Result<void> load_head(bool take_over);
+  storage::Relation relation_to(const RestorePoint& point) const;
   Result<void> check_may_continue(const RestorePoint& point, Checksum checksum) const;
   /// True if no other writer has continued the backup. Makes a request only after a pause.
   Result<bool> is_head_confirmed();

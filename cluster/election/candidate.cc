@@ -8,8 +8,7 @@ namespace sluice::cluster {
 Result<void> Candidate::campaign() {
   const ElectionOptions& options = ctx_.options;
   CHECK(epoch_ != Epoch(0));
-  TRY(ctx_.membership.claim(
-      epoch_, [this] { return check_lease(); }, ctx_.rng));
+  TRY(ctx_.membership.claim(epoch_, ctx_.role, [this] { return check_lease(); }));
   CHECK(ctx_.membership.record().epoch == epoch_);  // older primaries can no longer change the members
   TRY(ctx_.role.follow(std::nullopt));
   std::vector<Answer> answers;
@@ -19,7 +18,7 @@ Result<void> Candidate::campaign() {
   TRY(collect_promises(answers, silent));
   TRY(check_lease());
 
-  const CatchUpPlan plan = plan_catch_up(ctx_.membership.record(), options.rules, answers, silent);
+  CatchUpPlan plan = plan_catch_up(ctx_.membership.record(), options.rules, answers, silent);
   const bool starts_over = plan.all_empty && ctx_.role.can_recover();
   if (!starts_over && !ctx_.forced() && ctx_.membership.record().excludes(ctx_.node_id()))
     return make_error(Errc::position, kNotAMember);
@@ -31,13 +30,18 @@ Result<void> Candidate::campaign() {
     LOG_WARN("promoting by force, although {}", plan.waits_for);
   }
   CHECK(plan.complete.contains(answers.front().promise.id));  // I7: once it has fetched what it lacks
+  if (plan.lineage.cluster == 0) plan.lineage.cluster = ctx_.rng() | 1;
+  TRY(ctx_.role.take_lineage(plan.lineage));
+  if (plan.lineage.number() >= epoch_)
+    return make_error(Errc::stale_epoch, fmt::format("a static primary has used epoch {} already", epoch_));
+  const std::string cluster_id = cluster_id_of(plan.lineage);
   if (!plan.lacking.empty()) ctx_.publish(ElectionState::catching_up, epoch_);
   for (const Lacking& lacking : plan.lacking) TRY(fetch(lacking));
   if (ctx_.role.can_recover()) {
     TRY(recover_from_backup());
-    TRY(ctx_.membership.begin_alone(answers.front().member));
+    TRY(ctx_.membership.begin_alone(cluster_id, answers.front().member));
   } else {
-    TRY(ctx_.membership.begin_epoch(answers, plan.complete));
+    TRY(ctx_.membership.begin_epoch(cluster_id, answers, plan.complete));
   }
   ctx_.status.update([this](ElectionStatus& s) {
     s.last_resort = ctx_.forced() || ctx_.membership.record().members.size() == 1;
@@ -73,6 +77,7 @@ Result<void> Candidate::collect_promises(std::vector<Answer>& answers, std::vect
   const MonotonicTime deadline = ctx_.after(ctx_.options.ask_timeout);
   Mutex mutex;
   std::size_t left = members.size();
+  std::optional<Error> outdated;
   std::vector<std::optional<Promise>> promises(members.size());
   std::vector<std::unique_ptr<Tasks::Task>> tasks;
   for (std::size_t i = 0; i < members.size(); ++i) {
@@ -82,6 +87,7 @@ Result<void> Candidate::collect_promises(std::vector<Answer>& answers, std::vect
       {
         MutexLock lock(mutex);
         if (promise.has_value()) promises[i] = std::move(*promise);
+        if (promise.has_error() && promise.error().code == Errc::stale_epoch) outdated = promise.error();
         --left;
       }
       ctx_.jobs.notify();
@@ -98,6 +104,8 @@ Result<void> Candidate::collect_promises(std::vector<Answer>& answers, std::vect
   tasks.clear();  // joins the threads, which return by the deadline
 
   CHECK(left == 0);
+  // The node that refused may be the only one with data. Without a record, nothing else shows that.
+  if (outdated && ctx_.membership.record().members.empty() && !ctx_.forced()) return *outdated;
   std::set<NodeId> seen{ctx_.node_id()};
   for (std::size_t i = 0; i < members.size(); ++i) {
     if (!promises[i]) {

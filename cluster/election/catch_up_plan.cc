@@ -19,12 +19,39 @@ Pos position(const Answer& answer, const std::string& database) {
   return holding != nullptr ? holding->pos : Pos{};
 }
 
-/// Orders the copies of a database by the newest epoch whose initial content they include, then by TXID. The
-/// absence of a database also ranks as a copy.
-std::pair<Epoch, Txid> rank(const Answer& answer, const std::string& database) {
+storage::Copy copy_of(const Answer& answer, const std::string& database) {
+  const Promise& promise = answer.promise;
   const Holding* holding = find(answer, database);
-  if (holding == nullptr) return {answer.promise.adopted, Txid(0)};
-  return {std::max(answer.promise.adopted, holding->epoch), holding->pos.txid};
+  if (holding == nullptr) return {promise.lineage, promise.adopted, Txid(0)};
+  return {promise.lineage, std::max(promise.adopted, holding->epoch), holding->pos.txid};
+}
+
+/// The latest elected epoch up to `epoch`, or 0. Only elections number their epochs in the order of time.
+Epoch last_election(const storage::Lineage& lineage, Epoch epoch) {
+  const storage::LineageEpoch* entry = lineage.at_or_before(epoch);
+  if (entry == nullptr || entry->is_elected()) return epoch;
+  while (entry != lineage.epochs.data())
+    if ((--entry)->is_elected()) return entry->number;
+  return Epoch(0);
+}
+
+/// The relation of the copy of `a` to that of `b`. An election has decided between diverged copies: the copy
+/// that includes the starting content of the later elected epoch is ahead, even if it is the absence of the
+/// database. So only static primaries can leave copies that compare as diverged.
+storage::Relation relation(const Answer& a, const Answer& b, const std::string& database) {
+  using storage::Relation;
+  const storage::Copy mine = copy_of(a, database);
+  const storage::Copy theirs = copy_of(b, database);
+  const auto by_order = [](const auto& x, const auto& y) {
+    return x == y ? Relation::same : x < y ? Relation::behind : Relation::ahead;
+  };
+  const Epoch my_election = last_election(mine.lineage, mine.epoch);
+  const Epoch their_election = last_election(theirs.lineage, theirs.epoch);
+  if (my_election != their_election) return by_order(my_election, their_election);
+  // A copy's epoch can be missing from its node's lineage, but the number of an elected epoch is unique.
+  if (mine.epoch == my_election && theirs.epoch == my_election) return by_order(mine.txid, theirs.txid);
+  if (position(a, database) == position(b, database)) return Relation::same;
+  return storage::compare(storage::log_key(database), mine, theirs);
 }
 
 std::string names(const std::vector<Member>& members) {
@@ -49,21 +76,86 @@ std::string missing_members(const Record& record, const std::vector<Answer>& ans
   return names(missing);
 }
 
-void find_lacking(const Record& record, const std::vector<Answer>& answers, CatchUpPlan& result) {
+const std::string& name_of(const Answer& answer) {
+  return answer.member.hostname.empty() ? answer.url() : answer.member.hostname;
+}
+
+/// Moves the answers that cannot contribute to `silent`. The others then have the cluster's id.
+void set_aside_strangers(const Record& record, std::vector<Answer>& answers, std::vector<Member>& silent) {
+  const auto bound = std::ranges::find_if(answers, [](const Answer& a) { return a.promise.is_bound(); });
+  const std::uint64_t cluster =
+      (record.members.empty() && bound != answers.end() ? *bound : answers.front()).promise.lineage.cluster;
+  for (auto answer = answers.begin(); answer != answers.end();) {
+    Promise& promise = answer->promise;
+    if (promise.lineage.cluster != cluster && (!promise.is_bound() || record.find(promise.id) != nullptr)) {
+      if (promise.lineage.is_static()) promise.adopted = Epoch(0);
+      if (promise.lineage.cluster == 0 || !promise.is_bound()) promise.lineage = {cluster};
+    }
+    const bool is_late = promise.lease != LeaseKind::elected && !record.members.empty();
+    if (promise.lineage.cluster == cluster && !is_late) {
+      ++answer;
+      continue;
+    }
+    silent.push_back(answer->member);
+    answer = answers.erase(answer);
+  }
+}
+
+/// Why a static primary may still accept commits that this election would lose; empty if none can.
+std::string find_static_primary(const Record& record, const std::vector<Answer>& answers) {
+  Epoch recorded;
+  for (const Member& member : record.members) recorded = std::max(recorded, member.adopted);
+  for (const Answer& answer : answers)
+    if (record.members.empty() && answer.promise.lease == LeaseKind::static_primary)
+      return name_of(answer) + " is still a static primary, and needs the same lease settings";
+  for (const Answer& answer : answers) {
+    const storage::Lineage& lineage = answer.promise.lineage;
+    if (!lineage.is_static() || lineage.number() <= recorded) continue;
+    if (!record.members.empty() && record.find(answer.promise.id) == nullptr) continue;
+    const storage::LineageEpoch& epoch = *lineage.current();
+    const auto shows_end = [&epoch](const Answer& other) {
+      const storage::LineageEpoch* const known = other.promise.lineage.find(epoch);
+      return (known != nullptr && known != other.promise.lineage.current()) ||
+             (other.promise.id == epoch.primary && other.promise.lease == LeaseKind::elected);
+    };
+    if (std::ranges::none_of(answers, shows_end))
+      return fmt::format(
+          "the data of {} comes from the static primary {}, which must take part in the election",
+          name_of(answer), to_hex(epoch.primary.value()));
+  }
+  return {};
+}
+
+/// Replaces `chosen` with `other` if that has a later election, continues it, or supplies data that it lacks.
+void prefer_lineage(storage::Lineage& chosen, const storage::Lineage& other, bool supplies_data) {
+  if (other.current() == nullptr || chosen.find(*other.current()) != nullptr) return;
+  const Epoch mine = last_election(chosen, chosen.number());
+  const Epoch theirs = last_election(other, other.number());
+  const bool continues = chosen.current() == nullptr || other.find(*chosen.current()) != nullptr;
+  if (theirs > mine || (theirs == mine && (continues || supplies_data))) chosen = other;
+}
+
+/// Returns a description of copies that have diverged, if any. The earlier answer then wins.
+std::string find_lacking(const Record& record, const std::vector<Answer>& answers, CatchUpPlan& result) {
+  std::string conflict;
   std::set<std::string> databases;
   for (const Answer& answer : answers) {
-    result.complete.insert(answer.promise.id);
+    if (answer.promise.lease == LeaseKind::elected) result.complete.insert(answer.promise.id);
     for (const auto& [name, holding] : answer.promise.databases) databases.insert(name);
   }
   std::map<std::size_t, Lacking> from;
   for (const std::string& name : databases) {
-    // A clone of a primary captures the rest of its WAL itself, so the same TXID may cover fewer commits.
-    const auto order = [&](const Answer& a) {
-      return std::pair(rank(a, name), record.lists(a.promise.id, a.url()));
-    };
+    const auto is_listed = [&](const Answer& a) { return record.lists(a.promise.id, a.url()); };
     std::size_t best = 0;
-    for (std::size_t i = 1; i < answers.size(); ++i)
-      if (order(answers[i]) > order(answers[best])) best = i;
+    for (std::size_t i = 1; i < answers.size(); ++i) {
+      const storage::Relation found = relation(answers[i], answers[best], name);
+      if (found == storage::Relation::diverged)
+        conflict = fmt::format("{} and {} have different commits to {} from static primaries",
+                               name_of(answers[best]), name_of(answers[i]), name);
+      // A clone of a primary captures the rest of its WAL itself, so the same TXID may cover fewer commits.
+      const bool is_original = is_listed(answers[i]) && !is_listed(answers[best]);
+      if (found == storage::Relation::ahead || (found == storage::Relation::same && is_original)) best = i;
+    }
     const Holding* wanted = find(answers[best], name);
     const Pos pos = position(answers[best], name);
     // A node that joins gets no deletions, and lacks no data because of that.
@@ -82,8 +174,13 @@ void find_lacking(const Record& record, const std::vector<Answer>& answers, Catc
   for (std::size_t i = 1; i < answers.size(); ++i)
     if (answers[i].promise.manifest > answers[newest].promise.manifest) newest = i;
   if (newest != 0) from[newest].member = answers[newest].member;
+  result.lineage = answers[0].promise.lineage;
+  for (std::size_t i = 1; i < answers.size(); ++i)
+    prefer_lineage(result.lineage, answers[i].promise.lineage,
+                   from.contains(i) && !from[i].databases.empty());
   for (auto& [index, lacking] : from) result.lacking.push_back(std::move(lacking));
   result.complete.insert(answers[0].promise.id);
+  return conflict;
 }
 
 /// True if the answer's adopted epoch is older than the one in the cluster record, which indicates a restored
@@ -99,6 +196,7 @@ std::set<NodeId> counted_answers(const Record& record, const std::vector<Answer>
   std::set<NodeId> answered;
   std::set<NodeId> confirmed;
   for (const Answer& answer : answers) {
+    if (answer.promise.lease != LeaseKind::elected) continue;
     if (record.members.empty() || record.find(answer.promise.id) != nullptr)
       answered.insert(answer.promise.id);
     if (record.lists(answer.promise.id, answer.url()) && !is_rolled_back(record, answer))
@@ -157,11 +255,13 @@ unsigned answers_needed(unsigned members, const QuorumRules& rules) {
   return answers;
 }
 
-CatchUpPlan plan_catch_up(const Record& record, const QuorumRules& rules, const std::vector<Answer>& answers,
-                          const std::vector<Member>& silent) {
-  CHECK(!answers.empty());  // the candidate's own comes first
+CatchUpPlan plan_catch_up(const Record& record, const QuorumRules& rules, std::vector<Answer> answers,
+                          std::vector<Member> silent) {
+  CHECK(!answers.empty() && answers.front().promise.lease == LeaseKind::elected);  // the candidate's own
+  const std::string static_primary = find_static_primary(record, answers);
+  set_aside_strangers(record, answers, silent);
   CatchUpPlan result;
-  find_lacking(record, answers, result);
+  const std::string conflict = find_lacking(record, answers, result);
   // Without a record, the members that have the data may be unknown to this node.
   result.all_empty =
       !record.members.empty() && silent.empty() &&
@@ -183,6 +283,10 @@ CatchUpPlan plan_catch_up(const Record& record, const QuorumRules& rules, const 
     else if (!result.enough && is_rolled_back(record, answer))
       result.waits_for += fmt::format(
           "; {} runs on an old copy of its disk and counts only if all members answer", answer.url());
+  }
+  if (const std::string& obstacle = static_primary.empty() ? conflict : static_primary; !obstacle.empty()) {
+    result.enough = false;
+    result.waits_for = obstacle;
   }
   CHECK(result.enough == result.waits_for.empty());
   return result;

@@ -25,11 +25,12 @@ struct Lacking {
 };
 
 struct CatchUpPlan {
-  bool enough = false;     ///< enough members responded to begin an epoch
-  std::string waits_for;   ///< otherwise, the human-readable reason
-  bool all_empty = false;  ///< a node answered at every member's URL, and none has a database
+  bool enough = false;       ///< enough members responded to begin an epoch
+  std::string waits_for;     ///< otherwise, the human-readable reason
+  bool all_empty = false;    ///< a node answered at every member's URL, and none has a database
+  storage::Lineage lineage;  ///< the history that the epoch continues; its cluster is 0 for a new cluster
   std::vector<Lacking> lacking;
-  std::set<NodeId> complete;  ///< this node, and the nodes that have the epoch's initial data
+  std::set<NodeId> complete;  ///< this node, and the elected nodes that have the epoch's initial data
 };
 
 struct QuorumRules {
@@ -43,8 +44,9 @@ unsigned copies_needed(unsigned members, const QuorumRules& rules);
 /// How many of `members` (N, or more that have joined) have to promise.
 unsigned answers_needed(unsigned members, const QuorumRules& rules);
 
-/// `answers` begins with this node's own. `silent` lists the members that did not respond.
-CatchUpPlan plan_catch_up(const Record& record, const QuorumRules& rules, const std::vector<Answer>& answers,
-                          const std::vector<Member>& silent);
+/// `answers` begins with this node's own. `silent` lists the members that did not respond. Nodes of other
+/// clusters count as silent, and so do nodes with a static lease once the record has members.
+CatchUpPlan plan_catch_up(const Record& record, const QuorumRules& rules, std::vector<Answer> answers,
+                          std::vector<Member> silent);
 
 }  // namespace sluice::cluster

@@ -34,6 +34,10 @@ bool Record::lists(NodeId id, std::string_view url) const {
   return member != nullptr && member->url == url;
 }
 
+std::string cluster_id_of(const storage::Lineage& lineage) {
+  return lineage.cluster == 0 ? std::string() : to_hex(lineage.cluster);
+}
+
 bool has_name(const Member& member, std::string_view name) {
   return name == to_hex(member.id.value()) || name == member.hostname || name == member.url;
 }

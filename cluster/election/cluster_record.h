@@ -11,7 +11,7 @@
 namespace sluice::cluster {
 
 struct Record {
-  std::string cluster_id;       ///< 16 hex digits, chosen by the first primary
+  std::string cluster_id;       ///< see cluster_id_of(); a candidate may change it until there are members
   Epoch epoch;                  ///< the newest claimed epoch; older primaries no longer change the record
   NodeId preferred;             ///< the handoff target, which acquires the free lease first; 0 if none
   std::vector<Member> members;  ///< unique by id; only these count in elections
@@ -26,6 +26,9 @@ struct Record {
 inline constexpr const char* kNotAMember =
     "this node's disk is new or a copy, and may lack the cluster's data; start a member, or accept data loss "
     "with `sluice promote --force`";
+
+/// 16 hex digits, or empty if the lineage has no cluster.
+std::string cluster_id_of(const storage::Lineage& lineage);
 
 /// True if `name` is the member's id (16 hex digits), hostname or URL.
 bool has_name(const Member& member, std::string_view name);

@@ -21,8 +21,8 @@ std::string_view to_string(ElectionState state) {
 /// run jobs themselves: they return the time of their next step. No job replaces a Candidate.
 class Election::Machine {
  public:
-  Machine(Tasks& tasks, Leaser& leaser, NodeRole& role, ClusterIdStore id_store, ElectionOptions options)
-      : ctx_(tasks, leaser, role, std::move(id_store), std::move(options)),
+  Machine(Tasks& tasks, Leaser& leaser, NodeRole& role, ElectionOptions options)
+      : ctx_(tasks, leaser, role, std::move(options)),
         state_(std::in_place_type<Follower>, ctx_),
         store_wakeup_(tasks.make_wakeup()) {}
 
@@ -50,7 +50,11 @@ class Election::Machine {
     return last_handoff_;
   }
 
-  ElectionStatus status() const { return ctx_.status.snapshot(ctx_.keeper, ctx_.tasks.clock()); }
+  ElectionStatus status() const {
+    ElectionStatus snapshot = ctx_.status.snapshot(ctx_.keeper, ctx_.tasks.clock());
+    snapshot.cluster_id = cluster_id_of(*ctx_.role.lineage());
+    return snapshot;
+  }
 
   /// Runs `job` on the election thread, as the four methods below require.
   template <class T>
@@ -257,9 +261,8 @@ class Election::Machine {
   std::unique_ptr<Tasks::Task> store_thread_;
 };
 
-Election::Election(Tasks& tasks, Leaser& leaser, NodeRole& role, ClusterIdStore id_store,
-                   ElectionOptions options)
-    : machine_(std::make_unique<Machine>(tasks, leaser, role, std::move(id_store), std::move(options))) {}
+Election::Election(Tasks& tasks, Leaser& leaser, NodeRole& role, ElectionOptions options)
+    : machine_(std::make_unique<Machine>(tasks, leaser, role, std::move(options))) {}
 Election::~Election() {
   (void)stop();
 }

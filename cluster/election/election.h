@@ -38,13 +38,6 @@ struct ElectionOptions {
   std::function<NodeId()> current_node_id{};
 };
 
-/// Stores the id of this node's cluster in the data directory (empty if none). A trailing '?' means that the
-/// node is still joining and does not have all the data yet.
-struct ClusterIdStore {
-  std::function<std::string()> load;
-  std::function<Result<void>(const std::string&)> save;  ///< durable on return
-};
-
 enum class ElectionState {
   starting,     ///< the lease store has not responded yet
   following,    ///< another node is the primary
@@ -80,7 +73,7 @@ struct ElectionStatus {
 /// Thread-safe. `leaser` and `role` must outlive the election, which is the only caller of `role`.
 class Election {
  public:
-  Election(Tasks& tasks, Leaser& leaser, NodeRole& role, ClusterIdStore id_store, ElectionOptions options);
+  Election(Tasks& tasks, Leaser& leaser, NodeRole& role, ElectionOptions options);
   /// Calls stop().
   ~Election();
 

@@ -12,21 +12,17 @@ namespace sluice::cluster {
 /// The services and the retry state that outlive Follower, Candidate and Leader. Only the election thread
 /// uses `membership` and the retry state.
 struct ElectionContext {
-  ElectionContext(Tasks& threads, Leaser& store, NodeRole& node, ClusterIdStore id_store,
-                  ElectionOptions config)
+  ElectionContext(Tasks& threads, Leaser& store, NodeRole& node, ElectionOptions config)
       : tasks(threads),
         leaser(store),
         role(node),
         options(std::move(config)),
         rng(options.node_id.value()),
         jobs(threads),
-        membership(
-            store, threads.clock(), options.store_timeout, [this] { return node_id(); }, std::move(id_store),
-            [this](const std::string& id) { publish_cluster_id(id); }),
+        membership(store, threads.clock(), options.store_timeout, [this] { return node_id(); }),
         keeper(threads, {options.stop_time, [this](MonotonicTime deadline) { role.stop_writes(deadline); },
                          [this] { jobs.notify(); }, options.note_lease}) {
     status.update([this](ElectionStatus& s) { s.candidate = options.candidate; });
-    publish_cluster_id(membership.joined_cluster());
   }
 
   NodeId node_id() const { return options.current_node_id ? options.current_node_id() : options.node_id; }
@@ -35,9 +31,6 @@ struct ElectionContext {
   bool forced() const { return now() < forced_until; }
   Duration random_up_to(Duration limit) {
     return Duration(std::uniform_int_distribution<Duration::rep>(0, limit.count())(rng));
-  }
-  void publish_cluster_id(const std::string& id) {
-    status.update([&](ElectionStatus& s) { s.cluster_id = id; });
   }
   void publish(ElectionState state, Epoch epoch, const std::string& waits_for = "") {
     status.update([&](ElectionStatus& s) {

@@ -3,6 +3,7 @@
 namespace sluice::cluster {
 
 constexpr Duration kFollowerInterval = std::chrono::seconds(5);  // between steps if no event arrives
+constexpr std::uint64_t kEpochsLeftToStaticPrimaries = 100;
 
 std::optional<MonotonicTime> Follower::step() {
   const auto [known, primary] = ctx_.status.observation();
@@ -17,10 +18,6 @@ std::optional<MonotonicTime> Follower::step() {
   }
   if (following_ != primary && ctx_.now() >= ctx_.retry_at) follow(*primary);
   if (following_ != primary) return std::max(ctx_.retry_at, ctx_.after(std::chrono::milliseconds(10)));
-  if (ctx_.membership.joined_cluster().empty()) {
-    const Result<void> joined = ctx_.membership.join(ctx_.role);
-    if (joined.has_error()) LOG_INFO("could not save the cluster id, will retry: {}", joined.error().message);
-  }
   return ctx_.after(kFollowerInterval);
 }
 
@@ -88,7 +85,11 @@ MonotonicTime Follower::blocked(ElectionState state, const std::string& reason) 
 
 std::unique_ptr<Lease> Follower::acquire_lease() {
   ctx_.publish(ElectionState::candidate, epoch());
-  const Epoch newest = std::max(ctx_.role.newest_epoch(), ctx_.membership.record().epoch);
+  Epoch newest = std::max(ctx_.role.newest_epoch(), ctx_.membership.record().epoch);
+  // A static primary that this node does not know of may have taken further numbers. It could not follow a
+  // lower epoch when it joins later.
+  if (const auto lineage = ctx_.role.lineage(); lineage->is_static())
+    newest = std::max(newest, Epoch(lineage->number().value() + kEpochsLeftToStaticPrimaries));
   auto lease = ctx_.leaser.acquire(ctx_.options.self, newest, ctx_.after(ctx_.options.store_timeout));
   if (lease.has_value()) return std::move(*lease);
   ctx_.back_off(with_context("acquiring the lease", lease.error()), ElectionState::waiting, epoch());

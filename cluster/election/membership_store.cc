@@ -4,11 +4,6 @@
 
 namespace sluice::cluster {
 
-std::string MembershipStore::joined_cluster() const {
-  std::string id = id_store_.load();
-  return id.ends_with('?') ? std::string() : id;
-}
-
 Result<void> MembershipStore::read() {
   TRY_ASSIGN(const ClusterRecord stored, leaser_.read_record(clock_.now() + timeout_));
   TRY_ASSIGN(record_, parse_record(stored.text));
@@ -25,39 +20,33 @@ Result<void> MembershipStore::write(const Record& updated) {
 
 Result<void> MembershipStore::join(NodeRole& role) {
   TRY(read());
-  TRY(check_cluster_id());
-  if (!joined_cluster().empty()) return {};
-  if (record_.cluster_id.empty())
-    return make_error(Errc::unavailable, "the first primary has not initialized the cluster yet");
-  if (record_.find(self_()) != nullptr) return adopt_cluster_id();
-  if (!id_store_.load().empty()) return {};
-  TRY_ASSIGN(const Promise own, role.promise(role.newest_epoch()));
-  if (own.databases.empty()) return id_store_.save(record_.cluster_id + "?");
-  return make_error(Errc::invalid_argument, "this node has databases that do not belong to cluster " +
-                                                record_.cluster_id +
-                                                "; join with an empty data directory, then import them");
+  return check_cluster_id(role);
 }
 
-Result<void> MembershipStore::claim(Epoch epoch, FunctionRef<Result<void>()> may_continue,
-                                    FunctionRef<std::uint64_t()> new_id) {
+Result<void> MembershipStore::claim(Epoch epoch, NodeRole& role, FunctionRef<Result<void>()> may_continue) {
   constexpr int kClaimAttempts = 5;
   for (int attempt = 1;; ++attempt) {
     TRY(may_continue());
     TRY(read());  // on every attempt: a write may have succeeded although its response was lost
-    TRY(check_cluster_id());
     if (record_.epoch > epoch) return make_error(Errc::stale_epoch, "a later epoch has already begun");
     Record claimed = record_;
     claimed.epoch = epoch;
-    if (claimed.cluster_id.empty()) claimed.cluster_id = joined_cluster();
-    if (claimed.cluster_id.empty()) claimed.cluster_id = to_hex(new_id());
+    // A candidate that never leads must not keep out the nodes that have data.
+    if (record_.members.empty()) {
+      claimed.cluster_id = cluster_id_of(*role.lineage());
+    } else {
+      TRY(check_cluster_id(role));
+    }
     Result<void> written = write(claimed);
     if (written.has_value() || attempt == kClaimAttempts) return written;
   }
 }
 
-Result<void> MembershipStore::begin_epoch(const std::vector<Answer>& answers,
+Result<void> MembershipStore::begin_epoch(const std::string& cluster_id, const std::vector<Answer>& answers,
                                           const std::set<NodeId>& complete) {
+  CHECK(record_.members.empty() || record_.cluster_id == cluster_id);
   Record updated = record_;
+  updated.cluster_id = cluster_id;
   updated.preferred = NodeId(0);
   const bool first = updated.members.empty();
   for (const Answer& answer : answers) {
@@ -70,35 +59,32 @@ Result<void> MembershipStore::begin_epoch(const std::vector<Answer>& answers,
       *member = {id, answer.member.hostname, answer.url(), false, answer.promise.adopted};
   }
   for (Member& member : updated.members) member.in_sync = complete.contains(member.id);
-  TRY(write(updated));
-  return adopt_cluster_id();
+  return write(updated);
 }
 
-Result<void> MembershipStore::begin_alone(Member self) {
+Result<void> MembershipStore::begin_alone(const std::string& cluster_id, Member self) {
   Record updated = record_;
+  updated.cluster_id = cluster_id;
   updated.preferred = NodeId(0);
   self.in_sync = true;
   updated.members = {std::move(self)};
-  TRY(write(updated));
-  return adopt_cluster_id();
+  return write(updated);
 }
 
-Result<void> MembershipStore::check_cluster_id() const {
-  std::string own = id_store_.load();
-  if (own.ends_with('?')) own.pop_back();
-  if (own.empty() || record_.cluster_id.empty() || own == record_.cluster_id) return {};
-  return make_error(Errc::invalid_argument,
-                    "this node's data belongs to cluster " + own + ", but the lease store holds cluster " +
-                        record_.cluster_id +
-                        "; correct the lease configuration, or join with an empty data directory");
-}
-
-Result<void> MembershipStore::adopt_cluster_id() {
-  CHECK(!record_.cluster_id.empty());
-  if (joined_cluster() == record_.cluster_id) return {};
-  TRY(id_store_.save(record_.cluster_id));
-  on_joined_(record_.cluster_id);
-  return {};
+Result<void> MembershipStore::check_cluster_id(NodeRole& role) const {
+  const std::string id = cluster_id_of(*role.lineage());
+  if (!id.empty() && id == record_.cluster_id) return {};
+  TRY_ASSIGN(const Promise own, role.promise(role.newest_epoch()));
+  // A member has no cluster id if the operator has removed DATA/epochs.
+  if (!own.is_bound() || (id.empty() && record_.find(self_()) != nullptr))
+    return role.take_lineage({parse_hex(record_.cluster_id).value_or(0)});
+  if (record_.members.empty())
+    return make_error(Errc::unavailable, "the first primary has not initialized the cluster yet");
+  return make_error(
+      Errc::invalid_argument,
+      fmt::format("this node's data belongs to {}, but the lease store holds cluster {}; correct "
+                  "the lease configuration, or join with an empty data directory",
+                  id.empty() ? "no cluster" : "cluster " + id, record_.cluster_id));
 }
 
 }  // namespace sluice::cluster

@@ -2,11 +2,13 @@
 #pragma once
 
 #include <map>
+#include <memory>
 #include <optional>
 #include <string>
 #include <vector>
 
 #include "cluster/lease/lease.h"
+#include "storage/lineage.h"
 #include "storage/manifest/manifest_version.h"
 #include "storage/types/backlog.h"
 
@@ -27,6 +29,9 @@ struct Holding {
   Epoch epoch;  ///< at most the epoch of the last change set
 };
 
+/// A node with a static lease reports its databases to a candidate, but promises nothing.
+enum class LeaseKind { elected, static_replica, static_primary };
+
 /// A node's promise to reject change sets from older epochs, with the state of its databases.
 struct Promise {
   NodeId id;
@@ -34,16 +39,25 @@ struct Promise {
   std::map<std::string, Holding> databases;
   std::string url{};  ///< the URL that the node advertises; empty if unknown
   storage::ManifestVersion manifest{};
+  storage::Lineage lineage{};
+  LeaseKind lease = LeaseKind::elected;
+
+  /// False if the node can join any cluster, because it has no databases and has followed no election.
+  bool is_bound() const { return !databases.empty() || (!lineage.epochs.empty() && !lineage.is_static()); }
 };
 
-/// Only the election thread calls these methods, with two exceptions: stop_writes() may come from another
-/// thread at any time, and ask_promise() runs in parallel for several members.
+/// Only the election thread calls these methods, with exceptions: stop_writes() and lineage() may come from
+/// another thread at any time, and ask_promise() runs in parallel for several members.
 class NodeRole {
  public:
   virtual ~NodeRole() = default;
 
   /// The newest epoch that this node has promised or seen.
   virtual Epoch newest_epoch() const = 0;
+  /// Never nullptr.
+  virtual std::shared_ptr<const storage::Lineage> lineage() const = 0;
+  /// Durably replaces the node's lineage, and with it the cluster that the node belongs to.
+  virtual Result<void> take_lineage(const storage::Lineage& taken) = 0;
   /// Durably promises `epoch` and reports the local databases. A primary stops writes first.
   /// Errc::stale_epoch: a later epoch was already promised.
   virtual Result<Promise> promise(Epoch epoch) = 0;
@@ -64,7 +78,7 @@ class NodeRole {
   /// Makes the node a replica of `primary`; with nullopt it only serves reads. A primary first stops writes
   /// and captures the committed transactions. Clients keep their connections.
   virtual Result<void> follow(const std::optional<PrimaryInfo>& primary) = 0;
-  /// Promotes the replica: applies the received change sets, adopts `epoch`, then allows writes. Clients keep
+  /// Promotes the replica: applies the received change sets, begins `epoch`, then allows writes. Clients keep
   /// their connections. After an error the node is a replica without a primary.
   virtual Result<void> lead(Epoch epoch) = 0;
   /// After the call no client commit succeeds (I6); reads continue. Returns by `deadline` or ends the

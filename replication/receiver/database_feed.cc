@@ -336,7 +336,6 @@ Result<void> DatabaseFeed::handle(const Item& item) {
     // A locked database has announced no position. A snapshot could not tell whether it has diverged (I8).
     if (!was_open && m->from == Pos{} && database_->logged() != Pos{})
       return make_error(Errc::unavailable, "it was opened after the stream was requested");
-    if (context_.timelines != nullptr) context_.timelines->save();
     const auto from = m->snapshot ? std::nullopt : std::optional(m->from);
     database_->follow({m->origin.primary_epoch, m->origin.primary, from, m->newest, m->history_samples});
     return {};

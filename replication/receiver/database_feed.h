@@ -31,8 +31,7 @@ struct FeedContext {
   TaskGroup& tasks;
   /// Called on a pool thread when status() has changed, at most once between calls to status().
   std::function<void(std::shared_ptr<DatabaseFeed>)> status_changed;
-  storage::TimelineStore* timelines = nullptr;  ///< if set, saved before a database's stream starts
-  MemoryBudget memory{128u << 20};              ///< for the queued frames
+  MemoryBudget memory{128u << 20};  ///< for the queued frames
 };
 
 /// Thread-safe.

@@ -17,8 +17,6 @@ Result<void> ManifestFeed::apply(ByteView encoded, Epoch epoch) {
   if (!update.complete && file->manifest().empty())
     return make_error(Errc::corrupt, "the first manifest update is not complete");
   if (accept_ == Accept::newer && update.version <= file->manifest().version()) return {};
-  // After a crash, a manifest that is newer than the stored timeline would make this node refuse its primary.
-  if (context_.timelines != nullptr) context_.timelines->save();
   TRY(context_.replica.apply_manifest(update, epoch));
   sync_later(*file);
   return {};

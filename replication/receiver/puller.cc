@@ -91,6 +91,10 @@ class Puller final : public UpstreamSession::Owner {
     LOG_INFO("fetching {} databases from {} ({})", feeds_.size(), welcome.hostname, source_.primary_url);
   }
   void session_synced() override { finish({}); }
+  // A candidate takes the lineage from the promises.
+  void session_lineage(storage::Lineage, std::function<void(const Result<void>&)> done) override {
+    done(make_error(Errc::protocol, "the member sent a lineage during a pull"));
+  }
   storage::EpochStore* epochs() override { return context_.replica.epochs(); }
   void session_ready_to_adopt(const StreamOrigin&) override {}
   void session_database_missing(const std::string& name) override {

@@ -44,7 +44,6 @@ class SubscriberImpl final : public Subscriber, public UpstreamSession::Owner {
         feeds_[database->name()] = std::make_shared<DatabaseFeed>(context_, database->name(), database);
       }
     }
-    if (options_.store != nullptr) context_.timelines = &options_.store->timelines();
     loop_.post([this] { connect(); });
   }
 
@@ -68,9 +67,8 @@ class SubscriberImpl final : public Subscriber, public UpstreamSession::Owner {
   void count_traffic() REQUIRES(mutex_);
   void note_connected(const Welcome& welcome) EXCLUDES(mutex_);
   void refuse_upstream(const Error& error) EXCLUDES(mutex_);
-  void accept_upstream() EXCLUDES(mutex_);
+  Result<void> store_lineage(const storage::Lineage& lineage);
   void renew_node_id(const Error& error);
-  void save_timelines();
 
   const Feeds& feeds() const override NO_THREAD_SAFETY_ANALYSIS {
     return feeds_;
@@ -78,6 +76,8 @@ class SubscriberImpl final : public Subscriber, public UpstreamSession::Owner {
   std::shared_ptr<DatabaseFeed> feed(const std::string& name) override EXCLUDES(mutex_);
   void session_greeting(Hello& hello) override;
   ManifestFeed& manifest_feed() override { return manifest_feed_; }
+  void session_lineage(storage::Lineage lineage, std::function<void(const Result<void>&)> done) override
+      EXCLUDES(mutex_);
   void session_welcomed(const Welcome& welcome) override EXCLUDES(mutex_);
   void session_synced() override EXCLUDES(mutex_);
   storage::EpochStore* epochs() override { return context_.replica.epochs(); }
@@ -101,7 +101,6 @@ class SubscriberImpl final : public Subscriber, public UpstreamSession::Owner {
   TaskGroup tasks_;
   FeedContext context_;
   ManifestFeed manifest_feed_{context_, loop_, ManifestFeed::Accept::all};
-  std::atomic<bool> is_save_queued_{false};
 
   // Loop thread.
   Timer reconnect_timer_;
@@ -183,24 +182,13 @@ void SubscriberImpl::on_status_changed(std::shared_ptr<DatabaseFeed> feed) {
   });
 }
 
-// Any heartbeat can cause a save, so at most one may wait for the disk.
-void SubscriberImpl::save_timelines() {
-  if (is_save_queued_.exchange(true)) return;
-  tasks_.post(context_.pool, [this] {
-    is_save_queued_ = false;
-    context_.timelines->save();
-  });
-}
-
 void SubscriberImpl::session_greeting(Hello& hello) {
   if (options_.store == nullptr) return;
   if (trust_ == Trust::force_pending) trust_ = Trust::forced;
   if (!options_.check_history || trust_ == Trust::forced) return;
-  const storage::Lineage lineage = context_.timelines->lineage();
-  hello.history = HistoryCheck{lineage.root, lineage.current(), context_.timelines->may_rewind()};
-  hello.history->manifest = options_.store->manifest().version().sequence;
-  hello.history->primary = options_.store->epochs().numbers().adopted_from;
-  hello.history->timelines = lineage.timelines;
+  hello.history =
+      HistoryCheck{epochs()->lineage()->with_ends([](storage::LogKey) { return false; }),
+                   options_.store->manifest().version().sequence, epochs()->numbers().adopted_from};
 }
 
 // This node has the better copy, so it serves its applications and its own replicas as if it had caught up.
@@ -224,9 +212,29 @@ void SubscriberImpl::refuse_upstream(const Error& error) {
 }
 
 // The upstream node has begun to stream, so the history check has passed or was skipped.
-void SubscriberImpl::accept_upstream() {
-  if (trust_ == Trust::forced) context_.timelines->set_may_rewind(true);  // in case of an interruption
+void SubscriberImpl::session_lineage(storage::Lineage lineage,
+                                     std::function<void(const Result<void>&)> done) {
   if (std::exchange(trust_, Trust::normal) != Trust::normal) note_connected(welcome_);
+  if (options_.check_history) {
+    MutexLock lock(mutex_);
+    status_.epoch = lineage.number();
+  }
+  tasks_.post(context_.pool, [this, upstream = std::move(lineage), then = std::move(done)] {
+    loop_.post([then, stored = store_lineage(upstream)] { then(stored); });
+  });
+}
+
+Result<void> SubscriberImpl::store_lineage(const storage::Lineage& lineage) {
+  using Follower = storage::EpochStore::Follower;
+  if (epochs() == nullptr) return {};
+  if (options_.check_history) return epochs()->follow(lineage, Follower::static_replica);
+  const std::uint64_t cluster = epochs()->lineage()->cluster;
+  const auto has_data = [](const auto& database) { return database->logged().txid != Txid(0); };
+  if (cluster != 0 && cluster != lineage.cluster && std::ranges::any_of(context_.replica.list(), has_data))
+    return make_error(Errc::invalid_argument,
+                      fmt::format("the primary belongs to cluster {}, but this node to cluster {}",
+                                  to_hex(lineage.cluster), to_hex(cluster)));
+  return epochs()->follow(lineage, Follower::member);
 }
 
 Result<void> SubscriberImpl::force_follow() {
@@ -299,11 +307,6 @@ Upstream SubscriberImpl::upstream() const {
 }
 
 void SubscriberImpl::session_synced() {
-  accept_upstream();
-  if (context_.timelines != nullptr) {
-    context_.timelines->set_may_rewind(false);
-    save_timelines();
-  }
   LOG_INFO("caught up with the primary");
   MutexLock lock(mutex_);
   attempts_ = 0;  // a connection that has caught up did not fail, however soon a hot restart ends it
@@ -329,11 +332,6 @@ void SubscriberImpl::session_adopted(const StreamOrigin& origin, const Result<vo
 }
 
 void SubscriberImpl::session_heartbeat(const Heartbeat& heartbeat) {
-  if (context_.timelines != nullptr && heartbeat.lineage.current() != 0) {
-    accept_upstream();
-    context_.timelines->follow(heartbeat.lineage);
-    save_timelines();
-  }
   MutexLock lock(mutex_);
   // Clamp the untrusted value to prevent overflow.
   primary_behind_ =

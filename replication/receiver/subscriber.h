@@ -40,7 +40,7 @@ struct SubscriberOptions {
   int stall_timeout_ms = 30'000;  ///< disconnect if the primary reads nothing for this long
   int backoff_min_ms = 50;
   int backoff_max_ms = 2000;
-  /// If set, the subscriber records the upstream timeline there, and renews a duplicate node id.
+  /// If set, the subscriber renews a duplicate node id there.
   storage::Store* store = nullptr;
   /// Refuse an upstream node that lacks transactions of this node (I7). Needs `store`.
   bool check_history = false;

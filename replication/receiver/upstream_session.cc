@@ -62,9 +62,11 @@ void UpstreamSession::greet() {
   hello.url = options_.url;
   hello.databases = options_.databases;
   hello.pull = options_.pull_for.has_value();
+  // The history check takes the place of this fence, because static primaries do not agree on their numbers.
+  const bool is_fenced = !options_.check_history;
   if (const auto* epochs = owner_.epochs()) {
     const storage::EpochNumbers numbers = epochs->numbers();
-    hello.promised = numbers.promised;
+    if (is_fenced) hello.promised = numbers.promised;
     hello.adopted = numbers.adopted;
   }
   owner_.session_greeting(hello);
@@ -72,12 +74,13 @@ void UpstreamSession::greet() {
   Positions positions;
   for (const auto& [name, feed] : owner_.feeds()) {
     const auto status = feed->status();
-    newest_epoch_ = std::max(newest_epoch_, status.epoch);
+    const Epoch epoch = is_fenced ? status.epoch : Epoch(0);
+    newest_epoch_ = std::max(newest_epoch_, epoch);
     if (!status.busy && status.logged.txid == Txid(0) && !hello.pull) continue;
     Link& entry = link(name);
     entry.was_busy = status.busy;
     entry.generation = status.generation;
-    positions.databases.push_back({name, status.logged, status.epoch, status.busy});
+    positions.databases.push_back({name, status.logged, epoch, status.busy});
     if (positions.databases.size() < kPositionsPerFrame) continue;
     connection_->send(positions);
     positions.databases.clear();
@@ -97,8 +100,10 @@ void UpstreamSession::on_frame(Frame& frame) {
   if (connection_->queued_bytes() > kMaxQueued)
     return refuse_violation("the primary is not reading this node's replies");
   Message& message = frame.message;
-  // The window limits each database, but not their number. A manifest pauses the connection by itself.
-  is_throttled_ = welcomed_ && memory_.is_exhausted() && !std::holds_alternative<ManifestPart>(message);
+  // The window limits each database, but not their number.
+  const bool pauses_by_itself =
+      std::holds_alternative<ManifestPart>(message) || std::holds_alternative<LineagePart>(message);
+  is_throttled_ = welcomed_ && memory_.is_exhausted() && !pauses_by_itself;
   if (is_throttled_) connection_->pause();
   if (std::holds_alternative<Unknown>(message)) return;
   if (auto* error = std::get_if<ErrorFrame>(&message)) return end(from_wire(*error));
@@ -156,7 +161,7 @@ Result<void> UpstreamSession::take_epoch(const Welcome& welcome) {
     origin_ = {*options_.pull_for, options_.node_id};
     return owner_.epochs() != nullptr ? owner_.epochs()->check(origin_.primary_epoch) : Result<void>();
   }
-  newest_epoch_ = std::max(newest_epoch_, numbers.promised);
+  if (!options_.check_history) newest_epoch_ = std::max(newest_epoch_, numbers.promised);
   if (welcome.epoch < newest_epoch_) {
     return make_error(Errc::stale_epoch,
                       fmt::format("the primary {} is at epoch {}, but this node has seen {}",
@@ -180,6 +185,7 @@ void UpstreamSession::handle_streaming(Frame& frame) {
   Message& message = frame.message;
   if (auto* heartbeat = std::get_if<Heartbeat>(&message)) return handle_heartbeat(*heartbeat);
   if (auto* part = std::get_if<ManifestPart>(&message)) return handle_manifest(*part, frame.payload);
+  if (auto* part = std::get_if<LineagePart>(&message)) return handle_lineage(*part, frame.payload);
   if (auto* watermark = std::get_if<WatermarkFrame>(&message)) {
     // After a failover, this connection's TXIDs may belong to a discarded history. A heartbeat will end it.
     const bool knows_history = adoptable_ || owner_.epochs() == nullptr;
@@ -234,6 +240,44 @@ void UpstreamSession::handle_manifest(const ManifestPart& part, ByteView payload
     connection->resume();
   };
   owner_.manifest_feed().push(std::exchange(manifest_parts_, {}), origin_.primary_epoch, done);
+}
+
+// The connection pauses, so that the node stores no data of an epoch that its lineage lacks.
+void UpstreamSession::handle_lineage(const LineagePart& part, ByteView payload) {
+  if (lineage_parts_.size() + payload.size() > storage::kMaxLineageBytes)
+    return refuse(WireError::too_large, make_error(Errc::too_large, "the primary's lineage is too large"));
+  lineage_parts_.insert(lineage_parts_.end(), payload.begin(), payload.end());
+  if (!part.last) return;
+  auto lineage = storage::decode_lineage(std::exchange(lineage_parts_, {}));
+  if (lineage.has_error() || lineage->current() == nullptr)
+    return refuse_violation("the primary sent a malformed lineage");
+  connection_->pause();
+  const auto done = [weak = std::weak_ptr<UpstreamSession*>(self_),
+                     current = lineage->number()](const Result<void>& stored) {
+    if (const auto self = weak.lock()) (*self)->lineage_stored(current, stored);
+  };
+  owner_.session_lineage(std::move(*lineage), done);
+}
+
+void UpstreamSession::lineage_stored(Epoch current, const Result<void>& stored) {
+  if (ended_) return;
+  if (stored.has_error()) return refuse(WireError::protocol, stored.error());
+  if (has_begun())  // a whole stream belongs to one epoch
+    return end(make_error(Errc::unavailable,
+                          fmt::format("the upstream node follows epoch {} now; reconnecting", current)));
+  // An upstream replica that is not connected, or that refuses its primary, has announced another epoch.
+  if (options_.check_history && origin_.primary_epoch != current) {
+    origin_.primary_epoch = current;
+    adoptable_ = false;
+  }
+  if (const auto* epochs = owner_.epochs()) {
+    const storage::EpochNumbers numbers = epochs->numbers();
+    adopted_ = adopting_ =
+        adoptable_ && numbers.adopted == origin_.primary_epoch && numbers.adopted_from == origin_.primary;
+  }
+  if (adopted_) send_heartbeat();  // the upstream node ignores an adoption during its history check
+  const auto connection = connection_;
+  connection->resume();
 }
 
 void UpstreamSession::handle_start(const DatabaseStart& start) {
@@ -418,11 +462,10 @@ void UpstreamSession::adopted(const StreamOrigin& origin, bool noted) {
 void UpstreamSession::handle_heartbeat(const Heartbeat& heartbeat) {
   if (options_.pull_for) return;
   if (leads_through(heartbeat.path, options_.node_id)) return refuse_cycle();
-  const bool begun = ready_ || !by_id_.empty() || !retired_ids_.empty();
-  if (!begun && owner_.epochs() != nullptr && heartbeat.adopted >= origin_.primary_epoch &&
+  if (!has_begun() && owner_.epochs() != nullptr && heartbeat.adopted >= origin_.primary_epoch &&
       heartbeat.adopted != Epoch(0) && !heartbeat.path.empty()) {
     // The upstream replica delayed streaming until it had caught up.
-    if (heartbeat.adopted != origin_.primary_epoch) adopted_ = false;
+    if (heartbeat.adopted != origin_.primary_epoch) adopted_ = adopting_ = false;
     origin_ = {heartbeat.adopted, heartbeat.path.front()};
     adoptable_ = true;
   }
@@ -435,8 +478,6 @@ void UpstreamSession::handle_heartbeat(const Heartbeat& heartbeat) {
                    fmt::format("the upstream node has adopted epoch {}; reconnecting", heartbeat.adopted)));
   }
   owner_.session_heartbeat(heartbeat);
-  // The upstream node ignores an adoption that is reported during its history check.
-  if (adopted_ && heartbeat.lineage.current() != 0) send_heartbeat();
 }
 
 void UpstreamSession::resync_if_wanted(const std::string& name) {
@@ -507,7 +548,7 @@ void UpstreamSession::heartbeat() {
   if (const auto tls = options_.credentials().tls; tls && !tls->trusts(trust_anchor_))
     return end(
         make_error(Errc::unavailable, "the authority of the upstream node's certificate has been removed"));
-  if (const auto* epochs = owner_.epochs(); epochs != nullptr && welcomed_) {
+  if (const auto* epochs = owner_.epochs(); epochs != nullptr && welcomed_ && !options_.check_history) {
     // Checked here so that even an idle primary learns that its epoch has ended.
     if (const auto valid = epochs->check(origin_.primary_epoch); valid.has_error())
       return refuse(WireError::stale_epoch, valid.error());

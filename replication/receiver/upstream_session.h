@@ -32,6 +32,9 @@ class UpstreamSession : public Connection::Handler {
     /// Lets the owner complete the first frame.
     virtual void session_greeting(Hello& /*hello*/) {}
     virtual ManifestFeed& manifest_feed() = 0;
+    /// The upstream node has begun to stream, or has taken another epoch. The owner must store `lineage`
+    /// durably, then call `done` on the loop's thread.
+    virtual void session_lineage(storage::Lineage lineage, std::function<void(const Result<void>&)> done) = 0;
     /// The handshake is done.
     virtual void session_welcomed(const Welcome& welcome) = 0;
     /// Connected and caught up with every database since connecting.
@@ -115,6 +118,9 @@ class UpstreamSession : public Connection::Handler {
   void release_starting(Link& link);
   void adopt_if_due();
   Result<void> take_epoch(const Welcome& welcome);
+  void handle_lineage(const LineagePart& part, ByteView payload);
+  void lineage_stored(Epoch current, const Result<void>& stored);
+  bool has_begun() const { return ready_ || !by_id_.empty() || !retired_ids_.empty(); }
   void send_heartbeat();
   void handle_heartbeat(const Heartbeat& heartbeat);
   bool may_be_diverged(const Link& link, const DatabaseFeed::Status& status) const {
@@ -154,6 +160,7 @@ class UpstreamSession : public Connection::Handler {
   std::size_t unsynced_ = 0;  // links with `target` set
   std::unordered_set<DatabaseFeed*> sync_due_;
   WatermarkTracker watermarks_;
+  Bytes lineage_parts_;   // of the lineage that is arriving
   Bytes manifest_parts_;  // of the update that is arriving
   /// Callbacks hold it weakly, because they can outlive the session.
   const std::shared_ptr<UpstreamSession*> self_ = std::make_shared<UpstreamSession*>(this);

@@ -2,65 +2,80 @@
 
 #include <algorithm>
 
-#include "storage/timeline_store.h"
+#include "base/check.h"
 
 namespace sluice::replication {
 namespace {
 
-std::optional<std::uint64_t> last_common_timeline(const storage::Lineage& own, const HistoryCheck& replica) {
-  const auto common = std::find_first_of(replica.timelines.rbegin(), replica.timelines.rend(),
-                                         own.timelines.begin(), own.timelines.end());
-  return common == replica.timelines.rend() ? std::nullopt : std::optional(*common);
+using storage::Lineage;
+using storage::LineageEpoch;
+
+/// True if an election or the operator has chosen this node's data over the replica's. `common` is the last
+/// epoch of `own` that the replica has.
+bool may_rewind(const Lineage& own, const LineageEpoch& common, const Hello& hello,
+                const HistoryCheck& replica) {
+  const LineageEpoch& last = replica.lineage.epochs.back();
+  if (last.is_same(own.epochs.back())) {
+    // The replica has accepted this epoch before, and was interrupted while it caught up.
+    const bool has_adopted = hello.adopted == last.number && replica.adopted_from == last.primary;
+    return !has_adopted && (last.is_elected() || !hello.databases.is_partial());
+  }
+  bool only_elections = common.is_elected() && own.number() > last.number;
+  for (const LineageEpoch* later = &common; later++ != own.current();) {
+    if (later->start == storage::EpochStart::static_lease_on_copy) return false;
+    only_elections = only_elections && later->is_elected();
+  }
+  // In a manual failover, the operator makes the former primary a replica.
+  return only_elections || last.primary == hello.node_id;
 }
 
-// True if this node ended the last common timeline when it started on a copied or restored data directory.
-bool continues_from_copy(const storage::Store& store, const storage::Lineage& own,
-                         const HistoryCheck& replica) {
-  const auto common = last_common_timeline(own, replica);
-  const auto end = common ? store.timelines().end_of(*common) : std::nullopt;
-  return end && end->on_copy();
-}
-
-// True if the replica's manifest has changed since this node left their last common timeline.
-bool lacks_metadata(const storage::Store& store, const storage::Lineage& own, const HistoryCheck& replica) {
-  const auto common = last_common_timeline(own, replica);
-  if (!common) return false;
+/// True if the replica's manifest has changed since this node left `common`.
+bool lacks_metadata(const Lineage& own, const LineageEpoch& common, const HistoryCheck& replica) {
+  if (&common == own.current()) return false;
   // A primary sends metadata before it is durable, so a crash may undo the last changes on the same disk.
-  const bool same_node = replica.primary == NodeId(0) || replica.primary == store.node_id();
-  if (same_node && *common == replica.timeline) return false;
-  const auto end = store.timelines().end_of(*common);
-  return end && end->manifest() != 0 && end->manifest() < replica.manifest;
+  const bool has_restarted = (&common + 1)->primary == common.primary;
+  if (has_restarted && common.is_same(replica.lineage.epochs.back())) return false;
+  const Txid end = own.end_of(common, storage::kManifestKey);
+  return end != Txid(0) && end.value() < replica.manifest;
 }
 
 }  // namespace
 
-Result<void> check_history(const storage::Store& store, const HistoryCheck& replica,
+Result<void> check_history(const storage::Store& store, const Hello& hello,
                            const std::vector<Positions::Entry>& positions, bool relays) {
-  const storage::Lineage own = store.timelines().lineage();
-  // A member of an elected cluster may have no timelines, so a common database has to identify the cluster.
-  const auto is_known = [&store](const Positions::Entry& entry) { return store.find(entry.name) != nullptr; };
-  const bool same_cluster = replica.root != 0 ? replica.root == own.root
-                                              : std::any_of(positions.begin(), positions.end(), is_known);
-  if (same_cluster && replica.may_rewind && !continues_from_copy(store, own, replica)) return {};
-  const bool shared = replica.timeline == 0 || std::find(own.timelines.begin(), own.timelines.end(),
-                                                         replica.timeline) != own.timelines.end();
-  const auto end = store.timelines().end_of(replica.timeline);
+  CHECK(hello.history);
+  const HistoryCheck& replica = *hello.history;
+  const auto lineage = store.epochs().lineage();
+  const Lineage& own = *lineage;
+  const Lineage& theirs = replica.lineage;
+  const LineageEpoch* const common = storage::last_common_epoch(own, theirs);
+  if (common != nullptr && !own.is_static() && !theirs.is_static() && theirs.number() > own.number())
+    return make_error(Errc::stale_epoch,
+                      fmt::format("the replica follows epoch {}, but its upstream node is still in epoch {}",
+                                  theirs.number(), own.number()));
+  if (common != nullptr && may_rewind(own, *common, hello, replica)) return {};
+  const bool knows_epoch = common != nullptr && common->is_same(theirs.epochs.back());
+  const bool has_ended_epoch = knows_epoch && common != own.current();
 
   const auto contains = [&](const Positions::Entry& entry) -> bool {
+    const storage::LogKey key = storage::log_key(entry.name);
     const auto database = store.find(entry.name);
     std::optional<Pos> logged;
     if (database != nullptr) logged = database->log().position_at(entry.pos.txid);
     if (logged == entry.pos) return true;
     // A node that joined after a database was deleted has no record of it.
-    if (entry.pos.checksum == kEmptyChecksum && (!end || end->get(entry.name) == Txid(0))) return true;
-    if (database == nullptr) return relays && same_cluster && replica.timeline == own.current();
-    if (logged || database->pos().txid < entry.pos.txid) return false;
-    // The log no longer reaches back to the position.
-    return shared && (!end || entry.pos.txid <= end->get(entry.name));
+    if (entry.pos.checksum == kEmptyChecksum && (!has_ended_epoch || own.end_of(*common, key) == Txid(0)))
+      return true;
+    if (database == nullptr) return relays && knows_epoch && !has_ended_epoch;
+    if (logged) return false;
+    // The log does not reach the position.
+    const storage::Relation relation = storage::compare(key, {own, own.number(), database->pos().txid},
+                                                        {theirs, theirs.number(), entry.pos.txid});
+    return relation == storage::Relation::ahead || relation == storage::Relation::same;
   };
   const auto lost = std::find_if_not(positions.begin(), positions.end(), contains);
   if (lost == positions.end()) {
-    if (!lacks_metadata(store, own, replica)) return {};
+    if (common == nullptr || !lacks_metadata(own, *common, replica)) return {};
     return make_error(Errc::position,
                       "the upstream node lacks changes of owners, modes, directories or links, because its "
                       "data is older or was restored from a copy");
@@ -68,8 +83,8 @@ Result<void> check_history(const storage::Store& store, const HistoryCheck& repl
   return make_error(
       Errc::position,
       fmt::format("the upstream node lacks TXID {} of {}, because {}", lost->pos.txid, lost->name,
-                  same_cluster ? "its data is older or was restored from a copy"
-                               : "it started on an empty disk or belongs to another cluster"));
+                  common != nullptr ? "its data is older or was restored from a copy"
+                                    : "it started on an empty disk or belongs to another cluster"));
 }
 
 }  // namespace sluice::replication

@@ -9,9 +9,10 @@
 namespace sluice::replication {
 
 /// Returns Errc::position, with the reason, unless every position of the replica is in the history of `store`
-/// or `replica` permits the loss. `relays` is true if this node is itself a replica and has caught up. Reads
+/// or the loss has been decided already. Errc::stale_epoch if the replica knows of a later election.
+/// `hello.history` must be set. `relays` is true if this node is itself a replica and has caught up. Reads
 /// the change logs. Thread-safe.
-Result<void> check_history(const storage::Store& store, const HistoryCheck& replica,
+Result<void> check_history(const storage::Store& store, const Hello& hello,
                            const std::vector<Positions::Entry>& positions, bool relays);
 
 }  // namespace sluice::replication

@@ -3,6 +3,7 @@
 #include <fmt/format.h>
 
 #include <algorithm>
+#include <set>
 #include <utility>
 
 #include "base/check.h"
@@ -333,22 +334,20 @@ void ReplicaSession::begin_if_caught_up() {
 // I7. No data is sent until the check has passed.
 void ReplicaSession::begin_history_check() {
   advance_to(Phase::checking);
-  HistoryCheck replica = hello_.history.value_or(HistoryCheck{});
-  // An election has already decided which transactions survive.
-  if (epoch() > std::max(hello_.adopted, Epoch(1))) replica.may_rewind = true;
   const Unserved skipped = unserved();
   std::vector<Positions::Entry> positions;
   for (const auto& [name, entry] : announced_)
     if (entry.pos.txid != Txid(0) && !is_unserved(skipped, name)) positions.push_back(entry);
   const bool relays = upstream().value_or(Upstream{}).synced;
-  auto task = [weak = weak_from_this(), &context = context_, replica, relays, held = std::move(positions),
-               charge = announced_memory_] {
-    const Result<void> outcome = check_history(context.store, replica, held, relays);
+  auto task = [weak = weak_from_this(), &context = context_, hello = hello_, relays,
+               held = std::move(positions), charge = announced_memory_] {
+    const Result<void> outcome = check_history(context.store, hello, held, relays);
     context.loop.post([weak, outcome] {
       const auto self = weak.lock();
       if (self == nullptr || self->phase_ != Phase::checking) return;
-      if (outcome.has_error()) return self->refuse(WireError::history, outcome.error().message);
-      self->begin_streams();
+      if (outcome.has_value()) return self->begin_streams();
+      const bool stale = outcome.error().code == Errc::stale_epoch;
+      self->refuse(stale ? WireError::stale_epoch : WireError::history, outcome.error().message);
     });
   };
   context_.tasks.post(context_.pool, std::move(task));
@@ -358,8 +357,8 @@ void ReplicaSession::begin_streams() {
   CHECK(rights_.databases.includes(hello_.databases) && (is_member() || !pull_));  // I16
   advance_to(Phase::streaming);
   has_streamed_ = true;
-  // The replica records the timeline before it applies the timeline's first change set.
-  if (!pull_ && context_.store.timelines().lineage().current() != 0 && !send_heartbeat()) return;
+  // The replica stores the lineage before it applies the current epoch's first change set.
+  if (!pull_ && context_.store.epochs().lineage()->current() != nullptr && !send_heartbeat()) return;
   std::size_t known = 0;
   const auto databases = owner_.all_databases();
   const Unserved unserved = this->unserved();
@@ -527,6 +526,30 @@ void ReplicaSession::handle_heartbeat(const Heartbeat& heartbeat) {
   for (const std::string& name : names) count_towards_quorum(name);
 }
 
+// Does nothing if the replica has received the current epoch on this connection.
+void ReplicaSession::send_lineage() {
+  const auto lineage = context_.store.epochs().lineage();
+  const storage::LineageEpoch* const current = lineage->current();
+  if (current == nullptr || current->is_same(sent_epoch_)) return;
+  sent_epoch_ = *current;
+  // I16: a partial replica learns nothing about the other databases.
+  std::set<storage::LogKey> subscribed{storage::kManifestKey};
+  const bool is_partial = hello_.databases.is_partial();
+  if (is_partial) {
+    for (const auto& database : context_.store.list())
+      if (is_subscribed(*database)) subscribed.insert(storage::log_key(database->name()));
+  }
+  const Bytes encoded = storage::encode_lineage(
+      lineage->with_ends([&](storage::LogKey key) { return !is_partial || subscribed.contains(key); }));
+  for (ByteView rest(encoded); !rest.empty();) {
+    const ByteView part = rest.first(std::min(rest.size(), kMaxPayload));
+    rest = rest.subspan(part.size());
+    auto frame = std::make_shared<Bytes>();
+    append_frame(*frame, LineagePart{rest.empty()}, part);
+    connection_->send(std::move(frame));
+  }
+}
+
 // Returns false if it refused the replica and ended the session.
 bool ReplicaSession::send_heartbeat() {
   if (phase_ != Phase::streaming && phase_ != Phase::waiting && phase_ != Phase::checking) return true;
@@ -545,11 +568,7 @@ bool ReplicaSession::send_heartbeat() {
   }
   heartbeat.unserved = unserved();
   heartbeat.adopted = adopted_here();
-  if (phase_ == Phase::streaming) {
-    storage::Lineage lineage = context_.store.timelines().lineage();
-    if (std::exchange(sent_timeline_, lineage.current()) != lineage.current())
-      heartbeat.lineage = std::move(lineage);
-  }
+  if (phase_ == Phase::streaming && !pull_) send_lineage();
   heartbeat.path.push_back(context_.store.node_id());
   connection_->send(heartbeat);
   if (phase_ == Phase::waiting) begin_if_caught_up();

@@ -100,6 +100,7 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
   Epoch adopted_here() const;
   void heartbeat();
   bool send_heartbeat();
+  void send_lineage();
   /// Logs `text`, sends it in an Error frame and ends the session.
   void refuse(WireError code, const std::string& text);
   void end();
@@ -127,7 +128,7 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
   bool moved_ = false;    // Membership::has_moved, as of the last heartbeat
   bool needs_full_watermark_ = true;  // the next watermark must list all databases
   Hello hello_;
-  std::uint64_t sent_timeline_ = 0;
+  storage::LineageEpoch sent_epoch_{};  // the current epoch of the last lineage sent
   std::unordered_map<std::string, Positions::Entry> announced_;
   std::vector<MemoryBudget::Charge> announced_memory_;   // until the replies to announced_ have been sent
   std::map<std::string, ResyncRequest> early_requests_;  // received before streaming began

@@ -47,12 +47,9 @@ void put(const Hello& m, stream::Frame& f) {
   out->set_pull(m.pull);
   for (const std::string& pattern : m.databases.patterns) out->add_databases(pattern);
   if (m.history) {
-    out->mutable_history()->set_root(m.history->root);
-    out->mutable_history()->set_timeline(m.history->timeline);
-    out->mutable_history()->set_may_rewind(m.history->may_rewind);
+    out->mutable_history()->set_lineage(std::string(as_text(storage::encode_lineage(m.history->lineage))));
     out->mutable_history()->set_manifest(m.history->manifest);
-    out->mutable_history()->set_primary(m.history->primary.value());
-    for (const std::uint64_t timeline : m.history->timelines) out->mutable_history()->add_timelines(timeline);
+    out->mutable_history()->set_adopted_from(m.history->adopted_from.value());
   }
 }
 void put(const Positions& m, stream::Frame& f) {
@@ -192,6 +189,9 @@ void put(const SnapshotAbort& m, stream::Frame& f) {
   f.mutable_snapshot_abort()->set_id(m.id);
   f.mutable_snapshot_abort()->set_reason(m.reason);
 }
+void put(const LineagePart& m, stream::Frame& f) {
+  f.mutable_lineage_part()->set_last(m.last);
+}
 void put(const ManifestPart& m, stream::Frame& f) {
   f.mutable_manifest_part()->set_last(m.last);
 }
@@ -245,8 +245,6 @@ void put(const Heartbeat& m, stream::Frame& f) {
   for (const std::string& name : m.unserved) f.mutable_heartbeat()->add_unserved(name);
   f.mutable_heartbeat()->set_adopted(m.adopted.value());
   f.mutable_heartbeat()->set_promised(m.promised.value());
-  f.mutable_heartbeat()->set_root(m.lineage.root);
-  for (const std::uint64_t timeline : m.lineage.timelines) f.mutable_heartbeat()->add_timelines(timeline);
 }
 void put(const ErrorFrame& m, stream::Frame& f) {
   f.mutable_error()->set_code(static_cast<stream::ErrorCode>(m.code));
@@ -467,9 +465,9 @@ Result<Message> decode_general(const stream::Frame& f) {
       std::optional<HistoryCheck> history;
       if (m.has_history()) {
         const auto& h = m.history();
-        history = HistoryCheck{h.root(), h.timeline(), h.may_rewind(), h.manifest(), NodeId(h.primary())};
-        history->timelines.assign(h.timelines().begin(), h.timelines().end());
-        if (history->timelines.size() > storage::kMaxTimelines) return bad("too many timelines");
+        auto lineage = storage::decode_lineage(as_bytes(h.lineage()));
+        if (lineage.has_error()) return bad(lineage.error().message);
+        history = HistoryCheck{std::move(*lineage), h.manifest(), NodeId(h.adopted_from())};
       }
       if (static_cast<std::size_t>(m.databases_size()) > DatabaseFilter::kMaxPatterns)
         return bad("too many database patterns");
@@ -502,6 +500,8 @@ Result<Message> decode_general(const stream::Frame& f) {
                              m.window_bytes(), m.primary_hostname(), std::move(path), std::move(unserved),
                              Epoch(m.adopted())});
     }
+    case stream::Frame::kLineagePart:
+      return Message(LineagePart{f.lineage_part().last()});
     case stream::Frame::kManifestPart:
       return Message(ManifestPart{f.manifest_part().last()});
     case stream::Frame::kReady:
@@ -521,13 +521,8 @@ Result<Message> decode_general(const stream::Frame& f) {
       TRY(check_text(m.primary_hostname(), "a host name"));
       TRY_ASSIGN(NodePath path, path_from_wire(m.path()));
       TRY_ASSIGN(Unserved unserved, unserved_from_wire(m.unserved()));
-      storage::Lineage lineage;
-      lineage.root = m.root();
-      lineage.timelines.assign(m.timelines().begin(), m.timelines().end());
-      if (lineage.timelines.size() > storage::kMaxTimelines) return bad("too many timelines");
       return Message(Heartbeat{m.wall_ms(), m.behind_ms(), m.primary_hostname(), std::move(path),
-                               std::move(unserved), Epoch(m.adopted()), Epoch(m.promised()),
-                               std::move(lineage)});
+                               std::move(unserved), Epoch(m.adopted()), Epoch(m.promised())});
     }
     case stream::Frame::kError: {
       TRY(check_text(f.error().text(), "an error text"));
@@ -602,7 +597,8 @@ std::string kind_name(const Message& message) {
       "ChangeSet",     "ChangeSetData", "ChangeSetEnd", "SnapshotBegin", "SnapshotPages",  "SnapshotEnd",
       "SnapshotAbort", "Ready",         "Ack",          "ResyncRequest", "SummaryRequest", "PageSumsRequest",
       "Summary",       "PageSums",      "Heartbeat",    "Error",         "Goodbye",        "ManifestPart",
-      "Watermark",     "Token",         "Commit",       "NameRequest",   "NameReply",      "ManifestAck"};
+      "Watermark",     "Token",         "Commit",       "NameRequest",   "NameReply",      "ManifestAck",
+      "LineagePart"};
   static_assert(std::size(kNames) == std::variant_size_v<Message>);
   return kNames[message.index()];
 }

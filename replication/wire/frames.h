@@ -15,8 +15,8 @@
 #include "base/watermark.h"
 #include "replication/chain.h"
 #include "replication/database_filter.h"
+#include "storage/lineage.h"
 #include "storage/replica/commit_image.h"
-#include "storage/timeline_store.h"
 #include "storage/types/database_state.h"
 
 namespace sluice::replication {
@@ -36,12 +36,9 @@ inline constexpr std::size_t kMaxPositionsPerFrame = 4096;  ///< limit when rece
 inline constexpr std::size_t kMaxHistorySamples = 512;
 
 struct HistoryCheck {
-  std::uint64_t root = 0;
-  std::uint64_t timeline = 0;
-  bool may_rewind = false;
+  storage::Lineage lineage;  ///< without the ends of its epochs
   std::uint64_t manifest = 0;
-  NodeId primary{};
-  std::vector<std::uint64_t> timelines{};
+  NodeId adopted_from{};
 };
 struct Hello {
   std::uint32_t min_version = kMinVersion;
@@ -124,6 +121,10 @@ struct SnapshotAbort {
   std::uint32_t id = 0;
   std::string reason;
 };
+/// Payload: the next piece of an encoded storage::Lineage.
+struct LineagePart {
+  bool last = false;
+};
 /// Payload: the next piece of an encoded storage::ManifestUpdate.
 struct ManifestPart {
   bool last = false;
@@ -172,8 +173,7 @@ struct Heartbeat {
   NodePath path{};
   Unserved unserved{};
   Epoch adopted{};
-  Epoch promised{};            ///< from downstream only
-  storage::Lineage lineage{};  ///< from upstream only; empty if unchanged
+  Epoch promised{};  ///< from downstream only
 };
 struct WatermarkFrame {
   Watermark watermark;
@@ -238,7 +238,7 @@ using Message = std::variant<Unknown, Hello, Positions, Welcome, DatabaseStart, 
                              ChangeSetData, ChangeSetEnd, SnapshotBegin, SnapshotPages, SnapshotDone,
                              SnapshotAbort, Ready, Ack, ResyncRequest, SummaryRequest, PageSumsRequest,
                              Summary, PageSums, Heartbeat, ErrorFrame, Goodbye, ManifestPart, WatermarkFrame,
-                             TokenFrame, CommitFrame, NameRequest, NameReply, ManifestAck>;
+                             TokenFrame, CommitFrame, NameRequest, NameReply, ManifestAck, LineagePart>;
 
 struct Frame {
   Message message;

@@ -376,9 +376,12 @@ Api::Response Api::tunnel(const Call& call) {
 Api::Response Api::promise(const Call& call) {
   const auto epoch = parse_txid(call.request.parameter("epoch"));
   if (!epoch || *epoch == 0) return make_error(Errc::invalid_argument, "expected parameter epoch=NUMBER");
-  // I16: a partial replica has no effect on elections.
-  if (node_.election() == nullptr || call.role->stream_source() == nullptr)
+  // I16: a partial replica has no effect on elections. Neither has an edge replica of an elected cluster.
+  const bool is_edge = node_.election() == nullptr && !node_.store().epochs().lineage()->is_static();
+  if (is_edge || call.role->stream_source() == nullptr)
     return make_error(Errc::unsupported, "this node does not take part in elections");
+  if (node_.election() == nullptr)  // its cluster is moving to elections
+    return text_response(promise_json(report_static_node(node_.store(), call.role->role())));
   TRY_ASSIGN(const cluster::Promise promised, node_.election()->promise_to(Epoch(*epoch)));
   return text_response(promise_json(promised));
 }

@@ -1,9 +1,11 @@
 #include "server/api/election_rpc.h"
 
 #include <algorithm>
+#include <array>
 #include <boost/json.hpp>
 
 #include "base/parallel.h"
+#include "cluster/lease/key_value_text.h"
 #include "net/url/url.h"
 #include "replication/receiver/puller.h"
 #include "server/client/api_client.h"
@@ -16,6 +18,9 @@ namespace json = boost::json;
 
 // The last confirmation of a replica that keeps up is at most two heartbeats old.
 constexpr Duration kInSync = std::chrono::seconds(3);
+
+/// By cluster::LeaseKind.
+constexpr std::array<std::string_view, 3> kLeaseKinds = {"elected", "static replica", "static primary"};
 
 bool is_at(storage::Replica& replica, const storage::Database* database, const Pos& wanted) {
   if (database == nullptr || database->pos() != wanted) return database == nullptr && wanted.txid == Txid(0);
@@ -32,6 +37,20 @@ cluster::Holding holding_of(const storage::Database& database) {
   if (*pos == database.pos()) return {*pos, database.epoch()};
   const auto last = database.log().find(durable);
   return {*pos, last.has_value() ? last->info.epoch : Epoch(0)};
+}
+
+cluster::Promise report_positions(storage::Store& store) {
+  cluster::Promise promise;
+  promise.id = store.node_id();
+  promise.adopted = store.epochs().adopted();
+  promise.lineage = *store.epochs().lineage();
+  store.manifest_file().sync();
+  promise.manifest = store.manifest().version();
+  for (const auto& database : store.list()) {
+    const cluster::Holding holding = holding_of(*database);
+    if (holding.pos.txid != Txid(0)) promise.databases[database->name()] = holding;
+  }
+  return promise;
 }
 
 }  // namespace
@@ -52,16 +71,14 @@ Result<cluster::Promise> promise_locally(storage::Store& store, storage::Replica
       return database.log().released() < database.pos().txid ? database.sync() : Result<void>();
     }));
   }
-  cluster::Promise promise;
-  promise.id = store.node_id();
-  promise.adopted = store.epochs().adopted();
-  store.manifest_file().sync();
-  promise.manifest = store.manifest().version();
-  for (const auto& database : all) {
-    const cluster::Holding holding = holding_of(*database);
-    if (holding.pos.txid != Txid(0)) promise.databases[database->name()] = holding;
-  }
-  return promise;
+  return report_positions(store);
+}
+
+cluster::Promise report_static_node(storage::Store& store, storage::Role role) {
+  cluster::Promise report = report_positions(store);
+  report.lease = role == storage::Role::primary ? cluster::LeaseKind::static_primary
+                                                : cluster::LeaseKind::static_replica;
+  return report;
 }
 
 std::string promise_json(const cluster::Promise& promise) {
@@ -75,6 +92,8 @@ std::string promise_json(const cluster::Promise& promise) {
              {"node_id", to_hex(promise.id.value())},
              {"adopted", promise.adopted.value()},
              {"url", promise.url},
+             {"lease", std::string(kLeaseKinds.at(static_cast<std::size_t>(promise.lease)))},
+             {"lineage", cluster::to_base64(as_text(storage::encode_lineage(promise.lineage)))},
              {"manifest", json::array{promise.manifest.epoch.value(), promise.manifest.sequence}},
              {"databases", std::move(databases)}}) +
          "\n";
@@ -89,6 +108,14 @@ Result<cluster::Promise> parse_promise(std::string_view text) {
     promise.id = NodeId(hex(o.at("node_id")));
     if (const json::value* url = o.if_contains("url")) promise.url = std::string(url->as_string());
     promise.adopted = Epoch(o.at("adopted").to_number<std::uint64_t>());
+    const auto lease = std::ranges::find(kLeaseKinds, std::string_view(o.at("lease").as_string()));
+    if (lease == kLeaseKinds.end())
+      return make_error(Errc::protocol, "invalid promise response: unknown lease");
+    promise.lease = static_cast<cluster::LeaseKind>(lease - kLeaseKinds.begin());
+    const std::string encoded = cluster::from_base64(std::string_view(o.at("lineage").as_string())).value();
+    auto lineage = storage::decode_lineage(as_bytes(encoded));
+    if (!lineage) return make_error(Errc::protocol, "invalid promise response: " + lineage.error().message);
+    promise.lineage = std::move(*lineage);
     const json::array& manifest = o.at("manifest").as_array();
     promise.manifest = {Epoch(manifest.at(0).to_number<std::uint64_t>()),
                         manifest.at(1).to_number<std::uint64_t>()};

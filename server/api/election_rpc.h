@@ -21,6 +21,9 @@ Epoch newest_epoch(const storage::Store& store);
 /// `replica`. Returns Errc::stale_epoch if a later epoch was promised.
 Result<cluster::Promise> promise_locally(storage::Store& store, storage::Replica* replica, Epoch epoch);
 
+/// The answer of a node with a static lease: its positions, without a promise.
+cluster::Promise report_static_node(storage::Store& store, storage::Role role);
+
 /// Encodes the response of POST /v1/promise?epoch=N.
 std::string promise_json(const cluster::Promise& promise);
 /// Decodes that response. Returns Errc::protocol if it is malformed.

@@ -55,12 +55,12 @@ void NodeBackup::cancel_recovery() {
   backup::Recovery::remove_downloads(store_);
 }
 
-void NodeBackup::begin_term(Epoch epoch, bool has_quorum_commits) {
+void NodeBackup::begin_term(bool has_quorum_commits) {
   end_term();
   auto stores = open_stores();
   if (stores.has_error())
     return LOG_ERROR("there is no backup until the node restarts: {}", stores.error().message);
-  const backup::Destination::Options options{config_.policy, epoch, has_quorum_commits};
+  const backup::Destination::Options options{config_.policy, has_quorum_commits};
   Destinations begun;
   for (auto& store : *stores)
     begun.push_back(std::make_shared<backup::Destination>(store_, std::move(store), options));

@@ -36,7 +36,7 @@ class NodeBackup {
   void cancel_recovery() EXCLUDES(recovery_mutex_);
 
   /// Starts the uploads of a primary.
-  void begin_term(Epoch epoch, bool has_quorum_commits) EXCLUDES(mutex_);
+  void begin_term(bool has_quorum_commits) EXCLUDES(mutex_);
   /// Stops the uploads without waiting. The next primary continues the backup.
   void end_term() EXCLUDES(mutex_);
   /// Logs it in the background if a store cannot be read, which a replica would otherwise learn too late.

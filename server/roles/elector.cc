@@ -16,18 +16,6 @@ namespace {
 using std::chrono::seconds;
 constexpr auto kPromiseLimit = seconds(10);  // stopping writers takes up to half of it
 constexpr auto kHandoverLimit = seconds(30);
-constexpr std::string_view kClusterFile = "/cluster";
-
-cluster::ClusterIdStore id_store(storage::Store& store) {
-  const std::string path = store.data_dir() + std::string(kClusterFile);
-  return {[&store, path] {
-            const auto content = read_file(store.fs(), path, 4096);
-            return content ? std::string(as_text(*content)) : std::string();
-          },
-          [&store, path](const std::string& text) {
-            return write_file_atomically(store.fs(), path, as_bytes(text));
-          }};
-}
 
 /// Holds the proxy's writes for its lifetime, so that none meets an application that can no longer commit.
 class WritePause {
@@ -82,9 +70,9 @@ Result<std::unique_ptr<Elector>> Elector::create(const NodeParts& parts, NodeRol
     roles.set_lease_expiry(held != nullptr ? held->expires() : kLongAgo);
     if (lease_state != nullptr) lease_state->note(held);
   };
-  elector->election_ = std::make_unique<cluster::Election>(cluster::real_tasks(), *elector->leaser_,
-                                                           static_cast<cluster::NodeRole&>(*elector),
-                                                           id_store(parts.store), std::move(options));
+  elector->election_ =
+      std::make_unique<cluster::Election>(cluster::real_tasks(), *elector->leaser_,
+                                          static_cast<cluster::NodeRole&>(*elector), std::move(options));
   return elector;
 }
 
@@ -211,6 +199,14 @@ bool Elector::has_moved(NodeId node, const std::string& url) const {
 
 Epoch Elector::newest_epoch() const {
   return server::newest_epoch(parts_.store);
+}
+
+std::shared_ptr<const storage::Lineage> Elector::lineage() const {
+  return parts_.store.epochs().lineage();
+}
+
+Result<void> Elector::take_lineage(const storage::Lineage& taken) {
+  return parts_.store.epochs().follow(taken, storage::EpochStore::Follower::member);
 }
 
 Result<cluster::Promise> Elector::promise(Epoch epoch) {

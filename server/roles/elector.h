@@ -48,6 +48,8 @@ class Elector final : public ApiElection, private cluster::NodeRole {
 
   // cluster::NodeRole
   Epoch newest_epoch() const override;
+  std::shared_ptr<const storage::Lineage> lineage() const override;
+  Result<void> take_lineage(const storage::Lineage& taken) override;
   Result<cluster::Promise> promise(Epoch epoch) override;
   Result<cluster::Promise> ask_promise(const cluster::Member& member, Epoch epoch,
                                        MonotonicTime deadline) override;

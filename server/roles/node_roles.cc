@@ -321,12 +321,7 @@ Result<void> NodeRoles::step_up(Epoch epoch, storage::Incomplete incomplete) {
   const auto next = std::make_shared<PrimaryRole>(parts_, epoch, true);
   const Result<void> changed = [&]() -> Result<void> {
     TRY(prepare_role(parts_.store, storage::RecoveryTrigger::role_change, storage::Role::primary));
-    if (parts_.config.lease.elects()) {
-      // Epochs order an elected cluster's history. One timeline identifies it to replicas with a fixed
-      // upstream.
-      if (parts_.store.timelines().lineage().root == 0) begin_timeline(parts_.store, false);
-      TRY(parts_.store.epochs().adopt(epoch, parts_.store.node_id()));
-    }
+    TRY(begin_epoch(parts_.store, epoch, storage::EpochStart::election));
     TRY(thaw());
     TRY(next->recover());
     mount_->exchange_observer(next->observer());

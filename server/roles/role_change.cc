@@ -11,17 +11,13 @@
 #include "storage/recovery/unlogged_commits.h"
 #include "storage/replica/replica.h"
 #include "storage/sqlite/journal.h"
-#include "storage/timeline_store.h"
 
 namespace sluice::server {
 
-void begin_timeline(storage::Store& store, bool is_copy) {
-  storage::TimelineEnd end;
-  for (const auto& database : store.list()) end.set(database->name(), database->pos().txid);
-  end.set_manifest(store.manifest().version().sequence);
-  if (is_copy) end.set_on_copy();
-  const Result<void> begun = store.timelines().begin(std::move(end));
-  if (begun.has_error()) LOG_WARN("cannot begin a new timeline: {}", begun.error().message);
+Result<void> begin_epoch(storage::Store& store, Epoch epoch, storage::EpochStart start) {
+  const auto lineage = store.epochs().lineage();
+  if (lineage->number() == epoch && lineage->epochs.back().primary == store.node_id()) return {};
+  return store.epochs().begin({epoch, 0, store.node_id(), start}, store.log_ends());
 }
 
 bool has_space(const std::string& directory) {

@@ -14,10 +14,9 @@ Result<storage::RecoveryPlan> prepare_role(storage::Store& store, storage::Recov
                                            std::optional<storage::Role> role,
                                            const std::map<std::string, Error>& refused = {});
 
-/// Begins a timeline at the logged positions, before the primary captures anything. After a failure, which is
-/// logged, the old timeline continues. `is_copy`: the data directory was copied or restored before this
-/// start.
-void begin_timeline(storage::Store& store, bool is_copy);
+/// Ends the current epoch at the logged positions and makes this node the primary of `epoch`. Call it before
+/// the primary captures anything. Does nothing if this node has begun that epoch already.
+Result<void> begin_epoch(storage::Store& store, Epoch epoch, storage::EpochStart start);
 
 /// True if the file system has enough free space for a role change.
 bool has_space(const std::string& directory);

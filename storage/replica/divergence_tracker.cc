@@ -11,12 +11,7 @@ void DivergenceTracker::follow(const History& history) {
 }
 
 Result<EpochStore::Pass> DivergenceTracker::admit(Epoch epoch) {
-  const Epoch primary_epoch = std::max(history_.primary_epoch, epoch);
-  if (primary_epoch < database_.epoch()) {
-    return make_error(Errc::stale_epoch, fmt::format("epoch {} is stale: the database is in epoch {}",
-                                                     primary_epoch, database_.epoch()));
-  }
-  return context_.store.epochs().enter(primary_epoch);
+  return context_.store.epochs().enter(std::max(history_.primary_epoch, epoch));
 }
 
 Result<EpochStore::Pass> DivergenceTracker::admit_discard() {
@@ -30,14 +25,7 @@ Result<void> DivergenceTracker::save_diverged() {
   lost.ancestor = common_ancestor(database_, history_.history_samples);
   if (lost.ancestor == mine) return {};
   const EpochNumbers numbers = context_.store.epochs().numbers();
-  if (!lost.ancestor) {
-    // The replica is too far behind to compare. The primary certainly has everything that it sent in this
-    // epoch. A partial replica never adopts an epoch.
-    const bool same_epoch =
-        numbers.adopted == history_.primary_epoch && numbers.adopted_from == history_.primary;
-    const bool behind = mine.txid <= history_.newest.txid;
-    if (behind && (same_epoch || numbers.adopted == Epoch(0))) return {};
-  }
+  if (!lost.ancestor && is_only_behind(numbers)) return {};
   lost.database = name_;
   lost.epoch = database_.epoch();
   lost.primary_epoch = history_.primary_epoch;
@@ -60,12 +48,29 @@ Result<void> DivergenceTracker::save_diverged() {
   return {};
 }
 
+// Decides for a replica that is too far behind to compare the logs.
+bool DivergenceTracker::is_only_behind(const EpochNumbers& numbers) const {
+  const Txid txid = database_.pos().txid;
+  if (txid > history_.newest.txid) return false;
+  if (numbers.adopted == Epoch(0)) return true;  // a partial replica never adopts an epoch
+  if (numbers.adopted_from == NodeId(0)) return false;
+  // The primary certainly has everything that it sent in this epoch.
+  if (numbers.adopted == history_.primary_epoch) return numbers.adopted_from == history_.primary;
+  const auto lineage = context_.store.epochs().lineage();
+  const Relation relation = compare(log_key(name_), {*lineage, numbers.adopted, txid},
+                                    {*lineage, history_.primary_epoch, history_.newest.txid});
+  const bool has_later_changes = database_.epoch() > numbers.adopted;
+  return !has_later_changes && (relation == Relation::behind || relation == Relation::same);
+}
+
 // True if the log still has every change set that only this node may have. Retention on a primary does not
 // wait for replicas.
 bool DivergenceTracker::log_has_all(const Diverged& lost, const EpochNumbers& numbers) const {
   const ChangeLog& log = database_.log();
   if (lost.ancestor) return lost.ancestor->txid.next() >= log.first_readable();
-  if (numbers.adopted_from != context_.store.node_id() || database_.epoch() < numbers.adopted) return true;
+  const bool may_have_led =
+      numbers.adopted_from == context_.store.node_id() || numbers.adopted_from == NodeId(0);
+  if (!may_have_led || database_.epoch() < numbers.adopted) return true;
   const auto oldest = log.find(log.first_readable());
   return oldest.has_value() && oldest->info.epoch < numbers.adopted;
 }

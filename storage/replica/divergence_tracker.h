@@ -28,6 +28,7 @@ class DivergenceTracker {
   Result<void> report_discarded(const std::string& moved);
 
  private:
+  bool is_only_behind(const EpochNumbers& numbers) const;
   bool log_has_all(const Diverged& lost, const EpochNumbers& numbers) const;
 
   ReplicaFiles& files_;

@@ -72,7 +72,7 @@ class ReplicaDatabase {
   virtual void follow(const History& history) = 0;
 
   /// I4. Errc::position if `pre` is not logged() or readers would go back in time. Errc::stale_epoch if a
-  /// later epoch has been seen or promised; this is checked again when the change set is logged.
+  /// later epoch has been promised; this is checked again when the change set is logged.
   virtual Result<void> begin_change_set(const ChangeSetHeader& head) = 0;
   virtual Result<void> change_set_bytes(ByteView bytes) = 0;
   /// Verifies, logs and applies the change set. After Errc::corrupt or Errc::position, resynchronize. After

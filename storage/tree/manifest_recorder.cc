@@ -55,7 +55,8 @@ void ManifestRecorder::record(std::string path, Depth depth) const {
     drop_excess_entries(manifest, update.entries);
     const ManifestVersion before = manifest.version();
     if (update.entries.empty() && before.epoch >= epoch_) return;
-    update.version = {std::max(before.epoch, epoch_), before.sequence + 1};
+    // A new epoch alone is no change that another node could lack.
+    update.version = {std::max(before.epoch, epoch_), before.sequence + (update.entries.empty() ? 0u : 1u)};
     manifest.apply(update);
   }
   store_.manifest_file().save();

@@ -186,7 +186,7 @@ class StaticLease(ClusterCase):
         wait_same_position(self.primary, self.replica, "a.db")
         self.replica.stop()
         self.primary.kill()
-        self.primary.start()  # begins a timeline that the replicas never see
+        self.primary.start()  # begins an epoch that the replicas never see
         write(self.primary, 20)
         self.primary.kill()
         self.replica.primary_url = None

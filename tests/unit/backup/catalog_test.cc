@@ -192,10 +192,11 @@ TEST_F(BackupTest, LostChangeLogUploadsOnlyTheDifference) {
 }
 
 TEST_F(BackupTest, FormerPrimaryDoesNotReuseAnExpiredTxid) {
-  other_.timelines().follow(node_.timelines().lineage());
-  other_.lead(Epoch(0));
+  other_.follow(node_);
+  other_.lead(Epoch(1));
   commit_and_upload(other_);
   node_.commit(other_.image());
+  node_.lead(Epoch(2));
   commit_and_upload(node_);
   commit_and_upload(node_);
   maintain_after(Policy::kMinute);
@@ -232,12 +233,9 @@ TEST_F(BackupTest, RestoredCopyTakesOverOnlyIfTheOriginalHasStopped) {
 TEST_F(BackupTest, OldDiskOfAStaticPrimaryIsRefused) {
   commit_and_upload(node_);
   other_.commit(node_.image());
-  other_.timelines().follow(node_.timelines().lineage());
+  other_.follow(node_);
   commit_and_upload(node_);
-  storage::TimelineEnd end;
-  end.set(TestNode::kName, other_.database().pos().txid);
-  ASSERT_TRUE(other_.timelines().begin(end).has_value());
-  other_.lead(Epoch(0));
+  other_.lead(Epoch(2), storage::EpochStart::static_lease);
   EXPECT_THAT(other_.upload().error().message, HasSubstr("has commits that this node lacks"));
 }
 

@@ -137,12 +137,14 @@ TestNode::~TestNode() {
   database_->set_page_source(nullptr);
 }
 
-void TestNode::lead(Epoch epoch) {
-  if (timelines().lineage().root == 0) CHECK(timelines().begin({}).has_value());
-  identity_.emplace(timelines(), epoch);
+void TestNode::lead(Epoch epoch, storage::EpochStart start) {
+  if (lineage_.cluster == 0) lineage_.cluster = random_u64() | 1;
+  if (epoch != lineage_.number())
+    lineage_.begin({epoch, static_cast<std::uint32_t>(random_u64()), store_->node_id(), start},
+                   {{storage::log_key(kName), database_->pos().txid}});
   context_.emplace(UploadContext{
       policy_,
-      *identity_,
+      lineage_,
       clock_,
       {store_->tmp_dir(), [] { return false; }, policy_.compaction_intervals_ms[0], epoch > Epoch(1)}});
   uploader_.emplace(*context_, archive_, database_);

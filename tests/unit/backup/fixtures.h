@@ -106,7 +106,9 @@ class TestNode final : public storage::PageSource {
   ~TestNode() override;
 
   /// Makes the node a primary, or restarts its uploader and maintainer. Epochs above 1 have quorum commits.
-  void lead(Epoch epoch);
+  void lead(Epoch epoch, storage::EpochStart start = storage::EpochStart::election);
+  /// Takes the lineage of `other`. Call lead() next.
+  void follow(const TestNode& other) { lineage_ = other.lineage_; }
   /// A tentative commit waits for a quorum.
   void commit(const Image& image, bool tentative = false);
   /// Empties the change log, as a large import does.
@@ -117,7 +119,6 @@ class TestNode final : public storage::PageSource {
 
   const Image& image() const { return image_; }
   storage::Database& database() { return *database_; }
-  storage::TimelineStore& timelines() { return store_->timelines(); }
   Maintainer& maintainer() { return *maintainer_; }
   Result<void> read_page(Pgno pgno, ByteSpan out) override;
 
@@ -131,7 +132,7 @@ class TestNode final : public storage::PageSource {
   std::unique_ptr<storage::Store> store_;
   std::shared_ptr<storage::Database> database_;
   Image image_;
-  std::optional<WriterIdentity> identity_;
+  storage::Lineage lineage_;
   std::optional<UploadContext> context_;
   std::optional<Uploader> uploader_;
   std::optional<Maintainer> maintainer_;

@@ -33,12 +33,17 @@ Bytes encode(const RestorePoint& point, const std::vector<Bytes>& pages) {
 }
 
 TEST(BackupFormat, HeaderHasTheDocumentedLayout) {
-  const Origin origin{
-      0x1111, Epoch(0x22), Txid(0x33), Checksum(0x8000000000000044), {1000, 1001, 0640}, PointKind::deletion};
+  const Origin origin{0x1111,
+                      Epoch(0x22),
+                      0xfffffffe,
+                      Txid(0x33),
+                      Checksum(0x8000000000000044),
+                      {1000, 1001, 0640},
+                      PointKind::deletion};
   const Bytes image = encode({Txid(5), 0x66, 512, 1, origin}, {Bytes(512)});
   EXPECT_EQ(hex(ByteView(image).subspan(48, 52)),
             "0000000000000033"
-            "0000000000000000"
+            "7fffffff00000000"
             "000003e8"
             "000003e9"
             "0000000000001111"

@@ -139,7 +139,7 @@ class Simulation {
     auto next =
         std::make_unique<Primary>(store_, clock_, primaries_.empty() ? Epoch(1) : primary().epoch.next());
     if (!primaries_.empty()) {
-      next->node.timelines().follow(primary().node.timelines().lineage());
+      next->node.follow(primary().node);
       next->log = primary().log;
       next->log.resize(next->log.size() - std::min<std::size_t>(next->log.size(), random_() % 4));
       if (!next->log.empty() && next->log.back().second) next->log.pop_back();

@@ -21,6 +21,81 @@ Record record_of(std::vector<Member> members) {
   return {"c", Epoch(1), NodeId(0), std::move(members)};
 }
 
+/// Node 1 was the static primary of epoch 1, and ended it at TXID 5 of "a" when it restarted.
+storage::Lineage static_lineage(std::vector<std::pair<std::uint64_t, std::uint64_t>> epochs_and_primaries) {
+  storage::Lineage lineage{7};
+  epochs_and_primaries.insert(epochs_and_primaries.begin(), {1, 1});
+  for (const auto& [number, primary] : epochs_and_primaries)
+    lineage.begin({Epoch(number), static_cast<std::uint32_t>(primary), NodeId(primary),
+                   storage::EpochStart::static_lease},
+                  {{storage::log_key("a"), Txid(5)}});
+  return lineage;
+}
+
+Answer static_answer(std::uint64_t id, const storage::Lineage& lineage, std::uint64_t txid) {
+  Answer result =
+      answer(id, lineage.number().value(), {{"a", at(txid, txid > 5 ? lineage.number().value() : 1)}});
+  result.promise.lineage = lineage;
+  return result;
+}
+
+TEST(CatchUpPlan, FirstElectionWaitsForTheStaticPrimary) {
+  const storage::Lineage lineage = static_lineage({});
+  for (const unsigned copies : {1u, 2u}) {
+    std::vector<Answer> answers{static_answer(2, lineage, 3), static_answer(3, lineage, 4)};
+    EXPECT_FALSE(plan_catch_up({}, {3, copies}, answers, {}).enough);
+    answers.push_back(static_answer(1, static_lineage({{2, 1}}), 6));
+    answers[2].promise.lease = LeaseKind::static_primary;
+    EXPECT_FALSE(plan_catch_up({}, {3, copies}, answers, {}).enough);
+    answers[2].promise.lease = LeaseKind::elected;
+    const CatchUpPlan plan = plan_catch_up({}, {3, copies}, answers, {});
+    EXPECT_TRUE(plan.enough) << plan.waits_for;
+    EXPECT_EQ(plan.lacking.at(0).member.id, NodeId(1));
+    EXPECT_EQ(plan.lineage, answers[2].promise.lineage);
+  }
+}
+
+TEST(CatchUpPlan, StaticReplicaSuppliesDataButDoesNotCount) {
+  // The primary's disk is old, and its higher epochs have no commits.
+  std::vector<Answer> answers{static_answer(1, static_lineage({{2, 1}, {3, 1}}), 5),
+                              static_answer(2, static_lineage({}), 9)};
+  answers[1].promise.lease = LeaseKind::static_replica;
+  const CatchUpPlan plan = plan_catch_up({}, {2, 1}, answers, {});
+  EXPECT_TRUE(plan.enough) << plan.waits_for;
+  EXPECT_EQ(plan.lacking.at(0).databases.at("a").pos.txid, Txid(9));
+  EXPECT_EQ(plan.complete, std::set<NodeId>{NodeId(1)});
+  EXPECT_FALSE(plan_catch_up({}, {3, 2}, answers, {}).enough);
+}
+
+TEST(CatchUpPlan, DivergedStaticCopiesNeedTheOperator) {
+  const CatchUpPlan plan = plan_catch_up(
+      {}, {2, 1},
+      {static_answer(2, static_lineage({{2, 2}}), 6), static_answer(1, static_lineage({{4, 1}}), 8)}, {});
+  EXPECT_FALSE(plan.enough);
+  EXPECT_TRUE(plan.lacking.empty()) << "a forced candidate keeps its own copy";
+}
+
+TEST(CatchUpPlan, ElectedEpochOutranksAHigherStaticOne) {
+  storage::Lineage elected = static_lineage({});
+  elected.begin({Epoch(2), 0, NodeId(2)}, {{storage::log_key("a"), Txid(5)}});
+  Record record = record_of({member(2, true)});
+  record.members[0].adopted = Epoch(2);
+  const CatchUpPlan plan = plan_catch_up(
+      record, {1, 1}, {static_answer(2, elected, 6), static_answer(1, static_lineage({{4, 1}}), 8)}, {});
+  EXPECT_TRUE(plan.enough) << plan.waits_for;
+  EXPECT_TRUE(plan.lacking.empty());
+  EXPECT_EQ(plan.lineage, elected);
+}
+
+TEST(CatchUpPlan, NodeOfAnotherClusterCountsAsSilent) {
+  std::vector<Answer> answers{static_answer(1, static_lineage({}), 3),
+                              static_answer(2, static_lineage({{2, 2}}), 9)};
+  answers[1].promise.lineage.cluster = 8;
+  const CatchUpPlan plan = plan_catch_up({}, {2, 1}, answers, {});
+  EXPECT_FALSE(plan.enough);
+  EXPECT_TRUE(plan.lacking.empty());
+}
+
 TEST(CatchUpPlan, AnyTwoQuorumsIntersect) {
   for (unsigned members = 1; members <= 7; ++members) {
     for (unsigned copies = 0; copies <= members; ++copies) {

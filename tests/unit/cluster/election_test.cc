@@ -21,7 +21,7 @@ TEST(Election, ElectsExactlyOnePrimary) {
   // They belong to the cluster when they have its data.
   EXPECT_TRUE(world.wait(20s, [&] {
     for (std::size_t i = 0; i < 3; ++i)
-      if (world.disk(i).cluster_id != status.cluster_id) return false;
+      if (cluster_id_of(world.disk(i).lineage) != status.cluster_id) return false;
     return true;
   })) << world.describe();
   EXPECT_EQ(world.violation(), "");
@@ -121,7 +121,7 @@ TEST(Election, EmptyNodeDoesNotDiscardClusterData) {
   world.simulation().sleep(3s);
   for (std::size_t i = 0; i < 3; ++i) world.kill(i);
   const auto content = world.disk(0).databases;
-  world.disk(2) = Disk{NodeId(999), "", Epoch(0), Epoch(0), {}, {}};
+  world.disk(2) = Disk{NodeId(999), {}, Epoch(0), Epoch(0), {}, {}};
   world.start(2);
   world.simulation().sleep(60s);
   EXPECT_FALSE(world.primary()) << world.describe();
@@ -401,15 +401,15 @@ TEST(Election, NodeOfAnotherClusterIsRejected) {
   WorldOptions options;
   options.not_started = {2};
   World world(11, options);
-  world.disk(2).cluster_id = "another";
+  world.disk(2).lineage = {0xabcdef, {{Epoch(1)}}};
   ASSERT_TRUE(world.wait_for_primary()) << world.describe();
   world.start(2);
   ASSERT_TRUE(world.wait(20s, [&] { return world.status(2).state == ElectionState::foreign; }))
       << world.describe();
-  EXPECT_NE(world.status(2).waits_for.find("another"), std::string::npos);
+  EXPECT_NE(world.status(2).waits_for.find("abcdef"), std::string::npos);
   world.kill(2);
   // A node whose databases belong to no cluster also keeps them.
-  world.disk(2) = Disk{NodeId(102), "", Epoch(1), Epoch(1), {{"app.db", {{Epoch(1), 1'000'000}}}}, {}};
+  world.disk(2) = Disk{NodeId(102), {}, Epoch(1), Epoch(1), {{"app.db", {{Epoch(1), 1'000'000}}}}, {}};
   world.start(2);
   ASSERT_TRUE(world.wait(20s, [&] { return world.status(2).state == ElectionState::foreign; }))
       << world.describe();

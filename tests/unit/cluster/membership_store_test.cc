@@ -30,28 +30,43 @@ class RecordOnlyLeaser final : public Leaser {
   int lost_responses = 0;
 };
 
+class LineageOnlyRole final : public NodeRole {
+ public:
+  Epoch newest_epoch() const override { return Epoch(0); }
+  std::shared_ptr<const storage::Lineage> lineage() const override {
+    return std::make_shared<const storage::Lineage>(own.lineage);
+  }
+  Result<void> take_lineage(const storage::Lineage& taken) override {
+    own.lineage = taken;
+    return {};
+  }
+  Result<Promise> promise(Epoch) override { return own; }
+  Result<Promise> ask_promise(const Member&, Epoch, MonotonicTime) override { return own; }
+  Result<void> pull(const Member&, const std::map<std::string, Holding>&, MonotonicTime) override {
+    return {};
+  }
+  Result<void> follow(const std::optional<PrimaryInfo>&) override { return {}; }
+  Result<void> lead(Epoch) override { return {}; }
+  void stop_writes(MonotonicTime) override {}
+  std::vector<Member> adopted_members() const override { return {}; }
+  Result<void> capture_last_commits() override { return {}; }
+  std::vector<Backlog> backlogs() override { return {}; }
+
+  Promise own{};
+};
+
 class MembershipStoreTest : public ::testing::Test {
  protected:
   MembershipStore make_store() {
-    ClusterIdStore ids;
-    ids.load = [this] { return saved_id_; };
-    ids.save = [this](const std::string& id) {
-      saved_id_ = id;
-      return Result<void>();
-    };
-    return MembershipStore(
-        leaser_, sluice::system_clock(), std::chrono::seconds(1), [] { return NodeId(1); }, ids,
-        [this](const std::string& id) { published_id_ = id; });
+    return MembershipStore(leaser_, sluice::system_clock(), std::chrono::seconds(1),
+                           [] { return NodeId(1); });
   }
   Result<void> claim(MembershipStore& store, std::uint64_t epoch) {
-    return store.claim(
-        Epoch(epoch), [] { return Result<void>(); }, [this] { return ++last_id_; });
+    return store.claim(Epoch(epoch), role_, [] { return Result<void>(); });
   }
 
   RecordOnlyLeaser leaser_;
-  std::string saved_id_;
-  std::string published_id_;
-  std::uint64_t last_id_ = 0;
+  LineageOnlyRole role_;
 };
 
 TEST_F(MembershipStoreTest, ClaimFencesOlderEpochs) {
@@ -64,22 +79,30 @@ TEST_F(MembershipStoreTest, ClaimFencesOlderEpochs) {
   EXPECT_EQ(claim(older, 1).error().code, Errc::stale_epoch);
 }
 
-TEST_F(MembershipStoreTest, ClaimRetriesLostResponsesAndKeepsTheClusterId) {
+TEST_F(MembershipStoreTest, ClaimRetriesLostResponses) {
   MembershipStore store = make_store();
   leaser_.lost_responses = 6;
   EXPECT_EQ(claim(store, 1).error().code, Errc::deadline);
   EXPECT_EQ(leaser_.writes, 5);
-  ASSERT_TRUE(claim(store, 1).has_value());
-  EXPECT_EQ(store.record().cluster_id, "0000000000000001");
+  EXPECT_TRUE(claim(store, 1).has_value());
 }
 
-TEST_F(MembershipStoreTest, ClaimRejectsTheRecordOfAnotherCluster) {
+TEST_F(MembershipStoreTest, ClusterIdIsFinalOnceThereAreMembers) {
   MembershipStore store = make_store();
-  ASSERT_TRUE(claim(store, 1).has_value());
-  saved_id_ = "other?";
-  EXPECT_EQ(store.joined_cluster(), "");
-  EXPECT_EQ(claim(store, 2).error().code, Errc::invalid_argument);
-  EXPECT_EQ(leaser_.writes, 1);
+  role_.own.databases["a"] = {};
+  for (const std::uint64_t cluster : {1u, 2u}) {
+    role_.own.lineage = {cluster};
+    ASSERT_TRUE(claim(store, cluster).has_value());
+    EXPECT_EQ(store.record().cluster_id, to_hex(cluster));
+  }
+  ASSERT_TRUE(store.begin_alone(to_hex(2), {NodeId(1), "", ""}).has_value());
+  role_.own.lineage = {1};
+  EXPECT_EQ(claim(store, 3).error().code, Errc::invalid_argument);
+  EXPECT_EQ(store.join(role_).error().code, Errc::invalid_argument);
+  EXPECT_EQ(leaser_.writes, 3);
+  role_.own.databases.clear();
+  EXPECT_TRUE(store.join(role_).has_value());
+  EXPECT_EQ(role_.own.lineage.cluster, 2u);
 }
 
 TEST_F(MembershipStoreTest, OnlyCompleteNodesBecomeMembersOrStayInSync) {
@@ -88,14 +111,12 @@ TEST_F(MembershipStoreTest, OnlyCompleteNodesBecomeMembersOrStayInSync) {
     answers[i].member.id = answers[i].promise.id = NodeId(i + 1);
   MembershipStore store = make_store();
   ASSERT_TRUE(claim(store, 1).has_value());
-  EXPECT_EQ(saved_id_, "");
-  ASSERT_TRUE(store.begin_epoch(answers, {NodeId(1), NodeId(2)}).has_value());
+  ASSERT_TRUE(store.begin_epoch("c", answers, {NodeId(1), NodeId(2)}).has_value());
   ASSERT_EQ(store.record().members.size(), 2U);
   EXPECT_TRUE(store.record().members[1].in_sync);
-  EXPECT_EQ(saved_id_, store.record().cluster_id);
-  EXPECT_EQ(published_id_, saved_id_);
+  EXPECT_EQ(store.record().cluster_id, "c");
 
-  ASSERT_TRUE(store.begin_epoch(answers, {NodeId(1), NodeId(3)}).has_value());
+  ASSERT_TRUE(store.begin_epoch("c", answers, {NodeId(1), NodeId(3)}).has_value());
   ASSERT_EQ(store.record().members.size(), 2U);
   EXPECT_FALSE(store.record().members[1].in_sync);
 }

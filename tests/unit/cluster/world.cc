@@ -62,12 +62,7 @@ void World::start(std::size_t index, const Left* left) {
   };
   options.catch_up_timeout = 10s;
   for (std::size_t i = 0; i < options_.nodes; ++i) options.members.push_back(url(i));
-  const ClusterIdStore id_store{[&node] { return node.disk.cluster_id; },
-                                [&node](const std::string& id) -> Result<void> {
-                                  node.disk.cluster_id = id;
-                                  return {};
-                                }};
-  node.election = std::make_unique<Election>(machine, *node.leaser, *node.role, id_store, options);
+  node.election = std::make_unique<Election>(machine, *node.leaser, *node.role, options);
   if (left != nullptr) {
     const bool good = left->lease != Epoch(0) && left->lease >= node.disk.promised;
     node.role->resume(*left, good && machine.clock().now() + options.stop_time < left->expires);

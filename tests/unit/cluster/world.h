@@ -23,7 +23,7 @@ using History = std::vector<Commit>;
 /// A node's durable state.
 struct Disk {
   NodeId id;
-  std::string cluster_id;
+  storage::Lineage lineage;
   Epoch promised;
   Epoch adopted;
   std::map<std::string, History> databases;

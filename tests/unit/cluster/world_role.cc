@@ -33,6 +33,7 @@ Result<Promise> World::Role::promise(Epoch epoch) {
   simulation().sleep(simulation().random(100us, 3ms));
   disk().promised = epoch;
   Promise promise{disk().id, disk().adopted, {}};
+  promise.lineage = disk().lineage;
   for (const auto& [name, history] : disk().databases) promise.databases[name] = holding(history);
   return promise;
 }
@@ -95,6 +96,7 @@ Result<void> World::Role::lead(Epoch epoch) {
   simulation().sleep(simulation().random(1ms, 10ms));
   if (epoch < disk().promised) return make_error(Errc::stale_epoch, "promised to a later epoch");
   disk().adopted = disk().promised = epoch;
+  disk().lineage.begin({epoch, 0, disk().id}, {});
   simulation().sleep(simulation().random(100us, 2ms));
   if (stops_ != stops) return make_error(Errc::cancelled, "the epoch ended before it began");
   starting_.clear();
@@ -165,6 +167,7 @@ void World::Role::replicate() {
   const Role& primary = *world_.nodes_[*other]->role;
   if (primary.leads_ != follows_->epoch || disk().promised > primary.leads_) return;
   disk().promised = primary.leads_;
+  disk().lineage = primary.disk().lineage;
   const auto& theirs = primary.disk().databases;
   bool whole = true;
   for (const auto& [name, history] : theirs) {

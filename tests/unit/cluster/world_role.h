@@ -10,6 +10,13 @@ class World::Role final : public NodeRole {
   Role(World& world, std::size_t node) : world_(world), node_(node) {}
 
   Epoch newest_epoch() const override { return disk().promised; }
+  std::shared_ptr<const storage::Lineage> lineage() const override {
+    return std::make_shared<const storage::Lineage>(disk().lineage);
+  }
+  Result<void> take_lineage(const storage::Lineage& taken) override {
+    disk().lineage = taken;
+    return {};
+  }
   Result<Promise> promise(Epoch epoch) override;
   Result<Promise> ask_promise(const Member& member, Epoch epoch, MonotonicTime deadline) override;
   Result<void> pull(const Member& member, const std::map<std::string, Holding>& databases,

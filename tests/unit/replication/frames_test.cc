@@ -51,15 +51,14 @@ ChangeSet good_change_set(bool whole, std::uint64_t length) {
   return m;
 }
 
-TEST(Frames, TimelinesRoundTripAndAreBounded) {
-  Heartbeat sent;
-  sent.lineage.root = 7;
-  sent.lineage.timelines.assign(storage::kMaxTimelines, 9);
+TEST(Frames, LineageOfAHistoryCheckRoundTripsAndIsValidated) {
+  Hello sent;
+  sent.history = HistoryCheck{{7, {{Epoch(1), 9}, {Epoch(4), 11}}}, 3, NodeId(5)};
   FrameReader reader;
   const auto frame = read_one(reader, encode(sent));
   ASSERT_TRUE(frame.has_value());
-  EXPECT_TRUE(std::get<Heartbeat>(frame->message).lineage == sent.lineage);
-  sent.lineage.timelines.push_back(11);
+  EXPECT_TRUE(std::get<Hello>(frame->message).history->lineage == sent.history->lineage);
+  sent.history->lineage.epochs.push_back({Epoch(2), 13});
   EXPECT_EQ(error_of(sent), Errc::protocol);
 }
 
@@ -141,6 +140,7 @@ TEST(Frames, EveryKindRoundTrips) {
       ErrorFrame{WireError::stale_epoch, "text"},
       Goodbye{"bye"},
       ManifestPart{true},
+      LineagePart{true},
       TokenFrame{TokenFrame::Step::refused, "a.db", 1, Pos{Txid(2), Checksum(3)}, "why"},
       CommitFrame{"a.db", 1, true, storage::NewDatabase{512, 2, 3, 0640}},
       NameRequest{1, NameRequest::Operation::rename, "a", "b", true, 2, 3, 0750},

@@ -27,15 +27,18 @@ class EpochStoreTest : public testing::Test {
 
 TEST_F(EpochStoreTest, FileMatchesDocumentedFormat) {
   const EpochNumbers numbers{Epoch(7), Epoch(5), NodeId(0x1122334455667788)};
-  const Bytes file = encode_epochs(numbers);
-  const unsigned char expected[] = {'S',  'L',  'U',  'I',  'C',  'R',  'G',  'N', 1, 0, 0, 0, 0, 0, 0, 0,  //
-                                    7,    0,    0,    0,    0,    0,    0,    0,   5, 0, 0, 0, 0, 0, 0, 0,  //
-                                    0x88, 0x77, 0x66, 0x55, 0x44, 0x33, 0x22, 0x11};
-  ASSERT_EQ(file.size(), kEpochFileSize);
-  EXPECT_TRUE(std::equal(std::begin(expected), std::end(expected), file.begin(),
-                         [](unsigned char a, std::byte b) { return std::byte{a} == b; }));
-  EXPECT_EQ(to_hex(load_le<std::uint64_t>(file.data() + 40)), "eaff8ec53071b83d");
-  EXPECT_EQ(parse_epochs(file).value(), numbers);
+  const Lineage lineage{0xc1,
+                        {{Epoch(2), 0xa, NodeId(3), EpochStart::static_lease, {{LogKey(8), Txid(9)}}},
+                         {Epoch(5), 0xb, NodeId(4)}}};
+  const Bytes file = encode_epochs(numbers, lineage);
+  std::vector<std::uint64_t> words;
+  for (std::size_t at = 8; at + 8 < file.size(); at += 8)
+    words.push_back(load_le<std::uint64_t>(file.data() + at));
+  EXPECT_EQ(as_text(ByteView(file).first(8)), "SLUICRGN");
+  EXPECT_EQ(words, (std::vector<std::uint64_t>{1, 7, 5, 0x1122334455667788, 0xc1, 2, 0x10000000a, 3, 1, 8, 9,
+                                               5, 0xb, 4, 0}));
+  EXPECT_EQ(parse_epochs(file).value().numbers, numbers);
+  EXPECT_EQ(parse_epochs(file).value().lineage, lineage);
   for (std::size_t i = 0; i < file.size(); ++i) {
     Bytes damaged = file;
     damaged[i] ^= std::byte{1};
@@ -58,6 +61,31 @@ TEST_F(EpochStoreTest, PromiseSurvivesRestart) {
   EXPECT_EQ(epochs->numbers(), (EpochNumbers{Epoch(4), Epoch(3), NodeId(9)}));
   EXPECT_EQ(epochs->enter(Epoch(3)).error().code, Errc::stale_epoch);
   EXPECT_TRUE(epochs->enter(Epoch(4)).has_value());
+}
+
+TEST_F(EpochStoreTest, EachBeginningIsAnotherEpochOfTheSameCluster) {
+  ASSERT_TRUE(open()->begin({Epoch(1), 0, NodeId(9), EpochStart::static_lease}, {}).has_value());
+  const Lineage first = *open()->lineage();
+  std::vector<Lineage> continued;
+  for (int copy = 0; copy < 2; ++copy) {
+    const auto epochs = open();
+    ASSERT_TRUE(epochs->follow(first, EpochStore::Follower::static_replica).has_value());
+    ASSERT_TRUE(epochs->begin({Epoch(2), 0, NodeId(9), EpochStart::static_lease}, {}).has_value());
+    EXPECT_EQ(epochs->begin({Epoch(2), 0, NodeId(9)}, {}).error().code, Errc::stale_epoch);
+    continued.push_back(*open()->lineage());
+  }
+  EXPECT_EQ(last_common_epoch(continued[0], continued[1])->number, Epoch(1));
+}
+
+TEST_F(EpochStoreTest, OnlyAStaticReplicaTakesBackAPromiseToACandidate) {
+  const auto epochs = open();
+  const Lineage earlier{7, {{Epoch(2), 1, NodeId(8)}}};
+  ASSERT_TRUE(epochs->begin({Epoch(5), 0, NodeId(9)}, {}).has_value());
+  ASSERT_TRUE(epochs->follow(earlier, EpochStore::Follower::member).has_value());
+  EXPECT_EQ(open()->numbers(), (EpochNumbers{Epoch(5), Epoch(5), NodeId(9)}));
+  ASSERT_TRUE(epochs->follow(earlier, EpochStore::Follower::static_replica).has_value());
+  EXPECT_EQ(open()->numbers(), (EpochNumbers{Epoch(2), Epoch(2), NodeId(0)}));
+  EXPECT_EQ(*open()->lineage(), earlier);
 }
 
 TEST_F(EpochStoreTest, EnteringLaterEpochPromisesIt) {

@@ -13,7 +13,6 @@
 #include "base/parallel.h"
 #include "storage/boot.h"
 #include "storage/log/change_log_format.h"
-#include "storage/timeline_store.h"
 #include "tests/support/meeting.h"
 #include "tests/unit/storage/log_support.h"
 
@@ -46,29 +45,6 @@ class StoreTest : public testing::Test {
   TempDir temp_;
   FaultFileSystem fs_;
 };
-
-TEST_F(StoreTest, TimelinesSurviveARestartUnlessTheirFileIsDamaged) {
-  auto store = open();
-  TimelineEnd end;
-  end.set("a.db", Txid(7));
-  for (int start = 0; start < 2; ++start) ASSERT_TRUE(store->timelines().begin(end).has_value());
-  store->timelines().set_may_rewind(true);
-  store->timelines().save();
-  const Lineage lineage = store->timelines().lineage();
-  store.reset();
-  store = open();
-  EXPECT_TRUE(store->timelines().lineage() == lineage);
-  EXPECT_TRUE(store->timelines().may_rewind());
-  EXPECT_EQ(store->timelines().end_of(lineage.root).value().get("a.db"), Txid(7));
-  EXPECT_EQ(store->timelines().end_of(lineage.root).value().get("b.db"), Txid(0));
-  EXPECT_FALSE(store->timelines().end_of(lineage.current()).has_value());
-
-  const std::string path = data() + "/timelines";
-  for (auto size = std::filesystem::file_size(path); size-- > 0;) {
-    std::filesystem::resize_file(path, size);
-    EXPECT_EQ(TimelineStore(real_file_system(), path).lineage().root, 0U);
-  }
-}
 
 TEST_F(StoreTest, NewDirectoryGetsItsLayoutAndAnIdentity) {
   NodeId id;
