@@ -13,7 +13,7 @@ namespace {
 
 constexpr std::string_view kMagic = "SLUICRGN";
 constexpr std::uint32_t kVersion = 1;
-constexpr std::size_t kLineageAt = 40;
+constexpr std::size_t kLineageAt = 48;
 constexpr std::size_t kCrcBytes = 8;
 
 Error stale(Epoch epoch, Epoch promised) {
@@ -33,6 +33,7 @@ Bytes encode_epochs(const EpochNumbers& numbers, const Lineage& lineage) {
   store_le<std::uint64_t>(file.data() + 16, numbers.promised.value());
   store_le<std::uint64_t>(file.data() + 24, numbers.adopted.value());
   store_le<std::uint64_t>(file.data() + 32, numbers.adopted_from.value());
+  store_le<std::uint64_t>(file.data() + 40, numbers.counter);
   std::memcpy(file.data() + kLineageAt, encoded.data(), encoded.size());
   store_le<std::uint64_t>(file.data() + crc_at, ltx::crc64(ByteView(file).first(crc_at)));
   return file;
@@ -55,6 +56,7 @@ Result<EpochFile> parse_epochs(ByteView file) {
   numbers.promised = Epoch(load_le<std::uint64_t>(file.data() + 16));
   numbers.adopted = Epoch(load_le<std::uint64_t>(file.data() + 24));
   numbers.adopted_from = NodeId(load_le<std::uint64_t>(file.data() + 32));
+  numbers.counter = load_le<std::uint64_t>(file.data() + 40);
   TRY_ASSIGN(Lineage lineage, decode_lineage(file.first(crc_at).subspan(kLineageAt)));
   return EpochFile{numbers, std::move(lineage)};
 }
@@ -127,7 +129,16 @@ Result<void> EpochStore::promise(Epoch epoch) {
 Result<void> EpochStore::adopt(Epoch epoch, NodeId primary) {
   MutexLock change(change_mutex_);
   TRY(raise(epoch));
-  return save({epoch, epoch, primary}, lineage());
+  const EpochNumbers before = numbers();
+  return save({epoch, epoch, primary, before.adopted == epoch ? before.counter : 0}, lineage());
+}
+
+Result<void> EpochStore::raise_counter(Epoch epoch, std::uint64_t counter) {
+  MutexLock change(change_mutex_);
+  EpochNumbers raised = numbers();
+  if (raised.adopted != epoch || raised.counter >= counter) return {};
+  raised.counter = counter;
+  return save(raised, lineage());
 }
 
 Result<void> EpochStore::begin(LineageEpoch next, const LogEnds& ends) {

@@ -18,6 +18,9 @@ struct EpochNumbers {
   /// The primary of `adopted`, possibly this node. 0 if the node has since taken a lineage without that
   /// epoch.
   NodeId adopted_from;
+  /// Orders the node's states within `adopted`. An elected primary raises it after changes, and a member
+  /// takes a value once it has those changes (decision 0018).
+  std::uint64_t counter = 0;
   bool operator==(const EpochNumbers&) const = default;
 };
 
@@ -47,6 +50,9 @@ class EpochStore {
   Result<void> promise(Epoch epoch) EXCLUDES(change_mutex_, mutex_);
   /// Records that the node durably has the starting content of `epoch`, led by `primary`. Implies promise().
   Result<void> adopt(Epoch epoch, NodeId primary) EXCLUDES(change_mutex_, mutex_);
+
+  /// Durably raises the counter. Does nothing unless `epoch` is the adopted one and `counter` is higher.
+  Result<void> raise_counter(Epoch epoch, std::uint64_t counter) EXCLUDES(change_mutex_, mutex_);
 
   /// Makes this node the primary of `next`, whose id it chooses: ends the current epoch at `ends`, appends
   /// `next` and adopts it. Names a new cluster if the node has none. Errc::stale_epoch if a later epoch was

@@ -183,11 +183,12 @@ std::string find_lacking(const Record& record, const std::vector<Answer>& answer
   return conflict;
 }
 
-/// True if the answer's adopted epoch is older than the one in the cluster record, which indicates a restored
-/// disk.
+/// True if the answer's adopted epoch and counter are older than those in the cluster record, which indicates
+/// a restored disk.
 bool is_rolled_back(const Record& record, const Answer& answer) {
   const Member* const member = record.find(answer.promise.id);
-  return member != nullptr && answer.promise.adopted < member->adopted;
+  return member != nullptr && std::pair(answer.promise.adopted, answer.promise.counter) <
+                                  std::pair(member->adopted, member->counter);
 }
 
 /// The ids whose answers count. A node with a new disk has a new id. A node at a new URL or on a restored

@@ -48,6 +48,7 @@ std::string encode_record(const Record& record) {
     members.push_back(json::object{
         {"id", to_hex(m.id.value())}, {"hostname", m.hostname}, {"url", m.url}, {"in_sync", m.in_sync}});
     if (m.adopted != Epoch(0)) members.back().as_object()["adopted"] = m.adopted.value();
+    if (m.counter != 0) members.back().as_object()["counter"] = m.counter;
   }
   json::object object{
       {"version", kVersion}, {"cluster_id", record.cluster_id}, {"epoch", record.epoch.value()}};
@@ -77,6 +78,8 @@ Result<Record> parse_record(std::string_view input) {
       record.members.push_back({id, text(m, "hostname"), text(m, "url"), m.at("in_sync").as_bool()});
       if (const json::value* adopted = m.if_contains("adopted"))
         record.members.back().adopted = Epoch(adopted->to_number<std::uint64_t>());
+      if (const json::value* counter = m.if_contains("counter"))
+        record.members.back().counter = counter->to_number<std::uint64_t>();
     }
   } catch (const std::exception& e) {
     return make_error(Errc::corrupt,

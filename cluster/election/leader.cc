@@ -129,8 +129,12 @@ void Leader::update_members(Record& record) {
     const auto until = in_sync_until_.find(member.id);
     member.in_sync = member.id == self || (until != in_sync_until_.end() && ctx_.now() < until->second);
     const auto is_this_member = [&](const Member& m) { return m.id == member.id && m.url == member.url; };
-    if (member.id == self || std::any_of(connected.begin(), connected.end(), is_this_member))
-      member.adopted = epoch_;
+    const auto seen = std::find_if(connected.begin(), connected.end(), is_this_member);
+    if (member.id != self && seen == connected.end()) continue;
+    // A member on an old copy of its disk reports a lower counter until it has caught up.
+    member.counter = std::max(member.adopted == epoch_ ? member.counter : 0,
+                              member.id == self ? ctx_.role.advance_counter() : seen->counter);
+    member.adopted = epoch_;
   }
 }
 

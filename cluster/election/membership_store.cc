@@ -56,7 +56,8 @@ Result<void> MembershipStore::begin_epoch(const std::string& cluster_id, const s
     // A node at a new URL may be an outdated clone, so it takes the member's place only if it is complete.
     Member* const member = updated.find(id);
     if (member != nullptr && complete.contains(id))
-      *member = {id, answer.member.hostname, answer.url(), false, answer.promise.adopted};
+      *member = {id,    answer.member.hostname, answer.url(),
+                 false, answer.promise.adopted, answer.promise.counter};
   }
   for (Member& member : updated.members) member.in_sync = complete.contains(member.id);
   return write(updated);

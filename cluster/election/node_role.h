@@ -21,6 +21,7 @@ struct Member {
   std::string url;
   bool in_sync = false;
   Epoch adopted{};  ///< in the cluster record: an epoch that the member has durably adopted; 0 if unknown
+  std::uint64_t counter = 0;  ///< a value that it has stored for that epoch; see storage::EpochNumbers
 };
 
 /// The state of one database on one node.
@@ -41,6 +42,7 @@ struct Promise {
   storage::ManifestVersion manifest{};
   storage::Lineage lineage{};
   LeaseKind lease = LeaseKind::elected;
+  std::uint64_t counter = 0;  ///< within `adopted`
 
   /// False if the node can join any cluster, because it has no databases and has followed no election.
   bool is_bound() const { return !databases.empty() || (!lineage.epochs.empty() && !lineage.is_static()); }
@@ -95,6 +97,8 @@ class NodeRole {
   virtual bool has_changes() const = 0;
   /// On a primary, returns the known backlogs of the members.
   virtual std::vector<Backlog> backlogs() = 0;
+  /// On a primary, durably raises the counter if the data has changed since it last did. Returns the counter.
+  virtual std::uint64_t advance_counter() { return 0; }
 };
 
 }  // namespace sluice::cluster

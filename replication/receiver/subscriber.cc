@@ -68,6 +68,7 @@ class SubscriberImpl final : public Subscriber, public UpstreamSession::Owner {
   void note_connected(const Welcome& welcome) EXCLUDES(mutex_);
   void refuse_upstream(const Error& error) EXCLUDES(mutex_);
   Result<void> store_lineage(const storage::Lineage& lineage);
+  void store_counter(Epoch epoch, std::uint64_t counter);
   void renew_node_id(const Error& error);
 
   const Feeds& feeds() const override NO_THREAD_SAFETY_ANALYSIS {
@@ -109,6 +110,7 @@ class SubscriberImpl final : public Subscriber, public UpstreamSession::Owner {
   MonotonicTime connected_at_;
   int attempts_ = 0;
   Trust trust_ = Trust::normal;
+  bool is_storing_counter_ = false;
   Welcome welcome_;                            // of the current session
   std::map<std::string, std::string> wanted_;  // databases to resynchronise, with the reason
   std::string logged_error_;
@@ -331,7 +333,22 @@ void SubscriberImpl::session_adopted(const StreamOrigin& origin, const Result<vo
   if (session_) session_->adopted(origin, !noted.has_error());
 }
 
+// Any heartbeat can cause a write, so at most one may wait for the disk. The next heartbeat repeats the
+// value.
+void SubscriberImpl::store_counter(Epoch epoch, std::uint64_t counter) {
+  if (epochs() == nullptr || counter <= epochs()->numbers().counter) return;
+  if (std::exchange(is_storing_counter_, true)) return;
+  tasks_.post(context_.pool, [this, epoch, counter] {
+    const bool stored = epochs()->raise_counter(epoch, counter).has_value();
+    loop_.post([this, stored] {
+      is_storing_counter_ = false;
+      if (stored && session_ && status().connected) session_->send_heartbeat();
+    });
+  });
+}
+
 void SubscriberImpl::session_heartbeat(const Heartbeat& heartbeat) {
+  store_counter(heartbeat.adopted, heartbeat.counter);
   MutexLock lock(mutex_);
   // Clamp the untrusted value to prevent overflow.
   primary_behind_ =

@@ -562,7 +562,11 @@ void UpstreamSession::heartbeat() {
 void UpstreamSession::send_heartbeat() {
   Heartbeat heartbeat;
   heartbeat.wall_ms = clock_.wall_ms();
-  if (const auto* epochs = owner_.epochs()) heartbeat.promised = epochs->promised();
+  if (const auto* epochs = owner_.epochs()) {
+    const storage::EpochNumbers numbers = epochs->numbers();
+    heartbeat.promised = numbers.promised;
+    if (adopted_) heartbeat.counter = numbers.counter;
+  }
   if (adopted_) heartbeat.adopted = origin_.primary_epoch;
   connection_->send(heartbeat);
 }

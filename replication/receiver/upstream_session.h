@@ -66,6 +66,8 @@ class UpstreamSession : public Connection::Handler {
   void resync_if_wanted(const std::string& name);
   /// If the adoption was recorded (`noted`), informs the primary. Otherwise the next heartbeat retries.
   void adopted(const StreamOrigin& origin, bool noted);
+  /// Reports the stored epochs and the counter now. Call it only after the handshake.
+  void send_heartbeat();
   /// Sends Goodbye and closes the connection without notifying the owner.
   void close(const std::string& reason);
   /// Bytes on the wire since the last call.
@@ -121,7 +123,6 @@ class UpstreamSession : public Connection::Handler {
   void handle_lineage(const LineagePart& part, ByteView payload);
   void lineage_stored(Epoch current, const Result<void>& stored);
   bool has_begun() const { return ready_ || !by_id_.empty() || !retired_ids_.empty(); }
-  void send_heartbeat();
   void handle_heartbeat(const Heartbeat& heartbeat);
   bool may_be_diverged(const Link& link, const DatabaseFeed::Status& status) const {
     return link.needs_snapshot && status.installed == 0;

@@ -71,8 +71,9 @@ struct ReplicaStatus {
   std::uint64_t bytes_received = 0;
   /// The replica has synced every commit that was durable here at this time. Advances with its heartbeats.
   std::optional<MonotonicTime> confirmed{};
-  bool is_member = true;  ///< see ReplicaSession::is_member()
-  std::string holder{};   ///< ReplicaRights::holder; empty if the credential has the role member
+  bool is_member = true;      ///< see ReplicaSession::is_member()
+  std::string holder{};       ///< ReplicaRights::holder; empty if the credential has the role member
+  std::uint64_t counter = 0;  ///< the value that the replica has stored for `adopted`
 };
 
 /// Register it as the store's observer. Runs sockets on its own thread and file I/O on `pool`. Thread-safe.

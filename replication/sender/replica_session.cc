@@ -502,18 +502,34 @@ Epoch ReplicaSession::adopted_here() const {
   return adopted ? relayed->epoch : Epoch(0);
 }
 
+// Returns StreamSender::confirmed(). A member that runs on an old copy of its disk must not get the current
+// counter before it has the data again.
+std::optional<MonotonicTime> ReplicaSession::confirm_counter() {
+  const std::uint64_t own = context_.store.epochs().numbers().counter;
+  if (context_.options.membership != nullptr && adopted_ && !pending_counter_ && own > counter_)
+    pending_counter_ = {own, context_.clock.now()};
+  const auto confirmed = sender_->confirmed();
+  if (pending_counter_ && confirmed && *confirmed >= pending_counter_->seen) {
+    counter_ = std::exchange(pending_counter_, std::nullopt)->value;
+    send_heartbeat();
+  }
+  return confirmed;
+}
+
 void ReplicaSession::handle_heartbeat(const Heartbeat& heartbeat) {
   const Membership* const membership = context_.options.membership;
   moved_ = membership != nullptr && membership->has_moved(node_id_, hello_.url);
   if (owner_.is_clone(*this)) return refuse_clone();
   if (moved_) adopted_ = false;
   const Epoch own = epoch();
-  const auto confirmed = sender_->confirmed();
+  const std::uint64_t own_counter = context_.store.epochs().numbers().counter;
+  const auto confirmed = confirm_counter();
   std::vector<std::string> names;
   {
     MutexLock lock(status_mutex_);
     status_.promised = heartbeat.promised;
     status_.confirmed = confirmed;
+    status_.counter = std::min(heartbeat.counter, own_counter);
     if (!is_member()) return;
     if (phase_ != Phase::streaming || adopted_ || heartbeat.adopted != own || heartbeat.adopted == Epoch(0))
       return;
@@ -568,6 +584,7 @@ bool ReplicaSession::send_heartbeat() {
   }
   heartbeat.unserved = unserved();
   heartbeat.adopted = adopted_here();
+  heartbeat.counter = counter_;
   if (phase_ == Phase::streaming && !pull_) send_lineage();
   heartbeat.path.push_back(context_.store.node_id());
   connection_->send(heartbeat);

@@ -97,6 +97,7 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
   void handle_forwarding(const Frame& frame);
   std::optional<std::string> why_read_only(const std::string& name) const;
   void handle_heartbeat(const Heartbeat& heartbeat);
+  std::optional<MonotonicTime> confirm_counter();
   Epoch adopted_here() const;
   void heartbeat();
   bool send_heartbeat();
@@ -128,6 +129,14 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
   bool moved_ = false;    // Membership::has_moved, as of the last heartbeat
   bool needs_full_watermark_ = true;  // the next watermark must list all databases
   Hello hello_;
+  /// A value of this primary's counter, which the replica gets once it has confirmed all commits up to
+  /// `seen`.
+  struct PendingCounter {
+    std::uint64_t value = 0;
+    MonotonicTime seen;
+  };
+  std::optional<PendingCounter> pending_counter_;
+  std::uint64_t counter_ = 0;           // for the heartbeats
   storage::LineageEpoch sent_epoch_{};  // the current epoch of the last lineage sent
   std::unordered_map<std::string, Positions::Entry> announced_;
   std::vector<MemoryBudget::Charge> announced_memory_;   // until the replies to announced_ have been sent

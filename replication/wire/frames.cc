@@ -245,6 +245,7 @@ void put(const Heartbeat& m, stream::Frame& f) {
   for (const std::string& name : m.unserved) f.mutable_heartbeat()->add_unserved(name);
   f.mutable_heartbeat()->set_adopted(m.adopted.value());
   f.mutable_heartbeat()->set_promised(m.promised.value());
+  f.mutable_heartbeat()->set_counter(m.counter);
 }
 void put(const ErrorFrame& m, stream::Frame& f) {
   f.mutable_error()->set_code(static_cast<stream::ErrorCode>(m.code));
@@ -522,7 +523,7 @@ Result<Message> decode_general(const stream::Frame& f) {
       TRY_ASSIGN(NodePath path, path_from_wire(m.path()));
       TRY_ASSIGN(Unserved unserved, unserved_from_wire(m.unserved()));
       return Message(Heartbeat{m.wall_ms(), m.behind_ms(), m.primary_hostname(), std::move(path),
-                               std::move(unserved), Epoch(m.adopted()), Epoch(m.promised())});
+                               std::move(unserved), Epoch(m.adopted()), Epoch(m.promised()), m.counter()});
     }
     case stream::Frame::kError: {
       TRY(check_text(f.error().text(), "an error text"));

@@ -173,7 +173,8 @@ struct Heartbeat {
   NodePath path{};
   Unserved unserved{};
   Epoch adopted{};
-  Epoch promised{};  ///< from downstream only
+  Epoch promised{};           ///< from downstream only
+  std::uint64_t counter = 0;  ///< see storage::EpochNumbers
 };
 struct WatermarkFrame {
   Watermark watermark;

@@ -42,7 +42,9 @@ cluster::Holding holding_of(const storage::Database& database) {
 cluster::Promise report_positions(storage::Store& store) {
   cluster::Promise promise;
   promise.id = store.node_id();
-  promise.adopted = store.epochs().adopted();
+  const storage::EpochNumbers numbers = store.epochs().numbers();
+  promise.adopted = numbers.adopted;
+  promise.counter = numbers.counter;
   promise.lineage = *store.epochs().lineage();
   store.manifest_file().sync();
   promise.manifest = store.manifest().version();
@@ -91,6 +93,7 @@ std::string promise_json(const cluster::Promise& promise) {
   return json::serialize(json::object{
              {"node_id", to_hex(promise.id.value())},
              {"adopted", promise.adopted.value()},
+             {"counter", promise.counter},
              {"url", promise.url},
              {"lease", std::string(kLeaseKinds.at(static_cast<std::size_t>(promise.lease)))},
              {"lineage", cluster::to_base64(as_text(storage::encode_lineage(promise.lineage)))},
@@ -108,6 +111,7 @@ Result<cluster::Promise> parse_promise(std::string_view text) {
     promise.id = NodeId(hex(o.at("node_id")));
     if (const json::value* url = o.if_contains("url")) promise.url = std::string(url->as_string());
     promise.adopted = Epoch(o.at("adopted").to_number<std::uint64_t>());
+    promise.counter = o.at("counter").to_number<std::uint64_t>();
     const auto lease = std::ranges::find(kLeaseKinds, std::string_view(o.at("lease").as_string()));
     if (lease == kLeaseKinds.end())
       return make_error(Errc::protocol, "invalid promise response: unknown lease");
@@ -195,8 +199,8 @@ std::vector<cluster::Member> adopted_members(const replication::Publisher& publi
   std::vector<cluster::Member> members;
   for (const replication::ReplicaStatus& replica : publisher.replicas()) {
     if (replica.adopted != epoch) continue;
-    members.push_back(
-        {replica.node_id, replica.hostname, replica.url, replica.confirmed && *replica.confirmed >= since});
+    const bool in_sync = replica.confirmed && *replica.confirmed >= since;
+    members.push_back({replica.node_id, replica.hostname, replica.url, in_sync, epoch, replica.counter});
   }
   return members;
 }

@@ -250,6 +250,22 @@ std::vector<Backlog> Elector::backlogs() {
   return roles_.primary()->stream_source()->backlogs();
 }
 
+std::uint64_t Elector::advance_counter() {
+  constexpr auto kCounterInterval = seconds(2);  // each value costs writes to the lease store and the disks
+  storage::Store& store = parts_.store;
+  const storage::EpochNumbers numbers = store.epochs().numbers();
+  const MonotonicTime now = system_clock().now();
+  if (now < counted_at_ + kCounterInterval) return numbers.counter;
+  std::uint64_t changes = store.manifest().version().sequence;
+  for (const auto& database : store.list()) changes += database->log().sendable().value();
+  if (changes == counted_changes_ ||
+      store.epochs().raise_counter(numbers.adopted, numbers.counter + 1).has_error())
+    return numbers.counter;
+  counted_changes_ = changes;
+  counted_at_ = now;
+  return numbers.counter + 1;
+}
+
 bool Elector::can_recover() const {
   return parts_.backup->can_recover();
 }

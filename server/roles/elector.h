@@ -59,6 +59,7 @@ class Elector final : public ApiElection, private cluster::NodeRole {
   Result<void> capture_last_commits() override;
   bool has_changes() const override;
   std::vector<Backlog> backlogs() override;
+  std::uint64_t advance_counter() override;
   bool can_recover() const override;
   Result<void> recover_from_backup(MonotonicTime deadline) override;
   Result<void> follow(const std::optional<cluster::PrimaryInfo>& primary) override {
@@ -71,6 +72,9 @@ class Elector final : public ApiElection, private cluster::NodeRole {
   NodeRoles& roles_;
   std::unique_ptr<cluster::Leaser> leaser_;
   std::unique_ptr<cluster::Election> election_;
+  // Election thread: the sum of all TXIDs when the counter was last raised, and the time.
+  std::optional<std::uint64_t> counted_changes_;
+  MonotonicTime counted_at_{};
   Mutex members_mutex_;
   std::set<NodeId> members_ GUARDED_BY(members_mutex_);
   MonotonicTime looked_ GUARDED_BY(members_mutex_){};

@@ -196,7 +196,8 @@ static json::object election_json(const cluster::ElectionStatus& e) {
     members.push_back(json::object{{"node_id", to_hex(m.id.value())},
                                    {"hostname", clean_utf8(m.hostname)},
                                    {"url", clean_utf8(m.url)},
-                                   {"in_sync", m.in_sync}});
+                                   {"in_sync", m.in_sync},
+                                   {"counter", m.counter}});
   json::object out{{"state", cluster::to_string(e.state)},
                    {"epoch", e.epoch.value()},
                    {"cluster_id", clean_utf8(e.cluster_id)},

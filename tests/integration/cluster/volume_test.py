@@ -198,6 +198,23 @@ class StaticLease(ClusterCase):
             wait_same_position(self.replica, node, "a.db")
             self.assertEqual(count(node.path("a.db")), 21)
 
+    def test_manual_failover_to_a_lower_epoch_number(self):
+        self.replica.stop()
+        for _ in range(3):
+            self.primary.stop()
+            self.primary.start()
+        write(self.primary, 10)
+        self.primary.stop()
+        self.replica.primary_url = None
+        self.replica.start()
+        self.primary.primary_url = self.replica.url
+        self.primary.start()
+        for start in (100, 200):
+            write(self.replica, start, rows=1)
+            wait_same_position(self.replica, self.primary, "a.db")
+        self.assertEqual(len(self.primary.status()["diverged"]), 1)
+        wait_until(lambda: self.primary.status()["adopted"] == self.replica.status()["epoch"] == 2, 20, self.primary.log_tail)
+
     def test_former_primary_refuses_a_restored_primary(self):
         restored = self.node("restored", start=False)
         self.replica.stop()
@@ -452,6 +469,28 @@ class Elections(ClusterCase):
         wait_until(lambda: "old copy of its disk" in restored.status()["election"]["waits_for"], 30, restored.log_tail)
         other.start()
         for node in (other, restored):
+            node.wait_ready()
+            wait_until(lambda node=node: count(node.path("a.db")) == 20, 20, node.log_tail)
+
+    def test_snapshot_from_the_current_epoch_does_not_lead_alone(self):
+        def counter():
+            return min(member["counter"] for member in self.primary.status()["election"]["members"])
+
+        wait_until(counter, 20, "the members have counted the first commit")
+        snapshot = os.path.join(self.root, "snapshot")
+        self.replica.stop()
+        copy_blocks(self.replica.data, snapshot)
+        before = max(member["counter"] for member in self.primary.status()["election"]["members"])
+        self.replica.start()
+        write(self.primary, 10)
+        wait_until(lambda: counter() > before and len(members(self.primary)) == 2, 20, "the record has later counters")
+        self.primary.kill()
+        self.replica.kill()
+        self.replica.data = snapshot
+        self.replica.start()
+        wait_until(lambda: "old copy of its disk" in self.replica.status()["election"]["waits_for"], 30, self.replica.log_tail)
+        self.primary.start()
+        for node in (self.primary, self.replica):
             node.wait_ready()
             wait_until(lambda node=node: count(node.path("a.db")) == 20, 20, node.log_tail)
 

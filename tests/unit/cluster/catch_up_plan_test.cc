@@ -137,6 +137,24 @@ TEST(CatchUpPlan, RestoredDiskCountsOnlyIfAllMembersAnswer) {
   }
 }
 
+TEST(CatchUpPlan, CounterShowsARestoredDiskWithinOneEpoch) {
+  Record record = record_of({member(1, true), member(2), member(3)});
+  record.members[0].adopted = Epoch(5);
+  record.members[0].counter = 8;
+  const struct {
+    std::uint64_t adopted;
+    std::uint64_t counter;
+    bool counts;
+  } cases[] = {{5, 8, true}, {5, 9, true}, {6, 0, true}, {5, 7, false}, {4, 9, false}};
+  for (const auto& one : cases) {
+    std::vector<Answer> answers{answer(1, one.adopted, {}), answer(2, 4, {})};
+    answers[0].promise.counter = one.counter;
+    for (const unsigned copies : {1u, 2u})
+      EXPECT_EQ(plan_catch_up(record, {3, copies}, answers, {member(3)}).enough, one.counts)
+          << one.adopted << "/" << one.counter;
+  }
+}
+
 TEST(CatchUpPlan, MemberWithoutADeletedDatabaseIsComplete) {
   const Holding deleted{{Txid(9)}, Epoch(4)};
   const auto result =

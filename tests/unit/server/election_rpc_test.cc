@@ -20,6 +20,9 @@ TEST(ElectionRpc, PromiseRoundTrip) {
   cluster::Promise promise;
   promise.id = NodeId(0xfedcba9876543210);
   promise.adopted = Epoch(3);
+  promise.counter = 4;
+  promise.lineage = {7, {{Epoch(3), 9}}};
+  promise.lease = cluster::LeaseKind::static_replica;
   promise.databases["tenants/50 %.db"] = {{Txid(7), Checksum(~std::uint64_t{0})}, Epoch(2)};
   promise.databases["not utf-8 \xff\xfe\".db"] = {{Txid(1), Checksum(5)}, Epoch(1)};
   for (int i = 0; i < 10'000; ++i)
@@ -28,6 +31,9 @@ TEST(ElectionRpc, PromiseRoundTrip) {
   ASSERT_TRUE(read.has_value()) << read.error().message;
   EXPECT_EQ(read->id, promise.id);
   EXPECT_EQ(read->adopted, promise.adopted);
+  EXPECT_EQ(read->counter, promise.counter);
+  EXPECT_EQ(read->lineage, promise.lineage);
+  EXPECT_EQ(read->lease, promise.lease);
   ASSERT_EQ(read->databases.size(), promise.databases.size());
   for (const auto& [name, holding] : promise.databases) {
     ASSERT_TRUE(read->databases.contains(name)) << name;

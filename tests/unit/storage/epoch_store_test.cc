@@ -26,7 +26,7 @@ class EpochStoreTest : public testing::Test {
 };
 
 TEST_F(EpochStoreTest, FileMatchesDocumentedFormat) {
-  const EpochNumbers numbers{Epoch(7), Epoch(5), NodeId(0x1122334455667788)};
+  const EpochNumbers numbers{Epoch(7), Epoch(5), NodeId(0x1122334455667788), 6};
   const Lineage lineage{0xc1,
                         {{Epoch(2), 0xa, NodeId(3), EpochStart::static_lease, {{LogKey(8), Txid(9)}}},
                          {Epoch(5), 0xb, NodeId(4)}}};
@@ -35,8 +35,8 @@ TEST_F(EpochStoreTest, FileMatchesDocumentedFormat) {
   for (std::size_t at = 8; at + 8 < file.size(); at += 8)
     words.push_back(load_le<std::uint64_t>(file.data() + at));
   EXPECT_EQ(as_text(ByteView(file).first(8)), "SLUICRGN");
-  EXPECT_EQ(words, (std::vector<std::uint64_t>{1, 7, 5, 0x1122334455667788, 0xc1, 2, 0x10000000a, 3, 1, 8, 9,
-                                               5, 0xb, 4, 0}));
+  EXPECT_EQ(words, (std::vector<std::uint64_t>{1, 7, 5, 0x1122334455667788, 6, 0xc1, 2, 0x10000000a, 3, 1, 8,
+                                               9, 5, 0xb, 4, 0}));
   EXPECT_EQ(parse_epochs(file).value().numbers, numbers);
   EXPECT_EQ(parse_epochs(file).value().lineage, lineage);
   for (std::size_t i = 0; i < file.size(); ++i) {
@@ -86,6 +86,17 @@ TEST_F(EpochStoreTest, OnlyAStaticReplicaTakesBackAPromiseToACandidate) {
   ASSERT_TRUE(epochs->follow(earlier, EpochStore::Follower::static_replica).has_value());
   EXPECT_EQ(open()->numbers(), (EpochNumbers{Epoch(2), Epoch(2), NodeId(0)}));
   EXPECT_EQ(*open()->lineage(), earlier);
+}
+
+TEST_F(EpochStoreTest, CounterOnlyRisesWithinTheAdoptedEpoch) {
+  const auto epochs = open();
+  ASSERT_TRUE(epochs->adopt(Epoch(3), NodeId(9)).has_value());
+  ASSERT_TRUE(epochs->raise_counter(Epoch(3), 5).has_value());
+  ASSERT_TRUE(epochs->raise_counter(Epoch(3), 4).has_value());
+  ASSERT_TRUE(epochs->raise_counter(Epoch(4), 9).has_value());
+  EXPECT_EQ(open()->numbers().counter, 5u);
+  ASSERT_TRUE(epochs->adopt(Epoch(4), NodeId(8)).has_value());
+  EXPECT_EQ(open()->numbers().counter, 0u);
 }
 
 TEST_F(EpochStoreTest, EnteringLaterEpochPromisesIt) {
