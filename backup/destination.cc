@@ -2,6 +2,7 @@
 
 #include <algorithm>
 
+#include "backup/archive/kept_points.h"
 #include "backup/archive/tree.h"
 #include "base/check.h"
 #include "base/log.h"
@@ -21,12 +22,11 @@ constexpr auto kRepairPause = std::chrono::minutes(1);
 /// From the start of a term until the first verification of a new backup.
 constexpr std::int64_t kEarlyVerifyMs = 60 * Policy::kMinute;
 
+/// The longest time for which the status reports a kept restore point.
+constexpr std::int64_t kKeptReportMs = 7 * Policy::kDay;
+
 std::string verified_key() {
   return kInternalDirectory + "verified";
-}
-
-bool is_outage(const Error& error) {
-  return error.code == Errc::unavailable || error.code == Errc::deadline || error.code == Errc::cancelled;
 }
 
 }  // namespace
@@ -35,11 +35,13 @@ Destination::Destination(storage::Store& local, std::unique_ptr<ObjectStore> rem
     : local_(local),
       remote_(std::move(remote)),
       policy_(options.policy),
-      context_{policy_,
-               *lineage_,
-               local.clock(),
-               {local.tmp_dir(), [this] { return cancelled_.load(); }, policy_.compaction_intervals_ms[0],
-                options.has_quorum_commits}},
+      context_{
+          policy_,
+          *lineage_,
+          local.clock(),
+          {local.tmp_dir(), [this] { return cancelled_.load(); }, policy_.compaction_intervals_ms[0],
+           options.has_quorum_commits},
+          [this](const std::string& name, const RestorePoint& point) { return report_kept(name, point); }},
       board_(remote_->url(), local.clock()),
       uploads_(local, *remote_, context_, board_,
                {[this] { return prepare(); },
@@ -62,7 +64,7 @@ Destination::~Destination() {
 void Destination::start() {
   CHECK(lineage_->current() != nullptr);
   for (const std::string& name : names_of("")) uploads_.changed(name);
-  for (const Chore chore : {Chore::save_tree, Chore::find_deleted, Chore::verify})
+  for (const Chore chore : {Chore::save_tree, Chore::find_absent, Chore::verify})
     schedule(chore, Duration::zero());
 }
 
@@ -82,7 +84,20 @@ BackupStatus Destination::status() const {
   BackupStatus status = board_.status();
   status.lag_ms = std::chrono::duration_cast<milliseconds>(uploads_.lag()).count();
   status.requests = remote_->requests();
+  const std::int64_t oldest_ms = oldest_report_ms();
+  std::erase_if(status.kept, [oldest_ms](const KeptPoint& point) { return point.found_ms < oldest_ms; });
   return status;
+}
+
+std::int64_t Destination::oldest_report_ms() const {
+  return local_.clock().wall_ms() -
+         (policy_.retention_ms == 0 ? kKeptReportMs : std::min(policy_.retention_ms, kKeptReportMs));
+}
+
+Result<void> Destination::report_kept(const std::string& name, const RestorePoint& point) {
+  const KeptPoint kept{name, point.timestamp_ms, local_.clock().wall_ms()};
+  board_.report_kept(kept);
+  return add_kept_point(*remote_, kept);
 }
 
 std::vector<std::string> Destination::names_of(const std::string& name) const {
@@ -187,9 +202,9 @@ void Destination::schedule(Chore chore, Duration delay) {
 void Destination::run_chore(Chore chore) {
   Result<void> done = prepare();
   if (done.has_value())
-    done = chore == Chore::save_tree      ? save_tree()
-           : chore == Chore::find_deleted ? find_deleted()
-                                          : verify_if_due();
+    done = chore == Chore::save_tree     ? save_tree()
+           : chore == Chore::find_absent ? find_absent()
+                                         : verify_if_due();
   board_.report(StatusBoard::Work::maintenance, "", done);
   if (done.has_error()) schedule(chore, kChoreRetry);
 }
@@ -222,10 +237,12 @@ Result<void> Destination::save_tree() {
   return {};
 }
 
-/// Lets the backups of deleted databases expire, even if this node has never had them. A backup that does not
-/// end in a deletion is kept for ever.
-Result<void> Destination::find_deleted() {
-  if (policy_.retention_ms == 0) return {};
+/// Looks for what only the store has. The backups of deleted databases must expire, even if this node has
+/// never had them. A backup that does not end in a deletion is kept for ever; a failover may have lost its
+/// database.
+Result<void> Destination::find_absent() {
+  TRY_ASSIGN(const auto kept, read_kept_points(*remote_, oldest_report_ms()));
+  for (const KeptPoint& point : kept) board_.report_kept(point);
   TRY_ASSIGN(const auto names, find_archives(*remote_, [this](const std::string& name) {
                return local_.find(name) != nullptr;
              }));
@@ -235,7 +252,13 @@ Result<void> Destination::find_deleted() {
     if (catalog.empty()) continue;
     const auto head = archive.read_point(*catalog.objects().rbegin());
     if (head.has_error() && is_outage(head.error())) return head.error();
-    if (head.has_value() && head->is_deletion()) schedule_maintenance(name, local_.clock().wall_ms());
+    if (head.has_error()) continue;
+    if (head->is_deletion()) {
+      if (policy_.retention_ms != 0) schedule_maintenance(name, local_.clock().wall_ms());
+    } else if (head->origin && head->origin->cluster == lineage_->cluster &&
+               head->origin->epoch < lineage_->number() && head->timestamp_ms >= oldest_report_ms()) {
+      board_.report_kept({name, head->timestamp_ms, head->timestamp_ms});
+    }
   }
   return {};
 }

@@ -55,9 +55,11 @@ class Destination {
     unsigned failures GUARDED_BY(mutex) = 0;
   };
   /// The work on the store as a whole.
-  enum class Chore { save_tree, find_deleted, verify };
+  enum class Chore { save_tree, find_absent, verify };
 
   std::vector<std::string> names_of(const std::string& name) const;
+  std::int64_t oldest_report_ms() const;
+  Result<void> report_kept(const std::string& name, const RestorePoint& point);
   Result<void> prepare() EXCLUDES(prepare_mutex_);
   Maintained& maintained(const std::string& name) EXCLUDES(maintained_mutex_);
   void schedule_maintenance(const std::string& name, std::int64_t wall_ms);
@@ -66,7 +68,7 @@ class Destination {
   void schedule(Chore chore, Duration delay);
   void run_chore(Chore chore);
   Result<void> save_tree() EXCLUDES(tree_mutex_);
-  Result<void> find_deleted();
+  Result<void> find_absent();
   Result<void> verify_if_due();
 
   storage::Store& local_;

@@ -3,6 +3,9 @@
 #include <cstdint>
 #include <map>
 #include <string>
+#include <vector>
+
+#include "backup/archive/kept_points.h"
 
 namespace sluice::backup {
 
@@ -18,6 +21,7 @@ struct BackupStatus {
   std::uint64_t requests = 0;
   std::uint64_t errors = 0;
   std::uint64_t repairs = 0;  ///< snapshots requested because of damaged objects
+  std::vector<KeptPoint> kept{};
 };
 
 }  // namespace sluice::backup

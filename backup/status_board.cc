@@ -40,6 +40,15 @@ void StatusBoard::report_damage(const std::string& database, const Error& error)
   LOG_ERROR("backup to {}: {}; writing a new snapshot", status_.url, status_.last_error);
 }
 
+void StatusBoard::report_kept(const KeptPoint& point) {
+  MutexLock lock(mutex_);
+  if (!kept_.try_emplace({point.database, point.timestamp_ms}, point).second) return;
+  LOG_WARN(
+      "{}: the backup at {} has commits that the cluster lost in a failover; they are kept as the restore "
+      "point {}",
+      point.database, status_.url, format_utc(point.timestamp_ms));
+}
+
 void StatusBoard::set_uploaded() {
   MutexLock lock(mutex_);
   status_.uploaded_ms = clock_.wall_ms();
@@ -54,6 +63,7 @@ BackupStatus StatusBoard::status() const {
   MutexLock lock(mutex_);
   BackupStatus status = status_;
   for (const auto& [key, message] : failing_) status.failing.try_emplace(key.second, message);
+  for (const auto& [key, point] : kept_) status.kept.push_back(point);
   return status;
 }
 

@@ -18,6 +18,11 @@ inline bool is_object_damage(const Error& error) {
   return error.code == Errc::not_found || error.code == Errc::corrupt;
 }
 
+/// True if `error` concerns the whole store, so that other requests will fail too.
+inline bool is_outage(const Error& error) {
+  return error.code == Errc::unavailable || error.code == Errc::deadline || error.code == Errc::cancelled;
+}
+
 /// Access to the objects of one database, in the layout of Litestream 0.5. Keeps no state. Thread-safe.
 class Archive {
  public:

@@ -3,6 +3,7 @@
 #include <algorithm>
 
 #include "backup/restore/download.h"
+#include "base/check.h"
 #include "storage/ltx/checksum.h"
 
 namespace sluice::backup {
@@ -77,7 +78,9 @@ class PlanRun {
 Result<Replayed> replay(const Archive& archive, const ReplayOptions& options, PageConsumer& consumer) {
   RestorePlanner planner(archive, options.target);
   for (;;) {
-    TRY_ASSIGN(const RestorePlan plan, planner.plan());
+    TRY_ASSIGN(RestorePlan plan, planner.plan());
+    CHECK(options.after < plan.point.txid);
+    std::erase_if(plan.objects, [&options](const Object& object) { return object.max <= options.after; });
     PlanRun run(archive, plan, options, consumer);
     if (const Result<void> done = run.run(); done.has_error()) {
       if (!run.failed()) return done.error();

@@ -31,6 +31,8 @@ struct ReplayOptions {
   std::size_t parallelism = 8;  ///< concurrent requests
   /// Called regularly with the bytes that have been downloaded and their total. An error ends the replay.
   std::function<Result<void>(std::uint64_t done, std::uint64_t total)> progress{};
+  /// The consumer has the pages of this restore point, so the objects that end there or earlier are left out.
+  Txid after{};
 };
 
 struct Replayed {

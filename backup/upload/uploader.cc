@@ -111,7 +111,10 @@ Result<void> Uploader::load_head(bool take_over) {
     head.checksum = replayed.checksum;
     downloaded_ = {head.point->txid, head.checksum, table.checksums()};
   }
-  if (head.point && !take_over) TRY(check_may_continue(*head.point, head.checksum));
+  bool is_discarded = false;
+  if (head.point && !take_over) {
+    TRY_ASSIGN(is_discarded, check_may_continue(*head.point, head.checksum));
+  }
   const bool is_restorable = head.point && head.point->txid == head.txid &&
                              (head.point->is_deletion() || !catalog.plan(head.txid).empty());
   if (!is_restorable && !catalog.empty()) {
@@ -120,6 +123,7 @@ Result<void> Uploader::load_head(bool take_over) {
     head.point.reset();
   }
   head_ = head;
+  if (is_discarded && head.point) return keep_head();
   const Pos pos = database_->pos();
   if (const auto logged = logged_head()) {
     head_->uploaded = logged->pos.txid;
@@ -141,17 +145,18 @@ storage::Relation Uploader::relation_to(const RestorePoint& point) const {
                           {origin.lineage(), origin.epoch, origin.log_txid});
 }
 
-Result<void> Uploader::check_may_continue(const RestorePoint& point, Checksum checksum) const {
+Result<bool> Uploader::check_may_continue(const RestorePoint& point, Checksum checksum) const {
   using storage::Relation;
   const storage::Lineage& own = context_.lineage;
   const Relation relation = relation_to(point);
-  if (relation == Relation::same || relation == Relation::ahead) return {};
+  if (relation == Relation::same || relation == Relation::ahead) return false;
   const bool is_elected_in_cluster = relation != Relation::foreign && !own.is_static();
   if (is_elected_in_cluster && point.origin->epoch > own.number())
     return make_error(Errc::stale_epoch, fmt::format("the primary of epoch {} writes {} now",
                                                      point.origin->epoch, archive_.url()));
-  // An election has decided which commits survive. A database that was restored from the backup continues it.
-  if (is_elected_in_cluster || point.is_deletion() || has_had_content(*database_, checksum)) return {};
+  // A database that was restored from the backup continues it.
+  if (point.is_deletion() || has_had_content(*database_, checksum)) return false;
+  if (is_elected_in_cluster) return true;
   const char* const cause = relation != Relation::foreign ? "has commits that this node lacks"
                             : point.origin
                                 ? "was last written by another node or cluster, and has other content"
@@ -161,6 +166,20 @@ Result<void> Uploader::check_may_continue(const RestorePoint& point, Checksum ch
                                 "backup take-over {}` to "
                                 "continue it with this node's content",
                                 archive_.url(), cause, format_utc(point.timestamp_ms), database_->name()));
+}
+
+// Objects never change, so a pinned point without pages repeats the head. Compaction then cannot merge the
+// head with the next upload, which undoes its commits.
+Result<void> Uploader::keep_head() {
+  RestorePoint kept = *head_->point;
+  if (kept.kind() != PointKind::pinned) {
+    kept.txid = kept.txid.next();
+    kept.origin->kind = PointKind::pinned;
+    ++kept.timestamp_ms;
+    TRY(append(kept, PageSpool(context_.collector.tmp_dir)));
+    head_->uploaded.reset();
+  }
+  return context_.report_kept(database_->name(), kept);
 }
 
 std::optional<DatabaseState> Uploader::logged_head() const {

@@ -1,5 +1,6 @@
 #pragma once
 
+#include <functional>
 #include <memory>
 #include <optional>
 
@@ -15,6 +16,9 @@ struct UploadContext {
   const storage::Lineage& lineage;  ///< its current epoch is this primary's
   Clock& clock;
   PageCollector::Options collector;
+  /// Receives a pinned point whose commits the cluster has lost. After an error, the upload fails and a later
+  /// one reports the point again.
+  std::function<Result<void>(const std::string& database, const RestorePoint&)> report_kept;
 };
 
 struct UploadRequest {
@@ -61,7 +65,9 @@ class Uploader {
 
   Result<void> load_head(bool take_over);
   storage::Relation relation_to(const RestorePoint& point) const;
-  Result<void> check_may_continue(const RestorePoint& point, Checksum checksum) const;
+  /// Returns true if the point has commits that an election has discarded.
+  Result<bool> check_may_continue(const RestorePoint& point, Checksum checksum) const;
+  Result<void> keep_head();
   /// True if no other writer has continued the backup. Makes a request only after a pause.
   Result<bool> is_head_confirmed();
   /// The head as a state in the change log, if the log has it.

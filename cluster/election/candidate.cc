@@ -41,6 +41,13 @@ Result<void> Candidate::campaign() {
     TRY(recover_from_backup());
     TRY(ctx_.membership.begin_alone(cluster_id, answers.front().member));
   } else {
+    if (!plan.is_handoff && (!plan.has_quorum_commits || options.rules.has_async)) {
+      TRY_ASSIGN(const bool changed, ctx_.role.catch_up_from_backup(plan.has_quorum_commits, [this] {
+        ctx_.jobs.run_pending();
+        return check_lease();
+      }));
+      if (changed) plan.complete = {answers.front().promise.id};
+    }
     TRY(ctx_.membership.begin_epoch(cluster_id, answers, plan.complete));
   }
   ctx_.status.update([this](ElectionStatus& s) {

@@ -289,6 +289,12 @@ CatchUpPlan plan_catch_up(const Record& record, const QuorumRules& rules, std::v
     result.enough = false;
     result.waits_for = obstacle;
   }
+  const auto is_old = [&record](const Answer& answer) { return is_rolled_back(record, answer); };
+  result.has_quorum_commits =
+      result.enough && !record.members.empty() && std::ranges::none_of(answers, is_old);
+  const storage::LineageEpoch* const last = result.lineage.current();
+  result.is_handoff = result.has_quorum_commits && record.preferred != NodeId(0) && last != nullptr &&
+                      counted_answers(record, answers).contains(last->primary);
   CHECK(result.enough == result.waits_for.empty());
   return result;
 }

@@ -25,9 +25,13 @@ struct Lacking {
 };
 
 struct CatchUpPlan {
-  bool enough = false;       ///< enough members responded to begin an epoch
-  std::string waits_for;     ///< otherwise, the human-readable reason
-  bool all_empty = false;    ///< a node answered at every member's URL, and none has a database
+  bool enough = false;     ///< enough members responded to begin an epoch
+  std::string waits_for;   ///< otherwise, the human-readable reason
+  bool all_empty = false;  ///< a node answered at every member's URL, and none has a database
+  /// Enough members responded, and none of them is known to run on an old copy of its disk.
+  bool has_quorum_commits = false;
+  /// The last primary is handing over and has answered, so that nothing else has later commits.
+  bool is_handoff = false;
   storage::Lineage lineage;  ///< the history that the epoch continues; its cluster is 0 for a new cluster
   std::vector<Lacking> lacking;
   std::set<NodeId> complete;  ///< this node, and the elected nodes that have the epoch's initial data
@@ -37,7 +41,7 @@ struct QuorumRules {
   unsigned members = 0;  ///< configured N; 0 means the number in the cluster record
   /// W: 1 if every database is `async`, else the minimum over the others. 0 means a majority of N.
   unsigned copies = 1;
-  bool has_async = false;  ///< if W > 1: the commits of some databases need no quorum
+  bool has_async = false;  ///< the commits of some databases need no quorum
 };
 /// W: how many of `members` hold a commit before it is acknowledged.
 unsigned copies_needed(unsigned members, const QuorumRules& rules);

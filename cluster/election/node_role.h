@@ -7,6 +7,7 @@
 #include <string>
 #include <vector>
 
+#include "base/function_ref.h"
 #include "cluster/lease/lease.h"
 #include "storage/lineage.h"
 #include "storage/manifest/manifest_version.h"
@@ -76,6 +77,13 @@ class NodeRole {
   /// Restores the backup if the node has no data. Errc::deadline, whose message describes the progress, while
   /// the restore continues.
   virtual Result<void> recover_from_backup(MonotonicTime /*deadline*/) { return {}; }
+  /// Fetches the commits that only the backup has. With `has_quorum_commits`, the node has every commit that
+  /// waited for a quorum already. A store that fails or is slow is no error. Calls `may_continue` regularly,
+  /// and returns its error. Returns true if a database has changed. The node must not be following a primary.
+  virtual Result<bool> catch_up_from_backup(bool /*has_quorum_commits*/,
+                                            FunctionRef<Result<void>()> /*may_continue*/) {
+    return false;
+  }
 
   /// Makes the node a replica of `primary`; with nullopt it only serves reads. A primary first stops writes
   /// and captures the committed transactions. Clients keep their connections.

@@ -9,6 +9,13 @@ namespace {
 constexpr int kAttemptsPerRequest = 3;
 constexpr std::size_t kBackupThreads = 3;
 
+// These limit how long a store can delay an election. Commits that the candidate then lacks stay in the
+// backup as a pinned restore point, so no data depends on them.
+constexpr auto kCatchUpSilence = std::chrono::seconds(1);
+constexpr auto kCatchUpComparisons = std::chrono::seconds(2);
+constexpr auto kCatchUpDownloads = std::chrono::seconds(15);
+constexpr auto kCatchUpSlice = std::chrono::milliseconds(50);
+
 }  // namespace
 
 Result<std::unique_ptr<NodeBackup>> NodeBackup::create(const BackupConfig& config, storage::Store& store) {
@@ -53,6 +60,59 @@ void NodeBackup::cancel_recovery() {
   if (!recovery_) return;
   recovery_.reset();
   backup::Recovery::remove_downloads(store_);
+}
+
+Result<bool> NodeBackup::catch_up(storage::Replica& replica,
+                                  const std::function<bool(const std::string&)>& is_wanted,
+                                  FunctionRef<Result<void>()> may_continue) {
+  auto stores = open_stores();
+  if (stores.has_error() || stores->empty()) return false;  // begin_term() logs the error
+  const MonotonicTime began = monotonic_now();
+  std::vector<std::shared_ptr<backup::CatchUp>> sources;
+  for (auto& store : *stores)
+    sources.push_back(std::make_shared<backup::CatchUp>(store_, std::move(store), is_wanted));
+  Result<bool> changed = false;
+  for (const auto& source : sources) {
+    if (changed.has_value()) {
+      const Result<bool> one = catch_up_from(*source, replica, began, may_continue);
+      if (one.has_error() || *one) changed = one;
+    }
+    source->cancel();
+  }
+  // A destructor waits for its threads, which a hung network file system can block.
+  pool_->post([ended = std::move(sources)]() mutable { ended.clear(); });
+  return changed;
+}
+
+Result<bool> NodeBackup::catch_up_from(backup::CatchUp& source, storage::Replica& replica,
+                                       MonotonicTime began, FunctionRef<Result<void>()> may_continue) {
+  bool changed = false;
+  std::uint64_t steps = 0;
+  MonotonicTime found = began;  // the last newer state
+  for (MonotonicTime heard = began;;) {
+    TRY(may_continue());
+    if (const auto newer = source.take(deadline_in(kCatchUpSlice))) {
+      const Result<bool> installed = backup::install(store_, replica, *newer);
+      if (installed.has_error())
+        LOG_WARN("{}: cannot catch up from {}: {}", newer->name, source.url(), installed.error().message);
+      if (installed.has_value() && *installed)
+        LOG_INFO("{}: caught up from {} to {}", newer->name, source.url(),
+                 format_utc(newer->point.timestamp_ms));
+      changed = changed || installed.has_error() || *installed;  // a failure may be partial
+      heard = found = monotonic_now();
+    }
+    const backup::CatchUp::Progress progress = source.progress();
+    const MonotonicTime now = monotonic_now();
+    if (std::exchange(steps, progress.steps) != progress.steps) heard = now;
+    const bool has_compared = now - found > kCatchUpComparisons;
+    if (has_compared) source.stop_comparing();
+    const bool is_late = now - began > kCatchUpDownloads || (has_compared && progress.downloading == 0);
+    if (progress.is_finished && !progress.error) return changed;
+    if (!progress.is_finished && !is_late && now - heard < kCatchUpSilence) continue;
+    LOG_WARN("leading without all of {}: {}", source.url(),
+             progress.error ? progress.error->message : "the store has not answered in time");
+    return changed;
+  }
 }
 
 void NodeBackup::begin_term(bool has_quorum_commits) {

@@ -4,6 +4,7 @@
 #include <string>
 #include <vector>
 
+#include "backup/catch_up.h"
 #include "backup/destination.h"
 #include "backup/recovery.h"
 #include "server/backup/history_view.h"
@@ -35,6 +36,12 @@ class NodeBackup {
   /// Ends an unfinished recovery, because another node has become the primary.
   void cancel_recovery() EXCLUDES(recovery_mutex_);
 
+  /// Gives a candidate the commits of the `is_wanted` databases that only the backup has. Abandons a store
+  /// that fails or is slow, and logs that. Calls `may_continue` regularly, and returns its error. Returns
+  /// true if a database has changed. `replica` must have no active subscriber.
+  Result<bool> catch_up(storage::Replica& replica, const std::function<bool(const std::string&)>& is_wanted,
+                        FunctionRef<Result<void>()> may_continue);
+
   /// Starts the uploads of a primary.
   void begin_term(bool has_quorum_commits) EXCLUDES(mutex_);
   /// Stops the uploads without waiting. The next primary continues the backup.
@@ -56,6 +63,8 @@ class NodeBackup {
  private:
   NodeBackup(const BackupConfig& config, storage::Store& store) : config_(config), store_(store) {}
   Result<std::vector<std::unique_ptr<backup::ObjectStore>>> open_stores() const;
+  Result<bool> catch_up_from(backup::CatchUp& source, storage::Replica& replica, MonotonicTime began,
+                             FunctionRef<Result<void>()> may_continue);
 
   const BackupConfig& config_;
   storage::Store& store_;

@@ -128,6 +128,15 @@ void add_backup_problems(ProblemList& list, const backup::BackupStatus& backup) 
                                      failure.first.empty() ? "" : "of " + failure.first + " ", backup.url,
                                      failure.second);
                 });
+  list.add_each(
+      backup.kept, Severity::warning, "restore points have commits that the cluster lacks",
+      "inspect them with `sluice restore --timestamp TIME` before the backup's retention removes them",
+      [&](const backup::KeptPoint& point) {
+        return fmt::format(
+            "the backup of {} at {} has commits that the cluster lost in a failover, in "
+            "the restore point {}",
+            point.database, backup.url, format_utc(point.timestamp_ms));
+      });
   if (backup.failing.empty() && backup.lag_ms > kLongBackupLag_ms)
     list.add(Severity::warning,
              fmt::format("the backup to {} is {} s behind", backup.url, backup.lag_ms / 1000),

@@ -274,6 +274,17 @@ Result<void> Elector::recover_from_backup(MonotonicTime deadline) {
   return parts_.backup->recover(&roles_.access(), deadline);
 }
 
+Result<bool> Elector::catch_up_from_backup(bool has_quorum_commits,
+                                           FunctionRef<Result<void>()> may_continue) {
+  const auto replica = roles_.replica();
+  if (replica == nullptr) return make_error(Errc::internal, "a primary cannot catch up from its backup");
+  const SyncPolicy& sync = parts_.config.sync;
+  const auto is_wanted = [&sync, has_quorum_commits](const std::string& name) {
+    return !has_quorum_commits || sync.needed(name) <= 1;
+  };
+  return parts_.backup->catch_up(*replica->databases(), is_wanted, may_continue);
+}
+
 // If no other node can lead instead, one incomplete database must not keep the others from being served.
 Result<void> Elector::lead(Epoch epoch) {
   return roles_.lead(epoch,

@@ -62,6 +62,8 @@ class Elector final : public ApiElection, private cluster::NodeRole {
   std::uint64_t advance_counter() override;
   bool can_recover() const override;
   Result<void> recover_from_backup(MonotonicTime deadline) override;
+  Result<bool> catch_up_from_backup(bool has_quorum_commits,
+                                    FunctionRef<Result<void>()> may_continue) override;
   Result<void> follow(const std::optional<cluster::PrimaryInfo>& primary) override {
     return roles_.follow(primary);
   }

@@ -217,6 +217,9 @@ static json::object backup_json(const backup::BackupStatus& b) {
   json::array failing;
   for (const auto& [name, error] : b.failing)
     failing.push_back(json::object{{"name", clean_utf8(name)}, {"error", clean_utf8(error)}});
+  json::array kept;
+  for (const backup::KeptPoint& point : b.kept)
+    kept.push_back(json::object{{"name", clean_utf8(point.database)}, {"time", time(point.timestamp_ms)}});
   return {{"url", clean_utf8(b.url)},
           {"lag_ms", b.lag_ms},
           {"uploaded", time(b.uploaded_ms)},
@@ -224,6 +227,7 @@ static json::object backup_json(const backup::BackupStatus& b) {
           {"last_error", clean_utf8(b.last_error)},
           {"last_error_at", time(b.last_error_ms)},
           {"failing", std::move(failing)},
+          {"kept", std::move(kept)},
           {"requests", b.requests},
           {"repairs", b.repairs}};
 }

@@ -239,6 +239,34 @@ TEST_F(BackupTest, OldDiskOfAStaticPrimaryIsRefused) {
   EXPECT_THAT(other_.upload().error().message, HasSubstr("has commits that this node lacks"));
 }
 
+TEST_F(BackupTest, CommitsThatAnElectionDiscardedSurviveCompaction) {
+  commit_and_upload(node_);
+  other_.commit(node_.image());
+  other_.follow(node_);
+  commit_and_upload(node_);
+  other_.lead(Epoch(2));
+  commit_and_upload(other_);
+  ASSERT_EQ(other_.kept().size(), 1u);
+  for (const std::int64_t minutes : {1, 10, 120}) {
+    clock_.advance(minutes * Policy::kMinute);
+    ASSERT_TRUE(other_.maintainer().run().has_value());
+  }
+  EXPECT_THAT(describe(archive_.list()->level(0)), ElementsAre("0:4-4"));
+  EXPECT_TRUE(restored(AtTime{other_.kept()[0].timestamp_ms}) == node_.image());
+  EXPECT_TRUE(restored() == other_.image());
+}
+
+TEST_F(BackupTest, FailoverWithoutALossKeepsNoPoint) {
+  commit_and_upload(node_);
+  other_.commit(node_.image());
+  other_.commit(changed(other_.image(), 4, ++seed_));
+  other_.follow(node_);
+  other_.lead(Epoch(2));
+  other_.restart_log();
+  ASSERT_TRUE(other_.upload().has_value());
+  EXPECT_TRUE(other_.kept().empty());
+}
+
 TEST_F(BackupTest, RestoreNamesACorruptObjectAndNeverReturnsAnOlderState) {
   for (int i = 0; i < 3; ++i) commit_and_upload(node_);
   for (const std::string& name : {key(0, 2, 2), key(0, 3, 3)}) {

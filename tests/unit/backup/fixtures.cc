@@ -146,7 +146,11 @@ void TestNode::lead(Epoch epoch, storage::EpochStart start) {
       policy_,
       lineage_,
       clock_,
-      {store_->tmp_dir(), [] { return false; }, policy_.compaction_intervals_ms[0], epoch > Epoch(1)}});
+      {store_->tmp_dir(), [] { return false; }, policy_.compaction_intervals_ms[0], epoch > Epoch(1)},
+      [this](const std::string&, const RestorePoint& point) {
+        kept_.push_back(point);
+        return Result<void>();
+      }});
   uploader_.emplace(*context_, archive_, database_);
   maintainer_.emplace(archive_, policy_, clock_);
 }

@@ -119,6 +119,8 @@ class TestNode final : public storage::PageSource {
 
   const Image& image() const { return image_; }
   storage::Database& database() { return *database_; }
+  /// The points that the uploader has reported as kept.
+  const std::vector<RestorePoint>& kept() const { return kept_; }
   Maintainer& maintainer() { return *maintainer_; }
   Result<void> read_page(Pgno pgno, ByteSpan out) override;
 
@@ -133,6 +135,7 @@ class TestNode final : public storage::PageSource {
   std::shared_ptr<storage::Database> database_;
   Image image_;
   storage::Lineage lineage_;
+  std::vector<RestorePoint> kept_;
   std::optional<UploadContext> context_;
   std::optional<Uploader> uploader_;
   std::optional<Maintainer> maintainer_;

@@ -1,0 +1,270 @@
+#include "backup/catch_up.h"
+
+#include <algorithm>
+
+#include "backup/archive/tree.h"
+#include "backup/restore/replay.h"
+#include "base/parallel.h"
+#include "storage/manifest/manifest.h"
+#include "storage/manifest/manifest_file.h"
+
+namespace sluice::backup {
+namespace {
+
+constexpr std::size_t kMaxWaitingDownloads = 32;  ///< each keeps a file open
+constexpr std::size_t kRequestsPerDownload = 4;
+
+std::map<std::string, DatabaseState> states_of(const storage::Store& local) {
+  std::map<std::string, DatabaseState> states;
+  for (const auto& database : local.list()) states[database->name()] = database->state();
+  return states;
+}
+
+/// The installation verifies the database checksum, because these are only the changed pages.
+class PageAppender final : public PageConsumer {
+ public:
+  explicit PageAppender(NewerState& state) : state_(state) {}
+  Result<std::optional<ltx::Decoder::Progress>> begin(const RestorePlan&) override {
+    state_.pgnos.clear();
+    return std::optional<ltx::Decoder::Progress>();
+  }
+  Result<void> page(Pgno pgno, ByteView content) override {
+    TRY(state_.pages.write_at(state_.pgnos.size() * content.size(), content));
+    state_.pgnos.push_back(pgno);
+    return {};
+  }
+  Result<Checksum> end() override { return state_.point.origin->checksum; }
+
+ private:
+  NewerState& state_;
+};
+
+/// The changes of the manifest that a new or replaced database needs.
+Result<storage::ManifestEntries> entries_for(const storage::Manifest& manifest, const NewerState& state) {
+  using storage::EntryType;
+  const Attributes& attributes = state.point.origin->attributes;
+  const auto in_use = [&](const std::string& path) {
+    return make_error(Errc::exists, "the path " + path + " is in use on this node");
+  };
+  const EntryType own = manifest.find(state.name).type;
+  if (own != EntryType::absent && own != EntryType::database) return in_use(state.name);
+  storage::ManifestEntries entries;
+  entries[state.name] = {EntryType::database, attributes.uid, attributes.gid, attributes.mode};
+  for (std::string path = storage::manifest_parent(state.name); !path.empty();
+       path = storage::manifest_parent(path)) {
+    const EntryType type = manifest.find(path).type;
+    if (type == EntryType::directory) break;
+    if (type != EntryType::absent) return in_use(path);
+    const auto saved = state.directories.find(path);
+    entries[path] = saved != state.directories.end()
+                        ? saved->second
+                        : storage::ManifestEntry{EntryType::directory, attributes.uid, attributes.gid, 0700};
+  }
+  return entries;
+}
+
+}  // namespace
+
+CatchUp::CatchUp(storage::Store& local, std::unique_ptr<ObjectStore> remote,
+                 std::function<bool(const std::string&)> is_wanted)
+    : tmp_dir_(local.tmp_dir()),
+      remote_(std::move(remote)),
+      is_wanted_(std::move(is_wanted)),
+      numbers_(local.epochs().numbers()),
+      lineage_(local.epochs().lineage()),
+      databases_(states_of(local)),
+      thread_([this] { run(); }) {}
+
+CatchUp::~CatchUp() {
+  cancel();
+  thread_.join();
+}
+
+void CatchUp::cancel() {
+  is_comparing_ = false;
+  remote_->cancel();
+  MutexLock lock(mutex_);
+  is_cancelled_ = true;
+  changed_.notify_all();
+}
+
+CatchUp::Progress CatchUp::progress() const {
+  const std::uint64_t steps = remote_->requests() + received_.load();
+  MutexLock lock(mutex_);
+  return {!is_running_ && downloaded_.empty(), downloading_ + downloaded_.size(), steps, error_};
+}
+
+std::optional<NewerState> CatchUp::take(MonotonicTime deadline) {
+  MutexLock lock(mutex_);
+  while (is_running_ && downloaded_.empty() && changed_.wait_until(mutex_, deadline)) {
+  }
+  if (downloaded_.empty()) return std::nullopt;
+  std::optional<NewerState> next(std::move(downloaded_.front()));
+  downloaded_.pop_front();
+  changed_.notify_all();
+  return next;
+}
+
+void CatchUp::note(const Result<void>& outcome) {
+  MutexLock lock(mutex_);
+  if (outcome.has_error() && !error_) error_ = outcome.error();
+}
+
+void CatchUp::run() {
+  std::vector<std::string> known;
+  for (const auto& [name, state] : databases_)
+    if (is_wanted_(name)) known.push_back(name);
+  std::ranges::stable_sort(known, std::greater(),
+                           [this](const std::string& name) { return databases_.at(name).timestamp_ms; });
+  std::thread finder([this] {
+    const auto names =
+        find_archives(*remote_, [this](const std::string& name) { return databases_.contains(name); });
+    note(names.has_value() ? examine_all(*names) : names.error());
+  });
+  note(examine_all(known));
+  finder.join();
+  MutexLock lock(mutex_);
+  is_running_ = false;
+  changed_.notify_all();
+}
+
+// A damaged backup of one database must not keep the others from catching up.
+Result<void> CatchUp::examine_all(const std::vector<std::string>& names) {
+  return for_each_in_parallel(names.size(), [&](std::size_t i) -> Result<void> {
+    if (!is_comparing_) return make_error(Errc::deadline, "there was no time to compare every database");
+    if (!is_wanted_(names[i]) || storage::check_database_name(names[i]).has_error()) return {};
+    Result<void> examined = examine(names[i]);
+    if (examined.has_value() || is_outage(examined.error())) return examined;
+    note(with_context(names[i], examined.error()));
+    return {};
+  });
+}
+
+Result<void> CatchUp::examine(const std::string& name) {
+  const Archive archive(*remote_, name);
+  TRY_ASSIGN(const Catalog catalog, archive.list());
+  if (catalog.empty()) return {};
+  TRY_ASSIGN(const RestorePoint point, archive.read_point(*catalog.objects().rbegin()));
+  if (!is_newer(name, point)) return {};
+  {
+    MutexLock lock(mutex_);
+    ++downloading_;
+  }
+  Result<NewerState> state = download(archive, catalog, name, point);
+  MutexLock lock(mutex_);
+  while (downloaded_.size() >= kMaxWaitingDownloads && !is_cancelled_) changed_.wait(mutex_);
+  --downloading_;
+  TRY(state);
+  downloaded_.push_back(std::move(*state));
+  changed_.notify_all();
+  return {};
+}
+
+storage::Copy CatchUp::own_copy(const std::string& name) const {
+  const auto own = databases_.find(name);
+  if (own == databases_.end()) return {*lineage_, numbers_.adopted, Txid(0)};
+  return {*lineage_, std::max(numbers_.adopted, own->second.epoch), own->second.pos.txid};
+}
+
+// A deletion is not taken: it may be one half of a rename whose other half has not been uploaded.
+bool CatchUp::is_newer(const std::string& name, const RestorePoint& point) const {
+  if (!point.origin || point.is_deletion() || point.origin->cluster != lineage_->cluster) return false;
+  const Origin& origin = *point.origin;
+  const storage::Copy own = own_copy(name);
+  if (origin.log_txid <= own.txid || origin.epoch < own.epoch || origin.epoch >= numbers_.promised)
+    return false;
+  if (origin.epoch > lineage_->number()) return true;  // no member that answered knows of that primary
+  // Commits that an earlier election has discarded must not return.
+  return storage::compare(storage::log_key(name), {*lineage_, lineage_->number(), origin.log_txid},
+                          {origin.lineage(), origin.epoch, origin.log_txid}) == storage::Relation::same;
+}
+
+/// The number of a late restore point that the local copy continues, or 0.
+Result<Txid> CatchUp::last_shared_point(const Archive& archive, const Catalog& catalog,
+                                        const std::string& name, std::uint32_t page_size) const {
+  const auto own = databases_.find(name);
+  if (own == databases_.end() || own->second.commit == 0 || own->second.page_size != page_size)
+    return Txid(0);
+  const std::vector<Object> points = catalog.points();
+  for (std::size_t back = 2; back <= points.size(); back *= 2) {
+    TRY_ASSIGN(const RestorePoint point, archive.read_point(points[points.size() - back]));
+    if (!point.origin || point.is_deletion() || point.page_size != page_size) break;
+    const storage::Relation relation =
+        storage::compare(storage::log_key(name), own_copy(name),
+                         {point.origin->lineage(), point.origin->epoch, point.origin->log_txid});
+    if (relation == storage::Relation::same || relation == storage::Relation::ahead) return point.txid;
+  }
+  return Txid(0);
+}
+
+Result<NewerState> CatchUp::download(const Archive& archive, const Catalog& catalog, const std::string& name,
+                                     const RestorePoint& point) {
+  const Origin& origin = *point.origin;
+  const auto own = databases_.find(name);
+  const bool continues =
+      storage::compare(storage::log_key(name), own_copy(name),
+                       {origin.lineage(), origin.epoch, origin.log_txid}) == storage::Relation::behind;
+  TRY_ASSIGN(TempFile file, TempFile::create(tmp_dir_, "catch-up-"));
+  NewerState state{name, point, own != databases_.end() ? own->second.pos : Pos{}, continues, std::move(file),
+                   {},   {}};
+  ReplayOptions options{point.txid, kRequestsPerDownload, [this](std::uint64_t, std::uint64_t) {
+                          ++received_;
+                          return Result<void>();
+                        }};
+  if (continues) {
+    TRY_ASSIGN(options.after, last_shared_point(archive, catalog, name, point.page_size));
+  }
+  PageAppender appender(state);
+  TRY(replay(archive, options, appender));
+  if (state.from.checksum == kEmptyChecksum && !storage::manifest_parent(name).empty()) {
+    if (auto tree = read_tree(*remote_); tree.has_value()) state.directories = std::move(*tree);
+    std::erase_if(state.directories, [&name](const auto& entry) {
+      return entry.second.type != storage::EntryType::directory || !name.starts_with(entry.first + "/");
+    });
+  }
+  return state;
+}
+
+Result<bool> install(storage::Store& local, storage::Replica& replica, const NewerState& state) {
+  const Origin& origin = *state.point.origin;
+  const auto before = local.find(state.name);
+  if (before != nullptr && before->pos().txid >= origin.log_txid) return false;
+  const Epoch promised = local.epochs().promised();
+  if (storage::Lineage lineage = *local.epochs().lineage(); origin.epoch > lineage.number()) {
+    // The later commits must not pass for those of the last known epoch. The entry gets an id of its own,
+    // because this node does not know where the real epoch began.
+    lineage.begin({origin.epoch, static_cast<std::uint32_t>(random_u64())}, local.log_ends());
+    TRY(local.epochs().follow(std::move(lineage), storage::EpochStore::Follower::member));
+  }
+  if (before == nullptr || before->deleted() || before->identity() != origin.attributes.identity) {
+    TRY_ASSIGN(storage::ManifestEntries entries, entries_for(local.manifest(), state));
+    TRY(replica.apply_manifest({local.manifest().version(), false, std::move(entries)}, promised));
+    local.manifest_file().sync();
+  }
+  TRY_ASSIGN(const auto database, replica.database(state.name));
+  database->follow(
+      {promised, local.node_id(), state.continues ? std::optional(state.from) : std::nullopt, {}, {}});
+  const auto add_pages = [&]() -> Result<void> {
+    Bytes page(state.point.page_size);
+    for (std::size_t i = 0; i < state.pgnos.size(); ++i) {
+      TRY(state.pages.read_at(i * page.size(), page));
+      TRY(database->snapshot_page(state.pgnos[i], page));
+    }
+    return {};
+  };
+  TRY(database->begin_snapshot(state.point.page_size, state.point.pages));
+  if (const Result<void> added = add_pages(); added.has_error()) {
+    database->abort_snapshot();
+    return added.error();
+  }
+  TRY(database->finish_snapshot({{origin.log_txid, origin.checksum},
+                                 origin.epoch,
+                                 state.point.page_size,
+                                 state.point.pages,
+                                 state.point.timestamp_ms,
+                                 origin.attributes.identity}));
+  TRY(database->sync());
+  return true;
+}
+
+}  // namespace sluice::backup

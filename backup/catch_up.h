@@ -1,0 +1,97 @@
+#pragma once
+
+#include <atomic>
+#include <deque>
+#include <functional>
+#include <map>
+#include <memory>
+#include <optional>
+#include <string>
+#include <thread>
+#include <vector>
+
+#include "backup/archive/archive.h"
+#include "base/mutex.h"
+#include "base/temp_file.h"
+#include "storage/manifest/manifest_format.h"
+#include "storage/replica/replica.h"
+
+namespace sluice::backup {
+
+/// The pages that lead from a candidate's copy of a database to the latest restore point.
+struct NewerState {
+  std::string name;
+  RestorePoint point;                    ///< has an origin
+  Pos from;                              ///< the candidate's copy
+  bool continues = false;                ///< the point is known to continue that copy
+  TempFile pages;                        ///< uncompressed; a later version of a page replaces an earlier one
+  std::vector<Pgno> pgnos;               ///< of the pages in the file
+  storage::ManifestEntries directories;  ///< the backup's entries for the parents of a new database
+};
+
+/// Finds and downloads the commits that one store has and a candidate lacks (I7). It works on its own threads
+/// and changes nothing on the node, so the candidate can abandon it at any time. Thread-safe.
+class CatchUp {
+ public:
+  /// Compares the databases that `is_wanted` accepts, the most recently changed first, and those that only
+  /// the store has. The node must have promised its epoch, and must not follow a primary. `local` outlives
+  /// this.
+  CatchUp(storage::Store& local, std::unique_ptr<ObjectStore> remote,
+          std::function<bool(const std::string&)> is_wanted);
+  /// Cancels, and waits for the running requests.
+  ~CatchUp();
+
+  struct Progress {
+    bool is_finished = false;  ///< take() returns nothing further
+    std::size_t downloading =
+        0;                    ///< databases that the store has a newer state of, and take() has not returned
+    std::uint64_t steps = 0;  ///< grows while the store answers
+    std::optional<Error> error;  ///< the first one
+  };
+  Progress progress() const EXCLUDES(mutex_);
+  /// Returns the next download, or nullopt at `deadline` or when the work has finished.
+  std::optional<NewerState> take(MonotonicTime deadline) EXCLUDES(mutex_);
+  /// Begins no further comparisons. The downloads continue.
+  void stop_comparing() { is_comparing_ = false; }
+  /// Ends all work without waiting for it.
+  void cancel() EXCLUDES(mutex_);
+  const std::string& url() const { return remote_->url(); }
+
+ private:
+  void run() EXCLUDES(mutex_);
+  Result<void> examine_all(const std::vector<std::string>& names);
+  Result<void> examine(const std::string& name) EXCLUDES(mutex_);
+  storage::Copy own_copy(const std::string& name) const;
+  bool is_newer(const std::string& name, const RestorePoint& point) const;
+  Result<Txid> last_shared_point(const Archive& archive, const Catalog& catalog, const std::string& name,
+                                 std::uint32_t page_size) const;
+  Result<NewerState> download(const Archive& archive, const Catalog& catalog, const std::string& name,
+                              const RestorePoint& point);
+  void note(const Result<void>& outcome) EXCLUDES(mutex_);
+
+  const std::string tmp_dir_;
+  const std::unique_ptr<ObjectStore> remote_;
+  const std::function<bool(const std::string&)> is_wanted_;
+  // The node's state when the work began.
+  const storage::EpochNumbers numbers_;
+  const std::shared_ptr<const storage::Lineage> lineage_;
+  const std::map<std::string, DatabaseState> databases_;
+
+  std::atomic<bool> is_comparing_{true};
+  std::atomic<std::uint64_t> received_{0};  ///< pieces of objects
+  mutable Mutex mutex_;
+  CondVar changed_;
+  bool is_running_ GUARDED_BY(mutex_) = true;
+  bool is_cancelled_ GUARDED_BY(mutex_) = false;
+  std::size_t downloading_ GUARDED_BY(mutex_) = 0;
+  std::deque<NewerState> downloaded_ GUARDED_BY(mutex_);
+  std::optional<Error> error_ GUARDED_BY(mutex_);
+  std::thread thread_;
+};
+
+/// Installs `state` on the candidate as a snapshot, with its owner and mode. Local change sets that it may
+/// lack go to lost+found (I8). Returns false if the database has reached that TXID from another store
+/// meanwhile. Blocks on disk.
+Result<bool> install(storage::Store& local, storage::Replica& replica, const NewerState& state);
+
+}  // namespace sluice::backup

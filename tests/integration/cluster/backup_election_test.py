@@ -1,0 +1,97 @@
+"""The backup is a copy in every election (I7, decision 0020)."""
+
+import os
+import unittest
+
+import backup_s3_test
+from backup_case import COMPACTING, BackupCase, add_rows, dump, execute
+from cases import wait_same_position, wait_until
+from volume_test import members
+
+
+class LaggingCandidateCase(BackupCase):
+    """The replica is down while the primary commits and uploads. Then the primary fails."""
+
+    def setUp(self):
+        super().setUp()
+        self.primary, self.replica = self.elected_pair(["--backup", self.url(), *COMPACTING], ttl="3s")
+        add_rows(self.primary.path("app.db"), rows=2000)
+        self.sync(self.primary)
+        wait_same_position(self.primary, self.replica, "app.db")
+        wait_until(lambda: len(members(self.primary)) == 2, 20, "both nodes are members")
+        self.replica.stop()
+
+    def fail_over(self):
+        self.primary.kill()
+        self.replica.start()
+        wait_until(lambda: self.replica.request("POST", "/v1/promote?force=1")[0] == 200 or self.replica.is_primary(), 30,
+                   self.replica.log_tail)
+        self.replica.wait_primary()
+
+
+class ReachableStore(LaggingCandidateCase):
+    def test_candidate_catches_up_before_it_leads(self):
+        for _ in range(3):
+            content = add_rows(self.primary.path("app.db"))
+            self.sync(self.primary)
+        os.mkdir(self.primary.path("tenants"), 0o750)
+        new = add_rows(self.primary.path("tenants/new.db"))
+        os.chmod(self.primary.path("tenants/new.db"), 0o640)
+        self.sync(self.primary)
+        self.fail_over()
+        self.assertEqual((dump(self.replica.path("app.db")), dump(self.replica.path("tenants/new.db"))), (content, new))
+        self.assertEqual([os.stat(self.replica.path(name)).st_mode & 0o777 for name in ("tenants", "tenants/new.db")],
+                         [0o750, 0o640])
+        content = add_rows(self.replica.path("app.db"))
+        self.sync(self.replica)
+        self.assertEqual(self.restored(), content)
+        self.assertEqual(self.backup_status(self.replica)["kept"], [])
+        self.primary.start()
+        wait_same_position(self.replica, self.primary, "app.db")
+        for node in (self.primary, self.replica):
+            self.assertNotIn("diverged", node.status())
+
+    def test_candidate_catches_up_with_an_epoch_that_it_missed(self):
+        self.primary.stop()
+        self.primary.start()
+        self.primary.wait_primary()
+        execute(self.primary.path("app.db"), "PRAGMA journal_mode=delete; PRAGMA page_size=1024; VACUUM")
+        content = add_rows(self.primary.path("app.db"))
+        self.sync(self.primary)
+        self.fail_over()
+        self.assertEqual(dump(self.replica.path("app.db")), content)
+        self.sync(self.replica)
+        self.assertEqual((self.restored(), self.backup_status(self.replica)["kept"]), (content, []))
+
+
+class HungStore(LaggingCandidateCase, backup_s3_test.S3Case):
+    package = backup_s3_test.LitestreamCase.package
+    litestream_restore = backup_s3_test.LitestreamCase.litestream_restore
+
+    def prepare_server(self):
+        self.link = self.proxy()
+
+    def test_newer_state_is_kept_as_a_restore_point(self):
+        lost = {name: add_rows(self.primary.path(name)) for name in ("app.db", "new.db")}
+        self.sync(self.primary)
+        self.link.stall()
+        self.fail_over()
+        self.assertIn("the store has not answered in time", self.replica.log_tail())
+        self.link.cut()
+        self.link.heal()
+        content = add_rows(self.replica.path("app.db"), rows=1)
+        wait_until(lambda: len(self.backup_status(self.replica)["kept"]) == 2, 60, self.replica.log_tail)
+        self.sync(self.replica)
+        self.wait_compacted()
+        self.replica.stop()
+        self.replica.start()
+        self.replica.wait_primary()
+        wait_until(lambda: len(self.backup_status(self.replica)["kept"]) == 2, 20, "a later primary reports the points too")
+        for point in self.backup_status(self.replica)["kept"]:
+            self.assertEqual(self.restored(point["name"], "--timestamp", point["time"]), lost[point["name"]])
+        self.assertEqual((self.restored(), dump(self.litestream_restore(self.url("app.db")))), (content, content))
+        self.assertIn("lost in a failover", self.sluice("status", "--url", self.replica.url)[0])
+
+
+if __name__ == "__main__":
+    unittest.main()
